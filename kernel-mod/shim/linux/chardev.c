@@ -8,30 +8,30 @@
 
 #include "kpi.h"
 
-static int dev_open(struct inode *inode, struct file *file)
+static int chardev_open(struct inode *inode, struct file *file)
 {
 	int rc = kapi_chardev_open(&file->private_data);
 
 	return rc ? rc : nonseekable_open(inode, file);
 }
 
-static int dev_release(struct inode *inode, struct file *file)
+static int chardev_release(struct inode *inode, struct file *file)
 {
 	kapi_chardev_release(file->private_data);
 	return 0;
 }
 
-static long dev_ioctl(struct file *file, unsigned int cmd, unsigned long arg)
+static long chardev_ioctl(struct file *file, unsigned int cmd, unsigned long arg)
 {
 	return kapi_chardev_ioctl(file->private_data, cmd, arg);
 }
 
-static ssize_t dev_read(struct file *file, char __user *buf, size_t len, loff_t *pos)
+static ssize_t chardev_read(struct file *file, char __user *buf, size_t len, loff_t *pos)
 {
 	return kapi_chardev_read(file->private_data, (u64)buf, len, file->f_flags & O_NONBLOCK);
 }
 
-static __poll_t dev_poll(struct file *file, struct poll_table_struct *poll)
+static __poll_t chardev_poll(struct file *file, struct poll_table_struct *poll)
 {
 	return (__force __poll_t)kapi_chardev_poll(file->private_data, (struct kpi_file *)file,
 						   (struct kpi_poll *)poll);
@@ -44,11 +44,11 @@ void kpi_poll_wait(struct kpi_file *file, struct kpi_poll *poll, struct kpi_wait
 
 static const struct file_operations dev_ops = {
 	.owner = THIS_MODULE,
-	.open = dev_open,
-	.release = dev_release,
-	.unlocked_ioctl = dev_ioctl,
-	.read = dev_read,
-	.poll = dev_poll,
+	.open = chardev_open,
+	.release = chardev_release,
+	.unlocked_ioctl = chardev_ioctl,
+	.read = chardev_read,
+	.poll = chardev_poll,
 };
 
 static struct miscdevice dev = {

@@ -34,7 +34,7 @@ static struct kpi_exit_watch *find(struct pid *tgid)
 	return NULL;
 }
 
-static void fill(struct kpi_exit *r, struct task_struct *p)
+static void fill_exit(struct kpi_exit *r, struct task_struct *p)
 {
 	struct signal_struct *sig = p->signal;
 
@@ -54,7 +54,7 @@ static void on_exit(void *data, struct task_struct *p, bool group_dead)
 	spin_lock_irqsave(&lock, flags);
 	w = find(task_tgid(p));
 	if (w && list_empty(&w->ended)) {
-		fill(&w->report, p);
+		fill_exit(&w->report, p);
 		list_add_tail(&w->ended, &ended);
 	} else {
 		w = NULL;

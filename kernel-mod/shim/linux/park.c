@@ -15,7 +15,7 @@ struct park {
 
 static atomic64_t outstanding = ATOMIC64_INIT(0);
 
-static void run(struct callback_head *work)
+static void park_run(struct callback_head *work)
 {
 	struct park *park = container_of(work, struct park, work);
 	void *data = park->data;
@@ -50,7 +50,7 @@ int kpi_park_request(struct task_struct *task, void *data)
 		return -ENOMEM;
 	}
 	park->data = data;
-	init_task_work(&park->work, run);
+	init_task_work(&park->work, park_run);
 	atomic64_inc(&outstanding);
 	rc = task_work_add(task, &park->work, TWA_SIGNAL);
 	if (rc) {
@@ -66,7 +66,7 @@ u64 kpi_park_outstanding(void)
 	return atomic64_read(&outstanding);
 }
 
-/* The last instructions of run() come after its module_put(): wait until nobody is in there. */
+/* The last instructions of park_run() come after its module_put(): wait until nobody is in there. */
 void kpi_park_quiesce(void)
 {
 	synchronize_rcu_tasks();

@@ -16,7 +16,7 @@
 
 #include "kpi.h"
 
-static struct file *F(struct kpi_file *f)
+static struct file *file_at(struct kpi_file *f)
 {
 	return (struct file *)f;
 }
@@ -24,7 +24,7 @@ static struct file *F(struct kpi_file *f)
 int kpi_file_inode(struct kpi_file *file, struct kpi_inode *out)
 {
 	struct kstat stat;
-	int rc = vfs_getattr(&F(file)->f_path, &stat, STATX_INO | STATX_BTIME, AT_STATX_DONT_SYNC);
+	int rc = vfs_getattr(&file_at(file)->f_path, &stat, STATX_INO | STATX_BTIME, AT_STATX_DONT_SYNC);
 
 	memset(out, 0, sizeof(*out));
 	if (rc)
@@ -100,12 +100,12 @@ int kpi_file_found(struct kpi_file *file, struct task_struct *task, u32 may, boo
 	char *room = kmalloc(PATH_MAX, GFP_KERNEL), *name;
 	int rc = -ENOMEM;
 
-	if (is_covered(&F(file)->f_path)) {
+	if (is_covered(&file_at(file)->f_path)) {
 		rc = -ESTALE;
 	} else if (room) {
-		name = d_path(&F(file)->f_path, room, PATH_MAX);
+		name = d_path(&file_at(file)->f_path, room, PATH_MAX);
 		before = override_creds(cred);
-		rc = IS_ERR(name) ? PTR_ERR(name) : leads_to(F(file), task, name, may, ask);
+		rc = IS_ERR(name) ? PTR_ERR(name) : leads_to(file_at(file), task, name, may, ask);
 		revert_creds(before);
 	}
 	kfree(room);
@@ -116,7 +116,7 @@ int kpi_file_found(struct kpi_file *file, struct task_struct *task, u32 may, boo
 int kpi_file_handle(struct kpi_file *file, struct task_struct *task, u32 may,
 		    struct kpi_handle *out)
 {
-	const struct path *path = &F(file)->f_path;
+	const struct path *path = &file_at(file)->f_path;
 	const struct cred *cred = get_task_cred(task), *before = override_creds(cred);
 	int words = sizeof(out->bytes) / 4;
 	int rc = inode_permission(mnt_idmap(path->mnt), d_inode(path->dentry), may);
@@ -136,7 +136,7 @@ int kpi_file_handle(struct kpi_file *file, struct task_struct *task, u32 may,
 
 s64 kpi_file_mount(struct kpi_file *file, u8 *out, size_t len)
 {
-	struct vfsmount *mnt = F(file)->f_path.mnt;
+	struct vfsmount *mnt = file_at(file)->f_path.mnt;
 	const struct path root = { .mnt = mnt, .dentry = mnt->mnt_root };
 	char *p = d_path(&root, out, len);
 	s64 n;
@@ -151,7 +151,7 @@ s64 kpi_file_mount(struct kpi_file *file, u8 *out, size_t len)
 struct kpi_file *kpi_handle_open(struct kpi_file *mount, const struct kpi_handle *handle, u32 may,
 				 u32 flags, int *err)
 {
-	struct path path = { .mnt = F(mount)->f_path.mnt };
+	struct path path = { .mnt = file_at(mount)->f_path.mnt };
 	struct file *file;
 
 	path.dentry = exportfs_decode_fh_raw(path.mnt, (struct fid *)handle->bytes, handle->len / 4,

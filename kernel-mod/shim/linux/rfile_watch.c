@@ -80,7 +80,7 @@ static void hook(struct file *file, wait_queue_head_t *q, poll_table *table)
 	add_wait_queue(q, &entry->e);
 }
 
-static void run(struct work_struct *work)
+static void watch_run(struct work_struct *work)
 {
 	kapi_watch_run(container_of(work, struct kpi_watch, work)->id);
 }
@@ -112,7 +112,7 @@ struct kpi_watch *kpi_watch_new(struct kpi_file *f, u64 id)
 	w->file = get_file((struct file *)f);
 	w->workers = strcmp(file_inode(w->file)->i_sb->s_type->name, "fuse") ? workers : patient;
 	w->id = id;
-	INIT_WORK(&w->work, run);
+	INIT_WORK(&w->work, watch_run);
 	INIT_DELAYED_WORK(&w->later, run_later);
 	INIT_WORK(&w->end, end);
 	return w;

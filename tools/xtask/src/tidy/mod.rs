@@ -4,6 +4,7 @@ mod kernel;
 mod leftovers;
 mod licence;
 mod modules;
+mod shims;
 mod sizes;
 mod unused;
 
@@ -29,6 +30,7 @@ pub fn check_files(files: &[File]) -> Vec<Offence> {
         kernel::check(file, &mut offences);
     }
     modules::check(files, &mut offences);
+    shims::check(files, &mut offences);
     unused::check(files, &mut offences);
     offences.sort();
     offences
