@@ -7,11 +7,12 @@ use anyhow::{ensure, Result};
 
 use super::builds::{local_digest, DIGEST, FRESH};
 use super::checks;
-use super::cluster::{as_user, eventually, Cluster, SOON};
+use super::cluster::{as_user, Cluster, SOON};
 use super::swaps::{lend_much, lend_on, recall, Swapped};
 use crate::given::Stopwatch;
 use crate::image::{self, Kernel};
 use crate::process::quote;
+use crate::ui;
 
 /// What eight compilers find free: too little.
 const FREE_MIB: u64 = 90;
@@ -31,57 +32,57 @@ pub(super) fn build(cluster: &mut Cluster) -> Result<()> {
         cluster.sh(1, "awk '/^MemAvailable/ { print int($2 / 1024) }' /proc/meminfo")?;
     let idle_mib = available.parse::<u64>()?.saturating_sub(FREE_MIB);
     let idle = Swapped::begin_of(cluster, "/home/user/pressure.out", idle_mib)?;
-    cluster.sh(1, &as_user("rm -f stop rounds go && mkfifo go"))?;
-    let script = format!(
-        "read -r x <go; until test -e stop; do {FRESH}; \
-         (cd build && make -j8 $(cat targets)) >build.log 2>&1; s=$?; \
-         test $s != 0 || s=\"0 $({DIGEST})\"; echo \"$s\" >>rounds; done"
-    );
-    let job = cluster.run(1, &format!("-- sh -c {}", quote(&script)))?;
     let is_debug = image::kernel() == Kernel::Debug;
-    if is_debug {
-        let id = cluster.find(1, job, "sh -c read")?;
-        let pid = id.rsplit('.').next().unwrap_or_default().to_owned();
-        fail_allocations(cluster, &pid)?;
-    }
-    cluster.sh(1, &as_user("echo go >go"))?;
+    let lasts = if is_debug { LASTS_DEBUG } else { LASTS };
+    let before = evicted(cluster)?;
 
     let mut watch = Stopwatch::start();
-    let lasts = if is_debug { LASTS_DEBUG } else { LASTS };
-    eventually("the builds to have gone on for long enough", 2 * lasts, || {
-        checks::consoles(cluster)?;
-        Ok((watch.elapsed() > lasts).then_some(()))
-    })?;
-    cluster.sh(1, &as_user("touch stop"))?;
-    cluster.ended(1, job, 10 * SOON)?;
-    let rounds = cluster.sh(1, "cat /home/user/rounds")?;
     let (mut right, mut failed) = (0, 0);
-    for round in rounds.lines() {
-        match round.strip_prefix("0 ") {
-            Some(digest) => {
-                ensure!(digest == wanted, "a build said 0, and its bytes are wrong: {rounds}");
-                right += 1;
-            }
-            None => failed += 1,
+    while right == 0 || watch.elapsed() < lasts {
+        // If all builds have met a failure, a last one without any shows that no harm stayed.
+        let may_fail = is_debug && watch.elapsed() < lasts;
+        if round(cluster, may_fail)? {
+            let digest = cluster.sh(1, &as_user(DIGEST))?;
+            ensure!(digest == wanted, "a build said 0, and its bytes are wrong");
+            right += 1;
+        } else {
+            ensure!(may_fail, "a build failed: {}", cluster.sh(1, "tail /home/user/build.log")?);
+            failed += 1;
         }
+        checks::consoles(cluster)?;
     }
-    ensure!(right > 0 || is_debug && failed > 0, "no build came to its end: {rounds}");
-    ensure!(is_debug || failed == 0, "a build failed: {rounds}");
-    let evicted = cluster.sh(1, "cat /proc/sys/holon/swap/pages_evicted")?;
-    ensure!(evicted != "0", "memory was never short: no page went to another node");
+    let pages = evicted(cluster)? - before;
+    ensure!(pages > 0, "memory was never short: no page went to another node during the builds");
+    ui::note(format!("{right} builds were right, {failed} told of a failure; {pages} pages went"));
     idle.is_intact(cluster)?;
     idle.end(cluster)?;
     recall(cluster)
 }
 
-/// Allocations of this process of a job and all that it starts fail now and then.
-fn fail_allocations(cluster: &Cluster, pid: &str) -> Result<()> {
-    let line = format!(
+/// One build; whether it says 0. Allocations fail for `make` and what it starts alone: who
+/// prepares and judges its work must not meet them.
+fn round(cluster: &Cluster, may_fail: bool) -> Result<bool> {
+    cluster.sh(1, &as_user(&format!("{FRESH} && rm -f go build.status && mkfifo go")))?;
+    let make = quote("t=$(cat targets); read -r x <../go; exec make -k -j8 $t");
+    let script = format!("cd build && dash -c {make} >../build.log 2>&1; echo $? >../build.status");
+    let job = cluster.run(1, &format!("-- sh -c {}", quote(&script)))?;
+    // The pipe opens when the builder waits at it.
+    let inject = if may_fail { fail_allocations() } else { "true".into() };
+    cluster.sh(1, &format!("exec 3>/home/user/go && {inject} && echo go >&3"))?;
+    cluster.ended(1, job, 10 * SOON)?;
+    Ok(cluster.sh(1, "cat /home/user/build.status")? == "0")
+}
+
+fn evicted(cluster: &Cluster) -> Result<u64> {
+    Ok(cluster.sh(1, "cat /proc/sys/holon/swap/pages_evicted")?.parse()?)
+}
+
+/// A line by which allocations of the builder and all that it starts fail now and then.
+fn fail_allocations() -> String {
+    format!(
         "cd /sys/kernel/debug && for kind in failslab fail_page_alloc; do \
          echo 1 >$kind/task-filter; echo 0 >$kind/verbose; echo N >$kind/ignore-gfp-wait; \
          echo -1 >$kind/times; echo {FAILS_ONE_OF} >$kind/interval; echo 100 >$kind/probability; \
-         done; for status in $(grep -lE '^NSpid:.*[[:space:]]{pid}$' /proc/[0-9]*/status); do \
-         echo 1 >${{status%status}}make-it-fail; done"
-    );
-    cluster.sh(1, &line).map(drop)
+         done && echo 1 >/proc/$(pgrep -u user -x dash)/make-it-fail"
+    )
 }
