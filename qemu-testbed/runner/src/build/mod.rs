@@ -6,21 +6,24 @@ mod packages;
 mod programs;
 pub(crate) mod tools;
 
+use std::fs::File;
 use std::path::PathBuf;
 use std::thread;
 
 use anyhow::{anyhow, Context, Result};
+use holon_packages::contents;
 use module::Variant;
 pub(crate) use programs::compiler;
 
 use crate::host::{self, Consent};
 use crate::image::disk::{self, Image};
-use crate::place;
+use crate::image::root;
+use crate::place::{self, Key};
 
 /// The guests' image, made if it is not there, and the packages to install in them.
 pub(crate) fn all(consent: Consent) -> Result<(Image, Vec<PathBuf>)> {
     host::prepare(consent)?;
-    let _lock = place::lock("build")?;
+    let _lock = lock()?;
     // Unpacking the image and linking the module each keep one processor busy.
     let (guest_side, host_side) = thread::scope(|scope| {
         let host_side = scope.spawn(host_side);
@@ -32,6 +35,20 @@ pub(crate) fn all(consent: Consent) -> Result<(Image, Vec<PathBuf>)> {
     let guest = packages::of_guest(&module, &image.root.kernel, &programs);
     packages::pack(&guest, &packages_dir().join(GUEST))?;
     Ok((image, last()?))
+}
+
+/// Keeps other runs out of this checkout's `target`.
+fn lock() -> Result<File> {
+    let repo = Key::default().add(place::repo().as_os_str().as_encoded_bytes()).finish();
+    place::lock(&format!("build-{repo}"))
+}
+
+/// The three packages as users get them, with the module's source for DKMS.
+pub(crate) fn for_users() -> Result<Vec<PathBuf>> {
+    let _lock = lock()?;
+    let objects = module::objects(&root::ensure()?)?;
+    let source = contents::for_users(&place::repo(), &tools::build()?, &objects);
+    packages::pack(&source, &packages_dir().join("users"))
 }
 
 /// What needs the guests' root.
@@ -51,7 +68,7 @@ fn host_side() -> Result<Vec<(String, PathBuf)>> {
 
 /// The module with its self-tests, for the one scenario that wants it.
 pub(crate) fn selftest_module() -> Result<PathBuf> {
-    let _lock = place::lock("build")?;
+    let _lock = lock()?;
     module::build(&disk::ensure()?.root, Variant::SelfTest)
 }
 

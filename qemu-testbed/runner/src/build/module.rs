@@ -25,6 +25,9 @@ const SOURCES: &[&str] =
 const KEPT: &str = "module-";
 const KEPT_MOST: usize = 8;
 const MODULE: &str = "holon.ko";
+/// The Rust part alone, named by the padding of functions in Debian's kernels.
+const OBJECTS: &str = "rust";
+const OBJECT: &str = "holon_rust-16.o";
 
 /// Which module.
 #[derive(Clone, Copy, Debug)]
@@ -64,19 +67,27 @@ impl Variant {
 pub(crate) fn build(root: &Root, variant: Variant) -> Result<PathBuf> {
     let key = key_of(root, variant)?;
     let kept = place::cache()?.join(format!("{KEPT}{key}"));
+    let _lock = place::lock(&format!("making-{KEPT}{key}"))?;
     if !kept.exists() {
         prune()?;
         let out = place::repo().join("target/module").join(&root.kernel);
         make(root, variant, &out)?;
         ensure!(key == key_of(root, variant)?, "the module's sources changed while it was built");
         let part = kept.with_extension("part");
-        fs::create_dir_all(&part)?;
-        fs::copy(out.join(variant.dir()).join(MODULE), part.join(MODULE))?;
+        let made = out.join(variant.dir());
+        fs::create_dir_all(part.join(OBJECTS))?;
+        fs::copy(made.join(MODULE), part.join(MODULE))?;
+        fs::copy(made.join("holon_rust.o"), part.join(OBJECTS).join(OBJECT))?;
         fs::rename(&part, &kept)?;
     }
     // Those that were used least recently go first.
     File::open(&kept)?.set_modified(SystemTime::now())?;
     Ok(kept.join(MODULE))
+}
+
+/// The folder with the Rust part, as `holon-dkms` has it. The host needs no source of Rust for it.
+pub(crate) fn objects(root: &Root) -> Result<PathBuf> {
+    Ok(build(root, Variant::Shipped)?.with_file_name(OBJECTS))
 }
 
 /// Sources, how they are built, and what with: every package of the root with its version.

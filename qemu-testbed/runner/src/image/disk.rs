@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{bail, Context, Result};
+use serde::{Deserialize, Serialize};
 
 use super::{initramfs, root};
 use crate::build::compiler;
@@ -18,7 +19,7 @@ const VERSION: &str = "3";
 const DISK_GB: u32 = 8;
 
 /// What QEMU needs to boot a guest.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Image {
     /// The folder with all of it.
     pub dir: PathBuf,
@@ -60,7 +61,15 @@ pub(crate) fn ssh_key() -> Result<PathBuf> {
 
 /// The image of the present recipe, made if it is not there.
 pub(crate) fn ensure() -> Result<Image> {
-    let root = super::chosen_root()?;
+    ensure_of(super::chosen_root()?, index_module)
+}
+
+/// The same of a plain machine.
+pub(crate) fn ensure_plain() -> Result<Image> {
+    ensure_of(root::ensure_plain()?, |_| Ok(()))
+}
+
+fn ensure_of(root: root::Root, prepare: fn(&root::Root) -> Result<()>) -> Result<Image> {
     let public_key = ssh_key()?.with_extension("pub");
     let recipe = place::recipe();
     let mut key = Key::default();
@@ -71,6 +80,8 @@ pub(crate) fn ensure() -> Result<Image> {
     let image = Image { dir, key, root };
     let _lock = place::lock("image")?;
     if !image.dir.exists() {
+        host::require_root("making the guest's disk")?;
+        prepare(&image.root)?;
         make(&image)?;
     }
     Ok(image)
@@ -89,7 +100,6 @@ pub(crate) fn discard() -> Result<()> {
 }
 
 fn make(image: &Image) -> Result<()> {
-    host::require_root("making the guest's disk")?;
     let step = Step::start("make the guest's disk and initramfs (once)");
     let root = &image.root.path;
     let half_made = image.dir.with_extension("part");
@@ -116,7 +126,6 @@ fn make(image: &Image) -> Result<()> {
         fs::write(root.join(stamp), "")?;
     }
 
-    index_module(&image.root)?;
     add_user(root)?;
 
     let boot = root.join("boot");

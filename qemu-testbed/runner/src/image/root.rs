@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{bail, Context, Result};
+use serde::{Deserialize, Serialize};
 
 use super::mirror;
 use crate::place::{self, Key};
@@ -15,7 +16,7 @@ use crate::{host, process};
 const VERSION: &str = "1";
 
 /// A finished root.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Root {
     /// Its folder.
     pub path: PathBuf,
@@ -25,47 +26,66 @@ pub(crate) struct Root {
     pub kernel: String,
 }
 
+/// The folder with `packages.txt` and `customize.sh` of machines that know nothing of Holon.
+fn plain_recipe() -> PathBuf {
+    place::recipe().join("plain")
+}
+
 /// The root of the present recipe, made if it is not there.
 pub(crate) fn ensure() -> Result<Root> {
-    let key = key()?;
+    ensure_of(&place::recipe())
+}
+
+/// The same of a plain machine with the standard kernel.
+pub(crate) fn ensure_plain() -> Result<Root> {
+    ensure_of(&plain_recipe())
+}
+
+fn ensure_of(own: &Path) -> Result<Root> {
+    let key = key(own)?;
     let path = place::cache()?.join(format!("root-{key}"));
-    let _lock = place::lock("root")?;
+    let _lock = place::lock(&format!("root-{key}"))?;
     if !path.exists() {
-        make(&path)?;
+        make(own, &path)?;
     }
     let kernel = kernel(&path)?;
     Ok(Root { path, key, kernel })
 }
 
-/// Removes the root of the present recipe.
+/// Removes the roots of the present recipe.
 pub(crate) fn discard() -> Result<()> {
-    let path = place::cache()?.join(format!("root-{}", key()?));
-    let _lock = place::lock("root")?;
-    remove(&path)
+    for own in [place::recipe(), plain_recipe()] {
+        let name = format!("root-{}", key(&own)?);
+        let _lock = place::lock(&name)?;
+        remove(&place::cache()?.join(name))?;
+    }
+    Ok(())
 }
 
-fn key() -> Result<String> {
+fn key(own: &Path) -> Result<String> {
     let recipe = place::recipe();
     let mut key = Key::default();
     key.add(VERSION);
-    for name in ["suites.txt", "packages.txt", "packages-backports.txt", "sources.txt"] {
+    for name in ["suites.txt", "packages-backports.txt", "sources.txt", "common.sh"] {
         key.add_tree(&recipe.join(name))?;
     }
-    Ok(key.add_tree(&recipe.join("customize.sh"))?.finish())
+    Ok(key.add_tree(&own.join("packages.txt"))?.add_tree(&own.join("customize.sh"))?.finish())
 }
 
-fn make(path: &Path) -> Result<()> {
+fn make(own: &Path, path: &Path) -> Result<()> {
     host::require_root("making the guest root")?;
     let step = Step::start("make the guest root from packages (once)");
     let recipe = place::recipe();
     let suites = words(&recipe.join("suites.txt"))?;
     let Some(release) = suites.first() else { bail!("suites.txt names no suite") };
-    let packages = words(&recipe.join("packages.txt"))?;
+    let packages = words(&own.join("packages.txt"))?;
     let half_made = path.with_extension("part");
     remove(&half_made)?;
 
-    let mut command = Command::new("mmdebstrap");
+    // What it mounts of the host must not stay in a half-made root, which the next run removes.
+    let mut command = Command::new("unshare");
     command
+        .args(["--mount", "--propagation", "private", "mmdebstrap"])
         .args(["--quiet", "--variant=minbase", "--mode=root", "--components=main"])
         .arg("--aptopt=Acquire::Retries \"3\"")
         .args(
@@ -75,7 +95,7 @@ fn make(path: &Path) -> Result<()> {
         .arg(format!("--include={}", packages.join(",")))
         .arg(format!(
             "--customize-hook={} \"$1\" {}",
-            process::quote(&recipe.join("customize.sh").to_string_lossy()),
+            process::quote(&own.join("customize.sh").to_string_lossy()),
             process::quote(&recipe.to_string_lossy())
         ))
         .args([release.as_str()])

@@ -8,6 +8,7 @@ use anyhow::{bail, Context, Result};
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
+use crate::image::disk::Image;
 use crate::place::Key;
 use crate::switch::{Faults, LinkReport};
 
@@ -39,6 +40,8 @@ pub(crate) struct Config {
     pub seed: u64,
     /// The host's port of each node's sshd.
     pub ssh_ports: Vec<u16>,
+    /// What the nodes boot.
+    pub image: Image,
     /// The template's folder.
     pub template: PathBuf,
     /// Whether nodes run Holon's daemon, and so form a cluster.

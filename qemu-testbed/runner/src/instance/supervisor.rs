@@ -15,7 +15,6 @@ use serde_json::json;
 use super::control::{
     Answer, Boot, Config, NodeState, Request, Status, WIDE_CPUS, WIDE_MEMORY_NODES,
 };
-use crate::image::disk::{self, Image};
 use crate::image::template::Template;
 use crate::node::qemu::{self, Cluster, Guest, Memory};
 use crate::node::qmp::Qmp;
@@ -27,7 +26,6 @@ type Call = (Request, Sender<Answer>);
 /// Everything of a running instance.
 struct Supervisor {
     config: Config,
-    image: Image,
     switch: Switch,
     nodes: Vec<Option<Child>>,
     paused: Vec<bool>,
@@ -50,9 +48,8 @@ pub(crate) fn run(dir: &Path) -> Result<()> {
 
     let nodes = (0..config.nodes).map(|_| None).collect();
     let paused = vec![false; config.nodes];
-    let image = disk::ensure()?;
     let template = Template { dir: config.template.clone() }.hold()?;
-    let mut supervisor = Supervisor { config, image, switch, nodes, paused, _template: template };
+    let mut supervisor = Supervisor { config, switch, nodes, paused, _template: template };
     supervisor.serve(&inbox);
     supervisor.clean();
     Ok(())
@@ -115,7 +112,7 @@ impl Supervisor {
             qemu::overlay(&template.disk(), "qcow2", &disk)?;
         }
         let guest = Guest {
-            image: self.image.clone(),
+            image: self.config.image.clone(),
             node,
             mem_mb: if is_wide { self.config.wide_mem_mb } else { self.config.mem_mb },
             cpus: if is_wide { WIDE_CPUS } else { self.config.cpus },

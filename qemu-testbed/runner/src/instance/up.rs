@@ -9,7 +9,6 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, Context, Result};
-use clap::ValueEnum;
 use rustix::process::{setsid, Pid, Signal};
 
 use super::client::Instance;
@@ -41,8 +40,10 @@ pub(crate) enum Payload {
     Holon,
     /// Holon as it was last built.
     LastBuild,
-    /// Nothing: a plain Debian.
+    /// Nothing.
     Bare,
+    /// Nothing, and they are Debian as users have it: the standard kernel, DKMS, no Rust.
+    Plain,
 }
 
 /// The debug kernel keeps an eighth for itself and more for each processor, and there are fewer
@@ -84,6 +85,7 @@ pub(crate) fn up(
         Payload::Holon => build::all(Consent::Ask)?,
         Payload::LastBuild => (image::prepare(Consent::Ask)?, build::last()?),
         Payload::Bare => (image::prepare(Consent::Ask)?, Vec::new()),
+        Payload::Plain => (image::disk::ensure_plain()?, Vec::new()),
     };
     let shape = template::Shape { mem_mb: size.mem_mb, cpus: size.cpus };
     let template = template::with_packages(&image, shape, &packages)?;
@@ -100,6 +102,7 @@ pub(crate) fn up(
         wide_mem_mb: wide_mem_mb(size.mem_mb),
         seed,
         ssh_ports,
+        image,
         template: template.dir,
         has_holond: packages.iter().any(|package| is_holond(package)),
         encryption,
@@ -156,8 +159,7 @@ fn supervise(config: &Config) -> Result<Instance> {
     let log = File::create(&log_path)?;
     // By this name, for a rebuild may have replaced the file that we were started from.
     let mut command = Command::new("/proc/self/exe");
-    let kernel = image::kernel().to_possible_value().context("a kernel without a name")?;
-    command.arg("--dir").arg(&config.dir).args(["--kernel", kernel.get_name(), "supervise"]);
+    command.arg("--dir").arg(&config.dir).arg("supervise");
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
     let session = || setsid().map(drop).map_err(Into::into);
     // SAFETY: between fork and exec the closure only makes one system call.

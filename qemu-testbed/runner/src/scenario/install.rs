@@ -1,50 +1,61 @@
 //! Holon comes to machines that know nothing of it, by its packages alone, and leaves them.
 
-use anyhow::{ensure, Context, Result};
+use std::path::PathBuf;
+use std::thread;
 
-use super::cluster::{Cluster, SOON};
+use anyhow::{anyhow, ensure, Context, Result};
+
+use super::cluster::{eventually, Cluster, SOON};
 use crate::build;
+use crate::instance::control::Boot;
+use crate::instance::ready;
+use crate::ui::Step;
 
-/// Where an administrator has put the packages.
+/// Where an administrator has put the packages, and those of a newer kernel.
 const DIR: &str = "/root/packages";
+const UPGRADE: &str = "/root/upgrade";
 const TOML: &str = "/etc/holon/nodes.toml";
-/// Not for users.
-const TESTBEDS_OWN: &str = "holon-testbed";
 /// All files of the machine that may be ours, by their names.
 const FIND: &str = "find / /run -xdev \\( -name '*holon*' -o -name 'clusterctl*' \\) | sort";
 
-/// Three plain machines become a cluster as `docs/install.md` says, a process moves, and after the
-/// removal nothing of Holon is left.
+/// As the manual says: three plain machines become a cluster, a fourth is added, one gets a newer
+/// kernel, and after the removal nothing of Holon is left.
 pub(crate) fn and_remove(cluster: &mut Cluster) -> Result<()> {
-    let nodes: Vec<usize> = (1..=cluster.len()).collect();
-    let before = nodes.iter().map(|node| cluster.sh(*node, FIND)).collect::<Result<Vec<_>>>()?;
-    let keys = nodes.iter().map(|node| install(cluster, *node)).collect::<Result<Vec<_>>>()?;
-    let toml = nodes_toml(&keys);
-    for node in &nodes {
-        cluster.sh(*node, &format!("cat >{TOML} <<'END'\n{toml}END"))?;
-        cluster.sh(*node, "systemctl is-enabled holond && systemctl start holond")?;
-    }
-    for node in &nodes {
-        cluster.sees_up(*node, nodes.len())?;
-    }
-    moves(cluster)?;
-    for (node, before) in nodes.iter().zip(&before) {
-        remove(cluster, *node).with_context(|| format!("removal from node{node}"))?;
-        let after = cluster.sh(*node, FIND)?;
-        ensure!(after == *before, "node{node} had {before:?}, and now has {after:?}");
-    }
-    Ok(())
+    let packages = build::for_users()?;
+    let step = Step::start("install the packages; DKMS builds the module on each machine");
+    let keys = on_all(cluster, |node| install(cluster, node, &packages))?;
+    step.done();
+    join(cluster, &keys[..3], &[1, 2, 3])?;
+    let job = cluster.run(1, "-- sleep 100000")?;
+    let id = cluster.find(1, job, "sleep")?;
+    cluster.migrate(&id, 2)?;
+
+    join(cluster, &keys, &[4, 1, 2, 3])?;
+    cluster.migrate(&id, 4)?;
+
+    let step = Step::start("upgrade the kernel of node4, and reboot it");
+    upgrade_kernel(cluster, 4)?;
+    step.done();
+    ensure!(cluster.alive(1, &id)?.node != "node4", "{id} is still shown on node4");
+    let said = cluster.sh(1, &format!("! clusterctl migrate {id} --to node4 2>&1"))?;
+    ensure!(said.contains("kernel"), "a move to another kernel is not refused by name: {said}");
+    cluster.sh(3, &format!("clusterctl job kill {job}"))?;
+    cluster.ended(1, job, SOON)?;
+    on_all(cluster, |node| remove(cluster, node)).map(drop)
+}
+
+fn on_all<T: Send>(cluster: &Cluster, work: impl Fn(usize) -> Result<T> + Sync) -> Result<Vec<T>> {
+    let work = |node| work(node).with_context(|| format!("node{node}"));
+    thread::scope(|scope| {
+        let all: Vec<_> = (1..=cluster.len()).map(|node| scope.spawn(move || work(node))).collect();
+        all.into_iter().map(|one| one.join().map_err(|_| anyhow!("a thread panicked"))?).collect()
+    })
 }
 
 /// Installs the packages and gives the line with the node's key.
-fn install(cluster: &Cluster, node: usize) -> Result<String> {
-    cluster.sh(node, &format!("mkdir -p {DIR}"))?;
-    for package in build::last()? {
-        let name = package.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        if !name.starts_with(TESTBEDS_OWN) {
-            cluster.push(node, &package, DIR)?;
-        }
-    }
+fn install(cluster: &Cluster, node: usize, packages: &[PathBuf]) -> Result<String> {
+    cluster.sh(node, &format!("! command -v rustc && mkdir {DIR}"))?;
+    packages.iter().try_for_each(|package| cluster.push(node, package, DIR))?;
     cluster.sh(node, &format!("cd {DIR} && apt-get install -y ./*.deb && rm -r {DIR}"))?;
     cluster.sh(node, "usermod -aG holon user")?;
     // Without a list of nodes it does not even try.
@@ -52,23 +63,58 @@ fn install(cluster: &Cluster, node: usize) -> Result<String> {
     cluster.sh(node, "holond key")
 }
 
+/// Gives the nodes a list with these keys, and starts their daemons in this order.
+fn join(cluster: &Cluster, keys: &[String], order: &[usize]) -> Result<()> {
+    let toml = nodes_toml(keys);
+    for node in order {
+        cluster.sh(*node, &format!("cat >{TOML} <<'END' && holond check\n{toml}END"))?;
+    }
+    for node in order {
+        cluster.sh(*node, "systemctl is-enabled holond && systemctl restart holond")?;
+    }
+    order.iter().try_for_each(|node| is_well(cluster, *node, order.len()))
+}
+
+fn is_well(cluster: &Cluster, node: usize, members: usize) -> Result<()> {
+    eventually(&format!("node{node}'s status to name nothing wrong"), 5 * SOON, || {
+        Ok(cluster.capture(node, "clusterctl status")?.status.success().then_some(()))
+    })
+    .or_else(|_| cluster.sh(node, "clusterctl status").map(drop))?;
+    cluster.sees_up(node, members)
+}
+
+/// The node comes back by itself, with a module that nobody asked for.
+fn upgrade_kernel(cluster: &mut Cluster, node: usize) -> Result<()> {
+    let new = cluster.sh(node, &format!("cat {UPGRADE}/release"))?;
+    ensure!(cluster.sh(node, "uname -r")? != new, "node{node} runs {new} already");
+    cluster.sh(node, &format!("apt-get install -y --no-install-recommends {UPGRADE}/*.deb"))?;
+    // QEMU would boot the kernel that it was given: guests have no boot loader.
+    let load = format!(
+        "kexec -l /boot/vmlinuz-{new} --initrd=/boot/initrd.img-{new} \
+         --append=\"$(cat /proc/cmdline) testbed.node={node}\""
+    );
+    cluster.sh(node, &load)?;
+    // Its connection may go before its status has come.
+    cluster.capture(node, "systemctl kexec")?;
+    let console = cluster.instance().config.file(node, "serial.log");
+    eventually(&format!("Linux {new} to boot"), 10 * SOON, || {
+        let said = String::from_utf8_lossy(&std::fs::read(&console)?).into_owned();
+        Ok(said.contains(&format!("Linux version {new}")).then_some(()))
+    })?;
+    ready::one(cluster.instance(), node, Boot::Cold)?;
+    cluster.sh(node, "systemctl is-system-running --wait; test -e /sys/module/holon")?;
+    (1..=cluster.len()).try_for_each(|node| cluster.sees_up(node, cluster.len()))
+}
+
 fn nodes_toml(keys: &[String]) -> String {
     // Emulated guests are slow.
-    let mut toml = "[holon]\ntimescale = 4\n".to_owned();
+    let mut toml = "[holon]\ntimescale = 4\nshutdown_drain_s = 600\n".to_owned();
     for (slot, key) in keys.iter().enumerate() {
         let n = slot + 1;
         toml += &format!("\n[[node]]\nslot = {slot}\nname = \"node{n}\"\n");
         toml += &format!("addr = \"10.77.0.{n}\"\n{key}\n");
     }
     toml
-}
-
-fn moves(cluster: &Cluster) -> Result<()> {
-    let job = cluster.run(1, "-- sleep 1000")?;
-    let id = cluster.find(1, job, "sleep")?;
-    cluster.migrate(&id, 2)?;
-    cluster.sh(3, &format!("clusterctl job kill {job}"))?;
-    cluster.ended(1, job, SOON)
 }
 
 fn remove(cluster: &Cluster, node: usize) -> Result<()> {
@@ -80,7 +126,10 @@ fn remove(cluster: &Cluster, node: usize) -> Result<()> {
     cluster.sh(node, "! test -e /sys/module/holon && ! systemctl cat holond 2>/dev/null")?;
     // What an administrator wrote, and what jobs did, outlives a removal.
     cluster.sh(node, &format!("test -s {TOML} && test -d /var/lib/holon"))?;
-    cluster.sh(node, "apt-get purge -y holond clusterctl 'holon-modules-*'").map(drop)
+    cluster.sh(node, "apt-get purge -y holond clusterctl holon-dkms")?;
+    let left = cluster.sh(node, FIND)?;
+    ensure!(left.is_empty(), "these files are left: {left}");
+    Ok(())
 }
 
 #[cfg(test)]

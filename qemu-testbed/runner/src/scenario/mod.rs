@@ -71,7 +71,7 @@ pub(crate) const SEALED: &[Scenario] =
 pub(crate) const WIDE: &[Scenario] = &[long("pressure", pressure::build)];
 
 /// Those of machines that have no Holon when they begin, and none when they end.
-pub(crate) const BARE: &[Scenario] = &[long("install", install::and_remove)];
+pub(crate) const PLAIN: &[Scenario] = &[long("install", install::and_remove)];
 
 /// Those of a cluster in clear, in the order in which they share it.
 pub(crate) fn in_clear() -> impl Iterator<Item = &'static Scenario> {

@@ -15,13 +15,13 @@ use crate::image::{self, Kernel};
 use crate::instance::control::Encryption;
 use crate::instance::up::{self, Payload, Size};
 use crate::scenario::cluster::Cluster;
-use crate::scenario::{self, checks, Scenario, BARE, SEALED, WIDE};
+use crate::scenario::{self, checks, Scenario, PLAIN, SEALED, WIDE};
 use crate::ui;
 
 /// No scenario takes longer; one that does hangs. Its guests' power is cut, which ends it.
 const SCENARIO_MAX: Duration = Duration::from_secs(20 * 60);
-/// The debug kernel is several times slower.
-const SCENARIO_MAX_DEBUG: Duration = Duration::from_secs(60 * 60);
+/// For the debug kernel, which is several times slower, and for guests that compile the module.
+const SCENARIO_MAX_SLOW: Duration = Duration::from_secs(90 * 60);
 /// Between two looks at the clock.
 const LOOK: Duration = Duration::from_secs(1);
 const SIZE: Size = Size { nodes: 3, mem_mb: 768, cpus: 2, wide: None };
@@ -30,7 +30,7 @@ const SEED: u64 = 1;
 const CLEAN: &str = "guests-clean";
 
 fn all() -> impl Iterator<Item = &'static Scenario> {
-    scenario::in_clear().chain(WIDE).chain(SEALED).chain(BARE)
+    scenario::in_clear().chain(WIDE).chain(SEALED).chain(PLAIN)
 }
 
 /// All names.
@@ -57,8 +57,9 @@ pub(super) fn run(tally: &mut Tally, dir: &Path, wanted: impl Fn(&str) -> bool) 
     let sealed = SEALED.iter().filter(|scenario| wanted(scenario.name));
     let encryption = Encryption::Wireguard;
     run_group(tally, dir, sealed, Kind { encryption, ..kind }, &mut round)?;
-    let bare = BARE.iter().filter(|scenario| wanted(scenario.name));
-    run_group(tally, dir, bare, Kind { payload: Payload::Bare, ..kind }, &mut round)
+    let plain = PLAIN.iter().filter(|scenario| wanted(scenario.name));
+    let size = Size { nodes: 4, mem_mb: 1536, ..SIZE };
+    run_group(tally, dir, plain, Kind { size, payload: Payload::Plain, ..kind }, &mut round)
 }
 
 /// A kind of cluster.
@@ -97,7 +98,7 @@ fn run_group(
         let mut failed = false;
         while let Some(scenario) = left.next_if(|_| !failed) {
             let started = Instant::now();
-            let result = watched(dir, &mut cluster, scenario);
+            let result = watched(dir, &mut cluster, scenario, payload);
             failed = result.is_err();
             tally.note(scenario.name, started, result);
         }
@@ -105,7 +106,7 @@ fn run_group(
             let started = Instant::now();
             let clean = match payload {
                 // Nothing of Holon is left that could be looked at.
-                Payload::Bare => checks::consoles(&mut cluster),
+                Payload::Plain => checks::consoles(&mut cluster),
                 _ => checks::clean(&mut cluster),
             };
             failed = clean.is_err();
@@ -121,13 +122,11 @@ fn run_group(
 }
 
 /// Runs a scenario, and cuts all power if it does not end.
-fn watched(dir: &Path, cluster: &mut Cluster, scenario: &Scenario) -> Result<()> {
+fn watched(dir: &Path, cluster: &mut Cluster, scenario: &Scenario, payload: Payload) -> Result<()> {
     let (end, ended) = mpsc::channel::<()>();
     let place = dir.to_owned();
-    let most = match image::kernel() {
-        Kernel::Stock => SCENARIO_MAX,
-        Kernel::Debug => SCENARIO_MAX_DEBUG,
-    };
+    let is_slow = image::kernel() == Kernel::Debug || payload == Payload::Plain;
+    let most = if is_slow { SCENARIO_MAX_SLOW } else { SCENARIO_MAX };
     let watch = thread::spawn(move || {
         let mut watch = Stopwatch::start();
         let mut late = false;
