@@ -80,6 +80,12 @@ impl<K: Ord + Copy, V> Table<K, V> {
         rest.iter().map(|(key, value)| (*key, value))
     }
 
+    /// The last key below one.
+    pub fn before(&self, key: K) -> Option<K> {
+        let end = self.entries.partition_point(|(other, _)| *other < key);
+        self.entries.get(end.checked_sub(1)?).map(|(key, _)| *key)
+    }
+
     /// All entries in order, to change.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (K, &mut V)> {
         self.entries.iter_mut().map(|(key, value)| (*key, value))
@@ -112,5 +118,6 @@ mod tests {
         assert_eq!(after(10), [20, 30], "one that is there");
         assert_eq!(after(15), [20, 30], "one that has gone");
         assert!(after(30).is_empty());
+        assert_eq!([10, 20, 31].map(|key| table.before(key)), [None, Some(10), Some(30)]);
     }
 }

@@ -3,7 +3,8 @@
 //! Purpose: when a process has moved, its pages follow: on a fault, and in the background. This
 //! crate decides what to ask for, how often, what an answer means and when all is over. It decides
 //! the same about pages that go because memory is short ([`rswap`]): also which of them go
-//! ([`cold`]), and which come back ahead of a fault ([`prefetch`]).
+//! ([`cold`]), and which come back ahead of a fault ([`prefetch`]). And it has the rules for
+//! copies of another node's files ([`tree`]).
 //!
 //! After a move:
 //!
@@ -41,4 +42,5 @@ pub mod source;
 pub mod stream;
 pub mod tag;
 pub mod target;
+pub mod tree;
 pub mod whole;

@@ -3,7 +3,7 @@
 use core::fmt;
 
 #[cfg(doc)]
-use super::{file, migrate, page, rswap, space, surrogate};
+use super::{file, migrate, page, rswap, space, surrogate, tree};
 use crate::event::Class;
 
 /// What a reliable message is. A number that this node does not know is delivered all the same, and
@@ -112,6 +112,15 @@ kinds! {
     /// A page, or why there is none: [`page::PageData`] and the page's content. In class `Fault` if
     /// somebody waits; see [`crate::page`].
     0x0701 PAGE_DATA: Bulk,
+
+    /// A call for a job's home: [`tree::Request`].
+    0x0801 TREE_REQUEST: Control,
+    /// Its result: [`tree::Reply`]. Pages go in class `Bulk` while no recall is under way.
+    0x0802 TREE_REPLY: Control,
+    /// Copies end: [`tree::Recall`].
+    0x0803 TREE_RECALL: Control,
+    /// They have ended: [`tree::Receipt`].
+    0x0804 TREE_RECEIPT: Control,
 }
 
 impl Kind {

@@ -16,6 +16,7 @@ mod process;
 pub mod rswap;
 pub mod space;
 pub mod surrogate;
+pub mod tree;
 
 pub use kind::Kind;
 

@@ -10,9 +10,11 @@ use netproto::msg::page::{HeldPage, PageData, PageGet, PageStatus};
 use netproto::msg::rswap::{self, Batch, HandBack, HandBackReason, Limit, Offer, SwapGet};
 use netproto::msg::space::Done;
 use netproto::msg::surrogate::{Continued, Exited, ExitedAck, Signal, Stopped};
+use netproto::msg::tree;
 use netproto::page::Addresses;
 use netproto::piece::{self, Part, Piece, Subject};
 use netproto::{GlobalPid, Incarnation, Kind, RequestId, Slot};
+use zerocopy::IntoBytes;
 
 use crate::plain::{HELD, HELLO, PAGE_GET, PIECE, STATUS, SWAP_GET};
 
@@ -37,7 +39,38 @@ pub(crate) fn read(kind: u16, bytes: &[u8]) -> Read {
         3 => surrogate(Kind(kind), bytes),
         5 => file(Kind(kind), bytes),
         6 => swap(Kind(kind), bytes),
+        8 => tree(Kind(kind), bytes),
         _ => other(kind, bytes),
+    }
+}
+
+fn tree(kind: Kind, bytes: &[u8]) -> Read {
+    match kind {
+        Kind::TREE_REQUEST => {
+            let tree::Request { head: it, groups, name, data } =
+                tree::Request::decode(bytes).ok()?;
+            let mut values =
+                [it.request, it.view, it.handle, it.open, it.caps].map(u64::from).to_vec();
+            values.extend([it.uid, it.room].map(u64::from));
+            values.extend([it.op.into(), groups.len() as u64, name.len() as u64]);
+            Some((values, [it.as_bytes(), groups.as_bytes(), name, data].concat()))
+        }
+        Kind::TREE_REPLY => {
+            let (it, data) = tree::Reply::decode(bytes).ok()?;
+            let mut values = vec![it.request.get(), it.recalls.get(), long(it.result.get())];
+            values.extend([it.handle, it.attr.size].map(u64::from));
+            values.extend([it.attr.mode, it.attr.flags].map(u64::from));
+            Some((values, [it.as_bytes(), data].concat()))
+        }
+        Kind::TREE_RECALL => {
+            let it = tree::Recall::decode(bytes).ok()?;
+            let values = [it.number, it.view, it.handle, it.flags].map(u64::from);
+            Some((values.to_vec(), it.as_bytes().to_vec()))
+        }
+        _ => {
+            let it = tree::Receipt::decode(bytes).ok()?;
+            Some((vec![it.number.get()], it.as_bytes().to_vec()))
+        }
     }
 }
 

@@ -61,7 +61,11 @@ pub(crate) fn message(kind: u16, format: &Format, rng: &mut Rng) -> Vec<u8> {
             put(&mut head, 24, 4, 0);
             Vec::new()
         }
-        "request" | "reply" | "file status" => {
+        "tree request" => {
+            let len = 4 * number(&head, 100, 2) + number(&head, 102, 2) + rng.below(9);
+            noise(usize::try_from(len).expect("small"), rng)
+        }
+        "request" | "reply" | "tree reply" | "file status" => {
             let len = rng.index(90);
             noise(len, rng)
         }

@@ -100,6 +100,12 @@ fn pages(head: &[u8], rest: &[u8]) -> bool {
     items(head, rest, 1..=6, Some(1))
 }
 
+/// Groups and a name, as the head counts them, and then data.
+fn tree_request(head: &[u8], rest: &[u8]) -> bool {
+    let before = usize::try_from(4 * number(head, 100, 2) + number(head, 102, 2)).expect("small");
+    rest.get(before..).is_some_and(|data| some_data(head, data))
+}
+
 const PROCESS: [Field; 2] = [field(0, 4, Any), field(4, 4, Any)];
 const BATCH_COUNT: Field = field(16, 2, From(1, 32));
 const BATCH_ASKS: &[Field] =
@@ -263,6 +269,47 @@ pub(crate) const MESSAGES: &[(u16, Format)] = &[
         &[field(0, 8, Any), field(8, 4, Any), field(12, 4, Zero)],
         nothing,
     ),
+    message(
+        0x0801,
+        "tree request",
+        104,
+        &[
+            field(0, 8, Any),
+            field(8, 8, Any),
+            field(16, 8, Any),
+            field(32, 8, Any),
+            field(72, 8, Any),
+            field(80, 4, Any),
+            field(92, 4, From(0, 60 * 1024)),
+            field(96, 2, Any),
+            field(100, 2, From(0, 512)),
+            field(102, 2, From(0, 255)),
+        ],
+        tree_request,
+    ),
+    message(
+        0x0802,
+        "tree reply",
+        180,
+        &[
+            field(0, 8, Any),
+            field(16, 8, Any),
+            field(24, 8, Signed(-511, i64::MAX)),
+            field(40, 8, Any),
+            field(64, 8, Any),
+            field(144, 4, Any),
+            field(176, 4, Any),
+        ],
+        some_data,
+    ),
+    message(
+        0x0803,
+        "recall",
+        32,
+        &[field(0, 8, Any), field(8, 8, Any), field(16, 8, Any), field(24, 8, Bits(3))],
+        nothing,
+    ),
+    message(0x0804, "receipt", 8, NUMBER, nothing),
     message(0x0601, "reserve", 16, LIMIT, nothing),
     message(0x0602, "grant", 16, LIMIT, nothing),
     message(0x0603, "store", 24, BATCH_ASKS, store),

@@ -1,0 +1,280 @@
+//! The file tree: calls that a job's home carries out, and the end of copies that it has lent.
+//!
+//! A *view* is one job's tree on one node. Its *handles* name files of the home, its *opens* open
+//! files there; both mean nothing in another view.
+
+mod op;
+
+use zerocopy::little_endian::{I64, U16, U32, U64};
+use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
+
+pub use op::{lock, open, transfer, Op};
+
+use super::{exact, split};
+use crate::error::DecodeError;
+use crate::limits::CHUNK_LEN_MAX;
+
+/// Supplementary groups that a request can name.
+pub const GROUPS_MAX: usize = 512;
+/// Bytes of a name in a directory, or of an extended attribute.
+pub const NAME_LEN_MAX: usize = 255;
+/// In place of a user: the node's kernel asks, for the job or for who opened the file.
+pub const NO_USER: u32 = u32::MAX;
+
+macro_rules! wire {
+    ($($item:item)*) => {$(
+        #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+        #[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
+        #[repr(C)]
+        $item
+    )*};
+}
+
+wire! {
+    /// The head of a [`Request`].
+    pub struct Head {
+        /// Names it for the reply; 0 if none is wanted.
+        pub request: U64,
+        /// The view, as the node has named it.
+        pub view: U64,
+        /// The file or directory.
+        pub handle: U64,
+        /// A second one, or 0.
+        pub other: U64,
+        /// An open of `handle`, or 0.
+        pub open: U64,
+        /// As the [`Op`] says.
+        pub args: [U64; 4],
+        /// The caller's effective capabilities.
+        pub caps: U64,
+        /// Its user for files, or [`NO_USER`].
+        pub uid: U32,
+        /// Its group for files.
+        pub gid: U32,
+        /// As the [`Op`] says.
+        pub flags: U32,
+        /// Bytes of data that the reply may have.
+        pub room: U32,
+        /// The [`Op`].
+        pub op: U16,
+        /// The caller's.
+        pub umask: U16,
+        /// How many groups follow.
+        pub groups: U16,
+        /// Bytes of the name behind them.
+        pub name_len: U16,
+    }
+
+    /// What `statx` says at home.
+    pub struct Attr {
+        /// Inode number.
+        pub ino: U64,
+        /// In bytes.
+        pub size: U64,
+        /// Of 512 bytes.
+        pub blocks: U64,
+        /// `STATX_ATTR_*`.
+        pub attributes: U64,
+        /// Which of these the file system knows.
+        pub attributes_mask: U64,
+        /// Times of access, modification, change and birth.
+        pub seconds: [I64; 4],
+        /// Their nanoseconds.
+        pub nanos: [U32; 4],
+        /// Type and permissions; 0: there are no attributes.
+        pub mode: U32,
+        /// Links.
+        pub nlink: U32,
+        /// Owner.
+        pub uid: U32,
+        /// Group.
+        pub gid: U32,
+        /// The file system's device.
+        pub dev: U32,
+        /// The device that it is.
+        pub rdev: U32,
+        /// The best length of a write.
+        pub blksize: U32,
+        /// `STATX_*`.
+        pub mask: U32,
+        /// [`Attr::GRANTED`] and the others.
+        pub flags: U32,
+    }
+
+    /// The head of an answer; data follow.
+    pub struct Reply {
+        /// What it answers.
+        pub request: U64,
+        /// Of that request.
+        pub view: U64,
+        /// The number of the last [`Recall`] that was sent before it.
+        pub recalls: U64,
+        /// Negative: an errno.
+        pub result: I64,
+        /// A second result, as the [`Op`] says.
+        pub value: U64,
+        /// A handle that the node has once more and has to forget, or 0.
+        pub handle: U64,
+        /// An open that it has to close, or 0.
+        pub open: U64,
+        /// Of `handle`, or else of the request's.
+        pub attr: Attr,
+    }
+
+    /// Copies of a file end.
+    pub struct Recall {
+        /// Counts all recalls from this home to this node.
+        pub number: U64,
+        /// Whose.
+        pub view: U64,
+        /// Which; 0: all directories, for something was mounted or unmounted.
+        pub handle: U64,
+        /// [`Recall::PAGES`], [`Recall::MOVED`].
+        pub flags: U64,
+    }
+
+    /// All recalls up to one have been obeyed.
+    pub struct Receipt {
+        /// That one.
+        pub number: U64,
+    }
+
+    /// An item of [`Op::FORGET`].
+    pub struct Forget {
+        /// Which.
+        pub handle: U64,
+        /// How often the node had got it.
+        pub count: U64,
+    }
+
+    /// An item of the answer to [`Op::LIST`]; its name follows.
+    pub struct DirEntry {
+        /// Inode number.
+        pub ino: U64,
+        /// Its position in the directory.
+        pub position: I64,
+        /// `DT_*`.
+        pub kind: u8,
+        /// Bytes of the name.
+        pub name_len: u8,
+    }
+}
+
+/// A call. Node to home.
+#[derive(Debug, Clone, Copy)]
+pub struct Request<'a> {
+    /// Its numbers.
+    pub head: &'a Head,
+    /// The caller's supplementary groups.
+    pub groups: &'a [U32],
+    /// As the [`Op`] says.
+    pub name: &'a [u8],
+    /// As the [`Op`] says.
+    pub data: &'a [u8],
+}
+
+fn require(is_right: bool, field: &'static str) -> Result<(), DecodeError> {
+    if is_right {
+        Ok(())
+    } else {
+        Err(DecodeError::value(field))
+    }
+}
+
+impl<'a> Request<'a> {
+    /// Finds its parts. Whether they fit the operation, [`Request::is_sound`] says.
+    ///
+    /// # Errors
+    /// A part is cut off or too long.
+    pub fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
+        let (head, rest): (&Head, _) = split(bytes)?;
+        let (groups, rest) = <[U32]>::ref_from_prefix_with_elems(rest, head.groups.into())
+            .map_err(|_| DecodeError::Truncated)?;
+        let (name, data) =
+            rest.split_at_checked(head.name_len.into()).ok_or(DecodeError::Truncated)?;
+        require(groups.len() <= GROUPS_MAX, "groups")?;
+        require(name.len() <= NAME_LEN_MAX, "name")?;
+        require(usize::try_from(head.room.get()).is_ok_and(|room| room <= CHUNK_LEN_MAX), "room")?;
+        require(data.len() <= CHUNK_LEN_MAX, "data")?;
+        Ok(Self { head, groups, name, data })
+    }
+}
+
+impl Reply {
+    /// Reads head and data.
+    ///
+    /// # Errors
+    /// Wrong length, or an errno that only the kernel may see.
+    pub fn decode(bytes: &[u8]) -> Result<(&Self, &[u8]), DecodeError> {
+        let (head, data): (&Self, _) = split(bytes)?;
+        require(head.result.get() > -512, "result")?;
+        require(data.len() <= CHUNK_LEN_MAX, "data")?;
+        Ok((head, data))
+    }
+}
+
+impl Attr {
+    /// The mode does not tell who may do what.
+    pub const ACL: u32 = 1;
+    /// Its mount runs no programs.
+    pub const NOEXEC: u32 = 2;
+    /// Its file system may change without a word to the home's kernel.
+    pub const FOREIGN: u32 = 4;
+    /// The view may read it without an open.
+    pub const READABLE: u32 = 8;
+    /// The view may keep these attributes, and the file's pages or names, until a [`Recall`].
+    pub const GRANTED: u32 = 16;
+
+    /// Whether a file can have them.
+    #[must_use]
+    pub fn is_sound(&self) -> bool {
+        matches!(self.mode.get() >> 12, 0o1 | 0o2 | 0o4 | 0o6 | 0o10 | 0o12 | 0o14)
+            && i64::try_from(self.size.get()).is_ok()
+            && self.nanos.iter().all(|nanos| nanos.get() < 1_000_000_000)
+    }
+}
+
+impl Recall {
+    /// Pages of it were read.
+    pub const PAGES: u64 = 1;
+    /// It is a directory that has another path now.
+    pub const MOVED: u64 = 2;
+
+    /// Reads it.
+    ///
+    /// # Errors
+    /// Wrong length, an unknown flag.
+    pub fn decode(bytes: &[u8]) -> Result<&Self, DecodeError> {
+        let recall: &Self = exact(bytes)?;
+        require(recall.flags.get() & !(Self::PAGES | Self::MOVED) == 0, "flags")?;
+        Ok(recall)
+    }
+}
+
+impl Receipt {
+    /// Reads it.
+    ///
+    /// # Errors
+    /// Wrong length.
+    pub fn decode(bytes: &[u8]) -> Result<&Self, DecodeError> {
+        exact(bytes)
+    }
+}
+
+impl DirEntry {
+    /// With the position behind the entries of an answer: the directory ends there.
+    pub const END: u64 = 1 << 63;
+
+    /// The first of a list, its name, and the rest.
+    ///
+    /// # Errors
+    /// It is cut off, or no directory can have it.
+    pub fn decode(bytes: &[u8]) -> Result<(&Self, &[u8], &[u8]), DecodeError> {
+        let (entry, rest): (&Self, _) = split(bytes)?;
+        let (name, rest) =
+            rest.split_at_checked(entry.name_len.into()).ok_or(DecodeError::Truncated)?;
+        require(op::is_name(name) || matches!(name, b"." | b".."), "name")?;
+        require(entry.position.get() >= 0 && entry.kind < 16, "entry")?;
+        Ok((entry, name, rest))
+    }
+}

@@ -1,0 +1,250 @@
+//! The operations of the file tree, and what each may be asked with.
+
+use super::{Request, NAME_LEN_MAX};
+
+/// What a [`Request`] asks for. Its `args` are named in their order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Op(pub u16);
+
+impl Op {
+    /// Begins a view of (job). Gives the root's handle.
+    pub const MOUNT: Self = Self(1);
+    /// Ends it, with all handles and opens.
+    pub const UNMOUNT: Self = Self(2);
+    /// Nothing: any answer renews the right to use copies.
+    pub const RENEW: Self = Self(3);
+    /// Gives handles back; data: [`super::Forget`]s.
+    pub const FORGET: Self = Self(4);
+    /// Ends the wait of (request), which is answered all the same.
+    pub const CANCEL: Self = Self(5);
+    /// Gives the handle of a name.
+    pub const LOOKUP: Self = Self(6);
+    /// Gives attributes, and tells whether the caller may do what flags say as for `access`.
+    pub const ACCESS: Self = Self(7);
+    /// Opens with flags `O_*` (how: [`open`], process). Value: of a stream, a remote file.
+    pub const OPEN: Self = Self(8);
+    /// Makes and opens a file with flags `O_*` (mode); without a name as `O_TMPFILE`.
+    pub const CREATE: Self = Self(9);
+    /// Gives a handle and an open for (remote file), and its path.
+    pub const ADOPT: Self = Self(10);
+    /// Value: a remote file for the open, by which another node or the home takes it over.
+    pub const EXPORT: Self = Self(11);
+    /// Ends an open.
+    pub const CLOSE: Self = Self(12);
+    /// Reads at (offset); flags: [`transfer`].
+    pub const READ: Self = Self(13);
+    /// Writes at (offset); flags: [`transfer`]. Value: where it ended.
+    pub const WRITE: Self = Self(14);
+    /// Gives [`super::DirEntry`]s from (position) on. Value: the next one.
+    pub const LIST: Self = Self(15);
+    /// Asks to store through a shared mapping, until the next recall.
+    pub const MAP: Self = Self(16);
+    /// Gives a directory's path.
+    pub const PATH: Self = Self(17);
+    /// Makes a directory, file, pipe, socket or device (mode, device).
+    pub const MAKE: Self = Self(18);
+    /// Makes a symbolic link to the data.
+    pub const SYMLINK: Self = Self(19);
+    /// Makes a link to the other handle.
+    pub const LINK: Self = Self(20);
+    /// Removes a name; flags: 1 for a directory's. Forgets (handle, count) first.
+    pub const REMOVE: Self = Self(21);
+    /// Renames to the data in the other handle; flags: `RENAME_*`. Forgets (handle, count) first.
+    pub const RENAME: Self = Self(22);
+    /// Sets (size), by the open if there is one.
+    pub const TRUNCATE: Self = Self(23);
+    /// Sets (mode).
+    pub const CHMOD: Self = Self(24);
+    /// Sets (user, group).
+    pub const CHOWN: Self = Self(25);
+    /// Sets two times of (seconds, nanoseconds) each, as `utimensat`.
+    pub const UTIMES: Self = Self(26);
+    /// Gives a symbolic link's target.
+    pub const READLINK: Self = Self(27);
+    /// Gives an extended attribute; without a name, the names of all.
+    pub const GET_XATTR: Self = Self(28);
+    /// Sets one to the data; flags: `XATTR_*`.
+    pub const SET_XATTR: Self = Self(29);
+    /// Removes one.
+    pub const REMOVE_XATTR: Self = Self(30);
+    /// Gives the numbers of `statfs`.
+    pub const STATFS: Self = Self(31);
+    /// Writes to disk; flags: 1 for data only.
+    pub const SYNC: Self = Self(32);
+    /// As `fallocate` with flags (offset, length).
+    pub const ALLOCATE: Self = Self(33);
+    /// Finds the end, data or a hole as flags say, from (offset).
+    pub const SEEK: Self = Self(34);
+    /// Locks (owner, first byte, last byte, process); flags: [`lock`].
+    pub const LOCK: Self = Self(35);
+    /// A descriptor of (owner) is closed.
+    pub const FLUSH: Self = Self(36);
+    /// Result: 1 if the open or (owner) has a lock on the file.
+    pub const HAS_LOCK: Self = Self(37);
+}
+
+/// How [`Op::OPEN`] opens.
+pub mod open {
+    /// A file or directory.
+    pub const PLAIN: u64 = 0;
+    /// A program: nobody can write to it meanwhile.
+    pub const EXEC: u64 = 1;
+    /// What the node has opened by itself before, for reading.
+    pub const LATE: u64 = 2;
+    /// A named pipe or a device, which may wait.
+    pub const STREAM: u64 = 3;
+    /// `O_ACCMODE`, `O_APPEND`, `O_NONBLOCK`, `O_DSYNC`, `O_NOATIME`, `O_SYNC`.
+    pub const FLAGS: u32 = 3 | 0o2000 | 0o4000 | 0o10_000 | 0o1_000_000 | 0o4_000_000;
+}
+
+/// Flags of [`Op::READ`] and [`Op::WRITE`].
+pub mod transfer {
+    /// For the node's page cache.
+    pub const PAGES: u32 = 1;
+    /// At the end of the file.
+    pub const APPEND: u32 = 2;
+    /// To the disk.
+    pub const SYNC: u32 = 4;
+}
+
+/// Flags of [`Op::LOCK`].
+pub mod lock {
+    /// The bits of `F_RDLCK`, `F_WRLCK` or `F_UNLCK`.
+    pub const TYPE: u32 = 3;
+    /// As `flock`.
+    pub const WHOLE: u32 = 4;
+    /// The open owns it.
+    pub const OF_OPEN: u32 = 8;
+    /// Waits for it.
+    pub const WAIT: u32 = 16;
+    /// Only gives the one that is in the way.
+    pub const TEST: u32 = 32;
+}
+
+fn is_text(text: &[u8], len_max: usize) -> bool {
+    (1..=len_max).contains(&text.len()) && !text.contains(&0)
+}
+
+/// Whether it leads to something in a directory, and nowhere else.
+pub(super) fn is_name(name: &[u8]) -> bool {
+    is_text(name, NAME_LEN_MAX) && !name.contains(&b'/') && !matches!(name, b"." | b"..")
+}
+
+impl Request<'_> {
+    /// The operation.
+    #[must_use]
+    pub fn op(&self) -> Op {
+        Op(self.head.op.get())
+    }
+
+    /// Its numbers.
+    #[must_use]
+    pub fn args(&self) -> [u64; 4] {
+        self.head.args.map(|arg| arg.get())
+    }
+
+    /// Whether it waits for other programs, for any time.
+    #[must_use]
+    pub fn waits(&self) -> bool {
+        let [how, ..] = self.args();
+        match self.op() {
+            Op::OPEN => how == open::STREAM,
+            Op::LOCK => self.head.flags.get() & lock::WAIT != 0,
+            _ => false,
+        }
+    }
+
+    /// Whether it gives no more than names and attributes.
+    #[must_use]
+    pub fn only_looks(&self) -> bool {
+        matches!(self.op(), Op::MOUNT | Op::LOOKUP | Op::ACCESS | Op::READLINK | Op::STATFS)
+    }
+
+    /// Whether a system call could have asked so. The kernel's inner functions count on that.
+    #[must_use]
+    pub fn is_sound(&self) -> bool {
+        let Self { head, name, data, .. } = *self;
+        let ([first, second, third, _], flags) = (self.args(), head.flags.get());
+        let only = |known: u32| flags & !known == 0;
+        let is_offset = |offset: u64| i64::try_from(offset).is_ok();
+        let (has_open, has_other) = (head.open.get() != 0, head.other.get() != 0);
+        match self.op() {
+            Op::MOUNT | Op::UNMOUNT | Op::RENEW | Op::FORGET | Op::CANCEL | Op::ADOPT => true,
+            Op::PATH | Op::CHOWN | Op::UTIMES | Op::READLINK | Op::STATFS => true,
+            Op::EXPORT | Op::CLOSE | Op::MAP | Op::ALLOCATE | Op::FLUSH | Op::HAS_LOCK => has_open,
+            Op::LOOKUP => is_name(name),
+            Op::ACCESS => only(7),
+            Op::OPEN => only(open::FLAGS) && first <= open::STREAM,
+            Op::CREATE => only(open::FLAGS) && first <= 0o7777 && (name == b"" || is_name(name)),
+            Op::READ => only(transfer::PAGES) && is_offset(first),
+            Op::WRITE if flags == transfer::PAGES => is_offset(first),
+            Op::WRITE => only(transfer::APPEND | transfer::SYNC) && is_offset(first) && has_open,
+            Op::LIST | Op::TRUNCATE => is_offset(first),
+            Op::MAKE => is_name(name) && matches!(first >> 12, 0o1 | 0o2 | 0o4 | 0o6 | 0o10 | 0o14),
+            Op::SYMLINK => is_name(name) && is_text(data, 4095),
+            Op::LINK => is_name(name) && has_other,
+            Op::REMOVE => is_name(name) && only(1),
+            Op::RENAME => is_name(name) && is_name(data) && has_other && flags <= 2,
+            Op::CHMOD => first <= 0o7777,
+            Op::GET_XATTR => !name.contains(&0),
+            Op::SET_XATTR | Op::REMOVE_XATTR => is_text(name, NAME_LEN_MAX) && only(3),
+            Op::SYNC => has_open && only(1),
+            Op::SEEK => has_open && (2..=4).contains(&flags),
+            Op::LOCK => {
+                let is_known = only(63) && flags & lock::TYPE != lock::TYPE;
+                has_open && is_known && second <= third && is_offset(third)
+            }
+            _ => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Head;
+    use super::*;
+
+    fn is_sound(op: Op, flags: u32, first: u64, name: &[u8], data: &[u8]) -> bool {
+        let head = Head {
+            op: op.0.into(),
+            flags: flags.into(),
+            args: [first, 0, 0, 0].map(Into::into),
+            other: 1.into(),
+            open: 1.into(),
+            ..Head::default()
+        };
+        Request { head: &head, groups: &[], name, data }.is_sound()
+    }
+
+    #[test]
+    fn no_name_leads_out_of_its_directory() {
+        let ops = [Op::LOOKUP, Op::CREATE, Op::MAKE, Op::SYMLINK, Op::LINK, Op::REMOVE, Op::RENAME];
+        for op in ops {
+            let mode = if op == Op::MAKE { 0o40_755 } else { 0 };
+            assert!(is_sound(op, 0, mode, b"..a\xff\n", b"b"), "{op:?}");
+            for name in [&b".."[..], b".", b"/", b"a/b", b"..\0a"] {
+                assert!(!is_sound(op, 0, mode, name, b"b"), "{op:?} {name:?}");
+                assert!(!is_sound(Op::RENAME, 0, 0, b"a", name), "{name:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn what_no_system_call_passes_on_is_refused() {
+        assert!(is_sound(Op::OPEN, 2, open::PLAIN, b"", b""));
+        let wrong = [
+            (Op::OPEN, 0o10_000_000, open::PLAIN),
+            (Op::OPEN, 0, 4),
+            (Op::TRUNCATE, 0, 1 << 63),
+            (Op::CHMOD, 0, 0o40_000),
+            (Op::MAKE, 0, 0o120_777),
+            (Op::RENAME, 3, 0),
+            (Op::LOCK, lock::TYPE, 0),
+            (Op::WRITE, transfer::PAGES | transfer::APPEND, 0),
+            (Op(0), 0, 0),
+        ];
+        for (op, flags, first) in wrong {
+            assert!(!is_sound(op, flags, first, b"a", b"b"), "{op:?} {flags} {first}");
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! All names of a directory. What is not among them does not exist, and nobody has to be asked:
+//! most of what a compiler looks for is missing.
+
+use alloc::collections::TryReserveError;
+use alloc::vec::Vec;
+
+use netproto::msg::tree::DirEntry;
+use netproto::wire::checksum;
+
+/// Bytes of one at most; larger directories are asked about name by name.
+pub const LEN_MAX: usize = 2 << 20;
+
+/// Entries of a directory, as the home has sent them.
+#[derive(Debug)]
+pub struct Listing {
+    entries: Vec<u8>,
+    /// Sorted. Two names with one hash cost a question, no more.
+    hashes: Vec<u32>,
+    end: i64,
+}
+
+/// The entries in some bytes, with their names, as far as they are right.
+pub fn entries(mut bytes: &[u8]) -> impl Iterator<Item = (&DirEntry, &[u8])> {
+    core::iter::from_fn(move || {
+        let (entry, name, rest) = DirEntry::decode(bytes).ok()?;
+        bytes = rest;
+        Some((entry, name))
+    })
+}
+
+/// Whether all are right.
+#[must_use]
+pub fn is_sound(bytes: &[u8]) -> bool {
+    entries(bytes).map(|(_, name)| size_of::<DirEntry>() + name.len()).sum::<usize>() == bytes.len()
+}
+
+/// Whether a directory of this size is worth listing after so many questions in vain.
+#[must_use]
+pub fn is_worth(size: u64, misses: u32) -> bool {
+    u64::from(misses) > size >> 14
+}
+
+impl Listing {
+    /// Of all entries, and the position behind them.
+    ///
+    /// # Errors
+    /// No memory.
+    pub fn new(all: Vec<u8>, end: i64) -> Result<Self, TryReserveError> {
+        let mut hashes = Vec::new();
+        hashes.try_reserve_exact(entries(&all).count())?;
+        hashes.extend(entries(&all).map(|(_, name)| checksum(&[name])));
+        hashes.sort_unstable();
+        Ok(Self { entries: all, hashes, end })
+    }
+
+    /// Whether a name is surely not there.
+    #[must_use]
+    pub fn lacks(&self, name: &[u8]) -> bool {
+        self.hashes.binary_search(&checksum(&[name])).is_err()
+    }
+
+    /// The entries from a position on and the position behind them, if the position is known.
+    #[must_use]
+    pub fn from(&self, position: i64) -> Option<(&[u8], i64)> {
+        if position == self.end {
+            return Some((&[], self.end));
+        }
+        let mut rest = self.entries.as_slice();
+        loop {
+            let (entry, _, behind) = DirEntry::decode(rest).ok()?;
+            if position == 0 || entry.position.get() == position {
+                return Some((rest, self.end));
+            }
+            rest = behind;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(position: i64, name: &[u8]) -> Vec<u8> {
+        let len = u8::try_from(name.len()).expect("short");
+        [&7u64.to_le_bytes()[..], &position.to_le_bytes(), &[8, len], name].concat()
+    }
+
+    #[test]
+    fn knows_names_and_goes_on_at_positions() {
+        let all = [entry(3, b"."), entry(90, b"a"), entry(40, b"\xff\n")].concat();
+        assert!(is_sound(&all));
+        let listing = Listing::new(all, 99).expect("memory");
+        assert!(listing.lacks(b"b") && !listing.lacks(b"a") && !listing.lacks(b"\xff\n"));
+        let left = |position| listing.from(position).map(|(rest, _)| entries(rest).count());
+        assert_eq!([0, 90, 40, 99, 41].map(left), [Some(3), Some(2), Some(1), Some(0), None]);
+    }
+
+    #[test]
+    fn what_no_directory_has_is_refused() {
+        let mut cut = entry(1, b"ab");
+        cut.pop();
+        for wrong in [entry(1, b"a/b"), entry(1, b""), entry(-1, b"a"), cut] {
+            assert!(!is_sound(&[entry(0, b"."), wrong].concat()));
+        }
+    }
+}

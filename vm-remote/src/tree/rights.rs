@@ -1,0 +1,63 @@
+//! A node asks with the rights of its callers, and is believed as far as such rights have left the
+//! home with processes of the job: their *ceiling*. Programs that give more run at home.
+
+use alloc::vec::Vec;
+
+const CAP_SETGID: u64 = 1 << 6;
+const CAP_SETUID: u64 = 1 << 7;
+
+/// All that a process can come to be by itself.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Ceiling {
+    /// Its users: for files, real, effective, saved.
+    pub users: [u32; 4],
+    /// Its groups, in the same order.
+    pub gids: [u32; 4],
+    /// Its supplementary groups, sorted.
+    pub groups: Vec<u32>,
+    /// Its permitted capabilities; of root, what an exec would give.
+    pub caps: u64,
+}
+
+impl Ceiling {
+    /// To lack a group is a right too: a file may be closed to just that group.
+    fn covers(&self, user: u32, group: u32, groups: &[u32]) -> bool {
+        let has_groups = self.gids.contains(&group) && self.groups == groups;
+        (self.caps & CAP_SETUID != 0 || self.users.contains(&user))
+            && (self.caps & CAP_SETGID != 0 || has_groups)
+    }
+}
+
+/// The capabilities that such a caller can have, if a process of the job can be that caller.
+#[must_use]
+pub fn admit(ceilings: &[Ceiling], user: u32, group: u32, groups: &[u32]) -> Option<u64> {
+    let covering = ceilings.iter().filter(|ceiling| ceiling.covers(user, group, groups));
+    covering.map(|ceiling| ceiling.caps).reduce(|all, caps| all | caps)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of(user: u32, caps: u64) -> Ceiling {
+        Ceiling { users: [user; 4], gids: [user; 4], groups: alloc::vec![20, 787], caps }
+    }
+
+    #[test]
+    fn a_users_job_is_that_user_alone() {
+        let job = [of(1000, 0)];
+        assert_eq!(admit(&job, 1000, 1000, &[20, 787]), Some(0));
+        assert_eq!(admit(&job, 0, 1000, &[20, 787]), None);
+        assert_eq!(admit(&job, 1000, 0, &[20, 787]), None);
+        assert_eq!(admit(&job, 1000, 1000, &[6, 20, 787]), None);
+        assert_eq!(admit(&job, 1000, 1000, &[787]), None);
+        assert_eq!(admit(&[], 1000, 1000, &[20, 787]), None);
+    }
+
+    #[test]
+    fn root_can_be_anybody_unless_it_gave_that_up() {
+        assert_eq!(admit(&[of(0, u64::MAX)], 5, 6, &[]), Some(u64::MAX));
+        assert_eq!(admit(&[of(0, CAP_SETGID)], 5, 6, &[]), None);
+        assert_eq!(admit(&[of(0, 2), of(1000, 0)], 1000, 1000, &[20, 787]), Some(0));
+    }
+}
