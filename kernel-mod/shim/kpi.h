@@ -248,5 +248,6 @@ void kpi_guard_free(struct kpi_guard *guard);
 /* --- file --- */
 
 #include "kpi_file.h"
+#include "kpi_tree.h"
 
 #endif

@@ -91,6 +91,7 @@ pub(crate) static AREAS: &[&Area] = &[
     &crate::proc::AREA,
     // Files.
     &crate::port::file::AREA,
+    &crate::tree::AREA,
     #[cfg(feature = "selftest")]
     &crate::port::selftest::AREA,
 ];

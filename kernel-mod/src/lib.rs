@@ -16,5 +16,6 @@ mod port;
 mod postcopy;
 mod proc;
 mod rswap;
+mod tree;
 
 kapi::declare_module!(event::HOLON);

@@ -42,6 +42,7 @@ pub trait Operations: Send + Sync {
 }
 
 /// The memory that a read fills or a write empties, from its beginning on.
+#[repr(transparent)]
 pub struct Buffers<'a> {
     raw: NonNull<raw::kpi_iter>,
     _call: PhantomData<&'a mut ()>,
@@ -129,7 +130,7 @@ fn to_len(result: Result<usize>) -> i64 {
     result.map_or_else(|errno| errno.code().into(), |len| len as i64)
 }
 
-fn to_value(result: Result<u64>) -> i64 {
+pub(crate) fn to_value(result: Result<u64>) -> i64 {
     result.map_or_else(|errno| errno.code().into(), |value| value as i64)
 }
 

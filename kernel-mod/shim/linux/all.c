@@ -68,3 +68,14 @@
 #include "rfile_step.c"
 #include "rfile_tty.c"
 #include "rfile_watch.c"
+
+/* The file tree. */
+#include "home_file.c"
+#include "home_path.c"
+#include "home_trigger.c"
+#include "home_worker.c"
+#include "tree_attr.c"
+#include "tree_dir.c"
+#include "tree_file.c"
+#include "tree_page.c"
+#include "tree_super.c"

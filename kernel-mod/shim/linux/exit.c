@@ -1,14 +1,16 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /* Learning of the end of watched processes. */
+#include <linux/fs_struct.h>
 #include <linux/hashtable.h>
 #include <linux/pid.h>
 #include <linux/sched/cputime.h>
 #include <linux/sched/signal.h>
 #include <linux/slab.h>
+#include <linux/task_work.h>
 #include <linux/tracepoint.h>
 #include <linux/wait.h>
 
-#include "kpi.h"
+#include "tree_shim.h"
 
 struct kpi_exit_watch {
 	struct hlist_node node;
@@ -43,14 +45,11 @@ static void fill_exit(struct kpi_exit *r, struct task_struct *p)
 	r->status = (sig->flags & SIGNAL_GROUP_EXIT) ? sig->group_exit_code : p->exit_code;
 }
 
-/* In every task's exit: one load when nothing is watched. */
-static void on_exit(void *data, struct task_struct *p, bool group_dead)
+static void report_exit(struct task_struct *p)
 {
 	struct kpi_exit_watch *w;
 	unsigned long flags;
 
-	if (!group_dead || !atomic_read(&count))
-		return;
 	spin_lock_irqsave(&lock, flags);
 	w = find(task_tgid(p));
 	if (w && list_empty(&w->ended)) {
@@ -62,6 +61,41 @@ static void on_exit(void *data, struct task_struct *p, bool group_dead)
 	spin_unlock_irqrestore(&lock, flags);
 	if (w)
 		wake_up_all(wake);
+}
+
+static void report_exit_late(struct callback_head *work)
+{
+	kfree(work);
+	report_exit(current);
+	module_put(THIS_MODULE);
+}
+
+/*
+ * Who hears of the end of a process of a tree must find its files closed at home, its locks gone
+ * and its mappings written. Task work that is added now runs after all that.
+ */
+static bool put_off_exit(struct task_struct *p)
+{
+	struct callback_head *work;
+
+	scoped_guard(rcu)
+		if (!p->fs || !tree_is(READ_ONCE(p->fs->root.dentry)->d_sb))
+			return false;
+	work = kmalloc(sizeof(*work), GFP_ATOMIC | __GFP_NOWARN);
+	if (!work)
+		return false;
+	__module_get(THIS_MODULE); /* which that mount pins */
+	init_task_work(work, report_exit_late);
+	if (task_work_add(p, work, TWA_NONE))
+		report_exit_late(work);
+	return true;
+}
+
+/* In every task's exit: one load when nothing is watched. */
+static void on_exit(void *data, struct task_struct *p, bool group_dead)
+{
+	if (group_dead && atomic_read(&count) && !put_off_exit(p))
+		report_exit(p);
 }
 
 static void match(struct tracepoint *tp, void *out)

@@ -4,7 +4,7 @@
 #include <linux/fs.h>
 #include <linux/sched.h>
 
-#include "kpi.h"
+#include "tree_shim.h"
 
 static bool owns(struct list_head *locks, fl_owner_t file, fl_owner_t files)
 {
@@ -17,10 +17,9 @@ static bool owns(struct list_head *locks, fl_owner_t file, fl_owner_t files)
 }
 
 /* POSIX locks belong to the descriptor table, all others to the open file. */
-bool kpi_file_locked(struct kpi_file *file, struct task_struct *task)
+bool holon_file_locked(struct file *file, fl_owner_t files)
 {
-	struct file_lock_context *locks = locks_inode_context(file_inode((struct file *)file));
-	fl_owner_t files = READ_ONCE(task->files);
+	struct file_lock_context *locks = locks_inode_context(file_inode(file));
 	bool found;
 
 	if (!locks)
@@ -30,4 +29,12 @@ bool kpi_file_locked(struct kpi_file *file, struct task_struct *task)
 		owns(&locks->flc_lease, file, files);
 	spin_unlock(&locks->flc_lock);
 	return found;
+}
+
+bool kpi_file_locked(struct kpi_file *file, struct task_struct *task)
+{
+	fl_owner_t files = READ_ONCE(task->files);
+
+	return kpi_tree_open_of(file) ? tree_is_locked((struct file *)file, files) :
+					holon_file_locked((struct file *)file, files);
 }

@@ -66,7 +66,7 @@ u64 kpi_park_outstanding(void)
 	return atomic64_read(&outstanding);
 }
 
-/* The last instructions of park_run() come after its module_put(): wait until nobody is in there. */
+/* Last instructions of task works come after their module_put(): wait until nobody is there. */
 void kpi_park_quiesce(void)
 {
 	synchronize_rcu_tasks();

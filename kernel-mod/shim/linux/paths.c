@@ -24,7 +24,8 @@ static struct file *file_at(struct kpi_file *f)
 int kpi_file_inode(struct kpi_file *file, struct kpi_inode *out)
 {
 	struct kstat stat;
-	int rc = vfs_getattr(&file_at(file)->f_path, &stat, STATX_INO | STATX_BTIME, AT_STATX_DONT_SYNC);
+	int rc = vfs_getattr(&file_at(file)->f_path, &stat, STATX_INO | STATX_BTIME,
+			     AT_STATX_DONT_SYNC);
 
 	memset(out, 0, sizeof(*out));
 	if (rc)

@@ -76,7 +76,8 @@ static struct file_system_type fs_type = {
 
 bool holon_rfile_is(const struct file *file)
 {
-	return file_inode(file)->i_sb->s_type == &fs_type && holon_rfile_of(file);
+	return file->f_op == &holon_rfile_stream_ops ||
+	       (file_inode(file)->i_sb->s_type == &fs_type && file_inode(file)->i_private);
 }
 
 void *kpi_rfile_ctx(struct kpi_file *f)

@@ -38,7 +38,7 @@ int kpi_file_install(struct kpi_file *f, u32 flags)
 }
 
 /* The majors that only terminals have. */
-static bool is_tty(const struct inode *inode)
+bool holon_is_tty(const struct inode *inode)
 {
 	switch (imajor(inode)) {
 	case TTY_MAJOR:
@@ -76,7 +76,7 @@ u32 holon_file_kind(struct file *file)
 	case S_IFIFO:
 		return inode->i_sb->s_magic == PIPEFS_MAGIC ? KPI_FILE_PIPE : KPI_FILE_FIFO;
 	case S_IFCHR:
-		return is_tty(inode) ? KPI_FILE_TTY : KPI_FILE_CHAR;
+		return holon_is_tty(inode) ? KPI_FILE_TTY : KPI_FILE_CHAR;
 	case S_IFBLK:
 		return KPI_FILE_BLOCK;
 	case S_IFSOCK:

@@ -95,6 +95,13 @@ static int open_stream(struct inode *inode, struct file *file)
 	return stream_open(inode, file);
 }
 
+static int release_stream(struct inode *inode, struct file *file)
+{
+	if (file->private_data)
+		fput(file->private_data);
+	return 0;
+}
+
 /* Positioned calls stay possible; FMODE_STREAM makes read and write come without a position. */
 static int open_disk(struct inode *inode, struct file *file)
 {
@@ -106,6 +113,7 @@ static int open_disk(struct inode *inode, struct file *file)
 const struct file_operations holon_rfile_stream_ops = {
 	.owner = THIS_MODULE,
 	.open = open_stream,
+	.release = release_stream,
 	.read_iter = rf_read_iter,
 	.write_iter = rf_write_iter,
 	.poll = rf_poll,

@@ -22,11 +22,13 @@ extern const struct file_operations holon_rfile_disk_ops;
 extern const struct inode_operations holon_rfile_inode_ops;
 
 bool holon_rfile_is(const struct file *file);
+bool holon_is_tty(const struct inode *inode);
 u32 holon_file_kind(struct file *file);
 
+/* What was opened by its name in a tree has a file of ours behind it. */
 static inline struct holon_rfile *holon_rfile_of(const struct file *file)
 {
-	return file_inode(file)->i_private;
+	return file_inode(file->private_data ?: file)->i_private;
 }
 
 /* Only for files of kind KPI_FILE_TTY. */

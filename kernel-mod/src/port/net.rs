@@ -248,7 +248,8 @@ fn start_threads(net: &'static Net, spare: Vec<u8>) -> Result {
     Ok(())
 }
 
-fn by_slot<T: Copy>(value: T) -> Result<Vec<T>> {
+/// A value for each slot.
+pub(crate) fn by_slot<T: Copy>(value: T) -> Result<Vec<T>> {
     let mut list = Vec::new();
     list.try_reserve_exact(usize::from(SLOT_COUNT))?;
     list.resize(usize::from(SLOT_COUNT), value);
@@ -434,6 +435,39 @@ pub(crate) fn send_in_waiting(
         // Whatever ended the wait, the loop looks again.
         let _ = net.room.wait(Mode::Killable, Some(Duration::from_nanos(left)), moved);
     }
+}
+
+/// How long one turn of waiting for room lasts, times the time scale.
+const ROOM_WAIT: Duration = Duration::from_secs(1);
+/// After so many turns a peer that is up but takes nothing loses its session: others wait behind.
+const ROOM_TURNS_MAX: u32 = 30;
+/// A turn of waiting for memory, and one of a task that is being killed.
+const MOMENT: Duration = Duration::from_millis(20);
+
+/// Sends what the peer can't do without: it is queued, or the session ends. Only a task that is
+/// being killed gives up, after some moments.
+pub(crate) fn send_surely(
+    slot: Slot,
+    order: (Class, Lane),
+    kind: Kind,
+    parts: &[&[u8]],
+) -> core::result::Result<(), SendError> {
+    let net = NET.get().ok_or(SendError::UnknownPeer)?;
+    let end = clock::now_ns() + (ROOM_WAIT * ROOM_TURNS_MAX * timescale()).as_nanos() as u64;
+    let mut turns = 0;
+    while clock::now_ns() < end {
+        let result = send_in_waiting(slot, order, kind, parts, ROOM_WAIT);
+        turns += u32::from(thread::fatal_signal_pending());
+        if turns == ROOM_TURNS_MAX || !matches!(result, Err(SendError::Busy | SendError::NoMemory))
+        {
+            return result;
+        }
+        // Nothing but the time ends it.
+        let _ = net.room.wait(Mode::Idle, Some(MOMENT), || false);
+    }
+    log::error!("nothing can be sent to node {slot}: its session ends");
+    end_session(slot);
+    Err(SendError::Down)
 }
 
 /// Gives back a message's payload, so that the next one needs no memory. Optional: what is kept is

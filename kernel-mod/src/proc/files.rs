@@ -26,8 +26,8 @@ pub(crate) const O_PATH: u32 = 0o10_000_000;
 pub(crate) enum Exported {
     /// The target opens it by itself.
     Plain,
-    /// The same, by its file server's handle.
-    ByHandle,
+    /// The same, by a handle; at home that leads to it while this is kept.
+    ByHandle { _kept: Option<HandOver> },
     /// It stays where it is.
     Remote(HandOver),
 }
@@ -101,8 +101,8 @@ pub(crate) fn describe(
             return Ok((kind, Exported::Plain));
         }
     }
-    if let Some(kind) = handles::describe(file, &info, opener).filter(|_| alone) {
-        return Ok((kind, Exported::ByHandle));
+    if let Some((kind, kept)) = alone.then(|| handles::describe(file, &info, opener)).flatten() {
+        return Ok((kind, Exported::ByHandle { _kept: kept }));
     }
     let handed = hand_over(file)?;
     Ok((remote(&handed), Exported::Remote(handed)))
@@ -137,8 +137,8 @@ pub(crate) fn describe_again(
     opener: &Opener<'_>,
 ) -> Result<FileKind> {
     match before {
-        Some(Exported::ByHandle) => {
-            handles::describe(file, &file.info(), opener).ok_or(Errno::ESTALE)
+        Some(Exported::ByHandle { .. }) => {
+            handles::describe(file, &file.info(), opener).map(|(kind, _)| kind).ok_or(Errno::ESTALE)
         }
         Some(Exported::Remote(handed)) => Ok(remote(handed)),
         // It lost its name, or was opened since: the difference is found by comparing.

@@ -46,6 +46,7 @@ impl Outbox {
         let Some(queue) = queues.get_mut(to.index()) else { return };
         queue.drain(to);
         if queue.messages.is_empty() {
+            crate::tree::send_recalls();
             match net::send(to, class, kind, &[payload]) {
                 Err(SendError::Busy | SendError::NoMemory) => {}
                 Ok(()) => return,

@@ -15,7 +15,7 @@ use sched_migrate::{
 };
 
 use super::{files, state, survey::Survey};
-use crate::port::net;
+use crate::{port::net, tree};
 
 /// Of a command line and its environment, so much is looked at.
 const STRINGS_LEN_MAX: u32 = 128 << 10;
@@ -25,6 +25,8 @@ pub(crate) struct Opener<'a> {
     pub(super) task: &'a Task,
     /// Its files are this node's own.
     pub(super) is_at_home: bool,
+    /// And other nodes see them by the tree.
+    pub(super) serves_tree: bool,
     /// Names of places that other nodes don't have.
     own_places: Vec<u8>,
 }
@@ -33,7 +35,12 @@ impl<'a> Opener<'a> {
     pub(crate) fn new(task: &'a Task, job: JobId) -> Result<Self> {
         let home = state::get()?.tables.lock().jobs.get(job)?.home;
         let is_at_home = Some(home) == net::own_slot();
-        Ok(Self { task, is_at_home, own_places: own_places(job)? })
+        Ok(Self {
+            task,
+            is_at_home,
+            serves_tree: tree::is_served(job),
+            own_places: own_places(job)?,
+        })
     }
 
     /// Whether elsewhere it would get this very file by its path. Another one may have the name, or

@@ -32,6 +32,7 @@ use super::{
 use crate::{
     port::net,
     postcopy::{pagemap, space},
+    tree,
 };
 
 /// How many changes of the layout a target carries out at the freeze.
@@ -158,6 +159,7 @@ fn live_out(leaving: &Leaving, plan: &Plan, survey: &Survey, space: SpaceId) -> 
             Ok(kind)
         },
     )?;
+    tree::let_out(leaving.process.job, &manifest.creds)?;
     let attempt = plan.attempt;
     boxed(Out { attempt, manifest, space: Some(space), exported, final_part: Vec::new() })
 }
@@ -177,6 +179,7 @@ fn prepare_exec(leaving: &Leaving, plan: &Plan) -> Result<Box<Out>> {
         exported.push((file.identity(), keep));
         Ok(kind)
     })?;
+    tree::let_out(leaving.process.job, &manifest.creds)?;
     let attempt = plan.attempt;
     boxed(Out { attempt, manifest, space: None, exported, final_part: Vec::new() })
 }
@@ -236,6 +239,7 @@ pub(crate) fn send_final(
 
 fn send_piece(target: Slot, kind: Kind, parts: &[&[u8]]) -> core::result::Result<(), Failure> {
     let class: Class = kind.class();
+    tree::send_recalls();
     net::send_waiting(target, class, kind, parts, PIECE_WAIT).map_err(|error| {
         log::debug!("image for node {target}: {error:?}");
         Failure::TargetDown

@@ -1,8 +1,8 @@
-//! Remote files. Numbers 0x60 to 0x7f.
+//! Remote files and the file tree. Numbers 0x60 to 0x7f.
 
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 
-use crate::number::iowr;
+use crate::number::{iow, iowr};
 
 /// Takes and fills a [`FileOpen`]: a descriptor for a file that stands on another node, or, where
 /// it is this node's own, for that very file. For the helper of a restore.
@@ -10,6 +10,21 @@ pub const FILE_OPEN: u32 = iowr::<FileOpen>(0x60);
 /// Takes and fills a [`FileExport`]: makes an open file of the caller available to other nodes,
 /// until the device file that this was asked on is closed. For tests and tools.
 pub const FILE_EXPORT: u32 = iowr::<FileExport>(0x61);
+/// Takes a [`TreeServe`]: other nodes may mount what the caller sees as a job's tree, until the
+/// device file that this was asked on is closed. For the job's init at its home.
+pub const TREE_SERVE: u32 = iow::<TreeServe>(0x62);
+/// The type of file system that they mount then, from the source `SLOT:JOB`.
+pub const TREE_TYPE: &str = "holonfs";
+
+/// Whose tree.
+#[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
+#[repr(C)]
+pub struct TreeServe {
+    /// The job's number.
+    pub job: u32,
+    /// Zero.
+    pub reserved: u32,
+}
 
 /// Which file to open, and as what.
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]

@@ -34,7 +34,7 @@ use netproto::{msg::file as wire, Kind, Message, Slot};
 
 use crate::{areas::Area, port::net::Down};
 
-pub(crate) use handover::{hand_over, HandOver};
+pub(crate) use handover::{hand_over, take_over, HandOver};
 
 /// All that the area has.
 struct Files {

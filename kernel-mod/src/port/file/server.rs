@@ -15,12 +15,6 @@ use super::{
 };
 use crate::port::net;
 
-/// How long one turn of waiting for room lasts, times the time scale; a peer that is down ends it
-/// for good.
-const ROOM_WAIT: Duration = Duration::from_secs(1);
-/// After so many turns a peer that is up but takes nothing loses its session: others wait behind.
-const ROOM_TURNS_MAX: u32 = 30;
-
 /// Between two tries of a task that can leave it to nobody, and how many it makes.
 const MOMENT: Duration = Duration::from_millis(20);
 const MOMENTS_MAX: u32 = 25;
@@ -140,14 +134,6 @@ pub(super) fn send(
     kind: Kind,
     parts: &[&[u8]],
 ) -> core::result::Result<(), SendError> {
-    let order = (kind.class(), Lane::of(file.0));
-    for _ in 0..ROOM_TURNS_MAX {
-        match net::send_in_waiting(to, order, kind, parts, ROOM_WAIT) {
-            Err(SendError::Busy) if !kapi::thread::fatal_signal_pending() => {}
-            result => return result,
-        }
-    }
-    log::error!("node {to} takes no answers: its session ends");
-    net::end_session(to);
-    Err(SendError::Down)
+    crate::tree::send_recalls();
+    net::send_surely(to, (kind.class(), Lane::of(file.0)), kind, parts)
 }

@@ -1,0 +1,246 @@
+//! A file system whose inodes and open files are the module's: `holonfs`.
+
+mod entry;
+
+use core::{marker::PhantomData, ptr::NonNull};
+
+use rust_alloc::boxed::Box;
+use spin::Once;
+
+/// What `statx` says, and flags.
+pub use crate::raw::kpi_attr as Attr;
+use crate::{
+    errno::{Errno, Result},
+    fileref::FileRef,
+    lock_class, raw,
+    rfile::Buffers,
+    Mutex,
+};
+
+/// A call; `netproto::msg::tree` tells what its parts mean.
+#[derive(Default)]
+pub struct Call<'a> {
+    /// The operation.
+    pub code: u16,
+    /// Its flags.
+    pub flags: u32,
+    /// Its numbers.
+    pub args: [u64; 4],
+    /// A second handle.
+    pub other: u64,
+    /// A name.
+    pub name: &'a [u8],
+    /// What goes with it.
+    pub data: &'a [u8],
+    /// Where the answer's data go; the result is their length.
+    pub out: &'a mut [u8],
+}
+
+/// Whose rights files are reached with.
+#[derive(Clone, Copy)]
+pub struct Caller<'a> {
+    /// User for files.
+    pub uid: u32,
+    /// Group for files.
+    pub gid: u32,
+    /// Sorted.
+    pub groups: &'a [u32],
+    /// Effective capabilities.
+    pub caps: u64,
+    /// Of new files.
+    pub umask: u16,
+}
+
+/// Shows the calling task's rights; none for a thread of the kernel.
+pub fn with_caller<T>(look: impl FnOnce(Option<Caller<'_>>) -> T) -> T {
+    let mut found = raw::kpi_caller::default();
+    // SAFETY: a writable structure.
+    if !unsafe { raw::kpi_tree_caller(&raw mut found) } {
+        return look(None);
+    }
+    // SAFETY: they are part of the task's credentials, which only an `Own` could change.
+    let groups = unsafe { core::slice::from_raw_parts(found.groups, found.groups_count as usize) };
+    let raw::kpi_caller { uid, gid, caps, umask, .. } = found;
+    look(Some(Caller { uid, gid, groups, caps, umask: umask as u16 }))
+}
+
+/// What stands behind an inode. Its drop and the first five methods come in any context.
+pub trait Node: Send + Sync {
+    /// Tells it from all others of its tree; not 0.
+    fn handle(&self) -> u64;
+    /// A number that no other grant has; 0: there is none.
+    fn grant(&self) -> u64;
+    /// Pages from before this last changed are old.
+    fn recalls(&self) -> u64;
+    /// Whether grants of its tree may be used now.
+    fn is_in_term(&self) -> bool;
+    /// The last that is known.
+    fn attr(&self) -> Attr;
+    /// Learns of all recalls until now.
+    fn renew(&self) -> Result;
+    /// Where its tree's superblock is to be noted.
+    fn mounted(&self) -> &Mounted;
+    /// The next handle of its tree that may have dirty pages, or 0.
+    fn next_stored(&self, after: u64) -> u64;
+    /// Asks the home.
+    fn call(&self, call: Call<'_>) -> Result<u64>;
+    /// What a name in this directory leads to.
+    fn lookup(&self, name: &[u8]) -> Result<Box<dyn Node>>;
+    /// A regular file, and an open of it.
+    fn create(&self, call: Call<'_>) -> Result<(Box<dyn Node>, Box<dyn Open>)>;
+    /// Opens a file or directory.
+    fn open(&self, call: Call<'_>) -> Result<Box<dyn Open>>;
+    /// Opens a named pipe or device: a file of [`crate::rfile`].
+    fn stream(&self, call: Call<'_>) -> Result<FileRef>;
+    /// How often its handle was got: the caller has the home forget it.
+    fn give_up(&self) -> u64;
+    /// Sends dirty pages home.
+    fn write_pages(&self, offset: u64, from: &mut Buffers<'_>) -> Result;
+}
+
+/// What stands behind an open file.
+pub trait Open: Send + Sync {
+    /// Asks the home.
+    fn call(&self, call: Call<'_>) -> Result<u64>;
+    /// Reads at home.
+    fn read(&self, offset: u64, to: &mut Buffers<'_>, flags: u32) -> Result<u64>;
+    /// Writes at home, and moves the offset behind that.
+    fn write(&self, offset: &mut u64, from: &mut Buffers<'_>, flags: u32) -> Result<u64>;
+    /// Gives entries from a position on, and the position of the first that it did not give.
+    fn list(&self, position: i64, to: &mut Entries<'_>) -> Result<i64>;
+    /// A number by which the home or another node takes it over.
+    fn export(&self) -> Result<u64>;
+}
+
+/// An entry of a directory.
+pub struct DirEntry<'a> {
+    /// Its name.
+    pub name: &'a [u8],
+    /// Its inode's number.
+    pub ino: u64,
+    /// Where it stands.
+    pub position: i64,
+    /// `DT_*`.
+    pub kind: u8,
+}
+
+/// Where a program wants the entries of a directory.
+pub struct Entries<'a>(NonNull<raw::dir_context>, PhantomData<&'a mut ()>);
+
+impl Entries<'_> {
+    /// Whether it had room for one more.
+    pub fn put(&mut self, entry: &DirEntry<'_>) -> bool {
+        let DirEntry { name, ino, position, kind } = *entry;
+        let to = self.0.as_ptr();
+        // SAFETY: the context of the running call; the name is readable for its length.
+        unsafe { raw::kpi_tree_emit(to, name.as_ptr(), name.len(), ino, position, kind.into()) }
+    }
+}
+
+/// A superblock with its root.
+pub struct Super(NonNull<raw::super_block>);
+
+// SAFETY: it has locks of its own, and is only reached through the `Mounted` that keeps it alive.
+unsafe impl Send for Super {}
+
+impl Super {
+    /// Drops a file's old pages, and names of it that nobody uses.
+    pub fn recalled(&self, handle: u64) {
+        // SAFETY: a live superblock.
+        unsafe { raw::kpi_tree_recalled(self.0.as_ptr(), handle) }
+    }
+
+    /// Whether anybody stands in or below a directory, or has something there open.
+    pub fn is_used(&self, handle: u64) -> bool {
+        // SAFETY: a live superblock.
+        unsafe { raw::kpi_tree_is_used(self.0.as_ptr(), handle) }
+    }
+
+    /// Looks a path up: directories on it that were known under other names move there.
+    pub fn walk(&self, path: &[u8]) {
+        // SAFETY: a live superblock; the path is readable for its length.
+        unsafe { raw::kpi_tree_walk(self.0.as_ptr(), path.as_ptr(), path.len()) }
+    }
+
+    /// Drops all that nobody uses.
+    pub fn shrink(&self) {
+        // SAFETY: a live superblock.
+        unsafe { raw::kpi_tree_shrink(self.0.as_ptr()) }
+    }
+
+    /// Sends home what was stored through mappings.
+    pub fn settle(&self) {
+        // SAFETY: a live superblock.
+        unsafe { raw::kpi_tree_settle(self.0.as_ptr()) }
+    }
+}
+
+/// A tree's superblock, while it has one.
+///
+/// # Invariants
+/// It is taken out under the lock before its end begins.
+pub struct Mounted(Mutex<Option<Super>>);
+
+impl Mounted {
+    /// Without one yet.
+    pub fn new() -> Result<Self> {
+        Ok(Self(Mutex::new(lock_class!(c"holon-tree-mounted"), None)?))
+    }
+
+    /// Does something with it. An unmount waits meanwhile.
+    pub fn with(&self, act: impl FnOnce(&Super)) {
+        if let Some(block) = self.0.lock().as_ref() {
+            act(block);
+        }
+    }
+}
+
+/// From what is mounted to its root directory.
+pub type Mount = fn(&[u8]) -> Result<Box<dyn Node>>;
+
+static MOUNT: Once<Mount> = Once::new();
+
+/// The file system, known to the kernel. Each mount pins the module.
+pub struct Registered(());
+
+impl Registered {
+    /// Once in the module's life.
+    pub fn new(mount: Mount) -> Result<Self> {
+        if MOUNT.is_completed() {
+            return Err(Errno::EEXIST);
+        }
+        MOUNT.call_once(|| mount);
+        // SAFETY: for the first time.
+        Errno::check(unsafe { raw::kpi_tree_register() }).map(|_| Self(()))
+    }
+}
+
+impl Drop for Registered {
+    fn drop(&mut self) {
+        // SAFETY: it was registered, and the module goes: nothing is mounted.
+        unsafe { raw::kpi_tree_unregister() }
+    }
+}
+
+/// If the calling task lives in a tree, sends home what was stored through its mappings.
+pub fn settle() {
+    // SAFETY: no condition on the caller.
+    unsafe { raw::kpi_tree_settle(core::ptr::null_mut()) }
+}
+
+/// What stands behind a file of a tree; `None` for any other file.
+pub fn open_of(file: &FileRef) -> Option<&dyn Open> {
+    // SAFETY: a live file.
+    let open = unsafe { raw::kpi_tree_open_of(file.as_raw()) };
+    // SAFETY: what it was opened with, alive as long as the file.
+    (!open.is_null()).then(|| unsafe { entry::open(open) })
+}
+
+/// Opens in the tree with this root what [`Open::export`] has named.
+pub fn adopt(root: &FileRef, id: u64, flags: u32) -> Result<FileRef> {
+    let mut out = core::ptr::null_mut();
+    // SAFETY: a live file, a writable pointer.
+    Errno::check(unsafe { raw::kpi_tree_adopt(root.as_raw(), id, flags, &raw mut out) })?;
+    // SAFETY: a new file, whose one reference is ours.
+    unsafe { FileRef::from_raw(out) }.ok_or(Errno::EIO)
+}

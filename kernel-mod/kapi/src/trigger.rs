@@ -1,0 +1,155 @@
+//! Hearing of changes to files, and holding up who made them.
+
+use core::ptr::{null, null_mut, NonNull};
+
+use rust_alloc::sync::Arc;
+use spin::Once;
+
+/// Whose trigger has fired, and what about.
+pub use crate::raw::kpi_trigger_news as News;
+use crate::{
+    errno::{Errno, Result},
+    fileref::FileRef,
+    home::{File, Path},
+    panic::poisoned,
+    raw, WaitQueue,
+};
+
+static WAIT: Once<fn()> = Once::new();
+
+/// What all triggers share. It has to outlive them.
+pub struct Triggers {
+    _fired: Arc<WaitQueue>,
+}
+
+impl Triggers {
+    /// Once in the module's life. `wait` is called in a program that has changed a file whose
+    /// trigger is not settled, on its way out of the system call.
+    pub fn new(fired: Arc<WaitQueue>, wait: fn()) -> Result<Self> {
+        if WAIT.is_completed() {
+            return Err(Errno::EEXIST);
+        }
+        WAIT.call_once(|| wait);
+        // SAFETY: for the first time; we keep the queue.
+        Errno::check(unsafe { raw::kpi_triggers_init(fired.as_raw()) })?;
+        Ok(Self { _fired: fired })
+    }
+
+    /// One that fires at a change of the file, or when it is opened.
+    pub fn of_file(&'static self, path: &Path, on_open: bool, news: News) -> Result<Trigger> {
+        // SAFETY: a live path, a whole structure.
+        Trigger::new(unsafe { raw::kpi_trigger_new(&path.0, on_open, &news) })
+    }
+
+    /// One that fires at each mount and unmount in the caller's namespace.
+    pub fn of_mounts(&'static self, news: News) -> Result<Trigger> {
+        // SAFETY: a whole structure.
+        Trigger::new(unsafe { raw::kpi_trigger_new(null(), false, &news) })
+    }
+
+    /// Whether one has fired and was not taken. From any context.
+    pub fn any(&self) -> bool {
+        // SAFETY: no condition on the caller.
+        unsafe { raw::kpi_triggers_any() }
+    }
+
+    /// Takes the first of those.
+    pub fn take(&self) -> Option<News> {
+        let mut news = News::default();
+        // SAFETY: a writable structure.
+        unsafe { raw::kpi_triggers_next(&raw mut news) }.then_some(news)
+    }
+
+    /// Nobody need wait for those that were taken so far.
+    pub fn settled(&self) {
+        // SAFETY: no condition on the caller.
+        unsafe { raw::kpi_triggers_settled() }
+    }
+
+    /// Whether [`Triggers::poll`] has anything to look at. From any context.
+    pub fn need_poll(&self) -> bool {
+        // SAFETY: no condition on the caller.
+        unsafe { raw::kpi_triggers_need_poll() }
+    }
+
+    /// Fires those with pages whose files are mapped writable here: stores tell nobody.
+    pub fn poll(&self) {
+        // SAFETY: no condition on the caller.
+        unsafe { raw::kpi_triggers_poll() }
+    }
+}
+
+impl Drop for Triggers {
+    fn drop(&mut self) {
+        // SAFETY: the module goes, and its triggers are gone.
+        unsafe { raw::kpi_triggers_exit() }
+    }
+}
+
+#[no_mangle]
+extern "C" fn kapi_trigger_wait() {
+    if let Some(wait) = WAIT.get().filter(|_| !poisoned()) {
+        wait();
+    }
+}
+
+/// Fires once after it was armed.
+///
+/// # Invariants
+/// Its lease is on `reader`, to which nobody keeps a reference, and ends with that.
+pub struct Trigger {
+    raw: NonNull<raw::kpi_trigger>,
+    reader: Once<File>,
+}
+
+// SAFETY: it is changed under a lock of the shim.
+unsafe impl Send for Trigger {}
+// SAFETY: as above.
+unsafe impl Sync for Trigger {}
+
+impl Trigger {
+    fn new(raw: *mut raw::kpi_trigger) -> Result<Self> {
+        NonNull::new(raw).map(|raw| Self { raw, reader: Once::new() }).ok_or(Errno::ENOMEM)
+    }
+
+    /// Takes a lease on its regular file or directory, by which it fires before a change.
+    pub fn lease(&self, path: &Path) -> bool {
+        let reader = self.reader().or_else(|| {
+            let mut out = null_mut();
+            // SAFETY: a live path, a writable pointer.
+            Errno::check(unsafe { raw::kpi_home_open_unseen(&path.0, &raw mut out) }).ok()?;
+            // SAFETY: a new file, whose one reference is ours.
+            let file = File::new(unsafe { FileRef::from_raw(out) }?);
+            Some(self.reader.call_once(|| file))
+        });
+        // SAFETY: live objects; the file ends first.
+        reader.is_some_and(|file| unsafe {
+            raw::kpi_trigger_lease(self.raw.as_ptr(), file.plain().as_raw())
+        })
+    }
+
+    /// The file, open for reading with no look at rights, once a lease was asked for.
+    pub fn reader(&self) -> Option<&File> {
+        self.reader.get()
+    }
+
+    /// Arms it if it has a lease, and says so.
+    pub fn arm_if_leased(&self) -> bool {
+        // SAFETY: a live trigger.
+        unsafe { raw::kpi_trigger_arm_if_leased(self.raw.as_ptr()) }
+    }
+
+    /// Arms it; `pages` comes back in its news.
+    pub fn arm(&self, pages: bool) {
+        // SAFETY: a live trigger.
+        unsafe { raw::kpi_trigger_arm(self.raw.as_ptr(), pages) }
+    }
+}
+
+impl Drop for Trigger {
+    fn drop(&mut self) {
+        self.reader = Once::new();
+        // SAFETY: ours alone, and its lease has ended.
+        unsafe { raw::kpi_trigger_free(self.raw.as_ptr()) }
+    }
+}

@@ -1,0 +1,214 @@
+/* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
+/*
+ * The seam for the file tree: a file system whose calls are ours (tree_*.c), and what carries such
+ * calls out at a job's home (home_*.c). Included by kpi.h. Numbers are those of the wire, where
+ * netproto::msg::tree tells their meaning.
+ */
+#ifndef HOLON_KPI_TREE_H
+#define HOLON_KPI_TREE_H
+
+enum kpi_op_code {
+	KPI_OP_ACCESS = 7,
+	KPI_OP_OPEN = 8,
+	KPI_OP_CREATE = 9,
+	KPI_OP_ADOPT = 10,
+	KPI_OP_MAP = 16,
+	KPI_OP_MAKE = 18,
+	KPI_OP_SYMLINK = 19,
+	KPI_OP_LINK = 20,
+	KPI_OP_REMOVE = 21,
+	KPI_OP_RENAME = 22,
+	KPI_OP_TRUNCATE = 23,
+	KPI_OP_CHMOD = 24,
+	KPI_OP_CHOWN = 25,
+	KPI_OP_UTIMES = 26,
+	KPI_OP_READLINK = 27,
+	KPI_OP_GET_XATTR = 28,
+	KPI_OP_SET_XATTR = 29,
+	KPI_OP_REMOVE_XATTR = 30,
+	KPI_OP_STATFS = 31,
+	KPI_OP_SYNC = 32,
+	KPI_OP_ALLOCATE = 33,
+	KPI_OP_SEEK = 34,
+	KPI_OP_LOCK = 35,
+	KPI_OP_FLUSH = 36,
+	KPI_OP_HAS_LOCK = 37,
+};
+
+enum kpi_open_how { KPI_OPEN_PLAIN, KPI_OPEN_EXEC, KPI_OPEN_LATE, KPI_OPEN_STREAM };
+enum kpi_transfer { KPI_TRANSFER_PAGES = 1, KPI_TRANSFER_APPEND = 2, KPI_TRANSFER_SYNC = 4 };
+
+enum kpi_lock_flags {
+	KPI_LOCK_TYPE = 3,
+	KPI_LOCK_WHOLE = 4,
+	KPI_LOCK_OF_OPEN = 8,
+	KPI_LOCK_WAIT = 16,
+	KPI_LOCK_TEST = 32,
+};
+
+enum kpi_attr_flags {
+	KPI_ATTR_ACL = 1,
+	KPI_ATTR_NOEXEC = 2,
+	KPI_ATTR_FOREIGN = 4,
+	KPI_ATTR_READABLE = 8,
+};
+
+struct kpi_attr {
+	u64 ino, size, blocks, attributes, attributes_mask;
+	s64 seconds[4];
+	u32 nanos[4];
+	u32 mode, nlink, uid, gid, dev, rdev, blksize, mask, flags;
+};
+
+/* The data of answers to KPI_OP_STATFS and KPI_LOCK_TEST. */
+struct kpi_statfs {
+	u64 bsize, frsize, blocks, bfree, bavail, files, ffree, fsid, namelen;
+};
+
+struct kpi_lock_found {
+	u64 type, first, last, pid;
+};
+
+/* A call. Texts have no NUL at their ends. One with `out` gives the length of its data. */
+struct kpi_op {
+	u32 code, flags;
+	u64 args[4];
+	u64 other;
+	const u8 *name, *data;
+	u8 *out;
+	size_t name_len, data_len, out_len;
+};
+
+/* Whose rights files are reached with, in the numbers of the first user namespace. */
+struct kpi_caller {
+	u64 caps;
+	u32 uid, gid, umask, groups_count;
+	const u32 *groups;
+};
+
+/* --- away from home --- */
+
+struct super_block;
+struct dir_context;
+
+int kpi_tree_register(void);
+void kpi_tree_unregister(void);
+/* False for threads of the kernel. The groups last while the task keeps its credentials. */
+bool kpi_tree_caller(struct kpi_caller *out);
+/* These do nothing about a handle that has no inode. */
+void kpi_tree_recalled(struct super_block *sb, u64 handle); /* drops pages, and unused names */
+bool kpi_tree_is_used(struct super_block *sb, u64 handle); /* a directory, or anything below it */
+void kpi_tree_walk(struct super_block *sb, const u8 *path, size_t len);
+void kpi_tree_shrink(struct super_block *sb);
+/* Sends home what was stored through mappings. NULL: of the caller's root, if that is a tree. */
+void kpi_tree_settle(struct super_block *sb);
+void *kpi_tree_open_of(struct kpi_file *file); /* NULL if it is no file of a tree */
+int kpi_tree_adopt(struct kpi_file *root, u64 id, u32 flags, struct kpi_file **out);
+bool kpi_tree_emit(struct dir_context *to, const u8 *name, size_t len, u64 ino, s64 pos, u32 kind);
+
+/* A `node` is what stands behind an inode, an `open` behind an open file. */
+int kapi_tree_mount(const u8 *source, size_t len, void **root);
+void kapi_tree_mounted(void *root, struct super_block *sb); /* NULL: no more */
+/* From any context: */
+void kapi_node_drop(void *node);
+u64 kapi_node_handle(void *node);
+u64 kapi_node_grant(void *node); /* a number that no other grant has; 0: none */
+u64 kapi_node_recalls(void *node); /* pages from before it last changed are old */
+bool kapi_node_in_term(void *node);
+void kapi_node_attr(void *node, struct kpi_attr *out);
+/* May sleep: */
+int kapi_node_renew(void *node);
+u64 kapi_node_next_stored(void *node, u64 after); /* handles of its tree with such mappings */
+s64 kapi_node_call(void *node, const struct kpi_op *op);
+int kapi_node_lookup(void *node, const u8 *name, size_t len, void **found);
+int kapi_node_create(void *node, const struct kpi_op *op, void **made, void **open);
+int kapi_node_open(void *node, const struct kpi_op *op, void **open);
+int kapi_node_stream(void *node, const struct kpi_op *op, struct kpi_file **out);
+u64 kapi_node_give_up(void *node); /* how often its handle was got: the caller forgets it */
+int kapi_node_write_pages(void *node, s64 pos, struct kpi_iter *from);
+void kapi_open_drop(void *open);
+s64 kapi_open_call(void *open, const struct kpi_op *op);
+s64 kapi_open_read(void *open, s64 pos, struct kpi_iter *to, u32 flags);
+s64 kapi_open_write(void *open, s64 *pos, struct kpi_iter *from, u32 flags);
+s64 kapi_open_list(void *open, s64 pos, struct dir_context *to); /* the position to go on at */
+
+/* --- at home --- */
+
+/* A struct path with its references. */
+struct kpi_path {
+	void *opaque[2];
+};
+
+/* What a job's init has: root, pid namespace, memory cgroup. */
+struct kpi_home;
+struct kpi_home *kpi_home_new(void); /* of the calling task */
+void kpi_home_free(struct kpi_home *home);
+void kpi_home_root(struct kpi_home *home, struct kpi_path *out);
+
+void kpi_path_get(const struct kpi_path *path);
+void kpi_path_put(const struct kpi_path *path);
+void kpi_path_of(struct kpi_file *file, struct kpi_path *out);
+/* What tells its mount and its file from all that live beside them. */
+void kpi_path_key(const struct kpi_path *path, size_t *mount_key, size_t *inode_key);
+u32 kpi_path_mode(const struct kpi_path *path);
+s32 kpi_path_writers(const struct kpi_path *path);
+bool kpi_path_is_foreign(const struct kpi_path *path);
+int kpi_path_attr(const struct kpi_path *path, struct kpi_attr *out);
+int kpi_path_access(const struct kpi_path *path, u32 may);
+s64 kpi_path_name(const struct kpi_path *path, u8 *out, size_t len);
+int kpi_path_lookup(const struct kpi_path *dir, const u8 *name, size_t len, struct kpi_path *out);
+/* KPI_OP_MAKE to KPI_OP_STATFS; `other` may be NULL. */
+s64 kpi_path_call(const struct kpi_path *path, const struct kpi_path *other,
+		  const struct kpi_op *op);
+/* KPI_OP_OPEN and KPI_OP_CREATE. */
+int kpi_home_open(struct kpi_home *home, const struct kpi_path *path, const struct kpi_op *op,
+		  struct kpi_file **out);
+/* For reading, with no look at rights, and unseen by who watches the file. */
+int kpi_home_open_unseen(const struct kpi_path *path, struct kpi_file **out);
+void kpi_home_close(struct kpi_file *file, bool is_program); /* at once, unlike kpi_file_put */
+/* KPI_OP_TRUNCATE, and KPI_OP_SYNC to KPI_OP_HAS_LOCK. */
+s64 kpi_home_call(struct kpi_home *home, struct kpi_file *file, const struct kpi_op *op);
+s64 kpi_home_read(struct kpi_file *file, u8 *out, size_t len, s64 pos);
+s64 kpi_home_write(struct kpi_file *file, const u8 *data, size_t len, s64 *pos, u32 flags);
+/* 1 if the directory ended before `take` said false. */
+int kpi_home_list(struct kpi_file *file, s64 *pos, void *arg,
+		  bool (*take)(void *arg, const u8 *name, size_t len, u64 ino, s64 pos, u32 kind));
+
+/* A thread with a umask of its own, which SIGKILL interrupts and does not end. */
+struct kpi_worker;
+int kpi_worker_spawn(struct kpi_home *home, u64 view, void *data); /* pins the module */
+void kapi_worker_run(struct kpi_worker *worker, void *data);
+int kpi_worker_become(struct kpi_worker *worker, const struct kpi_caller *caller);
+void kpi_worker_become_opener(struct kpi_worker *worker, struct kpi_file *file);
+void kpi_worker_spare(struct kpi_worker *worker, u64 handle); /* its triggers, in this view */
+/* Ends all of that, and signals. Whether it has changed what a node may still have a copy of. */
+bool kpi_worker_done(struct kpi_worker *worker);
+
+/* Fires once when a file changes while it is armed; who changed it calls kapi_trigger_wait. */
+struct kpi_trigger;
+
+struct kpi_trigger_news {
+	u64 view, handle;
+	u32 slot;
+	bool pages, moved;
+};
+
+int kpi_triggers_init(struct kpi_waitq *fired);
+void kpi_triggers_exit(void);
+/* Without a path: for the mounts of the caller's namespace, and always armed. */
+struct kpi_trigger *kpi_trigger_new(const struct kpi_path *path, bool on_open,
+				    const struct kpi_trigger_news *news);
+void kpi_trigger_free(struct kpi_trigger *t); /* after the file of its lease was closed */
+/* Takes a lease, by which it fires before a change. Not while anybody has the file to write. */
+bool kpi_trigger_lease(struct kpi_trigger *t, struct kpi_file *file);
+bool kpi_trigger_arm_if_leased(struct kpi_trigger *t);
+void kpi_trigger_arm(struct kpi_trigger *t, bool pages);
+bool kpi_triggers_any(void);
+bool kpi_triggers_next(struct kpi_trigger_news *out);
+void kpi_triggers_settled(void); /* nobody need wait for those that were taken so far */
+/* Stores through mappings tell nobody: fires for files that have such, if any is to be polled. */
+bool kpi_triggers_need_poll(void);
+void kpi_triggers_poll(void);
+void kapi_trigger_wait(void);
+
+#endif

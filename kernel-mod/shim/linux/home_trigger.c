@@ -1,0 +1,278 @@
+// SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
+/*
+ * Hearing of changes to files that nodes have copies of. A lease tells before a change, once, and
+ * goes at once, so nobody is refused or waits with a lock. A mark tells after each change: also of
+ * those that break no lease, and of a second changer while the first recall is under way.
+ */
+#include <linux/filelock.h>
+#include <linux/fsnotify_backend.h>
+#include <linux/nsproxy.h>
+#include <linux/task_work.h>
+
+#include "tree_shim.h"
+
+#define TRIGGER_CHANGES \
+	(FS_MODIFY | FS_ATTRIB | FS_CLOSE_WRITE | FS_CREATE | FS_DELETE | FS_MOVE | FS_MOVE_SELF)
+
+struct kpi_trigger {
+	struct fsnotify_mark mark;
+	struct inode *inode;
+	/* The rest is under triggers_lock. */
+	struct list_head fired, polled;
+	struct kpi_trigger_news news;
+	u64 fired_at;
+	bool is_armed, is_leased, has_pages, is_freed;
+};
+
+static struct fsnotify_group *triggers_group;
+static wait_queue_head_t *triggers_wake;
+static DEFINE_SPINLOCK(triggers_lock);
+static LIST_HEAD(triggers_fired);
+static LIST_HEAD(triggers_polled);
+static u64 triggers_count, triggers_settled;
+
+static void trigger_fire(struct kpi_trigger *t)
+{
+	t->news.pages |= t->has_pages;
+	t->has_pages = false;
+	t->is_armed = !t->inode;
+	t->fired_at = ++triggers_count;
+	list_del_init(&t->polled);
+	if (list_empty(&t->fired))
+		list_add_tail(&t->fired, &triggers_fired);
+}
+
+/* kpi_park_quiesce() covers what comes after the module_put(). */
+static void trigger_wait(struct callback_head *work)
+{
+	kfree(work);
+	kapi_trigger_wait();
+	module_put(THIS_MODULE);
+}
+
+/* On its way out of the system call, where it holds no lock. */
+static void trigger_hold_up(gfp_t gfp)
+{
+	struct callback_head *work;
+
+	if ((current->flags & PF_KTHREAD) || !try_module_get(THIS_MODULE))
+		return;
+	work = kmalloc(sizeof(*work), gfp | __GFP_NOWARN);
+	if (work) {
+		init_task_work(work, trigger_wait);
+		if (!task_work_add(current, work, TWA_RESUME))
+			return;
+	}
+	kfree(work);
+	module_put(THIS_MODULE);
+}
+
+static void trigger_touched(struct kpi_trigger *t, bool moved, gfp_t gfp)
+{
+	struct kpi_worker *worker = in_task() ? home_worker() : NULL;
+	bool is_own = worker && worker->view == t->news.view, fires, is_unsettled;
+
+	if (is_own && t->inode && worker->spared == t->news.handle)
+		return;
+	scoped_guard(spinlock_irqsave, &triggers_lock) {
+		t->news.moved |= moved && !is_own;
+		fires = !t->is_freed && (t->is_armed || t->news.moved);
+		if (fires)
+			trigger_fire(t);
+		is_unsettled = t->fired_at > triggers_settled;
+	}
+	if (fires && !worker)
+		wake_up(triggers_wake);
+	if (is_unsettled && worker)
+		worker->has_changed = true;
+	else if (is_unsettled && in_task())
+		trigger_hold_up(gfp);
+}
+
+static int trigger_event(struct fsnotify_group *group, u32 mask, const void *data, int data_type,
+			 struct inode *dir, const struct qstr *name, u32 cookie,
+			 struct fsnotify_iter_info *iter)
+{
+	bool moved = (mask & FS_MOVE_SELF) && (mask & FS_ISDIR);
+	struct fsnotify_mark *mark;
+	int type;
+
+	fsnotify_foreach_iter_mark_type(iter, mark, type)
+		if (type != FSNOTIFY_ITER_TYPE_PARENT && (mark->mask & mask))
+			trigger_touched(container_of(mark, struct kpi_trigger, mark), moved,
+					GFP_NOFS);
+	return 0;
+}
+
+static void trigger_free_mark(struct fsnotify_mark *mark)
+{
+	kfree(container_of(mark, struct kpi_trigger, mark));
+}
+
+static void trigger_set_leased(struct kpi_trigger *t, bool is_leased)
+{
+	guard(spinlock_irqsave)(&triggers_lock);
+	t->is_leased = is_leased;
+}
+
+static bool trigger_break(struct file_lease *lease)
+{
+	trigger_set_leased(lease->c.flc_owner, false);
+	trigger_touched(lease->c.flc_owner, false, GFP_ATOMIC);
+	return true;
+}
+
+static int trigger_conflict(struct file *file, int type)
+{
+	return inode_is_open_for_write(file_inode(file)) ? -EAGAIN : 0;
+}
+
+/* Under the lock that a break needs too. */
+static void trigger_setup(struct file_lease *lease, void **unused)
+{
+	trigger_set_leased(lease->c.flc_owner, true);
+}
+
+bool kpi_trigger_lease(struct kpi_trigger *t, struct kpi_file *f)
+{
+	static const struct lease_manager_operations ops = {
+		.lm_break = trigger_break,
+		.lm_change = lease_modify,
+		.lm_setup = trigger_setup,
+		.lm_open_conflict = trigger_conflict,
+	};
+	struct file_lease *lease = locks_alloc_lease();
+	int rc;
+
+	if (!lease)
+		return false;
+	lease->fl_lmops = &ops;
+	lease->c.flc_flags = FL_DELEG;
+	lease->c.flc_type = F_RDLCK;
+	lease->c.flc_owner = t;
+	lease->c.flc_file = (struct file *)f;
+	rc = kernel_setlease((struct file *)f, F_RDLCK, &lease, NULL);
+	if (lease)
+		locks_free_lease(lease);
+	return !rc;
+}
+
+bool kpi_trigger_arm_if_leased(struct kpi_trigger *t)
+{
+	guard(spinlock_irqsave)(&triggers_lock);
+	t->is_armed |= t->is_leased;
+	return t->is_leased;
+}
+
+void kpi_trigger_arm(struct kpi_trigger *t, bool pages)
+{
+	guard(spinlock_irqsave)(&triggers_lock);
+	t->is_armed = true;
+	t->has_pages |= pages;
+	if (pages && t->inode && !t->is_leased && list_empty(&t->polled)) {
+		list_add(&t->polled, &triggers_polled);
+		wake_up(triggers_wake);
+	}
+}
+
+struct kpi_trigger *kpi_trigger_new(const struct kpi_path *path, bool on_open,
+				    const struct kpi_trigger_news *news)
+{
+	struct kpi_trigger *t = kzalloc(sizeof(*t), GFP_KERNEL_ACCOUNT);
+	int rc;
+
+	if (!t)
+		return NULL;
+	fsnotify_init_mark(&t->mark, triggers_group);
+	INIT_LIST_HEAD(&t->fired);
+	INIT_LIST_HEAD(&t->polled);
+	t->news = *news;
+	if (path) {
+		t->inode = d_inode(home_path(path)->dentry);
+		ihold(t->inode);
+		t->mark.mask = on_open ? FS_OPEN : TRIGGER_CHANGES;
+		rc = fsnotify_add_inode_mark(&t->mark, t->inode, 0);
+	} else {
+		t->is_armed = true;
+		t->mark.mask = FS_MNT_ATTACH | FS_MNT_DETACH;
+		rc = fsnotify_add_mark(&t->mark, current->nsproxy->mnt_ns, FSNOTIFY_OBJ_TYPE_MNTNS,
+				       0);
+	}
+	if (!rc)
+		return t;
+	iput(t->inode);
+	fsnotify_put_mark(&t->mark);
+	return NULL;
+}
+
+void kpi_trigger_free(struct kpi_trigger *t)
+{
+	scoped_guard(spinlock_irqsave, &triggers_lock) {
+		t->is_freed = true;
+		list_del_init(&t->fired);
+		list_del_init(&t->polled);
+	}
+	fsnotify_destroy_mark(&t->mark, triggers_group);
+	iput(t->inode);
+	fsnotify_put_mark(&t->mark);
+}
+
+bool kpi_triggers_any(void)
+{
+	return !list_empty_careful(&triggers_fired);
+}
+
+bool kpi_triggers_next(struct kpi_trigger_news *out)
+{
+	struct kpi_trigger *t;
+
+	guard(spinlock_irqsave)(&triggers_lock);
+	t = list_first_entry_or_null(&triggers_fired, struct kpi_trigger, fired);
+	if (t) {
+		list_del_init(&t->fired);
+		*out = t->news;
+		t->news.pages = false;
+		t->news.moved = false;
+	}
+	return t;
+}
+
+void kpi_triggers_settled(void)
+{
+	guard(spinlock_irqsave)(&triggers_lock);
+	if (list_empty(&triggers_fired))
+		triggers_settled = triggers_count;
+}
+
+bool kpi_triggers_need_poll(void)
+{
+	return !list_empty_careful(&triggers_polled);
+}
+
+void kpi_triggers_poll(void)
+{
+	struct kpi_trigger *t, *next;
+
+	guard(spinlock_irqsave)(&triggers_lock);
+	list_for_each_entry_safe(t, next, &triggers_polled, polled)
+		if (mapping_writably_mapped(t->inode->i_mapping))
+			trigger_fire(t);
+}
+
+int kpi_triggers_init(struct kpi_waitq *fired)
+{
+	static const struct fsnotify_ops ops = {
+		.handle_event = trigger_event,
+		.free_mark = trigger_free_mark,
+	};
+
+	triggers_wake = (wait_queue_head_t *)fired;
+	triggers_group = fsnotify_alloc_group(&ops, FSNOTIFY_GROUP_DUPS);
+	return PTR_ERR_OR_ZERO(triggers_group);
+}
+
+void kpi_triggers_exit(void)
+{
+	fsnotify_wait_marks_destroyed();
+	fsnotify_put_group(triggers_group);
+}

@@ -1,0 +1,149 @@
+// SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
+/* Threads that act for the processes that a job has elsewhere. */
+#include <linux/cred.h>
+#include <linux/fs_struct.h>
+#include <linux/kthread.h>
+#include <linux/memcontrol.h>
+#include <linux/pid_namespace.h>
+#include <linux/sched/mm.h>
+
+#include "tree_shim.h"
+
+struct kpi_home *kpi_home_new(void)
+{
+	struct kpi_home *home = kmalloc(sizeof(*home), GFP_KERNEL);
+
+	if (home) {
+		get_fs_root(current->fs, &home->root);
+		home->pids = get_pid_ns(task_active_pid_ns(current));
+		home->memcg = get_mem_cgroup_from_mm(current->mm);
+	}
+	return home;
+}
+
+void kpi_home_free(struct kpi_home *home)
+{
+	mem_cgroup_put(home->memcg);
+	put_pid_ns(home->pids);
+	path_put(&home->root);
+	kfree(home);
+}
+
+void kpi_home_root(struct kpi_home *home, struct kpi_path *out)
+{
+	*(struct path *)out = home->root;
+	kpi_path_get(out);
+}
+
+static int home_work(void *arg)
+{
+	struct kpi_worker *worker = arg;
+	int rc = unshare_fs_struct();
+
+	/* What a job puts into /tmp counts against its limit, wherever it runs. */
+	set_active_memcg(worker->memcg);
+	worker->memcg = get_mem_cgroup_from_mm(NULL);
+	allow_kernel_signal(SIGKILL);
+	*worker->error = rc;
+	complete(worker->begun);
+	if (!rc)
+		kapi_worker_run(worker, worker->data);
+	kpi_worker_done(worker);
+	set_active_memcg(NULL);
+	mem_cgroup_put(worker->memcg);
+	put_cred(worker->last);
+	kfree(worker);
+	module_put_and_kthread_exit(0);
+}
+
+struct kpi_worker *home_worker(void)
+{
+	bool is_one = (current->flags & (PF_KTHREAD | PF_EXITING)) == PF_KTHREAD &&
+		      kthread_func(current) == home_work;
+
+	return is_one ? kthread_data(current) : NULL;
+}
+
+int kpi_worker_spawn(struct kpi_home *home, u64 view, void *data)
+{
+	struct kpi_worker *worker = kmalloc(sizeof(*worker), GFP_KERNEL);
+	DECLARE_COMPLETION_ONSTACK(begun);
+	struct task_struct *thread;
+	int rc = 0;
+
+	if (!worker || !try_module_get(THIS_MODULE)) {
+		kfree(worker);
+		return -ENOMEM;
+	}
+	*worker = (struct kpi_worker){ .data = data, .memcg = home->memcg, .view = view,
+				       .begun = &begun, .error = &rc };
+	thread = kthread_run(home_work, worker, "holon-tree");
+	if (IS_ERR(thread)) {
+		kfree(worker);
+		module_put(THIS_MODULE);
+		return PTR_ERR(thread);
+	}
+	wait_for_completion(&begun);
+	return rc;
+}
+
+static bool home_is_caller(const struct cred *cred, const struct kpi_caller *caller)
+{
+	return cred && __kuid_val(cred->fsuid) == caller->uid &&
+	       __kgid_val(cred->fsgid) == caller->gid && cred->cap_effective.val == caller->caps &&
+	       cred->group_info->ngroups == caller->groups_count &&
+	       !memcmp(cred->group_info->gid, caller->groups, caller->groups_count * sizeof(u32));
+}
+
+int kpi_worker_become(struct kpi_worker *worker, const struct kpi_caller *caller)
+{
+	struct kpi_creds wanted = {
+		.euid = caller->uid, .suid = caller->uid, .fsuid = caller->uid,
+		.gid = caller->gid, .egid = caller->gid, .sgid = caller->gid, .fsgid = caller->gid,
+		.cap_permitted = caller->caps, .cap_effective = caller->caps,
+		.groups_count = caller->groups_count, .groups = caller->groups,
+	};
+	struct cred *new;
+	int rc;
+
+	revert_creds(current_real_cred());
+	if (!home_is_caller(worker->last, caller)) {
+		new = kpi_creds_make(&wanted, &rc);
+		if (!new)
+			return rc;
+		new->uid = new->fsuid; /* FUSE looks at all of them */
+		put_cred(worker->last);
+		worker->last = new;
+	}
+	override_creds(worker->last);
+	current->fs->umask = caller->umask & S_IRWXUGO;
+	return 0;
+}
+
+void kpi_worker_become_opener(struct kpi_worker *worker, struct kpi_file *file)
+{
+	const struct cred *opener = get_cred(((struct file *)file)->f_cred);
+
+	override_creds(opener);
+	put_cred(worker->opener);
+	worker->opener = opener;
+}
+
+void kpi_worker_spare(struct kpi_worker *worker, u64 handle)
+{
+	worker->spared = handle;
+}
+
+bool kpi_worker_done(struct kpi_worker *worker)
+{
+	bool has_changed = worker->has_changed;
+
+	revert_creds(current_real_cred());
+	put_cred(worker->opener);
+	if (signal_pending(current))
+		flush_signals(current);
+	worker->opener = NULL;
+	worker->spared = 0;
+	worker->has_changed = false;
+	return has_changed;
+}

@@ -1,0 +1,297 @@
+// SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
+/* Names of a tree. A dentry's d_time is the grant of its directory under which it was looked up. */
+#include <linux/dcache.h>
+#include <linux/namei.h>
+
+#include "probed.h"
+#include "tree_shim.h"
+
+/* How often a name may come and go at home while one open tries to make or find it. */
+#define TREE_CREATE_TRIES 64
+
+static struct kpi_op tree_named(u32 code, const struct dentry *dentry)
+{
+	return (struct kpi_op){ .code = code, .name = dentry->d_name.name,
+				.name_len = dentry->d_name.len };
+}
+
+/* 0 unmounts what is below, so only the home's word leads to it, and never its silence. */
+static int tree_revalidate(struct inode *dir, const struct qstr *name, struct dentry *dentry,
+			   unsigned int flags)
+{
+	struct inode *inode = d_inode_rcu(dentry);
+	s64 grant = tree_grant(dir, !(flags & LOOKUP_RCU));
+	void *found;
+	int rc;
+
+	if (grant < 0)
+		return grant;
+	/* The kernel looks at owners and modes in the inode without asking us. */
+	if (grant && READ_ONCE(dentry->d_time) == grant &&
+	    (!inode || tree_grant(inode, !(flags & LOOKUP_RCU)) > 0))
+		return 1;
+	if (flags & LOOKUP_RCU)
+		return -ECHILD;
+	if (!inode)
+		return 0;
+	rc = kapi_node_lookup(tree_node(dir), name->name, name->len, &found);
+	if (rc)
+		return rc == -ENOENT ? 0 : rc;
+	rc = kapi_node_handle(found) == kapi_node_handle(tree_node(inode));
+	kapi_node_drop(found);
+	if (rc) {
+		tree_take_attr(inode);
+		WRITE_ONCE(dentry->d_time, grant);
+	}
+	return rc;
+}
+
+/* Nothing would tell that it was removed, and its handle would keep its blocks at home. */
+static int tree_delete(const struct dentry *dentry)
+{
+	return d_is_reg(dentry) && !kapi_node_grant(tree_node(d_inode(dentry)));
+}
+
+static int tree_init_dentry(struct dentry *dentry)
+{
+	dentry->d_time = 0;
+	return 0;
+}
+
+const struct dentry_operations tree_dentry_ops = {
+	.d_init = tree_init_dentry,
+	.d_revalidate = tree_revalidate,
+	.d_delete = tree_delete,
+};
+
+static struct dentry *tree_lookup(struct inode *dir, struct dentry *dentry, unsigned int flags)
+{
+	s64 grant = tree_grant(dir, true);
+	struct dentry *alias;
+	void *found;
+	int rc;
+
+	if (grant < 0)
+		return ERR_PTR(grant);
+	rc = kapi_node_lookup(tree_node(dir), dentry->d_name.name, dentry->d_name.len, &found);
+	if (rc && rc != -ENOENT)
+		return ERR_PTR(rc);
+	alias = d_splice_alias(rc ? NULL : tree_iget(dir->i_sb, found), dentry);
+	if (!IS_ERR(alias))
+		WRITE_ONCE((alias ?: dentry)->d_time, grant);
+	return alias;
+}
+
+static int tree_create_open(struct inode *dir, struct dentry *dentry, struct file *file,
+			    struct kpi_op op, umode_t mode)
+{
+	struct inode *inode;
+	void *made, *open;
+	int rc;
+
+	op.flags = file->f_flags;
+	op.args[0] = mode & S_IALLUGO;
+	kpi_tree_settle(dir->i_sb);
+	rc = kapi_node_create(tree_node(dir), &op, &made, &open);
+	if (rc)
+		return rc;
+	inode = tree_iget(dir->i_sb, made);
+	if (IS_ERR(inode)) {
+		kapi_open_drop(open);
+		return PTR_ERR(inode);
+	}
+	if (op.name) {
+		d_drop(dentry);
+		d_add(dentry, inode);
+		file->f_mode |= FMODE_CREATED;
+	} else {
+		d_mark_tmpfile(file, inode);
+		d_instantiate(dentry, inode);
+	}
+	return tree_finish_open(file, dentry, open);
+}
+
+/* The home makes files exclusively. What is there already is opened as any other. */
+static int tree_atomic_open(struct inode *dir, struct dentry *dentry, struct file *file,
+			    unsigned int flags, umode_t mode)
+{
+	struct dentry *alias = NULL;
+	int rc;
+
+	if (!(flags & O_CREAT))
+		return finish_no_open(file, d_in_lookup(dentry) ? tree_lookup(dir, dentry, 0) : NULL);
+	for (int i = 0; i < TREE_CREATE_TRIES && !alias && d_is_negative(dentry); i++) {
+		rc = tree_create_open(dir, dentry, file, tree_named(KPI_OP_CREATE, dentry), mode);
+		if (rc != -EEXIST || (flags & O_EXCL))
+			return rc;
+		d_drop(dentry);
+		alias = tree_lookup(dir, dentry, 0);
+	}
+	return finish_no_open(file, alias);
+}
+
+static int tree_tmpfile(struct mnt_idmap *idmap, struct inode *dir, struct file *file, umode_t mode)
+{
+	struct kpi_op op = { .code = KPI_OP_CREATE };
+
+	return tree_create_open(dir, file->f_path.dentry, file, op, mode);
+}
+
+/* Who wants the new name looks it up. */
+static int tree_add_name(struct inode *dir, struct dentry *dentry, const struct kpi_op *op)
+{
+	d_drop(dentry);
+	return tree_change(dir, NULL, op);
+}
+
+static int tree_mknod(struct mnt_idmap *idmap, struct inode *dir, struct dentry *dentry,
+		      umode_t mode, dev_t dev)
+{
+	struct kpi_op op = tree_named(KPI_OP_MAKE, dentry);
+	struct dentry *alias;
+	int rc;
+
+	op.args[0] = mode;
+	op.args[1] = new_encode_dev(dev);
+	rc = tree_add_name(dir, dentry, &op);
+	if (rc || S_ISDIR(mode))
+		return rc;
+	/* Its callers go on with the inode. */
+	alias = tree_lookup(dir, dentry, 0);
+	if (IS_ERR(alias))
+		return PTR_ERR(alias);
+	dput(alias);
+	return d_is_negative(dentry) || inode_wrong_type(d_inode(dentry), mode) ? -ENOENT : 0;
+}
+
+#ifdef HAVE_CREATE_EXCL
+static int tree_create(struct mnt_idmap *idmap, struct inode *dir, struct dentry *dentry,
+		       umode_t mode, bool excl)
+#else
+static int tree_create(struct mnt_idmap *idmap, struct inode *dir, struct dentry *dentry,
+		       umode_t mode)
+#endif
+{
+	return tree_mknod(idmap, dir, dentry, mode | S_IFREG, 0);
+}
+
+static struct dentry *tree_mkdir(struct mnt_idmap *idmap, struct inode *dir, struct dentry *dentry,
+				 umode_t mode)
+{
+	return ERR_PTR(tree_mknod(idmap, dir, dentry, mode | S_IFDIR, 0));
+}
+
+static int tree_symlink(struct mnt_idmap *idmap, struct inode *dir, struct dentry *dentry,
+			const char *target)
+{
+	struct kpi_op op = tree_named(KPI_OP_SYMLINK, dentry);
+
+	op.data = target;
+	op.data_len = strlen(target);
+	return tree_add_name(dir, dentry, &op);
+}
+
+static int tree_link(struct dentry *old, struct inode *dir, struct dentry *dentry)
+{
+	struct kpi_op op = tree_named(KPI_OP_LINK, dentry);
+
+	op.other = kapi_node_handle(tree_node(d_inode(old)));
+	return tree_add_name(dir, dentry, &op);
+}
+
+/*
+ * A file that loses its last name, and that nobody here uses but the call with so many references,
+ * is forgotten in the same message: its blocks are free when the call returns.
+ */
+static void tree_give_up(struct dentry *dentry, unsigned int own, struct kpi_op *op)
+{
+	struct inode *inode = d_inode(dentry);
+	bool is_alone;
+
+	if (!d_is_reg(dentry))
+		return;
+	spin_lock(&inode->i_lock);
+	spin_lock(&dentry->d_lock);
+	is_alone = d_count(dentry) == own && inode->i_nlink == 1 &&
+		   hlist_is_singular_node(inode->i_dentry.first, &inode->i_dentry);
+	if (is_alone)
+		__d_drop(dentry);
+	spin_unlock(&dentry->d_lock);
+	spin_unlock(&inode->i_lock);
+	if (is_alone) {
+		op->args[0] = kapi_node_handle(tree_node(inode));
+		op->args[1] = kapi_node_give_up(tree_node(inode));
+	}
+}
+
+static int tree_remove(struct inode *dir, struct dentry *dentry)
+{
+	struct kpi_op op = tree_named(KPI_OP_REMOVE, dentry);
+
+	op.flags = d_is_dir(dentry);
+	tree_give_up(dentry, 1, &op);
+	return tree_change(dir, NULL, &op);
+}
+
+static int tree_rename(struct mnt_idmap *idmap, struct inode *dir, struct dentry *old,
+		       struct inode *new_dir, struct dentry *new, unsigned int flags)
+{
+	struct kpi_op op = tree_named(KPI_OP_RENAME, old);
+
+	op.flags = flags;
+	op.other = kapi_node_handle(tree_node(new_dir));
+	op.data = new->d_name.name;
+	op.data_len = new->d_name.len;
+	if (!flags)
+		tree_give_up(new, 2, &op);
+	return tree_change(dir, NULL, &op);
+}
+
+const struct inode_operations tree_dir_iops = {
+	TREE_ATTR_OPS,
+	.lookup = tree_lookup,
+	.atomic_open = tree_atomic_open,
+	.tmpfile = tree_tmpfile,
+	.create = tree_create,
+	.mknod = tree_mknod,
+	.mkdir = tree_mkdir,
+	.symlink = tree_symlink,
+	.link = tree_link,
+	.unlink = tree_remove,
+	.rmdir = tree_remove,
+	.rename = tree_rename,
+};
+
+bool kpi_tree_is_used(struct super_block *sb, u64 handle)
+{
+	struct inode *inode = tree_ifind(sb, handle);
+	struct dentry *dentry = inode ? d_find_any_alias(inode) : NULL;
+	bool is_used = false;
+
+	if (dentry) {
+		shrink_dcache_parent(dentry);
+		is_used = d_count(dentry) > 1;
+	}
+	dput(dentry);
+	iput(inode);
+	return is_used;
+}
+
+/* A directory that is found under another name moves there, with all who stand in it. */
+void kpi_tree_walk(struct super_block *sb, const u8 *path, size_t len)
+{
+	struct dentry *at = dget(sb->s_root), *next;
+	const u8 *end = path + len, *stop;
+
+	for (; path < end && d_can_lookup(at); path = stop + 1) {
+		stop = memchr(path, '/', end - path) ?: end;
+		if (stop == path)
+			continue;
+		next = lookup_noperm_positive_unlocked(&QSTR_LEN(path, stop - path), at);
+		if (IS_ERR(next))
+			break;
+		dput(at);
+		at = next;
+	}
+	dput(at);
+}

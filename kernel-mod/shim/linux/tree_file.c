@@ -1,0 +1,303 @@
+// SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
+/* Open files of a tree. Positions are kept here, locks at home. */
+#include <linux/falloc.h>
+#include <linux/filelock.h>
+#include <linux/pagemap.h>
+#include <linux/splice.h>
+#include <linux/uio.h>
+
+#include "rfile_shim.h"
+#include "tree_shim.h"
+
+static int tree_opened(struct inode *inode, struct file *file)
+{
+	file->f_mode |= FMODE_CAN_ODIRECT;
+	return 0;
+}
+
+/* Takes the open over. */
+int tree_finish_open(struct file *file, struct dentry *dentry, void *open)
+{
+	int rc;
+
+	file->private_data = open;
+	rc = finish_open(file, dentry, tree_opened);
+	if (!(file->f_mode & FMODE_OPENED))
+		kapi_open_drop(open);
+	return rc;
+}
+
+static int tree_open(struct inode *inode, struct file *file)
+{
+	struct kpi_op op = { .code = KPI_OP_OPEN, .flags = file->f_flags };
+	int rc;
+
+	tree_opened(inode, file);
+	if (file->f_path.dentry->d_fsdata) {
+		swap(file->private_data, file->f_path.dentry->d_fsdata);
+		return 0;
+	}
+	if (file->f_flags & __FMODE_EXEC)
+		op.args[0] = KPI_OPEN_EXEC;
+	else if (!(file->f_flags & O_ACCMODE) && tree_grant(inode, true) > 0 &&
+		 (TREE_I(inode)->flags & (KPI_ATTR_READABLE | KPI_ATTR_ACL)) == KPI_ATTR_READABLE &&
+		 !generic_permission(&nop_mnt_idmap, inode, MAY_READ))
+		op.args[0] = KPI_OPEN_LATE;
+	rc = kapi_node_open(tree_node(inode), &op, &file->private_data);
+	if (op.args[0] != KPI_OPEN_LATE)
+		tree_take_attr(inode);
+	return rc;
+}
+
+/* A file without a name. Its dentry shows the path that it had, and brings tree_open() the open. */
+int kpi_tree_adopt(struct kpi_file *root, u64 id, u32 flags, struct kpi_file **out)
+{
+	char name[NAME_MAX + 2] = {};
+	struct kpi_op op = { .code = KPI_OP_ADOPT, .flags = flags, .args = { id },
+			     .out = name, .out_len = NAME_MAX + 1 };
+	struct path path = ((struct file *)root)->f_path;
+	struct file *file = ERR_PTR(-ENOMEM);
+	struct inode *inode;
+	void *node, *open;
+	int rc;
+
+	if (!tree_is(path.dentry->d_sb))
+		return -ESTALE;
+	rc = kapi_node_create(tree_node(d_inode(path.dentry)), &op, &node, &open);
+	if (rc)
+		return rc;
+	inode = tree_iget(path.dentry->d_sb, node);
+	path.dentry = IS_ERR(inode) ? NULL : d_alloc_name(path.dentry, name + 1);
+	if (path.dentry) {
+		d_instantiate(path.dentry, inode);
+		path.dentry->d_fsdata = open;
+		file = dentry_open(&path, flags, current_cred());
+		open = path.dentry->d_fsdata;
+		dput(path.dentry);
+	} else if (!IS_ERR(inode)) {
+		iput(inode);
+	}
+	if (open)
+		kapi_open_drop(open);
+	*out = (struct kpi_file *)file;
+	return PTR_ERR_OR_ZERO(file);
+}
+
+void *kpi_tree_open_of(struct kpi_file *f)
+{
+	struct file *file = (struct file *)f;
+
+	return file->f_op == &tree_file_fops || file->f_op == &tree_dir_fops ? file->private_data :
+									       NULL;
+}
+
+static int tree_flush(struct file *file, fl_owner_t owner)
+{
+	struct kpi_op op = { .code = KPI_OP_FLUSH, .args = { (unsigned long)owner } };
+
+	if (file->f_mode & FMODE_WRITE)
+		kpi_tree_settle(file_inode(file)->i_sb);
+	return kapi_open_call(file->private_data, &op);
+}
+
+static int tree_release(struct inode *inode, struct file *file)
+{
+	if (file->f_mode & FMODE_WRITE)
+		filemap_write_and_wait(file->f_mapping);
+	kapi_open_drop(file->private_data);
+	return 0;
+}
+
+static ssize_t tree_read_iter(struct kiocb *iocb, struct iov_iter *to)
+{
+	struct inode *inode = file_inode(iocb->ki_filp);
+	s64 rc, grant = tree_grant(inode, true);
+
+	if (grant < 0)
+		return grant;
+	if (grant && !tree_drop_old_pages(inode)) {
+		rc = filemap_read(iocb, to, 0);
+		/* Else size and pages may be of two versions. */
+		if (kapi_node_grant(tree_node(inode)) == grant)
+			return rc;
+		iov_iter_revert(to, max(rc, 0));
+		iocb->ki_pos -= max(rc, 0);
+	}
+	rc = filemap_write_and_wait(inode->i_mapping) ?:
+	     kapi_open_read(iocb->ki_filp->private_data, iocb->ki_pos, (struct kpi_iter *)to, 0);
+	iocb->ki_pos += max(rc, 0);
+	tree_take_attr(inode);
+	return rc;
+}
+
+static ssize_t tree_write_iter(struct kiocb *iocb, struct iov_iter *from)
+{
+	struct inode *inode = file_inode(iocb->ki_filp);
+	u32 flags = iocb->ki_flags & IOCB_DSYNC ? KPI_TRANSFER_SYNC : 0;
+	s64 len, rc = 0;
+
+	if (iocb->ki_flags & IOCB_APPEND) {
+		flags |= KPI_TRANSFER_APPEND;
+		if (rlimit(RLIMIT_FSIZE) != RLIM_INFINITY)
+			rc = tree_refresh(inode);
+	}
+	len = rc ?: generic_write_checks(iocb, from);
+	if (len <= 0)
+		return len;
+	kpi_tree_settle(inode->i_sb);
+	rc = kapi_open_write(iocb->ki_filp->private_data, &iocb->ki_pos, (struct kpi_iter *)from,
+			     flags);
+	iov_iter_revert(from, len - iov_iter_count(from) - max(rc, 0));
+	tree_take_attr(inode);
+	return rc;
+}
+
+static loff_t tree_llseek(struct file *file, loff_t offset, int whence)
+{
+	struct kpi_op op = { .code = KPI_OP_SEEK, .flags = whence, .args = { offset } };
+	struct inode *inode = file_inode(file);
+
+	if (whence == SEEK_END && S_ISREG(inode->i_mode))
+		return tree_refresh(inode) ?: generic_file_llseek(file, offset, whence);
+	if (whence == SEEK_SET || whence == SEEK_CUR)
+		return generic_file_llseek(file, offset, whence);
+	offset = tree_change(inode, file, &op);
+	return offset < 0 ? offset : vfs_setpos(file, offset, MAX_LFS_FILESIZE);
+}
+
+static int tree_fsync(struct file *file, loff_t start, loff_t end, int data_only)
+{
+	struct kpi_op op = { .code = KPI_OP_SYNC, .flags = !!data_only };
+
+	return file_write_and_wait(file) ?: tree_call(file_inode(file), file, &op);
+}
+
+static long tree_fallocate(struct file *file, int mode, loff_t offset, loff_t len)
+{
+	struct kpi_op op = { .code = KPI_OP_ALLOCATE, .flags = mode, .args = { offset, len } };
+	struct inode *inode = file_inode(file);
+	int rc = 0;
+
+	if (!(mode & FALLOC_FL_KEEP_SIZE) && offset + len > rlimit(RLIMIT_FSIZE))
+		rc = tree_refresh(inode) ?: inode_newsize_ok(inode, offset + len);
+	return rc ?: tree_change(inode, file, &op);
+}
+
+static int tree_lock(struct file *file, int cmd, struct file_lock *fl)
+{
+	struct kpi_lock_found found = {};
+	struct kpi_op op = { .code = KPI_OP_LOCK, .flags = fl->c.flc_type,
+			     .args = { (unsigned long)fl->c.flc_owner, fl->fl_start, fl->fl_end,
+				       task_tgid_vnr(current) } };
+	s64 rc;
+
+	op.flags |= fl->c.flc_flags & FL_FLOCK ? KPI_LOCK_WHOLE : 0;
+	op.flags |= fl->c.flc_flags & FL_OFDLCK ? KPI_LOCK_OF_OPEN : 0;
+	if (!IS_GETLK(cmd)) {
+		op.flags |= (fl->c.flc_flags & FL_SLEEP) && !lock_is_unlock(fl) ? KPI_LOCK_WAIT : 0;
+		return tree_change(file_inode(file), file, &op);
+	}
+	op.flags |= KPI_LOCK_TEST;
+	op.out = (u8 *)&found;
+	op.out_len = sizeof(found);
+	rc = tree_call(file_inode(file), file, &op);
+	fl->c.flc_type = found.type;
+	fl->fl_start = found.first;
+	fl->fl_end = found.last;
+	fl->c.flc_flags = (pid_t)found.pid < 0 ? FL_POSIX | FL_OFDLCK : FL_POSIX;
+	guard(rcu)();
+	fl->c.flc_pid = pid_nr(find_vpid(found.pid));
+	return min(rc, 0);
+}
+
+/* In doubt it is. */
+bool tree_is_locked(struct file *file, fl_owner_t owner)
+{
+	struct kpi_op op = { .code = KPI_OP_HAS_LOCK, .args = { (unsigned long)owner } };
+
+	return kapi_open_call(file->private_data, &op);
+}
+
+bool kpi_tree_emit(struct dir_context *to, const u8 *name, size_t len, u64 ino, s64 pos, u32 kind)
+{
+	to->pos = pos;
+	return dir_emit(to, name, len, ino, kind);
+}
+
+static int tree_iterate(struct file *file, struct dir_context *to)
+{
+	s64 rc = tree_grant(file_inode(file), true);
+
+	if (rc >= 0)
+		rc = kapi_open_list(file->private_data, to->pos, to);
+	if (rc >= 0)
+		to->pos = rc;
+	return min(rc, 0);
+}
+
+#define TREE_OPEN_OPS                                                                          \
+	.owner = THIS_MODULE, .open = tree_open, .flush = tree_flush, .release = tree_release, \
+	.llseek = tree_llseek, .fsync = tree_fsync, .lock = tree_lock, .flock = tree_lock
+
+const struct file_operations tree_file_fops = {
+	TREE_OPEN_OPS,
+	.read_iter = tree_read_iter,
+	.write_iter = tree_write_iter,
+	.splice_read = copy_splice_read,
+	.splice_write = iter_file_splice_write,
+	.mmap = tree_mmap,
+	.fallocate = tree_fallocate,
+};
+
+const struct file_operations tree_dir_fops = {
+	TREE_OPEN_OPS,
+	.read = generic_read_dir,
+	.iterate_shared = tree_iterate,
+};
+
+/* null, zero, full, random, urandom; and a terminal that was made on this node. */
+static bool tree_is_own_device(struct inode *inode)
+{
+	const u32 minors = BIT(3) | BIT(5) | BIT(7) | BIT(8) | BIT(9);
+
+	if (!S_ISCHR(inode->i_mode))
+		return false;
+	if (inode->i_rdev == TREE_OWN_TTY)
+		return READ_ONCE(current->signal->tty);
+	return imajor(inode) == MEM_MAJOR && iminor(inode) < 32 && (minors & BIT(iminor(inode)));
+}
+
+/* The ancestor that came from elsewhere, if the caller is still in its session; or 0. */
+static pid_t tree_session_member(void)
+{
+	struct task_struct *task = current, *parent;
+
+	guard(rcu)();
+	while (task_tgid_vnr(parent = rcu_dereference(task->real_parent)) > 1)
+		task = parent;
+	return task_session(task) == task_session(current) ? task_tgid_vnr(task) : 0;
+}
+
+/* Named pipes and devices are opened at home, and are remote files from then on. */
+static int tree_open_stream(struct inode *inode, struct file *file)
+{
+	struct kpi_op op = { .code = KPI_OP_OPEN, .flags = file->f_flags,
+			     .args = { KPI_OPEN_STREAM, tree_session_member() } };
+	struct kpi_file *remote;
+	int rc;
+
+	if (tree_is_own_device(inode))
+		return tree_permission(&nop_mnt_idmap, inode, ACC_MODE(file->f_flags)) ?:
+		       TREE_I(inode)->device_ops->open(inode, file);
+	rc = kapi_node_stream(tree_node(inode), &op, &remote);
+	if (rc)
+		return rc;
+	file->private_data = remote;
+	file->f_op = &holon_rfile_stream_ops; /* of the same owner */
+	return stream_open(inode, file);
+}
+
+const struct file_operations tree_stream_fops = {
+	.owner = THIS_MODULE,
+	.open = tree_open_stream,
+};

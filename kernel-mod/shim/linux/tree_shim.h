@@ -1,0 +1,98 @@
+/* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
+/* What the tree_*.c and home_*.c files of this directory share. */
+#ifndef HOLON_TREE_SHIM_H
+#define HOLON_TREE_SHIM_H
+
+#include <linux/fs.h>
+#include <linux/major.h>
+
+#include "kpi.h"
+
+#define TREE_MAGIC 0x484f4c54
+#define TREE_OWN_TTY MKDEV(TTYAUX_MAJOR, 0)
+/* Pages in a message, and how many are asked for at once. */
+#define TREE_PIECE_PAGES 15
+#define TREE_AHEAD_PAGES (4 * TREE_PIECE_PAGES)
+
+struct tree_inode {
+	struct inode inode;
+	void *node;
+	const struct file_operations *device_ops;
+	u64 grant; /* under which the inode last got its attributes */
+	u64 recalls; /* when it last dropped its pages */
+	u32 flags; /* KPI_ATTR_* */
+};
+
+static inline struct tree_inode *TREE_I(const struct inode *inode)
+{
+	return container_of(inode, struct tree_inode, inode);
+}
+
+static inline void *tree_node(const struct inode *inode)
+{
+	return TREE_I(inode)->node;
+}
+
+static inline bool tree_is(const struct super_block *sb)
+{
+	return sb->s_magic == TREE_MAGIC;
+}
+
+extern const struct dentry_operations tree_dentry_ops;
+extern const struct inode_operations tree_dir_iops, tree_file_iops, tree_link_iops;
+extern const struct file_operations tree_dir_fops, tree_file_fops, tree_stream_fops;
+extern const struct address_space_operations tree_aops;
+extern const struct xattr_handler *const tree_xattr_handlers[];
+
+struct inode *tree_iget(struct super_block *sb, void *node);
+struct inode *tree_ifind(struct super_block *sb, u64 handle);
+void tree_take_attr(struct inode *inode);
+s64 tree_grant(struct inode *inode, bool may_wait);
+s64 tree_call(struct inode *inode, struct file *file, const struct kpi_op *op);
+s64 tree_change(struct inode *inode, struct file *file, const struct kpi_op *op);
+int tree_refresh(struct inode *inode);
+int tree_finish_open(struct file *file, struct dentry *dentry, void *open);
+int tree_drop_old_pages(struct inode *inode);
+int tree_mmap(struct file *file, struct vm_area_struct *vma);
+bool tree_is_locked(struct file *file, fl_owner_t owner);
+bool holon_file_locked(struct file *file, fl_owner_t owner);
+
+int tree_permission(struct mnt_idmap *idmap, struct inode *inode, int mask);
+int tree_getattr(struct mnt_idmap *idmap, const struct path *path, struct kstat *stat, u32 mask,
+		 unsigned int flags);
+int tree_setattr(struct mnt_idmap *idmap, struct dentry *dentry, struct iattr *attr);
+ssize_t tree_listxattr(struct dentry *dentry, char *out, size_t len);
+struct posix_acl *tree_no_acl(struct inode *inode, int type, bool rcu);
+struct posix_acl *tree_get_acl(struct mnt_idmap *idmap, struct dentry *dentry, int type);
+int tree_set_acl(struct mnt_idmap *idmap, struct dentry *dentry, struct posix_acl *acl, int type);
+
+#define TREE_ATTR_OPS                                                                       \
+	.permission = tree_permission, .getattr = tree_getattr, .setattr = tree_setattr,    \
+	.listxattr = tree_listxattr, .get_inode_acl = tree_no_acl, .get_acl = tree_get_acl, \
+	.set_acl = tree_set_acl
+
+struct kpi_home {
+	struct path root;
+	struct pid_namespace *pids;
+	struct mem_cgroup *memcg;
+};
+
+struct kpi_worker {
+	void *data;
+	struct mem_cgroup *memcg;
+	struct completion *begun;
+	int *error;
+	const struct cred *last; /* kept, for the next caller is mostly the same */
+	const struct cred *opener;
+	u64 view, spared;
+	bool has_changed;
+};
+
+struct kpi_worker *home_worker(void); /* NULL if the calling task is none */
+
+static inline const struct path *home_path(const struct kpi_path *path)
+{
+	return (const struct path *)path;
+}
+
+#endif

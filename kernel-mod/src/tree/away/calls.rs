@@ -1,0 +1,269 @@
+//! Questions to homes, from the request to the answer.
+
+use alloc::{sync::Arc, vec::Vec};
+use core::{
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
+
+use kapi::{
+    alloc::shared,
+    clock, lock_class,
+    tree::{with_caller, Call},
+    wait::{Completion, Mode},
+    Errno, Mutex, Result,
+};
+use netproto::{
+    limits::CHUNK_LEN_MAX,
+    msg::tree::{Forget, Head, Op, Reply, Request, GROUPS_MAX, NAME_LEN_MAX, NO_USER},
+    DecodeError, Instant, Kind, Lane, SendError, Slot,
+};
+use sched_migrate::table::Table;
+use zerocopy::{FromBytes, IntoBytes};
+
+use super::{client, keeper, view::View};
+use crate::{port::net, tree::counters};
+
+/// How long a task that is being killed stays for its answer, times the time scale: what it has
+/// asked for should be done when its end is told.
+const LAST_WORD: Duration = Duration::from_millis(200);
+
+/// A question.
+#[derive(Clone, Copy)]
+pub(super) struct Ask<'a> {
+    pub(super) op: Op,
+    pub(super) handle: u64,
+    pub(super) other: u64,
+    pub(super) open: u64,
+    pub(super) flags: u32,
+    pub(super) args: [u64; 4],
+    pub(super) room: usize,
+    pub(super) name: &'a [u8],
+    pub(super) data: &'a [u8],
+    /// It does not depend on who asks: an open file was judged when it was opened.
+    pub(super) is_anonymous: bool,
+}
+
+impl<'a> Ask<'a> {
+    pub(super) fn new(op: Op, handle: u64, first: u64) -> Self {
+        let call = Call { code: op.0, args: [first, 0, 0, 0], ..Call::default() };
+        Self::of(&call, handle)
+    }
+
+    pub(super) fn of(call: &Call<'a>, handle: u64) -> Self {
+        let Call { code, flags, args, other, name, data, .. } = *call;
+        let (op, room) = (Op(code), call.out.len().min(CHUNK_LEN_MAX));
+        let is_anonymous = matches!(op, Op::READ | Op::LIST | Op::FLUSH | Op::CLOSE | Op::MAP);
+        Self { op, handle, other, open: 0, flags, args, room, name, data, is_anonymous }
+    }
+
+    fn head(&self, view: u64, request: u64) -> Head {
+        Head {
+            request: request.into(),
+            view: view.into(),
+            handle: self.handle.into(),
+            other: self.other.into(),
+            open: self.open.into(),
+            args: self.args.map(Into::into),
+            uid: NO_USER.into(),
+            flags: self.flags.into(),
+            room: (self.room as u32).into(),
+            op: self.op.0.into(),
+            name_len: (self.name.len() as u16).into(),
+            ..Head::default()
+        }
+    }
+
+    /// Sends what wants no answer. Without a session the home has ended all that it is about.
+    pub(super) fn tell(&self, home: Slot, view: u64) {
+        let _ = send(home, view, &[self.head(view, 0).as_bytes(), self.data]);
+    }
+}
+
+/// A view's requests arrive in their order.
+fn send(home: Slot, view: u64, parts: &[&[u8]]) -> Result {
+    let order = (Kind::TREE_REQUEST.class(), Lane::of(view));
+    net::send_surely(home, order, Kind::TREE_REQUEST, parts).map_err(|error| match error {
+        SendError::NoMemory => Errno::ENOMEM,
+        SendError::Busy => Errno::EINTR,
+        SendError::TooLong | SendError::Down | SendError::UnknownPeer => Errno::EIO,
+    })
+}
+
+/// What has come. A handle or an open that nobody takes out of it goes back.
+pub(super) struct Answer {
+    home: Slot,
+    /// Begins with a [`Reply`].
+    payload: Vec<u8>,
+    /// The view's recalls when it was asked for.
+    pub(super) mark: usize,
+}
+
+impl Answer {
+    pub(super) fn head(&mut self) -> Result<&mut Reply> {
+        Reply::mut_from_prefix(&mut self.payload).map(|(head, _)| head).map_err(|_| Errno::EIO)
+    }
+
+    pub(super) fn data(&self) -> &[u8] {
+        self.payload.get(size_of::<Reply>()..).unwrap_or_default()
+    }
+
+    pub(super) fn take_open(&mut self) -> Result<u64> {
+        Some(core::mem::take(&mut self.head()?.open).get()).filter(|id| *id != 0).ok_or(Errno::EIO)
+    }
+
+    /// Copies the data to where a call wants them, and gives its result.
+    pub(super) fn result(&mut self, call: &mut Call<'_>) -> Result<u64> {
+        let data = self.data();
+        call.out.get_mut(..data.len()).ok_or(Errno::EIO)?.copy_from_slice(data);
+        match Op(call.code) {
+            _ if !call.out.is_empty() => Ok(data.len() as u64),
+            Op::GET_XATTR | Op::SEEK | Op::HAS_LOCK => Ok(self.head()?.result.get() as u64),
+            _ => Ok(0),
+        }
+    }
+}
+
+impl Drop for Answer {
+    fn drop(&mut self) {
+        let home = self.home;
+        if let Ok(&mut Reply { view, handle, open, .. }) = self.head() {
+            // Perhaps on the driver, which can't wait for room: then they end with the view.
+            let tell = |ask: Ask<'_>| {
+                let (kind, head) = (Kind::TREE_REQUEST, ask.head(view.get(), 0));
+                let _ = net::send(home, kind.class(), kind, &[head.as_bytes(), ask.data]);
+            };
+            if open != 0 {
+                tell(Ask { open: open.get(), ..Ask::new(Op::CLOSE, 0, 0) });
+            }
+            if handle != 0 {
+                let item = Forget { handle, count: 1.into() };
+                tell(Ask { data: item.as_bytes(), ..Ask::new(Op::FORGET, 0, 0) });
+            }
+        }
+        net::recycle(core::mem::take(&mut self.payload));
+    }
+}
+
+type Done = Arc<Completion<Result<Answer>>>;
+
+/// Those that have no answer yet.
+pub(super) struct Calls {
+    last: AtomicU64,
+    open: Mutex<Table<(Slot, u64), Done>>,
+}
+
+impl Calls {
+    pub(super) fn new() -> Result<Self> {
+        // An answer to a former incarnation of this node must not be taken for one to this.
+        let last = AtomicU64::new(u64::from_ne_bytes(clock::random()) >> 1);
+        Ok(Self { last, open: Mutex::new(lock_class!(c"holon-tree-calls"), Table::new())? })
+    }
+
+    pub(super) fn home_lost(&self, home: Slot) {
+        let open = self.open.lock();
+        let its = open.iter().filter(|((slot, _), _)| *slot == home);
+        its.for_each(|(_, done)| drop(done.complete(Err(Errno::EIO))));
+    }
+}
+
+/// Takes an answer. On the driver thread.
+pub(crate) fn reply(home: Slot, payload: Vec<u8>) -> core::result::Result<(), DecodeError> {
+    let Reply { request, recalls, .. } = *Reply::decode(&payload)?.0;
+    let Ok(client) = client() else { return Ok(()) };
+    keeper::expect(client, home, recalls.get());
+    let answer = Answer { home, payload, mark: 0 };
+    let done = client.calls.open.lock().remove((home, request.get()));
+    drop(done.map(|done| done.complete(Ok(answer))));
+    Ok(())
+}
+
+/// A question that is under way.
+pub(super) struct Pending<'a> {
+    view: &'a View,
+    id: u64,
+    done: Done,
+    asked: Instant,
+    mark: usize,
+    waits: bool,
+}
+
+impl View {
+    /// Asks, and waits for the answer, the home's loss or a signal.
+    pub(super) fn ask(&self, ask: &Ask<'_>) -> Result<Answer> {
+        self.begin(ask)?.finish()
+    }
+
+    /// Asks.
+    #[inline(never)]
+    pub(super) fn begin(&self, ask: &Ask<'_>) -> Result<Pending<'_>> {
+        if ask.name.len() > NAME_LEN_MAX {
+            return Err(Errno::ENAMETOOLONG);
+        }
+        if ask.data.len() > CHUNK_LEN_MAX {
+            return Err(Errno::E2BIG);
+        }
+        let calls = &client()?.calls;
+        let id = calls.last.fetch_add(1, Ordering::Relaxed) + 1;
+        let mut head = ask.head(self.id, id);
+        let waits = Request { head: &head, groups: &[], name: &[], data: &[] }.waits();
+        let done = shared(Completion::new(lock_class!(c"holon-tree-call"))?)?;
+        calls.open.lock().insert((self.home, id), done.clone())?;
+        let pending =
+            Pending { view: self, id, done, asked: net::now(), mark: self.mark()?, waits };
+        counters::CALLS.add(1);
+        with_caller(|caller| {
+            let caller = caller.filter(|_| !ask.is_anonymous);
+            let groups = caller.map_or(&[][..], |caller| caller.groups);
+            if groups.len() > GROUPS_MAX {
+                return Err(Errno::EOVERFLOW);
+            }
+            if let Some(caller) = caller {
+                (head.uid, head.gid) = (caller.uid.into(), caller.gid.into());
+                (head.caps, head.umask) = (caller.caps.into(), caller.umask.into());
+                head.groups = (groups.len() as u16).into();
+            }
+            send(self.home, self.id, &[head.as_bytes(), groups.as_bytes(), ask.name, ask.data])
+        })?;
+        Ok(pending)
+    }
+}
+
+impl Pending<'_> {
+    /// Any signal ends a wait for other programs, and the home tells whether that came in time.
+    #[inline(never)]
+    pub(super) fn finish(self) -> Result<Answer> {
+        let mut came = Err(Errno::EINTR);
+        if self.waits {
+            came = self.done.wait(Mode::Interruptible, None);
+            if came.is_err() {
+                Ask::new(Op::CANCEL, 0, self.id).tell(self.view.home, self.view.id);
+            }
+        }
+        let is_cancelled = self.waits && came.is_err();
+        let mut answer = came
+            .or_else(|_| self.done.wait(Mode::Killable, None))
+            .or_else(|_| self.done.wait(Mode::Idle, Some(LAST_WORD * net::timescale())))
+            .map_err(|_| Errno::EINTR)??;
+        let result = answer.head()?.result.get();
+        if result < 0 {
+            let errno = Errno::from_code(result);
+            return Err(if is_cancelled && errno == Errno::EINTR {
+                Errno::ERESTARTSYS
+            } else {
+                errno
+            });
+        }
+        answer.mark = self.mark;
+        self.view.renewed(self.asked);
+        Ok(answer)
+    }
+}
+
+impl Drop for Pending<'_> {
+    fn drop(&mut self) {
+        if let Ok(client) = client() {
+            client.calls.open.lock().remove((self.view.home, self.id));
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! An open file of a tree.
+
+use alloc::sync::Arc;
+use core::sync::atomic::{AtomicU64, Ordering};
+
+use kapi::{
+    alloc::zeroed_vec,
+    rfile::Buffers,
+    tree::{Call, Entries, Open},
+    Errno, Result,
+};
+use netproto::{
+    limits::CHUNK_LEN_MAX,
+    msg::tree::{open, transfer, Attr, Op},
+};
+
+use super::{
+    calls::{Ask, Pending},
+    node::Entry,
+};
+use crate::tree::{counters, wire};
+
+/// Pieces of one read of pages that are under way at once.
+const AHEAD: usize = 4;
+
+pub(super) struct File {
+    entry: Arc<Entry>,
+    /// Its open at home; 0 while it has needed none.
+    open: AtomicU64,
+    writes: bool,
+    /// Others notice while it is open at home.
+    is_noticed: bool,
+    /// One more than the file's recalls when the home last let it store through a mapping, or 0.
+    stores_at: AtomicU64,
+    exported: AtomicU64,
+}
+
+impl File {
+    pub(super) fn new(entry: &Arc<Entry>, open: u64, flags: u32, how: u64) -> Self {
+        let (entry, writes) = (entry.clone(), wire::writes(flags));
+        let is_noticed = writes || matches!(how, open::EXEC | open::STREAM);
+        let (stores_at, exported) = Default::default();
+        Self { entry, open: open.into(), writes, is_noticed, stores_at, exported }
+    }
+
+    /// Its open at home, made if need be.
+    fn at_home(&self) -> Result<u64> {
+        if self.open.load(Ordering::Acquire) == 0 {
+            let mut answer = self.entry.ask(&Ask::new(Op::OPEN, self.entry.handle, open::LATE))?;
+            let new = answer.head()?.open.get();
+            if self.open.compare_exchange(0, new, Ordering::AcqRel, Ordering::Acquire).is_ok() {
+                answer.take_open()?;
+            }
+        }
+        Ok(self.open.load(Ordering::Acquire))
+    }
+
+    fn may_store(&self) -> Result {
+        let Entry { view, handle, .. } = &*self.entry;
+        let now = self.entry.recalls() + 1;
+        if self.stores_at.load(Ordering::Acquire) == now {
+            return Ok(());
+        }
+        view.ask(&Ask { open: self.at_home()?, ..Ask::new(Op::MAP, *handle, 0) })?;
+        view.begin_stores(*handle)?;
+        if self.stores_at.swap(now, Ordering::AcqRel) != 0 {
+            view.end_stores(*handle);
+        }
+        Ok(())
+    }
+
+    /// Reads some pieces side by side. Whether the file goes on behind them.
+    fn read_some(&self, offset: &mut u64, to: &mut Buffers<'_>, flags: u32) -> Result<bool> {
+        let (entry, open, len) = (&self.entry, self.open.load(Ordering::Acquire), to.len());
+        let mut pieces: [Option<(Pending<'_>, usize)>; AHEAD] = Default::default();
+        // Programs offer far more room than their files have.
+        let size = entry.known.lock().attr.size;
+        let starts = (0..len).step_by(CHUNK_LEN_MAX);
+        let starts = starts.take_while(|start| *start == 0 || *offset + (*start as u64) < size);
+        for (piece, start) in pieces.iter_mut().zip(starts) {
+            let room = (len - start).min(CHUNK_LEN_MAX);
+            let ask = Ask::new(Op::READ, entry.handle, *offset + start as u64);
+            *piece = Some((entry.view.begin(&Ask { open, flags, room, ..ask })?, room));
+            counters::READS.add(1);
+        }
+        for (pending, room) in pieces.iter_mut().filter_map(Option::take) {
+            let mut answer = pending.finish()?;
+            entry.view.learn(entry, &mut answer)?;
+            let data = Some(answer.data()).filter(|data| data.len() <= room).ok_or(Errno::EIO)?;
+            let put = to.put(data);
+            counters::READ_BYTES.add(put as u64);
+            *offset += put as u64;
+            if put < room {
+                return if put < data.len() { Err(Errno::EFAULT) } else { Ok(false) };
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// Writes piece by piece. Something done counts more than how the last one ended.
+pub(super) fn write(
+    entry: &Entry,
+    open: u64,
+    offset: &mut u64,
+    from: &mut Buffers<'_>,
+    flags: u32,
+) -> Result<u64> {
+    let (mut buffer, mut done) = (zeroed_vec(from.len().min(CHUNK_LEN_MAX))?, 0);
+    let is_anonymous = flags == transfer::PAGES;
+    let mut piece = |data: &[u8]| {
+        let ask = Ask::new(Op::WRITE, entry.handle, *offset);
+        counters::WRITES.add(1);
+        let mut answer = entry.view.ask(&Ask { open, flags, data, is_anonymous, ..ask })?;
+        let (len, end) =
+            answer.head().map(|head| (head.result.get() as usize, head.value.get()))?;
+        if len > data.len() || i64::try_from(end).is_err() {
+            return Err(Errno::EIO);
+        }
+        *offset = end;
+        if !is_anonymous {
+            let attr = &mut entry.known.lock().attr;
+            attr.size = attr.size.max(end);
+        }
+        Ok(len)
+    };
+    while !from.is_empty() {
+        let len = from.take(&mut buffer);
+        let written = if len == 0 { Err(Errno::EFAULT) } else { piece(&buffer[..len]) };
+        done += if done == 0 { written? } else { written.unwrap_or(0) };
+        if written != Ok(len) {
+            break;
+        }
+    }
+    Ok(done as u64)
+}
+
+impl Open for File {
+    fn call(&self, mut call: Call<'_>) -> Result<u64> {
+        let entry = &self.entry;
+        match Op(call.code) {
+            Op::MAP => return self.may_store().map(|()| 0),
+            Op::LOCK => entry.was_locked.store(true, Ordering::Release),
+            // A file server of the home may have errors that only a close tells.
+            Op::FLUSH if self.writes && entry.has(Attr::FOREIGN) => {}
+            Op::FLUSH | Op::HAS_LOCK if !entry.was_locked.load(Ordering::Acquire) => return Ok(0),
+            _ => {}
+        }
+        entry.ask(&Ask { open: self.at_home()?, ..Ask::of(&call, entry.handle) })?.result(&mut call)
+    }
+
+    fn read(&self, start: u64, to: &mut Buffers<'_>, flags: u32) -> Result<u64> {
+        let mut offset = start;
+        while !to.is_empty() {
+            match self.read_some(&mut offset, to, flags) {
+                Ok(true) => {}
+                // For pages, less than was asked for means the end of the file.
+                Err(errno) if offset == start || flags == transfer::PAGES => return Err(errno),
+                Ok(false) | Err(_) => break,
+            }
+        }
+        Ok(offset - start)
+    }
+
+    fn write(&self, offset: &mut u64, from: &mut Buffers<'_>, flags: u32) -> Result<u64> {
+        write(&self.entry, self.at_home()?, offset, from, flags)
+    }
+
+    fn list(&self, position: i64, to: &mut Entries<'_>) -> Result<i64> {
+        self.entry.list(self.open.load(Ordering::Acquire), position, to)
+    }
+
+    fn export(&self) -> Result<u64> {
+        if self.exported.load(Ordering::Acquire) == 0 {
+            let ask = Ask { open: self.at_home()?, ..Ask::new(Op::EXPORT, self.entry.handle, 0) };
+            self.exported.store(self.entry.ask(&ask)?.head()?.value.get(), Ordering::Release);
+        }
+        Ok(self.exported.load(Ordering::Acquire))
+    }
+}
+
+impl Drop for File {
+    fn drop(&mut self) {
+        let Entry { view, handle, was_locked, .. } = &*self.entry;
+        if *self.stores_at.get_mut() != 0 {
+            view.end_stores(*handle);
+        }
+        let close = Ask { open: *self.open.get_mut(), ..Ask::new(Op::CLOSE, 0, 0) };
+        let waits = self.is_noticed || was_locked.load(Ordering::Acquire);
+        // Who has no memory for a question can still tell.
+        if close.open != 0 && (!waits || view.ask(&close).is_err()) {
+            close.tell(view.home, view.id);
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! The side away from home: a mounted tree (`view`), its files (`node`, `names`) and open files
+//! (`file`), the questions that they ask (`calls`), and the thread that obeys recalls (`keeper`).
+
+mod calls;
+mod file;
+mod keeper;
+mod names;
+mod node;
+mod view;
+
+use alloc::sync::Arc;
+
+use kapi::{lock_class, module::Unloading, tree::Registered, Errno, Global, Mutex, Result};
+use netproto::Slot;
+use sched_migrate::table::Table;
+
+pub(super) use calls::reply;
+pub(super) use keeper::recall;
+use view::View;
+
+struct Client {
+    views: Mutex<Table<(Slot, u64), Arc<View>>>,
+    calls: calls::Calls,
+    keeper: keeper::Keeper,
+    _registered: Registered,
+}
+
+static CLIENT: Global<Client> = Global::new();
+
+fn client() -> Result<&'static Client> {
+    CLIENT.get().filter(|_| !kapi::poisoned()).ok_or(Errno::EIO)
+}
+
+impl Client {
+    /// The views of a home, one after the other, without a lock held.
+    fn views_of(&self, home: Slot) -> impl Iterator<Item = Arc<View>> + '_ {
+        let after = move |id| {
+            let views = self.views.lock();
+            let next = views.after((home, id)).next();
+            next.filter(|((slot, _), _)| *slot == home).map(|(_, view)| view.clone())
+        };
+        core::iter::successors(after(0), move |view| after(view.id))
+    }
+}
+
+pub(super) fn load() -> Result {
+    keeper::start(CLIENT.set(Client {
+        views: Mutex::new(lock_class!(c"holon-tree-views"), Table::new())?,
+        calls: calls::Calls::new()?,
+        keeper: keeper::Keeper::new()?,
+        _registered: Registered::new(view::mount)?,
+    })?)
+}
+
+pub(super) fn unload(token: &Unloading) {
+    if let Some(client) = CLIENT.get() {
+        client.keeper.stop();
+        client.views.lock().iter().for_each(|(_, view)| view.clear());
+    }
+    CLIENT.clear(token);
+}
+
+/// How many are mounted.
+pub(super) fn views() -> u64 {
+    let Some(client) = CLIENT.get() else { return 0 };
+    Slot::all().flat_map(|home| client.views_of(home)).fold(0, |mut count, view| {
+        view.mounted.with(|_| count += 1);
+        count
+    })
+}
+
+/// Its views are of no use any more, whatever session comes next.
+pub(super) fn home_lost(home: Slot) {
+    if let Some(client) = CLIENT.get() {
+        client.views_of(home).for_each(|view| view.lost());
+        client.calls.home_lost(home);
+        client.keeper.home_lost(home);
+    }
+}

@@ -1,0 +1,233 @@
+//! A file of the home as this node knows it.
+
+use alloc::{boxed::Box, sync::Arc};
+use core::{
+    ops::Deref,
+    sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
+};
+
+use kapi::{
+    alloc::boxed,
+    fileref::FileRef,
+    lock_class,
+    rfile::Buffers,
+    tree::{Attr, Call, Mounted, Node, Open},
+    Errno, Result, SpinLock,
+};
+use netproto::{
+    msg::tree::{self, open, transfer, Op},
+    FileId,
+};
+
+use super::{
+    calls::{Answer, Ask},
+    file::{self, File},
+    names::Names,
+    view::View,
+};
+use crate::{
+    port::file::take_over,
+    tree::{counters, wire::REGULAR},
+};
+
+pub(super) struct Entry {
+    pub(super) view: Arc<View>,
+    pub(super) handle: u64,
+    /// The type in its mode.
+    pub(super) kind: u32,
+    /// Somebody here has asked for a lock on it, so closes matter at home.
+    pub(super) was_locked: AtomicBool,
+    /// How often the home has given its handle.
+    lookups: AtomicU64,
+    inodes: AtomicU32,
+    /// Changed under the view's lock.
+    grant: AtomicU64,
+    recalls: AtomicU64,
+    pub(super) known: SpinLock<Known>,
+}
+
+#[derive(Default)]
+pub(super) struct Known {
+    pub(super) attr: Attr,
+    /// Which brought them.
+    request: u64,
+    pub(super) names: Names,
+}
+
+impl Entry {
+    pub(super) fn new(view: Arc<View>, handle: u64, kind: u32) -> Result<Self> {
+        let known = SpinLock::new(lock_class!(c"holon-tree-known"), Known::default())?;
+        let (was_locked, lookups, inodes, grant, recalls) = Default::default();
+        Ok(Self { view, handle, kind, was_locked, lookups, inodes, grant, recalls, known })
+    }
+
+    /// 0 if it has none.
+    pub(super) fn grant(&self) -> u64 {
+        self.grant.load(Ordering::Acquire)
+    }
+
+    pub(super) fn recalls(&self) -> u64 {
+        self.recalls.load(Ordering::Acquire)
+    }
+
+    pub(super) fn has(&self, flag: u32) -> bool {
+        self.known.lock().attr.flags & flag != 0
+    }
+
+    /// Answers overtake each other: one without a grant replaces neither a later nor a granted one.
+    pub(super) fn learn(&self, attr: &Attr, request: u64, grant: Option<u64>) {
+        let (mut known, had) = (self.known.lock(), self.grant() != 0);
+        if grant.is_none() && (had || request < known.request) {
+            return;
+        }
+        let version = |attr: &Attr| (attr.size, attr.seconds[2], attr.nanos[2]);
+        if attr.flags & tree::Attr::FOREIGN != 0 && version(attr) != version(&known.attr) {
+            self.recalls.fetch_add(1, Ordering::AcqRel);
+        }
+        (known.attr, known.request) = (*attr, request.max(known.request));
+        if let Some(grant) = grant.filter(|_| !had) {
+            self.grant.store(grant, Ordering::Release);
+        }
+    }
+
+    pub(super) fn recalled(&self) {
+        self.grant.store(0, Ordering::Release);
+        self.recalls.fetch_add(1, Ordering::AcqRel);
+        let names = core::mem::take(&mut self.known.lock().names);
+        drop(names);
+    }
+
+    pub(super) fn is_used(&self) -> bool {
+        self.inodes.load(Ordering::Acquire) != 0
+    }
+
+    pub(super) fn give_up(&self) -> u64 {
+        self.recalled();
+        self.lookups.swap(0, Ordering::AcqRel)
+    }
+
+    /// Asks about it, and learns from the answer.
+    pub(super) fn ask(&self, ask: &Ask<'_>) -> Result<Answer> {
+        let mut answer = self.view.ask(ask)?;
+        self.view.learn(self, &mut answer).map(|()| answer)
+    }
+}
+
+/// Keeps an entry, and its handle at home.
+pub(super) struct Inode(Arc<Entry>);
+
+impl Inode {
+    /// The home has given the handle once more. Under the view's lock.
+    pub(super) fn once_more(entry: &Arc<Entry>) -> Self {
+        entry.lookups.fetch_add(1, Ordering::AcqRel);
+        entry.inodes.fetch_add(1, Ordering::AcqRel);
+        Self(entry.clone())
+    }
+
+    fn opening<'a>(&self, call: &Call<'a>) -> Ask<'a> {
+        Ask { flags: call.flags & open::FLAGS, ..Ask::of(call, self.handle) }
+    }
+}
+
+impl Deref for Inode {
+    type Target = Entry;
+
+    fn deref(&self) -> &Entry {
+        &self.0
+    }
+}
+
+impl Drop for Inode {
+    fn drop(&mut self) {
+        if self.inodes.fetch_sub(1, Ordering::AcqRel) == 1 {
+            self.view.note_unused();
+        }
+    }
+}
+
+impl Node for Inode {
+    fn handle(&self) -> u64 {
+        self.handle
+    }
+
+    fn grant(&self) -> u64 {
+        self.0.grant()
+    }
+
+    fn recalls(&self) -> u64 {
+        self.0.recalls()
+    }
+
+    fn is_in_term(&self) -> bool {
+        self.view.is_in_term()
+    }
+
+    fn attr(&self) -> Attr {
+        self.known.lock().attr
+    }
+
+    fn renew(&self) -> Result {
+        self.view.ask(&Ask::new(Op::RENEW, 0, 0)).map(drop)
+    }
+
+    fn mounted(&self) -> &Mounted {
+        &self.view.mounted
+    }
+
+    fn next_stored(&self, after: u64) -> u64 {
+        self.view.next_stored(after).unwrap_or(0)
+    }
+
+    fn call(&self, mut call: Call<'_>) -> Result<u64> {
+        self.ask(&Ask::of(&call, self.handle))?.result(&mut call)
+    }
+
+    fn lookup(&self, name: &[u8]) -> Result<Box<dyn Node>> {
+        if self.lacks(name) {
+            counters::MISSING_KNOWN.add(1);
+            return Err(Errno::ENOENT);
+        }
+        counters::LOOKUPS.add(1);
+        let answer = self.view.ask(&Ask { name, ..Ask::new(Op::LOOKUP, self.handle, 0) });
+        if matches!(answer, Err(Errno::ENOENT)) {
+            self.missed();
+        }
+        Ok(boxed(self.view.take(&mut answer?)?)?)
+    }
+
+    fn create(&self, mut call: Call<'_>) -> Result<(Box<dyn Node>, Box<dyn Open>)> {
+        let mut answer = self.view.ask(&self.opening(&call))?;
+        let inode = self.view.take(&mut answer)?;
+        let file = File::new(&inode.0, answer.take_open()?, call.flags, open::PLAIN);
+        answer.result(&mut call)?;
+        if inode.kind != REGULAR {
+            return Err(Errno::EIO);
+        }
+        Ok((boxed(inode)?, boxed(file)?))
+    }
+
+    fn open(&self, call: Call<'_>) -> Result<Box<dyn Open>> {
+        let [how, ..] = call.args;
+        let id = if how == open::LATE { 0 } else { self.ask(&self.opening(&call))?.take_open()? };
+        Ok(boxed(File::new(&self.0, id, call.flags, how))?)
+    }
+
+    fn stream(&self, call: Call<'_>) -> Result<FileRef> {
+        let mut answer = self.ask(&self.opening(&call))?;
+        // It keeps the remote file until we have a reference of our own.
+        let _open = File::new(&self.0, answer.take_open()?, call.flags, open::STREAM);
+        take_over(self.view.home, FileId(answer.head()?.value.get()), call.flags)
+    }
+
+    fn give_up(&self) -> u64 {
+        self.0.give_up()
+    }
+
+    fn write_pages(&self, mut offset: u64, from: &mut Buffers<'_>) -> Result {
+        let len = from.len() as u64;
+        match file::write(self, 0, &mut offset, from, transfer::PAGES)? {
+            written if written == len => Ok(()),
+            _ => Err(Errno::ENOSPC),
+        }
+    }
+}

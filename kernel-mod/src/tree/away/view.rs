@@ -1,0 +1,252 @@
+//! One job's tree on this node: the files that it knows, and which of them it may keep copies of.
+
+use alloc::{boxed::Box, sync::Arc, vec::Vec};
+use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use kapi::{
+    alloc::{boxed, shared},
+    clock, lock_class,
+    tree::{Mounted, Node},
+    Errno, Mutex, Result,
+};
+use netproto::{
+    limits::CHUNK_LEN_MAX,
+    msg::tree::{Attr, Forget, Op, Recall},
+    Instant, Slot,
+};
+use sched_migrate::table::Table;
+use vm_remote::tree::grant::Recent;
+use zerocopy::IntoBytes;
+
+use super::{
+    calls::{Answer, Ask},
+    client,
+    keeper::Bell,
+    node::{Entry, Inode},
+};
+use crate::tree::wire::{self, DIRECTORY, REGULAR, TYPE};
+
+/// With so many files more, those that nobody uses are given back: each takes memory at home.
+const ENTRIES_MANY: usize = 1 << 17;
+
+/// The last of it may be dropped in any context.
+pub(super) struct View {
+    pub(super) home: Slot,
+    pub(super) id: u64,
+    pub(super) mounted: Mounted,
+    bell: Arc<Bell>,
+    /// The end of its term.
+    until_ns: AtomicU64,
+    is_lost: AtomicBool,
+    has_unused: AtomicBool,
+    has_stored: AtomicBool,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    entries: Table<u64, Arc<Entry>>,
+    recent: Recent,
+    last_grant: u64,
+    /// What the keeper has to look at, with the flags of its recalls. It has room for all entries.
+    recalled: Table<u64, u64>,
+    /// Files that may have dirty pages, with how many opens may make them.
+    stored: Table<u64, u32>,
+    is_crowded: bool,
+}
+
+/// Mounts `SLOT:JOB`.
+pub(super) fn mount(source: &[u8]) -> Result<Box<dyn Node>> {
+    let parse = || {
+        let (slot, job) = core::str::from_utf8(source).ok()?.split_once(':')?;
+        Some((Slot::new(slot.parse().ok()?)?, job.parse::<u32>().ok()?))
+    };
+    let (client, (home, job)) = (client()?, parse().ok_or(Errno::EINVAL)?);
+    let view = View::new(home, client.keeper.bell.clone())?;
+    client.views.lock().insert((home, view.id), view.clone())?;
+    let root = view.ask(&Ask::new(Op::MOUNT, 0, job.into())).and_then(|mut it| view.take(&mut it));
+    // It ends with its last file.
+    let root = root.inspect_err(|_| view.note_unused())?;
+    if root.kind != DIRECTORY {
+        return Err(Errno::EIO);
+    }
+    Ok(boxed(root)?)
+}
+
+impl View {
+    #[inline(never)]
+    fn new(home: Slot, bell: Arc<Bell>) -> Result<Arc<Self>> {
+        shared(Self {
+            home,
+            id: u64::from_ne_bytes(clock::random()) | 1,
+            mounted: Mounted::new()?,
+            bell,
+            until_ns: 0.into(),
+            is_lost: false.into(),
+            has_unused: false.into(),
+            has_stored: false.into(),
+            state: Mutex::new(lock_class!(c"holon-tree-entries"), State::default())?,
+        })
+    }
+
+    pub(super) fn is_in_term(&self) -> bool {
+        clock::now_ns() < self.until_ns.load(Ordering::Acquire)
+            && !self.is_lost.load(Ordering::Acquire)
+    }
+
+    pub(super) fn renewed(&self, asked: Instant) {
+        self.until_ns.fetch_max(asked.after(wire::term()).as_ns(), Ordering::AcqRel);
+    }
+
+    /// To be taken before asking.
+    pub(super) fn mark(&self) -> Result<usize> {
+        match self.is_lost.load(Ordering::Acquire) {
+            true => Err(Errno::EIO),
+            false => Ok(self.state.lock().recent.mark()),
+        }
+    }
+
+    /// Takes the file that an answer brings.
+    pub(super) fn take(self: &Arc<Self>, answer: &mut Answer) -> Result<Inode> {
+        let head = answer.head()?;
+        let (handle, kind) = (head.handle.get(), head.attr.mode.get() & TYPE);
+        if handle == 0 || !head.attr.is_sound() {
+            return Err(Errno::EIO);
+        }
+        let mut state = self.state.lock();
+        if state.entries.get(handle).is_none() {
+            let count = state.entries.len() + 1;
+            state.recalled.reserve(count)?;
+            state.entries.insert(handle, shared(Entry::new(self.clone(), handle, kind)?)?)?;
+            if count % ENTRIES_MANY == 0 {
+                state.is_crowded = true;
+                self.bell.ring(self.home);
+            }
+        }
+        let inode = Inode::once_more(state.entries.get(handle).ok_or(Errno::EIO)?);
+        drop(state);
+        head.handle = 0.into();
+        self.learn(&inode, answer).map(|()| inode)
+    }
+
+    /// Takes the attributes of an answer, and their grant unless its recall was quicker.
+    pub(super) fn learn(&self, entry: &Entry, answer: &mut Answer) -> Result {
+        let (mark, head) = (answer.mark, answer.head()?);
+        if head.attr.mode == 0 {
+            return Ok(());
+        }
+        if !head.attr.is_sound() || head.attr.mode.get() & TYPE != entry.kind {
+            return Err(Errno::EIO);
+        }
+        let mut state = self.state.lock();
+        let is_granted =
+            head.attr.flags.get() & Attr::GRANTED != 0 && state.recent.spares(mark, entry.handle);
+        state.last_grant += 1;
+        let grant = is_granted.then_some(state.last_grant);
+        entry.learn(&wire::attr_in(&head.attr), head.request.get(), grant);
+        Ok(())
+    }
+
+    /// Ends a grant now, and leaves pages and names to the keeper. Handle 0: those of directories,
+    /// and with [`Recall::PAGES`] all.
+    pub(super) fn recall(&self, handle: u64, flags: u64) {
+        let State { entries, recent, recalled, .. } = &mut *self.state.lock();
+        recent.note(handle);
+        let mut end = |entry: &Arc<Entry>| {
+            entry.recalled();
+            if entry.kind == REGULAR || flags & Recall::MOVED != 0 {
+                let before = recalled.get(entry.handle).copied().unwrap_or(0);
+                // There is room.
+                let _ = recalled.insert(entry.handle, before | flags);
+                self.bell.ring(self.home);
+            }
+        };
+        if handle == 0 {
+            let all = entries.iter().map(|(_, entry)| entry);
+            all.filter(|entry| entry.kind == DIRECTORY || flags & Recall::PAGES != 0).for_each(end);
+        } else if let Some(entry) = entries.get(handle) {
+            end(entry);
+        }
+    }
+
+    /// Takes the next file that the keeper has to look at, below a handle.
+    pub(super) fn next_recalled(&self, below: u64) -> Option<(u64, u64)> {
+        let recalled = &mut self.state.lock().recalled;
+        let handle = recalled.before(below)?;
+        Some((handle, recalled.remove(handle)?))
+    }
+
+    pub(super) fn take_crowded(&self) -> bool {
+        core::mem::take(&mut self.state.lock().is_crowded)
+    }
+
+    pub(super) fn lost(&self) {
+        self.is_lost.store(true, Ordering::Release);
+        self.recall(0, Recall::PAGES);
+    }
+
+    /// An open may make pages of a file dirty from now on.
+    pub(super) fn begin_stores(&self, handle: u64) -> Result {
+        let stored = &mut self.state.lock().stored;
+        stored.insert(handle, stored.get(handle).map_or(1, |count| count + 1))?;
+        self.has_stored.store(true, Ordering::Release);
+        self.bell.ring(self.home);
+        Ok(())
+    }
+
+    pub(super) fn end_stores(&self, handle: u64) {
+        let stored = &mut self.state.lock().stored;
+        stored.get_mut(handle).into_iter().for_each(|count| *count -= 1);
+        stored.retain(|_, count| *count != 0);
+        self.has_stored.store(!stored.is_empty(), Ordering::Release);
+    }
+
+    pub(super) fn next_stored(&self, after: u64) -> Option<u64> {
+        if !self.has_stored.load(Ordering::Acquire) {
+            return None;
+        }
+        self.state.lock().stored.after(after).next().map(|(handle, _)| handle)
+    }
+
+    /// A file has lost its last inode. From any context: reclaim must not wait for a lock of ours.
+    pub(super) fn note_unused(&self) {
+        if !self.has_unused.swap(true, Ordering::AcqRel) {
+            self.bell.ring(self.home);
+        }
+    }
+
+    /// Gives back the handles of such files. Whether none is left, not even the root.
+    pub(super) fn forget_unused(&self) -> bool {
+        if !self.has_unused.swap(false, Ordering::AcqRel) {
+            return false;
+        }
+        let mut items = Vec::new();
+        let mut state = self.state.lock();
+        state.entries.retain(|handle, entry| {
+            if entry.is_used() {
+                return true;
+            }
+            // Without memory it ends at home with the view.
+            if items.try_reserve(1).is_ok() {
+                items.push(Forget { handle: handle.into(), count: entry.give_up().into() });
+            }
+            false
+        });
+        if state.entries.is_empty() {
+            return true;
+        }
+        drop(state);
+        items.retain(|item| item.count != 0);
+        // From the last: the home's table moves least then.
+        items.reverse();
+        for data in items.as_bytes().chunks(CHUNK_LEN_MAX) {
+            Ask { data, ..Ask::new(Op::FORGET, 0, 0) }.tell(self.home, self.id);
+        }
+        false
+    }
+
+    /// Its entries refer to it.
+    pub(super) fn clear(&self) {
+        self.state.lock().entries = Table::new();
+    }
+}

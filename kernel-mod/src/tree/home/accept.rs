@@ -1,0 +1,111 @@
+//! Takes requests, on the driver thread, and sends their answers.
+
+use alloc::{sync::Arc, vec::Vec};
+
+use kapi::{Errno, Result};
+use netproto::{
+    msg::tree::{transfer, Op, Reply, Request},
+    Class, DecodeError, JobId, Kind, Lane, Slot,
+};
+use zerocopy::IntoBytes;
+
+use super::{
+    jobs, pool,
+    serve::Work,
+    server,
+    view::{self, View},
+    Server,
+};
+use crate::{port::net, tree::counters};
+
+/// Of one job on one node: the last init's may not have ended when the next one mounts.
+const VIEWS_MAX: usize = 8;
+
+pub(crate) fn request(from: Slot, payload: Vec<u8>) -> core::result::Result<(), DecodeError> {
+    let request = Request::decode(&payload)?;
+    let Ok(server) = server() else { return Ok(()) };
+    let id = request.head.request.get();
+    let taken = resolve(server, from, &request).and_then(|work| match work {
+        Some((view, work)) => pool::push(&view, Work { payload, ..work }),
+        None => Ok(()),
+    });
+    if let Err(errno) = taken {
+        refuse(from, id, errno);
+    }
+    Ok(())
+}
+
+/// Finds what a request names now: the next one may close or forget it before a worker has begun.
+fn resolve(
+    server: &Server,
+    from: Slot,
+    request: &Request<'_>,
+) -> Result<Option<(Arc<View>, Work)>> {
+    let (head, [first, ..]) = (request.head, request.args());
+    let (id, handle) = (head.view.get(), head.handle.get());
+    if !request.is_sound() {
+        return Err(Errno::EINVAL);
+    }
+    if request.op() == Op::MOUNT {
+        mount(server, from, id, JobId(u32::try_from(first).map_err(|_| Errno::EINVAL)?))?;
+    }
+    let view = server.views.lock().get((from, id)).cloned().ok_or(Errno::EIO)?;
+    let open = match request.op() {
+        Op::UNMOUNT => {
+            drop(view);
+            view::end_all(server, |view| (view.slot, view.id) == (from, id));
+            return Ok(None);
+        }
+        Op::CANCEL => {
+            view.pool.cancel(first);
+            return Ok(None);
+        }
+        Op::CLOSE => None,
+        Op::WRITE if head.flags.get() == transfer::PAGES => view.storing(handle),
+        _ => view.open(head.open.get(), handle)?,
+    };
+    let (handle, other) = (view.handle(handle)?, view.handle(head.other.get())?);
+    let (id, waits, payload) = (head.request.get(), request.waits(), Vec::new());
+    Ok(Some((view, Work { id, waits, is_cancelled: false, handle, other, open, payload })))
+}
+
+fn mount(server: &Server, from: Slot, id: u64, job: JobId) -> Result {
+    let mounted = jobs::with(job, |job| {
+        let view = View::new(from, id, job)?;
+        let mut views = server.views.lock();
+        let had = views.iter().filter(|(_, view)| view.slot == from && view.job.id == job.id);
+        if had.count() >= VIEWS_MAX || views.get((from, id)).is_some() {
+            return Err(Errno::EBUSY);
+        }
+        Ok(views.insert((from, id), view)?)
+    });
+    mounted.unwrap_or(Err(Errno::ESRCH))
+}
+
+/// Answers with an error, without a wait. A node that can't be told would wait for ever.
+pub(super) fn refuse(to: Slot, request: u64, errno: Errno) {
+    counters::REFUSED.add(1);
+    let result = i64::from(errno.code()).into();
+    let reply = Reply { request: request.into(), result, ..Reply::default() };
+    let kind = Kind::TREE_REPLY;
+    if request == 0 || net::send(to, kind.class(), kind, &[reply.as_bytes()]).is_ok() {
+        return;
+    }
+    let later = move || answer(to, reply, &[], false);
+    if server().and_then(|server| server.late.push(later)).is_err() {
+        net::end_session(to);
+    }
+}
+
+/// Answers behind all recalls so far. Pages hold up nothing else, if there is none to overtake.
+pub(super) fn answer(to: Slot, mut reply: Reply, data: &[u8], has_pages: bool) {
+    let Ok(server) = server() else { return };
+    let (recalls, have_arrived) = server.recalls.answer(to);
+    reply.recalls = recalls.into();
+    let order = match has_pages && have_arrived {
+        true => (Class::Bulk, Lane::Free),
+        false => (Class::Control, Lane::of(reply.request.get())),
+    };
+    // Without a session nobody waits for it.
+    let _ = net::send_surely(to, order, Kind::TREE_REPLY, &[reply.as_bytes(), data]);
+}

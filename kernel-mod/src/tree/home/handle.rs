@@ -1,0 +1,217 @@
+//! A file that a view knows, and an open of it.
+
+use alloc::{sync::Arc, vec::Vec};
+use core::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+
+use kapi::{
+    fileref::MAY_READ,
+    home::{File, Path},
+    lock_class,
+    tree::Call,
+    trigger::{News, Trigger},
+    Errno, Mutex, Result,
+};
+use netproto::msg::tree::{Attr, Op};
+use vm_remote::tree::grant::Heat;
+
+use super::{jobs::Job, server};
+use crate::{
+    port::{
+        file::{hand_over, HandOver},
+        net,
+    },
+    tree::{
+        counters,
+        wire::{self, DIRECTORY, REGULAR, SYMLINK, TYPE},
+    },
+};
+
+/// Processes that have POSIX locks by one open at most.
+const OWNERS_MAX: usize = 4096;
+
+pub(super) struct Handle {
+    news: News,
+    pub(super) key: (usize, usize),
+    /// Pipes and devices have none: nothing of them is lent.
+    trigger: Option<Trigger>,
+    /// A caller of the view had the right to read it, and so may have opened it without a word.
+    is_readable: AtomicBool,
+    /// At least as many as the view has opens for writing.
+    writers: AtomicU32,
+    state: Mutex<State>,
+}
+
+struct State {
+    /// Of its names, that which was last looked up.
+    path: Path,
+    heat: Heat,
+    /// Brings dirty pages home when somebody opens the file.
+    on_open: Option<Trigger>,
+}
+
+impl Handle {
+    pub(super) fn new(path: Path, news: News) -> Result<Self> {
+        let triggers = &server()?.recalls.triggers;
+        let is_lent = matches!(path.mode() & TYPE, REGULAR | DIRECTORY | SYMLINK);
+        let trigger = is_lent.then(|| triggers.of_file(&path, false, news)).transpose()?;
+        let (key, state) = (path.key(), State { path, heat: Heat::default(), on_open: None });
+        let state = Mutex::new(lock_class!(c"holon-tree-handle"), state)?;
+        Ok(Self { news, key, trigger, is_readable: false.into(), writers: 0.into(), state })
+    }
+
+    pub(super) fn id(&self) -> u64 {
+        self.news.handle
+    }
+
+    pub(super) fn path(&self) -> Path {
+        self.state.lock().path.clone()
+    }
+
+    pub(super) fn found_as(&self, mut path: Path) {
+        core::mem::swap(&mut self.state.lock().path, &mut path);
+    }
+
+    /// Its attributes, with a grant if there can be one. The grant comes first: what changes after
+    /// it is recalled.
+    pub(super) fn describe(&self) -> Result<Attr> {
+        let path = self.path();
+        let is_granted = self.grant(&path);
+        let mut attr = path.attr()?;
+        if is_granted {
+            attr.flags |= Attr::GRANTED;
+            if self.is_readable.load(Ordering::Relaxed) || path.access(MAY_READ).is_ok() {
+                self.is_readable.store(true, Ordering::Relaxed);
+                attr.flags |= Attr::READABLE;
+            }
+        }
+        Ok(wire::attr_out(&attr))
+    }
+
+    fn grant(&self, path: &Path) -> bool {
+        let Some(trigger) = self.trigger.as_ref().filter(|_| !path.is_foreign()) else {
+            return false;
+        };
+        // A link takes no lease, and where it leads never changes.
+        if path.mode() & TYPE == SYMLINK {
+            trigger.arm(false);
+            return true;
+        }
+        let mut state = self.state.lock();
+        if trigger.arm_if_leased() {
+            return true;
+        }
+        if path.writers() == 0 && state.heat.allows(net::now(), wire::term()) && trigger.lease(path)
+        {
+            state.heat.granted();
+            counters::GRANTS.add(1);
+        }
+        trigger.arm_if_leased()
+    }
+
+    /// For a node that has opened it by itself.
+    pub(super) fn reader(&self) -> Result<&File> {
+        let reader = self.trigger.as_ref().and_then(Trigger::reader);
+        reader.filter(|_| self.is_readable.load(Ordering::Relaxed)).ok_or(Errno::EACCES)
+    }
+
+    /// Pages are about to be read, which the next change has to recall.
+    pub(super) fn lend_pages(&self) {
+        self.trigger.iter().for_each(|trigger| trigger.arm(true));
+    }
+
+    /// Lets the view store through mappings, if it alone writes the file: a page goes home whole,
+    /// and carries no futex. Whoever opens the file next ends this.
+    pub(super) fn lend_for_stores(&self) -> Result {
+        let mut state = self.state.lock();
+        if state.on_open.is_none() {
+            state.on_open =
+                Some(server()?.recalls.triggers.of_file(&state.path, true, self.news)?);
+        }
+        state.on_open.iter().for_each(|trigger| trigger.arm(true));
+        self.lend_pages();
+        let own = self.writers.load(Ordering::SeqCst);
+        if state.path.writers() > own.max(self.writers.load(Ordering::SeqCst)) {
+            counters::MAPPINGS_REFUSED.add(1);
+            return Err(Errno::ENODEV);
+        }
+        Ok(())
+    }
+}
+
+/// Counts at a handle from before an open for writing until after its close.
+pub(super) struct Writer(Arc<Handle>);
+
+impl Writer {
+    pub(super) fn of(handle: &Arc<Handle>, flags: u32) -> Option<Self> {
+        wire::writes(flags).then(|| {
+            handle.writers.fetch_add(1, Ordering::SeqCst);
+            Self(handle.clone())
+        })
+    }
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        self.0.writers.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+pub(super) struct Open {
+    /// Dirty pages of its handle come home by it.
+    pub(super) stores: AtomicBool,
+    pub(super) handle: u64,
+    job: Arc<Job>,
+    /// Who may have POSIX locks by it, which must not outlive it.
+    owners: Mutex<Vec<u64>>,
+    exported: Mutex<Option<HandOver>>,
+    pub(super) file: File,
+    _writer: Option<Writer>,
+}
+
+impl Open {
+    pub(super) fn new(job: &Arc<Job>, handle: u64, file: File, w: Option<Writer>) -> Result<Self> {
+        let owners = Mutex::new(lock_class!(c"holon-tree-owners"), Vec::new())?;
+        let exported = Mutex::new(lock_class!(c"holon-tree-exported"), None)?;
+        let job = job.clone();
+        Ok(Self { stores: false.into(), handle, job, owners, exported, file, _writer: w })
+    }
+
+    /// Makes it a remote file for as long as it is open, and gives its number.
+    pub(super) fn export(&self) -> Result<u64> {
+        let handed = hand_over(self.file.plain())?;
+        Ok(self.exported.lock().insert(handed).file.0)
+    }
+
+    /// An owner has got a POSIX lock. If that can't be noted it loses them.
+    pub(super) fn locked(&self, owner: u64) -> Result {
+        let mut owners = self.owners.lock();
+        if owners.contains(&owner) {
+            return Ok(());
+        }
+        if owners.len() == OWNERS_MAX || owners.try_reserve(1).is_err() {
+            return self.unlock(owner).and(Err(Errno::ENOLCK));
+        }
+        owners.push(owner);
+        Ok(())
+    }
+
+    /// As when an owner closes a descriptor.
+    pub(super) fn flush(&self, owner: u64) -> Result<usize> {
+        self.owners.lock().retain(|other| *other != owner);
+        self.unlock(owner)
+    }
+
+    fn unlock(&self, owner: u64) -> Result<usize> {
+        let call = Call { code: Op::FLUSH.0, args: [owner, 0, 0, 0], ..Call::default() };
+        self.job.home.call(&self.file, call)
+    }
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        for owner in self.owners.lock().iter() {
+            // Nobody is left to be told.
+            let _ = self.unlock(*owner);
+        }
+    }
+}

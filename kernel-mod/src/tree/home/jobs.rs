@@ -1,0 +1,125 @@
+//! Jobs of this home whose trees other nodes may mount, and the rights that have left with them.
+
+use alloc::{sync::Arc, vec::Vec};
+
+use ckpt::object::creds::{Creds, Ids};
+use kapi::{
+    alloc::shared,
+    home::{Home, Worker},
+    lock_class,
+    tree::Caller,
+    trigger::{News, Trigger},
+    Errno, Mutex, Result,
+};
+use netproto::{
+    msg::tree::{Request, NO_USER},
+    JobId,
+};
+use vm_remote::tree::rights::{self, Ceiling};
+
+use super::{server, view};
+use crate::tree::counters;
+
+/// Different identities that leave with one job at most.
+const CEILINGS_MAX: usize = 1024;
+/// What a job's init on another node is here, which has to find the places to mount on.
+const NOBODY: Caller<'static> = Caller { uid: 65534, gid: 65534, groups: &[], caps: 0, umask: 0 };
+
+pub(super) struct Job {
+    pub(super) id: JobId,
+    /// Its init's open device: it is served for as long.
+    pub(super) opener: u64,
+    pub(super) home: Home,
+    ceilings: Mutex<Vec<Ceiling>>,
+    _mounts: Trigger,
+}
+
+/// Serves the caller's tree as that of a job.
+pub(crate) fn serve(id: JobId, opener: u64) -> Result {
+    let server = server()?;
+    let job = shared(Job {
+        id,
+        opener,
+        home: Home::of_caller()?,
+        ceilings: Mutex::new(lock_class!(c"holon-tree-ceilings"), Vec::new())?,
+        _mounts: server.recalls.triggers.of_mounts(News { view: opener, ..News::default() })?,
+    })?;
+    let mut jobs = server.jobs.lock();
+    if id.0 == 0 || jobs.iter().any(|job| job.opener == opener) {
+        return Err(Errno::EINVAL);
+    }
+    jobs.try_reserve(1)?;
+    jobs.push(job);
+    Ok(())
+}
+
+pub(crate) fn opener_closed(opener: u64) {
+    let Ok(server) = server() else { return };
+    let mut jobs = server.jobs.lock();
+    let job = jobs.iter().position(|job| job.opener == opener).map(|at| jobs.remove(at));
+    drop(jobs);
+    if job.is_some() {
+        view::end_all(server, |view| view.job.opener == opener);
+    }
+}
+
+/// Does something with a job's last run, which does not end meanwhile.
+pub(super) fn with<T>(id: JobId, act: impl FnOnce(&Arc<Job>) -> T) -> Option<T> {
+    server().ok()?.jobs.lock().iter().rfind(|job| job.id == id).map(act)
+}
+
+/// Whether this is the job's home, and other nodes see its files by the tree.
+pub(crate) fn is_served(id: JobId) -> bool {
+    with(id, |_| ()).is_some()
+}
+
+/// A process is about to leave: if this is its job's home, nodes may ask with its rights.
+pub(crate) fn let_out(id: JobId, creds: &Creds) -> Result {
+    let Some(job) = with(id, Arc::clone) else { return Ok(()) };
+    let all = |ids: Ids| [ids.fs, ids.real, ids.effective, ids.saved];
+    let (users, gids, mut groups) = (all(creds.user), all(creds.group), Vec::new());
+    groups.try_reserve_exact(creds.groups.len())?;
+    groups.extend_from_slice(&creds.groups);
+    let at_exec = if users.contains(&0) { creds.caps.bounding } else { 0 };
+    let ceiling = Ceiling { users, gids, groups, caps: creds.caps.permitted | at_exec };
+    let mut ceilings = job.ceilings.lock();
+    if !ceilings.contains(&ceiling) {
+        if ceilings.len() == CEILINGS_MAX {
+            return Err(Errno::ENOSPC);
+        }
+        ceilings.try_reserve(1)?;
+        ceilings.push(ceiling);
+    }
+    Ok(())
+}
+
+impl Job {
+    /// Gives a worker the rights that a request names, as far as the job has them.
+    pub(super) fn empower(&self, worker: &Worker, request: &Request<'_>) -> Result {
+        let head = request.head;
+        let (uid, gid, umask) = (head.uid.get(), head.gid.get(), head.umask.get());
+        let mut groups = Vec::new();
+        groups.try_reserve_exact(request.groups.len())?;
+        groups.extend(request.groups.iter().map(|group| group.get()));
+        let ceilings = self.ceilings.lock();
+        let caller = match ceilings.first() {
+            Some(Ceiling { users, gids, groups, caps }) if uid == NO_USER => {
+                Some(Caller { uid: users[0], gid: gids[0], groups, caps: *caps, umask })
+            }
+            _ => rights::admit(&ceilings, uid, gid, &groups).map(|most| Caller {
+                uid,
+                gid,
+                groups: &groups,
+                caps: head.caps.get() & most,
+                umask,
+            }),
+        };
+        if caller.is_none() {
+            counters::SQUASHED.add(1);
+            if !request.only_looks() {
+                return Err(Errno::EACCES);
+            }
+        }
+        worker.act_as(caller.unwrap_or(NOBODY))
+    }
+}

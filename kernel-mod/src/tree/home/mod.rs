@@ -1,0 +1,82 @@
+//! The home's side: the jobs whose trees are served (`jobs`), what each node has of one (`view`,
+//! `handle`), the threads that act for it (`pool`, `serve`), and the end of its copies (`recalls`).
+
+mod accept;
+mod handle;
+mod jobs;
+mod pool;
+mod recalls;
+mod serve;
+mod view;
+
+use alloc::{sync::Arc, vec::Vec};
+
+use kapi::{
+    lock_class, module::Unloading, sysctl, workqueue::WorkQueue, Errno, Global, Mutex, Result,
+};
+use netproto::{msg::tree::Receipt, Slot};
+use sched_migrate::table::Table;
+
+pub(super) use accept::request;
+pub(crate) use jobs::{is_served, let_out};
+pub(super) use jobs::{opener_closed, serve};
+
+struct Server {
+    jobs: Mutex<Vec<Arc<jobs::Job>>>,
+    views: Mutex<Table<(Slot, u64), Arc<view::View>>>,
+    /// For what the driver must not wait for.
+    late: WorkQueue,
+    _counters: sysctl::Table,
+    // Last: it outlives all triggers.
+    recalls: recalls::Recalls,
+}
+
+static SERVER: Global<Server> = Global::new();
+
+fn server() -> Result<&'static Server> {
+    SERVER.get().ok_or(Errno::ENODEV)
+}
+
+pub(super) fn load() -> Result {
+    let server = SERVER.set(Server {
+        jobs: Mutex::new(lock_class!(c"holon-tree-jobs"), Vec::new())?,
+        views: Mutex::new(lock_class!(c"holon-tree-served"), Table::new())?,
+        late: WorkQueue::new(c"holon_tree", 16)?,
+        _counters: super::counters::table()?,
+        recalls: recalls::Recalls::new()?,
+    })?;
+    server.recalls.start()
+}
+
+pub(super) fn unload(token: &Unloading) {
+    if let Some(server) = SERVER.get() {
+        server.late.flush();
+        server.recalls.stop();
+    }
+    SERVER.clear(token);
+}
+
+pub(super) fn views() -> u64 {
+    SERVER.get().map_or(0, |server| server.views.lock().len() as u64)
+}
+
+/// To be called before a program's word goes to another node, which then finds all changes that
+/// the program can have seen. Never waits for a peer.
+pub(crate) fn send_recalls() {
+    if let Some(server) = SERVER.get() {
+        server.recalls.send_if_any();
+    }
+}
+
+pub(super) fn receipt(from: Slot, receipt: &Receipt) {
+    if let Some(server) = SERVER.get() {
+        server.recalls.change(from, |lender, now| lender.receipt(now, receipt.number.get()));
+    }
+}
+
+pub(super) fn node_lost(slot: Slot) {
+    if let Some(server) = SERVER.get() {
+        view::end_all(server, |view| view.slot == slot);
+        server.recalls.change(slot, |lender, _| lender.lost());
+    }
+}

@@ -1,0 +1,153 @@
+//! A view's workers. They come with its requests and go when there are none, so a disk that hangs
+//! holds up only the jobs that use it.
+
+use alloc::{collections::VecDeque, sync::Arc, vec::Vec};
+use core::time::Duration;
+
+use kapi::{
+    alloc::shared,
+    home::Worker,
+    lock_class,
+    task::Task,
+    wait::{Completion, Mode},
+    Errno, Mutex, Result,
+};
+
+use super::{
+    accept,
+    serve::{self, Work},
+    server,
+    view::View,
+};
+
+/// Workers for requests that end by themselves.
+const WORKERS_MAX: usize = 32;
+/// Requests that wait for a lock or a pipe's other end: each has a worker besides.
+const WAITING_MAX: usize = 1024;
+const QUEUED_MAX: usize = 4096;
+/// How long a worker stays without work.
+const IDLE: Duration = Duration::from_secs(10);
+
+pub(super) struct Pool(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    queue: VecDeque<Work>,
+    /// With those that are being started.
+    workers: usize,
+    waiting: usize,
+    /// The last is woken first, so that the others get to go.
+    idle: Vec<Arc<Completion<()>>>,
+    /// Who carries out a request that waits.
+    waiters: Vec<(u64, Task)>,
+    is_closed: bool,
+}
+
+impl Pool {
+    pub(super) fn new() -> Result<Self> {
+        Ok(Self(Mutex::new(lock_class!(c"holon-tree-pool"), State::default())?))
+    }
+
+    /// Ends a request's wait.
+    pub(super) fn cancel(&self, request: u64) {
+        self.0.lock().cancel(|id| id == request);
+    }
+
+    /// Ends all waits, and the workers once the rest is done.
+    pub(super) fn close(&self) {
+        let mut state = self.0.lock();
+        state.is_closed = true;
+        state.cancel(|_| true);
+        while state.wake() {}
+    }
+
+    /// Waits for work; none if the worker is to go, which then counts no more.
+    fn next(&self, bell: &Arc<Completion<()>>, own: &Task) -> Option<Work> {
+        let mut is_tired = false;
+        loop {
+            let mut state = self.0.lock();
+            state.idle.retain(|other| !Arc::ptr_eq(other, bell));
+            if let Some(work) = state.queue.pop_front() {
+                if work.waits {
+                    state.waiters.push((work.id, own.clone()));
+                }
+                return Some(work);
+            }
+            if is_tired || state.is_closed || state.idle.try_reserve(1).is_err() {
+                state.workers -= 1;
+                return None;
+            }
+            state.idle.push(bell.clone());
+            drop(state);
+            is_tired = bell.wait(Mode::Idle, Some(IDLE)).is_err();
+        }
+    }
+
+    /// The calling worker's request waits no more: no signal comes after this.
+    pub(super) fn waited(&self) {
+        let mut state = self.0.lock();
+        state.waiters.retain(|(_, task)| !task.is_current());
+        state.waiting -= 1;
+    }
+}
+
+impl State {
+    fn cancel(&mut self, is_meant: impl Fn(u64) -> bool) {
+        let queued = self.queue.iter_mut().filter(|work| work.waits && is_meant(work.id));
+        queued.for_each(|work| work.is_cancelled = true);
+        self.waiters.iter().filter(|(id, _)| is_meant(*id)).for_each(|(_, task)| task.kill());
+    }
+
+    fn wake(&mut self) -> bool {
+        self.idle.pop().map(|bell| bell.complete(())).is_some()
+    }
+}
+
+/// Has a request carried out. Never waits for a worker.
+pub(super) fn push(view: &Arc<View>, work: Work) -> Result {
+    let late = &server()?.late;
+    let mut state = view.pool.0.lock();
+    if state.is_closed {
+        return Err(Errno::EIO);
+    }
+    if state.queue.len() == QUEUED_MAX || work.waits && state.waiting == WAITING_MAX {
+        return Err(Errno::ENOBUFS);
+    }
+    let waiting = state.waiting + usize::from(work.waits);
+    state.queue.try_reserve(1)?;
+    state.waiters.try_reserve(waiting)?;
+    if !state.wake() && state.workers < WORKERS_MAX + waiting {
+        let view = view.clone();
+        late.push(move || start(&view))?;
+        state.workers += 1;
+    }
+    state.waiting = waiting;
+    state.queue.push_back(work);
+    Ok(())
+}
+
+fn start(view: &Arc<View>) {
+    let its = view.clone();
+    let bell = Completion::new(lock_class!(c"holon-tree-bell")).and_then(shared);
+    let started = bell.and_then(|bell| {
+        view.job.home.spawn(view.id, move |worker: &Worker| {
+            let Ok(own) = Task::current() else { return };
+            let mut buffer = Vec::new();
+            while let Some(work) = its.pool.next(&bell, &own) {
+                serve::run(worker, &its, work, &mut buffer);
+            }
+        })
+    });
+    let Err(errno) = started else { return };
+    view.pool.0.lock().workers -= 1;
+    // What is queued fails if no worker is left that will come to it.
+    let next = || {
+        let mut state = view.pool.0.lock();
+        let work = if state.workers <= state.waiting { state.queue.pop_back() } else { None }?;
+        state.waiting -= usize::from(work.waits);
+        Some(work)
+    };
+    while let Some(work) = next() {
+        accept::refuse(view.slot, work.id, errno);
+    }
+}

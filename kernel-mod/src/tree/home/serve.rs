@@ -1,0 +1,284 @@
+//! Carries out one request, on a worker.
+
+use alloc::{sync::Arc, vec::Vec};
+use core::sync::atomic::Ordering;
+
+use kapi::{
+    home::{File, Path, Worker},
+    thread,
+    tree::Call,
+    Errno, Result,
+};
+use netproto::{
+    msg::tree::{lock, open, transfer, DirEntry, Forget, Op, Reply, Request, NO_USER},
+    FileId, Slot,
+};
+use zerocopy::{FromBytes, IntoBytes};
+
+use super::{
+    accept,
+    handle::{Handle, Open, Writer},
+    server,
+    view::View,
+};
+use crate::{
+    port::{file::take_over, net},
+    tree::{
+        counters,
+        wire::{self, REGULAR, TYPE},
+    },
+};
+
+/// A request that is sound, and what it names.
+pub(super) struct Work {
+    pub(super) id: u64,
+    pub(super) waits: bool,
+    pub(super) is_cancelled: bool,
+    pub(super) handle: Option<Arc<Handle>>,
+    pub(super) other: Option<Arc<Handle>>,
+    pub(super) open: Option<Arc<Open>>,
+    pub(super) payload: Vec<u8>,
+}
+
+pub(super) fn run(worker: &Worker, view: &View, mut work: Work, buffer: &mut Vec<u8>) {
+    let payload = core::mem::take(&mut work.payload);
+    let (Ok(request), Ok(server)) = (Request::decode(&payload), server()) else { return };
+    let head = request.head;
+    let mut reply = Reply { request: head.request, view: head.view, ..Reply::default() };
+    let room = head.room.get() as usize;
+    let result = grow(buffer, room).and_then(|out| {
+        Serving { worker, view, work: &work, request, reply: &mut reply, out }.carry_out()
+    });
+    if work.waits {
+        view.pool.waited();
+    }
+    // A close that follows the answer has to be the last.
+    drop(work);
+    let is_pages =
+        matches!(request.op(), Op::READ | Op::WRITE) && head.flags.get() == transfer::PAGES;
+    if worker.done() {
+        // A node's receipts wait for its dirty pages.
+        let slots = Slot::all().filter(|slot| !is_pages || *slot != view.slot);
+        server.recalls.settle_with(slots, Some(view.slot));
+    }
+    counters::SERVED.add(1);
+    reply.result = match result {
+        Ok(value) => value as i64,
+        Err(Errno::ERESTARTSYS) => Errno::EINTR.code().into(),
+        Err(errno) if errno.code() < Errno::ERESTARTSYS.code() => Errno::EIO.code().into(),
+        Err(errno) => errno.code().into(),
+    }
+    .into();
+    if head.request.get() != 0 {
+        let data = &buffer[..result.map_or(0, |len| len.min(room))];
+        accept::answer(view.slot, reply, data, is_pages && request.op() == Op::READ);
+    }
+    net::recycle(payload);
+}
+
+fn grow(buffer: &mut Vec<u8>, len: usize) -> Result<&mut [u8]> {
+    if buffer.len() < len {
+        *buffer = kapi::alloc::zeroed_vec(len)?;
+    }
+    Ok(&mut buffer[..len])
+}
+
+/// Handles and opens that are in the reply are the node's to give back, after an error too.
+struct Serving<'a> {
+    worker: &'a Worker,
+    view: &'a View,
+    work: &'a Work,
+    request: Request<'a>,
+    reply: &'a mut Reply,
+    out: &'a mut [u8],
+}
+
+impl<'a> Serving<'a> {
+    fn handle(&self) -> Result<&'a Arc<Handle>> {
+        self.work.handle.as_ref().ok_or(Errno::EINVAL)
+    }
+
+    fn open(&self) -> Result<&'a Open> {
+        self.work.open.as_deref().ok_or(Errno::EBADF)
+    }
+
+    fn readable(&self) -> Result<&'a File> {
+        self.open().map(|open| &open.file).or_else(|_| self.handle()?.reader())
+    }
+
+    fn call(&mut self) -> Call<'_> {
+        let Request { head, name, data, .. } = self.request;
+        let (code, flags, args) = (head.op.get(), head.flags.get(), self.request.args());
+        Call { code, flags, args, other: 0, name, data, out: self.out }
+    }
+
+    fn carry_out(&mut self) -> Result<usize> {
+        let (request, view) = (self.request, self.view);
+        let (op, flags, [first, second, ..]) =
+            (request.op(), request.head.flags.get(), request.args());
+        if self.work.is_cancelled {
+            return Err(Errno::EINTR);
+        }
+        if matches!(op, Op::REMOVE | Op::RENAME) {
+            view.forget(first, second);
+        }
+        match (op, self.open()) {
+            (Op::RENEW | Op::FORGET | Op::CLOSE | Op::EXPORT | Op::HAS_LOCK, _) => {}
+            (Op::READ | Op::WRITE | Op::FLUSH, Ok(open)) if request.head.uid == NO_USER => {
+                self.worker.act_as_opener(&open.file);
+            }
+            _ => view.job.empower(self.worker, &request)?,
+        }
+        match op {
+            Op::RENEW => {}
+            Op::MOUNT => drop(self.lend(view.job.home.root())?),
+            Op::LOOKUP => drop(self.lend(self.handle()?.path().lookup(request.name)?)?),
+            Op::FORGET => self.forget()?,
+            Op::ACCESS if flags == 0 => self.describe()?,
+            Op::ACCESS => self.handle()?.path().access(flags).and_then(|()| self.describe())?,
+            Op::OPEN => self.open_handle(first, flags)?,
+            Op::CREATE => {
+                let file = view.job.home.open(&self.handle()?.path(), self.call())?;
+                self.lend_open(file)?;
+            }
+            Op::ADOPT => return self.adopt(FileId(first)),
+            Op::EXPORT => self.reply.value = self.open()?.export()?.into(),
+            Op::CLOSE => view.close(request.head.open.get()),
+            Op::READ => return self.read(first as i64, flags),
+            Op::WRITE => return self.write(first as i64, flags),
+            Op::LIST => return self.list(first as i64),
+            Op::MAP => self.map()?,
+            Op::PATH => return self.handle()?.path().name(self.out),
+            Op::FLUSH => return self.open()?.flush(view.owner(first)),
+            Op::LOCK | Op::HAS_LOCK => return self.lock(flags),
+            Op::TRUNCATE | Op::ALLOCATE => self.pass_on().and_then(|_| self.describe())?,
+            _ => return self.pass_on(),
+        }
+        Ok(0)
+    }
+
+    fn pass_on(&mut self) -> Result<usize> {
+        let (home, other) = (&self.view.job.home, self.work.other.as_ref().map(|it| it.path()));
+        match self.open() {
+            Ok(open) => home.call(&open.file, self.call()),
+            Err(_) => self.handle()?.path().call(other.as_ref(), self.call()),
+        }
+    }
+
+    fn describe(&mut self) -> Result {
+        self.handle()?.describe().map(|attr| self.reply.attr = attr)
+    }
+
+    fn lend(&mut self, path: Path) -> Result<Arc<Handle>> {
+        let handle = self.view.lend(path)?;
+        self.reply.handle = handle.id().into();
+        self.reply.attr = handle.describe()?;
+        Ok(handle)
+    }
+
+    fn lend_open(&mut self, file: File) -> Result {
+        let handle = self.lend(file.path())?;
+        let writer = Writer::of(&handle, file.plain().info().flags);
+        let open = Open::new(&self.view.job, handle.id(), file, writer)?;
+        self.view.add(open).map(|id| self.reply.open = id.into())
+    }
+
+    fn forget(&self) -> Result {
+        for item in <[Forget]>::ref_from_bytes(self.request.data).map_err(|_| Errno::EINVAL)? {
+            self.view.forget(item.handle.get(), item.count.get());
+            thread::cond_resched();
+        }
+        Ok(())
+    }
+
+    fn open_handle(&mut self, how: u64, flags: u32) -> Result {
+        let (handle, job) = (self.handle()?, &self.view.job);
+        if how == open::LATE {
+            handle.reader()?;
+        }
+        let writer = Writer::of(handle, if how == open::PLAIN { flags } else { 0 });
+        let file = job.home.open(&handle.path(), self.call())?;
+        let open = Open::new(job, handle.id(), file, writer)?;
+        if how == open::STREAM {
+            self.reply.value = open.export()?.into();
+        }
+        self.reply.open = self.view.add(open)?.into();
+        self.describe()
+    }
+
+    /// Who knows a remote file's number has been given it.
+    fn adopt(&mut self, id: FileId) -> Result<usize> {
+        let file = File::new(take_over(net::own_slot().ok_or(Errno::ENOTCONN)?, id, 0)?);
+        let path = file.path();
+        if path.mode() & TYPE != REGULAR {
+            return Err(Errno::EINVAL);
+        }
+        self.lend_open(file)?;
+        // It is only shown, and the node adds that word itself.
+        let len = path.name(self.out).unwrap_or(0);
+        Ok(self.out[..len].strip_suffix(b" (deleted)").map_or(len, <[u8]>::len))
+    }
+
+    fn read(&mut self, offset: i64, flags: u32) -> Result<usize> {
+        let (handle, file) = (self.handle()?, self.readable()?);
+        if flags == transfer::PAGES {
+            handle.lend_pages();
+        } else if !handle.path().is_foreign() {
+            self.describe()?;
+        }
+        file.read(self.out, offset)
+    }
+
+    fn write(&mut self, mut offset: i64, flags: u32) -> Result<usize> {
+        if flags == transfer::PAGES {
+            self.worker.spare(self.handle()?.id());
+        }
+        let len = self.open()?.file.write(self.request.data, &mut offset, flags)?;
+        self.reply.value = (offset as u64).into();
+        Ok(len)
+    }
+
+    fn list(&mut self, mut position: i64) -> Result<usize> {
+        let (mut len, mut is_too_long) = (0, false);
+        let has_ended = self.readable()?.list(&mut position, &mut |entry| {
+            let Ok(name_len) = u8::try_from(entry.name.len()) else {
+                is_too_long = true;
+                return false;
+            };
+            let (ino, position) = (entry.ino.into(), entry.position.into());
+            let head = DirEntry { ino, position, kind: entry.kind, name_len };
+            let end = len + size_of::<DirEntry>() + entry.name.len();
+            let Some(room) = self.out.get_mut(len..end) else { return false };
+            let (for_head, for_name) = room.split_at_mut(size_of::<DirEntry>());
+            for_head.copy_from_slice(head.as_bytes());
+            for_name.copy_from_slice(entry.name);
+            len = end;
+            true
+        })?;
+        if is_too_long || position < 0 {
+            return Err(Errno::EOVERFLOW);
+        }
+        self.reply.value = (position as u64 | if has_ended { DirEntry::END } else { 0 }).into();
+        Ok(len)
+    }
+
+    fn map(&self) -> Result {
+        let open = self.open()?;
+        if !wire::writes(open.file.plain().info().flags) {
+            return Err(Errno::EACCES);
+        }
+        self.handle()?.lend_for_stores().map(|()| open.stores.store(true, Ordering::Relaxed))
+    }
+
+    fn lock(&mut self, flags: u32) -> Result<usize> {
+        let (view, open, op) = (self.view, self.open()?, self.request.op());
+        let mut call = self.call();
+        let owner = view.owner(call.args[0]);
+        call.args[0] = owner;
+        let result = view.job.home.call(&open.file, call)?;
+        if op == Op::LOCK && flags & (lock::WHOLE | lock::OF_OPEN | lock::TEST) == 0 {
+            open.locked(owner)?;
+        }
+        Ok(result)
+    }
+}

@@ -1,0 +1,147 @@
+//! What one node has of one job's tree.
+
+use alloc::sync::Arc;
+use core::sync::atomic::{AtomicU64, Ordering};
+
+use kapi::{alloc::shared, clock, home::Path, lock_class, trigger::News, Errno, Mutex, Result};
+use netproto::Slot;
+use sched_migrate::table::Table;
+
+use super::{
+    handle::{Handle, Open},
+    jobs::Job,
+    pool::Pool,
+    Server,
+};
+
+const HANDLES_MAX: usize = 1 << 18;
+const OPENS_MAX: usize = 1 << 16;
+
+pub(super) struct View {
+    pub(super) slot: Slot,
+    pub(super) id: u64,
+    pub(super) job: Arc<Job>,
+    pub(super) pool: Pool,
+    /// Makes its owners of locks differ from all others.
+    salt: u64,
+    last: AtomicU64,
+    // The driver takes it: nothing is opened or closed under it.
+    tables: Mutex<Tables>,
+}
+
+#[derive(Default)]
+struct Tables {
+    /// With how often the node has got each.
+    handles: Table<u64, (Arc<Handle>, u64)>,
+    by_key: Table<(usize, usize), u64>,
+    opens: Table<u64, Arc<Open>>,
+}
+
+impl Tables {
+    fn once_more(&mut self, key: (usize, usize)) -> Option<Arc<Handle>> {
+        let (handle, count) = self.handles.get_mut(*self.by_key.get(key)?)?;
+        *count += 1;
+        Some(handle.clone())
+    }
+}
+
+impl View {
+    pub(super) fn new(slot: Slot, id: u64, job: &Arc<Job>) -> Result<Arc<Self>> {
+        let tables = Mutex::new(lock_class!(c"holon-tree-view"), Tables::default())?;
+        let (job, salt) = (job.clone(), u64::from_ne_bytes(clock::random()));
+        shared(Self { slot, id, job, pool: Pool::new()?, salt, last: 0.into(), tables })
+    }
+
+    fn next_id(&self) -> u64 {
+        self.last.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// An owner of locks as this kernel knows it: odd, so none of its own.
+    pub(super) fn owner(&self, at_node: u64) -> u64 {
+        (at_node ^ self.salt) | 1
+    }
+
+    /// The handle of a file, which the node gets once more.
+    pub(super) fn lend(&self, path: Path) -> Result<Arc<Handle>> {
+        let known = self.tables.lock().once_more(path.key());
+        if let Some(handle) = known {
+            handle.found_as(path);
+            return Ok(handle);
+        }
+        let (id, slot) = (self.next_id(), self.slot.get().into());
+        let news = News { view: self.id, handle: id, slot, ..News::default() };
+        let new = shared(Handle::new(path, news)?)?;
+        let mut tables = self.tables.lock();
+        if let Some(quicker) = tables.once_more(new.key) {
+            return Ok(quicker);
+        }
+        if tables.handles.len() == HANDLES_MAX {
+            return Err(Errno::ENFILE);
+        }
+        tables.handles.reserve(1)?;
+        tables.by_key.insert(new.key, id)?;
+        tables.handles.insert(id, (new.clone(), 1))?;
+        Ok(new)
+    }
+
+    pub(super) fn forget(&self, id: u64, times: u64) {
+        let mut tables = self.tables.lock();
+        let Some((handle, count)) = tables.handles.get_mut(id) else { return };
+        *count = count.saturating_sub(times);
+        if *count == 0 {
+            let key = handle.key;
+            tables.by_key.remove(key);
+            let gone = tables.handles.remove(id);
+            drop(tables);
+            drop(gone);
+        }
+    }
+
+    /// None for 0.
+    pub(super) fn handle(&self, id: u64) -> Result<Option<Arc<Handle>>> {
+        let find = || self.tables.lock().handles.get(id).map(|(handle, _)| handle.clone());
+        (id != 0).then(|| find().ok_or(Errno::ESTALE)).transpose()
+    }
+
+    /// An open of a handle; none for 0.
+    pub(super) fn open(&self, id: u64, handle: u64) -> Result<Option<Arc<Open>>> {
+        let find = || self.tables.lock().opens.get(id).filter(|it| it.handle == handle).cloned();
+        (id != 0).then(|| find().ok_or(Errno::EBADF)).transpose()
+    }
+
+    /// One by which dirty pages of a handle can be written.
+    pub(super) fn storing(&self, handle: u64) -> Option<Arc<Open>> {
+        let tables = self.tables.lock();
+        let mut opens = tables.opens.iter().map(|(_, open)| open);
+        opens.find(|open| open.handle == handle && open.stores.load(Ordering::Relaxed)).cloned()
+    }
+
+    pub(super) fn add(&self, open: Open) -> Result<u64> {
+        let (id, open) = (self.next_id(), shared(open)?);
+        let mut tables = self.tables.lock();
+        if tables.opens.len() == OPENS_MAX {
+            return Err(Errno::ENFILE);
+        }
+        tables.opens.insert(id, open.clone())?;
+        Ok(id)
+    }
+
+    pub(super) fn close(&self, id: u64) {
+        let gone = self.tables.lock().opens.remove(id);
+        drop(gone);
+    }
+}
+
+/// Ends views. What they have asked for is still done, and then their files are closed.
+pub(super) fn end_all(server: &Server, ends: impl Fn(&View) -> bool) {
+    let next = || {
+        let mut views = server.views.lock();
+        let key = views.iter().find(|(_, view)| ends(view))?.0;
+        views.remove(key)
+    };
+    while let Some(view) = next() {
+        view.pool.close();
+        // Without memory it is dropped here.
+        let _ = server.late.push(move || drop(view));
+    }
+}
