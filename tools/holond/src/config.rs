@@ -50,6 +50,8 @@ pub(crate) struct Config {
     pub(crate) encryption: Encryption,
     /// Addresses within the tunnel, if there is one.
     pub(crate) network: Network,
+    /// How jobs see their homes' files on other nodes.
+    pub(crate) files: Files,
     /// Basenames of programs that exec placement may send elsewhere.
     pub(crate) place: Vec<String>,
     /// Remote memory.
@@ -76,6 +78,26 @@ impl Encryption {
         match self {
             Self::Wireguard => "wireguard",
             Self::Plain => "plain",
+        }
+    }
+}
+
+/// How jobs see their homes' files on other nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Files {
+    /// By the module's own file system.
+    Tree,
+    /// By NFS.
+    #[default]
+    Nfs,
+}
+
+impl Files {
+    /// As the file has it.
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Self::Tree => "tree",
+            Self::Nfs => "nfs",
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The daemon from start to end.
 
 use crate::caller::{Caller, Clients};
-use crate::config::{self, Config};
+use crate::config::{self, Config, Files};
 use crate::jobs::keep::{self, STATE_DIR};
 use crate::jobs::{adopt, end, lost, start};
 use crate::kernel::event::{Down, Event};
@@ -104,7 +104,9 @@ fn connect(config: &Config) -> Result<(Arc<Device>, Wire), String> {
     // What was made for the last life of the module may just be taken away.
     let _turn = wire::turn().map_err(|error| format!("{error:#}"))?;
     module::ensure()?;
-    delegations::off();
+    if config.files == Files::Nfs {
+        delegations::off();
+    }
     let open = || -> Result<(Arc<Device>, Wire)> {
         let device = Device::open()?;
         device.attach()?;

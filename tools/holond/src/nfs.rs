@@ -10,7 +10,7 @@
 //! The export is asynchronous: the server answers from memory. A home's death ends its jobs anyway,
 //! so nothing that survives it can have relied on more.
 
-use crate::config::Config;
+use crate::config::{Config, Files};
 use crate::node::Node;
 use crate::places::{Numbered, Places};
 use crate::{leave, text, wire};
@@ -51,7 +51,7 @@ static TURN: Mutex<()> = Mutex::new(());
 /// A module that this daemon can't use, such as that of an earlier release, still serves what jobs
 /// of this home have elsewhere: they keep the files that an earlier daemon exported.
 pub(crate) fn export(node: &Node) -> Result<()> {
-    if node.device.is_some() && node.wire.stands() {
+    if node.config.files == Files::Nfs && node.device.is_some() && node.wire.stands() {
         return bring_about(&exports(&node.config, &Places::now()?.numbered), node.name());
     }
     if !(wire::still_talks() && leave::has_own_jobs(node.own())) {

@@ -1,5 +1,6 @@
 //! What is done at intervals: fresh loads for placement, a look at jobs that are about to end.
 
+use crate::config::Files;
 use crate::gather;
 use crate::jobs::record::JobState;
 use crate::jobs::{end, keep, logs, lost, takeover};
@@ -43,12 +44,14 @@ impl Alone {
 
 /// Runs for ever.
 pub(crate) fn run(node: &Arc<Node>) {
-    let watcher = node.clone();
-    tasks::spawn(move || {
-        if let Err(error) = places::watch(&watcher) {
-            log::error!("what is mounted from now on is not served: {error:#}");
-        }
-    });
+    if node.config.files == Files::Nfs {
+        let watcher = node.clone();
+        tasks::spawn(move || {
+            if let Err(error) = places::watch(&watcher) {
+                log::error!("what is mounted from now on is not served: {error:#}");
+            }
+        });
+    }
     let (finisher, keeper) = (Alone::default(), Alone::default());
     for count in 1u64.. {
         std::thread::sleep(TICK_TIME);
@@ -132,7 +135,11 @@ pub(crate) fn refresh_placement(node: &Arc<Node>) {
     // Held over all of it, so that an older table never replaces a newer one.
     let mut problem = node.placing.lock().unwrap_or_else(PoisonError::into_inner);
     // Without a word the module goes on with what it was told.
-    let Ok(places) = Places::now() else { return };
+    let places = match node.config.files {
+        Files::Tree => Ok(Places::default()),
+        Files::Nfs => Places::now(),
+    };
+    let Ok(places) = places else { return };
     let mut weights = [0; SLOTS_MAX as usize];
     let closed = {
         let state = node.state();

@@ -15,7 +15,8 @@ impl Change {
     /// From one file to another.
     pub(super) fn between(old: &Config, new: &Config) -> Self {
         // Each setting is named, so that a new one is not forgotten.
-        let Config { timescale, mtu, encryption, network, place, memory, nodes: _, own: _ } = old;
+        let Config { timescale, mtu, encryption, network, files, place, memory, nodes: _, own: _ } =
+            old;
         let mut change = Self::default();
         let mut reload = |differs: bool, what: &str| {
             if differs {
@@ -25,6 +26,7 @@ impl Change {
         reload(*timescale != new.timescale, "timescale");
         reload(*mtu != new.mtu, "mtu");
         reload(*encryption != new.encryption, "encryption");
+        reload(*files != new.files, "files");
         let has_tunnel = new.encryption == Encryption::Wireguard;
         reload(has_tunnel && *network != new.network, "network");
         if *place != new.place {

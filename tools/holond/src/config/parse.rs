@@ -3,7 +3,7 @@
 use super::fault::Faults;
 use super::memory::MemoryConfig;
 use super::table::{Lined, Source, Table};
-use super::{text, Config, Encryption, NodeConfig};
+use super::{text, Config, Encryption, Files, NodeConfig};
 use super::{MODULE_PORT, PORT, PRIVILEGED_END, TIMESCALE_MAX};
 use super::{SHUTDOWN_DRAIN_MAX_S, SHUTDOWN_DRAIN_S};
 use crate::wire::{Network, PublicKey};
@@ -31,6 +31,8 @@ pub(super) fn parse(text: &str, hostname: &str) -> Result<Config, Faults> {
     let is_default = !holon.has("encryption");
     let chosen = holon.word(&mut source, "encryption", &words);
     let encryption = chosen.unwrap_or_default();
+    let words = [Files::Tree, Files::Nfs].map(|files| (files.word(), files));
+    let files = holon.word(&mut source, "files", &words).unwrap_or_default();
     let port = holon.value(&mut source, "port", "a number below 65536, without quotes");
     let timescale = timescale(&mut source, &mut holon);
     let mtu = mtu(&mut source, &mut holon);
@@ -61,6 +63,7 @@ pub(super) fn parse(text: &str, hostname: &str) -> Result<Config, Faults> {
             mtu,
             encryption,
             network,
+            files,
             place: place.map(|place| place.value).unwrap_or_default(),
             memory,
             own,

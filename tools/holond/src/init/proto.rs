@@ -19,15 +19,21 @@ pub(crate) struct InitConfig {
     pub(crate) hostname: String,
     /// Where to listen.
     pub(crate) socket: PathBuf,
-    /// The home's tree, if this is not the home.
-    pub(crate) view: Option<ViewConfig>,
+    /// Which files the job sees here.
+    pub(crate) view: View,
 }
 
-/// How to see the home's root from here.
+/// Which files a job sees on a node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ViewConfig {
-    /// Where the daemon has mounted the home's tree.
-    pub(crate) tree: PathBuf,
+pub(crate) enum View {
+    /// At home, the node's own.
+    Own,
+    /// The same, and the module serves them to other nodes.
+    Served,
+    /// Those that the home's module serves.
+    Tree,
+    /// The home's, which the daemon has mounted there.
+    Nfs(PathBuf),
 }
 
 /// A request, or what answers it.

@@ -67,7 +67,7 @@ fn pid_one(config: &InitConfig, listener: UnixListener, first_pid: u32) -> Resul
     let device = main_loop::open_device();
     let cursor =
         Cursor::start(config.slot, first_pid).context("can't set the namespace's PIDs up")?;
-    view::build(config.view.as_ref())?;
+    view::build(config, device.as_ref())?;
     let server = main_loop::Init::new(config, listener, wanted, device, cursor)?;
     let mut told = std::io::stdout();
     writeln!(told, "{READY}")?;

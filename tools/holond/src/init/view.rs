@@ -1,15 +1,18 @@
 //! The job's file tree on this node.
 //!
-//! At home: the node's own root, with the job's `/proc`. Elsewhere (view `home`): the home's root
-//! by NFSv4.2, with `/proc`, `/sys` and `/dev` made here. What the home can't serve is closed
+//! At home: the node's own root, with the job's `/proc`. Elsewhere: the home's root, by the module's
+//! tree or by NFSv4.2, with `/proc`, `/sys` and `/dev` made here. What NFS can't serve is closed
 //! there: an error tells more than a directory that is empty.
 
-use super::proto::ViewConfig;
+use super::proto::{InitConfig, View};
+use crate::kernel::Device;
 use crate::{places, text};
 use anyhow::{Context, Result};
+use holon_uapi::file::TREE_TYPE;
 use nix::errno::Errno;
-use nix::fcntl::{openat2, OFlag, OpenHow, ResolveFlag};
+use nix::fcntl::{open, openat2, OFlag, OpenHow, ResolveFlag};
 use nix::mount::{mount, umount2, MntFlags, MsFlags};
+use nix::sys::stat::Mode;
 use nix::unistd::{chdir, pivot_root};
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -23,12 +26,18 @@ pub(crate) const STAGE: &str = "/run/holon/view";
 const NONE: Option<&str> = None;
 
 /// Builds the view in the caller's own mount namespace.
-pub(super) fn build(view: Option<&ViewConfig>) -> Result<()> {
+pub(super) fn build(config: &InitConfig, device: Option<&Device>) -> Result<()> {
     // What the host mounts later is seen; what the job mounts is not.
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE).context("slave mounts")?;
-    match view {
-        None => proc_at(Path::new("/proc")),
-        Some(view) => elsewhere(view),
+    let (root, job) = (Path::new(STAGE), config.instance.job);
+    match (&config.view, device) {
+        (View::Own, _) | (View::Served, None) => proc_at(Path::new("/proc")),
+        (View::Served, Some(device)) => {
+            proc_at(Path::new("/proc"))?;
+            device.tree_serve(job).context("the module does not serve the job's files")
+        }
+        (View::Tree, _) => by_tree(root, config.home, job).and_then(|()| enter(root)),
+        (View::Nfs(mounted), _) => by_nfs(root, mounted).and_then(|()| enter(root)),
     }
 }
 
@@ -40,15 +49,41 @@ fn proc_at(path: &Path) -> Result<()> {
     mount(Some("proc"), path, Some("proc"), quiet(), NONE).context("can't mount /proc")
 }
 
-fn elsewhere(view: &ViewConfig) -> Result<()> {
-    let root = Path::new(STAGE);
-    mount(Some(&view.tree), root, NONE, MsFlags::MS_BIND, NONE)
-        .with_context(|| format!("can't bind {}", view.tree.display()))?;
+fn by_tree(root: &Path, home: u32, job: u32) -> Result<()> {
+    // Rights are given at home alone.
+    let flags = MsFlags::MS_NOSUID;
+    mount(Some(format!("{home}:{job}").as_str()), root, Some(TREE_TYPE), flags, NONE)
+        .context("can't mount the home's files (is `files` the same in its nodes.toml?)")?;
+    let of_home = ["dev/shm", "dev/tty"].map(|name| {
+        let path = root.join(name);
+        (open(&path, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty()), path)
+    });
+    own_places(root)?;
+    for (found, path) in of_home {
+        let bind = |found: OwnedFd| {
+            let found = format!("/proc/self/fd/{}", found.as_raw_fd());
+            mount(Some(found.as_str()), &path, NONE, MsFlags::MS_BIND, NONE)
+        };
+        found.and_then(bind).with_context(|| format!("can't bind {}", path.display()))?;
+    }
+    Ok(())
+}
+
+fn by_nfs(root: &Path, mounted: &Path) -> Result<()> {
+    mount(Some(mounted), root, NONE, MsFlags::MS_BIND, NONE)
+        .with_context(|| format!("can't bind {}", mounted.display()))?;
+    own_places(root)?;
+    close_unserved(root)
+}
+
+fn own_places(root: &Path) -> Result<()> {
     proc_at(&root.join("proc"))?;
     mount(Some("/sys"), &root.join("sys"), NONE, MsFlags::MS_BIND | MsFlags::MS_REC, NONE)
         .context("can't bind /sys")?;
-    devices(&root.join("dev"))?;
-    close_unserved(root)?;
+    devices(&root.join("dev"))
+}
+
+fn enter(root: &Path) -> Result<()> {
     chdir(root).context("chdir")?;
     pivot_root(".", ".").context("pivot_root")?;
     umount2(".", MntFlags::MNT_DETACH).context("can't leave the old root")?;
@@ -112,7 +147,7 @@ fn devices(dev: &Path) -> Result<()> {
     }
     let mounts =
         [("pts", "devpts", "newinstance,ptmxmode=0666,mode=620,gid=5"), ("mqueue", "mqueue", "")];
-    // The home's list has it.
+    // It becomes the home's, or is closed.
     fs::create_dir(dev.join("shm")).context("can't make /dev/shm")?;
     for (name, kind, data) in mounts {
         let at = dev.join(name);

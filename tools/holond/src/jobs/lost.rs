@@ -9,6 +9,7 @@ use super::end;
 use super::record::{JobRecord, JobState};
 use super::start;
 use crate::cgroup;
+use crate::config::Files;
 use crate::kernel::event::Down;
 use crate::members;
 use crate::nfs;
@@ -81,7 +82,7 @@ fn end_all(node: &Arc<Node>, runs: &[(u32, u32)]) {
 
 /// What the lost node had open of our files must not make anybody wait.
 fn expire_files(node: &Arc<Node>, slot: u32) {
-    if let Some(peer) = node.config.node(slot) {
+    if let Some(peer) = node.config.node(slot).filter(|_| node.config.files == Files::Nfs) {
         let address = peer.addr.ip();
         tasks::spawn(move || nfs::expire(address));
     }
@@ -160,7 +161,9 @@ pub(crate) fn on_peer_up(node: &Arc<Node>, slot: u32) {
     let node = node.clone();
     tasks::spawn(move || {
         if meet(&node, slot) {
-            mount_ahead(&node, slot);
+            if node.config.files == Files::Nfs {
+                mount_ahead(&node, slot);
+            }
         }
     });
 }

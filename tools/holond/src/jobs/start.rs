@@ -12,7 +12,8 @@ use super::session::{self, Client};
 use super::stdio::{self, Ours, Stdio};
 use super::users::Account;
 use crate::cgroup::Instance;
-use crate::init::proto::{InitConfig, InitReply, InitRequest, SpawnSpec, SpawnStep, ViewConfig};
+use crate::config::Files;
+use crate::init::proto::{InitConfig, InitReply, InitRequest, SpawnSpec, SpawnStep, View};
 use crate::node::{Node, ACTION_TIME, ANSWER_TIME};
 use crate::peer::message::{PeerReply, PeerRequest};
 use crate::restore::failed_at;
@@ -339,9 +340,11 @@ pub(crate) fn ensure_init(node: &Arc<Node>, record: &JobRecord) -> Result<Arc<In
         if let Some(why) = account.unknown_to_server().filter(|_| !is_home) {
             anyhow::bail!(Stranger(why));
         }
-        let view = match is_home {
-            true => None,
-            false => Some(ViewConfig { tree: node.homes.get(node, record.home)?.path.clone() }),
+        let view = match (is_home, node.config.files) {
+            (true, Files::Tree) if node.device.is_some() => View::Served,
+            (true, _) => View::Own,
+            (false, Files::Tree) => View::Tree,
+            (false, Files::Nfs) => View::Nfs(node.homes.get(node, record.home)?.path.clone()),
         };
         let instance = Instance { job, restarts: record.restarts };
         let config = InitConfig {
@@ -388,7 +391,7 @@ pub(crate) fn register(node: &Arc<Node>, init: &Arc<InitHandle>) -> Result<()> {
     let Some(device) = &node.device else {
         return Ok(());
     };
-    if init.home == node.own() {
+    if init.home == node.own() && node.config.files == Files::Nfs {
         mounts::watch(node, init)?;
     }
     let job = init.instance.job;

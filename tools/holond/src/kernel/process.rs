@@ -65,6 +65,12 @@ impl Device {
         ioctl_record(self.as_fd(), uapi::JOB_ADD, &mut record).map(drop)
     }
 
+    /// Serves the caller's files as a job's, for as long as this device is open.
+    pub(crate) fn tree_serve(&self, job: u32) -> Result<()> {
+        let mut record = holon_uapi::file::TreeServe { job, reserved: 0 };
+        ioctl_record(self.as_fd(), holon_uapi::file::TREE_SERVE, &mut record).map(drop)
+    }
+
     /// Forgets a job.
     pub(crate) fn job_del(&self, job: u32) -> Result<()> {
         let mut record = uapi::JobDel { job, reserved: 0 };
