@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 
 use crate::image::Kernel;
-use crate::instance::control::Encryption;
+use crate::instance::control::{Encryption, Files};
 
 /// Virtual clusters for Holon: builds the guests, runs them, breaks them, tests in them.
 #[derive(Debug, Parser)]
@@ -111,6 +111,9 @@ pub(crate) struct Test {
     /// Everything: before a piece of work is called finished
     #[arg(long, conflicts_with = "names")]
     pub all: bool,
+    /// How jobs see their homes' files, in scenarios that are not about one way
+    #[arg(long, value_enum, default_value_t)]
+    pub files: Files,
     /// Install packages on this host without asking
     #[arg(long, short)]
     pub yes: bool,
@@ -153,6 +156,9 @@ pub(crate) struct Up {
     /// What protects traffic between the nodes
     #[arg(long, value_enum, default_value_t = Encryption::Plain)]
     pub encryption: Encryption,
+    /// How jobs see their homes' files
+    #[arg(long, value_enum, default_value_t)]
+    pub files: Files,
     /// Leave Holon out: plain Debian guests, to try a module by hand
     #[arg(long)]
     pub bare: bool,

@@ -31,7 +31,7 @@ use build::tools::{self, Profile};
 use cli::{Cli, Command, NodeName};
 use host::Consent;
 use instance::client::Instance;
-use instance::control::{Boot, NodeState, Status};
+use instance::control::{Boot, Choices, NodeState, Status};
 use instance::up::{self, Payload, Size};
 use instance::{ready, supervisor};
 use node::ssh::Terminal;
@@ -78,7 +78,7 @@ fn run(cli: Cli) -> Result<ExitCode> {
         Command::Test(args) => {
             let selection = Selection::new(args.all || args.list, args.names)?;
             if !args.list {
-                return test::run(&dir, &selection, consent(args.yes));
+                return test::run(&dir, &selection, args.files, consent(args.yes));
             }
             println!("{}", selection.names().join("\n"));
         }
@@ -124,7 +124,8 @@ fn up(dir: &Path, args: &cli::Up) -> Result<()> {
         (false, true) => Payload::LastBuild,
         (false, false) => Payload::Holon,
     };
-    let mut instance = up::up(dir, size, args.seed, payload, args.encryption)?;
+    let choices = Choices { encryption: args.encryption, files: args.files };
+    let mut instance = up::up(dir, size, args.seed, payload, choices)?;
     instance.detach()
 }
 

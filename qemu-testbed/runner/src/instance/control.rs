@@ -48,9 +48,41 @@ pub(crate) struct Config {
     pub has_holond: bool,
     /// What protects what they say to each other.
     pub encryption: Encryption,
+    /// How jobs see their homes' files.
+    pub files: Files,
 }
 
 /// What the nodes' `nodes.toml` chooses.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Choices {
+    /// Its `encryption`.
+    pub encryption: Encryption,
+    /// Its `files`.
+    pub files: Files,
+}
+
+/// How jobs see their homes' files.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Files {
+    /// By the module's own file system.
+    Tree,
+    /// By NFS.
+    #[default]
+    Nfs,
+}
+
+impl Files {
+    /// As `nodes.toml` writes it.
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Self::Tree => "tree",
+            Self::Nfs => "nfs",
+        }
+    }
+}
+
+/// What protects the nodes' traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Encryption {

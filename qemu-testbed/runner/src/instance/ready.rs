@@ -166,6 +166,7 @@ fn nodes_toml(config: &Config) -> Result<String> {
     };
     let mut toml =
         format!("[holon]\ntimescale = {timescale}\n{SETTINGS}\nencryption = \"{word}\"\n");
+    toml += &format!("files = \"{}\"\n", config.files.word());
     for n in 1..=config.nodes {
         let slot = n - 1;
         toml += &format!("[[node]]\nslot = {slot}\nname = \"node{n}\"\naddr = \"10.77.0.{n}\"\n");

@@ -12,7 +12,7 @@ use anyhow::{bail, Context, Result};
 use rustix::process::{setsid, Pid, Signal};
 
 use super::client::Instance;
-use super::control::{self, Boot, Config, Encryption, NODES_MAX};
+use super::control::{self, Boot, Choices, Config, NODES_MAX};
 use super::ready;
 use crate::build;
 use crate::host::Consent;
@@ -68,7 +68,7 @@ pub(crate) fn up(
     size: Size,
     seed: u64,
     payload: Payload,
-    encryption: Encryption,
+    Choices { encryption, files }: Choices,
 ) -> Result<Instance> {
     if size.nodes == 0 || size.nodes > NODES_MAX {
         bail!("a cluster has 1 to {NODES_MAX} nodes");
@@ -106,6 +106,7 @@ pub(crate) fn up(
         template: template.dir,
         has_holond: packages.iter().any(|package| is_holond(package)),
         encryption,
+        files,
     };
     let mut instance = supervise(&config)?;
     instance.tie()?;

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use crate::given::Stopwatch;
 use crate::image::{self, Kernel};
 use crate::instance::client::Instance;
-use crate::instance::control::{Boot, Encryption};
+use crate::instance::control::{Boot, Choices, Encryption, Files};
 use crate::instance::ready;
 use crate::instance::up::{self, Payload, Size};
 use crate::node::ssh::{Ssh, Terminal};
@@ -111,7 +111,8 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Brings one up in a folder, joined and ready, its traffic in clear.
     pub(crate) fn up(dir: &Path, size: Size, seed: u64) -> Result<Self> {
-        Self::up_with(dir, size, seed, Payload::Holon, Encryption::Plain)
+        let choices = Choices { encryption: Encryption::Plain, files: Files::default() };
+        Self::up_with(dir, size, seed, Payload::Holon, choices)
     }
 
     /// Brings one up in a folder; with Holon, joined and ready.
@@ -120,10 +121,10 @@ impl Cluster {
         size: Size,
         seed: u64,
         payload: Payload,
-        encryption: Encryption,
+        choices: Choices,
     ) -> Result<Self> {
         up::down(dir)?;
-        let instance = up::up(dir, size, seed, payload, encryption)?;
+        let instance = up::up(dir, size, seed, payload, choices)?;
         let ssh =
             (1..=size.nodes).map(|node| instance.ssh_unchecked(node)).collect::<Result<_>>()?;
         Ok(Self { instance, ssh })

@@ -12,6 +12,7 @@ mod counters;
 mod counting;
 mod deaths;
 mod drains;
+mod files;
 mod full;
 mod holders;
 mod hostile;
@@ -40,6 +41,8 @@ use anyhow::Result;
 use cluster::Cluster;
 pub(crate) use swaps::recall;
 
+use crate::instance::control::Files;
+
 /// One scenario.
 #[derive(Clone, Copy)]
 pub(crate) struct Scenario {
@@ -49,18 +52,26 @@ pub(crate) struct Scenario {
     pub run: Story,
     /// Whether it is in the set that CI runs for each submission.
     pub quick: bool,
+    /// The way to files that it is about.
+    pub files: Option<Files>,
+}
+
+impl Scenario {
+    const fn by(self, files: Files) -> Self {
+        Self { files: Some(files), ..self }
+    }
 }
 
 type Story = fn(&mut Cluster) -> Result<()>;
 
 /// One of the quick set: it must pass on the slowest machine in minutes.
 const fn quick(name: &'static str, run: Story) -> Scenario {
-    Scenario { name, run, quick: true }
+    Scenario { name, run, quick: true, files: None }
 }
 
 /// One of the long set alone.
 const fn long(name: &'static str, run: Story) -> Scenario {
-    Scenario { name, run, quick: false }
+    Scenario { name, run, quick: false, files: None }
 }
 
 /// Those of a cluster whose traffic is encrypted.
@@ -75,9 +86,19 @@ pub(crate) const PLAIN: &[Scenario] = &[long("install", install::and_remove)];
 
 /// Those of a cluster in clear, in the order in which they share it.
 pub(crate) fn in_clear() -> impl Iterator<Item = &'static Scenario> {
-    [STORIES, threads::ALL, same::ALL, trust::ALL, limits::ALL, wire::ALL, places::ALL, DEATHS]
-        .into_iter()
-        .flatten()
+    [
+        STORIES,
+        threads::ALL,
+        same::ALL,
+        trust::ALL,
+        limits::ALL,
+        wire::ALL,
+        places::ALL,
+        files::ALL,
+        DEATHS,
+    ]
+    .into_iter()
+    .flatten()
 }
 
 const STORIES: &[Scenario] = &[

@@ -12,7 +12,7 @@ use anyhow::{Context, Result};
 use super::Tally;
 use crate::given::Stopwatch;
 use crate::image::{self, Kernel};
-use crate::instance::control::Encryption;
+use crate::instance::control::{Choices, Encryption, Files};
 use crate::instance::up::{self, Payload, Size};
 use crate::scenario::cluster::Cluster;
 use crate::scenario::{self, checks, Scenario, PLAIN, SEALED, WIDE};
@@ -44,11 +44,20 @@ pub(super) fn quick() -> impl Iterator<Item = &'static str> {
 }
 
 /// Runs those that are wanted.
-pub(super) fn run(tally: &mut Tally, dir: &Path, wanted: impl Fn(&str) -> bool) -> Result<()> {
+pub(super) fn run(
+    tally: &mut Tally,
+    dir: &Path,
+    files: Files,
+    wanted: impl Fn(&str) -> bool,
+) -> Result<()> {
     let mut round = 0;
-    let in_clear = scenario::in_clear().filter(|scenario| wanted(scenario.name));
-    let kind = Kind { size: SIZE, payload: Payload::Holon, encryption: Encryption::Plain };
-    run_group(tally, dir, in_clear, kind, &mut round)?;
+    let encryption = Encryption::Plain;
+    let kind = Kind { size: SIZE, payload: Payload::Holon, encryption, files };
+    for way in [Files::Tree, Files::Nfs] {
+        let is_its = |one: &&Scenario| wanted(one.name) && one.files.unwrap_or(files) == way;
+        let in_clear = scenario::in_clear().filter(is_its);
+        run_group(tally, dir, in_clear, Kind { files: way, ..kind }, &mut round)?;
+    }
     let wide = WIDE.iter().filter(|scenario| wanted(scenario.name));
     // Under emulation the debug kernel brings up no more than ten processors in time.
     let nodes = if image::kernel() == Kernel::Debug { 2 } else { SIZE.nodes };
@@ -68,6 +77,7 @@ struct Kind {
     size: Size,
     payload: Payload,
     encryption: Encryption,
+    files: Files,
 }
 
 /// Runs those that share a kind of cluster.
@@ -81,8 +91,9 @@ fn run_group(
     let mut left = group.peekable();
     while left.peek().is_some() {
         let started = Instant::now();
-        let Kind { size, payload, encryption } = kind;
-        let up = Cluster::up_with(dir, size, SEED, payload, encryption).and_then(|mut cluster| {
+        let Kind { size, payload, encryption, files } = kind;
+        let choices = Choices { encryption, files };
+        let up = Cluster::up_with(dir, size, SEED, payload, choices).and_then(|mut cluster| {
             // What a kernel says as it boots is no scenario's fault.
             checks::consoles(&mut cluster)?;
             Ok(cluster)

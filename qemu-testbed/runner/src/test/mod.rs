@@ -15,6 +15,7 @@ use tally::Tally;
 
 use crate::build;
 use crate::host::{self, Consent};
+use crate::instance::control::Files;
 
 /// Which tests are meant.
 #[derive(Debug)]
@@ -54,7 +55,12 @@ impl Selection {
 }
 
 /// Runs the tests that are meant.
-pub(crate) fn run(dir: &Path, selection: &Selection, consent: Consent) -> Result<ExitCode> {
+pub(crate) fn run(
+    dir: &Path,
+    selection: &Selection,
+    files: Files,
+    consent: Consent,
+) -> Result<ExitCode> {
     let names = selection.names();
     let wanted = |name: &str| names.contains(&name);
     let (mut tally, started) = (Tally::default(), Instant::now());
@@ -72,7 +78,7 @@ pub(crate) fn run(dir: &Path, selection: &Selection, consent: Consent) -> Result
         made.unwrap_or_else(|_| bail!("making the guests' image panicked"))
     })?;
     if needs_guests {
-        guests::run(&mut tally, dir, wanted)?;
+        guests::run(&mut tally, dir, files, wanted)?;
     }
     tally.took("all", started);
     tally.print_times();

@@ -1,0 +1,73 @@
+"""Does with files what it is told: a line of Python comes in, its value or errno goes out."""
+import errno
+import fcntl
+import mmap
+import os
+import signal
+import stat
+import struct
+import sys
+from zlib import crc32
+
+LOCK = "hhqqi4x"
+
+
+def put(path: str, data: bytes, flags: int = os.O_TRUNC) -> int:
+    fd = os.open(path, os.O_WRONLY | os.O_CREAT | flags, 0o777)
+    try:
+        return os.write(fd, data)
+    finally:
+        os.close(fd)
+
+
+def get(path: str) -> bytes:
+    with open(path, "rb") as file:
+        return file.read()
+
+
+def facts(found: os.stat_result) -> tuple:
+    """What is the same in two runs. Of times, those that were set."""
+    size = 0 if stat.S_ISDIR(found.st_mode) else found.st_size
+    return (oct(found.st_mode), found.st_nlink, found.st_uid, size, min(found.st_mtime_ns, 10**15))
+
+
+def identity(path: str) -> tuple:
+    """What is the same for all at one moment."""
+    found = os.lstat(path)
+    return (found.st_dev, found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns)
+
+
+def lock(fd: int, command: int, kind: int, start: int, length: int) -> tuple:
+    answer = fcntl.fcntl(fd, command, struct.pack(LOCK, kind, 0, start, length, 0))
+    return struct.unpack(LOCK, answer)[:4]
+
+
+def mapped(fd: int) -> int:
+    with mmap.mmap(fd, 0, prot=mmap.PROT_READ) as memory:
+        return crc32(memory)
+
+
+def run(*words: str) -> int:
+    return os.waitstatus_to_exitcode(os.waitpid(os.posix_spawnp(words[0], words, os.environ), 0)[1])
+
+
+def interrupt(*_: object) -> None:
+    raise OSError(errno.EINTR, "a signal")
+
+
+def perform(code: str) -> object:
+    try:
+        compiled = compile(code, "told", "eval")
+    except SyntaxError:
+        compiled = compile(code, "told", "exec")
+    try:
+        return eval(compiled, globals())
+    except OSError as error:
+        return errno.errorcode[error.errno]
+    except ValueError as error:
+        return str(error)
+
+
+signal.signal(signal.SIGALRM, interrupt)
+for line in sys.stdin:
+    print(ascii(perform(eval(line))), flush=True)

@@ -1,0 +1,239 @@
+"""cases.py [NAME…]: everyday things that programs do with files together. Each runs with all actors
+at home first, which shows that what it expects is right, and then with two of them moved."""
+import os
+import pty
+import struct
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+
+from stage import AS_USER, Stage, process, sh
+
+Case = Callable[[Stage], None]
+CASES: dict[str, Case] = {}
+
+
+def case(function: Case) -> Case:
+    CASES[function.__name__] = function
+    return function
+
+
+def together(s: Stage, code: str) -> list:
+    for actor in s.all():
+        actor.begin(code)
+    return [actor.result() for actor in s.all()]
+
+
+@case
+def memory(s: Stage) -> None:
+    for path in ("/dev/shm/case", "/run/lock/case", "/tmp/case"):
+        s.home(f"put({path!r}, b'a')", 1)
+        s.far(f"put({path!r}, b'b', os.O_APPEND)", 1)
+        s.third(f"(get({path!r}), os.unlink({path!r}))", (b"ab", None))
+        s.far(f"get({path!r})", "ENOENT")
+
+
+@case
+def named_pipe(s: Stage) -> None:
+    s.far("os.mkfifo('p')")
+    s.far("put('p', b'', os.O_NONBLOCK)", "ENXIO")
+    s.far("signal.alarm(1); get('p')", "EINTR")
+    for reader, writer in ((s.home, s.far), (s.far, s.home), (s.third, s.far)):
+        reader.begin("get('p')")
+        writer("put('p', b'hi')", 2)
+        reader.gave(b"hi")
+
+
+@case
+def locks(s: Stage) -> None:
+    s.home("put('n', b'0')", 1)
+    for call in ("flock", "lockf"):
+        together(s, f"for _ in range(20):\n with open('lk', 'w') as f:\n"
+                    f"  fcntl.{call}(f, fcntl.LOCK_EX); put('n', b'%d' % (int(get('n')) + 1))")
+    s.home("get('n')", b"120")
+    s.home("f = open('lk'); fcntl.flock(f, fcntl.LOCK_EX)")
+    s.far("f = open('lk'); signal.alarm(1); fcntl.flock(f, fcntl.LOCK_EX)", "EINTR")
+    s.home("f.close()")
+    s.far("fcntl.flock(f, fcntl.LOCK_EX | fcntl.LOCK_NB)")
+    assert "lock" in sh(f"clusterctl explain {process(s.far.mark)['id']}; true")
+    s.far("f.close()")
+
+
+@case
+def scratch(s: Stage) -> None:
+    s.far("os.mkdir('d'); f = open('d/f', 'w+b', 0); f.write(b'kept')")
+    s.far("run('rm', '-r', 'd')", 0)
+    s.home("os.listdir()", [])
+    s.far("(os.pread(f.fileno(), 9, 0), f.close())", (b"kept", None))
+
+
+@case
+def told(s: Stage) -> None:
+    for size in range(1, 61):
+        s.all()[size % 3]("put('f', b'x', os.O_APPEND)", 1)
+        assert together(s, "(os.stat('f').st_size, len(get('f')))") == [(size, size)] * 3
+
+
+@case
+def mappings(s: Stage) -> None:
+    s.far("f = open('m', 'w+b'); f.truncate(200001); m = mmap.mmap(f.fileno(), 0); f.close()")
+    s.home("f = open('m', 'rb', 0)")
+    s.far("m[:] = b'a' * len(m)")
+    s.home("(f.read() == b'a' * 200001, f.close())", (True, None))
+    s.third("f = open('m'); m = mmap.mmap(f.fileno(), 0, prot=1); f.close(); m[0]")
+    s.far("m[0] = 98; m.close()")
+    s.third("m[:2]", b"ba")
+    s.home("f = open('m', 'r+b', 0)")
+    for text in (b"cc", b"dd"):
+        s.home(f"os.pwrite(f.fileno(), {text}, 0)", 2)
+        s.third("m[:2]", text)
+    # Two nodes can't share a page.
+    s.far("with open('m', 'r+b') as f: mmap.mmap(f.fileno(), 0)", "ENODEV" if s.is_spread else None)
+    s.home("f.close()")
+    s.third("m.close()")
+
+
+@case
+def started(s: Stage) -> None:
+    for _ in range(5):
+        s.far("_ = put('x', get('/bin/true'))")
+        s.home("run('./x')", 0)
+    s.home("f = open('x', 'wb', 0); f.write(get('/bin/sleep'))")
+    s.far("run('./x', '0')", "ETXTBSY")
+    s.home("f.close()")
+    s.far("child = os.posix_spawn('./x', ['x', '999'], {})")
+    s.home("put('x', b'')", "ETXTBSY")
+    s.far("os.kill(child, 9); os.waitpid(child, 0)")
+    s.home("put('x', b'')", 0)
+
+
+@case
+def terminal(s: Stage) -> None:
+    ours, its = pty.openpty()
+    script = "echo ready; read x; read y </dev/tty; echo got-$y >/dev/tty # asks"
+    child = subprocess.Popen([*AS_USER.split(), "clusterctl", "run", "--", "sh", "-c", script],
+                             stdin=its, stdout=its, stderr=its, cwd=s.dir)
+    os.close(its)
+    with open(ours, "r+b", 0) as screen:
+        assert b"ready" in screen.readline()
+        if s.is_spread:
+            sh(f"clusterctl migrate {process('# asks')['id']} --to node2")
+        screen.write(b"go\nyes\n")
+        assert any(b"got-yes" in line for line in screen)
+        assert child.wait() == 0
+    s.far("get('/dev/tty')", "ENXIO")
+
+
+@case
+def rotated(s: Stage) -> None:
+    s.far("f = open('log', 'ab', 0); f.write(b'one')")
+    s.home("os.truncate('log', 0)")
+    s.far("f.write(b'two')", 3)
+    s.home("os.rename('log', 'log.1'); put('log', b'')")
+    s.tour("node3", "node2")
+    s.far("f.write(b'three'); f.close()")
+    s.home("(get('log'), get('log.1'))", (b"", b"twothree"))
+
+
+@case
+def nameless(s: Stage) -> None:
+    s.far("fd = os.open('.', os.O_TMPFILE | os.O_RDWR, 0)")
+    for size, node in enumerate(("node3", "node1", "node2"), 1):
+        s.far("os.write(fd, b'x')", 1)
+        s.tour(node)
+        s.far(f"(os.ftruncate(fd, {size}), mapped(fd) == crc32(b'x' * {size}))", (None, True))
+    s.far("os.close(fd)")
+
+
+@case
+def exclusive(s: Stage) -> None:
+    made = together(s, """[perform(f"put('{n}', b'x', os.O_EXCL)") for n in range(40)]""")
+    assert all(sorted(map(str, tries)) == ["1", "EEXIST", "EEXIST"] for tries in zip(*made)), made
+    together(s, "with open('log', 'ab', 0) as f: [f.write(b'%d\\n' % n) for n in range(200)]")
+    s.home("sorted(map(int, get('log').split()))", sorted(3 * list(range(200))))
+
+
+@case
+def full(s: Stage) -> None:
+    s.far("(os.mkdir('m'), put('m/below', b''), os.listdir('m'))", (None, 0, ["below"]))
+    sh(f"mount -t tmpfs -o size=64k,noexec small {s.dir}/m")
+    s.far("(os.listdir('m'), os.statvfs('m').f_blocks)", ([], 16))
+    s.far("put('m/a', bytes(99999))", 65536)
+    s.far("put('m/b', b'x')", "ENOSPC")
+    s.far("(os.unlink('m/a'), put('m/b', b'x'))", (None, 1))
+    s.far("os.rename('m/b', 'b')", "EXDEV")
+    s.far("run('m/b')", "EACCES")
+    s.far("os.rmdir('m')", "EBUSY")
+    sh(f"umount -l {s.dir}/m")
+    s.far("os.listdir('m')", ["below"])
+    s.far("import resource; resource.setrlimit(resource.RLIMIT_FSIZE, (10, -1))")
+    s.far("put('f', bytes(99))", 10)
+    s.far("put('f', b'x', os.O_APPEND)", "EFBIG")
+    s.far("os.truncate('f', 11)", "EFBIG")
+    s.far("resource.setrlimit(resource.RLIMIT_FSIZE, (-1, -1))")
+
+
+@case
+def database(s: Stage) -> None:
+    together(s, "import _sqlite3; db = _sqlite3.connect('db', timeout=300, isolation_level=None)")
+    s.home("_ = db.execute('create table t as select 0 as n')")
+    together(s, "for _ in range(10): db.execute('update t set n = n + 1')")
+    s.far("db.execute('select * from t, pragma_integrity_check').fetchall()", [(30, "ok")])
+    together(s, "db.close()")
+
+
+@case
+def many_names(s: Stage) -> None:
+    s.enter("/tmp")
+    s.home("put('0', b''); [os.link('0', str(n)) for n in range(1, 20000)]")
+    s.far("sorted(map(int, os.listdir())) == list(range(20000))", True)
+    s.far("[os.path.exists(str(n)) for n in (19999, 20000, 20001)]", [True, False, False])
+    s.third("os.rename('19999', '20001')")
+    s.far("[os.path.exists(str(n)) for n in (19999, 20000, 20001)]", [False, False, True])
+    s.far("scan = os.scandir(); seen = [next(scan).name for _ in range(3000)]")
+    s.tour("node3", "node2")
+    s.far("sorted(seen + [entry.name for entry in scan]) == sorted(os.listdir())", True)
+    s.far("put('x' * 256, b'')", "ENAMETOOLONG")
+
+
+@case
+def renamed_directory(s: Stage) -> None:
+    s.far("os.makedirs('a/b/c'); os.chdir('a/b/c')")
+    s.home("os.mkdir('x'); os.rename('a/b', 'x/y')")
+    s.far("(os.getcwd(), os.listdir('../..'))", (f"{s.dir}/x/y/c", ["y"]))
+
+
+@case
+def rights(s: Stage) -> None:
+    s.far("get('/etc/shadow')", "EACCES")
+    s.far("os.link('/etc/shadow', 'x')", "EPERM")
+    s.far("put('/etc/x', b'')", "EACCES")
+    sh(f"echo a >{s.dir}/f")
+    s.far("f = open('f')")
+    # The owner, user 1000, the group, the mask, others.
+    entries = [(1, 6, -1), (2, 0, 1000), (4, 4, -1), (16, 4, -1), (32, 4, -1)]
+    acl = struct.pack("I", 2) + b"".join(struct.pack("HHi", *entry) for entry in entries)
+    os.setxattr(f"{s.dir}/f", "system.posix_acl_access", acl)
+    s.far("get('f')", "EACCES")
+    s.far("(f.read(), f.close())", ("a\n", None))
+    s.far("os.setxattr('.', 'system.posix_acl_default', os.getxattr('f', os.listxattr('f')[0]))")
+    s.far("(put('g', b''), os.getxattr('g', 'system.posix_acl_access'))", (0, acl))
+
+
+def main(names: list[str]) -> None:
+    stage = Stage()
+    for where in ("at home", "moved"):
+        if where == "moved":
+            stage.spread()
+        for name in names or CASES:
+            began = time.monotonic()
+            stage.enter("/home/user")
+            CASES[name](stage)
+            print(f"{name}, {where}: {time.monotonic() - began:.1f} s", flush=True)
+    for actor in stage.all():
+        actor.end()
+    sh("rm -rf /home/user/stage-* /tmp/stage-*")
+
+
+main(sys.argv[1:])

@@ -1,0 +1,98 @@
+"""Actors of the ordinary user: one outside of Holon, and two jobs that may be sent elsewhere."""
+import json
+import os
+import subprocess
+from typing import Any
+
+ACTOR = f"-IS {os.path.dirname(os.path.abspath(__file__))}/actor.py"
+AS_USER = "setpriv --reuid user --regid user --init-groups"
+PLACE_TRIES = 8
+
+
+def sh(line: str) -> str:
+    return subprocess.run(line, shell=True, check=True, stdout=subprocess.PIPE, text=True).stdout
+
+
+def process(mark: str) -> dict:
+    rows = json.loads(sh("clusterctl ps -o json"))["items"]
+    return next(row for row in rows if row["command"].endswith(mark))
+
+
+class Actor:
+    def __init__(self, program: str, node: str = "") -> None:
+        self.mark, self.node, self.code = os.urandom(8).hex(), node, ""
+        self.child = subprocess.Popen(
+            f"{AS_USER} {program} {ACTOR} {self.mark}".split(), cwd="/home/user",
+            stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1)
+
+    def begin(self, code: str) -> None:
+        self.code = code
+        print(ascii(code), file=self.child.stdin)
+
+    def result(self) -> Any:
+        line = self.child.stdout.readline()
+        assert line, f"the actor died of {self.code}"
+        return eval(line)
+
+    def gave(self, wanted: object = None) -> None:
+        got = self.result()
+        assert got == wanted, f"{self.code} gave {got!r:.300}, not {wanted!r:.300}"
+
+    def ask(self, code: str) -> Any:
+        self.begin(code)
+        return self.result()
+
+    def __call__(self, code: str, wanted: object = None) -> None:
+        self.begin(code)
+        self.gave(wanted)
+
+    def move(self, node: str) -> None:
+        sh(f"clusterctl migrate {process(self.mark)['id']} --to {node}")
+
+    def end(self) -> None:
+        self.child.stdin.close()
+        assert self.child.wait() == 0
+
+
+def job(node: str) -> Actor:
+    return Actor("clusterctl run -- python3", node)
+
+
+def placed() -> Actor:
+    """One that runs elsewhere from its exec on, by a compiler's name."""
+    sh("ln -sf /usr/bin/python3 /var/tmp/as")
+    for _ in range(PLACE_TRIES):
+        actor = Actor("clusterctl run -- env /var/tmp/as")
+        actor("None")
+        if process(actor.mark)["node"] != "node1":
+            return actor
+        actor.end()
+    raise AssertionError("it is never placed")
+
+
+class Stage:
+    def __init__(self) -> None:
+        self.home, self.far, self.third = Actor("python3"), job("node2"), job("node3")
+        self.is_spread = False
+        self.dir = ""
+
+    def all(self) -> list[Actor]:
+        return [self.home, self.far, self.third]
+
+    def spread(self) -> None:
+        for actor in (self.far, self.third):
+            actor("os.chdir('/')")
+            actor.move(actor.node)
+        self.is_spread = True
+
+    def tour(self, *nodes: str) -> None:
+        """The far actor visits these, unless this is the control."""
+        for node in nodes if self.is_spread else ():
+            self.far.move(node)
+
+    def enter(self, base: str) -> None:
+        """All go to a new, empty directory."""
+        self.dir = f"{base}/stage-{os.urandom(4).hex()}"
+        self.home(f"os.mkdir({self.dir!r})")
+        for actor in self.all():
+            actor(f"os.chdir({self.dir!r})")
