@@ -17,6 +17,7 @@ const PADDINGS: &[u32] = &[16];
 /// Builds the objects, with some options for rustc, and gives the folder that has them: `OBJECTS`
 /// of the module's Makefile.
 pub fn objects(repo: &Path, flags: &[String]) -> Result<PathBuf> {
+    has_libclang()?;
     let work = repo.join("target/module-objects");
     let objects = work.join("rust");
     if objects.exists() {
@@ -36,6 +37,17 @@ pub fn objects(repo: &Path, flags: &[String]) -> Result<PathBuf> {
         fs::copy(out.join("holon_rust.o"), &object)?;
     }
     Ok(objects)
+}
+
+/// Without it bindgen fails only after minutes of building, and names no package.
+fn has_libclang() -> Result<()> {
+    let known = run::output(Command::new("/sbin/ldconfig").arg("-p"))?;
+    let is_it = |name: &str| name.starts_with("libclang") && !name.starts_with("libclang-cpp");
+    ensure!(
+        std::env::var_os("LIBCLANG_PATH").is_some() || known.split_whitespace().any(is_it),
+        "libclang is missing, which reads the module's headers: `apt install libclang1`"
+    );
+    Ok(())
 }
 
 /// Rust's own source, of which `core` and `alloc` are built for the kernel.

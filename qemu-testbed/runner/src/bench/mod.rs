@@ -1,6 +1,7 @@
 //! `cargo testbed bench`: measures in the guests, beside a peer in the same guests, and prints
 //! ratios. Absolute numbers under emulation mean little; ratios of like with like mean something.
 
+mod files;
 mod idle;
 mod migrate;
 mod paging;
@@ -27,7 +28,7 @@ const SEED: u64 = 1;
 /// the cluster's.
 type Bench = (&'static str, fn(&mut Cluster, &mut Report) -> Result<()>);
 
-const ALL: &[Bench] = &[
+const OF_TWO: &[Bench] = &[
     ("idle", idle::run),
     ("migrate", migrate::run),
     ("paging-faults", paging::faults),
@@ -36,9 +37,11 @@ const ALL: &[Bench] = &[
     ("transport", transport::run),
 ];
 
+const OF_THREE: &[Bench] = &[("files-calls", files::calls), ("files-build", files::build)];
+
 /// All names.
 pub(crate) fn names() -> Vec<&'static str> {
-    ALL.iter().map(|(name, _)| *name).collect()
+    OF_TWO.iter().chain(OF_THREE).map(|(name, _)| *name).collect()
 }
 
 /// Runs those that are named, by the start of their names, or all.
@@ -49,10 +52,15 @@ pub(crate) fn run(dir: &Path, wanted: &[String], consent: Consent) -> Result<Exi
         bail!("there is no benchmark {word}; these are: {}", names().join(" "));
     }
     image::prepare(consent)?;
-    let mut cluster = Cluster::up(dir, SIZE, SEED)?;
     let mut report = Report::default();
-    for (name, run) in ALL {
-        if wanted.is_empty() || wanted.iter().any(|word| is_meant(word, name)) {
+    for (nodes, all) in [(2, OF_TWO), (3, OF_THREE)] {
+        let is_wanted = |name| wanted.is_empty() || wanted.iter().any(|word| is_meant(word, name));
+        let all: Vec<_> = all.iter().filter(|(name, _)| is_wanted(name)).collect();
+        if all.is_empty() {
+            continue;
+        }
+        let mut cluster = Cluster::up(dir, Size { nodes, ..SIZE }, SEED)?;
+        for (name, run) in all {
             println!("\n== {name}");
             let began = Instant::now();
             if let Err(error) = run(&mut cluster, &mut report) {
@@ -60,7 +68,7 @@ pub(crate) fn run(dir: &Path, wanted: &[String], consent: Consent) -> Result<Exi
             }
             println!("({name} took {:.0} s)", began.elapsed().as_secs_f64());
         }
+        cluster.down()?;
     }
-    cluster.down()?;
     Ok(report.finish())
 }

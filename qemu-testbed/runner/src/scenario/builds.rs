@@ -12,7 +12,7 @@ const BUILD: Duration = Duration::from_secs(900);
 /// So much of a processor's time a build takes: enough to be spread, and to lose a node amid it.
 const BUILD_S: u32 = 25;
 /// A digest of everything that a build leaves behind.
-pub(super) const DIGEST: &str = "cd build && sha256sum $(sort targets) | sha256sum";
+pub(crate) const DIGEST: &str = "cd build && sha256sum $(sort targets) | sha256sum";
 
 /// The compilers run everywhere; the bytes are those of a build on one node.
 pub(crate) fn build(cluster: &mut Cluster) -> Result<()> {
@@ -46,7 +46,7 @@ pub(crate) fn node_killed(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// A build without Holon, in the same folder, so that paths in the objects are the same.
-pub(super) fn local_digest(cluster: &Cluster) -> Result<String> {
+pub(crate) fn local_digest(cluster: &Cluster) -> Result<String> {
     let made = format!("test -e project/targets || {PROGRAMS}/project project {BUILD_S}");
     cluster.sh(1, &as_user(&made))?;
     let known = cluster.capture(1, "cat /home/user/build.digest")?;
@@ -58,7 +58,7 @@ pub(super) fn local_digest(cluster: &Cluster) -> Result<String> {
 }
 
 /// The project as it was made.
-pub(super) const FRESH: &str = "rm -rf build && cp -a project build";
+pub(crate) const FRESH: &str = "rm -rf build && cp -a project build";
 
 fn start(cluster: &Cluster) -> Result<u32> {
     cluster.sh(1, &as_user(FRESH))?;

@@ -5,7 +5,7 @@
 //! nodes up, nothing of its own running).
 
 mod afar;
-mod builds;
+pub(crate) mod builds;
 pub(crate) mod checks;
 pub(crate) mod cluster;
 mod counters;

@@ -6,18 +6,20 @@ use anyhow::{ensure, Result};
 
 use super::cluster::{self, eventually, Cluster, PROGRAMS, SOON};
 use super::{counters, long, quick, Scenario};
+use crate::instance::control::Files::Nfs;
 use crate::process::quote;
 
 /// In the order in which they run.
 pub(super) const ALL: &[Scenario] = &[
     quick("places-replaced", replaced),
+    quick("places-directory", directory).by(Nfs),
     long("places-looked-at", looked_at),
     long("places-given-up", given_up),
     long("places-temporary", temporary),
     long("places-pids", pids),
-    long("places-memory", memory),
+    long("places-memory", memory).by(Nfs),
     long("places-mounted", mounted),
-    long("places-drive", drive),
+    long("places-drive", drive).by(Nfs),
 ];
 
 /// The user in whose home directory all of it happens.
@@ -95,12 +97,11 @@ fn replaced(cluster: &mut Cluster) -> Result<()> {
     let kept = cluster.sh(1, &format!("cat {HOME}/replaced/old/log"))?;
     ensure!(kept == "first\nsecond\nmore\nmore\nmore", "the renamed file has {kept:?}");
     ensure!(cluster.sh(1, "cat /srv/secret/log")? == "secret", "root's file was written");
-    keeper.end()?;
-    directory(cluster)
+    keeper.end()
 }
 
 /// A working directory whose path leads elsewhere by now: refused, and the path is named.
-fn directory(cluster: &Cluster) -> Result<()> {
+fn directory(cluster: &mut Cluster) -> Result<()> {
     settle(cluster, "directory")?;
     as_user(cluster, "directory", "mkdir work && mkfifo work/go && echo first >work/file")?;
     let line = format!("cd work && clusterctl run -d -- {PROGRAMS}/keeper go file");

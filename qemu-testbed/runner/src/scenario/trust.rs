@@ -4,6 +4,7 @@ use anyhow::{ensure, Result};
 
 use super::cluster::{eventually, Cluster, SOON};
 use super::{counting, long, quick, Scenario};
+use crate::instance::control::Files::Nfs;
 use crate::process::quote;
 
 /// In the order in which they run.
@@ -11,7 +12,7 @@ pub(super) const ALL: &[Scenario] = &[
     quick("trust-callers", callers),
     long("trust-names", names),
     long("trust-limits", limits),
-    long("trust-exports", exports),
+    long("trust-exports", exports).by(Nfs),
 ];
 
 /// The guests' ordinary user, whose number is 1000.
