@@ -78,7 +78,7 @@ void kpi_spin_unlock(struct kpi_spinlock *l, u64 flags);
 
 /* Its holder has the priority of the most urgent waiter. */
 struct kpi_rt_mutex;
-struct kpi_rt_mutex *kpi_rt_mutex_new(void);
+struct kpi_rt_mutex *kpi_rt_mutex_new(const char *name, void *key);
 void kpi_rt_mutex_free(struct kpi_rt_mutex *m);
 void kpi_rt_mutex_lock(struct kpi_rt_mutex *m);
 void kpi_rt_mutex_unlock(struct kpi_rt_mutex *m);

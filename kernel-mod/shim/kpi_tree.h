@@ -33,6 +33,7 @@ enum kpi_op_code {
 	KPI_OP_LOCK = 35,
 	KPI_OP_FLUSH = 36,
 	KPI_OP_HAS_LOCK = 37,
+	KPI_OP_SYNC_ALL = 38,
 };
 
 enum kpi_open_how { KPI_OPEN_PLAIN, KPI_OPEN_EXEC, KPI_OPEN_LATE, KPI_OPEN_STREAM };
@@ -157,7 +158,7 @@ int kpi_path_attr(const struct kpi_path *path, struct kpi_attr *out);
 int kpi_path_access(const struct kpi_path *path, u32 may);
 s64 kpi_path_name(const struct kpi_path *path, u8 *out, size_t len);
 int kpi_path_lookup(const struct kpi_path *dir, const u8 *name, size_t len, struct kpi_path *out);
-/* KPI_OP_MAKE to KPI_OP_STATFS; `other` may be NULL. */
+/* KPI_OP_MAKE to KPI_OP_STATFS, and KPI_OP_SYNC_ALL for its file system; `other` may be NULL. */
 s64 kpi_path_call(const struct kpi_path *path, const struct kpi_path *other,
 		  const struct kpi_op *op);
 /* KPI_OP_OPEN and KPI_OP_CREATE. */

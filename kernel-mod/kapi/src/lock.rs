@@ -17,8 +17,8 @@ use crate::{
 /// [`lock_class!`](crate::lock_class).
 #[repr(C, align(8))]
 pub struct LockClass {
-    key: UnsafeCell<[u8; raw::KPI_LOCK_KEY_LEN as usize]>,
-    name: &'static CStr,
+    pub(crate) key: UnsafeCell<[u8; raw::KPI_LOCK_KEY_LEN as usize]>,
+    pub(crate) name: &'static CStr,
 }
 
 // SAFETY: Rust never looks at the key; lockdep guards it itself.

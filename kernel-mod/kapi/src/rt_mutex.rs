@@ -10,6 +10,7 @@ use core::{
 
 use crate::{
     errno::{Errno, Result},
+    lock::LockClass,
     raw,
 };
 
@@ -29,11 +30,11 @@ unsafe impl<T: Send> Send for RtMutex<T> {}
 unsafe impl<T: Send> Sync for RtMutex<T> {}
 
 impl<T> RtMutex<T> {
-    /// An unlocked mutex, or `ENOMEM`. All are one class to lockdep: none may be taken within
-    /// another.
-    pub fn new(data: T) -> Result<Self> {
-        // SAFETY: no condition on the caller.
-        let raw = NonNull::new(unsafe { raw::kpi_rt_mutex_new() }).ok_or(Errno::ENOMEM)?;
+    /// An unlocked mutex, or `ENOMEM`.
+    pub fn new(class: &'static LockClass, data: T) -> Result<Self> {
+        // SAFETY: name and key live as long as the module.
+        let raw = unsafe { raw::kpi_rt_mutex_new(class.name.as_ptr(), class.key.get().cast()) };
+        let raw = NonNull::new(raw).ok_or(Errno::ENOMEM)?;
         Ok(Self { raw, data: UnsafeCell::new(data) })
     }
 

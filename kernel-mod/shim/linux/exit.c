@@ -12,6 +12,8 @@
 
 #include "tree_shim.h"
 
+#define THREADS_END_MAX (600 * HZ)
+
 struct kpi_exit_watch {
 	struct hlist_node node;
 	struct list_head ended;
@@ -63,9 +65,25 @@ static void report_exit(struct task_struct *p)
 		wake_up_all(wake);
 }
 
+static bool has_other_threads(void)
+{
+	struct task_struct *thread;
+
+	guard(rcu)();
+	for_each_thread(current, thread)
+		if (thread != current && !READ_ONCE(thread->exit_state))
+			return true;
+	return false;
+}
+
 static void report_exit_late(struct callback_head *work)
 {
+	unsigned long end = jiffies + THREADS_END_MAX;
+
 	kfree(work);
+	/* Any of them may do the closing, and the kernel tells only a parent of their ends. */
+	while (has_other_threads() && time_before(jiffies, end))
+		schedule_timeout_idle(1);
 	report_exit(current);
 	module_put(THIS_MODULE);
 }
@@ -86,9 +104,11 @@ static bool put_off_exit(struct task_struct *p)
 		return false;
 	__module_get(THIS_MODULE); /* which that mount pins */
 	init_task_work(work, report_exit_late);
-	if (task_work_add(p, work, TWA_NONE))
-		report_exit_late(work);
-	return true;
+	if (!task_work_add(p, work, TWA_NONE))
+		return true;
+	kfree(work);
+	module_put(THIS_MODULE);
+	return false;
 }
 
 /* In every task's exit: one load when nothing is watched. */

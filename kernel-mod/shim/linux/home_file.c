@@ -46,7 +46,9 @@ static struct tty_struct *home_tty_of(struct kpi_home *home, pid_t pid)
 	if (!sighand)
 		return NULL;
 	guard(spinlock_irq)(&sighand->siglock);
-	return sighand == rcu_access_pointer(task->sighand) ? tty_kref_get(task->signal->tty) : NULL;
+	if (sighand != rcu_access_pointer(task->sighand))
+		return NULL;
+	return tty_kref_get(task->signal->tty);
 }
 
 /* /dev/tty for a process of the job, which needs no right to the terminal's own name. */
@@ -151,27 +153,46 @@ void kpi_home_close(struct kpi_file *file, bool is_program)
 	__fput_sync((struct file *)file);
 }
 
+/* An open that a process took along has its flags of then, and our buffers are not aligned. */
+static struct kiocb home_iocb(struct file *file, s64 pos)
+{
+	struct kiocb iocb;
+
+	init_sync_kiocb(&iocb, file);
+	iocb.ki_pos = pos;
+	iocb.ki_flags &= ~(IOCB_DIRECT | IOCB_APPEND);
+	return iocb;
+}
+
 s64 kpi_home_read(struct kpi_file *file, u8 *out, size_t len, s64 pos)
 {
+	struct kiocb iocb = home_iocb((struct file *)file, pos);
 	struct kvec vec = { out, len };
 	struct iov_iter to;
 
 	iov_iter_kvec(&to, ITER_DEST, &vec, 1, len);
-	return vfs_iter_read((struct file *)file, &to, &pos, 0);
+	return vfs_iocb_iter_read(iocb.ki_filp, &iocb, &to);
 }
 
-s64 kpi_home_write(struct kpi_file *f, const u8 *data, size_t len, s64 *pos, u32 flags)
+s64 kpi_home_write(struct kpi_file *file, const u8 *data, size_t len, s64 *pos, u32 flags)
 {
-	rwf_t how = flags & KPI_TRANSFER_APPEND ? RWF_APPEND : RWF_NOAPPEND;
-	struct file *file = (struct file *)f;
+	struct kiocb iocb = home_iocb((struct file *)file, *pos);
+	struct inode *inode = file_inode(iocb.ki_filp);
 	struct kvec vec = { (void *)data, len };
 	struct iov_iter from;
 	s64 rc;
 
+	if (flags & KPI_TRANSFER_APPEND)
+		iocb.ki_flags |= IOCB_APPEND;
+	else if (IS_APPEND(inode))
+		return -EPERM;
+	if (flags & KPI_TRANSFER_SYNC)
+		iocb.ki_flags |= IOCB_DSYNC | IOCB_SYNC;
 	if (flags & KPI_TRANSFER_PAGES)
-		vec.iov_len = clamp_t(s64, i_size_read(file_inode(file)) - *pos, 0, len);
+		vec.iov_len = clamp_t(s64, i_size_read(inode) - *pos, 0, len);
 	iov_iter_kvec(&from, ITER_SOURCE, &vec, 1, vec.iov_len);
-	rc = vfs_iter_write(file, &from, pos, flags & KPI_TRANSFER_SYNC ? how | RWF_SYNC : how);
+	rc = vfs_iocb_iter_write(iocb.ki_filp, &iocb, &from);
+	*pos = iocb.ki_pos;
 	return rc == vec.iov_len ? len : rc;
 }
 
@@ -261,7 +282,8 @@ static int home_set_lock(struct file *file, struct file_lock *fl)
 	if (!lock_is_unlock(fl) && !(file->f_mode & needs))
 		return -EBADF;
 	while ((rc = vfs_lock_file(file, cmd, fl, NULL)) == FILE_LOCK_DEFERRED) {
-		rc = wait_event_interruptible(fl->c.flc_wait, list_empty(&fl->c.flc_blocked_member));
+		rc = wait_event_interruptible(fl->c.flc_wait,
+					      list_empty(&fl->c.flc_blocked_member));
 		if (rc)
 			break;
 	}

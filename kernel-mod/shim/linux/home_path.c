@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /* What system calls do with a path once they have found it, with the calling thread's rights. */
 #include <linux/filelock.h>
+#include <linux/fsnotify.h>
 #include <linux/magic.h>
 #include <linux/mount.h>
 #include <linux/namei.h>
@@ -55,6 +56,9 @@ bool kpi_path_is_foreign(const struct kpi_path *path)
 {
 	struct inode *inode = home_inode(path);
 
+	/* A virus scanner, say, wants to judge each open. */
+	if (fsnotify_sb_has_priority_watchers(inode->i_sb, FSNOTIFY_PRIO_CONTENT))
+		return true;
 	switch (inode->i_sb->s_magic) {
 	case EXT4_SUPER_MAGIC:
 	case XFS_SUPER_MAGIC:
@@ -376,6 +380,12 @@ static s64 home_statfs(const struct path *path, const struct kpi_op *op)
 	return rc ?: home_give(op, &out, sizeof(out));
 }
 
+static int home_sync(struct super_block *sb)
+{
+	guard(rwsem_read)(&sb->s_umount);
+	return sync_filesystem(sb);
+}
+
 s64 kpi_path_call(const struct kpi_path *of, const struct kpi_path *other, const struct kpi_op *op)
 {
 	struct timespec64 times[] = { { op->args[0], op->args[1] }, { op->args[2], op->args[3] } };
@@ -390,6 +400,8 @@ s64 kpi_path_call(const struct kpi_path *of, const struct kpi_path *other, const
 		return home_readlink(path, op);
 	case KPI_OP_GET_XATTR:
 		return home_xattr(path, op);
+	case KPI_OP_SYNC_ALL:
+		return home_sync(path->dentry->d_sb);
 	case KPI_OP_STATFS:
 		return home_statfs(path, op);
 	default:

@@ -17,10 +17,12 @@
 struct kpi_trigger {
 	struct fsnotify_mark mark;
 	struct inode *inode;
+	bool is_foreign;
 	/* The rest is under triggers_lock. */
 	struct list_head fired, polled;
 	struct kpi_trigger_news news;
 	u64 fired_at;
+	u32 changed_ns; /* of the time of change, when the poll began */
 	bool is_armed, is_leased, has_pages, is_freed;
 };
 
@@ -72,8 +74,10 @@ static void trigger_touched(struct kpi_trigger *t, bool moved, gfp_t gfp)
 	struct kpi_worker *worker = in_task() ? home_worker() : NULL;
 	bool is_own = worker && worker->view == t->news.view, fires, is_unsettled;
 
-	if (is_own && t->inode && worker->spared == t->news.handle)
+	if (is_own && t->inode && worker->spared == t->news.handle) {
+		WRITE_ONCE(t->changed_ns, inode_get_ctime_nsec(t->inode));
 		return;
+	}
 	scoped_guard(spinlock_irqsave, &triggers_lock) {
 		t->news.moved |= moved && !is_own;
 		fires = !t->is_freed && (t->is_armed || t->news.moved);
@@ -169,7 +173,9 @@ void kpi_trigger_arm(struct kpi_trigger *t, bool pages)
 	guard(spinlock_irqsave)(&triggers_lock);
 	t->is_armed = true;
 	t->has_pages |= pages;
-	if (pages && t->inode && !t->is_leased && list_empty(&t->polled)) {
+	if (pages && t->inode && !t->is_leased && list_empty(&t->polled) &&
+	    !(t->mark.mask & FS_OPEN) && (!t->is_foreign || inode_is_open_for_write(t->inode))) {
+		t->changed_ns = inode_get_ctime_nsec(t->inode);
 		list_add(&t->polled, &triggers_polled);
 		wake_up(triggers_wake);
 	}
@@ -189,6 +195,7 @@ struct kpi_trigger *kpi_trigger_new(const struct kpi_path *path, bool on_open,
 	t->news = *news;
 	if (path) {
 		t->inode = d_inode(home_path(path)->dentry);
+		t->is_foreign = kpi_path_is_foreign(path);
 		ihold(t->inode);
 		t->mark.mask = on_open ? FS_OPEN : TRIGGER_CHANGES;
 		rc = fsnotify_add_inode_mark(&t->mark, t->inode, 0);
@@ -255,7 +262,8 @@ void kpi_triggers_poll(void)
 
 	guard(spinlock_irqsave)(&triggers_lock);
 	list_for_each_entry_safe(t, next, &triggers_polled, polled)
-		if (mapping_writably_mapped(t->inode->i_mapping))
+		if (mapping_writably_mapped(t->inode->i_mapping) ||
+		    READ_ONCE(t->changed_ns) != inode_get_ctime_nsec(t->inode))
 			trigger_fire(t);
 }
 
@@ -274,5 +282,8 @@ int kpi_triggers_init(struct kpi_waitq *fired)
 void kpi_triggers_exit(void)
 {
 	fsnotify_wait_marks_destroyed();
+	/* A question to a virus scanner keeps the marks of all groups. */
+	while (refcount_read(&triggers_group->refcnt) > 1)
+		schedule_timeout_idle(1);
 	fsnotify_put_group(triggers_group);
 }

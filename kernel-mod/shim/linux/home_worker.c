@@ -2,6 +2,7 @@
 /* Threads that act for the processes that a job has elsewhere. */
 #include <linux/cred.h>
 #include <linux/fs_struct.h>
+#include <linux/key.h>
 #include <linux/kthread.h>
 #include <linux/memcontrol.h>
 #include <linux/pid_namespace.h>
@@ -95,6 +96,21 @@ static bool home_is_caller(const struct cred *cred, const struct kpi_caller *cal
 	       !memcmp(cred->group_info->gid, caller->groups, caller->groups_count * sizeof(u32));
 }
 
+/* Without a keyring of its own, a file system that needs a key would find root's. */
+static int home_hide_keys(struct cred *new)
+{
+#ifdef CONFIG_KEYS
+	struct key *ring = keyring_alloc("_ses", new->uid, new->gid, new, KEY_POS_ALL,
+					 KEY_ALLOC_NOT_IN_QUOTA, NULL, NULL);
+
+	if (IS_ERR(ring))
+		return PTR_ERR(ring);
+	key_put(new->session_keyring);
+	new->session_keyring = ring;
+#endif
+	return 0;
+}
+
 int kpi_worker_become(struct kpi_worker *worker, const struct kpi_caller *caller)
 {
 	struct kpi_creds wanted = {
@@ -112,6 +128,11 @@ int kpi_worker_become(struct kpi_worker *worker, const struct kpi_caller *caller
 		if (!new)
 			return rc;
 		new->uid = new->fsuid; /* FUSE looks at all of them */
+		rc = home_hide_keys(new);
+		if (rc) {
+			kpi_creds_drop(new);
+			return rc;
+		}
 		put_cred(worker->last);
 		worker->last = new;
 	}

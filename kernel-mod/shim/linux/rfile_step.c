@@ -135,6 +135,9 @@ s64 kpi_step_llseek(struct kpi_file *f, s64 offset, u32 whence)
 	struct file *file = (struct file *)f;
 	s64 rc;
 
+	/* A pipe has something else in the place of that lock. */
+	if (!(file->f_mode & FMODE_LSEEK))
+		return -ESPIPE;
 	mutex_lock(&file->f_pos_lock);
 	rc = vfs_llseek(file, offset, whence);
 	mutex_unlock(&file->f_pos_lock);

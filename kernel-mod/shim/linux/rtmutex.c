@@ -9,12 +9,12 @@ struct kpi_rt_mutex {
 	struct rt_mutex m;
 };
 
-struct kpi_rt_mutex *kpi_rt_mutex_new(void)
+struct kpi_rt_mutex *kpi_rt_mutex_new(const char *name, void *key)
 {
 	struct kpi_rt_mutex *k = kzalloc(sizeof(*k), GFP_KERNEL);
 
 	if (k)
-		rt_mutex_init(&k->m);
+		__rt_mutex_init(&k->m, name, key);
 	return k;
 }
 

@@ -178,5 +178,21 @@ static const char *tree_get_link(struct dentry *dentry, struct inode *inode,
 	return inode->i_link;
 }
 
-const struct inode_operations tree_file_iops = { TREE_ATTR_OPS };
-const struct inode_operations tree_link_iops = { TREE_ATTR_OPS, .get_link = tree_get_link };
+const struct inode_operations tree_file_iops = {
+	.permission = tree_permission,
+	.getattr = tree_getattr,
+	.setattr = tree_setattr,
+	.listxattr = tree_listxattr,
+	.get_inode_acl = tree_no_acl,
+	.get_acl = tree_get_acl,
+	.set_acl = tree_set_acl,
+};
+
+const struct inode_operations tree_link_iops = {
+	.permission = tree_permission,
+	.getattr = tree_getattr,
+	.setattr = tree_setattr,
+	.listxattr = tree_listxattr,
+	.get_inode_acl = tree_no_acl,
+	.get_link = tree_get_link,
+};

@@ -8,6 +8,7 @@
 
 /* How often a name may come and go at home while one open tries to make or find it. */
 #define TREE_CREATE_TRIES 64
+#define TREE_MOVE_MAX (10 * HZ)
 
 static struct kpi_op tree_named(u32 code, const struct dentry *dentry)
 {
@@ -118,8 +119,10 @@ static int tree_atomic_open(struct inode *dir, struct dentry *dentry, struct fil
 	struct dentry *alias = NULL;
 	int rc;
 
-	if (!(flags & O_CREAT))
-		return finish_no_open(file, d_in_lookup(dentry) ? tree_lookup(dir, dentry, 0) : NULL);
+	if (!(flags & O_CREAT)) {
+		alias = d_in_lookup(dentry) ? tree_lookup(dir, dentry, 0) : NULL;
+		return finish_no_open(file, alias);
+	}
 	for (int i = 0; i < TREE_CREATE_TRIES && !alias && d_is_negative(dentry); i++) {
 		rc = tree_create_open(dir, dentry, file, tree_named(KPI_OP_CREATE, dentry), mode);
 		if (rc != -EEXIST || (flags & O_EXCL))
@@ -248,7 +251,13 @@ static int tree_rename(struct mnt_idmap *idmap, struct inode *dir, struct dentry
 }
 
 const struct inode_operations tree_dir_iops = {
-	TREE_ATTR_OPS,
+	.permission = tree_permission,
+	.getattr = tree_getattr,
+	.setattr = tree_setattr,
+	.listxattr = tree_listxattr,
+	.get_inode_acl = tree_no_acl,
+	.get_acl = tree_get_acl,
+	.set_acl = tree_set_acl,
 	.lookup = tree_lookup,
 	.atomic_open = tree_atomic_open,
 	.tmpfile = tree_tmpfile,
@@ -271,8 +280,9 @@ bool kpi_tree_is_used(struct super_block *sb, u64 handle)
 	if (dentry) {
 		shrink_dcache_parent(dentry);
 		is_used = d_count(dentry) > 1;
+		dput(dentry);
+		d_prune_aliases(inode);
 	}
-	dput(dentry);
 	iput(inode);
 	return is_used;
 }
@@ -282,12 +292,18 @@ void kpi_tree_walk(struct super_block *sb, const u8 *path, size_t len)
 {
 	struct dentry *at = dget(sb->s_root), *next;
 	const u8 *end = path + len, *stop;
+	unsigned long late = jiffies + TREE_MOVE_MAX;
+	struct qstr name;
 
 	for (; path < end && d_can_lookup(at); path = stop + 1) {
 		stop = memchr(path, '/', end - path) ?: end;
 		if (stop == path)
 			continue;
-		next = lookup_noperm_positive_unlocked(&QSTR_LEN(path, stop - path), at);
+		name = QSTR_LEN(path, stop - path);
+		/* The kernel moves it only if it gets the locks without a wait. */
+		while ((next = lookup_noperm_positive_unlocked(&name, at)) == ERR_PTR(-ESTALE) &&
+		       time_before(jiffies, late))
+			schedule_timeout_idle(1);
 		if (IS_ERR(next))
 			break;
 		dput(at);

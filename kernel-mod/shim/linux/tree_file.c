@@ -69,6 +69,9 @@ int kpi_tree_adopt(struct kpi_file *root, u64 id, u32 flags, struct kpi_file **o
 	inode = tree_iget(path.dentry->d_sb, node);
 	path.dentry = IS_ERR(inode) ? NULL : d_alloc_name(path.dentry, name + 1);
 	if (path.dentry) {
+		/* Whether it may get a name again, the home says. */
+		scoped_guard(spinlock, &inode->i_lock)
+			inode_state_set(inode, I_LINKABLE);
 		d_instantiate(path.dentry, inode);
 		path.dentry->d_fsdata = open;
 		file = dentry_open(&path, flags, current_cred());
@@ -95,9 +98,10 @@ static int tree_flush(struct file *file, fl_owner_t owner)
 {
 	struct kpi_op op = { .code = KPI_OP_FLUSH, .args = { (unsigned long)owner } };
 
-	if (file->f_mode & FMODE_WRITE)
-		kpi_tree_settle(file_inode(file)->i_sb);
-	return kapi_open_call(file->private_data, &op);
+	if (!(file->f_mode & FMODE_WRITE))
+		return kapi_open_call(file->private_data, &op);
+	kpi_tree_settle(file_inode(file)->i_sb);
+	return kapi_open_call(file->private_data, &op) ?: file_check_and_advance_wb_err(file);
 }
 
 static int tree_release(struct inode *inode, struct file *file)
@@ -130,7 +134,7 @@ static ssize_t tree_read_iter(struct kiocb *iocb, struct iov_iter *to)
 	return rc;
 }
 
-static ssize_t tree_write_iter(struct kiocb *iocb, struct iov_iter *from)
+static ssize_t tree_write(struct kiocb *iocb, struct iov_iter *from)
 {
 	struct inode *inode = file_inode(iocb->ki_filp);
 	u32 flags = iocb->ki_flags & IOCB_DSYNC ? KPI_TRANSFER_SYNC : 0;
@@ -149,6 +153,19 @@ static ssize_t tree_write_iter(struct kiocb *iocb, struct iov_iter *from)
 			     flags);
 	iov_iter_revert(from, len - iov_iter_count(from) - max(rc, 0));
 	tree_take_attr(inode);
+	return rc;
+}
+
+/* The lock keeps stores away from pages that the write makes old: they would go home over it. */
+static ssize_t tree_write_iter(struct kiocb *iocb, struct iov_iter *from)
+{
+	struct inode *inode = file_inode(iocb->ki_filp);
+	ssize_t rc = inode_lock_killable(inode);
+
+	if (rc)
+		return rc;
+	rc = tree_write(iocb, from);
+	inode_unlock(inode);
 	return rc;
 }
 
@@ -176,11 +193,15 @@ static long tree_fallocate(struct file *file, int mode, loff_t offset, loff_t le
 {
 	struct kpi_op op = { .code = KPI_OP_ALLOCATE, .flags = mode, .args = { offset, len } };
 	struct inode *inode = file_inode(file);
-	int rc = 0;
+	int rc = inode_lock_killable(inode);
 
+	if (rc)
+		return rc;
 	if (!(mode & FALLOC_FL_KEEP_SIZE) && offset + len > rlimit(RLIMIT_FSIZE))
 		rc = tree_refresh(inode) ?: inode_newsize_ok(inode, offset + len);
-	return rc ?: tree_change(inode, file, &op);
+	rc = rc ?: tree_change(inode, file, &op);
+	inode_unlock(inode);
+	return rc;
 }
 
 static int tree_lock(struct file *file, int cmd, struct file_lock *fl)

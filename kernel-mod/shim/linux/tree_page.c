@@ -55,9 +55,16 @@ static int tree_send(struct address_space *mapping, struct bio_vec *pages, unsig
 
 	iov_iter_bvec(&from, ITER_SOURCE, pages, count, count * PAGE_SIZE);
 	rc = kapi_node_write_pages(tree_node(mapping->host), pos, (struct kpi_iter *)&from);
-	mapping_set_error(mapping, rc);
-	for (unsigned int i = 0; i < count; i++)
+	/* The sender was killed or had no memory: they stay for the next one. */
+	if (rc == -EINTR || rc == -ENOMEM || rc == -ENOBUFS)
+		rc = -EAGAIN;
+	else
+		mapping_set_error(mapping, rc);
+	for (unsigned int i = 0; i < count; i++) {
+		if (rc == -EAGAIN)
+			filemap_dirty_folio(mapping, page_folio(pages[i].bv_page));
 		folio_end_writeback(page_folio(pages[i].bv_page));
+	}
 	return rc;
 }
 
@@ -176,24 +183,38 @@ static int tree_may_store(struct file *file)
 	return kapi_open_call(file->private_data, &(struct kpi_op){ .code = KPI_OP_MAP });
 }
 
+static bool tree_has_page(struct inode *inode, pgoff_t index)
+{
+	return index < DIV_ROUND_UP_ULL(i_size_read(inode), PAGE_SIZE);
+}
+
 static vm_fault_t tree_fault(struct vm_fault *vmf)
 {
 	struct inode *inode = file_inode(vmf->vma->vm_file);
+	vm_fault_t result = filemap_fault(vmf);
 
-	/* It may have grown. */
-	if (vmf->pgoff >= DIV_ROUND_UP_ULL(i_size_read(inode), PAGE_SIZE) && tree_refresh(inode))
-		return VM_FAULT_SIGBUS;
-	return filemap_fault(vmf);
+	/* The size may have been old. */
+	if (result == VM_FAULT_SIGBUS && !tree_refresh(inode) && tree_has_page(inode, vmf->pgoff))
+		return filemap_fault(vmf);
+	return result;
 }
 
 static vm_fault_t tree_page_mkwrite(struct vm_fault *vmf)
 {
 	struct file *file = vmf->vma->vm_file;
+	struct inode *inode = file_inode(file);
+	vm_fault_t result = VM_FAULT_SIGBUS;
 
+	/* A write may need the address space, which we hold: the store is tried again. */
+	if (!inode_trylock_shared(inode)) {
+		schedule_timeout_killable(1);
+		return VM_FAULT_NOPAGE;
+	}
 	/* An old page would go home whole, over what was written there. */
-	if (tree_may_store(file) || tree_drop_old_pages(file_inode(file)))
-		return VM_FAULT_SIGBUS;
-	return filemap_page_mkwrite(vmf);
+	if (!tree_may_store(file) && !tree_drop_old_pages(inode))
+		result = filemap_page_mkwrite(vmf);
+	inode_unlock_shared(inode);
+	return result;
 }
 
 static void tree_close_mapping(struct vm_area_struct *vma)

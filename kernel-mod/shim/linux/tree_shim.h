@@ -66,11 +66,6 @@ struct posix_acl *tree_no_acl(struct inode *inode, int type, bool rcu);
 struct posix_acl *tree_get_acl(struct mnt_idmap *idmap, struct dentry *dentry, int type);
 int tree_set_acl(struct mnt_idmap *idmap, struct dentry *dentry, struct posix_acl *acl, int type);
 
-#define TREE_ATTR_OPS                                                                       \
-	.permission = tree_permission, .getattr = tree_getattr, .setattr = tree_setattr,    \
-	.listxattr = tree_listxattr, .get_inode_acl = tree_no_acl, .get_acl = tree_get_acl, \
-	.set_acl = tree_set_acl
-
 struct kpi_home {
 	struct path root;
 	struct pid_namespace *pids;

@@ -182,10 +182,20 @@ static int tree_statfs(struct dentry *dentry, struct kstatfs *out)
 	return min(rc, 0);
 }
 
+/* For the job's own processes: this machine's sync and the unmount wait for no other machine. */
+static int tree_sync_fs(struct super_block *sb, int wait)
+{
+	scoped_guard(rcu)
+		if (!wait || !current->fs || READ_ONCE(current->fs->root.dentry)->d_sb != sb)
+			return 0;
+	return tree_call(d_inode(sb->s_root), NULL, &(struct kpi_op){ .code = KPI_OP_SYNC_ALL });
+}
+
 static const struct super_operations tree_super_ops = {
 	.alloc_inode = tree_alloc_inode,
 	.free_inode = tree_free_inode,
 	.drop_inode = inode_just_drop,
+	.sync_fs = tree_sync_fs,
 	.statfs = tree_statfs,
 };
 

@@ -189,7 +189,7 @@ fn make_inner(own: Config) -> Result<Box<RtMutex<Inner>>> {
     let paths = by_slot(0)?;
     let burst = boxed(Burst::new()?)?;
     let inner = Inner { transport, burst, paths, names, foreign: 0, left: false };
-    boxed(RtMutex::new(inner)?)
+    boxed(RtMutex::new(lock_class!(c"holon-transport"), inner)?)
 }
 
 /// Begins to talk: once in the module's life. Without a longest datagram, the routes say it.

@@ -45,6 +45,7 @@ pub(crate) static AREA: Area = Area {
         away::home_lost(slot);
         home::node_lost(slot);
     },
+    writable: |_, _| send_recalls(),
     opener_closed: home::opener_closed,
     ioctls: &[Record::new(uapi::TREE_SERVE, "tree_serve", Some(CAP_SYS_ADMIN), serve)],
     ..Area::NONE

@@ -1,7 +1,10 @@
 //! What both sides need to talk.
 
 use kapi::tree::Attr;
-use netproto::{msg::tree::Attr as WireAttr, Duration};
+use netproto::{
+    msg::tree::{lock, open, transfer, Attr as WireAttr, Op},
+    Duration,
+};
 use vm_remote::tree::grant;
 
 use crate::port::net;
@@ -41,4 +44,56 @@ pub(super) fn attr_out(attr: &Attr) -> WireAttr {
 
 pub(super) fn attr_in(attr: &WireAttr) -> Attr {
     convert!(attr => Attr)
+}
+
+macro_rules! same {
+    ($($shim:ident = $wire:expr,)*) => {
+        $(const _: () = assert!(kapi::tree::numbers::$shim as u64 == $wire as u64);)*
+    };
+}
+
+// The shims' numbers travel as they are.
+same! {
+    KPI_OP_ACCESS = Op::ACCESS.0,
+    KPI_OP_OPEN = Op::OPEN.0,
+    KPI_OP_CREATE = Op::CREATE.0,
+    KPI_OP_ADOPT = Op::ADOPT.0,
+    KPI_OP_MAP = Op::MAP.0,
+    KPI_OP_MAKE = Op::MAKE.0,
+    KPI_OP_SYMLINK = Op::SYMLINK.0,
+    KPI_OP_LINK = Op::LINK.0,
+    KPI_OP_REMOVE = Op::REMOVE.0,
+    KPI_OP_RENAME = Op::RENAME.0,
+    KPI_OP_TRUNCATE = Op::TRUNCATE.0,
+    KPI_OP_CHMOD = Op::CHMOD.0,
+    KPI_OP_CHOWN = Op::CHOWN.0,
+    KPI_OP_UTIMES = Op::UTIMES.0,
+    KPI_OP_READLINK = Op::READLINK.0,
+    KPI_OP_GET_XATTR = Op::GET_XATTR.0,
+    KPI_OP_SET_XATTR = Op::SET_XATTR.0,
+    KPI_OP_REMOVE_XATTR = Op::REMOVE_XATTR.0,
+    KPI_OP_STATFS = Op::STATFS.0,
+    KPI_OP_SYNC = Op::SYNC.0,
+    KPI_OP_ALLOCATE = Op::ALLOCATE.0,
+    KPI_OP_SEEK = Op::SEEK.0,
+    KPI_OP_LOCK = Op::LOCK.0,
+    KPI_OP_FLUSH = Op::FLUSH.0,
+    KPI_OP_HAS_LOCK = Op::HAS_LOCK.0,
+    KPI_OP_SYNC_ALL = Op::SYNC_ALL.0,
+    KPI_OPEN_PLAIN = open::PLAIN,
+    KPI_OPEN_EXEC = open::EXEC,
+    KPI_OPEN_LATE = open::LATE,
+    KPI_OPEN_STREAM = open::STREAM,
+    KPI_TRANSFER_PAGES = transfer::PAGES,
+    KPI_TRANSFER_APPEND = transfer::APPEND,
+    KPI_TRANSFER_SYNC = transfer::SYNC,
+    KPI_LOCK_TYPE = lock::TYPE,
+    KPI_LOCK_WHOLE = lock::WHOLE,
+    KPI_LOCK_OF_OPEN = lock::OF_OPEN,
+    KPI_LOCK_WAIT = lock::WAIT,
+    KPI_LOCK_TEST = lock::TEST,
+    KPI_ATTR_ACL = WireAttr::ACL,
+    KPI_ATTR_NOEXEC = WireAttr::NOEXEC,
+    KPI_ATTR_FOREIGN = WireAttr::FOREIGN,
+    KPI_ATTR_READABLE = WireAttr::READABLE,
 }

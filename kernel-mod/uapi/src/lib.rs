@@ -41,7 +41,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, print),
-            (5, 0x88b3_494f_5e6b_a666),
+            (6, 0xd893_9502_d2d2_7c11),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }

@@ -95,6 +95,16 @@ def mappings(s: Stage) -> None:
 
 
 @case
+def stores_beside_writes(s: Stage) -> None:
+    s.far("put('m', b'.'); fd = os.open('m', os.O_RDWR | os.O_APPEND); m = mmap.mmap(fd, 1)")
+    s.far("if not (child := os.fork()):\n while True: m[0] = 97")
+    s.far("while m[0] != 97: pass")
+    s.far("sum(os.write(fd, b'b') for _ in range(40))", 40)
+    s.far("os.kill(child, 9); os.waitpid(child, 0); m.close(); os.close(fd); os.sync()")
+    s.home("get('m')", b"a" + b"b" * 40)
+
+
+@case
 def started(s: Stage) -> None:
     for _ in range(5):
         s.far("_ = put('x', get('/bin/true'))")
@@ -143,7 +153,8 @@ def nameless(s: Stage) -> None:
         s.far("os.write(fd, b'x')", 1)
         s.tour(node)
         s.far(f"(os.ftruncate(fd, {size}), mapped(fd) == crc32(b'x' * {size}))", (None, True))
-    s.far("os.close(fd)")
+    s.far("os.link(f'/proc/self/fd/{fd}', 'f', src_dir_fd=0); os.close(fd)")
+    s.home("os.stat('f').st_size", 3)
 
 
 @case
@@ -202,6 +213,10 @@ def renamed_directory(s: Stage) -> None:
     s.far("os.makedirs('a/b/c'); os.chdir('a/b/c')")
     s.home("os.mkdir('x'); os.rename('a/b', 'x/y')")
     s.far("(os.getcwd(), os.listdir('../..'))", (f"{s.dir}/x/y/c", ["y"]))
+    s.third("os.listdir('x/y/c')", [])
+    s.home("os.rename('x/y', 'a/z')")
+    s.third("os.rename('a/z', 'z')")
+    s.far("os.getcwd()", f"{s.dir}/z/c")
 
 
 @case

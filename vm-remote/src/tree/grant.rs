@@ -49,6 +49,12 @@ impl Lender {
         self.sent
     }
 
+    /// The number of the last recall.
+    #[must_use]
+    pub fn sent(&self) -> u64 {
+        self.sent
+    }
+
     /// A receipt came.
     pub fn receipt(&mut self, now: Instant, number: u64) {
         if self.received < number && number <= self.sent {

@@ -1,9 +1,10 @@
-//! Recalls at the node. The driver ends their grants at once; a thread does what may wait: it
-//! unmaps pages and sends the receipt, writes dirty pages home, and gives handles back.
+//! Recalls at the node. The driver ends their grants at once. What may wait is done for each view
+//! by itself: pages are unmapped or written home, handles go back. The keeper's thread has that
+//! done, and sends the receipts.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::{
-    sync::atomic::{AtomicU64, Ordering},
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
     time::Duration,
 };
 
@@ -13,6 +14,7 @@ use kapi::{
     thread::{self, KThread},
     tree::Super,
     wait::Mode,
+    workqueue::WorkQueue,
     Mutex, Result, SpinLock, WaitQueue,
 };
 use netproto::{
@@ -27,6 +29,8 @@ use crate::port::net;
 
 /// What is stored through a mapping is at home so much later, at most.
 const STORES_LATE: Duration = Duration::from_secs(1);
+/// Views that are looked after at once.
+const TENDED_MAX: u32 = 256;
 const PATH_LEN_MAX: usize = 4096;
 
 /// Wakes the keeper, from any context.
@@ -52,7 +56,16 @@ struct Home {
     sessions: u64,
 }
 
+/// How far a view is.
+#[derive(Default)]
+pub(super) struct Progress {
+    is_tended: AtomicBool,
+    /// The last of its home's recalls that it is known to have obeyed.
+    obeyed: AtomicU64,
+}
+
 pub(super) struct Keeper {
+    tenders: WorkQueue,
     pub(super) bell: Arc<Bell>,
     /// By slot.
     homes: SpinLock<Vec<Home>>,
@@ -62,6 +75,7 @@ pub(super) struct Keeper {
 impl Keeper {
     pub(super) fn new() -> Result<Self> {
         Ok(Self {
+            tenders: WorkQueue::new(c"holon_tend", TENDED_MAX)?,
             bell: shared(Bell { homes: 0.into(), queue: WaitQueue::new()? })?,
             homes: SpinLock::new(lock_class!(c"holon-tree-homes"), net::by_slot(Home::default())?)?,
             thread: Mutex::new(lock_class!(c"holon-tree-keeper"), None)?,
@@ -70,6 +84,7 @@ impl Keeper {
 
     pub(super) fn stop(&self) {
         drop(self.thread.lock().take());
+        self.tenders.flush();
     }
 
     fn with<T>(&self, home: Slot, act: impl FnOnce(&mut Home) -> T) -> T {
@@ -82,7 +97,7 @@ impl Keeper {
 }
 
 pub(super) fn start(client: &'static Client) -> Result {
-    let thread = KThread::spawn(c"holon-keeper", || run(client))?;
+    let thread = KThread::spawn(c"holon-keeper", move || run(client))?;
     // Programs at other nodes wait for it.
     thread.set_nice(-15);
     *client.keeper.thread.lock() = Some(thread);
@@ -117,47 +132,51 @@ pub(crate) fn recall(home: Slot, recall: &Recall) {
     }
 }
 
-fn run(client: &Client) {
+fn run(client: &'static Client) {
     let bell = &client.keeper.bell;
-    // A bit for each home that has views with dirty pages.
-    let (mut storing, mut due_ns) = (0u64, 0u64);
+    // A bit for each home that has views with something to do when it is due.
+    let (mut later, mut due_ns) = (0u64, 0u64);
     while !thread::should_stop() {
         let left = Duration::from_nanos(due_ns.saturating_sub(clock::now_ns()));
         let ready = || thread::should_stop() || bell.homes.load(Ordering::Acquire) != 0;
         // Whatever ended the wait, the loop looks.
-        let _ = bell.queue.wait(Mode::Idle, (storing != 0).then_some(left), ready);
+        let _ = bell.queue.wait(Mode::Idle, (later != 0).then_some(left), ready);
         let mut homes = bell.homes.swap(0, Ordering::AcqRel);
         let is_due = clock::now_ns() >= due_ns;
         if is_due {
             due_ns = clock::now_ns() + STORES_LATE.as_nanos() as u64;
-            homes |= core::mem::take(&mut storing);
+            homes |= core::mem::take(&mut later);
         }
         for home in Slot::all().filter(|home| homes & (1 << home.get()) != 0) {
-            obey(client, home);
-            for view in client.views_of(home) {
-                storing |= u64::from(view.next_stored(0).is_some()) << home.get();
-                tidy(client, &view, is_due);
-            }
+            later |= u64::from(look(client, home, is_due)) << home.get();
         }
     }
 }
 
-fn obey(client: &Client, slot: Slot) {
+/// Looks at a home's views. Whether one has to be looked at again when it is due.
+fn look(client: &'static Client, slot: Slot, is_due: bool) -> bool {
     let before = client.keeper.with(slot, |home| *home);
+    let seen = before.borrower.seen();
+    let (mut number, mut again) = (seen, false);
     for view in client.views_of(slot) {
-        let mut below = u64::MAX;
-        while let Some((handle, flags)) = view.next_recalled(below) {
-            below = handle;
-            view.mounted.with(|block| {
-                block.recalled(handle);
-                if flags & Recall::MOVED != 0 {
-                    follow(&view, block, handle);
+        let Progress { is_tended, obeyed } = &view.progress;
+        if !is_tended.load(Ordering::Acquire) {
+            if !view.has_recalled() {
+                obeyed.store(seen, Ordering::Release);
+            }
+            if view.has_chores(is_due) {
+                is_tended.store(true, Ordering::Release);
+                let its = view.clone();
+                if client.keeper.tenders.push(move || tend(client, &its, seen, is_due)).is_err() {
+                    is_tended.store(false, Ordering::Release);
                 }
-            });
-            thread::cond_resched();
+            }
+        }
+        again |= view.has_chores(true);
+        if !view.is_lost() {
+            number = number.min(obeyed.load(Ordering::Acquire));
         }
     }
-    let number = before.borrower.seen();
     let is_owed = client.keeper.with(slot, |home| {
         let is_owed = home.sessions == before.sessions && home.told < number;
         home.told = if is_owed { number } else { home.told };
@@ -168,6 +187,25 @@ fn obey(client: &Client, slot: Slot) {
         // Without a session nobody waits for it.
         let _ = net::send_surely(slot, (kind.class(), Lane::Free), kind, &[receipt.as_bytes()]);
     }
+    again
+}
+
+fn tend(client: &Client, view: &View, seen: u64, is_due: bool) {
+    let mut below = u64::MAX;
+    while let Some((handle, flags)) = view.next_recalled(below) {
+        below = handle;
+        view.mounted.with(|block| {
+            block.recalled(handle);
+            if flags & Recall::MOVED != 0 {
+                follow(view, block, handle);
+            }
+        });
+        thread::cond_resched();
+    }
+    view.progress.obeyed.store(seen, Ordering::Release);
+    tidy(client, view, is_due);
+    view.progress.is_tended.store(false, Ordering::Release);
+    client.keeper.bell.ring(view.home);
 }
 
 /// `getcwd` and `..` ask no file system: a directory in which somebody stands has to move here too.
@@ -185,7 +223,7 @@ fn tidy(client: &Client, view: &View, is_due: bool) {
     if view.take_crowded() {
         view.mounted.with(Super::shrink);
     }
-    if view.forget_unused() {
+    if view.forget_unused(is_due) {
         client.views.lock().remove((view.home, view.id));
         Ask::new(Op::UNMOUNT, 0, 0).tell(view.home, view.id);
     }

@@ -21,19 +21,22 @@ use zerocopy::IntoBytes;
 use super::{
     calls::{Answer, Ask},
     client,
-    keeper::Bell,
+    keeper::{Bell, Progress},
     node::{Entry, Inode},
 };
 use crate::tree::wire::{self, DIRECTORY, REGULAR, TYPE};
 
 /// With so many files more, those that nobody uses are given back: each takes memory at home.
 const ENTRIES_MANY: usize = 1 << 17;
+/// More are gone through only when the keeper is due: all calls wait meanwhile.
+const ENTRIES_FEW: usize = 4096;
 
 /// The last of it may be dropped in any context.
 pub(super) struct View {
     pub(super) home: Slot,
     pub(super) id: u64,
     pub(super) mounted: Mounted,
+    pub(super) progress: Progress,
     bell: Arc<Bell>,
     /// The end of its term.
     until_ns: AtomicU64,
@@ -53,6 +56,12 @@ struct State {
     /// Files that may have dirty pages, with how many opens may make them.
     stored: Table<u64, u32>,
     is_crowded: bool,
+}
+
+impl State {
+    fn may_forget(&self, is_due: bool) -> bool {
+        is_due || self.entries.len() <= ENTRIES_FEW
+    }
 }
 
 /// Mounts `SLOT:JOB`.
@@ -80,6 +89,7 @@ impl View {
             home,
             id: u64::from_ne_bytes(clock::random()) | 1,
             mounted: Mounted::new()?,
+            progress: Progress::default(),
             bell,
             until_ns: 0.into(),
             is_lost: false.into(),
@@ -90,8 +100,7 @@ impl View {
     }
 
     pub(super) fn is_in_term(&self) -> bool {
-        clock::now_ns() < self.until_ns.load(Ordering::Acquire)
-            && !self.is_lost.load(Ordering::Acquire)
+        clock::now_ns() < self.until_ns.load(Ordering::Acquire) && !self.is_lost()
     }
 
     pub(super) fn renewed(&self, asked: Instant) {
@@ -100,7 +109,7 @@ impl View {
 
     /// To be taken before asking.
     pub(super) fn mark(&self) -> Result<usize> {
-        match self.is_lost.load(Ordering::Acquire) {
+        match self.is_lost() {
             true => Err(Errno::EIO),
             false => Ok(self.state.lock().recent.mark()),
         }
@@ -176,6 +185,23 @@ impl View {
         Some((handle, recalled.remove(handle)?))
     }
 
+    pub(super) fn has_recalled(&self) -> bool {
+        !self.state.lock().recalled.is_empty()
+    }
+
+    /// Whether there is anything for the keeper.
+    pub(super) fn has_chores(&self, is_due: bool) -> bool {
+        let state = self.state.lock();
+        !state.recalled.is_empty()
+            || state.is_crowded
+            || is_due && !state.stored.is_empty()
+            || state.may_forget(is_due) && self.has_unused.load(Ordering::Acquire)
+    }
+
+    pub(super) fn is_lost(&self) -> bool {
+        self.is_lost.load(Ordering::Acquire)
+    }
+
     pub(super) fn take_crowded(&self) -> bool {
         core::mem::take(&mut self.state.lock().is_crowded)
     }
@@ -216,12 +242,11 @@ impl View {
     }
 
     /// Gives back the handles of such files. Whether none is left, not even the root.
-    pub(super) fn forget_unused(&self) -> bool {
-        if !self.has_unused.swap(false, Ordering::AcqRel) {
+    pub(super) fn forget_unused(&self, is_due: bool) -> bool {
+        let (mut state, mut items) = (self.state.lock(), Vec::new());
+        if !state.may_forget(is_due) || !self.has_unused.swap(false, Ordering::AcqRel) {
             return false;
         }
-        let mut items = Vec::new();
-        let mut state = self.state.lock();
         state.entries.retain(|handle, entry| {
             if entry.is_used() {
                 return true;

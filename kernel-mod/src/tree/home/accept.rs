@@ -4,7 +4,7 @@ use alloc::{sync::Arc, vec::Vec};
 
 use kapi::{Errno, Result};
 use netproto::{
-    msg::tree::{transfer, Op, Reply, Request},
+    msg::tree::{Op, Reply, Request},
     Class, DecodeError, JobId, Kind, Lane, Slot,
 };
 use zerocopy::IntoBytes;
@@ -61,12 +61,13 @@ fn resolve(
             return Ok(None);
         }
         Op::CLOSE => None,
-        Op::WRITE if head.flags.get() == transfer::PAGES => view.storing(handle),
+        Op::WRITE if request.is_pages() => view.storing(handle),
         _ => view.open(head.open.get(), handle)?,
     };
     let (handle, other) = (view.handle(handle)?, view.handle(head.other.get())?);
     let (id, waits, payload) = (head.request.get(), request.waits(), Vec::new());
-    Ok(Some((view, Work { id, waits, is_cancelled: false, handle, other, open, payload })))
+    let (is_pages, is_cancelled) = (request.is_pages(), false);
+    Ok(Some((view, Work { id, waits, is_pages, is_cancelled, handle, other, open, payload })))
 }
 
 fn mount(server: &Server, from: Slot, id: u64, job: JobId) -> Result {

@@ -160,6 +160,8 @@ pub(super) struct Open {
     /// Dirty pages of its handle come home by it.
     pub(super) stores: AtomicBool,
     pub(super) handle: u64,
+    /// It can only be closed: all else is asked of the remote file, where nothing waits.
+    pub(super) is_stream: bool,
     job: Arc<Job>,
     /// Who may have POSIX locks by it, which must not outlive it.
     owners: Mutex<Vec<u64>>,
@@ -172,8 +174,9 @@ impl Open {
     pub(super) fn new(job: &Arc<Job>, handle: u64, file: File, w: Option<Writer>) -> Result<Self> {
         let owners = Mutex::new(lock_class!(c"holon-tree-owners"), Vec::new())?;
         let exported = Mutex::new(lock_class!(c"holon-tree-exported"), None)?;
-        let job = job.clone();
-        Ok(Self { stores: false.into(), handle, job, owners, exported, file, _writer: w })
+        let (job, stores) = (job.clone(), false.into());
+        let is_stream = !matches!(file.path().mode() & TYPE, REGULAR | DIRECTORY);
+        Ok(Self { stores, handle, is_stream, job, owners, exported, file, _writer: w })
     }
 
     /// Makes it a remote file for as long as it is open, and gives its number.

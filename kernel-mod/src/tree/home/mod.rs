@@ -26,6 +26,8 @@ struct Server {
     views: Mutex<Table<(Slot, u64), Arc<view::View>>>,
     /// For what the driver must not wait for.
     late: WorkQueue,
+    /// Closes the files of views that have ended, which a disk may hold up.
+    closers: WorkQueue,
     _counters: sysctl::Table,
     // Last: it outlives all triggers.
     recalls: recalls::Recalls,
@@ -42,6 +44,7 @@ pub(super) fn load() -> Result {
         jobs: Mutex::new(lock_class!(c"holon-tree-jobs"), Vec::new())?,
         views: Mutex::new(lock_class!(c"holon-tree-served"), Table::new())?,
         late: WorkQueue::new(c"holon_tree", 16)?,
+        closers: WorkQueue::new(c"holon_tree_close", 256)?,
         _counters: super::counters::table()?,
         recalls: recalls::Recalls::new()?,
     })?;
@@ -51,6 +54,7 @@ pub(super) fn load() -> Result {
 pub(super) fn unload(token: &Unloading) {
     if let Some(server) = SERVER.get() {
         server.late.flush();
+        server.closers.flush();
         server.recalls.stop();
     }
     SERVER.clear(token);

@@ -110,19 +110,25 @@ pub(super) fn push(view: &Arc<View>, work: Work) -> Result {
     if state.is_closed {
         return Err(Errno::EIO);
     }
-    if state.queue.len() == QUEUED_MAX || work.waits && state.waiting == WAITING_MAX {
+    // What wants no answer gives something back, and would not be tried again.
+    let room = if work.id == 0 { 2 * QUEUED_MAX } else { QUEUED_MAX };
+    if state.queue.len() >= room || work.waits && state.waiting == WAITING_MAX {
         return Err(Errno::ENOBUFS);
     }
     let waiting = state.waiting + usize::from(work.waits);
     state.queue.try_reserve(1)?;
     state.waiters.try_reserve(waiting)?;
-    if !state.wake() && state.workers < WORKERS_MAX + waiting {
+    // All other workers may wait for a receipt that waits for these pages.
+    let most = if work.is_pages { 2 * WORKERS_MAX } else { WORKERS_MAX };
+    if !state.wake() && state.workers < most + waiting {
         let view = view.clone();
         late.push(move || start(&view))?;
         state.workers += 1;
     }
     state.waiting = waiting;
-    state.queue.push_back(work);
+    let pages = || state.queue.iter().take_while(|other| other.is_pages).count();
+    let place = if work.is_pages { pages() } else { state.queue.len() };
+    state.queue.insert(place, work);
     Ok(())
 }
 

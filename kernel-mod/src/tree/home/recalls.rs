@@ -2,7 +2,7 @@
 
 use alloc::{sync::Arc, vec::Vec};
 use core::{
-    sync::atomic::{AtomicBool, Ordering},
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
     time::Duration,
 };
 
@@ -12,9 +12,12 @@ use kapi::{
     thread::{self, KThread},
     trigger::{News, Triggers},
     wait::{Mode, Waited},
-    Mutex, MutexGuard, Result, SpinLock, WaitQueue,
+    Mutex, Result, RtMutex, RtMutexGuard, SpinLock, WaitQueue,
 };
-use netproto::{msg::tree::Recall, Instant, Kind, Slot};
+use netproto::{
+    msg::tree::{Recall, Reply},
+    Instant, Kind, Slot,
+};
 use vm_remote::tree::grant::Lender;
 use zerocopy::IntoBytes;
 
@@ -29,7 +32,10 @@ const POLL: Duration = Duration::from_millis(100);
 
 pub(super) struct Recalls {
     /// Held from taking a trigger until its recall is sent: they leave in the order of numbers.
-    order: Mutex<()>,
+    /// Any program of this machine may hold it, and the driver needs it.
+    order: RtMutex<()>,
+    /// A bit for each node that has to hear that a recall found no room.
+    gaps: AtomicU64,
     is_sending: AtomicBool,
     /// By slot.
     lenders: SpinLock<Vec<Lender>>,
@@ -45,7 +51,8 @@ impl Recalls {
         let lenders = net::by_slot(Lender::default())?;
         let wait = || server().iter().for_each(|server| server.recalls.settle(None));
         Ok(Self {
-            order: Mutex::new(lock_class!(c"holon-tree-order"), ())?,
+            gaps: AtomicU64::new(0),
+            order: RtMutex::new(lock_class!(c"holon-tree-order"), ())?,
             is_sending: AtomicBool::new(false),
             lenders: SpinLock::new(lock_class!(c"holon-tree-lenders"), lenders)?,
             received: WaitQueue::new()?,
@@ -68,10 +75,9 @@ impl Recalls {
     fn run(&self) {
         let mut polled = net::now();
         while !thread::should_stop() {
-            let polls = self.triggers.need_poll();
-            let ready = || {
-                thread::should_stop() || self.triggers.any() || !polls && self.triggers.need_poll()
-            };
+            let polls = self.needs_poll();
+            let ready =
+                || thread::should_stop() || self.triggers.any() || !polls && self.needs_poll();
             // Whatever ended the wait, the loop looks.
             let _ = self.fired.wait(Mode::Idle, polls.then_some(POLL), ready);
             if polls && Duration::from_nanos(net::now().since(polled).as_ns()) >= POLL {
@@ -82,18 +88,32 @@ impl Recalls {
         }
     }
 
+    fn needs_poll(&self) -> bool {
+        self.triggers.need_poll() || self.has_gaps()
+    }
+
+    fn has_gaps(&self) -> bool {
+        self.gaps.load(Ordering::SeqCst) != 0
+    }
+
     pub(super) fn send_if_any(&self) {
-        if self.triggers.any() || self.is_sending.load(Ordering::SeqCst) {
+        if self.has_gaps() || self.triggers.any() || self.is_sending.load(Ordering::SeqCst) {
             drop(self.send());
         }
     }
 
-    fn send(&self) -> MutexGuard<'_, ()> {
+    fn send(&self) -> RtMutexGuard<'_, ()> {
         let order = self.order.lock();
-        if !self.triggers.any() {
+        if !self.triggers.any() && !self.has_gaps() {
             return order;
         }
         self.is_sending.store(true, Ordering::SeqCst);
+        let gaps = self.gaps.swap(0, Ordering::SeqCst);
+        for to in Slot::all().filter(|to| gaps & (1 << to.get()) != 0) {
+            // An answer to nobody tells how many there were.
+            let recalls = self.lenders.lock()[to.index()].sent().into();
+            self.tell(to, Kind::TREE_REPLY, Reply { recalls, ..Reply::default() }.as_bytes());
+        }
         while let Some(news) = self.triggers.take() {
             if news.handle != 0 {
                 Slot::new(news.slot as u8).into_iter().for_each(|slot| self.recall(slot, news));
@@ -118,10 +138,17 @@ impl Recalls {
             flags: flags.into(),
         };
         counters::RECALLS.add(1);
-        let kind = Kind::TREE_RECALL;
-        // A node that is up learns of the gap before its next term.
-        if net::send(to, kind.class(), kind, &[recall.as_bytes()]).is_err() && !net::is_up(to) {
-            self.lenders.lock()[to.index()].lost();
+        self.tell(to, Kind::TREE_RECALL, recall.as_bytes());
+    }
+
+    fn tell(&self, to: Slot, kind: Kind, message: &[u8]) {
+        match net::send(to, kind.class(), kind, &[message]) {
+            Ok(()) => {}
+            Err(_) if net::is_up(to) => {
+                self.gaps.fetch_or(1 << to.get(), Ordering::SeqCst);
+                self.fired.wake_all();
+            }
+            Err(_) => self.lenders.lock()[to.index()].lost(),
         }
     }
 

@@ -33,6 +33,7 @@ use crate::{
 pub(super) struct Work {
     pub(super) id: u64,
     pub(super) waits: bool,
+    pub(super) is_pages: bool,
     pub(super) is_cancelled: bool,
     pub(super) handle: Option<Arc<Handle>>,
     pub(super) other: Option<Arc<Handle>>,
@@ -54,8 +55,7 @@ pub(super) fn run(worker: &Worker, view: &View, mut work: Work, buffer: &mut Vec
     }
     // A close that follows the answer has to be the last.
     drop(work);
-    let is_pages =
-        matches!(request.op(), Op::READ | Op::WRITE) && head.flags.get() == transfer::PAGES;
+    let is_pages = request.is_pages();
     if worker.done() {
         // A node's receipts wait for its dirty pages.
         let slots = Slot::all().filter(|slot| !is_pages || *slot != view.slot);
@@ -99,7 +99,7 @@ impl<'a> Serving<'a> {
     }
 
     fn open(&self) -> Result<&'a Open> {
-        self.work.open.as_deref().ok_or(Errno::EBADF)
+        self.work.open.as_deref().filter(|open| !open.is_stream).ok_or(Errno::EBADF)
     }
 
     fn readable(&self) -> Result<&'a File> {
@@ -148,6 +148,9 @@ impl<'a> Serving<'a> {
             Op::WRITE => return self.write(first as i64, flags),
             Op::LIST => return self.list(first as i64),
             Op::MAP => self.map()?,
+            Op::SYNC_ALL => {
+                view.mounts().try_for_each(|it| it.call(None, self.call()).map(drop))?
+            }
             Op::PATH => return self.handle()?.path().name(self.out),
             Op::FLUSH => return self.open()?.flush(view.owner(first)),
             Op::LOCK | Op::HAS_LOCK => return self.lock(flags),

@@ -116,6 +116,16 @@ impl View {
         opens.find(|open| open.handle == handle && open.stores.load(Ordering::Relaxed)).cloned()
     }
 
+    /// A file of each mount that it knows.
+    pub(super) fn mounts(&self) -> impl Iterator<Item = Path> + '_ {
+        let after = |mount: usize| {
+            let tables = self.tables.lock();
+            let (_, id) = tables.by_key.after((mount, usize::MAX)).next()?;
+            tables.handles.get(*id).map(|(handle, _)| handle.clone())
+        };
+        core::iter::successors(after(0), move |last| after(last.key.0)).map(|it| it.path())
+    }
+
     pub(super) fn add(&self, open: Open) -> Result<u64> {
         let (id, open) = (self.next_id(), shared(open)?);
         let mut tables = self.tables.lock();
@@ -142,6 +152,6 @@ pub(super) fn end_all(server: &Server, ends: impl Fn(&View) -> bool) {
     while let Some(view) = next() {
         view.pool.close();
         // Without memory it is dropped here.
-        let _ = server.late.push(move || drop(view));
+        let _ = server.closers.push(move || drop(view));
     }
 }

@@ -81,6 +81,8 @@ impl Op {
     pub const FLUSH: Self = Self(36);
     /// Result: 1 if the open or (owner) has a lock on the file.
     pub const HAS_LOCK: Self = Self(37);
+    /// Writes all file systems to disk that the view has handles in.
+    pub const SYNC_ALL: Self = Self(38);
 }
 
 /// How [`Op::OPEN`] opens.
@@ -154,6 +156,12 @@ impl Request<'_> {
         }
     }
 
+    /// Whether it reads or writes for the node's page cache.
+    #[must_use]
+    pub fn is_pages(&self) -> bool {
+        matches!(self.op(), Op::READ | Op::WRITE) && self.head.flags.get() == transfer::PAGES
+    }
+
     /// Whether it gives no more than names and attributes.
     #[must_use]
     pub fn only_looks(&self) -> bool {
@@ -170,7 +178,7 @@ impl Request<'_> {
         let (has_open, has_other) = (head.open.get() != 0, head.other.get() != 0);
         match self.op() {
             Op::MOUNT | Op::UNMOUNT | Op::RENEW | Op::FORGET | Op::CANCEL | Op::ADOPT => true,
-            Op::PATH | Op::CHOWN | Op::UTIMES | Op::READLINK | Op::STATFS => true,
+            Op::PATH | Op::CHOWN | Op::UTIMES | Op::READLINK | Op::STATFS | Op::SYNC_ALL => true,
             Op::EXPORT | Op::CLOSE | Op::MAP | Op::ALLOCATE | Op::FLUSH | Op::HAS_LOCK => has_open,
             Op::LOOKUP => is_name(name),
             Op::ACCESS => only(7),

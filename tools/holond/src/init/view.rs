@@ -1,8 +1,8 @@
 //! The job's file tree on this node.
 //!
-//! At home: the node's own root, with the job's `/proc`. Elsewhere: the home's root, by the module's
-//! tree or by NFSv4.2, with `/proc`, `/sys` and `/dev` made here. What NFS can't serve is closed
-//! there: an error tells more than a directory that is empty.
+//! At home: the node's own root, with the job's `/proc`. Elsewhere: the home's root, by the
+//! module's tree or by NFSv4.2, with `/proc`, `/sys` and `/dev` made here. What NFS can't serve is
+//! closed there: an error tells more than a directory that is empty.
 
 use super::proto::{InitConfig, View};
 use crate::kernel::Device;
