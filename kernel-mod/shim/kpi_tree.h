@@ -34,6 +34,7 @@ enum kpi_op_code {
 	KPI_OP_FLUSH = 36,
 	KPI_OP_HAS_LOCK = 37,
 	KPI_OP_SYNC_ALL = 38,
+	KPI_OP_WATCH = 39,
 };
 
 enum kpi_open_how { KPI_OPEN_PLAIN, KPI_OPEN_EXEC, KPI_OPEN_LATE, KPI_OPEN_STREAM };
@@ -99,6 +100,8 @@ bool kpi_tree_caller(struct kpi_caller *out);
 /* These do nothing about a handle that has no inode. */
 void kpi_tree_recalled(struct super_block *sb, u64 handle); /* drops pages, and unused names */
 bool kpi_tree_is_used(struct super_block *sb, u64 handle); /* a directory, or anything below it */
+void kpi_tree_raise(struct super_block *sb, u64 handle, u32 mask, u32 cookie, const u8 *name,
+		    size_t len);
 void kpi_tree_walk(struct super_block *sb, const u8 *path, size_t len);
 void kpi_tree_shrink(struct super_block *sb);
 /* Sends home what was stored through mappings. NULL: of the caller's root, if that is a tree. */
@@ -191,12 +194,15 @@ struct kpi_trigger;
 struct kpi_trigger_news {
 	u64 view, handle;
 	u32 slot;
-	bool pages, moved;
+	bool pages, moved, events;
 };
 
 int kpi_triggers_init(struct kpi_waitq *fired);
 void kpi_triggers_exit(void);
-/* Without a path: for the mounts of the caller's namespace, and always armed. */
+/*
+ * With news of `events` it is always armed, and calls kapi_trigger_event for what others change.
+ * Without a path: for the mounts of the caller's namespace, and always armed.
+ */
 struct kpi_trigger *kpi_trigger_new(const struct kpi_path *path, bool on_open,
 				    const struct kpi_trigger_news *news);
 void kpi_trigger_free(struct kpi_trigger *t); /* after the file of its lease was closed */
@@ -210,6 +216,8 @@ void kpi_triggers_settled(void); /* nobody need wait for those that were taken s
 /* Stores through mappings tell nobody: fires for files that have such, if any is to be polled. */
 bool kpi_triggers_need_poll(void);
 void kpi_triggers_poll(void);
+void kapi_trigger_event(u32 slot, u64 view, u64 handle, u32 mask, u32 cookie, const u8 *name,
+			size_t len);
 void kapi_trigger_wait(void);
 
 #endif

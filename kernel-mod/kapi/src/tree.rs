@@ -1,6 +1,6 @@
 //! A file system whose inodes and open files are the module's: `holonfs`.
 
-mod entry;
+pub(crate) mod entry;
 
 use core::{marker::PhantomData, ptr::NonNull};
 
@@ -27,7 +27,7 @@ pub mod numbers {
         KPI_OP_LINK, KPI_OP_LOCK, KPI_OP_MAKE, KPI_OP_MAP, KPI_OP_OPEN, KPI_OP_READLINK,
         KPI_OP_REMOVE, KPI_OP_REMOVE_XATTR, KPI_OP_RENAME, KPI_OP_SEEK, KPI_OP_SET_XATTR,
         KPI_OP_STATFS, KPI_OP_SYMLINK, KPI_OP_SYNC, KPI_OP_SYNC_ALL, KPI_OP_TRUNCATE,
-        KPI_OP_UTIMES, KPI_TRANSFER_APPEND, KPI_TRANSFER_PAGES, KPI_TRANSFER_SYNC,
+        KPI_OP_UTIMES, KPI_OP_WATCH, KPI_TRANSFER_APPEND, KPI_TRANSFER_PAGES, KPI_TRANSFER_SYNC,
     };
 }
 
@@ -151,6 +151,18 @@ impl Entries<'_> {
     }
 }
 
+/// What happened to a file that is watched.
+pub struct Event<'a> {
+    /// That file.
+    pub handle: u64,
+    /// `IN_*`.
+    pub mask: u32,
+    /// Joins the halves of a rename.
+    pub cookie: u32,
+    /// In that directory; or empty.
+    pub name: &'a [u8],
+}
+
 /// A superblock with its root.
 pub struct Super(NonNull<raw::super_block>);
 
@@ -174,6 +186,13 @@ impl Super {
     pub fn walk(&self, path: &[u8]) {
         // SAFETY: a live superblock; the path is readable for its length.
         unsafe { raw::kpi_tree_walk(self.0.as_ptr(), path.as_ptr(), path.len()) }
+    }
+
+    /// Tells who watches.
+    pub fn raise(&self, Event { handle, mask, cookie, name }: Event<'_>) {
+        let block = self.0.as_ptr();
+        // SAFETY: a live superblock; the name is readable for its length.
+        unsafe { raw::kpi_tree_raise(block, handle, mask, cookie, name.as_ptr(), name.len()) }
     }
 
     /// Drops all that nobody uses.

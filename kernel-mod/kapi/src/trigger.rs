@@ -12,10 +12,20 @@ use crate::{
     fileref::FileRef,
     home::{File, Path},
     panic::poisoned,
-    raw, WaitQueue,
+    raw,
+    tree::{entry::bytes, Event},
+    WaitQueue,
 };
 
-static WAIT: Once<fn()> = Once::new();
+/// What is called in who changes a file.
+pub struct Hooks {
+    /// On a program's way out of the system call, if the file's trigger is not settled.
+    pub wait: fn(),
+    /// Before a trigger of events fires, with its slot and view. It must not wait for a peer.
+    pub event: fn(u32, u64, Event<'_>),
+}
+
+static HOOKS: Once<Hooks> = Once::new();
 
 /// What all triggers share. It has to outlive them.
 pub struct Triggers {
@@ -23,13 +33,12 @@ pub struct Triggers {
 }
 
 impl Triggers {
-    /// Once in the module's life. `wait` is called in a program that has changed a file whose
-    /// trigger is not settled, on its way out of the system call.
-    pub fn new(fired: Arc<WaitQueue>, wait: fn()) -> Result<Self> {
-        if WAIT.is_completed() {
+    /// Once in the module's life.
+    pub fn new(fired: Arc<WaitQueue>, hooks: Hooks) -> Result<Self> {
+        if HOOKS.is_completed() {
             return Err(Errno::EEXIST);
         }
-        WAIT.call_once(|| wait);
+        HOOKS.call_once(|| hooks);
         // SAFETY: for the first time; we keep the queue.
         Errno::check(unsafe { raw::kpi_triggers_init(fired.as_raw()) })?;
         Ok(Self { _fired: fired })
@@ -88,8 +97,27 @@ impl Drop for Triggers {
 
 #[no_mangle]
 extern "C" fn kapi_trigger_wait() {
-    if let Some(wait) = WAIT.get().filter(|_| !poisoned()) {
-        wait();
+    if let Some(hooks) = HOOKS.get().filter(|_| !poisoned()) {
+        (hooks.wait)();
+    }
+}
+
+/// # Safety
+/// `name` is readable for its length.
+#[no_mangle]
+unsafe extern "C" fn kapi_trigger_event(
+    slot: u32,
+    view: u64,
+    handle: u64,
+    mask: u32,
+    cookie: u32,
+    name: *const u8,
+    len: usize,
+) {
+    // SAFETY: by the function's contract.
+    let name = unsafe { bytes(name, len) };
+    if let Some(hooks) = HOOKS.get().filter(|_| !poisoned()) {
+        (hooks.event)(slot, view, Event { handle, mask, cookie, name });
     }
 }
 

@@ -11,9 +11,6 @@
 
 #include "tree_shim.h"
 
-#define TRIGGER_CHANGES \
-	(FS_MODIFY | FS_ATTRIB | FS_CLOSE_WRITE | FS_CREATE | FS_DELETE | FS_MOVE | FS_MOVE_SELF)
-
 struct kpi_trigger {
 	struct fsnotify_mark mark;
 	struct inode *inode;
@@ -37,7 +34,7 @@ static void trigger_fire(struct kpi_trigger *t)
 {
 	t->news.pages |= t->has_pages;
 	t->has_pages = false;
-	t->is_armed = !t->inode;
+	t->is_armed = !t->inode || t->news.events;
 	t->fired_at = ++triggers_count;
 	list_del_init(&t->polled);
 	if (list_empty(&t->fired))
@@ -93,6 +90,23 @@ static void trigger_touched(struct kpi_trigger *t, bool moved, gfp_t gfp)
 		trigger_hold_up(gfp);
 }
 
+static void trigger_tell(struct kpi_trigger *t, u32 mask, const struct qstr *name, u32 cookie)
+{
+	const struct kpi_trigger_news *of = &t->news;
+	struct kpi_worker *worker = home_worker();
+
+	/* That node's kernel has raised it. */
+	if (!worker || worker->view != of->view)
+		kapi_trigger_event(of->slot, of->view, of->handle, mask, cookie,
+				   name ? name->name : NULL, name ? name->len : 0);
+	else if (t->inode->i_nlink)
+		return;
+	/* The kernel would tell that when the handle has gone, which the watch keeps. */
+	if (!name && !t->inode->i_nlink)
+		kapi_trigger_event(of->slot, of->view, of->handle, FS_DELETE_SELF, 0, NULL, 0);
+	trigger_touched(t, false, GFP_NOFS);
+}
+
 static int trigger_event(struct fsnotify_group *group, u32 mask, const void *data, int data_type,
 			 struct inode *dir, const struct qstr *name, u32 cookie,
 			 struct fsnotify_iter_info *iter)
@@ -101,10 +115,18 @@ static int trigger_event(struct fsnotify_group *group, u32 mask, const void *dat
 	struct fsnotify_mark *mark;
 	int type;
 
-	fsnotify_foreach_iter_mark_type(iter, mark, type)
-		if (type != FSNOTIFY_ITER_TYPE_PARENT && (mark->mask & mask))
-			trigger_touched(container_of(mark, struct kpi_trigger, mark), moved,
-					GFP_NOFS);
+	fsnotify_foreach_iter_mark_type(iter, mark, type) {
+		struct kpi_trigger *t = container_of(mark, struct kpi_trigger, mark);
+		bool of_child = type == FSNOTIFY_ITER_TYPE_PARENT;
+		bool is_named = of_child || (mask & ALL_FSNOTIFY_DIRENT_EVENTS);
+
+		if (!(mark->mask & mask & ~FS_EVENT_ON_CHILD))
+			continue;
+		if (t->news.events)
+			trigger_tell(t, mask, is_named ? name : NULL, cookie);
+		else if (!of_child)
+			trigger_touched(t, moved, GFP_NOFS);
+	}
 	return 0;
 }
 
@@ -197,7 +219,10 @@ struct kpi_trigger *kpi_trigger_new(const struct kpi_path *path, bool on_open,
 		t->inode = d_inode(home_path(path)->dentry);
 		t->is_foreign = kpi_path_is_foreign(path);
 		ihold(t->inode);
-		t->mark.mask = on_open ? FS_OPEN : TRIGGER_CHANGES;
+		t->mark.mask = on_open ? FS_OPEN : TREE_CHANGES;
+		t->is_armed = news->events;
+		if (news->events && S_ISDIR(t->inode->i_mode))
+			t->mark.mask |= FS_EVENT_ON_CHILD;
 		rc = fsnotify_add_inode_mark(&t->mark, t->inode, 0);
 	} else {
 		t->is_armed = true;

@@ -1,10 +1,45 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /* Attributes and rights of a tree's files, and where its links lead. */
+#include <asm/syscall.h>
+#include <linux/fsnotify.h>
 #include <linux/posix_acl.h>
 #include <linux/posix_acl_xattr.h>
 #include <linux/xattr.h>
 
 #include "tree_shim.h"
+
+/* No file system is told of a watch, but it is asked for the right to read. */
+static bool tree_is_watching(int mask)
+{
+	return mask == MAY_READ && !(current->flags & (PF_KTHREAD | PF_USER_WORKER)) &&
+	       syscall_get_nr(current, current_pt_regs()) == __NR_inotify_add_watch;
+}
+
+void kpi_tree_raise(struct super_block *sb, u64 handle, u32 mask, u32 cookie, const u8 *name,
+		    size_t len)
+{
+	char text[NAME_MAX + 1] = {};
+	struct qstr named = QSTR_LEN(text, min_t(size_t, len, NAME_MAX));
+	struct inode *inode = tree_ifind(sb, handle), *child = NULL;
+	u32 what = mask & (TREE_CHANGES | FS_ISDIR);
+
+	if (!inode)
+		return;
+	memcpy(text, name, named.len);
+	if (mask & FS_DELETE_SELF)
+		fsnotify_inoderemove(inode);
+	else if (!len)
+		fsnotify_inode(inode, what & ~ALL_FSNOTIFY_DIRENT_EVENTS);
+	else if (what & ALL_FSNOTIFY_DIRENT_EVENTS)
+		fsnotify(what, inode, FSNOTIFY_EVENT_INODE, inode, &named, NULL, cookie);
+	else
+		child = new_inode(sb); /* any will do: who watches the real one is told by itself */
+	if (child)
+		fsnotify(what | FS_EVENT_ON_CHILD, child, FSNOTIFY_EVENT_INODE, inode, &named,
+			 child, 0);
+	iput(child);
+	iput(inode);
+}
 
 int tree_permission(struct mnt_idmap *idmap, struct inode *inode, int mask)
 {
@@ -13,6 +48,8 @@ int tree_permission(struct mnt_idmap *idmap, struct inode *inode, int mask)
 	u32 unknown = KPI_ATTR_ACL;
 	s64 grant;
 
+	if (tree_is_watching(mask))
+		return tree_call(inode, NULL, &(struct kpi_op){ .code = KPI_OP_WATCH });
 	op.flags = mask & (MAY_READ | MAY_WRITE | MAY_EXEC);
 	/* The open, or the change of the directory, is judged when it is done. */
 	if (!op.flags || (mask & MAY_OPEN) || (is_dir && mask == (MAY_WRITE | MAY_EXEC)))

@@ -215,7 +215,7 @@ static void tree_give_up(struct dentry *dentry, unsigned int own, struct kpi_op 
 		return;
 	spin_lock(&inode->i_lock);
 	spin_lock(&dentry->d_lock);
-	is_alone = d_count(dentry) == own && inode->i_nlink == 1 &&
+	is_alone = d_count(dentry) == own && inode->i_nlink == 1 && !inode->i_fsnotify_mask &&
 		   hlist_is_singular_node(inode->i_dentry.first, &inode->i_dentry);
 	if (is_alone)
 		__d_drop(dentry);

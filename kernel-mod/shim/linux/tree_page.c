@@ -180,7 +180,9 @@ void kpi_tree_settle(struct super_block *sb)
 
 static int tree_may_store(struct file *file)
 {
-	return kapi_open_call(file->private_data, &(struct kpi_op){ .code = KPI_OP_MAP });
+	struct kpi_op op = { .code = KPI_OP_MAP, .args = { task_tgid_vnr(current) } };
+
+	return kapi_open_call(file->private_data, &op);
 }
 
 static bool tree_has_page(struct inode *inode, pgoff_t index)

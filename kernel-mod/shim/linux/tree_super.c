@@ -162,7 +162,7 @@ struct inode *tree_ifind(struct super_block *sb, u64 handle)
 	return ilookup5(sb, handle, tree_has_key, &(struct tree_key){ handle });
 }
 
-/* The type is not the home's: by it programs such as tail know that no watch would tell them. */
+/* The type is not the home's: programs would count on that one's ioctls. */
 static int tree_statfs(struct dentry *dentry, struct kstatfs *out)
 {
 	struct kpi_statfs got = {};

@@ -10,7 +10,7 @@ use crate::{control::events::emit, port::net};
 
 /// What happened to a process.
 #[derive(Clone, Copy)]
-pub(super) enum What {
+pub(crate) enum What {
     /// Its body here ended; detail: the wait status.
     Exited,
     /// Its body's node was lost.
@@ -21,6 +21,8 @@ pub(super) enum What {
     Placed,
     /// It is run again, there.
     PlacedAgain,
+    /// It may not store through a mapping there.
+    MappingRefused,
 }
 
 fn own() -> u32 {
@@ -32,13 +34,14 @@ fn signed(pid: u32) -> i32 {
 }
 
 /// Tells of a process.
-pub(super) fn process(process: GlobalPid, what: What, slot: Slot, detail: u64) {
+pub(crate) fn process(process: GlobalPid, what: What, slot: Slot, detail: u64) {
     let what = match what {
         What::Exited => uapi::PEV_EXITED,
         What::NodeLost => uapi::PEV_NODE_LOST,
         What::OriginLost => uapi::PEV_ORIGIN_LOST,
         What::Placed => uapi::PEV_PLACED,
         What::PlacedAgain => uapi::PEV_PLACED_AGAIN,
+        What::MappingRefused => uapi::PEV_MAPPING_REFUSED,
     };
     let event = uapi::EvProcess {
         job: process.job.0,

@@ -17,7 +17,7 @@ mod assembly;
 mod counters;
 mod driver;
 mod effects;
-mod events;
+pub(crate) mod events;
 mod exec;
 mod facts;
 mod files;

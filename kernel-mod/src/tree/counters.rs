@@ -28,6 +28,8 @@ counters! {
     pub(super) static RECALLS: c"recalls";
     /// Waits for a receipt that ended by the clock.
     pub(super) static RECEIPTS_LATE: c"receipts_late";
+    /// Events for watchers on other nodes that found no room.
+    pub(super) static EVENTS_LOST: c"events_lost";
     /// Messages that are not what they should be.
     pub(super) static MALFORMED: c"malformed";
 }

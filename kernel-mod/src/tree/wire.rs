@@ -80,6 +80,7 @@ same! {
     KPI_OP_FLUSH = Op::FLUSH.0,
     KPI_OP_HAS_LOCK = Op::HAS_LOCK.0,
     KPI_OP_SYNC_ALL = Op::SYNC_ALL.0,
+    KPI_OP_WATCH = Op::WATCH.0,
     KPI_OPEN_PLAIN = open::PLAIN,
     KPI_OPEN_EXEC = open::EXEC,
     KPI_OPEN_LATE = open::LATE,

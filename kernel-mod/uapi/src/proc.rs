@@ -405,6 +405,8 @@ pub const PEV_ORIGIN_LOST: u32 = 3;
 pub const PEV_PLACED: u32 = 4;
 /// A placed exec is run again, on `slot`.
 pub const PEV_PLACED_AGAIN: u32 = 5;
+/// On `slot` it may not store through a mapping of a file that is written elsewhere too.
+pub const PEV_MAPPING_REFUSED: u32 = 6;
 
 const _: () = {
     assert!(size_of::<JobAdd>() == 32);

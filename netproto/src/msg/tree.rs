@@ -129,7 +129,7 @@ wire! {
         pub view: U64,
         /// Which; 0: all directories, for something was mounted or unmounted.
         pub handle: U64,
-        /// [`Recall::PAGES`], [`Recall::MOVED`].
+        /// [`Recall::PAGES`], [`Recall::MOVED`]; or [`Recall::EVENTS`].
         pub flags: U64,
     }
 
@@ -145,6 +145,18 @@ wire! {
         pub handle: U64,
         /// How often the node had got it.
         pub count: U64,
+    }
+
+    /// An item of the answer to [`Op::EVENTS`]; a name follows, if it is about one in a directory.
+    pub struct Event {
+        /// What is watched.
+        pub handle: U64,
+        /// `IN_*`.
+        pub mask: U32,
+        /// Joins the halves of a rename.
+        pub cookie: U32,
+        /// Bytes of the name.
+        pub name_len: u8,
     }
 
     /// An item of the answer to [`Op::LIST`]; its name follows.
@@ -239,6 +251,8 @@ impl Recall {
     pub const PAGES: u64 = 1;
     /// It is a directory that has another path now.
     pub const MOVED: u64 = 2;
+    /// No copy ends: the view has to fetch events, for which their changer waits.
+    pub const EVENTS: u64 = 4;
 
     /// Reads it.
     ///
@@ -246,7 +260,7 @@ impl Recall {
     /// Wrong length, an unknown flag.
     pub fn decode(bytes: &[u8]) -> Result<&Self, DecodeError> {
         let recall: &Self = exact(bytes)?;
-        require(recall.flags.get() & !(Self::PAGES | Self::MOVED) == 0, "flags")?;
+        require(recall.flags.get() & !(Self::PAGES | Self::MOVED | Self::EVENTS) == 0, "flags")?;
         Ok(recall)
     }
 }
@@ -258,6 +272,20 @@ impl Receipt {
     /// Wrong length.
     pub fn decode(bytes: &[u8]) -> Result<&Self, DecodeError> {
         exact(bytes)
+    }
+}
+
+impl Event {
+    /// The first of a list, its name, and the rest.
+    ///
+    /// # Errors
+    /// It is cut off, or no file has such a name.
+    pub fn decode(bytes: &[u8]) -> Result<(&Self, &[u8], &[u8]), DecodeError> {
+        let (event, rest): (&Self, _) = split(bytes)?;
+        let (name, rest) =
+            rest.split_at_checked(event.name_len.into()).ok_or(DecodeError::Truncated)?;
+        require(name.is_empty() || op::is_name(name), "name")?;
+        Ok((event, name, rest))
     }
 }
 

@@ -306,7 +306,7 @@ pub(crate) const MESSAGES: &[(u16, Format)] = &[
         0x0803,
         "recall",
         32,
-        &[field(0, 8, Any), field(8, 8, Any), field(16, 8, Any), field(24, 8, Bits(3))],
+        &[field(0, 8, Any), field(8, 8, Any), field(16, 8, Any), field(24, 8, Bits(7))],
         nothing,
     ),
     message(0x0804, "receipt", 8, NUMBER, nothing),

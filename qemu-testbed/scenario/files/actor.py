@@ -47,6 +47,25 @@ def mapped(fd: int) -> int:
         return crc32(memory)
 
 
+def watch(path: str, mask: int) -> int:
+    import ctypes  # Slow to load, and seldom needed.
+    libc = ctypes.CDLL(None)
+    fd = libc.inotify_init1(os.O_NONBLOCK)
+    assert libc.inotify_add_watch(fd, path.encode(), mask) > 0
+    return fd
+
+
+def events(fd: int) -> list[tuple[int, bytes]]:
+    """All that a watch has by now, which ends it."""
+    data, found = os.read(fd, 4096), []
+    os.close(fd)
+    while data:
+        _, mask, _, length = struct.unpack_from("4I", data)
+        found.append((mask, data[16:16 + length].rstrip(b"\0")))
+        data = data[16 + length:]
+    return found
+
+
 def run(*words: str) -> int:
     return os.waitstatus_to_exitcode(os.waitpid(os.posix_spawnp(words[0], words, os.environ), 0)[1])
 

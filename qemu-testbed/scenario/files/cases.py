@@ -90,6 +90,7 @@ def mappings(s: Stage) -> None:
         s.third("m[:2]", text)
     # Two nodes can't share a page.
     s.far("with open('m', 'r+b') as f: mmap.mmap(f.fileno(), 0)", "ENODEV" if s.is_spread else None)
+    assert not s.is_spread or "mapping-refused" in sh("clusterctl events")
     s.home("f.close()")
     s.third("m.close()")
 
@@ -217,6 +218,19 @@ def renamed_directory(s: Stage) -> None:
     s.home("os.rename('x/y', 'a/z')")
     s.third("os.rename('a/z', 'z')")
     s.far("os.getcwd()", f"{s.dir}/z/c")
+
+
+@case
+def watches(s: Stage) -> None:
+    modify, attrib, closed, away, to, create, delete, gone = 2, 4, 8, 64, 128, 256, 512, 1024
+    for watcher, changer in ((s.far, s.home), (s.far, s.third), (s.far, s.far), (s.home, s.far)):
+        watcher(f"fd = watch('.', {modify | closed | away | to | create | delete})")
+        changer("put('a', b'x'); os.rename('a', 'b'); os.unlink('b')")
+        wanted = [(what, b"a") for what in (create, modify, closed, away)]
+        watcher("events(fd)", wanted + [(to, b"b"), (delete, b"b")])
+    s.far(f"put('a', b''); fd = watch('a', {modify | attrib | gone})")
+    s.home("put('a', b'x', os.O_APPEND); os.unlink('a')")
+    s.far("events(fd)[:3]", [(modify, b""), (attrib, b""), (gone, b"")])
 
 
 @case

@@ -48,6 +48,7 @@ kinds! {
     NodeLost "node-lost" "A process ended with the node that it ran on."
     OriginLost "origin-lost" "A process ended because the node of its surrogate was lost."
     MemoryLost "memory-lost" "A process lost memory that another node had."
+    MappingRefused "mapping-refused" "A process can't map a file that another node writes too."
     Process "process" "Something else happened to a process."
 }
 

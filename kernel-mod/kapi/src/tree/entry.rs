@@ -26,7 +26,7 @@ pub(super) unsafe fn open<'a>(open: *mut c_void) -> &'a dyn Open {
 
 /// # Safety
 /// So many bytes are readable for `'a`, or there are none.
-unsafe fn bytes<'a>(start: *const u8, len: usize) -> &'a [u8] {
+pub(crate) unsafe fn bytes<'a>(start: *const u8, len: usize) -> &'a [u8] {
     match len {
         0 => &[],
         // SAFETY: by the function's contract.

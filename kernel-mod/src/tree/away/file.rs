@@ -55,13 +55,13 @@ impl File {
         Ok(self.open.load(Ordering::Acquire))
     }
 
-    fn may_store(&self) -> Result {
+    fn may_store(&self, process: u64) -> Result {
         let Entry { view, handle, .. } = &*self.entry;
         let now = self.entry.recalls() + 1;
         if self.stores_at.load(Ordering::Acquire) == now {
             return Ok(());
         }
-        view.ask(&Ask { open: self.at_home()?, ..Ask::new(Op::MAP, *handle, 0) })?;
+        view.ask(&Ask { open: self.at_home()?, ..Ask::new(Op::MAP, *handle, process) })?;
         view.begin_stores(*handle)?;
         if self.stores_at.swap(now, Ordering::AcqRel) != 0 {
             view.end_stores(*handle);
@@ -139,7 +139,7 @@ impl Open for File {
     fn call(&self, mut call: Call<'_>) -> Result<u64> {
         let entry = &self.entry;
         match Op(call.code) {
-            Op::MAP => return self.may_store().map(|()| 0),
+            Op::MAP => return self.may_store(call.args[0]).map(|()| 0),
             Op::LOCK => entry.was_locked.store(true, Ordering::Release),
             // A file server of the home may have errors that only a close tells.
             Op::FLUSH if self.writes && entry.has(Attr::FOREIGN) => {}

@@ -12,13 +12,14 @@ use kapi::{
     alloc::shared,
     clock, lock_class,
     thread::{self, KThread},
-    tree::Super,
+    tree::{self, Super},
     wait::Mode,
     workqueue::WorkQueue,
     Mutex, Result, SpinLock, WaitQueue,
 };
 use netproto::{
-    msg::tree::{Op, Recall, Receipt},
+    limits::CHUNK_LEN_MAX,
+    msg::tree::{Event, Op, Recall, Receipt},
     Kind, Lane, Slot,
 };
 use vm_remote::tree::grant::Borrower;
@@ -107,7 +108,8 @@ pub(super) fn start(client: &'static Client) -> Result {
 /// So many recalls should have come: else all copies end. On the driver thread.
 pub(super) fn expect(client: &Client, home: Slot, count: u64) {
     if client.keeper.with(home, |home| home.borrower.has_missed(count)) {
-        client.views_of(home).for_each(|view| view.recall(0, Recall::PAGES | Recall::MOVED));
+        let all = Recall::PAGES | Recall::MOVED | Recall::EVENTS;
+        client.views_of(home).for_each(|view| view.recall(0, all));
         client.keeper.with(home, |home| home.borrower.obeyed(count));
         client.keeper.bell.ring(home);
     }
@@ -202,10 +204,25 @@ fn tend(client: &Client, view: &View, seen: u64, is_due: bool) {
         });
         thread::cond_resched();
     }
+    if view.take_events() {
+        while raise_events(view) == Ok(true) {}
+    }
     view.progress.obeyed.store(seen, Ordering::Release);
     tidy(client, view, is_due);
     view.progress.is_tended.store(false, Ordering::Release);
     client.keeper.bell.ring(view.home);
+}
+
+/// Whether the home has more.
+fn raise_events(view: &View) -> Result<bool> {
+    let mut answer = view.ask(&Ask { room: CHUNK_LEN_MAX, ..Ask::new(Op::EVENTS, 0, 0) })?;
+    let mut rest = answer.data();
+    while let Ok((event, name, behind)) = Event::decode(rest) {
+        let (handle, mask, cookie) = (event.handle.get(), event.mask.get(), event.cookie.get());
+        view.mounted.with(|block| block.raise(tree::Event { handle, mask, cookie, name }));
+        rest = behind;
+    }
+    Ok(answer.head()?.value != 0)
 }
 
 /// `getcwd` and `..` ask no file system: a directory in which somebody stands has to move here too.

@@ -56,6 +56,7 @@ struct State {
     /// Files that may have dirty pages, with how many opens may make them.
     stored: Table<u64, u32>,
     is_crowded: bool,
+    has_events: bool,
 }
 
 impl State {
@@ -159,7 +160,11 @@ impl View {
     /// Ends a grant now, and leaves pages and names to the keeper. Handle 0: those of directories,
     /// and with [`Recall::PAGES`] all.
     pub(super) fn recall(&self, handle: u64, flags: u64) {
-        let State { entries, recent, recalled, .. } = &mut *self.state.lock();
+        let State { entries, recent, recalled, has_events, .. } = &mut *self.state.lock();
+        *has_events |= flags & Recall::EVENTS != 0;
+        if flags == Recall::EVENTS {
+            return;
+        }
         recent.note(handle);
         let mut end = |entry: &Arc<Entry>| {
             entry.recalled();
@@ -186,13 +191,19 @@ impl View {
     }
 
     pub(super) fn has_recalled(&self) -> bool {
-        !self.state.lock().recalled.is_empty()
+        let state = self.state.lock();
+        !state.recalled.is_empty() || state.has_events
+    }
+
+    pub(super) fn take_events(&self) -> bool {
+        core::mem::take(&mut self.state.lock().has_events)
     }
 
     /// Whether there is anything for the keeper.
     pub(super) fn has_chores(&self, is_due: bool) -> bool {
         let state = self.state.lock();
         !state.recalled.is_empty()
+            || state.has_events
             || state.is_crowded
             || is_due && !state.stored.is_empty()
             || state.may_forget(is_due) && self.has_unused.load(Ordering::Acquire)

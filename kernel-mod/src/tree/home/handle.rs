@@ -47,6 +47,7 @@ struct State {
     heat: Heat,
     /// Brings dirty pages home when somebody opens the file.
     on_open: Option<Trigger>,
+    watch: Option<Trigger>,
 }
 
 impl Handle {
@@ -54,7 +55,8 @@ impl Handle {
         let triggers = &server()?.recalls.triggers;
         let is_lent = matches!(path.mode() & TYPE, REGULAR | DIRECTORY | SYMLINK);
         let trigger = is_lent.then(|| triggers.of_file(&path, false, news)).transpose()?;
-        let (key, state) = (path.key(), State { path, heat: Heat::default(), on_open: None });
+        let (key, state) =
+            (path.key(), State { path, heat: Heat::default(), on_open: None, watch: None });
         let state = Mutex::new(lock_class!(c"holon-tree-handle"), state)?;
         Ok(Self { news, key, trigger, is_readable: false.into(), writers: 0.into(), state })
     }
@@ -112,6 +114,16 @@ impl Handle {
     pub(super) fn reader(&self) -> Result<&File> {
         let reader = self.trigger.as_ref().and_then(Trigger::reader);
         reader.filter(|_| self.is_readable.load(Ordering::Relaxed)).ok_or(Errno::EACCES)
+    }
+
+    /// Has the view told of others' changes, if the caller may read it.
+    pub(super) fn watch(&self) -> Result {
+        self.path().access(MAY_READ)?;
+        let (mut state, news) = (self.state.lock(), News { events: true, ..self.news });
+        if state.watch.is_none() {
+            state.watch = Some(server()?.recalls.triggers.of_file(&state.path, false, news)?);
+        }
+        Ok(())
     }
 
     /// Pages are about to be read, which the next change has to recall.

@@ -2,6 +2,7 @@
 //! `handle`), the threads that act for it (`pool`, `serve`), and the end of its copies (`recalls`).
 
 mod accept;
+mod events;
 mod handle;
 mod jobs;
 mod pool;

@@ -10,7 +10,7 @@ use kapi::{
     alloc::shared,
     lock_class,
     thread::{self, KThread},
-    trigger::{News, Triggers},
+    trigger::{Hooks, News, Triggers},
     wait::{Mode, Waited},
     Mutex, Result, RtMutex, RtMutexGuard, SpinLock, WaitQueue,
 };
@@ -21,7 +21,7 @@ use netproto::{
 use vm_remote::tree::grant::Lender;
 use zerocopy::IntoBytes;
 
-use super::server;
+use super::{events, server};
 use crate::{
     port::net,
     tree::{counters, wire},
@@ -57,7 +57,7 @@ impl Recalls {
             lenders: SpinLock::new(lock_class!(c"holon-tree-lenders"), lenders)?,
             received: WaitQueue::new()?,
             thread: Mutex::new(lock_class!(c"holon-tree-recaller"), None)?,
-            triggers: Triggers::new(fired.clone(), wait)?,
+            triggers: Triggers::new(fired.clone(), Hooks { wait, event: events::note })?,
             fired,
         })
     }
@@ -128,8 +128,9 @@ impl Recalls {
     }
 
     fn recall(&self, to: Slot, news: News) {
-        let flags =
-            (u64::from(news.pages) * Recall::PAGES) | (u64::from(news.moved) * Recall::MOVED);
+        let flags = (u64::from(news.pages) * Recall::PAGES)
+            | (u64::from(news.moved) * Recall::MOVED)
+            | (u64::from(news.events) * Recall::EVENTS);
         let number = self.lenders.lock()[to.index()].recall(net::now(), flags != 0);
         let recall = Recall {
             number: number.into(),

@@ -11,7 +11,7 @@ use kapi::{
 };
 use netproto::{
     msg::tree::{lock, open, transfer, DirEntry, Forget, Op, Reply, Request, NO_USER},
-    FileId, Slot,
+    FileId, GlobalPid, Slot,
 };
 use zerocopy::{FromBytes, IntoBytes};
 
@@ -22,7 +22,9 @@ use super::{
     view::View,
 };
 use crate::{
+    control::events::may_tell_caused,
     port::{file::take_over, net},
+    proc::events::{self, What},
     tree::{
         counters,
         wire::{self, REGULAR, TYPE},
@@ -147,9 +149,15 @@ impl<'a> Serving<'a> {
             Op::READ => return self.read(first as i64, flags),
             Op::WRITE => return self.write(first as i64, flags),
             Op::LIST => return self.list(first as i64),
-            Op::MAP => self.map()?,
+            Op::MAP => self.map(first as u32)?,
             Op::SYNC_ALL => {
                 view.mounts().try_for_each(|it| it.call(None, self.call()).map(drop))?
+            }
+            Op::WATCH => self.handle()?.watch()?,
+            Op::EVENTS => {
+                let (len, has_more) = view.events.take(self.out);
+                self.reply.value = u64::from(has_more).into();
+                return Ok(len);
             }
             Op::PATH => return self.handle()?.path().name(self.out),
             Op::FLUSH => return self.open()?.flush(view.owner(first)),
@@ -265,12 +273,16 @@ impl<'a> Serving<'a> {
         Ok(len)
     }
 
-    fn map(&self) -> Result {
+    fn map(&self, pid: u32) -> Result {
         let open = self.open()?;
         if !wire::writes(open.file.plain().info().flags) {
             return Err(Errno::EACCES);
         }
-        self.handle()?.lend_for_stores().map(|()| open.stores.store(true, Ordering::Relaxed))
+        let (lent, job) = (self.handle()?.lend_for_stores(), self.view.job.id.0);
+        if lent == Err(Errno::ENODEV) && may_tell_caused(self.view.id) {
+            events::process(GlobalPid::new(job, pid), What::MappingRefused, self.view.slot, 0);
+        }
+        lent.map(|()| open.stores.store(true, Ordering::Relaxed))
     }
 
     fn lock(&mut self, flags: u32) -> Result<usize> {

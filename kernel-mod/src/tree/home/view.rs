@@ -8,6 +8,7 @@ use netproto::Slot;
 use sched_migrate::table::Table;
 
 use super::{
+    events::Events,
     handle::{Handle, Open},
     jobs::Job,
     pool::Pool,
@@ -22,6 +23,7 @@ pub(super) struct View {
     pub(super) id: u64,
     pub(super) job: Arc<Job>,
     pub(super) pool: Pool,
+    pub(super) events: Events,
     /// Makes its owners of locks differ from all others.
     salt: u64,
     last: AtomicU64,
@@ -49,7 +51,8 @@ impl View {
     pub(super) fn new(slot: Slot, id: u64, job: &Arc<Job>) -> Result<Arc<Self>> {
         let tables = Mutex::new(lock_class!(c"holon-tree-view"), Tables::default())?;
         let (job, salt) = (job.clone(), u64::from_ne_bytes(clock::random()));
-        shared(Self { slot, id, job, pool: Pool::new()?, salt, last: 0.into(), tables })
+        let (pool, events) = (Pool::new()?, Events::new()?);
+        shared(Self { slot, id, job, pool, events, salt, last: 0.into(), tables })
     }
 
     fn next_id(&self) -> u64 {

@@ -37,7 +37,7 @@ impl Op {
     pub const WRITE: Self = Self(14);
     /// Gives [`super::DirEntry`]s from (position) on. Value: the next one.
     pub const LIST: Self = Self(15);
-    /// Asks to store through a shared mapping, until the next recall.
+    /// Asks for (process) to store through a shared mapping, until the next recall.
     pub const MAP: Self = Self(16);
     /// Gives a directory's path.
     pub const PATH: Self = Self(17);
@@ -83,6 +83,10 @@ impl Op {
     pub const HAS_LOCK: Self = Self(37);
     /// Writes all file systems to disk that the view has handles in.
     pub const SYNC_ALL: Self = Self(38);
+    /// Has changes by others noted as events, for as long as the handle lasts.
+    pub const WATCH: Self = Self(39);
+    /// Takes the view's [`super::Event`]s. Value: 1 if more are left.
+    pub const EVENTS: Self = Self(40);
 }
 
 /// How [`Op::OPEN`] opens.
@@ -180,6 +184,7 @@ impl Request<'_> {
             Op::MOUNT | Op::UNMOUNT | Op::RENEW | Op::FORGET | Op::CANCEL | Op::ADOPT => true,
             Op::PATH | Op::CHOWN | Op::UTIMES | Op::READLINK | Op::STATFS | Op::SYNC_ALL => true,
             Op::EXPORT | Op::CLOSE | Op::MAP | Op::ALLOCATE | Op::FLUSH | Op::HAS_LOCK => has_open,
+            Op::WATCH | Op::EVENTS => true,
             Op::LOOKUP => is_name(name),
             Op::ACCESS => only(7),
             Op::OPEN => only(open::FLAGS) && first <= open::STREAM,

@@ -1,0 +1,58 @@
+//! Changes to files that a view watches, until it has fetched them. Changers wait for that, so they
+//! pile up only for a silent node, or from threads of the kernel.
+
+use alloc::{collections::VecDeque, vec::Vec};
+
+use kapi::{lock_class, tree, Mutex, Result};
+use netproto::{msg::tree::Event, Slot};
+use zerocopy::IntoBytes;
+
+use super::server;
+use crate::tree::counters;
+
+/// As many as inotify keeps.
+const EVENTS_MAX: usize = 16384;
+
+pub(super) struct Events(Mutex<VecDeque<Vec<u8>>>);
+
+impl Events {
+    pub(super) fn new() -> Result<Self> {
+        Ok(Self(Mutex::new(lock_class!(c"holon-tree-events"), VecDeque::new())?))
+    }
+
+    fn push(&self, event: &tree::Event<'_>) -> Option<()> {
+        let head = Event {
+            handle: event.handle.into(),
+            mask: event.mask.into(),
+            cookie: event.cookie.into(),
+            name_len: u8::try_from(event.name.len()).ok()?,
+        };
+        let mut bytes = Vec::new();
+        bytes.try_reserve_exact(size_of::<Event>() + event.name.len()).ok()?;
+        bytes.extend_from_slice(head.as_bytes());
+        bytes.extend_from_slice(event.name);
+        let mut all = self.0.lock();
+        (all.len() < EVENTS_MAX && all.try_reserve(1).is_ok()).then(|| all.push_back(bytes))
+    }
+
+    /// Takes as many as fit. Their length, and whether more are left.
+    pub(super) fn take(&self, out: &mut [u8]) -> (usize, bool) {
+        let (mut all, mut len) = (self.0.lock(), 0);
+        while let Some(first) = all.front() {
+            let Some(room) = out.get_mut(len..len + first.len()) else { break };
+            room.copy_from_slice(first);
+            len += first.len();
+            all.pop_front();
+        }
+        (len, !all.is_empty())
+    }
+}
+
+/// Notes one, in its changer.
+pub(super) fn note(slot: u32, view: u64, event: tree::Event<'_>) {
+    let (Ok(server), Some(slot)) = (server(), Slot::new(slot as u8)) else { return };
+    if server.views.lock().get((slot, view)).is_some_and(|view| view.events.push(&event).is_none())
+    {
+        counters::EVENTS_LOST.add(1);
+    }
+}
