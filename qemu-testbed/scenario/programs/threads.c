@@ -232,6 +232,8 @@ int main(int argc, char **argv)
 	sigemptyset(&usr1);
 	sigaddset(&usr1, SIGUSR1);
 	sigprocmask(SIG_BLOCK, &usr1, &before);
+	/* The heap has to be there to be locked: stdio and each new thread use it. */
+	setvbuf(stdout, malloc(BUFSIZ), _IOFBF, BUFSIZ);
 	if (works[work].run == map && mlockall(MCL_CURRENT)) {
 		perror("mlockall");
 		return 1;
