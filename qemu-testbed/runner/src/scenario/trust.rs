@@ -168,7 +168,7 @@ fn limits(cluster: &mut Cluster) -> Result<()> {
 /// What is exported, to whom and for how long; the machine's own clients notice nothing.
 fn exports(cluster: &mut Cluster) -> Result<()> {
     let ours =
-        |cluster: &Cluster| cluster.sh(1, &format!("grep -c '^/\t10.77.0.[23](' {TOLD}; true"));
+        |cluster: &Cluster| cluster.sh(1, &format!("grep -c '^/\t10.77.0.[23]/32(' {TOLD}; true"));
     let server = "systemctl show -P InvocationID nfs-server; cat /proc/fs/nfsd/nfsv4leasetime";
     ensure!(ours(cluster)? == "2", "the root is not exported to both peers");
     ensure!(cluster.sh(1, &format!("cat {DELEGATIONS}"))? == "N", "directory delegations are on");
