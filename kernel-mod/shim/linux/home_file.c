@@ -306,8 +306,10 @@ static s64 home_lock(struct kpi_home *home, struct file *file, const struct kpi_
 	fl->c.flc_owner = is_whole || of_open ? file : (fl_owner_t)op->args[0];
 	fl->fl_start = op->args[1];
 	fl->fl_end = op->args[2];
+	/* Its surrogate, or the job's init: /proc/locks hides a lock of nobody's. */
 	scoped_guard(rcu)
-		fl->c.flc_pid = pid_nr(find_pid_ns(op->args[3], home->pids));
+		fl->c.flc_pid = pid_nr(find_pid_ns(op->args[3], home->pids) ?:
+				       find_pid_ns(1, home->pids));
 	if (!is_whole && (op->flags & KPI_LOCK_TEST))
 		rc = home_test_lock(home, fl, op);
 	else

@@ -227,7 +227,7 @@ static int tree_lock(struct file *file, int cmd, struct file_lock *fl)
 	fl->fl_end = found.last;
 	fl->c.flc_flags = (pid_t)found.pid < 0 ? FL_POSIX | FL_OFDLCK : FL_POSIX;
 	guard(rcu)();
-	fl->c.flc_pid = pid_nr(find_vpid(found.pid));
+	fl->c.flc_pid = found.pid ? pid_nr(find_vpid(found.pid) ?: find_vpid(1)) : 0;
 	return min(rc, 0);
 }
 
