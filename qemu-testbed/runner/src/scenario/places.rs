@@ -122,6 +122,7 @@ fn directory(cluster: &mut Cluster) -> Result<()> {
 /// Somebody asks all the time whether it can move: its files still go with it.
 fn looked_at(cluster: &mut Cluster) -> Result<()> {
     settle(cluster, "looked-at")?;
+    as_user(cluster, "looked-at", "echo first >log")?;
     let keeper = Keeper::start(cluster, "looked-at", "log")?;
     let left_behind = || {
         cluster.migrate(&keeper.id, 2)?;
