@@ -160,10 +160,8 @@ pub(crate) fn on_peer_up(node: &Arc<Node>, slot: u32) {
     });
     let node = node.clone();
     tasks::spawn(move || {
-        if meet(&node, slot) {
-            if node.config.files == Files::Nfs {
-                mount_ahead(&node, slot);
-            }
+        if meet(&node, slot) && node.config.files == Files::Nfs {
+            mount_ahead(&node, slot);
         }
     });
 }
