@@ -62,6 +62,9 @@ KBUILD := $(MAKE) -C $(KDIR) M=$(SRC) MO=$(KOUT) HOLON_RUST_OBJ=$(RUST_OBJ)
 # On users' machines a warning of a compiler that we have not seen must not cost them the module.
 ifndef OBJECTS
 KBUILD += CONFIG_OBJTOOL_WERROR=y HOLON_WERROR=-Werror
+else
+# Nobody keeps debug information there, and it takes much of the time.
+KBUILD += KCFLAGS=-g0 CONFIG_DEBUG_INFO_BTF_MODULES=
 endif
 
 all: $(abspath $(OUT))/holon.ko

@@ -31,6 +31,8 @@ const PORT: u16 = 7788;
 /// speak for it. Remote procedure calls take theirs from 600 up.
 const MODULE_PORT: u16 = 288;
 const PRIVILEGED_END: u16 = 1024;
+/// GCC's passes: they may run twice.
+const PLACE: [&str; 3] = ["cc1", "cc1plus", "as"];
 const TIMESCALE_MAX: u32 = 1000;
 /// How long a node that goes down moves processes away.
 const SHUTDOWN_DRAIN_S: u64 = 60;
@@ -86,9 +88,9 @@ impl Encryption {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Files {
     /// By the module's own file system.
+    #[default]
     Tree,
     /// By NFS.
-    #[default]
     Nfs,
 }
 

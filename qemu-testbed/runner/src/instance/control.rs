@@ -66,9 +66,9 @@ pub(crate) struct Choices {
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Files {
     /// By the module's own file system.
+    #[default]
     Tree,
     /// By NFS.
-    #[default]
     Nfs,
 }
 

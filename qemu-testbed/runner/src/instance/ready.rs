@@ -154,8 +154,8 @@ fn begin(instance: &Instance, node: usize) -> Result<()> {
     ssh.sh("systemctl start holond.service").map(drop)
 }
 
-/// Compilers go where there is room; a shutdown waits for emulated guests.
-const SETTINGS: &str = "place = [\"cc1\", \"cc1plus\", \"as\"]\nshutdown_drain_s = 600";
+/// A shutdown waits for emulated guests.
+const SETTINGS: &str = "shutdown_drain_s = 600";
 
 fn nodes_toml(config: &Config) -> Result<String> {
     let word = config.encryption.word();

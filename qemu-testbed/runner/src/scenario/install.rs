@@ -54,7 +54,7 @@ fn on_all<T: Send>(cluster: &Cluster, work: impl Fn(usize) -> Result<T> + Sync) 
 
 /// Installs the packages and gives the line with the node's key.
 fn install(cluster: &Cluster, node: usize, packages: &[PathBuf]) -> Result<String> {
-    cluster.sh(node, &format!("! command -v rustc && mkdir {DIR}"))?;
+    cluster.sh(node, &format!("! command -v rustc && ! command -v exportfs && mkdir {DIR}"))?;
     packages.iter().try_for_each(|package| cluster.push(node, package, DIR))?;
     cluster.sh(node, &format!("cd {DIR} && apt-get install -y ./*.deb && rm -r {DIR}"))?;
     cluster.sh(node, "usermod -aG holon user")?;
@@ -118,10 +118,7 @@ fn nodes_toml(keys: &[String]) -> String {
 }
 
 fn remove(cluster: &Cluster, node: usize) -> Result<()> {
-    let exports = "exportfs -v | grep -v '^$' | wc -l";
-    ensure!(cluster.sh(node, exports)? != "0", "it exported nothing while it ran");
     cluster.sh(node, "apt-get remove -y holond clusterctl")?;
-    ensure!(cluster.sh(node, exports)? == "0", "it exports still");
     cluster.sh(node, "! ip link show holon0 2>/dev/null")?;
     cluster.sh(node, "! test -e /sys/module/holon && ! systemctl cat holond 2>/dev/null")?;
     // What an administrator wrote, and what jobs did, outlives a removal.

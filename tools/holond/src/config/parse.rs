@@ -64,7 +64,7 @@ pub(super) fn parse(text: &str, hostname: &str) -> Result<Config, Faults> {
             encryption,
             network,
             files,
-            place: place.map(|place| place.value).unwrap_or_default(),
+            place: place.map_or_else(|| super::PLACE.map(String::from).into(), |place| place.value),
             memory,
             own,
             nodes,

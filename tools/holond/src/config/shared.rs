@@ -80,6 +80,13 @@ mod tests {
     }
 
     #[test]
+    fn builds_spread_without_a_word() {
+        assert_eq!(config("").shared(), config("files = \"tree\"").shared());
+        assert!(config("").place.contains(&"cc1".into()));
+        assert!(config("place = []").place.is_empty());
+    }
+
+    #[test]
     fn a_node_that_one_file_lacks_is_named() {
         let ours = config("").shared();
         let mut theirs = ours.clone();

@@ -337,7 +337,7 @@ pub(crate) fn ensure_init(node: &Arc<Node>, record: &JobRecord) -> Result<Arc<In
         if let Some(why) = account.stranger(&home.name, node.name()).filter(|_| !is_home) {
             anyhow::bail!(Stranger(why));
         }
-        if let Some(why) = account.unknown_to_server().filter(|_| !is_home) {
+        if let Some(why) = account.unknown_to_server(node.config.files).filter(|_| !is_home) {
             anyhow::bail!(Stranger(why));
         }
         let view = match (is_home, node.config.files) {
