@@ -180,7 +180,7 @@ void kpi_tree_settle(struct super_block *sb)
 
 static int tree_may_store(struct file *file)
 {
-	struct kpi_op op = { .code = KPI_OP_MAP, .args = { task_tgid_vnr(current) } };
+	struct kpi_op op = { .code = KPI_OP_MAP };
 
 	return kapi_open_call(file->private_data, &op);
 }

@@ -21,8 +21,10 @@ pub(crate) enum What {
     Placed,
     /// It is run again, there.
     PlacedAgain,
-    /// It may not store through a mapping there.
+    /// It may not store through a mapping of a file of that home.
     MappingRefused,
+    /// It has waited very often for a file of that home.
+    FileSlow,
 }
 
 fn own() -> u32 {
@@ -42,6 +44,7 @@ pub(crate) fn process(process: GlobalPid, what: What, slot: Slot, detail: u64) {
         What::Placed => uapi::PEV_PLACED,
         What::PlacedAgain => uapi::PEV_PLACED_AGAIN,
         What::MappingRefused => uapi::PEV_MAPPING_REFUSED,
+        What::FileSlow => uapi::PEV_FILE_SLOW,
     };
     let event = uapi::EvProcess {
         job: process.job.0,

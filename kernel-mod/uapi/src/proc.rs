@@ -405,8 +405,10 @@ pub const PEV_ORIGIN_LOST: u32 = 3;
 pub const PEV_PLACED: u32 = 4;
 /// A placed exec is run again, on `slot`.
 pub const PEV_PLACED_AGAIN: u32 = 5;
-/// On `slot` it may not store through a mapping of a file that is written elsewhere too.
+/// It may not store through a mapping of a file of `slot` that is written elsewhere too.
 pub const PEV_MAPPING_REFUSED: u32 = 6;
+/// Very many of its reads and writes of one file have each waited for `slot`.
+pub const PEV_FILE_SLOW: u32 = 7;
 
 const _: () = {
     assert!(size_of::<JobAdd>() == 32);

@@ -25,6 +25,13 @@ def together(s: Stage, code: str) -> list:
     return [actor.result() for actor in s.all()]
 
 
+def is_told(s: Stage, kind: str) -> None:
+    """Of the far actor, unless this is the control."""
+    its = process(s.far.mark)["id"]
+    for line in (f"clusterctl events | grep -Fw {its}", f"clusterctl explain {its}"):
+        assert (kind in sh(f"{line}; true")) == s.is_spread, line
+
+
 @case
 def memory(s: Stage) -> None:
     for path in ("/dev/shm/case", "/run/lock/case", "/tmp/case"):
@@ -90,7 +97,7 @@ def mappings(s: Stage) -> None:
         s.third("m[:2]", text)
     # Two nodes can't share a page.
     s.far("with open('m', 'r+b') as f: mmap.mmap(f.fileno(), 0)", "ENODEV" if s.is_spread else None)
-    assert not s.is_spread or "mapping-refused" in sh("clusterctl events")
+    is_told(s, "mapping-refused")
     s.home("f.close()")
     s.third("m.close()")
 
@@ -184,6 +191,12 @@ def full(s: Stage) -> None:
     s.far("put('f', b'x', os.O_APPEND)", "EFBIG")
     s.far("os.truncate('f', 11)", "EFBIG")
     s.far("resource.setrlimit(resource.RLIMIT_FSIZE, (-1, -1))")
+
+
+@case
+def slow(s: Stage) -> None:
+    s.far("with open('f', 'wb', 0) as f: [f.write(b'x') for _ in range(1000)]")
+    is_told(s, "file-slow")
 
 
 @case

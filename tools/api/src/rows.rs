@@ -278,6 +278,8 @@ pub struct Explanation {
     pub movable: bool,
     /// If not, why: a code that never changes with a short name, and some sentences each.
     pub reasons: Vec<Reason>,
+    /// What was refused or slow on this node because its files are at home: kinds of events.
+    pub files: Vec<Reason>,
 }
 
 /// One reason against a move.

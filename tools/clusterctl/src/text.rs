@@ -2,7 +2,7 @@
 
 use crate::lists;
 use crate::table::{size, Room};
-use holon_api::rows::{DrainResult, EncryptionRow, EventRow, Explanation, Status};
+use holon_api::rows::{DrainResult, EncryptionRow, EventRow, Explanation, Reason, Status};
 
 /// One line per event.
 pub(crate) fn events(rows: &[EventRow]) -> String {
@@ -73,12 +73,13 @@ fn encryption(row: &EncryptionRow) -> String {
 
 /// `explain`.
 pub(crate) fn explanation(e: &Explanation) -> String {
-    if e.movable {
-        return format!("{} on {} can move\n", e.process, e.node);
-    }
-    let mut out = format!("{} on {} can't move now:\n", e.process, e.node);
-    for reason in &e.reasons {
-        out += &format!("  {}: {}\n", reason.name, reason.text);
+    let lines = |reasons: &[Reason]| -> String {
+        reasons.iter().map(|reason| format!("  {}: {}\n", reason.name, reason.text)).collect()
+    };
+    let verdict = if e.movable { "can move" } else { "can't move now:" };
+    let mut out = format!("{} on {} {verdict}\n{}", e.process, e.node, lines(&e.reasons));
+    if !e.files.is_empty() {
+        out += &format!("its files are on another node:\n{}", lines(&e.files));
     }
     out
 }

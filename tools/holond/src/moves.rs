@@ -6,7 +6,7 @@ use crate::peer::message::PeerRequest;
 use crate::peer::rpc::CallError;
 use crate::stays::Why;
 use crate::{procs, tasks};
-use holon_api::rows::{EventRow, Explanation, Moved};
+use holon_api::rows::{EventRow, Explanation, Moved, Reason};
 use holon_api::{ApiError, Code, EventKind, ProcessId};
 use holon_uapi::proc::EvMigrated;
 use sched_migrate::Failure;
@@ -170,8 +170,20 @@ pub(crate) fn explain(node: &Node, process: ProcessId) -> Result<Explanation, Ap
         Ok(Some(why)) => return Err(why.error(&what, process)),
         Err(errno) => return Err(ApiError::new(Code::Failure, what, errno.desc())),
     };
-    let (node, movable) = (node.name().into(), reasons.is_empty());
-    Ok(Explanation { process, node, movable, reasons })
+    let (files, movable) = (far_files(node, process), reasons.is_empty());
+    Ok(Explanation { process, node: node.name().into(), movable, reasons, files })
+}
+
+/// What it has cost a process here that its files are at home, as far as that is remembered.
+fn far_files(node: &Node, process: ProcessId) -> Vec<Reason> {
+    let (mut events, _) = node.events.after(0);
+    events.retain(|event| event.process == Some(process));
+    let fix = format!("`clusterctl migrate {process} --to home` ends that.");
+    [EventKind::MappingRefused, EventKind::FileSlow]
+        .into_iter()
+        .filter(|kind| events.iter().any(|event| event.kind == kind.name()))
+        .map(|kind| Reason { name: kind.name().into(), text: format!("{} {fix}", kind.text()) })
+        .collect()
 }
 
 fn note(node: &Node, kind: EventKind, process: ProcessId, to: u32, reason: Option<String>) {

@@ -18,10 +18,15 @@ use super::{
     calls::{Ask, Pending},
     node::Entry,
 };
-use crate::tree::{counters, wire};
+use crate::{
+    proc::events::What,
+    tree::{counters, wire},
+};
 
 /// Pieces of one read of pages that are under way at once.
 const AHEAD: usize = 4;
+/// So many reads and writes that wait for the home are worth an event.
+const TRIPS_MANY: u64 = 1000;
 
 pub(super) struct File {
     entry: Arc<Entry>,
@@ -33,14 +38,15 @@ pub(super) struct File {
     /// One more than the file's recalls when the home last let it store through a mapping, or 0.
     stores_at: AtomicU64,
     exported: AtomicU64,
+    trips: AtomicU64,
 }
 
 impl File {
     pub(super) fn new(entry: &Arc<Entry>, open: u64, flags: u32, how: u64) -> Self {
         let (entry, writes) = (entry.clone(), wire::writes(flags));
         let is_noticed = writes || matches!(how, open::EXEC | open::STREAM);
-        let (stores_at, exported) = Default::default();
-        Self { entry, open: open.into(), writes, is_noticed, stores_at, exported }
+        let (stores_at, exported, trips) = Default::default();
+        Self { entry, open: open.into(), writes, is_noticed, stores_at, exported, trips }
     }
 
     /// Its open at home, made if need be.
@@ -55,13 +61,23 @@ impl File {
         Ok(self.open.load(Ordering::Acquire))
     }
 
-    fn may_store(&self, process: u64) -> Result {
+    fn count_trip(&self) {
+        if self.trips.fetch_add(1, Ordering::Relaxed) + 1 == TRIPS_MANY {
+            self.entry.view.tell_of_caller(What::FileSlow);
+        }
+    }
+
+    fn may_store(&self) -> Result {
         let Entry { view, handle, .. } = &*self.entry;
         let now = self.entry.recalls() + 1;
         if self.stores_at.load(Ordering::Acquire) == now {
             return Ok(());
         }
-        view.ask(&Ask { open: self.at_home()?, ..Ask::new(Op::MAP, *handle, process) })?;
+        let answer = view.ask(&Ask { open: self.at_home()?, ..Ask::new(Op::MAP, *handle, 0) });
+        if matches!(answer, Err(Errno::ENODEV)) {
+            view.tell_of_caller(What::MappingRefused);
+        }
+        answer?;
         view.begin_stores(*handle)?;
         if self.stores_at.swap(now, Ordering::AcqRel) != 0 {
             view.end_stores(*handle);
@@ -139,7 +155,7 @@ impl Open for File {
     fn call(&self, mut call: Call<'_>) -> Result<u64> {
         let entry = &self.entry;
         match Op(call.code) {
-            Op::MAP => return self.may_store(call.args[0]).map(|()| 0),
+            Op::MAP => return self.may_store().map(|()| 0),
             Op::LOCK => entry.was_locked.store(true, Ordering::Release),
             // A file server of the home may have errors that only a close tells.
             Op::FLUSH if self.writes && entry.has(Attr::FOREIGN) => {}
@@ -150,6 +166,9 @@ impl Open for File {
     }
 
     fn read(&self, start: u64, to: &mut Buffers<'_>, flags: u32) -> Result<u64> {
+        if flags != transfer::PAGES {
+            self.count_trip();
+        }
         let mut offset = start;
         while !to.is_empty() {
             match self.read_some(&mut offset, to, flags) {
@@ -163,6 +182,7 @@ impl Open for File {
     }
 
     fn write(&self, offset: &mut u64, from: &mut Buffers<'_>, flags: u32) -> Result<u64> {
+        self.count_trip();
         write(&self.entry, self.at_home()?, offset, from, flags)
     }
 

@@ -6,13 +6,14 @@ use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use kapi::{
     alloc::{boxed, shared},
     clock, lock_class,
+    task::Task,
     tree::{Mounted, Node},
     Errno, Mutex, Result,
 };
 use netproto::{
     limits::CHUNK_LEN_MAX,
     msg::tree::{Attr, Forget, Op, Recall},
-    Instant, Slot,
+    GlobalPid, Instant, Slot,
 };
 use sched_migrate::table::Table;
 use vm_remote::tree::grant::Recent;
@@ -24,7 +25,11 @@ use super::{
     keeper::{Bell, Progress},
     node::{Entry, Inode},
 };
-use crate::tree::wire::{self, DIRECTORY, REGULAR, TYPE};
+use crate::{
+    control::events::may_tell_caused,
+    proc::events::{self, What},
+    tree::wire::{self, DIRECTORY, REGULAR, TYPE},
+};
 
 /// With so many files more, those that nobody uses are given back: each takes memory at home.
 const ENTRIES_MANY: usize = 1 << 17;
@@ -35,6 +40,7 @@ const ENTRIES_FEW: usize = 4096;
 pub(super) struct View {
     pub(super) home: Slot,
     pub(super) id: u64,
+    job: u32,
     pub(super) mounted: Mounted,
     pub(super) progress: Progress,
     bell: Arc<Bell>,
@@ -72,7 +78,7 @@ pub(super) fn mount(source: &[u8]) -> Result<Box<dyn Node>> {
         Some((Slot::new(slot.parse().ok()?)?, job.parse::<u32>().ok()?))
     };
     let (client, (home, job)) = (client()?, parse().ok_or(Errno::EINVAL)?);
-    let view = View::new(home, client.keeper.bell.clone())?;
+    let view = View::new(home, job, client.keeper.bell.clone())?;
     client.views.lock().insert((home, view.id), view.clone())?;
     let root = view.ask(&Ask::new(Op::MOUNT, 0, job.into())).and_then(|mut it| view.take(&mut it));
     // It ends with its last file.
@@ -85,10 +91,11 @@ pub(super) fn mount(source: &[u8]) -> Result<Box<dyn Node>> {
 
 impl View {
     #[inline(never)]
-    fn new(home: Slot, bell: Arc<Bell>) -> Result<Arc<Self>> {
+    fn new(home: Slot, job: u32, bell: Arc<Bell>) -> Result<Arc<Self>> {
         shared(Self {
             home,
             id: u64::from_ne_bytes(clock::random()) | 1,
+            job,
             mounted: Mounted::new()?,
             progress: Progress::default(),
             bell,
@@ -98,6 +105,14 @@ impl View {
             has_stored: false.into(),
             state: Mutex::new(lock_class!(c"holon-tree-entries"), State::default())?,
         })
+    }
+
+    /// Tells the daemon what the calling process has met.
+    pub(super) fn tell_of_caller(&self, what: What) {
+        let pid = Task::current().map_or(0, |task| task.pid_here()) as u32;
+        if may_tell_caused(self.id ^ ((u64::from(pid) << 4 | what as u64) << 6)) {
+            events::process(GlobalPid::new(self.job, pid), what, self.home, 0);
+        }
     }
 
     pub(super) fn is_in_term(&self) -> bool {

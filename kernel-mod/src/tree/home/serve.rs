@@ -11,7 +11,7 @@ use kapi::{
 };
 use netproto::{
     msg::tree::{lock, open, transfer, DirEntry, Forget, Op, Reply, Request, NO_USER},
-    FileId, GlobalPid, Slot,
+    FileId, Slot,
 };
 use zerocopy::{FromBytes, IntoBytes};
 
@@ -22,9 +22,7 @@ use super::{
     view::View,
 };
 use crate::{
-    control::events::may_tell_caused,
     port::{file::take_over, net},
-    proc::events::{self, What},
     tree::{
         counters,
         wire::{self, REGULAR, TYPE},
@@ -149,7 +147,7 @@ impl<'a> Serving<'a> {
             Op::READ => return self.read(first as i64, flags),
             Op::WRITE => return self.write(first as i64, flags),
             Op::LIST => return self.list(first as i64),
-            Op::MAP => self.map(first as u32)?,
+            Op::MAP => self.map()?,
             Op::SYNC_ALL => {
                 view.mounts().try_for_each(|it| it.call(None, self.call()).map(drop))?
             }
@@ -273,16 +271,12 @@ impl<'a> Serving<'a> {
         Ok(len)
     }
 
-    fn map(&self, pid: u32) -> Result {
+    fn map(&self) -> Result {
         let open = self.open()?;
         if !wire::writes(open.file.plain().info().flags) {
             return Err(Errno::EACCES);
         }
-        let (lent, job) = (self.handle()?.lend_for_stores(), self.view.job.id.0);
-        if lent == Err(Errno::ENODEV) && may_tell_caused(self.view.id) {
-            events::process(GlobalPid::new(job, pid), What::MappingRefused, self.view.slot, 0);
-        }
-        lent.map(|()| open.stores.store(true, Ordering::Relaxed))
+        self.handle()?.lend_for_stores().map(|()| open.stores.store(true, Ordering::Relaxed))
     }
 
     fn lock(&mut self, flags: u32) -> Result<usize> {

@@ -37,7 +37,7 @@ impl Op {
     pub const WRITE: Self = Self(14);
     /// Gives [`super::DirEntry`]s from (position) on. Value: the next one.
     pub const LIST: Self = Self(15);
-    /// Asks for (process) to store through a shared mapping, until the next recall.
+    /// Asks to store through a shared mapping, until the next recall.
     pub const MAP: Self = Self(16);
     /// Gives a directory's path.
     pub const PATH: Self = Self(17);
