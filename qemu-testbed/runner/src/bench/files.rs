@@ -1,15 +1,13 @@
-//! Files away from home: single calls and a build, by the tree and by NFS, beside the same at home.
-
-use std::time::Instant;
+//! Files away from home: single calls by the tree and by NFS, beside the same at home.
 
 use anyhow::{ensure, Context, Result};
 
 use super::report::{median, Bar, Report};
 use crate::instance::control::Files;
-use crate::scenario::builds::{local_digest, DIGEST, FRESH};
 use crate::scenario::cluster::{as_user, Cluster, PROGRAMS, SOON};
 
 const ROUNDS: usize = 3;
+const LENT: usize = 100_000;
 /// What the program measures, in its order, and what the tree may take for it beside the home.
 const CALLS: [(&str, Bar); 6] = [
     ("stat", Bar::AtMost(3.0)),
@@ -56,32 +54,35 @@ fn calls_by(cluster: &Cluster, files: Files) -> Result<[Vec<f64>; 2]> {
     cluster.ended(1, job, SOON).map(|()| [home, moved])
 }
 
-/// The example project on all nodes.
-pub(super) fn build(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    let wanted = local_digest(cluster)?;
-    let time = |make: &str| -> Result<f64> {
-        cluster.sh(1, &as_user(FRESH))?;
-        let began = Instant::now();
-        cluster.sh(1, &as_user(&format!("cd build && {make} $(cat targets)")))?;
-        let took = began.elapsed().as_secs_f64();
-        ensure!(cluster.sh(1, &as_user(DIGEST))? == wanted, "`{make}` builds other bytes");
-        Ok(took)
+/// A program at home while another node has copies of very many files, and while it has none.
+pub(super) fn lent(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+    choose(cluster, Files::Tree)?;
+    let make = format!("import os; [os.mknod(str(n)) for n in range({LENT})]");
+    cluster.sh(1, &format!("mkdir /tmp/lent && cd /tmp/lent && python3 -c '{make}'"))?;
+    let rounds = || -> Result<Vec<f64>> {
+        let line = format!("cd $(mktemp -d) && seq {ROUNDS} | {PROGRAMS}/filecalls && rm -r $PWD");
+        let said = cluster.sh(1, &line)?;
+        let each = said.split_whitespace().skip(1).map(|word| word.parse().map(f64::ln));
+        let each: Vec<f64> = each.collect::<Result<_, _>>()?;
+        let mean = |round: &[f64]| (round.iter().sum::<f64>() / round.len() as f64).exp();
+        Ok(each.chunks(CALLS.len()).map(mean).collect())
     };
-    let twice = |files| -> Result<[f64; 2]> {
-        choose(cluster, files)?;
-        Ok([time("clusterctl run -- make -j6")?, time("clusterctl run -- make -j6")?])
-    };
-    let (alone, tree, nfs) = (time("make -j2")?, twice(Files::Tree)?, twice(Files::Nfs)?);
-    println!("seconds: one node {alone:.1}; first and second time: tree {tree:.1?}, NFS {nfs:.1?}");
-    for (time, tree, nfs) in [("first", tree[0], nfs[0]), ("second", tree[1], nfs[1])] {
-        report.ratio(&format!("{time} build: tree to NFS"), &[tree], &[nfs], Bar::AtMost(0.7))?;
-        let what = format!("{time} build: tree to one node");
-        report.ratio(&what, &[tree], &[alone], Bar::AtMost(0.65))?;
-    }
-    Ok(())
+    let before = rounds()?;
+    let job = cluster.run(1, "--cwd /tmp/lent -- sleep 77777")?;
+    cluster.migrate(&cluster.find(1, job, "sleep")?, 2)?;
+    let look = format!("seq 0 {} | xargs -P 8 -n 5000 du -c | grep -c total", LENT - 1);
+    cluster.sh(2, &as_user(&format!("cd /proc/$(pgrep -fx 'sleep 77777')/cwd && {look}")))?;
+    let grants: usize = cluster.sh(1, "cat /proc/sys/holon/tree/grants")?.parse()?;
+    ensure!(grants >= LENT, "only {grants} copies were lent");
+    let with = [rounds()?, rounds()?].concat();
+    cluster.sh(1, &format!("clusterctl job kill {job}"))?;
+    cluster.ended(1, job, SOON)?;
+    cluster.sh(1, "rm -r /tmp/lent")?;
+    let without = [before, rounds()?].concat();
+    report.ratio("calls at home: with copies lent to without", &with, &without, Bar::AtMost(1.05))
 }
 
-fn choose(cluster: &Cluster, files: Files) -> Result<()> {
+pub(super) fn choose(cluster: &Cluster, files: Files) -> Result<()> {
     let (wanted, toml) = (format!("files = \"{}\"", files.word()), "/etc/holon/nodes.toml");
     let line = format!(
         "grep -q '^{wanted}' {toml} || \

@@ -1,6 +1,7 @@
 //! `cargo testbed bench`: measures in the guests, beside a peer in the same guests, and prints
 //! ratios. Absolute numbers under emulation mean little; ratios of like with like mean something.
 
+mod build;
 mod files;
 mod idle;
 mod migrate;
@@ -37,7 +38,8 @@ const OF_TWO: &[Bench] = &[
     ("transport", transport::run),
 ];
 
-const OF_THREE: &[Bench] = &[("files-calls", files::calls), ("files-build", files::build)];
+const OF_THREE: &[Bench] =
+    &[("files-calls", files::calls), ("files-lent", files::lent), ("files-build", build::run)];
 
 /// All names.
 pub(crate) fn names() -> Vec<&'static str> {

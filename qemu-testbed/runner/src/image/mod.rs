@@ -4,6 +4,7 @@
 mod cpio;
 mod debug;
 pub(crate) mod disk;
+pub(crate) mod extras;
 mod initramfs;
 mod mirror;
 pub(crate) mod root;

@@ -1,0 +1,40 @@
+//! Packages that one benchmark alone needs: fetched when it runs, so that the image stays small.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::Result;
+
+use super::root;
+use crate::place::{self, Key};
+use crate::ui::Step;
+use crate::{host, process};
+
+/// A folder with these packages and what the guests lack for them, and a source unpacked in `src`.
+pub(crate) fn ensure(packages: &str, source: &str) -> Result<PathBuf> {
+    let root = root::ensure()?;
+    let name =
+        format!("extras-{}", Key::default().add(&root.key).add(packages).add(source).finish());
+    let (path, _lock) = (place::cache()?.join(&name), place::lock(&name)?);
+    if path.exists() {
+        return Ok(path);
+    }
+    host::require_root("fetching packages for the guests")?;
+    let step = Step::start(format!("fetch {packages}, and the source of {source} (once)"));
+    let part = path.with_extension("part");
+    fs::create_dir_all(&part)?;
+    let apt = "apt-get -qy -o Dir::State::lists=/mnt/lists -o Dir::Cache=/mnt/cache";
+    let fetch = format!(
+        "cd /mnt; rm -rf ./*; mkdir -p lists/partial cache/archives/partial; {apt} update; \
+         {apt} install -d --no-install-recommends {packages}; {apt} source -d {source}; \
+         dpkg-source --no-check -x ./*.dsc src; mv cache/archives/*.deb .; rm -r lists cache"
+    );
+    let enter = r#"mount --bind "$1" "$0/mnt"; chroot "$0" sh -ec "$2""#;
+    let mut command = Command::new("unshare");
+    command.args(["--mount", "--propagation", "private", "sh", "-ec", enter]);
+    process::output(command.arg(&root.path).arg(&part).arg(fetch))?;
+    fs::rename(&part, &path)?;
+    step.done();
+    Ok(path)
+}
