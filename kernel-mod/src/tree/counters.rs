@@ -1,6 +1,6 @@
 //! What is counted: `/proc/sys/holon/tree`.
 
-use kapi::{sysctl::Table, Result};
+use kapi::{sysctl, Result};
 
 use crate::control::stats::{counters, directory};
 
@@ -34,6 +34,13 @@ counters! {
     pub(super) static MALFORMED: c"malformed";
 }
 
-pub(super) fn table() -> Result<Table> {
-    directory(c"holon/tree", ALL.iter().copied(), &[])
+pub(super) fn table() -> Result<sysctl::Table> {
+    let more = [
+        #[cfg(feature = "selftest")]
+        sysctl::Entry {
+            name: c"forged",
+            value: sysctl::Value::Text(&super::away::selftest::FORGED),
+        },
+    ];
+    directory(c"holon/tree", ALL.iter().copied(), &more)
 }

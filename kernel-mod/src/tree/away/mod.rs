@@ -6,6 +6,8 @@ mod file;
 mod keeper;
 mod names;
 mod node;
+#[cfg(feature = "selftest")]
+pub(super) mod selftest;
 mod view;
 
 use alloc::sync::Arc;

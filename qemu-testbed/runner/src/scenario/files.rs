@@ -3,11 +3,12 @@
 use anyhow::{ensure, Result};
 
 use super::cluster::{as_user, eventually, Cluster, SOON};
+use super::parts::{reload, SELFTEST};
 use super::{counters, long, quick, Scenario};
 use crate::instance::control::Files::Tree;
-use crate::place;
 use crate::process::quote;
 use crate::switch::Faults;
+use crate::{build, place};
 
 pub(super) const ALL: &[Scenario] = &[
     quick("files-twins", |cluster| play(cluster, "twins.py 300 1 2")).by(Tree),
@@ -15,8 +16,12 @@ pub(super) const ALL: &[Scenario] = &[
     long("files-long-twins", |cluster| play(cluster, "twins.py 1000 3 4 5 6 7 8")).by(Tree),
     long("files-compilers", compilers).by(Tree),
     quick("files-strangers", strangers).by(Tree),
+    long("files-walkers", |cluster| play(cluster, "walkers.py")).by(Tree),
+    long("files-quota", |cluster| play(cluster, "quota.py")).by(Tree),
+    long("files-attacker", attacker).by(Tree),
     long("files-cut-off", cut_off).by(Tree),
-    long("files-home-killed", home_killed).by(Tree),
+    long("files-home-killed", |cluster| home_lost(cluster, Loss::Killed)).by(Tree),
+    long("files-home-paused", |cluster| home_lost(cluster, Loss::Paused)).by(Tree),
 ];
 
 /// Where node1 gets the scripts of `qemu-testbed/scenario/files`.
@@ -74,6 +79,20 @@ fn strangers(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
+/// A node's module asks for `..`, by another job's handle, and for what it has not opened.
+fn attacker(cluster: &mut Cluster) -> Result<()> {
+    cluster.push(2, &build::selftest_module()?, SELFTEST)?;
+    reload(cluster, 2, &format!("insmod {SELFTEST}"))?;
+    let (job, dir) = visitor(cluster, 1)?;
+    // More handles than the other one gets.
+    cluster.sh(2, &as_user(&format!("ls -l {}/usr/sbin", dir.replace("cwd", "root"))))?;
+    let (other, _) = visitor(cluster, 1)?;
+    let said = cluster.sh(2, "dd if=/proc/sys/holon/tree/forged count=1 status=none")?;
+    ensure!(said == "ok", "{said}");
+    [job, other].into_iter().try_for_each(|job| end(cluster, job))?;
+    reload(cluster, 2, "modprobe holon")
+}
+
 /// A node does not hear that a file changes. The changer goes on, and the node's copy is not used.
 fn cut_off(cluster: &mut Cluster) -> Result<()> {
     let (job, dir) = visitor(cluster, 1)?;
@@ -96,8 +115,14 @@ fn cut_off(cluster: &mut Cluster) -> Result<()> {
     end(cluster, job)
 }
 
+#[derive(PartialEq)]
+enum Loss {
+    Killed,
+    Paused,
+}
+
 /// Calls that use copies, that go home, and that wait there, all end with `EIO`.
-fn home_killed(cluster: &mut Cluster) -> Result<()> {
+fn home_lost(cluster: &mut Cluster, loss: Loss) -> Result<()> {
     let (_, dir) = visitor(cluster, 3)?;
     cluster.sh(3, &as_user("echo a >kept && mkfifo pipe"))?;
     let calls = ["read -r x <kept", "echo a >>log", "cat pipe", "flock kept flock kept true"];
@@ -111,11 +136,17 @@ fn home_killed(cluster: &mut Cluster) -> Result<()> {
         let begun = "ls /home/user/began[0-3] | wc -l; grep -c -e '-> FLOCK' /proc/locks; true";
         Ok((cluster.sh(3, begun)? == "4\n1").then_some(()))
     })?;
-    cluster.kill(3)?;
+    match loss {
+        Loss::Killed => cluster.kill(3)?,
+        Loss::Paused => cluster.instance().pause(3)?,
+    }
     for (call, mut caller) in calls.iter().zip(callers) {
         eventually(&format!("`{call}` to fail"), SOON, || Ok(caller.has_ended()?.then_some(())))?;
         let said = String::from_utf8_lossy(&caller.finish()?.stderr).into_owned();
         ensure!(said.contains("Input/output error"), "`{call}` says: {said}");
+    }
+    if loss == Loss::Paused {
+        cluster.kill(3)?;
     }
     cluster.start(3)
 }

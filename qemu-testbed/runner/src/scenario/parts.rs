@@ -11,7 +11,7 @@ use crate::build;
 const AGENT: &str = "10.77.0.1:7799";
 
 /// Where the module with its self-tests is put.
-const SELFTEST: &str = "/root/holon-selftest.ko";
+pub(super) const SELFTEST: &str = "/root/holon-selftest.ko";
 
 /// Of programs that take minutes, on the slowest host: a task that faults for ever is to be a
 /// failure.
