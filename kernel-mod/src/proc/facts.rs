@@ -22,8 +22,8 @@ const O_ASYNC: u32 = 0o20_000;
 /// libc keeps the state of `getrandom` in such, and as ordinary memory it is just never dropped.
 const STRANGE: u64 = vm::MAYBE_GUARD | vm::PKEY | vm::SHADOW_STACK | vm::SEALED;
 
-/// A file server hears of so many groups of a caller, and of no more.
-const GROUPS_MAX: u32 = 16;
+/// NFS tells of so many groups of a caller, and of no more.
+const NFS_GROUPS_MAX: u32 = 16;
 
 /// What a look at the process alone does not tell.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -106,8 +106,13 @@ fn of_outline(outline: &Outline, besides: Besides) -> Facts {
             (Fact::Confined, seen.confined != 0),
             (Fact::Bound, seen.bound != 0),
             (Fact::Controls, seen.controls != 0),
-            (Fact::ManyGroups, seen.groups_count > GROUPS_MAX && seen.fsuid != 0),
+            (Fact::ManyGroups, has_too_many_groups(seen)),
         ])
+}
+
+fn has_too_many_groups(seen: &kapi::task::Facts) -> bool {
+    seen.groups_count as usize > netproto::msg::tree::GROUPS_MAX
+        || seen.groups_count > NFS_GROUPS_MAX && seen.fsuid != 0 && !crate::tree::is_in_use()
 }
 
 /// Whether a path can be given to `open` elsewhere.

@@ -51,6 +51,11 @@ pub(crate) static AREA: Area = Area {
     ..Area::NONE
 };
 
+/// Whether this node's jobs have their files by the tree.
+pub(crate) fn is_in_use() -> bool {
+    home::serves_any() || away::views() != 0
+}
+
 fn serve(opener: &OpenFile, arg: u64) -> Result<u64> {
     let wanted: uapi::TreeServe = take(arg)?;
     must_be_zero(&[wanted.reserved])?;

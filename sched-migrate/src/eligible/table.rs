@@ -141,6 +141,6 @@ reasons! {
          counter, machine checks, cores, tagged addresses, user dispatch), or perf counts it."
         "Start it without them.";
     R46 ManyGroups "many-groups" [ManyGroups: Counts]
-        "It is in more than 16 groups, and the files of its home would know only so many of them."
+        "It is in more groups than the files of its home would know: 512, or 16 with NFS."
         "Start it with fewer groups.";
 }

@@ -61,6 +61,10 @@ pub(super) fn unload(token: &Unloading) {
     SERVER.clear(token);
 }
 
+pub(super) fn serves_any() -> bool {
+    SERVER.get().is_some_and(|server| !server.jobs.lock().is_empty())
+}
+
 pub(super) fn views() -> u64 {
     SERVER.get().map_or(0, |server| server.views.lock().len() as u64)
 }
