@@ -164,6 +164,8 @@ u32 kpi_frame_huge(u64 pfn);
  * such page can live, -EINTR when killed.
  */
 long kpi_mm_insert(struct kpi_insert *in);
+/* Whether huge pages may be inserted: into the caller's own, if the kernel gives it one. */
+bool kpi_mm_prepare_huge(struct mm_struct *mm);
 /* Gives [start, start + pages) of private file memory pages of its own. */
 long kpi_mm_unshare(struct mm_struct *mm, u64 start, u64 pages);
 

@@ -186,6 +186,12 @@ impl Mm {
         Ok(Inserted { looked_at, taken: insert.taken, dry: insert.dry != 0 })
     }
 
+    /// Whether huge pages may be inserted. Only its own process can make that so.
+    pub fn prepare_huge(&self) -> bool {
+        // SAFETY: a live address space.
+        unsafe { raw::kpi_mm_prepare_huge(self.raw.as_ptr()) }
+    }
+
     /// Gives private file memory pages of its own, so that they can be replaced.
     pub fn unshare(&self, start: u64, pages: u64) -> Result {
         // SAFETY: a live address space.

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /* Puts pool pages where a process expects its own. */
 #include <linux/mm.h>
+#include <linux/mman.h>
 #include <linux/mmap_lock.h>
 #include <linux/sched/mm.h>
 
@@ -114,6 +115,33 @@ long kpi_mm_insert(struct kpi_insert *in)
 		rc = insert_batch(in, vma);
 	mmap_read_unlock(in->mm);
 	return rc;
+}
+
+/*
+ * A control group gets its list of huge pages to split with the first that a fault brings, and not
+ * with one that is inserted. That one would go on the parent's list, and be taken off it under
+ * another lock once the group has its own. So one is faulted in first.
+ */
+bool kpi_mm_prepare_huge(struct mm_struct *mm)
+{
+	const unsigned long len = 2 * PMD_SIZE;
+	bool is_huge = false;
+	struct page *page;
+	unsigned long at;
+
+	if (mm != current->mm)
+		return false;
+	/* Not readable, so that it joins no neighbour. */
+	at = vm_mmap(NULL, 0, len, PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, 0);
+	if (IS_ERR_VALUE(at))
+		return false;
+	if (!kpi_vma_hint(at, at + len, VM_HUGEPAGE) &&
+	    get_user_pages_fast(ALIGN(at, PMD_SIZE), 1, FOLL_WRITE, &page) == 1) {
+		is_huge = folio_test_pmd_mappable(page_folio(page));
+		put_page(page);
+	}
+	vm_munmap(at, len);
+	return is_huge;
 }
 
 long kpi_mm_unshare(struct mm_struct *mm, u64 start, u64 pages)

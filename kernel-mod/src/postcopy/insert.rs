@@ -107,6 +107,9 @@ fn step_huge(
     batch: &mut InsertBatch,
     wanted: Run,
 ) -> Result<bool> {
+    if !*space.places.lock().takes_huge.get_or_insert_with(|| mm.prepare_huge()) {
+        return Ok(false);
+    }
     // If it can't grow, single pages may find room, or say so.
     let _ = pool::grow(wanted.pages());
     let done = match step(postcopy, space, mm, batch, wanted, How::Huge, RunSet::new()) {

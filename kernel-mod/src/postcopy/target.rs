@@ -33,6 +33,8 @@ pub(super) struct Placed {
     pub(super) set: RunSet,
     /// Where.
     pub(super) mm: Option<MmName>,
+    /// Whether huge pages may go there, once that was asked.
+    pub(super) takes_huge: Option<bool>,
 }
 
 /// One space.
