@@ -223,11 +223,11 @@ fn references(cluster: &Cluster, node: usize) -> Result<u64> {
     Ok(cluster.sh(node, "cat /sys/module/holon/refcnt")?.parse()?)
 }
 
-/// The same, when nothing of what moves keeps it.
+/// The same, when nothing keeps it but the file trees of jobs, and their workers have gone.
 fn references_at_rest(cluster: &Cluster, node: usize) -> Result<u64> {
     eventually(&format!("nothing to be held on node{node}"), SOON, || {
-        let held = cluster.sh(node, "cat /proc/sys/holon/held")?;
-        Ok((held == "nothing").then_some(()))
+        let line = "grep -Eqx 'nothing|trees [0-9]+' /proc/sys/holon/held && ! pgrep -x holon-tree";
+        Ok(cluster.capture(node, line)?.status.success().then_some(()))
     })?;
     references(cluster, node)
 }
