@@ -114,7 +114,8 @@ fn unload() -> Result<()> {
     if !module::is_loaded() {
         return Ok(());
     }
-    call("modprobe", &["--remove", "holon"]).with_context(|| {
+    // The workers of a job's tree end a moment after its init.
+    call("modprobe", &["--remove", "--wait=2000", "holon"]).with_context(|| {
         let held = fs::read_to_string(HELD).unwrap_or_default();
         format!("the module is in use ({}): `clusterctl drain` this node", held.trim())
     })
