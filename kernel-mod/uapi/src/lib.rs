@@ -41,7 +41,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, print),
-            (6, 0x988d_eab7_7fda_54f4),
+            (6, 0x4220_0744_463e_f6d5),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }
