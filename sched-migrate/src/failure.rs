@@ -205,6 +205,11 @@ const STEP_SHIFT: u32 = 9;
 const STEP_MASK: u16 = 0x1f;
 
 impl Failure {
+    /// Whether the path of an open file or of the directory led nowhere, or to another one.
+    pub(crate) const fn is_lost_path(self) -> bool {
+        matches!(self, Self::Helper { step: Step::Files | Step::Cwd, errno: 2 | 116 })
+    }
+
     /// Its number, which is never 0. Only add.
     pub fn number(self) -> u16 {
         match self {

@@ -214,7 +214,7 @@ impl Source {
             Work::Exec | Work::PlacedAgain => Hold::Passed,
         };
         if let Some(failure) = self.cause {
-            // An exec that was lost on its way past the point of no return.
+            // A refusal that stands, or an exec that was lost past its point of no return.
             self.give_up(failure, cx);
             return;
         }
@@ -256,11 +256,19 @@ impl Source {
             self.thaw(self.start.epoch, cx);
         }
         self.attempt = (cx.next_attempt)();
+        self.cause = None;
         self.prepare(cx);
     }
 
     /// The target gave up.
     pub(crate) fn refused(&mut self, failure: Failure, cx: &mut Context<'_>) {
+        let runs = self.start.work == Work::Running && self.hold == Hold::Runs;
+        if runs && self.phase == Phase::Preparing && failure.is_lost_path() {
+            // It may have closed and removed the file itself, as `rm -r` does. The comparison
+            // tells: if it has changed it is prepared again, and else the refusal stands.
+            self.cause = Some(failure);
+            return self.prepared(cx);
+        }
         self.leave(failure, cx);
     }
 
