@@ -117,6 +117,9 @@ int kpi_path_access(const struct kpi_path *path, u32 may)
 	if ((may & MAY_EXEC) && S_ISREG(mode) &&
 	    ((mnt->mnt_flags & MNT_NOEXEC) || (mnt->mnt_sb->s_iflags & SB_I_NOEXEC)))
 		return -EACCES;
+	/* A change of a directory meets the mount first. */
+	if (S_ISDIR(mode) && may == (MAY_WRITE | MAY_EXEC) && __mnt_is_readonly(mnt))
+		return -EROFS;
 	rc = path_permission(home_path(path), may | MAY_ACCESS);
 	if (!rc && (may & MAY_WRITE) && !special_file(mode) && __mnt_is_readonly(mnt))
 		return -EROFS;

@@ -51,8 +51,12 @@ int tree_permission(struct mnt_idmap *idmap, struct inode *inode, int mask)
 	if (tree_is_watching(mask))
 		return tree_call(inode, NULL, &(struct kpi_op){ .code = KPI_OP_WATCH });
 	op.flags = mask & (MAY_READ | MAY_WRITE | MAY_EXEC);
-	/* The open, or the change of the directory, is judged when it is done. */
-	if (!op.flags || (mask & MAY_OPEN) || (is_dir && mask == (MAY_WRITE | MAY_EXEC)))
+	/* An open is judged when it is done. */
+	if (!op.flags || (mask & MAY_OPEN))
+		return 0;
+	/* So is a change of a directory, but a refusal comes before the kernel's other errors. */
+	if (is_dir && mask == (MAY_WRITE | MAY_EXEC) && !(TREE_I(inode)->flags & unknown) &&
+	    !generic_permission(idmap, inode, mask))
 		return 0;
 	if (!is_dir && (mask & MAY_EXEC))
 		unknown |= KPI_ATTR_NOEXEC;

@@ -251,6 +251,8 @@ def rights(s: Stage) -> None:
     s.far("get('/etc/shadow')", "EACCES")
     s.far("os.link('/etc/shadow', 'x')", "EPERM")
     s.far("put('/etc/x', b'')", "EACCES")
+    s.far("os.rmdir('/etc/passwd')", "EACCES")
+    s.far("os.unlink('/etc/holon')", "EACCES")
     sh(f"echo a >{s.dir}/f")
     s.far("f = open('f')")
     # The owner, user 1000, the group, the mask, others.
