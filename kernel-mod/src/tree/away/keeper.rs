@@ -32,6 +32,8 @@ use crate::port::net;
 const STORES_LATE: Duration = Duration::from_secs(1);
 /// Views that are looked after at once.
 const TENDED_MAX: u32 = 256;
+/// Enough for all events that a home keeps; later ones come with a recall of their own.
+const EVENT_FETCHES_MAX: usize = 128;
 const PATH_LEN_MAX: usize = 4096;
 
 /// Wakes the keeper, from any context.
@@ -205,7 +207,7 @@ fn tend(client: &Client, view: &View, seen: u64, is_due: bool) {
         thread::cond_resched();
     }
     if view.take_events() {
-        while raise_events(view) == Ok(true) {}
+        (0..EVENT_FETCHES_MAX).any(|_| raise_events(view) == Ok(false) || view.is_lost());
     }
     view.progress.obeyed.store(seen, Ordering::Release);
     tidy(client, view, is_due);

@@ -51,8 +51,8 @@ impl Events {
 /// Notes one, in its changer.
 pub(super) fn note(slot: u32, view: u64, event: tree::Event<'_>) {
     let (Ok(server), Some(slot)) = (server(), Slot::new(slot as u8)) else { return };
-    if server.views.lock().get((slot, view)).is_some_and(|view| view.events.push(&event).is_none())
-    {
+    let view = server.views.lock().get((slot, view)).cloned();
+    if view.is_some_and(|view| view.events.push(&event).is_none()) {
         counters::EVENTS_LOST.add(1);
     }
 }
