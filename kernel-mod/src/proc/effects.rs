@@ -270,12 +270,12 @@ fn body_lost(proc: &'static Proc, process: GlobalPid, slot: Slot, epoch: Epoch) 
     let Some(record) = record(proc, process) else {
         return;
     };
-    let placed = {
+    let kept = {
         let mut state = record.state.lock();
         state.epoch = epoch;
-        state.kept.as_ref().is_some_and(|kept| kept.repeatable)
+        state.kept.clone()
     };
-    if placed {
+    if kept.is_some_and(|kept| kept.is_repeatable()) {
         again::place(proc, process, epoch, slot);
         return;
     }

@@ -28,6 +28,7 @@ use super::{
     place::Counted,
     record::{Record, Role},
     state::{self, Done, Input, Proc, Tables},
+    streams::Streams,
     surrogate,
     survey::{self, Files, Outline},
 };
@@ -42,12 +43,17 @@ pub(crate) struct Kept {
     pub(crate) strings: Strings,
     pub(crate) blocked: u64,
     pub(crate) ignored: u64,
-    /// What it did can be done again: what gives rights may have used them.
-    pub(crate) repeatable: bool,
+    gives_rights: bool,
+    pub(crate) streams: Streams,
     pub(crate) counted: Counted,
 }
 
 impl Kept {
+    /// What it did can be done again: what gives rights may have used them.
+    pub(crate) fn is_repeatable(&self) -> bool {
+        !self.gives_rights && !self.streams.may_be_used()
+    }
+
     /// References to a file that are kept here.
     pub(crate) fn refs_of(&self, file: &FileRef) -> u64 {
         self.outline.fds.iter().filter(|fd| fd.file.identity() == file.identity()).count() as u64
@@ -286,7 +292,8 @@ fn keep(own: &Own, bprm: &Bprm<'_>, chosen: &Chosen, path: Vec<u8>) -> Result<Ke
         strings,
         blocked: own.thread_state().blocked,
         ignored,
-        repeatable: !chosen.gives_rights,
+        gives_rights: chosen.gives_rights,
+        streams: Streams::new()?,
         counted: Counted::at(chosen.target),
     })
 }

@@ -42,6 +42,7 @@ mod rights;
 mod signals;
 mod source;
 mod state;
+mod streams;
 mod surrogate;
 mod survey;
 

@@ -175,6 +175,9 @@ fn prepare_exec(leaving: &Leaving, plan: &Plan) -> Result<Box<Out>> {
         let kept_refs = kept.refs_of(file);
         let in_table = leaving.task.fd_refs(file);
         let (kind, keep) = files::describe(file, kept_refs + in_table, &opener)?;
+        if matches!(keep, files::Exported::Remote(_)) {
+            kept.streams.watch(file, &kept.outline)?;
+        }
         exported.try_reserve(1)?;
         exported.push((file.identity(), keep));
         Ok(kind)

@@ -13,7 +13,7 @@ use netproto::{msg::file::Status, FileId, Slot};
 use super::{
     calls,
     client::{info_of, Client, Handle},
-    files, FILES,
+    files, Traffic, FILES,
 };
 use crate::port::net;
 
@@ -39,6 +39,14 @@ pub(crate) struct HandOver {
     /// What it is; of a stand-in what it stands for.
     pub(crate) info: Info,
     keep: Keep,
+}
+
+impl HandOver {
+    /// Known of a file of this node.
+    pub(crate) fn traffic(&self) -> Option<Traffic> {
+        let Keep::Served = self.keep else { return None };
+        Some(FILES.get()?.table.get(self.file.0)?.traffic())
+    }
 }
 
 impl Drop for HandOver {

@@ -35,6 +35,7 @@ use netproto::{msg::file as wire, Kind, Message, Slot};
 use crate::{areas::Area, port::net::Down};
 
 pub(crate) use handover::{hand_over, take_over, HandOver};
+pub(crate) use object::Traffic;
 
 /// All that the area has.
 struct Files {

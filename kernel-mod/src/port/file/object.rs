@@ -38,6 +38,13 @@ const BYTES_MAX: usize = 16 << 20;
 const ROUNDS_MAX: usize = 4;
 const RETRY_MS: u32 = 20;
 
+/// How often other nodes have asked to read and to write a file.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Traffic {
+    pub(crate) reads: u64,
+    pub(crate) writes: u64,
+}
+
 #[derive(Default)]
 struct Inbox {
     tasks: Vec<Task>,
@@ -46,6 +53,7 @@ struct Inbox {
     /// file has its place here already.
     gone: Vec<(Slot, u64)>,
     taken: u64,
+    traffic: Traffic,
     /// Of all requests, here and on the desk.
     len: usize,
     bytes: usize,
@@ -92,6 +100,10 @@ impl Object {
         &self.file
     }
 
+    pub(super) fn traffic(&self) -> Traffic {
+        self.inbox.lock().traffic
+    }
+
     /// So many nodes have it now: the loss of each can be noted.
     pub(super) fn expect(&self, nodes: usize) -> Result {
         Ok(self.inbox.lock().gone.try_reserve(nodes)?)
@@ -107,6 +119,8 @@ impl Object {
         inbox.len += 1;
         inbox.bytes += task.len();
         inbox.taken += 1;
+        inbox.traffic.reads += u64::from(task.head.op == Op::READ);
+        inbox.traffic.writes += u64::from(task.head.op == Op::WRITE);
         task.number = inbox.taken;
         inbox.tasks.push(task);
         drop(inbox);

@@ -151,5 +151,6 @@ const DEATHS: &[Scenario] = &[
     long("hand-off-target-killed", deaths::target_killed),
     long("source-killed", deaths::source_killed),
     long("node-killed", deaths::node_killed),
+    long("pipe-node-killed", builds::pipe_node_killed),
     quick("build-node-killed", builds::node_killed),
 ];
