@@ -19,7 +19,7 @@ const DIR: &str = "/home/user/extras";
 
 /// Each side builds twice: the second time its nodes have all that they can keep.
 pub(super) fn run(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    let extras = extras::ensure("distcc icecc", "ninja-build")?;
+    let extras = extras::ensure("distcc icecc", Some("ninja-build"))?;
     for node in 1..=cluster.len() {
         cluster.push(node, &extras, DIR)?;
         let unpack = "for deb in *.deb; do dpkg -x $deb /; done";

@@ -1,4 +1,4 @@
-//! Packages that one benchmark alone needs: fetched when it runs, so that the image stays small.
+//! Packages that one benchmark or scenario alone needs: fetched then, to keep the image small.
 
 use std::fs;
 use std::path::PathBuf;
@@ -12,23 +12,29 @@ use crate::ui::Step;
 use crate::{host, process};
 
 /// A folder with these packages and what the guests lack for them, and a source unpacked in `src`.
-pub(crate) fn ensure(packages: &str, source: &str) -> Result<PathBuf> {
+pub(crate) fn ensure(packages: &str, source: Option<&str>) -> Result<PathBuf> {
     let root = root::ensure()?;
-    let name =
-        format!("extras-{}", Key::default().add(&root.key).add(packages).add(source).finish());
+    let name = format!(
+        "extras-{}",
+        Key::default().add(&root.key).add(packages).add(source.unwrap_or_default()).finish()
+    );
     let (path, _lock) = (place::cache()?.join(&name), place::lock(&name)?);
     if path.exists() {
         return Ok(path);
     }
     host::require_root("fetching packages for the guests")?;
-    let step = Step::start(format!("fetch {packages}, and the source of {source} (once)"));
+    let step = Step::start(format!("fetch {packages} (once)"));
     let part = path.with_extension("part");
     fs::create_dir_all(&part)?;
     let apt = "apt-get -qy -o Dir::State::lists=/mnt/lists -o Dir::Cache=/mnt/cache";
+    // Its makers' archive alone: mirrors drop Debian's own part with each new revision.
+    let source = source.map_or(":".into(), |name| {
+        format!("{apt} source -d {name} || :; mkdir src; tar -xf *.orig.tar.?z --strip 1 -C src")
+    });
     let fetch = format!(
         "cd /mnt; rm -rf ./*; mkdir -p lists/partial cache/archives/partial; {apt} update; \
-         {apt} install -d --no-install-recommends {packages}; {apt} source -d {source}; \
-         dpkg-source --no-check -x ./*.dsc src; mv cache/archives/*.deb .; rm -r lists cache"
+         {apt} install -d --no-install-recommends {packages}; {source}; \
+         mv cache/archives/*.deb .; rm -r lists cache"
     );
     let enter = r#"mount --bind "$1" "$0/mnt"; chroot "$0" sh -ec "$2""#;
     let mut command = Command::new("unshare");
