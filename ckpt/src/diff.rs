@@ -2,11 +2,14 @@
 
 mod files;
 mod layout;
+mod segments;
 
 use alloc::collections::TryReserveError;
+use alloc::vec::Vec;
 
 use crate::manifest::Manifest;
 use crate::object::change::Change;
+use crate::object::contents::Content;
 use crate::object::pagemap::Pagemap;
 use crate::object::position::Positions;
 
@@ -26,6 +29,8 @@ pub struct Compatible {
     pub change: Change,
     /// Positions and flags of all descriptions that are opened by path.
     pub positions: Positions,
+    /// Pages of shared memory that were written.
+    pub segments: Vec<Content>,
 }
 
 /// What the final part can't carry: the process has to be prepared again.
@@ -82,6 +87,8 @@ pub fn diff(prepared: &Manifest, now: &Manifest, carry: Carry) -> Result<Compati
     };
     let same_process = prepared.subject.process == now.subject.process
         && prepared.subject.epoch == now.subject.epoch
+        && prepared.subject.parent_pid == now.subject.parent_pid
+        && old.belongings.zombies == new.belongings.zombies
         && prepared.subject.group_pid == now.subject.group_pid
         && prepared.subject.session_pid == now.subject.session_pid;
     if !same_process {
@@ -90,7 +97,7 @@ pub fn diff(prepared: &Manifest, now: &Manifest, carry: Carry) -> Result<Compati
     if prepared.creds != now.creds {
         return Err(Incompatible::Creds);
     }
-    if !same_task(prepared, now) {
+    if !same_task(prepared, now) || old.belongings.barriers != new.belongings.barriers {
         return Err(Incompatible::Task);
     }
     let (fs, fs_now) = (&prepared.fs, &now.fs);
@@ -103,7 +110,8 @@ pub fn diff(prepared: &Manifest, now: &Manifest, carry: Carry) -> Result<Compati
     }
     let positions = files::compare(&prepared.files, &now.files)?;
     let (change, pagemap) = layout::compare(old, new, carry)?;
-    Ok(Compatible { pagemap, change, positions })
+    let segments = segments::compare(&old.belongings.segments, &new.belongings.segments)?;
+    Ok(Compatible { pagemap, change, positions, segments })
 }
 
 /// All but the times that it has used, which the final part has anyway.

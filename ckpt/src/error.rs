@@ -123,6 +123,14 @@ pub enum Field {
     Time,
     /// A change of the layout.
     Change,
+    /// A thread.
+    Thread,
+    /// A timer.
+    Timer,
+    /// Shared memory, or the content of a pipe.
+    Content,
+    /// How the members of a process tree belong together.
+    Tree,
 }
 
 impl From<TryReserveError> for EncodeError {

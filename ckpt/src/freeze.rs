@@ -7,15 +7,16 @@ use crate::id::{AttemptId, Epoch, GlobalPid, JobId, Pid};
 use crate::image::record::{PartReader, PartWriter};
 use crate::image::{Kind, Part, Reader, Record, Writer};
 use crate::object::change::Change;
+use crate::object::contents::Contents;
 use crate::object::pagemap::Pagemap;
 use crate::object::position::Positions;
-use crate::object::regs::{Regs, Xstate};
-use crate::object::restart::Restart;
+use crate::object::regions::Regions;
 use crate::object::signal::Signals;
 use crate::object::task::Times;
-use crate::object::thread::Thread;
+use crate::object::thread::Threads;
+use crate::object::timer::Timers;
 
-/// The source's clocks, all read at one moment.
+/// A job's clocks, all read at one moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Clocks {
     /// `CLOCK_MONOTONIC`.
@@ -79,20 +80,20 @@ pub struct Final {
     /// Pages that live at the source and are not in the manifest's pagemap, or lie in what
     /// [`Final::change`] maps.
     pub pagemap: Pagemap,
-    /// Registers.
-    pub regs: Regs,
-    /// Extended processor state.
-    pub xstate: Xstate,
     /// Signal state.
     pub signals: Signals,
-    /// Addresses that the kernel holds for the thread.
-    pub thread: Thread,
-    /// The call that is to be restarted.
-    pub restart: Restart,
+    /// Threads.
+    pub threads: Threads,
+    /// Timers.
+    pub timers: Timers,
     /// Positions of open files.
     pub positions: Positions,
     /// Changes of the layout since the manifest.
     pub change: Change,
+    /// Locked memory and guard regions.
+    pub regions: Regions,
+    /// Of pipes and shared memory.
+    pub contents: Contents,
 }
 
 impl Final {
@@ -101,30 +102,31 @@ impl Final {
         let mut part = PartWriter::new(Part::Final)?;
         part.put(&self.pagemap)?;
         part.put(&self.freeze)?;
-        part.put(&self.regs)?;
-        part.put(&self.xstate)?;
         part.put(&self.signals)?;
-        part.put(&self.thread)?;
-        part.put(&self.restart)?;
+        part.put(&self.threads)?;
+        part.put(&self.timers)?;
         part.put(&self.positions)?;
         part.put(&self.change)?;
+        part.put(&self.regions)?;
+        part.put(&self.contents)?;
         part.finish()
     }
 
     /// Reads and checks it.
+    #[inline(never)]
     pub fn decode(image: &[u8]) -> Result<Self, DecodeError> {
         let mut part = PartReader::new(image, Part::Final)?;
         let pagemap = part.need()?;
         let this = Self {
             freeze: part.need()?,
             pagemap,
-            regs: part.need()?,
-            xstate: part.need()?,
             signals: part.need()?,
-            thread: part.need()?,
-            restart: part.need()?,
+            threads: part.need()?,
+            timers: part.need()?,
             positions: part.need()?,
             change: part.need()?,
+            regions: part.need()?,
+            contents: part.need()?,
         };
         part.finish()?;
         Ok(this)

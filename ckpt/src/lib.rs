@@ -19,6 +19,7 @@
 extern crate alloc;
 
 pub mod bytes;
+pub mod calls;
 pub mod diff;
 pub mod error;
 pub mod freeze;
@@ -27,6 +28,7 @@ pub mod image;
 pub mod limits;
 pub mod manifest;
 pub mod object;
+pub mod tree;
 
 pub use bytes::Bytes;
 pub use diff::{diff, Carry, Compatible, Incompatible};

@@ -1,9 +1,19 @@
 //! Bounds of all that an image may hold.
 
-/// Bytes of one part of an image.
-pub const IMAGE_LEN_MAX: usize = 16 << 20;
+/// Bytes of an image's manifests, and of its final parts.
+pub const IMAGE_LEN_MAX: usize = 48 << 20;
 /// Bytes of one record's payload.
-pub const RECORD_LEN_MAX: usize = 8 << 20;
+pub const RECORD_LEN_MAX: usize = 32 << 20;
+/// Processes of a tree.
+pub const MEMBERS_MAX: usize = 1024;
+/// Threads of a tree.
+pub const THREADS_MAX: usize = 4096;
+/// POSIX timers of a process.
+pub const TIMERS_MAX: usize = 4096;
+/// Bytes of all shared memory of a tree.
+pub const SHARED_LEN_MAX: usize = 16 << 20;
+/// Bytes of a set of processors.
+pub const AFFINITY_LEN_MAX: usize = 1024;
 /// Bytes of a path, as the kernel's `PATH_MAX`.
 pub const PATH_LEN_MAX: usize = 4096;
 /// Bytes of a file server's handle.
@@ -36,8 +46,8 @@ pub const RLIMITS: usize = 16;
 pub const SIGNALS: usize = 64;
 /// Signals that were pending at the freeze.
 pub const PENDING_MAX: usize = 1024;
-/// Bytes of one `siginfo_t`.
-pub const SIGINFO_LEN: usize = 128;
+/// Bytes of one `siginfo_t` that the kernel keeps.
+pub const SIGINFO_LEN: usize = 48;
 /// Registers of `user_regs_struct`.
 pub const REGS: usize = 27;
 /// Bytes of `comm` without its terminating zero.

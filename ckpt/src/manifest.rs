@@ -1,11 +1,13 @@
 //! The part of an image that is taken while the process runs.
 
+use alloc::collections::TryReserveError;
 use alloc::vec::Vec;
 
 use crate::error::{DecodeError, EncodeError, Field};
 use crate::image::record::{PartReader, PartWriter};
 use crate::image::Part;
 use crate::object::attributes::Attributes;
+use crate::object::belongings::Belongings;
 use crate::object::creds::Creds;
 use crate::object::exec::Exec;
 use crate::object::file::Files;
@@ -38,6 +40,7 @@ pub struct Manifest {
 
 /// What makes the process run at its target.
 #[derive(Debug, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant, reason = "a box can't be had without the risk of a panic")]
 pub enum Body {
     /// The address space of a running process.
     Live(Memory),
@@ -56,6 +59,8 @@ pub struct Memory {
     pub vmas: Vmas,
     /// Pages that live at the source.
     pub pagemap: Pagemap,
+    /// Threads, zombies, shared memory.
+    pub belongings: Belongings,
 }
 
 impl Manifest {
@@ -91,6 +96,7 @@ impl Manifest {
                 part.put(&memory.mm)?;
                 part.put(&memory.vmas)?;
                 part.put(&memory.pagemap)?;
+                part.put(&memory.belongings)?;
                 memory.check_places().map_err(EncodeError::Bound)?;
             }
             Body::Exec(exec) => {
@@ -111,6 +117,7 @@ impl Manifest {
     }
 
     /// Reads and checks it.
+    #[inline(never)]
     pub fn decode(image: &[u8]) -> Result<Self, DecodeError> {
         let mut part = PartReader::new(image, Part::Manifest)?;
         let subject: Subject = part.need()?;
@@ -121,8 +128,13 @@ impl Manifest {
             ImageKind::Live => {
                 let exe = part.need()?;
                 let (files, attributes) = (part.need()?, part.need()?);
-                let memory =
-                    Memory { exe, mm: part.need()?, vmas: part.need()?, pagemap: part.need()? };
+                let memory = Memory {
+                    exe,
+                    mm: part.need()?,
+                    vmas: part.need()?,
+                    pagemap: part.need()?,
+                    belongings: part.need()?,
+                };
                 memory.check_places().map_err(DecodeError::Bound)?;
                 (files, attributes, Body::Live(memory))
             }
@@ -134,6 +146,20 @@ impl Manifest {
 }
 
 impl Memory {
+    /// Leaves out pages of what a running process has mapped since its mappings were listed.
+    pub fn clip(&mut self) -> Result<(), TryReserveError> {
+        if self.check_places().is_ok() {
+            return Ok(());
+        }
+        let (all, page_len) = (core::mem::take(&mut self.pagemap), crate::limits::PAGE_LEN);
+        for vma in self.vmas.0.iter().filter(|vma| vma.has_pagemap()) {
+            for range in all.within(vma.start / page_len, vma.end / page_len) {
+                self.pagemap.push(range.start, range.count)?;
+            }
+        }
+        all.huge().iter().try_for_each(|it| self.pagemap.push_huge(it.start, it.count).map(drop))
+    }
+
     /// Each page lies in mappings that can have pages.
     fn check_places(&self) -> Result<(), Field> {
         let mut vmas = self.vmas.0.iter().peekable();

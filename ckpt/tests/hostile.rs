@@ -302,13 +302,13 @@ fn an_encoder_refuses_what_a_decoder_would() {
         assert!(manifest.encode().is_err(), "spoil {number}");
     }
     let mut last = common::last(rng);
-    last.regs.0[ckpt::object::regs::Regs::CS] = 0x10;
+    last.threads.0[0].regs.0[ckpt::object::regs::Regs::CS] = 0x10;
     assert!(last.encode().is_err(), "registers of the kernel");
     let mut last = common::last(rng);
     last.change.map = vec![anon(PAGE..2 * PAGE), anon(0..PAGE)];
     assert!(last.encode().is_err(), "mappings that do not ascend");
     let mut last = common::last(rng);
-    last.restart = Restart::Nanosleep {
+    last.threads.0[0].restart = Restart::Nanosleep {
         deadline: Deadline { clock: 2, at_ns: 0 },
         remaining_address: 0,
         remaining_kind: 0,

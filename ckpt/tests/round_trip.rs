@@ -48,3 +48,12 @@ fn golden_bytes() {
         assert!(golden == image, "{name} is encoded differently from {path}");
     }
 }
+
+#[test]
+fn pages_that_were_mapped_during_the_look_are_left_out() {
+    let mut manifest = common::live(&mut Rng::new(7));
+    let ckpt::Body::Live(memory) = &mut manifest.body else { unreachable!("it runs") };
+    assert_eq!(memory.pagemap.push(1 << 40, 3), Ok(true));
+    memory.clip().expect("memory");
+    assert_eq!(manifest, common::live(&mut Rng::new(7)));
+}

@@ -35,11 +35,66 @@ void kpi_task_comm(struct task_struct *task, u8 *out16);
 void kpi_comm_set(const u8 *name16); /* own */
 bool kpi_task_dead(struct task_struct *task);
 bool kpi_current_exiting(void);
+
+/* --- process trees (relatives.c) --- */
+
+#define KPI_LIFE_RUNS 0
+#define KPI_LIFE_VFORKED 1 /* its parent waits for its exec */
+#define KPI_LIFE_ENDING 2
+#define KPI_LIFE_ZOMBIE 3
+#define KPI_LIFE_OUTLIVED 4 /* a first thread that has ended, while others go on */
+struct kpi_relative {
+	u32 tid, pid, parent, group, session; /* in the head's namespace */
+	u32 life;
+	s32 status; /* of a zombie */
+	u32 odd_tie; /* another exit signal, or a signal at the death of a further thread */
+};
 /*
- * Waits until a task that goes to sleep does: a number that changes when it runs, -EBUSY after
- * timeout_us, -ESRCH. It is the caller's business that it does not end after that.
+ * All threads of a process and of its descendants, with a reference each: process by process,
+ * parents and first threads first. Their number, of which count_max at most are written.
  */
-s64 kpi_task_settled(struct task_struct *task, u32 timeout_us);
+u32 kpi_relatives(struct task_struct *head, struct task_struct **tasks, struct kpi_relative *out,
+		  u32 count_max);
+bool kpi_task_is_within(struct task_struct *task, struct task_struct *head); /* of its tree */
+struct task_struct *kpi_thread_find(struct pid_namespace *ns, s32 tid); /* a reference, or NULL */
+s32 kpi_thread_id_here(struct task_struct *thread); /* in the caller's namespace */
+u32 kpi_thread_id(void); /* own */
+struct kpi_leftovers {
+	u32 threads, children;
+	u32 interval_timers; /* a bit for each ITIMER_* */
+	s32 posix_timer; /* one of them, or -1 */
+};
+void kpi_leftovers(struct kpi_leftovers *out); /* own */
+
+/* --- timers (timers.c) --- */
+
+struct kpi_setting {
+	u64 value_ns, interval_ns;
+};
+struct kpi_timer {
+	s32 clock;
+	u32 id, notify, signo, thread, overruns, is_relative;
+	u64 value;
+	struct kpi_setting setting;
+};
+/* As ckpt has them, newest first; or -EOPNOTSUPP. Their number; count_max at most are written. */
+s64 kpi_timers(struct task_struct *task, struct kpi_timer *out, u32 count_max);
+void kpi_interval_timers(struct task_struct *task, struct kpi_setting *out3);
+void kpi_timer_overruns_set(u32 id, u32 overruns); /* own */
+s64 kpi_clock_offset(struct task_struct *task, s32 clock); /* of its time namespace */
+
+/* --- pipes and shared memory (contents.c) --- */
+
+struct kpi_pipe {
+	u32 size, open_files;
+};
+bool kpi_pipe_info(struct kpi_file *file, struct kpi_pipe *out); /* a pipe without a name */
+s64 kpi_pipe_peek(struct kpi_file *file, u8 *out, size_t len); /* bytes in it; copied if they fit */
+int kpi_pipe_fill(struct kpi_file *file, const u8 *data, size_t len);
+bool kpi_is_segment(struct kpi_file *file); /* shared memory that only this open file leads to */
+struct kpi_file *kpi_segment_make(u64 len); /* own; a reference, or NULL */
+int kpi_segment_read(struct kpi_file *file, u8 *out, size_t len);
+int kpi_segment_write(struct kpi_file *file, u64 offset, const u8 *data, size_t len);
 
 /* --- looking at a task (inspect.c) --- */
 
@@ -47,6 +102,7 @@ s64 kpi_task_settled(struct task_struct *task, u32 timeout_us);
 struct kpi_attributes {
 	s32 nice, oom_score_adj;
 	u32 policy, reset_on_fork, io_priority, parent_death_signal, subreaper, personality;
+	u32 is_fork;
 	u64 slice_ns, timer_slack_ns, timer_slack_default_ns;
 	u64 mm_flags;
 };
@@ -58,9 +114,20 @@ struct kpi_times {
 	u64 user_ns, system_ns, children_user_ns, children_system_ns;
 };
 
+void kpi_times_get(struct task_struct *task, struct kpi_times *out);
+void kpi_times_set(const struct kpi_times *in); /* own, after all threads have theirs */
+void kpi_thread_times_get(struct task_struct *thread, struct kpi_times *out);
+void kpi_thread_times_set(u64 user_ns, u64 system_ns); /* own */
+/* own: bytes of the set of processors that it is bound to, 0 if none; copied if they fit */
+u32 kpi_affinity_get(u8 *out, u32 len);
+bool kpi_affinity_fits(const u8 *set, u32 len);
+u64 kpi_instruction_sets(void);
+
+/* What is so of one thread is so of the process. */
 struct kpi_facts {
-	u32 threads, children, posix_timers, itimers;
-	u32 traced, tracing, vforking, stopped, exiting, kernel, seccomp, io_uring;
+	u32 threads, odd_threads, children, odd_timers, itimers, executing;
+	u32 barriers; /* MEMBARRIER_CMD_REGISTER_* */
+	u32 traced, tracing, vforking, vforked, stopped, exiting, kernel, seccomp, io_uring;
 	u32 compat; /* no 64-bit program, or one with an LDT or permissions for I/O ports */
 	u32 sysv_undo, other_namespaces, real_time, chrooted;
 	u32 files_shared, fs_shared, mm_shared; /* with another process */
@@ -68,11 +135,11 @@ struct kpi_facts {
 	u32 uid, euid, suid, fsuid, gid, egid, sgid, fsgid;
 	u32 groups_count, securebits, no_new_privs, dumpable, user_ns_other;
 	u64 cap_inheritable, cap_permitted, cap_effective, cap_bset, cap_ambient;
-	u64 locked_vm, map_count;
+	u64 map_count;
 	struct kpi_times times;
 	u64 rlim_cur[16], rlim_max[16];
 	u32 confined; /* a security module treats it otherwise than init */
-	u32 bound; /* to some processors or memory nodes */
+	u32 affinity, bound; /* to some processors; to some memory nodes */
 	u32 keyed; /* has a keyring of its own with something in it */
 	u32 controls; /* of the processor or of system calls, set by prctl and its like */
 	struct kpi_attributes attributes;
@@ -160,6 +227,8 @@ struct kpi_vma {
 /* All mappings; their number, or -E2BIG with more than count_max. */
 s64 kpi_vmas(struct mm_struct *mm, struct kpi_vma *out, u64 count_max);
 u64 kpi_vma_count(struct mm_struct *mm);
+/* Narrows a part of the address space to its first run of guard pages; empty if it has none. */
+int kpi_mm_guard(struct mm_struct *mm, u64 *start, u64 *end);
 
 /* Bits of kpi_vma.flags: the kernel's VM_*, which vma.c compares. */
 #define KPI_VMA_READ_BIT 0
@@ -177,6 +246,7 @@ u64 kpi_vma_count(struct mm_struct *mm);
 #define KPI_VMA_SEQ_READ_BIT 15
 #define KPI_VMA_RAND_READ_BIT 16
 #define KPI_VMA_DONTCOPY_BIT 17
+#define KPI_VMA_LOCKONFAULT_BIT 19
 #define KPI_VMA_NORESERVE_BIT 21
 #define KPI_VMA_HUGETLB_BIT 22
 #define KPI_VMA_WIPEONFORK_BIT 25
@@ -210,7 +280,7 @@ void kpi_mm_info_set(const struct kpi_mm_info *info); /* own */
 
 /* Has the task call kapi_parked(data) at its next edge to user mode; once per call that gives 0. */
 int kpi_park_request(struct task_struct *task, void *data);
-void kapi_parked(void *data);
+bool kapi_parked(void *data); /* whether the thread is to end, and it alone */
 u64 kpi_park_outstanding(void); /* requests whose call has not returned yet */
 void kpi_park_quiesce(void); /* no call is on any stack any more */
 
@@ -219,7 +289,7 @@ void kpi_park_quiesce(void); /* no call is on any stack any more */
 #define KPI_REGS 27
 void kpi_syscall_restart(void); /* own: an EINTR that only our wake-up made becomes a restart */
 int kpi_regs_get(u64 *regs); /* own */
-int kpi_regs_set(struct task_struct *task, const u64 *regs); /* a settled task */
+void kpi_regs_set(const u64 *regs); /* own: but for segments and their bases */
 u32 kpi_xstate_len(void);
 int kpi_xstate_get(u8 *out, u32 len); /* own */
 bool kpi_xstate_fits(const u8 *data, u32 len); /* own: it could be loaded in user mode */
@@ -256,19 +326,21 @@ struct kpi_thread_state {
 struct kpi_siginfo {
 	u8 bytes[48];
 	u32 signo, shared; /* shared: of the process, else of the thread */
+	u32 group; /* it was sent to the process group */
 };
-void kpi_actions_get(struct kpi_action *out64); /* own */
+int kpi_actions_get(struct task_struct *task, struct kpi_action *out64);
 void kpi_actions_set(const struct kpi_action *in64); /* own */
 void kpi_thread_state_get(struct kpi_thread_state *out); /* own */
 void kpi_thread_state_set(const struct kpi_thread_state *in); /* own; the mask last */
-s64 kpi_pending_get(struct kpi_siginfo *out, u32 count_max); /* own; -E2BIG, -EOPNOTSUPP */
-s64 kpi_pending_some(struct kpi_siginfo *out, u32 count_max); /* own; the first of them */
+void kpi_mask_set(u64 blocked); /* own */
+/* The oldest of the thread's or of its process', but for those of POSIX timers. */
+s64 kpi_pending_get(struct task_struct *task, bool shared, struct kpi_siginfo *out, u32 count_max);
 void kpi_pending_drop(const struct kpi_siginfo *in, u32 count); /* own: those that travelled */
 /* Whether the real or the saved user is this one. */
 bool kpi_task_is_of(struct task_struct *task, u32 uid);
 int kpi_signal_send(struct task_struct *task, const struct kpi_siginfo *in);
-/* own: the last such signal of the thread is the process's from now on. */
-void kpi_pending_share(u32 signo);
+/* To the others of a process' group, or of the one that it led, that this user may signal. */
+void kpi_signal_group(struct pid_namespace *ns, s32 pid, const struct kpi_siginfo *in, u32 uid);
 void kpi_kill(struct task_struct *task);
 
 /* --- standing in (surrogate.c) --- */
@@ -295,13 +367,14 @@ void kpi_stub_enter(const struct kpi_stub *stub, u32 fd); /* own: user mode goes
 int kpi_unmap_all_but(const struct kpi_stub *stub); /* own */
 void kpi_surrogate_signals(void); /* own: every signal is queued, none acts */
 void kpi_thread_state_clear(void); /* own: robust list, tid address, rseq */
+/* own: the end of a tree's old tasks is told to the one that stays, and to nobody else. */
+void kpi_ties_loosen(bool stays);
+u64 kpi_signals_of_first(void); /* own: pending ones that another thread, the first, would take */
 void kpi_fds_close_all(void); /* own */
 /* Next signal to forward: 1, 0 none, 2: a stop is to be taken natively, 3: dying. */
 int kpi_surrogate_signal(struct kpi_siginfo *out); /* own */
 void kpi_surrogate_mask(bool open); /* own: open: all deliverable; else all blocked */
 void kpi_stop_self(void); /* own: stops natively on return to user mode */
-/* own: the process has used so much at least, in all its bodies. */
-void kpi_times_raise(const struct kpi_times *times);
 /* own: with this wait status, and the times as struct kpi_exit has them. */
 void kpi_exit_self(s32 status, u64 utime_ns, u64 stime_ns);
 /* An fd of the stub's task to exec from: writes the argument page for fds. */
@@ -313,11 +386,10 @@ int kpi_ctl_open(void *data, u32 flags); /* own; the fd; data goes to kapi_ctl_r
 int kpi_fd_close(u32 fd); /* own */
 s64 kapi_ctl_ioctl(void *data, u32 cmd, u64 arg);
 void kapi_ctl_release(void *data);
-/* What the stub's ioctl returns; 0: it is to call again. */
-#define KPI_STUB_EXEC 1
+/* What the stub's ioctl returns if it is to make the system call in its second page. */
+#define KPI_STUB_CALL 1
 #define KPI_CTL_WAIT 0x4880 /* 'H' 0x80: the stub's loop */
-#define KPI_CTL_RESUME 0x4881 /* the restorer is ready for the final part */
-#define KPI_CTL_LOADED 0x4882 /* the restorer's end */
+#define KPI_CTL_DONE 0x4881 /* the restorer has ended a list */
 
 /* --- end of tasks (exit.c) --- */
 
@@ -326,7 +398,7 @@ struct kpi_exit {
 	u64 id;
 	u64 utime_ns, stime_ns; /* with those of the children that it has waited for */
 	s32 status;
-	u32 pad;
+	u32 with_group; /* its whole process group was killed */
 };
 int kpi_exit_init(struct kpi_waitq *wake);
 void kpi_exit_fini(void);
@@ -336,6 +408,9 @@ struct kpi_exit_watch *kpi_exit_watch_add(struct task_struct *task, u64 id);
 void kpi_exit_watch_del(struct kpi_exit_watch *w);
 bool kpi_exit_next(struct kpi_exit *out); /* takes one report */
 bool kpi_exit_any(void);
+/* Notes, or takes the notes, that these signals to a watched process are to its group. */
+void kpi_group_signals_add(struct task_struct *task, u64 signals);
+bool kpi_group_signals_take(struct task_struct *task, u64 signals);
 
 /* --- loaders (binfmt.c, restore.c) --- */
 
@@ -364,7 +439,7 @@ u32 kpi_bprm_envc(struct linux_binprm *bprm);
 void kpi_bprm_hide(struct linux_binprm *bprm);
 /* Point of no return: an empty address space. */
 int kpi_bprm_begin(struct linux_binprm *bprm, u32 personality);
-int kpi_bprm_start(struct linux_binprm *bprm, u64 ip, u64 arg1, u64 arg2, u64 arg3);
+int kpi_bprm_start(struct linux_binprm *bprm, u64 ip, u64 rbx, u64 r12);
 int kpi_exe_set(struct kpi_file *exe); /* own */
 void *kpi_binfmt_current(void);
 void kpi_binfmt_set(void *fmt);
@@ -373,13 +448,7 @@ int kpi_map(u64 start, u64 len, u64 prot, u64 flags, struct kpi_file *file, u64 
 /* own: sets VM_* hints of a mapping just made; -EINVAL if it is part of another one now */
 int kpi_vma_hint(u64 start, u64 end, u64 flags);
 int kpi_unmap(u64 start, u64 len);
-struct kpi_restorer {
-	u64 code, data, data_len; /* a page; where the vector state goes */
-};
-int kpi_restorer_map(struct kpi_restorer *out); /* own: into gaps */
-int kpi_restorer_unmap(const struct kpi_restorer *restorer); /* own */
-/* own: gives it the vector state to load; -EOPNOTSUPP if that can't be loaded here */
-int kpi_restorer_feed(const struct kpi_restorer *restorer, const u8 *data, u32 len);
+int kpi_restorer_map(u64 data_len, struct kpi_stub *out); /* own: a page of code, and room */
 int kpi_poke(u64 addr, const u8 *data, size_t len); /* own: also into read-only pages */
 struct kpi_file *kpi_file_open(const u8 *path_z, u32 flags, int *err); /* own */
 void kpi_cloexec_set(u32 fd); /* own */

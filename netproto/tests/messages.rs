@@ -40,6 +40,7 @@ fn signal() -> Signal {
         code: -6,
         sender_pid: 7,
         sender_uid: 1000,
+        member: 0,
         flags: SignalFlags::PROCESS,
         value: 9,
     }

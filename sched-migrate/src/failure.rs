@@ -154,7 +154,7 @@ pub enum Failure {
     #[error("it can't move now")]
     Ineligible,
     /// The processors differ in what the process' state needs.
-    #[error("the target's processor lacks a feature that it uses")]
+    #[error("the target has other instruction sets, or lacks a processor that it is bound to")]
     Processor,
     /// The target has no link to the process' origin.
     #[error("the target can't reach the node that it began on")]
@@ -163,7 +163,7 @@ pub enum Failure {
     #[error("its memory is still coming from where it was before")]
     Fetching,
     /// It did not come to a stop in time: it sleeps where nothing may interrupt it.
-    #[error("it could not be stopped in time: it waits for a device or is traced")]
+    #[error("it could not be stopped in time")]
     NotStopped,
     /// It came to rights that its task at the origin has not: only an exec there may give them.
     #[error("it has rights that its task at the origin has not")]
@@ -194,6 +194,7 @@ const fn meaning(errno: u16) -> &'static str {
         2 | 40 | 116 => " (a path that it uses leads elsewhere by now)",
         13 => " (a file that it has no right to open again)",
         17 => " (its PID is in use there)",
+        62 => " (the job's clock there is more than a second behind)",
         _ => "",
     }
 }

@@ -28,7 +28,7 @@ impl Timing {
         Self {
             fetch: Duration::from_ms(60_000),
             prepare: Duration::from_ms(10_000),
-            freeze: Duration::from_ms(2_000),
+            freeze: Duration::from_ms(1_000),
             commit: Duration::from_ms(2_000),
             restore: Duration::from_ms(8_000),
             prepared: Duration::from_ms(15_000),

@@ -377,3 +377,21 @@ fn a_third_node_changes_nothing() {
         assert_eq!(node.route(taken.process), Some(body));
     }
 }
+
+#[test]
+fn a_lost_path_is_a_refusal_only_if_the_process_still_has_it() {
+    let lost = Failure::Helper { step: sched_migrate::Step::Files, errno: 2 };
+    let after = |compared: fn(&mut Mover, Instant, AttemptId)| {
+        let mut node = mover();
+        let attempt = node.start(NOW, request(10, 1)).expect("a start");
+        node.handle_message(
+            NOW,
+            slot(1),
+            Message::Refused(Refused { attempt, reason: lost.number() }),
+        );
+        compared(&mut node, NOW, attempt);
+        effects(&mut node).pop()
+    };
+    assert!(matches!(after(Mover::incompatible), Some(Effect::Prepare { .. })));
+    assert!(matches!(after(Mover::frozen), Some(Effect::Report(it)) if it.result == Err(lost)));
+}

@@ -28,8 +28,7 @@ pub(super) fn compare(old: &Files, new: &Files) -> Result<Positions, Incompatibl
             ) if old_mount == mount && old_handle == handle => {
                 positions.push(Position { group, position: *position, flags: *flags });
             }
-            (FileKind::Remote { .. }, FileKind::Remote { .. }) if old == new => {}
-            (FileKind::Dev { .. }, FileKind::Dev { .. }) if old == new => {}
+            _ if old == new => {}
             _ => return Err(Incompatible::Files),
         }
     }

@@ -73,6 +73,18 @@ impl Writer {
         self.raw(bytes)
     }
 
+    /// Appends a list, with a function that appends one item.
+    pub fn list<T>(
+        &mut self,
+        list: &[T],
+        max: usize,
+        field: Field,
+        mut item: impl FnMut(&T, &mut Self) -> Result<(), EncodeError>,
+    ) -> Result<(), EncodeError> {
+        self.count(list.len(), max, field)?;
+        list.iter().try_for_each(|one| item(one, self))
+    }
+
     /// Overwrites what was written at `at`; a range that was not yet written is an error.
     pub(crate) fn patch(&mut self, at: usize, bytes: &[u8]) -> Result<(), EncodeError> {
         let bound = EncodeError::Bound(Field::Record);

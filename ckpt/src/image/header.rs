@@ -97,3 +97,9 @@ pub(crate) fn open(image: &[u8], part: Part) -> Result<(u32, Reader<'_>), Decode
     }
     Ok((records, reader))
 }
+
+/// The length that the first of several parts claims.
+pub(crate) fn length(image: &[u8]) -> Result<usize, DecodeError> {
+    let length = Reader::new(image.get(16..).unwrap_or_default()).u64()?;
+    usize::try_from(length).map_err(|_| DecodeError::Truncated)
+}

@@ -61,13 +61,23 @@ pub enum Kind {
     /// Signal state.
     Signals,
     /// Addresses that the kernel holds for a thread.
-    Thread,
+    Addresses,
     /// The call that is to be restarted.
     Restart,
     /// Positions of open files.
     Positions,
     /// Changes of the layout since the manifest.
     Change,
+    /// What is made ahead beside the address space.
+    Belongings,
+    /// All threads.
+    Threads,
+    /// POSIX and interval timers.
+    Timers,
+    /// Locked memory and guard regions.
+    Regions,
+    /// What is in pipes, and what changed in shared memory.
+    Contents,
 }
 
 impl Kind {
@@ -84,15 +94,20 @@ impl Kind {
             Self::Mm => 0x0020,
             Self::Vmas => 0x0021,
             Self::Pagemap => 0x0022,
+            Self::Belongings => 0x0023,
             Self::Exec => 0x0030,
             Self::Freeze => 0x0101,
             Self::Regs => 0x0110,
             Self::Xstate => 0x0111,
             Self::Signals => 0x0112,
-            Self::Thread => 0x0113,
+            Self::Addresses => 0x0113,
             Self::Restart => 0x0114,
+            Self::Threads => 0x0115,
+            Self::Timers => 0x0116,
             Self::Positions => 0x0120,
             Self::Change => 0x0121,
+            Self::Regions => 0x0122,
+            Self::Contents => 0x0123,
         }
     }
 }

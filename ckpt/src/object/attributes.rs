@@ -27,6 +27,8 @@ pub struct Attributes {
     /// `mm->flags` that are inherited over an exec or set by `prctl`, as kernels of one build have
     /// them.
     pub mm_flags: u64,
+    /// It has executed nothing since its fork: its parent may still choose its group.
+    pub is_fork: bool,
 }
 
 /// `SCHED_OTHER`, `SCHED_BATCH`, `SCHED_IDLE`.
@@ -37,7 +39,7 @@ const IO_PRIORITY_END: u32 = 4 << 13;
 
 impl Record for Attributes {
     const KIND: Kind = Kind::Attributes;
-    const VERSION: u16 = 1;
+    const VERSION: u16 = 2;
 
     fn check(&self) -> Result<(), Field> {
         let signals = u32::try_from(SIGNALS).unwrap_or(0);
@@ -59,7 +61,8 @@ impl Record for Attributes {
         out.u64(self.timer_slack_default_ns)?;
         out.u32(self.parent_death_signal)?;
         out.u8(u8::from(self.subreaper))?;
-        out.u64(self.mm_flags)
+        out.u64(self.mm_flags)?;
+        out.u8(u8::from(self.is_fork))
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -73,6 +76,7 @@ impl Record for Attributes {
             parent_death_signal: reader.u32()?,
             subreaper: flag(reader)?,
             mm_flags: reader.u64()?,
+            is_fork: flag(reader)?,
         })
     }
 }

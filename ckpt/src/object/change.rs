@@ -42,19 +42,26 @@ impl Record for Change {
     }
 
     fn encode(&self, out: &mut Writer) -> Result<(), EncodeError> {
-        out.count(self.unmap.len(), VMAS_MAX, Field::Change)?;
-        for span in &self.unmap {
-            out.u64(span.start)?;
-            out.u64(span.end)?;
-        }
+        encode_spans(&self.unmap, out)?;
         encode_vmas(&self.map, out)?;
         out.u64(self.brk)
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let unmap = reader.list(VMAS_MAX, 16, Field::Change, |reader| {
-            Ok(Span { start: reader.u64()?, end: reader.u64()? })
-        })?;
+        let unmap = decode_spans(reader)?;
         Ok(Self { unmap, map: decode_vmas(reader)?, brk: reader.u64()? })
     }
+}
+
+pub(super) fn encode_spans(spans: &[Span], out: &mut Writer) -> Result<(), EncodeError> {
+    out.list(spans, VMAS_MAX, Field::Change, |span, out| {
+        out.u64(span.start)?;
+        out.u64(span.end)
+    })
+}
+
+pub(super) fn decode_spans(reader: &mut Reader<'_>) -> Result<Vec<Span>, DecodeError> {
+    reader.list(VMAS_MAX, 16, Field::Change, |reader| {
+        Ok(Span { start: reader.u64()?, end: reader.u64()? })
+    })
 }

@@ -99,6 +99,42 @@ pub enum FileKind {
         /// `O_*`.
         flags: u32,
     },
+    /// It is one that an earlier member of the tree has.
+    Shared(Earlier),
+    /// By making a pipe: all of its ends are in the tree.
+    Pipe {
+        /// `O_*`.
+        flags: u32,
+        /// Bytes that it holds.
+        size: u32,
+    },
+    /// By opening such a pipe once more.
+    PipeEnd {
+        /// The description that it was made for.
+        of: Earlier,
+        /// `O_*`.
+        flags: u32,
+    },
+}
+
+/// A description that comes earlier in a tree's image.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Earlier {
+    /// Which member has it.
+    pub member: u16,
+    /// Its number there.
+    pub group: u32,
+}
+
+impl Earlier {
+    fn encode(self, out: &mut Writer) -> Result<(), EncodeError> {
+        out.u16(self.member)?;
+        out.u32(self.group)
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self { member: reader.u16()?, group: reader.u32()? })
+    }
 }
 
 /// A descriptor.
@@ -122,6 +158,11 @@ pub struct Files {
 }
 
 impl Files {
+    /// The first descriptor of a group.
+    pub fn number_of(&self, group: u32) -> Option<u32> {
+        self.fds.iter().find(|fd| fd.group == group).map(|fd| fd.fd)
+    }
+
     /// The description of a group.
     pub fn description(&self, group: u32) -> Option<&FileKind> {
         self.descriptions.get(usize::try_from(group).ok()?)
@@ -168,7 +209,7 @@ impl Record for Files {
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let descriptions = reader.list(FDS_MAX, 10, Field::FdGroup, decode_kind)?;
+        let descriptions = reader.list(FDS_MAX, 7, Field::FdGroup, decode_kind)?;
         let fds = reader.list(FDS_MAX, 9, Field::Fd, |reader| {
             Ok(Fd { fd: reader.u32()?, group: reader.u32()?, cloexec: flag(reader)? })
         })?;
@@ -200,6 +241,20 @@ fn encode_kind(kind: &FileKind, out: &mut Writer) -> Result<(), EncodeError> {
             handle.encode(out)?;
             out.u32(*flags)?;
             out.u64(*position)
+        }
+        FileKind::Shared(earlier) => {
+            out.u8(5)?;
+            earlier.encode(out)
+        }
+        FileKind::Pipe { flags, size } => {
+            out.u8(6)?;
+            out.u32(*flags)?;
+            out.u32(*size)
+        }
+        FileKind::PipeEnd { of, flags } => {
+            out.u8(7)?;
+            of.encode(out)?;
+            out.u32(*flags)
         }
         FileKind::Dev { path, flags } => {
             out.u8(3)?;
@@ -233,6 +288,9 @@ fn decode_kind(reader: &mut Reader<'_>) -> Result<FileKind, DecodeError> {
             position: position(reader)?,
         }),
         3 => Ok(FileKind::Dev { path: path(reader)?, flags: reader.u32()? }),
+        5 => Earlier::decode(reader).map(FileKind::Shared),
+        6 => Ok(FileKind::Pipe { flags: reader.u32()?, size: reader.u32()? }),
+        7 => Ok(FileKind::PipeEnd { of: Earlier::decode(reader)?, flags: reader.u32()? }),
         _ => Err(DecodeError::Unknown(Field::FileKind)),
     }
 }

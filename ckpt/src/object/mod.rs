@@ -1,7 +1,10 @@
 //! One module per kernel object that a process consists of.
 
+pub mod addresses;
 pub mod attributes;
+pub mod belongings;
 pub mod change;
+pub mod contents;
 pub mod creds;
 pub mod exec;
 pub mod file;
@@ -10,10 +13,12 @@ pub mod handle;
 pub mod mm;
 pub mod pagemap;
 pub mod position;
+pub mod regions;
 pub mod regs;
 pub mod restart;
 pub mod signal;
 pub mod subject;
 pub mod task;
 pub mod thread;
+pub mod timer;
 pub mod vma;

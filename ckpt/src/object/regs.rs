@@ -32,7 +32,7 @@ impl Record for Regs {
 
     /// What a peer may put in: 64-bit user code, with addresses of the user's half.
     ///
-    /// The kernel's regset checks the rest (it masks `eflags` itself).
+    /// Of `eflags` the module takes what a program may set.
     fn check(&self) -> Result<(), Field> {
         const USER_CS: u64 = 0x33;
         const USER_SS: u64 = 0x2b;
@@ -62,7 +62,8 @@ impl Record for Regs {
     }
 }
 
-/// The `NT_X86_XSTATE` regset: the legacy area, the header and what follows.
+/// The `NT_X86_XSTATE` regset: the legacy area, the header and what follows; zeros at its end may
+/// be left out.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Xstate(pub Bytes);
 

@@ -1,8 +1,7 @@
-//! Signal state: dispositions, masks, the alternate stack and what is pending.
+//! Signal state: dispositions and what is pending.
 
 use alloc::vec::Vec;
 
-use super::creds::flag;
 use crate::error::{DecodeError, EncodeError, Field};
 use crate::image::{Kind, Reader, Record, Writer};
 use crate::limits::{PENDING_MAX, SIGINFO_LEN, SIGNALS};
@@ -34,8 +33,6 @@ pub struct AltStack {
 /// A signal that was sent and not yet taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pending {
-    /// Whether it was sent to the process, not to the thread.
-    pub shared: bool,
     /// Its `siginfo_t`, which begins with the signal's number.
     pub info: [u8; SIGINFO_LEN],
 }
@@ -47,72 +44,61 @@ impl Pending {
     }
 }
 
-/// Signal state.
+/// Signal state of a process as a whole.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Signals {
-    /// Blocked signals; bit 0 is signal 1.
-    pub blocked: u64,
-    /// The mask to go back to, if a call such as `sigsuspend` was interrupted.
-    pub saved: Option<u64>,
     /// Dispositions of signals 1 to 64.
     pub actions: Vec<Action>,
-    /// The alternate stack.
-    pub alt_stack: AltStack,
     /// Pending signals, oldest first.
     pub pending: Vec<Pending>,
 }
 
 impl Record for Signals {
     const KIND: Kind = Kind::Signals;
-    const VERSION: u16 = 1;
+    const VERSION: u16 = 2;
+
+    fn check(&self) -> Result<(), Field> {
+        if self.actions.len() == SIGNALS {
+            Ok(())
+        } else {
+            Err(Field::Signal)
+        }
+    }
 
     fn encode(&self, out: &mut Writer) -> Result<(), EncodeError> {
-        out.u64(self.blocked)?;
-        out.u8(u8::from(self.saved.is_some()))?;
-        out.u64(self.saved.unwrap_or_default())?;
-        if self.actions.len() != SIGNALS {
-            return Err(EncodeError::Bound(Field::Signal));
-        }
-        for action in &self.actions {
-            for word in [action.handler, action.flags, action.restorer, action.mask] {
-                out.u64(word)?;
-            }
-        }
-        out.u64(self.alt_stack.address)?;
-        out.u64(self.alt_stack.len)?;
-        out.u32(self.alt_stack.flags)?;
-        out.count(self.pending.len(), PENDING_MAX, Field::Pending)?;
-        for pending in &self.pending {
-            check_signo(pending.signo()).map_err(EncodeError::Bound)?;
-            out.u8(u8::from(pending.shared))?;
-            out.raw(&pending.info)?;
-        }
-        Ok(())
+        out.list(&self.actions, SIGNALS, Field::Signal, |action, out| {
+            let words = [action.handler, action.flags, action.restorer, action.mask];
+            words.into_iter().try_for_each(|word| out.u64(word))
+        })?;
+        encode_pending(&self.pending, out)
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let blocked = reader.u64()?;
-        let has_saved = flag(reader)?;
-        let saved = Some(reader.u64()?).filter(|_| has_saved);
-        let mut actions = Vec::new();
-        actions.try_reserve_exact(SIGNALS)?;
-        for _ in 0..SIGNALS {
-            actions.push(Action {
+        let actions = reader.list(SIGNALS, 32, Field::Signal, |reader| {
+            Ok(Action {
                 handler: reader.u64()?,
                 flags: reader.u64()?,
                 restorer: reader.u64()?,
                 mask: reader.u64()?,
-            });
-        }
-        let alt_stack =
-            AltStack { address: reader.u64()?, len: reader.u64()?, flags: reader.u32()? };
-        let pending = reader.list(PENDING_MAX, SIGINFO_LEN + 1, Field::Pending, |reader| {
-            let pending = Pending { shared: flag(reader)?, info: reader.array()? };
-            check_signo(pending.signo()).map_err(DecodeError::Bound)?;
-            Ok(pending)
+            })
         })?;
-        Ok(Self { blocked, saved, actions, alt_stack, pending })
+        Ok(Self { actions, pending: decode_pending(reader)? })
     }
+}
+
+pub(super) fn encode_pending(all: &[Pending], out: &mut Writer) -> Result<(), EncodeError> {
+    out.list(all, PENDING_MAX, Field::Pending, |pending, out| {
+        check_signo(pending.signo()).map_err(EncodeError::Bound)?;
+        out.raw(&pending.info)
+    })
+}
+
+pub(super) fn decode_pending(reader: &mut Reader<'_>) -> Result<Vec<Pending>, DecodeError> {
+    reader.list(PENDING_MAX, SIGINFO_LEN, Field::Pending, |reader| {
+        let pending = Pending { info: reader.array()? };
+        check_signo(pending.signo()).map_err(DecodeError::Bound)?;
+        Ok(pending)
+    })
 }
 
 fn check_signo(signo: i32) -> Result<(), Field> {

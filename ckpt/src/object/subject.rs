@@ -22,7 +22,7 @@ pub struct Subject {
     pub kind: ImageKind,
     /// The process.
     pub process: GlobalPid,
-    /// Its parent's PID, 0 if that is not in the job.
+    /// Its parent's PID, 0 for the head of a tree.
     pub parent_pid: Pid,
     /// Its process group.
     pub group_pid: Pid,
@@ -38,7 +38,7 @@ pub struct Subject {
     pub space: SpaceId,
     /// A digest of the source's kernel build: equal digests mean equal code.
     pub kernel_build: u64,
-    /// The processor features (`xfeatures`) that its state may use.
+    /// The instruction sets of its node's processor, a bit for each.
     pub xfeatures: u64,
     /// Whose task its surrogate is: that user's signals come through it, whoever the process is.
     pub surrogate_user: u32,

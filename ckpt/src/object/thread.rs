@@ -1,56 +1,146 @@
-//! Addresses that the kernel holds for a thread.
+//! Threads, as they were stopped.
 
+use alloc::vec::Vec;
+
+use super::addresses::Addresses;
+use super::attributes::Attributes;
+use super::creds::flag;
+use super::regs::{Regs, Xstate};
+use super::restart::Restart;
+use super::signal::{decode_pending, encode_pending, AltStack, Pending};
+use crate::bytes::Bytes;
 use crate::error::{DecodeError, EncodeError, Field};
+use crate::id::Pid;
 use crate::image::{Kind, Reader, Record, Writer};
-use crate::limits::ADDRESS_MAX;
+use crate::limits::{AFFINITY_LEN_MAX, THREADS_MAX};
 
-/// Addresses that the kernel holds for a thread, 0 where it has none.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+/// A thread.
+#[derive(Debug, PartialEq, Eq)]
 pub struct Thread {
-    /// `rseq(2)`: the address.
-    pub rseq_address: u64,
-    /// `rseq(2)`: the length.
-    pub rseq_len: u32,
-    /// `rseq(2)`: the signature.
-    pub rseq_signature: u32,
-    /// `set_robust_list(2)`: the head.
-    pub robust_list: u64,
-    /// `set_tid_address(2)`.
-    pub clear_child_tid: u64,
-    /// What the kernel last wrote into the `rseq` area, and will want to find there: the processor,
-    /// the memory's concurrency id and the memory node.
-    pub rseq_ids: [u32; 3],
+    /// Its number; the first thread's is its process'.
+    pub id: Pid,
+    /// Its name, filled up with zeros.
+    pub name: [u8; 16],
+    /// Its nice value.
+    pub nice: i32,
+    /// `personality(2)`.
+    pub personality: u32,
+    /// What else it has set for itself.
+    pub attributes: Attributes,
+    /// The processors that it is bound to; empty if it may use all.
+    pub affinity: Bytes,
+    /// Its own time in user mode.
+    pub user_ns: u64,
+    /// Its own time in the kernel.
+    pub system_ns: u64,
+    /// Registers.
+    pub regs: Regs,
+    /// Extended processor state.
+    pub xstate: Xstate,
+    /// Addresses that the kernel holds for it.
+    pub addresses: Addresses,
+    /// The call that is to be restarted; deadlines are by the job's clocks.
+    pub restart: Restart,
+    /// Blocked signals; bit 0 is signal 1.
+    pub blocked: u64,
+    /// The mask to go back to, if a call such as `sigsuspend` was interrupted.
+    pub saved: Option<u64>,
+    /// The alternate stack.
+    pub alt_stack: AltStack,
+    /// Signals that were sent to it alone, oldest first.
+    pub pending: Vec<Pending>,
 }
 
-impl Record for Thread {
-    const KIND: Kind = Kind::Thread;
-    const VERSION: u16 = 1;
-
+impl Thread {
     fn check(&self) -> Result<(), Field> {
-        let mut addresses = [self.rseq_address, self.robust_list, self.clear_child_tid].into_iter();
-        match addresses.all(|address| address < ADDRESS_MAX) {
-            true => Ok(()),
-            false => Err(Field::Address),
+        if !(-20..=19).contains(&self.nice) {
+            return Err(Field::Nice);
         }
+        self.attributes.check()?;
+        self.regs.check()?;
+        self.xstate.check()?;
+        self.addresses.check()?;
+        self.restart.check()
     }
 
     fn encode(&self, out: &mut Writer) -> Result<(), EncodeError> {
-        out.u64(self.rseq_address)?;
-        out.u32(self.rseq_len)?;
-        out.u32(self.rseq_signature)?;
-        out.u64(self.robust_list)?;
-        out.u64(self.clear_child_tid)?;
-        self.rseq_ids.iter().try_for_each(|id| out.u32(*id))
+        out.u32(self.id.0)?;
+        out.raw(&self.name)?;
+        out.i32(self.nice)?;
+        out.u32(self.personality)?;
+        self.attributes.encode(out)?;
+        out.string(&self.affinity, AFFINITY_LEN_MAX, Field::Thread)?;
+        out.u64(self.user_ns)?;
+        out.u64(self.system_ns)?;
+        self.regs.encode(out)?;
+        self.xstate.encode(out)?;
+        self.addresses.encode(out)?;
+        self.restart.encode(out)?;
+        out.u64(self.blocked)?;
+        out.u8(u8::from(self.saved.is_some()))?;
+        self.saved.iter().try_for_each(|mask| out.u64(*mask))?;
+        out.u64(self.alt_stack.address)?;
+        out.u64(self.alt_stack.len)?;
+        out.u32(self.alt_stack.flags)?;
+        encode_pending(&self.pending, out)
     }
 
+    #[inline(never)]
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Ok(Self {
-            rseq_address: reader.u64()?,
-            rseq_len: reader.u32()?,
-            rseq_signature: reader.u32()?,
-            robust_list: reader.u64()?,
-            clear_child_tid: reader.u64()?,
-            rseq_ids: [reader.u32()?, reader.u32()?, reader.u32()?],
+            id: Pid(reader.u32()?),
+            name: reader.array()?,
+            nice: reader.i32()?,
+            personality: reader.u32()?,
+            attributes: Attributes::decode(reader)?,
+            affinity: reader.string(AFFINITY_LEN_MAX, Field::Thread)?,
+            user_ns: reader.u64()?,
+            system_ns: reader.u64()?,
+            regs: Regs::decode(reader)?,
+            xstate: Xstate::decode(reader)?,
+            addresses: Addresses::decode(reader)?,
+            restart: Restart::decode(reader)?,
+            blocked: reader.u64()?,
+            saved: flag(reader)?.then(|| reader.u64()).transpose()?,
+            alt_stack: AltStack {
+                address: reader.u64()?,
+                len: reader.u64()?,
+                flags: reader.u32()?,
+            },
+            pending: decode_pending(reader)?,
         })
+    }
+}
+
+/// All threads of a process, in ascending order of their numbers.
+#[derive(Debug, PartialEq, Eq, Default)]
+pub struct Threads(pub Vec<Thread>);
+
+impl Threads {
+    /// One of them, and its place in the list.
+    pub fn find(&self, id: Pid) -> Option<(usize, &Thread)> {
+        let index = self.0.binary_search_by_key(&id, |thread| thread.id).ok()?;
+        Some((index, self.0.get(index)?))
+    }
+}
+
+impl Record for Threads {
+    const KIND: Kind = Kind::Threads;
+    const VERSION: u16 = 1;
+
+    fn check(&self) -> Result<(), Field> {
+        if !self.0.is_sorted_by(|one, next| one.id < next.id) {
+            return Err(Field::Thread);
+        }
+        self.0.iter().try_for_each(Thread::check)
+    }
+
+    fn encode(&self, out: &mut Writer) -> Result<(), EncodeError> {
+        out.list(&self.0, THREADS_MAX, Field::Thread, Thread::encode)
+    }
+
+    #[inline(never)]
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        reader.list(THREADS_MAX, Xstate::LEN_MIN, Field::Thread, Thread::decode).map(Self)
     }
 }

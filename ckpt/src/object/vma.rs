@@ -79,6 +79,13 @@ pub enum VmaKind {
     FileShared(MappedFile),
     /// vDSO, vvar and their like, which the target has of its own.
     Special,
+    /// Shared memory that only the tree has.
+    Segment {
+        /// Its number in the head's manifest.
+        segment: u32,
+        /// Where in it the mapping starts, in pages.
+        page_offset: u64,
+    },
 }
 
 /// A mapping.
@@ -97,17 +104,14 @@ pub struct Vma {
 impl Vma {
     /// Whether its pages are anonymous from the beginning: an absent page of it reads as zeros.
     pub fn is_anon(&self) -> bool {
-        match self.kind {
-            VmaKind::Anon | VmaKind::Stack => true,
-            VmaKind::FilePrivate(_) | VmaKind::FileShared(_) | VmaKind::Special => false,
-        }
+        matches!(self.kind, VmaKind::Anon | VmaKind::Stack)
     }
 
     /// Whether a pagemap can have pages of it.
     pub fn has_pagemap(&self) -> bool {
         match self.kind {
             VmaKind::Anon | VmaKind::Stack | VmaKind::FilePrivate(_) => true,
-            VmaKind::FileShared(_) | VmaKind::Special => false,
+            VmaKind::FileShared(_) | VmaKind::Special | VmaKind::Segment { .. } => false,
         }
     }
 
@@ -125,6 +129,10 @@ impl Vma {
             VmaKind::FilePrivate(file) => VmaKind::FilePrivate(moved(file)?),
             VmaKind::FileShared(file) => VmaKind::FileShared(moved(file)?),
             VmaKind::Special => VmaKind::Special,
+            VmaKind::Segment { segment, page_offset } => VmaKind::Segment {
+                segment: *segment,
+                page_offset: page_offset.saturating_add(shift),
+            },
         };
         Ok(Self { start, end, flags: self.flags, kind })
     }
@@ -171,8 +179,10 @@ pub(super) fn check_vmas(vmas: &[Vma]) -> Result<(), Field> {
     for vma in vmas {
         let pages = (vma.end - vma.start) / PAGE_LEN;
         match &vma.kind {
-            VmaKind::FilePrivate(file) | VmaKind::FileShared(file) => {
-                let end = file.page_offset.checked_add(pages).ok_or(Field::Vma)?;
+            VmaKind::FilePrivate(MappedFile { page_offset, .. })
+            | VmaKind::FileShared(MappedFile { page_offset, .. })
+            | VmaKind::Segment { page_offset, .. } => {
+                let end = page_offset.checked_add(pages).ok_or(Field::Vma)?;
                 if end > u64::MAX / PAGE_LEN {
                     return Err(Field::Vma);
                 }
@@ -200,8 +210,13 @@ pub(crate) fn encode_vmas(vmas: &[Vma], out: &mut Writer) -> Result<(), EncodeEr
             VmaKind::Stack => (3, None),
             VmaKind::Special => (4, None),
             VmaKind::FileShared(file) => (5, Some(file)),
+            VmaKind::Segment { .. } => (6, None),
         };
         out.u8(number)?;
+        if let VmaKind::Segment { segment, page_offset } = vma.kind {
+            out.u32(segment)?;
+            out.u64(page_offset)?;
+        }
         if let Some(file) = file {
             encode_path(&file.path, out)?;
             out.u64(file.page_offset)?;
@@ -225,6 +240,7 @@ pub(crate) fn decode_vmas(reader: &mut Reader<'_>) -> Result<Vec<Vma>, DecodeErr
                 3 => VmaKind::Stack,
                 4 => VmaKind::Special,
                 5 => VmaKind::FileShared(mapped_file(reader)?),
+                6 => VmaKind::Segment { segment: reader.u32()?, page_offset: reader.u64()? },
                 _ => return Err(DecodeError::Unknown(Field::VmaKind)),
             },
         })

@@ -5,22 +5,27 @@
 use ckpt::freeze::{Clocks, Final, Freeze};
 use ckpt::id::{AttemptId, Epoch, FileId, GlobalPid, Pid, Slot, SpaceId};
 use ckpt::manifest::{Body, Manifest, Memory};
+use ckpt::object::addresses::Addresses;
 use ckpt::object::attributes::Attributes;
+use ckpt::object::belongings::{Belongings, Zombie};
 use ckpt::object::change::{Change, Span};
+use ckpt::object::contents::{Content, Contents};
 use ckpt::object::creds::{Caps, Creds, Ids};
 use ckpt::object::exec::Exec;
-use ckpt::object::file::{Fd, FileKind, Files, Subkind};
+use ckpt::object::file::{Earlier, Fd, FileKind, Files, Subkind};
 use ckpt::object::fs::{Exe, Fs, Inode};
 use ckpt::object::handle::Handle;
 use ckpt::object::mm::Mm;
 use ckpt::object::pagemap::Pagemap;
 use ckpt::object::position::{Position, Positions};
+use ckpt::object::regions::Regions;
 use ckpt::object::regs::{Regs, Xstate};
 use ckpt::object::restart::{Deadline, Restart};
 use ckpt::object::signal::{Action, AltStack, Pending, Signals};
 use ckpt::object::subject::{ImageKind, Subject};
 use ckpt::object::task::{Rlimit, Task, Times};
-use ckpt::object::thread::Thread;
+use ckpt::object::thread::{Thread, Threads};
+use ckpt::object::timer::{Setting, Timer, Timers};
 use ckpt::object::vma::{MappedFile, Vma, VmaFlags, VmaKind, Vmas};
 use ckpt::Bytes;
 use holon_simkit::Rng;
@@ -104,6 +109,7 @@ fn attributes(rng: &mut Rng) -> Attributes {
         timer_slack_default_ns: rng.draw(),
         parent_death_signal: rng.below_u32(65),
         subreaper: rng.coin(),
+        is_fork: rng.coin(),
         mm_flags: rng.draw(),
     }
 }
@@ -172,7 +178,7 @@ pub fn files(rng: &mut Rng) -> Files {
         let groups = u32::try_from(files.descriptions.len()).expect("few");
         let group = rng.below_u32(groups + 1);
         if group == groups {
-            files.descriptions.push(file_kind(rng));
+            files.descriptions.push(if rng.one_in(4) { kind_within(rng) } else { file_kind(rng) });
         }
         files.fds.push(Fd { fd: number, group, cloexec: rng.coin() });
     }
@@ -277,6 +283,35 @@ fn push_huge(rng: &mut Rng, pagemap: &mut Pagemap) {
     }
 }
 
+fn kind_within(rng: &mut Rng) -> FileKind {
+    let (of, flags) = (Earlier { member: rng.byte().into(), group: rng.u32() }, rng.u32());
+    match rng.below(3) {
+        0 => FileKind::Shared(of),
+        1 => FileKind::Pipe { flags, size: rng.u32() },
+        _ => FileKind::PipeEnd { of, flags },
+    }
+}
+
+fn some<T>(rng: &mut Rng, one: fn(&mut Rng) -> T) -> Vec<T> {
+    (0..rng.below(3)).map(|_| one(rng)).collect()
+}
+
+fn belongings(rng: &mut Rng) -> Belongings {
+    Belongings {
+        threads: (0..rng.below_u32(4)).map(Pid).collect(),
+        barriers: rng.u32(),
+        zombies: some(rng, |rng| Zombie {
+            pid: Pid(rng.u32()),
+            name: [rng.byte(); 16],
+            leads_group: rng.coin(),
+            status: rng.byte().into(),
+            user_ns: rng.draw(),
+            system_ns: rng.draw(),
+        }),
+        segments: some(rng, |rng| word(rng, 40)),
+    }
+}
+
 pub fn live(rng: &mut Rng) -> Manifest {
     let vmas = vmas(rng);
     let pagemap = pagemap_in(rng, &vmas);
@@ -292,6 +327,7 @@ pub fn live(rng: &mut Rng) -> Manifest {
             mm: mm(rng),
             vmas,
             pagemap,
+            belongings: belongings(rng),
         }),
     }
 }
@@ -350,21 +386,55 @@ fn signals(rng: &mut Rng) -> Signals {
             mask: rng.draw(),
         };
     }
-    let pending = (0..rng.below(4)).map(|_| {
-        let mut info = [0; 128];
-        info.fill_with(|| rng.byte());
-        let number = rng.pick(&[1, 2, 10, 15, 17, 34, 64]);
-        info[..4].copy_from_slice(&i32::to_le_bytes(number));
-        Pending { shared: rng.coin(), info }
-    });
-    let pending = pending.collect();
-    Signals {
+    Signals { actions, pending: some(rng, pending) }
+}
+
+fn pending(rng: &mut Rng) -> Pending {
+    let mut info = [0; 48].map(|_| rng.byte());
+    info[..4].copy_from_slice(&i32::to_le_bytes(rng.pick(&[1, 2, 10, 15, 17, 34, 64])));
+    Pending { info }
+}
+
+pub fn thread(rng: &mut Rng, id: u32) -> Thread {
+    Thread {
+        id: Pid(id),
+        name: [rng.byte(); 16],
+        nice: rng.pick(&[-20, 0, 19]),
+        personality: rng.u32(),
+        attributes: attributes(rng),
+        affinity: word(rng, 9),
+        user_ns: rng.draw(),
+        system_ns: rng.draw(),
+        regs: regs(rng),
+        xstate: xstate(rng),
+        addresses: Addresses {
+            rseq_address: address(rng),
+            rseq_len: rng.u32(),
+            rseq_signature: rng.u32(),
+            robust_list: address(rng),
+            clear_child_tid: address(rng),
+            rseq_ids: [rng.u32(), rng.u32(), rng.u32()],
+        },
+        restart: restart(rng),
         blocked: rng.draw(),
         saved: Some(rng.draw()).filter(|_| rng.coin()),
-        actions,
         alt_stack: AltStack { address: rng.draw(), len: rng.draw(), flags: rng.u32() },
-        pending,
+        pending: some(rng, pending),
     }
+}
+
+fn setting(rng: &mut Rng) -> Setting {
+    Setting { value_ns: rng.draw(), interval_ns: rng.draw() }
+}
+
+fn timer(rng: &mut Rng) -> Timer {
+    let [id, notify, signo, thread, overruns] = [(); 5].map(|()| rng.u32());
+    let (clock, value, is_relative) = (rng.pick(&[-6, 0, 1]), rng.draw(), rng.coin());
+    Timer { id, clock, notify, signo, value, thread, overruns, is_relative, setting: setting(rng) }
+}
+
+fn content(rng: &mut Rng) -> Content {
+    Content { of: rng.u32(), offset: rng.u32(), bytes: word(rng, 40) }
 }
 
 pub fn xstate(rng: &mut Rng) -> Xstate {
@@ -418,18 +488,15 @@ pub fn last(rng: &mut Rng) -> Final {
             times: times(rng),
         },
         pagemap,
-        regs: regs(rng),
-        xstate: xstate(rng),
         signals: signals(rng),
-        thread: Thread {
-            rseq_address: address(rng),
-            rseq_len: rng.u32(),
-            rseq_signature: rng.u32(),
-            robust_list: address(rng),
-            clear_child_tid: address(rng),
-            rseq_ids: [rng.u32(), rng.u32(), rng.u32()],
+        threads: Threads((0..=rng.below_u32(2)).map(|id| thread(rng, id)).collect()),
+        timers: Timers { interval: [(); 3].map(|()| setting(rng)), posix: some(rng, timer) },
+        regions: Regions {
+            locked: unmap.clone(),
+            guards: unmap.iter().skip(1).copied().collect(),
+            lock_future: rng.pick(&[0, 2, 6]),
         },
-        restart: restart(rng),
+        contents: Contents { pipes: some(rng, content), segments: some(rng, content) },
         positions: Positions(positions),
         change: Change { unmap, map, brk: address(rng) },
     }

@@ -172,3 +172,19 @@ impl Drop for NoReclaim {
         unsafe { raw::kpi_noreclaim_exit(self.cookie) }
     }
 }
+
+/// A list of so many default values, or `ENOMEM`.
+pub fn default_vec<T: Default>(len: usize) -> Result<Vec<T>> {
+    collected((0..len).map(|_| Ok(T::default())))
+}
+
+/// A list of all, or the first error, or `ENOMEM`.
+pub fn collected<T>(items: impl IntoIterator<Item = Result<T>>) -> Result<Vec<T>> {
+    let (items, mut list) = (items.into_iter(), Vec::new());
+    list.try_reserve_exact(items.size_hint().0)?;
+    for item in items {
+        list.try_reserve(1)?;
+        list.push(item?);
+    }
+    Ok(list)
+}

@@ -180,10 +180,10 @@ impl Bprm<'_> {
         Errno::check(unsafe { raw::kpi_bprm_begin(self.0.as_ptr(), personality) }).map(drop)
     }
 
-    /// User mode goes on at `ip`, with these values in rbx, r12 and r14.
-    pub fn start(&self, ip: u64, rbx: u64, r12: u64, r14: u64) -> Result {
+    /// User mode goes on at `ip`, with these values in rbx and r12.
+    pub fn start(&self, ip: u64, rbx: u64, r12: u64) -> Result {
         // SAFETY: a live exec after `begin`.
-        Errno::check(unsafe { raw::kpi_bprm_start(self.0.as_ptr(), ip, rbx, r12, r14) }).map(drop)
+        Errno::check(unsafe { raw::kpi_bprm_start(self.0.as_ptr(), ip, rbx, r12) }).map(drop)
     }
 }
 

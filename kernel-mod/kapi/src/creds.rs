@@ -60,6 +60,12 @@ impl Own {
         unsafe { raw::kpi_dumpable_set(dumpable) }
     }
 
+    /// Gives or takes the right to choose PIDs. Whether that is a change.
+    pub fn may_choose_pids(&self, may: bool) -> Result<bool> {
+        // SAFETY: own context.
+        Errno::check(unsafe { raw::kpi_may_choose_pids(may) }).map(|changed| changed != 0)
+    }
+
     /// Sets what a program may set about itself.
     pub fn set_attributes(&self, attributes: &Attributes) {
         // SAFETY: own context; a whole structure.

@@ -12,10 +12,7 @@ use crate::{
     raw,
 };
 
-pub use crate::raw::{
-    KPI_CTL_LOADED as LOADED, KPI_CTL_RESUME as RESUME, KPI_CTL_WAIT as WAIT,
-    KPI_STUB_EXEC as STUB_EXEC,
-};
+pub use crate::raw::{KPI_CTL_DONE as DONE, KPI_CTL_WAIT as WAIT, KPI_STUB_CALL as STUB_CALL};
 
 /// What the file does. Its calls come from the task that it was made for, or from one that
 /// inherited or was sent the descriptor: check.

@@ -53,6 +53,7 @@ numbers! {
     ENAMETOOLONG = 36, "A name is too long.";
     ENOLCK = 37, "No more locks.";
     ENOSYS = 38, "Not offered.";
+    ETIME = 62, "The clock is not right.";
     EPROTO = 71, "A peer broke the protocol.";
     EOVERFLOW = 75, "Does not fit.";
     EMSGSIZE = 90, "A message is too long.";

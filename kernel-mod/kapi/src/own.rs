@@ -19,11 +19,9 @@ pub use crate::raw::kpi_action as Action;
 pub use crate::raw::kpi_limits as Limits;
 /// The call that is to be restarted.
 pub use crate::raw::kpi_restart as Restart;
-/// The pages of a restorer.
-pub use crate::raw::kpi_restorer as Restorer;
 /// A pending signal, or one to be sent.
 pub use crate::raw::kpi_siginfo as SigInfo;
-/// The pages of a surrogate's stub.
+/// The pages of a surrogate's stub, or of a restorer.
 pub use crate::raw::kpi_stub as Stub;
 /// Addresses and masks that the kernel holds for a thread.
 pub use crate::raw::kpi_thread_state as ThreadState;
@@ -83,8 +81,7 @@ impl Own {
 
     /// Extended processor state.
     pub fn xstate(&self) -> Result<Vec<u8>> {
-        // SAFETY: own context.
-        let len = unsafe { raw::kpi_xstate_len() };
+        let len = self.xstate_len();
         let mut data = zeroed_vec(len as usize)?;
         // SAFETY: own context; `len` bytes.
         Errno::check(unsafe { raw::kpi_xstate_get(data.as_mut_ptr(), len) })?;
@@ -103,17 +100,6 @@ impl Own {
     pub fn set_restart(&self, restart: &Restart) -> Result {
         // SAFETY: own context; a whole structure.
         Errno::check(unsafe { raw::kpi_restart_set(restart) }).map(drop)
-    }
-
-    /// Shows the dispositions of signals 1 to 64, in order.
-    pub fn each_action(&self, each: impl FnMut(&Action)) -> Result {
-        let mut actions = Vec::new();
-        actions.try_reserve_exact(SIGNALS)?;
-        actions.resize(SIGNALS, Action::default());
-        // SAFETY: own context; 64 entries.
-        unsafe { raw::kpi_actions_get(actions.as_mut_ptr()) };
-        actions.iter().for_each(each);
-        Ok(())
     }
 
     /// Sets the dispositions of signals 1 to 64; `EINVAL` for another number of them.
@@ -149,49 +135,45 @@ impl Own {
         unsafe { raw::kpi_thread_state_clear() }
     }
 
-    /// Pending signals, oldest first within each queue.
-    pub fn pending(&self, count_max: u32) -> Result<Vec<SigInfo>> {
-        let mut list: Vec<SigInfo> = Vec::new();
-        list.try_reserve_exact(count_max as usize)?;
-        list.resize(count_max as usize, SigInfo::default());
-        // SAFETY: own context; room for that many.
-        let n = unsafe { raw::kpi_pending_get(list.as_mut_ptr(), count_max) };
-        list.truncate(Errno::check_len(n)?);
-        Ok(list)
-    }
-
-    /// The first of the pending signals, so many at most.
-    pub fn some_pending(&self, count_max: u32) -> Result<Vec<SigInfo>> {
-        let mut list: Vec<SigInfo> = Vec::new();
-        list.try_reserve_exact(count_max as usize)?;
-        list.resize(count_max as usize, SigInfo::default());
-        // SAFETY: own context; room for that many.
-        let n = unsafe { raw::kpi_pending_some(list.as_mut_ptr(), count_max) };
-        list.truncate(Errno::check_len(n)?);
-        Ok(list)
-    }
-
     /// Takes one instance of each out of the queues.
     pub fn drop_pending(&self, list: &[SigInfo]) {
         // SAFETY: own context; that many entries.
         unsafe { raw::kpi_pending_drop(list.as_ptr(), list.len() as u32) }
     }
 
-    /// Sends signals to the task itself, as they were when they were pending elsewhere.
-    pub fn send_self(&self, list: &[SigInfo]) {
-        let Ok(task) = crate::task::Task::current() else {
-            return;
-        };
-        let (shared, own) = (|s: &&SigInfo| s.shared != 0, |s: &&SigInfo| s.shared == 0);
-        // A signal that is not valid here was refused by the image's decoder.
-        for signal in list.iter().filter(shared) {
-            let _ = task.signal(signal);
-            // SAFETY: own context.
-            unsafe { raw::kpi_pending_share(signal.signo) };
-        }
-        for signal in list.iter().filter(own) {
-            let _ = task.signal(signal);
-        }
+    /// Blocks these signals and no others.
+    pub fn set_mask(&self, blocked: u64) {
+        // SAFETY: own context.
+        unsafe { raw::kpi_mask_set(blocked) }
+    }
+
+    /// The end of a tree's old tasks is told to the one that `stays`, and to nobody else.
+    pub fn loosen_ties(&self, stays: bool) {
+        // SAFETY: own context.
+        unsafe { raw::kpi_ties_loosen(stays) }
+    }
+
+    /// Pending signals that the first thread would take, unless that is the caller.
+    pub fn signals_of_first(&self) -> u64 {
+        // SAFETY: own context.
+        unsafe { raw::kpi_signals_of_first() }
+    }
+
+    /// User mode goes on with these registers, but for segments and their bases.
+    pub fn set_regs(&self, regs: &[u64; REGS]) {
+        // SAFETY: own context; REGS words.
+        unsafe { raw::kpi_regs_set(regs.as_ptr()) }
+    }
+
+    /// The processors that the thread is bound to; empty if it is not.
+    pub fn affinity(&self) -> Result<Vec<u8>> {
+        // SAFETY: own context; so many bytes.
+        let get =
+            |set: &mut [u8]| unsafe { raw::kpi_affinity_get(set.as_mut_ptr(), set.len() as u32) };
+        let mut set = zeroed_vec(get(&mut []) as usize)?;
+        let len = get(&mut set);
+        set.truncate(len as usize);
+        Ok(set)
     }
 
     /// Whether the task is already ending.
@@ -299,12 +281,6 @@ impl Own {
         unsafe { raw::kpi_stop_self() }
     }
 
-    /// The process has used so much processor time, in all its bodies.
-    pub fn raise_times(&self, times: &Times) {
-        // SAFETY: own context; a whole structure.
-        unsafe { raw::kpi_times_raise(times) }
-    }
-
     /// The task ends, when it returns to user mode, with this wait status and these times, its
     /// children's among them.
     pub fn exit(&self, status: i32, utime_ns: u64, stime_ns: u64) {
@@ -376,26 +352,27 @@ impl Own {
         Errno::check(unsafe { raw::kpi_unmap(start, len) }).map(drop)
     }
 
-    /// Maps the restorer.
-    pub fn map_restorer(&self) -> Result<Restorer> {
-        let mut restorer = Restorer::default();
+    /// Maps the restorer: a page of code, and room for its lists.
+    pub fn map_restorer(&self, data_len: u64) -> Result<Stub> {
+        let mut pages = Stub::default();
         // SAFETY: own context; a writable structure.
-        Errno::check(unsafe { raw::kpi_restorer_map(&raw mut restorer) })?;
-        Ok(restorer)
+        Errno::check(unsafe { raw::kpi_restorer_map(data_len, &raw mut pages) })?;
+        Ok(pages)
     }
 
-    /// Unmaps the restorer.
-    pub fn unmap_restorer(&self, restorer: &Restorer) -> Result {
-        // SAFETY: own context; a whole structure.
-        Errno::check(unsafe { raw::kpi_restorer_unmap(restorer) }).map(drop)
+    /// Bytes of this processor's extended state.
+    pub fn xstate_len(&self) -> u32 {
+        // SAFETY: own context.
+        unsafe { raw::kpi_xstate_len() }
     }
 
-    /// Gives the restorer the vector state that it is to load; `EOPNOTSUPP` if this processor
-    /// could not.
-    pub fn feed_restorer(&self, restorer: &Restorer, xstate: &[u8]) -> Result {
-        let len = u32::try_from(xstate.len()).map_err(|_| Errno::EINVAL)?;
-        // SAFETY: own context; a whole structure and `len` bytes.
-        Errno::check(unsafe { raw::kpi_restorer_feed(restorer, xstate.as_ptr(), len) }).map(drop)
+    /// Whether a thread can have this extended state here, and be bound to these processors.
+    pub fn can_be(&self, xstate: &[u8], affinity: &[u8]) -> bool {
+        // SAFETY: own context; so many bytes of each.
+        unsafe {
+            raw::kpi_xstate_fits(xstate.as_ptr(), xstate.len() as u32)
+                && raw::kpi_affinity_fits(affinity.as_ptr(), affinity.len() as u32)
+        }
     }
 
     /// Replaces what is shown as the executable.
@@ -431,4 +408,10 @@ pub fn nanos(duration: Duration) -> u64 {
 pub fn restarts_known() -> u32 {
     // SAFETY: no condition on the caller.
     unsafe { raw::kpi_restart_known() }
+}
+
+/// The instruction sets of this node's processors, a bit for each.
+pub fn instruction_sets() -> u64 {
+    // SAFETY: no condition on the caller.
+    unsafe { raw::kpi_instruction_sets() }
 }

@@ -16,7 +16,17 @@ use crate::{
 /// What is called in the task's own context. It may wait, killably. The task may be ending.
 pub trait Parked: Send + Sync {
     /// The call.
-    fn parked(self: Arc<Self>, own: &Own);
+    fn parked(self: Arc<Self>, own: &Own) -> Then;
+}
+
+/// What a thread does after the call.
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[must_use]
+pub enum Then {
+    /// It goes to user mode.
+    GoOn,
+    /// It ends, and it alone.
+    End,
 }
 
 type Stored = Arc<dyn Parked>;
@@ -56,10 +66,10 @@ pub fn quiesce() {
 /// # Safety
 /// `data` is from `request`; the context is the task's own.
 #[no_mangle]
-unsafe extern "C" fn kapi_parked(data: *mut c_void) {
+unsafe extern "C" fn kapi_parked(data: *mut c_void) -> bool {
     // SAFETY: by the function's contract.
     let target = unsafe { Box::from_raw(data.cast::<Stored>()) };
     // SAFETY: by the function's contract.
     let own = unsafe { Own::new() };
-    target.parked(&own);
+    target.parked(&own) == Then::End
 }

@@ -5,10 +5,11 @@ use core::ptr::NonNull;
 use rust_alloc::{boxed::Box, vec::Vec};
 
 use crate::{
-    alloc::{boxed, zeroed_vec},
+    alloc::{boxed, default_vec, zeroed_vec},
     errno::{Errno, Result},
     fileref::FileRef,
     mm::Mm,
+    own::{Action, SigInfo, SIGNALS},
     raw,
 };
 
@@ -17,11 +18,8 @@ pub use crate::raw::kpi_facts as Facts;
 /// The numbers of an address space.
 pub use crate::raw::kpi_mm_info as MmInfo;
 
-/// How often registers are written to a task that wakes all the time.
-const TRIES_MAX: u32 = 8;
-
 /// A pid namespace.
-pub struct PidNs(NonNull<raw::pid_namespace>);
+pub struct PidNs(pub(crate) NonNull<raw::pid_namespace>);
 
 // SAFETY: a counted reference to an object with its own locks.
 unsafe impl Send for PidNs {}
@@ -46,6 +44,12 @@ impl PidNs {
         self.0.as_ptr() as u64
     }
 
+    /// Signals the others of a process' group, or of the one that it led, as far as this user may.
+    pub fn signal_group(&self, pid: u32, signal: &SigInfo, uid: u32) {
+        // SAFETY: a live namespace, a whole structure.
+        unsafe { raw::kpi_signal_group(self.0.as_ptr(), pid as i32, signal, uid) }
+    }
+
     /// Whether both are the same.
     pub fn same(&self, other: &Self) -> bool {
         self.0 == other.0
@@ -59,8 +63,9 @@ impl Drop for PidNs {
     }
 }
 
-/// A process, by its leader.
-pub struct Task(NonNull<raw::task_struct>);
+/// A thread; for a process, its first.
+#[repr(transparent)]
+pub struct Task(pub(crate) NonNull<raw::task_struct>);
 
 // SAFETY: a counted reference to an object with its own locks.
 unsafe impl Send for Task {}
@@ -127,14 +132,6 @@ impl Task {
     pub fn dead(&self) -> bool {
         // SAFETY: a live task.
         unsafe { raw::kpi_task_dead(self.as_raw()) }
-    }
-
-    /// Waits, a short while at most, until the task has gone to sleep; `ESRCH` if it has ended.
-    /// What keeps it from ending after that is the caller's business. Gives a number that is
-    /// another one as soon as it has run again.
-    fn settled(&self, timeout_us: u32) -> Result<usize> {
-        // SAFETY: a live task.
-        Errno::check_len(unsafe { raw::kpi_task_settled(self.as_raw(), timeout_us) })
     }
 
     /// Whether it sleeps where no signal wakes it, and did nothing else for that long. Waits so
@@ -253,24 +250,51 @@ impl Task {
     }
 
     /// Sends it a signal, with what came with it.
-    pub fn signal(&self, signal: &crate::own::SigInfo) -> Result {
+    pub fn signal(&self, signal: &SigInfo) -> Result {
         // SAFETY: a live task, a whole structure.
         Errno::check(unsafe { raw::kpi_signal_send(self.as_raw(), signal) }).map(drop)
     }
 
-    /// Writes the registers of a task that sleeps in the kernel, or will soon, and can't end. Each
-    /// of a few tries waits for its sleep that long; `EBUSY` if it never stays asleep.
-    pub fn set_regs(&self, regs: &[u64; raw::KPI_REGS as usize], timeout_us: u32) -> Result {
-        for _ in 0..TRIES_MAX {
-            let before = self.settled(timeout_us)?;
-            // SAFETY: a live task, KPI_REGS words.
-            Errno::check(unsafe { raw::kpi_regs_set(self.as_raw(), regs.as_ptr()) })?;
-            // One that ran meanwhile has put what it had in a register over what was written.
-            if self.settled(0) == Ok(before) {
-                return Ok(());
-            }
-        }
-        Err(Errno::EBUSY)
+    /// None of its pending signals counts as one to its process group.
+    pub fn forget_group_signals(&self) {
+        // SAFETY: a live task.
+        unsafe { raw::kpi_group_signals_take(self.as_raw(), u64::MAX) };
+    }
+
+    /// Dispositions of signals 1 to 64.
+    pub fn actions(&self) -> Result<Vec<Action>> {
+        let mut all = default_vec(SIGNALS)?;
+        // SAFETY: a live task; 64 entries.
+        Errno::check(unsafe { raw::kpi_actions_get(self.as_raw(), all.as_mut_ptr()) })?;
+        Ok(all)
+    }
+
+    /// The oldest pending signals of the thread, or of its process. None is a POSIX timer's.
+    pub fn pending(&self, shared: bool, count_max: u32) -> Result<Vec<SigInfo>> {
+        let mut all = default_vec(count_max as usize)?;
+        // SAFETY: a live task; room for that many.
+        let n = unsafe { raw::kpi_pending_get(self.as_raw(), shared, all.as_mut_ptr(), count_max) };
+        all.truncate(Errno::check_len(n)?);
+        Ok(all)
+    }
+
+    /// What the thread has set about itself.
+    pub fn attributes(&self) -> crate::creds::Attributes {
+        let mut out = crate::creds::Attributes::default();
+        // SAFETY: a live task; a writable structure.
+        unsafe { raw::kpi_attributes_get(self.as_raw(), &raw mut out) };
+        out
+    }
+
+    /// What it has open under a number.
+    pub fn file(&self, fd: u32) -> Result<FileRef> {
+        let (mut next, mut entry) = (fd, raw::kpi_fd::default());
+        // SAFETY: a live task, room for one entry, which comes with a reference or stays null.
+        let file = unsafe {
+            raw::kpi_fds(self.as_raw(), &raw mut next, &raw mut entry, 1);
+            FileRef::from_raw(entry.file)
+        };
+        file.filter(|_| entry.fd == fd).ok_or(Errno::EBADF)
     }
 }
 
@@ -306,6 +330,13 @@ impl Mm {
         // SAFETY: a live address space, a writable structure.
         unsafe { raw::kpi_mm_info(self.as_raw(), &raw mut *info) };
         Ok(info)
+    }
+
+    /// The first run of guard pages between two addresses.
+    pub fn guard(&self, mut start: u64, mut end: u64) -> Result<Option<(u64, u64)>> {
+        // SAFETY: a live address space, writable integers.
+        Errno::check(unsafe { raw::kpi_mm_guard(self.as_raw(), &raw mut start, &raw mut end) })?;
+        Ok(Some((start, end)).filter(|_| start < end))
     }
 
     /// Its mappings, in ascending order.

@@ -24,6 +24,8 @@ pub const PFNMAP: u64 = bit(raw::KPI_VMA_PFNMAP_BIT);
 pub const MAYBE_GUARD: u64 = bit(raw::KPI_VMA_MAYBE_GUARD_BIT);
 /// `mlock`.
 pub const LOCKED: u64 = bit(raw::KPI_VMA_LOCKED_BIT);
+/// `MLOCK_ONFAULT`.
+pub const LOCKONFAULT: u64 = bit(raw::KPI_VMA_LOCKONFAULT_BIT);
 /// A device's memory.
 pub const IO: u64 = bit(raw::KPI_VMA_IO_BIT);
 /// `MADV_SEQUENTIAL`.

@@ -44,6 +44,7 @@
 /* Processes. */
 #include "attributes.c"
 #include "binfmt.c"
+#include "contents.c"
 #include "creds.c"
 #include "ctlfile.c"
 #include "exit.c"
@@ -53,12 +54,15 @@
 #include "park.c"
 #include "paths.c"
 #include "regs.c"
+#include "relatives.c"
 #include "restart.c"
 #include "restore.c"
 #include "signal.c"
 #include "standin.c"
 #include "surrogate.c"
 #include "task.c"
+#include "timers.c"
+#include "times.c"
 #include "vma.c"
 
 /* Files. */

@@ -19,6 +19,7 @@ void kpi_attributes_get(struct task_struct *task, struct kpi_attributes *out)
 	out->nice = task_nice(task);
 	out->oom_score_adj = task->signal->oom_score_adj;
 	out->personality = task->personality;
+	out->is_fork = !!(task->flags & PF_FORKNOEXEC);
 	out->policy = task->policy;
 	out->reset_on_fork = task->sched_reset_on_fork;
 	out->slice_ns = task->se.custom_slice ? task->se.slice : 0;
@@ -50,6 +51,8 @@ void kpi_attributes_set(const struct kpi_attributes *in)
 {
 	current->personality = in->personality;
 	kpi_oom_score_set(in->oom_score_adj);
+	if (in->is_fork)
+		current->flags |= PF_FORKNOEXEC;
 	set_scheduling(in);
 	set_task_ioprio(current, in->io_priority);
 	current->pdeath_signal = in->parent_death_signal;
@@ -57,4 +60,24 @@ void kpi_attributes_set(const struct kpi_attributes *in)
 	current->default_timer_slack_ns = in->timer_slack_default_ns;
 	current->signal->is_child_subreaper = in->subreaper;
 	__mm_flags_set_mask_bits_word(current->mm, MM_FLAGS, in->mm_flags & MM_FLAGS);
+}
+
+u32 kpi_affinity_get(u8 *out, u32 len)
+{
+	const u32 bytes = BITS_TO_BYTES(nr_cpu_ids);
+
+	guard(raw_spinlock_irqsave)(&current->pi_lock);
+	if (!current->user_cpus_ptr || cpumask_subset(cpu_active_mask, current->user_cpus_ptr))
+		return 0;
+	if (bytes <= len)
+		memcpy(out, cpumask_bits(&current->cpus_mask), bytes);
+	return bytes;
+}
+
+bool kpi_affinity_fits(const u8 *set, u32 len)
+{
+	for (u32 cpu = 0; cpu < len * 8; cpu++)
+		if ((set[cpu / 8] & BIT(cpu % 8)) && (cpu >= nr_cpu_ids || !cpu_active(cpu)))
+			return false;
+	return true;
 }

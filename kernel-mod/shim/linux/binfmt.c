@@ -171,7 +171,7 @@ int kpi_bprm_begin(struct linux_binprm *bprm, u32 personality)
 	return kpi_unmap_all_but(NULL);
 }
 
-int kpi_bprm_start(struct linux_binprm *bprm, u64 ip, u64 rbx, u64 r12, u64 r14)
+int kpi_bprm_start(struct linux_binprm *bprm, u64 ip, u64 rbx, u64 r12)
 {
 	struct pt_regs *regs = task_pt_regs(current);
 
@@ -179,7 +179,6 @@ int kpi_bprm_start(struct linux_binprm *bprm, u64 ip, u64 rbx, u64 r12, u64 r14)
 	start_thread(regs, ip, 0);
 	regs->bx = rbx;
 	regs->r12 = r12;
-	regs->r14 = r14;
 	return 0;
 }
 

@@ -97,3 +97,26 @@ void kpi_creds_drop(struct cred *new)
 {
 	abort_creds(new);
 }
+
+int kpi_may_choose_pids(bool may)
+{
+	const int parent_death = current->pdeath_signal;
+	struct cred *new;
+
+	if (cap_raised(current_cap(), CAP_CHECKPOINT_RESTORE) == may)
+		return 0;
+	new = prepare_creds();
+	if (!new)
+		return -ENOMEM;
+	if (may) {
+		cap_raise(new->cap_permitted, CAP_CHECKPOINT_RESTORE);
+		cap_raise(new->cap_effective, CAP_CHECKPOINT_RESTORE);
+	} else {
+		cap_lower(new->cap_ambient, CAP_CHECKPOINT_RESTORE);
+		cap_lower(new->cap_permitted, CAP_CHECKPOINT_RESTORE);
+		cap_lower(new->cap_effective, CAP_CHECKPOINT_RESTORE);
+	}
+	kpi_creds_commit(new, kpi_dumpable_set(0), false);
+	current->pdeath_signal = parent_death;
+	return 1;
+}

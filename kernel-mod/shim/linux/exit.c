@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Learning of the end of watched processes. */
+/* Learning of the end of watched processes, and of signals to their groups. */
 #include <linux/fs_struct.h>
 #include <linux/hashtable.h>
 #include <linux/pid.h>
@@ -18,6 +18,7 @@ struct kpi_exit_watch {
 	struct hlist_node node;
 	struct list_head ended;
 	struct pid *tgid;
+	u64 group_signals;
 	struct kpi_exit report;
 };
 
@@ -26,7 +27,7 @@ static LIST_HEAD(ended);
 static DEFINE_SPINLOCK(lock);
 static atomic_t count = ATOMIC_INIT(0);
 static wait_queue_head_t *wake;
-static struct tracepoint *exit_point;
+static struct tracepoint *exit_point, *signal_point;
 
 static struct kpi_exit_watch *find(struct pid *tgid)
 {
@@ -41,9 +42,11 @@ static struct kpi_exit_watch *find(struct pid *tgid)
 static void fill_exit(struct kpi_exit *r, struct task_struct *p)
 {
 	struct signal_struct *sig = p->signal;
+	struct kpi_times times;
 
-	r->utime_ns = p->utime + sig->utime + sig->cutime;
-	r->stime_ns = p->stime + sig->stime + sig->cstime;
+	kpi_times_get(p, &times);
+	r->utime_ns = times.user_ns + times.children_user_ns;
+	r->stime_ns = times.system_ns + times.children_system_ns;
 	r->status = (sig->flags & SIGNAL_GROUP_EXIT) ? sig->group_exit_code : p->exit_code;
 }
 
@@ -56,6 +59,7 @@ static void report_exit(struct task_struct *p)
 	w = find(task_tgid(p));
 	if (w && list_empty(&w->ended)) {
 		fill_exit(&w->report, p);
+		w->report.with_group = !!(w->group_signals & sigmask(SIGKILL));
 		list_add_tail(&w->ended, &ended);
 	} else {
 		w = NULL;
@@ -118,26 +122,79 @@ static void on_exit(void *data, struct task_struct *p, bool group_dead)
 		report_exit(p);
 }
 
-static void match(struct tracepoint *tp, void *out)
+void kpi_group_signals_add(struct task_struct *task, u64 signals)
+{
+	struct kpi_exit_watch *w;
+
+	guard(spinlock_irqsave)(&lock);
+	w = find(task_tgid(task));
+	if (w)
+		w->group_signals |= signals;
+}
+
+bool kpi_group_signals_take(struct task_struct *task, u64 signals)
+{
+	struct kpi_exit_watch *w;
+
+	guard(spinlock_irqsave)(&lock);
+	w = find(task_tgid(task));
+	if (!w || !(w->group_signals & signals))
+		return false;
+	w->group_signals &= ~signals;
+	return true;
+}
+
+/* The signal itself does not tell: a terminal's are, and those of kill() with such an argument. */
+static bool is_to_group(int signo, const struct kernel_siginfo *info)
+{
+	const u64 of_terminal = sigmask(SIGHUP) | sigmask(SIGINT) | sigmask(SIGQUIT) |
+				sigmask(SIGCONT) | sigmask(SIGTSTP) | sigmask(SIGWINCH);
+	const struct pt_regs *regs = task_pt_regs(current);
+
+	if (in_task() && regs->orig_ax == __NR_kill && (int)regs->si == signo)
+		return (int)regs->di <= 0 && (int)regs->di != -1;
+	return info == SEND_SIG_PRIV && (sigmask(signo) & of_terminal);
+}
+
+static void on_signal(void *data, int signo, struct kernel_siginfo *info, struct task_struct *task,
+		      int shared, int result)
+{
+	if (atomic_read(&count) && is_to_group(signo, info))
+		kpi_group_signals_add(task, sigmask(signo));
+}
+
+static void match(struct tracepoint *tp, void *unused)
 {
 	if (!strcmp(tp->name, "sched_process_exit"))
-		*(struct tracepoint **)out = tp;
+		exit_point = tp;
+	if (!strcmp(tp->name, "signal_generate"))
+		signal_point = tp;
 }
 
 int kpi_exit_init(struct kpi_waitq *q)
 {
+	int rc;
+
 	wake = (wait_queue_head_t *)q;
-	for_each_kernel_tracepoint(match, &exit_point);
-	return exit_point ? tracepoint_probe_register(exit_point, on_exit, NULL) : -ENOENT;
+	for_each_kernel_tracepoint(match, NULL);
+	if (!exit_point || !signal_point)
+		return -ENOENT;
+	rc = tracepoint_probe_register(exit_point, on_exit, NULL);
+	if (rc)
+		return rc;
+	rc = tracepoint_probe_register(signal_point, on_signal, NULL);
+	if (rc) {
+		tracepoint_probe_unregister(exit_point, on_exit, NULL);
+		tracepoint_synchronize_unregister();
+	}
+	return rc;
 }
 
 void kpi_exit_fini(void)
 {
-	if (!exit_point)
-		return;
+	tracepoint_probe_unregister(signal_point, on_signal, NULL);
 	tracepoint_probe_unregister(exit_point, on_exit, NULL);
 	tracepoint_synchronize_unregister();
-	exit_point = NULL;
 }
 
 struct kpi_exit_watch *kpi_exit_watch_add(struct task_struct *task, u64 id)

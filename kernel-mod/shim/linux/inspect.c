@@ -5,8 +5,10 @@
 #include <linux/cred.h>
 #include <linux/fdtable.h>
 #include <linux/fs_struct.h>
+#include <linux/ipc_namespace.h>
 #include <linux/key-type.h>
 #include <linux/key.h>
+#include <linux/membarrier.h>
 #include <linux/nsproxy.h>
 #include <linux/pid_namespace.h>
 #include <linux/sched/cputime.h>
@@ -32,14 +34,18 @@ static void facts_family(struct task_struct *task, struct kpi_facts *f)
 
 	for_each_process(p) {
 		bool same_mm = mm && READ_ONCE(p->mm) == mm && !(p->flags & PF_KTHREAD);
+		bool is_child = same_thread_group(rcu_dereference(p->real_parent), task);
 
-		if (p == task)
+		if (same_thread_group(p, task))
 			continue;
-		f->mm_shared |= same_mm;
-		if (same_thread_group(rcu_dereference(p->real_parent), task)) {
-			f->children++;
-			f->vforking |= same_mm && READ_ONCE(p->vfork_done);
-		}
+		f->children += is_child;
+		f->fs_shared |= task->fs && READ_ONCE(p->fs) == task->fs;
+		f->files_shared |= task->files && READ_ONCE(p->files) == task->files;
+		/* Such a child lets its parent go on a moment before it has memory of its own. */
+		if (is_child && (READ_ONCE(p->vfork_done) || p->in_execve || kpi_task_dead(p)))
+			f->vforking |= same_mm;
+		else
+			f->mm_shared |= same_mm && READ_ONCE(p->mm) == mm;
 	}
 }
 
@@ -130,7 +136,7 @@ static void facts_signal(struct task_struct *task, struct kpi_facts *f)
 	int i;
 
 	f->threads = get_nr_threads(task);
-	f->posix_timers = !hlist_empty(&sig->posix_timers);
+	f->odd_timers = kpi_timers(task, NULL, 0) < 0;
 	f->itimers = hrtimer_active(&sig->real_timer) || sig->it[0].expires || sig->it[1].expires;
 	f->stopped = task_is_stopped_or_traced(task) || (sig->flags & SIGNAL_STOP_STOPPED);
 	f->leader_of_session = sig->leader;
@@ -143,28 +149,71 @@ static void facts_signal(struct task_struct *task, struct kpi_facts *f)
 
 static void facts_task(struct task_struct *task, struct kpi_facts *f)
 {
-	f->traced = !!task->ptrace;
-	f->tracing = !list_empty(&task->ptraced);
 	f->exiting = !!(task->flags & PF_EXITING) || task->exit_state;
 	f->kernel = !!(task->flags & (PF_KTHREAD | PF_USER_WORKER));
-	f->seccomp = task->seccomp.mode != 0;
+	f->no_new_privs = task_no_new_privs(task);
+	f->dumpable = READ_ONCE(rcu_dereference(task->exec_state)->dumpable);
+	f->executing = task->in_execve;
+	f->vforked = !!READ_ONCE(task->vfork_done);
+	f->pgid = task_pgrp_nr_ns(task, task_active_pid_ns(task));
+	f->sid = task_session_nr_ns(task, task_active_pid_ns(task));
+}
+
+static void facts_thread(struct task_struct *task, struct kpi_facts *f)
+{
+	f->traced |= !!task->ptrace;
+	f->tracing |= !list_empty(&task->ptraced);
+	f->seccomp |= task->seccomp.mode != 0;
 #ifdef CONFIG_IO_URING
-	f->io_uring = !!task->io_uring;
+	f->io_uring |= !!task->io_uring;
 #endif
 #ifdef HAVE_IO_URING_RESTRICT
 	/* Kept over forks and execs, as seccomp's filters are. */
 	f->seccomp |= !!task->io_uring_restrict;
 #endif
-	f->compat = test_tsk_thread_flag(task, TIF_ADDR32) ||
-		    test_tsk_thread_flag(task, TIF_IO_BITMAP);
-	f->sysv_undo = !!task->sysvsem.undo_list;
-	f->real_time = task->policy != SCHED_NORMAL && task->policy != SCHED_BATCH &&
-		       task->policy != SCHED_IDLE;
-	f->no_new_privs = task_no_new_privs(task);
-	f->dumpable = READ_ONCE(rcu_dereference(task->exec_state)->dumpable);
-	f->vforking |= !!READ_ONCE(task->vfork_done);
-	f->pgid = task_pgrp_nr_ns(task, task_active_pid_ns(task));
-	f->sid = task_session_nr_ns(task, task_active_pid_ns(task));
+	f->compat |= test_tsk_thread_flag(task, TIF_ADDR32) ||
+		     test_tsk_thread_flag(task, TIF_IO_BITMAP);
+	f->real_time |= task->policy != SCHED_NORMAL && task->policy != SCHED_BATCH &&
+			task->policy != SCHED_IDLE;
+}
+
+static bool has_same_rights(const struct cred *a, const struct cred *b)
+{
+	return !cred_fscmp(a, b) && a->securebits == b->securebits &&
+	       uid_eq(a->uid, b->uid) && uid_eq(a->euid, b->euid) && uid_eq(a->suid, b->suid) &&
+	       gid_eq(a->gid, b->gid) && gid_eq(a->egid, b->egid) && gid_eq(a->sgid, b->sgid) &&
+	       cap_isidentical(a->cap_inheritable, b->cap_inheritable) &&
+	       cap_isidentical(a->cap_permitted, b->cap_permitted) &&
+	       cap_isidentical(a->cap_effective, b->cap_effective) &&
+	       cap_isidentical(a->cap_bset, b->cap_bset) &&
+	       cap_isidentical(a->cap_ambient, b->cap_ambient);
+}
+
+/* Whether it has for itself what an image has once for the process. */
+static bool is_odd_thread(struct task_struct *thread, struct task_struct *first)
+{
+	bool differs = READ_ONCE(thread->files) != first->files ||
+		       READ_ONCE(thread->fs) != first->fs ||
+		       READ_ONCE(thread->nsproxy) != first->nsproxy ||
+		       task_no_new_privs(thread) != task_no_new_privs(first) ||
+		       !has_same_rights(__task_cred(thread), __task_cred(first));
+
+	return differs && !kpi_task_dead(thread);
+}
+
+static u32 barriers_of(u32 state)
+{
+	u32 commands = 0;
+
+	if (state & MEMBARRIER_STATE_GLOBAL_EXPEDITED_READY)
+		commands |= MEMBARRIER_CMD_REGISTER_GLOBAL_EXPEDITED;
+	if (state & MEMBARRIER_STATE_PRIVATE_EXPEDITED_READY)
+		commands |= MEMBARRIER_CMD_REGISTER_PRIVATE_EXPEDITED;
+	if (state & MEMBARRIER_STATE_PRIVATE_EXPEDITED_SYNC_CORE_READY)
+		commands |= MEMBARRIER_CMD_REGISTER_PRIVATE_EXPEDITED_SYNC_CORE;
+	if (state & MEMBARRIER_STATE_PRIVATE_EXPEDITED_RSEQ_READY)
+		commands |= MEMBARRIER_CMD_REGISTER_PRIVATE_EXPEDITED_RSEQ;
+	return commands;
 }
 
 static void facts_bonds(struct task_struct *task, struct kpi_facts *f)
@@ -174,7 +223,7 @@ static void facts_bonds(struct task_struct *task, struct kpi_facts *f)
 
 	raw_spin_lock_irqsave(&task->pi_lock, irq);
 	asked = task->user_cpus_ptr;
-	f->bound = asked && !cpumask_subset(cpu_active_mask, asked);
+	f->affinity |= asked && !cpumask_subset(cpu_active_mask, asked);
 	raw_spin_unlock_irqrestore(&task->pi_lock, irq);
 #ifdef CONFIG_NUMA
 	f->bound |= !!READ_ONCE(task->mempolicy);
@@ -183,7 +232,7 @@ static void facts_bonds(struct task_struct *task, struct kpi_facts *f)
 
 static void facts_controls(struct task_struct *task, struct kpi_facts *f)
 {
-	f->controls = task_spec_ssb_disable(task) || task_spec_ssb_noexec(task) ||
+	f->controls |= task_spec_ssb_disable(task) || task_spec_ssb_noexec(task) ||
 		      task_spec_ib_disable(task) ||
 		      test_tsk_thread_flag(task, TIF_SPEC_L1D_FLUSH) ||
 		      test_tsk_thread_flag(task, TIF_NOTSC) ||
@@ -234,15 +283,13 @@ static void facts_namespaces(struct task_struct *task, struct task_struct *init,
 static void facts_shared(struct task_struct *task, struct kpi_facts *f)
 {
 	task_lock(task);
-	/* Threads share both as a rule. */
-	if (task->fs) {
+	if (task->fs)
 		f->umask = task->fs->umask;
-		f->fs_shared = READ_ONCE(task->fs->users) > f->threads;
-	}
-	if (task->files)
-		f->files_shared = atomic_read(&task->files->count) > f->threads;
+	/* Whoever had a thread has such a list, and modules can't look into it. */
+	if (task->nsproxy)
+		f->sysv_undo = task->sysvsem.undo_list && task->nsproxy->ipc_ns->used_sems;
 	if (task->mm) {
-		f->locked_vm = task->mm->locked_vm;
+		f->barriers = barriers_of(atomic_read(&task->mm->membarrier_state));
 		f->map_count = task->mm->map_count;
 		f->controls |= !!mm_lam_cr3_mask(task->mm);
 #ifdef CONFIG_MODIFY_LDT_SYSCALL
@@ -255,7 +302,7 @@ static void facts_shared(struct task_struct *task, struct kpi_facts *f)
 
 int kpi_facts(struct task_struct *task, struct task_struct *init, struct kpi_facts *out)
 {
-	u64 utime, stime;
+	struct task_struct *thread;
 
 	memset(out, 0, sizeof(*out));
 	rcu_read_lock();
@@ -267,21 +314,23 @@ int kpi_facts(struct task_struct *task, struct task_struct *init, struct kpi_fac
 	facts_creds(task, out);
 	facts_signal(task, out);
 	facts_task(task, out);
-	facts_controls(task, out);
-	out->confined = is_confined(__task_cred(task), __task_cred(init));
-	out->keyed = is_keyed(__task_cred(task), __task_cred(init));
+	for_each_thread(task, thread) {
+		const struct cred *cred = __task_cred(thread);
+
+		facts_thread(thread, out);
+		facts_controls(thread, out);
+		facts_bonds(thread, out);
+		out->odd_threads |= is_odd_thread(thread, task);
+		if (thread == task || cred != __task_cred(task)) {
+			out->confined |= is_confined(cred, __task_cred(init));
+			out->keyed |= is_keyed(cred, __task_cred(init));
+		}
+	}
 	rcu_read_unlock();
-	facts_bonds(task, out);
 	facts_namespaces(task, init, out);
 	facts_shared(task, out);
 	kpi_attributes_get(task, &out->attributes);
-	task_cputime_adjusted(task, &utime, &stime);
-	out->times = (struct kpi_times){
-		.user_ns = utime + task->signal->utime,
-		.system_ns = stime + task->signal->stime,
-		.children_user_ns = task->signal->cutime,
-		.children_system_ns = task->signal->cstime,
-	};
+	kpi_times_get(task, &out->times);
 	return 0;
 }
 

@@ -232,6 +232,39 @@ int kpi_mm_tags(struct mm_struct *mm, u64 start, u64 pages, u64 *tag)
 	return each_table(mm, start, pages, tag, tags_table);
 }
 
+static void guard_table(struct mm_struct *mm, u64 addr, u64 end, u64 at, void *out)
+{
+	pmd_t *pmd = holon_pmd(mm, addr);
+	struct kpi_run *run = out;
+	long n = !!run->pages;
+	spinlock_t *ptl;
+	pte_t *pte = pmd ? holon_pte_lock(mm, pmd, addr, &ptl) : NULL;
+
+	if (!pte)
+		return;
+	for (; addr < end; addr += PAGE_SIZE, pte++)
+		if (softleaf_is_guard_marker(softleaf_from_pte(ptep_get(pte))))
+			run_add(run, 1, &n, addr, addr + PAGE_SIZE);
+	holon_pte_unlock(ptl);
+}
+
+int kpi_mm_guard(struct mm_struct *mm, u64 *start, u64 *end)
+{
+	struct kpi_run run = {};
+	u64 at = *start, to;
+	int rc = 0;
+
+	while (!rc && at < *end && (!run.pages || run.start + run.pages * PAGE_SIZE == at)) {
+		to = pmd_addr_end(at, *end);
+		rc = each_table(mm, at, (to - at) >> PAGE_SHIFT, &run, guard_table);
+		at = to;
+		cond_resched();
+	}
+	*start = run.start;
+	*end = run.start + run.pages * PAGE_SIZE;
+	return rc;
+}
+
 int kpi_mm_swapped(struct mm_struct *mm)
 {
 	return get_mm_counter_sum(mm, MM_SWAPENTS) != 0;

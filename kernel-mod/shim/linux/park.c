@@ -19,6 +19,7 @@ static void park_run(struct callback_head *work)
 {
 	struct park *park = container_of(work, struct park, work);
 	void *data = park->data;
+	bool ends;
 
 	/*
 	 * While we wait, what is behind us in the list that was taken off would not run, and be
@@ -28,10 +29,11 @@ static void park_run(struct callback_head *work)
 		return;
 	kfree(park);
 	kpi_restart_note();
-	if (data)
-		kapi_parked(data);
+	ends = data && kapi_parked(data);
 	atomic64_dec(&outstanding);
 	module_put(THIS_MODULE);
+	if (ends && !kpi_current_exiting())
+		do_exit(0);
 }
 
 int kpi_park_request(struct task_struct *task, void *data)

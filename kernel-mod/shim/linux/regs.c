@@ -9,6 +9,7 @@
 #include <asm/fpu/types.h>
 #include <asm/fpu/xcr.h>
 #include <asm/fpu/xstate.h>
+#include <asm/sighandling.h>
 #include <asm/syscall.h>
 #include <asm/unistd.h>
 
@@ -64,13 +65,45 @@ int kpi_regs_get(u64 *regs)
 	return rc < 0 ? rc : 0;
 }
 
-int kpi_regs_set(struct task_struct *task, const u64 *regs)
-{
-	const struct user_regset *rs = regset(task, NT_PRSTATUS);
+static_assert(offsetof(struct pt_regs, cs) == offsetof(struct user_regs_struct, cs));
 
-	if (!rs || rs->n * rs->size != KPI_REGS * sizeof(u64))
-		return -EOPNOTSUPP;
-	return rs->set(task, rs, 0, KPI_REGS * sizeof(u64), regs, NULL);
+/* Of the flags as much as a return from a signal handler may set. */
+void kpi_regs_set(const u64 *words)
+{
+	const struct user_regs_struct *in = (const void *)words;
+	struct pt_regs *regs = task_pt_regs(current);
+
+	memcpy(regs, in, offsetof(struct pt_regs, cs));
+	regs->flags = (regs->flags & ~FIX_EFLAGS) | (in->flags & FIX_EFLAGS);
+	regs->sp = in->sp;
+}
+
+/* What programs choose their code by, once, at their start. */
+u64 kpi_instruction_sets(void)
+{
+	static const u16 sets[] = {
+		X86_FEATURE_XMM3, X86_FEATURE_SSSE3, X86_FEATURE_XMM4_1, X86_FEATURE_XMM4_2,
+		X86_FEATURE_SSE4A, X86_FEATURE_POPCNT, X86_FEATURE_ABM, X86_FEATURE_CX16,
+		X86_FEATURE_MOVBE, X86_FEATURE_BMI1, X86_FEATURE_BMI2, X86_FEATURE_ADX,
+		X86_FEATURE_AES, X86_FEATURE_PCLMULQDQ, X86_FEATURE_SHA_NI, X86_FEATURE_GFNI,
+		X86_FEATURE_VAES, X86_FEATURE_VPCLMULQDQ, X86_FEATURE_RDRAND, X86_FEATURE_RDSEED,
+		X86_FEATURE_RDTSCP, X86_FEATURE_RDPID, X86_FEATURE_FSGSBASE, X86_FEATURE_RTM,
+		X86_FEATURE_XSAVE, X86_FEATURE_XSAVEC, X86_FEATURE_OSPKE, X86_FEATURE_CLFLUSHOPT,
+		X86_FEATURE_CLWB, X86_FEATURE_WAITPKG, X86_FEATURE_SERIALIZE, X86_FEATURE_MOVDIRI,
+		X86_FEATURE_AVX, X86_FEATURE_AVX2, X86_FEATURE_FMA, X86_FEATURE_F16C,
+		X86_FEATURE_FMA4, X86_FEATURE_XOP, X86_FEATURE_AVX_VNNI, X86_FEATURE_AVX_IFMA,
+		X86_FEATURE_AVX512F, X86_FEATURE_AVX512DQ, X86_FEATURE_AVX512CD,
+		X86_FEATURE_AVX512BW, X86_FEATURE_AVX512VL, X86_FEATURE_AVX512IFMA,
+		X86_FEATURE_AVX512VBMI, X86_FEATURE_AVX512_VBMI2, X86_FEATURE_AVX512_VNNI,
+		X86_FEATURE_AVX512_BITALG, X86_FEATURE_AVX512_VPOPCNTDQ, X86_FEATURE_AVX512_BF16,
+		X86_FEATURE_AVX512_FP16, X86_FEATURE_AMX_TILE, X86_FEATURE_APX,
+	};
+	u64 has = 0;
+
+	static_assert(ARRAY_SIZE(sets) <= 64);
+	for (u32 i = 0; i < ARRAY_SIZE(sets); i++)
+		has |= (u64)!!boot_cpu_has(sets[i]) << i;
+	return has;
 }
 
 u32 kpi_xstate_len(void)
@@ -97,7 +130,7 @@ bool kpi_xstate_fits(const u8 *data, u32 len)
 	const struct xregs_state *state = (const struct xregs_state *)data;
 	u64 usable = xgetbv(XCR_XFEATURE_ENABLED_MASK) & ~XFEATURE_MASK_USER_DYNAMIC;
 
-	if (len < sizeof(state->i387) + sizeof(state->header) || len != kpi_xstate_len())
+	if (len < sizeof(state->i387) + sizeof(state->header) || len > kpi_xstate_len())
 		return false;
 	return !(state->header.xfeatures & ~usable) && !state->header.xcomp_bv &&
 	       !memchr_inv(state->header.reserved, 0, sizeof(state->header.reserved)) &&

@@ -106,7 +106,8 @@ void kpi_restart_get(struct kpi_restart *out)
 	const struct restart_block *rb = &current->restart_block;
 
 	memset(out, 0, sizeof(*out));
-	if (!in_restart())
+	/* It may be on its way back into the call already. */
+	if (!in_restart() && current_pt_regs()->ax != __NR_restart_syscall)
 		return;
 	out->kind = restart_kind((unsigned long)rb->fn);
 	if (out->kind == KPI_RESTART_NANOSLEEP) {
@@ -172,6 +173,8 @@ u64 kpi_clock_of(s32 clock)
 		return ktime_get_real_ns();
 	case CLOCK_MONOTONIC:
 		return ktime_get_ns();
+	case CLOCK_MONOTONIC_COARSE:
+		return ktime_get_coarse_ns();
 	case CLOCK_BOOTTIME:
 		return ktime_get_boottime_ns();
 	case CLOCK_TAI:

@@ -10,34 +10,41 @@
 
 /*
  * The restorer, in user mode, for what only a system call can do, and to load the vector state as
- * any program may: the kernel has no call for that which a module could make. ebx: control fd, r12:
- * address of the vDSO's first page or 0, r14: where the vector state is put while the first ioctl
- * lasts. Uses no stack. Its last call does not return here: the task then has the registers of the
- * image.
+ * any program may. It works through a list (ckpt::calls) at r12 and tells the control fd in ebx how
+ * that ended. Uses no stack. That last call does not return here.
  */
 extern const u8 holon_restorer_start[], holon_restorer_end[];
 asm(".pushsection .rodata\n"
     "holon_restorer_start:\n"
-    "	xor	%eax, %eax\n"
-    "	test	%r12, %r12\n"
-    "	jz	1f\n"
-    "	mov	$158, %eax\n" /* arch_prctl(ARCH_MAP_VDSO_64, r12) */
-    "	mov	$0x2003, %edi\n"
-    "	mov	%r12, %rsi\n"
+    "1:	mov	(%r12), %rax\n"
+    "	mov	8(%r12), %rdi\n"
+    "	mov	16(%r12), %rsi\n"
+    "	mov	24(%r12), %rdx\n"
+    "	mov	32(%r12), %r10\n"
+    "	xor	%r8d, %r8d\n"
+    "	add	$40, %r12\n"
+    "	cmp	$-2, %rax\n"
+    "	ja	3f\n" /* END */
+    "	je	2f\n" /* LOAD_VECTORS */
     "	syscall\n"
-    "1:	mov	%rax, %rdx\n"
-    "	mov	$16, %eax\n" /* ioctl(fd, KPI_CTL_RESUME, result) */
+    "	mov	%rax, %rdi\n"
+    "	test	%rax, %rax\n"
+    "	js	3f\n"
+    "	jnz	1b\n"
+    "	cmpq	$435, -40(%r12)\n" /* 0 from clone3: a new thread */
+    "	jne	1b\n"
+    "	jmp	3f\n"
+    "2:	mov	$-1, %eax\n" /* all that the processor has */
+    "	mov	$-1, %edx\n"
+    "	xrstor64 (%rdi)\n"
+    "	jmp	1b\n"
+    "3:	mov	%rdi, %rdx\n"
+    "4:	mov	$16, %eax\n" /* ioctl(fd, KPI_CTL_DONE, result) */
     "	mov	%ebx, %edi\n"
     "	mov	$0x4881, %esi\n"
     "	syscall\n"
-    "	mov	$-1, %eax\n" /* all that the processor has */
-    "	mov	$-1, %edx\n"
-    "	xrstor64 (%r14)\n"
-    "	mov	$16, %eax\n" /* ioctl(fd, KPI_CTL_LOADED, 0) */
-    "	mov	%ebx, %edi\n"
-    "	mov	$0x4882, %esi\n"
-    "	xor	%edx, %edx\n"
-    "	syscall\n"
+    "	cmp	$-12, %rax\n" /* ENOMEM */
+    "	je	4b\n"
     "	ud2\n"
     "holon_restorer_end:\n"
     ".popsection\n");
@@ -64,7 +71,7 @@ int kpi_unmap(u64 start, u64 len)
 	return vm_munmap(start, len);
 }
 
-int kpi_restorer_map(struct kpi_restorer *out)
+int kpi_restorer_map(u64 data_len, struct kpi_stub *out)
 {
 	const unsigned long flags = MAP_PRIVATE | MAP_ANONYMOUS;
 	unsigned long at = vm_mmap(NULL, 0, PAGE_SIZE, PROT_READ | PROT_EXEC, flags, 0);
@@ -72,26 +79,11 @@ int kpi_restorer_map(struct kpi_restorer *out)
 	if (IS_ERR_VALUE(at))
 		return at;
 	out->code = at;
-	out->data_len = PAGE_ALIGN(kpi_xstate_len() + 1);
-	at = vm_mmap(NULL, 0, out->data_len, PROT_READ, flags, 0);
+	at = vm_mmap(NULL, 0, data_len, PROT_READ | PROT_WRITE, flags, 0);
 	if (IS_ERR_VALUE(at))
 		return at;
 	out->data = at;
 	return kpi_poke(out->code, holon_restorer_start, holon_restorer_end - holon_restorer_start);
-}
-
-int kpi_restorer_unmap(const struct kpi_restorer *restorer)
-{
-	int rc = vm_munmap(restorer->code, PAGE_SIZE);
-
-	return rc ?: vm_munmap(restorer->data, restorer->data_len);
-}
-
-int kpi_restorer_feed(const struct kpi_restorer *restorer, const u8 *data, u32 len)
-{
-	if (len > restorer->data_len || !kpi_xstate_fits(data, len))
-		return -EOPNOTSUPP;
-	return kpi_poke(restorer->data, data, len);
 }
 
 /* As exec does it, for the file that the image names instead of the image's own. */

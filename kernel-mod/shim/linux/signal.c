@@ -1,29 +1,45 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Signal state of the calling thread, and sending to others. */
+/* Signal state, and sending. */
 #include <linux/rseq.h>
 #include <linux/sched/signal.h>
 #include <linux/sched/task.h>
 #include <linux/signal.h>
 #include <linux/uaccess.h>
 
-#include "kpi.h"
+#include "signal_shim.h"
 
 static_assert(sizeof(kernel_siginfo_t) <= sizeof_field(struct kpi_siginfo, bytes));
 
-void kpi_actions_get(struct kpi_action *out)
+spinlock_t *holon_signals_lock(struct task_struct *task)
 {
-	int i;
+	struct sighand_struct *handlers;
 
-	spin_lock_irq(&current->sighand->siglock);
-	for (i = 0; i < _NSIG; i++) {
-		const struct sigaction *sa = &current->sighand->action[i].sa;
+	guard(rcu)();
+	while ((handlers = rcu_dereference(task->sighand))) {
+		spin_lock_irq(&handlers->siglock);
+		if (handlers == rcu_access_pointer(task->sighand))
+			return &handlers->siglock;
+		spin_unlock_irq(&handlers->siglock);
+	}
+	return NULL;
+}
+
+int kpi_actions_get(struct task_struct *task, struct kpi_action *out)
+{
+	spinlock_t *held = holon_signals_lock(task);
+
+	if (!held)
+		return -ESRCH;
+	for (int i = 0; i < _NSIG; i++) {
+		const struct sigaction *sa = &task->sighand->action[i].sa;
 
 		out[i].handler = (u64)sa->sa_handler;
 		out[i].flags = sa->sa_flags;
 		out[i].restorer = (u64)sa->sa_restorer;
 		out[i].mask = sa->sa_mask.sig[0];
 	}
-	spin_unlock_irq(&current->sighand->siglock);
+	spin_unlock_irq(held);
+	return 0;
 }
 
 void kpi_actions_set(const struct kpi_action *in)
@@ -85,18 +101,22 @@ static void rseq_adopt(const struct kpi_thread_state *in)
 	rseq_force_update();
 }
 
+void kpi_mask_set(u64 blocked)
+{
+	sigset_t mask = { .sig = { blocked & ~(sigmask(SIGKILL) | sigmask(SIGSTOP)) } };
+
+	sigprocmask(SIG_SETMASK, &mask, NULL);
+}
+
 void kpi_thread_state_set(const struct kpi_thread_state *in)
 {
-	sigset_t mask = { .sig = { in->blocked } };
-
 	current->sas_ss_sp = in->altstack_sp;
 	current->sas_ss_size = in->altstack_size;
 	current->sas_ss_flags = in->altstack_flags & (SS_AUTODISARM | SS_DISABLE | SS_ONSTACK);
 	current->futex.robust_list = (struct robust_list_head __user *)in->robust_list;
 	current->clear_child_tid = (int __user *)in->clear_child_tid;
 	rseq_adopt(in);
-	sigdelsetmask(&mask, sigmask(SIGKILL) | sigmask(SIGSTOP));
-	sigprocmask(SIG_SETMASK, &mask, NULL);
+	kpi_mask_set(in->blocked);
 	if (in->has_saved_mask) {
 		current->saved_sigmask.sig[0] =
 			in->saved_mask & ~(sigmask(SIGKILL) | sigmask(SIGSTOP));
@@ -114,80 +134,61 @@ void kpi_thread_state_clear(void)
 	rseq_reset(current);
 }
 
-static s64 collect(struct sigpending *from, u32 shared, struct kpi_siginfo *out, s64 n, u32 max)
+void kpi_ties_loosen(bool stays)
 {
-	u64 told = 0, all = from->signal.sig[0] & ~sigmask(SIGKILL);
-	struct sigqueue *q;
-	int signo;
-
-	list_for_each_entry(q, &from->list, list) {
-		if (n >= max)
-			return -E2BIG;
-		if (q->info.si_code == SI_TIMER)
-			return -EOPNOTSUPP;
-		memcpy(out[n].bytes, &q->info, sizeof(q->info));
-		out[n].signo = q->info.si_signo;
-		out[n++].shared = shared;
-		told |= sigmask(q->info.si_signo);
-	}
-	/* Sent while memory was short: a bit without a queue entry. */
-	for (signo = 1; signo <= _NSIG; signo++) {
-		kernel_siginfo_t info = { .si_signo = signo, .si_code = SI_USER };
-
-		if (!((all & ~told) & sigmask(signo)))
-			continue;
-		if (n >= max)
-			return -E2BIG;
-		memcpy(out[n].bytes, &info, sizeof(info));
-		out[n].signo = signo;
-		out[n++].shared = shared;
-	}
-	return n;
+	guard(spinlock_irq)(&current->sighand->siglock);
+	current->signal->has_child_subreaper = 1;
+	if (stays)
+		current->signal->is_child_subreaper = 1;
+	else
+		current->pdeath_signal = 0;
 }
 
-s64 kpi_pending_get(struct kpi_siginfo *out, u32 count_max)
+u64 kpi_signals_of_first(void)
 {
-	s64 n;
-
-	memset(out, 0, count_max * sizeof(*out));
-	spin_lock_irq(&current->sighand->siglock);
-	n = collect(&current->pending, 0, out, 0, count_max);
-	if (n >= 0)
-		n = collect(&current->signal->shared_pending, 1, out, n, count_max);
-	spin_unlock_irq(&current->sighand->siglock);
-	return n;
+	guard(spinlock_irq)(&current->sighand->siglock);
+	if (thread_group_leader(current))
+		return 0;
+	return current->signal->shared_pending.signal.sig[0] &
+	       ~current->group_leader->blocked.sig[0];
 }
 
-static s64 first_of(struct sigpending *from, u32 shared, struct kpi_siginfo *out, s64 n, u32 max)
+static struct kpi_siginfo pending_one(const kernel_siginfo_t *info, bool shared)
 {
-	struct sigqueue *q;
+	struct kpi_siginfo out = { .signo = info->si_signo, .shared = shared };
 
+	memcpy(out.bytes, info, sizeof(*info));
+	return out;
+}
+
+s64 kpi_pending_get(struct task_struct *task, bool shared, struct kpi_siginfo *out, u32 count_max)
+{
+	struct sigpending *from = shared ? &task->signal->shared_pending : &task->pending;
+	spinlock_t *held = holon_signals_lock(task);
+	struct sigqueue *q;
+	u64 untold;
+	s64 n = 0;
+
+	if (!held)
+		return -ESRCH;
+	untold = from->signal.sig[0] & ~sigmask(SIGKILL);
 	list_for_each_entry(q, &from->list, list) {
-		if (n >= max)
+		if (n == count_max)
 			break;
-		memcpy(out[n].bytes, &q->info, sizeof(q->info));
-		out[n].signo = q->info.si_signo;
-		out[n++].shared = shared;
+		if (!(q->flags & SIGQUEUE_PREALLOC))
+			out[n++] = pending_one(&q->info, shared);
+		untold &= ~sigmask(q->info.si_signo);
 	}
+	spin_unlock_irq(held);
+	/* Sent while memory was short: a bit without a queue entry. */
+	for (; untold && n < count_max; untold &= untold - 1)
+		out[n++] = pending_one(&(kernel_siginfo_t){ .si_signo = __ffs(untold) + 1 },
+				       shared);
 	return n;
 }
 
-s64 kpi_pending_some(struct kpi_siginfo *out, u32 count_max)
-{
-	s64 n;
-
-	memset(out, 0, count_max * sizeof(*out));
-	spin_lock_irq(&current->sighand->siglock);
-	n = first_of(&current->pending, 0, out, 0, count_max);
-	n = first_of(&current->signal->shared_pending, 1, out, n, count_max);
-	/* None with an entry: bits without one, if any. */
-	if (!n) {
-		n = collect(&current->pending, 0, out, 0, count_max);
-		n = collect(&current->signal->shared_pending, 1, out, max(n, 0), count_max);
-	}
-	spin_unlock_irq(&current->sighand->siglock);
-	return n;
-}
+/* Signals of timers that may stand before one in its queue. */
+#define TIMERS_AHEAD_MAX 64
 
 void kpi_pending_drop(const struct kpi_siginfo *in, u32 count)
 {
@@ -198,8 +199,12 @@ void kpi_pending_drop(const struct kpi_siginfo *in, u32 count)
 	spin_lock_irq(&current->sighand->siglock);
 	for (i = 0; i < count; i++) {
 		sigset_t others = { .sig = { ~sigmask(in[i].signo) } };
+		int code = ((const kernel_siginfo_t *)in[i].bytes)->si_code;
+		int left = TIMERS_AHEAD_MAX;
 
-		dequeue_signal(&others, &info, &type);
+		while (dequeue_signal(&others, &info, &type) && info.si_code == SI_TIMER &&
+		       code != SI_TIMER && --left)
+			;
 	}
 	spin_unlock_irq(&current->sighand->siglock);
 }
@@ -217,50 +222,93 @@ bool kpi_task_is_of(struct task_struct *task, u32 uid)
 	return is_of;
 }
 
-int kpi_signal_send(struct task_struct *task, const struct kpi_siginfo *in)
+/* Under RCU: a thread that would take the signal now, or NULL. */
+static struct task_struct *taker_of(struct task_struct *task, int signo)
 {
-	kernel_siginfo_t info = {};
+	struct task_struct *thread;
 
-	if (!valid_signal(in->signo) || !in->signo)
-		return -EINVAL;
-	if (in->signo == SIGKILL)
-		return send_sig(SIGKILL, task, 1);
-	if (in->shared && get_nr_threads(task) > 1) {
-		int rc;
-
-		rcu_read_lock();
-		rc = kill_pid(task_tgid(task), in->signo, 0);
-		rcu_read_unlock();
-		return rc;
-	}
-	memcpy(&info, in->bytes, sizeof(info));
-	info.si_signo = in->signo;
-	return send_sig_info(in->signo, &info, task);
+	for_each_thread(task, thread)
+		if (!sigismember(&thread->blocked, signo) && !kpi_task_dead(thread))
+			return thread;
+	return NULL;
 }
 
-/* What came with a signal can only be sent to a thread. */
-void kpi_pending_share(u32 signo)
+/* The thread's last such signal is its process' from now on, unless it has taken it. */
+static void pending_share(struct task_struct *thread, int signo)
 {
-	struct sigpending *from = &current->pending, *to = &current->signal->shared_pending;
+	struct sigpending *from = &thread->pending, *to = &thread->signal->shared_pending;
+	spinlock_t *held = holon_signals_lock(thread);
 	struct sigqueue *q, *last = NULL;
 	bool more = false;
 
-	spin_lock_irq(&current->sighand->siglock);
+	if (!held)
+		return;
 	list_for_each_entry(q, &from->list, list)
 		if (q->info.si_signo == signo) {
 			more = last;
 			last = q;
 		}
-	if (last) {
+	if (last && !(last->flags & SIGQUEUE_PREALLOC)) {
 		list_move_tail(&last->list, &to->list);
 		sigaddset(&to->signal, signo);
 		if (!more)
 			sigdelset(&from->signal, signo);
+		thread = taker_of(thread, signo);
+		if (thread && !test_and_set_tsk_thread_flag(thread, TIF_SIGPENDING)) {
+			if (READ_ONCE(thread->__state) & TASK_INTERRUPTIBLE)
+				wake_up_process(thread);
+			kick_process(thread);
+		}
 	}
-	spin_unlock_irq(&current->sighand->siglock);
+	spin_unlock_irq(held);
+}
+
+/* What came with a signal can only be sent to a thread. */
+int kpi_signal_send(struct task_struct *task, const struct kpi_siginfo *in)
+{
+	kernel_siginfo_t info = {};
+	int rc, signo = in->signo;
+
+	if (!valid_signal(signo) || !signo)
+		return -EINVAL;
+	memcpy(&info, in->bytes, sizeof(info));
+	info.si_signo = signo;
+	if (!in->shared)
+		return send_sig_info(signo, &info, task);
+	guard(rcu)();
+	task = taker_of(task, signo) ?: task;
+	if (signo < SIGRTMIN && sigismember(&task->signal->shared_pending.signal, signo))
+		return 0;
+	if (signo == SIGKILL || kpi_task_dead(task) ||
+	    (signo < SIGRTMIN && sigismember(&task->pending.signal, signo)))
+		return kill_pid(task_tgid(task), signo, signo == SIGKILL);
+	rc = send_sig_info(signo, &info, task);
+	if (!rc)
+		pending_share(task, signo);
+	return rc;
+}
+
+/* By the list of all processes: a child that is forked meanwhile comes at its end. */
+void kpi_signal_group(struct pid_namespace *ns, s32 pid, const struct kpi_siginfo *in, u32 uid)
+{
+	struct task_struct *other, *task;
+	struct pid *group;
+
+	guard(rcu)();
+	group = find_pid_ns(pid, ns);
+	task = pid_task(group, PIDTYPE_TGID);
+	group = task ? task_pgrp(task) : group;
+	for_each_process(other)
+		if (group && task_pgrp(other) == group && other != task &&
+		    (!uid || kpi_task_is_of(other, uid))) {
+			kpi_group_signals_add(other, sigmask(in->signo));
+			kpi_signal_send(other, in);
+		}
 }
 
 void kpi_kill(struct task_struct *task)
 {
-	send_sig(SIGKILL, task, 1);
+	/* By its number: after the exec of a further thread that one has it. */
+	guard(rcu)();
+	kill_pid(task_tgid(task), SIGKILL, 1);
 }

@@ -11,8 +11,8 @@
 #include "kpi.h"
 
 /*
- * The stub. ebx: control fd, r12: its second page, which begins with { u64 fd, argv, envp } when
- * the ioctl returns 1: exec that fd. Uses no stack; the kernel may end it at any point.
+ * The stub. ebx: control fd, r12: its second page, which begins with a system call's number and
+ * five arguments when the ioctl returns 1. Uses no stack; the kernel may end it at any point.
  */
 extern const u8 holon_stub_start[], holon_stub_end[];
 asm(".pushsection .rodata\n"
@@ -22,14 +22,14 @@ asm(".pushsection .rodata\n"
     "	mov	$0x4880, %esi\n" /* KPI_CTL_WAIT */
     "	mov	%r12, %rdx\n"
     "	syscall\n"
-    "	cmp	$1, %eax\n" /* KPI_STUB_EXEC */
+    "	cmp	$1, %eax\n" /* KPI_STUB_CALL */
     "	jne	1b\n"
-    "	mov	$322, %eax\n" /* execveat(fd, "", argv, envp, AT_EMPTY_PATH) */
-    "	mov	(%r12), %rdi\n"
-    "	lea	24(%r12), %rsi\n"
-    "	mov	8(%r12), %rdx\n"
-    "	mov	16(%r12), %r10\n"
-    "	mov	$0x1000, %r8d\n"
+    "	mov	(%r12), %rax\n"
+    "	mov	8(%r12), %rdi\n"
+    "	mov	16(%r12), %rsi\n"
+    "	mov	24(%r12), %rdx\n"
+    "	mov	32(%r12), %r10\n"
+    "	mov	40(%r12), %r8\n"
     "	syscall\n"
     "	jmp	1b\n"
     "holon_stub_end:\n"
@@ -194,10 +194,12 @@ int kpi_surrogate_signal(struct kpi_siginfo *out)
 		memcpy(out->bytes, &info, sizeof(info));
 		out->signo = signo;
 		out->shared = type == PIDTYPE_TGID;
+		out->group = kpi_group_signals_take(current, sigmask(signo));
 		return 1;
 	}
 	out->signo = SIGSTOP;
 	out->shared = 1;
+	out->group = stop && kpi_group_signals_take(current, sigmask(SIGSTOP));
 	return stop ? 2 : 0;
 }
 
@@ -206,50 +208,17 @@ void kpi_stop_self(void)
 	send_sig(SIGSTOP, current, 1);
 }
 
-static u64 missing(u64 wanted, u64 has)
-{
-	return wanted > has ? wanted - has : 0;
-}
-
-void kpi_times_raise(const struct kpi_times *times)
-{
-	struct signal_struct *sig = current->signal;
-	struct thread_group_cputimer *timer;
-	u64 utime, stime, runtime;
-
-	write_seqlock_irq(&sig->stats_lock);
-	utime = missing(times->user_ns, sig->utime + current->utime);
-	stime = missing(times->system_ns, sig->stime + current->stime);
-	runtime = missing(times->user_ns + times->system_ns,
-			  sig->sum_sched_runtime + current->se.sum_exec_runtime);
-	sig->utime += utime;
-	sig->stime += stime;
-	sig->sum_sched_runtime += runtime;
-	sig->cutime += missing(times->children_user_ns, sig->cutime);
-	sig->cstime += missing(times->children_system_ns, sig->cstime);
-	write_sequnlock_irq(&sig->stats_lock);
-	/* With a limit or a timer, the process's clock is a count of its own. */
-	timer = get_running_cputimer(current);
-	if (timer) {
-		atomic64_add(utime, &timer->cputime_atomic.utime);
-		atomic64_add(stime, &timer->cputime_atomic.stime);
-		atomic64_add(runtime, &timer->cputime_atomic.sum_exec_runtime);
-	}
-}
-
 /*
  * A fatal signal sets the group's end going; its code is then ours. Exact for every status, and
- * no core file. do_exit() is not exported everywhere.
+ * no core file.
  */
 void kpi_exit_self(s32 status, u64 utime_ns, u64 stime_ns)
 {
 	/* Its parent gets one sum: of its own times and of those of its children. */
-	const struct kpi_times times = {
-		.user_ns = missing(utime_ns, current->signal->cutime),
-		.system_ns = missing(stime_ns, current->signal->cstime),
-	};
-
-	kpi_times_raise(&times);
+	if (utime_ns || stime_ns) {
+		kpi_thread_times_set(utime_ns, stime_ns);
+		kpi_times_set(&(struct kpi_times){ .user_ns = utime_ns, .system_ns = stime_ns });
+	}
 	send_sig(SIGKILL, current, 1);
 	spin_lock_irq(&current->sighand->siglock);
 	current->signal->group_exit_code = status;

@@ -136,30 +136,3 @@ bool kpi_task_stuck(struct task_struct *task, u32 watch_us)
 	}
 	return false;
 }
-
-/* One that was preempted on its way to sleep is not on a processor either, and runs on. */
-static bool sleeps(struct task_struct *task)
-{
-	return READ_ONCE(task->__state) != TASK_RUNNING && !task_is_runnable(task) &&
-	       !READ_ONCE(task->on_cpu);
-}
-
-/* wait_task_inactive() is not exported. The task is on its way to schedule(): this is short. */
-s64 kpi_task_settled(struct task_struct *task, u32 timeout_us)
-{
-	u32 waited_us = 0;
-
-	/* What was written for the task before this is seen by it if it wakes after it. */
-	smp_mb();
-	while (!sleeps(task)) {
-		if (waited_us >= timeout_us)
-			return -EBUSY;
-		usleep_range(20, 50);
-		waited_us += 20;
-	}
-	smp_rmb();
-	/* One that ended has no stack, where its registers would be. */
-	if (kpi_task_dead(task) || READ_ONCE(task->__state) == TASK_DEAD)
-		return -ESRCH;
-	return (READ_ONCE(task->nvcsw) + READ_ONCE(task->nivcsw)) & S64_MAX;
-}

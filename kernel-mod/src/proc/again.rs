@@ -125,8 +125,8 @@ fn here(proc: &'static Proc, record: &Arc<Record>, epoch: Epoch) -> Result {
     };
     let opener = Opener::new(&record.task, record.process.job)?;
     let mut exported: Vec<Exported> = Vec::new();
-    let manifest = manifest::exec(&kept.outline, subject, kept.exec()?, &mut |file| {
-        let (kind, keep) = files::describe(file, kept.refs_of(file), &opener)?;
+    let manifest = manifest::exec(&kept.outline, subject, kept.exec()?, &mut |file, _| {
+        let (kind, keep) = files::describe(file, file.info().refs <= kept.refs_of(file), &opener)?;
         exported.try_reserve(1)?;
         exported.push(keep);
         Ok(kind)
@@ -136,7 +136,7 @@ fn here(proc: &'static Proc, record: &Arc<Record>, epoch: Epoch) -> Result {
         attempt,
         source: own,
         into: Arrival::Home,
-        manifest,
+        manifests: ckpt::tree::decode(&manifest_bytes).map_err(|_| Errno::ENOMEM)?,
         manifest_bytes,
         record: Some(record.clone()),
     })?;

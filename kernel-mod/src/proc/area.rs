@@ -61,14 +61,12 @@ impl Loader for ImageLoader {
             let tables = state::get().map_err(|_| Errno::ENOEXEC)?.tables.lock();
             tables.incoming.get(AttemptId(image)).cloned().ok_or(Errno::ENOEXEC)?
         };
-        if !incoming.is_mine() {
-            return Err(Errno::ENOEXEC);
-        }
-        loader::image(own, &bprm, &incoming).inspect_err(|errno| {
-            log::warn!("{}: image: {errno}", incoming.process);
+        let member = incoming.mine().ok_or(Errno::ENOEXEC)?;
+        loader::image(own, &bprm, &incoming, member).inspect_err(|errno| {
+            log::debug!("{}: image: {errno}", member.process());
             let step = sched_migrate::Step::Layout;
             // The machine is told in any case; what follows ends the task or returns to it.
-            let _ = incoming.give_up(step, *errno);
+            incoming.tell(Err(super::incoming::failure(step, *errno)));
         })
     }
 

@@ -2,15 +2,13 @@
 
 use alloc::sync::Arc;
 
-use kapi::{alloc::shared, Errno, Result};
+use kapi::{alloc::shared, task::Task, Errno, Result};
 use netproto::{AttemptId, Epoch, Slot};
 use sched_migrate::{effect::Arrival, Step};
 
 use super::{
-    again,
-    driver::with_mover,
-    events,
-    incoming::{failure, Incoming},
+    again, events,
+    incoming::{failure, Incoming, Member},
     record::{Record, Role},
     state::{Input, Proc},
 };
@@ -31,9 +29,9 @@ pub(super) fn restore(proc: &'static Proc, attempt: AttemptId, into: Arrival) {
 
 #[inline(never)]
 fn begin_restore(proc: &Proc, incoming: &Incoming, into: Arrival) -> Result {
-    if !incoming.is_exec() {
-        let target = space::create_target(incoming.source, incoming.manifest.subject.space)?;
-        *incoming.space.lock() = Some(target);
+    for member in incoming.members.iter().filter(|_| !incoming.is_exec()) {
+        let target = space::create_target(incoming.source, member.manifest.subject.space)?;
+        *member.space.lock() = Some(target);
     }
     match (into, &incoming.record) {
         (Arrival::Guest, _) => {
@@ -50,29 +48,15 @@ fn begin_restore(proc: &Proc, incoming: &Incoming, into: Arrival) -> Result {
     }
 }
 
-/// FINAL was put in by the task itself: the rest is written by another task, this one.
-#[inline(never)]
-pub(super) fn applied(proc: &'static Proc, attempt: AttemptId, bytes: u64) {
-    let Some(incoming) = incoming(proc, attempt) else {
-        return;
-    };
-    let outcome = incoming.settle();
-    with_mover(proc, |mover, now| match outcome {
-        Ok(()) => mover.applied(now, attempt, bytes),
-        Err(errno) => mover.restore_failed(now, attempt, failure(Step::Apply, errno)),
-    });
-}
-
 pub(super) fn release(proc: &'static Proc, attempt: AttemptId, origin: Slot, epoch: Epoch) {
     let Some(incoming) = incoming(proc, attempt) else {
         return;
     };
-    if let Err(errno) = settle_in(proc, &incoming, origin, epoch) {
-        log::error!("{}: cannot be kept track of: {errno}", incoming.process);
-        if let Some(task) = incoming.helper.lock().as_ref() {
-            task.kill();
-        }
-        if incoming.into == Arrival::Guest {
+    for member in &incoming.members {
+        let Err(errno) = settle_in(proc, &incoming, member, origin, epoch) else { continue };
+        log::error!("{}: cannot be kept track of: {errno}", member.process());
+        member.task().iter().for_each(Task::kill);
+        if incoming.into == Arrival::Guest && member.process() == incoming.process {
             // After the word to the source that it has left there.
             proc.push(Input::Stillborn(incoming.process, origin, epoch));
         }
@@ -82,32 +66,34 @@ pub(super) fn release(proc: &'static Proc, attempt: AttemptId, origin: Slot, epo
 }
 
 #[inline(never)]
-fn settle_in(proc: &Proc, incoming: &Incoming, origin: Slot, epoch: Epoch) -> Result {
-    let process = incoming.process;
-    let space = incoming.space.lock().take();
+fn settle_in(
+    proc: &Proc,
+    incoming: &Incoming,
+    member: &Member,
+    origin: Slot,
+    epoch: Epoch,
+) -> Result {
+    let process = member.process();
+    let space = member.space.lock().take();
     if let Some(space) = &space {
         // Lost already: the process meets that at its first missing page.
         let _ = space.start();
     }
-    let task = incoming.helper.lock().clone().ok_or(Errno::ESRCH)?;
+    let task = member.task()?;
     let mut tables = proc.tables.lock();
     if let Some(space) = space {
         tables.spaces.insert(process, shared(space)?)?;
     }
-    match incoming.into {
-        Arrival::Home => {
-            if let Some(surrogate) = tables.records.remove(process) {
-                again::count(&mut tables, &surrogate, None);
-            }
-            tables.at_home.try_reserve(1)?;
-            tables.at_home.push(process);
-        }
-        Arrival::Guest => {
-            let user = incoming.manifest.subject.surrogate_user;
-            let record = Record::new(process, task, Role::Body, (origin, epoch), user)?;
-            tables.records.insert(process, record)?;
-        }
+    if incoming.into == Arrival::Guest && process == incoming.process {
+        let user = member.manifest.subject.surrogate_user;
+        let record = Record::new(process, task, Role::Body, (origin, epoch), user)?;
+        return Ok(tables.records.insert(process, record)?);
     }
+    if let Some(surrogate) = tables.records.remove(process) {
+        again::count(&mut tables, &surrogate, None);
+    }
+    tables.at_home.try_reserve(1)?;
+    tables.at_home.push(process);
     Ok(())
 }
 
@@ -120,8 +106,5 @@ pub(super) fn discard(proc: &'static Proc, attempt: AttemptId) {
         // It may not have begun.
         record.state.lock().become_helper.take_if(|wanted| *wanted == attempt);
     }
-    if let Err(errno) = incoming.discard() {
-        log::warn!("{}: discard: {errno}", incoming.process);
-        incoming.discarded();
-    }
+    incoming.discard();
 }

@@ -1,10 +1,12 @@
 //! Images on their way here, piece by piece.
 
-use alloc::{boxed::Box, vec::Vec};
+use alloc::vec::Vec;
 use core::time::Duration;
 
-use ckpt::{limits::IMAGE_LEN_MAX, object::subject::ImageKind as SubjectKind, Final, Manifest};
-use kapi::{alloc::boxed, clock, own, Result};
+use ckpt::{
+    limits::IMAGE_LEN_MAX, object::subject::ImageKind as SubjectKind, tree, Final, Manifest,
+};
+use kapi::{alloc::shared, clock, own, Result};
 use netproto::{
     msg::migrate::{self, ImageKind},
     AttemptId, Slot,
@@ -24,7 +26,7 @@ use crate::port::net;
 /// Images that are incomplete at one time.
 const ASSEMBLIES_MAX: usize = 256;
 /// Bytes of incomplete images of one peer, which sends one after the other, or a few at once.
-const PEER_BYTES_MAX: usize = 4 * IMAGE_LEN_MAX;
+const PEER_BYTES_MAX: usize = 2 * IMAGE_LEN_MAX;
 /// How long an image may stay incomplete without another piece, times the time scale: longer than
 /// its source would wait to send one.
 const IDLE_MAX: Duration = Duration::from_secs(10);
@@ -201,31 +203,17 @@ fn take_offer(proc: &'static Proc, from: Slot, offer: Offer, bytes: Vec<u8>) {
 }
 
 #[inline(never)]
-fn decode(from: Slot, offer: &Offer, bytes: &[u8]) -> core::result::Result<Box<Manifest>, Failure> {
-    match Manifest::decode(bytes) {
-        Ok(manifest) => in_box(manifest),
-        Err(error) => {
-            log::warn!("image of {} of node {from}: {error}", offer.process);
-            Err(Failure::BadImage)
-        }
-    }
-}
-
-/// Not on the stack of its caller, which has one already.
-#[inline(never)]
-fn in_box(manifest: Manifest) -> core::result::Result<Box<Manifest>, Failure> {
-    boxed(manifest).map_err(|_| Failure::NoMemory)
-}
-
-#[inline(never)]
 fn add_incoming(
     proc: &Proc,
     from: Slot,
     offer: &Offer,
     bytes: Vec<u8>,
 ) -> core::result::Result<(), Failure> {
-    let manifest = decode(from, offer, &bytes)?;
-    let subject = &manifest.subject;
+    let manifests = tree::decode(&bytes).map_err(|error| {
+        log::warn!("image of {} of node {from}: {error}", offer.process);
+        Failure::BadImage
+    })?;
+    let subject = &manifests.first().ok_or(Failure::BadImage)?.subject;
     let kind = match subject.kind {
         SubjectKind::Live => ImageKind::Live,
         SubjectKind::Exec => ImageKind::Exec,
@@ -242,12 +230,16 @@ fn add_incoming(
     if subject.kernel_build != kernel_build() {
         return Err(Failure::Kernel);
     }
+    // Not even more of them: programs size their stacks by the vector state.
+    if kind == ImageKind::Live && subject.xfeatures != own::instruction_sets() {
+        return Err(Failure::Processor);
+    }
     let into = match driver::configured() {
         Ok(own) if own == offer.origin => Arrival::Home,
         _ => Arrival::Guest,
     };
-    gate::admit(proc, &manifest)?;
-    insert(proc, from, offer, into, manifest, bytes).map_err(|_| Failure::NoMemory)
+    gate::admit(proc, offer.process, &manifests)?;
+    insert(proc, from, offer, into, manifests, bytes).map_err(|_| Failure::NoMemory)
 }
 
 #[inline(never)]
@@ -256,7 +248,7 @@ fn insert(
     source: Slot,
     offer: &Offer,
     into: Arrival,
-    manifest: Box<Manifest>,
+    manifests: Vec<Manifest>,
     manifest_bytes: Vec<u8>,
 ) -> Result {
     let mut tables = proc.tables.lock();
@@ -267,7 +259,7 @@ fn insert(
     let record = record.filter(|record| record.role() == Role::Surrogate);
     let attempt = offer.attempt;
     let incoming =
-        Incoming::new(Parts { attempt, source, into, manifest, manifest_bytes, record })?;
+        Incoming::new(Parts { attempt, source, into, manifests, manifest_bytes, record })?;
     Ok(tables.incoming.insert(attempt, incoming)?)
 }
 
@@ -286,22 +278,22 @@ fn take_final(
     if incoming.is_exec() {
         return Ok(());
     }
-    let part = Final::decode(bytes).map_err(|error| {
+    let bad = |error| {
         log::warn!("final part of {} of node {from}: {error}", incoming.process);
         Failure::BadImage
-    })?;
-    let part = boxed(part).map_err(|_| Failure::NoMemory)?;
-    let freeze = &part.freeze;
-    let fits = freeze.attempt == attempt
-        && freeze.process == incoming.process
-        && freeze.epoch == incoming.epoch;
-    if !fits {
+    };
+    let parts = tree::parts(bytes).map_err(bad)?;
+    if parts.len() != incoming.members.len() {
         return Err(Failure::BadImage);
     }
-    // One that is in use, or there, is not replaced: a source sends one.
-    match incoming.final_part.try_lock() {
-        Some(mut place) if place.is_none() => *place = Some(part),
-        _ => return Err(Failure::BadImage),
+    for (member, bytes) in incoming.members.iter().zip(parts) {
+        let part = shared(Final::decode(bytes).map_err(bad)?).map_err(|_| Failure::NoMemory)?;
+        let about = (part.freeze.attempt, part.freeze.process, part.freeze.epoch);
+        // One that is there is not replaced: a source sends one.
+        if about != (attempt, member.process(), incoming.epoch) || member.part().is_ok() {
+            return Err(Failure::BadImage);
+        }
+        *member.final_part.lock() = Some(part);
     }
     Ok(())
 }

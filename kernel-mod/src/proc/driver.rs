@@ -14,10 +14,9 @@ use netproto::{AttemptId, GlobalPid, Instant, Kind, Message, Slot};
 use sched_migrate::{mover, Failure, Mover, Timing};
 
 use super::{
-    arrive,
     assembly::Assemblies,
     counters, effects,
-    incoming::{Incoming, Stage},
+    incoming::Incoming,
     leaving::Leaving,
     record::{Ended, Role},
     signals,
@@ -75,7 +74,7 @@ fn step(proc: &'static Proc, assemblies: &mut Assemblies) -> bool {
         any = true;
         let ended =
             Ended { status: report.status, utime_ns: report.utime_ns, stime_ns: report.stime_ns };
-        process_ended(proc, state::watched(report.id), &ended);
+        process_ended(proc, state::watched(report.id), &ended, report.with_group != 0);
         effects::perform_all(proc);
     }
     with_mover(proc, |mover, now| mover.handle_timeout(now));
@@ -151,18 +150,15 @@ fn handle(proc: &'static Proc, assemblies: &mut Assemblies, input: Input) {
                 Err(failure) => mover.capture_failed(now, attempt, failure),
             });
         }
-        Input::Parked(process) => effects::parked(proc, process),
         Input::Killed(process) => {
             with_mover(proc, |mover, now| mover.killed(now, process));
         }
         Input::Fetched(process) => {
             with_mover(proc, |mover, now| mover.fetched(now, process));
         }
-        Input::Target(attempt, Ok(Done::Applied(bytes))) => {
-            arrive::applied(proc, attempt, bytes);
-        }
         Input::Target(attempt, outcome) => {
             with_mover(proc, |mover, now| match outcome {
+                Ok(Done::Applied(bytes)) => mover.applied(now, attempt, bytes),
                 Ok(_) => mover.restored(now, attempt),
                 Err(failure) => mover.restore_failed(now, attempt, failure),
             });
@@ -235,7 +231,7 @@ pub(crate) fn send(to: Slot, kind: Kind, payload: &[u8]) {
 
 /// A watched process has ended.
 #[inline(never)]
-fn process_ended(proc: &'static Proc, process: GlobalPid, ended: &Ended) {
+fn process_ended(proc: &'static Proc, process: GlobalPid, ended: &Ended, with_group: bool) {
     let (record, leaving) = {
         let mut tables = proc.tables.lock();
         tables.watches.remove(process);
@@ -252,7 +248,7 @@ fn process_ended(proc: &'static Proc, process: GlobalPid, ended: &Ended) {
     let mut last = None;
     while let Some(incoming) = next_incoming(proc, process, last) {
         last = Some(incoming.attempt);
-        helper_ended(proc, &incoming);
+        helper_ended(proc, &incoming, process);
     }
     if leaving.is_some() {
         with_mover(proc, |mover, now| mover.killed(now, process));
@@ -274,7 +270,7 @@ fn process_ended(proc: &'static Proc, process: GlobalPid, ended: &Ended) {
                 super::again::count(&mut proc.tables.lock(), &record, None);
                 let told = record.state.lock().ended.is_some();
                 if !told && Some(slot) != net::own_slot() {
-                    signals::kill_body(process, slot, epoch);
+                    signals::kill_body(process, slot, epoch, with_group);
                 }
             }
         }
@@ -293,21 +289,12 @@ fn next_incoming(
     all.find(|incoming| last.is_none_or(|last| incoming.attempt > last)).cloned()
 }
 
-fn helper_ended(proc: &Proc, incoming: &Arc<Incoming>) {
-    let is_over = incoming.stage() == Stage::Over;
-    let was_helper = incoming.forget_helper();
+fn helper_ended(proc: &Proc, incoming: &Incoming, process: GlobalPid) {
+    let was_helper = incoming.member(process).is_some_and(|member| incoming.forget_helper(member));
     if super::again::is_local(incoming.attempt) {
         // The machines know nothing of it, and nobody else will run it.
         proc.tables.lock().incoming.remove(incoming.attempt);
-        return;
-    }
-    // A surrogate that was to turn back need not have come as far as that.
-    if !was_helper && !(incoming.is_discarded() && incoming.record.is_some()) {
-        return;
-    }
-    if incoming.is_discarded() {
-        incoming.discarded();
-    } else if !is_over {
+    } else if was_helper {
         let attempt = incoming.attempt;
         let failure = Failure::Helper { step: sched_migrate::Step::Park, errno: 0 };
         with_mover(proc, |mover, now| mover.restore_failed(now, attempt, failure));

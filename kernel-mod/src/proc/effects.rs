@@ -5,17 +5,19 @@ use alloc::sync::Arc;
 
 use kapi::{Errno, Result};
 use netproto::{msg::migrate::ImageKind, AttemptId, Epoch, GlobalPid, Slot};
-use sched_migrate::{effect::Report, eligible::Reasons, Effect, Failure, Work};
+use sched_migrate::{effect::Report, Effect, Failure, Work};
 
 use super::{
     again, arrive,
     driver::{self, forget_leaving, with_mover},
     events::{self, What},
-    leaving::{Command, Leaving},
+    frozen,
+    leaving::Leaving,
     record::{Ended, Record, Role},
     signals,
-    source::{self, Compared, Plan},
+    source::{self, Plan},
     state::{Done, Input, Proc},
+    stop::Command,
 };
 use crate::postcopy::space;
 
@@ -66,7 +68,7 @@ fn perform(proc: &'static Proc, effect: Effect) {
         }
         Effect::BodyLost { process, slot, epoch } => body_lost(proc, process, slot, epoch),
         Effect::OriginLost { process } => origin_lost(proc, process),
-        Effect::KillBody { process, slot, epoch } => signals::pass_on_kill(process, slot, epoch),
+        Effect::KillBody { process, slot, epoch } => signals::pass_on_kill(process, 0, slot, epoch),
         Effect::Report(outcome) => report(proc, &outcome),
     }
 }
@@ -108,35 +110,12 @@ fn freeze(proc: &'static Proc, attempt: AttemptId, process: GlobalPid) {
         }
         return;
     }
-    match leaving.stop() {
-        Ok(false) => {}
-        Ok(true) => compare(proc, &leaving, attempt),
-        Err(errno) => proc.push(Input::Source(attempt, Err(source::capture(errno)))),
-    }
-}
-
-/// The task of a leaving process has parked.
-pub(super) fn parked(proc: &'static Proc, process: GlobalPid) {
-    let Some(leaving) = leaving(proc, process) else {
-        return;
-    };
-    let attempt = leaving.out.lock().as_ref().map(|out| out.attempt);
-    if let Some(attempt) = attempt {
-        compare(proc, &leaving, attempt);
-    }
-}
-
-fn compare(proc: &'static Proc, leaving: &Arc<Leaving>, attempt: AttemptId) {
-    let leaving = leaving.clone();
-    let work = move || {
-        let outcome = source::compare(&leaving).map(|compared| match compared {
-            Compared::Fits => Done::Frozen,
-            Compared::Differs => Done::Incompatible,
-        });
-        proc.push(Input::Source(attempt, outcome));
-    };
-    if proc.spawn(work).is_err() {
-        proc.push(Input::Source(attempt, Err(Failure::NoMemory)));
+    // Begun here, so that a thaw finds it, however late the worker is.
+    let begun = leaving.stop().and_then(|stop| {
+        proc.spawn(move || proc.push(Input::Source(attempt, frozen::compare(&leaving, &stop))))
+    });
+    if let Err(errno) = begun {
+        proc.push(Input::Source(attempt, Err(source::capture(errno))));
     }
 }
 
@@ -185,8 +164,8 @@ fn thaw(proc: &Proc, process: GlobalPid, epoch: Epoch) {
 
 /// The memory stays for the target from here on: it is not the attempt's any more.
 fn keep_memory(leaving: &Leaving) -> bool {
-    let space = leaving.out.lock().as_mut().and_then(|out| out.space.take());
-    space.inspect(|space| space::settle_source(*space)).is_some()
+    let spaces = leaving.out.lock().as_mut().map(|out| core::mem::take(&mut out.spaces));
+    spaces.into_iter().flatten().map(space::settle_source).count() != 0
 }
 
 fn become_surrogate(proc: &Proc, process: GlobalPid, slot: Slot, epoch: Epoch) {
@@ -201,15 +180,12 @@ fn become_surrogate(proc: &Proc, process: GlobalPid, slot: Slot, epoch: Epoch) {
         }
         return;
     }
-    let command = match new_surrogate(proc, &leaving, slot, epoch, keeps) {
-        Ok(record) => Command::Surrogate(record),
-        Err(errno) => {
-            log::error!("{process}: no surrogate: {errno}");
-            signals::kill_body(process, slot, epoch);
-            Command::Kill
-        }
-    };
-    leaving.command(command);
+    let record = new_surrogate(proc, &leaving, slot, epoch, keeps).inspect_err(|errno| {
+        log::error!("{process}: no surrogate: {errno}");
+        signals::kill_body(process, slot, epoch, false);
+        leaving.task.kill();
+    });
+    leaving.command(Command::Left(slot, epoch, record.ok()));
 }
 
 #[inline(never)]
@@ -221,7 +197,9 @@ fn new_surrogate(
     keeps: bool,
 ) -> Result<Arc<Record>> {
     let process = leaving.process;
-    let record = Record::new(process, leaving.task.clone(), Role::Surrogate, (slot, epoch), 0)?;
+    // The exec of a further thread makes that the first one.
+    let task = proc.tables.lock().jobs.find(process)?;
+    let record = Record::new(process, task, Role::Surrogate, (slot, epoch), 0)?;
     record.change(|state| {
         state.keeps_memory = keeps;
         state.left_with = leaving.request;
@@ -229,7 +207,7 @@ fn new_surrogate(
     let mut tables = proc.tables.lock();
     // Killed while it was handed over: its end was reported, or will be, and takes no surrogate
     // away that is made after it.
-    if leaving.task.dead() || tables.watches.get(process).is_none() {
+    if record.task.dead() || tables.watches.get(process).is_none() {
         return Err(Errno::ESRCH);
     }
     tables.at_home.retain(|one| *one != process);
@@ -249,10 +227,7 @@ fn end(proc: &Proc, process: GlobalPid, slot: Slot, epoch: Epoch) {
         tables.watches.remove(process);
         tables.spaces.remove(process);
     }
-    if !leaving.command(Command::End(slot, epoch)) {
-        // Killed, and its word of that finds no source any more.
-        signals::pass_on_kill(process, slot, epoch);
-    }
+    leaving.command(Command::Left(slot, epoch, None));
 }
 
 fn kill(proc: &Proc, process: GlobalPid, failure: Failure) {
@@ -301,7 +276,7 @@ fn report(proc: &Proc, report: &Report) {
     }
     match report.work {
         Work::Running => {
-            events::report(report, known.map_or(Reasons::NONE, |leaving| leaving.reasons()));
+            events::report(report, known.as_deref());
         }
         // Nobody asked for a move.
         Work::Exec | Work::PlacedAgain => {

@@ -1,11 +1,13 @@
 //! What the daemon is told of processes.
 
+use core::sync::atomic::Ordering;
+
 use holon_uapi::proc as uapi;
 use netproto::{GlobalPid, Slot};
-use sched_migrate::{effect::Report, eligible::Reasons};
+use sched_migrate::effect::Report;
 use zerocopy::IntoBytes;
 
-use super::incoming::Incoming;
+use super::{incoming::Incoming, leaving::Leaving};
 use crate::{control::events::emit, port::net};
 
 /// What happened to a process.
@@ -69,7 +71,9 @@ pub(super) fn restore(incoming: &Incoming, home: Option<Slot>) {
 }
 
 /// Tells how a request ended, and which reasons kept the process.
-pub(super) fn report(report: &Report, reasons: Reasons) {
+pub(super) fn report(report: &Report, leaving: Option<&Leaving>) {
+    let trouble = leaving.map(Leaving::trouble).unwrap_or_default();
+    let held_ns = leaving.map_or(0, |leaving| leaving.held_ns.load(Ordering::Relaxed));
     let (failure, epoch) = match report.result {
         Ok(epoch) => (0, epoch.0),
         Err(failure) => (u32::from(failure.number()), 0),
@@ -81,10 +85,10 @@ pub(super) fn report(report: &Report, reasons: Reasons) {
         from: own(),
         to: u32::from(report.target.get()),
         failure,
-        reserved: 0,
-        reasons: reasons.bits(),
+        culprit: trouble.culprit,
+        reasons: trouble.reasons.bits(),
         epoch,
-        freeze_us: report.frozen.as_ns() / 1000,
+        freeze_us: (report.frozen.as_ns() + held_ns) / 1000,
         total_us: report.total.as_ns() / 1000,
     };
     emit(uapi::EV_MIGRATED as u16, own(), event.as_bytes());

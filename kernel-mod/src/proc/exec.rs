@@ -23,8 +23,8 @@ use sched_migrate::{policy::names, source::Work, Failure, Reason, Request};
 use super::{
     driver, facts, ioctl,
     leaving::{Leaving, Verdict},
-    look::{unseen, Look},
-    paths::{self, own_places},
+    look::unseen,
+    paths::own_places,
     place::Counted,
     record::{Record, Role},
     state::{self, Done, Input, Proc, Tables},
@@ -147,7 +147,8 @@ fn choose(proc: &Proc, called: &[u8], path: &[u8]) -> Option<Chosen> {
         return None;
     }
     let (job, process) = tables.jobs.current()?;
-    if !job.place || !may_place(process, &tables) {
+    let is_gathered = clock::now_ns() < job.place_from_ns || tables.is_moving(process);
+    if !job.place || is_gathered || !may_place(process, &tables) {
         return None;
     }
     let init = job.init.clone();
@@ -195,7 +196,7 @@ fn go_home(proc: &'static Proc, process: GlobalPid, home: Slot) -> Result {
     let leaving = match under_way {
         Some(leaving) => leaving,
         None => {
-            let (task, init) = {
+            {
                 let tables = proc.tables.lock();
                 let record = tables.records.get(process).ok_or(Errno::EPERM)?;
                 let mut state = record.state.lock();
@@ -204,21 +205,15 @@ fn go_home(proc: &'static Proc, process: GlobalPid, home: Slot) -> Result {
                     state.tries_home = 0;
                     return Err(Errno::EPERM);
                 }
-                drop(state);
-                ioctl::find(&tables, process)?
-            };
-            let reasons = {
-                let _look = Look::begin(proc, process).map_err(|_| Errno::EPERM)?;
-                let looked = survey::survey(&task, &init)?;
-                facts::reasons(&looked, facts::Besides::Nothing)
-                    | paths::lost(&looked, &task, process.job)?.reasons
-            };
-            if !reasons.is_empty() {
-                log::debug!("{process}: can't execute what gives rights: {reasons}");
-                return Err(Errno::EPERM);
             }
             let until_ns = clock::now_ns().saturating_add(own::nanos(wait));
-            ioctl::start(proc, process, (task, init), home, until_ns).map_err(|_| Errno::EPERM)?;
+            ioctl::start_if_movable(proc, process, home, until_ns).map_err(|stays| {
+                log::debug!(
+                    "{process}: can't execute what gives rights: {}",
+                    stays.trouble.reasons
+                );
+                Errno::EPERM
+            })?;
             proc.tables.lock().leaving.get(process).cloned().ok_or(Errno::EPERM)?
         }
     };
@@ -273,11 +268,8 @@ fn keep(own: &Own, bprm: &Bprm<'_>, chosen: &Chosen, path: Vec<u8>) -> Result<Ke
     if !chosen.gives_rights && bprm.has_capabilities() {
         return Err(stays(chosen, "the file has capabilities"));
     }
-    let (mut ignored, mut bit) = (0u64, 1u64);
-    own.each_action(|action| {
-        ignored |= if action.handler == SIG_IGN { bit } else { 0 };
-        bit = bit.wrapping_shl(1);
-    })?;
+    let actions = Task::current()?.actions()?;
+    let ignored = actions.iter().rfold(0, |set, it| set << 1 | u64::from(it.handler == SIG_IGN));
     let strings = bprm.strings(ARGS_LEN_MAX)?;
     let own_places = own_places(chosen.process.job)?;
     if names::place_of(&own_places, &outline.cwd.path()?).is_some()
@@ -364,7 +356,8 @@ fn become_surrogate(
     let personality =
         leaving.kept.as_ref().map_or(0, |kept| kept.outline.facts.attributes.personality);
     bprm.begin(personality)?;
-    let epoch = leaving.out.lock().as_ref().map(|out| out.manifest.subject.epoch);
+    let epoch =
+        leaving.out.lock().as_ref().and_then(|out| Some(out.manifests.first()?.subject.epoch));
     let epoch = epoch.ok_or(Errno::EIO)?;
     // Its name is the program's from here on, and it waits until the body's place is known.
     let record =
@@ -374,5 +367,5 @@ fn become_surrogate(
     let args = leaving.kept.as_ref().map_or(&[][..], |kept| kept.arguments());
     let fd = surrogate::prepare(own, &record, args)?;
     let stub = record.state.lock().stub.ok_or(Errno::EIO)?;
-    bprm.start(stub.code, u64::from(fd), stub.data, 0)
+    bprm.start(stub.code, u64::from(fd), stub.data)
 }

@@ -9,6 +9,7 @@ use sched_migrate::eligible::{Fact, Facts, Reasons};
 
 use super::{
     files,
+    sharing::Sharing,
     survey::{Outline, Survey},
 };
 
@@ -20,7 +21,7 @@ const O_ASYNC: u32 = 0o20_000;
 
 /// Mappings that can't be made again elsewhere. Not among them is memory that the kernel may drop:
 /// libc keeps the state of `getrandom` in such, and as ordinary memory it is just never dropped.
-const STRANGE: u64 = vm::MAYBE_GUARD | vm::PKEY | vm::SHADOW_STACK | vm::SEALED;
+const STRANGE: u64 = vm::PKEY | vm::SHADOW_STACK | vm::SEALED;
 
 /// NFS tells of so many groups of a caller, and of no more.
 const NFS_GROUPS_MAX: u32 = 16;
@@ -32,6 +33,26 @@ pub(crate) enum Besides {
     Nothing,
     /// It sleeps where no signal wakes it, and does not seem to wake by itself.
     Stuck,
+}
+
+/// What only a look at its whole tree tells.
+#[derive(Clone, Copy)]
+pub(crate) enum InTree {
+    TooMany,
+    Outlived,
+    OddChild,
+    Away,
+}
+
+impl InTree {
+    pub(crate) fn reasons(self) -> Reasons {
+        Reasons::for_move(Facts::from_iter([match self {
+            Self::TooMany => Fact::TooManyTasks,
+            Self::Outlived => Fact::OddThreads,
+            Self::OddChild => Fact::OddChild,
+            Self::Away => Fact::DescendantAway,
+        }]))
+    }
 }
 
 /// How long an uninterruptible sleep is looked at before it counts: most last a moment.
@@ -53,8 +74,8 @@ pub(crate) fn being_moved() -> Reasons {
 }
 
 /// Why a process can't move; none, if it can.
-pub(crate) fn reasons(survey: &Survey, besides: Besides) -> Reasons {
-    Reasons::for_move(of_outline(&survey.outline, besides) | of_memory(survey))
+pub(crate) fn reasons(survey: &Survey, sharing: &Sharing, besides: Besides) -> Reasons {
+    Reasons::for_move(of_outline(&survey.outline, besides) | of_memory(survey, sharing))
 }
 
 /// Why a process that is about to execute a file must do so here; none, if another node may.
@@ -78,14 +99,14 @@ fn of_outline(outline: &Outline, besides: Besides) -> Facts {
             (Fact::KernelThread, seen.kernel != 0),
             (Fact::Exiting, seen.exiting != 0),
             (Fact::Threads, seen.threads > 1),
+            (Fact::OddThreads, seen.odd_threads != 0),
             (Fact::Children, seen.children > 0),
             (Fact::Traced, is_traced),
             (Fact::Tracer, seen.tracing != 0),
-            (Fact::Vfork, seen.vforking != 0),
+            (Fact::Vfork, seen.vforked != 0 || seen.vforking != 0 && besides == Besides::Stuck),
             (Fact::IntervalTimer, seen.itimers != 0),
-            (Fact::PosixTimer, seen.posix_timers != 0),
+            (Fact::OddTimer, seen.odd_timers != 0),
             (Fact::Seccomp, seen.seccomp != 0),
-            (Fact::LockedMemory, seen.locked_vm != 0),
             (Fact::Namespaces, seen.other_namespaces != 0 || seen.user_ns_other != 0),
             (Fact::Root, outline.root != outline.init_root),
             (Fact::Uninterruptible, besides == Besides::Stuck),
@@ -104,6 +125,7 @@ fn of_outline(outline: &Outline, besides: Besides) -> Facts {
             (Fact::NoPath, !has_place),
             (Fact::Keyed, seen.keyed != 0),
             (Fact::Confined, seen.confined != 0),
+            (Fact::Affinity, seen.affinity != 0),
             (Fact::Bound, seen.bound != 0),
             (Fact::Controls, seen.controls != 0),
             (Fact::ManyGroups, has_too_many_groups(seen)),
@@ -120,32 +142,31 @@ pub(crate) fn is_plain(path: &[u8]) -> bool {
     path.first() == Some(&b'/') && !path.ends_with(b" (deleted)")
 }
 
-fn of_memory(survey: &Survey) -> Facts {
-    let of_new_mappings = survey.mm_info.def_flags;
+fn of_memory(survey: &Survey, sharing: &Sharing) -> Facts {
     let whole = those([
         (Fact::TooManyMappings, survey.too_many_mappings),
         (Fact::MappedFileLock, survey.locks),
         (Fact::NoPath, survey.exe.info().unlinked != 0),
-        (Fact::LockedMemory, of_new_mappings & vm::LOCKED != 0),
     ]);
     let plain = survey.mappings.iter().filter(|mapping| !mapping.special);
-    plain.fold(whole, |all, mapping| all | of_mapping(mapping))
+    plain.fold(whole, |all, mapping| all | of_mapping(mapping, sharing))
 }
 
-fn of_mapping(mapping: &Mapping) -> Facts {
+fn of_mapping(mapping: &Mapping, sharing: &Sharing) -> Facts {
     let has = |bits: u64| mapping.flags & bits != 0;
     let is_odd = mapping.file.is_none() && !mapping.anon;
-    let has_no_name = mapping.file.as_ref().is_some_and(|file| {
+    let stays =
+        mapping.file.as_ref().filter(|_| super::manifest::segment(mapping, sharing).is_none());
+    let has_no_name = stays.is_some_and(|file| {
         let info = file.info();
         info.unlinked != 0 || info.nameless != 0 || info.kind != fileref::KIND_REGULAR
     });
     those([
-        (Fact::SharedMapping, has(vm::SHARED) && has(vm::WRITE | vm::MAYWRITE)),
+        (Fact::SharedMapping, stays.is_some() && has(vm::SHARED) && has(vm::WRITE | vm::MAYWRITE)),
         (Fact::DeletedMapping, has_no_name),
         (Fact::MappingKind, is_odd || has(STRANGE)),
         (Fact::BoundMapping, has(vm::POLICY)),
         (Fact::HugePages, has(vm::HUGETLB)),
-        (Fact::LockedMemory, has(vm::LOCKED)),
         (Fact::UserFaultMapping, has(vm::UFFD)),
         (Fact::DeviceMapping, has(vm::PFNMAP | vm::IO | vm::MIXEDMAP)),
     ])

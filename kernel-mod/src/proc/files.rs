@@ -85,16 +85,16 @@ pub(crate) fn may(info: &FileInfo) -> u32 {
     }
 }
 
-/// What the image says of a file, and what must be kept until the target has it. `own_refs` are
-/// the references to it that the process and we have: with more, others have it open too, and share
-/// its position. Then it must stay where it is, as one must that can't be opened again.
+/// What the image says of a file, and what must be kept until the target has it. Unless it
+/// `is_alone`, others have it open too, and share its position.
+/// Then it must stay where it is, as one must that can't be opened again.
 pub(crate) fn describe(
     file: &FileRef,
-    own_refs: u64,
+    is_alone: bool,
     opener: &Opener<'_>,
 ) -> Result<(FileKind, Exported)> {
     let info = file.info();
-    let alone = info.refs <= own_refs || info.kind == fileref::KIND_DIR;
+    let alone = is_alone || info.kind == fileref::KIND_DIR;
     if let Some(kind) = opened_again(file, &info)? {
         let is_device = matches!(kind, FileKind::Dev { .. });
         if is_device || (alone && opener.finds_open(file, &info)) {
@@ -133,6 +133,7 @@ fn opened_again(file: &FileRef, info: &FileInfo) -> Result<Option<FileKind>> {
 /// What is said of a file that was described before.
 pub(crate) fn describe_again(
     file: &FileRef,
+    is_alone: bool,
     before: Option<&Exported>,
     opener: &Opener<'_>,
 ) -> Result<FileKind> {
@@ -141,6 +142,9 @@ pub(crate) fn describe_again(
             handles::describe(file, &file.info(), opener).map(|(kind, _)| kind).ok_or(Errno::ESTALE)
         }
         Some(Exported::Remote(handed)) => Ok(remote(handed)),
+        Some(Exported::Plain) if !is_alone && file.info().kind == fileref::KIND_REGULAR => {
+            Err(Errno::ESTALE)
+        }
         // It lost its name, or was opened since: the difference is found by comparing.
         Some(Exported::Plain) => opened_again(file, &file.info())?.ok_or(Errno::ESTALE),
         None => Err(Errno::ESTALE),

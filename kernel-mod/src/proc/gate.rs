@@ -6,7 +6,7 @@ use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use ckpt::Manifest;
 use holon_uapi::gate as uapi;
 use kapi::{alloc::Memory, task::Task, uaccess, Errno, Result};
-use netproto::Slot;
+use netproto::{GlobalPid, Slot};
 use sched_migrate::{Failure, Gate};
 use vm_remote::rswap::lending::Gate as Lends;
 
@@ -115,26 +115,26 @@ pub(super) fn get(_file: &OpenFile, arg: u64) -> Result<u64> {
     uaccess::write(arg, &record).map(|()| 0)
 }
 
-fn pages_of(manifest: &Manifest) -> u64 {
-    manifest.memory().map_or(0, |memory| memory.pagemap.pages())
-}
-
-/// Whether a process may come in, as far as its manifest tells.
-pub(super) fn admit(proc: &Proc, manifest: &Manifest) -> core::result::Result<(), Failure> {
+/// Whether a tree may come in, as far as its manifests tell.
+pub(super) fn admit(
+    proc: &Proc,
+    head: GlobalPid,
+    members: &[Manifest],
+) -> core::result::Result<(), Failure> {
     let surrogate = {
         let tables = proc.tables.lock();
-        if !has_room(&tables, manifest) {
+        if !has_room(&tables, head, members) {
             return Err(Failure::Full);
         }
-        let record = tables.records.get(manifest.subject.process).cloned();
+        let record = tables.records.get(head).cloned();
         record.filter(|record| record.role() == Role::Surrogate)
     };
-    surrogate.map_or(Ok(()), |record| may_become(&record.task, manifest))
+    surrogate.map_or(Ok(()), |record| may_become(&record.task, members))
 }
 
 /// Whether a surrogate may become its process again. It was its user's task all the time: rights
 /// that it never had would come to whoever steers it, as would the process's memory.
-fn may_become(surrogate: &Task, manifest: &Manifest) -> core::result::Result<(), Failure> {
+fn may_become(surrogate: &Task, members: &[Manifest]) -> core::result::Result<(), Failure> {
     let look = || {
         let facts = surrogate.facts(surrogate)?;
         let groups = surrogate.groups(facts.groups_count)?;
@@ -142,22 +142,22 @@ fn may_become(surrogate: &Task, manifest: &Manifest) -> core::result::Result<(),
     };
     let (creds, facts) = look().map_err(|_| Failure::Killed)?;
     let shared = facts.mm_shared | facts.fs_shared | facts.files_shared;
-    if facts.traced != 0 || shared != 0 || facts.threads > 1 {
+    if facts.traced != 0 || shared != 0 {
         return Err(Failure::Traced);
     }
-    if !manifest.creds.are_within(&creds) {
+    if !members.iter().all(|member| member.creds.are_within(&creds)) {
         return Err(Failure::Rights);
     }
     Ok(())
 }
 
 /// Whether the memory of one more fits, beside what those that came or are coming still fetch.
-fn has_room(tables: &Tables, manifest: &Manifest) -> bool {
-    let process = manifest.subject.process;
+fn has_room(tables: &Tables, process: GlobalPid, members: &[Manifest]) -> bool {
+    let pages: u64 = members.iter().filter_map(Manifest::memory).map(|it| it.pagemap.pages()).sum();
     let others = tables.incoming.iter().filter(|(_, incoming)| incoming.process != process);
-    let coming: u64 = others.map(|(_, incoming)| pages_of(&incoming.manifest)).sum();
+    let coming: u64 = others.map(|(_, incoming)| incoming.pages()).sum();
     let fetching: u64 = tables.spaces.iter().map(|(_, space)| space.stat().outstanding).sum();
     let memory = Memory::now();
-    let wanted = (pages_of(manifest) + coming + fetching).saturating_mul(PAGE_LEN);
+    let wanted = (pages + coming + fetching).saturating_mul(PAGE_LEN);
     wanted.saturating_add(memory.total / SPARE_PART) <= memory.available
 }

@@ -12,7 +12,12 @@ use kapi::{
 };
 use netproto::FileId;
 
-use super::{files, incoming::Incoming, paths::Opener, state};
+use super::{
+    files,
+    incoming::{Incoming, Member},
+    paths::Opener,
+    state,
+};
 use crate::port::{
     file::{hand_over, take_over, HandOver},
     net,
@@ -54,9 +59,14 @@ pub(super) fn describe(
     Some((described(&file.mount().ok()?, raw.kind, raw.bytes.get(..raw.len as usize)?)?, None))
 }
 
-/// Opens one for a helper, with the helper's rights.
-pub(super) fn open(incoming: &Incoming, group: u32) -> Result<FileRef> {
-    let kind = incoming.manifest.files.description(group);
+/// Opens one for a helper, with the helper's rights; or gives it what an earlier member has.
+pub(super) fn open(incoming: &Incoming, member: &Member, group: u32) -> Result<FileRef> {
+    let kind = member.manifest.files.description(group);
+    if let Some(FileKind::Shared(of) | FileKind::PipeEnd { of, .. }) = kind {
+        let other = incoming.members.get(usize::from(of.member)).ok_or(Errno::EINVAL)?;
+        incoming.wait_for_files(other)?;
+        return other.task()?.file(other.manifest.files.number_of(of.group).ok_or(Errno::EBADF)?);
+    }
     let Some(FileKind::Handle { mount, handle, flags, position }) = kind else {
         return Err(Errno::EINVAL);
     };

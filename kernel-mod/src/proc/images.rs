@@ -9,10 +9,15 @@ use kapi::{
     uaccess::{self, UserSlice},
     Errno, Result,
 };
-use netproto::AttemptId;
+use netproto::{AttemptId, Pid};
 use sched_migrate::Failure;
 
-use super::{handles, incoming::Incoming, rights, state};
+use super::{
+    area::with_own,
+    handles,
+    incoming::{Incoming, Member},
+    rights, state,
+};
 use crate::ioctl::{
     open::OpenFile,
     table::{must_be_zero, take},
@@ -23,38 +28,48 @@ fn incoming_of(image: u64) -> Result<Arc<Incoming>> {
     tables.incoming.get(AttemptId(image)).cloned().ok_or(Errno::ENOENT)
 }
 
-/// The image whose helper the caller is.
-fn mine(image: u64) -> Result<Arc<Incoming>> {
+/// The image and the member whose helper the caller is.
+fn mine(image: u64) -> Result<(Arc<Incoming>, Arc<Member>)> {
     let incoming = incoming_of(image)?;
-    if incoming.is_mine() {
-        Ok(incoming)
-    } else {
-        Err(Errno::EPERM)
-    }
+    let member = incoming.mine().cloned().ok_or(Errno::EPERM)?;
+    Ok((incoming, member))
+}
+
+fn end_as_zombie(incoming: &Incoming, pid: Pid) -> Result<u64> {
+    let mut all =
+        incoming.members.iter().flat_map(|it| it.memory()).flat_map(|it| &it.belongings.zombies);
+    let zombie = all.find(|zombie| zombie.pid == pid).ok_or(Errno::EPERM)?;
+    with_own(|own| {
+        own.set_comm(&zombie.name);
+        own.exit(zombie.status.into(), zombie.user_ns, zombie.system_ns);
+        Err(Errno::ERESTARTNOINTR)
+    })
 }
 
 pub(super) fn attach(_file: &OpenFile, arg: u64) -> Result<u64> {
     let mut call: uapi::ImageAttach = take(arg)?;
     let incoming = incoming_of(call.image)?;
-    let task = Task::current()?;
-    {
-        let mut tables = state::get()?.tables.lock();
-        // Only the process with this very name, or the surrogate that was told to.
-        let (_, caller) = tables.jobs.current().ok_or(Errno::EPERM)?;
-        let surrogate = incoming.record.as_ref().is_none_or(|record| record.is_helper());
-        if caller != incoming.process || !surrogate {
-            return Err(Errno::EPERM);
-        }
-        tables.watch(incoming.process, &task)?;
+    let (task, tables) = (Task::current()?, &state::get()?.tables);
+    let caller = tables.lock().jobs.current().ok_or(Errno::EPERM)?.1;
+    // Only the process with this very name, or the surrogate that was told to; and what they fork.
+    let may = match caller == incoming.process {
+        true => incoming.record.as_ref().is_none_or(|record| record.is_helper()),
+        false => incoming.head().task().is_ok_and(|head| task.is_within(&head)),
+    };
+    if !may {
+        return Err(Errno::EPERM);
     }
-    incoming.attach(task)?;
+    let Some(member) = incoming.member(caller) else { return end_as_zombie(&incoming, caller.pid) };
+    tables.lock().watch(caller, &task)?;
+    incoming.attach(member, task)?;
+    with_own(|own| incoming.lend(own))?;
     call.manifest_bytes = incoming.manifest_bytes.len() as u64;
     uaccess::write(arg, &call).map(|()| 0)
 }
 
 pub(super) fn read(_file: &OpenFile, arg: u64) -> Result<u64> {
     let mut call: uapi::ImageRead = take(arg)?;
-    let incoming = mine(call.image)?;
+    let (incoming, _) = mine(call.image)?;
     let offset = usize::try_from(call.offset).map_err(|_| Errno::EINVAL)?;
     let rest = incoming.manifest_bytes.get(offset..).ok_or(Errno::EINVAL)?;
     let len = usize::try_from(call.bytes).unwrap_or(usize::MAX).min(rest.len());
@@ -65,7 +80,8 @@ pub(super) fn read(_file: &OpenFile, arg: u64) -> Result<u64> {
 
 pub(super) fn file(_file: &OpenFile, arg: u64) -> Result<u64> {
     let mut call: uapi::ImageFile = take(arg)?;
-    let opened = handles::open(&*mine(call.image)?, call.group)?;
+    let (incoming, member) = mine(call.image)?;
+    let opened = handles::open(&incoming, &member, call.group)?;
     call.fd = i32::try_from(opened.install(0)?).map_err(|_| Errno::EIO)?;
     uaccess::write(arg, &call).map(|()| 0)
 }
@@ -75,14 +91,16 @@ pub(super) fn fail(_file: &OpenFile, arg: u64) -> Result<u64> {
     must_be_zero(&[call.reserved])?;
     let failure = Failure::from_number(u16::try_from(call.failure).map_err(|_| Errno::EINVAL)?);
     // A helper can speak for nobody but itself.
-    let Failure::Helper { step, errno } = failure else { return Err(Errno::EINVAL) };
+    let Failure::Helper { .. } = failure else { return Err(Errno::EINVAL) };
     let incoming = incoming_of(call.image)?;
-    if !incoming.is_mine() && !capable(CAP_SYS_ADMIN) {
+    // One that comes too late to attach is to be the surrogate again all the same.
+    let is_surrogate = incoming.record.as_ref().is_some_and(|record| record.is_helper());
+    if !is_surrogate && incoming.mine().is_none() && !capable(CAP_SYS_ADMIN) {
         return Err(Errno::EPERM);
     }
-    incoming.give_up(step, Errno::from_code(-i64::from(errno)))?;
+    incoming.tell(Err(failure));
     super::again::failed_here(&incoming, failure);
-    if incoming.is_mine() {
+    if is_surrogate {
         incoming.turn_back()?;
     }
     Ok(0)
@@ -90,13 +108,13 @@ pub(super) fn fail(_file: &OpenFile, arg: u64) -> Result<u64> {
 
 pub(super) fn exec_go(_file: &OpenFile, arg: u64) -> Result<u64> {
     let call: uapi::ExecGo = take(arg)?;
-    let incoming = mine(call.image)?;
+    let (incoming, _) = mine(call.image)?;
     if !incoming.is_exec() {
         return Err(Errno::EINVAL);
     }
-    super::area::with_own(|own| {
+    with_own(|own| {
         incoming.wait_exec(own)?;
-        rights::set_attributes(own, &incoming.manifest);
+        rights::set_attributes(own, &incoming.head().manifest);
         Ok(0)
     })
 }

@@ -1,94 +1,89 @@
-//! A process on its way in: its image, the helper that becomes it, and how it goes on.
+//! A process tree on its way in: its image, the helpers that become it, and the one word that lets
+//! them all run, or none.
 
-use alloc::{boxed::Box, sync::Arc, vec::Vec};
+mod member;
 
-use ckpt::{Final, Manifest};
+use alloc::{sync::Arc, vec::Vec};
+
+use ckpt::Manifest;
 use kapi::{
-    alloc::shared,
+    alloc::{collected, shared},
+    fileref::FileRef,
     lock_class,
     module::Hold,
-    own::{Own, Restorer},
-    park,
+    own::Own,
+    park::{self, Parked, Then},
     task::Task,
+    wait::Mode,
     Errno, Mutex, Result, SpinLock, WaitQueue,
 };
 use netproto::{AttemptId, Epoch, GlobalPid, Slot};
 use sched_migrate::{effect::Arrival, Failure, Step};
 
-mod parking;
-
-pub(super) use parking::Verdict;
-
-use self::parking::Command;
+pub(crate) use self::member::Member;
 use super::{
+    again,
     files::Exported,
     record::Record,
-    restorer::Reconvert,
     state::{self, Done, Input},
     surrogate,
 };
-use crate::postcopy::space;
 
-/// A failure of the helper's, as the other side hears it.
+/// A failure of a helper's, as the other side hears it.
 pub(crate) fn failure(step: Step, errno: Errno) -> Failure {
     Failure::Helper { step, errno: u16::try_from(-errno.code()).unwrap_or(u16::MAX) }
 }
 
-/// How far the helper is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stage {
-    /// Nobody has come yet.
-    Awaited,
-    /// Somebody is at work in user mode.
-    AtWork,
-    /// It has parked, or waits for the word to execute.
-    Parked,
-    /// It loads its vector state in user mode, and parks again.
-    Loading,
-    /// It runs, or ended.
-    Over,
+/// What the driver has said last.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Phase {
+    #[default]
+    Restore,
+    Apply,
+    Release,
+    Discard,
 }
 
+#[derive(Default)]
 struct State {
-    stage: Stage,
-    command: Option<Command>,
-    discarded: bool,
-    /// The helper waits in the kernel, and leaves only when nobody is `settling`.
-    waits: bool,
-    /// The driver writes what the helper can't write itself.
-    settling: bool,
-    regs: Option<[u64; kapi::own::REGS]>,
-    /// The restorer and its descriptor.
-    restorer: Option<(Restorer, u32)>,
+    phase: Phase,
+    /// Threads that have not parked yet, and members that have not put their final part in.
+    unready: usize,
+    unapplied: usize,
+    /// The surrogate's task was given the right to choose PIDs.
+    has_lent: bool,
+    /// It is on its way back to being the surrogate; it has got there.
+    turns_back: bool,
+    is_back: bool,
 }
 
-/// A process on its way in.
+/// A process tree on its way in.
 pub(crate) struct Incoming {
     pub(crate) attempt: AttemptId,
+    /// The head.
     pub(crate) process: GlobalPid,
     pub(crate) source: Slot,
     pub(crate) epoch: Epoch,
     pub(crate) into: Arrival,
-    pub(crate) manifest: Box<Manifest>,
+    /// Never none; the head first.
+    pub(crate) members: Vec<Arc<Member>>,
     pub(crate) manifest_bytes: Vec<u8>,
-    pub(crate) helper: Mutex<Option<Task>>,
-    pub(crate) final_part: Mutex<Option<Box<Final>>>,
-    pub(crate) space: Mutex<Option<space::Target>>,
-    /// The surrogate whose task it is made in.
+    /// The surrogate whose task the head is made in.
     pub(crate) record: Option<Arc<Record>>,
+    /// Shared memory, once the head has its files.
+    pub(crate) segments: Mutex<Vec<FileRef>>,
     /// Files that stay available until the helper has them.
     files: Mutex<Vec<Exported>>,
     state: SpinLock<State>,
-    wake: WaitQueue,
     _hold: Hold,
 }
 
-/// What an incoming process is made of.
+/// What an incoming tree is made of.
 pub(crate) struct Parts {
     pub(crate) attempt: AttemptId,
     pub(crate) source: Slot,
     pub(crate) into: Arrival,
-    pub(crate) manifest: Box<Manifest>,
+    pub(crate) manifests: Vec<Manifest>,
     pub(crate) manifest_bytes: Vec<u8>,
     pub(crate) record: Option<Arc<Record>>,
 }
@@ -96,57 +91,75 @@ pub(crate) struct Parts {
 impl Incoming {
     #[inline(never)]
     pub(crate) fn new(parts: Parts) -> Result<Arc<Self>> {
-        let state = State {
-            stage: Stage::Awaited,
-            command: None,
-            discarded: false,
-            waits: false,
-            settling: false,
-            regs: None,
-            restorer: None,
-        };
+        let members = collected(parts.manifests.into_iter().map(Member::new))?;
+        let head = &members.first().ok_or(Errno::EINVAL)?.manifest.subject;
+        let further =
+            members.iter().flat_map(|it| it.memory()).map(|it| it.belongings.threads.len());
+        let unready = members.len() + further.sum::<usize>();
+        let state = State { unready, unapplied: members.len(), ..State::default() };
         shared(Self {
             attempt: parts.attempt,
-            process: parts.manifest.subject.process,
+            process: head.process,
             source: parts.source,
-            epoch: parts.manifest.subject.epoch,
+            epoch: head.epoch,
             into: parts.into,
-            manifest: parts.manifest,
+            members,
             manifest_bytes: parts.manifest_bytes,
-            helper: Mutex::new(lock_class!(c"holon-helper"), None)?,
-            final_part: Mutex::new(lock_class!(c"holon-final"), None)?,
-            space: Mutex::new(lock_class!(c"holon-space"), None)?,
             record: parts.record,
+            segments: Mutex::new(lock_class!(c"holon-segments"), Vec::new())?,
             files: Mutex::new(lock_class!(c"holon-incoming-files"), Vec::new())?,
             state: SpinLock::new(lock_class!(c"holon-incoming"), state)?,
-            wake: WaitQueue::new()?,
             _hold: Hold::new().ok_or(Errno::ESHUTDOWN)?,
         })
     }
 
+    pub(crate) fn head(&self) -> &Member {
+        &self.members[0]
+    }
+
+    pub(crate) fn member(&self, process: GlobalPid) -> Option<&Arc<Member>> {
+        self.members.iter().find(|member| member.process() == process)
+    }
+
+    /// The member whose helper's first thread calls.
+    pub(crate) fn mine(&self) -> Option<&Arc<Member>> {
+        self.members.iter().find(|member| member.task().is_ok_and(|task| task.is_this_thread()))
+    }
+
+    /// The surrogate, if it is this member's helper.
+    pub(crate) fn surrogate_of(&self, member: &Member) -> Option<&Arc<Record>> {
+        self.record.as_ref().filter(|_| member.process() == self.process)
+    }
+
     /// Whether a program is to be executed.
     pub(crate) fn is_exec(&self) -> bool {
-        self.manifest.exec().is_some()
+        self.head().manifest.exec().is_some()
     }
 
-    pub(crate) fn stage(&self) -> Stage {
-        self.state.lock().stage
+    /// Pages of all members.
+    pub(crate) fn pages(&self) -> u64 {
+        self.members.iter().flat_map(|it| it.memory()).map(|it| it.pagemap.pages()).sum()
     }
 
-    fn set_stage(&self, stage: Stage) {
-        self.state.lock().stage = stage;
+    pub(crate) fn phase(&self) -> Phase {
+        self.state.lock().phase
     }
 
-    /// The calling process says that it is the helper.
-    pub(crate) fn attach(&self, task: Task) -> Result {
-        let mut helper = self.helper.lock();
-        let mut state = self.state.lock();
-        if state.discarded || state.stage != Stage::Awaited {
+    /// The calling process says that it is a member's helper.
+    pub(crate) fn attach(&self, member: &Member, task: Task) -> Result {
+        let mut helper = member.helper.lock();
+        if helper.is_some() || self.phase() == Phase::Discard {
             return Err(Errno::ESTALE);
         }
-        state.stage = Stage::AtWork;
-        drop(state);
         *helper = Some(task);
+        Ok(())
+    }
+
+    /// Lets a helper at home give threads and children their numbers, up to its next exec.
+    pub(crate) fn lend(&self, own: &Own) -> Result {
+        if self.into == Arrival::Home && !self.is_exec() && own.may_choose_pids(true)? {
+            self.state.lock().has_lent |= own.id() == self.process.pid.0;
+        }
         Ok(())
     }
 
@@ -155,160 +168,170 @@ impl Incoming {
         *self.files.lock() = files;
     }
 
-    /// Remembers the restorer and its descriptor.
-    pub(crate) fn note_restorer(&self, restorer: Restorer, fd: u32) {
-        self.state.lock().restorer = Some((restorer, fd));
-    }
-
-    /// Takes them, to remove them.
-    pub(crate) fn take_restorer(&self) -> Option<(Restorer, u32)> {
-        self.state.lock().restorer.take()
-    }
-
-    /// Driver: the helper's process has ended. `false` if there was none.
-    pub(crate) fn forget_helper(&self) -> bool {
-        let was = self.helper.lock().take().is_some();
-        if was {
-            self.set_stage(Stage::Over);
-        }
-        was
-    }
-
-    /// Whether the calling thread is the helper's only one.
-    pub(crate) fn is_mine(&self) -> bool {
-        self.helper.lock().as_ref().is_some_and(Task::is_this_thread)
-    }
-
-    fn tell(&self, outcome: core::result::Result<Done, Failure>) {
+    pub(crate) fn tell(&self, outcome: core::result::Result<Done, Failure>) {
         if let Ok(proc) = state::get() {
             proc.push(Input::Target(self.attempt, outcome));
         }
     }
 
-    /// Driver: has all of it go away. [`Input::Discarded`] follows, from whoever does it.
-    pub(crate) fn discard(self: &Arc<Self>) -> Result {
-        let stage = {
-            let mut state = self.state.lock();
-            state.discarded = true;
-            state.stage
+    /// One more thread of the manifests has parked.
+    pub(crate) fn ready(&self) {
+        if count_down(&mut self.state.lock().unready) {
+            self.tell(Ok(Done::Restored));
+        }
+    }
+
+    /// One more member has put its final part in.
+    pub(crate) fn applied(&self) {
+        if count_down(&mut self.state.lock().unapplied) {
+            let away = |it: &Arc<Member>| it.space.lock().as_ref().map(|it| it.stat().outstanding);
+            self.tell(Ok(Done::Applied(self.members.iter().filter_map(away).sum::<u64>() * 4096)));
+        }
+    }
+
+    /// Own context: waits on a member's queue. Fails if the tree is discarded, or the task killed.
+    pub(crate) fn wait(&self, queue: &WaitQueue, is_so: impl Fn() -> bool) -> Result {
+        queue.wait(Mode::Killable, None, || self.phase() == Phase::Discard || is_so())?;
+        if self.phase() == Phase::Discard {
+            Err(Errno::ESTALE)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The same, for a word of the driver.
+    pub(crate) fn wait_for(&self, member: &Member, phase: Phase) -> Result {
+        self.wait(&member.wake, || self.phase() >= phase)
+    }
+
+    /// The same, until another member has its files.
+    pub(crate) fn wait_for_files(&self, member: &Member) -> Result {
+        self.wait(&member.wake, || member.progress.lock().has_files)
+    }
+
+    fn enter(&self, phase: Phase) {
+        self.state.lock().phase = phase;
+        self.members.iter().for_each(|member| member.wake.wake_all());
+    }
+
+    /// Driver: has the final parts put in.
+    pub(crate) fn begin_apply(&self) {
+        if self.is_exec() {
+            self.applied()
+        } else {
+            self.enter(Phase::Apply)
+        }
+    }
+
+    /// Driver: lets all run.
+    pub(crate) fn release(&self) {
+        self.segments.lock().clear();
+        self.enter(Phase::Release);
+    }
+
+    /// Driver: has all of it go away. [`Input::Discarded`] follows, from whoever is the last.
+    pub(crate) fn discard(self: &Arc<Self>) {
+        let at_work = self.record.as_ref().filter(|record| {
+            record.state.lock().helping.is_some_and(|it| it.attempt == self.attempt)
+        });
+        self.state.lock().turns_back = at_work.is_some();
+        self.enter(Phase::Discard);
+        for member in &self.members {
+            member.threads.wake_all();
+            if self.surrogate_of(member).is_none() {
+                member.task().iter().for_each(Task::kill);
+            }
+        }
+        // It may be in user mode, and its helper would end when nobody knows the image.
+        if let Some(Err(errno)) = at_work.map(|record| park::request(&record.task, self.clone())) {
+            log::warn!("{}: discard: {errno}", self.process);
+            self.state.lock().turns_back = false;
+        }
+        self.tell_if_gone();
+    }
+
+    /// A member's helper has ended, or is the surrogate again. Whether it had one.
+    pub(crate) fn forget_helper(&self, member: &Member) -> bool {
+        let had = member.helper.lock().take().is_some();
+        if self.surrogate_of(member).is_some() {
+            self.state.lock().is_back = true;
+        }
+        self.tell_if_gone();
+        had
+    }
+
+    fn tell_if_gone(&self) {
+        let is_due = {
+            let state = self.state.lock();
+            state.phase == Phase::Discard && (state.is_back || !state.turns_back)
         };
-        let helper = self.helper.lock().clone();
-        match (stage, helper) {
-            (Stage::Parked, _) => self.command(Command::Discard),
-            (Stage::AtWork | Stage::Loading, Some(task)) if self.into == Arrival::Home => {
-                park::request(&task, shared(Reconvert(self.clone()))?)?;
-            }
-            (Stage::AtWork | Stage::Loading, Some(task)) => task.kill(),
-            (Stage::Awaited, _) => match self.surrogate_at_work() {
-                // It has not said so yet, and its helper would end when nobody knows the image.
-                Some(task) => park::request(&task, shared(Reconvert(self.clone()))?)?,
-                None => self.discarded(),
-            },
-            _ => self.discarded(),
-        }
-        Ok(())
-    }
-
-    /// The surrogate's task, if it has begun to become the process.
-    fn surrogate_at_work(&self) -> Option<Task> {
-        let record = self.record.as_ref()?;
-        let helping = record.state.lock().helping?;
-        (helping.attempt == self.attempt).then(|| record.task.clone())
-    }
-
-    /// Whether the calling task is on its way to become the process, and is not to.
-    pub(super) fn is_to_leave(&self) -> bool {
-        let state = self.state.lock();
-        match state.stage {
-            Stage::AtWork | Stage::Loading => true,
-            Stage::Awaited => state.discarded,
-            Stage::Parked | Stage::Over => false,
+        if is_due && self.members.iter().all(|member| member.task().is_err()) {
+            self.members.iter().for_each(|member| drop(member.space.lock().take()));
+            state::get().iter().for_each(|proc| proc.push(Input::Discarded(self.attempt)));
         }
     }
 
-    /// Says that all is gone.
-    pub(crate) fn discarded(&self) {
-        self.set_stage(Stage::Over);
-        drop(self.space.lock().take());
-        if let Ok(proc) = state::get() {
-            proc.push(Input::Discarded(self.attempt));
-        }
-    }
-
-    /// Whether it was discarded.
-    pub(crate) fn is_discarded(&self) -> bool {
-        self.state.lock().discarded
-    }
-
-    /// Own context: what becomes of a helper that is not to become the process.
+    /// Own context of a first thread: what becomes of a helper that is not to become the process.
     #[inline(never)]
-    pub(super) fn leave(&self, own: &Own) {
-        match &self.record {
-            Some(record) => {
-                if let Err(errno) = surrogate::become_one(own, record) {
-                    log::error!("{}: no surrogate any more: {errno}", self.process);
-                    own.exit(9, 0, 0);
-                }
-                self.discarded();
-            }
-            // Its end is reported, and that is the end of the attempt.
-            None => own.exit(0, 0, 0),
+    pub(super) fn leave(&self, own: &Own, member: &Member) {
+        if kapi::thread::fatal_signal_pending() {
+            return;
         }
-    }
-
-    /// Own context, in user mode's helper: gives up.
-    pub(crate) fn give_up(self: &Arc<Self>, step: Step, errno: Errno) -> Result {
-        self.tell(Err(failure(step, errno)));
-        Ok(())
+        // Its end is reported.
+        let Some(record) = self.surrogate_of(member) else { return own.exit(0, 0, 0) };
+        let has_lent = self.state.lock().has_lent;
+        // Its user may steer the surrogate: nothing of what was lent is left by then.
+        let back = surrogate::wait_alone(own, record)
+            .and_then(|()| has_lent.then(|| own.may_choose_pids(false)).transpose())
+            .and_then(|_| surrogate::become_one(own, record));
+        if let Err(errno) = back {
+            log::error!("{}: no surrogate any more: {errno}", self.process);
+            own.exit(9, 0, 0);
+        }
+        self.forget_helper(member);
     }
 
     /// Own context, in user mode's helper that gave up: a surrogate is one again on its way out of
     /// the call. Waiting for the driver's word would let it end first, and the body with it.
     pub(crate) fn turn_back(self: &Arc<Self>) -> Result {
-        if self.into == Arrival::Home && !crate::proc::again::is_local(self.attempt) {
-            park::request(&Task::current()?, shared(Reconvert(self.clone()))?)?;
+        match self.record.as_ref().filter(|_| !again::is_local(self.attempt)) {
+            Some(record) => park::request(&record.task, self.clone()),
+            None => Ok(()),
         }
-        Ok(())
-    }
-
-    /// Own context: the image could not be laid out, and the task is the surrogate again.
-    pub(crate) fn turned_back(&self, errno: Errno) {
-        log::warn!("{}: image: {errno}", self.process);
-        self.tell(Err(failure(Step::Layout, errno)));
-        self.discarded();
     }
 
     /// Own context of an exec's helper: waits for the word.
     pub(crate) fn wait_exec(&self, own: &Own) -> Result {
-        if self.stage() != Stage::AtWork {
-            return Err(Errno::ESTALE);
+        self.ready();
+        if self.wait_for(self.head(), Phase::Release).is_err() {
+            self.leave(own, self.head());
+            return Err(Errno::ERESTARTNOINTR);
         }
-        match self.park(own) {
-            Verdict::Run => {
-                self.run_here();
-                Ok(())
-            }
-            Verdict::Discard => {
-                self.leave(own);
-                Err(Errno::ERESTARTNOINTR)
-            }
-            Verdict::Load | Verdict::Killed => Err(Errno::ERESTARTNOINTR),
-        }
-    }
-}
-
-impl Incoming {
-    /// An image that never left this node: the surrogate is none any more.
-    fn run_here(&self) {
         self.files.lock().clear();
-        let Ok(proc) = state::get() else { return };
-        if crate::proc::again::is_local(self.attempt) {
-            let mut tables = proc.tables.lock();
+        // An image that never left this node: the surrogate is none any more.
+        if again::is_local(self.attempt) {
+            let mut tables = state::get()?.tables.lock();
             tables.incoming.remove(self.attempt);
             tables.records.remove(self.process);
             if tables.at_home.try_reserve(1).is_ok() {
                 tables.at_home.push(self.process);
             }
         }
+        Ok(())
+    }
+}
+
+/// Whether this was the last.
+pub(super) fn count_down(left: &mut usize) -> bool {
+    core::mem::replace(left, left.saturating_sub(1)) == 1
+}
+
+/// Turns a helper that is somewhere in user mode into the surrogate again.
+impl Parked for Incoming {
+    fn parked(self: Arc<Self>, own: &Own) -> Then {
+        if !own.exiting() && !self.state.lock().is_back {
+            self.leave(own, self.head());
+        }
+        Then::GoOn
     }
 }

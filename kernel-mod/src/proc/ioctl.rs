@@ -1,10 +1,11 @@
 //! Control calls about processes.
 
-use alloc::vec::Vec;
+use alloc::{sync::Arc, vec::Vec};
 use core::time::Duration;
 
 use holon_uapi::{gate as gate_uapi, proc as uapi};
 use kapi::{
+    alloc::collected,
     clock,
     fileref::FileRef,
     own, park,
@@ -14,25 +15,22 @@ use kapi::{
     Errno, Result,
 };
 use netproto::{GlobalPid, JobId, RequestId, Slot};
-use sched_migrate::{
-    eligible::{Reason, Reasons},
-    source::Work,
-    Failure, Request, Timing,
-};
+use sched_migrate::{eligible::Reason, source::Work, Failure, Request, Timing};
 
 use super::{
     driver::{forget_leaving, with_mover},
-    facts, gate, images,
+    facts::{self, Besides},
+    gate, images,
     jobs::Job,
     leaving::Leaving,
     list,
     look::{unseen, Look},
+    members::{Members, Trouble},
     paths::lost,
     record::Role,
     signals,
     source::capture,
     state::{self, Helper, Input, Proc, Tables},
-    survey,
 };
 use crate::{
     areas::Area,
@@ -45,6 +43,9 @@ use crate::{
 };
 
 const ADMIN: Option<u32> = Some(CAP_SYS_ADMIN);
+
+/// From one try to move a tree that is not all here to the next, times the time scale.
+const GATHERING: Duration = Duration::from_secs(2);
 
 /// The calls.
 pub(super) static RECORDS: &[Record] = &[
@@ -93,6 +94,7 @@ fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
         init: Task::find(&ns, 1)?,
         ns,
         place: add.flags & uapi::JOB_PLACE != 0,
+        place_from_ns: 0,
     };
     state::get()?.tables.lock().jobs.add(job).map(|()| 0)
 }
@@ -135,7 +137,7 @@ fn helper_set(_file: &OpenFile, arg: u64) -> Result<u64> {
 }
 
 /// The process here and its job's init.
-pub(super) fn find(tables: &Tables, process: GlobalPid) -> Result<(Task, Task)> {
+fn find(tables: &Tables, process: GlobalPid) -> Result<(Task, Task)> {
     Ok((tables.jobs.find(process)?, tables.jobs.get(process.job)?.init.clone()))
 }
 
@@ -161,9 +163,9 @@ fn explain(_file: &OpenFile, arg: u64) -> Result<u64> {
 }
 
 /// Why a process stays where it is.
-struct Stays {
+pub(super) struct Stays {
     failure: Failure,
-    reasons: Reasons,
+    pub(super) trouble: Trouble,
     /// The path of a file that is in the way, and the reason that it is about.
     path: Option<(Reason, Vec<u8>)>,
 }
@@ -171,13 +173,19 @@ struct Stays {
 impl Stays {
     /// Its files may not be looked at: see [`facts::being_moved`].
     fn being_moved() -> Self {
-        Self { failure: Failure::Ineligible, reasons: facts::being_moved(), path: None }
+        Trouble { reasons: facts::being_moved(), culprit: 0 }.into()
+    }
+}
+
+impl From<Trouble> for Stays {
+    fn from(trouble: Trouble) -> Self {
+        Self { failure: Failure::Ineligible, trouble, path: None }
     }
 }
 
 impl From<Failure> for Stays {
     fn from(failure: Failure) -> Self {
-        Self { failure, reasons: Reasons::NONE, path: None }
+        Self { failure, trouble: Trouble::default(), path: None }
     }
 }
 
@@ -187,7 +195,7 @@ fn answer(caller: &uapi::Why, stays: Option<Stays>) -> Result<uapi::Why> {
     let mut why = uapi::Why { path, path_bytes_max, ..Default::default() };
     let Some(stays) = stays else { return Ok(why) };
     why.failure = u32::from(stays.failure.number());
-    why.reasons = stays.reasons.bits();
+    (why.reasons, why.culprit) = (stays.trouble.reasons.bits(), stays.trouble.culprit);
     if let Some((reason, bytes)) = stays.path {
         let room = path_bytes_max as usize;
         let fitting = &bytes[..bytes.len().min(room)];
@@ -207,42 +215,52 @@ fn movable(proc: &Proc, process: GlobalPid) -> core::result::Result<(Task, Task)
             return Err(Failure::NotHere.into());
         }
         let found = find(&tables, process).map_err(|_| Failure::Killed)?;
-        if tables.leaving.get(process).is_some() {
+        if tables.is_moving(process) {
             return Err(Stays::being_moved());
         }
         found
     };
     // Takes a while, and no file.
-    let besides = facts::besides(&task);
+    let mut besides = facts::besides(&task);
     let _look = Look::begin(proc, process).map_err(|failure| match failure {
         Failure::BeingMoved => Stays::being_moved(),
         other => other.into(),
     })?;
-    let looked = survey::survey(&task, &init).map_err(capture)?;
-    let lost = lost(&looked, &task, process.job).map_err(capture)?;
-    let reasons = facts::reasons(&looked, besides) | lost.reasons;
-    if reasons.is_empty() {
-        Ok((task, init))
-    } else {
-        Err(Stays { failure: Failure::Ineligible, reasons, path: lost.path })
+    let members = Members::of(process, &task, &init).map_err(capture)?;
+    for member in &members.all {
+        let own = members.reasons(member, core::mem::replace(&mut besides, Besides::Nothing));
+        let lost = match lost(member, &members.sharing) {
+            _ if member.process != process && member.task.dead() => continue,
+            lost => lost.map_err(capture)?,
+        };
+        let trouble = Trouble { reasons: own | lost.reasons, culprit: member.culprit() };
+        if !trouble.reasons.is_empty() {
+            return Err(Stays { path: lost.path, ..trouble.into() });
+        }
     }
+    members.shape().map_or(Ok((task, init)), |trouble| Err(trouble.into()))
 }
 
-fn start_if_movable(
+pub(super) fn start_if_movable(
     proc: &'static Proc,
     process: GlobalPid,
     target: Slot,
     until_ns: u64,
 ) -> core::result::Result<u64, Stays> {
-    if proc.tables.lock().leaving.get(process).is_some() {
+    if proc.tables.lock().is_moving(process) {
         return Err(Failure::BeingMoved.into());
     }
-    let found = movable(proc, process)?;
+    let found = movable(proc, process).inspect_err(|stays| {
+        if stays.trouble.reasons.contains(Reason::DescendantAway) {
+            let end_ns = clock::now_ns() + own::nanos(GATHERING * net::timescale());
+            proc.tables.lock().jobs.gather(process.job, end_ns);
+        }
+    })?;
     Ok(start(proc, process, found, target, until_ns)?)
 }
 
 /// Starts a move. Its number comes back in the event.
-pub(super) fn start(
+fn start(
     proc: &'static Proc,
     process: GlobalPid,
     (task, init): (Task, Task),
@@ -252,28 +270,29 @@ pub(super) fn start(
     let id = proc.next_request();
     let leaving = Leaving::new(process, task.clone(), init, id, None).map_err(capture)?;
     leaving.set_patience(until_ns);
-    let space = {
+    let spaces = {
         let mut tables = unseen(proc, process)?;
-        if tables.leaving.get(process).is_some() {
+        if tables.is_moving(process) {
             return Err(Failure::BeingMoved);
         }
+        let spaces = unfetched(&tables, &task).map_err(capture)?;
         tables.watch(process, &task).map_err(capture)?;
         tables.leaving.insert(process, leaving).map_err(|_| Failure::NoMemory)?;
-        tables.spaces.get(process).cloned()
+        spaces
     };
-    let fetching = space.as_ref().is_some_and(|space| space.stat().outstanding != 0);
+    let fetching = !spaces.is_empty();
     let request = RequestId(id);
     let request = Request { request, process, work: Work::Running, target, fetching };
     // Before the node has its slot nobody is up.
     let started = with_mover(proc, |mover, now| mover.start(now, request))
         .unwrap_or(Err(Failure::TargetDown));
     let attempt = started.inspect_err(|_| drop(forget_leaving(proc, process)))?;
-    if let (true, Some(space)) = (fetching, space) {
+    if fetching {
         // Too late, or lost: the machine's own bound, which is the same, ends the move.
         let bound = Timing::standard().scaled(net::timescale()).fetch;
         let bound = Duration::from_nanos(bound.as_ns());
         let waits = proc.fetches.push(move || {
-            if space.wait_complete(bound).is_ok() {
+            if spaces.iter().all(|space| space.wait_complete(bound).is_ok()) {
                 proc.push(Input::Fetched(process));
             }
         });
@@ -283,6 +302,13 @@ pub(super) fn start(
     }
     proc.look();
     Ok(id)
+}
+
+/// Memory of a tree that is still coming from where it was before.
+fn unfetched(tables: &Tables, head: &Task) -> Result<Vec<Arc<postcopy::space::Target>>> {
+    let coming = tables.spaces.iter().filter(|(_, space)| space.stat().outstanding != 0);
+    let is_member = |process| tables.jobs.find(process).is_ok_and(|task| task.is_within(head));
+    collected(coming.filter(|(process, _)| is_member(*process)).map(|(_, it)| Ok(it.clone())))
 }
 
 fn body_state(_file: &OpenFile, arg: u64) -> Result<u64> {

@@ -17,6 +17,8 @@ pub(crate) struct Job {
     pub(crate) init: Task,
     /// Execs of its processes may be placed.
     pub(crate) place: bool,
+    /// But not before this time.
+    pub(crate) place_from_ns: u64,
 }
 
 /// The jobs of this node.
@@ -70,6 +72,11 @@ impl Jobs {
         let task = Task::current().ok()?;
         let pid = u32::try_from(task.pid_in(&job.ns)).ok().filter(|pid| *pid > 1)?;
         Some((job, GlobalPid::new(job.id.0, pid)))
+    }
+
+    /// Has a job's execs run here up to that time, so that a tree of it comes together.
+    pub(crate) fn gather(&mut self, id: JobId, until_ns: u64) {
+        self.0.iter_mut().filter(|job| job.id == id).for_each(|job| job.place_from_ns = until_ns);
     }
 
     /// A process of a job.

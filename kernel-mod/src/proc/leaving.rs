@@ -1,66 +1,57 @@
-//! A process on its way out: stopping it, what was made for its image, and how it goes on here.
+//! A process tree on its way out, and what was made for its image.
 
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
-use core::sync::atomic::{AtomicU64, Ordering};
+use core::sync::atomic::{AtomicI32, AtomicU64, Ordering};
 
 use ckpt::Manifest;
 use kapi::{
-    alloc::shared, fileref::FileRef, lock_class, module::Hold, own::Own, park, park::Parked,
-    task::Task, thread, wait::Mode, Errno, Mutex, Result, SpinLock, WaitQueue,
+    alloc::shared, lock_class, module::Hold, task::Task, wait::Mode, Errno, Mutex, Result,
+    SpinLock, WaitQueue,
 };
-use netproto::{msg::migrate::ImageKind, AttemptId, Epoch, GlobalPid, Slot, SpaceId};
-use sched_migrate::{eligible::Reasons, Failure};
+use netproto::{msg::migrate::ImageKind, AttemptId, GlobalPid, SpaceId};
+use sched_migrate::{eligible::Reasons, table::Table, Failure};
 
 use crate::postcopy::space;
 
 use super::{
     exec::Kept,
     files::Exported,
-    live::{self, Live},
-    record::Record,
-    signals,
-    state::{self, Input},
-    surrogate,
+    members::Trouble,
+    stop::{Command, Stop},
 };
-
-/// How a stopped process goes on here.
-#[derive(Clone)]
-pub(crate) enum Command {
-    /// As before.
-    Thaw,
-    /// As the surrogate.
-    Surrogate(Arc<Record>),
-    /// Not at all, unnoticed; its late signals go to the body.
-    End(Slot, Epoch),
-    /// Not at all.
-    Kill,
-}
 
 /// What was made of an image.
 pub(crate) struct Out {
     pub(crate) attempt: AttemptId,
-    pub(crate) manifest: Box<Manifest>,
-    pub(crate) space: Option<SpaceId>,
-    /// Remote files by the identity of the file, so that a second look says the same.
-    pub(crate) exported: Vec<(usize, Exported)>,
-    pub(crate) final_part: Vec<u8>,
+    /// The head's first.
+    #[allow(clippy::vec_box, reason = "they are too large for the stack")]
+    pub(crate) manifests: Vec<Box<Manifest>>,
+    pub(crate) spaces: Vec<SpaceId>,
+    /// Files by their identity, so that a second look says the same.
+    pub(crate) exported: Table<usize, Exported>,
+    pub(crate) final_parts: Vec<u8>,
+}
+
+impl Out {
+    /// With room for so many members.
+    pub(crate) fn new(attempt: AttemptId, members: usize) -> Result<Self> {
+        let (mut manifests, mut spaces) = (Vec::new(), Vec::new());
+        manifests.try_reserve_exact(members)?;
+        spaces.try_reserve_exact(members)?;
+        Ok(Self { attempt, manifests, spaces, exported: Table::new(), final_parts: Vec::new() })
+    }
 }
 
 impl Drop for Out {
     fn drop(&mut self) {
-        // Unless it was taken out for a target that has the process now.
-        if let Some(space) = self.space.take() {
-            space::drop_source(space);
-        }
+        // Unless they were taken out for a target that has the tree now.
+        self.spaces.drain(..).for_each(space::drop_source);
     }
 }
 
 #[derive(Default)]
 struct Stopping {
-    /// Which request to stop counts.
-    generation: u64,
-    parked: bool,
-    command: Option<Command>,
+    stop: Option<Arc<Stop>>,
     /// Exec: the target is ready, go on.
     go: bool,
     /// Nothing comes any more.
@@ -76,12 +67,15 @@ pub(crate) struct Leaving {
     pub(crate) kind: ImageKind,
     pub(crate) request: u64,
     pub(crate) kept: Option<Arc<Kept>>,
-    pub(crate) out: Mutex<Option<Box<Out>>>,
-    pub(crate) live: Mutex<Option<Box<Live>>>,
+    pub(crate) out: Mutex<Option<Out>>,
     /// When its user's patience ends, in ns; never for [`u64::MAX`].
     patience_ns: AtomicU64,
     /// Why it can't leave, if that was found after it was asked to: bits of [`Reasons`].
     reasons: AtomicU64,
+    /// The descendant or thread that was in the way.
+    culprit: AtomicI32,
+    /// How long it stood still for looks of which the machines know nothing.
+    pub(crate) held_ns: AtomicU64,
     stopping: SpinLock<Stopping>,
     wake: WaitQueue,
     _hold: Hold,
@@ -113,9 +107,10 @@ impl Leaving {
             request,
             kept,
             out: Mutex::new(lock_class!(c"holon-out"), None)?,
-            live: Mutex::new(lock_class!(c"holon-live"), None)?,
             patience_ns: AtomicU64::new(u64::MAX),
             reasons: AtomicU64::new(0),
+            culprit: AtomicI32::new(0),
+            held_ns: AtomicU64::new(0),
             stopping: SpinLock::new(lock_class!(c"holon-stopping"), Stopping::default())?,
             wake: WaitQueue::new()?,
             _hold: Hold::new().ok_or(Errno::ESHUTDOWN)?,
@@ -133,46 +128,42 @@ impl Leaving {
     }
 
     /// Notes why it can't leave, for who asked for it.
-    pub(crate) fn stays(&self, reasons: Reasons) -> Failure {
-        self.reasons.store(reasons.bits(), Ordering::Release);
+    pub(crate) fn stays(&self, trouble: &Trouble) -> Failure {
+        self.reasons.store(trouble.reasons.bits(), Ordering::Release);
+        self.culprit.store(trouble.culprit, Ordering::Release);
         Failure::Ineligible
     }
 
-    /// Why it can't leave, as [`Leaving::stays`] noted it.
-    pub(crate) fn reasons(&self) -> Reasons {
-        Reasons::from_bits(self.reasons.load(Ordering::Acquire))
+    /// What was in the way.
+    pub(crate) fn trouble(&self) -> Trouble {
+        let reasons = Reasons::from_bits(self.reasons.load(Ordering::Acquire));
+        Trouble { reasons, culprit: self.culprit.load(Ordering::Acquire) }
     }
 
-    /// Has the task stop at its next edge to user mode; says whether it is stopped already.
-    pub(crate) fn stop(self: &Arc<Self>) -> Result<bool> {
-        let generation = {
-            let mut stopping = self.stopping.lock();
-            if stopping.parked {
-                // It was to go on and has not got to it: it stays where it stands.
-                stopping.command.take_if(|command| matches!(command, Command::Thaw));
-                return Ok(true);
-            }
-            stopping.generation += 1;
-            stopping.command = None;
-            stopping.generation
-        };
-        let request = shared(StopRequest { leaving: self.clone(), generation })?;
-        park::request(&self.task, request)?;
-        Ok(false)
+    /// The stop that it is in.
+    pub(crate) fn held(&self) -> Option<Arc<Stop>> {
+        self.stopping.lock().stop.clone()
     }
 
-    /// Lets a stopped process go on. One that was not stopped yet won't be. Whether it was.
-    pub(crate) fn command(&self, command: Command) -> bool {
+    /// The stop that lasts up to the next command.
+    pub(crate) fn stop(&self) -> Result<Arc<Stop>> {
+        let fresh = Stop::new(self.process)?;
         let mut stopping = self.stopping.lock();
-        let is_stopped = stopping.parked;
-        if is_stopped {
-            stopping.command = Some(command);
-        } else {
-            stopping.generation += 1;
+        if stopping.over {
+            return Err(Errno::ESTALE);
         }
-        drop(stopping);
-        self.wake.wake_all();
-        is_stopped
+        Ok(stopping.stop.get_or_insert_with(|| fresh.clone()).clone())
+    }
+
+    /// Ends the stop, if there is one.
+    pub(crate) fn command(&self, command: Command) {
+        let Some(stop) = self.stopping.lock().stop.take() else { return };
+        if let Some(thread) = stop.straggler() {
+            self.culprit.store(thread.id_here(), Ordering::Release);
+        }
+        // Up to now the others of its group have got them themselves.
+        self.task.forget_group_signals();
+        stop.command(command);
     }
 
     /// Exec: the target is ready. `false` if the exec does not wait any more.
@@ -217,104 +208,4 @@ impl Leaving {
         let waited = self.wake.wait(Mode::Interruptible, Some(timeout), over);
         waited.map(drop).map_err(|_| Errno::ERESTARTNOINTR)
     }
-
-    fn note_parked(&self, generation: u64) -> bool {
-        let mut stopping = self.stopping.lock();
-        if stopping.generation != generation || stopping.over {
-            return false;
-        }
-        stopping.parked = true;
-        true
-    }
-
-    fn wait_command(&self) -> Option<Command> {
-        let told = || self.stopping.lock().command.is_some();
-        loop {
-            let waited = self.wake.wait(Mode::Killable, None, told);
-            let mut stopping = self.stopping.lock();
-            let command = stopping.command.take();
-            // What it was told may have been taken back. Killed: the kernel ends the task on its
-            // way to user mode, but if the process has left, it is to hear of that.
-            if command.is_some() || waited.is_err() {
-                stopping.parked = false;
-                let has_left = matches!(command, Some(Command::End(..)));
-                return command.filter(|_| waited.is_ok() || has_left);
-            }
-        }
-    }
-
-    #[inline(never)]
-    fn forward_late_signals(&self, own: &Own, slot: Slot, epoch: Epoch) {
-        // All are taken, none is forgotten: the task ends after this.
-        while let Ok(more) = own.some_pending(64) {
-            if more.is_empty() {
-                break;
-            }
-            own.drop_pending(&more);
-            more.iter().for_each(|signal| signals::forward(self.process, slot, epoch, signal));
-        }
-        // A kill is not among them.
-        if thread::fatal_signal_pending() {
-            signals::pass_on_kill(self.process, slot, epoch);
-        }
-    }
-
-    #[inline(never)]
-    fn carry_out(&self, own: &Own, command: Command) {
-        let travelled = self.live.lock().take();
-        let drop_travelled = || {
-            if let Some(live) = &travelled {
-                own.drop_pending(&live.pending);
-            }
-        };
-        match command {
-            Command::Thaw => {}
-            Command::Surrogate(record) => {
-                drop_travelled();
-                if let Err(errno) = surrogate::become_one(own, &record) {
-                    log::error!("{}: no surrogate: {errno}", self.process);
-                    own.exit(9, 0, 0);
-                }
-            }
-            Command::End(slot, epoch) => {
-                drop_travelled();
-                self.forward_late_signals(own, slot, epoch);
-                own.clear_thread_state();
-                own.exit(0, 0, 0);
-            }
-            Command::Kill => own.exit(9, 0, 0),
-        }
-    }
-}
-
-struct StopRequest {
-    leaving: Arc<Leaving>,
-    generation: u64,
-}
-
-impl Parked for StopRequest {
-    fn parked(self: Arc<Self>, own: &Own) {
-        let leaving = &self.leaving;
-        if own.exiting() || !leaving.note_parked(self.generation) {
-            return;
-        }
-        let Ok(proc) = state::get() else { return };
-        *leaving.live.lock() = live::capture(own)
-            .inspect_err(|errno| log::warn!("{}: capture: {errno}", leaving.process))
-            .ok();
-        proc.push(Input::Parked(leaving.process));
-        match leaving.wait_command() {
-            Some(command) => leaving.carry_out(own, command),
-            None => proc.push(Input::Killed(leaving.process)),
-        }
-    }
-}
-
-/// Whether a file of the process was described before, and how.
-pub(crate) fn exported_as<'a>(
-    exported: &'a [(usize, Exported)],
-    file: &FileRef,
-) -> Option<&'a Exported> {
-    let identity = file.identity();
-    exported.iter().find(|(one, _)| *one == identity).map(|(_, exported)| exported)
 }

@@ -68,24 +68,23 @@ fn recorded(tables: &Tables, process: GlobalPid, record: &Record) -> uapi::ProcI
 
 fn infos(tables: &Tables) -> Result<Vec<uapi::ProcInfo>> {
     let mut list = Vec::new();
-    list.try_reserve(tables.records.len() + tables.incoming.len() + tables.at_home.len())?;
+    list.try_reserve(tables.records.len() + tables.at_home.len())?;
     for (process, record) in tables.records.iter() {
         list.push(recorded(tables, process, record));
     }
     for process in &tables.at_home {
         let mut entry = nameless(*process, uapi::ROLE_HOME);
         tell_state(tables, *process, &mut entry);
-        // One that has all its memory needs no word.
-        if entry.remote_pages != 0 {
-            list.push(entry);
-        }
+        list.push(entry);
     }
     for (_, incoming) in tables.incoming.iter() {
-        let helper = incoming.helper.lock().clone();
-        if let Some(task) = helper.filter(|_| tables.records.get(incoming.process).is_none()) {
-            let role = uapi::ROLE_RESTORING;
-            let (slot, epoch) = (incoming.source, incoming.epoch.0);
-            list.push(info(incoming.process, &task, role, slot, epoch));
+        let (slot, epoch) = (incoming.source, incoming.epoch.0);
+        list.try_reserve(incoming.members.len())?;
+        for member in
+            incoming.members.iter().filter(|it| tables.records.get(it.process()).is_none())
+        {
+            let entry = |task| info(member.process(), &task, uapi::ROLE_RESTORING, slot, epoch);
+            list.extend(member.task().map(entry));
         }
     }
     Ok(list)
@@ -111,7 +110,8 @@ pub(super) fn proc_find(_file: &OpenFile, arg: u64) -> Result<u64> {
             Some(record) => recorded(&tables, process, record),
             None => {
                 let task = tables.jobs.find(process)?;
-                let mut entry = nameless(process, 0);
+                let is_coming = tables.images_of(process).next().is_some();
+                let mut entry = nameless(process, if is_coming { uapi::ROLE_RESTORING } else { 0 });
                 (entry.host_pid, entry.comm) = (task.pid_here(), task.comm());
                 tell_state(&tables, process, &mut entry);
                 entry

@@ -1,65 +1,57 @@
 //! The state that only the stopped thread itself can tell, and putting it back.
 
 use alloc::{boxed::Box, vec::Vec};
+use core::time::Duration;
 
 use ckpt::{
-    freeze::Clocks,
-    limits::{PENDING_MAX, SIGINFO_LEN, SIGNALS},
     object::{
+        addresses::Addresses,
         regs::{Regs, Xstate},
         restart::{Deadline, Restart},
-        signal::{Action, AltStack, Pending, Signals},
+        signal::{AltStack, Pending},
         thread::Thread,
     },
     Bytes,
 };
 use kapi::{
     alloc::boxed,
-    own::{self, clock_now, Own, SigInfo, ThreadState},
-    Errno, Result,
+    own::{self, Own, SigInfo, ThreadState},
+    task::Task,
+    wait::Mode,
+    Result, WaitQueue,
+};
+use netproto::Pid;
+
+use super::{
+    manifest,
+    timers::{CLOCK_MONOTONIC, CLOCK_REALTIME},
 };
 
-const CLOCK_REALTIME: i32 = 0;
-const CLOCK_MONOTONIC: i32 = 1;
-const CLOCK_BOOTTIME: i32 = 7;
 /// The futex code's flags of a wait.
 const FUTEX_CLOCKRT: u32 = 0x20;
 const FUTEX_HAS_TIMEOUT: u32 = 0x40;
-/// Bytes that a signal's information really has.
-const SIGINFO_USED: usize = 48;
 
-/// What was captured.
-pub(crate) struct Live {
-    pub(crate) regs: Regs,
-    pub(crate) xstate: Xstate,
-    pub(crate) signals: Signals,
-    pub(crate) thread: Thread,
-    pub(crate) restart: Restart,
-    pub(crate) clocks: Clocks,
-    /// The pending signals as the kernel has them, to be dropped when they have travelled.
-    pub(crate) pending: Vec<SigInfo>,
-}
-
-/// All clocks that a deadline may be of.
-pub(crate) fn clocks() -> Clocks {
-    Clocks {
-        monotonic_ns: clock_now(CLOCK_MONOTONIC),
-        boottime_ns: clock_now(CLOCK_BOOTTIME),
-        realtime_ns: clock_now(CLOCK_REALTIME),
-    }
-}
-
-/// Captures the calling thread at the edge to user mode.
+/// Captures the calling thread at the edge to user mode. Its signals are added when nobody of the
+/// tree can send one any more.
 #[inline(never)]
-pub(crate) fn capture(own: &Own) -> Result<Box<Live>> {
+pub(crate) fn capture(own: &Own, task: &Task) -> Result<Box<Thread>> {
     own.restart_syscall();
-    let state = own.thread_state();
-    let pending = own.pending(PENDING_MAX as u32)?;
-    boxed(Live {
+    let (state, attributes, used) = (own.thread_state(), task.attributes(), task.thread_times());
+    let mut xstate = own.xstate()?;
+    let zeros = xstate.rchunks_exact(8).take_while(|word| *word == [0; 8]).count() * 8;
+    xstate.truncate((xstate.len() - zeros).max(Xstate::LEN_MIN));
+    boxed(Thread {
+        id: Pid(own.id()),
+        name: task.comm(),
+        nice: attributes.nice,
+        personality: attributes.personality,
+        attributes: manifest::attributes(&attributes),
+        affinity: Bytes::from(own.affinity()?),
+        user_ns: used.user_ns,
+        system_ns: used.system_ns,
         regs: Regs(own.regs()?),
-        xstate: Xstate(Bytes::from(own.xstate()?)),
-        signals: signals(own, &state, &pending)?,
-        thread: Thread {
+        xstate: Xstate(Bytes::from(xstate)),
+        addresses: Addresses {
             rseq_address: state.rseq,
             rseq_len: state.rseq_len as u32,
             rseq_signature: state.rseq_sig as u32,
@@ -67,41 +59,24 @@ pub(crate) fn capture(own: &Own) -> Result<Box<Live>> {
             clear_child_tid: state.clear_child_tid,
             rseq_ids: [state.rseq_cpu, state.rseq_mm_cid, state.rseq_node],
         },
-        restart: restart_out(&own.restart()),
-        clocks: clocks(),
-        pending,
-    })
-}
-
-fn signals(own: &Own, state: &ThreadState, pending: &[SigInfo]) -> Result<Signals> {
-    let mut actions = Vec::new();
-    actions.try_reserve_exact(SIGNALS)?;
-    own.each_action(|from| {
-        actions.push(Action {
-            handler: from.handler,
-            flags: from.flags,
-            restorer: from.restorer,
-            mask: from.mask,
-        });
-    })?;
-    let mut list = Vec::new();
-    list.try_reserve_exact(pending.len())?;
-    for signal in pending {
-        let mut info = [0; SIGINFO_LEN];
-        info[..SIGINFO_USED].copy_from_slice(&signal.bytes);
-        list.push(Pending { shared: signal.shared != 0, info });
-    }
-    Ok(Signals {
+        restart: restart_out(&shifted(own.restart(), task, 1)),
         blocked: state.blocked,
         saved: (state.has_saved_mask != 0).then_some(state.saved_mask),
-        actions,
         alt_stack: AltStack {
             address: state.altstack_sp,
             len: state.altstack_size,
             flags: state.altstack_flags as u32,
         },
-        pending: list,
+        pending: Vec::new(),
     })
+}
+
+fn clock_of(raw: &own::Restart) -> i32 {
+    match raw.kind {
+        own::RESTART_NANOSLEEP => raw.clock,
+        own::RESTART_FUTEX if raw.flags & FUTEX_CLOCKRT != 0 => CLOCK_REALTIME,
+        _ => CLOCK_MONOTONIC,
+    }
 }
 
 fn restart_out(raw: &own::Restart) -> Restart {
@@ -121,33 +96,21 @@ fn restart_out(raw: &own::Restart) -> Restart {
             value: raw.val,
             flags: raw.flags,
             bitset: raw.bitset,
-            deadline: (raw.flags & FUTEX_HAS_TIMEOUT != 0).then(|| Deadline {
-                clock: if raw.flags & FUTEX_CLOCKRT != 0 {
-                    CLOCK_REALTIME
-                } else {
-                    CLOCK_MONOTONIC
-                },
-                at_ns: raw.expires_ns,
-            }),
+            deadline: (raw.flags & FUTEX_HAS_TIMEOUT != 0)
+                .then(|| Deadline { clock: clock_of(raw), at_ns: raw.expires_ns }),
         },
         // Nothing to go on with, or a call that then ends with EINTR.
         _ => Restart::None,
     }
 }
 
-/// A deadline of the source's clock in this node's.
-fn shifted(deadline: Deadline, then: &Clocks) -> u64 {
-    let source_now = match deadline.clock {
-        CLOCK_MONOTONIC => then.monotonic_ns,
-        CLOCK_BOOTTIME => then.boottime_ns,
-        // A time of day is the same everywhere.
-        _ => return deadline.at_ns,
-    };
-    let left = deadline.at_ns as i64 - source_now as i64;
-    (clock_now(deadline.clock) as i64).saturating_add(left).max(0) as u64
+/// From the node's clock to the job's (1), or back (-1).
+fn shifted(raw: own::Restart, task: &Task, way: i64) -> own::Restart {
+    let at = (raw.expires_ns as i64).saturating_add(way * task.clock_offset(clock_of(&raw)));
+    own::Restart { expires_ns: at.max(0) as u64, ..raw }
 }
 
-fn restart_in(restart: &Restart, then: &Clocks) -> own::Restart {
+fn restart_in(restart: &Restart) -> own::Restart {
     let mut raw = own::Restart::default();
     match *restart {
         Restart::None => raw.kind = own::RESTART_NONE,
@@ -156,15 +119,14 @@ fn restart_in(restart: &Restart, then: &Clocks) -> own::Restart {
             raw.clock = deadline.clock;
             raw.rmtp = remaining_address;
             raw.rmtp_kind = u32::from(remaining_kind);
-            raw.expires_ns = shifted(deadline, then);
+            raw.expires_ns = deadline.at_ns;
         }
         Restart::Poll { fds_address, fds_len, deadline_ns } => {
             raw.kind = own::RESTART_POLL;
             raw.ufds = fds_address;
             raw.nfds = fds_len;
             raw.has_timeout = u32::from(deadline_ns.is_some());
-            let at = |at_ns| shifted(Deadline { clock: CLOCK_MONOTONIC, at_ns }, then);
-            raw.expires_ns = deadline_ns.map_or(0, at);
+            raw.expires_ns = deadline_ns.unwrap_or(0);
         }
         Restart::Futex { address, value, flags, bitset, deadline } => {
             raw.kind = own::RESTART_FUTEX;
@@ -172,7 +134,7 @@ fn restart_in(restart: &Restart, then: &Clocks) -> own::Restart {
             raw.val = value;
             raw.flags = flags;
             raw.bitset = bitset;
-            raw.expires_ns = deadline.map_or(0, |deadline| shifted(deadline, then));
+            raw.expires_ns = deadline.map_or(0, |deadline| deadline.at_ns);
         }
     }
     raw
@@ -182,64 +144,51 @@ fn restart_in(restart: &Restart, then: &Clocks) -> own::Restart {
 const RESTART_BLOCK: u64 = -516i64 as u64;
 const EINTR: u64 = -4i64 as u64;
 
-/// Puts back what the thread must put back itself. Returns the registers that it is to have.
-pub(crate) fn put_back(own: &Own, image: &ckpt::Final) -> Result<[u64; own::REGS]> {
+/// The calling thread goes on as this one, once it has its mask.
+#[inline(never)]
+pub(crate) fn put_back(own: &Own, task: &Task, image: &Thread) {
     let mut regs = image.regs.0;
-    let restart = restart_in(&image.restart, &image.freeze.clocks);
+    let restart = shifted(restart_in(&image.restart), task, -1);
     let lost = own.set_restart(&restart).is_err() || matches!(image.restart, Restart::None);
     if lost && regs[Regs::RAX] == RESTART_BLOCK && regs[Regs::ORIG_RAX] != u64::MAX {
         regs[Regs::RAX] = EINTR;
     }
-    let raw = |from: &Action| own::Action {
-        handler: from.handler,
-        flags: from.flags,
-        restorer: from.restorer,
-        mask: from.mask,
-    };
-    own.set_actions(image.signals.actions.iter().map(raw))?;
+    own.set_regs(&regs);
     own.set_thread_state(&ThreadState {
-        blocked: image.signals.blocked,
-        saved_mask: image.signals.saved.unwrap_or(0),
-        has_saved_mask: u64::from(image.signals.saved.is_some()),
-        altstack_sp: image.signals.alt_stack.address,
-        altstack_size: image.signals.alt_stack.len,
-        altstack_flags: u64::from(image.signals.alt_stack.flags),
-        robust_list: image.thread.robust_list,
-        clear_child_tid: image.thread.clear_child_tid,
-        rseq: image.thread.rseq_address,
-        rseq_len: u64::from(image.thread.rseq_len),
-        rseq_sig: u64::from(image.thread.rseq_signature),
-        rseq_cpu: image.thread.rseq_ids[0],
-        rseq_mm_cid: image.thread.rseq_ids[1],
-        rseq_node: image.thread.rseq_ids[2],
+        blocked: u64::MAX,
+        saved_mask: image.saved.unwrap_or(0),
+        has_saved_mask: u64::from(image.saved.is_some()),
+        altstack_sp: image.alt_stack.address,
+        altstack_size: image.alt_stack.len,
+        altstack_flags: u64::from(image.alt_stack.flags),
+        robust_list: image.addresses.robust_list,
+        clear_child_tid: image.addresses.clear_child_tid,
+        rseq: image.addresses.rseq_address,
+        rseq_len: u64::from(image.addresses.rseq_len),
+        rseq_sig: u64::from(image.addresses.rseq_signature),
+        rseq_cpu: image.addresses.rseq_ids[0],
+        rseq_mm_cid: image.addresses.rseq_ids[1],
+        rseq_node: image.addresses.rseq_ids[2],
         pad: 0,
     });
-    Ok(regs)
 }
 
-/// The signals that were pending at the freeze.
-pub(crate) fn pending_in(image: &ckpt::Final) -> Result<Vec<SigInfo>> {
-    let mut list = Vec::new();
-    list.try_reserve_exact(image.signals.pending.len())?;
-    for pending in &image.signals.pending {
-        let mut signal = SigInfo {
-            shared: u32::from(pending.shared),
-            signo: u32::try_from(pending.signo()).map_err(|_| Errno::EINVAL)?,
-            ..SigInfo::default()
-        };
-        signal.bytes.copy_from_slice(&pending.info[..SIGINFO_USED]);
-        list.push(signal);
-    }
-    Ok(list)
+/// What was pending for a thread, or for its process.
+pub(crate) fn pending(all: &[Pending], shared: bool) -> impl Iterator<Item = SigInfo> + '_ {
+    let shared = u32::from(shared);
+    all.iter().map(move |it| SigInfo {
+        bytes: it.info,
+        signo: it.signo().unsigned_abs(),
+        shared,
+        group: 0,
+    })
 }
 
-/// A place holder while the real ones are lent out.
-pub(crate) fn no_signals() -> Signals {
-    Signals {
-        blocked: 0,
-        saved: None,
-        actions: Vec::new(),
-        alt_stack: AltStack::default(),
-        pending: Vec::new(),
-    }
+/// Lets signals in again. One to the process is its first thread's, if that takes it: programs
+/// count on that thread's call being interrupted.
+pub(crate) fn unblock(own: &Own, blocked: u64, idle: &WaitQueue) {
+    const PAUSES_MAX: usize = 100;
+    let pause = || idle.wait(Mode::Killable, Some(Duration::from_millis(1)), || false).is_ok();
+    (0..PAUSES_MAX).all(|_| own.signals_of_first() & !blocked != 0 && pause());
+    own.set_mask(blocked);
 }

@@ -5,7 +5,6 @@ use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use ckpt::{
     manifest::Memory,
     object::{
-        file::FileKind,
         fs::Inode,
         pagemap::{PageRange, Pagemap, Piece},
         vma::{Vma, VmaFlags, VmaKind},
@@ -13,7 +12,7 @@ use ckpt::{
     Final,
 };
 use kapi::{
-    alloc::{boxed, shared},
+    alloc::{boxed, collected, shared},
     binfmt::Bprm,
     ctl,
     fileref::FileRef,
@@ -23,8 +22,15 @@ use kapi::{
     task::MmInfo,
     vm, Errno, Result,
 };
+use sched_migrate::Step;
 
-use super::{files, incoming::Incoming, record::Record, restorer::Control, rights, surrogate};
+use super::{
+    files,
+    incoming::{failure, Incoming, Member},
+    record::Record,
+    restorer::Control,
+    surrogate,
+};
 use crate::postcopy::space::Target;
 
 const PROT_READ: u64 = 1;
@@ -41,32 +47,58 @@ const O_NONBLOCK: u32 = 0o4000;
 const PAGE_LEN: u64 = 4096;
 
 /// The exec of an image by its helper.
-pub(crate) fn image(own: &Own, bprm: &Bprm<'_>, incoming: &Arc<Incoming>) -> Result {
-    let memory = incoming.manifest.memory().ok_or(Errno::EINVAL)?;
+pub(crate) fn image(
+    own: &Own,
+    bprm: &Bprm<'_>,
+    incoming: &Arc<Incoming>,
+    member: &Arc<Member>,
+) -> Result {
+    let memory = member.memory()?;
     // What can fail without harm comes first.
-    if memory.pagemap.pages() > group_pages_max() {
+    if incoming.pages() > group_pages_max() {
         return Err(Errno::ENOMEM);
     }
+    share(own, incoming, member)?;
     let exe = open_same(&memory.exe.path, memory.exe.inode)?;
-    let files = open_mapped(memory)?;
+    let files = open_mapped(incoming, memory)?;
     let info = mm_info(memory)?;
     let format = bprm.format_now();
     // Not before it has its own rights; and then as it was.
     bprm.hide();
-    bprm.begin(incoming.manifest.task.personality)?;
+    bprm.begin(member.manifest.task.personality)?;
     bprm.keep_format(&format);
-    let made = make(own, bprm, incoming, memory, (&exe, &files, &info));
-    match (made, &incoming.record) {
+    let made = make(own, member, memory, (&exe, &files, &info))
+        .and_then(|()| enter_restorer(own, bprm, incoming, member));
+    match (made, incoming.surrogate_of(member)) {
         (Err(errno), Some(record)) => back_to_surrogate(own, bprm, incoming, record, errno),
         (made, _) => made,
     }
 }
 
+/// Lets later members have its files, and the shared memory that the head makes.
+fn share(own: &Own, incoming: &Incoming, member: &Member) -> Result {
+    if member.process() == incoming.process {
+        let made = collected(member.memory()?.belongings.segments.iter().map(|bytes| {
+            let segment = own.make_segment(bytes.len())?;
+            segment.write_segment(0, bytes).map(|()| segment)
+        }))?;
+        *incoming.segments.lock() = made;
+    }
+    member.progress.lock().has_files = true;
+    member.wake.wake_all();
+    Ok(())
+}
+
+fn segment(incoming: &Incoming, vma: &Vma) -> Result<Option<FileRef>> {
+    let VmaKind::Segment { segment, .. } = vma.kind else { return Ok(None) };
+    incoming.wait_for_files(incoming.head())?;
+    incoming.segments.lock().get(segment as usize).cloned().map(Some).ok_or(Errno::EINVAL)
+}
+
 #[inline(never)]
 fn make(
     own: &Own,
-    bprm: &Bprm<'_>,
-    incoming: &Arc<Incoming>,
+    member: &Member,
     memory: &Memory,
     (exe, files, info): (&FileRef, &[Option<FileRef>], &MmInfo),
 ) -> Result {
@@ -74,11 +106,10 @@ fn make(
     own.set_mm_info(info);
     own.set_exe(exe)?;
     let mut comm = [0; 16];
-    let name = &incoming.manifest.task.comm;
+    let name = &member.manifest.task.comm;
     comm[..name.len()].copy_from_slice(name);
     own.set_comm(&comm);
-    insert(incoming, memory, &memory.pagemap)?;
-    enter_restorer(own, bprm, incoming, memory)
+    insert(member, memory, &memory.pagemap)
 }
 
 /// Past the point of no return an error would end the task, and with it the body elsewhere.
@@ -92,8 +123,10 @@ fn back_to_surrogate(
 ) -> Result {
     let fd = surrogate::prepare(own, record, &[])?;
     let stub = record.state.lock().stub.ok_or(Errno::EIO)?;
-    bprm.start(stub.code, u64::from(fd), stub.data, 0)?;
-    incoming.turned_back(errno);
+    bprm.start(stub.code, u64::from(fd), stub.data)?;
+    log::warn!("{}: image: {errno}", incoming.process);
+    incoming.tell(Err(failure(Step::Layout, errno)));
+    incoming.forget_helper(incoming.head());
     Ok(())
 }
 
@@ -108,13 +141,13 @@ fn open_same(path: &[u8], inode: Inode) -> Result<FileRef> {
     Ok(file)
 }
 
-fn open_mapped(memory: &Memory) -> Result<Vec<Option<FileRef>>> {
+fn open_mapped(incoming: &Incoming, memory: &Memory) -> Result<Vec<Option<FileRef>>> {
     let mut files: Vec<Option<FileRef>> = Vec::new();
     files.try_reserve_exact(memory.vmas.0.len())?;
     let mut last: Option<(&[u8], FileRef)> = None;
     for vma in &memory.vmas.0 {
         let (VmaKind::FilePrivate(mapped) | VmaKind::FileShared(mapped)) = &vma.kind else {
-            files.push(None);
+            files.push(segment(incoming, vma)?);
             continue;
         };
         let file = match &last {
@@ -132,6 +165,9 @@ fn lay_out(own: &Own, memory: &Memory, files: &[Option<FileRef>]) -> Result {
     // Those with hints first: only one that is alone, or beside one with others, stays by itself.
     for (vma, file) in all().filter(|(vma, _)| hints(vma) != 0) {
         map(own, vma, file.as_ref())?;
+        if vma.kind != VmaKind::Special {
+            own.hint(vma.start, vma.end, hints(vma))?;
+        }
     }
     for (vma, file) in all().filter(|(vma, _)| hints(vma) == 0) {
         map(own, vma, file.as_ref())?;
@@ -167,13 +203,10 @@ fn map(own: &Own, vma: &Vma, file: Option<&FileRef>) -> Result {
         }
         VmaKind::FilePrivate(mapped) => (MAP_PRIVATE, mapped.page_offset),
         VmaKind::FileShared(mapped) => (MAP_SHARED, mapped.page_offset),
+        VmaKind::Segment { page_offset, .. } => (MAP_SHARED, *page_offset),
     };
     let file = file.map(|file| (file, page_offset));
-    own.map(vma.start, vma.end - vma.start, prot, flags | reserve, file)?;
-    match hints(vma) {
-        0 => Ok(()),
-        hints => own.hint(vma.start, vma.end, hints),
-    }
+    own.map(vma.start, vma.end - vma.start, prot, flags | reserve, file)
 }
 
 #[inline(never)]
@@ -203,9 +236,9 @@ fn mm_info(memory: &Memory) -> Result<Box<MmInfo>> {
 }
 
 /// Puts the pages that live at the source in their places, mapping by mapping.
-fn insert(incoming: &Incoming, memory: &Memory, pagemap: &Pagemap) -> Result {
+fn insert(member: &Member, memory: &Memory, pagemap: &Pagemap) -> Result {
     let mm = Mm::current().ok_or(Errno::EINVAL)?;
-    let space = incoming.space.lock();
+    let space = member.space.lock();
     let Some(space) = space.as_ref() else {
         return if pagemap.pages() == 0 { Ok(()) } else { Err(Errno::EINVAL) };
     };
@@ -221,35 +254,32 @@ fn insert(incoming: &Incoming, memory: &Memory, pagemap: &Pagemap) -> Result {
     Ok(())
 }
 
-fn enter_restorer(own: &Own, bprm: &Bprm<'_>, incoming: &Arc<Incoming>, memory: &Memory) -> Result {
+fn enter_restorer(
+    own: &Own,
+    bprm: &Bprm<'_>,
+    incoming: &Arc<Incoming>,
+    member: &Arc<Member>,
+) -> Result {
+    let (memory, mut lists) = (member.memory()?, member.lists.lock());
     let (start, end) = (memory.mm.vdso_start, memory.mm.vdso_end);
     // So that the restorer does not lie where the vDSO goes.
     if end > start {
         own.map(start, end - start, 0, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, None)?;
     }
-    let restorer = own.map_restorer()?;
+    lists.prepare(own, memory)?;
     if end > start {
         own.unmap(start, end - start)?;
     }
-    let fd = ctl::open(own, shared(Control(incoming.clone()))?, 0)?;
-    incoming.note_restorer(restorer, fd);
-    bprm.start(restorer.code, u64::from(fd), start, restorer.data)
+    lists.fd = ctl::open(own, shared(Control(incoming.clone(), member.clone()))?, 0)?;
+    let entry = lists.entry(0)?;
+    incoming.lend(own)?;
+    bprm.start(entry.code, u64::from(lists.fd), entry.data)
 }
 
-/// In the restorer's last call: what it needed goes.
+/// Puts in what changed in the layout between the manifest and the freeze, positions and contents.
 #[inline(never)]
-pub(crate) fn clean_up(own: &Own, incoming: &Incoming) -> Result {
-    let Some((restorer, fd)) = incoming.take_restorer() else {
-        return Ok(());
-    };
-    own.unmap_restorer(&restorer)?;
-    own.close(fd)
-}
-
-/// Puts in what changed in the layout between the manifest and the freeze, and positions.
-#[inline(never)]
-pub(crate) fn apply(own: &Own, incoming: &Incoming, part: &Final) -> Result {
-    let memory = incoming.manifest.memory().ok_or(Errno::EINVAL)?;
+pub(crate) fn apply(own: &Own, incoming: &Incoming, member: &Member, part: &Final) -> Result {
+    let memory = member.memory()?;
     for span in &part.change.unmap {
         own.unmap(span.start, span.end - span.start)?;
     }
@@ -261,37 +291,34 @@ pub(crate) fn apply(own: &Own, incoming: &Incoming, part: &Final) -> Result {
         info.brk = part.change.brk;
         own.set_mm_info(&info);
     }
-    insert_changed(incoming, memory, part)?;
-    refresh_files(incoming);
-    for position in &part.positions.0 {
-        let fd = incoming.manifest.files.fds.iter().find(|fd| fd.group == position.group);
-        if let Some(fd) = fd {
-            let number = i32::try_from(fd.fd).map_err(|_| Errno::EBADF)?;
-            let file = FileRef::of_fd(number)?;
-            file.set_flags(position.flags);
-            // What can't be positioned has no position to lose.
-            let _ = file.seek(position.position);
-        }
+    insert_changed(member, memory, part)?;
+    for page in &part.contents.segments {
+        let segment = incoming.segments.lock().get(page.of as usize).cloned();
+        segment.ok_or(Errno::EINVAL)?.write_segment(page.offset, &page.bytes)?;
     }
-    for fd in incoming.manifest.files.fds.iter().filter(|fd| fd.cloexec) {
-        own.set_cloexec(fd.fd);
-    }
-    Ok(())
+    apply_files(own, member, part)
 }
 
-/// The files were opened while the process still wrote to them elsewhere. A client of a file server
-/// that believed the old size would fill the gap up to its first write with zeros.
-fn refresh_files(incoming: &Incoming) {
-    let files = &incoming.manifest.files;
-    for (group, kind) in (0u32..).zip(&files.descriptions) {
-        let fd = files.fds.iter().find(|fd| fd.group == group);
-        let is_opened = matches!(kind, FileKind::Path { .. } | FileKind::Handle { .. });
-        if let (true, Some(fd)) = (is_opened, fd) {
-            let file = i32::try_from(fd.fd).ok().and_then(|fd| FileRef::of_fd(fd).ok());
-            // A server that can't be asked will tell the process itself, at its next call.
-            let _ = file.map(|file| file.refresh());
+fn apply_files(own: &Own, member: &Member, part: &Final) -> Result {
+    let files = &member.manifest.files;
+    let file = |group| FileRef::of_fd(files.number_of(group).ok_or(Errno::EBADF)? as i32);
+    for position in &part.positions.0 {
+        let file = file(position.group)?;
+        // It was opened while the process still wrote to it elsewhere. A client of a file server
+        // that believed the old size would fill the gap up to its first write with zeros. A server
+        // that can't be asked will tell the process itself.
+        if kapi::tree::open_of(&file).is_none() {
+            let _ = file.refresh();
         }
+        file.set_flags(position.flags);
+        // What can't be positioned has no position to lose.
+        let _ = file.seek(position.position);
     }
+    for pipe in part.contents.pipes.iter().filter(|pipe| !pipe.bytes.is_empty()) {
+        file(pipe.of)?.fill_pipe(&pipe.bytes)?;
+    }
+    files.fds.iter().filter(|fd| fd.cloexec).for_each(|fd| own.set_cloexec(fd.fd));
+    Ok(())
 }
 
 /// Huge pages as such, as far as that can be.
@@ -306,9 +333,9 @@ fn insert_anon(space: &Target, mm: &Mm, pagemap: &Pagemap, range: PageRange) -> 
     Ok(())
 }
 
-fn insert_changed(incoming: &Incoming, memory: &Memory, part: &Final) -> Result {
+fn insert_changed(member: &Member, memory: &Memory, part: &Final) -> Result {
     let mm = Mm::current().ok_or(Errno::EINVAL)?;
-    let space = incoming.space.lock();
+    let space = member.space.lock();
     let Some(space) = space.as_ref() else {
         return if part.pagemap.pages() == 0 { Ok(()) } else { Err(Errno::EINVAL) };
     };
@@ -347,14 +374,4 @@ fn insert_range(
         at = stop;
     }
     Ok(())
-}
-
-/// Released: the last that the task does in the kernel before it runs.
-#[inline(never)]
-pub(crate) fn finish(own: &Own, incoming: &Incoming) {
-    let part = incoming.final_part.lock().take();
-    let Some(part) = part else { return };
-    rights::raise_times(own, &part.freeze.times);
-    let pending = super::live::pending_in(&part).unwrap_or_default();
-    own.send_self(&pending);
 }

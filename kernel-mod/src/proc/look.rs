@@ -44,11 +44,11 @@ impl<'a> Look<'a> {
     /// Begins one, unless the process is being moved.
     pub(super) fn begin(proc: &'a Proc, process: GlobalPid) -> core::result::Result<Self, Failure> {
         let mut tables = proc.tables.lock();
-        if tables.leaving.get(process).is_some() {
+        if tables.is_moving(process) {
             return Err(Failure::BeingMoved);
         }
-        let others = tables.looks.get(process).copied().unwrap_or(0);
-        tables.looks.insert(process, others + 1).map_err(|_| Failure::NoMemory)?;
+        let others = tables.looks.get(process.job).copied().unwrap_or(0);
+        tables.looks.insert(process.job, others + 1).map_err(|_| Failure::NoMemory)?;
         Ok(Self { proc, process })
     }
 }
@@ -56,9 +56,9 @@ impl<'a> Look<'a> {
 impl Drop for Look<'_> {
     fn drop(&mut self) {
         let mut tables = self.proc.tables.lock();
-        match tables.looks.get_mut(self.process) {
+        match tables.looks.get_mut(self.process.job) {
             Some(count) if *count > 1 => *count -= 1,
-            _ => drop(tables.looks.remove(self.process)),
+            _ => drop(tables.looks.remove(self.process.job)),
         }
         drop(tables);
         self.proc.looks.over.fetch_add(1, Ordering::Release);
@@ -66,7 +66,7 @@ impl Drop for Look<'_> {
     }
 }
 
-/// The tables while nobody looks at a process, for who begins to move it.
+/// The tables while nobody looks at a process' job, for who begins to move it.
 pub(super) fn unseen(
     proc: &Proc,
     process: GlobalPid,
@@ -76,7 +76,7 @@ pub(super) fn unseen(
     loop {
         let before = over.load(Ordering::Acquire);
         let tables = proc.tables.lock();
-        if tables.looks.get(process).is_none() {
+        if tables.looks.get(process.job).is_none() {
             return Ok(tables);
         }
         drop(tables);

@@ -6,6 +6,7 @@ use ckpt::{
     manifest::{Body, Memory},
     object::{
         attributes::Attributes,
+        belongings::Belongings,
         creds::{Caps, Creds, Ids},
         exec::Exec,
         file::{Fd as ImageFd, FileKind, Files},
@@ -19,20 +20,18 @@ use ckpt::{
     Bytes, Manifest,
 };
 use kapi::{
-    alloc::boxed,
+    alloc::{boxed, collected},
+    creds::Attributes as RawAttributes,
     fileref::FileRef,
     task::{Facts, Fd, Mapping, MmInfo},
     vm, Errno, Result,
 };
 use zerocopy::IntoBytes;
 
-use super::{
-    files::inode,
-    survey::{Outline, Survey},
-};
+use super::{files::inode, members::Member, sharing::Sharing, survey::Outline};
 
-/// What the image says about an open file.
-pub(crate) type Describe<'a> = &'a mut dyn FnMut(&FileRef) -> Result<FileKind>;
+/// What the image says about an open file, which is the description with that number.
+pub(crate) type Describe<'a> = &'a mut dyn FnMut(&FileRef, u32) -> Result<FileKind>;
 
 fn copy(bytes: &[u8]) -> Result<Bytes> {
     Ok(Bytes::copy_of(bytes)?)
@@ -41,18 +40,32 @@ fn copy(bytes: &[u8]) -> Result<Bytes> {
 /// The manifest of a running process.
 #[inline(never)]
 pub(crate) fn live(
-    survey: &Survey,
+    member: &Member,
+    sharing: &Sharing,
     subject: Subject,
     pagemap: Pagemap,
     describe: Describe<'_>,
 ) -> Result<Box<Manifest>> {
-    let body = Body::Live(Memory {
+    let survey = &member.survey;
+    let mut memory = Memory {
         exe: Exe { path: copy(&survey.exe.path()?)?, inode: inode(&survey.exe)? },
         mm: mm(&survey.mm_info, &survey.mappings)?,
-        vmas: vmas(&survey.mappings, survey.mm_info.start_stack)?,
+        vmas: vmas(&survey.mappings, survey.mm_info.start_stack, sharing)?,
         pagemap,
-    });
-    whole(&survey.outline, subject, body, describe)
+        belongings: belongings(member, sharing)?,
+    };
+    memory.clip()?;
+    whole(&survey.outline, subject, Body::Live(memory), describe)
+}
+
+fn belongings(member: &Member, sharing: &Sharing) -> Result<Belongings> {
+    let further = member.threads.iter().map(|(id, _)| *id).filter(|id| *id != member.process.pid);
+    Ok(Belongings {
+        threads: collected(further.map(Ok))?,
+        barriers: member.survey.outline.facts.barriers,
+        zombies: collected(member.zombies.iter().copied().map(Ok))?,
+        segments: if member.parent.0 == 0 { sharing.read_segments()? } else { Vec::new() },
+    })
 }
 
 /// The manifest of an exec.
@@ -83,13 +96,12 @@ fn whole(
             umask: facts.umask.unsigned_abs(),
         },
         files: files(&outline.fds, describe)?,
-        attributes: attributes(facts),
+        attributes: attributes(&facts.attributes),
         body,
     })
 }
 
-fn attributes(facts: &Facts) -> Attributes {
-    let seen = &facts.attributes;
+pub(super) fn attributes(seen: &RawAttributes) -> Attributes {
     Attributes {
         policy: seen.policy,
         reset_on_fork: seen.reset_on_fork != 0,
@@ -99,6 +111,7 @@ fn attributes(facts: &Facts) -> Attributes {
         timer_slack_default_ns: seen.timer_slack_default_ns,
         parent_death_signal: seen.parent_death_signal,
         subreaper: seen.subreaper != 0,
+        is_fork: seen.is_fork != 0,
         mm_flags: seen.mm_flags,
     }
 }
@@ -163,7 +176,7 @@ fn files(fds: &[Fd], describe: Describe<'_>) -> Result<Files> {
             None => {
                 seen.try_reserve(1)?;
                 files.descriptions.try_reserve(1)?;
-                files.descriptions.push(describe(&fd.file)?);
+                files.descriptions.push(describe(&fd.file, seen.len() as u32)?);
                 seen.push(identity);
                 seen.len() - 1
             }
@@ -216,7 +229,13 @@ const FLAGS: [(u64, VmaFlags); 13] = [
     (vm::MERGEABLE, VmaFlags::MERGEABLE),
 ];
 
-fn vmas(mappings: &[Mapping], start_stack: u64) -> Result<Vmas> {
+/// What it maps, if that is shared memory which goes with the tree.
+pub(super) fn segment(mapping: &Mapping, sharing: &Sharing) -> Option<VmaKind> {
+    let file = mapping.file.as_ref().filter(|_| mapping.flags & vm::SHARED != 0)?;
+    Some(VmaKind::Segment { segment: sharing.segment(file)?, page_offset: mapping.page_off })
+}
+
+fn vmas(mappings: &[Mapping], start_stack: u64, sharing: &Sharing) -> Result<Vmas> {
     let mut vmas = Vec::new();
     vmas.try_reserve_exact(mappings.len())?;
     for mapping in mappings {
@@ -227,9 +246,10 @@ fn vmas(mappings: &[Mapping], start_stack: u64) -> Result<Vmas> {
         let holds_stack = mapping.start <= start_stack && start_stack < mapping.end;
         let kind = match &mapping.file {
             _ if mapping.special => VmaKind::Special,
-            Some(file) if mapping.flags & vm::SHARED != 0 => {
-                VmaKind::FileShared(mapped(file, mapping)?)
-            }
+            Some(file) if mapping.flags & vm::SHARED != 0 => match segment(mapping, sharing) {
+                Some(segment) => segment,
+                None => VmaKind::FileShared(mapped(file, mapping)?),
+            },
             Some(file) => VmaKind::FilePrivate(mapped(file, mapping)?),
             None if mapping.flags & vm::GROWSDOWN != 0 && holds_stack => VmaKind::Stack,
             None => VmaKind::Anon,

@@ -3,8 +3,8 @@
 //!
 //! ```text
 //! ioctl ──────────┐                                  ┌─> source (workers): manifest, comparison
-//! messages ───────┼─> state's queue ─> driver ─> effects ─> leaving: a task that parks
-//! ends of tasks ──┘        │   ▲                     ├─> incoming: a helper that parks
+//! messages ───────┼─> state's queue ─> driver ─> effects ─> leaving, stop: threads that park
+//! ends of tasks ──┘        │   ▲                     ├─> incoming: helpers that park
 //!                     sched_migrate::Mover           └─> record: surrogates and bodies
 //! exec hook ─> exec ─> leaving        image's exec ─> load        stub's ioctl ─> surrogate
 //! ```
@@ -21,6 +21,7 @@ pub(crate) mod events;
 mod exec;
 mod facts;
 mod files;
+mod frozen;
 mod gate;
 mod handles;
 mod images;
@@ -29,21 +30,26 @@ mod ioctl;
 mod jobs;
 mod leaving;
 mod list;
+mod lists;
 mod live;
 mod load;
 mod look;
 mod manifest;
+mod members;
 mod outbox;
 mod paths;
 mod place;
 mod record;
 mod restorer;
 mod rights;
+mod sharing;
 mod signals;
 mod source;
 mod state;
+mod stop;
 mod streams;
 mod surrogate;
 mod survey;
+mod timers;
 
 pub(crate) use area::{has_jobs, put_job_spaces, AREA};

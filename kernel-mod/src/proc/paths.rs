@@ -14,7 +14,7 @@ use sched_migrate::{
     policy::names,
 };
 
-use super::{files, state, survey::Survey};
+use super::{files, members::Member, sharing::Sharing, state};
 use crate::{port::net, tree};
 
 /// Of a command line and its environment, so much is looked at.
@@ -100,14 +100,15 @@ impl Lost {
 
 /// Looks each path up as the process would. May wait for a file server.
 #[inline(never)]
-pub(crate) fn lost(survey: &Survey, task: &Task, job: JobId) -> Result<Lost> {
+pub(crate) fn lost(member: &Member, sharing: &Sharing) -> Result<Lost> {
+    let Member { survey, task, process, .. } = member;
     let mut lost = Lost::default();
     let outline = &survey.outline;
     // It can't move, and a path may lead through what it has mounted for itself.
     if outline.facts.other_namespaces != 0 || outline.root != outline.init_root {
         return Ok(lost);
     }
-    let opener = Opener::new(task, job)?;
+    let opener = Opener::new(task, process.job)?;
     let mut look = |file: &FileRef, may, fresh, reason| {
         lost.look(&opener, file, opener.finds(file, may, fresh), reason);
     };
@@ -118,7 +119,7 @@ pub(crate) fn lost(survey: &Survey, task: &Task, job: JobId) -> Result<Lost> {
     for file in survey.mappings.iter().filter_map(|mapping| mapping.file.as_ref()) {
         // A program's mappings of one file lie side by side.
         let this = of_file(&file.info());
-        if this != last {
+        if this != last && sharing.segment(file).is_none() {
             look(file, MAY_READ, Fresh::AsUsual, Reason::DeletedMapping);
         }
         last = this;

@@ -1,105 +1,203 @@
-//! The restorer's part in the kernel: its two calls, and what becomes of its task at each.
+//! The restorer's part in the kernel: a thread parks at the end of each list of calls.
 //!
 //! ```text
-//! user mode: vDSO ── RESUME ──┐          ┌─> XRSTOR ── LOADED ──┐           ┌─> the process
-//! kernel:                     └> parked ─┘ FINAL came           └> parked ──┘ the origin said yes
+//! first thread    PREPARED ─ FINAL came ─┬─ CLONED ─┬─ FINISHED ─ the origin said yes ─┬─> runs
+//! further ones    BORN ──────────────────┴─ LOADED ─┴──────────────────────────────────┴─> run
 //! ```
 
 use alloc::sync::Arc;
 
+use ckpt::{object::signal::Action, tree, Final};
 use kapi::{
-    alloc::shared,
+    alloc::{collected, shared},
     ctl::{self, Ctl},
-    own::Own,
-    park::{self, Parked},
+    own::{self, Own},
+    park::{self, Parked, Then},
     task::Task,
     Errno, Result,
 };
-use sched_migrate::Step;
+use netproto::Pid;
+use sched_migrate::{Failure, Step};
 
 use super::{
-    incoming::{Incoming, Stage, Verdict},
-    load, rights,
+    incoming::{count_down, failure, Incoming, Member, Phase},
+    lists::{self, Ending},
+    live, load, rights, timers,
 };
 
 /// The restorer's way into the module.
-pub(crate) struct Control(pub(crate) Arc<Incoming>);
+pub(crate) struct Control(pub(crate) Arc<Incoming>, pub(crate) Arc<Member>);
 
 impl Ctl for Control {
-    fn ioctl(&self, _own: &Own, cmd: u32, arg: u64) -> Result<u64> {
-        let incoming = &self.0;
-        let at = match cmd {
-            ctl::RESUME => Stage::AtWork,
-            ctl::LOADED => Stage::Loading,
-            _ => return Err(Errno::ENOTTY),
-        };
-        if !incoming.is_mine() {
+    fn ioctl(&self, own: &Own, cmd: u32, said: u64) -> Result<u64> {
+        let (incoming, member, task) = (self.0.clone(), self.1.clone(), own.thread()?);
+        if cmd != ctl::DONE || !member.task()?.is_current() {
             return Err(Errno::ENOTTY);
         }
-        let outcome = arg as i64;
-        if outcome < 0 {
-            incoming.give_up(Step::Restorer, Errno::from_code(outcome))?;
-        }
-        park::request(&Task::current()?, shared(Resume { incoming: incoming.clone(), at })?)?;
-        Ok(0)
+        let parked = shared(Seat { incoming, member, task: task.clone(), said });
+        // Without memory for this, the restorer calls again.
+        parked.and_then(|it| park::request(&task, it)).map(|()| 0)
     }
 }
 
-struct Resume {
+/// A thread at the end of a list.
+struct Seat {
     incoming: Arc<Incoming>,
-    at: Stage,
+    member: Arc<Member>,
+    task: Task,
+    said: u64,
 }
 
-impl Parked for Resume {
-    fn parked(self: Arc<Self>, own: &Own) {
-        let incoming = &self.incoming;
-        // At another stage it is the surrogate again.
-        if own.exiting() || incoming.stage() != self.at {
-            return;
+impl Parked for Seat {
+    fn parked(self: Arc<Self>, own: &Own) -> Then {
+        let Self { incoming, member, said, .. } = &*self;
+        // Without a helper it is the surrogate again.
+        if own.exiting() || member.task().is_err() {
+            return Then::GoOn;
         }
-        let mut rights = None;
-        let verdict = match self.at {
-            Stage::Loading => {
-                if let Err(errno) = load::clean_up(own, incoming) {
-                    let _ = incoming.give_up(Step::Restorer, errno);
-                }
-                // Made while a failure is still a refusal; told first, it comes before any success.
-                rights = rights::make(own, &incoming.manifest.creds)
-                    .map_err(|errno| incoming.give_up(Step::Creds, errno))
-                    .ok();
-                incoming.park_loaded(own)
-            }
-            _ => incoming.park(own),
+        let outcome = match *said {
+            lists::BORN => self.born(own),
+            lists::LOADED => self.loaded(own),
+            lists::PREPARED => self.prepared(own),
+            lists::CLONED => self.cloned(own),
+            lists::FINISHED => self.finished(own),
+            code => Err(Errno::from_code(code as i64)),
         };
-        match verdict {
-            Verdict::Run => match rights {
-                Some(rights) => {
-                    rights::limit(own, &incoming.manifest.task);
-                    own.take_on(rights);
-                    rights::set_attributes(own, &incoming.manifest);
-                    load::finish(own, incoming);
-                }
-                // The failure was told before any success, so this word was never to come. A
-                // process is lost rather than run with its helper's rights.
-                None => {
-                    log::error!("{}: released without its rights: ended", incoming.process);
-                    own.exit(9, 0, 0);
-                }
-            },
-            Verdict::Discard => incoming.leave(own),
-            // The restorer goes on; or its end is reported.
-            Verdict::Load | Verdict::Killed => {}
-        }
+        outcome.unwrap_or_else(|errno| {
+            own.clear_thread_state();
+            let step = if *said > lists::FINISHED { Step::Restorer } else { Step::Apply };
+            if incoming.phase() < Phase::Release {
+                incoming.tell(Err(failure(step, errno)));
+            }
+            if own.id() != member.process().pid.0 {
+                return Then::End;
+            }
+            let _ = incoming.wait_for(member, Phase::Discard);
+            incoming.leave(own, member);
+            Then::GoOn
+        })
     }
 }
 
-/// Turns a helper that is somewhere in user mode into the surrogate again.
-pub(super) struct Reconvert(pub(super) Arc<Incoming>);
+impl Seat {
+    fn born(&self, own: &Own) -> Result<Then> {
+        let Self { incoming, member, .. } = self;
+        incoming.ready();
+        incoming.wait(&member.threads, || member.progress.lock().unloaded.is_some())?;
+        let Some((index, _)) = member.part()?.threads.find(Pid(own.id())) else {
+            // It has ended since the manifest.
+            self.count_loaded();
+            return Ok(Then::End);
+        };
+        member.lists.lock().enter(own, index).map(|()| Then::GoOn)
+    }
 
-impl Parked for Reconvert {
-    fn parked(self: Arc<Self>, own: &Own) {
-        if !own.exiting() && self.0.is_to_leave() {
-            self.0.leave(own);
+    fn count_loaded(&self) {
+        if self.member.progress.lock().unloaded.as_mut().is_some_and(count_down) {
+            self.member.wake.wake_all();
         }
+    }
+
+    /// All that another thread could ask about it is so before any runs.
+    #[inline(never)]
+    fn loaded(&self, own: &Own) -> Result<Then> {
+        let Self { incoming, member, task, .. } = self;
+        let part = member.part()?;
+        let (_, thread) = part.threads.find(Pid(own.id())).ok_or(Errno::EINVAL)?;
+        own.take_on(rights::make(own, &member.manifest.creds)?);
+        rights::set_thread(own, &member.manifest, thread);
+        own.set_thread_times(thread.user_ns, thread.system_ns);
+        live::pending(&thread.pending, false).try_for_each(|signal| task.signal(&signal))?;
+        live::put_back(own, task, thread);
+        self.count_loaded();
+        incoming.wait(&member.threads, || member.progress.lock().runs)?;
+        live::unblock(own, thread.blocked, &member.threads);
+        Ok(Then::GoOn)
+    }
+
+    #[inline(never)]
+    fn prepared(&self, own: &Own) -> Result<Then> {
+        let Self { incoming, member, task, .. } = self;
+        incoming.ready();
+        incoming.wait_for(member, Phase::Apply)?;
+        let (part, made) = (&*member.part()?, &member.memory()?.belongings.threads);
+        if !part.threads.0.iter().all(|thread| own.can_be(&thread.xstate.0, &thread.affinity)) {
+            incoming.tell(Err(Failure::Processor));
+            return Err(Errno::EOPNOTSUPP);
+        }
+        // What was mapped since the manifest may lie where the restorer does.
+        member.lists.lock().unmap(own)?;
+        load::apply(own, incoming, member, part)?;
+        let is_late = |id: &Pid| id.0 != own.id() && made.binary_search(id).is_err();
+        let late = &collected(part.threads.0.iter().map(|it| it.id).filter(is_late).map(Ok))?;
+        let group =
+            tree::group_to_join(&member.manifest.subject, &incoming.head().manifest.subject);
+        let now = timers::catch_up(task, &part.freeze.clocks)?;
+        member.lists.lock().end(own, &Ending { part, late, group, now })?;
+        member.progress.lock().unloaded = Some(made.len() + late.len());
+        member.threads.wake_all();
+        if late.is_empty() {
+            return self.cloned(own);
+        }
+        member.lists.lock().enter(own, part.threads.0.len()).map(|()| Then::GoOn)
+    }
+
+    /// Timers are armed when all clocks are set.
+    fn cloned(&self, own: &Own) -> Result<Then> {
+        let Self { incoming, member, .. } = self;
+        incoming.wait(&member.wake, || member.progress.lock().unloaded == Some(0))?;
+        let part = member.part()?;
+        let (index, thread) = part.threads.find(Pid(own.id())).ok_or(Errno::EINVAL)?;
+        own.set_thread_times(thread.user_ns, thread.system_ns);
+        rights::set_times(own, &part.freeze.times);
+        member.lists.lock().enter(own, index).map(|()| Then::GoOn)
+    }
+
+    #[inline(never)]
+    fn finished(&self, own: &Own) -> Result<Then> {
+        let Self { incoming, member, task, .. } = self;
+        let (manifest, part) = (&member.manifest, member.part()?);
+        let (_, thread) = part.threads.find(Pid(own.id())).ok_or(Errno::EINVAL)?;
+        self.clean_up(own, &part)?;
+        // Made while a failure is still a refusal.
+        let mut rights = Some(rights::make(own, &manifest.creds)?);
+        let become_it = |rights| {
+            rights::limit(own, &manifest.task);
+            own.take_on(rights);
+            rights::set_thread(own, manifest, thread);
+            live::put_back(own, task, thread);
+        };
+        // Its parent may be the first to run. Only a surrogate has to be able to turn back.
+        rights.take_if(|_| incoming.surrogate_of(member).is_none()).into_iter().for_each(become_it);
+        let pending =
+            live::pending(&part.signals.pending, true).chain(live::pending(&thread.pending, false));
+        let (pending, mut sent) = (collected(pending.map(Ok))?, 0);
+        let queued = pending.iter().try_for_each(|signal| task.signal(signal).map(|()| sent += 1));
+        let released = queued
+            .map(|()| incoming.applied())
+            .and_then(|()| incoming.wait_for(member, Phase::Release));
+        released.inspect_err(|_| own.drop_pending(&pending[..sent]))?;
+        rights.into_iter().for_each(become_it);
+        own.set_dumpable(manifest.creds.dumpable.into());
+        own.set_mask(thread.blocked);
+        member.progress.lock().runs = true;
+        member.threads.wake_all();
+        Ok(Then::GoOn)
+    }
+
+    fn clean_up(&self, own: &Own, part: &Final) -> Result {
+        let lists = self.member.lists.lock();
+        lists.unmap(own)?;
+        own.close(lists.fd)?;
+        let overrun = part.timers.posix.iter().filter(|timer| timer.overruns != 0);
+        overrun.for_each(|timer| own.set_overruns(timer.id, timer.overruns));
+        own.set_actions(part.signals.actions.iter().map(
+            |&Action { handler, flags, restorer, mask }| own::Action {
+                handler,
+                flags,
+                restorer,
+                mask,
+            },
+        ))
     }
 }

@@ -3,8 +3,10 @@
 
 use ckpt::{
     object::{
+        attributes::Attributes as Had,
         creds::Creds,
         task::{Task, Times},
+        thread::Thread,
     },
     Manifest,
 };
@@ -14,7 +16,7 @@ use kapi::{
     Result,
 };
 
-/// Makes those of an image, to be taken on when the process runs.
+/// Makes those of an image. With them nobody may look into the process yet.
 pub(super) fn make(own: &Own, creds: &Creds) -> Result<NewCreds> {
     let Creds { user, group, caps, .. } = creds;
     let raw = Raw {
@@ -33,17 +35,30 @@ pub(super) fn make(own: &Own, creds: &Creds) -> Result<NewCreds> {
         cap_ambient: caps.ambient,
         securebits: creds.securebits,
         no_new_privs: u32::from(creds.no_new_privs),
-        dumpable: u32::from(creds.dumpable),
         ..Raw::default()
     };
     own.make_creds(raw, &creds.groups)
 }
 
-/// Sets what the program had set about itself; for a placed exec, what the exec then keeps.
+/// Sets what a placed exec then keeps.
 pub(super) fn set_attributes(own: &Own, manifest: &Manifest) {
-    let had = &manifest.attributes;
-    raise_times(own, &manifest.task.times);
+    set_times(own, &manifest.task.times);
+    own.set_attributes(&attributes(manifest, &manifest.attributes));
+}
+
+/// Sets what a thread had set about itself.
+pub(super) fn set_thread(own: &Own, manifest: &Manifest, thread: &Thread) {
+    let Thread { nice, personality, .. } = *thread;
+    own.set_comm(&thread.name);
     own.set_attributes(&Attributes {
+        nice,
+        personality,
+        ..attributes(manifest, &thread.attributes)
+    });
+}
+
+fn attributes(manifest: &Manifest, had: &Had) -> Attributes {
+    Attributes {
         nice: manifest.task.nice,
         oom_score_adj: manifest.task.oom_score_adj,
         policy: had.policy,
@@ -52,16 +67,17 @@ pub(super) fn set_attributes(own: &Own, manifest: &Manifest) {
         parent_death_signal: had.parent_death_signal,
         subreaper: u32::from(had.subreaper),
         personality: manifest.task.personality,
+        is_fork: u32::from(had.is_fork),
         slice_ns: had.slice_ns,
         timer_slack_ns: had.timer_slack_ns,
         timer_slack_default_ns: had.timer_slack_default_ns,
         mm_flags: had.mm_flags,
-    });
+    }
 }
 
 /// Has the process's own clocks and its children's go on from where they were.
-pub(super) fn raise_times(own: &Own, used: &Times) {
-    own.raise_times(&RawTimes {
+pub(super) fn set_times(own: &Own, used: &Times) {
+    own.set_times(&RawTimes {
         user_ns: used.user_ns,
         system_ns: used.system_ns,
         children_user_ns: used.children_user_ns,

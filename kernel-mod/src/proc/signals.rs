@@ -1,6 +1,6 @@
 //! Signals and states between a surrogate and its body.
 
-use kapi::own::SigInfo;
+use kapi::{own::SigInfo, task::Task};
 use netproto::{
     msg::surrogate::{Continued, Exited, ExitedAck, Signal, SignalFlags, Stopped},
     Epoch, GlobalPid, Kind, Message, Slot,
@@ -12,7 +12,7 @@ use super::{
     state::Proc,
 };
 
-const SIGKILL: u32 = 9;
+const KILL: SigInfo = SigInfo { bytes: [0; 48], signo: 9, shared: 1, group: 0 };
 const SIGSTOP: u32 = 19;
 pub(super) const SIGCONT: u32 = 18;
 
@@ -32,8 +32,34 @@ fn word(bytes: &[u8; 48], at: usize) -> u32 {
     bytes.get(at..).and_then(|rest| rest.first_chunk()).map_or(0, |word| u32::from_ne_bytes(*word))
 }
 
+/// Whether it tells of a child or a timer: what has left has its own, and these are old ones.
+fn is_left_over(signal: &SigInfo) -> bool {
+    /// `SIGALRM`, `SIGCHLD`, `SIGVTALRM` and `SIGPROF`.
+    const SIGNALS: [u32; 4] = [14, 17, 26, 27];
+    const SI_TIMER: i32 = -2;
+    let code = word(&signal.bytes, at::CODE) as i32;
+    code == SI_TIMER || code > 0 && SIGNALS.contains(&signal.signo)
+}
+
 /// Sends a signal on to the body. One that can't be sent is lost with its node.
 pub(crate) fn forward(process: GlobalPid, slot: Slot, epoch: Epoch, signal: &SigInfo) {
+    forward_to(process, 0, slot, epoch, signal);
+}
+
+/// The same for a thread of its tree, or that thread's process.
+pub(crate) fn forward_to(
+    process: GlobalPid,
+    member: u32,
+    slot: Slot,
+    epoch: Epoch,
+    signal: &SigInfo,
+) {
+    if is_left_over(signal) {
+        return;
+    }
+    let mut flags = SignalFlags::VALUE;
+    flags.set(SignalFlags::PROCESS, signal.shared != 0);
+    flags.set(SignalFlags::GROUP, signal.group != 0);
     let value = signal.bytes.get(at::VALUE..).and_then(|rest| rest.first_chunk());
     let message = Signal {
         process,
@@ -42,24 +68,23 @@ pub(crate) fn forward(process: GlobalPid, slot: Slot, epoch: Epoch, signal: &Sig
         code: word(&signal.bytes, at::CODE) as i32,
         sender_pid: word(&signal.bytes, at::PID),
         sender_uid: word(&signal.bytes, at::UID),
-        flags: SignalFlags::VALUE
-            | if signal.shared != 0 { SignalFlags::PROCESS } else { SignalFlags::empty() },
+        flags,
+        member,
         value: value.map_or(0, |value| u64::from_ne_bytes(*value)),
     };
     driver::send(slot, Signal::KIND, &message.encode());
 }
 
 /// Has the body killed.
-pub(crate) fn kill_body(process: GlobalPid, slot: Slot, epoch: Epoch) {
-    let signal = SigInfo { signo: SIGKILL, shared: 1, ..SigInfo::default() };
-    forward(process, slot, epoch, &signal);
+pub(crate) fn kill_body(process: GlobalPid, slot: Slot, epoch: Epoch, with_group: bool) {
+    forward(process, slot, epoch, &SigInfo { group: with_group.into(), ..KILL });
 }
 
 /// The same, for a process whose task here was killed when it had left. A node that goes down kills
 /// what it still has: such a process has been saved.
-pub(super) fn pass_on_kill(process: GlobalPid, slot: Slot, epoch: Epoch) {
+pub(super) fn pass_on_kill(process: GlobalPid, member: u32, slot: Slot, epoch: Epoch) {
     if !gate::is_ending() {
-        kill_body(process, slot, epoch);
+        forward_to(process, member, slot, epoch, &KILL);
     }
 }
 
@@ -121,23 +146,28 @@ fn deliver(proc: &Proc, from: Slot, signal: &Signal) {
         let mover = proc.mover.lock();
         mover.as_ref().is_some_and(|mover| mover.takes_signal(process, from, signal.epoch))
     };
-    if !is_for_it {
+    let tables = proc.tables.lock();
+    let Ok(job) = tables.jobs.get(process.job) else { return };
+    // The rest of its tree may have outlived it.
+    if !is_for_it && tables.jobs.find(process).is_ok_and(|head| !head.dead()) {
         log::debug!("{process}: a stale signal of node {from}");
         return;
     }
-    let record = proc.tables.lock().records.get(process).cloned();
-    let task = match record {
+    let user = match tables.records.get(process) {
         Some(record) if record.role() == Role::Surrogate => return,
-        Some(record) if !may_send(&record, signal) => {
+        Some(record) if !may_send(record, signal) => {
             log::debug!("{process}: user {} may not signal it", signal.sender_uid);
             return;
         }
-        Some(record) => Ok(record.task.clone()),
-        // It came home.
-        None => proc.tables.lock().jobs.find(process),
+        Some(record) if signal.signo.unsigned_abs() == KILL.signo => record.user,
+        _ => signal.sender_uid,
     };
-    // Delivery fails for a process that has just ended: its end is on its way.
-    let _ = task.and_then(|task| task.signal(&to_info(signal)));
+    if signal.flags.contains(SignalFlags::GROUP) && signal.code >= SI_USER {
+        job.ns.signal_group(process.pid.0, &to_info(signal), user);
+    }
+    let id = if signal.member == 0 { process.pid.0 } else { signal.member };
+    // Of one that has just ended, the end is on its way.
+    let _ = Task::find_thread(&job.ns, id).and_then(|task| task.signal(&to_info(signal)));
 }
 
 /// Whether a node speaks for the body.

@@ -1,33 +1,33 @@
-//! Making the image of a process that leaves: on workers, for it may take long.
+//! Making and sending the image of a tree that leaves: on workers, for it may take long.
 
-use alloc::{boxed::Box, sync::Arc, vec::Vec};
-use core::time::Duration;
+use alloc::vec::Vec;
+use core::{sync::atomic::Ordering, time::Duration};
 
 use ckpt::{
-    diff,
-    freeze::Freeze,
     object::{
+        file::Earlier,
         pagemap::Pagemap,
         subject::{ImageKind as SubjectKind, Subject},
     },
-    Carry, Final, Incompatible, Manifest,
+    EncodeError,
 };
-use kapi::{alloc::boxed, fileref::FileRef, task::Facts, Errno, Result};
+use kapi::{clock, own, task::Facts, Errno, Result};
 use netproto::{
     msg::migrate::{self, ImageKind},
     AttemptId, Class, Epoch, Kind, Pid, Slot, SpaceId,
 };
 use sched_migrate::Failure;
-use vm_remote::run::{Run, RunSet};
 
 use super::{
-    effects, facts, files,
-    leaving::{exported_as, Leaving, Out},
+    effects, files, frozen,
+    leaving::{Leaving, Out},
     manifest,
+    members::Members,
     paths::Opener,
     record::Role,
+    sharing::Described,
     state,
-    survey::{self, Survey},
+    stop::Command,
 };
 use crate::{
     port::net,
@@ -35,8 +35,6 @@ use crate::{
     tree,
 };
 
-/// How many changes of the layout a target carries out at the freeze.
-const CHANGES_MAX: usize = 256;
 /// Bytes of an image in one message: a quarter of what a message may hold, so that others get in.
 const PIECE_LEN: usize = 16 << 10;
 /// How long one piece may wait for room, times the time scale.
@@ -89,12 +87,12 @@ fn subject(
         epoch: plan.epoch,
         space,
         kernel_build: kernel_build(),
-        xfeatures: 0,
+        xfeatures: own::instruction_sets(),
         surrogate_user: body.map_or(facts.uid, |body| body.user),
     })
 }
 
-fn listed(found: &pagemap::Pagemap) -> Result<Pagemap> {
+pub(super) fn listed(found: &pagemap::Pagemap) -> Result<Pagemap> {
     let mut runs = Vec::new();
     for run in found.anon.iter().chain(found.written.iter()) {
         runs.try_reserve(1)?;
@@ -111,80 +109,103 @@ fn listed(found: &pagemap::Pagemap) -> Result<Pagemap> {
     Ok(pagemap)
 }
 
-/// Takes the manifest and sends it.
-pub(crate) fn prepare(leaving: &Arc<Leaving>, plan: &Plan) -> core::result::Result<(), Failure> {
+/// Adds a member's part to an image.
+pub(super) fn append(
+    image: &mut Vec<u8>,
+    part: core::result::Result<Vec<u8>, EncodeError>,
+) -> Result {
+    let part = part.map_err(|error| {
+        log::warn!("image: {error}");
+        if error == EncodeError::NoMemory {
+            Errno::ENOMEM
+        } else {
+            Errno::E2BIG
+        }
+    })?;
+    image.try_reserve(part.len())?;
+    image.extend_from_slice(&part);
+    Ok(())
+}
+
+/// Takes the manifests and sends them.
+pub(crate) fn prepare(leaving: &Leaving, plan: &Plan) -> core::result::Result<(), Failure> {
     let out = match leaving.kind {
-        ImageKind::Live => prepare_live(leaving, plan)?,
-        ImageKind::Exec => prepare_exec(leaving, plan).map_err(capture)?,
+        ImageKind::Live => prepare_live(leaving, plan, &look(leaving)?),
+        ImageKind::Exec => prepare_exec(leaving, plan),
     };
-    let bytes = out.manifest.encode().map_err(|error| {
-        log::warn!("{}: manifest: {error}", leaving.process);
-        Failure::BadImage
-    });
+    let (out, mut bytes) = (out.map_err(capture)?, Vec::new());
+    out.manifests.iter().try_for_each(|it| append(&mut bytes, it.encode())).map_err(capture)?;
     // Where it is found again, to be dropped, whatever happens next.
     *leaving.out.lock() = Some(out);
-    send_manifest(leaving, plan, &bytes?)
+    send_manifest(leaving, plan, &bytes)
 }
 
+/// What runs is stopped for a moment if nothing else tells who is in it and what is its own.
 #[inline(never)]
-fn prepare_live(leaving: &Arc<Leaving>, plan: &Plan) -> core::result::Result<Box<Out>, Failure> {
-    let survey = survey::survey(&leaving.task, &leaving.init).map_err(capture)?;
-    let reasons = facts::reasons(&survey, facts::Besides::Nothing);
-    if !reasons.is_empty() {
-        return Err(leaving.stays(reasons));
+fn look(leaving: &Leaving) -> core::result::Result<Members, Failure> {
+    if let Some(stop) = leaving.held() {
+        return frozen::look(leaving, &stop);
     }
-    let (process, request) = (leaving.process, leaving.request);
-    let on_release = move |_: space::Release| super::driver::memory_released(process, request);
-    let space =
-        space::create_source(survey.mm.share(), plan.target, on_release).map_err(capture)?;
-    live_out(leaving, plan, &survey, space).map_err(|errno| {
-        space::drop_source(space);
-        capture(errno)
-    })
+    let is_sure = |it: &Members| !it.is_partial && !it.sharing.is_unsure && it.trouble().is_none();
+    let running = Members::of(leaving.process, &leaving.task, &leaving.init);
+    if let Some(members) = running.ok().filter(is_sure) {
+        return Ok(members);
+    }
+    let began_ns = clock::now_ns();
+    let members = frozen::look(leaving, &leaving.stop().map_err(capture)?);
+    leaving.command(Command::Thaw);
+    leaving.held_ns.fetch_add(clock::now_ns() - began_ns, Ordering::Relaxed);
+    members
 }
 
 #[inline(never)]
-fn live_out(leaving: &Leaving, plan: &Plan, survey: &Survey, space: SpaceId) -> Result<Box<Out>> {
-    let subject = subject(leaving, plan, SubjectKind::Live, space, &survey.outline.facts)?;
-    let opener = Opener::new(&leaving.task, leaving.process.job)?;
-    let mut exported = Vec::new();
-    let manifest = manifest::live(
-        survey,
-        subject,
-        listed(&pagemap::collect(&survey.mm)?)?,
-        &mut |file: &FileRef| {
-            let (kind, kept) = files::describe(file, survey.refs_of(file), &opener)?;
-            exported.try_reserve(1)?;
-            exported.push((file.identity(), kept));
+fn prepare_live(leaving: &Leaving, plan: &Plan, members: &Members) -> Result<Out> {
+    let Members { all, sharing, .. } = members;
+    let (mut out, mut described) = (Out::new(plan.attempt, all.len())?, Described::default());
+    for (index, member) in (0..).zip(all) {
+        let (process, request, survey) = (member.process, leaving.request, &member.survey);
+        let on_release = move |_: space::Release| super::driver::memory_released(process, request);
+        let space = space::create_source(survey.mm.share(), plan.target, on_release)?;
+        out.spaces.push(space);
+        let of_head = subject(leaving, plan, SubjectKind::Live, space, &survey.outline.facts)?;
+        let subject = Subject { process, parent_pid: member.parent, ..of_head };
+        let opener = Opener::new(&member.task, process.job)?;
+        let pagemap = listed(&pagemap::collect(&survey.mm)?)?;
+        let manifest = manifest::live(member, sharing, subject, pagemap, &mut |file, group| {
+            if let Some(kind) = described.within(sharing, file, Earlier { member: index, group })? {
+                return Ok(kind);
+            }
+            let (kind, kept) = files::describe(file, sharing.is_alone(file), &opener)?;
+            out.exported.insert(file.identity(), kept)?;
             Ok(kind)
-        },
-    )?;
-    tree::let_out(leaving.process.job, &manifest.creds)?;
-    let attempt = plan.attempt;
-    boxed(Out { attempt, manifest, space: Some(space), exported, final_part: Vec::new() })
+        })?;
+        tree::let_out(process.job, &manifest.creds)?;
+        out.manifests.push(manifest);
+    }
+    Ok(out)
 }
 
 #[inline(never)]
-fn prepare_exec(leaving: &Leaving, plan: &Plan) -> Result<Box<Out>> {
+fn prepare_exec(leaving: &Leaving, plan: &Plan) -> Result<Out> {
     let kept = leaving.kept.as_ref().ok_or(Errno::EINVAL)?;
     let subject = subject(leaving, plan, SubjectKind::Exec, SpaceId(0), &kept.outline.facts)?;
     let opener = Opener::new(&leaving.task, leaving.process.job)?;
-    let mut exported = Vec::new();
-    let manifest = manifest::exec(&kept.outline, subject, kept.exec()?, &mut |file: &FileRef| {
+    let mut out = Out::new(plan.attempt, 1)?;
+    let manifest = manifest::exec(&kept.outline, subject, kept.exec()?, &mut |file, _| {
         // The table's and the kept ones; of one that is placed again only these are left.
         let kept_refs = kept.refs_of(file);
         let in_table = leaving.task.fd_refs(file);
-        let (kind, keep) = files::describe(file, kept_refs + in_table, &opener)?;
+        let (kind, keep) =
+            files::describe(file, file.info().refs <= kept_refs + in_table, &opener)?;
         if matches!(keep, files::Exported::Remote(_)) {
             kept.streams.watch(file, &kept.outline)?;
         }
-        exported.try_reserve(1)?;
-        exported.push((file.identity(), keep));
+        out.exported.insert(file.identity(), keep)?;
         Ok(kind)
     })?;
     tree::let_out(leaving.process.job, &manifest.creds)?;
-    let attempt = plan.attempt;
-    boxed(Out { attempt, manifest, space: None, exported, final_part: Vec::new() })
+    out.manifests.push(manifest);
+    Ok(out)
 }
 
 /// The pieces of an image: offset and bytes. One of no bytes is one empty piece.
@@ -218,7 +239,7 @@ fn send_manifest(
     Ok(())
 }
 
-/// Sends the final part that [`compare`] made.
+/// Sends the final part that [`frozen::compare`] made.
 pub(crate) fn send_final(
     leaving: &Leaving,
     attempt: AttemptId,
@@ -227,10 +248,8 @@ pub(crate) fn send_final(
     let bytes = {
         let mut out = leaving.out.lock();
         let out = out.as_mut().filter(|out| out.attempt == attempt).ok_or(Failure::Aborted)?;
-        if let Some(space) = out.space {
-            space::open_source(space).map_err(capture)?;
-        }
-        core::mem::take(&mut out.final_part)
+        out.spaces.iter().copied().try_for_each(space::open_source).map_err(capture)?;
+        core::mem::take(&mut out.final_parts)
     };
     let total_len = u32::try_from(bytes.len()).map_err(|_| Failure::BadImage)?;
     for (offset, piece) in pieces(&bytes) {
@@ -247,97 +266,4 @@ fn send_piece(target: Slot, kind: Kind, parts: &[&[u8]]) -> core::result::Result
         log::debug!("image for node {target}: {error:?}");
         Failure::TargetDown
     })
-}
-
-/// How a stopped process compares with what was prepared.
-pub(crate) enum Compared {
-    /// The final part is made.
-    Fits,
-    /// Too much has changed.
-    Differs,
-}
-
-/// Compares, and makes the final part.
-pub(crate) fn compare(leaving: &Leaving) -> core::result::Result<Compared, Failure> {
-    let survey = survey::survey(&leaving.task, &leaving.init).map_err(capture)?;
-    let reasons = facts::reasons(&survey, facts::Besides::Nothing);
-    if !reasons.is_empty() {
-        return Err(leaving.stays(reasons));
-    }
-    let opener = Opener::new(&leaving.task, leaving.process.job).map_err(capture)?;
-    let mut out = leaving.out.lock();
-    let out = out.as_mut().ok_or(Failure::Aborted)?;
-    let now = match look_again(&survey, out, &opener) {
-        Ok(now) => now,
-        Err(Errno::ESTALE) => return Ok(Compared::Differs),
-        Err(errno) => return Err(capture(errno)),
-    };
-    match diff(&out.manifest, &now, Carry { changes_max: CHANGES_MAX }) {
-        Ok(fits) => {
-            out.final_part = final_part(leaving, out, &survey, fits)?;
-            Ok(Compared::Fits)
-        }
-        Err(Incompatible::NoMemory) => Err(Failure::NoMemory),
-        Err(difference) => {
-            log::debug!("{}: {difference}", leaving.process);
-            Ok(Compared::Differs)
-        }
-    }
-}
-
-/// The manifest's pages, which need no second look.
-fn known(out: &Out) -> Result<RunSet> {
-    let mut known = RunSet::new();
-    let ranges = out.manifest.memory().map(|memory| memory.pagemap.ranges()).unwrap_or_default();
-    for range in ranges {
-        if let Some(run) = Run::new(range.start, range.count) {
-            known.insert(run)?;
-        }
-    }
-    Ok(known)
-}
-
-#[inline(never)]
-fn look_again(survey: &Survey, out: &Out, opener: &Opener<'_>) -> Result<Box<Manifest>> {
-    let subject = out.manifest.subject;
-    let pagemap = listed(&pagemap::collect_again(&survey.mm, &known(out)?)?)?;
-    manifest::live(survey, subject, pagemap, &mut |file: &FileRef| {
-        files::describe_again(file, exported_as(&out.exported, file), opener)
-    })
-}
-
-#[inline(never)]
-fn final_part(
-    leaving: &Leaving,
-    out: &Out,
-    survey: &Survey,
-    fits: ckpt::Compatible,
-) -> core::result::Result<Vec<u8>, Failure> {
-    let mut live = leaving.live.lock();
-    let live = live.as_mut().ok_or(capture(Errno::EIO))?;
-    let part = Final {
-        freeze: Freeze {
-            attempt: out.attempt,
-            process: leaving.process,
-            epoch: out.manifest.subject.epoch,
-            clocks: live.clocks,
-            times: manifest::times(&survey.outline.facts),
-        },
-        pagemap: fits.pagemap,
-        regs: live.regs,
-        xstate: ckpt::object::regs::Xstate(
-            live.xstate.0.try_clone().map_err(|_| Failure::NoMemory)?,
-        ),
-        signals: core::mem::replace(&mut live.signals, super::live::no_signals()),
-        thread: live.thread,
-        restart: live.restart,
-        positions: fits.positions,
-        change: fits.change,
-    };
-    let bytes = part.encode().map_err(|error| {
-        log::warn!("{}: final part: {error}", leaving.process);
-        Failure::BadImage
-    });
-    live.signals = part.signals;
-    bytes
 }

@@ -7,7 +7,7 @@ use kapi::{
     alloc::boxed, exits::Watch, fileref::FileRef, lock_class, task::Task, workqueue::WorkQueue,
     Errno, Global, Mutex, Result, WaitQueue,
 };
-use netproto::{limits::SLOT_COUNT, AttemptId, Epoch, GlobalPid, Message, Slot};
+use netproto::{limits::SLOT_COUNT, AttemptId, Epoch, GlobalPid, JobId, Message, Slot};
 use sched_migrate::{table::Table, Failure, Mover};
 
 use crate::{port::net, postcopy::space};
@@ -35,8 +35,6 @@ pub(crate) enum Input {
     PeerDown(Slot),
     /// A source step is done.
     Source(AttemptId, core::result::Result<Done, Failure>),
-    /// The task of a leaving process has parked.
-    Parked(GlobalPid),
     /// A process that is being moved away was killed.
     Killed(GlobalPid),
     /// The memory of a process' last move is here.
@@ -55,7 +53,7 @@ pub(crate) enum Done {
     Frozen,
     /// Stopped, and too much has changed.
     Incompatible,
-    /// The helper has parked.
+    /// All helpers have parked.
     Restored,
     /// FINAL is applied; so many bytes are elsewhere.
     Applied(u64),
@@ -73,13 +71,13 @@ pub(crate) struct Tables {
     pub(crate) jobs: Jobs,
     pub(crate) records: Table<GlobalPid, Arc<Record>>,
     pub(crate) leaving: Table<GlobalPid, Arc<Leaving>>,
-    /// How many look at the files of a process.
-    pub(crate) looks: Table<GlobalPid, u32>,
+    /// How many look at files of a job's processes.
+    pub(crate) looks: Table<JobId, u32>,
     pub(crate) incoming: Table<AttemptId, Arc<Incoming>>,
     pub(crate) watches: Table<GlobalPid, Watch>,
     /// Memory of processes that came here, while they live.
     pub(crate) spaces: Table<GlobalPid, Arc<space::Target>>,
-    /// Processes that came home: the directory still names them.
+    /// Processes that came here and have no surrogate: home, or as descendants.
     pub(crate) at_home: Vec<GlobalPid>,
     /// Execs that run here by choice, and count as such till they end.
     pub(crate) stayed: Vec<GlobalPid>,
@@ -235,12 +233,22 @@ impl Tables {
         Ok(self.watches.insert(process, watch)?)
     }
 
-    /// The images whose helper is a process.
+    /// Whether a process is on its way out, or a running one above or below it.
+    pub(crate) fn is_moving(&self, process: GlobalPid) -> bool {
+        let Ok(task) = self.jobs.find(process) else { return false };
+        self.leaving.iter().any(|(head, it)| {
+            let is_related = || task.is_within(&it.task) || it.task.is_within(&task);
+            head == process || head.job == process.job && it.kept.is_none() && is_related()
+        })
+    }
+
+    /// The images of which a process is a member.
     pub(crate) fn images_of(
         &self,
         process: GlobalPid,
     ) -> impl Iterator<Item = &Arc<Incoming>> + '_ {
-        let mine = self.incoming.iter().filter(move |(_, incoming)| incoming.process == process);
+        let mine =
+            self.incoming.iter().filter(move |(_, incoming)| incoming.member(process).is_some());
         mine.map(|(_, incoming)| incoming)
     }
 }

@@ -1,6 +1,7 @@
 //! The surrogate's life: its stub's call, its signals, its end.
 
 use alloc::{sync::Arc, vec::Vec};
+use core::time::Duration;
 
 use kapi::{
     alloc::{copied_vec, shared},
@@ -12,6 +13,7 @@ use kapi::{
     Errno, Result,
 };
 use netproto::AttemptId;
+use zerocopy::IntoBytes;
 
 use super::{
     again,
@@ -30,6 +32,8 @@ pub(crate) fn become_one(own: &Own, record: &Arc<Record>) -> Result {
     let fd = prepare(own, record, &args)?;
     let stub = record.state.lock().stub.ok_or(Errno::EIO)?;
     own.enter_stub(&stub, fd);
+    // The kernel would take a stop before the stub's first call, and the body run on.
+    let _ = forward(own, record);
     Ok(())
 }
 
@@ -159,6 +163,13 @@ fn wait(own: &Own, record: &Record, arg: u64) -> Result<u64> {
     // Again, if it comes back from an exec that failed.
     own.set_oom_score(OOM_NEVER);
     came_back(own, record);
+    let chore = chore(own, record, arg)?;
+    // What the chores have left must not be there when the process comes back.
+    forward(own, record)?;
+    if let Some(call) = chore {
+        uaccess::UserSlice::new(arg, size_of_val(&call)).write(call.as_bytes())?;
+        return Ok(u64::from(ctl::STUB_CALL));
+    }
     loop {
         match next(own, record) {
             Duty::End(ended) => {
@@ -171,12 +182,41 @@ fn wait(own: &Own, record: &Record, arg: u64) -> Result<u64> {
             }
             Duty::Release => release(own, record),
             Duty::Help(attempt) => match exec_helper(own, record, attempt, arg) {
-                Ok(()) => return Ok(u64::from(ctl::STUB_EXEC)),
+                Ok(()) => return Ok(u64::from(ctl::STUB_CALL)),
                 Err(errno) => helper_failed(record, attempt, errno),
             },
             Duty::Listen => forward(own, record)?,
         }
     }
+}
+
+/// Waits until the further threads, which are ending, are gone. The kernel tells nobody of that.
+pub(super) fn wait_alone(own: &Own, record: &Record) -> Result {
+    while own.leftovers().threads != 0 {
+        record.wake.wait(Mode::Killable, Some(Duration::from_millis(1)), || false)?;
+    }
+    Ok(())
+}
+
+/// The next call that clears away what the process had here, and has elsewhere now: its number, its
+/// arguments, and zeros for them to point to.
+fn chore(own: &Own, record: &Record, page: u64) -> Result<Option<[u64; 10]>> {
+    const SETITIMER: u64 = 38;
+    const WAIT4: u64 = 61;
+    const TIMER_DELETE: u64 = 226;
+    const WALL: u64 = 0x4000_0000;
+    wait_alone(own, record)?;
+    let left = own.leftovers();
+    let [number, first, second, third] = if let Ok(timer) = u64::try_from(left.posix_timer) {
+        [TIMER_DELETE, timer, 0, 0]
+    } else if left.interval_timers != 0 {
+        [SETITIMER, left.interval_timers.trailing_zeros().into(), page + EMPTY_AT as u64, 0]
+    } else if left.children != 0 {
+        [WAIT4, u64::MAX, 0, WALL]
+    } else {
+        return Ok(None);
+    };
+    Ok(Some([number, first, second, third, 0, 0, 0, 0, 0, 0]))
 }
 
 /// The stub's exec of the helper failed, if it was told to execute one.
@@ -204,7 +244,9 @@ pub(super) fn executes_helper(own: &Own, bprm: &Bprm<'_>, proc: &Proc) -> Result
         |record: &Arc<Record>| record.task.is_current() && record.state.lock().helping.is_some();
     // Executed by anybody else it finds no image.
     let Some(record) = record.filter(told) else { return Err(Errno::ENOEXEC) };
-    if bprm.is_steered() {
+    // A tracer may have left it a child, which would pass for a member's helper.
+    let left = own.leftovers();
+    if bprm.is_steered() || left.children != 0 || left.threads != 0 {
         return Err(Errno::EPERM);
     }
     bprm.hide();
@@ -296,9 +338,11 @@ fn release(own: &Own, record: &Record) {
 }
 
 const O_CLOEXEC: u32 = 0o2000000;
-/// What the stub finds in its data page: fd, argv, envp, then "" for the path, then the strings.
-const EMPTY_AT: usize = 24;
-const ARGV_AT: usize = 32;
+const EXECVEAT: u64 = 322;
+const AT_EMPTY_PATH: u64 = 0x1000;
+/// What the stub finds in its data page: a call, then "" for the path, argv, envp and the strings.
+const EMPTY_AT: usize = 48;
+const ARGV_AT: usize = 56;
 const ENVP_AT: usize = ARGV_AT + 6 * 8;
 const STRINGS_AT: usize = 128;
 const STRING_LEN: usize = 32;
@@ -319,10 +363,9 @@ fn exec_helper(own: &Own, record: &Record, attempt: AttemptId, page: u64) -> Res
         own.without_limits(|| Ok((own.install(&exec, O_CLOEXEC)?, own.install(&device, 0)?)))?;
     let mut data = [0; STRINGS_AT + 5 * STRING_LEN];
     let mut put = |at: usize, word: u64| data[at..at + 8].copy_from_slice(&word.to_ne_bytes());
-    put(0, u64::from(exec_fd));
-    put(8, page + ARGV_AT as u64);
-    put(16, page + ENVP_AT as u64);
-    put(EMPTY_AT, 0);
+    let [path, argv, envp] = [EMPTY_AT, ARGV_AT, ENVP_AT].map(|at| page + at as u64);
+    let call = [EXECVEAT, exec_fd.into(), path, argv, envp, AT_EMPTY_PATH];
+    call.into_iter().enumerate().for_each(|(index, word)| put(index * 8, word));
     for index in 0..5 {
         put(ARGV_AT + index * 8, page + (STRINGS_AT + index * STRING_LEN) as u64);
     }

@@ -37,16 +37,6 @@ pub(crate) struct Survey {
     pub(crate) exe: FileRef,
 }
 
-impl Survey {
-    /// References to a file that the process has and that this look took.
-    pub(crate) fn refs_of(&self, file: &FileRef) -> u64 {
-        let same = |other: &FileRef| other.identity() == file.identity();
-        let fds = self.outline.fds.iter().filter(|fd| same(&fd.file)).count();
-        let mapped = self.mappings.iter().filter(|mapping| mapping.file.as_ref().is_some_and(same));
-        2 * (fds + mapped.count()) as u64
-    }
-}
-
 /// Which of a process's open files count.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Files {

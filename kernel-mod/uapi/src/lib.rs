@@ -41,7 +41,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, print),
-            (6, 0x4220_0744_463e_f6d5),
+            (6, 0x7020_2ea9_1094_2b5c),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }

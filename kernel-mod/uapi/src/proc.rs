@@ -27,7 +27,7 @@ pub const EXPLAIN: u32 = iowr::<Explain>(0x45);
 pub const PROC_FIND: u32 = iowr::<ProcInfo>(0x51);
 /// Lists the process records of this node.
 pub const PROC_LIST: u32 = iowr::<ProcList>(0x46);
-/// *helper* Binds the calling task to an image.
+/// *helper* Binds the calling task to an image. One that is a zombie there ends as that did.
 pub const IMAGE_ATTACH: u32 = iowr::<ImageAttach>(0x47);
 /// *helper* Reads bytes of the image's manifest (format: crate `ckpt`).
 pub const IMAGE_READ: u32 = iowr::<ImageRead>(0x48);
@@ -45,7 +45,7 @@ pub const PROC_COUNTS: u32 = iowr::<ProcCounts>(0x4c);
 /// one. Asked at start, for each kind, until `known` has its bit.
 pub const RESTART_LEARN: u32 = iowr::<RestartLearn>(0x4d);
 
-/// *helper* Opens a file of the image that is known by a handle.
+/// *helper* Opens a file of the image that is known by a handle, or that an earlier member has.
 pub const IMAGE_FILE: u32 = iowr::<ImageFile>(0x50);
 
 /// Magic of the file that a helper execs: these 8 bytes, then the image id as 8 bytes, little end
@@ -145,6 +145,10 @@ pub struct Why {
     pub path_bytes_max: u32,
     /// Out: bytes written, 0 if there is no such file.
     pub path_bytes: u32,
+    /// Out: the descendant that the reasons are about, in the caller's namespace; else 0.
+    pub culprit: i32,
+    /// Zero.
+    pub reserved: u32,
 }
 
 /// `MIGRATE`.
@@ -226,8 +230,8 @@ pub const ROLE_SURROGATE: u32 = 1;
 pub const ROLE_BODY: u32 = 2;
 /// A restore is being prepared here.
 pub const ROLE_RESTORING: u32 = 3;
-/// The process came home, and some of its memory is not here yet. The kernel finds no task for it:
-/// `host_pid` is 0 and `comm` empty.
+/// The process came here and has no surrogate: it came home, or as a descendant. `host_pid` is 0
+/// and `comm` empty.
 pub const ROLE_HOME: u32 = 5;
 /// The body is stopped.
 pub const PSTATE_STOPPED: u32 = 1;
@@ -368,8 +372,8 @@ pub struct EvMigrated {
     pub to: u32,
     /// 0: moved. Else why not: number of a `sched_migrate::Failure`.
     pub failure: u32,
-    /// Zero.
-    pub reserved: u32,
+    /// The descendant or thread that was in the way, in the first namespace; else 0.
+    pub culprit: i32,
     /// What was in the way: a bit for each of `sched_migrate::eligible::Reasons`.
     pub reasons: u64,
     /// New epoch when moved.
@@ -413,8 +417,8 @@ pub const PEV_FILE_SLOW: u32 = 7;
 const _: () = {
     assert!(size_of::<JobAdd>() == 32);
     assert!(size_of::<PlaceSet>() == 144);
-    assert!(size_of::<Migrate>() == 56);
-    assert!(size_of::<Explain>() == 40);
+    assert!(size_of::<Migrate>() == 64);
+    assert!(size_of::<Explain>() == 48);
     assert!(size_of::<ProcInfo>() == 72);
     assert!(size_of::<ImageAttach>() == 16);
     assert!(size_of::<EvRestore>() == 24);

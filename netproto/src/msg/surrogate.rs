@@ -29,6 +29,8 @@ bitflags! {
         const PROCESS = 1;
         /// `value` holds what came with the signal (`sigqueue`).
         const VALUE = 2;
+        /// For its whole process group.
+        const GROUP = 4;
     }
 }
 
@@ -49,6 +51,8 @@ pub struct Signal {
     pub sender_uid: u32,
     /// How to deliver it.
     pub flags: SignalFlags,
+    /// The descendant or thread that it is for, which left with the process; else 0.
+    pub member: u32,
     /// The value of a queued signal.
     pub value: u64,
 }
@@ -63,7 +67,7 @@ struct SignalWire {
     sender_pid: U32,
     sender_uid: U32,
     flags: U32,
-    zero: [u8; 4],
+    member: U32,
     value: U64,
 }
 
@@ -84,7 +88,7 @@ impl Signal {
             sender_pid: U32::new(self.sender_pid),
             sender_uid: U32::new(self.sender_uid),
             flags: U32::new(self.flags.bits()),
-            zero: [0; 4],
+            member: U32::new(self.member),
             value: U64::new(self.value),
         })
     }
@@ -95,7 +99,6 @@ impl Signal {
     /// The first field that is wrong.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let wire: &SignalWire = exact(bytes)?;
-        check_zero(&wire.zero)?;
         let flags = SignalFlags::from_bits(wire.flags.get()).ok_or(DecodeError::value("flags"))?;
         Ok(Self {
             process: wire.process.into(),
@@ -105,6 +108,7 @@ impl Signal {
             sender_pid: wire.sender_pid.get(),
             sender_uid: wire.sender_uid.get(),
             flags,
+            member: wire.member.get(),
             value: wire.value.get(),
         })
     }

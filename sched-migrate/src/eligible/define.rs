@@ -15,6 +15,8 @@ pub(super) enum AtExec {
     Counts,
     /// The exec puts an end to it.
     Ends,
+    /// It keeps the exec here, and a move carries it.
+    Only,
 }
 
 macro_rules! reasons {

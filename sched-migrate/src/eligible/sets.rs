@@ -48,14 +48,18 @@ impl Reasons {
 
     /// Those against moving a process.
     pub fn for_move(facts: Facts) -> Self {
-        Self::from_iter(facts.iter().map(|fact| fact.meaning().0))
+        Self::all_but(facts, AtExec::Only)
     }
 
     /// Those against having a process, which is about to execute a file, do so elsewhere: what the
     /// exec puts an end to is none.
     pub fn for_exec(facts: Facts) -> Self {
+        Self::all_but(facts, AtExec::Ends)
+    }
+
+    fn all_but(facts: Facts, harmless: AtExec) -> Self {
         let meanings = facts.iter().map(Fact::meaning);
-        let counting = meanings.filter(|(_, at_exec)| *at_exec == AtExec::Counts);
+        let counting = meanings.filter(|(_, at_exec)| *at_exec != harmless);
         Self::from_iter(counting.map(|(of, _)| of))
     }
 
@@ -171,11 +175,11 @@ mod tests {
     #[test]
     fn what_outlives_an_exec_counts() {
         let outlive = [
-            (Fact::IntervalTimer, Fact::PosixTimer),
+            (Fact::IntervalTimer, Fact::OddTimer),
             (Fact::UserFaultFd, Fact::UserFaultMapping),
             (Fact::FileLock, Fact::MappedFileLock),
             (Fact::Bound, Fact::BoundMapping),
-            (Fact::SemaphoreUndo, Fact::LockedMemory),
+            (Fact::SemaphoreUndo, Fact::HugePages),
             (Fact::FileSignals, Fact::IoUringContext),
         ];
         for (outlives, ends) in outlive {

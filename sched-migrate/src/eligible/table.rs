@@ -4,7 +4,8 @@
 //! numbers that are missing are not used again.
 //!
 //! `Ends` is what execve(2) puts an end to. A fact that covers several things counts if one of them
-//! outlives the exec. Threads and a shared table of descriptors count although they do not: until
+//! outlives the exec. `Only` is what a move carries and a placed exec does not.
+//! Threads and a shared table of descriptors count although they do not: until
 //! the target is ready, others could change what was looked at.
 
 use super::define::{reasons, AtExec, Text};
@@ -16,15 +17,17 @@ reasons! {
     R04 Exiting "exiting" [Exiting: Counts]
         "It is ending, or has ended and waits for its parent."
         "Wait until it is gone.";
-    R05 Threads "threads" [Threads: Counts]
-        "It has more than one thread."
-        "Move it before it starts threads, or when they have ended.";
-    R06 Children "children" [Children: Counts]
-        "It has children, which would lose their parent."
-        "Move the children, or wait until they have ended and were waited for.";
+    R05 Threads "threads" [Threads: Only, OddThreads: Counts]
+        "Its first thread has ended, or its threads differ in rights, open files or directory."
+        "Move it when those threads have ended.";
+    R06 Children "children" [Children: Only, OddChild: Counts]
+        "It is a child whose place can't be made again: under a terminal's job control, in a group \
+         or session whose leader is gone, or tied to its parent in an unusual way."
+        "Move it by itself, or wait until it has ended.";
     R07 SharedMapping "shared-mapping" [SharedMapping: Ends]
-        "It maps memory that it can write and that others may share."
-        "Move it before it maps the memory, or after it was unmapped.";
+        "It can write shared memory that is a file, that a process outside of its tree has too, or \
+         that is over 16 MiB in all."
+        "Move the parent of all that share it, or move it after it was unmapped.";
     R08 Socket "socket" [Socket: Counts]
         "It has an open socket."
         "Move it when its sockets are closed.";
@@ -55,15 +58,12 @@ reasons! {
     R17 Vfork "vfork" [Vfork: Ends]
         "It waits in vfork for its child to execute or end, or is such a child."
         "Try again in a moment.";
-    R18 Timers "timers" [IntervalTimer: Counts, PosixTimer: Ends]
-        "It has a POSIX timer, or an interval timer or alarm is set."
-        "Move it when its timers are deleted or have expired.";
+    R18 Timers "timers" [IntervalTimer: Only, OddTimer: Ends]
+        "It has a timer that wakes the machine, or counts another process' time."
+        "Move it when that timer is deleted.";
     R19 Seccomp "seccomp" [Seccomp: Counts]
         "It runs under a seccomp or io_uring filter, which could not be made again elsewhere."
         "Start it without the filter.";
-    R20 LockedMemory "locked-memory" [LockedMemory: Ends]
-        "It has locked memory, which must not be fetched from afar."
-        "Have it unlock the memory.";
     R21 HugePages "huge-pages" [HugePages: Ends]
         "It maps memory of explicit huge pages (hugetlbfs)."
         "Use transparent huge pages.";
@@ -113,9 +113,9 @@ reasons! {
     R36 Realtime "realtime" [Realtime: Counts]
         "It has a real-time or deadline scheduling policy."
         "Give it an ordinary policy with chrt.";
-    R37 TooMany "too-much-state" [TooManyFiles: Counts, TooManyMappings: Ends]
-        "It has more descriptors or mappings than an image may hold."
-        "Have it close or unmap some.";
+    R37 TooMany "too-much-state" [TooManyFiles: Counts, TooManyMappings: Ends, TooManyTasks: Ends]
+        "It has more descriptors, mappings, threads or descendants than an image may hold."
+        "Have it close, unmap or end some.";
     R38 Path "no-path" [NoPath: Counts]
         "By the path of its working directory, its program or an open file it would not get the \
          same one again, with the rights that it has now."
@@ -133,9 +133,9 @@ reasons! {
     R43 Confined "confined" [Confined: Counts]
         "A security module (AppArmor, SELinux, Landlock) confines it, and no other node would."
         "Start it without its profile or sandbox.";
-    R44 Bound "bound" [Bound: Counts, BoundMapping: Ends]
-        "It is bound to some of this node's processors or memory nodes."
-        "Start it without taskset or numactl.";
+    R44 Bound "bound" [Affinity: Only, Bound: Counts, BoundMapping: Ends]
+        "It is bound to some of this node's memory nodes."
+        "Start it without numactl.";
     R45 Controls "controls" [Controls: Counts]
         "It has set controls of its processor or of its system calls (speculation, time stamp \
          counter, machine checks, cores, tagged addresses, user dispatch), or perf counts it."
@@ -143,4 +143,7 @@ reasons! {
     R46 ManyGroups "many-groups" [ManyGroups: Counts]
         "It is in more groups than the files of its home would know: 512, or 16 with NFS."
         "Start it with fewer groups.";
+    R47 DescendantAway "descendant-away" [DescendantAway: Counts]
+        "It is a descendant that runs on another node, or is on its way there."
+        "A move of its tree fetches it first, or waits for its end.";
 }

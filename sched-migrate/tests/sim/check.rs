@@ -19,6 +19,7 @@ impl World {
 
     /// At every instant: one place at most.
     pub fn check_instant(&mut self) {
+        self.check_tree(false);
         let running = self
             .nodes
             .iter()
@@ -56,6 +57,7 @@ impl World {
 
     /// When all has come to rest: exactly one place, or rightly none.
     pub fn check_rest(&mut self) {
+        self.check_tree(true);
         for index in 0..self.nodes.len() {
             if !self.nodes[index].alive {
                 continue;

@@ -6,7 +6,7 @@ use sched_migrate::effect::Arrival;
 use sched_migrate::{Effect, Failure, Offer, Step};
 
 use super::event::{Event, Local, Packet};
-use super::world::{slot, Task, World, NODES, PROCESS};
+use super::world::{slot, Descendants, Task, World, NODES, PROCESS};
 
 impl World {
     /// Local work, done after a while, or never if it hangs.
@@ -28,6 +28,7 @@ impl World {
     pub fn perform(&mut self, at: Slot, effect: Effect) {
         let name = effect_name(&effect);
         self.saw(name);
+        self.fan_out(at, &effect);
         match effect {
             Effect::Send { to, message } => self.send(at, to, Packet::Mover(message)),
             Effect::Prepare { attempt, process, kind, target, origin, epoch } => {
@@ -184,6 +185,7 @@ impl World {
         }
         let was_frozen = self.node(at).task == Some(Task::Frozen);
         self.node(at).task = Some(Task::Frozen);
+        self.node(at).descendants = Some(Descendants::Frozen);
         // Nothing changes while it is frozen.
         match !was_frozen && self.rng.one_in(odds.incompatible) {
             true => self.node(at).mover.incompatible(now, attempt),

@@ -14,4 +14,5 @@ mod local;
 mod mishaps;
 mod moves;
 mod random;
+mod tree;
 mod world;

@@ -32,6 +32,7 @@ impl World {
         let life = self.node(at).life;
         let node = self.node(at);
         node.alive = false;
+        node.descendants = None;
         node.paused = false;
         node.task = None;
         node.prepared = None;

@@ -28,6 +28,12 @@ pub enum Task {
     Surrogate,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Descendants {
+    Run,
+    Frozen,
+}
+
 /// How often things go wrong: one time in so many, 0 for never.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Odds {
@@ -45,6 +51,8 @@ pub struct Node {
     pub alive: bool,
     pub paused: bool,
     pub task: Option<Task>,
+    /// They have no entry, hear only what is said about the head, and outlive it.
+    pub descendants: Option<Descendants>,
     /// The attempt whose restored body waits here.
     pub prepared: Option<AttemptId>,
     pub freezing: Option<AttemptId>,
@@ -104,6 +112,7 @@ impl World {
             alive: true,
             paused: false,
             task: None,
+            descendants: None,
             prepared: None,
             freezing: None,
             up: BTreeMap::new(),
@@ -136,6 +145,7 @@ impl World {
             }
         }
         world.run_at(slot(origin), Epoch(0));
+        world.node(slot(origin)).descendants = Some(Descendants::Run);
         world
     }
 

@@ -26,7 +26,7 @@ pub struct ProcessId {
 pub struct BadProcessId(pub String);
 
 impl ProcessId {
-    /// The slot whose node allocated this PID, where the process's surrogate is while it is away.
+    /// The slot whose node allocated this PID.
     pub fn origin_slot(self) -> u32 {
         self.pid / PIDS_PER_SLOT
     }
@@ -50,6 +50,23 @@ pub fn pid_cursor_start(slot: u32) -> u32 {
 pub fn pid_cursor_must_reset(slot: u32, last_pid: u32) -> bool {
     let (first, last) = pid_range(slot);
     last_pid + 1 < first || last_pid >= last - PIDS_PER_SLOT / 4
+}
+
+/// `JOB` or `JOB.PID`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JobOrProcess {
+    /// All of a job.
+    Job(u32),
+    /// One of its processes.
+    Process(ProcessId),
+}
+
+impl FromStr for JobOrProcess {
+    type Err = BadProcessId;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        text.parse().map(Self::Job).or_else(|_| text.parse().map(Self::Process))
+    }
 }
 
 impl fmt::Display for ProcessId {

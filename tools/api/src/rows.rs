@@ -43,6 +43,10 @@ pub struct ProcessRow {
     pub job: u32,
     /// The PID that the program sees.
     pub pid: u32,
+    /// Its parent's, if that runs on the same node and would take it along; else 0.
+    pub parent: u32,
+    /// Where its surrogate is; without one, where it runs.
+    pub origin: String,
     /// The owner's name, or number if nameless.
     pub user: String,
     /// The job's home.

@@ -7,6 +7,8 @@ fn process() -> ProcessRow {
         id: ProcessId { job: 3, pid: 17 },
         job: 3,
         pid: 17,
+        parent: 0,
+        origin: "node1".into(),
         user: "root".into(),
         home: "node1".into(),
         node: "node2".into(),
@@ -24,7 +26,8 @@ fn process_list() {
         json,
         concat!(
             r#"{"apiVersion":"clusterctl/v1","kind":"ProcessList","items":[{"id":"3.17","job":3,"#,
-            r#""pid":17,"user":"root","home":"node1","node":"node2","state":"running","#,
+            r#""pid":17,"parent":0,"origin":"node1","#,
+            r#""user":"root","home":"node1","node":"node2","state":"running","#,
             r#""local_bytes":4096,"remote_bytes":8192,"command":"sh -c true"}]}"#
         )
     );

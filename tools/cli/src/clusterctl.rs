@@ -69,11 +69,11 @@ pub enum Command {
         #[arg(short, long)]
         watch: bool,
     },
-    /// Move a running process to another node
+    /// Move a running process with its descendants, or a whole job, to another node
     Migrate {
-        /// The process, such as 3.17
-        #[arg(value_name = "JOB.PID")]
-        process: ProcessId,
+        /// The process, such as 3.17, or the job
+        #[arg(value_name = "JOB[.PID]")]
+        process: holon_api::id::JobOrProcess,
         /// The node to move to, or "home"
         #[arg(long, value_name = "NODE")]
         to: String,

@@ -34,21 +34,7 @@ pub(crate) fn execute(args: &Args) -> Result<u8, ApiError> {
             }
         }
         Command::Job(command) => job(args, command)?,
-        Command::Migrate { process, to } => {
-            let request = Request::Migrate { process: *process, to: to.clone() };
-            match client::ask(args, &request)? {
-                Reply::Moved(moved) if args.output == Format::Json => output::json(&moved)?,
-                Reply::Moved(moved) => output::print(&format!(
-                    "{} moved from {} to {}: stopped {}, {} in all\n",
-                    moved.process,
-                    moved.from,
-                    moved.to,
-                    text::ms(moved.freeze_us),
-                    text::ms(moved.total_us)
-                ))?,
-                other => return Err(odd(&other)),
-            }
-        }
+        Command::Migrate { process, to } => crate::migrate::run(args, *process, to)?,
         Command::Explain { process } => {
             match client::ask(args, &Request::Explain { process: *process })? {
                 Reply::Explained(it) if args.output == Format::Json => output::json(&it)?,
@@ -64,7 +50,7 @@ pub(crate) fn execute(args: &Args) -> Result<u8, ApiError> {
     Ok(0)
 }
 
-fn odd(reply: &Reply) -> ApiError {
+pub(crate) fn odd(reply: &Reply) -> ApiError {
     let why = format!("{reply:?} came for an answer");
     ApiError::new(Code::NotReady, "holond answers something else", why)
         .fix("clusterctl and holond must be of the same version")
@@ -101,7 +87,7 @@ struct Judged<'a> {
     healthy: bool,
 }
 
-fn processes(args: &Args) -> Result<List<ProcessRow>, ApiError> {
+pub(crate) fn processes(args: &Args) -> Result<List<ProcessRow>, ApiError> {
     match client::ask(args, &Request::Ps)? {
         Reply::Processes(list) => Ok(list),
         other => Err(odd(&other)),

@@ -9,6 +9,7 @@ mod former;
 mod link;
 mod lists;
 mod memory;
+mod migrate;
 mod output;
 mod plain;
 mod run;

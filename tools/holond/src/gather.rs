@@ -242,6 +242,8 @@ mod tests {
     #[test]
     fn the_row_that_is_not_moving_is_the_bodys() {
         let row = |pid, node: &str, state: &str| ProcessRow {
+            parent: 0,
+            origin: "node1".into(),
             id: ProcessId { job: 3, pid },
             job: 3,
             pid,

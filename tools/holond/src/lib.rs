@@ -16,6 +16,7 @@
 mod caller;
 mod cgroup;
 mod client;
+mod clock;
 pub mod config;
 mod cordons;
 pub mod daemon;

@@ -79,7 +79,8 @@ fn look(node: &Node) -> Seen {
     };
     let told = known.as_deref().unwrap_or_default();
     let elsewhere = procs::Elsewhere { known: told, swapped: &swapped };
-    let rows = procs::rows((node.name(), node.own()), found, &elsewhere, &node.commands, &home);
+    let name = |slot| node.config.name(slot);
+    let rows = procs::rows((&name, node.own()), found, &elsewhere, &node.commands, &home);
     Seen { rows, unread, known }
 }
 

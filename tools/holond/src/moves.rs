@@ -8,15 +8,19 @@ use crate::stays::Why;
 use crate::{procs, tasks};
 use holon_api::rows::{EventRow, Explanation, Moved, Reason};
 use holon_api::{ApiError, Code, EventKind, ProcessId};
-use holon_uapi::proc::EvMigrated;
-use sched_migrate::Failure;
+use holon_uapi::proc::{EvMigrated, ROLE_BODY, ROLE_SURROGATE};
+use sched_migrate::{eligible, Failure};
 use std::collections::BTreeMap;
 use std::sync::mpsc::{sync_channel, Receiver, SyncSender};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Bound of one move, at timescale 1.
 const MOVE_TIME: Duration = Duration::from_secs(30);
+
+/// What is often over in a moment is met so many times before it is told, with so long between.
+const TRIES_MAX: u32 = 4;
+const AGAIN_TIME: Duration = Duration::from_millis(50);
 
 /// Results that may wait for somebody: the module begins moves of its own as well.
 const UNWANTED_MAX: usize = 64;
@@ -71,7 +75,7 @@ impl Moves {
     }
 }
 
-/// Moves a process whose body is on this node.
+/// Moves a process whose body is on this node, with its descendants.
 pub(crate) fn migrate(node: &Arc<Node>, process: ProcessId, to: u32) -> Result<Moved, ApiError> {
     let what = format!("can't move {process}");
     let Some(device) = &node.device else {
@@ -80,36 +84,64 @@ pub(crate) fn migrate(node: &Arc<Node>, process: ProcessId, to: u32) -> Result<M
     };
     check_target(node, process, to).map_err(|why| ApiError::new(Code::Refused, &*what, why))?;
     check_user(node, process, to).map_err(|error| ApiError { what: what.clone(), ..error })?;
-    let time = node.time(MOVE_TIME);
     note(node, EventKind::MigrateStart, process, to, None);
     tell_command(node, device, process, to);
-    let attempt = match device.migrate(process, to, time) {
-        Ok(Ok(attempt)) => attempt,
-        Ok(Err(why)) => {
-            note(node, EventKind::MigrateRefused, process, to, Some(why.in_general()));
+    let (end, mut tries) = (Instant::now() + node.time(MOVE_TIME), 0);
+    loop {
+        let (why, is_noted) = match device.migrate(process, to, node.time(MOVE_TIME)) {
+            Ok(Ok(attempt)) => match outcome(node, attempt, &what)? {
+                Ok(moved) => return Ok(moved),
+                Err(why) => (why, true),
+            },
+            Ok(Err(why)) => (why, false),
+            Err(errno) => {
+                note(node, EventKind::MigrateRefused, process, to, Some(errno.desc().into()));
+                return Err(ApiError::new(Code::Failure, what, errno.desc()));
+            }
+        };
+        tries += u32::from(!why.is_scattered());
+        if !may_pass(&why) || tries == TRIES_MAX || Instant::now() > end {
+            if !is_noted {
+                note(node, EventKind::MigrateRefused, process, to, Some(why.in_general()));
+            }
             return Err(why.error(&what, process));
         }
-        Err(errno) => {
-            note(node, EventKind::MigrateRefused, process, to, Some(errno.desc().into()));
-            return Err(ApiError::new(Code::Failure, what, errno.desc()));
+        let away = why.culprit.as_ref().filter(|_| why.is_scattered());
+        if !away.is_some_and(|it| fetch(node, device, ProcessId { pid: it.id, ..process })) {
+            std::thread::sleep(node.time(AGAIN_TIME));
         }
-    };
-    let over = node.moves.wait_for(attempt);
-    let result = over.recv_timeout(time * 2);
+    }
+}
+
+fn may_pass(why: &Why) -> bool {
+    why.is_about_descendant || why.reasons.contains(eligible::Reason::Vfork)
+}
+
+/// Has a descendant come back to its parent. Whether it did.
+fn fetch(node: &Arc<Node>, device: &Device, process: ProcessId) -> bool {
+    let known = device.process(process).ok();
+    known.filter(|it| it.role == ROLE_SURROGATE && it.slot != node.own()).is_some_and(|it| {
+        node.ask(it.slot, PeerRequest::Migrate { process, to: node.own() }, &[], MOVE_TIME).is_ok()
+    })
+}
+
+/// Waits for the end of a move that the module has begun.
+fn outcome(node: &Node, attempt: u64, what: &str) -> Result<Result<Moved, Why>, ApiError> {
+    let result = node.moves.wait_for(attempt).recv_timeout(node.time(MOVE_TIME) * 2);
     node.moves.forget(attempt);
     let Ok(event) = result else {
         return Err(ApiError::new(Code::TimedOut, what, "the module has not told the end of it"));
     };
-    match Why::from_numbers(event.failure, event.reasons) {
+    Ok(match Why::from_numbers(event.failure, event.reasons) {
         None => Ok(Moved {
-            process,
+            process: crate::jobs::end::process(event.job, event.pid),
             from: node.name().into(),
-            to: node.config.name(to),
+            to: node.config.name(event.to),
             freeze_us: event.freeze_us,
             total_us: event.total_us,
         }),
-        Some(why) => Err(why.error(&what, process)),
-    }
+        Some(why) => Err(why.about(event.culprit)),
+    })
 }
 
 /// Has the target know the command line: there it is in memory that is still here.
@@ -148,10 +180,12 @@ fn check_target(node: &Node, process: ProcessId, to: u32) -> Result<(), String> 
     if !node.is_up(to) {
         return refuse(format!("{name} is down"), Failure::TargetDown);
     }
+    let known = node.device.as_ref().and_then(|device| device.process(process).ok());
+    let comes_home = known.is_some_and(|it| it.role == ROLE_BODY && it.slot == to);
     let state = node.state();
     // What comes home is no new work. The target's kernel has the last word.
     match state.cordons.why(to) {
-        Some(reason) if process.origin_slot() != to => {
+        Some(reason) if !comes_home => {
             refuse(format!("{name} is cordoned: {reason}"), Failure::Cordoned)
         }
         _ => Ok(()),
@@ -166,6 +200,7 @@ pub(crate) fn explain(node: &Node, process: ProcessId) -> Result<Explanation, Ap
     };
     let reasons = match device.explain(process) {
         Ok(None) => Vec::new(),
+        Ok(Some(why)) if why.is_scattered() => Vec::new(),
         Ok(Some(why)) if why.failure == Failure::Ineligible => why.rows(),
         Ok(Some(why)) => return Err(why.error(&what, process)),
         Err(errno) => return Err(ApiError::new(Code::Failure, what, errno.desc())),

@@ -4,7 +4,7 @@ use crate::cgroup::{self, Instance};
 use crate::jobs::users::user_name;
 use holon_api::rows::ProcessRow;
 use holon_api::{arg, ProcessId};
-use holon_uapi::proc::{ProcInfo, PSTATE_MOVING, ROLE_RESTORING, ROLE_SURROGATE};
+use holon_uapi::proc::{ProcInfo, PSTATE_MOVING, ROLE_BODY, ROLE_RESTORING, ROLE_SURROGATE};
 use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read};
@@ -39,6 +39,7 @@ struct Facts {
     state: char,
     uid: u32,
     inner_pid: u32,
+    parent: i32,
     resident_bytes: u64,
 }
 
@@ -51,6 +52,23 @@ enum Look {
     Nothing,
     /// It is there, and does not tell more.
     Unread,
+}
+
+/// A descendant or thread that is in the way of a move.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Culprit {
+    /// Its number in its job.
+    pub(crate) id: u32,
+    pub(crate) name: String,
+    /// The function of the kernel that it sleeps in.
+    pub(crate) waits_in: Option<String>,
+}
+
+/// The one with this number here, if it is still there.
+pub(crate) fn culprit(number: i32) -> Option<Culprit> {
+    let Look::Process(Facts { name, inner_pid: id, .. }) = look_at(number) else { return None };
+    let waits_in = fs::read_to_string(format!("/proc/{number}/wchan")).ok().filter(|it| it != "0");
+    Some(Culprit { id, name: name.escape_debug().to_string(), waits_in })
 }
 
 /// Reads `/proc/PID/status`. A name may be cut within a character, or be no text at all.
@@ -72,6 +90,7 @@ fn parse_status(bytes: &[u8]) -> Look {
         match key {
             "Name" => facts.name = value.trim().to_owned(),
             "State" => facts.state = value.trim().chars().next().unwrap_or_default(),
+            "PPid" => facts.parent = number(words.next()).cast_signed(),
             "Uid" => facts.uid = number(words.nth(1)),
             // Ours, then the job's, then those of namespaces that the job made itself.
             "NSpid" => {
@@ -203,7 +222,7 @@ pub(crate) fn find(instances: &[Instance]) -> (Vec<Found>, u32) {
 
 /// Builds rows of what was found, by number here. `facts_of` tells about a job.
 pub(crate) fn rows(
-    (node, slot): (&str, u32),
+    (name, slot): (&dyn Fn(u32) -> String, u32),
     found: Vec<Found>,
     elsewhere: &Elsewhere<'_>,
     commands: &Commands,
@@ -211,6 +230,7 @@ pub(crate) fn rows(
 ) -> HashMap<u32, ProcessRow> {
     let known: HashMap<(u32, u32), &ProcInfo> =
         elsewhere.known.iter().map(|p| ((p.job, p.pid.unsigned_abs()), p)).collect();
+    let inner: HashMap<i32, u32> = found.iter().map(|it| (it.pid, it.facts.inner_pid)).collect();
     let mut rows = HashMap::new();
     for Found { job, pid, facts } in found {
         let about = facts_of(job).unwrap_or_else(|| JobFacts::unknown(facts.uid));
@@ -226,7 +246,10 @@ pub(crate) fn rows(
         let is_whole = far == 0 && !record.is_some_and(is_moving);
         let is_here = is_whole && (record.is_some() || id.origin_slot() == slot);
         let command = commands.of(id, is_here, &facts.name, read);
-        rows.insert(number, row(node, &about, facts, (id, record, far), command));
+        let parent = inner.get(&facts.parent).copied().unwrap_or(0);
+        let origin = name(record.filter(|it| it.role == ROLE_BODY).map_or(slot, |it| it.slot));
+        let row = row(&name(slot), &about, facts, (id, record, far), command);
+        rows.insert(number, ProcessRow { parent, origin, ..row });
     }
     rows
 }
@@ -275,6 +298,7 @@ fn row(
         local_bytes: facts.resident_bytes.saturating_sub(remote_bytes),
         remote_bytes,
         command,
+        ..ProcessRow::default()
     }
 }
 

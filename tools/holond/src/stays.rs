@@ -1,6 +1,7 @@
 //! Why a process stays where it is, as users read it. The module tells numbers; the names and the
 //! sentences are those of the crate that both of them have them from.
 
+use crate::procs::{self, Culprit};
 use holon_api::rows::Reason;
 use holon_api::{ApiError, Code, ProcessId};
 use sched_migrate::eligible::{self, Reasons};
@@ -15,6 +16,10 @@ pub(crate) struct Why {
     pub(crate) reasons: Reasons,
     /// A file that is in the way, and the number of the reason that it is about.
     pub(crate) path: Option<(u32, String)>,
+    /// Who it is about, if not the process itself.
+    pub(crate) culprit: Option<Culprit>,
+    /// The reasons are a descendant's, which may be gone by now.
+    pub(crate) is_about_descendant: bool,
 }
 
 impl Why {
@@ -25,7 +30,20 @@ impl Why {
             failure: Failure::from_number(number),
             reasons: Reasons::from_bits(reasons),
             path: None,
+            culprit: None,
+            is_about_descendant: false,
         })
+    }
+
+    /// The same about the descendant or thread with this number here.
+    pub(crate) fn about(self, number: i32) -> Self {
+        let is_about_descendant = number != 0 && self.failure == Failure::Ineligible;
+        Self { culprit: procs::culprit(number), is_about_descendant, ..self }
+    }
+
+    /// Whether all that keeps it is a descendant on another node.
+    pub(crate) fn is_scattered(&self) -> bool {
+        self.reasons == Reasons::from_iter([eligible::Reason::DescendantAway])
     }
 
     /// What keeps it, one by one.
@@ -33,7 +51,12 @@ impl Why {
         let row = |reason: eligible::Reason| {
             let of_it = self.path.as_ref().filter(|(of, _)| *of == reason.index());
             let path = of_it.map(|(_, path)| format!(" It is {path}.")).unwrap_or_default();
-            let text = format!("{}{path} {}", reason.why(), reason.help());
+            let who = self
+                .culprit
+                .as_ref()
+                .map(|it| format!("Descendant {} ({}): ", it.id, it.name))
+                .unwrap_or_default();
+            let text = format!("{who}{}{path} {}", reason.why(), reason.help());
             Reason { name: label(reason), text }
         };
         self.reasons.iter().map(row).collect()
@@ -43,8 +66,17 @@ impl Why {
     pub(crate) fn sentence(&self) -> String {
         let named = |text: &str, name: &str| format!("{text} ({name})");
         let texts: Vec<_> = self.rows().iter().map(|row| named(&row.text, &row.name)).collect();
+        let straggler = self.culprit.as_ref().filter(|_| self.failure == Failure::NotStopped);
+        let who = straggler.map(|Culprit { id, name, waits_in }| {
+            format!(
+                ": thread {id} ({name}) waits in {}",
+                waits_in.as_deref().unwrap_or("the kernel")
+            )
+        });
         match texts.is_empty() {
-            true => named(&self.failure.to_string(), self.failure.name()),
+            true => {
+                named(&format!("{}{}", self.failure, who.unwrap_or_default()), self.failure.name())
+            }
             false => texts.join("; "),
         }
     }
@@ -52,7 +84,7 @@ impl Why {
     /// The same as everybody may read it: which file it is about is for the process's owner to
     /// know.
     pub(crate) fn in_general(&self) -> String {
-        Self { path: None, ..self.clone() }.sentence()
+        Self { path: None, culprit: None, ..self.clone() }.sentence()
     }
 
     /// For who wanted `what` of the process.
@@ -109,7 +141,14 @@ pub(crate) fn in_general(rows: &[Reason]) -> Vec<Reason> {
     let known =
         eligible::Reason::all().filter(|known| rows.iter().any(|row| row.name == label(*known)));
     known.for_each(|known| reasons.add(known));
-    Why { failure: Failure::Ineligible, reasons, path: None }.rows()
+    Why {
+        failure: Failure::Ineligible,
+        reasons,
+        path: None,
+        culprit: None,
+        is_about_descendant: false,
+    }
+    .rows()
 }
 
 #[cfg(test)]

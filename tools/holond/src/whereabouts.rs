@@ -1,17 +1,17 @@
 //! Where a process runs. A node knows whose bodies it has. Of the others the node where it began
-//! knows: the process is there, or its surrogate.
+//! knows: the process is there, or its surrogate; unless it left as a descendant, without a trace.
 
 use crate::kernel::Device;
 use crate::node::{Node, ANSWER_TIME};
 use crate::peer::message::{PeerReply, PeerRequest};
 use crate::peer::rpc::CallError;
 use holon_api::{ApiError, Code, ProcessId};
-use holon_uapi::proc::{ROLE_BODY, ROLE_SURROGATE};
+use holon_uapi::proc::{ROLE_BODY, ROLE_RESTORING, ROLE_SURROGATE};
 use nix::errno::Errno;
 use std::sync::Arc;
 
-/// The node where a process runs. If that is not this one, only the one where it began is asked,
-/// and waited for.
+/// The node where a process runs. If that is not this one, the one where it began is asked;
+/// the others only if that does not know it.
 pub(crate) fn find(node: &Arc<Node>, process: ProcessId) -> Result<u32, ApiError> {
     let origin = process.origin_slot();
     if node.config.node(origin).is_none() {
@@ -26,9 +26,21 @@ pub(crate) fn find(node: &Arc<Node>, process: ProcessId) -> Result<u32, ApiError
         Ok(PeerReply::Where { slot }) => Ok(slot),
         other => {
             let error = other.err().unwrap_or(CallError::Nonsense);
-            Err(unanswered(&node.config.name(origin), error))
+            let error = unanswered(&node.config.name(origin), error);
+            (error.code == Code::NotFound).then(|| search(node, process)).flatten().ok_or(error)
         }
     }
+}
+
+fn search(node: &Arc<Node>, process: ProcessId) -> Option<u32> {
+    let mut found = None;
+    node.ask_until(&node.all_up(), &PeerRequest::Where { process }, ANSWER_TIME, |_, answer| {
+        if let Ok(PeerReply::Where { slot }) = answer {
+            found = Some(slot);
+        }
+        found.is_some()
+    });
+    found
 }
 
 fn nobody() -> ApiError {
@@ -38,14 +50,14 @@ fn nobody() -> ApiError {
 fn unanswered(origin: &str, error: CallError) -> ApiError {
     match error {
         CallError::Down => {
-            let why = format!("it began on {origin}, which is down, and no process outlives that");
+            let why = format!("it began on {origin}, which is down, and no other node has it");
             ApiError::new(Code::NotFound, "", why).fix("see `clusterctl node list`")
         }
         other => other.for_user("", &format!("{origin}, where it began")),
     }
 }
 
-/// The same about a process that began on this node.
+/// The same, as far as this node knows.
 pub(crate) fn of_own(node: &Node, process: ProcessId) -> Result<u32, ApiError> {
     let Some(device) = &node.device else {
         let why = format!("{}: {}", node.name(), node.module_problem);
@@ -53,6 +65,7 @@ pub(crate) fn of_own(node: &Node, process: ProcessId) -> Result<u32, ApiError> {
     };
     match device.process(process) {
         Ok(known) if known.role == ROLE_SURROGATE => Ok(known.slot),
+        Ok(known) if known.role == ROLE_RESTORING => Err(nobody()),
         Ok(_) => Ok(node.own()),
         Err(Errno::ESRCH | Errno::ENOENT | Errno::EINVAL) => Err(nobody()),
         Err(errno) => Err(ApiError::new(Code::Failure, "", errno.desc())),

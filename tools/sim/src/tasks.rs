@@ -144,6 +144,7 @@ impl Cluster {
                     code: 0,
                     sender_pid: 0,
                     sender_uid: 0,
+                    member: 0,
                     flags: SignalFlags::PROCESS,
                     value: 0,
                 };

@@ -18,9 +18,10 @@ const RUN: Duration = Duration::from_secs(300);
 
 /// What can't move says why, by name, and runs on.
 pub(crate) fn refused(cluster: &mut Cluster) -> Result<()> {
-    let threads = "import threading,time; threading.Thread(target=time.sleep,args=(60,)).start()";
+    let threads = "import ctypes,threading,time; threading.Thread(target=lambda: \
+        (ctypes.CDLL(None).unshare(0x200), time.sleep(60))).start()";
     let socket = "import socket,time; s=socket.socket(); time.sleep(60)";
-    let shared = "import mmap,time; m=mmap.mmap(-1,4096); m[0]=1; time.sleep(60)";
+    let shared = "import mmap,time; m=mmap.mmap(-1,17<<20); m[0]=1; time.sleep(60)";
     for (script, word) in [(threads, "threads"), (socket, "socket"), (shared, "shared")] {
         let job = cluster.run(1, &format!("-- python3 -c '{script}'"))?;
         let id = cluster.find(1, job, "python3")?;

@@ -12,6 +12,7 @@ mod counters;
 mod counting;
 mod deaths;
 mod drains;
+mod everyday;
 mod files;
 mod full;
 mod holders;
@@ -31,8 +32,10 @@ mod rights;
 mod same;
 mod sealed;
 mod starved;
+mod suite;
 mod swaps;
 mod threads;
+mod trees;
 mod trust;
 mod waits;
 mod wire;
@@ -88,6 +91,9 @@ pub(crate) const PLAIN: &[Scenario] = &[long("install", install::and_remove)];
 pub(crate) fn in_clear() -> impl Iterator<Item = &'static Scenario> {
     [
         STORIES,
+        suite::ALL,
+        trees::ALL,
+        everyday::ALL,
         threads::ALL,
         same::ALL,
         trust::ALL,

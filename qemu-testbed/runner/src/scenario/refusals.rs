@@ -9,7 +9,7 @@ use super::counters;
 const ASK: &str = r#"
 import fcntl, struct, sys
 job, pid, slot = map(int, sys.argv[1:])
-call = bytearray(struct.pack("<IiIIQ", job, pid, slot, 0, 0) + bytes(32))
+call = bytearray(struct.pack("<IiIIQ", job, pid, slot, 0, 0) + bytes(40))
 with open("/dev/holon", "r+b", buffering=0) as device:
     fcntl.ioctl(device, 3 << 30 | len(call) << 16 | 0x4844, call)
 assert any(call[16:24]), "refused: " + call.hex()

@@ -3,6 +3,7 @@
 use crate::nodes::{self, NodeInfo};
 use holon_api::rows::{Left, ProcessRow, Stays};
 use holon_api::ProcessId;
+use std::collections::HashMap;
 use std::time::Duration;
 
 /// What is to become of a process.
@@ -10,6 +11,8 @@ use std::time::Duration;
 pub(crate) enum Fate {
     /// It goes to this slot.
     Moves(u32),
+    /// It goes with this process, of which it is a descendant.
+    With(ProcessId),
     /// It stays, because.
     Stays(String),
 }
@@ -28,34 +31,49 @@ pub(crate) struct Item {
 pub(crate) struct Candidate {
     /// Its slot.
     pub(crate) slot: u32,
+    /// Its name.
+    pub(crate) name: String,
     /// How it is doing.
     pub(crate) info: NodeInfo,
 }
 
-/// Decides for each process: back where its relatives are, else where there is most room.
+/// Decides for each tree: back where its relatives are, else where there is most room. Of one that
+/// has to stay, the trees below its head may still go.
 pub(crate) fn make(
-    rows: Vec<(ProcessRow, Option<String>)>,
-    drained: u32,
+    rows: &[ProcessRow],
+    mut obstacle: impl FnMut(&ProcessRow) -> Option<String>,
     candidates: &[Candidate],
 ) -> Vec<Item> {
     let mut room: Vec<(u32, NodeInfo, u32)> =
         candidates.iter().map(|c| (c.slot, c.info.clone(), 0)).collect();
-    let mut items = Vec::new();
-    for (row, obstacle) in rows {
-        let fate = match obstacle {
-            Some(reason) => Fate::Stays(reason),
-            None => choose(row.id, row.local_bytes + row.remote_bytes, drained, &mut room),
-        };
-        items.push(Item { row, fate });
+    let mut children: HashMap<_, _> = rows.iter().map(|row| (row.id, Vec::new())).collect();
+    let (mut heads, mut items) = (Vec::new(), Vec::new());
+    for row in rows.iter().rev() {
+        children.get_mut(&ProcessId { pid: row.parent, ..row.id }).unwrap_or(&mut heads).push(row);
+    }
+    while let Some(head) = heads.pop() {
+        let (mut tree, mut next) = (Vec::new(), vec![head]);
+        while let Some(member) = next.pop() {
+            tree.push(member);
+            next.extend(&children[&member.id]);
+        }
+        let bytes = tree.iter().map(|row| row.local_bytes + row.remote_bytes).sum();
+        let origin = candidates.iter().find(|it| it.name == head.origin).map(|it| it.slot);
+        let fate = obstacle(head).map_or_else(|| choose(origin, bytes, &mut room), Fate::Stays);
+        if let Fate::Stays(_) = fate {
+            heads.extend(&children[&head.id]);
+            tree.truncate(1);
+        }
+        let fates = std::iter::once(fate).chain(std::iter::repeat(Fate::With(head.id)));
+        items
+            .extend(tree.into_iter().zip(fates).map(|(row, fate)| Item { row: row.clone(), fate }));
     }
     items
 }
 
-fn choose(id: ProcessId, bytes: u64, drained: u32, room: &mut [(u32, NodeInfo, u32)]) -> Fate {
-    let origin = id.origin_slot();
-    let fits = |c: &(u32, NodeInfo, u32)| c.0 == origin && c.1.mem_free > bytes;
-    let back = origin != drained && room.iter().any(fits);
-    let chosen = if back { Some(origin) } else { nodes::best(room, bytes) };
+fn choose(origin: Option<u32>, bytes: u64, room: &mut [(u32, NodeInfo, u32)]) -> Fate {
+    let fits = |origin: &u32| room.iter().any(|c| c.0 == *origin && c.1.mem_free > bytes);
+    let chosen = origin.filter(fits).or_else(|| nodes::best(room, bytes));
     let Some(slot) = chosen else {
         let why = if room.is_empty() { "no other node is up" } else { "no node has the memory" };
         return Fate::Stays(why.into());
@@ -67,10 +85,16 @@ fn choose(id: ProcessId, bytes: u64, drained: u32, room: &mut [(u32, NodeInfo, u
     Fate::Moves(slot)
 }
 
-/// Whether a process ends with this node wherever it runs: its job's home is here, or the surrogate
-/// that would stay.
-pub(crate) fn ends_with(slot: u32, name: &str, row: &ProcessRow) -> bool {
-    row.home == name || row.id.origin_slot() == slot
+/// Takes out the trees that end with this node wherever they run: their job's home is here, or the
+/// surrogate that would stay.
+pub(crate) fn drop_doomed(name: &str, rows: &mut Vec<ProcessRow>) {
+    let above: HashMap<_, _> =
+        rows.iter().map(|row| (row.id, (row.parent, row.origin != name))).collect();
+    rows.retain(|row| {
+        let up = |&(pid, _): &(u32, bool)| above.get(&ProcessId { pid, ..row.id }).copied();
+        let mut line = std::iter::successors(Some((row.pid, false)), up).take(above.len() + 1);
+        row.home != name && line.any(|(_, is_guest)| is_guest)
+    });
 }
 
 /// Between two tries to move what did not move: each is noted as an event.
@@ -88,7 +112,7 @@ pub(crate) fn pause(items: &[Item], has_moved: bool, has_refuge: bool) -> Option
 
 /// How many will move.
 pub(crate) fn moving(items: &[Item]) -> u32 {
-    let count = items.iter().filter(|item| matches!(item.fate, Fate::Moves(_))).count();
+    let count = items.iter().filter(|item| !matches!(item.fate, Fate::Stays(_))).count();
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
@@ -101,7 +125,7 @@ pub(crate) fn lines(
     name: &dyn Fn(u32) -> String,
 ) -> Vec<String> {
     let mut out = vec![format!("Plan for {node} (reason: \"{reason}\")")];
-    let moving: Vec<&Item> = items.iter().filter(|i| matches!(i.fate, Fate::Moves(_))).collect();
+    let moving: Vec<&Item> = items.iter().filter(|i| !matches!(i.fate, Fate::Stays(_))).collect();
     let bytes: u64 = moving.iter().map(|i| i.row.local_bytes + i.row.remote_bytes).sum();
     out.push(format!("  processes that run here     {:>4}", items.len()));
     out.push(format!("  of these will move          {:>4}   {} MiB", moving.len(), bytes >> 20));
@@ -109,6 +133,7 @@ pub(crate) fn lines(
         let row = &item.row;
         let fate = match &item.fate {
             Fate::Moves(slot) => format!("-> {}", name(*slot)),
+            Fate::With(head) => format!("with {head}"),
             Fate::Stays(reason) => format!("cannot move: {reason}"),
         };
         out.push(format!("     {} {}  {fate}", row.id, short(&row.command)));
@@ -194,6 +219,8 @@ mod tests {
             id: ProcessId { job: 3, pid },
             job: 3,
             pid,
+            parent: 0,
+            origin: format!("node{}", pid / 65_536 + 1),
             user: "root".into(),
             home: "node1".into(),
             node: "node2".into(),
@@ -205,7 +232,26 @@ mod tests {
     }
 
     fn candidate(slot: u32, cpus: u32, mem_free: u64) -> Candidate {
-        Candidate { slot, info: NodeInfo { cpus, mem_free, ..NodeInfo::default() } }
+        Candidate {
+            slot,
+            name: format!("node{}", slot + 1),
+            info: NodeInfo { cpus, mem_free, ..NodeInfo::default() },
+        }
+    }
+
+    fn make(all: Vec<(ProcessRow, Option<String>)>, candidates: &[Candidate]) -> Vec<Item> {
+        let rows: Vec<_> = all.iter().map(|(row, _)| row.clone()).collect();
+        super::make(&rows, |row| all.iter().find(|(it, _)| it == row)?.1.clone(), candidates)
+    }
+
+    #[test]
+    fn a_tree_goes_as_one_where_all_of_it_fits() {
+        let child = |pid, parent| (ProcessRow { parent, ..row(pid, 10) }, None);
+        let rows = vec![(row(2, 10), Some("a socket".into())), child(3, 9), child(9, 2)];
+        let items = make(rows, &[candidate(0, 1, 15), candidate(2, 1, 100)]);
+        let fates: Vec<_> = items.into_iter().map(|it| (it.row.pid, it.fate)).collect();
+        let with = Fate::With(ProcessId { job: 3, pid: 9 });
+        assert_eq!(fates, [(2, Fate::Stays("a socket".into())), (9, Fate::Moves(2)), (3, with)]);
     }
 
     #[test]
@@ -217,7 +263,7 @@ mod tests {
             (row(65_538, 10), Some("it has 3 threads".into())),
         ];
         let nodes = [candidate(0, 1, 100), candidate(2, 1, 100)];
-        let fates: Vec<Fate> = make(rows, 1, &nodes).into_iter().map(|i| i.fate).collect();
+        let fates: Vec<Fate> = make(rows, &nodes).into_iter().map(|i| i.fate).collect();
         assert_eq!(
             fates,
             [
@@ -231,10 +277,11 @@ mod tests {
 
     #[test]
     fn what_a_shutdown_ends_anyway_is_not_moved() {
-        let ends = |name, row| ends_with(1, name, &row);
-        assert!(!ends("node2", row(2, 10)), "a guest from node1");
-        assert!(ends("node2", row(65_536, 10)), "its parent has moved here, it began here");
-        assert!(ends("node1", row(131_072, 10)), "of a job of this home");
+        let mut rows = vec![row(2, 1), ProcessRow { parent: 2, ..row(65_537, 1) }, row(65_536, 1)];
+        drop_doomed("node2", &mut rows);
+        assert!(rows.iter().map(|row| row.pid).eq([2, 65_537]), "a guest and its child; no orphan");
+        drop_doomed("node1", &mut rows);
+        assert_eq!(rows, [], "of a job of this home");
     }
 
     #[test]
@@ -253,18 +300,18 @@ mod tests {
     fn nowhere_to_go_is_said() {
         let stays = |items: Vec<Item>| match &items[0].fate {
             Fate::Stays(why) => why.clone(),
-            Fate::Moves(slot) => format!("moves to {slot}"),
+            other => format!("{other:?}"),
         };
-        assert_eq!(stays(make(vec![(row(2, 10), None)], 0, &[])), "no other node is up");
+        assert_eq!(stays(make(vec![(row(2, 10), None)], &[])), "no other node is up");
         let small = [candidate(1, 1, 5)];
-        assert_eq!(stays(make(vec![(row(2, 10), None)], 0, &small)), "no node has the memory");
+        assert_eq!(stays(make(vec![(row(2, 10), None)], &small)), "no node has the memory");
     }
 
     #[test]
     fn memory_that_was_promised_is_gone() {
         let nodes = [candidate(2, 8, 15), candidate(3, 1, 100)];
         let rows = vec![(row(65_536, 10), None), (row(65_537, 10), None)];
-        let fates: Vec<Fate> = make(rows, 1, &nodes).into_iter().map(|i| i.fate).collect();
+        let fates: Vec<Fate> = make(rows, &nodes).into_iter().map(|i| i.fate).collect();
         assert_eq!(fates[1], Fate::Moves(3));
     }
 
@@ -272,7 +319,6 @@ mod tests {
     fn the_plan_reads_well() {
         let items = make(
             vec![(row(2, 5 << 20), None), (row(3, 0), Some("it has a socket (socket)".into()))],
-            1,
             &[candidate(0, 1, 1 << 30)],
         );
         let left = Left { jobs: 1, ..Left::default() };

@@ -170,7 +170,9 @@ impl Drain<'_> {
     fn rows(&self) -> Result<Vec<ProcessRow>, ApiError> {
         match self.node.ask(self.slot, PeerRequest::Rows, &[], ANSWER_TIME) {
             Ok(PeerReply::Rows { mut rows }) => {
-                rows.retain(|row| !self.goes_down || !plan::ends_with(self.slot, self.name, row));
+                if self.goes_down {
+                    plan::drop_doomed(self.name, &mut rows);
+                }
                 Ok(rows)
             }
             other => Err(unexpected(self.node, self.slot, "can't list its processes", other)),
@@ -207,16 +209,17 @@ impl Drain<'_> {
         let state = self.node.state();
         let fit = |slot: &u32| *slot != self.slot && !state.cordons.has(*slot);
         let infos = state.infos.iter().filter(|(slot, _)| fit(slot));
-        infos.map(|(slot, info)| Candidate { slot: *slot, info: info.clone() }).collect()
+        infos
+            .map(|(slot, info)| Candidate {
+                slot: *slot,
+                name: self.node.config.name(*slot),
+                info: info.clone(),
+            })
+            .collect()
     }
 
     pub(super) fn plan(&self) -> Result<Vec<Item>, ApiError> {
-        let rows = self.rows()?;
-        let rows = rows.into_iter().map(|row| {
-            let obstacle = self.obstacle(&row);
-            (row, obstacle)
-        });
-        Ok(plan::make(rows.collect(), self.slot, &self.candidates()))
+        Ok(plan::make(&self.rows()?, |row| self.obstacle(row), &self.candidates()))
     }
 
     /// Moves what can move; again for what was forked meanwhile.
@@ -241,12 +244,16 @@ impl Drain<'_> {
         for (i, item) in items.iter().enumerate() {
             match &item.fate {
                 Fate::Stays(reason) => self.stay(&item.row, reason.clone()),
+                Fate::With(_) => {}
                 Fate::Moves(_) if Instant::now() > self.end => {
                     self.progress("time is up".into())?;
                     return Ok(false);
                 }
                 Fate::Moves(to) => {
-                    self.moved += self.move_one(item, *to, i + 1, items.len())?;
+                    let below =
+                        items.iter().map(|it| u32::from(it.fate == Fate::With(item.row.id)));
+                    self.moved +=
+                        (1 + below.sum::<u32>()) * self.move_one(item, *to, i + 1, items.len())?;
                     if self.goes_down {
                         self.progress(format!("{} of {goal} processes moved", self.moved))?;
                     }

@@ -47,10 +47,11 @@ struct Wanted {
 }
 
 /// Whether a process is ours to collect: a helper that was given up, or a body that left. Its
-/// number is free when that is done.
-fn is_child(pid: i32) -> bool {
+/// number is free when that is done, and the same for the rest of its process group.
+fn is_ending(pid: i32) -> bool {
     let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
     waitid(Id::Pid(Pid::from_raw(pid)), flags).is_ok()
+        || kill(Pid::from_raw(pid), None) == Err(Errno::ESRCH)
 }
 
 /// Pid 1's state.
@@ -234,7 +235,7 @@ impl Init {
             return Some(spawn::failed(SpawnStep::Request, Errno::ENODEV));
         };
         match sys::fork_with_pid(wanted.pid) {
-            Err(Errno::EEXIST) if is_child(wanted.pid) && Instant::now() < until => {
+            Err(Errno::EEXIST) if is_ending(wanted.pid) && Instant::now() < until => {
                 self.taken.push((number, wanted, until));
                 None
             }

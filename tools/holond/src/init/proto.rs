@@ -21,6 +21,8 @@ pub(crate) struct InitConfig {
     pub(crate) socket: PathBuf,
     /// Which files the job sees here.
     pub(crate) view: View,
+    /// By how much the home's clocks are ahead; none at home.
+    pub(crate) lead: Option<crate::clock::Clocks>,
 }
 
 /// Which files a job sees on a node.

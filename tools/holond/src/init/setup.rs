@@ -32,6 +32,7 @@ pub fn run(config: &str) -> Result<()> {
     // Bound here, outside of the view, so that the daemon finds it under its own name.
     let listener = UnixListener::bind(&config.socket).context("can't listen")?;
     unshare(flags).context("can't make namespaces")?;
+    config.lead.map_or(Ok(()), crate::clock::Clocks::give_to_children)?;
     let (gate_out, gate_in) = std::io::pipe().context("pipe")?;
     match sys::fork_single_threaded().context("can't fork pid 1")? {
         ForkResult::Parent { child } => {

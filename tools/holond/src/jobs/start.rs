@@ -354,6 +354,7 @@ pub(crate) fn ensure_init(node: &Arc<Node>, record: &JobRecord) -> Result<Arc<In
             hostname: home.name.clone(),
             socket: inits::socket_path(instance),
             view,
+            lead: (!is_home).then(|| crate::clock::lead_of(node, record.home)).transpose()?,
         };
         let listener = node.clone();
         let time = node.time(ACTION_TIME);

@@ -54,7 +54,7 @@ fn why_of(told: &uapi::Why, path: &[u8]) -> Option<Why> {
     let path_len = usize::try_from(told.path_bytes).unwrap_or(0);
     let path = path.get(..path_len).unwrap_or_default();
     let path = (!path.is_empty()).then(|| (told.path_reason, path.escape_ascii().to_string()));
-    Some(Why { path, ..Why::from_numbers(told.failure, told.reasons)? })
+    Some(Why { path, ..Why::from_numbers(told.failure, told.reasons)?.about(told.culprit) })
 }
 
 impl Device {

@@ -127,7 +127,7 @@ pub(crate) fn all(node: &Arc<Node>, name: &str) -> Result<Blast, ApiError> {
             .fix("see `clusterctl node list`")
     })?;
     let listed = gather::processes(node);
-    let mut processes = by_place(&listed.items, name, slot);
+    let mut processes = by_place(&listed.items, name);
     let mut missing = listed.missing;
     let up = node.all_up();
     for (peer, reply) in node.ask_each(&up, &PeerRequest::Hurt { slot }, ANSWER_TIME) {
@@ -146,12 +146,12 @@ pub(crate) fn all(node: &Arc<Node>, name: &str) -> Result<Blast, ApiError> {
 }
 
 /// Those that run there, and those whose origin is there.
-fn by_place(rows: &[ProcessRow], name: &str, slot: u32) -> Vec<Hurt> {
+fn by_place(rows: &[ProcessRow], name: &str) -> Vec<Hurt> {
     let why = |row: &ProcessRow| {
         if row.node == name {
             Some("body")
         } else {
-            (row.id.origin_slot() == slot).then_some("surrogate")
+            (row.origin == name).then_some("surrogate")
         }
     };
     let hurt = |row: &ProcessRow| {
@@ -190,6 +190,8 @@ mod tests {
             id: ProcessId { job: 3, pid },
             job: 3,
             pid,
+            parent: 0,
+            origin: format!("node{}", pid / 65_536 + 1),
             user: "root".into(),
             home: "node1".into(),
             node: node.into(),
@@ -199,7 +201,7 @@ mod tests {
             command: "counter".into(),
         };
         let rows = [row(17, "node1"), row(65_537, "node1"), row(18, "node2"), row(65_538, "node2")];
-        let hurt = by_place(&rows, "node2", 1);
+        let hurt = by_place(&rows, "node2");
         let told: Vec<_> = hurt.iter().map(|h| (h.process.expect("one").pid, &h.why[..])).collect();
         assert_eq!(told, [(65_537, "surrogate"), (18, "body"), (65_538, "body")]);
     }

@@ -178,6 +178,8 @@ pub(crate) enum PeerRequest {
         /// The word about it.
         word: Word,
     },
+    /// What do your clocks say?
+    Clocks,
     /// What of Holon's is at yours?
     Left,
     /// Begin to tear down empty namespaces of jobs at yours.
@@ -264,6 +266,8 @@ pub(crate) enum PeerReply {
     Hello(Box<Hello>),
     /// To `Info`.
     Info(Box<NodeInfo>),
+    /// To `Clocks`.
+    Clocks(crate::clock::Clocks),
     /// To `Rows`.
     Rows {
         /// The processes.

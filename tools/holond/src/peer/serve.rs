@@ -38,6 +38,7 @@ macro_rules! part {
     (cluster) => {
         PeerRequest::Hello(_)
             | PeerRequest::Info
+            | PeerRequest::Clocks
             | PeerRequest::Rows
             | PeerRequest::Events { .. }
             | PeerRequest::JobNumber { .. }
@@ -94,6 +95,7 @@ pub(crate) fn handle(
                 }
             }
         }
+        PeerRequest::Clocks => PeerReply::Clocks(crate::clock::Clocks::now()),
         PeerRequest::Info => PeerReply::Info(Box::new(local::info(node))),
         PeerRequest::Rows => answer(local::rows(node), |rows| PeerReply::Rows { rows }),
         request @ part!(memory) => handle_memory(node, request),

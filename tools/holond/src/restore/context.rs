@@ -1,4 +1,4 @@
-//! Directory, limits, session and identity.
+//! Limits and identity.
 
 use super::helper::Place;
 use crate::sys;
@@ -7,15 +7,10 @@ use ckpt::{Body, Manifest};
 use nix::errno::Errno;
 use nix::sys::prctl;
 use nix::sys::stat::{umask, Mode};
-use nix::unistd::{
-    getpid, getresuid, getuid, setgroups, setpgid, setresgid, setresuid, setsid, Gid, Pid, Uid,
-};
+use nix::unistd::{getresuid, getuid, setgroups, setresgid, setresuid, Gid, Uid};
 
 /// Sets what only the helper's own rights can set, before those for files change.
 pub(super) fn begin(manifest: &Manifest, place: Place) -> nix::Result<()> {
-    if place == Place::Fresh {
-        session(manifest)?;
-    }
     let task = &manifest.task;
     if sys::nice()? != task.nice {
         as_allowed(place, sys::set_nice(task.nice))?;
@@ -86,19 +81,6 @@ pub(super) fn make_room_for_fds(min: u32) -> nix::Result<()> {
         sys::set_limit(libc::RLIMIT_NOFILE, wanted, hard.max(wanted))?;
     }
     Ok(())
-}
-
-/// Leads a session again, if it did, or else a group.
-fn session(manifest: &Manifest) -> nix::Result<()> {
-    let own = getpid().as_raw().unsigned_abs();
-    let subject = &manifest.subject;
-    if subject.session_pid.0 == own {
-        setsid().map(drop)
-    } else {
-        // One that led no group gets one too: else it would share that of the job's init here with
-        // all others, and a signal to its group would hit them.
-        setpgid(Pid::from_raw(0), Pid::from_raw(0))
-    }
 }
 
 fn oom_score(wanted: i32, place: Place) -> nix::Result<()> {

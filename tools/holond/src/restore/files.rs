@@ -6,11 +6,11 @@ use crate::sys;
 use ckpt::object::file::{FileKind, Files};
 use ckpt::object::fs::{Fs, Inode};
 use nix::errno::Errno;
-use nix::fcntl::{fcntl, openat2, FcntlArg, OFlag, OpenHow, ResolveFlag, AT_FDCWD};
-use nix::unistd::{fchdir, lseek, Whence};
+use nix::fcntl::{fcntl, open, openat2, FcntlArg, OFlag, OpenHow, ResolveFlag, AT_FDCWD};
+use nix::unistd::{fchdir, lseek, pipe2, Whence};
 use std::ffi::OsStr;
 use std::fs::{File, Metadata};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::time::UNIX_EPOCH;
@@ -21,6 +21,7 @@ use std::time::UNIX_EPOCH;
 pub(super) fn open_all(
     device: &Device,
     image: &Image,
+    member: usize,
     files: &Files,
     spare_min: u32,
 ) -> nix::Result<()> {
@@ -28,7 +29,11 @@ pub(super) fn open_all(
     let mut opened: Vec<OwnedFd> = Vec::new();
     for (group, description) in (0..).zip(&files.descriptions) {
         let file = match description {
-            FileKind::Handle { .. } => device.image_file(image, group)?,
+            FileKind::Handle { .. } | FileKind::Shared(_) => device.image_file(image, group)?,
+            FileKind::PipeEnd { of, flags } if usize::from(of.member) == member => {
+                reopen(opened.get(of.group as usize).ok_or(Errno::EBADF)?, *flags)?
+            }
+            FileKind::PipeEnd { flags, .. } => reopen(&device.image_file(image, group)?, *flags)?,
             other => open_one(device, other)?,
         };
         let high = fcntl(&file, FcntlArg::F_DUPFD_CLOEXEC(spare))?;
@@ -55,11 +60,27 @@ fn open_one(device: &Device, kind: &FileKind) -> nix::Result<OwnedFd> {
             Ok(file)
         }
         FileKind::Dev { path, flags } => open_path(path, *flags),
-        FileKind::Handle { .. } => Err(Errno::EINVAL),
+        FileKind::Pipe { flags, size } => {
+            let (end, _) = pipe2(OFlag::O_CLOEXEC)?;
+            fcntl(&end, FcntlArg::F_SETPIPE_SZ(size.cast_signed()))?;
+            reopen(&end, *flags)
+        }
+        FileKind::Handle { .. } | FileKind::Shared(_) | FileKind::PipeEnd { .. } => {
+            Err(Errno::EINVAL)
+        }
         FileKind::Remote { holder, file, flags, .. } => {
             device.file_open(u32::from(holder.get()), file.0, *flags)
         }
     }
+}
+
+/// Another open file of a pipe.
+fn reopen(end: &OwnedFd, flags: u32) -> nix::Result<OwnedFd> {
+    let (path, flags) = (
+        format!("/proc/self/fd/{}", end.as_raw_fd()),
+        OFlag::from_bits_retain(flags.cast_signed()),
+    );
+    open(path.as_str(), again(flags), nix::sys::stat::Mode::empty())
 }
 
 /// Changes to the process's working directory, if its path still leads there.

@@ -1,6 +1,6 @@
 //! From image to exec.
 
-use super::{context, files, rights};
+use super::{context, descendants, files, rights};
 use crate::kernel::process::Image;
 use crate::kernel::Device;
 use crate::sys;
@@ -9,7 +9,6 @@ use holon_uapi::proc as uapi;
 use nix::errno::Errno;
 use nix::fcntl::{fcntl, AtFlags, FcntlArg, FdFlag};
 use nix::sys::memfd::{memfd_create, MFdFlags};
-use nix::sys::signal::{sigprocmask, SigSet, SigmaskHow};
 use sched_migrate::{Failure, Step};
 use std::convert::Infallible;
 use std::ffi::{CStr, CString};
@@ -27,9 +26,9 @@ pub(crate) fn failed_at(step: Step) -> impl Fn(Errno) -> Failure {
 /// Whether the process is made anew or takes its place at the origin again.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Place {
-    /// A fresh child of the job's init, with root's identity.
+    /// A fresh child of the job's init, or what that forks, with root's identity.
     Fresh,
-    /// The process's own surrogate, with its identity.
+    /// The process's own surrogate, or what that forks, with its identity.
     Home,
 }
 
@@ -46,7 +45,8 @@ pub fn run_at_home(image: u64, device_fd: i32) -> ! {
 }
 
 fn restore(mut device: Device, image: u64, place: Place) -> ! {
-    let _ = sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::all()), None);
+    // Those that libc keeps for itself too: its timers send one.
+    let _ = sys::block_signals(u64::MAX);
     let mut own = std::panic::AssertUnwindSafe(&mut device);
     let result = std::panic::catch_unwind(move || become_process(&mut own, image, place));
     let failure = match result {
@@ -63,17 +63,24 @@ fn become_process(device: &mut Device, image: u64, place: Place) -> Result<Infal
     let bad_manifest = failed_at(Step::Manifest);
     let image = device.image_attach(image).map_err(&bad_manifest)?;
     let bytes = device.image_read(&image).map_err(&bad_manifest)?;
-    let manifest = Manifest::decode(&bytes).map_err(|_| bad_manifest(Errno::EBADMSG))?;
+    let members = ckpt::tree::decode(&bytes).map_err(|_| bad_manifest(Errno::EBADMSG))?;
     drop(bytes);
-    let own_fd_min = own_fd_min(&manifest);
+    let own =
+        descendants::fork_all(device, image.id, &members, place).map_err(failed_at(Step::Fork))?;
+    let manifest = &members[own];
+    let own_fd_min = own_fd_min(manifest);
     raise(device, own_fd_min).map_err(failed_at(Step::Files))?;
-    context::begin(&manifest, place).map_err(failed_at(Step::Creds))?;
+    context::begin(manifest, place).map_err(failed_at(Step::Creds))?;
+    for zombie in manifest.memory().iter().flat_map(|memory| &memory.belongings.zombies) {
+        descendants::make_zombie(device, image.id, zombie).map_err(failed_at(Step::Fork))?;
+    }
     rights::take_on(&manifest.creds, place).map_err(failed_at(Step::Creds))?;
-    files::open_all(device, &image, &manifest.files, own_fd_min).map_err(failed_at(Step::Files))?;
+    files::open_all(device, &image, own, &manifest.files, own_fd_min)
+        .map_err(failed_at(Step::Files))?;
     files::enter(&manifest.fs).map_err(failed_at(Step::Cwd))?;
-    context::end(&manifest, place).map_err(failed_at(Step::Creds))?;
+    context::end(manifest, place).map_err(failed_at(Step::Creds))?;
     match &manifest.body {
-        Body::Live(_) => exec_image(&image, &manifest).map_err(failed_at(Step::Exec)),
+        Body::Live(_) => exec_image(&image, manifest).map_err(failed_at(Step::Exec)),
         Body::Exec(exec) => {
             match device.exec_go(image.id) {
                 Ok(()) => {}

@@ -1,0 +1,174 @@
+//! What only a system call of the process itself can make, as lists of calls for the restorer. A
+//! peer sends records, never calls.
+
+mod program;
+
+pub use program::{Placed, Program, Start, END, LOAD_VECTORS};
+
+use self::program::{wide, Word, Word::Is};
+use crate::error::EncodeError;
+use crate::freeze::Clocks;
+use crate::id::Pid;
+use crate::limits::AFFINITY_LEN_MAX;
+use crate::manifest::Memory;
+use crate::object::regions::Regions;
+use crate::object::regs::Regs;
+use crate::object::thread::Thread;
+use crate::object::timer::{Setting, Timer, Timers};
+use crate::object::vma::{Vma, VmaFlags};
+
+type Result<T = ()> = core::result::Result<T, EncodeError>;
+
+const MADVISE: u64 = 28;
+const SETITIMER: u64 = 38;
+const SETPGID: u64 = 109;
+const MLOCKALL: u64 = 151;
+const PRCTL: u64 = 157;
+const ARCH_PRCTL: u64 = 158;
+const SCHED_SETAFFINITY: u64 = 203;
+const TIMER_CREATE: u64 = 222;
+const TIMER_SETTIME: u64 = 223;
+const MEMBARRIER: u64 = 324;
+const MLOCK2: u64 = 325;
+const CLONE3: u64 = 435;
+
+const SECOND_NS: u64 = 1_000_000_000;
+
+/// `MADV_*` for each flag.
+const ADVICE: [(VmaFlags, u64); 7] = [
+    (VmaFlags::RANDOM, 1),
+    (VmaFlags::SEQUENTIAL, 2),
+    (VmaFlags::DONTFORK, 10),
+    (VmaFlags::HUGEPAGE, 14),
+    (VmaFlags::NOHUGEPAGE, 15),
+    (VmaFlags::DONTDUMP, 16),
+    (VmaFlags::WIPEONFORK, 18),
+];
+
+impl Program {
+    /// What is done while the process still runs at its source.
+    pub fn prepare(&mut self, memory: &Memory) -> Result {
+        const ARCH_MAP_VDSO_64: u64 = 0x2003;
+        /// `MEMBARRIER_CMD_REGISTER_*`: each takes a grace period once there are threads.
+        const REGISTRATIONS: [u32; 4] = [1 << 2, 1 << 4, 1 << 6, 1 << 8];
+        if memory.mm.vdso_start != 0 {
+            self.call(ARCH_PRCTL, &[Is(ARCH_MAP_VDSO_64), Is(memory.mm.vdso_start)])?;
+        }
+        for command in REGISTRATIONS.into_iter().filter(|bit| memory.belongings.barriers & bit != 0)
+        {
+            self.call(MEMBARRIER, &[Is(command.into())])?;
+        }
+        // A surrogate is still bound as it was when the process left.
+        self.bind(&[u8::MAX; AFFINITY_LEN_MAX])?;
+        memory.belongings.threads.iter().try_for_each(|id| self.make_thread(*id))
+    }
+
+    /// The new thread's list ends at once, with 0.
+    pub fn make_thread(&mut self, id: Pid) -> Result {
+        /// `CLONE_VM`, `FS`, `FILES`, `SIGHAND`, `THREAD` and `SYSVSEM`.
+        const FLAGS: u64 = 0x5_0f00;
+        let mut args = [Is(0); 10];
+        (args[0], args[8], args[9]) = (Is(FLAGS), self.words(&[Is(id.0.into())])?, Is(1));
+        let at = self.words(&args)?;
+        self.call(CLONE3, &[at, Is(wide(args.len()) * 8)])
+    }
+
+    /// What a thread sets for itself. This processor's vector state has `xstate_len` bytes.
+    pub fn load_thread(&mut self, thread: &Thread, xstate_len: usize) -> Result {
+        const ARCH_SET_GS: u64 = 0x1001;
+        const ARCH_SET_FS: u64 = 0x1002;
+        let bases = [thread.regs.0[Regs::GS_BASE], thread.regs.0[Regs::FS_BASE]];
+        for (which, base) in [ARCH_SET_GS, ARCH_SET_FS].into_iter().zip(bases) {
+            self.call(ARCH_PRCTL, &[Is(which), Is(base)])?;
+        }
+        if !thread.affinity.is_empty() {
+            self.bind(&thread.affinity)?;
+        }
+        let vectors = self.block(&thread.xstate.0, xstate_len)?;
+        self.call(LOAD_VECTORS, &[vectors])
+    }
+
+    fn bind(&mut self, processors: &[u8]) -> Result {
+        let at = self.block(processors, processors.len())?;
+        self.call(SCHED_SETAFFINITY, &[Is(0), Is(wide(processors.len())), at])
+    }
+
+    /// Joins a process group.
+    pub fn join(&mut self, group: Pid) -> Result {
+        self.call(SETPGID, &[Is(0), Is(group.0.into())])
+    }
+
+    /// Gives a mapping the advice that it had.
+    pub fn advise(&mut self, vma: &Vma) -> Result {
+        let mut given = ADVICE.into_iter().filter(|(flag, _)| vma.flags.contains(*flag));
+        given.try_for_each(|(_, advice)| {
+            self.call(MADVISE, &[Is(vma.start), Is(vma.end - vma.start), Is(advice)])
+        })
+    }
+
+    /// Guards and locks. Pages are locked as they come: none can be fetched yet.
+    pub fn regions(&mut self, regions: &Regions) -> Result {
+        const MADV_GUARD_INSTALL: u64 = 102;
+        const MLOCK_ONFAULT: u64 = 1;
+        let kinds = [
+            (&regions.guards, MADVISE, MADV_GUARD_INSTALL),
+            (&regions.locked, MLOCK2, MLOCK_ONFAULT),
+        ];
+        for (spans, call, how) in kinds {
+            for span in spans {
+                self.call(call, &[Is(span.start), Is(span.end - span.start), Is(how)])?;
+            }
+        }
+        match regions.lock_future {
+            0 => Ok(()),
+            flags => self.call(MLOCKALL, &[Is(flags.into())]),
+        }
+    }
+
+    /// Makes and arms timers.
+    pub fn timers(&mut self, timers: &Timers, now: &Clocks) -> Result {
+        const PR_TIMER_CREATE_RESTORE_IDS: u64 = 77;
+        const ITIMER_REAL: u64 = 0;
+        for (which, mut setting) in (0..).zip(timers.interval).filter(|(_, it)| it.value_ns != 0) {
+            if which == ITIMER_REAL {
+                setting.value_ns = setting.value_ns.saturating_sub(now.monotonic_ns).max(1);
+            }
+            let at = self.setting(setting, 1000)?;
+            self.call(SETITIMER, &[Is(which), at])?;
+        }
+        if timers.posix.is_empty() {
+            return Ok(());
+        }
+        self.call(PRCTL, &[Is(PR_TIMER_CREATE_RESTORE_IDS), Is(1)])?;
+        timers.posix.iter().try_for_each(|timer| self.timer(timer, now))?;
+        self.call(PRCTL, &[Is(PR_TIMER_CREATE_RESTORE_IDS), Is(0)])
+    }
+
+    fn timer(&mut self, timer: &Timer, now: &Clocks) -> Result {
+        const TIMER_ABSTIME: u64 = 1;
+        let mut event = [Is(0); 8];
+        let how = u64::from(timer.signo) | u64::from(timer.notify) << 32;
+        (event[0], event[1], event[2]) = (Is(timer.value), Is(how), Is(timer.thread.into()));
+        let (clock, id) = (u32::from_le_bytes(timer.clock.to_le_bytes()), Is(timer.id.into()));
+        let args = [Is(clock.into()), self.words(&event)?, self.words(&[id])?];
+        self.call(TIMER_CREATE, &args)?;
+        let (flags, value_ns) = match timer.setting.value_ns {
+            0 => return Ok(()),
+            at if !timer.is_relative => (TIMER_ABSTIME, at),
+            at if at > now.monotonic_ns => (0, at - now.monotonic_ns),
+            // Only a reading of its own clock can tell by how much it is overdue.
+            at => (TIMER_ABSTIME, now.realtime_ns.saturating_sub(now.monotonic_ns - at).max(1)),
+        };
+        let setting = self.setting(Setting { value_ns, ..timer.setting }, 1)?;
+        self.call(TIMER_SETTIME, &[id, Is(flags), setting])
+    }
+
+    /// An `itimerspec` or `itimerval`, never earlier than it was.
+    fn setting(&mut self, setting: Setting, unit_ns: u64) -> Result<Word> {
+        let per_second = SECOND_NS / unit_ns;
+        let units = [setting.interval_ns, setting.value_ns].map(|ns| ns.div_ceil(unit_ns));
+        self.words(
+            units.map(|units| [Is(units / per_second), Is(units % per_second)]).as_flattened(),
+        )
+    }
+}

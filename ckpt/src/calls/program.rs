@@ -1,0 +1,122 @@
+//! Lists of calls with their data, as the restorer reads them: each entry is a number and four
+//! arguments, and the first that fails ends its list.
+
+use alloc::vec::Vec;
+
+use crate::error::{EncodeError, Field};
+use crate::image::Writer;
+
+/// Not a call: the list ends, and the module hears the first argument.
+pub const END: u64 = u64::MAX;
+/// Not a call: the vector state is loaded from the first argument.
+pub const LOAD_VECTORS: u64 = u64::MAX - 1;
+/// What `XRSTOR` asks of an address.
+const ALIGN: usize = 64;
+
+/// An argument.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Word {
+    Is(u64),
+    /// The address of what is so far into the data.
+    At(u64),
+}
+
+/// Lists that do not know their address yet.
+#[derive(Debug, Default)]
+pub struct Program {
+    data: Writer,
+    /// Where the data has addresses, and of what.
+    pointers: Vec<(usize, u64)>,
+    entries: Vec<Word>,
+}
+
+/// Where a list begins.
+#[derive(Debug, Clone, Copy)]
+pub struct Start(u64);
+
+/// Where a program's lists are.
+#[derive(Debug, Clone, Copy)]
+pub struct Placed(u64);
+
+impl Placed {
+    /// The address of a list.
+    pub fn address(self, start: Start) -> u64 {
+        self.0 + start.0
+    }
+}
+
+pub(super) fn wide(len: usize) -> u64 {
+    u64::try_from(len).unwrap_or(u64::MAX)
+}
+
+impl Program {
+    /// Where the next entry goes.
+    pub fn here(&self) -> Start {
+        Start(wide(self.entries.len()) * 8)
+    }
+
+    /// Bytes that it takes.
+    pub fn size(&self) -> u64 {
+        wide(self.data.len()) + self.here().0
+    }
+
+    /// Ends a list.
+    pub fn end(&mut self, said: u64) -> Result<(), EncodeError> {
+        self.call(END, &[Word::Is(said)])
+    }
+
+    /// Its bytes, for an address that a page begins at.
+    pub fn place(mut self, base: u64) -> Result<(Vec<u8>, Placed), EncodeError> {
+        let placed = Placed(base + wide(self.data.len()));
+        for (at, to) in self.pointers {
+            self.data.patch(at, &(base + to).to_le_bytes())?;
+        }
+        for word in self.entries {
+            self.data.u64(match word {
+                Word::Is(value) => value,
+                Word::At(offset) => base + offset,
+            })?;
+        }
+        Ok((self.data.into_bytes(), placed))
+    }
+
+    pub(super) fn call(&mut self, number: u64, args: &[Word]) -> Result<(), EncodeError> {
+        self.entries.try_reserve(5)?;
+        self.entries.push(Word::Is(number));
+        self.entries.extend(args.iter().copied().chain([Word::Is(0); 4]).take(4));
+        Ok(())
+    }
+
+    /// Adds a structure.
+    pub(super) fn words(&mut self, words: &[Word]) -> Result<Word, EncodeError> {
+        let start = Word::At(wide(self.data.len()));
+        for word in words {
+            let (Word::Is(value) | Word::At(value)) = *word;
+            if let Word::At(to) = *word {
+                self.pointers.try_reserve(1)?;
+                self.pointers.push((self.data.len(), to));
+            }
+            self.data.u64(value)?;
+        }
+        Ok(start)
+    }
+
+    /// Adds bytes, and zeros up to `len`.
+    pub(super) fn block(&mut self, bytes: &[u8], len: usize) -> Result<Word, EncodeError> {
+        if bytes.len() > len {
+            return Err(EncodeError::Bound(Field::Xstate));
+        }
+        let start = self.data.len().next_multiple_of(ALIGN);
+        self.fill_to(start)?;
+        self.data.raw(bytes)?;
+        self.fill_to(start + len.next_multiple_of(ALIGN))?;
+        Ok(Word::At(wide(start)))
+    }
+
+    fn fill_to(&mut self, end: usize) -> Result<(), EncodeError> {
+        while self.data.len() < end {
+            self.data.raw([0; ALIGN].get(..end - self.data.len()).unwrap_or(&[0; ALIGN]))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,91 @@
+//! What a target makes ahead beside the address space.
+
+use alloc::vec::Vec;
+
+use super::creds::flag;
+use crate::bytes::Bytes;
+use crate::error::{DecodeError, EncodeError, Field};
+use crate::id::Pid;
+use crate::image::{Kind, Reader, Record, Writer};
+use crate::limits::{MEMBERS_MAX, SHARED_LEN_MAX, THREADS_MAX, VMAS_MAX};
+
+/// A child that has ended and was not waited for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Zombie {
+    /// Its number.
+    pub pid: Pid,
+    /// Its name, filled up with zeros.
+    pub name: [u8; 16],
+    /// Whether a process group has its number.
+    pub leads_group: bool,
+    /// As `wait` has it.
+    pub status: u16,
+    /// Its time in user mode, with that of its children.
+    pub user_ns: u64,
+    /// The same in the kernel.
+    pub system_ns: u64,
+}
+
+/// What a target makes ahead beside the address space.
+#[derive(Debug, PartialEq, Eq, Default)]
+pub struct Belongings {
+    /// Threads but the first, ascending. The final part tells which there are in the end.
+    pub threads: Vec<Pid>,
+    /// `MEMBARRIER_CMD_REGISTER_*`.
+    pub barriers: u32,
+    /// Its children that have ended.
+    pub zombies: Vec<Zombie>,
+    /// In the head's manifest: the shared memory of the whole tree, as it was at some time.
+    pub segments: Vec<Bytes>,
+}
+
+impl Record for Belongings {
+    const KIND: Kind = Kind::Belongings;
+    const VERSION: u16 = 1;
+
+    fn check(&self) -> Result<(), Field> {
+        if !self.threads.is_sorted_by(|one, next| one < next) {
+            return Err(Field::Thread);
+        }
+        match self.segments.iter().map(|segment| segment.len()).sum::<usize>() <= SHARED_LEN_MAX {
+            true => Ok(()),
+            false => Err(Field::Content),
+        }
+    }
+
+    fn encode(&self, out: &mut Writer) -> Result<(), EncodeError> {
+        out.list(&self.threads, THREADS_MAX, Field::Thread, |id, out| out.u32(id.0))?;
+        out.u32(self.barriers)?;
+        out.list(&self.zombies, MEMBERS_MAX, Field::Tree, |zombie, out| {
+            out.u32(zombie.pid.0)?;
+            out.raw(&zombie.name)?;
+            out.u8(u8::from(zombie.leads_group))?;
+            out.u16(zombie.status)?;
+            out.u64(zombie.user_ns)?;
+            out.u64(zombie.system_ns)
+        })?;
+        out.list(&self.segments, VMAS_MAX, Field::Content, |bytes, out| {
+            out.string(bytes, SHARED_LEN_MAX, Field::Content)
+        })
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self {
+            threads: reader.list(THREADS_MAX, 4, Field::Thread, |reader| reader.u32().map(Pid))?,
+            barriers: reader.u32()?,
+            zombies: reader.list(MEMBERS_MAX, 39, Field::Tree, |reader| {
+                Ok(Zombie {
+                    pid: Pid(reader.u32()?),
+                    name: reader.array()?,
+                    leads_group: flag(reader)?,
+                    status: reader.u16()?,
+                    user_ns: reader.u64()?,
+                    system_ns: reader.u64()?,
+                })
+            })?,
+            segments: reader.list(VMAS_MAX, 4, Field::Content, |reader| {
+                reader.string(SHARED_LEN_MAX, Field::Content)
+            })?,
+        })
+    }
+}

@@ -1,0 +1,102 @@
+//! A process tree: a process, the *head*, with its descendants. Its image has a manifest for each
+//! member, parents before their children, and later a final part for each in the same order.
+
+use alloc::vec::Vec;
+
+use crate::error::{DecodeError, Field};
+use crate::id::Pid;
+use crate::image::header;
+use crate::limits::{MEMBERS_MAX, THREADS_MAX};
+use crate::manifest::Manifest;
+use crate::object::file::{Earlier, FileKind};
+use crate::object::subject::Subject;
+
+/// The bytes of each member's part.
+pub fn parts(mut image: &[u8]) -> Result<Vec<&[u8]>, DecodeError> {
+    let mut parts = Vec::new();
+    while parts.is_empty() || !image.is_empty() {
+        if parts.len() == MEMBERS_MAX {
+            return Err(DecodeError::Bound(Field::Tree));
+        }
+        let (part, rest) =
+            image.split_at_checked(header::length(image)?).ok_or(DecodeError::Truncated)?;
+        parts.try_reserve(1)?;
+        parts.push(part);
+        image = rest;
+    }
+    Ok(parts)
+}
+
+/// Reads the manifests, and checks that they are of one tree in which nobody waits for a later one.
+pub fn decode(image: &[u8]) -> Result<Vec<Manifest>, DecodeError> {
+    let (mut members, mut threads) = (Vec::new(), 0);
+    for part in parts(image)? {
+        members.try_reserve(1)?;
+        let member = Manifest::decode(part)?;
+        threads += 1 + member.memory().map_or(0, |memory| memory.belongings.threads.len());
+        if threads > THREADS_MAX || !descends(&member, &members) || !looks_back(&member, &members) {
+            return Err(DecodeError::Bound(Field::Tree));
+        }
+        members.push(member);
+    }
+    Ok(members)
+}
+
+fn descends(member: &Manifest, before: &[Manifest]) -> bool {
+    let Subject { process, parent_pid, .. } = member.subject;
+    let Some(head) = before.first() else { return parent_pid == Pid(0) };
+    let has = |pid| before.iter().any(|earlier| earlier.subject.process.pid == pid);
+    let both_run = head.memory().is_some() && member.memory().is_some();
+    both_run && process.job == head.subject.process.job && has(parent_pid) && !has(process.pid)
+}
+
+fn looks_back(member: &Manifest, before: &[Manifest]) -> bool {
+    let place = |of: &Earlier| (usize::from(of.member), of.group);
+    (0..).zip(&member.files.descriptions).all(|(group, kind)| match kind {
+        FileKind::Shared(of) => place(of) < (before.len(), 0),
+        FileKind::PipeEnd { of, .. } => place(of) < (before.len(), group),
+        _ => true,
+    })
+}
+
+/// Where a process stands among the others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Standing {
+    /// Its number.
+    pub pid: Pid,
+    /// Its parent's.
+    pub parent: Pid,
+    /// Its process group.
+    pub group: Pid,
+    /// Its session.
+    pub session: Pid,
+}
+
+impl Standing {
+    /// Whether it gets its group without joining one, which a zombie can't.
+    pub fn is_born_in_group(&self, all: &[Self]) -> bool {
+        let line =
+            core::iter::successors(Some(self), |it| all.iter().find(|up| up.pid == it.parent));
+        let mut within = line.take(all.len()).take_while(|it| it.group == self.group);
+        within.any(|it| it.pid == it.group || Some(it) == all.first())
+    }
+
+    /// Whether a descendant gets there again. `all` begins with the head.
+    ///
+    /// Each begins its own session or group before it forks, and joins another's when all are
+    /// there. The head's group may have another number at the target, so it can only be inherited.
+    pub fn can_be_rebuilt(&self, all: &[Self]) -> bool {
+        let find = |pid| all.iter().find(|other| other.pid == pid);
+        let (Some(head), Some(parent)) = (all.first(), find(self.parent)) else { return false };
+        let has_group = match self.group == head.group {
+            true => parent.group == head.group && self.group != self.pid,
+            false => find(self.group).is_some_and(|leader| leader.group == self.group),
+        };
+        has_group && [self.pid, parent.session].contains(&self.session)
+    }
+}
+
+/// The process group that a member joins when all are there.
+pub fn group_to_join(member: &Subject, head: &Subject) -> Option<Pid> {
+    Some(member.group_pid).filter(|group| ![head.group_pid, member.process.pid].contains(group))
+}

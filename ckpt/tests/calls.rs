@@ -1,0 +1,73 @@
+//! Lists of calls, read as the restorer reads them.
+
+mod common;
+
+use ckpt::calls::{Program, END, LOAD_VECTORS};
+use ckpt::freeze::Clocks;
+use ckpt::id::Pid;
+use ckpt::object::timer::{Setting, Timer, Timers};
+use ckpt::EncodeError;
+use holon_simkit::Rng;
+
+const BASE: u64 = 0x7000_0000;
+const ENTRY_LEN: u64 = 40;
+const S: u64 = 1_000_000_000;
+
+struct Mapped(Vec<u8>, u64);
+
+impl Mapped {
+    fn of(write: impl FnOnce(&mut Program) -> Result<(), EncodeError>) -> Self {
+        let mut program = Program::default();
+        let start = program.here();
+        write(&mut program).and_then(|()| program.end(1)).expect("written");
+        let size = program.size();
+        let (bytes, placed) = program.place(BASE).expect("placed");
+        assert_eq!(u64::try_from(bytes.len()), Ok(size));
+        Self(bytes, placed.address(start))
+    }
+
+    fn bytes(&self, at: u64) -> &[u8] {
+        &self.0[usize::try_from(at - BASE).expect("near")..]
+    }
+
+    fn words<const N: usize>(&self, at: u64) -> [u64; N] {
+        std::array::from_fn(|n| {
+            u64::from_le_bytes(*self.bytes(at)[n * 8..].first_chunk().expect("mapped"))
+        })
+    }
+
+    fn calls(&self, number: u64) -> Vec<[u64; 5]> {
+        let entries = (0..).map(|n| self.words(self.1 + n * ENTRY_LEN));
+        entries.take_while(|it| it[0] != END).filter(|it| it[0] == number).collect()
+    }
+}
+
+#[test]
+fn a_thread_gets_its_number_and_its_vector_state() {
+    let thread = common::thread(&mut Rng::new(3), 77);
+    let list =
+        Mapped::of(|it| it.make_thread(Pid(77)).and_then(|()| it.load_thread(&thread, 3000)));
+    let [.., set_tid, count] = list.words::<10>(list.calls(435)[0][1]);
+    assert_eq!((list.words(set_tid), count), ([77], 1));
+    let at = list.calls(LOAD_VECTORS)[0][1];
+    let rest = list.bytes(at)[..3000].strip_prefix(&thread.xstate.0[..]).expect("its own");
+    assert!(at % 64 == 0 && rest.iter().all(|byte| *byte == 0));
+    assert!(Program::default().load_thread(&thread, 512).is_err(), "more than this processor has");
+}
+
+#[test]
+fn timers_expire_when_they_would_have() {
+    let at = |value_ns| Setting { value_ns, interval_ns: S + 5 };
+    let cases = [(false, 90 * S), (true, 103 * S), (true, 98 * S), (false, 0)];
+    let posix =
+        cases.map(|(is_relative, ns)| Timer { is_relative, setting: at(ns), ..Timer::default() });
+    let timers = Timers { interval: [at(99 * S), at(0), at(7 * S)], posix: posix.into() };
+    let now = Clocks { monotonic_ns: 100 * S, boottime_ns: 0, realtime_ns: 5000 * S };
+    let list = Mapped::of(|it| it.timers(&timers, &now));
+    let set = |number, how: usize| -> Vec<_> {
+        list.calls(number).iter().map(|it| (it[how], list.words(it[how + 1]))).collect()
+    };
+    assert_eq!(set(38, 1), [(0, [1, 1, 0, 1]), (2, [1, 1, 7, 0])], "overdue is not disarmed");
+    assert_eq!(set(223, 2), [(1, [1, 5, 90, 0]), (0, [1, 5, 3, 0]), (1, [1, 5, 4998, 0])]);
+    assert_eq!(list.calls(222).len(), cases.len());
+}

@@ -1,0 +1,84 @@
+//! Images of process trees.
+
+mod common;
+
+use ckpt::id::{GlobalPid, Pid};
+use ckpt::object::file::{Earlier, Fd, FileKind, Files};
+use ckpt::object::vma::{Vma, VmaFlags, VmaKind};
+use ckpt::tree::{self, Standing};
+use ckpt::{diff, Body, Carry, Manifest};
+use holon_simkit::Rng;
+
+const PIPE: FileKind = FileKind::Pipe { flags: 0, size: 4096 };
+
+fn member(pid: u32, parent: u32, file: FileKind) -> Manifest {
+    let mut it = common::live(&mut Rng::new(1));
+    (it.subject.process, it.subject.parent_pid) = (GlobalPid::new(1, pid), Pid(parent));
+    it.files =
+        Files { descriptions: vec![file], fds: vec![Fd { fd: 0, group: 0, cloexec: false }] };
+    it
+}
+
+fn image(members: &[Manifest]) -> Vec<u8> {
+    members.iter().flat_map(|it| it.encode().expect("encodes")).collect()
+}
+
+#[test]
+fn members_refer_to_earlier_ones_alone() {
+    let of = |member| Earlier { member, group: 0 };
+    let good = vec![member(9, 0, PIPE), member(5, 9, FileKind::Shared(of(0))), member(7, 5, PIPE)];
+    assert_eq!(tree::decode(&image(&good)), Ok(good));
+    for bad in [
+        member(5, 7, PIPE),
+        member(9, 9, PIPE),
+        member(5, 9, FileKind::Shared(of(1))),
+        member(5, 9, FileKind::PipeEnd { of: of(1), flags: 0 }),
+    ] {
+        assert!(tree::decode(&image(&[member(9, 0, PIPE), bad])).is_err());
+    }
+    assert!(tree::decode(&[]).is_err() && tree::parts(&[0; 64]).is_err());
+}
+
+#[test]
+fn groups_and_sessions_that_can_be_made_again() {
+    let cases = [
+        ([9, 3, 3, 2], false),
+        ([10, 9, 3, 2], true),
+        ([11, 9, 12, 2], true),
+        ([12, 9, 12, 2], true),
+        ([13, 9, 13, 13], true),
+        ([14, 13, 13, 13], true),
+        // Its group's leader is gone; it was born before its parent's session, or group.
+        ([15, 9, 8, 2], false),
+        ([16, 13, 16, 2], false),
+        ([17, 12, 3, 2], false),
+    ];
+    let all = cases.map(|(ids, _)| ids.map(Pid)).map(|[pid, parent, group, session]| Standing {
+        pid,
+        parent,
+        group,
+        session,
+    });
+    assert_eq!(all.map(|it| it.can_be_rebuilt(&all)), cases.map(|(_, can)| can));
+    let joining = all.iter().filter(|it| !it.is_born_in_group(&all));
+    assert!(joining.map(|it| it.pid.0).eq([11, 15, 17]));
+}
+
+#[test]
+fn of_shared_memory_only_written_pages_travel_in_the_stop() {
+    let with = |bytes: &[u8]| {
+        let mut it = member(9, 0, PIPE);
+        let Body::Live(memory) = &mut it.body else { unreachable!("it runs") };
+        let kind = VmaKind::Segment { segment: 0, page_offset: 1 };
+        memory.vmas.0.push(Vma { start: 1 << 50, end: 1 << 51, flags: VmaFlags::WRITE, kind });
+        memory.belongings.segments = vec![bytes.to_vec().into()];
+        Manifest::decode(&image(&[it])).expect("decodes")
+    };
+    let (mut bytes, carry) = (vec![0; 9000], Carry { changes_max: 0 });
+    let before = with(&bytes);
+    (bytes[1], bytes[8999]) = (1, 2);
+    let pages = diff(&before, &with(&bytes), carry).expect("fits").segments;
+    let pages: Vec<_> = pages.iter().map(|it| (it.offset, &it.bytes[..])).collect();
+    assert_eq!(pages, [(0, &bytes[..4096]), (8192, &bytes[8192..])]);
+    assert!(diff(&before, &with(&bytes[1..]), carry).is_err());
+}

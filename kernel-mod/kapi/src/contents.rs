@@ -1,0 +1,70 @@
+//! What is in pipes and in shared memory.
+
+use rust_alloc::vec::Vec;
+
+use crate::{
+    alloc::zeroed_vec,
+    errno::{Errno, Result},
+    fileref::FileRef,
+    own::Own,
+    raw,
+};
+
+impl FileRef {
+    /// What it is an end of, if that is an ordinary pipe without a name.
+    pub fn pipe(&self) -> Option<raw::kpi_pipe> {
+        let mut pipe = raw::kpi_pipe::default();
+        // SAFETY: a live file; a writable structure.
+        unsafe { raw::kpi_pipe_info(self.as_raw(), &raw mut pipe) }.then_some(pipe)
+    }
+
+    /// What is in its pipe, and stays there. `EBUSY` if that is in use.
+    pub fn peek_pipe(&self) -> Result<Vec<u8>> {
+        // SAFETY: a live file; so many bytes.
+        let peek =
+            |to: &mut [u8]| unsafe { raw::kpi_pipe_peek(self.as_raw(), to.as_mut_ptr(), to.len()) };
+        let mut bytes = zeroed_vec(Errno::check_len(peek(&mut []))?)?;
+        match Errno::check_len(peek(&mut bytes))? == bytes.len() {
+            true => Ok(bytes),
+            false => Err(Errno::EBUSY),
+        }
+    }
+
+    /// Puts bytes into its pipe, whichever end it is.
+    pub fn fill_pipe(&self, bytes: &[u8]) -> Result {
+        // SAFETY: a live file; so many bytes.
+        Errno::check(unsafe { raw::kpi_pipe_fill(self.as_raw(), bytes.as_ptr(), bytes.len()) })
+            .map(drop)
+    }
+
+    /// Whether it is shared memory that no name and no other open file leads to.
+    pub fn is_segment(&self) -> bool {
+        // SAFETY: a live file.
+        unsafe { raw::kpi_is_segment(self.as_raw()) }
+    }
+
+    /// The first bytes of such memory.
+    pub fn read_segment(&self, len: usize) -> Result<Vec<u8>> {
+        let mut bytes = zeroed_vec(len)?;
+        // SAFETY: a live file; so many bytes.
+        Errno::check(unsafe { raw::kpi_segment_read(self.as_raw(), bytes.as_mut_ptr(), len) })?;
+        Ok(bytes)
+    }
+
+    /// Writes into such memory, never beyond its end.
+    pub fn write_segment(&self, offset: u32, bytes: &[u8]) -> Result {
+        // SAFETY: a live file; so many bytes.
+        Errno::check(unsafe {
+            raw::kpi_segment_write(self.as_raw(), offset.into(), bytes.as_ptr(), bytes.len())
+        })
+        .map(drop)
+    }
+}
+
+impl Own {
+    /// Makes anonymous shared memory.
+    pub fn make_segment(&self, len: usize) -> Result<FileRef> {
+        // SAFETY: own context; the result is a reference.
+        unsafe { FileRef::from_raw(raw::kpi_segment_make(len as u64)) }.ok_or(Errno::ENOMEM)
+    }
+}

@@ -1,0 +1,112 @@
+// SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
+/* What is in pipes and in shared memory. */
+#include <linux/file.h>
+#include <linux/highmem.h>
+#include <linux/magic.h>
+#include <linux/mman.h>
+#include <linux/pipe_fs_i.h>
+
+#include "kpi.h"
+
+static struct pipe_inode_info *nameless_pipe(struct kpi_file *given)
+{
+	const struct file *file = (struct file *)given;
+	bool is_one = file_inode(file)->i_sb->s_magic == PIPEFS_MAGIC;
+
+	return is_one && !(file->f_flags & (O_PATH | O_DIRECT)) ? file->private_data : NULL;
+}
+
+bool kpi_pipe_info(struct kpi_file *file, struct kpi_pipe *out)
+{
+	struct pipe_inode_info *pipe = nameless_pipe(file);
+
+	if (!pipe || pipe_has_watch_queue(pipe))
+		return false;
+	out->size = READ_ONCE(pipe->max_usage) * PAGE_SIZE;
+	out->open_files = READ_ONCE(pipe->files);
+	return true;
+}
+
+s64 kpi_pipe_peek(struct kpi_file *file, u8 *out, size_t len)
+{
+	struct pipe_inode_info *pipe = nameless_pipe(file);
+	size_t n = 0;
+	int rc = 0;
+
+	if (!pipe)
+		return -EINVAL;
+	pipe_lock(pipe);
+	for (u32 slot = pipe->tail; !rc && !pipe_empty(pipe->head, slot); slot++) {
+		struct pipe_buffer *buf = pipe_buf(pipe, slot);
+
+		rc = buf->flags & PIPE_BUF_FLAG_PACKET ? -EOPNOTSUPP : pipe_buf_confirm(pipe, buf);
+		if (!rc && n + buf->len <= len)
+			memcpy(out + n, page_address(buf->page) + buf->offset, buf->len);
+		n += buf->len;
+	}
+	pipe_unlock(pipe);
+	return rc ?: (s64)n;
+}
+
+static int all_or_error(ssize_t done, size_t len)
+{
+	return done < 0 ? done : done == len ? 0 : -ENOSPC;
+}
+
+/* The tree may have only one of its ends. */
+int kpi_pipe_fill(struct kpi_file *file, const u8 *data, size_t len)
+{
+	struct file *both;
+	ssize_t done;
+
+	if (!nameless_pipe(file))
+		return -EINVAL;
+	both = dentry_open(&((struct file *)file)->f_path, O_RDWR | O_NONBLOCK, current_cred());
+	if (IS_ERR(both))
+		return PTR_ERR(both);
+	done = kernel_write(both, data, len, NULL);
+	__fput_sync(both);
+	return all_or_error(done, len);
+}
+
+bool kpi_is_segment(struct kpi_file *given)
+{
+	const struct file *file = (struct file *)given;
+	const struct inode *inode = file_inode(file);
+
+	return inode->i_sb->s_magic == TMPFS_MAGIC && S_ISREG(inode->i_mode) && !inode->i_nlink &&
+	       d_count(file->f_path.dentry) == 1 && atomic_read(&inode->i_count) == 1;
+}
+
+struct kpi_file *kpi_segment_make(u64 len)
+{
+	unsigned long at = vm_mmap(NULL, 0, len, PROT_NONE, MAP_SHARED | MAP_ANONYMOUS, 0);
+	struct vm_area_struct *vma;
+	struct file *file;
+
+	if (IS_ERR_VALUE(at))
+		return NULL;
+	mmap_read_lock(current->mm);
+	vma = vma_lookup(current->mm, at);
+	file = vma && vma->vm_file ? get_file(vma->vm_file) : NULL;
+	mmap_read_unlock(current->mm);
+	vm_munmap(at, len);
+	return (struct kpi_file *)file;
+}
+
+int kpi_segment_read(struct kpi_file *file, u8 *out, size_t len)
+{
+	loff_t pos = 0;
+
+	return all_or_error(kernel_read((struct file *)file, out, len, &pos), len);
+}
+
+int kpi_segment_write(struct kpi_file *given, u64 offset, const u8 *data, size_t len)
+{
+	struct file *file = (struct file *)given;
+	loff_t pos = offset;
+
+	if (offset + len > i_size_read(file_inode(file)))
+		return -EINVAL;
+	return all_or_error(kernel_write(file, data, len, &pos), len);
+}

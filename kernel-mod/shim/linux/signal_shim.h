@@ -1,0 +1,13 @@
+/* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
+/* Between the shims that read another task's signal state. */
+#ifndef HOLON_SIGNAL_SHIM_H
+#define HOLON_SIGNAL_SHIM_H
+
+#include <linux/spinlock.h>
+
+#include "kpi.h"
+
+/* Takes a task's siglock, with interrupts off; NULL if it is gone. */
+spinlock_t *holon_signals_lock(struct task_struct *task);
+
+#endif

@@ -1,0 +1,206 @@
+//! A tree that stands still: how it compares with what was prepared, and its final parts.
+
+use alloc::{boxed::Box, sync::Arc, vec::Vec};
+
+use ckpt::{
+    diff,
+    freeze::Freeze,
+    limits::PENDING_MAX,
+    object::{
+        change::Span,
+        contents::{Content, Contents},
+        file::{Earlier, FileKind},
+        regions::Regions,
+        signal::{Action, Pending, Signals},
+        subject::Subject,
+        thread::Threads,
+    },
+    Bytes, Carry, Compatible, Final, Incompatible, Manifest,
+};
+use kapi::{alloc::collected, own::SigInfo, task::Task, vm, Errno, Result};
+use netproto::Pid;
+use sched_migrate::{Failure, Timing};
+use vm_remote::run::{Run, RunSet};
+
+use super::{
+    files,
+    leaving::{Leaving, Out},
+    manifest,
+    members::{Member, Members},
+    paths::Opener,
+    sharing::Described,
+    source::{self, capture},
+    state::Done,
+    stop::Stop,
+    survey::Survey,
+    timers,
+};
+use crate::{port::net, postcopy::pagemap};
+
+/// How many changes of the layout a target carries out at the freeze.
+const CHANGES_MAX: usize = 256;
+
+/// Stops the tree and looks at it.
+pub(super) fn look(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<Members, Failure> {
+    let limit = Timing::standard().scaled(net::timescale()).freeze;
+    stop.gather(&leaving.task, limit.as_ns()).map_err(|errno| match errno {
+        Errno::ETIMEDOUT => Failure::NotStopped,
+        other => capture(other),
+    })?;
+    let members = Members::of(leaving.process, &leaving.task, &leaving.init).map_err(capture)?;
+    members.trouble().map_or(Ok(members), |trouble| Err(leaving.stays(&trouble)))
+}
+
+/// Stops, compares, and makes the final parts.
+pub(super) fn compare(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<Done, Failure> {
+    let members = look(leaving, stop)?;
+    let openers = members.all.iter().map(|it| Opener::new(&it.task, it.process.job));
+    let openers = collected(openers).map_err(capture)?;
+    let mut out = leaving.out.lock();
+    let out = out.as_mut().ok_or(Failure::Aborted)?;
+    let changes = match changes(&members, &openers, out) {
+        Err(Errno::ESTALE) => return Ok(Done::Incompatible),
+        other => other.map_err(capture)?,
+    };
+    for ((member, manifest), fits) in members.all.iter().zip(&out.manifests).zip(changes) {
+        final_part(stop, member, manifest, fits, &mut out.final_parts).map_err(capture)?;
+    }
+    Ok(Done::Frozen)
+}
+
+/// Of each member; `ESTALE` if they are too many to be carried.
+#[inline(never)]
+fn changes(members: &Members, openers: &[Opener<'_>], out: &Out) -> Result<Vec<Compatible>> {
+    let Members { all, sharing, is_partial, .. } = members;
+    let prepared = out.manifests.iter().map(|it| it.subject.process);
+    if *is_partial || !prepared.eq(all.iter().map(|it| it.process)) {
+        return Err(Errno::ESTALE);
+    }
+    let mut described = Described::default();
+    collected((0..).zip(all).zip(out.manifests.iter().zip(openers)).map(
+        |((index, member), (before, opener))| {
+            let now = look_again(members, member, before, &mut |file, group| {
+                let (is_alone, as_before) =
+                    (sharing.is_alone(file), out.exported.get(file.identity()));
+                let within = described.within(sharing, file, Earlier { member: index, group })?;
+                within.map_or_else(|| files::describe_again(file, is_alone, as_before, opener), Ok)
+            })?;
+            diff(before, &now, Carry { changes_max: CHANGES_MAX }).map_err(|difference| {
+                log::debug!("{}: {difference}", member.process);
+                if difference == Incompatible::NoMemory {
+                    Errno::ENOMEM
+                } else {
+                    Errno::ESTALE
+                }
+            })
+        },
+    ))
+}
+
+#[inline(never)]
+fn look_again(
+    members: &Members,
+    member: &Member,
+    before: &Manifest,
+    describe: manifest::Describe<'_>,
+) -> Result<Box<Manifest>> {
+    let facts = &member.survey.outline.facts;
+    let [group_pid, session_pid] = [facts.pgid, facts.sid].map(|id| Pid(id.unsigned_abs()));
+    let subject = Subject { parent_pid: member.parent, group_pid, session_pid, ..before.subject };
+    // The manifest's pages need no second look.
+    let mut known = RunSet::new();
+    let ranges = before.memory().map(|memory| memory.pagemap.ranges()).unwrap_or_default();
+    ranges
+        .iter()
+        .filter_map(|it| Run::new(it.start, it.count))
+        .try_for_each(|it| known.insert(it))?;
+    let pagemap = source::listed(&pagemap::collect_again(&member.survey.mm, &known)?)?;
+    manifest::live(member, &members.sharing, subject, pagemap, describe)
+}
+
+#[inline(never)]
+fn final_part(
+    stop: &Stop,
+    member: &Member,
+    manifest: &Manifest,
+    fits: Compatible,
+    image: &mut Vec<u8>,
+) -> Result {
+    let Subject { attempt, process, epoch, .. } = manifest.subject;
+    // Before the signals: an alarm that comes in between is in both, and counts once.
+    let timers = timers::of(&member.task)?;
+    let shared = pending(&member.task, true)?;
+    let actions = member.task.actions()?.into_iter().map(|it| {
+        Ok(Action { handler: it.handler, flags: it.flags, restorer: it.restorer, mask: it.mask })
+    });
+    let times = manifest::times(&member.survey.outline.facts);
+    let part = Final {
+        freeze: Freeze { attempt, process, epoch, clocks: timers::clocks(&member.task), times },
+        pagemap: fits.pagemap,
+        signals: Signals { actions: collected(actions)?, pending: listed(&shared)? },
+        threads: threads(stop, member, &shared)?,
+        timers,
+        positions: fits.positions,
+        change: fits.change,
+        regions: regions(&member.survey)?,
+        contents: Contents { pipes: pipes(member, manifest)?, segments: fits.segments },
+    };
+    source::append(image, part.encode())
+}
+
+fn pending(task: &Task, shared: bool) -> Result<Vec<SigInfo>> {
+    for room in [4, PENDING_MAX + 1] {
+        let all = task.pending(shared, room as u32)?;
+        if all.len() < room {
+            return Ok(all);
+        }
+    }
+    Err(Errno::E2BIG)
+}
+
+fn listed(signals: &[SigInfo]) -> Result<Vec<Pending>> {
+    collected(signals.iter().map(|signal| Ok(Pending { info: signal.bytes })))
+}
+
+#[inline(never)]
+fn threads(stop: &Stop, member: &Member, shared: &[SigInfo]) -> Result<Threads> {
+    let mut all = Vec::new();
+    all.try_reserve_exact(member.threads.len())?;
+    for (id, task) in &member.threads {
+        let own = pending(task, false)?;
+        let travelling = own.iter().chain(shared.iter().filter(|_| *id == member.process.pid));
+        let mut thread = stop.take(task, collected(travelling.copied().map(Ok))?)?;
+        thread.pending = listed(&own)?;
+        all.push(*thread);
+    }
+    Ok(Threads(all))
+}
+
+fn regions(survey: &Survey) -> Result<Regions> {
+    const MCL_FUTURE: u8 = 2;
+    const MCL_ONFAULT: u8 = 4;
+    let with = |flag| survey.mappings.iter().filter(move |mapping| mapping.flags & flag != 0);
+    let mut guards = Vec::new();
+    for mapping in with(vm::MAYBE_GUARD) {
+        let mut at = mapping.start;
+        while let Some((start, end)) = survey.mm.guard(at, mapping.end)? {
+            guards.try_reserve(1)?;
+            guards.push(Span { start, end });
+            at = end;
+        }
+    }
+    let future = |flag, value| if survey.mm_info.def_flags & flag != 0 { value } else { 0 };
+    Ok(Regions {
+        locked: collected(with(vm::LOCKED).map(|it| Ok(Span { start: it.start, end: it.end })))?,
+        guards,
+        lock_future: future(vm::LOCKED, MCL_FUTURE) | future(vm::LOCKONFAULT, MCL_ONFAULT),
+    })
+}
+
+fn pipes(member: &Member, Manifest { files, .. }: &Manifest) -> Result<Vec<Content>> {
+    let all = (0..).zip(&files.descriptions);
+    collected(all.filter(|(_, kind)| matches!(kind, FileKind::Pipe { .. })).map(|(of, _)| {
+        let pipe = member.task.file(files.number_of(of).ok_or(Errno::EBADF)?)?;
+        Ok(Content { of, offset: 0, bytes: Bytes::from(pipe.peek_pipe()?) })
+    }))
+}

@@ -1,0 +1,63 @@
+//! One process of a tree on its way in.
+
+use alloc::sync::Arc;
+
+use ckpt::{manifest::Memory, Final, Manifest};
+use kapi::{lock_class, task::Task, Errno, Mutex, Result, SpinLock, WaitQueue};
+use netproto::GlobalPid;
+
+use crate::{postcopy::space, proc::lists::Lists};
+
+/// How far a member is.
+#[derive(Default)]
+pub(crate) struct Progress {
+    /// It has its files under their numbers, for later members to share.
+    pub(crate) has_files: bool,
+    /// The lists of the final part are there; so many further threads have not done theirs.
+    pub(crate) unloaded: Option<usize>,
+    pub(crate) runs: bool,
+}
+
+pub(crate) struct Member {
+    pub(crate) manifest: Manifest,
+    pub(crate) helper: Mutex<Option<Task>>,
+    pub(crate) final_part: SpinLock<Option<Arc<Final>>>,
+    pub(crate) space: Mutex<Option<space::Target>>,
+    pub(crate) lists: Mutex<Lists>,
+    pub(crate) progress: SpinLock<Progress>,
+    /// For its further threads, which need not wake for what first threads wait for.
+    pub(crate) threads: WaitQueue,
+    pub(crate) wake: WaitQueue,
+}
+
+impl Member {
+    #[inline(never)]
+    pub(super) fn new(manifest: Manifest) -> Result<Arc<Self>> {
+        kapi::alloc::shared(Self {
+            helper: Mutex::new(lock_class!(c"holon-helper"), None)?,
+            final_part: SpinLock::new(lock_class!(c"holon-final"), None)?,
+            space: Mutex::new(lock_class!(c"holon-space"), None)?,
+            lists: Mutex::new(lock_class!(c"holon-lists"), Lists::default())?,
+            progress: SpinLock::new(lock_class!(c"holon-progress"), Progress::default())?,
+            threads: WaitQueue::new()?,
+            wake: WaitQueue::new()?,
+            manifest,
+        })
+    }
+
+    pub(crate) fn process(&self) -> GlobalPid {
+        self.manifest.subject.process
+    }
+
+    pub(crate) fn memory(&self) -> Result<&Memory> {
+        self.manifest.memory().ok_or(Errno::EINVAL)
+    }
+
+    pub(crate) fn part(&self) -> Result<Arc<Final>> {
+        self.final_part.lock().clone().ok_or(Errno::EINVAL)
+    }
+
+    pub(crate) fn task(&self) -> Result<Task> {
+        self.helper.lock().clone().ok_or(Errno::ESRCH)
+    }
+}

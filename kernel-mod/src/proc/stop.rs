@@ -1,0 +1,290 @@
+//! One stop of a process tree: each thread parks in its own context, and all hear one command.
+
+use alloc::{boxed::Box, sync::Arc, vec::Vec};
+use core::time::Duration;
+
+use ckpt::{limits::THREADS_MAX, object::thread::Thread};
+use kapi::{
+    alloc::shared,
+    clock, lock_class,
+    own::{Own, SigInfo},
+    park::{self, Parked, Then},
+    relatives::{self, Relative},
+    task::Task,
+    thread,
+    wait::Mode,
+    Errno, Mutex, Result, SpinLock, WaitQueue,
+};
+use netproto::{Epoch, GlobalPid, Slot};
+use sched_migrate::table::Table;
+
+use super::{
+    live,
+    record::Record,
+    signals,
+    state::{self, Input},
+    surrogate,
+};
+
+/// Between two looks at threads that end or execute, which nobody announces.
+const LOOK: Duration = Duration::from_millis(2);
+/// Late signals are sent on in so many batches of so many.
+const LATE_BATCHES: usize = 1024;
+const LATE_BATCH: u32 = 64;
+
+/// How a stopped tree goes on here.
+#[derive(Clone)]
+pub(crate) enum Command {
+    /// As before.
+    Thaw,
+    /// It runs there. Its late signals follow it, and its tasks end unnoticed, but for the head's
+    /// if that is to be the surrogate.
+    Left(Slot, Epoch, Option<Arc<Record>>),
+    /// Not at all.
+    Kill,
+}
+
+/// A thread's place.
+struct Seat {
+    task: Task,
+    /// Its process' number, if it is the first thread.
+    leads: Option<u32>,
+    /// What it told of itself; `None` until it has parked.
+    told: Option<Result<Box<Thread>>>,
+    /// Pending signals that are in the image.
+    travelled: Vec<SigInfo>,
+    is_killed: bool,
+}
+
+#[derive(Default)]
+struct State {
+    /// Threads that are on their way to their seats.
+    asked: usize,
+    /// Threads that still could change the memory, by ending.
+    seated: usize,
+    is_whole: bool,
+    command: Option<Command>,
+}
+
+pub(crate) struct Stop {
+    head: GlobalPid,
+    seats: Mutex<Table<usize, Seat>>,
+    state: SpinLock<State>,
+    /// For who waits for the threads, and for them.
+    counted: WaitQueue,
+    commanded: WaitQueue,
+}
+
+impl Stop {
+    pub(super) fn new(head: GlobalPid) -> Result<Arc<Self>> {
+        shared(Self {
+            head,
+            seats: Mutex::new(lock_class!(c"holon-seats"), Table::new())?,
+            state: SpinLock::new(lock_class!(c"holon-stop"), State::default())?,
+            counted: WaitQueue::new()?,
+            commanded: WaitQueue::new()?,
+        })
+    }
+
+    /// On a worker: stops all. A parked thread makes no other, so this ends; `ETIMEDOUT` if not in
+    /// time. The child of a `vfork` runs on until its parent can park.
+    pub(super) fn gather(self: &Arc<Self>, head: &Task, limit_ns: u64) -> Result {
+        let end_ns = clock::now_ns().saturating_add(limit_ns);
+        while clock::now_ns() < end_ns && self.state.lock().command.is_none() {
+            let was_still = self.state.lock().asked == 0;
+            let (mut has_asked, mut is_changing) = (false, false);
+            self.seats.lock().retain(|_, seat| !seat.is_killed);
+            for relative in head.relatives(THREADS_MAX)? {
+                match relative.is.life {
+                    relatives::RUNS => has_asked |= self.ask(relative)?,
+                    relatives::ENDING | relatives::VFORKED => is_changing = true,
+                    _ => {}
+                }
+            }
+            if was_still && !has_asked && !is_changing {
+                self.state.lock().is_whole = true;
+                return Ok(());
+            }
+            let threads = self.seats.lock().len() as u32;
+            let is_still = || !is_changing && self.state.lock().asked == 0;
+            self.counted.wait(Mode::Idle, Some(LOOK * (1 + threads / 8)), is_still)?;
+        }
+        Err(Errno::ETIMEDOUT)
+    }
+
+    /// Whether the thread is news.
+    fn ask(self: &Arc<Self>, Relative { task, is }: Relative) -> Result<bool> {
+        let mut seats = self.seats.lock();
+        if seats.get(task.identity()).is_some() {
+            return Ok(false);
+        }
+        seats.reserve(1)?;
+        let request = Request { stop: self.clone(), task: task.clone(), pid: is.pid };
+        match park::request(&task, shared(request)?) {
+            Err(Errno::ESRCH) => return Ok(true),
+            other => other?,
+        }
+        self.state.lock().asked += 1;
+        let (key, leads) = (task.identity(), Some(is.pid).filter(|pid| *pid == is.tid));
+        seats.insert(
+            key,
+            Seat { task, leads, told: None, travelled: Vec::new(), is_killed: false },
+        )?;
+        Ok(true)
+    }
+
+    /// A thread that has not parked.
+    pub(super) fn straggler(&self) -> Option<Task> {
+        let seats = self.seats.lock();
+        let found = seats.iter().find(|(_, seat)| seat.told.is_none());
+        found.map(|(_, seat)| seat.task.clone())
+    }
+
+    /// Takes what a thread told, for an image in which these signals travel.
+    pub(super) fn take(&self, thread: &Task, travelled: Vec<SigInfo>) -> Result<Box<Thread>> {
+        let mut seats = self.seats.lock();
+        let seat = seats.get_mut(thread.identity()).ok_or(Errno::ESTALE)?;
+        seat.travelled = travelled;
+        seat.told.replace(Err(Errno::ESTALE)).ok_or(Errno::ESTALE)?
+    }
+
+    /// Ends the stop. Threads that have not parked yet won't.
+    pub(super) fn command(&self, command: Command) {
+        let seats = self.seats.lock();
+        if let Command::Left(slot, epoch, _) = command {
+            let killed = seats.iter().filter(|(_, seat)| seat.is_killed);
+            for pid in killed.filter_map(|(_, seat)| seat.leads) {
+                signals::pass_on_kill(self.head, pid, slot, epoch);
+            }
+        }
+        self.state.lock().command = Some(command);
+        drop(seats);
+        self.commanded.wake_all();
+    }
+
+    fn count(&self, change: impl FnOnce(&mut State) -> bool) {
+        let is_last = change(&mut self.state.lock());
+        if is_last {
+            self.counted.wake_all();
+        }
+    }
+
+    fn stand_up(&self) {
+        self.count(|state| {
+            state.seated -= 1;
+            state.seated == 0
+        });
+    }
+}
+
+struct Request {
+    stop: Arc<Stop>,
+    task: Task,
+    pid: u32,
+}
+
+impl Parked for Request {
+    fn parked(self: Arc<Self>, own: &Own) -> Then {
+        let blocked = own.thread_state().blocked;
+        let told = if own.exiting() { Err(Errno::ESRCH) } else { live::capture(own, &self.task) };
+        // A signal that would kill it waits like any other, and follows it.
+        own.set_mask(blocked | !self.handled(own));
+        match self.sit(own, told) {
+            Some(Command::Left(slot, epoch, record)) if !own.exiting() => {
+                return self.leave(own, slot, epoch, record)
+            }
+            Some(Command::Kill) => own.exit(9, 0, 0),
+            _ => live::unblock(own, blocked, &self.stop.commanded),
+        }
+        self.stop.stand_up();
+        Then::GoOn
+    }
+}
+
+impl Request {
+    fn is_heads(&self) -> bool {
+        self.pid == self.stop.head.pid.0
+    }
+
+    /// Signals that the first thread stays open for, so that they do not go to another one.
+    fn handled(&self, own: &Own) -> u64 {
+        let actions = (own.id() == self.pid).then(|| self.task.actions().ok()).flatten();
+        actions.iter().flatten().rfold(0, |set, it| set << 1 | u64::from(it.handler > 1))
+    }
+
+    /// `None` if it was killed before the command.
+    fn sit(&self, own: &Own, told: Result<Box<Thread>>) -> Option<Command> {
+        let (stop, key) = (&self.stop, self.task.identity());
+        if let Some(seat) = stop.seats.lock().get_mut(key) {
+            seat.told = Some(told);
+        }
+        stop.count(|state| {
+            (state.asked, state.seated) = (state.asked - 1, state.seated + 1);
+            state.asked == 0
+        });
+        let is_over = || own.exiting() || stop.state.lock().command.is_some();
+        let _ = stop.commanded.wait(Mode::Killable, None, is_over);
+        let mut seats = stop.seats.lock();
+        let (command, is_whole) = {
+            let state = stop.state.lock();
+            (state.command.clone(), state.is_whole)
+        };
+        if let Some(seat) = seats.get_mut(key) {
+            seat.is_killed = command.is_none();
+        }
+        drop(seats);
+        // Before the tree stood still it may have been another thread's exec.
+        if command.is_none() && is_whole && self.is_heads() {
+            state::get().ok()?.push(Input::Killed(stop.head));
+        }
+        command
+    }
+
+    #[inline(never)]
+    fn leave(&self, own: &Own, slot: Slot, epoch: Epoch, record: Option<Arc<Record>>) -> Then {
+        let (stop, leads) = (&self.stop, own.id() == self.pid);
+        let record = record.filter(|_| leads && self.is_heads());
+        own.set_mask(u64::MAX);
+        own.loosen_ties(record.is_some());
+        own.clear_thread_state();
+        if let Some(seat) = stop.seats.lock().get(self.task.identity()) {
+            own.drop_pending(&seat.travelled);
+        }
+        if record.is_none() {
+            self.send_late_signals(own, false, slot, epoch);
+        }
+        if record.is_none() && leads {
+            self.send_late_signals(own, true, slot, epoch);
+            if thread::fatal_signal_pending() {
+                signals::pass_on_kill(stop.head, self.pid, slot, epoch);
+            }
+        }
+        stop.stand_up();
+        if !leads {
+            return Then::End;
+        }
+        // No process ends before that: the others would take it for news.
+        let waited = stop.counted.wait(Mode::Killable, None, || stop.state.lock().seated == 0);
+        match record {
+            _ if waited.is_err() || thread::fatal_signal_pending() => {}
+            None => own.exit(0, 0, 0),
+            Some(record) => {
+                if let Err(errno) = surrogate::become_one(own, &record) {
+                    log::error!("{}: no surrogate: {errno}", stop.head);
+                    own.exit(9, 0, 0);
+                }
+            }
+        }
+        Then::GoOn
+    }
+
+    fn send_late_signals(&self, own: &Own, shared: bool, slot: Slot, epoch: Epoch) {
+        let batches = (0..LATE_BATCHES).map_while(|_| self.task.pending(shared, LATE_BATCH).ok());
+        for batch in batches.take_while(|batch| !batch.is_empty()) {
+            own.drop_pending(&batch);
+            for signal in &batch {
+                signals::forward_to(self.stop.head, own.id(), slot, epoch, signal);
+            }
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! A job's clocks, and timers as an image has them.
+
+use core::time::Duration;
+
+use ckpt::{
+    freeze::Clocks,
+    object::timer::{Setting, Timer, Timers},
+};
+use kapi::{alloc::collected, own::clock_now, task::Task, wait::Mode, Errno, Result, WaitQueue};
+
+use crate::port::net;
+
+pub(super) const CLOCK_REALTIME: i32 = 0;
+pub(super) const CLOCK_MONOTONIC: i32 = 1;
+const CLOCK_MONOTONIC_COARSE: i32 = 6;
+const CLOCK_BOOTTIME: i32 = 7;
+/// By how much a job's clock may be behind the one that a process last read, times the time scale.
+const BEHIND_MAX: Duration = Duration::from_secs(1);
+
+fn read(task: &Task, clock: i32) -> u64 {
+    clock_now(clock).saturating_add_signed(task.clock_offset(clock))
+}
+
+/// As a process reads them.
+pub(super) fn clocks(task: &Task) -> Clocks {
+    let read = |clock| read(task, clock);
+    Clocks {
+        monotonic_ns: read(CLOCK_MONOTONIC),
+        boottime_ns: read(CLOCK_BOOTTIME),
+        realtime_ns: read(CLOCK_REALTIME),
+    }
+}
+
+/// Waits until the clocks that never go back have come so far here.
+pub(super) fn catch_up(task: &Task, then: &Clocks) -> Result<Clocks> {
+    loop {
+        let now = clocks(task);
+        let monotonic = then.monotonic_ns.saturating_sub(read(task, CLOCK_MONOTONIC_COARSE));
+        match Duration::from_nanos(monotonic.max(then.boottime_ns.saturating_sub(now.boottime_ns)))
+        {
+            Duration::ZERO => return Ok(now),
+            behind if behind > BEHIND_MAX * net::timescale() => return Err(Errno::ETIME),
+            behind => WaitQueue::new()?.wait(Mode::Killable, Some(behind), || false)?,
+        };
+    }
+}
+
+/// Those of a process that stands still.
+pub(super) fn of(task: &Task) -> Result<Timers> {
+    let setting = |raw: kapi::timers::Setting| Setting {
+        value_ns: raw.value_ns,
+        interval_ns: raw.interval_ns,
+    };
+    let posix = task.timers()?.into_iter().rev().map(|raw| {
+        Ok(Timer {
+            id: raw.id,
+            clock: raw.clock,
+            notify: raw.notify,
+            signo: raw.signo,
+            value: raw.value,
+            thread: raw.thread,
+            overruns: raw.overruns,
+            is_relative: raw.is_relative != 0,
+            setting: setting(raw.setting),
+        })
+    });
+    Ok(Timers { interval: task.interval_timers().map(setting), posix: collected(posix)? })
+}

@@ -1,0 +1,168 @@
+//! One small program for each object or relation, as an ordinary user. Their results are the rows
+//! of `docs/what-moves.md`.
+
+use anyhow::{ensure, Result};
+
+use super::cluster::{as_user, eventually, Cluster, PROGRAMS, SOON};
+use super::{long, quick, Scenario};
+use crate::place;
+use crate::process::quote;
+
+pub(super) const ALL: &[Scenario] = &[
+    quick("suite-samples", |cluster| {
+        ["objects timers", "threaded selves", "forked shared"]
+            .iter()
+            .try_for_each(|case| play(cluster, case, "2 1"))
+    }),
+    long("suite-objects", |cluster| all(cluster, "objects")),
+    long("suite-threads", |cluster| all(cluster, "threaded")),
+    long("suite-trees", |cluster| all(cluster, "forked")),
+    long("suite-most-threads", most_threads),
+    long("suite-late-node", late_node),
+];
+
+const CASES: &[(&str, &str)] = &[
+    ("objects clocks", "monotonic, boot and processor clocks"),
+    ("objects timers", "POSIX timers, with numbers and overruns"),
+    ("objects alarms", "interval timers and alarms"),
+    ("objects queued", "queued signals with their values"),
+    ("objects locked", "locked memory"),
+    ("objects guards", "guard regions"),
+    ("objects barrier", "`membarrier`"),
+    ("threaded selves", "threads: id, name, TLS, mask, stack, rseq, nice, affinity, I/O class"),
+    ("threaded waits", "threads in `read`, `poll`, `select`, sleeps and timed waits"),
+    ("threaded mutexes", "robust and priority-inheriting mutexes"),
+    ("threaded counts", "threads that compute"),
+    ("threaded many", "64 threads"),
+    ("threaded ticks", "timers that start threads"),
+    ("threaded exec", "an exec by a further thread"),
+    ("forked children", "waits and exit statuses"),
+    ("forked crowd", "32 processes"),
+    ("forked zombies", "zombies, and times of children"),
+    ("forked orphans", "orphans, subreapers, parents' death signals"),
+    ("forked groups", "process groups, sessions, `kill 0`"),
+    ("forked positions", "shared file positions"),
+    ("forked pipes", "pipes within the tree, with their content"),
+    ("forked shared", "shared memory with semaphores"),
+    ("forked spawns", "`vfork` and short commands"),
+];
+
+/// Not moved, moved once, there and back three times, and moved while it changes.
+const RUNS: [(&str, &str); 4] = [("", ""), ("", "2"), ("", "2 1 3 1 2 1"), (" busy", "2 3 1")];
+
+fn all(cluster: &Cluster, program: &str) -> Result<()> {
+    let cases = CASES.iter().filter(|(case, _)| case.starts_with(program));
+    as_documented(cases.map(|(case, what)| {
+        let run = |(mode, way): &(&str, &str)| play(cluster, &format!("{case}{mode}"), way);
+        (*what, RUNS.iter().try_for_each(run).map(|()| "moves".into()))
+    }))
+}
+
+/// Prints a row for each result; fails unless the manual has them all.
+pub(super) fn as_documented<'a>(
+    results: impl Iterator<Item = (&'a str, Result<String>)>,
+) -> Result<()> {
+    let manual = std::fs::read_to_string(place::repo().join("docs/what-moves.md"))?;
+    let rows = results.map(|(what, result)| {
+        format!("| {what} | {} |", result.unwrap_or_else(|error| format!("{error:#}")))
+    });
+    let other = rows.inspect(|row| println!("{row}")).filter(|row| !manual.contains(row)).count();
+    ensure!(other == 0, "{other} of these rows are not in docs/what-moves.md");
+    Ok(())
+}
+
+/// A job in a folder of its own, which says "ready" and ends once there is a file `go`.
+pub(super) struct Resting<'a> {
+    cluster: &'a Cluster,
+    folder: String,
+    pub(super) job: u32,
+}
+
+impl<'a> Resting<'a> {
+    pub(super) fn start(cluster: &'a Cluster, script: &str) -> Result<Self> {
+        let script = quote(&format!("exec >out 2>&1; {script}"));
+        let line =
+            format!("cd $(mktemp -dp .) && :>out && pwd && clusterctl run -d -- sh -c {script}");
+        let said = cluster.sh(1, &as_user(&line))?;
+        let (folder, job) = said.split_once('\n').unwrap_or_default();
+        let this = Self { cluster, folder: folder.into(), job: job.parse()? };
+        this.says(":", "ready").map(|_| this)
+    }
+
+    /// Runs a line in its folder, and gives all that it has said once that word is among it.
+    pub(super) fn says(&self, first: &str, word: &str) -> Result<String> {
+        let wait = format!("tail -n +1 -f out | grep -q -e ^{word} -e ^failed");
+        let line = format!("cd {} && {first} && timeout 10 {wait}; cat out", self.folder);
+        let mut said = String::new();
+        let waited = eventually(word, SOON * 2, || {
+            said = self.cluster.sh(1, &line)?;
+            Ok(said
+                .lines()
+                .any(|it| it.starts_with(word) || it.starts_with("failed"))
+                .then_some(()))
+        });
+        ensure!(waited.is_ok() && !said.contains("failed"), "instead of {word} it says: {said}");
+        Ok(said)
+    }
+
+    /// Moves all of it to these nodes, one after the other.
+    pub(super) fn travel(&self, way: &str) -> Result<()> {
+        let (job, folder) = (self.job, &self.folder);
+        let step = format!(
+            "clusterctl migrate {job} --to node$to || {{ tail -n 3 {folder}/out; exit 1; }}"
+        );
+        let said = self.cluster.sh(1, &format!("for to in {way}; do {step}; done"))?;
+        ensure!(said.matches(" moved from ").count() >= way.split_whitespace().count(), "{said}");
+        Ok(())
+    }
+
+    pub(super) fn finish(self) -> Result<String> {
+        self.says(":>go", "ok")
+    }
+}
+
+impl Drop for Resting<'_> {
+    fn drop(&mut self) {
+        // It has ended, unless it failed; the guests' last check finds what is left.
+        let _ = self
+            .cluster
+            .capture(1, &format!("clusterctl job kill {}; rm -r {}", self.job, self.folder));
+    }
+}
+
+fn play(cluster: &Cluster, case: &str, way: &str) -> Result<()> {
+    let job = Resting::start(cluster, &format!("exec {PROGRAMS}/{case}"))?;
+    let played = job.travel(way).and_then(|()| job.finish());
+    played.map(drop).map_err(|error| error.context(format!("{case}, by way of \"{way}\"")))
+}
+
+/// Clocks and deadlines on a node that has been up for less long than the home.
+fn late_node(cluster: &mut Cluster) -> Result<()> {
+    let uptime = |cluster: &Cluster, node| -> Result<u32> {
+        Ok(cluster.sh(node, "cut -d . -f 1 /proc/uptime")?.parse()?)
+    };
+    eventually("node3 to be younger than node1", SOON * 5, || {
+        cluster.kill(3)?;
+        cluster.start(3)?;
+        Ok((uptime(cluster, 1)? > uptime(cluster, 3)? + 30).then_some(()))
+    })?;
+    let cases = ["objects clocks", "objects timers", "objects alarms", "threaded waits"];
+    cases.iter().try_for_each(|case| play(cluster, case, "3 2 3"))
+}
+
+/// More than guests of this size let a user have.
+fn most_threads(cluster: &mut Cluster) -> Result<()> {
+    let script = format!(
+        "echo ready; until [ -e begin ]; do sleep 1; done; exec {PROGRAMS}/threaded most >out 2>&1"
+    );
+    let job = Resting::start(cluster, &script)?;
+    job.travel("2 1")?;
+    let lift = "sysctl kernel.threads-max=20000 && \
+                echo max | tee $(find /sys/fs/cgroup/user.slice -name pids.max)";
+    [1, 2].into_iter().try_for_each(|node| cluster.sh(node, lift).map(drop))?;
+    let begin = "prlimit --nproc=9000 -p $(pgrep -ou user -f 'threaded most') && :>out >begin";
+    cluster.sh(1, &format!("cd {} && {begin}", job.folder))?;
+    job.says(":", "ready")?;
+    job.travel("2 1")?;
+    job.finish().map(drop)
+}

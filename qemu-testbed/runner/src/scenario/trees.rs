@@ -1,0 +1,92 @@
+//! Process trees among the rest: a drain, signals from home, and what can't be stopped.
+
+use anyhow::{ensure, Result};
+
+use super::builds::{local_digest, DIGEST, FRESH};
+use super::cluster::{eventually, Cluster, PROGRAMS, SOON};
+use super::suite::Resting;
+use super::{long, Scenario};
+
+pub(super) const ALL: &[Scenario] = &[
+    long("tree-signals", signals),
+    long("tree-scattered", scattered),
+    long("tree-killed", killed),
+    long("tree-stuck", stuck),
+    long("tree-drain", drain),
+];
+
+/// What is sent to its group at home reaches all of a tree; what is sent to its head, that alone.
+fn signals(cluster: &mut Cluster) -> Result<()> {
+    let script =
+        "trap 'echo head' USR1; trap : USR2; (trap 'echo failed' USR1; trap 'echo child' USR2; \
+                  echo ready; while :; do sleep 9999 & wait; done) & while :; do wait; done";
+    let job = Resting::start(cluster, script)?;
+    job.travel("2")?;
+    let head = cluster.sh(1, "pgrep -ou user -f 'echo head'")?;
+    job.says(&format!("kill -USR1 {head}"), "head")?;
+    job.says(&format!("kill -USR2 -{head}"), "child")?;
+    cluster.sh(1, &format!("kill -KILL -{head}"))?;
+    cluster.ended(1, job.job, SOON)
+}
+
+/// A descendant moves on by itself, is found by its number, and is fetched when its tree moves.
+fn scattered(cluster: &mut Cluster) -> Result<()> {
+    let job = Resting::start(cluster, &format!("{PROGRAMS}/threaded selves | cat"))?;
+    let (head, child) = (cluster.find(1, job.job, "sh")?, cluster.find(1, job.job, "threaded")?);
+    cluster.migrate(&head, 2)?;
+    cluster.sees_on(3, &child, 2)?;
+    cluster.migrate(&child, 3)?;
+    cluster.migrate(&head, 1)?;
+    cluster.sees_on(3, &child, 1)?;
+    job.finish().map(drop)
+}
+
+/// Its group is killed at any point of a move away or home: nobody lives on, nobody stays stopped.
+fn killed(cluster: &mut Cluster) -> Result<()> {
+    for delay in ["0.2", "0.5", "0.8", "1.2", "1.7", "2.3"] {
+        let job = Resting::start(cluster, &format!("{PROGRAMS}/threaded waits | cat"))?;
+        let moves =
+            format!("for to in node2 node1; do clusterctl migrate {} --to $to; done", job.job);
+        let head = "head=$(pgrep -ou user -f 'threaded waits')";
+        cluster.sh(1, &format!("{head}; {moves} & sleep {delay}; kill -KILL -$head && wait"))?;
+        cluster.ended(1, job.job, SOON)?;
+    }
+    Ok(())
+}
+
+fn stuck(cluster: &mut Cluster) -> Result<()> {
+    let job = Resting::start(cluster, &format!("exec {PROGRAMS}/threaded stuck"))?;
+    let said = job.travel("2").err().map(|error| error.to_string()).unwrap_or_default();
+    ensure!(said.contains("(threaded) waits in kernel_clone"), "the refusal: {said}");
+    job.finish().map(drop)
+}
+
+/// A script, an encoder with threads and a build leave a node, which is then switched off.
+fn drain(cluster: &mut Cluster) -> Result<()> {
+    let wanted = local_digest(cluster)?;
+    let count = "i=0; until [ -e go ]; do i=$(expr $i + 1); echo $i; sleep 0.5; done";
+    let encode = "python3 -c 'import gzip, sys, concurrent.futures as f; sys.stdout.buffer.\
+                  writelines(f.ThreadPoolExecutor(2).map(gzip.compress, sys.stdin.buffer))'";
+    let scripts = [
+        format!("echo ready; {count} >list; seq $i | cmp - list && echo ok"),
+        format!("echo ready; {count} | tee list | {encode} >z; zcat z | cmp list - && echo ok"),
+        format!(
+            "echo ready; until [ -e begin ]; do sleep 1; done; \
+                 (cd; {FRESH}; cd build; make -sj4 $(cat targets)) && cd && {DIGEST} && echo ok"
+        ),
+    ];
+    let jobs = scripts.iter().map(|it| Resting::start(cluster, it)).collect::<Result<Vec<_>>>()?;
+    jobs.iter().try_for_each(|job| job.travel("2"))?;
+    jobs[2].says(":>begin", "ready")?;
+    eventually("a compiler elsewhere", SOON * 3, || {
+        Ok(cluster.processes(1)?.into_iter().find(|it| it.job == jobs[2].job && it.node != "node2"))
+    })?;
+    let said = cluster.sh(1, "clusterctl drain node2 --timeout 15m 2>&1")?;
+    ensure!(said.contains("safe to power off: yes") && said.contains("make -sj4"), "{said}");
+    cluster.sh(2, "systemd-run --on-active=1 poweroff -ff")?;
+    cluster.sees_up(1, 2)?;
+    let said = jobs.into_iter().map(Resting::finish).collect::<Result<Vec<_>>>()?;
+    ensure!(said[2].contains(&wanted), "the build's bytes differ from a local one's: {}", said[2]);
+    cluster.start(2)?;
+    cluster.sh(1, "clusterctl undrain node2").map(drop)
+}

@@ -1,0 +1,85 @@
+//! Forking the helpers of a process tree, each in its session and process group.
+
+use super::helper::Place;
+use crate::kernel::Device;
+use crate::sys;
+use ckpt::object::belongings::Zombie;
+use ckpt::object::subject::Subject;
+use ckpt::Manifest;
+use nix::errno::Errno;
+use nix::sys::prctl;
+use nix::sys::wait::{waitid, Id, WaitPidFlag};
+use nix::unistd::{setpgid, setsid, ForkResult, Pid};
+use std::time::{Duration, Instant};
+
+/// How long a PID may still be that of a task which is ending; nobody but its parent is told.
+const FREED_TIME: Duration = Duration::from_secs(2);
+const FREED_LOOK: Duration = Duration::from_millis(2);
+
+/// Returns in the helper of each member, with that member's place in the list.
+pub(super) fn fork_all(
+    device: &Device,
+    image: u64,
+    members: &[Manifest],
+    place: Place,
+) -> nix::Result<usize> {
+    let mut own = 0;
+    if place == Place::Fresh {
+        // One that led no group gets one too: else it would share that of the job's init here with
+        // all others, and a signal to its group would hit them.
+        lead(&members[own].subject)?;
+    }
+    for (index, Manifest { subject, .. }) in members.iter().enumerate() {
+        if subject.parent_pid != members[own].subject.process.pid {
+            continue;
+        }
+        // A child learns at its birth whether there may be one above it. And if the tree is
+        // discarded, nobody outside hears of its end. The module sets what was.
+        prctl::set_child_subreaper(true)?;
+        if fork(subject.process.pid.0)?.is_child() {
+            own = index;
+            device.image_attach(image)?;
+            if subject.group_pid == subject.process.pid {
+                lead(subject)?;
+            }
+        }
+    }
+    Ok(own)
+}
+
+/// Leads a session again, if it did, or else a group.
+fn lead(subject: &Subject) -> nix::Result<()> {
+    match subject.session_pid == subject.process.pid {
+        true => setsid().map(drop),
+        false => lead_group(),
+    }
+}
+
+fn lead_group() -> nix::Result<()> {
+    setpgid(Pid::from_raw(0), Pid::from_raw(0))
+}
+
+/// Has a child end as it did. The signal of that goes when dispositions are reset.
+pub(super) fn make_zombie(device: &Device, image: u64, zombie: &Zombie) -> nix::Result<()> {
+    let ForkResult::Parent { child } = fork(zombie.pid.0)? else {
+        zombie.leads_group.then(lead_group).transpose()?;
+        // The module ends it.
+        return device.image_attach(image).and(Err(Errno::EINVAL));
+    };
+    let status = i32::from(zombie.status);
+    let ended = waitid(Id::Pid(child), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT);
+    match ended == nix::sys::wait::WaitStatus::from_raw(child, status) {
+        true => Ok(()),
+        false => Err(Errno::ECHILD),
+    }
+}
+
+fn fork(pid: u32) -> nix::Result<ForkResult> {
+    let end = Instant::now() + FREED_TIME;
+    loop {
+        match sys::fork_with_pid(pid.cast_signed()) {
+            Err(Errno::EEXIST) if Instant::now() < end => std::thread::sleep(FREED_LOOK),
+            forked => return forked,
+        }
+    }
+}
