@@ -228,11 +228,12 @@ fn movable(proc: &Proc, process: GlobalPid) -> core::result::Result<(Task, Task)
     })?;
     let members = Members::of(process, &task, &init).map_err(capture)?;
     for member in &members.all {
-        let own = members.reasons(member, core::mem::replace(&mut besides, Besides::Nothing));
         let lost = match lost(member, &members.sharing) {
             _ if member.process != process && member.task.dead() => continue,
             lost => lost.map_err(capture)?,
         };
+        // After the paths: their look-up tells this node of files that were replaced.
+        let own = members.reasons(member, core::mem::replace(&mut besides, Besides::Nothing));
         let trouble = Trouble { reasons: own | lost.reasons, culprit: member.culprit() };
         if !trouble.reasons.is_empty() {
             return Err(Stays { path: lost.path, ..trouble.into() });

@@ -57,7 +57,7 @@ const FETCHED: &[(&str, &str)] = &[
     (
         "a JVM with `-XX:-UsePerfData`",
         "/usr/lib/jvm/default-java/bin/keytool -J-XX:-UsePerfData -printcert -rfc \
-      -file /etc/ssl/certs/ca-certificates.crt | sip",
+      -file /etc/ssl/certs/ca-certificates.crt 2>&1 | sip",
     ),
 ];
 
