@@ -3,7 +3,10 @@
 // touch MEGABYTES: touches that much anonymous memory with a pattern, prints "ready PID", then
 // counts until SIGTERM. On SIGUSR1 it checks the whole pattern and prints "intact" or the first
 // bad page. For measuring a move beside CRIU: nothing in it changes after "ready" but registers
-// and a few stack words.
+// and a few stack words. With THREADS PROCESSES FILES behind, it has so many of each;
+// the others sleep.
+#include <fcntl.h>
+#include <pthread.h>
 #include <signal.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -33,13 +36,37 @@ static void check(const uint64_t *memory, size_t words)
 	fflush(stdout);
 }
 
+static void *sleep_on(void *unused)
+{
+	for (;;)
+		pause();
+	return unused;
+}
+
+static void multiply(int threads, int processes, int files)
+{
+	pthread_t thread;
+
+	while (--processes)
+		if (!fork())
+			sleep_on(NULL);
+	while (--threads)
+		if (pthread_create(&thread, NULL, sleep_on, NULL))
+			abort();
+	while (--files)
+		if (open("/etc/passwd", O_RDONLY) < 0)
+			abort();
+}
+
 int main(int argc, char **argv)
 {
 	struct sigaction action = { .sa_handler = on_usr1 };
-	if (argc != 2) {
-		fprintf(stderr, "usage: touch MEGABYTES\n");
+	if (argc != 2 && argc != 5) {
+		fprintf(stderr, "usage: touch MEGABYTES [THREADS PROCESSES FILES]\n");
 		return 2;
 	}
+	if (argc == 5)
+		multiply(atoi(argv[2]), atoi(argv[3]), atoi(argv[4]));
 	size_t words = strtoul(argv[1], NULL, 0) * 1048576 / sizeof(uint64_t);
 	uint64_t *memory = mmap(NULL, words * sizeof(uint64_t), PROT_READ | PROT_WRITE,
 				MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);

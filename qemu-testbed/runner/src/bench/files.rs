@@ -59,14 +59,14 @@ pub(super) fn lent(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     choose(cluster, Files::Tree)?;
     let make = format!("import os; [os.mknod(str(n)) for n in range({LENT})]");
     cluster.sh(1, &format!("mkdir /tmp/lent && cd /tmp/lent && python3 -c '{make}'"))?;
-    let rounds = || -> Result<Vec<f64>> {
-        let line = format!("cd $(mktemp -d) && seq {ROUNDS} | {PROGRAMS}/filecalls && rm -r $PWD");
-        let said = cluster.sh(1, &line)?;
+    let mean = |node| -> Result<f64> {
+        let line = format!("cd $(mktemp -d) && echo | {PROGRAMS}/filecalls && rm -r $PWD");
+        let said = cluster.sh(node, &line)?;
         let each = said.split_whitespace().skip(1).map(|word| word.parse().map(f64::ln));
-        let each: Vec<f64> = each.collect::<Result<_, _>>()?;
-        let mean = |round: &[f64]| (round.iter().sum::<f64>() / round.len() as f64).exp();
-        Ok(each.chunks(CALLS.len()).map(mean).collect())
+        Ok((each.sum::<Result<f64, _>>()? / CALLS.len() as f64).exp())
     };
+    // Lending takes minutes, in which a host's speed changes: node3, which lends none, tells how.
+    let rounds = || (0..ROUNDS).map(|_| Ok(mean(1)? / mean(3)?)).collect::<Result<Vec<f64>>>();
     let before = rounds()?;
     let job = cluster.run(1, "--cwd /tmp/lent -- sleep 77777")?;
     cluster.migrate(&cluster.find(1, job, "sleep")?, 2)?;

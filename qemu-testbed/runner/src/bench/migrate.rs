@@ -1,12 +1,23 @@
-//! How long a process stands still when it moves, by size, beside CRIU's dump, copy and restore.
+//! How long a process stands still when it moves, by shape, beside CRIU's dump, copy and restore.
 
 use anyhow::{ensure, Context, Result};
 
 use super::report::{median, Bar, Report};
 use crate::scenario::cluster::{eventually, Cluster, PROGRAMS, SOON};
 
-const SIZES_MB: [u32; 3] = [16, 64, 256];
-/// Moves per size.
+/// MB, threads, processes, open files.
+const SHAPES: [[u32; 4]; 7] = [
+    [16, 1, 1, 1],
+    [16, 8, 1, 1],
+    [16, 64, 1, 1],
+    [16, 1, 8, 1],
+    [16, 1, 32, 1],
+    [16, 1, 1, 512],
+    [256, 1, 1, 1],
+];
+/// CRIU's image of this does not fit beside the process.
+const LARGEST: &str = "1024";
+/// Moves per shape.
 const ROUNDS: usize = 3;
 
 /// Milliseconds of each round's move.
@@ -17,29 +28,42 @@ struct Moves {
 
 /// Measures and prints the table.
 pub(super) fn run(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
-    println!("{:>6} {:>16} {:>16} {:>16}", "MB", "Holon stop ms", "Holon total ms", "CRIU stop ms");
-    for size in SIZES_MB {
-        let holon = holon(cluster, size)?;
-        let criu = criu(cluster, size)?;
+    let mut smallest = None;
+    println!(
+        "{:>28} {:>14} {:>14} {:>14}",
+        "MB threads processes files", "Holon stop ms", "in all", "CRIU stop ms"
+    );
+    for shape in SHAPES.map(|shape| shape.map(|count| count.to_string()).join(" ")) {
+        let (Moves { stopped, total }, criu) = (holon(cluster, &shape)?, criu(cluster, &shape)?);
         println!(
-            "{size:6} {:16.1} {:16.1} {:16.1}",
-            median(&holon.stopped),
-            median(&holon.total),
+            "{shape:>28} {:14.1} {:14.1} {:14.1}",
+            median(&stopped),
+            median(&total),
             median(&criu)
         );
-        ours.push(holon.stopped);
-        theirs.push(criu);
+        report.ratio(
+            &format!("stop time of {shape}: Holon to CRIU"),
+            &stopped,
+            &criu,
+            Bar::AtMost(0.1),
+        )?;
+        smallest.get_or_insert(stopped);
     }
-    report.ratio("stop time: 256 MB to 16 MB", &ours[2], &ours[0], Bar::AtMost(4.0))?;
-    report.ratio("stop time at 256 MB: Holon to CRIU", &ours[2], &theirs[2], Bar::AtMost(0.2))
+    let Moves { stopped, total } = holon(cluster, LARGEST)?;
+    println!("{LARGEST:>28} {:14.1} {:14.1}", median(&stopped), median(&total));
+    report.ratio(
+        "stop time: 1 GB to 16 MB",
+        &stopped,
+        &smallest.unwrap_or_default(),
+        Bar::AtMost(2.0),
+    )
 }
 
-fn holon(cluster: &mut Cluster, size: u32) -> Result<Moves> {
+fn holon(cluster: &mut Cluster, shape: &str) -> Result<Moves> {
     let (mut stopped, mut total) = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
         let out = "/root/bench.out";
-        let command = format!("-- sh -c 'exec {PROGRAMS}/touch {size} >{out}'");
+        let command = format!("-- sh -c 'exec {PROGRAMS}/touch {shape} >{out}'");
         let job = cluster.run_as_root(1, &command)?;
         let id = cluster.find(1, job, "touch")?;
         ready(cluster, out)?;
@@ -56,7 +80,7 @@ fn holon(cluster: &mut Cluster, size: u32) -> Result<Moves> {
 }
 
 /// From the dump's start on one node to the end of the restore on the other.
-fn criu(cluster: &mut Cluster, size: u32) -> Result<Vec<f64>> {
+fn criu(cluster: &mut Cluster, shape: &str) -> Result<Vec<f64>> {
     let mut stopped = Vec::new();
     for _ in 0..ROUNDS {
         let out = "/root/criu.out";
@@ -66,7 +90,8 @@ fn criu(cluster: &mut Cluster, size: u32) -> Result<Vec<f64>> {
             &format!(
                 "mkdir -p /run/criu; rm -rf /run/criu/*; mountpoint -q /run/criu || \
              mount -t tmpfs -o size=90% criu /run/criu; : >{out}; \
-             cd /root; setsid {PROGRAMS}/touch {size} </dev/null >{out} 2>&1 & \
+             echo 900000 >/proc/sys/kernel/ns_last_pid; \
+             cd /root; setsid {PROGRAMS}/touch {shape} </dev/null >{out} 2>&1 & \
              echo $! >/root/criu.pid"
             ),
         )?;
