@@ -135,9 +135,8 @@ fn surrogate(kind: Kind, bytes: &[u8]) -> Read {
             let [job, pid] = of(it.process);
             let (signo, code) = (signed(it.signo), signed(it.code));
             let sender = [it.sender_pid.into(), it.sender_uid.into()];
-            let flags = it.flags.bits().into();
-            let values =
-                vec![job, pid, it.epoch.0, signo, code, sender[0], sender[1], flags, it.value];
+            let rest = [it.flags.bits().into(), it.member.into(), it.value];
+            let values = [&[job, pid, it.epoch.0, signo, code][..], &sender, &rest].concat();
             Some((values, it.encode().to_vec()))
         }
         Exited::KIND => {

@@ -293,6 +293,7 @@ mod tests {
             "migrate 3.17 --to node2",
             "drain node2",
             "drain node2 --reason fan --timeout 90s",
+            "migrate 3 --to node2",
             "undrain node2",
             "explain 3.17",
             "version",
@@ -304,7 +305,7 @@ mod tests {
 
     #[test]
     fn what_is_refused() {
-        for line in ["", "run", "migrate 3 --to node2", "migrate 3.17", "ps -o xml", "drain"] {
+        for line in ["", "run", "migrate 3. --to node2", "migrate 3.17", "ps -o xml", "drain"] {
             let words: Vec<&str> = line.split(' ').filter(|word| !word.is_empty()).collect();
             assert!(parse(&words).is_err(), "{line}");
         }

@@ -172,8 +172,8 @@ mod tests {
     fn each_reason_has_its_stable_code_before_its_name() {
         let two = kept_by(&[eligible::Reason::Socket, eligible::Reason::Threads]);
         assert_eq!(names(&two.rows()), ["R05 threads", "R08 socket"]);
-        let text = "It has more than one thread. Move it before it starts threads, or when they \
-                    have ended.";
+        let text = "Its first thread has ended, or its threads differ in rights, open files or \
+                    directory. Move it when those threads have ended.";
         assert_eq!(two.rows()[0].text, text);
         let error = two.error("can't move 3.17", PROCESS);
         assert!(error.why.contains("(R05 threads); It has an open socket."), "{}", error.why);

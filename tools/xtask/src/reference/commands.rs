@@ -69,7 +69,7 @@ mod tests {
             found.map(|(line, _)| line.as_str())
         };
         assert_eq!(line("`clusterctl ps"), Some("`clusterctl ps [-w]`"));
-        assert_eq!(line("`clusterctl migrate"), Some("`clusterctl migrate --to NODE JOB.PID`"));
+        assert_eq!(line("`clusterctl migrate"), Some("`clusterctl migrate --to NODE JOB[.PID]`"));
         assert_eq!(line("`clusterctl job kill"), Some("`clusterctl job kill [-s SIGNAL] JOB`"));
         let run = line("`clusterctl run").expect("there");
         assert!(run.contains(" [--restart never|exec] ") && run.ends_with(" CMD...`"), "{run}");
