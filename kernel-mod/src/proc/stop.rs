@@ -54,6 +54,14 @@ struct Seat {
     /// Pending signals that are in the image.
     travelled: Vec<SigInfo>,
     is_killed: bool,
+    /// The last look that found it in the tree. Its parent may end before that parks.
+    seen: u64,
+}
+
+impl Seat {
+    fn is_member(&self, whole: Option<u64>) -> bool {
+        whole.is_none_or(|look| self.seen >= look)
+    }
 }
 
 #[derive(Default)]
@@ -62,7 +70,9 @@ struct State {
     asked: usize,
     /// Threads that still could change the memory, by ending.
     seated: usize,
-    is_whole: bool,
+    looks: u64,
+    /// The last look that found all of them parked.
+    whole: Option<u64>,
     command: Option<Command>,
 }
 
@@ -91,31 +101,37 @@ impl Stop {
     pub(super) fn gather(self: &Arc<Self>, head: &Task, limit_ns: u64) -> Result {
         let end_ns = clock::now_ns().saturating_add(limit_ns);
         while clock::now_ns() < end_ns && self.state.lock().command.is_none() {
-            let was_still = self.state.lock().asked == 0;
+            let (was_still, look) = {
+                let mut state = self.state.lock();
+                state.looks += 1;
+                (state.asked == 0, state.looks)
+            };
             let (mut has_asked, mut is_changing) = (false, false);
             self.seats.lock().retain(|_, seat| !seat.is_killed);
             for relative in head.relatives(THREADS_MAX)? {
                 match relative.is.life {
-                    relatives::RUNS => has_asked |= self.ask(relative)?,
+                    relatives::RUNS => has_asked |= self.ask(relative, look)?,
                     relatives::ENDING | relatives::VFORKED => is_changing = true,
                     _ => {}
                 }
             }
             if was_still && !has_asked && !is_changing {
-                self.state.lock().is_whole = true;
+                self.state.lock().whole = Some(look);
                 return Ok(());
             }
             let threads = self.seats.lock().len() as u32;
-            let is_still = || !is_changing && self.state.lock().asked == 0;
-            self.counted.wait(Mode::Idle, Some(LOOK * (1 + threads / 8)), is_still)?;
+            let is_still = || self.state.lock().asked == 0;
+            self.counted.wait(Mode::Idle, Some(LOOK * (1 + threads / 64)), is_still)?;
+            self.counted.wait(Mode::Idle, Some(LOOK), || !is_changing)?;
         }
         Err(Errno::ETIMEDOUT)
     }
 
     /// Whether the thread is news.
-    fn ask(self: &Arc<Self>, Relative { task, is }: Relative) -> Result<bool> {
+    fn ask(self: &Arc<Self>, Relative { task, is }: Relative, seen: u64) -> Result<bool> {
         let mut seats = self.seats.lock();
-        if seats.get(task.identity()).is_some() {
+        if let Some(seat) = seats.get_mut(task.identity()) {
+            seat.seen = seen;
             return Ok(false);
         }
         seats.reserve(1)?;
@@ -128,7 +144,7 @@ impl Stop {
         let (key, leads) = (task.identity(), Some(is.pid).filter(|pid| *pid == is.tid));
         seats.insert(
             key,
-            Seat { task, leads, told: None, travelled: Vec::new(), is_killed: false },
+            Seat { task, leads, told: None, travelled: Vec::new(), is_killed: false, seen },
         )?;
         Ok(true)
     }
@@ -152,7 +168,8 @@ impl Stop {
     pub(super) fn command(&self, command: Command) {
         let seats = self.seats.lock();
         if let Command::Left(slot, epoch, _) = command {
-            let killed = seats.iter().filter(|(_, seat)| seat.is_killed);
+            let whole = self.state.lock().whole;
+            let killed = seats.iter().filter(|(_, seat)| seat.is_killed && seat.is_member(whole));
             for pid in killed.filter_map(|(_, seat)| seat.leads) {
                 signals::pass_on_kill(self.head, pid, slot, epoch);
             }
@@ -225,16 +242,17 @@ impl Request {
         let is_over = || own.exiting() || stop.state.lock().command.is_some();
         let _ = stop.commanded.wait(Mode::Killable, None, is_over);
         let mut seats = stop.seats.lock();
-        let (command, is_whole) = {
+        let (mut command, whole) = {
             let state = stop.state.lock();
-            (state.command.clone(), state.is_whole)
+            (state.command.clone(), state.whole)
         };
         if let Some(seat) = seats.get_mut(key) {
             seat.is_killed = command.is_none();
+            command = command.map(|it| if seat.is_member(whole) { it } else { Command::Thaw });
         }
         drop(seats);
         // Before the tree stood still it may have been another thread's exec.
-        if command.is_none() && is_whole && self.is_heads() {
+        if command.is_none() && whole.is_some() && self.is_heads() {
             state::get().ok()?.push(Input::Killed(stop.head));
         }
         command
