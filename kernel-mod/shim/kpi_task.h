@@ -90,6 +90,7 @@ struct kpi_pipe {
 };
 bool kpi_pipe_info(struct kpi_file *file, struct kpi_pipe *out); /* a pipe without a name */
 s64 kpi_pipe_peek(struct kpi_file *file, u8 *out, size_t len); /* bytes in it; copied if they fit */
+struct kpi_file *kpi_pipe_open(struct kpi_file *file, u32 flags, int *err); /* one more end */
 int kpi_pipe_fill(struct kpi_file *file, const u8 *data, size_t len);
 bool kpi_is_segment(struct kpi_file *file); /* shared memory that only this open file leads to */
 struct kpi_file *kpi_segment_make(u64 len); /* own; a reference, or NULL */

@@ -30,6 +30,14 @@ impl FileRef {
         }
     }
 
+    /// One more end of its pipe, whoever owns that.
+    pub fn open_pipe(&self, flags: u32) -> Result<Self> {
+        let mut err = 0;
+        // SAFETY: a live file; the result is a reference.
+        let end = unsafe { Self::from_raw(raw::kpi_pipe_open(self.as_raw(), flags, &raw mut err)) };
+        end.ok_or_else(|| Errno::from_code(err.into()))
+    }
+
     /// Puts bytes into its pipe, whichever end it is.
     pub fn fill_pipe(&self, bytes: &[u8]) -> Result {
         // SAFETY: a live file; so many bytes.

@@ -35,7 +35,9 @@ s64 kpi_pipe_peek(struct kpi_file *file, u8 *out, size_t len)
 
 	if (!pipe)
 		return -EINVAL;
-	pipe_lock(pipe);
+	/* Once the tree is thawed, a splice may sleep with it for ever. */
+	if (!mutex_trylock(&pipe->mutex))
+		return -EBUSY;
 	for (u32 slot = pipe->tail; !rc && !pipe_empty(pipe->head, slot); slot++) {
 		struct pipe_buffer *buf = pipe_buf(pipe, slot);
 
@@ -44,7 +46,7 @@ s64 kpi_pipe_peek(struct kpi_file *file, u8 *out, size_t len)
 			memcpy(out + n, page_address(buf->page) + buf->offset, buf->len);
 		n += buf->len;
 	}
-	pipe_unlock(pipe);
+	mutex_unlock(&pipe->mutex);
 	return rc ?: (s64)n;
 }
 
@@ -53,17 +55,26 @@ static int all_or_error(ssize_t done, size_t len)
 	return done < 0 ? done : done == len ? 0 : -ENOSPC;
 }
 
+struct kpi_file *kpi_pipe_open(struct kpi_file *file, u32 flags, int *err)
+{
+	struct file *end = ERR_PTR(-EINVAL);
+
+	flags &= O_ACCMODE | O_NONBLOCK | O_APPEND | O_NOATIME;
+	if (nameless_pipe(file))
+		end = dentry_open(&((struct file *)file)->f_path, flags, current_cred());
+	*err = PTR_ERR_OR_ZERO(end);
+	return *err ? NULL : (struct kpi_file *)end;
+}
+
 /* The tree may have only one of its ends. */
 int kpi_pipe_fill(struct kpi_file *file, const u8 *data, size_t len)
 {
-	struct file *both;
+	int err;
+	struct file *both = (struct file *)kpi_pipe_open(file, O_RDWR | O_NONBLOCK, &err);
 	ssize_t done;
 
-	if (!nameless_pipe(file))
-		return -EINVAL;
-	both = dentry_open(&((struct file *)file)->f_path, O_RDWR | O_NONBLOCK, current_cred());
-	if (IS_ERR(both))
-		return PTR_ERR(both);
+	if (!both)
+		return err;
 	done = kernel_write(both, data, len, NULL);
 	__fput_sync(both);
 	return all_or_error(done, len);

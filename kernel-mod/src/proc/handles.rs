@@ -65,7 +65,13 @@ pub(super) fn open(incoming: &Incoming, member: &Member, group: u32) -> Result<F
     if let Some(FileKind::Shared(of) | FileKind::PipeEnd { of, .. }) = kind {
         let other = incoming.members.get(usize::from(of.member)).ok_or(Errno::EINVAL)?;
         incoming.wait_for_files(other)?;
-        return other.task()?.file(other.manifest.files.number_of(of.group).ok_or(Errno::EBADF)?);
+        let number = other.manifest.files.number_of(of.group).ok_or(Errno::EBADF)?;
+        let file = other.task()?.file(number)?;
+        return match kind {
+            // The pipe is its maker's, who may be another user.
+            Some(FileKind::PipeEnd { flags, .. }) => file.open_pipe(*flags),
+            _ => Ok(file),
+        };
     }
     let Some(FileKind::Handle { mount, handle, flags, position }) = kind else {
         return Err(Errno::EINVAL);

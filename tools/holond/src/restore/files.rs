@@ -29,11 +29,12 @@ pub(super) fn open_all(
     let mut opened: Vec<OwnedFd> = Vec::new();
     for (group, description) in (0..).zip(&files.descriptions) {
         let file = match description {
-            FileKind::Handle { .. } | FileKind::Shared(_) => device.image_file(image, group)?,
             FileKind::PipeEnd { of, flags } if usize::from(of.member) == member => {
                 reopen(opened.get(of.group as usize).ok_or(Errno::EBADF)?, *flags)?
             }
-            FileKind::PipeEnd { flags, .. } => reopen(&device.image_file(image, group)?, *flags)?,
+            FileKind::Handle { .. } | FileKind::Shared(_) | FileKind::PipeEnd { .. } => {
+                device.image_file(image, group)?
+            }
             other => open_one(device, other)?,
         };
         let high = fcntl(&file, FcntlArg::F_DUPFD_CLOEXEC(spare))?;
