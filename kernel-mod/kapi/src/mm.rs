@@ -149,6 +149,11 @@ impl Mm {
         Some(Self { raw })
     }
 
+    /// A number that is this one's as long as it is referred to.
+    pub fn identity(&self) -> usize {
+        self.raw.as_ptr() as usize
+    }
+
     /// Another reference.
     pub fn share(&self) -> Self {
         // SAFETY: we have a reference.

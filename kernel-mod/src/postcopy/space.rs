@@ -63,6 +63,13 @@ pub(crate) fn drop_source(id: SpaceId) {
     }
 }
 
+/// Waits until the memory of all attempts that were called off is let go.
+pub(crate) fn wait_for_dropped() {
+    if let Ok(postcopy) = get() {
+        postcopy.sources.finish();
+    }
+}
+
 /// Where a process's pages are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stat {

@@ -35,25 +35,45 @@ use super::{
     survey::Survey,
     timers,
 };
-use crate::{port::net, postcopy::pagemap};
+use crate::{port::net, postcopy::{pagemap, space}};
 
 /// How many changes of the layout a target carries out at the freeze.
 const CHANGES_MAX: usize = 256;
 
-/// Stops the tree and looks at it.
+/// Stops the tree and looks at it; fails if something keeps it here.
 pub(super) fn look(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<Members, Failure> {
+    // An earlier attempt may still hold the mappings of a member that has ended.
+    space::wait_for_dropped();
+    movable(leaving, stopped(leaving, stop)?)
+}
+
+fn movable(leaving: &Leaving, members: Members) -> core::result::Result<Members, Failure> {
+    members.trouble().map_or(Ok(members), |trouble| Err(leaving.stays(&trouble)))
+}
+
+fn stopped(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<Members, Failure> {
     let limit = Timing::standard().scaled(net::timescale()).freeze;
     stop.gather(&leaving.task, limit.as_ns()).map_err(|errno| match errno {
         Errno::ETIMEDOUT => Failure::NotStopped,
         other => capture(other),
     })?;
-    let members = Members::of(leaving.process, &leaving.task, &leaving.init).map_err(capture)?;
-    members.trouble().map_or(Ok(members), |trouble| Err(leaving.stays(&trouble)))
+    Members::of(leaving.process, &leaving.task, &leaving.init).map_err(capture)
+}
+
+/// Whether they are the processes that were prepared, with the same address spaces.
+fn are_prepared(Members { all, is_partial, .. }: &Members, out: &Out) -> bool {
+    let prepared = out.manifests.iter().map(|it| it.subject.process).zip(out.memories.iter().copied());
+    !is_partial && prepared.eq(all.iter().map(|it| (it.process, it.survey.mm.identity())))
 }
 
 /// Stops, compares, and makes the final parts.
 pub(super) fn compare(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<Done, Failure> {
-    let members = look(leaving, stop)?;
+    let members = stopped(leaving, stop)?;
+    // First, for what the image holds of one that is gone would pass for a stranger's.
+    if !are_prepared(&members, leaving.out.lock().as_ref().ok_or(Failure::Aborted)?) {
+        return Ok(Done::Incompatible);
+    }
+    let members = movable(leaving, members)?;
     let openers = members.all.iter().map(|it| Opener::new(&it.task, it.process.job));
     let openers = collected(openers).map_err(capture)?;
     let mut out = leaving.out.lock();
@@ -71,11 +91,7 @@ pub(super) fn compare(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Resu
 /// Of each member; `ESTALE` if they are too many to be carried.
 #[inline(never)]
 fn changes(members: &Members, openers: &[Opener<'_>], out: &Out) -> Result<Vec<Compatible>> {
-    let Members { all, sharing, is_partial, .. } = members;
-    let prepared = out.manifests.iter().map(|it| it.subject.process);
-    if *is_partial || !prepared.eq(all.iter().map(|it| it.process)) {
-        return Err(Errno::ESTALE);
-    }
+    let Members { all, sharing, .. } = members;
     let mut described = Described::default();
     collected((0..).zip(all).zip(out.manifests.iter().zip(openers)).map(
         |((index, member), (before, opener))| {

@@ -27,6 +27,8 @@ pub(crate) struct Out {
     #[allow(clippy::vec_box, reason = "they are too large for the stack")]
     pub(crate) manifests: Vec<Box<Manifest>>,
     pub(crate) spaces: Vec<SpaceId>,
+    /// Identities of the address spaces that these keep: after an exec all else may look the same.
+    pub(crate) memories: Vec<usize>,
     /// Files by their identity, so that a second look says the same.
     pub(crate) exported: Table<usize, Exported>,
     pub(crate) final_parts: Vec<u8>,
@@ -35,10 +37,12 @@ pub(crate) struct Out {
 impl Out {
     /// With room for so many members.
     pub(crate) fn new(attempt: AttemptId, members: usize) -> Result<Self> {
-        let (mut manifests, mut spaces) = (Vec::new(), Vec::new());
+        let (mut manifests, mut spaces, mut memories) = (Vec::new(), Vec::new(), Vec::new());
         manifests.try_reserve_exact(members)?;
         spaces.try_reserve_exact(members)?;
-        Ok(Self { attempt, manifests, spaces, exported: Table::new(), final_parts: Vec::new() })
+        memories.try_reserve_exact(members)?;
+        let (exported, final_parts) = (Table::new(), Vec::new());
+        Ok(Self { attempt, manifests, spaces, memories, exported, final_parts })
     }
 }
 

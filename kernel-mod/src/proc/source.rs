@@ -167,6 +167,7 @@ fn prepare_live(leaving: &Leaving, plan: &Plan, members: &Members) -> Result<Out
         let on_release = move |_: space::Release| super::driver::memory_released(process, request);
         let space = space::create_source(survey.mm.share(), plan.target, on_release)?;
         out.spaces.push(space);
+        out.memories.push(survey.mm.identity());
         let of_head = subject(leaving, plan, SubjectKind::Live, space, &survey.outline.facts)?;
         let subject = Subject { process, parent_pid: member.parent, ..of_head };
         let opener = Opener::new(&member.task, process.job)?;
