@@ -33,7 +33,7 @@ pub(crate) struct Helping {
     pub(crate) attempt: AttemptId,
     /// What it was given for that.
     pub(crate) fds: Option<[u32; 2]>,
-    /// It executed the helper's program, and nobody can steer that.
+    /// It runs the helper's program, and nobody can steer that.
     pub(crate) trusted: bool,
 }
 

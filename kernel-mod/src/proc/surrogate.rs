@@ -7,6 +7,8 @@ use kapi::{
     alloc::{copied_vec, shared},
     binfmt::Bprm,
     ctl::{self, Ctl},
+    mm::Mm,
+    park::{self, Parked, Then},
     own::{ForSurrogate, Limits, Own, Stub, OOM_NEVER, STUB_ARGS_AT, STUB_ARGS_LEN_MAX},
     uaccess,
     wait::Mode,
@@ -249,17 +251,34 @@ pub(super) fn executes_helper(own: &Own, bprm: &Bprm<'_>, proc: &Proc) -> Result
     if bprm.is_steered() || left.children != 0 || left.threads != 0 {
         return Err(Errno::EPERM);
     }
+    let memory = Mm::current().ok_or(Errno::EINVAL)?.identity();
+    park::request(&record.task, shared(Executed { record: record.clone(), memory })?)?;
     bprm.hide();
     let limits = own.lift_limits();
     if let Some(before) = record.before.lock().as_mut() {
         before.limits.get_or_insert(limits);
     }
-    record.change(|state| {
-        if let Some(helping) = &mut state.helping {
-            helping.trusted = true;
-        }
-    });
     Err(Errno::ENOEXEC)
+}
+
+/// The end of that exec, before user mode. If it failed, what a tracer has left there goes on.
+struct Executed {
+    record: Arc<Record>,
+    /// The address space before: the new one is made while that is there.
+    memory: usize,
+}
+
+impl Parked for Executed {
+    fn parked(self: Arc<Self>, own: &Own) -> Then {
+        match Mm::current().map(|now| now.identity() != self.memory) {
+            _ if own.exiting() => {}
+            Some(true) => self.record.change(|state| {
+                state.helping.iter_mut().for_each(|helping| helping.trusted = true);
+            }),
+            _ => came_back(own, &self.record),
+        }
+        Then::GoOn
+    }
 }
 
 fn next(own: &Own, record: &Record) -> Duty {
