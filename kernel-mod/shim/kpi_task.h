@@ -399,7 +399,7 @@ struct kpi_exit {
 	u64 id;
 	u64 utime_ns, stime_ns; /* with those of the children that it has waited for */
 	s32 status;
-	u32 with_group; /* its whole process group was killed */
+	u32 with_group, killer; /* its whole process group was killed, by this sender */
 };
 int kpi_exit_init(struct kpi_waitq *wake);
 void kpi_exit_fini(void);
@@ -409,9 +409,10 @@ struct kpi_exit_watch *kpi_exit_watch_add(struct task_struct *task, u64 id);
 void kpi_exit_watch_del(struct kpi_exit_watch *w);
 bool kpi_exit_next(struct kpi_exit *out); /* takes one report */
 bool kpi_exit_any(void);
-/* Notes, or takes the notes, that these signals to a watched process are to its group. */
-void kpi_group_signals_add(struct task_struct *task, u64 signals);
-bool kpi_group_signals_take(struct task_struct *task, u64 signals);
+/* Notes that a signal to a watched process is to its group. sender: a user; 0 may signal all. */
+void kpi_group_signal_note(struct task_struct *task, u32 signo, u32 sender);
+s64 kpi_group_signal_sender(struct task_struct *task, u32 signo); /* -1 without a note */
+void kpi_group_signals_forget(struct task_struct *task, u64 signals);
 
 /* --- loaders (binfmt.c, restore.c) --- */
 

@@ -258,7 +258,13 @@ impl Task {
     /// None of its pending signals counts as one to its process group.
     pub fn forget_group_signals(&self) {
         // SAFETY: a live task.
-        unsafe { raw::kpi_group_signals_take(self.as_raw(), u64::MAX) };
+        unsafe { raw::kpi_group_signals_forget(self.as_raw(), u64::MAX) };
+    }
+
+    /// Who has sent this signal to its process group, if it is pending; 0 may signal everybody.
+    pub fn group_signal_sender(&self, signo: u32) -> Option<u32> {
+        // SAFETY: a live task.
+        u32::try_from(unsafe { raw::kpi_group_signal_sender(self.as_raw(), signo) }).ok()
     }
 
     /// Dispositions of signals 1 to 64.

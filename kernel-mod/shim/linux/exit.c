@@ -19,6 +19,7 @@ struct kpi_exit_watch {
 	struct list_head ended;
 	struct pid *tgid;
 	u64 group_signals;
+	u32 group_senders[_NSIG];
 	struct kpi_exit report;
 };
 
@@ -60,6 +61,7 @@ static void report_exit(struct task_struct *p)
 	if (w && list_empty(&w->ended)) {
 		fill_exit(&w->report, p);
 		w->report.with_group = !!(w->group_signals & sigmask(SIGKILL));
+		w->report.killer = w->group_senders[SIGKILL - 1];
 		list_add_tail(&w->ended, &ended);
 	} else {
 		w = NULL;
@@ -122,26 +124,37 @@ static void on_exit(void *data, struct task_struct *p, bool group_dead)
 		report_exit(p);
 }
 
-void kpi_group_signals_add(struct task_struct *task, u64 signals)
+void kpi_group_signal_note(struct task_struct *task, u32 signo, u32 sender)
+{
+	struct kpi_exit_watch *w;
+
+	guard(spinlock_irqsave)(&lock);
+	w = find(task_tgid(task));
+	if (!w || signo - 1 >= _NSIG)
+		return;
+	w->group_signals |= sigmask(signo);
+	w->group_senders[signo - 1] = sender;
+}
+
+s64 kpi_group_signal_sender(struct task_struct *task, u32 signo)
+{
+	struct kpi_exit_watch *w;
+
+	guard(spinlock_irqsave)(&lock);
+	w = find(task_tgid(task));
+	if (!w || signo - 1 >= _NSIG || !(w->group_signals & sigmask(signo)))
+		return -1;
+	return w->group_senders[signo - 1];
+}
+
+void kpi_group_signals_forget(struct task_struct *task, u64 signals)
 {
 	struct kpi_exit_watch *w;
 
 	guard(spinlock_irqsave)(&lock);
 	w = find(task_tgid(task));
 	if (w)
-		w->group_signals |= signals;
-}
-
-bool kpi_group_signals_take(struct task_struct *task, u64 signals)
-{
-	struct kpi_exit_watch *w;
-
-	guard(spinlock_irqsave)(&lock);
-	w = find(task_tgid(task));
-	if (!w || !(w->group_signals & signals))
-		return false;
-	w->group_signals &= ~signals;
-	return true;
+		w->group_signals &= ~signals;
 }
 
 /* The signal itself does not tell: a terminal's are, and those of kill() with such an argument. */
@@ -159,8 +172,13 @@ static bool is_to_group(int signo, const struct kernel_siginfo *info)
 static void on_signal(void *data, int signo, struct kernel_siginfo *info, struct task_struct *task,
 		      int shared, int result)
 {
-	if (atomic_read(&count) && is_to_group(signo, info))
-		kpi_group_signals_add(task, sigmask(signo));
+	bool may_all;
+
+	if (!atomic_read(&count) || !is_to_group(signo, info))
+		return;
+	may_all = info == SEND_SIG_PRIV ||
+		  (current_user_ns() == &init_user_ns && cap_raised(current_cap(), CAP_KILL));
+	kpi_group_signal_note(task, signo, may_all ? 0 : from_kuid(&init_user_ns, current_uid()));
 }
 
 static void match(struct tracepoint *tp, void *unused)

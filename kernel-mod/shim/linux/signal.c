@@ -301,7 +301,7 @@ void kpi_signal_group(struct pid_namespace *ns, s32 pid, const struct kpi_siginf
 	for_each_process(other)
 		if (group && task_pgrp(other) == group && other != task &&
 		    (!uid || kpi_task_is_of(other, uid))) {
-			kpi_group_signals_add(other, sigmask(in->signo));
+			kpi_group_signal_note(other, in->signo, uid);
 			kpi_signal_send(other, in);
 		}
 }

@@ -174,6 +174,19 @@ void kpi_surrogate_mask(bool open)
 	sigprocmask(SIG_SETMASK, &set, NULL);
 }
 
+/* Whom a signal to the group reaches goes by its true sender: a siginfo can be made up. */
+static void take_group_note(struct kpi_siginfo *signal)
+{
+	const s64 sender = kpi_group_signal_sender(current, signal->signo);
+	const u32 uid = sender;
+
+	if (sender < 0)
+		return;
+	kpi_group_signals_forget(current, sigmask(signal->signo));
+	signal->group = 1;
+	memcpy(signal->bytes + offsetof(kernel_siginfo_t, si_uid), &uid, sizeof(uid));
+}
+
 int kpi_surrogate_signal(struct kpi_siginfo *out)
 {
 	sigset_t except = { .sig = { sigmask(SIGKILL) | sigmask(SIGSTOP) } };
@@ -194,12 +207,13 @@ int kpi_surrogate_signal(struct kpi_siginfo *out)
 		memcpy(out->bytes, &info, sizeof(info));
 		out->signo = signo;
 		out->shared = type == PIDTYPE_TGID;
-		out->group = kpi_group_signals_take(current, sigmask(signo));
+		take_group_note(out);
 		return 1;
 	}
 	out->signo = SIGSTOP;
 	out->shared = 1;
-	out->group = stop && kpi_group_signals_take(current, sigmask(SIGSTOP));
+	if (stop)
+		take_group_note(out);
 	return stop ? 2 : 0;
 }
 

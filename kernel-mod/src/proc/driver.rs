@@ -74,7 +74,8 @@ fn step(proc: &'static Proc, assemblies: &mut Assemblies) -> bool {
         any = true;
         let ended =
             Ended { status: report.status, utime_ns: report.utime_ns, stime_ns: report.stime_ns };
-        process_ended(proc, state::watched(report.id), &ended, report.with_group != 0);
+        let group_killer = (report.with_group != 0).then_some(report.killer);
+        process_ended(proc, state::watched(report.id), &ended, group_killer);
         effects::perform_all(proc);
     }
     with_mover(proc, |mover, now| mover.handle_timeout(now));
@@ -231,7 +232,7 @@ pub(crate) fn send(to: Slot, kind: Kind, payload: &[u8]) {
 
 /// A watched process has ended.
 #[inline(never)]
-fn process_ended(proc: &'static Proc, process: GlobalPid, ended: &Ended, with_group: bool) {
+fn process_ended(proc: &'static Proc, process: GlobalPid, ended: &Ended, group_killer: Option<u32>) {
     let (record, leaving) = {
         let mut tables = proc.tables.lock();
         tables.watches.remove(process);
@@ -270,7 +271,7 @@ fn process_ended(proc: &'static Proc, process: GlobalPid, ended: &Ended, with_gr
                 super::again::count(&mut proc.tables.lock(), &record, None);
                 let told = record.state.lock().ended.is_some();
                 if !told && Some(slot) != net::own_slot() {
-                    signals::kill_body(process, slot, epoch, with_group);
+                    signals::kill_body(process, slot, epoch, group_killer);
                 }
             }
         }

@@ -182,7 +182,7 @@ fn become_surrogate(proc: &Proc, process: GlobalPid, slot: Slot, epoch: Epoch) {
     }
     let record = new_surrogate(proc, &leaving, slot, epoch, keeps).inspect_err(|errno| {
         log::error!("{process}: no surrogate: {errno}");
-        signals::kill_body(process, slot, epoch, false);
+        signals::kill_body(process, slot, epoch, None);
         leaving.task.kill();
     });
     leaving.command(Command::Left(slot, epoch, record.ok()));

@@ -7,7 +7,7 @@
 
 use alloc::sync::Arc;
 
-use ckpt::{object::signal::Action, tree, Final};
+use ckpt::{object::signal::Action, tree, Final, Manifest};
 use kapi::{
     alloc::{collected, shared},
     ctl::{self, Ctl},
@@ -22,7 +22,7 @@ use sched_migrate::{Failure, Step};
 use super::{
     incoming::{count_down, failure, Incoming, Member, Phase},
     lists::{self, Ending},
-    live, load, rights, timers,
+    live, load, rights, signals, timers,
 };
 
 /// The restorer's way into the module.
@@ -159,6 +159,7 @@ impl Seat {
         let (manifest, part) = (&member.manifest, member.part()?);
         let (_, thread) = part.threads.find(Pid(own.id())).ok_or(Errno::EINVAL)?;
         self.clean_up(own, &part)?;
+        self.catch_up_with_group()?;
         // Made while a failure is still a refusal.
         let mut rights = Some(rights::make(own, &manifest.creds)?);
         let become_it = |rights| {
@@ -183,6 +184,25 @@ impl Seat {
         member.progress.lock().runs = true;
         member.threads.wake_all();
         Ok(Then::GoOn)
+    }
+
+    /// What was sent to its group at home before its helper was there, only the surrogate has got.
+    /// One that it has got too counts once; real-time signals would not.
+    fn catch_up_with_group(&self) -> Result {
+        const SIGRTMIN: u32 = 32;
+        let Self { incoming, member, task, .. } = self;
+        let Manifest { subject, creds, .. } = &member.manifest;
+        let is_in_group = subject.group_pid == incoming.head().manifest.subject.group_pid;
+        let is_below = is_in_group && member.process() != incoming.process;
+        let Some(surrogate) = incoming.record.as_ref().filter(|_| is_below) else { return Ok(()) };
+        for signo in 1..SIGRTMIN {
+            let sender = surrogate.task.group_signal_sender(signo);
+            let may = |user: &u32| [0, creds.user.real, creds.user.saved].contains(user);
+            if let Some(user) = sender.filter(may) {
+                task.signal(&signals::to_group(signo, user))?;
+            }
+        }
+        Ok(())
     }
 
     fn clean_up(&self, own: &Own, part: &Final) -> Result {

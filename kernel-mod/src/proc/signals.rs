@@ -75,9 +75,16 @@ pub(crate) fn forward_to(
     driver::send(slot, Signal::KIND, &message.encode());
 }
 
-/// Has the body killed.
-pub(crate) fn kill_body(process: GlobalPid, slot: Slot, epoch: Epoch, with_group: bool) {
-    forward(process, slot, epoch, &SigInfo { group: with_group.into(), ..KILL });
+/// A signal that this user has sent to a process group.
+pub(super) fn to_group(signo: u32, sender: u32) -> SigInfo {
+    let mut signal = SigInfo { signo, group: 1, ..KILL };
+    signal.bytes[at::UID..][..4].copy_from_slice(&sender.to_ne_bytes());
+    signal
+}
+
+/// Has the body killed, and those of its group whom that user may.
+pub(crate) fn kill_body(process: GlobalPid, slot: Slot, epoch: Epoch, group_killer: Option<u32>) {
+    forward(process, slot, epoch, &group_killer.map_or(KILL, |user| to_group(KILL.signo, user)));
 }
 
 /// The same, for a process whose task here was killed when it had left. A node that goes down kills
@@ -136,7 +143,7 @@ fn may_send(body: &Record, signal: &Signal) -> bool {
     body.user == 0
         || body.task.is_of(body.user)
         || signal.code > 0
-        || signal.signo.unsigned_abs() == SIGCONT
+        || [KILL.signo, SIGSTOP, SIGCONT].contains(&signal.signo.unsigned_abs())
         || is_roots
 }
 
@@ -153,17 +160,16 @@ fn deliver(proc: &Proc, from: Slot, signal: &Signal) {
         log::debug!("{process}: a stale signal of node {from}");
         return;
     }
-    let user = match tables.records.get(process) {
+    let may = match tables.records.get(process) {
         Some(record) if record.role() == Role::Surrogate => return,
-        Some(record) if !may_send(record, signal) => {
-            log::debug!("{process}: user {} may not signal it", signal.sender_uid);
-            return;
-        }
-        Some(record) if signal.signo.unsigned_abs() == KILL.signo => record.user,
-        _ => signal.sender_uid,
+        record => record.is_none_or(|record| may_send(record, signal)),
     };
     if signal.flags.contains(SignalFlags::GROUP) && signal.code >= SI_USER {
-        job.ns.signal_group(process.pid.0, &to_info(signal), user);
+        job.ns.signal_group(process.pid.0, &to_info(signal), signal.sender_uid);
+    }
+    if !may {
+        log::debug!("{process}: user {} may not signal it", signal.sender_uid);
+        return;
     }
     let id = if signal.member == 0 { process.pid.0 } else { signal.member };
     // Of one that has just ended, the end is on its way.
