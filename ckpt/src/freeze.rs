@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use crate::error::{DecodeError, EncodeError};
+use crate::error::{DecodeError, EncodeError, Field};
 use crate::id::{AttemptId, Epoch, GlobalPid, JobId, Pid};
 use crate::image::record::{PartReader, PartWriter};
 use crate::image::{Kind, Part, Reader, Record, Writer};
@@ -45,6 +45,10 @@ pub struct Freeze {
 impl Record for Freeze {
     const KIND: Kind = Kind::Freeze;
     const VERSION: u16 = 2;
+
+    fn check(&self) -> Result<(), Field> {
+        self.times.check()
+    }
 
     fn encode(&self, out: &mut Writer) -> Result<(), EncodeError> {
         out.u64(self.attempt.0)?;

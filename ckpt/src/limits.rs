@@ -8,6 +8,8 @@ pub const RECORD_LEN_MAX: usize = 32 << 20;
 pub const MEMBERS_MAX: usize = 1024;
 /// Threads of a tree.
 pub const THREADS_MAX: usize = 4096;
+/// Processor time of one kind, 73 years. The kernel divides by sums of such, which must not wrap.
+pub const TIME_NS_MAX: u64 = 1 << 61;
 /// POSIX timers of a process.
 pub const TIMERS_MAX: usize = 4096;
 /// Bytes of all shared memory of a tree.

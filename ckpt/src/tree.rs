@@ -29,12 +29,14 @@ pub fn parts(mut image: &[u8]) -> Result<Vec<&[u8]>, DecodeError> {
 
 /// Reads the manifests, and checks that they are of one tree in which nobody waits for a later one.
 pub fn decode(image: &[u8]) -> Result<Vec<Manifest>, DecodeError> {
-    let (mut members, mut threads) = (Vec::new(), 0);
+    let (mut members, mut threads, mut processes) = (Vec::new(), 0, 0);
     for part in parts(image)? {
         members.try_reserve(1)?;
         let member = Manifest::decode(part)?;
         threads += 1 + member.memory().map_or(0, |memory| memory.belongings.threads.len());
-        if threads > THREADS_MAX || !descends(&member, &members) || !looks_back(&member, &members) {
+        processes += 1 + member.memory().map_or(0, |memory| memory.belongings.zombies.len());
+        let is_too_big = threads > THREADS_MAX || processes > MEMBERS_MAX;
+        if is_too_big || !descends(&member, &members) || !looks_back(&member, &members) {
             return Err(DecodeError::Bound(Field::Tree));
         }
         members.push(member);

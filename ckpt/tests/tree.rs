@@ -3,10 +3,11 @@
 mod common;
 
 use ckpt::id::{GlobalPid, Pid};
+use ckpt::object::belongings::Zombie;
 use ckpt::object::file::{Earlier, Fd, FileKind, Files};
 use ckpt::object::vma::{Vma, VmaFlags, VmaKind};
 use ckpt::tree::{self, Standing};
-use ckpt::{diff, Body, Carry, Manifest};
+use ckpt::{diff, Body, Carry, EncodeError, Field, Manifest};
 use holon_simkit::Rng;
 
 const PIPE: FileKind = FileKind::Pipe { flags: 0, size: 4096 };
@@ -81,4 +82,30 @@ fn of_shared_memory_only_written_pages_travel_in_the_stop() {
     let pages: Vec<_> = pages.iter().map(|it| (it.offset, &it.bytes[..])).collect();
     assert_eq!(pages, [(0, &bytes[..4096]), (8192, &bytes[8192..])]);
     assert!(diff(&before, &with(&bytes[1..]), carry).is_err());
+}
+
+#[test]
+fn zombies_count_as_members() {
+    let with_zombies = |pid, parent, count| {
+        let mut it = member(pid, parent, PIPE);
+        let Body::Live(memory) = &mut it.body else { unreachable!("it runs") };
+        let (name, leads_group) = ([0; 16], false);
+        let zombie = Zombie { pid: Pid(77), name, leads_group, status: 0, user_ns: 0, system_ns: 0 };
+        memory.belongings.zombies = vec![zombie; count];
+        it
+    };
+    let tree = |count| tree::decode(&image(&[with_zombies(9, 0, 511), with_zombies(5, 9, count)]));
+    assert!(tree(511).is_ok() && tree(512).is_err());
+}
+
+#[test]
+fn times_whose_sum_would_wrap_are_refused() {
+    let mut part = common::last(&mut Rng::new(9));
+    part.threads.0 = (2..11).map(|id| common::thread(&mut Rng::new(3), id)).collect();
+    assert!(part.encode().is_ok());
+    part.threads.0.iter_mut().for_each(|thread| thread.system_ns = 1 << 61);
+    assert_eq!(part.encode(), Err(EncodeError::Bound(Field::Time)));
+    let mut head = member(9, 0, PIPE);
+    head.task.times.user_ns = 1 << 63;
+    assert_eq!(head.encode(), Err(EncodeError::Bound(Field::Time)));
 }

@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 
 use super::creds::flag;
+use super::task::check_times;
 use crate::bytes::Bytes;
 use crate::error::{DecodeError, EncodeError, Field};
 use crate::id::Pid;
@@ -47,6 +48,8 @@ impl Record for Belongings {
         if !self.threads.is_sorted_by(|one, next| one < next) {
             return Err(Field::Thread);
         }
+        check_times(self.zombies.iter().map(|zombie| zombie.user_ns))?;
+        check_times(self.zombies.iter().map(|zombie| zombie.system_ns))?;
         match self.segments.iter().map(|segment| segment.len()).sum::<usize>() <= SHARED_LEN_MAX {
             true => Ok(()),
             false => Err(Field::Content),

@@ -3,7 +3,7 @@
 use crate::bytes::Bytes;
 use crate::error::{DecodeError, EncodeError, Field};
 use crate::image::{Kind, Reader, Record, Writer};
-use crate::limits::{COMM_LEN_MAX, RLIMITS};
+use crate::limits::{COMM_LEN_MAX, RLIMITS, TIME_NS_MAX};
 
 /// A resource limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -27,7 +27,18 @@ pub struct Times {
     pub children_system_ns: u64,
 }
 
+/// Whether processor times together are within their bound.
+pub(crate) fn check_times(all: impl IntoIterator<Item = u64>) -> Result<(), Field> {
+    let sum = all.into_iter().fold(0, u64::saturating_add);
+    (sum <= TIME_NS_MAX).then_some(()).ok_or(Field::Time)
+}
+
 impl Times {
+    pub(crate) fn check(&self) -> Result<(), Field> {
+        let all = [self.user_ns, self.system_ns, self.children_user_ns, self.children_system_ns];
+        all.into_iter().try_for_each(|ns| check_times([ns]))
+    }
+
     pub(crate) fn encode(&self, out: &mut Writer) -> Result<(), EncodeError> {
         out.u64(self.user_ns)?;
         out.u64(self.system_ns)?;
@@ -76,6 +87,7 @@ impl Record for Task {
         if self.rlimits.iter().any(|limit| limit.soft > limit.hard) {
             return Err(Field::Rlimit);
         }
+        self.times.check()?;
         match (-1000..=1000).contains(&self.oom_score_adj) {
             true => Ok(()),
             false => Err(Field::Task),

@@ -8,6 +8,7 @@ use super::creds::flag;
 use super::regs::{Regs, Xstate};
 use super::restart::Restart;
 use super::signal::{decode_pending, encode_pending, AltStack, Pending};
+use super::task::check_times;
 use crate::bytes::Bytes;
 use crate::error::{DecodeError, EncodeError, Field};
 use crate::id::Pid;
@@ -132,6 +133,8 @@ impl Record for Threads {
         if !self.0.is_sorted_by(|one, next| one.id < next.id) {
             return Err(Field::Thread);
         }
+        check_times(self.0.iter().map(|thread| thread.user_ns))?;
+        check_times(self.0.iter().map(|thread| thread.system_ns))?;
         self.0.iter().try_for_each(Thread::check)
     }
 

@@ -92,10 +92,10 @@ fn task(rng: &mut Rng) -> Task {
 
 fn times(rng: &mut Rng) -> Times {
     Times {
-        user_ns: rng.draw(),
-        system_ns: rng.draw(),
-        children_user_ns: rng.draw(),
-        children_system_ns: rng.draw(),
+        user_ns: rng.draw::<u64>() >> 8,
+        system_ns: rng.draw::<u64>() >> 8,
+        children_user_ns: rng.draw::<u64>() >> 8,
+        children_system_ns: rng.draw::<u64>() >> 8,
     }
 }
 
@@ -305,8 +305,8 @@ fn belongings(rng: &mut Rng) -> Belongings {
             name: [rng.byte(); 16],
             leads_group: rng.coin(),
             status: rng.byte().into(),
-            user_ns: rng.draw(),
-            system_ns: rng.draw(),
+            user_ns: rng.draw::<u64>() >> 8,
+            system_ns: rng.draw::<u64>() >> 8,
         }),
         segments: some(rng, |rng| word(rng, 40)),
     }
@@ -403,8 +403,8 @@ pub fn thread(rng: &mut Rng, id: u32) -> Thread {
         personality: rng.u32(),
         attributes: attributes(rng),
         affinity: word(rng, 9),
-        user_ns: rng.draw(),
-        system_ns: rng.draw(),
+        user_ns: rng.draw::<u64>() >> 8,
+        system_ns: rng.draw::<u64>() >> 8,
         regs: regs(rng),
         xstate: xstate(rng),
         addresses: Addresses {

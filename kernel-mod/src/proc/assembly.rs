@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use ckpt::{
-    limits::IMAGE_LEN_MAX, object::subject::ImageKind as SubjectKind, tree, Final, Manifest,
+    limits::{IMAGE_LEN_MAX, THREADS_MAX}, object::subject::ImageKind as SubjectKind, tree, Final, Manifest,
 };
 use kapi::{alloc::shared, clock, own, Result};
 use netproto::{
@@ -286,11 +286,14 @@ fn take_final(
     if parts.len() != incoming.members.len() {
         return Err(Failure::BadImage);
     }
+    let mut threads = 0;
     for (member, bytes) in incoming.members.iter().zip(parts) {
         let part = shared(Final::decode(bytes).map_err(bad)?).map_err(|_| Failure::NoMemory)?;
         let about = (part.freeze.attempt, part.freeze.process, part.freeze.epoch);
+        threads += part.threads.0.len();
+        let fits = about == (attempt, member.process(), incoming.epoch) && threads <= THREADS_MAX;
         // One that is there is not replaced: a source sends one.
-        if about != (attempt, member.process(), incoming.epoch) || member.part().is_ok() {
+        if !fits || member.part().is_ok() {
             return Err(Failure::BadImage);
         }
         *member.final_part.lock() = Some(part);

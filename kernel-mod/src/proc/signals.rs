@@ -1,5 +1,6 @@
 //! Signals and states between a surrogate and its body.
 
+use ckpt::limits::TIME_NS_MAX;
 use kapi::{own::SigInfo, task::Task};
 use netproto::{
     msg::surrogate::{Continued, Exited, ExitedAck, Signal, SignalFlags, Stopped},
@@ -192,8 +193,8 @@ fn body_exited(proc: &Proc, from: Slot, exited: &Exited) {
     if let Some(record) = record {
         let ended = Ended {
             status: exited.status as i32,
-            utime_ns: exited.utime_ns,
-            stime_ns: exited.stime_ns,
+            utime_ns: exited.utime_ns.min(TIME_NS_MAX),
+            stime_ns: exited.stime_ns.min(TIME_NS_MAX),
         };
         record.change(|state| state.ended = Some(ended));
     }
