@@ -155,9 +155,8 @@ impl Program {
         let (flags, value_ns) = match timer.setting.value_ns {
             0 => return Ok(()),
             at if !timer.is_relative => (TIMER_ABSTIME, at),
-            at if at > now.monotonic_ns => (0, at - now.monotonic_ns),
-            // Only a reading of its own clock can tell by how much it is overdue.
-            at => (TIMER_ABSTIME, now.realtime_ns.saturating_sub(now.monotonic_ns - at).max(1)),
+            // No call can tell by how much it is overdue: the module does.
+            at => (0, at.saturating_sub(now.monotonic_ns).max(1)),
         };
         let setting = self.setting(Setting { value_ns, ..timer.setting }, 1)?;
         self.call(TIMER_SETTIME, &[id, Is(flags), setting])

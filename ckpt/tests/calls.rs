@@ -68,6 +68,6 @@ fn timers_expire_when_they_would_have() {
         list.calls(number).iter().map(|it| (it[how], list.words(it[how + 1]))).collect()
     };
     assert_eq!(set(38, 1), [(0, [1, 1, 0, 1]), (2, [1, 1, 7, 0])], "overdue is not disarmed");
-    assert_eq!(set(223, 2), [(1, [1, 5, 90, 0]), (0, [1, 5, 3, 0]), (1, [1, 5, 4998, 0])]);
+    assert_eq!(set(223, 2), [(1, [1, 5, 90, 0]), (0, [1, 5, 3, 0]), (0, [1, 5, 0, 1])]);
     assert_eq!(list.calls(222).len(), cases.len());
 }

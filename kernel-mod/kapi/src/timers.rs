@@ -70,6 +70,12 @@ impl Own {
         unsafe { raw::kpi_times_set(times) }
     }
 
+    /// If this relative timer has expired, it did so at that time of the job's monotonic clock.
+    pub fn backdate(&self, timer: u32, at_ns: u64) {
+        // SAFETY: own context.
+        unsafe { raw::kpi_timer_backdate(timer, at_ns) }
+    }
+
     /// Sets what `timer_getoverrun` says.
     pub fn set_overruns(&self, timer: u32, overruns: u32) {
         // SAFETY: own context.

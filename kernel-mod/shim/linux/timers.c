@@ -57,7 +57,9 @@ static bool timer_expiry(struct k_itimer *timer, s64 *at)
 	*at = timer->it_clock < 0 ? timer->it.cpu.node.expires :
 				    hrtimer_get_softexpires(&timer->it.real.timer);
 	*at -= (timer->it_overrun + 1) * timer->it_interval;
-	return timer->it_status || is_pending || (timer->it_clock < 0 && *at);
+	/* Older kernels call a timer without a signal disarmed. */
+	return timer->it_status || is_pending || timer->it_interval ||
+	       (timer->it_clock < 0 && *at);
 }
 
 static bool timer_describe(struct task_struct *task, struct k_itimer *timer, struct kpi_timer *out)
@@ -146,4 +148,20 @@ void kpi_timer_overruns_set(u32 id, u32 overruns)
 	hlist_for_each_entry(timer, &current->signal->posix_timers, list)
 		if (timer->it_id == id)
 			WRITE_ONCE(timer->it_overrun_last, overruns);
+}
+
+void kpi_timer_backdate(u32 id, u64 at_ns)
+{
+	const s64 at = at_ns - kpi_clock_offset(current, CLOCK_MONOTONIC);
+	struct k_itimer *timer = NULL;
+
+	guard(rcu)();
+	while ((timer = timer_after(current, timer)) && timer->it_id != id)
+		;
+	if (!timer || timer->it_clock != CLOCK_REALTIME)
+		return;
+	guard(spinlock_irq)(&timer->it_lock);
+	if (!hrtimer_active(&timer->it.real.timer) &&
+	    at < hrtimer_get_expires(&timer->it.real.timer))
+		hrtimer_set_expires(&timer->it.real.timer, at);
 }
