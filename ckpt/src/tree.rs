@@ -11,6 +11,9 @@ use crate::manifest::Manifest;
 use crate::object::file::{Earlier, FileKind};
 use crate::object::subject::Subject;
 
+/// The parent of a member that is an orphan. A head has it if it leaves no surrogate.
+pub const INIT: Pid = Pid(1);
+
 /// The bytes of each member's part.
 pub fn parts(mut image: &[u8]) -> Result<Vec<&[u8]>, DecodeError> {
     let mut parts = Vec::new();
@@ -46,10 +49,11 @@ pub fn decode(image: &[u8]) -> Result<Vec<Manifest>, DecodeError> {
 
 fn descends(member: &Manifest, before: &[Manifest]) -> bool {
     let Subject { process, parent_pid, .. } = member.subject;
-    let Some(head) = before.first() else { return parent_pid == Pid(0) };
+    let Some(head) = before.first() else { return [Pid(0), INIT].contains(&parent_pid) };
     let has = |pid| before.iter().any(|earlier| earlier.subject.process.pid == pid);
     let both_run = head.memory().is_some() && member.memory().is_some();
-    both_run && process.job == head.subject.process.job && has(parent_pid) && !has(process.pid)
+    let has_parent = has(parent_pid) || parent_pid == INIT;
+    both_run && process.job == head.subject.process.job && has_parent && !has(process.pid)
 }
 
 fn looks_back(member: &Manifest, before: &[Manifest]) -> bool {

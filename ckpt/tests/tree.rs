@@ -29,6 +29,7 @@ fn members_refer_to_earlier_ones_alone() {
     let of = |member| Earlier { member, group: 0 };
     let good = vec![member(9, 0, PIPE), member(5, 9, FileKind::Shared(of(0))), member(7, 5, PIPE)];
     assert_eq!(tree::decode(&image(&good)), Ok(good));
+    assert!(tree::decode(&image(&[member(9, 1, PIPE), member(5, 1, PIPE)])).is_ok(), "orphans");
     for bad in [
         member(5, 7, PIPE),
         member(9, 9, PIPE),

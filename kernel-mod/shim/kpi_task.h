@@ -50,12 +50,14 @@ struct kpi_relative {
 	u32 odd_tie; /* another exit signal, or a signal at the death of a further thread */
 };
 /*
- * All threads of a process and of its descendants, with a reference each: process by process,
+ * All threads of a process and of those that go with it, with a reference each: process by process,
  * parents and first threads first. Their number, of which count_max at most are written.
  */
 u32 kpi_relatives(struct task_struct *head, struct task_struct **tasks, struct kpi_relative *out,
 		  u32 count_max);
-bool kpi_task_is_within(struct task_struct *task, struct task_struct *head); /* of its tree */
+bool kpi_task_is_within(struct task_struct *task, struct task_struct *head); /* it, or below it */
+bool kpi_task_goes_with(struct task_struct *task, struct task_struct *head); /* of its tree */
+bool kpi_task_is_orphan(struct task_struct *task); /* a child of an init */
 struct task_struct *kpi_thread_find(struct pid_namespace *ns, s32 tid); /* a reference, or NULL */
 s32 kpi_thread_id_here(struct task_struct *thread); /* in the caller's namespace */
 u32 kpi_thread_id(void); /* own */

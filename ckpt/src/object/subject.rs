@@ -22,7 +22,7 @@ pub struct Subject {
     pub kind: ImageKind,
     /// The process.
     pub process: GlobalPid,
-    /// Its parent's PID, 0 for the head of a tree.
+    /// Its parent's PID, 0 for the head of a tree; or [`crate::tree::INIT`].
     pub parent_pid: Pid,
     /// Its process group.
     pub group_pid: Pid,

@@ -28,7 +28,7 @@ pub struct Relative {
 }
 
 impl Task {
-    /// Its threads and those of its descendants: process by process, parents and first threads
+    /// Its threads and those of all that go with it: process by process, parents and first threads
     /// first. `E2BIG` if they are more than so many.
     pub fn relatives(&self, count_max: usize) -> Result<Vec<Relative>> {
         let mut room = 80;
@@ -69,6 +69,18 @@ impl Task {
     pub fn is_within(&self, head: &Self) -> bool {
         // SAFETY: live tasks.
         unsafe { raw::kpi_task_is_within(self.as_raw(), head.as_raw()) }
+    }
+
+    /// Whether it is in a process' tree: below it, or below an orphan that it takes along.
+    pub fn goes_with(&self, head: &Self) -> bool {
+        // SAFETY: live tasks.
+        unsafe { raw::kpi_task_goes_with(self.as_raw(), head.as_raw()) }
+    }
+
+    /// Whether its parent is an init.
+    pub fn is_orphan(&self) -> bool {
+        // SAFETY: a live task.
+        unsafe { raw::kpi_task_is_orphan(self.as_raw()) }
     }
 
     /// The thread with this number in a namespace.

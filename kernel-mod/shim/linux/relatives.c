@@ -21,6 +21,36 @@ bool kpi_task_is_within(struct task_struct *task, struct task_struct *head)
 	return false;
 }
 
+static bool is_orphan(struct task_struct *task)
+{
+	struct pid *parent = task_tgid(rcu_dereference(task->real_parent));
+
+	return parent && is_child_reaper(parent);
+}
+
+/* A head below the init takes the orphans of its process group along. */
+bool kpi_task_goes_with(struct task_struct *task, struct task_struct *head)
+{
+	guard(rcu)();
+	for (int i = 0; i < GENERATIONS_MAX && task->pid && pid_alive(task); i++) {
+		struct task_struct *parent = rcu_dereference(task->real_parent);
+
+		if (same_thread_group(task, head))
+			return true;
+		if (parent == rcu_access_pointer(head->real_parent))
+			return is_orphan(task) && task_pgrp(task) == task_tgid(head) &&
+			       task->start_time > head->start_time;
+		task = parent;
+	}
+	return false;
+}
+
+bool kpi_task_is_orphan(struct task_struct *task)
+{
+	guard(rcu)();
+	return pid_alive(task) && is_orphan(task);
+}
+
 static u32 life_of(struct task_struct *thread)
 {
 	const struct signal_struct *sig = thread->signal;
@@ -36,7 +66,7 @@ static u32 life_of(struct task_struct *thread)
 	if (READ_ONCE(thread->exit_state) != EXIT_ZOMBIE || READ_ONCE(thread->__state) != TASK_DEAD)
 		return KPI_LIFE_ENDING;
 	if (thread_group_empty(thread))
-		return KPI_LIFE_ZOMBIE;
+		return is_orphan(thread) ? KPI_LIFE_ENDING : KPI_LIFE_ZOMBIE;
 	return all_end ? KPI_LIFE_ENDING : KPI_LIFE_OUTLIVED;
 }
 
@@ -69,7 +99,7 @@ u32 kpi_relatives(struct task_struct *head, struct task_struct **tasks, struct k
 	guard(rcu)();
 	ns = ns_of_pid(READ_ONCE(head->signal->pids[PIDTYPE_TGID]));
 	for_each_process(process) {
-		if (!ns || !task_pid_nr_ns(process, ns) || !kpi_task_is_within(process, head))
+		if (!ns || !task_pid_nr_ns(process, ns) || !kpi_task_goes_with(process, head))
 			continue;
 		for_each_thread(process, thread) {
 			if (n < count_max) {

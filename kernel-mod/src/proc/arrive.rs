@@ -84,7 +84,10 @@ fn settle_in(
     if let Some(space) = space {
         tables.spaces.insert(process, shared(space)?)?;
     }
-    if incoming.into == Arrival::Guest && process == incoming.process {
+    let is_guests_head = incoming.into == Arrival::Guest && process == incoming.process;
+    if is_guests_head && member.manifest.subject.parent_pid == ckpt::tree::INIT {
+        proc.push(Input::Adopted(process));
+    } else if is_guests_head {
         let user = member.manifest.subject.surrogate_user;
         let record = Record::new(process, task, Role::Body, (origin, epoch), user)?;
         return Ok(tables.records.insert(process, record)?);

@@ -169,6 +169,9 @@ fn handle(proc: &'static Proc, assemblies: &mut Assemblies, input: Input) {
             signals::tell_exit(process, origin, epoch, &ended);
             with_mover(proc, |mover, now| mover.ended(now, process));
         }
+        Input::Adopted(process) => {
+            with_mover(proc, |mover, now| mover.ended(now, process));
+        }
         Input::Discarded(attempt) => {
             proc.tables.lock().incoming.remove(attempt);
             with_mover(proc, |mover, now| mover.discarded(now, attempt));

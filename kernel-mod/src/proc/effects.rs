@@ -172,6 +172,10 @@ fn become_surrogate(proc: &Proc, process: GlobalPid, slot: Slot, epoch: Epoch) {
     let Some(leaving) = leaving(proc, process) else {
         return;
     };
+    if leaving.is_adopted {
+        end(proc, process, slot, epoch);
+        return proc.push(Input::Adopted(process));
+    }
     let keeps = keep_memory(&leaving);
     if leaving.kind == ImageKind::Exec {
         if let Some(record) = record(proc, process) {
@@ -226,6 +230,7 @@ fn end(proc: &Proc, process: GlobalPid, slot: Slot, epoch: Epoch) {
         tables.records.remove(process);
         tables.watches.remove(process);
         tables.spaces.remove(process);
+        tables.at_home.retain(|one| *one != process);
     }
     leaving.command(Command::Left(slot, epoch, None));
 }

@@ -22,7 +22,7 @@ use sched_migrate::{policy::names, source::Work, Failure, Reason, Request};
 
 use super::{
     driver, facts, ioctl,
-    leaving::{Leaving, Verdict},
+    leaving::{Leaving, Verdict, What},
     look::unseen,
     paths::own_places,
     place::Counted,
@@ -294,7 +294,7 @@ fn keep(own: &Own, bprm: &Bprm<'_>, chosen: &Chosen, path: Vec<u8>) -> Result<Ke
 fn offer(proc: &'static Proc, chosen: &Chosen, kept: Arc<Kept>) -> Result<Arc<Leaving>> {
     let task = Task::current()?;
     let id = proc.next_request();
-    let leaving = Leaving::new(chosen.process, task.clone(), chosen.init.clone(), id, Some(kept))?;
+    let leaving = Leaving::new(chosen.process, task.clone(), chosen.init.clone(), id, What::Exec(kept))?;
     {
         let mut tables = unseen(proc, chosen.process).map_err(|_| Errno::EBUSY)?;
         tables.watch(chosen.process, &task)?;

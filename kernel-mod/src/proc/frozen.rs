@@ -122,7 +122,9 @@ fn look_again(
 ) -> Result<Box<Manifest>> {
     let facts = &member.survey.outline.facts;
     let [group_pid, session_pid] = [facts.pgid, facts.sid].map(|id| Pid(id.unsigned_abs()));
-    let subject = Subject { parent_pid: member.parent, group_pid, session_pid, ..before.subject };
+    let is_head = member.parent == Pid(0);
+    let parent_pid = if is_head { before.subject.parent_pid } else { member.parent };
+    let subject = Subject { parent_pid, group_pid, session_pid, ..before.subject };
     // The manifest's pages need no second look.
     let mut known = RunSet::new();
     let ranges = before.memory().map(|memory| memory.pagemap.ranges()).unwrap_or_default();

@@ -54,7 +54,7 @@ pub(super) fn attach(_file: &OpenFile, arg: u64) -> Result<u64> {
     // Only the process with this very name, or the surrogate that was told to; and what they fork.
     let may = match caller == incoming.process {
         true => incoming.record.as_ref().is_none_or(|record| record.is_helper()),
-        false => incoming.head().task().is_ok_and(|head| task.is_within(&head)),
+        false => incoming.members.iter().flat_map(|it| it.task()).any(|it| task.is_within(&it)),
     };
     if !may {
         return Err(Errno::EPERM);

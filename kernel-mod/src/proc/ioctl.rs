@@ -22,7 +22,7 @@ use super::{
     facts::{self, Besides},
     gate, images,
     jobs::Job,
-    leaving::Leaving,
+    leaving::{Leaving, What},
     list,
     look::{unseen, Look},
     members::{Members, Trouble},
@@ -269,7 +269,13 @@ fn start(
     until_ns: u64,
 ) -> core::result::Result<u64, Failure> {
     let id = proc.next_request();
-    let leaving = Leaving::new(process, task.clone(), init, id, None).map_err(capture)?;
+    let is_adopted = {
+        let tables = proc.tables.lock();
+        let goes_home = tables.jobs.get(process.job).is_ok_and(|job| job.home == target);
+        goes_home && tables.records.get(process).is_none() && task.is_orphan()
+    };
+    let what = What::Tree { is_adopted };
+    let leaving = Leaving::new(process, task.clone(), init, id, what).map_err(capture)?;
     leaving.set_patience(until_ns);
     let spaces = {
         let mut tables = unseen(proc, process)?;
@@ -308,7 +314,7 @@ fn start(
 /// Memory of a tree that is still coming from where it was before.
 fn unfetched(tables: &Tables, head: &Task) -> Result<Vec<Arc<postcopy::space::Target>>> {
     let coming = tables.spaces.iter().filter(|(_, space)| space.stat().outstanding != 0);
-    let is_member = |process| tables.jobs.find(process).is_ok_and(|task| task.is_within(head));
+    let is_member = |process| tables.jobs.find(process).is_ok_and(|task| task.goes_with(head));
     collected(coming.filter(|(process, _)| is_member(*process)).map(|(_, it)| Ok(it.clone())))
 }
 

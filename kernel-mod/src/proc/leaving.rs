@@ -71,6 +71,8 @@ pub(crate) struct Leaving {
     pub(crate) kind: ImageKind,
     pub(crate) request: u64,
     pub(crate) kept: Option<Arc<Kept>>,
+    /// An orphan that goes to its job's home: nobody here waits for it, so nothing stays.
+    pub(crate) is_adopted: bool,
     pub(crate) out: Mutex<Option<Out>>,
     /// When its user's patience ends, in ns; never for [`u64::MAX`].
     patience_ns: AtomicU64,
@@ -83,6 +85,12 @@ pub(crate) struct Leaving {
     stopping: SpinLock<Stopping>,
     wake: WaitQueue,
     _hold: Hold,
+}
+
+/// What leaves.
+pub(crate) enum What {
+    Exec(Arc<Kept>),
+    Tree { is_adopted: bool },
 }
 
 /// What ended an exec's wait for its target.
@@ -100,8 +108,12 @@ impl Leaving {
         task: Task,
         init: Task,
         request: u64,
-        kept: Option<Arc<Kept>>,
+        what: What,
     ) -> Result<Arc<Self>> {
+        let (kept, is_adopted) = match what {
+            What::Exec(kept) => (Some(kept), false),
+            What::Tree { is_adopted } => (None, is_adopted),
+        };
         let kind = if kept.is_some() { ImageKind::Exec } else { ImageKind::Live };
         shared(Self {
             process,
@@ -110,6 +122,7 @@ impl Leaving {
             kind,
             request,
             kept,
+            is_adopted,
             out: Mutex::new(lock_class!(c"holon-out"), None)?,
             patience_ns: AtomicU64::new(u64::MAX),
             reasons: AtomicU64::new(0),

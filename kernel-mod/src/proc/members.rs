@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use ckpt::{
     limits::{MEMBERS_MAX, THREADS_MAX},
     object::belongings::Zombie,
-    tree::Standing,
+    tree::{Standing, INIT},
 };
 use kapi::{
     alloc::collected,
@@ -75,7 +75,7 @@ impl Members {
             other => other?,
         };
         let processes = || relatives.chunk_by(|one, next| one.is.pid == next.is.pid);
-        let standings = collected(processes().map(|threads| Ok(standing(&threads[0]))))?;
+        let standings = collected(processes().map(|threads| Ok(standing(head, &threads[0]))))?;
         if standings.len() > MEMBERS_MAX {
             return Ok(Self { shape: Some((InTree::TooMany, 0)), ..members });
         }
@@ -111,11 +111,12 @@ impl Members {
             return Ok(());
         }
         if process != head {
-            let Some(parent) = self.all.iter_mut().find(|it| it.process.pid == parent) else {
+            let forker = standing(head, first).parent;
+            let Some(parent) = self.all.iter_mut().find(|it| it.process.pid == forker) else {
                 return self.shape.map(drop).ok_or(Errno::ESRCH);
             };
             if is.life == relatives::ZOMBIE {
-                if is.odd_tie != 0 || !standing(first).is_born_in_group(all) {
+                if is.odd_tie != 0 || !standing(head, first).is_born_in_group(all) {
                     self.shape = Some((InTree::OddChild, task.pid_here()));
                 }
                 parent.zombies.try_reserve(1)?;
@@ -129,7 +130,7 @@ impl Members {
             if matches!(is.life, relatives::VFORKED | relatives::ENDING) {
                 return Err(Errno::ESRCH);
             }
-            if threads.iter().any(|it| it.is.odd_tie != 0) || !standing(first).can_be_rebuilt(all) {
+            if threads.iter().any(|it| it.is.odd_tie != 0) || !standing(head, first).can_be_rebuilt(all) {
                 self.shape = Some((InTree::OddChild, task.pid_here()));
             }
         }
@@ -176,8 +177,10 @@ impl Members {
     }
 }
 
-fn standing(Relative { is, .. }: &Relative) -> Standing {
+/// An orphan gets its group and session as a child of the head would.
+fn standing(head: GlobalPid, Relative { is, .. }: &Relative) -> Standing {
     let [pid, parent, group, session] = [is.pid, is.parent, is.group, is.session].map(Pid);
+    let parent = if parent == INIT && pid != head.pid { head.pid } else { parent };
     Standing { pid, parent, group, session }
 }
 

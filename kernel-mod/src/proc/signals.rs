@@ -156,8 +156,11 @@ fn deliver(proc: &Proc, from: Slot, signal: &Signal) {
     };
     let tables = proc.tables.lock();
     let Ok(job) = tables.jobs.get(process.job) else { return };
+    // An orphan that was adopted here has no entry, and late signals all the same.
+    let is_late = tables.records.get(process).is_none()
+        && tables.spaces.get(process).is_some_and(|space| space.source() == from);
     // The rest of its tree may have outlived it.
-    if !is_for_it && tables.jobs.find(process).is_ok_and(|head| !head.dead()) {
+    if !is_for_it && !is_late && tables.jobs.find(process).is_ok_and(|head| !head.dead()) {
         log::debug!("{process}: a stale signal of node {from}");
         return;
     }

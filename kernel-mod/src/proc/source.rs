@@ -79,7 +79,7 @@ fn subject(
         attempt: plan.attempt,
         kind,
         process: leaving.process,
-        parent_pid: Pid(0),
+        parent_pid: if leaving.is_adopted { ckpt::tree::INIT } else { Pid(0) },
         group_pid: pid(facts.pgid),
         session_pid: pid(facts.sid),
         origin: plan.origin,
@@ -169,7 +169,8 @@ fn prepare_live(leaving: &Leaving, plan: &Plan, members: &Members) -> Result<Out
         out.spaces.push(space);
         out.memories.push(survey.mm.identity());
         let of_head = subject(leaving, plan, SubjectKind::Live, space, &survey.outline.facts)?;
-        let subject = Subject { process, parent_pid: member.parent, ..of_head };
+        let parent_pid = if index == 0 { of_head.parent_pid } else { member.parent };
+        let subject = Subject { process, parent_pid, ..of_head };
         let opener = Opener::new(&member.task, process.job)?;
         let pagemap = listed(&pagemap::collect(&survey.mm)?)?;
         let manifest = manifest::live(member, sharing, subject, pagemap, &mut |file, group| {

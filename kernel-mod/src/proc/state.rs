@@ -43,6 +43,8 @@ pub(crate) enum Input {
     Target(AttemptId, core::result::Result<Done, Failure>),
     /// A process that was won for this node had ended before it could run. Its origin and epoch.
     Stillborn(GlobalPid, Slot, Epoch),
+    /// An orphan has gone to its job's home, and is a native there: the machines forget it.
+    Adopted(GlobalPid),
     /// All that was made for an attempt to come here is gone.
     Discarded(AttemptId),
 }
@@ -237,7 +239,7 @@ impl Tables {
     pub(crate) fn is_moving(&self, process: GlobalPid) -> bool {
         let Ok(task) = self.jobs.find(process) else { return false };
         self.leaving.iter().any(|(head, it)| {
-            let is_related = || task.is_within(&it.task) || it.task.is_within(&task);
+            let is_related = || task.goes_with(&it.task) || it.task.goes_with(&task);
             head == process || head.job == process.job && it.kept.is_none() && is_related()
         })
     }

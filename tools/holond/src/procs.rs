@@ -40,6 +40,7 @@ struct Facts {
     uid: u32,
     inner_pid: u32,
     parent: i32,
+    group: i32,
     resident_bytes: u64,
 }
 
@@ -91,6 +92,7 @@ fn parse_status(bytes: &[u8]) -> Look {
             "Name" => facts.name = value.trim().to_owned(),
             "State" => facts.state = value.trim().chars().next().unwrap_or_default(),
             "PPid" => facts.parent = number(words.next()).cast_signed(),
+            "NSpgid" => facts.group = number(words.next()).cast_signed(),
             "Uid" => facts.uid = number(words.nth(1)),
             // Ours, then the job's, then those of namespaces that the job made itself.
             "NSpid" => {
@@ -220,6 +222,17 @@ pub(crate) fn find(instances: &[Instance]) -> (Vec<Found>, u32) {
     (found, unread)
 }
 
+/// By number here, the job's number of the process that each goes with: its parent, or for an orphan
+/// the leader of its group, if that is a child of the init too.
+fn parents(found: &[Found]) -> HashMap<i32, u32> {
+    let all: HashMap<i32, &Facts> = found.iter().map(|it| (it.pid, &it.facts)).collect();
+    let above = |Found { pid, facts, .. }: &Found| {
+        let leader = all.get(&facts.group).filter(|it| facts.group != *pid && it.parent == facts.parent);
+        Some((*pid, all.get(&facts.parent).or(leader)?.inner_pid))
+    };
+    found.iter().filter_map(above).collect()
+}
+
 /// Builds rows of what was found, by number here. `facts_of` tells about a job.
 pub(crate) fn rows(
     (name, slot): (&dyn Fn(u32) -> String, u32),
@@ -230,7 +243,7 @@ pub(crate) fn rows(
 ) -> HashMap<u32, ProcessRow> {
     let known: HashMap<(u32, u32), &ProcInfo> =
         elsewhere.known.iter().map(|p| ((p.job, p.pid.unsigned_abs()), p)).collect();
-    let inner: HashMap<i32, u32> = found.iter().map(|it| (it.pid, it.facts.inner_pid)).collect();
+    let parents = parents(&found);
     let mut rows = HashMap::new();
     for Found { job, pid, facts } in found {
         let about = facts_of(job).unwrap_or_else(|| JobFacts::unknown(facts.uid));
@@ -246,8 +259,13 @@ pub(crate) fn rows(
         let is_whole = far == 0 && !record.is_some_and(is_moving);
         let is_here = is_whole && (record.is_some() || id.origin_slot() == slot);
         let command = commands.of(id, is_here, &facts.name, read);
-        let parent = inner.get(&facts.parent).copied().unwrap_or(0);
-        let origin = name(record.filter(|it| it.role == ROLE_BODY).map_or(slot, |it| it.slot));
+        let parent = parents.get(&pid).copied().unwrap_or(0);
+        let origin = match record.filter(|it| it.role == ROLE_BODY) {
+            Some(body) => name(body.slot),
+            // An orphan leaves nothing behind if it goes there.
+            None if parent == 0 => about.home.clone(),
+            None => name(slot),
+        };
         let row = row(&name(slot), &about, facts, (id, record, far), command);
         rows.insert(number, ProcessRow { parent, origin, ..row });
     }
@@ -342,6 +360,17 @@ mod tests {
         let own = i32::try_from(std::process::id()).expect("a PID");
         assert_ne!(look_at(own), Look::Unread);
         assert_eq!(look_at(i32::MAX), Look::Nothing, "no such process");
+    }
+
+    #[test]
+    fn an_orphan_goes_with_the_head_of_its_group() {
+        const INIT: i32 = 9;
+        let all = [(10, INIT, 10), (11, 10, 11), (12, INIT, 10), (13, INIT, 11), (14, INIT, 8)];
+        let found = all.map(|(pid, parent, group): (i32, _, _)| {
+            let inner_pid = pid.unsigned_abs() + 100;
+            Found { job: 3, pid, facts: Facts { parent, group, inner_pid, ..Facts::default() } }
+        });
+        assert_eq!(parents(&found), HashMap::from([(11, 110), (12, 110)]));
     }
 
     #[test]

@@ -8,8 +8,8 @@ use ckpt::object::subject::Subject;
 use ckpt::Manifest;
 use nix::errno::Errno;
 use nix::sys::prctl;
-use nix::sys::wait::{waitid, Id, WaitPidFlag};
-use nix::unistd::{setpgid, setsid, ForkResult, Pid};
+use nix::sys::wait::{waitid, waitpid, Id, WaitPidFlag, WaitStatus};
+use nix::unistd::{pipe, read, setpgid, setsid, write, ForkResult, Pid};
 use std::time::{Duration, Instant};
 
 /// How long a PID may still be that of a task which is ending; nobody but its parent is told.
@@ -29,6 +29,12 @@ pub(super) fn fork_all(
         // all others, and a signal to its group would hit them.
         lead(&members[own].subject)?;
     }
+    for (index, Manifest { subject, .. }) in members.iter().enumerate().skip(1) {
+        if subject.parent_pid == ckpt::tree::INIT && fork_orphan(device, image, subject)? {
+            own = index;
+            break;
+        }
+    }
     for (index, Manifest { subject, .. }) in members.iter().enumerate() {
         if subject.parent_pid != members[own].subject.process.pid {
             continue;
@@ -45,6 +51,31 @@ pub(super) fn fork_all(
         }
     }
     Ok(own)
+}
+
+/// Whether this is the orphan. Its parent lives until the module has seen whose it is.
+fn fork_orphan(device: &Device, image: u64, subject: &Subject) -> nix::Result<bool> {
+    prctl::set_child_subreaper(false)?;
+    if let ForkResult::Parent { child } = sys::fork()? {
+        return match waitpid(child, None)? {
+            WaitStatus::Exited(_, 0) => Ok(false),
+            WaitStatus::Exited(_, errno) => Err(Errno::from_raw(errno)),
+            _ => Err(Errno::ECHILD),
+        };
+    }
+    let attached = || {
+        let (heard, tell) = pipe()?;
+        if fork(subject.process.pid.0)?.is_child() {
+            device.image_attach(image)?;
+            return write(&tell, b".").map(|_| true);
+        }
+        drop(tell);
+        (read(&heard, &mut [0])? == 1).then_some(false).ok_or(Errno::ECHILD)
+    };
+    match attached() {
+        Ok(true) => Ok(true),
+        other => std::process::exit(other.map_or_else(|errno| errno as i32, |_| 0)),
+    }
 }
 
 /// Leads a session again, if it did, or else a group.
@@ -68,7 +99,7 @@ pub(super) fn make_zombie(device: &Device, image: u64, zombie: &Zombie) -> nix::
     };
     let status = i32::from(zombie.status);
     let ended = waitid(Id::Pid(child), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT);
-    match ended == nix::sys::wait::WaitStatus::from_raw(child, status) {
+    match ended == WaitStatus::from_raw(child, status) {
         true => Ok(()),
         false => Err(Errno::ECHILD),
     }
