@@ -10,7 +10,8 @@ use crate::error::EncodeError;
 use crate::freeze::Clocks;
 use crate::id::Pid;
 use crate::limits::AFFINITY_LEN_MAX;
-use crate::manifest::Memory;
+use crate::manifest::{Manifest, Memory};
+use crate::object::belongings::Sandbox;
 use crate::object::regions::Regions;
 use crate::object::regs::Regs;
 use crate::object::thread::Thread;
@@ -19,6 +20,7 @@ use crate::object::vma::{Vma, VmaFlags};
 
 type Result<T = ()> = core::result::Result<T, EncodeError>;
 
+const CLOSE: u64 = 3;
 const MADVISE: u64 = 28;
 const SETITIMER: u64 = 38;
 const SETPGID: u64 = 109;
@@ -31,6 +33,8 @@ const TIMER_SETTIME: u64 = 223;
 const MEMBARRIER: u64 = 324;
 const MLOCK2: u64 = 325;
 const CLONE3: u64 = 435;
+const LANDLOCK_CREATE_RULESET: u64 = 444;
+const LANDLOCK_RESTRICT_SELF: u64 = 446;
 
 const SECOND_NS: u64 = 1_000_000_000;
 
@@ -47,7 +51,7 @@ const ADVICE: [(VmaFlags, u64); 7] = [
 
 impl Program {
     /// What is done while the process still runs at its source.
-    pub fn prepare(&mut self, memory: &Memory) -> Result {
+    pub fn prepare(&mut self, manifest: &Manifest, memory: &Memory) -> Result {
         const ARCH_MAP_VDSO_64: u64 = 0x2003;
         /// `MEMBARRIER_CMD_REGISTER_*`: each takes a grace period once there are threads.
         const REGISTRATIONS: [u32; 4] = [1 << 2, 1 << 4, 1 << 6, 1 << 8];
@@ -60,7 +64,26 @@ impl Program {
         }
         // A surrogate is still bound as it was when the process left.
         self.bind(&[u8::MAX; AFFINITY_LEN_MAX])?;
+        // Before the threads, which share it.
+        if memory.belongings.sandbox != Sandbox::default() {
+            self.sandbox(manifest, memory.belongings.sandbox)?;
+        }
         memory.belongings.threads.iter().try_for_each(|id| self.make_thread(*id))
+    }
+
+    fn sandbox(&mut self, Manifest { creds, files, .. }: &Manifest, denied: Sandbox) -> Result {
+        const PR_SET_NO_NEW_PRIVS: u64 = 38;
+        if creds.no_new_privs {
+            self.call(PRCTL, &[Is(PR_SET_NO_NEW_PRIVS), Is(1)])?;
+        }
+        let attributes = [denied.files, denied.network, denied.scopes].map(Is);
+        let at = self.words(&attributes)?;
+        self.call(LANDLOCK_CREATE_RULESET, &[at, Is(wide(attributes.len()) * 8)])?;
+        // The lowest free descriptor is the restorer's own.
+        let is_free = |number: &u32| files.fds.binary_search_by_key(number, |it| it.fd).is_err();
+        let ruleset = Is((0..=u32::MAX).filter(is_free).nth(1).unwrap_or(u32::MAX).into());
+        self.call(LANDLOCK_RESTRICT_SELF, &[ruleset])?;
+        self.call(CLOSE, &[ruleset])
     }
 
     /// The new thread's list ends at once, with 0.

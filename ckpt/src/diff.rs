@@ -94,7 +94,7 @@ pub fn diff(prepared: &Manifest, now: &Manifest, carry: Carry) -> Result<Compati
     if !same_process {
         return Err(Incompatible::Subject);
     }
-    if prepared.creds != now.creds {
+    if prepared.creds != now.creds || old.belongings.sandbox != new.belongings.sandbox {
         return Err(Incompatible::Creds);
     }
     if !same_task(prepared, now) || old.belongings.barriers != new.belongings.barriers {

@@ -5,6 +5,7 @@ mod common;
 use ckpt::calls::{Program, END, LOAD_VECTORS};
 use ckpt::freeze::Clocks;
 use ckpt::id::Pid;
+use ckpt::object::file::Fd;
 use ckpt::object::timer::{Setting, Timer, Timers};
 use ckpt::EncodeError;
 use holon_simkit::Rng;
@@ -70,4 +71,15 @@ fn timers_expire_when_they_would_have() {
     assert_eq!(set(38, 1), [(0, [1, 1, 0, 1]), (2, [1, 1, 7, 0])], "overdue is not disarmed");
     assert_eq!(set(223, 2), [(1, [1, 5, 90, 0]), (0, [1, 5, 3, 0]), (0, [1, 5, 0, 1])]);
     assert_eq!(list.calls(222).len(), cases.len());
+}
+
+#[test]
+fn a_sandbox_is_made_by_the_next_free_descriptor() {
+    let mut manifest = common::live(&mut Rng::new(7));
+    manifest.files.fds = [0, 1, 3, 4].map(|fd| Fd { fd, group: 0, cloexec: false }).into();
+    let memory = manifest.memory().expect("it runs");
+    let list = Mapped::of(|it| it.prepare(&manifest, memory));
+    let denied = memory.belongings.sandbox;
+    assert_eq!(list.words(list.calls(444)[0][1]), [denied.files, denied.network, denied.scopes]);
+    assert_eq!((list.calls(446), list.calls(3)), (vec![[446, 5, 0, 0, 0]], vec![[3, 5, 0, 0, 0]]));
 }

@@ -7,7 +7,8 @@ use ckpt::object::belongings::Zombie;
 use ckpt::object::file::{Earlier, Fd, FileKind, Files};
 use ckpt::object::vma::{Vma, VmaFlags, VmaKind};
 use ckpt::tree::{self, Standing};
-use ckpt::{diff, Body, Carry, EncodeError, Field, Manifest};
+use ckpt::error::Field;
+use ckpt::{diff, Body, Carry, EncodeError, Manifest};
 use holon_simkit::Rng;
 
 const PIPE: FileKind = FileKind::Pipe { flags: 0, size: 4096 };

@@ -127,6 +127,12 @@ u32 kpi_affinity_get(u8 *out, u32 len);
 bool kpi_affinity_fits(const u8 *set, u32 len);
 u64 kpi_instruction_sets(void);
 
+/* What Landlock denies without exception: LANDLOCK_ACCESS_FS_*, _NET_*, LANDLOCK_SCOPE_*. */
+struct kpi_sandbox {
+	u64 files, network, scopes;
+};
+void kpi_sandbox_leave(void); /* own: one that it has made for itself, as far as memory allows */
+
 /* What is so of one thread is so of the process. */
 struct kpi_facts {
 	u32 threads, odd_threads, children, odd_timers, itimers, executing;
@@ -142,7 +148,9 @@ struct kpi_facts {
 	u64 map_count;
 	struct kpi_times times;
 	u64 rlim_cur[16], rlim_max[16];
-	u32 confined; /* a security module treats it otherwise than init */
+	u32 confined; /* a security module treats it otherwise than init, but for this: */
+	u32 sandboxed; /* it is alone in a sandbox of its own making */
+	struct kpi_sandbox sandbox;
 	u32 affinity, bound; /* to some processors; to some memory nodes */
 	u32 keyed; /* has a keyring of its own with something in it */
 	u32 controls; /* of the processor or of system calls, set by prctl and its like */

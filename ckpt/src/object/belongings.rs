@@ -27,6 +27,17 @@ pub struct Zombie {
     pub system_ns: u64,
 }
 
+/// What a Landlock sandbox without rules denies; nothing, if there is none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Sandbox {
+    /// `LANDLOCK_ACCESS_FS_*`.
+    pub files: u64,
+    /// `LANDLOCK_ACCESS_NET_*`.
+    pub network: u64,
+    /// `LANDLOCK_SCOPE_*`.
+    pub scopes: u64,
+}
+
 /// What a target makes ahead beside the address space.
 #[derive(Debug, PartialEq, Eq, Default)]
 pub struct Belongings {
@@ -34,6 +45,8 @@ pub struct Belongings {
     pub threads: Vec<Pid>,
     /// `MEMBARRIER_CMD_REGISTER_*`.
     pub barriers: u32,
+    /// What it has denied itself.
+    pub sandbox: Sandbox,
     /// Its children that have ended.
     pub zombies: Vec<Zombie>,
     /// In the head's manifest: the shared memory of the whole tree, as it was at some time.
@@ -59,6 +72,8 @@ impl Record for Belongings {
     fn encode(&self, out: &mut Writer) -> Result<(), EncodeError> {
         out.list(&self.threads, THREADS_MAX, Field::Thread, |id, out| out.u32(id.0))?;
         out.u32(self.barriers)?;
+        let Sandbox { files, network, scopes } = self.sandbox;
+        [files, network, scopes].into_iter().try_for_each(|denied| out.u64(denied))?;
         out.list(&self.zombies, MEMBERS_MAX, Field::Tree, |zombie, out| {
             out.u32(zombie.pid.0)?;
             out.raw(&zombie.name)?;
@@ -76,6 +91,7 @@ impl Record for Belongings {
         Ok(Self {
             threads: reader.list(THREADS_MAX, 4, Field::Thread, |reader| reader.u32().map(Pid))?,
             barriers: reader.u32()?,
+            sandbox: Sandbox { files: reader.u64()?, network: reader.u64()?, scopes: reader.u64()? },
             zombies: reader.list(MEMBERS_MAX, 39, Field::Tree, |reader| {
                 Ok(Zombie {
                     pid: Pid(reader.u32()?),

@@ -7,7 +7,7 @@ use ckpt::id::{AttemptId, Epoch, FileId, GlobalPid, Pid, Slot, SpaceId};
 use ckpt::manifest::{Body, Manifest, Memory};
 use ckpt::object::addresses::Addresses;
 use ckpt::object::attributes::Attributes;
-use ckpt::object::belongings::{Belongings, Zombie};
+use ckpt::object::belongings::{Belongings, Sandbox, Zombie};
 use ckpt::object::change::{Change, Span};
 use ckpt::object::contents::{Content, Contents};
 use ckpt::object::creds::{Caps, Creds, Ids};
@@ -92,10 +92,10 @@ fn task(rng: &mut Rng) -> Task {
 
 fn times(rng: &mut Rng) -> Times {
     Times {
-        user_ns: rng.draw::<u64>() >> 8,
-        system_ns: rng.draw::<u64>() >> 8,
-        children_user_ns: rng.draw::<u64>() >> 8,
-        children_system_ns: rng.draw::<u64>() >> 8,
+        user_ns: rng.draw() >> 8,
+        system_ns: rng.draw() >> 8,
+        children_user_ns: rng.draw() >> 8,
+        children_system_ns: rng.draw() >> 8,
     }
 }
 
@@ -300,13 +300,14 @@ fn belongings(rng: &mut Rng) -> Belongings {
     Belongings {
         threads: (0..rng.below_u32(4)).map(Pid).collect(),
         barriers: rng.u32(),
+        sandbox: Sandbox { files: rng.draw(), network: rng.draw(), scopes: rng.draw() },
         zombies: some(rng, |rng| Zombie {
             pid: Pid(rng.u32()),
             name: [rng.byte(); 16],
             leads_group: rng.coin(),
             status: rng.byte().into(),
-            user_ns: rng.draw::<u64>() >> 8,
-            system_ns: rng.draw::<u64>() >> 8,
+            user_ns: rng.draw() >> 8,
+            system_ns: rng.draw() >> 8,
         }),
         segments: some(rng, |rng| word(rng, 40)),
     }
@@ -403,8 +404,8 @@ pub fn thread(rng: &mut Rng, id: u32) -> Thread {
         personality: rng.u32(),
         attributes: attributes(rng),
         affinity: word(rng, 9),
-        user_ns: rng.draw::<u64>() >> 8,
-        system_ns: rng.draw::<u64>() >> 8,
+        user_ns: rng.draw() >> 8,
+        system_ns: rng.draw() >> 8,
         regs: regs(rng),
         xstate: xstate(rng),
         addresses: Addresses {

@@ -66,6 +66,12 @@ impl Own {
         Errno::check(unsafe { raw::kpi_may_choose_pids(may) }).map(|changed| changed != 0)
     }
 
+    /// Leaves the sandbox that the process has made for itself, as far as memory allows.
+    pub fn leave_sandbox(&self) {
+        // SAFETY: own context.
+        unsafe { raw::kpi_sandbox_leave() }
+    }
+
     /// Sets what a program may set about itself.
     pub fn set_attributes(&self, attributes: &Attributes) {
         // SAFETY: own context; a whole structure.

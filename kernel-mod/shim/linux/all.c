@@ -57,6 +57,7 @@
 #include "relatives.c"
 #include "restart.c"
 #include "restore.c"
+#include "sandbox.c"
 #include "signal.c"
 #include "standin.c"
 #include "surrogate.c"

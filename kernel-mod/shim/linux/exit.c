@@ -10,6 +10,7 @@
 #include <linux/tracepoint.h>
 #include <linux/wait.h>
 
+#include "sandbox_shim.h"
 #include "tree_shim.h"
 
 #define THREADS_END_MAX (600 * HZ)
@@ -117,10 +118,13 @@ static bool put_off_exit(struct task_struct *p)
 	return false;
 }
 
-/* In every task's exit: one load when nothing is watched. */
+/* In every task's exit: two loads when nothing is watched. */
 static void on_exit(void *data, struct task_struct *p, bool group_dead)
 {
-	if (group_dead && atomic_read(&count) && !put_off_exit(p))
+	if (!group_dead)
+		return;
+	holon_sandbox_forget();
+	if (atomic_read(&count) && !put_off_exit(p))
 		report_exit(p);
 }
 
@@ -204,8 +208,10 @@ int kpi_exit_init(struct kpi_waitq *q)
 	if (rc) {
 		tracepoint_probe_unregister(exit_point, on_exit, NULL);
 		tracepoint_synchronize_unregister();
+		return rc;
 	}
-	return rc;
+	holon_sandbox_init();
+	return 0;
 }
 
 void kpi_exit_fini(void)
@@ -213,6 +219,7 @@ void kpi_exit_fini(void)
 	tracepoint_probe_unregister(signal_point, on_signal, NULL);
 	tracepoint_probe_unregister(exit_point, on_exit, NULL);
 	tracepoint_synchronize_unregister();
+	holon_sandbox_fini();
 }
 
 struct kpi_exit_watch *kpi_exit_watch_add(struct task_struct *task, u64 id)

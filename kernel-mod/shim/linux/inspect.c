@@ -20,8 +20,8 @@
 #include <linux/user_namespace.h>
 #include <asm/mmu_context.h>
 
-#include "kpi.h"
 #include "probed.h"
+#include "sandbox_shim.h"
 
 /*
  * One look at all processes: the list of children needs a lock that modules don't have. The count
@@ -50,19 +50,24 @@ static void facts_family(struct task_struct *task, struct kpi_facts *f)
 }
 
 /*
- * What the security modules know of a task is one block of its credentials, AppArmor's label and
- * Landlock's domain among it; the latter is told by nothing else. The blocks are of equal size,
- * filled up with zeros, which is more than a checker of addresses would let us read.
+ * Its sandbox, unless another process may have been born in it: that could signal and trace it,
+ * which it could not in one that is made anew.
  */
-static bool is_confined(const struct cred *task, const struct cred *init)
+static struct holon_sandbox sandbox_alone(struct task_struct *task, struct task_struct *init)
 {
-	const unsigned long *a = task->security, *b = init->security;
-	size_t i, n = a && b ? min(ksize(a), ksize(b)) / sizeof(*a) : 0;
+	const struct cred *plain = __task_cred(init);
+	const struct holon_sandbox sandbox = holon_sandbox_of(task, plain);
+	struct pid_namespace *ns = task_active_pid_ns(init);
+	struct task_struct *p;
 
-	for (i = 0; i < n; i++)
-		if (READ_ONCE_NOCHECK(a[i]) != READ_ONCE_NOCHECK(b[i]))
-			return true;
-	return !a != !b;
+	if (!sandbox.domain || !ns)
+		return (struct holon_sandbox){};
+	for_each_process(p)
+		if (p->start_time >= sandbox.begun_ns && !same_thread_group(p, task) &&
+		    task_pid_nr_ns(p, ns) &&
+		    holon_is_confined(__task_cred(p), plain, holon_sandbox_of(p, plain).domain))
+			return (struct holon_sandbox){};
+	return sandbox;
 }
 
 bool kpi_bprm_is_confined(struct linux_binprm *bprm, struct task_struct *init)
@@ -70,7 +75,7 @@ bool kpi_bprm_is_confined(struct linux_binprm *bprm, struct task_struct *init)
 	bool confined;
 
 	rcu_read_lock();
-	confined = is_confined(bprm->cred, __task_cred(init));
+	confined = holon_is_confined(bprm->cred, __task_cred(init), NULL);
 	rcu_read_unlock();
 	return confined;
 }
@@ -302,6 +307,7 @@ static void facts_shared(struct task_struct *task, struct kpi_facts *f)
 
 int kpi_facts(struct task_struct *task, struct task_struct *init, struct kpi_facts *out)
 {
+	struct holon_sandbox sandbox;
 	struct task_struct *thread;
 
 	memset(out, 0, sizeof(*out));
@@ -314,6 +320,9 @@ int kpi_facts(struct task_struct *task, struct task_struct *init, struct kpi_fac
 	facts_creds(task, out);
 	facts_signal(task, out);
 	facts_task(task, out);
+	sandbox = sandbox_alone(task, init);
+	out->sandboxed = !!sandbox.domain;
+	out->sandbox = sandbox.denied;
 	for_each_thread(task, thread) {
 		const struct cred *cred = __task_cred(thread);
 
@@ -322,7 +331,7 @@ int kpi_facts(struct task_struct *task, struct task_struct *init, struct kpi_fac
 		facts_bonds(thread, out);
 		out->odd_threads |= is_odd_thread(thread, task);
 		if (thread == task || cred != __task_cred(task)) {
-			out->confined |= is_confined(cred, __task_cred(init));
+			out->confined |= holon_is_confined(cred, __task_cred(init), sandbox.domain);
 			out->keyed |= is_keyed(cred, __task_cred(init));
 		}
 	}

@@ -39,7 +39,7 @@ bool kpi_task_goes_with(struct task_struct *task, struct task_struct *head)
 			return true;
 		if (parent == rcu_access_pointer(head->real_parent))
 			return is_orphan(task) && task_pgrp(task) == task_tgid(head) &&
-			       task->start_time > head->start_time;
+			       task->group_leader->start_time > head->start_time;
 		task = parent;
 	}
 	return false;

@@ -125,6 +125,7 @@ fn of_outline(outline: &Outline, besides: Besides) -> Facts {
             (Fact::NoPath, !has_place),
             (Fact::Keyed, seen.keyed != 0),
             (Fact::Confined, seen.confined != 0),
+            (Fact::Sandbox, seen.sandboxed != 0),
             (Fact::Affinity, seen.affinity != 0),
             (Fact::Bound, seen.bound != 0),
             (Fact::Controls, seen.controls != 0),

@@ -6,7 +6,7 @@ use ckpt::{
     calls::{Program, Start},
     freeze::Clocks,
     manifest::Memory,
-    EncodeError, Final,
+    EncodeError, Final, Manifest,
 };
 use kapi::{
     alloc::collected,
@@ -71,10 +71,10 @@ impl Ending<'_> {
 
 impl Lists {
     /// Maps the list of the preparation.
-    pub(super) fn prepare(&mut self, own: &Own, memory: &Memory) -> Result {
+    pub(super) fn prepare(&mut self, own: &Own, manifest: &Manifest, memory: &Memory) -> Result {
         let mut program = Program::default();
         let start = program.here();
-        program.prepare(memory).and_then(|()| program.end(PREPARED)).map_err(|_| Errno::ENOMEM)?;
+        program.prepare(manifest, memory).and_then(|()| program.end(PREPARED)).map_err(|_| Errno::ENOMEM)?;
         self.map(own, program, &[start])
     }
 

@@ -266,7 +266,7 @@ fn enter_restorer(
     if end > start {
         own.map(start, end - start, 0, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, None)?;
     }
-    lists.prepare(own, memory)?;
+    lists.prepare(own, &member.manifest, memory)?;
     if end > start {
         own.unmap(start, end - start)?;
     }

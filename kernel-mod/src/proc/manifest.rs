@@ -6,7 +6,7 @@ use ckpt::{
     manifest::{Body, Memory},
     object::{
         attributes::Attributes,
-        belongings::Belongings,
+        belongings::{Belongings, Sandbox},
         creds::{Caps, Creds, Ids},
         exec::Exec,
         file::{Fd as ImageFd, FileKind, Files},
@@ -60,9 +60,12 @@ pub(crate) fn live(
 
 fn belongings(member: &Member, sharing: &Sharing) -> Result<Belongings> {
     let further = member.threads.iter().map(|(id, _)| *id).filter(|id| *id != member.process.pid);
+    let facts = &member.survey.outline.facts;
+    let denied = &facts.sandbox;
     Ok(Belongings {
+        sandbox: Sandbox { files: denied.files, network: denied.network, scopes: denied.scopes },
         threads: collected(further.map(Ok))?,
-        barriers: member.survey.outline.facts.barriers,
+        barriers: facts.barriers,
         zombies: collected(member.zombies.iter().copied().map(Ok))?,
         segments: if member.parent.0 == 0 { sharing.read_segments()? } else { Vec::new() },
     })

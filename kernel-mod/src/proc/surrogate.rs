@@ -54,6 +54,8 @@ pub(crate) fn prepare(own: &Own, record: &Arc<Record>, args: &[u8]) -> Result<u3
     own.clear_thread_state();
     own.become_deaf();
     own.close_all();
+    // It could not execute the helper. The process makes it again when it comes back.
+    own.leave_sandbox();
     // The process's own limits are no reason to end it.
     let (stub, fd) = own.without_limits(|| {
         // With as many mappings as there may be, the kernel's own make room: no body fetches them.

@@ -3,6 +3,8 @@
 // Threads over moves: see suite.h.
 #include "suite.h"
 
+#include <stdint.h>
+#include <sys/stat.h>
 #include <fenv.h>
 #include <linux/capability.h>
 #include <poll.h>
@@ -254,6 +256,48 @@ static void stuck(void)
 	with_threads(1, spawn_slowly);
 }
 
+static void deny(uint64_t accesses)
+{
+	const int create_ruleset = 444, restrict_self = 446;
+	int ruleset = syscall(create_ruleset, &accesses, sizeof(accesses), 0);
+
+	MUST(ruleset >= 0 && !prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0));
+	MUST(!syscall(restrict_self, ruleset, 0) && !close(ruleset));
+}
+
+static void *try_sandbox(void *after)
+{
+	int dir;
+
+	pthread_barrier_wait(after);
+	MUST(open("out", O_RDONLY) < 0 && errno == EACCES);
+	MUST(mkdir("new", 0700) && errno == EACCES);
+	MUST((dir = open(".", O_RDONLY)) >= 0 && !close(dir));
+	return NULL;
+}
+
+// Two layers, as xz has them. In the second nothing can be executed, as a surrogate must.
+static void sandbox(void)
+{
+	const uint64_t execute = 1 << 0, read_file = 1 << 2, make_dir = 1 << 7;
+	static bool is_made;
+	pthread_barrier_t rested;
+	pthread_t other;
+	int next_fd;
+
+	if (!is_made) {
+		deny(make_dir);
+		deny(execute | read_file);
+	}
+	is_made = true;
+	MUST(!close(next_fd = dup(1)) && !pthread_barrier_init(&rested, NULL, 2));
+	MUST(!pthread_create(&other, NULL, try_sandbox, &rested));
+	rest();
+	MUST(dup(1) == next_fd && dup(1) == next_fd + 1 && !close(next_fd) && !close(next_fd + 1));
+	try_sandbox(&rested);
+	MUST(!pthread_join(other, NULL));
+}
+
 int main(int argc, char **argv)
 {
 	static const struct test tests[] = {
@@ -264,6 +308,7 @@ int main(int argc, char **argv)
 		{ "many", many },
 		{ "most", most },
 		{ "ticks", ticks },
+		{ "sandbox", sandbox },
 		{ "exec", exec },
 		{ "stuck", stuck },
 	};

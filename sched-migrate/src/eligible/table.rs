@@ -130,8 +130,9 @@ reasons! {
     R42 KeyedState "keyed-state" [Keyed: Counts]
         "It has a kernel keyring of its own with keys in it."
         "Move it when the keys are gone.";
-    R43 Confined "confined" [Confined: Counts]
-        "A security module (AppArmor, SELinux, Landlock) confines it, and no other node would."
+    R43 Confined "confined" [Confined: Counts, Sandbox: Only]
+        "A security module confines it, and no other node would: AppArmor, SELinux, or a Landlock \
+         sandbox that has rules or that other processes have too."
         "Start it without its profile or sandbox.";
     R44 Bound "bound" [Affinity: Only, Bound: Counts, BoundMapping: Ends]
         "It is bound to some of this node's memory nodes."

@@ -45,11 +45,16 @@ elif what == "files":
     clone(0x400)
 elif what == "fs":
     clone(0x200)
-elif what == "landlock":
+elif what.startswith("landlock"):
     libc = ctypes.CDLL(None)
     ruleset = libc.syscall(444, struct.pack("Q", 1), 8, 0)
+    if what == "landlock-rule":
+        below = os.open("/usr", os.O_PATH)
+        assert libc.syscall(445, ruleset, 1, struct.pack("=Qi", 1, below), 0) == 0
     assert libc.prctl(38, 1, 0, 0, 0) == 0 and libc.syscall(446, ruleset, 0) == 0
     os.close(ruleset)
+    if what == "landlock-child" and os.fork() == 0:
+        libc.pause()
 elif what == "numa":
     assert ctypes.CDLL(None).syscall(238, 2, struct.pack("Q", 1), 64) == 0
 elif what == "clamp":
@@ -162,7 +167,8 @@ pub(crate) fn by_state(cluster: &mut Cluster) -> Result<()> {
         ("lease", "file-lock"),
         ("files", "files-shared"),
         ("fs", "files-shared"),
-        ("landlock", "confined"),
+        ("landlock-rule", "confined"),
+        ("landlock-child", "confined"),
         ("numa", "bound"),
         ("clamp", "controls"),
     ];

@@ -35,6 +35,7 @@ const CASES: &[(&str, &str)] = &[
     ("threaded counts", "threads that compute"),
     ("threaded many", "64 threads"),
     ("threaded ticks", "timers that start threads"),
+    ("threaded sandbox", "a Landlock sandbox without rules"),
     ("threaded exec", "an exec by a further thread"),
     ("forked children", "waits and exit statuses"),
     ("forked crowd", "32 processes"),
