@@ -2,12 +2,12 @@
 
 mod common;
 
+use ckpt::error::Field;
 use ckpt::id::{GlobalPid, Pid};
 use ckpt::object::belongings::Zombie;
 use ckpt::object::file::{Earlier, Fd, FileKind, Files};
 use ckpt::object::vma::{Vma, VmaFlags, VmaKind};
 use ckpt::tree::{self, Standing};
-use ckpt::error::Field;
 use ckpt::{diff, Body, Carry, EncodeError, Manifest};
 use holon_simkit::Rng;
 
@@ -92,7 +92,8 @@ fn zombies_count_as_members() {
         let mut it = member(pid, parent, PIPE);
         let Body::Live(memory) = &mut it.body else { unreachable!("it runs") };
         let (name, leads_group) = ([0; 16], false);
-        let zombie = Zombie { pid: Pid(77), name, leads_group, status: 0, user_ns: 0, system_ns: 0 };
+        let zombie =
+            Zombie { pid: Pid(77), name, leads_group, status: 0, user_ns: 0, system_ns: 0 };
         memory.belongings.zombies = vec![zombie; count];
         it
     };

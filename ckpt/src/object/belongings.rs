@@ -91,7 +91,11 @@ impl Record for Belongings {
         Ok(Self {
             threads: reader.list(THREADS_MAX, 4, Field::Thread, |reader| reader.u32().map(Pid))?,
             barriers: reader.u32()?,
-            sandbox: Sandbox { files: reader.u64()?, network: reader.u64()?, scopes: reader.u64()? },
+            sandbox: Sandbox {
+                files: reader.u64()?,
+                network: reader.u64()?,
+                scopes: reader.u64()?,
+            },
             zombies: reader.list(MEMBERS_MAX, 39, Field::Tree, |reader| {
                 Ok(Zombie {
                     pid: Pid(reader.u32()?),

@@ -95,7 +95,13 @@ fn begin_leaving(proc: &Proc, record: &Record, request: u64) -> Result {
     let kept = record.state.lock().kept.clone().ok_or(Errno::EINVAL)?;
     let mut tables = proc.tables.lock();
     let init = tables.jobs.get(record.process.job)?.init.clone();
-    let leaving = Leaving::new(record.process, record.task.clone(), init, request, leaving::What::Exec(kept))?;
+    let leaving = Leaving::new(
+        record.process,
+        record.task.clone(),
+        init,
+        request,
+        leaving::What::Exec(kept),
+    )?;
     Ok(tables.leaving.insert(record.process, leaving)?)
 }
 

@@ -4,7 +4,9 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use ckpt::{
-    limits::{IMAGE_LEN_MAX, THREADS_MAX}, object::subject::ImageKind as SubjectKind, tree, Final, Manifest,
+    limits::{IMAGE_LEN_MAX, THREADS_MAX},
+    object::subject::ImageKind as SubjectKind,
+    tree, Final, Manifest,
 };
 use kapi::{alloc::shared, clock, own, Result};
 use netproto::{

@@ -235,7 +235,12 @@ pub(crate) fn send(to: Slot, kind: Kind, payload: &[u8]) {
 
 /// A watched process has ended.
 #[inline(never)]
-fn process_ended(proc: &'static Proc, process: GlobalPid, ended: &Ended, group_killer: Option<u32>) {
+fn process_ended(
+    proc: &'static Proc,
+    process: GlobalPid,
+    ended: &Ended,
+    group_killer: Option<u32>,
+) {
     let (record, leaving) = {
         let mut tables = proc.tables.lock();
         tables.watches.remove(process);

@@ -294,7 +294,8 @@ fn keep(own: &Own, bprm: &Bprm<'_>, chosen: &Chosen, path: Vec<u8>) -> Result<Ke
 fn offer(proc: &'static Proc, chosen: &Chosen, kept: Arc<Kept>) -> Result<Arc<Leaving>> {
     let task = Task::current()?;
     let id = proc.next_request();
-    let leaving = Leaving::new(chosen.process, task.clone(), chosen.init.clone(), id, What::Exec(kept))?;
+    let leaving =
+        Leaving::new(chosen.process, task.clone(), chosen.init.clone(), id, What::Exec(kept))?;
     {
         let mut tables = unseen(proc, chosen.process).map_err(|_| Errno::EBUSY)?;
         tables.watch(chosen.process, &task)?;

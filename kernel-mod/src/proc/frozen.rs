@@ -35,7 +35,10 @@ use super::{
     survey::Survey,
     timers,
 };
-use crate::{port::net, postcopy::{pagemap, space}};
+use crate::{
+    port::net,
+    postcopy::{pagemap, space},
+};
 
 /// How many changes of the layout a target carries out at the freeze.
 const CHANGES_MAX: usize = 256;
@@ -62,7 +65,8 @@ fn stopped(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<Members,
 
 /// Whether they are the processes that were prepared, with the same address spaces.
 fn are_prepared(Members { all, is_partial, .. }: &Members, out: &Out) -> bool {
-    let prepared = out.manifests.iter().map(|it| it.subject.process).zip(out.memories.iter().copied());
+    let prepared =
+        out.manifests.iter().map(|it| it.subject.process).zip(out.memories.iter().copied());
     !is_partial && prepared.eq(all.iter().map(|it| (it.process, it.survey.mm.identity())))
 }
 

@@ -74,7 +74,10 @@ impl Lists {
     pub(super) fn prepare(&mut self, own: &Own, manifest: &Manifest, memory: &Memory) -> Result {
         let mut program = Program::default();
         let start = program.here();
-        program.prepare(manifest, memory).and_then(|()| program.end(PREPARED)).map_err(|_| Errno::ENOMEM)?;
+        program
+            .prepare(manifest, memory)
+            .and_then(|()| program.end(PREPARED))
+            .map_err(|_| Errno::ENOMEM)?;
         self.map(own, program, &[start])
     }
 

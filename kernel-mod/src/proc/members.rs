@@ -130,7 +130,9 @@ impl Members {
             if matches!(is.life, relatives::VFORKED | relatives::ENDING) {
                 return Err(Errno::ESRCH);
             }
-            if threads.iter().any(|it| it.is.odd_tie != 0) || !standing(head, first).can_be_rebuilt(all) {
+            if threads.iter().any(|it| it.is.odd_tie != 0)
+                || !standing(head, first).can_be_rebuilt(all)
+            {
                 self.shape = Some((InTree::OddChild, task.pid_here()));
             }
         }

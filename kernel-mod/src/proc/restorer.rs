@@ -211,7 +211,8 @@ impl Seat {
         own.close(lists.fd)?;
         let overrun = part.timers.posix.iter().filter(|timer| timer.overruns != 0);
         overrun.for_each(|timer| own.set_overruns(timer.id, timer.overruns));
-        let armed = part.timers.posix.iter().filter(|it| it.is_relative && it.setting.value_ns != 0);
+        let armed =
+            part.timers.posix.iter().filter(|it| it.is_relative && it.setting.value_ns != 0);
         armed.for_each(|timer| own.backdate(timer.id, timer.setting.value_ns));
         own.set_actions(part.signals.actions.iter().map(
             |&Action { handler, flags, restorer, mask }| own::Action {

@@ -116,6 +116,47 @@ static void lead_session(void)
 	MUST(setsid() > 0);
 }
 
+static void lose_parent(void)
+{
+	if (fork())
+		_exit(0);
+}
+
+static void lose_parent_and_group(void)
+{
+	lose_parent();
+	lead_session();
+}
+
+static void orphan_after(void (*first)(void), bool is_in_group)
+{
+	int answer[2];
+	char says = 0;
+	pid_t parent;
+
+	block(SIGUSR1);
+	MUST(!pipe(answer));
+	if (!(parent = child_after(first))) {
+		says = getppid() == 1 && !!take(SIGUSR1, 0).si_signo == is_in_group;
+		_exit(write(answer[1], &says, 1) != 1);
+	}
+	MUST(!close(answer[1]) && !status_of(parent));
+	rest();
+	MUST(!kill(0, SIGUSR1) && take(SIGUSR1, 0).si_signo && wait(NULL) < 0);
+	open_gate();
+	MUST(read(answer[0], &says, 1) == 1 && says && !close(answer[0]));
+}
+
+static void strays(void)
+{
+	orphan_after(lose_parent, true);
+}
+
+static void daemons(void)
+{
+	orphan_after(lose_parent_and_group, false);
+}
+
 static void groups(void)
 {
 	pid_t pids[4];
@@ -215,6 +256,8 @@ int main(int argc, char **argv)
 		{ "crowd", crowd },
 		{ "zombies", zombies },
 		{ "orphans", orphans },
+		{ "strays", strays },
+		{ "daemons", daemons },
 		{ "groups", groups },
 		{ "positions", positions },
 		{ "pipes", pipes },

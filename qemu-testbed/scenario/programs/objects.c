@@ -76,6 +76,36 @@ static void timers(void)
 	MUST(!take(SIGUSR1, 0).si_signo && !timer_delete(ticks) && !timer_delete(once));
 }
 
+// The nodes' times of day differ, which a span on that clock does not notice.
+static void spans(void)
+{
+	const long before = now(CLOCK_MONOTONIC), at = before + 3600 * SECOND;
+	timer_t ticks = arm(CLOCK_REALTIME, SIGRTMIN, MS, MS), mute;
+	const long after = now(CLOCK_MONOTONIC);
+	timer_t used = arm(CLOCK_PROCESS_CPUTIME_ID, SIGUSR1, is_busy ? 200 * MS : SECOND, 0);
+	struct itimerspec setting = { .it_value = span(at) };
+	struct sigevent no_signal = { .sigev_notify = SIGEV_NONE };
+	long least, off;
+	siginfo_t info;
+
+	MUST(!timer_create(CLOCK_MONOTONIC, &no_signal, &mute));
+	MUST(!timer_settime(mute, TIMER_ABSTIME, &setting, NULL));
+	rest();
+	least = now(CLOCK_MONOTONIC) - after;
+	info = take(SIGRTMIN, SECOND);
+	MUST(info.si_overrun + 1 >= least / MS);
+	MUST(info.si_overrun <= (now(CLOCK_MONOTONIC) - before) / MS);
+	least = now(CLOCK_MONOTONIC);
+	MUST(!timer_gettime(mute, &setting));
+	off = at - (setting.it_value.tv_sec * SECOND + setting.it_value.tv_nsec);
+	MUST(least <= off && off <= now(CLOCK_MONOTONIC));
+	for (int i = 0; !take(SIGUSR1, 0).si_signo; i++) {
+		MUST(i < 200);
+		burn(10 * MS);
+	}
+	MUST(!timer_delete(ticks) && !timer_delete(used) && !timer_delete(mute));
+}
+
 static void alarms(void)
 {
 	struct itimerval often = { { 0, 50000 }, { 0, 50000 } }, far = { { 9, 0 }, { 900, 0 } };
@@ -156,6 +186,7 @@ int main(int argc, char **argv)
 	static const struct test tests[] = {
 		{ "clocks", clocks },
 		{ "timers", timers },
+		{ "spans", spans },
 		{ "alarms", alarms },
 		{ "queued", queued },
 		{ "locked", locked },

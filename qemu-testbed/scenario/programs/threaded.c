@@ -3,13 +3,13 @@
 // Threads over moves: see suite.h.
 #include "suite.h"
 
-#include <stdint.h>
-#include <sys/stat.h>
 #include <fenv.h>
 #include <linux/capability.h>
 #include <poll.h>
 #include <sched.h>
 #include <semaphore.h>
+#include <stdint.h>
+#include <sys/stat.h>
 #include <sys/select.h>
 
 static pthread_t all[4095];

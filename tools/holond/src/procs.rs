@@ -227,7 +227,8 @@ pub(crate) fn find(instances: &[Instance]) -> (Vec<Found>, u32) {
 fn parents(found: &[Found]) -> HashMap<i32, u32> {
     let all: HashMap<i32, &Facts> = found.iter().map(|it| (it.pid, &it.facts)).collect();
     let above = |Found { pid, facts, .. }: &Found| {
-        let leader = all.get(&facts.group).filter(|it| facts.group != *pid && it.parent == facts.parent);
+        let leader =
+            all.get(&facts.group).filter(|it| facts.group != *pid && it.parent == facts.parent);
         Some((*pid, all.get(&facts.parent).or(leader)?.inner_pid))
     };
     found.iter().filter_map(above).collect()

@@ -17,6 +17,9 @@ pub(super) const ALL: &[Scenario] = &[
     long("suite-objects", |cluster| all(cluster, "objects")),
     long("suite-threads", |cluster| all(cluster, "threaded")),
     long("suite-trees", |cluster| all(cluster, "forked")),
+    long("suite-adopted", adopted),
+    long("suite-parent-dies", parent_dies),
+    long("suite-two-users", two_users),
     long("suite-most-threads", most_threads),
     long("suite-late-node", late_node),
 ];
@@ -24,6 +27,7 @@ pub(super) const ALL: &[Scenario] = &[
 const CASES: &[(&str, &str)] = &[
     ("objects clocks", "monotonic, boot and processor clocks"),
     ("objects timers", "POSIX timers, with numbers and overruns"),
+    ("objects spans", "timers on the time of day, on processor time, and without a signal"),
     ("objects alarms", "interval timers and alarms"),
     ("objects queued", "queued signals with their values"),
     ("objects locked", "locked memory"),
@@ -41,6 +45,8 @@ const CASES: &[(&str, &str)] = &[
     ("forked crowd", "32 processes"),
     ("forked zombies", "zombies, and times of children"),
     ("forked orphans", "orphans, subreapers, parents' death signals"),
+    ("forked strays", "orphans in the head's process group"),
+    ("forked daemons", "orphans in a session of their own"),
     ("forked groups", "process groups, sessions, `kill 0`"),
     ("forked positions", "shared file positions"),
     ("forked pipes", "pipes within the tree, with their content"),
@@ -137,6 +143,48 @@ fn play(cluster: &Cluster, case: &str, way: &str) -> Result<()> {
     played.map(drop).map_err(|error| error.context(format!("{case}, by way of \"{way}\"")))
 }
 
+/// A daemon that was started away from home does not keep that node from being drained.
+fn adopted(cluster: &mut Cluster) -> Result<()> {
+    let script = format!(
+        "echo ready; until [ -e begin ]; do sleep 0.5; done; \
+         :>out; setsid -f {PROGRAMS}/threaded selves >>out 2>&1; exec sleep 9999"
+    );
+    let job = Resting::start(cluster, &script)?;
+    job.travel("2")?;
+    job.says(":>out; :>begin", "ready")?;
+    let said = cluster.sh(1, "clusterctl drain node2 2>&1; clusterctl undrain node2")?;
+    ensure!(said.contains("safe to power off: yes"), "{said}");
+    job.travel("3 1")?;
+    job.finish().map(drop)
+}
+
+/// A process that has moved away from its parent hears of that one's death.
+fn parent_dies(cluster: &mut Cluster) -> Result<()> {
+    let child = "trap \"echo ok; exit\" USR1; echo ready; while :; do sleep 0.5; done";
+    let job = Resting::start(cluster, &format!("setpriv --pdeathsig USR1 bash -c '{child}'; :"))?;
+    cluster.migrate(&cluster.find(1, job.job, "bash")?, 2)?;
+    job.says("pkill -KILL -ou user -f 'pdeathsig USR1'", "ok").map(drop)
+}
+
+/// Root's child writes into a pipe that its parent reads as the user. A signal to their group reaches
+/// whom its sender may signal.
+fn two_users(cluster: &mut Cluster) -> Result<()> {
+    let script = "exec setpriv --reuid user --regid user --clear-groups sleep 9998 < <(exec yes)";
+    let job = cluster.run_as_root(1, &format!("-- bash -c {}", quote(script)))?;
+    let (head, child) = (cluster.find(1, job, "sleep")?, cluster.find(1, job, "yes")?);
+    cluster.migrate(&head, 2)?;
+    let group = cluster.sh(1, "pgrep -xf 'sleep 9998'")?;
+    cluster.sh(1, &as_user(&format!("kill -s STOP -- -{group}")))?;
+    eventually("the user's process to stop", SOON, || {
+        Ok((cluster.alive(1, &head)?.state == "stopped").then_some(()))
+    })?;
+    let state = cluster.alive(1, &child)?.state;
+    ensure!(state != "stopped", "a user has stopped a process of root's");
+    cluster.sh(2, "pkill -STOP -x yes")?;
+    cluster.sh(1, &format!("kill -s KILL -- -{group}"))?;
+    cluster.ended(1, job, SOON)
+}
+
 /// Clocks and deadlines on a node that has been up for less long than the home.
 fn late_node(cluster: &mut Cluster) -> Result<()> {
     let uptime = |cluster: &Cluster, node| -> Result<u32> {
@@ -147,7 +195,8 @@ fn late_node(cluster: &mut Cluster) -> Result<()> {
         cluster.start(3)?;
         Ok((uptime(cluster, 1)? > uptime(cluster, 3)? + 30).then_some(()))
     })?;
-    let cases = ["objects clocks", "objects timers", "objects alarms", "threaded waits"];
+    let cases =
+        ["objects clocks", "objects timers", "objects spans", "objects alarms", "threaded waits"];
     cases.iter().try_for_each(|case| play(cluster, case, "3 2 3"))
 }
 
