@@ -186,6 +186,11 @@ pub enum Failure {
     /// It was not even started: others hold the process' files, so who shares them is not known.
     #[error("its files are being looked at")]
     BeingLookedAt,
+    /// It outran each preparation, and one with it stopped would have held it too long.
+    #[error(
+        "it changes too fast to be prepared while it runs, and that took too long while it stood"
+    )]
+    ChangesTooFast,
 }
 
 /// What a number means that an ordinary process can meet.
@@ -240,6 +245,7 @@ impl Failure {
             Self::NotHere => 24,
             Self::TooMany => 25,
             Self::BeingLookedAt => 26,
+            Self::ChangesTooFast => 27,
             Self::Capture { errno } => CAPTURE_BIT | errno.min(ERRNO_MASK),
             Self::Helper { step, errno } => {
                 HELPER_BIT | (step.number() << STEP_SHIFT) | errno.min(ERRNO_MASK)
@@ -283,6 +289,7 @@ impl Failure {
             24 => Self::NotHere,
             25 => Self::TooMany,
             26 => Self::BeingLookedAt,
+            27 => Self::ChangesTooFast,
             _ => Self::Unknown,
         }
     }
@@ -318,6 +325,7 @@ impl Failure {
             Self::NotHere => "not-here",
             Self::TooMany => "too-many-moves",
             Self::BeingLookedAt => "being-looked-at",
+            Self::ChangesTooFast => "changes-too-fast",
         }
     }
 }

@@ -179,7 +179,11 @@ impl Source {
     fn prepare(&mut self, cx: &mut Context<'_>) {
         self.become_phase(Phase::Preparing);
         self.tries = self.tries.saturating_add(1);
-        self.deadline = Some(cx.now.after(cx.timing.prepare));
+        let bound = match self.hold {
+            Hold::Stopped => cx.timing.prepare_stopped,
+            Hold::Runs | Hold::Stopping | Hold::Passed => cx.timing.prepare,
+        };
+        self.deadline = Some(cx.now.after(bound));
         cx.effects.push(Effect::Prepare {
             attempt: self.attempt,
             process: self.start.process,
@@ -304,6 +308,7 @@ impl Source {
     pub(crate) fn expire(&mut self, cx: &mut Context<'_>) {
         let failure = match self.phase {
             Phase::Waiting => Failure::Fetching,
+            Phase::Preparing if self.hold == Hold::Stopped => Failure::ChangesTooFast,
             Phase::Freezing => Failure::NotStopped,
             _ => Failure::Timeout,
         };

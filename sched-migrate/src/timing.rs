@@ -10,6 +10,10 @@ pub struct Timing {
     pub fetch: Duration,
     /// Source: from PREPARE to PREPARED.
     pub prepare: Duration,
+    /// Source: the same for the last preparation, which the process waits for.
+    pub prepare_stopped: Duration,
+    /// Source: until all threads have stopped. The driver keeps this one.
+    pub stop: Duration,
     /// Source: from asking the process to stop to its capture.
     pub freeze: Duration,
     /// Source: from FINAL to COMMITTED; then it asks the origin.
@@ -28,7 +32,9 @@ impl Timing {
         Self {
             fetch: Duration::from_ms(60_000),
             prepare: Duration::from_ms(10_000),
-            freeze: Duration::from_ms(1_000),
+            prepare_stopped: Duration::from_ms(2_000),
+            stop: Duration::from_ms(1_000),
+            freeze: Duration::from_ms(3_000),
             commit: Duration::from_ms(2_000),
             restore: Duration::from_ms(8_000),
             prepared: Duration::from_ms(15_000),
@@ -44,6 +50,8 @@ impl Timing {
         Self {
             fetch: scale(self.fetch),
             prepare: scale(self.prepare),
+            prepare_stopped: scale(self.prepare_stopped),
+            stop: scale(self.stop),
             freeze: scale(self.freeze),
             commit: scale(self.commit),
             restore: scale(self.restore),

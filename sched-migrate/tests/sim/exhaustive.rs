@@ -2,6 +2,7 @@
 
 use netproto::id::Slot;
 use netproto::msg::migrate::ImageKind;
+use sched_migrate::Failure;
 
 use super::event::Event;
 use super::world::{slot, Odds, Task, World, NODES};
@@ -170,6 +171,21 @@ fn a_mishap_at_every_step_of_a_move_prepared_three_times() {
     for shape in [Shape::FromOrigin, Shape::ToOrigin, Shape::Between] {
         every_step(shape, ImageKind::Live, odds);
     }
+}
+
+#[test]
+fn the_third_preparation_holds_it_for_a_short_time() {
+    let odds = Odds { incompatible: 1, ..Odds::default() };
+    let (mut world, from, _) = move_for(Shape::FromOrigin, ImageKind::Live, odds, 0);
+    while world.seen.get("Prepare") != Some(&3) {
+        assert!(world.step());
+    }
+    world.after(0, Event::Pause(slot(1), 5 * SECOND_NS));
+    world.run();
+    world.check_rest();
+    let report = world.reports.last().expect("reported");
+    assert_eq!((report.result, world.running_at()), (Err(Failure::ChangesTooFast), Some(from)));
+    assert_eq!(report.frozen.as_ns() / SECOND_NS, 2);
 }
 
 #[test]
