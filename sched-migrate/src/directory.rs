@@ -8,12 +8,19 @@
 //!   process that had the same PID before can pass for it.
 //!
 //! A process that never left its origin has no entry.
+//!
+//! A process that ends may leave descendants in the middle of a hand-off. So the last entries of
+//! ended ones are kept, until newer ones push them out. Only the node that such an entry names can
+//! still win, and so needs no word of a target that may be lost.
 
-use alloc::collections::TryReserveError;
+use alloc::collections::{TryReserveError, VecDeque};
 
 use netproto::id::{Epoch, GlobalPid, Slot};
 
 use crate::table::Table;
+
+/// How many entries of ended processes are kept.
+pub const ENDED_MAX: usize = 256;
 
 /// Where a process runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,13 +46,14 @@ pub enum Swap {
 #[derive(Debug)]
 pub struct Directory {
     entries: Table<GlobalPid, Entry>,
+    ended: VecDeque<(GlobalPid, Entry)>,
     epoch_floor: u64,
 }
 
 impl Directory {
     /// An empty directory, whose epochs are above `epoch_floor`.
     pub const fn new(epoch_floor: u64) -> Self {
-        Self { entries: Table::new(), epoch_floor }
+        Self { entries: Table::new(), ended: VecDeque::new(), epoch_floor }
     }
 
     /// The entry of a process.
@@ -82,7 +90,7 @@ impl Directory {
     /// Puts the process on `slot` if its epoch is `expect`.
     pub fn swap(&mut self, process: GlobalPid, expect: Epoch, slot: Slot) -> Swap {
         let Some(entry) = self.entries.get_mut(process) else {
-            return Swap::Unknown;
+            return self.swap_ended(process, expect, slot);
         };
         let wanted = expect.next().map(|epoch| Entry { slot, epoch });
         if Some(*entry) == wanted {
@@ -98,6 +106,15 @@ impl Directory {
         }
     }
 
+    fn swap_ended(&mut self, process: GlobalPid, expect: Epoch, slot: Slot) -> Swap {
+        let was_last = self.ended.contains(&(process, Entry { slot, epoch: expect }));
+        let Some(epoch) = expect.next().filter(|_| was_last) else {
+            return Swap::Unknown;
+        };
+        self.epoch_floor = self.epoch_floor.max(epoch.0);
+        Swap::Won(Entry { slot, epoch })
+    }
+
     /// Puts a process that is at `lost`, which is down, back to `own` at a new epoch. Returns the
     /// new entry, or `None` if it is not there.
     pub fn take_back(&mut self, process: GlobalPid, lost: Slot, own: Slot) -> Option<Entry> {
@@ -110,7 +127,15 @@ impl Directory {
 
     /// Forgets a process that has ended.
     pub fn remove(&mut self, process: GlobalPid) -> Option<Entry> {
-        self.entries.remove(process)
+        let entry = self.entries.remove(process)?;
+        if self.ended.len() == ENDED_MAX {
+            self.ended.pop_front();
+        }
+        // Without it the source goes by the target's word.
+        if self.ended.try_reserve(1).is_ok() {
+            self.ended.push_back((process, entry));
+        }
+        Some(entry)
     }
 }
 
@@ -149,6 +174,24 @@ mod tests {
         directory.remove(process);
         let next = directory.enter(process, slot(0)).expect("memory");
         assert!(next.epoch > back.epoch);
+    }
+
+    #[test]
+    fn an_ended_process_is_its_last_nodes_for_a_while() {
+        let mut directory = Directory::new(0);
+        let end = |directory: &mut Directory, pid| {
+            let process = GlobalPid::new(1, pid);
+            directory.enter(process, slot(1)).expect("memory");
+            (process, directory.remove(process).expect("entered").epoch)
+        };
+        let (process, epoch) = end(&mut directory, 7);
+        let won = Swap::Won(Entry { slot: slot(1), epoch: Epoch(epoch.0 + 1) });
+        for pid in (8..).take(ENDED_MAX) {
+            assert_eq!(directory.swap(process, epoch, slot(2)), Swap::Unknown);
+            assert_eq!(directory.swap(process, epoch, slot(1)), won);
+            assert!(end(&mut directory, pid).1 .0 > epoch.0 + 1);
+        }
+        assert_eq!(directory.swap(process, epoch, slot(1)), Swap::Unknown);
     }
 
     #[test]

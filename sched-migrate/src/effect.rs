@@ -112,7 +112,8 @@ pub enum Effect {
         /// Where it did not start.
         not_at: Slot,
     },
-    /// Source: end the process for good. Its origin is down, or has forgotten it.
+    /// Source: end the process for good, with all that stopped with it. Its origin is down, or has
+    /// forgotten it and the target can't tell who won.
     Kill {
         /// The process.
         process: GlobalPid,
@@ -189,7 +190,8 @@ pub enum Effect {
         /// The process.
         process: GlobalPid,
     },
-    /// Source: the process was killed while its target took it over: kill it there.
+    /// Source: the process was killed while its target took it over: kill it there, and not its
+    /// descendants. That is this very node if it stays and its origin has forgotten it.
     KillBody {
         /// The process.
         process: GlobalPid,

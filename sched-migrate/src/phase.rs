@@ -25,7 +25,8 @@
 //! ```
 //!
 //! Before FINAL either side may give up by itself: the target can't run without it. After FINAL
-//! only the origin decides.
+//! only the origin decides. If it has forgotten the process by the time that the source asks, the
+//! source stays in Reclaiming until COMMITTED or REFUSED tells what was decided before.
 
 /// Where a source is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

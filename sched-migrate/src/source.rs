@@ -4,6 +4,8 @@
 //! - The process is thawed without asking the origin only while FINAL was not sent.
 //! - Once FINAL was sent, exactly one of thaw, surrogate, end or kill follows, after the origin's
 //!   answer, the target's COMMITTED or the origin's death; and it follows once.
+//! - An origin that has forgotten the process lets nobody win any more, but the target may have won
+//!   before. Then the target's word decides about the descendants, which outlive their head.
 //! - Every way out drops the image and reports once.
 
 use netproto::id::{AttemptId, Epoch, GlobalPid, RequestId, Slot};
@@ -75,6 +77,14 @@ enum Hold {
     Passed,
 }
 
+/// The first that was heard of the target after FINAL.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Word {
+    Committed(Epoch),
+    Refused,
+    Down,
+}
+
 /// One request's way, over all its attempts.
 #[derive(Debug)]
 pub struct Source {
@@ -85,6 +95,9 @@ pub struct Source {
     tries: u8,
     /// Why it is being given up, from the moment that it is.
     cause: Option<Failure>,
+    word: Option<Word>,
+    /// The origin was asked, and has no entry any more.
+    is_forgotten: bool,
     deadline: Option<Instant>,
     started_at: Instant,
     held_at: Option<Instant>,
@@ -115,6 +128,8 @@ impl Source {
             },
             tries: 0,
             cause: None,
+            word: None,
+            is_forgotten: false,
             deadline: None,
             started_at: now,
             held_at: None,
@@ -274,6 +289,7 @@ impl Source {
             return self.prepared(cx);
         }
         self.leave(failure, cx);
+        self.hear(Word::Refused, cx);
     }
 
     /// The target runs the process.
@@ -283,6 +299,7 @@ impl Source {
         if self.phase == Phase::Committing {
             self.gone(self.start.target, epoch, cx);
         }
+        self.hear(Word::Committed(epoch), cx);
     }
 
     /// A node is down.
@@ -291,6 +308,7 @@ impl Source {
             self.lose_origin(Failure::OriginDown, cx);
         } else if slot == self.start.target {
             self.leave(Failure::TargetDown, cx);
+            self.hear(Word::Down, cx);
         }
     }
 
@@ -334,7 +352,7 @@ impl Source {
             }
             Phase::Waiting | Phase::Preparing | Phase::Freezing => self.give_up(failure, cx),
             Phase::Committing => self.reclaim(failure, cx),
-            // The origin's answer comes, or the verdict that it is down.
+            // The answer comes, or the verdict that who owes it is down.
             Phase::Reclaiming | Phase::Ended => {}
         }
     }
@@ -390,9 +408,40 @@ impl Source {
             }
             CasOutcome::Lost => self.gone(result.slot, result.epoch, cx),
             CasOutcome::Unknown => {
-                // The origin has ended the process meanwhile.
-                let failure = Failure::Killed;
-                cx.effects.push(Effect::Kill { process: self.start.process, failure });
+                self.is_forgotten = true;
+                self.settle_forgotten(cx);
+            }
+        }
+    }
+
+    fn hear(&mut self, word: Word, cx: &mut Context<'_>) {
+        if self.phase == Phase::Reclaiming {
+            self.word.get_or_insert(word);
+            if self.is_forgotten {
+                self.settle_forgotten(cx);
+            }
+        }
+    }
+
+    /// The head has ended at its origin. No ABORT is sent: it would silence the target.
+    fn settle_forgotten(&mut self, cx: &mut Context<'_>) {
+        let Start { process, epoch, target, work, .. } = self.start;
+        let failure = Failure::Killed;
+        match (work, self.word) {
+            // Each phase of a target ends in a word, by its own bounds or the origin's answer.
+            (Work::Running, None) => {}
+            (Work::Running, Some(Word::Committed(epoch))) => self.gone(target, epoch, cx),
+            (Work::Running, Some(Word::Refused)) => {
+                if self.cause != Some(failure) {
+                    // The origin's own kill went to the node that its entry named.
+                    cx.effects.push(Effect::KillBody { process, slot: cx.own, epoch });
+                }
+                self.thaw(epoch, cx);
+                self.finish(Outcome::Stays(epoch), Err(failure), cx);
+            }
+            // They may have run there before it went down; and an exec takes nobody along.
+            (Work::Running, Some(Word::Down)) | (Work::Exec | Work::PlacedAgain, _) => {
+                cx.effects.push(Effect::Kill { process, failure });
                 self.finish(Outcome::Dead, Err(failure), cx);
             }
         }

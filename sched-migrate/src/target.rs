@@ -4,6 +4,7 @@
 //! - The process is released only after the origin's "won", and then once.
 //! - REFUSED is sent only when nothing of the process is left here, and never after a claim that
 //!   may still win.
+//! - A source that is up and has not given up hears COMMITTED or REFUSED.
 //! - Every way out but the release has [`Effect::Discard`] done, if anything was made.
 
 use netproto::id::{Epoch, Slot};
@@ -154,8 +155,8 @@ impl Target {
                 Some(epoch)
             }
             CasOutcome::Lost | CasOutcome::Unknown => {
-                // The source has it again, or it has ended: who asks knows.
-                self.discard(None, cx);
+                // If the origin has forgotten the head, only this tells the source who won.
+                self.discard(Some(Failure::Stale), cx);
                 None
             }
         }

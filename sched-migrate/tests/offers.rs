@@ -75,6 +75,31 @@ fn cordoned_and_full() {
 }
 
 #[test]
+fn a_source_kills_the_head_alone_that_its_origin_has_forgotten() {
+    let (mut node, came) = (mover(), offer(1, 10));
+    let (process, epoch) = (came.process, Epoch(6));
+    let answer =
+        |attempt, outcome| Message::CasResult(CasResult { attempt, outcome, slot: slot(0), epoch });
+    node.handle_offer(NOW, slot(1), came);
+    node.restored(NOW, came.attempt);
+    node.handle_final(NOW, slot(1), came.attempt);
+    node.applied(NOW, came.attempt, 0);
+    node.handle_message(NOW, slot(2), answer(came.attempt, CasOutcome::Won));
+    let attempt = node.start(NOW, request(10, 1)).expect("a start");
+    node.handle_message(NOW, slot(1), Message::Prepared(Prepared { attempt }));
+    node.frozen(NOW, attempt);
+    node.expire(NOW, process);
+    effects(&mut node);
+    node.handle_message(NOW, slot(2), answer(attempt, CasOutcome::Unknown));
+    assert_eq!(effects(&mut node), [], "the target may have won");
+    let reason = Failure::Stale.number();
+    node.handle_message(NOW, slot(1), Message::Refused(Refused { attempt, reason }));
+    let kill = Effect::KillBody { process, slot: slot(0), epoch };
+    assert_eq!(effects(&mut node)[..2], [kill, Effect::Thaw { process, epoch }]);
+    assert!(node.takes_signal(process, slot(0), epoch));
+}
+
+#[test]
 fn a_cordon_lets_in_what_comes_home() {
     let mut node = mover();
     let process = GlobalPid::new(1, 10);

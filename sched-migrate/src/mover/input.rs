@@ -118,7 +118,7 @@ impl Mover {
         self.effects.push(Effect::Send { to: from, message });
         if outcome == CasOutcome::Won {
             self.stats.swaps_won += 1;
-            if slot != own {
+            if slot != own && self.directory.get(process).is_some() {
                 // After the answer: a signal that overtakes it finds no process there.
                 self.effects.push(Effect::Moved { process, slot, epoch });
             }
