@@ -19,7 +19,7 @@ impl World {
 
     /// At every instant: one place at most.
     pub fn check_instant(&mut self) {
-        self.check_tree(false);
+        self.check_tree_instant();
         let running = self
             .nodes
             .iter()
@@ -44,6 +44,7 @@ impl World {
         let phase = node.prepared.and_then(|attempt| node.mover.target_phase(attempt));
         // Its claim may be granted after its death.
         let claims = phase == Some(TargetPhase::Claiming);
+        self.tree.is_excused |= claims;
         let entry = self.nodes[origin.index()].mover.directory().get(PROCESS);
         if claims || entry.is_some_and(|entry| entry.slot == at) {
             let task = self.nodes[origin.index()].task;
@@ -57,7 +58,7 @@ impl World {
 
     /// When all has come to rest: exactly one place, or rightly none.
     pub fn check_rest(&mut self) {
-        self.check_tree(true);
+        self.check_tree_rest();
         for index in 0..self.nodes.len() {
             if !self.nodes[index].alive {
                 continue;

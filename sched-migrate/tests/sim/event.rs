@@ -20,6 +20,8 @@ pub enum Local {
     SendOffer { to: Slot, offer: Offer },
     CaptureFailed(AttemptId),
     Freeze(AttemptId),
+    Park { attempt: AttemptId, member: u32 },
+    StopOver(AttemptId),
     Restored { attempt: AttemptId, ok: bool },
     Applied { attempt: AttemptId, ok: bool },
     Discarded(AttemptId),
@@ -56,6 +58,12 @@ pub enum Event {
     Pause(Slot, u64),
     /// SIGKILL, by someone.
     Kill,
+    /// The same, of the surrogate alone.
+    KillSurrogate {
+        among_many: bool,
+    },
+    Fork,
+    MemberEnds,
     Abort,
 }
 
@@ -70,6 +78,9 @@ impl World {
             | Event::Crash(_)
             | Event::Pause(..)
             | Event::Kill
+            | Event::KillSurrogate { .. }
+            | Event::Fork
+            | Event::MemberEnds
             | Event::Abort => None,
         };
         if let Some((at, life)) = place {
@@ -107,6 +118,9 @@ impl World {
                 }
             }
             Event::Kill => self.kill(),
+            Event::KillSurrogate { among_many } => self.kill_surrogate(among_many),
+            Event::Fork => self.fork(),
+            Event::MemberEnds => self.member_ends(),
             Event::Abort => self.abort(),
         }
     }

@@ -215,11 +215,39 @@ fn a_kill_at_every_step() {
             world.check_rest();
             assert_eq!(world.running_at(), None, "{shape:?}: lived on after {steps} steps");
             assert!(world.ended, "{shape:?}: its origin was not told after {steps} steps");
+            assert!(world.members_run(), "{shape:?}: took others along after {steps} steps");
             if over {
                 break;
             }
         }
     }
+}
+
+#[test]
+fn a_kill_of_the_surrogate_at_every_step() {
+    let sleep = |node| Event::Pause(slot(node), 200 * SECOND_NS);
+    let mut undecided = 0;
+    for (shape, among_many) in
+        [Shape::ToOrigin, Shape::Between].into_iter().flat_map(|it| [(it, false), (it, true)])
+    {
+        for mishap in [None, Some(sleep(1)), Some(sleep(2)), Some(Event::Crash(slot(2)))] {
+            for steps in 0.. {
+                let (mut world, _, over) = move_for(shape, ImageKind::Live, Odds::default(), steps);
+                mishap.into_iter().for_each(|event| world.handle(event));
+                world.kill_surrogate(among_many);
+                world.run();
+                world.check_rest();
+                let has_crashed = matches!(mishap, Some(Event::Crash(_)));
+                assert!(world.members_run() || has_crashed, "{shape:?}, {mishap:?}: {steps} steps");
+                undecided +=
+                    world.seen.get("neither origin nor target can tell who won").unwrap_or(&0);
+                if over {
+                    break;
+                }
+            }
+        }
+    }
+    assert!(undecided > 0);
 }
 
 #[test]

@@ -1,16 +1,15 @@
 //! What a driver does with effects: tasks that freeze, thaw, are restored and run.
 
 use netproto::id::{AttemptId, Epoch, Slot};
-use netproto::msg::migrate::ImageKind;
 use sched_migrate::effect::Arrival;
 use sched_migrate::{Effect, Failure, Offer, Step};
 
 use super::event::{Event, Local, Packet};
-use super::world::{slot, Descendants, Task, World, NODES, PROCESS};
+use super::world::{slot, Task, World, NODES, PROCESS};
 
 impl World {
     /// Local work, done after a while, or never if it hangs.
-    fn later(&mut self, at: Slot, local: Local) {
+    pub fn later(&mut self, at: Slot, local: Local) {
         let life = self.node(at).life;
         let delay = self.delay_ns();
         self.after(delay, Event::Local { at, life, local });
@@ -41,8 +40,7 @@ impl World {
             }
             Effect::Freeze { attempt, .. } => {
                 self.node(at).freezing = Some(attempt);
-                let exec = self.kind == ImageKind::Exec && at == self.origin;
-                if exec || !self.hangs() {
+                if self.is_exec_at(at) || !self.hangs() {
                     self.later(at, Local::Freeze(attempt));
                 }
             }
@@ -68,10 +66,14 @@ impl World {
                 self.node(at).task = None;
             }
             Effect::PlaceAgain { not_at, .. } => self.later(at, Local::PlaceAgain { not_at }),
-            Effect::Kill { .. } => self.node(at).task = None,
+            Effect::Kill { .. } => {
+                self.node(at).freezing = None;
+                self.node(at).task = None;
+            }
             Effect::Restore { attempt, arrival, .. } => self.restore(at, attempt, arrival),
             Effect::Apply { attempt, .. } => {
                 assert_eq!(self.node(at).prepared, Some(attempt), "applied to nothing");
+                self.start_helpers(at, attempt, |ok| Local::Applied { attempt, ok });
                 let odds = self.odds.restore_fails;
                 let ok = !self.rng.one_in(odds);
                 if !self.hangs() {
@@ -111,10 +113,13 @@ impl World {
         assert_eq!(self.node(at).prepared, None, "two bodies with one PID");
         assert_eq!(arrival == Arrival::Home, at == self.origin);
         match arrival {
+            // It waited for an older attempt while the surrogate was killed: no helper comes.
+            Arrival::Home if self.ended => return,
             Arrival::Home => assert_eq!(self.node(at).task, Some(Task::Surrogate)),
             Arrival::Guest => assert_eq!(self.node(at).task, None),
         }
         self.node(at).prepared = Some(attempt);
+        self.start_helpers(at, attempt, |ok| Local::Restored { attempt, ok });
         let odds = self.odds.restore_fails;
         let ok = !self.rng.one_in(odds);
         if !self.hangs() {
@@ -142,9 +147,17 @@ impl World {
                 self.node(at).mover.capture_failed(now, attempt, failure);
             }
             Local::Freeze(attempt) => self.freeze(at, attempt),
-            Local::Restored { attempt, ok: true } => self.node(at).mover.restored(now, attempt),
+            Local::Park { attempt, member } => self.park(at, attempt, member),
+            Local::StopOver(attempt) => self.stop_over(at, attempt),
+            Local::Restored { attempt, ok: true } => {
+                if self.helper_done(at, attempt) {
+                    self.node(at).mover.restored(now, attempt);
+                }
+            }
             Local::Applied { attempt, ok: true } => {
-                self.node(at).mover.applied(now, attempt, 4096);
+                if self.helper_done(at, attempt) {
+                    self.node(at).mover.applied(now, attempt, 4096);
+                }
             }
             Local::Restored { attempt, .. } | Local::Applied { attempt, .. } => {
                 let failure = Failure::Helper { step: Step::Fork, errno: 11 };
@@ -166,7 +179,6 @@ impl World {
         if self.node(at).freezing != Some(attempt) {
             return;
         }
-        self.node(at).freezing = None;
         let odds = self.odds;
         if self.node(at).task.is_none() {
             self.node(at).mover.capture_failed(now, attempt, Failure::Killed);
@@ -178,19 +190,14 @@ impl World {
             self.node(at).mover.capture_failed(now, attempt, failure);
             return;
         }
-        if self.kind == ImageKind::Exec && at == self.origin {
+        if self.is_exec_at(at) {
+            self.node(at).freezing = None;
             self.node(at).task = Some(Task::Passed);
             self.node(at).mover.frozen(now, attempt);
             return;
         }
-        let was_frozen = self.node(at).task == Some(Task::Frozen);
         self.node(at).task = Some(Task::Frozen);
-        self.node(at).descendants = Some(Descendants::Frozen);
-        // Nothing changes while it is frozen.
-        match !was_frozen && self.rng.one_in(odds.incompatible) {
-            true => self.node(at).mover.incompatible(now, attempt),
-            false => self.node(at).mover.frozen(now, attempt),
-        }
+        self.gather(at, attempt);
     }
 
     /// Offers the kept exec to another node, or executes it here.

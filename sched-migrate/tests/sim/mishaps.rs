@@ -1,14 +1,18 @@
 //! What befalls nodes and the process: deaths, pauses, kills, and what peers make of them.
 
-use netproto::id::{Epoch, Slot};
-use sched_migrate::Route;
+use netproto::id::{Epoch, GlobalPid, RequestId, Slot};
+use sched_migrate::{directory::ENDED_MAX, Failure, Request, Route, Step, Work};
 
-use super::event::Event;
+use super::event::{Event, Packet};
 use super::world::{mover, slot, Node, Task, World, NODES, PROCESS};
 
 impl World {
     pub fn verdict(&mut self, at: Slot, of: Slot, of_life: u64, up: bool) {
         let now = self.now();
+        if up && self.node(at).up.get(&of) > Some(&of_life) {
+            // A session with an older life does not come up after a newer one's.
+            return;
+        }
         if up {
             // A peer that came again: its old life ended, whether that was noticed or not.
             if self.node(at).up.contains_key(&of) {
@@ -29,10 +33,10 @@ impl World {
             return;
         }
         self.note_crash(at);
+        self.lose_branch(at);
         let life = self.node(at).life;
         let node = self.node(at);
         node.alive = false;
-        node.descendants = None;
         node.paused = false;
         node.task = None;
         node.prepared = None;
@@ -99,6 +103,43 @@ impl World {
         };
         self.excuse.get_or_insert("killed");
         self.body_exits(at, epoch);
+    }
+
+    /// The origin forgets it at once, while the kill is still on its way to the body.
+    pub fn kill_surrogate(&mut self, among_many: bool) {
+        let (origin, now) = (self.origin, self.now());
+        if self.node(origin).task != Some(Task::Surrogate) || self.node(origin).paused {
+            return;
+        }
+        self.excuse.get_or_insert("its surrogate was killed");
+        if let Some(attempt) = self.node(origin).prepared {
+            self.saw("the surrogate was killed as a helper");
+            let failure = Failure::Helper { step: Step::Park, errno: 0 };
+            self.node(origin).mover.restore_failed(now, attempt, failure);
+        }
+        if let Some(Route::Away { slot, epoch }) = self.node(origin).mover.route(PROCESS) {
+            self.send(origin, slot, Packet::Kill(epoch));
+        }
+        self.end_at_origin();
+        if among_many {
+            self.end_many();
+        }
+    }
+
+    /// So many others end at the origin that nothing is left of the head's entry.
+    fn end_many(&mut self) {
+        let (origin, now) = (self.origin, self.now());
+        let Some(&target) = self.node(origin).up.keys().next() else { return };
+        self.saw("its last entry was pushed out");
+        self.tree.is_forgotten = true;
+        let mover = &mut self.node(origin).mover;
+        for process in (100..).take(ENDED_MAX).map(|pid| GlobalPid::new(1, pid)) {
+            let (request, work) = (RequestId(0), Work::Running);
+            let asked = Request { request, process, work, target, fetching: true };
+            mover.start(now, asked).expect("a start");
+            mover.ended(now, process);
+            while mover.poll_effect().is_some() {}
+        }
     }
 
     /// A stopped task ends at once. What its node says of that has the epoch that it ran at, even

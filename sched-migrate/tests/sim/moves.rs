@@ -1,7 +1,6 @@
 //! Moves that are asked for, and how they end.
 
 use netproto::id::{RequestId, Slot};
-use netproto::msg::migrate::ImageKind;
 use sched_migrate::{Failure, Report, Request, Work};
 
 use super::world::{Task, World, PROCESS};
@@ -21,8 +20,7 @@ impl World {
     pub fn start_at(&mut self, at: Slot, target: Slot) -> bool {
         let work = match self.nodes[at.index()].task {
             Some(Task::Passed) => Work::PlacedAgain,
-            // Where it has been placed it is moved like any other.
-            _ if self.kind == ImageKind::Exec && at == self.origin => Work::Exec,
+            _ if self.is_exec_at(at) => Work::Exec,
             _ => Work::Running,
         };
         self.requests += 1;
@@ -54,7 +52,7 @@ impl World {
         let open = self.open_requests.remove(&report.request);
         let life = self.node(at).life;
         assert_eq!(open, Some((at, life)), "reported twice, or by another: {report:?}");
-        let is_exec = self.kind == ImageKind::Exec && at == self.origin;
+        let is_exec = self.is_exec_at(at);
         assert_eq!(report.work != Work::Running, is_exec, "not what was asked: {report:?}");
         let name = match report.result {
             Ok(_) => "moved".to_string(),

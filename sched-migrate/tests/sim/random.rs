@@ -6,7 +6,7 @@ use netproto::id::Slot;
 use netproto::msg::migrate::ImageKind;
 
 use super::event::Event;
-use super::world::{slot, Odds, World, NODES};
+use super::world::{slot, Line, Odds, World, NODES};
 
 const SECOND_NS: u64 = 1_000_000_000;
 
@@ -58,6 +58,17 @@ fn live(seed: u64, kind: ImageKind) -> World {
             let soon = world.rng.below(20_000_000);
             world.after(at + soon, Event::Kill);
         }
+        if world.rng.one_in(12) {
+            let soon = world.rng.below(30_000_000);
+            let among_many = world.rng.one_in(3);
+            world.after(at + soon, Event::KillSurrogate { among_many });
+        }
+        for change in [Event::Fork, Event::MemberEnds] {
+            if world.rng.one_in(3) {
+                let soon = world.rng.below(20_000_000);
+                world.after(at + soon, change);
+            }
+        }
         if world.rng.one_in(15) {
             let node = any_node(&mut world);
             let soon = world.rng.below(20_000_000);
@@ -90,7 +101,7 @@ fn note_stats(world: &mut World) {
 }
 
 /// Things that the batch must have met, or it proves little.
-const SOMETIMES: [&str; 33] = [
+const SOMETIMES: [&str; 45] = [
     "moved",
     "failed: target-down",
     "failed: timeout",
@@ -124,6 +135,18 @@ const SOMETIMES: [&str; 33] = [
     "reclaimed",
     "reclaim lost",
     "aborted early",
+    "failed: not-stopped",
+    "failed: changes-too-fast",
+    "a fork during the stop",
+    "an end during the stop",
+    "other members than were prepared",
+    "thawed when half of it stood",
+    "a member's helper fails",
+    "a member's helper hangs",
+    "thawed without its head",
+    "left without its head",
+    "the surrogate was killed as a helper",
+    "its last entry was pushed out",
 ];
 
 fn batch(seeds: std::ops::Range<u64>) -> BTreeMap<String, u64> {
@@ -153,7 +176,8 @@ fn seeds() {
 #[test]
 fn a_seed_is_a_run() {
     for seed in [3, 7, 11, 15] {
-        let (first, second) = (live(seed, ImageKind::Live), live(seed, ImageKind::Live));
-        assert_eq!(first.trace, second.trace, "seed {seed}");
+        let trace =
+            || live(seed, ImageKind::Live).trace.iter().map(Line::to_string).collect::<Vec<_>>();
+        assert_eq!(trace(), trace(), "seed {seed}");
     }
 }

@@ -6,9 +6,10 @@ use holon_simkit::{Agenda, Rng};
 use netproto::id::{AttemptId, Epoch, GlobalPid, RequestId, Slot};
 use netproto::msg::migrate::ImageKind;
 use netproto::time::Instant;
-use sched_migrate::{Config, Mover, Report, Timing};
+use sched_migrate::{Config, Effect, Mover, Report, Timing};
 
 use super::event::{Event, Packet};
+use super::tree::{Branch, Tree};
 
 pub const NODES: u8 = 3;
 pub const PROCESS: GlobalPid = GlobalPid::new(1, 7);
@@ -28,10 +29,22 @@ pub enum Task {
     Surrogate,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Descendants {
-    Run,
-    Frozen,
+/// Of the trace. Put into words only when it is read, which would take most of the time.
+#[derive(Clone, Copy)]
+pub enum Line {
+    Timeout(u64, Slot),
+    Event(u64, Event),
+    Effect(Slot, Effect),
+}
+
+impl std::fmt::Display for Line {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Timeout(at, node) => write!(out, "{at}: timeout at {node}"),
+            Self::Event(at, event) => write!(out, "{at}: {event:?}"),
+            Self::Effect(node, effect) => write!(out, "    {node}: {effect:?}"),
+        }
+    }
 }
 
 /// How often things go wrong: one time in so many, 0 for never.
@@ -51,8 +64,7 @@ pub struct Node {
     pub alive: bool,
     pub paused: bool,
     pub task: Option<Task>,
-    /// They have no entry, hear only what is said about the head, and outlive it.
-    pub descendants: Option<Descendants>,
+    pub branch: Branch,
     /// The attempt whose restored body waits here.
     pub prepared: Option<AttemptId>,
     pub freezing: Option<AttemptId>,
@@ -64,6 +76,7 @@ pub struct Node {
 
 pub struct World {
     pub nodes: Vec<Node>,
+    pub tree: Tree,
     pub now_ns: u64,
     pub origin: Slot,
     pub kind: ImageKind,
@@ -85,7 +98,7 @@ pub struct World {
     pub kept: bool,
     pub seen: BTreeMap<String, u64>,
     pub steps: u64,
-    pub trace: Vec<String>,
+    pub trace: Vec<Line>,
 }
 
 pub fn timing() -> Timing {
@@ -112,7 +125,7 @@ impl World {
             alive: true,
             paused: false,
             task: None,
-            descendants: None,
+            branch: Branch::default(),
             prepared: None,
             freezing: None,
             up: BTreeMap::new(),
@@ -120,6 +133,7 @@ impl World {
         });
         let mut world = Self {
             nodes: nodes.collect(),
+            tree: Tree::default(),
             now_ns: 0,
             origin: slot(origin),
             kind,
@@ -145,12 +159,18 @@ impl World {
             }
         }
         world.run_at(slot(origin), Epoch(0));
-        world.node(slot(origin)).descendants = Some(Descendants::Run);
+        world.fork();
+        world.fork();
         world
     }
 
     pub fn node(&mut self, at: Slot) -> &mut Node {
         &mut self.nodes[at.index()]
+    }
+
+    /// Where it has been placed it is moved like any other.
+    pub fn is_exec_at(&self, at: Slot) -> bool {
+        self.kind == ImageKind::Exec && at == self.origin
     }
 
     pub fn now(&self) -> Instant {
@@ -207,13 +227,13 @@ impl World {
         if let Some((at, node)) = self.next_timeout().filter(|(at, _)| is_first(*at)) {
             self.now_ns = at;
             let now = self.now();
-            self.trace.push(format!("{at}: timeout at {node}"));
+            self.trace.push(Line::Timeout(at, node));
             self.node(node).mover.handle_timeout(now);
             self.drain(node);
         } else if let Some(at) = event_at {
             self.now_ns = at;
             if let Some(event) = self.agenda.take_due(at) {
-                self.trace.push(format!("{at}: {event:?}"));
+                self.trace.push(Line::Event(at, event));
                 self.handle(event);
             }
         } else {
@@ -221,7 +241,9 @@ impl World {
         }
         self.steps += 1;
         self.check_instant();
-        assert!(self.steps < 100_000, "does not come to rest");
+        if self.steps == 100_000 {
+            self.fail("does not come to rest");
+        }
         true
     }
 
@@ -231,7 +253,7 @@ impl World {
 
     pub fn drain(&mut self, at: Slot) {
         while let Some(effect) = self.node(at).mover.poll_effect() {
-            self.trace.push(format!("    {at}: {effect:?}"));
+            self.trace.push(Line::Effect(at, effect));
             self.perform(at, effect);
         }
     }
