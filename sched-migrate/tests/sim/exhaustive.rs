@@ -2,6 +2,7 @@
 
 use netproto::id::Slot;
 use netproto::msg::migrate::ImageKind;
+use sched_migrate::Failure;
 
 use super::event::Event;
 use super::world::{slot, Odds, Task, World, NODES};
@@ -173,6 +174,21 @@ fn a_mishap_at_every_step_of_a_move_prepared_three_times() {
 }
 
 #[test]
+fn the_third_preparation_holds_it_for_a_short_time() {
+    let odds = Odds { incompatible: 1, ..Odds::default() };
+    let (mut world, from, _) = move_for(Shape::FromOrigin, ImageKind::Live, odds, 0);
+    while world.seen.get("Prepare") != Some(&3) {
+        assert!(world.step());
+    }
+    world.after(0, Event::Pause(slot(1), 5 * SECOND_NS));
+    world.run();
+    world.check_rest();
+    let report = world.reports.last().expect("reported");
+    assert_eq!((report.result, world.running_at()), (Err(Failure::ChangesTooFast), Some(from)));
+    assert_eq!(report.frozen.as_ns() / SECOND_NS, 2);
+}
+
+#[test]
 fn a_mishap_at_every_step_of_a_placed_exec() {
     every_step(Shape::FromOrigin, ImageKind::Exec, Odds::default());
 }
@@ -199,11 +215,39 @@ fn a_kill_at_every_step() {
             world.check_rest();
             assert_eq!(world.running_at(), None, "{shape:?}: lived on after {steps} steps");
             assert!(world.ended, "{shape:?}: its origin was not told after {steps} steps");
+            assert!(world.members_run(), "{shape:?}: took others along after {steps} steps");
             if over {
                 break;
             }
         }
     }
+}
+
+#[test]
+fn a_kill_of_the_surrogate_at_every_step() {
+    let sleep = |node| Event::Pause(slot(node), 200 * SECOND_NS);
+    let mut undecided = 0;
+    for (shape, among_many) in
+        [Shape::ToOrigin, Shape::Between].into_iter().flat_map(|it| [(it, false), (it, true)])
+    {
+        for mishap in [None, Some(sleep(1)), Some(sleep(2)), Some(Event::Crash(slot(2)))] {
+            for steps in 0.. {
+                let (mut world, _, over) = move_for(shape, ImageKind::Live, Odds::default(), steps);
+                mishap.into_iter().for_each(|event| world.handle(event));
+                world.kill_surrogate(among_many);
+                world.run();
+                world.check_rest();
+                let has_crashed = matches!(mishap, Some(Event::Crash(_)));
+                assert!(world.members_run() || has_crashed, "{shape:?}, {mishap:?}: {steps} steps");
+                undecided +=
+                    world.seen.get("neither origin nor target can tell who won").unwrap_or(&0);
+                if over {
+                    break;
+                }
+            }
+        }
+    }
+    assert!(undecided > 0);
 }
 
 #[test]
