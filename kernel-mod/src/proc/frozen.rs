@@ -55,7 +55,7 @@ fn movable(leaving: &Leaving, members: Members) -> core::result::Result<Members,
 }
 
 fn stopped(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<Members, Failure> {
-    let limit = Timing::standard().scaled(net::timescale()).freeze;
+    let limit = Timing::standard().scaled(net::timescale()).stop;
     stop.gather(&leaving.task, limit.as_ns()).map_err(|errno| match errno {
         Errno::ETIMEDOUT => Failure::NotStopped,
         other => capture(other),

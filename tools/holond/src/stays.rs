@@ -104,7 +104,9 @@ const fn consequence(failure: Failure) -> (Code, &'static str) {
     match failure {
         Failure::Killed => (Code::NotFound, ""),
         Failure::OriginDown => (Code::Failure, ""),
-        Failure::Timeout | Failure::Fetching | Failure::NotStopped => (Code::TimedOut, UNHARMED),
+        Failure::Timeout | Failure::Fetching | Failure::NotStopped | Failure::ChangesTooFast => {
+            (Code::TimedOut, UNHARMED)
+        }
         Failure::Stale | Failure::Capture { .. } | Failure::NoMemory | Failure::Aborted => {
             (Code::Failure, UNHARMED)
         }
