@@ -108,7 +108,7 @@ fn daemon_restarted(cluster: &mut Cluster) -> Result<()> {
     for (name, node, status) in [("own", 1, "3"), ("far", 2, "4"), ("plain", 1, "5")] {
         cluster.sh(node, &as_user(&format!("touch {HOME}/{name}.go")))?;
         let seen = eventually("the end of a client", RESTARTED, || {
-            let seen = cluster.capture(1, &format!("cat {HOME}/{name}.status"))?;
+            let seen = cluster.capture(1, &format!("grep . {HOME}/{name}.status"))?;
             Ok(seen.status.success().then(|| String::from_utf8_lossy(&seen.stdout).into_owned()))
         })?;
         let out = cluster.sh(1, &format!("tr -d '\\r' <{HOME}/{name}.out"))?;
@@ -163,7 +163,7 @@ fn home_killed(cluster: &mut Cluster) -> Result<()> {
         cluster.sh(node, &as_user("touch again.go"))?;
     }
     let status = eventually("the end of the run elsewhere", RESTARTED, || {
-        let seen = cluster.capture(1, &format!("cat {HOME}/again.status"))?;
+        let seen = cluster.capture(1, &format!("grep . {HOME}/again.status"))?;
         Ok(seen.status.success().then(|| String::from_utf8_lossy(&seen.stdout).into_owned()))
     })?;
     ensure!(status.trim() == "7", "the client ended with {status}");

@@ -11,8 +11,9 @@ use super::stdio::log_path;
 use super::store;
 use crate::caller::Caller;
 use crate::input;
-use crate::node::{Node, ACTION_TIME};
+use crate::node::{Node, ACTION_TIME, ANSWER_TIME};
 use crate::peer::message::{PeerReply, PeerRequest};
+use crate::peer::rpc::CallError;
 use crate::{run, tasks};
 use crossbeam_channel::{bounded, select, Receiver};
 use holon_api::frame::Connection;
@@ -120,17 +121,25 @@ fn had_terminal(
         return true;
     }
     let ours = node.sessions.add_remote(home, connection.clone());
-    match node.ask(home, PeerRequest::Attach { job, session: ours, size }, &[], ACTION_TIME) {
+    match node.ask(home, PeerRequest::Attach { job, session: ours, size }, &[], ANSWER_TIME) {
         Ok(PeerReply::Started { process, session: theirs, .. }) => {
             told(process);
             input::pass_on(node, connection, home, (ours, theirs));
             true
         }
-        _ => {
+        other => {
             node.sessions.remove_remote(ours);
-            false
+            cut_if_unanswered(connection, &node.config.name(home), other.err())
         }
     }
+}
+
+/// The home's daemon may be starting anew too, and keeps the terminal: the client is to ask again,
+/// and not to wait for the end without what the job writes. Whether it was told so.
+fn cut_if_unanswered(connection: &Connection, home: &str, error: Option<CallError>) -> bool {
+    let Some(error @ (CallError::TimedOut | CallError::Busy(_))) = error else { return false };
+    let _ = connection.send(&Reply::Cut { why: format!("{home}: {error}") });
+    true
 }
 
 /// A client of a job of ours is back: a new session with the job's terminal.
@@ -143,9 +152,8 @@ pub(crate) fn resume(
     let what = format!("can't go on with job {job}");
     let error = |why: String| ApiError::new(Code::NotFound, what.clone(), why);
     let ours = node.sessions.take_terminal(job).ok_or_else(|| error("no terminal".into()))?;
-    let ours = ours.map_err(|e| error(e.to_string()))?;
-    let session =
-        session::begin(node, job, client, ours, true).map_err(|e| error(e.to_string()))?;
+    let begun = ours.and_then(|ours| session::begin(node, job, client, ours, true));
+    let session = begun.inspect_err(|_| store::forget(job)).map_err(|e| error(e.to_string()))?;
     session.resize(size);
     let record = node.job(job).ok_or_else(|| error("it is not known any more".into()))?;
     if let Some(status) = end_of(&record) {
@@ -344,6 +352,14 @@ mod tests {
 
     fn said(client: &Connection) -> Reply {
         client.receive().expect("good").expect("a word").value
+    }
+
+    #[test]
+    fn a_client_asks_again_for_a_terminal_whose_daemon_is_silent() {
+        let (connection, client) = connected();
+        assert!(!cut_if_unanswered(&connection, "node2", Some(CallError::Down)));
+        assert!(cut_if_unanswered(&connection, "node2", Some(CallError::TimedOut)));
+        assert!(matches!(said(&client), Reply::Cut { why } if why.starts_with("node2: ")));
     }
 
     #[test]

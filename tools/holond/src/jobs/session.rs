@@ -193,7 +193,8 @@ impl Sessions {
             std::mem::take(&mut *unsent)
         };
         session.done.lock().unwrap_or_else(PoisonError::into_inner).take();
-        self.remove(session.id);
+        // systemd keeps it meanwhile, for this daemon may end before the next session begins.
+        self.homes().remove(&session.id);
         Some(terminal.and_then(Ours::of_terminal).map(|ours| Ours { unsent, ..ours }))
     }
 

@@ -285,9 +285,12 @@ pub(crate) fn take_hello(node: &Arc<Node>, from: u32, hello: &Hello) {
         local::cordon(node, *slot, word.clone());
     }
     let old_life = node.state().lives.insert(from, hello.life);
+    // Its last daemon may have given a client a session, and ended before its hello.
+    if old_life != Some(hello.life) {
+        input::home_restarted(node, from);
+    }
     if old_life.is_some_and(|life| life != hello.life) {
         node.state().membership.forget(from);
-        input::home_restarted(node, from);
         attach::clients_away(node, from, Some(hello.life));
     }
     if let Some(lives) = &hello.given_up {
