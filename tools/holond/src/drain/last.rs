@@ -2,6 +2,7 @@
 
 use super::plan::{self, Item};
 use super::run::{note, tell_cordon, Drain};
+use super::tried::Tried;
 use crate::cordons::Word;
 use crate::local;
 use crate::node::Node;
@@ -41,7 +42,16 @@ pub(crate) fn close(node: &Arc<Node>, comes_back: impl FnOnce() -> bool) {
 
 fn drain<'a>(node: &'a Arc<Node>, connection: &'a Connection, end: Instant) -> Drain<'a> {
     let (name, slot, goes_down) = (node.name(), node.own(), true);
-    Drain { node, connection, name, slot, goes_down, end, moved: 0, stays: Vec::new() }
+    Drain {
+        node,
+        connection,
+        name,
+        slot,
+        goes_down,
+        end,
+        tried: Tried::default(),
+        stays: Vec::new(),
+    }
 }
 
 /// Moves off this node what can go on without it, and says how far that is.
@@ -84,12 +94,13 @@ impl Drain<'_> {
     fn move_till_end(&mut self, mut items: Vec<Item>) -> Result<(), ApiError> {
         let mut is_told = false;
         loop {
-            let before = self.moved;
+            let before = (self.tried.moved(), self.tried.refusals());
             if !self.round(&items)? {
                 return Ok(());
             }
             let has_refuge = !self.candidates().is_empty();
-            let pause = plan::pause(&items, self.moved > before, has_refuge);
+            let has_news = (self.tried.moved(), self.tried.refusals()) != before;
+            let pause = plan::pause(&items, has_news, has_refuge);
             let Some(pause) = pause.filter(|pause| Instant::now() + *pause < self.end) else {
                 return Ok(());
             };
@@ -97,6 +108,9 @@ impl Drain<'_> {
                 is_told = true;
                 let count = self.stays.len();
                 self.progress(format!("{count} can't move yet: tried again until time is up"))?;
+            }
+            if !pause.is_zero() {
+                self.tried.forgive();
             }
             std::thread::sleep(pause);
             items = self.plan()?;

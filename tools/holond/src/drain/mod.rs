@@ -5,3 +5,4 @@ pub(crate) mod plan;
 mod run;
 
 pub(crate) use run::{serve, undrain};
+mod tried;

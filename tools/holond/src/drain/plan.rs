@@ -1,5 +1,6 @@
 //! What a drain will do with each process, and how that and the outcome read.
 
+use super::tried::Tried;
 use crate::nodes::{self, NodeInfo};
 use holon_api::rows::{Left, ProcessRow, Stays};
 use holon_api::ProcessId;
@@ -39,10 +40,11 @@ pub(crate) struct Candidate {
 
 /// Decides for each tree: back where its relatives are, else where there is most room. Of one that
 /// has to stay, the trees below its head may still go.
-pub(crate) fn make(
+pub(super) fn make(
     rows: &[ProcessRow],
     mut obstacle: impl FnMut(&ProcessRow) -> Option<String>,
     candidates: &[Candidate],
+    tried: &Tried,
 ) -> Vec<Item> {
     let mut room: Vec<(u32, NodeInfo, u32)> =
         candidates.iter().map(|c| (c.slot, c.info.clone(), 0)).collect();
@@ -59,7 +61,8 @@ pub(crate) fn make(
         }
         let bytes = tree.iter().map(|row| row.local_bytes + row.remote_bytes).sum();
         let origin = candidates.iter().find(|it| it.name == head.origin).map(|it| it.slot);
-        let fate = obstacle(head).map_or_else(|| choose(origin, bytes, &mut room), Fate::Stays);
+        let fate = obstacle(head)
+            .map_or_else(|| choose(head.id, origin, bytes, &mut room, tried), Fate::Stays);
         if let Fate::Stays(_) = fate {
             heads.extend(&children[&head.id]);
             tree.truncate(1);
@@ -71,12 +74,19 @@ pub(crate) fn make(
     items
 }
 
-fn choose(origin: Option<u32>, bytes: u64, room: &mut [(u32, NodeInfo, u32)]) -> Fate {
-    let fits = |origin: &u32| room.iter().any(|c| c.0 == *origin && c.1.mem_free > bytes);
-    let chosen = origin.filter(fits).or_else(|| nodes::best(room, bytes));
+fn choose(
+    head: ProcessId,
+    origin: Option<u32>,
+    bytes: u64,
+    room: &mut [(u32, NodeInfo, u32)],
+    tried: &Tried,
+) -> Fate {
+    let open: Vec<_> = room.iter().filter(|c| tried.may_try(head, c.0)).cloned().collect();
+    let fits = |origin: &u32| open.iter().any(|c| c.0 == *origin && c.1.mem_free > bytes);
+    let chosen = origin.filter(fits).or_else(|| nodes::best(&open, bytes));
     let Some(slot) = chosen else {
         let why = if room.is_empty() { "no other node is up" } else { "no node has the memory" };
-        return Fate::Stays(why.into());
+        return Fate::Stays(tried.last_refusal(head).unwrap_or_else(|| why.into()));
     };
     if let Some(target) = room.iter_mut().find(|c| c.0 == slot) {
         target.2 += 1;
@@ -101,9 +111,9 @@ pub(crate) fn drop_doomed(name: &str, rows: &mut Vec<ProcessRow>) {
 const AGAIN_TIME: Duration = Duration::from_secs(1);
 
 /// When a node that goes down plans anew after a round; none: nothing more can move.
-pub(crate) fn pause(items: &[Item], has_moved: bool, has_refuge: bool) -> Option<Duration> {
-    if has_moved {
-        // What was forked meanwhile.
+pub(crate) fn pause(items: &[Item], has_news: bool, has_refuge: bool) -> Option<Duration> {
+    if has_news {
+        // For what was forked meanwhile, or is to be offered to another node.
         return Some(Duration::ZERO);
     }
     let is_left = items.iter().any(|item| item.row.state != "zombie");
@@ -212,6 +222,7 @@ pub(crate) fn obstacles(left: &Left, stays: &[Stays], fenced: u32) -> Vec<String
 
 #[cfg(test)]
 mod tests {
+    use super::super::tried::{stays, Outcome};
     use super::*;
 
     fn row(pid: u32, bytes: u64) -> ProcessRow {
@@ -241,7 +252,12 @@ mod tests {
 
     fn make(all: Vec<(ProcessRow, Option<String>)>, candidates: &[Candidate]) -> Vec<Item> {
         let rows: Vec<_> = all.iter().map(|(row, _)| row.clone()).collect();
-        super::make(&rows, |row| all.iter().find(|(it, _)| it == row)?.1.clone(), candidates)
+        super::make(
+            &rows,
+            |row| all.iter().find(|(it, _)| it == row)?.1.clone(),
+            candidates,
+            &Tried::default(),
+        )
     }
 
     #[test]
@@ -352,5 +368,43 @@ mod tests {
             obstacles(&Left::default(), &[], 1),
             ["1 restartable job elsewhere would end: the rest would have no quorum"]
         );
+    }
+
+    const HEAD: ProcessId = ProcessId { job: 3, pid: 2 };
+    const CHILD: ProcessId = ProcessId { job: 3, pid: 9 };
+
+    fn family() -> [ProcessRow; 2] {
+        [row(2, 10), ProcessRow { parent: 2, ..row(9, 10) }]
+    }
+
+    fn fates(items: &[Item]) -> Vec<Fate> {
+        items.iter().map(|it| it.fate.clone()).collect()
+    }
+
+    #[test]
+    fn a_refused_tree_is_offered_elsewhere_and_then_split() {
+        let (nodes, mut tried) = ([candidate(0, 1, 100), candidate(2, 1, 100)], Tried::default());
+        for to in [0, 2] {
+            let items = super::make(&family(), |_| None, &nodes, &tried);
+            assert_eq!(fates(&items), [Fate::Moves(to), Fate::With(HEAD)]);
+            tried.note(&items, HEAD, to, &Outcome::Failed("not stopped".into()));
+        }
+        let items = super::make(&family(), |_| None, &nodes, &tried);
+        assert_eq!(fates(&items), [Fate::Stays("not stopped".into()), Fate::Moves(0)]);
+        tried.note(&items, CHILD, 0, &Outcome::Moved);
+        assert_eq!(tried.moved(), 1);
+    }
+
+    #[test]
+    fn all_that_did_not_leave_are_named() {
+        let items = super::make(&family(), |_| None, &[candidate(0, 1, 100)], &Tried::default());
+        let named = |outcome: Option<Outcome>| {
+            let outcomes = outcome.map(|it| (HEAD, it)).into_iter().collect();
+            stays(&items, &outcomes, "time was up").iter().map(|it| it.process).collect::<Vec<_>>()
+        };
+        assert_eq!(named(Some(Outcome::Moved)), []);
+        assert_eq!(named(Some(Outcome::Ended)), [CHILD]);
+        assert_eq!(named(Some(Outcome::Failed("full".into()))), [HEAD, CHILD]);
+        assert_eq!(named(None), [HEAD, CHILD]);
     }
 }

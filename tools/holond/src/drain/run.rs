@@ -4,6 +4,7 @@
 //! command and goes on with what is left.
 
 use super::plan::{self, Candidate, Fate, Item};
+use super::tried::{self, Outcome, Tried};
 use crate::client::unexpected;
 use crate::cordons::Word;
 use crate::jobs::record::JobRecord;
@@ -15,6 +16,7 @@ use holon_api::frame::Connection;
 use holon_api::request::Reply;
 use holon_api::rows::{DrainResult, EventRow, Left, ProcessRow, Stays};
 use holon_api::{ApiError, Code, EventKind, API_VERSION};
+use std::collections::HashMap;
 use std::sync::mpsc::channel;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,6 +30,8 @@ const HELD_STEP: u64 = 4096;
 const EXPLAIN: &str = "see `clusterctl explain`";
 /// Times that newly found processes are moved too.
 const ROUNDS_MAX: u32 = 5;
+/// Plans in all, with those that follow a refusal.
+const PLANS_MAX: u32 = 64;
 
 /// One that is under way.
 pub(super) struct Drain<'a> {
@@ -38,7 +42,7 @@ pub(super) struct Drain<'a> {
     /// It is this node, and at its console somebody waits for it to be off.
     pub(super) goes_down: bool,
     pub(super) end: Instant,
-    pub(super) moved: u32,
+    pub(super) tried: Tried,
     pub(super) stays: Vec<Stays>,
 }
 
@@ -60,9 +64,9 @@ pub(crate) fn serve(
     if !dry_run {
         cordon(node, slot, Some(reason.to_owned()));
     }
-    let (goes_down, moved, stays) = (false, 0, Vec::new());
+    let (goes_down, tried, stays) = (false, Tried::default(), Vec::new());
     let end = begin + time;
-    let mut drain = Drain { node, connection, name, slot, goes_down, end, moved, stays };
+    let mut drain = Drain { node, connection, name, slot, goes_down, end, tried, stays };
     let items = drain.plan()?;
     let left = drain.left()?;
     let lines = plan::lines(name, reason, &items, &left, &|slot| node.config.name(slot));
@@ -86,7 +90,7 @@ pub(crate) fn serve(
         api_version: API_VERSION.into(),
         kind: "DrainResult".into(),
         node: name.into(),
-        moved: drain.moved,
+        moved: drain.tried.moved(),
         stays: drain.stays.clone(),
         left,
         safe,
@@ -219,53 +223,47 @@ impl Drain<'_> {
     }
 
     pub(super) fn plan(&self) -> Result<Vec<Item>, ApiError> {
-        Ok(plan::make(&self.rows()?, |row| self.obstacle(row), &self.candidates()))
+        Ok(plan::make(&self.rows()?, |row| self.obstacle(row), &self.candidates(), &self.tried))
     }
 
-    /// Moves what can move; again for what was forked meanwhile.
+    /// Moves what can move; again for what was refused, or was forked or orphaned meanwhile.
     fn move_off(&mut self, mut items: Vec<Item>) -> Result<(), ApiError> {
-        for _ in 0..ROUNDS_MAX {
-            let before = self.moved;
-            if !self.round(&items)? || self.moved == before {
-                break;
+        let mut rounds = 0;
+        for _ in 0..PLANS_MAX {
+            let refusals = self.tried.refusals();
+            if !self.round(&items)? || plan::moving(&items) == 0 || Instant::now() > self.end {
+                return Ok(());
             }
             items = self.plan()?;
-            if plan::moving(&items) == 0 {
-                return self.round(&items).map(drop);
+            rounds += u32::from(self.tried.refusals() == refusals);
+            if rounds == ROUNDS_MAX {
+                break;
             }
         }
+        self.stays = tried::stays(&items, &HashMap::new(), "new ones keep coming: drain again");
         Ok(())
     }
 
     /// Carries a plan out. False if time is up.
     pub(super) fn round(&mut self, items: &[Item]) -> Result<bool, ApiError> {
-        self.stays.clear();
-        let goal = self.moved + plan::moving(items);
+        let goal = self.tried.moved() + plan::moving(items);
+        let (mut outcomes, mut is_in_time) = (HashMap::new(), true);
         for (i, item) in items.iter().enumerate() {
-            match &item.fate {
-                Fate::Stays(reason) => self.stay(&item.row, reason.clone()),
-                Fate::With(_) => {}
-                Fate::Moves(_) if Instant::now() > self.end => {
-                    self.progress("time is up".into())?;
-                    return Ok(false);
-                }
-                Fate::Moves(to) => {
-                    let below =
-                        items.iter().map(|it| u32::from(it.fate == Fate::With(item.row.id)));
-                    self.moved +=
-                        (1 + below.sum::<u32>()) * self.move_one(item, *to, i + 1, items.len())?;
-                    if self.goes_down {
-                        self.progress(format!("{} of {goal} processes moved", self.moved))?;
-                    }
-                }
+            let Fate::Moves(to) = item.fate else { continue };
+            if Instant::now() > self.end {
+                self.progress("time is up".into())?;
+                is_in_time = false;
+                break;
+            }
+            let outcome = self.move_one(item, to, i + 1, items.len())?;
+            self.tried.note(items, item.row.id, to, &outcome);
+            outcomes.insert(item.row.id, outcome);
+            if self.goes_down {
+                self.progress(format!("{} of {goal} processes moved", self.tried.moved()))?;
             }
         }
-        Ok(true)
-    }
-
-    fn stay(&mut self, row: &ProcessRow, reason: String) {
-        let command = row.command.clone();
-        self.stays.push(Stays { process: row.id, command, reason });
+        self.stays = tried::stays(items, &outcomes, "time was up before its turn");
+        Ok(is_in_time)
     }
 
     /// Asks the node. This one would answer itself, and take as long as that lasts.
@@ -275,7 +273,7 @@ impl Drain<'_> {
         answer.recv_timeout(self.node.time(time)).unwrap_or(Err(CallError::TimedOut))
     }
 
-    fn move_one(&mut self, item: &Item, to: u32, i: usize, total: usize) -> Result<u32, ApiError> {
+    fn move_one(&self, item: &Item, to: u32, i: usize, total: usize) -> Result<Outcome, ApiError> {
         let id = item.row.id;
         let target = self.node.config.name(to);
         let command = plan::short(&item.row.command);
@@ -290,18 +288,18 @@ impl Drain<'_> {
                     "[{i}/{total}] {id} is on {target}: \
                      stopped {freeze:.1} ms, {total_ms:.0} ms in all"
                 ))?;
-                Ok(1)
+                Ok(Outcome::Moved)
             }
             other => {
                 let mut error = unexpected(self.node, self.slot, "", other);
                 if Instant::now() > self.end {
                     error.why = "time was up while it was being moved".into();
                 }
-                if error.code != Code::NotFound {
-                    self.detail(format!("[{i}/{total}] {id} stays: {}", error.why))?;
-                    self.stay(&item.row, error.why);
+                if error.code == Code::NotFound {
+                    return Ok(Outcome::Ended);
                 }
-                Ok(0)
+                self.detail(format!("[{i}/{total}] {id} stays: {}", error.why))?;
+                Ok(Outcome::Failed(error.why))
             }
         }
     }

@@ -1,0 +1,88 @@
+//! What a drain has tried, so that its next plan is another one.
+
+use super::plan::{Fate, Item};
+use holon_api::rows::{ProcessRow, Stays};
+use holon_api::ProcessId;
+use std::collections::{HashMap, HashSet};
+
+/// Nodes that one tree is offered to: if it is the tree's fault, each try fails alike, and slowly.
+const TARGETS_MAX: usize = 4;
+
+/// What came of a tree's move.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Moved,
+    /// Its head has; the rest are trees of their own now.
+    Ended,
+    Failed(String),
+}
+
+/// The moves of one drain.
+#[derive(Debug, Default)]
+pub(super) struct Tried {
+    /// Processes that have left.
+    gone: HashSet<ProcessId>,
+    /// By head: where its tree did not get, and why.
+    refused: HashMap<ProcessId, Vec<(u32, String)>>,
+}
+
+impl Tried {
+    pub(super) fn moved(&self) -> u32 {
+        u32::try_from(self.gone.len()).unwrap_or(u32::MAX)
+    }
+
+    pub(super) fn refusals(&self) -> usize {
+        self.refused.values().map(Vec::len).sum()
+    }
+
+    /// Notes what came of the move of one of a plan's trees.
+    pub(super) fn note(&mut self, items: &[Item], head: ProcessId, to: u32, outcome: &Outcome) {
+        match outcome {
+            Outcome::Moved => {
+                let tree = items.iter().filter(|it| it.fate == Fate::With(head));
+                self.gone.extend(tree.map(|it| it.row.id).chain([head]));
+            }
+            Outcome::Ended => {}
+            Outcome::Failed(why) => self.refused.entry(head).or_default().push((to, why.clone())),
+        }
+    }
+
+    /// Whether a tree is still to be offered to a node.
+    pub(super) fn may_try(&self, head: ProcessId, to: u32) -> bool {
+        let refused = self.refused.get(&head).map_or(&[][..], Vec::as_slice);
+        refused.len() < TARGETS_MAX && refused.iter().all(|(slot, _)| *slot != to)
+    }
+
+    pub(super) fn last_refusal(&self, head: ProcessId) -> Option<String> {
+        self.refused.get(&head)?.last().map(|(_, why)| why.clone())
+    }
+
+    /// Lets all trees be offered to all nodes again.
+    pub(super) fn forgive(&mut self) {
+        self.refused.clear();
+    }
+}
+
+/// All of a plan that are still there. `untried` is why trees without an outcome are.
+pub(super) fn stays(
+    items: &[Item],
+    outcomes: &HashMap<ProcessId, Outcome>,
+    untried: &str,
+) -> Vec<Stays> {
+    let reason = |item: &Item| match &item.fate {
+        Fate::Stays(reason) => Some(reason.clone()),
+        Fate::Moves(_) => match outcomes.get(&item.row.id) {
+            Some(Outcome::Moved | Outcome::Ended) => None,
+            Some(Outcome::Failed(why)) => Some(why.clone()),
+            None => Some(untried.into()),
+        },
+        Fate::With(head) => match outcomes.get(head) {
+            Some(Outcome::Moved) => None,
+            Some(Outcome::Ended) => Some(format!("it was to go with {head}, which has ended")),
+            Some(Outcome::Failed(_)) | None => Some(format!("it stays with {head}")),
+        },
+    };
+    let named =
+        |row: &ProcessRow, reason| Stays { process: row.id, command: row.command.clone(), reason };
+    items.iter().filter_map(|item| Some(named(&item.row, reason(item)?))).collect()
+}
