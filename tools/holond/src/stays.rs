@@ -131,7 +131,7 @@ const fn consequence(failure: Failure) -> (Code, &'static str) {
 }
 
 /// What users read: scripts know a reason by its code, which is for ever.
-fn label(reason: eligible::Reason) -> String {
+pub(crate) fn label(reason: eligible::Reason) -> String {
     format!("{} {}", reason.code(), reason.name())
 }
 

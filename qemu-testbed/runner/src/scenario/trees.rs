@@ -12,6 +12,7 @@ pub(super) const ALL: &[Scenario] = &[
     long("tree-scattered", scattered),
     long("tree-killed", killed),
     long("tree-stuck", stuck),
+    long("tree-split", split),
     long("tree-drain", drain),
 ];
 
@@ -58,6 +59,31 @@ fn stuck(cluster: &mut Cluster) -> Result<()> {
     let job = Resting::start(cluster, &format!("exec {PROGRAMS}/threaded stuck"))?;
     let said = job.travel("2").err().map(|error| error.to_string()).unwrap_or_default();
     ensure!(said.contains("(threaded) waits in kernel_clone"), "the refusal: {said}");
+    job.finish().map(drop)
+}
+
+/// For a script, to go on when there is a file `begin`.
+const BEGIN: &str = "until [ -e begin ]; do sleep 1; done";
+
+/// Of a tree that can't be stopped a drain moves the rest, leaves that away, and names who stays.
+fn split(cluster: &mut Cluster) -> Result<()> {
+    let script = format!(
+        "echo ready; {BEGIN}; sleep 9999 & free=$!; {PROGRAMS}/threaded stuck >own & \
+         until grep -qs ready own; do sleep 1; done; echo set; wait $!; kill $free; cat own"
+    );
+    let job = Resting::start(cluster, &script)?;
+    let head = cluster.find(1, job.job, "sh")?;
+    job.travel("2")?;
+    job.says(":>begin", "set")?;
+    let free = cluster.find(1, job.job, "sleep 9999")?;
+    let stays = cluster.sh(1, "clusterctl drain node2 -o json | jq -r '.stays[].process'");
+    cluster.sh(1, "clusterctl undrain node2")?;
+    let (stays, all) = (stays?, cluster.processes(1)?);
+    cluster.sees_on(1, &head, 2)?;
+    ensure!(cluster.alive(1, &free)?.node != "node2", "{free} could have left: {all:?}");
+    for left in all.iter().filter(|it| it.job == job.job && it.node == "node2") {
+        ensure!(stays.lines().any(|id| id == left.id), "{left:?} is not among {stays}");
+    }
     job.finish().map(drop)
 }
 

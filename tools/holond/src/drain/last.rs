@@ -42,16 +42,7 @@ pub(crate) fn close(node: &Arc<Node>, comes_back: impl FnOnce() -> bool) {
 
 fn drain<'a>(node: &'a Arc<Node>, connection: &'a Connection, end: Instant) -> Drain<'a> {
     let (name, slot, goes_down) = (node.name(), node.own(), true);
-    Drain {
-        node,
-        connection,
-        name,
-        slot,
-        goes_down,
-        end,
-        tried: Tried::default(),
-        stays: Vec::new(),
-    }
+    Drain { node, connection, name, slot, goes_down, end, tried: Tried::whole(), stays: Vec::new() }
 }
 
 /// Moves off this node what can go on without it, and says how far that is.

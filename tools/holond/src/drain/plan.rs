@@ -2,8 +2,10 @@
 
 use super::tried::Tried;
 use crate::nodes::{self, NodeInfo};
+use crate::stays::label;
 use holon_api::rows::{Left, ProcessRow, Stays};
 use holon_api::ProcessId;
+use sched_migrate::eligible::Reason;
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -25,6 +27,8 @@ pub(crate) struct Item {
     pub(crate) row: ProcessRow,
     /// What is to become of it.
     pub(crate) fate: Fate,
+    /// What keeps it is about its tree as a whole, and is not seen once a part of that has left.
+    pub(crate) is_kept_as_tree: bool,
 }
 
 /// A node that processes can go to.
@@ -61,17 +65,30 @@ pub(super) fn make(
         }
         let bytes = tree.iter().map(|row| row.local_bytes + row.remote_bytes).sum();
         let origin = candidates.iter().find(|it| it.name == head.origin).map(|it| it.slot);
-        let fate = obstacle(head)
-            .map_or_else(|| choose(head.id, origin, bytes, &mut room, tried), Fate::Stays);
-        if let Fate::Stays(_) = fate {
-            heads.extend(&children[&head.id]);
-            tree.truncate(1);
+        let obstacle = tried.why_split(head.id).or_else(|| obstacle(head));
+        let is_kept_as_tree = obstacle.as_deref().is_none_or(is_about_shape);
+        let fate =
+            obstacle.map_or_else(|| choose(head.id, origin, bytes, &mut room, tried), Fate::Stays);
+        let mut below = Fate::With(head.id);
+        match fate {
+            Fate::Stays(_) if tried.keeps_whole => {
+                below = Fate::Stays(format!("it stays with {}", head.id));
+            }
+            Fate::Stays(_) => {
+                heads.extend(&children[&head.id]);
+                tree.truncate(1);
+            }
+            Fate::Moves(_) | Fate::With(_) => {}
         }
-        let fates = std::iter::once(fate).chain(std::iter::repeat(Fate::With(head.id)));
-        items
-            .extend(tree.into_iter().zip(fates).map(|(row, fate)| Item { row: row.clone(), fate }));
+        let fates = std::iter::once(fate).chain(std::iter::repeat(below));
+        let item = |(row, fate): (&ProcessRow, _)| Item { row: row.clone(), fate, is_kept_as_tree };
+        items.extend(tree.into_iter().zip(fates).map(item));
     }
     items
+}
+
+fn is_about_shape(obstacle: &str) -> bool {
+    [Reason::Children, Reason::TooMany].into_iter().any(|it| obstacle.contains(&label(it)))
 }
 
 fn choose(
@@ -304,7 +321,7 @@ mod tests {
     fn a_failed_try_is_not_the_last_while_there_is_time() {
         let [busy, zombie] = ["running", "zombie"].map(|state| {
             let row = ProcessRow { state: state.into(), ..row(2, 10) };
-            vec![Item { row, fate: Fate::Stays("it has children".into()) }]
+            vec![Item { row, fate: Fate::Stays("it has children".into()), is_kept_as_tree: false }]
         });
         assert!(pause(&busy, false, true).is_some_and(|pause| !pause.is_zero()));
         assert_eq!(pause(&busy, true, true), Some(Duration::ZERO), "more may have come");
@@ -406,5 +423,44 @@ mod tests {
         assert_eq!(named(Some(Outcome::Ended)), [CHILD]);
         assert_eq!(named(Some(Outcome::Failed("full".into()))), [HEAD, CHILD]);
         assert_eq!(named(None), [HEAD, CHILD]);
+    }
+
+    /// The head's fate once its child has left so many times because of `obstacle`.
+    fn after_split(obstacle: Option<&str>, room: u64, times: u32) -> (Fate, Tried) {
+        let (nodes, mut tried) = ([candidate(0, 1, room)], Tried::default());
+        for _ in 0..times {
+            tried.sees(&family());
+            assert_eq!(tried.moved(), 0, "what was fetched back has not moved");
+            let kept = |row: &ProcessRow| obstacle.filter(|_| row.id == HEAD).map(String::from);
+            let items = super::make(&family(), kept, &nodes, &tried);
+            assert_eq!(items[1].fate, Fate::Moves(0));
+            tried.note(&items, CHILD, 0, &Outcome::Moved);
+        }
+        (super::make(&family()[..1], |_| None, &nodes, &tried).remove(0).fate, tried)
+    }
+
+    #[test]
+    fn a_split_tree_does_not_fetch_its_part_back() {
+        let odd = "Descendant 9 (vi): … (R06 children)";
+        assert_eq!(after_split(Some(odd), 100, 1).0, Fate::Stays(odd.into()));
+        let (fate, mut tried) = after_split(None, 15, 1);
+        assert_eq!(fate, Fate::Stays("no node has the memory".into()));
+        tried.forget_ended(|_| false);
+        assert!(tried.why_split(HEAD).is_some());
+        tried.forget_ended(|part| part == CHILD);
+        assert_eq!(tried.why_split(HEAD), None, "nothing would be fetched");
+    }
+
+    #[test]
+    fn a_tree_that_was_kept_for_a_moment_is_joined_once() {
+        let moment = "(R17 vfork)";
+        assert_eq!(after_split(Some(moment), 100, 1).0, Fate::Moves(0));
+        assert_eq!(after_split(Some(moment), 100, 2).0, Fate::Stays(moment.into()));
+    }
+
+    #[test]
+    fn a_node_that_goes_down_splits_no_tree() {
+        let items = super::make(&family(), |_| None, &[candidate(0, 1, 15)], &Tried::whole());
+        assert_eq!((items.len(), moving(&items)), (2, 0));
     }
 }

@@ -222,8 +222,14 @@ impl Drain<'_> {
             .collect()
     }
 
-    pub(super) fn plan(&self) -> Result<Vec<Item>, ApiError> {
-        Ok(plan::make(&self.rows()?, |row| self.obstacle(row), &self.candidates(), &self.tried))
+    pub(super) fn plan(&mut self) -> Result<Vec<Item>, ApiError> {
+        let (rows, node, slot) = (self.rows()?, self.node, self.slot);
+        self.tried.sees(&rows);
+        self.tried.forget_ended(|process| {
+            let answer = node.ask(slot, PeerRequest::Where { process }, &[], ANSWER_TIME);
+            matches!(answer, Err(CallError::Refused(error)) if error.code == Code::NotFound)
+        });
+        Ok(plan::make(&rows, |row| self.obstacle(row), &self.candidates(), &self.tried))
     }
 
     /// Moves what can move; again for what was refused, or was forked or orphaned meanwhile.

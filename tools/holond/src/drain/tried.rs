@@ -24,9 +24,57 @@ pub(super) struct Tried {
     gone: HashSet<ProcessId>,
     /// By head: where its tree did not get, and why.
     refused: HashMap<ProcessId, Vec<(u32, String)>>,
+    /// By head: those that stayed while a part of their tree left.
+    split: HashMap<ProcessId, Split>,
+    /// No part of a tree is to leave by itself.
+    pub(super) keeps_whole: bool,
+}
+
+/// A move of such a head first fetches the parts back to the drained node.
+#[derive(Debug, Default)]
+struct Split {
+    /// Their heads.
+    parts: HashSet<ProcessId>,
+    /// Why that would be in vain; none if the head may have been kept for a moment only.
+    for_good: Option<String>,
 }
 
 impl Tried {
+    /// For a node that goes down: a part would leave its surrogate there, and end with that.
+    pub(super) fn whole() -> Self {
+        Self { keeps_whole: true, ..Self::default() }
+    }
+
+    /// These are on the node, some of them again.
+    pub(super) fn sees(&mut self, rows: &[ProcessRow]) {
+        for row in rows {
+            self.gone.remove(&row.id);
+        }
+    }
+
+    /// Why a head stays whatever `explain` says of it now.
+    pub(super) fn why_split(&self, head: ProcessId) -> Option<String> {
+        self.split.get(&head)?.for_good.clone()
+    }
+
+    /// Frees the heads whose parts have all ended.
+    pub(super) fn forget_ended(&mut self, has_ended: impl Fn(ProcessId) -> bool) {
+        self.split.retain(|_, split| !split.parts.iter().all(|part| has_ended(*part)));
+    }
+
+    fn note_split(&mut self, items: &[Item], part: ProcessId) {
+        let find = |id: ProcessId| items.iter().find(|it| it.row.id == id);
+        let up = |item: &&Item| find(ProcessId { pid: item.row.parent, ..part });
+        for above in std::iter::successors(find(part), up).take(items.len()) {
+            let Fate::Stays(reason) = &above.fate else { continue };
+            let split = self.split.entry(above.row.id).or_default();
+            let was_fetched_back = !split.parts.insert(part);
+            if above.is_kept_as_tree || was_fetched_back {
+                split.for_good = Some(reason.clone());
+            }
+        }
+    }
+
     pub(super) fn moved(&self) -> u32 {
         u32::try_from(self.gone.len()).unwrap_or(u32::MAX)
     }
@@ -41,6 +89,7 @@ impl Tried {
             Outcome::Moved => {
                 let tree = items.iter().filter(|it| it.fate == Fate::With(head));
                 self.gone.extend(tree.map(|it| it.row.id).chain([head]));
+                self.note_split(items, head);
             }
             Outcome::Ended => {}
             Outcome::Failed(why) => self.refused.entry(head).or_default().push((to, why.clone())),
