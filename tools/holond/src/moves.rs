@@ -1,5 +1,7 @@
 //! Moving a process whose body is here, and telling why it can't move.
 
+mod absent;
+
 use crate::kernel::Device;
 use crate::node::{Node, ANSWER_TIME};
 use crate::peer::message::PeerRequest;
@@ -8,7 +10,7 @@ use crate::stays::Why;
 use crate::{procs, tasks};
 use holon_api::rows::{EventRow, Explanation, Moved, Reason};
 use holon_api::{ApiError, Code, EventKind, ProcessId};
-use holon_uapi::proc::{EvMigrated, ROLE_BODY, ROLE_SURROGATE};
+use holon_uapi::proc::{EvMigrated, ROLE_BODY};
 use sched_migrate::{eligible, Failure};
 use std::collections::BTreeMap;
 use std::sync::mpsc::{sync_channel, Receiver, SyncSender};
@@ -87,6 +89,7 @@ pub(crate) fn migrate(node: &Arc<Node>, process: ProcessId, to: u32) -> Result<M
     note(node, EventKind::MigrateStart, process, to, None);
     tell_command(node, device, process, to);
     let (end, mut tries) = (Instant::now() + node.time(MOVE_TIME), 0);
+    let mut gathering = absent::Gathering::default();
     loop {
         let (why, is_noted) = match device.migrate(process, to, node.time(MOVE_TIME)) {
             Ok(Ok(attempt)) => match outcome(node, attempt, &what)? {
@@ -100,29 +103,27 @@ pub(crate) fn migrate(node: &Arc<Node>, process: ProcessId, to: u32) -> Result<M
             }
         };
         tries += u32::from(!why.is_scattered());
-        if !may_pass(&why) || tries == TRIES_MAX || Instant::now() > end {
+        let away = why.culprit.as_ref().filter(|_| why.is_scattered()).map(|it| it.id);
+        let pause = match away {
+            _ if !may_pass(&why) || tries == TRIES_MAX || Instant::now() > end => None,
+            Some(pid) => gathering.fetch(node, device, ProcessId { pid, ..process }),
+            None => Some(AGAIN_TIME),
+        };
+        let Some(pause) = pause else {
             if !is_noted {
                 note(node, EventKind::MigrateRefused, process, to, Some(why.in_general()));
             }
-            return Err(why.error(&what, process));
-        }
-        let away = why.culprit.as_ref().filter(|_| why.is_scattered());
-        if !away.is_some_and(|it| fetch(node, device, ProcessId { pid: it.id, ..process })) {
-            std::thread::sleep(node.time(AGAIN_TIME));
-        }
+            return Err(match away.and_then(|pid| gathering.kept(pid)) {
+                Some(error) => ApiError { what, ..error },
+                None => why.error(&what, process),
+            });
+        };
+        std::thread::sleep(node.time(pause));
     }
 }
 
 fn may_pass(why: &Why) -> bool {
     why.is_about_descendant || why.reasons.contains(eligible::Reason::Vfork)
-}
-
-/// Has a descendant come back to its parent. Whether it did.
-fn fetch(node: &Arc<Node>, device: &Device, process: ProcessId) -> bool {
-    let known = device.process(process).ok();
-    known.filter(|it| it.role == ROLE_SURROGATE && it.slot != node.own()).is_some_and(|it| {
-        node.ask(it.slot, PeerRequest::Migrate { process, to: node.own() }, &[], MOVE_TIME).is_ok()
-    })
 }
 
 /// Waits for the end of a move that the module has begun.
@@ -193,14 +194,14 @@ fn check_target(node: &Node, process: ProcessId, to: u32) -> Result<(), String> 
 }
 
 /// Tells whether a process whose body is here could move.
-pub(crate) fn explain(node: &Node, process: ProcessId) -> Result<Explanation, ApiError> {
+pub(crate) fn explain(node: &Arc<Node>, process: ProcessId) -> Result<Explanation, ApiError> {
     let what = format!("can't explain {process}");
     let Some(device) = &node.device else {
         return Err(ApiError::new(Code::NotReady, what, &node.module_problem));
     };
     let reasons = match device.explain(process) {
         Ok(None) => Vec::new(),
-        Ok(Some(why)) if why.is_scattered() => Vec::new(),
+        Ok(Some(why)) if why.is_scattered() => absent::reasons(node, device, process),
         Ok(Some(why)) if why.failure == Failure::Ineligible => why.rows(),
         Ok(Some(why)) => return Err(why.error(&what, process)),
         Err(errno) => return Err(ApiError::new(Code::Failure, what, errno.desc())),

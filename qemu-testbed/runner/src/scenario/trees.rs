@@ -10,6 +10,7 @@ use super::{long, Scenario};
 pub(super) const ALL: &[Scenario] = &[
     long("tree-signals", signals),
     long("tree-scattered", scattered),
+    long("tree-kept-away", kept_away),
     long("tree-killed", killed),
     long("tree-stuck", stuck),
     long("tree-split", split),
@@ -39,6 +40,25 @@ fn scattered(cluster: &mut Cluster) -> Result<()> {
     cluster.migrate(&child, 3)?;
     cluster.migrate(&head, 1)?;
     cluster.sees_on(3, &child, 1)?;
+    job.finish().map(drop)
+}
+
+/// A descendant that has opened a socket elsewhere keeps its tree, and is named with that reason.
+fn kept_away(cluster: &mut Cluster) -> Result<()> {
+    let script = "perl -e '$| = 1; print qq(ready\\n); sleep 1 until -e q(begin); \
+                  socket(S, 1, 1, 0) or die; print qq(open\\n); sleep 1 until -e q(go)' && echo ok";
+    let job = Resting::start(cluster, script)?;
+    let (head, child) = (cluster.find(1, job.job, "sh")?, cluster.find(1, job.job, "perl")?);
+    cluster.migrate(&child, 3)?;
+    job.says(":>begin", "open")?;
+    cluster.fetched(1, &child)?;
+    for words in [format!("explain {head}"), format!("migrate {head} --to node2")] {
+        let said = cluster.sh(1, &format!("clusterctl {words} 2>&1; :"))?;
+        ensure!(said.contains("R08 socket") && said.contains("from node3"), "{words}: {said}");
+    }
+    let events = cluster.events(1)?;
+    let count = events.iter().filter(|it| it.process.as_ref() == Some(&child)).count();
+    ensure!(count < 10, "{count} events about {child}");
     job.finish().map(drop)
 }
 
