@@ -14,6 +14,7 @@ pub(super) const ALL: &[Scenario] = &[
     long("tree-killed", killed),
     long("tree-stuck", stuck),
     long("tree-split", split),
+    long("tree-numbers", numbers),
     long("tree-drain", drain),
 ];
 
@@ -104,6 +105,30 @@ fn split(cluster: &mut Cluster) -> Result<()> {
     for left in all.iter().filter(|it| it.job == job.job && it.node == "node2") {
         ensure!(stays.lines().any(|id| id == left.id), "{left:?} is not among {stays}");
     }
+    job.finish().map(drop)
+}
+
+/// A node that a job comes to again does not count on from where it gave numbers before.
+fn numbers(cluster: &mut Cluster) -> Result<()> {
+    let script = format!(
+        "(until [ -e again ]; do sleep 1; done; true & echo second $!; wait) & echo child $!; \
+         echo ready; {BEGIN}; sleep 9999 & echo first $!; \
+         until [ -e go ]; do sleep 1; done; kill $!; echo ok"
+    );
+    let job = Resting::start(cluster, &script)?;
+    let number = |first: &str, word: &str| -> Result<u32> {
+        let said = job.says(first, word)?;
+        Ok(said.lines().find_map(|it| it.strip_prefix(word)).unwrap_or_default().trim().parse()?)
+    };
+    let child = format!("{}.{}", job.job, number(":", "child")?);
+    job.travel("2")?;
+    let first = number(":>begin", "first")?;
+    let drained = cluster.sh(1, "clusterctl drain node2");
+    cluster.sh(1, "clusterctl undrain node2")?;
+    drained?;
+    cluster.migrate(&child, 2)?;
+    let second = number(":>again", "second")?;
+    ensure!(first.abs_diff(second) > 2000, "node2 gave out {second} while {first} lives");
     job.finish().map(drop)
 }
 

@@ -75,11 +75,11 @@ fn inner_pid(status: &[u8]) -> Option<u32> {
 
 /// The first PID of a job in a slot: of a few places the one that is farthest from all that others
 /// have. Jobs with successive numbers look at places far apart, so that those which start at the
-/// same moment do not need to know of each other.
-pub(super) fn begin(slot: u32, job: u32, taken: &[u32]) -> u32 {
+/// same moment do not need to know of each other. `strays` are the job's own on other nodes.
+pub(super) fn begin(slot: u32, job: u32, taken: &[u32], strays: &[u32]) -> u32 {
     let (first, last) = pid_range(slot);
     let others: Vec<u32> =
-        taken.iter().copied().filter(|pid| (first..=last).contains(pid)).collect();
+        taken.iter().chain(strays).copied().filter(|pid| (first..=last).contains(pid)).collect();
     let room =
         |place: &u32| others.iter().map(|pid| pid.abs_diff(*place)).min().unwrap_or(u32::MAX);
     let places = (0..PLACES).map(|n| first + spread(job.wrapping_add(n)));
@@ -109,7 +109,7 @@ mod tests {
     #[test]
     fn jobs_begin_far_apart() {
         for slot in [0, 1, 63] {
-            let mut begins: Vec<u32> = (1..=8).map(|job| begin(slot, job, &[])).collect();
+            let mut begins: Vec<u32> = (1..=8).map(|job| begin(slot, job, &[], &[])).collect();
             let (first, last) = pid_range(slot);
             assert!(begins.iter().all(|pid| (first..=last).contains(pid)));
             assert!(begins.iter().all(|pid| !pid_cursor_must_reset(slot, *pid)));
@@ -122,10 +122,20 @@ mod tests {
     #[test]
     fn a_job_begins_far_from_what_still_runs() {
         // A job that has the same place, after many others, and one that came by.
-        let old = begin(1, 5, &[]);
+        let old = begin(1, 5, &[], &[]);
         let taken = [old, old + 40, pid_range(2).0];
-        let new = begin(1, 5, &taken);
+        let new = begin(1, 5, &taken, &[]);
         assert!(new.abs_diff(old) > BEGIN_SPAN / 8, "{old} {new}");
+    }
+
+    #[test]
+    fn a_job_that_comes_again_begins_far_from_what_it_took_along() {
+        let mut strays = Vec::new();
+        for _ in 0..4 {
+            let new = begin(1, 5, &[], &strays);
+            assert!(strays.iter().all(|old| new.abs_diff(*old) > BEGIN_SPAN / 8), "{strays:?}");
+            strays.push(new + 3);
+        }
     }
 
     #[test]

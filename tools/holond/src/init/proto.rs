@@ -23,6 +23,8 @@ pub(crate) struct InitConfig {
     pub(crate) view: View,
     /// By how much the home's clocks are ahead; none at home.
     pub(crate) lead: Option<crate::clock::Clocks>,
+    /// Numbers of this slot about which the job has tasks on other nodes.
+    pub(crate) strays: Vec<u32>,
 }
 
 /// Which files a job sees on a node.

@@ -22,7 +22,8 @@ pub(crate) const READY: &str = "ready";
 /// or what went wrong.
 pub fn run(config: &str) -> Result<()> {
     let config: InitConfig = serde_json::from_str(config).context("no configuration")?;
-    let first_pid = cursor::begin(config.slot, config.instance.job, &cursor::taken());
+    let first_pid =
+        cursor::begin(config.slot, config.instance.job, &cursor::taken(), &config.strays);
     cgroup::enter(config.instance).context("can't enter the job's cgroup")?;
     nix::unistd::setsid().context("setsid")?;
     let flags = CloneFlags::CLONE_NEWNS

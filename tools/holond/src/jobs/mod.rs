@@ -18,6 +18,7 @@ pub(crate) mod session;
 pub(crate) mod start;
 pub(crate) mod stdio;
 mod store;
+pub(crate) mod strays;
 pub(crate) mod table;
 pub(crate) mod takeover;
 pub(crate) mod users;

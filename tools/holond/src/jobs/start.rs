@@ -355,6 +355,7 @@ pub(crate) fn ensure_init(node: &Arc<Node>, record: &JobRecord) -> Result<Arc<In
             socket: inits::socket_path(instance),
             view,
             lead: (!is_home).then(|| crate::clock::lead_of(node, record.home)).transpose()?,
+            strays: super::strays::ask(node, record),
         };
         let listener = node.clone();
         let time = node.time(ACTION_TIME);

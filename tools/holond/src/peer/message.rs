@@ -180,6 +180,13 @@ pub(crate) enum PeerRequest {
     },
     /// What do your clocks say?
     Clocks,
+    /// Which numbers of a node's range has a job at yours?
+    Numbers {
+        /// The job, and which run of it.
+        instance: crate::cgroup::Instance,
+        /// The node.
+        slot: u32,
+    },
     /// What of Holon's is at yours?
     Left,
     /// Begin to tear down empty namespaces of jobs at yours.
@@ -268,6 +275,11 @@ pub(crate) enum PeerReply {
     Info(Box<NodeInfo>),
     /// To `Clocks`.
     Clocks(crate::clock::Clocks),
+    /// To `Numbers`.
+    Numbers {
+        /// Of those that are close to each other, one.
+        numbers: Vec<u32>,
+    },
     /// To `Rows`.
     Rows {
         /// The processes.

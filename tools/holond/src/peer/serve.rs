@@ -3,7 +3,7 @@
 use super::message::{ConfigWord, Hello, PeerReply, PeerRequest};
 use super::rpc::Incoming;
 use crate::jobs::session::{deliver, Client};
-use crate::jobs::{attach, end, lost, merge, start, takeover};
+use crate::jobs::{attach, end, lost, merge, start, strays, takeover};
 use crate::node::Node;
 use crate::tasks;
 use crate::{input, local, members, memory, moves, whereabouts};
@@ -68,6 +68,7 @@ macro_rules! part {
             | PeerRequest::Forget { .. }
             | PeerRequest::Killed { .. }
             | PeerRequest::Cordon { .. }
+            | PeerRequest::Numbers { .. }
             | PeerRequest::Left
             | PeerRequest::Tidy
             | PeerRequest::HasProcesses { .. }
@@ -242,6 +243,9 @@ fn handle_process(node: &Arc<Node>, request: PeerRequest) -> PeerReply {
         PeerRequest::Cordon { slot, word } => {
             local::cordon(node, slot, word);
             PeerReply::Done
+        }
+        PeerRequest::Numbers { instance, slot } => {
+            PeerReply::Numbers { numbers: strays::here(node, instance, slot) }
         }
         PeerRequest::Left => answer(local::left(node), PeerReply::Left),
         PeerRequest::Tidy => {
