@@ -5,19 +5,32 @@ use crate::commands::{odd, processes};
 use crate::{client, output, text};
 use holon_api::id::JobOrProcess;
 use holon_api::request::{Reply, Request};
-use holon_api::rows::{List, Moved};
+use holon_api::rows::{List, Moved, ProcessRow};
 use holon_api::{ApiError, Code, ProcessId};
+
+/// Times that trees are looked for which a head's end has left behind.
+const ROUNDS_MAX: u32 = 5;
+/// Times that the nodes are asked what runs there, until all answer.
+const ASKS_MAX: u32 = 3;
 
 pub(crate) fn run(args: &Args, what: JobOrProcess, to: &str) -> Result<(), ApiError> {
     let is_json = args.output == Format::Json;
     match what {
         JobOrProcess::Process(process) if is_json => output::json(&tree(args, process, to)?),
         JobOrProcess::Process(process) => tree(args, process, to).map(drop),
-        JobOrProcess::Job(number) => match job(args, number, to)? {
-            all if is_json => output::json(&List::new("MovedList", all)),
-            all if all.is_empty() => output::print(&format!("job {number} is there already\n")),
-            _ => Ok(()),
-        },
+        JobOrProcess::Job(number) => {
+            let mut work = Work::default();
+            if let Err(error) = work.job(args, number, to) {
+                work.errors.push((None, error));
+            }
+            let (is_any, errors) = (!work.moved.is_empty(), work.errors);
+            if is_json && (is_any || errors.is_empty()) {
+                output::outcome(args, &List::new("MovedList", work.moved), |_| String::new())?;
+            } else if !is_any && errors.is_empty() {
+                output::print(&format!("job {number} is there already\n"))?;
+            }
+            verdict(number, is_any, errors.into_iter().map(|(_, error)| error).collect())
+        }
     }
 }
 
@@ -36,40 +49,87 @@ fn tree(args: &Args, process: ProcessId, to: &str) -> Result<Moved, ApiError> {
     Ok(moved)
 }
 
-/// Those that are there now: a build places new ones for as long as it runs.
-fn job(args: &Args, job: u32, to: &str) -> Result<Vec<Moved>, ApiError> {
-    let (mut left, mut moved) = (heads(args, job, to)?, Vec::new());
-    while let Some(head) = left.pop() {
-        match tree(args, head, to) {
-            Ok(one) => moved.push(one),
-            Err(error) if heads(args, job, to)?.contains(&head) => return Err(error),
-            // It has ended.
-            Err(_) => {}
-        }
-        if !left.is_empty() {
-            // A tree takes along those of its descendants that were elsewhere.
-            let still = heads(args, job, to)?;
-            left.retain(|head| still.contains(head));
-        }
-    }
-    Ok(moved)
+/// What has come of a job's move so far.
+#[derive(Default)]
+struct Work {
+    moved: Vec<Moved>,
+    /// With the head that it is about.
+    errors: Vec<(Option<ProcessId>, ApiError)>,
 }
 
-/// Heads of the trees that are not there yet; last the one that is likely above the others.
-fn heads(args: &Args, job: u32, to: &str) -> Result<Vec<ProcessId>, ApiError> {
-    let (List { mut items, missing, .. }, what) =
-        (processes(args)?, format!("can't move job {job}"));
+impl Work {
+    fn job(&mut self, args: &Args, job: u32, to: &str) -> Result<(), ApiError> {
+        let what = format!("can't move job {job}");
+        let gone = || {
+            ApiError::new(Code::NotFound, &*what, "it has no process").fix("see `clusterctl ps`")
+        };
+        let mut now = heads(args, job, to)?.ok_or_else(gone)?;
+        let mut left: Vec<_> = now.iter().map(|row| row.id).collect();
+        for _ in 0..ROUNDS_MAX {
+            while let Some(head) = left.pop() {
+                match tree(args, head, to) {
+                    Ok(one) => self.moved.push(one),
+                    Err(error) => self.errors.push((Some(head), error)),
+                }
+                let listed = heads(args, job, to)?;
+                let is_over = listed.is_none();
+                now = listed.unwrap_or_default();
+                // Others have ended, or their tree has taken them along.
+                let is_left = |head: &ProcessId| now.iter().any(|row| row.id == *head);
+                left.retain(is_left);
+                self.errors.retain(|(head, _)| head.as_ref().is_none_or(is_left));
+                if is_over && self.moved.is_empty() {
+                    return Err(gone());
+                }
+            }
+            // Orphans. Programs that were placed meanwhile are not: a build does so all the time.
+            let is_refused = |id| self.errors.iter().any(|(head, _)| *head == Some(id));
+            let new = now.iter().filter(|row| row.origin == row.node && !is_refused(row.id));
+            left = new.map(|row| row.id).collect();
+            if left.is_empty() {
+                return Ok(());
+            }
+        }
+        let left: Vec<_> = left.iter().map(ToString::to_string).collect();
+        let why = format!("its processes keep ending and leaving others: {}", left.join(", "));
+        Err(ApiError::new(Code::Partial, what, why).fix("try again"))
+    }
+}
+
+/// All that went wrong as one error.
+fn verdict(job: u32, has_moved: bool, errors: Vec<ApiError>) -> Result<(), ApiError> {
+    let Some(first) = errors.first().cloned() else { return Ok(()) };
+    if !has_moved && errors.len() == 1 {
+        return Err(first);
+    }
+    let (code, what) = match has_moved {
+        true => (Code::Partial, format!("job {job} has moved in part")),
+        false => (first.code, format!("can't move job {job}")),
+    };
+    let whys: Vec<_> = errors.into_iter().map(|error| error.to_string()).collect();
+    Err(ApiError::new(code, what, whys.join("; ")).fix(first.fix))
+}
+
+/// Heads of the trees that are not there yet, last the one that is likely above the others; none if
+/// the job has no process.
+fn heads(args: &Args, job: u32, to: &str) -> Result<Option<Vec<ProcessRow>>, ApiError> {
+    let mut list = processes(args)?;
+    for _ in 1..ASKS_MAX {
+        if !list.missing.is_empty() {
+            list = processes(args)?;
+        }
+    }
+    let List { mut items, missing, .. } = list;
     if !missing.is_empty() {
         let why = format!("{} did not tell what runs there", missing.join(", "));
+        let what = format!("can't move job {job}");
         return Err(ApiError::new(Code::TimedOut, what, why).fix("try again"));
     }
     items.retain(|row| row.job == job && row.parent == 0);
     if items.is_empty() {
-        return Err(
-            ApiError::new(Code::NotFound, what, "it has no process").fix("see `clusterctl ps`")
-        );
+        return Ok(None);
     }
     items.retain(|row| row.node != if to == "home" { &row.home } else { to });
     items.sort_by_key(|row| std::cmp::Reverse((row.origin != row.home, row.pid)));
-    Ok(items.iter().map(|row| row.id).collect())
+    Ok(Some(items))
 }

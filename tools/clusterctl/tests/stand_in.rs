@@ -2,8 +2,8 @@
 
 use holon_api::frame::Connection;
 use holon_api::request::{Attach, Reply, Request};
-use holon_api::rows::{DrainResult, Left, ModuleRow, Status};
-use holon_api::{ProcessId, API_VERSION, EXIT_NODE_LOST};
+use holon_api::rows::{DrainResult, Left, List, ModuleRow, Moved, ProcessRow, Status};
+use holon_api::{ApiError, Code, ProcessId, API_VERSION, EXIT_NODE_LOST};
 use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
@@ -183,4 +183,61 @@ fn the_loss_of_another_job_is_its_end() {
     started(&connection, true);
     exited(&connection, EXIT_NODE_LOST, Some("node3 was lost"), true);
     assert_eq!(outcome(child).0, Some(EXIT_NODE_LOST));
+}
+
+/// `migrate 7` of a job with these heads. One below 10 ends and leaves its successor as an orphan;
+/// one from 100 on is refused.
+fn job_moved(name: &str, first: &[u32]) -> (Option<i32>, String, String) {
+    let daemon = StandIn::new(name);
+    let mut tool = daemon.tool(&["migrate", "7", "--to", "node2", "-o", "json"]);
+    let mut heads = first.to_vec();
+    let listener = daemon.listener.try_clone().expect("a copy");
+    let row = |&pid: &u32| {
+        let (id, node) = (ProcessId { job: 7, pid }, String::from("node1"));
+        ProcessRow { id, job: 7, pid, origin: node.clone(), node, ..ProcessRow::default() }
+    };
+    std::thread::spawn(move || loop {
+        let connection = Connection::new(listener.accept().expect("a client").0);
+        let reply = match connection.receive::<Request>().expect("good").expect("a request").value {
+            Request::Migrate { process, .. } if process.pid >= 100 => {
+                let what = format!("can't move {process}");
+                Reply::Error(ApiError::new(Code::Refused, what, "(R08 socket)"))
+            }
+            Request::Migrate { process, .. } => {
+                heads.retain(|pid| *pid != process.pid);
+                if process.pid < 10 {
+                    heads.push(process.pid + 1);
+                    Reply::Error(ApiError::new(Code::NotFound, "", "it has ended"))
+                } else {
+                    Reply::Moved(Moved { process, ..Moved::default() })
+                }
+            }
+            _ => Reply::Processes(List::new("ProcessList", heads.iter().map(row).collect())),
+        };
+        connection.send(&reply).expect("heard");
+    });
+    let Output { status, stdout, stderr } = tool.output().expect("ended");
+    let text = |bytes| String::from_utf8(bytes).expect("text");
+    (status.code(), text(stdout), text(stderr))
+}
+
+#[test]
+fn a_jobs_move_takes_the_orphans_of_a_head_that_ends() {
+    let (code, moved, _) = job_moved("orphans", &[9]);
+    assert!(code == Some(0) && moved.contains("\"7.10\""), "{code:?} {moved}");
+    let (code, _, said) = job_moved("endless", &[2]);
+    assert!(code == Some(4) && said.contains("7.7"), "{code:?} {said}");
+}
+
+#[test]
+fn a_jobs_move_goes_on_past_a_refusal() {
+    let (code, moved, said) = job_moved("partly", &[100, 101, 20]);
+    assert_eq!(code, Some(4));
+    assert!(
+        moved.contains("\"7.20\"") && said.contains("7.100") && said.contains("7.101"),
+        "{said}"
+    );
+    let (code, moved, said) = job_moved("lone", &[100]);
+    assert_eq!((code, &*moved), (Some(5), ""));
+    assert!(said.contains("\"why\":\"(R08 socket)\""), "{said}");
 }
