@@ -10,53 +10,59 @@ use crate::image::extras;
 pub(super) const ALL: &[Scenario] =
     &[long("everyday", |cluster| all(cluster, IN_THE_IMAGE)), long("everyday-extras", with_extras)];
 
-/// `feed` rests when more than a pipe holds was read; `sip` when the first byte has come.
+/// `feed` rests when more than a pipe holds was read; `sip` when the first byte has come. `must`
+/// marks the programs that a row is about.
 const PRELUDE: &str = "rest() { echo ready >&2; until [ -e go ]; do sleep 1; done; }; \
-    feed() { seq 40000; rest; seq 10000; }; sip() { head -c 1; rest; cat; }";
+    feed() { seq 40000; rest; seq 10000; }; sip() { head -c 1; rest; cat; }; \
+    must() { \"$@\" || echo failed: $1 ended with $? >>bad; }; :>bad";
 
 const IN_THE_IMAGE: &[(&str, &str)] = &[
-    ("a bash script", "bash -c 'for i in 1 2 3; do echo $(seq 30000); done' | sip"),
-    ("awk, perl", "feed | perl -pe 's/1/7/' | awk '{ s += $1 } END { print s }'"),
-    ("`sort`, `gzip`, `less` in a pipeline", "feed | less | sort | gzip"),
-    ("`xz -T2`, which uses Landlock", "feed | xz -1 -T2 --block-size=30000"),
-    ("`tar` with `gzip`", "tar -cz -C /usr/include linux/netfilter asm-generic rdma sound | sip"),
-    ("`find -exec`", "find /usr/include/rdma -type f -exec cat {} ';' | sip"),
-    ("`xargs -P`", "seq 40001 40004 | xargs -P 3 -n 1 seq | sip | wc -c"),
-    ("`make -j3`", "echo 'a b c d:; @seq 40000' >Makefile; make -j3 a b c d | sip | wc -c"),
-    ("`openssl speed`", "openssl speed -seconds 20 -bytes 64 md5 2>&1 | sip | grep -c ^md5"),
+    ("a bash script", "must bash -c 'for i in 1 2 3; do echo $(seq 30000); done' | sip"),
+    ("awk, perl", "feed | must perl -pe 's/1/7/' | must awk '{ s += $1 } END { print s }'"),
+    ("`sort`, `gzip`, `less` in a pipeline", "feed | must less | must sort | must gzip"),
+    ("`xz -T1`", "feed | must xz -1 -T1"),
+    ("`xz -T2`", "feed | must xz -1 -T2 --block-size=30000"),
+    (
+        "`tar` with `gzip`",
+        "must tar -cz -C /usr/include linux/netfilter asm-generic rdma sound | sip",
+    ),
+    ("`find -exec`", "must find /usr/include/rdma -type f -exec cat {} ';' | sip"),
+    ("`xargs -P`", "seq 40001 40004 | must xargs -P 3 -n 1 seq | sip | wc -c"),
+    ("`make -j3`", "echo 'a b c d:; @seq 40000' >Makefile; must make -j3 a b c d | sip | wc -c"),
+    ("`openssl speed`", "must openssl speed -seconds 30 -bytes 64 md5 2>&1 | sip | grep -c ^md5"),
     (
         "python with a thread pool",
-        "python3 -c 'from concurrent.futures import *; p = ThreadPoolExecutor(4); \
+        "must python3 -c 'from concurrent.futures import *; p = ThreadPoolExecutor(4); \
       [print(*p.map(bytes, [9000] * 4)) for _ in (1, 2)]' | sip",
     ),
     (
         "python with a process pool",
-        "python3 -c 'from concurrent.futures import *; p = ProcessPoolExecutor(2); \
+        "must python3 -c 'from concurrent.futures import *; p = ProcessPoolExecutor(2); \
       [print(*p.map(bytes, [9000] * 4)) for _ in (1, 2)]' | sip",
     ),
     (
         "python with sqlite",
-        "python3 -c 'import sqlite3; d = sqlite3.connect(\"d\", autocommit=True); \
+        "must python3 -c 'import sqlite3; d = sqlite3.connect(\"d\", autocommit=True); \
       [print(bytes(40000), *d.execute(it)) for it in (\"create table t(a)\", \
       \"insert into t values(1)\", \"select * from t\")]' | sip",
     ),
     (
         "python with asyncio",
-        "python3 -c 'import asyncio; l = asyncio.new_event_loop(); print(bytes(40000))' | sip",
+        "must python3 -c 'import asyncio; l = asyncio.new_event_loop(); print(bytes(40000))' | sip",
     ),
-    ("`strace`", "strace -o /dev/null seq 40000 | sip"),
+    ("`strace`", "must strace -o /dev/null seq 40000 | sip"),
 ];
 
 const PACKAGES: &str = "rsync zstd default-jre-headless";
 const FETCHED: &[(&str, &str)] = &[
-    ("`zstd -T2`", "seq 500000 | zstd -1 -T2 -B512KiB | sip"),
+    ("`zstd -T2`", "seq 500000 | must zstd -1 -T2 -B512KiB | sip"),
     (
         "`rsync` between two folders",
-        "rsync -r --out-format=%900n /usr/include/linux/netfilter* copy | sip",
+        "must rsync -r --out-format=%900n /usr/include/linux/netfilter* copy | sip",
     ),
     (
         "a JVM with `-XX:-UsePerfData`",
-        "/usr/lib/jvm/default-java/bin/keytool -J-XX:-UsePerfData -printcert -rfc \
+        "must /usr/lib/jvm/default-java/bin/keytool -J-XX:-UsePerfData -printcert -rfc \
       -file /etc/ssl/certs/ca-certificates.crt 2>&1 | sip",
     ),
 ];
@@ -74,11 +80,14 @@ fn all(cluster: &Cluster, programs: &[(&str, &str)]) -> Result<()> {
 
 /// "moves", or the names of the reasons why not.
 fn one(cluster: &Cluster, line: &str) -> Result<String> {
-    let script = format!("{PRELUDE}; {line} | cksum; echo ok");
+    let script = format!("{PRELUDE}; {line} | cksum; cat bad; echo ok");
     let at_home = Resting::start(cluster, &script)?.finish()?;
     ensure!(at_home.lines().count() == 3, "at home it says: {at_home}");
     let job = Resting::start(cluster, &script)?;
     let refusal = job.travel("2 1 3").err().map(|error| error.to_string());
+    if refusal.is_none() {
+        are_on_node3(cluster, job.job, line)?;
+    }
     let moved = job.finish()?;
     ensure!(moved == at_home, "it says {moved}, and at home {at_home}");
     let Some(refusal) = refusal else { return Ok("moves".into()) };
@@ -86,4 +95,19 @@ fn one(cluster: &Cluster, line: &str) -> Result<String> {
     let names: Vec<_> = named.collect();
     ensure!(!names.is_empty(), "{refusal}");
     Ok(format!("stays: {}", names.join(", ")))
+}
+
+fn are_on_node3(cluster: &Cluster, job: u32, line: &str) -> Result<()> {
+    let mut all = cluster.processes(1)?;
+    all.retain(|it| it.job == job && it.node == "node3" && it.state != "zombie");
+    for wanted in line.split("must ").skip(1).map(program) {
+        ensure!(all.iter().any(|it| program(&it.command) == wanted), "no {wanted} among {all:?}");
+    }
+    Ok(())
+}
+
+/// `ps` has a name in brackets while the command line is in memory elsewhere.
+fn program(command: &str) -> &str {
+    let first = command.split(' ').next().unwrap_or_default();
+    first.rsplit('/').next().unwrap_or_default().trim_matches(['[', ']'])
 }

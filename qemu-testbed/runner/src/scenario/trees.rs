@@ -132,22 +132,25 @@ fn numbers(cluster: &mut Cluster) -> Result<()> {
     job.finish().map(drop)
 }
 
-/// A script, an encoder with threads and a build leave a node, which is then switched off.
+/// A script, its orphan, an encoder with threads and a build leave a node, which is switched off.
 fn drain(cluster: &mut Cluster) -> Result<()> {
     let wanted = local_digest(cluster)?;
     let count = "i=0; until [ -e go ]; do i=$(expr $i + 1); echo $i; sleep 0.5; done";
-    let encode = "python3 -c 'import gzip, sys, concurrent.futures as f; sys.stdout.buffer.\
-                  writelines(f.ThreadPoolExecutor(2).map(gzip.compress, sys.stdin.buffer))'";
+    let counted = format!("{count} >list; seq $i | cmp - list");
     let scripts = [
-        format!("echo ready; {count} >list; seq $i | cmp - list && echo ok"),
-        format!("echo ready; {count} | tee list | {encode} >z; zcat z | cmp list - && echo ok"),
         format!(
-            "echo ready; until [ -e begin ]; do sleep 1; done; \
+            "echo ready; {BEGIN}; mkdir own; ( (cd own; {counted} && :>../done) &); echo left; \
+             {counted} && :>own/go && until [ -e done ]; do sleep 1; done && echo ok"
+        ),
+        format!("echo ready; {count} | tee list | xz -1 -T2 >z; xzcat z | cmp list - && echo ok"),
+        format!(
+            "echo ready; {BEGIN}; \
                  (cd; {FRESH}; cd build; make -sj4 $(cat targets)) && cd && {DIGEST} && echo ok"
         ),
     ];
     let jobs = scripts.iter().map(|it| Resting::start(cluster, it)).collect::<Result<Vec<_>>>()?;
     jobs.iter().try_for_each(|job| job.travel("2"))?;
+    jobs[0].says(":>begin", "left")?;
     jobs[2].says(":>begin", "ready")?;
     eventually("a compiler elsewhere", SOON * 3, || {
         Ok(cluster.processes(1)?.into_iter().find(|it| it.job == jobs[2].job && it.node != "node2"))
