@@ -10,8 +10,11 @@ use super::{long, Scenario};
 pub(super) const ALL: &[Scenario] = &[
     long("tree-signals", signals),
     long("tree-scattered", scattered),
+    long("tree-kept-away", kept_away),
     long("tree-killed", killed),
     long("tree-stuck", stuck),
+    long("tree-split", split),
+    long("tree-numbers", numbers),
     long("tree-drain", drain),
 ];
 
@@ -41,6 +44,25 @@ fn scattered(cluster: &mut Cluster) -> Result<()> {
     job.finish().map(drop)
 }
 
+/// A descendant that has opened a socket elsewhere keeps its tree, and is named with that reason.
+fn kept_away(cluster: &mut Cluster) -> Result<()> {
+    let script = "perl -e '$| = 1; print qq(ready\\n); sleep 1 until -e q(begin); \
+                  socket(S, 1, 1, 0) or die; print qq(open\\n); sleep 1 until -e q(go)' && echo ok";
+    let job = Resting::start(cluster, script)?;
+    let (head, child) = (cluster.find(1, job.job, "sh")?, cluster.find(1, job.job, "perl")?);
+    cluster.migrate(&child, 3)?;
+    job.says(":>begin", "open")?;
+    cluster.fetched(1, &child)?;
+    for words in [format!("explain {head}"), format!("migrate {head} --to node2")] {
+        let said = cluster.sh(1, &format!("clusterctl {words} 2>&1; :"))?;
+        ensure!(said.contains("R08 socket") && said.contains("from node3"), "{words}: {said}");
+    }
+    let events = cluster.events(1)?;
+    let count = events.iter().filter(|it| it.process.as_ref() == Some(&child)).count();
+    ensure!(count < 10, "{count} events about {child}");
+    job.finish().map(drop)
+}
+
 /// Its group is killed at any point of a move away or home: nobody lives on, nobody stays stopped.
 fn killed(cluster: &mut Cluster) -> Result<()> {
     for delay in ["0.2", "0.5", "0.8", "1.2", "1.7", "2.3"] {
@@ -61,22 +83,74 @@ fn stuck(cluster: &mut Cluster) -> Result<()> {
     job.finish().map(drop)
 }
 
-/// A script, an encoder with threads and a build leave a node, which is then switched off.
+/// For a script, to go on when there is a file `begin`.
+const BEGIN: &str = "until [ -e begin ]; do sleep 1; done";
+
+/// Of a tree that can't be stopped a drain moves the rest, leaves that away, and names who stays.
+fn split(cluster: &mut Cluster) -> Result<()> {
+    let script = format!(
+        "echo ready; {BEGIN}; sleep 9999 & free=$!; {PROGRAMS}/threaded stuck >own & \
+         until grep -qs ready own; do sleep 1; done; echo set; wait $!; kill $free; cat own"
+    );
+    let job = Resting::start(cluster, &script)?;
+    let head = cluster.find(1, job.job, "sh")?;
+    job.travel("2")?;
+    job.says(":>begin", "set")?;
+    let free = cluster.find(1, job.job, "sleep 9999")?;
+    let stays = cluster.sh(1, "clusterctl drain node2 -o json | jq -r '.stays[].process'");
+    cluster.sh(1, "clusterctl undrain node2")?;
+    let (stays, all) = (stays?, cluster.processes(1)?);
+    cluster.sees_on(1, &head, 2)?;
+    ensure!(cluster.alive(1, &free)?.node != "node2", "{free} could have left: {all:?}");
+    for left in all.iter().filter(|it| it.job == job.job && it.node == "node2") {
+        ensure!(stays.lines().any(|id| id == left.id), "{left:?} is not among {stays}");
+    }
+    job.finish().map(drop)
+}
+
+/// A node that a job comes to again does not count on from where it gave numbers before.
+fn numbers(cluster: &mut Cluster) -> Result<()> {
+    let script = format!(
+        "(until [ -e again ]; do sleep 1; done; true & echo second $!; wait) & echo child $!; \
+         echo ready; {BEGIN}; sleep 9999 & echo first $!; \
+         until [ -e go ]; do sleep 1; done; kill $!; echo ok"
+    );
+    let job = Resting::start(cluster, &script)?;
+    let number = |first: &str, word: &str| -> Result<u32> {
+        let said = job.says(first, word)?;
+        Ok(said.lines().find_map(|it| it.strip_prefix(word)).unwrap_or_default().trim().parse()?)
+    };
+    let child = format!("{}.{}", job.job, number(":", "child")?);
+    job.travel("2")?;
+    let first = number(":>begin", "first")?;
+    let drained = cluster.sh(1, "clusterctl drain node2");
+    cluster.sh(1, "clusterctl undrain node2")?;
+    drained?;
+    cluster.migrate(&child, 2)?;
+    let second = number(":>again", "second")?;
+    ensure!(first.abs_diff(second) > 2000, "node2 gave out {second} while {first} lives");
+    job.finish().map(drop)
+}
+
+/// A script, its orphan, an encoder with threads and a build leave a node, which is switched off.
 fn drain(cluster: &mut Cluster) -> Result<()> {
     let wanted = local_digest(cluster)?;
     let count = "i=0; until [ -e go ]; do i=$(expr $i + 1); echo $i; sleep 0.5; done";
-    let encode = "python3 -c 'import gzip, sys, concurrent.futures as f; sys.stdout.buffer.\
-                  writelines(f.ThreadPoolExecutor(2).map(gzip.compress, sys.stdin.buffer))'";
+    let counted = format!("{count} >list; seq $i | cmp - list");
     let scripts = [
-        format!("echo ready; {count} >list; seq $i | cmp - list && echo ok"),
-        format!("echo ready; {count} | tee list | {encode} >z; zcat z | cmp list - && echo ok"),
         format!(
-            "echo ready; until [ -e begin ]; do sleep 1; done; \
+            "echo ready; {BEGIN}; mkdir own; ( (cd own; {counted} && :>../done) &); echo left; \
+             {counted} && :>own/go && until [ -e done ]; do sleep 1; done && echo ok"
+        ),
+        format!("echo ready; {count} | tee list | xz -1 -T2 >z; xzcat z | cmp list - && echo ok"),
+        format!(
+            "echo ready; {BEGIN}; \
                  (cd; {FRESH}; cd build; make -sj4 $(cat targets)) && cd && {DIGEST} && echo ok"
         ),
     ];
     let jobs = scripts.iter().map(|it| Resting::start(cluster, it)).collect::<Result<Vec<_>>>()?;
     jobs.iter().try_for_each(|job| job.travel("2"))?;
+    jobs[0].says(":>begin", "left")?;
     jobs[2].says(":>begin", "ready")?;
     eventually("a compiler elsewhere", SOON * 3, || {
         Ok(cluster.processes(1)?.into_iter().find(|it| it.job == jobs[2].job && it.node != "node2"))

@@ -1,8 +1,11 @@
 //! What a drain will do with each process, and how that and the outcome read.
 
+use super::tried::Tried;
 use crate::nodes::{self, NodeInfo};
+use crate::stays::label;
 use holon_api::rows::{Left, ProcessRow, Stays};
 use holon_api::ProcessId;
+use sched_migrate::eligible::Reason;
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -24,6 +27,8 @@ pub(crate) struct Item {
     pub(crate) row: ProcessRow,
     /// What is to become of it.
     pub(crate) fate: Fate,
+    /// What keeps it is about its tree as a whole, and is not seen once a part of that has left.
+    pub(crate) is_kept_as_tree: bool,
 }
 
 /// A node that processes can go to.
@@ -39,10 +44,11 @@ pub(crate) struct Candidate {
 
 /// Decides for each tree: back where its relatives are, else where there is most room. Of one that
 /// has to stay, the trees below its head may still go.
-pub(crate) fn make(
+pub(super) fn make(
     rows: &[ProcessRow],
     mut obstacle: impl FnMut(&ProcessRow) -> Option<String>,
     candidates: &[Candidate],
+    tried: &Tried,
 ) -> Vec<Item> {
     let mut room: Vec<(u32, NodeInfo, u32)> =
         candidates.iter().map(|c| (c.slot, c.info.clone(), 0)).collect();
@@ -59,24 +65,45 @@ pub(crate) fn make(
         }
         let bytes = tree.iter().map(|row| row.local_bytes + row.remote_bytes).sum();
         let origin = candidates.iter().find(|it| it.name == head.origin).map(|it| it.slot);
-        let fate = obstacle(head).map_or_else(|| choose(origin, bytes, &mut room), Fate::Stays);
-        if let Fate::Stays(_) = fate {
-            heads.extend(&children[&head.id]);
-            tree.truncate(1);
+        let obstacle = tried.why_split(head.id).or_else(|| obstacle(head));
+        let is_kept_as_tree = obstacle.as_deref().is_none_or(is_about_shape);
+        let fate =
+            obstacle.map_or_else(|| choose(head.id, origin, bytes, &mut room, tried), Fate::Stays);
+        let mut below = Fate::With(head.id);
+        match fate {
+            Fate::Stays(_) if tried.keeps_whole => {
+                below = Fate::Stays(format!("it stays with {}", head.id));
+            }
+            Fate::Stays(_) => {
+                heads.extend(&children[&head.id]);
+                tree.truncate(1);
+            }
+            Fate::Moves(_) | Fate::With(_) => {}
         }
-        let fates = std::iter::once(fate).chain(std::iter::repeat(Fate::With(head.id)));
-        items
-            .extend(tree.into_iter().zip(fates).map(|(row, fate)| Item { row: row.clone(), fate }));
+        let fates = std::iter::once(fate).chain(std::iter::repeat(below));
+        let item = |(row, fate): (&ProcessRow, _)| Item { row: row.clone(), fate, is_kept_as_tree };
+        items.extend(tree.into_iter().zip(fates).map(item));
     }
     items
 }
 
-fn choose(origin: Option<u32>, bytes: u64, room: &mut [(u32, NodeInfo, u32)]) -> Fate {
-    let fits = |origin: &u32| room.iter().any(|c| c.0 == *origin && c.1.mem_free > bytes);
-    let chosen = origin.filter(fits).or_else(|| nodes::best(room, bytes));
+fn is_about_shape(obstacle: &str) -> bool {
+    [Reason::Children, Reason::TooMany].into_iter().any(|it| obstacle.contains(&label(it)))
+}
+
+fn choose(
+    head: ProcessId,
+    origin: Option<u32>,
+    bytes: u64,
+    room: &mut [(u32, NodeInfo, u32)],
+    tried: &Tried,
+) -> Fate {
+    let open: Vec<_> = room.iter().filter(|c| tried.may_try(head, c.0)).cloned().collect();
+    let fits = |origin: &u32| open.iter().any(|c| c.0 == *origin && c.1.mem_free > bytes);
+    let chosen = origin.filter(fits).or_else(|| nodes::best(&open, bytes));
     let Some(slot) = chosen else {
         let why = if room.is_empty() { "no other node is up" } else { "no node has the memory" };
-        return Fate::Stays(why.into());
+        return Fate::Stays(tried.last_refusal(head).unwrap_or_else(|| why.into()));
     };
     if let Some(target) = room.iter_mut().find(|c| c.0 == slot) {
         target.2 += 1;
@@ -101,9 +128,9 @@ pub(crate) fn drop_doomed(name: &str, rows: &mut Vec<ProcessRow>) {
 const AGAIN_TIME: Duration = Duration::from_secs(1);
 
 /// When a node that goes down plans anew after a round; none: nothing more can move.
-pub(crate) fn pause(items: &[Item], has_moved: bool, has_refuge: bool) -> Option<Duration> {
-    if has_moved {
-        // What was forked meanwhile.
+pub(crate) fn pause(items: &[Item], has_news: bool, has_refuge: bool) -> Option<Duration> {
+    if has_news {
+        // For what was forked meanwhile, or is to be offered to another node.
         return Some(Duration::ZERO);
     }
     let is_left = items.iter().any(|item| item.row.state != "zombie");
@@ -212,6 +239,7 @@ pub(crate) fn obstacles(left: &Left, stays: &[Stays], fenced: u32) -> Vec<String
 
 #[cfg(test)]
 mod tests {
+    use super::super::tried::{stays, Outcome};
     use super::*;
 
     fn row(pid: u32, bytes: u64) -> ProcessRow {
@@ -241,7 +269,12 @@ mod tests {
 
     fn make(all: Vec<(ProcessRow, Option<String>)>, candidates: &[Candidate]) -> Vec<Item> {
         let rows: Vec<_> = all.iter().map(|(row, _)| row.clone()).collect();
-        super::make(&rows, |row| all.iter().find(|(it, _)| it == row)?.1.clone(), candidates)
+        super::make(
+            &rows,
+            |row| all.iter().find(|(it, _)| it == row)?.1.clone(),
+            candidates,
+            &Tried::default(),
+        )
     }
 
     #[test]
@@ -288,7 +321,7 @@ mod tests {
     fn a_failed_try_is_not_the_last_while_there_is_time() {
         let [busy, zombie] = ["running", "zombie"].map(|state| {
             let row = ProcessRow { state: state.into(), ..row(2, 10) };
-            vec![Item { row, fate: Fate::Stays("it has children".into()) }]
+            vec![Item { row, fate: Fate::Stays("it has children".into()), is_kept_as_tree: false }]
         });
         assert!(pause(&busy, false, true).is_some_and(|pause| !pause.is_zero()));
         assert_eq!(pause(&busy, true, true), Some(Duration::ZERO), "more may have come");
@@ -352,5 +385,82 @@ mod tests {
             obstacles(&Left::default(), &[], 1),
             ["1 restartable job elsewhere would end: the rest would have no quorum"]
         );
+    }
+
+    const HEAD: ProcessId = ProcessId { job: 3, pid: 2 };
+    const CHILD: ProcessId = ProcessId { job: 3, pid: 9 };
+
+    fn family() -> [ProcessRow; 2] {
+        [row(2, 10), ProcessRow { parent: 2, ..row(9, 10) }]
+    }
+
+    fn fates(items: &[Item]) -> Vec<Fate> {
+        items.iter().map(|it| it.fate.clone()).collect()
+    }
+
+    #[test]
+    fn a_refused_tree_is_offered_elsewhere_and_then_split() {
+        let (nodes, mut tried) = ([candidate(0, 1, 100), candidate(2, 1, 100)], Tried::default());
+        for to in [0, 2] {
+            let items = super::make(&family(), |_| None, &nodes, &tried);
+            assert_eq!(fates(&items), [Fate::Moves(to), Fate::With(HEAD)]);
+            tried.note(&items, HEAD, to, &Outcome::Failed("not stopped".into()));
+        }
+        let items = super::make(&family(), |_| None, &nodes, &tried);
+        assert_eq!(fates(&items), [Fate::Stays("not stopped".into()), Fate::Moves(0)]);
+        tried.note(&items, CHILD, 0, &Outcome::Moved);
+        assert_eq!(tried.moved(), 1);
+    }
+
+    #[test]
+    fn all_that_did_not_leave_are_named() {
+        let items = super::make(&family(), |_| None, &[candidate(0, 1, 100)], &Tried::default());
+        let named = |outcome: Option<Outcome>| {
+            let outcomes = outcome.map(|it| (HEAD, it)).into_iter().collect();
+            stays(&items, &outcomes, "time was up").iter().map(|it| it.process).collect::<Vec<_>>()
+        };
+        assert_eq!(named(Some(Outcome::Moved)), []);
+        assert_eq!(named(Some(Outcome::Ended)), [CHILD]);
+        assert_eq!(named(Some(Outcome::Failed("full".into()))), [HEAD, CHILD]);
+        assert_eq!(named(None), [HEAD, CHILD]);
+    }
+
+    /// The head's fate once its child has left so many times because of `obstacle`.
+    fn after_split(obstacle: Option<&str>, room: u64, times: u32) -> (Fate, Tried) {
+        let (nodes, mut tried) = ([candidate(0, 1, room)], Tried::default());
+        for _ in 0..times {
+            tried.sees(&family());
+            assert_eq!(tried.moved(), 0, "what was fetched back has not moved");
+            let kept = |row: &ProcessRow| obstacle.filter(|_| row.id == HEAD).map(String::from);
+            let items = super::make(&family(), kept, &nodes, &tried);
+            assert_eq!(items[1].fate, Fate::Moves(0));
+            tried.note(&items, CHILD, 0, &Outcome::Moved);
+        }
+        (super::make(&family()[..1], |_| None, &nodes, &tried).remove(0).fate, tried)
+    }
+
+    #[test]
+    fn a_split_tree_does_not_fetch_its_part_back() {
+        let odd = "Descendant 9 (vi): … (R06 children)";
+        assert_eq!(after_split(Some(odd), 100, 1).0, Fate::Stays(odd.into()));
+        let (fate, mut tried) = after_split(None, 15, 1);
+        assert_eq!(fate, Fate::Stays("no node has the memory".into()));
+        tried.forget_ended(|_| false);
+        assert!(tried.why_split(HEAD).is_some());
+        tried.forget_ended(|part| part == CHILD);
+        assert_eq!(tried.why_split(HEAD), None, "nothing would be fetched");
+    }
+
+    #[test]
+    fn a_tree_that_was_kept_for_a_moment_is_joined_once() {
+        let moment = "(R17 vfork)";
+        assert_eq!(after_split(Some(moment), 100, 1).0, Fate::Moves(0));
+        assert_eq!(after_split(Some(moment), 100, 2).0, Fate::Stays(moment.into()));
+    }
+
+    #[test]
+    fn a_node_that_goes_down_splits_no_tree() {
+        let items = super::make(&family(), |_| None, &[candidate(0, 1, 15)], &Tried::whole());
+        assert_eq!((items.len(), moving(&items)), (2, 0));
     }
 }
