@@ -43,9 +43,9 @@ pub struct ProcessRow {
     pub job: u32,
     /// The PID that the program sees.
     pub pid: u32,
-    /// Its parent's, if that runs on the same node and would take it along; else 0.
+    /// That of who would take it along, on its node: its parent, or an orphan's leader; else 0.
     pub parent: u32,
-    /// Where its surrogate is; without one, where it runs.
+    /// Where its surrogate is; without one, where it runs, or an orphan's home.
     pub origin: String,
     /// The owner's name, or number if nameless.
     pub user: String,
