@@ -83,7 +83,7 @@ struct kpi_timer {
 s64 kpi_timers(struct task_struct *task, struct kpi_timer *out, u32 count_max);
 void kpi_interval_timers(struct task_struct *task, struct kpi_setting *out3);
 void kpi_timer_overruns_set(u32 id, u32 overruns); /* own */
-void kpi_timer_backdate(u32 id, u64 at_ns); /* own: a relative one that has expired did so then */
+void kpi_timer_backdate(u32 id, u64 at_ns); /* own: a relative one expires that early */
 s64 kpi_clock_offset(struct task_struct *task, s32 clock); /* of its time namespace */
 
 /* --- pipes and shared memory (contents.c) --- */

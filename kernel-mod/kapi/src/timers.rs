@@ -70,7 +70,7 @@ impl Own {
         unsafe { raw::kpi_times_set(times) }
     }
 
-    /// If this relative timer has expired, it did so at that time of the job's monotonic clock.
+    /// A relative timer expires, or did, as early as that time of the job's monotonic clock.
     pub fn backdate(&self, timer: u32, at_ns: u64) {
         // SAFETY: own context.
         unsafe { raw::kpi_timer_backdate(timer, at_ns) }

@@ -154,14 +154,20 @@ void kpi_timer_backdate(u32 id, u64 at_ns)
 {
 	const s64 at = at_ns - kpi_clock_offset(current, CLOCK_MONOTONIC);
 	struct k_itimer *timer = NULL;
+	struct hrtimer *real;
+	bool was_queued;
 
 	guard(rcu)();
 	while ((timer = timer_after(current, timer)) && timer->it_id != id)
 		;
-	if (!timer || timer->it_clock != CLOCK_REALTIME)
+	if (!timer || at_ns > KTIME_MAX)
 		return;
+	real = &timer->it.real.timer;
 	guard(spinlock_irq)(&timer->it_lock);
-	if (!hrtimer_active(&timer->it.real.timer) &&
-	    at < hrtimer_get_expires(&timer->it.real.timer))
-		hrtimer_set_expires(&timer->it.real.timer, at);
+	if (!timer_is_relative(timer) || at >= hrtimer_get_expires(real))
+		return;
+	was_queued = hrtimer_try_to_cancel(real) > 0;
+	hrtimer_set_expires(real, at);
+	if (was_queued)
+		hrtimer_start_expires(real, HRTIMER_MODE_ABS);
 }
