@@ -27,7 +27,7 @@ pub(crate) struct Sharing {
     pipes: Table<u64, u32>,
     /// With their lengths.
     segments: Vec<(FileRef, usize)>,
-    /// Some of the others may be calls and forks of the tree's own, if it runs.
+    /// Some of the others may be calls, forks and closings of the tree's own, if it runs.
     pub(crate) is_unsure: bool,
 }
 
@@ -43,7 +43,6 @@ impl Sharing {
                 *refs = refs.saturating_sub(REFS_EACH);
             }
         }
-        let threads: u64 = members.iter().map(|it| it.threads.len() as u64).sum();
         for file in files {
             let (info, is_alone) = (file.info(), this.is_alone(file));
             if let Some(pipe) = file.pipe() {
@@ -51,8 +50,9 @@ impl Sharing {
                 this.pipes.insert(info.ino, left.saturating_sub(is_alone.into()))?;
             }
             let could_go = file.pipe().is_some() || info.kind == fileref::KIND_REGULAR;
-            this.is_unsure |= threads > 1 && !is_alone && could_go && !files::is_ours(file);
+            this.is_unsure |= !is_alone && could_go && !files::is_ours(file);
         }
+        this.is_unsure |= this.pipes.iter().any(|(_, others)| *others != 0);
         let mut room = SHARED_LEN_MAX;
         for file in unopened {
             let len = file.info().size as usize;

@@ -170,7 +170,7 @@ fn parent_dies(cluster: &mut Cluster) -> Result<()> {
 /// whom its sender may signal.
 fn two_users(cluster: &mut Cluster) -> Result<()> {
     let script = "exec setpriv --reuid user --regid user --clear-groups sleep 9998 < <(exec yes)";
-    let job = cluster.run_as_root(1, &format!("-- bash -c {}", quote(script)))?;
+    let job = cluster.run_as_root(1, &format!("--cwd / -- bash -c {}", quote(script)))?;
     let (head, child) = (cluster.find(1, job, "sleep")?, cluster.find(1, job, "yes")?);
     cluster.migrate(&head, 2)?;
     let group = cluster.sh(1, "pgrep -xf 'sleep 9998'")?;
