@@ -178,9 +178,17 @@ static void on_signal(void *data, int signo, struct kernel_siginfo *info, struct
 {
 	bool may_all;
 
-	if (!atomic_read(&count) || !is_to_group(signo, info))
+	if (!atomic_read(&count))
+		return;
+	/* These take each other out of the queue. */
+	if (signo == SIGCONT)
+		kpi_group_signals_forget(task, SIG_KERNEL_STOP_MASK);
+	else if (sig_kernel_stop(signo))
+		kpi_group_signals_forget(task, sigmask(SIGCONT));
+	if (!is_to_group(signo, info))
 		return;
 	may_all = info == SEND_SIG_PRIV ||
+		  (signo == SIGCONT && task_session(current) == task_session(task)) ||
 		  (current_user_ns() == &init_user_ns && cap_raised(current_cap(), CAP_KILL));
 	kpi_group_signal_note(task, signo, may_all ? 0 : from_kuid(&init_user_ns, current_uid()));
 }

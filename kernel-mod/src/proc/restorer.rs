@@ -195,7 +195,8 @@ impl Seat {
         let is_in_group = subject.group_pid == incoming.head().manifest.subject.group_pid;
         let is_below = is_in_group && member.process() != incoming.process;
         let Some(surrogate) = incoming.record.as_ref().filter(|_| is_below) else { return Ok(()) };
-        for signo in 1..SIGRTMIN {
+        let pending = surrogate.task.pending(true, 2 * SIGRTMIN)?;
+        for signo in pending.iter().map(|signal| signal.signo).filter(|signo| *signo < SIGRTMIN) {
             let sender = surrogate.task.group_signal_sender(signo);
             let may = |user: &u32| [0, creds.user.real, creds.user.saved].contains(user);
             if let Some(user) = sender.filter(may) {

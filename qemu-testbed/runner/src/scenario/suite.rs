@@ -87,7 +87,7 @@ pub(super) struct Resting<'a> {
 
 impl<'a> Resting<'a> {
     pub(super) fn start(cluster: &'a Cluster, script: &str) -> Result<Self> {
-        let script = quote(&format!("exec >out 2>&1; {script}"));
+        let script = quote(&format!("exec >>out 2>&1; {script}"));
         let line =
             format!("cd $(mktemp -dp .) && :>out && pwd && clusterctl run -d -- sh -c {script}");
         let said = cluster.sh(1, &as_user(&line))?;

@@ -27,7 +27,12 @@ fn signals(cluster: &mut Cluster) -> Result<()> {
     job.travel("2")?;
     let head = cluster.sh(1, "pgrep -ou user -f 'echo head'")?;
     job.says(&format!("kill -USR1 {head}"), "head")?;
-    job.says(&format!("kill -USR2 -{head}"), "child")?;
+    // The second stop is taken back unseen, and must not be made up for at home.
+    let stop = format!("kill -STOP -{head} && grep -q stopped /proc/{head}/status");
+    eventually("a stop", SOON, || Ok(cluster.capture(1, &stop)?.status.success().then_some(())))?;
+    job.says(&format!("{stop} && kill -CONT -{head} && kill -USR2 -{head}"), "child")?;
+    job.travel("1 2")?;
+    job.says(&format!(":>out; kill -USR2 -{head}"), "child")?;
     cluster.sh(1, &format!("kill -KILL -{head}"))?;
     cluster.ended(1, job.job, SOON)
 }
