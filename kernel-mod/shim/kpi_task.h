@@ -57,6 +57,7 @@ u32 kpi_relatives(struct task_struct *head, struct task_struct **tasks, struct k
 		  u32 count_max);
 bool kpi_task_is_within(struct task_struct *task, struct task_struct *head); /* it, or below it */
 bool kpi_task_goes_with(struct task_struct *task, struct task_struct *head); /* of its tree */
+void kpi_parent_leaves_to_init(void); /* own: when its parent ends, no subreaper gets it */
 bool kpi_task_is_orphan(struct task_struct *task); /* a child of an init */
 struct task_struct *kpi_thread_find(struct pid_namespace *ns, s32 tid); /* a reference, or NULL */
 s32 kpi_thread_id_here(struct task_struct *thread); /* in the caller's namespace */

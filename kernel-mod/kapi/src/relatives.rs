@@ -111,6 +111,12 @@ impl Own {
         unsafe { raw::kpi_thread_id() }
     }
 
+    /// When its parent ends, the init gets it, and no subreaper.
+    pub fn pass_subreapers(&self) {
+        // SAFETY: own context.
+        unsafe { raw::kpi_parent_leaves_to_init() }
+    }
+
     /// What else its process has.
     pub fn leftovers(&self) -> Leftovers {
         let mut out = Leftovers::default();

@@ -64,7 +64,7 @@ static struct holon_sandbox sandbox_alone(struct task_struct *task, struct task_
 		return (struct holon_sandbox){};
 	for_each_process(p)
 		if (p->start_time >= sandbox.begun_ns && !same_thread_group(p, task) &&
-		    task_pid_nr_ns(p, ns) &&
+		    atomic_read(&p->signal->live) && task_pid_nr_ns(p, ns) &&
 		    holon_is_confined(__task_cred(p), plain, holon_sandbox_of(p, plain).domain))
 			return (struct holon_sandbox){};
 	return sandbox;

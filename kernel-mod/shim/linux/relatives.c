@@ -51,6 +51,12 @@ bool kpi_task_is_orphan(struct task_struct *task)
 	return pid_alive(task) && is_orphan(task);
 }
 
+void kpi_parent_leaves_to_init(void)
+{
+	guard(rcu)();
+	rcu_dereference(current->real_parent)->signal->has_child_subreaper = 0;
+}
+
 static u32 life_of(struct task_struct *thread)
 {
 	const struct signal_struct *sig = thread->signal;

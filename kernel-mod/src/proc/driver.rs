@@ -245,12 +245,7 @@ fn process_ended(
         let mut tables = proc.tables.lock();
         tables.watches.remove(process);
         tables.spaces.remove(process);
-        tables.at_home.retain(|one| *one != process);
-        let stayed = tables.stayed.len();
-        tables.stayed.retain(|one| *one != process);
-        if let (true, Some(own)) = (tables.stayed.len() < stayed, net::own_slot()) {
-            tables.placement.end(own);
-        }
+        tables.forget_native(process);
         let record = tables.records.remove(process);
         (record, tables.leaving.get(process).cloned())
     };

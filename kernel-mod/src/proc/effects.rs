@@ -230,7 +230,7 @@ fn end(proc: &Proc, process: GlobalPid, slot: Slot, epoch: Epoch) {
         tables.records.remove(process);
         tables.watches.remove(process);
         tables.spaces.remove(process);
-        tables.at_home.retain(|one| *one != process);
+        tables.forget_native(process);
     }
     leaving.command(Command::Left(slot, epoch, None));
 }

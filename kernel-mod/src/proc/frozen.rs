@@ -19,7 +19,7 @@ use ckpt::{
 };
 use kapi::{alloc::collected, own::SigInfo, task::Task, vm, Errno, Result};
 use netproto::Pid;
-use sched_migrate::{Failure, Timing};
+use sched_migrate::{eligible::Reason, Failure, Timing};
 use vm_remote::run::{Run, RunSet};
 
 use super::{
@@ -45,7 +45,12 @@ const CHANGES_MAX: usize = 256;
 
 /// Stops the tree and looks at it; fails if something keeps it here.
 pub(super) fn look(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<Members, Failure> {
+    let members = stopped(leaving, stop)?;
+    if !members.trouble().is_some_and(|it| it.reasons.contains(Reason::SharedMapping)) {
+        return movable(leaving, members);
+    }
     // An earlier attempt may still hold the mappings of a member that has ended.
+    drop(members);
     space::wait_for_dropped();
     movable(leaving, stopped(leaving, stop)?)
 }

@@ -62,7 +62,13 @@ pub(super) fn attach(_file: &OpenFile, arg: u64) -> Result<u64> {
     let Some(member) = incoming.member(caller) else { return end_as_zombie(&incoming, caller.pid) };
     tables.lock().watch(caller, &task)?;
     incoming.attach(member, task)?;
-    with_own(|own| incoming.lend(own))?;
+    with_own(|own| {
+        // A subreaper would take a helper that is discarded for the orphan's end.
+        if caller != incoming.process && member.manifest.subject.parent_pid == ckpt::tree::INIT {
+            own.pass_subreapers();
+        }
+        incoming.lend(own)
+    })?;
     call.manifest_bytes = incoming.manifest_bytes.len() as u64;
     uaccess::write(arg, &call).map(|()| 0)
 }

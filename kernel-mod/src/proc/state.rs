@@ -244,6 +244,16 @@ impl Tables {
         })
     }
 
+    /// A process that had no part elsewhere is not here any more.
+    pub(crate) fn forget_native(&mut self, process: GlobalPid) {
+        self.at_home.retain(|one| *one != process);
+        let stayed = self.stayed.len();
+        self.stayed.retain(|one| *one != process);
+        if let (true, Some(own)) = (self.stayed.len() < stayed, crate::port::net::own_slot()) {
+            self.placement.end(own);
+        }
+    }
+
     /// The images of which a process is a member.
     pub(crate) fn images_of(
         &self,

@@ -55,7 +55,6 @@ pub(super) fn fork_all(
 
 /// Whether this is the orphan. Its parent lives until the module has seen whose it is.
 fn fork_orphan(device: &Device, image: u64, subject: &Subject) -> nix::Result<bool> {
-    prctl::set_child_subreaper(false)?;
     if let ForkResult::Parent { child } = sys::fork_single_threaded()? {
         return match waitpid(child, None)? {
             WaitStatus::Exited(_, 0) => Ok(false),
