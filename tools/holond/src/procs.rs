@@ -222,8 +222,8 @@ pub(crate) fn find(instances: &[Instance]) -> (Vec<Found>, u32) {
     (found, unread)
 }
 
-/// By number here, the job's number of the process that each goes with: its parent, or for an orphan
-/// the leader of its group, if that is a child of the init too.
+/// By number here, the job's number of the process that each goes with: its parent, or for an
+/// orphan the leader of its group, if that is a child of the init too.
 fn parents(found: &[Found]) -> HashMap<i32, u32> {
     let all: HashMap<i32, &Facts> = found.iter().map(|it| (it.pid, &it.facts)).collect();
     let above = |Found { pid, facts, .. }: &Found| {

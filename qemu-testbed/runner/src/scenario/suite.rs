@@ -166,8 +166,8 @@ fn parent_dies(cluster: &mut Cluster) -> Result<()> {
     job.says("pkill -KILL -ou user -f 'pdeathsig USR1'", "ok").map(drop)
 }
 
-/// Root's child writes into a pipe that its parent reads as the user. A signal to their group reaches
-/// whom its sender may signal.
+/// Root's child writes into a pipe that its parent reads as the user. A signal to their group
+/// reaches whom its sender may signal.
 fn two_users(cluster: &mut Cluster) -> Result<()> {
     let script = "exec setpriv --reuid user --regid user --clear-groups sleep 9998 < <(exec yes)";
     let job = cluster.run_as_root(1, &format!("--cwd / -- bash -c {}", quote(script)))?;
