@@ -50,8 +50,12 @@ impl MmName {
     pub fn get(&self) -> Option<MmUse> {
         // SAFETY: by the invariant.
         let got = unsafe { raw::kpi_mm_try_get(self.raw.as_ptr()) };
-        // SAFETY: with `true` we have a user's reference.
-        let mm = if got { unsafe { Mm::from_raw(self.raw.as_ptr()) } } else { None };
+        let mm = if got {
+            // SAFETY: with `true` we have a user's reference.
+            unsafe { Mm::from_raw(self.raw.as_ptr()) }
+        } else {
+            None
+        };
         mm.map(|mm| MmUse(ManuallyDrop::new(mm)))
     }
 

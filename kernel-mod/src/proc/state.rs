@@ -249,7 +249,7 @@ impl Tables {
         self.at_home.retain(|one| *one != process);
         let stayed = self.stayed.len();
         self.stayed.retain(|one| *one != process);
-        if let (true, Some(own)) = (self.stayed.len() < stayed, crate::port::net::own_slot()) {
+        if let (true, Some(own)) = (self.stayed.len() < stayed, net::own_slot()) {
             self.placement.end(own);
         }
     }
