@@ -47,6 +47,8 @@ pub struct ProcessRow {
     pub parent: u32,
     /// Where its surrogate is; without one, where it runs, or an orphan's home.
     pub origin: String,
+    /// Whether it was moved or placed, and has left a surrogate.
+    pub has_surrogate: bool,
     /// The owner's name, or number if nameless.
     pub user: String,
     /// The job's home.

@@ -82,10 +82,7 @@ impl Work {
                     return Err(gone());
                 }
             }
-            // Orphans. Programs that were placed meanwhile are not: a build does so all the time.
-            let is_refused = |id| self.errors.iter().any(|(head, _)| *head == Some(id));
-            let new = now.iter().filter(|row| row.origin == row.node && !is_refused(row.id));
-            left = new.map(|row| row.id).collect();
+            left = self.new_orphans(&now);
             if left.is_empty() {
                 return Ok(());
             }
@@ -93,6 +90,13 @@ impl Work {
         let left: Vec<_> = left.iter().map(ToString::to_string).collect();
         let why = format!("its processes keep ending and leaving others: {}", left.join(", "));
         Err(ApiError::new(Code::Partial, what, why).fix("try again"))
+    }
+
+    /// Programs that were placed meanwhile are left where they are: a build does so all the time.
+    fn new_orphans(&self, heads: &[ProcessRow]) -> Vec<ProcessId> {
+        let is_refused = |id| self.errors.iter().any(|(head, _)| *head == Some(id));
+        let new = heads.iter().filter(|row| !row.has_surrogate && !is_refused(row.id));
+        new.map(|row| row.id).collect()
     }
 }
 
@@ -132,4 +136,22 @@ fn heads(args: &Args, job: u32, to: &str) -> Result<Option<Vec<ProcessRow>>, Api
     items.retain(|row| row.node != if to == "home" { &row.home } else { to });
     items.sort_by_key(|row| std::cmp::Reverse((row.origin != row.home, row.pid)));
     Ok(Some(items))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_orphan_is_found_away_from_home_too() {
+        let head = |pid, node: &str, has_surrogate| ProcessRow {
+            id: ProcessId { job: 1, pid },
+            origin: "node1".into(),
+            node: node.into(),
+            has_surrogate,
+            ..ProcessRow::default()
+        };
+        let heads = [head(2, "node1", false), head(3, "node2", false), head(4, "node2", true)];
+        assert_eq!(Work::default().new_orphans(&heads), [heads[0].id, heads[1].id]);
+    }
 }

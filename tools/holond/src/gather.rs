@@ -244,6 +244,7 @@ mod tests {
         let row = |pid, node: &str, state: &str| ProcessRow {
             parent: 0,
             origin: "node1".into(),
+            has_surrogate: false,
             id: ProcessId { job: 3, pid },
             job: 3,
             pid,

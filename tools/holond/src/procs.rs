@@ -261,14 +261,15 @@ pub(crate) fn rows(
         let is_here = is_whole && (record.is_some() || id.origin_slot() == slot);
         let command = commands.of(id, is_here, &facts.name, read);
         let parent = parents.get(&pid).copied().unwrap_or(0);
-        let origin = match record.filter(|it| it.role == ROLE_BODY) {
+        let body = record.filter(|it| it.role == ROLE_BODY);
+        let origin = match body {
             Some(body) => name(body.slot),
             // An orphan leaves nothing behind if it goes there.
             None if parent == 0 => about.home.clone(),
             None => name(slot),
         };
         let row = row(&name(slot), &about, facts, (id, record, far), command);
-        rows.insert(number, ProcessRow { parent, origin, ..row });
+        rows.insert(number, ProcessRow { parent, origin, has_surrogate: body.is_some(), ..row });
     }
     rows
 }
