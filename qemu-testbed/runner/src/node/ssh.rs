@@ -41,11 +41,11 @@ pub(crate) enum Terminal {
 }
 
 impl Ssh {
-    /// Waits until sshd greets, or `alive` says that it never will.
+    /// Waits until sshd greets, or `death` says why it never will.
     pub(crate) fn await_banner(
         &self,
         limit: Duration,
-        mut alive: impl FnMut() -> bool,
+        mut death: impl FnMut() -> Option<String>,
     ) -> Result<()> {
         let mut watch = Stopwatch::start();
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.port));
@@ -53,8 +53,8 @@ impl Ssh {
             if greets(address) {
                 return Ok(());
             }
-            if !alive() {
-                bail!("the guest's QEMU has ended");
+            if let Some(death) = death() {
+                bail!("the guest will not answer: {death}");
             }
             thread::sleep(POLL);
         }
