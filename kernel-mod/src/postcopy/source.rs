@@ -1,11 +1,14 @@
 //! Spaces that processes have left here.
 
 use alloc::{boxed::Box, sync::Arc};
-use core::sync::atomic::{AtomicU64, Ordering};
+use core::{
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
 
 use kapi::{
-    alloc::shared, clock, lock_class, mm::Mm, module::Hold, workqueue::WorkQueue, Errno, Mutex,
-    Result, SpinLock,
+    alloc::shared, clock, lock_class, mm::Mm, module::Hold, wait::Mode, workqueue::WorkQueue,
+    Errno, Mutex, Result, SpinLock, WaitQueue,
 };
 use netproto::{Slot, SpaceId};
 use sched_migrate::table::Table;
@@ -29,6 +32,20 @@ pub(super) struct Sources {
     spaces: Mutex<Table<u64, Arc<SourceSpace>>>,
     next: AtomicU64,
     work: WorkQueue,
+    released: Arc<Released>,
+}
+
+/// Spaces that were released and are not let go yet.
+struct Released {
+    count: AtomicU64,
+    fewer: WaitQueue,
+}
+
+impl Released {
+    fn one_less(&self) {
+        self.count.fetch_sub(1, Ordering::AcqRel);
+        self.fewer.wake_all();
+    }
 }
 
 impl SourceSpace {
@@ -51,6 +68,7 @@ impl Sources {
             spaces: Mutex::new(lock_class!(c"holon-sources"), Table::new())?,
             next: AtomicU64::new(start.max(1)),
             work: WorkQueue::new(c"holon-space", 4)?,
+            released: shared(Released { count: AtomicU64::new(0), fewer: WaitQueue::new()? })?,
         })
     }
 
@@ -127,15 +145,27 @@ impl Sources {
         };
         self.spaces.lock().remove(id.0);
         let on_release = space.on_release.lock().take();
+        let released = self.released.clone();
+        released.count.fetch_add(1, Ordering::AcqRel);
         let let_go = move || {
             if let Some(on_release) = on_release {
                 on_release(why);
             }
             drop(space);
+            released.one_less();
         };
         if self.work.push(let_go).is_err() {
             log::error!("space {:#x}: no memory to let it go", id.0);
+            self.released.one_less();
         }
+    }
+
+    /// Waits so long at most until all that was released is let go: a mapped file's last close may
+    /// wait for its server.
+    pub(super) fn wait_for_released(&self, limit: Duration) {
+        let Released { count, fewer } = &*self.released;
+        // Whatever ended the wait, the caller looks again.
+        let _ = fewer.wait(Mode::Idle, Some(limit), || count.load(Ordering::Acquire) == 0);
     }
 
     /// Waits until all that was released is let go.

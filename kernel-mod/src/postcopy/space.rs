@@ -63,10 +63,10 @@ pub(crate) fn drop_source(id: SpaceId) {
     }
 }
 
-/// Waits until the memory of all attempts that were called off is let go.
-pub(crate) fn wait_for_dropped() {
+/// Waits so long at most until the memory of all attempts that were called off is let go.
+pub(crate) fn wait_for_dropped(limit: Duration) {
     if let Ok(postcopy) = get() {
-        postcopy.sources.finish();
+        postcopy.sources.wait_for_released(limit);
     }
 }
 

@@ -51,8 +51,12 @@ pub(super) fn look(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<
     }
     // An earlier attempt may still hold the mappings of a member that has ended.
     drop(members);
-    space::wait_for_dropped();
+    space::wait_for_dropped(core::time::Duration::from_nanos(stop_ns()));
     movable(leaving, stopped(leaving, stop)?)
+}
+
+fn stop_ns() -> u64 {
+    Timing::standard().scaled(net::timescale()).stop.as_ns()
 }
 
 fn movable(leaving: &Leaving, members: Members) -> core::result::Result<Members, Failure> {
@@ -60,8 +64,7 @@ fn movable(leaving: &Leaving, members: Members) -> core::result::Result<Members,
 }
 
 fn stopped(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<Members, Failure> {
-    let limit = Timing::standard().scaled(net::timescale()).stop;
-    stop.gather(&leaving.task, limit.as_ns()).map_err(|errno| match errno {
+    stop.gather(&leaving.task, stop_ns()).map_err(|errno| match errno {
         Errno::ETIMEDOUT => Failure::NotStopped,
         other => capture(other),
     })?;
