@@ -61,6 +61,7 @@ void kpi_parent_leaves_to_init(void); /* own: when its parent ends, no subreaper
 bool kpi_task_is_orphan(struct task_struct *task); /* a child of an init */
 struct task_struct *kpi_thread_find(struct pid_namespace *ns, s32 tid); /* a reference, or NULL */
 s32 kpi_thread_id_here(struct task_struct *thread); /* in the caller's namespace */
+struct task_struct *kpi_thread_current(void); /* a reference */
 u32 kpi_thread_id(void); /* own */
 struct kpi_leftovers {
 	u32 threads, children;
@@ -83,8 +84,8 @@ struct kpi_timer {
 /* As ckpt has them, newest first; or -EOPNOTSUPP. Their number; count_max at most are written. */
 s64 kpi_timers(struct task_struct *task, struct kpi_timer *out, u32 count_max);
 void kpi_interval_timers(struct task_struct *task, struct kpi_setting *out3);
-void kpi_timer_overruns_set(u32 id, u32 overruns); /* own */
-void kpi_timer_backdate(u32 id, u64 at_ns); /* own: a relative one expires that early */
+/* Own, by ascending id: sets overruns, and has relative ones expire as early as they did. */
+void kpi_timers_finish(const struct kpi_timer *all, size_t count);
 s64 kpi_clock_offset(struct task_struct *task, s32 clock); /* of its time namespace */
 
 /* --- pipes and shared memory (contents.c) --- */

@@ -70,15 +70,11 @@ impl Own {
         unsafe { raw::kpi_times_set(times) }
     }
 
-    /// A relative timer expires, or did, as early as that time of the job's monotonic clock.
-    pub fn backdate(&self, timer: u32, at_ns: u64) {
-        // SAFETY: own context.
-        unsafe { raw::kpi_timer_backdate(timer, at_ns) }
-    }
-
-    /// Sets what `timer_getoverrun` says.
-    pub fn set_overruns(&self, timer: u32, overruns: u32) {
-        // SAFETY: own context.
-        unsafe { raw::kpi_timer_overruns_set(timer, overruns) }
+    /// Gives timers what no system call can: their overruns, and to relative ones their expiry by
+    /// the job's monotonic clock.
+    pub fn finish_timers(&self, all: &mut [Timer]) {
+        all.sort_unstable_by_key(|timer| timer.id);
+        // SAFETY: own context, so many whole structures.
+        unsafe { raw::kpi_timers_finish(all.as_ptr(), all.len()) }
     }
 }

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /* Timers of a process, by the clocks of its time namespace. */
+#include <linux/bsearch.h>
 #include <linux/nsproxy.h>
 #include <linux/posix-timers.h>
 #include <linux/sched/cputime.h>
@@ -140,34 +141,42 @@ void kpi_interval_timers(struct task_struct *task, struct kpi_setting *out)
 	out[ITIMER_PROF] = cpu_itimer_left(&sig->it[CPUCLOCK_PROF], both);
 }
 
-void kpi_timer_overruns_set(u32 id, u32 overruns)
+static void timer_finish(struct k_itimer *timer, const struct kpi_timer *was)
 {
-	struct k_itimer *timer;
-
-	guard(spinlock_irq)(&current->sighand->siglock);
-	hlist_for_each_entry(timer, &current->signal->posix_timers, list)
-		if (timer->it_id == id)
-			WRITE_ONCE(timer->it_overrun_last, overruns);
-}
-
-void kpi_timer_backdate(u32 id, u64 at_ns)
-{
+	const u64 at_ns = was->setting.value_ns;
 	const s64 at = at_ns - kpi_clock_offset(current, CLOCK_MONOTONIC);
-	struct k_itimer *timer = NULL;
-	struct hrtimer *real;
+	struct hrtimer *real = &timer->it.real.timer;
 	bool was_queued;
 
-	guard(rcu)();
-	while ((timer = timer_after(current, timer)) && timer->it_id != id)
-		;
-	if (!timer || at_ns > KTIME_MAX)
-		return;
-	real = &timer->it.real.timer;
 	guard(spinlock_irq)(&timer->it_lock);
-	if (!timer_is_relative(timer) || at >= hrtimer_get_expires(real))
+	if (was->overruns)
+		timer->it_overrun_last = was->overruns;
+	if (!was->is_relative || !at_ns || at_ns > KTIME_MAX || !timer_is_relative(timer) ||
+	    at >= hrtimer_get_expires(real))
 		return;
 	was_queued = hrtimer_try_to_cancel(real) > 0;
 	hrtimer_set_expires(real, at);
 	if (was_queued)
 		hrtimer_start_expires(real, HRTIMER_MODE_ABS);
+}
+
+static int timer_compare(const void *timer, const void *was)
+{
+	const u32 id = ((const struct k_itimer *)timer)->it_id;
+	const u32 other = ((const struct kpi_timer *)was)->id;
+
+	return (id > other) - (id < other);
+}
+
+void kpi_timers_finish(const struct kpi_timer *all, size_t count)
+{
+	const struct kpi_timer *was;
+	struct k_itimer *timer = NULL;
+
+	guard(rcu)();
+	while ((timer = timer_after(current, timer))) {
+		was = bsearch(timer, all, count, sizeof(*all), timer_compare);
+		if (was)
+			timer_finish(timer, was);
+	}
 }

@@ -210,11 +210,7 @@ impl Seat {
         let lists = self.member.lists.lock();
         lists.unmap(own)?;
         own.close(lists.fd)?;
-        let overrun = part.timers.posix.iter().filter(|timer| timer.overruns != 0);
-        overrun.for_each(|timer| own.set_overruns(timer.id, timer.overruns));
-        let armed =
-            part.timers.posix.iter().filter(|it| it.is_relative && it.setting.value_ns != 0);
-        armed.for_each(|timer| own.backdate(timer.id, timer.setting.value_ns));
+        timers::finish(own, &part.timers)?;
         own.set_actions(part.signals.actions.iter().map(
             |&Action { handler, flags, restorer, mask }| own::Action {
                 handler,

@@ -6,7 +6,13 @@ use ckpt::{
     freeze::Clocks,
     object::timer::{Setting, Timer, Timers},
 };
-use kapi::{alloc::collected, own::clock_now, task::Task, wait::Mode, Errno, Result, WaitQueue};
+use kapi::{
+    alloc::collected,
+    own::{clock_now, Own},
+    task::Task,
+    wait::Mode,
+    Errno, Result, WaitQueue,
+};
 
 use crate::port::net;
 
@@ -65,4 +71,20 @@ pub(super) fn of(task: &Task) -> Result<Timers> {
         })
     });
     Ok(Timers { interval: task.interval_timers().map(setting), posix: collected(posix)? })
+}
+
+/// Gives the calling process' timers what the list of calls could not.
+pub(super) fn finish(own: &Own, timers: &Timers) -> Result {
+    let wanting = timers.posix.iter().filter(|timer| timer.overruns != 0 || timer.is_relative);
+    let mut all = collected(wanting.map(|timer| {
+        Ok(kapi::timers::Timer {
+            id: timer.id,
+            overruns: timer.overruns,
+            is_relative: timer.is_relative.into(),
+            setting: kapi::timers::Setting { value_ns: timer.setting.value_ns, interval_ns: 0 },
+            ..Default::default()
+        })
+    }))?;
+    own.finish_timers(&mut all);
+    Ok(())
 }
