@@ -39,6 +39,7 @@ enum kpi_op_code {
 
 enum kpi_open_how { KPI_OPEN_PLAIN, KPI_OPEN_EXEC, KPI_OPEN_LATE, KPI_OPEN_STREAM };
 enum kpi_transfer { KPI_TRANSFER_PAGES = 1, KPI_TRANSFER_APPEND = 2, KPI_TRANSFER_SYNC = 4 };
+enum kpi_map_when { KPI_MAP_STORE, KPI_MAP_NEW /* the system call can begin again */ };
 
 enum kpi_lock_flags {
 	KPI_LOCK_TYPE = 3,
@@ -117,6 +118,7 @@ void kapi_tree_mounted(void *root, struct super_block *sb); /* NULL: no more */
 void kapi_node_drop(void *node);
 u64 kapi_node_handle(void *node);
 u64 kapi_node_grant(void *node); /* a number that no other grant has; 0: none */
+u64 kapi_node_rights(void *node); /* the same, or one for its mode and owners alone */
 u64 kapi_node_recalls(void *node); /* pages from before it last changed are old */
 bool kapi_node_in_term(void *node);
 void kapi_node_attr(void *node, struct kpi_attr *out);
@@ -191,6 +193,9 @@ bool kpi_worker_done(struct kpi_worker *worker);
 /* Fires once when a file changes while it is armed; who changed it calls kapi_trigger_wait. */
 struct kpi_trigger;
 
+/* What is a change to it. One of rights lets a directory's names come and go. */
+enum kpi_trigger_on { KPI_ON_CHANGE, KPI_ON_OPEN, KPI_ON_RIGHTS };
+
 struct kpi_trigger_news {
 	u64 view, handle;
 	u32 slot;
@@ -203,7 +208,7 @@ void kpi_triggers_exit(void);
  * With news of `events` it is always armed, and calls kapi_trigger_event for what others change.
  * Without a path: for the mounts of the caller's namespace, and always armed.
  */
-struct kpi_trigger *kpi_trigger_new(const struct kpi_path *path, bool on_open,
+struct kpi_trigger *kpi_trigger_new(const struct kpi_path *path, enum kpi_trigger_on on,
 				    const struct kpi_trigger_news *news);
 void kpi_trigger_free(struct kpi_trigger *t); /* after the file of its lease was closed */
 /* Takes a lease, by which it fires before a change. Not while anybody has the file to write. */

@@ -92,6 +92,12 @@ impl Task {
         NonNull::new(unsafe { raw::kpi_task_current() }).map(Self).ok_or(Errno::ESRCH)
     }
 
+    /// The calling thread.
+    pub fn current_thread() -> Result<Self> {
+        // SAFETY: no condition on the caller.
+        NonNull::new(unsafe { raw::kpi_thread_current() }).map(Self).ok_or(Errno::ESRCH)
+    }
+
     pub(crate) fn as_raw(&self) -> *mut raw::task_struct {
         self.0.as_ptr()
     }

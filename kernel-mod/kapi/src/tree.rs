@@ -21,13 +21,14 @@ use crate::{
 pub mod numbers {
     pub use crate::raw::{
         KPI_ATTR_ACL, KPI_ATTR_FOREIGN, KPI_ATTR_NOEXEC, KPI_ATTR_READABLE, KPI_LOCK_OF_OPEN,
-        KPI_LOCK_TEST, KPI_LOCK_TYPE, KPI_LOCK_WAIT, KPI_LOCK_WHOLE, KPI_OPEN_EXEC, KPI_OPEN_LATE,
-        KPI_OPEN_PLAIN, KPI_OPEN_STREAM, KPI_OP_ACCESS, KPI_OP_ADOPT, KPI_OP_ALLOCATE,
-        KPI_OP_CHMOD, KPI_OP_CHOWN, KPI_OP_CREATE, KPI_OP_FLUSH, KPI_OP_GET_XATTR, KPI_OP_HAS_LOCK,
-        KPI_OP_LINK, KPI_OP_LOCK, KPI_OP_MAKE, KPI_OP_MAP, KPI_OP_OPEN, KPI_OP_READLINK,
-        KPI_OP_REMOVE, KPI_OP_REMOVE_XATTR, KPI_OP_RENAME, KPI_OP_SEEK, KPI_OP_SET_XATTR,
-        KPI_OP_STATFS, KPI_OP_SYMLINK, KPI_OP_SYNC, KPI_OP_SYNC_ALL, KPI_OP_TRUNCATE,
-        KPI_OP_UTIMES, KPI_OP_WATCH, KPI_TRANSFER_APPEND, KPI_TRANSFER_PAGES, KPI_TRANSFER_SYNC,
+        KPI_LOCK_TEST, KPI_LOCK_TYPE, KPI_LOCK_WAIT, KPI_LOCK_WHOLE, KPI_MAP_NEW, KPI_OPEN_EXEC,
+        KPI_OPEN_LATE, KPI_OPEN_PLAIN, KPI_OPEN_STREAM, KPI_OP_ACCESS, KPI_OP_ADOPT,
+        KPI_OP_ALLOCATE, KPI_OP_CHMOD, KPI_OP_CHOWN, KPI_OP_CREATE, KPI_OP_FLUSH, KPI_OP_GET_XATTR,
+        KPI_OP_HAS_LOCK, KPI_OP_LINK, KPI_OP_LOCK, KPI_OP_MAKE, KPI_OP_MAP, KPI_OP_OPEN,
+        KPI_OP_READLINK, KPI_OP_REMOVE, KPI_OP_REMOVE_XATTR, KPI_OP_RENAME, KPI_OP_SEEK,
+        KPI_OP_SET_XATTR, KPI_OP_STATFS, KPI_OP_SYMLINK, KPI_OP_SYNC, KPI_OP_SYNC_ALL,
+        KPI_OP_TRUNCATE, KPI_OP_UTIMES, KPI_OP_WATCH, KPI_TRANSFER_APPEND, KPI_TRANSFER_PAGES,
+        KPI_TRANSFER_SYNC,
     };
 }
 
@@ -78,12 +79,14 @@ pub fn with_caller<T>(look: impl FnOnce(Option<Caller<'_>>) -> T) -> T {
     look(Some(Caller { uid, gid, groups, caps, umask: umask as u16 }))
 }
 
-/// What stands behind an inode. Its drop and the first five methods come in any context.
+/// What stands behind an inode. Its drop and the first six methods come in any context.
 pub trait Node: Send + Sync {
     /// Tells it from all others of its tree; not 0.
     fn handle(&self) -> u64;
     /// A number that no other grant has; 0: there is none.
     fn grant(&self) -> u64;
+    /// The same, or one under which only its mode, owners and flags are as at home.
+    fn rights(&self) -> u64;
     /// Pages from before this last changed are old.
     fn recalls(&self) -> u64;
     /// Whether grants of its tree may be used now.

@@ -17,6 +17,18 @@ use crate::{
     WaitQueue,
 };
 
+/// When a file's trigger fires.
+#[derive(Clone, Copy)]
+#[repr(u32)]
+pub enum On {
+    /// At any change.
+    Change = raw::KPI_ON_CHANGE,
+    /// When it is opened.
+    Open = raw::KPI_ON_OPEN,
+    /// When a directory's own attributes are set, and not when its names change.
+    Rights = raw::KPI_ON_RIGHTS,
+}
+
 /// What is called in who changes a file.
 pub struct Hooks {
     /// On a program's way out of the system call, if the file's trigger is not settled.
@@ -44,16 +56,16 @@ impl Triggers {
         Ok(Self { _fired: fired })
     }
 
-    /// One that fires at a change of the file, or when it is opened.
-    pub fn of_file(&'static self, path: &Path, on_open: bool, news: News) -> Result<Trigger> {
+    /// One for a file or directory.
+    pub fn of_file(&'static self, path: &Path, on: On, news: News) -> Result<Trigger> {
         // SAFETY: a live path, a whole structure.
-        Trigger::new(unsafe { raw::kpi_trigger_new(&path.0, on_open, &news) })
+        Trigger::new(unsafe { raw::kpi_trigger_new(&path.0, on as u32, &news) })
     }
 
     /// One that fires at each mount and unmount in the caller's namespace.
     pub fn of_mounts(&'static self, news: News) -> Result<Trigger> {
         // SAFETY: a whole structure.
-        Trigger::new(unsafe { raw::kpi_trigger_new(null(), false, &news) })
+        Trigger::new(unsafe { raw::kpi_trigger_new(null(), raw::KPI_ON_CHANGE, &news) })
     }
 
     /// Whether one has fired and was not taken. From any context.

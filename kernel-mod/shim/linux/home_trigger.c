@@ -174,6 +174,10 @@ bool kpi_trigger_lease(struct kpi_trigger *t, struct kpi_file *f)
 		return false;
 	lease->fl_lmops = &ops;
 	lease->c.flc_flags = FL_DELEG;
+#ifdef FL_IGN_DIR_CREATE
+	if (!(t->mark.mask & FS_CREATE))
+		lease->c.flc_flags |= FL_IGN_DIR_CREATE | FL_IGN_DIR_DELETE | FL_IGN_DIR_RENAME;
+#endif
 	lease->c.flc_type = F_RDLCK;
 	lease->c.flc_owner = t;
 	lease->c.flc_file = (struct file *)f;
@@ -203,9 +207,11 @@ void kpi_trigger_arm(struct kpi_trigger *t, bool pages)
 	}
 }
 
-struct kpi_trigger *kpi_trigger_new(const struct kpi_path *path, bool on_open,
+struct kpi_trigger *kpi_trigger_new(const struct kpi_path *path, enum kpi_trigger_on on,
 				    const struct kpi_trigger_news *news)
 {
+	static const u32 masks[] = { [KPI_ON_CHANGE] = TREE_CHANGES, [KPI_ON_OPEN] = FS_OPEN,
+				     [KPI_ON_RIGHTS] = FS_ATTRIB };
 	struct kpi_trigger *t = kzalloc(sizeof(*t), GFP_KERNEL_ACCOUNT);
 	int rc;
 
@@ -219,7 +225,7 @@ struct kpi_trigger *kpi_trigger_new(const struct kpi_path *path, bool on_open,
 		t->inode = d_inode(home_path(path)->dentry);
 		t->is_foreign = kpi_path_is_foreign(path);
 		ihold(t->inode);
-		t->mark.mask = on_open ? FS_OPEN : TREE_CHANGES;
+		t->mark.mask = masks[on];
 		t->is_armed = news->events;
 		if (news->events && S_ISDIR(t->inode->i_mode))
 			t->mark.mask |= FS_EVENT_ON_CHILD;

@@ -60,6 +60,11 @@ struct task_struct *kpi_task_find_here(s32 nr)
 	return task;
 }
 
+struct task_struct *kpi_thread_current(void)
+{
+	return get_task_struct(current);
+}
+
 struct task_struct *kpi_task_current(void)
 {
 	return get_task_struct(current->group_leader);

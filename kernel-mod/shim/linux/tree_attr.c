@@ -61,7 +61,7 @@ int tree_permission(struct mnt_idmap *idmap, struct inode *inode, int mask)
 	if (!is_dir && (mask & MAY_EXEC))
 		unknown |= KPI_ATTR_NOEXEC;
 	/* No grant tells of a mount that becomes read-only. */
-	grant = mask & MAY_WRITE ? 0 : tree_grant(inode, !(mask & MAY_NOT_BLOCK));
+	grant = mask & MAY_WRITE ? 0 : tree_rights(inode, !(mask & MAY_NOT_BLOCK));
 	if (grant < 0)
 		return grant;
 	if (grant && !(TREE_I(inode)->flags & unknown))

@@ -29,7 +29,7 @@ static int tree_revalidate(struct inode *dir, const struct qstr *name, struct de
 		return grant;
 	/* The kernel looks at owners and modes in the inode without asking us. */
 	if (grant && READ_ONCE(dentry->d_time) == grant &&
-	    (!inode || tree_grant(inode, !(flags & LOOKUP_RCU)) > 0))
+	    (!inode || tree_rights(inode, !(flags & LOOKUP_RCU)) > 0))
 		return 1;
 	if (flags & LOOKUP_RCU)
 		return -ECHILD;

@@ -178,9 +178,9 @@ void kpi_tree_settle(struct super_block *sb)
 	}
 }
 
-static int tree_may_store(struct file *file)
+static int tree_may_store(struct file *file, enum kpi_map_when when)
 {
-	struct kpi_op op = { .code = KPI_OP_MAP };
+	struct kpi_op op = { .code = KPI_OP_MAP, .flags = when };
 
 	return kapi_open_call(file->private_data, &op);
 }
@@ -213,7 +213,7 @@ static vm_fault_t tree_page_mkwrite(struct vm_fault *vmf)
 		return VM_FAULT_NOPAGE;
 	}
 	/* An old page would go home whole, over what was written there. */
-	if (!tree_may_store(file) && !tree_drop_old_pages(inode))
+	if (!tree_may_store(file, KPI_MAP_STORE) && !tree_drop_old_pages(inode))
 		result = filemap_page_mkwrite(vmf);
 	inode_unlock_shared(inode);
 	return result;
@@ -240,7 +240,7 @@ int tree_mmap(struct file *file, struct vm_area_struct *vma)
 {
 	struct inode *inode = file_inode(file);
 	bool is_shared = vma->vm_flags & VM_SHARED;
-	int rc = is_shared && (vma->vm_flags & VM_WRITE) ? tree_may_store(file) : 0;
+	int rc = is_shared && (vma->vm_flags & VM_WRITE) ? tree_may_store(file, KPI_MAP_NEW) : 0;
 
 	if (TREE_I(inode)->flags & KPI_ATTR_NOEXEC) {
 		if (vma->vm_flags & VM_EXEC)

@@ -50,6 +50,7 @@ struct inode *tree_iget(struct super_block *sb, void *node);
 struct inode *tree_ifind(struct super_block *sb, u64 handle);
 void tree_take_attr(struct inode *inode);
 s64 tree_grant(struct inode *inode, bool may_wait);
+s64 tree_rights(struct inode *inode, bool may_wait);
 s64 tree_call(struct inode *inode, struct file *file, const struct kpi_op *op);
 s64 tree_change(struct inode *inode, struct file *file, const struct kpi_op *op);
 int tree_refresh(struct inode *inode);

@@ -38,7 +38,7 @@ void tree_take_attr(struct inode *inode)
 	u64 grant;
 
 	spin_lock(&inode->i_lock);
-	grant = kapi_node_grant(tree_node(inode));
+	grant = kapi_node_rights(tree_node(inode));
 	kapi_node_attr(tree_node(inode), &attr);
 	inode->i_mode = (inode->i_mode & S_IFMT) | (attr.mode & S_IALLUGO);
 	i_uid_write(inode, attr.uid);
@@ -50,8 +50,7 @@ void tree_take_attr(struct inode *inode)
 	spin_unlock(&inode->i_lock);
 }
 
-/* The grant under which the inode is as at home now, 0 if there is none, or an error. */
-s64 tree_grant(struct inode *inode, bool may_wait)
+static s64 tree_lent(struct inode *inode, bool may_wait, u64 (*grant_of)(void *node))
 {
 	void *node = tree_node(inode);
 	u64 grant;
@@ -63,13 +62,25 @@ s64 tree_grant(struct inode *inode, bool may_wait)
 		if (rc)
 			return rc;
 	}
-	grant = kapi_node_grant(node);
+	grant = grant_of(node);
 	if (grant && grant != smp_load_acquire(&TREE_I(inode)->grant)) {
 		if (!may_wait)
 			return -ECHILD;
 		tree_take_attr(inode);
 	}
 	return grant;
+}
+
+/* The grant under which the inode is as at home now, 0 if there is none, or an error. */
+s64 tree_grant(struct inode *inode, bool may_wait)
+{
+	return tree_lent(inode, may_wait, kapi_node_grant);
+}
+
+/* The same for its mode, owners and flags alone. */
+s64 tree_rights(struct inode *inode, bool may_wait)
+{
+	return tree_lent(inode, may_wait, kapi_node_rights);
 }
 
 s64 tree_call(struct inode *inode, struct file *file, const struct kpi_op *op)

@@ -25,6 +25,8 @@ pub(crate) enum What {
     PlacedAgain,
     /// It may not store through a mapping of a file of that home.
     MappingRefused,
+    /// It goes to that home, to map a file that is written elsewhere too.
+    MappingAtHome,
     /// It has waited very often for a file of that home.
     FileSlow,
 }
@@ -46,6 +48,7 @@ pub(crate) fn process(process: GlobalPid, what: What, slot: Slot, detail: u64) {
         What::Placed => uapi::PEV_PLACED,
         What::PlacedAgain => uapi::PEV_PLACED_AGAIN,
         What::MappingRefused => uapi::PEV_MAPPING_REFUSED,
+        What::MappingAtHome => uapi::PEV_MAPPING_AT_HOME,
         What::FileSlow => uapi::PEV_FILE_SLOW,
     };
     let event = uapi::EvProcess {

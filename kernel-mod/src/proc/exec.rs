@@ -182,16 +182,14 @@ fn choose_home(proc: &Proc) -> Result<Home> {
     Ok(Home::Place(Chosen { gives_rights: true, ..chosen }))
 }
 
-/// How long a body waits for its move home, times the time scale, and how often it tries: one that
-/// was stopped in vain begins its call again.
-const HOME_WAIT: Duration = Duration::from_secs(10);
+/// How often a body tries to move home: one that was stopped in vain begins its call again.
 const HOME_TRIES: u8 = 3;
 
 /// Moves the calling body to where it may execute the file. Stopping it ends the wait, and the call
 /// then begins again wherever the process is.
 #[inline(never)]
 fn go_home(proc: &'static Proc, process: GlobalPid, home: Slot) -> Result {
-    let wait = HOME_WAIT * net::timescale();
+    let wait = super::homeward::WAIT * net::timescale();
     let under_way = proc.tables.lock().leaving.get(process).cloned();
     let leaving = match under_way {
         Some(leaving) => leaving,

@@ -24,6 +24,7 @@ mod files;
 mod frozen;
 mod gate;
 mod handles;
+pub(crate) mod homeward;
 mod images;
 mod incoming;
 mod ioctl;

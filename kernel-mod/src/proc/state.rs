@@ -237,11 +237,17 @@ impl Tables {
 
     /// Whether a process is on its way out, or a running one above or below it.
     pub(crate) fn is_moving(&self, process: GlobalPid) -> bool {
-        let Ok(task) = self.jobs.find(process) else { return false };
-        self.leaving.iter().any(|(head, it)| {
+        self.move_of(process).is_some()
+    }
+
+    /// That move.
+    pub(crate) fn move_of(&self, process: GlobalPid) -> Option<&Arc<Leaving>> {
+        let task = self.jobs.find(process).ok()?;
+        let found = self.leaving.iter().find(|(head, it)| {
             let is_related = || task.goes_with(&it.task) || it.task.goes_with(&task);
-            head == process || head.job == process.job && it.kept.is_none() && is_related()
-        })
+            *head == process || head.job == process.job && it.kept.is_none() && is_related()
+        });
+        found.map(|(_, leaving)| leaving)
     }
 
     /// A process that had no part elsewhere is not here any more.

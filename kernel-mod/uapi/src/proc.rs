@@ -413,6 +413,8 @@ pub const PEV_PLACED_AGAIN: u32 = 5;
 pub const PEV_MAPPING_REFUSED: u32 = 6;
 /// Very many of its reads and writes of one file have each waited for `slot`.
 pub const PEV_FILE_SLOW: u32 = 7;
+/// It goes to `slot`, to map a file of there that is written elsewhere too.
+pub const PEV_MAPPING_AT_HOME: u32 = 8;
 
 const _: () = {
     assert!(size_of::<JobAdd>() == 32);

@@ -236,6 +236,8 @@ impl Attr {
     pub const READABLE: u32 = 8;
     /// The view may keep these attributes, and the file's pages or names, until a [`Recall`].
     pub const GRANTED: u32 = 16;
+    /// Of a directory it may keep mode, owners and flags alone, until a [`Recall`].
+    pub const RIGHTS: u32 = 32;
 
     /// Whether a file can have them.
     #[must_use]

@@ -95,11 +95,45 @@ def mappings(s: Stage) -> None:
     for text in (b"cc", b"dd"):
         s.home(f"os.pwrite(f.fileno(), {text}, 0)", 2)
         s.third("m[:2]", text)
-    # Two nodes can't share a page.
-    s.far("with open('m', 'r+b') as f: mmap.mmap(f.fileno(), 0)", "ENODEV" if s.is_spread else None)
-    is_told(s, "mapping-refused")
     s.home("f.close()")
     s.third("m.close()")
+
+
+@case
+def two_writers(s: Stage) -> None:
+    """Two nodes can't share a page: the second goes home, unless something keeps it."""
+    maps = "m = mmap.mmap(f.fileno(), 0)"
+    s.home(f"put('m', b'..'); f = open('m', 'r+b'); {maps}")
+    s.far("f = open('m', 'r+b'); fcntl.flock(f, fcntl.LOCK_SH)")
+    s.far(maps, "ENODEV" if s.is_spread else None)
+    is_told(s, "mapping-refused")
+    s.far(f"fcntl.flock(f, fcntl.LOCK_UN); {maps}; m[0] = 97")
+    s.home("m[1] = 98")
+    for actor in (s.home, s.far):
+        actor("(m[:], m.close(), f.close())", (b"ab", None, None))
+    assert ("mapping-at-home" in sh("clusterctl events")) or not s.is_spread
+    s.tour("node2")
+
+
+@case
+def busy_directory(s: Stage) -> None:
+    """Its names change too often for a grant, and its rights are lent all the same."""
+    churn = "for n in range(30): put('d/f', b''); os.unlink('d/f')"
+    s.far("os.mkdir('d')")
+    for changer in s.all():
+        s.far(churn)
+        changer("os.chmod('d', 0o600)")
+        s.far("os.stat('d/.')", "EACCES")
+        changer("os.chmod('d', 0o700)")
+        s.far(churn)
+        changer("put('d/f', b'x')", 1)
+        s.far("(os.listdir('d/.'), get('d/f'), os.unlink('d/f'))", (["f"], b"x", None))
+        s.far("identity('d')", s.home.ask("identity('d')"))
+    s.far(f"{churn}\ncalls = lambda: int(get('/proc/sys/holon/tree/calls')); before = calls()")
+    s.far("for n in range(100): os.mkdir(f'd/{n}')")
+    # The kernel looks a name up before it makes it.
+    calls = s.far.ask("calls() - before")
+    assert not s.is_spread or 100 <= calls < 270, f"{calls} calls went home"
 
 
 @case

@@ -223,6 +223,7 @@ fn on_process(node: &Arc<Node>, event: &uapi::EvProcess) {
         uapi::PEV_PLACED => (holon_api::EventKind::Placed, None, other),
         uapi::PEV_PLACED_AGAIN => (holon_api::EventKind::PlacedAgain, None, other),
         uapi::PEV_MAPPING_REFUSED => (holon_api::EventKind::MappingRefused, other, None),
+        uapi::PEV_MAPPING_AT_HOME => (holon_api::EventKind::MappingAtHome, None, other),
         uapi::PEV_FILE_SLOW => (holon_api::EventKind::FileSlow, other, None),
         _ => (holon_api::EventKind::Process, other, None),
     };

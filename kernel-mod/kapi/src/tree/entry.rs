@@ -92,6 +92,11 @@ extern "C" fn kapi_node_grant(node: &AnyNode) -> u64 {
 }
 
 #[no_mangle]
+extern "C" fn kapi_node_rights(node: &AnyNode) -> u64 {
+    node.rights()
+}
+
+#[no_mangle]
 extern "C" fn kapi_node_recalls(node: &AnyNode) -> u64 {
     node.recalls()
 }

@@ -6,7 +6,7 @@ use core::sync::atomic::{AtomicU64, Ordering};
 use kapi::{
     alloc::zeroed_vec,
     rfile::Buffers,
-    tree::{Call, Entries, Open},
+    tree::{numbers::KPI_MAP_NEW, Call, Entries, Open},
     Errno, Result,
 };
 use netproto::{
@@ -67,17 +67,24 @@ impl File {
         }
     }
 
+    /// A process that may not map the file here does so at home, if it can move.
+    fn may_map(&self) -> Result {
+        let (view, open) = (&self.entry.view, self.at_home()?);
+        let result = self.may_store();
+        if result == Err(Errno::ENODEV) && view.homeward(open)?.restarts() {
+            return Err(Errno::ERESTARTNOINTR);
+        }
+        view.end_homeward(open);
+        result
+    }
+
     fn may_store(&self) -> Result {
         let Entry { view, handle, .. } = &*self.entry;
         let now = self.entry.recalls() + 1;
         if self.stores_at.load(Ordering::Acquire) == now {
             return Ok(());
         }
-        let answer = view.ask(&Ask { open: self.at_home()?, ..Ask::new(Op::MAP, *handle, 0) });
-        if matches!(answer, Err(Errno::ENODEV)) {
-            view.tell_of_caller(What::MappingRefused);
-        }
-        answer?;
+        view.ask(&Ask { open: self.at_home()?, ..Ask::new(Op::MAP, *handle, 0) })?;
         view.begin_stores(*handle)?;
         if self.stores_at.swap(now, Ordering::AcqRel) != 0 {
             view.end_stores(*handle);
@@ -155,7 +162,14 @@ impl Open for File {
     fn call(&self, mut call: Call<'_>) -> Result<u64> {
         let entry = &self.entry;
         match Op(call.code) {
-            Op::MAP => return self.may_store().map(|()| 0),
+            Op::MAP => {
+                let is_new = call.flags == KPI_MAP_NEW;
+                let result = if is_new { self.may_map() } else { self.may_store() };
+                if result == Err(Errno::ENODEV) {
+                    entry.view.tell_of_caller(What::MappingRefused);
+                }
+                return result.map(|()| 0);
+            }
             Op::LOCK => entry.was_locked.store(true, Ordering::Release),
             // A file server of the home may have errors that only a close tells.
             Op::FLUSH if self.writes && entry.has(Attr::FOREIGN) => {}
@@ -204,6 +218,9 @@ impl Drop for File {
         let Entry { view, handle, was_locked, .. } = &*self.entry;
         if *self.stores_at.get_mut() != 0 {
             view.end_stores(*handle);
+        }
+        if self.writes {
+            view.end_all_homeward(*self.open.get_mut());
         }
         let close = Ask { open: *self.open.get_mut(), ..Ask::new(Op::CLOSE, 0, 0) };
         let waits = self.is_noticed || was_locked.load(Ordering::Acquire);

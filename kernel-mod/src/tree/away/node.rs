@@ -26,8 +26,11 @@ use super::{
     view::View,
 };
 use crate::{
-    port::file::take_over,
-    tree::{counters, wire::REGULAR},
+    port::{file::take_over, net},
+    tree::{
+        counters,
+        wire::{self, REGULAR},
+    },
 };
 
 pub(super) struct Entry {
@@ -42,6 +45,10 @@ pub(super) struct Entry {
     inodes: AtomicU32,
     /// Changed under the view's lock.
     grant: AtomicU64,
+    /// A grant of a directory's rights alone.
+    rights: AtomicU64,
+    /// That is used for a term: the next question may bring a whole one.
+    rights_until_ns: AtomicU64,
     recalls: AtomicU64,
     pub(super) known: SpinLock<Known>,
 }
@@ -58,7 +65,20 @@ impl Entry {
     pub(super) fn new(view: Arc<View>, handle: u64, kind: u32) -> Result<Self> {
         let known = SpinLock::new(lock_class!(c"holon-tree-known"), Known::default())?;
         let (was_locked, lookups, inodes, grant, recalls) = Default::default();
-        Ok(Self { view, handle, kind, was_locked, lookups, inodes, grant, recalls, known })
+        let (rights, rights_until_ns) = Default::default();
+        Ok(Self {
+            view,
+            handle,
+            kind,
+            was_locked,
+            lookups,
+            inodes,
+            grant,
+            rights,
+            rights_until_ns,
+            recalls,
+            known,
+        })
     }
 
     /// 0 if it has none.
@@ -77,9 +97,16 @@ impl Entry {
     /// Answers overtake each other: one without a grant replaces neither a later nor a granted one.
     pub(super) fn learn(&self, attr: &Attr, request: u64, grant: Option<u64>) {
         let (mut known, had) = (self.known.lock(), self.grant() != 0);
+        let (grant, rights) = match attr.flags & tree::Attr::GRANTED {
+            0 => (None, grant),
+            _ => (grant, None),
+        };
         if grant.is_none() && (had || request < known.request) {
             return;
         }
+        let Attr { mode, uid, gid, flags, .. } = known.attr;
+        let keeps_rights = grant.or(rights).is_none() && self.rights.load(Ordering::Acquire) != 0;
+        let attr = &if keeps_rights { Attr { mode, uid, gid, flags, ..*attr } } else { *attr };
         let version = |attr: &Attr| (attr.size, attr.seconds[2], attr.nanos[2]);
         if attr.flags & tree::Attr::FOREIGN != 0 && version(attr) != version(&known.attr) {
             self.recalls.fetch_add(1, Ordering::AcqRel);
@@ -88,9 +115,14 @@ impl Entry {
         if let Some(grant) = grant.filter(|_| !had) {
             self.grant.store(grant, Ordering::Release);
         }
+        if let Some(rights) = rights {
+            self.rights.store(rights, Ordering::Release);
+            self.rights_until_ns.store(net::now().after(wire::term()).as_ns(), Ordering::Release);
+        }
     }
 
     pub(super) fn recalled(&self) {
+        self.rights.store(0, Ordering::Release);
         self.grant.store(0, Ordering::Release);
         self.recalls.fetch_add(1, Ordering::AcqRel);
         let names = core::mem::take(&mut self.known.lock().names);
@@ -152,6 +184,15 @@ impl Node for Inode {
 
     fn grant(&self) -> u64 {
         self.0.grant()
+    }
+
+    fn rights(&self) -> u64 {
+        match self.0.grant() {
+            0 if net::now().as_ns() < self.rights_until_ns.load(Ordering::Acquire) => {
+                self.rights.load(Ordering::Acquire)
+            }
+            grant => grant,
+        }
     }
 
     fn recalls(&self) -> u64 {

@@ -27,7 +27,10 @@ use super::{
 };
 use crate::{
     control::events::may_tell_caused,
-    proc::events::{self, What},
+    proc::{
+        events::{self, What},
+        homeward::Homeward,
+    },
     tree::wire::{self, DIRECTORY, REGULAR, TYPE},
 };
 
@@ -61,6 +64,8 @@ struct State {
     recalled: Table<u64, u64>,
     /// Files that may have dirty pages, with how many opens may make them.
     stored: Table<u64, u32>,
+    /// Processes that wait to map a file at home, by its open and their number.
+    homeward: Table<(u64, u32), Arc<Homeward>>,
     is_crowded: bool,
     has_events: bool,
 }
@@ -69,6 +74,10 @@ impl State {
     fn may_forget(&self, is_due: bool) -> bool {
         is_due || self.entries.len() <= ENTRIES_FEW
     }
+}
+
+fn caller() -> u32 {
+    Task::current().map_or(0, |task| task.pid_here()) as u32
 }
 
 /// Mounts `SLOT:JOB`.
@@ -109,10 +118,31 @@ impl View {
 
     /// Tells the daemon what the calling process has met.
     pub(super) fn tell_of_caller(&self, what: What) {
-        let pid = Task::current().map_or(0, |task| task.pid_here()) as u32;
+        let pid = caller();
         if may_tell_caused(self.id ^ ((u64::from(pid) << 4 | what as u64) << 6)) {
             events::process(GlobalPid::new(self.job, pid), what, self.home, 0);
         }
+    }
+
+    /// The calling process' way home, which it needs for an open.
+    pub(super) fn homeward(&self, open: u64) -> Result<Arc<Homeward>> {
+        let (pid, all) = (caller(), &mut self.state.lock().homeward);
+        if let Some(known) = all.get((open, pid)) {
+            return Ok(known.clone());
+        }
+        let new = Homeward::new(GlobalPid::new(self.job, pid), self.home)?;
+        all.insert((open, pid), new.clone())?;
+        Ok(new)
+    }
+
+    /// It needs that no more.
+    pub(super) fn end_homeward(&self, open: u64) {
+        self.state.lock().homeward.remove((open, caller()));
+    }
+
+    /// Nor does anybody.
+    pub(super) fn end_all_homeward(&self, open: u64) {
+        self.state.lock().homeward.retain(|(of, _), _| of != open);
     }
 
     pub(super) fn is_in_term(&self) -> bool {
@@ -164,8 +194,8 @@ impl View {
             return Err(Errno::EIO);
         }
         let mut state = self.state.lock();
-        let is_granted =
-            head.attr.flags.get() & Attr::GRANTED != 0 && state.recent.spares(mark, entry.handle);
+        let is_granted = head.attr.flags.get() & (Attr::GRANTED | Attr::RIGHTS) != 0
+            && state.recent.spares(mark, entry.handle);
         state.last_grant += 1;
         let grant = is_granted.then_some(state.last_grant);
         entry.learn(&wire::attr_in(&head.attr), head.request.get(), grant);

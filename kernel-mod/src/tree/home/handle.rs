@@ -8,7 +8,7 @@ use kapi::{
     home::{File, Path},
     lock_class,
     tree::Call,
-    trigger::{News, Trigger},
+    trigger::{News, On, Trigger},
     Errno, Mutex, Result,
 };
 use netproto::msg::tree::{Attr, Op};
@@ -48,15 +48,17 @@ struct State {
     /// Brings dirty pages home when somebody opens the file.
     on_open: Option<Trigger>,
     watch: Option<Trigger>,
+    /// Of a directory that has been without a grant.
+    rights: Option<(Trigger, Heat)>,
 }
 
 impl Handle {
     pub(super) fn new(path: Path, news: News) -> Result<Self> {
         let triggers = &server()?.recalls.triggers;
         let is_lent = matches!(path.mode() & TYPE, REGULAR | DIRECTORY | SYMLINK);
-        let trigger = is_lent.then(|| triggers.of_file(&path, false, news)).transpose()?;
-        let (key, state) =
-            (path.key(), State { path, heat: Heat::default(), on_open: None, watch: None });
+        let trigger = is_lent.then(|| triggers.of_file(&path, On::Change, news)).transpose()?;
+        let key = path.key();
+        let state = State { path, heat: Heat::default(), on_open: None, watch: None, rights: None };
         let state = Mutex::new(lock_class!(c"holon-tree-handle"), state)?;
         Ok(Self { news, key, trigger, is_readable: false.into(), writers: 0.into(), state })
     }
@@ -78,7 +80,11 @@ impl Handle {
     pub(super) fn describe(&self) -> Result<Attr> {
         let path = self.path();
         let is_granted = self.grant(&path);
+        let has_rights = !is_granted && self.grant_rights(&path) == Ok(true);
         let mut attr = path.attr()?;
+        if has_rights {
+            attr.flags |= Attr::RIGHTS;
+        }
         if is_granted {
             attr.flags |= Attr::GRANTED;
             if self.is_readable.load(Ordering::Relaxed) || path.access(MAY_READ).is_ok() {
@@ -98,16 +104,20 @@ impl Handle {
             trigger.arm(false);
             return true;
         }
-        let mut state = self.state.lock();
-        if trigger.arm_if_leased() {
-            return true;
+        lease(trigger, &mut self.state.lock().heat, path)
+    }
+
+    /// Each path through a directory whose names change all the time would wait for its mode.
+    fn grant_rights(&self, path: &Path) -> Result<bool> {
+        if path.mode() & TYPE != DIRECTORY || path.is_foreign() {
+            return Ok(false);
         }
-        if path.writers() == 0 && state.heat.allows(net::now(), wire::term()) && trigger.lease(path)
-        {
-            state.heat.granted();
-            counters::GRANTS.add(1);
+        let rights = &mut self.state.lock().rights;
+        if rights.is_none() {
+            let trigger = server()?.recalls.triggers.of_file(path, On::Rights, self.news)?;
+            *rights = Some((trigger, Heat::default()));
         }
-        trigger.arm_if_leased()
+        Ok(rights.as_mut().is_some_and(|(trigger, heat)| lease(trigger, heat, path)))
     }
 
     /// For a node that has opened it by itself.
@@ -121,7 +131,8 @@ impl Handle {
         self.path().access(MAY_READ)?;
         let (mut state, news) = (self.state.lock(), News { events: true, ..self.news });
         if state.watch.is_none() {
-            state.watch = Some(server()?.recalls.triggers.of_file(&state.path, false, news)?);
+            state.watch =
+                Some(server()?.recalls.triggers.of_file(&state.path, On::Change, news)?);
         }
         Ok(())
     }
@@ -137,7 +148,7 @@ impl Handle {
         let mut state = self.state.lock();
         if state.on_open.is_none() {
             state.on_open =
-                Some(server()?.recalls.triggers.of_file(&state.path, true, self.news)?);
+                Some(server()?.recalls.triggers.of_file(&state.path, On::Open, self.news)?);
         }
         state.on_open.iter().for_each(|trigger| trigger.arm(true));
         self.lend_pages();
@@ -148,6 +159,18 @@ impl Handle {
         }
         Ok(())
     }
+}
+
+/// Arms a trigger, if it has a lease or gets one.
+fn lease(trigger: &Trigger, heat: &mut Heat, path: &Path) -> bool {
+    if trigger.arm_if_leased() {
+        return true;
+    }
+    if path.writers() == 0 && heat.allows(net::now(), wire::term()) && trigger.lease(path) {
+        heat.granted();
+        counters::GRANTS.add(1);
+    }
+    trigger.arm_if_leased()
 }
 
 /// Counts at a handle from before an open for writing until after its close.
