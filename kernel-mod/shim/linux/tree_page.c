@@ -1,8 +1,11 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /* Pages of a tree's files. They get dirty through shared mappings alone. */
+#include <asm/syscall.h>
 #include <linux/bvec.h>
+#include <linux/compat.h>
 #include <linux/fs_struct.h>
 #include <linux/mm.h>
+#include <linux/mman.h>
 #include <linux/pagemap.h>
 #include <linux/writeback.h>
 
@@ -236,17 +239,32 @@ static const struct vm_operations_struct tree_shared_ops = {
 	.close = tree_close_mapping,
 };
 
+/* MAP_FIXED has unmapped its range by now, and another thread could get it before the restart. */
+static bool tree_can_restart(void)
+{
+	struct pt_regs *regs = current_pt_regs();
+	unsigned long args[6];
+
+	if ((current->flags & (PF_KTHREAD | PF_USER_WORKER)) || in_compat_syscall() ||
+	    syscall_get_nr(current, regs) != __NR_mmap)
+		return false;
+	syscall_get_arguments(current, regs, args);
+	return !(args[3] & MAP_FIXED);
+}
+
 int tree_mmap(struct file *file, struct vm_area_struct *vma)
 {
 	struct inode *inode = file_inode(file);
 	bool is_shared = vma->vm_flags & VM_SHARED;
-	int rc = is_shared && (vma->vm_flags & VM_WRITE) ? tree_may_store(file, KPI_MAP_NEW) : 0;
+	int rc = 0;
 
 	if (TREE_I(inode)->flags & KPI_ATTR_NOEXEC) {
 		if (vma->vm_flags & VM_EXEC)
 			return -EPERM;
 		vm_flags_clear(vma, VM_MAYEXEC);
 	}
+	if (is_shared && (vma->vm_flags & VM_WRITE))
+		rc = tree_may_store(file, tree_can_restart() ? KPI_MAP_NEW : KPI_MAP_STORE);
 	vma->vm_ops = is_shared ? &tree_shared_ops : &tree_private_ops;
 	return rc ?: tree_drop_old_pages(inode);
 }

@@ -22,7 +22,7 @@ use super::{
     ioctl::start_if_movable,
     state,
 };
-use crate::port::net;
+use crate::{control::events::may_tell_caused, port::net};
 
 /// How long it waits, times the time scale.
 pub(super) const WAIT: Duration = Duration::from_secs(10);
@@ -49,6 +49,11 @@ impl Homeward {
             && Task::current_thread().and_then(|thread| park::request(&thread, self)).is_ok()
     }
 
+    /// Whether its process has long had its answer, here or at home.
+    pub(crate) fn is_old(&self) -> bool {
+        clock::now_ns().saturating_sub(self.until_ns) > own::nanos(WAIT * net::timescale())
+    }
+
     fn go(&self) -> Result {
         let (proc, process) = (state::get()?, self.process);
         let under_way = || proc.tables.lock().move_of(process).cloned();
@@ -56,10 +61,14 @@ impl Homeward {
             return Err(Errno::ESRCH);
         }
         if under_way().is_none() {
-            if self.has_tried.swap(true, Ordering::AcqRel) {
+            if self.has_tried.load(Ordering::Acquire) {
                 return Err(Errno::EPERM);
             }
-            if start_if_movable(proc, process, self.home, self.until_ns).is_ok() {
+            let started = start_if_movable(proc, process, self.home, self.until_ns);
+            // Not before: another thread would take the move for over.
+            self.has_tried.store(true, Ordering::Release);
+            let key = u64::from(process.job.0.rotate_left(16) ^ process.pid.0) << 6;
+            if started.is_ok() && may_tell_caused(key) {
                 events::process(process, What::MappingAtHome, self.home, 0);
             }
         }

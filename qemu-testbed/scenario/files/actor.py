@@ -47,6 +47,17 @@ def mapped(fd: int) -> int:
         return crc32(memory)
 
 
+def maps_fixed(fd: int) -> bool:
+    """Whether it can map the file, shared and writable, over a page that it has."""
+    import ctypes
+    libc, shared_fixed = ctypes.CDLL(None), 0x11
+    libc.mmap.restype = ctypes.c_long
+    at = ctypes.c_long(libc.mmap(None, 1, 0, mmap.MAP_PRIVATE | mmap.MAP_ANON, -1, None))
+    got = libc.mmap(at, 1, mmap.PROT_WRITE, shared_fixed, fd, None)
+    libc.munmap(at, 1)
+    return got == at.value
+
+
 def watch(path: str, mask: int) -> int:
     import ctypes  # Slow to load, and seldom needed.
     libc = ctypes.CDLL(None)

@@ -107,7 +107,9 @@ def two_writers(s: Stage) -> None:
     s.far("f = open('m', 'r+b'); fcntl.flock(f, fcntl.LOCK_SH)")
     s.far(maps, "ENODEV" if s.is_spread else None)
     is_told(s, "mapping-refused")
-    s.far(f"fcntl.flock(f, fcntl.LOCK_UN); {maps}; m[0] = 97")
+    s.far("fcntl.flock(f, fcntl.LOCK_UN)")
+    s.far("maps_fixed(f.fileno())", not s.is_spread)
+    s.far(f"{maps}; m[0] = 97")
     s.home("m[1] = 98")
     for actor in (s.home, s.far):
         actor("(m[:], m.close(), f.close())", (b"ab", None, None))

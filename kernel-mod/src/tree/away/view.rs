@@ -127,6 +127,7 @@ impl View {
     /// The calling process' way home, which it needs for an open.
     pub(super) fn homeward(&self, open: u64) -> Result<Arc<Homeward>> {
         let (pid, all) = (caller(), &mut self.state.lock().homeward);
+        all.retain(|_, it| !it.is_old());
         if let Some(known) = all.get((open, pid)) {
             return Ok(known.clone());
         }
