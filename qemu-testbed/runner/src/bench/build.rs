@@ -1,6 +1,7 @@
 //! A build with many headers on three nodes: by the tree, by NFS, by distcc and by icecream, beside
 //! one node alone.
 
+use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::{ensure, Result};
@@ -16,50 +17,85 @@ const OBJECTS: &str = "clparser.o debug_flags.o depfile_parser.o edit_distance.o
                        json.o lexer.o line_printer.o metrics.o parser.o string_piece_util.o \
                        version.o";
 const DIR: &str = "/home/user/extras";
+const IN_A_JOB: &str = "clusterctl run -- make -j6";
 
 /// Each side builds twice: the second time its nodes have all that they can keep.
 pub(super) fn run(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     let extras = extras::ensure("distcc icecc", Some("ninja-build"))?;
-    for node in 1..=cluster.len() {
-        cluster.push(node, &extras, DIR)?;
-        let unpack = "for deb in *.deb; do dpkg -x $deb /; done";
-        cluster.sh(node, &format!("cd {DIR} && {unpack} && ldconfig && chown -R user ."))?;
-    }
-    let mut builds = Builds { cluster, digest: None };
-    let alone = builds.twice("one node", "make -j2")?;
-    let mut by = |files: Files| {
-        choose(cluster, files)?;
-        builds.twice(files.word(), "clusterctl run -- make -j6")
-    };
-    let (tree, nfs) = (by(Files::Tree)?, by(Files::Nfs)?);
-    let mut compare = |name: &str, peer: [f64; 2], bar: f64| {
-        ["first", "second"].iter().zip(tree).zip(peer).try_for_each(|((time, ours), peer)| {
-            let what = format!("{time} build: tree to {name}");
-            report.ratio(&what, &[ours], &[peer], Bar::AtMost(bar))
+    let mut builds = Builds { cluster, extras, digest: None };
+    let tree = builds.by_tree()?;
+    let mut compare = |name: &str, [first, second]: [f64; 2], bar: f64| {
+        let times = ["first build", "second in that job", "in another job"];
+        times.iter().zip(tree).zip([first, second, second]).try_for_each(|((time, ours), peer)| {
+            report.ratio(&format!("{time}: tree to {name}"), &[ours], &[peer], Bar::AtMost(bar))
         })
     };
-    compare("NFS", nfs, 0.7)?;
-    compare("one node", alone, 0.65)?;
+    compare("NFS", builds.by_nfs()?, 0.7)?;
+    compare("one node", builds.alone()?, 0.65)?;
     compare("distcc", builds.by_distcc()?, 1.0)?;
     compare("icecream", builds.by_icecream()?, 1.0)
 }
 
 struct Builds<'a> {
-    cluster: &'a Cluster,
+    cluster: &'a mut Cluster,
+    extras: PathBuf,
     /// Of the code that the first build made.
     digest: Option<String>,
 }
 
 impl Builds<'_> {
-    fn twice(&mut self, name: &str, make: &str) -> Result<[f64; 2]> {
-        Ok([self.once(name, make)?, self.once(name, make)?])
+    /// Each side gets new guests: QEMU is slow to write to memory that has held code, so a side
+    /// would pay for what the one before it has freed.
+    fn renew(&mut self) -> Result<()> {
+        choose(self.cluster, Files::Tree)?;
+        for node in 1..=self.cluster.len() {
+            self.cluster.kill(node)?;
+            self.cluster.start(node)?;
+            self.cluster.push(node, &self.extras, DIR)?;
+            let unpack = "for deb in *.deb; do dpkg -x $deb /; done";
+            let line = format!("cd {DIR} && {unpack} && ldconfig && chown -R user .");
+            self.cluster.sh(node, &line)?;
+        }
+        Ok(())
     }
 
-    fn once(&mut self, name: &str, make: &str) -> Result<f64> {
-        let cluster = self.cluster;
+    fn alone(&mut self) -> Result<[f64; 2]> {
+        self.renew()?;
+        self.twice("one node", "make -j2")
+    }
+
+    /// Twice from a shell that is a job, and once more in a new job: copies end with their job.
+    fn by_tree(&mut self) -> Result<[f64; 3]> {
+        self.renew()?;
+        self.cluster.sh(1, &as_user("mkfifo orders status"))?;
+        let shell = format!("-- sh -c 'exec <>orders 1<>status && cd {DIR}/src/src && exec sh'");
+        let job = self.cluster.run(1, &shell)?;
+        let order = format!(
+            "echo 'make -j6 {OBJECTS} </dev/null >/dev/null; echo $?' >/home/user/orders && \
+             test \"$(timeout 3000 head -n 1 /home/user/status)\" = 0"
+        );
+        let (first, second) = (self.once("tree", &order)?, self.once("tree", &order)?);
+        self.cluster.sh(1, &format!("clusterctl job kill {job}"))?;
+        self.cluster.ended(1, job, SOON)?;
+        Ok([first, second, self.once("tree, new", &format!("{IN_A_JOB} {OBJECTS}"))?])
+    }
+
+    fn by_nfs(&mut self) -> Result<[f64; 2]> {
+        self.renew()?;
+        choose(self.cluster, Files::Nfs)?;
+        self.twice("NFS", IN_A_JOB)
+    }
+
+    fn twice(&mut self, name: &str, make: &str) -> Result<[f64; 2]> {
+        let line = format!("{make} {OBJECTS}");
+        Ok([self.once(name, &line)?, self.once(name, &line)?])
+    }
+
+    fn once(&mut self, name: &str, line: &str) -> Result<f64> {
+        let cluster = &*self.cluster;
         let there = |line: &str| cluster.sh(1, &as_user(&format!("cd {DIR}/src/src && {line}")));
         let (before, began) = (self.work()?, Instant::now());
-        there(&format!("{make} {OBJECTS}"))?;
+        there(line)?;
         let took = began.elapsed().as_secs_f64();
         print!("{name:9} {took:6.1} s;");
         for (now, before) in self.work()?.iter().zip(before) {
@@ -84,6 +120,7 @@ impl Builds<'_> {
     }
 
     fn by_distcc(&mut self) -> Result<[f64; 2]> {
+        self.renew()?;
         for node in [2, 3] {
             let line = "distccd --daemon --user nobody --enable-tcp-insecure --allow 10.77.0.1";
             self.cluster.sh(node, &format!("{line} --listen 10.77.0.{node}"))?;
@@ -94,7 +131,8 @@ impl Builds<'_> {
 
     /// Its first build packs the compiler and sends it along.
     fn by_icecream(&mut self) -> Result<[f64; 2]> {
-        let cluster = self.cluster;
+        self.renew()?;
+        let cluster = &*self.cluster;
         cluster.sh(1, "icecc-scheduler -d -u nobody -l /tmp/icecc.log -vv")?;
         for node in 1..=cluster.len() {
             cluster.sh(node, "iceccd -d -u nobody -m 2 -s 10.77.0.1 -b /var/tmp/icecc")?;
