@@ -7,6 +7,7 @@ use std::time::Instant;
 use anyhow::{ensure, Result};
 
 use super::files::choose;
+use super::pace;
 use super::report::{Bar, Report};
 use crate::image::extras;
 use crate::instance::control::Files;
@@ -22,7 +23,7 @@ const IN_A_JOB: &str = "clusterctl run -- make -j6";
 /// Each side builds twice: the second time its nodes have all that they can keep.
 pub(super) fn run(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     let extras = extras::ensure("distcc icecc", Some("ninja-build"))?;
-    let mut builds = Builds { cluster, extras, digest: None };
+    let mut builds = Builds { cluster, extras, digest: None, pace: None };
     let tree = builds.by_tree()?;
     let mut compare = |name: &str, [first, second]: [f64; 2], bar: f64| {
         let times = ["first build", "second in that job", "in another job"];
@@ -41,11 +42,12 @@ struct Builds<'a> {
     extras: PathBuf,
     /// Of the code that the first build made.
     digest: Option<String>,
+    /// The host's during that build.
+    pace: Option<f64>,
 }
 
 impl Builds<'_> {
-    /// Each side gets new guests: QEMU is slow to write to memory that has held code, so a side
-    /// would pay for what the one before it has freed.
+    /// New guests, so that no side finds what the one before it has read or left.
     fn renew(&mut self) -> Result<()> {
         choose(self.cluster, Files::Tree)?;
         for node in 1..=self.cluster.len() {
@@ -95,9 +97,10 @@ impl Builds<'_> {
         let cluster = &*self.cluster;
         let there = |line: &str| cluster.sh(1, &as_user(&format!("cd {DIR}/src/src && {line}")));
         let (before, began) = (self.work()?, Instant::now());
-        there(line)?;
-        let took = began.elapsed().as_secs_f64();
-        print!("{name:9} {took:6.1} s;");
+        let (built, pace) = pace::during(|| there(line));
+        let took = built.map(|_| began.elapsed().as_secs_f64())?;
+        let even = took * pace / *self.pace.get_or_insert(pace);
+        print!("{name:9} {took:6.1} s, {even:6.1} s at the first one's pace;");
         for (now, before) in self.work()?.iter().zip(before) {
             let (busy, calls) = (1.0 - (now.0 - before.0) / took, now.1 - before.1);
             print!("  busy {:3.0} %, {calls:5} calls home", busy.max(0.0) * 100.0);
@@ -105,7 +108,7 @@ impl Builds<'_> {
         println!();
         let digest = there("size *.o | sha256sum && rm *.o")?;
         ensure!(*self.digest.get_or_insert(digest.clone()) == digest, "{name} builds other code");
-        Ok(took)
+        Ok(even)
     }
 
     /// Of each node so far: idle seconds, and calls of the tree.
