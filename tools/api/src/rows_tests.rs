@@ -9,6 +9,7 @@ fn process() -> ProcessRow {
         pid: 17,
         parent: 0,
         origin: "node1".into(),
+        has_surrogate: true,
         user: "root".into(),
         home: "node1".into(),
         node: "node2".into(),
@@ -26,7 +27,7 @@ fn process_list() {
         json,
         concat!(
             r#"{"apiVersion":"clusterctl/v1","kind":"ProcessList","items":[{"id":"3.17","job":3,"#,
-            r#""pid":17,"parent":0,"origin":"node1","#,
+            r#""pid":17,"parent":0,"origin":"node1","has_surrogate":true,"#,
             r#""user":"root","home":"node1","node":"node2","state":"running","#,
             r#""local_bytes":4096,"remote_bytes":8192,"command":"sh -c true"}]}"#
         )

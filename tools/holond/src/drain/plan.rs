@@ -249,6 +249,7 @@ mod tests {
             pid,
             parent: 0,
             origin: format!("node{}", pid / 65_536 + 1),
+            has_surrogate: false,
             user: "root".into(),
             home: "node1".into(),
             node: "node2".into(),

@@ -192,6 +192,7 @@ mod tests {
             pid,
             parent: 0,
             origin: format!("node{}", pid / 65_536 + 1),
+            has_surrogate: false,
             user: "root".into(),
             home: "node1".into(),
             node: node.into(),
