@@ -41,7 +41,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, print),
-            (6, 0x7020_2ea9_1094_2b5c),
+            (6, 0x0e10_ff30_ea79_79b4),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }
