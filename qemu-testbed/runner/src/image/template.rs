@@ -161,9 +161,7 @@ fn make(guest: &Guest, work: impl Fn(&Ssh) -> Result<()>) -> Result<()> {
     let control = guest.qmp.with_file_name("ssh");
     let ssh = Ssh { key: disk::ssh_key()?, port: guest.ssh_port, control };
     let mut save = |mut qmp: Qmp| -> Result<()> {
-        ssh.await_banner(BOOT_MAX, || {
-            (!matches!(child.try_wait(), Ok(None))).then(|| "its QEMU has ended".into())
-        })?;
+        ssh.await_banner(BOOT_MAX, &guest.serial, || matches!(child.try_wait(), Ok(None)))?;
         ssh.open_shared()?;
         work(&ssh)?;
         ssh.sh("sync")?;

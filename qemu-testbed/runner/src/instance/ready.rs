@@ -82,16 +82,9 @@ fn side_by_side(
 fn identify(instance: &mut Instance, node: usize, boot: Boot) -> Result<()> {
     let ssh = instance.ssh_unchecked(node)?;
     let mut watch = instance.again()?;
-    let console = instance.config.file(node, "serial.log");
-    let said = || fs::read(&console).unwrap_or_default();
-    let before = said().len();
-    ssh.await_banner(ANSWER_MAX, || {
-        if !watch.status().is_ok_and(|status| status.nodes[node - 1] != NodeState::Off) {
-            return Some("its QEMU has ended".into());
-        }
-        String::from_utf8_lossy(said().get(before..)?)
-            .contains("Kernel panic")
-            .then(|| format!("its kernel has panicked, see {}", console.display()))
+    ssh.await_banner(ANSWER_MAX, &instance.config.file(node, "serial.log"), || {
+        let status = watch.status();
+        status.is_ok_and(|status| status.nodes[node - 1] != NodeState::Off)
     })?;
     ssh.open_shared()?;
     if boot == Boot::Warm {

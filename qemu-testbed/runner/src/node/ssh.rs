@@ -41,20 +41,28 @@ pub(crate) enum Terminal {
 }
 
 impl Ssh {
-    /// Waits until sshd greets, or `death` says why it never will.
+    /// Waits until sshd greets, or the console or `alive` says that it never will.
     pub(crate) fn await_banner(
         &self,
         limit: Duration,
-        mut death: impl FnMut() -> Option<String>,
+        console: &Path,
+        mut alive: impl FnMut() -> bool,
     ) -> Result<()> {
         let mut watch = Stopwatch::start();
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.port));
+        let said = || std::fs::read(console).unwrap_or_default();
+        let before = said().len();
         while watch.elapsed() < limit {
             if greets(address) {
                 return Ok(());
             }
-            if let Some(death) = death() {
-                bail!("the guest will not answer: {death}");
+            if !alive() {
+                bail!("the guest's QEMU has ended");
+            }
+            let news = said();
+            let news = String::from_utf8_lossy(news.get(before..).unwrap_or_default());
+            if news.contains("Kernel panic") {
+                bail!("the guest's kernel has panicked; see {}", console.display());
             }
             thread::sleep(POLL);
         }
@@ -164,4 +172,22 @@ fn greets(address: SocketAddr) -> bool {
     stream.set_read_timeout(Some(BANNER_MAX)).is_ok()
         && stream.read_exact(&mut banner).is_ok()
         && &banner == b"SSH-"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_panic_ends_the_wait_for_a_guest() {
+        let silent = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("bound");
+        let port = silent.local_addr().expect("bound").port();
+        let console = std::env::temp_dir().join(format!("holon-console-{}", std::process::id()));
+        let ssh = Ssh { key: PathBuf::new(), port, control: PathBuf::new() };
+        let panics = || std::fs::write(&console, "Kernel panic - not syncing").is_ok();
+        let error =
+            ssh.await_banner(Duration::from_secs(60), &console, panics).expect_err("no guest");
+        std::fs::remove_file(&console).expect("removed");
+        assert!(error.to_string().contains("has panicked"), "{error}");
+    }
 }
