@@ -87,6 +87,19 @@ fn of_shared_memory_only_written_pages_travel_in_the_stop() {
 }
 
 #[test]
+fn a_mapping_of_a_held_file_has_to_stay_as_it_was_prepared() {
+    let with = |file, page_offset| {
+        let mut it = member(9, 0, PIPE);
+        let Body::Live(memory) = &mut it.body else { unreachable!("it runs") };
+        let kind = VmaKind::Held { file, page_offset };
+        memory.vmas.0.push(Vma { start: 1 << 50, end: 1 << 51, flags: VmaFlags::WRITE, kind });
+        Manifest::decode(&image(&[it])).expect("decodes")
+    };
+    let fits = |now| diff(&with(7, 1), &now, Carry { changes_max: 9 }).is_ok();
+    assert_eq!([with(7, 1), with(8, 1), with(7, 2)].map(fits), [true, false, false]);
+}
+
+#[test]
 fn zombies_count_as_members() {
     let with_zombies = |pid, parent, count| {
         let mut it = member(pid, parent, PIPE);

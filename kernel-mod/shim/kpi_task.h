@@ -57,6 +57,7 @@ u32 kpi_relatives(struct task_struct *head, struct task_struct **tasks, struct k
 		  u32 count_max);
 bool kpi_task_is_within(struct task_struct *task, struct task_struct *head); /* it, or below it */
 bool kpi_task_goes_with(struct task_struct *task, struct task_struct *head); /* of its tree */
+struct task_struct *kpi_task_parent(struct task_struct *task); /* a reference, or NULL */
 void kpi_parent_leaves_to_init(void); /* own: when its parent ends, no subreaper gets it */
 bool kpi_task_is_orphan(struct task_struct *task); /* a child of an init */
 struct task_struct *kpi_thread_find(struct pid_namespace *ns, s32 tid); /* a reference, or NULL */
@@ -96,6 +97,7 @@ struct kpi_pipe {
 bool kpi_pipe_info(struct kpi_file *file, struct kpi_pipe *out); /* a pipe without a name */
 s64 kpi_pipe_peek(struct kpi_file *file, u8 *out, size_t len); /* bytes in it; copied if they fit */
 struct kpi_file *kpi_pipe_open(struct kpi_file *file, u32 flags, int *err); /* one more end */
+struct kpi_file *kpi_file_open_again(struct kpi_file *file, int *err); /* a regular one, alike */
 int kpi_pipe_fill(struct kpi_file *file, const u8 *data, size_t len);
 bool kpi_is_segment(struct kpi_file *file); /* shared memory that only this open file leads to */
 struct kpi_file *kpi_segment_make(u64 len); /* own; a reference, or NULL */

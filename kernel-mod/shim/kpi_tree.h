@@ -39,7 +39,7 @@ enum kpi_op_code {
 
 enum kpi_open_how { KPI_OPEN_PLAIN, KPI_OPEN_EXEC, KPI_OPEN_LATE, KPI_OPEN_STREAM };
 enum kpi_transfer { KPI_TRANSFER_PAGES = 1, KPI_TRANSFER_APPEND = 2, KPI_TRANSFER_SYNC = 4 };
-enum kpi_map_when { KPI_MAP_STORE, KPI_MAP_NEW /* the system call can begin again */ };
+enum kpi_map_when { KPI_MAP_STORE, KPI_MAP_RESTARTS /* the call or store can begin again */ };
 
 enum kpi_lock_flags {
 	KPI_LOCK_TYPE = 3,
@@ -101,12 +101,16 @@ bool kpi_tree_caller(struct kpi_caller *out);
 /* These do nothing about a handle that has no inode. */
 void kpi_tree_recalled(struct super_block *sb, u64 handle); /* drops pages, and unused names */
 bool kpi_tree_is_used(struct super_block *sb, u64 handle); /* a directory, or anything below it */
+void kpi_tree_removed(struct super_block *sb, u64 handle); /* a directory loses its name */
+/* A reference to the next process, by its address, that has a shared writable mapping; or NULL. */
+struct task_struct *kpi_tree_next_mapper(struct super_block *sb, u64 handle, size_t after);
 void kpi_tree_raise(struct super_block *sb, u64 handle, u32 mask, u32 cookie, const u8 *name,
 		    size_t len);
 void kpi_tree_walk(struct super_block *sb, const u8 *path, size_t len);
 void kpi_tree_shrink(struct super_block *sb);
 /* Sends home what was stored through mappings. NULL: of the caller's root, if that is a tree. */
 void kpi_tree_settle(struct super_block *sb);
+int kpi_tree_write_back(struct kpi_file *file); /* the same for one file */
 void *kpi_tree_open_of(struct kpi_file *file); /* NULL if it is no file of a tree */
 int kpi_tree_adopt(struct kpi_file *root, u64 id, u32 flags, struct kpi_file **out);
 bool kpi_tree_emit(struct dir_context *to, const u8 *name, size_t len, u64 ino, s64 pos, u32 kind);
@@ -145,6 +149,12 @@ struct kpi_path {
 	void *opaque[2];
 };
 
+/* A struct kvec. */
+struct kpi_piece {
+	const u8 *data;
+	size_t len;
+};
+
 /* What a job's init has: root, pid namespace, memory cgroup. */
 struct kpi_home;
 struct kpi_home *kpi_home_new(void); /* of the calling task */
@@ -175,7 +185,8 @@ void kpi_home_close(struct kpi_file *file, bool is_program); /* at once, unlike 
 /* KPI_OP_TRUNCATE, and KPI_OP_SYNC to KPI_OP_HAS_LOCK. */
 s64 kpi_home_call(struct kpi_home *home, struct kpi_file *file, const struct kpi_op *op);
 s64 kpi_home_read(struct kpi_file *file, u8 *out, size_t len, s64 pos);
-s64 kpi_home_write(struct kpi_file *file, const u8 *data, size_t len, s64 *pos, u32 flags);
+s64 kpi_home_write(struct kpi_file *file, const struct kpi_piece *pieces, size_t count, s64 *pos,
+		   u32 flags);
 /* 1 if the directory ended before `take` said false. */
 int kpi_home_list(struct kpi_file *file, s64 *pos, void *arg,
 		  bool (*take)(void *arg, const u8 *name, size_t len, u64 ino, s64 pos, u32 kind));

@@ -151,7 +151,7 @@ fn same_content(old: &Vma, new: &Vma) -> bool {
             let new_base = b.page_offset.wrapping_sub(new.start / PAGE_LEN);
             old_base == new_base && a.path == b.path && a.dev == b.dev && a.inode.is_same(b.inode)
         }
-        (VmaKind::Segment { .. }, _) => old == new,
+        (VmaKind::Segment { .. } | VmaKind::Held { .. }, _) => old == new,
         _ => false,
     }
 }

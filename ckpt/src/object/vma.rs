@@ -86,6 +86,13 @@ pub enum VmaKind {
         /// Where in it the mapping starts, in pages.
         page_offset: u64,
     },
+    /// A shared mapping of a file that the target holds open, whatever became of its name.
+    Held {
+        /// Its number there as a remote file.
+        file: u64,
+        /// Where in it the mapping starts, in pages.
+        page_offset: u64,
+    },
 }
 
 /// A mapping.
@@ -111,7 +118,10 @@ impl Vma {
     pub fn has_pagemap(&self) -> bool {
         match self.kind {
             VmaKind::Anon | VmaKind::Stack | VmaKind::FilePrivate(_) => true,
-            VmaKind::FileShared(_) | VmaKind::Special | VmaKind::Segment { .. } => false,
+            VmaKind::FileShared(_)
+            | VmaKind::Special
+            | VmaKind::Segment { .. }
+            | VmaKind::Held { .. } => false,
         }
     }
 
@@ -129,6 +139,9 @@ impl Vma {
             VmaKind::FilePrivate(file) => VmaKind::FilePrivate(moved(file)?),
             VmaKind::FileShared(file) => VmaKind::FileShared(moved(file)?),
             VmaKind::Special => VmaKind::Special,
+            VmaKind::Held { file, page_offset } => {
+                VmaKind::Held { file: *file, page_offset: page_offset.saturating_add(shift) }
+            }
             VmaKind::Segment { segment, page_offset } => VmaKind::Segment {
                 segment: *segment,
                 page_offset: page_offset.saturating_add(shift),
@@ -181,7 +194,8 @@ pub(super) fn check_vmas(vmas: &[Vma]) -> Result<(), Field> {
         match &vma.kind {
             VmaKind::FilePrivate(MappedFile { page_offset, .. })
             | VmaKind::FileShared(MappedFile { page_offset, .. })
-            | VmaKind::Segment { page_offset, .. } => {
+            | VmaKind::Segment { page_offset, .. }
+            | VmaKind::Held { page_offset, .. } => {
                 let end = page_offset.checked_add(pages).ok_or(Field::Vma)?;
                 if end > u64::MAX / PAGE_LEN {
                     return Err(Field::Vma);
@@ -211,10 +225,15 @@ pub(crate) fn encode_vmas(vmas: &[Vma], out: &mut Writer) -> Result<(), EncodeEr
             VmaKind::Special => (4, None),
             VmaKind::FileShared(file) => (5, Some(file)),
             VmaKind::Segment { .. } => (6, None),
+            VmaKind::Held { .. } => (7, None),
         };
         out.u8(number)?;
         if let VmaKind::Segment { segment, page_offset } = vma.kind {
             out.u32(segment)?;
+            out.u64(page_offset)?;
+        }
+        if let VmaKind::Held { file, page_offset } = vma.kind {
+            out.u64(file)?;
             out.u64(page_offset)?;
         }
         if let Some(file) = file {
@@ -241,6 +260,7 @@ pub(crate) fn decode_vmas(reader: &mut Reader<'_>) -> Result<Vec<Vma>, DecodeErr
                 4 => VmaKind::Special,
                 5 => VmaKind::FileShared(mapped_file(reader)?),
                 6 => VmaKind::Segment { segment: reader.u32()?, page_offset: reader.u64()? },
+                7 => VmaKind::Held { file: reader.u64()?, page_offset: reader.u64()? },
                 _ => return Err(DecodeError::Unknown(Field::VmaKind)),
             },
         })

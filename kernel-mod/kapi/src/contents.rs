@@ -38,6 +38,14 @@ impl FileRef {
         end.ok_or_else(|| Errno::from_code(err.into()))
     }
 
+    /// Another open of a regular file, which allows what this one does.
+    pub fn open_again(&self) -> Result<Self> {
+        let mut err = 0;
+        // SAFETY: a live file; the result is a reference.
+        let file = unsafe { Self::from_raw(raw::kpi_file_open_again(self.as_raw(), &raw mut err)) };
+        file.ok_or_else(|| Errno::from_code(err.into()))
+    }
+
     /// Puts bytes into its pipe, whichever end it is.
     pub fn fill_pipe(&self, bytes: &[u8]) -> Result {
         // SAFETY: a live file; so many bytes.

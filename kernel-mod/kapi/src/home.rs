@@ -10,7 +10,7 @@ use core::{
 use rust_alloc::boxed::Box;
 
 use crate::{
-    alloc::boxed,
+    alloc::{boxed, collected},
     errno::{Errno, Result},
     fileref::FileRef,
     raw,
@@ -268,11 +268,19 @@ impl File {
         Errno::check_len(unsafe { raw::kpi_home_read(file, out.as_mut_ptr(), out.len(), offset) })
     }
 
-    /// Writes, and moves the offset behind that.
-    pub fn write(&self, data: &[u8], offset: &mut i64, flags: u32) -> Result<usize> {
-        let (file, len) = (self.file.as_raw(), data.len());
-        // SAFETY: a live file; the data are readable for their length.
-        Errno::check_len(unsafe { raw::kpi_home_write(file, data.as_ptr(), len, offset, flags) })
+    /// Writes the pieces as one, and moves the offset behind that.
+    pub fn write<'a>(
+        &self,
+        pieces: impl Iterator<Item = &'a [u8]>,
+        offset: &mut i64,
+        flags: u32,
+    ) -> Result<usize> {
+        let piece = |data: &[u8]| Ok(raw::kpi_piece { data: data.as_ptr(), len: data.len() });
+        let (file, all) = (self.file.as_raw(), collected(pieces.map(piece))?);
+        // SAFETY: a live file; so many pieces, each readable for its length.
+        Errno::check_len(unsafe {
+            raw::kpi_home_write(file, all.as_ptr(), all.len(), offset, flags)
+        })
     }
 
     /// Gives entries until one is not taken, and moves the position there. Whether all were.

@@ -77,6 +77,12 @@ impl Task {
         unsafe { raw::kpi_task_goes_with(self.as_raw(), head.as_raw()) }
     }
 
+    /// The process that has made it, or has taken it over.
+    pub fn parent(&self) -> Result<Self> {
+        // SAFETY: a live task; the result is a reference.
+        NonNull::new(unsafe { raw::kpi_task_parent(self.as_raw()) }).map(Self).ok_or(Errno::ESRCH)
+    }
+
     /// Whether its parent is an init.
     pub fn is_orphan(&self) -> bool {
         // SAFETY: a live task.

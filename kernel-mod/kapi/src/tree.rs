@@ -4,7 +4,7 @@ pub(crate) mod entry;
 
 use core::{marker::PhantomData, ptr::NonNull};
 
-use rust_alloc::boxed::Box;
+use rust_alloc::{boxed::Box, vec::Vec};
 use spin::Once;
 
 /// What `statx` says, and flags.
@@ -14,6 +14,7 @@ use crate::{
     fileref::FileRef,
     lock_class, raw,
     rfile::Buffers,
+    task::Task,
     Mutex,
 };
 
@@ -21,8 +22,8 @@ use crate::{
 pub mod numbers {
     pub use crate::raw::{
         KPI_ATTR_ACL, KPI_ATTR_FOREIGN, KPI_ATTR_NOEXEC, KPI_ATTR_READABLE, KPI_LOCK_OF_OPEN,
-        KPI_LOCK_TEST, KPI_LOCK_TYPE, KPI_LOCK_WAIT, KPI_LOCK_WHOLE, KPI_MAP_NEW, KPI_OPEN_EXEC,
-        KPI_OPEN_LATE, KPI_OPEN_PLAIN, KPI_OPEN_STREAM, KPI_OP_ACCESS, KPI_OP_ADOPT,
+        KPI_LOCK_TEST, KPI_LOCK_TYPE, KPI_LOCK_WAIT, KPI_LOCK_WHOLE, KPI_MAP_RESTARTS,
+        KPI_OPEN_EXEC, KPI_OPEN_LATE, KPI_OPEN_PLAIN, KPI_OPEN_STREAM, KPI_OP_ACCESS, KPI_OP_ADOPT,
         KPI_OP_ALLOCATE, KPI_OP_CHMOD, KPI_OP_CHOWN, KPI_OP_CREATE, KPI_OP_FLUSH, KPI_OP_GET_XATTR,
         KPI_OP_HAS_LOCK, KPI_OP_LINK, KPI_OP_LOCK, KPI_OP_MAKE, KPI_OP_MAP, KPI_OP_OPEN,
         KPI_OP_READLINK, KPI_OP_REMOVE, KPI_OP_REMOVE_XATTR, KPI_OP_RENAME, KPI_OP_SEEK,
@@ -127,6 +128,8 @@ pub trait Open: Send + Sync {
     fn list(&self, position: i64, to: &mut Entries<'_>) -> Result<i64>;
     /// A number by which the home or another node takes it over.
     fn export(&self) -> Result<u64>;
+    /// The processes that have its file mapped to store, unless it is written elsewhere too.
+    fn sole_storers(&self) -> Result<Vec<Task>>;
 }
 
 /// An entry of a directory.
@@ -189,6 +192,25 @@ impl Super {
     pub fn walk(&self, path: &[u8]) {
         // SAFETY: a live superblock; the path is readable for its length.
         unsafe { raw::kpi_tree_walk(self.0.as_ptr(), path.as_ptr(), path.len()) }
+    }
+
+    /// Takes its name from a directory that the home has removed.
+    pub fn removed(&self, handle: u64) {
+        // SAFETY: a live superblock.
+        unsafe { raw::kpi_tree_removed(self.0.as_ptr(), handle) }
+    }
+
+    /// The processes that have a shared writable mapping of a file.
+    pub fn mappers(&self, handle: u64) -> Result<Vec<Task>> {
+        let mut all: Vec<Task> = Vec::new();
+        loop {
+            all.try_reserve(1)?;
+            let after = all.last().map_or(0, Task::identity);
+            // SAFETY: a live superblock; the result is a reference.
+            let next = unsafe { raw::kpi_tree_next_mapper(self.0.as_ptr(), handle, after) };
+            let Some(next) = NonNull::new(next) else { return Ok(all) };
+            all.push(Task(next));
+        }
     }
 
     /// Tells who watches.
@@ -262,6 +284,12 @@ impl Drop for Registered {
 pub fn settle() {
     // SAFETY: no condition on the caller.
     unsafe { raw::kpi_tree_settle(core::ptr::null_mut()) }
+}
+
+/// Sends home what was stored to one file.
+pub fn write_back(file: &FileRef) -> Result {
+    // SAFETY: a live file.
+    Errno::check(unsafe { raw::kpi_tree_write_back(file.as_raw()) }).map(drop)
 }
 
 /// What stands behind a file of a tree; `None` for any other file.

@@ -66,6 +66,17 @@ struct kpi_file *kpi_pipe_open(struct kpi_file *file, u32 flags, int *err)
 	return *err ? NULL : (struct kpi_file *)end;
 }
 
+struct kpi_file *kpi_file_open_again(struct kpi_file *given, int *err)
+{
+	struct file *file = (struct file *)given, *again = ERR_PTR(-EINVAL);
+
+	if (d_is_reg(file->f_path.dentry) && !(file->f_mode & FMODE_PATH))
+		again = dentry_open(&file->f_path, (file->f_flags & O_ACCMODE) | O_LARGEFILE,
+				    file->f_cred);
+	*err = PTR_ERR_OR_ZERO(again);
+	return *err ? NULL : (struct kpi_file *)again;
+}
+
 /* The tree may have only one of its ends. */
 int kpi_pipe_fill(struct kpi_file *file, const u8 *data, size_t len)
 {

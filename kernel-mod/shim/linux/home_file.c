@@ -174,11 +174,15 @@ s64 kpi_home_read(struct kpi_file *file, u8 *out, size_t len, s64 pos)
 	return vfs_iocb_iter_read(iocb.ki_filp, &iocb, &to);
 }
 
-s64 kpi_home_write(struct kpi_file *file, const u8 *data, size_t len, s64 *pos, u32 flags)
+static_assert(sizeof(struct kpi_piece) == sizeof(struct kvec) &&
+	      offsetof(struct kpi_piece, len) == offsetof(struct kvec, iov_len));
+
+s64 kpi_home_write(struct kpi_file *file, const struct kpi_piece *pieces, size_t count, s64 *pos,
+		   u32 flags)
 {
 	struct kiocb iocb = home_iocb((struct file *)file, *pos);
 	struct inode *inode = file_inode(iocb.ki_filp);
-	struct kvec vec = { (void *)data, len };
+	size_t len = 0, within;
 	struct iov_iter from;
 	s64 rc;
 
@@ -188,12 +192,13 @@ s64 kpi_home_write(struct kpi_file *file, const u8 *data, size_t len, s64 *pos, 
 		return -EPERM;
 	if (flags & KPI_TRANSFER_SYNC)
 		iocb.ki_flags |= IOCB_DSYNC | IOCB_SYNC;
-	if (flags & KPI_TRANSFER_PAGES)
-		vec.iov_len = clamp_t(s64, i_size_read(inode) - *pos, 0, len);
-	iov_iter_kvec(&from, ITER_SOURCE, &vec, 1, vec.iov_len);
+	for (size_t i = 0; i < count; i++)
+		len += pieces[i].len;
+	within = flags & KPI_TRANSFER_PAGES ? clamp_t(s64, i_size_read(inode) - *pos, 0, len) : len;
+	iov_iter_kvec(&from, ITER_SOURCE, (const struct kvec *)pieces, count, within);
 	rc = vfs_iocb_iter_write(iocb.ki_filp, &iocb, &from);
 	*pos = iocb.ki_pos;
-	return rc == vec.iov_len ? len : rc;
+	return rc == within ? len : rc;
 }
 
 struct home_lister {

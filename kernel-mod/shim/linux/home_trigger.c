@@ -107,11 +107,36 @@ static void trigger_tell(struct kpi_trigger *t, u32 mask, const struct qstr *nam
 	trigger_touched(t, false, GFP_NOFS);
 }
 
+/* The kernel tells only the parent, as long as a handle keeps the directory. */
+static void trigger_removed(const struct kpi_trigger *parent, struct inode *dir)
+{
+	/* Marks last while an event is being told. */
+	struct fsnotify_mark_connector *marks = rcu_dereference_raw(dir->i_fsnotify_marks);
+	struct fsnotify_mark *mark;
+
+	if (!marks)
+		return;
+	hlist_for_each_entry_srcu(mark, &marks->list, obj_list, true) {
+		struct kpi_trigger *t = container_of(mark, struct kpi_trigger, mark);
+		const struct kpi_trigger_news *of = &t->news;
+
+		if (mark->group != triggers_group || of->view != parent->news.view)
+			continue;
+		if (of->events)
+			kapi_trigger_event(of->slot, of->view, of->handle, FS_DELETE_SELF, 0,
+					   NULL, 0);
+		trigger_touched(t, !of->events, GFP_NOFS);
+	}
+}
+
 static int trigger_event(struct fsnotify_group *group, u32 mask, const void *data, int data_type,
 			 struct inode *dir, const struct qstr *name, u32 cookie,
 			 struct fsnotify_iter_info *iter)
 {
-	bool moved = (mask & FS_MOVE_SELF) && (mask & FS_ISDIR);
+	struct inode *inode = fsnotify_data_inode(data, data_type);
+	bool is_dir = inode && S_ISDIR(inode->i_mode);
+	/* A rename over a directory tells of its links. */
+	bool moved = is_dir && ((mask & FS_MOVE_SELF) || ((mask & FS_ATTRIB) && !inode->i_nlink));
 	struct fsnotify_mark *mark;
 	int type;
 
@@ -126,6 +151,8 @@ static int trigger_event(struct fsnotify_group *group, u32 mask, const void *dat
 			trigger_tell(t, mask, is_named ? name : NULL, cookie);
 		else if (!of_child)
 			trigger_touched(t, moved, GFP_NOFS);
+		if (is_dir && (mask & FS_DELETE) && !t->news.events)
+			trigger_removed(t, inode);
 	}
 	return 0;
 }

@@ -51,6 +51,14 @@ bool kpi_task_is_orphan(struct task_struct *task)
 	return pid_alive(task) && is_orphan(task);
 }
 
+struct task_struct *kpi_task_parent(struct task_struct *task)
+{
+	guard(rcu)();
+	if (!pid_alive(task))
+		return NULL;
+	return get_task_struct(READ_ONCE(rcu_dereference(task->real_parent)->group_leader));
+}
+
 void kpi_parent_leaves_to_init(void)
 {
 	guard(rcu)();

@@ -2,6 +2,7 @@
 /* Attributes and rights of a tree's files, and where its links lead. */
 #include <asm/syscall.h>
 #include <linux/fsnotify.h>
+#include <linux/mm.h>
 #include <linux/posix_acl.h>
 #include <linux/posix_acl_xattr.h>
 #include <linux/xattr.h>
@@ -54,6 +55,7 @@ int tree_permission(struct mnt_idmap *idmap, struct inode *inode, int mask)
 	/* An open is judged when it is done. */
 	if (!op.flags || (mask & MAY_OPEN))
 		return 0;
+	op.flags |= mask & MAY_ACCESS;
 	/* So is a change of a directory, but a refusal comes before the kernel's other errors. */
 	if (is_dir && mask == (MAY_WRITE | MAY_EXEC) && !(TREE_I(inode)->flags & unknown) &&
 	    !generic_permission(idmap, inode, mask))
@@ -129,7 +131,11 @@ int tree_setattr(struct mnt_idmap *idmap, struct dentry *dentry, struct iattr *a
 		op.args[0] = valid & ATTR_UID ? __kuid_val(attr->ia_uid) : U32_MAX;
 		op.args[1] = valid & ATTR_GID ? __kgid_val(attr->ia_gid) : U32_MAX;
 	}
-	return rc ?: tree_change(inode, file, &op);
+	rc = rc ?: tree_change(inode, file, &op);
+	/* A recall leaves the pages that private mappings have written. */
+	if (!rc && (valid & ATTR_SIZE))
+		unmap_mapping_range(inode->i_mapping, PAGE_ALIGN(attr->ia_size), 0, true);
+	return rc;
 }
 
 static int tree_get_xattr(const struct xattr_handler *handler, struct dentry *dentry,

@@ -287,6 +287,17 @@ bool kpi_tree_is_used(struct super_block *sb, u64 handle)
 	return is_used;
 }
 
+void kpi_tree_removed(struct super_block *sb, u64 handle)
+{
+	struct inode *inode = tree_ifind(sb, handle);
+	struct dentry *dentry = inode ? d_find_alias(inode) : NULL;
+
+	if (dentry && !IS_ROOT(dentry))
+		d_invalidate(dentry);
+	dput(dentry);
+	iput(inode);
+}
+
 /* A directory that is found under another name moves there, with all who stand in it. */
 void kpi_tree_walk(struct super_block *sb, const u8 *path, size_t len)
 {

@@ -181,6 +181,46 @@ void kpi_tree_settle(struct super_block *sb)
 	}
 }
 
+/* An error that the program has not heard of stays with this open. */
+int kpi_tree_write_back(struct kpi_file *f)
+{
+	struct file *file = (struct file *)f;
+
+	return filemap_write_and_wait(file->f_mapping) ?:
+	       filemap_check_wb_err(file->f_mapping, READ_ONCE(file->f_wb_err));
+}
+
+struct task_struct *kpi_tree_next_mapper(struct super_block *sb, u64 handle, size_t after)
+{
+	struct inode *inode = tree_ifind(sb, handle);
+	struct task_struct *next = NULL;
+	struct rb_node *at;
+
+	if (!inode)
+		return NULL;
+	i_mmap_lock_read(inode->i_mapping);
+	rcu_read_lock();
+	for (at = rb_first_cached(&inode->i_mapping->i_mmap); at; at = rb_next(at)) {
+		struct vm_area_struct *vma = rb_entry(at, struct vm_area_struct, shared.rb);
+		struct task_struct *task = rcu_dereference(vma->vm_mm->owner);
+
+		if (!task || (~vma->vm_flags & (VM_SHARED | VM_WRITE)))
+			continue;
+		/* A child has mappings before its number, and is freed if the fork fails. */
+		if (pid_task(READ_ONCE(task->thread_pid), PIDTYPE_PID) != task)
+			continue;
+		task = READ_ONCE(task->group_leader);
+		if ((size_t)task > after && (!next || task < next))
+			next = task;
+	}
+	if (next)
+		get_task_struct(next);
+	rcu_read_unlock();
+	i_mmap_unlock_read(inode->i_mapping);
+	iput(inode);
+	return next;
+}
+
 static int tree_may_store(struct file *file, enum kpi_map_when when)
 {
 	struct kpi_op op = { .code = KPI_OP_MAP, .flags = when };
@@ -204,20 +244,31 @@ static vm_fault_t tree_fault(struct vm_fault *vmf)
 	return result;
 }
 
+/* No system call stores for it. The fault's flags would tell, but page_mkwrite gets others. */
+static bool tree_is_own_store(void)
+{
+	return !(current->flags & (PF_KTHREAD | PF_USER_WORKER | PF_EXITING)) &&
+	       syscall_get_nr(current, current_pt_regs()) == -1;
+}
+
 static vm_fault_t tree_page_mkwrite(struct vm_fault *vmf)
 {
 	struct file *file = vmf->vma->vm_file;
 	struct inode *inode = file_inode(file);
 	vm_fault_t result = VM_FAULT_SIGBUS;
+	int rc;
 
 	/* A write may need the address space, which we hold: the store is tried again. */
 	if (!inode_trylock_shared(inode)) {
 		schedule_timeout_killable(1);
 		return VM_FAULT_NOPAGE;
 	}
+	rc = tree_may_store(file, tree_is_own_store() ? KPI_MAP_RESTARTS : KPI_MAP_STORE);
 	/* An old page would go home whole, over what was written there. */
-	if (!tree_may_store(file, KPI_MAP_STORE) && !tree_drop_old_pages(inode))
+	if (!rc && !tree_drop_old_pages(inode))
 		result = filemap_page_mkwrite(vmf);
+	else if (rc == -ERESTARTNOINTR)
+		result = VM_FAULT_NOPAGE;
 	inode_unlock_shared(inode);
 	return result;
 }
@@ -264,7 +315,7 @@ int tree_mmap(struct file *file, struct vm_area_struct *vma)
 		vm_flags_clear(vma, VM_MAYEXEC);
 	}
 	if (is_shared && (vma->vm_flags & VM_WRITE))
-		rc = tree_may_store(file, tree_can_restart() ? KPI_MAP_NEW : KPI_MAP_STORE);
+		rc = tree_may_store(file, tree_can_restart() ? KPI_MAP_RESTARTS : KPI_MAP_STORE);
 	vma->vm_ops = is_shared ? &tree_shared_ops : &tree_private_ops;
 	return rc ?: tree_drop_old_pages(inode);
 }

@@ -25,7 +25,7 @@ pub(crate) enum What {
     PlacedAgain,
     /// It may not store through a mapping of a file of that home.
     MappingRefused,
-    /// It goes to that home, to map a file that is written elsewhere too.
+    /// It goes to that home, for it maps a file that is written elsewhere too.
     MappingAtHome,
     /// It has waited very often for a file of that home.
     FileSlow,

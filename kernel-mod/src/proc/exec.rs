@@ -13,7 +13,7 @@ use kapi::{
     binfmt::{Bprm, Strings},
     clock,
     fileref::FileRef,
-    own::{self, Own},
+    own::Own,
     task::Task,
     Errno, Result,
 };
@@ -21,7 +21,8 @@ use netproto::{GlobalPid, RequestId, Slot};
 use sched_migrate::{policy::names, source::Work, Failure, Reason, Request};
 
 use super::{
-    driver, facts, ioctl,
+    driver, facts,
+    homeward::{self, Need},
     leaving::{Leaving, Verdict, What},
     look::unseen,
     paths::own_places,
@@ -112,10 +113,8 @@ pub(crate) fn exec(own: &Own, bprm: &Bprm<'_>) -> Result {
     }
     let path = bprm.file()?.path().map_err(|_| Errno::ENOEXEC)?;
     let chosen = if bprm.gives_rights() {
-        match choose_home(proc)? {
-            Home::Place(chosen) => chosen,
-            Home::Move(process, home) => return go_home(proc, process, home),
-        }
+        let moves = || if homeward::restarts(SetId) { Errno::ERESTARTNOINTR } else { Errno::EPERM };
+        choose_home(proc)?.ok_or_else(moves)?
     } else {
         let called = bprm.name().map_err(|_| Errno::ENOEXEC)?;
         choose(proc, &called, &path).ok_or(Errno::ENOEXEC)?
@@ -160,14 +159,12 @@ fn choose(proc: &Proc, called: &[u8], path: &[u8]) -> Option<Chosen> {
     Some(begin(&mut tables, process, init, target))
 }
 
-/// How a set-id program comes to run at home.
-enum Home {
-    Place(Chosen),
-    Move(GlobalPid, Slot),
-}
+struct SetId;
 
-/// `ENOEXEC` at home and outside of jobs.
-fn choose_home(proc: &Proc) -> Result<Home> {
+impl Need for SetId {}
+
+/// None if the caller has to move there first; `ENOEXEC` at home and outside of jobs.
+fn choose_home(proc: &Proc) -> Result<Option<Chosen>> {
     let own = net::own_slot().ok_or(Errno::ENOEXEC)?;
     let mut tables = proc.tables.lock();
     let (job, process) = tables.jobs.current().ok_or(Errno::ENOEXEC)?;
@@ -176,47 +173,10 @@ fn choose_home(proc: &Proc) -> Result<Home> {
         return Err(Errno::ENOEXEC);
     }
     if !may_place(process, &tables) {
-        return Ok(Home::Move(process, home));
+        return Ok(None);
     }
     let chosen = begin(&mut tables, process, init, home);
-    Ok(Home::Place(Chosen { gives_rights: true, ..chosen }))
-}
-
-/// How often a body tries to move home: one that was stopped in vain begins its call again.
-const HOME_TRIES: u8 = 3;
-
-/// Moves the calling body to where it may execute the file. Stopping it ends the wait, and the call
-/// then begins again wherever the process is.
-#[inline(never)]
-fn go_home(proc: &'static Proc, process: GlobalPid, home: Slot) -> Result {
-    let wait = super::homeward::WAIT * net::timescale();
-    let under_way = proc.tables.lock().leaving.get(process).cloned();
-    let leaving = match under_way {
-        Some(leaving) => leaving,
-        None => {
-            {
-                let tables = proc.tables.lock();
-                let record = tables.records.get(process).ok_or(Errno::EPERM)?;
-                let mut state = record.state.lock();
-                state.tries_home += 1;
-                if state.tries_home > HOME_TRIES {
-                    state.tries_home = 0;
-                    return Err(Errno::EPERM);
-                }
-            }
-            let until_ns = clock::now_ns().saturating_add(own::nanos(wait));
-            ioctl::start_if_movable(proc, process, home, until_ns).map_err(|stays| {
-                log::debug!(
-                    "{process}: can't execute what gives rights: {}",
-                    stays.trouble.reasons
-                );
-                Errno::EPERM
-            })?;
-            proc.tables.lock().leaving.get(process).cloned().ok_or(Errno::EPERM)?
-        }
-    };
-    leaving.wait_over(wait)?;
-    Err(Errno::EPERM)
+    Ok(Some(Chosen { gives_rights: true, ..chosen }))
 }
 
 fn begin(tables: &mut Tables, process: GlobalPid, init: Task, target: Slot) -> Chosen {

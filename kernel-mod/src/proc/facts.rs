@@ -9,6 +9,7 @@ use sched_migrate::eligible::{Fact, Facts, Reasons};
 
 use super::{
     files,
+    leaving::Cause,
     sharing::Sharing,
     survey::{Outline, Survey},
 };
@@ -74,8 +75,13 @@ pub(crate) fn being_moved() -> Reasons {
 }
 
 /// Why a process can't move; none, if it can.
-pub(crate) fn reasons(survey: &Survey, sharing: &Sharing, besides: Besides) -> Reasons {
-    Reasons::for_move(of_outline(&survey.outline, besides) | of_memory(survey, sharing))
+pub(crate) fn reasons(
+    survey: &Survey,
+    sharing: &Sharing,
+    besides: Besides,
+    cause: Cause,
+) -> Reasons {
+    Reasons::for_move(of_outline(&survey.outline, besides) | of_memory(survey, sharing, cause))
 }
 
 /// Why a process that is about to execute a file must do so here; none, if another node may.
@@ -143,21 +149,22 @@ pub(crate) fn is_plain(path: &[u8]) -> bool {
     path.first() == Some(&b'/') && !path.ends_with(b" (deleted)")
 }
 
-fn of_memory(survey: &Survey, sharing: &Sharing) -> Facts {
+fn of_memory(survey: &Survey, sharing: &Sharing, cause: Cause) -> Facts {
     let whole = those([
         (Fact::TooManyMappings, survey.too_many_mappings),
         (Fact::MappedFileLock, survey.locks),
         (Fact::NoPath, survey.exe.info().unlinked != 0),
     ]);
     let plain = survey.mappings.iter().filter(|mapping| !mapping.special);
-    plain.fold(whole, |all, mapping| all | of_mapping(mapping, sharing))
+    plain.fold(whole, |all, mapping| all | of_mapping(mapping, sharing, cause))
 }
 
-fn of_mapping(mapping: &Mapping, sharing: &Sharing) -> Facts {
+fn of_mapping(mapping: &Mapping, sharing: &Sharing, cause: Cause) -> Facts {
     let has = |bits: u64| mapping.flags & bits != 0;
     let is_odd = mapping.file.is_none() && !mapping.anon;
-    let stays =
-        mapping.file.as_ref().filter(|_| super::manifest::segment(mapping, sharing).is_none());
+    let goes_along = super::manifest::segment(mapping, sharing).is_some()
+        || cause == Cause::Homeward && files::stored_to(mapping).is_some();
+    let stays = mapping.file.as_ref().filter(|_| !goes_along);
     let has_no_name = stays.is_some_and(|file| {
         let info = file.info();
         info.unlinked != 0 || info.nameless != 0 || info.kind != fileref::KIND_REGULAR

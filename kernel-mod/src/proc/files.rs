@@ -10,7 +10,9 @@ use ckpt::{
 use kapi::{
     file::Kind,
     fileref::{self, FileInfo, FileRef},
-    rfile, Errno, Result,
+    rfile,
+    task::Mapping,
+    tree, vm, Errno, Result,
 };
 
 use super::{facts::is_plain, handles, paths::Opener};
@@ -51,6 +53,12 @@ fn device(info: &FileInfo) -> Option<&'static [u8]> {
 /// Whether it stands for a file of another node.
 pub(crate) fn is_ours(file: &FileRef) -> bool {
     rfile::operations_of(file).is_some()
+}
+
+/// The home's file that a mapping away from there can store to.
+pub(crate) fn stored_to(mapping: &Mapping) -> Option<&FileRef> {
+    let is_shared = mapping.flags & vm::SHARED != 0;
+    mapping.file.as_ref().filter(|file| is_shared && tree::open_of(file).is_some())
 }
 
 /// Filesystems of each node's own: a path there names another file elsewhere.

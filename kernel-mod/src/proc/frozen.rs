@@ -17,7 +17,7 @@ use ckpt::{
     },
     Bytes, Carry, Compatible, Final, Incompatible, Manifest,
 };
-use kapi::{alloc::collected, own::SigInfo, task::Task, vm, Errno, Result};
+use kapi::{alloc::collected, own::SigInfo, task::Task, tree, vm, Errno, Result};
 use netproto::Pid;
 use sched_migrate::{eligible::Reason, Failure, Timing};
 use vm_remote::run::{Run, RunSet};
@@ -68,7 +68,7 @@ fn stopped(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<Members,
         Errno::ETIMEDOUT => Failure::NotStopped,
         other => capture(other),
     })?;
-    Members::of(leaving.process, &leaving.task, &leaving.init).map_err(capture)
+    leaving.members().map_err(capture)
 }
 
 /// Whether they are the processes that were prepared, with the same address spaces.
@@ -86,6 +86,8 @@ pub(super) fn compare(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Resu
         return Ok(Done::Incompatible);
     }
     let members = movable(leaving, members)?;
+    let mappings = members.all.iter().flat_map(|it| &it.survey.mappings);
+    mappings.filter_map(files::stored_to).try_for_each(tree::write_back).map_err(capture)?;
     let openers = members.all.iter().map(|it| Opener::new(&it.task, it.process.job));
     let openers = collected(openers).map_err(capture)?;
     let mut out = leaving.out.lock();

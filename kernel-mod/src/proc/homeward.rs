@@ -1,11 +1,12 @@
-//! A process whose system call can be made only at its job's home. It waits for its move on the way
-//! out of the call, where it holds no lock, and the call begins again wherever it is then.
+//! Processes that can go on only at their job's home. One that finds so in a system call or a page
+//! fault waits for its move on the way out of that, where it holds no lock, and then begins it
+//! again wherever it is.
 
-use alloc::sync::Arc;
-use core::{
-    sync::atomic::{AtomicBool, Ordering},
-    time::Duration,
-};
+mod start;
+mod ways;
+
+use alloc::{sync::Arc, vec::Vec};
+use core::time::Duration;
 
 use kapi::{
     alloc::shared,
@@ -15,74 +16,113 @@ use kapi::{
     task::Task,
     Errno, Result,
 };
-use netproto::{GlobalPid, Slot};
+use netproto::{GlobalPid, JobId};
 
-use super::{
-    events::{self, What},
-    ioctl::start_if_movable,
-    state,
-};
-use crate::{control::events::may_tell_caused, port::net};
+use super::state::{self, Proc};
+use crate::port::net;
+use start::{Outcome, Start};
+pub(super) use ways::Ways;
 
-/// How long it waits, times the time scale.
-pub(super) const WAIT: Duration = Duration::from_secs(10);
+/// How long a process waits, times the time scale.
+const WAIT: Duration = Duration::from_secs(10);
+/// Moves that it begins meanwhile.
+const TRIES_MAX: u8 = 3;
+/// From one look at a process that can't move just now to the next, times the time scale.
+const PAUSE: Duration = Duration::from_millis(100);
 
-pub(crate) struct Homeward {
-    process: GlobalPid,
-    home: Slot,
-    until_ns: u64,
-    has_tried: AtomicBool,
-    stays: AtomicBool,
+/// Why processes have to go home.
+pub(crate) trait Need: Send + Sync + 'static {
+    /// Tells it from others that a process may have.
+    fn key(&self) -> u64 {
+        0
+    }
+
+    /// Those that have it, as far as they are known without their asking.
+    fn processes(&self) -> Result<Vec<Task>> {
+        Ok(Vec::new())
+    }
+
+    /// One of them has begun to move, or can't.
+    fn tell(&self, _process: GlobalPid, _goes: bool) {}
 }
 
-impl Homeward {
-    /// For the calling process, whose number in that job this would be.
-    pub(crate) fn new(process: GlobalPid, home: Slot) -> Result<Arc<Self>> {
-        let until_ns = clock::now_ns().saturating_add(own::nanos(WAIT * net::timescale()));
-        shared(Self { process, home, until_ns, has_tried: false.into(), stays: false.into() })
-    }
+fn wait_ns() -> u64 {
+    own::nanos(WAIT * net::timescale())
+}
 
-    /// Whether the call is to end with `ERESTARTNOINTR`; else the process has to stay.
-    pub(crate) fn restarts(self: Arc<Self>) -> bool {
-        !self.stays.load(Ordering::Acquire)
-            && clock::now_ns() < self.until_ns
-            && Task::current_thread().and_then(|thread| park::request(&thread, self)).is_ok()
-    }
+fn left(until_ns: u64) -> Duration {
+    Duration::from_nanos(until_ns.saturating_sub(clock::now_ns()))
+}
 
-    /// Whether its process has long had its answer, here or at home.
-    pub(crate) fn is_old(&self) -> bool {
-        clock::now_ns().saturating_sub(self.until_ns) > own::nanos(WAIT * net::timescale())
-    }
+/// Whether the caller is to begin its call or store again, by `ERESTARTNOINTR` or another fault.
+/// Else it has to stay, and fails.
+pub(crate) fn restarts(need: impl Need) -> bool {
+    let key = need.key();
+    let request = || {
+        let thread = Task::current_thread()?;
+        state::get()?.ways.with_own(key, |way| way.ask(&thread))??;
+        park::request(&thread, shared(Waiter(need))?)
+    };
+    request().inspect_err(|_| forget(key)).is_ok()
+}
 
-    fn go(&self) -> Result {
-        let (proc, process) = (state::get()?, self.process);
-        let under_way = || proc.tables.lock().move_of(process).cloned();
-        if proc.tables.lock().jobs.find(process)?.identity() != Task::current()?.identity() {
-            return Err(Errno::ESRCH);
-        }
-        if under_way().is_none() {
-            if self.has_tried.load(Ordering::Acquire) {
-                return Err(Errno::EPERM);
-            }
-            let started = start_if_movable(proc, process, self.home, self.until_ns);
-            // Not before: another thread would take the move for over.
-            self.has_tried.store(true, Ordering::Release);
-            let key = u64::from(process.job.0.rotate_left(16) ^ process.pid.0) << 6;
-            if started.is_ok() && may_tell_caused(key) {
-                events::process(process, What::MappingAtHome, self.home, 0);
-            }
-        }
-        let left = Duration::from_nanos(self.until_ns.saturating_sub(clock::now_ns()));
-        // Its stop ends the wait, as a signal does.
-        let _ = under_way().map(|leaving| leaving.wait_over(left));
-        Ok(())
+/// The caller has its answer here, for the need with this key.
+pub(crate) fn forget(need: u64) {
+    state::get().iter().for_each(|proc| proc.ways.forget(need));
+}
+
+/// Begins the moves of all that have a need, and waits for none of them.
+pub(crate) fn send(job: JobId, need: &dyn Need) -> Result {
+    let (proc, until_ns) = (state::get()?, clock::now_ns().saturating_add(wait_ns()));
+    let _turn = proc.ways.turn(job, until_ns)?;
+    Start { proc, job, need, until_ns }.all(&need.processes()?).map(drop)
+}
+
+struct Waiter<N>(N);
+
+/// Fails if the caller has to stay. Its stop ends each wait, as a signal does.
+fn go(proc: &'static Proc, need: &dyn Need) -> Result {
+    let process = proc.tables.lock().jobs.current().ok_or(Errno::ESRCH)?.1;
+    let under_way = || proc.tables.lock().move_of(process).cloned();
+    let ways = &proc.ways;
+    let Some(until_ns) = ways.arrive(need.key()) else { return Ok(()) };
+    let Some(turn) = ways.turn(process.job, until_ns)? else { return Ok(()) };
+    if under_way().is_none() {
+        begin(&Start { proc, job: process.job, need, until_ns })?;
+    }
+    drop(turn);
+    let pause = PAUSE * net::timescale();
+    match under_way() {
+        Some(leaving) => drop(leaving.wait_over(left(until_ns))),
+        None => ways.pause(pause),
+    }
+    (left(until_ns) > pause).then_some(()).ok_or(Errno::ETIMEDOUT)
+}
+
+/// The caller's move, or that of an ancestor with the same need.
+fn begin(start: &Start<'_>) -> Result {
+    let (ways, key) = (&start.proc.ways, start.need.key());
+    if ways.with_own(key, |way| way.stays || way.tries == TRIES_MAX)? {
+        return Err(Errno::EPERM);
+    }
+    let (own, mut line) = (Task::current()?, start.need.processes()?);
+    line.retain(|other| other.identity() != own.identity() && own.goes_with(other));
+    line.try_reserve(1)?;
+    line.push(own);
+    match start.all(&line)? {
+        Outcome::Goes => ways.with_own(key, |way| way.tries += 1),
+        Outcome::Later | Outcome::Scattered => Ok(()),
+        Outcome::Stays => Err(Errno::EPERM),
     }
 }
 
-impl Parked for Homeward {
+impl<N: Need> Parked for Waiter<N> {
     fn parked(self: Arc<Self>, own: &Own) -> Then {
-        if own.exiting() || self.go().is_err() {
-            self.stays.store(true, Ordering::Release);
+        if let Some(proc) = state::get().ok().filter(|_| !own.exiting()) {
+            if go(proc, &self.0).is_err() {
+                // Without memory its call will find none either.
+                let _ = proc.ways.with_own(self.0.key(), |way| way.stays = true);
+            }
         }
         Then::GoOn
     }

@@ -22,7 +22,7 @@ use super::{
     facts::{self, Besides},
     gate, images,
     jobs::Job,
-    leaving::{Leaving, What},
+    leaving::{Cause, Leaving, What},
     list,
     look::{unseen, Look},
     members::{Members, Trouble},
@@ -149,7 +149,7 @@ fn migrate(_file: &OpenFile, arg: u64) -> Result<u64> {
         0 => u64::MAX,
         given => clock::now_ns().saturating_add(u64::from(given) * 1_000_000),
     };
-    let started = start_if_movable(state::get()?, process, target, until_ns);
+    let started = start_if_movable(state::get()?, process, (target, Cause::Asked), until_ns);
     call.attempt = *started.as_ref().unwrap_or(&0);
     call.why = answer(&call.why, started.err())?;
     uaccess::write(arg, &call).map(|()| 0)
@@ -158,13 +158,13 @@ fn migrate(_file: &OpenFile, arg: u64) -> Result<u64> {
 fn explain(_file: &OpenFile, arg: u64) -> Result<u64> {
     let mut call: uapi::Explain = take(arg)?;
     let process = process_of(call.job, call.pid)?;
-    call.why = answer(&call.why, movable(state::get()?, process).err())?;
+    call.why = answer(&call.why, movable(state::get()?, process, Cause::Asked).err())?;
     uaccess::write(arg, &call).map(|()| 0)
 }
 
 /// Why a process stays where it is.
 pub(super) struct Stays {
-    failure: Failure,
+    pub(super) failure: Failure,
     pub(super) trouble: Trouble,
     /// The path of a file that is in the way, and the reason that it is about.
     path: Option<(Reason, Vec<u8>)>,
@@ -207,7 +207,11 @@ fn answer(caller: &uapi::Why, stays: Option<Stays>) -> Result<uapi::Why> {
 
 /// The process and its job's init, if it is here and nothing keeps it.
 #[inline(never)]
-fn movable(proc: &Proc, process: GlobalPid) -> core::result::Result<(Task, Task), Stays> {
+fn movable(
+    proc: &Proc,
+    process: GlobalPid,
+    cause: Cause,
+) -> core::result::Result<(Task, Task), Stays> {
     let (task, init) = {
         let tables = proc.tables.lock();
         let record = tables.records.get(process);
@@ -226,7 +230,7 @@ fn movable(proc: &Proc, process: GlobalPid) -> core::result::Result<(Task, Task)
         Failure::BeingMoved => Stays::being_moved(),
         other => other.into(),
     })?;
-    let members = Members::of(process, &task, &init).map_err(capture)?;
+    let members = Members::of(process, &task, &init, cause).map_err(capture)?;
     for member in &members.all {
         let lost = match lost(member, &members.sharing) {
             _ if member.process != process && member.task.dead() => continue,
@@ -245,19 +249,19 @@ fn movable(proc: &Proc, process: GlobalPid) -> core::result::Result<(Task, Task)
 pub(super) fn start_if_movable(
     proc: &'static Proc,
     process: GlobalPid,
-    target: Slot,
+    (target, cause): (Slot, Cause),
     until_ns: u64,
 ) -> core::result::Result<u64, Stays> {
     if proc.tables.lock().is_moving(process) {
         return Err(Failure::BeingMoved.into());
     }
-    let found = movable(proc, process).inspect_err(|stays| {
+    let found = movable(proc, process, cause).inspect_err(|stays| {
         if stays.trouble.reasons.contains(Reason::DescendantAway) {
             let end_ns = clock::now_ns() + own::nanos(GATHERING * net::timescale());
             proc.tables.lock().jobs.gather(process.job, end_ns);
         }
     })?;
-    Ok(start(proc, process, found, target, until_ns)?)
+    Ok(start(proc, process, found, (target, cause), until_ns)?)
 }
 
 /// Starts a move. Its number comes back in the event.
@@ -265,7 +269,7 @@ fn start(
     proc: &'static Proc,
     process: GlobalPid,
     (task, init): (Task, Task),
-    target: Slot,
+    (target, cause): (Slot, Cause),
     until_ns: u64,
 ) -> core::result::Result<u64, Failure> {
     let id = proc.next_request();
@@ -274,7 +278,7 @@ fn start(
         let goes_home = tables.jobs.get(process.job).is_ok_and(|job| job.home == target);
         goes_home && tables.records.get(process).is_none() && task.is_orphan()
     };
-    let what = What::Tree { is_adopted };
+    let what = What::Tree { is_adopted, cause };
     let leaving = Leaving::new(process, task.clone(), init, id, what).map_err(capture)?;
     leaving.set_patience(until_ns);
     let spaces = {

@@ -16,7 +16,7 @@ use crate::postcopy::space;
 use super::{
     exec::Kept,
     files::Exported,
-    members::Trouble,
+    members::{Members, Trouble},
     stop::{Command, Stop},
 };
 
@@ -73,6 +73,7 @@ pub(crate) struct Leaving {
     pub(crate) kept: Option<Arc<Kept>>,
     /// An orphan that goes to its job's home: nobody here waits for it, so nothing stays.
     pub(crate) is_adopted: bool,
+    cause: Cause,
     pub(crate) out: Mutex<Option<Out>>,
     /// When its user's patience ends, in ns; never for [`u64::MAX`].
     patience_ns: AtomicU64,
@@ -90,7 +91,16 @@ pub(crate) struct Leaving {
 /// What leaves.
 pub(crate) enum What {
     Exec(Arc<Kept>),
-    Tree { is_adopted: bool },
+    Tree { is_adopted: bool, cause: Cause },
+}
+
+/// Why it leaves.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Cause {
+    #[default]
+    Asked,
+    /// It can go on only at its job's home. So it takes writable mappings of files along.
+    Homeward,
 }
 
 /// What ended an exec's wait for its target.
@@ -110,9 +120,9 @@ impl Leaving {
         request: u64,
         what: What,
     ) -> Result<Arc<Self>> {
-        let (kept, is_adopted) = match what {
-            What::Exec(kept) => (Some(kept), false),
-            What::Tree { is_adopted } => (None, is_adopted),
+        let (kept, is_adopted, cause) = match what {
+            What::Exec(kept) => (Some(kept), false, Cause::Asked),
+            What::Tree { is_adopted, cause } => (None, is_adopted, cause),
         };
         let kind = if kept.is_some() { ImageKind::Exec } else { ImageKind::Live };
         shared(Self {
@@ -123,6 +133,7 @@ impl Leaving {
             request,
             kept,
             is_adopted,
+            cause,
             out: Mutex::new(lock_class!(c"holon-out"), None)?,
             patience_ns: AtomicU64::new(u64::MAX),
             reasons: AtomicU64::new(0),
@@ -132,6 +143,11 @@ impl Leaving {
             wake: WaitQueue::new()?,
             _hold: Hold::new().ok_or(Errno::ESHUTDOWN)?,
         })
+    }
+
+    /// A look at its tree.
+    pub(crate) fn members(&self) -> Result<Members> {
+        Members::of(self.process, &self.task, &self.init, self.cause)
     }
 
     /// The request is to be given up at this time, if it can be.

@@ -22,6 +22,7 @@ use kapi::{
     task::MmInfo,
     vm, Errno, Result,
 };
+use netproto::FileId;
 use sched_migrate::Step;
 
 use super::{
@@ -31,7 +32,10 @@ use super::{
     restorer::Control,
     surrogate,
 };
-use crate::postcopy::space::Target;
+use crate::{
+    port::{file::take_over, net},
+    postcopy::space::Target,
+};
 
 const PROT_READ: u64 = 1;
 const PROT_WRITE: u64 = 2;
@@ -89,10 +93,20 @@ fn share(own: &Own, incoming: &Incoming, member: &Member) -> Result {
     Ok(())
 }
 
-fn segment(incoming: &Incoming, vma: &Vma) -> Result<Option<FileRef>> {
-    let VmaKind::Segment { segment, .. } = vma.kind else { return Ok(None) };
-    incoming.wait_for_files(incoming.head())?;
-    incoming.segments.lock().get(segment as usize).cloned().map(Some).ok_or(Errno::EINVAL)
+/// What a mapping maps that no path leads to.
+fn without_path(incoming: &Incoming, vma: &Vma) -> Result<Option<FileRef>> {
+    match vma.kind {
+        VmaKind::Segment { segment, .. } => {
+            incoming.wait_for_files(incoming.head())?;
+            incoming.segments.lock().get(segment as usize).cloned().map(Some).ok_or(Errno::EINVAL)
+        }
+        // Opened anew, so that the source learns of one more writer.
+        VmaKind::Held { file, .. } => {
+            let own = net::own_slot().ok_or(Errno::ENOTCONN)?;
+            take_over(own, FileId(file), 0)?.open_again().map(Some)
+        }
+        _ => Ok(None),
+    }
 }
 
 #[inline(never)]
@@ -147,7 +161,7 @@ fn open_mapped(incoming: &Incoming, memory: &Memory) -> Result<Vec<Option<FileRe
     let mut last: Option<(&[u8], FileRef)> = None;
     for vma in &memory.vmas.0 {
         let (VmaKind::FilePrivate(mapped) | VmaKind::FileShared(mapped)) = &vma.kind else {
-            files.push(segment(incoming, vma)?);
+            files.push(without_path(incoming, vma)?);
             continue;
         };
         let file = match &last {
@@ -203,7 +217,9 @@ fn map(own: &Own, vma: &Vma, file: Option<&FileRef>) -> Result {
         }
         VmaKind::FilePrivate(mapped) => (MAP_PRIVATE, mapped.page_offset),
         VmaKind::FileShared(mapped) => (MAP_SHARED, mapped.page_offset),
-        VmaKind::Segment { page_offset, .. } => (MAP_SHARED, *page_offset),
+        VmaKind::Segment { page_offset, .. } | VmaKind::Held { page_offset, .. } => {
+            (MAP_SHARED, *page_offset)
+        }
     };
     let file = file.map(|file| (file, page_offset));
     own.map(vma.start, vma.end - vma.start, prot, flags | reserve, file)

@@ -24,7 +24,7 @@ use kapi::{
     creds::Attributes as RawAttributes,
     fileref::FileRef,
     task::{Facts, Fd, Mapping, MmInfo},
-    vm, Errno, Result,
+    tree, vm, Errno, Result,
 };
 use zerocopy::IntoBytes;
 
@@ -249,10 +249,7 @@ fn vmas(mappings: &[Mapping], start_stack: u64, sharing: &Sharing) -> Result<Vma
         let holds_stack = mapping.start <= start_stack && start_stack < mapping.end;
         let kind = match &mapping.file {
             _ if mapping.special => VmaKind::Special,
-            Some(file) if mapping.flags & vm::SHARED != 0 => match segment(mapping, sharing) {
-                Some(segment) => segment,
-                None => VmaKind::FileShared(mapped(file, mapping)?),
-            },
+            Some(file) if mapping.flags & vm::SHARED != 0 => shared(file, mapping, sharing)?,
             Some(file) => VmaKind::FilePrivate(mapped(file, mapping)?),
             None if mapping.flags & vm::GROWSDOWN != 0 && holds_stack => VmaKind::Stack,
             None => VmaKind::Anon,
@@ -260,6 +257,14 @@ fn vmas(mappings: &[Mapping], start_stack: u64, sharing: &Sharing) -> Result<Vma
         vmas.push(Vma { start: mapping.start, end: mapping.end, flags, kind });
     }
     Ok(Vmas(vmas))
+}
+
+fn shared(file: &FileRef, mapping: &Mapping, sharing: &Sharing) -> Result<VmaKind> {
+    Ok(match (segment(mapping, sharing), tree::open_of(file)) {
+        (Some(segment), _) => segment,
+        (None, Some(open)) => VmaKind::Held { file: open.export()?, page_offset: mapping.page_off },
+        (None, None) => VmaKind::FileShared(mapped(file, mapping)?),
+    })
 }
 
 fn mapped(file: &FileRef, mapping: &Mapping) -> Result<MappedFile> {

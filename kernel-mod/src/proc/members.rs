@@ -11,13 +11,15 @@ use kapi::{
     alloc::collected,
     relatives::{self, Relative},
     task::Task,
-    Errno, Result,
+    tree, Errno, Result,
 };
 use netproto::{GlobalPid, Pid};
 use sched_migrate::eligible::Reasons;
 
 use super::{
     facts::{self, Besides, InTree},
+    files,
+    leaving::Cause,
     sharing::Sharing,
     state,
     survey::{self, Survey},
@@ -52,6 +54,7 @@ pub(crate) struct Members {
     pub(crate) is_partial: bool,
     /// What is wrong with the tree's shape.
     shape: Option<(InTree, i32)>,
+    cause: Cause,
 }
 
 impl Member {
@@ -68,8 +71,8 @@ impl Member {
 impl Members {
     /// Looks without disturbing anybody; `init` has the job's namespaces.
     #[inline(never)]
-    pub(crate) fn of(head: GlobalPid, task: &Task, init: &Task) -> Result<Self> {
-        let mut members = Self::default();
+    pub(crate) fn of(head: GlobalPid, task: &Task, init: &Task, cause: Cause) -> Result<Self> {
+        let mut members = Self { cause, ..Self::default() };
         let relatives = match task.relatives(THREADS_MAX) {
             Err(Errno::E2BIG) => return Ok(Self { shape: Some((InTree::TooMany, 0)), ..members }),
             other => other?,
@@ -91,6 +94,9 @@ impl Members {
             return Err(Errno::ESRCH);
         }
         members.sharing = Sharing::of(&members.all)?;
+        if cause == Cause::Homeward && members.stores_beside_others(task)? {
+            members.cause = Cause::Asked;
+        }
         Ok(members)
     }
 
@@ -161,9 +167,20 @@ impl Members {
         Ok(())
     }
 
+    /// Whether a process that stays would lose its right to store to a file that they map too.
+    fn stores_beside_others(&self, head: &Task) -> Result<bool> {
+        let mappings = self.all.iter().flat_map(|it| &it.survey.mappings);
+        for open in mappings.filter_map(files::stored_to).filter_map(tree::open_of) {
+            if open.sole_storers()?.iter().any(|other| !other.goes_with(head)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Why a member can't move, by what it has itself.
     pub(crate) fn reasons(&self, member: &Member, besides: Besides) -> Reasons {
-        facts::reasons(&member.survey, &self.sharing, besides)
+        facts::reasons(&member.survey, &self.sharing, besides, self.cause)
     }
 
     /// Why the tree can't, though each member could.

@@ -116,7 +116,8 @@ pub(crate) fn lost(member: &Member, sharing: &Sharing) -> Result<Lost> {
     look(&survey.exe, MAY_READ, Fresh::AsUsual, Reason::Path);
     let of_file = |info: &FileInfo| (info.dev, info.ino);
     let mut last = of_file(&survey.exe.info());
-    for file in survey.mappings.iter().filter_map(|mapping| mapping.file.as_ref()) {
+    let by_path = survey.mappings.iter().filter(|mapping| files::stored_to(mapping).is_none());
+    for file in by_path.filter_map(|mapping| mapping.file.as_ref()) {
         // A program's mappings of one file lie side by side.
         let this = of_file(&file.info());
         if this != last && sharing.segment(file).is_none() {

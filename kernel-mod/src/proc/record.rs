@@ -62,8 +62,6 @@ pub(crate) struct State {
     /// Surrogate: it is the helper now.
     pub(crate) helping: Option<Helping>,
     pub(crate) stub: Option<Stub>,
-    /// Body: how often it tried to move home for an exec that only its home may do.
-    pub(crate) tries_home: u8,
     /// Placed at exec: what to run again.
     pub(crate) kept: Option<Arc<Kept>>,
 }
@@ -103,7 +101,6 @@ impl Record {
             become_helper: None,
             helping: None,
             stub: None,
-            tries_home: 0,
             kept: None,
         };
         shared(Self {

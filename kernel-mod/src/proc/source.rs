@@ -147,8 +147,7 @@ fn look(leaving: &Leaving) -> core::result::Result<Members, Failure> {
         return frozen::look(leaving, &stop);
     }
     let is_sure = |it: &Members| !it.is_partial && !it.sharing.is_unsure && it.trouble().is_none();
-    let running = Members::of(leaving.process, &leaving.task, &leaving.init);
-    if let Some(members) = running.ok().filter(is_sure) {
+    if let Some(members) = leaving.members().ok().filter(is_sure) {
         return Ok(members);
     }
     let began_ns = clock::now_ns();

@@ -13,8 +13,8 @@ use sched_migrate::{table::Table, Failure, Mover};
 use crate::{port::net, postcopy::space};
 
 use super::{
-    gate::Why, incoming::Incoming, jobs::Jobs, leaving::Leaving, look::Looks, outbox::Outbox,
-    place::Placement, record::Record,
+    gate::Why, homeward::Ways, incoming::Incoming, jobs::Jobs, leaving::Leaving, look::Looks,
+    outbox::Outbox, place::Placement, record::Record,
 };
 
 /// Bytes of a peer's messages that wait for the driver at most, with what each of them costs: some
@@ -120,6 +120,7 @@ const FETCHES_MAX: u32 = 256;
 pub(crate) struct Proc {
     pub(crate) tables: Mutex<Box<Tables>>,
     pub(crate) looks: Looks,
+    pub(crate) ways: Ways,
     pub(crate) mover: Mutex<Option<Box<Mover>>>,
     pub(crate) outbox: Outbox,
     queue: Mutex<Queue>,
@@ -145,6 +146,7 @@ impl Proc {
         Ok(Self {
             tables: Mutex::new(lock_class!(c"holon-proc"), boxed(Tables::default())?)?,
             looks: Looks::new()?,
+            ways: Ways::new()?,
             mover: Mutex::new(lock_class!(c"holon-mover"), None)?,
             outbox: Outbox::new()?,
             queue: Mutex::new(lock_class!(c"holon-proc-queue"), queue)?,

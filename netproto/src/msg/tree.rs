@@ -8,7 +8,7 @@ mod op;
 use zerocopy::little_endian::{I64, U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-pub use op::{lock, open, transfer, Op};
+pub use op::{lock, map, open, transfer, Op};
 
 use super::{exact, split};
 use crate::error::DecodeError;
@@ -18,6 +18,10 @@ use crate::limits::CHUNK_LEN_MAX;
 pub const GROUPS_MAX: usize = 512;
 /// Bytes of a name in a directory, or of an extended attribute.
 pub const NAME_LEN_MAX: usize = 255;
+/// Pieces that one write has before its last.
+pub const STAGED_MAX: usize = 17;
+/// Writes with such pieces that a view has under way.
+pub const LONG_WRITES_MAX: u32 = 16;
 /// In place of a user: the node's kernel asks, for the job or for who opened the file.
 pub const NO_USER: u32 = u32::MAX;
 

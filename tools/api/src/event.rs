@@ -48,8 +48,8 @@ kinds! {
     NodeLost "node-lost" "A process ended with the node that it ran on."
     OriginLost "origin-lost" "A process ended because the node of its surrogate was lost."
     MemoryLost "memory-lost" "A process lost memory that another node had."
-    MappingRefused "mapping-refused" "A process can't map a file that another node writes too."
-    MappingAtHome "mapping-at-home" "A process goes home to map a file that another node writes."
+    MappingRefused "mapping-refused" "A process can't store to a file that another node writes."
+    MappingAtHome "mapping-at-home" "A process goes home: another node writes a file that it maps."
     FileSlow "file-slow" "A thousand reads or writes of one file have each waited for the home."
     Process "process" "Something else happened to a process."
 }

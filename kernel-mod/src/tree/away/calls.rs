@@ -186,6 +186,7 @@ pub(super) struct Pending<'a> {
     asked: Instant,
     mark: usize,
     waits: bool,
+    can_be_cancelled: bool,
 }
 
 impl View {
@@ -206,11 +207,19 @@ impl View {
         let calls = &client()?.calls;
         let id = calls.last.fetch_add(1, Ordering::Relaxed) + 1;
         let mut head = ask.head(self.id, id);
-        let waits = Request { head: &head, groups: &[], name: &[], data: &[] }.waits();
+        let request = Request { head: &head, groups: &[], name: &[], data: &[] };
+        let (waits, can_be_cancelled) = (request.waits(), request.can_be_cancelled());
         let done = shared(Completion::new(lock_class!(c"holon-tree-call"))?)?;
         calls.open.lock().insert((self.home, id), done.clone())?;
-        let pending =
-            Pending { view: self, id, done, asked: net::now(), mark: self.mark()?, waits };
+        let pending = Pending {
+            view: self,
+            id,
+            done,
+            asked: net::now(),
+            mark: self.mark()?,
+            waits,
+            can_be_cancelled,
+        };
         counters::CALLS.add(1);
         with_caller(|caller| {
             let caller = caller.filter(|_| !ask.is_anonymous);
@@ -230,6 +239,12 @@ impl View {
 }
 
 impl Pending<'_> {
+    fn cancel(&self) {
+        if self.can_be_cancelled {
+            Ask::new(Op::CANCEL, 0, self.id).tell(self.view.home, self.view.id);
+        }
+    }
+
     /// Any signal ends a wait for other programs, and the home tells whether that came in time.
     #[inline(never)]
     pub(super) fn finish(self) -> Result<Answer> {
@@ -237,13 +252,14 @@ impl Pending<'_> {
         if self.waits {
             came = self.done.wait(Mode::Interruptible, None);
             if came.is_err() {
-                Ask::new(Op::CANCEL, 0, self.id).tell(self.view.home, self.view.id);
+                self.cancel();
             }
         }
         let is_cancelled = self.waits && came.is_err();
         let mut answer = came
             .or_else(|_| self.done.wait(Mode::Killable, None))
             .or_else(|_| self.done.wait(Mode::Idle, Some(LAST_WORD * net::timescale())))
+            .inspect_err(|_| self.cancel())
             .map_err(|_| Errno::EINTR)??;
         let result = answer.head()?.result.get();
         if result < 0 {

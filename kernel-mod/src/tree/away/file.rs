@@ -1,25 +1,27 @@
 //! An open file of a tree.
 
-use alloc::sync::Arc;
+use alloc::{sync::Arc, vec::Vec};
 use core::sync::atomic::{AtomicU64, Ordering};
 
 use kapi::{
-    alloc::zeroed_vec,
     rfile::Buffers,
-    tree::{numbers::KPI_MAP_NEW, Call, Entries, Open},
+    task::Task,
+    tree::{numbers::KPI_MAP_RESTARTS, settle, Call, Entries, Open},
     Errno, Result,
 };
 use netproto::{
     limits::CHUNK_LEN_MAX,
-    msg::tree::{open, transfer, Attr, Op},
+    msg::tree::{lock, map, open, transfer, Attr, Op},
 };
 
 use super::{
     calls::{Ask, Pending},
+    mapping::{self, Contested},
     node::Entry,
+    write::Write,
 };
 use crate::{
-    proc::events::What,
+    proc::{events::What, homeward},
     tree::{counters, wire},
 };
 
@@ -67,15 +69,17 @@ impl File {
         }
     }
 
-    /// A process that may not map the file here does so at home, if it can move.
-    fn may_map(&self) -> Result {
-        let (view, open) = (&self.entry.view, self.at_home()?);
-        let result = self.may_store();
-        if result == Err(Errno::ENODEV) && view.homeward(open)?.restarts() {
-            return Err(Errno::ERESTARTNOINTR);
+    /// A process that may not store here does so at home, if it can move.
+    fn may_store_or_restart(&self) -> Result {
+        let (Entry { view, handle, .. }, result) = (&*self.entry, self.may_store());
+        if result != Err(Errno::ENODEV) {
+            return result;
         }
-        view.end_homeward(open);
-        result
+        mapping::contest(view, *handle);
+        match homeward::restarts(Contested { view: view.clone(), handle: *handle }) {
+            true => Err(Errno::ERESTARTNOINTR),
+            false => result,
+        }
     }
 
     fn may_store(&self) -> Result {
@@ -84,7 +88,8 @@ impl File {
         if self.stores_at.load(Ordering::Acquire) == now {
             return Ok(());
         }
-        view.ask(&Ask { open: self.at_home()?, ..Ask::new(Op::MAP, *handle, 0) })?;
+        view.ask(&Ask { open: self.at_home()?, ..Ask::new(Op::MAP, *handle, map::OPEN) })?;
+        homeward::forget(*handle);
         view.begin_stores(*handle)?;
         if self.stores_at.swap(now, Ordering::AcqRel) != 0 {
             view.end_stores(*handle);
@@ -121,50 +126,15 @@ impl File {
     }
 }
 
-/// Writes piece by piece. Something done counts more than how the last one ended.
-pub(super) fn write(
-    entry: &Entry,
-    open: u64,
-    offset: &mut u64,
-    from: &mut Buffers<'_>,
-    flags: u32,
-) -> Result<u64> {
-    let (mut buffer, mut done) = (zeroed_vec(from.len().min(CHUNK_LEN_MAX))?, 0);
-    let is_anonymous = flags == transfer::PAGES;
-    let mut piece = |data: &[u8]| {
-        let ask = Ask::new(Op::WRITE, entry.handle, *offset);
-        counters::WRITES.add(1);
-        let mut answer = entry.view.ask(&Ask { open, flags, data, is_anonymous, ..ask })?;
-        let (len, end) =
-            answer.head().map(|head| (head.result.get() as usize, head.value.get()))?;
-        if len > data.len() || i64::try_from(end).is_err() {
-            return Err(Errno::EIO);
-        }
-        *offset = end;
-        if !is_anonymous {
-            let attr = &mut entry.known.lock().attr;
-            attr.size = attr.size.max(end);
-        }
-        Ok(len)
-    };
-    while !from.is_empty() {
-        let len = from.take(&mut buffer);
-        let written = if len == 0 { Err(Errno::EFAULT) } else { piece(&buffer[..len]) };
-        done += if done == 0 { written? } else { written.unwrap_or(0) };
-        if written != Ok(len) {
-            break;
-        }
-    }
-    Ok(done as u64)
-}
-
 impl Open for File {
     fn call(&self, mut call: Call<'_>) -> Result<u64> {
-        let entry = &self.entry;
+        let (entry, was_locked) = (&self.entry, self.entry.was_locked.load(Ordering::Acquire));
         match Op(call.code) {
             Op::MAP => {
-                let is_new = call.flags == KPI_MAP_NEW;
-                let result = if is_new { self.may_map() } else { self.may_store() };
+                let result = match call.flags {
+                    KPI_MAP_RESTARTS => self.may_store_or_restart(),
+                    _ => self.may_store(),
+                };
                 if result == Err(Errno::ENODEV) {
                     entry.view.tell_of_caller(What::MappingRefused);
                 }
@@ -172,8 +142,13 @@ impl Open for File {
             }
             Op::LOCK => entry.was_locked.store(true, Ordering::Release),
             // A file server of the home may have errors that only a close tells.
-            Op::FLUSH if self.writes && entry.has(Attr::FOREIGN) => {}
-            Op::FLUSH | Op::HAS_LOCK if !entry.was_locked.load(Ordering::Acquire) => return Ok(0),
+            Op::FLUSH if !was_locked && self.writes && entry.has(Attr::FOREIGN) => {}
+            Op::FLUSH | Op::HAS_LOCK if !was_locked => return Ok(0),
+            // Who gets the lock next finds what was stored under it.
+            Op::FLUSH => {
+                call.flags = lock::RELEASES;
+                settle();
+            }
             _ => {}
         }
         entry.ask(&Ask { open: self.at_home()?, ..Ask::of(&call, entry.handle) })?.result(&mut call)
@@ -197,7 +172,7 @@ impl Open for File {
 
     fn write(&self, offset: &mut u64, from: &mut Buffers<'_>, flags: u32) -> Result<u64> {
         self.count_trip();
-        write(&self.entry, self.at_home()?, offset, from, flags)
+        Write { entry: &self.entry, open: self.at_home()?, offset, flags }.all(from)
     }
 
     fn list(&self, position: i64, to: &mut Entries<'_>) -> Result<i64> {
@@ -211,6 +186,14 @@ impl Open for File {
         }
         Ok(self.exported.load(Ordering::Acquire))
     }
+
+    fn sole_storers(&self) -> Result<Vec<Task>> {
+        let Entry { view, handle, .. } = &*self.entry;
+        match view.stores_alone(*handle) {
+            true => view.mappers(*handle),
+            false => Ok(Vec::new()),
+        }
+    }
 }
 
 impl Drop for File {
@@ -219,11 +202,10 @@ impl Drop for File {
         if *self.stores_at.get_mut() != 0 {
             view.end_stores(*handle);
         }
-        if self.writes {
-            view.end_all_homeward(*self.open.get_mut());
-        }
-        let close = Ask { open: *self.open.get_mut(), ..Ask::new(Op::CLOSE, 0, 0) };
-        let waits = self.is_noticed || was_locked.load(Ordering::Acquire);
+        let was_locked = was_locked.load(Ordering::Acquire);
+        let flags = if was_locked { lock::RELEASES } else { 0 };
+        let close = Ask { open: *self.open.get_mut(), flags, ..Ask::new(Op::CLOSE, 0, 0) };
+        let waits = self.is_noticed || was_locked;
         // Who has no memory for a question can still tell.
         if close.open != 0 && (!waits || view.ask(&close).is_err()) {
             close.tell(view.home, view.id);

@@ -15,7 +15,7 @@ use kapi::{
     tree::{self, Super},
     wait::Mode,
     workqueue::WorkQueue,
-    Mutex, Result, SpinLock, WaitQueue,
+    Errno, Mutex, Result, SpinLock, WaitQueue,
 };
 use netproto::{
     limits::CHUNK_LEN_MAX,
@@ -25,7 +25,7 @@ use netproto::{
 use vm_remote::tree::grant::Borrower;
 use zerocopy::IntoBytes;
 
-use super::{calls::Ask, client, view::View, Client};
+use super::{calls::Ask, client, mapping, view::View, Client};
 use crate::port::net;
 
 /// What is stored through a mapping is at home so much later, at most.
@@ -68,7 +68,7 @@ pub(super) struct Progress {
 }
 
 pub(super) struct Keeper {
-    tenders: WorkQueue,
+    pub(super) tenders: WorkQueue,
     pub(super) bell: Arc<Bell>,
     /// By slot.
     homes: SpinLock<Vec<Home>>,
@@ -194,7 +194,7 @@ fn look(client: &'static Client, slot: Slot, is_due: bool) -> bool {
     again
 }
 
-fn tend(client: &Client, view: &View, seen: u64, is_due: bool) {
+fn tend(client: &Client, view: &Arc<View>, seen: u64, is_due: bool) {
     let mut below = u64::MAX;
     while let Some((handle, flags)) = view.next_recalled(below) {
         below = handle;
@@ -204,6 +204,7 @@ fn tend(client: &Client, view: &View, seen: u64, is_due: bool) {
                 follow(view, block, handle);
             }
         });
+        mapping::recalled(view, handle);
         thread::cond_resched();
     }
     if view.take_events() {
@@ -227,17 +228,23 @@ fn raise_events(view: &View) -> Result<bool> {
     Ok(answer.head()?.value != 0)
 }
 
-/// `getcwd` and `..` ask no file system: a directory in which somebody stands has to move here too.
+/// `getcwd` and `..` ask no file system: a directory in which somebody stands has to move here too,
+/// or to go.
 fn follow(view: &View, block: &Super, handle: u64) {
     if block.is_used(handle) {
         let ask = Ask { room: PATH_LEN_MAX, ..Ask::new(Op::PATH, handle, 0) };
-        view.ask(&ask).iter().for_each(|path| block.walk(path.data()));
+        match view.ask(&ask) {
+            Ok(path) => block.walk(path.data()),
+            Err(Errno::ENOENT) => block.removed(handle),
+            Err(_) => {}
+        }
     }
 }
 
-fn tidy(client: &Client, view: &View, is_due: bool) {
+fn tidy(client: &Client, view: &Arc<View>, is_due: bool) {
     if is_due {
         view.mounted.with(Super::settle);
+        mapping::due(view);
     }
     if view.take_crowded() {
         view.mounted.with(Super::shrink);

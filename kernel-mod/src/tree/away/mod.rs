@@ -1,14 +1,17 @@
 //! The side away from home: a mounted tree (`view`), its files (`node`, `names`) and open files
-//! (`file`), the questions that they ask (`calls`), and the thread that obeys recalls (`keeper`).
+//! (`file`, `write`, `mapping`), the questions that they ask (`calls`), and the thread that obeys
+//! recalls (`keeper`).
 
 mod calls;
 mod file;
 mod keeper;
+mod mapping;
 mod names;
 mod node;
 #[cfg(feature = "selftest")]
 pub(super) mod selftest;
 mod view;
+mod write;
 
 use alloc::sync::Arc;
 

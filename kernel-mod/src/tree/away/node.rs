@@ -21,9 +21,10 @@ use netproto::{
 
 use super::{
     calls::{Answer, Ask},
-    file::{self, File},
+    file::File,
     names::Names,
     view::View,
+    write::Write,
 };
 use crate::{
     port::{file::take_over, net},
@@ -266,7 +267,8 @@ impl Node for Inode {
 
     fn write_pages(&self, mut offset: u64, from: &mut Buffers<'_>) -> Result {
         let len = from.len() as u64;
-        match file::write(self, 0, &mut offset, from, transfer::PAGES)? {
+        let write = Write { entry: self, open: 0, offset: &mut offset, flags: transfer::PAGES };
+        match write.all(from)? {
             written if written == len => Ok(()),
             _ => Err(Errno::ENOSPC),
         }

@@ -24,13 +24,11 @@ use super::{
     client,
     keeper::{Bell, Progress},
     node::{Entry, Inode},
+    write::LongWrites,
 };
 use crate::{
     control::events::may_tell_caused,
-    proc::{
-        events::{self, What},
-        homeward::Homeward,
-    },
+    proc::events::{self, What},
     tree::wire::{self, DIRECTORY, REGULAR, TYPE},
 };
 
@@ -43,7 +41,8 @@ const ENTRIES_FEW: usize = 4096;
 pub(super) struct View {
     pub(super) home: Slot,
     pub(super) id: u64,
-    job: u32,
+    pub(super) job: u32,
+    pub(super) long_writes: LongWrites,
     pub(super) mounted: Mounted,
     pub(super) progress: Progress,
     bell: Arc<Bell>,
@@ -62,22 +61,23 @@ struct State {
     last_grant: u64,
     /// What the keeper has to look at, with the flags of its recalls. It has room for all entries.
     recalled: Table<u64, u64>,
-    /// Files that may have dirty pages, with how many opens may make them.
-    stored: Table<u64, u32>,
-    /// Processes that wait to map a file at home, by its open and their number.
-    homeward: Table<(u64, u32), Arc<Homeward>>,
+    /// Files that may have dirty pages.
+    stored: Table<u64, Stored>,
     is_crowded: bool,
     has_events: bool,
+}
+
+struct Stored {
+    /// That may make them.
+    opens: u32,
+    /// How often in a row the home has said that it has another writer.
+    refusals: u32,
 }
 
 impl State {
     fn may_forget(&self, is_due: bool) -> bool {
         is_due || self.entries.len() <= ENTRIES_FEW
     }
-}
-
-fn caller() -> u32 {
-    Task::current().map_or(0, |task| task.pid_here()) as u32
 }
 
 /// Mounts `SLOT:JOB`.
@@ -105,6 +105,7 @@ impl View {
             home,
             id: u64::from_ne_bytes(clock::random()) | 1,
             job,
+            long_writes: LongWrites::new()?,
             mounted: Mounted::new()?,
             progress: Progress::default(),
             bell,
@@ -118,32 +119,13 @@ impl View {
 
     /// Tells the daemon what the calling process has met.
     pub(super) fn tell_of_caller(&self, what: What) {
-        let pid = caller();
+        self.tell_of(Task::current().map_or(0, |task| task.pid_here()) as u32, what);
+    }
+
+    pub(super) fn tell_of(&self, pid: u32, what: What) {
         if may_tell_caused(self.id ^ ((u64::from(pid) << 4 | what as u64) << 6)) {
             events::process(GlobalPid::new(self.job, pid), what, self.home, 0);
         }
-    }
-
-    /// The calling process' way home, which it needs for an open.
-    pub(super) fn homeward(&self, open: u64) -> Result<Arc<Homeward>> {
-        let (pid, all) = (caller(), &mut self.state.lock().homeward);
-        all.retain(|_, it| !it.is_old());
-        if let Some(known) = all.get((open, pid)) {
-            return Ok(known.clone());
-        }
-        let new = Homeward::new(GlobalPid::new(self.job, pid), self.home)?;
-        all.insert((open, pid), new.clone())?;
-        Ok(new)
-    }
-
-    /// It needs that no more.
-    pub(super) fn end_homeward(&self, open: u64) {
-        self.state.lock().homeward.remove((open, caller()));
-    }
-
-    /// Nor does anybody.
-    pub(super) fn end_all_homeward(&self, open: u64) {
-        self.state.lock().homeward.retain(|(of, _), _| of != open);
     }
 
     pub(super) fn is_in_term(&self) -> bool {
@@ -271,7 +253,8 @@ impl View {
     /// An open may make pages of a file dirty from now on.
     pub(super) fn begin_stores(&self, handle: u64) -> Result {
         let stored = &mut self.state.lock().stored;
-        stored.insert(handle, stored.get(handle).map_or(1, |count| count + 1))?;
+        let opens = stored.get(handle).map_or(1, |it| it.opens + 1);
+        stored.insert(handle, Stored { opens, refusals: 0 })?;
         self.has_stored.store(true, Ordering::Release);
         self.bell.ring(self.home);
         Ok(())
@@ -279,9 +262,29 @@ impl View {
 
     pub(super) fn end_stores(&self, handle: u64) {
         let stored = &mut self.state.lock().stored;
-        stored.get_mut(handle).into_iter().for_each(|count| *count -= 1);
-        stored.retain(|_, count| *count != 0);
+        stored.get_mut(handle).into_iter().for_each(|it| it.opens -= 1);
+        stored.retain(|_, it| it.opens != 0);
         self.has_stored.store(!stored.is_empty(), Ordering::Release);
+    }
+
+    /// Whether it may have dirty pages of a file, and knows of no other writer.
+    pub(super) fn stores_alone(&self, handle: u64) -> bool {
+        self.state.lock().stored.get(handle).is_some_and(|it| it.refusals == 0)
+    }
+
+    /// Gives the new count; 0 for a file that nothing was stored to.
+    pub(super) fn count_refusals(&self, handle: u64, count: fn(u32) -> u32) -> u32 {
+        self.state.lock().stored.get_mut(handle).map_or(0, |it| {
+            it.refusals = count(it.refusals);
+            it.refusals
+        })
+    }
+
+    /// The processes that have a shared writable mapping of a file.
+    pub(super) fn mappers(&self, handle: u64) -> Result<Vec<Task>> {
+        let mut found = Ok(Vec::new());
+        self.mounted.with(|block| found = block.mappers(handle));
+        found
     }
 
     pub(super) fn next_stored(&self, after: u64) -> Option<u64> {

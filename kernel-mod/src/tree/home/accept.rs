@@ -13,6 +13,7 @@ use super::{
     jobs, pool,
     serve::Work,
     server,
+    staged::Staged,
     view::{self, View},
     Server,
 };
@@ -25,7 +26,9 @@ pub(crate) fn request(from: Slot, payload: Vec<u8>) -> core::result::Result<(), 
     let request = Request::decode(&payload)?;
     let Ok(server) = server() else { return Ok(()) };
     let id = request.head.request.get();
+    let is_piece = request.op() == Op::STAGE;
     let taken = resolve(server, from, &request).and_then(|work| match work {
+        Some((view, work)) if is_piece => stage(&view, work, payload),
         Some((view, work)) => pool::push(&view, Work { payload, ..work }),
         None => Ok(()),
     });
@@ -35,13 +38,20 @@ pub(crate) fn request(from: Slot, payload: Vec<u8>) -> core::result::Result<(), 
     Ok(())
 }
 
+/// One that can't be kept is missed by its write.
+fn stage(view: &View, work: Work, piece: Vec<u8>) -> Result {
+    let staged = Staged::with(work.staged, piece, &view.long_writes)?;
+    *work.open.ok_or(Errno::EBADF)?.staged.lock() = Some(staged);
+    Ok(())
+}
+
 /// Finds what a request names now: the next one may close or forget it before a worker has begun.
 fn resolve(
     server: &Server,
     from: Slot,
     request: &Request<'_>,
 ) -> Result<Option<(Arc<View>, Work)>> {
-    let (head, [first, ..]) = (request.head, request.args());
+    let (head, [first, second, ..]) = (request.head, request.args());
     let (id, handle) = (head.view.get(), head.handle.get());
     if !request.is_sound() {
         return Err(Errno::EINVAL);
@@ -65,9 +75,27 @@ fn resolve(
         _ => view.open(head.open.get(), handle)?,
     };
     let (handle, other) = (view.handle(handle)?, view.handle(head.other.get())?);
-    let (id, waits, payload) = (head.request.get(), request.waits(), Vec::new());
-    let (is_pages, is_cancelled) = (request.is_pages(), false);
-    Ok(Some((view, Work { id, waits, is_pages, is_cancelled, handle, other, open, payload })))
+    let take_staged =
+        |count| Staged::checked(open.as_ref().and_then(|it| it.staged.lock().take()), count);
+    let staged = match request.op() {
+        Op::STAGE => take_staged(first)?,
+        Op::WRITE if !request.is_pages() => take_staged(second)?,
+        _ => None,
+    };
+    let work = Work {
+        id: head.request.get(),
+        waits: request.waits(),
+        is_pages: request.is_pages(),
+        can_be_cancelled: request.can_be_cancelled(),
+        releases_lock: request.releases_lock(),
+        is_cancelled: false,
+        handle,
+        other,
+        open,
+        staged,
+        payload: Vec::new(),
+    };
+    Ok(Some((view, work)))
 }
 
 fn mount(server: &Server, from: Slot, id: u64, job: JobId) -> Result {

@@ -14,7 +14,7 @@ use kapi::{
 use netproto::msg::tree::{Attr, Op};
 use vm_remote::tree::grant::Heat;
 
-use super::{jobs::Job, server};
+use super::{jobs::Job, server, staged::Staged};
 use crate::{
     port::{
         file::{hand_over, HandOver},
@@ -151,7 +151,6 @@ impl Handle {
                 Some(server()?.recalls.triggers.of_file(&state.path, On::Open, self.news)?);
         }
         state.on_open.iter().for_each(|trigger| trigger.arm(true));
-        self.lend_pages();
         let own = self.writers.load(Ordering::SeqCst);
         if state.path.writers() > own.max(self.writers.load(Ordering::SeqCst)) {
             counters::MAPPINGS_REFUSED.add(1);
@@ -201,6 +200,8 @@ pub(super) struct Open {
     /// Who may have POSIX locks by it, which must not outlive it.
     owners: Mutex<Vec<u64>>,
     exported: Mutex<Option<HandOver>>,
+    /// For the driver alone.
+    pub(super) staged: Mutex<Option<Staged>>,
     pub(super) file: File,
     _writer: Option<Writer>,
 }
@@ -209,9 +210,10 @@ impl Open {
     pub(super) fn new(job: &Arc<Job>, handle: u64, file: File, w: Option<Writer>) -> Result<Self> {
         let owners = Mutex::new(lock_class!(c"holon-tree-owners"), Vec::new())?;
         let exported = Mutex::new(lock_class!(c"holon-tree-exported"), None)?;
+        let staged = Mutex::new(lock_class!(c"holon-tree-staged"), None)?;
         let (job, stores) = (job.clone(), false.into());
         let is_stream = !matches!(file.path().mode() & TYPE, REGULAR | DIRECTORY);
-        Ok(Self { stores, handle, is_stream, job, owners, exported, file, _writer: w })
+        Ok(Self { stores, handle, is_stream, job, owners, exported, staged, file, _writer: w })
     }
 
     /// Makes it a remote file for as long as it is open, and gives its number.

@@ -8,6 +8,7 @@ mod jobs;
 mod pool;
 mod recalls;
 mod serve;
+mod staged;
 mod view;
 
 use alloc::{sync::Arc, vec::Vec};

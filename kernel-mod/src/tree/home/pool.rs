@@ -30,6 +30,16 @@ const IDLE: Duration = Duration::from_secs(10);
 
 pub(super) struct Pool(Mutex<State>);
 
+/// A request that can be cancelled, and who carries it out.
+struct Running {
+    id: u64,
+    waits: bool,
+    is_cancelled: bool,
+    /// Only its files are still to be let go of.
+    is_done: bool,
+    worker: Task,
+}
+
 #[derive(Default)]
 struct State {
     queue: VecDeque<Work>,
@@ -38,8 +48,7 @@ struct State {
     waiting: usize,
     /// The last is woken first, so that the others get to go.
     idle: Vec<Arc<Completion<()>>>,
-    /// Who carries out a request that waits.
-    waiters: Vec<(u64, Task)>,
+    running: Vec<Running>,
     is_closed: bool,
 }
 
@@ -48,16 +57,16 @@ impl Pool {
         Ok(Self(Mutex::new(lock_class!(c"holon-tree-pool"), State::default())?))
     }
 
-    /// Ends a request's wait.
+    /// Ends a request as a signal would.
     pub(super) fn cancel(&self, request: u64) {
-        self.0.lock().cancel(|id| id == request);
+        self.0.lock().cancel(|id, _| id == request);
     }
 
     /// Ends all waits, and the workers once the rest is done.
     pub(super) fn close(&self) {
         let mut state = self.0.lock();
         state.is_closed = true;
-        state.cancel(|_| true);
+        state.cancel(|_, waits| waits);
         while state.wake() {}
     }
 
@@ -67,10 +76,7 @@ impl Pool {
         loop {
             let mut state = self.0.lock();
             state.idle.retain(|other| !Arc::ptr_eq(other, bell));
-            if let Some(work) = state.queue.pop_front() {
-                if work.waits {
-                    state.waiters.push((work.id, own.clone()));
-                }
+            if let Some(work) = state.take(own) {
                 return Some(work);
             }
             if is_tired || state.is_closed || state.idle.try_reserve(1).is_err() {
@@ -83,19 +89,43 @@ impl Pool {
         }
     }
 
-    /// The calling worker's request waits no more: no signal comes after this.
-    pub(super) fn waited(&self) {
+    /// The calling worker's request can be cancelled no more: no signal comes after this.
+    pub(super) fn done(&self, work: &Work) {
         let mut state = self.0.lock();
-        state.waiters.retain(|(_, task)| !task.is_current());
-        state.waiting -= 1;
+        state.waiting -= usize::from(work.waits);
+        let own = state.running.iter_mut().filter(|it| it.worker.is_current());
+        own.for_each(|it| it.is_done = true);
     }
 }
 
 impl State {
-    fn cancel(&mut self, is_meant: impl Fn(u64) -> bool) {
-        let queued = self.queue.iter_mut().filter(|work| work.waits && is_meant(work.id));
-        queued.for_each(|work| work.is_cancelled = true);
-        self.waiters.iter().filter(|(id, _)| is_meant(*id)).for_each(|(_, task)| task.kill());
+    /// What a killed process has begun under its lock must not come after that is released. Such
+    /// closes stay queued, for the worker that they wait for.
+    fn take(&mut self, worker: &Task) -> Option<Work> {
+        self.running.retain(|it| it.worker.identity() != worker.identity());
+        let is_held_up = self.running.iter().any(|it| it.is_cancelled);
+        let place = self.queue.iter().position(|work| !(is_held_up && work.releases_lock))?;
+        let work = self.queue.remove(place)?;
+        if work.can_be_cancelled {
+            let (Work { id, waits, .. }, worker) = (&work, worker.clone());
+            self.running.push(Running {
+                id: *id,
+                waits: *waits,
+                is_cancelled: false,
+                is_done: false,
+                worker,
+            });
+        }
+        Some(work)
+    }
+
+    fn cancel(&mut self, is_meant: impl Fn(u64, bool) -> bool) {
+        let queued = self.queue.iter_mut().filter(|work| is_meant(work.id, work.waits));
+        queued.for_each(|work| work.is_cancelled = work.can_be_cancelled);
+        for it in self.running.iter_mut().filter(|it| !it.is_done && is_meant(it.id, it.waits)) {
+            it.is_cancelled = true;
+            it.worker.kill();
+        }
     }
 
     fn wake(&mut self) -> bool {
@@ -117,7 +147,8 @@ pub(super) fn push(view: &Arc<View>, work: Work) -> Result {
     }
     let waiting = state.waiting + usize::from(work.waits);
     state.queue.try_reserve(1)?;
-    state.waiters.try_reserve(waiting)?;
+    let workers = state.workers + 1;
+    state.running.try_reserve(workers)?;
     // All other workers may wait for a receipt that waits for these pages.
     let most = if work.is_pages { 2 * WORKERS_MAX } else { WORKERS_MAX };
     if !state.wake() && state.workers < most + waiting {

@@ -10,7 +10,7 @@ use kapi::{
     Errno, Result,
 };
 use netproto::{
-    msg::tree::{lock, open, transfer, DirEntry, Forget, Op, Reply, Request, NO_USER},
+    msg::tree::{lock, map, open, transfer, DirEntry, Forget, Op, Reply, Request, NO_USER},
     FileId, Slot,
 };
 use zerocopy::{FromBytes, IntoBytes};
@@ -19,6 +19,7 @@ use super::{
     accept,
     handle::{Handle, Open, Writer},
     server,
+    staged::Staged,
     view::View,
 };
 use crate::{
@@ -29,15 +30,21 @@ use crate::{
     },
 };
 
+/// What the kernel adds to the path of a file that has lost it.
+const DELETED: &[u8] = b" (deleted)";
+
 /// A request that is sound, and what it names.
 pub(super) struct Work {
     pub(super) id: u64,
     pub(super) waits: bool,
     pub(super) is_pages: bool,
+    pub(super) can_be_cancelled: bool,
+    pub(super) releases_lock: bool,
     pub(super) is_cancelled: bool,
     pub(super) handle: Option<Arc<Handle>>,
     pub(super) other: Option<Arc<Handle>>,
     pub(super) open: Option<Arc<Open>>,
+    pub(super) staged: Option<Staged>,
     pub(super) payload: Vec<u8>,
 }
 
@@ -50,8 +57,8 @@ pub(super) fn run(worker: &Worker, view: &View, mut work: Work, buffer: &mut Vec
     let result = grow(buffer, room).and_then(|out| {
         Serving { worker, view, work: &work, request, reply: &mut reply, out }.carry_out()
     });
-    if work.waits {
-        view.pool.waited();
+    if work.can_be_cancelled {
+        view.pool.done(&work);
     }
     // A close that follows the answer has to be the last.
     drop(work);
@@ -116,11 +123,11 @@ impl<'a> Serving<'a> {
         let (request, view) = (self.request, self.view);
         let (op, flags, [first, second, ..]) =
             (request.op(), request.head.flags.get(), request.args());
-        if self.work.is_cancelled {
-            return Err(Errno::EINTR);
-        }
         if matches!(op, Op::REMOVE | Op::RENAME) {
             view.forget(first, second);
+        }
+        if self.work.is_cancelled {
+            return Err(Errno::EINTR);
         }
         match (op, self.open()) {
             (Op::RENEW | Op::FORGET | Op::CLOSE | Op::EXPORT | Op::HAS_LOCK, _) => {}
@@ -147,6 +154,7 @@ impl<'a> Serving<'a> {
             Op::READ => return self.read(first as i64, flags),
             Op::WRITE => return self.write(first as i64, flags),
             Op::LIST => return self.list(first as i64),
+            Op::MAP if first == map::AGAIN => self.map_again()?,
             Op::MAP => self.map()?,
             Op::SYNC_ALL => {
                 view.mounts().try_for_each(|it| it.call(None, self.call()).map(drop))?
@@ -157,7 +165,7 @@ impl<'a> Serving<'a> {
                 self.reply.value = u64::from(has_more).into();
                 return Ok(len);
             }
-            Op::PATH => return self.handle()?.path().name(self.out),
+            Op::PATH => return self.path(),
             Op::FLUSH => return self.open()?.flush(view.owner(first)),
             Op::LOCK | Op::HAS_LOCK => return self.lock(flags),
             Op::TRUNCATE | Op::ALLOCATE => self.pass_on().and_then(|_| self.describe())?,
@@ -225,7 +233,17 @@ impl<'a> Serving<'a> {
         self.lend_open(file)?;
         // It is only shown, and the node adds that word itself.
         let len = path.name(self.out).unwrap_or(0);
-        Ok(self.out[..len].strip_suffix(b" (deleted)").map_or(len, <[u8]>::len))
+        Ok(self.out[..len].strip_suffix(DELETED).map_or(len, <[u8]>::len))
+    }
+
+    /// Some file systems count no links, and a name may end in any word.
+    fn path(&mut self) -> Result<usize> {
+        let path = self.handle()?.path();
+        let len = path.name(self.out)?;
+        match self.out[..len].ends_with(DELETED) && path.attr()?.nlink == 0 {
+            true => Err(Errno::ENOENT),
+            false => Ok(len),
+        }
     }
 
     fn read(&mut self, offset: i64, flags: u32) -> Result<usize> {
@@ -242,7 +260,8 @@ impl<'a> Serving<'a> {
         if flags == transfer::PAGES {
             self.worker.spare(self.handle()?.id());
         }
-        let len = self.open()?.file.write(self.request.data, &mut offset, flags)?;
+        let staged = self.work.staged.iter().flat_map(Staged::pieces);
+        let len = self.open()?.file.write(staged.chain([self.request.data]), &mut offset, flags)?;
         self.reply.value = (offset as u64).into();
         Ok(len)
     }
@@ -276,7 +295,14 @@ impl<'a> Serving<'a> {
         if !wire::writes(open.file.plain().info().flags) {
             return Err(Errno::EACCES);
         }
+        self.handle()?.lend_pages();
         self.handle()?.lend_for_stores().map(|()| open.stores.store(true, Ordering::Relaxed))
+    }
+
+    fn map_again(&self) -> Result {
+        let handle = self.handle()?;
+        self.view.storing(handle.id()).ok_or(Errno::EBADF)?;
+        handle.lend_for_stores()
     }
 
     fn lock(&mut self, flags: u32) -> Result<usize> {

@@ -1,7 +1,7 @@
 //! What one node has of one job's tree.
 
 use alloc::sync::Arc;
-use core::sync::atomic::{AtomicU64, Ordering};
+use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use kapi::{alloc::shared, clock, home::Path, lock_class, trigger::News, Errno, Mutex, Result};
 use netproto::Slot;
@@ -24,6 +24,8 @@ pub(super) struct View {
     pub(super) job: Arc<Job>,
     pub(super) pool: Pool,
     pub(super) events: Events,
+    /// Writes that have staged pieces.
+    pub(super) long_writes: Arc<AtomicU32>,
     /// Makes its owners of locks differ from all others.
     salt: u64,
     last: AtomicU64,
@@ -51,8 +53,8 @@ impl View {
     pub(super) fn new(slot: Slot, id: u64, job: &Arc<Job>) -> Result<Arc<Self>> {
         let tables = Mutex::new(lock_class!(c"holon-tree-view"), Tables::default())?;
         let (job, salt) = (job.clone(), u64::from_ne_bytes(clock::random()));
-        let (pool, events) = (Pool::new()?, Events::new()?);
-        shared(Self { slot, id, job, pool, events, salt, last: 0.into(), tables })
+        let (pool, events, long_writes) = (Pool::new()?, Events::new()?, shared(0.into())?);
+        shared(Self { slot, id, job, pool, events, long_writes, salt, last: 0.into(), tables })
     }
 
     fn next_id(&self) -> u64 {

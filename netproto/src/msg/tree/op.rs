@@ -1,6 +1,7 @@
 //! The operations of the file tree, and what each may be asked with.
 
-use super::{Request, NAME_LEN_MAX};
+use super::{Request, NAME_LEN_MAX, STAGED_MAX};
+use crate::limits::CHUNK_LEN_MAX;
 
 /// What a [`Request`] asks for. Its `args` are named in their order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,11 +16,13 @@ impl Op {
     pub const RENEW: Self = Self(3);
     /// Gives handles back; data: [`super::Forget`]s.
     pub const FORGET: Self = Self(4);
-    /// Ends the wait of (request), which is answered all the same.
+    /// Ends (request) as a signal would, if it [`Request::can_be_cancelled`]. It is answered all
+    /// the same. Until then no lock is released by a close.
     pub const CANCEL: Self = Self(5);
     /// Gives the handle of a name.
     pub const LOOKUP: Self = Self(6);
-    /// Gives attributes, and tells whether the caller may do what flags say as for `access`.
+    /// Gives attributes, and tells whether the caller may do what flags say as for `access`:
+    /// `MAY_*`, with `MAY_ACCESS` if that is the call.
     pub const ACCESS: Self = Self(7);
     /// Opens with flags `O_*` (how: [`open`], process). Value: of a stream, a remote file.
     pub const OPEN: Self = Self(8);
@@ -29,17 +32,18 @@ impl Op {
     pub const ADOPT: Self = Self(10);
     /// Value: a remote file for the open, by which another node or the home takes it over.
     pub const EXPORT: Self = Self(11);
-    /// Ends an open.
+    /// Ends an open; flags: [`lock::RELEASES`].
     pub const CLOSE: Self = Self(12);
     /// Reads at (offset); flags: [`transfer`].
     pub const READ: Self = Self(13);
-    /// Writes at (offset); flags: [`transfer`]. Value: where it ended.
+    /// Writes at (offset) the (count) staged pieces and the data; flags: [`transfer`].
+    /// Value: where it ended.
     pub const WRITE: Self = Self(14);
     /// Gives [`super::DirEntry`]s from (position) on. Value: the next one.
     pub const LIST: Self = Self(15);
-    /// Asks to store through a shared mapping, until the next recall.
+    /// Asks to store through a shared mapping, until the next recall (how: [`map`]).
     pub const MAP: Self = Self(16);
-    /// Gives a directory's path.
+    /// Gives a directory's path; `ENOENT` if it was removed.
     pub const PATH: Self = Self(17);
     /// Makes a directory, file, pipe, socket or device (mode, device).
     pub const MAKE: Self = Self(18);
@@ -77,7 +81,7 @@ impl Op {
     pub const SEEK: Self = Self(34);
     /// Locks (owner, first byte, last byte, process); flags: [`lock`].
     pub const LOCK: Self = Self(35);
-    /// A descriptor of (owner) is closed.
+    /// A descriptor of (owner) is closed; flags: [`lock::RELEASES`].
     pub const FLUSH: Self = Self(36);
     /// Result: 1 if the open or (owner) has a lock on the file.
     pub const HAS_LOCK: Self = Self(37);
@@ -87,6 +91,16 @@ impl Op {
     pub const WATCH: Self = Self(39);
     /// Takes the view's [`super::Event`]s. Value: 1 if more are left.
     pub const EVENTS: Self = Self(40);
+    /// Keeps the data for the open's next write, behind (count) pieces. Wants no answer.
+    pub const STAGE: Self = Self(41);
+}
+
+/// How [`Op::MAP`] asks.
+pub mod map {
+    /// For an open.
+    pub const OPEN: u64 = 0;
+    /// For the opens that were allowed before, with no page in use.
+    pub const AGAIN: u64 = 1;
 }
 
 /// How [`Op::OPEN`] opens.
@@ -125,6 +139,8 @@ pub mod lock {
     pub const WAIT: u32 = 16;
     /// Only gives the one that is in the way.
     pub const TEST: u32 = 32;
+    /// Of a close, which may release one.
+    pub const RELEASES: u32 = 64;
 }
 
 fn is_text(text: &[u8], len_max: usize) -> bool {
@@ -160,10 +176,32 @@ impl Request<'_> {
         }
     }
 
-    /// Whether it reads or writes for the node's page cache.
+    /// Whether the home has to hear that its caller waits no more: it would change something.
+    #[must_use]
+    pub fn can_be_cancelled(&self) -> bool {
+        let op = self.op();
+        self.waits()
+            || matches!(
+                op,
+                Op::CREATE | Op::MAKE | Op::SYMLINK | Op::LINK | Op::REMOVE | Op::RENAME
+            )
+            || matches!(op, Op::WRITE | Op::TRUNCATE | Op::ALLOCATE | Op::LOCK)
+            || matches!(op, Op::CHMOD | Op::CHOWN | Op::UTIMES | Op::SET_XATTR | Op::REMOVE_XATTR)
+    }
+
+    /// Whether it is a close that may release a lock.
+    #[must_use]
+    pub fn releases_lock(&self) -> bool {
+        matches!(self.op(), Op::CLOSE | Op::FLUSH) && self.head.flags.get() == lock::RELEASES
+    }
+
+    /// Whether it is for the node's page cache, so that receipts may wait for it.
     #[must_use]
     pub fn is_pages(&self) -> bool {
-        matches!(self.op(), Op::READ | Op::WRITE) && self.head.flags.get() == transfer::PAGES
+        match self.op() {
+            Op::READ | Op::WRITE => self.head.flags.get() == transfer::PAGES,
+            op => op == Op::MAP && self.head.open.get() == 0,
+        }
     }
 
     /// Whether it gives no more than names and attributes.
@@ -183,14 +221,16 @@ impl Request<'_> {
         match self.op() {
             Op::MOUNT | Op::UNMOUNT | Op::RENEW | Op::FORGET | Op::CANCEL | Op::ADOPT => true,
             Op::PATH | Op::CHOWN | Op::UTIMES | Op::READLINK | Op::STATFS | Op::SYNC_ALL => true,
-            Op::EXPORT | Op::CLOSE | Op::MAP | Op::ALLOCATE | Op::FLUSH | Op::HAS_LOCK => has_open,
+            Op::EXPORT | Op::CLOSE | Op::ALLOCATE | Op::FLUSH | Op::HAS_LOCK => has_open,
             Op::WATCH | Op::EVENTS => true,
             Op::LOOKUP => is_name(name),
-            Op::ACCESS => only(7),
+            Op::ACCESS => only(0x17),
+            Op::MAP => first == if has_open { map::OPEN } else { map::AGAIN },
             Op::OPEN => only(open::FLAGS) && first <= open::STREAM,
             Op::CREATE => only(open::FLAGS) && first <= 0o7777 && (name == b"" || is_name(name)),
             Op::READ => only(transfer::PAGES) && is_offset(first),
-            Op::WRITE if flags == transfer::PAGES => is_offset(first),
+            Op::STAGE => has_open && first < STAGED_MAX as u64 && data.len() == CHUNK_LEN_MAX,
+            Op::WRITE if flags == transfer::PAGES => is_offset(first) && second == 0,
             Op::WRITE => only(transfer::APPEND | transfer::SYNC) && is_offset(first) && has_open,
             Op::LIST | Op::TRUNCATE => is_offset(first),
             Op::MAKE => is_name(name) && matches!(first >> 12, 0o1 | 0o2 | 0o4 | 0o6 | 0o10 | 0o14),
@@ -243,6 +283,14 @@ mod tests {
     }
 
     #[test]
+    fn staged_pieces_are_bounded_and_make_a_mebibyte() {
+        static CHUNK: [u8; CHUNK_LEN_MAX] = [0; CHUNK_LEN_MAX];
+        let is_taken = |before: &u64| is_sound(Op::STAGE, 0, *before, b"", &CHUNK);
+        let pieces = (0..100).take_while(is_taken).count() + 1;
+        assert_eq!(pieces, (1usize << 20).div_ceil(CHUNK_LEN_MAX));
+    }
+
+    #[test]
     fn what_no_system_call_passes_on_is_refused() {
         assert!(is_sound(Op::OPEN, 2, open::PLAIN, b"", b""));
         let wrong = [
@@ -254,6 +302,8 @@ mod tests {
             (Op::RENAME, 3, 0),
             (Op::LOCK, lock::TYPE, 0),
             (Op::WRITE, transfer::PAGES | transfer::APPEND, 0),
+            (Op::MAP, 0, map::AGAIN),
+            (Op::STAGE, 0, 0),
             (Op(0), 0, 0),
         ];
         for (op, flags, first) in wrong {

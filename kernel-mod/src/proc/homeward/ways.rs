@@ -1,0 +1,130 @@
+//! What is kept of processes that wait to go home, and whose turn it is to begin a move.
+
+use core::{
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
+
+use kapi::{
+    clock, lock_class,
+    mm::Mm,
+    rswap::MmName,
+    task::Task,
+    wait::{Mode, Waited},
+    Errno, Mutex, Result, WaitQueue,
+};
+use netproto::JobId;
+use sched_migrate::table::Table;
+
+use super::{left, wait_ns};
+
+fn own_space() -> Result<MmName> {
+    Mm::current().map(|mm| MmName::of(&mm)).ok_or(Errno::ESRCH)
+}
+
+/// What is kept of a process from one start of its call to the next.
+pub(super) struct Way {
+    /// A process that has moved, or executed, has another one, and begins anew.
+    _space: MmName,
+    until_ns: u64,
+    pub(super) tries: u8,
+    pub(super) stays: bool,
+    /// Threads that are to wait, and have not got there.
+    asking: Table<usize, ()>,
+}
+
+impl Way {
+    /// A thread that asks twice is in a fault of the kernel's, which never gets to the wait.
+    pub(super) fn ask(&mut self, thread: &Task) -> Result {
+        if self.stays || self.asking.get(thread.identity()).is_some() {
+            return Err(Errno::EPERM);
+        }
+        Ok(self.asking.insert(thread.identity(), ())?)
+    }
+}
+
+/// Its locks are taken with that of an address space held.
+pub(crate) struct Ways {
+    /// By address space and need.
+    all: Mutex<Table<(u64, u64), Way>>,
+    /// Jobs in which a move is being begun. Two looks at once would take each other's references
+    /// for a stranger's.
+    busy: Mutex<Table<JobId, ()>>,
+    turns: AtomicU64,
+    turn_over: WaitQueue,
+}
+
+pub(super) struct Turn<'a>(&'a Ways, JobId);
+
+impl Ways {
+    pub(crate) fn new() -> Result<Self> {
+        Ok(Self {
+            all: Mutex::new(lock_class!(c"holon-ways"), Table::new())?,
+            busy: Mutex::new(lock_class!(c"holon-ways-busy"), Table::new())?,
+            turns: 0.into(),
+            turn_over: WaitQueue::new()?,
+        })
+    }
+
+    /// Does something with the calling process' way, which begins now if it has none.
+    pub(super) fn with_own<T>(&self, need: u64, act: impl FnOnce(&mut Way) -> T) -> Result<T> {
+        let (space, now_ns, mut all) = (own_space()?, clock::now_ns(), self.all.lock());
+        let key = (space.number(), need);
+        all.retain(|_, way| now_ns < way.until_ns + if way.stays { wait_ns() } else { 0 });
+        if all.get(key).is_none() {
+            let until_ns = now_ns.saturating_add(wait_ns());
+            all.insert(
+                key,
+                Way { _space: space, until_ns, tries: 0, stays: false, asking: Table::new() },
+            )?;
+        }
+        all.get_mut(key).map(act).ok_or(Errno::ESRCH)
+    }
+
+    /// The calling thread has got to its wait. When that ends; none if another thread has had the
+    /// answer meanwhile.
+    pub(super) fn arrive(&self, need: u64) -> Option<u64> {
+        let (key, thread) = ((own_space().ok()?.number(), need), Task::current_thread().ok()?);
+        let mut all = self.all.lock();
+        let way = all.get_mut(key)?;
+        way.asking.remove(thread.identity()).map(|()| way.until_ns)
+    }
+
+    pub(super) fn forget(&self, need: u64) {
+        if let Ok(space) = own_space() {
+            self.all.lock().remove((space.number(), need));
+        }
+    }
+
+    /// Sleeps, until a signal at most.
+    pub(super) fn pause(&self, time: Duration) {
+        let _ = self.turn_over.wait(Mode::Interruptible, Some(time), || false);
+    }
+
+    /// None if the caller has a signal, or is to stop. A sleep that heeds neither would be a reason
+    /// against its move.
+    pub(super) fn turn(&self, job: JobId, until_ns: u64) -> Result<Option<Turn<'_>>> {
+        loop {
+            let (before, mut busy) = (self.turns.load(Ordering::Acquire), self.busy.lock());
+            if busy.get(job).is_none() {
+                busy.insert(job, ())?;
+                return Ok(Some(Turn(self, job)));
+            }
+            drop(busy);
+            let is_over = || self.turns.load(Ordering::Acquire) != before;
+            match self.turn_over.wait(Mode::Interruptible, Some(left(until_ns)), is_over) {
+                Ok(Waited::Ready) => {}
+                Ok(Waited::TimedOut) => return Err(Errno::ETIMEDOUT),
+                Err(_) => return Ok(None),
+            }
+        }
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        self.0.busy.lock().remove(self.1);
+        self.0.turns.fetch_add(1, Ordering::Release);
+        self.0.turn_over.wake_all();
+    }
+}

@@ -1,0 +1,79 @@
+//! Shared writable mappings of a file that is written elsewhere too. Two kernels can share neither
+//! a page nor a futex in it, so their processes go home.
+
+use alloc::{sync::Arc, vec::Vec};
+
+use kapi::{module::Hold, task::Task, Errno, Result};
+use netproto::{
+    msg::tree::{map, Op},
+    GlobalPid, JobId,
+};
+
+use super::{calls::Ask, client, view::View};
+use crate::proc::{
+    events::What,
+    homeward::{self, Need},
+};
+
+pub(super) struct Contested {
+    pub(super) view: Arc<View>,
+    pub(super) handle: u64,
+}
+
+impl Need for Contested {
+    fn key(&self) -> u64 {
+        self.handle
+    }
+
+    fn processes(&self) -> Result<Vec<Task>> {
+        self.view.mappers(self.handle)
+    }
+
+    fn tell(&self, process: GlobalPid, goes: bool) {
+        let what = if goes { What::MappingAtHome } else { What::MappingRefused };
+        self.view.tell_of(process.pid.0, what);
+    }
+}
+
+/// After a recall, and before its receipt: who has opened the file may be a writer. A process that
+/// only waits for a futex in it, or reads, would not find out by itself.
+pub(super) fn recalled(view: &Arc<View>, handle: u64) {
+    if view.stores_alone(handle) {
+        ask_again(view, handle);
+    }
+}
+
+/// Each second, for those that are left: the writer may have gone, or what kept a process here.
+pub(super) fn due(view: &Arc<View>) {
+    let all = core::iter::successors(view.next_stored(0), |last| view.next_stored(*last));
+    all.filter(|handle| !view.stores_alone(*handle)).for_each(|handle| ask_again(view, handle));
+}
+
+/// The home has refused a store.
+pub(super) fn contest(view: &Arc<View>, handle: u64) {
+    if view.stores_alone(handle) {
+        refused(view, handle);
+    }
+}
+
+fn ask_again(view: &Arc<View>, handle: u64) {
+    match view.ask(&Ask::new(Op::MAP, handle, map::AGAIN)) {
+        Ok(_) => drop(view.count_refusals(handle, |_| 0)),
+        Err(Errno::ENODEV) => refused(view, handle),
+        Err(_) => {}
+    }
+}
+
+/// Processes that can't move are looked at ever more seldom.
+fn refused(view: &Arc<View>, handle: u64) {
+    if !view.count_refusals(handle, |count| count.saturating_add(1)).is_power_of_two() {
+        return;
+    }
+    let (Ok(client), Some(hold)) = (client(), Hold::new()) else { return };
+    let need = Contested { view: view.clone(), handle };
+    // Not here, for recalls would wait. What fails is tried again.
+    let _ = client.keeper.tenders.push(move || {
+        let _ = homeward::send(JobId(need.view.job), &need);
+        drop(hold);
+    });
+}

@@ -1,0 +1,116 @@
+//! Writes. One that needs several messages is still one write at home, up to a mebibyte: nobody's
+//! append comes between its pieces, and only the last of them waits for an answer.
+
+use core::sync::atomic::{AtomicU32, Ordering};
+
+use kapi::{
+    alloc::zeroed_vec,
+    rfile::Buffers,
+    wait::{Mode, WaitQueue},
+    Errno, Result,
+};
+use netproto::{
+    limits::CHUNK_LEN_MAX,
+    msg::tree::{transfer, Op, LONG_WRITES_MAX, STAGED_MAX},
+};
+
+use super::{calls::Ask, node::Entry};
+use crate::tree::counters;
+
+const WHOLE_LEN_MAX: usize = (STAGED_MAX + 1) * CHUNK_LEN_MAX;
+
+/// A view's writes of several pieces, for which the home has room.
+pub(super) struct LongWrites {
+    count: AtomicU32,
+    fewer: WaitQueue,
+}
+
+struct Turn<'a>(&'a LongWrites);
+
+impl LongWrites {
+    pub(super) fn new() -> Result<Self> {
+        Ok(Self { count: 0.into(), fewer: WaitQueue::new()? })
+    }
+
+    /// The others end with their answers, or with the home.
+    fn turn(&self) -> Result<Turn<'_>> {
+        let more = |count: u32| (count < LONG_WRITES_MAX).then_some(count + 1);
+        while self.count.fetch_update(Ordering::AcqRel, Ordering::Acquire, more).is_err() {
+            let has_room = || self.count.load(Ordering::Acquire) < LONG_WRITES_MAX;
+            self.fewer.wait(Mode::Killable, None, has_room).map_err(|_| Errno::EINTR)?;
+        }
+        Ok(Turn(self))
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        self.0.count.fetch_sub(1, Ordering::AcqRel);
+        self.0.fewer.wake_all();
+    }
+}
+
+pub(super) struct Write<'a> {
+    pub(super) entry: &'a Entry,
+    pub(super) open: u64,
+    pub(super) offset: &'a mut u64,
+    pub(super) flags: u32,
+}
+
+impl Write<'_> {
+    /// Something done counts more than how the rest ended.
+    pub(super) fn all(mut self, from: &mut Buffers<'_>) -> Result<u64> {
+        let (mut buffer, mut done) = (zeroed_vec(from.len().min(CHUNK_LEN_MAX))?, 0);
+        // Dirty pages have no open to be staged at.
+        let most = if self.flags == transfer::PAGES { CHUNK_LEN_MAX } else { WHOLE_LEN_MAX };
+        while !from.is_empty() {
+            let len = from.len().min(most);
+            let written = self.whole(from, len, &mut buffer);
+            done += if done == 0 { written? } else { written.unwrap_or(0) };
+            if written != Ok(len) {
+                break;
+            }
+        }
+        Ok(done as u64)
+    }
+
+    fn whole(&mut self, from: &mut Buffers<'_>, len: usize, buffer: &mut [u8]) -> Result<usize> {
+        let Self { entry: Entry { view, handle, .. }, open, .. } = *self;
+        let _turn = (len > CHUNK_LEN_MAX).then(|| view.long_writes.turn()).transpose()?;
+        let mut staged = 0;
+        loop {
+            let left = len - staged * CHUNK_LEN_MAX;
+            let taken = from.take(&mut buffer[..left.min(CHUNK_LEN_MAX)]);
+            let data = &buffer[..taken];
+            if staged == 0 && taken == 0 {
+                return Err(Errno::EFAULT);
+            }
+            if taken == left || taken < CHUNK_LEN_MAX {
+                return self.last(data, staged);
+            }
+            Ask { open, data, ..Ask::new(Op::STAGE, *handle, staged as u64) }
+                .tell(view.home, view.id);
+            staged += 1;
+        }
+    }
+
+    fn last(&mut self, data: &[u8], staged: usize) -> Result<usize> {
+        let Self { entry, open, flags, .. } = *self;
+        let (args, is_anonymous) = ([*self.offset, staged as u64, 0, 0], flags == transfer::PAGES);
+        let ask =
+            Ask { open, flags, args, data, is_anonymous, ..Ask::new(Op::WRITE, entry.handle, 0) };
+        counters::WRITES.add(1);
+        let mut answer = entry.view.ask(&ask)?;
+        let (len, end) =
+            answer.head().map(|head| (head.result.get() as usize, head.value.get()))?;
+        if len > staged * CHUNK_LEN_MAX + data.len() || i64::try_from(end).is_err() {
+            return Err(Errno::EIO);
+        }
+        *self.offset = end;
+        if !is_anonymous {
+            let attr = &mut entry.known.lock().attr;
+            attr.size = attr.size.max(end);
+        }
+        Ok(len)
+    }
+}
