@@ -7,6 +7,8 @@ import signal
 import stat
 import struct
 import sys
+from collections.abc import Callable
+from typing import Any
 from zlib import crc32
 
 LOCK = "hhqqi4x"
@@ -47,20 +49,40 @@ def mapped(fd: int) -> int:
         return crc32(memory)
 
 
+def c_library() -> Any:
+    global ctypes
+    import ctypes  # Slow to load, and seldom needed.
+    libc = ctypes.CDLL(None, use_errno=True)
+    libc.mmap.restype = libc.sem_open.restype = ctypes.c_long
+    return libc
+
+
 def maps_fixed(fd: int) -> bool:
     """Whether it can map the file, shared and writable, over a page that it has."""
-    import ctypes
-    libc, shared_fixed = ctypes.CDLL(None), 0x11
-    libc.mmap.restype = ctypes.c_long
+    libc, shared_fixed = c_library(), 0x11
     at = ctypes.c_long(libc.mmap(None, 1, 0, mmap.MAP_PRIVATE | mmap.MAP_ANON, -1, None))
     got = libc.mmap(at, 1, mmap.PROT_WRITE, shared_fixed, fd, None)
     libc.munmap(at, 1)
     return got == at.value
 
 
+def stores_after_mprotect(fd: int, data: bytes) -> None:
+    libc = c_library()
+    at = ctypes.c_long(libc.mmap(None, 1, mmap.PROT_READ, mmap.MAP_SHARED, fd, None))
+    assert libc.mprotect(at, 1, mmap.PROT_READ | mmap.PROT_WRITE) == 0
+    ctypes.memmove(at.value, data, len(data))
+    libc.munmap(at, 1)
+
+
+def semaphore(name: str) -> Callable[[str], int]:
+    """Calls sem_post, sem_wait or sem_close for it."""
+    libc = c_library()
+    at = ctypes.c_long(libc.sem_open(name.encode(), os.O_CREAT, 0o600, 0))
+    return lambda call: getattr(libc, f"sem_{call}")(at)
+
+
 def watch(path: str, mask: int) -> int:
-    import ctypes  # Slow to load, and seldom needed.
-    libc = ctypes.CDLL(None)
+    libc = c_library()
     fd = libc.inotify_init1(os.O_NONBLOCK)
     assert libc.inotify_add_watch(fd, path.encode(), mask) > 0
     return fd

@@ -1,5 +1,6 @@
 """cases.py [NAME…]: everyday things that programs do with files together. Each runs with all actors
 at home first, which shows that what it expects is right, and then with two of them moved."""
+import errno
 import os
 import pty
 import struct
@@ -8,7 +9,7 @@ import sys
 import time
 from collections.abc import Callable
 
-from stage import AS_USER, Stage, process, sh
+from stage import AS_USER, Stage, eventually, process, sh
 
 Case = Callable[[Stage], None]
 CASES: dict[str, Case] = {}
@@ -114,7 +115,86 @@ def two_writers(s: Stage) -> None:
     for actor in (s.home, s.far):
         actor("(m[:], m.close(), f.close())", (b"ab", None, None))
     assert ("mapping-at-home" in sh("clusterctl events")) or not s.is_spread
-    s.tour("node2")
+    s.comes_back(s.far)
+
+
+@case
+def later_writer(s: Stage) -> None:
+    """Who has the mapping already goes home too, with its threads and children."""
+    maps = "f = open('m', 'r+b'); m = mmap.mmap(f.fileno(), 0); f.close()"
+    s.far(f"put('m', bytes(8)); {maps}")
+    s.far("f = open('.aside', 'w+b'); f.truncate(1); aside = mmap.mmap(f.fileno(), 0); f.close()")
+    s.far("os.unlink('.aside'); aside[0] = 7")
+    s.far("def echo(at):\n while not m[0]: m[at] = 1\n m[at] = m[0]")
+    s.far("if not (child := os.fork()): echo(1); os._exit(0)")
+    s.far("from threading import Thread; all = [Thread(target=echo, args=[n]) for n in (2, 3, 4)]")
+    s.far.begin("[thread.start() for thread in all]; echo(5)")
+    eventually("all to store", lambda: s.home.ask("get('m')[1:6] == bytes([1]) * 5"))
+    s.third(f"{maps}; m[0] = 9")
+    s.far.gave()
+    s.far("for thread in all: thread.join()")
+    s.far("(os.waitpid(child, 0)[1], aside[0], aside.close())", (0, 7, None))
+    for actor in (s.far, s.third):
+        actor("(m[:7], m.close())", (bytes([9] * 6 + [0]), None))
+    s.comes_back(s.far, s.third)
+    s.home("f = open('m', 'r+b', 0)")
+    s.far("with open('m', 'r+b') as f: stores_after_mprotect(f.fileno(), b'ab')")
+    s.home("(f.read(2), f.close())", (b"ab", None))
+    s.comes_back(s.far)
+
+
+@case
+def mapping_shared_with_parent(s: Stage) -> None:
+    """A child that has to go home takes along who shares its memory, or stays with them."""
+    maps = "mmap.mmap(os.open('m', os.O_RDWR), 0)"
+    s.home("put('both', b'.'); put('m', b'.'); f = open('m', 'r+b')")
+    s.far("with open('both', 'r+b') as f: both = mmap.mmap(f.fileno(), 0)")
+    for byte, is_kept in ((97, True), (98, False)):
+        s.far("lk = open('m'); fcntl.flock(lk, fcntl.LOCK_SH)" if is_kept else "lk.close()")
+        child = f"lk.close(); both[0] = {byte}; os._exit(perform({maps!r}) == 'ENODEV')"
+        s.far(f"if not (child := os.fork()): {child}")
+        s.far("os.waitpid(child, 0)[1] != 0", is_kept and s.is_spread)
+        s.far("(both[0], both.write_byte(0), both.seek(0))[0]", byte)
+    s.far("both.close()")
+    s.home("f.close()")
+    s.comes_back(s.far)
+
+
+@case
+def named_semaphore(s: Stage) -> None:
+    """One that waits for a futex stores nothing, and would never be woken."""
+    name = os.path.basename(s.dir)
+    s.far(f"sem = semaphore({name!r})")
+    s.far.begin("(sem('wait'), sem('close'))")
+    # The upper half of a semaphore counts its waiters.
+    eventually("it to wait", lambda: s.home.ask(f"get('/dev/shm/sem.{name}')[4]"))
+    s.home(f"sem = semaphore({name!r})")
+    s.home(f"(sem('post'), sem('close'), os.unlink('/dev/shm/sem.{name}'))", (0, 0, None))
+    s.far.gave((0, 0))
+    s.comes_back(s.far)
+
+
+@case
+def stores_under_lock(s: Stage) -> None:
+    s.home("put('m', b'.'); put('lk', b''); f = open('m', 'rb', 0); lk = open('lk')")
+    s.far("with open('m', 'r+b') as f: m = mmap.mmap(f.fileno(), 0)")
+    # It says nothing until it has heard from home: that would send the page.
+    s.far("os.mkfifo('p'); p = open('p', 'r+b', 0)")
+    for byte in b"abc":
+        s.far("lk = open('lk'); fcntl.flock(lk, fcntl.LOCK_EX)")
+        s.far.begin(f"m[0] = {byte}; lk.close(); p.read(1)")
+        s.home("fcntl.flock(lk, fcntl.LOCK_EX) or os.pread(f.fileno(), 1, 0)", bytes([byte]))
+        s.home("(fcntl.flock(lk, fcntl.LOCK_UN), put('p', b'.'))", (None, 1))
+        s.far.gave()
+    s.far("m.close(); p.close()")
+    s.home("f.close(); lk.close()")
+
+
+@case
+def truncated_mapping(s: Stage) -> None:
+    s.far("f = open('m', 'w+b'); f.truncate(1); m = mmap.mmap(f.fileno(), 0, mmap.MAP_PRIVATE)")
+    s.far("m[0] = 1; f.truncate(0); f.truncate(1); f.close()")
+    s.far("(m[0], m.close())", (0, None))
 
 
 @case
@@ -191,6 +271,17 @@ def rotated(s: Stage) -> None:
 
 
 @case
+def rotated_under_a_busy_writer(s: Stage) -> None:
+    s.far.begin("with open('log', 'ab', 0) as f:\n while not os.path.exists('end'): f.write(b'x')")
+    s.home("put('log', b'', 0)", 0)
+    for _ in range(20):
+        s.home("while len(get('log')) < 3: pass")
+        s.home("(set(get('log')), os.truncate('log', 0))", ({120}, None))
+    s.home("put('end', b'')", 0)
+    s.far.gave()
+
+
+@case
 def nameless(s: Stage) -> None:
     s.far("fd = os.open('.', os.O_TMPFILE | os.O_RDWR, 0)")
     for size, node in enumerate(("node3", "node1", "node2"), 1):
@@ -207,6 +298,25 @@ def exclusive(s: Stage) -> None:
     assert all(sorted(map(str, tries)) == ["1", "EEXIST", "EEXIST"] for tries in zip(*made)), made
     together(s, "with open('log', 'ab', 0) as f: [f.write(b'%d\\n' % n) for n in range(200)]")
     s.home("sorted(map(int, get('log').split()))", sorted(3 * list(range(200))))
+
+
+@case
+def long_appends(s: Stage) -> None:
+    """Nobody comes between the pieces of one."""
+    s.enter("/tmp")
+    for size, times in ((150_001, 12), (1 << 20, 2)):
+        for byte, actor in enumerate(s.all()):
+            record = f"bytes([{byte}]) * {size}"
+            actor.begin(f"sum(put('{size}', {record}, os.O_APPEND) for _ in range({times}))")
+        for actor in s.all():
+            actor.gave(size * times)
+        s.home(f"data = get('{size}')")
+        s.home(f"all = [data[n:n + {size}] for n in range(0, len(data), {size})]")
+        s.home("[one.count(one[0]) for one in all]", [size] * times * 3)
+    s.far("data = os.urandom(2_500_000); _ = put('long', data)")
+    s.home("crc32(get('long'))", s.far.ask("crc32(data)"))
+    for actor in s.all():
+        actor("data = all = None")
 
 
 @case
@@ -227,6 +337,14 @@ def full(s: Stage) -> None:
     s.far("put('f', b'x', os.O_APPEND)", "EFBIG")
     s.far("os.truncate('f', 11)", "EFBIG")
     s.far("resource.setrlimit(resource.RLIMIT_FSIZE, (-1, -1))")
+
+
+@case
+def read_only_mount(s: Stage) -> None:
+    sh(f"mkdir {s.dir}/roots && mount -m --bind -o ro {s.dir}/roots {s.dir}/m")
+    s.far("os.mkdir('m/d')", "EROFS")
+    s.far("c_library().access(b'm', os.W_OK | os.X_OK), ctypes.get_errno()", (-1, errno.EACCES))
+    sh(f"umount -l {s.dir}/m")
 
 
 @case
@@ -270,6 +388,17 @@ def renamed_directory(s: Stage) -> None:
 
 
 @case
+def removed_directory(s: Stage) -> None:
+    for remover in s.all():
+        for removal in ("os.rmdir(d)", "os.mkdir(d + 'x'); os.rename(d + 'x', d)"):
+            s.far(f"os.mkdir(d := '{s.dir}/d'); os.chdir(d); _ = os.stat('.')")
+            remover(f"d = '{s.dir}/d'; {removal}; os.makedirs(d, exist_ok=True)")
+            s.far("os.getcwd()", "ENOENT")
+            s.far("(os.stat('.').st_nlink, os.rmdir(d))", (0, None))
+    s.far(f"os.chdir({s.dir!r})")
+
+
+@case
 def watches(s: Stage) -> None:
     modify, attrib, closed, away, to, create, delete, gone = 2, 4, 8, 64, 128, 256, 512, 1024
     for watcher, changer in ((s.far, s.home), (s.far, s.third), (s.far, s.far), (s.home, s.far)):
@@ -280,6 +409,9 @@ def watches(s: Stage) -> None:
     s.far(f"put('a', b''); fd = watch('a', {modify | attrib | gone})")
     s.home("put('a', b'x', os.O_APPEND); os.unlink('a')")
     s.far("events(fd)[:3]", [(modify, b""), (attrib, b""), (gone, b"")])
+    s.far(f"os.mkdir('d'); fd = watch('d', {gone})")
+    s.home("os.rmdir('d')")
+    s.far("events(fd)[:1]", [(gone, b"")])
 
 
 @case

@@ -2,15 +2,25 @@
 import json
 import os
 import subprocess
+import time
+from collections.abc import Callable
 from typing import Any
 
 ACTOR = f"-IS {os.path.dirname(os.path.abspath(__file__))}/actor.py"
 AS_USER = "setpriv --reuid user --regid user --init-groups"
 PLACE_TRIES = 8
+PATIENCE_S = 120
 
 
 def sh(line: str) -> str:
     return subprocess.run(line, shell=True, check=True, stdout=subprocess.PIPE, text=True).stdout
+
+
+def eventually(what: str, is_so: Callable[[], object]) -> None:
+    end = time.monotonic() + PATIENCE_S
+    while not is_so():
+        assert time.monotonic() < end, f"waited in vain for {what}"
+        time.sleep(0.1)
 
 
 def process(mark: str) -> dict:
@@ -89,6 +99,12 @@ class Stage:
         """The far actor visits these, unless this is the control."""
         for node in nodes if self.is_spread else ():
             self.far.move(node)
+
+    def comes_back(self, *actors: Actor) -> None:
+        """These have gone home by themselves, and return to their nodes."""
+        for actor in actors if self.is_spread else ():
+            eventually("it to be at home", lambda: process(actor.mark)["node"] == "node1")
+            actor.move(actor.node)
 
     def enter(self, base: str) -> None:
         """All go to a new, empty directory."""

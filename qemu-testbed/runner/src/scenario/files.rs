@@ -18,6 +18,7 @@ pub(super) const ALL: &[Scenario] = &[
     quick("files-strangers", strangers).by(Tree),
     long("files-walkers", |cluster| play(cluster, "walkers.py")).by(Tree),
     long("files-quota", |cluster| play(cluster, "quota.py")).by(Tree),
+    long("files-frozen", |cluster| play(cluster, "frozen.py")).by(Tree),
     long("files-attacker", attacker).by(Tree),
     long("files-cut-off", cut_off).by(Tree),
     long("files-home-killed", |cluster| home_lost(cluster, Loss::Killed)).by(Tree),
