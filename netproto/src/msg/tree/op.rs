@@ -217,6 +217,7 @@ impl Request<'_> {
         let ([first, second, third, _], flags) = (self.args(), head.flags.get());
         let only = |known: u32| flags & !known == 0;
         let is_offset = |offset: u64| i64::try_from(offset).is_ok();
+        let has_room = |staged: u64| usize::try_from(staged).is_ok_and(|count| count < STAGED_MAX);
         let (has_open, has_other) = (head.open.get() != 0, head.other.get() != 0);
         match self.op() {
             Op::MOUNT | Op::UNMOUNT | Op::RENEW | Op::FORGET | Op::CANCEL | Op::ADOPT => true,
@@ -229,7 +230,7 @@ impl Request<'_> {
             Op::OPEN => only(open::FLAGS) && first <= open::STREAM,
             Op::CREATE => only(open::FLAGS) && first <= 0o7777 && (name == b"" || is_name(name)),
             Op::READ => only(transfer::PAGES) && is_offset(first),
-            Op::STAGE => has_open && first < STAGED_MAX as u64 && data.len() == CHUNK_LEN_MAX,
+            Op::STAGE => has_open && has_room(first) && data.len() == CHUNK_LEN_MAX,
             Op::WRITE if flags == transfer::PAGES => is_offset(first) && second == 0,
             Op::WRITE => only(transfer::APPEND | transfer::SYNC) && is_offset(first) && has_open,
             Op::LIST | Op::TRUNCATE => is_offset(first),
