@@ -14,13 +14,14 @@ use anyhow::{bail, Context, Result};
 use super::disk::{self, Image};
 use crate::node::qemu::{self, Cluster, Guest, Memory};
 use crate::node::qmp::Qmp;
-use crate::node::ssh::Ssh;
+use crate::node::ssh::{Panicked, Ssh};
 use crate::place::{self, Key};
 use crate::process;
-use crate::ui::Step;
+use crate::ui::{self, Step};
 
 /// A cold boot under emulation takes about a minute; a loaded host several times that.
 const BOOT_MAX: Duration = Duration::from_secs(400);
+const BOOT_TRIES: u32 = 3;
 /// Counts changes of this file that change the template.
 const VERSION: &str = "1";
 /// Templates with packages that are kept for the next `up`.
@@ -80,11 +81,26 @@ pub(crate) fn plain(image: &Image, shape: Shape) -> Result<Template> {
         "boot a guest of {} MB and {} CPU to start nodes from (once)",
         shape.mem_mb, shape.cpus
     );
-    ensure(&key, &what, |part| {
+    let boot = |part: &Path| {
         qemu::overlay(&image.disk(), "raw", &part.join("disk.qcow2"))?;
         let memory = Memory::Template(part.join("memory"));
         make(&guest(image, shape, part, memory)?, settle)
-    })
+    };
+    again_if_panicked(|| ensure(&key, &what, boot))
+}
+
+/// For a guest without Holon. An emulated processor now and then meets the breakpoint with which
+/// another one has patched the booting kernel, after it was taken out.
+fn again_if_panicked<T>(mut boot: impl FnMut() -> Result<T>) -> Result<T> {
+    for _ in 1..BOOT_TRIES {
+        match boot() {
+            Err(error) if error.is::<Panicked>() => {
+                ui::note(format!("{}; it boots again", error.root_cause()));
+            }
+            other => return other,
+        }
+    }
+    boot()
 }
 
 /// A template with packages installed, made if it is not there.
@@ -220,4 +236,26 @@ fn prune() -> Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn boots(mut errors: impl Iterator<Item = anyhow::Error>) -> (u32, bool) {
+        let mut count = 0;
+        let result = again_if_panicked(|| {
+            count += 1;
+            errors.next().map_or(Ok(()), Err).context("see its console")
+        });
+        (count, result.is_ok())
+    }
+
+    #[test]
+    fn only_a_panic_is_tried_again_and_not_for_ever() {
+        let panics = || std::iter::repeat_with(|| Panicked("Oops".into()).into());
+        assert_eq!(boots(panics().take(1)), (2, true));
+        assert_eq!(boots(panics()), (BOOT_TRIES, false));
+        assert_eq!(boots(std::iter::once(anyhow::anyhow!("no QEMU"))), (1, false));
+    }
 }

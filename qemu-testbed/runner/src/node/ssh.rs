@@ -1,5 +1,6 @@
 //! Commands and files in a guest, over ssh.
 
+use std::fmt;
 use std::io::Read;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
@@ -19,6 +20,27 @@ const POLL: Duration = Duration::from_millis(200);
 const LINE_MAX_S: u32 = 3_600;
 /// sshd greets at once when it runs.
 const BANNER_MAX: Duration = Duration::from_secs(5);
+
+/// A guest's kernel has, with these words: its next boot may replace the console's log.
+#[derive(Debug)]
+pub(crate) struct Panicked(pub String);
+
+impl Panicked {
+    fn on(console: &str) -> Option<Self> {
+        let with = |word| console.lines().find(|line| line.contains(word)).map(str::trim);
+        let last = with("Kernel panic")?;
+        let all: Vec<_> = [with("Oops"), with("RIP: "), Some(last)].into_iter().flatten().collect();
+        Some(Self(all.join("; ")))
+    }
+}
+
+impl fmt::Display for Panicked {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "the guest's kernel has panicked: {}", self.0)
+    }
+}
+
+impl std::error::Error for Panicked {}
 
 /// How to reach one guest.
 #[derive(Clone, Debug)]
@@ -61,8 +83,8 @@ impl Ssh {
             }
             let news = said();
             let news = String::from_utf8_lossy(news.get(before..).unwrap_or_default());
-            if news.contains("Kernel panic") {
-                bail!("the guest's kernel has panicked; see {}", console.display());
+            if let Some(panicked) = Panicked::on(&news) {
+                return Err(panicked).with_context(|| format!("see {}", console.display()));
             }
             thread::sleep(POLL);
         }
@@ -184,10 +206,10 @@ mod tests {
         let port = silent.local_addr().expect("bound").port();
         let console = std::env::temp_dir().join(format!("holon-console-{}", std::process::id()));
         let ssh = Ssh { key: PathBuf::new(), port, control: PathBuf::new() };
-        let panics = || std::fs::write(&console, "Kernel panic - not syncing").is_ok();
+        let panics = || std::fs::write(&console, "Oops: int3\nCode: cc\nKernel panic").is_ok();
         let error =
             ssh.await_banner(Duration::from_secs(60), &console, panics).expect_err("no guest");
         std::fs::remove_file(&console).expect("removed");
-        assert!(error.to_string().contains("has panicked"), "{error}");
+        assert_eq!(error.downcast::<Panicked>().expect("a panic").0, "Oops: int3; Kernel panic");
     }
 }
