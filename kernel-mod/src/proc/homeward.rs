@@ -93,7 +93,7 @@ fn go(proc: &'static Proc, need: &dyn Need) -> Result {
     drop(turn);
     let pause = PAUSE * net::timescale();
     match under_way() {
-        Some(leaving) => drop(leaving.wait_over(left(until_ns))),
+        Some(leaving) => leaving.wait_over(left(until_ns)),
         None => ways.pause(pause),
     }
     (left(until_ns) > pause).then_some(()).ok_or(Errno::ETIMEDOUT)

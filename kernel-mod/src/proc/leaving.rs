@@ -234,11 +234,10 @@ impl Leaving {
         }
     }
 
-    /// Own context: waits until nothing comes of it any more. `ERESTARTNOINTR` if the task is
-    /// wanted meanwhile: it is to stop, or has a signal.
-    pub(crate) fn wait_over(&self, timeout: core::time::Duration) -> Result {
-        let over = || self.stopping.lock().over;
-        let waited = self.wake.wait(Mode::Interruptible, Some(timeout), over);
-        waited.map(drop).map_err(|_| Errno::ERESTARTNOINTR)
+    /// Own context: waits until nothing comes of it any more, or the task is wanted: it is to stop,
+    /// or has a signal.
+    pub(crate) fn wait_over(&self, timeout: core::time::Duration) {
+        // Whatever ended the wait, its call begins again.
+        let _ = self.wake.wait(Mode::Interruptible, Some(timeout), || self.stopping.lock().over);
     }
 }
