@@ -89,8 +89,8 @@ pub(crate) fn plain(image: &Image, shape: Shape) -> Result<Template> {
     again_if_panicked(|| ensure(&key, &what, boot))
 }
 
-/// For a guest without Holon. An emulated processor now and then meets the breakpoint with which
-/// another one has patched the booting kernel, after it was taken out.
+/// For a guest without Holon. Under emulation its boot now and then dies of `int3`, probably a
+/// breakpoint with which another processor has patched the kernel.
 fn again_if_panicked<T>(mut boot: impl FnMut() -> Result<T>) -> Result<T> {
     for _ in 1..BOOT_TRIES {
         match boot() {
