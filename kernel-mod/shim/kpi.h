@@ -243,6 +243,7 @@ void kpi_guard_free(struct kpi_guard *guard);
 /* --- task --- */
 
 #include "kpi_task.h"
+#include "kpi_inspect.h"
 #include "kpi_creds.h"
 
 /* --- file --- */
