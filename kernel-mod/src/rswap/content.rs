@@ -1,5 +1,5 @@
 //! What travels and lies at holders for a page: the page, or what LZ4 made of it if that is
-//! shorter. Its length says which; the holder never looks (docs/decisions.md).
+//! shorter. Its length says which; the holder never looks (docs/internals/decisions.md).
 
 use kapi::{pack, page::PAGE_LEN};
 

@@ -2,7 +2,7 @@
 //!
 //! - [`tidy`]: what can be seen line by line: sizes, widths, leftovers, licences, foreign hosts.
 //! - [`layers`]: which crate may use which, and that the pure ones are.
-//! - [`reference`]: makes `docs/reference.md` from the code, and compares it.
+//! - [`reference`]: makes `docs/reference/README.md` from the code, and compares it.
 //! - [`wrap`]: breaks comments that are too wide, for tidiness by hand.
 //!
 //! The first three run among the tests (`cargo test -p xtask`) and by hand (`cargo xtask check`).

@@ -1,4 +1,4 @@
-//! `docs/reference.md`, made from the definitions in the code.
+//! `docs/reference/README.md`, made from the definitions in the code.
 //!
 //! - `commands`: command lines, as the programs parse them.
 //! - `knobs`: what root may set below `/proc/sys/holon`, by the module's source.
@@ -16,7 +16,7 @@ use sched_migrate::{Failure, Reason};
 
 use crate::{tree, Offence};
 
-const PATH: &str = "docs/reference.md";
+const PATH: &str = "docs/reference/README.md";
 
 const HEAD: &str = "\
 # Reference
