@@ -5,24 +5,23 @@ use anyhow::{ensure, Result};
 use super::cluster::{as_user, eventually, Cluster, SOON};
 use super::parts::{reload, SELFTEST};
 use super::{counters, long, quick, Scenario};
-use crate::instance::control::Files::Tree;
 use crate::process::quote;
 use crate::switch::Faults;
 use crate::{build, place};
 
 pub(super) const ALL: &[Scenario] = &[
-    quick("files-twins", |cluster| play(cluster, "twins.py 300 1 2")).by(Tree),
-    quick("files-cases", |cluster| play(cluster, "cases.py")).by(Tree),
-    long("files-long-twins", |cluster| play(cluster, "twins.py 1000 3 4 5 6 7 8")).by(Tree),
-    long("files-compilers", compilers).by(Tree),
-    quick("files-strangers", strangers).by(Tree),
-    long("files-walkers", |cluster| play(cluster, "walkers.py")).by(Tree),
-    long("files-quota", |cluster| play(cluster, "quota.py")).by(Tree),
-    long("files-frozen", |cluster| play(cluster, "frozen.py")).by(Tree),
-    long("files-attacker", attacker).by(Tree),
-    long("files-cut-off", cut_off).by(Tree),
-    long("files-home-killed", |cluster| home_lost(cluster, Loss::Killed)).by(Tree),
-    long("files-home-paused", |cluster| home_lost(cluster, Loss::Paused)).by(Tree),
+    quick("files-twins", |cluster| play(cluster, "twins.py 300 1 2")),
+    quick("files-cases", |cluster| play(cluster, "cases.py")),
+    long("files-long-twins", |cluster| play(cluster, "twins.py 1000 3 4 5 6 7 8")),
+    long("files-compilers", compilers),
+    quick("files-strangers", strangers),
+    long("files-walkers", |cluster| play(cluster, "walkers.py")),
+    long("files-quota", |cluster| play(cluster, "quota.py")),
+    long("files-frozen", |cluster| play(cluster, "frozen.py")),
+    long("files-attacker", attacker),
+    long("files-cut-off", cut_off),
+    long("files-home-killed", |cluster| home_lost(cluster, Loss::Killed)),
+    long("files-home-paused", |cluster| home_lost(cluster, Loss::Paused)),
 ];
 
 /// Where node1 gets the scripts of `qemu-testbed/scenario/files`.
