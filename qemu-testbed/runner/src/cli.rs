@@ -2,23 +2,23 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{value_parser, Args, Parser, Subcommand};
 
 use crate::image::Kernel;
 use crate::instance::control::{Encryption, Files};
 
-/// Virtual clusters for Holon: builds the guests, runs them, breaks them, tests in them.
+/// Builds virtual machines, runs Holon clusters on them, injects faults, and runs the tests.
 #[derive(Debug, Parser)]
 #[command(name = "cargo testbed", bin_name = "cargo testbed", version)]
 pub(crate) struct Cli {
-    /// The instance's folder; instances in different folders are independent
+    /// Directory for the cluster's state and logs; clusters in different directories are
+    /// independent [default: target/testbed]
     #[arg(long, global = true, env = "HOLON_TESTBED_DIR", value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// The guests' kernel: the distribution's, or one that looks for bugs of locks and memory while
-    /// it runs (built once, half an hour)
+    /// Kernel that the guests run
     #[arg(long, global = true, env = "HOLON_TESTBED_KERNEL", value_enum, default_value_t)]
     pub kernel: Kernel,
-    /// What to do
+    /// The command to run
     #[command(subcommand)]
     pub command: Command,
 }
@@ -26,68 +26,72 @@ pub(crate) struct Cli {
 /// All commands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Install what the host lacks and make the guest's root, disk and template
+    /// Install missing host packages and build the guest image
     Prepare(Prepare),
-    /// Build the module and the tools, and pack them
-    Build,
-    /// Bring a cluster up, joined and ready
+    /// Build the module, the tools and their packages without starting guests
+    Build(Build),
+    /// Build Holon, start a cluster, and wait until its nodes see each other
     Up(Up),
-    /// End the cluster
+    /// Stop the cluster and delete its disks
     Down,
-    /// Show nodes and links
+    /// Build Holon and restart its module and daemon on the running cluster; kills all jobs
+    Reload,
+    /// Show the state of nodes and links
     Status,
-    /// Run a command on a node as root, as if it were local
+    /// Run a command on a node as root, passing its standard streams and exit status through
     Exec(Exec),
-    /// Copy a file or folder to a node
+    /// Copy a file or directory to a node
     Push {
-        /// Node
+        /// Node to copy to
         node: NodeName,
-        /// On the host
+        /// Path on the host
         source: PathBuf,
-        /// On the node
+        /// Path on the node
         destination: String,
     },
-    /// Copy a file or folder from a node
+    /// Copy a file or directory from a node
     Pull {
-        /// Node
+        /// Node to copy from
         node: NodeName,
-        /// On the node
+        /// Path on the node
         source: String,
-        /// On the host
+        /// Path on the host
         destination: PathBuf,
     },
-    /// Cut a node's power
+    /// Power a node off without shutting it down
     Kill {
-        /// Node
+        /// Node to power off
         node: NodeName,
     },
-    /// Boot a node again, from its own disk
+    /// Boot a node that is off, and wait until it has rejoined the cluster
     Start {
-        /// Node
+        /// Node to boot
         node: NodeName,
-        /// Start from the template's saved state with a fresh disk: quicker
+        /// Discard the node's disk and restore it from the template, which is faster than booting
         #[arg(long)]
         fresh: bool,
     },
-    /// Stop a node's CPUs and clock
+    /// Freeze a node's CPUs and clock
     Pause {
-        /// Node
+        /// Node to freeze
         node: NodeName,
     },
     /// Let a paused node run again
     Resume {
-        /// Node
+        /// Node to resume
         node: NodeName,
     },
-    /// Set the faults of the link between two nodes, in both directions; those not given are off
+    /// Replace the faults that are injected on the link between two nodes
     Link(Link),
-    /// Run host tests and VM scenarios; the last line is "N passed, N failed"
+    /// Run host checks and scenarios on guests; the last line is "N passed, N failed"
     Test(Test),
-    /// Show what Holon does: processes move, a node is drained, one dies, a build runs on all
+    /// Demonstrate migration, a drain, a node failure and a distributed build on three guests
     Demo(Prepare),
-    /// Run benchmarks beside their peers
+    /// Drain a node of a new cluster and draw what happened as an SVG, for the README
+    Record(Record),
+    /// Run benchmarks that compare Holon with other tools
     Bench(Bench),
-    /// Own an instance (started by `up`)
+    /// Supervise a cluster's QEMU processes (started by `up`)
     #[command(hide = true)]
     Supervise,
 }
@@ -95,42 +99,96 @@ pub(crate) enum Command {
 /// Arguments of `prepare` and `demo`.
 #[derive(Debug, Args)]
 pub(crate) struct Prepare {
-    /// Install packages on this host without asking
+    /// Install missing host packages without asking
     #[arg(long, short)]
     pub yes: bool,
-    /// Make root and image anew, with today's packages
+    /// Rebuild the guest image from the distribution's current packages
     #[arg(long)]
     pub fresh: bool,
 }
 
-/// Arguments of `test`.
+/// Arguments of `build`.
 #[derive(Debug, Args)]
-pub(crate) struct Test {
-    /// Which, by the beginnings of their names; without a name, what CI runs for each submission
-    pub names: Vec<String>,
-    /// Everything: before a piece of work is called finished
-    #[arg(long, conflicts_with = "names")]
-    pub all: bool,
-    /// How jobs see their homes' files, in scenarios that are not about one way
-    #[arg(long, value_enum, default_value_t)]
-    pub files: Files,
-    /// Install packages on this host without asking
+pub(crate) struct Build {
+    /// Build the tools in the development profile, as `up` and `test` do, instead of for release
+    #[arg(long)]
+    pub dev: bool,
+    /// Also build the module with its self-test ioctls, which some scenarios load
+    #[arg(long)]
+    pub selftest: bool,
+    /// Install missing host packages without asking
     #[arg(long, short)]
     pub yes: bool,
-    /// List all names, or those that begin so, and end
+}
+
+/// Arguments of `test`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Exit status: 0 if all tests passed, 1 if one failed, 3 if none failed but \
+                        some have not run yet."
+)]
+pub(crate) struct Test {
+    /// Run the tests whose names start with one of these [default: the quick set that CI runs]
+    pub names: Vec<String>,
+    /// Run all tests; implies --resume
+    #[arg(long, conflicts_with = "names")]
+    pub all: bool,
+    /// Leave out the tests whose names start with NAME; may be given more than once
+    #[arg(long, value_name = "NAME")]
+    pub skip: Vec<String>,
+    /// Seed for link faults and randomized scenarios
+    #[arg(long, default_value_t = 1, value_name = "S")]
+    pub seed: u64,
+    /// Run the scenarios N times, with the seeds S, S+1 and so on
+    #[arg(long, default_value_t = 1, value_name = "N", value_parser = value_parser!(u16).range(1..))]
+    pub repeat: u16,
+    /// Stop at the first failed scenario, and leave the last cluster running
+    #[arg(long)]
+    pub keep: bool,
+    /// Use the running cluster, and reload it if the build has changed; implies --keep. Results
+    /// are not recorded
+    #[arg(long, conflicts_with_all = ["all", "resume", "rerun"])]
+    pub reuse: bool,
+    /// Skip the tests that already have a result for this commit, kernel and seed, and count their
+    /// results
+    #[arg(long)]
+    pub resume: bool,
+    /// Run tests again even if they have a result; their earlier failures still count
+    #[arg(long)]
+    pub rerun: bool,
+    /// Start no further test after this many minutes
+    #[arg(long, value_name = "MINUTES")]
+    pub budget: Option<u32>,
+    /// Accepted for compatibility; jobs always use holonfs
+    #[arg(long, value_enum, default_value_t, hide = true)]
+    pub files: Files,
+    /// Install missing host packages without asking
+    #[arg(long, short)]
+    pub yes: bool,
+    /// Print the names of all tests, or of the selected ones, and exit
     #[arg(long)]
     pub list: bool,
+}
+
+/// Arguments of `record`.
+#[derive(Debug, Args)]
+pub(crate) struct Record {
+    /// File to write [default: docs/drain.svg in the repository]
+    pub file: Option<PathBuf>,
+    /// Install missing host packages without asking
+    #[arg(long, short)]
+    pub yes: bool,
 }
 
 /// Arguments of `bench`.
 #[derive(Debug, Args)]
 pub(crate) struct Bench {
-    /// Which, by the beginnings of their names; without a name, all
+    /// Run the benchmarks whose names start with one of these [default: all]
     pub names: Vec<String>,
-    /// Install packages on this host without asking
+    /// Install missing host packages without asking
     #[arg(long, short)]
     pub yes: bool,
-    /// List the names and end
+    /// Print the names of all benchmarks and exit
     #[arg(long)]
     pub list: bool,
 }
@@ -138,28 +196,28 @@ pub(crate) struct Bench {
 /// Arguments of `up`.
 #[derive(Debug, Args)]
 pub(crate) struct Up {
-    /// How many nodes
+    /// Number of nodes
     #[arg(long, default_value_t = 3)]
     pub nodes: usize,
-    /// Memory of each, in MB
+    /// Memory per node, in MB
     #[arg(long, default_value_t = 768, value_name = "MB")]
     pub mem: u32,
-    /// Virtual CPUs of each
+    /// Virtual CPUs per node
     #[arg(long, default_value_t = 2, value_name = "K")]
     pub cpus: u32,
-    /// A node that gets eight virtual CPUs and two memory nodes instead
+    /// Give this node eight virtual CPUs in two NUMA nodes
     #[arg(long, value_name = "NODE")]
     pub wide: Option<NodeName>,
-    /// What the faults' dice start from
+    /// Seed for random link faults
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// What protects traffic between the nodes
+    /// Encryption of the traffic between nodes
     #[arg(long, value_enum, default_value_t = Encryption::Plain)]
     pub encryption: Encryption,
-    /// How jobs see their homes' files
-    #[arg(long, value_enum, default_value_t)]
+    /// Accepted for compatibility; jobs always use holonfs
+    #[arg(long, value_enum, default_value_t, hide = true)]
     pub files: Files,
-    /// Leave Holon out: plain Debian guests, to try a module by hand
+    /// Start the guests without Holon, for example to load a module by hand
     #[arg(long)]
     pub bare: bool,
     /// Install the packages of the last build instead of building
@@ -170,12 +228,12 @@ pub(crate) struct Up {
 /// Arguments of `exec`.
 #[derive(Debug, Args)]
 pub(crate) struct Exec {
-    /// Node
+    /// Node to run the command on
     pub node: NodeName,
-    /// With a terminal
+    /// Allocate a terminal
     #[arg(short = 't')]
     pub terminal: bool,
-    /// Program and arguments, exactly; a single word is a line for the node's shell
+    /// Program and arguments, passed unchanged; a single argument is run by the node's shell
     #[arg(last = true, required = true, value_name = "CMD")]
     pub words: Vec<String>,
 }
@@ -183,36 +241,36 @@ pub(crate) struct Exec {
 /// Arguments of `link`.
 #[derive(Debug, Args)]
 pub(crate) struct Link {
-    /// One node
+    /// Node at one end of the link
     #[arg(required_unless_present = "clear", requires = "b")]
     pub a: Option<NodeName>,
-    /// The other node
+    /// Node at the other end
     pub b: Option<NodeName>,
-    /// Nothing passes
+    /// Drop all frames
     #[arg(long)]
     pub down: bool,
-    /// Only what A sends to B
+    /// Change only the direction from A to B
     #[arg(long)]
     pub one_way: bool,
-    /// Part of the frames that is lost, as 0.05 or 5%
+    /// Fraction of frames to drop, such as 0.05 or 5%
     #[arg(long, value_name = "P", value_parser = probability, default_value = "0")]
     pub loss: f64,
     /// Delay of every frame, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 0)]
     pub delay: u64,
-    /// Part of the frames that arrives twice
+    /// Fraction of frames to duplicate
     #[arg(long, value_name = "P", value_parser = probability, default_value = "0")]
     pub dup: f64,
-    /// Part of the frames that later ones overtake
+    /// Fraction of frames to deliver out of order
     #[arg(long, value_name = "P", value_parser = probability, default_value = "0")]
     pub reorder: f64,
-    /// Part of the frames of which a bit flips
+    /// Fraction of frames in which to flip one bit
     #[arg(long, value_name = "P", value_parser = probability, default_value = "0")]
     pub corrupt: f64,
-    /// Bandwidth in Mbit/s; 0 is no limit
+    /// Bandwidth limit in Mbit/s; 0 means unlimited
     #[arg(long, value_name = "M", default_value_t = 0)]
     pub rate: u64,
-    /// Take all faults of all links away
+    /// Remove all faults from all links
     #[arg(long, conflicts_with_all = ["a", "b"])]
     pub clear: bool,
 }
@@ -228,7 +286,7 @@ impl std::str::FromStr for NodeName {
         let digits = text.strip_prefix("node").unwrap_or(text);
         match digits.parse() {
             Ok(node) if node > 0 => Ok(Self(node)),
-            _ => Err("a node is named node1, node2 … or 1, 2 …".into()),
+            _ => Err("expected a node name such as node1, or its number".into()),
         }
     }
 }
@@ -240,7 +298,7 @@ fn probability(text: &str) -> Result<f64, String> {
     };
     match value {
         Ok(value) if (0.0..=1.0).contains(&value) => Ok(value),
-        _ => Err("a probability is 0 to 1, or 0% to 100%".into()),
+        _ => Err("expected a probability from 0 to 1, or from 0% to 100%".into()),
     }
 }
 

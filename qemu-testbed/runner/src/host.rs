@@ -45,6 +45,16 @@ pub(crate) fn prepare(consent: Consent) -> Result<()> {
     until_none(missing, |packages| install(packages, consent))
 }
 
+/// Installs a package that only one check needs, unless `is_present` finds it.
+pub(crate) fn require(
+    package: &'static str,
+    is_present: impl Fn() -> bool,
+    consent: Consent,
+) -> Result<()> {
+    let missing = || if is_present() { Vec::new() } else { vec![package] };
+    until_none(missing, |packages| install(packages, consent))
+}
+
 fn until_none(
     missing: impl Fn() -> Vec<&'static str>,
     install: impl Fn(&[&str]) -> Result<()>,
@@ -67,7 +77,7 @@ fn install(missing: &[&str], consent: Consent) -> Result<()> {
     }
     println!("The testbed needs these packages: {}", missing.join(" "));
     if consent == Consent::Ask && !ask("Install them with apt-get?")? {
-        bail!("not installed; say --yes, or install them yourself");
+        bail!("the packages were not installed; pass --yes, or install them yourself");
     }
     apt_get(&["update", "-q"])?;
     let install = ["install", "-q", "-y", "--no-install-recommends"];

@@ -1,8 +1,8 @@
-//! The testbed: `cargo testbed`. See `qemu-testbed/README.md`.
+//! The testbed, `cargo testbed`. See `qemu-testbed/README.md`.
 //!
-//! `image` makes guests from packages, `build` makes Holon for them, `instance` keeps a cluster
-//! of them with `node`'s QEMUs on `switch`'s network. `cli` is the command line, and this file what
-//! each command does.
+//! `image` builds the guest image and `build` builds Holon for it. `instance` runs a cluster of
+//! guests (`node`) on a virtual Ethernet switch (`switch`). `test`, `demo`, `record` and `bench` use
+//! such clusters. `cli` defines the command line, and this file dispatches it.
 
 mod bench;
 mod build;
@@ -15,6 +15,7 @@ mod instance;
 mod node;
 mod place;
 mod process;
+mod record;
 mod scenario;
 mod switch;
 mod test;
@@ -31,12 +32,11 @@ use build::tools::{self, Profile};
 use cli::{Cli, Command, NodeName};
 use host::Consent;
 use instance::client::Instance;
-use instance::control::{Boot, Choices, NodeState, Status};
-use instance::up::{self, Payload, Size};
-use instance::{ready, supervisor};
+use instance::control::{Boot, Files, NodeState, Status};
+use instance::up::{self, Payload, Size, Spec};
+use instance::{ready, reload, supervisor};
 use node::ssh::Terminal;
 use switch::Faults;
-use test::Selection;
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
@@ -54,14 +54,10 @@ fn run(cli: Cli) -> Result<ExitCode> {
     image::choose(cli.kernel);
     match cli.command {
         Command::Prepare(args) => prepare(&args)?,
-        Command::Build => {
-            tools::choose(Profile::Shipped);
-            for package in build::all(Consent::Ask)?.1 {
-                println!("{}", package.display());
-            }
-        }
+        Command::Build(args) => build(&args)?,
         Command::Up(args) => up(&dir, &args)?,
         Command::Down => up::down(&dir)?,
+        Command::Reload => reload(&dir)?,
         Command::Status => status(&dir)?,
         Command::Exec(args) => exec(&dir, &args)?,
         Command::Push { node, source, destination } => {
@@ -75,14 +71,18 @@ fn run(cli: Cli) -> Result<ExitCode> {
         Command::Pause { node } => Instance::open(&dir)?.pause(node.0)?,
         Command::Resume { node } => Instance::open(&dir)?.resume(node.0)?,
         Command::Link(args) => link(&dir, &args)?,
+        Command::Test(args) if args.list => {
+            println!("{}", test::select(true, &args.names, &args.skip)?.join("\n"));
+        }
         Command::Test(args) => {
-            let selection = Selection::new(args.all || args.list, args.names)?;
-            if !args.list {
-                return test::run(&dir, &selection, args.files, consent(args.yes));
-            }
-            println!("{}", selection.names().join("\n"));
+            note_files(args.files);
+            return test::run(&dir, &args, consent(args.yes));
         }
         Command::Demo(args) => return demo::run(&dir, consent(args.yes)),
+        Command::Record(args) => {
+            let file = args.file.unwrap_or_else(|| place::repo().join(record::DEFAULT_FILE));
+            record::run(&dir, &file, consent(args.yes))?;
+        }
         Command::Bench(args) if args.list => println!("{}", bench::names().join("\n")),
         Command::Bench(args) => {
             tools::choose(Profile::Shipped);
@@ -112,6 +112,29 @@ fn prepare(args: &cli::Prepare) -> Result<()> {
     Ok(())
 }
 
+fn build(args: &cli::Build) -> Result<()> {
+    tools::choose(if args.dev { Profile::Tested } else { Profile::Shipped });
+    for package in build::all(consent(args.yes))?.1 {
+        println!("{}", package.display());
+    }
+    if args.selftest {
+        println!("{}", build::selftest_module()?.display());
+    }
+    Ok(())
+}
+
+fn note_files(files: Files) {
+    if files == Files::Nfs {
+        ui::note("Holon has no NFS mode; --files nfs selects holonfs");
+    }
+}
+
+fn reload(dir: &Path) -> Result<()> {
+    let mut instance = Instance::open(dir)?;
+    let (image, packages) = build::all(Consent::Ask)?;
+    reload::run(&mut instance, &image, &packages)
+}
+
 fn up(dir: &Path, args: &cli::Up) -> Result<()> {
     let size = Size {
         nodes: args.nodes,
@@ -124,9 +147,8 @@ fn up(dir: &Path, args: &cli::Up) -> Result<()> {
         (false, true) => Payload::LastBuild,
         (false, false) => Payload::Holon,
     };
-    let choices = Choices { encryption: args.encryption, files: args.files };
-    let mut instance = up::up(dir, size, args.seed, payload, choices)?;
-    instance.detach()
+    note_files(args.files);
+    up::up(dir, Spec { size, seed: args.seed, payload, encryption: args.encryption })?.detach()
 }
 
 fn status(dir: &Path) -> Result<()> {
@@ -166,7 +188,7 @@ fn print_links(status: &Status) {
         );
         if c.dropped + c.duplicated + c.reordered + c.corrupted > 0 {
             print!(
-                ", {} dropped, {} doubled, {} reordered, {} corrupted",
+                ", {} dropped, {} duplicated, {} reordered, {} corrupted",
                 c.dropped, c.duplicated, c.reordered, c.corrupted
             );
         }
@@ -197,7 +219,7 @@ fn link(dir: &Path, args: &cli::Link) -> Result<()> {
         return instance.link_clear();
     };
     if a == b {
-        bail!("a link has two ends");
+        bail!("a link needs two different nodes");
     }
     let faults = Faults {
         down: args.down,
@@ -214,7 +236,7 @@ fn link(dir: &Path, args: &cli::Link) -> Result<()> {
     }
     let status = instance.status()?;
     if status.nodes.contains(&NodeState::Off) {
-        ui::note("some nodes are off; the faults hold for them too");
+        ui::note("some nodes are off; the faults will also apply once they are started");
     }
     Ok(())
 }

@@ -60,14 +60,20 @@ impl Key {
 
     /// Adds a file, or all files below a folder, with their names and modes.
     pub(crate) fn add_tree(&mut self, path: &Path) -> Result<&mut Self> {
+        self.add_tree_except(path, &[])
+    }
+
+    /// Like [`Self::add_tree`], but leaves out files and directories with one of these names.
+    pub(crate) fn add_tree_except(&mut self, path: &Path, except: &[&str]) -> Result<&mut Self> {
         use std::os::unix::fs::PermissionsExt;
         let meta = fs::symlink_metadata(path).with_context(|| path.display().to_string())?;
         self.add(path.file_name().unwrap_or_default().as_encoded_bytes());
         if meta.is_dir() {
             let mut entries = fs::read_dir(path)?.collect::<Result<Vec<_>, _>>()?;
+            entries.retain(|entry| !except.iter().any(|name| entry.file_name() == *name));
             entries.sort_by_key(|entry| entry.file_name());
             for entry in entries {
-                self.add_tree(&entry.path())?;
+                self.add_tree_except(&entry.path(), except)?;
             }
         } else if meta.is_symlink() {
             self.add(fs::read_link(path)?.as_os_str().as_encoded_bytes());

@@ -1,16 +1,15 @@
-//! A build with many headers on three nodes: by the tree, by NFS, by distcc and by icecream, beside
-//! one node alone.
+//! A C++ build with many headers on three nodes. Holon is compared with compilers on a plain NFS
+//! mount, with distcc, with icecream, and with one node alone.
 
 use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::{ensure, Result};
 
-use super::files::choose;
-use super::pace;
 use super::report::{Bar, Report};
+use super::{nfs, pace};
 use crate::image::extras;
-use crate::instance::control::Files;
+use crate::process::quote;
 use crate::scenario::cluster::{as_user, eventually, Cluster, SOON};
 
 /// Of Ninja's source: each includes some hundred headers.
@@ -28,13 +27,18 @@ pub(super) fn run(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     let mut compare = |name: &str, [first, second]: [f64; 2], bar: f64| {
         let times = ["first build", "second in that job", "in another job"];
         times.iter().zip(tree).zip([first, second, second]).try_for_each(|((time, ours), peer)| {
-            report.ratio(&format!("{time}: tree to {name}"), &[ours], &[peer], Bar::AtMost(bar))
+            report.ratio(&format!("{time}: Holon to {name}"), &[ours], &[peer], Bar::AtMost(bar))
         })
     };
     compare("NFS", builds.by_nfs()?, 0.7)?;
     compare("one node", builds.alone()?, 0.65)?;
     compare("distcc", builds.by_distcc()?, 1.0)?;
     compare("icecream", builds.by_icecream()?, 1.0)
+}
+
+/// Makes a shell line run as the ordinary user, in the source directory.
+fn in_sources(line: &str) -> String {
+    as_user(&format!("cd {DIR}/src/src && {line}"))
 }
 
 struct Builds<'a> {
@@ -49,7 +53,6 @@ struct Builds<'a> {
 impl Builds<'_> {
     /// New guests, so that no side finds what the one before it has read or left.
     fn renew(&mut self) -> Result<()> {
-        choose(self.cluster, Files::Tree)?;
         for node in 1..=self.cluster.len() {
             self.cluster.kill(node)?;
             self.cluster.start(node)?;
@@ -76,16 +79,36 @@ impl Builds<'_> {
             "echo 'make -j6 {OBJECTS} </dev/null >/dev/null; echo $?' >/home/user/orders && \
              test \"$(timeout 3000 head -n 1 /home/user/status)\" = 0"
         );
-        let (first, second) = (self.once("tree", &order)?, self.once("tree", &order)?);
+        let (first, second) = (self.once("Holon", &order)?, self.once("Holon", &order)?);
         self.cluster.sh(1, &format!("clusterctl job kill {job}"))?;
         self.cluster.ended(1, job, SOON)?;
-        Ok([first, second, self.once("tree, new", &format!("{IN_A_JOB} {OBJECTS}"))?])
+        Ok([first, second, self.once("new job", &format!("{IN_A_JOB} {OBJECTS}"))?])
     }
 
+    /// Every node runs two compilers in the root of node1, so that sources, headers and the compiler
+    /// itself come over NFS, as they come over holonfs in a job. A worker claims its next object by
+    /// creating a directory, which is atomic on NFS.
     fn by_nfs(&mut self) -> Result<[f64; 2]> {
         self.renew()?;
-        choose(self.cluster, Files::Nfs)?;
-        self.twice("NFS", IN_A_JOB)
+        let (cluster, root) = (Cluster::of(self.cluster.instance().again()?)?, nfs::MOUNT);
+        let claim = quote("if mkdir claims/$0 2>/dev/null; then make $0; fi");
+        let workers = format!("cd {DIR}/src/src && echo {OBJECTS} | xargs -n 1 -P 2 sh -c {claim}");
+        let remote = format!("chroot --userspec user:user {root} sh -c {}", quote(&workers));
+        let build = |cluster: &Cluster| {
+            cluster.sh(1, &in_sources("rm -rf claims && mkdir claims"))?;
+            let lines = [(1, &as_user(&workers)), (2, &remote), (3, &remote)];
+            let running = lines.map(|(node, line)| cluster.begin(node, line));
+            running.into_iter().try_for_each(|node| {
+                let output = node?.finish()?;
+                ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+                Ok(())
+            })
+        };
+        nfs::with_mount(&cluster, &[2, 3], || {
+            let local = format!("mount --bind /dev {root}/dev && mount -t tmpfs tmpfs {root}/tmp");
+            [2, 3].into_iter().try_for_each(|node| cluster.sh(node, &local).map(drop))?;
+            Ok([self.measure("NFS", build)?, self.measure("NFS", build)?])
+        })
     }
 
     fn twice(&mut self, name: &str, make: &str) -> Result<[f64; 2]> {
@@ -94,11 +117,15 @@ impl Builds<'_> {
     }
 
     fn once(&mut self, name: &str, line: &str) -> Result<f64> {
+        self.measure(name, |cluster| cluster.sh(1, &in_sources(line)).map(drop))
+    }
+
+    /// Times one build, checks its result and removes it.
+    fn measure(&mut self, name: &str, build: impl Fn(&Cluster) -> Result<()>) -> Result<f64> {
         let cluster = &*self.cluster;
-        let there = |line: &str| cluster.sh(1, &as_user(&format!("cd {DIR}/src/src && {line}")));
         let (before, began) = (self.work()?, Instant::now());
-        let (built, pace) = pace::during(|| there(line));
-        let took = built.map(|_| began.elapsed().as_secs_f64())?;
+        let (built, pace) = pace::during(|| build(cluster));
+        let took = built.map(|()| began.elapsed().as_secs_f64())?;
         let even = took * pace / *self.pace.get_or_insert(pace);
         print!("{name:9} {took:6.1} s, {even:6.1} s at the first one's pace;");
         for (now, before) in self.work()?.iter().zip(before) {
@@ -106,7 +133,7 @@ impl Builds<'_> {
             print!("  busy {:3.0} %, {calls:5} calls home", busy.max(0.0) * 100.0);
         }
         println!();
-        let digest = there("size *.o | sha256sum && rm *.o")?;
+        let digest = cluster.sh(1, &in_sources("size *.o | sha256sum && rm *.o"))?;
         ensure!(*self.digest.get_or_insert(digest.clone()) == digest, "{name} builds other code");
         Ok(even)
     }

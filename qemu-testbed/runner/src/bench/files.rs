@@ -1,9 +1,9 @@
-//! Files away from home: single calls by the tree and by NFS, beside the same at home.
+//! The cost of single file operations on holonfs, compared with a local file system and with NFS.
 
 use anyhow::{ensure, Context, Result};
 
+use super::nfs;
 use super::report::{median, Bar, Report};
-use crate::instance::control::Files;
 use crate::scenario::cluster::{as_user, Cluster, PROGRAMS, SOON};
 
 const ROUNDS: usize = 3;
@@ -20,22 +20,36 @@ const CALLS: [(&str, Bar); 6] = [
 
 /// Single calls.
 pub(super) fn calls(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    let [_, nfs] = calls_by(cluster, Files::Nfs)?;
-    let [home, tree] = calls_by(cluster, Files::Tree)?;
-    println!("{:22} {:>10} {:>10} {:>10}", "us", "at home", "tree", "NFS");
+    let nfs = calls_over_nfs(cluster)?;
+    let [home, tree] = calls_in_a_job(cluster)?;
+    println!("{:22} {:>10} {:>10} {:>10}", "us", "at home", "holonfs", "NFS");
     for (place, (name, bar)) in CALLS.into_iter().enumerate() {
         let of = |side: &Vec<f64>| side.chunks(CALLS.len()).map(|all| all[place] / 1e3).collect();
         let [home, tree, nfs]: [Vec<f64>; 3] = [&home, &tree, &nfs].map(of);
         println!("{name:22} {:10.0} {:10.0} {:10.0}", median(&home), median(&tree), median(&nfs));
-        report.ratio(&format!("{name}: tree to home"), &tree, &home, bar)?;
-        report.ratio(&format!("{name}: tree to NFS"), &tree, &nfs, Bar::AtMost(1.0))?;
+        report.ratio(&format!("{name}: holonfs to home"), &tree, &home, bar)?;
+        report.ratio(&format!("{name}: holonfs to NFS"), &tree, &nfs, Bar::AtMost(1.0))?;
     }
     Ok(())
 }
 
-/// All rounds of one process at home, and then moved.
-fn calls_by(cluster: &Cluster, files: Files) -> Result<[Vec<f64>; 2]> {
-    choose(cluster, files)?;
+/// All rounds of an ordinary process on node2, in a directory of node1 that is mounted over NFS.
+fn calls_over_nfs(cluster: &Cluster) -> Result<Vec<f64>> {
+    cluster.sh(1, &as_user("rm -rf nfs-calls && mkdir nfs-calls"))?;
+    let dir = format!("{}/home/user/nfs-calls", nfs::MOUNT);
+    let line = as_user(&format!("cd {dir} && seq {ROUNDS} | {PROGRAMS}/filecalls | tail -n +2"));
+    figures(&nfs::with_mount(cluster, &[2], || cluster.sh(2, &line))?)
+}
+
+/// Parses the output of all rounds.
+fn figures(output: &str) -> Result<Vec<f64>> {
+    let words = output.split_whitespace();
+    ensure!(words.clone().count() == ROUNDS * CALLS.len(), "filecalls printed: {output}");
+    words.map(|word| word.parse().with_context(|| format!("filecalls printed {word}"))).collect()
+}
+
+/// All rounds of one process at home, and again after it has moved to node2.
+fn calls_in_a_job(cluster: &Cluster) -> Result<[Vec<f64>; 2]> {
     cluster.sh(1, &as_user("rm -rf calls && mkdir calls && mkfifo calls/in calls/out"))?;
     let job = format!("-- sh -c 'cd calls && exec {PROGRAMS}/filecalls <>in 1<>out'");
     let job = cluster.run(1, &job)?;
@@ -43,9 +57,7 @@ fn calls_by(cluster: &Cluster, files: Files) -> Result<[Vec<f64>; 2]> {
     let rounds = || -> Result<Vec<f64>> {
         let line =
             format!("cd /home/user/calls; seq {ROUNDS} >in; timeout 300 head -n {ROUNDS} out");
-        let said = cluster.sh(1, &line)?;
-        ensure!(said.split_whitespace().count() == ROUNDS * CALLS.len(), "it says {said}");
-        said.split_whitespace().map(|word| word.parse().context("no figure")).collect()
+        figures(&cluster.sh(1, &line)?)
     };
     let home = rounds()?;
     cluster.migrate(&cluster.find(1, job, "filecalls")?, 2)?;
@@ -56,7 +68,6 @@ fn calls_by(cluster: &Cluster, files: Files) -> Result<[Vec<f64>; 2]> {
 
 /// A program at home while another node has copies of very many files, and while it has none.
 pub(super) fn lent(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    choose(cluster, Files::Tree)?;
     let make = format!("import os; [os.mknod(str(n)) for n in range({LENT})]");
     cluster.sh(1, &format!("mkdir /tmp/lent && cd /tmp/lent && python3 -c '{make}'"))?;
     let mean = |node| -> Result<f64> {
@@ -80,14 +91,4 @@ pub(super) fn lent(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     cluster.sh(1, "rm -r /tmp/lent")?;
     let without = [before, rounds()?].concat();
     report.ratio("calls at home: with copies lent to without", &with, &without, Bar::AtMost(1.05))
-}
-
-pub(super) fn choose(cluster: &Cluster, files: Files) -> Result<()> {
-    let (wanted, toml) = (format!("files = \"{}\"", files.word()), "/etc/holon/nodes.toml");
-    let line = format!(
-        "grep -q '^{wanted}' {toml} || \
-         {{ sed -i 's/^files = .*/{wanted}/' {toml} && systemctl restart holond; }}"
-    );
-    (1..=cluster.len()).try_for_each(|node| cluster.sh(node, &line).map(drop))?;
-    (1..=cluster.len()).try_for_each(|node| cluster.sees_up(node, cluster.len()))
 }

@@ -5,6 +5,7 @@ mod build;
 mod files;
 mod idle;
 mod migrate;
+mod nfs;
 mod pace;
 mod paging;
 mod report;

@@ -20,6 +20,8 @@ const SHOWN_LINES: usize = 60;
 /// What the module is built from.
 const SOURCES: &[&str] =
     &["Cargo.toml", "kernel-mod", "netproto", "vm-remote", "ckpt", "sched-migrate"];
+/// Names below those sources that are not compiled into the module: host tests and build output.
+const NOT_SOURCES: &[&str] = &["tests", "tests.rs", "target"];
 
 /// Begin of the folders in the cache that keep a module each, and how many of them there are.
 const KEPT: &str = "module-";
@@ -95,10 +97,15 @@ fn key_of(root: &Root, variant: Variant) -> Result<String> {
     let mut key = Key::default();
     key.add(&root.key).add_tree(&root.path.join("var/lib/dpkg/status"))?;
     key.add(INSIDE).add(variant.features());
-    for source in SOURCES.iter().map(|name| place::repo().join(name)).filter(|path| path.exists()) {
-        key.add_tree(&source)?;
-    }
+    add_sources(&mut key, &place::repo())?;
     Ok(key.finish())
+}
+
+fn add_sources(key: &mut Key, repo: &Path) -> Result<()> {
+    for source in SOURCES.iter().map(|name| repo.join(name)).filter(|path| path.exists()) {
+        key.add_tree_except(&source, NOT_SOURCES)?;
+    }
+    Ok(())
 }
 
 /// Makes room for one more.
@@ -190,4 +197,29 @@ fn library(root: &Path) -> Result<PathBuf> {
     let mut found: Vec<_> = found.filter(|path| path.join("Cargo.lock").exists()).collect();
     found.sort();
     found.pop().with_context(|| format!("no rust-src in {}", sources.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_key_covers_the_sources_but_not_the_host_tests() {
+        let repo = tempfile::tempdir().expect("a directory");
+        let key_after = |file: &str| {
+            let path = repo.path().join(file);
+            fs::create_dir_all(path.parent().expect("a parent")).expect("created");
+            fs::write(path, "text").expect("written");
+            let mut key = Key::default();
+            add_sources(&mut key, repo.path()).expect("read");
+            key.finish()
+        };
+        key_after("kernel-mod/src/lib.rs");
+        let first = key_after("netproto/src/lib.rs");
+        for test in ["netproto/tests/a.rs", "netproto/src/tests.rs", "kernel-mod/tests/memory/a.c"]
+        {
+            assert_eq!(key_after(test), first, "{test}");
+        }
+        assert_ne!(key_after("kernel-mod/src/selftest.rs"), first);
+    }
 }

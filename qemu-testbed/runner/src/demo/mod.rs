@@ -1,6 +1,5 @@
-//! `cargo testbed demo`: what Holon is for, told on three real guests, from nothing. Each use is a
-//! list of commands as a person would type them, and of looks at what came of them; the exit status
-//! is 0 only if every look found what it should.
+//! `cargo testbed demo`: shows Holon's main use cases on three guests. Each one runs commands as a
+//! person would type them and checks their effects. The exit status is 0 only if every check passed.
 
 mod story;
 mod uses;
@@ -21,17 +20,17 @@ use story::Story;
 const SIZE: Size = Size { nodes: 3, mem_mb: 768, cpus: 2, wide: None };
 const SEED: u64 = 1;
 
-/// One use: its title, and what happens.
+/// A use case: its title, and the function that runs it.
 type Use = (&'static str, fn(&mut Story) -> Result<()>);
 
 const USES: &[Use] = &[
-    ("Three machines, one cluster: programs move while they run", uses::moves),
-    ("A machine is emptied and switched off", uses::drain),
-    ("A machine dies without a warning", uses::death),
-    ("A build runs on all machines, and one of them dies", uses::build),
+    ("Running processes migrate between three nodes", uses::moves),
+    ("A node is drained and powered off", uses::drain),
+    ("A node fails without warning", uses::death),
+    ("A parallel build runs on all nodes and survives a node failure", uses::build),
 ];
 
-/// Tells all uses and prints the table.
+/// Runs all use cases and prints a summary.
 pub(crate) fn run(dir: &Path, consent: Consent) -> Result<ExitCode> {
     let started = Instant::now();
     build::all(consent)?;
@@ -40,31 +39,36 @@ pub(crate) fn run(dir: &Path, consent: Consent) -> Result<ExitCode> {
 
     let mut story = Story::new(cluster);
     let mut rows = Vec::new();
-    for (title, tell) in USES {
+    for (title, run_case) in USES {
         let began = Instant::now();
         println!("\n== {title}\n");
         let before = story.verified();
-        let told = tell(&mut story);
-        if let Err(error) = &told {
-            println!("  NOT SO: {error:#}");
+        let result = run_case(&mut story);
+        if let Err(error) = &result {
+            println!("  FAILED: {error:#}");
         }
-        rows.push((*title, told.is_ok(), story.verified() - before, began.elapsed()));
+        rows.push((*title, result.is_ok(), story.verified() - before, began.elapsed()));
     }
     let began = Instant::now();
     let clean = checks::clean(story.cluster());
     if let Err(error) = &clean {
-        println!("\n  NOT SO: {error:#}");
+        println!("\n  FAILED: {error:#}");
     }
-    rows.push(("All kernels are clean, the module unloads", clean.is_ok(), 1, began.elapsed()));
+    rows.push((
+        "No kernel printed a warning, and the module unloads",
+        clean.is_ok(),
+        1,
+        began.elapsed(),
+    ));
     story.into_cluster().down()?;
 
     let width = rows.iter().map(|(title, ..)| title.len()).max().unwrap_or(0);
-    println!("\n{:width$} {:>8} {:>9} {:>8}", "", "verified", "took", "");
+    println!("\n{:width$} {:>8} {:>9} {:>8}", "", "checks", "time", "");
     for (title, good, verified, took) in &rows {
         let word = if *good { "ok" } else { "FAILED" };
         println!("{title:width$} {verified:8} {:7.1} s {word:>8}", took.as_secs_f64());
     }
-    println!("In all {:.0} s.", started.elapsed().as_secs_f64());
+    println!("Total time: {:.0} s.", started.elapsed().as_secs_f64());
     let good = rows.iter().all(|(_, good, _, _)| *good);
     Ok(if good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

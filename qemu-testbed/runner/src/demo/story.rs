@@ -1,5 +1,4 @@
-//! A teller: shows each command, what it printed and how long it took, and counts what was
-//! verified.
+//! Prints the demo: each command with its output and duration, and each check that passed.
 
 use std::time::Instant;
 
@@ -7,49 +6,49 @@ use anyhow::{bail, ensure, Result};
 
 use crate::scenario::cluster::{as_user, Cluster, Running};
 
-/// More of a command's output would hide the story.
+/// How many lines of a command's output are shown.
 const SHOWN_LINES: usize = 12;
 
-/// A command that was begun.
+/// A command that runs in the background.
 pub(super) struct Begun {
     running: Running,
     started: Instant,
     line: String,
 }
 
-/// A story under way.
+/// A running demo.
 pub(super) struct Story {
     cluster: Cluster,
     verified: usize,
 }
 
 impl Story {
-    /// Begins one.
+    /// Starts a demo on a cluster.
     pub(super) fn new(cluster: Cluster) -> Self {
         Self { cluster, verified: 0 }
     }
 
-    /// The cluster that it plays on.
+    /// The cluster that it runs on.
     pub(super) fn cluster(&mut self) -> &mut Cluster {
         &mut self.cluster
     }
 
-    /// Ends it.
+    /// Ends the demo and returns its cluster.
     pub(super) fn into_cluster(self) -> Cluster {
         self.cluster
     }
 
-    /// How many looks found what they should.
+    /// How many checks have passed.
     pub(super) fn verified(&self) -> usize {
         self.verified
     }
 
-    /// Says something.
+    /// Prints a line of explanation.
     pub(super) fn say(&self, text: &str) {
         println!("  {text}");
     }
 
-    /// Types a command on a node as root and shows all that a person would see.
+    /// Runs a command on a node as root, and prints it and its output.
     pub(super) fn types(&mut self, node: usize, line: &str) -> Result<String> {
         println!("  node{node}# {line}");
         self.shows(node, line)
@@ -70,7 +69,7 @@ impl Story {
         Ok(text)
     }
 
-    /// The user types a command that is still to run when the story goes on.
+    /// Starts a command in the background as the ordinary user.
     pub(super) fn user_begins(&mut self, node: usize, line: &str) -> Result<Begun> {
         println!("  user@node{node}$ {line} &");
         Ok(Begun {
@@ -80,7 +79,7 @@ impl Story {
         })
     }
 
-    /// Waits for the end of such a command, which has to be a success, and shows what it printed.
+    /// Waits for a background command, prints its output, and fails if the command did.
     pub(super) fn ends(&mut self, begun: Begun) -> Result<()> {
         let Begun { running, started, line } = begun;
         let output = running.finish()?;
@@ -92,10 +91,10 @@ impl Story {
         Ok(())
     }
 
-    /// Says what was found by looking; ends the use if it was something else.
+    /// Prints a check that passed, or fails the use case.
     pub(super) fn verify(&mut self, what: &str, found: bool) -> Result<()> {
         if !found {
-            bail!("{what}");
+            bail!("expected: {what}");
         }
         self.verified += 1;
         println!("  [x] {what}");
@@ -103,7 +102,7 @@ impl Story {
     }
 }
 
-/// What a command printed, and how long it took.
+/// Prints a command's output and duration.
 fn show(text: &str, seconds: f64) {
     let lines: Vec<_> = text.lines().collect();
     for line in lines.iter().take(SHOWN_LINES) {

@@ -1,4 +1,4 @@
-//! What the demo tells: moves, a drain, a death, a build.
+//! The demo's use cases: migration, a drain, a node failure and a parallel build.
 
 use std::time::Duration;
 
@@ -7,18 +7,20 @@ use anyhow::{Context, Result};
 use super::story::Story;
 use crate::scenario::cluster::{eventually, Event, PROGRAMS, SOON};
 
-/// A program's run under emulation, with moves in it.
+/// How long a program may run under emulation, including its moves.
 const RUN: Duration = Duration::from_secs(300);
-/// The example build's size.
+/// The CPU time that the example build should take, in seconds.
 const BUILD_S: u32 = 60;
+/// Prints how many nodes are up.
+const NODES_UP: &str = "clusterctl status -o json | jq .nodes_up";
 
-/// Starts a job on a node and gives its number.
+/// Starts a job on a node and returns its number.
 fn start(story: &mut Story, node: usize, words: &str) -> Result<u32> {
     let text = story.user_types(node, &format!("clusterctl run -d {words}"))?;
     text.trim().parse().with_context(|| format!("`clusterctl run -d` printed {text:?}"))
 }
 
-/// Moves a process, and looks from a third node whether it is there, under the same PID.
+/// Moves a process, and checks on another node that it has arrived with the same PID.
 fn migrate(story: &mut Story, id: &str, to: usize) -> Result<()> {
     story.types(1, &format!("clusterctl migrate {id} --to node{to}"))?;
     let watcher = if to == 3 { 2 } else { 3 };
@@ -27,7 +29,7 @@ fn migrate(story: &mut Story, id: &str, to: usize) -> Result<()> {
     story.verify(&format!("node{watcher} sees {id} on node{to}"), there)
 }
 
-/// Whether a counter's file is complete, in order, and written under one PID.
+/// Checks that a counter's file is complete, in order, and written under one PID.
 fn counted(story: &mut Story, node: usize, file: &str, lines: u32) -> Result<()> {
     let check = format!(
         "awk 'NR == 1 {{ pid = $2 }} $1 != NR || $2 != pid {{ bad++ }} \
@@ -38,20 +40,19 @@ fn counted(story: &mut Story, node: usize, file: &str, lines: u32) -> Result<()>
     story.verify(&what, found.trim() == format!("{lines} 0"))
 }
 
-/// One cluster is seen from each node; a counter makes the round; 200 MB are moved while their
-/// program checks them.
+/// Every node sees the whole cluster, a counter visits all nodes, and a process with 200 MB moves
+/// while it verifies its memory.
 pub(super) fn moves(story: &mut Story) -> Result<()> {
     for node in 1..=story.cluster().len() {
-        eventually(&format!("node{node} to find nothing wrong"), SOON, || {
+        eventually(&format!("node{node} to report a healthy cluster"), SOON, || {
             let output = story.cluster().capture(node, "clusterctl status")?;
             Ok(output.status.success().then_some(()))
         })?;
     }
-    let first = story.types(1, "clusterctl status")?;
-    story.verify("node1 sees three nodes up", first.starts_with("3 of 3 nodes up"))?;
-    for node in 2..=story.cluster().len() {
-        let seen = story.cluster().sh(node, "clusterctl status")?;
-        story.verify(&format!("so does node{node}"), seen.starts_with("3 of 3 nodes up"))?;
+    story.types(1, "clusterctl status")?;
+    for node in 1..=story.cluster().len() {
+        let up = story.cluster().sh(node, NODES_UP)?;
+        story.verify(&format!("node{node} sees three nodes up"), up == "3")?;
     }
     let counter = start(story, 1, &format!("-- {PROGRAMS}/counter counter.out 15000 300000"))?;
     let id = story.cluster().find(1, counter, "counter")?;
@@ -62,9 +63,7 @@ pub(super) fn moves(story: &mut Story) -> Result<()> {
     story.cluster().ended(1, counter, RUN)?;
     counted(story, 1, "counter.out", 15_000)?;
 
-    story.say(
-        "Now one with 200 MB, filled with a pattern that it checks and rewrites all the time:",
-    );
+    story.say("The next process keeps verifying and rewriting a pattern in 200 MB of memory.");
     let command = format!("-- sh -c 'exec {PROGRAMS}/pattern 200 12 >pattern.out'");
     let job = start(story, 1, &command)?;
     let id = story.cluster().find(1, job, "pattern")?;
@@ -75,13 +74,13 @@ pub(super) fn moves(story: &mut Story) -> Result<()> {
     story.types(1, "clusterctl ps")?;
     story.cluster().ended(1, job, RUN)?;
     let said = story.user_types(1, "tail -n 1 pattern.out")?;
-    story.verify("every word of the 200 MB was right, in each round", said.trim() == "ok")?;
+    story.verify("all 200 MB had the expected content in every round", said.trim() == "ok")?;
     story.types(1, "clusterctl events | tail -n 4")?;
     Ok(())
 }
 
-/// A project built on one node, then on all, one of which dies in the middle; the bytes are
-/// compared. It is made so large that one node needs about [`BUILD_S`] seconds of a processor.
+/// Builds a project on one node, and then on all nodes while one of them fails. Both builds must
+/// produce the same files.
 pub(super) fn build(story: &mut Story) -> Result<()> {
     const DIGEST: &str = "cd build && sha256sum $(sort targets) | sha256sum";
     let fresh = "rm -rf build && cp -a project build";
@@ -94,7 +93,7 @@ pub(super) fn build(story: &mut Story) -> Result<()> {
     let nodes = story.cluster().len();
     let before = ran(story, nodes)?;
     story.say(
-        "Now on all nodes; the testbed will cut node3's power as soon as compilers run there.",
+        "Now the same build on all nodes. node3 is powered off as soon as a compiler runs there.",
     );
     let line = "cd build && time clusterctl run -- make -j6 $(cat targets) >/dev/null";
     let build = story.user_begins(1, line)?;
@@ -104,19 +103,23 @@ pub(super) fn build(story: &mut Story) -> Result<()> {
     })?;
     let there = story.types(2, "clusterctl ps | grep -w node3")?;
     story.cluster().kill(3)?;
-    story.say("node3 has no power any more.");
+    story.say("node3 has been powered off.");
     story.ends(build)?;
     let together = story.user_types(1, DIGEST)?;
-    story.verify("compilers ran on node3 when it died", there.contains("node3"))?;
+    story.verify("compilers were running on node3 when it failed", there.contains("node3"))?;
     let count = ran(story, nodes)?[1].saturating_sub(before[1]);
     story.verify(&format!("node2 ran compilers ({count})"), count > 0)?;
     let again = story.types(1, "clusterctl events | grep -w placed-again")?;
-    story.verify("events name what was lost and ran again elsewhere", !again.is_empty())?;
-    story.verify("the result is byte for byte that of the local build", alone == together)?;
+    story.verify(
+        "events show that the lost compilers were restarted on other nodes",
+        !again.is_empty(),
+    )?;
+    story
+        .verify("the object files are identical to those of the local build", alone == together)?;
     comes_back(story, 3)
 }
 
-/// How many programs each node was given to run so far, by node1's journal of events.
+/// How many programs have been placed on each node, according to the events of node1.
 fn ran(story: &mut Story, nodes: usize) -> Result<Vec<usize>> {
     let events = story.cluster().events(1)?;
     let count = |node: usize| {
@@ -127,27 +130,25 @@ fn ran(story: &mut Story, nodes: usize) -> Result<Vec<usize>> {
     Ok((1..=nodes).map(count).collect())
 }
 
-/// Boots a node again and looks whether the cluster is whole.
+/// Boots a node again and checks that it has rejoined.
 fn comes_back(story: &mut Story, node: usize) -> Result<()> {
-    story.say(&format!("node{node} comes back."));
+    story.say(&format!("node{node} is started again."));
     story.cluster().start(node)?;
-    let count = "clusterctl status -o json | jq '[.nodes[] | select(.state == \"up\")] | length'";
-    let seen = story.types(1, count)?;
+    let seen = story.types(1, NODES_UP)?;
     story.verify("three nodes are up", seen.trim() == "3")
 }
 
-/// node2 has work and is drained; its power is cut on the drain's word; the work goes on.
+/// Drains node2 and powers it off. The process that ran there continues on another node.
 pub(super) fn drain(story: &mut Story) -> Result<()> {
     let job = start(story, 1, &format!("-- {PROGRAMS}/counter drain.out 8000 300000"))?;
     let id = story.cluster().find(1, job, "counter")?;
     migrate(story, &id, 2)?;
-    let text = story.types(1, "clusterctl drain node2")?;
-    let word = "safe to power off: yes";
-    story.verify(&format!("the drain ends with \"{word}\""), text.contains(word))?;
+    let text = story.types(1, "clusterctl drain node2; echo \"exit status $?\"")?;
+    story.verify("the drain reports that node2 can be powered off", text.ends_with("status 0"))?;
     let seen = story.cluster().process(3, &id)?;
     let left = seen.is_some_and(|process| process.node != "node2");
     story.verify(&format!("{id} has left node2"), left)?;
-    story.say("The testbed cuts node2's power.");
+    story.say("node2 is powered off.");
     story.cluster().kill(2)?;
     story.cluster().sees_up(1, 2)?;
     story.types(3, "clusterctl status; echo \"exit status $?\"")?;
@@ -158,7 +159,7 @@ pub(super) fn drain(story: &mut Story) -> Result<()> {
     Ok(())
 }
 
-/// node3's power is cut with three jobs about; each fares as it should.
+/// node3 fails. One job loses a process, one is unaffected, and one is restarted on another node.
 pub(super) fn death(story: &mut Story) -> Result<()> {
     let lost = format!("{PROGRAMS}/counter lost.out 100000 300000; echo $? >lost.status");
     let lost = start(story, 1, &format!("-- sh -c '{lost}'"))?;
@@ -170,7 +171,7 @@ pub(super) fn death(story: &mut Story) -> Result<()> {
     story.cluster().find(1, again, "counter again")?;
     story.types(2, "clusterctl ps")?;
 
-    story.say("The testbed cuts node3's power.");
+    story.say("node3 is powered off without a shutdown.");
     story.cluster().kill(3)?;
     story.cluster().sees_up(1, 2)?;
     story.types(2, "clusterctl status; echo \"exit status $?\"")?;
@@ -179,19 +180,19 @@ pub(super) fn death(story: &mut Story) -> Result<()> {
         Ok(all.find(|process| process.job == again && process.node != "node3"))
     })?;
     let home = if elsewhere.node == "node1" { 1 } else { 2 };
-    let what = format!("job {again} runs again, on {}", elsewhere.node);
+    let what = format!("job {again} was restarted on {}", elsewhere.node);
     story.verify(&what, true)?;
     story.cluster().ended(1, lost, SOON)?;
     let status = story.user_types(1, "cat lost.status")?;
     story.verify(
-        "the lost process's parent got the status for a lost node, 245",
+        "the parent of the lost process got exit status 245, which means that its node was lost",
         status.trim() == "245",
     )?;
     let events = story.cluster().events(1)?;
     let named = events
         .iter()
         .any(|event| event.process.as_deref() == Some(&id) && event.kind.contains("lost"));
-    story.verify(&format!("an event names {id} as lost"), named)?;
+    story.verify(&format!("an event reports {id} as lost"), named)?;
     story.cluster().ended(1, other, RUN)?;
     counted(story, 1, "other.out", 8000)?;
     story.cluster().ended(1, again, RUN)?;

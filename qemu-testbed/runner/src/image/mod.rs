@@ -21,10 +21,10 @@ use crate::ui::Step;
 /// Which kernel guests run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Kernel {
-    /// The distribution's.
+    /// The distribution's kernel
     #[default]
     Stock,
-    /// One that looks for bugs of locks and memory while it runs; slow.
+    /// A kernel with lockdep, KASAN and fault injection; slow, and built once in half an hour
     Debug,
 }
 

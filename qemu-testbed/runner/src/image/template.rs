@@ -7,21 +7,21 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{bail, Context, Result};
 
 use super::disk::{self, Image};
+use crate::node::console;
 use crate::node::qemu::{self, Cluster, Guest, Memory};
-use crate::node::qmp::Qmp;
-use crate::node::ssh::{Panicked, Ssh};
+use crate::node::ssh::Ssh;
 use crate::place::{self, Key};
 use crate::process;
-use crate::ui::{self, Step};
+use crate::ui::Step;
 
 /// A cold boot under emulation takes about a minute; a loaded host several times that.
 const BOOT_MAX: Duration = Duration::from_secs(400);
-const BOOT_TRIES: u32 = 3;
 /// Counts changes of this file that change the template.
 const VERSION: &str = "1";
 /// Templates with packages that are kept for the next `up`.
@@ -86,21 +86,7 @@ pub(crate) fn plain(image: &Image, shape: Shape) -> Result<Template> {
         let memory = Memory::Template(part.join("memory"));
         make(&guest(image, shape, part, memory)?, settle)
     };
-    again_if_panicked(|| ensure(&key, &what, boot))
-}
-
-/// For a guest without Holon. Under emulation its boot now and then dies of `int3`, probably a
-/// breakpoint with which another processor has patched the kernel.
-fn again_if_panicked<T>(mut boot: impl FnMut() -> Result<T>) -> Result<T> {
-    for _ in 1..BOOT_TRIES {
-        match boot() {
-            Err(error) if error.is::<Panicked>() => {
-                ui::note(format!("{}; it boots again", error.root_cause()));
-            }
-            other => return other,
-        }
-    }
-    boot()
+    ensure(&key, &what, boot)
 }
 
 /// A template with packages installed, made if it is not there.
@@ -128,7 +114,7 @@ pub(crate) fn with_packages(image: &Image, shape: Shape, packages: &[PathBuf]) -
     })
 }
 
-fn ensure(key: &str, what: &str, fill: impl FnOnce(&Path) -> Result<()>) -> Result<Template> {
+fn ensure(key: &str, what: &str, fill: impl Fn(&Path) -> Result<()>) -> Result<Template> {
     let dir = place::cache()?.join(format!("template-{key}"));
     let _lock = place::lock(&format!("template-{key}"))?;
     let template = Template { dir };
@@ -138,11 +124,13 @@ fn ensure(key: &str, what: &str, fill: impl FnOnce(&Path) -> Result<()>) -> Resu
     let step = Step::start(what);
     // No extension: `with_extension` would cut the key.
     let part = place::cache()?.join(format!("part-template-{key}"));
-    if part.exists() {
-        fs::remove_dir_all(&part)?;
-    }
-    fs::create_dir_all(&part)?;
-    fill(&part).with_context(|| format!("see {}", part.join("serial.log").display()))?;
+    console::retry_boot(|_| {
+        if part.exists() {
+            fs::remove_dir_all(&part)?;
+        }
+        fs::create_dir_all(&part)?;
+        fill(&part).with_context(|| format!("create a template in {}", part.display()))
+    })?;
     for name in ["memory", "state", "disk.qcow2"] {
         let mut permissions = fs::metadata(part.join(name))?.permissions();
         permissions.set_readonly(true);
@@ -173,23 +161,24 @@ fn guest(image: &Image, shape: Shape, part: &Path, memory: Memory) -> Result<Gue
 
 /// Starts a guest, lets `work` bring it where nodes shall start, and saves it.
 fn make(guest: &Guest, work: impl Fn(&Ssh) -> Result<()>) -> Result<()> {
-    let (mut child, qmp) = qemu::launch(guest)?;
-    let control = guest.qmp.with_file_name("ssh");
-    let ssh = Ssh { key: disk::ssh_key()?, port: guest.ssh_port, control };
-    let mut save = |mut qmp: Qmp| -> Result<()> {
-        ssh.await_banner(BOOT_MAX, &guest.serial, || matches!(child.try_wait(), Ok(None)))?;
+    let (child, mut qmp) = qemu::launch(guest)?;
+    let child = Mutex::new(child);
+    let child = || child.lock().unwrap_or_else(PoisonError::into_inner);
+    let power_off = || drop(child().kill());
+    let saved = console::watch(&guest.serial, power_off, || {
+        let control = guest.qmp.with_file_name("ssh");
+        let ssh = Ssh { key: disk::ssh_key()?, port: guest.ssh_port, control };
+        ssh.await_banner(BOOT_MAX, || matches!(child().try_wait(), Ok(None)))?;
         ssh.open_shared()?;
         work(&ssh)?;
         ssh.sh("sync")?;
         qmp.save(&guest.qmp.with_file_name("state"))?;
-        qmp.execute("quit", serde_json::json!({}))?;
-        Ok(())
-    };
-    let saved = save(qmp);
+        qmp.execute("quit", serde_json::json!({})).map(drop)
+    });
     if saved.is_err() {
-        let _ = child.kill();
+        power_off();
     }
-    child.wait()?;
+    child().wait()?;
     saved
 }
 
@@ -204,8 +193,9 @@ fn settle(ssh: &Ssh) -> Result<()> {
     Ok(())
 }
 
-fn install(ssh: &Ssh, packages: &[PathBuf]) -> Result<()> {
-    ssh.sh("mkdir -p /var/tmp/holon")?;
+/// Installs packages in a guest.
+pub(crate) fn install(ssh: &Ssh, packages: &[PathBuf]) -> Result<()> {
+    ssh.sh("rm -rf /var/tmp/holon && mkdir /var/tmp/holon")?;
     for package in packages {
         ssh.push(package, "/var/tmp/holon/")?;
     }
@@ -236,26 +226,4 @@ fn prune() -> Result<()> {
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn boots(mut errors: impl Iterator<Item = anyhow::Error>) -> (u32, bool) {
-        let mut count = 0;
-        let result = again_if_panicked(|| {
-            count += 1;
-            errors.next().map_or(Ok(()), Err).context("see its console")
-        });
-        (count, result.is_ok())
-    }
-
-    #[test]
-    fn only_a_panic_is_tried_again_and_not_for_ever() {
-        let panics = || std::iter::repeat_with(|| Panicked("Oops".into()).into());
-        assert_eq!(boots(panics().take(1)), (2, true));
-        assert_eq!(boots(panics()), (BOOT_TRIES, false));
-        assert_eq!(boots(std::iter::once(anyhow::anyhow!("no QEMU"))), (1, false));
-    }
 }

@@ -74,6 +74,11 @@ impl Instance {
         self.done(&Request::LinkClear)
     }
 
+    /// Restarts the sequence of random link faults from a seed.
+    pub(crate) fn reseed(&mut self, seed: u64) -> Result<()> {
+        self.done(&Request::Reseed { seed })
+    }
+
     /// The state of all.
     pub(crate) fn status(&mut self) -> Result<Status> {
         match self.call(&Request::Status)? {

@@ -1,5 +1,6 @@
 //! What a command says to the supervisor and hears back: one JSON object a line each.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -48,17 +49,9 @@ pub(crate) struct Config {
     pub has_holond: bool,
     /// What protects what they say to each other.
     pub encryption: Encryption,
-    /// How jobs see their homes' files.
-    pub files: Files,
-}
-
-/// What the nodes' `nodes.toml` chooses.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Choices {
-    /// Its `encryption`.
-    pub encryption: Encryption,
-    /// Its `files`.
-    pub files: Files,
+    /// The digest of each package that the nodes have installed, by its name.
+    #[serde(default)]
+    pub packages: BTreeMap<String, String>,
 }
 
 /// How jobs see their homes' files.
@@ -72,23 +65,13 @@ pub(crate) enum Files {
     Nfs,
 }
 
-impl Files {
-    /// As `nodes.toml` writes it.
-    pub(crate) fn word(self) -> &'static str {
-        match self {
-            Self::Tree => "tree",
-            Self::Nfs => "nfs",
-        }
-    }
-}
-
 /// What protects the nodes' traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Encryption {
-    /// Nothing. Encrypting takes much of an emulated CPU.
+    /// No encryption, which is much faster under emulation
     Plain,
-    /// The kernel's WireGuard.
+    /// WireGuard, as in a real installation
     Wireguard,
 }
 
@@ -171,6 +154,8 @@ pub(crate) enum Request {
     Link { from: usize, to: usize, faults: Faults },
     /// Take all faults away.
     LinkClear,
+    /// Restart the random number generators of all links.
+    Reseed { seed: u64 },
     /// Tell all.
     Status,
     /// End everything.

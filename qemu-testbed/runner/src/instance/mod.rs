@@ -4,5 +4,7 @@
 pub(crate) mod client;
 pub(crate) mod control;
 pub(crate) mod ready;
+pub(crate) mod reload;
+pub(crate) mod reuse;
 pub(crate) mod supervisor;
 pub(crate) mod up;

@@ -10,7 +10,9 @@ use anyhow::{anyhow, bail, Context, Result};
 
 use super::client::Instance;
 use super::control::{Boot, Config, Encryption, NodeState};
+use super::reload;
 use crate::image::{self, Kernel};
+use crate::node::console;
 
 /// A warm guest answers in a second; a cold one after its boot, for which the debug kernel needs
 /// minutes.
@@ -18,34 +20,34 @@ const ANSWER_MAX: Duration = Duration::from_secs(900);
 /// How long nodes may take to see each other.
 const JOIN_MAX_S: u32 = 60;
 
-/// Makes all nodes ready, side by side. `boots` tells how each was started, for the first time.
+/// Makes all nodes of a new cluster ready, in parallel. `boots` says how each was started.
 pub(crate) fn all(instance: &Instance, boots: &[Boot]) -> Result<()> {
-    let nodes: Vec<usize> = (1..=instance.config.nodes).collect();
-    // All keys are there before the first node is told who the others are.
-    side_by_side(instance, &nodes, |instance, node| {
-        let boot = boots.get(node - 1).context("not started")?;
-        identify(instance, node, *boot)?;
-        give_key(instance, node)
+    let boot_of = |node: usize| boots.get(node - 1).copied().context("not started");
+    // All keys must exist before the first node gets the list of its peers.
+    on_all(instance, |instance, node| {
+        let boot = boot_of(node)?;
+        with_retries(instance, node, boot, |instance, _| {
+            identify(instance, node, boot)?;
+            give_key(instance, node)
+        })
     })?;
-    side_by_side(instance, &nodes, |instance, node| {
-        configure(instance, node)?;
-        begin(instance, node)
+    on_all(instance, |instance, node| {
+        let boot = boot_of(node)?;
+        with_retries(instance, node, boot, |instance, is_retry| {
+            if is_retry {
+                identify(instance, node, boot)?;
+                give_key(instance, node)?;
+            }
+            configure(instance, node)?;
+            begin(instance, node)
+        })
     })?;
-    if instance.config.has_holond {
-        let seen = instance.config.nodes;
-        side_by_side(instance, &nodes, |instance, node| await_members(instance, node, seen))?;
-    }
-    Ok(())
+    await_all_members(instance)
 }
 
-/// Makes one node ready after it was started again.
+/// Makes one node ready after it was started again, or has rebooted.
 pub(crate) fn one(instance: &mut Instance, node: usize, boot: Boot) -> Result<()> {
-    identify(instance, node, boot)?;
-    if boot == Boot::Warm {
-        give_key(instance, node)?;
-        configure(instance, node)?;
-    }
-    begin(instance, node)?;
+    booted(instance, node, boot)?;
     if !instance.config.has_holond {
         return Ok(());
     }
@@ -54,19 +56,63 @@ pub(crate) fn one(instance: &mut Instance, node: usize, boot: Boot) -> Result<()
     await_members(instance, node, seen)
 }
 
-fn side_by_side(
+/// Like [`one`], but does not wait for the node to see its peers.
+pub(super) fn booted(instance: &mut Instance, node: usize, boot: Boot) -> Result<()> {
+    with_retries(instance, node, boot, |instance, _| {
+        identify(instance, node, boot)?;
+        if boot == Boot::Warm {
+            reload::catch_up(instance, node)?;
+            give_key(instance, node)?;
+            configure(instance, node)?;
+        }
+        begin(instance, node)
+    })
+}
+
+/// Starts the daemon wherever it does not run, and waits until all nodes see each other.
+pub(crate) fn start_daemons(instance: &Instance) -> Result<()> {
+    on_all(instance, |instance, node| begin(instance, node))?;
+    await_all_members(instance)
+}
+
+fn await_all_members(instance: &Instance) -> Result<()> {
+    if !instance.config.has_holond {
+        return Ok(());
+    }
+    let all = instance.config.nodes;
+    on_all(instance, |instance, node| await_members(instance, node, all))
+}
+
+/// Runs `steps` on a booting node. If the emulator makes its kernel panic, the node is started
+/// again and the steps are repeated, with `true` as their second argument.
+fn with_retries(
+    instance: &mut Instance,
+    node: usize,
+    boot: Boot,
+    steps: impl Fn(&mut Instance, bool) -> Result<()>,
+) -> Result<()> {
+    let log = instance.config.file(node, "serial.log");
+    console::retry_boot(|is_retry| {
+        if is_retry {
+            instance.start(node, boot)?;
+        }
+        let mut power = instance.again()?;
+        console::watch(&log, move || drop(power.kill(node)), || steps(instance, is_retry))
+    })
+}
+
+/// Runs `work` for every node in parallel, each with its own connection to the supervisor.
+pub(super) fn on_all(
     instance: &Instance,
-    nodes: &[usize],
     work: impl Fn(&mut Instance, usize) -> Result<()> + Sync,
 ) -> Result<()> {
     let results: Vec<Result<()>> = thread::scope(|scope| {
-        let threads: Vec<_> = nodes
-            .iter()
+        let threads: Vec<_> = (1..=instance.config.nodes)
             .map(|node| {
                 let work = &work;
                 scope.spawn(move || {
                     let mut own = instance.again()?;
-                    work(&mut own, *node).with_context(|| format!("node{node}"))
+                    work(&mut own, node).with_context(|| format!("node{node}"))
                 })
             })
             .collect();
@@ -82,7 +128,7 @@ fn side_by_side(
 fn identify(instance: &mut Instance, node: usize, boot: Boot) -> Result<()> {
     let ssh = instance.ssh_unchecked(node)?;
     let mut watch = instance.again()?;
-    ssh.await_banner(ANSWER_MAX, &instance.config.file(node, "serial.log"), || {
+    ssh.await_banner(ANSWER_MAX, || {
         let status = watch.status();
         status.is_ok_and(|status| status.nodes[node - 1] != NodeState::Off)
     })?;
@@ -151,7 +197,9 @@ fn begin(instance: &Instance, node: usize) -> Result<()> {
         // Each mount is news to it, which costs seconds there; all devices are known by now.
         ssh.sh("systemctl stop 'systemd-udevd*.socket' systemd-udevd.service")?;
     }
-    ssh.sh("systemctl start holond.service").map(drop)
+    // Restarts in quick succession must not run into systemd's rate limit.
+    ssh.sh("systemctl reset-failed holond.service 2>/dev/null; systemctl start holond.service")
+        .map(drop)
 }
 
 /// A shutdown waits for emulated guests.
@@ -166,7 +214,6 @@ fn nodes_toml(config: &Config) -> Result<String> {
     };
     let mut toml =
         format!("[holon]\ntimescale = {timescale}\n{SETTINGS}\nencryption = \"{word}\"\n");
-    toml += &format!("files = \"{}\"\n", config.files.word());
     for n in 1..=config.nodes {
         let slot = n - 1;
         toml += &format!("[[node]]\nslot = {slot}\nname = \"node{n}\"\naddr = \"10.77.0.{n}\"\n");

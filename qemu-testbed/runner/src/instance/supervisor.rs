@@ -85,6 +85,7 @@ impl Supervisor {
                 self.switch.set(from, to, faults)?;
             }
             Request::LinkClear => self.switch.clear()?,
+            Request::Reseed { seed } => self.switch.reseed(seed)?,
             Request::Status => return Ok(Answer::Status(self.status()?)),
         }
         Ok(Answer::Done)

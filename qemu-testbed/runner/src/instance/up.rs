@@ -12,8 +12,8 @@ use anyhow::{bail, Context, Result};
 use rustix::process::{setsid, Pid, Signal};
 
 use super::client::Instance;
-use super::control::{self, Boot, Choices, Config, NODES_MAX};
-use super::ready;
+use super::control::{self, Boot, Config, Encryption, NODES_MAX};
+use super::{ready, reload};
 use crate::build;
 use crate::host::Consent;
 use crate::image::{self, template, Kernel};
@@ -21,7 +21,7 @@ use crate::node::qemu;
 use crate::ui::{self, Step};
 
 /// How many and how large.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Size {
     /// Nodes.
     pub nodes: usize,
@@ -31,6 +31,19 @@ pub(crate) struct Size {
     pub cpus: u32,
     /// A node that has eight processors and two memory nodes instead.
     pub wide: Option<usize>,
+}
+
+/// Everything that can be chosen about a cluster.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Spec {
+    /// The number and size of its nodes.
+    pub size: Size,
+    /// The seed of link faults and randomized scenarios.
+    pub seed: u64,
+    /// What is installed in the guests.
+    pub payload: Payload,
+    /// How traffic between nodes is protected.
+    pub encryption: Encryption,
 }
 
 /// What is put into the guests.
@@ -63,13 +76,7 @@ fn is_holond(package: &Path) -> bool {
 }
 
 /// Brings up a cluster that is tied to the returned connection until `detach`.
-pub(crate) fn up(
-    dir: &Path,
-    size: Size,
-    seed: u64,
-    payload: Payload,
-    Choices { encryption, files }: Choices,
-) -> Result<Instance> {
+pub(crate) fn up(dir: &Path, Spec { size, seed, payload, encryption }: Spec) -> Result<Instance> {
     if size.nodes == 0 || size.nodes > NODES_MAX {
         bail!("a cluster has 1 to {NODES_MAX} nodes");
     }
@@ -106,7 +113,7 @@ pub(crate) fn up(
         template: template.dir,
         has_holond: packages.iter().any(|package| is_holond(package)),
         encryption,
-        files,
+        packages: reload::digests(&packages)?,
     };
     let mut instance = supervise(&config)?;
     instance.tie()?;
@@ -142,6 +149,7 @@ pub(crate) fn down(dir: &Path) -> Result<()> {
             let _ = fs::remove_file(config.file(node, suffix));
         }
     }
+    let _ = fs::remove_dir_all(reload::copies(&config));
     let _ = fs::remove_file(dir.join("instance.json"));
     Ok(())
 }
@@ -155,6 +163,7 @@ fn supervise(config: &Config) -> Result<Instance> {
             let _ = fs::remove_file(config.file(node, suffix));
         }
     }
+    let _ = fs::remove_dir_all(reload::copies(config));
     config.store()?;
     let log_path = config.dir.join("supervisor.log");
     let log = File::create(&log_path)?;

@@ -1,5 +1,7 @@
-//! One guest: its QEMU (`qemu`), QEMU's control socket (`qmp`), and commands inside it (`ssh`).
+//! One guest: its QEMU process (`qemu`), QEMU's control socket (`qmp`), its serial console
+//! (`console`), and commands that run inside it (`ssh`).
 
+pub(crate) mod console;
 pub(crate) mod qemu;
 pub(crate) mod qmp;
 pub(crate) mod ssh;

@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 
 use crate::image::disk::Image;
 use crate::node::qmp::Qmp;
-use crate::node::tsc;
+use crate::node::{console, tsc};
 use crate::process;
 
 const PROGRAM: &str = "qemu-system-x86_64";
@@ -108,6 +108,7 @@ pub(crate) fn launch(guest: &Guest) -> Result<(Child, Qmp)> {
 
 fn spawn(guest: &Guest) -> Result<Child> {
     let _ = fs::remove_file(&guest.qmp);
+    console::mark_power_on(&guest.serial)?;
     let log = fs::File::options().create(true).append(true).open(&guest.log)?;
     let mut command = Command::new(PROGRAM);
     command.args(arguments(guest)).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);

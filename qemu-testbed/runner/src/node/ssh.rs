@@ -1,6 +1,5 @@
 //! Commands and files in a guest, over ssh.
 
-use std::fmt;
 use std::io::Read;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
@@ -15,32 +14,11 @@ use crate::process::{self, quote};
 
 /// How often a guest that boots is asked.
 const POLL: Duration = Duration::from_millis(200);
-/// How long a line that is not at a terminal may take in a guest, in seconds: a last resort, for
-/// whoever waits for something has a limit of its own, by the time that the host gives.
-const LINE_MAX_S: u32 = 3_600;
+/// The time limit of a non-interactive command. It is a last resort: callers that wait for
+/// something have limits of their own.
+const LINE_MAX: Duration = Duration::from_secs(3_600);
 /// sshd greets at once when it runs.
 const BANNER_MAX: Duration = Duration::from_secs(5);
-
-/// A guest's kernel has, with these words: its next boot may replace the console's log.
-#[derive(Debug)]
-pub(crate) struct Panicked(pub String);
-
-impl Panicked {
-    fn on(console: &str) -> Option<Self> {
-        let with = |word| console.lines().find(|line| line.contains(word)).map(str::trim);
-        let last = with("Kernel panic")?;
-        let all: Vec<_> = [with("Oops"), with("RIP: "), Some(last)].into_iter().flatten().collect();
-        Some(Self(all.join("; ")))
-    }
-}
-
-impl fmt::Display for Panicked {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "the guest's kernel has panicked: {}", self.0)
-    }
-}
-
-impl std::error::Error for Panicked {}
 
 /// How to reach one guest.
 #[derive(Clone, Debug)]
@@ -63,32 +41,24 @@ pub(crate) enum Terminal {
 }
 
 impl Ssh {
-    /// Waits until sshd greets, or the console or `alive` says that it never will.
+    /// Waits until sshd sends its banner, or `alive` reports that QEMU has exited.
     pub(crate) fn await_banner(
         &self,
         limit: Duration,
-        console: &Path,
         mut alive: impl FnMut() -> bool,
     ) -> Result<()> {
         let mut watch = Stopwatch::start();
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.port));
-        let said = || std::fs::read(console).unwrap_or_default();
-        let before = said().len();
         while watch.elapsed() < limit {
             if greets(address) {
                 return Ok(());
             }
             if !alive() {
-                bail!("the guest's QEMU has ended");
-            }
-            let news = said();
-            let news = String::from_utf8_lossy(news.get(before..).unwrap_or_default());
-            if let Some(panicked) = Panicked::on(&news) {
-                return Err(panicked).with_context(|| format!("see {}", console.display()));
+                bail!("the guest's QEMU has exited");
             }
             thread::sleep(POLL);
         }
-        bail!("the guest does not answer after {} s", limit.as_secs());
+        bail!("the guest's sshd did not answer within {} s", limit.as_secs());
     }
 
     /// Opens the connection that later commands share. It ends with the guest.
@@ -110,14 +80,20 @@ impl Ssh {
     }
 
     /// Runs a shell line silently; gives what it printed, or fails with what it said, or after
-    /// [`LINE_MAX_S`] with status 124.
+    /// [`LINE_MAX`] with status 124.
     pub(crate) fn sh(&self, line: &str) -> Result<String> {
-        process::output(&mut limited(&self.exec(&[line.to_owned()], Terminal::No)))
+        process::output(&mut limited(&self.exec(&[line.to_owned()], Terminal::No), LINE_MAX))
     }
 
     /// Runs a shell line silently and gives all that came of it, or status 124 as [`Self::sh`].
     pub(crate) fn capture(&self, line: &str) -> Result<Output> {
-        process::capture(&mut limited(&self.exec(&[line.to_owned()], Terminal::No)))
+        self.capture_within(line, LINE_MAX)
+    }
+
+    /// Like [`Self::capture`], with another time limit.
+    pub(crate) fn capture_within(&self, line: &str, limit: Duration) -> Result<Output> {
+        let command = self.exec(&[line.to_owned()], Terminal::No);
+        process::capture(&mut limited(&command, limit))
     }
 
     /// Copies a file or folder into the guest.
@@ -166,9 +142,9 @@ impl Ssh {
 
 /// The same command, ended when it takes too long: a program that hangs in a guest must fail its
 /// test, and not stop all others.
-fn limited(command: &Command) -> Command {
+fn limited(command: &Command, limit: Duration) -> Command {
     let mut limited = Command::new("timeout");
-    limited.arg(LINE_MAX_S.to_string()).arg(command.get_program()).args(command.get_args());
+    limited.arg(limit.as_secs().to_string()).arg(command.get_program()).args(command.get_args());
     limited
 }
 
@@ -194,22 +170,4 @@ fn greets(address: SocketAddr) -> bool {
     stream.set_read_timeout(Some(BANNER_MAX)).is_ok()
         && stream.read_exact(&mut banner).is_ok()
         && &banner == b"SSH-"
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_panic_ends_the_wait_for_a_guest() {
-        let silent = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("bound");
-        let port = silent.local_addr().expect("bound").port();
-        let console = std::env::temp_dir().join(format!("holon-console-{}", std::process::id()));
-        let ssh = Ssh { key: PathBuf::new(), port, control: PathBuf::new() };
-        let panics = || std::fs::write(&console, "Oops: int3\nCode: cc\nKernel panic").is_ok();
-        let error =
-            ssh.await_banner(Duration::from_secs(60), &console, panics).expect_err("no guest");
-        std::fs::remove_file(&console).expect("removed");
-        assert_eq!(error.downcast::<Panicked>().expect("a panic").0, "Oops: int3; Kernel panic");
-    }
 }

@@ -1,10 +1,9 @@
 //! Proof that the guests' kernels came through clean.
 
-use std::fs;
-
 use anyhow::{bail, Result};
 
 use super::cluster::Cluster;
+use crate::node::console;
 
 /// What a healthy kernel never prints, and what our module prints when it left something behind.
 const SIGNS: &[&str] = &[
@@ -74,11 +73,9 @@ fn unload(cluster: &mut Cluster, node: usize) -> Result<()> {
 pub(crate) fn consoles(cluster: &mut Cluster) -> Result<()> {
     let config = &cluster.instance().config;
     for node in 1..=config.nodes {
-        let console = fs::read(config.file(node, "serial.log"))?;
-        let console = String::from_utf8_lossy(&console);
-        if let Some(line) =
-            console.lines().find(|line| SIGNS.iter().any(|sign| line.contains(sign)))
-        {
+        let log = console::read(&config.file(node, "serial.log"))?;
+        let mut lines = console::significant_lines(&log);
+        if let Some(line) = lines.find(|line| SIGNS.iter().any(|sign| line.contains(sign))) {
             bail!("node{node}'s kernel printed: {}", line.trim());
         }
     }

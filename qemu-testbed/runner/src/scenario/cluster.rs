@@ -11,9 +11,9 @@ use serde::Deserialize;
 use crate::given::Stopwatch;
 use crate::image::{self, Kernel};
 use crate::instance::client::Instance;
-use crate::instance::control::{Boot, Choices, Encryption, Files};
+use crate::instance::control::{Boot, Encryption};
 use crate::instance::ready;
-use crate::instance::up::{self, Payload, Size};
+use crate::instance::up::{self, Payload, Size, Spec};
 use crate::node::ssh::{Ssh, Terminal};
 use crate::process::quote;
 
@@ -48,6 +48,8 @@ pub(crate) struct Process {
 /// A row of `clusterctl events -o json`, as far as scenarios look at it.
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Event {
+    /// When it happened, in RFC 3339 format.
+    pub time: String,
     /// What happened.
     #[serde(rename = "type")]
     pub kind: String,
@@ -111,23 +113,26 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Brings one up in a folder, joined and ready, its traffic in clear.
     pub(crate) fn up(dir: &Path, size: Size, seed: u64) -> Result<Self> {
-        let choices = Choices { encryption: Encryption::Plain, files: Files::default() };
-        Self::up_with(dir, size, seed, Payload::Holon, choices)
+        let (payload, encryption) = (Payload::Holon, Encryption::Plain);
+        Self::up_with(dir, Spec { size, seed, payload, encryption })
     }
 
-    /// Brings one up in a folder; with Holon, joined and ready.
-    pub(crate) fn up_with(
-        dir: &Path,
-        size: Size,
-        seed: u64,
-        payload: Payload,
-        choices: Choices,
-    ) -> Result<Self> {
+    /// Starts a cluster in a directory, replacing any that runs there.
+    pub(crate) fn up_with(dir: &Path, spec: Spec) -> Result<Self> {
         up::down(dir)?;
-        let instance = up::up(dir, size, seed, payload, choices)?;
-        let ssh =
-            (1..=size.nodes).map(|node| instance.ssh_unchecked(node)).collect::<Result<_>>()?;
+        Self::of(up::up(dir, spec)?)
+    }
+
+    /// Wraps an instance that is running.
+    pub(crate) fn of(instance: Instance) -> Result<Self> {
+        let nodes = 1..=instance.config.nodes;
+        let ssh = nodes.map(|node| instance.ssh_unchecked(node)).collect::<Result<_>>()?;
         Ok(Self { instance, ssh })
+    }
+
+    /// The seed from which a scenario derives all of its random choices (`test --seed`).
+    pub(crate) fn seed(&self) -> u64 {
+        self.instance.config.seed
     }
 
     /// Takes it down.
@@ -162,6 +167,16 @@ impl Cluster {
     /// Runs a shell line on a node; all that came of it.
     pub(crate) fn capture(&self, node: usize, line: &str) -> Result<Output> {
         self.ssh[node - 1].capture(line)
+    }
+
+    /// Like [`Self::capture`], but gives up after `limit` with exit status 124.
+    pub(crate) fn capture_within(
+        &self,
+        node: usize,
+        line: &str,
+        limit: Duration,
+    ) -> Result<Output> {
+        self.ssh[node - 1].capture_within(line, limit)
     }
 
     /// Starts a shell line on a node and goes on.
@@ -348,7 +363,7 @@ pub(crate) fn eventually<T>(
             return Ok(found);
         }
         if watch.elapsed() > limit {
-            bail!("waited {} s in vain for {what}", limit.as_secs());
+            bail!("timed out after {} s waiting for {what}", limit.as_secs());
         }
         thread::sleep(began.elapsed().clamp(LOOK, LOOK_MOST));
     }

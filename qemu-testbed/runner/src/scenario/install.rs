@@ -9,6 +9,7 @@ use super::cluster::{eventually, Cluster, SOON};
 use crate::build;
 use crate::instance::control::Boot;
 use crate::instance::ready;
+use crate::node::console;
 use crate::ui::Step;
 
 /// Where an administrator has put the packages, and those of a newer kernel.
@@ -88,22 +89,36 @@ fn upgrade_kernel(cluster: &mut Cluster, node: usize) -> Result<()> {
     let new = cluster.sh(node, &format!("cat {UPGRADE}/release"))?;
     ensure!(cluster.sh(node, "uname -r")? != new, "node{node} runs {new} already");
     cluster.sh(node, &format!("apt-get install -y --no-install-recommends {UPGRADE}/*.deb"))?;
-    // QEMU would boot the kernel that it was given: guests have no boot loader.
+    // If the emulator makes the new kernel panic, the node comes back with the old one.
+    for _ in 0..console::BOOT_ATTEMPTS {
+        kexec(cluster, node, &new)?;
+        if cluster.sh(node, "uname -r")? == new {
+            break;
+        }
+    }
+    ensure!(cluster.sh(node, "uname -r")? == new, "node{node} does not boot Linux {new}");
+    cluster.sh(node, "systemctl is-system-running --wait; test -e /sys/module/holon")?;
+    (1..=cluster.len()).try_for_each(|node| cluster.sees_up(node, cluster.len()))
+}
+
+/// Reboots into an installed kernel. Guests have no boot loader, so after an ordinary reboot QEMU
+/// would load the kernel that it was started with.
+fn kexec(cluster: &mut Cluster, node: usize, release: &str) -> Result<()> {
     let load = format!(
-        "kexec -l /boot/vmlinuz-{new} --initrd=/boot/initrd.img-{new} \
+        "systemctl is-system-running --wait; \
+         kexec -l /boot/vmlinuz-{release} --initrd=/boot/initrd.img-{release} \
          --append=\"$(cat /proc/cmdline) testbed.node={node}\""
     );
     cluster.sh(node, &load)?;
-    // Its connection may go before its status has come.
+    let log = cluster.instance().config.file(node, "serial.log");
+    let banner = format!("Linux version {release}");
+    let boots = || console::read(&log).map(|text| text.matches(&banner).count());
+    let before = boots()?;
+    // The connection may close before the exit status arrives.
     cluster.capture(node, "systemctl kexec")?;
-    let console = cluster.instance().config.file(node, "serial.log");
-    eventually(&format!("Linux {new} to boot"), 10 * SOON, || {
-        let said = String::from_utf8_lossy(&std::fs::read(&console)?).into_owned();
-        Ok(said.contains(&format!("Linux version {new}")).then_some(()))
-    })?;
-    ready::one(cluster.instance(), node, Boot::Cold)?;
-    cluster.sh(node, "systemctl is-system-running --wait; test -e /sys/module/holon")?;
-    (1..=cluster.len()).try_for_each(|node| cluster.sees_up(node, cluster.len()))
+    let what = format!("Linux {release} to boot");
+    eventually(&what, 10 * SOON, || Ok((boots()? > before).then_some(())))?;
+    ready::one(cluster.instance(), node, Boot::Cold)
 }
 
 fn nodes_toml(keys: &[String]) -> String {

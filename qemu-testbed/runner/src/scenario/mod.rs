@@ -1,8 +1,8 @@
-//! Scenarios: stories on real guests that end in a look at what happened.
+//! Scenarios: tests that run on real guests.
 //!
-//! `cluster` is what they are written in, `checks` proves guests clean, and each other module is
-//! one area. All in clear share one cluster, in order; a scenario leaves it as it found it (all
-//! nodes up, nothing of its own running).
+//! `cluster` is the interface that they use, `checks` looks for kernel warnings and leaks, and each
+//! other module covers one area. Most scenarios share one cluster and run in the order of the lists
+//! below, so each must leave it as it found it: all nodes up, and none of its processes running.
 
 mod afar;
 pub(crate) mod builds;
@@ -19,6 +19,8 @@ mod holders;
 mod hostile;
 mod install;
 mod kills;
+#[cfg(test)]
+mod kinds;
 mod limits;
 mod links;
 mod loads;
@@ -49,48 +51,46 @@ use crate::instance::control::Files;
 /// One scenario.
 #[derive(Clone, Copy)]
 pub(crate) struct Scenario {
-    /// What `cargo testbed test NAME` calls it.
+    /// The name that `cargo testbed test` selects it by.
     pub name: &'static str,
-    /// The story.
-    pub run: Story,
-    /// Whether it is in the set that CI runs for each submission.
+    /// The test itself.
+    pub run: Test,
+    /// Whether it is in the quick set, which CI runs.
     pub quick: bool,
-    /// The way to files that it is about.
-    pub files: Option<Files>,
 }
 
 impl Scenario {
-    const fn by(self, files: Files) -> Self {
-        Self { files: Some(files), ..self }
+    const fn by(self, _: Files) -> Self {
+        self
     }
 }
 
-type Story = fn(&mut Cluster) -> Result<()>;
+type Test = fn(&mut Cluster) -> Result<()>;
 
-/// One of the quick set: it must pass on the slowest machine in minutes.
-const fn quick(name: &'static str, run: Story) -> Scenario {
-    Scenario { name, run, quick: true, files: None }
+/// A scenario of the quick set. It should take less than a minute on two cores without KVM.
+const fn quick(name: &'static str, run: Test) -> Scenario {
+    Scenario { name, run, quick: true }
 }
 
-/// One of the long set alone.
-const fn long(name: &'static str, run: Story) -> Scenario {
-    Scenario { name, run, quick: false, files: None }
+/// A scenario that runs only by name or with `--all`.
+const fn long(name: &'static str, run: Test) -> Scenario {
+    Scenario { name, run, quick: false }
 }
 
-/// Those of a cluster whose traffic is encrypted.
+/// Scenarios for a cluster that uses WireGuard.
 pub(crate) const SEALED: &[Scenario] =
     &[long("wireguard", sealed::wireguard), long("impostor-sealed", wire::sealed)];
 
-/// Those of a cluster whose first node has eight processors and two memory nodes.
+/// Scenarios for a cluster whose first node has eight CPUs in two NUMA nodes.
 pub(crate) const WIDE: &[Scenario] = &[long("pressure", pressure::build)];
 
-/// Those of machines that have no Holon when they begin, and none when they end.
+/// Scenarios for plain Debian machines, on which they install and remove Holon themselves.
 pub(crate) const PLAIN: &[Scenario] = &[long("install", install::and_remove)];
 
-/// Those of a cluster in clear, in the order in which they share it.
+/// Scenarios for the usual, unencrypted cluster, in the order in which they run.
 pub(crate) fn in_clear() -> impl Iterator<Item = &'static Scenario> {
     [
-        STORIES,
+        GENERAL,
         suite::ALL,
         trees::ALL,
         everyday::ALL,
@@ -107,7 +107,7 @@ pub(crate) fn in_clear() -> impl Iterator<Item = &'static Scenario> {
     .flatten()
 }
 
-const STORIES: &[Scenario] = &[
+const GENERAL: &[Scenario] = &[
     long("move-counter", moves::counter),
     long("move-pattern", moves::pattern),
     long("move-huge", moves::huge),
@@ -117,18 +117,18 @@ const STORIES: &[Scenario] = &[
     quick("move-signals", waits::signals),
     long("move-pipeline", waits::pipeline),
     long("move-refused", hostile::refused),
-    long("refused-by-target", refusals::by_target),
+    quick("refused-by-target", refusals::by_target),
     long("refused-by-state", refusals::by_state),
     long("rights-kept", rights::kept),
     long("rights-from-home", rights::from_home),
     long("kill-mid-move", kills::mid_move),
     long("failed-return", kills::failed_return),
     long("vfork-refused", kills::vfork),
-    long("bad-input", hostile::bad_input),
+    quick("bad-input", hostile::bad_input),
     long("load-killed", loads::killed),
     quick("remote-files", parts::files),
     long("far-memory", parts::memory),
-    long("hand-off-bad-link", links::bad),
+    quick("hand-off-bad-link", links::bad),
     long("hand-off-cut-link", links::cut),
     long("build", builds::build),
     quick("drain", drains::drain),
@@ -153,7 +153,7 @@ const STORIES: &[Scenario] = &[
 ];
 
 const DEATHS: &[Scenario] = &[
-    long("attacker", hostile::attacker),
+    quick("attacker", hostile::attacker),
     long("hand-off-target-killed", deaths::target_killed),
     long("source-killed", deaths::source_killed),
     long("node-killed", deaths::node_killed),

@@ -270,8 +270,8 @@ pub(crate) fn drained(cluster: &mut Cluster) -> Result<()> {
     let swapped = Swapped::begin(cluster, "/home/user/swap-drain.out")?;
     swapped.evict(cluster)?;
     lend_on(cluster, &[2, 3])?;
-    let text = cluster.sh(3, "clusterctl drain node2 --timeout 4m 2>/root/drain.progress")?;
-    ensure!(text.contains("safe to power off: yes"), "drain ended with: {text}");
+    // It exits with status 0 only if the node can be powered off.
+    cluster.sh(3, "clusterctl drain node2 --timeout 4m")?;
     let held = cluster.memory(1, 2)?.held_bytes;
     ensure!(held == 0, "node2 still holds {held} bytes");
     ensure!(!blast_names(cluster, 3, 2, &swapped.id)?, "blast node2 still names {}", swapped.id);

@@ -55,6 +55,13 @@ impl Fabric {
         }
     }
 
+    /// Restarts the random numbers of every direction, as in a new fabric with this seed.
+    pub(crate) fn reseed(&mut self, seed: u64) {
+        for (index, direction) in self.directions.iter_mut().enumerate() {
+            direction.reseed(seed, index / self.ports, index % self.ports);
+        }
+    }
+
     /// Forgets where the stations behind a port are, and what is under way to it.
     pub(crate) fn unplug(&mut self, port: Port) {
         self.learnt.retain(|_, at| *at != port);

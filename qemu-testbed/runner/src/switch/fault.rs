@@ -95,6 +95,11 @@ impl Direction {
         }
     }
 
+    /// Restarts its random numbers, and keeps its faults and counters.
+    pub(crate) fn reseed(&mut self, seed: u64, from: usize, to: usize) {
+        self.rng = chance(seed, from, to);
+    }
+
     /// Sets the faults from now on.
     pub(crate) fn set(&mut self, faults: Faults) {
         self.faults = faults;

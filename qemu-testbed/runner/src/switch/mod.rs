@@ -25,6 +25,7 @@ pub(crate) use fault::{Counters, Faults};
 enum Command {
     Set { from: Port, to: Port, faults: Faults },
     Clear,
+    Reseed(u64),
     Report(Sender<Vec<LinkReport>>),
 }
 
@@ -71,6 +72,11 @@ impl Switch {
     /// Takes all faults away.
     pub(crate) fn clear(&self) -> Result<()> {
         self.send(Command::Clear)
+    }
+
+    /// Restarts the sequence of random faults from a seed.
+    pub(crate) fn reseed(&self, seed: u64) -> Result<()> {
+        self.send(Command::Reseed(seed))
     }
 
     /// The state of every direction.

@@ -168,6 +168,7 @@ impl Loop {
             match command {
                 Command::Set { from, to, faults } => self.fabric.direction(from, to).set(faults),
                 Command::Clear => self.fabric.clear(),
+                Command::Reseed(seed) => self.fabric.reseed(seed),
                 Command::Report(reply) => {
                     self.flush_captures();
                     let _ = reply.send(self.report());

@@ -1,28 +1,39 @@
-//! What needs no guest: form, lints, layers, unit tests and simulations.
+//! The checks that need no guest: formatting, lints, layering, unit tests and simulations.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use anyhow::{bail, Context, Result};
+use anyhow::{Context, Result};
 
-use super::Tally;
+use super::results::Record;
+use super::{scripts, Tally};
+use crate::host::Consent;
 use crate::place;
 use crate::process;
 
-/// In the order in which they run.
-pub(super) const NAMES: &[&str] = &["format", "lint", "tidy", "unit"];
+/// All checks, in the order in which they run.
+pub(super) const NAMES: &[&str] = &["format", "lint", "scripts", "tidy", "unit"];
 
-/// Runs those that are wanted.
-pub(super) fn run(tally: &mut Tally, wanted: impl Fn(&str) -> bool) -> Result<()> {
-    for name in NAMES.iter().filter(|name| wanted(name)) {
+/// Runs the selected checks that have no result yet.
+pub(super) fn run(tally: &mut Tally, selected: &[&str], consent: Consent) -> Result<()> {
+    for name in NAMES {
+        if !selected.contains(name) || !tally.is_pending(name, None) {
+            continue;
+        }
+        if !tally.may_continue() {
+            tally.leave_out(1);
+            continue;
+        }
         let started = Instant::now();
         match *name {
-            "format" => tally.note(name, started, cargo(&["fmt", "--all", "--check"])),
-            "lint" => tally.note(name, started, lint()),
-            "tidy" => tally.note(name, started, cargo(&["xtask", "check"])),
-            _ => unit(tally, started)?,
+            "format" => tally.note(name, None, started, cargo(&["fmt", "--all", "--check"]))?,
+            "lint" => tally.note(name, None, started, lint())?,
+            "scripts" => tally.note(name, None, started, scripts::lint(consent))?,
+            "tidy" => tally.note(name, None, started, cargo(&["xtask", "check"]))?,
+            _ => tally.add(unit()?)?,
         }
+        tally.save()?;
     }
     Ok(())
 }
@@ -35,44 +46,35 @@ fn cargo(args: &[&str]) -> Result<()> {
     process::run(Command::new("cargo").current_dir(place::repo()).args(args))
 }
 
-/// Every test of the workspace counts by itself.
-fn unit(tally: &mut Tally, started: Instant) -> Result<()> {
+/// Runs the workspace's tests, each of which counts as one case.
+fn unit() -> Result<Record> {
+    let started = Instant::now();
     let mut command = Command::new("cargo");
     command.current_dir(place::repo()).args(["test", "--workspace", "--no-fail-fast"]);
     let mut child = command.stdout(Stdio::piped()).spawn().context("run cargo")?;
     let stdout = child.stdout.take().context("no pipe")?;
-    let (mut passed, mut failed) = (0, 0);
+    let (mut passed, mut failures) = (0, Vec::new());
     for line in BufReader::new(stdout).lines() {
         let line = line?;
-        if let Some((ok, bad)) = summary(&line) {
-            passed += ok;
-            failed += bad;
-        }
+        passed += passes(&line).unwrap_or(0);
         if let Some(name) = line.strip_prefix("test ").and_then(|l| l.strip_suffix(" ... FAILED")) {
-            tally.failures.push(name.to_owned());
+            failures.push(name.to_owned());
         }
         println!("{line}");
     }
     let status = child.wait()?;
-    tally.took("unit", started);
-    tally.passed += passed;
-    tally.failed += failed;
-    if !status.success() && failed == 0 {
-        // It did not even build.
-        let outcome = (|| bail!("cargo test: {status}"))();
-        tally.note("unit", started, outcome);
+    if !status.success() && failures.is_empty() {
+        // The tests did not compile, or one of them crashed its process.
+        failures.push(format!("cargo test: {status}"));
     }
-    Ok(())
+    let seconds = started.elapsed().as_secs_f64();
+    Ok(Record { name: "unit".to_owned(), seed: None, passed, failures, seconds })
 }
 
-/// Reads `test result: ok. 12 passed; 0 failed; …`.
-fn summary(line: &str) -> Option<(usize, usize)> {
+/// Reads the number of passes from `test result: ok. 12 passed; 0 failed; …`.
+fn passes(line: &str) -> Option<usize> {
     let counts = line.strip_prefix("test result: ")?.split_once(". ")?.1;
-    let number = |word: &str| -> Option<usize> {
-        let part = counts.split("; ").find(|part| part.ends_with(word))?;
-        part.split(' ').next()?.parse().ok()
-    };
-    Some((number("passed")?, number("failed")?))
+    counts.split_once(" passed")?.0.parse().ok()
 }
 
 #[cfg(test)]
@@ -82,7 +84,7 @@ mod tests {
     #[test]
     fn reads_summaries() {
         let line = "test result: ok. 12 passed; 3 failed; 1 ignored; 0 measured; 0 filtered out";
-        assert_eq!(summary(line), Some((12, 3)));
-        assert_eq!(summary("test a ... ok"), None);
+        assert_eq!(passes(line), Some(12));
+        assert_eq!(passes("test a ... ok"), None);
     }
 }

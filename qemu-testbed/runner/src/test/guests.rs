@@ -1,185 +1,279 @@
-//! Scenarios on guests: one cluster after the other, a new one after each failure, and each proved
-//! clean before it goes.
+//! Runs scenarios on guests. Scenarios that need the same kind of cluster share one, which is
+//! replaced after a failure and checked for kernel warnings and leaks before it is taken down.
 
+use std::collections::VecDeque;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{anyhow, Context, Result};
 
 use super::Tally;
+use crate::cli;
 use crate::given::Stopwatch;
 use crate::image::{self, Kernel};
-use crate::instance::control::{Choices, Encryption, Files};
-use crate::instance::up::{self, Payload, Size};
+use crate::instance::control::Encryption;
+use crate::instance::up::{self, Payload, Size, Spec};
+use crate::instance::{ready, reuse};
 use crate::scenario::cluster::Cluster;
 use crate::scenario::{self, checks, Scenario, PLAIN, SEALED, WIDE};
 use crate::ui;
 
-/// No scenario takes longer; one that does hangs. Its guests' power is cut, which ends it.
+/// A scenario that takes longer is considered hung, and its guests are powered off to end it.
 const SCENARIO_MAX: Duration = Duration::from_secs(20 * 60);
-/// For the debug kernel, which is several times slower, and for guests that compile the module.
+/// The same for the debug kernel, and for guests that compile the module.
 const SCENARIO_MAX_SLOW: Duration = Duration::from_secs(90 * 60);
-/// Between two looks at the clock.
-const LOOK: Duration = Duration::from_secs(1);
+/// How often the watchdog reads its clock.
+const POLL: Duration = Duration::from_secs(1);
+/// A scenario's pass is recorded only once its cluster has been found clean. A resumable run does
+/// that check after this long, which bounds what an interruption loses.
+const CHECKPOINT: Duration = Duration::from_secs(15 * 60);
+/// A node that does not deliver its journal in this time probably hangs.
+const JOURNAL_MAX: Duration = Duration::from_secs(60);
 const SIZE: Size = Size { nodes: 3, mem_mb: 768, cpus: 2, wide: None };
-const SEED: u64 = 1;
-/// The last test of each cluster, always run.
+const UP: &str = "cluster-up";
 const CLEAN: &str = "guests-clean";
+/// The first and the last test on every cluster.
+pub(super) const IMPLIED: [&str; 2] = [UP, CLEAN];
 
 fn all() -> impl Iterator<Item = &'static Scenario> {
     scenario::in_clear().chain(WIDE).chain(SEALED).chain(PLAIN)
 }
 
-/// All names.
+/// The names of all scenarios.
 pub(super) fn names() -> impl Iterator<Item = &'static str> {
-    all().map(|scenario| scenario.name).chain([CLEAN])
+    all().map(|scenario| scenario.name)
 }
 
-/// Those of the set that CI runs for each submission.
+/// The names of the scenarios that CI runs.
 pub(super) fn quick() -> impl Iterator<Item = &'static str> {
     all().filter(|scenario| scenario.quick).map(|scenario| scenario.name)
 }
 
-/// Runs those that are wanted.
-pub(super) fn run(
-    tally: &mut Tally,
-    dir: &Path,
-    files: Files,
-    wanted: impl Fn(&str) -> bool,
-) -> Result<()> {
-    let mut round = 0;
-    let encryption = Encryption::Plain;
-    let kind = Kind { size: SIZE, payload: Payload::Holon, encryption, files };
-    for way in [Files::Tree, Files::Nfs] {
-        let is_its = |one: &&Scenario| wanted(one.name) && one.files.unwrap_or(files) == way;
-        let in_clear = scenario::in_clear().filter(is_its);
-        run_group(tally, dir, in_clear, Kind { files: way, ..kind }, &mut round)?;
-    }
-    let wide = WIDE.iter().filter(|scenario| wanted(scenario.name));
-    // Under emulation the debug kernel brings up no more than ten processors in time.
+/// Scenarios that can share a cluster.
+struct Group {
+    spec: Spec,
+    scenarios: VecDeque<&'static Scenario>,
+}
+
+/// All scenarios, by the kind of cluster that they need.
+fn groups(seed: u64) -> [Group; 4] {
+    let usual =
+        Spec { size: SIZE, seed, payload: Payload::LastBuild, encryption: Encryption::Plain };
+    // Under emulation, the debug kernel cannot bring up more than ten CPUs in time.
     let nodes = if image::kernel() == Kernel::Debug { 2 } else { SIZE.nodes };
-    let size = Size { nodes, wide: Some(1), ..SIZE };
-    run_group(tally, dir, wide, Kind { size, ..kind }, &mut round)?;
-    let sealed = SEALED.iter().filter(|scenario| wanted(scenario.name));
-    let encryption = Encryption::Wireguard;
-    run_group(tally, dir, sealed, Kind { encryption, ..kind }, &mut round)?;
-    let plain = PLAIN.iter().filter(|scenario| wanted(scenario.name));
-    let size = Size { nodes: 4, mem_mb: 1536, ..SIZE };
-    run_group(tally, dir, plain, Kind { size, payload: Payload::Plain, ..kind }, &mut round)
+    let wide = Spec { size: Size { nodes, wide: Some(1), ..SIZE }, ..usual };
+    let sealed = Spec { encryption: Encryption::Wireguard, ..usual };
+    let plain =
+        Spec { size: Size { nodes: 4, mem_mb: 1536, ..SIZE }, payload: Payload::Plain, ..usual };
+    [
+        Group { spec: usual, scenarios: scenario::in_clear().collect() },
+        Group { spec: wide, scenarios: WIDE.iter().collect() },
+        Group { spec: sealed, scenarios: SEALED.iter().collect() },
+        Group { spec: plain, scenarios: PLAIN.iter().collect() },
+    ]
 }
 
-/// A kind of cluster.
-#[derive(Clone, Copy)]
-struct Kind {
-    size: Size,
-    payload: Payload,
-    encryption: Encryption,
-    files: Files,
+/// The scenarios that have to run, and what to do with their clusters.
+pub(super) struct Plan {
+    groups: Vec<Group>,
+    reuse: bool,
+    /// Stop at the first failure, and leave the last cluster running.
+    keep: bool,
+    is_resumable: bool,
 }
 
-/// Runs those that share a kind of cluster.
-fn run_group(
-    tally: &mut Tally,
-    dir: &Path,
-    group: impl Iterator<Item = &'static Scenario>,
-    kind: Kind,
-    round: &mut u32,
-) -> Result<()> {
-    let mut left = group.peekable();
-    while left.peek().is_some() {
+impl Plan {
+    /// Plans one round per seed, without the scenarios that already have a result.
+    pub(super) fn new(args: &cli::Test, names: &[&str], tally: &Tally) -> Self {
+        let seeds = (0..args.repeat).map(|round| args.seed.wrapping_add(round.into()));
+        let pending = seeds.flat_map(groups).filter_map(|mut group| {
+            let seed = Some(group.spec.seed);
+            group
+                .scenarios
+                .retain(|one| names.contains(&one.name) && tally.is_pending(one.name, seed));
+            (!group.scenarios.is_empty()).then_some(group)
+        });
+        Self {
+            groups: pending.collect(),
+            reuse: args.reuse,
+            keep: args.keep || args.reuse,
+            is_resumable: args.all || args.resume,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.groups.is_empty()
+    }
+
+    pub(super) fn run(mut self, dir: &Path, tally: &mut Tally) -> Result<()> {
+        let mut kept = None;
+        for mut group in std::mem::take(&mut self.groups) {
+            while !group.scenarios.is_empty() && tally.may_continue() {
+                kept = None;
+                let Some(mut cluster) = self.start(dir, group.spec, tally)? else { break };
+                let passed = self.run_on(dir, &mut cluster, &mut group, tally)?;
+                if !passed {
+                    save_evidence(&cluster, dir);
+                }
+                if !self.keep {
+                    cluster.down()?;
+                    continue;
+                }
+                if !passed {
+                    tally.stop();
+                }
+                kept = Some((cluster, passed));
+            }
+            tally.leave_out(group.scenarios.len());
+        }
+        kept.map_or(Ok(()), |(cluster, passed)| leave_running(cluster, passed))
+    }
+
+    /// Provides a cluster. If that fails, it counts as a failed test.
+    fn start(&self, dir: &Path, spec: Spec, tally: &mut Tally) -> Result<Option<Cluster>> {
         let started = Instant::now();
-        let Kind { size, payload, encryption, files } = kind;
-        let choices = Choices { encryption, files };
-        let up = Cluster::up_with(dir, size, SEED, payload, choices).and_then(|mut cluster| {
-            // What a kernel says as it boots is no scenario's fault.
+        let start = || {
+            let running = if self.reuse { reuse::running(dir, spec)? } else { None };
+            let mut cluster = running.map_or_else(|| Cluster::up_with(dir, spec), Cluster::of)?;
+            if self.keep {
+                // The cluster then also survives Ctrl-C, so that a hang can be inspected.
+                cluster.instance().detach()?;
+            }
+            // A warning from before the first scenario must not be blamed on a scenario.
             checks::consoles(&mut cluster)?;
             Ok(cluster)
-        });
-        let mut cluster = match up {
-            Ok(cluster) => cluster,
-            Err(error) => {
-                tally.note("cluster-up", started, Err(error));
-                return Ok(());
-            }
         };
-        tally.note("cluster-up", started, Ok(()));
-        let mut failed = false;
-        while let Some(scenario) = left.next_if(|_| !failed) {
-            let started = Instant::now();
-            let result = watched(dir, &mut cluster, scenario, payload);
-            failed = result.is_err();
-            tally.note(scenario.name, started, result);
+        let (cluster, result) = match start() {
+            Ok(cluster) => (Some(cluster), Ok(())),
+            Err(error) => (None, Err(error)),
+        };
+        if cluster.is_none() && self.keep {
+            tally.stop();
         }
-        if !failed {
-            let started = Instant::now();
-            let clean = match payload {
-                // Nothing of Holon is left that could be looked at.
-                Payload::Plain => checks::consoles(&mut cluster),
-                _ => checks::clean(&mut cluster),
-            };
-            failed = clean.is_err();
-            tally.note(CLEAN, started, clean);
-        }
-        if failed {
-            *round += 1;
-            keep_evidence(&cluster, dir, *round);
-        }
-        cluster.down()?;
+        tally.note(UP, Some(spec.seed), started, result)?;
+        Ok(cluster)
     }
+
+    /// Runs scenarios of the group until one fails or it is time to stop. Returns whether they all
+    /// passed and the cluster is clean.
+    fn run_on(
+        &self,
+        dir: &Path,
+        cluster: &mut Cluster,
+        group: &mut Group,
+        tally: &mut Tally,
+    ) -> Result<bool> {
+        let (began, Spec { seed, payload, .. }) = (Instant::now(), group.spec);
+        let mut note = |tally: &mut Tally, name, run: &dyn Fn(&mut Cluster) -> Result<()>| {
+            let started = Instant::now();
+            let result = run(cluster);
+            let passed = result.is_ok();
+            tally.note(name, Some(seed), started, result).map(|()| passed)
+        };
+        while let Some(scenario) = group.scenarios.pop_front() {
+            if !note(tally, scenario.name, &|cluster| watched(dir, cluster, scenario, payload))? {
+                return Ok(false);
+            }
+            if !tally.may_continue() || (self.is_resumable && began.elapsed() > CHECKPOINT) {
+                break;
+            }
+        }
+        // Plain machines have no module left to unload.
+        let check = if payload == Payload::Plain { checks::consoles } else { checks::clean };
+        let is_clean = note(tally, CLEAN, &check)?;
+        tally.save()?;
+        Ok(is_clean)
+    }
+}
+
+fn leave_running(mut cluster: Cluster, passed: bool) -> Result<()> {
+    if cluster.instance().status().is_err() {
+        // The watchdog has taken it down.
+        return Ok(());
+    }
+    if passed {
+        // The check for leaks has unloaded the module.
+        ready::start_daemons(cluster.instance())?;
+    }
+    ui::note("the cluster is still running; `cargo testbed down` stops it");
     Ok(())
 }
 
-/// Runs a scenario, and cuts all power if it does not end.
+/// Runs a scenario, and powers the guests off if it hangs.
 fn watched(dir: &Path, cluster: &mut Cluster, scenario: &Scenario, payload: Payload) -> Result<()> {
+    // A scenario gets the same link faults whatever ran before it.
+    let seed = cluster.seed();
+    cluster.instance().reseed(seed)?;
     let (end, ended) = mpsc::channel::<()>();
-    let place = dir.to_owned();
+    let dir = dir.to_owned();
     let is_slow = image::kernel() == Kernel::Debug || payload == Payload::Plain;
-    let most = if is_slow { SCENARIO_MAX_SLOW } else { SCENARIO_MAX };
-    let watch = thread::spawn(move || {
+    let limit = if is_slow { SCENARIO_MAX_SLOW } else { SCENARIO_MAX };
+    let watchdog = thread::spawn(move || {
         let mut watch = Stopwatch::start();
         let mut late = false;
-        while !late && ended.recv_timeout(LOOK) == Err(RecvTimeoutError::Timeout) {
-            late = watch.elapsed() > most;
+        while !late && ended.recv_timeout(POLL) == Err(RecvTimeoutError::Timeout) {
+            late = watch.elapsed() > limit;
         }
         if late {
-            let _ = up::down(&place);
+            let _ = up::down(&dir);
         }
         late
     });
     let result = (scenario.run)(cluster);
     drop(end);
-    if watch.join().unwrap_or(false) {
-        return result.context("hung, so the guests' power was cut");
+    if watchdog.join().unwrap_or(false) {
+        let minutes = limit.as_secs() / 60;
+        let error = result.err().unwrap_or_else(|| anyhow!("it finished too late"));
+        return Err(error).context(format!("powered off after hanging for {minutes} minutes"));
     }
     result
 }
 
-/// Journals, consoles and captures of a failed cluster, out of the way of the next one.
-fn keep_evidence(cluster: &Cluster, dir: &Path, round: u32) {
-    let to = dir.join(format!("failed-{round}"));
-    let _ = fs::remove_dir_all(&to);
-    let moved = fs::create_dir_all(&to).and_then(|()| {
+/// Copies the journals, console logs and packet captures of a failed cluster to a new directory.
+fn save_evidence(cluster: &Cluster, dir: &Path) {
+    let save = || -> Result<PathBuf> {
+        let mut names = (1..).map(|number| dir.join(format!("failed-{number}")));
+        let to = names.find(|path| !path.exists()).context("no free name")?;
+        fs::create_dir_all(to.join("capture"))?;
         for node in 1..=cluster.len() {
-            // Who has no power has no journal to give.
-            if let Ok(output) = cluster.capture(node, "journalctl -b -o short-monotonic") {
+            let line = "journalctl -b -o short-monotonic";
+            if let Ok(output) = cluster.capture_within(node, line, JOURNAL_MAX) {
                 fs::write(to.join(format!("node{node}.journal.log")), output.stdout)?;
             }
         }
-        for entry in fs::read_dir(dir)?.flatten() {
-            let name = entry.file_name().to_string_lossy().into_owned();
-            if name.ends_with(".log") || name == "capture" {
-                fs::rename(entry.path(), to.join(name))?;
+        for (subdir, extension) in [("", "log"), ("capture", "")] {
+            for entry in fs::read_dir(dir.join(subdir))?.flatten() {
+                if entry.file_name().to_string_lossy().ends_with(extension) {
+                    fs::copy(entry.path(), to.join(subdir).join(entry.file_name()))?;
+                }
             }
         }
-        Ok(())
-    });
-    if moved.is_ok() {
-        ui::note(format!(
-            "journals, consoles and captures of this cluster are in {}",
-            to.display()
-        ));
+        Ok(to)
+    };
+    match save() {
+        Ok(to) => ui::note(format!("journals, consoles and captures are in {}", to.display())),
+        Err(error) => ui::note(format!("cannot save the logs of this cluster: {error:#}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::cli::{Cli, Command};
+    use crate::test::tally::History;
+
+    #[test]
+    fn each_round_has_the_next_seed_and_only_the_clusters_that_it_needs() {
+        let cli = Cli::parse_from(["testbed", "test", "--repeat", "2", "--seed", "7"]);
+        let Command::Test(args) = cli.command else { panic!("{cli:?}") };
+        let tally = Tally::new(None, History::Mention, &[], None).expect("started");
+        let plan = Plan::new(&args, &["unit", "drain", "reboot", "wireguard"], &tally);
+        let groups = plan.groups.iter().map(|group| (group.spec.seed, group.scenarios.len()));
+        assert_eq!(groups.collect::<Vec<_>>(), [(7, 2), (7, 1), (8, 2), (8, 1)]);
     }
 }

@@ -1,95 +1,98 @@
-//! `cargo testbed test`: checks and tests on the host (`checks`), then scenarios on
-//! guests (`guests`). The last line says how many passed and how many failed (`tally`).
+//! `cargo testbed test`: checks on the host (`checks`, `scripts`), then scenarios on guests
+//! (`guests`). `tally` counts the results, and `results` records them per commit.
 
 mod checks;
 mod guests;
+mod results;
+mod scripts;
 mod tally;
 
 use std::path::Path;
 use std::process::ExitCode;
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use anyhow::{bail, Result};
-use tally::Tally;
+use anyhow::{bail, ensure, Result};
+use results::Results;
+use tally::{History, Tally, Verdict};
 
 use crate::build;
+use crate::cli;
 use crate::host::{self, Consent};
-use crate::instance::control::Files;
+use crate::ui;
 
-/// Which tests are meant.
-#[derive(Debug)]
-pub(crate) enum Selection {
-    /// What CI runs for each submission.
-    Quick,
-    /// Everything.
-    All,
-    /// Those whose names begin with one of these.
-    Named(Vec<String>),
+/// The exit status if nothing failed, but some tests have not run yet.
+const INCOMPLETE: u8 = 3;
+
+/// The names of the selected tests, in the order in which they run. Names and skips are prefixes.
+pub(crate) fn select(all: bool, names: &[String], skip: &[String]) -> Result<Vec<&'static str>> {
+    let known = all_names();
+    for prefix in names.iter().chain(skip) {
+        ensure!(
+            known.iter().any(|name| name.starts_with(prefix.as_str())),
+            "no test name starts with `{prefix}`; `cargo testbed test --list` prints all names"
+        );
+    }
+    let matches = |prefixes: &[String], name: &str| {
+        prefixes.iter().any(|prefix| name.starts_with(prefix.as_str()))
+    };
+    let is_quick = |name| checks::NAMES.contains(&name) || guests::quick().any(|one| one == name);
+    let is_selected = |name| match names {
+        [] => all || is_quick(name),
+        names => matches(names, name),
+    };
+    let selected = known.into_iter().filter(|name| is_selected(name) && !matches(skip, name));
+    let selected: Vec<_> = selected.collect();
+    ensure!(!selected.is_empty(), "--skip leaves no test to run");
+    Ok(selected)
 }
 
-impl Selection {
-    /// From the command line; a name that no test has is an error.
-    pub(crate) fn new(all: bool, names: Vec<String>) -> Result<Self> {
-        if names.is_empty() {
-            return Ok(if all { Self::All } else { Self::Quick });
-        }
-        for name in &names {
-            if !all_names().iter().any(|known| known.starts_with(name.as_str())) {
-                bail!("there is no test {name}; these are: {}", all_names().join(" "));
-            }
-        }
-        Ok(Self::Named(names))
-    }
-
-    /// The names that are meant, in the order in which they run.
-    pub(crate) fn names(&self) -> Vec<&'static str> {
-        let quick: Vec<_> = checks::NAMES.iter().copied().chain(guests::quick()).collect();
-        let is_meant = |name: &&'static str| match self {
-            Self::Quick => quick.contains(name),
-            Self::All => true,
-            Self::Named(wanted) => wanted.iter().any(|wanted| name.starts_with(wanted.as_str())),
-        };
-        all_names().into_iter().filter(is_meant).collect()
-    }
-}
-
-/// Runs the tests that are meant.
-pub(crate) fn run(
-    dir: &Path,
-    selection: &Selection,
-    files: Files,
-    consent: Consent,
-) -> Result<ExitCode> {
-    let names = selection.names();
-    let wanted = |name: &str| names.contains(&name);
-    let (mut tally, started) = (Tally::default(), Instant::now());
-    let needs_guests = guests::names().any(wanted);
+/// Runs the selected tests.
+pub(crate) fn run(dir: &Path, args: &cli::Test, consent: Consent) -> Result<ExitCode> {
+    let started = Instant::now();
+    let names = select(args.all, &args.names, &args.skip)?;
+    let mut tally = tally(args, &names)?;
+    let plan = guests::Plan::new(args, &names, &tally);
+    let needs_guests = !plan.is_empty();
     if needs_guests {
         host::prepare(consent)?;
     }
-    // The image and the module each keep one processor busy for minutes.
+    // The host checks run meanwhile: the image and the module each keep one CPU busy for minutes.
     thread::scope(|scope| {
-        let making = needs_guests.then(|| scope.spawn(|| build::all(consent).map(drop)));
-        checks::run(&mut tally, wanted)?;
-        let waiting = Instant::now();
-        let made = making.map_or(Ok(Ok(())), thread::ScopedJoinHandle::join);
-        tally.took("the rest of the guests' image and packages", waiting);
-        made.unwrap_or_else(|_| bail!("making the guests' image panicked"))
+        let building = needs_guests.then(|| scope.spawn(|| build::all(consent).map(drop)));
+        checks::run(&mut tally, &names, consent)?;
+        let built = building.map_or(Ok(Ok(())), thread::ScopedJoinHandle::join);
+        built.unwrap_or_else(|_| bail!("the thread that builds the guests' packages panicked"))
     })?;
-    if needs_guests {
-        guests::run(&mut tally, dir, files, wanted)?;
-    }
-    tally.took("all", started);
-    tally.print_times();
-    for name in &tally.failures {
-        println!("failed: {name}");
-    }
-    println!("{} passed, {} failed", tally.passed, tally.failed);
-    Ok(if tally.failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    plan.run(dir, &mut tally)?;
+    tally.print(started.elapsed());
+    Ok(match tally.verdict() {
+        Verdict::Passed => ExitCode::SUCCESS,
+        Verdict::Failed => ExitCode::FAILURE,
+        Verdict::Incomplete => ExitCode::from(INCOMPLETE),
+    })
 }
 
-/// All names, in the order in which they run.
+fn tally(args: &cli::Test, names: &[&'static str]) -> Result<Tally> {
+    let history = match (args.rerun, args.all || args.resume) {
+        (true, _) => History::Rerun,
+        (false, true) => History::Resume,
+        (false, false) => History::Mention,
+    };
+    // What happens on a cluster that may have been changed by hand says nothing about the commit.
+    let results = (!args.reuse).then(Results::of_checkout).transpose().unwrap_or_else(|error| {
+        ui::note(format!("results are not recorded, so this run cannot be resumed: {error:#}"));
+        None
+    });
+    let mut selected = names.to_vec();
+    if guests::names().any(|name| names.contains(&name)) {
+        selected.extend(guests::IMPLIED);
+    }
+    let budget = args.budget.map(|minutes| Duration::from_secs(u64::from(minutes) * 60));
+    Tally::new(results, history, &selected, budget)
+}
+
+/// All names, in the order in which the tests run.
 fn all_names() -> Vec<&'static str> {
     checks::NAMES.iter().copied().chain(guests::names()).collect()
 }
@@ -98,24 +101,36 @@ fn all_names() -> Vec<&'static str> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn names_are_met_by_their_beginnings_and_unknown_ones_refused() {
-        let meant = Selection::new(false, vec!["move-p".into()]).expect("known");
-        assert_eq!(meant.names(), ["move-pattern", "move-pipeline"]);
-        assert!(Selection::new(true, vec!["no-such".into()]).is_err());
+    fn named(names: &[&str], skip: &[&str]) -> Result<Vec<&'static str>> {
+        let owned = |words: &[&str]| words.iter().map(|&word| word.to_owned()).collect::<Vec<_>>();
+        select(false, &owned(names), &owned(skip))
     }
 
     #[test]
-    fn the_quick_set_checks_the_host_and_a_part_of_the_scenarios() {
-        let quick = Selection::new(false, Vec::new()).expect("quick").names();
-        let all = Selection::new(true, Vec::new()).expect("all").names();
+    fn names_and_skips_are_prefixes() {
+        assert_eq!(named(&["swap-cut"], &[]).expect("known"), ["swap-cut-heals", "swap-cut-stays"]);
+        assert_eq!(named(&["swap-cut"], &["swap-cut-h"]).expect("known"), ["swap-cut-stays"]);
+        assert!(!named(&[], &["unit"]).expect("known").contains(&"unit"));
+    }
+
+    #[test]
+    fn unknown_names_and_empty_selections_are_errors() {
+        assert!(named(&["no-such"], &[]).is_err());
+        assert!(named(&[], &["no-such"]).is_err());
+        assert!(named(&["swap-cut"], &["swap-"]).is_err());
+    }
+
+    #[test]
+    fn the_quick_set_has_all_host_checks_and_some_scenarios() {
+        let quick = named(&[], &[]).expect("quick");
+        let all = select(true, &[], &[]).expect("all");
         assert!(checks::NAMES.iter().all(|name| quick.contains(name)));
         assert!(quick.contains(&"build-node-killed"));
         assert!(quick.len() < all.len() && quick.iter().all(|name| all.contains(name)));
     }
 
     #[test]
-    fn no_two_tests_have_one_name() {
+    fn names_are_unique() {
         let mut names = all_names();
         names.sort_unstable();
         names.dedup();

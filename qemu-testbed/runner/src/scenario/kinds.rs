@@ -1,0 +1,54 @@
+//! Checks that the quick set, which CI runs, has a scenario of every kind.
+
+use super::{in_clear, Scenario, PLAIN, SEALED, WIDE};
+
+/// The name prefixes of each kind of scenario: one entry per row of the table in
+/// `docs/internals/testing.md`.
+const KINDS: &[&[&str]] = &[
+    &["move-"],
+    &["hand-off-", "kill-", "failed-", "source-"],
+    &["suite-", "everyday", "tree-"],
+    &["refused-", "vfork-refused"],
+    &["same-", "rights-"],
+    &["places-", "remote-files"],
+    &["files-"],
+    &["swap-", "memory-", "threads-", "far-memory", "pressure"],
+    &["trust-"],
+    &["impostor", "wireguard"],
+    &["bad-input", "load-killed"],
+    &["attacker"],
+    &["limits-"],
+    &["drain", "reboot"],
+    &["build", "node-killed", "pipe-node-killed", "busy-node-is-heard"],
+];
+
+/// All scenarios except those on plain machines, where DKMS compiles the module under emulation.
+/// That alone takes longer than all of CI may.
+fn candidates() -> impl Iterator<Item = &'static Scenario> {
+    in_clear().chain(WIDE).chain(SEALED)
+}
+
+fn is_of(kind: &[&str], scenario: &Scenario) -> bool {
+    kind.iter().any(|prefix| scenario.name.starts_with(prefix))
+}
+
+#[test]
+fn every_scenario_is_of_exactly_one_kind() {
+    for scenario in candidates() {
+        let kinds = KINDS.iter().filter(|kind| is_of(kind, scenario)).count();
+        assert_eq!(kinds, 1, "give {} one of the prefixes in KINDS, or add one", scenario.name);
+    }
+}
+
+#[test]
+fn the_quick_set_has_a_scenario_of_every_kind() {
+    for kind in KINDS {
+        let is_covered = candidates().any(|scenario| scenario.quick && is_of(kind, scenario));
+        assert!(is_covered, "no quick scenario starts with one of {kind:?}");
+    }
+}
+
+#[test]
+fn install_is_the_only_exception() {
+    assert_eq!(PLAIN.iter().map(|scenario| scenario.name).collect::<Vec<_>>(), ["install"]);
+}
