@@ -70,7 +70,7 @@ fn metadata(root: &Path, manifest: &str) -> Result<Value, String> {
     let mut command = Command::new(cargo);
     command.current_dir(root).args(["metadata", "--no-deps", "--format-version", "1"]);
     command.args(["--offline", "--manifest-path", manifest]);
-    let output = command.output().map_err(|error| format!("cargo does not run: {error}"))?;
+    let output = command.output().map_err(|error| format!("cannot run cargo: {error}"))?;
     if !output.status.success() {
         let error = String::from_utf8_lossy(&output.stderr);
         return Err(format!("cargo metadata of {manifest}: {error}"));
@@ -87,7 +87,7 @@ pub fn check_metadata(metadata: &Value, offences: &mut Vec<Offence>) {
             offences.push(Offence { path, line: 0, what });
         };
         let Some((_, allowed)) = EDGES.iter().find(|(known, _)| *known == name) else {
-            push("has no place in the layers (tools/xtask/src/layers.rs)".to_string());
+            push("is not assigned to a layer (tools/xtask/src/layers.rs)".to_string());
             continue;
         };
         for dependency in list(package, "dependencies") {
@@ -105,7 +105,7 @@ fn judge(name: &str, allowed: &[&str], dependency: &Value) -> Option<String> {
     let ours = EDGES.iter().any(|(known, _)| *known == used);
     if ours {
         let fine = allowed.contains(&used) || for_tests;
-        return (!fine).then(|| format!("may not use {used}: that points up"));
+        return (!fine).then(|| format!("may not use {used}: it is in a higher layer"));
     }
     let in_kernel = PURE.contains(&name) || ["kapi", "holon", "holon-uapi"].contains(&name);
     if !in_kernel || for_tests {
@@ -126,7 +126,7 @@ fn check_attributes(root: &Path, name: &str, offences: &mut Vec<Offence>) -> Res
         std::fs::read_to_string(root.join(&path)).map_err(|error| format!("{path}: {error}"))?;
     for attribute in ["#![no_std]", "#![forbid(unsafe_code)]"] {
         if !text.lines().any(|line| line == attribute) {
-            let what = format!("is pure, and lacks {attribute}");
+            let what = format!("is a sans-IO crate and must have {attribute}");
             offences.push(Offence { path: path.clone(), line: 0, what });
         }
     }

@@ -1,9 +1,9 @@
 //! Checks of the source tree itself.
 //!
-//! - [`tidy`]: what can be seen line by line: sizes, widths, leftovers, licences, foreign hosts.
-//! - [`layers`]: which crate may use which, and that the pure ones are.
-//! - [`reference`]: makes `docs/reference/README.md` from the code, and compares it.
-//! - [`wrap`]: breaks comments that are too wide, for tidiness by hand.
+//! - [`tidy`]: checks sizes, line widths, leftovers, licences, host names and links.
+//! - [`layers`]: checks the dependencies between crates, and that the sans-IO crates are `no_std`.
+//! - [`reference`]: generates the pages in `docs/reference`, and checks that they are current.
+//! - [`wrap`]: wraps comments that are too wide.
 //!
 //! The first three run among the tests (`cargo test -p xtask`) and by hand (`cargo xtask check`).
 

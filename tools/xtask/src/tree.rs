@@ -55,9 +55,9 @@ pub fn root() -> PathBuf {
 pub fn files(root: &Path) -> Result<Vec<File>, String> {
     let mut git = Command::new("git");
     git.current_dir(root).args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"]);
-    let output = git.output().map_err(|error| format!("git does not run: {error}"))?;
+    let output = git.output().map_err(|error| format!("cannot run git: {error}"))?;
     if !output.status.success() {
-        return Err("git does not list the files".to_string());
+        return Err("`git ls-files` failed: run this in a git checkout".to_string());
     }
     let list = String::from_utf8(output.stdout).map_err(|error| error.to_string())?;
     let mut files = Vec::new();

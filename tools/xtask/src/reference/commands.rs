@@ -1,21 +1,21 @@
-//! Command lines with their options in brief.
+//! Builds a one-line synopsis of each command from its argument parser.
 
 use clap::{Arg, Command};
 
-/// Each command that does something: how it is called, and what it does.
-pub(super) fn of(mut command: Command) -> Vec<(String, String)> {
+/// The synopsis and description of each command that has no subcommands.
+pub(super) fn of(mut command: Command) -> Vec<[String; 2]> {
     command.build();
     let mut rows = Vec::new();
     add(&command, &mut rows);
     rows
 }
 
-fn add(command: &Command, rows: &mut Vec<(String, String)>) {
+fn add(command: &Command, rows: &mut Vec<[String; 2]>) {
     let below = command.get_subcommands().filter(|below| !below.is_hide_set());
     let below: Vec<_> = below.filter(|below| below.get_name() != "help").collect();
     if below.is_empty() {
         let about = command.get_about().map(ToString::to_string).unwrap_or_default();
-        rows.push((format!("`{}`", line(command)), about));
+        rows.push([format!("`{}`", line(command)), about]);
     }
     below.into_iter().for_each(|below| add(below, rows));
 }
@@ -62,11 +62,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_are_told_in_brief() {
+    fn each_command_has_a_synopsis() {
         let rows = of(holon_cli::clusterctl::command());
         let line = |of: &str| {
-            let found = rows.iter().find(|(line, _)| line.starts_with(of));
-            found.map(|(line, _)| line.as_str())
+            let found = rows.iter().find(|[line, _]| line.starts_with(of));
+            found.map(|[line, _]| line.as_str())
         };
         assert_eq!(line("`clusterctl ps"), Some("`clusterctl ps [-w]`"));
         assert_eq!(line("`clusterctl migrate"), Some("`clusterctl migrate --to NODE JOB[.PID]`"));

@@ -1,7 +1,7 @@
-//! Finds what root may set below `/proc/sys/holon`.
+//! Finds the writable sysctls in `/proc/sys/holon`.
 //!
-//! The module can't be linked into a program, so its source is read: a `knobs.rs` names the files,
-//! and the doc comment of the number behind one is its meaning.
+//! The module cannot be linked into a program, so this reads its source. Each `knobs.rs` names the
+//! sysctl files, and the doc comment of the variable behind a file is its description.
 
 use crate::tree::File;
 
@@ -22,7 +22,10 @@ pub(super) fn find(files: &[File]) -> Result<Vec<Knob>, String> {
             let number = number(&module, file, name, behind);
             let Some(Number { doc, for_tests: false }) = number else { continue };
             if doc.is_empty() {
-                return Err(format!("{}: the number behind {name} has no doc comment", file.path));
+                return Err(format!(
+                    "{}: sysctl {name} has no doc comment to describe it",
+                    file.path
+                ));
             }
             knobs.push((format!("{dir}{name}"), doc));
         }
@@ -44,7 +47,7 @@ fn table_of(module: &[&File], file: &File) -> Result<String, String> {
             return Ok(if below.is_empty() { String::new() } else { format!("{below}/") });
         }
     }
-    Err(format!("{}: which table of /proc/sys/holon has its knobs?", file.path))
+    Err(format!("{}: cannot find the directory in /proc/sys/holon for its sysctls", file.path))
 }
 
 fn is_table(name: &str) -> bool {

@@ -44,14 +44,15 @@ pub(super) fn check(file: &File, offences: &mut Vec<Offence>) {
     for (index, line) in text.lines().enumerate() {
         let code = line.split("//").next().unwrap_or_default();
         for (call, instead) in ALLOCATIONS.iter().filter(|(call, _)| begins_in(code, call)) {
-            push(index + 1, format!("{call} can't say that it failed: use {instead}"));
+            push(index + 1, format!("{call} cannot report a failed allocation: use {instead}"));
         }
     }
     for (at, _) in text.match_indices(EAGER) {
         let value = argument(text.get(at + EAGER.len()..).unwrap_or_default());
         if makes(value) {
             let line = text.get(..at).unwrap_or_default().lines().count();
-            let what = "then_some drops what it is given if the condition is false: use `if`";
+            let what =
+                "then_some builds and drops its argument if the condition is false: use `if`";
             push(line, what.to_string());
         }
     }

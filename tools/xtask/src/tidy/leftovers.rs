@@ -8,10 +8,10 @@ const CODE_WORDS: [(&str, &str, &str); 9] = [
     ("to", "do!(", "finish it"),
     ("unimple", "mented!(", "finish it"),
     ("db", "g!(", "remove it"),
-    ("FIX", "ME", "do it, or say what holds"),
-    ("XX", "X", "do it, or say what holds"),
+    ("FIX", "ME", "fix it, or describe the limitation"),
+    ("XX", "X", "fix it, or describe the limitation"),
     ("TO", "DO", "do it, or write an issue"),
-    ("HA", "CK", "do it, or say what holds"),
+    ("HA", "CK", "fix it, or describe the limitation"),
     ("#if", " 0", "delete it"),
     ("<<<<", "<<<", "resolve it"),
 ];
@@ -21,7 +21,7 @@ const MACHINE_WORDS: [(&str, &str); 4] =
     [("/work/", "main"), ("/work/", "shared"), ("/tmp/", "holon/brief"), ("/work/", ".")];
 
 /// Hosts that a text may refer to, with their subdomains.
-const HOSTS: [&str; 8] = [
+const HOSTS: [&str; 9] = [
     "github.com",
     "kernel.org",
     "debian.org",
@@ -30,6 +30,7 @@ const HOSTS: [&str; 8] = [
     "example.org",
     "example.com",
     "spdx.org",
+    "w3.org",
 ];
 
 /// Hosts among those that serve packages: which one is used is the machine's matter.
@@ -42,7 +43,7 @@ pub(super) fn check(file: &File, offences: &mut Vec<Offence>) {
         offences.push(Offence { path: file.path.clone(), line, what });
     };
     if ["rej", "orig", "swp", "bak"].contains(&file.extension()) {
-        push(0, "left behind by a tool".to_string());
+        push(0, "is a backup or reject file: delete it".to_string());
     }
     let Some(text) = file.text() else {
         return;
@@ -57,15 +58,18 @@ pub(super) fn check(file: &File, offences: &mut Vec<Offence>) {
         }
         for (head, tail) in MACHINE_WORDS {
             if line.contains(&format!("{head}{tail}")) {
-                push(index + 1, format!("a path of one machine: {head}{tail}"));
+                push(
+                    index + 1,
+                    format!("contains a path that exists only on one machine: {head}{tail}"),
+                );
             }
         }
         for host in hosts(line).filter(|host| !is_known(host)) {
-            push(index + 1, format!("a host that is not known: {host}"));
+            push(index + 1, format!("refers to {host}, which is not in HOSTS in leftovers.rs"));
         }
         let locked = file.name() == "Cargo.lock" && line.starts_with("source = ");
         if locked && !line.contains("github.com/rust-lang/crates.io-index") {
-            push(index + 1, "a package from elsewhere than the public index".to_string());
+            push(index + 1, "this package does not come from crates.io".to_string());
         }
     }
 }

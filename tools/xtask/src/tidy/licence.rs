@@ -19,7 +19,7 @@ pub(super) fn check(file: &File, offences: &mut Vec<Offence>) {
         _ => true,
     };
     if !good {
-        let what = format!("does not say that it is licensed \"{LICENCE}\"");
+        let what = format!("does not declare the licence \"{LICENCE}\"");
         offences.push(Offence { path: file.path.clone(), line: 0, what });
     }
 }

@@ -1,8 +1,9 @@
-//! What can be seen line by line.
+//! Checks that need only the text of the files: sizes, leftovers, licences and links.
 
 mod kernel;
 mod leftovers;
 mod licence;
+mod links;
 mod modules;
 mod shims;
 mod sizes;
@@ -29,6 +30,7 @@ pub fn check_files(files: &[File]) -> Vec<Offence> {
         licence::check(file, &mut offences);
         kernel::check(file, &mut offences);
     }
+    links::check(files, &mut offences);
     modules::check(files, &mut offences);
     shims::check(files, &mut offences);
     unused::check(files, &mut offences);

@@ -16,7 +16,7 @@ pub(super) fn check(files: &[File], offences: &mut Vec<Offence>) {
         let named = || texts.iter().any(|(other, text)| names(text, other, path));
         let declared = parents.iter().any(|parent| declares(&texts, parent, path));
         if !parents.is_empty() && !declared && !named() {
-            let what = "is a module of nothing".to_string();
+            let what = "is not declared by any `mod` item".to_string();
             offences.push(Offence { path: (*path).to_string(), line: 0, what });
         }
     }

@@ -44,7 +44,7 @@ pub(super) fn check(file: &File, offences: &mut Vec<Offence>) {
     let code = lines.iter().map(|line| line.trim_start());
     let code = code.filter(|line| !line.is_empty() && !line.starts_with("//")).count();
     if matches!(file.name(), "lib.rs" | "mod.rs") && code > WIRING_LINES_MAX {
-        let what = format!("{code} lines: more than {WIRING_LINES_MAX} to wire modules");
+        let what = format!("{code} lines: lib.rs and mod.rs may have at most {WIRING_LINES_MAX}");
         push(0, what);
     }
     for (line, name, len) in functions(&lines, file.extension()) {

@@ -62,7 +62,7 @@ fn check_except(files: &[File], except: &[(&str, &str, &str)], offences: &mut Ve
     }
     for (path, line, name) in unused {
         if !except.iter().any(|(at, item, _)| (*at, *item) == (path, name)) {
-            let what = format!("{name} is named by tests at most: use it, or delete it");
+            let what = format!("{name} is unused outside tests: use it or delete it");
             offences.push(Offence { path: path.to_string(), line, what });
         }
     }
@@ -88,7 +88,7 @@ fn check_shims(files: &[File], names: &Names<'_>, offences: &mut Vec<Offence>) {
                 continue;
             };
             if !called.contains(name) && !names.free.contains(name) {
-                let what = format!("{name} is called by nobody: delete it");
+                let what = format!("{name} is never called: delete it");
                 offences.push(Offence { path: header.path.clone(), line: index + 1, what });
             }
         }
