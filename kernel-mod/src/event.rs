@@ -89,7 +89,7 @@ fn unload(token: &Unloading) {
     }
     let held = held::total();
     if held != 0 {
-        log::error!("unloaded with {held} things held");
+        log::error!("unloading while {held} objects are still in use");
     }
     unload_areas(AREAS.len(), token);
     log::info!("unloaded");

@@ -26,7 +26,8 @@ static WIRE: TextFn = |out| {
         None => out.write_str("none"),
     };
 };
-/// What is logged: 0 nothing to 5 everything.
+/// How much the module writes to the kernel log: 0 nothing, 1 errors, 2 warnings, 3 information,
+/// 4 debugging, 5 tracing.
 static LOG_LEVEL: AtomicU64 = AtomicU64::new(3);
 
 /// Registers the table.

@@ -15,8 +15,9 @@ const CHUNK_MB: u64 = 128;
 /// so that there is time to make another although memory is gone.
 pub(crate) const AHEAD: u64 = CHUNK_MB << 20 >> 13;
 
-/// Most memory that may be elsewhere, of all processes of this node. Its descriptors take a 64th of
-/// that.
+/// Maximum memory, in MiB, that this node's processes may have on other nodes in total, whether
+/// swapped out or not yet fetched after a move. The page descriptors for it take 1/64 of that size
+/// in local memory.
 pub(crate) static MAX_MB: AtomicU64 = AtomicU64::new(16 * 1024);
 
 /// Whoever grows the pool has it.
@@ -33,7 +34,7 @@ pub(super) fn unload(token: &Unloading) {
 /// Gives the pool back. Waits for those who are giving up a frame: whom they tell must outlast it.
 pub(crate) fn release(token: &Unloading) {
     if let Err(errno) = pool_release(token) {
-        log::error!("the pool can't be given back: {errno}");
+        log::error!("cannot release the device page pool: {errno}");
     }
 }
 
@@ -72,5 +73,5 @@ pub(crate) fn grow(frames: u64) -> Result {
         return Ok(());
     }
     let bytes = next_chunk(stat)?;
-    pool_grow(bytes).inspect_err(|errno| log::error!("the pool can't grow: {errno}"))
+    pool_grow(bytes).inspect_err(|errno| log::error!("cannot grow the device page pool: {errno}"))
 }

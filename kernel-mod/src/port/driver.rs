@@ -75,18 +75,18 @@ fn tell(net: &Net, event: Event) {
     match event {
         Event::Up { slot, incarnation } => {
             net.set_up(slot, Some(incarnation));
-            log::info!("peer {slot} is up");
+            log::info!("node in slot {slot} is up");
             dispatch::peer_up(slot);
         }
         Event::Down { slot, incarnation, reason } => {
             net.set_up(slot, None);
-            log::info!("peer {slot} is down: {reason:?}");
+            log::info!("node in slot {slot} is down: {reason:?}");
             made_room(net);
             dispatch::peer_down(slot, Down { why: Why::from(reason), incarnation });
         }
         Event::Restarted { slot, old, .. } => {
             net.set_up(slot, None);
-            log::info!("peer {slot} has restarted");
+            log::info!("node in slot {slot} has restarted");
             made_room(net);
             dispatch::peer_down(slot, Down { why: Why::Restarted, incarnation: old });
         }

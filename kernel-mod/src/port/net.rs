@@ -1,4 +1,5 @@
-//! The node's one UDP socket and the transport over it: what all areas send with.
+//! The transport that all areas send with, and the node's two UDP sockets: one for the reliable
+//! links, and one for the urgent datagrams of page faults.
 
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use core::{
@@ -223,8 +224,8 @@ pub(crate) fn start(mut own: Config, wire: Wire, name: [u8; NAME_LEN]) -> Result
     })?;
     if !net.urgent.is_roots() && wire.device.is_none() {
         log::warn!(
-            "any user may speak for this node when holon.ko is not loaded: set \
-             net.ipv4.ip_unprivileged_port_start to {PRIVILEGED_END}, or encrypt"
+            "any local user can impersonate this node while holon.ko is not loaded: set \
+             net.ipv4.ip_unprivileged_port_start to {PRIVILEGED_END}, or use WireGuard"
         );
     }
     net.urgent.mark_urgent();
@@ -282,7 +283,7 @@ pub(crate) fn clear(token: &Unloading) {
     NET.clear(token);
     let left = stable::count().load(Ordering::Relaxed);
     if left != 0 {
-        log::error!("{left} pages of processes are still referred to");
+        log::error!("{left} process pages are still referenced by messages at unload");
     }
     udp::clear_inlet(token);
 }
@@ -465,7 +466,7 @@ pub(crate) fn send_surely(
         // Nothing but the time ends it.
         let _ = net.room.wait(Mode::Idle, Some(MOMENT), || false);
     }
-    log::error!("nothing can be sent to node {slot}: its session ends");
+    log::error!("cannot send to the node in slot {slot}: closing the session");
     end_session(slot);
     Err(SendError::Down)
 }

@@ -49,7 +49,7 @@ pub(crate) fn each_page(message: &Message, mut take: impl FnMut(&PageData, &[u8]
             }
             Err(error) => {
                 stats::RX_PAGE_BAD.add(1);
-                log::debug!("page of node {} refused: {error}", message.from);
+                log::debug!("rejected a page from slot {}: {error}", message.from);
                 return;
             }
         }

@@ -92,8 +92,8 @@ fn tell_version(inner: &mut Inner, slot: Slot) {
     if inner.foreign & bit == 0 {
         inner.foreign |= bit;
         log::warn!(
-            "node {slot} has a holon.ko whose protocol is another version than ours: it is not \
-             heard until both nodes have the same release"
+            "ignoring the node in slot {slot}, which uses a different protocol version: install \
+             the same release of Holon on all nodes"
         );
     }
 }

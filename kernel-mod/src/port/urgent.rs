@@ -147,7 +147,7 @@ fn take(packet: &Packet<'_>) -> bool {
         Ok(()) => stats::RX_PAGE.add(1),
         Err(error) => {
             stats::RX_PAGE_BAD.add(1);
-            log::debug!("datagram about a page refused: {error}");
+            log::debug!("rejected a page request or reply: {error}");
         }
     }
     true

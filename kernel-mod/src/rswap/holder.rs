@@ -281,7 +281,7 @@ impl HolderDriver {
         };
         match State::new(wanted) {
             Ok(state) => swap.peers.each_up(|up| self.install(state, up)),
-            Err(errno) => log::warn!("nothing can be lent: {errno}"),
+            Err(errno) => log::warn!("cannot allocate the tables for lending memory: {errno}"),
         }
     }
 

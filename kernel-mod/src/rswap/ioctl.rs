@@ -31,6 +31,6 @@ fn peer_dead(_file: &OpenFile, arg: u64) -> Result<u64> {
     if !swap.peers.give_up(peer) {
         return Err(Errno::ESRCH);
     }
-    log::info!("slot {slot} is given up: its pages here are freed, ours there are lost");
+    log::info!("slot {slot} declared dead: freed its pages; pages swapped only to it are lost");
     Ok(0)
 }

@@ -49,7 +49,11 @@ impl Peers {
         let place = &mut list[peer.slot.index()];
         if let Some((known, state)) = *place {
             if known == peer && state.is_over() {
-                log::warn!("slot {}: was given up, and is heard of again", peer.slot);
+                log::warn!(
+                    "slot {} is back after being declared dead: reload holon.ko there to share \
+                     memory with it again",
+                    peer.slot
+                );
                 return;
             }
             if known != peer && !state.is_over() {

@@ -1,4 +1,4 @@
-//! What root may set of lending, and what is counted of it.
+//! Sysctls and counters for lending memory to other nodes.
 
 use alloc::vec::Vec;
 use core::{
@@ -26,11 +26,12 @@ const AHEAD_PART: u64 = 8;
 const AHEAD_MIN: u64 = 4 * MB;
 const AHEAD_MAX: u64 = 64 * MB;
 
-/// What this node lends at most.
+/// Maximum memory, in MiB, that this node lends to other nodes in total.
 static LEND_MAX_MB: AtomicU64 = AtomicU64::new(0);
-/// What stays available here.
+/// Memory, in MiB, that must stay available on this node. Below it, the node stops lending and asks
+/// other nodes to take their pages back.
 static LEND_KEEP_MB: AtomicU64 = AtomicU64::new(0);
-/// Most that one owner may be granted.
+/// Maximum memory, in MiB, that this node lends to any one other node.
 static LEND_OWNER_MAX_MB: AtomicU64 = AtomicU64::new(1 << 24);
 
 counters_of! {

@@ -56,7 +56,7 @@ pub(super) fn message(from: Peer, message: &Message) {
     };
     if let Err(error) = done {
         crate::rswap::stats::REFUSED_MESSAGES.add(1);
-        log::warn!("slot {}: wrong {:?}: {error}", from.slot, message.kind);
+        log::warn!("rejected an invalid {:?} from slot {}: {error}", message.kind, from.slot);
     }
 }
 

@@ -153,7 +153,7 @@ impl BringBack {
             self.batch.run(&came.frames[..count], &came.tags[..count], &mut came.pages[..count]);
         match placed {
             Ok(placed) => stats::FETCHED_HOME.add(placed as u64),
-            Err(errno) => log::warn!("pages can't be brought back: {errno}"),
+            Err(errno) => log::warn!("cannot map pages fetched from remote swap: {errno}"),
         }
     }
 }

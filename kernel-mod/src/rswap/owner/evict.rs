@@ -118,7 +118,7 @@ fn begin(base: &'static Base) -> Option<Box<Evictor>> {
             boxed(Evictor { sampler, packer, need, left, rounds, is_forced, drained }).ok()
         }
         Err(errno) => {
-            log::warn!("pages can't be swapped out: {errno}");
+            log::warn!("cannot start remote swap: {errno}");
             None
         }
     }
@@ -383,7 +383,7 @@ impl OwnerDriver {
                 shares.end(place, pages.len() as u32);
                 drop(state);
                 stats::REFUSED.add(1);
-                log::debug!("{} pages stay: {why:?}", pages.len());
+                log::debug!("cannot evict {} pages: {why:?}", pages.len());
                 return None;
             }
         };

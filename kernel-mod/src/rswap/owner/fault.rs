@@ -116,7 +116,16 @@ fn tell_lost(fault: &PageFault<'_>, failed: &Failed) {
         return;
     }
     let pid = fault.process();
-    log::error!("process {pid}: a page that was elsewhere is lost, reason {reason}, slot {slot}");
+    let cause = match failed {
+        Failed::Lost(Loss::HolderDied(_)) => "the node that held it is dead",
+        Failed::Lost(Loss::NotHeld(_)) => "the node that held it no longer has it",
+        Failed::Lost(Loss::Damaged(_)) => "the node that held it returned corrupt data",
+        Failed::TooLong => "no reply within swap/give_up_ms",
+    };
+    match slot {
+        u32::MAX => log::error!("process {pid} lost a swapped-out page: {cause}"),
+        _ => log::error!("process {pid} lost a swapped-out page: {cause} (slot {slot})"),
+    }
     let lost = uapi::PageLost { pid: pid.into(), reason: reason.into() };
     events::emit(uapi::PAGE_LOST, slot, lost.as_bytes());
 }
@@ -184,7 +193,7 @@ impl OwnerDriver {
             Stage::Lost(loss) => return Found::Failed(Failed::Lost(loss)),
             Stage::Free | Stage::Evicting | Stage::Ending => {
                 drop(state);
-                log::error!("entry {entry:?} is not of a swapped page");
+                log::error!("fault on remote swap entry {entry:?}, which is not swapped out");
                 return Found::Failed(Failed::TooLong);
             }
         }

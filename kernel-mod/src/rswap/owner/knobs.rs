@@ -1,4 +1,4 @@
-//! What root may set for pages of this node that go elsewhere.
+//! Sysctls for swapping this node's pages out to other nodes.
 
 use alloc::{collections::TryReserveError, vec::Vec};
 use core::sync::atomic::{AtomicU64, Ordering};
@@ -16,27 +16,31 @@ use crate::port::net;
 /// Pages elsewhere at most: 56 bytes are kept for each.
 pub(super) const ENTRIES_MAX: u32 = 1 << 24;
 
-/// Which processes' pages may be swapped out: 0 none, 1 those of jobs, 2 all of this node.
+/// Whose pages may be swapped out to other nodes: 0 no process, 1 processes in jobs, 2 all
+/// processes on this node.
 static SCOPE: AtomicU64 = AtomicU64::new(1);
-/// What one job may have elsewhere, in MiB; zero: no limit.
+/// Maximum memory, in MiB, that one job may have swapped out to other nodes. 0 means no limit.
 static JOB_MAX_MB: AtomicU64 = AtomicU64::new(0);
-/// Holders that each page is kept by.
+/// Number of nodes that store each swapped-out page: 1 or 2.
 static COPIES: AtomicU64 = AtomicU64::new(1);
-/// Evicts so many of the coldest pages now; falls as they are looked at.
+/// Write a number to evict that many of the coldest pages now. It returns to 0 when the evictor has
+/// taken the request.
 static FORCE_PAGES: AtomicU64 = AtomicU64::new(0);
-/// Pages that room is kept reserved for.
+/// Number of pages for which room is reserved on other nodes ahead of eviction.
 static RESERVE_PAGES: AtomicU64 = AtomicU64::new(2048);
-/// All pages are to come back; falls to 0 when they have.
+/// Write 1 to fetch all swapped-out pages back. It returns to 0 when they have arrived.
 static RECALL: AtomicU64 = AtomicU64::new(0);
-/// What a program is likely to touch next is fetched before it does.
+/// If 1, a fault also fetches the pages that the process is likely to access next.
 static PREFETCH: AtomicU64 = AtomicU64::new(1);
-/// What is sent for a page is packed if that makes it shorter.
+/// If 1, evicted pages are compressed with LZ4 when that saves enough space.
 static PACK: AtomicU64 = AtomicU64::new(1);
-/// The longest wait before a page is asked for a second time.
+/// Maximum time, in milliseconds, before the first retransmission of a request for a page.
 static FETCH_FIRST_MS: AtomicU64 = AtomicU64::new(100);
-/// The least wait before a page that a task waits for is asked for again.
+/// Minimum time, in milliseconds, before a page fault retransmits its request. Between this and
+/// `fetch_first_ms`, the measured round-trip time decides.
 static FETCH_LEAST_MS: AtomicU64 = AtomicU64::new(5);
-/// For how long a page is asked for in vain before it counts as lost.
+/// Time, in milliseconds, after which an unanswered request for a swapped-out page fails and the
+/// access raises SIGBUS.
 static GIVE_UP_MS: AtomicU64 = AtomicU64::new(30_000);
 
 /// It needs no wait until the next look.

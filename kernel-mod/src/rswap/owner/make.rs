@@ -91,7 +91,7 @@ pub(super) fn make(base: &'static Base) -> Result<&'static OwnerDriver> {
     ] {
         base.threads.lock().push(thread?);
     }
-    log::info!("up to {entries} pages of this node may be swapped out");
+    log::info!("remote swap is ready for up to {entries} pages");
     Ok(driver)
 }
 

@@ -154,7 +154,7 @@ impl Sampler {
     #[inline(never)]
     pub(super) fn round(&mut self) {
         if let Err(errno) = self.watch() {
-            log::warn!("not all processes are watched: {errno}");
+            log::warn!("cannot scan all processes for cold pages: {errno}");
         }
         self.found = ByNode::new();
         for at in 0..self.watched.len() {

@@ -72,7 +72,7 @@ pub(super) fn grow_pool(driver: &OwnerDriver) {
             let table = driver.grow_table();
             let pool = pool::grow_ahead();
             if let Err(errno) = table.and(pool) {
-                log::debug!("no room for more pages elsewhere: {errno}");
+                log::debug!("cannot grow the remote swap tables: {errno}");
                 // Its time ends this wait.
                 let _ = driver.pool.wait(Mode::Idle, Some(GROW_PAUSE), should_stop);
             }
