@@ -34,7 +34,8 @@ const REASONS: &str = "\
 ## Why a process cannot move
 
 Holon checks for these conditions before it disturbs a process. `clusterctl explain JOB.PID`
-reports those that apply. Reason codes never change, so scripts can rely on them.
+reports those that apply, with the affected object and a remedy. Reason codes never change, so
+scripts can rely on them.
 ";
 
 const FAILURES: &str = "\
@@ -97,11 +98,11 @@ fn event_page() -> String {
 fn reason_page() -> String {
     let reasons = Reason::all().map(|reason| {
         let name = code(&format!("{} {}", reason.code(), reason.name()));
-        [name, reason.why().to_string(), reason.help().to_string()]
+        [name, reason.why().to_string()]
     });
     [
         REASONS,
-        &table(["reason", "cause", "remedy"], reasons),
+        &table(["reason", "cause"], reasons),
         FAILURES,
         &table(["failure", "cause"], failures()),
     ]
