@@ -6,20 +6,17 @@ use anyhow::{ensure, Result};
 
 use super::cluster::{self, eventually, Cluster, PROGRAMS, SOON};
 use super::{counters, long, quick, Scenario};
-use crate::instance::control::Files::Nfs;
 use crate::process::quote;
 
 /// In the order in which they run.
 pub(super) const ALL: &[Scenario] = &[
     quick("places-replaced", replaced),
-    quick("places-directory", directory).by(Nfs),
     long("places-looked-at", looked_at),
     long("places-given-up", given_up),
     long("places-temporary", temporary),
     long("places-pids", pids),
-    long("places-memory", memory).by(Nfs),
+    long("places-memory", memory),
     long("places-mounted", mounted),
-    long("places-drive", drive).by(Nfs),
 ];
 
 /// The user in whose home directory all of it happens.
@@ -97,25 +94,6 @@ fn replaced(cluster: &mut Cluster) -> Result<()> {
     let kept = cluster.sh(1, &format!("cat {HOME}/replaced/old/log"))?;
     ensure!(kept == "first\nsecond\nmore\nmore\nmore", "the renamed file has {kept:?}");
     ensure!(cluster.sh(1, "cat /srv/secret/log")? == "secret", "root's file was written");
-    keeper.end()
-}
-
-/// A working directory whose path leads elsewhere by now: refused, and the path is named.
-fn directory(cluster: &mut Cluster) -> Result<()> {
-    settle(cluster, "directory")?;
-    as_user(cluster, "directory", "mkdir work && mkfifo work/go && echo first >work/file")?;
-    let line = format!("cd work && clusterctl run -d -- {PROGRAMS}/keeper go file");
-    let job = as_user(cluster, "directory", &line)?.parse()?;
-    let keeper = Keeper::find(cluster, "directory", job)?;
-    cluster.migrate(&keeper.id, 2)?;
-    as_user(cluster, "directory", "mv work old && mkdir work")?;
-    for command in [format!("explain {}", keeper.id), format!("migrate {} --to node3", keeper.id)] {
-        let output = cluster.capture(1, &format!("clusterctl {command} 2>&1"))?;
-        let said = String::from_utf8_lossy(&output.stdout);
-        ensure!(said.contains("no-path"), "`{command}` says: {said}");
-    }
-    let said = cluster.sh(1, &format!("clusterctl explain {} || true", keeper.id))?;
-    ensure!(said.contains("directory/work"), "the directory is not named: {said}");
     keeper.end()
 }
 
@@ -199,38 +177,12 @@ fn pids(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// A network drive of the home's is served on: a process finds it on a third node.
-fn drive(cluster: &mut Cluster) -> Result<()> {
-    settle(cluster, "drive")?;
-    cluster.sh(2, "mkdir -p /srv/share && chmod 1777 /srv/share")?;
-    cluster.sh(1, "mkdir -p /srv/drive && mount -t nfs4 10.77.0.2:/srv/share /srv/drive")?;
-    served(cluster, "/srv/drive")?;
-    as_user(cluster, "drive", "echo first >/srv/drive/log")?;
-    let mut keeper = Keeper::start(cluster, "drive", "/srv/drive/log")?;
-    for node in [3, 1] {
-        cluster.migrate(&keeper.id, node)?;
-        let said = keeper.append("more")?;
-        ensure!(said.ends_with(" first"), "on node{node}: {said}");
-    }
-    keeper.end()?;
-    let kept = cluster.sh(2, "cat /srv/share/log")?;
-    ensure!(kept == "first\nmore\nmore", "the drive's file has {kept:?}");
-    cluster.sh(1, "umount -l /srv/drive").map(drop)
-}
-
-/// Waits until the home serves what was just mounted.
-fn served(cluster: &Cluster, path: &str) -> Result<()> {
-    eventually(&format!("{path} to be served"), SOON, || {
-        Ok(cluster.sh(1, "exportfs")?.contains(path).then_some(()))
-    })
-}
-
 /// The steps of this build leave files in memory.
 const MAKEFILE: &str = "all: a.o b.o c.o d.o /dev/shm/places.s\n\
     %.o: %.c\n\tgcc -O1 -MMD -c -o $@ $<\n\
     /dev/shm/places.s: a.c\n\tgcc -O1 -S -o $@ $<\n";
 
-/// What lies in memory at home is the same for a job's processes, or they stay there.
+/// Every process of a job sees the home's tmpfs mounts, wherever it runs.
 fn memory(cluster: &mut Cluster) -> Result<()> {
     settle(cluster, "memory")?;
     let sources = "for n in a b c d; do echo \"int $n(int x) { return x * 7; }\" >$n.c; done";
@@ -273,23 +225,22 @@ fn placed(cluster: &Cluster) -> Result<BTreeSet<String>> {
     Ok(events.filter_map(|event| event.process).collect())
 }
 
-/// `/run` and what is mounted later are the home's; `/dev/shm` can't be used elsewhere.
+/// A moved process writes to the home's `/run` and `/dev/shm`, and to a mount made after boot.
 fn mounts(cluster: &Cluster) -> Result<()> {
     cluster.sh(1, "mkdir -p /srv/later && mount -t tmpfs later /srv/later")?;
-    served(cluster, "/srv/later")?;
     cluster.sh(1, "rm -f /srv/places.go; mkfifo /srv/places.go")?;
     let script = "exec 3<>/srv/places.go; while read -r line <&3; do eval \"$line\"; done";
     let job = cluster.run_as_root(1, &format!("-- sh -c '{script}'"))?;
     let id = cluster.find(1, job, "sh")?;
     cluster.migrate(&id, 2)?;
     let lines = "mkdir /run/lock/places; echo there >/srv/later/file; \
-                 touch /dev/shm/places 2>/dev/null || echo closed >>/srv/later/file";
+                 touch /dev/shm/places && echo done >>/srv/later/file";
     cluster.sh(1, &format!("echo '{lines}' >/srv/places.go"))?;
-    eventually("the shell's word that /dev/shm is closed", SOON, || {
+    eventually("the moved shell to write its files", SOON, || {
         let said = cluster.sh(1, "cat /srv/later/file 2>/dev/null || true")?;
-        Ok((said == "there\nclosed").then_some(()))
+        Ok((said == "there\ndone").then_some(()))
     })?;
-    cluster.sh(1, "rmdir /run/lock/places && test ! -e /dev/shm/places")?;
+    cluster.sh(1, "rmdir /run/lock/places && rm /dev/shm/places")?;
     cluster.sh(1, &format!("clusterctl job kill {job}"))?;
     cluster.ended(1, job, SOON)?;
     cluster.sh(1, "umount -l /srv/later").map(drop)

@@ -4,7 +4,6 @@ use anyhow::{ensure, Result};
 
 use super::cluster::{eventually, Cluster, SOON};
 use super::{counting, long, quick, Scenario};
-use crate::instance::control::Files::Nfs;
 use crate::process::quote;
 
 /// In the order in which they run.
@@ -12,15 +11,13 @@ pub(super) const ALL: &[Scenario] = &[
     quick("trust-callers", callers),
     long("trust-names", names),
     long("trust-limits", limits),
-    long("trust-exports", exports).by(Nfs),
+    long("trust-leave", leave),
 ];
 
 /// The guests' ordinary user, whose number is 1000.
 const USER: &str = "user";
 /// One who has another number on the second node, and is not known on the third.
 const STRANGER: &str = "stranger";
-const TOLD: &str = "/var/lib/nfs/etab";
-const DELEGATIONS: &str = "/sys/module/nfsv4/parameters/directory_delegations";
 
 /// Tells how many processes it may have, up to a hundred.
 const FORKS: &str = "\
@@ -165,23 +162,13 @@ fn limits(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// What is exported, to whom and for how long; the machine's own clients notice nothing.
-fn exports(cluster: &mut Cluster) -> Result<()> {
-    let ours =
-        |cluster: &Cluster| cluster.sh(1, &format!("grep -c '^/\t10.77.0.[23]/32(' {TOLD}; true"));
-    let server = "systemctl show -P InvocationID nfs-server; cat /proc/fs/nfsd/nfsv4leasetime";
-    ensure!(ours(cluster)? == "2", "the root is not exported to both peers");
-    ensure!(cluster.sh(1, &format!("cat {DELEGATIONS}"))? == "N", "directory delegations are on");
-    cluster.sh(1, "exportfs -i -o ro,fsid=99 127.0.0.1:/srv")?;
-    let before = cluster.sh(1, server)?;
-
-    // A job of this home has a process elsewhere: its files stay.
-    let (file, run) = ("/root/exports.out", "clusterctl run -d --");
+/// A job outlives its home's daemon, and `holond leave` refuses to remove Holon while it runs.
+fn leave(cluster: &mut Cluster) -> Result<()> {
+    let (file, run) = ("/root/leave.out", "clusterctl run -d --");
     let job: u32 = cluster.sh(1, &format!("{run} {}", counting::command(file)))?.parse()?;
     let id = cluster.find(1, job, "counter")?;
     cluster.migrate(&id, 2)?;
     cluster.sh(1, "systemctl stop holond")?;
-    ensure!(ours(cluster)? == "2", "a job lost its files");
     let said = cluster.sh(1, "journalctl -u holond -n 20 -o cat")?;
     let alone = format!("left alone until holond runs again: job {job} of root");
     ensure!(said.contains(&alone), "the journal says: {said}");
@@ -190,19 +177,7 @@ fn exports(cluster: &mut Cluster) -> Result<()> {
     refused(cluster, 1, "holond leave", &format!("still here: job {job} of root"))?;
     counting::finished(cluster, 1, job, file)?;
 
-    cluster.sh(1, "systemctl stop holond")?;
-    ensure!(ours(cluster)? == "0", "the root is exported without need");
-    cluster.sh(1, &format!("grep -q ^/srv {TOLD} && systemctl start holond"))?;
-    cluster.sees_up(1, cluster.len())?;
-    ensure!(ours(cluster)? == "2", "the root is not exported again");
-    ensure!(cluster.sh(1, server)? == before, "the file server was started anew, or set otherwise");
-
-    // All goes with the module, whoever unloads it.
-    cluster
-        .sh(1, "holond leave && ! test -e /dev/holon && ! test -e /etc/exports.d/holon.exports")?;
-    ensure!(ours(cluster)? == "0", "the root is exported without the module");
-    ensure!(cluster.sh(1, &format!("cat {DELEGATIONS}"))? == "Y", "the client's setting is lost");
-    cluster.sh(1, "exportfs -u 127.0.0.1:/srv && systemctl start holond")?;
+    cluster.sh(1, "holond leave && ! test -e /dev/holon && systemctl start holond")?;
     for node in 1..=cluster.len() {
         cluster.sees_up(node, cluster.len())?;
     }
