@@ -16,12 +16,14 @@ pub mod frame;
 pub mod id;
 pub mod request;
 pub mod rows;
+mod state;
 mod sys;
 pub mod time;
 
 pub use error::{ApiError, Code};
 pub use event::EventKind;
 pub use id::ProcessId;
+pub use state::{NodeState, ProcessState};
 
 /// Where `holond` listens.
 pub const SOCKET_PATH: &str = "/run/holon/holond.sock";
@@ -29,6 +31,5 @@ pub const SOCKET_PATH: &str = "/run/holon/holond.sock";
 /// The version of the printed JSON; grows only when a field changes its meaning.
 pub const API_VERSION: &str = "clusterctl/v1";
 
-/// Exit status of a process that ended because the node under it died
-/// (`docs/using.md`, "A node dies").
+/// The exit status of a process that ended because its node failed (`docs/guide/using.md`).
 pub const EXIT_NODE_LOST: i32 = 245;

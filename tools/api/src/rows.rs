@@ -8,7 +8,7 @@ mod memory;
 pub use memory::{Blast, Hurt, Latencies, MemoryPeer, MemoryRow};
 
 use crate::id::ProcessId;
-use crate::API_VERSION;
+use crate::{NodeState, ProcessState, API_VERSION};
 use serde::{Deserialize, Serialize};
 
 /// A list with its heading, as `-o json` prints it.
@@ -55,8 +55,8 @@ pub struct ProcessRow {
     pub home: String,
     /// Where the process runs.
     pub node: String,
-    /// `running`, `sleeping`, `waiting` (for a disk or a peer), `stopped`, `zombie`, `moving`.
-    pub state: String,
+    /// Its scheduling state.
+    pub state: ProcessState,
     /// Memory on the node where it runs.
     pub local_bytes: u64,
     /// Memory still on other nodes.
@@ -75,8 +75,8 @@ pub struct NodeRow {
     pub slot: u32,
     /// Its address.
     pub addr: String,
-    /// `up`, `down`, or `unknown`: the kernel hears it, its daemon does not answer.
-    pub state: String,
+    /// Whether it is reachable.
+    pub state: NodeState,
     /// Whether new work stays away.
     pub cordoned: bool,
     /// Why it is cordoned.

@@ -13,7 +13,7 @@ fn process() -> ProcessRow {
         user: "root".into(),
         home: "node1".into(),
         node: "node2".into(),
-        state: "running".into(),
+        state: ProcessState::Running,
         local_bytes: 4096,
         remote_bytes: 8192,
         command: "sh -c true".into(),

@@ -2,13 +2,14 @@
 
 use crate::table::{left, loose, render, right, size, Column, Room};
 use holon_api::rows::{JobRow, NodeRow, ProcessRow};
+use holon_api::NodeState;
 
 const PROCESSES: &[Column<ProcessRow>] = &[
     left("ID", |row| row.id.to_string()),
     left("USER", |row| row.user.clone()),
     left("HOME", |row| row.home.clone()),
     left("NODE", |row| row.node.clone()),
-    left("STATE", |row| row.state.clone()),
+    left("STATE", |row| row.state.to_string()),
     right("LOCAL", |row| size(row.local_bytes)),
     right("REMOTE", |row| size(row.remote_bytes)),
     loose("COMMAND", |row| row.command.clone()),
@@ -40,7 +41,7 @@ const JOBS: &[Column<JobRow>] = &[
 
 fn state(row: &NodeRow) -> String {
     match (row.cordoned, row.cordon_reason.as_str()) {
-        (false, _) => row.state.clone(),
+        (false, _) => row.state.to_string(),
         (true, "") => format!("{}, cordoned", row.state),
         (true, why) => format!("{}, cordoned ({why})", row.state),
     }
@@ -48,7 +49,7 @@ fn state(row: &NodeRow) -> String {
 
 /// What only a node that answers can tell.
 fn of_up(row: &NodeRow, text: String) -> String {
-    if row.state == "up" {
+    if row.state == NodeState::Up {
         text
     } else {
         "-".into()
@@ -101,7 +102,7 @@ mod tests {
             user: "anna".into(),
             home: "node1".into(),
             node: "node2".into(),
-            state: "sleeping".into(),
+            state: holon_api::ProcessState::Sleeping,
             remote_bytes: 1 << 30,
             command: "./counter out.txt".into(),
             ..ProcessRow::default()
@@ -113,19 +114,20 @@ mod tests {
 
     #[test]
     fn nodes_fit_a_common_terminal() {
-        let row = |name: &str, state: &str| NodeRow {
+        let row = |name: &str, state: NodeState| NodeRow {
             name: name.into(),
             addr: "192.0.2.1:7788".into(),
-            state: state.into(),
+            state,
             mem_free: 1800 << 20,
             ..NodeRow::default()
         };
         let drained = NodeRow {
             cordoned: true,
             cordon_reason: "its fan is being exchanged".into(),
-            ..row("node2", "up")
+            ..row("node2", NodeState::Up)
         };
-        let text = nodes(&[row("node1", "up"), drained, row("node3", "down")], Some(80));
+        let text =
+            nodes(&[row("node1", NodeState::Up), drained, row("node3", NodeState::Down)], Some(80));
         assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
         assert!(text.starts_with("NODE") && text.contains(" SURROGATES\n"), "{text}");
         assert!(text.contains("up, cord"), "{text}");

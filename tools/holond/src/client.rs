@@ -5,11 +5,14 @@ use crate::jobs::attach;
 use crate::jobs::record::{JobRecord, JobState};
 use crate::node::{Node, ACTION_TIME};
 use crate::peer::message::{PeerReply, PeerRequest};
-use crate::{drain, events_all, gather, hidepid, memory, run, shutdown, stays, whereabouts};
+use crate::peer::rpc::CallError;
+use crate::stays::Why;
+use crate::{drain, events_all, gather, hidepid, memory, run, shutdown, whereabouts};
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, Request, REQUEST_LEN_MAX};
 use holon_api::rows::List;
 use holon_api::{ApiError, Code, ProcessId};
+use sched_migrate::Failure;
 use std::net::Shutdown;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
@@ -92,7 +95,7 @@ fn answer(
         Request::Attach(back) => return attach::serve(node, connection, caller, back, fds),
         Request::Migrate { process, to } => {
             own_job(node, caller, process.job, &format!("can't move {process}"))?;
-            migrate(node, process, &to)?
+            migrate(node, caller, process, &to)?
         }
         Request::Explain { process } => explain(node, caller, process)?,
         Request::Drain { node: name, reason, dry_run, timeout_ms } => {
@@ -154,13 +157,22 @@ pub(crate) fn unexpected(
     node: &Node,
     slot: u32,
     what: &str,
-    reply: Result<PeerReply, crate::peer::rpc::CallError>,
+    reply: Result<PeerReply, CallError>,
 ) -> ApiError {
-    let error = reply.err().unwrap_or(crate::peer::rpc::CallError::Nonsense);
+    let error = match reply {
+        Ok(PeerReply::NotMoved(refusal)) => return refusal.error,
+        Ok(_) => CallError::Nonsense,
+        Err(error) => error,
+    };
     error.for_user(what, &node.config.name(slot))
 }
 
-fn migrate(node: &Arc<Node>, process: ProcessId, to: &str) -> Result<Reply, ApiError> {
+fn migrate(
+    node: &Arc<Node>,
+    caller: Caller,
+    process: ProcessId,
+    to: &str,
+) -> Result<Reply, ApiError> {
     let what = format!("can't move {process}");
     let target = match to {
         "home" => node.job(process.job).map(|r| r.home),
@@ -172,7 +184,7 @@ fn migrate(node: &Arc<Node>, process: ProcessId, to: &str) -> Result<Reply, ApiE
     };
     let slot = whereabouts::find(node, process)
         .map_err(|error| ApiError { what: what.clone(), ..error })?;
-    let request = PeerRequest::Migrate { process, to: target };
+    let request = PeerRequest::Migrate { process, to: target, requester: caller.uid };
     match node.ask(slot, request, &[], MOVE_TIME) {
         Ok(PeerReply::Moved(moved)) => Ok(Reply::Moved(moved)),
         other => Err(unexpected(node, slot, &what, other)),
@@ -183,10 +195,17 @@ fn explain(node: &Arc<Node>, caller: Caller, process: ProcessId) -> Result<Reply
     let what = format!("can't explain {process}");
     let slot = whereabouts::find(node, process)
         .map_err(|error| ApiError { what: what.clone(), ..error })?;
-    match node.ask(slot, PeerRequest::Explain { process }, &[], ACTION_TIME) {
-        Ok(PeerReply::Explained(mut explanation)) => {
-            if own_job(node, caller, process.job, &what).is_err() {
-                explanation.reasons = stays::in_general(&explanation.reasons);
+    let is_owner = own_job(node, caller, process.job, &what).is_ok();
+    let owner = node.job(process.job).filter(|_| !is_owner).map(|record| record.account.uid);
+    let requester = owner.unwrap_or(caller.uid);
+    match node.ask(slot, PeerRequest::Explain { process, requester }, &[], ACTION_TIME) {
+        Ok(PeerReply::Explained(inspection)) => {
+            let reasons = inspection.reasons();
+            let mut explanation = inspection.explanation;
+            if !is_owner {
+                // Paths and names of descendants are for the job's owner only.
+                let why = Why::from_numbers(Failure::Ineligible.number().into(), reasons.bits());
+                explanation.reasons = why.map(|why| why.rows()).unwrap_or_default();
             }
             Ok(Reply::Explained(explanation))
         }
@@ -196,9 +215,6 @@ fn explain(node: &Arc<Node>, caller: Caller, process: ProcessId) -> Result<Reply
 
 /// An error of another node's daemon, which names neither what was asked here nor its node.
 fn named(node: &Node, slot: u32, what: &str, error: ApiError) -> ApiError {
-    if error.what == what {
-        return error;
-    }
     let why = format!("{}: {}", node.config.name(slot), error.why);
     ApiError { what: what.into(), why, ..error }
 }
@@ -211,7 +227,8 @@ fn kill(node: &Arc<Node>, job: u32, signal: i32, what: &str) -> Result<Reply, Ap
     for (slot, reply) in node.ask_each(&up, &PeerRequest::Signal { job, signal }, ACTION_TIME) {
         match reply {
             Ok(PeerReply::HasProcesses { has }) => told += u32::from(has),
-            other => problem = Some(named(node, slot, what, unexpected(node, slot, what, other))),
+            Err(CallError::Refused(error)) => problem = Some(named(node, slot, what, error)),
+            other => problem = Some(unexpected(node, slot, what, other)),
         }
     }
     if let Some(error) = problem {

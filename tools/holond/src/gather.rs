@@ -11,7 +11,7 @@ use crate::wire::Handshake;
 use holon_api::rows::{
     ConfigRow, EncryptionRow, JobRow, List, ModuleRow, NodeRow, ProcessRow, Status,
 };
-use holon_api::API_VERSION;
+use holon_api::{NodeState, ProcessState, API_VERSION};
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ pub(crate) fn processes(node: &Arc<Node>) -> List<ProcessRow> {
 /// One row for each process. In the moment of a commit both nodes may show it: the source as moving
 /// still, the target as what it is.
 fn merge(mut rows: Vec<ProcessRow>) -> Vec<ProcessRow> {
-    rows.sort_by_key(|row| (row.id, row.state == "moving"));
+    rows.sort_by_key(|row| (row.id, row.state == ProcessState::Moving));
     rows.dedup_by_key(|row| row.id);
     rows
 }
@@ -54,9 +54,9 @@ pub(crate) fn nodes(node: &Arc<Node>) -> Vec<NodeRow> {
     let rows = node.config.nodes.iter().map(|config| {
         let info = infos.remove(&config.slot);
         let state = match (&info, up.contains(&config.slot)) {
-            (Some(_), _) => "up",
-            (None, true) => "unknown",
-            (None, false) => "down",
+            (Some(_), _) => NodeState::Up,
+            (None, true) => NodeState::Unknown,
+            (None, false) => NodeState::Down,
         };
         let info = info.unwrap_or_default();
         let reason = cordons.get(&config.slot).and_then(|word| word.reason.as_ref());
@@ -64,7 +64,7 @@ pub(crate) fn nodes(node: &Arc<Node>) -> Vec<NodeRow> {
             name: config.name.clone(),
             slot: config.slot,
             addr: config.outer.to_string(),
-            state: state.into(),
+            state,
             cordoned: reason.is_some(),
             cordon_reason: reason.cloned().unwrap_or_default(),
             cpus: info.cpus,
@@ -110,7 +110,7 @@ pub(crate) fn status(node: &Arc<Node>) -> Status {
     let processes = processes(node);
     let (encryption, handshakes) = node.wire.status(&node.config);
     let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
-    let nodes_up = count(nodes.iter().filter(|n| n.state == "up").count());
+    let nodes_up = count(nodes.iter().filter(|n| n.state == NodeState::Up).count());
     let jobs = node.state().jobs.all().filter(|r| !r.state.is_over()).count();
     Status {
         api_version: API_VERSION.into(),
@@ -160,19 +160,21 @@ fn alarms(
     }
     let hears = node.device.is_some() && encryption.problem.is_none();
     for row in nodes {
-        match row.state.as_str() {
+        match row.state {
             // It is this node that has the problem.
-            "down" if !hears => {}
-            "down" => alarms.push(match complaint(node, row.slot, handshakes) {
+            NodeState::Down if !hears => {}
+            NodeState::Down => alarms.push(match complaint(node, row.slot, handshakes) {
                 Some(why) => format!("{} is down: {why}", row.name),
                 None => format!("{} is down", row.name),
             }),
-            "unknown" => alarms.push(format!("{} is up, but its holond does not answer", row.name)),
-            _ => {}
+            NodeState::Unknown => {
+                alarms.push(format!("{} is up, but its holond does not answer", row.name))
+            }
+            NodeState::Up => {}
         }
     }
     let own = node.module_version();
-    let differs = |row: &&NodeRow| row.state == "up" && row.version != own;
+    let differs = |row: &&NodeRow| row.state == NodeState::Up && row.version != own;
     for row in nodes.iter().filter(differs) {
         alarms.push(format!("{} has module version \"{}\"", row.name, row.version));
     }
@@ -241,7 +243,7 @@ mod tests {
 
     #[test]
     fn the_row_that_is_not_moving_is_the_bodys() {
-        let row = |pid, node: &str, state: &str| ProcessRow {
+        let row = |pid, node: &str, state| ProcessRow {
             parent: 0,
             origin: "node1".into(),
             has_surrogate: false,
@@ -251,15 +253,15 @@ mod tests {
             user: "root".into(),
             home: "node1".into(),
             node: node.into(),
-            state: state.into(),
+            state,
             local_bytes: 0,
             remote_bytes: 0,
             command: "counter".into(),
         };
         let rows = vec![
-            row(17, "node1", "moving"),
-            row(17, "node2", "running"),
-            row(18, "node1", "moving"),
+            row(17, "node1", ProcessState::Moving),
+            row(17, "node2", ProcessState::Running),
+            row(18, "node1", ProcessState::Moving),
         ];
         let shown: Vec<_> = merge(rows).into_iter().map(|r| (r.pid, r.node)).collect();
         assert_eq!(shown, [(17, "node2".to_owned()), (18, "node1".to_owned())]);

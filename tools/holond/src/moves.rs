@@ -1,6 +1,9 @@
 //! Moving a process whose body is here, and telling why it can't move.
 
 mod absent;
+mod outcome;
+
+pub(crate) use outcome::{Inspection, MoveError};
 
 use crate::kernel::Device;
 use crate::node::{Node, ANSWER_TIME};
@@ -78,20 +81,25 @@ impl Moves {
 }
 
 /// Moves a process whose body is on this node, with its descendants.
-pub(crate) fn migrate(node: &Arc<Node>, process: ProcessId, to: u32) -> Result<Moved, ApiError> {
+pub(crate) fn migrate(
+    node: &Arc<Node>,
+    process: ProcessId,
+    to: u32,
+    requester: u32,
+) -> Result<Moved, MoveError> {
     let what = format!("can't move {process}");
     let Some(device) = &node.device else {
         let why = format!("{}: {}", node.name(), node.module_problem);
-        return Err(ApiError::new(Code::NotReady, what, why));
+        return Err(ApiError::new(Code::NotReady, what, why).into());
     };
-    check_target(node, process, to).map_err(|why| ApiError::new(Code::Refused, &*what, why))?;
+    check_target(node, process, to, &what)?;
     check_user(node, process, to).map_err(|error| ApiError { what: what.clone(), ..error })?;
     note(node, EventKind::MigrateStart, process, to, None);
     tell_command(node, device, process, to);
     let (end, mut tries) = (Instant::now() + node.time(MOVE_TIME), 0);
     let mut gathering = absent::Gathering::default();
     loop {
-        let (why, is_noted) = match device.migrate(process, to, node.time(MOVE_TIME)) {
+        let (why, is_noted) = match device.migrate(process, to, node.time(MOVE_TIME), requester) {
             Ok(Ok(attempt)) => match outcome(node, attempt, &what)? {
                 Ok(moved) => return Ok(moved),
                 Err(why) => (why, true),
@@ -99,24 +107,25 @@ pub(crate) fn migrate(node: &Arc<Node>, process: ProcessId, to: u32) -> Result<M
             Ok(Err(why)) => (why, false),
             Err(errno) => {
                 note(node, EventKind::MigrateRefused, process, to, Some(errno.desc().into()));
-                return Err(ApiError::new(Code::Failure, what, errno.desc()));
+                return Err(ApiError::new(Code::Failure, what, errno.desc()).into());
             }
         };
         tries += u32::from(!why.is_scattered());
         let away = why.culprit.as_ref().filter(|_| why.is_scattered()).map(|it| it.id);
         let pause = match away {
             _ if !may_pass(&why) || tries == TRIES_MAX || Instant::now() > end => None,
-            Some(pid) => gathering.fetch(node, device, ProcessId { pid, ..process }),
+            Some(pid) => gathering.fetch(node, device, ProcessId { pid, ..process }, requester),
             None => Some(AGAIN_TIME),
         };
         let Some(pause) = pause else {
             if !is_noted {
                 note(node, EventKind::MigrateRefused, process, to, Some(why.in_general()));
             }
-            return Err(match away.and_then(|pid| gathering.kept(pid)) {
+            let error = match away.and_then(|pid| gathering.kept(pid)) {
                 Some(error) => ApiError { what, ..error },
                 None => why.error(&what, process),
-            });
+            };
+            return Err(MoveError::new(why.failure, error));
         };
         std::thread::sleep(node.time(pause));
     }
@@ -133,7 +142,7 @@ fn outcome(node: &Node, attempt: u64, what: &str) -> Result<Result<Moved, Why>, 
     let Ok(event) = result else {
         return Err(ApiError::new(Code::TimedOut, what, "the module has not told the end of it"));
     };
-    Ok(match Why::from_numbers(event.failure, event.reasons) {
+    Ok(match Why::from_event(&event) {
         None => Ok(Moved {
             process: crate::jobs::end::process(event.job, event.pid),
             from: node.name().into(),
@@ -172,9 +181,12 @@ fn check_user(node: &Arc<Node>, process: ProcessId, to: u32) -> Result<(), ApiEr
     }
 }
 
-fn check_target(node: &Node, process: ProcessId, to: u32) -> Result<(), String> {
+fn check_target(node: &Node, process: ProcessId, to: u32, what: &str) -> Result<(), MoveError> {
     let name = node.config.name(to);
-    let refuse = |why: String, failure: Failure| Err(format!("{why} ({})", failure.name()));
+    let refuse = |why: String, failure: Failure| {
+        let why = format!("{why} ({})", failure.name());
+        Err(MoveError::new(failure, ApiError::new(Code::Refused, what, why)))
+    };
     if to == node.own() {
         return refuse(format!("it is on {name} already"), Failure::SameNode);
     }
@@ -194,20 +206,25 @@ fn check_target(node: &Node, process: ProcessId, to: u32) -> Result<(), String> 
 }
 
 /// Tells whether a process whose body is here could move.
-pub(crate) fn explain(node: &Arc<Node>, process: ProcessId) -> Result<Explanation, ApiError> {
+pub(crate) fn explain(
+    node: &Arc<Node>,
+    process: ProcessId,
+    requester: u32,
+) -> Result<Inspection, ApiError> {
     let what = format!("can't explain {process}");
     let Some(device) = &node.device else {
         return Err(ApiError::new(Code::NotReady, what, &node.module_problem));
     };
-    let reasons = match device.explain(process) {
-        Ok(None) => Vec::new(),
-        Ok(Some(why)) if why.is_scattered() => absent::reasons(node, device, process),
-        Ok(Some(why)) if why.failure == Failure::Ineligible => why.rows(),
+    let (blockers, reasons) = match device.explain(process, requester) {
+        Ok(None) => (eligible::Reasons::NONE, Vec::new()),
+        Ok(Some(why)) if why.is_scattered() => absent::reasons(node, device, process, requester),
+        Ok(Some(why)) if why.failure == Failure::Ineligible => (why.reasons, why.rows()),
         Ok(Some(why)) => return Err(why.error(&what, process)),
         Err(errno) => return Err(ApiError::new(Code::Failure, what, errno.desc())),
     };
-    let (files, movable) = (far_files(node, process), reasons.is_empty());
-    Ok(Explanation { process, node: node.name().into(), movable, reasons, files })
+    let (files, movable) = (far_files(node, process), blockers.is_empty());
+    let explanation = Explanation { process, node: node.name().into(), movable, reasons, files };
+    Ok(Inspection::new(blockers, explanation))
 }
 
 /// What it has cost a process here that its files are at home, as far as that is remembered.
@@ -236,7 +253,7 @@ fn note(node: &Node, kind: EventKind, process: ProcessId, to: u32, reason: Optio
 
 /// The module tells the end of a move that began here.
 pub(crate) fn on_migrated(node: &Node, event: EvMigrated) {
-    let why = Why::from_numbers(event.failure, event.reasons);
+    let why = Why::from_event(&event);
     let done = why.is_none();
     node.note(EventRow {
         kind: if done { EventKind::MigrateDone } else { EventKind::MigrateFailed }.into(),

@@ -3,7 +3,7 @@
 use crate::cgroup::{self, Instance};
 use crate::jobs::users::user_name;
 use holon_api::rows::ProcessRow;
-use holon_api::{arg, ProcessId};
+use holon_api::{arg, ProcessId, ProcessState};
 use holon_uapi::proc::{ProcInfo, PSTATE_MOVING, ROLE_BODY, ROLE_RESTORING, ROLE_SURROGATE};
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -116,14 +116,14 @@ fn number(word: Option<&str>) -> u32 {
     word.and_then(|word| word.parse().ok()).unwrap_or(0)
 }
 
-fn state_name(state: char) -> &'static str {
-    match state {
-        'R' => "running",
-        'S' | 'I' => "sleeping",
-        'D' => "waiting",
-        'T' | 't' => "stopped",
-        'Z' | 'X' => "zombie",
-        _ => "unknown",
+fn state_of(letter: char) -> ProcessState {
+    match letter {
+        'R' => ProcessState::Running,
+        'S' | 'I' => ProcessState::Sleeping,
+        'D' => ProcessState::Waiting,
+        'T' | 't' => ProcessState::Stopped,
+        'Z' | 'X' => ProcessState::Zombie,
+        _ => ProcessState::Unknown,
     }
 }
 
@@ -310,10 +310,9 @@ fn row(
         home: about.home.clone(),
         node: node.to_owned(),
         state: match record.is_some_and(is_moving) {
-            true => "moving",
-            false => state_name(facts.state),
-        }
-        .to_owned(),
+            true => ProcessState::Moving,
+            false => state_of(facts.state),
+        },
         // The kernel counts a page that is elsewhere as resident.
         local_bytes: facts.resident_bytes.saturating_sub(remote_bytes),
         remote_bytes,

@@ -35,6 +35,11 @@ impl Why {
         })
     }
 
+    /// The result of a finished migration; `None` if it succeeded.
+    pub(crate) fn from_event(event: &holon_uapi::proc::EvMigrated) -> Option<Self> {
+        Self::from_numbers(event.failure, event.reasons)
+    }
+
     /// The same about the descendant or thread with this number here.
     pub(crate) fn about(self, number: i32) -> Self {
         let is_about_descendant = number != 0 && self.failure == Failure::Ineligible;

@@ -2,10 +2,9 @@
 
 use super::tried::Tried;
 use crate::nodes::{self, NodeInfo};
-use crate::stays::label;
 use holon_api::rows::{Left, ProcessRow, Stays};
-use holon_api::ProcessId;
-use sched_migrate::eligible::Reason;
+use holon_api::{ProcessId, ProcessState};
+use sched_migrate::eligible::{Reason, Reasons};
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -18,6 +17,27 @@ pub(crate) enum Fate {
     With(ProcessId),
     /// It stays, because.
     Stays(String),
+}
+
+/// Why a process tree cannot leave the node.
+#[derive(Clone, Debug)]
+pub(super) struct Obstacle {
+    /// The blockers that the module reported; empty if the cause is something else.
+    pub(super) reasons: Reasons,
+    /// The description for the user.
+    pub(super) text: String,
+}
+
+impl Obstacle {
+    /// An obstacle that the module did not report, such as a failed request.
+    pub(super) fn other(text: impl std::fmt::Display) -> Self {
+        Self { reasons: Reasons::NONE, text: text.to_string() }
+    }
+
+    /// Whether it concerns the shape of the tree, and so disappears once a subtree has left.
+    fn is_about_shape(&self) -> bool {
+        self.reasons.contains(Reason::Children) || self.reasons.contains(Reason::TooMany)
+    }
 }
 
 /// One process of the node.
@@ -46,7 +66,7 @@ pub(crate) struct Candidate {
 /// has to stay, the trees below its head may still go.
 pub(super) fn make(
     rows: &[ProcessRow],
-    mut obstacle: impl FnMut(&ProcessRow) -> Option<String>,
+    mut obstacle: impl FnMut(&ProcessRow) -> Option<Obstacle>,
     candidates: &[Candidate],
     tried: &Tried,
 ) -> Vec<Item> {
@@ -65,10 +85,12 @@ pub(super) fn make(
         }
         let bytes = tree.iter().map(|row| row.local_bytes + row.remote_bytes).sum();
         let origin = candidates.iter().find(|it| it.name == head.origin).map(|it| it.slot);
-        let obstacle = tried.why_split(head.id).or_else(|| obstacle(head));
-        let is_kept_as_tree = obstacle.as_deref().is_none_or(is_about_shape);
-        let fate =
-            obstacle.map_or_else(|| choose(head.id, origin, bytes, &mut room, tried), Fate::Stays);
+        let obstacle = tried.why_split(head.id).map(Obstacle::other).or_else(|| obstacle(head));
+        let is_kept_as_tree = obstacle.as_ref().is_none_or(Obstacle::is_about_shape);
+        let fate = match obstacle {
+            Some(obstacle) => Fate::Stays(obstacle.text),
+            None => choose(head.id, origin, bytes, &mut room, tried),
+        };
         let mut below = Fate::With(head.id);
         match fate {
             Fate::Stays(_) if tried.keeps_whole => {
@@ -85,10 +107,6 @@ pub(super) fn make(
         items.extend(tree.into_iter().zip(fates).map(item));
     }
     items
-}
-
-fn is_about_shape(obstacle: &str) -> bool {
-    [Reason::Children, Reason::TooMany].into_iter().any(|it| obstacle.contains(&label(it)))
 }
 
 fn choose(
@@ -133,7 +151,7 @@ pub(crate) fn pause(items: &[Item], has_news: bool, has_refuge: bool) -> Option<
         // For what was forked meanwhile, or is to be offered to another node.
         return Some(Duration::ZERO);
     }
-    let is_left = items.iter().any(|item| item.row.state != "zombie");
+    let is_left = items.iter().any(|item| item.row.state != ProcessState::Zombie);
     (is_left && has_refuge).then_some(AGAIN_TIME)
 }
 
@@ -253,7 +271,7 @@ mod tests {
             user: "root".into(),
             home: "node1".into(),
             node: "node2".into(),
-            state: "running".into(),
+            state: ProcessState::Running,
             local_bytes: bytes,
             remote_bytes: 0,
             command: "counter out".into(),
@@ -272,7 +290,7 @@ mod tests {
         let rows: Vec<_> = all.iter().map(|(row, _)| row.clone()).collect();
         super::make(
             &rows,
-            |row| all.iter().find(|(it, _)| it == row)?.1.clone(),
+            |row| all.iter().find(|(it, _)| it == row)?.1.as_ref().map(Obstacle::other),
             candidates,
             &Tried::default(),
         )
@@ -320,8 +338,8 @@ mod tests {
 
     #[test]
     fn a_failed_try_is_not_the_last_while_there_is_time() {
-        let [busy, zombie] = ["running", "zombie"].map(|state| {
-            let row = ProcessRow { state: state.into(), ..row(2, 10) };
+        let [busy, zombie] = [ProcessState::Running, ProcessState::Zombie].map(|state| {
+            let row = ProcessRow { state, ..row(2, 10) };
             vec![Item { row, fate: Fate::Stays("it has children".into()), is_kept_as_tree: false }]
         });
         assert!(pause(&busy, false, true).is_some_and(|pause| !pause.is_zero()));
@@ -427,12 +445,15 @@ mod tests {
     }
 
     /// The head's fate once its child has left so many times because of `obstacle`.
-    fn after_split(obstacle: Option<&str>, room: u64, times: u32) -> (Fate, Tried) {
+    fn after_split(obstacle: Option<(Reason, &str)>, room: u64, times: u32) -> (Fate, Tried) {
         let (nodes, mut tried) = ([candidate(0, 1, room)], Tried::default());
         for _ in 0..times {
             tried.sees(&family());
             assert_eq!(tried.moved(), 0, "what was fetched back has not moved");
-            let kept = |row: &ProcessRow| obstacle.filter(|_| row.id == HEAD).map(String::from);
+            let kept = |row: &ProcessRow| {
+                let (reason, text) = obstacle.filter(|_| row.id == HEAD)?;
+                Some(Obstacle { reasons: Reasons::from_iter([reason]), text: text.into() })
+            };
             let items = super::make(&family(), kept, &nodes, &tried);
             assert_eq!(items[1].fate, Fate::Moves(0));
             tried.note(&items, CHILD, 0, &Outcome::Moved);
@@ -442,8 +463,8 @@ mod tests {
 
     #[test]
     fn a_split_tree_does_not_fetch_its_part_back() {
-        let odd = "Descendant 9 (vi): … (R06 children)";
-        assert_eq!(after_split(Some(odd), 100, 1).0, Fate::Stays(odd.into()));
+        let odd = "any text";
+        assert_eq!(after_split(Some((Reason::Children, odd)), 100, 1).0, Fate::Stays(odd.into()));
         let (fate, mut tried) = after_split(None, 15, 1);
         assert_eq!(fate, Fate::Stays("no node has the memory".into()));
         tried.forget_ended(|_| false);
@@ -454,9 +475,12 @@ mod tests {
 
     #[test]
     fn a_tree_that_was_kept_for_a_moment_is_joined_once() {
-        let moment = "(R17 vfork)";
-        assert_eq!(after_split(Some(moment), 100, 1).0, Fate::Moves(0));
-        assert_eq!(after_split(Some(moment), 100, 2).0, Fate::Stays(moment.into()));
+        let moment = "a process named (R06 children)";
+        assert_eq!(after_split(Some((Reason::Vfork, moment)), 100, 1).0, Fate::Moves(0));
+        assert_eq!(
+            after_split(Some((Reason::Vfork, moment)), 100, 2).0,
+            Fate::Stays(moment.into())
+        );
     }
 
     #[test]

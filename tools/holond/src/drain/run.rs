@@ -3,7 +3,7 @@
 //! Nothing of it is kept but the cordon: a drain that was broken off is begun again by the same
 //! command and goes on with what is left.
 
-use super::plan::{self, Candidate, Fate, Item};
+use super::plan::{self, Candidate, Fate, Item, Obstacle};
 use super::tried::{self, Outcome, Tried};
 use crate::client::unexpected;
 use crate::cordons::Word;
@@ -15,12 +15,14 @@ use crate::tasks;
 use holon_api::frame::Connection;
 use holon_api::request::Reply;
 use holon_api::rows::{DrainResult, EventRow, Left, ProcessRow, Stays};
-use holon_api::{ApiError, Code, EventKind, API_VERSION};
+use holon_api::{ApiError, Code, EventKind, ProcessState, API_VERSION};
 use std::collections::HashMap;
 use std::sync::mpsc::channel;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+/// Only root can drain a node or shut it down.
+const ROOT: u32 = 0;
 const MOVE_TIME: Duration = Duration::from_secs(90);
 /// How often what is left is counted while memories are being fetched.
 const LOOK_TIME: Duration = Duration::from_millis(250);
@@ -190,21 +192,20 @@ impl Drain<'_> {
         }
     }
 
-    fn obstacle(&self, row: &ProcessRow) -> Option<String> {
-        if row.state == "zombie" {
-            return Some("it has ended, its parent has not taken its status".into());
+    fn obstacle(&self, row: &ProcessRow) -> Option<Obstacle> {
+        if row.state == ProcessState::Zombie {
+            return Some(Obstacle::other("it has exited, and its parent has not reaped it"));
         }
-        let request = PeerRequest::Explain { process: row.id };
+        let request = PeerRequest::Explain { process: row.id, requester: ROOT };
         match self.node.ask(self.slot, request, &[], ANSWER_TIME) {
-            Ok(PeerReply::Explained(explanation)) if explanation.movable => None,
-            Ok(PeerReply::Explained(explanation)) => {
-                let texts = explanation.reasons.iter().map(|r| format!("{} ({})", r.text, r.name));
-                Some(texts.collect::<Vec<_>>().join("; "))
+            Ok(PeerReply::Explained(inspection)) if inspection.reasons().is_empty() => None,
+            Ok(PeerReply::Explained(inspection)) => {
+                Some(Obstacle { reasons: inspection.reasons(), text: inspection.summary() })
             }
             // It has ended: the move hears so too, and then it is none of those that stay.
             Err(CallError::Refused(error)) if error.code == Code::NotFound => None,
-            Ok(_) => Some("its node answers nonsense".into()),
-            Err(error) => Some(error.to_string()),
+            Ok(_) => Some(Obstacle::other(CallError::Nonsense)),
+            Err(error) => Some(Obstacle::other(error)),
         }
     }
 
@@ -284,7 +285,7 @@ impl Drain<'_> {
         let target = self.node.config.name(to);
         let command = plan::short(&item.row.command);
         self.detail(format!("[{i}/{total}] {id} {command} -> {target}"))?;
-        let request = PeerRequest::Migrate { process: id, to };
+        let request = PeerRequest::Migrate { process: id, to, requester: ROOT };
         // The module goes on with a move that is under way; what is left is counted at the end.
         let left = self.end.saturating_duration_since(Instant::now()) / self.node.config.timescale;
         match self.ask_in_time(request, MOVE_TIME.min(left)) {

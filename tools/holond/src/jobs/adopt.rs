@@ -86,7 +86,7 @@ fn adopt_one(node: &Arc<Node>, instance: Instance, record: &JobRecord) {
     match adopted {
         Ok(init) => {
             // EEXIST: the module has not forgotten it.
-            if let Err(error) = start::register(node, &init) {
+            if let Err(error) = start::register(node, &init, record.account.uid) {
                 log::info!("job {instance}: {error:#}");
             }
             let node = node.clone();

@@ -361,7 +361,7 @@ pub(crate) fn ensure_init(node: &Arc<Node>, record: &JobRecord) -> Result<Arc<In
         let time = node.time(ACTION_TIME);
         let news = move |init: &InitHandle, news| end::on_news(&listener, init, news);
         let init = inits::make(&config, account.uid, time, news)?;
-        if let Err(error) = register(node, &init) {
+        if let Err(error) = register(node, &init, account.uid) {
             end::clear_away(&[instance], ANSWER_TIME);
             return Err(error);
         }
@@ -389,7 +389,7 @@ pub(crate) fn stranger(what: &str, why: String) -> ApiError {
 }
 
 /// Tells the module about a job's namespace.
-pub(crate) fn register(node: &Arc<Node>, init: &Arc<InitHandle>) -> Result<()> {
+pub(crate) fn register(node: &Arc<Node>, init: &Arc<InitHandle>, user: u32) -> Result<()> {
     let Some(device) = &node.device else {
         return Ok(());
     };
@@ -398,7 +398,7 @@ pub(crate) fn register(node: &Arc<Node>, init: &Arc<InitHandle>) -> Result<()> {
     }
     let job = init.instance.job;
     let place = !node.config.place.is_empty();
-    match device.job_add(job, init.home, init.pid, place) {
+    match device.job_add(job, init.home, init.pid, place, user) {
         Ok(()) => Ok(()),
         Err(Errno::ENOTTY) => {
             log::error!("the module can't move processes: job {job} stays here");

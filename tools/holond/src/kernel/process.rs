@@ -59,7 +59,14 @@ fn why_of(told: &uapi::Why, path: &[u8]) -> Option<Why> {
 
 impl Device {
     /// Registers a job, whose init runs.
-    pub(crate) fn job_add(&self, job: u32, home: u32, init_pid: i32, place: bool) -> Result<()> {
+    pub(crate) fn job_add(
+        &self,
+        job: u32,
+        home: u32,
+        init_pid: i32,
+        place: bool,
+        _user: u32,
+    ) -> Result<()> {
         let flags = if place { uapi::JOB_PLACE } else { 0 };
         let mut record = uapi::JobAdd { job, home, init_pid, flags, reserved: [0; 2] };
         ioctl_record(self.as_fd(), uapi::JOB_ADD, &mut record).map(drop)
@@ -143,6 +150,7 @@ impl Device {
         process: ProcessId,
         target: u32,
         time: Duration,
+        _requester: u32,
     ) -> Result<std::result::Result<u64, Why>> {
         let mut path = [0; PATH_LEN_MAX];
         let (job, pid) = (process.job, pid_of(process));
@@ -153,7 +161,7 @@ impl Device {
     }
 
     /// What is in the way of a move, if anything is.
-    pub(crate) fn explain(&self, process: ProcessId) -> Result<Option<Why>> {
+    pub(crate) fn explain(&self, process: ProcessId, _requester: u32) -> Result<Option<Why>> {
         let mut path = [0; PATH_LEN_MAX];
         let (job, pid) = (process.job, pid_of(process));
         let mut record = uapi::Explain { job, pid, why: room_for(&mut path) };

@@ -196,7 +196,7 @@ mod tests {
             user: "root".into(),
             home: "node1".into(),
             node: node.into(),
-            state: "running".into(),
+            state: holon_api::ProcessState::Running,
             local_bytes: 0,
             remote_bytes: 0,
             command: "counter".into(),

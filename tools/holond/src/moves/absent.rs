@@ -1,16 +1,18 @@
 //! Descendants that run on another node: a move of their tree fetches them, or waits for their end.
 
+use crate::client::unexpected;
 use crate::kernel::Device;
 use crate::node::{Node, ANSWER_TIME};
 use crate::peer::message::{PeerReply, PeerRequest};
 use holon_api::rows::Reason;
 use holon_api::{ApiError, Code, ProcessId};
 use holon_uapi::proc::{ProcInfo, PSTATE_PLACED, ROLE_SURROGATE};
-use sched_migrate::{eligible, Failure};
+use sched_migrate::eligible::{self, Reasons};
+use sched_migrate::Failure;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::{AGAIN_TIME, MOVE_TIME};
+use super::{Inspection, MoveError, AGAIN_TIME, MOVE_TIME};
 
 /// A descendant is found unable to come so many times before that is told.
 const FETCHES_MAX: u32 = 5;
@@ -38,11 +40,16 @@ impl Absent {
         })
     }
 
-    /// What its node says keeps it there. Of a silent one the move will tell.
-    fn reasons(&self, node: &Arc<Node>, time: Duration) -> Vec<Reason> {
-        match node.ask(self.slot, PeerRequest::Explain { process: self.process }, &[], time) {
-            Ok(PeerReply::Explained(explanation)) => explanation.reasons,
-            _ => Vec::new(),
+    /// Asks its node what blocks it. If that node does not reply, the migration reports the error.
+    fn inspect(&self, node: &Arc<Node>, requester: u32, time: Duration) -> Inspection {
+        match node.ask(
+            self.slot,
+            PeerRequest::Explain { process: self.process, requester },
+            &[],
+            time,
+        ) {
+            Ok(PeerReply::Explained(inspection)) => inspection,
+            _ => Inspection::default(),
         }
     }
 
@@ -52,21 +59,28 @@ impl Absent {
     }
 }
 
-/// Whether all of these go by themselves.
-fn pass(reasons: &[Reason]) -> bool {
+/// Whether all of these blockers clear by themselves.
+fn are_transient(reasons: Reasons) -> bool {
     use eligible::Reason::{BeingMoved, Exiting, Vfork};
-    let passing = [BeingMoved, Exiting, Vfork].map(crate::stays::label);
-    reasons.iter().all(|reason| passing.contains(&reason.name))
+    reasons.iter().all(|reason| matches!(reason, BeingMoved | Exiting | Vfork))
 }
 
 /// What keeps the first of a head's absent descendants that a move would not wait for.
-pub(super) fn reasons(node: &Arc<Node>, device: &Device, head: ProcessId) -> Vec<Reason> {
-    let (Ok(top), Ok(all)) = (device.process(head), device.processes()) else { return Vec::new() };
+pub(super) fn reasons(
+    node: &Arc<Node>,
+    device: &Device,
+    head: ProcessId,
+    requester: u32,
+) -> (Reasons, Vec<Reason>) {
+    let (Ok(top), Ok(all)) = (device.process(head), device.processes()) else {
+        return Default::default();
+    };
     let end = Instant::now() + node.time(EXPLAIN_TIME / 2);
     let kept = |absent: Absent| {
-        let reasons = absent.reasons(node, EXPLAIN_TIME);
+        let inspection = absent.inspect(node, requester, EXPLAIN_TIME);
         let named = |it: &Reason| Reason { text: absent.told(node, &it.text), ..it.clone() };
-        (!pass(&reasons)).then(|| reasons.iter().map(named).collect())
+        let rows = inspection.explanation.reasons.iter().map(named).collect();
+        (!are_transient(inspection.reasons())).then_some((inspection.reasons(), rows))
     };
     all.iter()
         .filter(|it| it.job == head.job && it.role == ROLE_SURROGATE)
@@ -105,6 +119,7 @@ impl Gathering {
         node: &Arc<Node>,
         device: &Device,
         process: ProcessId,
+        requester: u32,
     ) -> Option<Duration> {
         if self.pid != process.pid {
             *self = Self { pid: process.pid, ..Self::default() };
@@ -115,30 +130,32 @@ impl Gathering {
             return Some(self.pause());
         };
         // Asked first, for each move that is refused leaves events.
-        let reasons = absent.reasons(node, ANSWER_TIME);
-        let error = if reasons.is_empty() {
-            let request = PeerRequest::Migrate { process, to: node.own() };
+        let inspection = absent.inspect(node, requester, ANSWER_TIME);
+        let reasons = inspection.reasons();
+        let refusal: MoveError = if reasons.is_empty() {
+            let request = PeerRequest::Migrate { process, to: node.own(), requester };
             match node.ask(absent.slot, request, &[], MOVE_TIME) {
-                Ok(_) => {
+                Ok(PeerReply::Moved(_)) => {
                     *self = Self::default();
                     return Some(Duration::ZERO);
                 }
-                Err(error) => error.for_user("", &node.config.name(absent.slot)),
+                Ok(PeerReply::NotMoved(refusal)) => refusal,
+                other => unexpected(node, absent.slot, "", other).into(),
             }
         } else {
-            let texts: Vec<_> =
-                reasons.iter().map(|it| format!("{} ({})", it.text, it.name)).collect();
-            ApiError::new(Code::Refused, "", texts.join("; "))
+            ApiError::new(Code::Refused, "", inspection.summary())
                 .fix(format!("see `clusterctl explain {process}`"))
+                .into()
         };
+        let (failure, error) = (refusal.failure(), refusal.error);
         // It has ended, and its surrogate is about to.
         if error.code == Code::NotFound {
             return Some(self.pause());
         }
         // A set-id program is placed at home too, but may be there for ever.
-        let will_end = absent.is_placed && !error.why.contains(Failure::Rights.name());
+        let will_end = absent.is_placed && failure != Some(Failure::Rights);
         self.kept = Some(ApiError { why: absent.told(node, &error.why), ..error });
-        if !reasons.is_empty() && (will_end || pass(&reasons)) {
+        if !reasons.is_empty() && (will_end || are_transient(reasons)) {
             return Some(self.pause());
         }
         self.failed(will_end)
@@ -180,9 +197,9 @@ mod tests {
 
     #[test]
     fn a_socket_does_not_pass() {
-        let named = |name: &str| Reason { name: name.into(), ..Reason::default() };
-        assert!(pass(&[named("R40 being-moved")]));
-        assert!(!pass(&[named("R40 being-moved"), named("R08 socket")]));
+        use eligible::Reason::{BeingMoved, Socket};
+        assert!(are_transient(Reasons::from_iter([BeingMoved])));
+        assert!(!are_transient(Reasons::from_iter([BeingMoved, Socket])));
     }
 
     #[test]

@@ -6,9 +6,10 @@ use crate::jobs::record::JobRecord;
 use crate::jobs::takeover::Vote;
 use crate::jobs::users::Account;
 use crate::members::{Member, Sets};
+use crate::moves::{Inspection, MoveError};
 use crate::nodes::NodeInfo;
 use holon_api::request::{RunInput, RunSpec, WindowSize};
-use holon_api::rows::{EventRow, Explanation, Hurt, Left, MemoryRow, Moved, ProcessRow};
+use holon_api::rows::{EventRow, Hurt, Left, MemoryRow, Moved, ProcessRow};
 use holon_api::{ApiError, ProcessId};
 use serde::{Deserialize, Serialize};
 
@@ -139,6 +140,8 @@ pub(crate) enum PeerRequest {
         process: ProcessId,
         /// To which slot.
         to: u32,
+        /// The UID on whose behalf it moves; 0 for root, a drain or a shutdown.
+        requester: u32,
     },
     /// The command line of a process that comes to yours.
     Command {
@@ -151,6 +154,8 @@ pub(crate) enum PeerRequest {
     Explain {
         /// The process.
         process: ProcessId,
+        /// The UID that would request the move.
+        requester: u32,
     },
     /// Send a signal to all processes of a job at yours; tell whether there are any.
     Signal {
@@ -336,8 +341,10 @@ pub(crate) enum PeerReply {
     },
     /// To `Migrate`.
     Moved(Moved),
+    /// To `Migrate`, if the process did not move.
+    NotMoved(MoveError),
     /// To `Explain`.
-    Explained(Explanation),
+    Explained(Inspection),
     /// To `Left`.
     Left(Left),
     /// To `HasProcesses`.

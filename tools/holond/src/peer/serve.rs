@@ -213,15 +213,16 @@ fn handle_process(node: &Arc<Node>, request: PeerRequest) -> PeerReply {
         PeerRequest::Where { process } => {
             answer(whereabouts::of_own(node, process), |slot| PeerReply::Where { slot })
         }
-        PeerRequest::Migrate { process, to } => {
-            answer(moves::migrate(node, process, to), PeerReply::Moved)
+        PeerRequest::Migrate { process, to, requester } => {
+            moves::migrate(node, process, to, requester)
+                .map_or_else(PeerReply::NotMoved, PeerReply::Moved)
         }
         PeerRequest::Command { process, command } => {
             node.commands.note(process, command);
             PeerReply::Done
         }
-        PeerRequest::Explain { process } => {
-            answer(moves::explain(node, process), PeerReply::Explained)
+        PeerRequest::Explain { process, requester } => {
+            answer(moves::explain(node, process, requester), PeerReply::Explained)
         }
         PeerRequest::Signal { job, signal } => {
             let error = |e: anyhow::Error| ApiError::new(Code::Failure, "can't signal", e);
