@@ -3,6 +3,7 @@
 mod change;
 mod check;
 mod fault;
+mod lint;
 mod memory;
 mod parse;
 mod shared;
@@ -38,6 +39,10 @@ const TIMESCALE_MAX: u32 = 1000;
 const SHUTDOWN_DRAIN_S: u64 = 60;
 /// After 30 minutes systemd forces the reboot, whatever is left to do.
 const SHUTDOWN_DRAIN_MAX_S: u64 = 1500;
+/// Logged, and printed by `holond check`, for a file that selects NFS.
+pub(crate) const NFS_NOTICE: &str =
+    "files = \"nfs\" selects holonfs: Holon no longer uses NFS, and removes its old exports and \
+     mounts. You can delete the line";
 /// The permission bit for everybody's writing.
 const OTHERS_WRITE: u32 = 0o002;
 
@@ -52,8 +57,10 @@ pub(crate) struct Config {
     pub(crate) encryption: Encryption,
     /// Addresses within the tunnel, if there is one.
     pub(crate) network: Network,
-    /// How jobs see their homes' files on other nodes.
-    pub(crate) files: Files,
+    /// Whether the file says `files = "nfs"`, which selects holonfs like every other value.
+    pub(crate) asks_for_nfs: bool,
+    /// Settings that cannot work as meant, but do not prevent the daemon from starting.
+    pub(crate) mistakes: Faults,
     /// Basenames of programs that exec placement may send elsewhere.
     pub(crate) place: Vec<String>,
     /// Remote memory.
@@ -80,26 +87,6 @@ impl Encryption {
         match self {
             Self::Wireguard => "wireguard",
             Self::Plain => "plain",
-        }
-    }
-}
-
-/// How jobs see their homes' files on other nodes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Files {
-    /// By the module's own file system.
-    #[default]
-    Tree,
-    /// By NFS.
-    Nfs,
-}
-
-impl Files {
-    /// As the file has it.
-    pub(crate) fn word(self) -> &'static str {
-        match self {
-            Self::Tree => "tree",
-            Self::Nfs => "nfs",
         }
     }
 }
@@ -136,7 +123,8 @@ impl Config {
             let host = nix::unistd::gethostname().unwrap_or_default();
             parse::parse(&text::decode(&bytes)?, &host.to_string_lossy())
         };
-        read().map_err(|faults| faults.of_file(path.display()))
+        let config = read().map_err(|faults| faults.of_file(path.display()))?;
+        Ok(Self { mistakes: config.mistakes.of_file(path.display()), ..config })
     }
 
     /// The same from text.

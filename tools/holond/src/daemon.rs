@@ -1,7 +1,7 @@
 //! The daemon from start to end.
 
 use crate::caller::{Caller, Clients};
-use crate::config::{self, Config, Files};
+use crate::config::{self, Config};
 use crate::jobs::keep::{self, STATE_DIR};
 use crate::jobs::{adopt, end, lost, start};
 use crate::kernel::event::{Down, Event};
@@ -10,7 +10,7 @@ use crate::node::Node;
 use crate::peer::serve;
 use crate::tasks;
 use crate::wire::{Problem, Wire};
-use crate::{client, delegations, homes, local, members, memory, moves, nfs, restarts, tick, wire};
+use crate::{client, leave, local, members, memory, moves, restarts, tick, wire};
 use anyhow::{Context, Result};
 use holon_api::rows::EventRow;
 use holon_api::SOCKET_PATH;
@@ -35,9 +35,14 @@ const HELPER: &str = "/usr/libexec/holon/holon-restore";
 pub fn run() -> Result<()> {
     let config = config::await_file(Path::new(config::PATH))?;
     stay_in_memory();
-    homes::unshare()?;
+
     make_dirs()?;
     config::note_read();
+    config.mistakes.lines().for_each(|line| log::warn!("{line}"));
+    if config.asks_for_nfs {
+        log::warn!("{}: {}", config::PATH, config::NFS_NOTICE);
+    }
+    leave::clean_up_nfs();
     let (device, wire) = match connect(&config) {
         Ok((device, wire)) => (Ok(device), wire),
         Err(problem) => {
@@ -104,9 +109,6 @@ fn connect(config: &Config) -> Result<(Arc<Device>, Wire), String> {
     // What was made for the last life of the module may just be taken away.
     let _turn = wire::turn().map_err(|error| format!("{error:#}"))?;
     module::ensure()?;
-    if config.files == Files::Nfs {
-        delegations::off();
-    }
     let open = || -> Result<(Arc<Device>, Wire)> {
         let device = Device::open()?;
         device.attach()?;
@@ -237,25 +239,12 @@ fn on_process(node: &Arc<Node>, event: &uapi::EvProcess) {
     });
 }
 
-/// Exports this node's tree, if there is a way to the other nodes. Clients are answered meanwhile,
-/// but ready is only whose jobs can be seen from there, or never can.
-fn export(node: &Arc<Node>) -> Result<()> {
-    let node = node.clone();
-    std::thread::Builder::new().name("nfs".into()).spawn(move || {
-        if let Err(error) = nfs::export(&node) {
-            log::error!("jobs of this home can't be seen from other nodes: {error:#}");
-        }
-        log::info!("{} (slot {}) is ready", node.name(), node.own());
-        tell_systemd("READY=1");
-    })?;
-    Ok(())
-}
-
 fn listen(node: &Arc<Node>) -> Result<()> {
     let _ = fs::remove_file(SOCKET_PATH);
     let listener = UnixListener::bind(SOCKET_PATH).context("can't listen")?;
     admit_group()?;
-    export(node)?;
+    log::info!("{} (slot {}) is ready", node.name(), node.own());
+    tell_systemd("READY=1");
     let clients = Arc::new(Clients::default());
     for socket in listener.incoming() {
         match socket {

@@ -5,7 +5,7 @@ use crate::config::{self, Config};
 use crate::jobs::keep;
 use crate::jobs::record::{JobRecord, JobState};
 use crate::kernel::module;
-use crate::{nfs, shutdown, wire};
+use crate::{nfs_cleanup, shutdown, wire};
 use anyhow::{ensure, Context, Result};
 use std::collections::HashMap;
 use std::fs;
@@ -51,27 +51,30 @@ impl Left {
     }
 }
 
-/// Whether jobs of this home run, as far as is known without a daemon.
-pub(crate) fn has_own_jobs(own: u32) -> bool {
-    Left::look().has_own(own)
+/// Removes the remains of the NFS mode, unless the module from before the upgrade still runs jobs
+/// that may be using the exports from other nodes.
+pub(crate) fn clean_up_nfs() {
+    let has_own_jobs = || {
+        let left = Left::look();
+        // An error in nodes.toml must not take the files away from running jobs.
+        let own = Config::load(Path::new(config::PATH)).map(|config| config.own);
+        own.map_or(!left.busy.is_empty(), |own| left.has_own(own))
+    };
+    if nfs_cleanup::has_exports() && wire::still_talks() && has_own_jobs() {
+        log::warn!(
+            "Holon's old NFS exports are kept, because running jobs may be using them; \
+                    restart holond when those jobs have ended"
+        );
+    } else {
+        nfs_cleanup::run();
+    }
 }
 
-/// Tells what goes on without the daemon. This machine's files are exported no longer than jobs of
-/// its own may need them elsewhere.
+/// Runs after the daemon has stopped: logs what keeps running, or unloads the module at shutdown.
 pub fn ended() -> Result<()> {
-    let left = Left::look();
-    let own = Config::load(Path::new(config::PATH)).map(|config| config.own);
-    // A mistake in the list of nodes must not take the files from jobs that run.
-    let is_needed = own.map_or(!left.busy.is_empty(), |own| left.has_own(own));
-    let exports = is_needed && nfs::is_exported();
-    if !exports {
-        nfs::withdraw();
-    }
-    if let Some(names) = left.names() {
+    clean_up_nfs();
+    if let Some(names) = Left::look().names() {
         log::warn!("left alone until holond runs again: {names}");
-    }
-    if exports {
-        log::warn!("/ stays exported to the other nodes, for what these jobs have there");
     }
     if shutdown::is_under_way() {
         // While there is a network to say goodbye by.

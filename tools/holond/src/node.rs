@@ -4,7 +4,6 @@ use crate::cgroup::Instance;
 use crate::config::{Config, Shared};
 use crate::cordons::Cordons;
 use crate::events::EventLog;
-use crate::homes::Homes;
 use crate::jobs::inits::Inits;
 use crate::jobs::keep::Written;
 use crate::jobs::record::JobRecord;
@@ -25,7 +24,7 @@ use crate::wire::Wire;
 use holon_api::rows::EventRow;
 use nix::errno::Errno;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::mpsc::{channel, Receiver};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -51,8 +50,6 @@ pub(crate) struct Node {
     pub(crate) rpc: Rpc,
     /// Job inits here.
     pub(crate) inits: Inits,
-    /// Other homes' trees.
-    pub(crate) homes: Homes,
     /// Clients of commands.
     pub(crate) sessions: Sessions,
     /// What is needed to start commands again.
@@ -81,8 +78,6 @@ pub(crate) struct State {
     pub(crate) up: BTreeSet<u32>,
     /// All known jobs.
     pub(crate) jobs: JobTable,
-    /// What jobs of this home have mounted for themselves.
-    pub(crate) job_mounts: BTreeMap<u32, Vec<PathBuf>>,
     /// Jobs of this home that began later and are not among them have ended.
     pub(crate) jobs_whole_since: Option<String>,
     /// Cordoned nodes, with reasons.
@@ -197,7 +192,6 @@ impl Node {
             events,
             rpc: Rpc::default(),
             inits: Inits::default(),
-            homes: Homes::default(),
             sessions: Sessions::new(life),
             restartables: Restartables::default(),
             commands: Commands::default(),

@@ -156,9 +156,6 @@ pub(crate) fn serve(
     let end = end.max(Instant::now() + END_TIME);
     let fetched = if moves { last::wait_for_fetches(node, connection, end) } else { Ok(()) };
     lose(node.device.as_deref(), &guests, say);
-    // The last user of a mount talks to its server once more, which may go down as well.
-    let peers: Vec<u32> = node.state().up.iter().copied().collect();
-    peers.into_iter().for_each(|slot| node.homes.drop_home(slot, || ()));
     moved.and(fetched)?;
     let _ = connection.send(&Reply::Done { note: String::new() });
     Ok(())

@@ -1,6 +1,5 @@
 //! What is done at intervals: fresh loads for placement, a look at jobs that are about to end.
 
-use crate::config::Files;
 use crate::gather;
 use crate::jobs::record::JobState;
 use crate::jobs::{end, keep, logs, lost, takeover};
@@ -8,7 +7,6 @@ use crate::memory;
 use crate::node::{Node, ACTION_TIME};
 use crate::nodes;
 use crate::peer::message::PeerRequest;
-use crate::places::{self, Places};
 use crate::tasks;
 use holon_api::id::SLOTS_MAX;
 use std::sync::{Arc, PoisonError};
@@ -44,14 +42,6 @@ impl Alone {
 
 /// Runs for ever.
 pub(crate) fn run(node: &Arc<Node>) {
-    if node.config.files == Files::Nfs {
-        let watcher = node.clone();
-        tasks::spawn(move || {
-            if let Err(error) = places::watch(&watcher) {
-                log::error!("what is mounted from now on is not served: {error:#}");
-            }
-        });
-    }
     let (finisher, keeper) = (Alone::default(), Alone::default());
     for count in 1u64.. {
         std::thread::sleep(TICK_TIME);
@@ -129,19 +119,13 @@ fn finish_jobs(node: &Arc<Node>) {
     }
 }
 
-/// Tells the module how execs are to be spread, and which places keep them here.
+/// Gives the module the names of the programs to place and the current weight of each node.
 pub(crate) fn refresh_placement(node: &Arc<Node>) {
     let Some(device) = &node.device else { return };
     // Held over all of it, so that an older table never replaces a newer one.
     let mut problem = node.placing.lock().unwrap_or_else(PoisonError::into_inner);
-    // Without a word the module goes on with what it was told.
-    let places = match node.config.files {
-        Files::Tree => Ok(Places::default()),
-        Files::Nfs => Places::now(),
-    };
-    let Ok(places) = places else { return };
     let mut weights = [0; SLOTS_MAX as usize];
-    let closed = {
+    {
         let state = node.state();
         for (slot, info) in &state.infos {
             let up = *slot == node.own() || state.up.contains(slot);
@@ -150,10 +134,8 @@ pub(crate) fn refresh_placement(node: &Arc<Node>) {
                 *weight = nodes::weight(info, state.cordons.has(*slot));
             }
         }
-        places.names(state.job_mounts.values().flatten().cloned())
-    };
-    let names: Vec<String> = node.config.place.iter().cloned().chain(closed).collect();
-    let result = device.place_set(&names, weights, node.time(PLACE_TIME));
+    }
+    let result = device.place_set(&node.config.place, weights, node.time(PLACE_TIME));
     // Comes every second: told once, until it changes.
     if *problem != result.err() {
         *problem = result.err();

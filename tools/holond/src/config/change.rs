@@ -15,8 +15,18 @@ impl Change {
     /// From one file to another.
     pub(super) fn between(old: &Config, new: &Config) -> Self {
         // Each setting is named, so that a new one is not forgotten.
-        let Config { timescale, mtu, encryption, network, files, place, memory, nodes: _, own: _ } =
-            old;
+        let Config {
+            timescale,
+            mtu,
+            encryption,
+            network,
+            place,
+            memory,
+            asks_for_nfs: _,
+            mistakes: _,
+            nodes: _,
+            own: _,
+        } = old;
         let mut change = Self::default();
         let mut reload = |differs: bool, what: &str| {
             if differs {
@@ -26,7 +36,6 @@ impl Change {
         reload(*timescale != new.timescale, "timescale");
         reload(*mtu != new.mtu, "mtu");
         reload(*encryption != new.encryption, "encryption");
-        reload(*files != new.files, "files");
         let has_tunnel = new.encryption == Encryption::Wireguard;
         reload(has_tunnel && *network != new.network, "network");
         if *place != new.place {

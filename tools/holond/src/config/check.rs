@@ -1,7 +1,7 @@
 //! `holond check`: whether a file can be used, and what it takes to put it in force.
 
 use super::change::Change;
-use super::{Config, NodeConfig, PATH};
+use super::{Config, NodeConfig, NFS_NOTICE, PATH};
 use crate::kernel::module;
 use std::fs;
 use std::io::Write;
@@ -31,7 +31,10 @@ fn keep(from: &str, to: &str) {
 /// Says all that is wrong with a file, or what it needs to be in force. False if anything is wrong.
 pub fn check(file: Option<&Path>) -> bool {
     let file = file.unwrap_or(Path::new(PATH));
-    let config = Config::load(file);
+    let config = Config::load(file).and_then(|config| match config.mistakes.is_empty() {
+        true => Ok(config),
+        false => Err(config.mistakes),
+    });
     let text = match &config {
         Ok(config) => {
             // What there is to say of the file was said.
@@ -50,7 +53,11 @@ pub fn check(file: Option<&Path>) -> bool {
 fn good(config: &Config) -> String {
     let (nodes, word) = (config.nodes.len(), config.encryption.word());
     let own = config.own_node();
-    format!("good: {nodes} nodes, {word}; this machine is {} (slot {})\n", own.name, own.slot)
+    let notice = if config.asks_for_nfs { format!("{NFS_NOTICE}\n") } else { String::new() };
+    format!(
+        "good: {nodes} nodes, {word}; this machine is {} (slot {})\n{notice}",
+        own.name, own.slot
+    )
 }
 
 /// What is to be done after a change, by what the daemon and the module go by now.
@@ -125,6 +132,12 @@ mod tests {
              [[node]]\nslot = 0\nname = \"node1\"\naddr = \"192.0.2.1\"\n"
         );
         Config::parse(&text, "node1").expect("good")
+    }
+
+    #[test]
+    fn nfs_is_accepted_with_a_notice() {
+        assert!(good(&config("files = \"nfs\"")).contains("selects holonfs"));
+        assert!(!good(&config("files = \"tree\"")).contains("NFS"));
     }
 
     #[test]

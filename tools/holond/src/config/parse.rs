@@ -3,7 +3,7 @@
 use super::fault::Faults;
 use super::memory::MemoryConfig;
 use super::table::{Lined, Source, Table};
-use super::{text, Config, Encryption, Files, NodeConfig};
+use super::{lint, text, Config, Encryption, NodeConfig};
 use super::{MODULE_PORT, PORT, PRIVILEGED_END, TIMESCALE_MAX};
 use super::{SHUTDOWN_DRAIN_MAX_S, SHUTDOWN_DRAIN_S};
 use crate::wire::{Network, PublicKey};
@@ -31,12 +31,12 @@ pub(super) fn parse(text: &str, hostname: &str) -> Result<Config, Faults> {
     let is_default = !holon.has("encryption");
     let chosen = holon.word(&mut source, "encryption", &words);
     let encryption = chosen.unwrap_or_default();
-    let words = [Files::Tree, Files::Nfs].map(|files| (files.word(), files));
-    let files = holon.word(&mut source, "files", &words).unwrap_or_default();
+    let words = [("holonfs", false), ("tree", false), ("nfs", true)];
+    let asks_for_nfs = holon.word(&mut source, "files", &words).unwrap_or_default();
     let port = holon.value(&mut source, "port", "a number below 65536, without quotes");
     let timescale = timescale(&mut source, &mut holon);
     let mtu = mtu(&mut source, &mut holon);
-    let place = holon.value(&mut source, "place", "a list of names in quotes: [\"cc1\", \"as\"]");
+    let place = place(&mut source, &mut holon);
     let network = network(&mut source, &mut holon);
     // Looked at when it matters.
     let _ = shutdown_drain(&mut source, &mut holon);
@@ -56,6 +56,7 @@ pub(super) fn parse(text: &str, hostname: &str) -> Result<Config, Faults> {
     if own.is_none() && count == nodes.len() {
         source.missing_yet(stranger(hostname));
     }
+    let mistakes = std::mem::take(&mut source.mistakes);
     let faults = source.into_faults();
     match own {
         Some(own) if faults.is_empty() => Ok(Config {
@@ -63,8 +64,9 @@ pub(super) fn parse(text: &str, hostname: &str) -> Result<Config, Faults> {
             mtu,
             encryption,
             network,
-            files,
-            place: place.map_or_else(|| super::PLACE.map(String::from).into(), |place| place.value),
+            asks_for_nfs,
+            mistakes,
+            place,
             memory,
             own,
             nodes,
@@ -87,10 +89,26 @@ fn nodes(
         entries.iter_mut().for_each(|entry| use_privileged_port(&mut entry.value));
     }
     check_distinct(&mut source.faults, &entries);
+    for Entry { line, value: node, .. } in entries.iter().filter(|_| entries.len() > 1) {
+        if let Some(mistake) = lint::address(node, encryption.unwrap_or_default()) {
+            source.mistakes.push(*line, mistake);
+        }
+    }
     if encryption == Some(Encryption::Wireguard) {
         enter_tunnel(source, &mut entries, network);
     }
     entries.into_iter().map(|entry| entry.value).collect()
+}
+
+fn place(source: &mut Source<'_>, holon: &mut Table<'_>) -> Vec<String> {
+    let wanted = "a list of quoted names, such as [\"cc1\", \"as\"]";
+    let Some(Lined { line, value }) = holon.value::<Vec<String>>(source, "place", wanted) else {
+        return super::PLACE.map(String::from).into();
+    };
+    for mistake in value.iter().filter_map(|entry| lint::place_entry(entry)) {
+        source.mistakes.push(line, mistake);
+    }
+    value
 }
 
 fn default_port(encryption: Encryption) -> u16 {

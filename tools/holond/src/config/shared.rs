@@ -18,7 +18,6 @@ impl Config {
         let mut put = |name: &str, text: String| shared.insert(name.into(), text);
         put("timescale", self.timescale.to_string());
         put("encryption", self.encryption.word().into());
-        put("files", self.files.word().into());
         if self.encryption == Encryption::Wireguard {
             put("network", self.network.to_string());
         }
@@ -75,7 +74,7 @@ mod tests {
         let theirs = config("timescale = 4").shared();
         assert_eq!(differences(&theirs, &ours), ["timescale is 4 there, 1 here"]);
         let by = |files: &str| config(&format!("files = \"{files}\"")).shared();
-        assert_eq!(differences(&by("nfs"), &by("tree")), ["files is nfs there, tree here"]);
+        assert_eq!([by("nfs"), by("holonfs")], [by("tree"), by("tree")], "all select holonfs");
         assert_eq!(differences(&ours, &ours), [""; 0]);
     }
 

@@ -11,6 +11,8 @@ use toml::Spanned;
 pub(super) struct Source<'a> {
     text: &'a str,
     pub(super) faults: Faults,
+    /// See [`super::lint`].
+    pub(super) mistakes: Faults,
     /// Lines that are no TOML, and why.
     torn: BTreeMap<usize, String>,
 }
@@ -19,7 +21,12 @@ impl<'a> Source<'a> {
     /// Reads a text.
     pub(super) fn read(text: &'a str) -> (Self, Table<'a>) {
         let (table, errors) = DeTable::parse_recoverable(text);
-        let mut source = Self { text, faults: Faults::default(), torn: BTreeMap::new() };
+        let mut source = Self {
+            text,
+            faults: Faults::default(),
+            mistakes: Faults::default(),
+            torn: BTreeMap::new(),
+        };
         for error in errors {
             let line = source.line(error.span().map_or(0, |span| span.start));
             // What follows in the same line is the first one's doing.

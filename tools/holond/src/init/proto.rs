@@ -36,8 +36,6 @@ pub(crate) enum View {
     Served,
     /// Those that the home's module serves.
     Tree,
-    /// The home's, which the daemon has mounted there.
-    Nfs(PathBuf),
 }
 
 /// A request, or what answers it.

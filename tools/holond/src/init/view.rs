@@ -1,20 +1,17 @@
-//! The job's file tree on this node.
+//! Builds the file system view of a job on this node.
 //!
-//! At home: the node's own root, with the job's `/proc`. Elsewhere: the home's root, by the
-//! module's tree or by NFSv4.2, with `/proc`, `/sys` and `/dev` made here. What NFS can't serve is
-//! closed there: an error tells more than a directory that is empty.
+//! On the home node the job sees the node's own root, with a `/proc` for its PID namespace. On
+//! other nodes its root is a holonfs mount of the home's root. `/proc`, `/sys` and `/dev` are local
+//! there, except for `/dev/shm` and `/dev/tty`, which come from the home.
 
 use super::proto::{InitConfig, View};
 use crate::kernel::Device;
-use crate::{places, text};
 use anyhow::{Context, Result};
 use holon_uapi::file::TREE_TYPE;
-use nix::errno::Errno;
-use nix::fcntl::{open, openat2, OFlag, OpenHow, ResolveFlag};
+use nix::fcntl::{open, OFlag};
 use nix::mount::{mount, umount2, MntFlags, MsFlags};
 use nix::sys::stat::Mode;
 use nix::unistd::{chdir, pivot_root};
-use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::symlink;
@@ -37,7 +34,6 @@ pub(super) fn build(config: &InitConfig, device: Option<&Device>) -> Result<()> 
             device.tree_serve(job).context("the module does not serve the job's files")
         }
         (View::Tree, _) => by_tree(root, config.home, job).and_then(|()| enter(root)),
-        (View::Nfs(mounted), _) => by_nfs(root, mounted).and_then(|()| enter(root)),
     }
 }
 
@@ -53,7 +49,7 @@ fn by_tree(root: &Path, home: u32, job: u32) -> Result<()> {
     // Rights are given at home alone.
     let flags = MsFlags::MS_NOSUID;
     mount(Some(format!("{home}:{job}").as_str()), root, Some(TREE_TYPE), flags, NONE)
-        .context("can't mount the home's files (is `files` the same in its nodes.toml?)")?;
+        .context("cannot mount the home's files (holonfs)")?;
     let of_home = ["dev/shm", "dev/tty"].map(|name| {
         let path = root.join(name);
         (open(&path, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty()), path)
@@ -69,13 +65,6 @@ fn by_tree(root: &Path, home: u32, job: u32) -> Result<()> {
     Ok(())
 }
 
-fn by_nfs(root: &Path, mounted: &Path) -> Result<()> {
-    mount(Some(mounted), root, NONE, MsFlags::MS_BIND, NONE)
-        .with_context(|| format!("can't bind {}", mounted.display()))?;
-    own_places(root)?;
-    close_unserved(root)
-}
-
 fn own_places(root: &Path) -> Result<()> {
     proc_at(&root.join("proc"))?;
     mount(Some("/sys"), &root.join("sys"), NONE, MsFlags::MS_BIND | MsFlags::MS_REC, NONE)
@@ -88,40 +77,6 @@ fn enter(root: &Path) -> Result<()> {
     pivot_root(".", ".").context("pivot_root")?;
     umount2(".", MntFlags::MNT_DETACH).context("can't leave the old root")?;
     chdir("/").context("chdir /")
-}
-
-/// Closes what the home's list names.
-fn close_unserved(root: &Path) -> Result<()> {
-    let list = root.join(places::UNSERVED.trim_start_matches('/'));
-    let list = text::read(list).context("the home does not say what it serves")?;
-    let tree = File::open(root).context("can't open the home's root")?;
-    for path in list.lines() {
-        close(&tree, &text::unescape(path)).with_context(|| format!("can't close {path}"))?;
-    }
-    Ok(())
-}
-
-/// A directory of the home's. Users choose some of these paths, and may have put a link there by
-/// now: it is not followed.
-fn open_dir(tree: &File, path: &OsStr) -> nix::Result<OwnedFd> {
-    let path = Path::new(path).strip_prefix("/").map_err(|_| Errno::EINVAL)?;
-    let how = OpenHow::new()
-        .flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC)
-        .resolve(ResolveFlag::RESOLVE_NO_SYMLINKS | ResolveFlag::RESOLVE_BENEATH);
-    openat2(tree, path, how)
-}
-
-/// Nobody can enter or change it, and root finds nothing there.
-fn close(tree: &File, path: &OsStr) -> nix::Result<()> {
-    // Without the mount, the home may have no such directory.
-    let Ok(dir) = open_dir(tree, path) else { return Ok(()) };
-    let dir = format!("/proc/self/fd/{}", dir.as_raw_fd());
-    let flags = quiet() | MsFlags::MS_RDONLY;
-    match mount(Some("unserved"), dir.as_str(), Some("tmpfs"), flags, Some("mode=0,size=4k")) {
-        // It was removed in this moment.
-        Err(Errno::ENOENT | Errno::ESTALE) => Ok(()),
-        result => result,
-    }
 }
 
 fn devices(dev: &Path) -> Result<()> {
@@ -147,7 +102,7 @@ fn devices(dev: &Path) -> Result<()> {
     }
     let mounts =
         [("pts", "devpts", "newinstance,ptmxmode=0666,mode=620,gid=5"), ("mqueue", "mqueue", "")];
-    // It becomes the home's, or is closed.
+    // The mount point for the home's `/dev/shm`.
     fs::create_dir(dev.join("shm")).context("can't make /dev/shm")?;
     for (name, kind, data) in mounts {
         let at = dev.join(name);
@@ -156,23 +111,4 @@ fn devices(dev: &Path) -> Result<()> {
             .with_context(|| format!("can't mount /dev/{name}"))?;
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_a_user_links_to_is_not_closed() {
-        let root = std::env::temp_dir().join(format!("holon-view-{}", std::process::id()));
-        fs::create_dir_all(root.join("home/a/fuse")).expect("made");
-        fs::create_dir(root.join("etc")).expect("made");
-        symlink("../..", root.join("home/a/link")).expect("linked");
-        let tree = File::open(&root).expect("opened");
-        let opens = |path: &str| open_dir(&tree, OsStr::new(path)).is_ok();
-        assert!(opens("/home/a/fuse") && opens("/etc"));
-        assert!(!opens("/home/a/link/etc") && !opens("/home/a/link") && !opens("/none"));
-        assert!(!opens("/../etc") && !opens("etc"));
-        fs::remove_dir_all(root).expect("removed");
-    }
 }

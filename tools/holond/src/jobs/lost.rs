@@ -9,10 +9,8 @@ use super::end;
 use super::record::{JobRecord, JobState};
 use super::start;
 use crate::cgroup;
-use crate::config::Files;
 use crate::kernel::event::Down;
 use crate::members;
-use crate::nfs;
 use crate::node::{Node, ACTION_TIME, ANSWER_TIME};
 use crate::peer::message::{PeerReply, PeerRequest};
 use crate::peer::rpc::CallError;
@@ -36,9 +34,6 @@ const PIECE_LEN: usize = 256 << 10;
 const RECORD_LEN: usize = 1024;
 /// Between two questions to a home that does not answer well.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// How often a peer's tree is tried to be mounted ahead, and after which pause.
-const MOUNT_TRIES_MAX: u32 = 10;
-const MOUNT_PAUSE: Duration = Duration::from_secs(2);
 /// How long the module's word about a lost body may come after the surrogate's end.
 const WORD_TIME: Duration = Duration::from_secs(1);
 const WORD_PAUSE: Duration = Duration::from_millis(20);
@@ -50,7 +45,6 @@ pub(crate) fn on_peer_down(node: &Arc<Node>, slot: u32, reason: Down) {
     }
     members::left::keep(node);
     node.rpc.peer_down(slot);
-    expire_files(node, slot);
     node.note(EventRow {
         kind: holon_api::EventKind::NodeDown.into(),
         from: Some(node.config.name(slot)),
@@ -65,7 +59,7 @@ pub(crate) fn on_peer_down(node: &Arc<Node>, slot: u32, reason: Down) {
     let orphans = node.state().jobs.alive_at(slot);
     let leftovers: Vec<(u32, u32)> = orphans.iter().map(|r| (r.job, r.restarts)).collect();
     let cleaner = node.clone();
-    node.homes.drop_home(slot, move || end_all(&cleaner, &leftovers));
+    tasks::spawn(move || end_all(&cleaner, &leftovers));
 }
 
 /// Ends runs of jobs here: all at once, then each is waited for.
@@ -78,14 +72,6 @@ fn end_all(node: &Arc<Node>, runs: &[(u32, u32)]) {
             scope.spawn(|| end::forget_logged(node, *job, *upto));
         }
     });
-}
-
-/// What the lost node had open of our files must not make anybody wait.
-fn expire_files(node: &Arc<Node>, slot: u32) {
-    if let Some(peer) = node.config.node(slot).filter(|_| node.config.files == Files::Nfs) {
-        let address = peer.addr.ip();
-        tasks::spawn(move || nfs::expire(address));
-    }
 }
 
 /// Without a quorum the others may start our restartable jobs again: ends them here first, unless
@@ -159,24 +145,16 @@ pub(crate) fn on_peer_up(node: &Arc<Node>, slot: u32) {
         ..EventRow::default()
     });
     let node = node.clone();
-    tasks::spawn(move || {
-        if meet(&node, slot) && node.config.files == Files::Nfs {
-            mount_ahead(&node, slot);
-        }
-    });
+    tasks::spawn(move || meet(&node, slot));
 }
 
-/// Exchanges what both know, until that has worked or the peer is down: its daemon may need a while
-/// until it listens. True if it has worked.
-fn meet(node: &Arc<Node>, slot: u32) -> bool {
-    while node.is_up(slot) {
-        if exchange(node, slot) {
-            return true;
-        }
-        // Some errors come at once.
+/// Repeats the state exchange with a peer until it succeeds or the peer is down. The peer's daemon
+/// may need some time before it listens.
+fn meet(node: &Arc<Node>, slot: u32) {
+    while node.is_up(slot) && !exchange(node, slot) {
+        // Some errors are returned immediately.
         std::thread::sleep(RETRY_PAUSE);
     }
-    false
 }
 
 /// Has all peers hear for certain what they must know within the fence's time.
@@ -184,9 +162,7 @@ pub(crate) fn meet_all(node: &Arc<Node>) {
     let peers: Vec<u32> = node.state().up.iter().copied().collect();
     for slot in peers {
         let node = node.clone();
-        tasks::spawn(move || {
-            meet(&node, slot);
-        });
+        tasks::spawn(move || meet(&node, slot));
     }
 }
 
@@ -243,21 +219,6 @@ pub(crate) fn exchange_all(node: &Arc<Node>) {
                 log::info!("{} does not answer a hello", node.config.name(slot));
             }
         });
-    }
-}
-
-/// Mounts a peer's tree before the first process comes from there. Its file server may still be on
-/// its way up; a restore tries again itself.
-fn mount_ahead(node: &Arc<Node>, slot: u32) {
-    for _ in 0..MOUNT_TRIES_MAX {
-        match node.homes.get(node, slot) {
-            Ok(_) => return,
-            Err(error) => log::info!("not yet: {error:#}"),
-        }
-        std::thread::sleep(node.time(MOUNT_PAUSE));
-        if !node.is_up(slot) {
-            return;
-        }
     }
 }
 

@@ -10,7 +10,6 @@ pub(crate) mod keep;
 pub(crate) mod logs;
 pub(crate) mod lost;
 pub(crate) mod merge;
-mod mounts;
 pub(crate) mod number;
 mod quota;
 pub(crate) mod record;

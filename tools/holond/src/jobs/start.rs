@@ -4,7 +4,6 @@ use super::end;
 use super::handle::InitHandle;
 use super::inits;
 use super::keep;
-use super::mounts;
 use super::number;
 use super::quota;
 use super::record::{JobRecord, JobState};
@@ -12,7 +11,6 @@ use super::session::{self, Client};
 use super::stdio::{self, Ours, Stdio};
 use super::users::Account;
 use crate::cgroup::Instance;
-use crate::config::Files;
 use crate::init::proto::{InitConfig, InitReply, InitRequest, SpawnSpec, SpawnStep, View};
 use crate::node::{Node, ACTION_TIME, ANSWER_TIME};
 use crate::peer::message::{PeerReply, PeerRequest};
@@ -337,14 +335,13 @@ pub(crate) fn ensure_init(node: &Arc<Node>, record: &JobRecord) -> Result<Arc<In
         if let Some(why) = account.stranger(&home.name, node.name()).filter(|_| !is_home) {
             anyhow::bail!(Stranger(why));
         }
-        if let Some(why) = account.unknown_to_server(node.config.files).filter(|_| !is_home) {
+        if let Some(why) = account.unknown_to_server().filter(|_| !is_home) {
             anyhow::bail!(Stranger(why));
         }
-        let view = match (is_home, node.config.files) {
-            (true, Files::Tree) if node.device.is_some() => View::Served,
-            (true, _) => View::Own,
-            (false, Files::Tree) => View::Tree,
-            (false, Files::Nfs) => View::Nfs(node.homes.get(node, record.home)?.path.clone()),
+        let view = match (is_home, &node.device) {
+            (true, Some(_)) => View::Served,
+            (true, None) => View::Own,
+            (false, _) => View::Tree,
         };
         let instance = Instance { job, restarts: record.restarts };
         let config = InitConfig {
@@ -393,9 +390,6 @@ pub(crate) fn register(node: &Arc<Node>, init: &Arc<InitHandle>, user: u32) -> R
     let Some(device) = &node.device else {
         return Ok(());
     };
-    if init.home == node.own() && node.config.files == Files::Nfs {
-        mounts::watch(node, init)?;
-    }
     let job = init.instance.job;
     let place = !node.config.place.is_empty();
     match device.job_add(job, init.home, init.pid, place, user) {

@@ -1,13 +1,9 @@
 //! As whom a job runs, and whether that is the same user on another node.
 
-use crate::config::Files;
 use holon_api::{ApiError, Code};
 use nix::unistd::{getgrouplist, Gid, Group, Uid, User};
 use serde::{Deserialize, Serialize};
 use std::ffi::CString;
-
-/// So many groups go with a request to a file server; the kernel leaves out the rest.
-const NFS_GROUPS_MAX: usize = 16;
 
 /// A user with groups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,15 +77,12 @@ impl Account {
         })
     }
 
-    /// Why the file server at the job's home would not know it for who it is.
-    pub(crate) fn unknown_to_server(&self, files: Files) -> Option<String> {
-        let (count, most) = match files {
-            Files::Tree => (self.groups.len(), netproto::msg::tree::GROUPS_MAX),
-            Files::Nfs if self.uid == 0 => return None,
-            Files::Nfs => (self.groups.iter().filter(|g| **g != self.gid).count(), NFS_GROUPS_MAX),
-        };
-        (count > most)
-            .then(|| format!("{} is in {count} groups, and files elsewhere know {most}", self.name))
+    /// Why holonfs requests cannot carry this user's credentials to the home, if they cannot.
+    pub(crate) fn unknown_to_server(&self) -> Option<String> {
+        let (count, most) = (self.groups.len(), netproto::msg::tree::GROUPS_MAX);
+        (count > most).then(|| {
+            format!("{} is in {count} groups, but holonfs supports at most {most}", self.name)
+        })
     }
 }
 
@@ -226,11 +219,8 @@ mod tests {
     fn groups_that_a_server_would_not_see_are_too_many() {
         let of =
             |count: u32| account("4000123").expect("good").in_groups(5, (5..5 + count).collect());
-        assert_eq!(of(17).unknown_to_server(Files::Nfs), None);
-        let why = of(18).unknown_to_server(Files::Nfs).expect("too many");
-        assert!(why.contains("17 groups"), "{why}");
-        assert_eq!(of(512).unknown_to_server(Files::Tree), None);
-        assert!(of(513).unknown_to_server(Files::Tree).is_some());
+        assert_eq!(of(512).unknown_to_server(), None);
+        assert!(of(513).unknown_to_server().is_some());
     }
 
     #[test]

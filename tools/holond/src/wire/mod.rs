@@ -1,7 +1,7 @@
 //! What protects traffic between nodes: the kernel's WireGuard, or nothing if that was chosen.
 //!
 //! ```text
-//! module's socket, NFS ── holon0 (10.213.77.SLOT+1) ── WireGuard ── nodes' real addresses
+//! module's socket ── holon0 (10.213.77.SLOT+1) ── WireGuard ── nodes' real addresses
 //! ```
 //!
 //! All that nodes say to each other goes through the interface [`INTERFACE`]. WireGuard takes from

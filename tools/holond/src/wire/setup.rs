@@ -2,7 +2,7 @@
 
 use super::{key, look, plan, run, Problem, INTERFACE};
 use crate::config::{Config, Encryption};
-use crate::{delegations, nfs};
+use crate::nfs_cleanup;
 use anyhow::Context;
 use nix::fcntl::{Flock, FlockArg};
 use std::fs::{self, File};
@@ -119,19 +119,14 @@ pub fn key_line() -> anyhow::Result<String> {
     Ok(format!("key = \"{public}\""))
 }
 
-/// Takes back what was made here for a module that has gone: the tunnel, the exports, and how the
-/// file client was set. One that is loaded and talks keeps all of it.
+/// Removes the tunnel after the module has been unloaded. Fails while the module is still bound.
 pub fn take_down() -> anyhow::Result<()> {
     fs::create_dir_all("/run/holon").context("can't make /run/holon")?;
     let _turn = turn()?;
     if let Some(bound) = Bound::parse(&fs::read_to_string(BOUND).unwrap_or_default()) {
         anyhow::bail!("the module talks on {}: unload it first", bound.text());
     }
-    for address in nfs::withdraw() {
-        // Lest files that it had open keep anybody waiting, or a file system from being unmounted.
-        nfs::expire(address);
-    }
-    delegations::as_before();
+    nfs_cleanup::run();
     remove()?;
     Ok(())
 }

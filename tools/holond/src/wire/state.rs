@@ -22,11 +22,6 @@ impl Wire {
         Self { problem, told: Mutex::default() }
     }
 
-    /// Whether peers can be talked to as `nodes.toml` says.
-    pub(crate) fn stands(&self) -> bool {
-        self.problem.is_none()
-    }
-
     /// The peers' last handshakes; none without a tunnel.
     fn look(&self, config: &Config) -> Result<Vec<(u32, Handshake)>, Problem> {
         match (&self.problem, config.encryption) {
