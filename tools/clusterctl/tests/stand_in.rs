@@ -241,3 +241,37 @@ fn a_jobs_move_goes_on_past_a_refusal() {
     assert_eq!((code, &*moved), (Some(5), ""));
     assert!(said.contains("\"why\":\"(R08 socket)\""), "{said}");
 }
+
+/// Scripts parse this output, so the same state must still print exactly as it was released.
+#[test]
+fn released_json_is_printed_unchanged() {
+    fn parse<T: serde::de::DeserializeOwned>(text: &str) -> T {
+        serde_json::from_str(text).expect("a sample parses")
+    }
+    let samples = concat!(env!("CARGO_MANIFEST_DIR"), "/../holond/tests/released/format-2/json");
+    let daemon = StandIn::new("released");
+    let mut count = 0;
+    for entry in std::fs::read_dir(samples).expect("the samples") {
+        let path = entry.expect("a sample").path();
+        let name = path.file_stem().and_then(|name| name.to_str()).expect("a name");
+        let sample = std::fs::read_to_string(&path).expect("read");
+        let reply = match name {
+            "job-list" => Reply::Jobs(parse(&sample)),
+            "mem-status" => Reply::Memory(parse(&sample)),
+            "node-list" => Reply::Nodes(parse(&sample)),
+            "ps" => Reply::Processes(parse(&sample)),
+            "status" => Reply::Status(parse(&sample)),
+            "version" => Reply::Version { daemon: "0.1.0".into(), module: "4".into() },
+            other => panic!("no test for the sample {other}"),
+        };
+        let words: Vec<&str> = name.split('-').chain(["-o", "json"]).collect();
+        let child = daemon.tool(&words).spawn().expect("started");
+        daemon.asked().0.send(&reply).expect("sent");
+        let printed = child.wait_with_output().expect("ended").stdout;
+        let own_version = concat!(r#""clusterctl":""#, env!("CARGO_PKG_VERSION"));
+        let expected = sample.replace(r#""clusterctl":"0.1.0"#, own_version);
+        assert_eq!(String::from_utf8_lossy(&printed), expected, "{name}");
+        count += 1;
+    }
+    assert_eq!(count, 6);
+}

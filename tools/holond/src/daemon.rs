@@ -53,7 +53,7 @@ pub fn run() -> Result<()> {
     };
     let node = Node::new(config, device, wire, Path::new(STATE_DIR));
     members::begin(&node)?;
-    node.state().jobs.note_number(keep::read_number_max());
+    keep::load(&node);
     local::read_cordon(&node);
     if let Some(device) = &node.device {
         memory::scope::reopen();

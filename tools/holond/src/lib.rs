@@ -39,6 +39,8 @@ mod node;
 mod nodes;
 mod peer;
 mod procs;
+#[cfg(test)]
+mod released_tests;
 pub mod restarts;
 pub mod restore;
 mod run;

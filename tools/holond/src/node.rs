@@ -24,7 +24,7 @@ use crate::wire::Wire;
 use holon_api::rows::EventRow;
 use nix::errno::Errno;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{channel, Receiver};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -38,6 +38,8 @@ pub(crate) const ACTION_TIME: Duration = Duration::from_secs(30);
 pub(crate) struct Node {
     /// The cluster as configured.
     pub(crate) config: Config,
+    /// The directory of the daemon's persistent state.
+    pub(crate) state_dir: PathBuf,
     /// The module, if it is loaded.
     pub(crate) device: Option<Arc<Device>>,
     /// Why it is not.
@@ -186,6 +188,7 @@ impl Node {
         let life = life();
         Arc::new(Self {
             config,
+            state_dir: state_dir.into(),
             device,
             module_problem,
             wire,

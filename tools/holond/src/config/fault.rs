@@ -42,7 +42,7 @@ impl Faults {
         self.all.iter().any(|fault| fault.line == line)
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.all.is_empty()
     }
 
@@ -60,7 +60,7 @@ impl Faults {
     }
 
     /// One line for each, as compilers tell it.
-    pub(super) fn lines(&self) -> impl Iterator<Item = String> + '_ {
+    pub(crate) fn lines(&self) -> impl Iterator<Item = String> + '_ {
         self.all.iter().map(|Fault { line, what, .. }| match (self.file.as_str(), line) {
             ("", 0) => what.clone(),
             ("", line) => format!("line {line}: {what}"),

@@ -2,7 +2,7 @@
 
 use super::handle::InitHandle;
 use super::record::{JobRecord, JobState};
-use super::{attach, end, inits, keep, start};
+use super::{attach, end, inits, start};
 use crate::cgroup::Instance;
 use crate::init::proto::{InitReply, InitRequest};
 use crate::node::{Node, ANSWER_TIME};
@@ -20,14 +20,6 @@ const HEARING_PAUSE: Duration = Duration::from_millis(100);
 /// Takes over the inits and terminals, and clears up after those that died.
 pub(crate) fn run(node: &Arc<Node>) {
     attach::adopt(node);
-    let (records, whole_since) = keep::read_whole();
-    {
-        let mut state = node.state();
-        state.jobs_whole_since = Some(whole_since);
-        for record in records {
-            state.jobs.merge(record);
-        }
-    }
     for instance in inits::left_behind() {
         match node.job(instance.job) {
             Some(record) if !record.state.is_over() => adopt_one(node, instance, &record),

@@ -34,7 +34,7 @@ pub(crate) fn write(node: &Node) {
         let state = node.state();
         (state.jobs.all().cloned().collect::<Vec<_>>(), state.jobs.last_number())
     };
-    let dir = Path::new(STATE_DIR);
+    let dir = &node.state_dir;
     let mut kept = Ok(());
     if written.last_number != Some(last_number) {
         kept = put(dir, NUMBER_MAX, last_number.to_string().as_bytes());
@@ -76,14 +76,14 @@ fn sync(dir: &Path) -> std::io::Result<()> {
 }
 
 /// Whether an earlier daemon kept anything here.
-pub(crate) fn has_records() -> bool {
-    Path::new(STATE_DIR).join(NUMBER_MAX).exists()
+pub(crate) fn has_records(dir: &Path) -> bool {
+    dir.join(NUMBER_MAX).exists()
 }
 
 /// What an earlier daemon knew of the members; none only if there was never a file with it. What
 /// can't be read is lost: then the other nodes are asked.
-pub(crate) fn read_members() -> Option<Member> {
-    let member = match fs::read(Path::new(STATE_DIR).join(MEMBERS)) {
+pub(crate) fn read_members(dir: &Path) -> Option<Member> {
+    let member = match fs::read(dir.join(MEMBERS)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return None,
         Err(error) => Err(error.to_string()),
         Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| error.to_string()),
@@ -95,16 +95,24 @@ pub(crate) fn read_members() -> Option<Member> {
 }
 
 /// Keeps it for the next daemon.
-pub(crate) fn write_members(member: &Member) -> anyhow::Result<()> {
+pub(crate) fn write_members(dir: &Path, member: &Member) -> anyhow::Result<()> {
     let json = serde_json::to_vec(member)?;
-    put(Path::new(STATE_DIR), MEMBERS, &json)
-        .with_context(|| format!("can't write {STATE_DIR}/{MEMBERS}, make room there"))
+    put(dir, MEMBERS, &json)
+        .with_context(|| format!("cannot write {}/{MEMBERS} (is the disk full?)", dir.display()))
 }
 
-/// The highest job number that was known.
-pub(crate) fn read_number_max() -> u32 {
-    let text = fs::read_to_string(Path::new(STATE_DIR).join(NUMBER_MAX)).unwrap_or_default();
-    text.trim().parse().unwrap_or(0)
+/// Loads the job table and the last job number that the previous daemon stored.
+pub(crate) fn load(node: &Node) {
+    let dir = &node.state_dir;
+    let last_number = fs::read_to_string(dir.join(NUMBER_MAX)).unwrap_or_default();
+    let (records, is_whole) = read_from(dir);
+    let whole_since = whole_since(dir, is_whole);
+    let mut state = node.state();
+    state.jobs.note_number(last_number.trim().parse().unwrap_or(0));
+    state.jobs_whole_since = Some(whole_since);
+    for record in records {
+        state.jobs.merge(record);
+    }
 }
 
 /// The records that an earlier daemon kept.
@@ -112,25 +120,15 @@ pub(crate) fn read() -> Vec<JobRecord> {
     read_from(Path::new(STATE_DIR)).0
 }
 
-/// The same, and since when they are whole, as records tell times: a job of this home that began
-/// later and is not among them has ended.
-pub(crate) fn read_whole() -> (Vec<JobRecord>, String) {
-    let dir = Path::new(STATE_DIR);
-    let (records, is_whole) = read_from(dir);
-    (records, whole_since(dir, is_whole))
-}
-
+/// The time since which the table is complete: a job of this home that started later and is not in
+/// the table has ended.
 fn whole_since(dir: &Path, is_whole: bool) -> String {
     let known = fs::read_to_string(dir.join(WHOLE_SINCE)).ok();
-    known.filter(|known| is_whole && !known.is_empty()).unwrap_or_else(|| whole_from_now_in(dir))
+    known.filter(|known| is_whole && !known.is_empty()).unwrap_or_else(|| whole_from_now(dir))
 }
 
 /// Of jobs of this home that began before, the table may lack some that run.
-pub(crate) fn whole_from_now() -> String {
-    whole_from_now_in(Path::new(STATE_DIR))
-}
-
-fn whole_from_now_in(dir: &Path) -> String {
+pub(crate) fn whole_from_now(dir: &Path) -> String {
     let now = now_rfc3339();
     if let Err(error) = put(dir, WHOLE_SINCE, now.as_bytes()) {
         log::warn!("can't keep the job table's age: {error}");

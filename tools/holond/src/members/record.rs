@@ -16,16 +16,16 @@ pub(super) const AHEAD: u64 = 1 << 32;
 /// Takes up what this node knew before it was started with this file.
 pub(crate) fn begin(node: &Node) -> Result<()> {
     let (own, file) = (node.own(), node.config.members());
-    let kept = keep::read_members();
+    let kept = keep::read_members(&node.state_dir);
     let known = match &kept {
         Some(kept) => kept.clone(),
         // Records alone are of a version that kept no members. So there are none before these.
-        None if keep::has_records() => Member::first(own, file.clone()),
+        None if keep::has_records(&node.state_dir) => Member::first(own, file.clone()),
         None => Member::default(),
     };
     let ours = known.started(own, file);
     if kept.is_none_or(|kept| kept.ids != ours.ids) {
-        keep::write_members(&ours)?;
+        keep::write_members(&node.state_dir, &ours)?;
     }
     node.state().membership = Membership::new(own, ours);
     look(node);
@@ -61,8 +61,8 @@ fn look(node: &Node) -> bool {
     }
     // The jobs of the machine that had the slot before are not known here, and have not ended.
     let has_slot = now.changes_hands(node.own()) && !next.changes_hands(node.own());
-    let whole_since = has_slot.then(keep::whole_from_now);
-    if let Err(error) = keep::write_members(&next.ours) {
+    let whole_since = has_slot.then(|| keep::whole_from_now(&node.state_dir));
+    if let Err(error) = keep::write_members(&node.state_dir, &next.ours) {
         log::error!("{error:#}; until then this node goes by what it knew before");
         return false;
     }
@@ -79,10 +79,11 @@ fn look(node: &Node) -> bool {
 /// `holond put-in-force`: the file's nodes decide without half or more of those before.
 pub fn put_in_force() -> Result<()> {
     let file = Config::load(Path::new(PATH))?.members();
-    let mut ours = keep::read_members().unwrap_or_default();
+    let dir = Path::new(keep::STATE_DIR);
+    let mut ours = keep::read_members(dir).unwrap_or_default();
     let last = ours.sets.last().map_or(0, |(number, _)| *number);
     ours.sets = [(last + AHEAD, file)].into();
-    keep::write_members(&ours)?;
+    keep::write_members(dir, &ours)?;
     log::info!("the nodes of nodes.toml are in force here: `systemctl start holond`");
     Ok(())
 }

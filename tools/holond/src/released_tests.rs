@@ -1,0 +1,117 @@
+//! Starts the daemon's state from the data that released versions stored (`tests/released`).
+
+use crate::config::{Config, Encryption};
+use crate::jobs::keep;
+use crate::node::Node;
+use crate::wire::Wire;
+use crate::{gather, members};
+use holon_api::rows::EventRow;
+use serde_json::{json, Value};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+fn samples() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released")
+}
+
+fn file_names(dir: &Path) -> Vec<String> {
+    let entries = fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("an entry"));
+    let mut names: Vec<_> = entries.map(|it| it.file_name().to_string_lossy().into()).collect();
+    names.sort();
+    names
+}
+
+/// A writable copy of a sample.
+struct StateDir(PathBuf);
+
+impl StateDir {
+    fn copy_of(sample: &str) -> Self {
+        let dir = std::env::temp_dir().join(format!("holon-{sample}-{}", std::process::id()));
+        fs::create_dir_all(&dir).expect("created");
+        let from = samples().join(sample);
+        for name in file_names(&from).into_iter().filter(|name| from.join(name).is_file()) {
+            fs::copy(from.join(&name), dir.join(&name)).expect("copied");
+        }
+        Self(dir)
+    }
+
+    /// Loads it as the daemon does when it starts.
+    fn start(&self) -> Arc<Node> {
+        let text = fs::read_to_string(samples().join("format-2/nodes.toml")).expect("read");
+        let config = Config::parse(&text, "node1").expect("a valid file");
+        let node = Node::new(config, Err("no module".into()), Wire::default(), &self.0);
+        members::begin(&node).expect("the members are loaded");
+        keep::load(&node);
+        node
+    }
+}
+
+impl Drop for StateDir {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+/// Checks what `job list --all` shows, also after this version has rewritten the table.
+fn assert_jobs(dir: &StateDir, expected: &Value, next_number: u32) {
+    for _ in 0..2 {
+        let node = dir.start();
+        let listed = serde_json::to_value(gather::jobs(&node, true).items).expect("JSON");
+        assert_eq!(listed, *expected);
+        assert_eq!(node.state().jobs.next_number(), next_number);
+        assert!(node.is_majority(&[0, 1]) && !node.is_majority(&[0]), "node1 keeps its vote");
+        keep::write(&node);
+    }
+}
+
+#[test]
+fn every_sample_has_a_test() {
+    assert_eq!(file_names(&samples()), ["README.md", "format-1", "format-2"]);
+}
+
+#[test]
+fn format_1() {
+    let expected = json!([
+        {"job": 701, "home": "node1", "user": "user", "uid": 1000, "restart": "never",
+         "state": "ended", "processes": 0, "main": "701.2", "restarts": 0, "command": "make -j6",
+         "started": "2026-12-18T10:00:00.000Z", "status": 2},
+        {"job": 702, "home": "node2", "user": "root", "uid": 0, "restart": "exec",
+         "state": "lost", "processes": 0, "main": "702.65538", "restarts": 1,
+         "command": "sleep 1000", "started": "2026-12-18T10:05:00.000Z"},
+    ]);
+    assert_jobs(&StateDir::copy_of("format-1"), &expected, 703);
+}
+
+#[test]
+fn format_2() {
+    let job = |job: u32, home, restart, pid: u32, command, time, status: i32| {
+        json!({"job": job, "home": home, "user": "user", "uid": 1000, "restart": restart,
+               "state": "ended", "processes": 0, "main": format!("{job}.{pid}"), "restarts": 0,
+               "command": command, "started": format!("2026-12-26T{time}Z"), "status": status})
+    };
+    let expected = json!([
+        job(1, "node1", "never", 24578, "sh -c 'exit 3'", "06:23:04.196", 3),
+        job(2, "node2", "never", 77824, "true", "06:23:08.978", 0),
+        job(3, "node1", "exec", 36866, "sleep 1", "06:23:15.528", 0),
+    ]);
+    let dir = StateDir::copy_of("format-2");
+    assert_jobs(&dir, &expected, 4);
+
+    let node = dir.start();
+    let config = &node.config;
+    assert_eq!((config.timescale, config.encryption), (4, Encryption::Plain));
+    assert_eq!(config.nodes[2].addr.to_string(), "10.77.0.3:288");
+    assert!(config.mistakes.is_empty() && !config.asks_for_nfs);
+    assert_eq!(node.state().jobs_whole_since.as_deref(), Some("2026-12-26T06:22:54.948Z"));
+    assert_eq!(node.state().membership.ours.sets, [(65536, config.members())].into());
+    let account = node.job(1).expect("known").account;
+    assert_eq!(account.groups, [787, 1000]);
+    assert!(account.group_names.expect("stored").contains(&(787, "holon".into())));
+
+    let line = |event: &EventRow| serde_json::to_string(event).expect("JSON") + "\n";
+    let events: String = node.events.after(0).0.iter().map(line).collect();
+    assert_eq!(events, fs::read_to_string(samples().join("format-2/events.jsonl")).expect("read"));
+    node.note(EventRow::default());
+    assert_eq!(node.events.after(0).1, 7, "the numbering continues");
+}
