@@ -39,6 +39,8 @@ kinds! {
     JobEnded "job-ended" "A job is over."
     JobLost "job-lost" "A job is over because its home was lost or started anew."
     JobFenced "job-fenced" "The last run of a lost job is known to be over: it may run again."
+    OutOfMemory "out-of-memory" "The kernel's OOM killer killed a process of the job."
+    OutputDropped "output-dropped" "A job's log reached its size limit; old output was discarded."
     MigrateStart "migrate-start" "A move was asked for."
     MigrateRefused "migrate-refused" "A move did not begin: the process can't move."
     MigrateDone "migrate-done" "A process was moved."

@@ -129,6 +129,19 @@ pub struct JobRow {
     /// The first process's exit status, 128+n for a signal, once it has ended.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<i32>,
+    /// The path, on the home node, of the log file that receives its output, if it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub output: Option<String>,
+    /// Whether the start of that log was discarded because the file reached its size limit.
+    #[serde(skip_serializing_if = "is_default")]
+    pub output_dropped: bool,
+    /// How many of its processes the kernel's OOM killer has killed.
+    #[serde(skip_serializing_if = "is_default")]
+    pub oom_kills: u64,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 /// One event.

@@ -83,7 +83,20 @@ pub(crate) fn job(row: &JobRow, processes_of: &[ProcessRow], room: Room) -> Stri
     let mut out = format!("job {} at {}: {}\n", row.job, row.home, row.command);
     out += &format!("  user {}, restart {}, started {}\n", row.user, row.restart, row.started);
     let status = row.status.map(|status| format!(", status {status}")).unwrap_or_default();
-    out += &format!("  {}{status}, started again {} times\n", row.state, row.restarts);
+    out += &format!("  {}{status}, restarts {}\n", row.state, row.restarts);
+    if let Some(path) = &row.output {
+        out += &format!("  output in {path} on {}\n", row.home);
+    }
+    if row.output_dropped {
+        out +=
+            "  older output was discarded at the size limit; redirect it to a file to keep all\n";
+    }
+    if row.oom_kills > 0 {
+        out += &format!(
+            "  out of memory: the OOM killer killed {} of its processes; see `clusterctl events`\n",
+            row.oom_kills
+        );
+    }
     if !processes_of.is_empty() {
         out += &processes(processes_of, room);
     }
@@ -94,6 +107,17 @@ pub(crate) fn job(row: &JobRow, processes_of: &[ProcessRow], room: Room) -> Stri
 mod tests {
     use super::*;
     use holon_api::ProcessId;
+
+    #[test]
+    fn a_job_shows_its_log_and_what_was_lost() {
+        let quiet = JobRow { home: "node2".into(), ..JobRow::default() };
+        assert_eq!(job(&quiet, &[], None).lines().count(), 3);
+        let output = Some("/var/log/holon/job-4.out".into());
+        let text = job(&JobRow { output, output_dropped: true, oom_kills: 2, ..quiet }, &[], None);
+        for words in ["job-4.out on node2", "output was discarded", "OOM killer killed 2"] {
+            assert!(text.contains(words), "{text}");
+        }
+    }
 
     #[test]
     fn a_narrow_terminal_still_shows_what_runs() {

@@ -62,6 +62,11 @@ fn path(instance: Instance) -> PathBuf {
     here.unwrap_or_else(|| PathBuf::from(OLD).join(format!("job-{instance}")))
 }
 
+/// The name of the slice that contains a user's jobs.
+pub(crate) fn user_slice(uid: u32) -> String {
+    format!("user-{uid}.slice")
+}
+
 /// The slices of users who have anything here.
 fn slices() -> impl Iterator<Item = PathBuf> {
     fs::read_dir(USERS).into_iter().flatten().flatten().map(|entry| entry.path())
@@ -76,7 +81,7 @@ pub(crate) fn launcher(instance: Instance, uid: u32, program: &Path) -> Command 
     let mut command = Command::new("systemd-run");
     command.args(["--scope", "--quiet", "--collect", "--no-ask-password"]);
     command.args([CONTROLLERS, &format!("--property={STOP_TIME}")]).args(ORDER);
-    command.arg(format!("--slice=user-{uid}.slice")).arg(format!("--unit={}", scope(instance)));
+    command.arg(format!("--slice={}", user_slice(uid))).arg(format!("--unit={}", scope(instance)));
     command.arg(format!("--description=Holon job {}", instance.job)).arg("--").arg(program);
     command
 }
@@ -124,6 +129,12 @@ fn is_gone<T>(result: &io::Result<T>) -> bool {
         error.kind() == ErrorKind::NotFound || error.raw_os_error() == Some(Errno::ENODEV as i32)
     };
     result.as_ref().is_err_and(is_it)
+}
+
+/// How many of its processes the OOM killer has killed; 0 without the memory controller.
+pub(crate) fn oom_kills(instance: Instance) -> u64 {
+    let events = fs::read_to_string(path(instance).join("memory.events")).unwrap_or_default();
+    events.lines().find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok()).unwrap_or(0)
 }
 
 /// Asks all of it to end, as systemd does: what is stopped hears that when it is continued.

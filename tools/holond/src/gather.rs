@@ -158,6 +158,13 @@ fn alarms(
         let differences = row.differences.join("; ");
         alarms.push(format!("{} has another nodes.toml: {differences}", row.node));
     }
+    for slot in &node.state().strangers {
+        alarms.push(format!(
+            "the node in slot {slot} was removed from nodes.toml, but the module \
+                             still trusts it: drain {} and reload the module",
+            node.name()
+        ));
+    }
     let hears = node.device.is_some() && encryption.problem.is_none();
     for row in nodes {
         match row.state {
@@ -240,6 +247,14 @@ pub(crate) fn refresh_infos(node: &Arc<Node>) {
 mod tests {
     use super::*;
     use holon_api::ProcessId;
+
+    #[test]
+    fn a_removed_node_that_is_still_connected_is_an_alarm() {
+        let node = crate::node::tests::node();
+        node.state().strangers.insert(7);
+        let said = alarms(&node, &nodes(&node), &EncryptionRow::default(), &[]);
+        assert!(said.iter().any(|alarm| alarm.contains("slot 7 was removed")), "{said:?}");
+    }
 
     #[test]
     fn the_row_that_is_not_moving_is_the_bodys() {

@@ -8,7 +8,7 @@ use crate::jobs::inits::Inits;
 use crate::jobs::keep::Written;
 use crate::jobs::record::JobRecord;
 use crate::jobs::session::Sessions;
-use crate::jobs::start::Restartables;
+use crate::jobs::streams::Restartables;
 use crate::jobs::table::JobTable;
 use crate::kernel::{module, Device};
 use crate::members::{Member, Membership};

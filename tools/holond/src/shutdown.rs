@@ -61,8 +61,8 @@ fn comes_back() -> bool {
     !["poweroff.target", "halt.target"].into_iter().any(has_job)
 }
 
-/// Whether systemd is about to start a unit.
-fn has_job(unit: &str) -> bool {
+/// Whether systemd has a job queued for a unit, to start it or to stop it.
+pub(crate) fn has_job(unit: &str) -> bool {
     let mut command = Command::new("systemctl");
     command.args(["show", "--property=Job", "--value", unit]).stdin(Stdio::null());
     match command.output() {

@@ -2,7 +2,7 @@
 
 use crate::gather;
 use crate::jobs::record::JobState;
-use crate::jobs::{end, keep, logs, lost, takeover};
+use crate::jobs::{end, keep, logs, lost, oom, takeover};
 use crate::memory;
 use crate::node::{Node, ACTION_TIME};
 use crate::nodes;
@@ -42,7 +42,7 @@ impl Alone {
 
 /// Runs for ever.
 pub(crate) fn run(node: &Arc<Node>) {
-    let (finisher, keeper) = (Alone::default(), Alone::default());
+    let (finisher, keeper, reporter) = (Alone::default(), Alone::default(), Alone::default());
     for count in 1u64.. {
         std::thread::sleep(TICK_TIME);
         // A disk may take its time.
@@ -53,6 +53,7 @@ pub(crate) fn run(node: &Arc<Node>) {
         prepare_peers(node);
         // Ending a job's processes may take long.
         finisher.run(node, finish_jobs);
+        reporter.run(node, oom::report_all);
         end_leftovers(node);
         if count % DOUBT_TICKS == 0 {
             let mut state = node.state();

@@ -12,6 +12,8 @@ use super::{counting, long, quick, Scenario};
 pub(super) const ALL: &[Scenario] = &[
     long("limits-long-commands", long_commands),
     long("limits-logs", logs),
+    long("limits-out-of-memory", out_of_memory),
+    long("limits-slice-stopping", slice_stopping),
     quick("limits-daemon-restarted", daemon_restarted),
     long("limits-ends-told", ends_told),
     long("limits-home-killed", home_killed),
@@ -72,6 +74,74 @@ fn logs(cluster: &mut Cluster) -> Result<()> {
     })?;
     let seen = cluster.sh(1, &format!("stat -c %U {log}; tail -n 2 {log}"))?;
     ensure!(seen == "user\n0123456\nend", "the log ends with: {seen}");
+    let first = cluster.sh(1, &format!("head -n 1 {log}"))?;
+    ensure!(first.contains("earlier output was discarded"), "the log starts with: {first}");
+    eventually("node2 to show the log and its truncation", SOON, || {
+        let shown = cluster.sh(2, &format!("clusterctl job show {job}"))?;
+        Ok((shown.contains(&format!("{log} on node1")) && shown.contains("discarded"))
+            .then_some(()))
+    })?;
+    let events = job_events(cluster, &job, "output-dropped")?;
+    ensure!(events == "node1", "output-dropped events came from: {events}");
+    Ok(())
+}
+
+/// The nodes that a job's events of one type are about.
+fn job_events(cluster: &Cluster, job: &str, kind: &str) -> Result<String> {
+    let filter = format!(".items[] | select(.job == {job} and .type == \"{kind}\")");
+    cluster.sh(1, &format!("clusterctl events -o json | jq -r '{filter} | .from // .node'"))
+}
+
+/// An OOM kill is reported to the client, in `job show` and as an event, on whichever node it was.
+fn out_of_memory(cluster: &mut Cluster) -> Result<()> {
+    let limit = "systemctl set-property --runtime user-1000.slice MemoryMax=48M MemorySwapMax=0";
+    for node in [1, 2] {
+        cluster.sh(1, &as_user("rm -f oom.go"))?;
+        let script = "until test -e oom.go; do sleep 0.3; done; exec tail /dev/zero";
+        let line = format!("clusterctl run -- sh -c '{script}' </dev/null >oom.out 2>&1");
+        let client = cluster.begin(1, &as_user(&line))?;
+        let shell = eventually("the job's shell", SOON, || {
+            Ok(cluster.processes(1)?.into_iter().find(|it| it.command.contains("oom.go")))
+        })?;
+        if node != 1 {
+            cluster.migrate(&shell.id, node)?;
+        }
+        cluster.sh(node, limit)?;
+        cluster.sh(1, &format!("touch {HOME}/oom.go"))?;
+        let status = client.finish()?.status.code();
+        cluster.sh(
+            node,
+            "systemctl set-property --runtime user-1000.slice MemoryMax= MemorySwapMax=",
+        )?;
+        let said = cluster.sh(1, &format!("cat {HOME}/oom.out"))?;
+        let names_node = said.contains(&format!("OOM killer on node{node}"));
+        ensure!(status == Some(137) && names_node, "the client ended with {status:?}: {said}");
+        let shown = cluster.sh(1, &format!("clusterctl job show {}", shell.job))?;
+        ensure!(shown.contains("out of memory"), "job show says: {shown}");
+        let events = job_events(cluster, &shell.job.to_string(), "out-of-memory")?;
+        ensure!(events == format!("node{node}"), "out-of-memory events are about: {events}");
+        cluster.ended(1, shell.job, SOON)?;
+    }
+    Ok(())
+}
+
+/// A job starts although systemd is just stopping its user's slice, as it does after the user's
+/// previous job.
+fn slice_stopping(cluster: &mut Cluster) -> Result<()> {
+    // This unit holds up the slice's stop job until the test creates a file.
+    let stop = "ExecStop=/bin/sh -c \"until test -e /run/slice.go; do sleep 0.2; done\"";
+    cluster.sh(1, "rm -f /run/slice.go")?;
+    cluster.sh(1, &format!("systemd-run -q --slice user-4321.slice -p '{stop}' sleep 1000"))?;
+    cluster.sh(1, "systemctl stop --no-block user-4321.slice")?;
+    let since = cluster.sh(1, "date +%s")?;
+    let mut client = cluster.begin(1, "cd / && clusterctl run --uid 4321 -- id -u")?;
+    eventually("systemd to refuse the job's scope", SOON, || {
+        let line = format!("journalctl -u holond --since @{since} | grep user-4321.slice");
+        Ok((client.has_ended()? || cluster.capture(1, &line)?.status.success()).then_some(()))
+    })?;
+    cluster.sh(1, "touch /run/slice.go")?;
+    let output = client.finish()?;
+    ensure!(output.stdout == b"4321\n", "{}", String::from_utf8_lossy(&output.stderr));
     Ok(())
 }
 

@@ -91,8 +91,10 @@ pub(crate) fn serve(
     }
     let is_ours = record.home == node.own() && !record.state.is_over();
     let keeps = is_ours && record.restart == Restart::Exec && !attach.lost;
+    let uid = record.account.uid;
+    let keeps = keeps && node.restartables.admits(uid);
     let streams = <[OwnedFd; 3]>::try_from(fds).ok().filter(|_| keeps);
-    let kept = streams.map_or_else(Weak::new, |streams| node.restartables.keep(job, streams));
+    let kept = streams.map_or_else(Weak::new, |streams| node.restartables.keep(job, uid, streams));
     let process = ProcessId { job, pid: record.main_pid };
     let _ = connection.send(&Reply::Started { job, process, streamed: false });
     // Its next run may have begun by now.

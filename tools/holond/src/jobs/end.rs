@@ -4,6 +4,7 @@ use super::handle::{InitHandle, InitNews};
 use super::inits;
 use super::keep;
 use super::lost;
+use super::oom;
 use super::record::{JobRecord, JobState};
 use crate::cgroup::{self, Instance};
 use crate::node::{Node, ACTION_TIME, ANSWER_TIME};
@@ -56,6 +57,7 @@ pub(crate) fn main_ended(node: &Arc<Node>, job: u32, pid: u32, status: i32) {
     if lost && lost::run_again_here(node, job) {
         return;
     }
+    let out_of_memory = (code == SIGNAL_BASE + libc::SIGKILL).then(|| oom::collect(node, job));
     let mut is_over = true;
     node.change_job(job, |r| {
         is_over = r.state.is_over();
@@ -67,7 +69,8 @@ pub(crate) fn main_ended(node: &Arc<Node>, job: u32, pid: u32, status: i32) {
     if is_over {
         return;
     }
-    let note = lost.then(|| "the node that it ran on was lost".to_owned());
+    let note =
+        lost.then(|| "the node that it ran on was lost".to_owned()).or(out_of_memory.flatten());
     if let Some(session) = node.sessions.of_job(job) {
         session.finish(node, code, note);
     }
@@ -82,6 +85,7 @@ pub(crate) fn finish_if_empty(node: &Arc<Node>, job: u32) {
     if !is_finishing || !is_empty_here {
         return;
     }
+    oom::report(node, job);
     let peers: Vec<u32> = node.state().up.iter().copied().collect();
     let request = PeerRequest::HasProcesses { job };
     for (_, reply) in node.ask_each(&peers, &request, ANSWER_TIME) {
@@ -114,7 +118,8 @@ pub(crate) fn over(node: &Arc<Node>, job: u32, state: JobState, reason: Option<S
         state.lost.retain(|(of, _)| *of != job);
     }
     node.tell_peers(PeerRequest::Forget { job, restarts });
-    let status = record.status.map(|status| format!("status {status}"));
+    let cause = if record.oom_kills.is_empty() { "" } else { ", after running out of memory" };
+    let status = record.status.map(|status| format!("status {status}{cause}"));
     node.note(EventRow {
         kind: event_kind(state).into(),
         job: Some(job),

@@ -32,6 +32,8 @@ pub(crate) struct InitHandle {
     pub(crate) home: u32,
     /// Its PID as the daemon sees it.
     pub(crate) pid: i32,
+    /// The number of OOM kills on this node that the job's home has acknowledged.
+    pub(super) oom_kills: Mutex<u64>,
     process: OwnedFd,
     socket: PathBuf,
     connection: Mutex<Arc<Connection>>,
@@ -65,6 +67,7 @@ impl InitHandle {
             instance,
             home,
             pid,
+            oom_kills: Mutex::default(),
             process,
             socket,
             connection: Mutex::new(connection(stream)),

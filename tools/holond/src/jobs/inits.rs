@@ -3,6 +3,7 @@
 use super::handle::{InitHandle, InitNews};
 use crate::cgroup::{self, Instance};
 use crate::init::proto::InitConfig;
+use crate::shutdown;
 use anyhow::{bail, Context, Result};
 use nix::errno::Errno;
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
@@ -16,6 +17,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 const DIR: &str = "/run/holon/jobs";
+/// How often the creation of a job's scope is attempted, and how often a stopping slice is polled.
+const LAUNCHES_MAX: u32 = 5;
+const SLICE_POLL: Duration = Duration::from_millis(200);
 
 /// Where a job's init listens.
 pub(crate) fn socket_path(instance: Instance) -> PathBuf {
@@ -125,24 +129,7 @@ pub(crate) fn make(
 ) -> Result<Arc<InitHandle>> {
     fs::create_dir_all(DIR).with_context(|| format!("can't make {DIR}"))?;
     fs::create_dir_all(crate::init::STAGE).context("can't make the view's place")?;
-    let _ = fs::remove_file(&config.socket);
-    // This very program, though an upgrade may have put another in its place.
-    let program = format!("/proc/{}/exe", std::process::id());
-    let mut child = cgroup::launcher(config.instance, uid, Path::new(&program))
-        .arg("job-init")
-        .arg(serde_json::to_string(config)?)
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .spawn()
-        .context("can't start the job's init")?;
-    let stdout = child.stdout.take().context("no pipe")?;
-    let lines = lines_within(stdout, 2, time);
-    if lines.len() < 2 {
-        // It waits for something, such as a file server; all of it ends here.
-        let _ = cgroup::kill(config.instance);
-        let _ = child.kill();
-    }
-    let _ = child.wait();
+    let lines = launch_when_possible(config, uid, Instant::now() + time)?;
     let pid = lines.first().and_then(|text| text.parse::<i32>().ok());
     match (pid, lines.get(1).map(String::as_str)) {
         (Some(pid), Some(crate::init::READY)) => {
@@ -162,6 +149,54 @@ pub(crate) fn make(
             )
         }
     }
+}
+
+/// Launches the init and returns the lines that it printed.
+///
+/// systemd stops a user's slice when its last unit ends, and refuses to create a scope in it while
+/// that stop is queued. So if the launcher exits without output, this waits for the slice to settle
+/// and tries again. No command of the job has run at that point.
+fn launch_when_possible(config: &InitConfig, uid: u32, end: Instant) -> Result<Vec<String>> {
+    let slice = cgroup::user_slice(uid);
+    for _ in 1..LAUNCHES_MAX {
+        let lines = launch(config, uid, end)?;
+        if !lines.is_empty() || Instant::now() >= end || shutdown::is_near() {
+            return Ok(lines);
+        }
+        while shutdown::has_job(&slice) {
+            if Instant::now() >= end {
+                bail!(
+                    "systemd is still stopping {slice}; try again when `systemctl list-jobs` no \
+                     longer shows it"
+                );
+            }
+            std::thread::sleep(SLICE_POLL);
+        }
+        log::info!("job {}: its scope in {slice} was not created; trying again", config.instance);
+    }
+    launch(config, uid, end)
+}
+
+fn launch(config: &InitConfig, uid: u32, end: Instant) -> Result<Vec<String>> {
+    let _ = fs::remove_file(&config.socket);
+    // The running executable, which an upgrade may have replaced on disk.
+    let program = format!("/proc/{}/exe", std::process::id());
+    let mut child = cgroup::launcher(config.instance, uid, Path::new(&program))
+        .arg("job-init")
+        .arg(serde_json::to_string(config)?)
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .spawn()
+        .context("cannot run systemd-run to start the job's init")?;
+    let stdout = child.stdout.take().context("the job's init has no output pipe")?;
+    let lines = lines_within(stdout, 2, end.saturating_duration_since(Instant::now()));
+    if lines.len() < 2 {
+        // It has failed or is blocked, for example on a home that is down.
+        let _ = cgroup::kill(config.instance);
+        let _ = child.kill();
+    }
+    let _ = child.wait();
+    Ok(lines)
 }
 
 /// The first lines that come out of a pipe, if they come in time.

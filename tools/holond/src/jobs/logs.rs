@@ -1,15 +1,21 @@
-//! What detached jobs wrote: files of bounded length, of which the latest part is kept.
+//! Bounds the size of the log files of detached jobs.
+//!
+//! When a log exceeds its limit, its older part is discarded. This is never silent: the file then
+//! starts with a notice, the job record is marked, and an event is logged once.
 
 use super::stdio::{log_path, LOG_DIR};
 use crate::node::Node;
+use holon_api::rows::EventRow;
+use holon_api::EventKind;
 use holon_uapi::proc::ROLE_SURROGATE;
-use nix::fcntl::{fallocate, FallocateFlags};
+use nix::fcntl::{fallocate, fcntl, FallocateFlags, FcntlArg, OFlag};
 use std::cell::LazyCell;
 use std::collections::{BTreeSet, HashMap};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 /// Longest log.
@@ -22,13 +28,15 @@ const LOG_LEN_LEAST: u64 = 256 << 10;
 const BLOCK_LEN: u64 = 4096;
 /// What the kernel counts a file's blocks in.
 const BLOCKS_UNIT: u64 = 512;
+/// The first line of a log whose start was discarded.
+const NOTICE: &[u8] = b"[holon: this log reached its size limit; earlier output was discarded]\n";
 /// Leaves a hole.
 const PUNCH: FallocateFlags =
     FallocateFlags::FALLOC_FL_PUNCH_HOLE.union(FallocateFlags::FALLOC_FL_KEEP_SIZE);
 
 /// Cuts the logs of this node's jobs that have grown too long. Called each second; what was written
 /// in the last one of a job is cut after its end.
-pub(crate) fn cut(node: &Node) {
+pub(crate) fn cut(node: &Arc<Node>) {
     let ours: Vec<(u32, u32, bool)> = {
         let state = node.state();
         let ours = state.jobs.all().filter(|r| r.home == node.own());
@@ -44,10 +52,31 @@ pub(crate) fn cut(node: &Node) {
             (USER_LEN_MAX / count).clamp(LOG_LEN_LEAST, LOG_LEN_MAX)
         });
         let path = log_path(*job);
-        if let Err(error) = cut_one(&path, share, || away.contains(job)) {
-            log::warn!("{} can't be cut: {error}", path.display());
+        match cut_one(&path, share, || away.contains(job)) {
+            Ok(true) => report_dropped(node, *job, share),
+            Ok(false) => {}
+            Err(error) => log::warn!("cannot trim {}: {error}", path.display()),
         }
     }
+}
+
+fn report_dropped(node: &Arc<Node>, job: u32, limit: u64) {
+    if node.job(job).is_none_or(|record| record.output_dropped) {
+        return;
+    }
+    node.change_job(job, |record| record.output_dropped = true);
+    let reason = format!(
+        "{} exceeded {} KiB, so older output is discarded; redirect the output to \
+                          a file to keep all of it",
+        log_path(job).display(),
+        limit >> 10
+    );
+    node.note(EventRow {
+        kind: EventKind::OutputDropped.into(),
+        job: Some(job),
+        reason: Some(reason),
+        ..EventRow::default()
+    });
 }
 
 fn jobs_with_processes_elsewhere(node: &Node) -> BTreeSet<u32> {
@@ -56,42 +85,45 @@ fn jobs_with_processes_elsewhere(node: &Node) -> BTreeSet<u32> {
     surrogates.map(|it| it.job).collect()
 }
 
-/// Takes away the older half of a file that is longer than `len_max`.
+/// Discards the older part of a file that is longer than `len_max`, and returns whether it did.
 ///
-/// A process elsewhere appends where the file ended when its node last looked. So while there is
-/// one the file keeps its length, and has a hole instead of what is old.
-fn cut_one(path: &Path, len_max: u64, is_away: impl FnOnce() -> bool) -> io::Result<()> {
+/// A process on another node appends at the file size that its node has cached. While the job has
+/// such a process, the file therefore keeps its length and the old data becomes a hole.
+fn cut_one(path: &Path, len_max: u64, is_away: impl FnOnce() -> bool) -> io::Result<bool> {
     let len = match fs::symlink_metadata(path) {
         Ok(meta) if meta.is_file() => meta.len(),
-        Ok(_) => return Ok(()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Ok(_) => return Ok(false),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         Err(error) => return Err(error),
     };
     if len <= len_max {
-        return Ok(());
+        return Ok(false);
     }
     // Its owner, or a node that reads it, may have a lease on it: that is asked back, and the next
     // look finds it free. Nobody waits for it, for this is the thread that sees to all jobs.
     let mut options = OpenOptions::new();
     let file = match options.read(true).append(true).custom_flags(libc::O_NONBLOCK).open(path) {
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
         file => file?,
     };
     let meta = file.metadata()?;
     let block = meta.blksize().max(1);
     let old = (len - len_max / 2) / block * block;
     if is_away() {
-        if meta.blocks() * BLOCKS_UNIT > len_max {
-            // Where that can't be done it waits until they are back.
-            let _ = take_out(&file, old, PUNCH);
+        // If the file system cannot punch holes, trimming waits until the processes are back.
+        if meta.blocks() * BLOCKS_UNIT <= len_max || take_out(&file, old, PUNCH).is_err() {
+            return Ok(false);
         }
-        return Ok(());
+    } else if take_out(&file, old, FallocateFlags::FALLOC_FL_COLLAPSE_RANGE).is_err() {
+        // Not every file system can collapse a range.
+        keep_end(&file, len_max / 2)?;
     }
-    match take_out(&file, old, FallocateFlags::FALLOC_FL_COLLAPSE_RANGE) {
-        // Not every file system can do that.
-        Err(_) => keep_end(&file, len_max / 2),
-        Ok(()) => Ok(()),
+    // With O_APPEND, pwrite ignores the offset.
+    let noted = fcntl(&file, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).map_err(io::Error::from);
+    if let Err(error) = noted.and_then(|_| file.write_all_at(NOTICE, 0)) {
+        log::warn!("cannot write the truncation notice to {}: {error}", path.display());
     }
+    Ok(true)
 }
 
 /// Takes out the beginning, whatever is being written at the end.
@@ -181,9 +213,10 @@ mod tests {
         const LINES: u32 = 20_000;
         let path = written("long", LINES);
         let writer = OpenOptions::new().append(true).open(&path).expect("opened");
-        cut_one(&path, 160_000, || false).expect("short enough");
+        assert!(!cut_one(&path, 160_000, || false).expect("short enough"));
         assert_eq!(fs::metadata(&path).expect("there").len(), 160_000, "left as it is");
-        cut_one(&path, 100_000, || false).expect("cut");
+        assert!(cut_one(&path, 100_000, || false).expect("cut"));
+        assert!(fs::read(&path).expect("read").starts_with(NOTICE));
         check(&path, &writer, LINES);
 
         let path = written("other", LINES);

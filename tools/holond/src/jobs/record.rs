@@ -1,5 +1,6 @@
 //! What every node knows about a job.
 
+use super::stdio::log_path;
 use super::users::Account;
 use holon_api::request::{Restart, RunSpec};
 use holon_api::rows::JobRow;
@@ -75,6 +76,15 @@ pub(crate) struct JobRecord {
     pub(crate) status: Option<i32>,
     /// What is needed to start it again; only with `restart: exec`.
     pub(crate) spec: Option<Box<RunSpec>>,
+    /// Whether its output goes to a log file on the home node.
+    #[serde(default)]
+    pub(crate) has_log: bool,
+    /// Whether the start of that log was discarded.
+    #[serde(default)]
+    pub(crate) output_dropped: bool,
+    /// How many of its processes the OOM killer has killed, by slot; the latest report is last.
+    #[serde(default)]
+    pub(crate) oom_kills: Vec<(u32, u64)>,
 }
 
 impl JobRecord {
@@ -140,6 +150,9 @@ impl JobRecord {
             command: self.command.clone(),
             started: self.started.clone(),
             status: self.status,
+            output: self.has_log.then(|| log_path(self.job).display().to_string()),
+            output_dropped: self.output_dropped,
+            oom_kills: self.oom_kills.iter().map(|(_, count)| count).sum(),
         }
     }
 }
@@ -165,6 +178,9 @@ pub(crate) mod tests {
             revision: 0,
             status: None,
             spec: None,
+            has_log: false,
+            output_dropped: false,
+            oom_kills: Vec::new(),
         }
     }
 

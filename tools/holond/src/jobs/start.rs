@@ -24,9 +24,8 @@ use holon_api::time::now_rfc3339;
 use holon_api::{ApiError, Code, EventKind, ProcessId};
 use nix::errno::Errno;
 use sched_migrate::Step;
-use std::collections::HashMap;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::Arc;
 use std::time::Instant;
 
 /// A job that has just been started.
@@ -35,45 +34,6 @@ pub(crate) struct Started {
     pub(crate) process: ProcessId,
     /// The home's number of the session; 0 if detached.
     pub(crate) session: u64,
-}
-
-/// A command's stdin, stdout and stderr.
-type Streams = Arc<[OwnedFd; 3]>;
-
-/// What is kept of jobs with `--restart exec` to start them again: their streams.
-#[derive(Default)]
-pub(crate) struct Restartables(Mutex<HashMap<u32, Streams>>);
-
-impl Restartables {
-    /// Keeps a job's streams, instead of those that it had. The answer tells how long.
-    pub(crate) fn keep(&self, job: u32, streams: [OwnedFd; 3]) -> Weak<[OwnedFd; 3]> {
-        let streams = Arc::new(streams);
-        let kept = Arc::downgrade(&streams);
-        let before = self.all().insert(job, streams);
-        close(before);
-        kept
-    }
-
-    /// Forgets a job.
-    pub(crate) fn drop_job(&self, job: u32) {
-        let kept = self.all().remove(&job);
-        close(kept);
-    }
-
-    fn streams(&self, job: u32) -> Option<Streams> {
-        self.all().get(&job).cloned()
-    }
-
-    fn all(&self) -> MutexGuard<'_, HashMap<u32, Streams>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Closes what a user gave us. That may take as long as he likes, so nobody waits for it.
-fn close(streams: Option<Streams>) {
-    if let Some(streams) = streams {
-        tasks::spawn(move || drop(streams));
-    }
 }
 
 fn cant(why: impl std::fmt::Display) -> ApiError {
@@ -96,6 +56,13 @@ pub(crate) fn start(
     let new = record(node, 0, &spec, &account);
     if let Some(problem) = quota::problem(node.state().jobs.all(), &account, &new) {
         return Err(cant(problem).fix("end some: see `clusterctl job list`"));
+    }
+    if spec.restart == Restart::Exec && !fds.is_empty() && !node.restartables.admits(account.uid) {
+        let why = format!(
+            "the standard streams of too many ended jobs of {} block on close",
+            account.name
+        );
+        return Err(cant(why).fix("check the file systems or sockets behind them, or use --detach"));
     }
     let record = numbered(node, &spec, &account)?;
     let job = record.job;
@@ -130,6 +97,9 @@ fn record(node: &Node, job: u32, spec: &RunSpec, account: &Account) -> JobRecord
         revision: 0,
         status: None,
         spec: (spec.restart == Restart::Exec).then(|| Box::new(spec.clone())),
+        has_log: spec.detach,
+        output_dropped: false,
+        oom_kills: Vec::new(),
     }
 }
 
@@ -179,7 +149,7 @@ pub(crate) fn start_record(
         }
     };
     if record.restart == Restart::Exec {
-        node.restartables.keep(job, command);
+        node.restartables.keep(job, account.uid, command);
     }
     if !note_started(node, job, pid) {
         return Err(cant("it was ended meanwhile"));
@@ -221,7 +191,9 @@ pub(crate) fn respawn(node: &Arc<Node>, record: &JobRecord) -> Result<(), ApiErr
     let init = ensure_init(node, record).map_err(|e| cant(format!("{e:#}")))?;
     if node.restartables.streams(job).is_none() {
         let log = stdio::detached(job, &record.account, true);
-        node.restartables.keep(job, log.map_err(|e| cant(format!("{e:#}")))?.command);
+        let log = log.map_err(|e| cant(format!("{e:#}")))?;
+        node.restartables.keep(job, record.account.uid, log.command);
+        node.state().jobs.change_own(node.own(), job, |r| r.has_log = true);
         spec.terminal = None;
     }
     let streams = node.restartables.streams(job).ok_or_else(|| cant("it was ended meanwhile"))?;

@@ -155,6 +155,9 @@ fn propose(node: &Arc<Node>, record: &JobRecord) {
     record.state = JobState::Starting;
     record.main_pid = 0;
     record.status = None;
+    // The new run writes to a new log file on its new home.
+    (record.has_log, record.output_dropped) = (true, false);
+    record.oom_kills.clear();
     let home = record.home;
     let request = PeerRequest::TakeOver { record: Box::new(record) };
     match node.ask(home, request, &[], ACTION_TIME) {

@@ -196,6 +196,18 @@ pub(crate) enum PeerRequest {
     Left,
     /// Begin to tear down empty namespaces of jobs at yours.
     Tidy,
+    /// Tells a job's home about OOM kills on the sender.
+    OomKilled {
+        /// The job.
+        job: u32,
+        /// The total on the sender so far.
+        count: u64,
+    },
+    /// Asks the peer to send any outstanding `OomKilled` before it replies.
+    ReportOom {
+        /// The job.
+        job: u32,
+    },
     /// Whether a job has processes at yours.
     HasProcesses {
         /// The job.

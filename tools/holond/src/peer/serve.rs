@@ -3,7 +3,7 @@
 use super::message::{ConfigWord, Hello, PeerReply, PeerRequest};
 use super::rpc::Incoming;
 use crate::jobs::session::{deliver, Client};
-use crate::jobs::{attach, end, lost, merge, start, strays, takeover};
+use crate::jobs::{attach, end, lost, merge, oom, start, strays, takeover};
 use crate::node::Node;
 use crate::tasks;
 use crate::{input, local, members, memory, moves, whereabouts};
@@ -57,7 +57,11 @@ macro_rules! part {
             | PeerRequest::SessionClosed { .. }
     };
     (memory) => {
-        PeerRequest::Memory | PeerRequest::Hurt { .. } | PeerRequest::DownFor { .. }
+        PeerRequest::Memory
+            | PeerRequest::Hurt { .. }
+            | PeerRequest::DownFor { .. }
+            | PeerRequest::OomKilled { .. }
+            | PeerRequest::ReportOom { .. }
     };
     (processes) => {
         PeerRequest::Migrate { .. }
@@ -99,7 +103,7 @@ pub(crate) fn handle(
         PeerRequest::Clocks => PeerReply::Clocks(crate::clock::Clocks::now()),
         PeerRequest::Info => PeerReply::Info(Box::new(local::info(node))),
         PeerRequest::Rows => answer(local::rows(node), |rows| PeerReply::Rows { rows }),
-        request @ part!(memory) => handle_memory(node, request),
+        request @ part!(memory) => handle_memory(node, from, request),
         PeerRequest::Events { after_seq } => {
             let (events, last_seq) = node.events.after(after_seq);
             PeerReply::Events { events, last_seq }
@@ -194,10 +198,18 @@ fn nonsense() -> PeerReply {
 }
 
 /// Of [`handle`]: remote memory.
-fn handle_memory(node: &Node, request: PeerRequest) -> PeerReply {
+fn handle_memory(node: &Arc<Node>, from: u32, request: PeerRequest) -> PeerReply {
     match request {
         PeerRequest::Memory => PeerReply::Memory(Box::new(memory::rows::own(node))),
         PeerRequest::Hurt { slot } => PeerReply::Hurt { hurt: memory::blast::own(node, slot) },
+        PeerRequest::OomKilled { job, count } => {
+            oom::record(node, job, from, count);
+            PeerReply::Done
+        }
+        PeerRequest::ReportOom { job } => {
+            oom::report(node, job);
+            PeerReply::Done
+        }
         PeerRequest::DownFor { slot, sets } => {
             let time = node.down_for(slot).filter(|_| node.state().membership.votes_by(&sets));
             let ms = time.map(|time| u64::try_from(time.as_millis()));
@@ -254,6 +266,8 @@ fn handle_process(node: &Arc<Node>, request: PeerRequest) -> PeerReply {
             PeerReply::Done
         }
         PeerRequest::HasProcesses { job } => {
+            // The job may end with this reply, and its cgroup's counters with it.
+            oom::report(node, job);
             let has = node.inits.get(job).is_some_and(|init| !init.is_empty());
             PeerReply::HasProcesses { has }
         }
