@@ -11,7 +11,7 @@ use holon_api::frame::Connection;
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
 use std::collections::HashMap;
 use std::io::ErrorKind;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -75,11 +75,6 @@ impl InitHandle {
             last_number: AtomicU64::default(),
             empty: AtomicBool::new(false),
         })
-    }
-
-    /// Readable when it has ended.
-    pub(crate) fn process(&self) -> BorrowedFd<'_> {
-        self.process.as_fd()
     }
 
     /// Asks; bounded by `time`.
