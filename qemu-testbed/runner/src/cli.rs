@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use clap::{value_parser, Args, Parser, Subcommand};
+use clap::{value_parser, Args, Parser, Subcommand, ValueEnum};
 
 use crate::image::Kernel;
-use crate::instance::control::{Encryption, Files};
+use crate::instance::control::Encryption;
 
 /// Builds virtual machines, runs Holon clusters on them, injects faults, and runs the tests.
 #[derive(Debug, Parser)]
@@ -273,6 +273,15 @@ pub(crate) struct Link {
     /// Remove all faults from all links
     #[arg(long, conflicts_with_all = ["a", "b"])]
     pub clear: bool,
+}
+
+/// The values of `--files`. Both select holonfs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Files {
+    #[default]
+    #[value(alias = "holonfs")]
+    Tree,
+    Nfs,
 }
 
 /// `node2`, or just `2`.

@@ -29,10 +29,10 @@ use anyhow::{bail, Result};
 use clap::Parser;
 
 use build::tools::{self, Profile};
-use cli::{Cli, Command, NodeName};
+use cli::{Cli, Command, Files, NodeName};
 use host::Consent;
 use instance::client::Instance;
-use instance::control::{Boot, Files, NodeState, Status};
+use instance::control::{Boot, NodeState, Status};
 use instance::up::{self, Payload, Size, Spec};
 use instance::{ready, reload, supervisor};
 use node::ssh::Terminal;

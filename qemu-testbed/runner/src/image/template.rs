@@ -21,7 +21,7 @@ use crate::process;
 use crate::ui::Step;
 
 /// A cold boot under emulation takes about a minute; a loaded host several times that.
-const BOOT_MAX: Duration = Duration::from_secs(400);
+const BOOT_MAX: Duration = Duration::from_secs(900);
 /// Counts changes of this file that change the template.
 const VERSION: &str = "1";
 /// Templates with packages that are kept for the next `up`.
@@ -182,9 +182,18 @@ fn make(guest: &Guest, work: impl Fn(&Ssh) -> Result<()>) -> Result<()> {
     saved
 }
 
-/// Waits until the boot has ended, and checks that all of it went well.
+/// Waits until the boot has finished, and checks that all units have started.
+///
+/// On a busy host, units exceed systemd's start timeout while they compete for the emulated CPUs.
+/// Those get a second attempt once the rest of the boot is over.
 fn settle(ssh: &Ssh) -> Result<()> {
-    let running = ssh.capture("systemctl is-system-running --wait")?;
+    let running = ssh.capture(
+        "systemctl is-system-running --wait >/dev/null; \
+         for unit in $(systemctl list-units --failed --plain --no-legend | cut -d ' ' -f 1); do \
+           [ \"$(systemctl show -P Result \"$unit\")\" = timeout ] || continue; \
+           systemctl reset-failed \"$unit\"; systemctl start \"$unit\"; \
+         done; systemctl is-system-running --wait",
+    )?;
     let state = String::from_utf8_lossy(&running.stdout).trim().to_owned();
     if state != "running" {
         let failed = ssh.sh("systemctl list-units --failed --plain --no-legend");

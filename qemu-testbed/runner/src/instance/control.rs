@@ -54,17 +54,6 @@ pub(crate) struct Config {
     pub packages: BTreeMap<String, String>,
 }
 
-/// How jobs see their homes' files.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Files {
-    /// By the module's own file system.
-    #[default]
-    Tree,
-    /// By NFS.
-    Nfs,
-}
-
 /// What protects the nodes' traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]

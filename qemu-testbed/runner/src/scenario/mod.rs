@@ -46,8 +46,6 @@ use anyhow::Result;
 use cluster::Cluster;
 pub(crate) use swaps::recall;
 
-use crate::instance::control::Files;
-
 /// One scenario.
 #[derive(Clone, Copy)]
 pub(crate) struct Scenario {
@@ -57,12 +55,6 @@ pub(crate) struct Scenario {
     pub run: Test,
     /// Whether it is in the quick set, which CI runs.
     pub quick: bool,
-}
-
-impl Scenario {
-    const fn by(self, _: Files) -> Self {
-        self
-    }
 }
 
 type Test = fn(&mut Cluster) -> Result<()>;
