@@ -19,7 +19,8 @@ struct kpi_relative {
 	u32 tid, pid, parent, group, session; /* in the head's namespace */
 	u32 life;
 	s32 status; /* of a zombie */
-	u32 odd_tie; /* another exit signal, or a signal at the death of a further thread */
+	u32 odd_exit_signal; /* other than SIGCHLD */
+	u32 odd_death_signal; /* tied to a thread other than the parent's main thread */
 };
 /*
  * All threads of a process and of those that go with it, with a reference each: process by process,
@@ -43,6 +44,13 @@ struct kpi_leftovers {
 };
 void kpi_leftovers(struct kpi_leftovers *out); /* own */
 
+/* --- jobs (job.c) --- */
+
+struct kpi_job;
+/* Records the settings of a job's namespaces and marks it as a job. NULL if out of memory. */
+struct kpi_job *kpi_job_register(struct task_struct *init, struct pid_namespace *ns);
+void kpi_job_unregister(struct kpi_job *job);
+
 /* --- process state and descriptors (inspect.c, files.c, sandbox.c) --- */
 
 /* What Landlock denies without exception: LANDLOCK_ACCESS_FS_*, _NET_*, LANDLOCK_SCOPE_*. */
@@ -51,14 +59,40 @@ struct kpi_sandbox {
 };
 void kpi_sandbox_leave(void); /* own: one that it has made for itself, as far as memory allows */
 
-/* What is so of one thread is so of the process. */
+/* What a process shares with other processes. */
+struct kpi_shared {
+	u32 files, fs, mm;
+	u32 vforking; /* a vfork child is borrowing its address space */
+};
+/* For all of these processes, in a single walk of the process list. out must be zeroed. */
+int kpi_shared_find(struct task_struct *const *tasks, struct kpi_shared *out, u32 count);
+
+#define KPI_CONTROL_PERF 0x1
+#define KPI_CONTROL_SPECULATION 0x2
+#define KPI_CONTROL_TRAPS 0x4
+#define KPI_CONTROL_DISPATCH 0x8
+#define KPI_CONTROL_MACHINE_CHECK 0x10
+#define KPI_CONTROL_IO_FLUSHER 0x20
+#define KPI_CONTROL_CORE_COOKIE 0x40
+#define KPI_CONTROL_CLAMP 0x80
+#define KPI_CONTROL_TAGGED 0x100
+
+/* A flag is set if it holds for any thread of the process. */
 struct kpi_facts {
-	u32 threads, odd_threads, children, odd_timers, itimers, executing;
+	u32 threads, children, odd_timers, itimers, executing;
+	/* The ID of a thread that differs from the main thread in this respect, or 0. */
+	u32 thread_creds, thread_files, thread_fs, thread_namespaces;
+	u32 real_time; /* the ID of a thread with such a policy, or 0 */
 	u32 barriers; /* MEMBARRIER_CMD_REGISTER_* */
-	u32 traced, tracing, vforking, vforked, stopped, exiting, kernel, seccomp, io_uring;
-	u32 compat; /* no 64-bit program, or one with an LDT or permissions for I/O ports */
-	u32 sysv_undo, other_namespaces, real_time, chrooted;
-	u32 files_shared, fs_shared, mm_shared; /* with another process */
+	u32 traced, tracing, vforked, stopped, exiting, kernel;
+	u32 seccomp, io_uring, io_uring_filter;
+	u32 compat, ldt, io_ports;
+	u32 other_namespaces, other_cgroup; /* than the job's init */
+	u32 job_control; /* it is an interactive shell on its controlling terminal */
+	/* The objects in the job's IPC namespace, and changes to its namespaces' settings. */
+	u32 sysv_semaphores, sysv_queues, sysv_memory, posix_queues;
+	u32 hostname_changed, sysctl_changed;
+	struct kpi_shared shared; /* left zero by kpi_facts */
 	s32 pgid, sid, leader_of_session, has_tty, umask;
 	u32 uid, euid, suid, fsuid, gid, egid, sgid, fsgid;
 	u32 groups_count, securebits, no_new_privs, dumpable, user_ns_other;
@@ -68,10 +102,11 @@ struct kpi_facts {
 	u64 rlim_cur[16], rlim_max[16];
 	u32 confined; /* a security module treats it otherwise than init, but for this: */
 	u32 sandboxed; /* it is alone in a sandbox of its own making */
+	u32 sandbox_shared; /* it made a sandbox that another process may be in */
 	struct kpi_sandbox sandbox;
-	u32 affinity, bound; /* to some processors; to some memory nodes */
+	u32 affinity, bound; /* to some CPUs; to some NUMA nodes */
 	u32 keyed; /* has a keyring of its own with something in it */
-	u32 controls; /* of the processor or of system calls, set by prctl and its like */
+	u32 controls; /* KPI_CONTROL_* */
 	struct kpi_attributes attributes;
 	u8 comm[16];
 };
@@ -101,6 +136,7 @@ struct kpi_tfile_info {
 	u32 kind, flags, mode, unlinked;
 	u32 nameless; /* lives on a mount without paths: pipe, socket, memfd */
 	u32 is_tty;
+	u32 has_owner; /* F_SETOWN, F_SETSIG, dnotify or a lease has set up signals for it */
 	u32 by_program; /* a user's program serves its file system: it need not answer */
 	u64 pos, dev, ino, rdev, size, mtime_ns, nlink, magic;
 	u64 refs; /* to the open file, all over the node */
@@ -131,20 +167,6 @@ int kpi_file_inode(struct kpi_file *file, struct kpi_inode *out); /* asks no ser
  * may use it so (KPI_MAY_*). ask: a file server is asked about each part of the path.
  */
 int kpi_file_found(struct kpi_file *file, struct task_struct *task, u32 may, bool ask);
-#define KPI_HANDLE_LEN_MAX 128
-struct kpi_handle {
-	u32 kind, len; /* len: of whole words */
-	u8 bytes[KPI_HANDLE_LEN_MAX];
-};
-/* What its file system knows it by, if the task may use it so now (KPI_MAY_*). */
-int kpi_file_handle(struct kpi_file *file, struct task_struct *task, u32 may,
-		    struct kpi_handle *out);
-s64 kpi_file_mount(struct kpi_file *file, u8 *out, size_t len); /* path of its mount's root */
-/* own: opens what a handle names in the file system that mount lies in */
-struct kpi_file *kpi_handle_open(struct kpi_file *mount, const struct kpi_handle *handle, u32 may,
-				 u32 flags, int *err);
 struct kpi_file *kpi_task_cwd(struct task_struct *task, int *err); /* a reference, or NULL */
-/* Command line and environment, as they are in its memory now; cut to len. Their length. */
-s64 kpi_task_strings(struct task_struct *task, u8 *out, u32 len);
 
 #endif

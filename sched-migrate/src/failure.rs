@@ -1,31 +1,35 @@
-//! Why a hand-off failed.
+//! Why a migration failed.
 
-/// What a target was doing when it failed. Numbers are on the wire: only add.
+mod errno;
+
+use errno::Named;
+
+/// The step of a restore in which the target failed. The numbers are sent between nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Step {
-    /// Something that this node has no name for.
+    /// Any other step, or one whose number is unknown.
     Other,
-    /// Making the helper with the process' PID.
+    /// Creating the restore helper with the process's PID.
     Fork,
     /// Reading the manifest.
     Manifest,
-    /// Users, groups, capabilities, limits.
+    /// Setting user and group IDs, capabilities and resource limits.
     Creds,
-    /// Opening the files.
+    /// Reopening the files.
     Files,
     /// Changing to the working directory.
     Cwd,
-    /// Executing the image, or the file of a placed exec.
+    /// Executing the image, or the program of a placed exec.
     Exec,
-    /// Laying out the address space.
+    /// Recreating the mappings.
     Layout,
-    /// Inserting the places.
+    /// Inserting the placeholders for pages that are still on the source.
     Places,
-    /// The restorer's own calls.
+    /// Running the restorer's system calls.
     Restorer,
-    /// Parking before the commit.
+    /// Waiting for the commit.
     Park,
-    /// Applying the final part.
+    /// Applying the state that was captured in the freeze.
     Apply,
 }
 
@@ -69,137 +73,143 @@ impl Step {
         Self::ALL.into_iter().find(|step| step.number() == number).unwrap_or(Self::Other)
     }
 
-    /// A word for messages.
-    pub const fn name(self) -> &'static str {
+    /// The step in words, to follow "while".
+    const fn activity(self) -> &'static str {
         match self {
-            Self::Other => "restore",
-            Self::Fork => "fork",
-            Self::Manifest => "manifest",
-            Self::Creds => "creds",
-            Self::Files => "files",
-            Self::Cwd => "cwd",
-            Self::Exec => "exec",
-            Self::Layout => "layout",
-            Self::Places => "places",
-            Self::Restorer => "restorer",
-            Self::Park => "park",
-            Self::Apply => "apply",
+            Self::Other => "restoring the process",
+            Self::Fork => "creating the process",
+            Self::Manifest => "reading the process image",
+            Self::Creds => "setting the credentials and resource limits",
+            Self::Files => "reopening the files",
+            Self::Cwd => "entering the working directory",
+            Self::Exec => "executing the program",
+            Self::Layout => "recreating the memory mappings",
+            Self::Places => "preparing to fetch the memory",
+            Self::Restorer => "restoring the threads and process attributes",
+            Self::Park => "waiting for the commit",
+            Self::Apply => "applying the state captured in the freeze",
         }
     }
 }
 
-/// Why a process was not moved. It runs on where it was, unless the variant says otherwise.
+/// Why a process was not moved. Unless the variant says otherwise, it keeps running where it was.
 ///
-/// Its number travels as it is to other nodes, in events and in answers to control calls, up to who
-/// tells the user. There its name and its text, in which "it" is the process, are taken from here.
+/// Nodes, events and ioctls carry only its number. The daemon that reports it to the user takes the
+/// name and the text from here.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// The target is down, or went down.
+    /// The target is down, or went down during the move.
     #[error("the target is down")]
     TargetDown,
-    /// The target takes no more bodies, or has no memory for this one.
-    #[error("the target is full, or has no memory for it")]
+    /// Admission control refused it: too little memory, or the limit on guest processes.
+    #[error("the target does not have enough free memory for the process tree")]
     Full,
     /// The target is cordoned.
     #[error("the target is cordoned")]
     Cordoned,
-    /// The target's module is of another version.
-    #[error("the target's module is of another version")]
+    /// The target runs a different version of the module.
+    #[error("the target runs a different version of the Holon module")]
     Version,
-    /// The target's kernel is another build.
-    #[error("the target's kernel is another build")]
+    /// The target runs a different kernel release.
+    #[error("the target runs a different kernel release")]
     Kernel,
-    /// Another hand-off of the process is under way there.
-    #[error("the target is still busy with it")]
+    /// Another migration of the process is in progress on the target.
+    #[error("the target is still handling an earlier move of the process")]
     Busy,
     /// The target took too long.
-    #[error("the target did not answer in time")]
+    #[error("the target did not reply in time")]
     Timeout,
-    /// The target could not restore it.
-    #[error("the target failed at {}: errno {errno}{}", step.name(), meaning(*errno))]
+    /// The target could not restore the process.
+    #[error("the target failed while {}{}{}", step.activity(), Named(*errno), hint(*errno))]
     Helper {
-        /// What it was doing.
+        /// The step that failed.
         step: Step,
-        /// The error, positive.
+        /// The error number, or 0 if the restore helper died without reporting one.
         errno: u16,
     },
-    /// The process was killed, or ended by itself.
-    #[error("it has ended")]
+    /// The process exited or was killed.
+    #[error("the process has exited")]
     Killed,
-    /// The node that keeps the process' directory entry is down; the process is ended.
-    #[error("the node that it began on is lost, and it ended with it")]
+    /// The node that holds the process's directory entry is down, so the process was killed.
+    #[error("the process was killed because the node it started on was lost")]
     OriginDown,
-    /// Someone asked to stop it.
-    #[error("the move was called off")]
+    /// The move was cancelled.
+    #[error("the move was cancelled")]
     Aborted,
-    /// A node had no memory for it.
-    #[error("its node or the target has no memory for the move")]
+    /// A memory allocation failed on either node.
+    #[error("the source or the target ran out of memory during the move")]
     NoMemory,
-    /// The image could not be written, or the target could not read it.
-    #[error("its image is not as it should be")]
+    /// The image could not be encoded, or the target could not decode it.
+    #[error("the process image is invalid")]
     BadImage,
-    /// The target knows nothing of the attempt (any more).
-    #[error("the target does not know of the move")]
+    /// The target has no record of the attempt.
+    #[error("the target has no record of the move")]
     Unknown,
-    /// The source's place or epoch is not what the directory says.
-    #[error("another node has it already")]
+    /// The source's node or epoch does not match the directory.
+    #[error("another node has already taken over the process")]
     Stale,
-    /// The source could not capture it.
-    #[error("its node could not take its state: errno {errno}")]
+    /// The source could not capture the process.
+    #[error("the source failed while capturing the state of the process{}", Named(*errno))]
     Capture {
-        /// The error, positive.
+        /// The error number, or 0 if there is none.
         errno: u16,
     },
-    /// The process can't move: see [`crate::eligible`].
-    #[error("it can't move now")]
+    /// The process has state that cannot move: see [`crate::eligible`].
+    #[error("the process cannot move in its current state")]
     Ineligible,
-    /// The processors differ in what the process' state needs.
-    #[error("the target has other instruction sets, or lacks a processor that it is bound to")]
-    Processor,
-    /// The target has no link to the process' origin.
-    #[error("the target can't reach the node that it began on")]
-    OriginUnreachable,
-    /// The memory left at the source of its last move was not fetched in time.
-    #[error("its memory is still coming from where it was before")]
-    Fetching,
-    /// It did not come to a stop in time: it sleeps where nothing may interrupt it.
-    #[error("it could not be stopped in time")]
-    NotStopped,
-    /// It came to rights that its task at the origin has not: only an exec there may give them.
-    #[error("it has rights that its task at the origin has not")]
-    Rights,
-    /// Its task at the origin is traced.
-    #[error("its task at the origin is traced")]
-    Traced,
-    /// It was not even started: a move of the process is under way.
-    #[error("it is being moved already")]
-    BeingMoved,
-    /// It was not even started: the process is at the target.
-    #[error("it is there already")]
-    SameNode,
-    /// It was not even started: the process does not run on the node that was asked.
-    #[error("it runs on another node by now")]
-    NotHere,
-    /// It was not even started: too many others are.
-    #[error("too many processes are being moved off its node")]
-    TooMany,
-    /// It was not even started: others hold the process' files, so who shares them is not known.
-    #[error("its files are being looked at")]
-    BeingLookedAt,
-    /// It outran each preparation, and one with it stopped would have held it too long.
+    /// The target's CPUs do not fit the process's state.
     #[error(
-        "it changes too fast to be prepared while it runs, and that took too long while it stood"
+        "the target's CPUs have different features, or it lacks a CPU the process is bound to"
     )]
+    Processor,
+    /// The target has no connection to the process's origin.
+    #[error("the target cannot reach the node that the process started on")]
+    OriginUnreachable,
+    /// The memory left on the source of the previous move was not fetched in time.
+    #[error("the process is still fetching its memory after the previous move")]
+    Fetching,
+    /// A thread did not stop in time, usually because it is in uninterruptible sleep.
+    #[error("the process could not be frozen in time")]
+    NotStopped,
+    /// The process has privileges that its surrogate lacks, and only an exec may grant them.
+    #[error("the process has privileges that its surrogate on the original node does not have")]
+    Rights,
+    /// Another task can control the surrogate.
+    #[error("the process's surrogate on the original node is being traced")]
+    Traced,
+    /// Not started: another move of the process is in progress.
+    #[error("the process is already being moved")]
+    BeingMoved,
+    /// Not started: the process is on the target.
+    #[error("the process is already on that node")]
+    SameNode,
+    /// Not started: the process does not run on the node that received the request.
+    #[error("the process has moved to another node in the meantime")]
+    NotHere,
+    /// Not started: the source has reached its limit of concurrent moves.
+    #[error("too many moves off the source node are in progress")]
+    TooMany,
+    /// Not started: an inspection holds references to the files, which hides who shares them.
+    #[error("another request is still inspecting the job's open files")]
+    BeingLookedAt,
+    /// Each preparation was outdated by the freeze, and preparing it frozen took too long.
+    #[error("the process changes too fast to copy while it runs, and a frozen copy timed out")]
     ChangesTooFast,
 }
 
-/// What a number means that an ordinary process can meet.
-const fn meaning(errno: u16) -> &'static str {
+/// The usual cause of an error that an ordinary process can meet in a restore.
+const fn hint(errno: u16) -> &'static str {
     match errno {
-        2 | 40 | 116 => " (a path that it uses leads elsewhere by now)",
-        13 => " (a file that it has no right to open again)",
-        17 => " (its PID is in use there)",
-        62 => " (the job's clock there is more than a second behind)",
+        errno::ENOENT | errno::ELOOP | errno::ESTALE => {
+            ", a file that the process uses was removed or replaced"
+        }
+        errno::ENOMEM => ", not enough memory",
+        errno::EACCES => ", the process may not reopen a file that it uses",
+        errno::EPERM => ", the target did not permit one of the process's settings",
+        errno::EAGAIN => ", the user's limit on processes is reached there",
+        errno::ENFILE | errno::EMFILE => ", too many files are open there",
+        errno::EEXIST => ", one of the tree's PIDs is in use there",
+        errno::ETIME => ", the job's clock there is more than a second behind",
         _ => "",
     }
 }
@@ -211,12 +221,29 @@ const STEP_SHIFT: u32 = 9;
 const STEP_MASK: u16 = 0x1f;
 
 impl Failure {
-    /// Whether the path of an open file or of the directory led nowhere, or to another one.
-    pub(crate) const fn is_lost_path(self) -> bool {
-        matches!(self, Self::Helper { step: Step::Files | Step::Cwd, errno: 2 | 116 })
+    /// The text without the details of a particular step or error, for the reference.
+    pub fn summary(self) -> impl core::fmt::Display {
+        match self {
+            Self::Helper { .. } => Self::Helper { step: Step::Other, errno: 0 },
+            Self::Capture { .. } => Self::Capture { errno: 0 },
+            other => other,
+        }
     }
 
-    /// Its number, which is never 0. Only add.
+    /// Whether the target may have failed only because the process changed after its manifest was
+    /// taken.
+    pub(crate) const fn is_lost_path(self) -> bool {
+        use errno::{EACCES, EFAULT, EINVAL, ELOOP, ENOENT, ENOTDIR, ESTALE};
+        matches!(
+            self,
+            Self::Helper {
+                step: Step::Fork | Step::Files | Step::Cwd | Step::Exec | Step::Layout,
+                errno: ENOENT | EACCES | EFAULT | ENOTDIR | EINVAL | ELOOP | ESTALE,
+            }
+        )
+    }
+
+    /// The number on the wire, which is never 0.
     pub fn number(self) -> u16 {
         match self {
             Self::TargetDown => 1,
@@ -294,7 +321,7 @@ impl Failure {
         }
     }
 
-    /// A word for events and counters, and for scripts: it stays.
+    /// The stable name that events, counters and scripts use.
     pub const fn name(self) -> &'static str {
         match self {
             Self::TargetDown => "target-down",
@@ -333,6 +360,16 @@ impl Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_step_is_in_words_and_the_error_is_named() {
+        use alloc::string::ToString;
+        let text = |step, errno| Failure::Helper { step, errno }.to_string();
+        assert_eq!(text(Step::Files, 9), "the target failed while reopening the files: EBADF");
+        assert!(text(Step::Layout, 12).ends_with("mappings: ENOMEM, not enough memory"));
+        assert_eq!(text(Step::Park, 0), "the target failed while waiting for the commit");
+        assert!(Failure::Capture { errno: 500 }.to_string().ends_with(": error 500"));
+    }
 
     #[test]
     fn numbers_round_trip() {

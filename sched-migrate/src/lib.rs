@@ -34,7 +34,7 @@ pub mod target;
 pub mod timing;
 
 pub use effect::{Effect, Report};
-pub use eligible::{Facts, Reason, Reasons};
+pub use eligible::{Blockers, Reason, Reasons};
 pub use failure::{Failure, Step};
 pub use message::{Message, Offer};
 pub use mover::{Config, Gate, Mover, Request, Route};

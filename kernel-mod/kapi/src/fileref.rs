@@ -11,8 +11,6 @@ use crate::{
     task::Task,
 };
 
-/// What a file system knows a file by.
-pub use crate::raw::kpi_handle as Handle;
 /// What tells a file from another one of the same path.
 pub use crate::raw::kpi_inode as Inode;
 /// What can be told about an open file.
@@ -93,39 +91,6 @@ impl FileRef {
         // SAFETY: a live file and a live task.
         let rc = unsafe { raw::kpi_file_found(self.as_raw(), task.as_raw(), may, ask) };
         Errno::check(rc).map(drop)
-    }
-
-    /// What its file system knows it by, if a task may use it so (`MAY_*`) with its present rights.
-    pub fn handle(&self, task: &Task, may: u32) -> Result<Handle> {
-        let mut handle = Handle::default();
-        // SAFETY: a live file and a live task, a writable structure.
-        let rc =
-            unsafe { raw::kpi_file_handle(self.as_raw(), task.as_raw(), may, &raw mut handle) };
-        Errno::check(rc).map(|_| handle)
-    }
-
-    /// The path where its file system is mounted.
-    pub fn mount(&self) -> Result<Vec<u8>> {
-        let mut path = zeroed_vec(raw::KPI_FILE_NAME_LEN_MAX as usize)?;
-        // SAFETY: a live file, a buffer of that length.
-        let n = unsafe { raw::kpi_file_mount(self.as_raw(), path.as_mut_ptr(), path.len()) };
-        path.truncate(Errno::check_len(n)?);
-        Ok(path)
-    }
-
-    /// Opens what a handle names in this file's file system, with the caller's rights.
-    pub fn open_by_handle(&self, handle: &Handle, may: u32, flags: u32) -> Result<Self> {
-        if handle.len > raw::KPI_HANDLE_LEN_MAX {
-            return Err(Errno::EINVAL);
-        }
-        let mut err = 0;
-        // SAFETY: a live file, a handle within its bounds, a writable integer; the result is a
-        // reference.
-        let file = unsafe {
-            Self::from_raw(raw::kpi_handle_open(self.as_raw(), handle, may, flags, &raw mut err))
-        };
-        Errno::check(err)?;
-        file.ok_or(Errno::ESTALE)
     }
 
     /// Its path as the caller's root shows it; that of an unlinked one ends in " (deleted)".

@@ -1,4 +1,4 @@
-//! Tasks, seen from outside.
+//! Inspecting and signalling other tasks.
 
 use core::ptr::NonNull;
 
@@ -13,10 +13,23 @@ use crate::{
     raw,
 };
 
-/// What can be seen of a process without disturbing it.
+/// The state of a process that can be read while it runs.
 pub use crate::raw::kpi_facts as Facts;
-/// The numbers of an address space.
+/// The layout fields of an address space.
 pub use crate::raw::kpi_mm_info as MmInfo;
+/// What a process shares with other processes through `clone` flags.
+pub use crate::raw::kpi_shared as Shared;
+
+/// The bits of [`Facts::controls`].
+pub mod control {
+    pub use crate::raw::{
+        KPI_CONTROL_CLAMP as CLAMP, KPI_CONTROL_CORE_COOKIE as CORE_COOKIE,
+        KPI_CONTROL_DISPATCH as DISPATCH, KPI_CONTROL_IO_FLUSHER as IO_FLUSHER,
+        KPI_CONTROL_MACHINE_CHECK as MACHINE_CHECK, KPI_CONTROL_PERF as PERF,
+        KPI_CONTROL_SPECULATION as SPECULATION, KPI_CONTROL_TAGGED as TAGGED,
+        KPI_CONTROL_TRAPS as TRAPS,
+    };
+}
 
 /// A pid namespace.
 pub struct PidNs(pub(crate) NonNull<raw::pid_namespace>);
@@ -63,7 +76,32 @@ impl Drop for PidNs {
     }
 }
 
-/// A thread; for a process, its first.
+/// Marks a PID namespace as a job's while it exists, and records the initial settings of the job's
+/// namespaces so that [`Task::facts`] can report changes.
+pub struct JobNamespaces(NonNull<raw::kpi_job>);
+
+// SAFETY: the record is immutable, and its table has its own lock.
+unsafe impl Send for JobNamespaces {}
+// SAFETY: as above.
+unsafe impl Sync for JobNamespaces {}
+
+impl JobNamespaces {
+    /// Registers the namespaces of `init`, which is process 1 of `ns`.
+    pub fn register(init: &Task, ns: &PidNs) -> Result<Self> {
+        // SAFETY: a live task and a live namespace.
+        let job = unsafe { raw::kpi_job_register(init.as_raw(), ns.0.as_ptr()) };
+        NonNull::new(job).map(Self).ok_or(Errno::ENOMEM)
+    }
+}
+
+impl Drop for JobNamespaces {
+    fn drop(&mut self) {
+        // SAFETY: we own the record.
+        unsafe { raw::kpi_job_unregister(self.0.as_ptr()) }
+    }
+}
+
+/// A reference to a thread. A process is represented by its main thread.
 #[repr(transparent)]
 pub struct Task(pub(crate) NonNull<raw::task_struct>);
 
@@ -159,12 +197,29 @@ impl Task {
         unsafe { Mm::from_raw(raw::kpi_task_mm(self.as_raw())) }.ok_or(Errno::ESRCH)
     }
 
-    /// What can be seen of it; `init` has the namespaces that it should have.
+    /// What each of these processes shares with others, found in one walk of the process list.
+    pub fn shared_by(processes: &[Self]) -> Result<Vec<Shared>> {
+        let count = u32::try_from(processes.len()).map_err(|_| Errno::E2BIG)?;
+        let mut all = default_vec(processes.len())?;
+        // SAFETY: a `Task` is a pointer to a live task; both arrays have `count` entries.
+        let rc =
+            unsafe { raw::kpi_shared_find(processes.as_ptr().cast(), all.as_mut_ptr(), count) };
+        Errno::check(rc).map(|_| all)
+    }
+
+    /// Inspects the process; `init` has the namespaces and the cgroup that it should have.
     pub fn facts(&self, init: &Self) -> Result<Box<Facts>> {
+        let shared = Self::shared_by(core::slice::from_ref(self))?;
+        self.facts_with(init, shared.first().copied().unwrap_or_default())
+    }
+
+    /// Like [`Task::facts`], with a result of [`Task::shared_by`] for a whole tree.
+    pub fn facts_with(&self, init: &Self, shared: Shared) -> Result<Box<Facts>> {
         let mut facts = boxed(Facts::default())?;
         // SAFETY: live tasks, a writable structure.
-        let rc = unsafe { raw::kpi_facts(self.as_raw(), init.as_raw(), &raw mut *facts) };
-        Errno::check(rc).map(|_| facts)
+        Errno::check(unsafe { raw::kpi_facts(self.as_raw(), init.as_raw(), &raw mut *facts) })?;
+        facts.shared = shared;
+        Ok(facts)
     }
 
     /// Its supplementary groups, in the first user namespace's numbers.
@@ -222,16 +277,6 @@ impl Task {
         let file = unsafe { FileRef::from_raw(raw::kpi_task_cwd(self.as_raw(), &raw mut err)) };
         Errno::check(err)?;
         file.ok_or(Errno::ENOENT)
-    }
-
-    /// Its command line and environment as they are in its memory now, cut to that length. Pages of
-    /// it may have to be fetched.
-    pub fn strings(&self, len_max: u32) -> Result<Vec<u8>> {
-        let mut strings = zeroed_vec(len_max as usize)?;
-        // SAFETY: a live task, a buffer of that length.
-        let n = unsafe { raw::kpi_task_strings(self.as_raw(), strings.as_mut_ptr(), len_max) };
-        strings.truncate(Errno::check_len(n)?);
-        Ok(strings)
     }
 
     /// Its root directory.

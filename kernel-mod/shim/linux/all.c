@@ -50,6 +50,7 @@
 #include "exit.c"
 #include "files.c"
 #include "inspect.c"
+#include "job.c"
 #include "locks.c"
 #include "park.c"
 #include "paths.c"

@@ -74,6 +74,21 @@ static u32 kind_of(const struct inode *inode)
 	}
 }
 
+/*
+ * An owner outside of any job is ignored: an inherited terminal may have one, and it is not
+ * affected by a migration.
+ */
+static bool has_signal_owner(struct file *file)
+{
+	struct fown_struct *owner = file_f_owner(file);
+
+	if (!owner)
+		return false;
+	guard(read_lock_irqsave)(&owner->lock);
+	return owner->signum ||
+	       (owner->pid && owner->pid->level && pid_has_task(owner->pid, owner->pid_type));
+}
+
 void kpi_tfile_info(struct kpi_file *file, struct kpi_tfile_info *out)
 {
 	struct file *f = F(file);
@@ -83,7 +98,7 @@ void kpi_tfile_info(struct kpi_file *file, struct kpi_tfile_info *out)
 	out->kind = kind_of(inode);
 	out->flags = f->f_flags;
 	out->mode = inode->i_mode;
-	/* An NFS client keeps an open one under a name that goes when this node closes it. */
+	/* On an NFS mount, unlinking an open file only renames it until it is closed. */
 	out->unlinked = d_unlinked(f->f_path.dentry) ||
 			(f->f_path.dentry->d_flags & DCACHE_NFSFS_RENAMED);
 	out->nameless = (inode->i_sb->s_flags & SB_NOUSER) ||
@@ -93,6 +108,7 @@ void kpi_tfile_info(struct kpi_file *file, struct kpi_tfile_info *out)
 		      (MAJOR(inode->i_rdev) == 4 || MAJOR(inode->i_rdev) == 5 ||
 		       (MAJOR(inode->i_rdev) >= 136 && MAJOR(inode->i_rdev) <= 143) ||
 		       MAJOR(inode->i_rdev) == 229);
+	out->has_owner = has_signal_owner(f);
 	out->by_program = !strcmp(inode->i_sb->s_type->name, "fuse");
 	out->pos = f->f_pos;
 	out->dev = inode->i_sb->s_dev;

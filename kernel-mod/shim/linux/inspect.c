@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Looking at a task from outside, without disturbing it. */
+/* Inspecting a running task without stopping it. */
 #include <linux/binfmts.h>
+#include <linux/cgroup.h>
 #include <linux/cpumask.h>
 #include <linux/cred.h>
 #include <linux/fdtable.h>
 #include <linux/fs_struct.h>
-#include <linux/ipc_namespace.h>
 #include <linux/key-type.h>
 #include <linux/key.h>
 #include <linux/membarrier.h>
@@ -17,57 +17,123 @@
 #include <linux/sched/signal.h>
 #include <linux/sched/task.h>
 #include <linux/slab.h>
+#include <linux/sort.h>
 #include <linux/user_namespace.h>
 #include <asm/mmu_context.h>
 
+#include "job_shim.h"
 #include "probed.h"
 #include "sandbox_shim.h"
 
-/*
- * One look at all processes: the list of children needs a lock that modules don't have. The count
- * is taken again in the freeze.
- */
-static void facts_family(struct task_struct *task, struct kpi_facts *f)
+/* A structure that clone() can share, and the index of the inspected process that uses it. */
+struct shared_key {
+	const void *object;
+	u32 index;
+};
+
+static int shared_key_cmp(const void *a, const void *b)
 {
-	struct mm_struct *mm = READ_ONCE(task->mm);
-	struct task_struct *p;
+	const struct shared_key *x = a, *y = b;
 
-	for_each_process(p) {
-		bool same_mm = mm && READ_ONCE(p->mm) == mm && !(p->flags & PF_KTHREAD);
-		bool is_child = same_thread_group(rcu_dereference(p->real_parent), task);
+	return x->object < y->object ? -1 : x->object > y->object;
+}
 
-		if (same_thread_group(p, task))
-			continue;
-		f->children += is_child;
-		f->fs_shared |= task->fs && READ_ONCE(p->fs) == task->fs;
-		f->files_shared |= task->files && READ_ONCE(p->files) == task->files;
-		/* Such a child lets its parent go on a moment before it has memory of its own. */
-		if (is_child && (READ_ONCE(p->vfork_done) || p->in_execve || kpi_task_dead(p)))
-			f->vforking |= same_mm;
+/* The first of the sorted keys whose object is not below this one. */
+static u32 shared_key_find(const struct shared_key *keys, u32 count, const void *object)
+{
+	u32 low = 0;
+
+	while (low < count) {
+		const u32 middle = low + (count - low) / 2;
+
+		if (keys[middle].object < object)
+			low = middle + 1;
 		else
-			f->mm_shared |= same_mm && READ_ONCE(p->mm) == mm;
+			count = middle;
+	}
+	return low;
+}
+
+static void shared_note_mm(struct task_struct *task, struct task_struct *other, const void *mm,
+			   struct kpi_shared *out)
+{
+	const bool is_child = same_thread_group(rcu_dereference(other->real_parent), task);
+
+	/* A vfork child wakes its parent shortly before it gets an address space of its own. */
+	if (is_child && (READ_ONCE(other->vfork_done) || other->in_execve || kpi_task_dead(other)))
+		out->vforking = 1;
+	else if (READ_ONCE(other->mm) == mm)
+		out->mm = 1;
+}
+
+/* Notes what another process shares with the inspected ones. The pointers are only compared. */
+static void shared_note(struct task_struct *other, struct task_struct *const *tasks,
+			const struct shared_key *keys, u32 count, struct kpi_shared *out)
+{
+	const void *files = READ_ONCE(other->files), *fs = READ_ONCE(other->fs);
+	const void *mm = other->flags & PF_KTHREAD ? NULL : READ_ONCE(other->mm);
+	const void *objects[] = { files, fs, mm };
+
+	for (int i = 0; i < ARRAY_SIZE(objects); i++) {
+		const void *object = objects[i];
+		u32 at = object ? shared_key_find(keys, count, object) : count;
+
+		for (; at < count && keys[at].object == object; at++) {
+			const u32 index = keys[at].index;
+
+			if (same_thread_group(other, tasks[index]))
+				continue;
+			if (object == files)
+				out[index].files = 1;
+			else if (object == fs)
+				out[index].fs = 1;
+			else
+				shared_note_mm(tasks[index], other, object, &out[index]);
+		}
 	}
 }
 
-/*
- * Its sandbox, unless another process may have been born in it: that could signal and trace it,
- * which it could not in one that is made anew.
- */
-static struct holon_sandbox sandbox_alone(struct task_struct *task, struct task_struct *init)
+/* Reference counts cannot tell this, because threads and the migration itself raise them too. */
+int kpi_shared_find(struct task_struct *const *tasks, struct kpi_shared *out, u32 count)
 {
-	const struct cred *plain = __task_cred(init);
-	const struct holon_sandbox sandbox = holon_sandbox_of(task, plain);
+	struct shared_key *keys = kvmalloc_array(count, 3 * sizeof(*keys), GFP_KERNEL);
+	struct task_struct *other;
+	u32 n = 0;
+
+	if (!keys)
+		return -ENOMEM;
+	for (u32 i = 0; i < count; i++) {
+		keys[n++] = (struct shared_key){ READ_ONCE(tasks[i]->files), i };
+		keys[n++] = (struct shared_key){ READ_ONCE(tasks[i]->fs), i };
+		keys[n++] = (struct shared_key){ READ_ONCE(tasks[i]->mm), i };
+	}
+	sort(keys, n, sizeof(*keys), shared_key_cmp, NULL);
+	rcu_read_lock();
+	for_each_process(other)
+		shared_note(other, tasks, keys, n, out);
+	rcu_read_unlock();
+	kvfree(keys);
+	return 0;
+}
+
+/*
+ * Whether another process may have been forked inside the sandbox. It could signal and trace this
+ * one, which would no longer be allowed once the sandbox has been recreated.
+ */
+static bool sandbox_is_shared(struct task_struct *task, struct task_struct *init, u64 begun_ns)
+{
 	struct pid_namespace *ns = task_active_pid_ns(init);
+	const struct cred *plain = __task_cred(init);
 	struct task_struct *p;
 
-	if (!sandbox.domain || !ns)
-		return (struct holon_sandbox){};
+	if (!ns)
+		return true;
 	for_each_process(p)
-		if (p->start_time >= sandbox.begun_ns && !same_thread_group(p, task) &&
+		if (p->start_time >= begun_ns && !same_thread_group(p, task) &&
 		    atomic_read(&p->signal->live) && task_pid_nr_ns(p, ns) &&
 		    holon_is_confined(__task_cred(p), plain, holon_sandbox_of(p, plain).domain))
-			return (struct holon_sandbox){};
-	return sandbox;
+			return true;
+	return false;
 }
 
 bool kpi_bprm_is_confined(struct linux_binprm *bprm, struct task_struct *init)
@@ -135,6 +201,20 @@ static void facts_creds(struct task_struct *task, struct kpi_facts *f)
 	f->cap_ambient = c->cap_ambient.val;
 }
 
+/*
+ * A shell with job control leads its process group and ignores the terminal's stop signals.
+ * Editors and pagers catch SIGTSTP instead, and a shell's helpers do not lead a group.
+ */
+static bool does_job_control(struct task_struct *task)
+{
+	/* The cache of these is SLAB_TYPESAFE_BY_RCU, so a stale one is still safe to read. */
+	const struct sighand_struct *hand = rcu_dereference(task->sighand);
+
+	return hand && READ_ONCE(task->signal->tty) && task_pgrp(task) == task_tgid(task) &&
+	       READ_ONCE(hand->action[SIGTSTP - 1].sa.sa_handler) == SIG_IGN &&
+	       READ_ONCE(hand->action[SIGTTOU - 1].sa.sa_handler) == SIG_IGN;
+}
+
 static void facts_signal(struct task_struct *task, struct kpi_facts *f)
 {
 	struct signal_struct *sig = task->signal;
@@ -146,6 +226,7 @@ static void facts_signal(struct task_struct *task, struct kpi_facts *f)
 	f->stopped = task_is_stopped_or_traced(task) || (sig->flags & SIGNAL_STOP_STOPPED);
 	f->leader_of_session = sig->leader;
 	f->has_tty = !!sig->tty;
+	f->job_control = does_job_control(task);
 	for (i = 0; i < RLIM_NLIMITS && i < 16; i++) {
 		f->rlim_cur[i] = sig->rlim[i].rlim_cur;
 		f->rlim_max[i] = sig->rlim[i].rlim_max;
@@ -166,6 +247,7 @@ static void facts_task(struct task_struct *task, struct kpi_facts *f)
 
 static void facts_thread(struct task_struct *task, struct kpi_facts *f)
 {
+	f->children |= !list_empty(&task->children);
 	f->traced |= !!task->ptrace;
 	f->tracing |= !list_empty(&task->ptraced);
 	f->seccomp |= task->seccomp.mode != 0;
@@ -174,12 +256,13 @@ static void facts_thread(struct task_struct *task, struct kpi_facts *f)
 #endif
 #ifdef HAVE_IO_URING_RESTRICT
 	/* Kept over forks and execs, as seccomp's filters are. */
-	f->seccomp |= !!task->io_uring_restrict;
+	f->io_uring_filter |= !!task->io_uring_restrict;
 #endif
-	f->compat |= test_tsk_thread_flag(task, TIF_ADDR32) ||
-		     test_tsk_thread_flag(task, TIF_IO_BITMAP);
-	f->real_time |= task->policy != SCHED_NORMAL && task->policy != SCHED_BATCH &&
-			task->policy != SCHED_IDLE;
+	f->compat |= test_tsk_thread_flag(task, TIF_ADDR32);
+	f->io_ports |= test_tsk_thread_flag(task, TIF_IO_BITMAP);
+	if (task->policy != SCHED_NORMAL && task->policy != SCHED_BATCH &&
+	    task->policy != SCHED_IDLE)
+		f->real_time = task_pid_nr_ns(task, task_active_pid_ns(task));
 }
 
 static bool has_same_rights(const struct cred *a, const struct cred *b)
@@ -194,16 +277,24 @@ static bool has_same_rights(const struct cred *a, const struct cred *b)
 	       cap_isidentical(a->cap_ambient, b->cap_ambient);
 }
 
-/* Whether it has for itself what an image has once for the process. */
-static bool is_odd_thread(struct task_struct *thread, struct task_struct *first)
+/* An image holds these once for the whole process, so all threads must agree on them. */
+static void facts_differences(struct task_struct *thread, struct task_struct *first,
+			      struct kpi_facts *f)
 {
-	bool differs = READ_ONCE(thread->files) != first->files ||
-		       READ_ONCE(thread->fs) != first->fs ||
-		       READ_ONCE(thread->nsproxy) != first->nsproxy ||
-		       task_no_new_privs(thread) != task_no_new_privs(first) ||
-		       !has_same_rights(__task_cred(thread), __task_cred(first));
+	const bool files = READ_ONCE(thread->files) != first->files;
+	const bool fs = READ_ONCE(thread->fs) != first->fs;
+	const bool namespaces = READ_ONCE(thread->nsproxy) != first->nsproxy;
+	const bool creds = task_no_new_privs(thread) != task_no_new_privs(first) ||
+			   !has_same_rights(__task_cred(thread), __task_cred(first));
+	const u32 id = task_pid_nr_ns(thread, task_active_pid_ns(thread));
 
-	return differs && !kpi_task_dead(thread);
+	/* Checked last, because an exiting thread drops all of these. */
+	if (kpi_task_dead(thread))
+		return;
+	f->thread_files = files ? id : f->thread_files;
+	f->thread_fs = fs ? id : f->thread_fs;
+	f->thread_namespaces = namespaces ? id : f->thread_namespaces;
+	f->thread_creds = creds ? id : f->thread_creds;
 }
 
 static u32 barriers_of(u32 state)
@@ -237,23 +328,29 @@ static void facts_bonds(struct task_struct *task, struct kpi_facts *f)
 
 static void facts_controls(struct task_struct *task, struct kpi_facts *f)
 {
-	f->controls |= task_spec_ssb_disable(task) || task_spec_ssb_noexec(task) ||
-		      task_spec_ib_disable(task) ||
-		      test_tsk_thread_flag(task, TIF_SPEC_L1D_FLUSH) ||
-		      test_tsk_thread_flag(task, TIF_NOTSC) ||
-		      test_tsk_thread_flag(task, TIF_NOCPUID) ||
-		      test_task_syscall_work(task, SYSCALL_USER_DISPATCH) ||
-		      (task->flags & (PF_MCE_PROCESS | PF_LOCAL_THROTTLE));
+	if (task_spec_ssb_disable(task) || task_spec_ssb_noexec(task) ||
+	    task_spec_ib_disable(task) || test_tsk_thread_flag(task, TIF_SPEC_L1D_FLUSH))
+		f->controls |= KPI_CONTROL_SPECULATION;
+	if (test_tsk_thread_flag(task, TIF_NOTSC) || test_tsk_thread_flag(task, TIF_NOCPUID))
+		f->controls |= KPI_CONTROL_TRAPS;
+	if (test_task_syscall_work(task, SYSCALL_USER_DISPATCH))
+		f->controls |= KPI_CONTROL_DISPATCH;
+	if (task->flags & PF_MCE_PROCESS)
+		f->controls |= KPI_CONTROL_MACHINE_CHECK;
+	if (task->flags & PF_LOCAL_THROTTLE)
+		f->controls |= KPI_CONTROL_IO_FLUSHER;
 #ifdef CONFIG_PERF_EVENTS
-	/* `perf stat make` counts its compilers too. */
-	f->controls |= !!READ_ONCE(task->perf_event_ctxp);
+	/* Counters are inherited, so `perf stat make` keeps its compilers on this node too. */
+	if (READ_ONCE(task->perf_event_ctxp))
+		f->controls |= KPI_CONTROL_PERF;
 #endif
 #ifdef CONFIG_SCHED_CORE
-	f->controls |= !!task->core_cookie;
+	if (task->core_cookie)
+		f->controls |= KPI_CONTROL_CORE_COOKIE;
 #endif
 #ifdef CONFIG_UCLAMP_TASK
-	f->controls |= task->uclamp_req[UCLAMP_MIN].user_defined ||
-		       task->uclamp_req[UCLAMP_MAX].user_defined;
+	if (task->uclamp_req[UCLAMP_MIN].user_defined || task->uclamp_req[UCLAMP_MAX].user_defined)
+		f->controls |= KPI_CONTROL_CLAMP;
 #endif
 }
 
@@ -290,15 +387,13 @@ static void facts_shared(struct task_struct *task, struct kpi_facts *f)
 	task_lock(task);
 	if (task->fs)
 		f->umask = task->fs->umask;
-	/* Whoever had a thread has such a list, and modules can't look into it. */
-	if (task->nsproxy)
-		f->sysv_undo = task->sysvsem.undo_list && task->nsproxy->ipc_ns->used_sems;
 	if (task->mm) {
 		f->barriers = barriers_of(atomic_read(&task->mm->membarrier_state));
 		f->map_count = task->mm->map_count;
-		f->controls |= !!mm_lam_cr3_mask(task->mm);
+		if (mm_lam_cr3_mask(task->mm))
+			f->controls |= KPI_CONTROL_TAGGED;
 #ifdef CONFIG_MODIFY_LDT_SYSCALL
-		f->compat |= !!READ_ONCE(task->mm->context.ldt);
+		f->ldt = !!READ_ONCE(task->mm->context.ldt);
 #endif
 	}
 	memcpy(f->comm, task->comm, TASK_COMM_LEN);
@@ -316,12 +411,12 @@ int kpi_facts(struct task_struct *task, struct task_struct *init, struct kpi_fac
 		rcu_read_unlock();
 		return -ESRCH;
 	}
-	facts_family(task, out);
 	facts_creds(task, out);
 	facts_signal(task, out);
 	facts_task(task, out);
-	sandbox = sandbox_alone(task, init);
+	sandbox = holon_sandbox_of(task, __task_cred(init));
 	out->sandboxed = !!sandbox.domain;
+	out->sandbox_shared = sandbox.domain && sandbox_is_shared(task, init, sandbox.begun_ns);
 	out->sandbox = sandbox.denied;
 	for_each_thread(task, thread) {
 		const struct cred *cred = __task_cred(thread);
@@ -329,7 +424,9 @@ int kpi_facts(struct task_struct *task, struct task_struct *init, struct kpi_fac
 		facts_thread(thread, out);
 		facts_controls(thread, out);
 		facts_bonds(thread, out);
-		out->odd_threads |= is_odd_thread(thread, task);
+		facts_differences(thread, task, out);
+		out->other_cgroup |= task_dfl_cgroup(thread) != task_dfl_cgroup(init) &&
+				     !kpi_task_dead(thread);
 		if (thread == task || cred != __task_cred(task)) {
 			out->confined |= holon_is_confined(cred, __task_cred(init), sandbox.domain);
 			out->keyed |= is_keyed(cred, __task_cred(init));
@@ -337,6 +434,7 @@ int kpi_facts(struct task_struct *task, struct task_struct *init, struct kpi_fac
 	}
 	rcu_read_unlock();
 	facts_namespaces(task, init, out);
+	holon_job_facts(init, out);
 	facts_shared(task, out);
 	kpi_attributes_get(task, &out->attributes);
 	kpi_times_get(task, &out->times);

@@ -28,7 +28,28 @@ static bool is_orphan(struct task_struct *task)
 	return parent && is_child_reaper(parent);
 }
 
-/* A head below the init takes the orphans of its process group along. */
+/*
+ * Whether the process leads its group, or is the oldest member of a group that a restore has
+ * created for it. Such a group has no leader and lies in the session of the job's init.
+ */
+static bool owns_group(struct task_struct *head)
+{
+	struct pid *group = task_pgrp(head);
+	struct task_struct *other;
+
+	if (group == task_tgid(head))
+		return true;
+	if (!group || pid_task(group, PIDTYPE_TGID) ||
+	    task_session(head) != task_session(rcu_dereference(head->real_parent)))
+		return false;
+	do_each_pid_task(group, PIDTYPE_PGID, other) {
+		if (other->start_time < head->start_time)
+			return false;
+	} while_each_pid_task(group, PIDTYPE_PGID, other);
+	return true;
+}
+
+/* A tree whose root is a child of the init includes the orphans of the root's process group. */
 bool kpi_task_goes_with(struct task_struct *task, struct task_struct *head)
 {
 	guard(rcu)();
@@ -38,8 +59,9 @@ bool kpi_task_goes_with(struct task_struct *task, struct task_struct *head)
 		if (same_thread_group(task, head))
 			return true;
 		if (parent == rcu_access_pointer(head->real_parent))
-			return is_orphan(task) && task_pgrp(task) == task_tgid(head) &&
-			       task->group_leader->start_time > head->start_time;
+			return is_orphan(task) && task_pgrp(task) == task_pgrp(head) &&
+			       task->group_leader->start_time > head->start_time &&
+			       owns_group(head);
 		task = parent;
 	}
 	return false;
@@ -97,8 +119,8 @@ static struct kpi_relative relative_of(struct task_struct *thread, struct pid_na
 		.session = task_session_nr_ns(thread, ns),
 		.life = life_of(thread),
 		.status = sig->flags & SIGNAL_GROUP_EXIT ? sig->group_exit_code : thread->exit_code,
-		.odd_tie = thread->group_leader->exit_signal != SIGCHLD ||
-			   (thread->pdeath_signal && !thread_group_leader(parent)),
+		.odd_exit_signal = thread->group_leader->exit_signal != SIGCHLD,
+		.odd_death_signal = thread->pdeath_signal && !thread_group_leader(parent),
 	};
 }
 

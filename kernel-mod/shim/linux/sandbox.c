@@ -1,20 +1,22 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /*
- * Landlock sandboxes without rules that a process has made for itself. Nothing tells what a domain
- * denies, so that is noted when it is made. Rulesets and domains are only compared, never read.
+ * Landlock sandboxes without rules that a process of a job has made for itself. Landlock has no
+ * interface that reports what a domain denies, so tracepoints record it when the domain is created.
+ * Pointers to rulesets and domains are only compared, never dereferenced.
  */
 #include <linux/compat.h>
 #include <linux/hashtable.h>
-#include <linux/pid_namespace.h>
 #include <linux/slab.h>
 #include <linux/tracepoint.h>
 #include <linux/uaccess.h>
 #include <uapi/linux/landlock.h>
 
+#include "job_shim.h"
 #include "sandbox_shim.h"
 
 struct sandbox {
 	struct hlist_node node;
+	struct hlist_node by_ruleset; /* hashed while ruleset is set */
 	pid_t owner;
 	/* Its last ruleset, as long as that has no rule, and what that would deny. */
 	const void *ruleset;
@@ -25,6 +27,7 @@ struct sandbox {
 };
 
 static DEFINE_HASHTABLE(sandboxes, 6);
+static DEFINE_HASHTABLE(sandbox_rulesets, 8);
 static DEFINE_SPINLOCK(sandboxes_lock);
 static atomic_t sandboxes_count = ATOMIC_INIT(0);
 
@@ -65,6 +68,7 @@ static struct sandbox *sandbox_find(struct task_struct *task)
 static void sandbox_free(struct sandbox *it)
 {
 	hash_del(&it->node);
+	hash_del(&it->by_ruleset);
 	atomic_dec(&sandboxes_count);
 	put_cred(it->before);
 	kfree(it);
@@ -93,16 +97,25 @@ struct holon_sandbox holon_sandbox_of(struct task_struct *task, const struct cre
 	return (struct holon_sandbox){};
 }
 
-/* Whoever has its descriptor can add a rule; and a new one may have an old one's address. */
+/*
+ * Any process that holds the ruleset's descriptor can add a rule, and a new ruleset may reuse the
+ * address of a freed one. This runs for every rule on the machine, so it must stay cheap.
+ */
 static void on_ruleset_changed(void *data, const void *ruleset)
 {
+	const unsigned long key = (unsigned long)ruleset;
+	struct hlist_node *next;
 	struct sandbox *it;
-	int bucket;
 
+	if (hlist_empty(&sandbox_rulesets[hash_min(key, HASH_BITS(sandbox_rulesets))]))
+		return;
 	guard(spinlock)(&sandboxes_lock);
-	hash_for_each(sandboxes, bucket, it, node)
-		if (it->ruleset == ruleset)
+	hash_for_each_possible_safe(sandbox_rulesets, it, next, by_ruleset, key) {
+		if (it->ruleset == ruleset) {
 			it->ruleset = NULL;
+			hash_del(&it->by_ruleset);
+		}
+	}
 }
 
 /* The argument of landlock_create_ruleset(), unless it asks for more than an image can say. */
@@ -125,7 +138,7 @@ static void on_ruleset_made(void *data, const void *ruleset)
 	struct sandbox *it;
 
 	on_ruleset_changed(data, ruleset);
-	if (task_active_pid_ns(current) == &init_pid_ns || !sandbox_asked(&asked))
+	if (!holon_in_job(current) || !sandbox_asked(&asked))
 		return;
 	guard(spinlock)(&sandboxes_lock);
 	it = sandbox_find(current);
@@ -137,6 +150,8 @@ static void on_ruleset_made(void *data, const void *ruleset)
 		hash_add(sandboxes, &it->node, it->owner);
 		atomic_inc(&sandboxes_count);
 	}
+	hash_del(&it->by_ruleset);
+	hash_add(sandbox_rulesets, &it->by_ruleset, (unsigned long)ruleset);
 	it->ruleset = ruleset;
 	it->next = asked;
 }
@@ -148,6 +163,8 @@ static void on_domain_made(void *data, const void *domain, const void *ruleset)
 	struct sandbox *it;
 	bool is_known;
 
+	if (!holon_in_job(current))
+		return;
 	guard(spinlock)(&sandboxes_lock);
 	it = sandbox_find(current);
 	if (!it)

@@ -1,4 +1,4 @@
-//! A placed exec whose node died, or did not start it: it is run elsewhere, or here after all.
+//! Restarts a placed exec whose node died or failed to start it, on another node or on this one.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::sync::atomic::{AtomicU64, Ordering};
@@ -29,7 +29,7 @@ use super::{
 };
 use crate::port::net;
 
-/// Runs the kept exec of a surrogate again, on another node if there is one.
+/// Restarts the saved exec of a surrogate on the least loaded node other than `not_at`.
 pub(super) fn place(proc: &'static Proc, process: GlobalPid, epoch: Epoch, not_at: Slot) {
     let Some(own) = net::own_slot() else { return };
     // Its record is older than any need to run it again: without one it has ended.
@@ -47,14 +47,14 @@ pub(super) fn place(proc: &'static Proc, process: GlobalPid, epoch: Epoch, not_a
         match there(proc, &record, target) {
             Ok(()) => return events::process(process, What::PlacedAgain, target, 0),
             Err(failure) => {
-                log::warn!("{process}: not placed again on node {target}: {failure}");
+                log::warn!("{process}: cannot restart the program on node {target}: {failure}");
                 count(&mut proc.tables.lock(), &record, None);
             }
         }
     }
     events::process(process, What::PlacedAgain, own, 0);
     if let Err(errno) = here(proc, &record, epoch) {
-        log::error!("{process}: its exec can't be run again: {errno}");
+        log::error!("{process}: killed, cannot restart the placed program on this node: {errno}");
         let ended = Ended { status: 9, utime_ns: 0, stime_ns: 0 };
         record.change(|state| state.ended = Some(ended));
     }
@@ -162,7 +162,7 @@ pub(super) fn is_local(attempt: AttemptId) -> bool {
 /// An attempt to place an exec has ended. If it failed before anything was given up, it runs here.
 pub(super) fn placed(proc: &Proc, report: &Report, kept: Option<&Kept>) {
     let Err(failure) = report.result else { return };
-    log::debug!("{}: not placed on node {}: {failure}", report.process, report.target);
+    log::debug!("{}: cannot place the exec on node {}: {failure}", report.process, report.target);
     let mut tables = proc.tables.lock();
     if let (None, Some(kept)) = (tables.records.get(report.process), kept) {
         tables.placement.change(&kept.counted, None);
@@ -177,7 +177,10 @@ pub(super) fn not_run(record: &Record, attempt: AttemptId) {
     let Ok(proc) = state::get() else { return };
     let incoming = proc.tables.lock().incoming.remove(attempt);
     drop(incoming);
-    log::error!("{}: its exec can't be run again: no helper", record.process);
+    log::error!(
+        "{}: cannot restart the placed program: no restore helper; is holond running?",
+        record.process
+    );
     let ended = Ended { status: STATUS_NOT_RUN, utime_ns: 0, stime_ns: 0 };
     record.change(|state| state.ended = Some(ended));
 }
@@ -187,7 +190,7 @@ pub(super) fn failed_here(incoming: &Incoming, failure: Failure) {
     if !is_local(incoming.attempt) {
         return;
     }
-    log::error!("{}: its exec can't be run again: {failure}", incoming.process);
+    log::error!("{}: killed, cannot restart the placed program: {failure}", incoming.process);
     if let Some(record) = &incoming.record {
         record.task.kill();
     }

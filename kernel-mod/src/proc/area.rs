@@ -1,4 +1,5 @@
-//! The area's record, and what is registered with the kernel while the module is loaded.
+//! Connects process migration to the rest of the module: loading and unloading, the hooks that it
+//! registers with the kernel, and the callbacks for messages and peer events.
 
 use alloc::vec::Vec;
 use core::sync::atomic::{AtomicBool, Ordering};
@@ -25,7 +26,7 @@ use crate::{areas::Area, port::net::Down};
 const MIGRATE: u8 = 0x02;
 pub(super) const SURROGATE: u8 = 0x03;
 
-/// Hand-offs and processes.
+/// The callbacks and ioctls of process migration.
 pub(crate) static AREA: Area = Area {
     name: "processes",
     load,
@@ -63,7 +64,7 @@ impl Loader for ImageLoader {
         };
         let member = incoming.mine().ok_or(Errno::ENOEXEC)?;
         loader::image(own, &bprm, &incoming, member).inspect_err(|errno| {
-            log::debug!("{}: image: {errno}", member.process());
+            log::debug!("{}: cannot recreate the address space: {errno}", member.process());
             let step = sched_migrate::Step::Layout;
             // The machine is told in any case; what follows ends the task or returns to it.
             incoming.tell(Err(super::incoming::failure(step, *errno)));

@@ -1,4 +1,4 @@
-//! What the daemon is told of processes.
+//! The process events that the module sends to the daemon.
 
 use core::sync::atomic::Ordering;
 
@@ -10,24 +10,24 @@ use zerocopy::IntoBytes;
 use super::{incoming::Incoming, leaving::Leaving};
 use crate::{control::events::emit, port::net};
 
-/// What happened to a process.
+/// The kind of a process event.
 #[derive(Clone, Copy)]
 pub(crate) enum What {
-    /// Its body here ended; detail: the wait status.
+    /// It exited on this node; the detail is its wait status.
     Exited,
-    /// Its body's node was lost.
+    /// The node that it ran on was lost.
     NodeLost,
-    /// Its origin was lost.
+    /// The node that it started on was lost.
     OriginLost,
-    /// It was placed on a node.
+    /// Its exec was placed on the given node.
     Placed,
-    /// It is run again, there.
+    /// Its placed exec was restarted on the given node.
     PlacedAgain,
-    /// It may not store through a mapping of a file of that home.
+    /// It was denied a writable mapping of a file of the given home.
     MappingRefused,
-    /// It goes to that home, for it maps a file that is written elsewhere too.
+    /// It moves to the given home, because it maps a file that is also written elsewhere.
     MappingAtHome,
-    /// It has waited very often for a file of that home.
+    /// It has made very many synchronous requests for a file of the given home.
     FileSlow,
 }
 
@@ -39,7 +39,7 @@ fn signed(pid: u32) -> i32 {
     i32::try_from(pid).unwrap_or(0)
 }
 
-/// Tells of a process.
+/// Reports an event about a process.
 pub(crate) fn process(process: GlobalPid, what: What, slot: Slot, detail: u64) {
     let what = match what {
         What::Exited => uapi::PEV_EXITED,
@@ -61,7 +61,7 @@ pub(crate) fn process(process: GlobalPid, what: What, slot: Slot, detail: u64) {
     emit(uapi::EV_PROCESS as u16, own(), event.as_bytes());
 }
 
-/// Asks for a helper.
+/// Asks the daemon to start a restore helper.
 pub(super) fn restore(incoming: &Incoming, home: Option<Slot>) {
     let event = uapi::EvRestore {
         image: incoming.attempt.0,
@@ -73,7 +73,7 @@ pub(super) fn restore(incoming: &Incoming, home: Option<Slot>) {
     emit(uapi::EV_RESTORE as u16, own(), event.as_bytes());
 }
 
-/// Tells how a request ended, and which reasons kept the process.
+/// Reports the outcome of a migration, with the blockers that were found in the freeze.
 pub(super) fn report(report: &Report, leaving: Option<&Leaving>) {
     let trouble = leaving.map(Leaving::trouble).unwrap_or_default();
     let held_ns = leaving.map_or(0, |leaving| leaving.held_ns.load(Ordering::Relaxed));
@@ -90,6 +90,7 @@ pub(super) fn report(report: &Report, leaving: Option<&Leaving>) {
         failure,
         culprit: trouble.culprit,
         reasons: trouble.reasons.bits(),
+        blockers: trouble.blockers.words(),
         epoch,
         freeze_us: (report.frozen.as_ns() + held_ns) / 1000,
         total_us: report.total.as_ns() / 1000,

@@ -1,8 +1,8 @@
-//! Placing execs: the hook at the head of the kernel's binary formats.
+//! Exec placement, through a binary format handler that runs before the kernel's ELF loader.
 //!
-//! A set-id file gives its rights at the job's home alone, where the kernel knows the file, its
-//! users and who may trace them. An exec of one elsewhere is placed at home; one of a body, which
-//! has a task at its origin already, waits until the process has moved there.
+//! A set-ID program gains its privileges only at the job's home, where the kernel knows the file,
+//! its owner and who may trace it. Executing one on another node therefore places it at home. A
+//! process that already has a surrogate cannot be placed, so its exec waits until it has moved home.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::{fmt::Display, time::Duration};
@@ -18,28 +18,27 @@ use kapi::{
     Errno, Result,
 };
 use netproto::{GlobalPid, RequestId, Slot};
-use sched_migrate::{policy::names, source::Work, Failure, Reason, Request};
+use sched_migrate::{source::Work, Failure, Reason, Request};
 
 use super::{
     driver, facts,
     homeward::{self, Need},
     leaving::{Leaving, Verdict, What},
     look::unseen,
-    paths::own_places,
     place::Counted,
     record::{Record, Role},
     state::{self, Done, Input, Proc, Tables},
     streams::Streams,
     surrogate,
-    survey::{self, Files, Outline},
+    survey::{self, Outline},
 };
 use crate::port::net;
 
-/// What is kept of an exec, to place it again if its node dies.
+/// The saved state of a placed exec, from which it can be restarted if its node dies.
 pub(crate) struct Kept {
     pub(crate) outline: Outline,
     pub(crate) path: Vec<u8>,
-    /// As it was called; empty if that name means an interpreter's script, or a descriptor.
+    /// The name it was invoked by. Empty for a script and for an exec through a descriptor.
     pub(crate) name: Vec<u8>,
     pub(crate) strings: Strings,
     pub(crate) blocked: u64,
@@ -50,7 +49,7 @@ pub(crate) struct Kept {
 }
 
 impl Kept {
-    /// What it did can be done again: what gives rights may have used them.
+    /// Whether it is safe to restart. A set-ID program may already have used its privileges.
     pub(crate) fn is_repeatable(&self) -> bool {
         !self.gives_rights && !self.streams.may_be_used()
     }
@@ -101,11 +100,13 @@ struct Chosen {
     init: Task,
     target: Slot,
     wait: Duration,
-    /// It gives rights, which only the target may do.
+    /// The user on whose behalf the exec is placed.
+    requester: u32,
+    /// It is a set-ID program, and only the target can grant its privileges.
     gives_rights: bool,
 }
 
-/// An exec of an ELF binary. `ENOEXEC`: it runs here.
+/// Handles the exec of an ELF binary. `ENOEXEC` passes it on to the ELF loader of this node.
 pub(crate) fn exec(own: &Own, bprm: &Bprm<'_>) -> Result {
     let proc = state::get().map_err(|_| Errno::ENOEXEC)?;
     if bprm.is_helper() {
@@ -119,7 +120,7 @@ pub(crate) fn exec(own: &Own, bprm: &Bprm<'_>) -> Result {
         let called = bprm.name().map_err(|_| Errno::ENOEXEC)?;
         choose(proc, &called, &path).ok_or(Errno::ENOEXEC)?
     };
-    // Here it would run without the rights that it gives, and nobody would be told.
+    // On this node, a set-ID program would silently run without its privileges.
     let stay = if chosen.gives_rights { Errno::EPERM } else { Errno::ENOEXEC };
     let result =
         keep(own, bprm, &chosen, path).and_then(shared).and_then(|kept| offer(proc, &chosen, kept));
@@ -150,13 +151,13 @@ fn choose(proc: &Proc, called: &[u8], path: &[u8]) -> Option<Chosen> {
     if !job.place || is_gathered || !may_place(process, &tables) {
         return None;
     }
-    let init = job.init.clone();
+    let (init, requester) = (job.init.clone(), job.user);
     let target = tables.placement.choose(own, None)?;
     if target == own {
         note_stayed(&mut tables, process, own);
         return None;
     }
-    Some(begin(&mut tables, process, init, target))
+    Some(Chosen { requester, ..begin(&mut tables, process, init, target) })
 }
 
 struct SetId;
@@ -186,7 +187,7 @@ fn begin(tables: &mut Tables, process: GlobalPid, init: Task, target: Slot) -> C
         given => given,
     };
     let wait = Duration::from_millis(u64::from(wait_ms) * u64::from(net::timescale()));
-    Chosen { process, init, target, wait, gives_rights: false }
+    Chosen { process, init, target, wait, requester: facts::ROOT, gives_rights: false }
 }
 
 /// It runs here by choice: it counts until it ends.
@@ -207,34 +208,28 @@ fn may_place(process: GlobalPid, tables: &Tables) -> bool {
 }
 
 fn stays(chosen: &Chosen, why: impl Display) -> Errno {
-    log::debug!("{}: executes here: {why}", chosen.process);
+    log::debug!("{}: exec not placed on another node: {why}", chosen.process);
     Errno::ENOEXEC
 }
 
 #[inline(never)]
 fn keep(own: &Own, bprm: &Bprm<'_>, chosen: &Chosen, path: Vec<u8>) -> Result<Kept> {
-    let outline = survey::outline(&Task::current()?, &chosen.init, Files::OverExec)?;
-    let reasons = facts::reasons_at_exec(&outline);
+    let outline = survey::before_exec(&Task::current()?, &chosen.init)?;
+    let reasons = facts::reasons_at_exec(&outline, chosen.requester);
     if !reasons.is_empty() {
         return Err(stays(chosen, reasons));
     }
-    // Another node may not know the program's profile. Its home, where it goes for rights, does.
+    // Only the home is sure to have the program's security profile.
     if !chosen.gives_rights && bprm.is_confined(&chosen.init) {
         return Err(stays(chosen, Reason::Confined));
     }
-    // Files of other machines give none.
+    // File capabilities have no effect on holonfs.
     if !chosen.gives_rights && bprm.has_capabilities() {
         return Err(stays(chosen, "the file has capabilities"));
     }
     let actions = Task::current()?.actions()?;
     let ignored = actions.iter().rfold(0, |set, it| set << 1 | u64::from(it.handler == SIG_IGN));
     let strings = bprm.strings(ARGS_LEN_MAX)?;
-    let own_places = own_places(chosen.process.job)?;
-    if names::place_of(&own_places, &outline.cwd.path()?).is_some()
-        || names::mentioned(&own_places, &strings.bytes).is_some()
-    {
-        return Err(stays(chosen, Reason::OutsideView));
-    }
     Ok(Kept {
         outline,
         path,

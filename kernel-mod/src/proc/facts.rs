@@ -1,209 +1,217 @@
-//! From a look at a process to the facts that are reasons against its move or exec.
+//! The eligibility rules: from the inspected state of a process to the blockers that prevent its
+//! migration or the placement of its exec.
 
-use kapi::{
-    fileref,
-    task::{Fd, Mapping, Task},
-    vm,
-};
-use sched_migrate::eligible::{Fact, Facts, Reasons};
+mod descriptors;
+mod mappings;
+
+use kapi::task::{control, Facts};
+use sched_migrate::eligible::{Blocker, Blockers, Fact, Object, Purpose, Reasons};
 
 use super::{
-    files,
-    leaving::Cause,
     sharing::Sharing,
     survey::{Outline, Survey},
 };
+pub(super) use mappings::is_writable_shared;
 
-/// File systems of each node's own: proc, sysfs, cgroup2, debugfs, tracefs.
-const NODE_LOCAL: [u64; 5] = [0x9fa0, 0x6265_6572, 0x6367_7270, 0x6462_6720, 0x7472_6163];
+/// The UID that may move any process.
+pub(crate) const ROOT: u32 = 0;
 
-/// The descriptor's owner gets a signal when it is ready.
-const O_ASYNC: u32 = 0o20_000;
-
-/// Mappings that can't be made again elsewhere. Not among them is memory that the kernel may drop:
-/// libc keeps the state of `getrandom` in such, and as ordinary memory it is just never dropped.
-const STRANGE: u64 = vm::PKEY | vm::SHADOW_STACK | vm::SEALED;
-
-/// NFS tells of so many groups of a caller, and of no more.
-const NFS_GROUPS_MAX: u32 = 16;
-
-/// What a look at the process alone does not tell.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Besides {
-    /// Nothing.
-    Nothing,
-    /// It sleeps where no signal wakes it, and does not seem to wake by itself.
-    Stuck,
+/// Everything that prevents one process from moving.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Trouble {
+    pub(crate) reasons: Reasons,
+    pub(crate) blockers: Blockers,
+    /// The descendant that it concerns, by its PID in the caller's namespace; else 0.
+    pub(crate) culprit: i32,
 }
 
-/// What only a look at its whole tree tells.
+impl Trouble {
+    /// A single fact about a process as a whole.
+    pub(crate) fn of(fact: Fact, culprit: i32) -> Self {
+        let mut trouble = Self { culprit, ..Self::default() };
+        trouble.add(fact.about(Object::Process));
+        trouble
+    }
+
+    pub(crate) fn add(&mut self, blocker: Blocker) {
+        self.reasons.add(blocker.fact.reason());
+        self.blockers.add(blocker);
+    }
+}
+
+/// Collects the facts that matter for one operation.
+struct Findings<'a> {
+    purpose: Purpose,
+    trouble: &'a mut Trouble,
+}
+
+impl Findings<'_> {
+    /// Records each of these facts that holds.
+    #[inline(never)]
+    fn note(&mut self, object: Object, facts: &[(Fact, bool)]) {
+        for (fact, holds) in facts {
+            if *holds && fact.blocks(self.purpose) {
+                self.trouble.add(fact.about(object));
+            }
+        }
+    }
+}
+
+/// The conditions of a move that cannot be read from the process itself.
 #[derive(Clone, Copy)]
-pub(crate) enum InTree {
-    TooMany,
-    Outlived,
-    OddChild,
-    Away,
+pub(crate) struct Context<'a> {
+    pub(crate) sharing: &'a Sharing,
+    /// It has been in uninterruptible sleep for [`STUCK_US`].
+    pub(crate) is_stuck: bool,
+    /// It goes home, where writable mappings of holonfs files can follow it.
+    pub(crate) takes_stores: bool,
 }
 
-impl InTree {
-    pub(crate) fn reasons(self) -> Reasons {
-        Reasons::for_move(Facts::from_iter([match self {
-            Self::TooMany => Fact::TooManyTasks,
-            Self::Outlived => Fact::OddThreads,
-            Self::OddChild => Fact::OddChild,
-            Self::Away => Fact::DescendantAway,
-        }]))
-    }
+/// How long an uninterruptible sleep must last to count, since most are brief.
+pub(crate) const STUCK_US: u32 = 250_000;
+
+/// The trouble of a process that is already being moved. Nothing else is reported, because an
+/// inspection would take file references while the migration is counting them.
+pub(crate) fn being_moved() -> Trouble {
+    Trouble::of(Fact::BeingMoved, 0)
 }
 
-/// How long an uninterruptible sleep is looked at before it counts: most last a moment.
-const STUCK_US: u32 = 250_000;
-
-/// Looks at a process that is not being moved: one that is parked sleeps uninterruptibly too.
-pub(crate) fn besides(task: &Task) -> Besides {
-    if task.is_stuck(STUCK_US) {
-        Besides::Stuck
+/// Why the user `requester` may not move a process.
+///
+/// A move freezes the process and continues it on another machine, so the rule is that of ptrace
+/// rather than of kill: a set-user-ID program can be signalled by the user who started it, but
+/// its privileges must not take effect on a node of that user's choice.
+pub(crate) fn privilege(seen: &Facts, requester: u32) -> Option<Fact> {
+    if requester == ROOT {
+        None
+    } else if [seen.uid, seen.euid, seen.suid, seen.fsuid] != [requester; 4] {
+        Some(Fact::OtherUser)
+    } else if [seen.egid, seen.sgid, seen.fsgid] != [seen.gid; 3] {
+        Some(Fact::SetGid)
     } else {
-        Besides::Nothing
+        // Capabilities in a user namespace are no privilege, and have a reason of their own.
+        (seen.cap_permitted != 0 && seen.user_ns_other == 0).then_some(Fact::Capabilities)
     }
 }
 
-/// Of a process that is being moved no more is told: a second look at its files would hold them
-/// while the move counts who does.
-pub(crate) fn being_moved() -> Reasons {
-    Reasons::for_move(those([(Fact::BeingMoved, true)]))
+/// Adds what prevents a running process from moving.
+pub(crate) fn check_move(survey: &Survey, context: Context<'_>, trouble: &mut Trouble) {
+    let mut findings = Findings { purpose: Purpose::Move, trouble };
+    check_outline(&survey.outline, context.is_stuck, &mut findings);
+    mappings::check(survey, context, &mut findings);
 }
 
-/// Why a process can't move; none, if it can.
-pub(crate) fn reasons(
-    survey: &Survey,
-    sharing: &Sharing,
-    besides: Besides,
-    cause: Cause,
-) -> Reasons {
-    Reasons::for_move(of_outline(&survey.outline, besides) | of_memory(survey, sharing, cause))
+/// Why a process that is about to execute a program must do so on this node.
+#[inline(never)]
+pub(crate) fn reasons_at_exec(outline: &Outline, requester: u32) -> Reasons {
+    let privilege = privilege(&outline.facts, requester);
+    let mut trouble = privilege.map(|fact| Trouble::of(fact, 0)).unwrap_or_default();
+    check_outline(outline, false, &mut Findings { purpose: Purpose::Exec, trouble: &mut trouble });
+    trouble.reasons
 }
 
-/// Why a process that is about to execute a file must do so here; none, if another node may.
-pub(crate) fn reasons_at_exec(outline: &Outline) -> Reasons {
-    Reasons::for_exec(of_outline(outline, Besides::Nothing))
-}
-
-/// Those facts that are so.
-fn those(all: impl IntoIterator<Item = (Fact, bool)>) -> Facts {
-    Facts::from_iter(all.into_iter().filter(|(_, is_so)| *is_so).map(|(fact, _)| fact))
-}
-
-fn of_outline(outline: &Outline, besides: Besides) -> Facts {
-    let seen = &outline.facts;
-    let is_traced = seen.traced != 0;
-    let has_place = outline.cwd.path().is_ok_and(|path| is_plain(&path));
-    let files = Facts::from_iter(outline.fds.iter().filter_map(of_file));
-    let sends_signals = |fd: &Fd| fd.file.info().flags & O_ASYNC != 0;
-    files
-        | those([
-            (Fact::KernelThread, seen.kernel != 0),
-            (Fact::Exiting, seen.exiting != 0),
-            (Fact::Threads, seen.threads > 1),
-            (Fact::OddThreads, seen.odd_threads != 0),
-            (Fact::Children, seen.children > 0),
-            (Fact::Traced, is_traced),
-            (Fact::Tracer, seen.tracing != 0),
-            (Fact::Vfork, seen.vforked != 0 || seen.vforking != 0 && besides == Besides::Stuck),
-            (Fact::IntervalTimer, seen.itimers != 0),
-            (Fact::OddTimer, seen.odd_timers != 0),
-            (Fact::Seccomp, seen.seccomp != 0),
-            (Fact::Namespaces, seen.other_namespaces != 0 || seen.user_ns_other != 0),
-            (Fact::Root, outline.root != outline.init_root),
-            (Fact::Uninterruptible, besides == Besides::Stuck),
-            // A tracer stops it in the same way.
-            (Fact::Stopped, seen.stopped != 0 && !is_traced),
-            (Fact::FilesShared, seen.files_shared != 0),
-            (Fact::DirectoryShared, seen.fs_shared != 0),
-            (Fact::MemoryShared, seen.mm_shared != 0),
-            (Fact::FileLock, outline.locks),
-            (Fact::FileSignals, outline.fds.iter().any(sends_signals)),
-            (Fact::IoUringContext, seen.io_uring != 0),
-            (Fact::Architecture, seen.compat != 0),
-            (Fact::SemaphoreUndo, seen.sysv_undo != 0),
-            (Fact::Realtime, seen.real_time != 0),
-            (Fact::TooManyFiles, outline.too_many_files),
-            (Fact::NoPath, !has_place),
-            (Fact::Keyed, seen.keyed != 0),
-            (Fact::Confined, seen.confined != 0),
-            (Fact::Sandbox, seen.sandboxed != 0),
-            (Fact::Affinity, seen.affinity != 0),
-            (Fact::Bound, seen.bound != 0),
-            (Fact::Controls, seen.controls != 0),
-            (Fact::ManyGroups, has_too_many_groups(seen)),
-        ])
-}
-
-fn has_too_many_groups(seen: &kapi::task::Facts) -> bool {
-    seen.groups_count as usize > netproto::msg::tree::GROUPS_MAX
-        || seen.groups_count > NFS_GROUPS_MAX && seen.fsuid != 0 && !crate::tree::is_in_use()
-}
-
-/// Whether a path can be given to `open` elsewhere.
+/// Whether another node could pass this path to `open`.
 pub(crate) fn is_plain(path: &[u8]) -> bool {
     path.first() == Some(&b'/') && !path.ends_with(b" (deleted)")
 }
 
-fn of_memory(survey: &Survey, sharing: &Sharing, cause: Cause) -> Facts {
-    let whole = those([
-        (Fact::TooManyMappings, survey.too_many_mappings),
-        (Fact::MappedFileLock, survey.locks),
-        (Fact::NoPath, survey.exe.info().unlinked != 0),
-    ]);
-    let plain = survey.mappings.iter().filter(|mapping| !mapping.special);
-    plain.fold(whole, |all, mapping| all | of_mapping(mapping, sharing, cause))
+fn check_outline(outline: &Outline, is_stuck: bool, findings: &mut Findings<'_>) {
+    let seen = &outline.facts;
+    check_state(seen, is_stuck, findings);
+    check_threads(seen, findings);
+    check_confinement(seen, findings);
+    check_cpu(seen, findings);
+    check_job(seen, findings);
+    descriptors::check(outline, findings);
+    findings.note(Object::Process, &[(Fact::Root, outline.root != outline.init_root)]);
+    let has_path = outline.cwd.path().is_ok_and(|path| is_plain(&path));
+    let is_deleted = outline.cwd.info().unlinked != 0;
+    findings
+        .note(Object::Directory, &[(Fact::PathDeleted, is_deleted), (Fact::PathHidden, !has_path)]);
 }
 
-fn of_mapping(mapping: &Mapping, sharing: &Sharing, cause: Cause) -> Facts {
-    let has = |bits: u64| mapping.flags & bits != 0;
-    let is_odd = mapping.file.is_none() && !mapping.anon;
-    let goes_along = super::manifest::segment(mapping, sharing).is_some()
-        || cause == Cause::Homeward && files::stored_to(mapping).is_some();
-    let stays = mapping.file.as_ref().filter(|_| !goes_along);
-    let has_no_name = stays.is_some_and(|file| {
-        let info = file.info();
-        info.unlinked != 0 || info.nameless != 0 || info.kind != fileref::KIND_REGULAR
-    });
-    those([
-        (Fact::SharedMapping, stays.is_some() && has(vm::SHARED) && has(vm::WRITE | vm::MAYWRITE)),
-        (Fact::DeletedMapping, has_no_name),
-        (Fact::MappingKind, is_odd || has(STRANGE)),
-        (Fact::BoundMapping, has(vm::POLICY)),
-        (Fact::HugePages, has(vm::HUGETLB)),
-        (Fact::UserFaultMapping, has(vm::UFFD)),
-        (Fact::DeviceMapping, has(vm::PFNMAP | vm::IO | vm::MIXEDMAP)),
-    ])
+fn check_state(seen: &Facts, is_stuck: bool, findings: &mut Findings<'_>) {
+    let facts = [
+        (Fact::KernelThread, seen.kernel != 0),
+        (Fact::Exiting, seen.exiting != 0),
+        (Fact::Children, seen.children != 0),
+        (Fact::Traced, seen.traced != 0),
+        (Fact::Tracer, seen.tracing != 0),
+        (Fact::Vfork, seen.vforked != 0 || seen.shared.vforking != 0 && is_stuck),
+        (Fact::IntervalTimer, seen.itimers != 0),
+        (Fact::OddTimer, seen.odd_timers != 0),
+        (Fact::Uninterruptible, is_stuck),
+        // A ptrace stop looks the same, and is reported as such.
+        (Fact::Stopped, seen.stopped != 0 && seen.traced == 0),
+        (Fact::FilesShared, seen.shared.files != 0),
+        (Fact::DirectoryShared, seen.shared.fs != 0),
+        (Fact::MemoryShared, seen.shared.mm != 0),
+        (Fact::IoUringContext, seen.io_uring != 0),
+        (Fact::JobControl, seen.job_control != 0),
+    ];
+    findings.note(Object::Process, &facts);
 }
 
-/// What an open file is, if it can't be used from another node.
-fn of_file(fd: &Fd) -> Option<Fact> {
-    let info = fd.file.info();
-    match info.kind {
-        fileref::KIND_SOCKET => Some(Fact::Socket),
-        _ if files::is_ours(&fd.file) => None,
-        fileref::KIND_ANON => Some(of_anonymous(&fd.file.name())),
-        _ if files::can_describe(&fd.file, &info) => None,
-        _ if info.by_program != 0 || NODE_LOCAL.contains(&info.magic) => Some(Fact::NodeLocalFile),
-        _ => Some(Fact::FileKind),
+fn check_threads(seen: &Facts, findings: &mut Findings<'_>) {
+    findings.note(Object::Process, &[(Fact::Threads, seen.threads > 1)]);
+    // Unsharing a mount namespace also unshares the directory, so namespaces come first.
+    for (fact, thread) in [
+        (Fact::ThreadNamespaces, seen.thread_namespaces),
+        (Fact::ThreadCredentials, seen.thread_creds),
+        (Fact::ThreadFiles, seen.thread_files),
+        (Fact::ThreadDirectory, seen.thread_fs),
+        (Fact::Realtime, seen.real_time),
+    ] {
+        findings.note(Object::Thread(thread), &[(fact, thread != 0)]);
     }
 }
 
-fn of_anonymous(name: &[u8; 64]) -> Fact {
-    const KINDS: [(&[u8], Fact); 8] = [
-        (b"[eventpoll]", Fact::Epoll),
-        (b"inotify", Fact::Notify),
-        (b"[fanotify]", Fact::Notify),
-        (b"[timerfd]", Fact::TimerFd),
-        (b"[signalfd]", Fact::SignalFd),
-        (b"[eventfd", Fact::EventFd),
-        (b"[userfaultfd]", Fact::UserFaultFd),
-        (b"[io_uring]", Fact::IoUring),
+fn check_confinement(seen: &Facts, findings: &mut Findings<'_>) {
+    let facts = [
+        (Fact::Seccomp, seen.seccomp != 0),
+        (Fact::IoUringFilter, seen.io_uring_filter != 0),
+        (Fact::UserNamespace, seen.user_ns_other != 0),
+        (Fact::Namespaces, seen.other_namespaces != 0),
+        (Fact::Cgroup, seen.other_cgroup != 0),
+        (Fact::Keyed, seen.keyed != 0),
+        (Fact::Confined, seen.confined != 0),
+        (Fact::SandboxShared, seen.sandbox_shared != 0),
+        (Fact::Sandbox, seen.sandboxed != 0),
+        (Fact::ManyGroups, seen.groups_count as usize > netproto::msg::tree::GROUPS_MAX),
     ];
-    let known = KINDS.iter().find(|(prefix, _)| name.starts_with(prefix));
-    known.map_or(Fact::FileKind, |(_, kind)| *kind)
+    findings.note(Object::Process, &facts);
+}
+
+fn check_cpu(seen: &Facts, findings: &mut Findings<'_>) {
+    let has = |bit: u32| seen.controls & bit != 0;
+    let facts = [
+        (Fact::Compat, seen.compat != 0),
+        (Fact::Ldt, seen.ldt != 0),
+        (Fact::IoPorts, seen.io_ports != 0),
+        (Fact::Affinity, seen.affinity != 0),
+        (Fact::Bound, seen.bound != 0),
+        (Fact::Perf, has(control::PERF)),
+        (Fact::Speculation, has(control::SPECULATION)),
+        (Fact::TrappedInstructions, has(control::TRAPS)),
+        (Fact::SyscallDispatch, has(control::DISPATCH)),
+        (Fact::MachineCheck, has(control::MACHINE_CHECK)),
+        (Fact::IoFlusher, has(control::IO_FLUSHER)),
+        (Fact::CoreScheduling, has(control::CORE_COOKIE)),
+        (Fact::UtilizationClamp, has(control::CLAMP)),
+        (Fact::TaggedAddresses, has(control::TAGGED)),
+    ];
+    findings.note(Object::Process, &facts);
+}
+
+/// Any process of the job may use this state later, so it blocks all of them.
+fn check_job(seen: &Facts, findings: &mut Findings<'_>) {
+    let facts = [
+        (Fact::SysvSemaphores, seen.sysv_semaphores != 0),
+        (Fact::SysvQueues, seen.sysv_queues != 0),
+        (Fact::SysvMemory, seen.sysv_memory != 0),
+        (Fact::PosixQueues, seen.posix_queues != 0),
+        (Fact::Hostname, seen.hostname_changed != 0),
+        (Fact::NamespaceSysctl, seen.sysctl_changed != 0),
+    ];
+    findings.note(Object::Job, &facts);
 }

@@ -1,4 +1,5 @@
-//! What an image says about open files.
+//! Describes open files for the image. The target either reopens a file by its path, adopts the
+//! home's open file, or uses it remotely through the node that holds it.
 
 use ckpt::{
     object::{
@@ -24,17 +25,17 @@ const FLAGS_DROPPED: u32 = 0o100 | 0o200 | 0o400 | 0o1000 | 0o2_000_000;
 const O_NOCTTY: u32 = 0o400;
 pub(crate) const O_PATH: u32 = 0o10_000_000;
 
-/// A file that was described, and what keeps it for the target.
+/// How the target gets a described file, with the reference that keeps it available until then.
 pub(crate) enum Exported {
-    /// The target opens it by itself.
+    /// The target reopens it by path.
     Plain,
-    /// The same, by a handle; at home that leads to it while this is kept.
+    /// The target adopts the home's open file. At home, the hand-over keeps that file open.
     ByHandle { _kept: Option<HandOver> },
-    /// It stays where it is.
+    /// It stays on this node and is used remotely.
     Remote(HandOver),
 }
 
-/// Devices that are the same everywhere, as `new_encode_dev(1, minor)`.
+/// The stateless devices that every node has, by their minor number under major 1.
 const DEVICES: [(u64, &[u8]); 5] = [
     (3, b"/dev/null"),
     (5, b"/dev/zero"),
@@ -44,45 +45,59 @@ const DEVICES: [(u64, &[u8]); 5] = [
 ];
 const MINOR_BITS: u32 = 20;
 
-fn device(info: &FileInfo) -> Option<&'static [u8]> {
+/// The path of a standard device, if the file was opened through that very device node.
+///
+/// Another node with the same device number has its own mode, owner and name, which the process
+/// can see with `fstat`. Such a file is used remotely instead.
+fn device(file: &FileRef, info: &FileInfo) -> Option<&'static [u8]> {
     let (major, minor) = (info.rdev >> MINOR_BITS, info.rdev & ((1 << MINOR_BITS) - 1));
-    let known = DEVICES.iter().find(|(number, _)| major == 1 && *number == minor);
-    known.filter(|_| info.kind == fileref::KIND_CHAR).map(|(_, path)| *path)
+    let (_, path) = DEVICES.iter().find(|(number, _)| major == 1 && *number == minor)?;
+    let is_standard = info.kind == fileref::KIND_CHAR && info.mode & 0o7777 == 0o666;
+    (is_standard && file.path().is_ok_and(|own| own == *path)).then_some(*path)
 }
 
-/// Whether it stands for a file of another node.
+/// Whether it is a proxy for a file on another node.
 pub(crate) fn is_ours(file: &FileRef) -> bool {
     rfile::operations_of(file).is_some()
 }
 
-/// The home's file that a mapping away from there can store to.
+/// The holonfs file behind a writable shared mapping.
 pub(crate) fn stored_to(mapping: &Mapping) -> Option<&FileRef> {
     let is_shared = mapping.flags & vm::SHARED != 0;
     mapping.file.as_ref().filter(|file| is_shared && tree::open_of(file).is_some())
 }
 
-/// Filesystems of each node's own: a path there names another file elsewhere.
-const NODE_LOCAL: [u64; 5] = [0x9fa0, 0x6265_6572, 0x6367_7270, 0x6462_6720, 0x7472_6163];
+pub(crate) const TMPFS_MAGIC: u64 = 0x0102_1994;
+
+/// Whether the file is in proc, sysfs, cgroup2, debugfs or tracefs, which differ on each node.
+pub(crate) fn is_node_local(info: &FileInfo) -> bool {
+    [0x9fa0, 0x6265_6572, 0x6367_7270, 0x6462_6720, 0x7472_6163].contains(&info.magic)
+}
 
 fn by_path(info: &FileInfo) -> bool {
-    let named = info.nameless == 0 && info.unlinked == 0 && !NODE_LOCAL.contains(&info.magic);
+    let named = info.nameless == 0 && info.unlinked == 0 && !is_node_local(info);
     named && matches!(info.kind, fileref::KIND_REGULAR | fileref::KIND_DIR)
 }
 
-/// Whether [`describe`] will know what to say. What a user's program serves stays: nobody but its
-/// user may wait for that.
-pub(crate) fn can_describe(file: &FileRef, info: &FileInfo) -> bool {
-    let is_served = || info.flags & O_PATH == 0 && file.describe().steps;
-    info.by_program == 0 && (by_path(info) || device(info).is_some() || is_served())
+/// Whether the file cannot be used remotely, so that it is reopened even if it is shared.
+pub(crate) fn needs_path(info: &FileInfo) -> bool {
+    info.kind == fileref::KIND_DIR || info.kind == fileref::KIND_REGULAR && info.flags & O_PATH != 0
 }
 
-/// What an image says of which file it is.
+/// Whether [`describe`] can handle the file. It cannot for FUSE, because only the server's own
+/// user may be made to wait for it.
+pub(crate) fn can_describe(file: &FileRef, info: &FileInfo) -> bool {
+    let is_served = || info.flags & O_PATH == 0 && file.describe().steps;
+    info.by_program == 0 && (by_path(info) || device(file, info).is_some() || is_served())
+}
+
+/// The identity of a file, by which the target checks that it has opened the same one.
 pub(crate) fn inode(file: &FileRef) -> Result<Inode> {
     let inode = file.inode()?;
     Ok(Inode { number: inode.number, born_ns: inode.born_ns })
 }
 
-/// What a process does with a file that it has open so: `MAY_*`.
+/// The `MAY_*` permissions needed to reopen a file with the same flags.
 pub(crate) fn may(info: &FileInfo) -> u32 {
     const O_ACCMODE: u32 = 3;
     match info.flags & O_ACCMODE {
@@ -93,16 +108,17 @@ pub(crate) fn may(info: &FileInfo) -> u32 {
     }
 }
 
-/// What the image says of a file, and what must be kept until the target has it. Unless it
-/// `is_alone`, others have it open too, and share its position.
-/// Then it must stay where it is, as one must that can't be opened again.
+/// Describes a file for the image, and returns what must be kept until the target has it.
+///
+/// Unless `is_alone`, other processes share the file's position, so it has to stay on this node.
+/// So does a file that cannot be reopened.
 pub(crate) fn describe(
     file: &FileRef,
     is_alone: bool,
     opener: &Opener<'_>,
 ) -> Result<(FileKind, Exported)> {
     let info = file.info();
-    let alone = is_alone || info.kind == fileref::KIND_DIR;
+    let alone = is_alone || needs_path(&info);
     if let Some(kind) = opened_again(file, &info)? {
         let is_device = matches!(kind, FileKind::Dev { .. });
         if is_device || (alone && opener.finds_open(file, &info)) {
@@ -116,10 +132,10 @@ pub(crate) fn describe(
     Ok((remote(&handed), Exported::Remote(handed)))
 }
 
-/// How the target can open it by itself.
+/// The description of a file that the target can reopen by path.
 fn opened_again(file: &FileRef, info: &FileInfo) -> Result<Option<FileKind>> {
     let flags = (info.flags & !FLAGS_DROPPED) | O_NOCTTY;
-    if let Some(path) = device(info) {
+    if let Some(path) = device(file, info) {
         return Ok(Some(FileKind::Dev { path: Bytes::copy_of(path)?, flags }));
     }
     if !by_path(info) || is_ours(file) {
@@ -138,7 +154,7 @@ fn opened_again(file: &FileRef, info: &FileInfo) -> Result<Option<FileKind>> {
     }))
 }
 
-/// What is said of a file that was described before.
+/// Describes a file again in the freeze. `ESTALE` means that the earlier way no longer works.
 pub(crate) fn describe_again(
     file: &FileRef,
     is_alone: bool,
@@ -150,13 +166,15 @@ pub(crate) fn describe_again(
             handles::describe(file, &file.info(), opener).map(|(kind, _)| kind).ok_or(Errno::ESTALE)
         }
         Some(Exported::Remote(handed)) => Ok(remote(handed)),
-        Some(Exported::Plain) if !is_alone && file.info().kind == fileref::KIND_REGULAR => {
-            Err(Errno::ESTALE)
-        }
-        // It lost its name, or was opened since: the difference is found by comparing.
+        Some(Exported::Plain) if !is_alone && has_position(&file.info()) => Err(Errno::ESTALE),
+        // A rename since the first description shows up when the manifests are compared.
         Some(Exported::Plain) => opened_again(file, &file.info())?.ok_or(Errno::ESTALE),
         None => Err(Errno::ESTALE),
     }
+}
+
+fn has_position(info: &FileInfo) -> bool {
+    info.kind == fileref::KIND_REGULAR && !needs_path(info)
 }
 
 fn remote(handed: &HandOver) -> FileKind {

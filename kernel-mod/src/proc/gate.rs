@@ -1,5 +1,6 @@
-//! Whom this node lets in: the cordon that the daemon sets and the module keeps, whether there is
-//! memory for one more, and who may come home.
+//! Admission control: whether this node accepts an incoming process tree. It checks the cordon,
+//! which the daemon sets and the module keeps, the available memory, and the credentials of a
+//! process that returns to its surrogate.
 
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -22,7 +23,7 @@ use crate::{
     rswap,
 };
 
-/// One part in so many of the memory stays free of what comes from elsewhere.
+/// This fraction of the memory is kept free of incoming processes.
 const SPARE_PART: u64 = 32;
 const PAGE_LEN: u64 = 4096;
 
@@ -58,7 +59,7 @@ fn set_ending(is_ending: bool) {
     }
 }
 
-/// The text that came with the gate.
+/// The administrator's reason for the cordon, padded with NUL bytes.
 pub(crate) struct Why(pub(crate) [u8; uapi::WHY_LEN]);
 
 impl Default for Why {
@@ -94,7 +95,7 @@ pub(super) fn set(_file: &OpenFile, arg: u64) -> Result<u64> {
         (true, true) => Lends::Leaving,
     });
     if was.cordoned != cordoned {
-        log::info!("{}", if cordoned { "cordoned" } else { "no longer cordoned" });
+        log::info!("{}", if cordoned { "node cordoned" } else { "node uncordoned" });
     }
     Ok(0)
 }
@@ -115,7 +116,7 @@ pub(super) fn get(_file: &OpenFile, arg: u64) -> Result<u64> {
     uaccess::write(arg, &record).map(|()| 0)
 }
 
-/// Whether a tree may come in, as far as its manifests tell.
+/// Decides from its manifests whether a tree may move to this node.
 pub(super) fn admit(
     proc: &Proc,
     head: GlobalPid,
@@ -132,8 +133,8 @@ pub(super) fn admit(
     surrogate.map_or(Ok(()), |record| may_become(&record.task, members))
 }
 
-/// Whether a surrogate may become its process again. It was its user's task all the time: rights
-/// that it never had would come to whoever steers it, as would the process's memory.
+/// Checks that a surrogate may turn back into its process. Whoever traces it or shares its state
+/// would get the process's memory, and any privileges that the surrogate never had.
 fn may_become(surrogate: &Task, members: &[Manifest]) -> core::result::Result<(), Failure> {
     let look = || {
         let facts = surrogate.facts(surrogate)?;
@@ -141,7 +142,7 @@ fn may_become(surrogate: &Task, members: &[Manifest]) -> core::result::Result<()
         Ok::<_, Errno>((manifest::creds(&facts, &groups)?, facts))
     };
     let (creds, facts) = look().map_err(|_| Failure::Killed)?;
-    let shared = facts.mm_shared | facts.fs_shared | facts.files_shared;
+    let shared = facts.shared.mm | facts.shared.fs | facts.shared.files;
     if facts.traced != 0 || shared != 0 {
         return Err(Failure::Traced);
     }
@@ -151,13 +152,19 @@ fn may_become(surrogate: &Task, members: &[Manifest]) -> core::result::Result<()
     Ok(())
 }
 
-/// Whether the memory of one more fits, beside what those that came or are coming still fetch.
+/// Whether the tree fits, in addition to the memory that earlier arrivals have yet to fetch.
+///
+/// Pages that processes share copy-on-write arrive as separate copies, so each process is counted
+/// in full.
 fn has_room(tables: &Tables, process: GlobalPid, members: &[Manifest]) -> bool {
-    let pages: u64 = members.iter().filter_map(Manifest::memory).map(|it| it.pagemap.pages()).sum();
+    let memories = || members.iter().filter_map(Manifest::memory);
+    let segments = memories().flat_map(|it| &it.belongings.segments);
+    let shared: u64 = segments.map(|it| (it.len() as u64).div_ceil(PAGE_LEN)).sum();
+    let pages = memories().fold(shared, |sum, it| sum.saturating_add(it.pagemap.pages()));
     let others = tables.incoming.iter().filter(|(_, incoming)| incoming.process != process);
     let coming: u64 = others.map(|(_, incoming)| incoming.pages()).sum();
     let fetching: u64 = tables.spaces.iter().map(|(_, space)| space.stat().outstanding).sum();
     let memory = Memory::now();
-    let wanted = (pages + coming + fetching).saturating_mul(PAGE_LEN);
+    let wanted = pages.saturating_add(coming + fetching).saturating_mul(PAGE_LEN);
     wanted.saturating_add(memory.total / SPARE_PART) <= memory.available
 }

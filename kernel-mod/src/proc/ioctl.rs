@@ -1,4 +1,4 @@
-//! Control calls about processes.
+//! The ioctls for jobs and processes, including the eligibility check that starts a migration.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::time::Duration;
@@ -9,7 +9,7 @@ use kapi::{
     clock,
     fileref::FileRef,
     own, park,
-    task::{PidNs, Task},
+    task::{JobNamespaces, PidNs, Task},
     thread::CAP_SYS_ADMIN,
     uaccess::{self, UserSlice},
     Errno, Result,
@@ -19,14 +19,13 @@ use sched_migrate::{eligible::Reason, source::Work, Failure, Request, Timing};
 
 use super::{
     driver::{forget_leaving, with_mover},
-    facts::{self, Besides},
-    gate, images,
+    facts, gate, images,
     jobs::Job,
     leaving::{Cause, Leaving, What},
     list,
     look::{unseen, Look},
-    members::{Members, Trouble},
-    paths::lost,
+    members::{Member, Members, Trouble},
+    paths,
     record::Role,
     signals,
     source::capture,
@@ -84,14 +83,17 @@ pub(super) fn process_of(job: u32, pid: i32) -> Result<GlobalPid> {
 fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
     let add: uapi::JobAdd = take(arg)?;
     let unknown = add.flags & !uapi::JOB_PLACE;
-    if add.job == 0 || unknown != 0 || add.reserved != [0; 2] {
+    if add.job == 0 || unknown != 0 || add.reserved != [0; 3] {
         return Err(Errno::EINVAL);
     }
     let ns = PidNs::of_init(add.init_pid)?;
+    let init = Task::find(&ns, 1)?;
     let job = Job {
         id: JobId(add.job),
         home: slot_of(add.home)?,
-        init: Task::find(&ns, 1)?,
+        _namespaces: JobNamespaces::register(&init, &ns)?,
+        user: add.user,
+        init,
         ns,
         place: add.flags & uapi::JOB_PLACE != 0,
         place_from_ns: 0,
@@ -145,11 +147,13 @@ fn migrate(_file: &OpenFile, arg: u64) -> Result<u64> {
     let mut call: uapi::Migrate = take(arg)?;
     let process = process_of(call.job, call.pid)?;
     let target = slot_of(call.target)?;
+    must_be_zero(&[call.reserved])?;
     let until_ns = match call.timeout_ms {
         0 => u64::MAX,
         given => clock::now_ns().saturating_add(u64::from(given) * 1_000_000),
     };
-    let started = start_if_movable(state::get()?, process, (target, Cause::Asked), until_ns);
+    let cause = Cause::Asked { by: call.requester };
+    let started = start_if_movable(state::get()?, process, (target, cause), until_ns);
     call.attempt = *started.as_ref().unwrap_or(&0);
     call.why = answer(&call.why, started.err())?;
     uaccess::write(arg, &call).map(|()| 0)
@@ -158,50 +162,60 @@ fn migrate(_file: &OpenFile, arg: u64) -> Result<u64> {
 fn explain(_file: &OpenFile, arg: u64) -> Result<u64> {
     let mut call: uapi::Explain = take(arg)?;
     let process = process_of(call.job, call.pid)?;
-    call.why = answer(&call.why, movable(state::get()?, process, Cause::Asked).err())?;
+    must_be_zero(&[call.reserved])?;
+    let cause = Cause::Asked { by: call.requester };
+    call.why = answer(&call.why, movable(state::get()?, process, cause).err())?;
     uaccess::write(arg, &call).map(|()| 0)
 }
 
-/// Why a process stays where it is.
+/// Why a process was not moved.
 pub(super) struct Stays {
     pub(super) failure: Failure,
     pub(super) trouble: Trouble,
-    /// The path of a file that is in the way, and the reason that it is about.
-    path: Option<(Reason, Vec<u8>)>,
+    /// The NUL-terminated path of each blocker's file.
+    paths: Vec<u8>,
 }
 
 impl Stays {
-    /// Its files may not be looked at: see [`facts::being_moved`].
-    fn being_moved() -> Self {
-        Trouble { reasons: facts::being_moved(), culprit: 0 }.into()
+    /// Adds the paths of the files that the blockers refer to, as far as memory allows.
+    fn with_paths(trouble: Trouble, member: &Member) -> Self {
+        let mut stays = Self::from(trouble);
+        for blocker in trouble.blockers.iter() {
+            let file = member.survey.file_of(blocker.object);
+            let path = file.and_then(|file| file.path().ok()).unwrap_or_default();
+            if stays.paths.try_reserve(path.len() + 1).is_err() {
+                break;
+            }
+            stays.paths.extend(path.iter().chain(&[0]));
+        }
+        stays
     }
 }
 
 impl From<Trouble> for Stays {
     fn from(trouble: Trouble) -> Self {
-        Self { failure: Failure::Ineligible, trouble, path: None }
+        Self { failure: Failure::Ineligible, trouble, paths: Vec::new() }
     }
 }
 
 impl From<Failure> for Stays {
     fn from(failure: Failure) -> Self {
-        Self { failure, trouble: Trouble::default(), path: None }
+        Self { failure, trouble: Trouble::default(), paths: Vec::new() }
     }
 }
 
-/// What a caller hears, who has room for a path.
+/// Builds the reply, and copies the paths to the caller's buffer.
 fn answer(caller: &uapi::Why, stays: Option<Stays>) -> Result<uapi::Why> {
-    let (path, path_bytes_max) = (caller.path, caller.path_bytes_max);
-    let mut why = uapi::Why { path, path_bytes_max, ..Default::default() };
+    let (paths, paths_bytes_max) = (caller.paths, caller.paths_bytes_max);
+    let mut why = uapi::Why { paths, paths_bytes_max, ..Default::default() };
     let Some(stays) = stays else { return Ok(why) };
     why.failure = u32::from(stays.failure.number());
     (why.reasons, why.culprit) = (stays.trouble.reasons.bits(), stays.trouble.culprit);
-    if let Some((reason, bytes)) = stays.path {
-        let room = path_bytes_max as usize;
-        let fitting = &bytes[..bytes.len().min(room)];
-        UserSlice::new(path, room).write(fitting)?;
-        (why.path_reason, why.path_bytes) = (reason.index(), fitting.len() as u32);
-    }
+    why.blockers = stays.trouble.blockers.words();
+    let room = paths_bytes_max as usize;
+    let fitting = &stays.paths[..stays.paths.len().min(room)];
+    UserSlice::new(paths, room).write(fitting)?;
+    why.paths_bytes = fitting.len() as u32;
     Ok(why)
 }
 
@@ -220,27 +234,30 @@ fn movable(
         }
         let found = find(&tables, process).map_err(|_| Failure::Killed)?;
         if tables.is_moving(process) {
-            return Err(Stays::being_moved());
+            return Err(facts::being_moved().into());
         }
         found
     };
-    // Takes a while, and no file.
-    let mut besides = facts::besides(&task);
+    // This takes a while but holds no file, so it need not keep migrations from starting.
+    let mut is_stuck = task.is_stuck(facts::STUCK_US);
     let _look = Look::begin(proc, process).map_err(|failure| match failure {
-        Failure::BeingMoved => Stays::being_moved(),
+        Failure::BeingMoved => Stays::from(facts::being_moved()),
         other => other.into(),
     })?;
     let members = Members::of(process, &task, &init, cause).map_err(capture)?;
     for member in &members.all {
-        let lost = match lost(member, &members.sharing) {
+        if let Some(trouble) = members.forbidden(member) {
+            return Err(trouble.into());
+        }
+        let mut trouble = Trouble { culprit: member.culprit(), ..Trouble::default() };
+        match paths::check(member, &members.sharing, &mut trouble) {
             _ if member.process != process && member.task.dead() => continue,
-            lost => lost.map_err(capture)?,
-        };
-        // After the paths: their look-up tells this node of files that were replaced.
-        let own = members.reasons(member, core::mem::replace(&mut besides, Besides::Nothing));
-        let trouble = Trouble { reasons: own | lost.reasons, culprit: member.culprit() };
+            checked => checked.map_err(capture)?,
+        }
+        // This comes second, because the lookups reveal files that were replaced at home.
+        members.check(member, core::mem::take(&mut is_stuck), &mut trouble);
         if !trouble.reasons.is_empty() {
-            return Err(Stays { path: lost.path, ..trouble.into() });
+            return Err(Stays::with_paths(trouble, member));
         }
     }
     members.shape().map_or(Ok((task, init)), |trouble| Err(trouble.into()))

@@ -1,23 +1,26 @@
-//! Jobs that run on this node: which pid namespace is whose.
+//! The jobs that have processes on this node, each identified by its PID namespace.
 
 use alloc::vec::Vec;
 
 use kapi::{
-    task::{PidNs, Task},
+    task::{JobNamespaces, PidNs, Task},
     Errno, Result,
 };
 use netproto::{GlobalPid, JobId, Slot};
 
-/// A job with processes here.
+/// A job that the daemon has registered on this node.
 pub(crate) struct Job {
     pub(crate) id: JobId,
     pub(crate) home: Slot,
     pub(crate) ns: PidNs,
-    /// Its first process here, whose namespaces are the job's.
+    pub(crate) _namespaces: JobNamespaces,
+    /// The UID of the user who started it.
+    pub(crate) user: u32,
+    /// Its init process on this node, which defines the job's namespaces and cgroup.
     pub(crate) init: Task,
     /// Execs of its processes may be placed.
     pub(crate) place: bool,
-    /// But not before this time.
+    /// Placement is suspended until this time.
     pub(crate) place_from_ns: u64,
 }
 
@@ -74,7 +77,7 @@ impl Jobs {
         Some((job, GlobalPid::new(job.id.0, pid)))
     }
 
-    /// Has a job's execs run here up to that time, so that a tree of it comes together.
+    /// Suspends placement for a job, so that a scattered tree can gather on this node and move.
     pub(crate) fn gather(&mut self, id: JobId, until_ns: u64) {
         self.0.iter_mut().filter(|job| job.id == id).for_each(|job| job.place_from_ns = until_ns);
     }

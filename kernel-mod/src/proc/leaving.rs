@@ -1,7 +1,7 @@
 //! A process tree on its way out, and what was made for its image.
 
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
-use core::sync::atomic::{AtomicI32, AtomicU64, Ordering};
+use core::sync::atomic::{AtomicU64, Ordering};
 
 use ckpt::Manifest;
 use kapi::{
@@ -9,12 +9,13 @@ use kapi::{
     SpinLock, WaitQueue,
 };
 use netproto::{msg::migrate::ImageKind, AttemptId, GlobalPid, SpaceId};
-use sched_migrate::{eligible::Reasons, table::Table, Failure};
+use sched_migrate::{table::Table, Failure};
 
 use crate::postcopy::space;
 
 use super::{
     exec::Kept,
+    facts::ROOT,
     files::Exported,
     members::{Members, Trouble},
     stop::{Command, Stop},
@@ -77,10 +78,8 @@ pub(crate) struct Leaving {
     pub(crate) out: Mutex<Option<Out>>,
     /// When its user's patience ends, in ns; never for [`u64::MAX`].
     patience_ns: AtomicU64,
-    /// Why it can't leave, if that was found after it was asked to: bits of [`Reasons`].
-    reasons: AtomicU64,
-    /// The descendant or thread that was in the way.
-    culprit: AtomicI32,
+    /// The blockers that were found after the migration had started.
+    trouble: SpinLock<Trouble>,
     /// How long it stood still for looks of which the machines know nothing.
     pub(crate) held_ns: AtomicU64,
     stopping: SpinLock<Stopping>,
@@ -95,10 +94,10 @@ pub(crate) enum What {
 }
 
 /// Why it leaves.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cause {
-    #[default]
-    Asked,
+    /// The user with this UID has requested it.
+    Asked { by: u32 },
     /// It can go on only at its job's home. So it takes writable mappings of files along.
     Homeward,
 }
@@ -121,7 +120,7 @@ impl Leaving {
         what: What,
     ) -> Result<Arc<Self>> {
         let (kept, is_adopted, cause) = match what {
-            What::Exec(kept) => (Some(kept), false, Cause::Asked),
+            What::Exec(kept) => (Some(kept), false, Cause::Asked { by: ROOT }),
             What::Tree { is_adopted, cause } => (None, is_adopted, cause),
         };
         let kind = if kept.is_some() { ImageKind::Exec } else { ImageKind::Live };
@@ -136,8 +135,7 @@ impl Leaving {
             cause,
             out: Mutex::new(lock_class!(c"holon-out"), None)?,
             patience_ns: AtomicU64::new(u64::MAX),
-            reasons: AtomicU64::new(0),
-            culprit: AtomicI32::new(0),
+            trouble: SpinLock::new(lock_class!(c"holon-trouble"), Trouble::default())?,
             held_ns: AtomicU64::new(0),
             stopping: SpinLock::new(lock_class!(c"holon-stopping"), Stopping::default())?,
             wake: WaitQueue::new()?,
@@ -162,15 +160,13 @@ impl Leaving {
 
     /// Notes why it can't leave, for who asked for it.
     pub(crate) fn stays(&self, trouble: &Trouble) -> Failure {
-        self.reasons.store(trouble.reasons.bits(), Ordering::Release);
-        self.culprit.store(trouble.culprit, Ordering::Release);
+        *self.trouble.lock() = *trouble;
         Failure::Ineligible
     }
 
     /// What was in the way.
     pub(crate) fn trouble(&self) -> Trouble {
-        let reasons = Reasons::from_bits(self.reasons.load(Ordering::Acquire));
-        Trouble { reasons, culprit: self.culprit.load(Ordering::Acquire) }
+        *self.trouble.lock()
     }
 
     /// The stop that it is in.
@@ -192,7 +188,7 @@ impl Leaving {
     pub(crate) fn command(&self, command: Command) {
         let Some(stop) = self.stopping.lock().stop.take() else { return };
         if let Some(thread) = stop.straggler() {
-            self.culprit.store(thread.id_here(), Ordering::Release);
+            self.trouble.lock().culprit = thread.id_here();
         }
         // Up to now the others of its group have got them themselves.
         self.task.forget_group_signals();

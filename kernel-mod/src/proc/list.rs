@@ -1,4 +1,4 @@
-//! Control calls that tell which processes are here, and where the others are.
+//! The ioctls that list the processes on this node and the locations of those that have left.
 
 use alloc::vec::Vec;
 

@@ -1,5 +1,9 @@
-//! Looks at a process's files from outside. Each holds them, and a move takes a file that more than
-//! its process holds for a shared one, which has to stay: so none begins while the other is there.
+//! Mutual exclusion between inspections and the start of a migration.
+//!
+//! An inspection takes a reference to each file of a process. A migration reads the reference counts
+//! to decide which files other processes share, and leaves those behind as remote files. It would
+//! mistake an inspection's references for another user of the file, so neither may start while the
+//! other is in progress.
 
 use alloc::boxed::Box;
 use core::{
@@ -18,11 +22,11 @@ use sched_migrate::Failure;
 use super::state::{Proc, Tables};
 use crate::port::net;
 
-/// How long a look may keep a move waiting, times the time scale: one that asks a file server may
-/// take as long as that does.
+/// How long a migration waits for inspections, times the time scale. An inspection that waits for
+/// a file server can take arbitrarily long.
 const WAIT: Duration = Duration::from_secs(2);
 
-/// Looks that are over.
+/// Counts finished inspections, and wakes the migrations that wait for them.
 pub(crate) struct Looks {
     over: AtomicU64,
     wake: WaitQueue,
@@ -34,14 +38,15 @@ impl Looks {
     }
 }
 
-/// A look. It goes after all that it has found, so it is made before.
+/// Keeps a migration from starting during an inspection. Create it before taking file references,
+/// so that it is dropped after them.
 pub(super) struct Look<'a> {
     proc: &'a Proc,
     process: GlobalPid,
 }
 
 impl<'a> Look<'a> {
-    /// Begins one, unless the process is being moved.
+    /// Starts an inspection, unless the process is being moved.
     pub(super) fn begin(proc: &'a Proc, process: GlobalPid) -> core::result::Result<Self, Failure> {
         let mut tables = proc.tables.lock();
         if tables.is_moving(process) {
@@ -66,7 +71,7 @@ impl Drop for Look<'_> {
     }
 }
 
-/// The tables while nobody looks at a process' job, for who begins to move it.
+/// Waits until no process of the job is being inspected, and returns the locked tables.
 pub(super) fn unseen(
     proc: &Proc,
     process: GlobalPid,

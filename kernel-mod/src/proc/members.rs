@@ -1,4 +1,4 @@
-//! A look at a process tree: its members, and what keeps it here.
+//! Inspecting a process tree: which processes belong to it, and what prevents it from migrating.
 
 use alloc::vec::Vec;
 
@@ -10,14 +10,15 @@ use ckpt::{
 use kapi::{
     alloc::collected,
     relatives::{self, Relative},
-    task::Task,
+    task::{Shared, Task},
     tree, Errno, Result,
 };
 use netproto::{GlobalPid, Pid};
-use sched_migrate::eligible::Reasons;
+use sched_migrate::eligible::Fact;
 
+pub(crate) use super::facts::Trouble;
 use super::{
-    facts::{self, Besides, InTree},
+    facts::{self, Context},
     files,
     leaving::Cause,
     sharing::Sharing,
@@ -28,33 +29,29 @@ use super::{
 /// A process of the tree.
 pub(crate) struct Member {
     pub(crate) process: GlobalPid,
-    /// 0 for the head.
+    /// 0 for the root of the tree.
     pub(crate) parent: Pid,
     pub(crate) task: Task,
-    /// All of them, by ascending number.
+    /// All its threads, by ascending ID.
     pub(crate) threads: Vec<(Pid, Task)>,
     pub(crate) zombies: Vec<Zombie>,
     pub(crate) survey: Survey,
 }
 
-/// What keeps a tree here.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Trouble {
-    pub(crate) reasons: Reasons,
-    /// The descendant that they are about, by its number in the caller's namespace; else 0.
-    pub(crate) culprit: i32,
-}
-
+/// A snapshot of a process tree.
 #[derive(Default)]
 pub(crate) struct Members {
-    /// The head first, parents before their children.
+    /// The root comes first, and parents come before their children.
     pub(crate) all: Vec<Member>,
     pub(crate) sharing: Sharing,
-    /// Descendants that began, executed or ended just then are missing, or not as they will be.
+    /// A descendant was forking, executing or exiting, so it is missing or incomplete.
     pub(crate) is_partial: bool,
-    /// What is wrong with the tree's shape.
-    shape: Option<(InTree, i32)>,
-    cause: Cause,
+    /// A problem with the structure of the tree, and the descendant that it concerns.
+    shape: Option<(Fact, i32)>,
+    /// The user who asked for the move. None if the root of the tree itself needs to go home.
+    requester: Option<u32>,
+    /// See [`Context::takes_stores`].
+    takes_stores: bool,
 }
 
 impl Member {
@@ -69,21 +66,28 @@ impl Member {
 }
 
 impl Members {
-    /// Looks without disturbing anybody; `init` has the job's namespaces.
+    /// Inspects the tree without stopping it; `init` has the job's namespaces.
     #[inline(never)]
     pub(crate) fn of(head: GlobalPid, task: &Task, init: &Task, cause: Cause) -> Result<Self> {
-        let mut members = Self { cause, ..Self::default() };
+        let requester = match cause {
+            Cause::Asked { by } => Some(by),
+            Cause::Homeward => None,
+        };
+        let mut members = Self { requester, ..Self::default() };
         let relatives = match task.relatives(THREADS_MAX) {
-            Err(Errno::E2BIG) => return Ok(Self { shape: Some((InTree::TooMany, 0)), ..members }),
+            Err(Errno::E2BIG) => {
+                return Ok(Self { shape: Some((Fact::TooManyTasks, 0)), ..members })
+            }
             other => other?,
         };
         let processes = || relatives.chunk_by(|one, next| one.is.pid == next.is.pid);
         let standings = collected(processes().map(|threads| Ok(standing(head, &threads[0]))))?;
         if standings.len() > MEMBERS_MAX {
-            return Ok(Self { shape: Some((InTree::TooMany, 0)), ..members });
+            return Ok(Self { shape: Some((Fact::TooManyTasks, 0)), ..members });
         }
-        for threads in processes() {
-            match members.add(head, threads, &standings, init) {
+        let shared = Task::shared_by(&collected(processes().map(|it| Ok(it[0].task.clone())))?)?;
+        for (threads, shared) in processes().zip(shared) {
+            match members.add(head, (threads, shared), &standings, init) {
                 Err(errno) if members.all.is_empty() || errno == Errno::ENOMEM => {
                     return Err(errno)
                 }
@@ -94,9 +98,7 @@ impl Members {
             return Err(Errno::ESRCH);
         }
         members.sharing = Sharing::of(&members.all)?;
-        if cause == Cause::Homeward && members.stores_beside_others(task)? {
-            members.cause = Cause::Asked;
-        }
+        members.takes_stores = cause == Cause::Homeward && !members.stores_beside_others(task)?;
         Ok(members)
     }
 
@@ -104,7 +106,7 @@ impl Members {
     fn add(
         &mut self,
         head: GlobalPid,
-        threads: &[Relative],
+        (threads, shared): (&[Relative], Shared),
         all: &[Standing],
         init: &Task,
     ) -> Result {
@@ -113,7 +115,7 @@ impl Members {
         let parent = if process == head { Pid(0) } else { Pid(is.parent) };
         if is.life == relatives::OUTLIVED {
             self.shape =
-                Some((InTree::Outlived, if process == head { 0 } else { task.pid_here() }));
+                Some((Fact::MainThreadExited, if process == head { 0 } else { task.pid_here() }));
             return Ok(());
         }
         if process != head {
@@ -122,35 +124,36 @@ impl Members {
                 return self.shape.map(drop).ok_or(Errno::ESRCH);
             };
             if is.life == relatives::ZOMBIE {
-                if is.odd_tie != 0 || !standing(head, first).is_born_in_group(all) {
-                    self.shape = Some((InTree::OddChild, task.pid_here()));
+                if let Some(fact) = odd_child(threads, standing(head, first).is_born_in_group(all))
+                {
+                    self.shape = Some((fact, task.pid_here()));
                 }
                 parent.zombies.try_reserve(1)?;
                 parent.zombies.push(zombie(first));
                 return Ok(());
             }
             if is_away(process)? {
-                self.shape.get_or_insert((InTree::Away, task.pid_here()));
+                self.shape.get_or_insert((Fact::DescendantAway, task.pid_here()));
                 return Ok(());
             }
             if matches!(is.life, relatives::VFORKED | relatives::ENDING) {
                 return Err(Errno::ESRCH);
             }
-            if threads.iter().any(|it| it.is.odd_tie != 0)
-                || !standing(head, first).can_be_rebuilt(all)
-            {
-                self.shape = Some((InTree::OddChild, task.pid_here()));
+            if let Some(fact) = odd_child(threads, standing(head, first).can_be_rebuilt(all)) {
+                self.shape = Some((fact, task.pid_here()));
             }
         }
-        let survey = survey::survey(task, init)?;
-        // In the middle of an exec its address space is half made.
+        let survey = survey::survey(task, init, shared)?;
+        // In the middle of an exec, the address space is incomplete.
         self.is_partial |= survey.outline.facts.executing != 0 || survey.mm_info.end_code == 0;
-        // The terminal stays, and would send its signals to a group that has nobody here.
-        let is_controlled = survey.outline.facts.has_tty != 0 && Pid(is.group) != all[0].group;
-        // On the way home it would inherit that from the surrogate.
-        let bound = self.all.first().map_or(0, |head| head.survey.outline.facts.no_new_privs);
-        if is_controlled || survey.outline.facts.no_new_privs < bound {
-            self.shape = Some((InTree::OddChild, task.pid_here()));
+        // The terminal stays behind, and would signal a group that has no process there.
+        if survey.outline.facts.has_tty != 0 && Pid(is.group) != all[0].group {
+            self.shape = Some((Fact::ChildJobControl, task.pid_here()));
+        }
+        // On its return it would inherit the flag from the root's surrogate.
+        let inherited = self.all.first().map_or(0, |head| head.survey.outline.facts.no_new_privs);
+        if survey.outline.facts.no_new_privs < inherited {
+            self.shape = Some((Fact::ChildNoNewPrivs, task.pid_here()));
         }
         let living = threads.iter().filter(|it| it.is.life != relatives::ENDING);
         let mut threads = collected(living.map(|it| Ok((Pid(it.is.tid), it.task.clone()))))?;
@@ -167,7 +170,7 @@ impl Members {
         Ok(())
     }
 
-    /// Whether a process that stays would lose its right to store to a file that they map too.
+    /// Whether a process that stays behind would lose write access to a file that both map.
     fn stores_beside_others(&self, head: &Task) -> Result<bool> {
         let mappings = self.all.iter().flat_map(|it| &it.survey.mappings);
         for open in mappings.filter_map(files::stored_to).filter_map(tree::open_of) {
@@ -178,25 +181,53 @@ impl Members {
         Ok(false)
     }
 
-    /// Why a member can't move, by what it has itself.
-    pub(crate) fn reasons(&self, member: &Member, besides: Besides) -> Reasons {
-        facts::reasons(&member.survey, &self.sharing, besides, self.cause)
+    /// Why the requester may not move this process. Nothing else is revealed about such a one.
+    pub(crate) fn forbidden(&self, member: &Member) -> Option<Trouble> {
+        // A process that needs to go home asks for itself, but cannot take others' along.
+        let requester = match (self.requester, self.all.first()) {
+            (Some(user), _) => user,
+            (None, Some(root)) if root.process != member.process => root.survey.outline.facts.euid,
+            (None, _) => return None,
+        };
+        let fact = facts::privilege(&member.survey.outline.facts, requester)?;
+        Some(Trouble::of(fact, member.culprit()))
     }
 
-    /// Why the tree can't, though each member could.
+    /// Adds the blockers in the state of one process.
+    pub(crate) fn check(&self, member: &Member, is_stuck: bool, trouble: &mut Trouble) {
+        let context = Context { sharing: &self.sharing, is_stuck, takes_stores: self.takes_stores };
+        facts::check_move(&member.survey, context, trouble);
+    }
+
+    /// Why the tree cannot move even though each process could.
     pub(crate) fn shape(&self) -> Option<Trouble> {
-        self.shape.map(|(what, culprit)| Trouble { reasons: what.reasons(), culprit })
+        self.shape.map(|(fact, culprit)| Trouble::of(fact, culprit))
     }
 
-    /// The first that is in the way.
+    /// The blockers of the first process that has any. Does not look up paths.
     pub(crate) fn trouble(&self) -> Option<Trouble> {
-        let mut each = self.all.iter().map(|it| (it, self.reasons(it, Besides::Nothing)));
-        let first = each.find(|(_, reasons)| !reasons.is_empty());
-        first.map(|(it, reasons)| Trouble { reasons, culprit: it.culprit() }).or(self.shape())
+        let own = |member: &Member| {
+            let mut trouble = Trouble { culprit: member.culprit(), ..Trouble::default() };
+            self.check(member, false, &mut trouble);
+            (!trouble.reasons.is_empty()).then_some(trouble)
+        };
+        let first = self.all.iter().find_map(|it| self.forbidden(it).or_else(|| own(it)));
+        first.or_else(|| self.shape())
     }
 }
 
-/// An orphan gets its group and session as a child of the head would.
+/// Why a restore could not recreate a child's relation to its parent and its process group.
+fn odd_child(threads: &[Relative], has_group: bool) -> Option<Fact> {
+    if threads.iter().any(|it| it.is.odd_exit_signal != 0) {
+        Some(Fact::ChildExitSignal)
+    } else if threads.iter().any(|it| it.is.odd_death_signal != 0) {
+        Some(Fact::ChildDeathSignal)
+    } else {
+        (!has_group).then_some(Fact::ChildGroup)
+    }
+}
+
+/// An orphan gets its process group and session as if it were a child of the root.
 fn standing(head: GlobalPid, Relative { is, .. }: &Relative) -> Standing {
     let [pid, parent, group, session] = [is.pid, is.parent, is.group, is.session].map(Pid);
     let parent = if parent == INIT && pid != head.pid { head.pid } else { parent };

@@ -1,139 +1,118 @@
-//! Whether a process could open again, elsewhere, what it has open, and what can't stay behind: its
-//! directory, its program, what it maps.
-
-use alloc::vec::Vec;
+//! Checks that another node could reopen a process's files by path.
+//!
+//! A regular file that fails this check can stay behind as a remote file. The working directory,
+//! the executable, mapped files, open directories and `O_PATH` descriptors cannot, so they block
+//! the migration.
 
 use kapi::{
-    fileref::{self, FileInfo, FileRef, Fresh, MAY_EXEC, MAY_READ},
+    fileref::{FileInfo, FileRef, Fresh, MAY_EXEC, MAY_READ},
     task::Task,
-    Result,
+    Errno, Result,
 };
 use netproto::JobId;
-use sched_migrate::{
-    eligible::{Reason, Reasons},
-    policy::names,
+use sched_migrate::eligible::{Fact, Object};
+
+use super::{
+    facts::{is_writable_shared, Trouble},
+    files,
+    members::Member,
+    sharing::Sharing,
+    state,
 };
+use crate::port::net;
 
-use super::{files, members::Member, sharing::Sharing, state};
-use crate::{port::net, tree};
-
-/// Of a command line and its environment, so much is looked at.
-const STRINGS_LEN_MAX: u32 = 128 << 10;
-
-/// Who opens paths: a process with its root and its present rights.
+/// Looks up paths as a process would, with its root directory and its current credentials.
 pub(crate) struct Opener<'a> {
-    pub(super) task: &'a Task,
-    /// Its files are this node's own.
+    task: &'a Task,
+    /// This node is the job's home, and serves the files to the others.
     pub(super) is_at_home: bool,
-    /// And other nodes see them by the tree.
-    pub(super) serves_tree: bool,
-    /// Names of places that other nodes don't have.
-    own_places: Vec<u8>,
+}
+
+/// Why a file cannot be reopened.
+#[derive(Clone, Copy)]
+enum Unreachable {
+    Fuse,
+    Deleted,
+    Denied,
+    Hidden,
 }
 
 impl<'a> Opener<'a> {
     pub(crate) fn new(task: &'a Task, job: JobId) -> Result<Self> {
         let home = state::get()?.tables.lock().jobs.get(job)?.home;
-        let is_at_home = Some(home) == net::own_slot();
-        Ok(Self {
-            task,
-            is_at_home,
-            serves_tree: tree::is_served(job),
-            own_places: own_places(job)?,
+        Ok(Self { task, is_at_home: Some(home) == net::own_slot() })
+    }
+
+    /// Whether the process could open this file again in the same mode. The path may lead to a
+    /// different file by now, or the process may have dropped the privileges that it used.
+    pub(crate) fn finds_open(&self, file: &FileRef, info: &FileInfo) -> bool {
+        self.check(file, files::may(info), Fresh::Now).is_none()
+    }
+
+    fn check(&self, file: &FileRef, may: u32, fresh: Fresh) -> Option<Unreachable> {
+        // A FUSE server belongs to a user and need not reply, so it is never asked.
+        if file.info().by_program != 0 {
+            return Some(Unreachable::Fuse);
+        }
+        Some(match file.found_by(self.task, may, fresh).err()? {
+            _ if file.info().unlinked != 0 => Unreachable::Deleted,
+            Errno::EACCES | Errno::EPERM => Unreachable::Denied,
+            _ => Unreachable::Hidden,
         })
     }
-
-    /// Whether elsewhere it would get this very file by its path. Another one may have the name, or
-    /// the process may have given up the rights that it opened it with.
-    pub(crate) fn finds(&self, file: &FileRef, may: u32, fresh: Fresh) -> bool {
-        // A user's program that serves files is not asked: it need not answer, and nothing ends
-        // the wait for it.
-        file.info().by_program == 0
-            && self.place_of(file).is_none()
-            && file.found_by(self.task, may, fresh).is_ok()
-    }
-
-    /// The same for a file that it has open as it has it.
-    pub(crate) fn finds_open(&self, file: &FileRef, info: &FileInfo) -> bool {
-        self.finds(file, files::may(info), Fresh::Now)
-    }
-
-    fn place_of(&self, file: &FileRef) -> Option<&[u8]> {
-        names::place_of(&self.own_places, &file.path().ok()?)
-    }
 }
 
-/// Names of what only this node has of a job's file tree: nothing, if the tree is another's.
-pub(crate) fn own_places(job: JobId) -> Result<Vec<u8>> {
-    let tables = state::get()?.tables.lock();
-    if Some(tables.jobs.get(job)?.home) == net::own_slot() {
-        tables.placement.own_places()
-    } else {
-        Ok(Vec::new())
-    }
-}
-
-/// What it would not get, or get another one for.
-#[derive(Default)]
-pub(crate) struct Lost {
-    pub(crate) reasons: Reasons,
-    /// The path of the first, and its reason.
-    pub(crate) path: Option<(Reason, Vec<u8>)>,
-}
-
-impl Lost {
-    fn add(&mut self, reason: Reason, path: &[u8]) {
-        self.reasons.add(reason);
-        if self.path.is_none() {
-            self.path = kapi::alloc::copied_vec(path).ok().map(|path| (reason, path));
-        }
-    }
-
-    fn look(&mut self, opener: &Opener<'_>, file: &FileRef, is_found: bool, reason: Reason) {
-        if !is_found {
-            let is_closed = opener.place_of(file).is_some();
-            let reason = if is_closed { Reason::OutsideView } else { reason };
-            self.add(reason, &file.path().unwrap_or_default());
+impl Unreachable {
+    fn fact(self, object: Object) -> Fact {
+        match (self, object) {
+            (Self::Fuse, _) => Fact::FuseFile,
+            (Self::Deleted, Object::Mapping(_)) => Fact::MappingDeleted,
+            (Self::Denied, Object::Mapping(_)) => Fact::MappingDenied,
+            (Self::Hidden, Object::Mapping(_)) => Fact::MappingHidden,
+            (Self::Deleted, _) => Fact::PathDeleted,
+            (Self::Denied, _) => Fact::PathDenied,
+            (Self::Hidden, _) => Fact::PathHidden,
         }
     }
 }
 
-/// Looks each path up as the process would. May wait for a file server.
+/// Adds a blocker for each kind of file that cannot be reopened. May wait for a file server.
 #[inline(never)]
-pub(crate) fn lost(member: &Member, sharing: &Sharing) -> Result<Lost> {
+pub(crate) fn check(member: &Member, sharing: &Sharing, trouble: &mut Trouble) -> Result {
     let Member { survey, task, process, .. } = member;
-    let mut lost = Lost::default();
     let outline = &survey.outline;
-    // It can't move, and a path may lead through what it has mounted for itself.
+    // Such a process cannot move anyway, and its paths may lead through its own mounts.
     if outline.facts.other_namespaces != 0 || outline.root != outline.init_root {
-        return Ok(lost);
+        return Ok(());
     }
     let opener = Opener::new(task, process.job)?;
-    let mut look = |file: &FileRef, may, fresh, reason| {
-        lost.look(&opener, file, opener.finds(file, may, fresh), reason);
+    let mut check = |object, file: &FileRef, may, fresh| {
+        if let Some(cause) = opener.check(file, may, fresh) {
+            trouble.add(cause.fact(object).about(object));
+        }
     };
-    look(&survey.outline.cwd, MAY_EXEC, Fresh::Now, Reason::Path);
-    look(&survey.exe, MAY_READ, Fresh::AsUsual, Reason::Path);
-    let of_file = |info: &FileInfo| (info.dev, info.ino);
-    let mut last = of_file(&survey.exe.info());
-    let by_path = survey.mappings.iter().filter(|mapping| files::stored_to(mapping).is_none());
-    for file in by_path.filter_map(|mapping| mapping.file.as_ref()) {
-        // A program's mappings of one file lie side by side.
-        let this = of_file(&file.info());
-        if this != last && sharing.segment(file).is_none() {
-            look(file, MAY_READ, Fresh::AsUsual, Reason::DeletedMapping);
+    check(Object::Directory, &outline.cwd, MAY_EXEC, Fresh::Now);
+    check(Object::Executable, &survey.exe, MAY_READ, Fresh::AsUsual);
+    let mut last = survey.exe.info();
+    for (index, mapping) in (0..).zip(&survey.mappings) {
+        let Some(file) = &mapping.file else { continue };
+        let info = file.info();
+        // These are either carried or refused for what they are, whatever their path.
+        let has_own_rule = is_writable_shared(mapping)
+            || info.nameless != 0
+            || files::stored_to(mapping).is_some()
+            || sharing.segment(file).is_some();
+        // The mappings of one library are adjacent, so this skips most repeated lookups.
+        if !has_own_rule && (info.dev, info.ino) != (last.dev, last.ino) {
+            check(Object::Mapping(index), file, MAY_READ, Fresh::AsUsual);
+            last = info;
         }
-        last = this;
     }
-    for fd in &survey.outline.fds {
+    for fd in &outline.fds {
         let info = fd.file.info();
-        if info.kind == fileref::KIND_DIR && !files::is_ours(&fd.file) {
-            lost.look(&opener, &fd.file, opener.finds_open(&fd.file, &info), Reason::Path);
+        if files::needs_path(&info) && !files::is_ours(&fd.file) {
+            check(Object::Descriptor(fd.fd), &fd.file, files::may(&info), Fresh::Now);
         }
     }
-    let strings = task.strings(STRINGS_LEN_MAX)?;
-    if let Some(place) = names::mentioned(&opener.own_places, &strings) {
-        lost.add(Reason::OutsideView, place);
-    }
-    Ok(lost)
+    Ok(())
 }

@@ -1,26 +1,31 @@
-//! Which execs are placed, and where.
+//! The exec placement table: the program names and node weights that the daemon has set, and the
+//! number of placeable programs that this node has running on each node.
 
 use alloc::vec::Vec;
 use core::sync::atomic::{AtomicU8, Ordering};
 
-use kapi::{alloc::copied_vec, Errno, Result};
+use kapi::{Errno, Result};
 use netproto::{limits::SLOT_COUNT, Slot};
-use sched_migrate::policy::names;
+use sched_migrate::policy::{
+    balance::{self, Candidate},
+    names,
+};
 
 use crate::port::net;
 
 const SLOTS: usize = SLOT_COUNT as usize;
 
-/// The policy that the daemon gave, and what is under way.
+/// The daemon's placement policy and the current load.
 pub(crate) struct Placement {
-    /// Names of programs and of places, each ended by a zero.
+    /// The names of the programs to place, each terminated by a NUL.
     names: Vec<u8>,
     weights: [u16; SLOTS],
     outstanding: [u32; SLOTS],
     pub(crate) timeout_ms: u32,
 }
 
-/// The node that a placed exec counts at: its number and one, or 0. Changed under the tables' lock.
+/// The node whose load includes a placed exec: its slot plus one, or 0 for none. It changes only
+/// under the lock of the tables.
 pub(crate) struct Counted(AtomicU8);
 
 impl Counted {
@@ -53,41 +58,29 @@ impl Placement {
         names::has_programs(&self.names)
     }
 
-    /// Names of what is this node's alone, for `sched_migrate::policy::names`.
-    pub(crate) fn own_places(&self) -> Result<Vec<u8>> {
-        copied_vec(&self.names)
-    }
-
-    /// Whether execs of a file are placed that was called by a name.
+    /// Whether the program at `path`, invoked as `called`, is one to place.
     pub(crate) fn wants(&self, called: &[u8], path: &[u8]) -> bool {
         names::has_program(&self.names, called, path)
     }
 
-    /// The node that is furthest below its share.
+    /// The least loaded node that is up, other than `not_at`.
     pub(crate) fn choose(&self, own: Slot, not_at: Option<Slot>) -> Option<Slot> {
-        let usable = |slot: &Slot| {
-            let weight = self.weights.get(slot.index()).copied().unwrap_or(0);
-            weight > 0 && Some(*slot) != not_at && (*slot == own || net::is_up(*slot))
+        let all = Slot::all().zip(self.weights.iter().zip(&self.outstanding));
+        let all = all.map(|(slot, (&weight, &running))| Candidate { slot, weight, running });
+        let usable = |it: &Candidate| {
+            it.weight > 0 && Some(it.slot) != not_at && (it.slot == own || net::is_up(it.slot))
         };
-        Slot::all().filter(usable).min_by_key(|slot| self.crowd(*slot, own))
+        balance::choose(all.filter(usable), own)
     }
 
-    /// How full a node would be with one more, in thousandths of its weight; the own one is the
-    /// last of equals.
-    fn crowd(&self, slot: Slot, own: Slot) -> (u64, bool) {
-        let weight = u64::from(self.weights.get(slot.index()).copied().unwrap_or(1).max(1));
-        let there = u64::from(self.outstanding.get(slot.index()).copied().unwrap_or(0)) + 1;
-        (there * 1000 / weight, slot == own)
-    }
-
-    /// An exec goes to a node, or runs here by choice.
+    /// Counts a program on a node, which may be this one.
     pub(crate) fn begin(&mut self, slot: Slot) {
         if let Some(count) = self.outstanding.get_mut(slot.index()) {
             *count = count.saturating_add(1);
         }
     }
 
-    /// A placed exec goes to another node, or is none any more.
+    /// Counts a placed program on a different node from now on, or on none.
     pub(crate) fn change(&mut self, counted: &Counted, to: Option<Slot>) {
         let number = to.map_or(0, |slot| slot.get() + 1);
         let before = counted.0.swap(number, Ordering::Relaxed).checked_sub(1);
@@ -99,7 +92,7 @@ impl Placement {
         }
     }
 
-    /// It has ended.
+    /// A program that was counted on this node has exited.
     pub(crate) fn end(&mut self, slot: Slot) {
         if let Some(count) = self.outstanding.get_mut(slot.index()) {
             *count = count.saturating_sub(1);

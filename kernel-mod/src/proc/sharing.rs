@@ -1,4 +1,8 @@
-//! Which open files, pipes and shared memory a process tree has for itself alone. They go with it.
+//! Finds the open files, pipes and shared memory that only the processes of one tree use. These move
+//! with the tree, while anything that an outside process also uses has to stay behind.
+//!
+//! The kernel cannot list the users of a file, so they are inferred from its reference count: the
+//! file is private to the tree if the tree's descriptors and mappings account for every reference.
 
 use alloc::vec::Vec;
 
@@ -16,18 +20,23 @@ use sched_migrate::table::Table;
 
 use super::{files, members::Member};
 
-/// References for each descriptor and mapping: its own, and that of the look at it.
+/// Each descriptor and mapping accounts for two references: its own, and the one our survey holds.
 const REFS_EACH: u64 = 2;
 
+/// Which of a tree's files are private to it.
 #[derive(Default)]
 pub(crate) struct Sharing {
-    /// By identity, references that are not the tree's.
+    /// By file identity, the number of references from outside the tree.
     others: Table<usize, u64>,
-    /// By inode, the open files of a pipe that are not the tree's alone.
+    /// By inode number, how many open files of a pipe are not private to the tree.
     pipes: Table<u64, u32>,
-    /// With their lengths.
+    /// The shared memory that moves with the tree, with its length.
     segments: Vec<(FileRef, usize)>,
-    /// Some of the others may be calls, forks and closings of the tree's own, if it runs.
+    /// The identities of the shared memory that would move, but exceeds the limit.
+    too_large: Table<usize, ()>,
+    /// The device and inode numbers of unlinked files that are open as descriptors.
+    unlinked: Table<(u64, u64), ()>,
+    /// While the tree runs, an extra reference may come from its own system call, fork or close.
     pub(crate) is_unsure: bool,
 }
 
@@ -49,6 +58,9 @@ impl Sharing {
                 let left = this.pipes.get(info.ino).copied().unwrap_or(pipe.open_files);
                 this.pipes.insert(info.ino, left.saturating_sub(is_alone.into()))?;
             }
+            if info.nlink == 0 {
+                this.unlinked.insert((info.dev, info.ino), ())?;
+            }
             let could_go = file.pipe().is_some() || info.kind == fileref::KIND_REGULAR;
             this.is_unsure |= !is_alone && could_go && !files::is_ours(file);
         }
@@ -56,16 +68,21 @@ impl Sharing {
         let mut room = SHARED_LEN_MAX;
         for file in unopened {
             let len = file.info().size as usize;
-            if this.is_alone(file) && file.is_segment() && (1..=room).contains(&len) {
-                room -= len;
-                this.segments.try_reserve(1)?;
-                this.segments.push((file.clone(), len));
+            if !this.is_alone(file) || !file.is_segment() || len == 0 {
+                continue;
             }
+            if len > room {
+                this.too_large.insert(file.identity(), ())?;
+                continue;
+            }
+            room -= len;
+            this.segments.try_reserve(1)?;
+            this.segments.push((file.clone(), len));
         }
         Ok(this)
     }
 
-    /// Those that were not known yet.
+    /// Records the reference counts of these files, and returns those not seen before.
     fn note<'a>(&mut self, all: impl Iterator<Item = &'a FileRef>) -> Result<Vec<&'a FileRef>> {
         let mut new = Vec::new();
         for file in all {
@@ -82,19 +99,30 @@ impl Sharing {
         self.others.get(file.identity()) == Some(&0)
     }
 
-    /// The number of shared memory that goes with the tree.
+    /// Whether only its size keeps this shared memory from moving.
+    pub(super) fn is_too_large(&self, file: &FileRef) -> bool {
+        self.too_large.get(file.identity()).is_some()
+    }
+
+    /// Whether the tree also has a descriptor for this unlinked file.
+    pub(super) fn is_open(&self, file: &FileRef) -> bool {
+        let info = file.info();
+        self.unlinked.get((info.dev, info.ino)).is_some()
+    }
+
+    /// The index of this shared memory among the segments that move with the tree.
     pub(super) fn segment(&self, file: &FileRef) -> Option<u32> {
         let mut all = self.segments.iter();
         all.position(|(one, _)| one.identity() == file.identity()).map(|index| index as u32)
     }
 
-    /// What is in all of it now.
+    /// The current contents of all segments.
     pub(super) fn read_segments(&self) -> Result<Vec<Bytes>> {
         collected(self.segments.iter().map(|(file, len)| file.read_segment(*len).map(Bytes::from)))
     }
 }
 
-/// The descriptions of an image so far.
+/// The files and pipes that an image already describes, so that later processes can refer to them.
 #[derive(Default)]
 pub(super) struct Described {
     files: Table<usize, Earlier>,
@@ -102,7 +130,7 @@ pub(super) struct Described {
 }
 
 impl Described {
-    /// What the next one is, unless the target has to get it from outside of the tree.
+    /// Describes a file that the target can recreate from within the tree; `None` for any other.
     pub(super) fn within(
         &mut self,
         sharing: &Sharing,

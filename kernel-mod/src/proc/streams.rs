@@ -1,5 +1,6 @@
-//! Open files that a placed program shares with others. What it took from one is missing when it
-//! runs again, and what it gave to one would be there twice.
+//! Tracks I/O on the files that a placed program shares with other processes. The program can be
+//! restarted only if it has not used them: input that it consumed would be missing, and its output
+//! would appear twice.
 
 use alloc::vec::Vec;
 
@@ -13,12 +14,12 @@ const STDERR: u32 = 2;
 struct Stream {
     handed: HandOver,
     before: Option<Traffic>,
-    /// Standard error: a warning may be said twice.
+    /// It is standard error, where repeated output is tolerated.
     is_log: bool,
 }
 
 impl Stream {
-    /// Who it was is not known; and of another node's file, nothing.
+    /// Errs towards yes: any process's I/O counts, and a file of another node has no counters.
     fn may_be_used(&self) -> bool {
         match (self.before, self.handed.traffic()) {
             (Some(before), Some(now)) => {
@@ -29,6 +30,7 @@ impl Stream {
     }
 }
 
+/// The shared files of one placed program.
 pub(crate) struct Streams(Mutex<Vec<Stream>>);
 
 impl Streams {
@@ -36,7 +38,7 @@ impl Streams {
         Ok(Self(Mutex::new(lock_class!(c"holon-streams"), Vec::new())?))
     }
 
-    /// Before the program runs.
+    /// Starts tracking a file. Must be called before the program runs.
     pub(super) fn watch(&self, file: &FileRef, outline: &Outline) -> Result {
         let mut numbers = outline.fds.iter().filter(|fd| fd.file.identity() == file.identity());
         let is_log = numbers.any(|fd| fd.fd == STDERR);

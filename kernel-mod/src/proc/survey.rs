@@ -1,4 +1,5 @@
-//! All that can be told of a process from outside: the ground for its eligibility and its manifest.
+//! A snapshot of a process's state, taken from outside. Both the eligibility check and the manifest
+//! are computed from it.
 
 use alloc::{boxed::Box, vec::Vec};
 
@@ -6,16 +7,17 @@ use ckpt::limits::{FDS_MAX, VMAS_MAX};
 use kapi::{
     fileref::FileRef,
     mm::Mm,
-    task::{Facts, Fd, Mapping, MmInfo, Task},
+    task::{Facts, Fd, Mapping, MmInfo, Shared, Task},
     Errno, Result,
 };
+use sched_migrate::eligible::Object;
 
-/// A look at a process, but for its address space.
+/// The state of a process without its address space, which is all that a placed exec needs.
 pub(crate) struct Outline {
     pub(crate) facts: Box<Facts>,
-    /// It holds a lock or lease on one of the files.
-    pub(crate) locks: bool,
-    /// More than an image holds: none is listed.
+    /// The first descriptor through which it holds a lock or lease.
+    pub(crate) locked: Option<u32>,
+    /// It has more descriptors than an image can hold, and `fds` is empty.
     pub(crate) too_many_files: bool,
     pub(crate) groups: Vec<u32>,
     pub(crate) fds: Vec<Fd>,
@@ -24,12 +26,12 @@ pub(crate) struct Outline {
     pub(crate) init_root: Vec<u8>,
 }
 
-/// A look at a process.
+/// The state of a process, including its address space. It holds references to all its files.
 pub(crate) struct Survey {
     pub(crate) outline: Outline,
-    /// It holds a lock or lease on a file that it maps, which then outlives its descriptor.
-    pub(crate) locks: bool,
-    /// More than an image holds: none is listed.
+    /// The first mapping of a locked file. It keeps the lock alive after the descriptor is closed.
+    pub(crate) locked: Option<u32>,
+    /// It has more mappings than an image can hold, and `mappings` is empty.
     pub(crate) too_many_mappings: bool,
     pub(crate) mappings: Vec<Mapping>,
     pub(crate) mm: Mm,
@@ -37,26 +39,37 @@ pub(crate) struct Survey {
     pub(crate) exe: FileRef,
 }
 
-/// Which of a process's open files count.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Files {
-    /// All.
-    All,
-    /// Those that an exec leaves open. What it closes must not be kept open by us either.
-    OverExec,
+impl Survey {
+    /// The file that a blocker's object refers to, if any.
+    pub(crate) fn file_of(&self, object: Object) -> Option<&FileRef> {
+        match object {
+            Object::Descriptor(fd) => {
+                self.outline.fds.iter().find(|it| it.fd == fd).map(|it| &it.file)
+            }
+            Object::Mapping(index) => self.mappings.get(index as usize)?.file.as_ref(),
+            Object::Directory => Some(&self.outline.cwd),
+            Object::Executable => Some(&self.exe),
+            Object::Process | Object::Job | Object::Thread(_) => None,
+        }
+    }
 }
 
-/// Looks at a process without disturbing it; `init` has its job's namespaces.
+/// Inspects a process that is about to execute a program; `init` has its job's namespaces.
+///
+/// Close-on-exec descriptors are left out, since our references would keep their files open.
+pub(crate) fn before_exec(task: &Task, init: &Task) -> Result<Outline> {
+    outline(task, init, task.facts(init)?, |fd| !fd.cloexec)
+}
+
 #[inline(never)]
-pub(crate) fn outline(task: &Task, init: &Task, files: Files) -> Result<Outline> {
-    let facts = task.facts(init)?;
+fn outline(task: &Task, init: &Task, facts: Box<Facts>, keep: fn(&Fd) -> bool) -> Result<Outline> {
     let listed = task.fds(FDS_MAX);
     let too_many_files = matches!(listed, Err(Errno::E2BIG));
     let mut fds = if too_many_files { Vec::new() } else { listed? };
-    fds.retain(|fd| files == Files::All || !fd.cloexec);
+    fds.retain(keep);
     Ok(Outline {
         groups: task.groups(facts.groups_count)?,
-        locks: fds.iter().any(|fd| task.holds_lock(&fd.file)),
+        locked: fds.iter().find(|fd| task.holds_lock(&fd.file)).map(|fd| fd.fd),
         too_many_files,
         fds,
         cwd: task.cwd()?,
@@ -66,16 +79,16 @@ pub(crate) fn outline(task: &Task, init: &Task, files: Files) -> Result<Outline>
     })
 }
 
-/// The same, with its address space.
+/// Inspects a process without stopping it. `shared` is its entry of [`Task::shared_by`].
 #[inline(never)]
-pub(crate) fn survey(task: &Task, init: &Task) -> Result<Survey> {
-    let outline = outline(task, init, Files::All)?;
+pub(crate) fn survey(task: &Task, init: &Task, shared: Shared) -> Result<Survey> {
+    let outline = outline(task, init, task.facts_with(init, shared)?, |_| true)?;
     let mm = task.mm()?;
     let too_many_mappings = outline.facts.map_count > VMAS_MAX as u64;
     let mappings = if too_many_mappings { Vec::new() } else { mm.vmas(VMAS_MAX)? };
-    let mut mapped = mappings.iter().filter_map(|mapping| mapping.file.as_ref());
+    let is_locked = |it: &Mapping| it.file.as_ref().is_some_and(|file| task.holds_lock(file));
     Ok(Survey {
-        locks: mapped.any(|file| task.holds_lock(file)),
+        locked: mappings.iter().position(is_locked).map(|index| index as u32),
         too_many_mappings,
         outline,
         mappings,

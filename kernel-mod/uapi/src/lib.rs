@@ -41,7 +41,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, print),
-            (6, 0x0e10_ff30_ea79_79b4),
+            (7, 0x374c_f8e0_4271_055f),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }

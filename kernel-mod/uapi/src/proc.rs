@@ -70,8 +70,10 @@ pub struct JobAdd {
     pub init_pid: i32,
     /// `JOB_PLACE`.
     pub flags: u32,
+    /// UID of the job's user. Placing an exec counts as that user's request.
+    pub user: u32,
     /// Zero.
-    pub reserved: [u64; 2],
+    pub reserved: [u32; 3],
 }
 /// Exec placement is on for this job.
 pub const JOB_PLACE: u32 = 1;
@@ -129,26 +131,27 @@ pub const RESTART_POLL: u32 = 1 << 2;
 /// A futex wait is known.
 pub const RESTART_FUTEX: u32 = 1 << 3;
 
-/// Why a process stays where it is.
+/// Entries of a `sched_migrate::eligible::Blockers`.
+pub const BLOCKERS: usize = 8;
+
+/// Why a process cannot move.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default, FromBytes, IntoBytes, Immutable, KnownLayout)]
 pub struct Why {
     /// Out: number of a `sched_migrate::Failure`, 0 for none.
     pub failure: u32,
-    /// Out: which of the reasons the path is about.
-    pub path_reason: u32,
-    /// Out: a bit for each of `sched_migrate::eligible::Reasons`.
-    pub reasons: u64,
-    /// Address for the path of a file that is in the way.
-    pub path: u64,
-    /// Room there.
-    pub path_bytes_max: u32,
-    /// Out: bytes written, 0 if there is no such file.
-    pub path_bytes: u32,
     /// Out: the descendant that the reasons are about, in the caller's namespace; else 0.
     pub culprit: i32,
-    /// Zero.
-    pub reserved: u32,
+    /// Out: a bit for each of `sched_migrate::eligible::Reasons`.
+    pub reasons: u64,
+    /// Out: the specific cause of each reason and the object that it concerns.
+    pub blockers: [u64; BLOCKERS],
+    /// Address of a buffer for one NUL-terminated path per blocker, empty if it has no file.
+    pub paths: u64,
+    /// Size of that buffer.
+    pub paths_bytes_max: u32,
+    /// Out: bytes written to it.
+    pub paths_bytes: u32,
 }
 
 /// `MIGRATE`.
@@ -163,6 +166,10 @@ pub struct Migrate {
     pub target: u32,
     /// Bound of the whole attempt; 0: default.
     pub timeout_ms: u32,
+    /// UID of the user who asks. Only root may move the processes of others.
+    pub requester: u32,
+    /// Zero.
+    pub reserved: u32,
     /// Out: number of the attempt, 0 if it was refused.
     pub attempt: u64,
     /// Out: why it was refused.
@@ -177,7 +184,11 @@ pub struct Explain {
     pub job: u32,
     /// Pid inside the job.
     pub pid: i32,
-    /// Out: what is in the way.
+    /// UID of the user who would ask for the move.
+    pub requester: u32,
+    /// Zero.
+    pub reserved: u32,
+    /// Out: what prevents it.
     pub why: Why,
 }
 
@@ -376,6 +387,8 @@ pub struct EvMigrated {
     pub culprit: i32,
     /// What was in the way: a bit for each of `sched_migrate::eligible::Reasons`.
     pub reasons: u64,
+    /// The specific causes, as in [`Why::blockers`].
+    pub blockers: [u64; BLOCKERS],
     /// New epoch when moved.
     pub epoch: u64,
     /// From freeze to run (as the source measures it, the last round trip included).
@@ -419,11 +432,11 @@ pub const PEV_MAPPING_AT_HOME: u32 = 8;
 const _: () = {
     assert!(size_of::<JobAdd>() == 32);
     assert!(size_of::<PlaceSet>() == 144);
-    assert!(size_of::<Migrate>() == 64);
-    assert!(size_of::<Explain>() == 48);
+    assert!(size_of::<Migrate>() == 128);
+    assert!(size_of::<Explain>() == 112);
     assert!(size_of::<ProcInfo>() == 72);
     assert!(size_of::<ImageAttach>() == 16);
     assert!(size_of::<EvRestore>() == 24);
-    assert!(size_of::<EvMigrated>() == 64);
+    assert!(size_of::<EvMigrated>() == 128);
     assert!(size_of::<EvProcess>() == 24);
 };

@@ -1,4 +1,4 @@
-//! What can be asked about a reason.
+//! Enumerating, looking up and printing reasons.
 
 use core::fmt;
 
@@ -10,29 +10,9 @@ impl Reason {
         Self::ALL.iter().copied()
     }
 
-    /// Its place in the table, and its bit in [`super::Reasons`]. The code, not this, is for ever.
+    /// Its position in the table and its bit in [`super::Reasons`]. Only the code is stable.
     pub fn index(self) -> u32 {
         Self::all().map(|other| u32::from(other < self)).sum()
-    }
-
-    /// Its code: `R05` and so on.
-    pub const fn code(self) -> &'static str {
-        self.text().code
-    }
-
-    /// Its short name.
-    pub const fn name(self) -> &'static str {
-        self.text().name
-    }
-
-    /// What it is about, in a sentence.
-    pub const fn why(self) -> &'static str {
-        self.text().why
-    }
-
-    /// What would help, in a sentence.
-    pub const fn help(self) -> &'static str {
-        self.text().help
     }
 
     /// The reason with this code.
@@ -53,15 +33,15 @@ mod tests {
     use alloc::{collections::BTreeSet, format, vec::Vec};
 
     #[test]
-    fn codes_are_for_ever() {
+    fn codes_are_stable() {
         let codes: Vec<_> = Reason::all().map(Reason::code).collect();
         assert!(codes.is_sorted(), "{codes:?}");
         for reason in Reason::all() {
             let number: u32 = reason.code()[1..].parse().expect("a number");
             assert_eq!(reason.code(), format!("R{number:02}"));
-            assert_eq!(Reason::from_code(reason.code()), Some(reason), "told from all others");
+            assert_eq!(Reason::from_code(reason.code()), Some(reason), "a duplicate code");
             assert!(![1, 2, 39].contains(&number), "{reason} had another meaning");
-            assert!(reason.why().ends_with('.') && reason.help().ends_with('.'), "{reason}");
+            assert!(reason.why().ends_with('.'), "{reason}");
         }
         // Those that scripts and the testbed look for.
         for (code, name) in [("R05", "threads"), ("r31", "file-lock"), ("R46", "many-groups")] {

@@ -1,150 +1,296 @@
-//! All reasons: code, variant, name, facts that it comes from, what it is about, what would help.
+//! The table of reasons and their facts.
 //!
-//! A code is for ever, for scripts know it: a new reason goes to the end with the next number, and
-//! numbers that are missing are not used again.
+//! A reason has a code, a variant, a name and a summary. Scripts depend on codes and names, so
+//! these never change: a new reason goes at the end with the next number, and gaps are not reused.
 //!
-//! `Ends` is what execve(2) puts an end to. A fact that covers several things counts if one of them
-//! outlives the exec. `Only` is what a move carries and a placed exec does not.
-//! Threads and a shared table of descriptors count although they do not: until
-//! the target is ready, others could change what was looked at.
+//! A fact has a variant, the operations that it blocks, a description and a remedy. The daemon puts
+//! the affected object before the description: "Descriptor 3 (socket:[4711])" "is a socket."
+//!
+//! Threads and a shared descriptor table block an exec even though the exec would dispose of them,
+//! because another task could change the inspected state while the target prepares.
 
-use super::define::{reasons, AtExec, Text};
+use super::define::{reasons, Blocks};
 
 reasons! {
-    R03 KernelThread "kernel-thread" [KernelThread: Counts]
-        "It is a thread of the kernel."
-        "Nothing does.";
-    R04 Exiting "exiting" [Exiting: Counts]
-        "It is ending, or has ended and waits for its parent."
-        "Wait until it is gone.";
-    R05 Threads "threads" [Threads: Only, OddThreads: Counts]
-        "Its first thread has ended, or its threads differ in rights, open files or directory."
-        "Move it when those threads have ended.";
-    R06 Children "children" [Children: Only, OddChild: Counts]
-        "It is a child whose place can't be made again: under a terminal's job control, in a group \
-         or session whose leader is gone, or tied to its parent in an unusual way."
-        "Move it by itself, or wait until it has ended.";
-    R07 SharedMapping "shared-mapping" [SharedMapping: Ends]
-        "It can write shared memory that is a file, that a process outside of its tree has too, or \
-         that is over 16 MiB in all."
-        "Move the parent of all that share it, or move it after it was unmapped.";
-    R08 Socket "socket" [Socket: Counts]
-        "It has an open socket."
-        "Move it when its sockets are closed.";
-    R09 Epoll "epoll" [Epoll: Counts]
-        "It has an open epoll instance."
-        "Have it use poll, or move it when the instance is closed.";
-    R10 Notify "file-watch" [Notify: Counts]
-        "It watches files with inotify or fanotify."
-        "Move it when the watch is closed.";
-    R11 TimerFd "timerfd" [TimerFd: Counts]
-        "It has an open timer descriptor."
-        "Move it when the descriptor is closed.";
-    R12 SignalFd "signalfd" [SignalFd: Counts]
-        "It has an open signal descriptor."
-        "Move it when the descriptor is closed.";
-    R13 EventFd "eventfd" [EventFd: Counts]
-        "It has an open event descriptor."
-        "Move it when the descriptor is closed.";
-    R14 UserFault "userfaultfd" [UserFaultFd: Counts, UserFaultMapping: Ends]
-        "It, or someone for it, handles its page faults through userfaultfd."
-        "Move it when the descriptor is closed.";
-    R15 IoUring "io-uring" [IoUring: Counts]
-        "It has an open io_uring."
-        "Have it use ordinary calls, or move it when the ring is closed.";
-    R16 Traced "traced" [Traced: Counts, Tracer: Counts]
-        "It is traced by a debugger or the like, or traces another process."
-        "Detach the tracer.";
-    R17 Vfork "vfork" [Vfork: Ends]
-        "It waits in vfork for its child to execute or end, or is such a child."
-        "Try again in a moment.";
-    R18 Timers "timers" [IntervalTimer: Only, OddTimer: Ends]
-        "It has a timer that wakes the machine, or counts another process' time."
-        "Move it when that timer is deleted.";
-    R19 Seccomp "seccomp" [Seccomp: Counts]
-        "It runs under a seccomp or io_uring filter, which could not be made again elsewhere."
-        "Start it without the filter.";
-    R21 HugePages "huge-pages" [HugePages: Ends]
-        "It maps memory of explicit huge pages (hugetlbfs)."
-        "Use transparent huge pages.";
-    R22 DeviceMapping "device-mapping" [DeviceMapping: Ends]
-        "It maps a device's memory."
-        "Nothing does while the mapping is there.";
-    R23 DeletedMapping "deleted-mapping" [DeletedMapping: Ends]
-        "It maps a file that has no name any more, or another one now."
-        "Restart it, as after an upgrade of its libraries.";
-    R24 Namespaces "namespaces" [Namespaces: Counts]
-        "It has left a namespace of its job."
-        "Run it in the job's own namespaces.";
-    R25 Root "root" [Root: Counts]
-        "Its root directory is not its job's."
-        "Run it without chroot.";
-    R26 Uninterruptible "uninterruptible" [Uninterruptible: Counts]
-        "It waits in the kernel where nothing may interrupt it."
-        "Try again in a moment; if it lasts, look at what it waits for.";
-    R27 Stopped "stopped" [Stopped: Counts]
-        "It is stopped by a signal."
-        "Continue it with SIGCONT.";
-    R28 FilesShared "files-shared" [FilesShared: Counts, DirectoryShared: Counts]
-        "It shares its table of descriptors or its working directory with another process."
-        "Move it after one of them has executed or ended.";
-    R29 MemoryShared "memory-shared" [MemoryShared: Ends]
-        "It shares its address space with another process."
-        "Move it after one of them has executed or ended.";
-    R30 FileKind "file-kind" [FileKind: Counts]
-        "It has an open file of a kind that can't be used from another node."
-        "Have it close the file.";
-    R31 FileLock "file-lock" [FileLock: Counts, MappedFileLock: Ends]
-        "It holds or has a lock or lease on a file that it would lose."
-        "Move it when the lock is released.";
-    R32 Async "async-io" [FileSignals: Counts, IoUringContext: Ends]
-        "It has used io_uring, or has a descriptor that sends it signals."
-        "Have it use ordinary calls.";
-    R33 MappingKind "mapping-kind" [MappingKind: Ends]
-        "It has a mapping with a property that can't be made again elsewhere (sealed, shadow \
-         stack, protection key, secret)."
-        "Start it without that feature.";
-    R34 Architecture "architecture" [Architecture: Counts]
-        "It is not a 64-bit program, or has a local descriptor table or permissions for I/O ports."
-        "Use a 64-bit build of it.";
-    R35 SemaphoreUndo "sysv-ipc" [SemaphoreUndo: Counts]
-        "It has System V semaphores to undo at its end."
-        "Have it use another kind of semaphore.";
-    R36 Realtime "realtime" [Realtime: Counts]
-        "It has a real-time or deadline scheduling policy."
-        "Give it an ordinary policy with chrt.";
-    R37 TooMany "too-much-state" [TooManyFiles: Counts, TooManyMappings: Ends, TooManyTasks: Ends]
-        "It has more descriptors, mappings, threads or descendants than an image may hold."
-        "Have it close, unmap or end some.";
-    R38 Path "no-path" [NoPath: Counts]
-        "By the path of its working directory, its program or an open file it would not get the \
-         same one again, with the rights that it has now."
-        "Use files below the job's root that keep their names.";
-    R40 BeingMoved "being-moved" [BeingMoved: Counts]
-        "It is being moved already, or its memory of the last move is still coming."
-        "Wait for the end of that.";
-    R41 OutsideView "outside-view" [NodeLocalFile: Counts]
-        "It uses, or is told to use, a place that only this node has: /proc, /sys, /dev/shm, or \
-         what can't be served to others."
-        "Use files elsewhere, also for TMPDIR.";
-    R42 KeyedState "keyed-state" [Keyed: Counts]
-        "It has a kernel keyring of its own with keys in it."
-        "Move it when the keys are gone.";
-    R43 Confined "confined" [Confined: Counts, Sandbox: Only]
-        "A security module confines it, and no other node would: AppArmor, SELinux, or a Landlock \
-         sandbox that has rules or that other processes have too."
-        "Start it without its profile or sandbox.";
-    R44 Bound "bound" [Affinity: Only, Bound: Counts, BoundMapping: Ends]
-        "It is bound to some of this node's memory nodes."
-        "Start it without numactl.";
-    R45 Controls "controls" [Controls: Counts]
-        "It has set controls of its processor or of its system calls (speculation, time stamp \
-         counter, machine checks, cores, tagged addresses, user dispatch), or perf counts it."
-        "Start it without them.";
-    R46 ManyGroups "many-groups" [ManyGroups: Counts]
-        "It is in more groups than the files of its home would know: 512, or 16 with NFS."
-        "Start it with fewer groups.";
-    R47 DescendantAway "descendant-away" [DescendantAway: Counts]
-        "It is a descendant that runs on another node, or is on its way there."
-        "A move of its tree fetches it first, or waits for its end.";
+    R03 KernelThread "kernel-thread" "The process is a kernel thread." {
+        KernelThread: Both "is a kernel thread." "Kernel threads never move.";
+    }
+    R04 Exiting "exiting" "The process is exiting or is a zombie." {
+        Exiting: Both "is exiting or is a zombie." "Wait for it to be reaped.";
+    }
+    R05 Threads "threads"
+    "The main thread has exited, or the threads differ in credentials, descriptor table, working \
+     directory or namespaces." {
+        Threads: Exec "has more than one thread." "Execute the program from a child process.";
+        MainThreadExited: Both "is still running after its main thread exited."
+            "Have the main thread wait for the others instead of calling pthread_exit.";
+        ThreadCredentials: Both "has different credentials from the main thread."
+            "Move the process after that thread has exited.";
+        ThreadFiles: Both "has its own descriptor table."
+            "Move the process after that thread has exited.";
+        ThreadDirectory: Both "has its own working directory and umask."
+            "Move the process after that thread has exited.";
+        ThreadNamespaces: Both "is in different namespaces from the main thread."
+            "Move the process after that thread has exited.";
+    }
+    R06 Children "children"
+    "A descendant's process group, session or relation to its parent cannot be recreated." {
+        Children: Exec "has children." "Execute the program from a process without children.";
+        ChildExitSignal: Both "notifies its parent with a signal other than SIGCHLD when it exits."
+            "Move it separately, or wait for it to exit.";
+        ChildDeathSignal: Both
+            "has a parent-death signal tied to a thread other than its parent's main thread."
+            "Move it separately, or wait for it to exit.";
+        ChildGroup: Both "is in a process group or session whose leader is not part of the tree."
+            "Move it separately, or wait for it to exit.";
+        ChildJobControl: Both "is in a separate process group on a controlling terminal."
+            "Move it separately, or wait for it to exit.";
+        ChildNoNewPrivs: Both "lacks the no_new_privs flag that the root of the tree has."
+            "Move it separately, or wait for it to exit.";
+    }
+    R07 SharedMapping "shared-mapping"
+    "The process has a writable shared mapping of a file, or shared memory that is used outside \
+     its tree or exceeds 16 MiB in total." {
+        SharedFile: Move "is a writable shared mapping of a file."
+            "Move the process before it maps the file, or after it has unmapped it.";
+        SharedHomeFile: Move
+            "is a writable shared mapping made away from home, such as a POSIX semaphore."
+            "Move the process after it has unmapped the file. Unlinked semaphores and shared \
+             memory do move if they are created at home.";
+        SharedOutside: Move "is shared memory that a process outside the tree also uses."
+            "Move a common ancestor of all processes that share it.";
+        SharedOpen: Move "is shared memory that is also open as a descriptor."
+            "Have the program close the descriptor after mapping it.";
+        SharedTooLarge: Move "takes the tree's shared memory over the limit of 16 MiB."
+            "Move the process after it has unmapped some shared memory.";
+    }
+    R08 Socket "socket" "The process has an open socket." {
+        Socket: Both "is a socket." "Move the process when its sockets are closed.";
+    }
+    R09 Epoll "epoll" "The process has an open epoll instance." {
+        Epoll: Both "is an epoll instance."
+            "Have the program use poll, or move the process when the instance is closed.";
+    }
+    R10 Notify "file-watch" "The process watches files with inotify, fanotify or dnotify." {
+        Inotify: Both "is an inotify instance." "Move the process when the descriptor is closed.";
+        Fanotify: Both "is a fanotify group." "Move the process when the descriptor is closed.";
+        Dnotify: Both "is a directory set up to send signals (dnotify)."
+            "Move the process when the descriptor is closed.";
+    }
+    R11 TimerFd "timerfd" "The process has an open timerfd." {
+        TimerFd: Both "is a timerfd." "Move the process when the descriptor is closed.";
+    }
+    R12 SignalFd "signalfd" "The process has an open signalfd." {
+        SignalFd: Both "is a signalfd." "Move the process when the descriptor is closed.";
+    }
+    R13 EventFd "eventfd" "The process has an open eventfd." {
+        EventFd: Both "is an eventfd." "Move the process when the descriptor is closed.";
+    }
+    R14 UserFault "userfaultfd" "The process has a userfaultfd, or memory registered with one." {
+        UserFaultFd: Both "is a userfaultfd." "Move the process when the descriptor is closed.";
+        UserFaultMapping: Move "is registered with a userfaultfd."
+            "Move the process when the userfaultfd is closed.";
+    }
+    R15 IoUring "io-uring" "The process has an open io_uring instance." {
+        IoUring: Both "is an io_uring instance."
+            "Configure the program not to use io_uring.";
+    }
+    R16 Traced "traced" "The process is being traced, or traces another process." {
+        Traced: Both "is being traced with ptrace." "Detach the debugger or tracer.";
+        Tracer: Both "traces another process with ptrace." "Move it after it has detached.";
+    }
+    R17 Vfork "vfork" "The process is the parent or child of a vfork that has not completed." {
+        Vfork: Move "is the parent or child of a vfork that has not completed."
+            "Try again in a moment.";
+    }
+    R18 Timers "timers"
+    "The process has a timer on an alarm clock or on another process's CPU clock." {
+        IntervalTimer: Exec "has an interval timer running." "Cancel the timer before the exec.";
+        OddTimer: Move "has a POSIX timer on an alarm clock or on another process's CPU clock."
+            "Move it after the timer has been deleted.";
+    }
+    R19 Seccomp "seccomp" "The process runs under a seccomp filter or io_uring restrictions." {
+        Seccomp: Both "runs under seccomp." "Start it without the seccomp filter.";
+        IoUringFilter: Both "runs under io_uring restrictions." "Start it without them.";
+    }
+    R21 HugePages "huge-pages" "The process maps hugetlbfs memory." {
+        HugePages: Move "uses hugetlbfs pages." "Use transparent huge pages instead.";
+    }
+    R22 DeviceMapping "device-mapping" "The process maps a device or kernel memory." {
+        DeviceMapping: Move "maps a device or kernel memory."
+            "Move the process after it has unmapped it.";
+    }
+    R23 DeletedMapping "deleted-mapping" "A mapped file cannot be reopened by its path." {
+        MappingDeleted: Move "is backed by a file that was deleted or replaced."
+            "If a package upgrade replaced the file, restart the program.";
+        MappingNameless: Move "is backed by a file without a path, such as a memfd."
+            "Move the process after it has unmapped the file.";
+        MappingHidden: Move "is backed by a file that its path no longer leads to."
+            "Check for a mount over the path or a renamed file, or restart the program.";
+        MappingDenied: Move "is backed by a file that the process may no longer read."
+            "Give the process read permission for the file.";
+    }
+    R24 Namespaces "namespaces"
+    "The process has left one of its job's namespaces, or the job has changed one on this node." {
+        Namespaces: Both "is not in its job's namespaces." "Run it without unshare or setns.";
+        UserNamespace: Both "is in its own user namespace." "Run it without unshare or setns.";
+        Hostname: Both "has changed its host name or domain name on this node."
+            "Restore the previous name.";
+        NamespaceSysctl: Both "has changed a sysctl of its IPC or PID namespace on this node."
+            "Restore the previous value.";
+        Mount: Move "has mounted a file system that exists only on this node."
+            "Unmount it. File systems that the job mounts at home are visible on every node.";
+    }
+    R25 Root "root" "The process has a different root directory from its job." {
+        Root: Both "has a different root directory from its job." "Run it without chroot.";
+    }
+    R26 Uninterruptible "uninterruptible" "The process is in uninterruptible sleep." {
+        Uninterruptible: Both "is in uninterruptible sleep (state D)."
+            "Try again. If it persists, /proc/PID/stack shows what the process is waiting for.";
+    }
+    R27 Stopped "stopped" "The process is stopped by a signal." {
+        Stopped: Both "is stopped by a signal." "Continue it with SIGCONT.";
+    }
+    R28 FilesShared "files-shared"
+    "The process shares its descriptor table or working directory with another process." {
+        FilesShared: Both "shares its descriptor table with another process (CLONE_FILES)."
+            "Move it after one of them has called exec or exited.";
+        DirectoryShared: Both "shares its working directory with another process (CLONE_FS)."
+            "Move it after one of them has exited.";
+    }
+    R29 MemoryShared "memory-shared" "The process shares its address space with another process." {
+        MemoryShared: Move "shares its address space with another process (CLONE_VM)."
+            "Move it after one of them has called exec or exited.";
+    }
+    R30 FileKind "file-kind"
+    "The process has a kind of open file that cannot be used from another node." {
+        FileKind: Both "is a kind of file that cannot be used from another node."
+            "Move the process when the descriptor is closed.";
+    }
+    R31 FileLock "file-lock" "The process holds a file lock or lease." {
+        FileLock: Both "holds a file lock or lease."
+            "Move the process after the lock has been released.";
+        MappedFileLock: Move "keeps a locked file open."
+            "Move the process after the lock has been released.";
+    }
+    R32 Async "async-io" "The process has used io_uring, or uses signal-driven I/O." {
+        FileSignals: Both "uses signal-driven I/O (O_ASYNC)."
+            "Move the process when the descriptor is closed.";
+        FileOwner: Both "has an owner or signal set for I/O notifications (F_SETOWN, F_SETSIG)."
+            "Move the process when the descriptor is closed.";
+        IoUringContext: Move "has used io_uring." "Configure the program not to use io_uring.";
+    }
+    R33 MappingKind "mapping-kind"
+    "A mapping is sealed, is a shadow stack, has a protection key, or belongs to the kernel." {
+        MappingSealed: Move "is sealed with mseal." "Start the program without memory sealing.";
+        ShadowStack: Move "is a shadow stack." "Start the program without shadow stacks.";
+        ProtectionKey: Move "has a memory protection key."
+            "Start the program without protection keys.";
+        MappingKind: Move "was installed by the kernel and cannot be recreated."
+            "Restart the program without the feature that added it, such as a uprobe.";
+    }
+    R34 Architecture "architecture"
+    "The process is not a 64-bit program, or has an LDT or access to I/O ports." {
+        Compat: Both "is not a 64-bit program." "Use a 64-bit build.";
+        Ldt: Both "has a local descriptor table (modify_ldt)." "Run it on one node.";
+        IoPorts: Both "has access to this machine's I/O ports." "Run it on one node.";
+    }
+    R35 Ipc "sysv-ipc" "The job has System V IPC objects or POSIX message queues on this node." {
+        SysvSemaphores: Both "has System V semaphores on this node."
+            "Move the process after they have been removed (ipcrm, run inside the job).";
+        SysvQueues: Both "has System V message queues on this node."
+            "Move the process after they have been removed (ipcrm, run inside the job).";
+        SysvMemory: Both "has System V shared memory on this node."
+            "Move the process after it has been detached and removed (ipcrm, run inside the job).";
+        PosixQueues: Both "has POSIX message queues on this node."
+            "Move the process after they have been closed and unlinked.";
+    }
+    R36 Realtime "realtime" "A thread has a real-time or deadline scheduling policy." {
+        Realtime: Both "has a real-time or deadline scheduling policy."
+            "Give it a normal policy with chrt.";
+    }
+    R37 TooMany "too-much-state"
+    "The tree has more descriptors, mappings, threads or processes than a migration supports." {
+        TooManyFiles: Both "has more open descriptors than a migration supports."
+            "Move it after it has closed some.";
+        TooManyMappings: Move "has more mappings than a migration supports."
+            "Move it after it has unmapped some.";
+        TooManyTasks: Move "has more threads or descendants than a migration supports."
+            "Move its descendants separately, or wait for some to exit.";
+    }
+    R38 Path "no-path"
+    "The working directory, the executable or an open directory cannot be reopened by its path." {
+        PathDeleted: Both "was deleted or replaced, so it cannot be reopened on another node."
+            "Move the process when it no longer uses it, or restart the program.";
+        PathHidden: Both "cannot be reopened because its path no longer leads to it."
+            "Check for a mount over the path or a renamed file, or restart the program.";
+        PathDenied: Both "cannot be reopened with the process's current credentials."
+            "Give the process permission to access the path.";
+    }
+    R40 BeingMoved "being-moved" "The process is already being moved." {
+        BeingMoved: Both "is already being moved." "Wait for that move to finish.";
+    }
+    R41 OutsideView "outside-view"
+    "The process uses a file on FUSE, or a file of /proc or /sys that only this node can serve." {
+        NodeLocalFile: Both "is a file of this node's kernel that cannot be used remotely."
+            "Move the process when the descriptor is closed.";
+        FuseFile: Both "is on a FUSE file system."
+            "Move the process when it no longer uses that file system.";
+    }
+    R42 KeyedState "keyed-state" "The process has its own kernel keyring, which holds keys." {
+        Keyed: Both "has its own kernel keyring, which holds keys."
+            "Move it after the keys have been removed.";
+    }
+    R43 Confined "confined"
+    "The process is confined by AppArmor, SELinux or a Landlock sandbox that cannot be recreated." {
+        Confined: Both "is confined by a security module (AppArmor, SELinux or Landlock)."
+            "Start it without its profile or sandbox.";
+        SandboxShared: Both "may share its Landlock sandbox with another process."
+            "Move it after the children that it started in the sandbox have exited.";
+        Sandbox: Exec "is in a Landlock sandbox." "Start it without the sandbox.";
+    }
+    R44 Bound "bound" "The process has a NUMA memory policy." {
+        Affinity: Exec "is bound to some of this node's CPUs." "Start it without taskset.";
+        Bound: Both "has a NUMA memory policy." "Start it without numactl.";
+        BoundMapping: Move "has a NUMA memory policy (mbind)."
+            "Configure the program not to bind its memory.";
+    }
+    R45 Controls "controls"
+    "The process is monitored by perf, or has CPU or system call controls that do not move." {
+        Perf: Both "is monitored by perf." "Move it after the measurement has finished.";
+        Speculation: Both "has changed its speculation controls (PR_SET_SPECULATION_CTRL)."
+            "Start it without that setting.";
+        TrappedInstructions: Both "has disabled the RDTSC or CPUID instruction."
+            "Start it without that setting.";
+        SyscallDispatch: Both "uses syscall user dispatch." "Start it without that setting.";
+        MachineCheck: Both "has set a machine check policy (PR_MCE_KILL)."
+            "Start it without that setting.";
+        IoFlusher: Both "is marked as an I/O flusher (PR_SET_IO_FLUSHER)." "Run it on one node.";
+        CoreScheduling: Both "has a core scheduling cookie." "Start it without that setting.";
+        UtilizationClamp: Both "has a utilization clamp." "Reset the clamp with uclampset.";
+        TaggedAddresses: Both "uses tagged addresses (LAM)." "Start it without that setting.";
+    }
+    R46 ManyGroups "many-groups" "The process has more than 512 supplementary groups." {
+        ManyGroups: Both "has more than 512 supplementary groups." "Start it with fewer groups.";
+    }
+    R47 DescendantAway "descendant-away" "A descendant runs on another node, or is moving there." {
+        DescendantAway: Both "runs on another node, or is moving there."
+            "Moving the tree brings it back first, or waits for it to exit.";
+    }
+    R48 JobControl "job-control" "The process is a shell that does job control on a terminal." {
+        JobControl: Move
+            "is a shell that does job control on a terminal; Ctrl-C and Ctrl-Z would stop working."
+            "Move the commands that it runs instead.";
+    }
+    R49 Privileged "privileged"
+    "The process runs as another user or with extra privileges, so only root may move it." {
+        OtherUser: Both "runs as another user, for example through sudo."
+            "Only root may move it.";
+        SetGid: Both "runs with the group of a set-group-ID program." "Only root may move it.";
+        Capabilities: Both "has capabilities." "Only root may move it.";
+    }
+    R50 Cgroup "cgroup" "The process is not in its job's cgroup." {
+        Cgroup: Both "is not in its job's cgroup, and a move would lift its own cgroup's limits."
+            "Put it back into the job's cgroup.";
+    }
 }

@@ -1,3 +1,5 @@
-//! What may be placed: pure functions of what is configured.
+//! Exec placement: which programs are placed, and on which node. These are pure functions of the
+//! configuration and the load that the daemon supplies.
 
+pub mod balance;
 pub mod names;

@@ -1,73 +1,113 @@
-//! Why a process stays where it is, as users read it. The module tells numbers; the names and the
-//! sentences are those of the crate that both of them have them from.
+//! Turns the module's refusals and failures into messages for users.
+//!
+//! The module reports only numbers and paths. The names and the sentences come from the
+//! `sched_migrate` crate, which the module and the daemon share.
+
+pub(crate) mod mounts;
 
 use crate::procs::{self, Culprit};
 use holon_api::rows::Reason;
 use holon_api::{ApiError, Code, ProcessId};
-use sched_migrate::eligible::{self, Reasons};
+use holon_uapi::proc as uapi;
+use sched_migrate::eligible::{self, Blocker, Blockers, Object, Reasons};
 use sched_migrate::Failure;
 
-/// The module's word about a process that did not move, or could not.
+/// Why a process was not moved, or could not be.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Why {
-    /// What came in between.
+    /// What went wrong; [`Failure::Ineligible`] if the state of the process is the obstacle.
     pub(crate) failure: Failure,
-    /// What of the process's own keeps it.
+    /// The obstacles in the state of the process.
     pub(crate) reasons: Reasons,
-    /// A file that is in the way, and the number of the reason that it is about.
-    pub(crate) path: Option<(u32, String)>,
-    /// Who it is about, if not the process itself.
+    /// The specific cause of each reason.
+    blockers: Blockers,
+    /// The path for each blocker, where one is known.
+    paths: Vec<String>,
+    /// The descendant or thread that it concerns, if not the process itself.
     pub(crate) culprit: Option<Culprit>,
-    /// The reasons are a descendant's, which may be gone by now.
+    /// The reasons are those of a descendant, which may have exited since.
     pub(crate) is_about_descendant: bool,
 }
 
 impl Why {
-    /// Of the module's numbers; none if nothing is in the way.
+    /// Decodes the module's numbers; `None` if they report no failure.
     pub(crate) fn from_numbers(failure: u32, reasons: u64) -> Option<Self> {
         let number = u16::try_from(failure).unwrap_or(u16::MAX);
-        (number != 0).then(|| Self {
-            failure: Failure::from_number(number),
-            reasons: Reasons::from_bits(reasons),
-            path: None,
-            culprit: None,
-            is_about_descendant: false,
-        })
+        (number != 0).then(|| Self::new(Failure::from_number(number), Reasons::from_bits(reasons)))
     }
 
     /// The result of a finished migration; `None` if it succeeded.
-    pub(crate) fn from_event(event: &holon_uapi::proc::EvMigrated) -> Option<Self> {
-        Self::from_numbers(event.failure, event.reasons)
+    pub(crate) fn from_event(event: &uapi::EvMigrated) -> Option<Self> {
+        let blockers = Blockers::from_words(event.blockers);
+        Some(Self { blockers, ..Self::from_numbers(event.failure, event.reasons)? })
     }
 
-    /// The same about the descendant or thread with this number here.
+    /// The reply to an ioctl, with the buffer that it wrote the paths to.
+    pub(crate) fn from_reply(reply: &uapi::Why, paths: &[u8]) -> Option<Self> {
+        let paths = paths.get(..usize::try_from(reply.paths_bytes).ok()?).unwrap_or_default();
+        let paths = paths.split(|byte| *byte == 0).map(printable).collect();
+        let blockers = Blockers::from_words(reply.blockers);
+        let why = Self::from_numbers(reply.failure, reply.reasons)?;
+        Some(Self { blockers, paths, ..why }.about(reply.culprit))
+    }
+
+    fn new(failure: Failure, reasons: Reasons) -> Self {
+        let (blockers, paths) = Default::default();
+        Self { failure, reasons, blockers, paths, culprit: None, is_about_descendant: false }
+    }
+
+    /// A refusal for one blocker.
+    fn of(blocker: Blocker, path: &[u8]) -> Self {
+        let mut why = Self::new(Failure::Ineligible, Reasons::from_iter([blocker.fact.reason()]));
+        why.blockers.add(blocker);
+        why.paths.push(printable(path));
+        why
+    }
+
+    /// Attributes it to the descendant or thread with this PID on this node.
     pub(crate) fn about(self, number: i32) -> Self {
         let is_about_descendant = number != 0 && self.failure == Failure::Ineligible;
         Self { culprit: procs::culprit(number), is_about_descendant, ..self }
     }
 
-    /// Whether all that keeps it is a descendant on another node.
+    /// Whether the only obstacle is a descendant on another node.
     pub(crate) fn is_scattered(&self) -> bool {
         self.reasons == Reasons::from_iter([eligible::Reason::DescendantAway])
     }
 
-    /// What keeps it, one by one.
+    /// One row for each reason.
     pub(crate) fn rows(&self) -> Vec<Reason> {
-        let row = |reason: eligible::Reason| {
-            let of_it = self.path.as_ref().filter(|(of, _)| *of == reason.index());
-            let path = of_it.map(|(_, path)| format!(" It is {path}.")).unwrap_or_default();
-            let who = self
-                .culprit
-                .as_ref()
-                .map(|it| format!("Descendant {} ({}): ", it.id, it.name))
-                .unwrap_or_default();
-            let text = format!("{who}{}{path} {}", reason.why(), reason.help());
-            Reason { name: label(reason), text }
-        };
-        self.reasons.iter().map(row).collect()
+        self.reasons.iter().map(|it| Reason { name: label(it), text: self.text(it) }).collect()
     }
 
-    /// In one line.
+    /// Names the object, the cause and the remedy, as far as they are known.
+    fn text(&self, reason: eligible::Reason) -> String {
+        let descendant = match &self.culprit {
+            Some(Culprit { id, name, .. }) => Some(format!("descendant {id} ({name})")),
+            None => self.is_about_descendant.then(|| "a descendant".to_owned()),
+        };
+        let Some((index, Blocker { fact, object })) = self.blockers.find(reason) else {
+            let owner = descendant.map(|it| format!("In {it}: ")).unwrap_or_default();
+            return format!("{owner}{}", reason.why());
+        };
+        let path = self.paths.get(index).filter(|path| !path.is_empty());
+        let path = path.map(|path| format!(" ({path})")).unwrap_or_default();
+        let owner = descendant.as_ref().map(|it| format!(" of {it}")).unwrap_or_default();
+        let why = fact.why();
+        let mut text = match object {
+            Object::Process => format!("{} {why}", descendant.as_deref().unwrap_or("the process")),
+            Object::Job => format!("the job {}{path}.", why.trim_end_matches('.')),
+            Object::Thread(id) => format!("thread {id}{owner} {why}"),
+            Object::Descriptor(fd) => format!("descriptor {fd}{path}{owner} {why}"),
+            Object::Mapping(_) => format!("a mapping{path}{owner} {why}"),
+            Object::Directory => format!("the working directory{path}{owner} {why}"),
+            Object::Executable => format!("the executable{path}{owner} {why}"),
+        };
+        text[..1].make_ascii_uppercase();
+        format!("{text} {}", fact.help())
+    }
+
+    /// Everything in one line.
     pub(crate) fn sentence(&self) -> String {
         let named = |text: &str, name: &str| format!("{text} ({name})");
         let texts: Vec<_> = self.rows().iter().map(|row| named(&row.text, &row.name)).collect();
@@ -86,13 +126,12 @@ impl Why {
         }
     }
 
-    /// The same as everybody may read it: which file it is about is for the process's owner to
-    /// know.
+    /// Like [`Why::sentence`], without the paths and names that only the job's owner may see.
     pub(crate) fn in_general(&self) -> String {
-        Self { path: None, culprit: None, ..self.clone() }.sentence()
+        Self { paths: Vec::new(), culprit: None, ..self.clone() }.sentence()
     }
 
-    /// For who wanted `what` of the process.
+    /// The error for a request; `what` says what could not be done.
     pub(crate) fn error(&self, what: &str, process: ProcessId) -> ApiError {
         let (code, fix) = consequence(self.failure);
         let fix = match self.failure {
@@ -103,72 +142,68 @@ impl Why {
     }
 }
 
-/// The exit code of a command that meets a failure, and what is to be said besides.
+/// A path that is safe to print on a terminal.
+fn printable(path: &[u8]) -> String {
+    path.escape_ascii().to_string()
+}
+
+/// The exit code of a command that meets a failure, and the remedy.
 const fn consequence(failure: Failure) -> (Code, &'static str) {
-    const UNHARMED: &str = "it goes on where it was";
+    const RETRY: &str = "the process is still running where it was; try again";
+    const ELSEWHERE: &str = "the process is still running where it was; choose another node";
+    const LOG: &str = "the process is still running where it was; see the target's kernel log";
     match failure {
         Failure::Killed => (Code::NotFound, ""),
         Failure::OriginDown => (Code::Failure, ""),
         Failure::Timeout | Failure::Fetching | Failure::NotStopped | Failure::ChangesTooFast => {
-            (Code::TimedOut, UNHARMED)
+            (Code::TimedOut, RETRY)
         }
         Failure::Stale | Failure::Capture { .. } | Failure::NoMemory | Failure::Aborted => {
-            (Code::Failure, UNHARMED)
+            (Code::Failure, RETRY)
         }
         Failure::SameNode | Failure::Ineligible => (Code::Refused, ""),
         Failure::BeingMoved | Failure::BeingLookedAt => {
-            (Code::Refused, "try again when that has ended")
+            (Code::Refused, "try again when that has finished")
         }
-        Failure::NotHere => (Code::Refused, "see where it is with `clusterctl ps`, and try again"),
-        Failure::TooMany => (Code::Refused, "try again when some of them have arrived"),
-        Failure::Version => (Code::Refused, "install the same packages on both nodes"),
-        Failure::TargetDown
-        | Failure::Full
-        | Failure::Cordoned
-        | Failure::Kernel
-        | Failure::Busy
-        | Failure::Helper { .. }
-        | Failure::BadImage
-        | Failure::Unknown
-        | Failure::Processor
-        | Failure::OriginUnreachable
-        | Failure::Rights
-        | Failure::Traced => (Code::Refused, UNHARMED),
+        Failure::NotHere => (Code::Refused, "find it with `clusterctl ps`, and try again"),
+        Failure::TooMany => (Code::Refused, "try again when some of them have finished"),
+        Failure::Version => (Code::Refused, "install the same Holon packages on both nodes"),
+        Failure::Kernel => (Code::Refused, "boot the same kernel on both nodes"),
+        Failure::Cordoned => (Code::Refused, "choose another node, or run `clusterctl undrain`"),
+        Failure::Rights => (Code::Refused, "leave the process where it is until it exits"),
+        Failure::Traced => (Code::Refused, "detach the tracer, and try again"),
+        Failure::BadImage => (Code::Refused, LOG),
+        Failure::Busy | Failure::Helper { .. } | Failure::Unknown => (Code::Refused, RETRY),
+        Failure::TargetDown | Failure::Full | Failure::Processor | Failure::OriginUnreachable => {
+            (Code::Refused, ELSEWHERE)
+        }
     }
 }
 
-/// What users read: scripts know a reason by its code, which is for ever.
+/// The stable code and name of a reason, which scripts match.
 pub(crate) fn label(reason: eligible::Reason) -> String {
     format!("{} {}", reason.code(), reason.name())
-}
-
-/// Reasons as everybody may read them.
-pub(crate) fn in_general(rows: &[Reason]) -> Vec<Reason> {
-    let mut reasons = Reasons::NONE;
-    let known =
-        eligible::Reason::all().filter(|known| rows.iter().any(|row| row.name == label(*known)));
-    known.for_each(|known| reasons.add(known));
-    Why {
-        failure: Failure::Ineligible,
-        reasons,
-        path: None,
-        culprit: None,
-        is_about_descendant: false,
-    }
-    .rows()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use sched_migrate::eligible::Fact;
 
     const PROCESS: ProcessId = ProcessId { job: 3, pid: 17 };
 
-    fn kept_by(reasons: &[eligible::Reason]) -> Why {
-        let mut set = Reasons::NONE;
-        reasons.iter().for_each(|reason| set.add(*reason));
-        let number = Failure::Ineligible.number().into();
-        Why::from_numbers(number, set.bits()).expect("a failure")
+    /// What the daemon makes of the module's reply with these blockers and paths.
+    fn refused(found: &[Blocker], paths: &[u8]) -> Why {
+        let mut blockers = Blockers::default();
+        found.iter().for_each(|blocker| blockers.add(*blocker));
+        let reply = uapi::Why {
+            failure: Failure::Ineligible.number().into(),
+            reasons: found.iter().map(|it| it.fact.reason()).collect::<Reasons>().bits(),
+            blockers: blockers.words(),
+            paths_bytes: paths.len().try_into().expect("short"),
+            ..uapi::Why::default()
+        };
+        Why::from_reply(&reply, paths).expect("a failure")
     }
 
     fn names(rows: &[Reason]) -> Vec<&str> {
@@ -176,29 +211,43 @@ mod tests {
     }
 
     #[test]
-    fn each_reason_has_its_stable_code_before_its_name() {
-        let two = kept_by(&[eligible::Reason::Socket, eligible::Reason::Threads]);
-        assert_eq!(names(&two.rows()), ["R05 threads", "R08 socket"]);
-        let text = "Its first thread has ended, or its threads differ in rights, open files or \
-                    directory. Move it when those threads have ended.";
-        assert_eq!(two.rows()[0].text, text);
-        let error = two.error("can't move 3.17", PROCESS);
-        assert!(error.why.contains("(R05 threads); It has an open socket."), "{}", error.why);
+    fn a_row_names_the_object_the_cause_and_the_remedy() {
+        let found =
+            [Fact::Socket.about(Object::Descriptor(3)), Fact::ThreadFiles.about(Object::Thread(9))];
+        let mut why = refused(&found, b"socket:[7]\0\0");
+        let rows = why.rows();
+        assert_eq!(names(&rows), ["R05 threads", "R08 socket"]);
+        assert!(
+            rows[0].text.starts_with("Thread 9 has its own descriptor table. Move"),
+            "{rows:?}"
+        );
+        assert!(
+            rows[1].text.starts_with("Descriptor 3 (socket:[7]) is a socket. Move"),
+            "{rows:?}"
+        );
+        why.culprit = Some(Culprit { id: 18, name: "nc".into(), waits_in: None });
+        let error = why.error("can't move 3.17", PROCESS);
+        let wanted = "(R05 threads); Descriptor 3 (socket:[7]) of descendant 18 (nc) is a socket.";
+        assert!(error.why.contains(wanted), "{}", error.why);
         assert_eq!(error.fix, "see `clusterctl explain 3.17`");
     }
 
     #[test]
-    fn a_path_is_for_the_owner_alone() {
-        let path = eligible::Reason::Path;
-        let mut why = kept_by(&[eligible::Reason::Threads, path]);
-        why.path = Some((path.index(), "/home/x".into()));
+    fn a_reason_without_a_blocker_has_its_summary() {
+        let reason = eligible::Reason::Epoll;
+        let rows = Why::new(Failure::Ineligible, Reasons::from_iter([reason])).rows();
+        assert_eq!(rows[0].text, reason.why());
+    }
+
+    #[test]
+    fn only_the_owner_sees_a_path() {
+        let found =
+            [Fact::Stopped.about(Object::Process), Fact::PathDenied.about(Object::Directory)];
+        let why = refused(&found, b"\0/home/x\0");
         let rows = why.rows();
-        assert!(!rows[0].text.contains("/home/x"), "it is not about the threads");
-        assert!(rows[1].text.contains(" It is /home/x. "), "{}", rows[1].text);
+        assert!(rows[0].text.starts_with("The process is stopped"), "{rows:?}");
+        assert!(rows[1].text.starts_with("The working directory (/home/x) "), "{rows:?}");
         assert!(why.sentence().contains("/home/x") && !why.in_general().contains("/home/x"));
-        let general = in_general(&rows);
-        assert_eq!(names(&general), ["R05 threads", "R38 no-path"]);
-        assert!(!general.iter().any(|row| row.text.contains("/home/x")), "{general:?}");
     }
 
     #[test]

@@ -36,7 +36,9 @@ impl Obstacle {
 
     /// Whether it concerns the shape of the tree, and so disappears once a subtree has left.
     fn is_about_shape(&self) -> bool {
-        self.reasons.contains(Reason::Children) || self.reasons.contains(Reason::TooMany)
+        [Reason::Children, Reason::TooMany, Reason::JobControl]
+            .into_iter()
+            .any(|reason| self.reasons.contains(reason))
     }
 }
 

@@ -1,8 +1,8 @@
-//! Processes: the part of the device that jobs, moves and restores need.
+//! The module's ioctls for jobs, migrations and restores.
 
 use super::device::{name_field, text_of};
 use super::Device;
-use crate::stays::Why;
+use crate::stays::{mounts, Why};
 use crate::sys::{address, ioctl_record, take_fd};
 use holon_api::id::SLOTS_MAX;
 use holon_api::ProcessId;
@@ -16,9 +16,10 @@ use std::time::Duration;
 use zerocopy::FromZeros;
 
 const PROCESSES_MAX: usize = 65_536;
-const PATH_LEN_MAX: usize = 4096;
+/// Room for the path of each blocker.
+const PATHS_LEN_MAX: usize = 4096 * uapi::BLOCKERS;
 
-/// What a job init tells about a child.
+/// A change in a child's state, as the job's init reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stop {
     /// Stopped by this signal.
@@ -27,7 +28,7 @@ pub(crate) enum Stop {
     Continued,
 }
 
-/// What the module knows of an image.
+/// A process image that the module holds for a restore helper.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Image {
     /// The module's number of it.
@@ -44,31 +45,24 @@ fn pid_of(process: ProcessId) -> i32 {
     i32::try_from(process.pid).unwrap_or(0)
 }
 
-/// Asks for the path of a file that is in the way, if there is one.
-fn room_for(path: &mut [u8]) -> uapi::Why {
-    let path_bytes_max = u32::try_from(path.len()).unwrap_or(0);
-    uapi::Why { path: address(path.as_mut_ptr()), path_bytes_max, ..uapi::Why::default() }
-}
-
-fn why_of(told: &uapi::Why, path: &[u8]) -> Option<Why> {
-    let path_len = usize::try_from(told.path_bytes).unwrap_or(0);
-    let path = path.get(..path_len).unwrap_or_default();
-    let path = (!path.is_empty()).then(|| (told.path_reason, path.escape_ascii().to_string()));
-    Some(Why { path, ..Why::from_numbers(told.failure, told.reasons)?.about(told.culprit) })
+/// A reply record that points to a buffer for the blockers' paths.
+fn room_for(paths: &mut [u8]) -> uapi::Why {
+    let paths_bytes_max = u32::try_from(paths.len()).unwrap_or(0);
+    uapi::Why { paths: address(paths.as_mut_ptr()), paths_bytes_max, ..uapi::Why::default() }
 }
 
 impl Device {
-    /// Registers a job, whose init runs.
+    /// Registers a job of `user`. Its init must have finished setting up the namespaces.
     pub(crate) fn job_add(
         &self,
         job: u32,
         home: u32,
         init_pid: i32,
         place: bool,
-        _user: u32,
+        user: u32,
     ) -> Result<()> {
         let flags = if place { uapi::JOB_PLACE } else { 0 };
-        let mut record = uapi::JobAdd { job, home, init_pid, flags, reserved: [0; 2] };
+        let mut record = uapi::JobAdd { job, home, init_pid, flags, user, reserved: [0; 3] };
         ioctl_record(self.as_fd(), uapi::JOB_ADD, &mut record).map(drop)
     }
 
@@ -144,29 +138,42 @@ impl Device {
         Ok(record.known)
     }
 
-    /// Begins a move: the attempt's number, or why there is none.
+    /// Starts a migration for the user `requester`. Returns the attempt's number, or the refusal.
     pub(crate) fn migrate(
         &self,
         process: ProcessId,
         target: u32,
         time: Duration,
-        _requester: u32,
+        requester: u32,
     ) -> Result<std::result::Result<u64, Why>> {
-        let mut path = [0; PATH_LEN_MAX];
+        if let Some(why) = self.mount_refusal(process) {
+            return Ok(Err(why));
+        }
+        let mut paths = vec![0; PATHS_LEN_MAX];
         let (job, pid) = (process.job, pid_of(process));
-        let (timeout_ms, why) = (millis(time), room_for(&mut path));
-        let mut record = uapi::Migrate { job, pid, target, timeout_ms, attempt: 0, why };
+        let (timeout_ms, why) = (millis(time), room_for(&mut paths));
+        let mut record =
+            uapi::Migrate { job, pid, target, timeout_ms, requester, reserved: 0, attempt: 0, why };
         ioctl_record(self.as_fd(), uapi::MIGRATE, &mut record)?;
-        Ok(why_of(&record.why, &path).map_or(Ok(record.attempt), Err))
+        Ok(Why::from_reply(&record.why, &paths).map_or(Ok(record.attempt), Err))
     }
 
-    /// What is in the way of a move, if anything is.
-    pub(crate) fn explain(&self, process: ProcessId, _requester: u32) -> Result<Option<Why>> {
-        let mut path = [0; PATH_LEN_MAX];
-        let (job, pid) = (process.job, pid_of(process));
-        let mut record = uapi::Explain { job, pid, why: room_for(&mut path) };
+    /// What would prevent a migration that `requester` asks for, if anything.
+    pub(crate) fn explain(&self, process: ProcessId, requester: u32) -> Result<Option<Why>> {
+        if let Some(why) = self.mount_refusal(process) {
+            return Ok(Some(why));
+        }
+        let mut paths = vec![0; PATHS_LEN_MAX];
+        let (job, pid, why) = (process.job, pid_of(process), room_for(&mut paths));
+        let mut record = uapi::Explain { job, pid, requester, reserved: 0, why };
         ioctl_record(self.as_fd(), uapi::EXPLAIN, &mut record)?;
-        Ok(why_of(&record.why, &path))
+        Ok(Why::from_reply(&record.why, &paths))
+    }
+
+    /// The one check that the module cannot make. It reports a process that is not here itself.
+    fn mount_refusal(&self, process: ProcessId) -> Option<Why> {
+        let known = self.process(process).ok().filter(|it| it.role != uapi::ROLE_SURROGATE)?;
+        mounts::refusal(known.host_pid)
     }
 
     /// A process that is here, or whose surrogate is.

@@ -113,12 +113,8 @@ fn reason_page() -> String {
 fn failures() -> impl Iterator<Item = [String; 2]> {
     let mut names = BTreeSet::new();
     let all = (1..=u16::MAX).map(Failure::from_number);
-    all.filter(move |failure| names.insert(failure.name())).map(|failure| {
-        let text = failure.to_string();
-        // The errno belongs to one occurrence and not to the kind of failure.
-        let text = text.split(": errno").next().unwrap_or_default().to_string();
-        [code(failure.name()), text]
-    })
+    all.filter(move |failure| names.insert(failure.name()))
+        .map(|failure| [code(failure.name()), failure.summary().to_string()])
 }
 
 fn settings_page() -> String {

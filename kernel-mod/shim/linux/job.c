@@ -1,0 +1,125 @@
+// SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
+/*
+ * The state of a job's namespaces. Each node creates its own set for a job, so whatever a process
+ * creates or changes in them would be lost in a migration. The initial settings are recorded when
+ * the job is registered, and compared whenever one of its processes is inspected.
+ */
+#include <linux/hashtable.h>
+#include <linux/ipc_namespace.h>
+#include <linux/nsproxy.h>
+#include <linux/pid_namespace.h>
+#include <linux/slab.h>
+#include <linux/utsname.h>
+
+#include "job_shim.h"
+
+/* The indexes of ipc_namespace.ids, from the private header ipc/util.h. */
+enum { JOB_IPC_SEM, JOB_IPC_MSG, JOB_IPC_SHM };
+
+struct job_settings {
+	struct {
+		char node[__NEW_UTS_LEN + 1], domain[__NEW_UTS_LEN + 1];
+	} names;
+	struct {
+		u64 sem[4], msg[3], shm[4], mq[5], memfd_noexec;
+	} sysctls;
+};
+
+struct kpi_job {
+	struct hlist_node node;
+	struct rcu_head rcu;
+	struct pid_namespace *ns;
+	struct job_settings initial;
+};
+
+/* Keyed by PID namespace. Readers use RCU. */
+static DEFINE_HASHTABLE(job_table, 8);
+static DEFINE_SPINLOCK(job_table_lock);
+
+static const struct kpi_job *job_find(const struct pid_namespace *ns)
+{
+	struct kpi_job *job;
+
+	hash_for_each_possible_rcu(job_table, job, node, (unsigned long)ns)
+		if (job->ns == ns)
+			return job;
+	return NULL;
+}
+
+bool holon_in_job(struct task_struct *task)
+{
+	guard(rcu)();
+	return job_find(task_active_pid_ns(task));
+}
+
+/* The caller holds the task lock that keeps the nsproxy alive. */
+static void job_settings_read(const struct nsproxy *proxy, const struct pid_namespace *pids,
+			      struct job_settings *out)
+{
+	const struct ipc_namespace *ipc = proxy->ipc_ns;
+
+	memset(out, 0, sizeof(*out));
+	strscpy_pad(out->names.node, proxy->uts_ns->name.nodename);
+	strscpy_pad(out->names.domain, proxy->uts_ns->name.domainname);
+	out->sysctls = (typeof(out->sysctls)){
+		.sem = { ipc->sem_ctls[0], ipc->sem_ctls[1], ipc->sem_ctls[2], ipc->sem_ctls[3] },
+		.msg = { ipc->msg_ctlmax, ipc->msg_ctlmnb, ipc->msg_ctlmni },
+		.shm = { ipc->shm_ctlmax, ipc->shm_ctlall, ipc->shm_ctlmni, ipc->shm_rmid_forced },
+		.mq = { ipc->mq_queues_max, ipc->mq_msg_max, ipc->mq_msgsize_max,
+			ipc->mq_msg_default, ipc->mq_msgsize_default },
+#if defined(CONFIG_SYSCTL) && defined(CONFIG_MEMFD_CREATE)
+		.memfd_noexec = READ_ONCE(pids->memfd_noexec_scope),
+#endif
+	};
+}
+
+struct kpi_job *kpi_job_register(struct task_struct *init, struct pid_namespace *ns)
+{
+	struct kpi_job *job = kzalloc(sizeof(*job), GFP_KERNEL);
+
+	if (!job)
+		return NULL;
+	job->ns = get_pid_ns(ns);
+	task_lock(init);
+	if (init->nsproxy)
+		job_settings_read(init->nsproxy, ns, &job->initial);
+	task_unlock(init);
+	guard(spinlock)(&job_table_lock);
+	hash_add_rcu(job_table, &job->node, (unsigned long)ns);
+	return job;
+}
+
+void kpi_job_unregister(struct kpi_job *job)
+{
+	scoped_guard(spinlock, &job_table_lock)
+		hash_del_rcu(&job->node);
+	put_pid_ns(job->ns);
+	kfree_rcu(job, rcu);
+}
+
+void holon_job_facts(struct task_struct *init, struct kpi_facts *f)
+{
+	const struct pid_namespace *ns;
+	const struct kpi_job *job;
+	struct job_settings now;
+
+	guard(rcu)();
+	ns = task_active_pid_ns(init);
+	job = job_find(ns);
+	if (!job)
+		return;
+	task_lock(init);
+	if (init->nsproxy) {
+		const struct ipc_namespace *ipc = init->nsproxy->ipc_ns;
+
+		f->sysv_semaphores = READ_ONCE(ipc->ids[JOB_IPC_SEM].in_use);
+		f->sysv_queues = READ_ONCE(ipc->ids[JOB_IPC_MSG].in_use);
+		f->sysv_memory = READ_ONCE(ipc->ids[JOB_IPC_SHM].in_use);
+		f->posix_queues = READ_ONCE(ipc->mq_queues_count);
+		job_settings_read(init->nsproxy, ns, &now);
+		f->hostname_changed = !!memcmp(&now.names, &job->initial.names, sizeof(now.names));
+		f->sysctl_changed =
+			!!memcmp(&now.sysctls, &job->initial.sysctls, sizeof(now.sysctls));
+	}
+	task_unlock(init);
+}
