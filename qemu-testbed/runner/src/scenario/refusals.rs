@@ -1,5 +1,7 @@
 //! What a target's kernel refuses, and states in which a process can't move: each by its name.
 
+pub(super) mod causes;
+
 use anyhow::{ensure, Result};
 
 use super::cluster::{eventually, Cluster, SOON};
@@ -9,10 +11,10 @@ use super::counters;
 const ASK: &str = r#"
 import fcntl, struct, sys
 job, pid, slot = map(int, sys.argv[1:])
-call = bytearray(struct.pack("<IiIIQ", job, pid, slot, 0, 0) + bytes(40))
+call = bytearray(struct.pack("<IiI", job, pid, slot).ljust(128, b"\0"))
 with open("/dev/holon", "r+b", buffering=0) as device:
     fcntl.ioctl(device, 3 << 30 | len(call) << 16 | 0x4844, call)
-assert any(call[16:24]), "refused: " + call.hex()
+assert any(call[24:32]), "refused: " + call.hex()
 "#;
 
 /// What the module says of its gate: flags and text.

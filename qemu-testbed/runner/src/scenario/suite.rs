@@ -1,12 +1,15 @@
-//! One small program for each object or relation, as an ordinary user. Their results are the rows
-//! of `docs/what-moves.md`.
+//! One small program for each kind of kernel object or process relation, run as an ordinary user.
+//! `expected.rs` lists the results, and generates the table in the manual from them.
+
+mod expected;
 
 use anyhow::{ensure, Result};
 
 use super::cluster::{as_user, eventually, Cluster, PROGRAMS, SOON};
+use super::refusals::causes;
 use super::{long, quick, Scenario};
-use crate::place;
 use crate::process::quote;
+pub(super) use expected::check as as_documented;
 
 pub(super) const ALL: &[Scenario] = &[
     quick("suite-samples", |cluster| {
@@ -22,12 +25,19 @@ pub(super) const ALL: &[Scenario] = &[
     long("suite-two-users", two_users),
     long("suite-most-threads", most_threads),
     long("suite-late-node", late_node),
+    long("refused-causes", causes::each),
+    long("refused-privileged", causes::privileged),
+    long("refused-namespaces", causes::namespaces),
+    long("refused-job-control", causes::job_control),
+    long("refused-forked-size", causes::forked_size),
+    long("move-device-node", causes::device_node),
+    long("places-home-first", causes::at_home_first),
 ];
 
 const CASES: &[(&str, &str)] = &[
-    ("objects clocks", "monotonic, boot and processor clocks"),
+    ("objects clocks", "monotonic, boot and CPU-time clocks"),
     ("objects timers", "POSIX timers, with numbers and overruns"),
-    ("objects spans", "timers on the time of day, on processor time, and without a signal"),
+    ("objects spans", "timers on the time of day, on CPU time, and without a signal"),
     ("objects alarms", "interval timers and alarms"),
     ("objects queued", "queued signals with their values"),
     ("objects locked", "locked memory"),
@@ -40,12 +50,12 @@ const CASES: &[(&str, &str)] = &[
     ("threaded many", "64 threads"),
     ("threaded ticks", "timers that start threads"),
     ("threaded sandbox", "a Landlock sandbox without rules"),
-    ("threaded exec", "an exec by a further thread"),
+    ("threaded exec", "an exec by a thread other than the main one"),
     ("forked children", "waits and exit statuses"),
     ("forked crowd", "32 processes"),
-    ("forked zombies", "zombies, and times of children"),
-    ("forked orphans", "orphans, subreapers, parents' death signals"),
-    ("forked strays", "orphans in the head's process group"),
+    ("forked zombies", "zombies, and children's CPU times"),
+    ("forked orphans", "orphans, subreapers, parent-death signals"),
+    ("forked strays", "orphans in the root's process group"),
     ("forked daemons", "orphans in a session of their own"),
     ("forked groups", "process groups, sessions, `kill 0`"),
     ("forked positions", "shared file positions"),
@@ -63,19 +73,6 @@ fn all(cluster: &Cluster, program: &str) -> Result<()> {
         let run = |(mode, way): &(&str, &str)| play(cluster, &format!("{case}{mode}"), way);
         (*what, RUNS.iter().try_for_each(run).map(|()| "moves".into()))
     }))
-}
-
-/// Prints a row for each result; fails unless the manual has them all.
-pub(super) fn as_documented<'a>(
-    results: impl Iterator<Item = (&'a str, Result<String>)>,
-) -> Result<()> {
-    let manual = std::fs::read_to_string(place::repo().join("docs/what-moves.md"))?;
-    let rows = results.map(|(what, result)| {
-        format!("| {what} | {} |", result.unwrap_or_else(|error| format!("{error:#}")))
-    });
-    let other = rows.inspect(|row| println!("{row}")).filter(|row| !manual.contains(row)).count();
-    ensure!(other == 0, "{other} of these rows are not in docs/what-moves.md");
-    Ok(())
 }
 
 /// A job in a folder of its own, which says "ready" and ends once there is a file `go`.

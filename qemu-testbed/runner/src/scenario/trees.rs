@@ -6,10 +6,12 @@ use super::builds::{local_digest, DIGEST, FRESH};
 use super::cluster::{eventually, Cluster, PROGRAMS, SOON};
 use super::suite::Resting;
 use super::{long, Scenario};
+use crate::process::quote;
 
 pub(super) const ALL: &[Scenario] = &[
     long("tree-signals", signals),
     long("tree-scattered", scattered),
+    long("tree-moved-on", moved_on),
     long("tree-kept-away", kept_away),
     long("tree-killed", killed),
     long("tree-stuck", stuck),
@@ -47,6 +49,37 @@ fn scattered(cluster: &mut Cluster) -> Result<()> {
     cluster.migrate(&head, 1)?;
     cluster.sees_on(3, &child, 1)?;
     job.finish().map(drop)
+}
+
+/// A script with a coprocess, a process substitution and `xargs -P` moves as a whole. Then its
+/// children move on one by one, which turns the pipes between them into remote files. Each must
+/// stay visible, and every wait and end-of-file must still arrive.
+fn moved_on(cluster: &mut Cluster) -> Result<()> {
+    let worker = "until [ -e go ]; do sleep 1; done; echo done $0";
+    let script = format!(
+        "coproc cat; exec 5> >(exec tee copy >/dev/null); tee=$!; \
+         seq 3 | xargs -P 3 -n 1 dash -c '{worker}' >&5 & xargs=$!; \
+         echo ready; until [ -e go ]; do sleep 1; done; \
+         wait $xargs && exec 5>&- && wait $tee; \
+         echo again >&${{COPROC[1]}}; read -r line <&${{COPROC[0]}}; \
+         eval \"exec ${{COPROC[1]}}>&-\"; wait; echo ok $line $(sort copy)"
+    );
+    let job = Resting::start(cluster, &format!("exec bash -c {}", quote(&script)))?;
+    let find = |words: &str| cluster.find(1, job.job, words);
+    let workers = [1, 2, 3].map(|n| find(&format!("dash -c {worker} {n}")));
+    let workers = workers.into_iter().collect::<Result<Vec<_>>>()?;
+    let (xargs, tee, cat) = (find("xargs")?, find("tee")?, find("cat")?);
+    job.travel("2")?;
+    let moves = [(&tee, 3), (&workers[0], 1), (&cat, 1), (&xargs, 3), (&workers[1], 2), (&tee, 1)];
+    for (process, node) in moves {
+        cluster.migrate(process, node)?;
+        for other in workers.iter().chain([&xargs, &tee, &cat]) {
+            cluster.alive(1, other)?;
+        }
+    }
+    let said = job.finish()?;
+    ensure!(said.ends_with("ok again done 1 done 2 done 3"), "the script says: {said}");
+    Ok(())
 }
 
 /// A descendant that has opened a socket elsewhere keeps its tree, and is named with that reason.
