@@ -1,4 +1,4 @@
-//! Errors that reach a user: what failed, why, and what to do about it.
+//! Errors for users: what failed, why, and what to do about it.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -30,32 +30,32 @@ macro_rules! codes {
 }
 
 codes! {
-    Failure 1 "failed for another reason than those below"
-    Usage 2 "the command line makes no sense"
+    Failure 1 "an error not listed below"
+    Usage 2 "invalid command line"
     NotFound 3 "no such node, job or process"
-    Partial 4 "done in part; what is left is named"
-    Refused 5 "refused as things stand: the process can't move, the node is cordoned and so on"
-    TimedOut 6 "not finished in time; it may still go on"
+    Partial 4 "partly done; the output lists what remains"
+    Refused 5 "refused, for example because the process cannot move or the node is cordoned"
+    TimedOut 6 "timed out; the operation may still be in progress"
     NoQuorum 7 "not used"
-    NotReady 8 "the daemon or the module is not there, or versions differ"
-    Permission 9 "not yours to do"
-    Cancelled 10 "given up on request"
-    Unhealthy 11 "status: all was told, and something is wrong with the cluster"
-    RunFailed 125 "run: Holon itself failed"
-    RunNotExecutable 126 "run: the command can't be executed"
+    NotReady 8 "holond or the module is not running, or their versions differ"
+    Permission 9 "permission denied"
+    Cancelled 10 "cancelled"
+    Unhealthy 11 "status: the cluster has a problem, which the output describes"
+    RunFailed 125 "run: Holon could not start the command, or lost contact with it"
+    RunNotExecutable 126 "run: the command cannot be executed"
     RunNotFound 127 "run: the command was not found"
 }
 
-/// What went wrong, in three parts.
+/// An error with its cause and its remedy. Only `code` is meant for programs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiError {
-    /// Its class, which is the exit status too.
+    /// The class of the error, which determines the exit status.
     pub code: Code,
     /// What failed.
     pub what: String,
     /// Why.
     pub why: String,
-    /// What to do; empty if there is nothing to say.
+    /// The remedy; empty if there is none.
     #[serde(default)]
     pub fix: String,
 }

@@ -1,8 +1,8 @@
-//! Kinds of events.
+//! The event types. Their names appear in `clusterctl events` and must not change.
 
 macro_rules! kinds {
     ($($kind:ident $name:literal $text:literal)*) => {
-        /// What an event is about.
+        /// The type of an event.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum EventKind {
             $(#[doc = $text] $kind,)*
@@ -26,34 +26,34 @@ macro_rules! kinds {
 }
 
 kinds! {
-    NodeUp "node-up" "A node is heard."
-    NodeDown "node-down" "A node has left, or is not heard any more."
-    NodeGivenUp "node-given-up" "Most nodes miss a node, and give up the memory that it keeps."
+    NodeUp "node-up" "A node has connected."
+    NodeDown "node-down" "A node has left the cluster or stopped responding."
+    NodeGivenUp "node-given-up" "A majority declared a node dead; pages stored only there are lost."
     NoHandshake "no-handshake" "A node is down, and WireGuard has no handshake with it."
-    NodeCordoned "node-cordoned" "New work stays away from the node."
-    NodeUncordoned "node-uncordoned" "The node takes new work again."
-    DrainStart "drain-start" "A drain of the node begins."
-    DrainDone "drain-done" "A drain ended; a reason tells why the node may not be powered off."
-    JobStarted "job-started" "A job's command runs."
-    JobRestarted "job-restarted" "A job's command runs again, after the loss of its home."
-    JobEnded "job-ended" "A job is over."
-    JobLost "job-lost" "A job is over because its home was lost or started anew."
-    JobFenced "job-fenced" "The last run of a lost job is known to be over: it may run again."
+    NodeCordoned "node-cordoned" "The node is cordoned and accepts no new work."
+    NodeUncordoned "node-uncordoned" "The node accepts new work again."
+    DrainStart "drain-start" "A drain of the node started."
+    DrainDone "drain-done" "A drain ended; if powering off is unsafe, the reason says why."
+    JobStarted "job-started" "A job's command started."
+    JobRestarted "job-restarted" "A job's command was restarted after a node failure."
+    JobEnded "job-ended" "A job ended."
+    JobLost "job-lost" "A job ended because its home failed or rebooted."
+    JobFenced "job-fenced" "A restartable job was stopped so that it can safely run elsewhere."
     OutOfMemory "out-of-memory" "The kernel's OOM killer killed a process of the job."
     OutputDropped "output-dropped" "A job's log reached its size limit; old output was discarded."
-    MigrateStart "migrate-start" "A move was asked for."
-    MigrateRefused "migrate-refused" "A move did not begin: the process can't move."
+    MigrateStart "migrate-start" "A move was requested."
+    MigrateRefused "migrate-refused" "A move was refused before it started."
     MigrateDone "migrate-done" "A process was moved."
-    MigrateFailed "migrate-failed" "A move failed; the reason tells what became of the process."
-    Placed "placed" "A program runs on another node, by exec placement."
-    PlacedAgain "placed-again" "The node was lost where a placed program ran: it runs again."
-    NodeLost "node-lost" "A process ended with the node that it ran on."
-    OriginLost "origin-lost" "A process ended because the node of its surrogate was lost."
-    MemoryLost "memory-lost" "A process lost memory that another node had."
-    MappingRefused "mapping-refused" "A process can't store to a file that another node writes."
-    MappingAtHome "mapping-at-home" "A process goes home: another node writes a file that it maps."
-    FileSlow "file-slow" "A thousand reads or writes of one file have each waited for the home."
-    Process "process" "Something else happened to a process."
+    MigrateFailed "migrate-failed" "A move failed; the reason gives the cause."
+    Placed "placed" "Exec placement started a program on another node."
+    PlacedAgain "placed-again" "A placed program was restarted because its node failed."
+    NodeLost "node-lost" "A process ended because the node that was running it failed."
+    OriginLost "origin-lost" "A process ended because the node with its surrogate failed."
+    MemoryLost "memory-lost" "A process lost pages that were stored on another node."
+    MappingRefused "mapping-refused" "A write to a mapped file failed: another node writes it."
+    MappingAtHome "mapping-at-home" "A process moves home: another node writes a file it maps."
+    FileSlow "file-slow" "1,000 reads or writes of one file each needed a round trip to the home."
+    Process "process" "Any other event that concerns a process."
 }
 
 impl From<EventKind> for String {

@@ -21,7 +21,7 @@ pub const JSON_LEN_MAX: usize = 16 << 20;
 pub const BLOB_LEN_MAX: usize = 1 << 20;
 const HEADER_LEN: usize = 8;
 
-/// A received frame.
+/// A received message.
 #[derive(Debug)]
 pub struct Frame<T> {
     /// The JSON part.
@@ -61,7 +61,7 @@ impl Connection {
         let mut bytes = Vec::with_capacity(HEADER_LEN + json.len() + blob.len());
         for (len, limit) in [(json.len(), JSON_LEN_MAX), (blob.len(), BLOB_LEN_MAX)] {
             let len = u32::try_from(len).ok().filter(|_| len <= limit);
-            let len = len.ok_or_else(|| io::Error::other("the frame is too long"))?;
+            let len = len.ok_or_else(|| io::Error::other("the message exceeds the size limit"))?;
             bytes.extend_from_slice(&len.to_le_bytes());
         }
         bytes.extend_from_slice(&json);
@@ -133,7 +133,7 @@ impl Connection {
                 got => filled += got,
             }
             if fds.len() > sys::FDS_MAX {
-                return Err(io::Error::other("a frame with too many descriptors"));
+                return Err(io::Error::other("the message carries too many file descriptors"));
             }
             if let Some(end) = end.filter(|_| filled < buffer.len()) {
                 let left = end.saturating_duration_since(Instant::now());
@@ -152,7 +152,9 @@ fn length(bytes: &[u8], limit: usize) -> io::Result<usize> {
     word.copy_from_slice(bytes);
     let len = usize::try_from(u32::from_le_bytes(word)).unwrap_or(usize::MAX);
     if len > limit {
-        return Err(io::Error::other(format!("a frame part of {len} bytes is too long")));
+        return Err(io::Error::other(format!(
+            "a message of {len} bytes exceeds the limit of {limit}"
+        )));
     }
     Ok(len)
 }
@@ -212,7 +214,7 @@ mod tests {
             sendmsg::<UnixAddr>(own, &parts, &rights, MsgFlags::MSG_NOSIGNAL, None).expect("sent");
         }
         let error = b.receive::<String>().expect_err("refused");
-        assert_eq!(error.to_string(), "a frame with too many descriptors");
+        assert_eq!(error.to_string(), "the message carries too many file descriptors");
     }
 
     #[test]

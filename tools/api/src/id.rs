@@ -1,4 +1,4 @@
-//! Names of processes: `JOB.PID`, and which slot a PID was allocated in.
+//! Cluster-wide process identifiers (`JOB.PID`), and the range of PIDs that each node allocates.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
@@ -11,7 +11,7 @@ pub const SLOTS_MAX: u32 = 64;
 /// The first PIDs of slot 0 stay with the job's init.
 const PID_FIRST: u32 = 2;
 
-/// A process's cluster-wide name.
+/// The cluster-wide identifier of a process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ProcessId {
     /// The job's number.
@@ -20,9 +20,9 @@ pub struct ProcessId {
     pub pid: u32,
 }
 
-/// Why a text is no `JOB.PID`.
+/// The error for text that is not of the form `JOB.PID`.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("`{0}` is not a process of the form JOB.PID, such as 3.17")]
+#[error("`{0}` is not a process ID: expected JOB.PID, such as 3.17")]
 pub struct BadProcessId(pub String);
 
 impl ProcessId {

@@ -1,8 +1,9 @@
-//! What `clusterctl` and `holond` say to each other.
+//! The protocol between `clusterctl` and `holond`.
 //!
-//! A connection to [`SOCKET_PATH`] carries [`frame`]s: a JSON value and, where it pays, raw bytes
-//! beside it. The client sends one [`request::Request`]; the daemon answers with one or more
-//! [`request::Reply`]s. The [`rows`] are also what `-o json` prints, so fields are only ever added.
+//! A connection to [`SOCKET_PATH`] carries [`frame`]s, each a JSON value with optional raw bytes.
+//! The client sends one [`request::Request`], and the daemon returns one or more
+//! [`request::Reply`]s. The types in [`rows`] are also the output of `-o json`, so fields may be
+//! added but never changed or removed.
 //!
 //! ```text
 //! clusterctl ── Request ──> holond

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 /// Longest request, in bytes of JSON: a command with all of its environment.
 pub const REQUEST_LEN_MAX: usize = 1 << 20;
 
-/// What a client asks; one per connection.
+/// A request from a client; each connection carries one.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "request", rename_all = "kebab-case")]
 pub enum Request {
@@ -114,7 +114,7 @@ pub struct RunSpec {
     pub terminal: Option<WindowSize>,
 }
 
-/// A client that had lost the connection to its job.
+/// The request of a client that reconnects to its job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attach {
     /// The job.
@@ -136,7 +136,7 @@ pub struct Limit {
     pub hard: u64,
 }
 
-/// What becomes of a job whose node died.
+/// The restart policy of a job, which applies after a node failure.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Restart {
@@ -166,8 +166,8 @@ pub struct WindowSize {
     pub columns: u16,
 }
 
-/// What a client of `run` says later. `Stdin`'s bytes are the frame's blob; an empty one is the
-/// end.
+/// A message from a `run` client after its job has started. For `Stdin` the data is in the frame's
+/// blob, and an empty blob means end of file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "input", rename_all = "kebab-case")]
 pub enum RunInput {
@@ -182,7 +182,7 @@ pub enum RunInput {
     },
 }
 
-/// What the daemon answers.
+/// A reply from the daemon.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "reply", rename_all = "kebab-case")]
 pub enum Reply {

@@ -1,7 +1,7 @@
-//! What lists are made of. Field names are a contract: they are printed by `-o json`.
+//! The records that the daemon reports. `-o json` prints their field names, which must not change.
 //!
-//! Rows also go from node to node. A field that one version lacks has its default at the other: no
-//! node is missing from a list for the sake of a new column.
+//! Daemons also send these records to each other. A missing field takes its default value, so a
+//! node of another version still appears in lists.
 
 mod memory;
 
@@ -180,7 +180,7 @@ pub struct EventRow {
     pub seq: u64,
 }
 
-/// The module's presence.
+/// The state of the kernel module.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ModuleRow {
@@ -193,7 +193,7 @@ pub struct ModuleRow {
     pub problem: String,
 }
 
-/// What protects the traffic between nodes, as one of them sees it.
+/// The state of the encryption between nodes, as one node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct EncryptionRow {
@@ -301,7 +301,7 @@ pub struct Explanation {
     pub files: Vec<Reason>,
 }
 
-/// One reason against a move.
+/// A cause with a stable name and a description, such as a migration blocker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Reason {
@@ -327,7 +327,7 @@ pub struct Moved {
     pub total_us: u64,
 }
 
-/// What of Holon's is on a node, counted by its kernel (`jobs` by its daemon).
+/// The cluster state that remains on a node, which a drain tries to bring to zero.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Left {
@@ -376,7 +376,7 @@ pub struct DrainResult {
     pub seconds: f64,
 }
 
-/// A process that a drain leaves where it is.
+/// A process that a drain could not move.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Stays {

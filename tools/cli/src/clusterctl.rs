@@ -9,10 +9,10 @@ use std::path::PathBuf;
 /// Each exit status and what it means.
 pub fn exit_codes() -> Vec<(String, String)> {
     let row = |status: &dyn ToString, text: &str| (status.to_string(), text.to_owned());
-    let mut rows = vec![row(&0, "done")];
+    let mut rows = vec![row(&0, "success")];
     rows.extend(Code::ALL.iter().map(|code| row(&code.status(), code.text())));
-    rows.push(row(&EXIT_NODE_LOST, "run: the node was lost that the command ran on"));
-    rows.push(row(&"else", "run: the command's own status, or 128+n for signal n"));
+    rows.push(row(&EXIT_NODE_LOST, "run: the node that was running the command failed"));
+    rows.push(row(&"else", "run: the command's exit status, or 128+n if signal n killed it"));
     rows
 }
 
@@ -21,18 +21,20 @@ fn exit_help() -> String {
     "Exit status:".to_owned() + &exit_codes().iter().map(line).collect::<String>()
 }
 
-/// Runs, moves and watches processes of a Holon cluster
+/// Run, move and monitor processes on a Holon cluster
 ///
-/// It talks to holond on the same machine, which speaks for all nodes. Root and members of the
-/// group holon may use it. A process is called JOB.PID, such as 3.17: its job's number, and the PID
-/// that it has itself.
+/// clusterctl talks to the holond on the same machine, which forwards requests to the other nodes.
+/// Root and members of the group holon may use it.
+///
+/// A process is identified as JOB.PID, for example 3.17: the number of its job, and its PID inside
+/// that job. Each job has its own PID namespace, so that PID is not valid outside the job.
 #[derive(Parser, Debug)]
 #[command(name = "clusterctl", version, after_help = exit_help(), disable_help_subcommand = true)]
 pub struct Args {
-    /// How the answer is printed
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table, global = true)]
     pub output: Format,
-    /// Where holond listens
+    /// Path of holond's socket
     #[arg(long, default_value = holon_api::SOCKET_PATH, global = true, hide = true)]
     pub socket: PathBuf,
     /// What to do.
@@ -40,103 +42,110 @@ pub struct Args {
     pub command: Command,
 }
 
-/// Forms of output.
+/// The output formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// For people; in a terminal, tables are cut to its width
+    /// Human-readable text; on a terminal, tables are cut to fit its width
     Table,
-    /// One JSON object; with --watch one per line
+    /// One JSON object, or one per line with --watch
     Json,
 }
 
-/// What to do.
+/// The commands of `clusterctl`.
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Run a command as a job of the cluster
+    /// Run a command as a cluster job
     ///
-    /// The job is the command and all that it starts. Its home is this node, whose files it sees
-    /// wherever it runs. Without --detach, clusterctl stands for the command: it passes on input,
-    /// output and signals, and ends with its exit status.
+    /// A job consists of the command and every process that it starts. The job's home is this node,
+    /// unless --on names another; its processes see the home's files wherever they run.
+    ///
+    /// Without --detach, clusterctl forwards input, output and signals, and exits with the
+    /// command's exit status.
     Run(RunArgs),
-    /// Show the cluster in short, and by the exit status whether all is well
+    /// Show the state of the cluster and any problems
     ///
-    /// The exit status is 0 if all nodes are up and nothing is wrong, and 11 if anything is: lines
-    /// that begin with "!" say what. Any other means that the question was not answered.
+    /// The exit status is 0 if all nodes are up and there are no problems. It is 11 if there are
+    /// problems, which are listed on lines that start with "!". Any other status means that the
+    /// state could not be determined.
     Status,
     /// List the processes of all jobs
     Ps {
-        /// Stay, and list again when something changed
+        /// Keep running, and print the list again when it changes
         #[arg(short, long)]
         watch: bool,
     },
-    /// Move a running process with its descendants, or a whole job, to another node
+    /// Move a running process and its descendants, or a whole job, to another node
     Migrate {
-        /// The process, such as 3.17, or the job
+        /// A process, such as 3.17, or a job, such as 3
         #[arg(value_name = "JOB[.PID]")]
         process: holon_api::id::JobOrProcess,
-        /// The node to move to, or "home"
+        /// The target node, or "home" for the job's home node
         #[arg(long, value_name = "NODE")]
         to: String,
     },
-    /// Move everything off a node and keep new work away
+    /// Cordon a node and move its processes to other nodes
     ///
-    /// It ends with a line that says whether the node may be powered off. What can't be moved is
-    /// named, with the reason; the exit status is 4 then.
+    /// A cordoned node accepts no new work until it is undrained. The last line of the output says
+    /// whether the node is safe to power off. If it is not, the exit status is 4, and each process
+    /// that could not move is listed with the reason.
     Drain(DrainArgs),
-    /// Let new work in again after a drain
+    /// Let a drained node accept work again
     Undrain {
         /// The node
         node: String,
     },
-    /// Tell whether a process can move, and if not why
+    /// Show whether a process can move, and what prevents it
     Explain {
         /// The process, such as 3.17
         #[arg(value_name = "JOB.PID")]
         process: ProcessId,
     },
-    /// Show what happened
+    /// Show the event log of all nodes
     Events {
-        /// Stay, and show what happens next
+        /// Keep running, and print new events as they occur
         #[arg(short, long)]
         watch: bool,
     },
-    /// List the nodes
+    /// Inspect the nodes
     #[command(subcommand)]
     Node(NodeCommand),
-    /// Show remote memory
+    /// Inspect remote memory
     #[command(subcommand)]
     Mem(MemCommand),
-    /// Tell what would be hurt by a node's loss
+    /// Show which processes and jobs the failure of a node would affect
     Blast {
         /// The node
         node: String,
     },
-    /// List jobs, look at one or send it a signal
+    /// List, inspect or signal jobs
     #[command(subcommand)]
     Job(JobCommand),
-    /// Show versions of tool, daemon and module
+    /// Show the versions of clusterctl, holond and the kernel module
     Version,
 }
 
-/// What `run` is told.
+/// The arguments of `run`.
 #[derive(ClapArgs, Debug)]
 pub struct RunArgs {
-    /// Make this node the job's home
+    /// Use NODE as the job's home instead of this node
     #[arg(long, value_name = "NODE")]
     pub on: Option<String>,
-    /// What to do when the job is lost with a node
+    /// What to do if a node failure ends the job
     #[arg(long, value_enum, default_value_t = RestartArg::Never)]
     pub restart: RestartArg,
-    /// Run as this user
+    /// Run as this user, given by name or UID (root only)
     #[arg(long, value_name = "USER")]
     pub uid: Option<String>,
-    /// Don't wait: print the job's number; its output goes to /var/log/holon/job-N.out at its home
+    /// Print the job number and return; output goes to /var/log/holon/job-N.out on the home node
+    ///
+    /// The log is limited to 16 MiB, or less if the user runs more than 16 jobs. Beyond that, older
+    /// output is discarded.
     #[arg(short, long)]
     pub detach: bool,
-    /// Start there instead of in this directory
+    /// Start in DIR instead of the current directory
     #[arg(long, value_name = "DIR")]
     pub cwd: Option<PathBuf>,
-    /// Make a terminal for the job though stdin is none
+    /// Give the job a terminal even if stdin, stdout or stderr is not one
     #[arg(short, long, action = ArgAction::SetTrue)]
     pub tty: bool,
     /// The command and its arguments
@@ -144,12 +153,12 @@ pub struct RunArgs {
     pub command: Vec<OsString>,
 }
 
-/// What to do with a lost job.
+/// The restart policies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum RestartArg {
-    /// Nothing
+    /// Do not restart the job
     Never,
-    /// Execute its command again elsewhere
+    /// Run the command again from the start, on a surviving node
     Exec,
 }
 
@@ -162,46 +171,46 @@ impl From<RestartArg> for Restart {
     }
 }
 
-/// What `drain` is told.
+/// The arguments of `drain`.
 #[derive(ClapArgs, Debug)]
 pub struct DrainArgs {
     /// The node
     pub node: String,
-    /// Why, for those who look at the node later
+    /// The reason for the drain, shown in the node list
     #[arg(long, default_value = "drain")]
     pub reason: String,
-    /// Only show what would be done
+    /// Print the plan without changing anything
     #[arg(long)]
     pub dry_run: bool,
-    /// Give up waiting after this long (such as 90s, 10m); the node stays cordoned
+    /// Stop waiting after this long (for example 90s or 10m); the node stays cordoned
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration_ms)]
     pub timeout: u64,
 }
 
-/// Of `node`.
+/// The subcommands of `node`.
 #[derive(Subcommand, Debug)]
 pub enum NodeCommand {
     /// List the nodes
     List,
 }
 
-/// Of `mem`.
+/// The subcommands of `mem`.
 #[derive(Subcommand, Debug)]
 pub enum MemCommand {
-    /// Show who lends memory to whom, and how that goes
+    /// Show the memory that each node lends and borrows, with paging rates and fault latencies
     Status,
 }
 
-/// Of `job`.
+/// The subcommands of `job`.
 #[derive(Subcommand, Debug)]
 pub enum JobCommand {
     /// List the jobs
     List {
-        /// Also those that have ended
+        /// Include jobs that have ended
         #[arg(short, long)]
         all: bool,
     },
-    /// Show one job and its processes
+    /// Show a job's state, the location of its output, and its processes
     Show {
         /// The job's number
         job: u32,
@@ -230,21 +239,23 @@ fn duration_ms(text: &str) -> Result<u64, String> {
         "" | "s" => 1000,
         "m" => 60_000,
         "h" => 3_600_000,
-        _ => return Err("use a number with ms, s, m or h".into()),
+        _ => return Err("expected a number followed by ms, s, m or h".into()),
     };
-    let number: u64 = number.parse().map_err(|_| "use a number with ms, s, m or h")?;
-    number.checked_mul(factor).ok_or_else(|| "that is too long".into())
+    let number: u64 = number.parse().map_err(|_| "expected a number followed by ms, s, m or h")?;
+    number.checked_mul(factor).ok_or_else(|| "the duration is too large".into())
 }
 
 fn signal_number(text: &str) -> Result<i32, String> {
     if let Ok(number) = text.parse::<i32>() {
         let known = nix::sys::signal::Signal::try_from(number);
-        return known.map(|s| s as i32).map_err(|_| format!("no signal {number}"));
+        return known
+            .map(|s| s as i32)
+            .map_err(|_| format!("unknown signal {number}; see `kill -l`"));
     }
     let upper = text.to_ascii_uppercase();
     let name = if upper.starts_with("SIG") { upper } else { format!("SIG{upper}") };
     let signal: Result<nix::sys::signal::Signal, _> = name.parse();
-    signal.map(|s| s as i32).map_err(|_| format!("no signal {text}"))
+    signal.map(|s| s as i32).map_err(|_| format!("unknown signal {text}; see `kill -l`"))
 }
 
 #[cfg(test)]
@@ -262,12 +273,12 @@ mod tests {
         let root = command();
         assert_eq!(
             about(&root).as_deref(),
-            Some("Runs, moves and watches processes of a Holon cluster")
+            Some("Run, move and monitor processes on a Holon cluster")
         );
         let run = root.find_subcommand("run").expect("there");
-        assert_eq!(about(run).as_deref(), Some("Run a command as a job of the cluster"));
+        assert_eq!(about(run).as_deref(), Some("Run a command as a cluster job"));
         let job = root.find_subcommand("job").expect("there");
-        assert_eq!(about(job).as_deref(), Some("List jobs, look at one or send it a signal"));
+        assert_eq!(about(job).as_deref(), Some("List, inspect or signal jobs"));
     }
 
     #[test]

@@ -1,41 +1,45 @@
-//! The command line of `holond`, without what only Holon itself calls.
+//! The command line of `holond`, without the hidden commands that only Holon itself runs.
 
 use clap::{CommandFactory, Parser, Subcommand};
 use std::path::PathBuf;
 
-/// Joins this machine to a Holon cluster
+/// Join this machine to a Holon cluster
 ///
-/// The daemon of a node: it makes jobs, decides where processes run, and answers clusterctl. It
-/// reads /etc/holon/nodes.toml when it starts. systemd starts it, without a command; its log is
-/// `journalctl -u holond`.
+/// holond is the daemon that runs on every node. It starts jobs, decides where processes run, and
+/// serves clusterctl. It reads /etc/holon/nodes.toml at startup. systemd runs it without a command;
+/// read its log with `journalctl -u holond`.
 #[derive(Parser, Debug)]
 #[command(name = "holond", version)]
 pub struct Args<C: Subcommand> {
-    /// What to do instead of running as the daemon.
+    /// The command to run instead of the daemon.
     #[command(subcommand)]
     pub command: Option<C>,
 }
 
-/// What an administrator calls.
+/// The commands for administrators.
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Print this node's public key as a line for nodes.toml; make the key if there is none
+    /// Print this node's public key as a line for nodes.toml, creating the key if necessary
     Key,
-    /// Say what is wrong with a nodes.toml, or what it takes to put it in force
+    /// Validate a nodes.toml and show how to apply its changes
     ///
-    /// Each line that is wrong is told, and whether this machine is one of the nodes. Nothing is
-    /// changed. Exit status: 0 if the file is good, 1 if anything is wrong, 2 for wrong arguments.
+    /// Prints each error with its line number, and checks that this machine is one of the nodes.
+    /// For a valid file it shows whether the changes need a restart of holond or a reload of the
+    /// module. It changes nothing. The exit status is 0 if the file is valid, 1 if it has errors,
+    /// and 2 for invalid arguments.
     Check {
-        /// The file; without it /etc/holon/nodes.toml
+        /// The file to check [default: /etc/holon/nodes.toml]
         file: Option<PathBuf>,
     },
-    /// Let the nodes of nodes.toml decide without half or more of those before
+    /// Adopt the members in nodes.toml after half or more of the old ones are permanently lost
     ///
-    /// Only if these are gone for good: if they run on, jobs may run twice. A change of fewer than
-    /// half of the nodes never needs it. Put a file without those that are gone on all nodes that
-    /// are left, and restart holond there. Then stop holond, run this and start holond on one of
-    /// them.
-    PutInForce,
+    /// Use this only if the lost nodes will never return: if they are still running, a job can run
+    /// twice. Removing fewer than half of the nodes never requires it.
+    ///
+    /// First install a nodes.toml without the lost nodes on every remaining node, and restart
+    /// holond there. Then, on one of them, stop holond, run this command, and start holond again.
+    #[command(visible_alias = "put-in-force")]
+    ForceMembership,
 }
 
 /// The definition, for manual pages and completions.
@@ -48,9 +52,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_released_name_of_force_membership_still_works() {
+        for name in ["force-membership", "put-in-force"] {
+            let args = Args::<Command>::try_parse_from(["holond", name]).expect("accepted");
+            assert!(matches!(args.command, Some(Command::ForceMembership)), "{name}");
+            let help = command().try_get_matches_from(["holond", "help", name]).expect_err("help");
+            assert_eq!(help.kind(), clap::error::ErrorKind::DisplayHelp, "{name}");
+        }
+    }
+
+    #[test]
     fn definition_is_sound() {
         command().debug_assert();
         let about = command().get_about().map(ToString::to_string);
-        assert_eq!(about.as_deref(), Some("Joins this machine to a Holon cluster"));
+        assert_eq!(about.as_deref(), Some("Join this machine to a Holon cluster"));
     }
 }

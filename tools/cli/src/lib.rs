@@ -1,7 +1,8 @@
-//! The command lines of `clusterctl` and `holond`.
+//! The command line definitions of `clusterctl` and `holond`.
 //!
-//! The programs parse by them, and manual pages, completions and the reference are made from them:
-//! doc comments here are what users read.
+//! The programs parse their arguments with these definitions. The manual pages, the shell
+//! completions and the command reference are generated from them, so the doc comments here are user
+//! documentation.
 
 pub mod clusterctl;
 pub mod holond;

@@ -16,17 +16,17 @@ pub(crate) fn connect(args: &Args) -> Result<Connection, ApiError> {
 fn unreachable(error: &io::Error) -> ApiError {
     let why = match error.kind() {
         io::ErrorKind::PermissionDenied => {
-            let why = "only members of the group holon may use it";
-            return ApiError::new(Code::Permission, "can't reach holond", why).fix(
+            let why = "only root and members of the group holon may use it";
+            return ApiError::new(Code::Permission, "cannot connect to holond", why).fix(
                 "ask root to add you to the group holon (`adduser NAME holon`), and log in again",
             );
         }
         io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
-            "it does not run on this node".to_owned()
+            "it is not running on this node".to_owned()
         }
         _ => error.to_string(),
     };
-    ApiError::new(Code::NotReady, "can't reach holond", why)
+    ApiError::new(Code::NotReady, "cannot connect to holond", why)
         .fix("start it with `systemctl start holond`; its log is `journalctl -u holond`")
 }
 
@@ -60,10 +60,13 @@ pub(crate) fn ask(args: &Args, request: &Request) -> Result<Reply, ApiError> {
 
 fn lost(error: io::Error) -> ApiError {
     let why = match error.kind() {
-        io::ErrorKind::UnexpectedEof | io::ErrorKind::BrokenPipe => "it hung up".to_owned(),
+        io::ErrorKind::UnexpectedEof | io::ErrorKind::BrokenPipe => {
+            "it closed the connection".to_owned()
+        }
         _ => error.to_string(),
     };
-    ApiError::new(Code::NotReady, "lost holond", why).fix("see `journalctl -u holond`")
+    ApiError::new(Code::NotReady, "lost the connection to holond", why)
+        .fix("see `journalctl -u holond`")
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What each command does.
+//! The implementation of each command.
 
 use crate::args::{Args, Command, DrainArgs, Format, JobCommand, MemCommand, NodeCommand};
 use crate::terminal::room;
@@ -51,9 +51,9 @@ pub(crate) fn execute(args: &Args) -> Result<u8, ApiError> {
 }
 
 pub(crate) fn odd(reply: &Reply) -> ApiError {
-    let why = format!("{reply:?} came for an answer");
-    ApiError::new(Code::NotReady, "holond answers something else", why)
-        .fix("clusterctl and holond must be of the same version")
+    let why = format!("received {reply:?}");
+    ApiError::new(Code::NotReady, "unexpected reply from holond", why)
+        .fix("install the same version of clusterctl and holond, and restart holond")
 }
 
 fn done(args: &Args, reply: Reply) -> Result<(), ApiError> {
@@ -115,7 +115,7 @@ fn job(args: &Args, command: &JobCommand) -> Result<(), ApiError> {
 fn show_job(args: &Args, job: u32) -> Result<(), ApiError> {
     let list = jobs(args, true)?;
     let Some(row) = list.items.iter().find(|row| row.job == job) else {
-        let what = format!("can't show job {job}");
+        let what = format!("cannot show job {job}");
         return Err(ApiError::new(Code::NotFound, what, "no such job")
             .fix("see `clusterctl job list --all`"));
     };
@@ -205,7 +205,7 @@ fn version(args: &Args) -> Result<(), ApiError> {
     };
     let shown = |text: &str| {
         if text.is_empty() {
-            "not there".to_owned()
+            "unavailable".to_owned()
         } else {
             text.to_owned()
         }

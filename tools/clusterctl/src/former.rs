@@ -1,4 +1,4 @@
-//! Fields of `-o json` are printed under the names of earlier versions too: programs read them.
+//! Prints renamed fields of `-o json` under their old names too, because scripts depend on them.
 
 use serde_json::{Map, Value};
 

@@ -1,4 +1,4 @@
-//! The connection to a running job, which is made anew when a daemon was.
+//! The connection to a running job, which is reestablished after a daemon restart.
 
 use holon_api::frame::Connection;
 use holon_api::request::RunInput;

@@ -1,4 +1,4 @@
-//! The tables of `ps`, `node list` and `job list`: a line for each column.
+//! The tables of `ps`, `node list` and `job list`.
 
 use crate::table::{left, loose, render, right, size, Column, Room};
 use holon_api::rows::{JobRow, NodeRow, ProcessRow};
@@ -24,7 +24,7 @@ const NODES: &[Column<NodeRow>] = &[
     right("LOAD", |row| of_up(row, format!("{:.2}", row.load))),
     right("FREE", |row| of_up(row, size(row.mem_free))),
     right("JOBS", |row| of_up(row, row.jobs.to_string())),
-    right("BODIES", |row| of_up(row, row.bodies.to_string())),
+    right("GUESTS", |row| of_up(row, row.bodies.to_string())),
     right("SURROGATES", |row| of_up(row, row.surrogates.to_string())),
 ];
 

@@ -1,4 +1,5 @@
-//! The cluster's command line: parses, asks `holond`, prints.
+//! The command line client: parses the arguments, sends a request to `holond`, and prints the
+//! reply.
 
 // These panic when nobody reads any more, in the middle of a drain too: `output` does not.
 #![deny(clippy::print_stdout, clippy::print_stderr)]

@@ -1,4 +1,4 @@
-//! Printing remote memory.
+//! The text output of `mem status` and `blast`.
 
 use crate::table::{lay_out, left, loose, render, right, size, Align, Column, Room};
 use holon_api::rows::{Blast, Hurt, MemoryPeer, MemoryRow};
@@ -7,15 +7,15 @@ use std::collections::BTreeSet;
 const NODES: &[Column<MemoryRow>] = &[
     left("NODE", |row| row.node.clone()),
     left("STATE", |row| state(row).into()),
-    right("LENDS", |row| size(row.lend_max_bytes)),
-    right("HOLDS", |row| size(row.held_bytes)),
-    right("AWAY", |row| size(row.swapped_bytes)),
+    right("LEND MAX", |row| size(row.lend_max_bytes)),
+    right("LENT", |row| size(row.held_bytes)),
+    right("BORROWED", |row| size(row.swapped_bytes)),
     right("TO REPAIR", |row| size(row.to_repair_bytes)),
     right("EVICTED", |row| row.evicted_pages.to_string()),
     right("/S", |row| format!("{:.0}", row.evicted_per_second)),
     right("FETCHED", |row| row.fetched_pages.to_string()),
     right("/S", |row| format!("{:.0}", row.fetched_per_second)),
-    right("AHEAD", ahead),
+    right("READAHEAD", ahead),
     right("LOST", |row| row.lost_pages.to_string()),
     right("FAULTS/S", |row| format!("{:.1}", row.faults_per_second)),
     right("MEDIAN", |row| took(row, row.fault_median_us)),
@@ -27,7 +27,7 @@ type Share = (String, MemoryPeer);
 
 const SHARES: &[Column<Share>] = &[
     left("OWNER", |(owner, _)| owner.clone()),
-    left("HOLDER", |(_, peer)| peer.node.clone()),
+    left("LENDER", |(_, peer)| peer.node.clone()),
     left("STATE", |(_, peer)| peer.state.clone()),
     right("USED", |(_, peer)| size(peer.used_bytes)),
     right("LIMIT", |(_, peer)| size(peer.limit_bytes)),
@@ -37,7 +37,7 @@ const SHARES: &[Column<Share>] = &[
 const HURT: &[Column<Hurt>] = &[
     left("PROCESS", name),
     left("NODE", |hurt| hurt.node.clone()),
-    left("WHY", |hurt| hurt.why.clone()),
+    left("WHY", cause),
     right("MEMORY", |hurt| if hurt.bytes == 0 { "-".into() } else { size(hurt.bytes) }),
     loose("COMMAND", |hurt| hurt.command.clone()),
 ];
@@ -51,7 +51,7 @@ pub(crate) fn status(rows: &[MemoryRow], room: Room) -> String {
 fn state(row: &MemoryRow) -> &'static str {
     match (row.leaving, row.short) {
         (true, _) => "leaving",
-        (false, true) => "short",
+        (false, true) => "low",
         (false, false) => "ok",
     }
 }
@@ -80,7 +80,7 @@ fn latencies(rows: &[MemoryRow], room: Room) -> String {
     if bounds.is_empty() {
         return String::new();
     }
-    let mut heads = vec![("FAULTS TOOK", Align::Right)];
+    let mut heads = vec![("FAULT LATENCY", Align::Right)];
     heads.extend(rows.iter().map(|row| (row.node.as_str(), Align::Right)));
     let cells = |bound: &u64| {
         let of = |row: &&MemoryRow| {
@@ -113,6 +113,16 @@ fn shared(rows: &[MemoryRow], room: Room) -> String {
     render(SHARES, &shares, room)
 }
 
+fn cause(hurt: &Hurt) -> String {
+    match hurt.why.as_str() {
+        "body" => "runs there",
+        "surrogate" => "surrogate there",
+        "memory" => "memory there",
+        other => other,
+    }
+    .into()
+}
+
 fn name(hurt: &Hurt) -> String {
     match (hurt.process, hurt.node_pid) {
         (Some(process), _) => process.to_string(),
@@ -124,9 +134,9 @@ fn name(hurt: &Hurt) -> String {
 /// `blast`.
 pub(crate) fn blast(blast: &Blast, room: Room) -> String {
     if blast.processes.is_empty() && blast.homes.is_empty() && blast.missing.is_empty() {
-        return format!("nothing would be hurt by the loss of {}\n", blast.node);
+        return format!("a failure of {} would affect nothing\n", blast.node);
     }
-    let mut out = format!("by the loss of {} would be hurt:\n", blast.node);
+    let mut out = format!("a failure of {} would affect:\n", blast.node);
     if !blast.processes.is_empty() {
         out += &render(HURT, &blast.processes, room);
     }
@@ -134,7 +144,7 @@ pub(crate) fn blast(blast: &Blast, room: Room) -> String {
         out += &format!("job {} has its home there: {}\n", job.job, job.command);
     }
     for node in &blast.missing {
-        out += &format!("! {node} did not answer: what it has there is not shown\n");
+        out += &format!("! {node} did not respond, so its processes are not shown\n");
     }
     out
 }
@@ -164,9 +174,9 @@ mod tests {
         };
         let text = status(&[row], None);
         let lines: Vec<&str> = text.lines().collect();
-        assert!(lines[0].starts_with("NODE   STATE  LENDS"), "{text}");
+        assert!(lines[0].starts_with("NODE   STATE  LEND MAX"), "{text}");
         assert!(lines[1].contains("64 MiB") && lines[1].contains("120 us"), "{text}");
-        assert_eq!(lines[3], "OWNER  HOLDER  STATE    USED   LIMIT  SPARE");
+        assert_eq!(lines[3], "OWNER  LENDER  STATE    USED   LIMIT  SPARE");
         assert_eq!(lines[4], "node1  node2   up     64 MiB  64 MiB    0 B");
         assert_eq!(lines.len(), 5, "a node that has nothing is not told of");
     }
@@ -186,7 +196,7 @@ mod tests {
         ];
         assert_eq!(
             latencies(&rows, None),
-            "     FAULTS TOOK  node1  node3\n\
+            "   FAULT LATENCY  node1  node3\n\
              65.5 .. 131.1 us      8      1\n\
              \x201.05 .. 2.10 ms      2      -\n\
              \x20           more      -      4\n"
@@ -215,7 +225,7 @@ mod tests {
             homes: vec![],
             missing: vec![],
         };
-        assert_eq!(blast(&it, None), "nothing would be hurt by the loss of node2\n");
+        assert_eq!(blast(&it, None), "a failure of node2 would affect nothing\n");
         it.processes.push(Hurt {
             process: Some(ProcessId { job: 3, pid: 17 }),
             node: "node1".into(),
@@ -226,9 +236,9 @@ mod tests {
         });
         assert_eq!(
             blast(&it, None),
-            "by the loss of node2 would be hurt:\n\
-             PROCESS  NODE   WHY     MEMORY  COMMAND\n\
-             3.17     node1  memory  12 MiB  sort\n"
+            "a failure of node2 would affect:\n\
+             PROCESS  NODE   WHY           MEMORY  COMMAND\n\
+             3.17     node1  memory there  12 MiB  sort\n"
         );
     }
 }

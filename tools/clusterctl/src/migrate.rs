@@ -1,4 +1,4 @@
-//! Moving a process tree, or all trees of a job one after the other.
+//! Moves one process tree, or all process trees of a job one after another.
 
 use crate::args::{Args, Format};
 use crate::commands::{odd, processes};
@@ -27,7 +27,7 @@ pub(crate) fn run(args: &Args, what: JobOrProcess, to: &str) -> Result<(), ApiEr
             if is_json && (is_any || errors.is_empty()) {
                 output::outcome(args, &List::new("MovedList", work.moved), |_| String::new())?;
             } else if !is_any && errors.is_empty() {
-                output::print(&format!("job {number} is there already\n"))?;
+                output::print(&format!("job {number} is already on that node\n"))?;
             }
             verdict(number, is_any, errors.into_iter().map(|(_, error)| error).collect())
         }
@@ -43,7 +43,7 @@ fn tree(args: &Args, process: ProcessId, to: &str) -> Result<Moved, ApiError> {
         let Moved { from, to, .. } = &moved;
         let (stopped, total) = (text::ms(moved.freeze_us), text::ms(moved.total_us));
         output::print(&format!(
-            "{process} moved from {from} to {to}: stopped {stopped}, {total} in all\n"
+            "{process} moved from {from} to {to}: downtime {stopped}, total {total}\n"
         ))?;
     }
     Ok(moved)
@@ -59,9 +59,10 @@ struct Work {
 
 impl Work {
     fn job(&mut self, args: &Args, job: u32, to: &str) -> Result<(), ApiError> {
-        let what = format!("can't move job {job}");
+        let what = format!("cannot move job {job}");
         let gone = || {
-            ApiError::new(Code::NotFound, &*what, "it has no process").fix("see `clusterctl ps`")
+            ApiError::new(Code::NotFound, &*what, "it has no running processes")
+                .fix("see `clusterctl ps`")
         };
         let mut now = heads(args, job, to)?.ok_or_else(gone)?;
         let mut left: Vec<_> = now.iter().map(|row| row.id).collect();
@@ -88,7 +89,8 @@ impl Work {
             }
         }
         let left: Vec<_> = left.iter().map(ToString::to_string).collect();
-        let why = format!("its processes keep ending and leaving others: {}", left.join(", "));
+        let why =
+            format!("its processes keep exiting and leaving orphans behind: {}", left.join(", "));
         Err(ApiError::new(Code::Partial, what, why).fix("try again"))
     }
 
@@ -107,8 +109,8 @@ fn verdict(job: u32, has_moved: bool, errors: Vec<ApiError>) -> Result<(), ApiEr
         return Err(first);
     }
     let (code, what) = match has_moved {
-        true => (Code::Partial, format!("job {job} has moved in part")),
-        false => (first.code, format!("can't move job {job}")),
+        true => (Code::Partial, format!("job {job} was only partly moved")),
+        false => (first.code, format!("cannot move job {job}")),
     };
     let whys: Vec<_> = errors.into_iter().map(|error| error.to_string()).collect();
     Err(ApiError::new(code, what, whys.join("; ")).fix(first.fix))
@@ -125,8 +127,9 @@ fn heads(args: &Args, job: u32, to: &str) -> Result<Option<Vec<ProcessRow>>, Api
     }
     let List { mut items, missing, .. } = list;
     if !missing.is_empty() {
-        let why = format!("{} did not tell what runs there", missing.join(", "));
-        let what = format!("can't move job {job}");
+        let why =
+            format!("{} did not respond to the request for a process list", missing.join(", "));
+        let what = format!("cannot move job {job}");
         return Err(ApiError::new(Code::TimedOut, what, why).fix("try again"));
     }
     items.retain(|row| row.job == job && row.parent == 0);

@@ -1,4 +1,4 @@
-//! Printing: text or JSON to stdout, errors with what, why and what to do to stderr.
+//! Prints results to stdout and errors to stderr, as text or as JSON.
 
 use crate::args::{Args, Format};
 use crate::former;
@@ -19,7 +19,7 @@ fn write(text: &str) -> Result<(), ApiError> {
     match to_stdout(text) {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(0),
-        Err(error) => Err(ApiError::new(Code::Failure, "can't write to stdout", error)),
+        Err(error) => Err(ApiError::new(Code::Failure, "cannot write to stdout", error)),
     }
 }
 
@@ -45,7 +45,7 @@ pub(crate) fn json<T: Serialize>(value: &T) -> Result<(), ApiError> {
 
 fn json_line<T: Serialize>(value: &T) -> Result<String, ApiError> {
     let mut value = serde_json::to_value(value)
-        .map_err(|error| ApiError::new(Code::Failure, "can't print", error))?;
+        .map_err(|error| ApiError::new(Code::Failure, "cannot encode the output as JSON", error))?;
     former::add_names(&mut value);
     Ok(plain::json(&value.to_string()) + "\n")
 }
@@ -63,7 +63,7 @@ pub(crate) fn outcome<T: Serialize>(
     };
     match to_stdout(&text) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-            Err(ApiError::new(Code::Failure, "can't write to stdout", error))
+            Err(ApiError::new(Code::Failure, "cannot write to stdout", error))
         }
         _ => Ok(()),
     }
@@ -92,7 +92,7 @@ pub(crate) fn colour(stream: &impl IsTerminal) -> bool {
 fn warn_missing(missing: &[String]) {
     if !missing.is_empty() {
         let names = missing.join(", ");
-        note(&format!("clusterctl: {names} did not answer: what is there is not shown"));
+        note(&format!("clusterctl: {names} did not respond, so the list may be incomplete"));
     }
 }
 

@@ -1,5 +1,5 @@
-//! Text without what would steer the terminal that shows it: names of processes, reasons and the
-//! like are chosen by others.
+//! Removes control characters from output. Other users choose process names and cordon reasons, and
+//! must not be able to send escape sequences to the reader's terminal.
 
 use std::fmt::Write;
 

@@ -1,11 +1,12 @@
-//! `run`: starts a job and stands between it and the user until it ends.
+//! `run`: starts a job, and forwards its input, output and signals until it ends.
 //!
-//! With a terminal on all three streams the job gets a terminal of its own, at its home, and ours
-//! is raw: Ctrl-C and job control work there. Without that, a job on this node has our own streams;
-//! a job elsewhere gets pipes, and the bytes come through the daemons.
+//! If all three standard streams are terminals, the job gets a pseudo-terminal on its home node and
+//! the local terminal is put into raw mode, so that Ctrl-C and job control act on the job.
+//! Otherwise a job on this node inherits the streams, and a job on another node gets pipes that the
+//! daemons relay.
 //!
-//! A job outlives its connection to us: a daemon that is started anew gives it back, and one that
-//! is run again elsewhere after the loss of its home is waited for.
+//! A job survives the loss of its connection. The client reattaches after a daemon restart, and
+//! waits for a job that is restarted after its home has failed.
 
 use crate::args::{Args, RunArgs};
 use crate::link::Link;
@@ -153,13 +154,15 @@ impl Client {
                     return Ok(End::Exited { status, note, lost: again });
                 }
                 Reply::Cut { why } => {
-                    let error = ApiError::new(Code::RunFailed, "lost the job", why)
+                    let error = ApiError::new(Code::RunFailed, "lost contact with the job", why)
                         .fix("see `clusterctl job list`");
                     return Ok(End::Cut { error, pipes });
                 }
                 other => {
-                    let why = format!("{other:?} came in between");
-                    return Err(ApiError::new(Code::RunFailed, "lost the job", why).into());
+                    let why = format!("unexpected reply from holond: {other:?}");
+                    return Err(
+                        ApiError::new(Code::RunFailed, "lost contact with the job", why).into()
+                    );
                 }
             }
         }
@@ -218,7 +221,11 @@ fn spec(run: &RunArgs) -> Result<RunSpec, ApiError> {
         None => std::env::current_dir(),
     };
     let cwd = cwd.map_err(|error| {
-        ApiError::new(Code::RunFailed, "can't run", format!("no working directory: {error}"))
+        ApiError::new(
+            Code::RunFailed,
+            "cannot start the job",
+            format!("cannot determine the current directory: {error}"),
+        )
     })?;
     let mask = umask(Mode::empty());
     umask(mask);
@@ -253,10 +260,10 @@ fn check_len(request: &Request) -> Result<(), ApiError> {
         return Ok(());
     }
     let why = format!(
-        "its arguments and environment are too long: {len} bytes with what must be quoted in \
-         them, {REQUEST_LEN_MAX} at most"
+        "its arguments and environment are too long: {len} bytes when encoded, and the limit is \
+         {REQUEST_LEN_MAX}"
     );
-    Err(ApiError::new(Code::RunFailed, "can't run", why)
+    Err(ApiError::new(Code::RunFailed, "cannot start the job", why)
         .fix("put long lists into a file, or run it with `env -i`"))
 }
 
@@ -337,7 +344,7 @@ impl Stopped {
             Self::NoReader => {
                 let _ = sys::default_action(Signal::SIGPIPE);
                 let _ = nix::sys::signal::raise(Signal::SIGPIPE);
-                ApiError::new(Code::RunFailed, "lost the output", "nobody reads it")
+                ApiError::new(Code::RunFailed, "cannot write the job's output", "broken pipe")
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Signals as values: those that a running command should get, and changes of the window.
+//! Blocks the signals that `run` forwards, and SIGWINCH, so that one thread can wait for them.
 
 use nix::sys::signal::{sigprocmask, SigSet, SigmaskHow, Signal};
 

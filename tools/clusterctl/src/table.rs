@@ -1,4 +1,4 @@
-//! Tables for people.
+//! Lays out text tables to fit a terminal.
 
 use crate::plain;
 use unicode_width::UnicodeWidthChar;

@@ -1,4 +1,4 @@
-//! What answers look like to people, but for tables.
+//! The text output of the commands, except for tables.
 
 use crate::lists;
 use crate::table::{size, Room};
@@ -22,7 +22,7 @@ fn event(row: &EventRow) -> String {
         (None, None) => {}
     }
     if let Some(us) = row.freeze_us {
-        out += &format!(" stopped {}", ms(us));
+        out += &format!(" downtime {}", ms(us));
     }
     if let Some(us) = row.total_us {
         out += &format!(" total {}", ms(us));
@@ -76,10 +76,10 @@ pub(crate) fn explanation(e: &Explanation) -> String {
     let lines = |reasons: &[Reason]| -> String {
         reasons.iter().map(|reason| format!("  {}: {}\n", reason.name, reason.text)).collect()
     };
-    let verdict = if e.movable { "can move" } else { "can't move now:" };
+    let verdict = if e.movable { "can move" } else { "cannot move now:" };
     let mut out = format!("{} on {} {verdict}\n{}", e.process, e.node, lines(&e.reasons));
     if !e.files.is_empty() {
-        out += &format!("its files are on another node:\n{}", lines(&e.files));
+        out += &format!("problems caused by remote file access:\n{}", lines(&e.files));
     }
     out
 }
@@ -87,7 +87,7 @@ pub(crate) fn explanation(e: &Explanation) -> String {
 /// The end of a drain.
 pub(crate) fn drained(result: &DrainResult) -> String {
     let mut out = format!(
-        "{} drained in {:.1} s: {} moved, {} stay\n",
+        "{} drained in {:.1} s: {} moved, {} not moved\n",
         result.node,
         result.seconds,
         result.moved,
@@ -98,8 +98,8 @@ pub(crate) fn drained(result: &DrainResult) -> String {
     }
     let left = &result.left;
     out += &format!(
-        "left: {} homes, {} processes ({} bodies), {} surrogates, {} memories, {} files, \
-         {} moves, {} held for others\n",
+        "remaining: {} jobs with their home here, {} processes ({} guests), {} surrogates, {} \
+         address spaces, {} open files, {} moves in progress, {} lent\n",
         left.jobs,
         left.running,
         left.bodies,
@@ -137,9 +137,9 @@ mod tests {
         };
         assert_eq!(
             drained(&result),
-            "node2 drained in 1.2 s: 2 moved, 0 stay\n\
-             left: 0 homes, 0 processes (0 bodies), 0 surrogates, 0 memories, 0 files, 0 moves, \
-             0 B held for others\n\
+            "node2 drained in 1.2 s: 2 moved, 0 not moved\n\
+             remaining: 0 jobs with their home here, 0 processes (0 guests), 0 surrogates, \
+             0 address spaces, 0 open files, 0 moves in progress, 0 B lent\n\
              safe to power off: yes\n"
         );
         let process = ProcessId { job: 3, pid: 17 };
@@ -194,7 +194,7 @@ mod tests {
         };
         assert_eq!(
             events(&[row]),
-            "T  node1    migrate-done    3.17 node1 -> node2 stopped 1.2 ms total 99.9 ms\n"
+            "T  node1    migrate-done    3.17 node1 -> node2 downtime 1.2 ms total 99.9 ms\n"
         );
     }
 }

@@ -96,7 +96,7 @@ fn a_command_that_is_too_long_is_called_so() {
     }
     let (code, said) = outcome(command.spawn().expect("started"));
     assert_eq!(code, Some(125));
-    assert!(said.contains("too long") && said.contains("1048576 at most"), "{said}");
+    assert!(said.contains("too long") && said.contains("limit is 1048576"), "{said}");
 }
 
 /// What `status` prints for the answer, and its exit status.

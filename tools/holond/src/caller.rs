@@ -1,4 +1,7 @@
-//! Who asks: what the kernel says of the process at the other end of a socket.
+//! Authenticates the clients of the daemon's socket, and limits their number.
+//!
+//! The identity, credentials and namespaces of a client come from the kernel (`SO_PEERCRED` and
+//! `/proc`), never from its request.
 
 use crate::jobs::users::Denied;
 use crate::node::Node;
@@ -26,7 +29,7 @@ const PIDS: Kind = ("pid", "pid");
 /// A kind of namespaces: what it is called, and in `/proc/PID/ns`.
 type Kind = (&'static str, &'static str);
 
-/// Who asks.
+/// The process that connected to the socket.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Caller {
     /// User number.
@@ -36,7 +39,7 @@ pub(crate) struct Caller {
     pid: i32,
 }
 
-/// What it may, beside its user number.
+/// The credentials and restrictions of a caller.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Rights {
     /// Group.
@@ -91,10 +94,10 @@ impl Caller {
     /// The resource limits that it has. What it says of them itself proves nothing: whoever starts
     /// the command for it is root.
     pub(crate) fn limits(self) -> Result<Vec<Limit>> {
-        let found = sys::limits_of(self.pid).context("the caller's limits can't be read")?;
+        let found = sys::limits_of(self.pid).context("cannot read the caller's resource limits")?;
         // Looked at afterwards: its number may be another process's by now, with other limits.
         let owner = fs::metadata(format!("/proc/{}", self.pid)).map(|meta| meta.uid());
-        ensure!(owner.is_ok_and(|uid| uid == self.uid), "the caller is gone");
+        ensure!(owner.is_ok_and(|uid| uid == self.uid), "the calling process has exited");
         let limit = |(resource, soft, hard)| Limit { resource, soft, hard };
         Ok(found.into_iter().map(limit).collect())
     }
@@ -102,18 +105,21 @@ impl Caller {
     /// What it may.
     pub(crate) fn rights(self, socket: &UnixStream) -> Result<Rights> {
         let status = fs::read(format!("/proc/{}/status", self.pid));
-        let status = status.context("the caller's rights can't be read")?;
+        let status = status.context("cannot read the caller's credentials")?;
         self.ensure_alive(socket)?;
         // Its name may be anything.
         let rights = Rights::parse(&String::from_utf8_lossy(&status));
-        self.as_connected(rights.context("the caller's rights are unknown")?)
+        self.as_connected(rights.context("cannot parse the caller's /proc/PID/status")?)
     }
 
     /// Without what it got by executing a set-id program since it connected: the rights of that are
     /// for that program alone, and another process may hold the socket.
     fn as_connected(self, rights: Rights) -> Result<Rights> {
         let is_same = rights.uids.iter().all(|uid| *uid == self.uid);
-        ensure!(self.is_root() || is_same, "the caller executes a program that gives rights");
+        ensure!(
+            self.is_root() || is_same,
+            "the caller has executed a set-user-ID program since it connected"
+        );
         Ok(Rights { gid: self.gid, ..rights })
     }
 
@@ -124,8 +130,8 @@ impl Caller {
         match self.stray(socket, kinds, &inits)? {
             None => Ok(()),
             Some(kind) => bail!(
-                "the caller is in a {kind} namespace of its own (a container, or a service with a \
-                 sandbox), and what it asks for would not be"
+                "the caller is in a separate {kind} namespace (a container or a sandboxed \
+                 service), and the request would take effect outside it"
             ),
         }
     }
@@ -140,7 +146,7 @@ impl Caller {
     ) -> Result<Option<&'static str>> {
         let of = |pid: i32, kind: &str| fs::read_link(format!("/proc/{pid}/ns/{kind}"));
         let own: Result<Vec<_>, _> = kinds.iter().map(|(_, kind)| of(self.pid, kind)).collect();
-        let own = own.context("the caller's namespaces can't be read")?;
+        let own = own.context("cannot read the caller's namespaces")?;
         self.ensure_alive(socket)?;
         let other = |pid: i32| {
             let mut pairs = kinds.iter().zip(&own);
@@ -153,9 +159,9 @@ impl Caller {
 
     /// What was read under its number was its own.
     fn ensure_alive(self, socket: &UnixStream) -> Result<()> {
-        let process = getsockopt(socket, PeerPidfd).context("the caller is gone")?;
+        let process = getsockopt(socket, PeerPidfd).context("the calling process has exited")?;
         let mut fds = [PollFd::new(process.as_fd(), PollFlags::POLLIN)];
-        ensure!(poll(&mut fds, PollTimeout::ZERO)? == 0, "the caller is gone");
+        ensure!(poll(&mut fds, PollTimeout::ZERO)? == 0, "the calling process has exited");
         Ok(())
     }
 }
@@ -167,11 +173,11 @@ const FOR_ROOT: usize = 64;
 /// Of one user.
 const PER_USER_MAX: usize = 128;
 
-/// Counts the clients of each user: many may connect, none may keep others out.
+/// Counts the connections of each user, so that no user can lock out the others.
 #[derive(Default)]
 pub(crate) struct Clients(Mutex<HashMap<u32, usize>>);
 
-/// A client's place; free again when this goes.
+/// One admitted connection; dropping it lowers the user's count.
 pub(crate) struct Seat {
     clients: Arc<Clients>,
     uid: u32,

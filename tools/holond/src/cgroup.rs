@@ -1,7 +1,8 @@
-//! A job's cgroup. It tells which processes are the job's, and ends them all.
+//! The cgroup of a job, which identifies its processes and allows killing them all at once.
 //!
-//! It is a scope of systemd in the slice of the job's user, as a login is: what the slice may use,
-//! the user's logins and jobs share. So systemd makes it, and removes it when it is empty.
+//! The cgroup is a systemd scope in the slice of the job's user, like a login session, so the
+//! user's jobs and logins share the slice's limits. systemd creates the scope, and removes it when
+//! it is empty.
 
 use nix::errno::Errno;
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
@@ -26,9 +27,10 @@ const STOP_TIME: &str = "TimeoutStopSec=5s";
 const ORDER: [&str; 2] =
     ["--property=Before=holond-shutdown.service", "--property=After=network.target"];
 
-/// One run of a job, as far as it is on this node.
+/// One run of a job on this node.
 ///
-/// What is made for it bears both numbers, so that the end of an earlier run never meets the next.
+/// Its cgroup and files are named after both numbers, so that cleaning up an earlier run cannot
+/// affect a later one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Instance {
     /// The job.
@@ -91,7 +93,7 @@ pub(crate) fn enter(instance: Instance) -> io::Result<()> {
     let own = fs::read_to_string("/proc/self/cgroup")?;
     match own.contains(&format!("/{}", scope(instance))) {
         true => Ok(()),
-        false => Err(io::Error::other(format!("{} is not ours", scope(instance)))),
+        false => Err(io::Error::other(format!("this process is not in {}", scope(instance)))),
     }
 }
 

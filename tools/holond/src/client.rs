@@ -1,4 +1,4 @@
-//! Answering `clusterctl`.
+//! Serves the requests of `clusterctl`: checks permissions and dispatches each request.
 
 use crate::caller::{Caller, OF_A_USER};
 use crate::jobs::attach;
@@ -34,8 +34,8 @@ pub(crate) fn serve(node: &Arc<Node>, socket: UnixStream, caller: Caller) {
         Ok(Some(frame)) => frame,
         Ok(None) => return,
         Err(error) => {
-            let why = format!("{error} (is clusterctl of another version?)");
-            let error = ApiError::new(Code::Usage, "holond can't understand the request", why);
+            let why = format!("{error}; check that clusterctl and holond have the same version");
+            let error = ApiError::new(Code::Usage, "holond cannot parse the request", why);
             let _ = connection.send(&Reply::Error(error));
             return;
         }
@@ -58,7 +58,9 @@ impl Drop for Served {
 }
 
 fn send(connection: &Connection, reply: &Reply) -> Result<(), ApiError> {
-    connection.send(reply).map_err(|e| ApiError::new(Code::Cancelled, "the client is gone", e))
+    connection
+        .send(reply)
+        .map_err(|e| ApiError::new(Code::Cancelled, "the client has disconnected", e))
 }
 
 fn answer(
@@ -78,7 +80,7 @@ fn answer(
             | Request::JobKill { .. }
     );
     if changes {
-        caller.at_home(node, socket, OF_A_USER).map_err(|why| stray("can't do that", why))?;
+        caller.at_home(node, socket, OF_A_USER).map_err(|why| stray("request refused", why))?;
     }
     let reply = match request {
         Request::Status => Reply::Status(Box::new(gather::status(node))),
@@ -94,25 +96,25 @@ fn answer(
         }
         Request::Attach(back) => return attach::serve(node, connection, caller, back, fds),
         Request::Migrate { process, to } => {
-            own_job(node, caller, process.job, &format!("can't move {process}"))?;
+            own_job(node, caller, process.job, &format!("cannot move {process}"))?;
             migrate(node, caller, process, &to)?
         }
         Request::Explain { process } => explain(node, caller, process)?,
         Request::Drain { node: name, reason, dry_run, timeout_ms } => {
-            root_only(caller, &format!("can't drain {name}"))?;
+            root_only(caller, &format!("cannot drain {name}"))?;
             let time = Duration::from_millis(timeout_ms);
             return drain::serve(node, connection, &name, &reason, dry_run, time);
         }
         Request::Undrain { node: name } => {
-            root_only(caller, &format!("can't undrain {name}"))?;
+            root_only(caller, &format!("cannot undrain {name}"))?;
             drain::undrain(node, &name)?
         }
         Request::Shutdown { timeout_ms } => {
-            root_only(caller, "can't clear this node for a shutdown")?;
+            root_only(caller, "cannot prepare this node for shutdown")?;
             return shutdown::serve(node, connection, Duration::from_millis(timeout_ms));
         }
         Request::JobKill { job, signal } => {
-            let what = format!("can't signal job {job}");
+            let what = format!("cannot signal job {job}");
             own_job(node, caller, job, &what)?;
             kill(node, job, signal, &what)?
         }
@@ -127,11 +129,11 @@ fn answer(
 /// The refusal of a caller that is not where its user number, or what it sees, is this machine's.
 pub(crate) fn stray(what: &str, why: anyhow::Error) -> ApiError {
     ApiError::new(Code::Permission, what, format!("{why:#}"))
-        .fix("call clusterctl from a login on the machine itself")
+        .fix("run clusterctl from an ordinary login session on this machine")
 }
 
 pub(crate) fn permission(what: &str) -> ApiError {
-    ApiError::new(Code::Permission, what, "only root may").fix("use sudo")
+    ApiError::new(Code::Permission, what, "only root may do this").fix("use sudo")
 }
 
 fn root_only(caller: Caller, what: &str) -> Result<(), ApiError> {
@@ -142,14 +144,14 @@ fn own_job(node: &Node, caller: Caller, job: u32, what: &str) -> Result<(), ApiE
     let is_there = |r: &JobRecord| !r.state.is_over() || r.state == JobState::Fenced;
     let record = node.job(job).filter(is_there);
     let Some(record) = record else {
-        return Err(ApiError::new(Code::NotFound, what, format!("no job {job} runs"))
+        return Err(ApiError::new(Code::NotFound, what, format!("job {job} is not running"))
             .fix("see `clusterctl job list`"));
     };
     if caller.is_root() || record.account.is_of(caller.uid) {
         return Ok(());
     }
-    let why = format!("the job is {}'s", record.account.name);
-    Err(ApiError::new(Code::Permission, what, why))
+    let why = format!("the job belongs to {}", record.account.name);
+    Err(ApiError::new(Code::Permission, what, why).fix("run the command as that user or as root"))
 }
 
 /// An error from an answer that is not the hoped-for one.
@@ -173,7 +175,7 @@ fn migrate(
     process: ProcessId,
     to: &str,
 ) -> Result<Reply, ApiError> {
-    let what = format!("can't move {process}");
+    let what = format!("cannot move {process}");
     let target = match to {
         "home" => node.job(process.job).map(|r| r.home),
         name => node.config.by_name(name).map(|n| n.slot),
@@ -192,7 +194,7 @@ fn migrate(
 }
 
 fn explain(node: &Arc<Node>, caller: Caller, process: ProcessId) -> Result<Reply, ApiError> {
-    let what = format!("can't explain {process}");
+    let what = format!("cannot inspect {process}");
     let slot = whereabouts::find(node, process)
         .map_err(|error| ApiError { what: what.clone(), ..error })?;
     let is_owner = own_job(node, caller, process.job, &what).is_ok();
@@ -239,11 +241,13 @@ fn kill(node: &Arc<Node>, job: u32, signal: i32, what: &str) -> Result<Reply, Ap
             let home = node.job(job).map_or(node.own(), |record| record.home);
             let by = if node.is_up(home) { home } else { node.own() };
             match node.ask(by, PeerRequest::Killed { job }, &[], ACTION_TIME) {
-                Ok(PeerReply::Done) => format!("job {job} had no process; it is over"),
+                Ok(PeerReply::Done) => {
+                    format!("job {job} had no processes and is now marked as ended")
+                }
                 other => return Err(unexpected(node, by, what, other)),
             }
         }
-        0 => format!("job {job} has no process"),
+        0 => format!("job {job} has no processes"),
         1 => format!("signal {signal} sent to job {job} on 1 node"),
         _ => format!("signal {signal} sent to job {job} on {told} nodes"),
     };

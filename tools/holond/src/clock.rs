@@ -1,4 +1,4 @@
-//! A job has its home's monotonic and boot clock on each node, by a time namespace.
+//! Gives a job its home's monotonic and boot clocks on every node, using a time namespace.
 
 use crate::node::{Node, ANSWER_TIME};
 use crate::peer::message::{PeerReply, PeerRequest};
@@ -13,7 +13,7 @@ const SECOND_NS: i64 = 1_000_000_000;
 const ASKS_MAX: usize = 4;
 const QUICK_NS: i64 = 1_000_000;
 
-/// Readings of both clocks, or their differences.
+/// Readings of `CLOCK_MONOTONIC` and `CLOCK_BOOTTIME`, or offsets between two nodes' readings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Clocks {
     monotonic_ns: i64,
@@ -47,9 +47,9 @@ impl Clocks {
     /// The caller's children have clocks that are so far ahead.
     pub(crate) fn give_to_children(self) -> Result<()> {
         unshare(CloneFlags::from_bits_retain(libc::CLONE_NEWTIME))
-            .context("can't make a time namespace: the kernel needs CONFIG_TIME_NS")?;
+            .context("cannot create a time namespace (the kernel needs CONFIG_TIME_NS)")?;
         std::fs::write("/proc/self/timens_offsets", self.as_offsets())
-            .context("can't set the job's clocks")
+            .context("cannot set the job's clock offsets")
     }
 }
 
@@ -61,8 +61,8 @@ pub(crate) fn lead_of(node: &Arc<Node>, slot: u32) -> Result<Clocks> {
             (Ok(PeerReply::Clocks(theirs)), heard) => {
                 Ok((heard.monotonic_ns - asked.monotonic_ns, theirs.ahead_of(asked, heard)))
             }
-            (Ok(_), _) => bail!("the job's home does not tell its clocks"),
-            (Err(error), _) => bail!("the job's home does not tell its clocks: {error}"),
+            (Ok(_), _) => bail!("cannot read the clocks of the job's home: unexpected reply"),
+            (Err(error), _) => bail!("cannot read the clocks of the job's home: {error}"),
         }
     };
     let mut best = ask()?;

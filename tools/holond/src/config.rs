@@ -1,4 +1,4 @@
-//! `/etc/holon/nodes.toml`: which nodes there are, and a few numbers.
+//! The cluster configuration, `/etc/holon/nodes.toml`: the list of nodes and their settings.
 
 mod change;
 mod check;
@@ -46,7 +46,7 @@ pub(crate) const NFS_NOTICE: &str =
 /// The permission bit for everybody's writing.
 const OTHERS_WRITE: u32 = 0o002;
 
-/// The cluster as configured, with this node found in it.
+/// The parsed configuration, including which node this machine is.
 #[derive(Clone, Debug)]
 pub(crate) struct Config {
     /// All time-outs are multiplied by it.
@@ -71,7 +71,7 @@ pub(crate) struct Config {
     pub(crate) own: u32,
 }
 
-/// What protects traffic between nodes.
+/// How traffic between nodes is protected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Encryption {
     /// The kernel's WireGuard encrypts and authenticates all of it.
@@ -113,12 +113,12 @@ impl Config {
     pub(crate) fn load(path: &Path) -> Result<Self, Faults> {
         let read = || {
             let bytes = fs::read(path).map_err(|error| {
-                Faults::one(0, format!("it can't be read: {error}: list the nodes there"))
+                Faults::one(0, format!("cannot read the file: {error}; see nodes.toml(5)"))
             })?;
             // It says whom this node trusts.
             let mode = fs::metadata(path).map_or(0, |data| data.mode());
             if mode & OTHERS_WRITE != 0 {
-                return Err(Faults::one(0, "everybody may write it: chmod o-w it"));
+                return Err(Faults::one(0, "the file is world-writable: run `chmod o-w` on it"));
             }
             let host = nix::unistd::gethostname().unwrap_or_default();
             parse::parse(&text::decode(&bytes)?, &host.to_string_lossy())

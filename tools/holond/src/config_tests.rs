@@ -165,7 +165,7 @@ fn a_file_is_read_as_people_and_windows_save_it() {
         assert_eq!(saved(text.as_bytes()), meant, "{how}");
     }
     let latin = [b"[holon]\n# f\xfcr alle\n", GOOD.as_bytes()].concat();
-    assert!(saved(&latin).starts_with("line 2: a character here is not UTF-8"));
+    assert!(saved(&latin).starts_with("line 2: invalid UTF-8"));
 }
 
 #[test]
@@ -183,8 +183,12 @@ fn all_that_is_wrong_is_told_with_its_line() {
                 addr = \"10.1.2\"\n[[node]]\nslot = 0\naddr = \"10.1.0.2\"\n";
     let faults = Config::parse(text, "node1").expect_err("bad").of_file("f");
     let lines: Vec<String> = faults.lines().collect();
-    let begins =
-        ["f:2: port must be", "f:3: [holon] has no \"speed\"", "f:6: \"a b\"", "f:7: \"10.1.2\""];
+    let begins = [
+        "f:2: port must be",
+        "f:3: unknown key \"speed\" in [holon]",
+        "f:6: \"a b\"",
+        "f:7: \"10.1.2\"",
+    ];
     for (line, begin) in lines.iter().zip(begins) {
         assert!(line.starts_with(begin), "{line}");
     }
@@ -199,7 +203,7 @@ fn what_a_broken_line_hides_is_not_missed() {
         let lines: Vec<String> = faults.lines().collect();
         assert!(lines.len() == 1 && lines[0].starts_with(begin), "{lines:?}");
     };
-    only(&GOOD.replace("\"node1\"", "node1"), "line 13: name must be a text in quotes");
+    only(&GOOD.replace("\"node1\"", "node1"), "line 13: name must be a quoted string");
     only(&GOOD.replace("plain", "plain."), "line 6: encryption is \"plain.\"");
 }
 
@@ -208,7 +212,7 @@ fn a_name_without_an_address_may_get_one() {
     // Too long for a question, so none is sent.
     let name = format!("{}.example", "a".repeat(64));
     let faults = Config::parse(&GOOD.replace("10.1.0.1", &name), "node1").expect_err("unknown");
-    assert!(faults.may_pass() && faults.to_string().contains("has no address now"), "{faults}");
+    assert!(faults.may_pass() && faults.to_string().contains("cannot resolve"), "{faults}");
     let local = Config::parse(&GOOD.replace("10.1.0.1", "localhost:77"), "node1").expect("known");
     assert_eq!(local.own_node().addr.port(), 77);
 }

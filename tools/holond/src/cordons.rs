@@ -1,4 +1,7 @@
-//! Which nodes are cordoned: the last word about each, so that an old one never comes back.
+//! The cordon state of each node.
+//!
+//! Every update has a revision and the highest one wins, so a stale update from a node that was
+//! offline cannot bring an old cordon back.
 
 use crate::jobs::keep::{self, STATE_DIR};
 use serde::{Deserialize, Serialize};
@@ -11,7 +14,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 /// Holds the last word about this node: other nodes may all be off when it starts.
 const FILE: &str = "cordon.json";
 
-/// What was said last about a node.
+/// An update that cordons or uncordons a node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Word {
     /// Grows with each word about the node.
@@ -23,7 +26,7 @@ pub(crate) struct Word {
     pub(crate) is_passing: bool,
 }
 
-/// The last word about each slot, "no longer cordoned" included.
+/// The latest update for each slot, including those that lifted a cordon.
 #[derive(Debug, Default)]
 pub(crate) struct Cordons(BTreeMap<u32, Word>);
 
@@ -93,7 +96,13 @@ pub(crate) fn keep(word: &Word) -> io::Result<()> {
 pub(crate) fn kept() -> Option<Word> {
     let bytes = fs::read(Path::new(STATE_DIR).join(FILE)).ok()?;
     let word = serde_json::from_slice(&bytes);
-    word.inspect_err(|error| log::error!("{FILE} can't be read: {error}")).ok()
+    word.inspect_err(|error| {
+        log::error!(
+            "cannot parse {STATE_DIR}/{FILE}: {error}; drain this node again if it should be \
+         cordoned"
+        )
+    })
+    .ok()
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The daemon from start to end.
+//! The daemon's startup, its dispatch of the module's events, and its accept loop.
 
 use crate::caller::{Caller, Clients};
 use crate::config::{self, Config};
@@ -47,7 +47,7 @@ pub fn run() -> Result<()> {
         Ok((device, wire)) => (Ok(device), wire),
         Err(problem) => {
             log::error!("{problem}");
-            log::error!("without the module jobs run here, but nothing can move");
+            log::error!("without the module, jobs can run on this node but cannot move");
             (Err(problem), Wire::new(Some(Problem::NoModule)))
         }
     };
@@ -64,13 +64,13 @@ pub fn run() -> Result<()> {
     if let Some(device) = node.device.clone() {
         // Before any peer is met: then it is written anew.
         if let Err(error) = members::left::take_up(&node, &device) {
-            log::warn!("it is not known which nodes have left: {error:#}");
+            log::warn!("cannot load the list of nodes that have left: {error:#}");
         }
         for slot in device.peers_up()? {
             if node.config.node(slot).is_none() {
                 log::error!(
-                    "the module still talks to slot {slot}, which nodes.toml has no more: \
-                     drain this node, unload the module, start holond again"
+                    "the module is still connected to slot {slot}, which was removed from \
+                     nodes.toml: drain this node, unload the module, and start holond again"
                 );
             }
             on_event(&node, Event::PeerUp(slot));
@@ -89,7 +89,7 @@ pub fn run() -> Result<()> {
 
 fn make_dirs() -> Result<()> {
     for dir in [STATE_DIR, "/run/holon", INITS_DIR] {
-        fs::create_dir_all(dir).with_context(|| format!("can't make {dir}"))?;
+        fs::create_dir_all(dir).with_context(|| format!("cannot create {dir}"))?;
     }
     // Whoever reaches a job's init could have it start anything.
     fs::set_permissions(INITS_DIR, Permissions::from_mode(0o700)).context(INITS_DIR)
@@ -100,7 +100,10 @@ fn make_dirs() -> Result<()> {
 fn stay_in_memory() {
     let flags = libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT;
     if let Err(errno) = mlockall(MlockAllFlags::from_bits_retain(flags)) {
-        log::warn!("the daemon's memory may be taken from it: {}", errno.desc());
+        log::warn!(
+            "cannot lock the daemon's memory: {}; it may stall under memory pressure",
+            errno.desc()
+        );
     }
 }
 
@@ -118,13 +121,19 @@ fn connect(config: &Config) -> Result<(Arc<Device>, Wire), String> {
         match File::open(HELPER) {
             Ok(helper) => {
                 if let Err(errno) = device.helper_set(helper.as_fd(), &spare) {
-                    log::error!("HELPER_SET: {errno}: processes can't come home");
+                    log::error!(
+                        "cannot register {HELPER} with the module: {errno}; processes cannot move \
+                         back here"
+                    );
                 }
             }
-            Err(error) => log::error!("{HELPER}: {error}: processes can't come home"),
+            Err(error) => log::error!(
+                "cannot open {HELPER}: {error}; processes cannot move back here until you \
+                 reinstall holond"
+            ),
         }
         if let Err(error) = restarts::teach(&device) {
-            log::warn!("a move may end a sleeping call with EINTR: {error:#}");
+            log::warn!("a move may interrupt a sleeping system call with EINTR: {error:#}");
         }
         Ok((Arc::new(device), wire))
     };
@@ -141,7 +150,7 @@ fn plug_in(config: &Config, device: &Device) -> Result<Wire> {
             None
         }
         Err(problem) => {
-            log::error!("no peer is talked to: {problem}");
+            log::error!("not connecting to other nodes: {problem}");
             Some(problem)
         }
     };
@@ -157,7 +166,7 @@ fn read_events(node: &Arc<Node>, device: &Device) {
                 }
             }
             Err(error) => {
-                log::error!("/dev/holon: {error}: giving up");
+                log::error!("cannot read events from /dev/holon: {error}; exiting");
                 std::process::exit(1);
             }
         }
@@ -189,7 +198,7 @@ fn on_event(node: &Arc<Node>, event: Event) {
             tasks::spawn(move || memory::on_lost(&node, &lost));
         }
         Event::Lost => {
-            log::warn!("the module had more events than we read: looking at the peers again");
+            log::warn!("the module's event queue overflowed; resynchronizing with the other nodes");
             look_at_peers(node);
             lost::exchange_all(node);
         }
@@ -241,7 +250,8 @@ fn on_process(node: &Arc<Node>, event: &uapi::EvProcess) {
 
 fn listen(node: &Arc<Node>) -> Result<()> {
     let _ = fs::remove_file(SOCKET_PATH);
-    let listener = UnixListener::bind(SOCKET_PATH).context("can't listen")?;
+    let listener = UnixListener::bind(SOCKET_PATH)
+        .with_context(|| format!("cannot listen on {SOCKET_PATH}"))?;
     admit_group()?;
     log::info!("{} (slot {}) is ready", node.name(), node.own());
     tell_systemd("READY=1");
@@ -250,7 +260,7 @@ fn listen(node: &Arc<Node>) -> Result<()> {
         match socket {
             Ok(socket) => admit(node, &clients, socket),
             Err(error) => {
-                log::warn!("accept: {error}");
+                log::warn!("cannot accept a client on {SOCKET_PATH}: {error}");
                 // Out of descriptors, most likely: the next try would fail at once too.
                 std::thread::sleep(ACCEPT_PAUSE);
             }
@@ -264,8 +274,8 @@ fn admit_group() -> Result<()> {
     let group = Group::from_name(GROUP).ok().flatten().map(|group| group.gid);
     if group.is_none() {
         log::error!(
-            "there is no group {GROUP}, so only root can use clusterctl here: \
-             `groupadd --system {GROUP}`, add users to it, and start holond again"
+            "the group {GROUP} does not exist, so only root can use clusterctl here: run `groupadd \
+             --system {GROUP}`, add users to it, and restart holond"
         );
     }
     chown(SOCKET_PATH, Some(Uid::from_raw(0)), group.or(Some(Gid::from_raw(0))))?;
@@ -289,6 +299,6 @@ fn tell_systemd(word: &str) {
     };
     let socket = UnixDatagram::unbound();
     if let Err(error) = socket.and_then(|socket| socket.send_to(word.as_bytes(), path)) {
-        log::warn!("systemd was not told: {error}");
+        log::warn!("cannot notify systemd: {error}");
     }
 }

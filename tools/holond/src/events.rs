@@ -1,4 +1,5 @@
-//! The node's own events: kept in memory, appended to a bounded file, and told to followers.
+//! This node's event log: kept in memory, appended to a size-limited file, and streamed to
+//! watchers.
 
 use holon_api::arg;
 use holon_api::rows::EventRow;
@@ -13,7 +14,7 @@ use std::time::Duration;
 const KEPT_MAX: usize = 2000;
 const FILE_LEN_MAX: u64 = 4 << 20;
 
-/// The log.
+/// The most recent events of this node, and the file that stores them.
 pub(crate) struct EventLog {
     node: String,
     path: PathBuf,
@@ -105,9 +106,9 @@ fn summary(event: &EventRow) -> String {
     } else if let Some(job) = event.job {
         text += &format!(" job {job}");
     }
-    for (word, value) in [("from", &event.from), ("to", &event.to), ("because", &event.reason)] {
+    for (word, value) in [(" from", &event.from), (" to", &event.to), (":", &event.reason)] {
         if let Some(value) = value {
-            text += &format!(" {word} {value}");
+            text += &format!("{word} {value}");
         }
     }
     text

@@ -1,4 +1,4 @@
-//! `events`: those of all nodes, in the order of their times.
+//! `clusterctl events`: merges the event logs of all nodes in time order.
 
 use crate::caller::Caller;
 use crate::hidepid;

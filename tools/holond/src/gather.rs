@@ -1,4 +1,4 @@
-//! Putting together what all nodes know.
+//! Collects processes, jobs, node statistics and alarms from all nodes, for `clusterctl`.
 
 use crate::config::differences;
 use crate::cordons::Word;
@@ -149,14 +149,14 @@ fn alarms(
     }
     let problem = encryption.problem.as_ref().filter(|_| node.device.is_some());
     if let Some(problem) = problem {
-        alarms.push(format!("{} talks to no other node: {}", node.name(), problem.text));
+        alarms.push(format!("{} cannot connect to other nodes: {}", node.name(), problem.text));
     }
     if !node.has_quorum() {
         alarms.push(no_quorum(node));
     }
     for row in other_configs(node) {
         let differences = row.differences.join("; ");
-        alarms.push(format!("{} has another nodes.toml: {differences}", row.node));
+        alarms.push(format!("{} has a different nodes.toml: {differences}", row.node));
     }
     for slot in &node.state().strangers {
         alarms.push(format!(
@@ -174,16 +174,21 @@ fn alarms(
                 Some(why) => format!("{} is down: {why}", row.name),
                 None => format!("{} is down", row.name),
             }),
-            NodeState::Unknown => {
-                alarms.push(format!("{} is up, but its holond does not answer", row.name))
-            }
+            NodeState::Unknown => alarms.push(format!(
+                "{} is connected, but its holond does not respond: see `systemctl status holond` \
+                 there",
+                row.name
+            )),
             NodeState::Up => {}
         }
     }
     let own = node.module_version();
     let differs = |row: &&NodeRow| row.state == NodeState::Up && row.version != own;
     for row in nodes.iter().filter(differs) {
-        alarms.push(format!("{} has module version \"{}\"", row.name, row.version));
+        alarms.push(format!(
+            "{} has module version \"{}\": install the same version on all nodes",
+            row.name, row.version
+        ));
     }
     alarms
 }
@@ -191,25 +196,29 @@ fn alarms(
 fn no_quorum(node: &Node) -> String {
     let up = node.all_up();
     if !node.config.is_majority(up.len()) {
-        return "no quorum: half or more of the nodes are down; jobs are not restarted. If they \
-                are gone for good see `holond help put-in-force`"
+        return "no quorum: half or more of the nodes are down, so jobs are not restarted. If they \
+                are permanently lost, see `holond help force-membership`"
             .into();
     }
     let others: Vec<String> = other_configs(node).into_iter().map(|row| row.node).collect();
     if !others.is_empty() {
         let others = others.join(", ");
-        return format!("no quorum: put this nodes.toml on {others} too and restart holond there");
+        return format!(
+            "no quorum: install this nodes.toml on {others} too and restart holond there"
+        );
     }
     let file = node.config.members();
     let missing = node.state().membership.missing(&up);
     let missing = missing.iter().map(|one| match file.contains(one) {
         true => node.config.name(one.0),
-        false => format!("the node that had slot {} before", one.0),
+        false => format!("the former node in slot {}", one.0),
     });
     match missing.collect::<Vec<_>>().join(", ") {
-        none if none.is_empty() => "no quorum: the nodes have not heard of each other yet".into(),
+        none if none.is_empty() => {
+            "no quorum: the nodes have not exchanged their membership yet".into()
+        }
         missing => format!(
-            "no quorum without {missing}; if that is gone for good see `holond help put-in-force`"
+            "no quorum without {missing}; if permanently lost, see `holond help force-membership`"
         ),
     }
 }
@@ -299,7 +308,7 @@ mod tests {
         theirs.insert("timescale".into(), "4".into());
         node.state().shared.insert(1, theirs);
         let said = alarms(&node, &nodes(&node), &EncryptionRow::default(), &[]);
-        let alarm = "node2 has another nodes.toml: timescale is 4 there, 1 here";
+        let alarm = "node2 has a different nodes.toml: timescale is 4 there, 1 here";
         assert!(said.iter().any(|it| it == alarm), "{said:?}");
         assert_eq!(other_configs(&node)[0].differences, ["timescale is 4 there, 1 here"]);
     }
@@ -320,7 +329,7 @@ mod tests {
         let why = no_quorum(&node);
         assert!(why.starts_with("no quorum without node3; if"), "{why}");
         node.state().up.insert(2);
-        assert!(no_quorum(&node).ends_with("have not heard of each other yet"));
+        assert!(no_quorum(&node).ends_with("have not exchanged their membership yet"));
     }
 
     #[test]
@@ -330,9 +339,9 @@ mod tests {
         let before = [(0, "node1".into()), (4, "node5".into()), (5, "node6".into())].into();
         node.state().membership.ours.sets.insert((1, before));
         let why = no_quorum(&node);
-        assert!(why.contains("slot 4 before, the node that had slot 5 before; if"), "{why}");
+        assert!(why.contains("slot 4, the former node in slot 5; if"), "{why}");
         node.state().shared.insert(1, [("slot 4".into(), "node5".into())].into());
         let why = no_quorum(&node);
-        assert_eq!(why, "no quorum: put this nodes.toml on node2 too and restart holond there");
+        assert_eq!(why, "no quorum: install this nodes.toml on node2 too and restart holond there");
     }
 }

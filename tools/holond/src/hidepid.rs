@@ -1,4 +1,4 @@
-//! Whether a user may see what others run: as `/proc` of this machine is mounted (`hidepid=`).
+//! Hides other users' jobs from a client if this machine's `/proc` is mounted with `hidepid=`.
 
 use crate::caller::Caller;
 use crate::memory::verdict::MEMORY_LOST;
@@ -8,7 +8,7 @@ use holon_api::request::Reply;
 use holon_api::ProcessId;
 use std::os::unix::net::UnixStream;
 
-/// Who sees other users' processes here.
+/// Who may see the processes of other users.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Hidden {
     /// Everybody.

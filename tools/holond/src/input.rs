@@ -1,4 +1,4 @@
-//! What a client of a running command says, at the job's home.
+//! Forwards a client's input, window size and signals to its job on the home node.
 
 use crate::init::proto::InitRequest;
 use crate::jobs::session::Session;
@@ -75,7 +75,8 @@ pub(crate) fn pass_on(
 
 /// The daemon of a home was started anew: it has kept the terminals of its jobs, but no pipes.
 pub(crate) fn home_restarted(node: &Node, home: u32) {
-    let why = format!("holond on {} was restarted; the job may go on", node.config.name(home));
+    let why =
+        format!("holond on {} was restarted; the job may still be running", node.config.name(home));
     let life = node.state().lives.get(&home).copied();
     if life.is_some() {
         node.sessions.lose_home(home, life, &Reply::Cut { why });
@@ -93,6 +94,6 @@ pub(crate) fn signal_group(node: &Node, job: u32, signal: i32) {
     let pid = i32::try_from(record.main_pid).map_or(0, |pid| -pid);
     let request = InitRequest::Signal { pid, signal };
     if let Err(error) = init.call(&request, &[], node.time(ANSWER_TIME)) {
-        log::warn!("job {job} was not signalled: {error:#}");
+        log::warn!("cannot signal job {job}: {error:#}");
     }
 }

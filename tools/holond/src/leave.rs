@@ -1,4 +1,5 @@
-//! What goes on when the daemon has ended, and the end of all that is Holon's on this machine.
+//! Cleanup without a running daemon: after it has stopped, and when Holon is removed from a
+//! machine.
 
 use crate::cgroup::{self, Instance};
 use crate::config::{self, Config};
@@ -18,7 +19,7 @@ const HELD: &str = "/proc/sys/holon/held";
 /// Inits without processes are gone at once.
 const INIT_TIME: Duration = Duration::from_secs(10);
 
-/// Jobs with processes here, as the last daemon left them.
+/// The jobs that still have processes on this node, according to their cgroups.
 pub(crate) struct Left {
     records: HashMap<u32, JobRecord>,
     busy: Vec<Instance>,
@@ -74,7 +75,7 @@ pub(crate) fn clean_up_nfs() {
 pub fn ended() -> Result<()> {
     clean_up_nfs();
     if let Some(names) = Left::look().names() {
-        log::warn!("left alone until holond runs again: {names}");
+        log::warn!("still running without holond: {names}");
     }
     if shutdown::is_under_way() {
         // While there is a network to say goodbye by.
@@ -82,8 +83,7 @@ pub fn ended() -> Result<()> {
     }
     if module::is_loaded() {
         log::info!(
-            "the module stays loaded, and with it the connections to other nodes; \
-             `rmmod holon` ends both"
+            "the module stays loaded and connected to the other nodes; `rmmod holon` disconnects it"
         );
     }
     Ok(())
@@ -95,7 +95,8 @@ pub fn leave() -> Result<()> {
         let names = Left::look().names();
         ensure!(
             names.is_none(),
-            "still here: {}; `clusterctl drain` this node, or `clusterctl job kill`",
+            "jobs are still running here: {}; move them with `clusterctl drain`, or end them with \
+             `clusterctl job kill`",
             names.unwrap_or_default()
         );
         Ok(())
@@ -105,7 +106,10 @@ pub fn leave() -> Result<()> {
     ensure_idle()?;
     for instance in cgroup::instances() {
         let _ = cgroup::kill(instance);
-        ensure!(cgroup::wait_empty(instance, INIT_TIME), "the init of job {instance} does not end");
+        ensure!(
+            cgroup::wait_empty(instance, INIT_TIME),
+            "the init of job {instance} was killed but has not exited"
+        );
         let _ = cgroup::remove(instance);
     }
     unload()?;
@@ -120,13 +124,16 @@ fn unload() -> Result<()> {
     // The workers of a job's tree end a moment after its init.
     call("modprobe", &["--remove", "--wait=2000", "holon"]).with_context(|| {
         let held = fs::read_to_string(HELD).unwrap_or_default();
-        format!("the module is in use ({}): `clusterctl drain` this node", held.trim())
+        format!(
+            "the module is in use ({}): run `clusterctl drain` for this node first",
+            held.trim()
+        )
     })
 }
 
 fn call(program: &str, args: &[&str]) -> Result<()> {
     let status = Command::new(program).args(args).stdin(Stdio::null()).status();
-    let status = status.with_context(|| format!("can't run {program}"))?;
+    let status = status.with_context(|| format!("cannot run {program}"))?;
     ensure!(status.success(), "`{program} {}` failed", args.join(" "));
     Ok(())
 }

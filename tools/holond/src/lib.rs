@@ -1,8 +1,8 @@
-//! A node's agent.
+//! The Holon daemon, which runs on every node.
 //!
-//! `holond` is policy: it makes jobs and their namespaces, tells the module what it needs to know,
-//! talks to the other nodes' daemons over the module's transport and to `clusterctl` over a Unix
-//! socket. Mechanism (moving, pages, files) is the module's.
+//! `holond` implements policy: it creates jobs and their namespaces, configures the module, serves
+//! `clusterctl` on a Unix socket, and exchanges RPCs with the other daemons over the module's
+//! transport. The mechanisms (migration, remote memory and holonfs) are in the module.
 //!
 //! ```text
 //! clusterctl ─ socket ─ client, run, drain ─┐        ┌─ jobs ─ socket ─ job init (pid 1)

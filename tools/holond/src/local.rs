@@ -1,4 +1,5 @@
-//! What this node can say and do about itself.
+//! Operations on this node: reports its load and processes, applies cordons, and removes idle job
+//! namespaces.
 
 use crate::cgroup;
 use crate::cordons::{self, Word};
@@ -33,7 +34,7 @@ pub(crate) fn info(node: &Node) -> NodeInfo {
 /// has just left; an error if it does not tell which it knows.
 pub(crate) fn rows(node: &Node) -> Result<Vec<ProcessRow>, ApiError> {
     let Seen { rows, known, .. } = look(node);
-    let what = "can't list processes";
+    let what = "cannot list processes";
     let known = known.map_err(|errno| ApiError::new(Code::Failure, what, errno))?;
     let is_ours = |id: ProcessId| {
         id.origin_slot() == node.own()
@@ -99,7 +100,9 @@ pub(crate) fn take_word(node: &Arc<Node>, slot: u32, word: Word) {
     let is_own = slot == node.own();
     if is_own && node.state().cordons.is_news(slot, &word) {
         if let Err(error) = cordons::keep(&word) {
-            log::error!("whether this node is cordoned can't be kept for its next start: {error}");
+            log::error!(
+                "cannot store this node's cordon state: {error}; it may be lost at a reboot"
+            );
         }
     }
     let reason = word.reason.clone();
@@ -127,7 +130,7 @@ fn tell_kernel(node: &Node) {
     let Some(device) = &node.device else { return };
     let why = node.state().cordons.why(node.own()).cloned();
     if let Err(errno) = device.set_cordon(why.as_deref()) {
-        log::error!("the module was not told of the cordon: {errno}");
+        log::error!("cannot set the cordon state in the module: {errno}");
     }
 }
 
@@ -141,7 +144,7 @@ pub(crate) fn read_cordon(node: &Arc<Node>) {
         }
         None | Some(Ok(None)) => {}
         Some(Err(errno)) => {
-            log::error!("the module does not tell whether it is cordoned: {errno}");
+            log::error!("cannot read the cordon state from the module: {errno}");
         }
     }
     if let Some(word) = cordons::kept() {
@@ -158,7 +161,7 @@ pub(crate) fn left(node: &Node) -> Result<Left, ApiError> {
     let jobs = nodes::count_jobs(node.state().jobs.all(), node.own());
     let clients = u32::try_from(node.sessions.count_remotes()).unwrap_or(u32::MAX);
     let left = Left { jobs, running, clients, ..Left::default() };
-    let what = "can't count what is left";
+    let what = "cannot determine what remains on the node";
     if node.is_blind() {
         return Err(ApiError::new(Code::NotReady, what, &node.module_problem));
     }

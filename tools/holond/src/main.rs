@@ -1,4 +1,4 @@
-//! The `holond` binary: the daemon, and pid 1 of jobs.
+//! The `holond` binary, which runs as the daemon, as PID 1 of each job, and as an admin command.
 
 use clap::{Parser, Subcommand};
 use holon_cli::holond::{Args, Command as UserCommand};
@@ -10,34 +10,33 @@ use std::sync::OnceLock;
 enum Command {
     #[command(flatten)]
     User(UserCommand),
-    /// Take back what was made for a module that is not loaded any more: interface and exports.
-    /// Called when the module goes.
+    /// Remove the WireGuard interface. Run by udev when the module is unloaded.
     #[command(hide = true)]
     TakeDown,
-    /// Tell what goes on without the daemon. Called when it has ended.
+    /// Log which jobs keep running. Run by systemd after the daemon has stopped.
     #[command(hide = true)]
     Ended,
-    /// Clear this node for the shutdown that is under way. Called when the machine goes down.
+    /// Move or end the jobs on this node. Run by systemd during a shutdown.
     #[command(hide = true)]
     Shutdown,
-    /// End all of Holon here, unless somebody's work would end. For the removal of the package.
+    /// Stop Holon on this node, unless jobs are running. Run when the package is removed.
     #[command(hide = true)]
     Leave,
-    /// Makes a job's namespaces and becomes its pid 1. Started by the daemon only.
+    /// Create a job's namespaces and become its PID 1. Run by the daemon.
     #[command(hide = true)]
     JobInit {
-        /// What to make, as JSON.
+        /// The configuration, as JSON.
         config: String,
     },
-    /// Sleeps in a system call, for the module to look at. Started by the daemon only.
+    /// Sleep in a system call so that the module can inspect it. Run by the daemon.
     #[command(hide = true)]
     SleepIn {
-        /// Which one.
+        /// The system call.
         kind: holond::restarts::Sleep,
     },
 }
 
-/// To stderr, with priorities where the journal reads it.
+/// A logger that writes to stderr, with priority prefixes if stderr is the journal.
 struct Journal {
     is_read: OnceLock<bool>,
 }
@@ -90,7 +89,7 @@ fn main() -> ExitCode {
                 false => return ExitCode::FAILURE,
             }
         }
-        Some(Command::User(UserCommand::PutInForce)) => holond::members::put_in_force(),
+        Some(Command::User(UserCommand::ForceMembership)) => holond::members::force_membership(),
         Some(Command::TakeDown) => holond::wire::take_down(),
         Some(Command::Ended) => holond::leave::ended(),
         Some(Command::Shutdown) => holond::shutdown::run(),

@@ -1,33 +1,34 @@
-//! Whose votes count while nodes.toml is changed on one node after the other.
+//! Cluster membership: which votes form a quorum while nodes.toml changes on one node after
+//! another.
 //!
-//! Majorities of an old and of a new file may have no node in common. So each node keeps on disk
-//! the set of nodes that was last in force, and later ones that are to be, with numbers; a quorum
-//! is more than half of each of them and of the file. A new set is recorded when all nodes that
-//! are up have it in their file and are a quorum, and replaces the earlier ones when a quorum has
-//! recorded it. Why there are never two quorums: docs/cluster.md.
+//! A majority of the old file and a majority of the new one need not overlap. Each node therefore
+//! stores the last committed membership and any proposed ones, with sequence numbers. A quorum is a
+//! majority of each of them and of the file. A new membership is proposed when all connected nodes
+//! have it in their file and form a quorum, and it is committed when a quorum has stored it.
+//! `docs/internals/cluster.md` explains why two disjoint quorums cannot exist.
 //!
-//! Here is the rule; [`record`] keeps what it says, [`left`] who has left, and [`quorum`] answers
-//! the rest of the daemon.
+//! This module holds the rules. [`record`] persists memberships, [`left`] tracks nodes that have
+//! left, and [`quorum`] answers queries from the rest of the daemon.
 
 pub(crate) mod left;
 mod quorum;
 mod record;
 
 use crate::config::Members;
-pub use record::put_in_force;
+pub use record::force_membership;
 pub(crate) use record::{begin, heard};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-/// The set that was last in force, and those that are to replace it, by number.
+/// The committed membership followed by the proposed ones, each with its sequence number.
 pub(crate) type Sets = BTreeSet<(u64, Members)>;
 
 /// Sets of several nodes have numbers from here on: what a machine took for its cluster when it was
 /// tried alone, or came from a version that kept no sets, replaces none of them.
 const CLUSTER: u64 = 1 << 16;
 
-/// What a node says of itself.
+/// The membership state that a node stores and reports to its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Member {
     /// The nodes of its file.
@@ -57,7 +58,7 @@ impl Member {
     }
 }
 
-/// What a node knows of those who decide.
+/// This node's membership state, with the latest report from each connected peer.
 #[derive(Clone, Debug)]
 pub(crate) struct Membership {
     own: u32,

@@ -1,4 +1,5 @@
-//! Moving a process whose body is here, and telling why it can't move.
+//! Migrates or inspects a process that runs on this node. The module does the work; this code
+//! checks the target, retries transient failures, and logs the events.
 
 mod absent;
 mod outcome;
@@ -30,7 +31,8 @@ const AGAIN_TIME: Duration = Duration::from_millis(50);
 /// Results that may wait for somebody: the module begins moves of its own as well.
 const UNWANTED_MAX: usize = 64;
 
-/// Attempts that somebody waits for, and results that came before anybody did.
+/// Matches the module's completion events to the threads that wait for them. An event can arrive
+/// before its waiter.
 #[derive(Default)]
 pub(crate) struct Moves {
     inner: Mutex<BTreeMap<u64, Attempt>>,
@@ -87,7 +89,7 @@ pub(crate) fn migrate(
     to: u32,
     requester: u32,
 ) -> Result<Moved, MoveError> {
-    let what = format!("can't move {process}");
+    let what = format!("cannot move {process}");
     let Some(device) = &node.device else {
         let why = format!("{}: {}", node.name(), node.module_problem);
         return Err(ApiError::new(Code::NotReady, what, why).into());
@@ -140,7 +142,12 @@ fn outcome(node: &Node, attempt: u64, what: &str) -> Result<Result<Moved, Why>, 
     let result = node.moves.wait_for(attempt).recv_timeout(node.time(MOVE_TIME) * 2);
     node.moves.forget(attempt);
     let Ok(event) = result else {
-        return Err(ApiError::new(Code::TimedOut, what, "the module has not told the end of it"));
+        return Err(ApiError::new(
+            Code::TimedOut,
+            what,
+            "the module did not report the result in time",
+        )
+        .fix("see `clusterctl ps` for where the process is now"));
     };
     Ok(match Why::from_event(&event) {
         None => Ok(Moved {
@@ -164,7 +171,10 @@ fn tell_command(node: &Arc<Node>, device: &Device, process: ProcessId, to: u32) 
     tasks::spawn(move || {
         let request = PeerRequest::Command { process, command };
         if let Err(error) = node.ask(to, request, &[], ANSWER_TIME) {
-            log::info!("{} does not know what {process} is called: {error}", node.config.name(to));
+            log::info!(
+                "cannot send the command line of {process} to {}: {error}",
+                node.config.name(to)
+            );
         }
     });
 }
@@ -188,7 +198,7 @@ fn check_target(node: &Node, process: ProcessId, to: u32, what: &str) -> Result<
         Err(MoveError::new(failure, ApiError::new(Code::Refused, what, why)))
     };
     if to == node.own() {
-        return refuse(format!("it is on {name} already"), Failure::SameNode);
+        return refuse(format!("it is already on {name}"), Failure::SameNode);
     }
     if !node.is_up(to) {
         return refuse(format!("{name} is down"), Failure::TargetDown);
@@ -211,7 +221,7 @@ pub(crate) fn explain(
     process: ProcessId,
     requester: u32,
 ) -> Result<Inspection, ApiError> {
-    let what = format!("can't explain {process}");
+    let what = format!("cannot inspect {process}");
     let Some(device) = &node.device else {
         return Err(ApiError::new(Code::NotReady, what, &node.module_problem));
     };
@@ -231,7 +241,7 @@ pub(crate) fn explain(
 fn far_files(node: &Node, process: ProcessId) -> Vec<Reason> {
     let (mut events, _) = node.events.after(0);
     events.retain(|event| event.process == Some(process));
-    let fix = format!("`clusterctl migrate {process} --to home` ends that.");
+    let fix = format!("To avoid this, run `clusterctl migrate {process} --to home`.");
     [EventKind::MappingRefused, EventKind::FileSlow]
         .into_iter()
         .filter(|kind| events.iter().any(|event| event.kind == kind.name()))

@@ -1,4 +1,4 @@
-//! What the daemon knows, and how its parts reach each other.
+//! The daemon's shared state, and helpers for sending requests to other nodes.
 
 use crate::cgroup::Instance;
 use crate::config::{Config, Shared};
@@ -34,7 +34,7 @@ pub(crate) const ANSWER_TIME: Duration = Duration::from_secs(2);
 /// How long it may take to do something.
 pub(crate) const ACTION_TIME: Duration = Duration::from_secs(30);
 
-/// The daemon.
+/// The configuration, handles and state that all parts of the daemon share.
 pub(crate) struct Node {
     /// The cluster as configured.
     pub(crate) config: Config,
@@ -73,7 +73,7 @@ pub(crate) struct Node {
     state: Mutex<State>,
 }
 
-/// What changes.
+/// The mutable state of the daemon, protected by one mutex.
 #[derive(Default)]
 pub(crate) struct State {
     /// Peers in session.
@@ -303,7 +303,7 @@ impl Node {
         time: Duration,
     ) -> Vec<(u32, Result<PeerReply, CallError>)> {
         let mut answers: HashMap<u32, _> = self.ask_all(slots, request, time).iter().collect();
-        let unasked = || Err(CallError::Busy("no thread for it".into()));
+        let unasked = || Err(CallError::Busy("cannot create a thread".into()));
         slots.iter().map(|slot| (*slot, answers.remove(slot).unwrap_or_else(unasked))).collect()
     }
 
@@ -329,7 +329,7 @@ impl Node {
             let (node, request) = (self.clone(), request.clone());
             tasks::spawn(move || {
                 if let Err(error) = node.ask(slot, request, &[], ACTION_TIME) {
-                    log::info!("{} was not told: {error}", node.config.name(slot));
+                    log::info!("cannot send an update to {}: {error}", node.config.name(slot));
                 }
             });
         }

@@ -1,10 +1,10 @@
-//! How a node is doing.
+//! Measures the load of this node, and ranks nodes as targets for moves and exec placement.
 
 use crate::jobs::record::JobRecord;
 use serde::{Deserialize, Serialize};
 use std::fs;
 
-/// What a daemon tells about its own node.
+/// The load and capacity that a daemon reports for its node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct NodeInfo {
     /// Processors.

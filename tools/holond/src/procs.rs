@@ -1,4 +1,4 @@
-//! The rows of `ps` for this node: processes whose body runs here.
+//! Builds the rows of `clusterctl ps` for the job processes that run on this node.
 
 use crate::cgroup::{self, Instance};
 use crate::jobs::users::user_name;
@@ -15,7 +15,8 @@ const PAGE_BYTES: u64 = 4096;
 /// How long a command line is kept that nobody has asked for.
 const COMMAND_TIME: Duration = Duration::from_secs(600);
 
-/// What is known of a job. Its user may have a name at its home only.
+/// The home and owner of a job. The owner's name comes from the job record, because it may only
+/// exist on the home node.
 pub(crate) struct JobFacts {
     /// The name of its home.
     pub(crate) home: String,
@@ -55,7 +56,7 @@ enum Look {
     Unread,
 }
 
-/// A descendant or thread that is in the way of a move.
+/// A descendant or thread that blocks a migration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Culprit {
     /// Its number in its job.
@@ -141,10 +142,10 @@ fn command(pid: i32, name: &str) -> String {
     arg::shortened(text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect())
 }
 
-/// Command lines as they were read or told last.
+/// A cache of command lines.
 ///
-/// A command line is in its process's memory. While that is elsewhere, to read it is to fetch it,
-/// and to wait for who has it.
+/// A command line is stored in the process's memory. While that memory is on another node, reading
+/// `/proc/PID/cmdline` would fetch it and could block on that node.
 #[derive(Default)]
 pub(crate) struct Commands(Mutex<HashMap<ProcessId, (String, Instant)>>);
 
@@ -186,7 +187,7 @@ pub(crate) fn fit<'a>(commands: impl Iterator<Item = &'a mut String>, mut room: 
     }
 }
 
-/// What the module knows of processes here.
+/// The module's records of local processes, and their counts of remote pages.
 pub(crate) struct Elsewhere<'a> {
     /// Its records of those that moved.
     pub(crate) known: &'a [ProcInfo],

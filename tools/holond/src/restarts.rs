@@ -1,7 +1,8 @@
-//! Teaches the module how this kernel restarts a sleeping call.
+//! Lets the module learn the kernel's restart functions for sleeping system calls.
 //!
-//! The kernel keeps the address of a static function for it, which no module can look up. So a
-//! child of ours sleeps in each such call, the module looks at it there, and the child is ended.
+//! A `restart_block` points to a static kernel function whose address a module cannot look up. The
+//! daemon therefore starts a child that sleeps in each such call, lets the module read the pointer
+//! from it, and kills the child.
 
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -19,7 +20,7 @@ const LESSON_MAX: Duration = Duration::from_secs(20);
 /// Between two looks: the child has to start first.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// What a child sleeps in. The numbers are the bits of `RestartLearn::known`.
+/// The system call that a child sleeps in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Sleep {
     /// `clock_nanosleep`.
@@ -77,12 +78,12 @@ fn lesson(device: &Device, kind: Sleep) -> Result<()> {
     let mut command = Command::new("/proc/self/exe");
     command.args(["sleep-in", name.get_name()]);
     command.stdin(Stdio::null()).stdout(Stdio::null());
-    let child = Sleeper(command.spawn().context("start a child that sleeps")?);
+    let child = Sleeper(command.spawn().context("cannot start the sleeping child process")?);
     let pid = i32::try_from(child.0.id())?;
     let started = Instant::now();
     while device.restart_learn(pid)? & kind.bit() == 0 {
         if started.elapsed() > LESSON_MAX {
-            bail!("not learnt in {} s", LESSON_MAX.as_secs());
+            bail!("the module did not find its restart function within {} s", LESSON_MAX.as_secs());
         }
         std::thread::sleep(LOOK);
     }

@@ -1,4 +1,5 @@
-//! `run`: starting a job for a client and staying between the two.
+//! `clusterctl run`: determines the job's credentials, starts it on its home, and relays its
+//! streams.
 
 use crate::caller::{Caller, Rights, OF_A_JOB};
 use crate::client::{permission, stray, unexpected};
@@ -28,8 +29,10 @@ pub(crate) fn rights_of(
     let unknown = |e: anyhow::Error| ApiError::new(Code::RunFailed, what, format!("{e:#}"));
     let rights = caller.rights(socket).map_err(unknown)?;
     if rights.is_filtered {
-        let why = "the caller's system calls are filtered (seccomp), and the job's would not be";
-        return Err(ApiError::new(Code::RunFailed, what, why));
+        let why = "the caller has a seccomp filter, which the job would escape";
+        return Err(
+            ApiError::new(Code::RunFailed, what, why).fix("run clusterctl outside the sandbox")
+        );
     }
     Ok(rights)
 }
@@ -42,13 +45,14 @@ pub(crate) fn account_of(
     caller: Caller,
     spec: &mut RunSpec,
 ) -> Result<Account, ApiError> {
-    let cant = |e: anyhow::Error| ApiError::new(Code::RunFailed, "can't run", format!("{e:#}"));
-    let rights = rights_of(node, connection, caller, "can't run")?;
+    let cant =
+        |e: anyhow::Error| ApiError::new(Code::RunFailed, "cannot start the job", format!("{e:#}"));
+    let rights = rights_of(node, connection, caller, "cannot start the job")?;
     let wanted = spec.uid.clone().unwrap_or_else(|| caller.uid.to_string());
     let mut account = account(&wanted)?;
     if !caller.is_root() {
         if account.uid != caller.uid {
-            return Err(permission("can't run as somebody else").with_code(Code::RunFailed));
+            return Err(permission("cannot run a job as another user").with_code(Code::RunFailed));
         }
         spec.limits = caller.limits().map_err(cant)?;
         account = account.in_groups(rights.gid, rights.groups);
@@ -78,7 +82,7 @@ pub(crate) fn serve(
 
 fn home_named(node: &Node, name: &str) -> Result<u32, ApiError> {
     let error = |code: Code, why: String| {
-        ApiError::new(code, "can't run", why).fix("see `clusterctl node list`")
+        ApiError::new(code, "cannot start the job", why).fix("see `clusterctl node list`")
     };
     let Some(config) = node.config.by_name(name) else {
         return Err(error(Code::RunFailed, format!("no node is named \"{name}\"")));
@@ -124,7 +128,7 @@ fn elsewhere(
         }
         other => {
             node.sessions.remove_remote(ours);
-            let error = unexpected(node, home, "can't run", other);
+            let error = unexpected(node, home, "cannot start the job", other);
             let own_codes = [Code::RunNotFound, Code::RunNotExecutable];
             let keeps = own_codes.contains(&error.code);
             return Err(if keeps { error } else { error.with_code(Code::RunFailed) });

@@ -1,9 +1,9 @@
-//! The machine goes down: what can go on elsewhere moves there, the rest ends, and each step has a
-//! limit.
+//! Handles the shutdown of this machine: moves away the processes that can continue elsewhere, and
+//! kills the rest. Every step has a time limit.
 //!
-//! `holond-shutdown.service` is ordered behind all that is needed for that, so systemd stops it
-//! first, and that is [`run`]. It has the daemon do its part ([`serve`]). When there is no daemon,
-//! or it takes too long, jobs end all the same.
+//! systemd stops `holond-shutdown.service` before the daemon and the network, which calls [`run`].
+//! That asks the daemon to drain the node ([`serve`]). If the daemon is not running or takes too
+//! long, [`run`] ends the jobs itself.
 
 use crate::cgroup::{self, Instance};
 use crate::config;
@@ -68,7 +68,7 @@ pub(crate) fn has_job(unit: &str) -> bool {
     match command.output() {
         Ok(output) => is_job(&String::from_utf8_lossy(&output.stdout)),
         Err(error) => {
-            log::error!("can't run systemctl: {error}: {unit} is taken for not wanted");
+            log::error!("cannot run systemctl: {error}; assuming that no job is queued for {unit}");
             false
         }
     }
@@ -83,7 +83,7 @@ fn is_job(said: &str) -> bool {
 /// stopped the unit.
 pub fn run() -> Result<()> {
     if !is_under_way() {
-        log::info!("no shutdown is under way: jobs are left alone");
+        log::info!("the machine is not shutting down, so jobs keep running");
         return Ok(());
     }
     let time = config::shutdown_drain(Path::new(config::PATH));
@@ -91,10 +91,10 @@ pub fn run() -> Result<()> {
     let most = time + DAEMON_TIME + 8 * END_TIME;
     let most = NotifyState::ExtendTimeoutUsec(u32::try_from(most.as_micros()).unwrap_or(u32::MAX));
     if let Err(error) = sd_notify::notify(&[most]) {
-        log::warn!("systemd was not told how long this may take: {error}");
+        log::warn!("cannot extend systemd's stop timeout: {error}");
     }
     if let Err(error) = ask_daemon(time) {
-        log::warn!("nothing more moves to other nodes: {error:#}");
+        log::warn!("no more processes will be moved to other nodes: {error:#}");
     }
     let say = |line| log::info!("{line}");
     let device = Device::open().ok();
@@ -107,7 +107,7 @@ pub fn run() -> Result<()> {
     let end = end.max(Instant::now() + END_TIME);
     let far = device.map_or(0, |device| memory::bring_home(&device, end));
     if far != 0 {
-        log::warn!("{} MiB of this machine's memory are on other nodes still", far.div_ceil(256));
+        log::warn!("{} MiB of this machine's memory are still on other nodes", far.div_ceil(256));
     }
     Ok(())
 }
@@ -115,16 +115,18 @@ pub fn run() -> Result<()> {
 /// Has the daemon do its part, and tells how far it is.
 fn ask_daemon(time: Duration) -> Result<()> {
     let end = Instant::now() + time + DAEMON_TIME + 4 * END_TIME;
-    let socket = UnixStream::connect(SOCKET_PATH).context("holond does not run")?;
+    let socket = UnixStream::connect(SOCKET_PATH).context("holond is not running")?;
     let connection = Connection::new(socket);
     let timeout_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    connection.send(&Request::Shutdown { timeout_ms }).context("holond does not listen")?;
+    connection
+        .send(&Request::Shutdown { timeout_ms })
+        .context("cannot send the request to holond")?;
     loop {
         let left = end.saturating_duration_since(Instant::now());
-        ensure!(!left.is_zero(), "holond takes too long");
+        ensure!(!left.is_zero(), "holond did not finish in time");
         connection.socket().set_read_timeout(Some(left))?;
-        let frame = connection.receive::<Reply>().context("holond does not answer")?;
-        match frame.context("holond hung up")?.value {
+        let frame = connection.receive::<Reply>().context("holond does not respond")?;
+        match frame.context("holond closed the connection")?.value {
             Reply::Progress { line } => log::info!("{line}"),
             Reply::Error(error) => bail!("{error}"),
             _ => return Ok(()),
@@ -168,7 +170,7 @@ fn give_back(node: &Arc<Node>) {
     for record in ours.into_iter().filter(JobRecord::runs_again) {
         let (node, ended) = (node.clone(), ended.clone());
         tasks::spawn(move || {
-            lost::fence(&node, record.job, "its home goes down");
+            lost::fence(&node, record.job, "its home is shutting down");
             drop(ended);
         });
     }
@@ -190,7 +192,7 @@ fn left_here(is_guest: impl Fn(u32) -> bool) -> (Vec<Instance>, Vec<Instance>) {
 /// Ends what this home's jobs have here, inits included.
 fn end_jobs(instances: &[Instance], say: impl Fn(String)) {
     if let Some(names) = Left::look().names() {
-        say(format!("what is left here ends: {names}"));
+        say(format!("ending the remaining jobs on this node: {names}"));
     }
     instances.iter().copied().for_each(cgroup::ask_to_end);
     let end = Instant::now() + END_TIME;
@@ -208,14 +210,17 @@ fn lose(device: Option<&Device>, guests: &[Instance], say: impl Fn(String)) {
         return;
     }
     if let Some(Err(errno)) = device.map(Device::lose_bodies) {
-        log::error!("the module was not told: {errno}: other nodes' processes end by a signal");
+        log::error!(
+            "cannot announce the shutdown to the module: {errno}; other nodes will see their \
+             processes here as killed by a signal"
+        );
     }
     clear_away(guests, say);
 }
 
 fn clear_away(instances: &[Instance], say: impl Fn(String)) {
     if !end::clear_away(instances, END_TIME) {
-        say("some processes of jobs do not end, though they were killed".into());
+        say("some job processes were killed but have not exited".into());
     }
 }
 

@@ -1,5 +1,5 @@
-//! Threads that nobody joins, kept for a while for what comes next: a node at rest answers each of
-//! its peers once a second.
+//! Runs detached tasks on a pool of threads. The pool grows on demand, so that a blocked task never
+//! delays another, and idle threads exit after a few seconds.
 
 use crossbeam_channel::{bounded, Receiver, Sender};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
@@ -41,11 +41,11 @@ pub(crate) fn spawn(work: impl FnOnce() + Send + 'static) -> bool {
         };
         match Builder::new().spawn(run) {
             Ok(_) => return true,
-            Err(error) => log::warn!("no thread: {error}"),
+            Err(error) => log::warn!("cannot create a thread: {error}; retrying"),
         }
         std::thread::sleep(PAUSE);
     }
-    log::error!("no thread: something is left undone");
+    log::error!("cannot create a thread; a background task was dropped");
     false
 }
 

@@ -1,4 +1,4 @@
-//! What is done at intervals: fresh loads for placement, a look at jobs that are about to end.
+//! The daemon's periodic work: load updates, job cleanup, takeovers and persistence.
 
 use crate::gather;
 use crate::jobs::record::JobState;

@@ -1,5 +1,7 @@
-//! Where a process runs. A node knows whose bodies it has. Of the others the node where it began
-//! knows: the process is there, or its surrogate; unless it left as a descendant, without a trace.
+//! Finds the node that runs a process.
+//!
+//! The node that allocated the PID normally has the process or its surrogate. A process that
+//! migrated as a descendant leaves no surrogate, so all nodes are asked as a fallback.
 
 use crate::kernel::Device;
 use crate::node::{Node, ANSWER_TIME};
@@ -44,16 +46,17 @@ fn search(node: &Arc<Node>, process: ProcessId) -> Option<u32> {
 }
 
 fn nobody() -> ApiError {
-    ApiError::new(Code::NotFound, "", "no such process runs").fix("see `clusterctl ps`")
+    ApiError::new(Code::NotFound, "", "no such process").fix("see `clusterctl ps`")
 }
 
 fn unanswered(origin: &str, error: CallError) -> ApiError {
     match error {
         CallError::Down => {
-            let why = format!("it began on {origin}, which is down, and no other node has it");
+            let why =
+                format!("it was started on {origin}, which is down, and no other node has it");
             ApiError::new(Code::NotFound, "", why).fix("see `clusterctl node list`")
         }
-        other => other.for_user("", &format!("{origin}, where it began")),
+        other => other.for_user("", &format!("{origin}, where it was started")),
     }
 }
 
@@ -90,14 +93,14 @@ mod tests {
         assert_eq!(lost.code, Code::NotFound);
         assert!(lost.why.contains("node2, which is down"), "{}", lost.why);
         let never = find(&node, began_on(7)).expect_err("no such node");
-        assert_eq!((never.code, &*never.why), (Code::NotFound, "no such process runs"));
+        assert_eq!((never.code, &*never.why), (Code::NotFound, "no such process"));
     }
 
     #[test]
     fn an_origin_that_hangs_is_named() {
         let late = unanswered("node2", CallError::TimedOut);
         assert_eq!(late.code, Code::TimedOut);
-        assert!(late.why.starts_with("node2, where it began: "), "{}", late.why);
+        assert!(late.why.starts_with("node2, where it was started: "), "{}", late.why);
         let refused = unanswered("node2", CallError::Refused(nobody()));
         assert_eq!(refused, nobody());
     }

@@ -1,4 +1,4 @@
-//! Manual pages, and completions for shells, made from what the programs parse.
+//! Generates the manual pages and shell completions from the command line definitions.
 
 use std::io;
 
@@ -86,11 +86,12 @@ fn see_also(roff: &mut Roff, pages: &str) {
 fn nodes_toml() -> String {
     let mut roff = Roff::new();
     roff.control("TH", ["nodes.toml", "5", "", VERSION, MANUAL]);
-    roff.control("SH", ["NAME"]).text([roman("nodes.toml - the nodes of a Holon cluster")]);
+    roff.control("SH", ["NAME"]).text([roman("nodes.toml - configuration of a Holon cluster")]);
     roff.control("SH", ["DESCRIPTION"]);
     roff.text([roman(
-        "/etc/holon/nodes.toml is the same on every node; holond(8) reads it when it starts. \
-         /usr/share/doc/holond/examples/nodes.toml is one to begin with.",
+        "/etc/holon/nodes.toml lists the nodes of a Holon cluster and its settings. Install the \
+         same file on every node. holond(8) reads it at startup, and `holond check` validates it. \
+         An example is in /usr/share/doc/holond/examples/nodes.toml.",
     )]);
     for table in settings::tables() {
         roff.control("SH", [table.head]);

@@ -1,4 +1,4 @@
-//! The keys of nodes.toml, as the file that comes with the packages explains them.
+//! Extracts the documentation of each key of nodes.toml from the comments in the example file.
 
 const EXAMPLE: &str = include_str!("../../holond/pkg/nodes.toml.example");
 
@@ -76,7 +76,7 @@ mod tests {
         let encryption = tables[0].keys.iter().find(|key| key.name == "encryption");
         let encryption = encryption.expect("there");
         assert_eq!(encryption.value, "\"wireguard\"");
-        assert!(encryption.text.starts_with("\"wireguard\" (so without this line)"));
-        assert!(encryption.text.ends_with("for a trusted wire."));
+        assert!(encryption.text.starts_with("\"wireguard\" (the default)"));
+        assert!(encryption.text.ends_with("on a trusted network."));
     }
 }

@@ -227,7 +227,7 @@ fn home_killed(cluster: &mut Cluster) -> Result<()> {
     cluster.sees_up(1, 2)?;
     eventually("the client to tell of the next run", RESTARTED, || {
         let said = cluster.sh(1, &format!("cat {HOME}/again.out"))?;
-        Ok(said.contains("it runs again on").then_some(()))
+        Ok(said.contains("restarted on").then_some(()))
     })?;
     for node in 1..=2 {
         cluster.sh(node, &as_user("touch again.go"))?;

@@ -87,7 +87,7 @@ fn callers(cluster: &mut Cluster) -> Result<()> {
         cluster,
         1,
         &login(USER, &format!("clusterctl job kill {others}")),
-        "the job is root's",
+        "the job belongs to root",
     )?;
     cluster.sh(1, &format!("clusterctl job kill {others}"))?;
     cluster.ended(1, others, SOON)
@@ -98,7 +98,7 @@ fn names(cluster: &mut Cluster) -> Result<()> {
     let add = |uid: u32| format!("useradd -m -u {uid} -G holon {STRANGER}");
     cluster.sh(1, &add(1100))?;
     cluster.sh(2, &add(1101))?;
-    let other = format!("user {STRANGER} has the number 1100 on node1 and 1101 on node2");
+    let other = format!("user {STRANGER} has ID 1100 on node1 but 1101 on node2");
     let line = login(STRANGER, "clusterctl run --on node2 -- id");
     refused(cluster, 1, &line, &other)?;
     let line = login(STRANGER, "clusterctl run --on node3 -- id");
@@ -113,7 +113,7 @@ fn names(cluster: &mut Cluster) -> Result<()> {
     // Nor does the other one of that number own it.
     cluster.sh(3, &format!("useradd -m -u 1100 -G holon other{STRANGER}"))?;
     let kill = login(&format!("other{STRANGER}"), &format!("clusterctl job kill {job}"));
-    refused(cluster, 3, &kill, &format!("the job is {STRANGER}"))?;
+    refused(cluster, 3, &kill, &format!("the job belongs to {STRANGER}"))?;
     counting::finished(cluster, 1, job, &file)?;
 
     // What may run anywhere, by its name, runs at home.
@@ -227,11 +227,16 @@ fn leave(cluster: &mut Cluster) -> Result<()> {
     cluster.migrate(&id, 2)?;
     cluster.sh(1, "systemctl stop holond")?;
     let said = cluster.sh(1, "journalctl -u holond -n 20 -o cat")?;
-    let alone = format!("left alone until holond runs again: job {job} of root");
+    let alone = format!("still running without holond: job {job} of root");
     ensure!(said.contains(&alone), "the journal says: {said}");
     cluster.sh(1, "systemctl start holond")?;
     cluster.sees_up(1, cluster.len())?;
-    refused(cluster, 1, "holond leave", &format!("still here: job {job} of root"))?;
+    refused(
+        cluster,
+        1,
+        "holond leave",
+        &format!("jobs are still running here: job {job} of root"),
+    )?;
     counting::finished(cluster, 1, job, file)?;
 
     cluster.sh(1, "holond leave && ! test -e /dev/holon && systemctl start holond")?;

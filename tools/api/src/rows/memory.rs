@@ -1,10 +1,10 @@
-//! Rows about remote memory, and about what depends on it.
+//! Records about remote memory, and about the effect of a node failure.
 
 use super::JobRow;
 use crate::id::ProcessId;
 use serde::{Deserialize, Serialize};
 
-/// Remote memory of one node: what it lends, and what of its own is elsewhere.
+/// The remote memory statistics of one node, as a lender and as a borrower.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemoryRow {
@@ -60,7 +60,7 @@ pub struct MemoryRow {
     pub peers: Vec<MemoryPeer>,
 }
 
-/// How many faults took less than so long, and at least half of it.
+/// A histogram bucket: the faults that took less than the bound, but at least half of it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Latencies {
@@ -70,7 +70,7 @@ pub struct Latencies {
     pub count: u64,
 }
 
-/// Memory that a node shares with another.
+/// The memory that a node lends to one peer and borrows from it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemoryPeer {
@@ -90,7 +90,7 @@ pub struct MemoryPeer {
     pub spare_bytes: u64,
 }
 
-/// What would be hurt by a node's loss.
+/// The processes and jobs that the failure of a node would affect.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "snake_case")]
 pub struct Blast {
@@ -110,7 +110,7 @@ pub struct Blast {
     pub missing: Vec<String>,
 }
 
-/// A process that would be hurt by a node's loss.
+/// A process that the failure of a node would affect.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Hurt {

@@ -1,12 +1,12 @@
-//! Run by the module in a surrogate whose process comes home; not for people.
+//! The restore helper that the module executes in a surrogate when its process returns.
 
 use clap::Parser;
 
-/// Turns a surrogate into its process again. Started by the kernel module only.
+/// Restore a returning process in place of its surrogate. Run only by the kernel module.
 #[derive(Parser)]
 #[command(version)]
 struct Args {
-    /// The module's number of the image, in hexadecimal.
+    /// The ID of the process image, in hexadecimal.
     #[arg(long, value_parser = hexadecimal)]
     image: u64,
     /// Descriptor of /dev/holon.

@@ -1,8 +1,9 @@
-//! What a changed file needs to be in force: docs/admin.md has the same as a table.
+//! Determines what applying a changed nodes.toml requires. `docs/guide/admin.md` has the same
+//! rules.
 
 use super::{Config, Encryption};
 
-/// What changed, by what it takes.
+/// The changed settings, grouped by the action that applies them.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Change {
     /// `holond` started anew.

@@ -1,4 +1,4 @@
-//! `holond check`: whether a file can be used, and what it takes to put it in force.
+//! `holond check`: validates a nodes.toml and shows how to apply its changes.
 
 use super::change::Change;
 use super::{Config, NodeConfig, NFS_NOTICE, PATH};
@@ -24,7 +24,9 @@ pub(crate) fn note_told() {
 
 fn keep(from: &str, to: &str) {
     if let Err(error) = fs::copy(from, to) {
-        log::warn!("`holond check` can't tell what a change needs: {to}: {error}");
+        log::warn!(
+            "cannot write {to}: {error}; `holond check` will not be able to compare changes"
+        );
     }
 }
 
@@ -63,7 +65,8 @@ fn good(config: &Config) -> String {
 /// What is to be done after a change, by what the daemon and the module go by now.
 fn needs(new: &Config, read: Option<Config>, told: Option<Config>) -> String {
     let Some(read) = read else {
-        return "holond has not run here since the last boot: `systemctl start holond`\n".into();
+        return "holond has not run since the last boot: start it with `systemctl start holond`\n"
+            .into();
     };
     let Change { restart, mut reload } = Change::between(&read, new);
     let of_module = told.map(|told| Change::between(&told, new).reload).unwrap_or_default();
@@ -74,31 +77,32 @@ fn needs(new: &Config, read: Option<Config>, told: Option<Config>) -> String {
     if !reload.is_empty() {
         let what = reload.join(", ");
         text += &format!(
-            "changed: {what}: load the module anew, when the node is drained: \
-             `systemctl stop holond; rmmod holon; systemctl start holond`\n"
+            "changed: {what}: drain this node, then reload the module with `systemctl stop holond; \
+             rmmod holon; systemctl start holond`\n"
         );
     }
     if !restart.is_empty() {
-        text += &format!("changed: {}: `systemctl restart holond`\n", restart.join(", "));
+        text += &format!("changed: {}: run `systemctl restart holond`\n", restart.join(", "));
     }
     if read.members() != new.members() {
-        text += "the members change: a quorum is more than half of the old ones and of the new \
-                 ones, until all nodes that are up use this file\n";
+        text +=
+            "the membership changes: until every running node uses this file, a quorum needs a \
+             majority of both the old and the new members\n";
     }
     let (gone, renewed) = (missing(&read, new), renewed(&read, new));
     if gone * 2 >= read.nodes.len() {
-        text += "half or more of the old ones are missing here: without them there will be no \
-                 quorum. Take out fewer at a time, or if they are gone for good see \
-                 `holond help put-in-force`\n";
+        text += "half or more of the old members are missing from this file, so there will be no \
+                 quorum without them. Remove fewer at a time or, if they are permanently lost, see \
+                 `holond help force-membership`\n";
     } else if !renewed.is_empty() && (gone + renewed.len()) * 2 >= read.nodes.len() {
         text += &format!(
-            "other keys: {}: if that is because they were installed anew, there will be no quorum \
-             without their old disks: see `holond help put-in-force`\n",
+            "new keys: {}: if these nodes were reinstalled, they have lost their votes and there \
+             will be no quorum; see `holond help force-membership`\n",
             renewed.join(", ")
         );
     }
     if text.is_empty() {
-        text += "nothing that holond would have to be restarted for has changed\n";
+        text += "nothing has changed that requires a restart of holond\n";
     }
     text
 }
@@ -144,12 +148,13 @@ mod tests {
     fn what_the_module_was_told_counts_until_it_is_loaded_anew() {
         let (old, new) = (config(""), config("timescale = 2"));
         assert!(needs(&new, None, None).contains("systemctl start holond"));
-        assert!(needs(&new, Some(old.clone()), None).contains("timescale: load the module anew"));
+        assert!(needs(&new, Some(old.clone()), None)
+            .contains("timescale: drain this node, then reload"));
         let restarted = needs(&new, Some(new.clone()), Some(old));
-        assert!(restarted.contains("timescale: load the module anew"), "{restarted}");
+        assert!(restarted.contains("timescale: drain this node, then reload"), "{restarted}");
         assert!(needs(&new, Some(new.clone()), Some(new.clone())).starts_with("nothing"));
         let place = needs(&config("place = [\"as\"]"), Some(config("")), None);
-        assert_eq!(place, "changed: place: `systemctl restart holond`\n");
+        assert_eq!(place, "changed: place: run `systemctl restart holond`\n");
     }
 
     #[test]
@@ -159,10 +164,13 @@ mod tests {
         let text = format!("{more}\nencryption = \"plain\"\n{own}");
         let new = Config::parse(&text, "node1").expect("good");
         let said = needs(&new, Some(config("")), None);
-        assert!(said.contains("node2 is new: `systemctl restart holond`"), "{said}");
-        assert!(said.contains("the members change") && !said.contains("half or more"), "{said}");
+        assert!(said.contains("node2 is new: run `systemctl restart holond`"), "{said}");
+        assert!(
+            said.contains("the membership changes") && !said.contains("half or more"),
+            "{said}"
+        );
         let said = needs(&config(""), Some(new), None);
-        assert!(said.contains("half or more of the old ones are missing"), "{said}");
+        assert!(said.contains("half or more of the old members are missing"), "{said}");
     }
 
     #[test]
@@ -180,10 +188,10 @@ mod tests {
         };
         let said = |old: &[&str], new: &[&str]| needs(&config(new), Some(config(old)), None);
         let two = said(&["AQEB", "AgIC"], &["AQEB", "AwMD"]);
-        assert!(two.contains("other keys: node1: if"), "{two}");
+        assert!(two.contains("new keys: node1: if"), "{two}");
         let own = said(&["AQEB", "AgIC"], &["AwMD", "AgIC"]);
-        assert!(!own.contains("other keys"), "this disk is here: {own}");
+        assert!(!own.contains("new keys"), "this disk is here: {own}");
         let three = said(&["AQEB", "AgIC", "BAQE"], &["AQEB", "AwMD", "BAQE"]);
-        assert!(!three.contains("other keys"), "the others are enough: {three}");
+        assert!(!three.contains("new keys"), "the others are enough: {three}");
     }
 }

@@ -1,8 +1,8 @@
-//! What is wrong with a file, and in which line.
+//! Errors in nodes.toml, with their line numbers.
 
 use std::fmt;
 
-/// One thing that is wrong.
+/// One error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Fault {
     /// From 1; 0: no line in particular.
@@ -12,7 +12,7 @@ pub(crate) struct Fault {
     may_pass: bool,
 }
 
-/// All that is wrong with a file.
+/// All errors found in a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Faults {
     file: String,

@@ -1,4 +1,4 @@
-//! `[memory]`: remote memory. Each key is one line of [`KNOBS`] or of [`MemoryConfig::read`].
+//! The `[memory]` table, which configures remote memory. Most keys are sysctls listed in [`KNOBS`].
 
 use super::table::{Lined, Source, Table};
 use std::ops::RangeInclusive;
@@ -13,14 +13,14 @@ const KNOBS: &[(&str, Wanted)] = &[
     ("lend_keep_mb", MEGABYTES),
     ("lend_owner_max_mb", MEGABYTES),
 ];
-const MEGABYTES: Wanted = Wanted::Number(0..=u64::MAX, "a number of megabytes, without quotes");
+const MEGABYTES: Wanted = Wanted::Number(0..=u64::MAX, "a number of megabytes");
 
 const LOST_AFTER: Wanted =
-    Wanted::Number(5_000..=u64::MAX, "a number of milliseconds, 5000 at least");
+    Wanted::Number(5_000..=u64::MAX, "a number of milliseconds, at least 5000");
 /// Long enough for a node that stood still, short against a job's patience.
 const LOST_AFTER_MS: u64 = 15_000;
 
-/// What the table says.
+/// The settings in `[memory]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MemoryConfig {
     /// Knobs to set; what is not given stays as the module has it.
@@ -94,9 +94,9 @@ mod tests {
         for (line, what) in [
             ("copies = 3", "copies must be 1 or 2"),
             ("copies = 0", "copies must be 1 or 2"),
-            ("lost_after_ms = 4999", "lost_after_ms must be a number of milliseconds, 5000"),
+            ("lost_after_ms = 4999", "lost_after_ms must be a number of milliseconds, at least"),
             ("scope = \"some\"", "scope is \"some\", but must be \"none\" or \"jobs\""),
-            ("lend_max = 1", "[memory] has no \"lend_max\": it may have scope, copies"),
+            ("lend_max = 1", "unknown key \"lend_max\" in [memory]: expected one of scope, copies"),
             ("lend_max_mb = -1", "lend_max_mb must be a number of megabytes"),
         ] {
             let faults = Config::parse(&format!("{NODE}{line}"), "node1").expect_err("bad");

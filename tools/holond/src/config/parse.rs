@@ -1,4 +1,4 @@
-//! From the text of nodes.toml to the cluster that it describes.
+//! Parses and validates nodes.toml, collecting all errors instead of stopping at the first.
 
 use super::fault::Faults;
 use super::memory::MemoryConfig;
@@ -33,7 +33,7 @@ pub(super) fn parse(text: &str, hostname: &str) -> Result<Config, Faults> {
     let encryption = chosen.unwrap_or_default();
     let words = [("holonfs", false), ("tree", false), ("nfs", true)];
     let asks_for_nfs = holon.word(&mut source, "files", &words).unwrap_or_default();
-    let port = holon.value(&mut source, "port", "a number below 65536, without quotes");
+    let port = holon.value(&mut source, "port", "a number below 65536");
     let timescale = timescale(&mut source, &mut holon);
     let mtu = mtu(&mut source, &mut holon);
     let place = place(&mut source, &mut holon);
@@ -119,7 +119,7 @@ fn default_port(encryption: Encryption) -> u16 {
 }
 
 fn timescale(source: &mut Source<'_>, holon: &mut Table<'_>) -> u32 {
-    let wanted = format!("a number from 1 to {TIMESCALE_MAX}, without quotes");
+    let wanted = format!("a number from 1 to {TIMESCALE_MAX}");
     let Some(Lined { line, value }) = holon.value(source, "timescale", &wanted) else { return 1 };
     if !(1..=TIMESCALE_MAX).contains(&value) {
         source.faults.push(line, format!("timescale is {value}, but must be {wanted}"));
@@ -130,7 +130,7 @@ fn timescale(source: &mut Source<'_>, holon: &mut Table<'_>) -> u32 {
 /// As the module takes it; 0: by the route.
 fn mtu(source: &mut Source<'_>, holon: &mut Table<'_>) -> u32 {
     let (min, max) = (u32::from(MTU_PAYLOAD_MIN), u32::from(MTU_PAYLOAD_MAX));
-    let wanted = format!("a number of bytes from {min} to {max}, without quotes");
+    let wanted = format!("a number of bytes from {min} to {max}");
     let Some(Lined { line, value }) = holon.value(source, "mtu", &wanted) else { return 0 };
     if value != 0 && !(min..=max).contains(&value) {
         source.faults.push(line, format!("mtu is {value}, but must be {wanted}"));
@@ -148,7 +148,7 @@ pub(super) fn shutdown_drain_of(text: &str) -> Duration {
 
 fn shutdown_drain(source: &mut Source<'_>, holon: &mut Table<'_>) -> Duration {
     let default = Duration::from_secs(SHUTDOWN_DRAIN_S);
-    let wanted = format!("a number of seconds, {SHUTDOWN_DRAIN_MAX_S} at most");
+    let wanted = format!("a number of seconds, at most {SHUTDOWN_DRAIN_MAX_S}");
     let given = holon.value(source, "shutdown_drain_s", &wanted);
     let Some(Lined { line, value }) = given else { return default };
     if value > SHUTDOWN_DRAIN_MAX_S {
@@ -174,7 +174,7 @@ fn node(source: &mut Source<'_>, mut table: Table<'_>, port: u16) -> Option<Entr
     for key in ["slot", "name", "addr"].into_iter().filter(|key| !table.has(key)) {
         source.missing(line, format!("this [[node]] has no {key}: each needs slot, name and addr"));
     }
-    let wanted = format!("a number below {SLOTS_MAX}, without quotes");
+    let wanted = format!("a number below {SLOTS_MAX}");
     let slot = table.value(source, "slot", &wanted);
     let name = table.text(source, "name");
     let addr = table.text(source, "addr");
@@ -196,7 +196,10 @@ fn node(source: &mut Source<'_>, mut table: Table<'_>, port: u16) -> Option<Entr
 fn is_slot(source: &mut Source<'_>, slot: &Lined<u32>, called: &str) -> bool {
     let fits = slot.value < SLOTS_MAX;
     if !fits {
-        let what = format!("slot {} of {called} is not below {SLOTS_MAX}", slot.value);
+        let what = format!(
+            "slot {} of {called} is out of range: it must be below {SLOTS_MAX}",
+            slot.value
+        );
         source.faults.push(slot.line, what);
     }
     fits
@@ -207,7 +210,9 @@ fn is_name(source: &mut Source<'_>, name: &Lined<String>) -> bool {
     let text = &name.value;
     let fits = (1..=NAME_LEN_MAX).contains(&text.len()) && text.chars().all(good);
     if !fits {
-        let what = format!("\"{text}\" is no node name: put what `hostname` prints on that node");
+        let what = format!(
+            "\"{text}\" is not a valid node name: use the output of `hostname` on that node"
+        );
         source.faults.push(name.line, what);
     }
     fits
@@ -233,18 +238,23 @@ fn address(
     let is_name = host.contains(|c: char| c.is_ascii_alphabetic())
         && host.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_'));
     if !is_name {
-        let what = format!("\"{value}\" of {called} is no address: put one like 192.0.2.1");
+        let what = format!(
+            "\"{value}\" is not a valid addr for {called}: use an IP address or a host name"
+        );
         source.faults.push(line, what);
         return None;
     }
     match (host, port).to_socket_addrs().map(|mut found| found.next()) {
         Ok(Some(addr)) => Some((host.to_ascii_lowercase(), addr)),
         Ok(None) => {
-            source.faults.push_passing(line, format!("\"{host}\" of {called} has no address"));
+            source.faults.push_passing(
+                line,
+                format!("cannot resolve \"{host}\", the addr of {called}: it has no address"),
+            );
             None
         }
         Err(error) => {
-            let what = format!("\"{host}\" of {called} has no address now: {error}");
+            let what = format!("cannot resolve \"{host}\", the addr of {called}: {error}");
             source.faults.push_passing(line, what);
             None
         }
@@ -258,17 +268,19 @@ fn check_distinct(faults: &mut Faults, entries: &[Entry]) {
         for Entry { line: at, value: other, .. } in &entries[..i] {
             let of = format!("{} (line {at})", other.name);
             if other.slot == slot {
-                faults.push(*line, format!("slot {slot} is given twice: it is that of {of}"));
+                faults.push(*line, format!("slot {slot} is used twice: it also belongs to {of}"));
             }
             if other.name.eq_ignore_ascii_case(name) {
-                faults
-                    .push(*line, format!("another node is named {of}: each has its own hostname"));
+                faults.push(*line, format!("another node is named {of}: hostnames must be unique"));
             }
             if other.addr == node.addr {
                 faults.push(*line, format!("{name} has the address of another node, {of}"));
             }
             if other.key.is_some() && other.key == node.key {
-                faults.push(*line, format!("{name} has the key of {of}: each node makes its own"));
+                faults.push(
+                    *line,
+                    format!("{name} has the key of {of}: run `holond key` on each node"),
+                );
             }
         }
     }
@@ -279,8 +291,8 @@ fn use_privileged_port(node: &mut NodeConfig) {
     let port = node.addr.port();
     if !(1..PRIVILEGED_END - 1).contains(&port) {
         log::warn!(
-            "{}: UDP port {port} is for everybody, so {MODULE_PORT} and {} are used instead: let \
-             them through firewalls, and put port = {MODULE_PORT} into nodes.toml",
+            "{}: UDP port {port} is not privileged, so ports {MODULE_PORT} and {} are used \
+             instead: allow them in firewalls, and set port = {MODULE_PORT} in nodes.toml",
             node.name,
             MODULE_PORT + 1
         );
@@ -295,8 +307,8 @@ fn enter_tunnel(source: &mut Source<'_>, entries: &mut [Entry], network: Network
     let names: Vec<&str> = keyless.clone().map(|entry| entry.value.name.as_str()).collect();
     if let Some(first) = keyless.map(|entry| entry.line).min() {
         let what = format!(
-            "no key for {}: put the line that `holond key` prints on the node under its name, or \
-             choose encryption = \"plain\" if you trust the wire",
+            "no key for {}: run `holond key` on each such node and add the line that it prints to \
+             its [[node]], or set encryption = \"plain\" if you trust the network",
             names.join(", ")
         );
         source.missing(first, what);
@@ -305,7 +317,8 @@ fn enter_tunnel(source: &mut Source<'_>, entries: &mut [Entry], network: Network
         if network.contains(node.outer.ip()) {
             let (name, ip) = (&node.name, node.outer.ip());
             let what = format!(
-                "{name} is at {ip}, within the tunnel's own {network}: choose another `network`"
+                "{name} is at {ip}, inside the tunnel's network {network}: set a different \
+                 `network`"
             );
             source.faults.push(*line, what);
         }
@@ -322,7 +335,7 @@ fn find_own(nodes: &[NodeConfig], hostname: &str) -> Option<u32> {
 fn stranger(hostname: &str) -> String {
     let short = hostname.split('.').next().unwrap_or(hostname);
     format!(
-        "no [[node]] is named \"{short}\", which is this machine's hostname: give the node that \
-         name, in this file on all nodes, or the machine its old one (`hostnamectl hostname`)"
+        "no [[node]] is named \"{short}\", which is this machine's hostname: add or rename the \
+         node in this file on all nodes, or change the hostname with `hostnamectl hostname`"
     )
 }

@@ -1,14 +1,17 @@
-//! What must be the same in the nodes.toml of all nodes, and what of it is not.
+//! The settings that must be identical on all nodes, and their comparison.
 //!
-//! A node tells it whole and not as a checksum: that would say that two differ, but not in what.
+//! Nodes exchange the values instead of a checksum, so that `clusterctl status` can name the
+//! setting that differs.
 
 use super::{Config, Encryption};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Settings by name, as text.
 pub(crate) type Shared = BTreeMap<String, String>;
-/// Nodes by slot, each with what tells it from other machines: its key, or in clear its name.
-/// (No map: within tagged enums serde can't read one back whose keys are numbers.)
+/// A membership: the slot and the identity of each node. The identity is its public key, or its
+/// name without WireGuard.
+///
+/// This is not a map, because serde cannot read integer keys inside a tagged enum.
 pub(crate) type Members = BTreeSet<(u32, String)>;
 
 impl Config {

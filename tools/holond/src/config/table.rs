@@ -1,4 +1,4 @@
-//! Tables of TOML, taken apart key by key, so that each thing that is wrong is told with its line.
+//! Reads TOML tables key by key, so that every error can be reported with its line number.
 
 use super::fault::Faults;
 use super::text;
@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use toml::de::{DeString, DeTable, DeValue, ValueDeserializer};
 use toml::Spanned;
 
-/// A text, and what was found wrong with it so far.
+/// The text of the file, and the errors found in it so far.
 pub(super) struct Source<'a> {
     text: &'a str,
     pub(super) faults: Faults,
@@ -72,7 +72,7 @@ pub(super) struct Lined<T> {
     pub(super) value: T,
 }
 
-/// What of a table was not taken yet.
+/// The entries of a table that have not been consumed yet.
 pub(super) struct Table<'a> {
     /// As messages call it.
     name: String,
@@ -127,7 +127,7 @@ impl<'a> Table<'a> {
         source: &mut Source<'_>,
         key: &'static str,
     ) -> Option<Lined<String>> {
-        let Lined { line, value } = self.value::<String>(source, key, "a text in quotes")?;
+        let Lined { line, value } = self.value::<String>(source, key, "a quoted string")?;
         Some(Lined { line, value: text::trim(&value).into() })
     }
 
@@ -171,7 +171,7 @@ impl<'a> Table<'a> {
     pub(super) fn tables(&mut self, source: &mut Source<'_>, key: &'static str) -> Vec<Table<'a>> {
         let Some(entry) = self.entry(key) else { return Vec::new() };
         let line = source.line(entry.span().start);
-        let wrong = format!("write [[{key}]], with two brackets, above the lines of each {key}");
+        let wrong = format!("each {key} must start with [[{key}]], in double brackets");
         let DeValue::Array(array) = entry.into_inner() else {
             source.faults.push(line, wrong);
             return Vec::new();
@@ -193,7 +193,9 @@ impl<'a> Table<'a> {
             let line = source.line(key.span().start);
             let (key, known) = (key.into_inner(), self.known.join(", "));
             let place = if self.name.is_empty() { "this file" } else { &self.name };
-            source.faults.push(line, format!("{place} has no \"{key}\": it may have {known}"));
+            source
+                .faults
+                .push(line, format!("unknown key \"{key}\" in {place}: expected one of {known}"));
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The file's bytes as TOML, however an editor or a web page has dressed them.
+//! Decodes nodes.toml, tolerating the encodings, line endings and typographic characters that
+//! editors and web pages introduce.
 
 use super::fault::Faults;
 use std::borrow::Cow;
@@ -21,7 +22,7 @@ fn narrow(bytes: &[u8]) -> Result<String, Faults> {
     let text = std::str::from_utf8(bytes).map_err(|error| {
         let good = &bytes[..error.valid_up_to()];
         let line = 1 + good.iter().filter(|byte| **byte == b'\n').count();
-        Faults::one(line, "a character here is not UTF-8: save the file as UTF-8")
+        Faults::one(line, "invalid UTF-8: save the file as UTF-8")
     })?;
     Ok(text.into())
 }
@@ -29,7 +30,7 @@ fn narrow(bytes: &[u8]) -> Result<String, Faults> {
 fn wide(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, Faults> {
     let units: Vec<u16> = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
     String::from_utf16(&units)
-        .map_err(|_| Faults::one(1, "this is neither UTF-8 nor UTF-16: save the file as UTF-8"))
+        .map_err(|_| Faults::one(1, "the file is neither UTF-8 nor UTF-16: save it as UTF-8"))
 }
 
 /// The text itself if it is TOML. Else without what looks like a blank or a quotation mark and is

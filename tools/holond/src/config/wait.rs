@@ -1,4 +1,4 @@
-//! Reading the file at the daemon's start, when the machine may not know all names yet.
+//! Loads nodes.toml at startup, retrying while the hostname or DNS is not ready yet.
 
 use super::{Config, Faults};
 use anyhow::{bail, Result};
@@ -33,12 +33,14 @@ fn await_good(
             faults.lines().for_each(|line| log::error!("{line}"));
         }
         if !faults.may_pass() {
-            bail!(
-                "this file can't be used: correct it, see what `holond check` says, start holond"
-            );
+            bail!("nodes.toml is invalid: correct it, run `holond check`, and start holond again");
         }
         if Instant::now() >= end {
-            bail!("still so after {} s: correct it, or it is tried again", patience.as_secs());
+            bail!(
+                "nodes.toml is still unusable after {} s: correct the errors above; systemd will \
+                 retry",
+                patience.as_secs()
+            );
         }
         if faults != told {
             let status = faults.lines().next().unwrap_or_default();
@@ -90,6 +92,6 @@ mod tests {
         let (tries, error) = count("10.1.2", "node1", Duration::from_secs(60));
         assert!(tries == 1 && error.contains("holond check"), "{tries}: {error}");
         let (tries, error) = count("192.0.2.1", "localhost", Duration::ZERO);
-        assert!(tries == 1 && error.contains("tried again"), "{tries}: {error}");
+        assert!(tries == 1 && error.contains("will retry"), "{tries}: {error}");
     }
 }

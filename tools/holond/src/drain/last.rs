@@ -1,4 +1,5 @@
-//! The drain of a node that goes down: what does not move ends, so all of the time is used.
+//! The drain during a shutdown. Processes that do not move are killed, so it retries until the
+//! deadline.
 
 use super::plan::{self, Item};
 use super::run::{note, tell_cordon, Drain};
@@ -12,7 +13,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// The reason of a cordon, for those who look at the node meanwhile.
-const GOES_DOWN: &str = "it goes down";
+const GOES_DOWN: &str = "shutting down";
 
 /// Lets nothing in any more, for this node goes down. An administrator's cordon outlasts that; but
 /// if the node `comes_back` by itself, the others must not take it for one that has left.
@@ -57,14 +58,17 @@ pub(crate) fn move_guests(
         let (count, moving) = (items.len(), plan::moving(&items));
         let limit = end.saturating_duration_since(Instant::now()).as_secs();
         drain.progress(format!(
-            "processes of other nodes' jobs here: {count}; {moving} can move, within {limit} s"
+            "{moving} of {count} processes of other nodes' jobs can move; waiting up to {limit} s"
         ))?;
     }
     note(node, EventKind::DrainStart, node.name(), Some(GOES_DOWN.into()));
     drain.move_till_end(items)?;
     for one in &drain.stays {
         let command = plan::short(&one.command);
-        drain.progress(format!("{} {command} ends here: {}", one.process, one.reason))?;
+        drain.progress(format!(
+            "{} {command} cannot move and will be killed: {}",
+            one.process, one.reason
+        ))?;
     }
     Ok(())
 }
@@ -98,7 +102,9 @@ impl Drain<'_> {
             if !pause.is_zero() && !is_told {
                 is_told = true;
                 let count = self.stays.len();
-                self.progress(format!("{count} can't move yet: tried again until time is up"))?;
+                self.progress(format!(
+                    "{count} processes cannot move yet; retrying until the deadline"
+                ))?;
             }
             if !pause.is_zero() {
                 self.tried.forgive();

@@ -1,4 +1,5 @@
-//! Emptying a node: cordon, plan, move, wait, and a word on whether it may be switched off.
+//! Drains a node: cordons it, moves its processes away, waits until its memory has been fetched,
+//! and reports whether it is safe to power off.
 
 pub(crate) mod last;
 pub(crate) mod plan;

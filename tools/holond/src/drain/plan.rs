@@ -1,4 +1,5 @@
-//! What a drain will do with each process, and how that and the outcome read.
+//! The drain planner: chooses a target for each process tree, and formats the plan and the result.
+//! It performs no I/O.
 
 use super::tried::Tried;
 use crate::nodes::{self, NodeInfo};
@@ -8,7 +9,7 @@ use sched_migrate::eligible::{Reason, Reasons};
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// What is to become of a process.
+/// What the plan does with a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
     /// It goes to this slot.
@@ -42,7 +43,7 @@ impl Obstacle {
     }
 }
 
-/// One process of the node.
+/// One process on the drained node, with its planned fate.
 #[derive(Clone, Debug)]
 pub(crate) struct Item {
     /// It.
@@ -53,7 +54,7 @@ pub(crate) struct Item {
     pub(crate) is_kept_as_tree: bool,
 }
 
-/// A node that processes can go to.
+/// A possible target node.
 #[derive(Clone, Debug)]
 pub(crate) struct Candidate {
     /// Its slot.
@@ -96,7 +97,7 @@ pub(super) fn make(
         let mut below = Fate::With(head.id);
         match fate {
             Fate::Stays(_) if tried.keeps_whole => {
-                below = Fate::Stays(format!("it stays with {}", head.id));
+                below = Fate::Stays(format!("its ancestor {} cannot move", head.id));
             }
             Fate::Stays(_) => {
                 heads.extend(&children[&head.id]);
@@ -122,7 +123,11 @@ fn choose(
     let fits = |origin: &u32| open.iter().any(|c| c.0 == *origin && c.1.mem_free > bytes);
     let chosen = origin.filter(fits).or_else(|| nodes::best(&open, bytes));
     let Some(slot) = chosen else {
-        let why = if room.is_empty() { "no other node is up" } else { "no node has the memory" };
+        let why = if room.is_empty() {
+            "no other node is up and uncordoned"
+        } else {
+            "no other node has enough free memory"
+        };
         return Fate::Stays(tried.last_refusal(head).unwrap_or_else(|| why.into()));
     };
     if let Some(target) = room.iter_mut().find(|c| c.0 == slot) {
@@ -174,8 +179,8 @@ pub(crate) fn lines(
     let mut out = vec![format!("Plan for {node} (reason: \"{reason}\")")];
     let moving: Vec<&Item> = items.iter().filter(|i| !matches!(i.fate, Fate::Stays(_))).collect();
     let bytes: u64 = moving.iter().map(|i| i.row.local_bytes + i.row.remote_bytes).sum();
-    out.push(format!("  processes that run here     {:>4}", items.len()));
-    out.push(format!("  of these will move          {:>4}   {} MiB", moving.len(), bytes >> 20));
+    out.push(format!("  processes on this node      {:>4}", items.len()));
+    out.push(format!("  processes to move           {:>4}   {} MiB", moving.len(), bytes >> 20));
     for item in items {
         let row = &item.row;
         let fate = match &item.fate {
@@ -186,17 +191,19 @@ pub(crate) fn lines(
         out.push(format!("     {} {}  {fate}", row.id, short(&row.command)));
     }
     if left.jobs > 0 {
-        out.push(format!("  jobs whose home is here     {:>4}   their home stays", left.jobs));
+        out.push(format!("  jobs whose home is here     {:>4}   a home cannot move", left.jobs));
     }
     if left.spaces > 0 {
         out.push(format!(
-            "  memories kept for others    {:>4}   their owners fetch them",
+            "  address spaces left here    {:>4}   their processes will fetch them",
             left.spaces
         ));
     }
     if left.held_pages > 0 {
         let mib = left.held_pages.div_ceil(256);
-        out.push(format!("  memory lent to others       {mib:>4} MiB   its owners take it away"));
+        out.push(format!(
+            "  memory lent to other nodes  {mib:>4} MiB   its owners will reclaim it"
+        ));
     }
     out
 }
@@ -225,34 +232,34 @@ pub(crate) fn obstacles(left: &Left, stays: &[Stays], fenced: u32) -> Vec<String
     say(left.running.max(left.bodies), "process runs here", "processes run here");
     say(
         left.surrogates,
-        "surrogate here stands for a process elsewhere",
-        "surrogates here stand for processes elsewhere",
+        "process on another node has its surrogate here",
+        "processes on other nodes have their surrogates here",
     );
     say(
         left.spaces,
-        "memory here is not yet fetched by its process",
-        "memories here are not yet fetched by their processes",
+        "moved process still has memory here",
+        "moved processes still have memory here",
     );
     say(
         left.files,
-        "open file here is used from elsewhere",
-        "open files here are used from elsewhere",
+        "open file here is in use by another node",
+        "open files here are in use by other nodes",
     );
-    say(left.attempts, "move is under way", "moves are under way");
+    say(left.attempts, "move is in progress", "moves are in progress");
     say(
         left.clients,
-        "client here waits for a job elsewhere",
-        "clients here wait for jobs elsewhere",
+        "client here is attached to a job on another node",
+        "clients here are attached to jobs on other nodes",
     );
     let held_pages = u32::try_from(left.held_pages).unwrap_or(u32::MAX);
-    say(held_pages, "page of another node is held here", "pages of other nodes are held here");
+    say(held_pages, "page of another node is stored here", "pages of other nodes are stored here");
     say(
         fenced,
-        "restartable job elsewhere would end: the rest would have no quorum",
-        "restartable jobs elsewhere would end: the rest would have no quorum",
+        "restartable job would end for lack of a quorum",
+        "restartable jobs would end for lack of a quorum",
     );
     for item in stays {
-        out.push(format!("{} stays: {}", item.process, item.reason));
+        out.push(format!("{} cannot move: {}", item.process, item.reason));
     }
     out
 }
@@ -356,9 +363,15 @@ mod tests {
             Fate::Stays(why) => why.clone(),
             other => format!("{other:?}"),
         };
-        assert_eq!(stays(make(vec![(row(2, 10), None)], &[])), "no other node is up");
+        assert_eq!(
+            stays(make(vec![(row(2, 10), None)], &[])),
+            "no other node is up and uncordoned"
+        );
         let small = [candidate(1, 1, 5)];
-        assert_eq!(stays(make(vec![(row(2, 10), None)], &small)), "no node has the memory");
+        assert_eq!(
+            stays(make(vec![(row(2, 10), None)], &small)),
+            "no other node has enough free memory"
+        );
     }
 
     #[test]
@@ -381,11 +394,11 @@ mod tests {
             text,
             [
                 "Plan for node2 (reason: \"fan\")",
-                "  processes that run here        2",
-                "  of these will move             1   5 MiB",
+                "  processes on this node         2",
+                "  processes to move              1   5 MiB",
                 "     3.2 counter out  -> node1",
                 "     3.3 counter out  cannot move: it has a socket (socket)",
-                "  jobs whose home is here        1   their home stays",
+                "  jobs whose home is here        1   a home cannot move",
             ]
         );
     }
@@ -396,15 +409,15 @@ mod tests {
         let left = Left { jobs: 1, surrogates: 2, ..Left::default() };
         assert_eq!(
             obstacles(&left, &[], 0),
-            ["1 job has its home here", "2 surrogates here stand for processes elsewhere"]
+            ["1 job has its home here", "2 processes on other nodes have their surrogates here"]
         );
         let left = Left { bodies: 1, ..Left::default() };
         assert_eq!(obstacles(&left, &[], 0), ["1 process runs here"], "not seen, and yet there");
         let left = Left { held_pages: 7, ..Left::default() };
-        assert_eq!(obstacles(&left, &[], 0), ["7 pages of other nodes are held here"]);
+        assert_eq!(obstacles(&left, &[], 0), ["7 pages of other nodes are stored here"]);
         assert_eq!(
             obstacles(&Left::default(), &[], 1),
-            ["1 restartable job elsewhere would end: the rest would have no quorum"]
+            ["1 restartable job would end for lack of a quorum"]
         );
     }
 
@@ -468,7 +481,7 @@ mod tests {
         let odd = "any text";
         assert_eq!(after_split(Some((Reason::Children, odd)), 100, 1).0, Fate::Stays(odd.into()));
         let (fate, mut tried) = after_split(None, 15, 1);
-        assert_eq!(fate, Fate::Stays("no node has the memory".into()));
+        assert_eq!(fate, Fate::Stays("no other node has enough free memory".into()));
         tried.forget_ended(|_| false);
         assert!(tried.why_split(HEAD).is_some());
         tried.forget_ended(|part| part == CHILD);

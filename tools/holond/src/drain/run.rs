@@ -1,7 +1,7 @@
-//! A drain, as the client's daemon carries it out.
+//! Executes a drain, in the daemon that the client is connected to.
 //!
-//! Nothing of it is kept but the cordon: a drain that was broken off is begun again by the same
-//! command and goes on with what is left.
+//! Only the cordon is persistent. Running the command again after an interruption continues with
+//! the remaining processes.
 
 use super::plan::{self, Candidate, Fate, Item, Obstacle};
 use super::tried::{self, Outcome, Tried};
@@ -35,7 +35,7 @@ const ROUNDS_MAX: u32 = 5;
 /// Plans in all, with those that follow a refusal.
 const PLANS_MAX: u32 = 64;
 
-/// One that is under way.
+/// A drain in progress.
 pub(super) struct Drain<'a> {
     pub(super) node: &'a Arc<Node>,
     pub(super) connection: &'a Connection,
@@ -57,10 +57,14 @@ pub(crate) fn serve(
     dry_run: bool,
     time: Duration,
 ) -> Result<(), ApiError> {
-    let what = format!("can't drain {name}");
+    let what = format!("cannot drain {name}");
     let slot = find(node, name, &what)?;
     if !node.is_up(slot) {
-        return Err(ApiError::new(Code::Refused, what, "it is down: nothing can be moved off it"));
+        return Err(ApiError::new(
+            Code::Refused,
+            what,
+            "the node is down, so nothing can be moved off it",
+        ));
     }
     let begin = Instant::now();
     if !dry_run {
@@ -117,11 +121,11 @@ fn fenced_without(node: &Node, slot: u32) -> u32 {
 
 /// Lets new work in again.
 pub(crate) fn undrain(node: &Arc<Node>, name: &str) -> Result<Reply, ApiError> {
-    let slot = find(node, name, &format!("can't undrain {name}"))?;
+    let slot = find(node, name, &format!("cannot undrain {name}"))?;
     let was = node.state().cordons.has(slot);
     cordon(node, slot, None);
     let note =
-        if was { format!("{name} takes work again") } else { format!("{name} was not drained") };
+        if was { format!("{name} accepts work again") } else { format!("{name} was not drained") };
     Ok(Reply::Done { note })
 }
 
@@ -143,7 +147,7 @@ pub(super) fn tell_cordon(node: &Arc<Node>, slot: u32, word: &Word) {
     let request = PeerRequest::Cordon { slot, word: word.clone() };
     for (peer, reply) in node.ask_each(&node.all_up(), &request, ANSWER_TIME) {
         if let Err(error) = reply {
-            log::warn!("{} was not told of the cordon: {error}", node.config.name(peer));
+            log::warn!("cannot send the cordon update to {}: {error}", node.config.name(peer));
         }
     }
 }
@@ -157,7 +161,11 @@ impl Drain<'_> {
     fn say(&self, reply: &Reply) -> Result<(), ApiError> {
         self.connection.send(reply).map_err(|_| {
             // Nobody listens: stop moving. The cordon stays, as the client was told.
-            ApiError::new(Code::Cancelled, "the drain was broken off", "the client is gone")
+            ApiError::new(
+                Code::Cancelled,
+                "the drain was interrupted",
+                "the client has disconnected",
+            )
         })
     }
 
@@ -181,14 +189,21 @@ impl Drain<'_> {
                 }
                 Ok(rows)
             }
-            other => Err(unexpected(self.node, self.slot, "can't list its processes", other)),
+            other => {
+                Err(unexpected(self.node, self.slot, "cannot list the node's processes", other))
+            }
         }
     }
 
     fn left(&self) -> Result<Left, ApiError> {
         match self.node.ask(self.slot, PeerRequest::Left, &[], ANSWER_TIME) {
             Ok(PeerReply::Left(left)) => Ok(left),
-            other => Err(unexpected(self.node, self.slot, "can't count what is left", other)),
+            other => Err(unexpected(
+                self.node,
+                self.slot,
+                "cannot determine what remains on the node",
+                other,
+            )),
         }
     }
 
@@ -247,7 +262,8 @@ impl Drain<'_> {
                 break;
             }
         }
-        self.stays = tried::stays(&items, &HashMap::new(), "new ones keep coming: drain again");
+        self.stays =
+            tried::stays(&items, &HashMap::new(), "new processes keep appearing; drain again");
         Ok(())
     }
 
@@ -258,7 +274,7 @@ impl Drain<'_> {
         for (i, item) in items.iter().enumerate() {
             let Fate::Moves(to) = item.fate else { continue };
             if Instant::now() > self.end {
-                self.progress("time is up".into())?;
+                self.progress("the timeout has expired".into())?;
                 is_in_time = false;
                 break;
             }
@@ -269,7 +285,7 @@ impl Drain<'_> {
                 self.progress(format!("{} of {goal} processes moved", self.tried.moved()))?;
             }
         }
-        self.stays = tried::stays(items, &outcomes, "time was up before its turn");
+        self.stays = tried::stays(items, &outcomes, "the timeout expired before its turn");
         Ok(is_in_time)
     }
 
@@ -292,20 +308,20 @@ impl Drain<'_> {
             Ok(PeerReply::Moved(moved)) => {
                 let (freeze, total_ms) = (ms(moved.freeze_us), ms(moved.total_us));
                 self.detail(format!(
-                    "[{i}/{total}] {id} is on {target}: \
-                     stopped {freeze:.1} ms, {total_ms:.0} ms in all"
+                    "[{i}/{total}] {id} moved to {target}: downtime {freeze:.1} ms, total \
+                     {total_ms:.0} ms"
                 ))?;
                 Ok(Outcome::Moved)
             }
             other => {
                 let mut error = unexpected(self.node, self.slot, "", other);
                 if Instant::now() > self.end {
-                    error.why = "time was up while it was being moved".into();
+                    error.why = "the timeout expired during the move".into();
                 }
                 if error.code == Code::NotFound {
                     return Ok(Outcome::Ended);
                 }
-                self.detail(format!("[{i}/{total}] {id} stays: {}", error.why))?;
+                self.detail(format!("[{i}/{total}] {id} did not move: {}", error.why))?;
                 Ok(Outcome::Failed(error.why))
             }
         }
@@ -315,7 +331,7 @@ impl Drain<'_> {
     fn tidy(&self) {
         let tidied = self.node.ask(self.slot, PeerRequest::Tidy, &[], ACTION_TIME);
         if let Err(error) = tidied {
-            log::warn!("{} was not tidied: {error}", self.name);
+            log::warn!("cannot remove idle job namespaces on {}: {error}", self.name);
         }
     }
 
@@ -332,12 +348,16 @@ impl Drain<'_> {
             }
             if waiting != told {
                 told = waiting;
-                self.progress(format!("waiting for {waiting} memories to be fetched"))?;
+                self.progress(format!(
+                    "waiting for {waiting} moved processes to fetch their memory"
+                ))?;
             }
             if left.held_pages / HELD_STEP != held_pages {
                 held_pages = left.held_pages / HELD_STEP;
                 let mib = left.held_pages >> 8;
-                self.progress(format!("waiting for {mib} MiB held there to be taken away"))?;
+                self.progress(format!(
+                    "waiting for other nodes to reclaim {mib} MiB of lent memory"
+                ))?;
             }
             std::thread::sleep(LOOK_TIME);
         }

@@ -1,4 +1,4 @@
-//! What a drain has tried, so that its next plan is another one.
+//! Remembers the attempts of a drain, so that the next plan does not repeat those that failed.
 
 use super::plan::{Fate, Item};
 use holon_api::rows::{ProcessRow, Stays};
@@ -8,7 +8,7 @@ use std::collections::{HashMap, HashSet};
 /// Nodes that one tree is offered to: if it is the tree's fault, each try fails alike, and slowly.
 const TARGETS_MAX: usize = 4;
 
-/// What came of a tree's move.
+/// The result of moving one process tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Moved,
@@ -17,7 +17,7 @@ pub(super) enum Outcome {
     Failed(String),
 }
 
-/// The moves of one drain.
+/// The history of one drain.
 #[derive(Debug, Default)]
 pub(super) struct Tried {
     /// Processes that have left.
@@ -127,8 +127,8 @@ pub(super) fn stays(
         },
         Fate::With(head) => match outcomes.get(head) {
             Some(Outcome::Moved) => None,
-            Some(Outcome::Ended) => Some(format!("it was to go with {head}, which has ended")),
-            Some(Outcome::Failed(_)) | None => Some(format!("it stays with {head}")),
+            Some(Outcome::Ended) => Some(format!("it was to move with {head}, which has exited")),
+            Some(Outcome::Failed(_)) | None => Some(format!("its ancestor {head} did not move")),
         },
     };
     let named =

@@ -1,8 +1,9 @@
-//! Keeps the next PID of the job's namespace inside this node's range.
+//! Keeps PID allocation in a job's namespace within this node's range.
 //!
-//! The kernel hands PIDs out upwards from a cursor. Each job begins far from the others: programs
-//! name temporary files by their PID, and the jobs of one home share its `/tmp`. Before the cursor
-//! leaves the slot it is put at the slot's start; PIDs still in use are skipped by the kernel.
+//! The kernel allocates PIDs upwards from a cursor, `ns_last_pid`. Each job starts far from the
+//! others, because programs name temporary files after their PID and the jobs of one home share its
+//! `/tmp`. Before the cursor leaves the range it is reset to the start; the kernel skips PIDs that
+//! are in use.
 
 use crate::cgroup;
 use holon_api::id::{pid_cursor_must_reset, pid_cursor_start, pid_range, PIDS_PER_SLOT, SLOTS_MAX};
@@ -19,11 +20,10 @@ const BEGIN_SPAN: u32 = PIDS_PER_SLOT / 4 * 3;
 /// How many places are looked at for one that is far from other jobs' processes.
 const PLACES: u32 = 16;
 
-/// The namespace's cursor.
+/// The `ns_last_pid` file of the job's PID namespace.
 ///
-/// Its file is opened once, before the view is built: away from home every path begins at the
-/// home's file server, which must not make the job's init wait. Reads and writes of the open file
-/// mean the caller's namespace.
+/// It is opened once, before the root changes: away from the home a path lookup goes to holonfs and
+/// could block the init. Reads and writes of the open file apply to the caller's namespace.
 pub(super) struct Cursor {
     file: File,
     slot: u32,

@@ -1,4 +1,4 @@
-//! What pid 1 does: wait for requests, for children, and for the PID cursor.
+//! The event loop of a job's PID 1: serves the daemon, reaps children, and checks the PID cursor.
 
 use super::cursor::Cursor;
 use super::proto::{InitConfig, InitReply, InitRequest, Numbered, SpawnStep};
@@ -54,7 +54,7 @@ fn is_ending(pid: i32) -> bool {
         || kill(Pid::from_raw(pid), None) == Err(Errno::ESRCH)
 }
 
-/// Pid 1's state.
+/// The state of a job's PID 1.
 pub(super) struct Init {
     job: u32,
     listener: UnixListener,

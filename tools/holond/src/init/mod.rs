@@ -1,9 +1,10 @@
-//! The job init: pid 1 of a job on one node.
+//! The job init: PID 1 of a job on one node.
 //!
-//! `holond` starts `holond job-init`, which makes the namespaces, becomes pid 1 in them, builds the
-//! view and then serves [`proto`] on a Unix socket: it starts commands, forks restore helpers with
-//! wanted PIDs, sends signals, reaps orphans, and keeps the PID cursor in the node's slot. It has
-//! one thread, so it may fork freely, and it outlives a restart of the daemon.
+//! `holond` starts `holond job-init`, which creates the job's namespaces, becomes PID 1 in them,
+//! sets up the mounts, and then serves [`proto`] on a Unix socket. It starts commands, forks
+//! restore helpers with given PIDs, sends signals, reaps orphans, and keeps PID allocation within
+//! this node's range. It is single-threaded, so it can fork safely, and it survives a restart of
+//! the daemon.
 
 mod cursor;
 mod main_loop;

@@ -1,4 +1,4 @@
-//! What `holond` and a job init say to each other, as frames on a Unix socket.
+//! The protocol between `holond` and a job init, sent as frames on a Unix socket.
 
 use crate::cgroup::Instance;
 use crate::jobs::users::Denied;
@@ -27,18 +27,18 @@ pub(crate) struct InitConfig {
     pub(crate) strays: Vec<u32>,
 }
 
-/// Which files a job sees on a node.
+/// The root file system of a job on one node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum View {
-    /// At home, the node's own.
+    /// On the home node, without the module: the node's own root.
     Own,
-    /// The same, and the module serves them to other nodes.
+    /// On the home node: the node's own root, which holonfs serves to the other nodes.
     Served,
-    /// Those that the home's module serves.
+    /// On another node: a holonfs mount of the home's root.
     Tree,
 }
 
-/// A request, or what answers it.
+/// A request or reply with its request ID.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Numbered<T> {
     /// The request's number, from 1 on; 0: unasked, or the one who asked is gone.
@@ -47,7 +47,7 @@ pub(crate) struct Numbered<T> {
     pub(crate) what: T,
 }
 
-/// A request to the job init. An answer comes when it is ready: it names its request.
+/// A request to the job init. Replies can arrive out of order.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "ask", rename_all = "kebab-case")]
 pub(crate) enum InitRequest {
@@ -71,7 +71,7 @@ pub(crate) enum InitRequest {
     },
 }
 
-/// A command with the user's numbers looked up.
+/// A command to start, with the credentials to run it under.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct SpawnSpec {
     /// The command and its surroundings.
@@ -87,7 +87,7 @@ pub(crate) struct SpawnSpec {
     pub(crate) denied: Denied,
 }
 
-/// What the job init says.
+/// A reply or notification from the job init.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "say", rename_all = "kebab-case")]
 pub(crate) enum InitReply {
@@ -147,6 +147,21 @@ pub(crate) enum SpawnStep {
 }
 
 impl SpawnStep {
+    /// What the init was doing, to complete "cannot …".
+    pub(crate) fn action(self) -> &'static str {
+        match self {
+            Self::Fork => "fork",
+            Self::Terminal => "set up its session and terminal",
+            Self::Streams => "set up its standard streams",
+            Self::Limits => "set its resource limits",
+            Self::User => "set its credentials",
+            Self::Directory => "enter its working directory",
+            Self::Exec => "execute it",
+            Self::Signal => "signal it",
+            Self::Request => "prepare its process",
+        }
+    }
+
     /// All, at their numbers on the pipe between child and init.
     pub(crate) const ALL: [Self; 9] = [
         Self::Fork,

@@ -1,4 +1,4 @@
-//! From `holond job-init` to pid 1 of the job.
+//! Creates a job's namespaces and forks its PID 1.
 
 use super::cursor::{self, Cursor};
 use super::proto::InitConfig;
@@ -21,21 +21,22 @@ pub(crate) const READY: &str = "ready";
 /// Stdout is a pipe to the daemon: first the PID (of the daemon's namespace) of pid 1, then `ready`
 /// or what went wrong.
 pub fn run(config: &str) -> Result<()> {
-    let config: InitConfig = serde_json::from_str(config).context("no configuration")?;
+    let config: InitConfig =
+        serde_json::from_str(config).context("invalid job-init configuration")?;
     let first_pid =
         cursor::begin(config.slot, config.instance.job, &cursor::taken(), &config.strays);
-    cgroup::enter(config.instance).context("can't enter the job's cgroup")?;
+    cgroup::enter(config.instance).context("cannot enter the job's cgroup")?;
     nix::unistd::setsid().context("setsid")?;
     let flags = CloneFlags::CLONE_NEWNS
         | CloneFlags::CLONE_NEWIPC
         | CloneFlags::CLONE_NEWUTS
         | CloneFlags::CLONE_NEWPID;
     // Bound here, outside of the view, so that the daemon finds it under its own name.
-    let listener = UnixListener::bind(&config.socket).context("can't listen")?;
-    unshare(flags).context("can't make namespaces")?;
+    let listener = UnixListener::bind(&config.socket).context("cannot create the init's socket")?;
+    unshare(flags).context("cannot create the job's namespaces")?;
     config.lead.map_or(Ok(()), crate::clock::Clocks::give_to_children)?;
     let (gate_out, gate_in) = std::io::pipe().context("pipe")?;
-    match sys::fork_single_threaded().context("can't fork pid 1")? {
+    match sys::fork_single_threaded().context("cannot fork the job's PID 1")? {
         ForkResult::Parent { child } => {
             drop(gate_out);
             let _ = writeln!(std::io::stdout(), "{child}");
@@ -67,8 +68,7 @@ fn pid_one(config: &InitConfig, listener: UnixListener, first_pid: u32) -> Resul
     nix::sys::signal::sigprocmask(SigmaskHow::SIG_BLOCK, Some(&wanted), None)?;
     prctl::set_name(c"holon-init").context("prctl")?;
     let device = main_loop::open_device();
-    let cursor =
-        Cursor::start(config.slot, first_pid).context("can't set the namespace's PIDs up")?;
+    let cursor = Cursor::start(config.slot, first_pid).context("cannot set the job's PID range")?;
     view::build(config, device.as_ref())?;
     let server = main_loop::Init::new(config, listener, wanted, device, cursor)?;
     let mut told = std::io::stdout();

@@ -1,4 +1,4 @@
-//! Starting a command: what happens between fork and exec.
+//! Starts a job's command: sets up its streams, limits and credentials between fork and exec.
 
 use super::proto::{InitReply, SpawnSpec, SpawnStep};
 use crate::sys;
@@ -16,7 +16,7 @@ type Failed = (SpawnStep, Errno);
 /// Length of the child's word: step and errno.
 const MESSAGE_LEN: usize = 5;
 
-/// A command that was forked; whether its exec works is not known yet.
+/// A forked command whose exec has not succeeded or failed yet.
 pub(super) struct Pending {
     /// Its PID.
     pub(super) child: i32,

@@ -25,13 +25,14 @@ const NONE: Option<&str> = None;
 /// Builds the view in the caller's own mount namespace.
 pub(super) fn build(config: &InitConfig, device: Option<&Device>) -> Result<()> {
     // What the host mounts later is seen; what the job mounts is not.
-    mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE).context("slave mounts")?;
+    mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)
+        .context("cannot make the job's mounts slaves of the host's")?;
     let (root, job) = (Path::new(STAGE), config.instance.job);
     match (&config.view, device) {
         (View::Own, _) | (View::Served, None) => proc_at(Path::new("/proc")),
         (View::Served, Some(device)) => {
             proc_at(Path::new("/proc"))?;
-            device.tree_serve(job).context("the module does not serve the job's files")
+            device.tree_serve(job).context("cannot start the holonfs server for the job")
         }
         (View::Tree, _) => by_tree(root, config.home, job).and_then(|()| enter(root)),
     }
@@ -42,7 +43,7 @@ fn quiet() -> MsFlags {
 }
 
 fn proc_at(path: &Path) -> Result<()> {
-    mount(Some("proc"), path, Some("proc"), quiet(), NONE).context("can't mount /proc")
+    mount(Some("proc"), path, Some("proc"), quiet(), NONE).context("cannot mount /proc")
 }
 
 fn by_tree(root: &Path, home: u32, job: u32) -> Result<()> {
@@ -60,7 +61,7 @@ fn by_tree(root: &Path, home: u32, job: u32) -> Result<()> {
             let found = format!("/proc/self/fd/{}", found.as_raw_fd());
             mount(Some(found.as_str()), &path, NONE, MsFlags::MS_BIND, NONE)
         };
-        found.and_then(bind).with_context(|| format!("can't bind {}", path.display()))?;
+        found.and_then(bind).with_context(|| format!("cannot bind-mount {}", path.display()))?;
     }
     Ok(())
 }
@@ -68,27 +69,27 @@ fn by_tree(root: &Path, home: u32, job: u32) -> Result<()> {
 fn own_places(root: &Path) -> Result<()> {
     proc_at(&root.join("proc"))?;
     mount(Some("/sys"), &root.join("sys"), NONE, MsFlags::MS_BIND | MsFlags::MS_REC, NONE)
-        .context("can't bind /sys")?;
+        .context("cannot bind-mount /sys")?;
     devices(&root.join("dev"))
 }
 
 fn enter(root: &Path) -> Result<()> {
     chdir(root).context("chdir")?;
     pivot_root(".", ".").context("pivot_root")?;
-    umount2(".", MntFlags::MNT_DETACH).context("can't leave the old root")?;
+    umount2(".", MntFlags::MNT_DETACH).context("cannot detach the old root")?;
     chdir("/").context("chdir /")
 }
 
 fn devices(dev: &Path) -> Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
     mount(Some("tmpfs"), dev, Some("tmpfs"), flags, Some("mode=755,size=64k"))
-        .context("can't mount /dev")?;
+        .context("cannot mount /dev")?;
     for name in ["null", "zero", "full", "random", "urandom", "tty"] {
         let node = dev.join(name);
-        File::create(&node).with_context(|| format!("can't make /dev/{name}"))?;
+        File::create(&node).with_context(|| format!("cannot create /dev/{name}"))?;
         let own = Path::new("/dev").join(name);
         mount(Some(&own), &node, NONE, MsFlags::MS_BIND, NONE)
-            .with_context(|| format!("can't bind /dev/{name}"))?;
+            .with_context(|| format!("cannot bind-mount /dev/{name}"))?;
     }
     let links = [
         ("ptmx", "pts/ptmx"),
@@ -98,17 +99,17 @@ fn devices(dev: &Path) -> Result<()> {
         ("stderr", "/proc/self/fd/2"),
     ];
     for (name, target) in links {
-        symlink(target, dev.join(name)).with_context(|| format!("can't link /dev/{name}"))?;
+        symlink(target, dev.join(name)).with_context(|| format!("cannot link /dev/{name}"))?;
     }
     let mounts =
         [("pts", "devpts", "newinstance,ptmxmode=0666,mode=620,gid=5"), ("mqueue", "mqueue", "")];
     // The mount point for the home's `/dev/shm`.
-    fs::create_dir(dev.join("shm")).context("can't make /dev/shm")?;
+    fs::create_dir(dev.join("shm")).context("cannot create /dev/shm")?;
     for (name, kind, data) in mounts {
         let at = dev.join(name);
-        fs::create_dir(&at).with_context(|| format!("can't make /dev/{name}"))?;
+        fs::create_dir(&at).with_context(|| format!("cannot create /dev/{name}"))?;
         mount(Some(kind), &at, Some(kind), flags, Some(data))
-            .with_context(|| format!("can't mount /dev/{name}"))?;
+            .with_context(|| format!("cannot mount /dev/{name}"))?;
     }
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! What an earlier daemon of this node left: inits that run on, and jobs that have ended with it.
+//! Recovery after a daemon restart: reconnects to the surviving job inits, and marks the jobs
+//! without one as lost.
 
 use super::handle::InitHandle;
 use super::record::{JobRecord, JobState};
@@ -43,7 +44,7 @@ pub(crate) fn run(node: &Arc<Node>) {
         hear(&node);
         let unclaimed = std::mem::take(&mut node.state().unclaimed);
         for instance in unclaimed {
-            log::warn!("nobody knows job {instance}: it is ended");
+            log::warn!("no node has a record of job {instance}; killing it");
             end::forget_logged(&node, instance.job, instance.restarts);
         }
         give_up(&node, &gone);
@@ -103,7 +104,7 @@ fn adopt_one(node: &Arc<Node>, instance: Instance, record: &JobRecord) {
 fn commands(node: &Node, init: &InitHandle) -> Result<Vec<i32>> {
     match init.call(&InitRequest::Commands, &[], node.time(ANSWER_TIME))? {
         InitReply::Commands { pids } => Ok(pids),
-        _ => anyhow::bail!("nonsense for an answer"),
+        _ => anyhow::bail!("unexpected reply from the job's init"),
     }
 }
 
@@ -122,7 +123,7 @@ fn look_for_end(node: &Arc<Node>, init: &InitHandle, pid: u32) {
         return;
     }
     let status = noted.unwrap_or_else(|| {
-        log::error!("job {job}: how its command ended was lost with the earlier daemon");
+        log::error!("job {job}: its exit status was lost when holond restarted");
         holon_api::EXIT_NODE_LOST << 8
     });
     end::main_ended(node, job, pid, status);
@@ -141,7 +142,7 @@ fn resume(node: &Arc<Node>, init: &InitHandle) {
         Some(pid) => drop(start::note_started(node, job, pid)),
         None => {
             let state = node.job(job).map_or(JobState::Lost, |record| record.when_lost());
-            let reason = "holond was restarted while it was started";
+            let reason = "holond restarted while the job was starting";
             end::over(node, job, state, Some(reason.into()));
         }
     }
@@ -169,7 +170,7 @@ fn give_up(node: &Arc<Node>, gone: &[u32]) {
         node.note(EventRow {
             kind: holon_api::EventKind::JobLost.into(),
             job: Some(*job),
-            reason: Some("its home was started anew".into()),
+            reason: Some("its home rebooted".into()),
             ..EventRow::default()
         });
     }

@@ -1,4 +1,4 @@
-//! Asking homes whether they still have their jobs.
+//! Reconciles job records with their homes, by asking each home whether its jobs still exist.
 
 use super::lost::FENCE_TIME;
 use super::merge;
@@ -67,7 +67,7 @@ fn about(node: &Arc<Node>, record: &JobRecord) -> bool {
         Ok(PeerReply::Job { record: other, whole_since }) => {
             let forget = PeerRequest::Forget { job, restarts };
             if let Err(error) = node.ask(record.home, forget, &[], ACTION_TIME) {
-                log::warn!("job {job} is not known to have ended: {error}");
+                log::warn!("cannot confirm that job {job} has ended: {error}");
                 return false;
             }
             let mut given_up = record.clone();
@@ -82,7 +82,7 @@ fn about(node: &Arc<Node>, record: &JobRecord) -> bool {
                     kind: holon_api::EventKind::JobEnded.into(),
                     job: Some(job),
                     from: Some(node.config.name(record.home)),
-                    reason: Some("its home has nothing of it any more".into()),
+                    reason: Some("its home no longer has a record of it".into()),
                     ..EventRow::default()
                 });
                 return true;
@@ -98,7 +98,7 @@ fn about(node: &Arc<Node>, record: &JobRecord) -> bool {
         }
         Ok(_) => true,
         Err(error) => {
-            log::info!("job {job}: its home does not say: {error}");
+            log::info!("cannot query the home of job {job}: {error}");
             false
         }
     }

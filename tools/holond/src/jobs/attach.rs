@@ -1,8 +1,8 @@
-//! Clients that come back to a job of theirs: after a restart of a daemon, or when the run that
-//! they had is lost and the job goes on elsewhere.
+//! Reattaches a client to its job, after a daemon restart or after the job was restarted on another
+//! node.
 //!
-//! A job's terminal is had again. All other clients only wait for the end: their command has their
-//! own streams, or writes to its log at its new home.
+//! A client with a terminal gets that terminal back. Any other client only waits for the exit
+//! status: its command has inherited the client's streams, or writes to a log on its new home.
 
 use super::record::{JobRecord, JobState};
 use super::session::{self, Client};
@@ -38,7 +38,7 @@ pub(super) fn adopt(node: &Arc<Node>) {
         tasks::spawn(move || {
             std::thread::sleep(node.time(AWAY_TIME));
             if node.sessions.take_left(job).is_some() {
-                log::info!("job {job}: its client has not come back: its terminal hangs up");
+                log::info!("job {job}: its client did not reconnect; hanging up its terminal");
                 store::forget(job);
                 input::hang_up(&node, job);
             }
@@ -70,18 +70,18 @@ pub(crate) fn serve(
     fds: Vec<OwnedFd>,
 ) -> Result<(), ApiError> {
     let job = attach.job;
-    let what = format!("can't go on with job {job}");
+    let what = format!("cannot reattach to job {job}");
     let Some(record) = node.job(job) else {
-        return Err(ApiError::new(Code::NotFound, what, "it is not known any more"));
+        return Err(ApiError::new(Code::NotFound, what, "there is no longer a record of the job"));
     };
     if !caller.is_root() && !record.account.is_of(caller.uid) {
-        let why = format!("the job is {}'s", record.account.name);
+        let why = format!("the job belongs to {}", record.account.name);
         return Err(ApiError::new(Code::Permission, what, why));
     }
     // Who types at a job's terminal has the job's rights.
     let rights = run::rights_of(node, connection, caller, &what)?;
     if !record.account.denied.covers(rights.denied) {
-        let why = "the job has rights that the caller has lost";
+        let why = "the job has privileges that the caller has dropped";
         return Err(ApiError::new(Code::Permission, what, why));
     }
     if let Some(size) = attach.terminal.filter(|_| !attach.lost) {
@@ -151,13 +151,15 @@ pub(crate) fn resume(
     client: Client,
     size: WindowSize,
 ) -> Result<Started, ApiError> {
-    let what = format!("can't go on with job {job}");
+    let what = format!("cannot reattach to job {job}");
     let error = |why: String| ApiError::new(Code::NotFound, what.clone(), why);
-    let ours = node.sessions.take_terminal(job).ok_or_else(|| error("no terminal".into()))?;
+    let ours =
+        node.sessions.take_terminal(job).ok_or_else(|| error("the job has no terminal".into()))?;
     let begun = ours.and_then(|ours| session::begin(node, job, client, ours, true));
     let session = begun.inspect_err(|_| store::forget(job)).map_err(|e| error(e.to_string()))?;
     session.resize(size);
-    let record = node.job(job).ok_or_else(|| error("it is not known any more".into()))?;
+    let record =
+        node.job(job).ok_or_else(|| error("there is no longer a record of the job".into()))?;
     if let Some(status) = end_of(&record) {
         // It ended while nobody was there: what it wrote at last is still to be had.
         let (node, session) = (node.clone(), session.clone());
@@ -188,17 +190,20 @@ enum Standing {
 
 fn standing(record: Option<&JobRecord>, is_up: impl Fn(u32) -> bool) -> Standing {
     let Some(record) = record else {
-        return Standing::Over(EXIT_NODE_LOST, Some("it is not known any more".into()));
+        return Standing::Over(
+            EXIT_NODE_LOST,
+            Some("there is no longer a record of the job".into()),
+        );
     };
     let is_there = is_up(record.home);
     match end_of(record) {
         Some(status) if record.state == JobState::Lost => {
-            Standing::Over(status, Some("its home was lost".into()))
+            Standing::Over(status, Some("its home failed".into()))
         }
         Some(status) => Standing::Over(status, None),
         None if record.state == JobState::Running && is_there => Standing::Runs(record.home),
         None if record.restart == Restart::Never && !is_there => {
-            Standing::Over(EXIT_NODE_LOST, Some("its home was lost".into()))
+            Standing::Over(EXIT_NODE_LOST, Some("its home failed".into()))
         }
         None => Standing::Lost,
     }
@@ -233,9 +238,9 @@ fn follow(
         let again = record.as_ref().zip(lost).and_then(|(r, lost)| run_again_at(r, &now, lost));
         if let Some(home) = again {
             lost = None;
-            let mut line = format!("it runs again on {}", node.config.name(home));
+            let mut line = format!("restarted on {}", node.config.name(home));
             if kept.strong_count() == 0 {
-                line += &format!(", and writes to {} there", log_path(job).display());
+                line += &format!("; its output is in {} there", log_path(job).display());
             }
             let _ = connection.send(&Reply::Progress { line });
         }
@@ -249,7 +254,7 @@ fn follow(
                 Some(home)
             }
             Standing::Lost if Instant::now() > end => {
-                let note = "it was not run again in time; see `clusterctl job list`".to_owned();
+                let note = "it was not restarted in time; see `clusterctl job list`".to_owned();
                 let (status, note) = (EXIT_NODE_LOST, Some(note));
                 let _ = connection.send(&Reply::Exited { status, note, again: false });
                 return;
@@ -283,7 +288,7 @@ fn follow(
 fn signal_main(node: &Arc<Node>, home: Option<u32>, job: u32, signal: i32) {
     let Some(home) = home else { return };
     if let Err(error) = node.ask(home, PeerRequest::SignalMain { job, signal }, &[], ACTION_TIME) {
-        log::warn!("job {job} was not signalled: {error}");
+        log::warn!("cannot signal job {job}: {error}");
     }
 }
 
@@ -292,7 +297,7 @@ fn give_up(node: &Arc<Node>, job: u32) {
     let home = node.job(job).map_or(node.own(), |record| record.home);
     let by = if node.is_up(home) { home } else { node.own() };
     if let Err(error) = node.ask(by, PeerRequest::Killed { job }, &[], ACTION_TIME) {
-        log::warn!("job {job} was not given up: {error}");
+        log::warn!("cannot cancel the restart of job {job}: {error}");
     }
 }
 
@@ -382,7 +387,7 @@ mod tests {
         });
         node.state().jobs.merge(state(1, JobState::Running));
         let Reply::Progress { line } = said(&client) else { panic!("not told") };
-        assert_eq!(line, "it runs again on node1, and writes to /var/log/holon/job-3.out there");
+        assert_eq!(line, "restarted on node1; its output is in /var/log/holon/job-3.out there");
         node.state().jobs.change(3, |r| r.state = JobState::Finishing);
         assert!(matches!(said(&client), Reply::Exited { status: 7, again: false, .. }));
         follower.join().expect("no panic");

@@ -1,4 +1,5 @@
-//! How a job ends: its command, then its last process anywhere, then its namespaces everywhere.
+//! Ends a job: its command exits, then its last process on any node, and then its namespaces are
+//! removed on all nodes.
 
 use super::handle::{InitHandle, InitNews};
 use super::inits;
@@ -70,7 +71,7 @@ pub(crate) fn main_ended(node: &Arc<Node>, job: u32, pid: u32, status: i32) {
         return;
     }
     let note =
-        lost.then(|| "the node that it ran on was lost".to_owned()).or(out_of_memory.flatten());
+        lost.then(|| "the node that was running it failed".to_owned()).or(out_of_memory.flatten());
     if let Some(session) = node.sessions.of_job(job) {
         session.finish(node, code, note);
     }
@@ -172,7 +173,11 @@ pub(crate) fn forget(node: &Arc<Node>, job: u32, upto: u32) -> anyhow::Result<()
             // ENOENT: the module has seen the init's end itself.
             let _ = device.job_del(job);
         }
-        anyhow::ensure!(is_empty, "processes of job {job} on {} do not end", node.name());
+        anyhow::ensure!(
+            is_empty,
+            "processes of job {job} on {} were killed but have not exited",
+            node.name()
+        );
         Ok(())
     })
 }
@@ -227,7 +232,11 @@ fn init_gone(node: &Arc<Node>, init: &InitHandle) {
         // First: a client may take its time to read what is left.
         over(&node, job, JobState::Ended, Some("its init was killed".into()));
         if let Some(session) = node.sessions.of_job(job) {
-            session.finish(&node, killed, Some("the job was ended as a whole".into()));
+            session.finish(
+                &node,
+                killed,
+                Some("the job's init was killed, and all of its processes with it".into()),
+            );
         }
     });
 }

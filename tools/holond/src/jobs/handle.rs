@@ -1,7 +1,7 @@
-//! One job's init on this node, as the daemon talks to it.
+//! The daemon's connection to one job init.
 //!
-//! Each request has a number and each answer names it, so an answer that comes too late is dropped
-//! and harms nobody. Only the init's own end is its end: a connection that breaks is made anew.
+//! Each reply carries the ID of its request, so a late reply is dropped safely. A broken connection
+//! is reestablished; only the exit of the init process counts as its end.
 
 use crate::cgroup::Instance;
 use crate::init::proto::{InitReply, InitRequest, Numbered};
@@ -24,7 +24,7 @@ const RETRY_MS: u16 = 100;
 /// An init takes a request at once, or hangs.
 const SEND_TIME: Duration = Duration::from_secs(10);
 
-/// One job's init here.
+/// A connection to the init of one job on this node.
 pub(crate) struct InitHandle {
     /// Of which job and run.
     pub(crate) instance: Instance,
@@ -42,7 +42,7 @@ pub(crate) struct InitHandle {
     empty: AtomicBool,
 }
 
-/// What an init says unasked.
+/// A notification from an init.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum InitNews {
     /// A started command ended: PID inside, wait status.
@@ -61,8 +61,8 @@ impl InitHandle {
         pid: i32,
         socket: PathBuf,
     ) -> Result<Self> {
-        let process = sys::pidfd_open(pid).context("the job's init has ended")?;
-        let stream = UnixStream::connect(&socket).context("can't reach the job's init")?;
+        let process = sys::pidfd_open(pid).context("the job's init has exited")?;
+        let stream = UnixStream::connect(&socket).context("cannot connect to the job's init")?;
         Ok(Self {
             instance,
             home,
@@ -92,14 +92,14 @@ impl InitHandle {
             self.waiting().remove(&number);
             // Half of a request may be sent: the rest of it must not be the next one's.
             let _ = connection.socket().shutdown(std::net::Shutdown::Both);
-            return Err(error).context("the job's init can't be asked");
+            return Err(error).context("cannot send a request to the job's init");
         }
         let result = answered.recv_timeout(time);
         self.waiting().remove(&number);
         match result {
             Ok(reply) => Ok(reply),
-            Err(RecvTimeoutError::Timeout) => bail!("the job's init did not answer in time"),
-            Err(RecvTimeoutError::Disconnected) => bail!("the job's init hung up"),
+            Err(RecvTimeoutError::Timeout) => bail!("the job's init did not respond in time"),
+            Err(RecvTimeoutError::Disconnected) => bail!("the job's init closed the connection"),
         }
     }
 
@@ -154,7 +154,7 @@ impl InitHandle {
                 // It has closed its socket: it is on its way out, with all that it had.
                 Err(error) if error.kind() == ErrorKind::ConnectionRefused => return None,
                 Err(error) if error.kind() == ErrorKind::NotFound => return None,
-                Err(error) => log::warn!("{}: {error}", self.socket.display()),
+                Err(error) => log::warn!("cannot reconnect to {}: {error}", self.socket.display()),
             }
         }
     }
@@ -211,7 +211,7 @@ mod tests {
         let init = Connection::new(listener.accept().expect("a daemon").0);
 
         let error = handle.call(&ASK, &[], Duration::from_millis(5)).expect_err("no answer");
-        assert_eq!(error.to_string(), "the job's init did not answer in time");
+        assert_eq!(error.to_string(), "the job's init did not respond in time");
         let late = request(&init);
         let asker = std::thread::spawn({
             let handle = handle.clone();
@@ -230,7 +230,7 @@ mod tests {
         request(&init);
         drop(init);
         let error = asker.join().expect("no panic").expect_err("nobody will answer");
-        assert_eq!(error.to_string(), "the job's init hung up");
+        assert_eq!(error.to_string(), "the job's init closed the connection");
         let init = Connection::new(listener.accept().expect("the same daemon again").0);
         init.send(&Numbered { number: 0, what: InitReply::Count { empty: true } }).expect("sent");
         assert_eq!(told.recv_timeout(LONG), Ok(InitNews::Count));

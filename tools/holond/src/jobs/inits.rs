@@ -1,4 +1,5 @@
-//! This node's job inits: making them, talking to them, finding them again after a restart.
+//! The job inits of this node: starts them, tracks them, and finds them again after a daemon
+//! restart.
 
 use super::handle::{InitHandle, InitNews};
 use crate::cgroup::{self, Instance};
@@ -37,7 +38,7 @@ fn exit_path(instance: Instance) -> PathBuf {
 /// Notes how a job's first process ended, for the next daemon: the init tells it once.
 pub(crate) fn note_exit(instance: Instance, pid: u32, status: i32) {
     if let Err(error) = fs::write(exit_path(instance), format!("{pid} {status}")) {
-        log::warn!("the end of job {instance} can't be noted: {error}");
+        log::warn!("cannot record the exit status of job {instance}: {error}");
     }
 }
 
@@ -48,7 +49,7 @@ pub(crate) fn noted_exit(instance: Instance, pid: u32) -> Option<i32> {
     (of.parse() == Ok(pid)).then(|| status.parse().ok())?
 }
 
-/// A job's place: its init, and whose turn it is to make or end one.
+/// The init of one job, with a lock that serializes its creation and removal.
 #[derive(Default)]
 pub(crate) struct Slot {
     turn: Mutex<()>,
@@ -67,7 +68,7 @@ impl Slot {
     }
 }
 
-/// All job inits of this node. At most one per job: who makes or ends one waits for its turn.
+/// All job inits of this node, at most one for each job.
 #[derive(Default)]
 pub(crate) struct Inits {
     slots: Mutex<HashMap<u32, Arc<Slot>>>,
@@ -127,14 +128,15 @@ pub(crate) fn make(
     time: Duration,
     news: impl Fn(&InitHandle, InitNews) + Send + 'static,
 ) -> Result<Arc<InitHandle>> {
-    fs::create_dir_all(DIR).with_context(|| format!("can't make {DIR}"))?;
-    fs::create_dir_all(crate::init::STAGE).context("can't make the view's place")?;
+    fs::create_dir_all(DIR).with_context(|| format!("cannot create {DIR}"))?;
+    fs::create_dir_all(crate::init::STAGE)
+        .context("cannot create the mount point for the job's root")?;
     let lines = launch_when_possible(config, uid, Instant::now() + time)?;
     let pid = lines.first().and_then(|text| text.parse::<i32>().ok());
     match (pid, lines.get(1).map(String::as_str)) {
         (Some(pid), Some(crate::init::READY)) => {
             let noted = fs::write(pid_path(config.instance), pid.to_string());
-            let made = noted.context("can't note its PID");
+            let made = noted.context("cannot write the PID file of the job's init");
             let made = made.and_then(|()| connect(config.instance, config.home, pid, news));
             if made.is_err() {
                 let _ = cgroup::kill(config.instance);
@@ -145,7 +147,7 @@ pub(crate) fn make(
             forget_files(config.instance);
             bail!(
                 "the job's init failed: {}",
-                said.unwrap_or("it did not get ready; see the daemon's log")
+                said.unwrap_or("it did not become ready; see `journalctl -u holond`")
             )
         }
     }
@@ -232,7 +234,7 @@ fn connect(
     std::thread::Builder::new()
         .name(format!("init-{instance}"))
         .spawn(move || reader.read(&news))
-        .context("no thread")?;
+        .context("cannot create a thread")?;
     Ok(handle)
 }
 
@@ -252,8 +254,9 @@ pub(crate) fn adopt(
     home: u32,
     news: impl Fn(&InitHandle, InitNews) + Send + 'static,
 ) -> Result<Arc<InitHandle>> {
-    let text = fs::read_to_string(pid_path(instance)).context("its PID is not noted")?;
-    let pid = text.trim().parse().context("its PID is not noted")?;
+    let text = fs::read_to_string(pid_path(instance))
+        .context("the PID file of its init is missing or invalid")?;
+    let pid = text.trim().parse().context("the PID file of its init is missing or invalid")?;
     connect(instance, home, pid, news)
 }
 

@@ -1,4 +1,4 @@
-//! The job table on disk, for the next daemon on this node.
+//! Stores the job table and the membership on disk, for the next start of the daemon.
 
 use super::record::JobRecord;
 use crate::members::Member;
@@ -19,7 +19,7 @@ const MEMBERS: &str = "members.json";
 /// Holds the time since when the table lacks no job of this home that runs.
 const WHOLE_SINCE: &str = "jobs-whole-since";
 
-/// The table as it was written last.
+/// The job table as it was last written, to avoid rewriting an unchanged one.
 #[derive(Default)]
 pub(crate) struct Written {
     last_number: Option<u32>,
@@ -50,7 +50,7 @@ pub(crate) fn write(node: &Node) {
         }
     }
     if let Err(error) = kept {
-        log::warn!("can't keep the job table: {error}");
+        log::warn!("cannot write the job table in {}: {error}", dir.display());
         // The next daemon must not take a job that the table lacks for one that has ended.
         let _ = fs::remove_file(dir.join(WHOLE_SINCE)).and_then(|()| sync(dir));
     }
@@ -89,7 +89,10 @@ pub(crate) fn read_members(dir: &Path) -> Option<Member> {
         Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| error.to_string()),
     };
     Some(member.unwrap_or_else(|error| {
-        log::error!("{MEMBERS} can't be read: {error}: this node has no vote until others tell it");
+        log::error!(
+            "cannot read {MEMBERS}: {error}; this node cannot vote until it has learned the \
+             membership from the others"
+        );
         Member::default()
     }))
 }
@@ -131,7 +134,7 @@ fn whole_since(dir: &Path, is_whole: bool) -> String {
 pub(crate) fn whole_from_now(dir: &Path) -> String {
     let now = now_rfc3339();
     if let Err(error) = put(dir, WHOLE_SINCE, now.as_bytes()) {
-        log::warn!("can't keep the job table's age: {error}");
+        log::warn!("cannot write {WHOLE_SINCE}: {error}");
     }
     now
 }
@@ -153,7 +156,9 @@ fn parse(bytes: &[u8]) -> (Vec<JobRecord>, bool) {
     let values = match values {
         Ok(values) => values,
         Err(error) => {
-            log::error!("{RECORDS} can't be read: {error}: the other nodes are asked for its jobs");
+            log::error!(
+                "cannot parse {RECORDS}: {error}; recovering the jobs from the other nodes"
+            );
             return (Vec::new(), false);
         }
     };
@@ -162,7 +167,7 @@ fn parse(bytes: &[u8]) -> (Vec<JobRecord>, bool) {
     for value in values {
         match serde_json::from_value(value) {
             Ok(record) => records.push(record),
-            Err(error) => log::error!("{RECORDS} has a record that can't be read: {error}"),
+            Err(error) => log::error!("skipping an invalid record in {RECORDS}: {error}"),
         }
     }
     let is_whole = records.len() == count;

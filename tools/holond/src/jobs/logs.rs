@@ -164,7 +164,7 @@ pub(crate) fn remove_old(node: &Node) {
     };
     for log in too_much(entries.filter_map(old).collect(), USER_LEN_MAX) {
         if let Err(error) = fs::remove_file(&log.path) {
-            log::warn!("{} can't be removed: {error}", log.path.display());
+            log::warn!("cannot remove the old log {}: {error}", log.path.display());
         }
     }
 }

@@ -1,8 +1,9 @@
-//! What becomes of jobs when nodes die.
+//! Handles peers that fail or connect, and the effect on jobs.
 //!
-//! A home's death ends its jobs here at once; whether they run again elsewhere is decided later
-//! ([`super::takeover`]). A node that was merely cut off from so many that these may be a majority
-//! ends its own restartable jobs ([`fence_own`]), before the others start them again.
+//! When a home fails, the processes of its jobs on this node are killed at once;
+//! [`super::takeover`] decides later whether to restart them. A node that is cut off from a
+//! possible majority fences its own restartable jobs ([`fence_own`]) before that majority can
+//! restart them.
 
 use super::attach;
 use super::end;
@@ -51,7 +52,7 @@ pub(crate) fn on_peer_down(node: &Arc<Node>, slot: u32, reason: Down) {
         reason: Some(reason.text().into()),
         ..EventRow::default()
     });
-    let note = Some(format!("{}, the job's home, was lost", node.config.name(slot)));
+    let note = Some(format!("{}, the job's home, failed", node.config.name(slot)));
     let status = holon_api::EXIT_NODE_LOST;
     node.sessions.lose_home(slot, None, &Reply::Exited { status, note, again: true });
     attach::clients_away(node, slot, None);
@@ -82,7 +83,7 @@ pub(crate) fn fence_own(node: &Arc<Node>) {
     }
     let ours = node.state().jobs.alive_at(node.own());
     for record in ours.into_iter().filter(JobRecord::runs_again) {
-        log::warn!("no quorum: job {} may be started elsewhere, ended here", record.job);
+        log::warn!("no quorum: stopping job {}, because other nodes may restart it", record.job);
         let node = node.clone();
         tasks::spawn(move || fence(&node, record.job, "this node lost the quorum"));
     }
@@ -121,13 +122,13 @@ pub(crate) fn run_again_here(node: &Arc<Node>, job: u32) -> bool {
     // A node that was merely cut off may still run it. It notices that as we do, and ends it.
     std::thread::sleep(node.time(FENCE_TIME));
     if !node.has_quorum() {
-        log::warn!("no quorum: job {job} is not run again");
+        log::warn!("no quorum: job {job} is not restarted");
         return false;
     }
     match start::respawn(node, &record) {
         Ok(()) => true,
         Err(error) => {
-            log::warn!("job {job} can't be run again: {error}");
+            log::warn!("cannot restart job {job}: {error}");
             false
         }
     }
@@ -170,7 +171,7 @@ pub(crate) fn meet_all(node: &Arc<Node>) {
 fn exchange(node: &Arc<Node>, slot: u32) -> bool {
     let hello = PeerRequest::Hello(Box::new(crate::peer::serve::own_hello(node, slot)));
     if let Err(error) = tell_records(node, slot) {
-        log::info!("{} was not told of all jobs: {error}", node.config.name(slot));
+        log::info!("cannot send the job table to {}: {error}", node.config.name(slot));
         return false;
     }
     // Before it answers it tells us of its jobs.
@@ -216,7 +217,7 @@ pub(crate) fn exchange_all(node: &Arc<Node>) {
         let node = node.clone();
         tasks::spawn(move || {
             if !exchange(&node, slot) {
-                log::info!("{} does not answer a hello", node.config.name(slot));
+                log::info!("the state exchange with {} failed", node.config.name(slot));
             }
         });
     }

@@ -1,4 +1,4 @@
-//! Taking in what another node says of jobs.
+//! Merges job records from other nodes into the local table, and resolves conflicts.
 
 use super::ask;
 use super::end;
@@ -89,7 +89,7 @@ pub(crate) fn take(node: &Arc<Node>, records: Vec<JobRecord>) {
             tasks::spawn(move || {
                 end::forget_logged(&node, job, upto);
                 if let Some(session) = node.sessions.of_job(job).filter(|_| was_ours) {
-                    session.lose(&node, format!("it runs again on {}", node.config.name(home)));
+                    session.lose(&node, format!("restarted on {}", node.config.name(home)));
                 }
             });
         }

@@ -1,4 +1,4 @@
-//! Jobs: their records (known to all nodes), their init (one per node), their start and end.
+//! Jobs: their records, which every node replicates, their init processes, and their life cycle.
 
 pub(crate) mod adopt;
 mod ask;

@@ -1,4 +1,4 @@
-//! Numbers for new jobs.
+//! Allocates cluster-wide unique job numbers.
 
 use crate::node::{Node, ANSWER_TIME};
 use crate::peer::message::{PeerReply, PeerRequest};
@@ -43,8 +43,8 @@ pub(crate) fn next(node: &Arc<Node>, end: Instant) -> Result<u32, ApiError> {
         if Instant::now() > end {
             return Err(ApiError::new(
                 Code::RunFailed,
-                "can't run",
-                "no quorum agrees to a job number",
+                "cannot start the job",
+                "a majority of the nodes did not grant a job number in time",
             )
             .fix("see `clusterctl node list`"));
         }

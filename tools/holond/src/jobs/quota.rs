@@ -1,5 +1,4 @@
-//! What the jobs of one user may take up: each has an init on every node, and a record that every
-//! node keeps.
+//! Limits the jobs of each user, because every job costs an init and a record on every node.
 
 use super::record::{JobRecord, JobState};
 use super::users::Account;
@@ -31,17 +30,20 @@ pub(super) fn problem<'a>(
     }
     let user = &account.name;
     if account.uid == 0 {
-        return (jobs >= JOBS_MAX).then(|| format!("the cluster has {jobs} jobs, its most"));
+        return (jobs >= JOBS_MAX)
+            .then(|| format!("the cluster has reached its limit of {jobs} jobs"));
     }
     if own >= PER_USER_MAX {
-        return Some(format!("{user} has {own} jobs, the most that one user may have"));
+        return Some(format!("{user} has reached the limit of {own} jobs per user"));
     }
     if jobs >= JOBS_MAX - FOR_ROOT {
-        return Some(format!("the cluster has {jobs} jobs, and keeps the rest for root"));
+        return Some(format!("the cluster has {jobs} jobs, and the rest are reserved for root"));
     }
     let mib = SPECS_LEN_MAX >> 20;
     let is_long = specs > SPECS_LEN_MAX;
-    is_long.then(|| format!("restartable jobs of {user} have more than {mib} MiB of environment"))
+    is_long.then(|| {
+        format!("the arguments and environments of {user}'s restartable jobs exceed {mib} MiB")
+    })
 }
 
 #[cfg(test)]

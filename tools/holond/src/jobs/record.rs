@@ -1,4 +1,4 @@
-//! What every node knows about a job.
+//! The record of a job, which every node replicates.
 
 use super::stdio::log_path;
 use super::users::Account;
@@ -8,7 +8,7 @@ use holon_api::ProcessId;
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 
-/// How far a job is.
+/// The life cycle state of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum JobState {
@@ -46,7 +46,8 @@ impl JobState {
     }
 }
 
-/// A job. Its home changes it, and tells the others; after the home's death, who takes it over.
+/// A job. Its home changes the record and replicates it; after the home has failed, the node that
+/// takes the job over does.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JobRecord {
     /// Its number.

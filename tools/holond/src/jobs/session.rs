@@ -1,11 +1,12 @@
-//! A client that waits for a job's first process, and the streams between them.
+//! Relays the standard streams between a job's command and the client that waits for it.
 //!
 //! ```text
 //! clusterctl ── Unix socket ── daemon ──────────────────────────── job      (job's home is here)
 //! clusterctl ── Unix socket ── daemon ── transport ── home's daemon ── job  (elsewhere)
 //! ```
-//! The home's side is a [`Session`]. Bytes are sent one piece at a time and the next only when the
-//! last was taken, so a slow reader slows the writer and nothing piles up.
+//!
+//! Data is sent one chunk at a time, and the next chunk only after the previous one was accepted,
+//! so a slow reader slows the writer instead of filling a buffer.
 
 use super::stdio::Ours;
 use super::store;
@@ -32,7 +33,7 @@ const PIECES_MAX: usize = 4;
 /// A peer that is up takes a piece as slowly as the client reads; its death ends the wait.
 const PIECE_TIME: Duration = Duration::from_secs(24 * 3600);
 
-/// Who gets the output.
+/// The receiver of a session's output.
 #[derive(Clone)]
 pub(crate) enum Client {
     /// Connected to this daemon.
@@ -41,7 +42,7 @@ pub(crate) enum Client {
     Peer(u32, u64),
 }
 
-/// The home's side.
+/// The home node's end of a session.
 pub(crate) struct Session {
     /// Our number of it.
     pub(crate) id: u64,
@@ -61,7 +62,7 @@ pub(crate) struct Session {
     unsent: Mutex<Vec<u8>>,
 }
 
-/// All sessions: those whose job is here, and clients here whose job is elsewhere.
+/// The sessions of jobs on this home, and the local clients of jobs on other homes.
 pub(crate) struct Sessions {
     next: AtomicU64,
     homes: Mutex<HashMap<u64, Arc<Session>>>,
@@ -70,7 +71,7 @@ pub(crate) struct Sessions {
     left: Mutex<HashMap<u32, OwnedFd>>,
 }
 
-/// A client here whose job's home is elsewhere.
+/// A local client of a job whose home is another node.
 #[derive(Clone)]
 pub(crate) struct Remote {
     /// The home's slot.
@@ -295,7 +296,10 @@ impl Session {
             *input = None;
         } else if let Some(Err(error)) = input.as_ref().map(|sender| sender.try_send(bytes)) {
             // Who does not wait for the word that the last piece was taken has no more to say.
-            log::warn!("job {}: its client's input is cut off: {error}", self.job);
+            log::warn!(
+                "job {}: closing its stdin, because the client ignored flow control: {error}",
+                self.job
+            );
             *input = None;
         }
     }

@@ -1,4 +1,4 @@
-//! Starting a job at its home, and making its namespaces on other nodes.
+//! Starts a job on its home, and creates its namespaces on other nodes.
 
 use super::end;
 use super::handle::InitHandle;
@@ -37,7 +37,7 @@ pub(crate) struct Started {
 }
 
 fn cant(why: impl std::fmt::Display) -> ApiError {
-    ApiError::new(Code::RunFailed, "can't run", why)
+    ApiError::new(Code::RunFailed, "cannot start the job", why)
 }
 
 /// Starts a job whose home is this node.
@@ -51,11 +51,11 @@ pub(crate) fn start(
     let cordoned = node.state().cordons.why(node.own()).cloned();
     if let Some(reason) = cordoned {
         return Err(cant(format!("{} is cordoned: {reason}", node.name()))
-            .fix("run it on another node with --on, or `clusterctl undrain` this one"));
+            .fix("choose another node with --on, or run `clusterctl undrain` for this one"));
     }
     let new = record(node, 0, &spec, &account);
     if let Some(problem) = quota::problem(node.state().jobs.all(), &account, &new) {
-        return Err(cant(problem).fix("end some: see `clusterctl job list`"));
+        return Err(cant(problem).fix("end some jobs first; see `clusterctl job list`"));
     }
     if spec.restart == Restart::Exec && !fds.is_empty() && !node.restartables.admits(account.uid) {
         let why = format!(
@@ -68,8 +68,10 @@ pub(crate) fn start(
     let job = record.job;
     // When its record is known, so that whoever loses the quorum from then on ends it.
     let result = match spec.restart == Restart::Exec && node.others_may_decide(None) {
-        true => Err(cant("no quorum: other nodes could start it again while it runs")
-            .fix("see `clusterctl status`, or run it without --restart exec")),
+        true => {
+            Err(cant("no quorum: other nodes could restart the job while it is still running here")
+                .fix("see `clusterctl status`, or run it without --restart exec"))
+        }
         false => start_record(node, &record, spec, client, fds),
     };
     if let Err(error) = &result {
@@ -133,7 +135,7 @@ pub(crate) fn start_record(
     let session = match client {
         Some(client) => Some(
             session::begin(node, job, client, ours, terminal)
-                .map_err(|e| cant(format!("no session: {e}")))?,
+                .map_err(|e| cant(format!("cannot set up its standard streams: {e}")))?,
         ),
         None => None,
     };
@@ -152,7 +154,7 @@ pub(crate) fn start_record(
         node.restartables.keep(job, account.uid, command);
     }
     if !note_started(node, job, pid) {
-        return Err(cant("it was ended meanwhile"));
+        return Err(cant("it was ended while it was starting"));
     }
     let session = session.map_or(0, |session| session.id);
     Ok(Started { process: ProcessId { job, pid }, session })
@@ -185,7 +187,7 @@ pub(crate) fn note_started(node: &Arc<Node>, job: u32, pid: u32) -> bool {
 /// if they went with an earlier daemon.
 pub(crate) fn respawn(node: &Arc<Node>, record: &JobRecord) -> Result<(), ApiError> {
     let job = record.job;
-    let spec = record.spec.as_deref().ok_or_else(|| cant("its command is not known"))?;
+    let spec = record.spec.as_deref().ok_or_else(|| cant("its record contains no command"))?;
     let mut spec = spec.clone();
     set_account_env(&mut spec, &record.account);
     let init = ensure_init(node, record).map_err(|e| cant(format!("{e:#}")))?;
@@ -196,13 +198,14 @@ pub(crate) fn respawn(node: &Arc<Node>, record: &JobRecord) -> Result<(), ApiErr
         node.state().jobs.change_own(node.own(), job, |r| r.has_log = true);
         spec.terminal = None;
     }
-    let streams = node.restartables.streams(job).ok_or_else(|| cant("it was ended meanwhile"))?;
+    let streams =
+        node.restartables.streams(job).ok_or_else(|| cant("it was ended while it was starting"))?;
     let raw = [0, 1, 2].map(|i: usize| streams[i].as_raw_fd());
     node.state().jobs.change_own(node.own(), job, |r| r.restarts += 1);
     let pid = spawn(node, &init, &spec, &record.account, &raw)?;
     match note_started(node, job, pid) {
         true => Ok(()),
-        false => Err(cant("it was ended meanwhile")),
+        false => Err(cant("it was ended while it was starting")),
     }
 }
 
@@ -258,23 +261,23 @@ fn spawn(
         InitReply::Done { pid } => Ok(pid.unsigned_abs()),
         InitReply::Failed { step, errno } => Err(spawn_error(spec, step, Errno::from_raw(errno))),
         InitReply::Commands { .. } | InitReply::Exited { .. } | InitReply::Count { .. } => {
-            Err(cant("the job's init answers nonsense"))
+            Err(cant("unexpected reply from the job's init"))
         }
     }
 }
 
 fn spawn_error(spec: &RunSpec, step: SpawnStep, errno: Errno) -> ApiError {
     let command = spec.argv.first().map(Arg::to_lossy).unwrap_or_default();
-    let what = format!("can't run {command}");
+    let what = format!("cannot run {command}");
     match step {
         SpawnStep::Exec if errno == Errno::ENOENT => {
-            ApiError::new(Code::RunNotFound, what, "no such command")
+            ApiError::new(Code::RunNotFound, what, "command not found")
         }
         SpawnStep::Exec => ApiError::new(Code::RunNotExecutable, what, errno.desc()),
         SpawnStep::Directory => {
             let why = format!("directory {}: {}", spec.cwd.to_lossy(), errno.desc());
             ApiError::new(Code::RunFailed, what, why)
-                .fix("give one that the job's home has, with --cwd")
+                .fix("use --cwd to choose a directory that exists on the job's home")
         }
         SpawnStep::Fork
         | SpawnStep::Terminal
@@ -282,13 +285,15 @@ fn spawn_error(spec: &RunSpec, step: SpawnStep, errno: Errno) -> ApiError {
         | SpawnStep::Limits
         | SpawnStep::User
         | SpawnStep::Signal
-        | SpawnStep::Request => {
-            ApiError::new(Code::RunFailed, what, format!("{step:?}: {}", errno.desc()))
-        }
+        | SpawnStep::Request => ApiError::new(
+            Code::RunFailed,
+            what,
+            format!("cannot {}: {}", step.action(), errno.desc()),
+        ),
     }
 }
 
-/// Why a job's user is not the same here as at its home.
+/// The error for a user or group whose ID differs between this node and the job's home.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct Stranger(String);
@@ -299,10 +304,10 @@ pub(crate) fn ensure_init(node: &Arc<Node>, record: &JobRecord) -> Result<Arc<In
     let init = node.inits.get_or_make(job, || {
         // Its end may have come while this waited for its turn.
         if node.job(job).is_some_and(|now| now.state.is_over() || now.home != record.home) {
-            anyhow::bail!("job {job} is over, or has another home now");
+            anyhow::bail!("job {job} has ended or has a new home");
         }
         let is_home = record.home == node.own();
-        let home = node.config.node(record.home).context("the job's home is no node")?;
+        let home = node.config.node(record.home).context("the job's home is not in nodes.toml")?;
         let account = &record.account;
         if let Some(why) = account.stranger(&home.name, node.name()).filter(|_| !is_home) {
             anyhow::bail!(Stranger(why));
@@ -337,16 +342,21 @@ pub(crate) fn ensure_init(node: &Arc<Node>, record: &JobRecord) -> Result<Arc<In
         Ok(init)
     })?;
     // The word of a new home may be faster than the end of what the old one had here.
-    anyhow::ensure!(init.home == record.home, "an earlier run of job {job} is not ended here yet");
+    anyhow::ensure!(
+        init.home == record.home,
+        "an earlier run of job {job} is still being cleaned up here"
+    );
     Ok(init)
 }
 
 /// Makes a job's init ahead. Only that its user is somebody else here is for its home to know.
 pub(crate) fn prepare(node: &Arc<Node>, record: &JobRecord) -> Result<(), ApiError> {
     let Err(error) = ensure_init(node, record) else { return Ok(()) };
-    log::warn!("can't prepare for job {}: {error:#}", record.job);
+    log::warn!("cannot create the namespaces of job {}: {error:#}", record.job);
     match error.downcast::<Stranger>() {
-        Ok(Stranger(why)) => Err(stranger(&format!("job {} stays away", record.job), why)),
+        Ok(Stranger(why)) => {
+            Err(stranger(&format!("job {} cannot run on this node", record.job), why))
+        }
         Err(_) => Ok(()),
     }
 }
@@ -354,7 +364,7 @@ pub(crate) fn prepare(node: &Arc<Node>, record: &JobRecord) -> Result<(), ApiErr
 /// The refusal of a job whose user is not the same here.
 pub(crate) fn stranger(what: &str, why: String) -> ApiError {
     ApiError::new(Code::Refused, what, why)
-        .fix("give users and groups the same names and numbers on all nodes")
+        .fix("give users and groups the same names and IDs on all nodes")
 }
 
 /// Tells the module about a job's namespace.
@@ -367,10 +377,10 @@ pub(crate) fn register(node: &Arc<Node>, init: &Arc<InitHandle>, user: u32) -> R
     match device.job_add(job, init.home, init.pid, place, user) {
         Ok(()) => Ok(()),
         Err(Errno::ENOTTY) => {
-            log::error!("the module can't move processes: job {job} stays here");
+            log::error!("the module does not support migration, so job {job} cannot move");
             Ok(())
         }
-        Err(errno) => Err(errno).context("the module refused the job"),
+        Err(errno) => Err(errno).context("cannot register the job with the module"),
     }
 }
 
@@ -391,13 +401,13 @@ pub(crate) fn find_record(node: &Arc<Node>, job: u32, home: u32) -> Option<JobRe
 /// The module wants a helper for an image.
 pub(crate) fn restore(node: &Arc<Node>, event: &holon_uapi::proc::EvRestore) {
     let failed = |errno: Errno, why: &str| {
-        log::warn!("can't restore {}.{} here: {why}", event.job, event.pid);
+        log::warn!("cannot restore {}.{} here: {why}", event.job, event.pid);
         if let Some(device) = &node.device {
             let _ = device.image_fail(event.image, failed_at(Step::Fork)(errno));
         }
     };
     let Some(record) = find_record(node, event.job, event.home) else {
-        return failed(Errno::ESRCH, "the job is not known");
+        return failed(Errno::ESRCH, "there is no record of the job");
     };
     let init = match ensure_init(node, &record) {
         Ok(init) => init,
@@ -410,7 +420,7 @@ pub(crate) fn restore(node: &Arc<Node>, event: &holon_uapi::proc::EvRestore) {
             let errno = Errno::from_raw(errno);
             failed(errno, errno.desc());
         }
-        Ok(_) => failed(Errno::EIO, "the job's init answers nonsense"),
+        Ok(_) => failed(Errno::EIO, "unexpected reply from the job's init"),
         Err(error) => failed(Errno::EIO, &format!("{error:#}")),
     }
 }

@@ -1,4 +1,4 @@
-//! The standard streams of a job's first process.
+//! Creates the standard streams of a job's command: a log file, pipes or a pseudo-terminal.
 
 use super::users::Account;
 use crate::sys;
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 /// Where detached jobs' output goes.
 pub(super) const LOG_DIR: &str = "/var/log/holon";
 
-/// The command's ends and ours.
+/// Both ends of a command's standard streams.
 pub(crate) struct Stdio {
     /// For the command: stdin, stdout, stderr.
     pub(crate) command: [OwnedFd; 3],
@@ -23,7 +23,7 @@ pub(crate) struct Stdio {
     pub(crate) ours: Ours,
 }
 
-/// What the daemon keeps of a job's streams.
+/// The daemon's ends of a command's standard streams.
 #[derive(Default)]
 pub(crate) struct Ours {
     /// Writes to the command's stdin, or to its terminal.
@@ -52,10 +52,10 @@ pub(crate) fn log_path(job: u32) -> PathBuf {
 /// For a detached job: nothing to read, output into a file. Only a later run of the job goes on
 /// with the file of the earlier one: numbers come round, and what others wrote is their own.
 pub(crate) fn detached(job: u32, account: &Account, is_again: bool) -> Result<Stdio> {
-    std::fs::create_dir_all(LOG_DIR).with_context(|| format!("can't make {LOG_DIR}"))?;
+    std::fs::create_dir_all(LOG_DIR).with_context(|| format!("cannot create {LOG_DIR}"))?;
     let path = log_path(job);
     let log = open_log(&path, account, is_again)
-        .with_context(|| format!("can't open {}", path.display()))?;
+        .with_context(|| format!("cannot open {}", path.display()))?;
     let null = File::open("/dev/null").context("/dev/null")?;
     let command = [null.into(), log.try_clone()?.into(), log.into()];
     Ok(Stdio { command, ours: Ours::default() })
@@ -100,9 +100,10 @@ pub(crate) fn pipes() -> Result<Stdio> {
 
 /// For a client with a terminal: one of the job's own.
 pub(crate) fn terminal(size: WindowSize, uid: u32) -> Result<Stdio> {
-    let pty = openpty(None, None).context("openpty")?;
+    let pty = openpty(None, None).context("cannot allocate a pseudo-terminal")?;
     sys::set_window_size(pty.master.as_fd(), size.rows, size.columns).context("TIOCSWINSZ")?;
-    fchown(&pty.slave, Some(Uid::from_raw(uid)), None).context("chown of the terminal")?;
+    fchown(&pty.slave, Some(Uid::from_raw(uid)), None)
+        .context("cannot change the owner of the job's terminal")?;
     for fd in [&pty.master, &pty.slave] {
         let flags = nix::fcntl::FcntlArg::F_SETFD(nix::fcntl::FdFlag::FD_CLOEXEC);
         nix::fcntl::fcntl(fd, flags).context("fcntl")?;

@@ -1,7 +1,7 @@
-//! Terminals of jobs, kept by systemd while the daemon is started anew.
+//! Keeps the terminals of jobs in systemd's file descriptor store across a daemon restart.
 //!
-//! A terminal whose master is closed hangs up. The masters are the daemon's own, so systemd may
-//! keep them: descriptors of users never go there, for they could make it wait.
+//! Closing the master of a terminal hangs it up, so systemd holds a copy. Descriptors that came
+//! from users are never stored, because closing one could block systemd.
 
 use crate::sys;
 use sd_notify::NotifyState;
@@ -19,7 +19,10 @@ pub(super) fn keep(job: u32, terminal: BorrowedFd<'_>) {
     // Else systemd drops a terminal whose programs have ended, with what nobody has read yet.
     let state = [NotifyState::FdStore, NotifyState::FdName(&name), NotifyState::Custom("FDPOLL=0")];
     if let Err(error) = sd_notify::notify_with_fds(&state, &[terminal]) {
-        log::warn!("job {job}: its terminal would not survive a restart of holond: {error}");
+        log::warn!(
+            "job {job}: cannot store its terminal with systemd: {error}; restarting holond will \
+             hang it up"
+        );
     }
 }
 
@@ -28,7 +31,7 @@ pub(super) fn forget(job: u32) {
     let name = name(job);
     let state = [NotifyState::FdStoreRemove, NotifyState::FdName(&name)];
     if let Err(error) = sd_notify::notify(&state) {
-        log::warn!("job {job}: systemd was not told that its terminal is gone: {error}");
+        log::warn!("job {job}: cannot remove its terminal from systemd's store: {error}");
     }
 }
 
@@ -37,7 +40,7 @@ pub(super) fn take() -> Vec<(u32, OwnedFd)> {
     let kept = match sd_notify::listen_fds_with_names() {
         Ok(kept) => kept,
         Err(error) => {
-            log::warn!("no terminal is had back from systemd: {error}");
+            log::warn!("cannot recover the terminals of jobs from systemd: {error}");
             return Vec::new();
         }
     };

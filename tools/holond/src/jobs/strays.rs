@@ -1,5 +1,7 @@
-//! Numbers that this node has given to tasks of a job that are elsewhere now. Descendants and
-//! threads leave nothing behind, so an init that is made anew knows of them only by asking.
+//! Finds PIDs from this node's range that a job still uses on other nodes.
+//!
+//! Migrated descendants and threads leave no surrogate, so a newly created init must ask the peers
+//! to avoid allocating their PIDs again.
 
 use super::record::{JobRecord, JobState};
 use crate::cgroup::{self, Instance};
@@ -28,7 +30,7 @@ pub(super) fn ask(node: &Arc<Node>, record: &JobRecord) -> Vec<u32> {
     {
         match answer {
             Ok(PeerReply::Numbers { numbers }) => all.extend(numbers),
-            _ => log::info!("{} did not tell job {instance}'s numbers", node.config.name(peer)),
+            _ => log::info!("{} did not report the PIDs of job {instance}", node.config.name(peer)),
         }
     }
     thinned(all, slot)

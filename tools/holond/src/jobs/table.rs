@@ -1,4 +1,4 @@
-//! All jobs that a node knows of, and the numbers for new ones.
+//! The table of all jobs known to this node, and the state of job number allocation.
 
 use super::record::{JobRecord, JobState};
 use crossbeam_channel::{bounded, Receiver, Sender};
@@ -20,10 +20,10 @@ const _: () = {
     assert!(LONELY_FIRST as u64 + lonely <= u32::MAX as u64);
 };
 
-/// Records by number.
+/// Job records by job number.
 ///
-/// Invariants: a record is replaced only by a newer one; `last_number`, the latest ordinary number
-/// that was heard of, only goes forward.
+/// A record is only replaced by a newer one. `last_number`, the latest quorum-allocated number
+/// seen, only advances.
 #[derive(Debug, Default)]
 pub(crate) struct JobTable {
     records: BTreeMap<u32, JobRecord>,

@@ -1,16 +1,16 @@
-//! Who decides about the jobs of a home that is gone, and how.
+//! Restarts the jobs of a failed home on another node, without ever running a job twice.
 //!
-//! Nothing is decided by an event: each second the lowest node whose daemon answers looks at every
-//! record and does what is due, so a word that was lost or a decider that died only costs time.
+//! Every second the lowest-numbered node with a responsive daemon checks all records and acts on
+//! those that are due. A lost message or a failed coordinator therefore only causes a delay.
 //!
-//! 1. A home counts as gone when more than half of the configured nodes have seen it down for the
-//!    fence's time. It then had no quorum for long enough to notice it and to end its restartable
-//!    jobs. One cut link is no such thing: somebody still sees the home.
-//! 2. The new home asks for these votes itself, and then for the word of more than half that they
-//!    have taken its record. Of two that try at once, one at most gets that; a later one meets
-//!    somebody who knows the record. Only then does it start the command.
+//! A home counts as failed when a majority of the nodes has seen it down for the fencing time. By
+//! then it has noticed that it lacks a quorum and has killed its restartable jobs. A single cut
+//! link does not qualify, because other nodes still see the home. A home's own report that it has
+//! stopped a job ([`JobState::Fenced`]) replaces these votes.
 //!
-//! A home's own word that it does not run a job ([`JobState::Fenced`]) stands for the votes in 1.
+//! The new home collects the votes itself, and then needs a majority to accept its new record. Of
+//! two concurrent candidates at most one succeeds, and a later one meets a node that has the
+//! record. Only then does the new home start the command.
 
 use super::ask;
 use super::end;
@@ -36,7 +36,7 @@ const DECIDING_MAX: usize = 8;
 /// Between two tries to decide about one job.
 const RETRY_TIME: Duration = Duration::from_secs(3);
 
-/// What a node says of a run of a job.
+/// One node's vote on whether a run of a job is dead.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Vote {
     /// For how long it has seen the job's home down; none: it sees it.
@@ -140,7 +140,7 @@ pub(super) fn give_up(node: &Arc<Node>, mut record: JobRecord) {
         kind: holon_api::EventKind::JobLost.into(),
         job: Some(job),
         from: Some(node.config.name(home)),
-        reason: Some("its home was lost".into()),
+        reason: Some("its home failed".into()),
         ..EventRow::default()
     });
 }
@@ -162,8 +162,8 @@ fn propose(node: &Arc<Node>, record: &JobRecord) {
     let request = PeerRequest::TakeOver { record: Box::new(record) };
     match node.ask(home, request, &[], ACTION_TIME) {
         Ok(PeerReply::Done) => {}
-        Ok(_) => log::warn!("job {job} was not taken over: nonsense for an answer"),
-        Err(error) => log::info!("job {job} was not taken over: {error}"),
+        Ok(_) => log::warn!("the takeover of job {job} failed: unexpected reply"),
+        Err(error) => log::info!("the takeover of job {job} failed: {error}"),
     }
 }
 
@@ -202,32 +202,32 @@ fn is_gone(node: &Arc<Node>, record: &JobRecord) -> bool {
 pub(crate) fn taken_over(node: &Arc<Node>, mut record: JobRecord) -> Result<(), ApiError> {
     let job = record.job;
     let refuse =
-        |why: String| ApiError::new(Code::Refused, format!("can't run job {job} again"), why);
+        |why: String| ApiError::new(Code::Refused, format!("cannot restart job {job}"), why);
     if shutdown::has_begun() {
-        return Err(refuse("this node goes down".into()));
+        return Err(refuse("this node is shutting down".into()));
     }
     let before = match node.job(job).filter(|known| known.restarts + 1 == record.restarts) {
         Some(before) => before,
-        None => return Err(refuse("another run of it is known here".into())),
+        None => return Err(refuse("this node has a record of a different run".into())),
     };
     if let Some(why) = record.account.stranger(&node.config.name(before.home), node.name()) {
         return Err(refuse(why));
     }
     if !is_gone(node, &before) {
-        return Err(refuse("more than half of the nodes must have seen its home down".into()));
+        return Err(refuse("a majority has not confirmed that its home is down".into()));
     }
     end::forget(node, job, before.restarts).map_err(|error| refuse(format!("{error:#}")))?;
     record.taken_over = Some(now_rfc3339());
     if !node.state().jobs.merge(record.clone()) {
-        return Err(refuse("something newer is known here".into()));
+        return Err(refuse("this node has a newer record".into()));
     }
     if !is_accepted(node, &record) {
-        let reason = "no quorum for its new home";
+        let reason = "a majority did not accept its new home";
         end::over(node, job, JobState::Fenced, Some(reason.into()));
         return Err(refuse(reason.into()));
     }
     let Some(mut spec) = record.spec.as_deref().cloned() else {
-        end::over(node, job, JobState::Lost, Some("its command is not known".into()));
+        end::over(node, job, JobState::Lost, Some("its record contains no command".into()));
         return Ok(());
     };
     // The terminal and the client went down with the old home.
@@ -258,14 +258,14 @@ pub(crate) fn accept(node: &Arc<Node>, record: JobRecord, sets: &Sets) -> Result
     super::merge::take(node, vec![record]);
     let is_it = |known: JobRecord| (known.home, known.restarts) == (home, restarts);
     let refuse = |why: &str| {
-        Err(ApiError::new(Code::Refused, format!("can't take the record of job {job}"), why))
+        Err(ApiError::new(Code::Refused, format!("cannot accept the record of job {job}"), why))
     };
     if !node.job(job).is_some_and(is_it) {
-        return refuse("another run is known");
+        return refuse("this node has a record of a different run");
     }
     // After the record was taken: who hears of a later set from here hears of the run before.
     if !node.state().membership.votes_by(sets) {
-        return refuse("the members are changing: it is tried again");
+        return refuse("the membership is changing; the takeover will be retried");
     }
     Ok(())
 }

@@ -1,11 +1,12 @@
-//! As whom a job runs, and whether that is the same user on another node.
+//! The credentials that a job runs under, and the check that its user and groups have the same IDs
+//! on another node.
 
 use holon_api::{ApiError, Code};
 use nix::unistd::{getgrouplist, Gid, Group, Uid, User};
 use serde::{Deserialize, Serialize};
 use std::ffi::CString;
 
-/// A user with groups.
+/// A user with its groups and restrictions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Account {
     /// User number.
@@ -28,7 +29,7 @@ pub(crate) struct Account {
     pub(crate) denied: Denied,
 }
 
-/// Rights that a process has lost for itself and for all that it starts.
+/// Privileges that a process has dropped for itself and all of its descendants.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Denied {
     /// Set-uid programs give it nothing (`PR_SET_NO_NEW_PRIVS`).
@@ -105,9 +106,9 @@ impl Named<'_> {
         let Self { kind, number, .. } = self;
         match (self.name, number_here, name_here) {
             (Some(_), Some(there), _) if there == *number => None,
-            (Some(name), Some(there), _) => Some(format!(
-                "{kind} {name} has the number {number} on {home} and {there} on {here}"
-            )),
+            (Some(name), Some(there), _) => {
+                Some(format!("{kind} {name} has ID {number} on {home} but {there} on {here}"))
+            }
             (Some(name), None, _) => Some(format!("{here} has no {kind} {name}")),
             (None, _, Some(other)) => {
                 Some(format!("{kind} {number} has no name on {home} and is {other} on {here}"))
@@ -159,7 +160,11 @@ pub(crate) fn account(wanted: &str) -> Result<Account, ApiError> {
             let account = of(uid, uid.to_string(), "/".into(), "/bin/sh".into());
             Ok(account.in_groups(uid, vec![uid]))
         }
-        _ => Err(ApiError::new(Code::RunFailed, "can't run", format!("no user \"{wanted}\""))),
+        _ => Err(ApiError::new(
+            Code::RunFailed,
+            "cannot start the job",
+            format!("there is no user \"{wanted}\""),
+        )),
     }
 }
 
@@ -189,7 +194,7 @@ mod tests {
             let why = why(&account).expect("somebody else");
             assert!(why.contains(words), "{why}");
         };
-        said(Account { uid: 4, ..root.clone() }, "user root has the number 4 on a and 0 on b");
+        said(Account { uid: 4, ..root.clone() }, "user root has ID 4 on a but 0 on b");
         said(Account { name: "nosuchuser".into(), ..root.clone() }, "b has no user nosuchuser");
         said(Account { name: "0".into(), ..root.clone() }, "user 0 has no name on a and is root");
         let group = |gid, name: &str| Account {
@@ -197,7 +202,7 @@ mod tests {
             group_names: Some(vec![(0, "root".into()), (gid, name.into())]),
             ..root.clone()
         };
-        said(group(4_000_123, "root"), "group root has the number 4000123 on a and 0 on b");
+        said(group(4_000_123, "root"), "group root has ID 4000123 on a but 0 on b");
         said(group(4_000_123, "nosuchgroup"), "b has no group nosuchgroup");
         let nameless = Account { gid: 0, groups: vec![0], ..account("4000123").expect("good") };
         said(

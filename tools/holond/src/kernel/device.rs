@@ -1,4 +1,4 @@
-//! `/dev/holon`: the node itself, its peers, messages between daemons.
+//! `/dev/holon`: configures the node and its peers, and carries messages between daemons.
 
 use super::event::{self, Event};
 use crate::config::Config;
@@ -26,7 +26,7 @@ const READ_LEN: usize = 256 << 10;
 const BUSY_TRIES_MAX: u32 = 500;
 const BUSY_WAIT_MS: u64 = 10;
 
-/// An open device.
+/// An open file of `/dev/holon`.
 pub(crate) struct Device {
     file: File,
     unread: Mutex<Vec<u8>>,
@@ -49,7 +49,9 @@ pub(super) fn text_of(field: &[u8]) -> String {
 fn ipv4(addr: SocketAddr) -> Result<[u8; 4]> {
     match addr.ip() {
         IpAddr::V4(ip) => Ok(ip.octets()),
-        IpAddr::V6(ip) => bail!("{ip} is an IPv6 address: the transport speaks IPv4 only so far"),
+        IpAddr::V6(ip) => bail!(
+            "{ip} is an IPv6 address, which requires encryption = \"wireguard\" in nodes.toml"
+        ),
     }
 }
 
@@ -58,7 +60,7 @@ impl Device {
     /// something else.
     pub(crate) fn open() -> Result<Self> {
         let file = OpenOptions::new().read(true).write(true).open(PATH);
-        let file = file.with_context(|| format!("can't open {PATH}"))?;
+        let file = file.with_context(|| format!("cannot open {PATH}"))?;
         let device = Self { file, unread: Mutex::default() };
         device.check_version()?;
         Ok(device)
@@ -87,11 +89,12 @@ impl Device {
 
     fn check_version(&self) -> Result<()> {
         let mut version = uapi::Version::new_zeroed();
-        ioctl_record(self.as_fd(), uapi::VERSION, &mut version).context("VERSION")?;
+        ioctl_record(self.as_fd(), uapi::VERSION, &mut version)
+            .context("cannot read the module's version")?;
         if version.abi != uapi::ABI {
             bail!(
-                "the module speaks interface {}, this holond {}: install matching packages and \
-                 load the module anew",
+                "the module has ABI version {}, but this holond needs {}: install matching \
+                 packages and reload the module",
                 version.abi,
                 uapi::ABI
             );
@@ -135,7 +138,7 @@ impl Device {
         for (name, value) in knobs {
             let path = format!("{KNOBS}/{name}");
             if let Err(error) = fs::write(&path, value.to_string()) {
-                log::error!("{path}: {error}: {value} was not set");
+                log::error!("cannot set {path} to {value}: {error}");
             }
         }
     }
@@ -144,13 +147,14 @@ impl Device {
     pub(crate) fn attach(&self) -> Result<()> {
         ioctl_record(self.as_fd(), uapi::ATTACH_DAEMON, &mut 0u64)
             .map(drop)
-            .context("another holond is attached to the module")
+            .context("cannot attach to the module (is another holond running?)")
     }
 
     fn peers(&self) -> Result<Vec<uapi::Peer>> {
         let mut peers = [uapi::Peer::new_zeroed(); SLOTS_MAX as usize];
         let mut list = uapi::List { ptr: address(peers.as_mut_ptr()), count: SLOTS_MAX, flags: 0 };
-        ioctl_record(self.as_fd(), uapi::PEER_LIST, &mut list).context("PEER_LIST")?;
+        ioctl_record(self.as_fd(), uapi::PEER_LIST, &mut list)
+            .context("cannot read the module's peer list")?;
         let count = usize::try_from(list.count).unwrap_or(0).min(peers.len());
         Ok(peers[..count].to_vec())
     }

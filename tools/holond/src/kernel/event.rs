@@ -1,11 +1,11 @@
-//! Events that the device gives.
+//! Decodes the events that the daemon reads from `/dev/holon`.
 
 use holon_uapi::event::{self as uapi, Head, PeerDown};
 use holon_uapi::memory;
 use holon_uapi::proc::{self, EvMigrated, EvProcess, EvRestore};
 use zerocopy::FromBytes;
 
-/// One event.
+/// An event from the module.
 #[derive(Clone, Debug)]
 pub(crate) enum Event {
     /// A peer is there.
@@ -26,7 +26,7 @@ pub(crate) enum Event {
     Lost,
 }
 
-/// Memory that can't be had any more.
+/// Remote memory that cannot be recovered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Lost {
     /// Who wanted it, by number here; none if it is all that a process left behind in a move.
@@ -41,11 +41,11 @@ impl Lost {
     /// For people.
     pub(crate) fn text(&self) -> &'static str {
         match self.reason {
-            memory::LOST_PEER_DOWN => "the node that had its memory is lost",
-            memory::LOST_REFUSED => "the node that should have its memory does not have it",
-            memory::LOST_DAMAGED => "its memory came back with another content",
-            memory::LOST_TOO_LONG => "its memory did not come in time",
-            _ => "its memory can't be had",
+            memory::LOST_PEER_DOWN => "the node that stored its memory has failed",
+            memory::LOST_REFUSED => "the node that should store its memory does not have it",
+            memory::LOST_DAMAGED => "its remote memory came back corrupted",
+            memory::LOST_TOO_LONG => "fetching its remote memory timed out",
+            _ => "its remote memory is unavailable",
         }
     }
 }
@@ -64,7 +64,7 @@ pub(crate) fn decode(bytes: &[u8]) -> (Vec<Event>, usize) {
         }
         match one(&head, payload) {
             Some(event) => events.push(event),
-            None => log::warn!("the module gave an event of unknown kind {}", head.kind.get()),
+            None => log::warn!("ignoring a module event of unknown type {}", head.kind.get()),
         }
         rest = after;
     }
@@ -136,12 +136,12 @@ impl Down {
     /// For people.
     pub(crate) fn text(self) -> &'static str {
         match self {
-            Self::Silence => "nothing was heard of it for too long",
-            Self::Reset => "it had given the session up",
-            Self::Left => "it left",
-            Self::Violation => "it broke the protocol",
-            Self::Restarted => "it has started anew",
-            Self::Unnoticed => "it went away unnoticed",
+            Self::Silence => "its heartbeats timed out",
+            Self::Reset => "it reset the session",
+            Self::Left => "it left the cluster",
+            Self::Violation => "it violated the protocol",
+            Self::Restarted => "it rebooted or reloaded the module",
+            Self::Unnoticed => "it disconnected while module events were being dropped",
             Self::Unknown => "unknown reason",
         }
     }
@@ -184,7 +184,7 @@ mod tests {
         let (events, _) = decode(&record(memory::PAGE_LOST, 0, payload.as_bytes()));
         let Some(Event::PageLost(lost)) = events.first() else { panic!("{events:?}") };
         assert_eq!((lost.pid, lost.slot), (Some(7), Some(2)));
-        assert_eq!(lost.text(), "its memory came back with another content");
+        assert_eq!(lost.text(), "its remote memory came back corrupted");
     }
 
     #[test]

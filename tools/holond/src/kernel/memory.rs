@@ -1,4 +1,4 @@
-//! Remote memory: the part of the device that tells of it.
+//! The ioctls for remote memory.
 
 use super::Device;
 use crate::sys::{address, ioctl_record};

@@ -1,4 +1,4 @@
-//! The module: loading it, and `/dev/holon`.
+//! The interface to the kernel module: loading it, and the ioctls and events of `/dev/holon`.
 
 pub(crate) mod device;
 pub(crate) mod event;

@@ -1,4 +1,4 @@
-//! Loading the module, and saying why it is not there.
+//! Loads the module, and diagnoses why it cannot be loaded.
 
 use std::fs;
 use std::path::Path;
@@ -24,24 +24,27 @@ pub(crate) fn ensure() -> Result<(), String> {
     let said = match output {
         Ok(output) if output.status.success() && Path::new(DEVICE).exists() => return Ok(()),
         Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
-        Err(error) => format!("can't run modprobe: {error}"),
+        Err(error) => format!("cannot run modprobe: {error}"),
     };
     let missing = missing_features();
     if !missing.is_empty() {
-        return Err(format!("this kernel lacks {}: boot one that has them", missing.join(", ")));
+        return Err(format!(
+            "this kernel was built without {}: boot a kernel that has these options",
+            missing.join(", ")
+        ));
     }
     if REJECTED.iter().any(|words| said.contains(words)) {
         return Err(format!(
-            "{said}: if Secure Boot is on, the firmware has to know the key that DKMS signs with: \
-             `mokutil --import /var/lib/dkms/mok.pub`, reboot, and enroll it"
+            "{said}: with Secure Boot, the DKMS signing key must be enrolled: run `mokutil \
+             --import /var/lib/dkms/mok.pub`, reboot, and confirm the key"
         ));
     }
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    let said = if said.is_empty() { "modprobe did not make the device".into() } else { said };
+    let said = if said.is_empty() { "/dev/holon did not appear".into() } else { said };
     let (release, version) = (release.trim(), env!("CARGO_PKG_VERSION"));
     Err(format!(
-        "no module holon for kernel {release}: {said}; `dkms install holon/{version} -k {release}` \
-         builds it, or says what that kernel lacks"
+        "cannot load the holon module for kernel {release}: {said}; build it with `dkms install \
+         holon/{version} -k {release}`, which also reports missing kernel features"
     ))
 }
 

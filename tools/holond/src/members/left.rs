@@ -1,8 +1,8 @@
-//! Who has left, for the next daemon on this node: a drained node that is off must not count among
-//! those that may decide.
+//! Remembers across a daemon restart which nodes have left. A drained node that is powered off must
+//! not count towards a possible majority elsewhere.
 //!
-//! It holds as long as the module has not met them again, which only the same module can say. So it
-//! is kept where a boot forgets it, each with its last incarnation.
+//! This is only valid until the module sees the node again, so the list is kept in `/run` together
+//! with the incarnations of the module and of each node.
 
 use crate::jobs::keep;
 use crate::kernel::Device;
@@ -53,7 +53,7 @@ pub(crate) fn keep(node: &Node) {
         Ok(keep::put(Path::new(DIR), FILE, &serde_json::to_vec(&absent)?)?)
     });
     if let Err(error) = kept {
-        log::warn!("the next daemon here will not know who has left: {error:#}");
+        log::warn!("cannot store the list of nodes that have left: {error:#}");
         // Nor must it believe what is not so any more.
         let _ = fs::remove_file(Path::new(DIR).join(FILE));
     }

@@ -1,4 +1,4 @@
-//! What follows for the nodes that are up, and for those that are not.
+//! Quorum queries, based on the membership and on which nodes are connected.
 
 use super::Sets;
 use crate::node::Node;

@@ -1,4 +1,5 @@
-//! Recording sets of members: on disk first, for others count on it as soon as they hear of it.
+//! Persists membership changes. Each is written to disk before it is announced, because peers rely
+//! on it at once.
 
 use super::{Member, Membership};
 use crate::config::{Config, PATH};
@@ -63,7 +64,7 @@ fn look(node: &Node) -> bool {
     let has_slot = now.changes_hands(node.own()) && !next.changes_hands(node.own());
     let whole_since = has_slot.then(|| keep::whole_from_now(&node.state_dir));
     if let Err(error) = keep::write_members(&node.state_dir, &next.ours) {
-        log::error!("{error:#}; until then this node goes by what it knew before");
+        log::error!("{error:#}; this node keeps using the previous membership");
         return false;
     }
     let mut state = node.state();
@@ -76,14 +77,14 @@ fn look(node: &Node) -> bool {
     true
 }
 
-/// `holond put-in-force`: the file's nodes decide without half or more of those before.
-pub fn put_in_force() -> Result<()> {
+/// `holond force-membership`: commits the members of nodes.toml without a quorum of the old ones.
+pub fn force_membership() -> Result<()> {
     let file = Config::load(Path::new(PATH))?.members();
     let dir = Path::new(keep::STATE_DIR);
     let mut ours = keep::read_members(dir).unwrap_or_default();
     let last = ours.sets.last().map_or(0, |(number, _)| *number);
     ours.sets = [(last + AHEAD, file)].into();
     keep::write_members(dir, &ours)?;
-    log::info!("the nodes of nodes.toml are in force here: `systemctl start holond`");
+    log::info!("the membership is now that of nodes.toml; run `systemctl start holond`");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! What would be hurt by a node's loss.
+//! `clusterctl blast`: finds the processes and jobs that the failure of a node would affect.
 
 use crate::gather;
 use crate::local;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 const PAGE_BYTES: u64 = 4096;
 
-/// A process here, for people.
+/// The ID and command of a local process, for messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Named {
     /// It, if it is of a job.
@@ -56,7 +56,7 @@ pub(crate) fn names(node: &Node, slot: Option<u32>) -> HashMap<u32, (Named, u64)
         Ok(pages) if pages.is_empty() => return HashMap::new(),
         Ok(pages) => pages,
         Err(errno) => {
-            log::warn!("the module does not tell whose pages are elsewhere: {errno}");
+            log::warn!("cannot list the processes with remote pages: {errno}");
             return HashMap::new();
         }
     };
@@ -106,7 +106,7 @@ pub(crate) fn own(node: &Node, slot: u32) -> Vec<Hurt> {
 fn records(node: &Node) -> Vec<ProcInfo> {
     let Some(device) = &node.device else { return Vec::new() };
     device.processes().unwrap_or_else(|errno| {
-        log::warn!("the module does not tell whose memory was left behind: {errno}");
+        log::warn!("cannot list the processes with unfetched memory: {errno}");
         Vec::new()
     })
 }
@@ -122,7 +122,7 @@ fn left_behind(records: &[ProcInfo], slot: u32) -> Vec<(ProcessId, u64)> {
 pub(crate) fn all(node: &Arc<Node>, name: &str) -> Result<Blast, ApiError> {
     let found = node.config.by_name(name).map(|config| config.slot);
     let slot = found.ok_or_else(|| {
-        let what = "can't tell what would be hurt";
+        let what = "cannot show the effect of a node failure";
         ApiError::new(Code::NotFound, what, format!("no node is named \"{name}\""))
             .fix("see `clusterctl node list`")
     })?;

@@ -1,9 +1,8 @@
-//! Policy about remote memory, and what is told of it.
+//! Policy and reporting for remote memory.
 //!
-//! The module lends, evicts and fetches by itself. This node's configuration is written to its
-//! knobs at the start; how long programs wait for memory is measured here ([`pressure`]); a node
-//! that is gone for good is given up by the votes of the others ([`verdict`]); users are told who
-//! has what of whom ([`rows`]) and who would be hurt by a loss ([`blast`]).
+//! The module lends, evicts and fetches pages by itself. The daemon writes the configuration to its
+//! sysctls, feeds it memory pressure ([`pressure`]), declares nodes dead by majority vote
+//! ([`verdict`]), and reports usage ([`rows`]) and the effect of a node failure ([`blast`]).
 
 pub(crate) mod blast;
 pub(crate) mod pressure;
@@ -19,7 +18,7 @@ use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// What is remembered from second to second.
+/// Paging rates and the names of processes with remote pages, updated on each tick.
 #[derive(Default)]
 pub(crate) struct Memory(Mutex<Inner>);
 

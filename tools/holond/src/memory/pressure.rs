@@ -1,6 +1,6 @@
-//! How long programs wait for memory (PSI), for the module, which decides by it when pages go.
+//! Reports memory pressure (PSI) to the module, which uses it to decide when to evict pages.
 //!
-//! As long as nobody waits the thread sleeps: the kernel wakes it by a trigger.
+//! Without pressure the thread sleeps on a PSI trigger.
 
 use crate::kernel::Device;
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
@@ -22,14 +22,14 @@ pub(crate) fn start(device: &Arc<Device>) {
     let trigger = match arm() {
         Ok(trigger) => trigger,
         Err(error) => {
-            log::warn!("{PATH}: {error}: only free memory tells when pages are to go");
+            log::warn!("cannot monitor {PATH}: {error}; eviction will depend on free memory only");
             return;
         }
     };
     let device = device.clone();
     let thread = std::thread::Builder::new().name("pressure".into());
     if let Err(error) = thread.spawn(move || run(&device, &trigger)) {
-        log::error!("no thread for {PATH}: {error}");
+        log::error!("cannot create the thread that monitors {PATH}: {error}");
     }
 }
 
@@ -45,7 +45,9 @@ fn run(device: &Device, trigger: &File) {
         match poll(&mut fds, PollTimeout::NONE) {
             Ok(_) | Err(nix::errno::Errno::EINTR) => {}
             Err(errno) => {
-                log::error!("{PATH}: {errno}: only free memory tells when pages are to go");
+                log::error!(
+                    "cannot poll {PATH}: {errno}; eviction will depend on free memory only"
+                );
                 return;
             }
         }
@@ -64,7 +66,7 @@ fn measure(device: &Device) {
         (before, at) = (now_us, now);
         calm = if share == 0 { calm + 1 } else { 0 };
         if let Err(errno) = device.memory_stall(share) {
-            log::warn!("the module was not told of waits for memory: {errno}");
+            log::warn!("cannot report memory pressure to the module: {errno}");
         }
     }
 }

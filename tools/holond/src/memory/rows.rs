@@ -1,4 +1,4 @@
-//! Remote memory for users.
+//! `clusterctl mem status`: converts the module's remote memory statistics into rows.
 
 use crate::node::{Node, ANSWER_TIME};
 use crate::peer::message::{PeerReply, PeerRequest};

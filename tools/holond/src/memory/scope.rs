@@ -1,5 +1,5 @@
-//! Whose memory may go to other nodes: nobody's when this machine goes down, and as before when it
-//! does not after all.
+//! Disables eviction to other nodes during a shutdown, and restores the setting if the shutdown is
+//! cancelled.
 
 use std::fs;
 use std::io;
@@ -14,14 +14,14 @@ const NONE: &str = "0";
 /// Nothing goes any more.
 pub(super) fn close() {
     if let Err(error) = close_at(Path::new(KNOB), Path::new(NOTE)) {
-        log::error!("{KNOB}: {error}: memory goes to other nodes still");
+        log::error!("cannot set {KNOB}: {error}; pages may still be evicted to other nodes");
     }
 }
 
 /// As it was before, if a shutdown was called off.
 pub(crate) fn reopen() {
     if let Err(error) = reopen_at(Path::new(KNOB), Path::new(NOTE)) {
-        log::error!("{KNOB}: {error}: no memory goes to other nodes, set it yourself");
+        log::error!("cannot restore {KNOB}: {error}; remote memory is off until you set it");
     }
 }
 
@@ -29,7 +29,10 @@ fn close_at(knob: &Path, note: &Path) -> io::Result<()> {
     let before = fs::read_to_string(knob)?;
     if before.trim() != NONE {
         if let Err(error) = fs::write(note, before.trim()) {
-            log::warn!("{}: {error}: {before} is not set again", note.display());
+            log::warn!(
+                "cannot write {}: {error}; scope {before} will not be restored",
+                note.display()
+            );
         }
     }
     fs::write(knob, NONE)

@@ -1,12 +1,13 @@
-//! When a node is given up for good, as far as memory goes.
+//! Declares a node dead for the purposes of remote memory.
 //!
-//! Silence alone decides nothing: a node that can't be heard may be heard by others, and be back in
-//! a moment with all that it has. Only when more than half of the configured nodes have not heard
-//! it for so long is it given up: what of ours was only there is lost from then on (its users hear
-//! of it instead of waiting), copies are made again elsewhere, and what it had here is freed. It
-//! can't be taken back: no message of that incarnation counts any more. If the node is heard of
-//! again, it is told so, and gives up the teller: else it would keep pages that no node asks for,
-//! and its processes would wait for some that are no more.
+//! One node's timeout decides nothing, because the silent node may be reachable by others and
+//! return with all of its pages. It is declared dead only when a majority has seen it down for
+//! `lost_after_ms`. Pages stored only there are then lost and faults on them fail, pages with a
+//! second copy are replicated again, and the pages that it stored here are freed.
+//!
+//! The decision is final for that incarnation of the node. If it reconnects, it is notified and
+//! declares the notifier dead in turn. Otherwise it would keep pages that are never requested, and
+//! its processes would wait for pages that were freed.
 
 use super::blast;
 use crate::node::{Node, ANSWER_TIME};
@@ -72,11 +73,16 @@ fn give_up(node: &Node, slot: u32) -> bool {
     let Some(device) = &node.device else { return true };
     let hurt = blast::names(node, Some(slot));
     match device.give_up(slot) {
-        Ok(true) => tell(node, slot, "most nodes have not heard it for too long", hurt),
+        Ok(true) => tell(
+            node,
+            slot,
+            "a majority of the nodes has seen it down for longer than lost_after_ms",
+            hurt,
+        ),
         // It was known to be no more, or never was there.
         Ok(false) => {}
         Err(errno) => {
-            log::error!("{} can't be given up: {errno}", node.config.name(slot));
+            log::error!("cannot declare {} dead: {errno}", node.config.name(slot));
             return false;
         }
     }
@@ -103,12 +109,13 @@ pub(crate) fn heard(node: &Node, from: u32, word: &GivenUp) {
     let hurt = blast::names(node, Some(from));
     match device.give_up_incarnation(from, word.mine) {
         Ok(true) => {
-            let why = "it has given this node up; to take part again, load the module here anew";
+            let why =
+                "it has declared this node dead; reload the module here to share memory again";
             tell(node, from, why, hurt);
         }
         // It has a new incarnation already, or another word of it was quicker.
         Ok(false) => {}
-        Err(errno) => log::error!("{} can't be given up: {errno}", node.config.name(from)),
+        Err(errno) => log::error!("cannot declare {} dead: {errno}", node.config.name(from)),
     }
 }
 
@@ -119,7 +126,7 @@ fn tell(node: &Node, slot: u32, why: &str, hurt: HashMap<u32, (blast::Named, u64
         EventRow { kind: EventKind::NodeGivenUp.into(), from, reason, ..EventRow::default() };
     node.note(event);
     for (pid, (named, bytes)) in hurt {
-        let reason = format!("{} KiB of {} were only there", bytes >> 10, named.text(pid));
+        let reason = format!("{} KiB of {} had no other copy", bytes >> 10, named.text(pid));
         note_lost(node, &named, Some(slot), reason);
     }
 }

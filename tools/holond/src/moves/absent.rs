@@ -1,4 +1,5 @@
-//! Descendants that run on another node: a move of their tree fetches them, or waits for their end.
+//! Handles descendants that run on other nodes. Before their tree can move, they are moved back to
+//! it or their exit is awaited.
 
 use crate::client::unexpected;
 use crate::kernel::Device;
@@ -55,7 +56,7 @@ impl Absent {
 
     fn told(&self, node: &Node, why: &str) -> String {
         let there = node.config.name(self.slot);
-        format!("Descendant {} can't come back from {there}: {why}", self.process.pid)
+        format!("Descendant {} cannot return from {there}: {why}", self.process.pid)
     }
 }
 
@@ -101,7 +102,7 @@ fn is_below(pid: i32, top: i32) -> bool {
     std::iter::successors(parent(&pid), parent).take(DEPTH_MAX).any(|above| above == top)
 }
 
-/// The wait of one move for one descendant after the other.
+/// The retry state of one migration that is collecting its remote descendants, one at a time.
 #[derive(Default)]
 pub(super) struct Gathering {
     /// For whom now.

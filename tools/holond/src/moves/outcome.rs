@@ -74,7 +74,9 @@ mod tests {
     #[test]
     fn typed_results_reach_a_peer_whatever_their_text() {
         let reasons = Reasons::from_iter([Reason::Socket, Reason::Children]);
-        let sent = PeerReply::Explained(Inspection::new(reasons, Explanation::default()));
+        let process = "3.17".parse().expect("a process ID");
+        let explanation = Explanation { process, ..Explanation::default() };
+        let sent = PeerReply::Explained(Inspection::new(reasons, explanation));
         assert!(matches!(received(&sent), PeerReply::Explained(it) if it.reasons() == reasons));
 
         let error = ApiError::new(Code::Refused, "", Failure::Rights.name());

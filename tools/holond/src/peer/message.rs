@@ -1,4 +1,4 @@
-//! What daemons ask each other.
+//! The requests and replies that daemons exchange.
 
 use crate::config::Shared;
 use crate::cordons::Word;
@@ -13,7 +13,7 @@ use holon_api::rows::{EventRow, Hurt, Left, MemoryRow, Moved, ProcessRow};
 use holon_api::{ApiError, ProcessId};
 use serde::{Deserialize, Serialize};
 
-/// A question to another node's daemon.
+/// A request to another node's daemon.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "ask", rename_all = "kebab-case")]
 pub(crate) enum PeerRequest {
@@ -215,7 +215,7 @@ pub(crate) enum PeerRequest {
     },
 }
 
-/// Who I am.
+/// The state that two daemons exchange when they connect, and periodically afterwards.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Hello {
     /// The daemon's version.
@@ -238,7 +238,7 @@ pub(crate) struct Hello {
     pub(crate) config: ConfigWord,
 }
 
-/// What a node says of its nodes.toml.
+/// The parts of a node's configuration and membership that its peers compare with their own.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ConfigWord {
     /// All that must be the same everywhere.
@@ -247,7 +247,7 @@ pub(crate) struct ConfigWord {
     pub(crate) member: Member,
 }
 
-/// Incarnations of two modules that have no more to do with each other's memory.
+/// The notice that one module incarnation has declared another dead.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct GivenUp {
     /// The asker's.
@@ -256,7 +256,7 @@ pub(crate) struct GivenUp {
     pub(crate) yours: [u8; 16],
 }
 
-/// What a session's home side says.
+/// A message from the home's end of a session to the client's node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "output", rename_all = "kebab-case")]
 pub(crate) enum SessionOutput {
@@ -278,7 +278,7 @@ pub(crate) enum SessionOutput {
     },
 }
 
-/// An answer.
+/// The reply to a [`PeerRequest`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "say", rename_all = "kebab-case")]
 pub(crate) enum PeerReply {

@@ -1,6 +1,7 @@
-//! Talking to the other nodes' daemons, over the module's transport.
+//! RPC between daemons, over the module's transport.
 //!
-//! [`wire`] splits and joins, [`rpc`] matches replies to requests, [`message`] is the vocabulary.
+//! [`message`] defines the requests and replies, [`wire`] fragments and reassembles them, [`rpc`]
+//! matches replies to requests, and [`serve`] handles incoming requests.
 
 pub(crate) mod message;
 pub(crate) mod rpc;

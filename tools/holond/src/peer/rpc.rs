@@ -1,7 +1,7 @@
-//! Requests and their replies.
+//! Matches replies to requests.
 //!
-//! A call ends with the reply, with the peer's death, or at its time-out; never later. A reply that
-//! comes after that is dropped.
+//! A call ends when the reply arrives, when the peer goes down, or at its timeout. A later reply is
+//! dropped.
 
 use super::message::{PeerReply, PeerRequest};
 use super::wire::{self, Joiner, Kind, Message};
@@ -18,23 +18,23 @@ pub(crate) trait Send {
     fn send(&self, slot: u32, part: &[u8]) -> std::io::Result<()>;
 }
 
-/// Why a call has no answer.
+/// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CallError {
     /// The transport says so, or it died meanwhile.
     #[error("the node is down")]
     Down,
     /// The question could not be sent, though the peer is there.
-    #[error("the question could not be sent: {0}")]
+    #[error("cannot send the request: {0}")]
     Busy(String),
     /// Nothing came.
-    #[error("its daemon did not answer in time")]
+    #[error("its holond did not respond in time")]
     TimedOut,
     /// What should be sent is longer than a message can be.
-    #[error("the message is too long")]
+    #[error("the request exceeds the size limit")]
     TooLong,
     /// It answered with something else than what was asked for.
-    #[error("its daemon answered something else (another version?)")]
+    #[error("unexpected reply from its holond (do the versions differ?)")]
     Nonsense,
     /// It refused.
     #[error("{0}")]
@@ -51,7 +51,7 @@ impl CallError {
             Self::TooLong | Self::Nonsense => Code::Failure,
         };
         ApiError::new(code, what, format!("{node}: {self}"))
-            .fix("see `clusterctl node list`; the daemon's log is `journalctl -u holond` there")
+            .fix("see `clusterctl node list`, and `journalctl -u holond` on that node")
     }
 }
 
@@ -62,14 +62,14 @@ struct Waiting {
     answer: SyncSender<Answer>,
 }
 
-/// The pending calls and the halves of messages.
+/// The pending calls and the partly reassembled messages.
 pub(crate) struct Rpc {
     next_id: AtomicU64,
     waiting: Mutex<HashMap<u64, Waiting>>,
     joiners: Mutex<HashMap<u32, Joiner>>,
 }
 
-/// A question that came in.
+/// A request received from a peer.
 #[derive(Debug)]
 pub(crate) struct Incoming {
     /// Who asks.
@@ -141,8 +141,9 @@ impl Rpc {
         };
         let whole = Message { id, kind: Kind::Reply, json, blob: blob.to_vec() };
         let parts = wire::cut(&whole).or_else(|| {
-            let why = "the answer is too long to be sent";
-            let error = PeerReply::Error(ApiError::new(Code::Failure, "can't answer", why));
+            let why = "the reply exceeds the size limit";
+            let error =
+                PeerReply::Error(ApiError::new(Code::Failure, "cannot send the reply", why));
             let json = serde_json::to_vec(&error).ok()?;
             wire::cut(&Message { id, kind: Kind::Reply, json, blob: Vec::new() })
         });

@@ -1,4 +1,4 @@
-//! Answering other daemons.
+//! Handles the requests of other daemons.
 
 use super::message::{ConfigWord, Hello, PeerReply, PeerRequest};
 use super::rpc::Incoming;
@@ -16,11 +16,9 @@ pub(crate) fn on_incoming(node: &Arc<Node>, incoming: Incoming) {
     tasks::spawn(move || {
         let reply = match incoming.request {
             Ok(request) => handle(&node, incoming.slot, request, incoming.blob),
-            Err(error) => PeerReply::Error(ApiError::new(
-                Code::Failure,
-                "can't understand the question",
-                error,
-            )),
+            Err(error) => {
+                PeerReply::Error(ApiError::new(Code::Failure, "invalid request from a peer", error))
+            }
         };
         if let Some(device) = &node.device {
             node.rpc.reply(&**device, incoming.slot, incoming.id, &reply, &[]);
@@ -95,7 +93,7 @@ pub(crate) fn handle(
             match lost::tell_records(node, from) {
                 Ok(()) => PeerReply::Hello(Box::new(hello)),
                 Err(error) => {
-                    let what = "can't tell of all jobs";
+                    let what = "cannot send the job table";
                     PeerReply::Error(ApiError::new(Code::Failure, what, error))
                 }
             }
@@ -153,7 +151,7 @@ fn handle_session(node: &Arc<Node>, from: u32, request: PeerRequest, blob: Vec<u
     match request {
         PeerRequest::Run { spec, account, session } => {
             if let Some(why) = account.stranger(&node.config.name(from), node.name()) {
-                return PeerReply::Error(start::stranger("can't run", why));
+                return PeerReply::Error(start::stranger("cannot start the job", why));
             }
             let client = (session != 0).then_some(Client::Peer(from, session));
             let started = start::start(node, *spec, account, client, Vec::new());
@@ -181,7 +179,11 @@ fn handle_session(node: &Arc<Node>, from: u32, request: PeerRequest, blob: Vec<u
             if delivered {
                 PeerReply::Done
             } else {
-                PeerReply::Error(ApiError::new(Code::Cancelled, "no client", "it is gone"))
+                PeerReply::Error(ApiError::new(
+                    Code::Cancelled,
+                    "cannot deliver the job's output",
+                    "the client has disconnected",
+                ))
             }
         }
         PeerRequest::SessionClosed { session } => {
@@ -193,8 +195,8 @@ fn handle_session(node: &Arc<Node>, from: u32, request: PeerRequest, blob: Vec<u
 }
 
 fn nonsense() -> PeerReply {
-    let why = "it is of another kind";
-    PeerReply::Error(ApiError::new(Code::Failure, "can't understand the question", why))
+    let why = "it reached the wrong handler";
+    PeerReply::Error(ApiError::new(Code::Failure, "invalid request from a peer", why))
 }
 
 /// Of [`handle`]: remote memory.
@@ -237,7 +239,7 @@ fn handle_process(node: &Arc<Node>, request: PeerRequest) -> PeerReply {
             answer(moves::explain(node, process, requester), PeerReply::Explained)
         }
         PeerRequest::Signal { job, signal } => {
-            let error = |e: anyhow::Error| ApiError::new(Code::Failure, "can't signal", e);
+            let error = |e: anyhow::Error| ApiError::new(Code::Failure, "cannot signal the job", e);
             let told = end::signal(node, job, signal).map_err(error);
             answer(told, |has| PeerReply::HasProcesses { has })
         }
@@ -246,7 +248,7 @@ fn handle_process(node: &Arc<Node>, request: PeerRequest) -> PeerReply {
             PeerReply::Done
         }
         PeerRequest::Forget { job, restarts } => {
-            let error = |e: anyhow::Error| ApiError::new(Code::Failure, "can't end the job", e);
+            let error = |e: anyhow::Error| ApiError::new(Code::Failure, "cannot end the job", e);
             answer(end::forget(node, job, restarts).map_err(error), |()| PeerReply::Done)
         }
         PeerRequest::Killed { job } => {
@@ -297,7 +299,11 @@ pub(crate) fn own_hello(node: &Node, to: u32) -> Hello {
 /// Learns what another node knows.
 pub(crate) fn take_hello(node: &Arc<Node>, from: u32, hello: &Hello) {
     if hello.version != env!("CARGO_PKG_VERSION") {
-        log::warn!("a peer's holond has version {}, this one another", hello.version);
+        log::warn!(
+            "{} runs holond {}: install the same version on all nodes",
+            node.config.name(from),
+            hello.version
+        );
     }
     node.state().jobs.note_number(hello.job_max);
     for (slot, word) in &hello.cordons {

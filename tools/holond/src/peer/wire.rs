@@ -1,10 +1,11 @@
-//! Daemon-to-daemon messages cut into parts that the transport takes.
+//! Splits messages between daemons into fragments that fit the transport, and reassembles them.
 //!
 //! ```text
 //! u64 id | u8 kind | u8 zero | u16 part | u16 parts | u16 zero | u32 whole's json length | bytes
 //! ```
-//! Little-endian. The transport delivers a sender's parts in order and once; what breaks that rule
-//! (a peer that restarted in the middle) is dropped.
+//!
+//! All fields are little-endian. The transport delivers each sender's fragments once and in order.
+//! A message that violates this, because its sender restarted halfway, is dropped.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,7 @@ const PARTS_MAX: usize = 256;
 const UNFINISHED_MAX: usize = 64;
 const UNFINISHED_LEN_MAX: usize = 64 << 20;
 
-/// Whether a message asks or answers.
+/// Whether a message is a request or a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// Wants an answer.
@@ -78,7 +79,7 @@ struct Unfinished {
     bytes: Vec<u8>,
 }
 
-/// Joins the parts of one peer's messages.
+/// Reassembles the messages of one peer.
 #[derive(Default)]
 pub(crate) struct Joiner {
     unfinished: BTreeMap<(u64, u8), Unfinished>,

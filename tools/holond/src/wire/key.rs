@@ -1,7 +1,7 @@
-//! Keys: the public ones of `nodes.toml`, and this node's private one, which never leaves it.
+//! WireGuard keys: the public keys in `nodes.toml`, and this node's private key.
 //!
-//! The private key is made on the node by `wg genkey` and kept in a file that only root reads. It
-//! is given to `wg` through pipes: not in arguments, not in a log.
+//! The private key is generated on the node by `wg genkey` and stored in a file that only root can
+//! read. It is passed to `wg` through pipes, and never appears in arguments or logs.
 
 use super::problem::Problem;
 use super::run::{self, Call};
@@ -19,22 +19,23 @@ pub(crate) const PATH: &str = "/var/lib/holon/wireguard.key";
 const TEXT_LEN: usize = 44;
 const OTHERS: u32 = 0o077;
 
-/// What is wrong with a key, or with its file.
+/// Why a key or a key file is unusable.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub(crate) enum KeyError {
     /// Not what `wg` prints.
-    #[error("it is no key: 32 bytes in base64 are, as `holond key` prints them")]
+    #[error("invalid key: expected 32 bytes in base64, as printed by `holond key`")]
     Shape,
     /// Others may read it.
     #[error(
-        "others may read it (mode {0:03o}): make a new one, and give nodes.toml its public key"
+        "other users can access it (mode {0:03o}): delete it, run `holond key`, and put the new \
+         public key into nodes.toml"
     )]
     Open(u32),
     /// Not root's file.
-    #[error("it belongs to uid {0}")]
+    #[error("it is owned by UID {0} instead of root")]
     Owner(u32),
     /// Not a plain file.
-    #[error("it is not a file")]
+    #[error("it is not a regular file")]
     NoFile,
     /// The file system says no.
     #[error("{0}")]

@@ -1,4 +1,4 @@
-//! How the tunnel is doing: when each peer last proved who it is.
+//! Queries the state of the tunnel: interfaces, routes, and the latest handshake with each peer.
 
 use super::problem::Problem;
 use super::run::{self, Call};
@@ -41,16 +41,14 @@ impl Handshake {
         match self {
             Self::Fresh(_) => None,
             Self::Stale(age) => Some(format!(
-                "no WireGuard handshake for {age} s: it is off, does not get through from \
-                 {outer}, has another key than before, or its clock was set back"
+                "no WireGuard handshake for {age} s: check that it is running and reachable at \
+                 {outer}, that its key has not changed, and that its clock was not set back"
             )),
             Self::Never => Some(format!(
-                "no WireGuard handshake so far: it is off, does not get through from {outer}, or \
-                 one of us has another key than the other's nodes.toml says"
+                "no WireGuard handshake so far: check that it is running and reachable at {outer}, \
+                 and that nodes.toml on both nodes has the keys that `holond key` prints"
             )),
-            Self::Unknown => {
-                Some(format!("{INTERFACE} does not know its key any more: start holond again"))
-            }
+            Self::Unknown => Some(format!("its key is missing from {INTERFACE}: restart holond")),
         }
     }
 
@@ -122,7 +120,7 @@ pub(super) fn routes(config: &Config) -> Vec<plan::Route> {
 
 fn json<T: for<'a> serde::Deserialize<'a>>(call: &Call) -> Result<Vec<T>, Problem> {
     let text = run::output(call)?;
-    let odd = |error| Problem::Failed(call.to_string(), format!("it printed no list: {error}"));
+    let odd = |error| Problem::Failed(call.to_string(), format!("unexpected output: {error}"));
     serde_json::from_str(&text).map_err(odd)
 }
 
@@ -154,7 +152,7 @@ mod tests {
         let node = config.node(1).expect("a node");
         assert_eq!(Handshake::Fresh(9).complaint(node), None);
         let never = Handshake::Never.complaint(node).expect("a complaint");
-        assert!(never.contains("10.77.0.2:7788") && never.contains("another key"), "{never}");
+        assert!(never.contains("10.77.0.2:7788") && never.contains("holond key"), "{never}");
         let stale = Handshake::Stale(400).complaint(node).expect("a complaint");
         assert!(stale.contains("400 s") && stale.contains("clock"), "{stale}");
     }

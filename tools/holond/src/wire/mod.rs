@@ -1,16 +1,17 @@
-//! What protects traffic between nodes: the kernel's WireGuard, or nothing if that was chosen.
+//! Protects the traffic between nodes with the kernel's WireGuard, unless `encryption = "plain"`.
 //!
 //! ```text
 //! module's socket ── holon0 (10.213.77.SLOT+1) ── WireGuard ── nodes' real addresses
 //! ```
 //!
-//! All that nodes say to each other goes through the interface [`INTERFACE`]. WireGuard takes from
-//! a peer only what has that peer's address in there, so an address is a proof. The module's socket
-//! is bound to the interface as well as to the address: nothing that comes by another is taken.
+//! All traffic between nodes passes through [`INTERFACE`]. WireGuard accepts from each peer only
+//! packets with that peer's tunnel address, so the source address authenticates the sender. The
+//! module's sockets are bound to the interface as well as to the address, and so receive nothing
+//! from other interfaces.
 //!
-//! The interface outlives this daemon, for the module talks on without it; it goes with the module.
-//! If anything is wrong the module is not told whom to talk to: nothing is ever sent in clear
-//! instead.
+//! The interface outlives the daemon, because the module keeps using it, and is removed when the
+//! module is unloaded. If the setup fails, the module gets no peers: there is no fallback to
+//! plaintext.
 
 mod key;
 mod look;

@@ -1,4 +1,4 @@
-//! The addresses within the tunnel: one network, in which a slot's node has a fixed place.
+//! The tunnel's IPv4 network, in which each slot has a fixed address.
 
 use anyhow::{bail, Context, Error, Result};
 use holon_api::id::SLOTS_MAX;
@@ -12,7 +12,7 @@ const LEN_MIN: u8 = 8;
 /// Private, and none of the usual choices of routers, clouds and containers.
 const DEFAULT: Network = Network { base: Ipv4Addr::new(10, 213, 77, 0), len: 24 };
 
-/// A network of IPv4.
+/// An IPv4 network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Network {
     base: Ipv4Addr,
@@ -76,12 +76,13 @@ impl FromStr for Network {
             .with_context(|| format!("network \"{text}\" is not of the form 10.213.77.0/24"))?;
         if !(LEN_MIN..=LEN_MAX).contains(&len) {
             bail!(
-                "network {text}: its length must be {LEN_MIN}..={LEN_MAX}, for {SLOTS_MAX} nodes"
+                "network {text}: the prefix length must be from {LEN_MIN} to {LEN_MAX}, to fit \
+                 {SLOTS_MAX} nodes"
             );
         }
         let network = Self::of(base, len);
         if network.base != base {
-            bail!("network {text} begins at {}", network.base);
+            bail!("network {text} has host bits set: use {}/{len}", network.base);
         }
         Ok(network)
     }

@@ -1,4 +1,5 @@
-//! From what there is to what shall be: which commands make the interface. Nothing is run here.
+//! Computes the `ip` and `wg` commands that bring the interface to its configured state. It runs
+//! none of them.
 
 use super::key::PrivateKey;
 use super::network::Network;
@@ -24,7 +25,7 @@ pub(super) const PROTO: &str = "177";
 /// Where no route tells.
 const ETHERNET_MTU: u32 = 1500;
 
-/// An interface as `ip -json -details address` tells.
+/// An interface, as reported by `ip -json -details address`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub(super) struct Link {
@@ -64,7 +65,7 @@ pub(super) fn ours(links: &[Link]) -> Option<&Link> {
     links.iter().find(|link| link.ifname == INTERFACE)
 }
 
-/// A route as `ip -json route get` tells.
+/// A route, as reported by `ip -json route get`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Route {

@@ -1,4 +1,4 @@
-//! What keeps the tunnel from being there, by name.
+//! The errors that prevent the tunnel from being set up, each with a stable name.
 
 use super::key::{KeyError, PublicKey};
 use super::network::Network;
@@ -6,40 +6,42 @@ use super::INTERFACE;
 use holon_api::rows::Reason;
 use thiserror::Error;
 
-/// Why traffic can't be protected as `nodes.toml` says. Nothing is sent in clear instead.
+/// Why traffic cannot be protected as `nodes.toml` requires.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub(crate) enum Problem {
     /// There is no module that could talk.
     #[error("the module is not loaded, so nothing is sent to other nodes")]
     NoModule,
     /// The kernel can't make such an interface.
-    #[error("this kernel has no WireGuard (its module `wireguard`): {0}")]
+    #[error("this kernel does not support WireGuard ({0}): install its `wireguard` module")]
     NoWireguard(String),
     /// A program is missing: it, and its package.
-    #[error("there is no program `{0}`: install the package {1}")]
+    #[error("`{0}` was not found: install the package {1}")]
     NoTool(&'static str, &'static str),
     /// Another interface has addresses of the tunnel's network.
-    #[error("{0} has an address in {1}, the tunnel's network: choose another `network`")]
+    #[error(
+        "{0} has an address in {1}, the tunnel's network: set a different `network` in nodes.toml"
+    )]
     AddressTaken(String, Network),
     /// Something else listens there.
-    #[error("UDP port {0} is in use by something else")]
+    #[error("UDP port {0} is already in use: free it, or set a different `port` in nodes.toml")]
     PortTaken(u16),
     /// The interface's name is taken.
-    #[error("the interface {INTERFACE} is there already, and is no WireGuard interface")]
+    #[error("{INTERFACE} exists but is not a WireGuard interface: delete or rename it")]
     NotOurs,
     /// The interface has gone.
-    #[error("the interface {INTERFACE} is gone: start holond again")]
+    #[error("the interface {INTERFACE} was deleted: restart holond")]
     Gone,
     /// The private key's file can't be used: its path, and why.
     #[error("{0}: {1}")]
     KeyFile(String, KeyError),
     /// `wg` gave something else than a key.
-    #[error("`wg` gave no key: {0}")]
+    #[error("`wg` did not print a key: {0}")]
     Key(KeyError),
     /// The private key does not belong to the public one in `nodes.toml`.
     #[error(
-        "nodes.toml gives this node the key {given}, but its own is {own}: put that into \
-         nodes.toml on all nodes"
+        "nodes.toml gives this node the key {given}, but its real key is {own}: correct nodes.toml \
+         on all nodes"
     )]
     OtherKey {
         /// In the file.
@@ -49,11 +51,12 @@ pub(crate) enum Problem {
     },
     /// The module was configured otherwise by an earlier daemon: how, and how it should be.
     #[error(
-        "the module talks on {0} and not on {1}: drain the node, unload it, start holond again"
+        "the module is bound to {0} instead of {1}: drain this node, unload the module, and start \
+         holond again"
     )]
     Bound(String, String),
     /// A command failed: it, and what it said.
-    #[error("`{0}`: {1}")]
+    #[error("`{0}` failed: {1}")]
     Failed(String, String),
 }
 

@@ -1,11 +1,11 @@
-//! Running `ip` and `wg`.
+//! Runs the `ip` and `wg` commands.
 
 use super::problem::Problem;
 use std::fmt;
 use std::io::{ErrorKind, Write};
 use std::process::{Command, Stdio};
 
-/// One command.
+/// A command line with its standard input.
 #[derive(PartialEq, Eq)]
 pub(super) struct Call {
     program: &'static str,

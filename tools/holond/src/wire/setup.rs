@@ -1,4 +1,4 @@
-//! Making the tunnel, and taking it away.
+//! Creates and removes the WireGuard tunnel.
 
 use super::{key, look, plan, run, Problem, INTERFACE};
 use crate::config::{Config, Encryption};
@@ -18,11 +18,11 @@ const TURN: &str = "/run/holon/wire.lock";
 /// Keeps the tunnel from being made and taken away at once: a daemon that starts may meet the end
 /// of what was made for the last life of the module.
 pub(crate) fn turn() -> anyhow::Result<Flock<File>> {
-    let file = File::create(TURN).with_context(|| format!("can't make {TURN}"))?;
+    let file = File::create(TURN).with_context(|| format!("cannot create {TURN}"))?;
     Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, errno)| errno).context("flock")
 }
 
-/// What the module is to be told.
+/// The interface and datagram size to configure the module with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Binding {
     /// The number of the one interface to use; 0: any.
@@ -51,7 +51,7 @@ impl Bound {
 
     fn text(&self) -> String {
         match self.ifindex {
-            0 => format!("{} in clear", self.address),
+            0 => format!("{} without encryption", self.address),
             _ => format!("{} through interface {}", self.address, self.ifindex),
         }
     }
@@ -87,7 +87,7 @@ fn tidy(bound: Option<Bound>) {
     let there = Path::new("/sys/class/net").join(INTERFACE).exists();
     if there && bound.is_none_or(|bound| bound.ifindex == 0) {
         if let Err(problem) = remove() {
-            log::warn!("{INTERFACE} stays: {problem}");
+            log::warn!("cannot remove {INTERFACE}: {problem}");
         }
     }
 }
@@ -121,10 +121,10 @@ pub fn key_line() -> anyhow::Result<String> {
 
 /// Removes the tunnel after the module has been unloaded. Fails while the module is still bound.
 pub fn take_down() -> anyhow::Result<()> {
-    fs::create_dir_all("/run/holon").context("can't make /run/holon")?;
+    fs::create_dir_all("/run/holon").context("cannot create /run/holon")?;
     let _turn = turn()?;
     if let Some(bound) = Bound::parse(&fs::read_to_string(BOUND).unwrap_or_default()) {
-        anyhow::bail!("the module talks on {}: unload it first", bound.text());
+        anyhow::bail!("the module is still bound to {}: unload it first", bound.text());
     }
     nfs_cleanup::run();
     remove()?;
@@ -150,7 +150,7 @@ mod tests {
         assert_eq!((bound.address.port(), bound.ifindex), (7789, 7));
         assert_eq!(bound.text(), "10.213.77.1:7789 through interface 7");
         let clear = Bound::parse("10.77.0.1:7788 dev 0").expect("good");
-        assert_eq!(clear.text(), "10.77.0.1:7788 in clear");
+        assert_eq!(clear.text(), "10.77.0.1:7788 without encryption");
         assert!(clear.stands(None) && bound.stands(Some(7)));
         assert!(!bound.stands(None) && !bound.stands(Some(8)), "the tunnel was made anew");
         for text in ["", "none", "10.77.0.1:7788", "x dev 1", "10.77.0.1:7788 dev x"] {

@@ -1,4 +1,4 @@
-//! What the daemon knows of the tunnel while it runs.
+//! Monitors the tunnel while the daemon runs, for `clusterctl status` and the event log.
 
 use super::{look, Handshake, Problem, INTERFACE};
 use crate::config::{Config, Encryption};
@@ -7,7 +7,7 @@ use holon_api::rows::{EncryptionRow, EventRow};
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
-/// The wire as the daemon knows it.
+/// The result of the tunnel's setup, and the peers already reported as lacking a handshake.
 #[derive(Default)]
 pub(crate) struct Wire {
     /// Why it is not as `nodes.toml` says.
