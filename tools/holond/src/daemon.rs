@@ -26,6 +26,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Room for the largest event of the module and some small ones.
+const READ_LEN: usize = 256 << 10;
 /// Who may use the cluster.
 const GROUP: &str = "holon";
 const INITS_DIR: &str = "/run/holon/jobs";
@@ -158,8 +160,9 @@ fn plug_in(config: &Config, device: &Device) -> Result<Wire> {
 }
 
 fn read_events(node: &Arc<Node>, device: &Device) {
+    let mut buffer = vec![0; READ_LEN];
     loop {
-        match device.read_events() {
+        match device.read_events(&mut buffer) {
             Ok(events) => {
                 for event in events {
                     on_event(node, event);
@@ -223,6 +226,9 @@ fn look_at_peers(node: &Arc<Node>) {
 fn on_process(node: &Arc<Node>, event: &uapi::EvProcess) {
     let process = end::process(event.job, event.pid);
     let other = Some(node.config.name(event.slot));
+    if matches!(event.what, uapi::PEV_PLACED | uapi::PEV_PLACED_AGAIN) {
+        crate::pace::note_activity(node);
+    }
     let (kind, from, to) = match event.what {
         // The ordinary end of a body is no news: its surrogate tells it.
         uapi::PEV_EXITED => return,

@@ -37,6 +37,7 @@ mod moves;
 mod nfs_cleanup;
 mod node;
 mod nodes;
+mod pace;
 mod peer;
 mod procs;
 #[cfg(test)]

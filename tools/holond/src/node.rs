@@ -86,6 +86,8 @@ pub(crate) struct State {
     pub(crate) cordons: Cordons,
     /// The latest word of each node's daemon.
     pub(crate) infos: BTreeMap<u32, NodeInfo>,
+    /// For how many more ticks the loads of all nodes are polled; see [`crate::pace`].
+    pub(crate) active_ticks: u32,
     /// Processes whose body was lost with its node: job and PID.
     pub(crate) lost: BTreeSet<(u32, u32)>,
     /// Peers that have told what they know since they came up.

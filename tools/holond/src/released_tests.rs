@@ -61,7 +61,9 @@ fn assert_jobs(dir: &StateDir, expected: &Value, next_number: u32) {
         assert_eq!(listed, *expected);
         assert_eq!(node.state().jobs.next_number(), next_number);
         assert!(node.is_majority(&[0, 1]) && !node.is_majority(&[0]), "node1 keeps its vote");
+        assert!(!keep::is_current(&node));
         keep::write(&node);
+        assert!(keep::is_current(&node));
     }
 }
 

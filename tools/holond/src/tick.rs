@@ -6,6 +6,7 @@ use crate::jobs::{end, keep, logs, lost, oom, takeover};
 use crate::memory;
 use crate::node::{Node, ACTION_TIME};
 use crate::nodes;
+use crate::pace::Pace;
 use crate::peer::message::PeerRequest;
 use crate::tasks;
 use holon_api::id::SLOTS_MAX;
@@ -43,18 +44,26 @@ impl Alone {
 /// Runs for ever.
 pub(crate) fn run(node: &Arc<Node>) {
     let (finisher, keeper, reporter) = (Alone::default(), Alone::default(), Alone::default());
+    let mut pace = Pace::default();
     for count in 1u64.. {
         std::thread::sleep(TICK_TIME);
-        // A disk may take its time.
-        keeper.run(node, |node| keep::write(node));
-        logs::cut(node);
-        gather::refresh_infos(node);
-        refresh_placement(node);
-        prepare_peers(node);
-        // Ending a job's processes may take long.
-        finisher.run(node, finish_jobs);
-        reporter.run(node, oom::report_all);
-        end_leftovers(node);
+        let due = pace.due(node, count);
+        if !keep::is_current(node) {
+            // Writing can block on the disk.
+            keeper.run(node, |node| keep::write(node));
+        }
+        if due.jobs {
+            logs::cut(node);
+            prepare_peers(node);
+            // Ending a job's processes can take long.
+            finisher.run(node, finish_jobs);
+            reporter.run(node, oom::report_all);
+            end_leftovers(node);
+        }
+        if due.loads {
+            gather::refresh_infos(node);
+            refresh_placement(node);
+        }
         if count % DOUBT_TICKS == 0 {
             let mut state = node.state();
             let up = state.up.clone();

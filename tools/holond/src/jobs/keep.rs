@@ -19,20 +19,30 @@ const MEMBERS: &str = "members.json";
 /// Holds the time since when the table lacks no job of this home that runs.
 const WHOLE_SINCE: &str = "jobs-whole-since";
 
-/// The job table as it was last written, to avoid rewriting an unchanged one.
+/// Which version of the job table was last written, to avoid rewriting an unchanged one.
 #[derive(Default)]
 pub(crate) struct Written {
     last_number: Option<u32>,
-    records: Vec<u8>,
+    generation: Option<u64>,
+}
+
+/// Whether the table on disk is up to date. Never waits for a write in progress.
+pub(crate) fn is_current(node: &Node) -> bool {
+    let Ok(written) = node.written.try_lock() else { return false };
+    let jobs = &node.state().jobs;
+    written.generation == Some(jobs.generation()) && written.last_number == Some(jobs.last_number())
 }
 
 /// Writes the table if it has changed since it was written last.
 pub(crate) fn write(node: &Node) {
     // Held over the writing, so that an older table never replaces a newer one.
     let mut written = node.written.lock().unwrap_or_else(PoisonError::into_inner);
-    let (records, last_number) = {
+    let (records, generation, last_number) = {
         let state = node.state();
-        (state.jobs.all().cloned().collect::<Vec<_>>(), state.jobs.last_number())
+        let generation = Some(state.jobs.generation());
+        let records = (written.generation != generation)
+            .then(|| state.jobs.all().cloned().collect::<Vec<_>>());
+        (records, generation, state.jobs.last_number())
     };
     let dir = &node.state_dir;
     let mut kept = Ok(());
@@ -42,11 +52,10 @@ pub(crate) fn write(node: &Node) {
             written.last_number = Some(last_number);
         }
     }
-    let json = serde_json::to_vec(&records).unwrap_or_default();
-    if kept.is_ok() && written.records != json {
-        kept = put(dir, RECORDS, &json);
+    if let Some(records) = records.filter(|_| kept.is_ok()) {
+        kept = put(dir, RECORDS, &serde_json::to_vec(&records).unwrap_or_default());
         if kept.is_ok() {
-            written.records = json;
+            written.generation = generation;
         }
     }
     if let Err(error) = kept {

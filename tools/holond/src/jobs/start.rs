@@ -372,6 +372,7 @@ pub(crate) fn register(node: &Arc<Node>, init: &Arc<InitHandle>, user: u32) -> R
     let Some(device) = &node.device else {
         return Ok(());
     };
+    crate::pace::note_activity(node);
     let job = init.instance.job;
     let place = !node.config.place.is_empty();
     match device.job_add(job, init.home, init.pid, place, user) {

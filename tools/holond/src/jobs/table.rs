@@ -32,12 +32,18 @@ pub(crate) struct JobTable {
     early_exits: BTreeMap<(u32, u32), i32>,
     /// Who waits for a change.
     watchers: Vec<Sender<()>>,
+    generation: u64,
 }
 
 impl JobTable {
     /// A job.
     pub(crate) fn get(&self, job: u32) -> Option<&JobRecord> {
         self.records.get(&job)
+    }
+
+    /// A counter that increases with every change of a record.
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation
     }
 
     /// Gets a word after each change, or one for several.
@@ -49,6 +55,7 @@ impl JobTable {
 
     /// Never waits: who has a word to take already needs no other.
     fn tell(&mut self) {
+        self.generation += 1;
         self.watchers
             .retain(|watcher| !matches!(watcher.try_send(()), Err(e) if e.is_disconnected()));
     }

@@ -104,7 +104,7 @@ fn decider(node: &Node) -> Option<u32> {
 }
 
 /// Jobs that somebody has to decide about.
-fn due(node: &Node) -> Vec<JobRecord> {
+pub(crate) fn due(node: &Node) -> Vec<JobRecord> {
     let fence = node.time(FENCE_TIME);
     // Not only those of nodes.toml: a home may have been taken out of it.
     let mut gone: BTreeSet<u32> = {

@@ -20,8 +20,6 @@ use zerocopy::FromZeros;
 const PATH: &str = "/dev/holon";
 /// Where the knobs of remote memory are.
 const KNOBS: &str = "/proc/sys/holon/swap";
-/// Room for the largest event and some small ones.
-const READ_LEN: usize = 256 << 10;
 /// How often a message is offered to a queue that is full before the peer counts as stuck.
 const BUSY_TRIES_MAX: u32 = 500;
 const BUSY_WAIT_MS: u64 = 10;
@@ -174,10 +172,9 @@ impl Device {
     }
 
     /// Waits for the next events.
-    pub(crate) fn read_events(&self) -> std::io::Result<Vec<Event>> {
-        let mut buffer = vec![0; READ_LEN];
+    pub(crate) fn read_events(&self, buffer: &mut [u8]) -> std::io::Result<Vec<Event>> {
         let got = loop {
-            match (&self.file).read(&mut buffer) {
+            match (&self.file).read(buffer) {
                 Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
                 other => break other?,
             }

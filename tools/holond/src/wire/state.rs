@@ -55,6 +55,11 @@ impl Wire {
 
     /// Notes an event for each peer that is down and with which there is no handshake, once.
     pub(crate) fn watch(&self, node: &Node) {
+        // Looking means running `wg`, which is not worth it while every peer is up.
+        let all_up = node.config.nodes.iter().all(|peer| node.is_up(peer.slot));
+        if all_up {
+            return self.told.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        }
         let Ok(handshakes) = self.look(&node.config) else { return };
         let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
         for (slot, handshake) in handshakes {
