@@ -117,7 +117,7 @@ fn names(cluster: &mut Cluster) -> Result<()> {
     counting::finished(cluster, 1, job, &file)?;
 
     // What may run anywhere, by its name, runs at home.
-    let compile = "cp /usr/bin/true cc1; for i in 1 2 3 4 5 6; do ./cc1 & done; wait";
+    let compile = "cp /usr/bin/sleep cc1; for i in 1 2 3 4 5 6; do ./cc1 3 & done; wait";
     let line = login(STRANGER, &format!("clusterctl run -d -- sh -c \"{compile}\""));
     let job: u32 = cluster.sh(1, &line)?.parse()?;
     cluster.ended(1, job, SOON)?;
