@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /* Open files of a tree. Positions are kept here, locks at home. */
+#include <linux/cdev.h>
 #include <linux/falloc.h>
 #include <linux/filelock.h>
 #include <linux/pagemap.h>
@@ -299,6 +300,35 @@ static pid_t tree_session_member(void)
 	return task_session(task) == task_session(current) ? task_tgid_vnr(task) : 0;
 }
 
+/*
+ * Opens this node's own driver without setting i_cdev in the holonfs inode.
+ *
+ * The inode of /dev/tty serves both processes with a local terminal and processes whose terminal is
+ * at home. __fput() drops a cdev reference for every file whose inode has i_cdev set, including the
+ * remote ones, which never took one. That would release the terminal driver's cdev for the whole
+ * machine. So chrdev_open() gets a temporary inode, and its reference is dropped here. The file
+ * needs none: these drivers are built in.
+ */
+static int tree_open_own_device(struct inode *inode, struct file *file)
+{
+	struct inode *device;
+	int rc = tree_permission(&nop_mnt_idmap, inode, ACC_MODE(file->f_flags));
+
+	if (rc)
+		return rc;
+	device = new_inode(inode->i_sb);
+	if (!device)
+		return -ENOMEM;
+	init_special_inode(device, inode->i_mode, inode->i_rdev);
+	rc = device->i_fop->open(device, file);
+	if (!rc) {
+		module_put(device->i_cdev->owner);
+		kobject_put(&device->i_cdev->kobj);
+	}
+	iput(device);
+	return rc;
+}
+
 /* Named pipes and devices are opened at home, and are remote files from then on. */
 static int tree_open_stream(struct inode *inode, struct file *file)
 {
@@ -308,8 +338,7 @@ static int tree_open_stream(struct inode *inode, struct file *file)
 	int rc;
 
 	if (tree_is_own_device(inode))
-		return tree_permission(&nop_mnt_idmap, inode, ACC_MODE(file->f_flags)) ?:
-		       TREE_I(inode)->device_ops->open(inode, file);
+		return tree_open_own_device(inode, file);
 	rc = kapi_node_stream(tree_node(inode), &op, &remote);
 	if (rc)
 		return rc;

@@ -19,7 +19,6 @@
 struct tree_inode {
 	struct inode inode;
 	void *node;
-	const struct file_operations *device_ops;
 	u64 grant; /* under which the inode last got its attributes */
 	u64 recalls; /* when it last dropped its pages */
 	u32 flags; /* KPI_ATTR_* */

@@ -129,7 +129,6 @@ static void tree_dress(struct inode *inode)
 		inode->i_op = &tree_link_iops;
 	} else {
 		init_special_inode(inode, attr.mode, new_decode_dev(attr.rdev));
-		TREE_I(inode)->device_ops = inode->i_fop;
 		inode->i_fop = &tree_stream_fops;
 	}
 }

@@ -260,6 +260,26 @@ def terminal(s: Stage) -> None:
 
 
 @case
+def two_kinds_of_terminal(s: Stage) -> None:
+    """/dev/tty is the home's terminal for the shell, and a local one below `script`."""
+    ours, its = pty.openpty()
+    inner = "script -qec 'echo inner >/dev/tty' /dev/null </dev/null"
+    script = (f"echo ready; read x; for n in 1 2 3; do {inner} && echo outer >/dev/tty || exit; "
+              "done # nested")
+    child = subprocess.Popen([*AS_USER.split(), "clusterctl", "run", "--", "sh", "-c", script],
+                             stdin=its, stdout=its, stderr=its, cwd=s.dir)
+    os.close(its)
+    with open(ours, "r+b", 0) as screen:
+        assert b"ready" in screen.readline()
+        if s.is_spread:
+            sh(f"clusterctl migrate {process('# nested')['id']} --to node2")
+        screen.write(b"go\n")
+        for word in 3 * [b"inner", b"outer"]:
+            assert any(word in line for line in screen)
+        assert child.wait() == 0
+
+
+@case
 def rotated(s: Stage) -> None:
     s.far("f = open('log', 'ab', 0); f.write(b'one')")
     s.home("os.truncate('log', 0)")
