@@ -39,6 +39,8 @@ enum kpi_op_code {
 
 enum kpi_open_how { KPI_OPEN_PLAIN, KPI_OPEN_EXEC, KPI_OPEN_LATE, KPI_OPEN_STREAM };
 enum kpi_transfer { KPI_TRANSFER_PAGES = 1, KPI_TRANSFER_APPEND = 2, KPI_TRANSFER_SYNC = 4 };
+enum kpi_sync_what { KPI_SYNC_FILE, KPI_SYNC_DATA, KPI_SYNC_FS };
+enum kpi_watch_how { KPI_WATCH_ADD, KPI_WATCH_NARROW };
 enum kpi_map_when { KPI_MAP_STORE, KPI_MAP_RESTARTS /* the call or store can begin again */ };
 
 enum kpi_lock_flags {
@@ -54,6 +56,7 @@ enum kpi_attr_flags {
 	KPI_ATTR_NOEXEC = 2,
 	KPI_ATTR_FOREIGN = 4,
 	KPI_ATTR_READABLE = 8,
+	KPI_ATTR_NOSYMFOLLOW = 64,
 };
 
 struct kpi_attr {
@@ -89,10 +92,21 @@ struct kpi_caller {
 	const u32 *groups;
 };
 
+/* As kpi_alloc(), charged to the caller's memory cgroup (alloc.c). */
+void *kpi_alloc_charged(size_t size);
+
 /* --- away from home --- */
 
 struct super_block;
 struct dir_context;
+
+/* Consecutive dirty pages that travel in one message, and how many are in flight at once. */
+#define KPI_PAGE_RUNS_MAX 16
+struct kpi_page_run {
+	u64 pos;
+	u32 len;
+	s32 error;
+};
 
 int kpi_tree_register(void);
 void kpi_tree_unregister(void);
@@ -100,17 +114,25 @@ void kpi_tree_unregister(void);
 bool kpi_tree_caller(struct kpi_caller *out);
 /* These do nothing about a handle that has no inode. */
 void kpi_tree_recalled(struct super_block *sb, u64 handle); /* drops pages, and unused names */
-bool kpi_tree_is_used(struct super_block *sb, u64 handle); /* a directory, or anything below it */
-void kpi_tree_removed(struct super_block *sb, u64 handle); /* a directory loses its name */
+bool kpi_tree_is_being_read(struct super_block *sb, u64 handle); /* if so, that would wait */
+bool kpi_tree_is_used(struct super_block *sb, u64 handle); /* it, or anything below it */
+void kpi_tree_removed(struct super_block *sb, u64 handle); /* it loses its name */
 /* A reference to the next process, by its address, that has a shared writable mapping; or NULL. */
 struct task_struct *kpi_tree_next_mapper(struct super_block *sb, u64 handle, size_t after);
 void kpi_tree_raise(struct super_block *sb, u64 handle, u32 mask, u32 cookie, const u8 *name,
 		    size_t len);
-void kpi_tree_walk(struct super_block *sb, const u8 *path, size_t len);
+/* If no inotify watch here wants this event, asks the home to send only the wanted ones. */
+void kpi_tree_narrow_watch(struct super_block *sb, u64 handle, u32 mask);
+/* Moves the dentry of a file or directory to the path that it has at home now. */
+void kpi_tree_walk(struct super_block *sb, u64 handle, const u8 *path, size_t len);
 void kpi_tree_shrink(struct super_block *sb);
-/* Sends home what was stored through mappings. NULL: of the caller's root, if that is a tree. */
-void kpi_tree_settle(struct super_block *sb);
-int kpi_tree_write_back(struct kpi_file *file); /* the same for one file */
+/* Writes back all dirty pages of a mount, or with NULL of the caller's root. -EINTR if killed. */
+int kpi_tree_settle(struct super_block *sb);
+void kpi_tree_start_writeback(struct super_block *sb); /* the same, without waiting */
+int kpi_tree_write_back(struct kpi_file *file); /* for one file */
+/* Keeps a superblock active. Fails once its shutdown has begun. Neither sleeps. */
+bool kpi_tree_pin(struct super_block *sb);
+void kpi_tree_unpin(struct super_block *sb);
 void *kpi_tree_open_of(struct kpi_file *file); /* NULL if it is no file of a tree */
 int kpi_tree_adopt(struct kpi_file *root, u64 id, u32 flags, struct kpi_file **out);
 bool kpi_tree_emit(struct dir_context *to, const u8 *name, size_t len, u64 ino, s64 pos, u32 kind);
@@ -125,18 +147,22 @@ u64 kapi_node_grant(void *node); /* a number that no other grant has; 0: none */
 u64 kapi_node_rights(void *node); /* the same, or one for its mode and owners alone */
 u64 kapi_node_recalls(void *node); /* pages from before it last changed are old */
 bool kapi_node_in_term(void *node);
+u64 kapi_node_stall_ns(void *node); /* writeback without progress for so long is stalled */
 void kapi_node_attr(void *node, struct kpi_attr *out);
 /* May sleep: */
 int kapi_node_renew(void *node);
 u64 kapi_node_next_stored(void *node, u64 after); /* handles of its tree with such mappings */
 s64 kapi_node_call(void *node, const struct kpi_op *op);
-int kapi_node_lookup(void *node, const u8 *name, size_t len, void **found);
+int kapi_node_lookup(void *node, const u8 *name, size_t len, bool automount, void **found);
 int kapi_node_create(void *node, const struct kpi_op *op, void **made, void **open);
 int kapi_node_open(void *node, const struct kpi_op *op, void **open);
 int kapi_node_stream(void *node, const struct kpi_op *op, struct kpi_file **out);
 u64 kapi_node_give_up(void *node); /* how often its handle was got: the caller forgets it */
-int kapi_node_write_pages(void *node, s64 pos, struct kpi_iter *from);
+/* The runs lie one after the other in `from`. Sets the error of each. */
+void kapi_node_write_pages(void *node, struct kpi_page_run *runs, size_t count,
+			   struct kpi_iter *from);
 void kapi_open_drop(void *open);
+void kapi_open_drop_one_way(void *open); /* does not wait for the home */
 s64 kapi_open_call(void *open, const struct kpi_op *op);
 s64 kapi_open_read(void *open, s64 pos, struct kpi_iter *to, u32 flags);
 s64 kapi_open_write(void *open, s64 *pos, struct kpi_iter *from, u32 flags);
@@ -172,7 +198,8 @@ bool kpi_path_is_foreign(const struct kpi_path *path);
 int kpi_path_attr(const struct kpi_path *path, struct kpi_attr *out);
 int kpi_path_access(const struct kpi_path *path, u32 may);
 s64 kpi_path_name(const struct kpi_path *path, u8 *out, size_t len);
-int kpi_path_lookup(const struct kpi_path *dir, const u8 *name, size_t len, struct kpi_path *out);
+int kpi_path_lookup(const struct kpi_path *dir, const u8 *name, size_t len, bool automount,
+		    struct kpi_path *out);
 /* KPI_OP_MAKE to KPI_OP_STATFS, and KPI_OP_SYNC_ALL for its file system; `other` may be NULL. */
 s64 kpi_path_call(const struct kpi_path *path, const struct kpi_path *other,
 		  const struct kpi_op *op);
@@ -198,8 +225,14 @@ void kapi_worker_run(struct kpi_worker *worker, void *data);
 int kpi_worker_become(struct kpi_worker *worker, const struct kpi_caller *caller);
 void kpi_worker_become_opener(struct kpi_worker *worker, struct kpi_file *file);
 void kpi_worker_spare(struct kpi_worker *worker, u64 handle); /* its triggers, in this view */
-/* Ends all of that, and signals. Whether it has changed what a node may still have a copy of. */
-bool kpi_worker_done(struct kpi_worker *worker);
+/* The files that a request has changed and that some node may still have cached. */
+#define KPI_CHANGED_MAX 8
+struct kpi_changed {
+	u64 files[KPI_CHANGED_MAX]; /* as in struct kpi_trigger_news */
+	u32 count; /* if it exceeds KPI_CHANGED_MAX, any file may have changed */
+};
+/* Restores the worker's own credentials and discards its signals. */
+void kpi_worker_done(struct kpi_worker *worker, struct kpi_changed *out);
 
 /* Fires once when a file changes while it is armed; who changed it calls kapi_trigger_wait. */
 struct kpi_trigger;
@@ -209,6 +242,7 @@ enum kpi_trigger_on { KPI_ON_CHANGE, KPI_ON_OPEN, KPI_ON_RIGHTS };
 
 struct kpi_trigger_news {
 	u64 view, handle;
+	u64 file; /* identifies the inode in all views; 0 for mounts */
 	u32 slot;
 	bool pages, moved, events;
 };
@@ -226,6 +260,8 @@ void kpi_trigger_free(struct kpi_trigger *t); /* after the file of its lease was
 bool kpi_trigger_lease(struct kpi_trigger *t, struct kpi_file *file);
 bool kpi_trigger_arm_if_leased(struct kpi_trigger *t);
 void kpi_trigger_arm(struct kpi_trigger *t, bool pages);
+void kpi_trigger_set_events(struct kpi_trigger *t, u32 mask); /* those that it reports */
+void kpi_trigger_count_writers(struct kpi_trigger *t, s32 change); /* those of its own view */
 bool kpi_triggers_any(void);
 bool kpi_triggers_next(struct kpi_trigger_news *out);
 void kpi_triggers_settled(void); /* nobody need wait for those that were taken so far */
@@ -234,6 +270,6 @@ bool kpi_triggers_need_poll(void);
 void kpi_triggers_poll(void);
 void kapi_trigger_event(u32 slot, u64 view, u64 handle, u32 mask, u32 cookie, const u8 *name,
 			size_t len);
-void kapi_trigger_wait(void);
+void kapi_trigger_wait(u64 file);
 
 #endif

@@ -1,14 +1,19 @@
-//! A home changes files of which a node has copies. The link stalls, recalls can't be sent, answers
-//! are overtaken, callers wake late, and the node's clock is slow. No read may give what was there
-//! before a change whose call has returned.
+//! Simulates a home that changes files which a node has cached and mapped. The link stalls, recalls
+//! and receipts are lost, replies are overtaken, callers wake late, and the node's clock is slow.
+//! No read may return what was there before a change whose call has returned.
 
 use std::collections::VecDeque;
 
 use holon_simkit::Rng;
+use netproto::msg::tree::{Recall, Receipt};
 use netproto::Instant;
-use vm_remote::tree::grant::{term, Borrower, Heat, Lender, Recent, Wait};
+use vm_remote::tree::grant::{term, Borrower, Heat, Recent};
+use vm_remote::tree::recall::{Lender, Subject};
 
 const FILES: usize = 3;
+const VIEW: u64 = 7;
+/// The file whose pages the node maps. A mapping is read without any check of lease or term.
+const MAPPED: usize = 0;
 const MS: u64 = 1_000_000;
 
 #[derive(Clone, Copy)]
@@ -21,13 +26,13 @@ struct Call {
 }
 
 enum Down {
-    Recall(u64, usize),
+    Recall(Recall),
     Reply(u64, Call),
 }
 
 enum Up {
     Ask(Call),
-    Receipt(u64),
+    Receipt(Receipt),
 }
 
 #[derive(Default)]
@@ -41,7 +46,7 @@ struct World {
     lent: [bool; FILES],
     heat: [Heat; FILES],
     working: Vec<Call>,
-    changers: Vec<(usize, u64, Option<Wait>)>,
+    changers: Vec<(usize, u64, u64)>,
     /// The last change whose call has returned.
     told: [u64; FILES],
 
@@ -50,9 +55,26 @@ struct World {
     copies: [Option<u64>; FILES],
     until_ns: u64,
     waking: Vec<Call>,
+    mapping: Option<u64>,
+    /// The recall to acknowledge once the mapping is gone.
+    unmapping: Option<u64>,
 
-    /// Reads of copies, gaps, overtaken grants, waits that ran out.
-    counts: [u32; 4],
+    /// Reads of copies, gaps, overtaken grants, repeated recalls, reads of the mapping.
+    counts: [u32; 5],
+}
+
+fn subject(view: u64, file: usize) -> Subject {
+    Subject { view, handle: file as u64 + 1, file: file as u64 }
+}
+
+fn receipt(number: u64, subject: Subject, flags: u64) -> Receipt {
+    let [number, view, handle, flags] =
+        [number, subject.view, subject.handle, flags].map(Into::into);
+    Receipt { number, view, handle, flags }
+}
+
+fn at_ms(ms: u64) -> Instant {
+    Instant::from_ns(ms * MS)
 }
 
 impl World {
@@ -63,31 +85,47 @@ impl World {
     fn change(&mut self, file: usize, is_sent: bool) {
         self.content[file] += 1;
         if std::mem::take(&mut self.lent[file]) {
-            let number = self.lender.recall(self.now(), false);
-            self.down.extend(is_sent.then_some(Down::Recall(number, file)));
+            let flags = if file == MAPPED { Recall::PAGES } else { 0 };
+            let recall = self.lender.recall(self.now(), subject(VIEW, file), flags).unwrap();
+            self.down.extend(is_sent.then_some(Down::Recall(recall)));
         }
-        let wait = self.lender.wait(term(1), false);
-        assert!(wait.is_none_or(|wait| wait.until.since(self.now()).as_ms() <= 1100));
-        self.changers.push((file, self.content[file], wait));
+        self.changers.push((file, self.content[file], self.lender.sent()));
     }
 
     fn release_changers(&mut self) {
-        for (file, content, wait) in std::mem::take(&mut self.changers) {
-            match wait.filter(|wait| !self.lender.has(wait.number)) {
-                Some(open) if self.now() < open.until => self.changers.push((file, content, wait)),
-                open => {
-                    self.counts[3] += u32::from(open.is_some());
-                    self.told[file] = self.told[file].max(content);
-                }
+        self.lender.repeat(self.now(), term(1), |recall| {
+            self.counts[3] += 1;
+            self.down.push_back(Down::Recall(recall));
+        });
+        self.changers.retain(|&(file, content, last)| {
+            let waits = self.lender.blocks(last, false, |it| it.file == file as u64);
+            if !waits {
+                self.told[file] = self.told[file].max(content);
             }
+            waits
+        });
+    }
+
+    fn unmap(&mut self, is_sent: bool) {
+        if let Some(number) = self.unmapping.take() {
+            self.mapping = None;
+            let receipt = receipt(number, subject(VIEW, MAPPED), Recall::PAGES);
+            self.up.extend(is_sent.then_some(Up::Receipt(receipt)));
         }
     }
 
     fn read(&mut self, file: usize) {
+        if let Some(copy) = self.mapping.filter(|_| file == MAPPED) {
+            assert!(copy >= self.told[file], "old mapping at {} ms", self.now_ns / MS);
+            self.counts[4] += 1;
+        }
         let own_ns = self.now_ns / 100 * 95;
         if let Some(copy) = self.copies[file].filter(|_| own_ns < self.until_ns) {
             assert!(copy >= self.told[file], "old content at {} ms", self.now_ns / MS);
             self.counts[0] += 1;
+            if file == MAPPED && self.unmapping.is_none() {
+                self.mapping = Some(copy);
+            }
         } else if self.up.len() < 4 {
             let (mark, asked) = (self.recent.mark(), Instant::from_ns(own_ns));
             self.up.push_back(Up::Ask(Call { file, mark, asked, granted: None }));
@@ -105,14 +143,21 @@ impl World {
                 let granted = self.lent[file].then_some(self.content[file]);
                 self.working.push(Call { granted, ..call });
             }
-            Some(Up::Receipt(number)) => self.lender.receipt(now, number),
+            Some(Up::Receipt(receipt)) => self.lender.receipt(&receipt),
             None => {}
         }
     }
 
     fn at_node(&mut self) {
         let (before, number) = match self.down.pop_front() {
-            Some(Down::Recall(number, file)) => {
+            Some(Down::Recall(recall)) => {
+                let (number, file) = (recall.number.get(), recall.handle.get() as usize - 1);
+                if file == MAPPED {
+                    self.unmapping = self.unmapping.max(Some(number));
+                } else {
+                    let receipt = receipt(number, subject(VIEW, file), Receipt::LEASES);
+                    self.up.push_back(Up::Receipt(receipt));
+                }
                 self.copies[file] = None;
                 self.recent.note(file as u64 + 1);
                 (number - 1, number)
@@ -128,10 +173,7 @@ impl World {
             self.recent.note(0);
             self.counts[1] += 1;
         }
-        if self.borrower.has_missed(number) {
-            self.borrower.obeyed(number);
-            self.up.push_back(Up::Receipt(self.borrower.seen()));
-        }
+        self.borrower.obeyed(number);
     }
 
     fn wake(&mut self, call: Call) {
@@ -160,18 +202,19 @@ fn no_copy_outlives_a_change() {
                 stalled[rng.index(2)] = world.now_ns + rng.below(3000 * MS);
             }
             let file = rng.index(FILES);
-            match rng.below(6) {
+            match rng.below(7) {
                 0 if rng.one_in(6) => world.change(file, !rng.one_in(20)),
                 1 => world.read(file),
                 2 if stalled[0] < world.now_ns => world.at_home(),
                 3 if stalled[1] < world.now_ns => world.at_node(),
                 4 => {
                     if let Some(call) = any(&mut world.working, &mut rng) {
-                        let recalls = world.lender.answer(world.now());
+                        let recalls = world.lender.sent();
                         world.down.push_back(Down::Reply(recalls, call));
                     }
                 }
                 5 => any(&mut world.waking, &mut rng).into_iter().for_each(|call| world.wake(call)),
+                6 if rng.one_in(20) => world.unmap(!rng.one_in(10)),
                 _ => {}
             }
             world.release_changers();
@@ -181,14 +224,52 @@ fn no_copy_outlives_a_change() {
 }
 
 #[test]
-fn a_silent_node_is_waited_for_once() {
+fn time_alone_never_ends_the_wait_for_pages() {
+    let (mut lender, file) = (Lender::default(), subject(VIEW, 1));
+    lender.recall(at_ms(0), file, Recall::PAGES | Recall::MOVED).unwrap();
+    lender.receipt(&receipt(1, file, Receipt::LEASES));
+    assert_eq!(lender.repeat(at_ms(29_000), term(1), drop), 1);
+    assert_eq!(lender.overdue(at_ms(29_000), term(30)), None);
+    assert_eq!(lender.overdue(at_ms(30_000), term(30)), Some(file));
+    assert!(lender.blocks(1, true, |_| true));
+    lender.forget(VIEW);
+    assert!(lender.is_settled());
+}
+
+#[test]
+fn a_slow_file_delays_neither_other_files_nor_other_views() {
     let mut lender = Lender::default();
-    lender.recall(Instant::from_ns(5000 * MS), false);
-    lender.recall(Instant::from_ns(7000 * MS), false);
-    lender.receipt(Instant::from_ns(7000 * MS), 3);
-    let until = Instant::from_ns(6100 * MS);
-    assert_eq!(lender.wait(term(1), false), Some(Wait { number: 2, until }));
-    assert_eq!(lender.wait(term(1), true), None);
+    let [slow, other_file, other_view] = [subject(VIEW, 1), subject(VIEW, 2), subject(9, 3)];
+    for subject in [slow, other_file, other_view] {
+        lender.recall(at_ms(0), subject, Recall::PAGES).unwrap();
+    }
+    lender.receipt(&receipt(3, other_view, Recall::PAGES));
+    lender.receipt(&receipt(2, other_file, Recall::PAGES));
+    assert!(!lender.blocks(3, false, |it| it != slow));
+    assert!(lender.blocks(3, false, |it| it == slow));
+}
+
+#[test]
+fn a_view_that_is_late_with_events_is_waited_for_once() {
+    let (mut lender, file) = (Lender::default(), subject(VIEW, 1));
+    lender.recall(at_ms(0), file, Recall::EVENTS).unwrap();
+    assert!(lender.blocks(1, false, |_| true));
+    assert_eq!(lender.repeat(at_ms(1000), term(1), drop), 1);
+    lender.recall(at_ms(1000), file, Recall::EVENTS).unwrap();
+    assert!(!lender.blocks(2, false, |_| true));
+    assert_eq!(lender.overdue(at_ms(99_000), term(30)), None);
+    lender.receipt(&receipt(2, subject(VIEW, 5), Recall::EVENTS));
+    lender.recall(at_ms(99_000), file, Recall::EVENTS).unwrap();
+    assert!(lender.blocks(3, false, |_| true));
+}
+
+#[test]
+fn a_receipt_for_an_unknown_view_or_number_ends_nothing() {
+    let (mut lender, file) = (Lender::default(), subject(VIEW, 1));
+    lender.recall(at_ms(0), file, 0).unwrap();
+    lender.receipt(&receipt(1, subject(9, 1), Recall::PAGES));
+    lender.receipt(&receipt(2, file, Receipt::LEASES));
+    assert!(lender.blocks(1, false, |_| true) && !lender.blocks(1, true, |_| true));
 }
 
 #[test]

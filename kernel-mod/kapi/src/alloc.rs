@@ -5,8 +5,10 @@
 //! what is here, and `try_reserve` before a list grows.
 
 use core::{
-    alloc::{GlobalAlloc, Layout},
-    fmt, ptr,
+    alloc::{AllocError, Allocator, GlobalAlloc, Layout},
+    fmt,
+    mem::ManuallyDrop,
+    ptr::{self, NonNull},
 };
 
 use rust_alloc::{boxed::Box, sync::Arc, vec::Vec};
@@ -70,6 +72,44 @@ pub fn boxed<T>(value: T) -> Result<Box<T>> {
 /// A value that can be shared, or `ENOMEM`.
 pub fn shared<T>(value: T) -> Result<Arc<T>> {
     Arc::try_new(value).map_err(|_| Errno::ENOMEM)
+}
+
+/// Allocates from the memory cgroup of the calling task. [`KernelAlloc`] can free its blocks.
+struct Charged;
+
+// SAFETY: as for `KernelAlloc`. It has no state, so a block outlives any instance.
+unsafe impl Allocator for Charged {
+    fn allocate(&self, layout: Layout) -> core::result::Result<NonNull<[u8]>, AllocError> {
+        if fail::is_due_in_program() {
+            return Err(AllocError);
+        }
+        // SAFETY: no condition on the caller.
+        let block = unsafe { raw::kpi_alloc_charged(padded(layout).max(layout.align())) };
+        let block = NonNull::new(block.cast()).ok_or(AllocError)?;
+        Ok(NonNull::slice_from_raw_parts(block, layout.size()))
+    }
+
+    unsafe fn deallocate(&self, block: NonNull<u8>, _layout: Layout) {
+        // SAFETY: the caller got the block from us and gives it up.
+        unsafe { raw::kpi_free(block.as_ptr().cast()) }
+    }
+}
+
+/// As [`shared`], charged to the caller's memory cgroup: for objects that a program can pile up.
+pub fn shared_charged<T>(value: T) -> Result<Arc<T>> {
+    let charged = Arc::try_new_in(value, Charged).map_err(|_| Errno::ENOMEM)?;
+    // SAFETY: an `Arc`'s own pointer. The global allocator frees with the same function.
+    Ok(unsafe { Arc::from_raw(Arc::into_raw_with_allocator(charged).0) })
+}
+
+/// As [`copied_vec`], charged to the caller's memory cgroup.
+pub fn copied_vec_charged(bytes: &[u8]) -> Result<Vec<u8>> {
+    let mut copy = Vec::new_in(Charged);
+    copy.try_reserve_exact(bytes.len())?;
+    copy.extend_from_slice(bytes);
+    let mut copy = ManuallyDrop::new(copy);
+    // SAFETY: a vector's own parts. The global allocator resizes and frees the same blocks.
+    Ok(unsafe { Vec::from_raw_parts(copy.as_mut_ptr(), copy.len(), copy.capacity()) })
 }
 
 /// Text that is written piece by piece; without memory for more, writing fails.

@@ -125,10 +125,27 @@ impl Worker {
         unsafe { raw::kpi_worker_spare(self.0.as_ptr(), handle) }
     }
 
-    /// Is itself again, without signals. Whether it has changed what a node may have a copy of.
-    pub fn done(&self) -> bool {
-        // SAFETY: in the worker itself.
-        unsafe { raw::kpi_worker_done(self.0.as_ptr()) }
+    /// Restores its own credentials, discards signals, and reports what the request has changed.
+    pub fn done(&self) -> Changed {
+        let mut changed = raw::kpi_changed::default();
+        // SAFETY: in the worker itself; a writable structure.
+        unsafe { raw::kpi_worker_done(self.0.as_ptr(), &raw mut changed) };
+        Changed(changed)
+    }
+}
+
+/// The files that a request has changed and that some node may still have cached.
+pub struct Changed(raw::kpi_changed);
+
+impl Changed {
+    /// Whether there are none.
+    pub fn is_empty(&self) -> bool {
+        self.0.count == 0
+    }
+
+    /// Whether the file with this [`crate::trigger::News::file`] may be one of them.
+    pub fn contains(&self, file: u64) -> bool {
+        self.0.files.get(..self.0.count as usize).is_none_or(|files| files.contains(&file))
     }
 }
 
@@ -187,10 +204,12 @@ impl Path {
     }
 
     /// What a name in this directory is, or what is mounted on it. Follows no link.
-    pub fn lookup(&self, name: &[u8]) -> Result<Self> {
+    pub fn lookup(&self, name: &[u8], automount: bool) -> Result<Self> {
         let mut out = raw::kpi_path::default();
         // SAFETY: a live path, a readable name; what is found comes with its references.
-        let rc = unsafe { raw::kpi_path_lookup(&self.0, name.as_ptr(), name.len(), &raw mut out) };
+        let rc = unsafe {
+            raw::kpi_path_lookup(&self.0, name.as_ptr(), name.len(), automount, &raw mut out)
+        };
         Errno::check(rc).map(|_| Self(out))
     }
 

@@ -9,6 +9,8 @@ use spin::Once;
 
 /// What `statx` says, and flags.
 pub use crate::raw::kpi_attr as Attr;
+/// Consecutive dirty pages that travel in one message.
+pub use crate::raw::kpi_page_run as PageRun;
 use crate::{
     errno::{Errno, Result},
     fileref::FileRef,
@@ -18,18 +20,22 @@ use crate::{
     Mutex,
 };
 
+/// The most runs that [`Node::write_pages`] is given at once.
+pub const PAGE_RUNS_MAX: usize = raw::KPI_PAGE_RUNS_MAX as usize;
+
 /// The shims' numbers of operations and flags.
 pub mod numbers {
     pub use crate::raw::{
-        KPI_ATTR_ACL, KPI_ATTR_FOREIGN, KPI_ATTR_NOEXEC, KPI_ATTR_READABLE, KPI_LOCK_OF_OPEN,
-        KPI_LOCK_TEST, KPI_LOCK_TYPE, KPI_LOCK_WAIT, KPI_LOCK_WHOLE, KPI_MAP_RESTARTS,
-        KPI_OPEN_EXEC, KPI_OPEN_LATE, KPI_OPEN_PLAIN, KPI_OPEN_STREAM, KPI_OP_ACCESS, KPI_OP_ADOPT,
-        KPI_OP_ALLOCATE, KPI_OP_CHMOD, KPI_OP_CHOWN, KPI_OP_CREATE, KPI_OP_FLUSH, KPI_OP_GET_XATTR,
-        KPI_OP_HAS_LOCK, KPI_OP_LINK, KPI_OP_LOCK, KPI_OP_MAKE, KPI_OP_MAP, KPI_OP_OPEN,
-        KPI_OP_READLINK, KPI_OP_REMOVE, KPI_OP_REMOVE_XATTR, KPI_OP_RENAME, KPI_OP_SEEK,
-        KPI_OP_SET_XATTR, KPI_OP_STATFS, KPI_OP_SYMLINK, KPI_OP_SYNC, KPI_OP_SYNC_ALL,
-        KPI_OP_TRUNCATE, KPI_OP_UTIMES, KPI_OP_WATCH, KPI_TRANSFER_APPEND, KPI_TRANSFER_PAGES,
-        KPI_TRANSFER_SYNC,
+        KPI_ATTR_ACL, KPI_ATTR_FOREIGN, KPI_ATTR_NOEXEC, KPI_ATTR_NOSYMFOLLOW, KPI_ATTR_READABLE,
+        KPI_LOCK_OF_OPEN, KPI_LOCK_TEST, KPI_LOCK_TYPE, KPI_LOCK_WAIT, KPI_LOCK_WHOLE,
+        KPI_MAP_RESTARTS, KPI_OPEN_EXEC, KPI_OPEN_LATE, KPI_OPEN_PLAIN, KPI_OPEN_STREAM,
+        KPI_OP_ACCESS, KPI_OP_ADOPT, KPI_OP_ALLOCATE, KPI_OP_CHMOD, KPI_OP_CHOWN, KPI_OP_CREATE,
+        KPI_OP_FLUSH, KPI_OP_GET_XATTR, KPI_OP_HAS_LOCK, KPI_OP_LINK, KPI_OP_LOCK, KPI_OP_MAKE,
+        KPI_OP_MAP, KPI_OP_OPEN, KPI_OP_READLINK, KPI_OP_REMOVE, KPI_OP_REMOVE_XATTR,
+        KPI_OP_RENAME, KPI_OP_SEEK, KPI_OP_SET_XATTR, KPI_OP_STATFS, KPI_OP_SYMLINK, KPI_OP_SYNC,
+        KPI_OP_SYNC_ALL, KPI_OP_TRUNCATE, KPI_OP_UTIMES, KPI_OP_WATCH, KPI_SYNC_DATA, KPI_SYNC_FS,
+        KPI_TRANSFER_APPEND, KPI_TRANSFER_PAGES, KPI_TRANSFER_SYNC, KPI_WATCH_ADD,
+        KPI_WATCH_NARROW,
     };
 }
 
@@ -94,6 +100,8 @@ pub trait Node: Send + Sync {
     fn is_in_term(&self) -> bool;
     /// The last that is known.
     fn attr(&self) -> Attr;
+    /// After how long without progress a killed process stops waiting for writeback.
+    fn stall_ns(&self) -> u64;
     /// Learns of all recalls until now.
     fn renew(&self) -> Result;
     /// Where its tree's superblock is to be noted.
@@ -103,7 +111,7 @@ pub trait Node: Send + Sync {
     /// Asks the home.
     fn call(&self, call: Call<'_>) -> Result<u64>;
     /// What a name in this directory leads to.
-    fn lookup(&self, name: &[u8]) -> Result<Box<dyn Node>>;
+    fn lookup(&self, name: &[u8], automount: bool) -> Result<Box<dyn Node>>;
     /// A regular file, and an open of it.
     fn create(&self, call: Call<'_>) -> Result<(Box<dyn Node>, Box<dyn Open>)>;
     /// Opens a file or directory.
@@ -112,14 +120,16 @@ pub trait Node: Send + Sync {
     fn stream(&self, call: Call<'_>) -> Result<FileRef>;
     /// How often its handle was got: the caller has the home forget it.
     fn give_up(&self) -> u64;
-    /// Sends dirty pages home.
-    fn write_pages(&self, offset: u64, from: &mut Buffers<'_>) -> Result;
+    /// Sends dirty pages home, and sets the error of each run.
+    fn write_pages(&self, runs: &mut [PageRun], from: &mut Buffers<'_>);
 }
 
 /// What stands behind an open file.
 pub trait Open: Send + Sync {
     /// Asks the home.
     fn call(&self, call: Call<'_>) -> Result<u64>;
+    /// Makes its drop send the close without waiting for the reply.
+    fn close_one_way(&mut self);
     /// Reads at home.
     fn read(&self, offset: u64, to: &mut Buffers<'_>, flags: u32) -> Result<u64>;
     /// Writes at home, and moves the offset behind that.
@@ -182,19 +192,25 @@ impl Super {
         unsafe { raw::kpi_tree_recalled(self.0.as_ptr(), handle) }
     }
 
-    /// Whether anybody stands in or below a directory, or has something there open.
+    /// Whether pages of a file are being read, which [`Super::recalled`] would wait for.
+    pub fn is_being_read(&self, handle: u64) -> bool {
+        // SAFETY: a live superblock.
+        unsafe { raw::kpi_tree_is_being_read(self.0.as_ptr(), handle) }
+    }
+
+    /// Whether a file is open, or a directory or anything below it is in use.
     pub fn is_used(&self, handle: u64) -> bool {
         // SAFETY: a live superblock.
         unsafe { raw::kpi_tree_is_used(self.0.as_ptr(), handle) }
     }
 
-    /// Looks a path up: directories on it that were known under other names move there.
-    pub fn walk(&self, path: &[u8]) {
+    /// Moves a file or directory to the path that it has at home now, with the directories above.
+    pub fn walk(&self, handle: u64, path: &[u8]) {
         // SAFETY: a live superblock; the path is readable for its length.
-        unsafe { raw::kpi_tree_walk(self.0.as_ptr(), path.as_ptr(), path.len()) }
+        unsafe { raw::kpi_tree_walk(self.0.as_ptr(), handle, path.as_ptr(), path.len()) }
     }
 
-    /// Takes its name from a directory that the home has removed.
+    /// Unhashes the name of a file or directory that the home has removed.
     pub fn removed(&self, handle: u64) {
         // SAFETY: a live superblock.
         unsafe { raw::kpi_tree_removed(self.0.as_ptr(), handle) }
@@ -220,16 +236,22 @@ impl Super {
         unsafe { raw::kpi_tree_raise(block, handle, mask, cookie, name.as_ptr(), name.len()) }
     }
 
+    /// If no inotify watch here wants this event, asks the home to send only the wanted ones.
+    pub fn narrow_watch(&self, handle: u64, mask: u32) {
+        // SAFETY: a live superblock.
+        unsafe { raw::kpi_tree_narrow_watch(self.0.as_ptr(), handle, mask) }
+    }
+
     /// Drops all that nobody uses.
     pub fn shrink(&self) {
         // SAFETY: a live superblock.
         unsafe { raw::kpi_tree_shrink(self.0.as_ptr()) }
     }
 
-    /// Sends home what was stored through mappings.
-    pub fn settle(&self) {
+    /// Starts the writeback of all dirty pages, and does not wait for it.
+    pub fn start_writeback(&self) {
         // SAFETY: a live superblock.
-        unsafe { raw::kpi_tree_settle(self.0.as_ptr()) }
+        unsafe { raw::kpi_tree_start_writeback(self.0.as_ptr()) }
     }
 }
 
@@ -245,11 +267,16 @@ impl Mounted {
         Ok(Self(Mutex::new(lock_class!(c"holon-tree-mounted"), None)?))
     }
 
-    /// Does something with it. An unmount waits meanwhile.
+    /// Calls `act` with the superblock, which stays active meanwhile. Callers run concurrently.
     pub fn with(&self, act: impl FnOnce(&Super)) {
-        if let Some(block) = self.0.lock().as_ref() {
-            act(block);
-        }
+        let guard = self.0.lock();
+        // SAFETY: by the invariant it is not freed while we hold the lock.
+        let pinned = guard.as_ref().filter(|block| unsafe { raw::kpi_tree_pin(block.0.as_ptr()) });
+        let Some(block) = pinned.map(|block| Super(block.0)) else { return };
+        drop(guard);
+        act(&block);
+        // SAFETY: the reference from above.
+        unsafe { raw::kpi_tree_unpin(block.0.as_ptr()) }
     }
 }
 
@@ -280,10 +307,10 @@ impl Drop for Registered {
     }
 }
 
-/// If the calling task lives in a tree, sends home what was stored through its mappings.
-pub fn settle() {
+/// If the caller's root is on holonfs, writes back its dirty pages. `EINTR` if it is killed.
+pub fn settle() -> Result {
     // SAFETY: no condition on the caller.
-    unsafe { raw::kpi_tree_settle(core::ptr::null_mut()) }
+    Errno::check(unsafe { raw::kpi_tree_settle(core::ptr::null_mut()) }).map(drop)
 }
 
 /// Sends home what was stored to one file.

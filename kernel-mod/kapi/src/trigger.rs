@@ -31,8 +31,8 @@ pub enum On {
 
 /// What is called in who changes a file.
 pub struct Hooks {
-    /// On a program's way out of the system call, if the file's trigger is not settled.
-    pub wait: fn(),
+    /// On a program's return to user mode, with [`News::file`], if its trigger is not settled.
+    pub wait: fn(u64),
     /// Before a trigger of events fires, with its slot and view. It must not wait for a peer.
     pub event: fn(u32, u64, Event<'_>),
 }
@@ -108,9 +108,9 @@ impl Drop for Triggers {
 }
 
 #[no_mangle]
-extern "C" fn kapi_trigger_wait() {
+extern "C" fn kapi_trigger_wait(file: u64) {
     if let Some(hooks) = HOOKS.get().filter(|_| !poisoned()) {
-        (hooks.wait)();
+        (hooks.wait)(file);
     }
 }
 
@@ -177,6 +177,18 @@ impl Trigger {
     pub fn arm_if_leased(&self) -> bool {
         // SAFETY: a live trigger.
         unsafe { raw::kpi_trigger_arm_if_leased(self.raw.as_ptr()) }
+    }
+
+    /// Selects the `IN_*` events that it reports. The removal of its file is always reported.
+    pub fn set_events(&self, mask: u32) {
+        // SAFETY: a live trigger.
+        unsafe { raw::kpi_trigger_set_events(self.raw.as_ptr(), mask) }
+    }
+
+    /// Counts its own view's opens for writing, which are no reason to suspect hidden stores.
+    pub fn count_writers(&self, change: i32) {
+        // SAFETY: a live trigger.
+        unsafe { raw::kpi_trigger_count_writers(self.raw.as_ptr(), change) }
     }
 
     /// Arms it; `pages` comes back in its news.

@@ -85,3 +85,5 @@
 #include "tree_file.c"
 #include "tree_page.c"
 #include "tree_super.c"
+#include "tree_watch.c"
+#include "tree_writeback.c"

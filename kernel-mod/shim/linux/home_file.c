@@ -3,6 +3,7 @@
 #include <linux/backing-file.h>
 #include <linux/file.h>
 #include <linux/filelock.h>
+#include <linux/fsnotify.h>
 #include <linux/pid_namespace.h>
 #include <linux/security.h>
 #include <linux/tty.h>
@@ -190,6 +191,8 @@ s64 kpi_home_write(struct kpi_file *file, const struct kpi_piece *pieces, size_t
 		iocb.ki_flags |= IOCB_APPEND;
 	else if (IS_APPEND(inode))
 		return -EPERM;
+	else /* overlayfs builds a new kiocb from the real file's flags, unless it is told this */
+		iocb.ki_flags |= (__force int)RWF_NOAPPEND;
 	if (flags & KPI_TRANSFER_SYNC)
 		iocb.ki_flags |= IOCB_DSYNC | IOCB_SYNC;
 	for (size_t i = 0; i < count; i++)
@@ -240,6 +243,23 @@ int kpi_home_list(struct kpi_file *f, s64 *pos, void *arg,
 	return rc < 0 ? rc : !lister.is_full;
 }
 
+/* Storage managers fill a file in before truncation. fsnotify_pre_content() is not exported. */
+static int home_notify_truncate(const struct path *path, loff_t size)
+{
+#ifdef CONFIG_FANOTIFY_ACCESS_PERMISSIONS
+	struct super_block *sb = path->dentry->d_sb;
+	struct file_range range = { .path = path, .pos = PAGE_ALIGN_DOWN(size) };
+
+	range.count = PAGE_ALIGN(size) - range.pos;
+	if ((sb->s_iflags & SB_I_ALLOW_HSM) &&
+	    fsnotify_sb_has_priority_watchers(sb, FSNOTIFY_PRIO_PRE_CONTENT))
+		return fsnotify_parent(path->dentry, FS_PRE_ACCESS, &range,
+				       FSNOTIFY_EVENT_FILE_RANGE);
+#endif
+	return 0;
+}
+
+/* As ftruncate(2), except for security_file_truncate(), which is not exported. */
 static int home_truncate(struct file *file, loff_t size)
 {
 	struct iattr attr = { .ia_size = size, .ia_file = file };
@@ -250,6 +270,9 @@ static int home_truncate(struct file *file, loff_t size)
 		return -EINVAL;
 	if (IS_APPEND(inode))
 		return -EPERM;
+	rc = home_notify_truncate(&file->f_path, size);
+	if (rc)
+		return rc;
 	attr.ia_valid = ATTR_SIZE | ATTR_FILE | ATTR_MTIME | ATTR_CTIME;
 	file_start_write(file);
 	inode_lock(inode);
@@ -258,6 +281,18 @@ static int home_truncate(struct file *file, loff_t size)
 	inode_unlock(inode);
 	file_end_write(file);
 	return rc;
+}
+
+/* As syncfs(2), which also reports writeback errors that occurred since the file was opened. */
+static int home_syncfs(struct file *file)
+{
+	struct super_block *sb = file->f_path.dentry->d_sb;
+	int rc, earlier;
+
+	scoped_guard(rwsem_read, &sb->s_umount)
+		rc = sync_filesystem(sb);
+	earlier = errseq_check_and_advance(&sb->s_wb_err, &file->f_sb_err);
+	return rc ?: earlier;
 }
 
 static s64 home_test_lock(struct kpi_home *home, struct file_lock *fl, const struct kpi_op *op)
@@ -333,7 +368,7 @@ s64 kpi_home_call(struct kpi_home *home, struct kpi_file *f, const struct kpi_op
 	case KPI_OP_TRUNCATE:
 		return home_truncate(file, op->args[0]);
 	case KPI_OP_SYNC:
-		return vfs_fsync(file, op->flags);
+		return op->flags == KPI_SYNC_FS ? home_syncfs(file) : vfs_fsync(file, op->flags);
 	case KPI_OP_ALLOCATE:
 		return vfs_fallocate(file, op->flags, op->args[0], op->args[1]);
 	case KPI_OP_SEEK:

@@ -1,5 +1,10 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* What system calls do with a path once they have found it, with the calling thread's rights. */
+/*
+ * The second half of path-based system calls, run at home with the calling thread's credentials.
+ *
+ * The vfs_*() helpers do most of the work. The security_path_*() hooks that the system calls invoke
+ * before them are left out: a process that a path-based security module confines does not migrate.
+ */
 #include <linux/filelock.h>
 #include <linux/fsnotify.h>
 #include <linux/magic.h>
@@ -98,6 +103,8 @@ int kpi_path_attr(const struct kpi_path *path, struct kpi_attr *out)
 		out->attributes |= STATX_ATTR_MOUNT_ROOT;
 	if (home_path(path)->mnt->mnt_flags & MNT_NOEXEC)
 		out->flags |= KPI_ATTR_NOEXEC;
+	if (home_path(path)->mnt->mnt_flags & MNT_NOSYMFOLLOW)
+		out->flags |= KPI_ATTR_NOSYMFOLLOW;
 	if (kpi_path_is_foreign(path)) {
 		out->flags |= KPI_ATTR_FOREIGN;
 	} else if ((acl = get_inode_acl(home_inode(path), ACL_TYPE_ACCESS))) {
@@ -137,7 +144,8 @@ s64 kpi_path_name(const struct kpi_path *path, u8 *out, size_t len)
 	return len;
 }
 
-int kpi_path_lookup(const struct kpi_path *dir, const u8 *name, size_t len, struct kpi_path *out)
+int kpi_path_lookup(const struct kpi_path *dir, const u8 *name, size_t len, bool automount,
+		    struct kpi_path *out)
 {
 	char *text __free(kfree) = kmemdup_nul(name, len, GFP_KERNEL);
 
@@ -146,8 +154,8 @@ int kpi_path_lookup(const struct kpi_path *dir, const u8 *name, size_t len, stru
 		return -EACCES;
 	if (!text)
 		return -ENOMEM;
-	return vfs_path_lookup(home_path(dir)->dentry, home_path(dir)->mnt, text, LOOKUP_AUTOMOUNT,
-			       (struct path *)out);
+	return vfs_path_lookup(home_path(dir)->dentry, home_path(dir)->mnt, text,
+			       automount ? LOOKUP_AUTOMOUNT : 0, (struct path *)out);
 }
 
 /* As fs.protected_hardlinks has it, which modules can't read. */

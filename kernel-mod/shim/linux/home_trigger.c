@@ -1,11 +1,16 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /*
- * Hearing of changes to files that nodes have copies of. A lease tells before a change, once, and
- * goes at once, so nobody is refused or waits with a lock. A mark tells after each change: also of
- * those that break no lease, and of a second changer while the first recall is under way.
+ * Detects changes to files that other nodes have cached.
+ *
+ * A trigger combines a kernel lease and an fsnotify mark. The lease breaks once, before a change,
+ * and is released at once, so the writer is not refused and waits under no lock. The mark reports
+ * each change afterwards. It covers changes that break no lease, and a second writer that comes
+ * while the first recall is in progress. Stores through a mapping raise no event, so files that
+ * may have such a mapping are polled.
  */
 #include <linux/filelock.h>
 #include <linux/fsnotify_backend.h>
+#include <linux/magic.h>
 #include <linux/nsproxy.h>
 #include <linux/task_work.h>
 
@@ -14,13 +19,22 @@
 struct kpi_trigger {
 	struct fsnotify_mark mark;
 	struct inode *inode;
+	enum kpi_trigger_on on;
 	bool is_foreign;
+	u32 events; /* those that are reported, if news.events is set */
+	atomic_t own_writers; /* at least as many as its view has opens for writing */
 	/* The rest is under triggers_lock. */
 	struct list_head fired, polled;
 	struct kpi_trigger_news news;
 	u64 fired_at;
-	u32 changed_ns; /* of the time of change, when the poll began */
+	u32 changed_ns; /* of the ctime when polling began */
+	bool may_have_changed; /* without a new ctime, since polling began */
 	bool is_armed, is_leased, has_pages, is_freed;
+};
+
+struct trigger_wait {
+	struct callback_head work;
+	u64 file;
 };
 
 static struct fsnotify_group *triggers_group;
@@ -44,26 +58,77 @@ static void trigger_fire(struct kpi_trigger *t)
 /* kpi_park_quiesce() covers what comes after the module_put(). */
 static void trigger_wait(struct callback_head *work)
 {
-	kfree(work);
-	kapi_trigger_wait();
+	struct trigger_wait *wait = container_of(work, struct trigger_wait, work);
+
+	kapi_trigger_wait(wait->file);
+	kfree(wait);
 	module_put(THIS_MODULE);
 }
 
-/* On its way out of the system call, where it holds no lock. */
-static void trigger_hold_up(gfp_t gfp)
+/* Makes the caller wait for the file's receipts on its return to user mode, without any lock. */
+static void trigger_hold_up(u64 file, gfp_t gfp)
 {
-	struct callback_head *work;
+	struct trigger_wait *wait;
 
-	if ((current->flags & PF_KTHREAD) || !try_module_get(THIS_MODULE))
+	if ((current->flags & PF_KTHREAD) || tree_is_killed() || !try_module_get(THIS_MODULE))
 		return;
-	work = kmalloc(sizeof(*work), gfp | __GFP_NOWARN);
-	if (work) {
-		init_task_work(work, trigger_wait);
-		if (!task_work_add(current, work, TWA_RESUME))
+	wait = kmalloc(sizeof(*wait), gfp | __GFP_NOWARN);
+	if (wait) {
+		wait->file = file;
+		init_task_work(&wait->work, trigger_wait);
+		if (!task_work_add(current, &wait->work, TWA_RESUME))
 			return;
 	}
-	kfree(work);
+	kfree(wait);
 	module_put(THIS_MODULE);
+}
+
+static void trigger_note_changed(struct kpi_changed *changed, u64 file)
+{
+	if (changed->count > KPI_CHANGED_MAX)
+		return;
+	for (u32 i = 0; i < changed->count; i++)
+		if (changed->files[i] == file)
+			return;
+	if (changed->count < KPI_CHANGED_MAX)
+		changed->files[changed->count] = file;
+	changed->count++;
+}
+
+/*
+ * Whether stores through a mapping update the ctime when they first touch a page. On tmpfs a read
+ * fault already maps the page writable, and of other file systems nothing is known.
+ */
+static bool trigger_has_store_times(const struct kpi_trigger *t)
+{
+	return !t->is_foreign && t->inode->i_sb->s_magic != TMPFS_MAGIC;
+}
+
+static bool trigger_has_other_writers(const struct kpi_trigger *t)
+{
+	return atomic_read(&t->inode->i_writecount) > atomic_read(&t->own_writers);
+}
+
+/* Under triggers_lock. A lease proves that nobody has the file open for writing. */
+static void trigger_start_polling(struct kpi_trigger *t)
+{
+	struct timespec64 changed, now;
+
+	if (!t->has_pages || t->on != KPI_ON_CHANGE || t->is_leased || t->is_freed ||
+	    !list_empty(&t->polled) || (t->is_foreign && !inode_is_open_for_write(t->inode)))
+		return;
+	changed = inode_get_ctime(t->inode);
+	ktime_get_coarse_real_ts64(&now);
+	t->changed_ns = changed.tv_nsec;
+	/*
+	 * A mapping that exists now may be gone at the next poll, and its pages may be writable
+	 * already. A ctime of the current tick may not advance at the next store.
+	 */
+	t->may_have_changed = mapping_writably_mapped(t->inode->i_mapping) ||
+			      (trigger_has_other_writers(t) &&
+			       timespec64_compare(&changed, &now) >= 0);
+	list_add(&t->polled, &triggers_polled);
+	wake_up(triggers_wake);
 }
 
 static void trigger_touched(struct kpi_trigger *t, bool moved, gfp_t gfp)
@@ -85,9 +150,9 @@ static void trigger_touched(struct kpi_trigger *t, bool moved, gfp_t gfp)
 	if (fires && !worker)
 		wake_up(triggers_wake);
 	if (is_unsettled && worker)
-		worker->has_changed = true;
+		trigger_note_changed(&worker->changed, t->news.file);
 	else if (is_unsettled && in_task())
-		trigger_hold_up(gfp);
+		trigger_hold_up(t->news.file, gfp);
 }
 
 static void trigger_tell(struct kpi_trigger *t, u32 mask, const struct qstr *name, u32 cookie)
@@ -95,11 +160,11 @@ static void trigger_tell(struct kpi_trigger *t, u32 mask, const struct qstr *nam
 	const struct kpi_trigger_news *of = &t->news;
 	struct kpi_worker *worker = home_worker();
 
-	/* That node's kernel has raised it. */
-	if (!worker || worker->view != of->view)
+	/* That node's kernel has raised the events of its own changes. */
+	if ((!worker || worker->view != of->view) && (mask & TREE_CHANGES & READ_ONCE(t->events)))
 		kapi_trigger_event(of->slot, of->view, of->handle, mask, cookie,
 				   name ? name->name : NULL, name ? name->len : 0);
-	else if (t->inode->i_nlink)
+	else if (name || t->inode->i_nlink)
 		return;
 	/* The kernel would tell that when the handle has gone, which the watch keeps. */
 	if (!name && !t->inode->i_nlink)
@@ -135,8 +200,9 @@ static int trigger_event(struct fsnotify_group *group, u32 mask, const void *dat
 {
 	struct inode *inode = fsnotify_data_inode(data, data_type);
 	bool is_dir = inode && S_ISDIR(inode->i_mode);
-	/* A rename over a directory tells of its links. */
-	bool moved = is_dir && ((mask & FS_MOVE_SELF) || ((mask & FS_ATTRIB) && !inode->i_nlink));
+	/* An unlink, or a rename over the inode, shows as a change of its link count. */
+	bool moved = inode && !S_ISLNK(inode->i_mode) &&
+		     ((mask & FS_MOVE_SELF) || ((mask & FS_ATTRIB) && !inode->i_nlink));
 	struct fsnotify_mark *mark;
 	int type;
 
@@ -147,6 +213,11 @@ static int trigger_event(struct fsnotify_group *group, u32 mask, const void *dat
 
 		if (!(mark->mask & mask & ~FS_EVENT_ON_CHILD))
 			continue;
+		if ((mask & FS_OPEN) && t->on == KPI_ON_CHANGE) {
+			guard(spinlock_irqsave)(&triggers_lock);
+			trigger_start_polling(t);
+			continue;
+		}
 		if (t->news.events)
 			trigger_tell(t, mask, is_named ? name : NULL, cookie);
 		else if (!of_child)
@@ -226,12 +297,18 @@ void kpi_trigger_arm(struct kpi_trigger *t, bool pages)
 	guard(spinlock_irqsave)(&triggers_lock);
 	t->is_armed = true;
 	t->has_pages |= pages;
-	if (pages && t->inode && !t->is_leased && list_empty(&t->polled) &&
-	    !(t->mark.mask & FS_OPEN) && (!t->is_foreign || inode_is_open_for_write(t->inode))) {
-		t->changed_ns = inode_get_ctime_nsec(t->inode);
-		list_add(&t->polled, &triggers_polled);
-		wake_up(triggers_wake);
-	}
+	if (pages && t->inode)
+		trigger_start_polling(t);
+}
+
+void kpi_trigger_set_events(struct kpi_trigger *t, u32 mask)
+{
+	WRITE_ONCE(t->events, mask);
+}
+
+void kpi_trigger_count_writers(struct kpi_trigger *t, s32 change)
+{
+	atomic_add(change, &t->own_writers);
 }
 
 struct kpi_trigger *kpi_trigger_new(const struct kpi_path *path, enum kpi_trigger_on on,
@@ -248,11 +325,17 @@ struct kpi_trigger *kpi_trigger_new(const struct kpi_path *path, enum kpi_trigge
 	INIT_LIST_HEAD(&t->fired);
 	INIT_LIST_HEAD(&t->polled);
 	t->news = *news;
+	t->on = on;
+	t->events = TREE_CHANGES;
 	if (path) {
 		t->inode = d_inode(home_path(path)->dentry);
 		t->is_foreign = kpi_path_is_foreign(path);
 		ihold(t->inode);
+		t->news.file = (uintptr_t)t->inode;
 		t->mark.mask = masks[on];
+		/* No lease tells of a new writer there, who may map the file. */
+		if (t->is_foreign && S_ISREG(t->inode->i_mode) && !news->events)
+			t->mark.mask |= FS_OPEN;
 		t->is_armed = news->events;
 		if (news->events && S_ISDIR(t->inode->i_mode))
 			t->mark.mask |= FS_EVENT_ON_CHILD;
@@ -320,8 +403,9 @@ void kpi_triggers_poll(void)
 
 	guard(spinlock_irqsave)(&triggers_lock);
 	list_for_each_entry_safe(t, next, &triggers_polled, polled)
-		if (mapping_writably_mapped(t->inode->i_mapping) ||
-		    READ_ONCE(t->changed_ns) != inode_get_ctime_nsec(t->inode))
+		if (t->may_have_changed || mapping_writably_mapped(t->inode->i_mapping) ||
+		    READ_ONCE(t->changed_ns) != inode_get_ctime_nsec(t->inode) ||
+		    (!trigger_has_store_times(t) && trigger_has_other_writers(t)))
 			trigger_fire(t);
 }
 

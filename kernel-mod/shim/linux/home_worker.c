@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /* Threads that act for the processes that a job has elsewhere. */
+#include <linux/cgroup.h>
 #include <linux/cred.h>
 #include <linux/fs_struct.h>
 #include <linux/key.h>
@@ -7,8 +8,30 @@
 #include <linux/memcontrol.h>
 #include <linux/pid_namespace.h>
 #include <linux/sched/mm.h>
+#include <linux/sched/user.h>
 
 #include "tree_shim.h"
+
+/*
+ * Workers are charged to the job's I/O controller without joining its cgroup: as members they would
+ * keep the cgroup populated, and receive the signals that end the job.
+ */
+static struct cgroup_subsys_state *home_get_io(void)
+{
+#ifdef CONFIG_BLK_CGROUP
+	guard(rcu)();
+	return cgroup_get_e_css(task_dfl_cgroup(current), &io_cgrp_subsys);
+#else
+	return NULL;
+#endif
+}
+
+static void home_charge_io(struct cgroup_subsys_state *io)
+{
+#ifdef CONFIG_BLK_CGROUP
+	kthread_associate_blkcg(io);
+#endif
+}
 
 struct kpi_home *kpi_home_new(void)
 {
@@ -18,12 +41,15 @@ struct kpi_home *kpi_home_new(void)
 		get_fs_root(current->fs, &home->root);
 		home->pids = get_pid_ns(task_active_pid_ns(current));
 		home->memcg = get_mem_cgroup_from_mm(current->mm);
+		home->io = home_get_io();
 	}
 	return home;
 }
 
 void kpi_home_free(struct kpi_home *home)
 {
+	if (home->io)
+		css_put(home->io);
 	mem_cgroup_put(home->memcg);
 	put_pid_ns(home->pids);
 	path_put(&home->root);
@@ -40,16 +66,20 @@ static int home_work(void *arg)
 {
 	struct kpi_worker *worker = arg;
 	int rc = unshare_fs_struct();
+	struct kpi_changed unused;
 
 	/* What a job puts into /tmp counts against its limit, wherever it runs. */
 	set_active_memcg(worker->memcg);
 	worker->memcg = get_mem_cgroup_from_mm(NULL);
+	home_charge_io(worker->io);
 	allow_kernel_signal(SIGKILL);
 	*worker->error = rc;
 	complete(worker->begun);
 	if (!rc)
 		kapi_worker_run(worker, worker->data);
-	kpi_worker_done(worker);
+	kpi_worker_done(worker, &unused);
+	home_charge_io(NULL);
+	free_uid(worker->user);
 	set_active_memcg(NULL);
 	mem_cgroup_put(worker->memcg);
 	put_cred(worker->last);
@@ -77,7 +107,7 @@ int kpi_worker_spawn(struct kpi_home *home, u64 view, void *data)
 		return -ENOMEM;
 	}
 	*worker = (struct kpi_worker){ .data = data, .memcg = home->memcg, .view = view,
-				       .begun = &begun, .error = &rc };
+				       .io = home->io, .begun = &begun, .error = &rc };
 	thread = kthread_run(home_work, worker, "holon-tree");
 	if (IS_ERR(thread)) {
 		kfree(worker);
@@ -111,6 +141,35 @@ static int home_hide_keys(struct cred *new)
 	return 0;
 }
 
+/*
+ * Pipe buffers are counted per user_struct, and new credentials inherit root's. alloc_uid() is not
+ * exported, so the user's own is taken from one of their processes, such as a surrogate.
+ */
+static void home_charge_user(struct kpi_worker *worker, struct cred *new)
+{
+	struct task_struct *task;
+
+	if (uid_eq(new->user->uid, new->uid))
+		return;
+	if (!worker->user || !uid_eq(worker->user->uid, new->uid)) {
+		free_uid(worker->user);
+		worker->user = NULL;
+		guard(rcu)();
+		for_each_process(task) {
+			struct user_struct *user = __task_cred(task)->user;
+
+			if (uid_eq(user->uid, new->uid)) {
+				worker->user = get_uid(user);
+				break;
+			}
+		}
+	}
+	if (worker->user) {
+		free_uid(new->user);
+		new->user = get_uid(worker->user);
+	}
+}
+
 int kpi_worker_become(struct kpi_worker *worker, const struct kpi_caller *caller)
 {
 	struct kpi_creds wanted = {
@@ -128,6 +187,7 @@ int kpi_worker_become(struct kpi_worker *worker, const struct kpi_caller *caller
 		if (!new)
 			return rc;
 		new->uid = new->fsuid; /* FUSE looks at all of them */
+		home_charge_user(worker, new);
 		rc = home_hide_keys(new);
 		if (rc) {
 			kpi_creds_drop(new);
@@ -155,16 +215,14 @@ void kpi_worker_spare(struct kpi_worker *worker, u64 handle)
 	worker->spared = handle;
 }
 
-bool kpi_worker_done(struct kpi_worker *worker)
+void kpi_worker_done(struct kpi_worker *worker, struct kpi_changed *out)
 {
-	bool has_changed = worker->has_changed;
-
 	revert_creds(current_real_cred());
 	put_cred(worker->opener);
 	if (signal_pending(current))
 		flush_signals(current);
 	worker->opener = NULL;
 	worker->spared = 0;
-	worker->has_changed = false;
-	return has_changed;
+	*out = worker->changed;
+	worker->changed.count = 0;
 }

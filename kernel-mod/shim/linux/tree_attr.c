@@ -1,46 +1,11 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /* Attributes and rights of a tree's files, and where its links lead. */
-#include <asm/syscall.h>
-#include <linux/fsnotify.h>
 #include <linux/mm.h>
 #include <linux/posix_acl.h>
 #include <linux/posix_acl_xattr.h>
 #include <linux/xattr.h>
 
 #include "tree_shim.h"
-
-/* No file system is told of a watch, but it is asked for the right to read. */
-static bool tree_is_watching(int mask)
-{
-	return mask == MAY_READ && !(current->flags & (PF_KTHREAD | PF_USER_WORKER)) &&
-	       syscall_get_nr(current, current_pt_regs()) == __NR_inotify_add_watch;
-}
-
-void kpi_tree_raise(struct super_block *sb, u64 handle, u32 mask, u32 cookie, const u8 *name,
-		    size_t len)
-{
-	char text[NAME_MAX + 1] = {};
-	struct qstr named = QSTR_LEN(text, min_t(size_t, len, NAME_MAX));
-	struct inode *inode = tree_ifind(sb, handle), *child = NULL;
-	u32 what = mask & (TREE_CHANGES | FS_ISDIR);
-
-	if (!inode)
-		return;
-	memcpy(text, name, named.len);
-	if (mask & FS_DELETE_SELF)
-		fsnotify_inoderemove(inode);
-	else if (!len)
-		fsnotify_inode(inode, what & ~ALL_FSNOTIFY_DIRENT_EVENTS);
-	else if (what & ALL_FSNOTIFY_DIRENT_EVENTS)
-		fsnotify(what, inode, FSNOTIFY_EVENT_INODE, inode, &named, NULL, cookie);
-	else
-		child = new_inode(sb); /* any will do: who watches the real one is told by itself */
-	if (child)
-		fsnotify(what | FS_EVENT_ON_CHILD, child, FSNOTIFY_EVENT_INODE, inode, &named,
-			 child, 0);
-	iput(child);
-	iput(inode);
-}
 
 int tree_permission(struct mnt_idmap *idmap, struct inode *inode, int mask)
 {
@@ -50,7 +15,7 @@ int tree_permission(struct mnt_idmap *idmap, struct inode *inode, int mask)
 	s64 grant;
 
 	if (tree_is_watching(mask))
-		return tree_call(inode, NULL, &(struct kpi_op){ .code = KPI_OP_WATCH });
+		return tree_watch(inode);
 	op.flags = mask & (MAY_READ | MAY_WRITE | MAY_EXEC);
 	/* An open is judged when it is done. */
 	if (!op.flags || (mask & MAY_OPEN))
@@ -203,26 +168,52 @@ int tree_set_acl(struct mnt_idmap *idmap, struct dentry *dentry, struct posix_ac
 			      value, len, 0);
 }
 
-/* A link's target never changes: the kernel finds it in the inode from then on. */
+/* Returns the target of a link in a new allocation. */
+static char *tree_fetch_link(struct inode *inode)
+{
+	char *buffer __free(kfree) = kmalloc(PATH_MAX, GFP_KERNEL);
+	struct kpi_op op = { .code = KPI_OP_READLINK, .out = buffer, .out_len = PATH_MAX - 1 };
+	s64 len = buffer ? tree_call(inode, NULL, &op) : -ENOMEM;
+
+	if (len < 0)
+		return ERR_PTR(len);
+	return kmemdup_nul(buffer, len, GFP_KERNEL_ACCOUNT) ?: ERR_PTR(-ENOMEM);
+}
+
+/* A link's target never changes, so the VFS may follow i_link from then on without asking us. */
 static const char *tree_get_link(struct dentry *dentry, struct inode *inode,
 				 struct delayed_call *done)
 {
-	struct kpi_op op = { .code = KPI_OP_READLINK, .out_len = PATH_MAX - 1 };
-	char *target = NULL;
-	s64 len;
+	char *target;
 
 	if (!dentry)
 		return ERR_PTR(-ECHILD);
-	op.out = kmalloc(PATH_MAX, GFP_KERNEL);
-	len = op.out ? tree_call(inode, NULL, &op) : -ENOMEM;
-	if (len >= 0)
-		target = kmemdup_nul(op.out, len, GFP_KERNEL_ACCOUNT);
-	kfree(op.out);
-	if (!target)
-		return ERR_PTR(len < 0 ? len : -ENOMEM);
+	if (TREE_I(inode)->flags & KPI_ATTR_NOSYMFOLLOW)
+		return ERR_PTR(-ELOOP);
+	target = tree_fetch_link(inode);
+	if (IS_ERR(target))
+		return target;
 	if (cmpxchg(&inode->i_link, NULL, target))
 		kfree(target);
 	return inode->i_link;
+}
+
+/* A link that must not be followed can still be read, but its target stays out of i_link. */
+static int tree_readlink(struct dentry *dentry, char __user *out, int room)
+{
+	struct inode *inode = d_inode(dentry);
+	const char *target = READ_ONCE(inode->i_link);
+	char *fetched __free(kfree) = NULL;
+	int len;
+
+	if (!target && (TREE_I(inode)->flags & KPI_ATTR_NOSYMFOLLOW))
+		target = fetched = tree_fetch_link(inode);
+	else if (!target)
+		target = tree_get_link(dentry, inode, NULL);
+	if (IS_ERR(target))
+		return PTR_ERR(target);
+	len = min_t(size_t, strlen(target), room);
+	return copy_to_user(out, target, len) ? -EFAULT : len;
 }
 
 const struct inode_operations tree_file_iops = {
@@ -242,4 +233,5 @@ const struct inode_operations tree_link_iops = {
 	.listxattr = tree_listxattr,
 	.get_inode_acl = tree_no_acl,
 	.get_link = tree_get_link,
+	.readlink = tree_readlink,
 };

@@ -16,6 +16,20 @@ static struct kpi_op tree_named(u32 code, const struct dentry *dentry)
 				.name_len = dentry->d_name.len };
 }
 
+/* As follow_automount() decides it: stat() of an automount point mounts nothing. */
+static bool tree_automounts(unsigned int flags)
+{
+	return flags & (LOOKUP_PARENT | LOOKUP_DIRECTORY | LOOKUP_OPEN | LOOKUP_CREATE |
+			LOOKUP_AUTOMOUNT);
+}
+
+/* Revalidation runs without the directory's lock, so this node's own rename may have crossed it. */
+static bool tree_was_renamed(struct dentry *dentry, struct inode *dir, const struct qstr *name)
+{
+	guard(spinlock)(&dentry->d_lock);
+	return d_inode(dentry->d_parent) != dir || !d_same_name(dentry, dentry->d_parent, name);
+}
+
 /* 0 unmounts what is below, so only the home's word leads to it, and never its silence. */
 static int tree_revalidate(struct inode *dir, const struct qstr *name, struct dentry *dentry,
 			   unsigned int flags)
@@ -35,16 +49,17 @@ static int tree_revalidate(struct inode *dir, const struct qstr *name, struct de
 		return -ECHILD;
 	if (!inode)
 		return 0;
-	rc = kapi_node_lookup(tree_node(dir), name->name, name->len, &found);
+	rc = kapi_node_lookup(tree_node(dir), name->name, name->len, tree_automounts(flags),
+			      &found);
 	if (rc)
-		return rc == -ENOENT ? 0 : rc;
+		return rc == -ENOENT ? tree_was_renamed(dentry, dir, name) : rc;
 	rc = kapi_node_handle(found) == kapi_node_handle(tree_node(inode));
 	kapi_node_drop(found);
-	if (rc) {
-		tree_take_attr(inode);
-		WRITE_ONCE(dentry->d_time, grant);
-	}
-	return rc;
+	if (!rc)
+		return tree_was_renamed(dentry, dir, name);
+	tree_take_attr(inode);
+	WRITE_ONCE(dentry->d_time, grant);
+	return 1;
 }
 
 /* Nothing would tell that it was removed, and its handle would keep its blocks at home. */
@@ -65,19 +80,57 @@ const struct dentry_operations tree_dentry_ops = {
 	.d_delete = tree_delete,
 };
 
+/*
+ * Moves the dentry of an open file to its new name, as d_splice_alias() does for directories and
+ * with the same locks. The caller holds the lock of the new parent. Consumes the inode.
+ */
+static struct dentry *tree_move_alias(struct inode *inode, struct dentry *dentry)
+{
+	struct dentry *alias = d_find_any_alias(inode), *parent;
+	struct mutex *renames = &inode->i_sb->s_vfs_rename_mutex;
+	bool is_moved = false;
+
+	if (!alias)
+		return d_splice_alias(inode, dentry);
+	if (mutex_trylock(renames)) {
+		parent = dget_parent(alias);
+		if (parent == dentry->d_parent) {
+			d_move(alias, dentry);
+			is_moved = true;
+		} else if (inode_trylock_shared(d_inode(parent))) {
+			d_move(alias, dentry);
+			is_moved = true;
+			inode_unlock_shared(d_inode(parent));
+		}
+		mutex_unlock(renames);
+		dput(parent);
+	}
+	iput(inode);
+	if (is_moved)
+		return alias;
+	dput(alias);
+	return ERR_PTR(-ESTALE);
+}
+
 static struct dentry *tree_lookup(struct inode *dir, struct dentry *dentry, unsigned int flags)
 {
 	s64 grant = tree_grant(dir, true);
 	struct dentry *alias;
+	struct inode *inode;
 	void *found;
 	int rc;
 
 	if (grant < 0)
 		return ERR_PTR(grant);
-	rc = kapi_node_lookup(tree_node(dir), dentry->d_name.name, dentry->d_name.len, &found);
+	rc = kapi_node_lookup(tree_node(dir), dentry->d_name.name, dentry->d_name.len,
+			      tree_automounts(flags), &found);
 	if (rc && rc != -ENOENT)
 		return ERR_PTR(rc);
-	alias = d_splice_alias(rc ? NULL : tree_iget(dir->i_sb, found), dentry);
+	inode = rc ? NULL : tree_iget(dir->i_sb, found);
+	if (!IS_ERR_OR_NULL(inode) && READ_ONCE(TREE_I(inode)->mover) == current)
+		alias = tree_move_alias(inode, dentry);
+	else
+		alias = d_splice_alias(inode, dentry);
 	if (!IS_ERR(alias))
 		WRITE_ONCE((alias ?: dentry)->d_time, grant);
 	return alias;
@@ -92,8 +145,7 @@ static int tree_create_open(struct inode *dir, struct dentry *dentry, struct fil
 
 	op.flags = file->f_flags;
 	op.args[0] = mode & S_IALLUGO;
-	kpi_tree_settle(dir->i_sb);
-	rc = kapi_node_create(tree_node(dir), &op, &made, &open);
+	rc = kpi_tree_settle(dir->i_sb) ?: kapi_node_create(tree_node(dir), &op, &made, &open);
 	if (rc)
 		return rc;
 	inode = tree_iget(dir->i_sb, made);
@@ -120,7 +172,7 @@ static int tree_atomic_open(struct inode *dir, struct dentry *dentry, struct fil
 	int rc;
 
 	if (!(flags & O_CREAT)) {
-		alias = d_in_lookup(dentry) ? tree_lookup(dir, dentry, 0) : NULL;
+		alias = d_in_lookup(dentry) ? tree_lookup(dir, dentry, LOOKUP_OPEN) : NULL;
 		return finish_no_open(file, alias);
 	}
 	for (int i = 0; i < TREE_CREATE_TRIES && !alias && d_is_negative(dentry); i++) {
@@ -274,9 +326,13 @@ const struct inode_operations tree_dir_iops = {
 bool kpi_tree_is_used(struct super_block *sb, u64 handle)
 {
 	struct inode *inode = tree_ifind(sb, handle);
-	struct dentry *dentry = inode ? d_find_any_alias(inode) : NULL;
+	struct dentry *dentry;
 	bool is_used = false;
 
+	if (!inode)
+		return false;
+	d_prune_aliases(inode);
+	dentry = d_find_any_alias(inode);
 	if (dentry) {
 		shrink_dcache_parent(dentry);
 		is_used = d_count(dentry) > 1;
@@ -298,8 +354,8 @@ void kpi_tree_removed(struct super_block *sb, u64 handle)
 	iput(inode);
 }
 
-/* A directory that is found under another name moves there, with all who stand in it. */
-void kpi_tree_walk(struct super_block *sb, const u8 *path, size_t len)
+/* A directory that is found under another name moves there, with everything below it. */
+static void tree_walk(struct super_block *sb, const u8 *path, size_t len)
 {
 	struct dentry *at = dget(sb->s_root), *next;
 	const u8 *end = path + len, *stop;
@@ -321,4 +377,18 @@ void kpi_tree_walk(struct super_block *sb, const u8 *path, size_t len)
 		at = next;
 	}
 	dput(at);
+}
+
+void kpi_tree_walk(struct super_block *sb, u64 handle, const u8 *path, size_t len)
+{
+	struct inode *inode = tree_ifind(sb, handle);
+
+	if (!inode)
+		return;
+	/* With several links, the path may be that of another name than the open one. */
+	if (S_ISREG(inode->i_mode) && inode->i_nlink == 1)
+		WRITE_ONCE(TREE_I(inode)->mover, current);
+	tree_walk(sb, path, len);
+	WRITE_ONCE(TREE_I(inode)->mover, NULL);
+	iput(inode);
 }

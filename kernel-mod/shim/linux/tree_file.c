@@ -101,6 +101,7 @@ static int tree_flush(struct file *file, fl_owner_t owner)
 
 	if (!(file->f_mode & FMODE_WRITE))
 		return kapi_open_call(file->private_data, &op);
+	/* A killed process still has to release its locks. */
 	kpi_tree_settle(file_inode(file)->i_sb);
 	return kapi_open_call(file->private_data, &op) ?: file_check_and_advance_wb_err(file);
 }
@@ -108,8 +109,9 @@ static int tree_flush(struct file *file, fl_owner_t owner)
 static int tree_release(struct inode *inode, struct file *file)
 {
 	if (file->f_mode & FMODE_WRITE)
-		filemap_write_and_wait(file->f_mapping);
-	kapi_open_drop(file->private_data);
+		tree_close_after_writeback(inode, file->private_data);
+	else
+		kapi_open_drop(file->private_data);
 	return 0;
 }
 
@@ -128,7 +130,7 @@ static ssize_t tree_read_iter(struct kiocb *iocb, struct iov_iter *to)
 		iov_iter_revert(to, max(rc, 0));
 		iocb->ki_pos -= max(rc, 0);
 	}
-	rc = filemap_write_and_wait(inode->i_mapping) ?:
+	rc = tree_write_back(inode) ?:
 	     kapi_open_read(iocb->ki_filp->private_data, iocb->ki_pos, (struct kpi_iter *)to, 0);
 	iocb->ki_pos += max(rc, 0);
 	tree_take_attr(inode);
@@ -149,8 +151,8 @@ static ssize_t tree_write(struct kiocb *iocb, struct iov_iter *from)
 	len = rc ?: generic_write_checks(iocb, from);
 	if (len <= 0)
 		return len;
-	kpi_tree_settle(inode->i_sb);
-	rc = kapi_open_write(iocb->ki_filp->private_data, &iocb->ki_pos, (struct kpi_iter *)from,
+	rc = kpi_tree_settle(inode->i_sb) ?:
+	     kapi_open_write(iocb->ki_filp->private_data, &iocb->ki_pos, (struct kpi_iter *)from,
 			     flags);
 	iov_iter_revert(from, len - iov_iter_count(from) - max(rc, 0));
 	tree_take_attr(inode);
@@ -187,7 +189,8 @@ static int tree_fsync(struct file *file, loff_t start, loff_t end, int data_only
 {
 	struct kpi_op op = { .code = KPI_OP_SYNC, .flags = !!data_only };
 
-	return file_write_and_wait(file) ?: tree_call(file_inode(file), file, &op);
+	return tree_write_back(file_inode(file)) ?: file_check_and_advance_wb_err(file) ?:
+	       tree_call(file_inode(file), file, &op);
 }
 
 static long tree_fallocate(struct file *file, int mode, loff_t offset, loff_t len)

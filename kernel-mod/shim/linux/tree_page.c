@@ -1,30 +1,59 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Pages of a tree's files. They get dirty through shared mappings alone. */
+/* The page cache of holonfs: reading pages, invalidating them, and mapping them. */
 #include <asm/syscall.h>
 #include <linux/bvec.h>
 #include <linux/compat.h>
-#include <linux/fs_struct.h>
 #include <linux/mm.h>
 #include <linux/mman.h>
 #include <linux/pagemap.h>
-#include <linux/writeback.h>
+#include <linux/wait_bit.h>
 
 #include "tree_shim.h"
 
-/* Fills and unlocks pages in a row. One that lies behind the end of the file stays empty. */
+/*
+ * How long an invalidation lets reads in flight finish, so that a busy writer starves no reader.
+ * On a slow link that is not enough, so the time doubles whenever a read has to be repeated.
+ */
+#define TREE_READ_GRACE (HZ / 10)
+#define TREE_GRACE_DOUBLINGS_MAX 4u
+
+/*
+ * Fills and unlocks consecutive pages. A page beyond the end of the file does not become uptodate.
+ *
+ * An invalidation skips pages that are being read, since the read may hang. If one has run
+ * meanwhile, the data may predate the change. A single page is then read again, and
+ * readahead fails.
+ */
 static int tree_fill(struct file *file, struct bio_vec *pages, unsigned int count)
 {
-	loff_t pos = folio_pos(page_folio(pages->bv_page));
+	struct folio *first = page_folio(pages->bv_page);
+	struct tree_inode *ti = TREE_I(first->mapping->host);
 	struct iov_iter to;
+	u64 invalidations;
 	s64 got = -EIO;
+	bool is_old;
 
-	iov_iter_bvec(&to, ITER_DEST, pages, count, count * PAGE_SIZE);
-	if (file)
-		got = kapi_open_read(file->private_data, pos, (struct kpi_iter *)&to,
-				     KPI_TRANSFER_PAGES);
-	iov_iter_zero(iov_iter_count(&to), &to);
+	atomic_inc(&ti->reads);
+	spin_lock(&ti->inode.i_lock);
+	do {
+		invalidations = ti->invalidations;
+		spin_unlock(&ti->inode.i_lock);
+		iov_iter_bvec(&to, ITER_DEST, pages, count, count * PAGE_SIZE);
+		if (file)
+			got = kapi_open_read(file->private_data, folio_pos(first),
+					     (struct kpi_iter *)&to, KPI_TRANSFER_PAGES);
+		iov_iter_zero(iov_iter_count(&to), &to);
+		spin_lock(&ti->inode.i_lock);
+		is_old = got >= 0 && invalidations != ti->invalidations;
+		ti->rereads = is_old ? min(ti->rereads + 1, TREE_GRACE_DOUBLINGS_MAX) : 0;
+	} while (is_old && count == 1);
+	if (is_old)
+		got = -EAGAIN;
 	for (unsigned int i = 0; i < count; i++)
 		folio_end_read(page_folio(pages[i].bv_page), got > (s64)(i * PAGE_SIZE));
+	if (atomic_dec_and_test(&ti->reads))
+		wake_up_var(&ti->reads);
+	spin_unlock(&ti->inode.i_lock);
 	return min(got, 0);
 }
 
@@ -49,98 +78,104 @@ static void tree_readahead(struct readahead_control *ahead)
 	tree_fill(ahead->file, pages, count);
 }
 
-/* Pages in a row whose writeback has begun. The home cuts the last at the end of the file. */
-static int tree_send(struct address_space *mapping, struct bio_vec *pages, unsigned int count)
+/*
+ * Migration puts the new folio into the cache before it copies the flags. An invalidation would
+ * take it for one that is being read, and skip it.
+ */
+static int tree_migrate_folio(struct address_space *mapping, struct folio *to, struct folio *from,
+			      enum migrate_mode mode)
 {
-	loff_t pos = folio_pos(page_folio(pages->bv_page));
-	struct iov_iter from;
 	int rc;
 
-	iov_iter_bvec(&from, ITER_SOURCE, pages, count, count * PAGE_SIZE);
-	rc = kapi_node_write_pages(tree_node(mapping->host), pos, (struct kpi_iter *)&from);
-	/* The sender was killed or had no memory: they stay for the next one. */
-	if (rc == -EINTR || rc == -ENOMEM || rc == -ENOBUFS)
-		rc = -EAGAIN;
-	else
-		mapping_set_error(mapping, rc);
-	for (unsigned int i = 0; i < count; i++) {
-		if (rc == -EAGAIN)
-			filemap_dirty_folio(mapping, page_folio(pages[i].bv_page));
-		folio_end_writeback(page_folio(pages[i].bv_page));
-	}
+	if (folio_test_uptodate(from))
+		folio_mark_uptodate(to);
+	rc = filemap_migrate_folio(mapping, to, from, mode);
+	if (rc)
+		folio_clear_uptodate(to);
 	return rc;
-}
-
-/* Begins the writeback of a page if that needs no wait: its neighbours are under it already. */
-static bool tree_gather(struct address_space *mapping, pgoff_t index, struct bio_vec *page)
-{
-	struct folio *folio = __filemap_get_folio(mapping, index, FGP_LOCK | FGP_NOWAIT, 0);
-	bool goes;
-
-	if (IS_ERR(folio))
-		return false;
-	goes = !folio_test_writeback(folio) && folio_clear_dirty_for_io(folio);
-	if (goes) {
-		folio_start_writeback(folio);
-		bvec_set_folio(page, folio, PAGE_SIZE, 0);
-	}
-	folio_unlock(folio);
-	folio_put(folio);
-	return goes;
-}
-
-/* A locked page that was dirty, and the dirty ones behind it. */
-static int tree_write_from(struct folio *folio)
-{
-	struct bio_vec pages[TREE_PIECE_PAGES];
-	unsigned int count = 1;
-
-	folio_start_writeback(folio);
-	bvec_set_folio(pages, folio, PAGE_SIZE, 0);
-	while (count < ARRAY_SIZE(pages) &&
-	       tree_gather(folio->mapping, folio->index + count, &pages[count]))
-		count++;
-	return tree_send(folio->mapping, pages, count);
-}
-
-static int tree_writepages(struct address_space *mapping, struct writeback_control *control)
-{
-	struct folio *folio = NULL;
-	int rc = 0;
-
-	while ((folio = writeback_iter(mapping, control, folio, &rc))) {
-		rc = tree_write_from(folio);
-		folio_unlock(folio);
-	}
-	return rc;
-}
-
-static int tree_launder_folio(struct folio *folio)
-{
-	return folio_clear_dirty_for_io(folio) ? tree_write_from(folio) : 0;
 }
 
 const struct address_space_operations tree_aops = {
 	.read_folio = tree_read_folio,
 	.readahead = tree_readahead,
 	.writepages = tree_writepages,
-	.launder_folio = tree_launder_folio,
 	.dirty_folio = filemap_dirty_folio,
-	.migrate_folio = filemap_migrate_folio,
+	.migrate_folio = tree_migrate_folio,
 };
 
-/* Waits for pages that are being read, so none from before a recall stays. */
+static bool tree_has_old_pages(struct inode *inode)
+{
+	return smp_load_acquire(&TREE_I(inode)->recalls) < kapi_node_recalls(tree_node(inode));
+}
+
+/*
+ * Removes the clean, uptodate pages, and returns whether no uptodate page is left. Unlike
+ * invalidate_inode_pages2() it never waits for the home: no uptodate folio is locked that long.
+ */
+static bool tree_drop_clean_pages(struct address_space *mapping)
+{
+	struct folio_batch found;
+	bool is_complete = true;
+	struct folio *folio;
+	pgoff_t index = 0;
+
+	if (mapping_mapped(mapping))
+		unmap_mapping_range(mapping, 0, 0, false);
+	folio_batch_init(&found);
+	while (filemap_get_folios(mapping, &index, ULONG_MAX, &found)) {
+		while ((folio = folio_batch_next(&found))) {
+			if (!folio_test_uptodate(folio))
+				continue;
+			folio_lock(folio);
+			/* A folio without the mapping may have been replaced by migration. */
+			if (folio->mapping != mapping || folio_test_writeback(folio) ||
+			    folio_test_dirty(folio))
+				is_complete = false;
+			else
+				generic_error_remove_folio(mapping, folio);
+			folio_unlock(folio);
+		}
+		folio_batch_release(&found);
+		cond_resched();
+	}
+	return is_complete;
+}
+
+/*
+ * Writes back and drops all pages from before the last recall. Every path into the page cache calls
+ * this first, so no page becomes dirty or is newly read while it runs. Fails only with -EINTR.
+ */
 int tree_drop_old_pages(struct inode *inode)
 {
-	u64 recalls = kapi_node_recalls(tree_node(inode));
+	struct tree_inode *ti = TREE_I(inode);
+	u64 recalls = kapi_node_recalls(ti->node);
 	int rc;
 
-	if (smp_load_acquire(&TREE_I(inode)->recalls) == recalls)
+	if (smp_load_acquire(&ti->recalls) >= recalls)
 		return 0;
-	rc = invalidate_inode_pages2(inode->i_mapping);
-	if (!rc)
-		smp_store_release(&TREE_I(inode)->recalls, recalls);
-	return rc;
+	wait_var_event_timeout(&ti->reads, !atomic_read(&ti->reads),
+			       TREE_READ_GRACE << READ_ONCE(ti->rereads));
+	scoped_guard(spinlock, &inode->i_lock)
+		ti->invalidations++;
+	/* Once another thread has finished the same job, pages may be dirtied again. */
+	while (smp_load_acquire(&ti->recalls) < recalls &&
+	       !tree_drop_clean_pages(inode->i_mapping)) {
+		rc = tree_write_back(inode);
+		if (rc)
+			return rc;
+	}
+	scoped_guard(spinlock, &inode->i_lock)
+		smp_store_release(&ti->recalls, max(ti->recalls, recalls));
+	return 0;
+}
+
+bool kpi_tree_is_being_read(struct super_block *sb, u64 handle)
+{
+	struct inode *inode = tree_ifind(sb, handle);
+	bool is_being_read = inode && atomic_read(&TREE_I(inode)->reads);
+
+	iput(inode);
+	return is_being_read;
 }
 
 void kpi_tree_recalled(struct super_block *sb, u64 handle)
@@ -152,42 +187,6 @@ void kpi_tree_recalled(struct super_block *sb, u64 handle)
 	tree_drop_old_pages(inode);
 	d_prune_aliases(inode);
 	iput(inode);
-}
-
-static void tree_settle(struct super_block *sb)
-{
-	struct inode *inode;
-	u64 handle = 0;
-
-	while ((handle = kapi_node_next_stored(tree_node(d_inode(sb->s_root)), handle))) {
-		inode = tree_ifind(sb, handle);
-		if (inode)
-			filemap_write_and_wait(inode->i_mapping);
-		iput(inode);
-	}
-}
-
-void kpi_tree_settle(struct super_block *sb)
-{
-	struct path root;
-
-	if (sb) {
-		tree_settle(sb);
-	} else if (current->fs) {
-		get_fs_root(current->fs, &root);
-		if (tree_is(root.dentry->d_sb))
-			tree_settle(root.dentry->d_sb);
-		path_put(&root);
-	}
-}
-
-/* An error that the program has not heard of stays with this open. */
-int kpi_tree_write_back(struct kpi_file *f)
-{
-	struct file *file = (struct file *)f;
-
-	return filemap_write_and_wait(file->f_mapping) ?:
-	       filemap_check_wb_err(file->f_mapping, READ_ONCE(file->f_wb_err));
 }
 
 struct task_struct *kpi_tree_next_mapper(struct super_block *sb, u64 handle, size_t after)
@@ -236,12 +235,23 @@ static bool tree_has_page(struct inode *inode, pgoff_t index)
 static vm_fault_t tree_fault(struct vm_fault *vmf)
 {
 	struct inode *inode = file_inode(vmf->vma->vm_file);
-	vm_fault_t result = filemap_fault(vmf);
+	vm_fault_t result;
 
+	if (tree_drop_old_pages(inode))
+		return VM_FAULT_SIGBUS;
+	result = filemap_fault(vmf);
 	/* The size may have been old. */
 	if (result == VM_FAULT_SIGBUS && !tree_refresh(inode) && tree_has_page(inode, vmf->pgoff))
 		return filemap_fault(vmf);
 	return result;
+}
+
+/* This must not sleep, so old pages are left to tree_fault(). */
+static vm_fault_t tree_map_pages(struct vm_fault *vmf, pgoff_t first, pgoff_t last)
+{
+	if (tree_has_old_pages(file_inode(vmf->vma->vm_file)))
+		return 0;
+	return filemap_map_pages(vmf, first, last);
 }
 
 /* No system call stores for it. The fault's flags would tell, but page_mkwrite gets others. */
@@ -275,17 +285,17 @@ static vm_fault_t tree_page_mkwrite(struct vm_fault *vmf)
 
 static void tree_close_mapping(struct vm_area_struct *vma)
 {
-	filemap_write_and_wait(vma->vm_file->f_mapping);
+	tree_write_back(file_inode(vma->vm_file));
 }
 
 static const struct vm_operations_struct tree_private_ops = {
 	.fault = tree_fault,
-	.map_pages = filemap_map_pages,
+	.map_pages = tree_map_pages,
 };
 
 static const struct vm_operations_struct tree_shared_ops = {
 	.fault = tree_fault,
-	.map_pages = filemap_map_pages,
+	.map_pages = tree_map_pages,
 	.page_mkwrite = tree_page_mkwrite,
 	.close = tree_close_mapping,
 };
@@ -307,8 +317,13 @@ int tree_mmap(struct file *file, struct vm_area_struct *vma)
 {
 	struct inode *inode = file_inode(file);
 	bool is_shared = vma->vm_flags & VM_SHARED;
+	struct kpi_attr attr;
 	int rc = 0;
 
+	/* do_mmap() checks this on the inode, which does not carry the flag here. */
+	kapi_node_attr(tree_node(inode), &attr);
+	if (is_shared && (attr.attributes & STATX_ATTR_APPEND))
+		return -EACCES;
 	if (TREE_I(inode)->flags & KPI_ATTR_NOEXEC) {
 		if (vma->vm_flags & VM_EXEC)
 			return -EPERM;

@@ -5,6 +5,8 @@
 
 #include <linux/fs.h>
 #include <linux/major.h>
+#include <linux/sched/signal.h>
+#include <linux/workqueue.h>
 
 #include "kpi.h"
 
@@ -16,12 +18,28 @@
 #define TREE_PIECE_PAGES 15
 #define TREE_AHEAD_PAGES (4 * TREE_PIECE_PAGES)
 
+struct tree_super {
+	struct super_block *sb;
+	struct workqueue_struct *writers; /* its own, so that a hung disk blocks no other job */
+	struct work_struct last_unpin;
+};
+
 struct tree_inode {
 	struct inode inode;
 	void *node;
 	u64 grant; /* under which the inode last got its attributes */
-	u64 recalls; /* when it last dropped its pages */
+	u64 recalls; /* the count of recalls when its pages were last invalidated */
 	u32 flags; /* KPI_ATTR_* */
+	atomic_t watching; /* inotify_add_watch() calls in progress */
+	struct task_struct *mover; /* is looking up its new name, in kpi_tree_walk() */
+	atomic_t reads; /* requests for pages that are in flight */
+	u64 invalidations; /* under i_lock */
+	unsigned int rereads; /* in a row, because of invalidations; under i_lock */
+	/* Writeback, under i_lock. A pass writes all pages that were dirty when it began. */
+	struct work_struct writeback;
+	u64 passes_wanted, passes_done;
+	unsigned long progress_at; /* in jiffies */
+	struct list_head closing; /* opens to drop after the next pass */
 };
 
 static inline struct tree_inode *TREE_I(const struct inode *inode)
@@ -37,6 +55,19 @@ static inline void *tree_node(const struct inode *inode)
 static inline bool tree_is(const struct super_block *sb)
 {
 	return sb->s_magic == TREE_MAGIC;
+}
+
+static inline struct tree_super *TREE_SB(const struct super_block *sb)
+{
+	return sb->s_fs_info;
+}
+
+/* An exiting task has dequeued its SIGKILL and cannot be sent another, so no wait would notice. */
+static inline bool tree_is_killed(void)
+{
+	if (current->flags & PF_EXITING)
+		return current->signal->group_exit_code & 0x7f;
+	return fatal_signal_pending(current);
 }
 
 extern const struct dentry_operations tree_dentry_ops;
@@ -55,6 +86,14 @@ s64 tree_change(struct inode *inode, struct file *file, const struct kpi_op *op)
 int tree_refresh(struct inode *inode);
 int tree_finish_open(struct file *file, struct dentry *dentry, void *open);
 int tree_drop_old_pages(struct inode *inode);
+bool tree_pin_inode(struct inode *inode);
+void tree_unpin_inode(struct inode *inode);
+bool tree_is_watching(int mask);
+int tree_watch(struct inode *inode);
+void tree_writeback_init_inode(struct tree_inode *ti);
+int tree_writepages(struct address_space *mapping, struct writeback_control *control);
+int tree_write_back(struct inode *inode);
+void tree_close_after_writeback(struct inode *inode, void *open);
 int tree_mmap(struct file *file, struct vm_area_struct *vma);
 bool tree_is_locked(struct file *file, fl_owner_t owner);
 bool holon_file_locked(struct file *file, fl_owner_t owner);
@@ -72,17 +111,20 @@ struct kpi_home {
 	struct path root;
 	struct pid_namespace *pids;
 	struct mem_cgroup *memcg;
+	struct cgroup_subsys_state *io; /* NULL without the I/O controller */
 };
 
 struct kpi_worker {
 	void *data;
 	struct mem_cgroup *memcg;
+	struct cgroup_subsys_state *io;
+	struct user_struct *user; /* of the last caller other than root */
 	struct completion *begun;
 	int *error;
 	const struct cred *last; /* kept, for the next caller is mostly the same */
 	const struct cred *opener;
 	u64 view, spared;
-	bool has_changed;
+	struct kpi_changed changed;
 };
 
 struct kpi_worker *home_worker(void); /* NULL if the calling task is none */

@@ -1,6 +1,9 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /* The file system that shows a job its home's files: mounts and inodes. */
+#include <asm/syscall.h>
 #include <linux/backing-dev.h>
+#include <linux/compat.h>
+#include <linux/file.h>
 #include <linux/fs_context.h>
 #include <linux/fs_struct.h>
 #include <linux/module.h>
@@ -10,7 +13,52 @@
 
 #include "tree_shim.h"
 
+/* The share of the node's dirty page limit that one job may use, in percent. */
+#define TREE_DIRTY_RATIO 5
+/* The files that one job writes back at once. */
+#define TREE_WRITERS_MAX 64
+
 static struct kmem_cache *tree_inodes;
+static struct workqueue_struct *tree_unpins;
+
+bool kpi_tree_pin(struct super_block *sb)
+{
+	return atomic_inc_not_zero(&sb->s_active);
+}
+
+static void tree_last_unpin(struct work_struct *work)
+{
+	deactivate_super(container_of(work, struct tree_super, last_unpin)->sb);
+}
+
+/*
+ * The last reference shuts the file system down, which takes s_umount and waits for the flusher.
+ * Callers may hold that lock or be the flusher, so a work item does it.
+ */
+void kpi_tree_unpin(struct super_block *sb)
+{
+	if (!atomic_add_unless(&sb->s_active, -1, 1))
+		queue_work(tree_unpins, &TREE_SB(sb)->last_unpin);
+}
+
+/* Keeps an inode and its superblock for work that outlives the calling task. */
+bool tree_pin_inode(struct inode *inode)
+{
+	if (!kpi_tree_pin(inode->i_sb))
+		return false;
+	if (igrab(inode))
+		return true;
+	kpi_tree_unpin(inode->i_sb);
+	return false;
+}
+
+void tree_unpin_inode(struct inode *inode)
+{
+	struct super_block *sb = inode->i_sb;
+
+	iput(inode);
+	kpi_tree_unpin(sb);
+}
 
 static struct inode *tree_alloc_inode(struct super_block *sb)
 {
@@ -19,6 +67,7 @@ static struct inode *tree_alloc_inode(struct super_block *sb)
 	if (!ti)
 		return NULL;
 	memset_after(ti, 0, inode);
+	tree_writeback_init_inode(ti);
 	return &ti->inode;
 }
 
@@ -95,8 +144,7 @@ s64 tree_call(struct inode *inode, struct file *file, const struct kpi_op *op)
 /* Who learns of a change finds what was stored through mappings before it. */
 s64 tree_change(struct inode *inode, struct file *file, const struct kpi_op *op)
 {
-	kpi_tree_settle(inode->i_sb);
-	return tree_call(inode, file, op);
+	return kpi_tree_settle(inode->i_sb) ?: tree_call(inode, file, op);
 }
 
 int tree_refresh(struct inode *inode)
@@ -192,13 +240,41 @@ static int tree_statfs(struct dentry *dentry, struct kstatfs *out)
 	return min(rc, 0);
 }
 
+/* syncfs() names one of the home's file systems by a descriptor, which ->sync_fs is not given. */
+static struct file *tree_syncfs_file(struct super_block *sb)
+{
+	struct pt_regs *regs = current_pt_regs();
+	unsigned long args[6];
+	struct file *file;
+
+	if ((current->flags & (PF_KTHREAD | PF_USER_WORKER)) || in_compat_syscall() ||
+	    syscall_get_nr(current, regs) != __NR_syncfs)
+		return NULL;
+	syscall_get_arguments(current, regs, args);
+	file = fget(args[0]);
+	if (!file || (file_inode(file)->i_sb == sb && kpi_tree_open_of((struct kpi_file *)file)))
+		return file;
+	fput(file);
+	return NULL;
+}
+
 /* For the job's own processes: this machine's sync and the unmount wait for no other machine. */
 static int tree_sync_fs(struct super_block *sb, int wait)
 {
+	struct kpi_op one = { .code = KPI_OP_SYNC, .flags = KPI_SYNC_FS };
+	struct kpi_op all = { .code = KPI_OP_SYNC_ALL };
+	struct file *file;
+	int rc;
+
 	scoped_guard(rcu)
 		if (!wait || !current->fs || READ_ONCE(current->fs->root.dentry)->d_sb != sb)
 			return 0;
-	return tree_call(d_inode(sb->s_root), NULL, &(struct kpi_op){ .code = KPI_OP_SYNC_ALL });
+	file = tree_syncfs_file(sb);
+	if (!file)
+		return tree_change(d_inode(sb->s_root), NULL, &all);
+	rc = tree_change(file_inode(file), file, &one);
+	fput(file);
+	return rc;
 }
 
 static const struct super_operations tree_super_ops = {
@@ -212,11 +288,27 @@ static const struct super_operations tree_super_ops = {
 static int tree_fill_super(struct super_block *sb, struct fs_context *fc)
 {
 	int rc = fc->source ? super_setup_bdi(sb) : -EINVAL;
+	struct tree_super *own;
 	struct inode *root;
 	void *node;
 
 	if (rc)
 		return rc;
+	own = kmalloc(sizeof(*own), GFP_KERNEL);
+	if (!own)
+		return -ENOMEM;
+	own->sb = sb;
+	INIT_WORK(&own->last_unpin, tree_last_unpin);
+	sb->s_fs_info = own;
+	own->writers = alloc_workqueue("holon_writeback", WQ_UNBOUND, TREE_WRITERS_MAX);
+	if (!own->writers)
+		return -ENOMEM;
+	/* A job whose home is slow must not get everybody else throttled. */
+	sb->s_bdi->capabilities |= BDI_CAP_STRICTLIMIT;
+	bdi_set_max_ratio(sb->s_bdi, TREE_DIRTY_RATIO);
+#ifdef SB_I_NO_DATA_INTEGRITY
+	sb->s_iflags |= SB_I_NO_DATA_INTEGRITY; /* tree_sync_fs() waits, for the job alone */
+#endif
 	sb->s_bdi->ra_pages = TREE_AHEAD_PAGES;
 	sb->s_bdi->io_pages = TREE_AHEAD_PAGES;
 	sb->s_magic = TREE_MAGIC;
@@ -256,9 +348,14 @@ static int tree_init_context(struct fs_context *fc)
 
 static void tree_kill_super(struct super_block *sb)
 {
+	struct tree_super *own = TREE_SB(sb);
+
 	if (sb->s_root)
 		kapi_tree_mounted(tree_node(d_inode(sb->s_root)), NULL);
 	kill_anon_super(sb);
+	if (own && own->writers)
+		destroy_workqueue(own->writers);
+	kfree(own);
 }
 
 static struct file_system_type tree_type = {
@@ -273,23 +370,31 @@ static void tree_init_once(void *ti)
 	inode_init_once(&((struct tree_inode *)ti)->inode);
 }
 
+static void tree_destroy_shared(void)
+{
+	if (tree_unpins)
+		destroy_workqueue(tree_unpins);
+	rcu_barrier();
+	kmem_cache_destroy(tree_inodes);
+}
+
 int kpi_tree_register(void)
 {
 	int rc;
 
+	tree_unpins = alloc_workqueue("holon_unmount", WQ_UNBOUND, 0);
 	tree_inodes = kmem_cache_create("holon_inode", sizeof(struct tree_inode), 0,
 					SLAB_RECLAIM_ACCOUNT | SLAB_ACCOUNT, tree_init_once);
-	rc = tree_inodes ? register_filesystem(&tree_type) : -ENOMEM;
+	rc = tree_unpins && tree_inodes ? register_filesystem(&tree_type) : -ENOMEM;
 	if (rc)
-		kmem_cache_destroy(tree_inodes);
+		tree_destroy_shared();
 	return rc;
 }
 
 void kpi_tree_unregister(void)
 {
 	unregister_filesystem(&tree_type);
-	rcu_barrier();
-	kmem_cache_destroy(tree_inodes);
+	tree_destroy_shared();
 }
 
 void kpi_tree_shrink(struct super_block *sb)

@@ -1,8 +1,6 @@
 //! What is counted: `/proc/sys/holon/tree`.
 
-use kapi::{sysctl, Result};
-
-use crate::control::stats::{counters, directory};
+use crate::control::stats::counters;
 
 counters! {
     /// Questions of this node's programs to their homes.
@@ -26,21 +24,12 @@ counters! {
     /// Copies that were lent, and recalled.
     pub(super) static GRANTS: c"grants";
     pub(super) static RECALLS: c"recalls";
-    /// Waits for a receipt that ended by the clock.
+    /// Renames and inotify events that a node did not acknowledge within a term.
     pub(super) static RECEIPTS_LATE: c"receipts_late";
+    /// Views that were fenced because they did not acknowledge a recall.
+    pub(super) static VIEWS_REVOKED: c"views_revoked";
     /// Events for watchers on other nodes that found no room.
     pub(super) static EVENTS_LOST: c"events_lost";
     /// Messages that are not what they should be.
     pub(super) static MALFORMED: c"malformed";
-}
-
-pub(super) fn table() -> Result<sysctl::Table> {
-    let more = [
-        #[cfg(feature = "selftest")]
-        sysctl::Entry {
-            name: c"forged",
-            value: sysctl::Value::Text(&super::away::selftest::FORGED),
-        },
-    ];
-    directory(c"holon/tree", ALL.iter().copied(), &more)
 }

@@ -11,6 +11,7 @@
 mod away;
 mod counters;
 mod home;
+mod knobs;
 mod wire;
 
 use holon_uapi::file as uapi;

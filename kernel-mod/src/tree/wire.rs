@@ -2,7 +2,7 @@
 
 use kapi::tree::Attr;
 use netproto::{
-    msg::tree::{lock, open, transfer, Attr as WireAttr, Op},
+    msg::tree::{lock, open, sync, transfer, watch, Attr as WireAttr, Op},
     Duration,
 };
 use vm_remote::tree::grant;
@@ -93,6 +93,11 @@ same! {
     KPI_LOCK_OF_OPEN = lock::OF_OPEN,
     KPI_LOCK_WAIT = lock::WAIT,
     KPI_LOCK_TEST = lock::TEST,
+    KPI_SYNC_DATA = sync::DATA,
+    KPI_SYNC_FS = sync::FS,
+    KPI_WATCH_ADD = watch::ADD,
+    KPI_WATCH_NARROW = watch::NARROW,
+    KPI_ATTR_NOSYMFOLLOW = WireAttr::NOSYMFOLLOW,
     KPI_ATTR_ACL = WireAttr::ACL,
     KPI_ATTR_NOEXEC = WireAttr::NOEXEC,
     KPI_ATTR_FOREIGN = WireAttr::FOREIGN,

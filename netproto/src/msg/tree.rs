@@ -8,7 +8,7 @@ mod op;
 use zerocopy::little_endian::{I64, U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-pub use op::{lock, map, open, transfer, Op};
+pub use op::{lock, map, open, sync, transfer, watch, Op};
 
 use super::{exact, split};
 use crate::error::DecodeError;
@@ -125,22 +125,28 @@ wire! {
         pub attr: Attr,
     }
 
-    /// Copies of a file end.
+    /// Ends a view's lease on a file. Home to node; repeated until it is acknowledged.
     pub struct Recall {
-        /// Counts all recalls from this home to this node.
+        /// Counts all recalls from this home to this node. A repeated recall keeps its number.
         pub number: U64,
-        /// Whose.
+        /// The view that holds the lease.
         pub view: U64,
-        /// Which; 0: all directories, for something was mounted or unmounted.
+        /// The file; 0 stands for all directories, after a mount or unmount.
         pub handle: U64,
-        /// [`Recall::PAGES`], [`Recall::MOVED`]; or [`Recall::EVENTS`].
+        /// What else the node has to do: [`Recall::PAGES`] and the other flags.
         pub flags: U64,
     }
 
-    /// All recalls up to one have been obeyed.
+    /// Acknowledges recalls. Node to home.
     pub struct Receipt {
-        /// That one.
+        /// The last recall that it covers.
         pub number: U64,
+        /// The view of that recall.
+        pub view: U64,
+        /// The file of that recall. [`Recall::EVENTS`] is acknowledged for all files of the view.
+        pub handle: U64,
+        /// The flags of [`Recall`] whose work is complete, and [`Receipt::LEASES`].
+        pub flags: U64,
     }
 
     /// An item of [`Op::FORGET`].
@@ -242,6 +248,8 @@ impl Attr {
     pub const GRANTED: u32 = 16;
     /// Of a directory it may keep mode, owners and flags alone, until a [`Recall`].
     pub const RIGHTS: u32 = 32;
+    /// Symbolic links on its mount must not be followed.
+    pub const NOSYMFOLLOW: u32 = 64;
 
     /// Whether a file can have them.
     #[must_use]
@@ -253,12 +261,15 @@ impl Attr {
 }
 
 impl Recall {
-    /// Pages of it were read.
+    /// The node has cached pages, which it must write back, unmap and drop.
     pub const PAGES: u64 = 1;
-    /// It is a directory that has another path now.
+    /// The file or directory was renamed or removed.
     pub const MOVED: u64 = 2;
-    /// No copy ends: the view has to fetch events, for which their changer waits.
+    /// No lease ends. The view has to fetch its inotify events.
     pub const EVENTS: u64 = 4;
+    /// The home has fenced the whole view, and fails its requests. This is not acknowledged.
+    pub const REVOKED: u64 = 8;
+    const KNOWN: u64 = Self::PAGES | Self::MOVED | Self::EVENTS | Self::REVOKED;
 
     /// Reads it.
     ///
@@ -266,18 +277,24 @@ impl Recall {
     /// Wrong length, an unknown flag.
     pub fn decode(bytes: &[u8]) -> Result<&Self, DecodeError> {
         let recall: &Self = exact(bytes)?;
-        require(recall.flags.get() & !(Self::PAGES | Self::MOVED | Self::EVENTS) == 0, "flags")?;
+        require(recall.flags.get() & !Self::KNOWN == 0, "flags")?;
         Ok(recall)
     }
 }
 
 impl Receipt {
+    /// The leases of all recalls up to the number have ended, in every view of the node.
+    pub const LEASES: u64 = 8;
+    const KNOWN: u64 = Recall::PAGES | Recall::MOVED | Recall::EVENTS | Self::LEASES;
+
     /// Reads it.
     ///
     /// # Errors
-    /// Wrong length.
+    /// Wrong length, an unknown flag.
     pub fn decode(bytes: &[u8]) -> Result<&Self, DecodeError> {
-        exact(bytes)
+        let receipt: &Self = exact(bytes)?;
+        require(receipt.flags.get() & !Self::KNOWN == 0, "flags")?;
+        Ok(receipt)
     }
 }
 

@@ -69,7 +69,8 @@ fn tree(kind: Kind, bytes: &[u8]) -> Read {
         }
         _ => {
             let it = tree::Receipt::decode(bytes).ok()?;
-            Some((vec![it.number.get()], it.as_bytes().to_vec()))
+            let values = [it.number, it.view, it.handle, it.flags].map(u64::from);
+            Some((values.to_vec(), it.as_bytes().to_vec()))
         }
     }
 }

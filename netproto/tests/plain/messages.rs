@@ -116,6 +116,8 @@ const BATCH_TELLS: &[Field] =
     &[field(0, 8, Any), field(8, 8, Zero), BATCH_COUNT, field(18, 2, Zero), field(20, 4, Zero)];
 const REASON: &[Field] = &[field(0, 8, Any), field(8, 2, Any), field(10, 6, Zero)];
 const NUMBER: &[Field] = &[field(0, 8, Any)];
+const RECALL: &[Field] =
+    &[field(0, 8, Any), field(8, 8, Any), field(16, 8, Any), field(24, 8, Bits(15))];
 const NUMBERS: &[Field] = &[field(0, 8, Any), field(8, 8, Any)];
 const LIMIT: &[Field] = &[field(0, 8, NotZero), field(8, 4, Any), field(12, 4, Any)];
 const EPOCH: Field = field(8, 8, Any);
@@ -302,14 +304,8 @@ pub(crate) const MESSAGES: &[(u16, Format)] = &[
         ],
         some_data,
     ),
-    message(
-        0x0803,
-        "recall",
-        32,
-        &[field(0, 8, Any), field(8, 8, Any), field(16, 8, Any), field(24, 8, Bits(7))],
-        nothing,
-    ),
-    message(0x0804, "receipt", 8, NUMBER, nothing),
+    message(0x0803, "recall", 32, RECALL, nothing),
+    message(0x0804, "receipt", 32, RECALL, nothing),
     message(0x0601, "reserve", 16, LIMIT, nothing),
     message(0x0602, "grant", 16, LIMIT, nothing),
     message(0x0603, "store", 24, BATCH_ASKS, store),

@@ -6,18 +6,9 @@ import pty
 import struct
 import subprocess
 import sys
-import time
-from collections.abc import Callable
 
+from runner import case, main
 from stage import AS_USER, Stage, eventually, process, sh
-
-Case = Callable[[Stage], None]
-CASES: dict[str, Case] = {}
-
-
-def case(function: Case) -> Case:
-    CASES[function.__name__] = function
-    return function
 
 
 def together(s: Stage, code: str) -> list:
@@ -451,21 +442,6 @@ def rights(s: Stage) -> None:
     s.far("(f.read(), f.close())", ("a\n", None))
     s.far("os.setxattr('.', 'system.posix_acl_default', os.getxattr('f', os.listxattr('f')[0]))")
     s.far("(put('g', b''), os.getxattr('g', 'system.posix_acl_access'))", (0, acl))
-
-
-def main(names: list[str]) -> None:
-    stage = Stage()
-    for where in ("at home", "moved"):
-        if where == "moved":
-            stage.spread()
-        for name in names or CASES:
-            began = time.monotonic()
-            stage.enter("/home/user")
-            CASES[name](stage)
-            print(f"{name}, {where}: {time.monotonic() - began:.1f} s", flush=True)
-    for actor in stage.all():
-        actor.end()
-    sh("rm -rf /home/user/stage-* /tmp/stage-*")
 
 
 main(sys.argv[1:])

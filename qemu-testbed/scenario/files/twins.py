@@ -5,12 +5,34 @@ import sys
 
 from stage import Stage, placed, sh
 
+SPREAD = "/var/tmp/twins-spread"
 BASES = ["/home/user", "/dev/shm"]
 NAMES = ["a", "a", "b", "b", "c", "d", "e", "d/a", "d/b", "d/e", "d/e/a", "d/../a", "\udcff\n"]
 FLAGS = ["0", "2", "2 | os.O_CREAT", "2 | os.O_CREAT", "2 | os.O_CREAT | os.O_EXCL",
          "2 | os.O_CREAT | os.O_APPEND", "1 | os.O_TRUNC", "os.O_NOFOLLOW", "2 | os.O_TMPFILE"]
 LOCKS = ["F_SETLK", "F_GETLK", "F_OFD_SETLK", "F_OFD_GETLK"]
 FDS = range(50, 53)
+MAPPED_LEN = 80000
+
+
+def choose_mapped(dice: random.Random, who: int) -> str:
+    """Each actor writes one file, and all have all three mapped. Stores through a mapping at home
+    reach other nodes only with the next poll, so the actor at home uses pwrite alone."""
+    size, at, other = dice.choice([1, 5000, 70000]), dice.choice([0, 4090]), dice.randrange(3)
+    data = f"bytes([{dice.randrange(1, 256)}]) * {size}"
+    store = [f"maps[{who}][{at}:{at + size}] = {data}"] * (2 if who else 0)
+    return dice.choice([*store, f"os.pwrite(files[{who}].fileno(), {data}, {at})",
+                        f"crc32(maps[{other}])", f"crc32(maps[{other}])",
+                        f"crc32(os.pread(files[{other}].fileno(), {size}, {at}))",
+                        f"crc32(get('m{other}'))"])
+
+
+def map_files(stage: Stage) -> None:
+    stage.home(f"for n in range(3): put(f'm{{n}}', bytes({MAPPED_LEN}))")
+    for who, actor in enumerate(stage.all()):
+        actor(f"files = [open(f'm{{n}}', 'r+b' if n == {who} else 'rb') for n in range(3)]")
+        actor(f"maps = [mmap.mmap(f.fileno(), 0, prot=3 if f.writable() and {who} else 1) "
+              "for f in files]")
 
 
 def choose(dice: random.Random) -> str:
@@ -62,11 +84,14 @@ def play(stage: Stage, seed: int, turns: int) -> list[tuple]:
     dice, log = random.Random(seed), []
     for actor in stage.all():
         actor("_ = os.umask(0o22)")
+    map_files(stage)
     for _ in range(turns):
-        who, code = dice.randrange(3), choose(dice)
+        who = dice.randrange(3)
+        code = choose(dice) if dice.randrange(5) else choose_mapped(dice, who)
         got = stage.all()[who].ask(code)
         log.append((who, code, got == stage.home.ask(code) if code.startswith("identity") else got))
     for actor in stage.all():
+        actor("for it in maps + files: it.close()")
         actor(f"os.closerange({FDS.start}, {FDS.stop}); os.chdir('/')")
     sh(f"rm -r {stage.dir}")
     return log
@@ -83,7 +108,10 @@ def main(turns: int, *seeds: int) -> None:
     stage = Stage()
     controls = {seed: play(stage, seed, turns) for seed in seeds}
     stage.spread()
+    # The runner may disturb the network from here on.
+    sh(f"touch {SPREAD}")
     compare(stage, "moved", controls)
+    sh(f"rm {SPREAD}")
     stage.far.end()
     stage.far = placed()
     compare(stage, "placed", controls)

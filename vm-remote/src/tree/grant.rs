@@ -1,6 +1,9 @@
-//! A node keeps copies under a *grant*, which its home ends by a *recall*. Who made the change
-//! waits for the node's *receipt*, or until the node can't be using any copy: each answer lets it
-//! do so for a *term* from the moment of asking, by its own clock, and comes behind all recalls.
+//! The rules for leases, which the protocol calls *grants*.
+//!
+//! A node may cache a file while it holds a lease on it. The home ends a lease with a recall (see
+//! [`super::recall`]). Independently of that, a node uses its leases only for one *term* after it
+//! sent a request that was answered. The term is shorter than the silence that ends a session, so
+//! a node that is cut off has stopped using its cache before the home declares it dead.
 
 use netproto::{Duration, Instant};
 
@@ -8,89 +11,6 @@ use netproto::{Duration, Instant};
 #[must_use]
 pub fn term(timescale: u32) -> Duration {
     Duration::from_ms(1000).times(timescale.into())
-}
-
-/// What a home knows of one node's recalls.
-#[derive(Debug, Default, Clone, Copy)]
-pub struct Lender {
-    sent: u64,
-    /// The last one that the node needs time for: it has pages to unmap.
-    slow: u64,
-    received: u64,
-    /// No term of the node began later. A silent one is waited for once, not for each file.
-    since_ns: u64,
-}
-
-/// What a changer waits for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Wait {
-    /// The receipt.
-    pub number: u64,
-    /// When it needs none any more.
-    pub until: Instant,
-}
-
-impl Lender {
-    /// Numbers a recall. If it can't be sent, the node learns of the gap from the next number.
-    pub fn recall(&mut self, now: Instant, is_slow: bool) -> u64 {
-        if self.is_settled() {
-            self.since_ns = now.as_ns();
-        }
-        self.sent += 1;
-        if is_slow {
-            self.slow = self.sent;
-        }
-        self.sent
-    }
-
-    /// An answer goes out, with this number of recalls before it.
-    pub fn answer(&mut self, now: Instant) -> u64 {
-        self.since_ns = now.as_ns();
-        self.sent
-    }
-
-    /// The number of the last recall.
-    #[must_use]
-    pub fn sent(&self) -> u64 {
-        self.sent
-    }
-
-    /// A receipt came.
-    pub fn receipt(&mut self, now: Instant, number: u64) {
-        if self.received < number && number <= self.sent {
-            (self.received, self.since_ns) = (number, now.as_ns());
-        }
-    }
-
-    /// The session has ended, and with it all that the node's processes can do.
-    pub fn lost(&mut self) {
-        self.received = self.sent;
-    }
-
-    /// Whether this receipt is there.
-    #[must_use]
-    pub fn has(&self, number: u64) -> bool {
-        self.received >= number
-    }
-
-    /// Whether all are.
-    #[must_use]
-    pub fn is_settled(&self) -> bool {
-        self.has(self.sent)
-    }
-
-    /// What to wait for after a change. The node that asked for it hears the recall before the
-    /// answer, so only slow ones count there. A tenth more is for clocks that differ.
-    #[must_use]
-    pub fn wait(&self, term: Duration, has_asked: bool) -> Option<Wait> {
-        let number = if has_asked { self.slow } else { self.sent };
-        let until = Instant::from_ns(self.since_ns).after(term.plus(term.over(10)));
-        if self.has(number) {
-            None
-        } else {
-            Some(Wait { number, until })
-        }
-    }
 }
 
 /// What a node knows of one home's recalls.
@@ -109,12 +29,6 @@ impl Borrower {
     /// The copies that these recalls are about have ended.
     pub fn obeyed(&mut self, number: u64) {
         self.seen = self.seen.max(number);
-    }
-
-    /// For a receipt.
-    #[must_use]
-    pub fn seen(&self) -> u64 {
-        self.seen
     }
 }
 

@@ -3,4 +3,5 @@
 
 pub mod grant;
 pub mod listing;
+pub mod recall;
 pub mod rights;

@@ -5,7 +5,7 @@ use core::{ffi::c_void, marker::PhantomData, mem::MaybeUninit, ptr::NonNull, sli
 
 use rust_alloc::boxed::Box;
 
-use super::{Attr, Call, Entries, Node, Open, Super, MOUNT};
+use super::{Attr, Call, Entries, Node, Open, PageRun, Super, MOUNT};
 use crate::{
     alloc::boxed,
     errno::{to_code, Errno, Result},
@@ -136,10 +136,11 @@ unsafe extern "C" fn kapi_node_lookup(
     node: &AnyNode,
     name: *const u8,
     len: usize,
+    automount: bool,
     found: Out<'_, AnyNode>,
 ) -> i32 {
     // SAFETY: by the function's contract.
-    give(node.lookup(unsafe { bytes(name, len) }), found)
+    give(node.lookup(unsafe { bytes(name, len) }, automount), found)
 }
 
 #[no_mangle]
@@ -181,12 +182,30 @@ extern "C" fn kapi_node_give_up(node: &AnyNode) -> u64 {
 }
 
 #[no_mangle]
-extern "C" fn kapi_node_write_pages(node: &AnyNode, offset: u64, mut from: Buffers<'_>) -> i32 {
-    to_code(node.write_pages(offset, &mut from))
+extern "C" fn kapi_node_stall_ns(node: &AnyNode) -> u64 {
+    node.stall_ns()
+}
+
+/// # Safety
+/// `runs` points to `count` runs that nobody else uses.
+#[no_mangle]
+unsafe extern "C" fn kapi_node_write_pages(
+    node: &AnyNode,
+    runs: *mut PageRun,
+    count: usize,
+    mut from: Buffers<'_>,
+) {
+    // SAFETY: by the function's contract.
+    node.write_pages(unsafe { slice::from_raw_parts_mut(runs, count) }, &mut from);
 }
 
 #[no_mangle]
 extern "C" fn kapi_open_drop(_open: Box<AnyOpen>) {}
+
+#[no_mangle]
+extern "C" fn kapi_open_drop_one_way(mut open: Box<AnyOpen>) {
+    open.close_one_way();
+}
 
 #[no_mangle]
 extern "C" fn kapi_open_call(open: &AnyOpen, op: Made<'_>) -> i64 {

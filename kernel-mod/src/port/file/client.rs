@@ -261,7 +261,7 @@ impl Operations for Handle {
 
     fn write(&self, from: &mut Buffers<'_>, at: At, blocking: Blocking) -> Result<usize> {
         // Who reads this finds what the writer has stored through mappings.
-        kapi::tree::settle();
+        kapi::tree::settle()?;
         let mut done = 0;
         let mut buffer = zeroed_vec(from.len().min(CHUNK_LEN_MAX))?;
         while !from.is_empty() {

@@ -37,6 +37,7 @@ pub(super) struct File {
     writes: bool,
     /// Others notice while it is open at home.
     is_noticed: bool,
+    closes_one_way: bool,
     /// One more than the file's recalls when the home last let it store through a mapping, or 0.
     stores_at: AtomicU64,
     exported: AtomicU64,
@@ -47,8 +48,17 @@ impl File {
     pub(super) fn new(entry: &Arc<Entry>, open: u64, flags: u32, how: u64) -> Self {
         let (entry, writes) = (entry.clone(), wire::writes(flags));
         let is_noticed = writes || matches!(how, open::EXEC | open::STREAM);
-        let (stores_at, exported, trips) = Default::default();
-        Self { entry, open: open.into(), writes, is_noticed, stores_at, exported, trips }
+        let (closes_one_way, stores_at, exported, trips) = Default::default();
+        Self {
+            entry,
+            open: open.into(),
+            writes,
+            is_noticed,
+            closes_one_way,
+            stores_at,
+            exported,
+            trips,
+        }
     }
 
     /// Its open at home, made if need be.
@@ -147,11 +157,16 @@ impl Open for File {
             // Who gets the lock next finds what was stored under it.
             Op::FLUSH => {
                 call.flags = lock::RELEASES;
-                settle();
+                // A killed process still has to release its locks.
+                let _ = settle();
             }
             _ => {}
         }
         entry.ask(&Ask { open: self.at_home()?, ..Ask::of(&call, entry.handle) })?.result(&mut call)
+    }
+
+    fn close_one_way(&mut self) {
+        self.closes_one_way = true;
     }
 
     fn read(&self, start: u64, to: &mut Buffers<'_>, flags: u32) -> Result<u64> {
@@ -205,8 +220,8 @@ impl Drop for File {
         let was_locked = was_locked.load(Ordering::Acquire);
         let flags = if was_locked { lock::RELEASES } else { 0 };
         let close = Ask { open: *self.open.get_mut(), flags, ..Ask::new(Op::CLOSE, 0, 0) };
-        let waits = self.is_noticed || was_locked;
-        // Who has no memory for a question can still tell.
+        let waits = (self.is_noticed || was_locked) && !self.closes_one_way;
+        // If the synchronous CLOSE fails, for example with ENOMEM, send it one-way.
         if close.open != 0 && (!waits || view.ask(&close).is_err()) {
             close.tell(view.home, view.id);
         }

@@ -1,6 +1,9 @@
-//! Recalls at the node. The driver ends their grants at once. What may wait is done for each view
-//! by itself: pages are unmapped or written home, handles go back. The keeper's thread has that
-//! done, and sends the receipts.
+//! Handles recalls on the node.
+//!
+//! The driver thread ends a lease at once. Everything that can block runs in work items, which the
+//! `holon-keeper` thread starts: each view has one for each [`Duty`], and a file with dirty pages
+//! or reads in flight gets its own. Every work item sends its own receipts, so a slow file or view
+//! delays no other. A receipt that cannot be queued is dropped: the home repeats its recall.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::{
@@ -20,18 +23,23 @@ use kapi::{
 use netproto::{
     limits::CHUNK_LEN_MAX,
     msg::tree::{Event, Op, Recall, Receipt},
-    Kind, Lane, Slot,
+    Kind, Slot,
 };
 use vm_remote::tree::grant::Borrower;
 use zerocopy::IntoBytes;
 
-use super::{calls::Ask, client, mapping, view::View, Client};
+use super::{
+    calls::Ask,
+    client, mapping,
+    view::{Stale, View},
+    Client,
+};
 use crate::port::net;
 
 /// What is stored through a mapping is at home so much later, at most.
 const STORES_LATE: Duration = Duration::from_secs(1);
-/// Views that are looked after at once.
-const TENDED_MAX: u32 = 256;
+/// Work items that run at once: the most that a workqueue allows.
+const TENDED_MAX: u32 = 2048;
 /// Enough for all events that a home keeps; later ones come with a recall of their own.
 const EVENT_FETCHES_MAX: usize = 128;
 const PATH_LEN_MAX: usize = 4096;
@@ -51,36 +59,39 @@ impl Bell {
     }
 }
 
-#[derive(Clone, Copy, Default)]
-struct Home {
-    borrower: Borrower,
-    /// The last receipt.
-    told: u64,
-    sessions: u64,
+/// The kinds of background work of a view. They run concurrently, so that a receipt for pages
+/// never waits for a directory lock or for an unrelated request.
+#[derive(Clone, Copy)]
+pub(super) enum Duty {
+    /// Invalidates recalled pages, and starts the periodic writeback.
+    Pages,
+    /// Raises inotify events.
+    Events,
+    /// Follows renames, and returns unused handles.
+    Names,
 }
 
-/// How far a view is.
+const DUTIES: [Duty; 3] = [Duty::Pages, Duty::Events, Duty::Names];
+
+/// For each [`Duty`] of a view, whether its work item is queued or running.
 #[derive(Default)]
-pub(super) struct Progress {
-    is_tended: AtomicBool,
-    /// The last of its home's recalls that it is known to have obeyed.
-    obeyed: AtomicU64,
-}
+pub(super) struct Progress([AtomicBool; DUTIES.len()]);
 
 pub(super) struct Keeper {
     pub(super) tenders: WorkQueue,
     pub(super) bell: Arc<Bell>,
     /// By slot.
-    homes: SpinLock<Vec<Home>>,
+    homes: SpinLock<Vec<Borrower>>,
     thread: Mutex<Option<KThread>>,
 }
 
 impl Keeper {
     pub(super) fn new() -> Result<Self> {
+        let homes = net::by_slot(Borrower::default())?;
         Ok(Self {
             tenders: WorkQueue::new(c"holon_tend", TENDED_MAX)?,
             bell: shared(Bell { homes: 0.into(), queue: WaitQueue::new()? })?,
-            homes: SpinLock::new(lock_class!(c"holon-tree-homes"), net::by_slot(Home::default())?)?,
+            homes: SpinLock::new(lock_class!(c"holon-tree-homes"), homes)?,
             thread: Mutex::new(lock_class!(c"holon-tree-keeper"), None)?,
         })
     }
@@ -90,12 +101,12 @@ impl Keeper {
         self.tenders.flush();
     }
 
-    fn with<T>(&self, home: Slot, act: impl FnOnce(&mut Home) -> T) -> T {
+    fn with<T>(&self, home: Slot, act: impl FnOnce(&mut Borrower) -> T) -> T {
         act(&mut self.homes.lock()[home.index()])
     }
 
     pub(super) fn home_lost(&self, home: Slot) {
-        self.with(home, |home| *home = Home { sessions: home.sessions + 1, ..Home::default() });
+        self.with(home, |borrower| *borrower = Borrower::default());
     }
 }
 
@@ -107,32 +118,46 @@ pub(super) fn start(client: &'static Client) -> Result {
     Ok(())
 }
 
-/// So many recalls should have come: else all copies end. On the driver thread.
+/// Ends all leases unless `count` recalls have arrived. On the driver thread.
 pub(super) fn expect(client: &Client, home: Slot, count: u64) {
-    if client.keeper.with(home, |home| home.borrower.has_missed(count)) {
-        let all = Recall::PAGES | Recall::MOVED | Recall::EVENTS;
-        client.views_of(home).for_each(|view| view.recall(0, all));
-        client.keeper.with(home, |home| home.borrower.obeyed(count));
-        client.keeper.bell.ring(home);
+    if client.keeper.with(home, |borrower| borrower.has_missed(count)) {
+        for view in client.views_of(home) {
+            view.recall(0, Recall::PAGES | Recall::MOVED | Recall::EVENTS, 0);
+        }
+        client.keeper.with(home, |borrower| borrower.obeyed(count));
     }
 }
 
-/// Takes a recall. On the driver thread.
+/// Handles a recall. On the driver thread.
 pub(crate) fn recall(home: Slot, recall: &Recall) {
-    let Ok(client @ Client { keeper, .. }) = client() else { return };
-    let (number, before) = (recall.number.get(), recall.number.get().saturating_sub(1));
-    expect(client, home, before);
+    let Ok(client) = client() else { return };
+    let (number, flags) = (recall.number.get(), recall.flags.get());
+    expect(client, home, number.saturating_sub(1));
     let view = client.views.lock().get((home, recall.view.get())).cloned();
-    view.iter().for_each(|view| view.recall(recall.handle.get(), recall.flags.get()));
-    let is_done = keeper.with(home, |home| {
-        home.borrower.obeyed(number);
-        recall.flags == 0 && home.told == before
-    });
-    let (kind, receipt) = (Kind::TREE_RECEIPT, Receipt { number: recall.number });
-    if is_done && net::send(home, kind.class(), kind, &[receipt.as_bytes()]).is_ok() {
-        keeper.with(home, |home| home.told = number);
-    } else {
-        keeper.bell.ring(home);
+    if flags & Recall::REVOKED != 0 {
+        view.iter().for_each(|view| view.lost());
+        return;
+    }
+    let deferred = view.map_or(0, |view| view.recall(recall.handle.get(), flags, number));
+    client.keeper.with(home, |borrower| borrower.obeyed(number));
+    // The receipt for the pages will cover the lease too.
+    if deferred & Recall::PAGES == 0 {
+        let Recall { number, view, handle, .. } = *recall;
+        let flags = (flags & !deferred | Receipt::LEASES).into();
+        send_receipt(home, &Receipt { number, view, handle, flags });
+    }
+}
+
+fn send_receipt(home: Slot, receipt: &Receipt) {
+    let kind = Kind::TREE_RECEIPT;
+    let _ = net::send(home, kind.class(), kind, &[receipt.as_bytes()]);
+}
+
+/// Reports deferred work as complete. Number 0 means that the home does not wait for it.
+fn acknowledge(view: &View, handle: u64, flags: u64, number: u64) {
+    if number != 0 && !view.is_lost() {
+        let [number, id, handle, flags] = [number, view.id, handle, flags].map(Into::into);
+        send_receipt(view.home, &Receipt { number, view: id, handle, flags });
     }
 }
 
@@ -152,89 +177,111 @@ fn run(client: &'static Client) {
             homes |= core::mem::take(&mut later);
         }
         for home in Slot::all().filter(|home| homes & (1 << home.get()) != 0) {
-            later |= u64::from(look(client, home, is_due)) << home.get();
+            later |= u64::from(start_work(client, home, is_due)) << home.get();
         }
     }
 }
 
-/// Looks at a home's views. Whether one has to be looked at again when it is due.
-fn look(client: &'static Client, slot: Slot, is_due: bool) -> bool {
-    let before = client.keeper.with(slot, |home| *home);
-    let seen = before.borrower.seen();
-    let (mut number, mut again) = (seen, false);
-    for view in client.views_of(slot) {
-        let Progress { is_tended, obeyed } = &view.progress;
-        if !is_tended.load(Ordering::Acquire) {
-            if !view.has_recalled() {
-                obeyed.store(seen, Ordering::Release);
-            }
-            if view.has_chores(is_due) {
-                is_tended.store(true, Ordering::Release);
-                let its = view.clone();
-                if client.keeper.tenders.push(move || tend(client, &its, seen, is_due)).is_err() {
-                    is_tended.store(false, Ordering::Release);
+/// Starts the work of a home's views. Returns whether any has to be checked again periodically.
+fn start_work(client: &'static Client, home: Slot, is_due: bool) -> bool {
+    let mut again = false;
+    for view in client.views_of(home) {
+        for (duty, is_busy) in DUTIES.into_iter().zip(&view.progress.0) {
+            if !is_busy.load(Ordering::Acquire) && view.has_work(duty, is_due) {
+                is_busy.store(true, Ordering::Release);
+                let view = view.clone();
+                if client.keeper.tenders.push(move || work(client, &view, duty, is_due)).is_err() {
+                    is_busy.store(false, Ordering::Release);
                 }
             }
+            again |= view.has_work(duty, true);
         }
-        again |= view.has_chores(true);
-        if !view.is_lost() {
-            number = number.min(obeyed.load(Ordering::Acquire));
-        }
-    }
-    let is_owed = client.keeper.with(slot, |home| {
-        let is_owed = home.sessions == before.sessions && home.told < number;
-        home.told = if is_owed { number } else { home.told };
-        is_owed
-    });
-    if is_owed {
-        let (kind, receipt) = (Kind::TREE_RECEIPT, Receipt { number: number.into() });
-        // Without a session nobody waits for it.
-        let _ = net::send_surely(slot, (kind.class(), Lane::Free), kind, &[receipt.as_bytes()]);
     }
     again
 }
 
-fn tend(client: &Client, view: &Arc<View>, seen: u64, is_due: bool) {
-    let mut below = u64::MAX;
-    while let Some((handle, flags)) = view.next_recalled(below) {
-        below = handle;
-        view.mounted.with(|block| {
-            block.recalled(handle);
-            if flags & Recall::MOVED != 0 {
-                follow(view, block, handle);
+fn work(client: &'static Client, view: &Arc<View>, duty: Duty, is_due: bool) {
+    match duty {
+        Duty::Pages => invalidate_all(client, view, is_due),
+        Duty::Events => {
+            if let Some(number) = view.take_events() {
+                (0..EVENT_FETCHES_MAX).any(|_| raise_events(view) == Ok(false) || view.is_lost());
+                acknowledge(view, 0, Recall::EVENTS, number);
             }
-        });
-        mapping::recalled(view, handle);
+        }
+        Duty::Names => {
+            let mut below = u64::MAX;
+            while let Some((handle, number)) = view.next_moved(below) {
+                below = handle;
+                view.mounted.with(|block| follow(view, block, handle));
+                acknowledge(view, handle, Recall::MOVED, number);
+                thread::cond_resched();
+            }
+            tidy(client, view, is_due);
+        }
+    }
+    view.progress.0[duty as usize].store(false, Ordering::Release);
+    client.keeper.bell.ring(view.home);
+}
+
+fn invalidate_all(client: &'static Client, view: &Arc<View>, is_due: bool) {
+    let mut below = u64::MAX;
+    while let Some(stale) = view.next_stale(below) {
+        below = stale.handle;
+        let mut may_wait = stale.may_be_dirty;
+        view.mounted.with(|block| may_wait |= block.is_being_read(stale.handle));
+        if !may_wait || !invalidate_later(client, view, stale) {
+            invalidate(view, stale);
+        }
         thread::cond_resched();
     }
-    if view.take_events() {
-        (0..EVENT_FETCHES_MAX).any(|_| raise_events(view) == Ok(false) || view.is_lost());
+    if is_due {
+        view.mounted.with(Super::start_writeback);
     }
-    view.progress.obeyed.store(seen, Ordering::Release);
-    tidy(client, view, is_due);
-    view.progress.is_tended.store(false, Ordering::Release);
-    client.keeper.bell.ring(view.home);
+}
+
+/// Returns whether a work item of its own has taken the file over.
+fn invalidate_later(client: &Client, view: &Arc<View>, stale: Stale) -> bool {
+    let its = view.clone();
+    let work = move || {
+        invalidate(&its, stale);
+        its.end_invalidation(stale.handle);
+    };
+    let undo = |_: &Errno| view.end_invalidation(stale.handle);
+    view.begin_invalidation(stale.handle)
+        && client.keeper.tenders.push(work).inspect_err(undo).is_ok()
+}
+
+fn invalidate(view: &Arc<View>, stale: Stale) {
+    view.mounted.with(|block| block.recalled(stale.handle));
+    mapping::recalled(view, stale.handle);
+    acknowledge(view, stale.handle, Recall::PAGES, stale.number);
 }
 
 /// Whether the home has more.
 fn raise_events(view: &View) -> Result<bool> {
     let mut answer = view.ask(&Ask { room: CHUNK_LEN_MAX, ..Ask::new(Op::EVENTS, 0, 0) })?;
-    let mut rest = answer.data();
+    let (mut rest, mut last) = (answer.data(), None);
     while let Ok((event, name, behind)) = Event::decode(rest) {
         let (handle, mask, cookie) = (event.handle.get(), event.mask.get(), event.cookie.get());
-        view.mounted.with(|block| block.raise(tree::Event { handle, mask, cookie, name }));
+        view.mounted.with(|block| {
+            block.raise(tree::Event { handle, mask, cookie, name });
+            if last.replace((handle, mask)) != Some((handle, mask)) {
+                block.narrow_watch(handle, mask);
+            }
+        });
         rest = behind;
     }
     Ok(answer.head()?.value != 0)
 }
 
-/// `getcwd` and `..` ask no file system: a directory in which somebody stands has to move here too,
-/// or to go.
+/// `getcwd`, `..` and `/proc/self/fd` use the dentry without asking the file system. So a file or
+/// directory that is in use has to be renamed or unhashed here too.
 fn follow(view: &View, block: &Super, handle: u64) {
     if block.is_used(handle) {
         let ask = Ask { room: PATH_LEN_MAX, ..Ask::new(Op::PATH, handle, 0) };
         match view.ask(&ask) {
-            Ok(path) => block.walk(path.data()),
+            Ok(path) => block.walk(handle, path.data()),
             Err(Errno::ENOENT) => block.removed(handle),
             Err(_) => {}
         }
@@ -243,7 +290,6 @@ fn follow(view: &View, block: &Super, handle: u64) {
 
 fn tidy(client: &Client, view: &Arc<View>, is_due: bool) {
     if is_due {
-        view.mounted.with(Super::settle);
         mapping::due(view);
     }
     if view.take_crowded() {

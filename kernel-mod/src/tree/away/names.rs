@@ -3,7 +3,7 @@
 use alloc::{sync::Arc, vec::Vec};
 
 use kapi::{
-    alloc::shared,
+    alloc::{copied_vec_charged, shared},
     tree::{self, Entries},
     Errno, Result,
 };
@@ -72,7 +72,7 @@ impl Entry {
             all.try_reserve(answer.data().len())?;
             all.extend_from_slice(answer.data());
             if has_ended {
-                return shared(Listing::new(all, next)?);
+                return shared(Listing::new(copied_vec_charged(&all)?, next)?);
             }
             position = next;
         }

@@ -11,11 +11,11 @@ use kapi::{
     fileref::FileRef,
     lock_class,
     rfile::Buffers,
-    tree::{Attr, Call, Mounted, Node, Open},
+    tree::{Attr, Call, Mounted, Node, Open, PageRun},
     Errno, Result, SpinLock,
 };
 use netproto::{
-    msg::tree::{self, open, transfer, Op},
+    msg::tree::{self, open, Op},
     FileId,
 };
 
@@ -24,7 +24,7 @@ use super::{
     file::File,
     names::Names,
     view::View,
-    write::Write,
+    write,
 };
 use crate::{
     port::{file::take_over, net},
@@ -33,6 +33,9 @@ use crate::{
         wire::{self, REGULAR},
     },
 };
+
+/// Longer than the silence that ends a session, so a network fault alone never counts as a stall.
+const STALL_TERMS: u64 = 5;
 
 pub(super) struct Entry {
     pub(super) view: Arc<View>,
@@ -208,6 +211,10 @@ impl Node for Inode {
         self.known.lock().attr
     }
 
+    fn stall_ns(&self) -> u64 {
+        wire::term().times(STALL_TERMS).as_ns()
+    }
+
     fn renew(&self) -> Result {
         self.view.ask(&Ask::new(Op::RENEW, 0, 0)).map(drop)
     }
@@ -224,13 +231,14 @@ impl Node for Inode {
         self.ask(&Ask::of(&call, self.handle))?.result(&mut call)
     }
 
-    fn lookup(&self, name: &[u8]) -> Result<Box<dyn Node>> {
+    fn lookup(&self, name: &[u8], automount: bool) -> Result<Box<dyn Node>> {
         if self.lacks(name) {
             counters::MISSING_KNOWN.add(1);
             return Err(Errno::ENOENT);
         }
         counters::LOOKUPS.add(1);
-        let answer = self.view.ask(&Ask { name, ..Ask::new(Op::LOOKUP, self.handle, 0) });
+        let flags = automount.into();
+        let answer = self.view.ask(&Ask { name, flags, ..Ask::new(Op::LOOKUP, self.handle, 0) });
         if matches!(answer, Err(Errno::ENOENT)) {
             self.missed();
         }
@@ -265,12 +273,7 @@ impl Node for Inode {
         self.0.give_up()
     }
 
-    fn write_pages(&self, mut offset: u64, from: &mut Buffers<'_>) -> Result {
-        let len = from.len() as u64;
-        let write = Write { entry: self, open: 0, offset: &mut offset, flags: transfer::PAGES };
-        match write.all(from)? {
-            written if written == len => Ok(()),
-            _ => Err(Errno::ENOSPC),
-        }
+    fn write_pages(&self, runs: &mut [PageRun], from: &mut Buffers<'_>) {
+        write::pages(self, runs, from);
     }
 }

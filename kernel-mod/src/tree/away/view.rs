@@ -4,7 +4,7 @@ use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use kapi::{
-    alloc::{boxed, shared},
+    alloc::{boxed, shared, shared_charged},
     clock, lock_class,
     task::Task,
     tree::{Mounted, Node},
@@ -22,7 +22,7 @@ use zerocopy::IntoBytes;
 use super::{
     calls::{Answer, Ask},
     client,
-    keeper::{Bell, Progress},
+    keeper::{Bell, Duty, Progress},
     node::{Entry, Inode},
     write::LongWrites,
 };
@@ -36,6 +36,8 @@ use crate::{
 const ENTRIES_MANY: usize = 1 << 17;
 /// More are gone through only when the keeper is due: all calls wait meanwhile.
 const ENTRIES_FEW: usize = 4096;
+/// The work items for single files that one view may take from the workqueue that all share.
+const INVALIDATING_MAX: usize = 32;
 
 /// The last of it may be dropped in any context.
 pub(super) struct View {
@@ -59,12 +61,18 @@ struct State {
     entries: Table<u64, Arc<Entry>>,
     recent: Recent,
     last_grant: u64,
-    /// What the keeper has to look at, with the flags of its recalls. It has room for all entries.
-    recalled: Table<u64, u64>,
+    /// Files whose pages have to be invalidated, with the recall to acknowledge or 0. The driver
+    /// must not fail to add one, so this has room for all entries.
+    stale: Table<u64, u64>,
+    /// Files that a work item of their own is invalidating. Later recalls wait for that one.
+    invalidating: Table<u64, ()>,
+    /// Files that were renamed or removed, kept like `stale`.
+    moved: Table<u64, u64>,
     /// Files that may have dirty pages.
     stored: Table<u64, Stored>,
     is_crowded: bool,
-    has_events: bool,
+    /// If there are events to fetch, the recall to acknowledge or 0.
+    events: Option<u64>,
 }
 
 struct Stored {
@@ -74,7 +82,20 @@ struct Stored {
     refusals: u32,
 }
 
+/// A file whose cached pages have to be invalidated.
+#[derive(Clone, Copy)]
+pub(super) struct Stale {
+    pub(super) handle: u64,
+    /// The recall to acknowledge, or 0.
+    pub(super) number: u64,
+    pub(super) may_be_dirty: bool,
+}
+
 impl State {
+    fn is_invalidating(&self, handle: u64) -> bool {
+        self.invalidating.get(handle).is_some()
+    }
+
     fn may_forget(&self, is_due: bool) -> bool {
         is_due || self.entries.len() <= ENTRIES_FEW
     }
@@ -153,9 +174,16 @@ impl View {
         }
         let mut state = self.state.lock();
         if state.entries.get(handle).is_none() {
+            // The driver needs the lock, and a cgroup at its limit makes the allocation wait.
+            drop(state);
+            let new = shared_charged(Entry::new(self.clone(), handle, kind)?)?;
+            state = self.state.lock();
             let count = state.entries.len() + 1;
-            state.recalled.reserve(count)?;
-            state.entries.insert(handle, shared(Entry::new(self.clone(), handle, kind)?)?)?;
+            state.stale.reserve(count)?;
+            state.moved.reserve(count)?;
+            if state.entries.get(handle).is_none() {
+                state.entries.insert(handle, new)?;
+            }
             if count % ENTRIES_MANY == 0 {
                 state.is_crowded = true;
                 self.bell.ring(self.home);
@@ -185,22 +213,36 @@ impl View {
         Ok(())
     }
 
-    /// Ends a grant now, and leaves pages and names to the keeper. Handle 0: those of directories,
-    /// and with [`Recall::PAGES`] all.
-    pub(super) fn recall(&self, handle: u64, flags: u64) {
-        let State { entries, recent, recalled, has_events, .. } = &mut *self.state.lock();
-        *has_events |= flags & Recall::EVENTS != 0;
+    /// Ends a lease now, and leaves pages, names and events to the keeper. Returns the flags that
+    /// the keeper will acknowledge with `number`. Handle 0 stands for all directories, and with
+    /// [`Recall::PAGES`] for all files.
+    pub(super) fn recall(&self, handle: u64, flags: u64, number: u64) -> u64 {
+        let State { entries, recent, stale, moved, events, .. } = &mut *self.state.lock();
+        let mut deferred = flags & Recall::EVENTS;
+        if deferred != 0 {
+            *events = (*events).max(Some(number));
+            self.bell.ring(self.home);
+        }
         if flags == Recall::EVENTS {
-            return;
+            return deferred;
         }
         recent.note(handle);
         let mut end = |entry: &Arc<Entry>| {
-            entry.recalled();
-            if entry.kind == REGULAR || flags & Recall::MOVED != 0 {
-                let before = recalled.get(entry.handle).copied().unwrap_or(0);
+            let mut defer = |table: &mut Table<u64, u64>, flag: u64| {
+                let is_awaited = flags & flag != 0 && handle != 0;
+                let before = table.get(entry.handle).copied().unwrap_or(0);
                 // There is room.
-                let _ = recalled.insert(entry.handle, before | flags);
+                let _ = table
+                    .insert(entry.handle, if is_awaited { number.max(before) } else { before });
+                deferred |= if is_awaited { flag } else { 0 };
                 self.bell.ring(self.home);
+            };
+            entry.recalled();
+            if entry.kind == REGULAR {
+                defer(stale, Recall::PAGES);
+            }
+            if flags & Recall::MOVED != 0 {
+                defer(moved, Recall::MOVED);
             }
         };
         if handle == 0 {
@@ -209,32 +251,58 @@ impl View {
         } else if let Some(entry) = entries.get(handle) {
             end(entry);
         }
+        deferred
     }
 
-    /// Takes the next file that the keeper has to look at, below a handle.
-    pub(super) fn next_recalled(&self, below: u64) -> Option<(u64, u64)> {
-        let recalled = &mut self.state.lock().recalled;
-        let handle = recalled.before(below)?;
-        Some((handle, recalled.remove(handle)?))
+    /// Takes the next file below a handle whose pages have to be invalidated.
+    pub(super) fn next_stale(&self, below: u64) -> Option<Stale> {
+        let state = &mut *self.state.lock();
+        let mut handle = state.stale.before(below)?;
+        while state.is_invalidating(handle) {
+            handle = state.stale.before(handle)?;
+        }
+        let may_be_dirty = state.stored.get(handle).is_some();
+        Some(Stale { handle, number: state.stale.remove(handle)?, may_be_dirty })
     }
 
-    pub(super) fn has_recalled(&self) -> bool {
+    /// Whether the file may have a work item of its own, until [`View::end_invalidation`].
+    pub(super) fn begin_invalidation(&self, handle: u64) -> bool {
+        let invalidating = &mut self.state.lock().invalidating;
+        invalidating.len() < INVALIDATING_MAX && invalidating.insert(handle, ()).is_ok()
+    }
+
+    pub(super) fn end_invalidation(&self, handle: u64) {
+        self.state.lock().invalidating.remove(handle);
+        self.bell.ring(self.home);
+    }
+
+    /// Takes the next renamed file below a handle, with the recall to acknowledge.
+    pub(super) fn next_moved(&self, below: u64) -> Option<(u64, u64)> {
+        let moved = &mut self.state.lock().moved;
+        let handle = moved.before(below)?;
+        Some((handle, moved.remove(handle)?))
+    }
+
+    pub(super) fn take_events(&self) -> Option<u64> {
+        self.state.lock().events.take()
+    }
+
+    /// Whether the keeper has to start a work item. `is_due` includes the periodic work.
+    pub(super) fn has_work(&self, duty: Duty, is_due: bool) -> bool {
         let state = self.state.lock();
-        !state.recalled.is_empty() || state.has_events
-    }
-
-    pub(super) fn take_events(&self) -> bool {
-        core::mem::take(&mut self.state.lock().has_events)
-    }
-
-    /// Whether there is anything for the keeper.
-    pub(super) fn has_chores(&self, is_due: bool) -> bool {
-        let state = self.state.lock();
-        !state.recalled.is_empty()
-            || state.has_events
-            || state.is_crowded
-            || is_due && !state.stored.is_empty()
-            || state.may_forget(is_due) && self.has_unused.load(Ordering::Acquire)
+        let stores_are_due = is_due && !state.stored.is_empty();
+        match duty {
+            Duty::Pages => {
+                stores_are_due || state.stale.iter().any(|(it, _)| !state.is_invalidating(it))
+            }
+            Duty::Events => state.events.is_some(),
+            Duty::Names => {
+                stores_are_due
+                    || !state.moved.is_empty()
+                    || state.is_crowded
+                    || state.may_forget(is_due) && self.has_unused.load(Ordering::Acquire)
+            }
+        }
     }
 
     pub(super) fn is_lost(&self) -> bool {
@@ -247,7 +315,7 @@ impl View {
 
     pub(super) fn lost(&self) {
         self.is_lost.store(true, Ordering::Release);
-        self.recall(0, Recall::PAGES);
+        self.recall(0, Recall::PAGES, 0);
     }
 
     /// An open may make pages of a file dirty from now on.

@@ -6,6 +6,7 @@ use core::sync::atomic::{AtomicU32, Ordering};
 use kapi::{
     alloc::zeroed_vec,
     rfile::Buffers,
+    tree::{PageRun, PAGE_RUNS_MAX},
     wait::{Mode, WaitQueue},
     Errno, Result,
 };
@@ -14,7 +15,10 @@ use netproto::{
     msg::tree::{transfer, Op, LONG_WRITES_MAX, STAGED_MAX},
 };
 
-use super::{calls::Ask, node::Entry};
+use super::{
+    calls::{Ask, Pending},
+    node::Entry,
+};
 use crate::tree::counters;
 
 const WHOLE_LEN_MAX: usize = (STAGED_MAX + 1) * CHUNK_LEN_MAX;
@@ -61,10 +65,8 @@ impl Write<'_> {
     /// Something done counts more than how the rest ended.
     pub(super) fn all(mut self, from: &mut Buffers<'_>) -> Result<u64> {
         let (mut buffer, mut done) = (zeroed_vec(from.len().min(CHUNK_LEN_MAX))?, 0);
-        // Dirty pages have no open to be staged at.
-        let most = if self.flags == transfer::PAGES { CHUNK_LEN_MAX } else { WHOLE_LEN_MAX };
         while !from.is_empty() {
-            let len = from.len().min(most);
+            let len = from.len().min(WHOLE_LEN_MAX);
             let written = self.whole(from, len, &mut buffer);
             done += if done == 0 { written? } else { written.unwrap_or(0) };
             if written != Ok(len) {
@@ -96,9 +98,8 @@ impl Write<'_> {
 
     fn last(&mut self, data: &[u8], staged: usize) -> Result<usize> {
         let Self { entry, open, flags, .. } = *self;
-        let (args, is_anonymous) = ([*self.offset, staged as u64, 0, 0], flags == transfer::PAGES);
-        let ask =
-            Ask { open, flags, args, data, is_anonymous, ..Ask::new(Op::WRITE, entry.handle, 0) };
+        let args = [*self.offset, staged as u64, 0, 0];
+        let ask = Ask { open, flags, args, data, ..Ask::new(Op::WRITE, entry.handle, 0) };
         counters::WRITES.add(1);
         let mut answer = entry.view.ask(&ask)?;
         let (len, end) =
@@ -107,10 +108,33 @@ impl Write<'_> {
             return Err(Errno::EIO);
         }
         *self.offset = end;
-        if !is_anonymous {
-            let attr = &mut entry.known.lock().attr;
-            attr.size = attr.size.max(end);
-        }
+        let attr = &mut entry.known.lock().attr;
+        attr.size = attr.size.max(end);
         Ok(len)
+    }
+}
+
+/// Sends runs of dirty pages home, all at once, and sets the error of each.
+pub(super) fn pages(entry: &Entry, runs: &mut [PageRun], from: &mut Buffers<'_>) {
+    let longest = runs.iter().map(|run| run.len as usize).max().unwrap_or(0);
+    let mut buffer = zeroed_vec(longest);
+    let mut begin = |run: &PageRun| {
+        let data = &mut buffer.as_mut().map_err(|errno| *errno)?[..run.len as usize];
+        if from.take(data) != data.len() {
+            return Err(Errno::EFAULT);
+        }
+        counters::WRITES.add(1);
+        let ask = Ask::new(Op::WRITE, entry.handle, run.pos);
+        entry.view.begin(&Ask { flags: transfer::PAGES, data, is_anonymous: true, ..ask })
+    };
+    let mut sent: [Option<Result<Pending<'_>>>; PAGE_RUNS_MAX] = Default::default();
+    runs.iter().zip(&mut sent).for_each(|(run, sent)| *sent = Some(begin(run)));
+    for (run, sent) in runs.iter_mut().zip(sent.iter_mut().filter_map(Option::take)) {
+        let written = sent.and_then(|it| Ok(it.finish()?.head()?.result.get()));
+        run.error = match written {
+            Ok(len) if len == i64::from(run.len) => 0,
+            Ok(_) => Errno::ENOSPC.code(),
+            Err(errno) => errno.code(),
+        };
     }
 }

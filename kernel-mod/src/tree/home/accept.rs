@@ -84,8 +84,7 @@ fn resolve(
     };
     let work = Work {
         id: head.request.get(),
-        waits: request.waits(),
-        is_pages: request.is_pages(),
+        class: pool::Class::of(request, handle.as_ref().map_or(0, |it| it.key.0)),
         can_be_cancelled: request.can_be_cancelled(),
         releases_lock: request.releases_lock(),
         is_cancelled: false,
@@ -99,6 +98,7 @@ fn resolve(
 }
 
 fn mount(server: &Server, from: Slot, id: u64, job: JobId) -> Result {
+    server.recalls.reserve(from)?;
     let mounted = jobs::with(job, |job| {
         let view = View::new(from, id, job)?;
         let mut views = server.views.lock();

@@ -48,6 +48,8 @@ struct State {
     /// Brings dirty pages home when somebody opens the file.
     on_open: Option<Trigger>,
     watch: Option<Trigger>,
+    /// The highest serial number of a request that added a watch.
+    watch_serial: u64,
     /// Of a directory that has been without a grant.
     rights: Option<(Trigger, Heat)>,
 }
@@ -58,9 +60,17 @@ impl Handle {
         let is_lent = matches!(path.mode() & TYPE, REGULAR | DIRECTORY | SYMLINK);
         let trigger = is_lent.then(|| triggers.of_file(&path, On::Change, news)).transpose()?;
         let key = path.key();
-        let state = State { path, heat: Heat::default(), on_open: None, watch: None, rights: None };
+        let state = State {
+            path,
+            heat: Heat::default(),
+            on_open: None,
+            watch: None,
+            watch_serial: 0,
+            rights: None,
+        };
         let state = Mutex::new(lock_class!(c"holon-tree-handle"), state)?;
-        Ok(Self { news, key, trigger, is_readable: false.into(), writers: 0.into(), state })
+        let (is_readable, writers) = Default::default();
+        Ok(Self { news, key, trigger, is_readable, writers, state })
     }
 
     pub(super) fn id(&self) -> u64 {
@@ -127,14 +137,25 @@ impl Handle {
     }
 
     /// Has the view told of others' changes, if the caller may read it.
-    pub(super) fn watch(&self) -> Result {
+    pub(super) fn watch(&self, serial: u64) -> Result {
         self.path().access(MAY_READ)?;
         let (mut state, news) = (self.state.lock(), News { events: true, ..self.news });
         if state.watch.is_none() {
             state.watch =
                 Some(server()?.recalls.triggers.of_file(&state.path, On::Change, news)?);
         }
+        state.watch.iter().for_each(|trigger| trigger.set_events(u32::MAX));
+        state.watch_serial = state.watch_serial.max(serial);
         Ok(())
+    }
+
+    /// Reports only the events in `mask` from now on, or ends the watch if that is 0.
+    pub(super) fn narrow_watch(&self, serial: u64, mask: u32) {
+        let mut state = self.state.lock();
+        if serial >= state.watch_serial {
+            state.watch.take_if(|_| mask == 0);
+            state.watch.iter().for_each(|trigger| trigger.set_events(mask));
+        }
     }
 
     /// Pages are about to be read, which the next change has to recall.
@@ -179,6 +200,7 @@ impl Writer {
     pub(super) fn of(handle: &Arc<Handle>, flags: u32) -> Option<Self> {
         wire::writes(flags).then(|| {
             handle.writers.fetch_add(1, Ordering::SeqCst);
+            handle.trigger.iter().for_each(|trigger| trigger.count_writers(1));
             Self(handle.clone())
         })
     }
@@ -187,6 +209,7 @@ impl Writer {
 impl Drop for Writer {
     fn drop(&mut self) {
         self.0.writers.fetch_sub(1, Ordering::SeqCst);
+        self.0.trigger.iter().for_each(|trigger| trigger.count_writers(-1));
     }
 }
 

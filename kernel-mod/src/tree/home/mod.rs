@@ -18,6 +18,7 @@ use kapi::{
 };
 use netproto::{msg::tree::Receipt, Slot};
 use sched_migrate::table::Table;
+use vm_remote::tree::recall::Lender;
 
 pub(super) use accept::request;
 pub(crate) use jobs::{is_served, let_out};
@@ -47,7 +48,7 @@ pub(super) fn load() -> Result {
         views: Mutex::new(lock_class!(c"holon-tree-served"), Table::new())?,
         late: WorkQueue::new(c"holon_tree", 16)?,
         closers: WorkQueue::new(c"holon_tree_close", 256)?,
-        _counters: super::counters::table()?,
+        _counters: super::knobs::table()?,
         recalls: recalls::Recalls::new()?,
     })?;
     server.recalls.start()
@@ -80,13 +81,13 @@ pub(crate) fn send_recalls() {
 
 pub(super) fn receipt(from: Slot, receipt: &Receipt) {
     if let Some(server) = SERVER.get() {
-        server.recalls.change(from, |lender, now| lender.receipt(now, receipt.number.get()));
+        server.recalls.change(from, |lender| lender.receipt(receipt));
     }
 }
 
 pub(super) fn node_lost(slot: Slot) {
     if let Some(server) = SERVER.get() {
         view::end_all(server, |view| view.slot == slot);
-        server.recalls.change(slot, |lender, _| lender.lost());
+        server.recalls.change(slot, Lender::lost);
     }
 }

@@ -1,5 +1,5 @@
-//! A view's workers. They come with its requests and go when there are none, so a disk that hangs
-//! holds up only the jobs that use it.
+//! The worker threads of a view. They are started on demand and exit when idle. Each view has its
+//! own, so a disk that hangs blocks only the jobs that use it.
 
 use alloc::{collections::VecDeque, sync::Arc, vec::Vec};
 use core::time::Duration;
@@ -12,6 +12,8 @@ use kapi::{
     wait::{Completion, Mode},
     Errno, Mutex, Result,
 };
+use netproto::{msg::tree::Request, Instant};
+use sched_migrate::table::Table;
 
 use super::{
     accept,
@@ -19,9 +21,10 @@ use super::{
     server,
     view::View,
 };
+use crate::port::net;
 
-/// Workers for requests that end by themselves.
-const WORKERS_MAX: usize = 32;
+/// The workers of a view, without those of [`Class::Waits`].
+const WORKERS_MAX: usize = 192;
 /// Requests that wait for a lock or a pipe's other end: each has a worker besides.
 const WAITING_MAX: usize = 1024;
 const QUEUED_MAX: usize = 4096;
@@ -30,12 +33,56 @@ const IDLE: Duration = Duration::from_secs(10);
 
 pub(super) struct Pool(Mutex<State>);
 
-/// A request that can be cancelled, and who carries it out.
+/// Each class of requests has its own share of the workers. Otherwise requests that hang on a disk,
+/// or that wait for a receipt, could keep out the requests that this receipt depends on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Class {
+    Ordinary,
+    /// Waits for another program, for any length of time.
+    Waits,
+    PageRead,
+    /// Writes dirty pages to the mount with this key.
+    PageWrite(usize),
+    /// Any other request that a receipt may depend on.
+    Recall,
+}
+
+impl Class {
+    pub(super) fn of(request: &Request<'_>, mount: usize) -> Self {
+        match (request.is_pages(), request.serves_recall()) {
+            (true, true) => Self::PageWrite(mount),
+            (true, false) => Self::PageRead,
+            (false, true) => Self::Recall,
+            (false, false) if request.waits() => Self::Waits,
+            (false, false) => Self::Ordinary,
+        }
+    }
+
+    fn workers_max(self) -> usize {
+        match self {
+            Self::Ordinary | Self::PageRead => 32,
+            Self::PageWrite(_) | Self::Recall => 16,
+            Self::Waits => WAITING_MAX,
+        }
+    }
+
+    /// Late page writes could overwrite what others write once the view has ended.
+    fn ends_with_view(self) -> bool {
+        matches!(self, Self::Waits | Self::PageWrite(_))
+    }
+
+    fn is_urgent(self) -> bool {
+        !matches!(self, Self::Ordinary | Self::Waits)
+    }
+}
+
+/// A request that a worker has taken.
 struct Running {
     id: u64,
-    waits: bool,
+    class: Class,
+    can_be_cancelled: bool,
     is_cancelled: bool,
-    /// Only its files are still to be let go of.
+    /// The worker only has to release its files and wait for receipts.
     is_done: bool,
     worker: Task,
 }
@@ -49,6 +96,8 @@ struct State {
     /// The last is woken first, so that the others get to go.
     idle: Vec<Arc<Completion<()>>>,
     running: Vec<Running>,
+    /// When a page was last written, by mount.
+    pages_written: Table<usize, Instant>,
     is_closed: bool,
 }
 
@@ -62,11 +111,11 @@ impl Pool {
         self.0.lock().cancel(|id, _| id == request);
     }
 
-    /// Ends all waits, and the workers once the rest is done.
+    /// Cancels the requests that end with the view. The workers exit once the rest is done.
     pub(super) fn close(&self) {
         let mut state = self.0.lock();
         state.is_closed = true;
-        state.cancel(|_, waits| waits);
+        state.cancel(|_, class| class.ends_with_view());
         while state.wake() {}
     }
 
@@ -92,9 +141,25 @@ impl Pool {
     /// The calling worker's request can be cancelled no more: no signal comes after this.
     pub(super) fn done(&self, work: &Work) {
         let mut state = self.0.lock();
-        state.waiting -= usize::from(work.waits);
+        state.waiting -= usize::from(work.class == Class::Waits);
         let own = state.running.iter_mut().filter(|it| it.worker.is_current());
         own.for_each(|it| it.is_done = true);
+        if let Class::PageWrite(mount) = work.class {
+            // Without memory, the next page will be noted.
+            let _ = state.pages_written.insert(mount, net::now());
+        }
+    }
+
+    /// Whether a page is being written to the mount now, or was within `span`.
+    pub(super) fn is_writing_back(
+        &self,
+        mount: usize,
+        now: Instant,
+        span: netproto::Duration,
+    ) -> bool {
+        let state = self.0.lock();
+        state.running_of(Class::PageWrite(mount)) != 0
+            || state.pages_written.get(mount).is_some_and(|last| now.since(*last) < span)
     }
 }
 
@@ -104,25 +169,31 @@ impl State {
     fn take(&mut self, worker: &Task) -> Option<Work> {
         self.running.retain(|it| it.worker.identity() != worker.identity());
         let is_held_up = self.running.iter().any(|it| it.is_cancelled);
-        let place = self.queue.iter().position(|work| !(is_held_up && work.releases_lock))?;
-        let work = self.queue.remove(place)?;
-        if work.can_be_cancelled {
-            let (Work { id, waits, .. }, worker) = (&work, worker.clone());
-            self.running.push(Running {
-                id: *id,
-                waits: *waits,
-                is_cancelled: false,
-                is_done: false,
-                worker,
-            });
-        }
+        let must_wait = |work: &Work| {
+            is_held_up && work.releases_lock
+                || self.running_of(work.class) >= work.class.workers_max()
+        };
+        let work = self.queue.remove(self.queue.iter().position(|work| !must_wait(work))?)?;
+        self.running.push(Running {
+            id: work.id,
+            class: work.class,
+            can_be_cancelled: work.can_be_cancelled,
+            is_cancelled: false,
+            is_done: false,
+            worker: worker.clone(),
+        });
         Some(work)
     }
 
-    fn cancel(&mut self, is_meant: impl Fn(u64, bool) -> bool) {
-        let queued = self.queue.iter_mut().filter(|work| is_meant(work.id, work.waits));
+    fn running_of(&self, class: Class) -> usize {
+        self.running.iter().filter(|it| it.class == class).count()
+    }
+
+    fn cancel(&mut self, is_meant: impl Fn(u64, Class) -> bool) {
+        let queued = self.queue.iter_mut().filter(|it| is_meant(it.id, it.class));
         queued.for_each(|work| work.is_cancelled = work.can_be_cancelled);
-        for it in self.running.iter_mut().filter(|it| !it.is_done && is_meant(it.id, it.waits)) {
+        let running = self.running.iter_mut().filter(|it| it.can_be_cancelled && !it.is_done);
+        for it in running.filter(|it| is_meant(it.id, it.class)) {
             it.is_cancelled = true;
             it.worker.kill();
         }
@@ -142,23 +213,24 @@ pub(super) fn push(view: &Arc<View>, work: Work) -> Result {
     }
     // What wants no answer gives something back, and would not be tried again.
     let room = if work.id == 0 { 2 * QUEUED_MAX } else { QUEUED_MAX };
-    if state.queue.len() >= room || work.waits && state.waiting == WAITING_MAX {
+    if state.queue.len() >= room || work.class == Class::Waits && state.waiting == WAITING_MAX {
         return Err(Errno::ENOBUFS);
     }
-    let waiting = state.waiting + usize::from(work.waits);
+    let waiting = state.waiting + usize::from(work.class == Class::Waits);
     state.queue.try_reserve(1)?;
     let workers = state.workers + 1;
     state.running.try_reserve(workers)?;
-    // All other workers may wait for a receipt that waits for these pages.
-    let most = if work.is_pages { 2 * WORKERS_MAX } else { WORKERS_MAX };
-    if !state.wake() && state.workers < most + waiting {
+    let most = work.class.workers_max();
+    let queued = state.queue.iter().filter(|other| other.class == work.class).take(most).count();
+    let has_share = state.running_of(work.class) + queued < most;
+    if !state.wake() && has_share && state.workers < WORKERS_MAX + waiting {
         let view = view.clone();
         late.push(move || start(&view))?;
         state.workers += 1;
     }
     state.waiting = waiting;
-    let pages = || state.queue.iter().take_while(|other| other.is_pages).count();
-    let place = if work.is_pages { pages() } else { state.queue.len() };
+    let urgent = || state.queue.iter().take_while(|other| other.class.is_urgent()).count();
+    let place = if work.class.is_urgent() { urgent() } else { state.queue.len() };
     state.queue.insert(place, work);
     Ok(())
 }
@@ -181,7 +253,7 @@ fn start(view: &Arc<View>) {
     let next = || {
         let mut state = view.pool.0.lock();
         let work = if state.workers <= state.waiting { state.queue.pop_back() } else { None }?;
-        state.waiting -= usize::from(work.waits);
+        state.waiting -= usize::from(work.class == Class::Waits);
         Some(work)
     };
     while let Some(work) = next() {

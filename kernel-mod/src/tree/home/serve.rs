@@ -10,14 +10,15 @@ use kapi::{
     Errno, Result,
 };
 use netproto::{
-    msg::tree::{lock, map, open, transfer, DirEntry, Forget, Op, Reply, Request, NO_USER},
-    FileId, Slot,
+    msg::tree::{lock, map, open, transfer, watch, DirEntry, Forget, Op, Reply, Request, NO_USER},
+    FileId,
 };
 use zerocopy::{FromBytes, IntoBytes};
 
 use super::{
     accept,
     handle::{Handle, Open, Writer},
+    pool::Class,
     server,
     staged::Staged,
     view::View,
@@ -36,8 +37,7 @@ const DELETED: &[u8] = b" (deleted)";
 /// A request that is sound, and what it names.
 pub(super) struct Work {
     pub(super) id: u64,
-    pub(super) waits: bool,
-    pub(super) is_pages: bool,
+    pub(super) class: Class,
     pub(super) can_be_cancelled: bool,
     pub(super) releases_lock: bool,
     pub(super) is_cancelled: bool,
@@ -54,19 +54,19 @@ pub(super) fn run(worker: &Worker, view: &View, mut work: Work, buffer: &mut Vec
     let head = request.head;
     let mut reply = Reply { request: head.request, view: head.view, ..Reply::default() };
     let room = head.room.get() as usize;
+    let is_pages = request.is_pages();
     let result = grow(buffer, room).and_then(|out| {
         Serving { worker, view, work: &work, request, reply: &mut reply, out }.carry_out()
     });
-    if work.can_be_cancelled {
-        view.pool.done(&work);
-    }
+    view.pool.done(&work);
     // A close that follows the answer has to be the last.
     drop(work);
-    let is_pages = request.is_pages();
-    if worker.done() {
-        // A node's receipts wait for its dirty pages.
-        let slots = Slot::all().filter(|slot| !is_pages || *slot != view.slot);
-        server.recalls.settle_with(slots, Some(view.slot));
+    let changed = worker.done();
+    if !changed.is_empty() {
+        // The view's own receipt waits for its dirty pages, so they must not wait for it.
+        server.recalls.settle(Some(view.slot), |recall| {
+            changed.contains(recall.file) && !(is_pages && recall.view == view.id)
+        });
     }
     counters::SERVED.add(1);
     reply.result = match result {
@@ -139,7 +139,7 @@ impl<'a> Serving<'a> {
         match op {
             Op::RENEW => {}
             Op::MOUNT => drop(self.lend(view.job.home.root())?),
-            Op::LOOKUP => drop(self.lend(self.handle()?.path().lookup(request.name)?)?),
+            Op::LOOKUP => drop(self.lend(self.handle()?.path().lookup(request.name, flags != 0)?)?),
             Op::FORGET => self.forget()?,
             Op::ACCESS if flags == 0 => self.describe()?,
             Op::ACCESS => self.handle()?.path().access(flags).and_then(|()| self.describe())?,
@@ -159,7 +159,10 @@ impl<'a> Serving<'a> {
             Op::SYNC_ALL => {
                 view.mounts().try_for_each(|it| it.call(None, self.call()).map(drop))?
             }
-            Op::WATCH => self.handle()?.watch()?,
+            Op::WATCH if flags == watch::ADD => self.handle()?.watch(first)?,
+            Op::WATCH => {
+                self.work.other.iter().for_each(|it| it.narrow_watch(first, second as u32))
+            }
             Op::EVENTS => {
                 let (len, has_more) = view.events.take(self.out);
                 self.reply.value = u64::from(has_more).into();

@@ -3,8 +3,15 @@
 use alloc::sync::Arc;
 use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-use kapi::{alloc::shared, clock, home::Path, lock_class, trigger::News, Errno, Mutex, Result};
-use netproto::Slot;
+use kapi::{
+    alloc::{shared, shared_charged},
+    clock,
+    home::Path,
+    lock_class,
+    trigger::News,
+    Errno, Mutex, Result,
+};
+use netproto::{Duration, Instant, Slot};
 use sched_migrate::table::Table;
 
 use super::{
@@ -75,7 +82,7 @@ impl View {
         }
         let (id, slot) = (self.next_id(), self.slot.get().into());
         let news = News { view: self.id, handle: id, slot, ..News::default() };
-        let new = shared(Handle::new(path, news)?)?;
+        let new = shared_charged(Handle::new(path, news)?)?;
         let mut tables = self.tables.lock();
         if let Some(quicker) = tables.once_more(new.key) {
             return Ok(quicker);
@@ -108,6 +115,13 @@ impl View {
         (id != 0).then(|| find().ok_or(Errno::ESTALE)).transpose()
     }
 
+    /// Whether the view's pages are being written to the file's mount now, or were within `span`.
+    /// The file's own pages may be queued behind those.
+    pub(super) fn is_writing_back(&self, id: u64, now: Instant, span: Duration) -> bool {
+        let mount = self.tables.lock().handles.get(id).map(|(handle, _)| handle.key.0);
+        mount.is_some_and(|mount| self.pool.is_writing_back(mount, now, span))
+    }
+
     /// An open of a handle; none for 0.
     pub(super) fn open(&self, id: u64, handle: u64) -> Result<Option<Arc<Open>>> {
         let find = || self.tables.lock().opens.get(id).filter(|it| it.handle == handle).cloned();
@@ -132,7 +146,7 @@ impl View {
     }
 
     pub(super) fn add(&self, open: Open) -> Result<u64> {
-        let (id, open) = (self.next_id(), shared(open)?);
+        let (id, open) = (self.next_id(), shared_charged(open)?);
         let mut tables = self.tables.lock();
         if tables.opens.len() == OPENS_MAX {
             return Err(Errno::ENFILE);
@@ -147,7 +161,8 @@ impl View {
     }
 }
 
-/// Ends views. What they have asked for is still done, and then their files are closed.
+/// Ends views, which fences them: later requests fail, and so do queued writes of cached pages.
+/// Their other requests are still carried out, and then their files are closed.
 pub(super) fn end_all(server: &Server, ends: impl Fn(&View) -> bool) {
     let next = || {
         let mut views = server.views.lock();
@@ -156,6 +171,7 @@ pub(super) fn end_all(server: &Server, ends: impl Fn(&View) -> bool) {
     };
     while let Some(view) = next() {
         view.pool.close();
+        server.recalls.change(view.slot, |lender| lender.forget(view.id));
         // Without memory it is dropped here.
         let _ = server.closers.push(move || drop(view));
     }

@@ -19,7 +19,7 @@ impl Op {
     /// Ends (request) as a signal would, if it [`Request::can_be_cancelled`]. It is answered all
     /// the same. Until then no lock is released by a close.
     pub const CANCEL: Self = Self(5);
-    /// Gives the handle of a name.
+    /// Gives the handle of a name; flags: 1 to trigger an automount there.
     pub const LOOKUP: Self = Self(6);
     /// Gives attributes, and tells whether the caller may do what flags say as for `access`:
     /// `MAY_*`, with `MAY_ACCESS` if that is the call.
@@ -43,7 +43,7 @@ impl Op {
     pub const LIST: Self = Self(15);
     /// Asks to store through a shared mapping, until the next recall (how: [`map`]).
     pub const MAP: Self = Self(16);
-    /// Gives a directory's path; `ENOENT` if it was removed.
+    /// Gives the path of a file or directory; `ENOENT` if it was removed.
     pub const PATH: Self = Self(17);
     /// Makes a directory, file, pipe, socket or device (mode, device).
     pub const MAKE: Self = Self(18);
@@ -73,7 +73,7 @@ impl Op {
     pub const REMOVE_XATTR: Self = Self(30);
     /// Gives the numbers of `statfs`.
     pub const STATFS: Self = Self(31);
-    /// Writes to disk; flags: 1 for data only.
+    /// Writes to disk; flags: [`sync`].
     pub const SYNC: Self = Self(32);
     /// As `fallocate` with flags (offset, length).
     pub const ALLOCATE: Self = Self(33);
@@ -87,7 +87,7 @@ impl Op {
     pub const HAS_LOCK: Self = Self(37);
     /// Writes all file systems to disk that the view has handles in.
     pub const SYNC_ALL: Self = Self(38);
-    /// Has changes by others noted as events, for as long as the handle lasts.
+    /// Has changes by others recorded as events (serial number, `IN_*`); flags: [`watch`].
     pub const WATCH: Self = Self(39);
     /// Takes the view's [`super::Event`]s. Value: 1 if more are left.
     pub const EVENTS: Self = Self(40);
@@ -101,6 +101,22 @@ pub mod map {
     pub const OPEN: u64 = 0;
     /// For the opens that were allowed before, with no page in use.
     pub const AGAIN: u64 = 1;
+}
+
+/// What [`Op::SYNC`] writes to disk. 0 is `fsync`.
+pub mod sync {
+    /// As `fdatasync`.
+    pub const DATA: u32 = 1;
+    /// As `syncfs`.
+    pub const FS: u32 = 2;
+}
+
+/// What [`Op::WATCH`] does. The serial number orders requests that workers may reorder.
+pub mod watch {
+    /// Records all events, if the caller may read the file.
+    pub const ADD: u32 = 0;
+    /// Records only the given events, or none, unless an [`ADD`] had a higher serial number.
+    pub const NARROW: u32 = 1;
 }
 
 /// How [`Op::OPEN`] opens.
@@ -195,12 +211,22 @@ impl Request<'_> {
         matches!(self.op(), Op::CLOSE | Op::FLUSH) && self.head.flags.get() == lock::RELEASES
     }
 
-    /// Whether it is for the node's page cache, so that receipts may wait for it.
+    /// Whether it reads or writes pages of the node's page cache.
     #[must_use]
     pub fn is_pages(&self) -> bool {
+        matches!(self.op(), Op::READ | Op::WRITE) && self.head.flags.get() == transfer::PAGES
+    }
+
+    /// Whether a receipt may depend on it. Such requests must not queue behind ordinary ones, which
+    /// may be waiting for that receipt.
+    #[must_use]
+    pub fn serves_recall(&self) -> bool {
         match self.op() {
-            Op::READ | Op::WRITE => self.head.flags.get() == transfer::PAGES,
-            op => op == Op::MAP && self.head.open.get() == 0,
+            Op::EVENTS | Op::PATH => true,
+            Op::MAP => self.head.open.get() == 0,
+            Op::WATCH => self.head.flags.get() == watch::NARROW,
+            Op::WRITE => self.is_pages(),
+            _ => false,
         }
     }
 
@@ -223,8 +249,9 @@ impl Request<'_> {
             Op::MOUNT | Op::UNMOUNT | Op::RENEW | Op::FORGET | Op::CANCEL | Op::ADOPT => true,
             Op::PATH | Op::CHOWN | Op::UTIMES | Op::READLINK | Op::STATFS | Op::SYNC_ALL => true,
             Op::EXPORT | Op::CLOSE | Op::ALLOCATE | Op::FLUSH | Op::HAS_LOCK => has_open,
-            Op::WATCH | Op::EVENTS => true,
-            Op::LOOKUP => is_name(name),
+            Op::EVENTS => true,
+            Op::WATCH => flags <= watch::NARROW,
+            Op::LOOKUP => is_name(name) && only(1),
             Op::ACCESS => only(0x17),
             Op::MAP => first == if has_open { map::OPEN } else { map::AGAIN },
             Op::OPEN => only(open::FLAGS) && first <= open::STREAM,
@@ -242,7 +269,7 @@ impl Request<'_> {
             Op::CHMOD => first <= 0o7777,
             Op::GET_XATTR => !name.contains(&0),
             Op::SET_XATTR | Op::REMOVE_XATTR => is_text(name, NAME_LEN_MAX) && only(3),
-            Op::SYNC => has_open && only(1),
+            Op::SYNC => has_open && matches!(flags, 0 | sync::DATA | sync::FS),
             Op::SEEK => has_open && (2..=4).contains(&flags),
             Op::LOCK => {
                 let is_known = only(63) && flags & lock::TYPE != lock::TYPE;

@@ -1,6 +1,10 @@
-//! The file tree: what programs do with files away from home, beside the same at home.
+//! Scenarios for holonfs: file operations on other nodes must give the same results as at home.
+
+use std::ops::Range;
+use std::time::Duration;
 
 use anyhow::{ensure, Result};
+use holon_simkit::Rng;
 
 use super::cluster::{as_user, eventually, Cluster, SOON};
 use super::parts::{reload, SELFTEST};
@@ -10,32 +14,105 @@ use crate::switch::Faults;
 use crate::{build, place};
 
 pub(super) const ALL: &[Scenario] = &[
-    quick("files-twins", |cluster| play(cluster, "twins.py 300 1 2")),
+    quick("files-twins", |cluster| play(cluster, &twins(cluster, 300, 0..2))),
     quick("files-cases", |cluster| play(cluster, "cases.py")),
-    long("files-long-twins", |cluster| play(cluster, "twins.py 1000 3 4 5 6 7 8")),
+    quick("files-coherence", |cluster| play(cluster, "coherence.py")),
+    long("files-long-twins", |cluster| play(cluster, &twins(cluster, 1000, 2..8))),
+    long("files-twins-faults", twins_with_faults),
     long("files-compilers", compilers),
     quick("files-strangers", strangers),
     long("files-walkers", |cluster| play(cluster, "walkers.py")),
     long("files-quota", |cluster| play(cluster, "quota.py")),
-    long("files-frozen", |cluster| play(cluster, "frozen.py")),
+    long("files-frozen", frozen),
     long("files-attacker", attacker),
     long("files-cut-off", cut_off),
+    long("files-revoked", revoked),
     long("files-home-killed", |cluster| home_lost(cluster, Loss::Killed)),
     long("files-home-paused", |cluster| home_lost(cluster, Loss::Paused)),
 ];
 
+/// A little more than a term at the testbed's time scale.
+const OUTAGE: Duration = Duration::from_secs(5);
+const SCRIPT_LIMIT: Duration = Duration::from_secs(3600);
+
 /// Where node1 gets the scripts of `qemu-testbed/scenario/files`.
 const SCRIPTS: &str = "/var/tmp/files";
 
-fn play(cluster: &Cluster, words: &str) -> Result<()> {
+/// Copies the scripts to node1, and returns the command that runs one of them.
+fn script(cluster: &Cluster, words: &str) -> Result<String> {
     cluster.sh(1, &format!("mkdir -p {SCRIPTS}"))?;
     for script in std::fs::read_dir(place::repo().join("qemu-testbed/scenario/files"))? {
         cluster.push(1, &script?.path(), SCRIPTS)?;
     }
-    cluster.sh(1, &format!("chmod -R a+rX {SCRIPTS} && python3 -S {SCRIPTS}/{words}")).map(drop)
+    Ok(format!("chmod -R a+rX {SCRIPTS} && python3 -S {SCRIPTS}/{words}"))
 }
 
-/// Compilers whose files are all in `/dev/shm` run elsewhere, and nothing is exported for that.
+fn play(cluster: &Cluster, words: &str) -> Result<()> {
+    cluster.sh(1, &script(cluster, words)?).map(drop)
+}
+
+/// Runs a script, and calls `act` repeatedly while the script keeps the file `flag` on node1.
+fn play_with(
+    cluster: &mut Cluster,
+    words: &str,
+    flag: &str,
+    mut act: impl FnMut(&mut Cluster) -> Result<()>,
+) -> Result<()> {
+    cluster.sh(1, &format!("rm -f {flag}"))?;
+    let mut running = cluster.begin(1, &script(cluster, words)?)?;
+    let mut acts = 0;
+    eventually("the script to end", SCRIPT_LIMIT, || {
+        if cluster.capture(1, &format!("test -e {flag}"))?.status.success() {
+            act(cluster)?;
+            acts += 1;
+        }
+        Ok(running.has_ended()?.then_some(()))
+    })?;
+    let output = running.finish()?;
+    ensure!(output.status.success(), "{words}: {}", String::from_utf8_lossy(&output.stderr));
+    ensure!(acts > 0, "{words} never created {flag}");
+    Ok(())
+}
+
+/// The arguments for some of the eight games that belong to the run's seed.
+fn twins(cluster: &Cluster, turns: u32, games: Range<u64>) -> String {
+    let seeds = games.map(|game| cluster.seed().wrapping_mul(8).wrapping_add(game).to_string());
+    format!("twins.py {turns} {}", seeds.collect::<Vec<_>>().join(" "))
+}
+
+/// Links are cut and nodes are paused for longer than a lease's term, but not for a whole session.
+fn twins_with_faults(cluster: &mut Cluster) -> Result<()> {
+    let mut rng = Rng::new(cluster.seed());
+    let words = twins(cluster, 600, 0..2);
+    play_with(cluster, &words, "/var/tmp/twins-spread", |cluster| {
+        let (node, is_pause) = (2 + rng.index(2), rng.one_in(2));
+        match is_pause {
+            true => cluster.instance().pause(node)?,
+            false => {
+                cluster.instance().link(1, node, Faults { down: true, ..Faults::default() })?
+            }
+        }
+        std::thread::sleep(OUTAGE);
+        match is_pause {
+            true => cluster.instance().resume(node)?,
+            false => cluster.instance().link_clear()?,
+        }
+        // The link has to recover, or two outages would add up to a lost session.
+        std::thread::sleep(2 * OUTAGE);
+        Ok(())
+    })
+}
+
+/// While a job's page cannot be written at home, `sync` on its node still returns.
+fn frozen(cluster: &mut Cluster) -> Result<()> {
+    const STALLED: &str = "/var/tmp/frozen-stalled";
+    play_with(cluster, "frozen.py", STALLED, |cluster| {
+        cluster.sh(2, "sync")?;
+        cluster.sh(1, &format!("rm {STALLED}")).map(drop)
+    })
+}
+
+/// Compilers whose files are all in `/dev/shm` run on other nodes.
 fn compilers(cluster: &mut Cluster) -> Result<()> {
     let placed =
         || Ok::<_, anyhow::Error>(cluster.events(1)?.iter().filter(|e| e.kind == "placed").count());
@@ -46,8 +123,6 @@ fn compilers(cluster: &mut Cluster) -> Result<()> {
                 for n in 1 2 3 4; do cmp a.o $n.o || exit; done && rm -r /dev/shm/c";
     cluster.sh(1, &as_user(line))?;
     ensure!(placed()? > before, "no compiler was placed");
-    let exports = cluster.sh(1, "exportfs")?;
-    ensure!(exports.is_empty(), "it exports {exports}");
     Ok(())
 }
 
@@ -93,7 +168,7 @@ fn attacker(cluster: &mut Cluster) -> Result<()> {
     reload(cluster, 2, "modprobe holon")
 }
 
-/// A node does not hear that a file changes. The changer goes on, and the node's copy is not used.
+/// A node that is cut off stops using its cache, and a writer at home waits until it is back.
 fn cut_off(cluster: &mut Cluster) -> Result<()> {
     let (job, dir) = visitor(cluster, 1)?;
     cluster.sh(1, "echo old >/home/user/word")?;
@@ -103,16 +178,46 @@ fn cut_off(cluster: &mut Cluster) -> Result<()> {
         counters::read(cluster, 2, "tree/reads")
     };
     ensure!(reads(cluster)? == reads(cluster)?, "node2 keeps no copy");
-    let late = counters::read(cluster, 1, "tree/receipts_late")?;
     cluster.instance().link(1, 2, Faults { down: true, ..Faults::default() })?;
-    cluster.sh(1, "echo new >/home/user/word")?;
-    let meanwhile = cluster.sh(2, &format!("timeout 2 {read}; echo $?"))?;
+    let mut writer = cluster.begin(1, "echo new >/home/user/word")?;
+    let blocks =
+        || Ok((cluster.sh(2, &format!("timeout 1 {read}; echo $?"))? == "124").then_some(()));
+    let blocked = eventually("node2 to wait for its home", SOON, blocks);
+    let has_returned = writer.has_ended()?;
     cluster.instance().link_clear()?;
-    ensure!(meanwhile == "124", "node2 does not wait for its home: {meanwhile}");
-    let waits = counters::read(cluster, 1, "tree/receipts_late")? - late;
-    ensure!(waits > 0, "the changer did not wait for node2");
+    blocked?;
+    ensure!(!has_returned, "the writer returned while node2 could have had the file mapped");
+    ensure!(writer.finish()?.status.success(), "the write failed");
     ensure!(cluster.sh(2, &read)? == "new", "node2 has the old content");
     end(cluster, job)
+}
+
+/// A node with dirty pages does not answer a recall. It is fenced, and overwrites nothing later.
+fn revoked(cluster: &mut Cluster) -> Result<()> {
+    const TIMEOUT: &str = "holon.tree.recall_timeout_ms";
+    let program = "import mmap, os\n\
+                   while not os.path.exists('fenced.go'): pass\n\
+                   m = mmap.mmap(os.open('fenced', os.O_RDWR), 0)\n\
+                   while True: m[0] = 97";
+    cluster.sh(1, &as_user("rm -f fenced.go; printf .. >fenced"))?;
+    let job = cluster.run(1, &format!("-- python3 -IS -c {}", quote(program)))?;
+    cluster.migrate(&cluster.find(1, job, "python3")?, 2)?;
+    cluster.sh(1, &as_user(": >fenced.go"))?;
+    let content = |cluster: &Cluster| cluster.sh(1, "cat /home/user/fenced");
+    eventually("the first store", SOON, || Ok((content(cluster)? == "a.").then_some(())))?;
+    let before = counters::read(cluster, 1, "tree/views_revoked")?;
+    let usual = cluster.sh(1, &format!("sysctl -n {TIMEOUT} && sysctl -qw {TIMEOUT}=1100"))?;
+    cluster.instance().link(1, 2, Faults { down: true, ..Faults::default() })?;
+    let written = cluster.sh(1, "printf XY 1<>/home/user/fenced");
+    cluster.instance().link_clear()?;
+    cluster.sh(1, &format!("sysctl -qw {TIMEOUT}={usual}"))?;
+    written?;
+    let count = counters::read(cluster, 1, "tree/views_revoked")? - before;
+    ensure!(count == 1, "{count} views were revoked");
+    // Its loop ends only by a signal.
+    cluster.ended(1, job, SOON)?;
+    ensure!(content(cluster)? == "XY", "a late page overwrote the newer write");
+    cluster.sh(1, "rm /home/user/fenced /home/user/fenced.go").map(drop)
 }
 
 #[derive(PartialEq)]
