@@ -29,7 +29,7 @@ use crate::{
     },
 };
 
-pub(crate) use home::{is_served, let_out, send_recalls};
+pub(crate) use home::{let_out, send_recalls};
 
 /// The file tree.
 pub(crate) static AREA: Area = Area {
@@ -51,11 +51,6 @@ pub(crate) static AREA: Area = Area {
     ioctls: &[Record::new(uapi::TREE_SERVE, "tree_serve", Some(CAP_SYS_ADMIN), serve)],
     ..Area::NONE
 };
-
-/// Whether this node's jobs have their files by the tree.
-pub(crate) fn is_in_use() -> bool {
-    home::serves_any() || away::views() != 0
-}
 
 fn serve(opener: &OpenFile, arg: u64) -> Result<u64> {
     let wanted: uapi::TreeServe = take(arg)?;

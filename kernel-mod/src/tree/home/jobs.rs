@@ -68,11 +68,6 @@ pub(super) fn with<T>(id: JobId, act: impl FnOnce(&Arc<Job>) -> T) -> Option<T> 
     server().ok()?.jobs.lock().iter().rfind(|job| job.id == id).map(act)
 }
 
-/// Whether this is the job's home, and other nodes see its files by the tree.
-pub(crate) fn is_served(id: JobId) -> bool {
-    with(id, |_| ()).is_some()
-}
-
 /// A process is about to leave: if this is its job's home, nodes may ask with its rights.
 pub(crate) fn let_out(id: JobId, creds: &Creds) -> Result {
     let Some(job) = with(id, Arc::clone) else { return Ok(()) };

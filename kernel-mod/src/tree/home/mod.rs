@@ -21,7 +21,7 @@ use sched_migrate::table::Table;
 use vm_remote::tree::recall::Lender;
 
 pub(super) use accept::request;
-pub(crate) use jobs::{is_served, let_out};
+pub(crate) use jobs::let_out;
 pub(super) use jobs::{opener_closed, serve};
 
 struct Server {
@@ -61,10 +61,6 @@ pub(super) fn unload(token: &Unloading) {
         server.recalls.stop();
     }
     SERVER.clear(token);
-}
-
-pub(super) fn serves_any() -> bool {
-    SERVER.get().is_some_and(|server| !server.jobs.lock().is_empty())
 }
 
 pub(super) fn views() -> u64 {
