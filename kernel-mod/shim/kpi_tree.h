@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
 /*
- * The seam for the file tree: a file system whose calls are ours (tree_*.c), and what carries such
- * calls out at a job's home (home_*.c). Included by kpi.h. Numbers are those of the wire, where
- * netproto::msg::tree tells their meaning.
+ * The interface between Rust and the C parts of holonfs: the VFS operations on a node (tree_*.c),
+ * and their execution at home (home_*.c). Included by kpi.h. The numbers are those of the wire
+ * format, which netproto::msg::tree defines.
  */
 #ifndef HOLON_KPI_TREE_H
 #define HOLON_KPI_TREE_H

@@ -1,5 +1,6 @@
-//! What carries out a tree's calls at a job's home: paths, open files, and threads that take on a
-//! caller's rights. All calls on paths and files are judged by the rights of the calling thread.
+//! The safe interface for executing holonfs requests at home: paths, open files, and worker threads
+//! that assume a caller's credentials. Every operation is checked against the credentials of the
+//! calling thread.
 
 use core::{
     ffi::c_void,

@@ -1,4 +1,4 @@
-//! A file system whose inodes and open files are the module's: `holonfs`.
+//! The safe interface to the VFS side of holonfs. The module implements [`Node`] and [`Open`].
 
 pub(crate) mod entry;
 
@@ -39,7 +39,7 @@ pub mod numbers {
     };
 }
 
-/// A call; `netproto::msg::tree` tells what its parts mean.
+/// An operation and its arguments, whose meaning `netproto::msg::tree` defines.
 #[derive(Default)]
 pub struct Call<'a> {
     /// The operation.
@@ -58,7 +58,7 @@ pub struct Call<'a> {
     pub out: &'a mut [u8],
 }
 
-/// Whose rights files are reached with.
+/// The credentials that a file operation is checked against.
 #[derive(Clone, Copy)]
 pub struct Caller<'a> {
     /// User for files.
@@ -86,7 +86,7 @@ pub fn with_caller<T>(look: impl FnOnce(Option<Caller<'_>>) -> T) -> T {
     look(Some(Caller { uid, gid, groups, caps, umask: umask as u16 }))
 }
 
-/// What stands behind an inode. Its drop and the first six methods come in any context.
+/// The implementation of an inode. Its drop and the first seven methods may run in any context.
 pub trait Node: Send + Sync {
     /// Tells it from all others of its tree; not 0.
     fn handle(&self) -> u64;
@@ -124,7 +124,7 @@ pub trait Node: Send + Sync {
     fn write_pages(&self, runs: &mut [PageRun], from: &mut Buffers<'_>);
 }
 
-/// What stands behind an open file.
+/// The implementation of an open file.
 pub trait Open: Send + Sync {
     /// Asks the home.
     fn call(&self, call: Call<'_>) -> Result<u64>;
@@ -154,7 +154,7 @@ pub struct DirEntry<'a> {
     pub kind: u8,
 }
 
-/// Where a program wants the entries of a directory.
+/// The buffer of a `getdents` call.
 pub struct Entries<'a>(NonNull<raw::dir_context>, PhantomData<&'a mut ()>);
 
 impl Entries<'_> {
@@ -167,7 +167,7 @@ impl Entries<'_> {
     }
 }
 
-/// What happened to a file that is watched.
+/// An inotify event.
 pub struct Event<'a> {
     /// That file.
     pub handle: u64,

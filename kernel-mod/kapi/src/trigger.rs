@@ -1,4 +1,4 @@
-//! Hearing of changes to files, and holding up who made them.
+//! Triggers detect changes to files, and make the process that changed one wait for the recalls.
 
 use core::ptr::{null, null_mut, NonNull};
 
@@ -29,7 +29,7 @@ pub enum On {
     Rights = raw::KPI_ON_RIGHTS,
 }
 
-/// What is called in who changes a file.
+/// Callbacks that run in the task that changes a file.
 pub struct Hooks {
     /// On a program's return to user mode, with [`News::file`], if its trigger is not settled.
     pub wait: fn(u64),

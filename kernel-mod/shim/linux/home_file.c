@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Files that are open at home for processes elsewhere. */
+/* Operations on files that are open at home on behalf of processes on other nodes. */
 #include <linux/backing-file.h>
 #include <linux/file.h>
 #include <linux/filelock.h>

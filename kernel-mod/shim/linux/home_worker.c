@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Threads that act for the processes that a job has elsewhere. */
+/* Worker threads, which execute holonfs requests with the remote caller's credentials. */
 #include <linux/cgroup.h>
 #include <linux/cred.h>
 #include <linux/fs_struct.h>

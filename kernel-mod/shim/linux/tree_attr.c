@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Attributes and rights of a tree's files, and where its links lead. */
+/* Attributes, permission checks, extended attributes and symbolic links of holonfs. */
 #include <linux/mm.h>
 #include <linux/posix_acl.h>
 #include <linux/posix_acl_xattr.h>

@@ -1,5 +1,8 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Names of a tree. A dentry's d_time is the grant of its directory under which it was looked up. */
+/*
+ * Directory operations and dentries of holonfs. A dentry's d_time identifies the lease on its
+ * directory under which it was looked up.
+ */
 #include <linux/dcache.h>
 #include <linux/namei.h>
 

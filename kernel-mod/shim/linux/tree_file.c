@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Open files of a tree. Positions are kept here, locks at home. */
+/* Open files of holonfs. File positions are kept on this node, and locks at home. */
 #include <linux/cdev.h>
 #include <linux/falloc.h>
 #include <linux/filelock.h>

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* The file system that shows a job its home's files: mounts and inodes. */
+/* The superblock and the inodes of holonfs. */
 #include <asm/syscall.h>
 #include <linux/backing-dev.h>
 #include <linux/compat.h>

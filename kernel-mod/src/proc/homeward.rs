@@ -1,6 +1,6 @@
-//! Processes that can go on only at their job's home. One that finds so in a system call or a page
-//! fault waits for its move on the way out of that, where it holds no lock, and then begins it
-//! again wherever it is.
+//! Migrates processes that can continue only on their job's home. A process that finds this out in
+//! a system call or page fault waits for the migration on its return to user mode, where it holds
+//! no lock, and then restarts the call or the access.
 
 mod start;
 mod ways;
@@ -30,7 +30,7 @@ const TRIES_MAX: u8 = 3;
 /// From one look at a process that can't move just now to the next, times the time scale.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Why processes have to go home.
+/// A reason why processes have to migrate home.
 pub(crate) trait Need: Send + Sync + 'static {
     /// Tells it from others that a process may have.
     fn key(&self) -> u64 {

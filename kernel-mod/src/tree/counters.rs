@@ -1,35 +1,35 @@
-//! What is counted: `/proc/sys/holon/tree`.
+//! The counters in `/proc/sys/holon/tree`.
 
 use crate::control::stats::counters;
 
 counters! {
-    /// Questions of this node's programs to their homes.
+    /// Requests that this node sent to homes.
     pub(super) static CALLS: c"calls";
-    /// Those of them that were look-ups, reads and writes.
+    /// The lookups, reads and writes among them.
     pub(super) static LOOKUPS: c"lookups";
     pub(super) static READS: c"reads";
     pub(super) static WRITES: c"writes";
-    /// Bytes that these reads brought.
+    /// Bytes that these reads returned.
     pub(super) static READ_BYTES: c"read_bytes";
-    /// Names that were known to be missing without a question.
+    /// Failed lookups that were answered from a cached directory listing.
     pub(super) static MISSING_KNOWN: c"missing_known";
-    /// Requests of other nodes that were carried out.
+    /// Requests of other nodes that were executed.
     pub(super) static SERVED: c"served";
-    /// Those that were not: unknown view or handle, wrong arguments, too many.
+    /// Requests that were refused: unknown view or handle, invalid arguments, or queue full.
     pub(super) static REFUSED: c"refused";
-    /// Those that named rights which their job has not, and got nobody's.
+    /// Requests with credentials that their job does not have.
     pub(super) static SQUASHED: c"squashed";
-    /// Shared mappings that were refused, for the file is written elsewhere too.
+    /// Shared mappings that were refused, because the file has a writer on another node.
     pub(super) static MAPPINGS_REFUSED: c"mappings_refused";
-    /// Copies that were lent, and recalled.
+    /// Leases that were granted, and recalls that were sent.
     pub(super) static GRANTS: c"grants";
     pub(super) static RECALLS: c"recalls";
     /// Renames and inotify events that a node did not acknowledge within a term.
     pub(super) static RECEIPTS_LATE: c"receipts_late";
     /// Views that were fenced because they did not acknowledge a recall.
     pub(super) static VIEWS_REVOKED: c"views_revoked";
-    /// Events for watchers on other nodes that found no room.
+    /// inotify events for other nodes that were dropped because the queue was full.
     pub(super) static EVENTS_LOST: c"events_lost";
-    /// Messages that are not what they should be.
+    /// Messages that could not be decoded.
     pub(super) static MALFORMED: c"malformed";
 }

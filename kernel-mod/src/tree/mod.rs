@@ -1,12 +1,13 @@
-//! The file tree: a job's processes see their home's files on every node.
+//! holonfs, the network file system through which a job sees its home's files on every node.
 //!
 //! ```text
 //! program -> holonfs -> away -TREE_REQUEST-> home -> worker -> the home's file systems
 //!                        ^ ^------TREE_REPLY-----------+              |
 //!                        +--------TREE_RECALL---- recalls <- trigger -+
 //! ```
-//! The home's kernel carries out each call, with the caller's rights. Copies are never needed for a
-//! right answer, and `vm_remote::tree` says until when they may be used.
+//! `away` is the client and `home` the server. The home's kernel executes each operation with the
+//! caller's credentials. The client caches only under leases, whose rules are in `vm_remote::tree`.
+//! `docs/internals/holonfs.md` describes the protocol.
 
 mod away;
 mod counters;

@@ -1,4 +1,4 @@
-//! What both sides need to talk.
+//! Constants and conversions between the shims and the wire format, shared by client and server.
 
 use kapi::tree::Attr;
 use netproto::{

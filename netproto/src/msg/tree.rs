@@ -1,7 +1,7 @@
-//! The file tree: calls that a job's home carries out, and the end of copies that it has lent.
+//! The messages of holonfs: requests that a job's home executes, and recalls of cached data.
 //!
-//! A *view* is one job's tree on one node. Its *handles* name files of the home, its *opens* open
-//! files there; both mean nothing in another view.
+//! A *view* is one job's mount on one node. Its *handles* name files of the home, and its *opens*
+//! name open files there. Both are meaningless in any other view.
 
 mod op;
 

@@ -13,7 +13,7 @@ pub fn term(timescale: u32) -> Duration {
     Duration::from_ms(1000).times(timescale.into())
 }
 
-/// What a node knows of one home's recalls.
+/// Detects gaps in the numbers of one home's recalls.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct Borrower {
     seen: u64,
@@ -34,7 +34,7 @@ impl Borrower {
 
 const RECENT: usize = 64;
 
-/// The last recalls of a view. One can overtake the answer that brings its grant.
+/// The latest recalls of a view. A recall can overtake the reply that grants the lease.
 #[derive(Debug)]
 pub struct Recent {
     handles: [u64; RECENT],
@@ -70,7 +70,7 @@ impl Recent {
     }
 }
 
-/// What changes all the time gets no grants: its changers would wait for nothing.
+/// Limits the rate of leases on a file. Caching a file that changes often only delays its writers.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct Heat {
     since_ns: u64,

@@ -1,5 +1,5 @@
-//! All names of a directory. What is not among them does not exist, and nobody has to be asked:
-//! most of what a compiler looks for is missing.
+//! A cached, complete directory listing. It answers lookups of missing names without a request,
+//! which matters because most of a compiler's lookups fail.
 
 use alloc::collections::TryReserveError;
 use alloc::vec::Vec;
@@ -10,7 +10,7 @@ use netproto::wire::checksum;
 /// Bytes of one at most; larger directories are asked about name by name.
 pub const LEN_MAX: usize = 2 << 20;
 
-/// Entries of a directory, as the home has sent them.
+/// The entries of a directory, with sorted hashes of their names.
 #[derive(Debug)]
 pub struct Listing {
     entries: Vec<u8>,

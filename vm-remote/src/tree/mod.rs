@@ -1,5 +1,6 @@
-//! The rules of the file tree: until when a node may use copies of its home's files ([`grant`]),
-//! whose rights it may ask with ([`rights`]), and what it knows of a directory ([`listing`]).
+//! The rules of holonfs: how long a node may use its cache ([`grant`]), how the home invalidates it
+//! ([`recall`]), which credentials a node may use ([`rights`]), and cached directories
+//! ([`listing`]).
 
 pub mod grant;
 pub mod listing;

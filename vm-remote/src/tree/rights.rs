@@ -1,12 +1,13 @@
-//! A node asks with the rights of its callers, and is believed as far as such rights have left the
-//! home with processes of the job: their *ceiling*. Programs that give more run at home.
+//! Checks the credentials in a request. The home accepts only credentials that a process of the job
+//! could have assumed when it left: the job's *ceiling*. Set-id programs, which would exceed it,
+//! run at home.
 
 use alloc::vec::Vec;
 
 const CAP_SETGID: u64 = 1 << 6;
 const CAP_SETUID: u64 = 1 << 7;
 
-/// All that a process can come to be by itself.
+/// The credentials that a process can assume without executing a set-id program.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Ceiling {
     /// Its users: for files, real, effective, saved.

@@ -1,5 +1,5 @@
-//! What the file system's shims call. A node or an open is a box that they keep for us, so they
-//! pass it as that: by value where they give it up.
+//! The entry points that the holonfs shims call. The shims keep a boxed node or open file as an
+//! opaque pointer, and pass it by value when they release it.
 
 use core::{ffi::c_void, marker::PhantomData, mem::MaybeUninit, ptr::NonNull, slice};
 

@@ -1,4 +1,5 @@
-//! Which trees leave so that some processes get home.
+//! Chooses the process trees to migrate so that the given processes reach their home, and starts
+//! these migrations.
 
 use kapi::{alloc::collected, task::Task, Result};
 use netproto::{GlobalPid, JobId, Slot};
@@ -11,6 +12,7 @@ use crate::proc::{
     state::Proc,
 };
 
+/// The result of an attempt to start a migration home.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
     Goes,
@@ -35,7 +37,7 @@ impl From<&Stays> for Outcome {
     }
 }
 
-/// For who has the job's turn.
+/// One attempt to start migrations. The caller holds the job's `Turn`.
 pub(super) struct Start<'a> {
     pub(super) proc: &'static Proc,
     pub(super) job: JobId,

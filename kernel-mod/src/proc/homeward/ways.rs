@@ -1,4 +1,5 @@
-//! What is kept of processes that wait to go home, and whose turn it is to begin a move.
+//! State kept across system call restarts while a process waits to migrate home, and the per-job
+//! lock under which such migrations are started.
 
 use core::{
     sync::atomic::{AtomicU64, Ordering},
@@ -22,7 +23,7 @@ fn own_space() -> Result<MmName> {
     Mm::current().map(|mm| MmName::of(&mm)).ok_or(Errno::ESRCH)
 }
 
-/// What is kept of a process from one start of its call to the next.
+/// State kept across system call restarts while one process waits to migrate home.
 pub(super) struct Way {
     /// A process that has moved, or executed, has another one, and begins anew.
     _space: MmName,
@@ -43,7 +44,7 @@ impl Way {
     }
 }
 
-/// Its locks are taken with that of an address space held.
+/// All processes that wait to migrate home. Its locks nest inside an address space's lock.
 pub(crate) struct Ways {
     /// By address space and need.
     all: Mutex<Table<(u64, u64), Way>>,
@@ -54,6 +55,7 @@ pub(crate) struct Ways {
     turn_over: WaitQueue,
 }
 
+/// The exclusive right to start migrations home for one job.
 pub(super) struct Turn<'a>(&'a Ways, JobId);
 
 impl Ways {

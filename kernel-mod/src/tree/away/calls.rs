@@ -1,4 +1,4 @@
-//! Questions to homes, from the request to the answer.
+//! RPCs to the home: sending a request, waiting for its reply, and cancelling it on a signal.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::{
@@ -28,7 +28,7 @@ use crate::{port::net, tree::counters};
 /// asked for should be done when its end is told.
 const LAST_WORD: Duration = Duration::from_millis(200);
 
-/// A question.
+/// A request that has not been sent yet.
 #[derive(Clone, Copy)]
 pub(super) struct Ask<'a> {
     pub(super) op: Op,
@@ -90,7 +90,7 @@ fn send(home: Slot, view: u64, parts: &[&[u8]]) -> Result {
     })
 }
 
-/// What has come. A handle or an open that nobody takes out of it goes back.
+/// A reply. Dropping it releases any handle or open file in it that the caller has not taken.
 pub(super) struct Answer {
     home: Slot,
     /// Begins with a [`Reply`].
@@ -147,7 +147,7 @@ impl Drop for Answer {
 
 type Done = Arc<Completion<Result<Answer>>>;
 
-/// Those that have no answer yet.
+/// The requests that are waiting for a reply.
 pub(super) struct Calls {
     last: AtomicU64,
     open: Mutex<Table<(Slot, u64), Done>>,
@@ -178,7 +178,7 @@ pub(crate) fn reply(home: Slot, payload: Vec<u8>) -> core::result::Result<(), De
     Ok(())
 }
 
-/// A question that is under way.
+/// A request in flight.
 pub(super) struct Pending<'a> {
     view: &'a View,
     id: u64,

@@ -1,4 +1,4 @@
-//! An open file of a tree.
+//! The client's state of an open file.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::sync::atomic::{AtomicU64, Ordering};
@@ -30,6 +30,7 @@ const AHEAD: usize = 4;
 /// So many reads and writes that wait for the home are worth an event.
 const TRIPS_MANY: u64 = 1000;
 
+/// An open file. One that was opened read-only under a lease is opened at home only when needed.
 pub(super) struct File {
     entry: Arc<Entry>,
     /// Its open at home; 0 while it has needed none.

@@ -77,6 +77,7 @@ const DUTIES: [Duty; 3] = [Duty::Pages, Duty::Events, Duty::Names];
 #[derive(Default)]
 pub(super) struct Progress([AtomicBool; DUTIES.len()]);
 
+/// The `holon-keeper` thread, its workqueue, and the last recall seen from each home.
 pub(super) struct Keeper {
     pub(super) tenders: WorkQueue,
     pub(super) bell: Arc<Bell>,

@@ -1,5 +1,5 @@
-//! Shared writable mappings of a file that is written elsewhere too. Two kernels can share neither
-//! a page nor a futex in it, so their processes go home.
+//! Handles a shared writable mapping of a file that also has a writer on another node. Two kernels
+//! can share neither a page nor a futex, so the processes that map the file migrate home.
 
 use alloc::{sync::Arc, vec::Vec};
 
@@ -15,6 +15,7 @@ use crate::proc::{
     homeward::{self, Need},
 };
 
+/// A mapped file with a writer on another node: a reason for its mappers to migrate home.
 pub(super) struct Contested {
     pub(super) view: Arc<View>,
     pub(super) handle: u64,

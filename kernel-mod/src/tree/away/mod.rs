@@ -1,6 +1,6 @@
-//! The side away from home: a mounted tree (`view`), its files (`node`, `names`) and open files
-//! (`file`, `write`, `mapping`), the questions that they ask (`calls`), and the thread that obeys
-//! recalls (`keeper`).
+//! The holonfs client. A mount is a `view`, with its inodes (`node`, `names`) and open files
+//! (`file`, `write`, `mapping`). `calls` sends their requests to the home, and `keeper` handles the
+//! home's recalls.
 
 mod calls;
 mod file;

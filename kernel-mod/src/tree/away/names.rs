@@ -1,4 +1,5 @@
-//! The names in a directory: all of them under its grant, else piece by piece from home.
+//! Directory listings. Under a lease the complete listing is cached, which also answers failed
+//! lookups. Without one, `readdir` fetches it from the home in chunks.
 
 use alloc::{sync::Arc, vec::Vec};
 
@@ -21,7 +22,7 @@ use super::{
 /// Of a piece that is not kept: about what the buffer of libc's `readdir` takes.
 const PIECE_LEN: usize = 24 << 10;
 
-/// What is known under the present grant.
+/// A directory's cached listing, valid for the current lease.
 #[derive(Default)]
 pub(super) struct Names {
     listing: Option<(u64, Arc<Listing>)>,

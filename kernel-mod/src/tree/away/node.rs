@@ -1,4 +1,4 @@
-//! A file of the home as this node knows it.
+//! The client's state of an inode: its handle, cached attributes and lease.
 
 use alloc::{boxed::Box, sync::Arc};
 use core::{
@@ -37,6 +37,7 @@ use crate::{
 /// Longer than the silence that ends a session, so a network fault alone never counts as a stall.
 const STALL_TERMS: u64 = 5;
 
+/// A file of the home that the view has a handle for.
 pub(super) struct Entry {
     pub(super) view: Arc<View>,
     pub(super) handle: u64,
@@ -57,6 +58,7 @@ pub(super) struct Entry {
     pub(super) known: SpinLock<Known>,
 }
 
+/// The cached attributes and directory listing of a file.
 #[derive(Default)]
 pub(super) struct Known {
     pub(super) attr: Attr,
@@ -149,7 +151,7 @@ impl Entry {
     }
 }
 
-/// Keeps an entry, and its handle at home.
+/// A VFS inode's reference to an [`Entry`]. The handle is returned to the home after the last one.
 pub(super) struct Inode(Arc<Entry>);
 
 impl Inode {

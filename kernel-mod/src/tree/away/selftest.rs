@@ -1,4 +1,5 @@
-//! Requests that no system call leads to: only in modules built with the feature `selftest`.
+//! Sends forged requests that no system call can cause, to test that the home refuses them. Built
+//! only with the feature `selftest`.
 
 use alloc::sync::Arc;
 

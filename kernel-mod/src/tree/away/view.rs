@@ -1,4 +1,5 @@
-//! One job's tree on this node: the files that it knows, and which of them it may keep copies of.
+//! A view is one job's mount of holonfs on this node. It holds the table of known files, their
+//! leases, and the recalls that still need work.
 
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -39,7 +40,7 @@ const ENTRIES_FEW: usize = 4096;
 /// The work items for single files that one view may take from the workqueue that all share.
 const INVALIDATING_MAX: usize = 32;
 
-/// The last of it may be dropped in any context.
+/// The client's state of one mount. The last reference may be dropped in any context.
 pub(super) struct View {
     pub(super) home: Slot,
     pub(super) id: u64,

@@ -1,5 +1,6 @@
-//! Writes. One that needs several messages is still one write at home, up to a mebibyte: nobody's
-//! append comes between its pieces, and only the last of them waits for an answer.
+//! Writes, and the writeback of dirty pages. A write of up to 1 MiB is staged at home in chunks and
+//! then executed as one, so that no other append lands inside it. Only its last chunk waits for a
+//! reply.
 
 use core::sync::atomic::{AtomicU32, Ordering};
 
@@ -23,7 +24,7 @@ use crate::tree::counters;
 
 const WHOLE_LEN_MAX: usize = (STAGED_MAX + 1) * CHUNK_LEN_MAX;
 
-/// A view's writes of several pieces, for which the home has room.
+/// Limits a view's concurrent multi-chunk writes to the number that the home can stage.
 pub(super) struct LongWrites {
     count: AtomicU32,
     fewer: WaitQueue,
@@ -54,6 +55,7 @@ impl Drop for Turn<'_> {
     }
 }
 
+/// One `write` system call in progress.
 pub(super) struct Write<'a> {
     pub(super) entry: &'a Entry,
     pub(super) open: u64,

@@ -1,4 +1,4 @@
-//! Takes requests, on the driver thread, and sends their answers.
+//! Validates and queues requests on the driver thread, and sends their replies.
 
 use alloc::{sync::Arc, vec::Vec};
 

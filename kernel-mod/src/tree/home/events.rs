@@ -1,5 +1,5 @@
-//! Changes to files that a view watches, until it has fetched them. Changers wait for that, so they
-//! pile up only for a silent node, or from threads of the kernel.
+//! Queues inotify events until the watching view fetches them. Writers wait for that, so the queue
+//! grows only if the node is slow or the writer is a kernel thread.
 
 use alloc::{collections::VecDeque, vec::Vec};
 
@@ -13,6 +13,7 @@ use crate::tree::counters;
 /// As many as inotify keeps.
 const EVENTS_MAX: usize = 16384;
 
+/// A view's queue of encoded events.
 pub(super) struct Events(Mutex<VecDeque<Vec<u8>>>);
 
 impl Events {

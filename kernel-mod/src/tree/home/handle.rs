@@ -1,4 +1,4 @@
-//! A file that a view knows, and an open of it.
+//! The server's state of a file handle, with its leases and watches, and of an open file.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -29,6 +29,7 @@ use crate::{
 /// Processes that have POSIX locks by one open at most.
 const OWNERS_MAX: usize = 4096;
 
+/// A file that a view has looked up.
 pub(super) struct Handle {
     news: News,
     pub(super) key: (usize, usize),
@@ -193,7 +194,7 @@ fn lease(trigger: &Trigger, heat: &mut Heat, path: &Path) -> bool {
     trigger.arm_if_leased()
 }
 
-/// Counts at a handle from before an open for writing until after its close.
+/// Counts one of the view's writers, from before the file is opened until after it is closed.
 pub(super) struct Writer(Arc<Handle>);
 
 impl Writer {
@@ -213,6 +214,7 @@ impl Drop for Writer {
     }
 }
 
+/// A file that is open at home on behalf of a process on another node.
 pub(super) struct Open {
     /// Dirty pages of its handle come home by it.
     pub(super) stores: AtomicBool,

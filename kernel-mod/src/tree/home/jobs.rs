@@ -1,4 +1,4 @@
-//! Jobs of this home whose trees other nodes may mount, and the rights that have left with them.
+//! The jobs whose files this home serves, and the credentials that other nodes may use for each.
 
 use alloc::{sync::Arc, vec::Vec};
 
@@ -25,6 +25,7 @@ const CEILINGS_MAX: usize = 1024;
 /// What a job's init on another node is here, which has to find the places to mount on.
 const NOBODY: Caller<'static> = Caller { uid: 65534, gid: 65534, groups: &[], caps: 0, umask: 0 };
 
+/// A job whose files other nodes may mount.
 pub(super) struct Job {
     pub(super) id: JobId,
     /// Its init's open device: it is served for as long.

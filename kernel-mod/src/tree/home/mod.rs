@@ -1,5 +1,6 @@
-//! The home's side: the jobs whose trees are served (`jobs`), what each node has of one (`view`,
-//! `handle`), the threads that act for it (`pool`, `serve`), and the end of its copies (`recalls`).
+//! The holonfs server. `jobs` has the jobs whose files are served, `view` and `handle` the state of
+//! each mount, `accept`, `pool` and `serve` execute requests, and `recalls` invalidates the
+//! clients' caches.
 
 mod accept;
 mod events;

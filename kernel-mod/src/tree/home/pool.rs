@@ -31,6 +31,7 @@ const QUEUED_MAX: usize = 4096;
 /// How long a worker stays without work.
 const IDLE: Duration = Duration::from_secs(10);
 
+/// A view's request queue and worker threads.
 pub(super) struct Pool(Mutex<State>);
 
 /// Each class of requests has its own share of the workers. Otherwise requests that hang on a disk,

@@ -34,6 +34,7 @@ const POLL: Duration = Duration::from_millis(100);
 /// Recalls per node that can be recorded without allocating, even by a task that is out of memory.
 const SPARE_RECALLS: usize = 256;
 
+/// The state of recalls to all nodes.
 pub(super) struct Recalls {
     /// By slot. Held from taking a trigger until its recall is sent, so that recalls leave in the
     /// order of their numbers. Any program may hold it and the driver needs it, hence the rt_mutex.

@@ -1,4 +1,4 @@
-//! Carries out one request, on a worker.
+//! Executes one request on a worker thread.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::sync::atomic::Ordering;
@@ -34,7 +34,7 @@ use crate::{
 /// What the kernel adds to the path of a file that has lost it.
 const DELETED: &[u8] = b" (deleted)";
 
-/// A request that is sound, and what it names.
+/// A validated request, with references to the handles and the open file that it names.
 pub(super) struct Work {
     pub(super) id: u64,
     pub(super) class: Class,

@@ -1,4 +1,4 @@
-//! The first pieces of a long write, from their arrival until it is done.
+//! Holds the leading chunks of a long write until its last chunk arrives.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::sync::atomic::{AtomicU32, Ordering};
@@ -9,6 +9,7 @@ use netproto::{limits::CHUNK_LEN_MAX, msg::tree::LONG_WRITES_MAX};
 /// Of one view. Some may be left over by writers that were killed.
 const WRITES_MAX: u32 = 4 * LONG_WRITES_MAX;
 
+/// The chunks of one write that have arrived so far.
 pub(super) struct Staged {
     /// Requests whose data are one chunk.
     payloads: Vec<Vec<u8>>,

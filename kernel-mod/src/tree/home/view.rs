@@ -1,4 +1,4 @@
-//! What one node has of one job's tree.
+//! The server's state of one job's mount on one node: its handles, open files and workers.
 
 use alloc::sync::Arc;
 use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -25,6 +25,7 @@ use super::{
 const HANDLES_MAX: usize = 1 << 18;
 const OPENS_MAX: usize = 1 << 16;
 
+/// One mount, as the home sees it.
 pub(super) struct View {
     pub(super) slot: Slot,
     pub(super) id: u64,

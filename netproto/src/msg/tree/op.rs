@@ -1,4 +1,4 @@
-//! The operations of the file tree, and what each may be asked with.
+//! The operations of holonfs, and the validation of their arguments.
 
 use super::{Request, NAME_LEN_MAX, STAGED_MAX};
 use crate::limits::CHUNK_LEN_MAX;
