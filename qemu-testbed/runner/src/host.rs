@@ -99,6 +99,13 @@ pub(crate) fn has_program(name: &str) -> bool {
         .any(|dir| dir.join(name).is_file())
 }
 
+/// Whether the dynamic linker knows a library whose name is `prefix` followed by a version number.
+pub(crate) fn has_library(prefix: &str) -> bool {
+    let known = process::output(Command::new("/sbin/ldconfig").arg("-p")).unwrap_or_default();
+    let mut rests = known.lines().filter_map(|line| line.trim_start().strip_prefix(prefix));
+    rests.any(|rest| rest.starts_with(|first: char| first.is_ascii_digit()))
+}
+
 /// Fails unless we are root, which the chroot and file ownership in the image need.
 pub(crate) fn require_root(what: &str) -> Result<()> {
     if !rustix::process::geteuid().is_root() {

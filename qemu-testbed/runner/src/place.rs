@@ -39,7 +39,7 @@ pub(crate) fn lock(name: &str) -> Result<File> {
     let path = cache()?.join(format!("{name}.lock"));
     let file = File::create(&path).with_context(|| format!("create {}", path.display()))?;
     if file.try_lock().is_err() {
-        crate::ui::note(format!("waiting for another run that has {}", path.display()));
+        crate::ui::note(format!("waiting for another run that holds {}", path.display()));
         file.lock().with_context(|| format!("lock {}", path.display()))?;
     }
     Ok(file)

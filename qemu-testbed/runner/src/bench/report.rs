@@ -50,7 +50,7 @@ impl Report {
 
     /// Prints all ratios. A missed bar is a result; what was not measured is a failure.
     pub(crate) fn finish(self) -> ExitCode {
-        println!("\n{:58} {:>7} {:>17} {:>10}", "ratio", "median", "min .. max", "bar");
+        println!("\n{:58} {:>7} {:>17} {:>10}", "ratio", "median", "min .. max", "target");
         for row in &self.rows {
             println!("{}", row.line());
         }

@@ -77,10 +77,8 @@ pub(crate) fn plain(image: &Image, shape: Shape) -> Result<Template> {
     let mut key = Key::default();
     key.add(VERSION).add(&image.key).add(qemu::fingerprint()?);
     let key = key.add(shape.mem_mb.to_le_bytes()).add(shape.cpus.to_le_bytes()).finish();
-    let what = format!(
-        "boot a guest of {} MB and {} CPU to start nodes from (once)",
-        shape.mem_mb, shape.cpus
-    );
+    let what =
+        format!("boot a template guest with {} MB and {} CPUs (once)", shape.mem_mb, shape.cpus);
     let boot = |part: &Path| {
         qemu::overlay(&image.disk(), "raw", &part.join("disk.qcow2"))?;
         let memory = Memory::Template(part.join("memory"));
@@ -103,7 +101,7 @@ pub(crate) fn with_packages(image: &Image, shape: Shape, packages: &[PathBuf]) -
     let base = base.trim_start_matches("template-");
     let key = format!("{base}{WITH}{}", key.finish());
     prune()?;
-    ensure(&key, "install the packages in a guest to start nodes from", |part| {
+    ensure(&key, "install the packages in the template", |part| {
         qemu::overlay(&plain.disk(), "qcow2", &part.join("disk.qcow2"))?;
         let memory = part.join("memory");
         let mut copy = Command::new("cp");

@@ -24,7 +24,10 @@ impl Instance {
     pub(crate) fn open(dir: &Path) -> Result<Self> {
         let config = Config::load(dir)?;
         let stream = UnixStream::connect(config.control()).with_context(|| {
-            format!("the testbed in {} has ended (`cargo testbed down` clears up)", dir.display())
+            format!(
+                "the cluster in {} has exited; clean up with `cargo testbed down`",
+                dir.display()
+            )
         })?;
         Ok(Self { config, connection: BufReader::new(stream) })
     }
@@ -122,7 +125,7 @@ impl Instance {
         self.connection.get_mut().write_all(line.as_bytes())?;
         let mut answer = String::new();
         if self.connection.read_line(&mut answer)? == 0 {
-            bail!("the supervisor has ended; see {}/supervisor.log", self.config.dir.display());
+            bail!("the supervisor has exited; see {}/supervisor.log", self.config.dir.display());
         }
         Ok(serde_json::from_str(&answer)?)
     }

@@ -79,7 +79,7 @@ impl Config {
     pub(crate) fn load(dir: &Path) -> Result<Self> {
         let path = dir.join("instance.json");
         let Ok(text) = fs::read(&path) else {
-            bail!("no cluster is up in {} (`cargo testbed up` makes one)", dir.display());
+            bail!("no cluster is running in {}; start one with `cargo testbed up`", dir.display());
         };
         serde_json::from_slice(&text).with_context(|| path.display().to_string())
     }

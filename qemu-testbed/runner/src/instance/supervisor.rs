@@ -101,13 +101,13 @@ impl Supervisor {
     fn start(&mut self, node: usize, boot: Boot) -> Result<()> {
         let index = self.index(node)?;
         if self.state(index) != NodeState::Off {
-            bail!("node{node} runs already");
+            bail!("node{node} is already running");
         }
         let template = Template { dir: self.config.template.clone() };
         let disk = self.config.file(node, "qcow2");
         let is_wide = self.config.wide == Some(node);
         if is_wide && boot == Boot::Warm {
-            bail!("node{node} is wide, and saved states are of others: it boots cold only");
+            bail!("node{node} is wide and has no template; start it without --fresh");
         }
         if boot == Boot::Warm || !disk.exists() {
             qemu::overlay(&template.disk(), "qcow2", &disk)?;
@@ -137,7 +137,7 @@ impl Supervisor {
 
     fn kill(&mut self, node: usize) -> Result<()> {
         let index = self.index(node)?;
-        let Some(mut child) = self.nodes[index].take() else { bail!("node{node} is off already") };
+        let Some(mut child) = self.nodes[index].take() else { bail!("node{node} is already off") };
         child.kill()?;
         child.wait()?;
         Ok(())

@@ -81,12 +81,15 @@ pub(crate) fn up(dir: &Path, Spec { size, seed, payload, encryption }: Spec) -> 
         bail!("a cluster has 1 to {NODES_MAX} nodes");
     }
     if size.wide.is_some_and(|node| node > size.nodes) {
-        bail!("the wide node is one of the {}", size.nodes);
+        bail!("--wide must name one of the {} nodes", size.nodes);
     }
     fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
     let dir = &dir.canonicalize()?;
     if Instance::open(dir).is_ok() {
-        bail!("a cluster is up in {} already (`cargo testbed down` ends it)", dir.display());
+        bail!(
+            "a cluster is already running in {}; stop it with `cargo testbed down`",
+            dir.display()
+        );
     }
     let (image, packages) = match payload {
         Payload::Holon => build::all(Consent::Ask)?,
@@ -123,7 +126,7 @@ pub(crate) fn up(dir: &Path, Spec { size, seed, payload, encryption }: Spec) -> 
             *boot = Boot::Cold;
             instance.start(node, Boot::Cold)?;
         } else if let Err(error) = instance.start(node, Boot::Warm) {
-            ui::note(format!("{error:#}; it boots cold instead"));
+            ui::note(format!("{error:#}; booting it from its disk instead"));
             *boot = Boot::Cold;
             instance.start(node, Boot::Cold)?;
         }
@@ -182,7 +185,7 @@ fn supervise(config: &Config) -> Result<Instance> {
         if ended.is_some() || started.elapsed() > SUPERVISOR_MAX {
             let _ = child.kill();
             let said = fs::read_to_string(&log_path).unwrap_or_default();
-            bail!("the supervisor does not start: {said}");
+            bail!("the supervisor failed to start: {said}");
         }
         thread::sleep(Duration::from_millis(10));
     }

@@ -96,7 +96,7 @@ impl Qmp {
     fn receive(&mut self) -> Result<Value> {
         let mut line = String::new();
         if self.reader.read_line(&mut line)? == 0 {
-            bail!("QEMU has gone");
+            bail!("QEMU has closed its control socket");
         }
         Ok(serde_json::from_str(&line)?)
     }

@@ -228,7 +228,7 @@ impl Cluster {
             return Ok(process);
         }
         let known = self.sh(node, "clusterctl ps; clusterctl events | tail -n 12")?;
-        bail!("node{node} does not see {id}. It knows:\n{known}")
+        bail!("node{node} does not see {id}. Its processes and last events:\n{known}")
     }
 
     /// Remote memory of node `of`, as node `by` tells it.

@@ -8,12 +8,12 @@ use anyhow::{Context, Result};
 
 use super::results::Record;
 use super::{scripts, Tally};
-use crate::host::Consent;
+use crate::host::{self, Consent};
 use crate::place;
 use crate::process;
 
 /// All checks, in the order in which they run.
-pub(super) const NAMES: &[&str] = &["format", "lint", "scripts", "tidy", "unit"];
+pub(super) const NAMES: &[&str] = &["format", "lint", "lint-module", "scripts", "tidy", "unit"];
 
 /// Runs the selected checks that have no result yet.
 pub(super) fn run(tally: &mut Tally, selected: &[&str], consent: Consent) -> Result<()> {
@@ -29,6 +29,7 @@ pub(super) fn run(tally: &mut Tally, selected: &[&str], consent: Consent) -> Res
         match *name {
             "format" => tally.note(name, None, started, cargo(&["fmt", "--all", "--check"]))?,
             "lint" => tally.note(name, None, started, lint())?,
+            "lint-module" => tally.note(name, None, started, lint_module(consent))?,
             "scripts" => tally.note(name, None, started, scripts::lint(consent))?,
             "tidy" => tally.note(name, None, started, cargo(&["xtask", "check"]))?,
             _ => tally.add(unit()?)?,
@@ -40,6 +41,18 @@ pub(super) fn run(tally: &mut Tally, selected: &[&str], consent: Consent) -> Res
 
 fn lint() -> Result<()> {
     cargo(&["clippy", "--quiet", "--workspace", "--all-targets", "--", "-D", "warnings"])
+}
+
+/// The module's crates are a workspace of their own. Clippy does not link, so the host's target and
+/// toolchain will do; only bindgen needs libclang.
+fn lint_module(consent: Consent) -> Result<()> {
+    host::require("libclang1", || host::has_library("libclang-"), consent)?;
+    let mut command = Command::new("cargo");
+    // The crates use unstable features, and only the release profile has `panic = "abort"`.
+    command.current_dir(place::repo().join("kernel-mod")).env("RUSTC_BOOTSTRAP", "1");
+    command.args(["clippy", "--quiet", "--release", "--locked", "--workspace", "--all-features"]);
+    command.arg("--target-dir").arg(place::repo().join("target/module-lint"));
+    process::run(command.args(["--", "-D", "warnings"]))
 }
 
 fn cargo(args: &[&str]) -> Result<()> {
