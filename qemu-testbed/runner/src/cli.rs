@@ -175,6 +175,9 @@ pub(crate) struct Test {
 pub(crate) struct Record {
     /// File to write [default: docs/drain.svg in the repository]
     pub file: Option<PathBuf>,
+    /// Install the packages of the last build instead of building
+    #[arg(long)]
+    pub no_build: bool,
     /// Install missing host packages without asking
     #[arg(long, short)]
     pub yes: bool,

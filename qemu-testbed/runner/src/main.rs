@@ -79,10 +79,7 @@ fn run(cli: Cli) -> Result<ExitCode> {
             return test::run(&dir, &args, consent(args.yes));
         }
         Command::Demo(args) => return demo::run(&dir, consent(args.yes)),
-        Command::Record(args) => {
-            let file = args.file.unwrap_or_else(|| place::repo().join(record::DEFAULT_FILE));
-            record::run(&dir, &file, consent(args.yes))?;
-        }
+        Command::Record(args) => record::run(&dir, &args, consent(args.yes))?,
         Command::Bench(args) if args.list => println!("{}", bench::names().join("\n")),
         Command::Bench(args) => {
             tools::choose(Profile::Shipped);

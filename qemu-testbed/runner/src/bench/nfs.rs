@@ -13,7 +13,8 @@ pub(super) fn with_mount<T>(
     clients: &[usize],
     work: impl FnOnce() -> Result<T>,
 ) -> Result<T> {
-    // The server has no earlier clients, so it need not wait for them to reclaim their state.
+    // The server need not wait for earlier clients to reclaim their state. Ending that grace period
+    // fails if it is already over.
     let export = "systemctl start nfs-server && \
                   exportfs -o rw,fsid=0,no_subtree_check,no_root_squash 10.77.0.0/24:/ && \
                   { echo Y >/proc/fs/nfsd/v4_end_grace || true; }";

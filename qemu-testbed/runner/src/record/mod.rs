@@ -11,14 +11,15 @@ use std::path::Path;
 use anyhow::{ensure, Context, Result};
 use picture::{Move, Recording};
 
-use crate::build;
 use crate::host::Consent;
-use crate::instance::up::Size;
+use crate::instance::control::Encryption;
+use crate::instance::up::{Payload, Size, Spec};
 use crate::scenario::cluster::{eventually, Cluster, PROGRAMS, SOON};
 use crate::ui::{self, Step};
+use crate::{build, cli, place};
 
 /// Where the picture goes by default, relative to the repository.
-pub(crate) const DEFAULT_FILE: &str = "docs/drain.svg";
+const DEFAULT_FILE: &str = "docs/drain.svg";
 const SIZE: Size = Size { nodes: 3, mem_mb: 768, cpus: 2, wide: None };
 const DRAINED: usize = 2;
 
@@ -42,15 +43,19 @@ const SCRIPTS: &str = "cd /home/user && \
     printf 'import time\\nwhile True:\\n    print(time.time())\\n    time.sleep(0.2)\\n' >report.py && \
     echo '$| = 1; while (1) { print time, \"\\n\"; select(undef, undef, undef, 0.2) }' >report.pl";
 
-/// Makes the recording and writes it to `file`.
-pub(crate) fn run(dir: &Path, file: &Path, consent: Consent) -> Result<()> {
-    build::all(consent)?;
-    let mut cluster = Cluster::up(dir, SIZE, 1)?;
+/// Makes the recording and writes the picture.
+pub(crate) fn run(dir: &Path, args: &cli::Record, consent: Consent) -> Result<()> {
+    let file = args.file.clone().unwrap_or_else(|| place::repo().join(DEFAULT_FILE));
+    if !args.no_build {
+        build::all(consent)?;
+    }
+    let (payload, encryption) = (Payload::LastBuild, Encryption::Plain);
+    let mut cluster = Cluster::up_with(dir, Spec { size: SIZE, seed: 1, payload, encryption })?;
     let step = Step::start(format!("start programs on node{DRAINED} and drain it"));
     let recording = record(&mut cluster)?;
     step.done();
     cluster.down()?;
-    fs::write(file, picture::draw(&recording))
+    fs::write(&file, picture::draw(&recording))
         .with_context(|| format!("write {}", file.display()))?;
     ui::note(format!("wrote {}", file.display()));
     Ok(())

@@ -1,12 +1,12 @@
-//! Proof that the guests' kernels came through clean.
+//! Checks that no guest kernel has printed a warning, and that the module has leaked nothing.
 
 use anyhow::{bail, Result};
 
 use super::cluster::Cluster;
 use crate::node::console;
 
-/// What a healthy kernel never prints, and what our module prints when it left something behind.
-const SIGNS: &[&str] = &[
+/// Messages that a healthy kernel never prints.
+const KERNEL_SIGNS: &[&str] = &[
     "WARNING:",
     "BUG:",
     "Oops",
@@ -24,18 +24,22 @@ const SIGNS: &[&str] = &[
     "list_add corruption",
     "list_del corruption",
     "kernel BUG at",
-    "module is poisoned",
-    "are still referred to",
-    "unloaded with",
-    "the pool can't be given back",
 ];
 
-/// No console has a line that a kernel prints when something is wrong, and after all jobs have
-/// ended every node holds nothing, and the module unloads.
+/// Messages that the module prints after a failed assertion or a leak. It has no other way to
+/// report what it finds while it unloads, so a test below checks that these still match its source.
+const MODULE_SIGNS: &[&str] = &[
+    "module is poisoned",
+    "objects are still in use",
+    "still referenced by messages at unload",
+    "cannot release the device page pool",
+];
+
+/// Ends all jobs and unloads the module on every node, and checks the consoles before and after.
 pub(crate) fn clean(cluster: &mut Cluster) -> Result<()> {
     consoles(cluster)?;
     for node in 1..=cluster.len() {
-        // A job that is just ending can't be signalled: whether anything is left, `unload` tells.
+        // Signalling a job that is already ending fails. `unload` shows whether anything is left.
         cluster.capture(
             node,
             "clusterctl job list -o json | jq -r '.items[].job' | \
@@ -55,7 +59,7 @@ fn unload(cluster: &mut Cluster, node: usize) -> Result<()> {
     if output.status.success() {
         return Ok(());
     }
-    // What to look at next: who has the device open, who may still run in a job, the references.
+    // For the report: the module's reference count, remaining processes, and users of the device.
     let users = cluster.capture(
         node,
         "lsmod | grep -w holon; ps -eo pid,ppid,stat,wchan:20,args | grep -v '\\]$' | tail -n 40; \
@@ -69,15 +73,38 @@ fn unload(cluster: &mut Cluster, node: usize) -> Result<()> {
     )
 }
 
-/// Looks at the consoles alone.
+fn signs() -> impl Iterator<Item = &'static str> {
+    KERNEL_SIGNS.iter().chain(MODULE_SIGNS).copied()
+}
+
+/// Checks only the consoles.
 pub(crate) fn consoles(cluster: &mut Cluster) -> Result<()> {
     let config = &cluster.instance().config;
     for node in 1..=config.nodes {
         let log = console::read(&config.file(node, "serial.log"))?;
         let mut lines = console::significant_lines(&log);
-        if let Some(line) = lines.find(|line| SIGNS.iter().any(|sign| line.contains(sign))) {
+        if let Some(line) = lines.find(|line| signs().any(|sign| line.contains(sign))) {
             bail!("node{node}'s kernel printed: {}", line.trim());
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+    use crate::{place, process};
+
+    #[test]
+    fn the_module_still_prints_the_messages_that_are_searched_for() {
+        // load-killed counts the last one.
+        for sign in MODULE_SIGNS.iter().chain(&["cannot load: "]) {
+            let mut grep = Command::new("grep");
+            grep.current_dir(place::repo().join("kernel-mod"));
+            let found = process::output(grep.args(["-rqF", sign, "src", "kapi/src"]));
+            assert!(found.is_ok(), "the module no longer prints {sign:?}; update the testbed");
+        }
+    }
 }
