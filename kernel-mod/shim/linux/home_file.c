@@ -175,6 +175,33 @@ s64 kpi_home_read(struct kpi_file *file, u8 *out, size_t len, s64 pos)
 	return vfs_iocb_iter_read(iocb.ki_filp, &iocb, &to);
 }
 
+static void home_set_append(struct file *file, unsigned int append)
+{
+	guard(spinlock)(&file->f_lock);
+	file->f_flags = (file->f_flags & ~O_APPEND) | append;
+}
+
+/*
+ * Writes at a position on a stacked file system. overlayfs builds a new kiocb from the file's
+ * flags, and not all kernels pass RWF_NOAPPEND down, so O_APPEND is cleared during the write.
+ * A concurrent append is not affected, because IOCB_APPEND is passed down.
+ */
+static ssize_t home_write_stacked(struct kiocb *iocb, struct iov_iter *from)
+{
+	struct file *file = iocb->ki_filp;
+	unsigned int append;
+	ssize_t rc;
+
+	if (mutex_lock_killable(&file->f_pos_lock))
+		return -EINTR;
+	append = file->f_flags & O_APPEND;
+	home_set_append(file, 0);
+	rc = vfs_iocb_iter_write(file, iocb, from);
+	home_set_append(file, append);
+	mutex_unlock(&file->f_pos_lock);
+	return rc;
+}
+
 static_assert(sizeof(struct kpi_piece) == sizeof(struct kvec) &&
 	      offsetof(struct kpi_piece, len) == offsetof(struct kvec, iov_len));
 
@@ -191,15 +218,16 @@ s64 kpi_home_write(struct kpi_file *file, const struct kpi_piece *pieces, size_t
 		iocb.ki_flags |= IOCB_APPEND;
 	else if (IS_APPEND(inode))
 		return -EPERM;
-	else /* overlayfs builds a new kiocb from the real file's flags, unless it is told this */
-		iocb.ki_flags |= (__force int)RWF_NOAPPEND;
 	if (flags & KPI_TRANSFER_SYNC)
 		iocb.ki_flags |= IOCB_DSYNC | IOCB_SYNC;
 	for (size_t i = 0; i < count; i++)
 		len += pieces[i].len;
 	within = flags & KPI_TRANSFER_PAGES ? clamp_t(s64, i_size_read(inode) - *pos, 0, len) : len;
 	iov_iter_kvec(&from, ITER_SOURCE, (const struct kvec *)pieces, count, within);
-	rc = vfs_iocb_iter_write(iocb.ki_filp, &iocb, &from);
+	if (inode->i_sb->s_stack_depth && !(flags & KPI_TRANSFER_APPEND))
+		rc = home_write_stacked(&iocb, &from);
+	else
+		rc = vfs_iocb_iter_write(iocb.ki_filp, &iocb, &from);
 	*pos = iocb.ki_pos;
 	return rc == within ? len : rc;
 }
