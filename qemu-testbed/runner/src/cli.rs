@@ -140,7 +140,8 @@ pub(crate) struct Test {
     #[arg(long, default_value_t = 1, value_name = "S")]
     pub seed: u64,
     /// Run the scenarios N times, with the seeds S, S+1 and so on
-    #[arg(long, default_value_t = 1, value_name = "N", value_parser = value_parser!(u16).range(1..))]
+    #[arg(long, default_value_t = 1, value_name = "N")]
+    #[arg(value_parser = value_parser!(u16).range(1..))]
     pub repeat: u16,
     /// Stop at the first failed scenario, and leave the last cluster running
     #[arg(long)]

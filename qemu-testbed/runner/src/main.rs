@@ -1,8 +1,8 @@
 //! The testbed, `cargo testbed`. See `qemu-testbed/README.md`.
 //!
 //! `image` builds the guest image and `build` builds Holon for it. `instance` runs a cluster of
-//! guests (`node`) on a virtual Ethernet switch (`switch`). `test`, `demo`, `record` and `bench` use
-//! such clusters. `cli` defines the command line, and this file dispatches it.
+//! guests (`node`) on a virtual Ethernet switch (`switch`). `test`, `demo`, `record` and `bench`
+//! use such clusters. `cli` defines the command line, and this file dispatches it.
 
 mod bench;
 mod build;

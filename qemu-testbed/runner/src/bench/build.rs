@@ -85,9 +85,9 @@ impl Builds<'_> {
         Ok([first, second, self.once("new job", &format!("{IN_A_JOB} {OBJECTS}"))?])
     }
 
-    /// Every node runs two compilers in the root of node1, so that sources, headers and the compiler
-    /// itself come over NFS, as they come over holonfs in a job. A worker claims its next object by
-    /// creating a directory, which is atomic on NFS.
+    /// Every node runs two compilers in the root of node1, so that sources, headers and the
+    /// compiler itself come over NFS, as they come over holonfs in a job. A worker claims its next
+    /// object by creating a directory, which is atomic on NFS.
     fn by_nfs(&mut self) -> Result<[f64; 2]> {
         self.renew()?;
         let (cluster, root) = (Cluster::of(self.cluster.instance().again()?)?, nfs::MOUNT);

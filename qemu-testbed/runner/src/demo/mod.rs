@@ -1,5 +1,5 @@
 //! `cargo testbed demo`: shows Holon's main use cases on three guests. Each one runs commands as a
-//! person would type them and checks their effects. The exit status is 0 only if every check passed.
+//! person would type them and checks their effects. The exit status is 0 if every check passed.
 
 mod story;
 mod uses;

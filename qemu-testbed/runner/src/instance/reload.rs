@@ -20,7 +20,8 @@ use crate::ui::Step;
 
 /// Kills all jobs, and waits up to a minute for their processes to exit.
 const END_JOBS: &str = "systemctl is-active -q holond || exit 0; \
-    clusterctl job list -o json | jq -r '.items[].job' | xargs -r -n 1 clusterctl job kill -s KILL; \
+    clusterctl job list -o json | jq -r '.items[].job' | \
+      xargs -r -n 1 clusterctl job kill -s KILL; \
     for try in $(seq 120); do \
       [ \"$(clusterctl ps -o json | jq '.items | length')\" = 0 ] && break; sleep 0.5; \
     done";

@@ -40,7 +40,8 @@ const WORKLOAD: [Program; 4] = [
 
 /// The scripts that the workload runs.
 const SCRIPTS: &str = "cd /home/user && \
-    printf 'import time\\nwhile True:\\n    print(time.time())\\n    time.sleep(0.2)\\n' >report.py && \
+    printf 'import time\\nwhile True:\\n    print(time.time())\\n    time.sleep(0.2)\\n' \
+      >report.py && \
     echo '$| = 1; while (1) { print time, \"\\n\"; select(undef, undef, undef, 0.2) }' >report.pl";
 
 /// Makes the recording and writes the picture.

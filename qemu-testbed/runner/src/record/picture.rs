@@ -41,7 +41,8 @@ const TERMINAL_COLUMNS: usize = 108;
 const COLOURS: [&str; 4] = ["#0072b2", "#d55e00", "#007a5a", "#a8508a"];
 
 const STYLE: &str = "text{font:13px Helvetica,Arial,sans-serif;fill:#24292f}\
-    .title{font-size:16px;font-weight:bold}.node{font-weight:bold}.note{font-size:12px;fill:#57606a}\
+    .title{font-size:16px;font-weight:bold}.node{font-weight:bold}\
+    .note{font-size:12px;fill:#57606a}\
     .mono{font:12px 'DejaVu Sans Mono',Menlo,Consolas,monospace;fill:#d0d7de;white-space:pre}\
     .command{fill:#7ee787}";
 
