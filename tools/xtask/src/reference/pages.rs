@@ -55,8 +55,9 @@ Root can write to these files in `/proc/sys/holon`. A value lasts until the modu
 to make it permanent, use [nodes.toml](nodes-toml.md) if it has a key for it. Times are multiplied
 by `timescale`. All other files in the directory are read-only status and counters.
 
-`postcopy/` concerns [the memory that follows a moved process](../internals/migration.md), and
-`swap/` concerns [pages that are evicted to other nodes](../internals/remote-memory.md).
+`postcopy/` concerns [the memory that follows a moved process](../internals/migration.md),
+`swap/` concerns [pages that are evicted to other nodes](../internals/remote-memory.md), and
+`tree/` concerns [holonfs](../internals/holonfs.md).
 ";
 
 /// The path of each page, relative to the top of the repository, and its text.
