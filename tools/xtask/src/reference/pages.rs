@@ -21,8 +21,8 @@ up to date. The manual pages `clusterctl`, `holond` and `nodes.toml` describe ev
 const COMMANDS: &str = "\
 ## clusterctl
 
-Root and members of the group `holon` can run these commands on any node. Each accepts `--help`,
-and `-o json` for output that scripts can parse.
+These commands work on any node; [security](../guide/security.md) describes who may use them.
+Each accepts `--help`, and `-o json` for output that scripts can parse.
 ";
 
 const EVENTS: &str = "\
