@@ -55,9 +55,10 @@ def brief_mapping_at_home(s: Stage) -> None:
     s.home("_ = put('m', b'0'); fd = os.open('m', os.O_RDWR)")
     s.far("with open('m') as f: m = mmap.mmap(f.fileno(), 0, prot=1)")
     for byte in b"123":
-        s.far("_ = m[0]")
+        s.far("before = m[0]")
         s.home(f"with mmap.mmap(fd, 1) as m: m[0]; m[0] = {byte}")
-        eventually("the store to show", lambda byte=byte: s.far.ask("m[0]") == byte)
+        eventually("the store to show", lambda: s.far.ask("m[0] != before"))
+        s.far("m[0]", byte)
     s.far("m.close()")
     s.home(f"os.close(fd); os.unlink('m'); os.rmdir({s.dir!r})")
 

@@ -265,8 +265,10 @@ impl Recalls {
 fn announce_revocation(server: &Server, to: Slot, view: u64) {
     let recall = Recall { view: view.into(), flags: Recall::REVOKED.into(), ..Recall::default() };
     let (kind, order) = (Kind::TREE_RECALL, (Kind::TREE_RECALL.class(), Lane::Strict));
-    // If it fails, the session has ended.
-    let send = move || drop(net::send_surely(to, order, kind, &[recall.as_bytes()]));
+    let send = move || {
+        // If it fails, the session has ended.
+        let _ = net::send_surely(to, order, kind, &[recall.as_bytes()]);
+    };
     if server.late.push(send).is_err() {
         net::end_session(to);
     }
