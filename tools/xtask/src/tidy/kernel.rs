@@ -11,7 +11,7 @@ use crate::tree::File;
 use crate::Offence;
 
 /// Beginnings of calls, and what to use instead.
-const ALLOCATIONS: [(&str, &str); 15] = [
+const ALLOCATIONS: [(&str, &str); 16] = [
     ("Box::new", "kapi::alloc::boxed"),
     ("Box::default", "kapi::alloc::boxed"),
     ("Box::<", "kapi::alloc::boxed"),
