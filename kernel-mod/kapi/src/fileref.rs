@@ -11,9 +11,9 @@ use crate::{
     task::Task,
 };
 
-/// What tells a file from another one of the same path.
+/// Distinguishes a file from another one that has replaced it under the same path.
 pub use crate::raw::kpi_inode as Inode;
-/// What can be told about an open file.
+/// The type, flags and identity of an open file.
 pub use crate::raw::kpi_tfile_info as FileInfo;
 pub use crate::raw::{
     KPI_MAY_EXEC as MAY_EXEC, KPI_MAY_READ as MAY_READ, KPI_MAY_WRITE as MAY_WRITE,
@@ -21,12 +21,12 @@ pub use crate::raw::{
     KPI_TFILE_REGULAR as KIND_REGULAR, KPI_TFILE_SOCKET as KIND_SOCKET,
 };
 
-/// How old what is known of a file server's names may be.
+/// Whether a path lookup may use cached names of a network file system.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Fresh {
-    /// Not at all: the server is asked.
+    /// No: each component is revalidated with the server.
     Now,
-    /// As old as programs put up with.
+    /// Yes, as in an ordinary `open`.
     AsUsual,
 }
 

@@ -1,4 +1,4 @@
-//! Threads and descendants.
+//! Listing the threads and descendants of a process.
 
 use core::ptr::NonNull;
 
@@ -12,7 +12,7 @@ use crate::{
     task::{PidNs, Task},
 };
 
-/// What a process has beside the calling thread.
+/// The other threads, the children and the timers of the calling process.
 pub use crate::raw::kpi_leftovers as Leftovers;
 pub use crate::raw::{
     KPI_LIFE_ENDING as ENDING, KPI_LIFE_OUTLIVED as OUTLIVED, KPI_LIFE_RUNS as RUNS,
@@ -21,9 +21,9 @@ pub use crate::raw::{
 
 /// A thread of a process tree.
 pub struct Relative {
-    /// It.
+    /// A reference to the thread.
     pub task: Task,
-    /// Its numbers, and how far it is.
+    /// Its IDs and its stage of life.
     pub is: raw::kpi_relative,
 }
 

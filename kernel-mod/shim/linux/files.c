@@ -75,18 +75,19 @@ static u32 kind_of(const struct inode *inode)
 }
 
 /*
- * An owner outside of any job is ignored: an inherited terminal may have one, and it is not
- * affected by a migration.
+ * A terminal keeps its owner after O_ASYNC has been cleared, but sends it no signals, so it does
+ * not count. Nor does an owner outside of any job, which a migration does not affect.
  */
-static bool has_signal_owner(struct file *file)
+static bool has_signal_owner(struct file *file, bool is_tty)
 {
 	struct fown_struct *owner = file_f_owner(file);
 
-	if (!owner)
+	if (!owner || is_tty)
 		return false;
 	guard(read_lock_irqsave)(&owner->lock);
-	return owner->signum ||
-	       (owner->pid && owner->pid->level && pid_has_task(owner->pid, owner->pid_type));
+	if (!owner->pid)
+		return owner->signum;
+	return owner->pid->level && pid_has_task(owner->pid, owner->pid_type);
 }
 
 void kpi_tfile_info(struct kpi_file *file, struct kpi_tfile_info *out)
@@ -108,7 +109,7 @@ void kpi_tfile_info(struct kpi_file *file, struct kpi_tfile_info *out)
 		      (MAJOR(inode->i_rdev) == 4 || MAJOR(inode->i_rdev) == 5 ||
 		       (MAJOR(inode->i_rdev) >= 136 && MAJOR(inode->i_rdev) <= 143) ||
 		       MAJOR(inode->i_rdev) == 229);
-	out->has_owner = has_signal_owner(f);
+	out->has_owner = has_signal_owner(f, out->is_tty);
 	out->by_program = !strcmp(inode->i_sb->s_type->name, "fuse");
 	out->pos = f->f_pos;
 	out->dev = inode->i_sb->s_dev;

@@ -32,9 +32,9 @@ use crate::port::net;
 /// Restarts the saved exec of a surrogate on the least loaded node other than `not_at`.
 pub(super) fn place(proc: &'static Proc, process: GlobalPid, epoch: Epoch, not_at: Slot) {
     let Some(own) = net::own_slot() else { return };
-    // Its record is older than any need to run it again: without one it has ended.
+    // The record is created before any restart can be needed, so without one the process is gone.
     let Some(record) = effects::record(proc, process) else { return };
-    // No signal leaves until it is known where the body is.
+    // Hold signals back until the program's new node is known.
     record.change(|state| (state.slot, state.epoch) = (own, epoch));
     let target = {
         let mut tables = proc.tables.lock();
@@ -60,7 +60,7 @@ pub(super) fn place(proc: &'static Proc, process: GlobalPid, epoch: Epoch, not_a
     }
 }
 
-/// Has a surrogate's exec count at a node, or nowhere; does nothing for one that was not placed.
+/// Counts a placed program in the load of a node, or of none. Ignores other surrogates.
 pub(super) fn count(tables: &mut Tables, record: &Record, at: Option<Slot>) {
     let kept = record.state.lock().kept.clone();
     if let Some(kept) = kept {
@@ -82,7 +82,7 @@ fn there(proc: &'static Proc, record: &Record, target: Slot) -> core::result::Re
         fetching: false,
     };
     let started = with_mover(proc, |mover, now| mover.start(now, request));
-    // Before the node has its slot nobody is up.
+    // Until this node has been configured, no peer is up.
     if let Err(failure) = started.unwrap_or(Err(Failure::TargetDown)) {
         forget_leaving(proc, process);
         return Err(failure);
@@ -105,10 +105,10 @@ fn begin_leaving(proc: &Proc, record: &Record, request: u64) -> Result {
     Ok(tables.leaving.insert(record.process, leaving)?)
 }
 
-/// Images so far that never leave this node.
+/// Numbers the images that are restored on the node that made them.
 static LOCAL: AtomicU64 = AtomicU64::new(0);
 
-/// The surrogate itself executes.
+/// Restarts the program on this node, in the surrogate's own task.
 #[inline(never)]
 fn here(proc: &'static Proc, record: &Arc<Record>, epoch: Epoch) -> Result {
     let kept = record.state.lock().kept.clone().ok_or(Errno::EINVAL)?;
@@ -146,7 +146,7 @@ fn here(proc: &'static Proc, record: &Arc<Record>, epoch: Epoch) -> Result {
         manifest_bytes,
         record: Some(record.clone()),
     })?;
-    // The machines know nothing of it: it may run as soon as it is ready.
+    // There is no commit to wait for, so it may run as soon as it is ready.
     incoming.keep_files(exported);
     incoming.release();
     proc.tables.lock().incoming.insert(attempt, incoming)?;
@@ -159,7 +159,7 @@ pub(super) fn is_local(attempt: AttemptId) -> bool {
     Maker::Module.made(attempt)
 }
 
-/// An attempt to place an exec has ended. If it failed before anything was given up, it runs here.
+/// Handles the outcome of a placement. After an early failure the program runs on this node.
 pub(super) fn placed(proc: &Proc, report: &Report, kept: Option<&Kept>) {
     let Err(failure) = report.result else { return };
     log::debug!("{}: cannot place the exec on node {}: {failure}", report.process, report.target);
@@ -185,7 +185,7 @@ pub(super) fn not_run(record: &Record, attempt: AttemptId) {
     record.change(|state| state.ended = Some(ended));
 }
 
-/// The helper of an image that never left this node gave up: the process can't go on.
+/// Kills the process if its local restart has failed, since there is nowhere else to run it.
 pub(super) fn failed_here(incoming: &Incoming, failure: Failure) {
     if !is_local(incoming.attempt) {
         return;

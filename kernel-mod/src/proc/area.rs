@@ -144,13 +144,13 @@ fn daemon_died() {
     }
 }
 
-/// Runs what belongs in the calling task's own context: only for control calls, which are.
+/// Runs code that needs the calling task's own context. Only for use in ioctls.
 pub(super) fn with_own<T>(call: impl FnOnce(&Own) -> Result<T>) -> Result<T> {
     own::in_control_call(call)
 }
 
-/// Whether this node has any job, or had at the last call: never waits, for who has the tables may
-/// wait for memory, and that for our caller.
+/// Whether this node has any job. If the tables are locked it returns the previous answer, because
+/// the holder of the lock may be waiting for memory that our caller has to reclaim.
 pub(crate) fn has_jobs() -> bool {
     static HAD: AtomicBool = AtomicBool::new(false);
     let Ok(state) = state::get() else { return false };
@@ -160,9 +160,8 @@ pub(crate) fn has_jobs() -> bool {
     HAD.load(Ordering::Relaxed)
 }
 
-/// Puts the pid namespaces of this node's jobs, as [`kapi::task::PidNs::number`] has them, into a
-/// list: as many as it has room for. Never waits either: what the list has may be that of the last
-/// call.
+/// Fills a list, up to its capacity, with the [`kapi::task::PidNs::number`] of each job. Like
+/// [`has_jobs`] it never blocks, and leaves the list unchanged if the tables are locked.
 pub(crate) fn put_job_spaces(list: &mut Vec<u64>) {
     let Ok(state) = state::get() else { return list.clear() };
     if let Some(tables) = state.tables.try_lock() {

@@ -23,6 +23,7 @@ use sched_migrate::{source::Work, Failure, Reason, Request};
 use super::{
     driver, facts,
     homeward::{self, Need},
+    jobs,
     leaving::{Leaving, Verdict, What},
     look::unseen,
     place::Counted,
@@ -54,7 +55,7 @@ impl Kept {
         !self.gives_rights && !self.streams.may_be_used()
     }
 
-    /// References to a file that are kept here.
+    /// How many references to a file the saved descriptors hold.
     pub(crate) fn refs_of(&self, file: &FileRef) -> u64 {
         self.outline.fds.iter().filter(|fd| fd.file.identity() == file.identity()).count() as u64
     }
@@ -66,7 +67,7 @@ impl Kept {
         &self.strings.bytes[..end]
     }
 
-    /// For the image.
+    /// The exec as the image describes it.
     pub(crate) fn exec(&self) -> Result<Exec> {
         let mut strings = self.strings.bytes.split(|byte| *byte == 0);
         let argv = take(&mut strings, self.strings.argc)?;
@@ -164,7 +165,8 @@ struct SetId;
 
 impl Need for SetId {}
 
-/// None if the caller has to move there first; `ENOEXEC` at home and outside of jobs.
+/// Chooses the home for a set-ID program. `None` if the caller has to migrate there first, and
+/// `ENOEXEC` if it is at home or not in a job.
 fn choose_home(proc: &Proc) -> Result<Option<Chosen>> {
     let own = net::own_slot().ok_or(Errno::ENOEXEC)?;
     let mut tables = proc.tables.lock();
@@ -190,7 +192,7 @@ fn begin(tables: &mut Tables, process: GlobalPid, init: Task, target: Slot) -> C
     Chosen { process, init, target, wait, requester: facts::ROOT, gives_rights: false }
 }
 
-/// It runs here by choice: it counts until it ends.
+/// Counts a program that was placed on this node in the local load until it exits.
 fn note_stayed(tables: &mut Tables, process: GlobalPid, own: Slot) {
     let known = tables.stayed.contains(&process) || tables.stayed.try_reserve(1).is_err();
     let Ok(task) = Task::current() else { return };
@@ -200,7 +202,7 @@ fn note_stayed(tables: &mut Tables, process: GlobalPid, own: Slot) {
     }
 }
 
-/// A process that already has a part elsewhere executes where its body is.
+/// A process that has a surrogate, or is being moved, executes programs where it runs.
 fn may_place(process: GlobalPid, tables: &Tables) -> bool {
     tables.records.get(process).is_none()
         && tables.leaving.get(process).is_none()
@@ -215,7 +217,9 @@ fn stays(chosen: &Chosen, why: impl Display) -> Errno {
 #[inline(never)]
 fn keep(own: &Own, bprm: &Bprm<'_>, chosen: &Chosen, path: Vec<u8>) -> Result<Kept> {
     let outline = survey::before_exec(&Task::current()?, &chosen.init)?;
-    let reasons = facts::reasons_at_exec(&outline, chosen.requester);
+    let has_foreign_group = jobs::is_foreign_group(chosen.process.job, outline.facts.gid)?;
+    let privilege = facts::privilege(&outline.facts, has_foreign_group, chosen.requester);
+    let reasons = facts::reasons_at_exec(&outline, privilege, chosen.gives_rights);
     if !reasons.is_empty() {
         return Err(stays(chosen, reasons));
     }
@@ -273,7 +277,7 @@ fn offer(proc: &'static Proc, chosen: &Chosen, kept: Arc<Kept>) -> Result<Arc<Le
     Ok(leaving)
 }
 
-/// The target is ready: the task becomes the surrogate. From the first step on, an error ends it.
+/// Turns the task into the surrogate once the target is ready. Any error from then on is fatal.
 fn go(
     own: &Own,
     bprm: &Bprm<'_>,
@@ -283,7 +287,7 @@ fn go(
 ) -> Result {
     let attempt = leaving.out.lock().as_ref().map(|out| out.attempt);
     let Some(attempt) = attempt else {
-        // Given up in this moment: nothing was given away yet.
+        // The attempt was aborted just now, and the exec can still proceed locally.
         leaving.over();
         return Err(stay);
     };
@@ -313,7 +317,7 @@ fn become_surrogate(
     let epoch =
         leaving.out.lock().as_ref().and_then(|out| Some(out.manifests.first()?.subject.epoch));
     let epoch = epoch.ok_or(Errno::EIO)?;
-    // Its name is the program's from here on, and it waits until the body's place is known.
+    // The task now has the program's name, and waits to learn where the program runs.
     let record =
         Record::new(leaving.process, leaving.task.clone(), Role::Surrogate, (slot, epoch), 0)?;
     record.change(|state| state.kept = leaving.kept.clone());

@@ -81,12 +81,12 @@ pub(crate) fn being_moved() -> Trouble {
 /// A move freezes the process and continues it on another machine, so the rule is that of ptrace
 /// rather than of kill: a set-user-ID program can be signalled by the user who started it, but
 /// its privileges must not take effect on a node of that user's choice.
-pub(crate) fn privilege(seen: &Facts, requester: u32) -> Option<Fact> {
+pub(crate) fn privilege(seen: &Facts, has_foreign_group: bool, requester: u32) -> Option<Fact> {
     if requester == ROOT {
         None
     } else if [seen.uid, seen.euid, seen.suid, seen.fsuid] != [requester; 4] {
         Some(Fact::OtherUser)
-    } else if [seen.egid, seen.sgid, seen.fsgid] != [seen.gid; 3] {
+    } else if has_foreign_group || [seen.egid, seen.sgid, seen.fsgid] != [seen.gid; 3] {
         Some(Fact::SetGid)
     } else {
         // Capabilities in a user namespace are no privilege, and have a reason of their own.
@@ -98,15 +98,26 @@ pub(crate) fn privilege(seen: &Facts, requester: u32) -> Option<Fact> {
 pub(crate) fn check_move(survey: &Survey, context: Context<'_>, trouble: &mut Trouble) {
     let mut findings = Findings { purpose: Purpose::Move, trouble };
     check_outline(&survey.outline, context.is_stuck, &mut findings);
+    check_job(&survey.outline.facts, &mut findings);
     mappings::check(survey, context, &mut findings);
 }
 
 /// Why a process that is about to execute a program must do so on this node.
+///
+/// A set-ID program can only run at home, so for it the state of the job's namespaces does not
+/// count: otherwise one leftover message queue would make every `sudo` in the job fail.
 #[inline(never)]
-pub(crate) fn reasons_at_exec(outline: &Outline, requester: u32) -> Reasons {
-    let privilege = privilege(&outline.facts, requester);
+pub(crate) fn reasons_at_exec(
+    outline: &Outline,
+    privilege: Option<Fact>,
+    is_set_id: bool,
+) -> Reasons {
     let mut trouble = privilege.map(|fact| Trouble::of(fact, 0)).unwrap_or_default();
-    check_outline(outline, false, &mut Findings { purpose: Purpose::Exec, trouble: &mut trouble });
+    let mut findings = Findings { purpose: Purpose::Exec, trouble: &mut trouble };
+    check_outline(outline, false, &mut findings);
+    if !is_set_id {
+        check_job(&outline.facts, &mut findings);
+    }
     trouble.reasons
 }
 
@@ -121,7 +132,6 @@ fn check_outline(outline: &Outline, is_stuck: bool, findings: &mut Findings<'_>)
     check_threads(seen, findings);
     check_confinement(seen, findings);
     check_cpu(seen, findings);
-    check_job(seen, findings);
     descriptors::check(outline, findings);
     findings.note(Object::Process, &[(Fact::Root, outline.root != outline.init_root)]);
     let has_path = outline.cwd.path().is_ok_and(|path| is_plain(&path));

@@ -29,28 +29,27 @@ const PAGE_LEN: u64 = 4096;
 
 /// See [`uapi::GATE_ENDING`].
 static ENDING: AtomicBool = AtomicBool::new(false);
-/// Origins that were not told of bodies that ended, a bit for each slot.
+/// A bit for each origin node that was not notified of an exit because of the shutdown.
 static UNTOLD: AtomicU64 = AtomicU64::new(0);
 const SIGKILL: i32 = 9;
 
-/// Whether this node goes down, and ends what is left here.
+/// Whether this node is shutting down and killing its remaining processes.
 pub(super) fn is_ending() -> bool {
     ENDING.load(Ordering::SeqCst)
 }
 
-/// Whether a body that ended so was lost with this node, which goes down. The end of the session
-/// tells its origin then.
+/// Whether a process was killed by this node's shutdown. Its exit is then not reported: the origin
+/// learns of it when the session ends, as it would after a power failure.
 pub(super) fn is_lost(origin: Slot, ended: &Ended) -> bool {
     if !is_ending() || ended.status & 0x7f != SIGKILL {
         return false;
     }
     UNTOLD.fetch_or(1 << origin.get(), Ordering::SeqCst);
-    // If the node stays up as from this moment, nobody may look at the bit again.
+    // If the shutdown was cancelled just now, the bit may never be read.
     is_ending()
 }
 
-/// Sets whether the node goes down. If it stays up after all, sessions end for those who wait for
-/// that.
+/// Starts or cancels a shutdown. Cancelling ends the sessions with the origins in `UNTOLD`.
 fn set_ending(is_ending: bool) {
     ENDING.store(is_ending, Ordering::SeqCst);
     if !is_ending {

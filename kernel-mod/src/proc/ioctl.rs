@@ -43,10 +43,11 @@ use crate::{
 
 const ADMIN: Option<u32> = Some(CAP_SYS_ADMIN);
 
-/// From one try to move a tree that is not all here to the next, times the time scale.
+/// How long placement stays suspended after a move was refused because a descendant is on another
+/// node, times the time scale. The daemon retries within this time.
 const GATHERING: Duration = Duration::from_secs(2);
 
-/// The calls.
+/// The ioctls, each with the capability that it requires.
 pub(super) static RECORDS: &[Record] = &[
     Record::new(uapi::JOB_ADD, "job_add", ADMIN, job_add),
     Record::new(uapi::JOB_DEL, "job_del", ADMIN, job_del),
@@ -83,9 +84,11 @@ pub(super) fn process_of(job: u32, pid: i32) -> Result<GlobalPid> {
 fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
     let add: uapi::JobAdd = take(arg)?;
     let unknown = add.flags & !uapi::JOB_PLACE;
-    if add.job == 0 || unknown != 0 || add.reserved != [0; 3] {
+    if add.job == 0 || unknown != 0 {
         return Err(Errno::EINVAL);
     }
+    let groups = UserSlice::new(add.groups, add.groups_count as usize * size_of::<u32>())
+        .read_all(uapi::JOB_GROUPS_MAX * size_of::<u32>())?;
     let ns = PidNs::of_init(add.init_pid)?;
     let init = Task::find(&ns, 1)?;
     let job = Job {
@@ -93,6 +96,7 @@ fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
         home: slot_of(add.home)?,
         _namespaces: JobNamespaces::register(&init, &ns)?,
         user: add.user,
+        groups,
         init,
         ns,
         place: add.flags & uapi::JOB_PLACE != 0,
@@ -219,7 +223,7 @@ fn answer(caller: &uapi::Why, stays: Option<Stays>) -> Result<uapi::Why> {
     Ok(why)
 }
 
-/// The process and its job's init, if it is here and nothing keeps it.
+/// Returns the process and its job's init if it runs on this node and its tree can move.
 #[inline(never)]
 fn movable(
     proc: &Proc,
@@ -281,7 +285,7 @@ pub(super) fn start_if_movable(
     Ok(start(proc, process, found, (target, cause), until_ns)?)
 }
 
-/// Starts a move. Its number comes back in the event.
+/// Starts a migration, and returns the number under which its outcome will be reported.
 fn start(
     proc: &'static Proc,
     process: GlobalPid,
@@ -311,12 +315,12 @@ fn start(
     let fetching = !spaces.is_empty();
     let request = RequestId(id);
     let request = Request { request, process, work: Work::Running, target, fetching };
-    // Before the node has its slot nobody is up.
+    // Until this node has been configured, no peer is up.
     let started = with_mover(proc, |mover, now| mover.start(now, request))
         .unwrap_or(Err(Failure::TargetDown));
     let attempt = started.inspect_err(|_| drop(forget_leaving(proc, process)))?;
     if fetching {
-        // Too late, or lost: the machine's own bound, which is the same, ends the move.
+        // If the fetch fails or times out, the state machine's equal timeout ends the move.
         let bound = Timing::standard().scaled(net::timescale()).fetch;
         let bound = Duration::from_nanos(bound.as_ns());
         let waits = proc.fetches.push(move || {
@@ -332,7 +336,7 @@ fn start(
     Ok(id)
 }
 
-/// Memory of a tree that is still coming from where it was before.
+/// The address spaces in a tree that are still fetching pages after their previous move.
 fn unfetched(tables: &Tables, head: &Task) -> Result<Vec<Arc<postcopy::space::Target>>> {
     let coming = tables.spaces.iter().filter(|(_, space)| space.stat().outstanding != 0);
     let is_member = |process| tables.jobs.find(process).is_ok_and(|task| task.goes_with(head));

@@ -16,12 +16,21 @@ pub(crate) struct Job {
     pub(crate) _namespaces: JobNamespaces,
     /// The UID of the user who started it.
     pub(crate) user: u32,
+    /// That user's GIDs in native byte order. Empty if the user is unknown on this node.
+    pub(crate) groups: Vec<u8>,
     /// Its init process on this node, which defines the job's namespaces and cgroup.
     pub(crate) init: Task,
     /// Execs of its processes may be placed.
     pub(crate) place: bool,
     /// Placement is suspended until this time.
     pub(crate) place_from_ns: u64,
+}
+
+/// Whether `gid` is none of the groups of a job's user, as after `sudo -g`. Locks the tables.
+pub(super) fn is_foreign_group(job: JobId, gid: u32) -> Result<bool> {
+    let tables = super::state::get()?.tables.lock();
+    let groups = &tables.jobs.get(job)?.groups;
+    Ok(!groups.is_empty() && !groups.chunks(size_of::<u32>()).any(|it| it == gid.to_ne_bytes()))
 }
 
 /// The jobs of this node.

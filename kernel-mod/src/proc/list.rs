@@ -38,7 +38,7 @@ fn nameless(process: GlobalPid, role: u32) -> uapi::ProcInfo {
     }
 }
 
-/// Whether it is being moved, what of its memory is not here, and where that is.
+/// Adds whether the process is being moved, and how many of its pages are on which other node.
 fn tell_state(tables: &Tables, process: GlobalPid, entry: &mut uapi::ProcInfo) {
     if tables.leaving.get(process).is_some() {
         entry.state |= uapi::PSTATE_MOVING;

@@ -19,14 +19,14 @@ use sched_migrate::eligible::Fact;
 pub(crate) use super::facts::Trouble;
 use super::{
     facts::{self, Context},
-    files,
+    files, jobs,
     leaving::Cause,
     sharing::Sharing,
     state,
     survey::{self, Survey},
 };
 
-/// A process of the tree.
+/// One process of a tree, with its threads and its zombie children.
 pub(crate) struct Member {
     pub(crate) process: GlobalPid,
     /// 0 for the root of the tree.
@@ -36,6 +36,8 @@ pub(crate) struct Member {
     pub(crate) threads: Vec<(Pid, Task)>,
     pub(crate) zombies: Vec<Zombie>,
     pub(crate) survey: Survey,
+    /// Its GID is none of the groups of the job's user.
+    has_foreign_group: bool,
 }
 
 /// A snapshot of a process tree.
@@ -165,6 +167,7 @@ impl Members {
             task: task.clone(),
             threads,
             zombies: Vec::new(),
+            has_foreign_group: jobs::is_foreign_group(head.job, survey.outline.facts.gid)?,
             survey,
         });
         Ok(())
@@ -189,7 +192,8 @@ impl Members {
             (None, Some(root)) if root.process != member.process => root.survey.outline.facts.euid,
             (None, _) => return None,
         };
-        let fact = facts::privilege(&member.survey.outline.facts, requester)?;
+        let fact =
+            facts::privilege(&member.survey.outline.facts, member.has_foreign_group, requester)?;
         Some(Trouble::of(fact, member.culprit()))
     }
 

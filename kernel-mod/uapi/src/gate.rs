@@ -1,11 +1,11 @@
-//! Whom a node lets in: ioctls 0x4e and 0x4f of the device.
+//! Admission control: ioctls 0x4e and 0x4f of the device.
 
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 
 use crate::number::{ior, iow};
 
-/// Sets a [`Gate`]. It stays for the module's life, whatever becomes of who set it; `ENOTCONN`
-/// before `CONFIG`.
+/// Sets a [`Gate`]. It stays in effect until the module is unloaded, even if the caller exits.
+/// Fails with `ENOTCONN` before `CONFIG`.
 pub const GATE_SET: u32 = iow::<Gate>(0x4e);
 /// Fills a [`Gate`].
 pub const GATE_GET: u32 = ior::<Gate>(0x4f);
@@ -13,20 +13,20 @@ pub const GATE_GET: u32 = ior::<Gate>(0x4f);
 /// Bytes of the text that is kept with a gate, its closing zero included.
 pub const WHY_LEN: usize = 112;
 
-/// Whom a node lets in. What is under way goes on.
+/// Which processes and pages a node accepts. Migrations in progress are not affected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
 pub struct Gate {
     /// `GATE_*`.
     pub flags: u32,
-    /// Bodies of other nodes' processes here at most; 0: no bound.
+    /// The maximum number of processes from other nodes; 0 for no limit.
     pub bodies_max: u32,
     /// Zero.
     pub reserved: u64,
-    /// Why it is as it is, for people; the rest zero, the last byte always.
+    /// The administrator's reason, padded with NUL bytes. The last byte must be NUL.
     pub why: [u8; WHY_LEN],
 }
-/// Nobody comes in but those that come home, and no more is lent.
+/// Only processes that return home are accepted, and no more memory is lent.
 pub const GATE_CORDONED: u32 = 1;
 /// Pages held here are to leave; only along with [`GATE_CORDONED`].
 pub const GATE_LEAVING: u32 = 2;

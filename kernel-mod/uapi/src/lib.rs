@@ -41,7 +41,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, print),
-            (7, 0x374c_f8e0_4271_055f),
+            (7, 0xd95c_092f_864e_6be9),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }

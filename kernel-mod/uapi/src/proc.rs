@@ -1,4 +1,4 @@
-//! Jobs, processes, hand-off and exec placement: ioctls 0x40..=0x5f of the device, and their
+//! Jobs, processes, migration and exec placement: ioctls 0x40..=0x5f of the device, and their
 //! events.
 //!
 //! Every `reserved` field must be zero. Slots are node slots (0..=63). Times are in the unit that
@@ -72,9 +72,13 @@ pub struct JobAdd {
     pub flags: u32,
     /// UID of the job's user. Placing an exec counts as that user's request.
     pub user: u32,
-    /// Zero.
-    pub reserved: [u32; 3],
+    /// Entries in `groups`, at most [`JOB_GROUPS_MAX`]. 0 if the user is unknown on this node.
+    pub groups_count: u32,
+    /// Address of the user's GIDs. Only root may move a process that runs with another one.
+    pub groups: u64,
 }
+/// The most groups of a job's user: the kernel's `NGROUPS_MAX` and the primary group.
+pub const JOB_GROUPS_MAX: usize = 65_537;
 /// Exec placement is on for this job.
 pub const JOB_PLACE: u32 = 1;
 

@@ -286,7 +286,8 @@ reasons! {
     "The process runs as another user or with extra privileges, so only root may move it." {
         OtherUser: Both "runs as another user, for example through sudo."
             "Only root may move it.";
-        SetGid: Both "runs with the group of a set-group-ID program." "Only root may move it.";
+        SetGid: Both "runs with another group, through a set-group-ID program or sudo."
+            "Only root may move it.";
         Capabilities: Both "has capabilities." "Only root may move it.";
     }
     R50 Cgroup "cgroup" "The process is not in its job's cgroup." {

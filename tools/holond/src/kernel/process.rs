@@ -9,8 +9,10 @@ use holon_api::ProcessId;
 use holon_uapi::file as file_uapi;
 use holon_uapi::gate as gate_uapi;
 use holon_uapi::proc as uapi;
+use nix::unistd::{getgrouplist, Gid, Uid, User};
 use nix::Result;
 use sched_migrate::Failure;
+use std::ffi::CString;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::time::Duration;
 use zerocopy::FromZeros;
@@ -51,6 +53,15 @@ fn room_for(paths: &mut [u8]) -> uapi::Why {
     uapi::Why { paths: address(paths.as_mut_ptr()), paths_bytes_max, ..uapi::Why::default() }
 }
 
+/// The groups that a user belongs to; none if this node does not know the user.
+fn groups_of(user: u32) -> Vec<u32> {
+    let look_up = || {
+        let account = User::from_uid(Uid::from_raw(user)).ok()??;
+        getgrouplist(&CString::new(account.name).ok()?, account.gid).ok()
+    };
+    look_up().unwrap_or_default().into_iter().map(Gid::as_raw).collect()
+}
+
 impl Device {
     /// Registers a job of `user`. Its init must have finished setting up the namespaces.
     pub(crate) fn job_add(
@@ -62,7 +73,9 @@ impl Device {
         user: u32,
     ) -> Result<()> {
         let flags = if place { uapi::JOB_PLACE } else { 0 };
-        let mut record = uapi::JobAdd { job, home, init_pid, flags, user, reserved: [0; 3] };
+        let gids = groups_of(user);
+        let (groups, groups_count) = (address(gids.as_ptr()), gids.len().try_into().unwrap_or(0));
+        let mut record = uapi::JobAdd { job, home, init_pid, flags, user, groups_count, groups };
         ioctl_record(self.as_fd(), uapi::JOB_ADD, &mut record).map(drop)
     }
 

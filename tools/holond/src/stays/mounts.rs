@@ -29,9 +29,12 @@ fn local_mount(table: &str) -> Option<&str> {
         })
     };
     mounts().find(|mount| *mount == ("/", TREE_TYPE))?;
-    let is_ours =
-        |path: &str| path == "/" || NODE_LOCAL.iter().any(|top| Path::new(path).starts_with(top));
-    mounts().map(|(path, _)| path).find(|path| !is_ours(path))
+    let is_ours = |(path, kind): &(&str, &str)| match *path {
+        "/" => true,
+        "/dev/shm" => *kind == TREE_TYPE,
+        _ => NODE_LOCAL.iter().any(|top| Path::new(path).starts_with(top)),
+    };
+    mounts().find(|mount| !is_ours(mount)).map(|(path, _)| path)
 }
 
 #[cfg(test)]
@@ -46,6 +49,9 @@ mod tests {
         let mount = "11 9 0:7 / /devel rw shared:1 - tmpfs none rw\n";
         assert_eq!(local_mount(&table(TREE_TYPE, "")), None);
         assert_eq!(local_mount(&table(TREE_TYPE, mount)), Some("/devel"));
+        let shm = |kind| table(TREE_TYPE, &format!("11 10 0:7 / /dev/shm rw - {kind} x rw\n"));
+        assert_eq!(local_mount(&shm(TREE_TYPE)), None);
+        assert_eq!(local_mount(&shm("tmpfs")), Some("/dev/shm"));
         assert_eq!(local_mount(&table("ext4", mount)), None);
     }
 }

@@ -92,6 +92,7 @@ pub(in crate::scenario) fn privileged(cluster: &mut Cluster) -> Result<()> {
         (as_root, "sleep", "another user"),
         ("setuid", "setuid", "another user"),
         ("setgid", "setgid", "set-group-ID"),
+        ("setpriv --reuid 1000 --regid 6 --keep-groups sleep", "sleep", "another group"),
     ];
     for (command, name, cause) in cases {
         let job = cluster.run(1, &format!("-- sh -c '{dir}/{command} 9999; :'"))?;
@@ -110,6 +111,12 @@ pub(in crate::scenario) fn privileged(cluster: &mut Cluster) -> Result<()> {
         cluster.sees_on(1, &child, 2)?;
         cluster.sh(1, &format!("clusterctl job kill {job}"))?;
     }
+    // A set-ID program goes home even if the job has IPC objects where it is started.
+    let undo = format!("libc.msgget(0, 0o600); os.system('{dir}/setuid 0 || echo failed')");
+    let job = Resting::start(cluster, &python("", &undo))?;
+    job.travel("2")?;
+    job.says(":>undo", "undone")?;
+    job.finish()?;
     // The second program would be placed if it ran as the job's user.
     let script = format!("{BUSY}; {dir}/setpriv --reuid 0 ./as -c '{REPORT}'");
     let job = Resting::start(cluster, &script)?;
