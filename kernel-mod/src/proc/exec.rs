@@ -2,7 +2,8 @@
 //!
 //! A set-ID program gains its privileges only at the job's home, where the kernel knows the file,
 //! its owner and who may trace it. Executing one on another node therefore places it at home. A
-//! process that already has a surrogate cannot be placed, so its exec waits until it has moved home.
+//! process that already has a surrogate cannot be placed, so its exec waits until it has moved
+//! home.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::{fmt::Display, time::Duration};

@@ -1,9 +1,9 @@
 //! Mutual exclusion between inspections and the start of a migration.
 //!
-//! An inspection takes a reference to each file of a process. A migration reads the reference counts
-//! to decide which files other processes share, and leaves those behind as remote files. It would
-//! mistake an inspection's references for another user of the file, so neither may start while the
-//! other is in progress.
+//! An inspection takes a reference to each file of a process. A migration reads the reference
+//! counts to decide which files other processes share, and leaves those behind as remote files. It
+//! would mistake an inspection's references for another user of the file, so neither may start
+//! while the other is in progress.
 
 use alloc::boxed::Box;
 use core::{

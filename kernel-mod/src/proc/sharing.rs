@@ -1,5 +1,5 @@
-//! Finds the open files, pipes and shared memory that only the processes of one tree use. These move
-//! with the tree, while anything that an outside process also uses has to stay behind.
+//! Finds the open files, pipes and shared memory that only the processes of one tree use. These
+//! move with the tree, while anything that an outside process also uses has to stay behind.
 //!
 //! The kernel cannot list the users of a file, so they are inferred from its reference count: the
 //! file is private to the tree if the tree's descriptors and mappings account for every reference.
