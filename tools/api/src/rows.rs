@@ -43,7 +43,8 @@ pub struct ProcessRow {
     pub job: u32,
     /// The PID that the program sees.
     pub pid: u32,
-    /// That of who would take it along, on its node: its parent, or an orphan's leader; else 0.
+    /// The PID of the process that it would migrate with: its parent on the same node or, for an
+    /// orphan, its process group leader. 0 if there is none.
     pub parent: u32,
     /// Where its surrogate is; without one, where it runs, or an orphan's home.
     pub origin: String,
@@ -82,7 +83,7 @@ pub struct NodeRow {
     /// Why it is cordoned.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub cordon_reason: String,
-    /// Processors.
+    /// The number of CPUs.
     pub cpus: u32,
     /// Load average of the last minute.
     pub load: f64,
@@ -92,7 +93,7 @@ pub struct NodeRow {
     pub mem_free: u64,
     /// Jobs whose home it is.
     pub jobs: u32,
-    /// Bodies of processes that came from elsewhere.
+    /// The number of guests: processes that came from other nodes.
     pub bodies: u32,
     /// Surrogates of processes that are elsewhere.
     pub surrogates: u32,
@@ -153,7 +154,7 @@ pub struct EventRow {
     /// What: `node-up`, `migrate-done` and so on.
     #[serde(rename = "type")]
     pub kind: String,
-    /// Who says it.
+    /// The reporting node.
     pub node: String,
     /// The process concerned.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -170,7 +171,7 @@ pub struct EventRow {
     /// Why.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// For how long the process stood still, in microseconds.
+    /// The downtime of the move, in microseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub freeze_us: Option<u64>,
     /// From the request to the commit, in microseconds.
@@ -249,7 +250,7 @@ pub struct Status {
     pub api_version: String,
     /// Always `Status`.
     pub kind: String,
-    /// Who says it.
+    /// The reporting node.
     pub node: String,
     /// Whether more than half of the configured nodes are up.
     pub quorum: bool,
@@ -321,7 +322,7 @@ pub struct Moved {
     pub from: String,
     /// Where it is.
     pub to: String,
-    /// For how long it stood still, in microseconds.
+    /// The downtime, in microseconds.
     pub freeze_us: u64,
     /// From the request to the commit, in microseconds.
     pub total_us: u64,
@@ -339,7 +340,7 @@ pub struct Left {
     pub bodies: u32,
     /// Surrogates there of processes elsewhere.
     pub surrogates: u32,
-    /// Memories kept there for processes that moved on.
+    /// Address spaces kept there for migrated processes that have not fetched them yet.
     pub spaces: u32,
     /// Open files served to bodies elsewhere.
     pub files: u32,

@@ -22,8 +22,8 @@ const OLD: &str = "/sys/fs/cgroup/holon";
 const USERS: &str = "/sys/fs/cgroup/user.slice";
 /// When systemd stops a scope its processes are asked to end, and ended after so long.
 const STOP_TIME: &str = "TimeoutStopSec=5s";
-/// At a shutdown units stop in the opposite of this order: jobs when what can move has moved, and
-/// while the file servers of their homes can be reached.
+/// Units stop in reverse order: at shutdown a job is stopped after its processes have had the
+/// chance to move, and before the network goes down.
 const ORDER: [&str; 2] =
     ["--property=Before=holond-shutdown.service", "--property=After=network.target"];
 

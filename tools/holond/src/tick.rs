@@ -135,16 +135,15 @@ pub(crate) fn refresh_placement(node: &Arc<Node>) {
     // Held over all of it, so that an older table never replaces a newer one.
     let mut problem = node.placing.lock().unwrap_or_else(PoisonError::into_inner);
     let mut weights = [0; SLOTS_MAX as usize];
-    {
-        let state = node.state();
-        for (slot, info) in &state.infos {
-            let up = *slot == node.own() || state.up.contains(slot);
-            let index = usize::try_from(*slot).unwrap_or(usize::MAX);
-            if let Some(weight) = weights.get_mut(index).filter(|_| up) {
-                *weight = nodes::weight(info, state.cordons.has(*slot));
-            }
+    let state = node.state();
+    for (slot, info) in &state.infos {
+        let up = *slot == node.own() || state.up.contains(slot);
+        let index = usize::try_from(*slot).unwrap_or(usize::MAX);
+        if let Some(weight) = weights.get_mut(index).filter(|_| up) {
+            *weight = nodes::weight(info, state.cordons.has(*slot));
         }
     }
+    drop(state);
     let result = device.place_set(&node.config.place, weights, node.time(PLACE_TIME));
     // Comes every second: told once, until it changes.
     if *problem != result.err() {

@@ -114,7 +114,7 @@ pub struct Blast {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Hurt {
-    /// It; none if it is of no job.
+    /// The process; absent if it belongs to no job.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub process: Option<ProcessId>,
     /// Where it runs.

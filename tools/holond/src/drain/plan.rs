@@ -46,7 +46,7 @@ impl Obstacle {
 /// One process on the drained node, with its planned fate.
 #[derive(Clone, Debug)]
 pub(crate) struct Item {
-    /// It.
+    /// The process.
     pub(crate) row: ProcessRow,
     /// What is to become of it.
     pub(crate) fate: Fate,

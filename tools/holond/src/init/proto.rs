@@ -43,7 +43,7 @@ pub(crate) enum View {
 pub(crate) struct Numbered<T> {
     /// The request's number, from 1 on; 0: unasked, or the one who asked is gone.
     pub(crate) number: u64,
-    /// It.
+    /// The request or reply.
     pub(crate) what: T,
 }
 

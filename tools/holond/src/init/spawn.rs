@@ -23,7 +23,8 @@ pub(super) struct Pending {
     report: PipeReader,
 }
 
-/// Forks; the child execs. Nobody waits for the exec here: it may take as long as a file server.
+/// Forks a child that executes the command. This does not wait for the exec, which can block on a
+/// slow file system.
 pub(super) fn begin(spec: &SpawnSpec, streams: &[OwnedFd]) -> Result<Pending, InitReply> {
     let Ok((report, told)) = std::io::pipe() else {
         return Err(failed(SpawnStep::Fork, Errno::last()));

@@ -66,8 +66,8 @@ fn report_dropped(node: &Arc<Node>, job: u32, limit: u64) {
     }
     node.change_job(job, |record| record.output_dropped = true);
     let reason = format!(
-        "{} exceeded {} KiB, so older output is discarded; redirect the output to \
-                          a file to keep all of it",
+        "{} exceeded {} KiB, so older output is discarded; redirect the output to a file to keep \
+         all of it",
         log_path(job).display(),
         limit >> 10
     );

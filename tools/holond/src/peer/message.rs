@@ -17,49 +17,49 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "ask", rename_all = "kebab-case")]
 pub(crate) enum PeerRequest {
-    /// I am here (again): my jobs, what is cordoned, and my version.
+    /// Exchanges state after a connection or a daemon restart.
     Hello(Box<Hello>),
-    /// How are you?
+    /// Returns the receiver's load and capacity.
     Info,
-    /// Processes of jobs on your node.
+    /// Lists the job processes on the receiver.
     Rows,
-    /// Remote memory on your node.
+    /// Returns the receiver's remote memory statistics.
     Memory,
-    /// Which of your processes have memory that is only there?
+    /// Lists the receiver's processes that have pages stored only on one node.
     Hurt {
-        /// Where.
+        /// That node.
         slot: u32,
     },
-    /// For how long have you not heard this node?
+    /// Asks for how long the receiver has seen a node down.
     DownFor {
-        /// It.
+        /// The node.
         slot: u32,
-        /// Who decides, as I know it: no quorum of others may be on its way.
+        /// The sender's memberships. The receiver abstains if it knows of others.
         sets: Sets,
     },
-    /// Your events since this one.
+    /// Returns the receiver's events after a sequence number.
     Events {
         /// The last one known.
         after_seq: u64,
     },
-    /// I want this number for a new job: do you know nothing against it?
+    /// Asks the receiver to grant a number for a new job.
     JobNumber {
-        /// It.
+        /// The proposed number.
         job: u32,
-        /// Who decides, as I know it.
+        /// The sender's memberships.
         sets: Sets,
     },
-    /// What do you know of this job?
+    /// Returns the receiver's record of a job.
     Job {
         /// The job.
         job: u32,
     },
-    /// The job's home seems to be dead: make sure, become its home and start it.
+    /// Asks the receiver to confirm that a job's home has failed, and to restart the job.
     TakeOver {
-        /// Its record, with you as its home.
+        /// The new record, which names the receiver as the home.
         record: Box<JobRecord>,
     },
-    /// What do you know of this run of a job and of its home?
+    /// Asks for the receiver's vote on whether a run of a job is dead.
     Vote {
         /// The job.
         job: u32,
@@ -68,73 +68,73 @@ pub(crate) enum PeerRequest {
         /// Its home.
         home: u32,
     },
-    /// This is a job's next run: take its record, unless you know another.
+    /// Asks the receiver to accept the record of a job's next run, unless it has a rival one.
     Accept {
         /// The record.
         record: Box<JobRecord>,
-        /// Who decides, as I know it.
+        /// The sender's memberships.
         sets: Sets,
     },
-    /// These jobs changed.
+    /// Replicates changed job records.
     Jobs {
         /// Their records.
         records: Vec<JobRecord>,
     },
-    /// This job may come to your node soon: build its namespaces.
+    /// Creates a job's namespaces on the receiver before a process arrives.
     Prepare {
         /// The job.
         job: u32,
     },
-    /// Start a job with its home at yours.
+    /// Starts a job with the receiver as its home.
     Run {
-        /// What and how.
+        /// The command and its environment.
         spec: Box<RunSpec>,
-        /// As whom.
+        /// The credentials to run it under.
         account: Account,
-        /// The asker's number of the client's session.
+        /// The sender's ID of the client's session.
         session: u64,
     },
-    /// A client of a job at yours is back: its terminal goes on with this session of mine.
+    /// Reattaches a client on the sender to the terminal of a job on the receiver.
     Attach {
         /// The job.
         job: u32,
-        /// The asker's number of the client's session.
+        /// The sender's ID of the client's session.
         session: u64,
         /// The size of its terminal.
         size: WindowSize,
     },
-    /// Send a signal to the process group of a job's first process at yours, its home.
+    /// Signals the process group of a job's command; sent to the job's home.
     SignalMain {
         /// The job.
         job: u32,
         /// The signal.
         signal: i32,
     },
-    /// Bytes or news for a session of yours; the blob has the bytes.
+    /// Carries a client's input to the job's home; the data is in the blob.
     SessionInput {
-        /// Your number of it.
+        /// The receiver's ID of the session.
         session: u64,
-        /// What.
+        /// The message.
         input: RunInput,
     },
-    /// Bytes or news for a session that I began at yours; the blob has the bytes.
+    /// Carries a job's output to the client's node; the data is in the blob.
     SessionOutput {
-        /// Your number of it.
+        /// The receiver's ID of the session.
         session: u64,
-        /// What.
+        /// The message.
         output: SessionOutput,
     },
-    /// The client is gone.
+    /// Reports that the client has disconnected.
     SessionClosed {
-        /// Your number of it.
+        /// The receiver's ID of the session.
         session: u64,
     },
-    /// Where does a process run that began at yours?
+    /// Asks which node runs a process.
     Where {
         /// The process.
         process: ProcessId,
     },
-    /// Move a process whose body is at yours.
+    /// Migrates a process that runs on the receiver.
     Migrate {
         /// The process.
         process: ProcessId,
@@ -143,58 +143,58 @@ pub(crate) enum PeerRequest {
         /// The UID on whose behalf it moves; 0 for root, a drain or a shutdown.
         requester: u32,
     },
-    /// The command line of a process that comes to yours.
+    /// Supplies the command line of a process that is about to arrive.
     Command {
         /// The process.
         process: ProcessId,
         /// Its command line.
         command: String,
     },
-    /// Whether a process whose body is at yours can move.
+    /// Asks whether a process that runs on the receiver can migrate.
     Explain {
         /// The process.
         process: ProcessId,
         /// The UID that would request the move.
         requester: u32,
     },
-    /// Send a signal to all processes of a job at yours; tell whether there are any.
+    /// Signals all of a job's processes on the receiver. The reply says whether there were any.
     Signal {
         /// The job.
         job: u32,
         /// The signal.
         signal: i32,
     },
-    /// A job was killed and has no process: its record is over.
+    /// Marks a killed job without processes as ended.
     Killed {
         /// The job.
         job: u32,
     },
-    /// A job is over: end what is left of it.
+    /// Kills and cleans up what remains of an ended job on the receiver.
     Forget {
         /// The job.
         job: u32,
-        /// Its runs up to this one; a later one is another matter.
+        /// The last run to clean up; later runs are not affected.
         restarts: u32,
     },
-    /// A node is cordoned or not.
+    /// Cordons or uncordons a node.
     Cordon {
         /// The node.
         slot: u32,
-        /// The word about it.
+        /// The update.
         word: Word,
     },
-    /// What do your clocks say?
+    /// Reads the receiver's clocks.
     Clocks,
-    /// Which numbers of a node's range has a job at yours?
+    /// Lists the PIDs from one node's range that a job uses on the receiver.
     Numbers {
         /// The job, and which run of it.
         instance: crate::cgroup::Instance,
         /// The node.
         slot: u32,
     },
-    /// What of Holon's is at yours?
+    /// Counts the cluster state that remains on the receiver.
     Left,
-    /// Begin to tear down empty namespaces of jobs at yours.
+    /// Removes the receiver's empty namespaces of other homes' jobs.
     Tidy,
     /// Tells a job's home about OOM kills on the sender.
     OomKilled {
@@ -208,7 +208,7 @@ pub(crate) enum PeerRequest {
         /// The job.
         job: u32,
     },
-    /// Whether a job has processes at yours.
+    /// Asks whether a job has processes on the receiver.
     HasProcesses {
         /// The job.
         job: u32,
@@ -220,21 +220,21 @@ pub(crate) enum PeerRequest {
 pub(crate) struct Hello {
     /// The daemon's version.
     pub(crate) version: String,
-    /// Another number after each start of the daemon.
+    /// Identifies this start of the daemon.
     pub(crate) life: u64,
-    /// Jobs that I know. Those of this version are told before, in [`PeerRequest::Jobs`].
+    /// Always empty: the records are sent beforehand, in [`PeerRequest::Jobs`].
     pub(crate) records: Vec<JobRecord>,
-    /// Highest job number that I know of.
+    /// The latest job number that the sender knows.
     pub(crate) job_max: u32,
-    /// The last word about each node's cordon.
+    /// The latest cordon update for each node.
     pub(crate) cordons: Vec<(u32, Word)>,
-    /// Nodes that are off and have said that they leave.
+    /// The drained nodes that have left the cluster.
     #[serde(default)]
     pub(crate) left: Vec<u32>,
-    /// I have given you up, as far as memory goes: it is over between these incarnations.
+    /// Present if the sender has declared the receiver dead.
     #[serde(default)]
     pub(crate) given_up: Option<GivenUp>,
-    /// What of my nodes.toml must be in yours too.
+    /// The sender's shared settings and membership.
     pub(crate) config: ConfigWord,
 }
 
@@ -284,7 +284,7 @@ pub(crate) enum SessionOutput {
 pub(crate) enum PeerReply {
     /// Done.
     Done,
-    /// No.
+    /// The request failed.
     Error(ApiError),
     /// To `Hello`.
     Hello(Box<Hello>),
@@ -306,12 +306,12 @@ pub(crate) enum PeerReply {
     Memory(Box<MemoryRow>),
     /// To `Hurt`.
     Hurt {
-        /// They.
+        /// The affected processes.
         hurt: Vec<Hurt>,
     },
     /// To `DownFor`.
     DownFor {
-        /// For so long; none: it is heard.
+        /// The duration; `None` if the node is up.
         ms: Option<u64>,
     },
     /// To `Events`.
@@ -330,7 +330,7 @@ pub(crate) enum PeerReply {
     },
     /// To `Job`.
     Job {
-        /// It, if known.
+        /// The record, if the node has one.
         record: Option<Box<JobRecord>>,
         /// Jobs of this home that began later and are not known here have ended.
         whole_since: Option<String>,
@@ -348,7 +348,7 @@ pub(crate) enum PeerReply {
     Vote(Vote),
     /// To `Where`.
     Where {
-        /// There.
+        /// The node that runs the process.
         slot: u32,
     },
     /// To `Migrate`.
@@ -361,7 +361,7 @@ pub(crate) enum PeerReply {
     Left(Left),
     /// To `HasProcesses`.
     HasProcesses {
-        /// Whether.
+        /// True if there is at least one.
         has: bool,
     },
 }
