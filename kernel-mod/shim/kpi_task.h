@@ -157,9 +157,14 @@ void kpi_mm_info_set(const struct kpi_mm_info *info); /* own */
 
 /* --- parking (park.c) --- */
 
-/* Has the task call kapi_parked(data) at its next edge to user mode; once per call that gives 0. */
-int kpi_park_request(struct task_struct *task, void *data);
+/*
+ * Makes the task call kapi_parked(data) on its next return to user mode. With outside_vdso, a task
+ * that was interrupted in the vDSO first runs on until it has left it; if it exits meanwhile, a
+ * worker calls kapi_park_missed(data) instead. One of the two is called once if the result is 0.
+ */
+int kpi_park_request(struct task_struct *task, void *data, bool outside_vdso);
 bool kapi_parked(void *data); /* whether the thread is to end, and it alone */
+void kapi_park_missed(void *data);
 u64 kpi_park_outstanding(void); /* requests whose call has not returned yet */
 void kpi_park_quiesce(void); /* no call is on any stack any more */
 

@@ -17,6 +17,9 @@ use crate::{
 pub trait Parked: Send + Sync {
     /// The call.
     fn parked(self: Arc<Self>, own: &Own) -> Then;
+
+    /// Called on a worker instead, if the task exits while [`request_outside_vdso`] waits for it.
+    fn missed(self: Arc<Self>) {}
 }
 
 /// What a thread does after the call.
@@ -33,10 +36,19 @@ type Stored = Arc<dyn Parked>;
 
 /// Has the task call `target` once, at its next edge to user mode; wakes it if it sleeps.
 pub fn request(task: &Task, target: Arc<dyn Parked>) -> Result {
+    add(task, target, false)
+}
+
+/// Like [`request`], but a task that is interrupted in the vDSO first runs on until it has left it.
+pub fn request_outside_vdso(task: &Task, target: Arc<dyn Parked>) -> Result {
+    add(task, target, true)
+}
+
+fn add(task: &Task, target: Arc<dyn Parked>, outside_vdso: bool) -> Result {
     fail::object()?;
     let stored: *mut Stored = Box::into_raw(boxed(target)?);
     // SAFETY: a live task; the box is taken over by `kapi_parked` if this succeeds.
-    let rc = unsafe { raw::kpi_park_request(task.as_raw(), stored.cast()) };
+    let rc = unsafe { raw::kpi_park_request(task.as_raw(), stored.cast(), outside_vdso) };
     if rc != 0 {
         // SAFETY: nobody took it over.
         drop(unsafe { Box::from_raw(stored) });
@@ -48,7 +60,8 @@ pub fn request(task: &Task, target: Arc<dyn Parked>) -> Result {
 /// call becomes known ([`crate::own::restarts_known`]). The call goes on undisturbed.
 pub fn look_at(task: &Task) -> Result {
     // SAFETY: a live task; without data nothing of ours is called.
-    Errno::check(unsafe { raw::kpi_park_request(task.as_raw(), core::ptr::null_mut()) }).map(drop)
+    Errno::check(unsafe { raw::kpi_park_request(task.as_raw(), core::ptr::null_mut(), false) })
+        .map(drop)
 }
 
 /// Calls that were asked for and have not returned.
@@ -72,4 +85,13 @@ unsafe extern "C" fn kapi_parked(data: *mut c_void) -> bool {
     // SAFETY: by the function's contract.
     let own = unsafe { Own::new() };
     target.parked(&own) == Then::End
+}
+
+/// # Safety
+/// `data` is from `request_outside_vdso`, and `kapi_parked` is not called with it.
+#[no_mangle]
+unsafe extern "C" fn kapi_park_missed(data: *mut c_void) {
+    // SAFETY: by the function's contract.
+    let target = unsafe { Box::from_raw(data.cast::<Stored>()) };
+    target.missed();
 }

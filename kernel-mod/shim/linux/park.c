@@ -1,19 +1,82 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Calling us from a task's own context, at the edge to user mode. */
+/* Runs module code in a task's own context, just before it returns to user mode. */
+#include <linux/hrtimer.h>
 #include <linux/module.h>
 #include <linux/rcupdate.h>
 #include <linux/sched.h>
+#include <linux/sched/task_stack.h>
 #include <linux/slab.h>
 #include <linux/task_work.h>
+#include <linux/workqueue.h>
+#include <asm/syscall.h>
+#include <asm/vdso.h>
 
 #include "kpi.h"
+
+/*
+ * How often a task is interrupted again to find it outside the vDSO. The pause grows with each try,
+ * so that a slow machine makes progress too. Even a loop that only reads the clock leaves the vDSO
+ * within some dozen tries; the bound is for a program that spins there on purpose.
+ */
+#define VDSO_TRIES_MAX 1000
+#define VDSO_PAUSE_NS(tries) ((20 + (tries)) * NSEC_PER_USEC)
 
 struct park {
 	struct callback_head work;
 	void *data;
+	/* The rest is used only for a task that must be outside the vDSO. */
+	struct task_struct *task;
+	struct hrtimer retry;
+	struct work_struct missed;
+	u32 tries;
 };
 
 static atomic64_t outstanding = ATOMIC64_INIT(0);
+
+static void park_free(struct park *park)
+{
+	if (park->task)
+		put_task_struct(park->task);
+	kfree(park);
+}
+
+/*
+ * The vDSO reads the node's clock and then, after its sequence check, the offset of the time
+ * namespace. A thread that moved in between would combine the values of two nodes. A system call
+ * made by the vDSO is a fallback that uses none of these values.
+ */
+static bool is_in_vdso(void)
+{
+	struct pt_regs *regs = task_pt_regs(current);
+	const struct mm_struct *mm = current->mm;
+
+	if (kpi_current_exiting() || !mm || !mm->context.vdso_image)
+		return false;
+	return syscall_get_nr(current, regs) == -1 &&
+	       regs->ip - (unsigned long)mm->context.vdso < mm->context.vdso_image->size;
+}
+
+static void park_missed(struct work_struct *work)
+{
+	struct park *park = container_of(work, struct park, missed);
+
+	kapi_park_missed(park->data);
+	park_free(park);
+	atomic64_dec(&outstanding);
+	module_put(THIS_MODULE);
+}
+
+/* Task work that added itself again would run at once, before any user code. So a timer adds it. */
+static enum hrtimer_restart park_retry(struct hrtimer *timer)
+{
+	struct park *park = container_of(timer, struct park, retry);
+
+	/* As soon as the work is added, the task may run it, free the request and exit. */
+	guard(rcu)();
+	if (task_work_add(park->task, &park->work, TWA_SIGNAL))
+		schedule_work(&park->missed);
+	return HRTIMER_NORESTART;
+}
 
 static void park_run(struct callback_head *work)
 {
@@ -27,7 +90,11 @@ static void park_run(struct callback_head *work)
 	 */
 	if (work->next && !task_work_add(current, work, TWA_SIGNAL))
 		return;
-	kfree(park);
+	if (park->task && park->tries < VDSO_TRIES_MAX && is_in_vdso()) {
+		hrtimer_start(&park->retry, VDSO_PAUSE_NS(park->tries++), HRTIMER_MODE_REL);
+		return;
+	}
+	park_free(park);
 	kpi_restart_note();
 	ends = data && kapi_parked(data);
 	atomic64_dec(&outstanding);
@@ -36,7 +103,7 @@ static void park_run(struct callback_head *work)
 		do_exit(0);
 }
 
-int kpi_park_request(struct task_struct *task, void *data)
+int kpi_park_request(struct task_struct *task, void *data, bool outside_vdso)
 {
 	struct park *park;
 	int rc;
@@ -53,11 +120,16 @@ int kpi_park_request(struct task_struct *task, void *data)
 	}
 	park->data = data;
 	init_task_work(&park->work, park_run);
+	if (outside_vdso) {
+		park->task = get_task_struct(task);
+		hrtimer_setup(&park->retry, park_retry, CLOCK_MONOTONIC, HRTIMER_MODE_REL);
+		INIT_WORK(&park->missed, park_missed);
+	}
 	atomic64_inc(&outstanding);
 	rc = task_work_add(task, &park->work, TWA_SIGNAL);
 	if (rc) {
 		atomic64_dec(&outstanding);
-		kfree(park);
+		park_free(park);
 		module_put(THIS_MODULE);
 	}
 	return rc;

@@ -136,7 +136,7 @@ impl Stop {
         }
         seats.reserve(1)?;
         let request = Request { stop: self.clone(), task: task.clone(), pid: is.pid };
-        match park::request(&task, shared(request)?) {
+        match park::request_outside_vdso(&task, shared(request)?) {
             Err(Errno::ESRCH) => return Ok(true),
             other => other?,
         }
@@ -215,6 +215,16 @@ impl Parked for Request {
         }
         self.stop.stand_up();
         Then::GoOn
+    }
+
+    fn missed(self: Arc<Self>) {
+        if let Some(seat) = self.stop.seats.lock().get_mut(self.task.identity()) {
+            (seat.told, seat.is_killed) = (Some(Err(Errno::ESRCH)), true);
+        }
+        self.stop.count(|state| {
+            state.asked -= 1;
+            state.asked == 0
+        });
     }
 }
 
