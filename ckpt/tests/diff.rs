@@ -347,3 +347,23 @@ fn huge_pages_cut_a_range() {
     }
     assert!(cut > 200);
 }
+
+#[test]
+fn a_position_is_carried_only_for_files_that_have_one() {
+    const O_APPEND: u32 = 0o2000;
+    const O_DIRECT: u32 = 0o40_000;
+    const O_PATH: u32 = 0o10_000_000;
+    let with_flags = |flags| {
+        let mut manifest = common::live(&mut Rng::new(1));
+        let (path, inode) = (ckpt::Bytes::from(b"/usr".to_vec()), manifest.fs.cwd_inode);
+        manifest.files.descriptions =
+            vec![FileKind::Path { path, inode, flags, position: 0, mode: 0 }];
+        manifest
+    };
+    let positions = |before, now| {
+        diff(&with_flags(before), &with_flags(now), CARRY).map(|it| it.positions.0.len())
+    };
+    assert_eq!(positions(O_PATH, O_PATH), Ok(0));
+    assert_eq!(positions(0, O_APPEND), Ok(1));
+    assert_eq!(positions(0, O_DIRECT), Err(Incompatible::Files), "it must be opened again");
+}

@@ -63,6 +63,8 @@ bool kpi_pipe_info(struct kpi_file *file, struct kpi_pipe *out); /* a pipe witho
 s64 kpi_pipe_peek(struct kpi_file *file, u8 *out, size_t len); /* bytes in it; copied if they fit */
 struct kpi_file *kpi_pipe_open(struct kpi_file *file, u32 flags, int *err); /* one more end */
 struct kpi_file *kpi_file_open_again(struct kpi_file *file, int *err); /* a regular one, alike */
+/* Marks a reopened end as one that pipe() has created, or open(), by its original O_* flags. */
+void kpi_pipe_end_restore(struct kpi_file *file, u32 flags);
 int kpi_pipe_fill(struct kpi_file *file, const u8 *data, size_t len);
 bool kpi_is_segment(struct kpi_file *file); /* shared memory that only this open file leads to */
 struct kpi_file *kpi_segment_make(u64 len); /* own; a reference, or NULL */

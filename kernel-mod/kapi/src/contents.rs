@@ -38,6 +38,12 @@ impl FileRef {
         end.ok_or_else(|| Errno::from_code(err.into()))
     }
 
+    /// Makes a reopened end of a pipe behave as the original did, which had these `O_*` flags.
+    pub fn restore_pipe_end(&self, flags: u32) {
+        // SAFETY: a live file.
+        unsafe { raw::kpi_pipe_end_restore(self.as_raw(), flags) }
+    }
+
     /// Another open of a regular file, which allows what this one does.
     pub fn open_again(&self) -> Result<Self> {
         let mut err = 0;

@@ -66,6 +66,19 @@ struct kpi_file *kpi_pipe_open(struct kpi_file *file, u32 flags, int *err)
 	return *err ? NULL : (struct kpi_file *)end;
 }
 
+/* open() always sets O_LARGEFILE and pipe() never does. Only the latter allows RWF_NOWAIT. */
+void kpi_pipe_end_restore(struct kpi_file *given, u32 flags)
+{
+	struct file *file = (struct file *)given;
+
+	if (!nameless_pipe(given))
+		return;
+	guard(spinlock)(&file->f_lock);
+	file->f_flags = (file->f_flags & ~O_LARGEFILE) | (flags & O_LARGEFILE);
+	if (!(flags & O_LARGEFILE))
+		file->f_mode |= FMODE_NOWAIT;
+}
+
 struct kpi_file *kpi_file_open_again(struct kpi_file *given, int *err)
 {
 	struct file *file = (struct file *)given, *again = ERR_PTR(-EINVAL);

@@ -320,15 +320,14 @@ fn apply_files(own: &Own, member: &Member, part: &Final) -> Result {
     let file = |group| FileRef::of_fd(files.number_of(group).ok_or(Errno::EBADF)? as i32);
     for position in &part.positions.0 {
         let file = file(position.group)?;
-        // It was opened while the process still wrote to it elsewhere. A client of a file server
-        // that believed the old size would fill the gap up to its first write with zeros. A server
-        // that can't be asked will tell the process itself.
-        if kapi::tree::open_of(&file).is_none() {
-            let _ = file.refresh();
-        }
         file.set_flags(position.flags);
         // What can't be positioned has no position to lose.
         let _ = file.seek(position.position);
+    }
+    for (group, kind) in (0..).zip(&files.descriptions) {
+        if let FileKind::Pipe { flags, .. } | FileKind::PipeEnd { flags, .. } = kind {
+            file(group)?.restore_pipe_end(*flags);
+        }
     }
     for pipe in part.contents.pipes.iter().filter(|pipe| !pipe.bytes.is_empty()) {
         file(pipe.of)?.fill_pipe(&pipe.bytes)?;

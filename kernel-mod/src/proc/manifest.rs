@@ -26,6 +26,7 @@ use kapi::{
     task::{Facts, Fd, Mapping, MmInfo},
     tree, vm, Errno, Result,
 };
+use sched_migrate::table::Table;
 use zerocopy::IntoBytes;
 
 use super::{files::inode, members::Member, sharing::Sharing, survey::Outline};
@@ -170,21 +171,20 @@ pub(crate) fn creds(facts: &Facts, groups: &[u32]) -> Result<Creds> {
 }
 
 fn files(fds: &[Fd], describe: Describe<'_>) -> Result<Files> {
-    let mut seen: Vec<usize> = Vec::new();
+    let mut groups: Table<usize, u32> = Table::new();
     let mut files = Files::default();
     for fd in fds {
         let identity = fd.file.identity();
-        let group = match seen.iter().position(|one| *one == identity) {
-            Some(group) => group,
+        let group = match groups.get(identity) {
+            Some(group) => *group,
             None => {
-                seen.try_reserve(1)?;
+                let group = u32::try_from(groups.len()).map_err(|_| Errno::E2BIG)?;
                 files.descriptions.try_reserve(1)?;
-                files.descriptions.push(describe(&fd.file, seen.len() as u32)?);
-                seen.push(identity);
-                seen.len() - 1
+                files.descriptions.push(describe(&fd.file, group)?);
+                groups.insert(identity, group)?;
+                group
             }
         };
-        let group = u32::try_from(group).map_err(|_| Errno::E2BIG)?;
         files.fds.try_reserve(1)?;
         files.fds.push(ImageFd { fd: fd.fd, group, cloexec: fd.cloexec });
     }

@@ -124,7 +124,10 @@ fn again(flags: OFlag) -> OFlag {
         | OFlag::O_SYNC
         | OFlag::O_DIRECT
         | OFlag::O_NOATIME
+        | OFlag::O_DIRECTORY
         | OFlag::O_NOFOLLOW;
+    // `O_TMPFILE` includes the bit of `O_DIRECTORY`.
+    let flags = if flags.contains(OFlag::O_TMPFILE) { flags - OFlag::O_TMPFILE } else { flags };
     let kept = match flags.contains(OFlag::O_PATH) {
         true => flags & looking,
         false => (flags & using) | OFlag::O_NOCTTY,
@@ -172,6 +175,7 @@ mod tests {
         let made = OFlag::O_RDWR | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_TRUNC;
         assert_eq!(again(made), OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC);
         assert_eq!(again(OFlag::O_TMPFILE | OFlag::O_WRONLY) & OFlag::O_TMPFILE, OFlag::empty());
+        assert!(again(OFlag::O_DIRECTORY).contains(OFlag::O_DIRECTORY));
         let looking = OFlag::O_PATH | OFlag::O_NOCTTY | OFlag::O_DIRECTORY;
         assert_eq!(again(looking), OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC);
     }
