@@ -21,6 +21,7 @@ use crate::object::vma::{Vma, VmaFlags};
 type Result<T = ()> = core::result::Result<T, EncodeError>;
 
 const CLOSE: u64 = 3;
+const MPROTECT: u64 = 10;
 const MADVISE: u64 = 28;
 const SETITIMER: u64 = 38;
 const SETPGID: u64 = 109;
@@ -55,6 +56,9 @@ impl Program {
         const ARCH_MAP_VDSO_64: u64 = 0x2003;
         /// `MEMBARRIER_CMD_REGISTER_*`: each takes a grace period once there are threads.
         const REGISTRATIONS: [u32; 4] = [1 << 2, 1 << 4, 1 << 6, 1 << 8];
+        /// `ARCH_REQ_XCOMP_PERM` and `ARCH_REQ_XCOMP_GUEST_PERM`.
+        const XSTATE_REQUESTS: [u64; 2] = [0x1023, 0x1025];
+        const XFEATURE_XTILEDATA: u64 = 18;
         if memory.mm.vdso_start != 0 {
             self.call(ARCH_PRCTL, &[Is(ARCH_MAP_VDSO_64), Is(memory.mm.vdso_start)])?;
         }
@@ -62,6 +66,12 @@ impl Program {
         {
             self.call(MEMBARRIER, &[Is(command.into())])?;
         }
+        for (request, _) in
+            XSTATE_REQUESTS.iter().zip(manifest.attributes.may_use_amx).filter(|it| it.1)
+        {
+            self.call(ARCH_PRCTL, &[Is(*request), Is(XFEATURE_XTILEDATA)])?;
+        }
+        memory.vmas.0.iter().try_for_each(|vma| self.finish_mapping(vma))?;
         // A surrogate is still bound as it was when the process left.
         self.bind(&[u8::MAX; AFFINITY_LEN_MAX])?;
         // Before the threads, which share it.
@@ -126,7 +136,21 @@ impl Program {
         let mut given = ADVICE.into_iter().filter(|(flag, _)| vma.flags.contains(*flag));
         given.try_for_each(|(_, advice)| {
             self.call(MADVISE, &[Is(vma.start), Is(vma.end - vma.start), Is(advice)])
-        })
+        })?;
+        self.finish_mapping(vma)
+    }
+
+    /// Sets the properties of a mapping that the module cannot set when it maps it.
+    fn finish_mapping(&mut self, vma: &Vma) -> Result {
+        const MADV_MERGEABLE: u64 = 12;
+        let (start, len) = (Is(vma.start), Is(vma.end - vma.start));
+        if vma.flags.contains(VmaFlags::WAS_WRITABLE) {
+            self.call(MPROTECT, &[start, len, Is(vma.flags.protection())])?;
+        }
+        if vma.flags.contains(VmaFlags::MERGEABLE) {
+            self.call(MADVISE, &[start, len, Is(MADV_MERGEABLE)])?;
+        }
+        Ok(())
     }
 
     /// Guards and locks. Pages are locked as they come: none can be fetched yet.

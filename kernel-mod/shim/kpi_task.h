@@ -117,6 +117,7 @@ int kpi_mm_guard(struct mm_struct *mm, u64 *start, u64 *end);
 #define KPI_VMA_EXEC_BIT 2
 #define KPI_VMA_SHARED_BIT 3
 #define KPI_VMA_MAYWRITE_BIT 5
+#define KPI_VMA_MAYSHARE_BIT 7
 #define KPI_VMA_GROWSDOWN_BIT 8
 #define KPI_VMA_UFFD_MISSING_BIT 9
 #define KPI_VMA_PFNMAP_BIT 10
@@ -128,6 +129,7 @@ int kpi_mm_guard(struct mm_struct *mm, u64 *start, u64 *end);
 #define KPI_VMA_RAND_READ_BIT 16
 #define KPI_VMA_DONTCOPY_BIT 17
 #define KPI_VMA_LOCKONFAULT_BIT 19
+#define KPI_VMA_ACCOUNT_BIT 20
 #define KPI_VMA_NORESERVE_BIT 21
 #define KPI_VMA_HUGETLB_BIT 22
 #define KPI_VMA_WIPEONFORK_BIT 25
@@ -142,6 +144,7 @@ int kpi_mm_guard(struct mm_struct *mm, u64 *start, u64 *end);
 #define KPI_VMA_PKEY_BIT3_BIT 35
 #define KPI_VMA_PKEY_BIT4_BIT 36
 #define KPI_VMA_SHADOW_STACK_BIT 37
+#define KPI_VMA_DROPPABLE_BIT 40
 #define KPI_VMA_UFFD_MINOR_BIT 41
 #define KPI_VMA_SEALED_BIT 42
 #define KPI_VMA_UFFD_RWP_BIT 43
@@ -332,8 +335,12 @@ void *kpi_binfmt_current(void);
 void kpi_binfmt_set(void *fmt);
 /* PROT_* and MAP_* as in mmap; fixed, never over another mapping. */
 int kpi_map(u64 start, u64 len, u64 prot, u64 flags, struct kpi_file *file, u64 page_off);
-/* own: sets VM_* hints of a mapping just made; -EINVAL if it is part of another one now */
+/* own: sets VM_* hints of a range just mapped; -EINVAL if it was merged with a neighbour */
 int kpi_vma_hint(u64 start, u64 end, u64 flags);
+/* own: clears VM_LOCKONFAULT of the mappings within a range, without faulting their pages in */
+void kpi_vma_lock_fully(u64 start, u64 end);
+/* own: the first address of the file mapping at addr that lies beyond the end of the file */
+s64 kpi_mapped_file_end(u64 addr);
 int kpi_unmap(u64 start, u64 len);
 int kpi_restorer_map(u64 data_len, struct kpi_stub *out); /* own: a page of code, and room */
 int kpi_poke(u64 addr, const u8 *data, size_t len); /* own: also into read-only pages */

@@ -39,6 +39,19 @@ bitflags::bitflags! {
         const RANDOM = 1 << 11;
         /// `MADV_MERGEABLE`.
         const MERGEABLE = 1 << 12;
+        /// It is private and read-only, but still counts against the commit limit because it was
+        /// writable once. The target maps it writable and then protects it.
+        const WAS_WRITABLE = 1 << 13;
+        /// `MAP_DROPPABLE`. The kernel may discard its contents at any time, and a move does.
+        const DROPPABLE = 1 << 14;
+    }
+}
+
+impl VmaFlags {
+    /// The `PROT_*` value for `mmap` and `mprotect`.
+    pub fn protection(self) -> u64 {
+        // The three flags have the bits of `PROT_READ`, `PROT_WRITE` and `PROT_EXEC`.
+        (self & (Self::READ | Self::WRITE | Self::EXEC)).bits().into()
     }
 }
 
@@ -117,7 +130,8 @@ impl Vma {
     /// Whether a pagemap can have pages of it.
     pub fn has_pagemap(&self) -> bool {
         match self.kind {
-            VmaKind::Anon | VmaKind::Stack | VmaKind::FilePrivate(_) => true,
+            VmaKind::Anon => !self.flags.contains(VmaFlags::DROPPABLE),
+            VmaKind::Stack | VmaKind::FilePrivate(_) => true,
             VmaKind::FileShared(_)
             | VmaKind::Special
             | VmaKind::Segment { .. }

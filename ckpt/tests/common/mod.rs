@@ -494,6 +494,7 @@ pub fn last(rng: &mut Rng) -> Final {
         timers: Timers { interval: [(); 3].map(|()| setting(rng)), posix: some(rng, timer) },
         regions: Regions {
             locked: unmap.clone(),
+            fully_locked: unmap.iter().take(1).copied().collect(),
             guards: unmap.iter().skip(1).copied().collect(),
             lock_future: rng.pick(&[0, 2, 6]),
         },

@@ -346,6 +346,18 @@ impl Own {
         Errno::check(unsafe { raw::kpi_vma_hint(start, end, flags) }).map(drop)
     }
 
+    /// Turns `MLOCK_ONFAULT` into a plain `mlock` for a range, without faulting its pages in.
+    pub fn lock_fully(&self, start: u64, end: u64) {
+        // SAFETY: own context.
+        unsafe { raw::kpi_vma_lock_fully(start, end) }
+    }
+
+    /// The first address of the file mapping at `address` that lies beyond the end of the file.
+    pub fn mapped_file_end(&self, address: u64) -> Result<u64> {
+        // SAFETY: own context.
+        Errno::check_len(unsafe { raw::kpi_mapped_file_end(address) }).map(|end| end as u64)
+    }
+
     /// Unmaps.
     pub fn unmap(&self, start: u64, len: u64) -> Result {
         // SAFETY: own context.

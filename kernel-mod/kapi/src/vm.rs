@@ -16,6 +16,12 @@ pub const EXEC: u64 = bit(raw::KPI_VMA_EXEC_BIT);
 pub const SHARED: u64 = bit(raw::KPI_VMA_SHARED_BIT);
 /// `mprotect` may make it writable.
 pub const MAYWRITE: u64 = bit(raw::KPI_VMA_MAYWRITE_BIT);
+/// Mapped with `MAP_SHARED`. For a read-only descriptor the kernel sets this without [`SHARED`].
+pub const MAYSHARE: u64 = bit(raw::KPI_VMA_MAYSHARE_BIT);
+/// Counted against the commit limit.
+pub const ACCOUNT: u64 = bit(raw::KPI_VMA_ACCOUNT_BIT);
+/// `MAP_DROPPABLE`: the kernel may discard its contents at any time.
+pub const DROPPABLE: u64 = bit(raw::KPI_VMA_DROPPABLE_BIT);
 /// Grows down on a fault below it.
 pub const GROWSDOWN: u64 = bit(raw::KPI_VMA_GROWSDOWN_BIT);
 /// Pages without a `struct page`.

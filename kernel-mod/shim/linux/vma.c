@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /* Mappings and the numbers of an address space. */
+#include <linux/file.h>
 #include <linux/mm.h>
 #include <linux/sched/mm.h>
 
@@ -12,6 +13,7 @@ SAME(WRITE);
 SAME(EXEC);
 SAME(SHARED);
 SAME(MAYWRITE);
+SAME(MAYSHARE);
 SAME(GROWSDOWN);
 SAME(UFFD_MISSING);
 SAME(PFNMAP);
@@ -23,6 +25,7 @@ SAME(SEQ_READ);
 SAME(RAND_READ);
 SAME(DONTCOPY);
 SAME(LOCKONFAULT);
+SAME(ACCOUNT);
 SAME(NORESERVE);
 SAME(HUGETLB);
 SAME(WIPEONFORK);
@@ -37,6 +40,7 @@ SAME(PKEY_BIT2);
 SAME(PKEY_BIT3);
 SAME(PKEY_BIT4);
 SAME(SHADOW_STACK);
+SAME(DROPPABLE);
 SAME(UFFD_MINOR);
 SAME(SEALED);
 #ifdef VM_UFFD_RWP
@@ -46,22 +50,73 @@ SAME(UFFD_RWP);
 #define HINTS (VM_DONTCOPY | VM_DONTDUMP | VM_WIPEONFORK | VM_SEQ_READ | VM_RAND_READ | \
 	       VM_HUGEPAGE | VM_NOHUGEPAGE)
 
+static bool vma_is_within(const struct vm_area_struct *vma, u64 start, u64 end)
+{
+	return start <= vma->vm_start && vma->vm_end <= end;
+}
+
 int kpi_vma_hint(u64 start, u64 end, u64 flags)
 {
 	struct mm_struct *mm = current->mm;
 	struct vm_area_struct *vma;
-	int rc = -EINVAL;
+	VMA_ITERATOR(vmi, mm, start);
+	int rc = 0;
 
 	if (mmap_write_lock_killable(mm))
 		return -EINTR;
-	vma = vma_lookup(mm, start);
-	if (vma && vma->vm_start == start && vma->vm_end == end &&
-	    !((flags & VM_WIPEONFORK) && !vma_is_anonymous(vma))) {
-		vm_flags_set(vma, flags & HINTS);
-		rc = 0;
+	for_each_vma_range(vmi, vma, end) {
+		if (!vma_is_within(vma, start, end) ||
+		    ((flags & VM_WIPEONFORK) && !vma_is_anonymous(vma)))
+			rc = -EINVAL;
+		else
+			vm_flags_set(vma, flags & HINTS);
 	}
 	mmap_write_unlock(mm);
 	return rc;
+}
+
+void kpi_vma_lock_fully(u64 start, u64 end)
+{
+	struct mm_struct *mm = current->mm;
+	struct vm_area_struct *vma;
+	VMA_ITERATOR(vmi, mm, start);
+
+	if (mmap_write_lock_killable(mm))
+		return;
+	for_each_vma_range(vmi, vma, end)
+		if (vma_is_within(vma, start, end))
+			vm_flags_clear(vma, VM_LOCKONFAULT);
+	mmap_write_unlock(mm);
+}
+
+s64 kpi_mapped_file_end(u64 addr)
+{
+	struct mm_struct *mm = current->mm;
+	u64 start = 0, pages = 0, first = 0, last;
+	struct vm_area_struct *vma;
+	struct file *file = NULL;
+	struct kstat stat;
+	int rc;
+
+	if (mmap_read_lock_killable(mm))
+		return -EINTR;
+	vma = vma_lookup(mm, addr);
+	if (vma && vma->vm_file) {
+		file = get_file(vma->vm_file);
+		start = vma->vm_start;
+		pages = vma_pages(vma);
+		first = vma->vm_pgoff;
+	}
+	mmap_read_unlock(mm);
+	if (!file)
+		return -EINVAL;
+	/* The size in the inode may be outdated if the file is another node's. */
+	rc = vfs_getattr(&file->f_path, &stat, STATX_SIZE, AT_STATX_SYNC_AS_STAT);
+	fput(file);
+	if (rc)
+		return rc;
+	last = clamp_t(u64, DIV_ROUND_UP_ULL(stat.size, PAGE_SIZE), first, first + pages);
+	return start + (last - first) * PAGE_SIZE;
 }
 
 u64 kpi_vma_count(struct mm_struct *mm)

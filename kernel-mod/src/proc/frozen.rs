@@ -221,9 +221,20 @@ fn regions(survey: &Survey) -> Result<Regions> {
             at = end;
         }
     }
+    // Neighbours are joined, because the target's kernel may merge them.
+    let mut fully_locked: Vec<Span> = Vec::new();
+    for mapping in with(vm::LOCKED).filter(|it| it.flags & vm::LOCKONFAULT == 0) {
+        fully_locked.try_reserve(1)?;
+        let start = fully_locked.last().filter(|last| last.end == mapping.start).map(|it| it.start);
+        if start.is_some() {
+            fully_locked.pop();
+        }
+        fully_locked.push(Span { start: start.unwrap_or(mapping.start), end: mapping.end });
+    }
     let future = |flag, value| if survey.mm_info.def_flags & flag != 0 { value } else { 0 };
     Ok(Regions {
         locked: collected(with(vm::LOCKED).map(|it| Ok(Span { start: it.start, end: it.end })))?,
+        fully_locked,
         guards,
         lock_future: future(vm::LOCKED, MCL_FUTURE) | future(vm::LOCKONFAULT, MCL_ONFAULT),
     })

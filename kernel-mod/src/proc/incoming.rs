@@ -34,6 +34,14 @@ pub(crate) fn failure(step: Step, errno: Errno) -> Failure {
     Failure::Helper { step, errno: u16::try_from(-errno.code()).unwrap_or(u16::MAX) }
 }
 
+/// Gives a failure of the restore its own name, where its cause has one.
+fn named(failure: Failure) -> Failure {
+    match failure {
+        Failure::Helper { errno, .. } if -i32::from(errno) == Errno::ENOMEM.code() => Failure::Full,
+        other => other,
+    }
+}
+
 /// What the driver has said last.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
@@ -170,7 +178,7 @@ impl Incoming {
 
     pub(crate) fn tell(&self, outcome: core::result::Result<Done, Failure>) {
         if let Ok(proc) = state::get() {
-            proc.push(Input::Target(self.attempt, outcome));
+            proc.push(Input::Target(self.attempt, outcome.map_err(named)));
         }
     }
 

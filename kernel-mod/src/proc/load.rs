@@ -1,13 +1,15 @@
-//! Laying out the address space of a process on its way in.
+//! The loader for images. When a restore helper executes an image, this module turns it into the
+//! migrating process: it opens the mapped files, rebuilds the address space and starts the
+//! restorer. Later it applies the changes that the freeze image carries.
 
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
 
 use ckpt::{
     manifest::Memory,
     object::{
+        file::FileKind,
         fs::Inode,
-        pagemap::{PageRange, Pagemap, Piece},
-        vma::{Vma, VmaFlags, VmaKind},
+        vma::{Vma, VmaKind},
     },
     Final,
 };
@@ -16,11 +18,10 @@ use kapi::{
     binfmt::Bprm,
     ctl,
     fileref::FileRef,
-    mm::Mm,
     own::Own,
     shrinker::group_pages_max,
     task::MmInfo,
-    vm, Errno, Result,
+    Errno, Result,
 };
 use netproto::FileId;
 use sched_migrate::Step;
@@ -28,27 +29,16 @@ use sched_migrate::Step;
 use super::{
     files,
     incoming::{failure, Incoming, Member},
+    layout, pages,
     record::Record,
     restorer::Control,
     surrogate,
 };
-use crate::{
-    port::{file::take_over, net},
-    postcopy::space::Target,
-};
+use crate::port::{file::take_over, net};
 
-const PROT_READ: u64 = 1;
-const PROT_WRITE: u64 = 2;
-const PROT_EXEC: u64 = 4;
-const MAP_SHARED: u64 = 1;
-const MAP_PRIVATE: u64 = 2;
-const MAP_ANONYMOUS: u64 = 0x20;
-const MAP_GROWSDOWN: u64 = 0x100;
-const MAP_NORESERVE: u64 = 0x4000;
 const O_RDONLY: u32 = 0;
 /// What took a file's name may be a pipe, whose opening waits.
 const O_NONBLOCK: u32 = 0o4000;
-const PAGE_LEN: u64 = 4096;
 
 /// The exec of an image by its helper.
 pub(crate) fn image(
@@ -116,14 +106,14 @@ fn make(
     memory: &Memory,
     (exe, files, info): (&FileRef, &[Option<FileRef>], &MmInfo),
 ) -> Result {
-    lay_out(own, memory, files)?;
+    layout::map_all(own, memory, files)?;
     own.set_mm_info(info);
     own.set_exe(exe)?;
     let mut comm = [0; 16];
     let name = &member.manifest.task.comm;
     comm[..name.len()].copy_from_slice(name);
     own.set_comm(&comm);
-    insert(member, memory, &memory.pagemap)
+    pages::insert(own, member)
 }
 
 /// Past the point of no return an error would end the task, and with it the body elsewhere.
@@ -174,57 +164,6 @@ fn open_mapped(incoming: &Incoming, memory: &Memory) -> Result<Vec<Option<FileRe
     Ok(files)
 }
 
-fn lay_out(own: &Own, memory: &Memory, files: &[Option<FileRef>]) -> Result {
-    let all = || memory.vmas.0.iter().zip(files);
-    // Those with hints first: only one that is alone, or beside one with others, stays by itself.
-    for (vma, file) in all().filter(|(vma, _)| hints(vma) != 0) {
-        map(own, vma, file.as_ref())?;
-        if vma.kind != VmaKind::Special {
-            own.hint(vma.start, vma.end, hints(vma))?;
-        }
-    }
-    for (vma, file) in all().filter(|(vma, _)| hints(vma) == 0) {
-        map(own, vma, file.as_ref())?;
-    }
-    Ok(())
-}
-
-/// What a program asked for by `madvise`. Merging of equal pages can't be asked for again from
-/// here, and nobody can tell.
-fn hints(vma: &Vma) -> u64 {
-    let bits = [
-        (VmaFlags::DONTFORK, vm::DONTCOPY),
-        (VmaFlags::DONTDUMP, vm::DONTDUMP),
-        (VmaFlags::WIPEONFORK, vm::WIPEONFORK),
-        (VmaFlags::SEQUENTIAL, vm::SEQ_READ),
-        (VmaFlags::RANDOM, vm::RAND_READ),
-        (VmaFlags::HUGEPAGE, vm::HUGEPAGE),
-        (VmaFlags::NOHUGEPAGE, vm::NOHUGEPAGE),
-    ];
-    bits.iter().filter(|(flag, _)| vma.flags.contains(*flag)).fold(0, |all, (_, bit)| all | bit)
-}
-
-fn map(own: &Own, vma: &Vma, file: Option<&FileRef>) -> Result {
-    let bit = |flag, value| if vma.flags.contains(flag) { value } else { 0 };
-    let prot = bit(VmaFlags::READ, PROT_READ)
-        | bit(VmaFlags::WRITE, PROT_WRITE)
-        | bit(VmaFlags::EXEC, PROT_EXEC);
-    let reserve = bit(VmaFlags::NORESERVE, MAP_NORESERVE);
-    let (flags, page_offset) = match &vma.kind {
-        VmaKind::Special => return Ok(()),
-        VmaKind::Anon | VmaKind::Stack => {
-            (MAP_PRIVATE | MAP_ANONYMOUS | bit(VmaFlags::GROWSDOWN, MAP_GROWSDOWN), 0)
-        }
-        VmaKind::FilePrivate(mapped) => (MAP_PRIVATE, mapped.page_offset),
-        VmaKind::FileShared(mapped) => (MAP_SHARED, mapped.page_offset),
-        VmaKind::Segment { page_offset, .. } | VmaKind::Held { page_offset, .. } => {
-            (MAP_SHARED, *page_offset)
-        }
-    };
-    let file = file.map(|file| (file, page_offset));
-    own.map(vma.start, vma.end - vma.start, prot, flags | reserve, file)
-}
-
 #[inline(never)]
 fn mm_info(memory: &Memory) -> Result<Box<MmInfo>> {
     let mm = &memory.mm;
@@ -251,25 +190,6 @@ fn mm_info(memory: &Memory) -> Result<Box<MmInfo>> {
     Ok(info)
 }
 
-/// Puts the pages that live at the source in their places, mapping by mapping.
-fn insert(member: &Member, memory: &Memory, pagemap: &Pagemap) -> Result {
-    let mm = Mm::current().ok_or(Errno::EINVAL)?;
-    let space = member.space.lock();
-    let Some(space) = space.as_ref() else {
-        return if pagemap.pages() == 0 { Ok(()) } else { Err(Errno::EINVAL) };
-    };
-    for vma in memory.vmas.0.iter().filter(|vma| vma.has_pagemap()) {
-        for range in pagemap.within(vma.start / PAGE_LEN, vma.end / PAGE_LEN) {
-            if vma.is_anon() {
-                insert_anon(space, &mm, pagemap, range)?;
-            } else {
-                space.replace(&mm, range.start * PAGE_LEN, range.count)?;
-            }
-        }
-    }
-    Ok(())
-}
-
 fn enter_restorer(
     own: &Own,
     bprm: &Bprm<'_>,
@@ -280,7 +200,7 @@ fn enter_restorer(
     let (start, end) = (memory.mm.vdso_start, memory.mm.vdso_end);
     // So that the restorer does not lie where the vDSO goes.
     if end > start {
-        own.map(start, end - start, 0, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, None)?;
+        layout::reserve(own, start, end)?;
     }
     lists.prepare(own, &member.manifest, memory)?;
     if end > start {
@@ -300,14 +220,14 @@ pub(crate) fn apply(own: &Own, incoming: &Incoming, member: &Member, part: &Fina
         own.unmap(span.start, span.end - span.start)?;
     }
     for vma in &part.change.map {
-        map(own, vma, None)?;
+        layout::map(own, vma, None)?;
     }
     if part.change.brk != memory.mm.brk {
         let mut info = mm_info(memory)?;
         info.brk = part.change.brk;
         own.set_mm_info(&info);
     }
-    insert_changed(member, memory, part)?;
+    pages::insert_changed(own, member, part)?;
     for page in &part.contents.segments {
         let segment = incoming.segments.lock().get(page.of as usize).cloned();
         segment.ok_or(Errno::EINVAL)?.write_segment(page.offset, &page.bytes)?;
@@ -333,60 +253,5 @@ fn apply_files(own: &Own, member: &Member, part: &Final) -> Result {
         file(pipe.of)?.fill_pipe(&pipe.bytes)?;
     }
     files.fds.iter().filter(|fd| fd.cloexec).for_each(|fd| own.set_cloexec(fd.fd));
-    Ok(())
-}
-
-/// Huge pages as such, as far as that can be.
-fn insert_anon(space: &Target, mm: &Mm, pagemap: &Pagemap, range: PageRange) -> Result {
-    for Piece { range, huge } in pagemap.pieces(range) {
-        if huge {
-            space.insert_huge(mm, range.start * PAGE_LEN, range.count)?;
-        } else {
-            space.insert(mm, range.start * PAGE_LEN, range.count)?;
-        }
-    }
-    Ok(())
-}
-
-fn insert_changed(member: &Member, memory: &Memory, part: &Final) -> Result {
-    let mm = Mm::current().ok_or(Errno::EINVAL)?;
-    let space = member.space.lock();
-    let Some(space) = space.as_ref() else {
-        return if part.pagemap.pages() == 0 { Ok(()) } else { Err(Errno::EINVAL) };
-    };
-    for range in part.pagemap.ranges() {
-        insert_range(space, &mm, memory, &part.pagemap, *range)?;
-    }
-    Ok(())
-}
-
-/// Part by part, as the mappings of the manifest lie; what is between them was mapped since.
-fn insert_range(
-    space: &Target,
-    mm: &Mm,
-    memory: &Memory,
-    pagemap: &Pagemap,
-    range: PageRange,
-) -> Result {
-    let (mut at, end) = (range.start, range.end());
-    while at < end {
-        let index = memory.vmas.0.partition_point(|vma| vma.end / PAGE_LEN <= at);
-        let vma = memory.vmas.0.get(index);
-        let covered = vma.filter(|vma| vma.start / PAGE_LEN <= at);
-        let edge = match (covered, vma) {
-            (Some(vma), _) => vma.end / PAGE_LEN,
-            (None, Some(next)) => next.start / PAGE_LEN,
-            (None, None) => end,
-        };
-        let stop = edge.min(end);
-        let file = covered.is_some_and(|vma| matches!(vma.kind, VmaKind::FilePrivate(_)));
-        if file {
-            space.replace(mm, at * PAGE_LEN, stop - at)?;
-        } else {
-            let range = PageRange { start: at, count: stop - at };
-            insert_anon(space, mm, pagemap, range)?;
-        }
-        at = stop;
-    }
     Ok(())
 }

@@ -216,7 +216,7 @@ fn mm(info: &MmInfo, mappings: &[Mapping]) -> Result<ImageMm> {
     })
 }
 
-const FLAGS: [(u64, VmaFlags); 13] = [
+const FLAGS: [(u64, VmaFlags); 14] = [
     (vm::READ, VmaFlags::READ),
     (vm::WRITE, VmaFlags::WRITE),
     (vm::EXEC, VmaFlags::EXEC),
@@ -230,7 +230,17 @@ const FLAGS: [(u64, VmaFlags); 13] = [
     (vm::SEQ_READ, VmaFlags::SEQUENTIAL),
     (vm::RAND_READ, VmaFlags::RANDOM),
     (vm::MERGEABLE, VmaFlags::MERGEABLE),
+    (vm::DROPPABLE, VmaFlags::DROPPABLE),
 ];
+
+fn flags(mapping: &Mapping) -> VmaFlags {
+    let set = FLAGS.iter().filter(|(bit, _)| mapping.flags & bit != 0);
+    let mut flags = set.fold(VmaFlags::empty(), |all, (_, flag)| all | *flag);
+    // Not for code: a process under `PR_SET_MDWE` could not make that executable again.
+    let kind = mapping.flags & (vm::ACCOUNT | vm::WRITE | vm::EXEC | vm::MAYSHARE);
+    flags.set(VmaFlags::WAS_WRITABLE, kind == vm::ACCOUNT);
+    flags
+}
 
 /// What it maps, if that is shared memory which goes with the tree.
 pub(super) fn segment(mapping: &Mapping, sharing: &Sharing) -> Option<VmaKind> {
@@ -242,19 +252,18 @@ fn vmas(mappings: &[Mapping], start_stack: u64, sharing: &Sharing) -> Result<Vma
     let mut vmas = Vec::new();
     vmas.try_reserve_exact(mappings.len())?;
     for mapping in mappings {
-        let flags = FLAGS
-            .iter()
-            .filter(|(bit, _)| mapping.flags & bit != 0)
-            .fold(VmaFlags::empty(), |all, (_, flag)| all | *flag);
         let holds_stack = mapping.start <= start_stack && start_stack < mapping.end;
         let kind = match &mapping.file {
             _ if mapping.special => VmaKind::Special,
             Some(file) if mapping.flags & vm::SHARED != 0 => shared(file, mapping, sharing)?,
+            Some(file) if mapping.flags & vm::MAYSHARE != 0 => {
+                VmaKind::FileShared(mapped(file, mapping)?)
+            }
             Some(file) => VmaKind::FilePrivate(mapped(file, mapping)?),
             None if mapping.flags & vm::GROWSDOWN != 0 && holds_stack => VmaKind::Stack,
             None => VmaKind::Anon,
         };
-        vmas.push(Vma { start: mapping.start, end: mapping.end, flags, kind });
+        vmas.push(Vma { start: mapping.start, end: mapping.end, flags: flags(mapping), kind });
     }
     Ok(Vmas(vmas))
 }

@@ -210,6 +210,7 @@ impl Seat {
         let lists = self.member.lists.lock();
         lists.unmap(own)?;
         own.close(lists.fd)?;
+        part.regions.fully_locked.iter().for_each(|span| own.lock_fully(span.start, span.end));
         timers::finish(own, &part.timers)?;
         own.set_actions(part.signals.actions.iter().map(
             |&Action { handler, flags, restorer, mask }| own::Action {

@@ -1,8 +1,8 @@
 //! One process of a tree on its way in.
 
-use alloc::sync::Arc;
+use alloc::{sync::Arc, vec::Vec};
 
-use ckpt::{manifest::Memory, Final, Manifest};
+use ckpt::{manifest::Memory, object::pagemap::PageRange, Final, Manifest};
 use kapi::{lock_class, task::Task, Errno, Mutex, Result, SpinLock, WaitQueue};
 use netproto::GlobalPid;
 
@@ -23,6 +23,8 @@ pub(crate) struct Member {
     pub(crate) helper: Mutex<Option<Task>>,
     pub(crate) final_part: SpinLock<Option<Arc<Final>>>,
     pub(crate) space: Mutex<Option<space::Target>>,
+    /// Pages of the manifest that were not inserted, because they lie beyond the end of their file.
+    pub(crate) beyond_end: Mutex<Vec<PageRange>>,
     pub(crate) lists: Mutex<Lists>,
     pub(crate) progress: SpinLock<Progress>,
     /// For its further threads, which need not wake for what first threads wait for.
@@ -37,6 +39,7 @@ impl Member {
             helper: Mutex::new(lock_class!(c"holon-helper"), None)?,
             final_part: SpinLock::new(lock_class!(c"holon-final"), None)?,
             space: Mutex::new(lock_class!(c"holon-space"), None)?,
+            beyond_end: Mutex::new(lock_class!(c"holon-beyond-end"), Vec::new())?,
             lists: Mutex::new(lock_class!(c"holon-lists"), Lists::default())?,
             progress: SpinLock::new(lock_class!(c"holon-progress"), Progress::default())?,
             threads: WaitQueue::new()?,
