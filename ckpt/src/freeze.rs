@@ -12,9 +12,9 @@ use crate::object::pagemap::Pagemap;
 use crate::object::position::Positions;
 use crate::object::regions::Regions;
 use crate::object::signal::Signals;
-use crate::object::task::Times;
 use crate::object::thread::Threads;
 use crate::object::timer::Timers;
+use crate::object::usage::Times;
 
 /// A job's clocks, all read at one moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -38,13 +38,13 @@ pub struct Freeze {
     pub epoch: Epoch,
     /// When it was frozen, by the source's clocks.
     pub clocks: Clocks,
-    /// Processor time.
+    /// Start time and resource usage.
     pub times: Times,
 }
 
 impl Record for Freeze {
     const KIND: Kind = Kind::Freeze;
-    const VERSION: u16 = 2;
+    const VERSION: u16 = 3;
 
     fn check(&self) -> Result<(), Field> {
         self.times.check()

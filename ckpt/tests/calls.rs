@@ -83,3 +83,17 @@ fn a_sandbox_is_made_by_the_next_free_descriptor() {
     assert_eq!(list.words(list.calls(444)[0][1]), [denied.files, denied.network, denied.scopes]);
     assert_eq!((list.calls(446), list.calls(3)), (vec![[446, 5, 0, 0, 0]], vec![[3, 5, 0, 0, 0]]));
 }
+
+#[test]
+fn the_permission_to_use_amx_is_requested_again() {
+    for (granted, requests) in
+        [([false; 2], &[][..]), ([true, false], &[0x1023]), ([true; 2], &[0x1023, 0x1025])]
+    {
+        let mut manifest = common::live(&mut Rng::new(7));
+        manifest.attributes.may_use_amx = granted;
+        let list = Mapped::of(|it| it.prepare(&manifest, manifest.memory().expect("it runs")));
+        let calls = list.calls(158);
+        let made: Vec<_> = calls.iter().filter(|it| it[2] == 18).map(|it| it[1]).collect();
+        assert_eq!(made, requests);
+    }
+}

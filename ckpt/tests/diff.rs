@@ -211,7 +211,7 @@ fn what_can_not_be_carried() {
             now.files.descriptions.push(FileKind::Dev { path: path(), flags: 0 });
         };
         assert_eq!(refused(&open), Incompatible::Files);
-        assert!(with(seed, |now| now.task.times.user_ns += 1).is_ok());
+        assert!(with(seed, |now| now.task.times.own.user_ns += 1).is_ok());
     }
 }
 

@@ -105,8 +105,14 @@ fn zombies_count_as_members() {
         let mut it = member(pid, parent, PIPE);
         let Body::Live(memory) = &mut it.body else { unreachable!("it runs") };
         let (name, leads_group) = ([0; 16], false);
-        let zombie =
-            Zombie { pid: Pid(77), name, leads_group, status: 0, user_ns: 0, system_ns: 0 };
+        let zombie = Zombie {
+            pid: Pid(77),
+            name,
+            leads_group,
+            status: 0,
+            started_ns: 0,
+            usage: Default::default(),
+        };
         memory.belongings.zombies = vec![zombie; count];
         it
     };
@@ -119,9 +125,9 @@ fn times_whose_sum_would_wrap_are_refused() {
     let mut part = common::last(&mut Rng::new(9));
     part.threads.0 = (2..11).map(|id| common::thread(&mut Rng::new(3), id)).collect();
     assert!(part.encode().is_ok());
-    part.threads.0.iter_mut().for_each(|thread| thread.system_ns = 1 << 61);
+    part.threads.0.iter_mut().for_each(|thread| thread.usage.system_ns = 1 << 61);
     assert_eq!(part.encode(), Err(EncodeError::Bound(Field::Time)));
     let mut head = member(9, 0, PIPE);
-    head.task.times.user_ns = 1 << 63;
+    head.task.times.own.user_ns = 1 << 63;
     assert_eq!(head.encode(), Err(EncodeError::Bound(Field::Time)));
 }

@@ -78,24 +78,47 @@ struct kpi_attributes {
 	s32 nice, oom_score_adj;
 	u32 policy, reset_on_fork, io_priority, parent_death_signal, subreaper, personality;
 	u32 is_fork;
+	u32 may_use_amx, guests_may_use_amx, chooses_timer_ids;
 	u64 slice_ns, timer_slack_ns, timer_slack_default_ns;
 	u64 mm_flags;
 };
 void kpi_attributes_get(struct task_struct *task, struct kpi_attributes *out);
 void kpi_attributes_set(const struct kpi_attributes *in); /* own */
 
-/* Processor time of a process, and of the children that it has waited for. */
+#define KPI_COUNTERS 14
+/* What getrusage() and /proc/PID/io report. Only times.c knows the meaning of each counter. */
+struct kpi_usage {
+	u64 user_ns, system_ns;
+	u64 counters[KPI_COUNTERS];
+};
+/* The resource usage of a process, and of the children that it has waited for. */
 struct kpi_times {
-	u64 user_ns, system_ns, children_user_ns, children_system_ns;
+	struct kpi_usage own, children;
+	u64 started_ns; /* by the boot clock of its time namespace */
+	u64 peak_resident_pages, peak_mapped_pages; /* of its present address space */
 };
 
 void kpi_times_get(struct task_struct *task, struct kpi_times *out);
-void kpi_times_set(const struct kpi_times *in); /* own, after all threads have theirs */
-void kpi_thread_times_get(struct task_struct *thread, struct kpi_times *out);
-void kpi_thread_times_set(u64 user_ns, u64 system_ns); /* own */
-/* own: bytes of the set of processors that it is bound to, 0 if none; copied if they fit */
+void kpi_times_set(const struct kpi_times *in); /* own, after all threads have their usage */
+void kpi_thread_usage_get(struct task_struct *thread, struct kpi_usage *out);
+void kpi_thread_usage_set(const struct kpi_usage *in); /* own */
+/* What the parent gets from wait4(): the sum for the process and its children. Takes no lock. */
+void kpi_total_usage_get(struct task_struct *task, struct kpi_usage *out);
+void kpi_total_usage_set(const struct kpi_usage *in); /* own, for a task that is about to exit */
+u64 kpi_started_get(struct task_struct *thread); /* as kpi_times.started_ns */
+void kpi_started_set(u64 started_ns); /* own */
+
+/* --- CPUs (cpus.c, regs.c) --- */
+
+/* own: bytes of the set of CPUs that it has bound itself to, 0 if none; copied if they fit */
 u32 kpi_affinity_get(u8 *out, u32 len);
 bool kpi_affinity_fits(const u8 *set, u32 len);
+/* The thread may assume that all CPU numbers and NUMA node numbers are below these. */
+struct kpi_cpu_bounds {
+	u32 cpus, nodes;
+};
+void kpi_cpu_bounds_get(struct kpi_cpu_bounds *out); /* own */
+int kpi_cpu_bounds_set(const struct kpi_cpu_bounds *in); /* own; -EOPNOTSUPP: no CPU is within */
 u64 kpi_instruction_sets(void);
 
 /* --- mappings (vma.c) --- */
@@ -210,7 +233,8 @@ struct kpi_thread_state {
 	u64 blocked, saved_mask, has_saved_mask;
 	u64 altstack_sp, altstack_size, altstack_flags;
 	u64 robust_list, clear_child_tid, rseq, rseq_len, rseq_sig;
-	u32 rseq_cpu, rseq_mm_cid, rseq_node, pad; /* what the kernel wrote there last */
+	u32 rseq_cpu, rseq_mm_cid, rseq_node; /* what the kernel wrote there last */
+	u32 rseq_extends_slice;
 };
 struct kpi_siginfo {
 	u8 bytes[48];
@@ -264,8 +288,7 @@ void kpi_fds_close_all(void); /* own */
 int kpi_surrogate_signal(struct kpi_siginfo *out); /* own */
 void kpi_surrogate_mask(bool open); /* own: open: all deliverable; else all blocked */
 void kpi_stop_self(void); /* own: stops natively on return to user mode */
-/* own: with this wait status, and the times as struct kpi_exit has them. */
-void kpi_exit_self(s32 status, u64 utime_ns, u64 stime_ns);
+void kpi_exit_self(s32 status); /* own: with this wait status */
 /* An fd of the stub's task to exec from: writes the argument page for fds. */
 int kpi_fd_install(struct kpi_file *file, u32 flags); /* own; fd or -errno; keeps no reference */
 
@@ -285,7 +308,7 @@ void kapi_ctl_release(void *data);
 struct kpi_exit_watch;
 struct kpi_exit {
 	u64 id;
-	u64 utime_ns, stime_ns; /* with those of the children that it has waited for */
+	struct kpi_usage usage; /* see kpi_total_usage_get() */
 	s32 status;
 	u32 with_group, killer; /* its whole process group was killed, by this sender */
 };

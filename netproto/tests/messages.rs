@@ -8,7 +8,9 @@ use netproto::msg::migrate::{
 };
 use netproto::msg::page::{PageData, PageGet};
 use netproto::msg::space::Done;
-use netproto::msg::surrogate::{Continued, Exited, ExitedAck, Signal, SignalFlags, Stopped};
+use netproto::msg::surrogate::{
+    Continued, Exited, ExitedAck, Signal, SignalFlags, Stopped, Usage, COUNTERS,
+};
 use netproto::page;
 use netproto::{AttemptId, Epoch, FileId, GlobalPid, RequestId, Slot, SpaceId};
 
@@ -47,7 +49,8 @@ fn signal() -> Signal {
 }
 
 fn exited(status: u32) -> Exited {
-    Exited { process: process(), epoch: Epoch(5), status, utime_ns: 1, stime_ns: 2, maxrss_kb: 3 }
+    let usage = Usage { user_ns: 1, system_ns: 2, counters: [3; COUNTERS] };
+    Exited { process: process(), epoch: Epoch(5), status, usage }
 }
 
 fn hex(text: &str) -> Vec<u8> {
@@ -97,8 +100,11 @@ fn golden_payloads() {
         ),
         (
             &exited(0x0100).encode(),
-            "03000000 11000100 0500000000000000 0100000000000000 0200000000000000 0300000000000000
-             00010000 00000000",
+            "03000000 11000100 0500000000000000 0100000000000000 0200000000000000
+             00010000 00000000
+             0300000000000000 0300000000000000 0300000000000000 0300000000000000 0300000000000000
+             0300000000000000 0300000000000000 0300000000000000 0300000000000000 0300000000000000
+             0300000000000000 0300000000000000 0300000000000000 0300000000000000",
         ),
         (
             &Reply { request: RequestId(4), result: -5 }.encode(),

@@ -1,5 +1,6 @@
 //! Addresses that the kernel holds for a thread.
 
+use super::creds::flag;
 use crate::error::{DecodeError, EncodeError, Field};
 use crate::image::{Kind, Reader, Record, Writer};
 use crate::limits::ADDRESS_MAX;
@@ -20,11 +21,13 @@ pub struct Addresses {
     /// What the kernel last wrote into the `rseq` area, and will want to find there: the processor,
     /// the memory's concurrency id and the memory node.
     pub rseq_ids: [u32; 3],
+    /// `PR_RSEQ_SLICE_EXTENSION`.
+    pub rseq_extends_slice: bool,
 }
 
 impl Record for Addresses {
     const KIND: Kind = Kind::Addresses;
-    const VERSION: u16 = 1;
+    const VERSION: u16 = 2;
 
     fn check(&self) -> Result<(), Field> {
         let mut addresses = [self.rseq_address, self.robust_list, self.clear_child_tid].into_iter();
@@ -40,7 +43,8 @@ impl Record for Addresses {
         out.u32(self.rseq_signature)?;
         out.u64(self.robust_list)?;
         out.u64(self.clear_child_tid)?;
-        self.rseq_ids.iter().try_for_each(|id| out.u32(*id))
+        self.rseq_ids.iter().try_for_each(|id| out.u32(*id))?;
+        out.u8(u8::from(self.rseq_extends_slice))
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -51,6 +55,7 @@ impl Record for Addresses {
             robust_list: reader.u64()?,
             clear_child_tid: reader.u64()?,
             rseq_ids: [reader.u32()?, reader.u32()?, reader.u32()?],
+            rseq_extends_slice: flag(reader)?,
         })
     }
 }

@@ -5,7 +5,7 @@ use crate::error::{DecodeError, EncodeError, Field};
 use crate::image::{Kind, Reader, Record, Writer};
 use crate::limits::SIGNALS;
 
-/// Attributes that every program may set for itself, and that an exec keeps.
+/// Attributes that every program may set for itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Attributes {
     /// `sched_setscheduler(2)`: one of the ordinary policies.
@@ -29,6 +29,10 @@ pub struct Attributes {
     pub mm_flags: u64,
     /// It has executed nothing since its fork: its parent may still choose its group.
     pub is_fork: bool,
+    /// Whether `ARCH_REQ_XCOMP_PERM` and `ARCH_REQ_XCOMP_GUEST_PERM` have granted the AMX tiles.
+    pub may_use_amx: [bool; 2],
+    /// `PR_TIMER_CREATE_RESTORE_IDS`.
+    pub chooses_timer_ids: bool,
 }
 
 /// `SCHED_OTHER`, `SCHED_BATCH`, `SCHED_IDLE`.
@@ -39,7 +43,7 @@ const IO_PRIORITY_END: u32 = 4 << 13;
 
 impl Record for Attributes {
     const KIND: Kind = Kind::Attributes;
-    const VERSION: u16 = 2;
+    const VERSION: u16 = 3;
 
     fn check(&self) -> Result<(), Field> {
         let signals = u32::try_from(SIGNALS).unwrap_or(0);
@@ -62,7 +66,9 @@ impl Record for Attributes {
         out.u32(self.parent_death_signal)?;
         out.u8(u8::from(self.subreaper))?;
         out.u64(self.mm_flags)?;
-        out.u8(u8::from(self.is_fork))
+        out.u8(u8::from(self.is_fork))?;
+        out.raw(&self.may_use_amx.map(u8::from))?;
+        out.u8(u8::from(self.chooses_timer_ids))
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -77,6 +83,8 @@ impl Record for Attributes {
             subreaper: flag(reader)?,
             mm_flags: reader.u64()?,
             is_fork: flag(reader)?,
+            may_use_amx: [flag(reader)?, flag(reader)?],
+            chooses_timer_ids: flag(reader)?,
         })
     }
 }

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use super::creds::flag;
-use super::task::check_times;
+use super::usage::{self, Usage};
 use crate::bytes::Bytes;
 use crate::error::{DecodeError, EncodeError, Field};
 use crate::id::Pid;
@@ -21,10 +21,10 @@ pub struct Zombie {
     pub leads_group: bool,
     /// As `wait` has it.
     pub status: u16,
-    /// Its time in user mode, with that of its children.
-    pub user_ns: u64,
-    /// The same in the kernel.
-    pub system_ns: u64,
+    /// When it was created, by the boot clock of its job.
+    pub started_ns: u64,
+    /// Its resource usage, including that of its children.
+    pub usage: Usage,
 }
 
 /// What a Landlock sandbox without rules denies; nothing, if there is none.
@@ -55,14 +55,13 @@ pub struct Belongings {
 
 impl Record for Belongings {
     const KIND: Kind = Kind::Belongings;
-    const VERSION: u16 = 1;
+    const VERSION: u16 = 2;
 
     fn check(&self) -> Result<(), Field> {
         if !self.threads.is_sorted_by(|one, next| one < next) {
             return Err(Field::Thread);
         }
-        check_times(self.zombies.iter().map(|zombie| zombie.user_ns))?;
-        check_times(self.zombies.iter().map(|zombie| zombie.system_ns))?;
+        usage::check_sums(self.zombies.iter().map(|zombie| &zombie.usage))?;
         match self.segments.iter().map(|segment| segment.len()).sum::<usize>() <= SHARED_LEN_MAX {
             true => Ok(()),
             false => Err(Field::Content),
@@ -79,8 +78,8 @@ impl Record for Belongings {
             out.raw(&zombie.name)?;
             out.u8(u8::from(zombie.leads_group))?;
             out.u16(zombie.status)?;
-            out.u64(zombie.user_ns)?;
-            out.u64(zombie.system_ns)
+            out.u64(zombie.started_ns)?;
+            usage::encode(&zombie.usage, out)
         })?;
         out.list(&self.segments, VMAS_MAX, Field::Content, |bytes, out| {
             out.string(bytes, SHARED_LEN_MAX, Field::Content)
@@ -96,14 +95,14 @@ impl Record for Belongings {
                 network: reader.u64()?,
                 scopes: reader.u64()?,
             },
-            zombies: reader.list(MEMBERS_MAX, 39, Field::Tree, |reader| {
+            zombies: reader.list(MEMBERS_MAX, 159, Field::Tree, |reader| {
                 Ok(Zombie {
                     pid: Pid(reader.u32()?),
                     name: reader.array()?,
                     leads_group: flag(reader)?,
                     status: reader.u16()?,
-                    user_ns: reader.u64()?,
-                    system_ns: reader.u64()?,
+                    started_ns: reader.u64()?,
+                    usage: usage::decode(reader)?,
                 })
             })?,
             segments: reader.list(VMAS_MAX, 4, Field::Content, |reader| {

@@ -21,4 +21,5 @@ pub mod subject;
 pub mod task;
 pub mod thread;
 pub mod timer;
+pub mod usage;
 pub mod vma;

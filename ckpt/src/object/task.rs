@@ -1,9 +1,10 @@
 //! Attributes of the task.
 
+use super::usage::Times;
 use crate::bytes::Bytes;
 use crate::error::{DecodeError, EncodeError, Field};
 use crate::image::{Kind, Reader, Record, Writer};
-use crate::limits::{COMM_LEN_MAX, RLIMITS, TIME_NS_MAX};
+use crate::limits::{COMM_LEN_MAX, RLIMITS};
 
 /// A resource limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -12,48 +13,6 @@ pub struct Rlimit {
     pub soft: u64,
     /// Up to where it may be raised.
     pub hard: u64,
-}
-
-/// Processor time that a process has used, in all its bodies.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Times {
-    /// In user mode.
-    pub user_ns: u64,
-    /// In the kernel.
-    pub system_ns: u64,
-    /// In user mode, by children that it has waited for.
-    pub children_user_ns: u64,
-    /// In the kernel, by such children.
-    pub children_system_ns: u64,
-}
-
-/// Whether processor times together are within their bound.
-pub(crate) fn check_times(all: impl IntoIterator<Item = u64>) -> Result<(), Field> {
-    let sum = all.into_iter().fold(0, u64::saturating_add);
-    (sum <= TIME_NS_MAX).then_some(()).ok_or(Field::Time)
-}
-
-impl Times {
-    pub(crate) fn check(&self) -> Result<(), Field> {
-        let all = [self.user_ns, self.system_ns, self.children_user_ns, self.children_system_ns];
-        all.into_iter().try_for_each(|ns| check_times([ns]))
-    }
-
-    pub(crate) fn encode(&self, out: &mut Writer) -> Result<(), EncodeError> {
-        out.u64(self.user_ns)?;
-        out.u64(self.system_ns)?;
-        out.u64(self.children_user_ns)?;
-        out.u64(self.children_system_ns)
-    }
-
-    pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self {
-            user_ns: reader.u64()?,
-            system_ns: reader.u64()?,
-            children_user_ns: reader.u64()?,
-            children_system_ns: reader.u64()?,
-        })
-    }
 }
 
 /// Attributes of the task.
@@ -69,13 +28,13 @@ pub struct Task {
     pub rlimits: [Rlimit; RLIMITS],
     /// `oom_score_adj`.
     pub oom_score_adj: i32,
-    /// Processor time.
+    /// Start time and resource usage.
     pub times: Times,
 }
 
 impl Record for Task {
     const KIND: Kind = Kind::Task;
-    const VERSION: u16 = 2;
+    const VERSION: u16 = 3;
 
     fn check(&self) -> Result<(), Field> {
         if self.comm.contains(&0) {

@@ -8,7 +8,7 @@ use super::creds::flag;
 use super::regs::{Regs, Xstate};
 use super::restart::Restart;
 use super::signal::{decode_pending, encode_pending, AltStack, Pending};
-use super::task::check_times;
+use super::usage::{self, Usage};
 use crate::bytes::Bytes;
 use crate::error::{DecodeError, EncodeError, Field};
 use crate::id::Pid;
@@ -30,10 +30,14 @@ pub struct Thread {
     pub attributes: Attributes,
     /// The processors that it is bound to; empty if it may use all.
     pub affinity: Bytes,
-    /// Its own time in user mode.
-    pub user_ns: u64,
-    /// Its own time in the kernel.
-    pub system_ns: u64,
+    /// All CPU numbers that it may have seen are below this.
+    pub cpus_max: u32,
+    /// The same for NUMA nodes.
+    pub numa_nodes_max: u32,
+    /// When it was created, by the boot clock of its job.
+    pub started_ns: u64,
+    /// Its own resource usage.
+    pub usage: Usage,
     /// Registers.
     pub regs: Regs,
     /// Extended processor state.
@@ -71,8 +75,10 @@ impl Thread {
         out.u32(self.personality)?;
         self.attributes.encode(out)?;
         out.string(&self.affinity, AFFINITY_LEN_MAX, Field::Thread)?;
-        out.u64(self.user_ns)?;
-        out.u64(self.system_ns)?;
+        out.u32(self.cpus_max)?;
+        out.u32(self.numa_nodes_max)?;
+        out.u64(self.started_ns)?;
+        usage::encode(&self.usage, out)?;
         self.regs.encode(out)?;
         self.xstate.encode(out)?;
         self.addresses.encode(out)?;
@@ -95,8 +101,10 @@ impl Thread {
             personality: reader.u32()?,
             attributes: Attributes::decode(reader)?,
             affinity: reader.string(AFFINITY_LEN_MAX, Field::Thread)?,
-            user_ns: reader.u64()?,
-            system_ns: reader.u64()?,
+            cpus_max: reader.u32()?,
+            numa_nodes_max: reader.u32()?,
+            started_ns: reader.u64()?,
+            usage: usage::decode(reader)?,
             regs: Regs::decode(reader)?,
             xstate: Xstate::decode(reader)?,
             addresses: Addresses::decode(reader)?,
@@ -127,14 +135,13 @@ impl Threads {
 
 impl Record for Threads {
     const KIND: Kind = Kind::Threads;
-    const VERSION: u16 = 1;
+    const VERSION: u16 = 2;
 
     fn check(&self) -> Result<(), Field> {
         if !self.0.is_sorted_by(|one, next| one.id < next.id) {
             return Err(Field::Thread);
         }
-        check_times(self.0.iter().map(|thread| thread.user_ns))?;
-        check_times(self.0.iter().map(|thread| thread.system_ns))?;
+        usage::check_sums(self.0.iter().map(|thread| &thread.usage))?;
         self.0.iter().try_for_each(Thread::check)
     }
 

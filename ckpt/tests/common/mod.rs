@@ -23,9 +23,10 @@ use ckpt::object::regs::{Regs, Xstate};
 use ckpt::object::restart::{Deadline, Restart};
 use ckpt::object::signal::{Action, AltStack, Pending, Signals};
 use ckpt::object::subject::{ImageKind, Subject};
-use ckpt::object::task::{Rlimit, Task, Times};
+use ckpt::object::task::{Rlimit, Task};
 use ckpt::object::thread::{Thread, Threads};
 use ckpt::object::timer::{Setting, Timer, Timers};
+use ckpt::object::usage::{Times, Usage};
 use ckpt::object::vma::{MappedFile, Vma, VmaFlags, VmaKind, Vmas};
 use ckpt::Bytes;
 use holon_simkit::Rng;
@@ -92,11 +93,17 @@ fn task(rng: &mut Rng) -> Task {
 
 fn times(rng: &mut Rng) -> Times {
     Times {
-        user_ns: rng.draw() >> 8,
-        system_ns: rng.draw() >> 8,
-        children_user_ns: rng.draw() >> 8,
-        children_system_ns: rng.draw() >> 8,
+        own: usage(rng),
+        children: usage(rng),
+        started_ns: rng.draw(),
+        peak_resident_pages: rng.draw(),
+        peak_mapped_pages: rng.draw(),
     }
+}
+
+fn usage(rng: &mut Rng) -> Usage {
+    let counters = std::array::from_fn(|_| rng.draw());
+    Usage { user_ns: rng.draw() >> 8, system_ns: rng.draw() >> 8, counters }
 }
 
 fn attributes(rng: &mut Rng) -> Attributes {
@@ -111,6 +118,8 @@ fn attributes(rng: &mut Rng) -> Attributes {
         subreaper: rng.coin(),
         is_fork: rng.coin(),
         mm_flags: rng.draw(),
+        may_use_amx: [rng.coin(), rng.coin()],
+        chooses_timer_ids: rng.coin(),
     }
 }
 
@@ -306,8 +315,8 @@ fn belongings(rng: &mut Rng) -> Belongings {
             name: [rng.byte(); 16],
             leads_group: rng.coin(),
             status: rng.byte().into(),
-            user_ns: rng.draw() >> 8,
-            system_ns: rng.draw() >> 8,
+            started_ns: rng.draw(),
+            usage: usage(rng),
         }),
         segments: some(rng, |rng| word(rng, 40)),
     }
@@ -404,8 +413,10 @@ pub fn thread(rng: &mut Rng, id: u32) -> Thread {
         personality: rng.u32(),
         attributes: attributes(rng),
         affinity: word(rng, 9),
-        user_ns: rng.draw() >> 8,
-        system_ns: rng.draw() >> 8,
+        cpus_max: rng.u32(),
+        numa_nodes_max: rng.u32(),
+        started_ns: rng.draw(),
+        usage: usage(rng),
         regs: regs(rng),
         xstate: xstate(rng),
         addresses: Addresses {
@@ -415,6 +426,7 @@ pub fn thread(rng: &mut Rng, id: u32) -> Thread {
             robust_list: address(rng),
             clear_child_tid: address(rng),
             rseq_ids: [rng.u32(), rng.u32(), rng.u32()],
+            rseq_extends_slice: rng.coin(),
         },
         restart: restart(rng),
         blocked: rng.draw(),

@@ -62,6 +62,7 @@ pub mod tree;
 pub mod trigger;
 pub mod uaccess;
 pub mod udp;
+pub mod usage;
 pub mod vm;
 pub mod wait;
 pub mod workqueue;

@@ -15,6 +15,8 @@ use crate::{
 
 /// A signal's disposition.
 pub use crate::raw::kpi_action as Action;
+/// Upper bounds of the CPU and NUMA node numbers that a thread may see.
+pub use crate::raw::kpi_cpu_bounds as CpuBounds;
 /// Limits of a process, by their numbers.
 pub use crate::raw::kpi_limits as Limits;
 /// The call that is to be restarted.
@@ -25,8 +27,6 @@ pub use crate::raw::kpi_siginfo as SigInfo;
 pub use crate::raw::kpi_stub as Stub;
 /// Addresses and masks that the kernel holds for a thread.
 pub use crate::raw::kpi_thread_state as ThreadState;
-/// Processor time of a process, and of the children that it has waited for.
-pub use crate::raw::kpi_times as Times;
 pub use crate::raw::{
     KPI_RESTART_FUTEX as RESTART_FUTEX, KPI_RESTART_NANOSLEEP as RESTART_NANOSLEEP,
     KPI_RESTART_NONE as RESTART_NONE, KPI_RESTART_POLL as RESTART_POLL,
@@ -176,6 +176,21 @@ impl Own {
         Ok(set)
     }
 
+    /// The bounds that the thread may rely on here.
+    pub fn cpu_bounds(&self) -> CpuBounds {
+        let mut bounds = CpuBounds::default();
+        // SAFETY: own context; a writable structure.
+        unsafe { raw::kpi_cpu_bounds_get(&raw mut bounds) };
+        bounds
+    }
+
+    /// Confines the thread to the CPUs within the bounds, until its next exec. `EOPNOTSUPP` if this
+    /// node has none.
+    pub fn set_cpu_bounds(&self, bounds: CpuBounds) -> Result {
+        // SAFETY: own context; a whole structure.
+        Errno::check(unsafe { raw::kpi_cpu_bounds_set(&raw const bounds) }).map(drop)
+    }
+
     /// Whether the task is already ending.
     pub fn exiting(&self) -> bool {
         // SAFETY: no condition on the caller.
@@ -281,11 +296,10 @@ impl Own {
         unsafe { raw::kpi_stop_self() }
     }
 
-    /// The task ends, when it returns to user mode, with this wait status and these times, its
-    /// children's among them.
-    pub fn exit(&self, status: i32, utime_ns: u64, stime_ns: u64) {
+    /// The task ends, when it returns to user mode, with this wait status.
+    pub fn exit(&self, status: i32) {
         // SAFETY: own context.
-        unsafe { raw::kpi_exit_self(status, utime_ns, stime_ns) }
+        unsafe { raw::kpi_exit_self(status) }
     }
 
     /// Closes all files.

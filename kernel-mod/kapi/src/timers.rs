@@ -1,11 +1,11 @@
-//! Clocks, timers and processor time of a process.
+//! Clocks and timers of a process.
 
 use rust_alloc::vec::Vec;
 
 use crate::{
     alloc::default_vec,
     errno::{Errno, Result},
-    own::{Own, Times},
+    own::Own,
     raw,
     task::Task,
 };
@@ -39,37 +39,9 @@ impl Task {
         unsafe { raw::kpi_interval_timers(self.as_raw(), all.as_mut_ptr()) };
         all
     }
-
-    /// Processor time of the process.
-    pub fn times(&self) -> Times {
-        let mut out = Times::default();
-        // SAFETY: a live task; a writable structure.
-        unsafe { raw::kpi_times_get(self.as_raw(), &raw mut out) };
-        out
-    }
-
-    /// Processor time of the thread alone.
-    pub fn thread_times(&self) -> Times {
-        let mut out = Times::default();
-        // SAFETY: a live task; a writable structure.
-        unsafe { raw::kpi_thread_times_get(self.as_raw(), &raw mut out) };
-        out
-    }
 }
 
 impl Own {
-    /// Sets the thread's processor time.
-    pub fn set_thread_times(&self, user_ns: u64, system_ns: u64) {
-        // SAFETY: own context.
-        unsafe { raw::kpi_thread_times_set(user_ns, system_ns) }
-    }
-
-    /// Sets that of the process, when all of its threads have theirs.
-    pub fn set_times(&self, times: &Times) {
-        // SAFETY: own context; a whole structure.
-        unsafe { raw::kpi_times_set(times) }
-    }
-
     /// Gives timers what no system call can: their overruns, and to relative ones their expiry by
     /// the job's monotonic clock.
     pub fn finish_timers(&self, all: &mut [Timer]) {

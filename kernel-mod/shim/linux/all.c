@@ -45,6 +45,7 @@
 #include "attributes.c"
 #include "binfmt.c"
 #include "contents.c"
+#include "cpus.c"
 #include "creds.c"
 #include "ctlfile.c"
 #include "exit.c"

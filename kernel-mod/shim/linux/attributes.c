@@ -7,12 +7,28 @@
 #include <linux/sched/signal.h>
 #include <linux/sched/task.h>
 #include <uapi/linux/sched/types.h>
+#include <asm/fpu/types.h>
 
 #include "kpi.h"
 
 /* Set by prctl and /proc, and kept by an exec. */
 #define MM_FLAGS (MMF_DUMP_FILTER_MASK | MMF_DISABLE_THP_MASK | MMF_HAS_MDWE_MASK | \
 		  BIT(MMF_HAS_MDWE_NO_INHERIT) | MMF_VM_MERGE_ANY_MASK)
+
+/* The permissions of ARCH_REQ_XCOMP_PERM, which belong to the process and end with an exec. */
+static void get_amx_permissions(struct task_struct *task, struct kpi_attributes *out)
+{
+	const struct fpu *fpu;
+
+	guard(rcu)();
+	if (!pid_alive(task) || (task->flags & PF_KTHREAD))
+		return;
+	/* This is x86_task_fpu(), which is not exported with CONFIG_X86_DEBUG_FPU. */
+	fpu = (const void *)(READ_ONCE(task->group_leader) + 1);
+	out->may_use_amx = !!(READ_ONCE(fpu->perm.__state_perm) & XFEATURE_MASK_XTILE_DATA);
+	out->guests_may_use_amx =
+		!!(READ_ONCE(fpu->guest_perm.__state_perm) & XFEATURE_MASK_XTILE_DATA);
+}
 
 void kpi_attributes_get(struct task_struct *task, struct kpi_attributes *out)
 {
@@ -27,6 +43,8 @@ void kpi_attributes_get(struct task_struct *task, struct kpi_attributes *out)
 	out->timer_slack_ns = task->timer_slack_ns;
 	out->timer_slack_default_ns = task->default_timer_slack_ns;
 	out->subreaper = task->signal->is_child_subreaper;
+	out->chooses_timer_ids = task->signal->timer_create_restore_ids;
+	get_amx_permissions(task, out);
 	task_lock(task);
 	out->io_priority = task->io_context ? task->io_context->ioprio : IOPRIO_DEFAULT;
 	out->mm_flags = task->mm ? __mm_flags_get_word(task->mm) & MM_FLAGS : 0;
@@ -59,25 +77,6 @@ void kpi_attributes_set(const struct kpi_attributes *in)
 	current->timer_slack_ns = in->timer_slack_ns;
 	current->default_timer_slack_ns = in->timer_slack_default_ns;
 	current->signal->is_child_subreaper = in->subreaper;
+	current->signal->timer_create_restore_ids = !!in->chooses_timer_ids;
 	__mm_flags_set_mask_bits_word(current->mm, MM_FLAGS, in->mm_flags & MM_FLAGS);
-}
-
-u32 kpi_affinity_get(u8 *out, u32 len)
-{
-	const u32 bytes = BITS_TO_BYTES(nr_cpu_ids);
-
-	guard(raw_spinlock_irqsave)(&current->pi_lock);
-	if (!current->user_cpus_ptr || cpumask_subset(cpu_active_mask, current->user_cpus_ptr))
-		return 0;
-	if (bytes <= len)
-		memcpy(out, cpumask_bits(&current->cpus_mask), bytes);
-	return bytes;
-}
-
-bool kpi_affinity_fits(const u8 *set, u32 len)
-{
-	for (u32 cpu = 0; cpu < len * 8; cpu++)
-		if ((set[cpu / 8] & BIT(cpu % 8)) && (cpu >= nr_cpu_ids || !cpu_active(cpu)))
-			return false;
-	return true;
 }

@@ -14,7 +14,7 @@
 #include <linux/unaligned.h>
 #include <linux/xattr.h>
 
-#include "kpi.h"
+#include "cpus_shim.h"
 
 static atomic_t placement = ATOMIC_INIT(0);
 /* A reference, so that no other file is ever taken for it. */
@@ -30,9 +30,10 @@ static int load(struct linux_binprm *bprm)
 {
 	if (!memcmp(bprm->buf, "HOLONIMG", 8))
 		return kapi_image_load(bprm, get_unaligned_le64(bprm->buf + 8));
-	if (memcmp(bprm->buf, ELFMAG, SELFMAG) || !is_shown(file_inode(bprm->file)))
+	if (memcmp(bprm->buf, ELFMAG, SELFMAG))
 		return -ENOEXEC;
-	return kapi_exec(bprm);
+	holon_cpu_bounds_lift();
+	return is_shown(file_inode(bprm->file)) ? kapi_exec(bprm) : -ENOEXEC;
 }
 
 static struct linux_binfmt format = {

@@ -44,11 +44,8 @@ static struct kpi_exit_watch *find(struct pid *tgid)
 static void fill_exit(struct kpi_exit *r, struct task_struct *p)
 {
 	struct signal_struct *sig = p->signal;
-	struct kpi_times times;
 
-	kpi_times_get(p, &times);
-	r->utime_ns = times.user_ns + times.children_user_ns;
-	r->stime_ns = times.system_ns + times.children_system_ns;
+	kpi_total_usage_get(p, &r->usage);
 	r->status = (sig->flags & SIGNAL_GROUP_EXIT) ? sig->group_exit_code : p->exit_code;
 }
 

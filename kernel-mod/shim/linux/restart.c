@@ -11,7 +11,7 @@
 
 /*
  * They are static functions of the kernel, so their addresses are learnt: from tasks of this node
- * that are seen parked in a call which has one. See docs/moving.md.
+ * that are seen parked in a call which has one. See docs/internals/migration.md.
  */
 static struct {
 	u32 kind;

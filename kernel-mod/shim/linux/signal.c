@@ -78,6 +78,9 @@ void kpi_thread_state_get(struct kpi_thread_state *out)
 	out->rseq_cpu = current->rseq.ids.cpu_id;
 	out->rseq_mm_cid = current->rseq.ids.mm_cid;
 	out->rseq_node = current->rseq.ids.node_id;
+#ifdef CONFIG_RSEQ_SLICE_EXTENSION
+	out->rseq_extends_slice = current->rseq.slice.state.enabled;
+#endif
 }
 
 /*
@@ -96,6 +99,9 @@ static void rseq_adopt(const struct kpi_thread_state *in)
 	current->rseq.ids.cpu_id = in->rseq_cpu;
 	current->rseq.ids.mm_cid = in->rseq_mm_cid;
 	current->rseq.ids.node_id = in->rseq_node;
+#ifdef CONFIG_RSEQ_SLICE_EXTENSION
+	current->rseq.slice.state.enabled = in->rseq_extends_slice && in->rseq_len > 32;
+#endif
 	current->rseq.event.has_rseq = in->rseq_len > 32 ? 2 : 1;
 	current->rseq.event.user_irq = true;
 	rseq_force_update();

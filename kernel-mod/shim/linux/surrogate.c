@@ -2,7 +2,6 @@
 /* A task that stands for a body elsewhere: two pages, a loop in an ioctl, and its signals. */
 #include <linux/mm.h>
 #include <linux/mman.h>
-#include <linux/sched/cputime.h>
 #include <linux/sched/mm.h>
 #include <linux/sched/signal.h>
 #include <linux/sched/task_stack.h>
@@ -226,13 +225,8 @@ void kpi_stop_self(void)
  * A fatal signal sets the group's end going; its code is then ours. Exact for every status, and
  * no core file.
  */
-void kpi_exit_self(s32 status, u64 utime_ns, u64 stime_ns)
+void kpi_exit_self(s32 status)
 {
-	/* Its parent gets one sum: of its own times and of those of its children. */
-	if (utime_ns || stime_ns) {
-		kpi_thread_times_set(utime_ns, stime_ns);
-		kpi_times_set(&(struct kpi_times){ .user_ns = utime_ns, .system_ns = stime_ns });
-	}
 	send_sig(SIGKILL, current, 1);
 	spin_lock_irq(&current->sighand->siglock);
 	current->signal->group_exit_code = status;

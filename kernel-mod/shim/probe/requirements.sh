@@ -6,7 +6,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 conf=$KDIR/include/config/auto.conf
 [ -f "$conf" ] || { echo "holon: no kernel headers at $KDIR: install them" >&2; exit 1; }
 
-# docs/kernel.md says what is of this version.
+# docs/internals/kernel.md says what is of this version.
 oldest=7.2
 release=$(cat "$KDIR/include/config/kernel.release")
 missing=

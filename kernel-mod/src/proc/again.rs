@@ -55,7 +55,7 @@ pub(super) fn place(proc: &'static Proc, process: GlobalPid, epoch: Epoch, not_a
     events::process(process, What::PlacedAgain, own, 0);
     if let Err(errno) = here(proc, &record, epoch) {
         log::error!("{process}: killed, cannot restart the placed program on this node: {errno}");
-        let ended = Ended { status: 9, utime_ns: 0, stime_ns: 0 };
+        let ended = Ended::with_status(9);
         record.change(|state| state.ended = Some(ended));
     }
 }
@@ -181,7 +181,7 @@ pub(super) fn not_run(record: &Record, attempt: AttemptId) {
         "{}: cannot restart the placed program: no restore helper; is holond running?",
         record.process
     );
-    let ended = Ended { status: STATUS_NOT_RUN, utime_ns: 0, stime_ns: 0 };
+    let ended = Ended::with_status(STATUS_NOT_RUN);
     record.change(|state| state.ended = Some(ended));
 }
 

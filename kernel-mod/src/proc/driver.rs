@@ -21,6 +21,7 @@ use super::{
     record::{Ended, Role},
     signals,
     state::{self, Done, Input, Proc, Tables},
+    usage,
 };
 use crate::{control::node, port::net};
 
@@ -72,8 +73,7 @@ fn step(proc: &'static Proc, assemblies: &mut Assemblies) -> bool {
     }
     while let Some(report) = exits::next() {
         any = true;
-        let ended =
-            Ended { status: report.status, utime_ns: report.utime_ns, stime_ns: report.stime_ns };
+        let ended = Ended { status: report.status, usage: Some(usage::from_raw(&report.usage)) };
         let group_killer = (report.with_group != 0).then_some(report.killer);
         process_ended(proc, state::watched(report.id), &ended, group_killer);
         effects::perform_all(proc);
@@ -165,7 +165,7 @@ fn handle(proc: &'static Proc, assemblies: &mut Assemblies, input: Input) {
             });
         }
         Input::Stillborn(process, origin, epoch) => {
-            let ended = Ended { status: SIGKILL, utime_ns: 0, stime_ns: 0 };
+            let ended = Ended::with_status(SIGKILL);
             signals::tell_exit(process, origin, epoch, &ended);
             with_mover(proc, |mover, now| mover.ended(now, process));
         }

@@ -260,7 +260,7 @@ fn body_lost(proc: &'static Proc, process: GlobalPid, slot: Slot, epoch: Epoch) 
         return;
     }
     events::process(process, What::NodeLost, slot, 0);
-    let ended = Ended { status: STATUS_NODE_LOST, utime_ns: 0, stime_ns: 0 };
+    let ended = Ended::with_status(STATUS_NODE_LOST);
     record.change(|state| state.ended = Some(ended));
 }
 

@@ -33,7 +33,7 @@ use super::{
     state::Done,
     stop::Stop,
     survey::Survey,
-    timers,
+    timers, usage,
 };
 use crate::{
     port::net,
@@ -165,7 +165,7 @@ fn final_part(
     let actions = member.task.actions()?.into_iter().map(|it| {
         Ok(Action { handler: it.handler, flags: it.flags, restorer: it.restorer, mask: it.mask })
     });
-    let times = manifest::times(&member.survey.outline.facts);
+    let times = usage::of_process(&member.survey.outline.facts);
     let part = Final {
         freeze: Freeze { attempt, process, epoch, clocks: timers::clocks(&member.task), times },
         pagemap: fits.pagemap,

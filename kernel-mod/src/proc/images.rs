@@ -16,7 +16,7 @@ use super::{
     area::with_own,
     handles,
     incoming::{Incoming, Member},
-    rights, state,
+    rights, state, usage,
 };
 use crate::ioctl::{
     open::OpenFile,
@@ -41,7 +41,8 @@ fn end_as_zombie(incoming: &Incoming, pid: Pid) -> Result<u64> {
     let zombie = all.find(|zombie| zombie.pid == pid).ok_or(Errno::EPERM)?;
     with_own(|own| {
         own.set_comm(&zombie.name);
-        own.exit(zombie.status.into(), zombie.user_ns, zombie.system_ns);
+        own.set_started(zombie.started_ns);
+        usage::exit(own, zombie.status.into(), &zombie.usage);
         Err(Errno::ERESTARTNOINTR)
     })
 }

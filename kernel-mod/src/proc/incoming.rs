@@ -286,7 +286,7 @@ impl Incoming {
             return;
         }
         // Its end is reported.
-        let Some(record) = self.surrogate_of(member) else { return own.exit(0, 0, 0) };
+        let Some(record) = self.surrogate_of(member) else { return own.exit(0) };
         let has_lent = self.state.lock().has_lent;
         // Its user may steer the surrogate: nothing of what was lent is left by then.
         let back = surrogate::wait_alone(own, record)
@@ -294,7 +294,7 @@ impl Incoming {
             .and_then(|_| surrogate::become_one(own, record));
         if let Err(errno) = back {
             log::error!("{}: no surrogate any more: {errno}", self.process);
-            own.exit(9, 0, 0);
+            own.exit(9);
         }
         self.forget_helper(member);
     }

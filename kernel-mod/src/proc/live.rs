@@ -25,6 +25,7 @@ use netproto::Pid;
 use super::{
     manifest,
     timers::{CLOCK_MONOTONIC, CLOCK_REALTIME},
+    usage,
 };
 
 /// The futex code's flags of a wait.
@@ -36,7 +37,7 @@ const FUTEX_HAS_TIMEOUT: u32 = 0x40;
 #[inline(never)]
 pub(crate) fn capture(own: &Own, task: &Task) -> Result<Box<Thread>> {
     own.restart_syscall();
-    let (state, attributes, used) = (own.thread_state(), task.attributes(), task.thread_times());
+    let (state, attributes, bounds) = (own.thread_state(), task.attributes(), own.cpu_bounds());
     let mut xstate = own.xstate()?;
     let zeros = xstate.rchunks_exact(8).take_while(|word| *word == [0; 8]).count() * 8;
     xstate.truncate((xstate.len() - zeros).max(Xstate::LEN_MIN));
@@ -47,8 +48,10 @@ pub(crate) fn capture(own: &Own, task: &Task) -> Result<Box<Thread>> {
         personality: attributes.personality,
         attributes: manifest::attributes(&attributes),
         affinity: Bytes::from(own.affinity()?),
-        user_ns: used.user_ns,
-        system_ns: used.system_ns,
+        cpus_max: bounds.cpus,
+        numa_nodes_max: bounds.nodes,
+        started_ns: task.started_ns(),
+        usage: usage::from_raw(&task.thread_usage()),
         regs: Regs(own.regs()?),
         xstate: Xstate(Bytes::from(xstate)),
         addresses: Addresses {
@@ -58,6 +61,7 @@ pub(crate) fn capture(own: &Own, task: &Task) -> Result<Box<Thread>> {
             robust_list: state.robust_list,
             clear_child_tid: state.clear_child_tid,
             rseq_ids: [state.rseq_cpu, state.rseq_mm_cid, state.rseq_node],
+            rseq_extends_slice: state.rseq_extends_slice != 0,
         },
         restart: restart_out(&shifted(own.restart(), task, 1)),
         blocked: state.blocked,
@@ -169,7 +173,7 @@ pub(crate) fn put_back(own: &Own, task: &Task, image: &Thread) {
         rseq_cpu: image.addresses.rseq_ids[0],
         rseq_mm_cid: image.addresses.rseq_ids[1],
         rseq_node: image.addresses.rseq_ids[2],
-        pad: 0,
+        rseq_extends_slice: image.addresses.rseq_extends_slice.into(),
     });
 }
 

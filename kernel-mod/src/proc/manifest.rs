@@ -14,7 +14,7 @@ use ckpt::{
         mm::Mm as ImageMm,
         pagemap::Pagemap,
         subject::Subject,
-        task::{Rlimit, Task as ImageTask, Times},
+        task::{Rlimit, Task as ImageTask},
         vma::{MappedFile, Vma, VmaFlags, VmaKind, Vmas},
     },
     Bytes, Manifest,
@@ -29,7 +29,7 @@ use kapi::{
 use sched_migrate::table::Table;
 use zerocopy::IntoBytes;
 
-use super::{files::inode, members::Member, sharing::Sharing, survey::Outline};
+use super::{files::inode, members::Member, sharing::Sharing, survey::Outline, usage};
 
 /// What the image says about an open file, which is the description with that number.
 pub(crate) type Describe<'a> = &'a mut dyn FnMut(&FileRef, u32) -> Result<FileKind>;
@@ -117,6 +117,8 @@ pub(super) fn attributes(seen: &RawAttributes) -> Attributes {
         subreaper: seen.subreaper != 0,
         is_fork: seen.is_fork != 0,
         mm_flags: seen.mm_flags,
+        may_use_amx: [seen.may_use_amx != 0, seen.guests_may_use_amx != 0],
+        chooses_timer_ids: seen.chooses_timer_ids != 0,
     }
 }
 
@@ -133,19 +135,8 @@ fn task(facts: &Facts) -> Result<ImageTask> {
         nice: facts.attributes.nice,
         rlimits,
         oom_score_adj: facts.attributes.oom_score_adj,
-        times: times(facts),
+        times: usage::of_process(facts),
     })
-}
-
-/// Processor time that it has used so far.
-pub(crate) fn times(facts: &Facts) -> Times {
-    let used = &facts.times;
-    Times {
-        user_ns: used.user_ns,
-        system_ns: used.system_ns,
-        children_user_ns: used.children_user_ns,
-        children_system_ns: used.children_system_ns,
-    }
 }
 
 /// Who it is and what it may.

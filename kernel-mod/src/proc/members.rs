@@ -131,7 +131,7 @@ impl Members {
                     self.shape = Some((fact, task.pid_here()));
                 }
                 parent.zombies.try_reserve(1)?;
-                parent.zombies.push(zombie(first));
+                parent.zombies.push(super::usage::zombie(first));
                 return Ok(());
             }
             if is_away(process)? {
@@ -236,18 +236,6 @@ fn standing(head: GlobalPid, Relative { is, .. }: &Relative) -> Standing {
     let [pid, parent, group, session] = [is.pid, is.parent, is.group, is.session].map(Pid);
     let parent = if parent == INIT && pid != head.pid { head.pid } else { parent };
     Standing { pid, parent, group, session }
-}
-
-fn zombie(Relative { task, is }: &Relative) -> Zombie {
-    let used = task.times();
-    Zombie {
-        pid: Pid(is.pid),
-        name: task.comm(),
-        leads_group: is.group == is.pid,
-        status: is.status as u16,
-        user_ns: used.user_ns + used.children_user_ns,
-        system_ns: used.system_ns + used.children_system_ns,
-    }
 }
 
 fn is_away(process: GlobalPid) -> Result<bool> {

@@ -54,5 +54,6 @@ mod streams;
 mod surrogate;
 mod survey;
 mod timers;
+mod usage;
 
 pub(crate) use area::{has_jobs, put_job_spaces, AREA};

@@ -6,7 +6,7 @@ use kapi::{
     alloc::shared, lock_class, module::Hold, own::Stub, task::Task, Errno, Mutex, Result, SpinLock,
     WaitQueue,
 };
-use netproto::{AttemptId, Epoch, GlobalPid, Slot};
+use netproto::{msg::surrogate::Usage, AttemptId, Epoch, GlobalPid, Slot};
 
 use super::{exec::Kept, surrogate::Before};
 
@@ -23,8 +23,15 @@ pub(crate) enum Role {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ended {
     pub(crate) status: i32,
-    pub(crate) utime_ns: u64,
-    pub(crate) stime_ns: u64,
+    /// Unknown if the process was lost or never ran; the surrogate then reports its own.
+    pub(crate) usage: Option<Usage>,
+}
+
+impl Ended {
+    /// An end of which only the wait status is known.
+    pub(crate) const fn with_status(status: i32) -> Self {
+        Self { status, usage: None }
+    }
 }
 
 /// A surrogate that executes the helper.

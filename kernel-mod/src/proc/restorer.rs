@@ -7,11 +7,14 @@
 
 use alloc::sync::Arc;
 
-use ckpt::{object::signal::Action, tree, Final, Manifest};
+use ckpt::{
+    object::{signal::Action, thread::Thread},
+    tree, Final, Manifest,
+};
 use kapi::{
     alloc::{collected, shared},
     ctl::{self, Ctl},
-    own::{self, Own},
+    own::{self, CpuBounds, Own},
     park::{self, Parked, Then},
     task::Task,
     Errno, Result,
@@ -22,7 +25,7 @@ use sched_migrate::{Failure, Step};
 use super::{
     incoming::{count_down, failure, Incoming, Member, Phase},
     lists::{self, Ending},
-    live, load, rights, signals, timers,
+    live, load, rights, signals, timers, usage,
 };
 
 /// The restorer's way into the module.
@@ -92,6 +95,20 @@ impl Seat {
         member.lists.lock().enter(own, index).map(|()| Then::GoOn)
     }
 
+    /// Keeps the thread on CPUs whose numbers it is prepared to see. One that has chosen its CPUs
+    /// itself is bound to those by its list of calls.
+    fn confine(&self, own: &Own, thread: &Thread) -> Result {
+        if !thread.affinity.is_empty() {
+            return Ok(());
+        }
+        let bounds = CpuBounds { cpus: thread.cpus_max, nodes: thread.numa_nodes_max };
+        own.set_cpu_bounds(bounds).inspect_err(|errno| {
+            if *errno == Errno::EOPNOTSUPP {
+                self.incoming.tell(Err(Failure::Processor));
+            }
+        })
+    }
+
     fn count_loaded(&self) {
         if self.member.progress.lock().unloaded.as_mut().is_some_and(count_down) {
             self.member.wake.wake_all();
@@ -106,7 +123,8 @@ impl Seat {
         let (_, thread) = part.threads.find(Pid(own.id())).ok_or(Errno::EINVAL)?;
         own.take_on(rights::make(own, &member.manifest.creds)?);
         rights::set_thread(own, &member.manifest, thread);
-        own.set_thread_times(thread.user_ns, thread.system_ns);
+        self.confine(own, thread)?;
+        usage::set_thread(own, thread);
         live::pending(&thread.pending, false).try_for_each(|signal| task.signal(&signal))?;
         live::put_back(own, task, thread);
         self.count_loaded();
@@ -148,8 +166,9 @@ impl Seat {
         incoming.wait(&member.wake, || member.progress.lock().unloaded == Some(0))?;
         let part = member.part()?;
         let (index, thread) = part.threads.find(Pid(own.id())).ok_or(Errno::EINVAL)?;
-        own.set_thread_times(thread.user_ns, thread.system_ns);
-        rights::set_times(own, &part.freeze.times);
+        self.confine(own, thread)?;
+        usage::set_thread(own, thread);
+        usage::set_process(own, &part.freeze.times);
         member.lists.lock().enter(own, index).map(|()| Then::GoOn)
     }
 

@@ -2,19 +2,16 @@
 //! it needs, at home those of the surrogate, and the exec of an image computes new ones.
 
 use ckpt::{
-    object::{
-        attributes::Attributes as Had,
-        creds::Creds,
-        task::{Task, Times},
-        thread::Thread,
-    },
+    object::{attributes::Attributes as Had, creds::Creds, task::Task, thread::Thread},
     Manifest,
 };
 use kapi::{
     creds::{Attributes, Creds as Raw, NewCreds},
-    own::{Limits, Own, Times as RawTimes},
+    own::{Limits, Own},
     Result,
 };
+
+use super::usage;
 
 /// Makes those of an image. With them nobody may look into the process yet.
 pub(super) fn make(own: &Own, creds: &Creds) -> Result<NewCreds> {
@@ -42,7 +39,7 @@ pub(super) fn make(own: &Own, creds: &Creds) -> Result<NewCreds> {
 
 /// Sets what a placed exec then keeps.
 pub(super) fn set_attributes(own: &Own, manifest: &Manifest) {
-    set_times(own, &manifest.task.times);
+    usage::set_process(own, &manifest.task.times);
     own.set_attributes(&attributes(manifest, &manifest.attributes));
 }
 
@@ -72,17 +69,11 @@ fn attributes(manifest: &Manifest, had: &Had) -> Attributes {
         timer_slack_ns: had.timer_slack_ns,
         timer_slack_default_ns: had.timer_slack_default_ns,
         mm_flags: had.mm_flags,
+        chooses_timer_ids: u32::from(had.chooses_timer_ids),
+        // Only a system call can grant these: see `ckpt::calls`.
+        may_use_amx: 0,
+        guests_may_use_amx: 0,
     }
-}
-
-/// Has the process's own clocks and its children's go on from where they were.
-pub(super) fn set_times(own: &Own, used: &Times) {
-    own.set_times(&RawTimes {
-        user_ns: used.user_ns,
-        system_ns: used.system_ns,
-        children_user_ns: used.children_user_ns,
-        children_system_ns: used.children_system_ns,
-    });
 }
 
 /// Sets the limits of an image: the helper could not have worked under them.

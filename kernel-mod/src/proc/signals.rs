@@ -3,7 +3,7 @@
 use ckpt::limits::TIME_NS_MAX;
 use kapi::{own::SigInfo, task::Task};
 use netproto::{
-    msg::surrogate::{Continued, Exited, ExitedAck, Signal, SignalFlags, Stopped},
+    msg::surrogate::{Continued, Exited, ExitedAck, Signal, SignalFlags, Stopped, Usage},
     Epoch, GlobalPid, Kind, Message, Slot,
 };
 
@@ -194,11 +194,13 @@ fn body_exited(proc: &Proc, from: Slot, exited: &Exited) {
     }
     let record = proc.tables.lock().records.get(process).cloned();
     if let Some(record) = record {
-        let ended = Ended {
-            status: exited.status as i32,
-            utime_ns: exited.utime_ns.min(TIME_NS_MAX),
-            stime_ns: exited.stime_ns.min(TIME_NS_MAX),
+        let usage = Usage {
+            user_ns: exited.usage.user_ns.min(TIME_NS_MAX),
+            system_ns: exited.usage.system_ns.min(TIME_NS_MAX),
+            ..exited.usage
         };
+        let usage = Some(usage).filter(|usage| *usage != Usage::default());
+        let ended = Ended { status: exited.status as i32, usage };
         record.change(|state| state.ended = Some(ended));
     }
 }
@@ -262,9 +264,7 @@ pub(super) fn tell_exit(process: GlobalPid, slot: Slot, epoch: Epoch, ended: &En
         process,
         epoch,
         status: ended.status.unsigned_abs() & 0xffff,
-        utime_ns: ended.utime_ns,
-        stime_ns: ended.stime_ns,
-        maxrss_kb: 0,
+        usage: ended.usage.unwrap_or_default(),
     };
     driver::send(slot, Exited::KIND, &message.encode());
 }

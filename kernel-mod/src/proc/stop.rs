@@ -210,7 +210,7 @@ impl Parked for Request {
             Some(Command::Left(slot, epoch, record)) if !own.exiting() => {
                 return self.leave(own, slot, epoch, record)
             }
-            Some(Command::Kill) => own.exit(9, 0, 0),
+            Some(Command::Kill) => own.exit(9),
             _ => live::unblock(own, blocked, &self.stop.commanded),
         }
         self.stop.stand_up();
@@ -295,11 +295,11 @@ impl Request {
         let waited = stop.counted.wait(Mode::Killable, None, || stop.state.lock().seated == 0);
         match record {
             _ if waited.is_err() || thread::fatal_signal_pending() => {}
-            None => own.exit(0, 0, 0),
+            None => own.exit(0),
             Some(record) => {
                 if let Err(errno) = surrogate::become_one(own, &record) {
                     log::error!("{}: no surrogate: {errno}", stop.head);
-                    own.exit(9, 0, 0);
+                    own.exit(9);
                 }
             }
         }

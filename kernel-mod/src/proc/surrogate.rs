@@ -22,6 +22,7 @@ use super::{
     record::{Ended, Helping, Record},
     signals,
     state::{self, Proc},
+    usage,
 };
 use crate::port::net;
 
@@ -177,7 +178,10 @@ fn wait(own: &Own, record: &Record, arg: u64) -> Result<u64> {
     loop {
         match next(own, record) {
             Duty::End(ended) => {
-                own.exit(ended.status, ended.utime_ns, ended.stime_ns);
+                match &ended.usage {
+                    Some(used) => usage::exit(own, ended.status, used),
+                    None => own.exit(ended.status),
+                }
                 return Err(Errno::ERESTARTNOINTR);
             }
             Duty::Stop => {

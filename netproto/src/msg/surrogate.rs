@@ -114,6 +114,20 @@ impl Signal {
     }
 }
 
+/// The number of counters in a [`Usage`].
+pub const COUNTERS: usize = 14;
+
+/// Resource usage, as `getrusage` and `/proc/PID/io` report it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Usage {
+    /// CPU time in user mode.
+    pub user_ns: u64,
+    /// CPU time in the kernel.
+    pub system_ns: u64,
+    /// Peak memory, page faults, context switches and I/O, in the order that the module defines.
+    pub counters: [u64; COUNTERS],
+}
+
 /// The body has ended; sent again until [`ExitedAck`] or the peer is down. Body to surrogate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Exited {
@@ -123,12 +137,8 @@ pub struct Exited {
     pub epoch: Epoch,
     /// The status as `wait` gives it.
     pub status: u32,
-    /// User time of the process in all its bodies, and of the children that it waited for.
-    pub utime_ns: u64,
-    /// System time, likewise.
-    pub stime_ns: u64,
-    /// Largest resident set there.
-    pub maxrss_kb: u64,
+    /// The usage of the process on all nodes, and of the children that it has waited for.
+    pub usage: Usage,
 }
 
 #[derive(FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
@@ -138,16 +148,16 @@ struct ExitedWire {
     epoch: U64,
     utime_ns: U64,
     stime_ns: U64,
-    maxrss_kb: U64,
     status: U32,
     zero: [u8; 4],
+    counters: [U64; COUNTERS],
 }
 
 impl Exited {
     /// The message's number.
     pub const KIND: Kind = Kind::SURROGATE_EXITED;
     /// Length on the wire.
-    pub const LEN: usize = 48;
+    pub const LEN: usize = 40 + 8 * COUNTERS;
 
     /// The bytes on the wire.
     #[must_use]
@@ -155,9 +165,9 @@ impl Exited {
         transmute!(ExitedWire {
             process: self.process.into(),
             epoch: U64::new(self.epoch.0),
-            utime_ns: U64::new(self.utime_ns),
-            stime_ns: U64::new(self.stime_ns),
-            maxrss_kb: U64::new(self.maxrss_kb),
+            utime_ns: U64::new(self.usage.user_ns),
+            stime_ns: U64::new(self.usage.system_ns),
+            counters: self.usage.counters.map(U64::new),
             status: U32::new(self.status),
             zero: [0; 4],
         })
@@ -182,9 +192,11 @@ impl Exited {
             process: wire.process.into(),
             epoch: Epoch(wire.epoch.get()),
             status,
-            utime_ns: wire.utime_ns.get(),
-            stime_ns: wire.stime_ns.get(),
-            maxrss_kb: wire.maxrss_kb.get(),
+            usage: Usage {
+                user_ns: wire.utime_ns.get(),
+                system_ns: wire.stime_ns.get(),
+                counters: wire.counters.map(U64::get),
+            },
         })
     }
 }

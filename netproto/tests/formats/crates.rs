@@ -143,9 +143,10 @@ fn surrogate(kind: Kind, bytes: &[u8]) -> Read {
         Exited::KIND => {
             let it = Exited::decode(bytes).ok()?;
             let [job, pid] = of(it.process);
-            let times = [it.utime_ns, it.stime_ns];
-            let values =
-                vec![job, pid, it.epoch.0, times[0], times[1], it.maxrss_kb, it.status.into()];
+            let used = it.usage;
+            let mut values =
+                vec![job, pid, it.epoch.0, used.user_ns, used.system_ns, it.status.into()];
+            values.extend(used.counters);
             Some((values, it.encode().to_vec()))
         }
         Stopped::KIND => {

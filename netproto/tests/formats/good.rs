@@ -32,7 +32,7 @@ pub(crate) fn message(kind: u16, format: &Format, rng: &mut Rng) -> Vec<u8> {
         "final" => piece(&mut head, 8, rng),
         "exited" => {
             let status = if rng.coin() { rng.below(256) << 8 } else { rng.between(1, 64) };
-            put(&mut head, 40, 4, status);
+            put(&mut head, 32, 4, status);
             Vec::new()
         }
         "piece" => {

@@ -35,7 +35,7 @@ fn last(head: &[u8], rest: &[u8]) -> bool {
 
 /// An exit's code, or a signal and whether there was a core.
 fn exited(head: &[u8], rest: &[u8]) -> bool {
-    let (low, high) = (head[40], number(head, 41, 3));
+    let (low, high) = (head[32], number(head, 33, 3));
     let is_exit = low == 0 && high <= 0xff;
     let is_death = !matches!(low & 0x7f, 0 | 0x7f) && high == 0;
     rest.is_empty() && (is_exit || is_death)
@@ -199,16 +199,29 @@ pub(crate) const MESSAGES: &[(u16, Format)] = &[
     message(
         0x0302,
         "exited",
-        48,
+        152,
         &[
             PROCESS[0],
             PROCESS[1],
             EPOCH,
             field(16, 8, Any),
             field(24, 8, Any),
-            field(32, 8, Any),
-            field(40, 4, Any),
-            field(44, 4, Zero),
+            field(32, 4, Any),
+            field(36, 4, Zero),
+            field(40, 8, Any),
+            field(48, 8, Any),
+            field(56, 8, Any),
+            field(64, 8, Any),
+            field(72, 8, Any),
+            field(80, 8, Any),
+            field(88, 8, Any),
+            field(96, 8, Any),
+            field(104, 8, Any),
+            field(112, 8, Any),
+            field(120, 8, Any),
+            field(128, 8, Any),
+            field(136, 8, Any),
+            field(144, 8, Any),
         ],
         exited,
     ),

@@ -39,8 +39,7 @@ impl Cluster {
         let life = self.life(node);
         life.tasks.remove(&name);
         life.mover.ended(now, name);
-        let exited =
-            Exited { process: name, epoch, status: 9, utime_ns: 0, stime_ns: 0, maxrss_kb: 0 };
+        let exited = Exited { process: name, epoch, status: 9, usage: Default::default() };
         self.send(node, origin, Class::Control, Exited::KIND, &exited.encode());
     }
 
