@@ -33,6 +33,7 @@ s32 kpi_task_pid(struct task_struct *task, struct pid_namespace *ns); /* ns NULL
 struct mm_struct *kpi_task_mm(struct task_struct *task); /* a reference (kpi_mm_put), or NULL */
 void kpi_task_comm(struct task_struct *task, u8 *out16);
 void kpi_comm_set(const u8 *name16); /* own */
+u32 kpi_task_group(struct task_struct *task); /* in its own namespace; 0 if it is gone */
 bool kpi_task_dead(struct task_struct *task);
 bool kpi_current_exiting(void);
 
@@ -319,7 +320,9 @@ void kpi_exit_fini(void);
 struct kpi_exit_watch *kpi_exit_watch_add(struct task_struct *task, u64 id);
 void kpi_exit_watch_del(struct kpi_exit_watch *w);
 bool kpi_exit_next(struct kpi_exit *out); /* takes one report */
-bool kpi_exit_any(void);
+/* Takes the id of a watched process that has received SIGSTOP, and no SIGCONT since. */
+bool kpi_stop_next(u64 *id);
+bool kpi_exit_any(void); /* whether a report of either kind waits */
 /* Notes that a signal to a watched process is to its group. sender: a user; 0 may signal all. */
 void kpi_group_signal_note(struct task_struct *task, u32 signo, u32 sender);
 s64 kpi_group_signal_sender(struct task_struct *task, u32 signo); /* -1 without a note */

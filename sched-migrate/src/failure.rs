@@ -195,6 +195,9 @@ pub enum Failure {
     /// Each preparation was outdated by the freeze, and preparing it frozen took too long.
     #[error("the process changes too fast to copy while it runs, and a frozen copy timed out")]
     ChangesTooFast,
+    /// It received `SIGSTOP` while it was returning to its origin.
+    #[error("it received SIGSTOP during the move; continue it and move it again")]
+    Stopped,
 }
 
 /// The usual cause of an error that an ordinary process can meet in a restore.
@@ -273,6 +276,7 @@ impl Failure {
             Self::TooMany => 25,
             Self::BeingLookedAt => 26,
             Self::ChangesTooFast => 27,
+            Self::Stopped => 28,
             Self::Capture { errno } => CAPTURE_BIT | errno.min(ERRNO_MASK),
             Self::Helper { step, errno } => {
                 HELPER_BIT | (step.number() << STEP_SHIFT) | errno.min(ERRNO_MASK)
@@ -317,6 +321,7 @@ impl Failure {
             25 => Self::TooMany,
             26 => Self::BeingLookedAt,
             27 => Self::ChangesTooFast,
+            28 => Self::Stopped,
             _ => Self::Unknown,
         }
     }
@@ -353,6 +358,7 @@ impl Failure {
             Self::TooMany => "too-many-moves",
             Self::BeingLookedAt => "being-looked-at",
             Self::ChangesTooFast => "changes-too-fast",
+            Self::Stopped => "stopped",
         }
     }
 }

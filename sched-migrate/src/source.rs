@@ -232,6 +232,10 @@ impl Source {
             Work::Running => Hold::Stopped,
             Work::Exec | Work::PlacedAgain => Hold::Passed,
         };
+        if self.cause.is_some() && self.start.work == Work::Running && self.tries == 1 {
+            // The process may have changed and changed back, which the comparison cannot see.
+            return self.incompatible(cx);
+        }
         if let Some(failure) = self.cause {
             // A refusal that stands, or an exec that was lost past its point of no return.
             self.give_up(failure, cx);
@@ -283,8 +287,8 @@ impl Source {
     pub(crate) fn refused(&mut self, failure: Failure, cx: &mut Context<'_>) {
         let runs = self.start.work == Work::Running && self.hold == Hold::Runs;
         if runs && self.phase == Phase::Preparing && failure.is_lost_path() {
-            // It may have closed and removed the file itself, as `rm -r` does. The comparison
-            // tells: if it has changed it is prepared again, and else the refusal stands.
+            // The process may have outdated its manifest, for example by closing and removing a
+            // file as `rm -r` does. If the comparison finds a change, it is prepared again.
             self.cause = Some(failure);
             return self.prepared(cx);
         }

@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - The process is released only after the origin's "won", and then once.
-//! - REFUSED is sent only when nothing of the process is left here, and never after a claim that
-//!   may still win.
+//! - REFUSED is never sent after a claim that may still win. It is sent only when nothing of the
+//!   process is left here, unless the helper is stopped and cannot clean up yet.
 //! - A source that is up and has not given up hears COMMITTED or REFUSED.
 //! - Every way out but the release has [`Effect::Discard`] done, if anything was made.
 
@@ -186,6 +186,17 @@ impl Target {
         }
     }
 
+    /// The helper was stopped by a signal that is meant for the process. Returns whether this ends
+    /// the attempt. The helper cleans up only when it is continued, so the source is told at once.
+    pub(crate) fn stopped(&mut self, cx: &mut Context<'_>) -> bool {
+        if matches!(self.phase, Phase::Claiming | Phase::Discarding | Phase::Ended) {
+            return false;
+        }
+        self.discard(None, cx);
+        self.refuse(Failure::Stopped, cx);
+        true
+    }
+
     /// A node is down.
     pub(crate) fn peer_down(&mut self, slot: Slot, cx: &mut Context<'_>) {
         if slot == self.source {
@@ -234,8 +245,12 @@ impl Target {
     fn end(&mut self, cx: &mut Context<'_>) {
         self.become_phase(Phase::Ended);
         if let Some(failure) = self.refusal.take() {
-            let refused = Refused { attempt: self.offer.attempt, reason: failure.number() };
-            cx.effects.push(Effect::Send { to: self.source, message: Message::Refused(refused) });
+            self.refuse(failure, cx);
         }
+    }
+
+    fn refuse(&self, failure: Failure, cx: &mut Context<'_>) {
+        let refused = Refused { attempt: self.offer.attempt, reason: failure.number() };
+        cx.effects.push(Effect::Send { to: self.source, message: Message::Refused(refused) });
     }
 }

@@ -406,17 +406,39 @@ fn a_third_node_changes_nothing() {
 #[test]
 fn a_lost_path_is_a_refusal_only_if_the_process_still_has_it() {
     let lost = Failure::Helper { step: sched_migrate::Step::Files, errno: 2 };
-    let after = |compared: fn(&mut Mover, Instant, AttemptId)| {
-        let mut node = mover();
-        let attempt = node.start(NOW, request(10, 1)).expect("a start");
-        node.handle_message(
-            NOW,
-            slot(1),
-            Message::Refused(Refused { attempt, reason: lost.number() }),
-        );
+    let mut node = mover();
+    let mut attempt = node.start(NOW, request(10, 1)).expect("a start");
+    let mut after = |compared: fn(&mut Mover, Instant, AttemptId)| {
+        let refused = Message::Refused(Refused { attempt, reason: lost.number() });
+        node.handle_message(NOW, slot(1), refused);
         compared(&mut node, NOW, attempt);
-        effects(&mut node).pop()
+        let last = effects(&mut node).pop();
+        if let Some(Effect::Prepare { attempt: next, .. }) = last {
+            attempt = next;
+        }
+        last
     };
-    assert!(matches!(after(Mover::incompatible), Some(Effect::Prepare { .. })));
+    let first = after(Mover::frozen);
+    assert!(matches!(first, Some(Effect::Prepare { .. })), "it may have changed back");
     assert!(matches!(after(Mover::frozen), Some(Effect::Report(it)) if it.result == Err(lost)));
+}
+
+#[test]
+fn a_stopped_helper_ends_the_attempt_at_once_unless_it_has_claimed_the_process() {
+    for has_claimed in [false, true] {
+        let (mut node, taken) = (mover(), offer(1, 10));
+        assert_eq!(refusal(&mut node, taken), None);
+        node.restored(NOW, taken.attempt);
+        node.handle_final(NOW, slot(1), taken.attempt);
+        if has_claimed {
+            node.applied(NOW, taken.attempt, 0);
+        }
+        let _ = effects(&mut node);
+        assert_eq!(node.helper_stopped(NOW, taken.attempt), !has_claimed);
+        let refused = Refused { attempt: taken.attempt, reason: Failure::Stopped.number() };
+        let told = Effect::Send { to: slot(1), message: Message::Refused(refused) };
+        assert_eq!(effects(&mut node).contains(&told), !has_claimed);
+        node.discarded(NOW, taken.attempt);
+        assert_eq!(effects(&mut node), [], "it is refused only once");
+    }
 }

@@ -1,4 +1,4 @@
-//! Learning of the end of watched processes.
+//! Reports of the exits and stops of watched processes.
 
 use core::ptr::NonNull;
 
@@ -41,6 +41,13 @@ pub fn next() -> Option<Ended> {
     let mut ended = Ended::default();
     // SAFETY: a writable structure.
     unsafe { raw::kpi_exit_next(&raw mut ended) }.then_some(ended)
+}
+
+/// The ID of the next watched process that has received `SIGSTOP`, and no `SIGCONT` since.
+pub fn next_stopped() -> Option<u64> {
+    let mut id = 0;
+    // SAFETY: a writable integer.
+    unsafe { raw::kpi_stop_next(&raw mut id) }.then_some(id)
 }
 
 /// One report is made when the watched process ends, unless this is dropped before.

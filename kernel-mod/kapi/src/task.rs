@@ -164,6 +164,12 @@ impl Task {
         unsafe { raw::kpi_task_pid(self.as_raw(), core::ptr::null_mut()) }
     }
 
+    /// The ID of its process group in its own namespace; 0 if it has been reaped.
+    pub fn group(&self) -> u32 {
+        // SAFETY: a live task.
+        unsafe { raw::kpi_task_group(self.as_raw()) }
+    }
+
     /// Its command name.
     pub fn comm(&self) -> [u8; 16] {
         let mut comm = [0; 16];

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Learning of the end of watched processes, and of signals to their groups. */
+/* Reports the exits and stops of watched processes, and notes signals to their groups. */
 #include <linux/fs_struct.h>
 #include <linux/hashtable.h>
 #include <linux/pid.h>
@@ -17,7 +17,7 @@
 
 struct kpi_exit_watch {
 	struct hlist_node node;
-	struct list_head ended;
+	struct list_head ended, stopped;
 	struct pid *tgid;
 	u64 group_signals;
 	u32 group_senders[_NSIG];
@@ -26,6 +26,7 @@ struct kpi_exit_watch {
 
 static DEFINE_HASHTABLE(watches, 8);
 static LIST_HEAD(ended);
+static LIST_HEAD(stopped_watches);
 static DEFINE_SPINLOCK(lock);
 static atomic_t count = ATOMIC_INIT(0);
 static wait_queue_head_t *wake;
@@ -170,11 +171,35 @@ static bool is_to_group(int signo, const struct kernel_siginfo *info)
 	return info == SEND_SIG_PRIV && (sigmask(signo) & of_terminal);
 }
 
+/* The user whose permissions count for the signal; 0 if it may reach every process. */
+static u32 group_sender(struct task_struct *task, int signo, const struct kernel_siginfo *info)
+{
+	bool may_all = info == SEND_SIG_PRIV ||
+		       (signo == SIGCONT && task_session(current) == task_session(task)) ||
+		       (current_user_ns() == &init_user_ns && cap_raised(current_cap(), CAP_KILL));
+
+	return may_all ? 0 : from_kuid(&init_user_ns, current_uid());
+}
+
+/* SIGSTOP cannot be blocked, so a surrogate that runs the restore helper cannot forward it. */
+static void report_stop(struct task_struct *task, bool is_stopped)
+{
+	struct kpi_exit_watch *w;
+
+	scoped_guard(spinlock_irqsave, &lock) {
+		w = find(task_tgid(task));
+		if (w && is_stopped)
+			list_move_tail(&w->stopped, &stopped_watches);
+		else if (w)
+			list_del_init(&w->stopped);
+	}
+	if (w && is_stopped)
+		wake_up_all(wake);
+}
+
 static void on_signal(void *data, int signo, struct kernel_siginfo *info, struct task_struct *task,
 		      int shared, int result)
 {
-	bool may_all;
-
 	if (!atomic_read(&count))
 		return;
 	/* These take each other out of the queue. */
@@ -182,12 +207,10 @@ static void on_signal(void *data, int signo, struct kernel_siginfo *info, struct
 		kpi_group_signals_forget(task, SIG_KERNEL_STOP_MASK);
 	else if (sig_kernel_stop(signo))
 		kpi_group_signals_forget(task, sigmask(SIGCONT));
-	if (!is_to_group(signo, info))
-		return;
-	may_all = info == SEND_SIG_PRIV ||
-		  (signo == SIGCONT && task_session(current) == task_session(task)) ||
-		  (current_user_ns() == &init_user_ns && cap_raised(current_cap(), CAP_KILL));
-	kpi_group_signal_note(task, signo, may_all ? 0 : from_kuid(&init_user_ns, current_uid()));
+	if (is_to_group(signo, info))
+		kpi_group_signal_note(task, signo, group_sender(task, signo, info));
+	if (signo == SIGSTOP || signo == SIGCONT)
+		report_stop(task, signo == SIGSTOP);
 }
 
 static void match(struct tracepoint *tp, void *unused)
@@ -236,6 +259,7 @@ struct kpi_exit_watch *kpi_exit_watch_add(struct task_struct *task, u64 id)
 	if (!w)
 		return NULL;
 	INIT_LIST_HEAD(&w->ended);
+	INIT_LIST_HEAD(&w->stopped);
 	w->report.id = id;
 	w->tgid = get_pid(task_tgid(task));
 	atomic_inc(&count);
@@ -260,6 +284,7 @@ void kpi_exit_watch_del(struct kpi_exit_watch *w)
 	spin_lock_irqsave(&lock, flags);
 	hash_del(&w->node);
 	list_del_init(&w->ended);
+	list_del_init(&w->stopped);
 	spin_unlock_irqrestore(&lock, flags);
 	atomic_dec(&count);
 	put_pid(w->tgid);
@@ -268,7 +293,20 @@ void kpi_exit_watch_del(struct kpi_exit_watch *w)
 
 bool kpi_exit_any(void)
 {
-	return !list_empty_careful(&ended);
+	return !list_empty_careful(&ended) || !list_empty_careful(&stopped_watches);
+}
+
+bool kpi_stop_next(u64 *id)
+{
+	struct kpi_exit_watch *w;
+
+	guard(spinlock_irqsave)(&lock);
+	w = list_first_entry_or_null(&stopped_watches, struct kpi_exit_watch, stopped);
+	if (!w)
+		return false;
+	*id = w->report.id;
+	list_del_init(&w->stopped);
+	return true;
 }
 
 bool kpi_exit_next(struct kpi_exit *out)

@@ -116,6 +116,12 @@ void kpi_comm_set(const u8 *name16)
 	task_unlock(current);
 }
 
+u32 kpi_task_group(struct task_struct *task)
+{
+	guard(rcu)();
+	return pid_alive(task) ? task_pgrp_nr_ns(task, task_active_pid_ns(task)) : 0;
+}
+
 bool kpi_task_dead(struct task_struct *task)
 {
 	return READ_ONCE(task->exit_state) || (READ_ONCE(task->flags) & PF_EXITING);

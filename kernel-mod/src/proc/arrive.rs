@@ -90,6 +90,7 @@ fn settle_in(
     } else if is_guests_head {
         let user = member.manifest.subject.surrogate_user;
         let record = Record::new(process, task, Role::Body, (origin, epoch), user)?;
+        record.state.lock().group = Some(record.task.group());
         return Ok(tables.records.insert(process, record)?);
     }
     if let Some(surrogate) = tables.records.remove(process) {

@@ -78,6 +78,11 @@ fn step(proc: &'static Proc, assemblies: &mut Assemblies) -> bool {
         process_ended(proc, state::watched(report.id), &ended, group_killer);
         effects::perform_all(proc);
     }
+    while let Some(id) = exits::next_stopped() {
+        any = true;
+        process_stopped(proc, state::watched(id));
+        effects::perform_all(proc);
+    }
     with_mover(proc, |mover, now| mover.handle_timeout(now));
     give_up_late(proc);
     effects::perform_all(proc);
@@ -247,6 +252,7 @@ fn process_ended(
         tables.spaces.remove(process);
         tables.forget_native(process);
         let record = tables.records.remove(process);
+        record.iter().for_each(|record| tables.left_groups.note(record));
         (record, tables.leaving.get(process).cloned())
     };
     let mut last = None;
@@ -280,6 +286,24 @@ fn process_ended(
         }
     }
     with_mover(proc, |mover, now| mover.ended(now, process));
+}
+
+/// A watched process has received `SIGSTOP`. A surrogate forwards that itself, except while its
+/// process is returning: then it runs the restore helper, which the kernel simply stops.
+fn process_stopped(proc: &Proc, process: GlobalPid) {
+    let mut last = None;
+    while let Some(incoming) = next_incoming(proc, process, last) {
+        last = Some(incoming.attempt);
+        let Some(record) = incoming.record.as_ref().filter(|it| it.process == process) else {
+            continue;
+        };
+        let is_known = record.state.lock().stopped;
+        let stays = || with_mover(proc, |mover, now| mover.helper_stopped(now, incoming.attempt));
+        // This precedes the discard, after which the surrogate may forward a `SIGCONT`.
+        if !is_known && stays() == Some(true) {
+            signals::forward_stop(record);
+        }
+    }
 }
 
 /// One after the other: the tables can't be kept while something is done about one.

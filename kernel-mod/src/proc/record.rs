@@ -50,6 +50,8 @@ pub(crate) struct State {
     /// Surrogate: where the body is. Body: where the surrogate is.
     pub(crate) slot: Slot,
     pub(crate) epoch: Epoch,
+    /// Body: the process group that it was restored into.
+    pub(crate) group: Option<u32>,
     /// Surrogate: end like this.
     pub(crate) ended: Option<Ended>,
     /// Surrogate: stop.
@@ -98,6 +100,7 @@ impl Record {
             role,
             slot,
             epoch,
+            group: None,
             ended: None,
             stop: false,
             stopped: false,

@@ -1,5 +1,7 @@
 //! Signals and states between a surrogate and its body.
 
+use alloc::collections::VecDeque;
+
 use ckpt::limits::TIME_NS_MAX;
 use kapi::{own::SigInfo, task::Task};
 use netproto::{
@@ -81,6 +83,40 @@ pub(super) fn to_group(signo: u32, sender: u32) -> SigInfo {
     let mut signal = SigInfo { signo, group: 1, ..KILL };
     signal.bytes[at::UID..][..4].copy_from_slice(&sender.to_ne_bytes());
     signal
+}
+
+/// Forwards the `SIGSTOP` that a surrogate has received and cannot forward itself.
+pub(super) fn forward_stop(record: &Record) {
+    record.state.lock().stopped = true;
+    let sender = record.task.group_signal_sender(SIGSTOP);
+    let signal = sender.map_or(SigInfo { signo: SIGSTOP, ..KILL }, |user| to_group(SIGSTOP, user));
+    let (slot, epoch) = record.peer();
+    forward(record.process, slot, epoch, &signal);
+}
+
+/// The process groups of the bodies that have exited most recently.
+///
+/// A signal to a group is addressed to a body, and must reach the rest of the group even if that
+/// body has exited while the signal was on its way.
+#[derive(Default)]
+pub(crate) struct LeftGroups(VecDeque<(GlobalPid, u32)>);
+
+impl LeftGroups {
+    const LEN_MAX: usize = 256;
+
+    pub(super) fn note(&mut self, record: &Record) {
+        let Some(group) = record.state.lock().group else { return };
+        if self.0.len() == Self::LEN_MAX {
+            self.0.pop_back();
+        }
+        if self.0.try_reserve(1).is_ok() {
+            self.0.push_front((record.process, group));
+        }
+    }
+
+    fn of(&self, process: GlobalPid) -> Option<u32> {
+        self.0.iter().find(|(one, _)| *one == process).map(|(_, group)| *group)
+    }
 }
 
 /// Has the body killed, and those of its group whom that user may.
@@ -169,7 +205,10 @@ fn deliver(proc: &Proc, from: Slot, signal: &Signal) {
         record => record.is_none_or(|record| may_send(record, signal)),
     };
     if signal.flags.contains(SignalFlags::GROUP) && signal.code >= SI_USER {
-        job.ns.signal_group(process.pid.0, &to_info(signal), signal.sender_uid);
+        let of_record = tables.records.get(process).and_then(|it| it.state.lock().group);
+        let former = of_record.or_else(|| tables.left_groups.of(process));
+        let id = former.filter(|_| tables.jobs.find(process).is_err()).unwrap_or(process.pid.0);
+        job.ns.signal_group(id, &to_info(signal), signal.sender_uid);
     }
     if !may {
         log::debug!("{process}: user {} may not signal it", signal.sender_uid);

@@ -14,7 +14,7 @@ use crate::{port::net, postcopy::space};
 
 use super::{
     gate::Why, homeward::Ways, incoming::Incoming, jobs::Jobs, leaving::Leaving, look::Looks,
-    outbox::Outbox, place::Placement, record::Record,
+    outbox::Outbox, place::Placement, record::Record, signals::LeftGroups,
 };
 
 /// Bytes of a peer's messages that wait for the driver at most, with what each of them costs: some
@@ -83,6 +83,7 @@ pub(crate) struct Tables {
     pub(crate) at_home: Vec<GlobalPid>,
     /// Execs that run here by choice, and count as such till they end.
     pub(crate) stayed: Vec<GlobalPid>,
+    pub(crate) left_groups: LeftGroups,
     pub(crate) helper: Option<Helper>,
     pub(crate) placement: Placement,
     /// Why the gate is as it is.

@@ -15,6 +15,7 @@ use kapi::{
     Errno, Result,
 };
 use netproto::AttemptId;
+use sched_migrate::{Failure, Step};
 use zerocopy::IntoBytes;
 
 use super::{
@@ -189,10 +190,17 @@ fn wait(own: &Own, record: &Record, arg: u64) -> Result<u64> {
                 return Err(Errno::ERESTARTNOINTR);
             }
             Duty::Release => release(own, record),
-            Duty::Help(attempt) => match exec_helper(own, record, attempt, arg) {
-                Ok(()) => return Ok(u64::from(ctl::STUB_CALL)),
-                Err(errno) => helper_failed(record, attempt, errno),
-            },
+            Duty::Help(attempt) => {
+                // The driver does not act on a stop that came before the image did.
+                if !again::is_local(attempt) {
+                    forward(own, record)
+                        .inspect_err(|_| give_up(record, attempt, Failure::Stopped))?;
+                }
+                match exec_helper(own, record, attempt, arg) {
+                    Ok(()) => return Ok(u64::from(ctl::STUB_CALL)),
+                    Err(errno) => helper_failed(record, attempt, errno),
+                }
+            }
             Duty::Listen => forward(own, record)?,
         }
     }
@@ -438,11 +446,14 @@ fn decimal(number: u32) -> [u8; 10] {
 }
 
 fn helper_failed(record: &Record, attempt: AttemptId, errno: Errno) {
+    give_up(record, attempt, super::incoming::failure(Step::Fork, errno));
+}
+
+fn give_up(record: &Record, attempt: AttemptId, failure: Failure) {
     record.change(|state| state.helping = None);
     if again::is_local(attempt) {
         again::not_run(record, attempt);
     } else if let Ok(proc) = state::get() {
-        let failure = super::incoming::failure(sched_migrate::Step::Fork, errno);
         proc.push(state::Input::Target(attempt, Err(failure)));
     }
 }

@@ -275,6 +275,15 @@ impl Mover {
         self.complete_target(now, attempt, |target, cx| target.failed(failure, cx));
     }
 
+    /// The surrogate that serves as the helper has received `SIGSTOP`. Returns whether the process
+    /// stays at its source, where the signal must then be sent. Otherwise the signal is pending in
+    /// the task that becomes the process or the surrogate again.
+    pub fn helper_stopped(&mut self, now: Instant, attempt: AttemptId) -> bool {
+        let mut stays = false;
+        self.complete_target(now, attempt, |target, cx| stays = target.stopped(cx));
+        stays
+    }
+
     /// [`Effect::Apply`] is done; so much memory is still at the source.
     pub fn applied(&mut self, now: Instant, attempt: AttemptId, fetch_bytes: u64) {
         self.complete_target(now, attempt, |target, cx| target.applied(fetch_bytes, cx));

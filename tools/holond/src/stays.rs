@@ -161,7 +161,7 @@ const fn consequence(failure: Failure) -> (Code, &'static str) {
         Failure::Stale | Failure::Capture { .. } | Failure::NoMemory | Failure::Aborted => {
             (Code::Failure, RETRY)
         }
-        Failure::SameNode | Failure::Ineligible => (Code::Refused, ""),
+        Failure::SameNode | Failure::Ineligible | Failure::Stopped => (Code::Refused, ""),
         Failure::BeingMoved | Failure::BeingLookedAt => {
             (Code::Refused, "try again when that has finished")
         }

@@ -45,7 +45,11 @@ pub(super) fn end(manifest: &Manifest, place: Place) -> nix::Result<()> {
             as_allowed(place, sys::set_limit(resource, wanted.soft, wanted.hard))?;
         }
     }
-    sys::reset_dispositions()?;
+    // This discards pending signals that are ignored by default, such as `SIGCONT`. A running
+    // process must not lose those, and gets its dispositions from the module.
+    if !is_live {
+        sys::reset_dispositions()?;
+    }
     match (&manifest.body, place) {
         (Body::Exec(_), Place::Fresh) => identity(&manifest.creds),
         (Body::Exec(_), Place::Home) | (Body::Live(_), _) => Ok(()),

@@ -8,8 +8,10 @@ use ckpt::object::subject::Subject;
 use ckpt::Manifest;
 use nix::errno::Errno;
 use nix::sys::prctl;
+use nix::sys::signal::{kill, SigSet, Signal};
+use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::wait::{waitid, waitpid, Id, WaitPidFlag, WaitStatus};
-use nix::unistd::{pipe, read, setpgid, setsid, write, ForkResult, Pid};
+use nix::unistd::{getpgrp, getsid, pipe, read, setpgid, setsid, write, ForkResult, Pid};
 use std::time::{Duration, Instant};
 
 /// How long a PID may still be that of a task which is ending; nobody but its parent is told.
@@ -24,11 +26,7 @@ pub(super) fn fork_all(
     place: Place,
 ) -> nix::Result<usize> {
     let mut own = 0;
-    if place == Place::Fresh {
-        // One that led no group gets one too: else it would share that of the job's init here with
-        // all others, and a signal to its group would hit them.
-        lead(&members[own].subject)?;
-    }
+    place_root(&members[own].subject, place)?;
     for (index, Manifest { subject, .. }) in members.iter().enumerate().skip(1) {
         if subject.parent_pid == ckpt::tree::INIT && fork_orphan(device, image, subject)? {
             own = index;
@@ -51,6 +49,39 @@ pub(super) fn fork_all(
         }
     }
     Ok(own)
+}
+
+/// Puts the root of the tree into its process group and session. It leads one only if it did
+/// before: `setsid` fails for a leader, and the next move must find out what the program has done.
+fn place_root(subject: &Subject, place: Place) -> nix::Result<()> {
+    let (own, pid) = (Pid::this(), subject.process.pid);
+    match place {
+        Place::Fresh if subject.group_pid == pid => lead(subject),
+        Place::Fresh => join_new_group(),
+        // The surrogate follows what its process has done elsewhere. That stays true even if this
+        // move fails.
+        Place::Home if subject.session_pid == pid && getsid(None)? != own => setsid().map(drop),
+        Place::Home if subject.group_pid == pid && getpgrp() != own => lead_group(),
+        Place::Home => Ok(()),
+    }
+}
+
+/// Leaves the group of the job's init, which unrelated trees would share, for a new one without a
+/// leader. A child lends the group its ID; it is a member until it is reaped.
+fn join_new_group() -> nix::Result<()> {
+    let ForkResult::Parent { child } = sys::fork_single_threaded()? else { std::process::exit(0) };
+    let joined = setpgid(child, child).and_then(|()| setpgid(Pid::this(), child));
+    waitpid(child, None).and(joined)
+}
+
+/// Removes the `SIGCHLD` that the helper's own children have caused. Any other pending signal was
+/// sent to the surrogate and is meant for the process.
+pub(super) fn drop_child_signal() -> nix::Result<()> {
+    let flags = SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC;
+    match SignalFd::with_flags(&SigSet::from(Signal::SIGCHLD), flags)?.read_signal()? {
+        Some(taken) if taken.ssi_code <= libc::SI_USER => kill(Pid::this(), Signal::SIGCHLD),
+        _ => Ok(()),
+    }
 }
 
 /// Whether this is the orphan. Its parent lives until the module has seen whose it is.
@@ -89,7 +120,7 @@ fn lead_group() -> nix::Result<()> {
     setpgid(Pid::from_raw(0), Pid::from_raw(0))
 }
 
-/// Has a child end as it did. The signal of that goes when dispositions are reset.
+/// Forks a child that exits as the zombie did.
 pub(super) fn make_zombie(device: &Device, image: u64, zombie: &Zombie) -> nix::Result<()> {
     let ForkResult::Parent { child } = fork(zombie.pid.0)? else {
         zombie.leads_group.then(lead_group).transpose()?;

@@ -74,6 +74,7 @@ fn become_process(device: &mut Device, image: u64, place: Place) -> Result<Infal
     for zombie in manifest.memory().iter().flat_map(|memory| &memory.belongings.zombies) {
         descendants::make_zombie(device, image.id, zombie).map_err(failed_at(Step::Fork))?;
     }
+    descendants::drop_child_signal().map_err(failed_at(Step::Fork))?;
     rights::take_on(&manifest.creds, place).map_err(failed_at(Step::Creds))?;
     files::open_all(device, &image, own, &manifest.files, own_fd_min)
         .map_err(failed_at(Step::Files))?;
