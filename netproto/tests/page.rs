@@ -41,6 +41,7 @@ fn get() -> PageGet {
         index: 0x0c,
         count: 1,
         flags: GetFlags::FAULT,
+        skipped: 0,
     }
 }
 

@@ -26,6 +26,8 @@ pub struct Ask {
     pub first: u64,
     /// How many, `1..=`[`FETCH_PAGES_MAX`].
     pub count: u16,
+    /// Bit `n` is set if the page `first + n` is not wanted. At least one page must be left.
+    pub skipped: u32,
 }
 
 /// One request under way.
@@ -44,7 +46,10 @@ impl Fetch {
             return None;
         }
         ask.first.checked_add(u64::from(ask.count))?;
-        let open = u32::MAX >> (FETCH_PAGES_MAX - ask.count);
+        let open = (u32::MAX >> (FETCH_PAGES_MAX - ask.count)) & !ask.skipped;
+        if open == 0 {
+            return None;
+        }
         Some(Self { ask, request, open, gone: 0, whole: false })
     }
 
@@ -78,7 +83,7 @@ impl Fetch {
         offset < FETCH_PAGES_MAX && self.gone & (1 << offset) != 0
     }
 
-    /// The request to send: from the first to the last page that is still open.
+    /// The request to send, for the pages that are still open.
     #[must_use]
     pub fn get(&self, mut flags: GetFlags) -> PageGet {
         flags.set(GetFlags::WHOLE, self.whole);
@@ -90,6 +95,7 @@ impl Fetch {
             index: self.ask.first.saturating_add(u64::from(skipped)),
             count: u16::try_from(width.max(1)).unwrap_or(1),
             flags,
+            skipped: !(self.open >> skipped) & (u32::MAX >> u32::BITS.saturating_sub(width.max(1))),
         }
     }
 

@@ -37,6 +37,66 @@ impl Chunk {
     }
 }
 
+/// The pages of one request. They lie within [`FETCH_PAGES_MAX`] page numbers of each other and
+/// stand in consecutive frames, but there may be gaps between their page numbers. So an address
+/// space of many small mappings needs few more requests than one large mapping does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Scatter {
+    /// The first frame, the first page and the number of pages.
+    pub chunk: Chunk,
+    /// Bit `n` is set if the page `chunk.page + n` is among them.
+    wanted: u32,
+}
+
+impl Scatter {
+    /// The pages of a chunk, of which there must be `1..=`[`FETCH_PAGES_MAX`].
+    #[must_use]
+    pub fn of(chunk: Chunk) -> Self {
+        Self { chunk, wanted: low_bits(chunk.pages) }
+    }
+
+    /// Adds as many of the first pages of `next` as can follow, up to `most` pages in all. Returns
+    /// how many those are.
+    pub fn extend(&mut self, next: &Chunk, most: u64) -> u64 {
+        let follows = self.chunk.frame.checked_add(self.chunk.pages) == Some(next.frame);
+        let offset = next.page.checked_sub(self.chunk.page);
+        let Some(offset) = offset.filter(|offset| follows && *offset >= self.span().into()) else {
+            return 0;
+        };
+        let room = u64::from(FETCH_PAGES_MAX).saturating_sub(offset);
+        let taken = next.pages.min(room).min(most.saturating_sub(self.chunk.pages));
+        let shifted = u32::try_from(offset).ok().and_then(|by| low_bits(taken).checked_shl(by));
+        self.wanted |= shifted.unwrap_or(0);
+        self.chunk.pages = self.chunk.pages.saturating_add(taken);
+        taken
+    }
+
+    /// The number of pages from the first to the last, including the gaps.
+    #[must_use]
+    pub fn span(&self) -> u16 {
+        u16::try_from(u32::BITS.saturating_sub(self.wanted.leading_zeros())).unwrap_or(0)
+    }
+
+    /// The gaps, with the bits of [`crate::fetch::Ask::skipped`].
+    #[must_use]
+    pub fn skipped(&self) -> u32 {
+        !self.wanted & low_bits(self.span().into())
+    }
+
+    /// Each page's offset from the first page number, and the page as a chunk of its own.
+    pub fn pages(&self) -> impl Iterator<Item = (u16, Chunk)> + '_ {
+        let offsets = (0..FETCH_PAGES_MAX).filter(|offset| self.wanted >> offset & 1 != 0);
+        offsets.zip(self.chunk.frame..).map(|(offset, frame)| {
+            (offset, Chunk { frame, page: self.chunk.page.saturating_add(offset.into()), pages: 1 })
+        })
+    }
+}
+
+fn low_bits(count: u64) -> u32 {
+    let high = u32::try_from(count).ok().and_then(|count| u32::MAX.checked_shl(count));
+    !high.unwrap_or(0)
+}
+
 /// How much the background may have under way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pace {
@@ -76,6 +136,9 @@ const WALK: u8 = 4;
 #[derive(Debug, Default)]
 pub struct Stream {
     chunks: Vec<Chunk>,
+    /// How many of the first chunks are in ascending order of their pages: normally all that the
+    /// manifest lists.
+    ascending: usize,
     total: u64,
     at: usize,
     offset: u64,
@@ -106,6 +169,10 @@ impl Stream {
             }
             _ => {
                 self.chunks.try_reserve(1)?;
+                let is_above = |last: &Chunk| last.page.saturating_add(last.pages) <= page;
+                if self.ascending == self.chunks.len() && self.chunks.last().is_none_or(is_above) {
+                    self.ascending = self.ascending.saturating_add(1);
+                }
                 self.chunks.push(Chunk { frame, page, pages: 1 });
             }
         }
@@ -139,9 +206,14 @@ impl Stream {
 
     /// Goes on behind the page number `page`, if it is one of the space's.
     pub fn seek_behind(&mut self, page: u64) {
-        let found = self.chunks.iter().position(|chunk| {
-            page.checked_sub(chunk.page).is_some_and(|offset| offset < chunk.pages)
-        });
+        // Every fault comes here, so a linear search would be quadratic in the number of mappings.
+        let (sorted, rest) = self.chunks.split_at(self.ascending);
+        let has = |chunk: &Chunk| page.checked_sub(chunk.page).is_some_and(|at| at < chunk.pages);
+        let near = sorted.partition_point(|chunk| chunk.page.saturating_add(chunk.pages) <= page);
+        let found = match sorted.get(near).is_some_and(has) {
+            true => Some(near),
+            false => rest.iter().position(has).map(|at| at.saturating_add(sorted.len())),
+        };
         if let Some((at, chunk)) = found.and_then(|at| Some((at, self.chunks.get(at)?))) {
             self.offset = page.saturating_sub(chunk.page).saturating_add(1);
             self.at = at;
@@ -228,6 +300,34 @@ mod tests {
         assert_eq!(stream.next(3), Some(Chunk { frame: 300, page: 90, pages: 3 }), "next chunk");
         stream.seek_behind(1000);
         assert_eq!(stream.next(9), Some(Chunk { frame: 303, page: 93, pages: 2 }), "unknown page");
+    }
+
+    #[test]
+    fn finds_pages_that_were_added_out_of_order() {
+        let mut stream = stream();
+        for (frame, page) in [(400, 70), (401, 71), (500, 95), (501, 96)] {
+            stream.push(frame, page).expect("memory");
+        }
+        for (page, frame) in [(70, 401), (95, 501), (90, 301)] {
+            stream.seek_behind(page);
+            assert_eq!(stream.next(1).map(|chunk| chunk.frame), Some(frame));
+        }
+    }
+
+    #[test]
+    fn a_request_spans_gaps_between_pages() {
+        let chunk = |frame, page, pages| Chunk { frame, page, pages };
+        let mut scatter = Scatter::of(chunk(100, 50, 2));
+        assert_eq!(scatter.extend(&chunk(103, 54, 1), 32), 0, "the frames must be consecutive");
+        assert_eq!(scatter.extend(&chunk(102, 51, 1), 32), 0, "the pages must ascend");
+        assert_eq!(scatter.extend(&chunk(102, 54, 9), 3), 1);
+        assert_eq!((scatter.span(), scatter.skipped()), (5, 0b0_1100));
+        assert_eq!(scatter.extend(&chunk(103, 81, 9), 32), 1, "only one is within reach");
+        assert_eq!(scatter.extend(&chunk(104, 82, 9), 32), 0);
+        let pages: Vec<_> = scatter.pages().map(|(at, it)| (at, it.frame, it.page)).collect();
+        assert_eq!(pages, [(0, 100, 50), (1, 101, 51), (4, 102, 54), (31, 103, 81)]);
+        let full = Scatter::of(chunk(0, 0, 32));
+        assert_eq!((full.span(), full.skipped(), full.pages().count()), (32, 0, 32));
     }
 
     #[test]

@@ -9,7 +9,7 @@ fn slot(number: u8) -> Slot {
 }
 
 fn ask(first: u64, count: u16) -> Ask {
-    Ask { source: slot(1), space: SpaceId(7), first, count }
+    Ask { source: slot(1), space: SpaceId(7), first, count, skipped: 0 }
 }
 
 fn data(request: RequestId, index: u64, status: PageStatus) -> PageData {
@@ -137,4 +137,14 @@ fn a_request_is_found_by_what_it_asks_for() {
     payload.push(1);
     assert_eq!(table.end(request).expect("ours").1, [1]);
     assert!(table.get_mut(request).is_none() && table.iter_mut().count() == 1);
+}
+
+#[test]
+fn skipped_pages_are_neither_requested_nor_waited_for() {
+    let mut table = Table::new(0, 4, 0).expect("memory");
+    let request = table.begin(Ask { skipped: 0b0_1010, ..ask(100, 5) }, ()).expect("room");
+    let fetch = table.fetch(request).expect("under way");
+    let get = fetch.get(GetFlags::STREAM);
+    assert_eq!((get.index, get.count, get.skipped, fetch.open_pages()), (100, 5, 0b0_1010, 3));
+    assert!(table.begin(Ask { skipped: 0b11, ..ask(100, 2) }, ()).is_err(), "nothing is wanted");
 }

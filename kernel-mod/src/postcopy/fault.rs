@@ -38,7 +38,7 @@ pub(crate) fn pages_freed(tag: Tag, pages: u64) {
 /// Puts the page in if it has come; else has it come, and waits for it without the locks.
 #[inline(never)]
 fn answer(postcopy: &Postcopy, space: &TargetSpace, number: u64, fault: PageFault<'_>) -> Result {
-    let ask = Ask { source: space.source, space: space.id, first: number, count: 1 };
+    let ask = Ask { source: space.source, space: space.id, first: number, count: 1, skipped: 0 };
     let shard = postcopy.fetches.shard_of(&ask);
     let request = match shard.find(&ask) {
         Found::Here(request, page) => {

@@ -85,9 +85,12 @@ impl Reply {
         self.add(request, offset, status, 0);
     }
 
-    /// The same of each page.
+    /// The same status for each requested page.
     pub(super) fn all(&mut self, request: &Request, status: PageStatus) {
-        (0..u64::from(request.get.count)).for_each(|offset| self.status(request, offset, status));
+        let skipped = u64::from(request.get.skipped);
+        for offset in (0..u64::from(request.get.count)).filter(|at| skipped >> at & 1 == 0) {
+            self.status(request, offset, status);
+        }
     }
 
     /// Where the next content goes.

@@ -131,7 +131,7 @@ fn run(postcopy: &Postcopy, faults_only: bool, mut reply: Reply, mut later: Vec<
     let server = &postcopy.server;
     while !thread::should_stop() {
         while let Some(request) = server.pop(faults_only) {
-            let part = Part { request, pages: u32::MAX, tries: 0, due: now() };
+            let part = Part { pages: !request.get.skipped, request, tries: 0, due: now() };
             tend(postcopy, part, &mut reply, &mut later);
             thread::cond_resched();
         }

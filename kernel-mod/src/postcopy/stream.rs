@@ -4,7 +4,7 @@ use alloc::{sync::Arc, vec::Vec};
 use core::{sync::atomic::Ordering, time::Duration};
 
 use kapi::{
-    page::{frame_tag, BackBatch, Page},
+    page::{frame_kind, frame_tag, BackBatch, FrameKind, Page},
     thread::{self, KThread},
     wait::Mode,
     Result,
@@ -12,11 +12,11 @@ use kapi::{
 use netproto::{msg::page::GetFlags, RequestId, SendError};
 use vm_remote::{
     fetch::Ask,
-    limits::FETCH_PAGES_MAX,
     retry::{Retry, Step},
-    stream::{Chunk, Pace},
+    stream::{Chunk, Pace, Scatter},
     tag::Tag,
     target::{Effect, Loss},
+    whole::Whole,
 };
 
 use super::{
@@ -47,7 +47,7 @@ const REST: Duration = Duration::from_millis(20);
 
 struct Flight {
     request: RequestId,
-    chunk: Chunk,
+    pages: Scatter,
     // Of a huge page: which.
     whole: Option<usize>,
     open: u32,
@@ -189,11 +189,15 @@ impl Worker {
                 None => None,
             };
             let Some((chunk, whole)) = next else { return };
+            let mut pages = Scatter::of(chunk);
             let mut set = match whole {
                 Some(at) => Some(self.wholes.pages(at, &chunk)),
-                None => fresh(&chunk).ok(),
+                None => {
+                    self.add_following(space, &mut pages, pace.pages.into());
+                    fresh(&pages).ok()
+                }
             };
-            self.flights[at] = request(space, shard, chunk, whole, &mut set);
+            self.flights[at] = request(space, shard, pages, whole, &mut set);
             if self.flights[at].is_none() {
                 match (whole, set) {
                     (Some(at), Some(set)) => self.wholes.take_back(at, &chunk, set),
@@ -201,6 +205,26 @@ impl Worker {
                 }
                 return;
             }
+        }
+    }
+
+    /// Fills a request up with the pages of the following chunks, as far as they are near.
+    ///
+    /// Whatever is taken from the stream here and then not requested is found in its next round.
+    fn add_following(&mut self, space: &TargetSpace, pages: &mut Scatter, most: u64) {
+        let mut places = space.places.lock();
+        while pages.chunk.pages < most && self.rest.is_none() && !places.stream.is_stuck() {
+            let Some(chunk) = places.stream.next(most) else { return };
+            // Huge pages are fetched as a whole.
+            let is_single = |offset: &u64| {
+                let frame = chunk.frame + offset;
+                self.is_far(space, &chunk, *offset)
+                    && Whole::around(frame, chunk.page + offset)
+                        .is_none_or(|whole| frame_kind(whole.frame()) == FrameKind::Single)
+            };
+            let far = (0..chunk.pages).take_while(is_single).count() as u64;
+            let taken = part(&chunk, 0, far).map_or(0, |next| pages.extend(&next, most));
+            self.rest = part(&chunk, taken, chunk.pages);
         }
     }
 
@@ -246,7 +270,8 @@ impl Worker {
     fn is_far(&self, space: &TargetSpace, chunk: &Chunk, offset: u64) -> bool {
         let (frame, page) = (chunk.frame + offset, chunk.page + offset);
         let asked = |flight: &Flight| {
-            frame.checked_sub(flight.chunk.frame).is_some_and(|at| at < flight.chunk.pages)
+            let Chunk { frame: first, pages, .. } = flight.pages.chunk;
+            frame.checked_sub(first).is_some_and(|at| at < pages)
         };
         let tag = Tag::new(space.handle, page).map_or(0, Tag::word);
         frame_tag(frame) == tag
@@ -306,18 +331,19 @@ impl Worker {
             };
             if let Some(at) = flight.whole {
                 let (back, fetches) = (&mut self.back, &self.postcopy.fetches);
-                let answer = (&flight.chunk, &fetch, set);
+                let answer = (&flight.pages.chunk, &fetch, set);
                 let came = self.wholes.came(at, answer, (back, space, fetches));
                 self.gone |= came.gone;
                 all_moved += self.moved(space, came.moved);
                 continue;
             }
             let mut batch = Batch::default();
-            for (page, offset) in set.pages.into_iter().flatten().zip(0u16..) {
+            for (page, (offset, place)) in set.pages.into_iter().flatten().zip(flight.pages.pages())
+            {
                 if fetch.is_gone(offset) {
                     self.gone = true;
                 } else {
-                    batch.push(space, &flight.chunk, u64::from(offset), page);
+                    batch.push(space, &place, 0, page);
                 }
             }
             let moved = batch.bring_back(&mut self.back);
@@ -357,11 +383,11 @@ pub(super) fn hold_back(fetches: &Fetches) {
     }
 }
 
-/// Pages for a chunk.
-fn fresh(chunk: &Chunk) -> Result<PageSet> {
+/// Allocates the pages that a request is to fill.
+fn fresh(pages: &Scatter) -> Result<PageSet> {
     let mut set = PageSet::empty();
-    for place in set.pages.iter_mut().take(chunk.pages as usize) {
-        *place = Some(Page::new()?);
+    for (offset, _) in pages.pages() {
+        set.pages[usize::from(offset)] = Some(Page::new()?);
     }
     Ok(set)
 }
@@ -370,13 +396,13 @@ fn fresh(chunk: &Chunk) -> Result<PageSet> {
 fn request(
     space: &TargetSpace,
     shard: &Shard,
-    chunk: Chunk,
+    pages: Scatter,
     whole: Option<usize>,
     set: &mut Option<PageSet>,
 ) -> Option<Flight> {
-    let count = chunk.pages.min(FETCH_PAGES_MAX.into()) as u16;
-    let ask = Ask { source: space.source, space: space.id, first: chunk.page, count };
+    let (first, count, skipped) = (pages.chunk.page, pages.span(), pages.skipped());
+    let ask = Ask { source: space.source, space: space.id, first, count, skipped };
     let request = shard.begin(ask, set)?;
     let retry = Retry::new(knobs::policy(), now());
-    Some(Flight { request, chunk, whole, open: u32::from(count), retry, sent: 0 })
+    Some(Flight { request, pages, whole, open: pages.chunk.pages as u32, retry, sent: 0 })
 }

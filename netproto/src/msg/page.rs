@@ -37,6 +37,8 @@ pub struct PageGet {
     pub count: u16,
     /// Why.
     pub flags: GetFlags,
+    /// Bit `n` is set if the page `index + n` is not wanted and must not be answered.
+    pub skipped: u32,
 }
 
 #[derive(FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
@@ -47,7 +49,7 @@ struct GetWire {
     index: U64,
     count: U16,
     flags: U16,
-    zero: [u8; 4],
+    skipped: U32,
 }
 
 /// Page numbers of a 64-bit address space: an address has at most 64 - 12 bits above the page's.
@@ -66,7 +68,7 @@ impl PageGet {
             index: U64::new(self.index),
             count: U16::new(self.count),
             flags: U16::new(self.flags.bits()),
-            zero: [0; 4],
+            skipped: U32::new(self.skipped),
         })
     }
 
@@ -76,7 +78,6 @@ impl PageGet {
     /// The first field that is wrong.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let wire: &GetWire = exact(bytes)?;
-        check_zero(&wire.zero)?;
         let count = wire.count.get();
         if count == 0 || count > PAGE_COUNT_MAX {
             return Err(DecodeError::value("count"));
@@ -91,6 +92,7 @@ impl PageGet {
             index: wire.index.get(),
             count,
             flags: GetFlags::from_bits(wire.flags.get()).ok_or(DecodeError::value("flags"))?,
+            skipped: wire.skipped.get(),
         })
     }
 }

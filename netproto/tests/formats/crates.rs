@@ -252,7 +252,8 @@ fn other(kind: u16, bytes: &[u8]) -> Read {
         PAGE_GET => {
             let it = PageGet::decode(bytes).ok()?;
             let (count, flags) = (it.count.into(), it.flags.bits().into());
-            Some((vec![it.request.0, it.space.0, it.index, count, flags], it.encode().to_vec()))
+            let values = vec![it.request.0, it.space.0, it.index, count, flags, it.skipped.into()];
+            Some((values, it.encode().to_vec()))
         }
         HELD => {
             let it = HeldPage::decode(bytes).ok()?;

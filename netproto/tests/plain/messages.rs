@@ -361,7 +361,7 @@ pub(crate) const MESSAGES: &[(u16, Format)] = &[
             field(16, 8, Any),
             field(24, 2, From(1, 32)),
             field(26, 2, Bits(15)),
-            field(28, 4, Zero),
+            field(28, 4, Any),
         ],
         page_get,
     ),

@@ -37,7 +37,8 @@ fn answers_reach_no_request_of_others() {
                 let (from, space) = (rng.pick(&[ATTACKER, HONEST]), rng.below(3));
                 let (first, count) = (rng.below(200), 1 + rng.below(32));
                 let count = u16::try_from(count).expect("small");
-                let ask = Ask { source: slot(from), space: SpaceId(space), first, count };
+                let ask =
+                    Ask { source: slot(from), space: SpaceId(space), first, count, skipped: 0 };
                 let request = table.begin(ask, ()).expect("room");
                 let pages = (first..first + u64::from(count)).collect();
                 wanted.insert(request, Wanted { from, space, pages });
