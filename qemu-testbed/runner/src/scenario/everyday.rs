@@ -1,5 +1,7 @@
 //! Everyday programs, each moved with its shell in the middle of its work, beside the same at home.
 
+mod moments;
+
 use anyhow::{ensure, Result};
 
 use super::cluster::Cluster;
@@ -7,8 +9,15 @@ use super::suite::{as_documented, Resting};
 use super::{long, Scenario};
 use crate::image::extras;
 
-pub(super) const ALL: &[Scenario] =
-    &[long("everyday", |cluster| all(cluster, IN_THE_IMAGE)), long("everyday-extras", with_extras)];
+pub(super) const ALL: &[Scenario] = &[
+    long("everyday", |cluster| all(cluster, IN_THE_IMAGE)),
+    long("everyday-extras", with_extras),
+    long("everyday-moments-1", |cluster| moments::part(cluster, IN_THE_IMAGE, 0)),
+    long("everyday-moments-2", |cluster| moments::part(cluster, IN_THE_IMAGE, 1)),
+    long("everyday-moments-3", |cluster| moments::part(cluster, IN_THE_IMAGE, 2)),
+    long("everyday-moments-4", |cluster| moments::part(cluster, IN_THE_IMAGE, 3)),
+    long("everyday-moments-5", |cluster| moments::part(cluster, IN_THE_IMAGE, 4)),
+];
 
 /// `feed` rests when more than a pipe holds was read; `sip` when the first byte has come. `must`
 /// marks the programs that a row is about.

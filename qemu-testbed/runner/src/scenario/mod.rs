@@ -74,7 +74,8 @@ pub(crate) const SEALED: &[Scenario] =
     &[long("wireguard", sealed::wireguard), long("impostor-sealed", wire::sealed)];
 
 /// Scenarios for a cluster whose first node has eight CPUs in two NUMA nodes.
-pub(crate) const WIDE: &[Scenario] = &[long("pressure", pressure::build)];
+pub(crate) const WIDE: &[Scenario] =
+    &[long("same-on-more-cpus", same::more_cpus), long("pressure", pressure::build)];
 
 /// Scenarios for plain Debian machines, on which they install and remove Holon themselves.
 pub(crate) const PLAIN: &[Scenario] = &[long("install", install::and_remove)];

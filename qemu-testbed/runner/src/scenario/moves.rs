@@ -189,7 +189,7 @@ pub(crate) fn find(cluster: &mut Cluster) -> Result<()> {
         let output = cluster.capture(1, &format!("clusterctl migrate {id} --to node2"))?;
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
         // It may end meanwhile; then the loop has another one.
-        ensure!(!said.contains("target failed"), "{id}: {said}");
+        ensure!(!said.contains("(restore-failed)"), "{id}: {said}");
         moved += u32::from(output.status.success());
     }
     ensure!(moved > 0, "none of them was moved");

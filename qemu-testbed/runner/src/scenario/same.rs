@@ -1,14 +1,28 @@
 //! What a program can find out about itself is the same at home, placed, moved, and home again.
 
+mod report;
+mod restored;
+
 use std::collections::BTreeMap;
 
 use anyhow::{ensure, Context, Result};
 
+pub(super) use self::restored::more_cpus;
 use super::cluster::{eventually, Cluster, PROGRAMS, SOON};
-use super::{quick, Scenario};
+use super::{long, quick, Scenario};
 
 /// In the order in which they run.
-pub(super) const ALL: &[Scenario] = &[quick("same-about-itself", about_itself)];
+pub(super) const ALL: &[Scenario] = &[
+    quick("same-about-itself", about_itself),
+    long("same-report", report::all_fields),
+    long("same-clock", restored::clock),
+    long("same-descriptors", restored::descriptors),
+    long("same-mappings", restored::mappings),
+    long("same-usage", restored::usage),
+    long("same-groups", restored::groups),
+    long("move-stopped", restored::stopped_on_return),
+    long("move-many-mappings", restored::many_mappings),
+];
 
 const DIR: &str = "/srv/same";
 /// Two names of one program: execs of the second are placed.
@@ -47,8 +61,13 @@ fn about_itself(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn start(cluster: &Cluster, name: &str) -> Result<(u32, String)> {
+    // A placeable program runs at home unless another one already does.
+    let busy = "mkdir -p busy; cp /bin/dash busy/as; \
+                busy/as -c \": >busy/up; while :; do sleep 1; done\" & \
+                until [ -e busy/up ]; do sleep 0.1; done; ";
+    let first = if name == PLACED { busy } else { "" };
     let script = format!(
-        "mkfifo go.{name}; {PROGRAMS}/about odd ./{name} tell {name}.out & p=$!; \
+        "{first}mkfifo go.{name}; {PROGRAMS}/about odd ./{name} tell {name}.out & p=$!; \
          exec 3<>go.{name}; while read x <&3; do kill -$x $p; done"
     );
     let job = cluster.run(1, &format!("--cwd {DIR} -- sh -c '{script}'"))?;
