@@ -6,10 +6,10 @@ use alloc::collections::TryReserveError;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum EncodeError {
     /// There is no memory for it.
-    #[error("no memory for the image")]
+    #[error("out of memory while encoding the image")]
     NoMemory,
     /// A value is beyond what the format or the decoder allows.
-    #[error("{0:?} is beyond the format's bounds")]
+    #[error("the field {0:?} exceeds the limits of the image format")]
     Bound(Field),
 }
 
@@ -17,16 +17,16 @@ pub enum EncodeError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// There is no memory for what it holds.
-    #[error("no memory for the image's content")]
+    #[error("out of memory while decoding the image")]
     NoMemory,
     /// It ends before its end.
-    #[error("the image is cut off")]
+    #[error("the image is truncated")]
     Truncated,
     /// Bytes follow where none may.
     #[error("the image has bytes after its end")]
     Trailing,
     /// It does not start as an image of this part does.
-    #[error("not an image of this part")]
+    #[error("the image has the wrong magic number")]
     Magic,
     /// It was written by a newer format than this one.
     #[error("image format {0} is not known here")]
@@ -44,10 +44,10 @@ pub enum DecodeError {
     #[error("record {0:#06x} is missing")]
     Missing(u16),
     /// A value is out of its bounds, or contradicts another.
-    #[error("{0:?} is out of its bounds")]
+    #[error("the field {0:?} is out of range")]
     Bound(Field),
     /// A number stands for nothing that is known here.
-    #[error("{0:?} has an unknown number")]
+    #[error("the field {0:?} has an unknown value")]
     Unknown(Field),
 }
 

@@ -140,9 +140,11 @@ fn message(message: Message) {
         }
         Kind::SPACE_DONE => match Done::decode(&message.payload) {
             Ok(done) => postcopy.sources.done(message.from, done.space),
-            Err(error) => log::warn!("slot {}: wrong SPACE_DONE: {error}", message.from),
+            Err(error) => {
+                log::warn!("invalid SPACE_DONE message from node {}: {error}", message.from)
+            }
         },
-        other => log::warn!("slot {}: unknown message {other:?}", message.from),
+        other => log::warn!("unknown post-copy message {other:?} from node {}", message.from),
     }
 }
 

@@ -45,7 +45,7 @@ impl Batch {
         let moved = match back.run(frames, tags, &mut self.pages.pages[..self.len]) {
             Ok(moved) => moved,
             Err(errno) => {
-                log::error!("pages can't be brought back: {errno}");
+                log::error!("cannot install fetched pages: {errno}");
                 0
             }
         };

@@ -58,7 +58,7 @@ pub(super) fn insert(
     // Far pages count for the control group of who puts them in. Past its limit the kernel would
     // kill for each, maybe another process.
     if space.inserted.load(Ordering::Relaxed).saturating_add(pages) > group_pages_max() {
-        log::warn!("space {:#x} has more pages than its control group may have here", space.id.0);
+        log::warn!("address space {:#x} exceeds the memory limit of its cgroup", space.id.0);
         return Err(Errno::ENOMEM);
     }
     let mut batch = InsertBatch::new()?;

@@ -18,13 +18,14 @@ use vm_remote::retry::Policy;
 use super::{get, stats};
 use crate::{pager::pool, port::net};
 
-/// The wait before memory that a move left behind is asked for a second time.
+/// Time, in milliseconds, before the first retransmission of a request for a page.
 static RETRY_FIRST_MS: AtomicU64 = AtomicU64::new(20);
-/// The longest wait before memory that a move left behind is asked for again.
+/// Maximum time, in milliseconds, between later retransmissions of a request for a page.
 static RETRY_LONGEST_MS: AtomicU64 = AtomicU64::new(250);
-/// For how long memory that a move left behind is asked for in vain before it counts as lost.
+/// Time, in milliseconds, after which an unanswered request for a page fails and the access raises
+/// SIGBUS.
 static GIVE_UP_MS: AtomicU64 = AtomicU64::new(30_000);
-/// Whether the background fetches pages; without it only faults do.
+/// If 1, a moved process's memory is fetched in the background. If 0, only page faults fetch it.
 static STREAM: AtomicU64 = AtomicU64::new(1);
 
 static LATENCY: TextFn = stats::latency_text;

@@ -266,7 +266,7 @@ fn read_run(
         }
     });
     if let Err(errno) = peeked {
-        log::warn!("space {:#x} can't be read: {errno}", request.get.space.0);
+        log::warn!("cannot read address space {:#x} for post-copy: {errno}", request.get.space.0);
     }
     later
 }

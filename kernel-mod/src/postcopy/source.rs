@@ -155,7 +155,7 @@ impl Sources {
             released.one_less();
         };
         if self.work.push(let_go).is_err() {
-            log::error!("space {:#x}: no memory to let it go", id.0);
+            log::error!("out of memory: cannot queue the release of address space {:#x}", id.0);
             self.released.one_less();
         }
     }

@@ -328,7 +328,12 @@ impl Targets {
 
 /// Tells the daemon that pages of a space can't be had.
 pub(super) fn tell_lost(space: &TargetSpace, pages: u64, why: Loss) {
-    log::error!("space {:#x} of slot {}: {pages} pages lost: {why:?}", space.id.0, space.source);
+    let cause = match why {
+        Loss::PeerDown => "is down",
+        Loss::Refused => "no longer has them",
+    };
+    let (id, source) = (space.id.0, space.source);
+    log::error!("lost {pages} pages of address space {id:#x}: node {source} {cause}");
     let lost = uapi::MemoryLost {
         space: space.id.0.into(),
         pages: pages.into(),

@@ -1,4 +1,5 @@
-//! Doing what the hand-off machines ask for about what comes here: on the driver's thread.
+//! The target side of a migration on the driver thread: starts a restore, and releases or discards
+//! the restored process tree when the protocol has decided.
 
 use alloc::sync::Arc;
 
@@ -54,7 +55,7 @@ pub(super) fn release(proc: &'static Proc, attempt: AttemptId, origin: Slot, epo
     };
     for member in &incoming.members {
         let Err(errno) = settle_in(proc, &incoming, member, origin, epoch) else { continue };
-        log::error!("{}: cannot be kept track of: {errno}", member.process());
+        log::error!("{}: killed, because it cannot be registered here: {errno}", member.process());
         member.task().iter().for_each(Task::kill);
         if incoming.into == Arrival::Guest && member.process() == incoming.process {
             // After the word to the source that it has left there.

@@ -1,4 +1,5 @@
-//! Images on their way here, piece by piece.
+//! Reassembles incoming manifests and freeze images from their fragments, and validates them before
+//! a restore uses them.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -62,7 +63,7 @@ impl Assembly {
     }
 }
 
-/// All images that are incomplete.
+/// All images that have been received only in part.
 #[derive(Default)]
 pub(super) struct Assemblies {
     manifests: Table<AttemptId, Assembly>,
@@ -127,7 +128,7 @@ impl Assemblies {
     /// A piece of a manifest.
     pub(super) fn prepare(&mut self, proc: &'static Proc, from: Slot, payload: &[u8]) {
         let Ok((head, piece)) = migrate::Prepare::decode(payload) else {
-            log::warn!("a bad piece of an image of node {from}");
+            log::warn!("invalid manifest fragment from node {from}");
             return;
         };
         let attempt = head.attempt;
@@ -161,7 +162,7 @@ impl Assemblies {
     /// A piece of a final part.
     pub(super) fn finish(&mut self, proc: &'static Proc, from: Slot, payload: &[u8]) {
         let Ok((head, piece)) = migrate::Final::decode(payload) else {
-            log::warn!("a bad piece of a final part of node {from}");
+            log::warn!("invalid freeze image fragment from node {from}");
             return;
         };
         let attempt = head.attempt;
@@ -212,7 +213,7 @@ fn add_incoming(
     bytes: Vec<u8>,
 ) -> core::result::Result<(), Failure> {
     let manifests = tree::decode(&bytes).map_err(|error| {
-        log::warn!("image of {} of node {from}: {error}", offer.process);
+        log::warn!("{}: invalid manifest from node {from}: {error}", offer.process);
         Failure::BadImage
     })?;
     let subject = &manifests.first().ok_or(Failure::BadImage)?.subject;
@@ -281,7 +282,7 @@ fn take_final(
         return Ok(());
     }
     let bad = |error| {
-        log::warn!("final part of {} of node {from}: {error}", incoming.process);
+        log::warn!("{}: invalid freeze image from node {from}: {error}", incoming.process);
         Failure::BadImage
     };
     let parts = tree::parts(bytes).map_err(bad)?;

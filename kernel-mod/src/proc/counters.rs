@@ -1,4 +1,4 @@
-//! What the hand-off machines count, under `/proc/sys/holon/moves`.
+//! Publishes the migration statistics under `/proc/sys/holon/moves`.
 
 use kapi::{sysctl::Table, Result};
 use sched_migrate::mover::Stats;

@@ -1,5 +1,5 @@
-//! The area's one thread: takes inputs one by one, gives them to the hand-off machines and has done
-//! what they ask for.
+//! The driver thread. It feeds messages, task exits and timeouts one at a time to the migration
+//! state machines (`sched_migrate::Mover`), and has the resulting effects carried out.
 
 use alloc::{boxed::Box, sync::Arc};
 use core::{sync::atomic::Ordering, time::Duration};
@@ -192,7 +192,7 @@ fn peer_up(proc: &Proc, slot: Slot) {
         false => mover.handle_foreign_peer_up(slot),
     });
     if !same {
-        log::warn!("node {slot} has another module version: nothing moves to it or from it");
+        log::warn!("node {slot} runs another module version; no process can move to or from it");
     }
 }
 
@@ -214,9 +214,9 @@ fn take_message(proc: &'static Proc, assemblies: &mut Assemblies, message: Messa
                 with_mover(proc, |mover, now| mover.handle_message(now, message.from, decoded));
             }
             Some(Err(error)) => {
-                log::warn!("message {:#06x} of node {}: {error}", kind.0, message.from);
+                log::warn!("invalid message {:#06x} from node {}: {error}", kind.0, message.from);
             }
-            None => log::warn!("message {:#06x} of node {}: unknown", kind.0, message.from),
+            None => log::warn!("unknown message {:#06x} from node {}", kind.0, message.from),
         },
     }
 }
@@ -231,7 +231,7 @@ pub(crate) fn send(to: Slot, kind: Kind, payload: &[u8]) {
             Ok(payload) => {
                 proc.push(Input::Message(Message { from: to, class: kind.class(), kind, payload }));
             }
-            Err(errno) => log::error!("message {:#06x} to this node: {errno}", kind.0),
+            Err(errno) => log::error!("cannot queue local message {:#06x}: {errno}", kind.0),
         }
     } else {
         proc.outbox.send(to, kind, payload);

@@ -1,5 +1,6 @@
-//! Doing what the hand-off machines ask for. On the driver's thread; what may take long goes to
-//! workers, what only the task itself can do is told to it.
+//! Carries out the effects that the migration state machines request. This runs on the driver
+//! thread, which must not block: slow work goes to a worker, and work that needs a task's own
+//! context is handed to that task.
 
 use alloc::sync::Arc;
 
@@ -126,11 +127,11 @@ fn send_final(proc: &'static Proc, attempt: AttemptId, process: GlobalPid, targe
     // What is not sent is not answered: the source then asks the origin.
     let work = move || {
         if let Err(failure) = source::send_final(&leaving, attempt, target) {
-            log::warn!("{process}: final part: {failure}");
+            log::warn!("{process}: cannot send the freeze image: {failure}");
         }
     };
     if let Err(errno) = proc.finals.push(work) {
-        log::warn!("{process}: final part: {errno}");
+        log::warn!("{process}: cannot queue the freeze image: {errno}");
     }
 }
 
@@ -185,7 +186,7 @@ fn become_surrogate(proc: &Proc, process: GlobalPid, slot: Slot, epoch: Epoch) {
         return;
     }
     let record = new_surrogate(proc, &leaving, slot, epoch, keeps).inspect_err(|errno| {
-        log::error!("{process}: no surrogate: {errno}");
+        log::error!("{process}: killed, because its surrogate cannot be created: {errno}");
         signals::kill_body(process, slot, epoch, None);
         leaving.task.kill();
     });
@@ -236,7 +237,7 @@ fn end(proc: &Proc, process: GlobalPid, slot: Slot, epoch: Epoch) {
 }
 
 fn kill(proc: &Proc, process: GlobalPid, failure: Failure) {
-    log::warn!("{process}: ended: {failure}");
+    log::warn!("{process}: killed during a move: {failure}");
     if let Some(leaving) = leaving(proc, process) {
         leaving.command(Command::Kill);
         leaving.task.kill();

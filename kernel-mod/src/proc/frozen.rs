@@ -1,4 +1,6 @@
-//! A tree that stands still: how it compares with what was prepared, and its final parts.
+//! Dumps a frozen process tree. It compares the tree with the manifests that the target has
+//! prepared from, and builds the freeze image if that can carry the differences. Otherwise the
+//! migration is prepared again.
 
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
 
@@ -116,7 +118,7 @@ fn changes(members: &Members, openers: &[Opener<'_>], out: &Out) -> Result<Vec<C
                 within.map_or_else(|| files::describe_again(file, is_alone, as_before, opener), Ok)
             })?;
             diff(before, &now, Carry { changes_max: CHANGES_MAX }).map_err(|difference| {
-                log::debug!("{}: {difference}", member.process);
+                log::debug!("{}: changed since its manifest: {difference}", member.process);
                 if difference == Incompatible::NoMemory {
                     Errno::ENOMEM
                 } else {

@@ -1,4 +1,5 @@
-//! Control calls of a helper: about the image that it is to become.
+//! The ioctls that a restore helper uses to attach to its image, read the manifests, obtain open
+//! files and report a failure.
 
 use alloc::sync::Arc;
 

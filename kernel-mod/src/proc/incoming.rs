@@ -1,5 +1,6 @@
-//! A process tree on its way in: its image, the helpers that become it, and the one word that lets
-//! them all run, or none.
+//! The state of a process tree that is being restored on this node: its images, the restore helpers
+//! that become its processes, and the phase that they all wait on. Either all of them are released
+//! to run, or all are discarded.
 
 mod member;
 
@@ -42,7 +43,7 @@ fn named(failure: Failure) -> Failure {
     }
 }
 
-/// What the driver has said last.
+/// The step of a restore that the driver has most recently ordered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
     #[default]
@@ -65,18 +66,18 @@ struct State {
     is_back: bool,
 }
 
-/// A process tree on its way in.
+/// A process tree that is being restored on this node.
 pub(crate) struct Incoming {
     pub(crate) attempt: AttemptId,
-    /// The head.
+    /// The root of the tree.
     pub(crate) process: GlobalPid,
     pub(crate) source: Slot,
     pub(crate) epoch: Epoch,
     pub(crate) into: Arrival,
-    /// Never none; the head first.
+    /// The processes of the tree, root first. Never empty.
     pub(crate) members: Vec<Arc<Member>>,
     pub(crate) manifest_bytes: Vec<u8>,
-    /// The surrogate whose task the head is made in.
+    /// If the tree returns to its origin, the surrogate whose task becomes the root again.
     pub(crate) record: Option<Arc<Record>>,
     /// Shared memory, once the head has its files.
     pub(crate) segments: Mutex<Vec<FileRef>>,
@@ -86,7 +87,7 @@ pub(crate) struct Incoming {
     _hold: Hold,
 }
 
-/// What an incoming tree is made of.
+/// The arguments of [`Incoming::new`].
 pub(crate) struct Parts {
     pub(crate) attempt: AttemptId,
     pub(crate) source: Slot,
@@ -252,7 +253,7 @@ impl Incoming {
         }
         // It may be in user mode, and its helper would end when nobody knows the image.
         if let Some(Err(errno)) = at_work.map(|record| park::request(&record.task, self.clone())) {
-            log::warn!("{}: discard: {errno}", self.process);
+            log::warn!("{}: cannot interrupt the restore helper: {errno}", self.process);
             self.state.lock().turns_back = false;
         }
         self.tell_if_gone();
@@ -293,7 +294,10 @@ impl Incoming {
             .and_then(|()| has_lent.then(|| own.may_choose_pids(false)).transpose())
             .and_then(|_| surrogate::become_one(own, record));
         if let Err(errno) = back {
-            log::error!("{}: no surrogate any more: {errno}", self.process);
+            log::error!(
+                "{}: killed, because it cannot become a surrogate again: {errno}",
+                self.process
+            );
             own.exit(9);
         }
         self.forget_helper(member);

@@ -1,4 +1,4 @@
-//! A process tree on its way out, and what was made for its image.
+//! The state of a process tree, or of an exec, that is migrating away from this node.
 
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use core::sync::atomic::{AtomicU64, Ordering};
@@ -21,7 +21,7 @@ use super::{
     stop::{Command, Stop},
 };
 
-/// What was made of an image.
+/// What one migration attempt has dumped, and the references that it holds for the target.
 pub(crate) struct Out {
     pub(crate) attempt: AttemptId,
     /// The head's first.
@@ -63,7 +63,7 @@ struct Stopping {
     over: bool,
 }
 
-/// A process on its way out.
+/// A migration from this node, over all its attempts.
 pub(crate) struct Leaving {
     pub(crate) process: GlobalPid,
     pub(crate) task: Task,
@@ -87,13 +87,13 @@ pub(crate) struct Leaving {
     _hold: Hold,
 }
 
-/// What leaves.
+/// Whether an exec is placed or a running process tree migrates.
 pub(crate) enum What {
     Exec(Arc<Kept>),
     Tree { is_adopted: bool, cause: Cause },
 }
 
-/// Why it leaves.
+/// What has started a migration.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cause {
     /// The user with this UID has requested it.
@@ -102,7 +102,7 @@ pub(crate) enum Cause {
     Homeward,
 }
 
-/// What ended an exec's wait for its target.
+/// The outcome of an exec that has waited for its target node.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// Go on as the surrogate.

@@ -1,4 +1,4 @@
-//! The restorer's lists of calls in a helper's memory.
+//! Builds the restorer's system call lists and maps them into the process that is being restored.
 
 use alloc::vec::Vec;
 
@@ -25,6 +25,7 @@ pub(super) const PREPARED: u64 = 2;
 pub(super) const CLONED: u64 = 3;
 pub(super) const FINISHED: u64 = 4;
 
+/// The restorer's code and system call lists, as they are mapped in one process.
 #[derive(Default)]
 pub(crate) struct Lists {
     pages: Stub,
@@ -35,7 +36,7 @@ pub(crate) struct Lists {
     starts: Vec<u64>,
 }
 
-/// What the final lists are made of.
+/// The input for the lists that run during the freeze.
 pub(super) struct Ending<'a> {
     pub(super) part: &'a Final,
     pub(super) late: &'a [Pid],

@@ -1,4 +1,5 @@
-//! The state that only the stopped thread itself can tell, and putting it back.
+//! Dumps and restores the state of one thread: registers, signal masks, the interrupted system call
+//! and the like. Both must run in the thread's own context.
 
 use alloc::{boxed::Box, vec::Vec};
 use core::time::Duration;

@@ -128,7 +128,7 @@ fn back_to_surrogate(
     let fd = surrogate::prepare(own, record, &[])?;
     let stub = record.state.lock().stub.ok_or(Errno::EIO)?;
     bprm.start(stub.code, u64::from(fd), stub.data)?;
-    log::warn!("{}: image: {errno}", incoming.process);
+    log::warn!("{}: cannot rebuild the address space: {errno}", incoming.process);
     incoming.tell(Err(failure(Step::Layout, errno)));
     incoming.forget_helper(incoming.head());
     Ok(())
@@ -139,7 +139,7 @@ fn back_to_surrogate(
 fn open_same(path: &[u8], inode: Inode) -> Result<FileRef> {
     let file = FileRef::open(path, O_RDONLY | O_NONBLOCK)?;
     if !files::inode(&file)?.is_same(inode) {
-        log::warn!("{}: another file by now", path.escape_ascii());
+        log::warn!("cannot map {}: the path now names another file", path.escape_ascii());
         return Err(Errno::ESTALE);
     }
     Ok(file)

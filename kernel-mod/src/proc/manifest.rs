@@ -1,4 +1,4 @@
-//! From a survey to the image's manifest.
+//! Builds the manifest of a process from the results of its inspection.
 
 use alloc::{boxed::Box, vec::Vec};
 
@@ -31,7 +31,8 @@ use zerocopy::IntoBytes;
 
 use super::{files::inode, members::Member, sharing::Sharing, survey::Outline, usage};
 
-/// What the image says about an open file, which is the description with that number.
+/// A callback that says how the target gets an open file. It also receives the index of the open
+/// file description in the manifest.
 pub(crate) type Describe<'a> = &'a mut dyn FnMut(&FileRef, u32) -> Result<FileKind>;
 
 fn copy(bytes: &[u8]) -> Result<Bytes> {

@@ -1,14 +1,21 @@
-//! Processes: looking at them, capturing and restoring them, standing in for them, and the driver
-//! of their hand-offs.
+//! Process migration: inspection, dump and restore, surrogates, and the driver thread that runs the
+//! migration protocol.
+//!
+//! A migration sends two images. The *manifest* is taken while the process tree runs, and lets the
+//! target prepare the restore. The *freeze image* (`ckpt::Final`) is taken while the tree is
+//! frozen, and holds registers, signals and whatever has changed since the manifest. Memory follows
+//! by post-copy. The root of a migrated tree leaves a *surrogate* on its origin node, which
+//! forwards signals and reports the exit to the parent; the process that runs elsewhere is its
+//! *body*.
 //!
 //! ```text
-//! ioctl ──────────┐                                  ┌─> source (workers): manifest, comparison
-//! messages ───────┼─> state's queue ─> driver ─> effects ─> leaving, stop: threads that park
-//! ends of tasks ──┘        │   ▲                     ├─> incoming: helpers that park
-//!                     sched_migrate::Mover           └─> record: surrogates and bodies
-//! exec hook ─> exec ─> leaving        image's exec ─> load        stub's ioctl ─> surrogate
+//! ioctl ───────┐                                   ┌─> source, frozen: dump, on workers
+//! messages ────┼─> input queue ─> driver ─> effects┼─> leaving, stop: freezing threads
+//! task exits ──┘                  │   ▲            ├─> incoming, restorer: restore
+//!                          sched_migrate::Mover    └─> record: surrogates and bodies
+//! exec hook ─> exec ─> leaving      exec of an image ─> load      stub's ioctl ─> surrogate
 //! ```
-//! Locks, outermost first: the mover; the tables; an object's mutex; an object's spin lock.
+//! Lock order, outermost first: the mover, the tables, an object's mutex, an object's spin lock.
 
 mod again;
 mod area;

@@ -1,6 +1,5 @@
-//! What is to be said to other nodes: in order, and as long as the session lasts. The end of a
-//! body, a signal or an answer of the directory that got lost while both nodes go on would never be
-//! said again.
+//! Queues control messages while a peer's link has no room for them. Exits, signals and directory
+//! replies are sent only once, so they must be delivered in order for as long as the session lasts.
 
 use alloc::{collections::VecDeque, vec::Vec};
 
@@ -27,7 +26,7 @@ struct Queue {
     bytes: usize,
 }
 
-/// The messages that found no room in their links, by peer.
+/// The messages that wait for room in their link, with one queue for each peer.
 pub(crate) struct Outbox(Mutex<Vec<Queue>>);
 
 impl Outbox {
@@ -51,13 +50,13 @@ impl Outbox {
                 Err(SendError::Busy | SendError::NoMemory) => {}
                 Ok(()) => return,
                 Err(error) => {
-                    log::debug!("message {:#06x} to node {to}: {error:?}", kind.0);
+                    log::debug!("cannot send message {:#06x} to node {to}: {error:?}", kind.0);
                     return;
                 }
             }
         }
         if queue.keep(class, kind, payload).is_err() {
-            log::error!("node {to} takes no messages: its session ends");
+            log::error!("closing the session with node {to}: it does not accept messages");
             queue.clear();
             net::end_session(to);
         }

@@ -1,4 +1,5 @@
-//! A process in one of its two parts: the surrogate at its origin, or the body elsewhere.
+//! The state that links the two tasks of a migrated process: the surrogate on its origin node, and
+//! the body on the node where it runs.
 
 use alloc::sync::Arc;
 
@@ -10,16 +11,16 @@ use netproto::{msg::surrogate::Usage, AttemptId, Epoch, GlobalPid, Slot};
 
 use super::{exec::Kept, surrogate::Before};
 
-/// Which part of a process its task here is.
+/// Which of the two tasks of a migrated process is on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// Stands for the body.
+    /// It represents the process to its parent and to signal senders.
     Surrogate,
-    /// Runs.
+    /// It runs the program.
     Body,
 }
 
-/// How a body ended.
+/// The exit status and resource usage of a body.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ended {
     pub(crate) status: i32,
@@ -34,7 +35,7 @@ impl Ended {
     }
 }
 
-/// A surrogate that executes the helper.
+/// The state of a surrogate that runs the restore helper, because its process is returning.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Helping {
     pub(crate) attempt: AttemptId,
@@ -44,7 +45,7 @@ pub(crate) struct Helping {
     pub(crate) trusted: bool,
 }
 
-/// What changes about a record.
+/// The mutable part of a [`Record`].
 pub(crate) struct State {
     pub(crate) role: Role,
     /// Surrogate: where the body is. Body: where the surrogate is.
@@ -75,7 +76,7 @@ pub(crate) struct State {
     pub(crate) kept: Option<Arc<Kept>>,
 }
 
-/// A surrogate or a body.
+/// A surrogate or a body on this node.
 pub(crate) struct Record {
     pub(crate) process: GlobalPid,
     pub(crate) task: Task,

@@ -1,8 +1,10 @@
-//! The restorer's part in the kernel: a thread parks at the end of each list of calls.
+//! The kernel side of the restorer. The restorer is a page of user-mode code that executes lists of
+//! system calls in the process being restored. At the end of each list the thread calls into the
+//! module, which restores what no system call can and waits for the next phase.
 //!
 //! ```text
-//! first thread    PREPARED ─ FINAL came ─┬─ CLONED ─┬─ FINISHED ─ the origin said yes ─┬─> runs
-//! further ones    BORN ──────────────────┴─ LOADED ─┴──────────────────────────────────┴─> run
+//! main thread     PREPARED ─ freeze image ─┬─ CLONED ─┬─ FINISHED ─ commit ─┬─> runs
+//! other threads   BORN ────────────────────┴─ LOADED ─┴─────────────────────┴─> run
 //! ```
 
 use alloc::sync::Arc;
@@ -28,7 +30,7 @@ use super::{
     live, load, rights, signals, timers, usage,
 };
 
-/// The restorer's way into the module.
+/// The control file on which the restorer reports the end of a list.
 pub(crate) struct Control(pub(crate) Arc<Incoming>, pub(crate) Arc<Member>);
 
 impl Ctl for Control {

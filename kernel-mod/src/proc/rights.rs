@@ -1,5 +1,6 @@
-//! The identity and rights of a process on its way in. Its helper has others: it restores with what
-//! it needs, at home those of the surrogate, and the exec of an image computes new ones.
+//! Restores the credentials, resource limits and scheduling attributes of a process. The restore
+//! helper cannot inherit them: it needs other privileges for its work (at home it has those of the
+//! surrogate), and the exec of the image recomputes credentials.
 
 use ckpt::{
     object::{attributes::Attributes as Had, creds::Creds, task::Task, thread::Thread},

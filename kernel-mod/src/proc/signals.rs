@@ -1,4 +1,5 @@
-//! Signals and states between a surrogate and its body.
+//! Forwards signals from a surrogate to its body, and reports stops, continuations and the exit of
+//! the body back to the surrogate.
 
 use alloc::collections::VecDeque;
 
@@ -169,7 +170,7 @@ pub(super) fn message(proc: &'static Proc, message: &Message) {
         _ => return,
     };
     if let Err(error) = known {
-        log::warn!("message {:#06x} of node {}: {error}", message.kind.0, message.from);
+        log::warn!("invalid message {:#06x} from node {}: {error}", message.kind.0, message.from);
     }
 }
 
@@ -197,7 +198,7 @@ fn deliver(proc: &Proc, from: Slot, signal: &Signal) {
         && tables.spaces.get(process).is_some_and(|space| space.source() == from);
     // The rest of its tree may have outlived it.
     if !is_for_it && !is_late && tables.jobs.find(process).is_ok_and(|head| !head.dead()) {
-        log::debug!("{process}: a stale signal of node {from}");
+        log::debug!("{process}: dropped a stale signal from node {from}");
         return;
     }
     let may = match tables.records.get(process) {
@@ -211,7 +212,7 @@ fn deliver(proc: &Proc, from: Slot, signal: &Signal) {
         job.ns.signal_group(id, &to_info(signal), signal.sender_uid);
     }
     if !may {
-        log::debug!("{process}: user {} may not signal it", signal.sender_uid);
+        log::debug!("{process}: dropped a signal: user {} lacks permission", signal.sender_uid);
         return;
     }
     let id = if signal.member == 0 { process.pid.0 } else { signal.member };

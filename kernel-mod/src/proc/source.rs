@@ -1,4 +1,5 @@
-//! Making and sending the image of a tree that leaves: on workers, for it may take long.
+//! Takes the manifests of a migrating process tree and sends its images to the target. This runs on
+//! workers, because it can take long.
 
 use alloc::vec::Vec;
 use core::{sync::atomic::Ordering, time::Duration};
@@ -40,7 +41,7 @@ const PIECE_LEN: usize = 16 << 10;
 /// How long one piece may wait for room, times the time scale.
 const PIECE_WAIT: Duration = Duration::from_millis(2000);
 
-/// What an attempt is about.
+/// The parameters of one migration attempt.
 #[derive(Clone, Copy)]
 pub(crate) struct Plan {
     pub(crate) attempt: AttemptId,
@@ -115,7 +116,7 @@ pub(super) fn append(
     part: core::result::Result<Vec<u8>, EncodeError>,
 ) -> Result {
     let part = part.map_err(|error| {
-        log::warn!("image: {error}");
+        log::warn!("cannot encode an image: {error}");
         if error == EncodeError::NoMemory {
             Errno::ENOMEM
         } else {
@@ -264,7 +265,7 @@ fn send_piece(target: Slot, kind: Kind, parts: &[&[u8]]) -> core::result::Result
     let class: Class = kind.class();
     tree::send_recalls();
     net::send_waiting(target, class, kind, parts, PIECE_WAIT).map_err(|error| {
-        log::debug!("image for node {target}: {error:?}");
+        log::debug!("cannot send an image to node {target}: {error:?}");
         Failure::TargetDown
     })
 }

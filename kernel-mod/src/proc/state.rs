@@ -1,4 +1,4 @@
-//! What the processes' area keeps, and the queue to its driver.
+//! The global state of process migration on this node, and the driver thread's input queue.
 
 use alloc::{boxed::Box, collections::VecDeque, sync::Arc, vec::Vec};
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -25,7 +25,7 @@ const MESSAGE_COST: usize = 256;
 /// memory gets none to make room with, and still has to say that it ends.
 const OWN_PLACES: usize = 512;
 
-/// Something for the driver.
+/// An event for the driver thread.
 pub(crate) enum Input {
     /// A message of the MIGRATE or SURROGATE class.
     Message(Message),
@@ -41,33 +41,35 @@ pub(crate) enum Input {
     Fetched(GlobalPid),
     /// A target step is done.
     Target(AttemptId, core::result::Result<Done, Failure>),
-    /// A process that was won for this node had ended before it could run. Its origin and epoch.
+    /// A migration to this node was committed, but the process had died before it could run.
+    /// Carries its origin and epoch.
     Stillborn(GlobalPid, Slot, Epoch),
-    /// An orphan has gone to its job's home, and is a native there: the machines forget it.
+    /// An orphan has migrated to its job's home and needs no surrogate, so the state machines
+    /// forget it.
     Adopted(GlobalPid),
-    /// All that was made for an attempt to come here is gone.
+    /// Everything that a failed restore had created is gone.
     Discarded(AttemptId),
 }
 
-/// A step that is done.
+/// The result of a dump or restore step that has succeeded.
 pub(crate) enum Done {
-    /// Stopped and captured, and what changed can be carried.
+    /// The tree is frozen and dumped, and the freeze image can carry all changes.
     Frozen,
-    /// Stopped, and too much has changed.
+    /// The tree is frozen, but has changed too much since its manifests.
     Incompatible,
-    /// All helpers have parked.
+    /// All restore helpers wait for the freeze image.
     Restored,
-    /// FINAL is applied; so many bytes are elsewhere.
+    /// The freeze image is applied. This many bytes of memory are still on the source.
     Applied(u64),
 }
 
-/// What turns a surrogate into a helper.
+/// The files that a surrogate needs to execute the restore helper.
 pub(crate) struct Helper {
     pub(crate) exec: FileRef,
     pub(crate) device: FileRef,
 }
 
-/// All tables, behind one lock.
+/// All tables of jobs, processes and migrations, protected by one lock.
 #[derive(Default)]
 pub(crate) struct Tables {
     pub(crate) jobs: Jobs,
@@ -117,7 +119,7 @@ impl Queue {
 /// Waits for the memory of so many processes at once.
 const FETCHES_MAX: u32 = 256;
 
-/// The area's state.
+/// The global state of process migration.
 pub(crate) struct Proc {
     pub(crate) tables: Mutex<Box<Tables>>,
     pub(crate) looks: Looks,
@@ -174,10 +176,12 @@ impl Proc {
             drop(queue);
             match peer {
                 Some((from, _)) => {
-                    log::error!("node {from} sends faster than it can be served: its session ends");
+                    log::error!("closing the session with node {from}: too many queued messages");
                     net::end_session(from);
                 }
-                None => log::error!("no memory for what a process that is killed has to say"),
+                None => {
+                    log::error!("out of memory: dropped an event of a process that is being killed")
+                }
             }
             return;
         }

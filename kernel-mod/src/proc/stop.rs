@@ -1,4 +1,5 @@
-//! One stop of a process tree: each thread parks in its own context, and all hear one command.
+//! Freezes a process tree. Each thread is interrupted, dumps its state in its own context, and then
+//! sleeps (it *parks*) until one command tells all threads how to continue.
 
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use core::time::Duration;
@@ -32,15 +33,16 @@ const LOOK: Duration = Duration::from_millis(2);
 const LATE_BATCHES: usize = 1024;
 const LATE_BATCH: u32 = 64;
 
-/// How a stopped tree goes on here.
+/// How the threads of a frozen tree continue on this node.
 #[derive(Clone)]
 pub(crate) enum Command {
-    /// As before.
+    /// They resume.
     Thaw,
-    /// It runs there. Its late signals follow it, and its tasks end unnoticed, but for the head's
-    /// if that is to be the surrogate.
+    /// The tree now runs on that node. Signals that came late are forwarded to it, and the tasks
+    /// exit without notifying anyone, except that the root's task becomes the surrogate if there is
+    /// a record.
     Left(Slot, Epoch, Option<Arc<Record>>),
-    /// Not at all.
+    /// They are killed.
     Kill,
 }
 
@@ -76,6 +78,7 @@ struct State {
     command: Option<Command>,
 }
 
+/// One freeze of a process tree.
 pub(crate) struct Stop {
     head: GlobalPid,
     seats: Mutex<Table<usize, Seat>>,
@@ -298,7 +301,10 @@ impl Request {
             None => own.exit(0),
             Some(record) => {
                 if let Err(errno) = surrogate::become_one(own, &record) {
-                    log::error!("{}: no surrogate: {errno}", stop.head);
+                    log::error!(
+                        "{}: killed, because it cannot become a surrogate: {errno}",
+                        stop.head
+                    );
                     own.exit(9);
                 }
             }

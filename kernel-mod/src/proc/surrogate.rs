@@ -1,4 +1,6 @@
-//! The surrogate's life: its stub's call, its signals, its end.
+//! The surrogate: the task that a migrated process leaves on its origin node. It runs a two-page
+//! stub that loops in an ioctl. There it forwards signals, stops and exits when its body does, and
+//! executes the restore helper when the process returns.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::time::Duration;
@@ -41,7 +43,7 @@ pub(crate) fn become_one(own: &Own, record: &Arc<Record>) -> Result {
     Ok(())
 }
 
-/// What a surrogate was before, and is to be taken for.
+/// Attributes of the original process that a surrogate shows to others or restores later.
 pub(crate) struct Before {
     args: Vec<u8>,
     oom_score: i32,
@@ -366,7 +368,7 @@ fn release(own: &Own, record: &Record) {
         return;
     };
     if let Err(errno) = own.unmap_all_but(&stub) {
-        log::debug!("{}: old memory: {errno}", record.process);
+        log::debug!("{}: cannot unmap the memory that it has left: {errno}", record.process);
     }
 }
 

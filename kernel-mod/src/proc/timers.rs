@@ -1,4 +1,4 @@
-//! A job's clocks, and timers as an image has them.
+//! Reads a job's clocks, and dumps and restores the interval timers and POSIX timers of a process.
 
 use core::time::Duration;
 

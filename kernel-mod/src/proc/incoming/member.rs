@@ -1,4 +1,4 @@
-//! One process of a tree on its way in.
+//! The restore state of one process of an incoming tree.
 
 use alloc::{sync::Arc, vec::Vec};
 
@@ -8,7 +8,7 @@ use netproto::GlobalPid;
 
 use crate::{postcopy::space, proc::lists::Lists};
 
-/// How far a member is.
+/// How far the restore of one process has come.
 #[derive(Default)]
 pub(crate) struct Progress {
     /// It has its files under their numbers, for later members to share.
@@ -18,6 +18,7 @@ pub(crate) struct Progress {
     pub(crate) runs: bool,
 }
 
+/// One process of an incoming tree, with its images and its restore helper.
 pub(crate) struct Member {
     pub(crate) manifest: Manifest,
     pub(crate) helper: Mutex<Option<Task>>,

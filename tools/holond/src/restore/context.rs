@@ -1,4 +1,4 @@
-//! Limits and identity.
+//! Sets the resource limits, priority, credentials and signal dispositions of the restore helper.
 
 use super::helper::Place;
 use crate::sys;

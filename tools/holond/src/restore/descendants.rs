@@ -1,4 +1,5 @@
-//! Forking the helpers of a process tree, each in its session and process group.
+//! Forks one restore helper for each process of a tree, with its original PID, session and process
+//! group.
 
 use super::helper::Place;
 use crate::kernel::Device;

@@ -1,4 +1,4 @@
-//! Opening a process's files again, under their numbers.
+//! Reopens the files of a process under their original descriptor numbers.
 
 use crate::kernel::process::Image;
 use crate::kernel::Device;

@@ -1,4 +1,4 @@
-//! From image to exec.
+//! The main sequence of a restore helper, from reading the manifest to the final exec.
 
 use super::{context, descendants, files, rights};
 use crate::kernel::process::Image;
@@ -23,12 +23,13 @@ pub(crate) fn failed_at(step: Step) -> impl Fn(Errno) -> Failure {
     move |errno| Failure::Helper { step, errno: u16::try_from(errno as i32).unwrap_or(u16::MAX) }
 }
 
-/// Whether the process is made anew or takes its place at the origin again.
+/// Which task the restore helper runs in.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Place {
-    /// A fresh child of the job's init, or what that forks, with root's identity.
+    /// A new child of the job's init, or a descendant of it. It has root's credentials.
     Fresh,
-    /// The process's own surrogate, or what that forks, with its identity.
+    /// The surrogate of a process that returns to its origin, or a descendant of it. It has the
+    /// surrogate's credentials.
     Home,
 }
 

@@ -1,12 +1,13 @@
-//! The user-mode half of making a process from an image.
+//! The restore helper: the user-mode half of restoring a process from its image.
 //!
-//! Runs in a child of the job's init that has the wanted PID already ([`run`]), or in a surrogate
-//! that the module let exec `holon-restore` because its process comes home ([`run_at_home`]). It
-//! does what system calls can do (files, directory, limits, identity) and then execs: the image
-//! file, which the module's loader turns into the process, or for a placed exec the program itself.
-//! Before that it forks the helpers of the process' children, which do the same.
+//! It runs in a child of the job's init that already has the right PID ([`run`]), or in a surrogate
+//! that has executed `holon-restore` because its process is returning ([`run_at_home`]). It forks a
+//! helper for each descendant, and restores what ordinary system calls can: open files, working
+//! directory, limits and credentials. Then it executes the image, which the module's loader turns
+//! into the process, or for a placed exec the program itself.
 //!
-//! What fails is told to the module by step and errno; the process then goes on where it was.
+//! A failure is reported to the module with the step and the errno, and the process keeps running
+//! on its source node.
 
 mod context;
 mod descendants;

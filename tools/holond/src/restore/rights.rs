@@ -1,5 +1,5 @@
-//! Whose rights the process's files are opened with: its own. What it could not open itself, nobody
-//! opens for it.
+//! Switches the helper to the file system credentials of the process, so that it opens no file that
+//! the process could not open itself.
 
 use super::helper::Place;
 use crate::sys;
