@@ -89,8 +89,6 @@ pub enum Field {
     FdGroup,
     /// The kind of an open file.
     FileKind,
-    /// A file server's handle.
-    Handle,
     /// Flags.
     Flags,
     /// A file position.

@@ -18,8 +18,6 @@ pub const SHARED_LEN_MAX: usize = 16 << 20;
 pub const AFFINITY_LEN_MAX: usize = 1024;
 /// Bytes of a path, as the kernel's `PATH_MAX`.
 pub const PATH_LEN_MAX: usize = 4096;
-/// Bytes of a file server's handle.
-pub const HANDLE_LEN_MAX: usize = 128;
 /// Bytes of one argument or environment string, as the kernel's `MAX_ARG_STRLEN`.
 pub const ARG_LEN_MAX: usize = 128 << 10;
 /// Bytes of all arguments and environment strings together.

@@ -220,7 +220,12 @@ fn files_may_move_in_their_files_only() {
     let prepared = (0..).map(|seed| common::live(&mut Rng::new(seed)));
     let path = |kind: &FileKind| matches!(kind, FileKind::Path { .. } | FileKind::Handle { .. });
     let mut with_file = prepared.filter(|m| m.files.descriptions.iter().any(path));
-    let prepared = with_file.next().expect("some have");
+    let mut prepared = with_file.next().expect("some have");
+    for kind in &mut prepared.files.descriptions {
+        if let FileKind::Path { flags, .. } = kind {
+            *flags = 0;
+        }
+    }
     let mut now = copy(&prepared);
     for kind in &mut now.files.descriptions {
         if let FileKind::Path { position, flags, .. } | FileKind::Handle { position, flags, .. } =

@@ -151,7 +151,6 @@ s64 kpi_task_root(struct task_struct *task, u8 *out, size_t len); /* its path's 
 int kpi_file_seek(struct kpi_file *file, u64 pos);
 /* Those of the mask, as fcntl would: of O_APPEND, O_NONBLOCK and O_NOATIME. */
 void kpi_file_flags_set(struct kpi_file *file, u32 mask, u32 flags);
-int kpi_file_refresh(struct kpi_file *file); /* asks its server for size and times */
 
 /* --- paths (paths.c) --- */
 

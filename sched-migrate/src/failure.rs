@@ -235,7 +235,7 @@ impl Failure {
 
     /// Whether the target may have failed only because the process changed after its manifest was
     /// taken.
-    pub(crate) const fn is_lost_path(self) -> bool {
+    pub(crate) const fn may_be_outdated(self) -> bool {
         use errno::{EACCES, EFAULT, EINVAL, ELOOP, ENOENT, ENOTDIR, ESTALE};
         matches!(
             self,

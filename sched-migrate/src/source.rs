@@ -286,7 +286,7 @@ impl Source {
     /// The target gave up.
     pub(crate) fn refused(&mut self, failure: Failure, cx: &mut Context<'_>) {
         let runs = self.start.work == Work::Running && self.hold == Hold::Runs;
-        if runs && self.phase == Phase::Preparing && failure.is_lost_path() {
+        if runs && self.phase == Phase::Preparing && failure.may_be_outdated() {
             // The process may have outdated its manifest, for example by closing and removing a
             // file as `rm -r` does. If the comparison finds a change, it is prepared again.
             self.cause = Some(failure);

@@ -35,9 +35,9 @@ pub(super) fn compare(old: &Files, new: &Files) -> Result<Positions, Incompatibl
                 }
             }
             (
-                FileKind::Handle { mount: old_mount, handle: old_handle, .. },
-                FileKind::Handle { mount, handle, flags, position },
-            ) if old_mount == mount && old_handle == handle => {
+                FileKind::Handle { file: old_file, .. },
+                FileKind::Handle { file, flags, position },
+            ) if old_file == file => {
                 positions.push(Position { group, position: *position, flags: *flags });
             }
             _ if old == new => {}

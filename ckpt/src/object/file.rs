@@ -4,7 +4,6 @@ use alloc::vec::Vec;
 
 use super::creds::flag;
 use super::fs::{encode_path, path, Inode};
-use super::handle::Handle;
 use super::subject::slot;
 use crate::bytes::Bytes;
 use crate::error::{DecodeError, EncodeError, Field};
@@ -68,12 +67,10 @@ pub enum FileKind {
         /// The file's type and mode, `S_IF*` and permissions.
         mode: u32,
     },
-    /// By the handle that the job's file server has for it.
+    /// By taking over an open file of the job's home, because no path leads to the file any more.
     Handle {
-        /// Where its file system is mounted, from the job's root.
-        mount: Bytes,
-        /// The handle.
-        handle: Handle,
+        /// The ID of that open file.
+        file: FileId,
         /// `O_*`, without those that create or truncate.
         flags: u32,
         /// The file position.
@@ -235,10 +232,9 @@ fn encode_kind(kind: &FileKind, out: &mut Writer) -> Result<(), EncodeError> {
             out.u32(*fmode)?;
             out.u8(subkind.number())
         }
-        FileKind::Handle { mount, handle, flags, position } => {
+        FileKind::Handle { file, flags, position } => {
             out.u8(4)?;
-            encode_path(mount, out)?;
-            handle.encode(out)?;
+            out.u64(file.0)?;
             out.u32(*flags)?;
             out.u64(*position)
         }
@@ -282,8 +278,7 @@ fn decode_kind(reader: &mut Reader<'_>) -> Result<FileKind, DecodeError> {
                 .ok_or(DecodeError::Unknown(Field::FileKind))?,
         }),
         4 => Ok(FileKind::Handle {
-            mount: path(reader)?,
-            handle: Handle::decode(reader)?,
+            file: FileId(reader.u64()?),
             flags: reader.u32()?,
             position: position(reader)?,
         }),

@@ -9,7 +9,6 @@ pub mod creds;
 pub mod exec;
 pub mod file;
 pub mod fs;
-pub mod handle;
 pub mod mm;
 pub mod pagemap;
 pub mod position;

@@ -14,7 +14,6 @@ use ckpt::object::creds::{Caps, Creds, Ids};
 use ckpt::object::exec::Exec;
 use ckpt::object::file::{Earlier, Fd, FileKind, Files, Subkind};
 use ckpt::object::fs::{Exe, Fs, Inode};
-use ckpt::object::handle::Handle;
 use ckpt::object::mm::Mm;
 use ckpt::object::pagemap::Pagemap;
 use ckpt::object::position::{Position, Positions};
@@ -167,11 +166,7 @@ fn file_kind(rng: &mut Rng) -> FileKind {
                 .expect("known"),
         },
         2 => FileKind::Handle {
-            mount: path(rng),
-            handle: Handle {
-                kind: rng.u32(),
-                bytes: Bytes::from((0..rng.index(32) * 4).map(|_| rng.byte()).collect::<Vec<u8>>()),
-            },
+            file: FileId(rng.draw()),
             flags: rng.u32(),
             position: rng.below(1 << 63),
         },

@@ -124,13 +124,6 @@ impl FileRef {
         unsafe { raw::kpi_file_flags_set(self.as_raw(), CHANGEABLE, flags) }
     }
 
-    /// Asks the file's server for its size and times: what was known from the opening is old once
-    /// somebody else has written to it. Nothing to do for a local file.
-    pub fn refresh(&self) -> Result {
-        // SAFETY: a live file.
-        Errno::check(unsafe { raw::kpi_file_refresh(self.as_raw()) }).map(drop)
-    }
-
     /// A number that equal files share and that means nothing else.
     pub fn identity(&self) -> usize {
         self.as_raw() as usize

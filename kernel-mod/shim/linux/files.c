@@ -177,13 +177,6 @@ void kpi_file_flags_set(struct kpi_file *file, u32 mask, u32 flags)
 	spin_unlock(&f->f_lock);
 }
 
-int kpi_file_refresh(struct kpi_file *file)
-{
-	struct kstat stat;
-
-	return vfs_getattr(&F(file)->f_path, &stat, STATX_BASIC_STATS, AT_STATX_FORCE_SYNC);
-}
-
 struct kpi_file *kpi_file_open(const u8 *path_z, u32 flags, int *err)
 {
 	struct file *f = filp_open((const char *)path_z, flags, 0);

@@ -1,10 +1,7 @@
 //! Open files of the home that cannot be reopened by path, because they were unlinked or replaced.
 //! The image refers to them by the ID of the home's open file, which is valid on every node.
 
-use ckpt::{
-    object::{file::FileKind, handle::Handle},
-    Bytes,
-};
+use ckpt::object::file::FileKind;
 use kapi::{
     fileref::{self, FileInfo, FileRef},
     tree, Errno, Result,
@@ -22,8 +19,6 @@ use crate::port::{
     net,
 };
 
-/// The only kind of handle: the ID of an open file at home.
-const OF_TREE: u32 = 0x100;
 const O_DIRECTORY: u32 = 0o200_000;
 /// `O_ACCMODE`, `O_APPEND`, `O_NONBLOCK`, `O_DSYNC`, `O_DIRECT`, `O_LARGEFILE`, `O_NOATIME` and
 /// `O_SYNC`.
@@ -47,8 +42,7 @@ pub(super) fn describe(
         }
         None => return None,
     };
-    let handle = Handle { kind: OF_TREE, bytes: Bytes::copy_of(&id.to_le_bytes()).ok()? };
-    Some((FileKind::Handle { mount: Bytes::copy_of(b"/").ok()?, handle, flags, position }, kept))
+    Some((FileKind::Handle { file: FileId(id), flags, position }, kept))
 }
 
 /// Opens a file for a restore helper, either by handle or from an earlier process of the tree.
@@ -65,16 +59,14 @@ pub(super) fn open(incoming: &Incoming, member: &Member, group: u32) -> Result<F
             _ => Ok(file),
         };
     }
-    let Some(FileKind::Handle { mount, handle, flags, position }) = kind else {
+    let Some(FileKind::Handle { file: id, flags, position }) = kind else {
         return Err(Errno::EINVAL);
     };
     let home = state::get()?.tables.lock().jobs.get(incoming.process.job)?.home;
-    let id = handle.bytes.first_chunk().filter(|_| handle.kind == OF_TREE).ok_or(Errno::EINVAL)?;
-    let id = u64::from_le_bytes(*id);
     let file = if Some(home) == net::own_slot() {
-        take_over(home, FileId(id), 0)?
+        take_over(home, *id, 0)?
     } else {
-        tree::adopt(&FileRef::open(mount, files::O_PATH | O_DIRECTORY)?, id, flags & FLAGS_KEPT)?
+        tree::adopt(&FileRef::open(b"/", files::O_PATH | O_DIRECTORY)?, id.0, flags & FLAGS_KEPT)?
     };
     file.set_flags(*flags);
     file.seek(*position).map(|()| file)
