@@ -32,7 +32,7 @@ static int load(struct linux_binprm *bprm)
 		return kapi_image_load(bprm, get_unaligned_le64(bprm->buf + 8));
 	if (memcmp(bprm->buf, ELFMAG, SELFMAG))
 		return -ENOEXEC;
-	holon_cpu_bounds_lift();
+	holon_cpu_bounds_lift_after_exec();
 	return is_shown(file_inode(bprm->file)) ? kapi_exec(bprm) : -ENOEXEC;
 }
 

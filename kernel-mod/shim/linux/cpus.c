@@ -9,8 +9,11 @@
  * because the new program counts the CPUs again.
  */
 #include <linux/cpumask.h>
+#include <linux/module.h>
 #include <linux/pid_namespace.h>
 #include <linux/sched.h>
+#include <linux/slab.h>
+#include <linux/task_work.h>
 #include <linux/topology.h>
 
 #include "cpus_shim.h"
@@ -99,13 +102,12 @@ int kpi_cpu_bounds_set(const struct kpi_cpu_bounds *in)
 	return rc;
 }
 
-void holon_cpu_bounds_lift(void)
+static void lift_bounds(void)
 {
 	const struct cpumask *all;
 	cpumask_var_t copy;
 
-	/* Every exec on the machine comes here, and nearly all leave at once. */
-	if (!READ_ONCE(current->user_cpus_ptr) || !alloc_cpumask_var(&copy, GFP_KERNEL))
+	if (!alloc_cpumask_var(&copy, GFP_KERNEL))
 		return;
 	rcu_read_lock();
 	all = unconfined_cpus();
@@ -115,4 +117,41 @@ void holon_cpu_bounds_lift(void)
 	if (all)
 		set_cpus_allowed_ptr(current, copy);
 	free_cpumask_var(copy);
+}
+
+struct exec_end {
+	struct callback_head work;
+	u64 exec_id;
+};
+
+/* After a failed exec the old program goes on, with the arrays that it has sized. */
+static void exec_ended(struct callback_head *work)
+{
+	struct exec_end *end = container_of(work, struct exec_end, work);
+
+	if (current->self_exec_id != end->exec_id && !kpi_current_exiting())
+		lift_bounds();
+	kfree(end);
+	module_put(THIS_MODULE);
+}
+
+void holon_cpu_bounds_lift_after_exec(void)
+{
+	struct exec_end *end;
+
+	/* Every exec on the machine comes here, and nearly all leave at once. */
+	if (!READ_ONCE(current->user_cpus_ptr))
+		return;
+	scoped_guard(rcu)
+		if (!unconfined_cpus())
+			return;
+	end = kmalloc(sizeof(*end), GFP_KERNEL);
+	if (!end)
+		return;
+	end->exec_id = current->self_exec_id;
+	init_task_work(&end->work, exec_ended);
+	/* The exec holds a reference to the module while it calls our binary format. */
+	__module_get(THIS_MODULE);
+	if (task_work_add(current, &end->work, TWA_RESUME))
+		exec_ended(&end->work);
 }

@@ -5,7 +5,7 @@
 
 #include "kpi.h"
 
-/* Undoes kpi_cpu_bounds_set() for the calling task. */
-void holon_cpu_bounds_lift(void);
+/* Undoes kpi_cpu_bounds_set() for the calling task if the exec that it is in succeeds. */
+void holon_cpu_bounds_lift_after_exec(void);
 
 #endif
