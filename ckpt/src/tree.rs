@@ -100,9 +100,41 @@ impl Standing {
         };
         has_group && [self.pid, parent.session].contains(&self.session)
     }
+
+    /// Whether a descendant is still in the group `former`, which the head has left to lead its own
+    /// group or session. It gets there again if the head forks its line before it leaves.
+    pub fn has_stayed_in(&self, former: Pid, all: &[Self]) -> bool {
+        let find = |pid| all.iter().find(|other| other.pid == pid);
+        let (Some(head), Some(parent)) = (all.first(), find(self.parent)) else { return false };
+        let has_left = head.group == head.pid && find(former).is_none();
+        has_left && self.group == former && (parent == head || parent.group == former)
+    }
 }
 
-/// The process group that a member joins when all are there.
-pub fn group_to_join(member: &Subject, head: &Subject) -> Option<Pid> {
-    Some(member.group_pid).filter(|group| ![head.group_pid, member.process.pid].contains(group))
+/// Whether a member is in the group that the head has left: see [`Standing::has_stayed_in`]. Apart
+/// from the head's, that is the only group in an image whose leader is not in the tree.
+pub fn is_in_former_group<'a>(
+    member: &Subject,
+    all: impl IntoIterator<Item = &'a Manifest>,
+) -> bool {
+    let (mut all, group) = (all.into_iter().peekable(), member.group_pid);
+    all.peek().is_some_and(|head| head.subject.group_pid != group) && !has_process(all, group)
+}
+
+/// The process group that a member joins when all are there. `all` begins with the head.
+pub fn group_to_join<'a>(
+    member: &Subject,
+    all: impl IntoIterator<Item = &'a Manifest>,
+) -> Option<Pid> {
+    let (mut all, group) = (all.into_iter().peekable(), member.group_pid);
+    let is_other = ![all.peek()?.subject.group_pid, member.process.pid].contains(&group);
+    (is_other && has_process(all, group)).then_some(group)
+}
+
+/// Whether a member or one of their zombies has this PID.
+fn has_process<'a>(mut all: impl Iterator<Item = &'a Manifest>, pid: Pid) -> bool {
+    all.any(|member| {
+        let mut zombies = member.memory().into_iter().flat_map(|it| &it.belongings.zombies);
+        member.subject.process.pid == pid || zombies.any(|zombie| zombie.pid == pid)
+    })
 }

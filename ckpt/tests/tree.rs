@@ -68,6 +68,50 @@ fn groups_and_sessions_that_can_be_made_again() {
 }
 
 #[test]
+fn descendants_can_stay_in_the_group_that_the_head_has_left() {
+    let cases = [
+        ([9, 1, 9, 9], false),
+        ([10, 9, 3, 2], true),
+        ([11, 10, 3, 2], true),
+        ([12, 9, 9, 9], false),
+        // It is in another group without a leader; its parent has left the group.
+        ([13, 9, 8, 2], false),
+        ([14, 12, 3, 2], false),
+    ];
+    let mut all = cases
+        .map(|(ids, _)| ids.map(Pid))
+        .map(|[pid, parent, group, session]| Standing { pid, parent, group, session });
+    assert_eq!(all.map(|it| it.has_stayed_in(Pid(3), &all)), cases.map(|(_, has)| has));
+    assert!(!all[3].has_stayed_in(Pid(9), &all), "the head still leads that group");
+    all[0].group = Pid(12);
+    assert!(!all[1].has_stayed_in(Pid(3), &all), "the head leads no group");
+}
+
+#[test]
+fn the_former_group_is_inherited_and_groups_with_a_leader_are_joined() {
+    let mut all = [(9, 9), (10, 3), (11, 9), (12, 12), (13, 12), (14, 77)].map(|(pid, group)| {
+        let mut it = member(pid, 9, PIPE);
+        it.subject.group_pid = Pid(group);
+        let Body::Live(memory) = &mut it.body else { unreachable!("it runs") };
+        memory.belongings.zombies.clear();
+        it
+    });
+    let Body::Live(memory) = &mut all[0].body else { unreachable!("it runs") };
+    memory.belongings.zombies.push(Zombie {
+        pid: Pid(77),
+        name: [0; 16],
+        leads_group: true,
+        status: 0,
+        started_ns: 0,
+        usage: Default::default(),
+    });
+    let former = all.each_ref().map(|it| tree::is_in_former_group(&it.subject, &all));
+    assert_eq!(former, [false, true, false, false, false, false]);
+    let joined = all.each_ref().map(|it| tree::group_to_join(&it.subject, &all));
+    assert_eq!(joined, [None, None, None, None, Some(Pid(12)), Some(Pid(77))]);
+}
+
+#[test]
 fn of_shared_memory_only_written_pages_travel_in_the_stop() {
     let with = |bytes: &[u8]| {
         let mut it = member(9, 0, PIPE);

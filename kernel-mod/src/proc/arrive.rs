@@ -41,6 +41,11 @@ fn begin_restore(proc: &Proc, incoming: &Incoming, into: Arrival) -> Result {
             events::restore(incoming, home);
             Ok(())
         }
+        // A stopped surrogate cannot execute the helper, so the attempt would only time out.
+        (Arrival::Home, Some(record)) if record.state.lock().stopped => {
+            proc.push(Input::Target(incoming.attempt, Err(sched_migrate::Failure::Stopped)));
+            Ok(())
+        }
         (Arrival::Home, Some(record)) => {
             record.change(|state| state.become_helper = Some(incoming.attempt));
             Ok(())
@@ -91,7 +96,13 @@ fn settle_in(
     } else if is_guests_head {
         let user = member.manifest.subject.surrogate_user;
         let record = Record::new(process, task, Role::Body, (origin, epoch), user)?;
-        record.state.lock().group = Some(record.task.group());
+        let all = incoming.members.iter().map(|it| &it.manifest);
+        let stayed = incoming
+            .members
+            .iter()
+            .find(|it| ckpt::tree::is_in_former_group(&it.manifest.subject, all.clone()));
+        let group = stayed.and_then(|it| it.task().ok()).as_ref().unwrap_or(&record.task).group();
+        record.state.lock().group = Some(group);
         return Ok(tables.records.insert(process, record)?);
     }
     if let Some(surrogate) = tables.records.remove(process) {

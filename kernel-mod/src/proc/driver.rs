@@ -280,7 +280,7 @@ fn process_ended(
                 super::again::count(&mut proc.tables.lock(), &record, None);
                 let told = record.state.lock().ended.is_some();
                 if !told && Some(slot) != net::own_slot() {
-                    signals::kill_body(process, slot, epoch, group_killer);
+                    signals::forward_kill(&record, group_killer);
                 }
             }
         }

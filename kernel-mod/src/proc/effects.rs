@@ -187,7 +187,7 @@ fn become_surrogate(proc: &Proc, process: GlobalPid, slot: Slot, epoch: Epoch) {
     }
     let record = new_surrogate(proc, &leaving, slot, epoch, keeps).inspect_err(|errno| {
         log::error!("{process}: killed, because its surrogate cannot be created: {errno}");
-        signals::kill_body(process, slot, epoch, None);
+        signals::kill_body(process, slot, epoch);
         leaving.task.kill();
     });
     leaving.command(Command::Left(slot, epoch, record.ok()));

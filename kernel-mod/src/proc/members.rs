@@ -54,6 +54,8 @@ pub(crate) struct Members {
     requester: Option<u32>,
     /// See [`Context::takes_stores`].
     takes_stores: bool,
+    /// Away from home, the process group that stands for that of the root's surrogate.
+    former_group: Option<Pid>,
 }
 
 impl Member {
@@ -75,7 +77,9 @@ impl Members {
             Cause::Asked { by } => Some(by),
             Cause::Homeward => None,
         };
-        let mut members = Self { requester, ..Self::default() };
+        let record = state::get()?.tables.lock().records.get(head).cloned();
+        let former_group = record.and_then(|it| it.state.lock().group).map(Pid);
+        let mut members = Self { requester, former_group, ..Self::default() };
         let relatives = match task.relatives(THREADS_MAX) {
             Err(Errno::E2BIG) => {
                 return Ok(Self { shape: Some((Fact::TooManyTasks, 0)), ..members })
@@ -121,13 +125,16 @@ impl Members {
             return Ok(());
         }
         if process != head {
-            let forker = standing(head, first).parent;
+            let place = standing(head, first);
+            let forker = place.parent;
+            let has_stayed = self.former_group.is_some_and(|it| place.has_stayed_in(it, all));
             let Some(parent) = self.all.iter_mut().find(|it| it.process.pid == forker) else {
                 return self.shape.map(drop).ok_or(Errno::ESRCH);
             };
             if is.life == relatives::ZOMBIE {
-                if let Some(fact) = odd_child(threads, standing(head, first).is_born_in_group(all))
-                {
+                // The root forks its zombies when it has left its former group.
+                let has_group = place.is_born_in_group(all) || has_stayed && forker != head.pid;
+                if let Some(fact) = odd_child(threads, has_group) {
                     self.shape = Some((fact, task.pid_here()));
                 }
                 parent.zombies.try_reserve(1)?;
@@ -141,7 +148,7 @@ impl Members {
             if matches!(is.life, relatives::VFORKED | relatives::ENDING) {
                 return Err(Errno::ESRCH);
             }
-            if let Some(fact) = odd_child(threads, standing(head, first).can_be_rebuilt(all)) {
+            if let Some(fact) = odd_child(threads, has_stayed || place.can_be_rebuilt(all)) {
                 self.shape = Some((fact, task.pid_here()));
             }
         }

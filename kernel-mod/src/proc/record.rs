@@ -51,8 +51,11 @@ pub(crate) struct State {
     /// Surrogate: where the body is. Body: where the surrogate is.
     pub(crate) slot: Slot,
     pub(crate) epoch: Epoch,
-    /// Body: the process group that it was restored into.
+    /// Body: the process group that it was restored into. If it had left its surrogate's group
+    /// before and descendants had stayed in it, the group that those were restored into.
     pub(crate) group: Option<u32>,
+    /// Surrogate: whether it led its process group when it became one.
+    pub(crate) leads_group: bool,
     /// Surrogate: end like this.
     pub(crate) ended: Option<Ended>,
     /// Surrogate: stop.
@@ -102,6 +105,7 @@ impl Record {
             slot,
             epoch,
             group: None,
+            leads_group: false,
             ended: None,
             stop: false,
             stopped: false,

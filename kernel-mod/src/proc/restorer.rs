@@ -150,8 +150,8 @@ impl Seat {
         load::apply(own, incoming, member, part)?;
         let is_late = |id: &Pid| id.0 != own.id() && made.binary_search(id).is_err();
         let late = &collected(part.threads.0.iter().map(|it| it.id).filter(is_late).map(Ok))?;
-        let group =
-            tree::group_to_join(&member.manifest.subject, &incoming.head().manifest.subject);
+        let all = incoming.members.iter().map(|it| &it.manifest);
+        let group = tree::group_to_join(&member.manifest.subject, all);
         let now = timers::catch_up(task, &part.freeze.clocks)?;
         member.lists.lock().end(own, &Ending { part, late, group, now })?;
         member.progress.lock().unloaded = Some(made.len() + late.len());

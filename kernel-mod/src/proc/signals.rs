@@ -58,10 +58,31 @@ pub(crate) fn forward_to(
     epoch: Epoch,
     signal: &SigInfo,
 ) {
+    send(process, member, (slot, epoch), signal, SignalFlags::VALUE);
+}
+
+/// Forwards a signal that a surrogate has received, and says whether it leads its group.
+pub(super) fn forward_from(surrogate: &Record, signal: &SigInfo) {
+    let leads = match surrogate.task.group() {
+        // It may have been killed and reaped already.
+        0 => surrogate.state.lock().leads_group,
+        group => group == surrogate.process.pid.0,
+    };
+    let mut flags = SignalFlags::VALUE;
+    flags.set(SignalFlags::NOT_LEADER, !leads);
+    send(surrogate.process, 0, surrogate.peer(), signal, flags);
+}
+
+fn send(
+    process: GlobalPid,
+    member: u32,
+    (slot, epoch): (Slot, Epoch),
+    signal: &SigInfo,
+    mut flags: SignalFlags,
+) {
     if is_left_over(signal) {
         return;
     }
-    let mut flags = SignalFlags::VALUE;
     flags.set(SignalFlags::PROCESS, signal.shared != 0);
     flags.set(SignalFlags::GROUP, signal.group != 0);
     let value = signal.bytes.get(at::VALUE..).and_then(|rest| rest.first_chunk());
@@ -91,8 +112,7 @@ pub(super) fn forward_stop(record: &Record) {
     record.state.lock().stopped = true;
     let sender = record.task.group_signal_sender(SIGSTOP);
     let signal = sender.map_or(SigInfo { signo: SIGSTOP, ..KILL }, |user| to_group(SIGSTOP, user));
-    let (slot, epoch) = record.peer();
-    forward(record.process, slot, epoch, &signal);
+    forward_from(record, &signal);
 }
 
 /// The process groups of the bodies that have exited most recently.
@@ -120,9 +140,15 @@ impl LeftGroups {
     }
 }
 
-/// Has the body killed, and those of its group whom that user may.
-pub(crate) fn kill_body(process: GlobalPid, slot: Slot, epoch: Epoch, group_killer: Option<u32>) {
-    forward(process, slot, epoch, &group_killer.map_or(KILL, |user| to_group(KILL.signo, user)));
+/// Kills the body of a surrogate that was killed. If a user has killed the surrogate's whole group,
+/// the members that this user may signal are killed too.
+pub(super) fn forward_kill(surrogate: &Record, group_killer: Option<u32>) {
+    forward_from(surrogate, &group_killer.map_or(KILL, |user| to_group(KILL.signo, user)));
+}
+
+/// Kills a body that has no surrogate.
+pub(crate) fn kill_body(process: GlobalPid, slot: Slot, epoch: Epoch) {
+    forward(process, slot, epoch, &KILL);
 }
 
 /// The same, for a process whose task here was killed when it had left. A node that goes down kills
@@ -206,10 +232,25 @@ fn deliver(proc: &Proc, from: Slot, signal: &Signal) {
         record => record.is_none_or(|record| may_send(record, signal)),
     };
     if signal.flags.contains(SignalFlags::GROUP) && signal.code >= SI_USER {
-        let of_record = tables.records.get(process).and_then(|it| it.state.lock().group);
+        let (record, own) = (tables.records.get(process), process.pid.0);
+        let of_record = record.and_then(|it| it.state.lock().group);
         let former = of_record.or_else(|| tables.left_groups.of(process));
-        let id = former.filter(|_| tables.jobs.find(process).is_err()).unwrap_or(process.pid.0);
-        job.ns.signal_group(id, &to_info(signal), signal.sender_uid);
+        // The surrogate stays in its group when the body starts or joins another one.
+        let not_leader = signal.flags.contains(SignalFlags::NOT_LEADER);
+        let now = record.map(|it| it.task.group());
+        let has_left = not_leader && now.is_some_and(|now| now == own || Some(now) != former);
+        let id = match former.filter(|_| has_left || tables.jobs.find(process).is_err()) {
+            // It had left before it came here, and no descendant had stayed in that group.
+            Some(group) if not_leader && group == own => None,
+            former => former.or(Some(own)),
+        };
+        if let Some(id) = id {
+            job.ns.signal_group(id, &to_info(signal), signal.sender_uid);
+        }
+        // `SIGKILL` has killed the surrogate, and the body cannot outlive that.
+        if has_left && signal.signo.unsigned_abs() != KILL.signo {
+            return;
+        }
     }
     if !may {
         log::debug!("{process}: dropped a signal: user {} lacks permission", signal.sender_uid);

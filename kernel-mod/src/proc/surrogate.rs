@@ -70,7 +70,9 @@ pub(crate) fn prepare(own: &Own, record: &Arc<Record>, args: &[u8]) -> Result<u3
     })?;
     end_help(own, record);
     confine(own, record);
+    let leads_group = record.task.group() == record.process.pid.0;
     record.change(|state| {
+        state.leads_group = leads_group;
         state.stub = Some(stub);
         state.helping = None;
         state.release = !state.keeps_memory;
@@ -194,9 +196,11 @@ fn wait(own: &Own, record: &Record, arg: u64) -> Result<u64> {
             Duty::Release => release(own, record),
             Duty::Help(attempt) => {
                 // The driver does not act on a stop that came before the image did.
-                if !again::is_local(attempt) {
-                    forward(own, record)
-                        .inspect_err(|_| give_up(record, attempt, Failure::Stopped))?;
+                // Other interruptions, such as task work or the freezer, only delay the exec.
+                let is_interrupted = !again::is_local(attempt) && forward(own, record).is_err();
+                if is_interrupted && record.state.lock().stopped {
+                    give_up(record, attempt, Failure::Stopped);
+                    return Err(Errno::ERESTARTNOINTR);
                 }
                 match exec_helper(own, record, attempt, arg) {
                     Ok(()) => return Ok(u64::from(ctl::STUB_CALL)),
@@ -330,17 +334,16 @@ fn forward(own: &Own, record: &Record) -> Result {
         };
     }
     let outcome = loop {
-        let (slot, epoch) = record.peer();
         match own.surrogate_signal() {
             ForSurrogate::Forward(signal) => {
                 if signal.signo != signals::SIGCONT || goes_on(record) {
-                    signals::forward(record.process, slot, epoch, &signal);
+                    signals::forward_from(record, &signal);
                 }
             }
             ForSurrogate::Stop(signal) => {
                 // The body's word of its stop is no news then.
                 record.state.lock().stopped = true;
-                signals::forward(record.process, slot, epoch, &signal);
+                signals::forward_from(record, &signal);
                 break Err(Errno::ERESTARTNOINTR);
             }
             // The end of the task is reported, and then the body is killed.

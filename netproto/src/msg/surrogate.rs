@@ -31,6 +31,8 @@ bitflags! {
         const VALUE = 2;
         /// For its whole process group.
         const GROUP = 4;
+        /// The surrogate does not lead its process group, so the process may have left that group.
+        const NOT_LEADER = 8;
     }
 }
 

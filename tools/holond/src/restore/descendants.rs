@@ -26,30 +26,57 @@ pub(super) fn fork_all(
     members: &[Manifest],
     place: Place,
 ) -> nix::Result<usize> {
+    let root = &members[0].subject;
+    let is_early = |subject: &Subject| {
+        subject.parent_pid == root.process.pid && ckpt::tree::is_in_former_group(subject, members)
+    };
     let mut own = 0;
-    place_root(&members[own].subject, place)?;
-    for (index, Manifest { subject, .. }) in members.iter().enumerate().skip(1) {
-        if subject.parent_pid == ckpt::tree::INIT && fork_orphan(device, image, subject)? {
-            own = index;
-            break;
+    // Children that have stayed in the group which the root has left can only inherit it.
+    if members.iter().any(|member| is_early(&member.subject)) {
+        // After a failed return the surrogate has left that group too.
+        if place == Place::Fresh || getpgrp() == Pid::this() {
+            join_new_group()?;
         }
-    }
-    for (index, Manifest { subject, .. }) in members.iter().enumerate() {
-        if subject.parent_pid != members[own].subject.process.pid {
-            continue;
-        }
-        // A child learns at its birth whether there may be one above it. And if the tree is
-        // discarded, nobody outside hears of its end. The module sets what was.
-        prctl::set_child_subreaper(true)?;
-        if fork(subject.process.pid.0)?.is_child() {
-            own = index;
-            device.image_attach(image)?;
-            if subject.group_pid == subject.process.pid {
-                lead(subject)?;
+        for (index, Manifest { subject, .. }) in members.iter().enumerate() {
+            if is_early(subject) && fork_member(device, image, subject)? {
+                own = index;
+                break;
             }
         }
     }
+    if own == 0 {
+        // Otherwise the root would adopt the orphans.
+        prctl::set_child_subreaper(false)?;
+        place_root(root, place)?;
+        for (index, Manifest { subject, .. }) in members.iter().enumerate().skip(1) {
+            if subject.parent_pid == ckpt::tree::INIT && fork_orphan(device, image, subject)? {
+                own = index;
+                break;
+            }
+        }
+    }
+    for (index, Manifest { subject, .. }) in members.iter().enumerate() {
+        let is_due = subject.parent_pid == members[own].subject.process.pid && !is_early(subject);
+        if is_due && fork_member(device, image, subject)? {
+            own = index;
+        }
+    }
     Ok(own)
+}
+
+/// Forks the helper of a child, and returns whether this is the child.
+fn fork_member(device: &Device, image: u64, subject: &Subject) -> nix::Result<bool> {
+    // A child learns at its birth whether there may be one above it. And if the tree is
+    // discarded, nobody outside hears of its end. The module sets what was.
+    prctl::set_child_subreaper(true)?;
+    if fork(subject.process.pid.0)?.is_parent() {
+        return Ok(false);
+    }
+    device.image_attach(image)?;
+    if subject.group_pid == subject.process.pid {
+        lead(subject)?;
+    }
+    Ok(true)
 }
 
 /// Puts the root of the tree into its process group and session. It leads one only if it did
