@@ -267,6 +267,57 @@ static void session(void)
 	leave_group_by(setsid);
 }
 
+// The child leaves its parent's group while it is away, and the grandchild stays in it. In each
+// round the parent signals that group, which must reach the grandchild but not the child.
+static void leave_child_behind_by(int (*leave)(void))
+{
+	static const char *const rounds[] = { "first", "second", "third" };
+	const sigset_t to_group = block(SIGUSR1), to_child = block(SIGUSR2);
+	pid_t child, grandchild;
+	int ends[2], signo;
+	char byte;
+
+	MUST(getpgrp() == getpid() || !setpgrp());
+	if ((child = fork_child())) {
+		for (int i = 0; i < COUNT(rounds); i++) {
+			wait_for_file(rounds[i]);
+			MUST(!kill(0, SIGUSR1) && !kill(child, SIGUSR2));
+		}
+		expect_exit(child, 0);
+		return;
+	}
+	MUST(!pipe(ends));
+	if (!(grandchild = fork_child())) {
+		for (int i = 0; i < COUNT(rounds); i++)
+			MUST(!sigwait(&to_group, &signo) && write(ends[1], "", 1) == 1);
+		_exit(0);
+	}
+	dprintf(1, "ready\n");
+	wait_for_file("away");
+	MUST(leave() >= 0);
+	dprintf(1, "left\n");
+	for (int i = 0; i < COUNT(rounds); i++) {
+		// Signals arrive in order, so one to the group would be pending by now.
+		MUST(!sigwait(&to_child, &signo) && !take(SIGUSR1, 0).si_signo);
+		MUST(getpgrp() == getpid() && getpgid(grandchild) != getpid());
+		MUST(read(ends[0], &byte, 1) == 1);
+		dprintf(1, "%s\n", rounds[i]);
+	}
+	expect_exit(grandchild, 0);
+	wait_for_file("go");
+	_exit(0);
+}
+
+static void split_group(void)
+{
+	leave_child_behind_by(setpgrp);
+}
+
+static void split_session(void)
+{
+	leave_child_behind_by(setsid);
+}
+
 // It counts the CPUs while it is on a small node, and is then moved to a larger one.
 static void cpus(void)
 {
@@ -282,6 +333,10 @@ static void cpus(void)
 	wait_for_file("go");
 	MUST(sysconf(_SC_NPROCESSORS_CONF) > counted && !sched_getaffinity(0, sizeof(set), &set));
 	MUST(CPU_COUNT(&set) == counted && CPU_ISSET(counted - 1, &set));
+	// An exec that fails in the ELF loader changes nothing.
+	MUST(!system("head -c 20 /bin/sh >broken; chmod +x broken"));
+	MUST(execl("broken", "broken", NULL) < 0 && errno == ENOEXEC);
+	MUST(!sched_getaffinity(0, sizeof(set), &set) && CPU_COUNT(&set) == counted);
 	// A new program counts for itself.
 	sprintf(line, "[ $(nproc) -gt %d ]", counted);
 	MUST((child = fork()) >= 0);
@@ -290,7 +345,8 @@ static void cpus(void)
 	expect_exit(child, 0);
 }
 
-// One-page mappings, nearly as many as the kernel allows, that cannot merge. Each has its own data.
+// One-page mappings that cannot merge, each with its own data. With a file they are nearly as many
+// as the kernel allows by default; without one, holes take the place of every second mapping.
 static void many_mappings(int fd)
 {
 	const char *wanted = getenv("MAPPINGS");
@@ -335,6 +391,8 @@ int main(int argc, char **argv)
 		{ "usage", usage },
 		{ "group", group },
 		{ "session", session },
+		{ "split-group", split_group },
+		{ "split-session", split_session },
 		{ "cpus", cpus },
 		{ "scattered", scattered },
 		{ "interleaved", interleaved },

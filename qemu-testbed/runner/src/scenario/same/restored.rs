@@ -16,10 +16,17 @@ fn play(cluster: &Cluster, case: &str, way: &str) -> Result<()> {
     job.travel(way).and_then(|()| job.finish()).map(drop).with_context(|| format!("case {case}"))
 }
 
+/// The IDs of a job's processes, the youngest first.
+fn youngest(cluster: &Cluster, job: &Resting<'_>) -> Result<impl Iterator<Item = String>> {
+    let all = cluster.processes(1)?.into_iter().filter(|it| it.job == job.job);
+    let mut ids: Vec<_> = all.map(|it| it.id).collect();
+    ids.sort_by_key(|id| (id.len(), id.clone()));
+    Ok(ids.into_iter().rev())
+}
+
 /// The ID of the youngest process of a job.
 fn child_of(cluster: &Cluster, job: &Resting<'_>) -> Result<String> {
-    let all = cluster.processes(1)?.into_iter().filter(|it| it.job == job.job);
-    all.map(|it| it.id).max_by_key(|id| (id.len(), id.clone())).context("the job has no process")
+    youngest(cluster, job)?.next().context("the job has no process")
 }
 
 /// Threads that read the clock all the time never get a value that mixes the clocks of two nodes.
@@ -54,6 +61,7 @@ pub(super) fn usage(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// A process can start a process group or a session away from home, and still leads it at home.
+/// Signals to its former group reach only the descendants that have stayed in it, on every node.
 pub(super) fn groups(cluster: &mut Cluster) -> Result<()> {
     for case in ["group", "session"] {
         let job = start(cluster, case)?;
@@ -61,6 +69,18 @@ pub(super) fn groups(cluster: &mut Cluster) -> Result<()> {
         cluster.migrate(&child, 2)?;
         job.says(":>away", "left")?;
         cluster.migrate(&child, 1)?;
+        job.finish().with_context(|| format!("case {case}"))?;
+    }
+    for case in ["split-group", "split-session"] {
+        let job = start(cluster, case)?;
+        let child = youngest(cluster, &job)?.nth(1).context("the job has only one process")?;
+        cluster.migrate(&child, 2)?;
+        job.says(":>away", "left")?;
+        job.says(":>first", "first").with_context(|| format!("case {case}"))?;
+        for (node, round) in [(3, "second"), (1, "third")] {
+            cluster.migrate(&child, node)?;
+            job.says(&format!(":>{round}"), round).with_context(|| format!("case {case}"))?;
+        }
         job.finish().with_context(|| format!("case {case}"))?;
     }
     Ok(())
@@ -101,7 +121,8 @@ pub(super) fn stopped_on_return(cluster: &mut Cluster) -> Result<()> {
              clusterctl migrate {id} --to node1 >&2; wait"
         );
         let said = String::from_utf8_lossy(&cluster.capture(1, &line)?.stderr).into_owned();
-        ensure!(said.contains("SIGSTOP") || said.contains(" moved from "), "{delay} s: {said}");
+        // The source may be the first to find the process stopped.
+        ensure!(said.contains("(stopped)") || said.contains(" moved from "), "{delay} s: {said}");
         interrupted += u32::from(said.contains("SIGSTOP"));
         is_stopped(true)?;
         cluster.sh(1, &format!("kill -CONT {surrogate}"))?;
