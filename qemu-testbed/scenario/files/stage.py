@@ -71,12 +71,16 @@ def job(node: str) -> Actor:
 def placed() -> Actor:
     """One that runs elsewhere from its exec on, by a compiler's name."""
     sh("ln -sf /usr/bin/python3 /var/tmp/as")
+    # The home wins ties, so those that stay there keep running until one is placed.
+    at_home: list[Actor] = []
     for _ in range(PLACE_TRIES):
         actor = Actor("clusterctl run -- env /var/tmp/as")
         actor("None")
         if process(actor.mark)["node"] != "node1":
+            for other in at_home:
+                other.end()
             return actor
-        actor.end()
+        at_home.append(actor)
     raise AssertionError("it is never placed")
 
 

@@ -119,7 +119,7 @@ fn compilers(cluster: &mut Cluster) -> Result<()> {
     let before = placed()?;
     let line = "mkdir /dev/shm/c && cd /dev/shm/c && export TMPDIR=$PWD && \
                 echo 'int f(void) { return 1; }' >a.c && gcc -c a.c && \
-                clusterctl run -- sh -ec 'for n in 1 2 3 4; do gcc -c a.c -o $n.o; done' && \
+                clusterctl run -- sh -c 'seq 4 | xargs -P4 -I@ gcc -c a.c -o @.o' && \
                 for n in 1 2 3 4; do cmp a.o $n.o || exit; done && rm -r /dev/shm/c";
     cluster.sh(1, &as_user(line))?;
     ensure!(placed()? > before, "no compiler was placed");
