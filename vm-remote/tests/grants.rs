@@ -86,7 +86,8 @@ impl World {
         self.content[file] += 1;
         if std::mem::take(&mut self.lent[file]) {
             let flags = if file == MAPPED { Recall::PAGES } else { 0 };
-            let recall = self.lender.recall(self.now(), subject(VIEW, file), flags).unwrap();
+            let recall =
+                self.lender.recall(self.now(), subject(VIEW, file), flags).expect("memory");
             self.down.extend(is_sent.then_some(Down::Recall(recall)));
         }
         self.changers.push((file, self.content[file], self.lender.sent()));
@@ -226,7 +227,7 @@ fn no_copy_outlives_a_change() {
 #[test]
 fn time_alone_never_ends_the_wait_for_pages() {
     let (mut lender, file) = (Lender::default(), subject(VIEW, 1));
-    lender.recall(at_ms(0), file, Recall::PAGES | Recall::MOVED).unwrap();
+    lender.recall(at_ms(0), file, Recall::PAGES | Recall::MOVED).expect("memory");
     lender.receipt(&receipt(1, file, Receipt::LEASES));
     assert_eq!(lender.repeat(at_ms(29_000), term(1), drop), 1);
     assert_eq!(lender.overdue(at_ms(29_000), term(30)), None);
@@ -241,7 +242,7 @@ fn a_slow_file_delays_neither_other_files_nor_other_views() {
     let mut lender = Lender::default();
     let [slow, other_file, other_view] = [subject(VIEW, 1), subject(VIEW, 2), subject(9, 3)];
     for subject in [slow, other_file, other_view] {
-        lender.recall(at_ms(0), subject, Recall::PAGES).unwrap();
+        lender.recall(at_ms(0), subject, Recall::PAGES).expect("memory");
     }
     lender.receipt(&receipt(3, other_view, Recall::PAGES));
     lender.receipt(&receipt(2, other_file, Recall::PAGES));
@@ -252,21 +253,21 @@ fn a_slow_file_delays_neither_other_files_nor_other_views() {
 #[test]
 fn a_view_that_is_late_with_events_is_waited_for_once() {
     let (mut lender, file) = (Lender::default(), subject(VIEW, 1));
-    lender.recall(at_ms(0), file, Recall::EVENTS).unwrap();
+    lender.recall(at_ms(0), file, Recall::EVENTS).expect("memory");
     assert!(lender.blocks(1, false, |_| true));
     assert_eq!(lender.repeat(at_ms(1000), term(1), drop), 1);
-    lender.recall(at_ms(1000), file, Recall::EVENTS).unwrap();
+    lender.recall(at_ms(1000), file, Recall::EVENTS).expect("memory");
     assert!(!lender.blocks(2, false, |_| true));
     assert_eq!(lender.overdue(at_ms(99_000), term(30)), None);
     lender.receipt(&receipt(2, subject(VIEW, 5), Recall::EVENTS));
-    lender.recall(at_ms(99_000), file, Recall::EVENTS).unwrap();
+    lender.recall(at_ms(99_000), file, Recall::EVENTS).expect("memory");
     assert!(lender.blocks(3, false, |_| true));
 }
 
 #[test]
 fn a_receipt_for_an_unknown_view_or_number_ends_nothing() {
     let (mut lender, file) = (Lender::default(), subject(VIEW, 1));
-    lender.recall(at_ms(0), file, 0).unwrap();
+    lender.recall(at_ms(0), file, 0).expect("memory");
     lender.receipt(&receipt(1, subject(9, 1), Recall::PAGES));
     lender.receipt(&receipt(2, file, Receipt::LEASES));
     assert!(lender.blocks(1, false, |_| true) && !lender.blocks(1, true, |_| true));
