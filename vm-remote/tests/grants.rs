@@ -127,7 +127,7 @@ impl World {
             if file == MAPPED && self.unmapping.is_none() {
                 self.mapping = Some(copy);
             }
-        } else if self.up.len() < 4 {
+        } else if self.up.len() + self.down.len() + self.working.len() < 6 {
             let (mark, asked) = (self.recent.mark(), Instant::from_ns(own_ns));
             self.up.push_back(Up::Ask(Call { file, mark, asked, granted: None }));
         }
