@@ -190,7 +190,7 @@ pub(crate) const MESSAGES: &[(u16, Format)] = &[
             field(20, 4, Any),
             field(24, 4, Any),
             field(28, 4, Any),
-            field(32, 4, Bits(7)),
+            field(32, 4, Bits(15)),
             field(36, 4, Any),
             field(40, 8, Any),
         ],
