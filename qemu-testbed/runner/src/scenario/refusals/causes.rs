@@ -166,7 +166,7 @@ pub(in crate::scenario) fn namespaces(cluster: &mut Cluster) -> Result<()> {
     cluster.fetched(1, &id)?;
     let pid = cluster.sh(2, "pgrep -xf 'sleep 9997'")?;
     let group = cluster.sh(2, &format!("echo /sys/fs/cgroup$(cut -d: -f3 /proc/{pid}/cgroup)"))?;
-    let inside = |line: &str| format!("nsenter -t {pid} -u -i -m -p {line}");
+    let inside = |line: &str| format!("nsenter -t {pid} -u {line}");
     let (name, own) = (cluster.sh(2, &inside("hostname"))?, "/sys/fs/cgroup/runaway");
     let cases = [
         (inside("hostname other"), inside(&format!("hostname {name}")), ["R24", "host name"]),
