@@ -28,6 +28,7 @@ pub mod msg;
 pub mod page;
 pub mod piece;
 mod pool;
+pub mod sort;
 pub mod stats;
 pub mod time;
 pub mod transport;

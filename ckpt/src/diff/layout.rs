@@ -182,7 +182,7 @@ fn new_pages(old: &Memory, new: &Memory, change: &Change) -> Result<Pagemap, Inc
             both.push(range);
         }
     }
-    both.sort_unstable_by_key(|range: &PageRange| range.start);
+    netproto::sort::by_key(&mut both, |range: &PageRange| range.start);
     let mut pagemap = Pagemap::new();
     for range in both {
         pagemap.push(range.start, range.count)?;

@@ -45,7 +45,13 @@ impl Own {
     /// Gives timers what no system call can: their overruns, and to relative ones their expiry by
     /// the job's monotonic clock.
     pub fn finish_timers(&self, all: &mut [Timer]) {
-        all.sort_unstable_by_key(|timer| timer.id);
+        // An insertion sort: the list comes newest first, and the sorts of `core` can overflow the
+        // kernel's stack.
+        all.reverse();
+        for next in 1..all.len() {
+            let at = all[..next].partition_point(|timer| timer.id <= all[next].id);
+            all[at..=next].rotate_right(1);
+        }
         // SAFETY: own context, so many whole structures.
         unsafe { raw::kpi_timers_finish(all.as_ptr(), all.len()) }
     }

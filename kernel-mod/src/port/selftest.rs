@@ -137,7 +137,7 @@ fn ask(slot: Slot, count: u64, request: u64, reply: u64) -> Result<[u64; 2]> {
         question(slot, (Class::Fault, Lane::Free), rest, reply)?;
         took.push(clock::now_ns() - began);
     }
-    took.sort_unstable();
+    netproto::sort::by_key(&mut took, |item| *item);
     let at = |index: usize| took.get(index).copied().unwrap_or(0);
     Ok([at(count / 2), at(count * 99 / 100)])
 }

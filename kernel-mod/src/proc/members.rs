@@ -166,7 +166,7 @@ impl Members {
         }
         let living = threads.iter().filter(|it| it.is.life != relatives::ENDING);
         let mut threads = collected(living.map(|it| Ok((Pid(it.is.tid), it.task.clone()))))?;
-        threads.sort_unstable_by_key(|(id, _)| *id);
+        netproto::sort::by_key(&mut threads, |(id, _)| *id);
         self.all.try_reserve(1)?;
         self.all.push(Member {
             process,

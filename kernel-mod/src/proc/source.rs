@@ -99,7 +99,7 @@ pub(super) fn listed(found: &pagemap::Pagemap) -> Result<Pagemap> {
         runs.try_reserve(1)?;
         runs.push((run.first(), run.pages()));
     }
-    runs.sort_unstable();
+    netproto::sort::by_key(&mut runs, |item| *item);
     let mut pagemap = Pagemap::new();
     for (first, pages) in runs {
         pagemap.push(first, pages)?;

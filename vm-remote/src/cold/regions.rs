@@ -242,7 +242,7 @@ impl Regions {
             let region = usize::try_from(id.0).ok().and_then(|at| list.get(at));
             core::cmp::Reverse(region.map_or(0, |region| region.coldness))
         };
-        self.order.sort_unstable_by_key(|id| (coldness(id), *id));
+        netproto::sort::by_key(&mut self.order, |id| (coldness(id), *id));
         (self.at, self.generation, self.passed) = (0, 0, None);
     }
 

@@ -49,7 +49,7 @@ impl Listing {
         let mut hashes = Vec::new();
         hashes.try_reserve_exact(entries(&all).count())?;
         hashes.extend(entries(&all).map(|(_, name)| checksum(&[name])));
-        hashes.sort_unstable();
+        netproto::sort::by_key(&mut hashes, |item| *item);
         Ok(Self { entries: all, hashes, end })
     }
 

@@ -51,7 +51,7 @@ impl Start<'_> {
     pub(super) fn all(&self, tasks: &[Task]) -> Result<Outcome> {
         let depth = |task: &Task| tasks.iter().filter(|other| task.goes_with(other)).count();
         let mut order = collected(tasks.iter().map(|task| Ok((depth(task), task))))?;
-        order.sort_unstable_by_key(|(depth, _)| *depth);
+        netproto::sort::by_key(&mut order, |(depth, _)| *depth);
         let mut outcome = Outcome::Stays;
         for (_, task) in order {
             outcome = self.one(task);

@@ -74,7 +74,7 @@ impl Ahead {
     fn order(&self) -> [u8; PAGES] {
         let mut order = [0_u8; PAGES];
         (0..PAGES as u8).zip(&mut order).for_each(|(at, place)| *place = at);
-        order.sort_unstable_by_key(|at| self.addresses[usize::from(*at)]);
+        netproto::sort::by_key(&mut order, |at| self.addresses[usize::from(*at)]);
         order
     }
 

@@ -38,7 +38,7 @@ fn first_not_refused() -> Result<Option<(usize, Result)>> {
     let mut next = || shadow(&views.next().ok_or(Errno::ENOENT)?);
     let mut both = [next()?, next()?];
     // Each is its view's last handle, so the greater one means nothing in the other view.
-    both.sort_unstable_by_key(|file| file.handle);
+    netproto::sort::by_key(&mut both, |file| file.handle);
     let [own, others] = &both;
     let as_job =
         |op, first| Ask { is_anonymous: true, room: 16, ..Ask::new(op, own.handle, first) };

@@ -47,6 +47,9 @@ pub(super) fn check(file: &File, offences: &mut Vec<Offence>) {
         for (call, instead) in ALLOCATIONS.iter().filter(|(call, _)| begins_in(code, call)) {
             push(index + 1, format!("{call} cannot report a failed allocation: use {instead}"));
         }
+        if code.contains(".sort(") || code.contains(".sort_") {
+            push(index + 1, "this sort can overflow the stack: use netproto::sort".to_string());
+        }
     }
     for (at, _) in text.match_indices(EAGER) {
         let value = argument(text.get(at + EAGER.len()..).unwrap_or_default());
