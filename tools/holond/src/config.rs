@@ -11,7 +11,7 @@ mod table;
 mod text;
 mod wait;
 
-use crate::wire::{Network, PublicKey};
+use crate::wireguard::{Network, PublicKey};
 pub use check::check;
 pub(crate) use check::{note_read, note_told};
 pub(crate) use fault::Faults;

@@ -1,16 +1,23 @@
 //! The daemon's startup, its dispatch of the module's events, and its accept loop.
 
-use crate::caller::{Caller, Clients};
+pub(crate) mod pace;
+pub(crate) mod periodic;
+
+use crate::api::server;
+use crate::cluster::store::{self, STATE_DIR};
+use crate::cluster::{membership, peers};
 use crate::config::{self, Config};
-use crate::jobs::keep::{self, STATE_DIR};
-use crate::jobs::{adopt, end, lost, start};
+use crate::host::caller::{Caller, Clients};
+use crate::host::tasks;
+use crate::job::{adopt, end, inventory, start};
 use crate::kernel::event::{Down, Event};
-use crate::kernel::{module, Device};
+use crate::kernel::{module, restart_block, Device};
+use crate::lifecycle::teardown;
+use crate::migrate::tree;
 use crate::node::Node;
-use crate::peer::serve;
-use crate::tasks;
-use crate::wire::{Problem, Wire};
-use crate::{client, leave, local, members, memory, moves, restarts, tick, wire};
+use crate::rpc::serve;
+use crate::swap;
+use crate::wireguard::{self, Problem, Wire};
 use anyhow::{Context, Result};
 use holon_api::rows::EventRow;
 use holon_api::SOCKET_PATH;
@@ -44,7 +51,7 @@ pub fn run() -> Result<()> {
     if config.asks_for_nfs {
         log::warn!("{}: {}", config::PATH, config::NFS_NOTICE);
     }
-    leave::clean_up_nfs();
+    teardown::clean_up_nfs();
     let (device, wire) = match connect(&config) {
         Ok((device, wire)) => (Ok(device), wire),
         Err(problem) => {
@@ -54,18 +61,18 @@ pub fn run() -> Result<()> {
         }
     };
     let node = Node::new(config, device, wire, Path::new(STATE_DIR));
-    members::begin(&node)?;
-    keep::load(&node);
-    local::read_cordon(&node);
+    membership::begin(&node)?;
+    store::load(&node);
+    inventory::read_cordon(&node);
     if let Some(device) = &node.device {
-        memory::scope::reopen();
+        swap::scope::reopen();
         Device::set_knobs(&node.config.memory.knobs);
-        memory::pressure::start(device);
+        swap::pressure::start(device);
     }
     adopt::run(&node);
     if let Some(device) = node.device.clone() {
         // Before any peer is met: then it is written anew.
-        if let Err(error) = members::left::take_up(&node, &device) {
+        if let Err(error) = membership::departed::take_up(&node, &device) {
             log::warn!("cannot load the list of nodes that have left: {error:#}");
         }
         for slot in device.peers_up()? {
@@ -78,14 +85,14 @@ pub fn run() -> Result<()> {
             on_event(&node, Event::PeerUp(slot));
         }
         // The jobs that an earlier daemon left; with others around they may be started there.
-        lost::fence_own(&node);
+        peers::fence_own(&node);
         let reader = node.clone();
         std::thread::Builder::new()
             .name("events".into())
             .spawn(move || read_events(&reader, &device))?;
     }
     let worker = node.clone();
-    std::thread::Builder::new().name("tick".into()).spawn(move || tick::run(&worker))?;
+    std::thread::Builder::new().name("tick".into()).spawn(move || periodic::run(&worker))?;
     listen(&node)
 }
 
@@ -112,7 +119,7 @@ fn stay_in_memory() {
 /// Loads the module, tells it who we are, and becomes its daemon.
 fn connect(config: &Config) -> Result<(Arc<Device>, Wire), String> {
     // What was made for the last life of the module may just be taken away.
-    let _turn = wire::turn().map_err(|error| format!("{error:#}"))?;
+    let _turn = wireguard::turn().map_err(|error| format!("{error:#}"))?;
     module::ensure()?;
     let open = || -> Result<(Arc<Device>, Wire)> {
         let device = Device::open()?;
@@ -134,7 +141,7 @@ fn connect(config: &Config) -> Result<(Arc<Device>, Wire), String> {
                  reinstall holond"
             ),
         }
-        if let Err(error) = restarts::teach(&device) {
+        if let Err(error) = restart_block::teach(&device) {
             log::warn!("a move may interrupt a sleeping system call with EINTR: {error:#}");
         }
         Ok((Arc::new(device), wire))
@@ -144,7 +151,7 @@ fn connect(config: &Config) -> Result<(Arc<Device>, Wire), String> {
 
 /// Lets the module talk, if what it says is protected as `nodes.toml` wants it.
 fn plug_in(config: &Config, device: &Device) -> Result<Wire> {
-    let problem = match wire::set_up(config) {
+    let problem = match wireguard::set_up(config) {
         Ok(binding) => {
             if device.configure(config, binding)? {
                 config::note_told();
@@ -183,8 +190,8 @@ fn on_event(node: &Arc<Node>, event: Event) {
             node.state().strangers.insert(slot);
         }
         Event::Message(slot, _) if node.config.node(slot).is_none() => {}
-        Event::PeerUp(slot) => lost::on_peer_up(node, slot),
-        Event::PeerDown(slot, reason) => lost::on_peer_down(node, slot, reason),
+        Event::PeerUp(slot) => peers::on_peer_up(node, slot),
+        Event::PeerDown(slot, reason) => peers::on_peer_down(node, slot, reason),
         Event::Message(slot, part) => {
             if let Some(incoming) = node.rpc.take(slot, &part) {
                 serve::on_incoming(node, incoming);
@@ -194,16 +201,16 @@ fn on_event(node: &Arc<Node>, event: Event) {
             let node = node.clone();
             tasks::spawn(move || start::restore(&node, &restore));
         }
-        Event::Migrated(migrated) => moves::on_migrated(node, migrated),
+        Event::Migrated(migrated) => tree::on_migrated(node, migrated),
         Event::Process(process) => on_process(node, &process),
         Event::PageLost(lost) => {
             let node = node.clone();
-            tasks::spawn(move || memory::on_lost(&node, &lost));
+            tasks::spawn(move || swap::on_lost(&node, &lost));
         }
         Event::Lost => {
             log::warn!("the module's event queue overflowed; resynchronizing with the other nodes");
             look_at_peers(node);
-            lost::exchange_all(node);
+            peers::exchange_all(node);
         }
     }
 }
@@ -216,7 +223,7 @@ fn look_at_peers(node: &Arc<Node>) {
         state.up.union(&state.strangers).copied().collect()
     };
     for slot in known.iter().filter(|slot| !up.contains(slot)) {
-        lost::on_peer_down(node, *slot, Down::Unnoticed);
+        peers::on_peer_down(node, *slot, Down::Unnoticed);
     }
     for slot in up {
         on_event(node, Event::PeerUp(slot));
@@ -227,7 +234,7 @@ fn on_process(node: &Arc<Node>, event: &uapi::EvProcess) {
     let process = end::process(event.job, event.pid);
     let other = Some(node.config.name(event.slot));
     if matches!(event.what, uapi::PEV_PLACED | uapi::PEV_PLACED_AGAIN) {
-        crate::pace::note_activity(node);
+        pace::note_activity(node);
     }
     let (kind, from, to) = match event.what {
         // The ordinary end of a body is no news: its surrogate tells it.
@@ -294,7 +301,7 @@ fn admit(node: &Arc<Node>, clients: &Arc<Clients>, socket: UnixStream) {
     let Some(seat) = clients.admit(caller.uid) else { return };
     let node = node.clone();
     tasks::spawn(move || {
-        client::serve(&node, socket, caller);
+        server::serve(&node, socket, caller);
         drop(seat);
     });
 }

@@ -13,43 +13,25 @@
 // These panic when nobody reads any more.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
-mod caller;
-mod cgroup;
-mod client;
-mod clock;
+mod api;
+mod attach;
+mod cluster;
 pub mod config;
-mod cordons;
 pub mod daemon;
-mod drain;
-mod events;
-mod events_all;
-mod gather;
-mod hidepid;
+mod host;
 pub mod init;
-mod input;
-mod jobs;
+mod job;
 mod kernel;
-pub mod leave;
-mod local;
-pub mod members;
-mod memory;
-mod moves;
-mod nfs_cleanup;
+pub mod lifecycle;
+mod migrate;
 mod node;
-mod nodes;
-mod pace;
-mod peer;
-mod procs;
 #[cfg(test)]
 mod released_tests;
-pub mod restarts;
 pub mod restore;
-mod run;
-pub mod shutdown;
-mod stays;
-mod sys;
-mod tasks;
-mod text;
-mod tick;
-mod whereabouts;
-pub mod wire;
+mod rpc;
+mod sched;
+mod swap;
+pub mod wireguard;
+
+pub use cluster::membership::force_membership;
+pub use kernel::restart_block::{sleep_in, Sleep};

@@ -32,7 +32,7 @@ enum Command {
     #[command(hide = true)]
     SleepIn {
         /// The system call.
-        kind: holond::restarts::Sleep,
+        kind: holond::Sleep,
     },
 }
 
@@ -71,7 +71,7 @@ impl log::Log for Journal {
 }
 
 fn print_key() -> anyhow::Result<()> {
-    let line = holond::wire::key_line()?;
+    let line = holond::wireguard::key_line()?;
     writeln!(std::io::stdout(), "{line}")?;
     Ok(())
 }
@@ -89,13 +89,13 @@ fn main() -> ExitCode {
                 false => return ExitCode::FAILURE,
             }
         }
-        Some(Command::User(UserCommand::ForceMembership)) => holond::members::force_membership(),
-        Some(Command::TakeDown) => holond::wire::take_down(),
-        Some(Command::Ended) => holond::leave::ended(),
-        Some(Command::Shutdown) => holond::shutdown::run(),
-        Some(Command::Leave) => holond::leave::leave(),
+        Some(Command::User(UserCommand::ForceMembership)) => holond::force_membership(),
+        Some(Command::TakeDown) => holond::wireguard::take_down(),
+        Some(Command::Ended) => holond::lifecycle::teardown::ended(),
+        Some(Command::Shutdown) => holond::lifecycle::shutdown::run(),
+        Some(Command::Leave) => holond::lifecycle::teardown::leave(),
         Some(Command::JobInit { config }) => holond::init::run(config),
-        Some(Command::SleepIn { kind }) => holond::restarts::sleep_in(*kind),
+        Some(Command::SleepIn { kind }) => holond::sleep_in(*kind),
         None => holond::daemon::run(),
     };
     match result {

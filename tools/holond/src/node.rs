@@ -1,26 +1,26 @@
 //! The daemon's shared state, and helpers for sending requests to other nodes.
 
-use crate::cgroup::Instance;
+use crate::cluster::cordons::Cordons;
+use crate::cluster::load::NodeInfo;
+use crate::cluster::membership::{Member, Membership};
+use crate::cluster::record::JobRecord;
+use crate::cluster::store::Written;
+use crate::cluster::table::JobTable;
 use crate::config::{Config, Shared};
-use crate::cordons::Cordons;
-use crate::events::EventLog;
-use crate::jobs::inits::Inits;
-use crate::jobs::keep::Written;
-use crate::jobs::record::JobRecord;
-use crate::jobs::session::Sessions;
-use crate::jobs::streams::Restartables;
-use crate::jobs::table::JobTable;
+use crate::host::cgroup::Instance;
+use crate::host::event_log::EventLog;
+use crate::host::ps::Commands;
+use crate::host::tasks;
+use crate::job::inits::Inits;
+use crate::job::session::Sessions;
+use crate::job::streams::Restartables;
 use crate::kernel::{module, Device};
-use crate::members::{Member, Membership};
-use crate::memory::Memory;
-use crate::moves::Moves;
-use crate::nodes::NodeInfo;
-use crate::peer::message::{PeerReply, PeerRequest};
-use crate::peer::rpc::{CallError, Rpc};
-use crate::peer::serve;
-use crate::procs::Commands;
-use crate::tasks;
-use crate::wire::Wire;
+use crate::migrate::tree::Moves;
+use crate::rpc::message::{PeerReply, PeerRequest};
+use crate::rpc::serve;
+use crate::rpc::transport::{CallError, Rpc};
+use crate::swap::Memory;
+use crate::wireguard::Wire;
 use holon_api::rows::EventRow;
 use nix::errno::Errno;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -86,7 +86,7 @@ pub(crate) struct State {
     pub(crate) cordons: Cordons,
     /// The latest word of each node's daemon.
     pub(crate) infos: BTreeMap<u32, NodeInfo>,
-    /// For how many more ticks the loads of all nodes are polled; see [`crate::pace`].
+    /// For how many more ticks the loads of all nodes are polled; see [`crate::daemon::pace`].
     pub(crate) active_ticks: u32,
     /// Processes whose body was lost with its node: job and PID.
     pub(crate) lost: BTreeSet<(u32, u32)>,

@@ -1,10 +1,11 @@
 //! Starts the daemon's state from the data that released versions stored (`tests/released`).
 
+use crate::api::status;
+use crate::cluster::membership;
+use crate::cluster::store;
 use crate::config::{Config, Encryption};
-use crate::jobs::keep;
 use crate::node::Node;
-use crate::wire::Wire;
-use crate::{gather, members};
+use crate::wireguard::Wire;
 use holon_api::rows::EventRow;
 use serde_json::{json, Value};
 use std::fs;
@@ -41,8 +42,8 @@ impl StateDir {
         let text = fs::read_to_string(samples().join("format-2/nodes.toml")).expect("read");
         let config = Config::parse(&text, "node1").expect("a valid file");
         let node = Node::new(config, Err("no module".into()), Wire::default(), &self.0);
-        members::begin(&node).expect("the members are loaded");
-        keep::load(&node);
+        membership::begin(&node).expect("the members are loaded");
+        store::load(&node);
         node
     }
 }
@@ -57,13 +58,13 @@ impl Drop for StateDir {
 fn assert_jobs(dir: &StateDir, expected: &Value, next_number: u32) {
     for _ in 0..2 {
         let node = dir.start();
-        let listed = serde_json::to_value(gather::jobs(&node, true).items).expect("JSON");
+        let listed = serde_json::to_value(status::jobs(&node, true).items).expect("JSON");
         assert_eq!(listed, *expected);
         assert_eq!(node.state().jobs.next_number(), next_number);
         assert!(node.is_majority(&[0, 1]) && !node.is_majority(&[0]), "node1 keeps its vote");
-        assert!(!keep::is_current(&node));
-        keep::write(&node);
-        assert!(keep::is_current(&node));
+        assert!(!store::is_current(&node));
+        store::write(&node);
+        assert!(store::is_current(&node));
     }
 }
 

@@ -6,7 +6,7 @@ use super::table::{Lined, Source, Table};
 use super::{lint, text, Config, Encryption, NodeConfig};
 use super::{MODULE_PORT, PORT, PRIVILEGED_END, TIMESCALE_MAX};
 use super::{SHUTDOWN_DRAIN_MAX_S, SHUTDOWN_DRAIN_S};
-use crate::wire::{Network, PublicKey};
+use crate::wireguard::{Network, PublicKey};
 use holon_api::id::SLOTS_MAX;
 use netproto::limits::{MTU_PAYLOAD_MAX, MTU_PAYLOAD_MIN};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};

@@ -5,7 +5,7 @@
 //! `/tmp`. Before the cursor leaves the range it is reset to the start; the kernel skips PIDs that
 //! are in use.
 
-use crate::cgroup;
+use crate::host::cgroup;
 use holon_api::id::{pid_cursor_must_reset, pid_cursor_start, pid_range, PIDS_PER_SLOT, SLOTS_MAX};
 use std::fs::{self, File, OpenOptions};
 use std::io;

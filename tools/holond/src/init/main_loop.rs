@@ -3,9 +3,10 @@
 use super::cursor::Cursor;
 use super::proto::{InitConfig, InitReply, InitRequest, Numbered, SpawnStep};
 use super::spawn::{self, Pending};
-use crate::caller::Caller;
+use crate::host::caller::Caller;
+use crate::host::sys;
 use crate::kernel::{Device, Stop};
-use crate::{restore, sys};
+use crate::restore;
 use anyhow::Result;
 use holon_api::frame::{Connection, Frame};
 use nix::errno::Errno;

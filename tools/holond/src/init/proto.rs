@@ -1,7 +1,7 @@
 //! The protocol between `holond` and a job init, sent as frames on a Unix socket.
 
-use crate::cgroup::Instance;
-use crate::jobs::users::Denied;
+use crate::host::cgroup::Instance;
+use crate::host::users::Denied;
 use holon_api::request::RunSpec;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -22,7 +22,7 @@ pub(crate) struct InitConfig {
     /// Which files the job sees here.
     pub(crate) view: View,
     /// By how much the home's clocks are ahead; none at home.
-    pub(crate) lead: Option<crate::clock::Clocks>,
+    pub(crate) lead: Option<crate::host::clock::Clocks>,
     /// Numbers of this slot about which the job has tasks on other nodes.
     pub(crate) strays: Vec<u32>,
 }

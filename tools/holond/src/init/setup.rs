@@ -3,7 +3,7 @@
 use super::cursor::{self, Cursor};
 use super::proto::InitConfig;
 use super::{main_loop, view};
-use crate::{cgroup, sys};
+use crate::host::{cgroup, sys};
 use anyhow::{Context, Result};
 use nix::sched::{unshare, CloneFlags};
 use nix::sys::prctl;
@@ -34,7 +34,7 @@ pub fn run(config: &str) -> Result<()> {
     // Bound here, outside of the view, so that the daemon finds it under its own name.
     let listener = UnixListener::bind(&config.socket).context("cannot create the init's socket")?;
     unshare(flags).context("cannot create the job's namespaces")?;
-    config.lead.map_or(Ok(()), crate::clock::Clocks::give_to_children)?;
+    config.lead.map_or(Ok(()), crate::host::clock::Clocks::give_to_children)?;
     let (gate_out, gate_in) = std::io::pipe().context("pipe")?;
     match sys::fork_single_threaded().context("cannot fork the job's PID 1")? {
         ForkResult::Parent { child } => {

@@ -1,7 +1,7 @@
 //! Starts a job's command: sets up its streams, limits and credentials between fork and exec.
 
 use super::proto::{InitReply, SpawnSpec, SpawnStep};
-use crate::sys;
+use crate::host::sys;
 use holon_api::arg::Arg;
 use nix::errno::Errno;
 use nix::sys::prctl;

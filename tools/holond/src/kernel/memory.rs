@@ -1,7 +1,7 @@
 //! The ioctls for remote memory.
 
 use super::Device;
-use crate::sys::{address, ioctl_record};
+use crate::host::sys::{address, ioctl_record};
 use holon_api::id::SLOTS_MAX;
 use holon_uapi::base;
 use holon_uapi::memory as uapi;

@@ -1,10 +1,12 @@
 //! The interface to the kernel module: loading it, and the ioctls and events of `/dev/holon`.
 
+pub(crate) mod blockers;
 pub(crate) mod device;
 pub(crate) mod event;
 pub(crate) mod memory;
 pub(crate) mod module;
 pub(crate) mod process;
+pub(crate) mod restart_block;
 
 pub(crate) use device::Device;
 pub(crate) use process::Stop;

@@ -1,9 +1,9 @@
 //! The module's ioctls for jobs, migrations and restores.
 
+use super::blockers::{mounts, Why};
 use super::device::{name_field, text_of};
 use super::Device;
-use crate::stays::{mounts, Why};
-use crate::sys::{address, ioctl_record, take_fd};
+use crate::host::sys::{address, ioctl_record, take_fd};
 use holon_api::id::SLOTS_MAX;
 use holon_api::ProcessId;
 use holon_uapi::file as file_uapi;

@@ -1,7 +1,7 @@
 //! Sets the resource limits, priority, credentials and signal dispositions of the restore helper.
 
 use super::helper::Place;
-use crate::sys;
+use crate::host::sys;
 use ckpt::object::creds::{Caps, Creds};
 use ckpt::{Body, Manifest};
 use nix::errno::Errno;

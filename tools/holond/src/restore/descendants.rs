@@ -2,8 +2,8 @@
 //! group.
 
 use super::helper::Place;
+use crate::host::sys;
 use crate::kernel::Device;
-use crate::sys;
 use ckpt::object::belongings::Zombie;
 use ckpt::object::subject::Subject;
 use ckpt::Manifest;

@@ -1,8 +1,8 @@
 //! Reopens the files of a process under their original descriptor numbers.
 
+use crate::host::sys;
 use crate::kernel::process::Image;
 use crate::kernel::Device;
-use crate::sys;
 use ckpt::object::file::{FileKind, Files};
 use ckpt::object::fs::{Fs, Inode};
 use nix::errno::Errno;

@@ -1,9 +1,9 @@
 //! The main sequence of a restore helper, from reading the manifest to the final exec.
 
 use super::{context, descendants, files, rights};
+use crate::host::sys;
 use crate::kernel::process::Image;
 use crate::kernel::Device;
-use crate::sys;
 use ckpt::{Body, Manifest};
 use holon_uapi::proc as uapi;
 use nix::errno::Errno;

@@ -2,7 +2,7 @@
 //! the process could not open itself.
 
 use super::helper::Place;
-use crate::sys;
+use crate::host::sys;
 use ckpt::object::creds::Creds;
 use nix::errno::Errno;
 use nix::unistd::{getgroups, setfsgid, setfsuid, setgroups, Gid, Uid};

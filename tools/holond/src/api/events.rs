@@ -1,0 +1,110 @@
+//! `clusterctl events`: merges the event logs of all nodes in time order.
+
+use super::hidepid;
+use crate::host::caller::Caller;
+use crate::node::{Node, ANSWER_TIME};
+use crate::rpc::message::{PeerReply, PeerRequest};
+use holon_api::frame::Connection;
+use holon_api::request::Reply;
+use holon_api::rows::{EventRow, List};
+use holon_api::ApiError;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often the other nodes are asked while a client follows.
+const FOLLOW_TIME: Duration = Duration::from_millis(500);
+/// What one list may take up: a client takes 16 MiB.
+const LIST_LEN_MAX: usize = 8 << 20;
+/// About how long an event is without its reason.
+const EVENT_LEN: usize = 400;
+
+/// Sends what there is, and with `follow` what comes, until the client goes.
+pub(crate) fn serve(
+    node: &Arc<Node>,
+    connection: &Arc<Connection>,
+    caller: Caller,
+    follow: bool,
+) -> Result<(), ApiError> {
+    let mut seen = HashMap::new();
+    let mut first = true;
+    loop {
+        let list = collect(node, &mut seen);
+        if first || !list.items.is_empty() {
+            let shown = hidepid::filtered(node, caller, connection.socket(), Reply::Events(list));
+            if connection.send(&shown).is_err() {
+                return Ok(());
+            }
+        }
+        if !follow || is_closed(connection) {
+            return Ok(());
+        }
+        first = false;
+        // Our own events wake us; the others' are fetched in this rhythm.
+        let own = seen.get(&node.own()).copied().unwrap_or(0);
+        node.events.wait_after(own, FOLLOW_TIME);
+    }
+}
+
+/// Events of all nodes later than those seen.
+fn collect(node: &Arc<Node>, seen: &mut HashMap<u32, u64>) -> List<EventRow> {
+    let mut list = List::new("EventList", Vec::new());
+    let threads: Vec<_> = node
+        .all_up()
+        .into_iter()
+        .map(|slot| {
+            let after_seq = seen.get(&slot).copied().unwrap_or(0);
+            let node = node.clone();
+            let ask = move || node.ask(slot, PeerRequest::Events { after_seq }, &[], ANSWER_TIME);
+            (slot, std::thread::spawn(ask))
+        })
+        .collect();
+    for (slot, thread) in threads {
+        match thread.join() {
+            Ok(Ok(PeerReply::Events { events, last_seq })) => {
+                // Lower than what we had: the node has lost its log and counts anew. What it has
+                // is fetched at the next look.
+                let has_lost = seen.get(&slot).is_some_and(|seen| *seen > last_seq);
+                seen.insert(slot, if has_lost { 0 } else { last_seq });
+                list.items.extend(events);
+            }
+            _ => list.missing.push(node.config.name(slot)),
+        }
+    }
+    list.items.sort_by(|a, b| (&a.time, &a.node, a.seq).cmp(&(&b.time, &b.node, b.seq)));
+    keep_latest(&mut list.items, LIST_LEN_MAX);
+    list
+}
+
+/// Drops the oldest events if all take up more than `room`.
+fn keep_latest(events: &mut Vec<EventRow>, mut room: usize) {
+    let fits = |event: &&EventRow| {
+        let len = EVENT_LEN + event.reason.as_ref().map_or(0, String::len);
+        let is_room = len <= room;
+        room = room.saturating_sub(len);
+        is_room
+    };
+    let kept = events.iter().rev().take_while(fits).count();
+    events.drain(..events.len() - kept);
+}
+
+fn is_closed(connection: &Connection) -> bool {
+    use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
+    use std::os::fd::AsFd;
+    let mut fds = [PollFd::new(connection.socket().as_fd(), PollFlags::POLLIN)];
+    // A follower has nothing more to say: readable means that it closed.
+    matches!(poll(&mut fds, PollTimeout::ZERO), Ok(n) if n > 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_too_many_events_the_latest_are_told() {
+        let event = |seq| EventRow { seq, reason: Some("x".repeat(100)), ..EventRow::default() };
+        let mut events: Vec<EventRow> = (1..=10).map(event).collect();
+        keep_latest(&mut events, 1600);
+        assert_eq!(events.iter().map(|e| e.seq).collect::<Vec<_>>(), [8, 9, 10]);
+    }
+}

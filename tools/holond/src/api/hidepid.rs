@@ -1,0 +1,98 @@
+//! Hides other users' jobs from a client if this machine's `/proc` is mounted with `hidepid=`.
+
+use crate::cluster::verdict::MEMORY_LOST;
+use crate::host::caller::Caller;
+use crate::host::text;
+use crate::node::Node;
+use holon_api::request::Reply;
+use holon_api::ProcessId;
+use std::os::unix::net::UnixStream;
+
+/// Who may see the processes of other users.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Hidden {
+    /// Everybody.
+    No,
+    /// Root, and members of this group if there is one.
+    But(Option<u32>),
+}
+
+impl Hidden {
+    /// As it is now.
+    pub(crate) fn now() -> Self {
+        // Not our own: a job's view has a `/proc` of its own, and so may a daemon's.
+        Self::parse(&text::read("/proc/1/mounts").unwrap_or_default())
+    }
+
+    fn parse(mounts: &str) -> Self {
+        let proc = |line: &&str| line.split(' ').nth(1) == Some("/proc");
+        let line = mounts.lines().rfind(proc).unwrap_or_default();
+        let options = line.split(' ').nth(3).unwrap_or_default();
+        let of = |name: &str| options.split(',').find_map(|option| option.strip_prefix(name));
+        match of("hidepid=") {
+            None | Some("0" | "off") => Self::No,
+            Some(_) => Self::But(of("gid=").and_then(|gid| gid.parse().ok())),
+        }
+    }
+
+    /// Whether a user in these groups sees others' processes.
+    pub(crate) fn is_shown_to(self, uid: u32, groups: &[u32]) -> bool {
+        match self {
+            Self::No => true,
+            Self::But(group) => uid == 0 || group.is_some_and(|group| groups.contains(&group)),
+        }
+    }
+}
+
+/// Leaves out of an answer what the caller may not see.
+pub(crate) fn filtered(node: &Node, caller: Caller, socket: &UnixStream, reply: Reply) -> Reply {
+    let groups = || caller.rights(socket).map(|rights| rights.groups).unwrap_or_default();
+    if caller.is_root() || Hidden::now().is_shown_to(caller.uid, &groups()) {
+        return reply;
+    }
+    let own = |job| node.job(job).is_some_and(|record| record.account.is_of(caller.uid));
+    match reply {
+        Reply::Processes(mut list) => {
+            list.items.retain(|row| own(row.job));
+            Reply::Processes(list)
+        }
+        Reply::Jobs(mut list) => {
+            list.items.retain(|row| own(row.job));
+            Reply::Jobs(list)
+        }
+        Reply::Events(mut list) => {
+            list.items.retain(|event| match event.job {
+                Some(job) => own(job),
+                // It names the process, which may be of no job.
+                None => event.kind != MEMORY_LOST,
+            });
+            Reply::Events(list)
+        }
+        Reply::Blast(mut blast) => {
+            let is_own = |process: ProcessId| own(process.job);
+            blast.processes.retain(|hurt| hurt.process.is_some_and(is_own));
+            blast.homes.retain(|row| own(row.job));
+            Reply::Blast(blast)
+        }
+        other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_mount_tells() {
+        let of = |options| {
+            Hidden::parse(&format!("/dev/vda1 / ext4 rw 0 0\nproc /proc proc {options} 0 0\n"))
+        };
+        assert_eq!(of("rw,nosuid"), Hidden::No);
+        assert_eq!(of("rw,hidepid=off"), Hidden::No);
+        assert_eq!(of("rw,hidepid=2"), Hidden::But(None));
+        let group = of("rw,gid=7,hidepid=invisible");
+        assert_eq!(group, Hidden::But(Some(7)));
+        assert!(group.is_shown_to(0, &[]) && group.is_shown_to(1000, &[5, 7]));
+        assert!(!group.is_shown_to(1000, &[5]) && !of("hidepid=1").is_shown_to(1000, &[0]));
+    }
+}

@@ -1,0 +1,6 @@
+//! The socket that `clusterctl` connects to.
+
+pub(crate) mod events;
+pub(crate) mod hidepid;
+pub(crate) mod server;
+pub(crate) mod status;

@@ -1,0 +1,282 @@
+//! Serves the requests of `clusterctl`: checks permissions and dispatches each request.
+
+use super::{events, hidepid, status};
+use crate::attach::reattach;
+use crate::attach::run;
+use crate::cluster::record::{JobRecord, JobState};
+use crate::host::caller::{Caller, OF_A_USER};
+use crate::kernel::blockers::Why;
+use crate::lifecycle::shutdown;
+use crate::migrate::locate;
+use crate::node::{Node, ACTION_TIME};
+use crate::rpc::message::{PeerReply, PeerRequest};
+use crate::rpc::transport::CallError;
+use crate::sched::drain;
+use crate::swap;
+use holon_api::frame::Connection;
+use holon_api::request::{Reply, Request, REQUEST_LEN_MAX};
+use holon_api::rows::List;
+use holon_api::{ApiError, Code, ProcessId};
+use sched_migrate::Failure;
+use std::net::Shutdown;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a client may take to say what it wants.
+const REQUEST_TIME: Duration = Duration::from_secs(5);
+/// How long a move may take, with its forwarding.
+const MOVE_TIME: Duration = Duration::from_secs(90);
+
+/// Serves one connection to its end.
+pub(crate) fn serve(node: &Arc<Node>, socket: UnixStream, caller: Caller) {
+    // Until it has said what it wants it only takes up room.
+    let _ = socket.set_read_timeout(Some(REQUEST_TIME));
+    let connection = Arc::new(Connection::new(socket));
+    let _served = Served(connection.clone());
+    let frame = match connection.receive_within::<Request>(REQUEST_LEN_MAX) {
+        Ok(Some(frame)) => frame,
+        Ok(None) => return,
+        Err(error) => {
+            let why = format!("{error}; check that clusterctl and holond have the same version");
+            let error = ApiError::new(Code::Usage, "holond cannot parse the request", why);
+            let _ = connection.send(&Reply::Error(error));
+            return;
+        }
+    };
+    let _ = connection.socket().set_read_timeout(None);
+    if let Err(error) = answer(node, &connection, caller, frame.value, frame.fds) {
+        let _ = connection.send(&Reply::Error(error));
+    }
+}
+
+/// Hangs up when it goes. Threads that still read or write for the client end then: else they and
+/// their descriptors would outlive what a user may have of them.
+struct Served(Arc<Connection>);
+
+impl Drop for Served {
+    fn drop(&mut self) {
+        // Fails if the client has gone.
+        let _ = self.0.socket().shutdown(Shutdown::Both);
+    }
+}
+
+fn send(connection: &Connection, reply: &Reply) -> Result<(), ApiError> {
+    connection
+        .send(reply)
+        .map_err(|e| ApiError::new(Code::Cancelled, "the client has disconnected", e))
+}
+
+fn answer(
+    node: &Arc<Node>,
+    connection: &Arc<Connection>,
+    caller: Caller,
+    request: Request,
+    fds: Vec<OwnedFd>,
+) -> Result<(), ApiError> {
+    let socket = connection.socket();
+    let changes = matches!(
+        request,
+        Request::Migrate { .. }
+            | Request::Drain { .. }
+            | Request::Undrain { .. }
+            | Request::Shutdown { .. }
+            | Request::JobKill { .. }
+    );
+    if changes {
+        caller.at_home(node, socket, OF_A_USER).map_err(|why| stray("request refused", why))?;
+    }
+    let reply = match request {
+        Request::Status => Reply::Status(Box::new(status::status(node))),
+        Request::NodeList => Reply::Nodes(List::new("NodeList", status::nodes(node))),
+        Request::JobList { all } => Reply::Jobs(status::jobs(node, all)),
+        Request::Ps => Reply::Processes(status::processes(node)),
+        Request::Memory => Reply::Memory(swap::rows::all(node)),
+        Request::Blast { node: name } => Reply::Blast(Box::new(swap::blast::all(node, &name)?)),
+        Request::Events { follow } => return events::serve(node, connection, caller, follow),
+        Request::Run(mut spec) => {
+            let account = run::account_of(node, connection, caller, &mut spec)?;
+            return run::serve(node, connection, *spec, account, fds);
+        }
+        Request::Attach(back) => return reattach::serve(node, connection, caller, back, fds),
+        Request::Migrate { process, to } => {
+            own_job(node, caller, process.job, &format!("cannot move {process}"))?;
+            migrate(node, caller, process, &to)?
+        }
+        Request::Explain { process } => explain(node, caller, process)?,
+        Request::Drain { node: name, reason, dry_run, timeout_ms } => {
+            root_only(caller, &format!("cannot drain {name}"))?;
+            let time = Duration::from_millis(timeout_ms);
+            return drain::serve(node, connection, &name, &reason, dry_run, time);
+        }
+        Request::Undrain { node: name } => {
+            root_only(caller, &format!("cannot undrain {name}"))?;
+            drain::undrain(node, &name)?
+        }
+        Request::Shutdown { timeout_ms } => {
+            root_only(caller, "cannot prepare this node for shutdown")?;
+            return shutdown::serve(node, connection, Duration::from_millis(timeout_ms));
+        }
+        Request::JobKill { job, signal } => {
+            let what = format!("cannot signal job {job}");
+            own_job(node, caller, job, &what)?;
+            kill(node, job, signal, &what)?
+        }
+        Request::Version => Reply::Version {
+            daemon: env!("CARGO_PKG_VERSION").into(),
+            module: node.module_version(),
+        },
+    };
+    send(connection, &hidepid::filtered(node, caller, socket, reply))
+}
+
+/// The refusal of a caller that is not where its user number, or what it sees, is this machine's.
+pub(crate) fn stray(what: &str, why: anyhow::Error) -> ApiError {
+    ApiError::new(Code::Permission, what, format!("{why:#}"))
+        .fix("run clusterctl from an ordinary login session on this machine")
+}
+
+pub(crate) fn permission(what: &str) -> ApiError {
+    ApiError::new(Code::Permission, what, "only root may do this").fix("use sudo")
+}
+
+fn root_only(caller: Caller, what: &str) -> Result<(), ApiError> {
+    caller.is_root().then_some(()).ok_or_else(|| permission(what))
+}
+
+fn own_job(node: &Node, caller: Caller, job: u32, what: &str) -> Result<(), ApiError> {
+    let is_there = |r: &JobRecord| !r.state.is_over() || r.state == JobState::Fenced;
+    let record = node.job(job).filter(is_there);
+    let Some(record) = record else {
+        return Err(ApiError::new(Code::NotFound, what, format!("job {job} is not running"))
+            .fix("see `clusterctl job list`"));
+    };
+    if caller.is_root() || record.account.is_of(caller.uid) {
+        return Ok(());
+    }
+    let why = format!("the job belongs to {}", record.account.name);
+    Err(ApiError::new(Code::Permission, what, why).fix("run the command as that user or as root"))
+}
+
+/// An error from an answer that is not the hoped-for one.
+pub(crate) fn unexpected(
+    node: &Node,
+    slot: u32,
+    what: &str,
+    reply: Result<PeerReply, CallError>,
+) -> ApiError {
+    let error = match reply {
+        Ok(PeerReply::NotMoved(refusal)) => return refusal.error,
+        Ok(_) => CallError::Nonsense,
+        Err(error) => error,
+    };
+    error.for_user(what, &node.config.name(slot))
+}
+
+fn migrate(
+    node: &Arc<Node>,
+    caller: Caller,
+    process: ProcessId,
+    to: &str,
+) -> Result<Reply, ApiError> {
+    let what = format!("cannot move {process}");
+    let target = match to {
+        "home" => node.job(process.job).map(|r| r.home),
+        name => node.config.by_name(name).map(|n| n.slot),
+    };
+    let Some(target) = target else {
+        return Err(ApiError::new(Code::NotFound, what, format!("no node is named \"{to}\""))
+            .fix("see `clusterctl node list`"));
+    };
+    let slot =
+        locate::find(node, process).map_err(|error| ApiError { what: what.clone(), ..error })?;
+    let request = PeerRequest::Migrate { process, to: target, requester: caller.uid };
+    match node.ask(slot, request, &[], MOVE_TIME) {
+        Ok(PeerReply::Moved(moved)) => Ok(Reply::Moved(moved)),
+        other => Err(unexpected(node, slot, &what, other)),
+    }
+}
+
+fn explain(node: &Arc<Node>, caller: Caller, process: ProcessId) -> Result<Reply, ApiError> {
+    let what = format!("cannot inspect {process}");
+    let slot =
+        locate::find(node, process).map_err(|error| ApiError { what: what.clone(), ..error })?;
+    let is_owner = own_job(node, caller, process.job, &what).is_ok();
+    let owner = node.job(process.job).filter(|_| !is_owner).map(|record| record.account.uid);
+    let requester = owner.unwrap_or(caller.uid);
+    match node.ask(slot, PeerRequest::Explain { process, requester }, &[], ACTION_TIME) {
+        Ok(PeerReply::Explained(inspection)) => {
+            let reasons = inspection.reasons();
+            let mut explanation = inspection.explanation;
+            if !is_owner {
+                // Paths and names of descendants are for the job's owner only.
+                let why = Why::from_numbers(Failure::Ineligible.number().into(), reasons.bits());
+                explanation.reasons = why.map(|why| why.rows()).unwrap_or_default();
+            }
+            Ok(Reply::Explained(explanation))
+        }
+        other => Err(unexpected(node, slot, &what, other)),
+    }
+}
+
+/// An error of another node's daemon, which names neither what was asked here nor its node.
+fn named(node: &Node, slot: u32, what: &str, error: ApiError) -> ApiError {
+    let why = format!("{}: {}", node.config.name(slot), error.why);
+    ApiError { what: what.into(), why, ..error }
+}
+
+fn kill(node: &Arc<Node>, job: u32, signal: i32, what: &str) -> Result<Reply, ApiError> {
+    // Surrogates pass signals on, but a process that a body forked elsewhere has none.
+    let mut told = 0;
+    let mut problem = None;
+    let up = node.all_up();
+    for (slot, reply) in node.ask_each(&up, &PeerRequest::Signal { job, signal }, ACTION_TIME) {
+        match reply {
+            Ok(PeerReply::HasProcesses { has }) => told += u32::from(has),
+            Err(CallError::Refused(error)) => problem = Some(named(node, slot, what, error)),
+            other => problem = Some(unexpected(node, slot, what, other)),
+        }
+    }
+    if let Some(error) = problem {
+        return Err(error.with_code(Code::Partial));
+    }
+    let note = match told {
+        0 if signal == libc::SIGKILL => {
+            let home = node.job(job).map_or(node.own(), |record| record.home);
+            let by = if node.is_up(home) { home } else { node.own() };
+            match node.ask(by, PeerRequest::Killed { job }, &[], ACTION_TIME) {
+                Ok(PeerReply::Done) => {
+                    format!("job {job} had no processes and is now marked as ended")
+                }
+                other => return Err(unexpected(node, by, what, other)),
+            }
+        }
+        0 => format!("job {job} has no processes"),
+        1 => format!("signal {signal} sent to job {job} on 1 node"),
+        _ => format!("signal {signal} sent to job {job} on {told} nodes"),
+    };
+    Ok(Reply::Done { note })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_works_on_for_a_client_that_was_served() {
+        let (ours, theirs) = UnixStream::pair().expect("a socket pair");
+        let connection = Arc::new(Connection::new(ours));
+        connection.send(&"the last word").expect("sent");
+        let reader = connection.clone();
+        let reader =
+            std::thread::spawn(move || reader.receive::<String>().map(|frame| frame.is_some()));
+        let writer = connection.clone();
+        let writer = std::thread::spawn(move || while writer.send(&"x".repeat(1 << 20)).is_ok() {});
+        drop(Served(connection));
+        assert!(!reader.join().expect("no panic").expect("a clean end"));
+        writer.join().expect("no panic");
+        let said = Connection::new(theirs).receive::<String>().expect("good").expect("there");
+        assert_eq!(said.value, "the last word", "what was said before is still heard");
+    }
+}

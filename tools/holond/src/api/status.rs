@@ -1,0 +1,347 @@
+//! Collects processes, jobs, node statistics and alarms from all nodes, for `clusterctl`.
+
+use crate::cluster::cordons::Word;
+use crate::cluster::load::NodeInfo;
+use crate::cluster::record::JobState;
+use crate::config::differences;
+use crate::host::ps;
+use crate::node::{Node, ANSWER_TIME};
+use crate::rpc::message::{PeerReply, PeerRequest};
+use crate::wireguard::Handshake;
+use holon_api::rows::{
+    ConfigRow, EncryptionRow, JobRow, List, ModuleRow, NodeRow, ProcessRow, Status,
+};
+use holon_api::{NodeState, ProcessState, API_VERSION};
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// What the commands of one list may take up: a client takes 16 MiB in all.
+const COMMANDS_LEN_MAX: usize = 4 << 20;
+
+/// All processes of all jobs.
+pub(crate) fn processes(node: &Arc<Node>) -> List<ProcessRow> {
+    let mut list = List::new("ProcessList", Vec::new());
+    let up = node.all_up();
+    for (slot, reply) in node.ask_each(&up, &PeerRequest::Rows, ANSWER_TIME) {
+        match reply {
+            Ok(PeerReply::Rows { rows }) => list.items.extend(rows),
+            _ => list.missing.push(node.config.name(slot)),
+        }
+    }
+    list.items = merge(list.items);
+    ps::fit(list.items.iter_mut().map(|row| &mut row.command), COMMANDS_LEN_MAX);
+    list
+}
+
+/// One row for each process. In the moment of a commit both nodes may show it: the source as moving
+/// still, the target as what it is.
+fn merge(mut rows: Vec<ProcessRow>) -> Vec<ProcessRow> {
+    rows.sort_by_key(|row| (row.id, row.state == ProcessState::Moving));
+    rows.dedup_by_key(|row| row.id);
+    rows
+}
+
+/// All nodes, down ones too.
+pub(crate) fn nodes(node: &Arc<Node>) -> Vec<NodeRow> {
+    let up = node.all_up();
+    let mut infos = HashMap::new();
+    for (slot, reply) in node.ask_each(&up, &PeerRequest::Info, ANSWER_TIME) {
+        if let Ok(PeerReply::Info(info)) = reply {
+            infos.insert(slot, *info);
+        }
+    }
+    let cordons: HashMap<u32, Word> = node.state().cordons.words().into_iter().collect();
+    let rows = node.config.nodes.iter().map(|config| {
+        let info = infos.remove(&config.slot);
+        let state = match (&info, up.contains(&config.slot)) {
+            (Some(_), _) => NodeState::Up,
+            (None, true) => NodeState::Unknown,
+            (None, false) => NodeState::Down,
+        };
+        let info = info.unwrap_or_default();
+        let reason = cordons.get(&config.slot).and_then(|word| word.reason.as_ref());
+        NodeRow {
+            name: config.name.clone(),
+            slot: config.slot,
+            addr: config.outer.to_string(),
+            state,
+            cordoned: reason.is_some(),
+            cordon_reason: reason.cloned().unwrap_or_default(),
+            cpus: info.cpus,
+            load: info.load,
+            mem_total: info.mem_total,
+            mem_free: info.mem_free,
+            jobs: info.jobs,
+            bodies: info.bodies,
+            surrogates: info.surrogates,
+            version: info.version,
+        }
+    });
+    rows.collect()
+}
+
+/// Jobs.
+pub(crate) fn jobs(node: &Arc<Node>, all: bool) -> List<JobRow> {
+    let processes = processes(node);
+    let mut counts: HashMap<u32, u32> = HashMap::new();
+    for row in &processes.items {
+        *counts.entry(row.job).or_default() += 1;
+    }
+    let state = node.state();
+    let mut list = List::new("JobList", Vec::new());
+    list.missing = processes.missing;
+    for record in
+        state.jobs.all().filter(|r| all || !r.state.is_over() || r.state == JobState::Fenced)
+    {
+        let count = counts.get(&record.job).copied().unwrap_or(0);
+        let mut row = record.row(node.config.name(record.home), count);
+        let home_is_up = record.home == node.own() || state.up.contains(&record.home);
+        if !home_is_up && !record.state.is_over() {
+            row.state = "home-down".into();
+        }
+        list.items.push(row);
+    }
+    list
+}
+
+/// All in short.
+pub(crate) fn status(node: &Arc<Node>) -> Status {
+    let nodes = nodes(node);
+    let processes = processes(node);
+    let (encryption, handshakes) = node.wire.status(&node.config);
+    let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
+    let nodes_up = count(nodes.iter().filter(|n| n.state == NodeState::Up).count());
+    let jobs = node.state().jobs.all().filter(|r| !r.state.is_over()).count();
+    Status {
+        api_version: API_VERSION.into(),
+        kind: "Status".into(),
+        node: node.name().into(),
+        quorum: node.has_quorum(),
+        nodes_up,
+        nodes_total: count(nodes.len()),
+        jobs: count(jobs),
+        processes: count(processes.items.len()),
+        module: module_row(node),
+        alarms: alarms(node, &nodes, &encryption, &handshakes),
+        encryption,
+        other_configs: other_configs(node),
+        nodes,
+    }
+}
+
+fn module_row(node: &Node) -> ModuleRow {
+    ModuleRow {
+        loaded: node.device.is_some(),
+        version: node.module_version(),
+        problem: node.module_problem.clone(),
+    }
+}
+
+fn alarms(
+    node: &Node,
+    nodes: &[NodeRow],
+    encryption: &EncryptionRow,
+    handshakes: &[(u32, Handshake)],
+) -> Vec<String> {
+    let mut alarms = Vec::new();
+    if node.device.is_none() {
+        alarms.push(format!("{}: {}", node.name(), node.module_problem));
+    }
+    let problem = encryption.problem.as_ref().filter(|_| node.device.is_some());
+    if let Some(problem) = problem {
+        alarms.push(format!("{} cannot connect to other nodes: {}", node.name(), problem.text));
+    }
+    if !node.has_quorum() {
+        alarms.push(no_quorum(node));
+    }
+    for row in other_configs(node) {
+        let differences = row.differences.join("; ");
+        alarms.push(format!("{} has a different nodes.toml: {differences}", row.node));
+    }
+    for slot in &node.state().strangers {
+        alarms.push(format!(
+            "the node in slot {slot} was removed from nodes.toml, but the module \
+                             still trusts it: drain {} and reload the module",
+            node.name()
+        ));
+    }
+    let hears = node.device.is_some() && encryption.problem.is_none();
+    for row in nodes {
+        match row.state {
+            // It is this node that has the problem.
+            NodeState::Down if !hears => {}
+            NodeState::Down => alarms.push(match complaint(node, row.slot, handshakes) {
+                Some(why) => format!("{} is down: {why}", row.name),
+                None => format!("{} is down", row.name),
+            }),
+            NodeState::Unknown => alarms.push(format!(
+                "{} is connected, but its holond does not respond: see `systemctl status holond` \
+                 there",
+                row.name
+            )),
+            NodeState::Up => {}
+        }
+    }
+    let own = node.module_version();
+    let differs = |row: &&NodeRow| row.state == NodeState::Up && row.version != own;
+    for row in nodes.iter().filter(differs) {
+        alarms.push(format!(
+            "{} has module version \"{}\": install the same version on all nodes",
+            row.name, row.version
+        ));
+    }
+    alarms
+}
+
+fn no_quorum(node: &Node) -> String {
+    let up = node.all_up();
+    if !node.config.is_majority(up.len()) {
+        return "no quorum: half or more of the nodes are down, so jobs are not restarted. If they \
+                are permanently lost, see `holond help force-membership`"
+            .into();
+    }
+    let others: Vec<String> = other_configs(node).into_iter().map(|row| row.node).collect();
+    if !others.is_empty() {
+        let others = others.join(", ");
+        return format!(
+            "no quorum: install this nodes.toml on {others} too and restart holond there"
+        );
+    }
+    let file = node.config.members();
+    let missing = node.state().membership.missing(&up);
+    let missing = missing.iter().map(|one| match file.contains(one) {
+        true => node.config.name(one.0),
+        false => format!("the former node in slot {}", one.0),
+    });
+    match missing.collect::<Vec<_>>().join(", ") {
+        none if none.is_empty() => {
+            "no quorum: the nodes have not exchanged their membership yet".into()
+        }
+        missing => format!(
+            "no quorum without {missing}; if permanently lost, see `holond help force-membership`"
+        ),
+    }
+}
+
+/// Nodes that have other settings than this one where all must have the same.
+fn other_configs(node: &Node) -> Vec<ConfigRow> {
+    let ours = node.config.shared();
+    let state = node.state();
+    let rows = state.shared.iter().map(|(slot, theirs)| ConfigRow {
+        node: node.config.name(*slot),
+        differences: differences(theirs, &ours),
+    });
+    rows.filter(|row| !row.differences.is_empty()).collect()
+}
+
+/// What its handshakes say about a node that is down.
+fn complaint(node: &Node, slot: u32, handshakes: &[(u32, Handshake)]) -> Option<String> {
+    let (_, handshake) = handshakes.iter().find(|(of, _)| *of == slot)?;
+    handshake.complaint(node.config.node(slot)?)
+}
+
+/// What a daemon last told about each node that may get work, for placement.
+pub(crate) fn refresh_infos(node: &Arc<Node>) {
+    let up = node.all_up();
+    let mut infos: Vec<(u32, NodeInfo)> = Vec::new();
+    for (slot, reply) in node.ask_each(&up, &PeerRequest::Info, ANSWER_TIME) {
+        if let Ok(PeerReply::Info(info)) = reply {
+            infos.push((slot, *info));
+        }
+    }
+    node.state().infos = infos.into_iter().collect();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holon_api::ProcessId;
+
+    #[test]
+    fn a_removed_node_that_is_still_connected_is_an_alarm() {
+        let node = crate::node::tests::node();
+        node.state().strangers.insert(7);
+        let said = alarms(&node, &nodes(&node), &EncryptionRow::default(), &[]);
+        assert!(said.iter().any(|alarm| alarm.contains("slot 7 was removed")), "{said:?}");
+    }
+
+    #[test]
+    fn the_row_that_is_not_moving_is_the_bodys() {
+        let row = |pid, node: &str, state| ProcessRow {
+            parent: 0,
+            origin: "node1".into(),
+            has_surrogate: false,
+            id: ProcessId { job: 3, pid },
+            job: 3,
+            pid,
+            user: "root".into(),
+            home: "node1".into(),
+            node: node.into(),
+            state,
+            local_bytes: 0,
+            remote_bytes: 0,
+            command: "counter".into(),
+        };
+        let rows = vec![
+            row(17, "node1", ProcessState::Moving),
+            row(17, "node2", ProcessState::Running),
+            row(18, "node1", ProcessState::Moving),
+        ];
+        let shown: Vec<_> = merge(rows).into_iter().map(|r| (r.pid, r.node)).collect();
+        assert_eq!(shown, [(17, "node2".to_owned()), (18, "node1".to_owned())]);
+    }
+
+    #[test]
+    fn who_hears_nobody_blames_itself_alone() {
+        let node = crate::node::tests::node();
+        let said = alarms(&node, &nodes(&node), &EncryptionRow::default(), &[]);
+        assert_eq!(said[0], "node1: no module");
+        assert!(!said.iter().any(|alarm| alarm.contains("node2")), "{said:?}");
+    }
+
+    #[test]
+    fn nodes_with_another_file_are_named() {
+        let node = crate::node::tests::node();
+        let mut theirs = node.config.shared();
+        node.state().shared.insert(1, theirs.clone());
+        assert_eq!(other_configs(&node), []);
+        theirs.insert("timescale".into(), "4".into());
+        node.state().shared.insert(1, theirs);
+        let said = alarms(&node, &nodes(&node), &EncryptionRow::default(), &[]);
+        let alarm = "node2 has a different nodes.toml: timescale is 4 there, 1 here";
+        assert!(said.iter().any(|it| it == alarm), "{said:?}");
+        assert_eq!(other_configs(&node)[0].differences, ["timescale is 4 there, 1 here"]);
+    }
+
+    #[test]
+    fn exactly_half_is_no_quorum_and_called_so() {
+        let why = no_quorum(&crate::node::tests::node_of(2));
+        assert!(why.contains("half or more of the nodes are down"), "{why}");
+    }
+
+    #[test]
+    fn a_new_node_has_no_vote() {
+        let node = crate::node::tests::node();
+        node.state().up.insert(1);
+        assert!(node.has_quorum(), "of those that have not said it yet it is assumed");
+        node.state().membership.ours.sets.clear();
+        assert!(!node.has_quorum());
+        let why = no_quorum(&node);
+        assert!(why.starts_with("no quorum without node3; if"), "{why}");
+        node.state().up.insert(2);
+        assert!(no_quorum(&node).ends_with("have not exchanged their membership yet"));
+    }
+
+    #[test]
+    fn nobody_is_given_up_while_the_file_is_being_changed() {
+        let node = crate::node::tests::node();
+        node.state().up.insert(1);
+        let before = [(0, "node1".into()), (4, "node5".into()), (5, "node6".into())].into();
+        node.state().membership.ours.sets.insert((1, before));
+        let why = no_quorum(&node);
+        assert!(why.contains("slot 4, the former node in slot 5; if"), "{why}");
+        node.state().shared.insert(1, [("slot 4".into(), "node5".into())].into());
+        let why = no_quorum(&node);
+        assert_eq!(why, "no quorum: install this nodes.toml on node2 too and restart holond there");
+    }
+}

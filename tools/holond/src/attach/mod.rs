@@ -1,0 +1,5 @@
+//! Connects clients to the terminals and standard streams of their jobs.
+
+pub(crate) mod input;
+pub(crate) mod reattach;
+pub(crate) mod run;

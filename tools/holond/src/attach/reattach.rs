@@ -1,0 +1,408 @@
+//! Reattaches a client to its job, after a daemon restart or after the job was restarted on another
+//! node.
+//!
+//! A client with a terminal gets that terminal back. Any other client only waits for the exit
+//! status: its command has inherited the client's streams, or writes to a log on its new home.
+
+use super::input;
+use super::run;
+use crate::cluster::record::{JobRecord, JobState};
+use crate::host::caller::Caller;
+use crate::host::tasks;
+use crate::job::fd_store;
+use crate::job::session::{self, Client};
+use crate::job::start::Started;
+use crate::job::stdio::log_path;
+use crate::node::{Node, ACTION_TIME, ANSWER_TIME};
+use crate::rpc::message::{PeerReply, PeerRequest};
+use crate::rpc::transport::CallError;
+use crossbeam_channel::{bounded, select, Receiver};
+use holon_api::frame::Connection;
+use holon_api::request::{Attach, Reply, Restart, RunInput, WindowSize};
+use holon_api::{ApiError, Code, ProcessId, EXIT_NODE_LOST};
+use std::os::fd::OwnedFd;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+/// How long a client may take to come back, at timescale 1: then its terminal hangs up.
+const AWAY_TIME: Duration = Duration::from_secs(60);
+/// How long a lost run may take to be followed by another, at timescale 1.
+const LOST_TIME: Duration = Duration::from_secs(120);
+/// How often it is looked whether the job's home is up.
+const LOOK_TIME: Duration = Duration::from_secs(1);
+
+/// Takes over the terminals that an earlier daemon left.
+pub(crate) fn adopt(node: &Arc<Node>) {
+    for (job, terminal) in fd_store::take() {
+        node.sessions.leave(job, terminal);
+        let node = node.clone();
+        tasks::spawn(move || {
+            std::thread::sleep(node.time(AWAY_TIME));
+            if node.sessions.take_left(job).is_some() {
+                log::info!("job {job}: its client did not reconnect; hanging up its terminal");
+                fd_store::forget(job);
+                input::hang_up(&node, job);
+            }
+        });
+    }
+}
+
+/// A peer is down, or its daemon was started anew and has this `life`: its clients of jobs here may
+/// come back, or are back already.
+pub(crate) fn clients_away(node: &Arc<Node>, slot: u32, life: Option<u64>) {
+    let away = node.sessions.of_peer(slot, life);
+    if away.is_empty() {
+        return;
+    }
+    let node = node.clone();
+    tasks::spawn(move || {
+        std::thread::sleep(node.time(AWAY_TIME));
+        // Those that came back have new sessions.
+        away.into_iter().for_each(|session| input::client_gone(&node, session));
+    });
+}
+
+/// Serves a client that is back, to the end of its job.
+pub(crate) fn serve(
+    node: &Arc<Node>,
+    connection: &Arc<Connection>,
+    caller: Caller,
+    attach: Attach,
+    fds: Vec<OwnedFd>,
+) -> Result<(), ApiError> {
+    let job = attach.job;
+    let what = format!("cannot reattach to job {job}");
+    let Some(record) = node.job(job) else {
+        return Err(ApiError::new(Code::NotFound, what, "there is no longer a record of the job"));
+    };
+    if !caller.is_root() && !record.account.is_of(caller.uid) {
+        let why = format!("the job belongs to {}", record.account.name);
+        return Err(ApiError::new(Code::Permission, what, why));
+    }
+    // Who types at a job's terminal has the job's rights.
+    let rights = run::rights_of(node, connection, caller, &what)?;
+    if !record.account.denied.covers(rights.denied) {
+        let why = "the job has privileges that the caller has dropped";
+        return Err(ApiError::new(Code::Permission, what, why));
+    }
+    if let Some(size) = attach.terminal.filter(|_| !attach.lost) {
+        if had_terminal(node, connection, &record, size) {
+            return Ok(());
+        }
+    }
+    let is_ours = record.home == node.own() && !record.state.is_over();
+    let keeps = is_ours && record.restart == Restart::Exec && !attach.lost;
+    let uid = record.account.uid;
+    let keeps = keeps && node.restartables.admits(uid);
+    let streams = <[OwnedFd; 3]>::try_from(fds).ok().filter(|_| keeps);
+    let kept = streams.map_or_else(Weak::new, |streams| node.restartables.keep(job, uid, streams));
+    let process = ProcessId { job, pid: record.main_pid };
+    let _ = connection.send(&Reply::Started { job, process, streamed: false });
+    // Its next run may have begun by now.
+    let lost = attach.lost.then(|| record.restarts.saturating_sub(1));
+    follow(node, connection, job, lost, &kept);
+    Ok(())
+}
+
+/// Gives the client its job's terminal again, until one of them ends. False if there is none.
+fn had_terminal(
+    node: &Arc<Node>,
+    connection: &Arc<Connection>,
+    record: &JobRecord,
+    size: WindowSize,
+) -> bool {
+    let (job, home) = (record.job, record.home);
+    let told = |process| {
+        let _ = connection.send(&Reply::Started { job, process, streamed: true });
+    };
+    if home == node.own() {
+        let Ok(started) = resume(node, job, Client::Local(connection.clone()), size) else {
+            return false;
+        };
+        told(started.process);
+        input::pass_here(node, connection, started.session);
+        return true;
+    }
+    let ours = node.sessions.add_remote(home, connection.clone());
+    match node.ask(home, PeerRequest::Attach { job, session: ours, size }, &[], ANSWER_TIME) {
+        Ok(PeerReply::Started { process, session: theirs, .. }) => {
+            told(process);
+            input::pass_on(node, connection, home, (ours, theirs));
+            true
+        }
+        other => {
+            node.sessions.remove_remote(ours);
+            cut_if_unanswered(connection, &node.config.name(home), other.err())
+        }
+    }
+}
+
+/// The home's daemon may be starting anew too, and keeps the terminal: the client is to ask again,
+/// and not to wait for the end without what the job writes. Whether it was told so.
+fn cut_if_unanswered(connection: &Connection, home: &str, error: Option<CallError>) -> bool {
+    let Some(error @ (CallError::TimedOut | CallError::Busy(_))) = error else { return false };
+    let _ = connection.send(&Reply::Cut { why: format!("{home}: {error}") });
+    true
+}
+
+/// A client of a job of ours is back: a new session with the job's terminal.
+pub(crate) fn resume(
+    node: &Arc<Node>,
+    job: u32,
+    client: Client,
+    size: WindowSize,
+) -> Result<Started, ApiError> {
+    let what = format!("cannot reattach to job {job}");
+    let error = |why: String| ApiError::new(Code::NotFound, what.clone(), why);
+    let ours =
+        node.sessions.take_terminal(job).ok_or_else(|| error("the job has no terminal".into()))?;
+    let begun = ours.and_then(|ours| session::begin(node, job, client, ours, true));
+    let session = begun.inspect_err(|_| fd_store::forget(job)).map_err(|e| error(e.to_string()))?;
+    session.resize(size);
+    let record =
+        node.job(job).ok_or_else(|| error("there is no longer a record of the job".into()))?;
+    if let Some(status) = end_of(&record) {
+        // It ended while nobody was there: what it wrote at last is still to be had.
+        let (node, session) = (node.clone(), session.clone());
+        tasks::spawn(move || session.finish(&node, status, None));
+    }
+    Ok(Started { process: ProcessId { job, pid: record.main_pid }, session: session.id })
+}
+
+/// The status of a job's command, if that has ended for good.
+fn end_of(record: &JobRecord) -> Option<i32> {
+    match record.state {
+        JobState::Starting | JobState::Running | JobState::Fenced => None,
+        JobState::Finishing | JobState::Ended => Some(record.status.unwrap_or(EXIT_NODE_LOST)),
+        JobState::Lost => Some(EXIT_NODE_LOST),
+    }
+}
+
+/// How it stands with a job whose end a client waits for.
+#[derive(Debug, PartialEq, Eq)]
+enum Standing {
+    /// It has ended.
+    Over(i32, Option<String>),
+    /// It runs there.
+    Runs(u32),
+    /// Its run is lost, and it is decided who runs it again.
+    Lost,
+}
+
+fn standing(record: Option<&JobRecord>, is_up: impl Fn(u32) -> bool) -> Standing {
+    let Some(record) = record else {
+        return Standing::Over(
+            EXIT_NODE_LOST,
+            Some("there is no longer a record of the job".into()),
+        );
+    };
+    let is_there = is_up(record.home);
+    match end_of(record) {
+        Some(status) if record.state == JobState::Lost => {
+            Standing::Over(status, Some("its home failed".into()))
+        }
+        Some(status) => Standing::Over(status, None),
+        None if record.state == JobState::Running && is_there => Standing::Runs(record.home),
+        None if record.restart == Restart::Never && !is_there => {
+            Standing::Over(EXIT_NODE_LOST, Some("its home failed".into()))
+        }
+        None => Standing::Lost,
+    }
+}
+
+/// Where a job has run again after this run was lost, though that may have ended by now. None if
+/// its home was merely out of sight.
+fn run_again_at(record: &JobRecord, now: &Standing, lost: u32) -> Option<u32> {
+    let is_run = match now {
+        Standing::Runs(_) => true,
+        Standing::Over(..) => record.state != JobState::Lost,
+        Standing::Lost => false,
+    };
+    (is_run && record.restarts > lost).then_some(record.home)
+}
+
+/// Waits for the end of a job and tells the client; after the loss of a run, of a later one.
+/// `kept`: the client's own streams, as long as its job would have them again.
+fn follow(
+    node: &Arc<Node>,
+    connection: &Arc<Connection>,
+    job: u32,
+    mut lost: Option<u32>,
+    kept: &Weak<[OwnedFd; 3]>,
+) {
+    let news = node.state().jobs.watch();
+    let said = frames(connection);
+    let mut end = Instant::now() + node.time(LOST_TIME);
+    loop {
+        let record = node.job(job);
+        let now = standing(record.as_ref(), |slot| node.is_up(slot));
+        let again = record.as_ref().zip(lost).and_then(|(r, lost)| run_again_at(r, &now, lost));
+        if let Some(home) = again {
+            lost = None;
+            let mut line = format!("restarted on {}", node.config.name(home));
+            if kept.strong_count() == 0 {
+                line += &format!("; its output is in {} there", log_path(job).display());
+            }
+            let _ = connection.send(&Reply::Progress { line });
+        }
+        let home = match now {
+            Standing::Over(status, note) => {
+                let _ = connection.send(&Reply::Exited { status, note, again: false });
+                return;
+            }
+            Standing::Runs(home) => {
+                end = Instant::now() + node.time(LOST_TIME);
+                Some(home)
+            }
+            Standing::Lost if Instant::now() > end => {
+                let note = "it was not restarted in time; see `clusterctl job list`".to_owned();
+                let (status, note) = (EXIT_NODE_LOST, Some(note));
+                let _ = connection.send(&Reply::Exited { status, note, again: false });
+                return;
+            }
+            Standing::Lost => {
+                lost = lost.or(record.map(|record| record.restarts));
+                None
+            }
+        };
+        select! {
+            recv(news) -> _ => {}
+            recv(said) -> input => match input {
+                Ok(RunInput::Signal { signal }) if home.is_some() => {
+                    signal_main(node, home, job, signal);
+                }
+                // None of these signals would leave a command that has just begun.
+                Ok(RunInput::Signal { .. }) => give_up(node, job),
+                Ok(RunInput::Stdin | RunInput::Resize(_)) => {}
+                Err(_) => {
+                    // The client is gone: its job is told as by a terminal that hangs up.
+                    signal_main(node, home, job, libc::SIGHUP);
+                    signal_main(node, home, job, libc::SIGCONT);
+                    return;
+                }
+            },
+            default(LOOK_TIME) => {}
+        }
+    }
+}
+
+fn signal_main(node: &Arc<Node>, home: Option<u32>, job: u32, signal: i32) {
+    let Some(home) = home else { return };
+    if let Err(error) = node.ask(home, PeerRequest::SignalMain { job, signal }, &[], ACTION_TIME) {
+        log::warn!("cannot signal job {job}: {error}");
+    }
+}
+
+/// The user does not want to wait for a job's next run: there is none, unless it has begun.
+fn give_up(node: &Arc<Node>, job: u32) {
+    let home = node.job(job).map_or(node.own(), |record| record.home);
+    let by = if node.is_up(home) { home } else { node.own() };
+    if let Err(error) = node.ask(by, PeerRequest::Killed { job }, &[], ACTION_TIME) {
+        log::warn!("cannot cancel the restart of job {job}: {error}");
+    }
+}
+
+/// What a client says, until it goes.
+fn frames(connection: &Arc<Connection>) -> Receiver<RunInput> {
+    let (sender, said) = bounded(1);
+    let connection = connection.clone();
+    tasks::spawn(move || {
+        while let Ok(Some(frame)) = connection.receive_within::<RunInput>(input::INPUT_LEN_MAX) {
+            if sender.send(frame.value).is_err() {
+                return;
+            }
+        }
+    });
+    said
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::record::tests::record;
+    use crate::node::tests::node;
+    use std::os::unix::net::UnixStream;
+
+    #[test]
+    fn a_lost_run_is_no_end_if_there_is_to_be_another() {
+        let at = |restart, state, status| JobRecord { restart, state, status, ..record(3, 1) };
+        let of = |record: &JobRecord, is_up| standing(Some(record), |_| is_up);
+        let runs = at(Restart::Exec, JobState::Running, None);
+        assert_eq!(of(&runs, true), Standing::Runs(1));
+        assert_eq!(of(&runs, false), Standing::Lost);
+        assert_eq!(of(&at(Restart::Exec, JobState::Fenced, Some(245)), true), Standing::Lost);
+        assert_eq!(of(&at(Restart::Exec, JobState::Starting, None), true), Standing::Lost);
+        let over = |record: &JobRecord| match of(record, false) {
+            Standing::Over(status, _) => status,
+            other => panic!("{other:?}"),
+        };
+        assert_eq!(over(&at(Restart::Exec, JobState::Finishing, Some(7))), 7);
+        assert_eq!(over(&at(Restart::Never, JobState::Running, None)), EXIT_NODE_LOST);
+        assert_eq!(over(&at(Restart::Never, JobState::Lost, Some(245))), EXIT_NODE_LOST);
+    }
+
+    #[test]
+    fn only_a_later_run_is_told_as_one() {
+        let at = |restarts, state| JobRecord { restarts, state, ..record(3, 1) };
+        let again = |record: &JobRecord, lost| {
+            run_again_at(record, &standing(Some(record), |_| true), lost)
+        };
+        assert_eq!(again(&at(1, JobState::Running), 0), Some(1));
+        assert_eq!(again(&at(0, JobState::Running), 0), None, "its home was out of sight");
+        assert_eq!(again(&at(1, JobState::Finishing), 0), Some(1), "a short one");
+        assert_eq!(again(&at(1, JobState::Lost), 0), None);
+    }
+
+    fn connected() -> (Arc<Connection>, Connection) {
+        let (ours, theirs) = UnixStream::pair().expect("a socket pair");
+        (Arc::new(Connection::new(ours)), Connection::new(theirs))
+    }
+
+    fn said(client: &Connection) -> Reply {
+        client.receive().expect("good").expect("a word").value
+    }
+
+    #[test]
+    fn a_client_asks_again_for_a_terminal_whose_daemon_is_silent() {
+        let (connection, client) = connected();
+        assert!(!cut_if_unanswered(&connection, "node2", Some(CallError::Down)));
+        assert!(cut_if_unanswered(&connection, "node2", Some(CallError::TimedOut)));
+        assert!(matches!(said(&client), Reply::Cut { why } if why.starts_with("node2: ")));
+    }
+
+    #[test]
+    fn a_client_ends_as_the_next_run_does() {
+        let node = node();
+        let state = |restarts, state| JobRecord {
+            state,
+            restarts,
+            restart: Restart::Exec,
+            status: Some(7),
+            ..record(3, 0)
+        };
+        node.state().jobs.merge(state(0, JobState::Fenced));
+        let (connection, client) = connected();
+        let follower = node.clone();
+        let follower = std::thread::spawn(move || {
+            follow(&follower, &connection, 3, Some(0), &Weak::new());
+        });
+        node.state().jobs.merge(state(1, JobState::Running));
+        let Reply::Progress { line } = said(&client) else { panic!("not told") };
+        assert_eq!(line, "restarted on node1; its output is in /var/log/holon/job-3.out there");
+        node.state().jobs.change(3, |r| r.state = JobState::Finishing);
+        assert!(matches!(said(&client), Reply::Exited { status: 7, again: false, .. }));
+        follower.join().expect("no panic");
+    }
+
+    #[test]
+    fn who_does_not_wait_for_a_next_run_has_none() {
+        let node = node();
+        let restart = Restart::Exec;
+        node.state().jobs.merge(JobRecord { state: JobState::Fenced, restart, ..record(3, 0) });
+        let (connection, client) = connected();
+        client.send(&RunInput::Signal { signal: libc::SIGINT }).expect("sent");
+        follow(&node, &connection, 3, Some(0), &Weak::new());
+        assert!(matches!(said(&client), Reply::Exited { again: false, .. }));
+        assert_eq!(node.job(3).map(|record| record.state), Some(JobState::Ended));
+    }
+}

@@ -1,0 +1,141 @@
+//! `clusterctl run`: determines the job's credentials, starts it on its home, and relays its
+//! streams.
+
+use super::input;
+use crate::api::server::{permission, stray, unexpected};
+use crate::host::caller::{Caller, Rights, OF_A_JOB};
+use crate::host::users::{account, Account};
+use crate::job::session::Client;
+use crate::job::start;
+use crate::node::{Node, ACTION_TIME};
+use crate::rpc::message::{PeerReply, PeerRequest};
+use holon_api::frame::Connection;
+use holon_api::request::{Reply, RunSpec};
+use holon_api::{ApiError, Code};
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+/// What a caller may that is about to have a job do what it likes. Refused if it is kept from
+/// something that its job would not be kept from.
+pub(crate) fn rights_of(
+    node: &Node,
+    connection: &Connection,
+    caller: Caller,
+    what: &str,
+) -> Result<Rights, ApiError> {
+    let socket = connection.socket();
+    let stray = |why| stray(what, why).with_code(Code::RunFailed);
+    caller.at_home(node, socket, OF_A_JOB).map_err(stray)?;
+    let unknown = |e: anyhow::Error| ApiError::new(Code::RunFailed, what, format!("{e:#}"));
+    let rights = caller.rights(socket).map_err(unknown)?;
+    if rights.is_filtered {
+        let why = "the caller has a seccomp filter, which the job would escape";
+        return Err(
+            ApiError::new(Code::RunFailed, what, why).fix("run clusterctl outside the sandbox")
+        );
+    }
+    Ok(rights)
+}
+
+/// As whom a caller's job runs: with no more rights than the caller has, for whoever starts it is
+/// root.
+pub(crate) fn account_of(
+    node: &Node,
+    connection: &Connection,
+    caller: Caller,
+    spec: &mut RunSpec,
+) -> Result<Account, ApiError> {
+    let cant =
+        |e: anyhow::Error| ApiError::new(Code::RunFailed, "cannot start the job", format!("{e:#}"));
+    let rights = rights_of(node, connection, caller, "cannot start the job")?;
+    let wanted = spec.uid.clone().unwrap_or_else(|| caller.uid.to_string());
+    let mut account = account(&wanted)?;
+    if !caller.is_root() {
+        if account.uid != caller.uid {
+            return Err(permission("cannot run a job as another user").with_code(Code::RunFailed));
+        }
+        spec.limits = caller.limits().map_err(cant)?;
+        account = account.in_groups(rights.gid, rights.groups);
+    }
+    account.denied = rights.denied;
+    Ok(account)
+}
+
+/// Serves a `run` to its end.
+pub(crate) fn serve(
+    node: &Arc<Node>,
+    connection: &Arc<Connection>,
+    spec: RunSpec,
+    account: Account,
+    fds: Vec<OwnedFd>,
+) -> Result<(), ApiError> {
+    let home = match &spec.on {
+        None => node.own(),
+        Some(name) => home_named(node, name)?,
+    };
+    if home == node.own() {
+        here(node, connection, spec, account, fds)
+    } else {
+        elsewhere(node, connection, home, spec, account)
+    }
+}
+
+fn home_named(node: &Node, name: &str) -> Result<u32, ApiError> {
+    let error = |code: Code, why: String| {
+        ApiError::new(code, "cannot start the job", why).fix("see `clusterctl node list`")
+    };
+    let Some(config) = node.config.by_name(name) else {
+        return Err(error(Code::RunFailed, format!("no node is named \"{name}\"")));
+    };
+    if !node.is_up(config.slot) {
+        return Err(error(Code::RunFailed, format!("{name} is down")));
+    }
+    Ok(config.slot)
+}
+
+fn here(
+    node: &Arc<Node>,
+    connection: &Arc<Connection>,
+    spec: RunSpec,
+    account: Account,
+    fds: Vec<OwnedFd>,
+) -> Result<(), ApiError> {
+    let client = (!spec.detach).then(|| Client::Local(connection.clone()));
+    let streamed = spec.terminal.is_some();
+    let started = start::start(node, spec, account, client, fds)?;
+    let (job, process) = (started.process.job, started.process);
+    let _ = connection.send(&Reply::Started { job, process, streamed });
+    if started.session != 0 {
+        input::pass_here(node, connection, started.session);
+    }
+    Ok(())
+}
+
+fn elsewhere(
+    node: &Arc<Node>,
+    connection: &Arc<Connection>,
+    home: u32,
+    spec: RunSpec,
+    account: Account,
+) -> Result<(), ApiError> {
+    let detach = spec.detach;
+    let ours = if detach { 0 } else { node.sessions.add_remote(home, connection.clone()) };
+    let request = PeerRequest::Run { spec: Box::new(spec), account, session: ours };
+    let theirs = match node.ask(home, request, &[], ACTION_TIME) {
+        Ok(PeerReply::Started { job, process, session }) => {
+            let _ = connection.send(&Reply::Started { job, process, streamed: true });
+            session
+        }
+        other => {
+            node.sessions.remove_remote(ours);
+            let error = unexpected(node, home, "cannot start the job", other);
+            let own_codes = [Code::RunNotFound, Code::RunNotExecutable];
+            let keeps = own_codes.contains(&error.code);
+            return Err(if keeps { error } else { error.with_code(Code::RunFailed) });
+        }
+    };
+    if !detach {
+        input::pass_on(node, connection, home, (ours, theirs));
+    }
+    Ok(())
+}

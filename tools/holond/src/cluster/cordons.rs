@@ -1,0 +1,226 @@
+//! The cordon state of each node.
+//!
+//! Every update has a revision and the highest one wins, so a stale update from a node that was
+//! offline cannot bring an old cordon back.
+
+use super::store::{self, STATE_DIR};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+/// Holds the last word about this node: other nodes may all be off when it starts.
+const FILE: &str = "cordon.json";
+
+/// An update that cordons or uncordons a node.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Word {
+    /// Grows with each word about the node.
+    pub(crate) revision: u64,
+    /// Why it is cordoned; none: it is not. Of two words at once the cordon holds.
+    pub(crate) reason: Option<String>,
+    /// The node goes down: the cordon is for that alone, and its next daemon takes it back.
+    #[serde(default)]
+    pub(crate) is_passing: bool,
+}
+
+/// The latest update for each slot, including those that lifted a cordon.
+#[derive(Debug, Default)]
+pub(crate) struct Cordons(BTreeMap<u32, Word>);
+
+impl Cordons {
+    /// Whether a node is cordoned.
+    pub(crate) fn has(&self, slot: u32) -> bool {
+        self.why(slot).is_some()
+    }
+
+    /// Why a node is cordoned, if it is.
+    pub(crate) fn why(&self, slot: u32) -> Option<&String> {
+        self.0.get(&slot)?.reason.as_ref()
+    }
+
+    /// Whether an administrator has drained a node: a shutdown's cordon is over with the reboot.
+    pub(crate) fn is_drained(&self, slot: u32) -> bool {
+        self.0.get(&slot).is_some_and(|word| word.reason.is_some() && !word.is_passing)
+    }
+
+    /// A new word about a node; to be told to all, this node included. A daemon that has just begun
+    /// may not have heard the last one: its clock has gone on.
+    pub(crate) fn next(&self, slot: u32, reason: Option<String>) -> Word {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let known = self.0.get(&slot).map_or(0, |word| word.revision);
+        Word { revision: now.as_secs().max(known + 1), reason, is_passing: false }
+    }
+
+    /// Whether a word is later than the last one.
+    pub(crate) fn is_news(&self, slot: u32, word: &Word) -> bool {
+        self.0.get(&slot).is_none_or(|known| known < word)
+    }
+
+    /// What a node says to a word about itself: a cordon for a shutdown that this daemon knows
+    /// nothing of is of an earlier one, and over; an administrator's from before holds again. None
+    /// if the word holds.
+    pub(crate) fn answer(&self, slot: u32, word: &Word) -> Option<Word> {
+        let is_over = word.is_passing && self.is_news(slot, word);
+        let revision = word.revision.saturating_add(1);
+        // What the kernel kept may be the cordon that is over.
+        let known = self.0.get(&slot).filter(|known| known.revision != 0 && !known.is_passing);
+        let reason = known.and_then(|known| known.reason.clone());
+        is_over.then_some(Word { revision, reason, is_passing: false })
+    }
+
+    /// Hears a word. True if it changes whether or why the node is cordoned.
+    pub(crate) fn hear(&mut self, slot: u32, word: Word) -> bool {
+        if !self.is_news(slot, &word) {
+            return false;
+        }
+        let changes = self.why(slot) != word.reason.as_ref();
+        self.0.insert(slot, word);
+        changes
+    }
+
+    /// All words.
+    pub(crate) fn words(&self) -> Vec<(u32, Word)> {
+        self.0.iter().map(|(slot, word)| (*slot, word.clone())).collect()
+    }
+}
+
+/// Keeps the word about this node for its next daemon.
+pub(crate) fn keep(word: &Word) -> io::Result<()> {
+    store::put(Path::new(STATE_DIR), FILE, &serde_json::to_vec(word)?)
+}
+
+/// The word that an earlier daemon kept.
+pub(crate) fn kept() -> Option<Word> {
+    let bytes = fs::read(Path::new(STATE_DIR).join(FILE)).ok()?;
+    let word = serde_json::from_slice(&bytes);
+    word.inspect_err(|error| {
+        log::error!(
+            "cannot parse {STATE_DIR}/{FILE}: {error}; drain this node again if it should be \
+         cordoned"
+        )
+    })
+    .ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fan() -> Option<String> {
+        Some("fan".into())
+    }
+
+    fn word(revision: u64, reason: Option<String>) -> Word {
+        Word { revision, reason, is_passing: false }
+    }
+
+    #[test]
+    fn an_old_cordon_does_not_come_back() {
+        let mut cordons = Cordons::default();
+        let drained = cordons.next(1, fan());
+        assert!(cordons.hear(1, drained.clone()) && cordons.has(1));
+        assert!(!cordons.hear(1, drained.clone()), "the same again");
+        let undrained = cordons.next(1, None);
+        assert!(cordons.hear(1, undrained) && !cordons.has(1));
+        assert!(!cordons.hear(1, drained), "from a node that was away meanwhile");
+        assert!(!cordons.has(1));
+    }
+
+    #[test]
+    fn a_new_daemons_word_is_newer_than_what_others_remember() {
+        let remembered = word(1000, fan());
+        let mut cordons = Cordons::default();
+        let undrained = cordons.next(1, None);
+        cordons.hear(1, undrained);
+        assert!(!cordons.hear(1, remembered) && !cordons.has(1));
+    }
+
+    #[test]
+    fn what_the_kernel_kept_is_older_than_any_word() {
+        let mut cordons = Cordons::default();
+        assert!(cordons.hear(1, word(0, fan())));
+        assert!(cordons.hear(1, word(1, None)));
+    }
+
+    #[test]
+    fn of_two_words_at_once_the_cordon_holds_everywhere() {
+        let words = [word(3, None), word(3, fan())];
+        for order in [[0, 1], [1, 0]] {
+            let mut cordons = Cordons::default();
+            for i in order {
+                cordons.hear(1, words[i].clone());
+            }
+            assert!(cordons.has(1));
+        }
+    }
+
+    #[test]
+    fn a_shutdowns_cordon_ends_with_it_and_an_administrators_does_not() {
+        let passing = Word { is_passing: true, ..word(1000, fan()) };
+        let mut before = Cordons::default();
+        before.hear(1, passing.clone());
+        assert_eq!(before.answer(1, &passing), None, "the node is going down");
+        let after = Cordons::default();
+        let answer = after.answer(1, &passing).expect("another life");
+        assert!(before.hear(1, answer) && !before.has(1), "the others take it");
+        assert_eq!(after.answer(1, &word(1000, fan())), None);
+    }
+
+    #[test]
+    fn an_administrators_cordon_is_back_after_a_reboot() {
+        let mut others = Cordons::default();
+        others.hear(1, word(1000, fan()));
+        let passing = Word { is_passing: true, ..word(1001, fan()) };
+        others.hear(1, passing.clone());
+        assert!(others.has(1) && !others.is_drained(1), "it will be back");
+        let mut after = Cordons::default();
+        after.hear(1, word(1000, fan()));
+        let answer = after.answer(1, &passing).expect("another life");
+        assert!(!others.hear(1, answer), "it is cordoned as before");
+        assert!(others.is_drained(1));
+    }
+
+    #[test]
+    fn what_the_kernel_kept_of_a_shutdowns_cordon_is_over_too() {
+        let passing = Word { is_passing: true, ..word(1000, fan()) };
+        let mut after = Cordons::default();
+        after.hear(1, word(0, fan()));
+        assert_eq!(after.answer(1, &passing), Some(word(1001, None)));
+    }
+
+    #[test]
+    fn who_reboots_has_not_left() {
+        let node = crate::node::tests::node();
+        let mut state = node.state();
+        let mut goes = |is_passing, reason: Option<&str>| {
+            let word = Word { is_passing, ..state.cordons.next(1, reason.map(str::to_owned)) };
+            state.cordons.hear(1, word);
+            state.peer_up(1);
+            assert!(state.peer_down(1, true));
+            state.left.contains(&1)
+        };
+        assert!(!goes(true, Some("it goes down")));
+        assert!(!goes(false, None), "only its module was loaded anew");
+        assert!(goes(false, Some("fan")), "it was drained");
+    }
+
+    #[test]
+    fn a_daemon_that_has_just_begun_is_told_who_has_left() {
+        use crate::rpc::message::ConfigWord;
+        let node = crate::node::tests::node();
+        node.state().peer_up(1);
+        let mut hello = crate::rpc::serve::own_hello(&node, 0);
+        (hello.left, hello.config) = (vec![2], ConfigWord::default());
+        crate::rpc::serve::take_hello(&node, 1, &hello);
+        assert_eq!(crate::rpc::serve::own_hello(&node, 1).left, [2], "and tells it on");
+        assert!(!node.others_may_decide(Some(1)), "of three one has left and one goes");
+        node.state().peer_up(2);
+        node.state().lives.insert(2, 7);
+        node.state().peer_down(2, false);
+        crate::rpc::serve::take_hello(&node, 1, &hello);
+        assert!(node.state().left.is_empty(), "it has seen it come back, and die");
+    }
+}

@@ -1,0 +1,229 @@
+//! Cluster membership: which votes form a quorum while nodes.toml changes on one node after
+//! another.
+//!
+//! A majority of the old file and a majority of the new one need not overlap. Each node therefore
+//! stores the last committed membership and any proposed ones, with sequence numbers. A quorum is a
+//! majority of each of them and of the file. A new membership is proposed when all connected nodes
+//! have it in their file and form a quorum, and it is committed when a quorum has stored it.
+//! `docs/internals/cluster.md` explains why two disjoint quorums cannot exist.
+//!
+//! This module holds the rules. [`persist`] persists memberships, [`departed`] tracks nodes that have
+//! left, and [`quorum`] answers queries from the rest of the daemon.
+
+pub(crate) mod departed;
+mod persist;
+mod quorum;
+
+use crate::config::Members;
+pub use persist::force_membership;
+pub(crate) use persist::{begin, heard};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+/// The committed membership followed by the proposed ones, each with its sequence number.
+pub(crate) type Sets = BTreeSet<(u64, Members)>;
+
+/// Sets of several nodes have numbers from here on: what a machine took for its cluster when it was
+/// tried alone, or came from a version that kept no sets, replaces none of them.
+const CLUSTER: u64 = 1 << 16;
+
+/// The membership state that a node stores and reports to its peers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Member {
+    /// The nodes of its file.
+    pub(crate) file: Members,
+    /// As which nodes its disk was ever started: it has one vote, whatever its key and name are.
+    pub(crate) ids: Members,
+    /// What it has on disk. None: it is new or has lost its disk, and has no vote yet.
+    pub(crate) sets: Sets,
+}
+
+impl Member {
+    /// Of a node that has always had this file.
+    pub(crate) fn first(own: u32, file: Members) -> Self {
+        let sets = [(0, file.clone())].into();
+        Self { sets, ..Self::default() }.started(own, file)
+    }
+
+    /// Of the same disk after a start with this file.
+    fn started(mut self, own: u32, file: Members) -> Self {
+        self.ids.extend(file.iter().filter(|(slot, _)| *slot == own).cloned());
+        self.file = file;
+        self
+    }
+
+    fn is_new(&self) -> bool {
+        self.sets.is_empty()
+    }
+}
+
+/// This node's membership state, with the latest report from each connected peer.
+#[derive(Clone, Debug)]
+pub(crate) struct Membership {
+    own: u32,
+    /// Its own word.
+    pub(crate) ours: Member,
+    /// The words of peers that are up.
+    said: BTreeMap<u32, Member>,
+    /// Since when these sets are known, and nobody is heard who is not in the file.
+    pub(crate) since: Instant,
+}
+
+impl Default for Membership {
+    fn default() -> Self {
+        Self::new(0, Member::default())
+    }
+}
+
+impl Membership {
+    /// Of a node that has heard nobody yet.
+    pub(crate) fn new(own: u32, ours: Member) -> Self {
+        Self { own, ours, said: BTreeMap::new(), since: Instant::now() }
+    }
+
+    /// A peer says this of itself. An answer may come after a later word.
+    pub(crate) fn hear(&mut self, from: u32, word: Member) {
+        let before = self.said.remove(&from).unwrap_or_default();
+        let sets = merged([&before.sets, &word.sets]);
+        self.said.insert(from, Member { sets, ..word });
+    }
+
+    /// A peer is down, or another daemon speaks for it from now on.
+    pub(crate) fn forget(&mut self, slot: u32) {
+        self.said.remove(&slot);
+    }
+
+    fn member(&self, slot: u32) -> Option<&Member> {
+        if slot == self.own {
+            return Some(&self.ours);
+        }
+        self.said.get(&slot)
+    }
+
+    /// Whether the node in a slot is this one of a set. Who has not spoken is taken for the file's.
+    fn is(&self, slot: u32, one: &(u32, String)) -> bool {
+        match self.member(slot) {
+            Some(member) => member.ids.contains(one),
+            None => one.0 == slot && self.ours.file.contains(one),
+        }
+    }
+
+    /// How many of these slots have a node of a set.
+    fn count(&self, set: &Members, slots: &[u32]) -> usize {
+        slots.iter().filter(|slot| set.iter().any(|one| self.is(**slot, one))).count()
+    }
+
+    /// Whether these are more than half of each set and of the file.
+    fn are_most(&self, sets: &Sets, slots: &[u32]) -> bool {
+        let sets = sets.iter().map(|(_, set)| set);
+        sets.chain([&self.ours.file]).all(|set| self.count(set, slots) * 2 > set.len())
+    }
+
+    /// Whether a node's vote counts: that of one that has not spoken does.
+    pub(crate) fn has_vote(&self, slot: u32) -> bool {
+        self.member(slot).is_none_or(|member| !member.is_new())
+    }
+
+    /// Whether these are a quorum.
+    pub(crate) fn is_majority(&self, slots: &[u32]) -> bool {
+        let mut voters = slots.to_vec();
+        voters.retain(|slot| self.has_vote(*slot));
+        !self.ours.is_new() && self.are_most(&self.ours.sets, &voters)
+    }
+
+    /// Whether nodes that are neither `up` nor have `left` may be a quorum, by all that was heard:
+    /// a full disk must not keep a node from ending its jobs.
+    pub(crate) fn others_may_decide(&self, up: &[u32], left: &[u32]) -> bool {
+        let mut sets = self.known();
+        if sets.is_empty() {
+            sets.insert((0, self.ours.file.clone()));
+        }
+        sets.iter().any(|(_, set)| {
+            let seen = self.count(set, up) + self.count(set, left);
+            set.len().saturating_sub(seen) * 2 > set.len()
+        })
+    }
+
+    /// Whether jobs of a slot may be another machine's than that of the file: that one's word does
+    /// not count for them.
+    pub(crate) fn changes_hands(&self, slot: u32) -> bool {
+        let mut known = self.ours.sets.iter().flat_map(|(_, set)| set);
+        self.ours.is_new() || known.any(|one| one.0 == slot && !self.is(slot, one))
+    }
+
+    /// Whether somebody who knows these sets may count on this node's vote: it has one, and knows
+    /// of no others who decide.
+    pub(crate) fn votes_by(&self, asked: &Sets) -> bool {
+        !self.ours.is_new() && merged([asked, &self.ours.sets]) == *asked
+    }
+
+    /// Whether all that have spoken have the same nodes in their files.
+    pub(crate) fn have_one_file(&self) -> bool {
+        self.said.values().all(|member| member.file == self.ours.file)
+    }
+
+    /// Nodes of the sets and of the file that are not among these slots.
+    pub(crate) fn missing(&self, up: &[u32]) -> Members {
+        let known = self.ours.sets.iter().flat_map(|(_, set)| set).chain(&self.ours.file);
+        known.filter(|one| !up.iter().any(|slot| self.is(*slot, one))).cloned().collect()
+    }
+
+    fn known(&self) -> Sets {
+        merged(self.said.values().chain([&self.ours]).map(|member| &member.sets))
+    }
+
+    /// What this node is to have on disk after what the others have said.
+    fn next(&self) -> Sets {
+        let file = &self.ours.file;
+        let voters = |is_one: &dyn Fn(&Sets) -> bool| -> Vec<u32> {
+            let all = self.said.iter().chain([(&self.own, &self.ours)]);
+            let able = all.filter(|(_, member)| !member.is_new() && is_one(&member.sets));
+            able.map(|(slot, _)| *slot).collect()
+        };
+        let mut sets = self.known();
+        let is_whole = self.have_one_file() && self.said.len() + 1 == file.len();
+        let first = if file.len() > 1 { CLUSTER } else { 0 };
+        let Some(last) = sets.last().cloned() else {
+            return if is_whole { [(first, file.clone())].into() } else { sets };
+        };
+        if self.ours.is_new() {
+            // Of each quorum that it was in before it lost its disk one of these has told it.
+            let told = voters(&|_| true);
+            let is_told = |set: &Members| {
+                let votes = self.count(set, &told) * 2 + self.count(set, &[self.own]);
+                votes > set.len() || (is_whole && set == file)
+            };
+            // Nor does a machine that was tried alone know what the cluster had recorded.
+            let is_of_cluster = last.0 >= first || is_whole;
+            let has_all = is_of_cluster && sets.iter().all(|(_, set)| is_told(set));
+            return if has_all { sets } else { Sets::new() };
+        }
+        if last.1 != *file || last.0 < first {
+            if self.have_one_file() && self.are_most(&sets, &voters(&|_| true)) {
+                sets.insert(((last.0 + 1).max(first), file.clone()));
+            }
+        } else if self.are_most(&sets, &voters(&|known| known.contains(&last))) {
+            return sets.split_off(&last);
+        }
+        sets
+    }
+}
+
+/// All that some nodes know, but for what has been replaced.
+fn merged<'a>(known: impl IntoIterator<Item = &'a Sets>) -> Sets {
+    let mut all = Sets::new();
+    let mut in_force: Option<&(u64, Members)> = None;
+    for sets in known {
+        in_force = in_force.max(sets.first());
+        all.extend(sets.iter().cloned());
+    }
+    in_force.map(|first| all.split_off(first)).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod simulation;
+
+#[cfg(test)]
+#[path = "membership_tests.rs"]
+mod tests;

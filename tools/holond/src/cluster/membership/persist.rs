@@ -1,0 +1,90 @@
+//! Persists membership changes. Each is written to disk before it is announced, because peers rely
+//! on it at once.
+
+use super::{Member, Membership};
+use crate::cluster::{peers, store};
+use crate::config::{Config, PATH};
+use crate::node::Node;
+use crate::rpc::message::ConfigWord;
+use anyhow::Result;
+use std::path::Path;
+use std::sync::{Arc, PoisonError};
+use std::time::Instant;
+
+/// What the administrator puts in force comes after all that this node may not have heard of.
+pub(super) const AHEAD: u64 = 1 << 32;
+
+/// Takes up what this node knew before it was started with this file.
+pub(crate) fn begin(node: &Node) -> Result<()> {
+    let (own, file) = (node.own(), node.config.members());
+    let kept = store::read_members(&node.state_dir);
+    let known = match &kept {
+        Some(kept) => kept.clone(),
+        // Records alone are of a version that kept no members. So there are none before these.
+        None if store::has_records(&node.state_dir) => Member::first(own, file.clone()),
+        None => Member::default(),
+    };
+    let ours = known.started(own, file);
+    if kept.is_none_or(|kept| kept.ids != ours.ids) {
+        store::write_members(&node.state_dir, &ours)?;
+    }
+    node.state().membership = Membership::new(own, ours);
+    look(node);
+    Ok(())
+}
+
+/// Takes what another node says of its file.
+pub(crate) fn heard(node: &Arc<Node>, from: u32, word: ConfigWord) {
+    {
+        let mut state = node.state();
+        if !state.up.contains(&from) {
+            return;
+        }
+        state.shared.insert(from, word.shared);
+        state.membership.hear(from, word.member);
+    }
+    // A set may be in force of which this node sees too few. That must not wait for the disk.
+    peers::fence_own(node);
+    if look(node) {
+        peers::meet_all(node);
+    }
+}
+
+/// Goes by what the others have said. True if that is news.
+fn look(node: &Node) -> bool {
+    // Not the state's own lock: who needs that must not wait for the disk.
+    let _turn = node.recording.lock().unwrap_or_else(PoisonError::into_inner);
+    let now = node.state().membership.clone();
+    let mut next = now.clone();
+    next.ours.sets = now.next();
+    if next.ours.sets == now.ours.sets {
+        return false;
+    }
+    // The jobs of the machine that had the slot before are not known here, and have not ended.
+    let has_slot = now.changes_hands(node.own()) && !next.changes_hands(node.own());
+    let whole_since = has_slot.then(|| store::whole_from_now(&node.state_dir));
+    if let Err(error) = store::write_members(&node.state_dir, &next.ours) {
+        log::error!("{error:#}; this node keeps using the previous membership");
+        return false;
+    }
+    let mut state = node.state();
+    state.membership.ours = next.ours;
+    // Who is outside of the new quorum may hear of it only now, and needs time to end its jobs.
+    state.membership.since = Instant::now();
+    if whole_since.is_some() {
+        state.jobs_whole_since = whole_since;
+    }
+    true
+}
+
+/// `holond force-membership`: commits the members of nodes.toml without a quorum of the old ones.
+pub fn force_membership() -> Result<()> {
+    let file = Config::load(Path::new(PATH))?.members();
+    let dir = Path::new(store::STATE_DIR);
+    let mut ours = store::read_members(dir).unwrap_or_default();
+    let last = ours.sets.last().map_or(0, |(number, _)| *number);
+    ours.sets = [(last + AHEAD, file)].into();
+    store::write_members(dir, &ours)?;
+    log::info!("the membership is now that of nodes.toml; run `systemctl start holond`");
+    Ok(())
+}

@@ -1,0 +1,146 @@
+//! Quorum queries, based on the membership and on which nodes are connected.
+
+use super::Sets;
+use crate::node::Node;
+use std::time::Duration;
+
+impl Node {
+    /// All nodes that are up and have a vote.
+    pub(crate) fn voters(&self) -> Vec<u32> {
+        let mut up = self.all_up();
+        let state = self.state();
+        up.retain(|slot| state.membership.has_vote(*slot));
+        up
+    }
+
+    /// Whether some nodes are a quorum: more than half of the file's, and of those in force.
+    pub(crate) fn is_majority(&self, slots: &[u32]) -> bool {
+        self.state().membership.is_majority(slots)
+    }
+
+    /// Whether some nodes are a quorum by the sets with which they were asked: who has voted under
+    /// earlier ones has said nothing about these.
+    pub(crate) fn have_decided(&self, sets: &Sets, slots: &[u32]) -> bool {
+        let state = self.state();
+        state.membership.ours.sets == *sets && state.membership.is_majority(slots)
+    }
+
+    /// Whether the nodes that are up are a quorum.
+    pub(crate) fn has_quorum(&self) -> bool {
+        self.is_majority(&self.all_up())
+    }
+
+    /// Whether a quorum has told what it knows.
+    pub(crate) fn has_heard(&self) -> bool {
+        let mut greeted: Vec<u32> = self.state().greeted.iter().copied().collect();
+        greeted.push(self.own());
+        self.is_majority(&greeted)
+    }
+
+    /// Whether nodes that this one does not see, or would not if `absent` were off, may be a
+    /// quorum. Those that have said that they leave are not there.
+    pub(crate) fn others_may_decide(&self, absent: Option<u32>) -> bool {
+        let mut up = self.all_up();
+        up.retain(|slot| Some(*slot) != absent);
+        let state = self.state();
+        let left: Vec<u32> = state.left.iter().copied().collect();
+        state.membership.others_may_decide(&up, &left)
+    }
+
+    /// For how long no machine that may run jobs of this home has been heard; none if one is. It
+    /// need not be in nodes.toml any more, or another is there in its slot.
+    pub(crate) fn home_down_for(&self, slot: u32) -> Option<Duration> {
+        let state = self.state();
+        let members = &state.membership;
+        let is_heard = slot == self.own() || state.up.contains(&slot);
+        if is_heard || state.strangers.contains(&slot) || members.changes_hands(slot) {
+            return None;
+        }
+        let down_since = state.down_since.get(&slot).copied();
+        Some(down_since.map_or(members.since, |since| since.max(members.since)).elapsed())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::Members;
+    use crate::host::users;
+    use crate::job::start;
+    use crate::node::tests::node;
+    use crate::rpc::message::{PeerReply, PeerRequest};
+    use crate::rpc::serve;
+    use holon_api::request::{Restart, RunSpec};
+
+    #[test]
+    fn a_home_that_was_taken_out_or_replaced_is_down_when_its_machine_is() {
+        let node = node();
+        let is_down = |slot| node.home_down_for(slot).is_some();
+        assert_eq!([0, 1, 7].map(is_down), [false, true, true]);
+        node.state().strangers.insert(7);
+        assert!(!is_down(7), "the module still hears it");
+        let before = node.state().membership.since;
+        node.state().peer_down(7, false);
+        assert!(is_down(7) && node.state().membership.since > before, "it has its time to notice");
+        let old: Members = [(0, "node1".into()), (1, "other".into())].into();
+        node.state().membership.ours.sets.insert((1, old));
+        assert!(!is_down(1), "the machine that had the slot may run on");
+    }
+
+    #[test]
+    fn a_quorum_is_heard_when_the_old_nodes_are_too() {
+        let node = node();
+        node.state().up.insert(1);
+        node.state().greet(1);
+        assert!(node.has_heard());
+        let old = [(0, "node1".into()), (4, "node5".into()), (5, "node6".into())].into();
+        node.state().membership.ours.sets.insert((0, old));
+        assert!(!node.has_heard());
+    }
+
+    #[test]
+    fn votes_that_were_asked_for_under_earlier_sets_do_not_count() {
+        let node = node();
+        let sets = node.state().membership.ours.sets.clone();
+        assert!(node.have_decided(&sets, &[0, 1]) && !node.have_decided(&sets, &[0]));
+        let next = (1, node.config.members());
+        node.state().membership.ours.sets.insert(next);
+        assert!(node.is_majority(&[0, 1]) && !node.have_decided(&sets, &[0, 1]));
+    }
+
+    #[test]
+    fn who_got_another_machines_slot_does_not_say_that_its_jobs_have_ended() {
+        let node = node();
+        node.state().jobs_whole_since = Some("2026-01-01T00:00:00.000Z".into());
+        let whole_since = || match serve::handle(&node, 1, PeerRequest::Job { job: 3 }, vec![]) {
+            PeerReply::Job { whole_since, .. } => whole_since,
+            reply => panic!("{reply:?}"),
+        };
+        assert!(whole_since().is_some());
+        node.state().membership.ours.sets.insert((1, [(0, "other".into())].into()));
+        assert_eq!(whole_since(), None);
+    }
+
+    #[test]
+    fn no_restartable_job_is_started_where_others_could_start_it_too() {
+        let node = node();
+        let spec = |restart| RunSpec {
+            argv: vec![],
+            env: vec![],
+            cwd: "/nowhere".into(),
+            umask: 0,
+            limits: vec![],
+            on: None,
+            restart,
+            uid: None,
+            detach: true,
+            terminal: None,
+        };
+        let account = users::account("root").expect("everywhere");
+        let refused = start::start(&node, spec(Restart::Exec), account, None, vec![]);
+        let why = refused.map(|_| ()).expect_err("one of three").to_string();
+        assert!(why.contains("no quorum"), "{why}");
+        assert!(node.state().jobs.all().all(|record| record.state.is_over()));
+        node.state().up.insert(1);
+        assert!(!node.others_may_decide(None) && node.others_may_decide(Some(1)));
+    }
+}

@@ -1,0 +1,121 @@
+//! Reconciles job records with their homes, by asking each home whether its jobs still exist.
+
+use super::merge;
+use super::peers::FENCE_TIME;
+use super::record::{JobRecord, JobState};
+use super::takeover::give_up;
+use crate::host::tasks;
+use crate::node::{Node, ACTION_TIME, ANSWER_TIME};
+use crate::rpc::message::{PeerReply, PeerRequest};
+use holon_api::rows::EventRow;
+use std::sync::Arc;
+
+/// Homes that came up again, and now and then all, are asked whether they still have their jobs.
+pub(super) fn homes(node: &Arc<Node>) {
+    let doubtful = node.state().doubtful.clone();
+    for home in doubtful.into_iter().filter(|home| has_say(node, *home)) {
+        // Asked again when it comes up again; what does not answer now is asked next time.
+        node.state().doubtful.remove(&home);
+        let node = node.clone();
+        tasks::spawn(move || {
+            let alive = node.state().jobs.alive_at(home);
+            if !alive.iter().all(|record| about(&node, record)) && node.is_up(home) {
+                node.state().doubtful.insert(home);
+            }
+        });
+    }
+}
+
+/// Whether a home can say what became of its jobs: it has told what it knows, and no other machine
+/// that had the slot may still have to end them.
+fn has_say(node: &Node, home: u32) -> bool {
+    let state = node.state();
+    let members = &state.membership;
+    let is_settled = members.since.elapsed() >= node.time(FENCE_TIME);
+    is_settled && state.greeted.contains(&home) && !members.changes_hands(home)
+}
+
+/// A job that runs, as far as is known here, has the number of another one that has ended: asks its
+/// home whether it still has it.
+pub(crate) fn doubt(node: &Arc<Node>, record: JobRecord) {
+    let job = record.job;
+    if !has_say(node, record.home) || !node.state().deciding.insert(job) {
+        return;
+    }
+    let node = node.clone();
+    tasks::spawn(move || {
+        about(&node, &record);
+        node.state().deciding.remove(&job);
+    });
+}
+
+/// Whether what a home knows is the job that it was asked for, or one that runs. Another one that
+/// has ended got the number later: then the first is not known there.
+fn is_answer(record: &JobRecord, known: &JobRecord) -> bool {
+    known.started == record.started || !known.state.is_over()
+}
+
+/// Asks a job's home for it. If it does not know the job nothing of it runs there. False if it does
+/// not say.
+fn about(node: &Arc<Node>, record: &JobRecord) -> bool {
+    let (job, restarts) = (record.job, record.restarts);
+    match node.ask(record.home, PeerRequest::Job { job }, &[], ANSWER_TIME) {
+        Ok(PeerReply::Job { record: Some(known), .. }) if is_answer(record, &known) => {
+            merge::take(node, vec![*known]);
+            true
+        }
+        Ok(PeerReply::Job { record: other, whole_since }) => {
+            let forget = PeerRequest::Forget { job, restarts };
+            if let Err(error) = node.ask(record.home, forget, &[], ACTION_TIME) {
+                log::warn!("cannot confirm that job {job} has ended: {error}");
+                return false;
+            }
+            let mut given_up = record.clone();
+            given_up.revision += 1;
+            // Its number was free again, or its home has forgotten it.
+            if other.is_some_and(|other| other.started > record.started)
+                || whole_since.is_some_and(|since| since.as_str() <= record.at_home_since())
+            {
+                given_up.state = JobState::Ended;
+                node.publish(given_up);
+                node.note(EventRow {
+                    kind: holon_api::EventKind::JobEnded.into(),
+                    job: Some(job),
+                    from: Some(node.config.name(record.home)),
+                    reason: Some("its home no longer has a record of it".into()),
+                    ..EventRow::default()
+                });
+                return true;
+            }
+            given_up.status = Some(holon_api::EXIT_NODE_LOST);
+            if record.runs_again() {
+                given_up.state = JobState::Fenced;
+                node.publish(given_up);
+            } else {
+                give_up(node, record.clone());
+            }
+            true
+        }
+        Ok(_) => true,
+        Err(error) => {
+            log::info!("cannot query the home of job {job}: {error}");
+            false
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::record::tests::record;
+
+    #[test]
+    fn a_home_that_knows_another_job_of_the_number_does_not_know_the_first() {
+        let asked = record(7, 1);
+        let ended = JobRecord { state: JobState::Ended, ..record(7, 1) };
+        assert!(is_answer(&asked, &ended));
+        let later = JobRecord { started: "2026-01-01T00:00:00.000Z".into(), ..record(7, 1) };
+        assert!(is_answer(&asked, &later), "it runs, and replaces what was known");
+        assert!(!is_answer(&asked, &JobRecord { started: later.started, ..ended }));
+    }
+}

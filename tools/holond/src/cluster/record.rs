@@ -1,0 +1,195 @@
+//! The record of a job, which every node replicates.
+
+use crate::host::users::Account;
+use crate::job::stdio::log_path;
+use holon_api::request::{Restart, RunSpec};
+use holon_api::rows::JobRow;
+use holon_api::ProcessId;
+use serde::{Deserialize, Serialize};
+use std::cmp::Ordering;
+
+/// The life cycle state of a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum JobState {
+    /// Its namespaces are being made.
+    Starting,
+    /// Its command runs.
+    Running,
+    /// Its command ended, other processes run.
+    Finishing,
+    /// Over.
+    Ended,
+    /// Over, because of a lost node.
+    Lost,
+    /// Its home has ended it or knows that it does not run, but did not want that: it may be run
+    /// again. Only with `restart: exec`.
+    Fenced,
+}
+
+impl JobState {
+    /// Whether nothing of it runs any more.
+    pub(crate) fn is_over(self) -> bool {
+        matches!(self, Self::Ended | Self::Lost | Self::Fenced)
+    }
+
+    /// As in `job list`.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Starting => "starting",
+            Self::Running => "running",
+            Self::Finishing => "finishing",
+            Self::Ended => "ended",
+            Self::Lost => "lost",
+            Self::Fenced => "fenced",
+        }
+    }
+}
+
+/// A job. Its home changes the record and replicates it; after the home has failed, the node that
+/// takes the job over does.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct JobRecord {
+    /// Its number.
+    pub(crate) job: u32,
+    /// Slot of its home.
+    pub(crate) home: u32,
+    /// As whom it runs.
+    pub(crate) account: Account,
+    /// What to do when it is lost.
+    pub(crate) restart: Restart,
+    /// Its command, for people.
+    pub(crate) command: String,
+    /// How far it is.
+    pub(crate) state: JobState,
+    /// PID of its first process; 0 before it is there.
+    pub(crate) main_pid: u32,
+    /// When it was started, RFC 3339.
+    pub(crate) started: String,
+    /// When this home took it over, by the home's clock.
+    #[serde(default)]
+    pub(crate) taken_over: Option<String>,
+    /// How often it was started again.
+    pub(crate) restarts: u32,
+    /// Grows with each change by the same home.
+    pub(crate) revision: u32,
+    /// Exit status of the first process, 128+n for a signal.
+    pub(crate) status: Option<i32>,
+    /// What is needed to start it again; only with `restart: exec`.
+    pub(crate) spec: Option<Box<RunSpec>>,
+    /// Whether its output goes to a log file on the home node.
+    #[serde(default)]
+    pub(crate) has_log: bool,
+    /// Whether the start of that log was discarded.
+    #[serde(default)]
+    pub(crate) output_dropped: bool,
+    /// How many of its processes the OOM killer has killed, by slot; the latest report is last.
+    #[serde(default)]
+    pub(crate) oom_kills: Vec<(u32, u64)>,
+}
+
+impl JobRecord {
+    /// Whether this is later than `other`: who took a job over wins against its old home. Two that
+    /// were not started at one time are two jobs: their number has come round. A home that lost its
+    /// last changes with its power counts on from before them: what has ended stays so.
+    pub(crate) fn is_newer_than(&self, other: &Self) -> bool {
+        let order = |r: &Self| (r.restarts, r.revision, r.state == JobState::Ended);
+        match self.started.cmp(&other.started) {
+            Ordering::Equal => order(self) > order(other),
+            later => later == Ordering::Greater,
+        }
+    }
+
+    /// Whether it is to be started again when it is lost: not if its command has ended.
+    pub(crate) fn runs_again(&self) -> bool {
+        self.restart == Restart::Exec && self.state != JobState::Finishing
+    }
+
+    /// How it stands when it is lost.
+    pub(crate) fn when_lost(&self) -> JobState {
+        if self.runs_again() {
+            JobState::Fenced
+        } else {
+            JobState::Lost
+        }
+    }
+
+    /// Since when its home has it, by the home's clock.
+    pub(crate) fn at_home_since(&self) -> &str {
+        self.taken_over.as_ref().unwrap_or(&self.started)
+    }
+
+    /// What its command and environment take up, where they are kept to start it again.
+    pub(crate) fn spec_len(&self) -> usize {
+        let all = |spec: &RunSpec| {
+            let args = spec.argv.iter().chain(&spec.env);
+            args.map(|arg| arg.as_bytes().len()).sum()
+        };
+        self.spec.as_deref().map_or(0, all)
+    }
+
+    /// What is over for good needs no command and no environment any more.
+    pub(crate) fn drop_unneeded(&mut self) {
+        if matches!(self.state, JobState::Ended | JobState::Lost) {
+            self.spec = None;
+        }
+    }
+
+    /// For `job list`.
+    pub(crate) fn row(&self, home: String, processes: u32) -> JobRow {
+        let pid = self.main_pid;
+        JobRow {
+            job: self.job,
+            home,
+            user: self.account.name.clone(),
+            uid: self.account.uid,
+            restart: self.restart.name().into(),
+            state: self.state.name().into(),
+            processes,
+            main: (pid != 0).then_some(ProcessId { job: self.job, pid }),
+            restarts: self.restarts,
+            command: self.command.clone(),
+            started: self.started.clone(),
+            status: self.status,
+            output: self.has_log.then(|| log_path(self.job).display().to_string()),
+            output_dropped: self.output_dropped,
+            oom_kills: self.oom_kills.iter().map(|(_, count)| count).sum(),
+        }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::host::users::account;
+
+    /// A job that runs at its home.
+    pub(crate) fn record(job: u32, home: u32) -> JobRecord {
+        JobRecord {
+            job,
+            home,
+            account: account("root").expect("everywhere"),
+            restart: Restart::Never,
+            command: "true".into(),
+            state: JobState::Running,
+            main_pid: 2,
+            started: String::new(),
+            taken_over: None,
+            restarts: 0,
+            revision: 0,
+            status: None,
+            spec: None,
+            has_log: false,
+            output_dropped: false,
+            oom_kills: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn what_has_done_its_work_is_not_run_again() {
+        let of = |restart, state| JobRecord { restart, state, ..record(3, 0) }.when_lost();
+        assert_eq!(of(Restart::Exec, JobState::Running), JobState::Fenced);
+        assert_eq!(of(Restart::Exec, JobState::Finishing), JobState::Lost);
+        assert_eq!(of(Restart::Never, JobState::Running), JobState::Lost);
+    }
+}

@@ -1,0 +1,233 @@
+//! Stores the job table and the membership on disk, for the next start of the daemon.
+
+use super::membership::Member;
+use super::record::JobRecord;
+use crate::node::Node;
+use anyhow::Context;
+use holon_api::time::now_rfc3339;
+use std::fs::{self, File, OpenOptions};
+use std::io::{ErrorKind, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::sync::PoisonError;
+
+/// The daemon's own directory.
+pub(crate) const STATE_DIR: &str = "/var/lib/holon";
+const RECORDS: &str = "jobs.json";
+const NUMBER_MAX: &str = "job-max";
+const MEMBERS: &str = "members.json";
+/// Holds the time since when the table lacks no job of this home that runs.
+const WHOLE_SINCE: &str = "jobs-whole-since";
+
+/// Which version of the job table was last written, to avoid rewriting an unchanged one.
+#[derive(Default)]
+pub(crate) struct Written {
+    last_number: Option<u32>,
+    generation: Option<u64>,
+}
+
+/// Whether the table on disk is up to date. Never waits for a write in progress.
+pub(crate) fn is_current(node: &Node) -> bool {
+    let Ok(written) = node.written.try_lock() else { return false };
+    let jobs = &node.state().jobs;
+    written.generation == Some(jobs.generation()) && written.last_number == Some(jobs.last_number())
+}
+
+/// Writes the table if it has changed since it was written last.
+pub(crate) fn write(node: &Node) {
+    // Held over the writing, so that an older table never replaces a newer one.
+    let mut written = node.written.lock().unwrap_or_else(PoisonError::into_inner);
+    let (records, generation, last_number) = {
+        let state = node.state();
+        let generation = Some(state.jobs.generation());
+        let records = (written.generation != generation)
+            .then(|| state.jobs.all().cloned().collect::<Vec<_>>());
+        (records, generation, state.jobs.last_number())
+    };
+    let dir = &node.state_dir;
+    let mut kept = Ok(());
+    if written.last_number != Some(last_number) {
+        kept = put(dir, NUMBER_MAX, last_number.to_string().as_bytes());
+        if kept.is_ok() {
+            written.last_number = Some(last_number);
+        }
+    }
+    if let Some(records) = records.filter(|_| kept.is_ok()) {
+        kept = put(dir, RECORDS, &serde_json::to_vec(&records).unwrap_or_default());
+        if kept.is_ok() {
+            written.generation = generation;
+        }
+    }
+    if let Err(error) = kept {
+        log::warn!("cannot write the job table in {}: {error}", dir.display());
+        // The next daemon must not take a job that the table lacks for one that has ended.
+        let _ = fs::remove_file(dir.join(WHOLE_SINCE)).and_then(|()| sync(dir));
+    }
+}
+
+/// Replaces a file as a whole: after a power cut it has its old or its new content.
+pub(crate) fn put(dir: &Path, name: &str, bytes: &[u8]) -> std::io::Result<()> {
+    let path = dir.join(name);
+    let fresh = path.with_extension("new");
+    // Records have environments in them, which are their users' own. (An old file keeps its mode.)
+    let _ = fs::remove_file(&fresh);
+    let mut options = OpenOptions::new();
+    let mut file = options.write(true).create_new(true).mode(0o600).open(&fresh)?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    fs::rename(fresh, path)?;
+    sync(dir)
+}
+
+/// Has the directory's names survive a power cut.
+fn sync(dir: &Path) -> std::io::Result<()> {
+    File::open(dir)?.sync_all()
+}
+
+/// Whether an earlier daemon kept anything here.
+pub(crate) fn has_records(dir: &Path) -> bool {
+    dir.join(NUMBER_MAX).exists()
+}
+
+/// What an earlier daemon knew of the members; none only if there was never a file with it. What
+/// can't be read is lost: then the other nodes are asked.
+pub(crate) fn read_members(dir: &Path) -> Option<Member> {
+    let member = match fs::read(dir.join(MEMBERS)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return None,
+        Err(error) => Err(error.to_string()),
+        Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| error.to_string()),
+    };
+    Some(member.unwrap_or_else(|error| {
+        log::error!(
+            "cannot read {MEMBERS}: {error}; this node cannot vote until it has learned the \
+             membership from the others"
+        );
+        Member::default()
+    }))
+}
+
+/// Keeps it for the next daemon.
+pub(crate) fn write_members(dir: &Path, member: &Member) -> anyhow::Result<()> {
+    let json = serde_json::to_vec(member)?;
+    put(dir, MEMBERS, &json)
+        .with_context(|| format!("cannot write {}/{MEMBERS} (is the disk full?)", dir.display()))
+}
+
+/// Loads the job table and the last job number that the previous daemon stored.
+pub(crate) fn load(node: &Node) {
+    let dir = &node.state_dir;
+    let last_number = fs::read_to_string(dir.join(NUMBER_MAX)).unwrap_or_default();
+    let (records, is_whole) = read_from(dir);
+    let whole_since = whole_since(dir, is_whole);
+    let mut state = node.state();
+    state.jobs.note_number(last_number.trim().parse().unwrap_or(0));
+    state.jobs_whole_since = Some(whole_since);
+    for record in records {
+        state.jobs.merge(record);
+    }
+}
+
+/// The records that an earlier daemon kept.
+pub(crate) fn read() -> Vec<JobRecord> {
+    read_from(Path::new(STATE_DIR)).0
+}
+
+/// The time since which the table is complete: a job of this home that started later and is not in
+/// the table has ended.
+fn whole_since(dir: &Path, is_whole: bool) -> String {
+    let known = fs::read_to_string(dir.join(WHOLE_SINCE)).ok();
+    known.filter(|known| is_whole && !known.is_empty()).unwrap_or_else(|| whole_from_now(dir))
+}
+
+/// Of jobs of this home that began before, the table may lack some that run.
+pub(crate) fn whole_from_now(dir: &Path) -> String {
+    let now = now_rfc3339();
+    if let Err(error) = put(dir, WHOLE_SINCE, now.as_bytes()) {
+        log::warn!("cannot write {WHOLE_SINCE}: {error}");
+    }
+    now
+}
+
+fn read_from(dir: &Path) -> (Vec<JobRecord>, bool) {
+    match fs::read(dir.join(RECORDS)) {
+        Ok(bytes) => parse(&bytes),
+        Err(_) => (Vec::new(), false),
+    }
+}
+
+/// What can be read of it, and whether that is all: one record of another version must not cost the
+/// others.
+fn parse(bytes: &[u8]) -> (Vec<JobRecord>, bool) {
+    if bytes.is_empty() {
+        return (Vec::new(), false);
+    }
+    let values = serde_json::from_slice::<Vec<serde_json::Value>>(bytes);
+    let values = match values {
+        Ok(values) => values,
+        Err(error) => {
+            log::error!(
+                "cannot parse {RECORDS}: {error}; recovering the jobs from the other nodes"
+            );
+            return (Vec::new(), false);
+        }
+    };
+    let count = values.len();
+    let mut records = Vec::new();
+    for value in values {
+        match serde_json::from_value(value) {
+            Ok(record) => records.push(record),
+            Err(error) => log::error!("skipping an invalid record in {RECORDS}: {error}"),
+        }
+    }
+    let is_whole = records.len() == count;
+    (records, is_whole)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::record::tests::record;
+
+    /// As the release wrote it that had no group for users yet.
+    const OLD: &str = r#"[{"job":7,"home":0,"account":{"uid":0,"gid":0,"groups":[0],"name":"root",
+        "home":"/root","shell":"/bin/bash"},"restart":"exec","command":"make","state":"running",
+        "main_pid":2,"started":"2026-11-21T08:09:55.291Z","restarts":0,"revision":1,"status":null,
+        "spec":{"argv":["make"],"env":["A=1"],"cwd":"/","umask":18,
+        "limits":[{"resource":7,"soft":1024,"hard":4096}],"on":null,"restart":"exec","uid":null,
+        "detach":true,"terminal":null}}]"#;
+
+    #[test]
+    fn the_table_of_an_older_release_is_read() {
+        let (read, is_whole) = parse(OLD.as_bytes());
+        assert!(is_whole);
+        let specs: Vec<_> = read.iter().map(|r| (r.job, r.spec.is_some())).collect();
+        assert_eq!(specs, [(7, true)]);
+    }
+
+    #[test]
+    fn one_bad_record_costs_no_other() {
+        let mut values: Vec<serde_json::Value> =
+            [1, 2, 3].map(|job| serde_json::to_value(record(job, 0)).expect("JSON")).into();
+        values[1]["state"] = "of a later version".into();
+        let (read, is_whole) = parse(&serde_json::to_vec(&values).expect("JSON"));
+        assert_eq!(read.iter().map(|r| r.job).collect::<Vec<_>>(), [1, 3]);
+        assert!(!is_whole);
+        assert_eq!(
+            [parse(b"[{"), parse(b"")].map(|(read, is_whole)| (read.len(), is_whole)),
+            [(0, false); 2]
+        );
+    }
+
+    #[test]
+    fn a_table_is_whole_until_a_record_is_lost() {
+        let dir = std::env::temp_dir().join(format!("holon-keep-{}", std::process::id()));
+        fs::create_dir_all(&dir).expect("made");
+        let path = dir.join(WHOLE_SINCE);
+        fs::write(&path, "2026-01-01T00:00:00.000Z").expect("written");
+        assert_eq!(whole_since(&dir, true), "2026-01-01T00:00:00.000Z");
+        let anew = whole_since(&dir, false);
+        assert!(anew.as_str() > "2026-01-01T00:00:00.000Z");
+        assert_eq!(whole_since(&dir, true), anew);
+        fs::remove_dir_all(dir).expect("removed");
+    }
+}

@@ -1,0 +1,377 @@
+//! The table of all jobs known to this node, and the state of job number allocation.
+
+use super::record::{JobRecord, JobState};
+use crossbeam_channel::{bounded, Receiver, Sender};
+use holon_api::arg;
+use holon_api::id::SLOTS_MAX;
+use std::collections::BTreeMap;
+
+/// Ended jobs that are remembered.
+const ENDED_MAX: usize = 256;
+/// Numbers from here on are given without a quorum: each slot has its own million. Those below come
+/// round: after the last one the first is next.
+const LONELY_FIRST: u32 = 1_000_000;
+const LONELY_PER_SLOT: u32 = 1_000_000;
+/// How many ordinary numbers there are, from 1 on.
+const ORDINARY_COUNT: u32 = LONELY_FIRST - 1;
+
+const _: () = {
+    let lonely = LONELY_PER_SLOT as u64 * SLOTS_MAX as u64;
+    assert!(LONELY_FIRST as u64 + lonely <= u32::MAX as u64);
+};
+
+/// Job records by job number.
+///
+/// A record is only replaced by a newer one. `last_number`, the latest quorum-allocated number
+/// seen, only advances.
+#[derive(Debug, Default)]
+pub(crate) struct JobTable {
+    records: BTreeMap<u32, JobRecord>,
+    last_number: u32,
+    /// Commands that ended before the word of their start: job and PID, wait status.
+    early_exits: BTreeMap<(u32, u32), i32>,
+    /// Who waits for a change.
+    watchers: Vec<Sender<()>>,
+    generation: u64,
+}
+
+impl JobTable {
+    /// A job.
+    pub(crate) fn get(&self, job: u32) -> Option<&JobRecord> {
+        self.records.get(&job)
+    }
+
+    /// A counter that increases with every change of a record.
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// Gets a word after each change, or one for several.
+    pub(crate) fn watch(&mut self) -> Receiver<()> {
+        let (sender, news) = bounded(1);
+        self.watchers.push(sender);
+        news
+    }
+
+    /// Never waits: who has a word to take already needs no other.
+    fn tell(&mut self) {
+        self.generation += 1;
+        self.watchers
+            .retain(|watcher| !matches!(watcher.try_send(()), Err(e) if e.is_disconnected()));
+    }
+
+    /// All, by number.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &JobRecord> {
+        self.records.values()
+    }
+
+    /// Takes a record that another node sent. True if it was news.
+    pub(crate) fn merge(&mut self, record: JobRecord) -> bool {
+        let known = self.records.get(&record.job);
+        if known.is_some_and(|known| !record.is_newer_than(known)) {
+            return false;
+        }
+        self.note_number(record.job);
+        let mut record = record;
+        record.drop_unneeded();
+        // An earlier version's may have a whole script.
+        record.command = arg::shortened(record.command);
+        self.records.insert(record.job, record);
+        self.forget_old();
+        self.tell();
+        true
+    }
+
+    /// Changes a job of this home; the changed record, to be told to the others. None if it has
+    /// another home, by now perhaps.
+    pub(crate) fn change_own(
+        &mut self,
+        own: u32,
+        job: u32,
+        change: impl FnOnce(&mut JobRecord),
+    ) -> Option<JobRecord> {
+        self.get(job).filter(|record| record.home == own)?;
+        self.change(job, change)
+    }
+
+    /// Changes a job; the changed record, to be told to the others.
+    pub(crate) fn change(
+        &mut self,
+        job: u32,
+        change: impl FnOnce(&mut JobRecord),
+    ) -> Option<JobRecord> {
+        let record = self.records.get_mut(&job)?;
+        change(record);
+        record.revision += 1;
+        record.drop_unneeded();
+        let changed = record.clone();
+        self.tell();
+        Some(changed)
+    }
+
+    /// A command that a job's init at its home started has ended. True if it was the job's first
+    /// process; if the word of a start is still to come, the end is kept for it.
+    pub(crate) fn command_ended(&mut self, own: u32, job: u32, pid: u32, status: i32) -> bool {
+        let ours = |r: &&JobRecord| r.home == own && !r.state.is_over();
+        let Some(record) = self.records.get(&job).filter(ours) else {
+            return false;
+        };
+        if record.state == JobState::Starting {
+            self.early_exits.insert((job, pid), status);
+            return false;
+        }
+        record.state == JobState::Running && record.main_pid == pid
+    }
+
+    /// The PID of a command that ended before the word of its start.
+    pub(crate) fn early_exit(&self, job: u32) -> Option<u32> {
+        self.early_exits.keys().find(|(of, _)| *of == job).map(|(_, pid)| *pid)
+    }
+
+    /// A job's command is to be started (again): its PID is not known yet.
+    pub(crate) fn command_starts(&mut self, own: u32, job: u32) -> Option<JobRecord> {
+        self.early_exits.retain(|(of, _), _| *of != job);
+        let is_over = self.records.get(&job)?.state.is_over();
+        if is_over {
+            return None;
+        }
+        self.change_own(own, job, |r| {
+            r.state = JobState::Starting;
+            r.main_pid = 0;
+        })
+    }
+
+    /// A job's command was started: the record, and how it ended if it has already. None if the
+    /// job is over or another's meanwhile.
+    pub(crate) fn command_started(
+        &mut self,
+        own: u32,
+        job: u32,
+        pid: u32,
+    ) -> Option<(JobRecord, Option<i32>)> {
+        let early = self.early_exits.remove(&(job, pid));
+        self.early_exits.retain(|(of, _), _| *of != job);
+        if self.records.get(&job)?.state.is_over() {
+            return None;
+        }
+        let record = self.change_own(own, job, |r| {
+            r.state = JobState::Running;
+            r.main_pid = pid;
+            r.status = None;
+        })?;
+        Some((record, early))
+    }
+
+    /// Somebody wants this number for a new job. Each is granted once at most; the last one known
+    /// then is it, or what stands against it.
+    pub(crate) fn grant(&mut self, job: u32) -> bool {
+        let is_next = self.is_ahead(job);
+        self.note_number(job);
+        is_next && !self.records.contains_key(&job)
+    }
+
+    /// The next ordinary number that nothing is known against.
+    pub(crate) fn next_number(&self) -> u32 {
+        let after = |job: u32| job % ORDINARY_COUNT + 1;
+        let mut job = after(self.last_number);
+        while self.records.contains_key(&job) {
+            job = after(job);
+        }
+        job
+    }
+
+    /// The next number of a node that sees no quorum: from its own range, so that the other part
+    /// of the cluster can't give the same.
+    pub(crate) fn next_lonely_number(&self, slot: u32) -> u32 {
+        let first = LONELY_FIRST + slot * LONELY_PER_SLOT;
+        let range = first..first + LONELY_PER_SLOT;
+        let last = self.records.range(range.clone()).next_back();
+        let next = last.map_or(first, |(job, _)| job + 1);
+        let is_free = |job: &u32| !self.records.contains_key(job);
+        let found = (next..range.end).chain(range).find(is_free);
+        // There are more numbers than a node could have jobs.
+        found.unwrap_or(first)
+    }
+
+    /// The latest ordinary number known.
+    pub(crate) fn last_number(&self) -> u32 {
+        self.last_number
+    }
+
+    /// Heard of a number.
+    pub(crate) fn note_number(&mut self, job: u32) {
+        if self.is_ahead(job) {
+            self.last_number = job;
+        }
+    }
+
+    /// Whether an ordinary number comes after the last one: less than half of the way round.
+    pub(crate) fn is_ahead(&self, job: u32) -> bool {
+        let way = |job: u32| (job + ORDINARY_COUNT - self.last_number) % ORDINARY_COUNT;
+        (1..LONELY_FIRST).contains(&job)
+            && (self.last_number == 0 || (1..=ORDINARY_COUNT / 2).contains(&way(job)))
+    }
+
+    /// Jobs at a home that are not over.
+    pub(crate) fn alive_at(&self, home: u32) -> Vec<JobRecord> {
+        let alive = |r: &&JobRecord| r.home == home && !r.state.is_over();
+        self.records.values().filter(alive).cloned().collect()
+    }
+
+    fn forget_old(&mut self) {
+        let over = |r: &&JobRecord| matches!(r.state, JobState::Ended | JobState::Lost);
+        let mut ended: Vec<&JobRecord> = self.records.values().filter(over).collect();
+        let too_many = ended.len().saturating_sub(ENDED_MAX);
+        ended.sort_by_key(|r| (&r.started, r.job));
+        let oldest: Vec<u32> = ended[..too_many].iter().map(|r| r.job).collect();
+        self.records.retain(|job, _| !oldest.contains(job));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::record::tests::record;
+    use holon_api::request::Restart;
+
+    #[test]
+    fn numbers_are_small_and_never_given_twice() {
+        let mut table = JobTable::default();
+        assert!(table.grant(1) && table.grant(2));
+        assert!(!table.grant(2) && !table.grant(1), "given");
+        table.merge(record(7, 1));
+        assert!(!table.grant(7) && table.grant(8));
+        table.note_number(20);
+        assert!(!table.grant(20));
+        assert_eq!(table.last_number(), 20);
+        assert!(!table.grant(LONELY_FIRST), "not an ordinary one");
+    }
+
+    #[test]
+    fn after_the_last_number_comes_the_first_that_is_free() {
+        let mut table = JobTable::default();
+        table.merge(record(1, 0));
+        table.merge(record(3, 0));
+        table.note_number(ORDINARY_COUNT);
+        assert_eq!(table.last_number(), 3, "behind by less than half: an old one");
+        for job in [400_000, 800_000, ORDINARY_COUNT] {
+            table.note_number(job);
+            assert_eq!(table.last_number(), job);
+        }
+        assert_eq!(table.next_number(), 2, "job 1 still runs");
+        assert!(!table.grant(1), "who does not know that is told by the last number");
+        assert_eq!(table.last_number(), 1);
+        assert!(table.grant(2) && !table.grant(2));
+        assert!(!table.grant(ORDINARY_COUNT), "given before");
+        assert_eq!(table.next_number(), 4);
+    }
+
+    #[test]
+    fn a_number_that_came_round_is_another_job() {
+        let at =
+            |time: &str, revision| JobRecord { started: time.into(), revision, ..record(3, 0) };
+        let mut table = JobTable::default();
+        table.merge(at("2026-02-01T00:00:00.000Z", 0));
+        assert!(!table.merge(at("2026-01-01T00:00:00.000Z", 7)), "from a node that was away");
+        assert!(table.merge(at("2026-03-01T00:00:00.000Z", 0)));
+    }
+
+    #[test]
+    fn a_record_keeps_the_beginning_of_its_command() {
+        let mut table = JobTable::default();
+        table.merge(JobRecord { command: "x".repeat(1 << 20), ..record(3, 0) });
+        assert!(table.get(3).is_some_and(|r| r.command.len() <= arg::COMMAND_LEN_MAX));
+    }
+
+    #[test]
+    fn without_quorum_each_slot_has_its_own() {
+        let mut table = JobTable::default();
+        let first = table.next_lonely_number(2);
+        table.merge(record(first, 2));
+        assert_eq!(table.next_lonely_number(2), first + 1);
+        assert_eq!(table.next_lonely_number(3), first + LONELY_PER_SLOT);
+        assert!(table.grant(1), "the others go on with small ones");
+        table.merge(record(first + LONELY_PER_SLOT - 1, 2));
+        assert_eq!(table.next_lonely_number(2), first + 1, "not the next slot's");
+    }
+
+    #[test]
+    fn later_records_win() {
+        let mut table = JobTable::default();
+        table.merge(record(3, 0));
+        let changed = table.change(3, |r| r.state = JobState::Ended).expect("known");
+        assert!(!table.merge(record(3, 0)), "an old one");
+        let other = table.change_own(1, 3, |r| r.state = JobState::Running);
+        assert!(other.is_none() && table.get(3).is_some_and(|r| r.state == JobState::Ended));
+        assert!(!table.merge(changed), "the same again");
+        let mut taken_over = record(3, 1);
+        taken_over.restarts = 1;
+        assert!(table.merge(taken_over));
+        assert_eq!(table.get(3).map(|r| r.home), Some(1));
+    }
+
+    #[test]
+    fn an_end_is_told_once_however_fast() {
+        let mut table = JobTable::default();
+        let starting = JobRecord { state: JobState::Starting, main_pid: 0, ..record(3, 0) };
+        table.merge(starting);
+        assert!(!table.command_ended(0, 3, 17, 256), "kept: nobody knows its PID yet");
+        assert_eq!(table.early_exit(3), Some(17));
+        assert!(!table.command_ended(0, 3, 18, 0), "another one of the job's");
+        let (started, early) = table.command_started(0, 3, 17).expect("not over");
+        assert_eq!((started.main_pid, early), (17, Some(256)));
+        assert_eq!(started.state, JobState::Running);
+
+        assert!(!table.command_ended(0, 3, 18, 0), "not the first process");
+        assert!(!table.command_ended(1, 3, 17, 0), "not ours");
+        assert!(table.command_ended(0, 3, 17, 0));
+
+        let again = table.command_starts(0, 3).expect("not over");
+        assert_eq!((again.state, again.main_pid), (JobState::Starting, 0));
+        let (_, early) = table.command_started(0, 3, 17).expect("not over");
+        assert_eq!(early, None, "the end of an earlier run is not this one's");
+
+        table.change(3, |r| r.state = JobState::Ended);
+        assert!(!table.command_ended(0, 3, 17, 0));
+        assert!(table.command_started(0, 3, 19).is_none() && table.command_starts(0, 3).is_none());
+        assert_eq!(table.get(3).map(|r| r.state), Some(JobState::Ended), "stays over");
+    }
+
+    #[test]
+    fn what_can_not_run_again_keeps_no_environment() {
+        let spec = Some(Box::new(holon_api::request::RunSpec {
+            argv: vec![],
+            env: vec!["SECRET=1".into()],
+            cwd: "/".into(),
+            umask: 0,
+            limits: vec![],
+            on: None,
+            restart: Restart::Exec,
+            uid: None,
+            detach: true,
+            terminal: None,
+        }));
+        let mut table = JobTable::default();
+        table.merge(JobRecord { spec: spec.clone(), restart: Restart::Exec, ..record(3, 0) });
+        let has_spec = |table: &JobTable| table.get(3).is_some_and(|r| r.spec.is_some());
+        table.change(3, |r| r.state = JobState::Fenced);
+        assert!(has_spec(&table));
+        table.change(3, |r| r.state = JobState::Ended);
+        assert!(!has_spec(&table));
+    }
+
+    #[test]
+    fn old_jobs_are_forgotten_running_ones_never() {
+        let mut table = JobTable::default();
+        table.merge(record(1, 0));
+        for job in 2..1000 {
+            let mut ended = record(job, 0);
+            ended.state = JobState::Ended;
+            table.merge(ended);
+        }
+        assert!(table.get(1).is_some());
+        assert!(table.get(2).is_none());
+        assert_eq!(table.all().count(), ENDED_MAX + 1);
+        assert_eq!(table.last_number(), 999);
+    }
+}

@@ -1,0 +1,330 @@
+//! Restarts the jobs of a failed home on another node, without ever running a job twice.
+//!
+//! Every second the lowest-numbered node with a responsive daemon checks all records and acts on
+//! those that are due. A lost message or a failed coordinator therefore only causes a delay.
+//!
+//! A home counts as failed when a majority of the nodes has seen it down for the fencing time. By
+//! then it has noticed that it lacks a quorum and has killed its restartable jobs. A single cut
+//! link does not qualify, because other nodes still see the home. A home's own report that it has
+//! stopped a job ([`JobState::Fenced`]) replaces these votes.
+//!
+//! The new home collects the votes itself, and then needs a majority to accept its new record. Of
+//! two concurrent candidates at most one succeeds, and a later one meets a node that has the
+//! record. Only then does the new home start the command.
+
+use super::load;
+use super::membership::Sets;
+use super::peers::FENCE_TIME;
+use super::reconcile;
+use super::record::{JobRecord, JobState};
+use crate::host::tasks;
+use crate::job::end;
+use crate::job::start;
+use crate::lifecycle::shutdown;
+use crate::node::{Node, ACTION_TIME, ANSWER_TIME};
+use crate::rpc::message::{PeerReply, PeerRequest};
+use holon_api::rows::EventRow;
+use holon_api::time::now_rfc3339;
+use holon_api::{ApiError, Code};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Decisions under way at once.
+const DECIDING_MAX: usize = 8;
+/// Between two tries to decide about one job.
+const RETRY_TIME: Duration = Duration::from_secs(3);
+
+/// One node's vote on whether a run of a job is dead.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Vote {
+    /// For how long it has seen the job's home down; none: it sees it.
+    pub(crate) down_ms: Option<u64>,
+    /// The home itself has given this run up.
+    pub(crate) is_fenced: bool,
+    /// It knows of a later run, or of the job's end.
+    pub(crate) later: Option<Box<JobRecord>>,
+}
+
+impl Vote {
+    /// Whether the home counts as gone for this node: since before the question, `elapsed` ago.
+    fn is_yes(&self, fence: Duration, elapsed: Duration) -> bool {
+        let enough = |ms| Duration::from_millis(ms) >= fence.saturating_add(elapsed);
+        self.later.is_none() && (self.is_fenced || self.down_ms.is_some_and(enough))
+    }
+}
+
+/// What this node has to say.
+pub(crate) fn vote(node: &Node, job: u32, restarts: u32, home: u32) -> Vote {
+    let down = node.home_down_for(home);
+    own_vote(node.job(job), restarts, home, down)
+}
+
+fn own_vote(known: Option<JobRecord>, restarts: u32, home: u32, down: Option<Duration>) -> Vote {
+    let down_ms = down.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+    let Some(known) = known.filter(|known| known.restarts >= restarts) else {
+        return Vote { down_ms, ..Vote::default() };
+    };
+    let is_fenced = known.state == JobState::Fenced;
+    if known.restarts > restarts || known.home != home || (known.state.is_over() && !is_fenced) {
+        return Vote { later: Some(Box::new(known)), ..Vote::default() };
+    }
+    Vote { down_ms, is_fenced, later: None }
+}
+
+/// Looks at all jobs; called each second.
+pub(crate) fn look(node: &Arc<Node>) {
+    if decider(node) != Some(node.own()) || !node.has_quorum() || !node.has_heard() {
+        return;
+    }
+    for record in due(node) {
+        let job = record.job;
+        {
+            let mut state = node.state();
+            if state.deciding.len() >= DECIDING_MAX || !state.deciding.insert(job) {
+                continue;
+            }
+        }
+        let node = node.clone();
+        tasks::spawn(move || {
+            decide(&node, &record);
+            std::thread::sleep(node.time(RETRY_TIME));
+            node.state().deciding.remove(&job);
+        });
+    }
+    reconcile::homes(node);
+}
+
+/// The lowest node with a vote whose daemon answers: a module without one is up as well.
+fn decider(node: &Node) -> Option<u32> {
+    let voters = node.voters();
+    let state = node.state();
+    voters.into_iter().find(|slot| state.infos.contains_key(slot))
+}
+
+/// Jobs that somebody has to decide about.
+pub(crate) fn due(node: &Node) -> Vec<JobRecord> {
+    let fence = node.time(FENCE_TIME);
+    // Not only those of nodes.toml: a home may have been taken out of it.
+    let mut gone: BTreeSet<u32> = {
+        let state = node.state();
+        state.jobs.all().filter(|r| !r.state.is_over()).map(|r| r.home).collect()
+    };
+    gone.retain(|home| node.home_down_for(*home).is_some_and(|down| down >= fence));
+    let state = node.state();
+    let is_due = |r: &&JobRecord| {
+        r.state == JobState::Fenced || (!r.state.is_over() && gone.contains(&r.home))
+    };
+    state.jobs.all().filter(is_due).cloned().collect()
+}
+
+fn decide(node: &Arc<Node>, record: &JobRecord) {
+    if record.runs_again() {
+        propose(node, record);
+    } else if is_gone(node, record) {
+        give_up(node, record.clone());
+    }
+}
+
+/// Tells everybody that a job is lost for good.
+pub(crate) fn give_up(node: &Arc<Node>, mut record: JobRecord) {
+    let (job, home) = (record.job, record.home);
+    record.state = JobState::Lost;
+    record.revision += 1;
+    record.status = Some(holon_api::EXIT_NODE_LOST);
+    if !node.publish(record) {
+        return;
+    }
+    node.note(EventRow {
+        kind: holon_api::EventKind::JobLost.into(),
+        job: Some(job),
+        from: Some(node.config.name(home)),
+        reason: Some("its home failed".into()),
+        ..EventRow::default()
+    });
+}
+
+/// Finds a new home for a job and has it try.
+fn propose(node: &Arc<Node>, record: &JobRecord) {
+    let job = record.job;
+    let mut record = record.clone();
+    record.home = candidate(node);
+    record.restarts += 1;
+    record.revision += 1;
+    record.state = JobState::Starting;
+    record.main_pid = 0;
+    record.status = None;
+    // The new run writes to a new log file on its new home.
+    (record.has_log, record.output_dropped) = (true, false);
+    record.oom_kills.clear();
+    let home = record.home;
+    let request = PeerRequest::TakeOver { record: Box::new(record) };
+    match node.ask(home, request, &[], ACTION_TIME) {
+        Ok(PeerReply::Done) => {}
+        Ok(_) => log::warn!("the takeover of job {job} failed: unexpected reply"),
+        Err(error) => log::info!("the takeover of job {job} failed: {error}"),
+    }
+}
+
+fn candidate(node: &Node) -> u32 {
+    let state = node.state();
+    let is_open = |slot: &u32| {
+        let is_up = *slot == node.own() || state.up.contains(slot);
+        is_up && !state.cordons.has(*slot)
+    };
+    let open = state.infos.iter().filter(|(slot, _)| is_open(slot));
+    let candidates: Vec<_> = open.map(|(slot, info)| (*slot, info.clone(), info.jobs)).collect();
+    load::best(&candidates, 0).unwrap_or(node.own())
+}
+
+/// Whether the run that a record tells of is gone, by the votes of more than half of all nodes.
+fn is_gone(node: &Arc<Node>, record: &JobRecord) -> bool {
+    let JobRecord { job, restarts, home, .. } = *record;
+    let begin = Instant::now();
+    let fence = node.time(FENCE_TIME);
+    let request = PeerRequest::Vote { job, restarts, home };
+    let mut yes = Vec::new();
+    for (slot, reply) in node.ask_each(&node.all_up(), &request, ANSWER_TIME) {
+        let Ok(PeerReply::Vote(mut vote)) = reply else { continue };
+        if vote.is_yes(fence, begin.elapsed()) {
+            yes.push(slot);
+        }
+        if let Some(later) = vote.later.take() {
+            super::merge::take(node, vec![*later]);
+            return false;
+        }
+    }
+    node.is_majority(&yes)
+}
+
+/// This node is to be a job's new home.
+pub(crate) fn taken_over(node: &Arc<Node>, mut record: JobRecord) -> Result<(), ApiError> {
+    let job = record.job;
+    let refuse =
+        |why: String| ApiError::new(Code::Refused, format!("cannot restart job {job}"), why);
+    if shutdown::has_begun() {
+        return Err(refuse("this node is shutting down".into()));
+    }
+    let before = match node.job(job).filter(|known| known.restarts + 1 == record.restarts) {
+        Some(before) => before,
+        None => return Err(refuse("this node has a record of a different run".into())),
+    };
+    if let Some(why) = record.account.stranger(&node.config.name(before.home), node.name()) {
+        return Err(refuse(why));
+    }
+    if !is_gone(node, &before) {
+        return Err(refuse("a majority has not confirmed that its home is down".into()));
+    }
+    end::forget(node, job, before.restarts).map_err(|error| refuse(format!("{error:#}")))?;
+    record.taken_over = Some(now_rfc3339());
+    if !node.state().jobs.merge(record.clone()) {
+        return Err(refuse("this node has a newer record".into()));
+    }
+    if !is_accepted(node, &record) {
+        let reason = "a majority did not accept its new home";
+        end::over(node, job, JobState::Fenced, Some(reason.into()));
+        return Err(refuse(reason.into()));
+    }
+    let Some(mut spec) = record.spec.as_deref().cloned() else {
+        end::over(node, job, JobState::Lost, Some("its record contains no command".into()));
+        return Ok(());
+    };
+    // The terminal and the client went down with the old home.
+    spec.terminal = None;
+    let result = start::start_record(node, &record, spec, None, Vec::new());
+    if let Err(error) = &result {
+        // A node that goes down starts nothing: another can.
+        let state = if shutdown::is_near() { JobState::Fenced } else { JobState::Lost };
+        end::over(node, job, state, Some(error.to_string()));
+    }
+    result.map(drop)
+}
+
+/// Whether more than half of all nodes know this run now.
+fn is_accepted(node: &Arc<Node>, record: &JobRecord) -> bool {
+    let peers: Vec<u32> = node.all_up().into_iter().filter(|slot| *slot != node.own()).collect();
+    let sets = node.state().membership.ours.sets.clone();
+    let request = PeerRequest::Accept { record: Box::new(record.clone()), sets: sets.clone() };
+    let replies = node.ask_each(&peers, &request, ANSWER_TIME);
+    let accepted = replies.iter().filter(|(_, reply)| matches!(reply, Ok(PeerReply::Done)));
+    let accepted: Vec<u32> = accepted.map(|(slot, _)| *slot).chain([node.own()]).collect();
+    node.have_decided(&sets, &accepted)
+}
+
+/// Takes a run's record, unless another is known, or other members than the asker knows.
+pub(crate) fn accept(node: &Arc<Node>, record: JobRecord, sets: &Sets) -> Result<(), ApiError> {
+    let (job, home, restarts) = (record.job, record.home, record.restarts);
+    super::merge::take(node, vec![record]);
+    let is_it = |known: JobRecord| (known.home, known.restarts) == (home, restarts);
+    let refuse = |why: &str| {
+        Err(ApiError::new(Code::Refused, format!("cannot accept the record of job {job}"), why))
+    };
+    if !node.job(job).is_some_and(is_it) {
+        return refuse("this node has a record of a different run");
+    }
+    // After the record was taken: who hears of a later set from here hears of the run before.
+    if !node.state().membership.votes_by(sets) {
+        return refuse("the membership is changing; the takeover will be retried");
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::record::tests::record;
+
+    const FENCE: Duration = Duration::from_secs(6);
+
+    fn down(seconds: u64) -> Option<Duration> {
+        Some(Duration::from_secs(seconds))
+    }
+
+    #[test]
+    fn one_cut_link_is_no_majority() {
+        // Nodes 1 and 2 don't see each other, node 3 sees both; the job is at home on node 1.
+        let of_node2 = own_vote(Some(record(7, 0)), 0, 0, down(60));
+        let of_node3 = own_vote(Some(record(7, 0)), 0, 0, None);
+        let yes = |vote: &Vote| vote.is_yes(FENCE, Duration::ZERO);
+        assert_eq!([yes(&of_node2), yes(&of_node3)], [true, false]);
+    }
+
+    #[test]
+    fn a_node_whose_daemon_is_stopped_keeps_no_other_from_deciding() {
+        let node = crate::node::tests::node();
+        node.state().up.extend([1, 2]);
+        let answer = |slots: &[u32]| {
+            let infos = slots.iter().map(|slot| (*slot, load::NodeInfo::default()));
+            node.state().infos = infos.collect();
+            decider(&node)
+        };
+        assert_eq!(answer(&[0, 1, 2]), Some(0));
+        assert_eq!(answer(&[1, 2]), Some(1));
+        assert_eq!(answer(&[]), None);
+    }
+
+    #[test]
+    fn the_fence_must_be_over_before_the_question() {
+        let vote = own_vote(Some(record(7, 0)), 0, 0, down(7));
+        assert!(vote.is_yes(FENCE, Duration::from_secs(1)));
+        assert!(!vote.is_yes(FENCE, Duration::from_secs(2)));
+    }
+
+    #[test]
+    fn later_runs_and_ends_are_told() {
+        let mut known = record(7, 2);
+        known.restarts = 1;
+        let vote = own_vote(Some(known.clone()), 0, 0, down(60));
+        assert!(vote.later.is_some() && !vote.is_yes(FENCE, Duration::ZERO));
+        let vote = own_vote(Some(known.clone()), 1, 0, down(60));
+        assert!(vote.later.is_some(), "the same run with another home");
+        assert!(own_vote(Some(known.clone()), 1, 2, down(60)).is_yes(FENCE, Duration::ZERO));
+        known.state = JobState::Ended;
+        assert!(own_vote(Some(known.clone()), 1, 2, down(60)).later.is_some());
+        known.state = JobState::Fenced;
+        let vote = own_vote(Some(known), 1, 2, None);
+        assert!(vote.is_yes(FENCE, Duration::ZERO), "the home's own word");
+        assert!(own_vote(None, 0, 0, down(60)).is_yes(FENCE, Duration::ZERO), "it knows the home");
+    }
+}

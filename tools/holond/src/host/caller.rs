@@ -1,0 +1,286 @@
+//! Authenticates the clients of the daemon's socket, and limits their number.
+//!
+//! The identity, credentials and namespaces of a client come from the kernel (`SO_PEERCRED` and
+//! `/proc`), never from its request.
+
+use super::sys;
+use super::users::Denied;
+use crate::node::Node;
+use anyhow::{bail, ensure, Context, Result};
+use holon_api::request::Limit;
+use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
+use nix::sys::socket::{getsockopt, sockopt::PeerCredentials, sockopt::PeerPidfd};
+use std::collections::HashMap;
+use std::fs;
+use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::UnixStream;
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// A process with the machine's own namespaces.
+const MACHINE: i32 = 1;
+/// What would be another thing for a job than for who started it.
+pub(crate) const OF_A_JOB: &[Kind] = &[USERS, PIDS, ("mount", "mnt"), ("network", "net")];
+/// What makes a user, or root, of one place another's than of this machine.
+pub(crate) const OF_A_USER: &[Kind] = &[USERS, PIDS];
+const USERS: Kind = ("user", "user");
+const PIDS: Kind = ("pid", "pid");
+
+/// A kind of namespaces: what it is called, and in `/proc/PID/ns`.
+type Kind = (&'static str, &'static str);
+
+/// The process that connected to the socket.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Caller {
+    /// User number.
+    pub(crate) uid: u32,
+    /// Group number that it had when it connected.
+    gid: u32,
+    pid: i32,
+}
+
+/// The credentials and restrictions of a caller.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Rights {
+    /// Group.
+    pub(crate) gid: u32,
+    /// Its real, effective, saved and file system's user numbers.
+    uids: Vec<u32>,
+    /// Other groups.
+    pub(crate) groups: Vec<u32>,
+    /// What it has lost.
+    pub(crate) denied: Denied,
+    /// System calls of it are filtered.
+    pub(crate) is_filtered: bool,
+}
+
+impl Rights {
+    /// From `/proc/PID/status`.
+    fn parse(status: &str) -> Option<Self> {
+        let of = |key: &str| {
+            let value =
+                |line: &str| Some(line.strip_prefix(key)?.strip_prefix(':')?.trim().to_owned());
+            status.lines().find_map(value)
+        };
+        let bounding = u64::from_str_radix(&of("CapBnd")?, 16).ok()?;
+        let numbers = |key: &str| -> Option<Vec<u32>> {
+            Some(of(key)?.split_ascii_whitespace().map_while(|one| one.parse().ok()).collect())
+        };
+        Some(Self {
+            gid: *numbers("Gid")?.get(1)?,
+            uids: numbers("Uid")?,
+            groups: numbers("Groups")?,
+            denied: Denied {
+                new_privileges: of("NoNewPrivs")? != "0",
+                capabilities: !bounding & sys::known_capabilities(),
+            },
+            is_filtered: of("Seccomp")? != "0",
+        })
+    }
+}
+
+impl Caller {
+    /// Who connected.
+    pub(crate) fn of(socket: &UnixStream) -> nix::Result<Self> {
+        let credentials = getsockopt(socket, PeerCredentials)?;
+        Ok(Self { uid: credentials.uid(), gid: credentials.gid(), pid: credentials.pid() })
+    }
+
+    /// Whether it may do anything.
+    pub(crate) fn is_root(self) -> bool {
+        self.uid == 0
+    }
+
+    /// The resource limits that it has. What it says of them itself proves nothing: whoever starts
+    /// the command for it is root.
+    pub(crate) fn limits(self) -> Result<Vec<Limit>> {
+        let found = sys::limits_of(self.pid).context("cannot read the caller's resource limits")?;
+        // Looked at afterwards: its number may be another process's by now, with other limits.
+        let owner = fs::metadata(format!("/proc/{}", self.pid)).map(|meta| meta.uid());
+        ensure!(owner.is_ok_and(|uid| uid == self.uid), "the calling process has exited");
+        let limit = |(resource, soft, hard)| Limit { resource, soft, hard };
+        Ok(found.into_iter().map(limit).collect())
+    }
+
+    /// What it may.
+    pub(crate) fn rights(self, socket: &UnixStream) -> Result<Rights> {
+        let status = fs::read(format!("/proc/{}/status", self.pid));
+        let status = status.context("cannot read the caller's credentials")?;
+        self.ensure_alive(socket)?;
+        // Its name may be anything.
+        let rights = Rights::parse(&String::from_utf8_lossy(&status));
+        self.as_connected(rights.context("cannot parse the caller's /proc/PID/status")?)
+    }
+
+    /// Without what it got by executing a set-id program since it connected: the rights of that are
+    /// for that program alone, and another process may hold the socket.
+    fn as_connected(self, rights: Rights) -> Result<Rights> {
+        let is_same = rights.uids.iter().all(|uid| *uid == self.uid);
+        ensure!(
+            self.is_root() || is_same,
+            "the caller has executed a set-user-ID program since it connected"
+        );
+        Ok(Rights { gid: self.gid, ..rights })
+    }
+
+    /// An error if it is neither in these namespaces of the machine nor in those of a job here.
+    pub(crate) fn at_home(self, node: &Node, socket: &UnixStream, kinds: &[Kind]) -> Result<()> {
+        let inits = node.inits.jobs().into_iter().filter_map(|job| node.inits.get(job));
+        let inits: Vec<i32> = inits.map(|init| init.pid).collect();
+        match self.stray(socket, kinds, &inits)? {
+            None => Ok(()),
+            Some(kind) => bail!(
+                "the caller is in a separate {kind} namespace (a container or a sandboxed \
+                 service), and the request would take effect outside it"
+            ),
+        }
+    }
+
+    /// The first of these namespaces that is neither the machine's own nor that of a job, whose
+    /// inits these are.
+    fn stray(
+        self,
+        socket: &UnixStream,
+        kinds: &[Kind],
+        inits: &[i32],
+    ) -> Result<Option<&'static str>> {
+        let of = |pid: i32, kind: &str| fs::read_link(format!("/proc/{pid}/ns/{kind}"));
+        let own: Result<Vec<_>, _> = kinds.iter().map(|(_, kind)| of(self.pid, kind)).collect();
+        let own = own.context("cannot read the caller's namespaces")?;
+        self.ensure_alive(socket)?;
+        let other = |pid: i32| {
+            let mut pairs = kinds.iter().zip(&own);
+            let differs = |((_, kind), own): &(&Kind, _)| of(pid, kind).ok().as_ref() != Some(*own);
+            pairs.find(differs).map(|((name, _), _)| *name)
+        };
+        let is_in_a_job = || inits.iter().any(|init| other(*init).is_none());
+        Ok(other(MACHINE).filter(|_| !is_in_a_job()))
+    }
+
+    /// What was read under its number was its own.
+    fn ensure_alive(self, socket: &UnixStream) -> Result<()> {
+        let process = getsockopt(socket, PeerPidfd).context("the calling process has exited")?;
+        let mut fds = [PollFd::new(process.as_fd(), PollFlags::POLLIN)];
+        ensure!(poll(&mut fds, PollTimeout::ZERO)? == 0, "the calling process has exited");
+        Ok(())
+    }
+}
+
+/// Clients at once, of all users.
+const CLIENTS_MAX: usize = 512;
+/// Of these, what stays free for root.
+const FOR_ROOT: usize = 64;
+/// Of one user.
+const PER_USER_MAX: usize = 128;
+
+/// Counts the connections of each user, so that no user can lock out the others.
+#[derive(Default)]
+pub(crate) struct Clients(Mutex<HashMap<u32, usize>>);
+
+/// One admitted connection; dropping it lowers the user's count.
+pub(crate) struct Seat {
+    clients: Arc<Clients>,
+    uid: u32,
+}
+
+impl Clients {
+    /// A place for a client of this user, if it may have one.
+    pub(crate) fn admit(self: &Arc<Self>, uid: u32) -> Option<Seat> {
+        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all: usize = counts.values().sum();
+        let own = counts.entry(uid).or_default();
+        let is_free = match uid {
+            0 => all < CLIENTS_MAX,
+            _ => *own < PER_USER_MAX && all < CLIENTS_MAX - FOR_ROOT,
+        };
+        *own += usize::from(is_free);
+        is_free.then(|| Seat { clients: self.clone(), uid })
+    }
+}
+
+impl Drop for Seat {
+    fn drop(&mut self) {
+        let mut counts = self.clients.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(count) = counts.get_mut(&self.uid) {
+            *count -= 1;
+        }
+        counts.retain(|_, count| *count > 0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_user_keeps_others_out() {
+        let clients = Arc::new(Clients::default());
+        let mut seats: Vec<Seat> = Vec::new();
+        for uid in 1000..1010 {
+            seats.extend((0..200).map_while(|_| clients.admit(uid)));
+        }
+        assert_eq!(seats.len(), CLIENTS_MAX - FOR_ROOT, "all users together");
+        let of_first = seats.iter().filter(|seat| seat.uid == 1000).count();
+        assert_eq!(of_first, PER_USER_MAX);
+        assert!(clients.admit(2000).is_none());
+        let root: Vec<_> = (0..200).map_while(|_| clients.admit(0)).collect();
+        assert_eq!(root.len(), FOR_ROOT);
+        drop((seats, root));
+        assert!(clients.0.lock().expect("free").is_empty());
+    }
+
+    #[test]
+    fn limits_are_those_of_the_process() {
+        let (socket, _other) = UnixStream::pair().expect("a socket pair");
+        let caller = Caller::of(&socket).expect("ourselves");
+        let limits = caller.limits().expect("ourselves");
+        let files = limits.iter().find(|limit| limit.resource == libc::RLIMIT_NOFILE);
+        let own = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE);
+        assert_eq!(files.map(|limit| (limit.soft, limit.hard)), own.ok());
+        let stranger = Caller { uid: caller.uid + 1, ..caller };
+        assert!(stranger.limits().is_err(), "the number is another user's process's now");
+    }
+
+    #[test]
+    fn what_a_process_lost_is_read() {
+        let all = sys::known_capabilities();
+        let status = |bounding: u64, no_new: u32, seccomp: u32| {
+            format!(
+                "Name:\tSeccomp: 2\nUid:\t7\t7\t7\t7\nGid:\t1\t2\t3\t4\nGroups:\t5 6 \n\
+                 CapBnd:\t{bounding:016x}\nNoNewPrivs:\t{no_new}\nSeccomp:\t{seccomp}\n\
+                 Seccomp_filters:\t0\n"
+            )
+        };
+        let free = Rights::parse(&status(all, 0, 0)).expect("all there");
+        assert_eq!((free.gid, &free.groups[..], free.is_filtered), (2, &[5, 6][..], false));
+        assert_eq!(free.denied, Denied::default());
+        let bound = Rights::parse(&status(all & !0b110, 1, 2)).expect("all there");
+        assert_eq!(bound.denied, Denied { new_privileges: true, capabilities: 0b110 });
+        assert!(bound.is_filtered);
+        assert_eq!(Rights::parse("Name:\tx\n"), None);
+    }
+
+    #[test]
+    fn a_program_that_gives_rights_gives_none_to_a_job() {
+        let caller = Caller { uid: 1000, gid: 1000, pid: 1 };
+        let rights = |uids: [u32; 4], gid| Rights { gid, uids: uids.into(), ..Rights::default() };
+        let of_shadow = caller.as_connected(rights([1000; 4], 42)).expect("the same user");
+        assert_eq!(of_shadow.gid, 1000);
+        assert!(
+            caller.as_connected(rights([1000, 0, 0, 0], 1000)).is_err(),
+            "sudo asks for a word"
+        );
+        assert!(caller.as_connected(rights([0; 4], 0)).is_err());
+    }
+
+    #[test]
+    fn who_is_in_a_place_of_its_own_is_seen() {
+        let (socket, _other) = UnixStream::pair().expect("a socket pair");
+        let caller = Caller::of(&socket).expect("ourselves");
+        let rights = caller.rights(&socket).expect("ourselves");
+        assert_eq!(rights.gid, nix::unistd::getegid().as_raw());
+        // Wherever the tests run, that is the place of a job of this very process.
+        let own = i32::try_from(std::process::id()).expect("a number");
+        assert_eq!(caller.stray(&socket, OF_A_JOB, &[own]).expect("ourselves"), None);
+    }
+}

@@ -1,0 +1,90 @@
+//! Gives a job its home's monotonic and boot clocks on every node, using a time namespace.
+
+use crate::node::{Node, ANSWER_TIME};
+use crate::rpc::message::{PeerReply, PeerRequest};
+use anyhow::{bail, Context, Result};
+use nix::sched::{unshare, CloneFlags};
+use nix::time::{clock_gettime, ClockId};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+const SECOND_NS: i64 = 1_000_000_000;
+/// The home is asked so often, unless an answer comes within that time. The quickest counts.
+const ASKS_MAX: usize = 4;
+const QUICK_NS: i64 = 1_000_000;
+
+/// Readings of `CLOCK_MONOTONIC` and `CLOCK_BOOTTIME`, or offsets between two nodes' readings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Clocks {
+    monotonic_ns: i64,
+    boottime_ns: i64,
+}
+
+impl Clocks {
+    pub(crate) fn now() -> Self {
+        let read = |id| clock_gettime(id).map_or(0, |it| it.tv_sec() * SECOND_NS + it.tv_nsec());
+        Self {
+            monotonic_ns: read(ClockId::CLOCK_MONOTONIC),
+            boottime_ns: read(ClockId::CLOCK_BOOTTIME),
+        }
+    }
+
+    /// By how much they are ahead of ours, if they were read midway between these two.
+    fn ahead_of(self, asked: Self, heard: Self) -> Self {
+        Self {
+            monotonic_ns: self.monotonic_ns - asked.monotonic_ns.midpoint(heard.monotonic_ns),
+            boottime_ns: self.boottime_ns - asked.boottime_ns.midpoint(heard.boottime_ns),
+        }
+    }
+
+    fn as_offsets(self) -> String {
+        let line = |name, ns: i64| {
+            format!("{name} {} {}\n", ns.div_euclid(SECOND_NS), ns.rem_euclid(SECOND_NS))
+        };
+        line("monotonic", self.monotonic_ns) + &line("boottime", self.boottime_ns)
+    }
+
+    /// The caller's children have clocks that are so far ahead.
+    pub(crate) fn give_to_children(self) -> Result<()> {
+        unshare(CloneFlags::from_bits_retain(libc::CLONE_NEWTIME))
+            .context("cannot create a time namespace (the kernel needs CONFIG_TIME_NS)")?;
+        std::fs::write("/proc/self/timens_offsets", self.as_offsets())
+            .context("cannot set the job's clock offsets")
+    }
+}
+
+/// By how much another node's clocks are ahead of ours.
+pub(crate) fn lead_of(node: &Arc<Node>, slot: u32) -> Result<Clocks> {
+    let ask = || {
+        let asked = Clocks::now();
+        match (node.ask(slot, PeerRequest::Clocks, &[], ANSWER_TIME), Clocks::now()) {
+            (Ok(PeerReply::Clocks(theirs)), heard) => {
+                Ok((heard.monotonic_ns - asked.monotonic_ns, theirs.ahead_of(asked, heard)))
+            }
+            (Ok(_), _) => bail!("cannot read the clocks of the job's home: unexpected reply"),
+            (Err(error), _) => bail!("cannot read the clocks of the job's home: {error}"),
+        }
+    };
+    let mut best = ask()?;
+    for _ in 1..ASKS_MAX {
+        if best.0 > QUICK_NS {
+            best = std::cmp::min_by_key(best, ask()?, |(took_ns, _)| *took_ns);
+        }
+    }
+    Ok(best.1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_home_that_was_started_later_is_behind() {
+        let at = |a_ms: i64, b_ms: i64| Clocks {
+            monotonic_ns: a_ms * 1_000_000,
+            boottime_ns: b_ms * 1_000_000,
+        };
+        let lead = at(1000, 20_000).ahead_of(at(9200, 9200), at(9300, 9300));
+        assert_eq!(lead.as_offsets(), "monotonic -9 750000000\nboottime 10 750000000\n");
+    }
+}

@@ -1,0 +1,12 @@
+//! Access to this machine, and utilities. Nothing here depends on the rest of the daemon.
+
+pub(crate) mod caller;
+pub(crate) mod cgroup;
+pub(crate) mod clock;
+pub(crate) mod event_log;
+pub(crate) mod nfs_cleanup;
+pub(crate) mod ps;
+pub(crate) mod sys;
+pub(crate) mod tasks;
+pub(crate) mod text;
+pub(crate) mod users;

@@ -1,0 +1,84 @@
+//! Finds PIDs from this node's range that a job still uses on other nodes.
+//!
+//! Migrated descendants and threads leave no surrogate, so a newly created init must ask the peers
+//! to avoid allocating their PIDs again.
+
+use crate::cluster::record::{JobRecord, JobState};
+use crate::host::cgroup::{self, Instance};
+use crate::node::Node;
+use crate::rpc::message::{PeerReply, PeerRequest};
+use holon_api::id::{pid_range, SLOTS_MAX};
+use std::fs;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A part of the 2 s in which a placed program wants its place.
+const ASK_TIME: Duration = Duration::from_millis(500);
+/// One number stands for so many: the init gets all of them in one argument.
+const BLOCK: u32 = 64;
+
+/// Asks all peers at once. A node can't know whether the job ran on it before its last boot.
+pub(super) fn ask(node: &Arc<Node>, record: &JobRecord) -> Vec<u32> {
+    // A run does not outlive the init at its home.
+    if record.home == node.own() || record.state == JobState::Starting {
+        return Vec::new();
+    }
+    let (instance, slot) = (Instance { job: record.job, restarts: record.restarts }, node.own());
+    let peers: Vec<u32> = node.state().up.iter().copied().collect();
+    let mut all = Vec::new();
+    for (peer, answer) in node.ask_each(&peers, &PeerRequest::Numbers { instance, slot }, ASK_TIME)
+    {
+        match answer {
+            Ok(PeerReply::Numbers { numbers }) => all.extend(numbers),
+            _ => log::info!("{} did not report the PIDs of job {instance}", node.config.name(peer)),
+        }
+    }
+    thinned(all, slot)
+}
+
+/// Those of a slot's range that the job's threads, groups and sessions have here.
+pub(crate) fn here(node: &Node, instance: Instance, slot: u32) -> Vec<u32> {
+    if slot >= SLOTS_MAX || node.inits.get(instance.job).is_none() {
+        return Vec::new();
+    }
+    let threads = |pid| fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let all = cgroup::processes(instance).unwrap_or_default().into_iter().flat_map(threads);
+    let statuses = all.filter_map(|thread| fs::read(thread.path().join("status")).ok());
+    thinned(statuses.flat_map(|status| numbers(&status)).collect(), slot)
+}
+
+/// One namespace down, of a thread's `status`.
+fn numbers(status: &[u8]) -> Vec<u32> {
+    let inner = |line: &str| {
+        let numbers =
+            ["NSpid:", "NSpgid:", "NSsid:"].iter().find_map(|it| line.strip_prefix(it))?;
+        numbers.split_ascii_whitespace().nth(1)?.parse().ok()
+    };
+    String::from_utf8_lossy(status).lines().filter_map(inner).collect()
+}
+
+fn thinned(mut numbers: Vec<u32>, slot: u32) -> Vec<u32> {
+    let (first, last) = pid_range(slot);
+    numbers.retain(|number| (first..=last).contains(number));
+    numbers.sort_unstable();
+    numbers.dedup_by_key(|number| *number / BLOCK);
+    numbers
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_thread_holds_three_numbers() {
+        let status =
+            b"Name:\t\xd0\nNStgid:\t8\t70\nNSpid:\t9\t71\t1\nNSpgid:\t7\t60\nNSsid:\t5\t0\n";
+        assert_eq!(numbers(status), [71, 60, 0]);
+    }
+
+    #[test]
+    fn whatever_peers_say_fits_into_an_argument() {
+        let told = thinned((0..300_000).rev().collect(), 1);
+        assert_eq!((told.len(), told[0]), (1024, pid_range(1).0));
+    }
+}

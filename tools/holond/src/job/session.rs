@@ -1,0 +1,486 @@
+//! Relays the standard streams between a job's command and the client that waits for it.
+//!
+//! ```text
+//! clusterctl ── Unix socket ── daemon ──────────────────────────── job      (job's home is here)
+//! clusterctl ── Unix socket ── daemon ── transport ── home's daemon ── job  (elsewhere)
+//! ```
+//!
+//! Data is sent one chunk at a time, and the next chunk only after the previous one was accepted,
+//! so a slow reader slows the writer instead of filling a buffer.
+
+use super::fd_store;
+use super::stdio::Ours;
+use crate::host::sys;
+use crate::host::tasks;
+use crate::node::Node;
+use crate::rpc::message::{PeerRequest, SessionOutput};
+use holon_api::frame::Connection;
+use holon_api::request::{Reply, WindowSize};
+use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::{PipeReader, PipeWriter, Read, Write};
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::{sync_channel, SyncSender};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+const CHUNK_LEN: usize = 32 << 10;
+/// Pieces of input on their way to the command: one, and the terminal's end of file.
+const PIECES_MAX: usize = 4;
+/// A peer that is up takes a piece as slowly as the client reads; its death ends the wait.
+const PIECE_TIME: Duration = Duration::from_secs(24 * 3600);
+
+/// The receiver of a session's output.
+#[derive(Clone)]
+pub(crate) enum Client {
+    /// Connected to this daemon.
+    Local(Arc<Connection>),
+    /// Connected to a peer's; it has this number there.
+    Peer(u32, u64),
+}
+
+/// The home node's end of a session.
+pub(crate) struct Session {
+    /// Our number of it.
+    pub(crate) id: u64,
+    /// The job.
+    pub(crate) job: u32,
+    client: Client,
+    input: Mutex<Option<SyncSender<Vec<u8>>>>,
+    terminal: Option<OwnedFd>,
+    /// Whether what was typed last ended a line.
+    at_line_start: AtomicBool,
+    pumps: Mutex<Vec<JoinHandle<()>>>,
+    /// Closed when the command has ended: pumps then stop as soon as nothing is left to read.
+    done: Mutex<Option<PipeWriter>>,
+    /// Another session has the terminal: pumps stop at once.
+    is_cut: AtomicBool,
+    /// The output that is on its way to the client.
+    unsent: Mutex<Vec<u8>>,
+}
+
+/// The sessions of jobs on this home, and the local clients of jobs on other homes.
+pub(crate) struct Sessions {
+    next: AtomicU64,
+    homes: Mutex<HashMap<u64, Arc<Session>>>,
+    remotes: Mutex<HashMap<u64, Remote>>,
+    /// Terminals of jobs here whose client is away since this daemon was started.
+    left: Mutex<HashMap<u32, OwnedFd>>,
+}
+
+/// A local client of a job whose home is another node.
+#[derive(Clone)]
+pub(crate) struct Remote {
+    /// The home's slot.
+    pub(crate) home: u32,
+    /// The home's number of the session; 0 before the job is there.
+    theirs: u64,
+    /// The client.
+    pub(crate) connection: Arc<Connection>,
+}
+
+/// How many sessions a daemon may have in its life.
+const NUMBERS_MAX: u64 = 1 << 32;
+
+/// Whether it was the daemon with this life that gave a session its number.
+fn is_of_life(life: u64, number: u64) -> bool {
+    number.wrapping_sub(life) < NUMBERS_MAX
+}
+
+impl Sessions {
+    /// None yet. They are numbered from the daemon's life on: a peer may still speak of one of an
+    /// earlier daemon, which must be no other's.
+    pub(crate) fn new(life: u64) -> Self {
+        Self {
+            next: AtomicU64::new(life),
+            homes: Mutex::default(),
+            remotes: Mutex::default(),
+            left: Mutex::default(),
+        }
+    }
+
+    fn number(&self) -> u64 {
+        self.next.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Notes a client whose job will be elsewhere; our number for it.
+    pub(crate) fn add_remote(&self, home: u32, connection: Arc<Connection>) -> u64 {
+        let id = self.number();
+        self.remotes().insert(id, Remote { home, theirs: 0, connection });
+        id
+    }
+
+    /// The home has begun the session of a client here, and gave it this number.
+    pub(crate) fn note_theirs(&self, id: u64, theirs: u64) {
+        if let Some(remote) = self.remotes().get_mut(&id) {
+            remote.theirs = theirs;
+        }
+    }
+
+    /// A client whose job is elsewhere.
+    pub(crate) fn remote(&self, id: u64) -> Option<Remote> {
+        self.remotes().get(&id).cloned()
+    }
+
+    /// Forgets it.
+    pub(crate) fn remove_remote(&self, id: u64) -> Option<Remote> {
+        self.remotes().remove(&id)
+    }
+
+    /// Tells the clients of a home that they have lost it; if its daemon has another `life` now,
+    /// those of the earlier one. Nobody waits for that: each takes what it is told when it likes.
+    pub(crate) fn lose_home(&self, home: u32, life: Option<u64>, reply: &Reply) {
+        let is_kept = |theirs| life.is_some_and(|life| theirs == 0 || is_of_life(life, theirs));
+        let is_lost = |remote: &Remote| remote.home == home && !is_kept(remote.theirs);
+        let lost: Vec<Remote> = {
+            let mut remotes = self.remotes();
+            let ids: Vec<u64> =
+                remotes.iter().filter(|(_, r)| is_lost(r)).map(|(id, _)| *id).collect();
+            ids.iter().filter_map(|id| remotes.remove(id)).collect()
+        };
+        for client in lost {
+            let reply = reply.clone();
+            tasks::spawn(move || drop(client.connection.send(&reply)));
+        }
+    }
+
+    /// How many clients here have their job elsewhere.
+    pub(crate) fn count_remotes(&self) -> usize {
+        self.remotes().len()
+    }
+
+    /// A session of ours.
+    pub(crate) fn get(&self, id: u64) -> Option<Arc<Session>> {
+        self.homes().get(&id).cloned()
+    }
+
+    /// The session of a job of ours.
+    pub(crate) fn of_job(&self, job: u32) -> Option<Arc<Session>> {
+        self.homes().values().find(|session| session.job == job).cloned()
+    }
+
+    /// Forgets a session of ours.
+    pub(crate) fn remove(&self, id: u64) -> Option<Arc<Session>> {
+        let session = self.homes().remove(&id)?;
+        if session.terminal.is_some() {
+            fd_store::forget(session.job);
+        }
+        Some(session)
+    }
+
+    /// Notes a terminal whose client may come back.
+    pub(crate) fn leave(&self, job: u32, terminal: OwnedFd) {
+        self.left().insert(job, terminal);
+    }
+
+    /// Takes out a terminal whose client is away.
+    pub(crate) fn take_left(&self, job: u32) -> Option<OwnedFd> {
+        self.left().remove(&job)
+    }
+
+    /// The terminal of a job of ours, for a client that is back: the old session ends.
+    pub(crate) fn take_terminal(&self, job: u32) -> Option<std::io::Result<Ours>> {
+        if let Some(left) = self.take_left(job) {
+            return Some(Ours::of_terminal(left));
+        }
+        let session = self.of_job(job)?;
+        let terminal = session.terminal.as_ref()?.try_clone();
+        let unsent = {
+            let mut unsent = session.unsent();
+            session.is_cut.store(true, Ordering::Release);
+            std::mem::take(&mut *unsent)
+        };
+        session.done.lock().unwrap_or_else(PoisonError::into_inner).take();
+        // systemd keeps it meanwhile, for this daemon may end before the next session begins.
+        self.homes().remove(&session.id);
+        Some(terminal.and_then(Ours::of_terminal).map(|ours| Ours { unsent, ..ours }))
+    }
+
+    /// Clients of jobs here that were connected to a peer's daemon, before it had this life.
+    pub(crate) fn of_peer(&self, slot: u32, life: Option<u64>) -> Vec<u64> {
+        let is_back = |number| life.is_some_and(|life| is_of_life(life, number));
+        let is_its = |session: &&Arc<Session>| match session.client {
+            Client::Peer(of, number) => of == slot && !is_back(number),
+            Client::Local(_) => false,
+        };
+        self.homes().values().filter(is_its).map(|session| session.id).collect()
+    }
+
+    fn left(&self) -> MutexGuard<'_, HashMap<u32, OwnedFd>> {
+        self.left.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn homes(&self) -> MutexGuard<'_, HashMap<u64, Arc<Session>>> {
+        self.homes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn remotes(&self) -> MutexGuard<'_, HashMap<u64, Remote>> {
+        self.remotes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Begins a session and its pumps.
+pub(crate) fn begin(
+    node: &Arc<Node>,
+    job: u32,
+    client: Client,
+    ours: Ours,
+    has_terminal: bool,
+) -> std::io::Result<Arc<Session>> {
+    let (done_seen, done) = std::io::pipe()?;
+    let terminal = match &ours.input {
+        Some(input) if has_terminal => Some(input.try_clone()?),
+        _ => None,
+    };
+    let session = Arc::new(Session {
+        id: node.sessions.number(),
+        job,
+        client,
+        input: Mutex::default(),
+        terminal,
+        at_line_start: AtomicBool::new(true),
+        pumps: Mutex::default(),
+        done: Mutex::new(Some(done)),
+        is_cut: AtomicBool::new(false),
+        unsent: Mutex::new(ours.unsent),
+    });
+    node.sessions.homes().insert(session.id, session.clone());
+    if let Some(terminal) = &session.terminal {
+        fd_store::keep(job, terminal.as_fd());
+    }
+    if let Some(input) = ours.input {
+        session.start_input(node, input);
+    }
+    for (from, output) in
+        [(ours.output, SessionOutput::Stdout), (ours.errors, SessionOutput::Stderr)]
+    {
+        if let Some(from) = from {
+            let (node, worker) = (node.clone(), session.clone());
+            let done = done_seen.try_clone()?;
+            let pump = std::thread::spawn(move || worker.pump(&node, from.into(), &output, &done));
+            session.pumps.lock().unwrap_or_else(PoisonError::into_inner).push(pump);
+        }
+    }
+    Ok(session)
+}
+
+impl Session {
+    fn start_input(self: &Arc<Self>, node: &Arc<Node>, input: OwnedFd) {
+        let (sender, pieces) = sync_channel::<Vec<u8>>(PIECES_MAX);
+        *self.input.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
+        let (node, session) = (node.clone(), self.clone());
+        tasks::spawn(move || {
+            let mut input = File::from(input);
+            for piece in pieces {
+                // The command may have closed its stdin: then the bytes go nowhere, as in a pipe.
+                let _ = input.write_all(&piece);
+                session.emit(&node, &SessionOutput::StdinTaken, &[]);
+            }
+        });
+    }
+
+    /// Bytes for the command; none: end of file.
+    pub(crate) fn input(&self, bytes: Vec<u8>) {
+        let mut input = self.input.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(last) = bytes.last() {
+            self.at_line_start.store(matches!(last, b'\n' | b'\r'), Ordering::Relaxed);
+        }
+        if bytes.is_empty() {
+            if let (Some(sender), Some(_)) = (&*input, &self.terminal) {
+                let at_line_start = self.at_line_start.load(Ordering::Relaxed);
+                let _ = sender.try_send(end_of_file(at_line_start));
+            }
+            *input = None;
+        } else if let Some(Err(error)) = input.as_ref().map(|sender| sender.try_send(bytes)) {
+            // Who does not wait for the word that the last piece was taken has no more to say.
+            log::warn!(
+                "job {}: closing its stdin, because the client ignored flow control: {error}",
+                self.job
+            );
+            *input = None;
+        }
+    }
+
+    /// The client's terminal has another size.
+    pub(crate) fn resize(&self, size: WindowSize) {
+        if let Some(terminal) = &self.terminal {
+            let _ = sys::set_window_size(terminal.as_fd(), size.rows, size.columns);
+        }
+    }
+
+    fn pump(&self, node: &Arc<Node>, mut from: File, output: &SessionOutput, done: &PipeReader) {
+        let before = self.unsent().clone();
+        if !before.is_empty() {
+            if !self.emit(node, output, &before) {
+                return;
+            }
+            self.unsent().clear();
+        }
+        let mut buffer = vec![0; CHUNK_LEN];
+        loop {
+            let (readable, ended) = {
+                let mut fds = [
+                    PollFd::new(from.as_fd(), PollFlags::POLLIN),
+                    PollFd::new(done.as_fd(), PollFlags::POLLIN),
+                ];
+                if poll(&mut fds, PollTimeout::NONE) == Err(nix::errno::Errno::EINTR) {
+                    continue;
+                }
+                (fds[0].any().unwrap_or(false), fds[1].any().unwrap_or(false))
+            };
+            match (readable, ended) {
+                (true, _) => {}
+                (false, true) => return,
+                (false, false) => continue,
+            }
+            let got = self.read(&mut from, &mut buffer);
+            if got == 0 || !self.emit(node, output, &buffer[..got]) {
+                return;
+            }
+            self.unsent().clear();
+        }
+    }
+
+    /// Reads what is there; 0 at the end, and when another session has the terminal. What is read
+    /// before that is noted, so that this session has it or the next one.
+    fn read(&self, from: &mut File, buffer: &mut [u8]) -> usize {
+        let mut unsent = self.unsent();
+        if self.is_cut.load(Ordering::Acquire) {
+            return 0;
+        }
+        // A terminal without a program at its other end gives EIO.
+        let got = from.read(buffer).unwrap_or(0);
+        if self.terminal.is_some() {
+            *unsent = buffer[..got].to_vec();
+        }
+        got
+    }
+
+    fn unsent(&self) -> MutexGuard<'_, Vec<u8>> {
+        self.unsent.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sends to the client; false if it is gone.
+    fn emit(&self, node: &Arc<Node>, output: &SessionOutput, bytes: &[u8]) -> bool {
+        match &self.client {
+            Client::Local(connection) => deliver(connection, output, bytes),
+            Client::Peer(slot, session) => {
+                let request =
+                    PeerRequest::SessionOutput { session: *session, output: output.clone() };
+                node.ask(*slot, request, bytes, PIECE_TIME).is_ok()
+            }
+        }
+    }
+
+    /// The command has ended: sends what is left of its output, then its status.
+    pub(crate) fn finish(&self, node: &Arc<Node>, status: i32, note: Option<String>) {
+        self.end(node, &SessionOutput::Exited { status, note, again: false });
+    }
+
+    /// This run of the job is lost, for a reason: its client may go on with the next one.
+    pub(crate) fn lose(&self, node: &Arc<Node>, why: String) {
+        let status = holon_api::EXIT_NODE_LOST;
+        self.end(node, &SessionOutput::Exited { status, note: Some(why), again: true });
+    }
+
+    fn end(&self, node: &Arc<Node>, last: &SessionOutput) {
+        self.done.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let pumps: Vec<_> =
+            self.pumps.lock().unwrap_or_else(PoisonError::into_inner).drain(..).collect();
+        for pump in pumps {
+            let _ = pump.join();
+        }
+        self.emit(node, last, &[]);
+        self.input.lock().unwrap_or_else(PoisonError::into_inner).take();
+        node.sessions.remove(self.id);
+    }
+}
+
+/// What means the end of file when typed: once at the start of a line; within one the first only
+/// hands the line over.
+fn end_of_file(at_line_start: bool) -> Vec<u8> {
+    /// Ctrl-D, as terminals have it at first.
+    const VEOF: u8 = 4;
+    vec![VEOF; if at_line_start { 1 } else { 2 }]
+}
+
+/// Sends a session's output to a client of this daemon.
+pub(crate) fn deliver(connection: &Connection, output: &SessionOutput, bytes: &[u8]) -> bool {
+    let reply = match output {
+        SessionOutput::Stdout => Reply::Stdout,
+        SessionOutput::Stderr => Reply::Stderr,
+        SessionOutput::StdinTaken => Reply::StdinTaken,
+        SessionOutput::Exited { status, note, again } => {
+            Reply::Exited { status: *status, note: note.clone(), again: *again }
+        }
+    };
+    connection.send_with(&reply, bytes, &[]).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_that_are_back_already_are_left_alone() {
+        let (earlier, later) = (10_000_000_000, 20_000_000_000);
+        let sessions = Sessions::new(7);
+        let connection = || {
+            let (ours, _) = std::os::unix::net::UnixStream::pair().expect("a socket pair");
+            Arc::new(Connection::new(ours))
+        };
+        let clients = [earlier + 1, later + 1, 0].map(|theirs| {
+            let ours = sessions.add_remote(2, connection());
+            sessions.note_theirs(ours, theirs);
+            ours
+        });
+        let there = || clients.map(|ours| sessions.remote(ours).is_some());
+        let reply = Reply::Cut { why: String::new() };
+        sessions.lose_home(2, Some(later), &reply);
+        assert_eq!(there(), [false, true, true]);
+        sessions.lose_home(1, None, &reply);
+        assert_eq!(there(), [false, true, true], "another home");
+        sessions.lose_home(2, None, &reply);
+        assert_eq!(there(), [false; 3], "it is down");
+    }
+
+    #[test]
+    fn a_terminal_is_told_the_end_of_input() {
+        assert_eq!(end_of_file(true), [4]);
+        assert_eq!(end_of_file(false), [4, 4]);
+    }
+
+    #[test]
+    fn a_terminal_changes_hands_without_a_gap() {
+        let pty = nix::pty::openpty(None, None).expect("a terminal");
+        let session = Session {
+            id: 1,
+            job: 3,
+            client: Client::Peer(1, 1),
+            input: Mutex::default(),
+            terminal: Some(pty.master.try_clone().expect("another")),
+            at_line_start: AtomicBool::new(true),
+            pumps: Mutex::default(),
+            done: Mutex::default(),
+            is_cut: AtomicBool::new(false),
+            unsent: Mutex::default(),
+        };
+        let session = Arc::new(session);
+        let sessions = Sessions::new(7);
+        sessions.homes().insert(1, session.clone());
+        let mut program = File::from(pty.slave);
+        let mut from = File::from(pty.master);
+        let mut buffer = [0; 64];
+        program.write_all(b"one").expect("written");
+        assert_eq!(session.read(&mut from, &mut buffer), 3);
+        let ours = sessions.take_terminal(3).expect("there").expect("had");
+        assert_eq!(ours.unsent, b"one", "nobody has got it");
+        program.write_all(b"two").expect("written");
+        assert_eq!(session.read(&mut from, &mut buffer), 0, "that is for the next session");
+        let mut next = File::from(ours.output.expect("there"));
+        assert_eq!(next.read(&mut buffer).expect("read"), 3);
+    }
+}

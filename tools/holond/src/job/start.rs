@@ -1,0 +1,427 @@
+//! Starts a job on its home, and creates its namespaces on other nodes.
+
+use super::end;
+use super::init_handle::InitHandle;
+use super::inits;
+use super::quota;
+use super::session::{self, Client};
+use super::stdio::{self, Ours, Stdio};
+use crate::cluster::number;
+use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::store;
+use crate::host::cgroup::Instance;
+use crate::host::tasks;
+use crate::host::users::Account;
+use crate::init::proto::{InitConfig, InitReply, InitRequest, SpawnSpec, SpawnStep, View};
+use crate::node::{Node, ACTION_TIME, ANSWER_TIME};
+use crate::restore::failed_at;
+use crate::rpc::message::{PeerReply, PeerRequest};
+use anyhow::{Context, Result};
+use holon_api::arg::{command_line, Arg};
+use holon_api::request::{Restart, RunSpec};
+use holon_api::rows::EventRow;
+use holon_api::time::now_rfc3339;
+use holon_api::{ApiError, Code, EventKind, ProcessId};
+use nix::errno::Errno;
+use sched_migrate::Step;
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::sync::Arc;
+use std::time::Instant;
+
+/// A job that has just been started.
+pub(crate) struct Started {
+    /// Its first process.
+    pub(crate) process: ProcessId,
+    /// The home's number of the session; 0 if detached.
+    pub(crate) session: u64,
+}
+
+fn cant(why: impl std::fmt::Display) -> ApiError {
+    ApiError::new(Code::RunFailed, "cannot start the job", why)
+}
+
+/// Starts a job whose home is this node.
+pub(crate) fn start(
+    node: &Arc<Node>,
+    spec: RunSpec,
+    account: Account,
+    client: Option<Client>,
+    fds: Vec<OwnedFd>,
+) -> Result<Started, ApiError> {
+    let cordoned = node.state().cordons.why(node.own()).cloned();
+    if let Some(reason) = cordoned {
+        return Err(cant(format!("{} is cordoned: {reason}", node.name()))
+            .fix("choose another node with --on, or run `clusterctl undrain` for this one"));
+    }
+    let new = record(node, 0, &spec, &account);
+    if let Some(problem) = quota::problem(node.state().jobs.all(), &account, &new) {
+        return Err(cant(problem).fix("end some jobs first; see `clusterctl job list`"));
+    }
+    if spec.restart == Restart::Exec && !fds.is_empty() && !node.restartables.admits(account.uid) {
+        let why = format!(
+            "the standard streams of too many ended jobs of {} block on close",
+            account.name
+        );
+        return Err(cant(why).fix("check the file systems or sockets behind them, or use --detach"));
+    }
+    let record = numbered(node, &spec, &account)?;
+    let job = record.job;
+    // When its record is known, so that whoever loses the quorum from then on ends it.
+    let result = match spec.restart == Restart::Exec && node.others_may_decide(None) {
+        true => {
+            Err(cant("no quorum: other nodes could restart the job while it is still running here")
+                .fix("see `clusterctl status`, or run it without --restart exec"))
+        }
+        false => start_record(node, &record, spec, client, fds),
+    };
+    if let Err(error) = &result {
+        node.change_job(job, |r| {
+            r.state = JobState::Ended;
+            r.status = Some(i32::from(error.code.status()));
+        });
+        end::forget_logged(node, job, record.restarts);
+    }
+    result
+}
+
+fn record(node: &Node, job: u32, spec: &RunSpec, account: &Account) -> JobRecord {
+    JobRecord {
+        job,
+        home: node.own(),
+        account: account.clone(),
+        restart: spec.restart,
+        command: command_line(&spec.argv),
+        state: JobState::Starting,
+        main_pid: 0,
+        started: now_rfc3339(),
+        taken_over: None,
+        restarts: 0,
+        revision: 0,
+        status: None,
+        spec: (spec.restart == Restart::Exec).then(|| Box::new(spec.clone())),
+        has_log: spec.detach,
+        output_dropped: false,
+        oom_kills: Vec::new(),
+    }
+}
+
+/// The record of a new job, with a number that no other has.
+fn numbered(node: &Arc<Node>, spec: &RunSpec, account: &Account) -> Result<JobRecord, ApiError> {
+    let end = Instant::now() + node.time(number::TIME);
+    loop {
+        let job = number::next(node, end)?;
+        let record = record(node, job, spec, account);
+        if node.state().jobs.merge(record.clone()) {
+            return Ok(record);
+        }
+    }
+}
+
+/// Starts (or starts again) a job whose record says that this is its home.
+pub(crate) fn start_record(
+    node: &Arc<Node>,
+    record: &JobRecord,
+    mut spec: RunSpec,
+    client: Option<Client>,
+    fds: Vec<OwnedFd>,
+) -> Result<Started, ApiError> {
+    let job = record.job;
+    let account = record.account.clone();
+    let Stdio { command, ours } =
+        streams(record, &spec, client.is_some(), fds).map_err(|e| cant(format!("{e:#}")))?;
+    let init = ensure_init(node, record).map_err(|e| cant(format!("{e:#}")))?;
+    set_account_env(&mut spec, &account);
+    let terminal = spec.terminal.is_some();
+    let session = match client {
+        Some(client) => Some(
+            session::begin(node, job, client, ours, terminal)
+                .map_err(|e| cant(format!("cannot set up its standard streams: {e}")))?,
+        ),
+        None => None,
+    };
+    let raw = [0, 1, 2].map(|i: usize| command[i].as_raw_fd());
+    let spawned = spawn(node, &init, &spec, &account, &raw);
+    let pid = match spawned {
+        Ok(pid) => pid,
+        Err(error) => {
+            if let Some(session) = session {
+                node.sessions.remove(session.id);
+            }
+            return Err(error);
+        }
+    };
+    if record.restart == Restart::Exec {
+        node.restartables.keep(job, account.uid, command);
+    }
+    if !note_started(node, job, pid) {
+        return Err(cant("it was ended while it was starting"));
+    }
+    let session = session.map_or(0, |session| session.id);
+    Ok(Started { process: ProcessId { job, pid }, session })
+}
+
+/// Notes a start. False if the job is over meanwhile.
+pub(crate) fn note_started(node: &Arc<Node>, job: u32, pid: u32) -> bool {
+    let Some((record, early)) = node.state().jobs.command_started(node.own(), job, pid) else {
+        return false;
+    };
+    let restarts = record.restarts;
+    // A daemon that is started anew ends what it has no record of.
+    store::write(node);
+    node.tell_peers(PeerRequest::Jobs { records: vec![record] });
+    node.note(EventRow {
+        kind: if restarts == 0 { EventKind::JobStarted } else { EventKind::JobRestarted }.into(),
+        job: Some(job),
+        process: Some(ProcessId { job, pid }),
+        to: Some(node.name().into()),
+        ..EventRow::default()
+    });
+    if let Some(status) = early {
+        let node = node.clone();
+        tasks::spawn(move || end::main_ended(&node, job, pid, status));
+    }
+    true
+}
+
+/// Runs a job's command once more in its namespaces at home. It has its streams again, or its log
+/// if they went with an earlier daemon.
+pub(crate) fn respawn(node: &Arc<Node>, record: &JobRecord) -> Result<(), ApiError> {
+    let job = record.job;
+    let spec = record.spec.as_deref().ok_or_else(|| cant("its record contains no command"))?;
+    let mut spec = spec.clone();
+    set_account_env(&mut spec, &record.account);
+    let init = ensure_init(node, record).map_err(|e| cant(format!("{e:#}")))?;
+    if node.restartables.streams(job).is_none() {
+        let log = stdio::detached(job, &record.account, true);
+        let log = log.map_err(|e| cant(format!("{e:#}")))?;
+        node.restartables.keep(job, record.account.uid, log.command);
+        node.state().jobs.change_own(node.own(), job, |r| r.has_log = true);
+        spec.terminal = None;
+    }
+    let streams =
+        node.restartables.streams(job).ok_or_else(|| cant("it was ended while it was starting"))?;
+    let raw = [0, 1, 2].map(|i: usize| streams[i].as_raw_fd());
+    node.state().jobs.change_own(node.own(), job, |r| r.restarts += 1);
+    let pid = spawn(node, &init, &spec, &record.account, &raw)?;
+    match note_started(node, job, pid) {
+        true => Ok(()),
+        false => Err(cant("it was ended while it was starting")),
+    }
+}
+
+fn streams(
+    record: &JobRecord,
+    spec: &RunSpec,
+    has_client: bool,
+    fds: Vec<OwnedFd>,
+) -> Result<Stdio> {
+    match (spec.terminal, <[OwnedFd; 3]>::try_from(fds)) {
+        _ if !has_client => stdio::detached(record.job, &record.account, record.restarts > 0),
+        (Some(size), _) => stdio::terminal(size, record.account.uid),
+        (None, Ok(command)) => Ok(Stdio { command, ours: Ours::default() }),
+        (None, Err(_)) => stdio::pipes(),
+    }
+}
+
+/// `HOME` and friends, when the job runs as somebody else than the caller.
+fn set_account_env(spec: &mut RunSpec, account: &Account) {
+    if spec.uid.is_none() {
+        return;
+    }
+    let values = [
+        ("HOME=", &account.home),
+        ("USER=", &account.name),
+        ("LOGNAME=", &account.name),
+        ("SHELL=", &account.shell),
+    ];
+    for (name, value) in values {
+        spec.env.retain(|e| !e.as_bytes().starts_with(name.as_bytes()));
+        spec.env.push(Arg::Text(format!("{name}{value}")));
+    }
+}
+
+fn spawn(
+    node: &Node,
+    init: &InitHandle,
+    spec: &RunSpec,
+    account: &Account,
+    streams: &[RawFd],
+) -> Result<u32, ApiError> {
+    let request = InitRequest::Spawn(Box::new(SpawnSpec {
+        run: spec.clone(),
+        uid: account.uid,
+        gid: account.gid,
+        groups: account.groups.clone(),
+        denied: account.denied,
+    }));
+    let reply = init
+        .call(&request, streams, node.time(ACTION_TIME))
+        .map_err(|error| cant(format!("{error:#}")))?;
+    match reply {
+        InitReply::Done { pid } => Ok(pid.unsigned_abs()),
+        InitReply::Failed { step, errno } => Err(spawn_error(spec, step, Errno::from_raw(errno))),
+        InitReply::Commands { .. } | InitReply::Exited { .. } | InitReply::Count { .. } => {
+            Err(cant("unexpected reply from the job's init"))
+        }
+    }
+}
+
+fn spawn_error(spec: &RunSpec, step: SpawnStep, errno: Errno) -> ApiError {
+    let command = spec.argv.first().map(Arg::to_lossy).unwrap_or_default();
+    let what = format!("cannot run {command}");
+    match step {
+        SpawnStep::Exec if errno == Errno::ENOENT => {
+            ApiError::new(Code::RunNotFound, what, "command not found")
+        }
+        SpawnStep::Exec => ApiError::new(Code::RunNotExecutable, what, errno.desc()),
+        SpawnStep::Directory => {
+            let why = format!("directory {}: {}", spec.cwd.to_lossy(), errno.desc());
+            ApiError::new(Code::RunFailed, what, why)
+                .fix("use --cwd to choose a directory that exists on the job's home")
+        }
+        SpawnStep::Fork
+        | SpawnStep::Terminal
+        | SpawnStep::Streams
+        | SpawnStep::Limits
+        | SpawnStep::User
+        | SpawnStep::Signal
+        | SpawnStep::Request => ApiError::new(
+            Code::RunFailed,
+            what,
+            format!("cannot {}: {}", step.action(), errno.desc()),
+        ),
+    }
+}
+
+/// The error for a user or group whose ID differs between this node and the job's home.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Stranger(String);
+
+/// A job's init on this node, made if need be and made known to the module.
+pub(crate) fn ensure_init(node: &Arc<Node>, record: &JobRecord) -> Result<Arc<InitHandle>> {
+    let job = record.job;
+    let init = node.inits.get_or_make(job, || {
+        // Its end may have come while this waited for its turn.
+        if node.job(job).is_some_and(|now| now.state.is_over() || now.home != record.home) {
+            anyhow::bail!("job {job} has ended or has a new home");
+        }
+        let is_home = record.home == node.own();
+        let home = node.config.node(record.home).context("the job's home is not in nodes.toml")?;
+        let account = &record.account;
+        if let Some(why) = account.stranger(&home.name, node.name()).filter(|_| !is_home) {
+            anyhow::bail!(Stranger(why));
+        }
+        if let Some(why) = account.unknown_to_server().filter(|_| !is_home) {
+            anyhow::bail!(Stranger(why));
+        }
+        let view = match (is_home, &node.device) {
+            (true, Some(_)) => View::Served,
+            (true, None) => View::Own,
+            (false, _) => View::Tree,
+        };
+        let instance = Instance { job, restarts: record.restarts };
+        let config = InitConfig {
+            instance,
+            home: record.home,
+            slot: node.own(),
+            hostname: home.name.clone(),
+            socket: inits::socket_path(instance),
+            view,
+            lead: (!is_home).then(|| crate::host::clock::lead_of(node, record.home)).transpose()?,
+            strays: super::pids::ask(node, record),
+        };
+        let listener = node.clone();
+        let time = node.time(ACTION_TIME);
+        let news = move |init: &InitHandle, news| end::on_news(&listener, init, news);
+        let init = inits::make(&config, account.uid, time, news)?;
+        if let Err(error) = register(node, &init, account.uid) {
+            end::clear_away(&[instance], ANSWER_TIME);
+            return Err(error);
+        }
+        Ok(init)
+    })?;
+    // The word of a new home may be faster than the end of what the old one had here.
+    anyhow::ensure!(
+        init.home == record.home,
+        "an earlier run of job {job} is still being cleaned up here"
+    );
+    Ok(init)
+}
+
+/// Makes a job's init ahead. Only that its user is somebody else here is for its home to know.
+pub(crate) fn prepare(node: &Arc<Node>, record: &JobRecord) -> Result<(), ApiError> {
+    let Err(error) = ensure_init(node, record) else { return Ok(()) };
+    log::warn!("cannot create the namespaces of job {}: {error:#}", record.job);
+    match error.downcast::<Stranger>() {
+        Ok(Stranger(why)) => {
+            Err(stranger(&format!("job {} cannot run on this node", record.job), why))
+        }
+        Err(_) => Ok(()),
+    }
+}
+
+/// The refusal of a job whose user is not the same here.
+pub(crate) fn stranger(what: &str, why: String) -> ApiError {
+    ApiError::new(Code::Refused, what, why)
+        .fix("give users and groups the same names and IDs on all nodes")
+}
+
+/// Tells the module about a job's namespace.
+pub(crate) fn register(node: &Arc<Node>, init: &Arc<InitHandle>, user: u32) -> Result<()> {
+    let Some(device) = &node.device else {
+        return Ok(());
+    };
+    crate::daemon::pace::note_activity(node);
+    let job = init.instance.job;
+    let place = !node.config.place.is_empty();
+    match device.job_add(job, init.home, init.pid, place, user) {
+        Ok(()) => Ok(()),
+        Err(Errno::ENOTTY) => {
+            log::error!("the module does not support migration, so job {job} cannot move");
+            Ok(())
+        }
+        Err(errno) => Err(errno).context("cannot register the job with the module"),
+    }
+}
+
+/// A job's record; the home is asked if it is not known here.
+pub(crate) fn find_record(node: &Arc<Node>, job: u32, home: u32) -> Option<JobRecord> {
+    if let Some(record) = node.job(job) {
+        return Some(record);
+    }
+    match node.ask(home, PeerRequest::Job { job }, &[], ANSWER_TIME) {
+        Ok(PeerReply::Job { record: Some(record), .. }) => {
+            node.state().jobs.merge((*record).clone());
+            Some(*record)
+        }
+        _ => None,
+    }
+}
+
+/// The module wants a helper for an image.
+pub(crate) fn restore(node: &Arc<Node>, event: &holon_uapi::proc::EvRestore) {
+    let failed = |errno: Errno, why: &str| {
+        log::warn!("cannot restore {}.{} here: {why}", event.job, event.pid);
+        if let Some(device) = &node.device {
+            let _ = device.image_fail(event.image, failed_at(Step::Fork)(errno));
+        }
+    };
+    let Some(record) = find_record(node, event.job, event.home) else {
+        return failed(Errno::ESRCH, "there is no record of the job");
+    };
+    let init = match ensure_init(node, &record) {
+        Ok(init) => init,
+        Err(error) => return failed(Errno::EHOSTUNREACH, &format!("{error:#}")),
+    };
+    let request = InitRequest::Restore { image: event.image, pid: event.pid };
+    match init.call(&request, &[], node.time(ACTION_TIME)) {
+        Ok(InitReply::Done { .. }) => {}
+        Ok(InitReply::Failed { errno, .. }) => {
+            let errno = Errno::from_raw(errno);
+            failed(errno, errno.desc());
+        }
+        Ok(_) => failed(Errno::EIO, "unexpected reply from the job's init"),
+        Err(error) => failed(Errno::EIO, &format!("{error:#}")),
+    }
+}

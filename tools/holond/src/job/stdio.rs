@@ -1,0 +1,137 @@
+//! Creates the standard streams of a job's command: a log file, pipes or a pseudo-terminal.
+
+use crate::host::sys;
+use crate::host::users::Account;
+use anyhow::{Context, Result};
+use holon_api::request::WindowSize;
+use nix::pty::openpty;
+use nix::unistd::{fchown, Gid, Uid};
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+/// Where detached jobs' output goes.
+pub(super) const LOG_DIR: &str = "/var/log/holon";
+
+/// Both ends of a command's standard streams.
+pub(crate) struct Stdio {
+    /// For the command: stdin, stdout, stderr.
+    pub(crate) command: [OwnedFd; 3],
+    /// Ours.
+    pub(crate) ours: Ours,
+}
+
+/// The daemon's ends of a command's standard streams.
+#[derive(Default)]
+pub(crate) struct Ours {
+    /// Writes to the command's stdin, or to its terminal.
+    pub(crate) input: Option<OwnedFd>,
+    /// Reads its stdout, or its terminal.
+    pub(crate) output: Option<OwnedFd>,
+    /// Reads its stderr.
+    pub(crate) errors: Option<OwnedFd>,
+    /// Output that was read and did not reach an earlier client.
+    pub(crate) unsent: Vec<u8>,
+}
+
+impl Ours {
+    /// All that there is of a terminal.
+    pub(crate) fn of_terminal(master: OwnedFd) -> io::Result<Self> {
+        let input = Some(master.try_clone()?);
+        Ok(Self { input, output: Some(master), ..Self::default() })
+    }
+}
+
+/// Where a detached job's output is, as seen at its home.
+pub(crate) fn log_path(job: u32) -> PathBuf {
+    PathBuf::from(LOG_DIR).join(format!("job-{job}.out"))
+}
+
+/// For a detached job: nothing to read, output into a file. Only a later run of the job goes on
+/// with the file of the earlier one: numbers come round, and what others wrote is their own.
+pub(crate) fn detached(job: u32, account: &Account, is_again: bool) -> Result<Stdio> {
+    std::fs::create_dir_all(LOG_DIR).with_context(|| format!("cannot create {LOG_DIR}"))?;
+    let path = log_path(job);
+    let log = open_log(&path, account, is_again)
+        .with_context(|| format!("cannot open {}", path.display()))?;
+    let null = File::open("/dev/null").context("/dev/null")?;
+    let command = [null.into(), log.try_clone()?.into(), log.into()];
+    Ok(Stdio { command, ours: Ours::default() })
+}
+
+fn open_log(path: &Path, account: &Account, is_again: bool) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    options.append(true).mode(0o600);
+    if is_again {
+        match options.open(path) {
+            Ok(log) if log.metadata()?.uid() == account.uid => return Ok(log),
+            Ok(_) => {}
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let log = options.create_new(true).open(path)?;
+    // The process opens it again by name, as its user, when it moves.
+    fchown(&log, Some(Uid::from_raw(account.uid)), Some(Gid::from_raw(account.gid)))?;
+    Ok(log)
+}
+
+/// For a client elsewhere, without a terminal: pipes.
+pub(crate) fn pipes() -> Result<Stdio> {
+    let (stdin, input) = io::pipe().context("pipe")?;
+    let (output, stdout) = io::pipe().context("pipe")?;
+    let (errors, stderr) = io::pipe().context("pipe")?;
+    Ok(Stdio {
+        command: [stdin.into(), stdout.into(), stderr.into()],
+        ours: Ours {
+            input: Some(input.into()),
+            output: Some(output.into()),
+            errors: Some(errors.into()),
+            unsent: Vec::new(),
+        },
+    })
+}
+
+/// For a client with a terminal: one of the job's own.
+pub(crate) fn terminal(size: WindowSize, uid: u32) -> Result<Stdio> {
+    let pty = openpty(None, None).context("cannot allocate a pseudo-terminal")?;
+    sys::set_window_size(pty.master.as_fd(), size.rows, size.columns).context("TIOCSWINSZ")?;
+    fchown(&pty.slave, Some(Uid::from_raw(uid)), None)
+        .context("cannot change the owner of the job's terminal")?;
+    for fd in [&pty.master, &pty.slave] {
+        let flags = nix::fcntl::FcntlArg::F_SETFD(nix::fcntl::FdFlag::FD_CLOEXEC);
+        nix::fcntl::fcntl(fd, flags).context("fcntl")?;
+    }
+    let command = [pty.slave.try_clone()?, pty.slave.try_clone()?, pty.slave];
+    Ok(Stdio { command, ours: Ours::of_terminal(pty.master)? })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::users::account;
+    use std::io::Write;
+
+    #[test]
+    fn only_a_later_run_goes_on_with_a_log() {
+        let own = account(&Uid::current().to_string()).expect("ourselves");
+        let path = std::env::temp_dir().join(format!("holon-log-{}", std::process::id()));
+        std::fs::write(&path, "another job's\n").expect("written");
+        let write = |is_again, text: &str| {
+            let mut log = open_log(&path, &own, is_again).expect("opened");
+            log.write_all(text.as_bytes()).expect("written");
+            std::fs::read_to_string(&path).expect("read")
+        };
+        assert_eq!(write(false, "first\n"), "first\n");
+        assert_eq!(write(true, "second\n"), "first\nsecond\n");
+        std::fs::remove_file(&path).expect("removed");
+        assert_eq!(write(true, "elsewhere\n"), "elsewhere\n");
+        std::fs::remove_file(&path).expect("removed");
+    }
+}

@@ -1,0 +1,246 @@
+//! Handles the shutdown of this machine: moves away the processes that can continue elsewhere, and
+//! kills the rest. Every step has a time limit.
+//!
+//! systemd stops `holond-shutdown.service` before the daemon and the network, which calls [`run`].
+//! That asks the daemon to drain the node ([`serve`]). If the daemon is not running or takes too
+//! long, [`run`] ends the jobs itself.
+
+use super::teardown::Left;
+use crate::cluster::record::JobRecord;
+use crate::cluster::{peers, store};
+use crate::config;
+use crate::host::cgroup::{self, Instance};
+use crate::host::{tasks, text};
+use crate::job::end;
+use crate::kernel::Device;
+use crate::node::Node;
+use crate::sched::drain::evacuate;
+use crate::swap;
+use anyhow::{bail, ensure, Context, Result};
+use holon_api::frame::Connection;
+use holon_api::request::{Reply, Request};
+use holon_api::{ApiError, SOCKET_PATH};
+use sd_notify::NotifyState;
+use std::collections::HashMap;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::channel;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long processes may take to end after they were asked to, and again after they were killed.
+/// A job's init gives up a second earlier.
+const END_TIME: Duration = Duration::from_secs(5);
+/// What the daemon may need beside the moves.
+const DAEMON_TIME: Duration = Duration::from_secs(20);
+
+/// Tells this node's number, if the module knows it.
+const SLOT: &str = "/proc/sys/holon/slot";
+
+/// This daemon's machine goes down.
+static HAS_BEGUN: AtomicBool = AtomicBool::new(false);
+
+/// Whether this node is on its way out: what began here would end at once, and for good.
+pub(crate) fn has_begun() -> bool {
+    HAS_BEGUN.load(Ordering::Acquire)
+}
+
+/// Whether this node goes down or is about to: systemd starts nothing new for it.
+pub(crate) fn is_near() -> bool {
+    has_begun() || is_under_way()
+}
+
+/// Whether systemd is on its way to a shutdown, a reboot or the like.
+pub(crate) fn is_under_way() -> bool {
+    // `is-system-running` says "starting" as long as any unit does.
+    has_job("shutdown.target")
+}
+
+/// Whether this machine, which goes down, is to start again by itself.
+fn comes_back() -> bool {
+    !["poweroff.target", "halt.target"].into_iter().any(has_job)
+}
+
+/// Whether systemd has a job queued for a unit, to start it or to stop it.
+pub(crate) fn has_job(unit: &str) -> bool {
+    let mut command = Command::new("systemctl");
+    command.args(["show", "--property=Job", "--value", unit]).stdin(Stdio::null());
+    match command.output() {
+        Ok(output) => is_job(&String::from_utf8_lossy(&output.stdout)),
+        Err(error) => {
+            log::error!("cannot run systemctl: {error}; assuming that no job is queued for {unit}");
+            false
+        }
+    }
+}
+
+/// Whether a unit's property `Job` names one.
+fn is_job(said: &str) -> bool {
+    said.trim().parse::<u32>().is_ok_and(|number| number != 0)
+}
+
+/// Clears this node for a shutdown. Does nothing if there is none under way: then somebody has only
+/// stopped the unit.
+pub fn run() -> Result<()> {
+    if !is_under_way() {
+        log::info!("the machine is not shutting down, so jobs keep running");
+        return Ok(());
+    }
+    let time = config::shutdown_drain(Path::new(config::PATH));
+    let end = Instant::now() + time;
+    let most = time + DAEMON_TIME + 8 * END_TIME;
+    let most = NotifyState::ExtendTimeoutUsec(u32::try_from(most.as_micros()).unwrap_or(u32::MAX));
+    if let Err(error) = sd_notify::notify(&[most]) {
+        log::warn!("cannot extend systemd's stop timeout: {error}");
+    }
+    if let Err(error) = ask_daemon(time) {
+        log::warn!("no more processes will be moved to other nodes: {error:#}");
+    }
+    let say = |line| log::info!("{line}");
+    let device = Device::open().ok();
+    let own = text::read(SLOT).ok().and_then(|slot| slot.trim().parse().ok());
+    let homes: HashMap<u32, u32> = store::read().iter().map(|r| (r.job, r.home)).collect();
+    let (guests, ours) = left_here(|job| is_guest(own, homes.get(&job).copied()));
+    end_jobs(&ours, say);
+    lose(device.as_ref(), &guests, say);
+    // Whoever touches a page that is elsewhere when the network is gone waits for it in vain.
+    let end = end.max(Instant::now() + END_TIME);
+    let far = device.map_or(0, |device| swap::bring_home(&device, end));
+    if far != 0 {
+        log::warn!("{} MiB of this machine's memory are still on other nodes", far.div_ceil(256));
+    }
+    Ok(())
+}
+
+/// Has the daemon do its part, and tells how far it is.
+fn ask_daemon(time: Duration) -> Result<()> {
+    let end = Instant::now() + time + DAEMON_TIME + 4 * END_TIME;
+    let socket = UnixStream::connect(SOCKET_PATH).context("holond is not running")?;
+    let connection = Connection::new(socket);
+    let timeout_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    connection
+        .send(&Request::Shutdown { timeout_ms })
+        .context("cannot send the request to holond")?;
+    loop {
+        let left = end.saturating_duration_since(Instant::now());
+        ensure!(!left.is_zero(), "holond did not finish in time");
+        connection.socket().set_read_timeout(Some(left))?;
+        let frame = connection.receive::<Reply>().context("holond does not respond")?;
+        match frame.context("holond closed the connection")?.value {
+            Reply::Progress { line } => log::info!("{line}"),
+            Reply::Error(error) => bail!("{error}"),
+            _ => return Ok(()),
+        }
+    }
+}
+
+/// The daemon's part. Whoever asks is gone or not: the machine goes down.
+pub(crate) fn serve(
+    node: &Arc<Node>,
+    connection: &Connection,
+    time: Duration,
+) -> Result<(), ApiError> {
+    HAS_BEGUN.store(true, Ordering::Release);
+    // Before anything moves: of several nodes that go down none is another's refuge.
+    evacuate::close(node, comes_back);
+    give_back(node);
+    let end = Instant::now() + time;
+    let moves = !time.is_zero();
+    let moved = if moves { evacuate::move_guests(node, connection, end) } else { Ok(()) };
+    // A start that was under way before may have come through.
+    give_back(node);
+    let say = |line| drop(connection.send(&Reply::Progress { line }));
+    let home = |job| node.job(job).map(|record| record.home);
+    let (guests, ours) = left_here(|job| is_guest(Some(node.own()), home(job)));
+    end_jobs(&ours, say);
+    // After the end of this home's jobs, whose memory nobody needs to fetch. What has moved at the
+    // last moment needs its own.
+    let end = end.max(Instant::now() + END_TIME);
+    let fetched = if moves { evacuate::wait_for_fetches(node, connection, end) } else { Ok(()) };
+    lose(node.device.as_deref(), &guests, say);
+    moved.and(fetched)?;
+    let _ = connection.send(&Reply::Done { note: String::new() });
+    Ok(())
+}
+
+/// Ends this home's restartable jobs: others start them again at once, as after a node's death.
+fn give_back(node: &Arc<Node>) {
+    let ours = node.state().jobs.alive_at(node.own());
+    let (ended, all) = channel::<()>();
+    for record in ours.into_iter().filter(JobRecord::runs_again) {
+        let (node, ended) = (node.clone(), ended.clone());
+        tasks::spawn(move || {
+            peers::fence(&node, record.job, "its home is shutting down");
+            drop(ended);
+        });
+    }
+    drop(ended);
+    // Nothing is ever sent: it is over when the last has hung up.
+    let _ = all.recv_timeout(END_TIME);
+}
+
+/// Whether a job's home is another node. Without a slot of its own this node has no guests.
+fn is_guest(own: Option<u32>, home: Option<u32>) -> bool {
+    own.zip(home).is_some_and(|(own, home)| own != home)
+}
+
+/// Runs of jobs here: of guests, and of this home.
+fn left_here(is_guest: impl Fn(u32) -> bool) -> (Vec<Instance>, Vec<Instance>) {
+    cgroup::instances().into_iter().partition(|instance| is_guest(instance.job))
+}
+
+/// Ends what this home's jobs have here, inits included.
+fn end_jobs(instances: &[Instance], say: impl Fn(String)) {
+    if let Some(names) = Left::look().names() {
+        say(format!("ending the remaining jobs on this node: {names}"));
+    }
+    instances.iter().copied().for_each(cgroup::ask_to_end);
+    let end = Instant::now() + END_TIME;
+    let left = |instance: &Instance| {
+        !cgroup::wait_empty(*instance, end.saturating_duration_since(Instant::now()))
+    };
+    let stubborn: Vec<Instance> = instances.iter().copied().filter(left).collect();
+    clear_away(&stubborn, say);
+}
+
+/// Ends what other homes' jobs have here. For them it is lost with this node, as if the power had
+/// gone: what can run again does so when this node has left.
+fn lose(device: Option<&Device>, guests: &[Instance], say: impl Fn(String)) {
+    if guests.is_empty() {
+        return;
+    }
+    if let Some(Err(errno)) = device.map(Device::lose_bodies) {
+        log::error!(
+            "cannot announce the shutdown to the module: {errno}; other nodes will see their \
+             processes here as killed by a signal"
+        );
+    }
+    clear_away(guests, say);
+}
+
+fn clear_away(instances: &[Instance], say: impl Fn(String)) {
+    if !end::clear_away(instances, END_TIME) {
+        say("some job processes were killed but have not exited".into());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shutdown_is_known_by_its_job() {
+        assert!(is_job("1234\n"));
+        assert!(!is_job("\n") && !is_job("") && !is_job("0\n"));
+    }
+
+    #[test]
+    fn only_other_homes_jobs_are_lost_with_the_node() {
+        assert!(is_guest(Some(1), Some(0)));
+        assert!(!is_guest(Some(1), Some(1)));
+        assert!(!is_guest(Some(1), None), "nobody knows it: it may be one of ours");
+        assert!(!is_guest(None, Some(0)), "without the module nothing comes from elsewhere");
+    }
+}

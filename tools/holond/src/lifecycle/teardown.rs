@@ -1,0 +1,159 @@
+//! Cleanup without a running daemon: after it has stopped, and when Holon is removed from a
+//! machine.
+
+use super::shutdown;
+use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::store;
+use crate::config::{self, Config};
+use crate::host::cgroup::{self, Instance};
+use crate::host::nfs_cleanup;
+use crate::kernel::module;
+use crate::wireguard;
+use anyhow::{ensure, Context, Result};
+use std::collections::HashMap;
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+/// What keeps the module.
+const HELD: &str = "/proc/sys/holon/held";
+/// Inits without processes are gone at once.
+const INIT_TIME: Duration = Duration::from_secs(10);
+
+/// The jobs that still have processes on this node, according to their cgroups.
+pub(crate) struct Left {
+    records: HashMap<u32, JobRecord>,
+    busy: Vec<Instance>,
+}
+
+impl Left {
+    pub(crate) fn look() -> Self {
+        let records = store::read().into_iter().map(|record| (record.job, record)).collect();
+        // A job's init is one of its processes. What can't be read is taken for somebody's work.
+        let is_busy = |i: &Instance| cgroup::processes(*i).map_or(true, |found| found.len() > 1);
+        Self { records, busy: cgroup::instances().into_iter().filter(is_busy).collect() }
+    }
+
+    /// Them, for people; none if there are none.
+    pub(crate) fn names(&self) -> Option<String> {
+        let name = |instance: &Instance| match self.records.get(&instance.job) {
+            Some(record) => format!("job {} of {}", instance.job, record.account.name),
+            None => format!("job {}", instance.job),
+        };
+        let names = self.busy.iter().map(name).collect::<Vec<_>>().join(", ");
+        (!names.is_empty()).then_some(names)
+    }
+
+    /// Whether any of them may have processes on other nodes that need this machine's files.
+    fn has_own(&self, own: u32) -> bool {
+        let is_guest = |i: &Instance| self.records.get(&i.job).is_some_and(|r| r.home != own);
+        // Its first process has ended, and others may run elsewhere only.
+        let is_finishing = |r: &JobRecord| r.home == own && r.state == JobState::Finishing;
+        !self.busy.iter().all(is_guest) || self.records.values().any(is_finishing)
+    }
+}
+
+/// Removes the remains of the NFS mode, unless the module from before the upgrade still runs jobs
+/// that may be using the exports from other nodes.
+pub(crate) fn clean_up_nfs() {
+    let has_own_jobs = || {
+        let left = Left::look();
+        // An error in nodes.toml must not take the files away from running jobs.
+        let own = Config::load(Path::new(config::PATH)).map(|config| config.own);
+        own.map_or(!left.busy.is_empty(), |own| left.has_own(own))
+    };
+    if nfs_cleanup::has_exports() && wireguard::still_talks() && has_own_jobs() {
+        log::warn!(
+            "Holon's old NFS exports are kept, because running jobs may be using them; \
+                    restart holond when those jobs have ended"
+        );
+    } else {
+        nfs_cleanup::run();
+    }
+}
+
+/// Runs after the daemon has stopped: logs what keeps running, or unloads the module at shutdown.
+pub fn ended() -> Result<()> {
+    clean_up_nfs();
+    if let Some(names) = Left::look().names() {
+        log::warn!("still running without holond: {names}");
+    }
+    if shutdown::is_under_way() {
+        // While there is a network to say goodbye by.
+        return unload().and_then(|()| wireguard::take_down());
+    }
+    if module::is_loaded() {
+        log::info!(
+            "the module stays loaded and connected to the other nodes; `rmmod holon` disconnects it"
+        );
+    }
+    Ok(())
+}
+
+/// Ends all of Holon on this machine, unless that would end somebody's work.
+pub fn leave() -> Result<()> {
+    let ensure_idle = || {
+        let names = Left::look().names();
+        ensure!(
+            names.is_none(),
+            "jobs are still running here: {}; move them with `clusterctl drain`, or end them with \
+             `clusterctl job kill`",
+            names.unwrap_or_default()
+        );
+        Ok(())
+    };
+    ensure_idle()?;
+    call("systemctl", &["stop", "holond.service", "holond-shutdown.service"])?;
+    ensure_idle()?;
+    for instance in cgroup::instances() {
+        let _ = cgroup::kill(instance);
+        ensure!(
+            cgroup::wait_empty(instance, INIT_TIME),
+            "the init of job {instance} was killed but has not exited"
+        );
+        let _ = cgroup::remove(instance);
+    }
+    unload()?;
+    wireguard::take_down()
+}
+
+/// Unloads the module, which says goodbye to the other nodes.
+fn unload() -> Result<()> {
+    if !module::is_loaded() {
+        return Ok(());
+    }
+    // The workers of a job's tree end a moment after its init.
+    call("modprobe", &["--remove", "--wait=2000", "holon"]).with_context(|| {
+        let held = fs::read_to_string(HELD).unwrap_or_default();
+        format!(
+            "the module is in use ({}): run `clusterctl drain` for this node first",
+            held.trim()
+        )
+    })
+}
+
+fn call(program: &str, args: &[&str]) -> Result<()> {
+    let status = Command::new(program).args(args).stdin(Stdio::null()).status();
+    let status = status.with_context(|| format!("cannot run {program}"))?;
+    ensure!(status.success(), "`{program} {}` failed", args.join(" "));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::record::tests::record;
+
+    #[test]
+    fn files_stay_exported_for_own_jobs_alone() {
+        let left = |jobs: &[(u32, u32)], busy: &[u32]| Left {
+            records: jobs.iter().map(|(job, home)| (*job, record(*job, *home))).collect(),
+            busy: busy.iter().map(|job| Instance { job: *job, restarts: 0 }).collect(),
+        };
+        assert!(!left(&[(1, 0), (2, 1)], &[]).has_own(0), "nothing runs");
+        assert!(!left(&[(1, 0), (2, 1)], &[2]).has_own(0), "a guest");
+        assert!(left(&[(1, 0), (2, 1)], &[1, 2]).has_own(0));
+        assert!(left(&[], &[3]).has_own(0), "not known: it may be one of ours");
+    }
+}

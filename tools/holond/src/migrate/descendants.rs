@@ -1,0 +1,212 @@
+//! Handles descendants that run on other nodes. Before their tree can move, they are moved back to
+//! it or their exit is awaited.
+
+use crate::api::server::unexpected;
+use crate::kernel::Device;
+use crate::node::{Node, ANSWER_TIME};
+use crate::rpc::message::{PeerReply, PeerRequest};
+use holon_api::rows::Reason;
+use holon_api::{ApiError, Code, ProcessId};
+use holon_uapi::proc::{ProcInfo, PSTATE_PLACED, ROLE_SURROGATE};
+use sched_migrate::eligible::{self, Reasons};
+use sched_migrate::Failure;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::outcome::{Inspection, MoveError};
+use super::tree::{AGAIN_TIME, MOVE_TIME};
+
+/// A descendant is found unable to come so many times before that is told.
+const FETCHES_MAX: u32 = 5;
+/// Below the 2 s for which a refused move keeps the job's programs from being placed.
+const PAUSE_MAX: Duration = Duration::from_millis(800);
+/// Half of what a drain waits for all of `explain`.
+const EXPLAIN_TIME: Duration = Duration::from_millis(1000);
+/// No tree that moves is deeper.
+const DEPTH_MAX: usize = 1024;
+
+/// One of which the surrogate is here.
+struct Absent {
+    process: ProcessId,
+    slot: u32,
+    /// A compiler or the like, which will end.
+    is_placed: bool,
+}
+
+impl Absent {
+    fn of(node: &Node, known: &ProcInfo) -> Option<Self> {
+        (known.role == ROLE_SURROGATE && known.slot != node.own()).then(|| Self {
+            process: ProcessId { job: known.job, pid: known.pid.unsigned_abs() },
+            slot: known.slot,
+            is_placed: known.state & PSTATE_PLACED != 0,
+        })
+    }
+
+    /// Asks its node what blocks it. If that node does not reply, the migration reports the error.
+    fn inspect(&self, node: &Arc<Node>, requester: u32, time: Duration) -> Inspection {
+        match node.ask(
+            self.slot,
+            PeerRequest::Explain { process: self.process, requester },
+            &[],
+            time,
+        ) {
+            Ok(PeerReply::Explained(inspection)) => inspection,
+            _ => Inspection::default(),
+        }
+    }
+
+    fn told(&self, node: &Node, why: &str) -> String {
+        let there = node.config.name(self.slot);
+        format!("Descendant {} cannot return from {there}: {why}", self.process.pid)
+    }
+}
+
+/// Whether all of these blockers clear by themselves.
+fn are_transient(reasons: Reasons) -> bool {
+    use eligible::Reason::{BeingMoved, Exiting, Vfork};
+    reasons.iter().all(|reason| matches!(reason, BeingMoved | Exiting | Vfork))
+}
+
+/// What keeps the first of a head's absent descendants that a move would not wait for.
+pub(super) fn reasons(
+    node: &Arc<Node>,
+    device: &Device,
+    head: ProcessId,
+    requester: u32,
+) -> (Reasons, Vec<Reason>) {
+    let (Ok(top), Ok(all)) = (device.process(head), device.processes()) else {
+        return Default::default();
+    };
+    let end = Instant::now() + node.time(EXPLAIN_TIME / 2);
+    let kept = |absent: Absent| {
+        let inspection = absent.inspect(node, requester, EXPLAIN_TIME);
+        let named = |it: &Reason| Reason { text: absent.told(node, &it.text), ..it.clone() };
+        let rows = inspection.explanation.reasons.iter().map(named).collect();
+        (!are_transient(inspection.reasons())).then_some((inspection.reasons(), rows))
+    };
+    all.iter()
+        .filter(|it| it.job == head.job && it.role == ROLE_SURROGATE)
+        .filter(|it| is_below(it.host_pid, top.host_pid))
+        .filter_map(|it| Absent::of(node, it).filter(|it| !it.is_placed))
+        .enumerate()
+        .take_while(|(i, _)| *i == 0 || Instant::now() < end)
+        .find_map(|(_, absent)| kept(absent))
+        .unwrap_or_default()
+}
+
+fn is_below(pid: i32, top: i32) -> bool {
+    let parent = |pid: &i32| {
+        let status = std::fs::read(format!("/proc/{pid}/status")).ok()?;
+        let status = String::from_utf8_lossy(&status);
+        status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().parse().ok()
+    };
+    std::iter::successors(parent(&pid), parent).take(DEPTH_MAX).any(|above| above == top)
+}
+
+/// The retry state of one migration that is collecting its remote descendants, one at a time.
+#[derive(Default)]
+pub(super) struct Gathering {
+    /// For whom now.
+    pid: u32,
+    pauses: u32,
+    failures: u32,
+    /// Why it has not come.
+    kept: Option<ApiError>,
+}
+
+impl Gathering {
+    /// Tries to have a descendant back: when to look at the tree again, or none if that is in vain.
+    pub(super) fn fetch(
+        &mut self,
+        node: &Arc<Node>,
+        device: &Device,
+        process: ProcessId,
+        requester: u32,
+    ) -> Option<Duration> {
+        if self.pid != process.pid {
+            *self = Self { pid: process.pid, ..Self::default() };
+        }
+        let absent = device.process(process).ok().and_then(|known| Absent::of(node, &known));
+        // It is on its way; or it was tried often enough, and its end is waited for.
+        let Some(absent) = absent.filter(|_| self.failures < FETCHES_MAX) else {
+            return Some(self.pause());
+        };
+        // Asked first, for each move that is refused leaves events.
+        let inspection = absent.inspect(node, requester, ANSWER_TIME);
+        let reasons = inspection.reasons();
+        let refusal: MoveError = if reasons.is_empty() {
+            let request = PeerRequest::Migrate { process, to: node.own(), requester };
+            match node.ask(absent.slot, request, &[], MOVE_TIME) {
+                Ok(PeerReply::Moved(_)) => {
+                    *self = Self::default();
+                    return Some(Duration::ZERO);
+                }
+                Ok(PeerReply::NotMoved(refusal)) => refusal,
+                other => unexpected(node, absent.slot, "", other).into(),
+            }
+        } else {
+            ApiError::new(Code::Refused, "", inspection.summary())
+                .fix(format!("see `clusterctl explain {process}`"))
+                .into()
+        };
+        let (failure, error) = (refusal.failure(), refusal.error);
+        // It has ended, and its surrogate is about to.
+        if error.code == Code::NotFound {
+            return Some(self.pause());
+        }
+        // A set-id program is placed at home too, but may be there for ever.
+        let will_end = absent.is_placed && failure != Some(Failure::Rights);
+        self.kept = Some(ApiError { why: absent.told(node, &error.why), ..error });
+        if !reasons.is_empty() && (will_end || are_transient(reasons)) {
+            return Some(self.pause());
+        }
+        self.failed(will_end)
+    }
+
+    fn failed(&mut self, will_end: bool) -> Option<Duration> {
+        self.failures += 1;
+        (will_end || self.failures < FETCHES_MAX).then(|| self.pause())
+    }
+
+    fn pause(&mut self) -> Duration {
+        let pause = AGAIN_TIME.saturating_mul(2u32.saturating_pow(self.pauses));
+        self.pauses += 1;
+        pause.min(PAUSE_MAX)
+    }
+
+    /// Why this descendant has not come, if its node has said so.
+    pub(super) fn kept(self, pid: u32) -> Option<ApiError> {
+        self.kept.filter(|_| self.pid == pid)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_cant_come_is_given_up_after_a_few_tries() {
+        let mut gathering = Gathering::default();
+        let pauses = std::iter::from_fn(|| gathering.failed(false)).take(100);
+        assert_eq!(pauses.map(|it| it.as_millis()).collect::<Vec<_>>(), [50, 100, 200, 400]);
+    }
+
+    #[test]
+    fn a_placed_program_is_waited_for() {
+        let mut gathering = Gathering::default();
+        assert_eq!(std::iter::from_fn(|| gathering.failed(true)).nth(99), Some(PAUSE_MAX));
+    }
+
+    #[test]
+    fn a_socket_does_not_pass() {
+        use eligible::Reason::{BeingMoved, Socket};
+        assert!(are_transient(Reasons::from_iter([BeingMoved])));
+        assert!(!are_transient(Reasons::from_iter([BeingMoved, Socket])));
+    }
+
+    #[test]
+    fn descendants_are_told_from_others() {
+        let (own, parent) = (nix::unistd::getpid().as_raw(), nix::unistd::getppid().as_raw());
+        assert!(is_below(own, parent) && !is_below(parent, own) && !is_below(own, own));
+    }
+}

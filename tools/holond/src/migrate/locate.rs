@@ -1,0 +1,107 @@
+//! Finds the node that runs a process.
+//!
+//! The node that allocated the PID normally has the process or its surrogate. A process that
+//! migrated as a descendant leaves no surrogate, so all nodes are asked as a fallback.
+
+use crate::kernel::Device;
+use crate::node::{Node, ANSWER_TIME};
+use crate::rpc::message::{PeerReply, PeerRequest};
+use crate::rpc::transport::CallError;
+use holon_api::{ApiError, Code, ProcessId};
+use holon_uapi::proc::{ROLE_BODY, ROLE_RESTORING, ROLE_SURROGATE};
+use nix::errno::Errno;
+use std::sync::Arc;
+
+/// The node where a process runs. If that is not this one, the one where it began is asked;
+/// the others only if that does not know it.
+pub(crate) fn find(node: &Arc<Node>, process: ProcessId) -> Result<u32, ApiError> {
+    let origin = process.origin_slot();
+    if node.config.node(origin).is_none() {
+        return Err(nobody());
+    }
+    let is_here =
+        |device: &Device| device.process(process).is_ok_and(|known| known.role == ROLE_BODY);
+    if node.device.as_deref().is_some_and(is_here) {
+        return Ok(node.own());
+    }
+    match node.ask(origin, PeerRequest::Where { process }, &[], ANSWER_TIME) {
+        Ok(PeerReply::Where { slot }) => Ok(slot),
+        other => {
+            let error = other.err().unwrap_or(CallError::Nonsense);
+            let error = unanswered(&node.config.name(origin), error);
+            (error.code == Code::NotFound).then(|| search(node, process)).flatten().ok_or(error)
+        }
+    }
+}
+
+fn search(node: &Arc<Node>, process: ProcessId) -> Option<u32> {
+    let mut found = None;
+    node.ask_until(&node.all_up(), &PeerRequest::Where { process }, ANSWER_TIME, |_, answer| {
+        if let Ok(PeerReply::Where { slot }) = answer {
+            found = Some(slot);
+        }
+        found.is_some()
+    });
+    found
+}
+
+fn nobody() -> ApiError {
+    ApiError::new(Code::NotFound, "", "no such process").fix("see `clusterctl ps`")
+}
+
+fn unanswered(origin: &str, error: CallError) -> ApiError {
+    match error {
+        CallError::Down => {
+            let why =
+                format!("it was started on {origin}, which is down, and no other node has it");
+            ApiError::new(Code::NotFound, "", why).fix("see `clusterctl node list`")
+        }
+        other => other.for_user("", &format!("{origin}, where it was started")),
+    }
+}
+
+/// The same, as far as this node knows.
+pub(crate) fn of_own(node: &Node, process: ProcessId) -> Result<u32, ApiError> {
+    let Some(device) = &node.device else {
+        let why = format!("{}: {}", node.name(), node.module_problem);
+        return Err(ApiError::new(Code::NotReady, "", why));
+    };
+    match device.process(process) {
+        Ok(known) if known.role == ROLE_SURROGATE => Ok(known.slot),
+        Ok(known) if known.role == ROLE_RESTORING => Err(nobody()),
+        Ok(_) => Ok(node.own()),
+        Err(Errno::ESRCH | Errno::ENOENT | Errno::EINVAL) => Err(nobody()),
+        Err(errno) => Err(ApiError::new(Code::Failure, "", errno.desc())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holon_api::id::PIDS_PER_SLOT;
+
+    fn began_on(slot: u32) -> ProcessId {
+        ProcessId { job: 3, pid: slot * PIDS_PER_SLOT + 17 }
+    }
+
+    #[test]
+    fn only_its_origin_is_asked() {
+        let node = crate::node::tests::node();
+        // Without a module it would answer for none but itself.
+        assert_eq!(find(&node, began_on(0)).expect_err("no module").code, Code::NotReady);
+        let lost = find(&node, began_on(1)).expect_err("down");
+        assert_eq!(lost.code, Code::NotFound);
+        assert!(lost.why.contains("node2, which is down"), "{}", lost.why);
+        let never = find(&node, began_on(7)).expect_err("no such node");
+        assert_eq!((never.code, &*never.why), (Code::NotFound, "no such process"));
+    }
+
+    #[test]
+    fn an_origin_that_hangs_is_named() {
+        let late = unanswered("node2", CallError::TimedOut);
+        assert_eq!(late.code, Code::TimedOut);
+        assert!(late.why.starts_with("node2, where it was started: "), "{}", late.why);
+        let refused = unanswered("node2", CallError::Refused(nobody()));
+        assert_eq!(refused, nobody());
+    }
+}

@@ -1,0 +1,6 @@
+//! Finds, inspects and migrates process trees.
+
+pub(crate) mod descendants;
+pub(crate) mod locate;
+pub(crate) mod outcome;
+pub(crate) mod tree;

@@ -1,0 +1,307 @@
+//! Migrates or inspects a process that runs on this node. The module does the work; this code
+//! checks the target, retries transient failures, and logs the events.
+
+use super::descendants;
+use super::outcome::{Inspection, MoveError};
+
+use crate::host::{ps, tasks};
+use crate::kernel::blockers::Why;
+use crate::kernel::Device;
+use crate::node::{Node, ANSWER_TIME};
+use crate::rpc::message::PeerRequest;
+use crate::rpc::transport::CallError;
+use holon_api::rows::{EventRow, Explanation, Moved, Reason};
+use holon_api::{ApiError, Code, EventKind, ProcessId};
+use holon_uapi::proc::{EvMigrated, ROLE_BODY};
+use sched_migrate::{eligible, Failure};
+use std::collections::BTreeMap;
+use std::sync::mpsc::{sync_channel, Receiver, SyncSender};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+/// Bound of one move, at timescale 1.
+pub(super) const MOVE_TIME: Duration = Duration::from_secs(30);
+
+/// What is often over in a moment is met so many times before it is told, with so long between.
+const TRIES_MAX: u32 = 4;
+pub(super) const AGAIN_TIME: Duration = Duration::from_millis(50);
+
+/// Results that may wait for somebody: the module begins moves of its own as well.
+const UNWANTED_MAX: usize = 64;
+
+/// Matches the module's completion events to the threads that wait for them. An event can arrive
+/// before its waiter.
+#[derive(Default)]
+pub(crate) struct Moves {
+    inner: Mutex<BTreeMap<u64, Attempt>>,
+}
+
+enum Attempt {
+    Awaited(SyncSender<EvMigrated>),
+    Over(EvMigrated),
+}
+
+impl Moves {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<u64, Attempt>> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn wait_for(&self, attempt: u64) -> Receiver<EvMigrated> {
+        let (sender, receiver) = sync_channel(1);
+        let mut all = self.all();
+        match all.remove(&attempt) {
+            Some(Attempt::Over(event)) => drop(sender.try_send(event)),
+            Some(Attempt::Awaited(_)) | None => {
+                all.insert(attempt, Attempt::Awaited(sender));
+            }
+        }
+        receiver
+    }
+
+    fn forget(&self, attempt: u64) {
+        self.all().remove(&attempt);
+    }
+
+    fn over(&self, event: EvMigrated) {
+        let mut all = self.all();
+        if let Some(Attempt::Awaited(sender)) = all.remove(&event.attempt) {
+            let _ = sender.try_send(event);
+            return;
+        }
+        all.insert(event.attempt, Attempt::Over(event));
+        let is_over = |(number, attempt): (&u64, &Attempt)| {
+            matches!(attempt, Attempt::Over(_)).then_some(*number)
+        };
+        let unwanted: Vec<u64> = all.iter().filter_map(is_over).collect();
+        if unwanted.len() > UNWANTED_MAX {
+            // Numbers grow: the first is the oldest.
+            all.remove(&unwanted[0]);
+        }
+    }
+}
+
+/// Moves a process whose body is on this node, with its descendants.
+pub(crate) fn migrate(
+    node: &Arc<Node>,
+    process: ProcessId,
+    to: u32,
+    requester: u32,
+) -> Result<Moved, MoveError> {
+    let what = format!("cannot move {process}");
+    let Some(device) = &node.device else {
+        let why = format!("{}: {}", node.name(), node.module_problem);
+        return Err(ApiError::new(Code::NotReady, what, why).into());
+    };
+    check_target(node, process, to, &what)?;
+    check_user(node, process, to).map_err(|error| ApiError { what: what.clone(), ..error })?;
+    note(node, EventKind::MigrateStart, process, to, None);
+    tell_command(node, device, process, to);
+    let (end, mut tries) = (Instant::now() + node.time(MOVE_TIME), 0);
+    let mut gathering = descendants::Gathering::default();
+    loop {
+        let (why, is_noted) = match device.migrate(process, to, node.time(MOVE_TIME), requester) {
+            Ok(Ok(attempt)) => match outcome(node, attempt, &what)? {
+                Ok(moved) => return Ok(moved),
+                Err(why) => (why, true),
+            },
+            Ok(Err(why)) => (why, false),
+            Err(errno) => {
+                note(node, EventKind::MigrateRefused, process, to, Some(errno.desc().into()));
+                return Err(ApiError::new(Code::Failure, what, errno.desc()).into());
+            }
+        };
+        tries += u32::from(!why.is_scattered());
+        let away = why.culprit.as_ref().filter(|_| why.is_scattered()).map(|it| it.id);
+        let pause = match away {
+            _ if !may_pass(&why) || tries == TRIES_MAX || Instant::now() > end => None,
+            Some(pid) => gathering.fetch(node, device, ProcessId { pid, ..process }, requester),
+            None => Some(AGAIN_TIME),
+        };
+        let Some(pause) = pause else {
+            if !is_noted {
+                note(node, EventKind::MigrateRefused, process, to, Some(why.in_general()));
+            }
+            let error = match away.and_then(|pid| gathering.kept(pid)) {
+                Some(error) => ApiError { what, ..error },
+                None => why.error(&what, process),
+            };
+            return Err(MoveError::new(why.failure, error));
+        };
+        std::thread::sleep(node.time(pause));
+    }
+}
+
+fn may_pass(why: &Why) -> bool {
+    why.is_about_descendant || why.reasons.contains(eligible::Reason::Vfork)
+}
+
+/// Waits for the end of a move that the module has begun.
+fn outcome(node: &Node, attempt: u64, what: &str) -> Result<Result<Moved, Why>, ApiError> {
+    let result = node.moves.wait_for(attempt).recv_timeout(node.time(MOVE_TIME) * 2);
+    node.moves.forget(attempt);
+    let Ok(event) = result else {
+        return Err(ApiError::new(
+            Code::TimedOut,
+            what,
+            "the module did not report the result in time",
+        )
+        .fix("see `clusterctl ps` for where the process is now"));
+    };
+    Ok(match Why::from_event(&event) {
+        None => Ok(Moved {
+            process: crate::job::end::process(event.job, event.pid),
+            from: node.name().into(),
+            to: node.config.name(event.to),
+            freeze_us: event.freeze_us,
+            total_us: event.total_us,
+        }),
+        Some(why) => Err(why.about(event.culprit)),
+    })
+}
+
+/// Has the target know the command line: there it is in memory that is still here.
+fn tell_command(node: &Arc<Node>, device: &Device, process: ProcessId, to: u32) {
+    let Ok(known) = device.process(process) else { return };
+    let swapped = device.memory_of(None).unwrap_or_default();
+    let swapped = swapped.get(&known.host_pid.unsigned_abs()).copied().unwrap_or(0);
+    let command = ps::command_of(&known, swapped, &node.commands);
+    let node = node.clone();
+    tasks::spawn(move || {
+        let request = PeerRequest::Command { process, command };
+        if let Err(error) = node.ask(to, request, &[], ANSWER_TIME) {
+            log::info!(
+                "cannot send the command line of {process} to {}: {error}",
+                node.config.name(to)
+            );
+        }
+    });
+}
+
+/// Has the target make the job's place, unless the job's user is somebody else there.
+fn check_user(node: &Arc<Node>, process: ProcessId, to: u32) -> Result<(), ApiError> {
+    if node.job(process.job).is_some_and(|record| record.home == to) {
+        return Ok(());
+    }
+    match node.ask(to, PeerRequest::Prepare { job: process.job }, &[], ANSWER_TIME) {
+        Err(CallError::Refused(error)) if error.code == Code::Refused => Err(error),
+        // What else is wrong the move itself meets, and names.
+        _ => Ok(()),
+    }
+}
+
+fn check_target(node: &Node, process: ProcessId, to: u32, what: &str) -> Result<(), MoveError> {
+    let name = node.config.name(to);
+    let refuse = |why: String, failure: Failure| {
+        let why = format!("{why} ({})", failure.name());
+        Err(MoveError::new(failure, ApiError::new(Code::Refused, what, why)))
+    };
+    if to == node.own() {
+        return refuse(format!("it is already on {name}"), Failure::SameNode);
+    }
+    if !node.is_up(to) {
+        return refuse(format!("{name} is down"), Failure::TargetDown);
+    }
+    let known = node.device.as_ref().and_then(|device| device.process(process).ok());
+    let comes_home = known.is_some_and(|it| it.role == ROLE_BODY && it.slot == to);
+    let state = node.state();
+    // What comes home is no new work. The target's kernel has the last word.
+    match state.cordons.why(to) {
+        Some(reason) if !comes_home => {
+            refuse(format!("{name} is cordoned: {reason}"), Failure::Cordoned)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Tells whether a process whose body is here could move.
+pub(crate) fn explain(
+    node: &Arc<Node>,
+    process: ProcessId,
+    requester: u32,
+) -> Result<Inspection, ApiError> {
+    let what = format!("cannot inspect {process}");
+    let Some(device) = &node.device else {
+        return Err(ApiError::new(Code::NotReady, what, &node.module_problem));
+    };
+    let (blockers, reasons) = match device.explain(process, requester) {
+        Ok(None) => (eligible::Reasons::NONE, Vec::new()),
+        Ok(Some(why)) if why.is_scattered() => {
+            descendants::reasons(node, device, process, requester)
+        }
+        Ok(Some(why)) if why.failure == Failure::Ineligible => (why.reasons, why.rows()),
+        Ok(Some(why)) => return Err(why.error(&what, process)),
+        Err(errno) => return Err(ApiError::new(Code::Failure, what, errno.desc())),
+    };
+    let (files, movable) = (far_files(node, process), blockers.is_empty());
+    let explanation = Explanation { process, node: node.name().into(), movable, reasons, files };
+    Ok(Inspection::new(blockers, explanation))
+}
+
+/// What it has cost a process here that its files are at home, as far as that is remembered.
+fn far_files(node: &Node, process: ProcessId) -> Vec<Reason> {
+    let (mut events, _) = node.events.after(0);
+    events.retain(|event| event.process == Some(process));
+    let fix = format!("To avoid this, run `clusterctl migrate {process} --to home`.");
+    [EventKind::MappingRefused, EventKind::FileSlow]
+        .into_iter()
+        .filter(|kind| events.iter().any(|event| event.kind == kind.name()))
+        .map(|kind| Reason { name: kind.name().into(), text: format!("{} {fix}", kind.text()) })
+        .collect()
+}
+
+fn note(node: &Node, kind: EventKind, process: ProcessId, to: u32, reason: Option<String>) {
+    node.note(EventRow {
+        kind: kind.into(),
+        process: Some(process),
+        job: Some(process.job),
+        from: Some(node.name().into()),
+        to: Some(node.config.name(to)),
+        reason,
+        ..EventRow::default()
+    });
+}
+
+/// The module tells the end of a move that began here.
+pub(crate) fn on_migrated(node: &Node, event: EvMigrated) {
+    let why = Why::from_event(&event);
+    let done = why.is_none();
+    node.note(EventRow {
+        kind: if done { EventKind::MigrateDone } else { EventKind::MigrateFailed }.into(),
+        process: Some(crate::job::end::process(event.job, event.pid)),
+        job: Some(event.job),
+        from: Some(node.config.name(event.from)),
+        to: Some(node.config.name(event.to)),
+        reason: why.map(|why| why.in_general()),
+        freeze_us: done.then_some(event.freeze_us),
+        total_us: done.then_some(event.total_us),
+        ..EventRow::default()
+    });
+    node.moves.over(event);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn event(attempt: u64) -> EvMigrated {
+        EvMigrated { attempt, freeze_us: 5, ..EvMigrated::default() }
+    }
+
+    #[test]
+    fn a_result_may_come_before_its_waiter() {
+        let moves = Moves::default();
+        moves.over(event(7));
+        let waited = moves.wait_for(7).recv_timeout(Duration::from_secs(5));
+        assert_eq!(waited.map(|e| e.freeze_us), Ok(5));
+    }
+
+    #[test]
+    fn results_that_nobody_wants_do_not_pile_up() {
+        let moves = Moves::default();
+        let waited = moves.wait_for(1);
+        (2..1000).for_each(|attempt| moves.over(event(attempt)));
+        assert_eq!(moves.all().len(), 1 + UNWANTED_MAX);
+        moves.over(event(1));
+        assert!(waited.try_recv().is_ok(), "it was waited for all the time");
+    }
+}

@@ -1,0 +1,135 @@
+//! The drain during a shutdown. Processes that do not move are killed, so it retries until the
+//! deadline.
+
+use super::attempts::Tried;
+use super::plan::{self, Item};
+use super::run::{note, tell_cordon, Drain};
+use crate::cluster::cordons::Word;
+use crate::job::inventory;
+use crate::node::Node;
+use holon_api::frame::Connection;
+use holon_api::{ApiError, EventKind};
+use std::sync::Arc;
+use std::time::Instant;
+
+/// The reason of a cordon, for those who look at the node meanwhile.
+const GOES_DOWN: &str = "shutting down";
+
+/// Lets nothing in any more, for this node goes down. An administrator's cordon outlasts that; but
+/// if the node `comes_back` by itself, the others must not take it for one that has left.
+pub(crate) fn close(node: &Arc<Node>, comes_back: impl FnOnce() -> bool) {
+    let own = node.own();
+    let drained = {
+        let state = node.state();
+        if state.cordons.has(own) && !state.cordons.is_drained(own) {
+            return;
+        }
+        state.cordons.why(own).cloned()
+    };
+    let is_drained = drained.is_some();
+    if is_drained && !comes_back() {
+        return;
+    }
+    let reason = drained.unwrap_or_else(|| GOES_DOWN.into());
+    let word = Word { is_passing: true, ..node.state().cordons.next(own, Some(reason)) };
+    if is_drained {
+        // In memory alone: the next daemon goes by the administrator's word on disk.
+        node.state().cordons.hear(own, word.clone());
+    } else {
+        inventory::take_word(node, own, word.clone());
+    }
+    tell_cordon(node, own, &word);
+}
+
+fn drain<'a>(node: &'a Arc<Node>, connection: &'a Connection, end: Instant) -> Drain<'a> {
+    let (name, slot, goes_down) = (node.name(), node.own(), true);
+    Drain { node, connection, name, slot, goes_down, end, tried: Tried::whole(), stays: Vec::new() }
+}
+
+/// Moves off this node what can go on without it, and says how far that is.
+pub(crate) fn move_guests(
+    node: &Arc<Node>,
+    connection: &Connection,
+    end: Instant,
+) -> Result<(), ApiError> {
+    let mut drain = drain(node, connection, end);
+    let items = drain.plan()?;
+    if !items.is_empty() {
+        let (count, moving) = (items.len(), plan::moving(&items));
+        let limit = end.saturating_duration_since(Instant::now()).as_secs();
+        drain.progress(format!(
+            "{moving} of {count} processes of other nodes' jobs can move; waiting up to {limit} s"
+        ))?;
+    }
+    note(node, EventKind::DrainStart, node.name(), Some(GOES_DOWN.into()));
+    drain.move_till_end(items)?;
+    for one in &drain.stays {
+        let command = plan::short(&one.command);
+        drain.progress(format!(
+            "{} {command} cannot move and will be killed: {}",
+            one.process, one.reason
+        ))?;
+    }
+    Ok(())
+}
+
+/// Waits until others have fetched what this node keeps for them.
+pub(crate) fn wait_for_fetches(
+    node: &Arc<Node>,
+    connection: &Connection,
+    end: Instant,
+) -> Result<(), ApiError> {
+    drain(node, connection, end).wait_for_fetches()?;
+    note(node, EventKind::DrainDone, node.name(), None);
+    Ok(())
+}
+
+impl Drain<'_> {
+    /// Plans and moves until nothing is left that may yet move, or time is up.
+    fn move_till_end(&mut self, mut items: Vec<Item>) -> Result<(), ApiError> {
+        let mut is_told = false;
+        loop {
+            let before = (self.tried.moved(), self.tried.refusals());
+            if !self.round(&items)? {
+                return Ok(());
+            }
+            let has_refuge = !self.candidates().is_empty();
+            let has_news = (self.tried.moved(), self.tried.refusals()) != before;
+            let pause = plan::pause(&items, has_news, has_refuge);
+            let Some(pause) = pause.filter(|pause| Instant::now() + *pause < self.end) else {
+                return Ok(());
+            };
+            if !pause.is_zero() && !is_told {
+                is_told = true;
+                let count = self.stays.len();
+                self.progress(format!(
+                    "{count} processes cannot move yet; retrying until the deadline"
+                ))?;
+            }
+            if !pause.is_zero() {
+                self.tried.forgive();
+            }
+            std::thread::sleep(pause);
+            items = self.plan()?;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_drained_node_that_only_reboots_says_so() {
+        let word_of = |comes_back: bool| {
+            let node = crate::node::tests::node();
+            let drained = node.state().cordons.next(0, Some("fan".into()));
+            node.state().cordons.hear(0, drained);
+            close(&node, || comes_back);
+            let words = node.state().cordons.words();
+            words.into_iter().map(|(_, word)| (word.reason, word.is_passing)).collect::<Vec<_>>()
+        };
+        assert_eq!(word_of(true), [(Some("fan".into()), true)]);
+        assert_eq!(word_of(false), [(Some("fan".into()), false)]);
+    }
+}

@@ -1,0 +1,370 @@
+//! Executes a drain, in the daemon that the client is connected to.
+//!
+//! Only the cordon is persistent. Running the command again after an interruption continues with
+//! the remaining processes.
+
+use super::attempts::{self, Outcome, Tried};
+use super::plan::{self, Candidate, Fate, Item, Obstacle};
+use crate::api::server::unexpected;
+use crate::cluster::cordons::Word;
+use crate::cluster::record::JobRecord;
+use crate::host::tasks;
+use crate::node::{Node, ACTION_TIME, ANSWER_TIME};
+use crate::rpc::message::{PeerReply, PeerRequest};
+use crate::rpc::transport::CallError;
+use holon_api::frame::Connection;
+use holon_api::request::Reply;
+use holon_api::rows::{DrainResult, EventRow, Left, ProcessRow, Stays};
+use holon_api::{ApiError, Code, EventKind, ProcessState, API_VERSION};
+use std::collections::HashMap;
+use std::sync::mpsc::channel;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Only root can drain a node or shut it down.
+const ROOT: u32 = 0;
+const MOVE_TIME: Duration = Duration::from_secs(90);
+/// How often what is left is counted while memories are being fetched.
+const LOOK_TIME: Duration = Duration::from_millis(250);
+/// Progress is told each time that so many held pages have left.
+const HELD_STEP: u64 = 4096;
+/// Instead of the reason why a process stays.
+const EXPLAIN: &str = "see `clusterctl explain`";
+/// Times that newly found processes are moved too.
+const ROUNDS_MAX: u32 = 5;
+/// Plans in all, with those that follow a refusal.
+const PLANS_MAX: u32 = 64;
+
+/// A drain in progress.
+pub(super) struct Drain<'a> {
+    pub(super) node: &'a Arc<Node>,
+    pub(super) connection: &'a Connection,
+    pub(super) name: &'a str,
+    pub(super) slot: u32,
+    /// It is this node, and at its console somebody waits for it to be off.
+    pub(super) goes_down: bool,
+    pub(super) end: Instant,
+    pub(super) tried: Tried,
+    pub(super) stays: Vec<Stays>,
+}
+
+/// Drains a node and tells the client how it goes.
+pub(crate) fn serve(
+    node: &Arc<Node>,
+    connection: &Arc<Connection>,
+    name: &str,
+    reason: &str,
+    dry_run: bool,
+    time: Duration,
+) -> Result<(), ApiError> {
+    let what = format!("cannot drain {name}");
+    let slot = find(node, name, &what)?;
+    if !node.is_up(slot) {
+        return Err(ApiError::new(
+            Code::Refused,
+            what,
+            "the node is down, so nothing can be moved off it",
+        ));
+    }
+    let begin = Instant::now();
+    if !dry_run {
+        cordon(node, slot, Some(reason.to_owned()));
+    }
+    let (goes_down, tried, stays) = (false, Tried::default(), Vec::new());
+    let end = begin + time;
+    let mut drain = Drain { node, connection, name, slot, goes_down, end, tried, stays };
+    let items = drain.plan()?;
+    let left = drain.left()?;
+    let lines = plan::lines(name, reason, &items, &left, &|slot| node.config.name(slot));
+    drain.say(&Reply::Plan { lines })?;
+    if dry_run {
+        return drain.say(&Reply::Done { note: "nothing was changed (--dry-run)".into() });
+    }
+    note(node, EventKind::DrainStart, name, Some(reason.into()));
+    drain.move_off(items)?;
+    drain.wait_for_fetches()?;
+    drain.tidy();
+    let left = drain.left()?;
+    let fenced = fenced_without(node, slot);
+    let because = plan::obstacles(&left, &drain.stays, fenced);
+    let safe = because.is_empty();
+    // Everybody reads events, and a reason may name files.
+    let named = drain.stays.iter().map(|one| Stays { reason: EXPLAIN.into(), ..one.clone() });
+    let told = plan::obstacles(&left, &named.collect::<Vec<_>>(), fenced);
+    note(node, EventKind::DrainDone, name, (!safe).then(|| told.join("; ")));
+    let result = DrainResult {
+        api_version: API_VERSION.into(),
+        kind: "DrainResult".into(),
+        node: name.into(),
+        moved: drain.tried.moved(),
+        stays: drain.stays.clone(),
+        left,
+        safe,
+        because,
+        seconds: begin.elapsed().as_secs_f64(),
+    };
+    drain.say(&Reply::Drained(Box::new(result)))
+}
+
+/// Restartable jobs on other nodes that these would end if this one were switched off.
+fn fenced_without(node: &Node, slot: u32) -> u32 {
+    if !node.others_may_decide(Some(slot)) {
+        return 0;
+    }
+    let state = node.state();
+    let would_end = |r: &&JobRecord| {
+        let is_up = r.home == node.own() || state.up.contains(&r.home);
+        r.runs_again() && !r.state.is_over() && r.home != slot && is_up
+    };
+    u32::try_from(state.jobs.all().filter(would_end).count()).unwrap_or(u32::MAX)
+}
+
+/// Lets new work in again.
+pub(crate) fn undrain(node: &Arc<Node>, name: &str) -> Result<Reply, ApiError> {
+    let slot = find(node, name, &format!("cannot undrain {name}"))?;
+    let was = node.state().cordons.has(slot);
+    cordon(node, slot, None);
+    let note =
+        if was { format!("{name} accepts work again") } else { format!("{name} was not drained") };
+    Ok(Reply::Done { note })
+}
+
+fn find(node: &Node, name: &str, what: &str) -> Result<u32, ApiError> {
+    let found = node.config.by_name(name).map(|config| config.slot);
+    found.ok_or_else(|| {
+        ApiError::new(Code::NotFound, what, format!("no node is named \"{name}\""))
+            .fix("see `clusterctl node list`")
+    })
+}
+
+/// Makes the cordon known on all nodes.
+fn cordon(node: &Arc<Node>, slot: u32, reason: Option<String>) {
+    let word = node.state().cordons.next(slot, reason);
+    tell_cordon(node, slot, &word);
+}
+
+pub(super) fn tell_cordon(node: &Arc<Node>, slot: u32, word: &Word) {
+    let request = PeerRequest::Cordon { slot, word: word.clone() };
+    for (peer, reply) in node.ask_each(&node.all_up(), &request, ANSWER_TIME) {
+        if let Err(error) = reply {
+            log::warn!("cannot send the cordon update to {}: {error}", node.config.name(peer));
+        }
+    }
+}
+
+pub(super) fn note(node: &Node, kind: EventKind, from: &str, reason: Option<String>) {
+    let from = Some(from.to_owned());
+    node.note(EventRow { kind: kind.into(), from, reason, ..EventRow::default() });
+}
+
+impl Drain<'_> {
+    fn say(&self, reply: &Reply) -> Result<(), ApiError> {
+        self.connection.send(reply).map_err(|_| {
+            // Nobody listens: stop moving. The cordon stays, as the client was told.
+            ApiError::new(
+                Code::Cancelled,
+                "the drain was interrupted",
+                "the client has disconnected",
+            )
+        })
+    }
+
+    pub(super) fn progress(&self, line: String) -> Result<(), ApiError> {
+        self.say(&Reply::Progress { line })
+    }
+
+    /// What becomes of one process: too much for a console.
+    fn detail(&self, line: String) -> Result<(), ApiError> {
+        if self.goes_down {
+            return Ok(());
+        }
+        self.progress(line)
+    }
+
+    fn rows(&self) -> Result<Vec<ProcessRow>, ApiError> {
+        match self.node.ask(self.slot, PeerRequest::Rows, &[], ANSWER_TIME) {
+            Ok(PeerReply::Rows { mut rows }) => {
+                if self.goes_down {
+                    plan::drop_doomed(self.name, &mut rows);
+                }
+                Ok(rows)
+            }
+            other => {
+                Err(unexpected(self.node, self.slot, "cannot list the node's processes", other))
+            }
+        }
+    }
+
+    fn left(&self) -> Result<Left, ApiError> {
+        match self.node.ask(self.slot, PeerRequest::Left, &[], ANSWER_TIME) {
+            Ok(PeerReply::Left(left)) => Ok(left),
+            other => Err(unexpected(
+                self.node,
+                self.slot,
+                "cannot determine what remains on the node",
+                other,
+            )),
+        }
+    }
+
+    fn obstacle(&self, row: &ProcessRow) -> Option<Obstacle> {
+        if row.state == ProcessState::Zombie {
+            return Some(Obstacle::other("it has exited, and its parent has not reaped it"));
+        }
+        let request = PeerRequest::Explain { process: row.id, requester: ROOT };
+        match self.node.ask(self.slot, request, &[], ANSWER_TIME) {
+            Ok(PeerReply::Explained(inspection)) if inspection.reasons().is_empty() => None,
+            Ok(PeerReply::Explained(inspection)) => {
+                Some(Obstacle { reasons: inspection.reasons(), text: inspection.summary() })
+            }
+            // It has ended: the move hears so too, and then it is none of those that stay.
+            Err(CallError::Refused(error)) if error.code == Code::NotFound => None,
+            Ok(_) => Some(Obstacle::other(CallError::Nonsense)),
+            Err(error) => Some(Obstacle::other(error)),
+        }
+    }
+
+    pub(super) fn candidates(&self) -> Vec<Candidate> {
+        crate::api::status::refresh_infos(self.node);
+        let state = self.node.state();
+        let fit = |slot: &u32| *slot != self.slot && !state.cordons.has(*slot);
+        let infos = state.infos.iter().filter(|(slot, _)| fit(slot));
+        infos
+            .map(|(slot, info)| Candidate {
+                slot: *slot,
+                name: self.node.config.name(*slot),
+                info: info.clone(),
+            })
+            .collect()
+    }
+
+    pub(super) fn plan(&mut self) -> Result<Vec<Item>, ApiError> {
+        let (rows, node, slot) = (self.rows()?, self.node, self.slot);
+        self.tried.sees(&rows);
+        self.tried.forget_ended(|process| {
+            let answer = node.ask(slot, PeerRequest::Where { process }, &[], ANSWER_TIME);
+            matches!(answer, Err(CallError::Refused(error)) if error.code == Code::NotFound)
+        });
+        Ok(plan::make(&rows, |row| self.obstacle(row), &self.candidates(), &self.tried))
+    }
+
+    /// Moves what can move; again for what was refused, or was forked or orphaned meanwhile.
+    fn move_off(&mut self, mut items: Vec<Item>) -> Result<(), ApiError> {
+        let mut rounds = 0;
+        for _ in 0..PLANS_MAX {
+            let refusals = self.tried.refusals();
+            if !self.round(&items)? || plan::moving(&items) == 0 || Instant::now() > self.end {
+                return Ok(());
+            }
+            items = self.plan()?;
+            rounds += u32::from(self.tried.refusals() == refusals);
+            if rounds == ROUNDS_MAX {
+                break;
+            }
+        }
+        self.stays =
+            attempts::stays(&items, &HashMap::new(), "new processes keep appearing; drain again");
+        Ok(())
+    }
+
+    /// Carries a plan out. False if time is up.
+    pub(super) fn round(&mut self, items: &[Item]) -> Result<bool, ApiError> {
+        let goal = self.tried.moved() + plan::moving(items);
+        let (mut outcomes, mut is_in_time) = (HashMap::new(), true);
+        for (i, item) in items.iter().enumerate() {
+            let Fate::Moves(to) = item.fate else { continue };
+            if Instant::now() > self.end {
+                self.progress("the timeout has expired".into())?;
+                is_in_time = false;
+                break;
+            }
+            let outcome = self.move_one(item, to, i + 1, items.len())?;
+            self.tried.note(items, item.row.id, to, &outcome);
+            outcomes.insert(item.row.id, outcome);
+            if self.goes_down {
+                self.progress(format!("{} of {goal} processes moved", self.tried.moved()))?;
+            }
+        }
+        self.stays = attempts::stays(items, &outcomes, "the timeout expired before its turn");
+        Ok(is_in_time)
+    }
+
+    /// Asks the node. This one would answer itself, and take as long as that lasts.
+    fn ask_in_time(&self, request: PeerRequest, time: Duration) -> Result<PeerReply, CallError> {
+        let (node, slot, (sender, answer)) = (self.node.clone(), self.slot, channel());
+        tasks::spawn(move || drop(sender.send(node.ask(slot, request, &[], time))));
+        answer.recv_timeout(self.node.time(time)).unwrap_or(Err(CallError::TimedOut))
+    }
+
+    fn move_one(&self, item: &Item, to: u32, i: usize, total: usize) -> Result<Outcome, ApiError> {
+        let id = item.row.id;
+        let target = self.node.config.name(to);
+        let command = plan::short(&item.row.command);
+        self.detail(format!("[{i}/{total}] {id} {command} -> {target}"))?;
+        let request = PeerRequest::Migrate { process: id, to, requester: ROOT };
+        // The module goes on with a move that is under way; what is left is counted at the end.
+        let left = self.end.saturating_duration_since(Instant::now()) / self.node.config.timescale;
+        match self.ask_in_time(request, MOVE_TIME.min(left)) {
+            Ok(PeerReply::Moved(moved)) => {
+                let (freeze, total_ms) = (ms(moved.freeze_us), ms(moved.total_us));
+                self.detail(format!(
+                    "[{i}/{total}] {id} moved to {target}: downtime {freeze:.1} ms, total \
+                     {total_ms:.0} ms"
+                ))?;
+                Ok(Outcome::Moved)
+            }
+            other => {
+                let mut error = unexpected(self.node, self.slot, "", other);
+                if Instant::now() > self.end {
+                    error.why = "the timeout expired during the move".into();
+                }
+                if error.code == Code::NotFound {
+                    return Ok(Outcome::Ended);
+                }
+                self.detail(format!("[{i}/{total}] {id} did not move: {}", error.why))?;
+                Ok(Outcome::Failed(error.why))
+            }
+        }
+    }
+
+    /// Clears namespaces up.
+    fn tidy(&self) {
+        let tidied = self.node.ask(self.slot, PeerRequest::Tidy, &[], ACTION_TIME);
+        if let Err(error) = tidied {
+            log::warn!("cannot remove idle job namespaces on {}: {error}", self.name);
+        }
+    }
+
+    /// Waits until what the node keeps for others was fetched, if they are there.
+    pub(super) fn wait_for_fetches(&self) -> Result<(), ApiError> {
+        let (mut told, mut held_pages) = (0, 0);
+        loop {
+            let left = self.left()?;
+            let waiting = left.spaces + left.attempts;
+            let is_left = waiting == 0 && left.held_pages == 0;
+            let is_alone = self.node.all_up() == [self.slot];
+            if is_left || is_alone || Instant::now() > self.end {
+                return Ok(());
+            }
+            if waiting != told {
+                told = waiting;
+                self.progress(format!(
+                    "waiting for {waiting} moved processes to fetch their memory"
+                ))?;
+            }
+            if left.held_pages / HELD_STEP != held_pages {
+                held_pages = left.held_pages / HELD_STEP;
+                let mib = left.held_pages >> 8;
+                self.progress(format!(
+                    "waiting for other nodes to reclaim {mib} MiB of lent memory"
+                ))?;
+            }
+            std::thread::sleep(LOOK_TIME);
+        }
+    }
+}
+
+fn ms(us: u64) -> f64 {
+    // Far below 2^53 for any move, so exact.
+    us as f64 / 1000.0
+}

@@ -1,0 +1,3 @@
+//! Decides where processes run.
+
+pub(crate) mod drain;

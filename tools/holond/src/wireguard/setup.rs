@@ -1,0 +1,160 @@
+//! Creates and removes the WireGuard tunnel.
+
+use super::{command, key, plan, query, Problem, INTERFACE};
+use crate::config::{Config, Encryption};
+use crate::host::nfs_cleanup;
+use anyhow::Context;
+use nix::fcntl::{Flock, FlockArg};
+use std::fs::{self, File};
+use std::net::SocketAddr;
+use std::path::Path;
+
+/// Where the module talks.
+const BOUND: &str = "/proc/sys/holon/wire";
+
+/// Whose turn it is.
+const TURN: &str = "/run/holon/wire.lock";
+
+/// Keeps the tunnel from being made and taken away at once: a daemon that starts may meet the end
+/// of what was made for the last life of the module.
+pub(crate) fn turn() -> anyhow::Result<Flock<File>> {
+    let file = File::create(TURN).with_context(|| format!("cannot create {TURN}"))?;
+    Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, errno)| errno).context("flock")
+}
+
+/// The interface and datagram size to configure the module with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Binding {
+    /// The number of the one interface to use; 0: any.
+    pub(crate) ifindex: u32,
+    /// Payload bytes per datagram; 0: the module's default.
+    pub(crate) mtu: u32,
+}
+
+/// Where a module that is configured talks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Bound {
+    address: SocketAddr,
+    ifindex: u32,
+}
+
+impl Bound {
+    fn parse(text: &str) -> Option<Self> {
+        let (address, ifindex) = text.trim().split_once(" dev ")?;
+        Some(Self { address: address.parse().ok()?, ifindex: ifindex.parse().ok()? })
+    }
+
+    /// Whether its interface, if it needs one, is still the one with this number.
+    fn stands(&self, tunnel: Option<u32>) -> bool {
+        self.ifindex == 0 || tunnel == Some(self.ifindex)
+    }
+
+    fn text(&self) -> String {
+        match self.ifindex {
+            0 => format!("{} without encryption", self.address),
+            _ => format!("{} through interface {}", self.address, self.ifindex),
+        }
+    }
+}
+
+/// Whether a module talks to peers as an earlier daemon had it do.
+pub(crate) fn still_talks() -> bool {
+    let index = fs::read_to_string(format!("/sys/class/net/{INTERFACE}/ifindex"));
+    let index = index.ok().and_then(|text| text.trim().parse().ok());
+    let bound = Bound::parse(&fs::read_to_string(BOUND).unwrap_or_default());
+    bound.is_some_and(|bound| bound.stands(index))
+}
+
+/// Brings about what `nodes.toml` says. Done again, it changes nothing.
+pub(crate) fn set_up(config: &Config) -> Result<Binding, Problem> {
+    let bound = Bound::parse(&fs::read_to_string(BOUND).unwrap_or_default());
+    let binding = match config.encryption {
+        Encryption::Wireguard => make(config, bound)?,
+        Encryption::Plain => {
+            tidy(bound);
+            Binding { ifindex: 0, mtu: config.mtu }
+        }
+    };
+    let wanted = Bound { address: config.own_node().addr, ifindex: binding.ifindex };
+    match bound {
+        Some(bound) if bound != wanted => Err(Problem::Bound(bound.text(), wanted.text())),
+        _ => Ok(binding),
+    }
+}
+
+/// An interface of the time before plain was chosen is of no use any more.
+fn tidy(bound: Option<Bound>) {
+    let there = Path::new("/sys/class/net").join(INTERFACE).exists();
+    if there && bound.is_none_or(|bound| bound.ifindex == 0) {
+        if let Err(problem) = remove() {
+            log::warn!("cannot remove {INTERFACE}: {problem}");
+        }
+    }
+}
+
+/// Makes the interface as it shall be.
+fn make(config: &Config, bound: Option<Bound>) -> Result<Binding, Problem> {
+    let own = config.own_node();
+    let key = key::ensure(Path::new(key::PATH))?;
+    let public = key.public()?;
+    if let Some(given) = own.key.as_ref().filter(|given| **given != public) {
+        return Err(Problem::OtherKey { given: given.clone(), own: public });
+    }
+    let links = query::links()?;
+    let mtu = plan::mtu(&links, &query::routes(config));
+    // A module that talks already knows the interface by its number.
+    let index = bound.map(|bound| bound.ifindex).filter(|index| *index != 0);
+    for call in plan::commands(config, &links, mtu, index, &key)? {
+        command::output(&call).map_err(|problem| plan::explain(problem, own.outer.port()))?;
+    }
+    let links = query::links()?;
+    let made = plan::ours(&links).ok_or(Problem::Gone)?;
+    let fits = if config.mtu == 0 { plan::payload(mtu) } else { config.mtu };
+    Ok(Binding { ifindex: made.ifindex, mtu: fits })
+}
+
+/// This node's line for `nodes.toml`; makes its key if there is none.
+pub fn key_line() -> anyhow::Result<String> {
+    let public = key::ensure(Path::new(key::PATH))?.public()?;
+    Ok(format!("key = \"{public}\""))
+}
+
+/// Removes the tunnel after the module has been unloaded. Fails while the module is still bound.
+pub fn take_down() -> anyhow::Result<()> {
+    fs::create_dir_all("/run/holon").context("cannot create /run/holon")?;
+    let _turn = turn()?;
+    if let Some(bound) = Bound::parse(&fs::read_to_string(BOUND).unwrap_or_default()) {
+        anyhow::bail!("the module is still bound to {}: unload it first", bound.text());
+    }
+    nfs_cleanup::run();
+    remove()?;
+    Ok(())
+}
+
+/// Takes the interface away with its peers and the route to them.
+fn remove() -> Result<(), Problem> {
+    if plan::ours(&query::links()?).is_some_and(plan::Link::is_wireguard) {
+        command::output(&command::Call::new("ip", &["link", "delete", "dev", INTERFACE]))?;
+    }
+    let routes = ["route", "flush", "type", "blackhole", "proto", plan::PROTO];
+    command::output(&command::Call::new("ip", &routes)).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn where_the_module_talks_is_read() {
+        let bound = Bound::parse("10.213.77.1:7789 dev 7\n").expect("good");
+        assert_eq!((bound.address.port(), bound.ifindex), (7789, 7));
+        assert_eq!(bound.text(), "10.213.77.1:7789 through interface 7");
+        let clear = Bound::parse("10.77.0.1:7788 dev 0").expect("good");
+        assert_eq!(clear.text(), "10.77.0.1:7788 without encryption");
+        assert!(clear.stands(None) && bound.stands(Some(7)));
+        assert!(!bound.stands(None) && !bound.stands(Some(8)), "the tunnel was made anew");
+        for text in ["", "none", "10.77.0.1:7788", "x dev 1", "10.77.0.1:7788 dev x"] {
+            assert_eq!(Bound::parse(text), None, "{text}");
+        }
+    }
+}
