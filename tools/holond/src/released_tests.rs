@@ -1,9 +1,8 @@
 //! Starts the daemon's state from the data that released versions stored (`tests/released`).
 
-use crate::api::status;
-use crate::cluster::membership;
-use crate::cluster::store;
+use crate::cluster::{membership, store};
 use crate::config::{Config, Encryption};
+use crate::job::list;
 use crate::node::Node;
 use crate::wireguard::Wire;
 use holon_api::rows::EventRow;
@@ -58,7 +57,7 @@ impl Drop for StateDir {
 fn assert_jobs(dir: &StateDir, expected: &Value, next_number: u32) {
     for _ in 0..2 {
         let node = dir.start();
-        let listed = serde_json::to_value(status::jobs(&node, true).items).expect("JSON");
+        let listed = serde_json::to_value(list::jobs(&node, true).items).expect("JSON");
         assert_eq!(listed, *expected);
         assert_eq!(node.state().jobs.next_number(), next_number);
         assert!(node.is_majority(&[0, 1]) && !node.is_majority(&[0]), "node1 keeps its vote");

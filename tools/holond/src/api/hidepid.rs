@@ -1,9 +1,9 @@
 //! Hides other users' jobs from a client if this machine's `/proc` is mounted with `hidepid=`.
 
-use crate::cluster::verdict::MEMORY_LOST;
 use crate::host::caller::Caller;
 use crate::host::text;
 use crate::node::Node;
+use crate::swap::loss::MEMORY_LOST;
 use holon_api::request::Reply;
 use holon_api::ProcessId;
 use std::os::unix::net::UnixStream;

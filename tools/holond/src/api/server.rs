@@ -1,10 +1,10 @@
 //! Serves the requests of `clusterctl`: checks permissions and dispatches each request.
 
 use super::{events, hidepid, status};
-use crate::attach::reattach;
-use crate::attach::run;
+use crate::attach::{reattach, run};
 use crate::cluster::record::{JobRecord, JobState};
-use crate::host::caller::{Caller, OF_A_USER};
+use crate::host::caller::{permission, stray, Caller, OF_A_USER};
+use crate::job::list;
 use crate::kernel::blockers::Why;
 use crate::lifecycle::shutdown;
 use crate::migrate::locate;
@@ -90,8 +90,8 @@ fn answer(
     let reply = match request {
         Request::Status => Reply::Status(Box::new(status::status(node))),
         Request::NodeList => Reply::Nodes(List::new("NodeList", status::nodes(node))),
-        Request::JobList { all } => Reply::Jobs(status::jobs(node, all)),
-        Request::Ps => Reply::Processes(status::processes(node)),
+        Request::JobList { all } => Reply::Jobs(list::jobs(node, all)),
+        Request::Ps => Reply::Processes(list::processes(node)),
         Request::Memory => Reply::Memory(swap::rows::all(node)),
         Request::Blast { node: name } => Reply::Blast(Box::new(swap::blast::all(node, &name)?)),
         Request::Events { follow } => return events::serve(node, connection, caller, follow),
@@ -129,16 +129,6 @@ fn answer(
         },
     };
     send(connection, &hidepid::filtered(node, caller, socket, reply))
-}
-
-/// The refusal of a caller that is not where its user number, or what it sees, is this machine's.
-pub(crate) fn stray(what: &str, why: anyhow::Error) -> ApiError {
-    ApiError::new(Code::Permission, what, format!("{why:#}"))
-        .fix("run clusterctl from an ordinary login session on this machine")
-}
-
-pub(crate) fn permission(what: &str) -> ApiError {
-    ApiError::new(Code::Permission, what, "only root may do this").fix("use sudo")
 }
 
 fn root_only(caller: Caller, what: &str) -> Result<(), ApiError> {

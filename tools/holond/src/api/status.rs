@@ -1,45 +1,15 @@
 //! Collects processes, jobs, node statistics and alarms from all nodes, for `clusterctl`.
 
 use crate::cluster::cordons::Word;
-use crate::cluster::load::NodeInfo;
-use crate::cluster::record::JobState;
 use crate::config::differences;
-use crate::host::ps;
+use crate::job::list;
 use crate::node::{Node, ANSWER_TIME};
 use crate::rpc::message::{PeerReply, PeerRequest};
 use crate::wireguard::Handshake;
-use holon_api::rows::{
-    ConfigRow, EncryptionRow, JobRow, List, ModuleRow, NodeRow, ProcessRow, Status,
-};
-use holon_api::{NodeState, ProcessState, API_VERSION};
+use holon_api::rows::{ConfigRow, EncryptionRow, ModuleRow, NodeRow, Status};
+use holon_api::{NodeState, API_VERSION};
 use std::collections::HashMap;
 use std::sync::Arc;
-
-/// What the commands of one list may take up: a client takes 16 MiB in all.
-const COMMANDS_LEN_MAX: usize = 4 << 20;
-
-/// All processes of all jobs.
-pub(crate) fn processes(node: &Arc<Node>) -> List<ProcessRow> {
-    let mut list = List::new("ProcessList", Vec::new());
-    let up = node.all_up();
-    for (slot, reply) in node.ask_each(&up, &PeerRequest::Rows, ANSWER_TIME) {
-        match reply {
-            Ok(PeerReply::Rows { rows }) => list.items.extend(rows),
-            _ => list.missing.push(node.config.name(slot)),
-        }
-    }
-    list.items = merge(list.items);
-    ps::fit(list.items.iter_mut().map(|row| &mut row.command), COMMANDS_LEN_MAX);
-    list
-}
-
-/// One row for each process. In the moment of a commit both nodes may show it: the source as moving
-/// still, the target as what it is.
-fn merge(mut rows: Vec<ProcessRow>) -> Vec<ProcessRow> {
-    rows.sort_by_key(|row| (row.id, row.state == ProcessState::Moving));
-    rows.dedup_by_key(|row| row.id);
-    rows
-}
 
 /// All nodes, down ones too.
 pub(crate) fn nodes(node: &Arc<Node>) -> Vec<NodeRow> {
@@ -80,34 +50,10 @@ pub(crate) fn nodes(node: &Arc<Node>) -> Vec<NodeRow> {
     rows.collect()
 }
 
-/// Jobs.
-pub(crate) fn jobs(node: &Arc<Node>, all: bool) -> List<JobRow> {
-    let processes = processes(node);
-    let mut counts: HashMap<u32, u32> = HashMap::new();
-    for row in &processes.items {
-        *counts.entry(row.job).or_default() += 1;
-    }
-    let state = node.state();
-    let mut list = List::new("JobList", Vec::new());
-    list.missing = processes.missing;
-    for record in
-        state.jobs.all().filter(|r| all || !r.state.is_over() || r.state == JobState::Fenced)
-    {
-        let count = counts.get(&record.job).copied().unwrap_or(0);
-        let mut row = record.row(node.config.name(record.home), count);
-        let home_is_up = record.home == node.own() || state.up.contains(&record.home);
-        if !home_is_up && !record.state.is_over() {
-            row.state = "home-down".into();
-        }
-        list.items.push(row);
-    }
-    list
-}
-
 /// All in short.
 pub(crate) fn status(node: &Arc<Node>) -> Status {
     let nodes = nodes(node);
-    let processes = processes(node);
+    let processes = list::processes(node);
     let (encryption, handshakes) = node.wire.status(&node.config);
     let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
     let nodes_up = count(nodes.iter().filter(|n| n.state == NodeState::Up).count());
@@ -240,22 +186,9 @@ fn complaint(node: &Node, slot: u32, handshakes: &[(u32, Handshake)]) -> Option<
     handshake.complaint(node.config.node(slot)?)
 }
 
-/// What a daemon last told about each node that may get work, for placement.
-pub(crate) fn refresh_infos(node: &Arc<Node>) {
-    let up = node.all_up();
-    let mut infos: Vec<(u32, NodeInfo)> = Vec::new();
-    for (slot, reply) in node.ask_each(&up, &PeerRequest::Info, ANSWER_TIME) {
-        if let Ok(PeerReply::Info(info)) = reply {
-            infos.push((slot, *info));
-        }
-    }
-    node.state().infos = infos.into_iter().collect();
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holon_api::ProcessId;
 
     #[test]
     fn a_removed_node_that_is_still_connected_is_an_alarm() {
@@ -263,32 +196,6 @@ mod tests {
         node.state().strangers.insert(7);
         let said = alarms(&node, &nodes(&node), &EncryptionRow::default(), &[]);
         assert!(said.iter().any(|alarm| alarm.contains("slot 7 was removed")), "{said:?}");
-    }
-
-    #[test]
-    fn the_row_that_is_not_moving_is_the_bodys() {
-        let row = |pid, node: &str, state| ProcessRow {
-            parent: 0,
-            origin: "node1".into(),
-            has_surrogate: false,
-            id: ProcessId { job: 3, pid },
-            job: 3,
-            pid,
-            user: "root".into(),
-            home: "node1".into(),
-            node: node.into(),
-            state,
-            local_bytes: 0,
-            remote_bytes: 0,
-            command: "counter".into(),
-        };
-        let rows = vec![
-            row(17, "node1", ProcessState::Moving),
-            row(17, "node2", ProcessState::Running),
-            row(18, "node1", ProcessState::Moving),
-        ];
-        let shown: Vec<_> = merge(rows).into_iter().map(|r| (r.pid, r.node)).collect();
-        assert_eq!(shown, [(17, "node2".to_owned()), (18, "node1".to_owned())]);
     }
 
     #[test]

@@ -4,15 +4,13 @@
 //! A client with a terminal gets that terminal back. Any other client only waits for the exit
 //! status: its command has inherited the client's streams, or writes to a log on its new home.
 
-use super::input;
-use super::run;
-use crate::cluster::record::{JobRecord, JobState};
+use super::{input, run};
+use crate::cluster::record::{log_path, JobRecord, JobState};
 use crate::host::caller::Caller;
 use crate::host::tasks;
 use crate::job::fd_store;
 use crate::job::session::{self, Client};
 use crate::job::start::Started;
-use crate::job::stdio::log_path;
 use crate::node::{Node, ACTION_TIME, ANSWER_TIME};
 use crate::rpc::message::{PeerReply, PeerRequest};
 use crate::rpc::transport::CallError;

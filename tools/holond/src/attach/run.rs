@@ -2,8 +2,8 @@
 //! streams.
 
 use super::input;
-use crate::api::server::{permission, stray, unexpected};
-use crate::host::caller::{Caller, Rights, OF_A_JOB};
+use crate::api::server::unexpected;
+use crate::host::caller::{permission, stray, Caller, Rights, OF_A_JOB};
 use crate::host::users::{account, Account};
 use crate::job::session::Client;
 use crate::job::start;

@@ -4,12 +4,17 @@
 //! offline cannot bring an old cordon back.
 
 use super::store::{self, STATE_DIR};
+use crate::node::Node;
+use crate::rpc::message::PeerRequest;
+use crate::sched::placement;
+use holon_api::rows::EventRow;
+use holon_api::EventKind;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
+use std::{fs, io};
 
 /// Holds the last word about this node: other nodes may all be off when it starts.
 const FILE: &str = "cordon.json";
@@ -105,9 +110,79 @@ pub(crate) fn kept() -> Option<Word> {
     .ok()
 }
 
+/// Hears whether a node is cordoned.
+pub(crate) fn cordon(node: &Arc<Node>, slot: u32, word: Word) {
+    let is_own = slot == node.own();
+    let answer = is_own.then(|| node.state().cordons.answer(slot, &word)).flatten();
+    if let Some(answer) = &answer {
+        node.tell_peers(PeerRequest::Cordon { slot, word: answer.clone() });
+    }
+    take_word(node, slot, answer.unwrap_or(word));
+}
+
+/// Does what a word about a node says.
+pub(crate) fn take_word(node: &Arc<Node>, slot: u32, word: Word) {
+    let is_own = slot == node.own();
+    if is_own && node.state().cordons.is_news(slot, &word) {
+        if let Err(error) = keep(&word) {
+            log::error!(
+                "cannot store this node's cordon state: {error}; it may be lost at a reboot"
+            );
+        }
+    }
+    let reason = word.reason.clone();
+    if !node.state().cordons.hear(slot, word) {
+        return;
+    }
+    if is_own {
+        node.note(EventRow {
+            kind: if reason.is_some() {
+                EventKind::NodeCordoned
+            } else {
+                EventKind::NodeUncordoned
+            }
+            .into(),
+            reason,
+            ..EventRow::default()
+        });
+        tell_kernel(node);
+    }
+    placement::refresh_placement(node);
+}
+
+/// The kernel refuses what comes to a cordoned node, and keeps the cordon when this daemon ends.
+fn tell_kernel(node: &Node) {
+    let Some(device) = &node.device else { return };
+    let why = node.state().cordons.why(node.own()).cloned();
+    if let Err(errno) = device.set_cordon(why.as_deref()) {
+        log::error!("cannot set the cordon state in the module: {errno}");
+    }
+}
+
+/// Whether this node is cordoned as an earlier daemon left it: in the kernel, which may have been
+/// started anew, and on disk.
+pub(crate) fn read_cordon(node: &Arc<Node>) {
+    match node.device.as_ref().map(|device| device.cordon()) {
+        Some(Ok(Some(why))) => {
+            let word = Word { revision: 0, reason: Some(why), is_passing: false };
+            node.state().cordons.hear(node.own(), word);
+        }
+        None | Some(Ok(None)) => {}
+        Some(Err(errno)) => {
+            log::error!("cannot read the cordon state from the module: {errno}");
+        }
+    }
+    if let Some(word) = kept() {
+        cordon(node, node.own(), word);
+    }
+    // The kernel may have outlived a shutdown, and take the node for one that goes down.
+    tell_kernel(node);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::peers;
 
     fn fan() -> Option<String> {
         Some("fan".into())
@@ -209,18 +284,18 @@ mod tests {
 
     #[test]
     fn a_daemon_that_has_just_begun_is_told_who_has_left() {
-        use crate::rpc::message::ConfigWord;
+        use crate::cluster::peers::ConfigWord;
         let node = crate::node::tests::node();
         node.state().peer_up(1);
-        let mut hello = crate::rpc::serve::own_hello(&node, 0);
+        let mut hello = peers::own_hello(&node, 0);
         (hello.left, hello.config) = (vec![2], ConfigWord::default());
-        crate::rpc::serve::take_hello(&node, 1, &hello);
-        assert_eq!(crate::rpc::serve::own_hello(&node, 1).left, [2], "and tells it on");
+        peers::take_hello(&node, 1, &hello);
+        assert_eq!(peers::own_hello(&node, 1).left, [2], "and tells it on");
         assert!(!node.others_may_decide(Some(1)), "of three one has left and one goes");
         node.state().peer_up(2);
         node.state().lives.insert(2, 7);
         node.state().peer_down(2, false);
-        crate::rpc::serve::take_hello(&node, 1, &hello);
+        peers::take_hello(&node, 1, &hello);
         assert!(node.state().left.is_empty(), "it has seen it come back, and die");
     }
 }

@@ -1,8 +1,11 @@
 //! Measures the load of this node, and ranks nodes as targets for moves and exec placement.
 
 use super::record::JobRecord;
+use crate::node::{Node, ANSWER_TIME};
+use crate::rpc::message::{PeerReply, PeerRequest};
 use serde::{Deserialize, Serialize};
 use std::fs;
+use std::sync::Arc;
 
 /// The load and capacity that a daemon reports for its node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -83,6 +86,30 @@ pub(crate) fn best(candidates: &[(u32, NodeInfo, u32)], bytes: u64) -> Option<u3
 pub(crate) fn count_jobs<'a>(records: impl Iterator<Item = &'a JobRecord>, home: u32) -> u32 {
     let count = records.filter(|r| r.home == home && !r.state.is_over()).count();
     u32::try_from(count).unwrap_or(u32::MAX)
+}
+
+/// What a daemon last told about each node that may get work, for placement.
+pub(crate) fn refresh_infos(node: &Arc<Node>) {
+    let up = node.all_up();
+    let mut infos: Vec<(u32, NodeInfo)> = Vec::new();
+    for (slot, reply) in node.ask_each(&up, &PeerRequest::Info, ANSWER_TIME) {
+        if let Ok(PeerReply::Info(info)) = reply {
+            infos.push((slot, *info));
+        }
+    }
+    node.state().infos = infos.into_iter().collect();
+}
+
+/// How it is doing.
+pub(crate) fn info(node: &Node) -> NodeInfo {
+    let counts = node.device.as_ref().and_then(|d| d.counts().ok()).unwrap_or_default();
+    NodeInfo {
+        jobs: count_jobs(node.state().jobs.all(), node.own()),
+        bodies: counts.bodies,
+        surrogates: counts.surrogates,
+        version: node.module_version(),
+        ..measure()
+    }
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 use super::simulation::{set, Cluster};
 use super::*;
 use crate::cluster::membership::persist::AHEAD;
+use crate::cluster::peers;
 use crate::rpc::message::{PeerReply, PeerRequest};
-use crate::rpc::serve;
 
 #[test]
 fn from_three_to_five_file_by_file() {
@@ -306,7 +306,7 @@ fn hellos_arrive_as_they_were_sent() {
     let node = crate::node::tests::node();
     node.state().up.insert(1);
     assert_eq!((node.voters(), node.has_quorum()), (vec![0, 1], true), "it has not spoken yet");
-    let hello = || Box::new(serve::own_hello(&node, 1));
+    let hello = || Box::new(peers::own_hello(&node, 1));
     let request = serde_json::to_vec(&PeerRequest::Hello(hello())).expect("JSON");
     let reply = serde_json::to_vec(&PeerReply::Hello(hello())).expect("JSON");
     let Ok(PeerRequest::Hello(asked)) = serde_json::from_slice(&request) else {
@@ -316,6 +316,6 @@ fn hellos_arrive_as_they_were_sent() {
     let ours = node.state().membership.ours.clone();
     assert_eq!([&asked.config.member, &said.config.member], [&ours; 2]);
     said.config.member.sets.clear();
-    serve::take_hello(&node, 1, &said);
+    peers::take_hello(&node, 1, &said);
     assert_eq!((node.voters(), node.has_quorum()), (vec![0], false), "a new node has no vote");
 }

@@ -8,6 +8,7 @@ pub(crate) mod number;
 pub(crate) mod peers;
 pub(crate) mod reconcile;
 pub(crate) mod record;
+pub(crate) mod state;
 pub(crate) mod store;
 pub(crate) mod table;
 pub(crate) mod takeover;

@@ -1,25 +1,24 @@
-//! Handles peers that fail or connect, and the effect on jobs.
-//!
-//! When a home fails, the processes of its jobs on this node are killed at once;
-//! [`super::takeover`] decides later whether to restart them. A node that is cut off from a
-//! possible majority fences its own restartable jobs ([`fence_own`]) before that majority can
-//! restart them.
+//! Tracks which peers are connected, and exchanges state with them.
 
-use super::membership;
-use super::record::{JobRecord, JobState};
-use crate::attach::reattach;
-use crate::host::cgroup;
+use super::cordons::{self, Word};
+use super::membership::{self, Member};
+use super::merge;
+use super::record::JobRecord;
+use super::verdict::{self, GivenUp};
+use crate::attach::{input, reattach};
+use crate::config::Shared;
 use crate::host::tasks;
-use crate::job::end;
-use crate::job::start;
+use crate::job::failure;
 use crate::kernel::event::Down;
 use crate::node::{Node, ACTION_TIME, ANSWER_TIME};
 use crate::rpc::message::{PeerReply, PeerRequest};
 use crate::rpc::transport::CallError;
-use holon_api::request::{Reply, Restart};
+use crate::swap::loss;
+use holon_api::request::Reply;
 use holon_api::rows::EventRow;
+use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The transport's: a peer not heard for so long is down, and how often each is heard.
 const SILENCE_TIME: Duration = Duration::from_millis(netproto::config::SILENCE.as_ms());
@@ -35,9 +34,6 @@ const PIECE_LEN: usize = 256 << 10;
 const RECORD_LEN: usize = 1024;
 /// Between two questions to a home that does not answer well.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// How long the module's word about a lost body may come after the surrogate's end.
-const WORD_TIME: Duration = Duration::from_secs(1);
-const WORD_PAUSE: Duration = Duration::from_millis(20);
 
 /// A peer is gone.
 pub(crate) fn on_peer_down(node: &Arc<Node>, slot: u32, reason: Down) {
@@ -56,82 +52,11 @@ pub(crate) fn on_peer_down(node: &Arc<Node>, slot: u32, reason: Down) {
     let status = holon_api::EXIT_NODE_LOST;
     node.sessions.lose_home(slot, None, &Reply::Exited { status, note, again: true });
     reattach::clients_away(node, slot, None);
-    fence_own(node);
+    failure::fence_own(node);
     let orphans = node.state().jobs.alive_at(slot);
     let leftovers: Vec<(u32, u32)> = orphans.iter().map(|r| (r.job, r.restarts)).collect();
     let cleaner = node.clone();
-    tasks::spawn(move || end_all(&cleaner, &leftovers));
-}
-
-/// Ends runs of jobs here: all at once, then each is waited for.
-fn end_all(node: &Arc<Node>, runs: &[(u32, u32)]) {
-    for (job, upto) in runs {
-        end::kill_all(&cgroup::instances_of(*job, *upto));
-    }
-    std::thread::scope(|scope| {
-        for (job, upto) in runs {
-            scope.spawn(|| end::forget_logged(node, *job, *upto));
-        }
-    });
-}
-
-/// Without a quorum the others may start our restartable jobs again: ends them here first, unless
-/// the others are too few for that too.
-pub(crate) fn fence_own(node: &Arc<Node>) {
-    if !node.others_may_decide(None) {
-        return;
-    }
-    let ours = node.state().jobs.alive_at(node.own());
-    for record in ours.into_iter().filter(JobRecord::runs_again) {
-        log::warn!("no quorum: stopping job {}, because other nodes may restart it", record.job);
-        let node = node.clone();
-        tasks::spawn(move || fence(&node, record.job, "this node lost the quorum"));
-    }
-}
-
-/// Ends a restartable job of ours here, so that others may start it again.
-pub(crate) fn fence(node: &Arc<Node>, job: u32, reason: &str) {
-    end::over(node, job, JobState::Fenced, Some(reason.into()));
-    if let Some(session) = node.sessions.of_job(job) {
-        session.lose(node, reason.into());
-    }
-}
-
-/// Whether a first process that ended with the status of a lost node was lost with one: the module
-/// says so, soon. Otherwise the program itself has chosen this status.
-pub(crate) fn was_lost(node: &Arc<Node>, job: u32, pid: u32) -> bool {
-    let end = Instant::now() + node.time(WORD_TIME);
-    while !node.state().lost.remove(&(job, pid)) {
-        if Instant::now() > end {
-            return false;
-        }
-        std::thread::sleep(WORD_PAUSE);
-    }
-    true
-}
-
-/// A first process was lost with the node that it ran on: runs it again if its job wants that.
-pub(crate) fn run_again_here(node: &Arc<Node>, job: u32) -> bool {
-    if node.job(job).is_none_or(|record| record.restart != Restart::Exec) {
-        return false;
-    }
-    let Some(record) = node.state().jobs.command_starts(node.own(), job) else {
-        return false;
-    };
-    node.tell_peers(PeerRequest::Jobs { records: vec![record.clone()] });
-    // A node that was merely cut off may still run it. It notices that as we do, and ends it.
-    std::thread::sleep(node.time(FENCE_TIME));
-    if !node.has_quorum() {
-        log::warn!("no quorum: job {job} is not restarted");
-        return false;
-    }
-    match start::respawn(node, &record) {
-        Ok(()) => true,
-        Err(error) => {
-            log::warn!("cannot restart job {job}: {error}");
-            false
-        }
-    }
+    tasks::spawn(move || failure::end_all(&cleaner, &leftovers));
 }
 
 /// A peer is there: tell it all that we know.
@@ -169,7 +94,7 @@ pub(crate) fn meet_all(node: &Arc<Node>) {
 
 /// Tells a peer what we know and learns what it knows. False if it does not answer.
 fn exchange(node: &Arc<Node>, slot: u32) -> bool {
-    let hello = PeerRequest::Hello(Box::new(crate::rpc::serve::own_hello(node, slot)));
+    let hello = PeerRequest::Hello(Box::new(own_hello(node, slot)));
     if let Err(error) = tell_records(node, slot) {
         log::info!("cannot send the job table to {}: {error}", node.config.name(slot));
         return false;
@@ -178,7 +103,7 @@ fn exchange(node: &Arc<Node>, slot: u32) -> bool {
     let Ok(PeerReply::Hello(theirs)) = node.ask(slot, hello, &[], ACTION_TIME) else {
         return false;
     };
-    crate::rpc::serve::take_hello(node, slot, &theirs);
+    take_hello(node, slot, &theirs);
     node.state().greet(slot);
     true
 }
@@ -223,12 +148,96 @@ pub(crate) fn exchange_all(node: &Arc<Node>) {
     }
 }
 
+/// The state that two daemons exchange when they connect, and periodically afterwards.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Hello {
+    /// The daemon's version.
+    pub(crate) version: String,
+    /// Identifies this start of the daemon.
+    pub(crate) life: u64,
+    /// Always empty: the records are sent beforehand, in [`PeerRequest::Jobs`].
+    pub(crate) records: Vec<JobRecord>,
+    /// The latest job number that the sender knows.
+    pub(crate) job_max: u32,
+    /// The latest cordon update for each node.
+    pub(crate) cordons: Vec<(u32, Word)>,
+    /// The drained nodes that have left the cluster.
+    #[serde(default)]
+    pub(crate) left: Vec<u32>,
+    /// Present if the sender has declared the receiver dead.
+    #[serde(default)]
+    pub(crate) given_up: Option<GivenUp>,
+    /// The sender's shared settings and membership.
+    pub(crate) config: ConfigWord,
+}
+
+/// The parts of a node's configuration and membership that its peers compare with their own.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct ConfigWord {
+    /// All that must be the same everywhere.
+    pub(crate) shared: Shared,
+    /// Who decides, as it knows it.
+    pub(crate) member: Member,
+}
+
+/// What this node knows, for a peer. The jobs are told after it was made: who hears of new members
+/// hears of all that was decided before them.
+pub(crate) fn own_hello(node: &Node, to: u32) -> Hello {
+    let given_up = verdict::given_up(node, to);
+    let shared = node.config.shared();
+    let state = node.state();
+    let config = ConfigWord { shared, member: state.membership.ours.clone() };
+    Hello {
+        version: env!("CARGO_PKG_VERSION").into(),
+        life: node.life,
+        records: Vec::new(),
+        job_max: state.jobs.last_number(),
+        cordons: state.cordons.words(),
+        left: state.left.iter().copied().collect(),
+        given_up,
+        config,
+    }
+}
+
+/// Learns what another node knows.
+pub(crate) fn take_hello(node: &Arc<Node>, from: u32, hello: &Hello) {
+    if hello.version != env!("CARGO_PKG_VERSION") {
+        log::warn!(
+            "{} runs holond {}: install the same version on all nodes",
+            node.config.name(from),
+            hello.version
+        );
+    }
+    node.state().jobs.note_number(hello.job_max);
+    for (slot, word) in &hello.cordons {
+        cordons::cordon(node, *slot, word.clone());
+    }
+    let old_life = node.state().lives.insert(from, hello.life);
+    // Its last daemon may have given a client a session, and ended before its hello.
+    if old_life != Some(hello.life) {
+        input::home_restarted(node, from);
+    }
+    if old_life.is_some_and(|life| life != hello.life) {
+        node.state().membership.forget(from);
+        reattach::clients_away(node, from, Some(hello.life));
+    }
+    if let Some(lives) = &hello.given_up {
+        loss::heard(node, from, lives);
+    }
+    // Before this node looks at whether others may decide.
+    let is_news = node.state().hear_left(&hello.left);
+    if is_news {
+        membership::departed::keep(node);
+    }
+    membership::heard(node, from, hello.config.clone());
+    merge::take(node, hello.records.clone());
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::cluster::record::tests::record;
     use crate::rpc::fragment::{self, Kind, Message};
-    use crate::rpc::message::{ConfigWord, Hello};
 
     /// The message that a daemon would send, cut for the transport; none if it is too long.
     fn sent(request: &PeerRequest) -> Option<Vec<Vec<u8>>> {

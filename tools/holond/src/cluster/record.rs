@@ -1,12 +1,12 @@
 //! The record of a job, which every node replicates.
 
 use crate::host::users::Account;
-use crate::job::stdio::log_path;
 use holon_api::request::{Restart, RunSpec};
 use holon_api::rows::JobRow;
 use holon_api::ProcessId;
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
+use std::path::PathBuf;
 
 /// The life cycle state of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -156,6 +156,14 @@ impl JobRecord {
             oom_kills: self.oom_kills.iter().map(|(_, count)| count).sum(),
         }
     }
+}
+
+/// Where detached jobs' output goes.
+pub(crate) const LOG_DIR: &str = "/var/log/holon";
+
+/// Where a detached job's output is, as seen at its home.
+pub(crate) fn log_path(job: u32) -> PathBuf {
+    PathBuf::from(LOG_DIR).join(format!("job-{job}.out"))
 }
 
 #[cfg(test)]

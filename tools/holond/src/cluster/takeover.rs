@@ -12,19 +12,14 @@
 //! two concurrent candidates at most one succeeds, and a later one meets a node that has the
 //! record. Only then does the new home start the command.
 
-use super::load;
 use super::membership::Sets;
 use super::peers::FENCE_TIME;
-use super::reconcile;
 use super::record::{JobRecord, JobState};
+use super::{load, reconcile};
 use crate::host::tasks;
-use crate::job::end;
-use crate::job::start;
-use crate::lifecycle::shutdown;
 use crate::node::{Node, ACTION_TIME, ANSWER_TIME};
 use crate::rpc::message::{PeerReply, PeerRequest};
 use holon_api::rows::EventRow;
-use holon_api::time::now_rfc3339;
 use holon_api::{ApiError, Code};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -179,7 +174,7 @@ fn candidate(node: &Node) -> u32 {
 }
 
 /// Whether the run that a record tells of is gone, by the votes of more than half of all nodes.
-fn is_gone(node: &Arc<Node>, record: &JobRecord) -> bool {
+pub(crate) fn is_gone(node: &Arc<Node>, record: &JobRecord) -> bool {
     let JobRecord { job, restarts, home, .. } = *record;
     let begin = Instant::now();
     let fence = node.time(FENCE_TIME);
@@ -198,51 +193,8 @@ fn is_gone(node: &Arc<Node>, record: &JobRecord) -> bool {
     node.is_majority(&yes)
 }
 
-/// This node is to be a job's new home.
-pub(crate) fn taken_over(node: &Arc<Node>, mut record: JobRecord) -> Result<(), ApiError> {
-    let job = record.job;
-    let refuse =
-        |why: String| ApiError::new(Code::Refused, format!("cannot restart job {job}"), why);
-    if shutdown::has_begun() {
-        return Err(refuse("this node is shutting down".into()));
-    }
-    let before = match node.job(job).filter(|known| known.restarts + 1 == record.restarts) {
-        Some(before) => before,
-        None => return Err(refuse("this node has a record of a different run".into())),
-    };
-    if let Some(why) = record.account.stranger(&node.config.name(before.home), node.name()) {
-        return Err(refuse(why));
-    }
-    if !is_gone(node, &before) {
-        return Err(refuse("a majority has not confirmed that its home is down".into()));
-    }
-    end::forget(node, job, before.restarts).map_err(|error| refuse(format!("{error:#}")))?;
-    record.taken_over = Some(now_rfc3339());
-    if !node.state().jobs.merge(record.clone()) {
-        return Err(refuse("this node has a newer record".into()));
-    }
-    if !is_accepted(node, &record) {
-        let reason = "a majority did not accept its new home";
-        end::over(node, job, JobState::Fenced, Some(reason.into()));
-        return Err(refuse(reason.into()));
-    }
-    let Some(mut spec) = record.spec.as_deref().cloned() else {
-        end::over(node, job, JobState::Lost, Some("its record contains no command".into()));
-        return Ok(());
-    };
-    // The terminal and the client went down with the old home.
-    spec.terminal = None;
-    let result = start::start_record(node, &record, spec, None, Vec::new());
-    if let Err(error) = &result {
-        // A node that goes down starts nothing: another can.
-        let state = if shutdown::is_near() { JobState::Fenced } else { JobState::Lost };
-        end::over(node, job, state, Some(error.to_string()));
-    }
-    result.map(drop)
-}
-
 /// Whether more than half of all nodes know this run now.
-fn is_accepted(node: &Arc<Node>, record: &JobRecord) -> bool {
+pub(crate) fn is_accepted(node: &Arc<Node>, record: &JobRecord) -> bool {
     let peers: Vec<u32> = node.all_up().into_iter().filter(|slot| *slot != node.own()).collect();
     let sets = node.state().membership.ours.sets.clone();
     let request = PeerRequest::Accept { record: Box::new(record.clone()), sets: sets.clone() };

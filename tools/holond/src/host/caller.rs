@@ -8,8 +8,10 @@ use super::users::Denied;
 use crate::node::Node;
 use anyhow::{bail, ensure, Context, Result};
 use holon_api::request::Limit;
+use holon_api::{ApiError, Code};
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
-use nix::sys::socket::{getsockopt, sockopt::PeerCredentials, sockopt::PeerPidfd};
+use nix::sys::socket::getsockopt;
+use nix::sys::socket::sockopt::{PeerCredentials, PeerPidfd};
 use std::collections::HashMap;
 use std::fs;
 use std::os::fd::AsFd;
@@ -206,6 +208,16 @@ impl Drop for Seat {
         }
         counts.retain(|_, count| *count > 0);
     }
+}
+
+/// The refusal of a caller that is not where its user number, or what it sees, is this machine's.
+pub(crate) fn stray(what: &str, why: anyhow::Error) -> ApiError {
+    ApiError::new(Code::Permission, what, format!("{why:#}"))
+        .fix("run clusterctl from an ordinary login session on this machine")
+}
+
+pub(crate) fn permission(what: &str) -> ApiError {
+    ApiError::new(Code::Permission, what, "only root may do this").fix("use sudo")
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ pub(crate) mod event_log;
 pub(crate) mod nfs_cleanup;
 pub(crate) mod ps;
 pub(crate) mod sys;
+pub(crate) mod systemd;
 pub(crate) mod tasks;
 pub(crate) mod text;
 pub(crate) mod users;

@@ -2,9 +2,7 @@
 //! removed on all nodes.
 
 use super::init_handle::{InitHandle, InitNews};
-use super::inits;
-use super::oom;
-use crate::cluster::peers;
+use super::{failure, inits, oom};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::store;
 use crate::host::cgroup::{self, Instance};
@@ -54,8 +52,8 @@ pub(crate) fn on_news(node: &Arc<Node>, init: &InitHandle, news: InitNews) {
 /// The job's first process ended.
 pub(crate) fn main_ended(node: &Arc<Node>, job: u32, pid: u32, status: i32) {
     let code = status_code(status);
-    let lost = code == holon_api::EXIT_NODE_LOST && peers::was_lost(node, job, pid);
-    if lost && peers::run_again_here(node, job) {
+    let lost = code == holon_api::EXIT_NODE_LOST && failure::was_lost(node, job, pid);
+    if lost && failure::run_again_here(node, job) {
         return;
     }
     let out_of_memory = (code == SIGNAL_BASE + libc::SIGKILL).then(|| oom::collect(node, job));
@@ -273,6 +271,28 @@ pub(crate) fn killed(node: &Arc<Node>, job: u32) {
 /// The name of a process in an event.
 pub(crate) fn process(job: u32, pid: i32) -> ProcessId {
     ProcessId { job, pid: pid.unsigned_abs() }
+}
+
+/// An init that was made while the word of its job's end was under way is ended now.
+pub(crate) fn end_leftovers(node: &Arc<Node>) {
+    for job in node.inits.jobs() {
+        let is_over = node.job(job).is_none_or(|record| record.state.is_over());
+        if let Some(init) = node.inits.get(job).filter(|_| is_over) {
+            let node = node.clone();
+            tasks::spawn(move || forget_logged(&node, job, init.instance.restarts));
+        }
+    }
+}
+
+pub(crate) fn finish_jobs(node: &Arc<Node>) {
+    let finishing: Vec<u32> = {
+        let state = node.state();
+        let ours = state.jobs.all().filter(|r| r.home == node.own());
+        ours.filter(|r| r.state == JobState::Finishing).map(|r| r.job).collect()
+    };
+    for job in finishing {
+        finish_if_empty(node, job);
+    }
 }
 
 #[cfg(test)]

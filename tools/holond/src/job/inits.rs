@@ -3,8 +3,8 @@
 
 use super::init_handle::{InitHandle, InitNews};
 use crate::host::cgroup::{self, Instance};
+use crate::host::systemd;
 use crate::init::proto::InitConfig;
-use crate::lifecycle::shutdown;
 use anyhow::{bail, Context, Result};
 use nix::errno::Errno;
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
@@ -162,10 +162,10 @@ fn launch_when_possible(config: &InitConfig, uid: u32, end: Instant) -> Result<V
     let slice = cgroup::user_slice(uid);
     for _ in 1..LAUNCHES_MAX {
         let lines = launch(config, uid, end)?;
-        if !lines.is_empty() || Instant::now() >= end || shutdown::is_near() {
+        if !lines.is_empty() || Instant::now() >= end || systemd::is_near() {
             return Ok(lines);
         }
-        while shutdown::has_job(&slice) {
+        while systemd::has_job(&slice) {
             if Instant::now() >= end {
                 bail!(
                     "systemd is still stopping {slice}; try again when `systemctl list-jobs` no \

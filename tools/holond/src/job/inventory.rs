@@ -2,14 +2,11 @@
 //! namespaces.
 
 use super::end;
-use crate::cluster::cordons::{self, Word};
-use crate::cluster::load::{self, NodeInfo};
-use crate::host::cgroup;
-use crate::host::ps;
+use crate::cluster::load;
+use crate::host::{cgroup, ps};
 use crate::node::Node;
-use crate::rpc::message::PeerRequest;
-use holon_api::rows::{EventRow, Left, ProcessRow};
-use holon_api::{ApiError, Code, EventKind, ProcessId};
+use holon_api::rows::{Left, ProcessRow};
+use holon_api::{ApiError, Code, ProcessId};
 use holon_uapi::proc::ProcInfo;
 use nix::errno::Errno;
 use std::collections::HashMap;
@@ -17,18 +14,6 @@ use std::sync::Arc;
 
 /// What the commands in one answer may take up: a part of what a message can have.
 pub(crate) const COMMANDS_LEN_MAX: usize = 2 << 20;
-
-/// How it is doing.
-pub(crate) fn info(node: &Node) -> NodeInfo {
-    let counts = node.device.as_ref().and_then(|d| d.counts().ok()).unwrap_or_default();
-    NodeInfo {
-        jobs: load::count_jobs(node.state().jobs.all(), node.own()),
-        bodies: counts.bodies,
-        surrogates: counts.surrogates,
-        version: node.module_version(),
-        ..load::measure()
-    }
-}
 
 /// Processes that run here. One of another node's that the module does not know is being made, or
 /// has just left; an error if it does not tell which it knows.
@@ -83,75 +68,6 @@ fn look(node: &Node) -> Seen {
     let name = |slot| node.config.name(slot);
     let rows = ps::rows((&name, node.own()), found, &elsewhere, &node.commands, &home);
     Seen { rows, unread, known }
-}
-
-/// Hears whether a node is cordoned.
-pub(crate) fn cordon(node: &Arc<Node>, slot: u32, word: Word) {
-    let is_own = slot == node.own();
-    let answer = is_own.then(|| node.state().cordons.answer(slot, &word)).flatten();
-    if let Some(answer) = &answer {
-        node.tell_peers(PeerRequest::Cordon { slot, word: answer.clone() });
-    }
-    take_word(node, slot, answer.unwrap_or(word));
-}
-
-/// Does what a word about a node says.
-pub(crate) fn take_word(node: &Arc<Node>, slot: u32, word: Word) {
-    let is_own = slot == node.own();
-    if is_own && node.state().cordons.is_news(slot, &word) {
-        if let Err(error) = cordons::keep(&word) {
-            log::error!(
-                "cannot store this node's cordon state: {error}; it may be lost at a reboot"
-            );
-        }
-    }
-    let reason = word.reason.clone();
-    if !node.state().cordons.hear(slot, word) {
-        return;
-    }
-    if is_own {
-        node.note(EventRow {
-            kind: if reason.is_some() {
-                EventKind::NodeCordoned
-            } else {
-                EventKind::NodeUncordoned
-            }
-            .into(),
-            reason,
-            ..EventRow::default()
-        });
-        tell_kernel(node);
-    }
-    crate::daemon::periodic::refresh_placement(node);
-}
-
-/// The kernel refuses what comes to a cordoned node, and keeps the cordon when this daemon ends.
-fn tell_kernel(node: &Node) {
-    let Some(device) = &node.device else { return };
-    let why = node.state().cordons.why(node.own()).cloned();
-    if let Err(errno) = device.set_cordon(why.as_deref()) {
-        log::error!("cannot set the cordon state in the module: {errno}");
-    }
-}
-
-/// Whether this node is cordoned as an earlier daemon left it: in the kernel, which may have been
-/// started anew, and on disk.
-pub(crate) fn read_cordon(node: &Arc<Node>) {
-    match node.device.as_ref().map(|device| device.cordon()) {
-        Some(Ok(Some(why))) => {
-            let word = Word { revision: 0, reason: Some(why), is_passing: false };
-            node.state().cordons.hear(node.own(), word);
-        }
-        None | Some(Ok(None)) => {}
-        Some(Err(errno)) => {
-            log::error!("cannot read the cordon state from the module: {errno}");
-        }
-    }
-    if let Some(word) = cordons::kept() {
-        cordon(node, node.own(), word);
-    }
-    // The kernel may have outlived a shutdown, and take the node for one that goes down.
-    tell_kernel(node);
 }
 
 /// What of Holon's is here; counted by the module, jobs and running processes by us.

@@ -3,7 +3,7 @@
 //! When a log exceeds its limit, its older part is discarded. This is never silent: the file then
 //! starts with a notice, the job record is marked, and an event is logged once.
 
-use super::stdio::{log_path, LOG_DIR};
+use crate::cluster::record::{log_path, LOG_DIR};
 use crate::node::Node;
 use holon_api::rows::EventRow;
 use holon_api::EventKind;

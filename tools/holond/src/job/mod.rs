@@ -2,10 +2,12 @@
 
 pub(crate) mod adopt;
 pub(crate) mod end;
+pub(crate) mod failure;
 pub(crate) mod fd_store;
 pub(crate) mod init_handle;
 pub(crate) mod inits;
 pub(crate) mod inventory;
+pub(crate) mod list;
 pub(crate) mod logs;
 pub(crate) mod oom;
 pub(crate) mod pids;

@@ -10,13 +10,13 @@
 
 use super::fd_store;
 use super::stdio::Ours;
-use crate::host::sys;
-use crate::host::tasks;
+use crate::host::{sys, tasks};
 use crate::node::Node;
-use crate::rpc::message::{PeerRequest, SessionOutput};
+use crate::rpc::message::PeerRequest;
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, WindowSize};
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
+use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::{PipeReader, PipeWriter, Read, Write};
@@ -418,6 +418,28 @@ pub(crate) fn deliver(connection: &Connection, output: &SessionOutput, bytes: &[
         }
     };
     connection.send_with(&reply, bytes, &[]).is_ok()
+}
+
+/// A message from the home's end of a session to the client's node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(tag = "output", rename_all = "kebab-case")]
+pub(crate) enum SessionOutput {
+    /// The blob was written to stdout.
+    Stdout,
+    /// The blob was written to stderr.
+    Stderr,
+    /// The last bytes for stdin were taken.
+    StdinTaken,
+    /// The command ended.
+    Exited {
+        /// Its status, or 128+n.
+        status: i32,
+        /// Why, if Holon ended it.
+        note: Option<String>,
+        /// The run is lost, and the job may go on elsewhere.
+        #[serde(default)]
+        again: bool,
+    },
 }
 
 #[cfg(test)]

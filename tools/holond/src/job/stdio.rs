@@ -1,5 +1,6 @@
 //! Creates the standard streams of a job's command: a log file, pipes or a pseudo-terminal.
 
+use crate::cluster::record::{log_path, LOG_DIR};
 use crate::host::sys;
 use crate::host::users::Account;
 use anyhow::{Context, Result};
@@ -10,10 +11,7 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
-
-/// Where detached jobs' output goes.
-pub(super) const LOG_DIR: &str = "/var/log/holon";
+use std::path::Path;
 
 /// Both ends of a command's standard streams.
 pub(crate) struct Stdio {
@@ -42,11 +40,6 @@ impl Ours {
         let input = Some(master.try_clone()?);
         Ok(Self { input, output: Some(master), ..Self::default() })
     }
-}
-
-/// Where a detached job's output is, as seen at its home.
-pub(crate) fn log_path(job: u32) -> PathBuf {
-    PathBuf::from(LOG_DIR).join(format!("job-{job}.out"))
 }
 
 /// For a detached job: nothing to read, output into a file. Only a later run of the job goes on

@@ -7,15 +7,14 @@
 
 use super::teardown::Left;
 use crate::cluster::record::JobRecord;
-use crate::cluster::{peers, store};
-use crate::config;
+use crate::cluster::store;
 use crate::host::cgroup::{self, Instance};
-use crate::host::{tasks, text};
-use crate::job::end;
+use crate::host::{systemd, tasks, text};
+use crate::job::{end, failure};
 use crate::kernel::Device;
 use crate::node::Node;
 use crate::sched::drain::evacuate;
-use crate::swap;
+use crate::{config, swap};
 use anyhow::{bail, ensure, Context, Result};
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, Request};
@@ -24,8 +23,7 @@ use sd_notify::NotifyState;
 use std::collections::HashMap;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::channel;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -39,52 +37,10 @@ const DAEMON_TIME: Duration = Duration::from_secs(20);
 /// Tells this node's number, if the module knows it.
 const SLOT: &str = "/proc/sys/holon/slot";
 
-/// This daemon's machine goes down.
-static HAS_BEGUN: AtomicBool = AtomicBool::new(false);
-
-/// Whether this node is on its way out: what began here would end at once, and for good.
-pub(crate) fn has_begun() -> bool {
-    HAS_BEGUN.load(Ordering::Acquire)
-}
-
-/// Whether this node goes down or is about to: systemd starts nothing new for it.
-pub(crate) fn is_near() -> bool {
-    has_begun() || is_under_way()
-}
-
-/// Whether systemd is on its way to a shutdown, a reboot or the like.
-pub(crate) fn is_under_way() -> bool {
-    // `is-system-running` says "starting" as long as any unit does.
-    has_job("shutdown.target")
-}
-
-/// Whether this machine, which goes down, is to start again by itself.
-fn comes_back() -> bool {
-    !["poweroff.target", "halt.target"].into_iter().any(has_job)
-}
-
-/// Whether systemd has a job queued for a unit, to start it or to stop it.
-pub(crate) fn has_job(unit: &str) -> bool {
-    let mut command = Command::new("systemctl");
-    command.args(["show", "--property=Job", "--value", unit]).stdin(Stdio::null());
-    match command.output() {
-        Ok(output) => is_job(&String::from_utf8_lossy(&output.stdout)),
-        Err(error) => {
-            log::error!("cannot run systemctl: {error}; assuming that no job is queued for {unit}");
-            false
-        }
-    }
-}
-
-/// Whether a unit's property `Job` names one.
-fn is_job(said: &str) -> bool {
-    said.trim().parse::<u32>().is_ok_and(|number| number != 0)
-}
-
 /// Clears this node for a shutdown. Does nothing if there is none under way: then somebody has only
 /// stopped the unit.
 pub fn run() -> Result<()> {
-    if !is_under_way() {
+    if !systemd::is_under_way() {
         log::info!("the machine is not shutting down, so jobs keep running");
         return Ok(());
     }
@@ -142,9 +98,9 @@ pub(crate) fn serve(
     connection: &Connection,
     time: Duration,
 ) -> Result<(), ApiError> {
-    HAS_BEGUN.store(true, Ordering::Release);
+    systemd::HAS_BEGUN.store(true, Ordering::Release);
     // Before anything moves: of several nodes that go down none is another's refuge.
-    evacuate::close(node, comes_back);
+    evacuate::close(node, systemd::comes_back);
     give_back(node);
     let end = Instant::now() + time;
     let moves = !time.is_zero();
@@ -172,7 +128,7 @@ fn give_back(node: &Arc<Node>) {
     for record in ours.into_iter().filter(JobRecord::runs_again) {
         let (node, ended) = (node.clone(), ended.clone());
         tasks::spawn(move || {
-            peers::fence(&node, record.job, "its home is shutting down");
+            failure::fence(&node, record.job, "its home is shutting down");
             drop(ended);
         });
     }
@@ -229,12 +185,6 @@ fn clear_away(instances: &[Instance], say: impl Fn(String)) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_shutdown_is_known_by_its_job() {
-        assert!(is_job("1234\n"));
-        assert!(!is_job("\n") && !is_job("") && !is_job("0\n"));
-    }
 
     #[test]
     fn only_other_homes_jobs_are_lost_with_the_node() {

@@ -1,12 +1,11 @@
 //! Cleanup without a running daemon: after it has stopped, and when Holon is removed from a
 //! machine.
 
-use super::shutdown;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::store;
 use crate::config::{self, Config};
 use crate::host::cgroup::{self, Instance};
-use crate::host::nfs_cleanup;
+use crate::host::{nfs_cleanup, systemd};
 use crate::kernel::module;
 use crate::wireguard;
 use anyhow::{ensure, Context, Result};
@@ -79,7 +78,7 @@ pub fn ended() -> Result<()> {
     if let Some(names) = Left::look().names() {
         log::warn!("still running without holond: {names}");
     }
-    if shutdown::is_under_way() {
+    if systemd::is_under_way() {
         // While there is a network to say goodbye by.
         return unload().and_then(|()| wireguard::take_down());
     }

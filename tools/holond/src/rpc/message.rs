@@ -2,11 +2,12 @@
 
 use crate::cluster::cordons::Word;
 use crate::cluster::load::NodeInfo;
-use crate::cluster::membership::{Member, Sets};
+use crate::cluster::membership::Sets;
+use crate::cluster::peers::Hello;
 use crate::cluster::record::JobRecord;
 use crate::cluster::takeover::Vote;
-use crate::config::Shared;
 use crate::host::users::Account;
+use crate::job::session::SessionOutput;
 use crate::migrate::outcome::{Inspection, MoveError};
 use holon_api::request::{RunInput, RunSpec, WindowSize};
 use holon_api::rows::{EventRow, Hurt, Left, MemoryRow, Moved, ProcessRow};
@@ -212,69 +213,6 @@ pub(crate) enum PeerRequest {
     HasProcesses {
         /// The job.
         job: u32,
-    },
-}
-
-/// The state that two daemons exchange when they connect, and periodically afterwards.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Hello {
-    /// The daemon's version.
-    pub(crate) version: String,
-    /// Identifies this start of the daemon.
-    pub(crate) life: u64,
-    /// Always empty: the records are sent beforehand, in [`PeerRequest::Jobs`].
-    pub(crate) records: Vec<JobRecord>,
-    /// The latest job number that the sender knows.
-    pub(crate) job_max: u32,
-    /// The latest cordon update for each node.
-    pub(crate) cordons: Vec<(u32, Word)>,
-    /// The drained nodes that have left the cluster.
-    #[serde(default)]
-    pub(crate) left: Vec<u32>,
-    /// Present if the sender has declared the receiver dead.
-    #[serde(default)]
-    pub(crate) given_up: Option<GivenUp>,
-    /// The sender's shared settings and membership.
-    pub(crate) config: ConfigWord,
-}
-
-/// The parts of a node's configuration and membership that its peers compare with their own.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct ConfigWord {
-    /// All that must be the same everywhere.
-    pub(crate) shared: Shared,
-    /// Who decides, as it knows it.
-    pub(crate) member: Member,
-}
-
-/// The notice that one module incarnation has declared another dead.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct GivenUp {
-    /// The asker's.
-    pub(crate) mine: [u8; 16],
-    /// The one that was given up.
-    pub(crate) yours: [u8; 16],
-}
-
-/// A message from the home's end of a session to the client's node.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(tag = "output", rename_all = "kebab-case")]
-pub(crate) enum SessionOutput {
-    /// The blob was written to stdout.
-    Stdout,
-    /// The blob was written to stderr.
-    Stderr,
-    /// The last bytes for stdin were taken.
-    StdinTaken,
-    /// The command ended.
-    Exited {
-        /// Its status, or 128+n.
-        status: i32,
-        /// Why, if Holon ended it.
-        note: Option<String>,
-        /// The run is lost, and the job may go on elsewhere.
-        #[serde(default)]
-        again: bool,
     },
 }
 

@@ -1,12 +1,12 @@
 //! Handles the requests of other daemons.
 
-use super::message::{ConfigWord, Hello, PeerReply, PeerRequest};
+use super::message::{PeerReply, PeerRequest};
 use super::transport::Incoming;
 use crate::attach::{input, reattach};
-use crate::cluster::{membership, merge, peers, takeover, verdict};
+use crate::cluster::{cordons, load, merge, peers, takeover};
 use crate::host::tasks;
 use crate::job::session::{deliver, Client};
-use crate::job::{end, inventory, oom, pids, start};
+use crate::job::{end, failure, inventory, oom, pids, start};
 use crate::migrate::{locate, tree};
 use crate::node::Node;
 use crate::swap;
@@ -90,9 +90,9 @@ pub(crate) fn handle(
 ) -> PeerReply {
     match request {
         PeerRequest::Hello(hello) => {
-            take_hello(node, from, &hello);
+            peers::take_hello(node, from, &hello);
             node.state().greet(from);
-            let hello = own_hello(node, from);
+            let hello = peers::own_hello(node, from);
             match peers::tell_records(node, from) {
                 Ok(()) => PeerReply::Hello(Box::new(hello)),
                 Err(error) => {
@@ -102,7 +102,7 @@ pub(crate) fn handle(
             }
         }
         PeerRequest::Clocks => PeerReply::Clocks(crate::host::clock::Clocks::now()),
-        PeerRequest::Info => PeerReply::Info(Box::new(inventory::info(node))),
+        PeerRequest::Info => PeerReply::Info(Box::new(load::info(node))),
         PeerRequest::Rows => answer(inventory::rows(node), |rows| PeerReply::Rows { rows }),
         request @ part!(memory) => handle_memory(node, from, request),
         PeerRequest::Events { after_seq } => {
@@ -126,7 +126,7 @@ pub(crate) fn handle(
             PeerReply::Job { record, whole_since }
         }
         PeerRequest::TakeOver { record } => {
-            answer(takeover::taken_over(node, *record), |()| PeerReply::Done)
+            answer(failure::taken_over(node, *record), |()| PeerReply::Done)
         }
         PeerRequest::Vote { job, restarts, home } => {
             PeerReply::Vote(takeover::vote(node, job, restarts, home))
@@ -259,7 +259,7 @@ fn handle_process(node: &Arc<Node>, request: PeerRequest) -> PeerReply {
             PeerReply::Done
         }
         PeerRequest::Cordon { slot, word } => {
-            inventory::cordon(node, slot, word);
+            cordons::cordon(node, slot, word);
             PeerReply::Done
         }
         PeerRequest::Numbers { instance, slot } => {
@@ -278,57 +278,4 @@ fn handle_process(node: &Arc<Node>, request: PeerRequest) -> PeerReply {
         }
         part!(cluster) | part!(sessions) | part!(memory) => nonsense(),
     }
-}
-
-/// What this node knows, for a peer. The jobs are told after it was made: who hears of new members
-/// hears of all that was decided before them.
-pub(crate) fn own_hello(node: &Node, to: u32) -> Hello {
-    let given_up = verdict::given_up(node, to);
-    let shared = node.config.shared();
-    let state = node.state();
-    let config = ConfigWord { shared, member: state.membership.ours.clone() };
-    Hello {
-        version: env!("CARGO_PKG_VERSION").into(),
-        life: node.life,
-        records: Vec::new(),
-        job_max: state.jobs.last_number(),
-        cordons: state.cordons.words(),
-        left: state.left.iter().copied().collect(),
-        given_up,
-        config,
-    }
-}
-
-/// Learns what another node knows.
-pub(crate) fn take_hello(node: &Arc<Node>, from: u32, hello: &Hello) {
-    if hello.version != env!("CARGO_PKG_VERSION") {
-        log::warn!(
-            "{} runs holond {}: install the same version on all nodes",
-            node.config.name(from),
-            hello.version
-        );
-    }
-    node.state().jobs.note_number(hello.job_max);
-    for (slot, word) in &hello.cordons {
-        inventory::cordon(node, *slot, word.clone());
-    }
-    let old_life = node.state().lives.insert(from, hello.life);
-    // Its last daemon may have given a client a session, and ended before its hello.
-    if old_life != Some(hello.life) {
-        input::home_restarted(node, from);
-    }
-    if old_life.is_some_and(|life| life != hello.life) {
-        node.state().membership.forget(from);
-        reattach::clients_away(node, from, Some(hello.life));
-    }
-    if let Some(lives) = &hello.given_up {
-        verdict::heard(node, from, lives);
-    }
-    // Before this node looks at whether others may decide.
-    let is_news = node.state().hear_left(&hello.left);
-    if is_news {
-        membership::departed::keep(node);
-    }
-    membership::heard(node, from, hello.config.clone());
-    merge::take(node, hello.records.clone());
 }

@@ -1,3 +1,4 @@
 //! Decides where processes run.
 
 pub(crate) mod drain;
+pub(crate) mod placement;

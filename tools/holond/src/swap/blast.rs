@@ -1,8 +1,7 @@
 //! `clusterctl blast`: finds the processes and jobs that the failure of a node would affect.
 
-use crate::api::status;
 use crate::host::ps;
-use crate::job::inventory;
+use crate::job::{inventory, list};
 use crate::node::{Node, ANSWER_TIME};
 use crate::rpc::message::{PeerReply, PeerRequest};
 use holon_api::rows::{Blast, Hurt, ProcessRow};
@@ -126,7 +125,7 @@ pub(crate) fn all(node: &Arc<Node>, name: &str) -> Result<Blast, ApiError> {
         ApiError::new(Code::NotFound, what, format!("no node is named \"{name}\""))
             .fix("see `clusterctl node list`")
     })?;
-    let listed = status::processes(node);
+    let listed = list::processes(node);
     let mut processes = by_place(&listed.items, name);
     let mut missing = listed.missing;
     let up = node.all_up();
@@ -139,8 +138,7 @@ pub(crate) fn all(node: &Arc<Node>, name: &str) -> Result<Blast, ApiError> {
     processes.sort();
     missing.sort();
     missing.dedup();
-    let homes =
-        status::jobs(node, false).items.into_iter().filter(|job| job.home == name).collect();
+    let homes = list::jobs(node, false).items.into_iter().filter(|job| job.home == name).collect();
     let (api_version, kind) = (API_VERSION.into(), "Blast".into());
     Ok(Blast { api_version, kind, node: name.into(), processes, homes, missing })
 }

@@ -5,11 +5,11 @@
 //! ([`verdict`]), and reports usage ([`rows`]) and the effect of a node failure ([`blast`]).
 
 pub(crate) mod blast;
+pub(crate) mod loss;
 pub(crate) mod pressure;
 pub(crate) mod rows;
 pub(crate) mod scope;
 
-use crate::cluster::verdict;
 use crate::kernel::event::Lost;
 use crate::kernel::Device;
 use crate::node::Node;
@@ -104,7 +104,7 @@ const TELL_PAUSE: Duration = Duration::from_secs(10);
 /// Memory was lost: tells whose.
 pub(crate) fn on_lost(node: &Node, lost: &Lost) {
     let Some(pid) = lost.pid else {
-        return verdict::note_lost(node, &Named::default(), lost.slot, lost.text().into());
+        return loss::note_lost(node, &Named::default(), lost.slot, lost.text().into());
     };
     {
         let mut inner = node.memory.inner();
@@ -115,7 +115,7 @@ pub(crate) fn on_lost(node: &Node, lost: &Lost) {
     }
     let named = name_of(node, pid);
     let reason = format!("{}: {}", named.text(pid), lost.text());
-    verdict::note_lost(node, &named, lost.slot, reason);
+    loss::note_lost(node, &named, lost.slot, reason);
 }
 
 /// The name of a process here that has pages elsewhere, or had lately.

@@ -2,10 +2,11 @@
 //! on it at once.
 
 use super::{Member, Membership};
-use crate::cluster::{peers, store};
+use crate::cluster::peers::{self, ConfigWord};
+use crate::cluster::store;
 use crate::config::{Config, PATH};
+use crate::job::failure;
 use crate::node::Node;
-use crate::rpc::message::ConfigWord;
 use anyhow::Result;
 use std::path::Path;
 use std::sync::{Arc, PoisonError};
@@ -44,7 +45,7 @@ pub(crate) fn heard(node: &Arc<Node>, from: u32, word: ConfigWord) {
         state.membership.hear(from, word.member);
     }
     // A set may be in force of which this node sees too few. That must not wait for the disk.
-    peers::fence_own(node);
+    failure::fence_own(node);
     if look(node) {
         peers::meet_all(node);
     }

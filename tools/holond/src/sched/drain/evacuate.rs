@@ -4,8 +4,7 @@
 use super::attempts::Tried;
 use super::plan::{self, Item};
 use super::run::{note, tell_cordon, Drain};
-use crate::cluster::cordons::Word;
-use crate::job::inventory;
+use crate::cluster::cordons::{self, Word};
 use crate::node::Node;
 use holon_api::frame::Connection;
 use holon_api::{ApiError, EventKind};
@@ -36,7 +35,7 @@ pub(crate) fn close(node: &Arc<Node>, comes_back: impl FnOnce() -> bool) {
         // In memory alone: the next daemon goes by the administrator's word on disk.
         node.state().cordons.hear(own, word.clone());
     } else {
-        inventory::take_word(node, own, word.clone());
+        cordons::take_word(node, own, word.clone());
     }
     tell_cordon(node, own, &word);
 }

@@ -7,6 +7,7 @@ use super::attempts::{self, Outcome, Tried};
 use super::plan::{self, Candidate, Fate, Item, Obstacle};
 use crate::api::server::unexpected;
 use crate::cluster::cordons::Word;
+use crate::cluster::load;
 use crate::cluster::record::JobRecord;
 use crate::host::tasks;
 use crate::node::{Node, ACTION_TIME, ANSWER_TIME};
@@ -225,7 +226,7 @@ impl Drain<'_> {
     }
 
     pub(super) fn candidates(&self) -> Vec<Candidate> {
-        crate::api::status::refresh_infos(self.node);
+        load::refresh_infos(self.node);
         let state = self.node.state();
         let fit = |slot: &u32| *slot != self.slot && !state.cordons.has(*slot);
         let infos = state.infos.iter().filter(|(slot, _)| fit(slot));

@@ -1,0 +1,73 @@
+//! Creates the socket and accepts clients.
+
+use super::server;
+use crate::host::caller::{Caller, Clients};
+use crate::host::tasks;
+use crate::node::Node;
+use anyhow::{Context, Result};
+use holon_api::SOCKET_PATH;
+use nix::unistd::{chown, Gid, Group, Uid};
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
+use std::sync::Arc;
+use std::time::Duration;
+
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Who may use the cluster.
+const GROUP: &str = "holon";
+
+pub(crate) fn listen(node: &Arc<Node>) -> Result<()> {
+    let _ = fs::remove_file(SOCKET_PATH);
+    let listener = UnixListener::bind(SOCKET_PATH)
+        .with_context(|| format!("cannot listen on {SOCKET_PATH}"))?;
+    admit_group()?;
+    log::info!("{} (slot {}) is ready", node.name(), node.own());
+    tell_systemd("READY=1");
+    let clients = Arc::new(Clients::default());
+    for socket in listener.incoming() {
+        match socket {
+            Ok(socket) => admit(node, &clients, socket),
+            Err(error) => {
+                log::warn!("cannot accept a client on {SOCKET_PATH}: {error}");
+                // Out of descriptors, most likely: the next try would fail at once too.
+                std::thread::sleep(ACCEPT_PAUSE);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Lets the group's members connect; who may do what is decided by the caller's uid.
+fn admit_group() -> Result<()> {
+    let group = Group::from_name(GROUP).ok().flatten().map(|group| group.gid);
+    if group.is_none() {
+        log::error!(
+            "the group {GROUP} does not exist, so only root can use clusterctl here: run `groupadd \
+             --system {GROUP}`, add users to it, and restart holond"
+        );
+    }
+    chown(SOCKET_PATH, Some(Uid::from_raw(0)), group.or(Some(Gid::from_raw(0))))?;
+    fs::set_permissions(SOCKET_PATH, Permissions::from_mode(0o660)).context(SOCKET_PATH)
+}
+
+/// Serves a client, if there is room for it; who is too much sees us hang up.
+fn admit(node: &Arc<Node>, clients: &Arc<Clients>, socket: UnixStream) {
+    let Ok(caller) = Caller::of(&socket) else { return };
+    let Some(seat) = clients.admit(caller.uid) else { return };
+    let node = node.clone();
+    tasks::spawn(move || {
+        server::serve(&node, socket, caller);
+        drop(seat);
+    });
+}
+
+fn tell_systemd(word: &str) {
+    let Ok(path) = std::env::var("NOTIFY_SOCKET") else {
+        return;
+    };
+    let socket = UnixDatagram::unbound();
+    if let Err(error) = socket.and_then(|socket| socket.send_to(word.as_bytes(), path)) {
+        log::warn!("cannot notify systemd: {error}");
+    }
+}

@@ -1,0 +1,57 @@
+//! Asks systemd whether the machine is shutting down, and which jobs it has queued.
+
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// This daemon's machine goes down.
+pub(crate) static HAS_BEGUN: AtomicBool = AtomicBool::new(false);
+
+/// Whether this node is on its way out: what began here would end at once, and for good.
+pub(crate) fn has_begun() -> bool {
+    HAS_BEGUN.load(Ordering::Acquire)
+}
+
+/// Whether this node goes down or is about to: systemd starts nothing new for it.
+pub(crate) fn is_near() -> bool {
+    has_begun() || is_under_way()
+}
+
+/// Whether systemd is on its way to a shutdown, a reboot or the like.
+pub(crate) fn is_under_way() -> bool {
+    // `is-system-running` says "starting" as long as any unit does.
+    has_job("shutdown.target")
+}
+
+/// Whether this machine, which goes down, is to start again by itself.
+pub(crate) fn comes_back() -> bool {
+    !["poweroff.target", "halt.target"].into_iter().any(has_job)
+}
+
+/// Whether systemd has a job queued for a unit, to start it or to stop it.
+pub(crate) fn has_job(unit: &str) -> bool {
+    let mut command = Command::new("systemctl");
+    command.args(["show", "--property=Job", "--value", unit]).stdin(Stdio::null());
+    match command.output() {
+        Ok(output) => is_job(&String::from_utf8_lossy(&output.stdout)),
+        Err(error) => {
+            log::error!("cannot run systemctl: {error}; assuming that no job is queued for {unit}");
+            false
+        }
+    }
+}
+
+/// Whether a unit's property `Job` names one.
+fn is_job(said: &str) -> bool {
+    said.trim().parse::<u32>().is_ok_and(|number| number != 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shutdown_is_known_by_its_job() {
+        assert!(is_job("1234\n"));
+        assert!(!is_job("\n") && !is_job("") && !is_job("0\n"));
+    }
+}

@@ -1,0 +1,92 @@
+//! Lists the jobs and processes of the whole cluster.
+
+use crate::cluster::record::JobState;
+use crate::host::ps;
+use crate::node::{Node, ANSWER_TIME};
+use crate::rpc::message::{PeerReply, PeerRequest};
+use holon_api::rows::{JobRow, List, ProcessRow};
+use holon_api::ProcessState;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// What the commands of one list may take up: a client takes 16 MiB in all.
+const COMMANDS_LEN_MAX: usize = 4 << 20;
+
+/// All processes of all jobs.
+pub(crate) fn processes(node: &Arc<Node>) -> List<ProcessRow> {
+    let mut list = List::new("ProcessList", Vec::new());
+    let up = node.all_up();
+    for (slot, reply) in node.ask_each(&up, &PeerRequest::Rows, ANSWER_TIME) {
+        match reply {
+            Ok(PeerReply::Rows { rows }) => list.items.extend(rows),
+            _ => list.missing.push(node.config.name(slot)),
+        }
+    }
+    list.items = merge(list.items);
+    ps::fit(list.items.iter_mut().map(|row| &mut row.command), COMMANDS_LEN_MAX);
+    list
+}
+
+/// One row for each process. In the moment of a commit both nodes may show it: the source as moving
+/// still, the target as what it is.
+fn merge(mut rows: Vec<ProcessRow>) -> Vec<ProcessRow> {
+    rows.sort_by_key(|row| (row.id, row.state == ProcessState::Moving));
+    rows.dedup_by_key(|row| row.id);
+    rows
+}
+
+/// Jobs.
+pub(crate) fn jobs(node: &Arc<Node>, all: bool) -> List<JobRow> {
+    let processes = processes(node);
+    let mut counts: HashMap<u32, u32> = HashMap::new();
+    for row in &processes.items {
+        *counts.entry(row.job).or_default() += 1;
+    }
+    let state = node.state();
+    let mut list = List::new("JobList", Vec::new());
+    list.missing = processes.missing;
+    for record in
+        state.jobs.all().filter(|r| all || !r.state.is_over() || r.state == JobState::Fenced)
+    {
+        let count = counts.get(&record.job).copied().unwrap_or(0);
+        let mut row = record.row(node.config.name(record.home), count);
+        let home_is_up = record.home == node.own() || state.up.contains(&record.home);
+        if !home_is_up && !record.state.is_over() {
+            row.state = "home-down".into();
+        }
+        list.items.push(row);
+    }
+    list
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holon_api::ProcessId;
+
+    #[test]
+    fn the_row_that_is_not_moving_is_the_bodys() {
+        let row = |pid, node: &str, state| ProcessRow {
+            parent: 0,
+            origin: "node1".into(),
+            has_surrogate: false,
+            id: ProcessId { job: 3, pid },
+            job: 3,
+            pid,
+            user: "root".into(),
+            home: "node1".into(),
+            node: node.into(),
+            state,
+            local_bytes: 0,
+            remote_bytes: 0,
+            command: "counter".into(),
+        };
+        let rows = vec![
+            row(17, "node1", ProcessState::Moving),
+            row(17, "node2", ProcessState::Running),
+            row(18, "node1", ProcessState::Moving),
+        ];
+        let shown: Vec<_> = merge(rows).into_iter().map(|r| (r.pid, r.node)).collect();
+        assert_eq!(shown, [(17, "node2".to_owned()), (18, "node1".to_owned())]);
+    }
+}

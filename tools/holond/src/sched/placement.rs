@@ -1,0 +1,62 @@
+//! Exec placement: gives the module the weight of each node, and prepares jobs on the other nodes.
+
+use crate::cluster::load;
+use crate::cluster::record::JobState;
+use crate::host::tasks;
+use crate::node::{Node, ACTION_TIME};
+use crate::rpc::message::PeerRequest;
+use holon_api::id::SLOTS_MAX;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+/// How long an exec may wait for the node that was chosen, at timescale 1.
+const PLACE_TIME: Duration = Duration::from_secs(2);
+
+/// Has the other nodes make the namespaces of jobs that turn out not to be short: a first move, or
+/// a first placed exec, then need not wait for them.
+pub(crate) fn prepare_peers(node: &Arc<Node>) {
+    let (jobs, peers) = {
+        let mut state = node.state();
+        let ours = state.jobs.all().filter(|r| r.home == node.own());
+        let running = ours.filter(|r| r.state == JobState::Running).map(|r| r.job);
+        let is_new = |job: &u32| !state.prepared.contains(job) && node.inits.get(*job).is_some();
+        let jobs: Vec<u32> = running.filter(is_new).collect();
+        state.prepared.extend(&jobs);
+        let open = state.up.iter().filter(|slot| !state.cordons.has(**slot));
+        (jobs, open.copied().collect::<Vec<u32>>())
+    };
+    if node.device.is_none() {
+        return;
+    }
+    for job in jobs {
+        let (node, peers) = (node.clone(), peers.clone());
+        tasks::spawn(move || {
+            drop(node.ask_each(&peers, &PeerRequest::Prepare { job }, ACTION_TIME))
+        });
+    }
+}
+
+/// Gives the module the names of the programs to place and the current weight of each node.
+pub(crate) fn refresh_placement(node: &Arc<Node>) {
+    let Some(device) = &node.device else { return };
+    // Held over all of it, so that an older table never replaces a newer one.
+    let mut problem = node.placing.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut weights = [0; SLOTS_MAX as usize];
+    let state = node.state();
+    for (slot, info) in &state.infos {
+        let up = *slot == node.own() || state.up.contains(slot);
+        let index = usize::try_from(*slot).unwrap_or(usize::MAX);
+        if let Some(weight) = weights.get_mut(index).filter(|_| up) {
+            *weight = load::weight(info, state.cordons.has(*slot));
+        }
+    }
+    drop(state);
+    let result = device.place_set(&node.config.place, weights, node.time(PLACE_TIME));
+    // Comes every second: told once, until it changes.
+    if *problem != result.err() {
+        *problem = result.err();
+        if let Err(errno) = result {
+            log::warn!("the module refused the placement table: {errno}");
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Applies the verdict that a node is dead to remote memory, and logs which processes lost pages.
+
+use super::blast;
+use crate::cluster::verdict::GivenUp;
+use crate::node::Node;
+use holon_api::rows::EventRow;
+use holon_api::EventKind;
+use std::collections::HashMap;
+
+/// The event of a page that is no more.
+pub(crate) const MEMORY_LOST: &str = EventKind::MemoryLost.name();
+
+pub(crate) fn give_up(node: &Node, slot: u32) -> bool {
+    let Some(device) = &node.device else { return true };
+    let hurt = blast::names(node, Some(slot));
+    match device.give_up(slot) {
+        Ok(true) => tell(
+            node,
+            slot,
+            "a majority of the nodes has seen it down for longer than lost_after_ms",
+            hurt,
+        ),
+        // It was known to be no more, or never was there.
+        Ok(false) => {}
+        Err(errno) => {
+            log::error!("cannot declare {} dead: {errno}", node.config.name(slot));
+            return false;
+        }
+    }
+    true
+}
+
+/// A peer says that it has given this node up.
+pub(crate) fn heard(node: &Node, from: u32, word: &GivenUp) {
+    let Some(device) = &node.device else { return };
+    let is_teller =
+        device.incarnation_of(from).is_ok_and(|known| known.is_some_and(|it| it.0 == word.mine));
+    let is_meant = is_teller && device.incarnation() == Ok(word.yours);
+    let is_known = device.given_up(from) == Ok(Some(word.mine));
+    if !is_meant || is_known {
+        return;
+    }
+    let hurt = blast::names(node, Some(from));
+    match device.give_up_incarnation(from, word.mine) {
+        Ok(true) => {
+            let why =
+                "it has declared this node dead; reload the module here to share memory again";
+            tell(node, from, why, hurt);
+        }
+        // It has a new incarnation already, or another word of it was quicker.
+        Ok(false) => {}
+        Err(errno) => log::error!("cannot declare {} dead: {errno}", node.config.name(from)),
+    }
+}
+
+fn tell(node: &Node, slot: u32, why: &str, hurt: HashMap<u32, (blast::Named, u64)>) {
+    let from = Some(node.config.name(slot));
+    let reason = Some(why.into());
+    let event =
+        EventRow { kind: EventKind::NodeGivenUp.into(), from, reason, ..EventRow::default() };
+    node.note(event);
+    for (pid, (named, bytes)) in hurt {
+        let reason = format!("{} KiB of {} had no other copy", bytes >> 10, named.text(pid));
+        note_lost(node, &named, Some(slot), reason);
+    }
+}
+
+/// A process has lost memory.
+pub(crate) fn note_lost(node: &Node, named: &blast::Named, slot: Option<u32>, reason: String) {
+    node.note(EventRow {
+        kind: MEMORY_LOST.into(),
+        process: named.process,
+        job: named.process.map(|process| process.job),
+        from: slot.map(|slot| node.config.name(slot)),
+        reason: Some(reason),
+        ..EventRow::default()
+    });
+}
