@@ -30,6 +30,8 @@ mod released_tests;
 pub mod restore;
 mod rpc;
 mod sched;
+#[cfg(test)]
+mod structure_tests;
 mod swap;
 pub mod wireguard;
 

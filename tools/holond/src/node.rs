@@ -2,34 +2,25 @@
 
 use crate::cluster::membership::{Member, Membership};
 use crate::cluster::record::JobRecord;
+use crate::cluster::requests::UpdateJobs;
 use crate::cluster::state::State;
 use crate::cluster::store::Written;
 use crate::config::Config;
 use crate::host::event_log::EventLog;
 use crate::host::ps::Commands;
-use crate::host::tasks;
 use crate::job::inits::Inits;
 use crate::job::session::Sessions;
 use crate::job::streams::Restartables;
 use crate::kernel::{module, Device};
 use crate::migrate::tree::Moves;
-use crate::rpc::message::{PeerReply, PeerRequest};
-use crate::rpc::serve;
-use crate::rpc::transport::{CallError, Rpc};
+use crate::rpc::{Handlers, Transport};
 use crate::swap::Memory;
 use crate::wireguard::Wire;
 use holon_api::rows::EventRow;
 use nix::errno::Errno;
-use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{channel, Receiver};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
-
-/// How long another daemon may take to answer a simple question.
-pub(crate) const ANSWER_TIME: Duration = Duration::from_secs(2);
-/// How long it may take to do something.
-pub(crate) const ACTION_TIME: Duration = Duration::from_secs(30);
 
 /// The configuration, handles and state that all parts of the daemon share.
 pub(crate) struct Node {
@@ -46,7 +37,9 @@ pub(crate) struct Node {
     /// What happened here.
     pub(crate) events: EventLog,
     /// Calls under way.
-    pub(crate) rpc: Rpc,
+    pub(crate) rpc: Transport,
+    /// The handlers of requests.
+    pub(crate) handlers: Arc<Handlers>,
     /// Job inits here.
     pub(crate) inits: Inits,
     /// Clients of commands.
@@ -94,14 +87,15 @@ impl Node {
         let membership = Membership::new(config.own, Member::first(config.own, config.members()));
         let state = State { down_since, membership, ..State::default() };
         let life = life();
-        Arc::new(Self {
+        let node = Arc::new(Self {
             config,
             state_dir: state_dir.into(),
             device,
             module_problem,
             wire,
             events,
-            rpc: Rpc::default(),
+            rpc: Transport::default(),
+            handlers: Arc::default(),
             inits: Inits::default(),
             sessions: Sessions::new(life),
             restartables: Restartables::default(),
@@ -113,7 +107,14 @@ impl Node {
             placing: Mutex::default(),
             life,
             state: Mutex::new(state),
-        })
+        });
+        crate::cluster::requests::register(&node);
+        crate::job::requests::register(&node);
+        crate::swap::requests::register(&node);
+        crate::attach::requests::register(&node);
+        crate::migrate::requests::register(&node);
+        crate::api::events::register(&node);
+        node
     }
 
     /// The changing part.
@@ -169,80 +170,6 @@ impl Node {
         self.state().down_since.get(&slot).map(Instant::elapsed)
     }
 
-    /// Asks a node's daemon; its own node is asked without a detour.
-    pub(crate) fn ask(
-        self: &Arc<Self>,
-        slot: u32,
-        request: PeerRequest,
-        blob: &[u8],
-        time: Duration,
-    ) -> Result<PeerReply, CallError> {
-        if slot == self.own() {
-            return match serve::handle(self, slot, request, blob.to_vec()) {
-                PeerReply::Error(error) => Err(CallError::Refused(error)),
-                reply => Ok(reply),
-            };
-        }
-        let device = self.device.as_ref().filter(|_| self.is_up(slot)).ok_or(CallError::Down)?;
-        self.rpc.call(&**device, slot, &request, blob, self.time(time)).map(|(reply, _)| reply)
-    }
-
-    /// Asks several daemons at once; the answers as they come.
-    fn ask_all(
-        self: &Arc<Self>,
-        slots: &[u32],
-        request: &PeerRequest,
-        time: Duration,
-    ) -> Receiver<(u32, Result<PeerReply, CallError>)> {
-        let (sender, answers) = channel();
-        for &slot in slots {
-            let (node, request, sender) = (self.clone(), request.clone(), sender.clone());
-            // Nobody may listen any more: the asker has enough.
-            tasks::spawn(move || drop(sender.send((slot, node.ask(slot, request, &[], time)))));
-        }
-        answers
-    }
-
-    /// Asks several daemons at once; the answers in the order of `slots`.
-    pub(crate) fn ask_each(
-        self: &Arc<Self>,
-        slots: &[u32],
-        request: &PeerRequest,
-        time: Duration,
-    ) -> Vec<(u32, Result<PeerReply, CallError>)> {
-        let mut answers: HashMap<u32, _> = self.ask_all(slots, request, time).iter().collect();
-        let unasked = || Err(CallError::Busy("cannot create a thread".into()));
-        slots.iter().map(|slot| (*slot, answers.remove(slot).unwrap_or_else(unasked))).collect()
-    }
-
-    /// Asks several daemons at once and looks at the answers as they come, until `look` has enough.
-    pub(crate) fn ask_until(
-        self: &Arc<Self>,
-        slots: &[u32],
-        request: &PeerRequest,
-        time: Duration,
-        mut look: impl FnMut(u32, Result<PeerReply, CallError>) -> bool,
-    ) {
-        for (slot, answer) in self.ask_all(slots, request, time) {
-            if look(slot, answer) {
-                return;
-            }
-        }
-    }
-
-    /// Tells all peers that are up; who does not hear it now hears it when it comes back.
-    pub(crate) fn tell_peers(self: &Arc<Self>, request: PeerRequest) {
-        let peers: Vec<u32> = self.state().up.iter().copied().collect();
-        for slot in peers {
-            let (node, request) = (self.clone(), request.clone());
-            tasks::spawn(move || {
-                if let Err(error) = node.ask(slot, request, &[], ACTION_TIME) {
-                    log::info!("cannot send an update to {}: {error}", node.config.name(slot));
-                }
-            });
-        }
-    }
-
     /// A job's record.
     pub(crate) fn job(&self, job: u32) -> Option<JobRecord> {
         self.state().jobs.get(job).cloned()
@@ -253,7 +180,7 @@ impl Node {
     pub(crate) fn publish(self: &Arc<Self>, record: JobRecord) -> bool {
         let is_news = self.state().jobs.merge(record.clone());
         if is_news {
-            self.tell_peers(PeerRequest::Jobs { records: vec![record] });
+            self.broadcast(UpdateJobs { records: vec![record] });
         }
         is_news
     }
@@ -265,7 +192,7 @@ impl Node {
         change: impl FnOnce(&mut JobRecord),
     ) -> Option<JobRecord> {
         let changed = self.state().jobs.change_own(self.own(), job, change)?;
-        self.tell_peers(PeerRequest::Jobs { records: vec![changed.clone()] });
+        self.broadcast(UpdateJobs { records: vec![changed.clone()] });
         Some(changed)
     }
 }
@@ -288,5 +215,19 @@ pub(crate) mod tests {
         let text = format!("[holon]\nencryption=\"plain\"\n{nodes}");
         let config = Config::parse(&text, "node1").expect("good");
         Node::new(config, Err("no module".into()), Wire::default(), Path::new("/nowhere"))
+    }
+
+    #[test]
+    fn every_request_has_a_handler_and_a_unique_name() {
+        let mut declared = Vec::new();
+        for (_, text) in crate::structure_tests::sources() {
+            let name =
+                |line: &str| Some(line.strip_prefix("request!(")?.split(' ').next()?.to_owned());
+            declared.extend(text.lines().filter_map(name));
+        }
+        let mut handled = node().handlers.names();
+        declared.sort();
+        handled.sort_unstable();
+        assert_eq!(declared, handled);
     }
 }

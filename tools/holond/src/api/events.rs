@@ -2,12 +2,13 @@
 
 use super::hidepid;
 use crate::host::caller::Caller;
-use crate::node::{Node, ANSWER_TIME};
-use crate::rpc::message::{PeerReply, PeerRequest};
+use crate::node::Node;
+use crate::rpc::{request, QUERY_TIME};
 use holon_api::frame::Connection;
 use holon_api::request::Reply;
 use holon_api::rows::{EventRow, List};
 use holon_api::ApiError;
+use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,13 +56,13 @@ fn collect(node: &Arc<Node>, seen: &mut HashMap<u32, u64>) -> List<EventRow> {
         .map(|slot| {
             let after_seq = seen.get(&slot).copied().unwrap_or(0);
             let node = node.clone();
-            let ask = move || node.ask(slot, PeerRequest::Events { after_seq }, &[], ANSWER_TIME);
+            let ask = move || node.call(slot, &ListEvents { after_seq }, QUERY_TIME);
             (slot, std::thread::spawn(ask))
         })
         .collect();
     for (slot, thread) in threads {
         match thread.join() {
-            Ok(Ok(PeerReply::Events { events, last_seq })) => {
+            Ok(Ok((events, last_seq))) => {
                 // Lower than what we had: the node has lost its log and counts anew. What it has
                 // is fetched at the next look.
                 let has_lost = seen.get(&slot).is_some_and(|seen| *seen > last_seq);
@@ -94,6 +95,18 @@ fn is_closed(connection: &Connection) -> bool {
     let mut fds = [PollFd::new(connection.socket().as_fd(), PollFlags::POLLIN)];
     // A follower has nothing more to say: readable means that it closed.
     matches!(poll(&mut fds, PollTimeout::ZERO), Ok(n) if n > 0)
+}
+
+/// Returns the receiver's events after a sequence number, oldest first, and its latest number.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ListEvents {
+    pub(crate) after_seq: u64,
+}
+request!(ListEvents => (Vec<EventRow>, u64));
+
+/// Adds the handler of [`ListEvents`].
+pub(crate) fn register(node: &Arc<Node>) {
+    node.handlers.add(node, |node, ListEvents { after_seq }, _| Ok(node.events.after(after_seq)));
 }
 
 #[cfg(test)]

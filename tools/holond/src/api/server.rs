@@ -5,12 +5,13 @@ use crate::attach::{reattach, run};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::caller::{permission, stray, Caller, OF_A_USER};
 use crate::job::list;
+use crate::job::requests::{MarkKilled, SignalJob};
 use crate::kernel::blockers::Why;
 use crate::lifecycle::shutdown;
 use crate::migrate::locate;
-use crate::node::{Node, ACTION_TIME};
-use crate::rpc::message::{PeerReply, PeerRequest};
-use crate::rpc::transport::CallError;
+use crate::migrate::requests::{Explain, Migrate};
+use crate::node::Node;
+use crate::rpc::{CallError, ACTION_TIME};
 use crate::sched::drain;
 use crate::swap;
 use holon_api::frame::Connection;
@@ -149,21 +150,6 @@ fn own_job(node: &Node, caller: Caller, job: u32, what: &str) -> Result<(), ApiE
     Err(ApiError::new(Code::Permission, what, why).fix("run the command as that user or as root"))
 }
 
-/// An error from an answer that is not the hoped-for one.
-pub(crate) fn unexpected(
-    node: &Node,
-    slot: u32,
-    what: &str,
-    reply: Result<PeerReply, CallError>,
-) -> ApiError {
-    let error = match reply {
-        Ok(PeerReply::NotMoved(refusal)) => return refusal.error,
-        Ok(_) => CallError::Nonsense,
-        Err(error) => error,
-    };
-    error.for_user(what, &node.config.name(slot))
-}
-
 fn migrate(
     node: &Arc<Node>,
     caller: Caller,
@@ -181,11 +167,10 @@ fn migrate(
     };
     let slot =
         locate::find(node, process).map_err(|error| ApiError { what: what.clone(), ..error })?;
-    let request = PeerRequest::Migrate { process, to: target, requester: caller.uid };
-    match node.ask(slot, request, &[], MOVE_TIME) {
-        Ok(PeerReply::Moved(moved)) => Ok(Reply::Moved(moved)),
-        other => Err(unexpected(node, slot, &what, other)),
-    }
+    let request = Migrate { process, to: target, requester: caller.uid };
+    let reply = node.call(slot, &request, MOVE_TIME);
+    let moved = reply.map_err(|error| error.for_user(&what, &node.config.name(slot)))?;
+    moved.map(Reply::Moved).map_err(|refusal| refusal.error)
 }
 
 fn explain(node: &Arc<Node>, caller: Caller, process: ProcessId) -> Result<Reply, ApiError> {
@@ -195,8 +180,8 @@ fn explain(node: &Arc<Node>, caller: Caller, process: ProcessId) -> Result<Reply
     let is_owner = own_job(node, caller, process.job, &what).is_ok();
     let owner = node.job(process.job).filter(|_| !is_owner).map(|record| record.account.uid);
     let requester = owner.unwrap_or(caller.uid);
-    match node.ask(slot, PeerRequest::Explain { process, requester }, &[], ACTION_TIME) {
-        Ok(PeerReply::Explained(inspection)) => {
+    match node.call(slot, &Explain { process, requester }, ACTION_TIME) {
+        Ok(inspection) => {
             let reasons = inspection.reasons();
             let mut explanation = inspection.explanation;
             if !is_owner {
@@ -206,7 +191,7 @@ fn explain(node: &Arc<Node>, caller: Caller, process: ProcessId) -> Result<Reply
             }
             Ok(Reply::Explained(explanation))
         }
-        other => Err(unexpected(node, slot, &what, other)),
+        Err(error) => Err(error.for_user(&what, &node.config.name(slot))),
     }
 }
 
@@ -221,11 +206,11 @@ fn kill(node: &Arc<Node>, job: u32, signal: i32, what: &str) -> Result<Reply, Ap
     let mut told = 0;
     let mut problem = None;
     let up = node.all_up();
-    for (slot, reply) in node.ask_each(&up, &PeerRequest::Signal { job, signal }, ACTION_TIME) {
+    for (slot, reply) in node.call_each(&up, &SignalJob { job, signal }, ACTION_TIME) {
         match reply {
-            Ok(PeerReply::HasProcesses { has }) => told += u32::from(has),
+            Ok(has) => told += u32::from(has),
             Err(CallError::Refused(error)) => problem = Some(named(node, slot, what, error)),
-            other => problem = Some(unexpected(node, slot, what, other)),
+            Err(error) => problem = Some(error.for_user(what, &node.config.name(slot))),
         }
     }
     if let Some(error) = problem {
@@ -235,12 +220,9 @@ fn kill(node: &Arc<Node>, job: u32, signal: i32, what: &str) -> Result<Reply, Ap
         0 if signal == libc::SIGKILL => {
             let home = node.job(job).map_or(node.own(), |record| record.home);
             let by = if node.is_up(home) { home } else { node.own() };
-            match node.ask(by, PeerRequest::Killed { job }, &[], ACTION_TIME) {
-                Ok(PeerReply::Done) => {
-                    format!("job {job} had no processes and is now marked as ended")
-                }
-                other => return Err(unexpected(node, by, what, other)),
-            }
+            node.call(by, &MarkKilled { job }, ACTION_TIME)
+                .map_err(|error| error.for_user(what, &node.config.name(by)))?;
+            format!("job {job} had no processes and is now marked as ended")
         }
         0 => format!("job {job} has no processes"),
         1 => format!("signal {signal} sent to job {job} on 1 node"),

@@ -1,10 +1,11 @@
 //! Collects processes, jobs, node statistics and alarms from all nodes, for `clusterctl`.
 
 use crate::cluster::cordons::Word;
+use crate::cluster::requests::GetLoad;
 use crate::config::differences;
 use crate::job::list;
-use crate::node::{Node, ANSWER_TIME};
-use crate::rpc::message::{PeerReply, PeerRequest};
+use crate::node::Node;
+use crate::rpc::QUERY_TIME;
 use crate::wireguard::Handshake;
 use holon_api::rows::{ConfigRow, EncryptionRow, ModuleRow, NodeRow, Status};
 use holon_api::{NodeState, API_VERSION};
@@ -15,9 +16,9 @@ use std::sync::Arc;
 pub(crate) fn nodes(node: &Arc<Node>) -> Vec<NodeRow> {
     let up = node.all_up();
     let mut infos = HashMap::new();
-    for (slot, reply) in node.ask_each(&up, &PeerRequest::Info, ANSWER_TIME) {
-        if let Ok(PeerReply::Info(info)) = reply {
-            infos.insert(slot, *info);
+    for (slot, reply) in node.call_each(&up, &GetLoad, QUERY_TIME) {
+        if let Ok(info) = reply {
+            infos.insert(slot, info);
         }
     }
     let cordons: HashMap<u32, Word> = node.state().cordons.words().into_iter().collect();

@@ -1,10 +1,10 @@
 //! Forwards a client's input, window size and signals to its job on the home node.
 
+use super::requests::{SessionClosed, SessionInput};
 use crate::init::proto::InitRequest;
 use crate::job::session::Session;
-use crate::node::{Node, ACTION_TIME, ANSWER_TIME};
-use crate::rpc::message::PeerRequest;
-use crate::rpc::transport::CallError;
+use crate::node::Node;
+use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, RunInput};
 use std::sync::Arc;
@@ -62,15 +62,15 @@ pub(crate) fn pass_on(
         home_restarted(node, home);
     }
     while let Ok(Some(frame)) = connection.receive_within::<RunInput>(INPUT_LEN_MAX) {
-        let request = PeerRequest::SessionInput { session: theirs, input: frame.value };
-        match node.ask(home, request, &frame.blob, PIECE_TIME) {
+        let request = SessionInput { session: theirs, input: frame.value };
+        match node.call_with_blob(home, &request, &frame.blob, PIECE_TIME) {
             // Of a home that is down the client is told: it must not be taken for gone before.
-            Ok(_) | Err(CallError::Down) => {}
+            Ok(()) | Err(CallError::Down) => {}
             Err(_) => break,
         }
     }
     node.sessions.remove_remote(ours);
-    let _ = node.ask(home, PeerRequest::SessionClosed { session: theirs }, &[], ACTION_TIME);
+    let _ = node.call(home, &SessionClosed { session: theirs }, ACTION_TIME);
 }
 
 /// The daemon of a home was started anew: it has kept the terminals of its jobs, but no pipes.
@@ -93,7 +93,7 @@ pub(crate) fn signal_group(node: &Node, job: u32, signal: i32) {
     };
     let pid = i32::try_from(record.main_pid).map_or(0, |pid| -pid);
     let request = InitRequest::Signal { pid, signal };
-    if let Err(error) = init.call(&request, &[], node.time(ANSWER_TIME)) {
+    if let Err(error) = init.call(&request, &[], node.time(QUERY_TIME)) {
         log::warn!("cannot signal job {job}: {error:#}");
     }
 }

@@ -2,4 +2,5 @@
 
 pub(crate) mod input;
 pub(crate) mod reattach;
+pub(crate) mod requests;
 pub(crate) mod run;

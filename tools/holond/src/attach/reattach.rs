@@ -4,16 +4,17 @@
 //! A client with a terminal gets that terminal back. Any other client only waits for the exit
 //! status: its command has inherited the client's streams, or writes to a log on its new home.
 
+use super::requests::{Reattach, SignalMain};
 use super::{input, run};
 use crate::cluster::record::{log_path, JobRecord, JobState};
 use crate::host::caller::Caller;
 use crate::host::tasks;
 use crate::job::fd_store;
+use crate::job::requests::MarkKilled;
 use crate::job::session::{self, Client};
 use crate::job::start::Started;
-use crate::node::{Node, ACTION_TIME, ANSWER_TIME};
-use crate::rpc::message::{PeerReply, PeerRequest};
-use crate::rpc::transport::CallError;
+use crate::node::Node;
+use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
 use crossbeam_channel::{bounded, select, Receiver};
 use holon_api::frame::Connection;
 use holon_api::request::{Attach, Reply, Restart, RunInput, WindowSize};
@@ -122,23 +123,25 @@ fn had_terminal(
         return true;
     }
     let ours = node.sessions.add_remote(home, connection.clone());
-    match node.ask(home, PeerRequest::Attach { job, session: ours, size }, &[], ANSWER_TIME) {
-        Ok(PeerReply::Started { process, session: theirs, .. }) => {
+    match node.call(home, &Reattach { job, session: ours, size }, QUERY_TIME) {
+        Ok(Started { process, session: theirs }) => {
             told(process);
             input::pass_on(node, connection, home, (ours, theirs));
             true
         }
-        other => {
+        Err(error) => {
             node.sessions.remove_remote(ours);
-            cut_if_unanswered(connection, &node.config.name(home), other.err())
+            cut_if_unanswered(connection, &node.config.name(home), &error)
         }
     }
 }
 
 /// The home's daemon may be starting anew too, and keeps the terminal: the client is to ask again,
 /// and not to wait for the end without what the job writes. Whether it was told so.
-fn cut_if_unanswered(connection: &Connection, home: &str, error: Option<CallError>) -> bool {
-    let Some(error @ (CallError::TimedOut | CallError::Busy(_))) = error else { return false };
+fn cut_if_unanswered(connection: &Connection, home: &str, error: &CallError) -> bool {
+    if !matches!(error, CallError::TimedOut | CallError::Busy(_)) {
+        return false;
+    }
     let _ = connection.send(&Reply::Cut { why: format!("{home}: {error}") });
     true
 }
@@ -286,7 +289,7 @@ fn follow(
 
 fn signal_main(node: &Arc<Node>, home: Option<u32>, job: u32, signal: i32) {
     let Some(home) = home else { return };
-    if let Err(error) = node.ask(home, PeerRequest::SignalMain { job, signal }, &[], ACTION_TIME) {
+    if let Err(error) = node.call(home, &SignalMain { job, signal }, ACTION_TIME) {
         log::warn!("cannot signal job {job}: {error}");
     }
 }
@@ -295,7 +298,7 @@ fn signal_main(node: &Arc<Node>, home: Option<u32>, job: u32, signal: i32) {
 fn give_up(node: &Arc<Node>, job: u32) {
     let home = node.job(job).map_or(node.own(), |record| record.home);
     let by = if node.is_up(home) { home } else { node.own() };
-    if let Err(error) = node.ask(by, PeerRequest::Killed { job }, &[], ACTION_TIME) {
+    if let Err(error) = node.call(by, &MarkKilled { job }, ACTION_TIME) {
         log::warn!("cannot cancel the restart of job {job}: {error}");
     }
 }
@@ -363,8 +366,8 @@ mod tests {
     #[test]
     fn a_client_asks_again_for_a_terminal_whose_daemon_is_silent() {
         let (connection, client) = connected();
-        assert!(!cut_if_unanswered(&connection, "node2", Some(CallError::Down)));
-        assert!(cut_if_unanswered(&connection, "node2", Some(CallError::TimedOut)));
+        assert!(!cut_if_unanswered(&connection, "node2", &CallError::Down));
+        assert!(cut_if_unanswered(&connection, "node2", &CallError::TimedOut));
         assert!(matches!(said(&client), Reply::Cut { why } if why.starts_with("node2: ")));
     }
 

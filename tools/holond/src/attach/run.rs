@@ -2,13 +2,13 @@
 //! streams.
 
 use super::input;
-use crate::api::server::unexpected;
+use super::requests::StartJob;
 use crate::host::caller::{permission, stray, Caller, Rights, OF_A_JOB};
 use crate::host::users::{account, Account};
 use crate::job::session::Client;
-use crate::job::start;
-use crate::node::{Node, ACTION_TIME};
-use crate::rpc::message::{PeerReply, PeerRequest};
+use crate::job::start::{self, Started};
+use crate::node::Node;
+use crate::rpc::ACTION_TIME;
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, RunSpec};
 use holon_api::{ApiError, Code};
@@ -120,15 +120,16 @@ fn elsewhere(
 ) -> Result<(), ApiError> {
     let detach = spec.detach;
     let ours = if detach { 0 } else { node.sessions.add_remote(home, connection.clone()) };
-    let request = PeerRequest::Run { spec: Box::new(spec), account, session: ours };
-    let theirs = match node.ask(home, request, &[], ACTION_TIME) {
-        Ok(PeerReply::Started { job, process, session }) => {
+    let request = StartJob { spec, account, session: ours };
+    let theirs = match node.call(home, &request, ACTION_TIME) {
+        Ok(Started { process, session }) => {
+            let job = process.job;
             let _ = connection.send(&Reply::Started { job, process, streamed: true });
             session
         }
-        other => {
+        Err(error) => {
             node.sessions.remove_remote(ours);
-            let error = unexpected(node, home, "cannot start the job", other);
+            let error = error.for_user("cannot start the job", &node.config.name(home));
             let own_codes = [Code::RunNotFound, Code::RunNotExecutable];
             let keeps = own_codes.contains(&error.code);
             return Err(if keeps { error } else { error.with_code(Code::RunFailed) });

@@ -3,9 +3,9 @@
 //! Every update has a revision and the highest one wins, so a stale update from a node that was
 //! offline cannot bring an old cordon back.
 
+use super::requests::SetCordon;
 use super::store::{self, STATE_DIR};
 use crate::node::Node;
-use crate::rpc::message::PeerRequest;
 use crate::sched::placement;
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
@@ -115,7 +115,7 @@ pub(crate) fn cordon(node: &Arc<Node>, slot: u32, word: Word) {
     let is_own = slot == node.own();
     let answer = is_own.then(|| node.state().cordons.answer(slot, &word)).flatten();
     if let Some(answer) = &answer {
-        node.tell_peers(PeerRequest::Cordon { slot, word: answer.clone() });
+        node.broadcast(SetCordon { slot, word: answer.clone() });
     }
     take_word(node, slot, answer.unwrap_or(word));
 }

@@ -1,8 +1,9 @@
 //! Measures the load of this node, and ranks nodes as targets for moves and exec placement.
 
 use super::record::JobRecord;
-use crate::node::{Node, ANSWER_TIME};
-use crate::rpc::message::{PeerReply, PeerRequest};
+use super::requests::GetLoad;
+use crate::node::Node;
+use crate::rpc::QUERY_TIME;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::sync::Arc;
@@ -92,9 +93,9 @@ pub(crate) fn count_jobs<'a>(records: impl Iterator<Item = &'a JobRecord>, home:
 pub(crate) fn refresh_infos(node: &Arc<Node>) {
     let up = node.all_up();
     let mut infos: Vec<(u32, NodeInfo)> = Vec::new();
-    for (slot, reply) in node.ask_each(&up, &PeerRequest::Info, ANSWER_TIME) {
-        if let Ok(PeerReply::Info(info)) = reply {
-            infos.push((slot, *info));
+    for (slot, reply) in node.call_each(&up, &GetLoad, QUERY_TIME) {
+        if let Ok(info) = reply {
+            infos.push((slot, info));
         }
     }
     node.state().infos = infos.into_iter().collect();

@@ -3,8 +3,8 @@
 use super::simulation::{set, Cluster};
 use super::*;
 use crate::cluster::membership::persist::AHEAD;
-use crate::cluster::peers;
-use crate::rpc::message::{PeerReply, PeerRequest};
+use crate::cluster::peers::{self, Hello};
+use crate::rpc::decode_reply;
 
 #[test]
 fn from_three_to_five_file_by_file() {
@@ -306,13 +306,11 @@ fn hellos_arrive_as_they_were_sent() {
     let node = crate::node::tests::node();
     node.state().up.insert(1);
     assert_eq!((node.voters(), node.has_quorum()), (vec![0, 1], true), "it has not spoken yet");
-    let hello = || Box::new(peers::own_hello(&node, 1));
-    let request = serde_json::to_vec(&PeerRequest::Hello(hello())).expect("JSON");
-    let reply = serde_json::to_vec(&PeerReply::Hello(hello())).expect("JSON");
-    let Ok(PeerRequest::Hello(asked)) = serde_json::from_slice(&request) else {
-        panic!("no hello")
-    };
-    let Ok(PeerReply::Hello(mut said)) = serde_json::from_slice(&reply) else { panic!("no hello") };
+    let hello = peers::own_hello(&node, 1);
+    let request = serde_json::to_vec(&hello).expect("JSON");
+    let reply = serde_json::to_vec(&Ok::<_, ()>(hello)).expect("JSON");
+    let asked: Hello = serde_json::from_slice(&request).expect("a hello");
+    let mut said = decode_reply::<Hello>(&reply).expect("a hello");
     let ours = node.state().membership.ours.clone();
     assert_eq!([&asked.config.member, &said.config.member], [&ours; 2]);
     said.config.member.sets.clear();

@@ -2,10 +2,10 @@
 
 use super::reconcile;
 use super::record::JobRecord;
+use super::requests::UpdateJobs;
 use crate::host::tasks;
 use crate::job::end;
 use crate::node::Node;
-use crate::rpc::message::PeerRequest;
 use std::sync::Arc;
 
 /// What becomes of a record from another node.
@@ -76,7 +76,7 @@ pub(crate) fn take(node: &Arc<Node>, records: Vec<JobRecord>) {
                     let defended = state.jobs.change(job, |r| r.revision = revision);
                     drop(state);
                     let records = defended.into_iter().collect();
-                    node.tell_peers(PeerRequest::Jobs { records });
+                    node.broadcast(UpdateJobs { records });
                     continue;
                 }
             }

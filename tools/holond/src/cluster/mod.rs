@@ -1,5 +1,6 @@
 //! The state that the nodes agree on.
 
+pub(crate) mod calls;
 pub(crate) mod cordons;
 pub(crate) mod load;
 pub(crate) mod membership;
@@ -8,6 +9,7 @@ pub(crate) mod number;
 pub(crate) mod peers;
 pub(crate) mod reconcile;
 pub(crate) mod record;
+pub(crate) mod requests;
 pub(crate) mod state;
 pub(crate) mod store;
 pub(crate) mod table;

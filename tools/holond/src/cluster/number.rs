@@ -1,7 +1,8 @@
 //! Allocates cluster-wide unique job numbers.
 
-use crate::node::{Node, ANSWER_TIME};
-use crate::rpc::message::{PeerReply, PeerRequest};
+use super::requests::{Grant, GrantJobNumber};
+use crate::node::Node;
+use crate::rpc::QUERY_TIME;
 use holon_api::{ApiError, Code};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,15 +29,17 @@ pub(crate) fn next(node: &Arc<Node>, end: Instant) -> Result<u32, ApiError> {
             let state = node.state();
             (state.jobs.next_number(), state.membership.ours.sets.clone())
         };
-        let request = PeerRequest::JobNumber { job: wanted, sets: sets.clone() };
+        let request = GrantJobNumber { job: wanted, sets: sets.clone() };
         let (mut grants, mut known) = (Vec::new(), Vec::new());
-        node.ask_until(&node.voters(), &request, ANSWER_TIME, |slot, reply| {
-            if let Ok(PeerReply::JobNumber { granted, max }) = reply {
+        for (slot, reply) in node.start_calls(&node.voters(), &request, QUERY_TIME) {
+            if let Ok(Grant { granted, max }) = reply {
                 grants.extend(granted.then_some(slot));
                 known.push(max);
             }
-            node.is_majority(&grants)
-        });
+            if node.is_majority(&grants) {
+                break;
+            }
+        }
         if node.have_decided(&sets, &grants) {
             return Ok(wanted);
         }

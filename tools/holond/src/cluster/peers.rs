@@ -4,15 +4,15 @@ use super::cordons::{self, Word};
 use super::membership::{self, Member};
 use super::merge;
 use super::record::JobRecord;
+use super::requests::UpdateJobs;
 use super::verdict::{self, GivenUp};
 use crate::attach::{input, reattach};
 use crate::config::Shared;
 use crate::host::tasks;
 use crate::job::failure;
 use crate::kernel::event::Down;
-use crate::node::{Node, ACTION_TIME, ANSWER_TIME};
-use crate::rpc::message::{PeerReply, PeerRequest};
-use crate::rpc::transport::CallError;
+use crate::node::Node;
+use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
 use crate::swap::loss;
 use holon_api::request::Reply;
 use holon_api::rows::EventRow;
@@ -94,13 +94,13 @@ pub(crate) fn meet_all(node: &Arc<Node>) {
 
 /// Tells a peer what we know and learns what it knows. False if it does not answer.
 fn exchange(node: &Arc<Node>, slot: u32) -> bool {
-    let hello = PeerRequest::Hello(Box::new(own_hello(node, slot)));
+    let hello = own_hello(node, slot);
     if let Err(error) = tell_records(node, slot) {
         log::info!("cannot send the job table to {}: {error}", node.config.name(slot));
         return false;
     }
     // Before it answers it tells us of its jobs.
-    let Ok(PeerReply::Hello(theirs)) = node.ask(slot, hello, &[], ACTION_TIME) else {
+    let Ok(theirs) = node.call(slot, &hello, ACTION_TIME) else {
         return false;
     };
     take_hello(node, slot, &theirs);
@@ -113,7 +113,7 @@ fn exchange(node: &Arc<Node>, slot: u32) -> bool {
 pub(crate) fn tell_records(node: &Arc<Node>, slot: u32) -> Result<(), CallError> {
     let records: Vec<JobRecord> = node.state().jobs.all().cloned().collect();
     for records in in_pieces(records) {
-        node.ask(slot, PeerRequest::Jobs { records }, &[], ANSWER_TIME)?;
+        node.call(slot, &UpdateJobs { records }, QUERY_TIME)?;
     }
     Ok(())
 }
@@ -155,7 +155,7 @@ pub(crate) struct Hello {
     pub(crate) version: String,
     /// Identifies this start of the daemon.
     pub(crate) life: u64,
-    /// Always empty: the records are sent beforehand, in [`PeerRequest::Jobs`].
+    /// Always empty: the records are sent beforehand, in [`UpdateJobs`].
     pub(crate) records: Vec<JobRecord>,
     /// The latest job number that the sender knows.
     pub(crate) job_max: u32,
@@ -238,10 +238,11 @@ mod tests {
     use super::*;
     use crate::cluster::record::tests::record;
     use crate::rpc::fragment::{self, Kind, Message};
+    use crate::rpc::Request;
 
     /// The message that a daemon would send, cut for the transport; none if it is too long.
-    fn sent(request: &PeerRequest) -> Option<Vec<Vec<u8>>> {
-        let json = serde_json::to_vec(request).expect("JSON");
+    fn sent(request: &impl Request) -> Option<Vec<Vec<u8>>> {
+        let json = crate::rpc::encode_request(request).expect("JSON");
         fragment::cut(&Message { id: 1, kind: Kind::Request, json, blob: Vec::new() })
     }
 
@@ -257,7 +258,7 @@ mod tests {
         assert_eq!(pieces.concat(), all);
         assert!(pieces.len() > 1);
         for records in pieces {
-            let parts = sent(&PeerRequest::Jobs { records }).expect("short enough");
+            let parts = sent(&UpdateJobs { records }).expect("short enough");
             assert!(parts.len() <= 16, "{} parts", parts.len());
         }
         assert_eq!(in_pieces(Vec::new()), [[]]);
@@ -271,6 +272,6 @@ mod tests {
             given_up: None,
             config: ConfigWord::default(),
         };
-        assert_eq!(sent(&PeerRequest::Hello(Box::new(hello))).map(|parts| parts.len()), Some(1));
+        assert_eq!(sent(&hello).map(|parts| parts.len()), Some(1));
     }
 }

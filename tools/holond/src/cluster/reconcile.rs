@@ -3,10 +3,11 @@
 use super::merge;
 use super::peers::FENCE_TIME;
 use super::record::{JobRecord, JobState};
+use super::requests::{ForgetJob, GetJob, JobLookup};
 use super::takeover::give_up;
 use crate::host::tasks;
-use crate::node::{Node, ACTION_TIME, ANSWER_TIME};
-use crate::rpc::message::{PeerReply, PeerRequest};
+use crate::node::Node;
+use crate::rpc::{ACTION_TIME, QUERY_TIME};
 use holon_api::rows::EventRow;
 use std::sync::Arc;
 
@@ -59,14 +60,14 @@ fn is_answer(record: &JobRecord, known: &JobRecord) -> bool {
 /// not say.
 fn about(node: &Arc<Node>, record: &JobRecord) -> bool {
     let (job, restarts) = (record.job, record.restarts);
-    match node.ask(record.home, PeerRequest::Job { job }, &[], ANSWER_TIME) {
-        Ok(PeerReply::Job { record: Some(known), .. }) if is_answer(record, &known) => {
-            merge::take(node, vec![*known]);
+    match node.call(record.home, &GetJob { job }, QUERY_TIME) {
+        Ok(JobLookup { record: Some(known), .. }) if is_answer(record, &known) => {
+            merge::take(node, vec![known]);
             true
         }
-        Ok(PeerReply::Job { record: other, whole_since }) => {
-            let forget = PeerRequest::Forget { job, restarts };
-            if let Err(error) = node.ask(record.home, forget, &[], ACTION_TIME) {
+        Ok(JobLookup { record: other, whole_since }) => {
+            let forget = ForgetJob { job, restarts };
+            if let Err(error) = node.call(record.home, &forget, ACTION_TIME) {
                 log::warn!("cannot confirm that job {job} has ended: {error}");
                 return false;
             }
@@ -96,7 +97,7 @@ fn about(node: &Arc<Node>, record: &JobRecord) -> bool {
             }
             true
         }
-        Ok(_) => true,
+
         Err(error) => {
             log::info!("cannot query the home of job {job}: {error}");
             false

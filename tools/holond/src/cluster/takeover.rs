@@ -15,10 +15,11 @@
 use super::membership::Sets;
 use super::peers::FENCE_TIME;
 use super::record::{JobRecord, JobState};
+use super::requests::{AcceptRun, GetVote, TakeOver};
 use super::{load, reconcile};
 use crate::host::tasks;
-use crate::node::{Node, ACTION_TIME, ANSWER_TIME};
-use crate::rpc::message::{PeerReply, PeerRequest};
+use crate::node::Node;
+use crate::rpc::{ACTION_TIME, QUERY_TIME};
 use holon_api::rows::EventRow;
 use holon_api::{ApiError, Code};
 use serde::{Deserialize, Serialize};
@@ -154,11 +155,9 @@ fn propose(node: &Arc<Node>, record: &JobRecord) {
     (record.has_log, record.output_dropped) = (true, false);
     record.oom_kills.clear();
     let home = record.home;
-    let request = PeerRequest::TakeOver { record: Box::new(record) };
-    match node.ask(home, request, &[], ACTION_TIME) {
-        Ok(PeerReply::Done) => {}
-        Ok(_) => log::warn!("the takeover of job {job} failed: unexpected reply"),
-        Err(error) => log::info!("the takeover of job {job} failed: {error}"),
+    let request = TakeOver { record };
+    if let Err(error) = node.call(home, &request, ACTION_TIME) {
+        log::info!("the takeover of job {job} failed: {error}");
     }
 }
 
@@ -178,10 +177,10 @@ pub(crate) fn is_gone(node: &Arc<Node>, record: &JobRecord) -> bool {
     let JobRecord { job, restarts, home, .. } = *record;
     let begin = Instant::now();
     let fence = node.time(FENCE_TIME);
-    let request = PeerRequest::Vote { job, restarts, home };
+    let request = GetVote { job, restarts, home };
     let mut yes = Vec::new();
-    for (slot, reply) in node.ask_each(&node.all_up(), &request, ANSWER_TIME) {
-        let Ok(PeerReply::Vote(mut vote)) = reply else { continue };
+    for (slot, reply) in node.call_each(&node.all_up(), &request, QUERY_TIME) {
+        let Ok(mut vote) = reply else { continue };
         if vote.is_yes(fence, begin.elapsed()) {
             yes.push(slot);
         }
@@ -197,9 +196,9 @@ pub(crate) fn is_gone(node: &Arc<Node>, record: &JobRecord) -> bool {
 pub(crate) fn is_accepted(node: &Arc<Node>, record: &JobRecord) -> bool {
     let peers: Vec<u32> = node.all_up().into_iter().filter(|slot| *slot != node.own()).collect();
     let sets = node.state().membership.ours.sets.clone();
-    let request = PeerRequest::Accept { record: Box::new(record.clone()), sets: sets.clone() };
-    let replies = node.ask_each(&peers, &request, ANSWER_TIME);
-    let accepted = replies.iter().filter(|(_, reply)| matches!(reply, Ok(PeerReply::Done)));
+    let request = AcceptRun { record: record.clone(), sets: sets.clone() };
+    let replies = node.call_each(&peers, &request, QUERY_TIME);
+    let accepted = replies.iter().filter(|(_, reply)| reply.is_ok());
     let accepted: Vec<u32> = accepted.map(|(slot, _)| *slot).chain([node.own()]).collect();
     node.have_decided(&sets, &accepted)
 }

@@ -9,10 +9,10 @@
 //! declares the notifier dead in turn. Otherwise it would keep pages that are never requested, and
 //! its processes would wait for pages that were freed.
 
+use super::requests::DownFor;
 use crate::host::tasks;
-use crate::node::{Node, ANSWER_TIME};
-use crate::rpc::message::{PeerReply, PeerRequest};
-use crate::rpc::transport::CallError;
+use crate::node::Node;
+use crate::rpc::{CallError, QUERY_TIME};
 use crate::swap::loss;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -49,19 +49,16 @@ fn lost_after(node: &Node) -> Duration {
 fn decide(node: &Arc<Node>, slot: u32) -> bool {
     let time = lost_after(node);
     let sets = node.state().membership.ours.sets.clone();
-    let request = PeerRequest::DownFor { slot, sets: sets.clone() };
-    let votes = node.ask_each(&node.voters(), &request, ANSWER_TIME);
+    let request = DownFor { slot, sets: sets.clone() };
+    let votes = node.call_each(&node.voters(), &request, QUERY_TIME);
     let votes = votes.iter().filter(|(_, reply)| has_missed(reply, time));
     let votes: Vec<u32> = votes.map(|(slot, _)| *slot).collect();
     node.have_decided(&sets, &votes) && loss::give_up(node, slot)
 }
 
 /// Whether a node has missed it for long enough.
-fn has_missed(reply: &Result<PeerReply, CallError>, time: Duration) -> bool {
-    match reply {
-        Ok(PeerReply::DownFor { ms }) => ms.is_some_and(|ms| Duration::from_millis(ms) >= time),
-        _ => false,
-    }
+fn has_missed(reply: &Result<Option<u64>, CallError>, time: Duration) -> bool {
+    matches!(reply, Ok(Some(ms)) if Duration::from_millis(*ms) >= time)
 }
 
 /// What a peer is to be told that was given up in this incarnation of it.
@@ -87,7 +84,7 @@ mod tests {
     #[test]
     fn only_who_has_missed_it_for_long_counts() {
         let time = Duration::from_secs(10);
-        let counts = |ms| has_missed(&Ok(PeerReply::DownFor { ms }), time);
+        let counts = |ms| has_missed(&Ok(ms), time);
         assert_eq!([Some(10_000), Some(9_999), None].map(counts), [true, false, false]);
         assert!(!has_missed(&Err(CallError::Down), time));
     }

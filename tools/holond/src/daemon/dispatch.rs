@@ -8,7 +8,6 @@ use crate::kernel::event::{Down, Event};
 use crate::kernel::Device;
 use crate::migrate::tree;
 use crate::node::Node;
-use crate::rpc::serve;
 use crate::swap;
 use holon_api::rows::EventRow;
 use holon_uapi::proc as uapi;
@@ -43,11 +42,7 @@ pub(crate) fn on_event(node: &Arc<Node>, event: Event) {
         Event::Message(slot, _) if node.config.node(slot).is_none() => {}
         Event::PeerUp(slot) => peers::on_peer_up(node, slot),
         Event::PeerDown(slot, reason) => peers::on_peer_down(node, slot, reason),
-        Event::Message(slot, part) => {
-            if let Some(incoming) = node.rpc.take(slot, &part) {
-                serve::on_incoming(node, incoming);
-            }
-        }
+        Event::Message(slot, part) => node.on_fragment(slot, &part),
         Event::Restore(restore) => {
             let node = node.clone();
             tasks::spawn(move || start::restore(&node, &restore));

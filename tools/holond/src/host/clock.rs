@@ -1,12 +1,10 @@
 //! Gives a job its home's monotonic and boot clocks on every node, using a time namespace.
 
-use crate::node::{Node, ANSWER_TIME};
-use crate::rpc::message::{PeerReply, PeerRequest};
 use anyhow::{bail, Context, Result};
 use nix::sched::{unshare, CloneFlags};
 use nix::time::{clock_gettime, ClockId};
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
+use std::fmt::Display;
 
 const SECOND_NS: i64 = 1_000_000_000;
 /// The home is asked so often, unless an answer comes within that time. The quickest counts.
@@ -53,15 +51,14 @@ impl Clocks {
     }
 }
 
-/// By how much another node's clocks are ahead of ours.
-pub(crate) fn lead_of(node: &Arc<Node>, slot: u32) -> Result<Clocks> {
+/// How far the clocks of a job's home are ahead of ours. `read` fetches them.
+pub(crate) fn lead_of<E: Display>(read: impl Fn() -> Result<Clocks, E>) -> Result<Clocks> {
     let ask = || {
         let asked = Clocks::now();
-        match (node.ask(slot, PeerRequest::Clocks, &[], ANSWER_TIME), Clocks::now()) {
-            (Ok(PeerReply::Clocks(theirs)), heard) => {
+        match (read(), Clocks::now()) {
+            (Ok(theirs), heard) => {
                 Ok((heard.monotonic_ns - asked.monotonic_ns, theirs.ahead_of(asked, heard)))
             }
-            (Ok(_), _) => bail!("cannot read the clocks of the job's home: unexpected reply"),
             (Err(error), _) => bail!("cannot read the clocks of the job's home: {error}"),
         }
     };

@@ -171,7 +171,6 @@ pub(crate) fn account(wanted: &str) -> Result<Account, ApiError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rpc::message::PeerRequest;
 
     #[test]
     fn names_and_numbers() {
@@ -232,13 +231,8 @@ mod tests {
     fn peers_understand_it() {
         let account = account("root").expect("everywhere");
         assert!(account.group_names.as_ref().is_some_and(|names| !names.is_empty()));
-        let spec = r#"{"argv":[],"env":[],"cwd":"/","umask":0,"limits":[],"on":null,
-            "restart":"never","uid":null,"detach":true,"terminal":null}"#;
-        let spec = serde_json::from_str(spec).expect("good");
-        let request = PeerRequest::Run { spec, account: account.clone(), session: 0 };
-        let text = serde_json::to_string(&request).expect("good");
-        let said = serde_json::from_str(&text).expect("understood");
-        assert!(matches!(said, PeerRequest::Run { account: said, .. } if said == account));
+        let text = serde_json::to_string(&account).expect("encodes");
+        assert_eq!(serde_json::from_str::<Account>(&text).expect("decodes"), account);
     }
 
     #[test]

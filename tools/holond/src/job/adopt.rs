@@ -5,11 +5,12 @@ use super::init_handle::InitHandle;
 use super::{end, inits, start};
 use crate::attach::reattach;
 use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::requests::{ForgetJob, UpdateJobs};
 use crate::host::cgroup::Instance;
 use crate::host::tasks;
 use crate::init::proto::{InitReply, InitRequest};
-use crate::node::{Node, ANSWER_TIME};
-use crate::rpc::message::PeerRequest;
+use crate::node::Node;
+use crate::rpc::QUERY_TIME;
 use anyhow::Result;
 use holon_api::rows::EventRow;
 use std::sync::Arc;
@@ -103,7 +104,7 @@ fn adopt_one(node: &Arc<Node>, instance: Instance, record: &JobRecord) {
 
 /// Commands that a job's init has started and that run.
 fn commands(node: &Node, init: &InitHandle) -> Result<Vec<i32>> {
-    match init.call(&InitRequest::Commands, &[], node.time(ANSWER_TIME))? {
+    match init.call(&InitRequest::Commands, &[], node.time(QUERY_TIME))? {
         InitReply::Commands { pids } => Ok(pids),
         _ => anyhow::bail!("unexpected reply from the job's init"),
     }
@@ -166,8 +167,8 @@ fn give_up(node: &Arc<Node>, gone: &[u32]) {
             continue;
         };
         let restarts = record.restarts;
-        node.tell_peers(PeerRequest::Jobs { records: vec![record] });
-        node.tell_peers(PeerRequest::Forget { job: *job, restarts });
+        node.broadcast(UpdateJobs { records: vec![record] });
+        node.broadcast(ForgetJob { job: *job, restarts });
         node.note(EventRow {
             kind: holon_api::EventKind::JobLost.into(),
             job: Some(*job),

@@ -2,13 +2,15 @@
 //! removed on all nodes.
 
 use super::init_handle::{InitHandle, InitNews};
+use super::requests::HasProcesses;
 use super::{failure, inits, oom};
 use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::requests::ForgetJob;
 use crate::cluster::store;
 use crate::host::cgroup::{self, Instance};
 use crate::host::tasks;
-use crate::node::{Node, ACTION_TIME, ANSWER_TIME};
-use crate::rpc::message::{PeerReply, PeerRequest};
+use crate::node::Node;
+use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
 use holon_api::rows::EventRow;
 use holon_api::{EventKind, ProcessId};
 use std::sync::Arc;
@@ -86,12 +88,11 @@ pub(crate) fn finish_if_empty(node: &Arc<Node>, job: u32) {
     }
     oom::report(node, job);
     let peers: Vec<u32> = node.state().up.iter().copied().collect();
-    let request = PeerRequest::HasProcesses { job };
-    for (_, reply) in node.ask_each(&peers, &request, ANSWER_TIME) {
+    let request = HasProcesses { job };
+    for (_, reply) in node.call_each(&peers, &request, QUERY_TIME) {
         // Who does not answer is asked again at the next tick; who died has none.
         match reply {
-            Ok(PeerReply::HasProcesses { has: false })
-            | Err(crate::rpc::transport::CallError::Down) => {}
+            Ok(false) | Err(CallError::Down) => {}
             _ => return,
         }
     }
@@ -116,7 +117,7 @@ pub(crate) fn over(node: &Arc<Node>, job: u32, state: JobState, reason: Option<S
         state.prepared.remove(&job);
         state.lost.retain(|(of, _)| *of != job);
     }
-    node.tell_peers(PeerRequest::Forget { job, restarts });
+    node.broadcast(ForgetJob { job, restarts });
     let cause = if record.oom_kills.is_empty() { "" } else { ", after running out of memory" };
     let status = record.status.map(|status| format!("status {status}{cause}"));
     node.note(EventRow {
@@ -245,7 +246,7 @@ pub(crate) fn signal(node: &Node, job: u32, signal: i32) -> anyhow::Result<bool>
     let Some(init) = node.inits.get(job) else {
         return Ok(false);
     };
-    match init.call(&InitRequest::Signal { pid: -1, signal }, &[], node.time(ANSWER_TIME))? {
+    match init.call(&InitRequest::Signal { pid: -1, signal }, &[], node.time(QUERY_TIME))? {
         InitReply::Failed { errno: libc::ESRCH, .. } => Ok(false),
         InitReply::Failed { errno, .. } => {
             anyhow::bail!("{}", nix::errno::Errno::from_raw(errno).desc())

@@ -8,10 +8,10 @@
 use super::{end, start};
 use crate::cluster::peers::FENCE_TIME;
 use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::requests::UpdateJobs;
 use crate::cluster::takeover;
 use crate::host::{cgroup, systemd, tasks};
 use crate::node::Node;
-use crate::rpc::message::PeerRequest;
 use holon_api::request::Restart;
 use holon_api::time::now_rfc3339;
 use holon_api::{ApiError, Code};
@@ -77,7 +77,7 @@ pub(crate) fn run_again_here(node: &Arc<Node>, job: u32) -> bool {
     let Some(record) = node.state().jobs.command_starts(node.own(), job) else {
         return false;
     };
-    node.tell_peers(PeerRequest::Jobs { records: vec![record.clone()] });
+    node.broadcast(UpdateJobs { records: vec![record.clone()] });
     // A node that was merely cut off may still run it. It notices that as we do, and ends it.
     std::thread::sleep(node.time(FENCE_TIME));
     if !node.has_quorum() {

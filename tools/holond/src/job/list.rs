@@ -1,9 +1,10 @@
 //! Lists the jobs and processes of the whole cluster.
 
+use super::requests::ListProcesses;
 use crate::cluster::record::JobState;
 use crate::host::ps;
-use crate::node::{Node, ANSWER_TIME};
-use crate::rpc::message::{PeerReply, PeerRequest};
+use crate::node::Node;
+use crate::rpc::QUERY_TIME;
 use holon_api::rows::{JobRow, List, ProcessRow};
 use holon_api::ProcessState;
 use std::collections::HashMap;
@@ -16,9 +17,9 @@ const COMMANDS_LEN_MAX: usize = 4 << 20;
 pub(crate) fn processes(node: &Arc<Node>) -> List<ProcessRow> {
     let mut list = List::new("ProcessList", Vec::new());
     let up = node.all_up();
-    for (slot, reply) in node.ask_each(&up, &PeerRequest::Rows, ANSWER_TIME) {
+    for (slot, reply) in node.call_each(&up, &ListProcesses, QUERY_TIME) {
         match reply {
-            Ok(PeerReply::Rows { rows }) => list.items.extend(rows),
+            Ok(rows) => list.items.extend(rows),
             _ => list.missing.push(node.config.name(slot)),
         }
     }

@@ -12,6 +12,7 @@ pub(crate) mod logs;
 pub(crate) mod oom;
 pub(crate) mod pids;
 mod quota;
+pub(crate) mod requests;
 pub(crate) mod session;
 pub(crate) mod start;
 pub(crate) mod stdio;

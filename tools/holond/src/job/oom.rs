@@ -4,10 +4,11 @@
 //! the job's cgroup and reports a change to the job's home. The home stores the counts in the job
 //! record and logs the event, so a repeated report, for example after a daemon restart, is ignored.
 
+use super::requests::{OomKilled, ReportOom};
 use crate::cluster::record::JobRecord;
 use crate::host::cgroup;
-use crate::node::{Node, ANSWER_TIME};
-use crate::rpc::message::PeerRequest;
+use crate::node::Node;
+use crate::rpc::QUERY_TIME;
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
 use std::sync::{Arc, PoisonError};
@@ -25,9 +26,9 @@ pub(crate) fn report(node: &Arc<Node>, job: u32) {
     let mut reported = init.oom_kills.lock().unwrap_or_else(PoisonError::into_inner);
     let count = cgroup::oom_kills(init.instance);
     if count > *reported {
-        let request = PeerRequest::OomKilled { job, count };
+        let request = OomKilled { job, count };
         // After an error the next tick tries again.
-        if node.ask(init.home, request, &[], ANSWER_TIME).is_ok() {
+        if node.call(init.home, &request, QUERY_TIME).is_ok() {
             *reported = count;
         }
     }
@@ -57,7 +58,7 @@ pub(crate) fn record(node: &Arc<Node>, job: u32, slot: u32, count: u64) {
 /// On the home, after the job's command died of SIGKILL: the note for its client, if the OOM killer
 /// has struck the job on any node.
 pub(crate) fn collect(node: &Arc<Node>, job: u32) -> Option<String> {
-    node.ask_each(&node.all_up(), &PeerRequest::ReportOom { job }, ANSWER_TIME);
+    node.call_each(&node.all_up(), &ReportOom { job }, QUERY_TIME);
     let (slot, count) = *node.job(job)?.oom_kills.last()?;
     Some(describe(node, slot, count))
 }

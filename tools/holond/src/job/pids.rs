@@ -3,10 +3,10 @@
 //! Migrated descendants and threads leave no surrogate, so a newly created init must ask the peers
 //! to avoid allocating their PIDs again.
 
+use super::requests::ListPids;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::cgroup::{self, Instance};
 use crate::node::Node;
-use crate::rpc::message::{PeerReply, PeerRequest};
 use holon_api::id::{pid_range, SLOTS_MAX};
 use std::fs;
 use std::sync::Arc;
@@ -26,10 +26,9 @@ pub(super) fn ask(node: &Arc<Node>, record: &JobRecord) -> Vec<u32> {
     let (instance, slot) = (Instance { job: record.job, restarts: record.restarts }, node.own());
     let peers: Vec<u32> = node.state().up.iter().copied().collect();
     let mut all = Vec::new();
-    for (peer, answer) in node.ask_each(&peers, &PeerRequest::Numbers { instance, slot }, ASK_TIME)
-    {
+    for (peer, answer) in node.call_each(&peers, &ListPids { instance, slot }, ASK_TIME) {
         match answer {
-            Ok(PeerReply::Numbers { numbers }) => all.extend(numbers),
+            Ok(numbers) => all.extend(numbers),
             _ => log::info!("{} did not report the PIDs of job {instance}", node.config.name(peer)),
         }
     }

@@ -9,10 +9,10 @@
 //! so a slow reader slows the writer instead of filling a buffer.
 
 use super::fd_store;
+use super::requests::DeliverOutput;
 use super::stdio::Ours;
 use crate::host::{sys, tasks};
 use crate::node::Node;
-use crate::rpc::message::PeerRequest;
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, WindowSize};
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
@@ -368,9 +368,8 @@ impl Session {
         match &self.client {
             Client::Local(connection) => deliver(connection, output, bytes),
             Client::Peer(slot, session) => {
-                let request =
-                    PeerRequest::SessionOutput { session: *session, output: output.clone() };
-                node.ask(*slot, request, bytes, PIECE_TIME).is_ok()
+                let request = DeliverOutput { session: *session, output: output.clone() };
+                node.call_with_blob(*slot, &request, bytes, PIECE_TIME).is_ok()
             }
         }
     }

@@ -1,21 +1,20 @@
 //! Starts a job on its home, and creates its namespaces on other nodes.
 
-use super::end;
 use super::init_handle::InitHandle;
-use super::inits;
-use super::quota;
+use super::requests::ReadClocks;
 use super::session::{self, Client};
 use super::stdio::{self, Ours, Stdio};
-use crate::cluster::number;
+use super::{end, inits, quota};
 use crate::cluster::record::{JobRecord, JobState};
-use crate::cluster::store;
+use crate::cluster::requests::{GetJob, UpdateJobs};
+use crate::cluster::{number, store};
 use crate::host::cgroup::Instance;
-use crate::host::tasks;
 use crate::host::users::Account;
+use crate::host::{clock, tasks};
 use crate::init::proto::{InitConfig, InitReply, InitRequest, SpawnSpec, SpawnStep, View};
-use crate::node::{Node, ACTION_TIME, ANSWER_TIME};
+use crate::node::Node;
 use crate::restore::failed_at;
-use crate::rpc::message::{PeerReply, PeerRequest};
+use crate::rpc::{ACTION_TIME, QUERY_TIME};
 use anyhow::{Context, Result};
 use holon_api::arg::{command_line, Arg};
 use holon_api::request::{Restart, RunSpec};
@@ -24,11 +23,13 @@ use holon_api::time::now_rfc3339;
 use holon_api::{ApiError, Code, EventKind, ProcessId};
 use nix::errno::Errno;
 use sched_migrate::Step;
+use serde::{Deserialize, Serialize};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
 use std::time::Instant;
 
 /// A job that has just been started.
+#[derive(Serialize, Deserialize)]
 pub(crate) struct Started {
     /// Its first process.
     pub(crate) process: ProcessId,
@@ -168,7 +169,7 @@ pub(crate) fn note_started(node: &Arc<Node>, job: u32, pid: u32) -> bool {
     let restarts = record.restarts;
     // A daemon that is started anew ends what it has no record of.
     store::write(node);
-    node.tell_peers(PeerRequest::Jobs { records: vec![record] });
+    node.broadcast(UpdateJobs { records: vec![record] });
     node.note(EventRow {
         kind: if restarts == 0 { EventKind::JobStarted } else { EventKind::JobRestarted }.into(),
         job: Some(job),
@@ -328,7 +329,9 @@ pub(crate) fn ensure_init(node: &Arc<Node>, record: &JobRecord) -> Result<Arc<In
             hostname: home.name.clone(),
             socket: inits::socket_path(instance),
             view,
-            lead: (!is_home).then(|| crate::host::clock::lead_of(node, record.home)).transpose()?,
+            lead: (!is_home)
+                .then(|| clock::lead_of(|| node.call(record.home, &ReadClocks, QUERY_TIME)))
+                .transpose()?,
             strays: super::pids::ask(node, record),
         };
         let listener = node.clone();
@@ -336,7 +339,7 @@ pub(crate) fn ensure_init(node: &Arc<Node>, record: &JobRecord) -> Result<Arc<In
         let news = move |init: &InitHandle, news| end::on_news(&listener, init, news);
         let init = inits::make(&config, account.uid, time, news)?;
         if let Err(error) = register(node, &init, account.uid) {
-            end::clear_away(&[instance], ANSWER_TIME);
+            end::clear_away(&[instance], QUERY_TIME);
             return Err(error);
         }
         Ok(init)
@@ -390,13 +393,9 @@ pub(crate) fn find_record(node: &Arc<Node>, job: u32, home: u32) -> Option<JobRe
     if let Some(record) = node.job(job) {
         return Some(record);
     }
-    match node.ask(home, PeerRequest::Job { job }, &[], ANSWER_TIME) {
-        Ok(PeerReply::Job { record: Some(record), .. }) => {
-            node.state().jobs.merge((*record).clone());
-            Some(*record)
-        }
-        _ => None,
-    }
+    let record = node.call(home, &GetJob { job }, QUERY_TIME).ok()?.record?;
+    node.state().jobs.merge(record.clone());
+    Some(record)
 }
 
 /// The module wants a helper for an image.

@@ -3,7 +3,7 @@
 use super::event::{self, Event};
 use crate::config::Config;
 use crate::host::sys::{address, ioctl_record};
-use crate::rpc::transport;
+use crate::rpc::Link;
 use crate::wireguard::Binding;
 use anyhow::{bail, Context, Result};
 use holon_api::id::SLOTS_MAX;
@@ -187,7 +187,7 @@ impl Device {
     }
 }
 
-impl transport::Send for Device {
+impl Link for Device {
     fn send(&self, slot: u32, part: &[u8]) -> std::io::Result<()> {
         let len = u32::try_from(part.len()).map_err(std::io::Error::other)?;
         for _ in 0..BUSY_TRIES_MAX {

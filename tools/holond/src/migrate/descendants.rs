@@ -1,10 +1,12 @@
 //! Handles descendants that run on other nodes. Before their tree can move, they are moved back to
 //! it or their exit is awaited.
 
-use crate::api::server::unexpected;
+use super::outcome::{Inspection, MoveError};
+use super::requests::{Explain, Migrate};
+use super::tree::{AGAIN_TIME, MOVE_TIME};
 use crate::kernel::Device;
-use crate::node::{Node, ANSWER_TIME};
-use crate::rpc::message::{PeerReply, PeerRequest};
+use crate::node::Node;
+use crate::rpc::QUERY_TIME;
 use holon_api::rows::Reason;
 use holon_api::{ApiError, Code, ProcessId};
 use holon_uapi::proc::{ProcInfo, PSTATE_PLACED, ROLE_SURROGATE};
@@ -12,9 +14,6 @@ use sched_migrate::eligible::{self, Reasons};
 use sched_migrate::Failure;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-
-use super::outcome::{Inspection, MoveError};
-use super::tree::{AGAIN_TIME, MOVE_TIME};
 
 /// A descendant is found unable to come so many times before that is told.
 const FETCHES_MAX: u32 = 5;
@@ -44,15 +43,8 @@ impl Absent {
 
     /// Asks its node what blocks it. If that node does not reply, the migration reports the error.
     fn inspect(&self, node: &Arc<Node>, requester: u32, time: Duration) -> Inspection {
-        match node.ask(
-            self.slot,
-            PeerRequest::Explain { process: self.process, requester },
-            &[],
-            time,
-        ) {
-            Ok(PeerReply::Explained(inspection)) => inspection,
-            _ => Inspection::default(),
-        }
+        node.call(self.slot, &Explain { process: self.process, requester }, time)
+            .unwrap_or_default()
     }
 
     fn told(&self, node: &Node, why: &str) -> String {
@@ -132,17 +124,17 @@ impl Gathering {
             return Some(self.pause());
         };
         // Asked first, for each move that is refused leaves events.
-        let inspection = absent.inspect(node, requester, ANSWER_TIME);
+        let inspection = absent.inspect(node, requester, QUERY_TIME);
         let reasons = inspection.reasons();
         let refusal: MoveError = if reasons.is_empty() {
-            let request = PeerRequest::Migrate { process, to: node.own(), requester };
-            match node.ask(absent.slot, request, &[], MOVE_TIME) {
-                Ok(PeerReply::Moved(_)) => {
+            let request = Migrate { process, to: node.own(), requester };
+            match node.call(absent.slot, &request, MOVE_TIME) {
+                Ok(Ok(_)) => {
                     *self = Self::default();
                     return Some(Duration::ZERO);
                 }
-                Ok(PeerReply::NotMoved(refusal)) => refusal,
-                other => unexpected(node, absent.slot, "", other).into(),
+                Ok(Err(refusal)) => refusal,
+                Err(error) => error.for_user("", &node.config.name(absent.slot)).into(),
             }
         } else {
             ApiError::new(Code::Refused, "", inspection.summary())

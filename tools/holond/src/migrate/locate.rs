@@ -3,10 +3,10 @@
 //! The node that allocated the PID normally has the process or its surrogate. A process that
 //! migrated as a descendant leaves no surrogate, so all nodes are asked as a fallback.
 
+use super::requests::Locate;
 use crate::kernel::Device;
-use crate::node::{Node, ANSWER_TIME};
-use crate::rpc::message::{PeerReply, PeerRequest};
-use crate::rpc::transport::CallError;
+use crate::node::Node;
+use crate::rpc::{CallError, QUERY_TIME};
 use holon_api::{ApiError, Code, ProcessId};
 use holon_uapi::proc::{ROLE_BODY, ROLE_RESTORING, ROLE_SURROGATE};
 use nix::errno::Errno;
@@ -24,10 +24,9 @@ pub(crate) fn find(node: &Arc<Node>, process: ProcessId) -> Result<u32, ApiError
     if node.device.as_deref().is_some_and(is_here) {
         return Ok(node.own());
     }
-    match node.ask(origin, PeerRequest::Where { process }, &[], ANSWER_TIME) {
-        Ok(PeerReply::Where { slot }) => Ok(slot),
-        other => {
-            let error = other.err().unwrap_or(CallError::Nonsense);
+    match node.call(origin, &Locate { process }, QUERY_TIME) {
+        Ok(slot) => Ok(slot),
+        Err(error) => {
             let error = unanswered(&node.config.name(origin), error);
             (error.code == Code::NotFound).then(|| search(node, process)).flatten().ok_or(error)
         }
@@ -35,14 +34,8 @@ pub(crate) fn find(node: &Arc<Node>, process: ProcessId) -> Result<u32, ApiError
 }
 
 fn search(node: &Arc<Node>, process: ProcessId) -> Option<u32> {
-    let mut found = None;
-    node.ask_until(&node.all_up(), &PeerRequest::Where { process }, ANSWER_TIME, |_, answer| {
-        if let Ok(PeerReply::Where { slot }) = answer {
-            found = Some(slot);
-        }
-        found.is_some()
-    });
-    found
+    let replies = node.start_calls(&node.all_up(), &Locate { process }, QUERY_TIME);
+    replies.into_iter().find_map(|(_, reply)| reply.ok())
 }
 
 fn nobody() -> ApiError {

@@ -3,4 +3,5 @@
 pub(crate) mod descendants;
 pub(crate) mod locate;
 pub(crate) mod outcome;
+pub(crate) mod requests;
 pub(crate) mod tree;

@@ -63,11 +63,10 @@ impl From<ApiError> for MoveError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rpc::message::PeerReply;
     use holon_api::Code;
     use sched_migrate::eligible::Reason;
 
-    fn received(reply: &PeerReply) -> PeerReply {
+    fn received<T: Serialize + serde::de::DeserializeOwned>(reply: &T) -> T {
         serde_json::from_slice(&serde_json::to_vec(reply).expect("encodes")).expect("decodes")
     }
 
@@ -76,14 +75,11 @@ mod tests {
         let reasons = Reasons::from_iter([Reason::Socket, Reason::Children]);
         let process = "3.17".parse().expect("a process ID");
         let explanation = Explanation { process, ..Explanation::default() };
-        let sent = PeerReply::Explained(Inspection::new(reasons, explanation));
-        assert!(matches!(received(&sent), PeerReply::Explained(it) if it.reasons() == reasons));
+        let sent = Inspection::new(reasons, explanation);
+        assert_eq!(received(&sent).reasons(), reasons);
 
         let error = ApiError::new(Code::Refused, "", Failure::Rights.name());
-        let failure = |error: MoveError| match received(&PeerReply::NotMoved(error)) {
-            PeerReply::NotMoved(error) => error.failure(),
-            other => panic!("{other:?}"),
-        };
+        let failure = |error: MoveError| received(&error).failure();
         assert_eq!(failure(MoveError::new(Failure::Full, error.clone())), Some(Failure::Full));
         assert_eq!(failure(error.into()), None);
     }

@@ -3,13 +3,12 @@
 
 use super::descendants;
 use super::outcome::{Inspection, MoveError};
-
 use crate::host::{ps, tasks};
+use crate::job::requests::{Prepare, SetCommand};
 use crate::kernel::blockers::Why;
 use crate::kernel::Device;
-use crate::node::{Node, ANSWER_TIME};
-use crate::rpc::message::PeerRequest;
-use crate::rpc::transport::CallError;
+use crate::node::Node;
+use crate::rpc::{CallError, QUERY_TIME};
 use holon_api::rows::{EventRow, Explanation, Moved, Reason};
 use holon_api::{ApiError, Code, EventKind, ProcessId};
 use holon_uapi::proc::{EvMigrated, ROLE_BODY};
@@ -167,8 +166,8 @@ fn tell_command(node: &Arc<Node>, device: &Device, process: ProcessId, to: u32) 
     let command = ps::command_of(&known, swapped, &node.commands);
     let node = node.clone();
     tasks::spawn(move || {
-        let request = PeerRequest::Command { process, command };
-        if let Err(error) = node.ask(to, request, &[], ANSWER_TIME) {
+        let request = SetCommand { process, command };
+        if let Err(error) = node.call(to, &request, QUERY_TIME) {
             log::info!(
                 "cannot send the command line of {process} to {}: {error}",
                 node.config.name(to)
@@ -182,7 +181,7 @@ fn check_user(node: &Arc<Node>, process: ProcessId, to: u32) -> Result<(), ApiEr
     if node.job(process.job).is_some_and(|record| record.home == to) {
         return Ok(());
     }
-    match node.ask(to, PeerRequest::Prepare { job: process.job }, &[], ANSWER_TIME) {
+    match node.call(to, &Prepare { job: process.job }, QUERY_TIME) {
         Err(CallError::Refused(error)) if error.code == Code::Refused => Err(error),
         // What else is wrong the move itself meets, and names.
         _ => Ok(()),

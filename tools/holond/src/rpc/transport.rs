@@ -3,59 +3,22 @@
 //! A call ends when the reply arrives, when the peer goes down, or at its timeout. A later reply is
 //! dropped.
 
+use super::codec::{encode_error, CallError};
 use super::fragment::{self, Joiner, Kind, Message};
-use super::message::{PeerReply, PeerRequest};
-use holon_api::{ApiError, Code};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{sync_channel, RecvTimeoutError, SyncSender};
+use std::sync::mpsc::{sync_channel, SyncSender};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Sends one part to a peer. The module is one; tests have another.
-pub(crate) trait Send {
+pub(crate) trait Link {
     /// Hands a part to the transport.
     fn send(&self, slot: u32, part: &[u8]) -> std::io::Result<()>;
 }
 
-/// Why a call failed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum CallError {
-    /// The transport says so, or it died meanwhile.
-    #[error("the node is down")]
-    Down,
-    /// The question could not be sent, though the peer is there.
-    #[error("cannot send the request: {0}")]
-    Busy(String),
-    /// Nothing came.
-    #[error("its holond did not respond in time")]
-    TimedOut,
-    /// What should be sent is longer than a message can be.
-    #[error("the request exceeds the size limit")]
-    TooLong,
-    /// It answered with something else than what was asked for.
-    #[error("unexpected reply from its holond (do the versions differ?)")]
-    Nonsense,
-    /// It refused.
-    #[error("{0}")]
-    Refused(ApiError),
-}
-
-impl CallError {
-    /// For a user, who wanted `what` of `node`.
-    pub(crate) fn for_user(self, what: &str, node: &str) -> ApiError {
-        let code = match &self {
-            Self::Refused(error) => return error.clone(),
-            Self::TimedOut | Self::Busy(_) => Code::TimedOut,
-            Self::Down => Code::Refused,
-            Self::TooLong | Self::Nonsense => Code::Failure,
-        };
-        ApiError::new(code, what, format!("{node}: {self}"))
-            .fix("see `clusterctl node list`, and `journalctl -u holond` on that node")
-    }
-}
-
-type Answer = Result<(PeerReply, Vec<u8>), CallError>;
+/// The encoded reply.
+type Answer = Result<Vec<u8>, CallError>;
 
 struct Waiting {
     slot: u32,
@@ -63,7 +26,7 @@ struct Waiting {
 }
 
 /// The pending calls and the partly reassembled messages.
-pub(crate) struct Rpc {
+pub(crate) struct Transport {
     next_id: AtomicU64,
     waiting: Mutex<HashMap<u64, Waiting>>,
     joiners: Mutex<HashMap<u32, Joiner>>,
@@ -72,17 +35,17 @@ pub(crate) struct Rpc {
 /// A request received from a peer.
 #[derive(Debug)]
 pub(crate) struct Incoming {
-    /// Who asks.
+    /// The sender.
     pub(crate) slot: u32,
-    /// Number for the answer.
+    /// The ID that the reply must carry.
     pub(crate) id: u64,
-    /// What.
-    pub(crate) request: Result<PeerRequest, String>,
-    /// Bytes beside it.
+    /// The encoded request.
+    pub(crate) request: Vec<u8>,
+    /// Raw data that was sent with it.
     pub(crate) blob: Vec<u8>,
 }
 
-impl Default for Rpc {
+impl Default for Transport {
     fn default() -> Self {
         // Numbers of an earlier life of this daemon must not match.
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
@@ -94,18 +57,18 @@ impl Default for Rpc {
     }
 }
 
-impl Rpc {
-    /// Asks and waits.
+impl Transport {
+    /// Sends an encoded request and waits for the reply.
     pub(crate) fn call(
         &self,
-        link: &dyn Send,
+        link: &dyn Link,
         slot: u32,
-        request: &PeerRequest,
+        json: Vec<u8>,
         blob: &[u8],
         time: Duration,
     ) -> Answer {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let json = serde_json::to_vec(request).map_err(|_| CallError::Nonsense)?;
+
         let message = Message { id, kind: Kind::Request, json, blob: blob.to_vec() };
         let parts = fragment::cut(&message).ok_or(CallError::TooLong)?;
         let (answer, answered) = sync_channel(1);
@@ -118,34 +81,14 @@ impl Rpc {
         }
         let result = answered.recv_timeout(time);
         self.waiting().remove(&id);
-        match result {
-            Ok(Ok((PeerReply::Error(error), _))) => Err(CallError::Refused(error)),
-            Ok(answer) => answer,
-            Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
-                Err(CallError::TimedOut)
-            }
-        }
+        result.unwrap_or(Err(CallError::TimedOut))
     }
 
-    /// Answers.
-    pub(crate) fn reply(
-        &self,
-        link: &dyn Send,
-        slot: u32,
-        id: u64,
-        reply: &PeerReply,
-        blob: &[u8],
-    ) {
-        let Ok(json) = serde_json::to_vec(reply) else {
-            return;
-        };
-        let whole = Message { id, kind: Kind::Reply, json, blob: blob.to_vec() };
-        let parts = fragment::cut(&whole).or_else(|| {
-            let why = "the reply exceeds the size limit";
-            let error =
-                PeerReply::Error(ApiError::new(Code::Failure, "cannot send the reply", why));
-            let json = serde_json::to_vec(&error).ok()?;
-            fragment::cut(&Message { id, kind: Kind::Reply, json, blob: Vec::new() })
+    /// Sends an encoded reply.
+    pub(crate) fn reply(&self, link: &dyn Link, slot: u32, id: u64, reply: Vec<u8>) {
+        let cut = |json| fragment::cut(&Message { id, kind: Kind::Reply, json, blob: Vec::new() });
+        let parts = cut(reply).or_else(|| {
+            cut(encode_error("cannot send the reply", "the reply exceeds the size limit"))
         });
         for part in parts.into_iter().flatten() {
             if link.send(slot, &part).is_err() {
@@ -162,19 +105,13 @@ impl Rpc {
         };
         let Message { id, kind, json, blob } = message;
         match kind {
-            Kind::Request => {
-                let request = serde_json::from_slice(&json).map_err(|error| error.to_string());
-                Some(Incoming { slot, id, request, blob })
-            }
+            Kind::Request => Some(Incoming { slot, id, request: json, blob }),
             Kind::Reply => {
                 let mut waiting = self.waiting();
                 // Only who was asked may answer.
                 if waiting.get(&id).is_some_and(|w| w.slot == slot) {
-                    let answer = serde_json::from_slice(&json)
-                        .map(|reply| (reply, blob))
-                        .map_err(|_| CallError::Nonsense);
                     if let Some(w) = waiting.remove(&id) {
-                        let _ = w.answer.try_send(answer);
+                        let _ = w.answer.try_send(Ok(json));
                     }
                 }
                 None
@@ -213,7 +150,7 @@ mod tests {
 
     struct Wire(Mutex<Vec<(u32, Vec<u8>)>>);
 
-    impl Send for Wire {
+    impl Link for Wire {
         fn send(&self, slot: u32, part: &[u8]) -> std::io::Result<()> {
             match slot {
                 8 => return Err(std::io::Error::from_raw_os_error(libc::ETIMEDOUT)),
@@ -230,11 +167,11 @@ mod tests {
     #[test]
     fn question_and_answer() {
         let wire = Arc::new(Wire(Mutex::default()));
-        let asker = Arc::new(Rpc::default());
-        let server = Rpc::default();
+        let asker = Arc::new(Transport::default());
+        let server = Transport::default();
         let call = std::thread::spawn({
             let (asker, wire) = (asker.clone(), wire.clone());
-            move || asker.call(&*wire, 1, &PeerRequest::Tidy, b"blob", LONG)
+            move || asker.call(&*wire, 1, b"request".to_vec(), b"blob", LONG)
         });
         let part = loop {
             if let Some((slot, part)) = wire.0.lock().expect("not poisoned").pop() {
@@ -244,47 +181,37 @@ mod tests {
             std::thread::yield_now();
         };
         let incoming = server.take(0, &part).expect("a question");
-        assert!(matches!(incoming.request, Ok(PeerRequest::Tidy)));
+        assert_eq!(incoming.request, b"request");
         assert_eq!(incoming.blob, b"blob");
-        server.reply(&*wire, 0, incoming.id, &PeerReply::HasProcesses { has: true }, &[]);
+        server.reply(&*wire, 0, incoming.id, b"reply".to_vec());
         let (_, part) = wire.0.lock().expect("not poisoned").pop().expect("an answer");
         assert!(asker.take(2, &part).is_none(), "an answer of somebody else is no answer");
         assert!(asker.take(1, &part).is_none());
         let answer = call.join().expect("no panic");
-        assert!(matches!(answer, Ok((PeerReply::HasProcesses { has: true }, _))), "{answer:?}");
+        assert_eq!(answer, Ok(b"reply".to_vec()));
     }
 
     #[test]
     fn no_answer_ends_too() {
         let wire = Arc::new(Wire(Mutex::default()));
-        let rpc = Arc::new(Rpc::default());
+        let rpc = Arc::new(Transport::default());
         let short = Duration::from_millis(5);
-        let timed = rpc.call(&*wire, 1, &PeerRequest::Info, &[], short).map(drop);
+        let timed = rpc.call(&*wire, 1, b"request".to_vec(), &[], short).map(drop);
         assert_eq!(timed, Err(CallError::TimedOut));
         assert_eq!(
-            rpc.call(&*wire, 9, &PeerRequest::Info, &[], LONG).map(drop),
+            rpc.call(&*wire, 9, b"request".to_vec(), &[], LONG).map(drop),
             Err(CallError::Down)
         );
-        let busy = rpc.call(&*wire, 8, &PeerRequest::Info, &[], LONG).map(drop);
+        let busy = rpc.call(&*wire, 8, b"request".to_vec(), &[], LONG).map(drop);
         assert!(matches!(busy, Err(CallError::Busy(_))), "a full queue is no death: {busy:?}");
         let call = std::thread::spawn({
             let (rpc, wire) = (rpc.clone(), wire.clone());
-            move || rpc.call(&*wire, 1, &PeerRequest::Info, &[], LONG).map(drop)
+            move || rpc.call(&*wire, 1, b"request".to_vec(), &[], LONG).map(drop)
         });
         while rpc.waiting().is_empty() {
             std::thread::yield_now();
         }
         rpc.peer_down(1);
         assert_eq!(call.join().expect("no panic"), Err(CallError::Down));
-    }
-
-    #[test]
-    fn garbage_is_no_question() {
-        let rpc = Rpc::default();
-        let message =
-            Message { id: 1, kind: Kind::Request, json: b"{]".to_vec(), blob: Vec::new() };
-        let part = fragment::cut(&message).expect("short").remove(0);
-        let incoming = rpc.take(0, &part).expect("a question, though a bad one");
-        assert!(incoming.request.is_err());
     }
 }

@@ -3,8 +3,9 @@
 use crate::cluster::load;
 use crate::cluster::record::JobState;
 use crate::host::tasks;
-use crate::node::{Node, ACTION_TIME};
-use crate::rpc::message::PeerRequest;
+use crate::job::requests::Prepare;
+use crate::node::Node;
+use crate::rpc::ACTION_TIME;
 use holon_api::id::SLOTS_MAX;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -30,9 +31,7 @@ pub(crate) fn prepare_peers(node: &Arc<Node>) {
     }
     for job in jobs {
         let (node, peers) = (node.clone(), peers.clone());
-        tasks::spawn(move || {
-            drop(node.ask_each(&peers, &PeerRequest::Prepare { job }, ACTION_TIME))
-        });
+        tasks::spawn(move || drop(node.call_each(&peers, &Prepare { job }, ACTION_TIME)));
     }
 }
 

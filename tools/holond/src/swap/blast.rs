@@ -1,9 +1,10 @@
 //! `clusterctl blast`: finds the processes and jobs that the failure of a node would affect.
 
+use super::requests::ListAffected;
 use crate::host::ps;
 use crate::job::{inventory, list};
-use crate::node::{Node, ANSWER_TIME};
-use crate::rpc::message::{PeerReply, PeerRequest};
+use crate::node::Node;
+use crate::rpc::QUERY_TIME;
 use holon_api::rows::{Blast, Hurt, ProcessRow};
 use holon_api::{ApiError, Code, ProcessId, API_VERSION};
 use holon_uapi::proc::ProcInfo;
@@ -129,9 +130,9 @@ pub(crate) fn all(node: &Arc<Node>, name: &str) -> Result<Blast, ApiError> {
     let mut processes = by_place(&listed.items, name);
     let mut missing = listed.missing;
     let up = node.all_up();
-    for (peer, reply) in node.ask_each(&up, &PeerRequest::Hurt { slot }, ANSWER_TIME) {
+    for (peer, reply) in node.call_each(&up, &ListAffected { slot }, QUERY_TIME) {
         match reply {
-            Ok(PeerReply::Hurt { hurt }) => processes.extend(hurt),
+            Ok(hurt) => processes.extend(hurt),
             _ => missing.push(node.config.name(peer)),
         }
     }

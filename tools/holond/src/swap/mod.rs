@@ -7,6 +7,7 @@
 pub(crate) mod blast;
 pub(crate) mod loss;
 pub(crate) mod pressure;
+pub(crate) mod requests;
 pub(crate) mod rows;
 pub(crate) mod scope;
 

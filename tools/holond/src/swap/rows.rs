@@ -1,7 +1,8 @@
 //! `clusterctl mem status`: converts the module's remote memory statistics into rows.
 
-use crate::node::{Node, ANSWER_TIME};
-use crate::rpc::message::{PeerReply, PeerRequest};
+use super::requests::GetMemory;
+use crate::node::Node;
+use crate::rpc::QUERY_TIME;
 use holon_api::rows::{Latencies, List, MemoryPeer, MemoryRow};
 use holon_uapi::memory as uapi;
 use std::sync::Arc;
@@ -21,9 +22,9 @@ fn us(ns: u64) -> f64 {
 pub(crate) fn all(node: &Arc<Node>) -> List<MemoryRow> {
     let mut list = List::new("MemoryList", Vec::new());
     let up = node.all_up();
-    for (slot, reply) in node.ask_each(&up, &PeerRequest::Memory, ANSWER_TIME) {
+    for (slot, reply) in node.call_each(&up, &GetMemory, QUERY_TIME) {
         match reply {
-            Ok(PeerReply::Memory(row)) => list.items.push(*row),
+            Ok(row) => list.items.push(row),
             _ => list.missing.push(node.config.name(slot)),
         }
     }

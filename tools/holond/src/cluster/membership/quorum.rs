@@ -63,12 +63,12 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
+    use crate::cluster::requests::GetJob;
     use crate::config::Members;
     use crate::host::users;
     use crate::job::start;
     use crate::node::tests::node;
-    use crate::rpc::message::{PeerReply, PeerRequest};
-    use crate::rpc::serve;
+    use crate::rpc::ACTION_TIME;
     use holon_api::request::{Restart, RunSpec};
 
     #[test]
@@ -111,10 +111,8 @@ mod tests {
     fn who_got_another_machines_slot_does_not_say_that_its_jobs_have_ended() {
         let node = node();
         node.state().jobs_whole_since = Some("2026-01-01T00:00:00.000Z".into());
-        let whole_since = || match serve::handle(&node, 1, PeerRequest::Job { job: 3 }, vec![]) {
-            PeerReply::Job { whole_since, .. } => whole_since,
-            reply => panic!("{reply:?}"),
-        };
+        let whole_since =
+            || node.call(0, &GetJob { job: 3 }, ACTION_TIME).expect("a reply").whole_since;
         assert!(whole_since().is_some());
         node.state().membership.ours.sets.insert((1, [(0, "other".into())].into()));
         assert_eq!(whole_since(), None);

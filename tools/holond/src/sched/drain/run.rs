@@ -5,20 +5,19 @@
 
 use super::attempts::{self, Outcome, Tried};
 use super::plan::{self, Candidate, Fate, Item, Obstacle};
-use crate::api::server::unexpected;
-use crate::cluster::cordons::Word;
+use crate::cluster::cordons::{self, Word};
 use crate::cluster::load;
 use crate::cluster::record::JobRecord;
-use crate::host::tasks;
-use crate::node::{Node, ACTION_TIME, ANSWER_TIME};
-use crate::rpc::message::{PeerReply, PeerRequest};
-use crate::rpc::transport::CallError;
+use crate::cluster::requests::SetCordon;
+use crate::job::requests::{CountRemaining, ListProcesses, RemoveIdleInits};
+use crate::migrate::requests::{Explain, Locate, Migrate};
+use crate::node::Node;
+use crate::rpc::{CallError, Request, ACTION_TIME, QUERY_TIME};
 use holon_api::frame::Connection;
 use holon_api::request::Reply;
 use holon_api::rows::{DrainResult, EventRow, Left, ProcessRow, Stays};
 use holon_api::{ApiError, Code, EventKind, ProcessState, API_VERSION};
 use std::collections::HashMap;
-use std::sync::mpsc::channel;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -145,8 +144,13 @@ fn cordon(node: &Arc<Node>, slot: u32, reason: Option<String>) {
 }
 
 pub(super) fn tell_cordon(node: &Arc<Node>, slot: u32, word: &Word) {
-    let request = PeerRequest::Cordon { slot, word: word.clone() };
-    for (peer, reply) in node.ask_each(&node.all_up(), &request, ANSWER_TIME) {
+    let request = SetCordon { slot, word: word.clone() };
+    let peers: Vec<u32> = node.state().up.iter().copied().collect();
+    let replies = node.start_calls(&peers, &request, QUERY_TIME);
+    // Applied directly: the drain must not start before this node has stored the cordon, however
+    // slow its disk is.
+    cordons::cordon(node, slot, word.clone());
+    for (peer, reply) in replies {
         if let Err(error) = reply {
             log::warn!("cannot send the cordon update to {}: {error}", node.config.name(peer));
         }
@@ -182,45 +186,44 @@ impl Drain<'_> {
         self.progress(line)
     }
 
+    /// Queries the drained node. A shutdown kills whatever its drain fails to move, and there is
+    /// no network to allow for, so this node gets the longer timeout.
+    fn query<R: Request>(&self, request: &R) -> Result<R::Reply, CallError> {
+        let timeout = if self.slot == self.node.own() { ACTION_TIME } else { QUERY_TIME };
+        self.node.call(self.slot, request, timeout)
+    }
+
+    fn failed(&self, what: &str, error: CallError) -> ApiError {
+        error.for_user(what, &self.node.config.name(self.slot))
+    }
+
     fn rows(&self) -> Result<Vec<ProcessRow>, ApiError> {
-        match self.node.ask(self.slot, PeerRequest::Rows, &[], ANSWER_TIME) {
-            Ok(PeerReply::Rows { mut rows }) => {
-                if self.goes_down {
-                    plan::drop_doomed(self.name, &mut rows);
-                }
-                Ok(rows)
-            }
-            other => {
-                Err(unexpected(self.node, self.slot, "cannot list the node's processes", other))
-            }
+        let what = "cannot list the node's processes";
+        let mut rows = self.query(&ListProcesses).map_err(|error| self.failed(what, error))?;
+        if self.goes_down {
+            plan::drop_doomed(self.name, &mut rows);
         }
+        Ok(rows)
     }
 
     fn left(&self) -> Result<Left, ApiError> {
-        match self.node.ask(self.slot, PeerRequest::Left, &[], ANSWER_TIME) {
-            Ok(PeerReply::Left(left)) => Ok(left),
-            other => Err(unexpected(
-                self.node,
-                self.slot,
-                "cannot determine what remains on the node",
-                other,
-            )),
-        }
+        let what = "cannot determine what remains on the node";
+        self.query(&CountRemaining).map_err(|error| self.failed(what, error))
     }
 
     fn obstacle(&self, row: &ProcessRow) -> Option<Obstacle> {
         if row.state == ProcessState::Zombie {
             return Some(Obstacle::other("it has exited, and its parent has not reaped it"));
         }
-        let request = PeerRequest::Explain { process: row.id, requester: ROOT };
-        match self.node.ask(self.slot, request, &[], ANSWER_TIME) {
-            Ok(PeerReply::Explained(inspection)) if inspection.reasons().is_empty() => None,
-            Ok(PeerReply::Explained(inspection)) => {
+        let request = Explain { process: row.id, requester: ROOT };
+        match self.query(&request) {
+            Ok(inspection) if inspection.reasons().is_empty() => None,
+            Ok(inspection) => {
                 Some(Obstacle { reasons: inspection.reasons(), text: inspection.summary() })
             }
             // It has ended: the move hears so too, and then it is none of those that stay.
             Err(CallError::Refused(error)) if error.code == Code::NotFound => None,
-            Ok(_) => Some(Obstacle::other(CallError::Nonsense)),
+
             Err(error) => Some(Obstacle::other(error)),
         }
     }
@@ -243,7 +246,7 @@ impl Drain<'_> {
         let (rows, node, slot) = (self.rows()?, self.node, self.slot);
         self.tried.sees(&rows);
         self.tried.forget_ended(|process| {
-            let answer = node.ask(slot, PeerRequest::Where { process }, &[], ANSWER_TIME);
+            let answer = node.call(slot, &Locate { process }, QUERY_TIME);
             matches!(answer, Err(CallError::Refused(error)) if error.code == Code::NotFound)
         });
         Ok(plan::make(&rows, |row| self.obstacle(row), &self.candidates(), &self.tried))
@@ -290,23 +293,18 @@ impl Drain<'_> {
         Ok(is_in_time)
     }
 
-    /// Asks the node. This one would answer itself, and take as long as that lasts.
-    fn ask_in_time(&self, request: PeerRequest, time: Duration) -> Result<PeerReply, CallError> {
-        let (node, slot, (sender, answer)) = (self.node.clone(), self.slot, channel());
-        tasks::spawn(move || drop(sender.send(node.ask(slot, request, &[], time))));
-        answer.recv_timeout(self.node.time(time)).unwrap_or(Err(CallError::TimedOut))
-    }
-
     fn move_one(&self, item: &Item, to: u32, i: usize, total: usize) -> Result<Outcome, ApiError> {
         let id = item.row.id;
         let target = self.node.config.name(to);
         let command = plan::short(&item.row.command);
         self.detail(format!("[{i}/{total}] {id} {command} -> {target}"))?;
-        let request = PeerRequest::Migrate { process: id, to, requester: ROOT };
+        let request = Migrate { process: id, to, requester: ROOT };
         // The module goes on with a move that is under way; what is left is counted at the end.
         let left = self.end.saturating_duration_since(Instant::now()) / self.node.config.timescale;
-        match self.ask_in_time(request, MOVE_TIME.min(left)) {
-            Ok(PeerReply::Moved(moved)) => {
+        let reply = self.node.call(self.slot, &request, MOVE_TIME.min(left));
+        let reply = reply.map_err(|error| self.failed("", error));
+        match reply.and_then(|moved| moved.map_err(|refusal| refusal.error)) {
+            Ok(moved) => {
                 let (freeze, total_ms) = (ms(moved.freeze_us), ms(moved.total_us));
                 self.detail(format!(
                     "[{i}/{total}] {id} moved to {target}: downtime {freeze:.1} ms, total \
@@ -314,8 +312,7 @@ impl Drain<'_> {
                 ))?;
                 Ok(Outcome::Moved)
             }
-            other => {
-                let mut error = unexpected(self.node, self.slot, "", other);
+            Err(mut error) => {
                 if Instant::now() > self.end {
                     error.why = "the timeout expired during the move".into();
                 }
@@ -330,7 +327,7 @@ impl Drain<'_> {
 
     /// Clears namespaces up.
     fn tidy(&self) {
-        let tidied = self.node.ask(self.slot, PeerRequest::Tidy, &[], ACTION_TIME);
+        let tidied = self.node.call(self.slot, &RemoveIdleInits, ACTION_TIME);
         if let Err(error) = tidied {
             log::warn!("cannot remove idle job namespaces on {}: {error}", self.name);
         }

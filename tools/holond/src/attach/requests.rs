@@ -1,0 +1,86 @@
+//! The requests from a client's node to the home of its job, and their handlers.
+
+use super::{input, reattach};
+use crate::host::users::Account;
+use crate::job::session::Client;
+use crate::job::start::{self, Started};
+use crate::node::Node;
+use crate::rpc::request;
+use holon_api::request::{RunInput, RunSpec, WindowSize};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// Starts a job with the receiver as its home.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct StartJob {
+    pub(crate) spec: RunSpec,
+    /// The credentials to run it under.
+    pub(crate) account: Account,
+    /// The sender's ID of the client's session, or 0 for a detached job.
+    pub(crate) session: u64,
+}
+request!(StartJob => Started);
+
+/// Reattaches a client on the sender to the terminal of a job on the receiver.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Reattach {
+    pub(crate) job: u32,
+    /// The sender's ID of the client's session.
+    pub(crate) session: u64,
+    pub(crate) size: WindowSize,
+}
+request!(Reattach => Started);
+
+/// Signals the process group of a job's command.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SignalMain {
+    pub(crate) job: u32,
+    pub(crate) signal: i32,
+}
+request!(SignalMain => ());
+
+/// Carries a client's input. The data is in the blob.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SessionInput {
+    /// The receiver's ID of the session.
+    pub(crate) session: u64,
+    pub(crate) input: RunInput,
+}
+request!(SessionInput => ());
+
+/// Reports that the client has disconnected.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SessionClosed {
+    /// The receiver's ID of the session.
+    pub(crate) session: u64,
+}
+request!(SessionClosed => ());
+
+/// Adds the handlers of this folder.
+pub(crate) fn register(node: &Arc<Node>) {
+    let handlers = &node.handlers;
+    handlers.add(node, |node, StartJob { spec, account, session }, envelope| {
+        if let Some(why) = account.stranger(&node.config.name(envelope.from), node.name()) {
+            return Err(start::stranger("cannot start the job", why));
+        }
+        let client = (session != 0).then_some(Client::Peer(envelope.from, session));
+        start::start(node, spec, account, client, Vec::new())
+    });
+    handlers.add(node, |node, Reattach { job, session, size }, envelope| {
+        reattach::resume(node, job, Client::Peer(envelope.from, session), size)
+    });
+    handlers.add(node, |node, SignalMain { job, signal }, _| {
+        input::signal_group(node, job, signal);
+        Ok(())
+    });
+    handlers.add(node, |node, SessionInput { session, input }, envelope| {
+        if let Some(session) = node.sessions.get(session) {
+            input::take(node, &session, input, envelope.blob);
+        }
+        Ok(())
+    });
+    handlers.add(node, |node, SessionClosed { session }, _| {
+        input::client_gone(node, session);
+        Ok(())
+    });
+}

@@ -1,0 +1,163 @@
+//! The requests that keep the agreed state consistent, and their handlers.
+
+use super::cordons::{self, Word};
+use super::load::{self, NodeInfo};
+use super::membership::Sets;
+use super::merge;
+use super::peers::{self, Hello};
+use super::record::JobRecord;
+use super::takeover::{self, Vote};
+use crate::node::Node;
+use crate::rpc::request;
+use holon_api::{ApiError, Code};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// Returns the receiver's load and capacity.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct GetLoad;
+request!(GetLoad => NodeInfo);
+
+/// Asks for how many milliseconds the receiver has seen a node down; `None` if it is up.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct DownFor {
+    pub(crate) slot: u32,
+    /// The sender's memberships. The receiver abstains if it knows of others.
+    pub(crate) sets: Sets,
+}
+request!(DownFor => Option<u64>);
+
+/// Asks the receiver to grant a number for a new job.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct GrantJobNumber {
+    pub(crate) job: u32,
+    /// The sender's memberships.
+    pub(crate) sets: Sets,
+}
+request!(GrantJobNumber => Grant);
+
+/// The reply to [`GrantJobNumber`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Grant {
+    /// Whether the number was unused, and is now reserved.
+    pub(crate) granted: bool,
+    /// The latest job number that the receiver knows.
+    pub(crate) max: u32,
+}
+
+/// Returns the receiver's record of a job.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct GetJob {
+    pub(crate) job: u32,
+}
+request!(GetJob => JobLookup);
+
+/// The reply to [`GetJob`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct JobLookup {
+    pub(crate) record: Option<JobRecord>,
+    /// A job of the receiver that started after this time and has no record has ended.
+    pub(crate) whole_since: Option<String>,
+}
+
+/// Replicates job records.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct UpdateJobs {
+    pub(crate) records: Vec<JobRecord>,
+}
+request!(UpdateJobs => ());
+
+/// Asks for the receiver's vote on whether a run of a job is dead.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct GetVote {
+    pub(crate) job: u32,
+    /// Identifies the run.
+    pub(crate) restarts: u32,
+    pub(crate) home: u32,
+}
+request!(GetVote => Vote);
+
+/// Asks the receiver to accept the record of a job's next run, unless it has a rival one.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct AcceptRun {
+    pub(crate) record: JobRecord,
+    /// The sender's memberships.
+    pub(crate) sets: Sets,
+}
+request!(AcceptRun => ());
+
+/// Cordons or uncordons a node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SetCordon {
+    pub(crate) slot: u32,
+    pub(crate) word: Word,
+}
+request!(SetCordon => ());
+
+/// Asks the receiver to confirm that a job's home has failed, and to restart the job. It acts on
+/// processes, so [`crate::job`] handles it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct TakeOver {
+    /// The new record, which names the receiver as the home.
+    pub(crate) record: JobRecord,
+}
+request!(TakeOver => ());
+
+/// Kills and cleans up what remains of an ended job on the receiver. It acts on processes, so
+/// [`crate::job`] handles it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ForgetJob {
+    pub(crate) job: u32,
+    /// The last run to clean up. Later runs are not affected.
+    pub(crate) restarts: u32,
+}
+request!(ForgetJob => ());
+
+request!(Hello => Hello);
+
+/// Adds the handlers of this folder.
+pub(crate) fn register(node: &Arc<Node>) {
+    let handlers = &node.handlers;
+    handlers.add(node, |node, hello: Hello, envelope| {
+        let from = envelope.from;
+        peers::take_hello(node, from, &hello);
+        node.state().greet(from);
+        let hello = peers::own_hello(node, from);
+        let failed = |error| ApiError::new(Code::Failure, "cannot send the job table", error);
+        peers::tell_records(node, from).map_err(failed)?;
+        Ok(hello)
+    });
+    handlers.add(node, |node, GetLoad, _| Ok(load::info(node)));
+    handlers.add(node, |node, DownFor { slot, sets }, _| {
+        let time = node.down_for(slot).filter(|_| node.state().membership.votes_by(&sets));
+        Ok(time.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)))
+    });
+    handlers.add(node, |node, GrantJobNumber { job, sets }, _| {
+        // A node that has just started does not know yet which numbers are in use.
+        let has_heard = node.has_heard();
+        let mut state = node.state();
+        let may_grant = has_heard && state.membership.votes_by(&sets);
+        let granted = may_grant && state.jobs.grant(job);
+        Ok(Grant { granted, max: state.jobs.last_number() })
+    });
+    handlers.add(node, |node, GetJob { job }, _| {
+        let state = node.state();
+        let record = state.jobs.get(job).cloned();
+        // Jobs that are not known here may run on the machine that had the slot before.
+        let has_slot = !state.membership.changes_hands(node.own());
+        let whole_since = state.jobs_whole_since.clone().filter(|_| has_slot);
+        Ok(JobLookup { record, whole_since })
+    });
+    handlers.add(node, |node, UpdateJobs { records }, _| {
+        merge::take(node, records);
+        Ok(())
+    });
+    handlers.add(node, |node, GetVote { job, restarts, home }, _| {
+        Ok(takeover::vote(node, job, restarts, home))
+    });
+    handlers.add(node, |node, AcceptRun { record, sets }, _| takeover::accept(node, record, &sets));
+    handlers.add(node, |node, SetCordon { slot, word }, _| {
+        cordons::cordon(node, slot, word);
+        Ok(())
+    });
+}
