@@ -8,6 +8,7 @@ use crate::job::list;
 use crate::job::requests::{MarkKilled, SignalJob};
 use crate::kernel::blockers::Why;
 use crate::lifecycle::shutdown;
+use crate::migrate::executor::{self, Move, Outcome};
 use crate::migrate::locate;
 use crate::migrate::requests::{Explain, Migrate};
 use crate::node::Node;
@@ -27,8 +28,6 @@ use std::time::Duration;
 
 /// How long a client may take to say what it wants.
 const REQUEST_TIME: Duration = Duration::from_secs(5);
-/// How long a move may take, with its forwarding.
-const MOVE_TIME: Duration = Duration::from_secs(90);
 
 /// Serves one connection to its end.
 pub(crate) fn serve(node: &Arc<Node>, socket: UnixStream, caller: Caller) {
@@ -168,9 +167,11 @@ fn migrate(
     let slot =
         locate::find(node, process).map_err(|error| ApiError { what: what.clone(), ..error })?;
     let request = Migrate { process, to: target, requester: caller.uid };
-    let reply = node.call(slot, &request, MOVE_TIME);
-    let moved = reply.map_err(|error| error.for_user(&what, &node.config.name(slot)))?;
-    moved.map(Reply::Moved).map_err(|refusal| refusal.error)
+    match executor::execute(node, &Move { from: slot, request }, executor::TOTAL_TIME) {
+        Outcome::Moved(moved) => Ok(Reply::Moved(moved)),
+        Outcome::Exited(error) => Err(error),
+        Outcome::Failed(failed) => Err(failed.error),
+    }
 }
 
 fn explain(node: &Arc<Node>, caller: Caller, process: ProcessId) -> Result<Reply, ApiError> {

@@ -1,9 +1,10 @@
 //! Handles descendants that run on other nodes. Before their tree can move, they are moved back to
 //! it or their exit is awaited.
 
+use super::executor::{self, Move, Outcome, MOVE_TIME};
 use super::outcome::{Inspection, MoveError};
 use super::requests::{Explain, Migrate};
-use super::tree::{AGAIN_TIME, MOVE_TIME};
+use super::tree::AGAIN_TIME;
 use crate::kernel::Device;
 use crate::node::Node;
 use crate::rpc::QUERY_TIME;
@@ -128,13 +129,14 @@ impl Gathering {
         let reasons = inspection.reasons();
         let refusal: MoveError = if reasons.is_empty() {
             let request = Migrate { process, to: node.own(), requester };
-            match node.call(absent.slot, &request, MOVE_TIME) {
-                Ok(Ok(_)) => {
+            match executor::execute(node, &Move { from: absent.slot, request }, MOVE_TIME) {
+                Outcome::Moved(_) => {
                     *self = Self::default();
                     return Some(Duration::ZERO);
                 }
-                Ok(Err(refusal)) => refusal,
-                Err(error) => error.for_user("", &node.config.name(absent.slot)).into(),
+                // Its surrogate is about to exit too.
+                Outcome::Exited(_) => return Some(self.pause()),
+                Outcome::Failed(refusal) => refusal,
             }
         } else {
             ApiError::new(Code::Refused, "", inspection.summary())
@@ -142,10 +144,7 @@ impl Gathering {
                 .into()
         };
         let (failure, error) = (refusal.failure(), refusal.error);
-        // It has ended, and its surrogate is about to.
-        if error.code == Code::NotFound {
-            return Some(self.pause());
-        }
+
         // A set-id program is placed at home too, but may be there for ever.
         let will_end = absent.is_placed && failure != Some(Failure::Rights);
         self.kept = Some(ApiError { why: absent.told(node, &error.why), ..error });

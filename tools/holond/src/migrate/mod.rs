@@ -1,6 +1,7 @@
 //! Finds, inspects and migrates process trees.
 
 pub(crate) mod descendants;
+pub(crate) mod executor;
 pub(crate) mod locate;
 pub(crate) mod outcome;
 pub(crate) mod requests;

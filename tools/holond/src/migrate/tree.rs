@@ -2,6 +2,7 @@
 //! checks the target, retries transient failures, and logs the events.
 
 use super::descendants;
+use super::executor::{MOVE_TIME, RESULT_TIME};
 use super::outcome::{Inspection, MoveError};
 use crate::host::{ps, tasks};
 use crate::job::requests::{Prepare, SetCommand};
@@ -17,9 +18,6 @@ use std::collections::BTreeMap;
 use std::sync::mpsc::{sync_channel, Receiver, SyncSender};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-
-/// Bound of one move, at timescale 1.
-pub(super) const MOVE_TIME: Duration = Duration::from_secs(30);
 
 /// What is often over in a moment is met so many times before it is told, with so long between.
 const TRIES_MAX: u32 = 4;
@@ -136,7 +134,7 @@ fn may_pass(why: &Why) -> bool {
 
 /// Waits for the end of a move that the module has begun.
 fn outcome(node: &Node, attempt: u64, what: &str) -> Result<Result<Moved, Why>, ApiError> {
-    let result = node.moves.wait_for(attempt).recv_timeout(node.time(MOVE_TIME) * 2);
+    let result = node.moves.wait_for(attempt).recv_timeout(node.time(RESULT_TIME));
     node.moves.forget(attempt);
     let Ok(event) = result else {
         return Err(ApiError::new(

@@ -10,6 +10,7 @@ use crate::cluster::load;
 use crate::cluster::record::JobRecord;
 use crate::cluster::requests::SetCordon;
 use crate::job::requests::{CountRemaining, ListProcesses, RemoveIdleInits};
+use crate::migrate::executor::{self, Move, Progress};
 use crate::migrate::requests::{Explain, Locate, Migrate};
 use crate::node::Node;
 use crate::rpc::{CallError, Request, ACTION_TIME, QUERY_TIME};
@@ -23,7 +24,6 @@ use std::time::{Duration, Instant};
 
 /// Only root can drain a node or shut it down.
 const ROOT: u32 = 0;
-const MOVE_TIME: Duration = Duration::from_secs(90);
 /// How often what is left is counted while memories are being fetched.
 const LOOK_TIME: Duration = Duration::from_millis(250);
 /// Progress is told each time that so many held pages have left.
@@ -271,61 +271,65 @@ impl Drain<'_> {
         Ok(())
     }
 
-    /// Carries a plan out. False if time is up.
+    /// Carries out a plan. Returns false if the deadline passed first.
     pub(super) fn round(&mut self, items: &[Item]) -> Result<bool, ApiError> {
         let goal = self.tried.moved() + plan::moving(items);
-        let (mut outcomes, mut is_in_time) = (HashMap::new(), true);
-        for (i, item) in items.iter().enumerate() {
-            let Fate::Moves(to) = item.fate else { continue };
-            if Instant::now() > self.end {
-                self.progress("the timeout has expired".into())?;
-                is_in_time = false;
-                break;
-            }
-            let outcome = self.move_one(item, to, i + 1, items.len())?;
-            self.tried.note(items, item.row.id, to, &outcome);
-            outcomes.insert(item.row.id, outcome);
+        let (node, from, mut outcomes) = (self.node, self.slot, HashMap::new());
+        let moves = items.iter().enumerate().filter_map(|(i, item)| {
+            let Fate::Moves(to) = item.fate else { return None };
+            let request = Migrate { process: item.row.id, to, requester: ROOT };
+            Some(((i, to), Move { from, request }))
+        });
+        // The module continues a move that outlasts the deadline; what remains is counted later.
+        let is_in_time = executor::execute_plan(node, moves, self.end, |&(i, to), progress| {
+            let (row, target) = (&items[i].row, node.config.name(to));
+            let prefix = format!("[{}/{}] {}", i + 1, items.len(), row.id);
+            let Progress::Finished(outcome) = progress else {
+                return self.detail(format!("{prefix} {} -> {target}", plan::short(&row.command)));
+            };
+            let outcome = self.report(&prefix, &target, outcome)?;
+            self.tried.note(items, row.id, to, &outcome);
+            outcomes.insert(row.id, outcome);
             if self.goes_down {
                 self.progress(format!("{} of {goal} processes moved", self.tried.moved()))?;
             }
+            Ok(())
+        })?;
+        if !is_in_time {
+            self.progress("the timeout has expired".into())?;
         }
         self.stays = attempts::stays(items, &outcomes, "the timeout expired before its turn");
         Ok(is_in_time)
     }
 
-    fn move_one(&self, item: &Item, to: u32, i: usize, total: usize) -> Result<Outcome, ApiError> {
-        let id = item.row.id;
-        let target = self.node.config.name(to);
-        let command = plan::short(&item.row.command);
-        self.detail(format!("[{i}/{total}] {id} {command} -> {target}"))?;
-        let request = Migrate { process: id, to, requester: ROOT };
-        // The module goes on with a move that is under way; what is left is counted at the end.
-        let left = self.end.saturating_duration_since(Instant::now()) / self.node.config.timescale;
-        let reply = self.node.call(self.slot, &request, MOVE_TIME.min(left));
-        let reply = reply.map_err(|error| self.failed("", error));
-        match reply.and_then(|moved| moved.map_err(|refusal| refusal.error)) {
-            Ok(moved) => {
-                let (freeze, total_ms) = (ms(moved.freeze_us), ms(moved.total_us));
+    /// Shows the outcome of a move to the client, and reduces it to what the planner needs.
+    fn report(
+        &self,
+        prefix: &str,
+        target: &str,
+        outcome: executor::Outcome,
+    ) -> Result<Outcome, ApiError> {
+        match outcome {
+            executor::Outcome::Moved(moved) => {
+                let (freeze, total) = (ms(moved.freeze_us), ms(moved.total_us));
                 self.detail(format!(
-                    "[{i}/{total}] {id} moved to {target}: downtime {freeze:.1} ms, total \
-                     {total_ms:.0} ms"
+                    "{prefix} moved to {target}: downtime {freeze:.1} ms, total {total:.0} ms"
                 ))?;
                 Ok(Outcome::Moved)
             }
-            Err(mut error) => {
-                if Instant::now() > self.end {
-                    error.why = "the timeout expired during the move".into();
-                }
-                if error.code == Code::NotFound {
-                    return Ok(Outcome::Ended);
-                }
-                self.detail(format!("[{i}/{total}] {id} did not move: {}", error.why))?;
-                Ok(Outcome::Failed(error.why))
+            executor::Outcome::Exited(_) => Ok(Outcome::Ended),
+            executor::Outcome::Failed(failed) => {
+                let why = match Instant::now() > self.end {
+                    true => "the timeout expired during the move".into(),
+                    false => failed.error.why,
+                };
+                self.detail(format!("{prefix} did not move: {why}"))?;
+                Ok(Outcome::Failed(why))
             }
         }
     }
 
-    /// Clears namespaces up.
+    /// Removes the namespaces that no process uses any more.
     fn tidy(&self) {
         let tidied = self.node.call(self.slot, &RemoveIdleInits, ACTION_TIME);
         if let Err(error) = tidied {

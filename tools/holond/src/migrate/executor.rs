@@ -1,0 +1,154 @@
+//! Carries out migrations, wherever in the cluster their processes run, and reports typed outcomes.
+//!
+//! Everything that decides to move a process goes through here: [`execute`] for one move, and
+//! [`execute_plan`] for a list of them. The node that runs the process does the work, in
+//! [`super::tree`].
+
+use super::outcome::MoveError;
+use super::requests::Migrate;
+use crate::node::Node;
+use holon_api::rows::Moved;
+use holon_api::{ApiError, Code};
+use std::time::{Duration, Instant};
+
+/// How long the module may take for one attempt, and how long attempts are repeated, at
+/// timescale 1.
+pub(super) const MOVE_TIME: Duration = Duration::from_secs(30);
+/// How long the module may take to report the result of an attempt.
+pub(super) const RESULT_TIME: Duration = MOVE_TIME.saturating_mul(2);
+/// How long a whole move may take: its last attempt can start at the end of [`MOVE_TIME`].
+pub(crate) const TOTAL_TIME: Duration = MOVE_TIME.saturating_add(RESULT_TIME);
+
+/// A planned move of a process and its descendants.
+#[derive(Clone, Debug)]
+pub(crate) struct Move {
+    /// The slot of the node that runs the process now.
+    pub(crate) from: u32,
+    /// What that node is asked to do.
+    pub(crate) request: Migrate,
+}
+
+/// The result of a [`Move`].
+#[derive(Clone, Debug)]
+pub(crate) enum Outcome {
+    /// The tree runs on the target.
+    Moved(Moved),
+    /// The process has exited. Its descendants are trees of their own now.
+    Exited(ApiError),
+    /// The move was refused or failed. If the error's code is [`Code::TimedOut`], the module may
+    /// still complete it.
+    Failed(MoveError),
+}
+
+impl From<Result<Moved, MoveError>> for Outcome {
+    fn from(result: Result<Moved, MoveError>) -> Self {
+        match result {
+            Ok(moved) => Self::Moved(moved),
+            Err(failed) if failed.error.code == Code::NotFound => Self::Exited(failed.error),
+            Err(failed) => Self::Failed(failed),
+        }
+    }
+}
+
+/// What [`execute_plan`] reports about each move.
+pub(crate) enum Progress {
+    Starting,
+    Finished(Outcome),
+}
+
+/// Carries out one move, and waits for at most `timeout`, which is given at timescale 1.
+pub(crate) fn execute(node: &Node, planned: &Move, timeout: Duration) -> Outcome {
+    let reply = node.call(planned.from, &planned.request, timeout);
+    let result = reply.unwrap_or_else(|error| {
+        let what = format!("cannot move {}", planned.request.process);
+        Err(error.for_user(&what, &node.config.name(planned.from)).into())
+    });
+    result.into()
+}
+
+/// Carries out moves one after another, and returns whether all were started before the deadline.
+///
+/// Each move comes with a tag of the caller's choice, which is passed to `report`. An error from
+/// `report` ends the plan.
+pub(crate) fn execute_plan<T, E>(
+    node: &Node,
+    moves: impl IntoIterator<Item = (T, Move)>,
+    deadline: Instant,
+    mut report: impl FnMut(&T, Progress) -> Result<(), E>,
+) -> Result<bool, E> {
+    for (tag, planned) in moves {
+        if Instant::now() > deadline {
+            return Ok(false);
+        }
+        report(&tag, Progress::Starting)?;
+        let remaining = deadline.saturating_duration_since(Instant::now()) / node.config.timescale;
+        report(&tag, Progress::Finished(execute(node, &planned, TOTAL_TIME.min(remaining))))?;
+    }
+    Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holon_api::ProcessId;
+    use sched_migrate::Failure;
+    use std::sync::Arc;
+
+    /// A node on which PID 1 moves, PID 2 has exited, and the target of any other is full.
+    fn fixture() -> Arc<Node> {
+        let node = crate::node::tests::node();
+        node.handlers.add(&Arc::new(()), |_, Migrate { process, .. }, _| {
+            let error = |failure, code| MoveError::new(failure, ApiError::new(code, "", ""));
+            let (from, to) = ("node1".into(), "node2".into());
+            Ok(match process.pid {
+                1 => Ok(Moved { process, from, to, freeze_us: 5, total_us: 9 }),
+                2 => Err(error(Failure::Killed, Code::NotFound)),
+                _ => Err(error(Failure::Full, Code::Refused)),
+            })
+        });
+        node
+    }
+
+    fn planned(from: u32, pid: u32) -> Move {
+        Move { from, request: Migrate { process: ProcessId { job: 3, pid }, to: 1, requester: 0 } }
+    }
+
+    #[test]
+    fn outcomes_are_typed() {
+        let node = fixture();
+        let outcome = |from, pid| execute(&node, &planned(from, pid), TOTAL_TIME);
+        assert!(matches!(outcome(0, 1), Outcome::Moved(it) if it.freeze_us == 5));
+        assert!(matches!(outcome(0, 2), Outcome::Exited(_)));
+        assert!(
+            matches!(outcome(0, 3), Outcome::Failed(it) if it.failure() == Some(Failure::Full))
+        );
+        let Outcome::Failed(down) = outcome(2, 1) else { panic!("node3 is down") };
+        assert_eq!(
+            (&*down.error.what, &*down.error.why),
+            ("cannot move 3.1", "node3: the node is down")
+        );
+    }
+
+    #[test]
+    fn a_plan_survives_refusals_and_ends_at_its_deadline_or_on_request() {
+        let node = fixture();
+        let run = |deadline, stop_at| {
+            let mut steps = Vec::new();
+            let moves = [3, 2, 1].map(|pid| (pid, planned(0, pid)));
+            let result = execute_plan(&node, moves, deadline, |pid, progress| {
+                steps.push((*pid, matches!(progress, Progress::Finished(_))));
+                if *pid == stop_at {
+                    Err(())
+                } else {
+                    Ok(())
+                }
+            });
+            (result, steps)
+        };
+        let (past, future) = (Instant::now() - Duration::from_secs(1), Instant::now() + TOTAL_TIME);
+        let all = [(3, false), (3, true), (2, false), (2, true), (1, false), (1, true)];
+        assert_eq!(run(future, 0), (Ok(true), all.to_vec()));
+        assert_eq!(run(future, 2), (Err(()), all[..3].to_vec()));
+        assert_eq!(run(past, 0), (Ok(false), Vec::new()));
+    }
+}
