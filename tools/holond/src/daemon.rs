@@ -4,16 +4,19 @@ pub(crate) mod dispatch;
 pub(crate) mod pace;
 pub(crate) mod periodic;
 
-use crate::api::listener;
+use crate::api::{listener, Api};
+use crate::attach::{self, reattach};
 use crate::cluster::store::{self, STATE_DIR};
-use crate::cluster::{cordons, membership};
+use crate::cluster::{cordons, membership, Cluster};
 use crate::config::{self, Config};
-use crate::job::{adopt, failure};
+use crate::job::{adopt, failure, Jobs};
 use crate::kernel::event::Event;
 use crate::kernel::{module, restart_block, Device};
 use crate::lifecycle::teardown;
+use crate::migrate::Migrator;
 use crate::node::Node;
-use crate::swap;
+use crate::sched::placement::Placement;
+use crate::swap::{self, Swap};
 use crate::wireguard::{self, Problem, Wire};
 use anyhow::{Context, Result};
 use nix::sys::mman::{mlockall, MlockAllFlags};
@@ -25,6 +28,37 @@ use std::sync::Arc;
 
 const INITS_DIR: &str = "/run/holon/jobs";
 const HELPER: &str = "/usr/libexec/holon/holon-restore";
+
+/// The state of all folders. Only this folder sees all of it; the others get what they need.
+///
+/// The request handlers and the cluster's listener refer back to these handles, so they are never
+/// freed.
+pub(crate) struct Daemon {
+    pub(crate) node: Arc<Node>,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) jobs: Arc<Jobs>,
+    pub(crate) swap: Arc<Swap>,
+    pub(crate) migrator: Arc<Migrator>,
+    pub(crate) placement: Arc<Placement>,
+    pub(crate) api: Arc<Api>,
+    wire: Arc<Wire>,
+}
+
+impl Daemon {
+    /// Creates and connects the parts. It loads no job records and starts no thread.
+    pub(crate) fn new(node: Node, wire: Wire) -> Arc<Self> {
+        let (node, wire) = (Arc::new(node), Arc::new(wire));
+        let cluster = Cluster::new(&node);
+        let jobs = Jobs::new(&cluster);
+        attach::requests::register(&jobs);
+        let swap = Swap::new(&jobs);
+        let (migrator, placement) = (Migrator::new(&jobs), Placement::new(&jobs));
+        let api = Api::new(&jobs, &swap, &wire);
+        let daemon = Arc::new(Self { node, cluster, jobs, swap, migrator, placement, api, wire });
+        daemon.cluster.set_listener(daemon.clone());
+        daemon
+    }
+}
 
 /// Runs the daemon; returns only on an error.
 pub fn run() -> Result<()> {
@@ -46,40 +80,41 @@ pub fn run() -> Result<()> {
             (Err(problem), Wire::new(Some(Problem::NoModule)))
         }
     };
-    let node = Node::new(config, device, wire, Path::new(STATE_DIR));
-    membership::begin(&node)?;
-    store::load(&node);
-    cordons::read_cordon(&node);
-    if let Some(device) = &node.device {
+    let daemon = Daemon::new(Node::new(config, device, Path::new(STATE_DIR)), wire);
+    membership::begin(&daemon.cluster)?;
+    store::load(&daemon.cluster);
+    cordons::read_cordon(&daemon.cluster);
+    if let Some(device) = &daemon.node.device {
         swap::scope::reopen();
-        Device::set_knobs(&node.config.memory.knobs);
+        Device::set_knobs(&daemon.node.config.memory.knobs);
         swap::pressure::start(device);
     }
-    adopt::run(&node);
-    if let Some(device) = node.device.clone() {
+    reattach::adopt(&daemon.jobs);
+    adopt::run(&daemon.jobs);
+    if let Some(device) = daemon.node.device.clone() {
         // Before any peer is met: then it is written anew.
-        if let Err(error) = membership::departed::take_up(&node, &device) {
+        if let Err(error) = membership::departed::take_up(&daemon.cluster, &device) {
             log::warn!("cannot load the list of nodes that have left: {error:#}");
         }
         for slot in device.peers_up()? {
-            if node.config.node(slot).is_none() {
+            if daemon.node.config.node(slot).is_none() {
                 log::error!(
                     "the module is still connected to slot {slot}, which was removed from \
                      nodes.toml: drain this node, unload the module, and start holond again"
                 );
             }
-            dispatch::on_event(&node, Event::PeerUp(slot));
+            dispatch::on_event(&daemon, Event::PeerUp(slot));
         }
         // The jobs that an earlier daemon left; with others around they may be started there.
-        failure::fence_own(&node);
-        let reader = node.clone();
+        failure::fence_own(&daemon.jobs);
+        let reader = daemon.clone();
         std::thread::Builder::new()
             .name("events".into())
             .spawn(move || dispatch::read_events(&reader, &device))?;
     }
-    let worker = node.clone();
+    let worker = daemon.clone();
     std::thread::Builder::new().name("tick".into()).spawn(move || periodic::run(&worker))?;
-    listener::listen(&node)
+    listener::listen(&daemon.api)
 }
 
 fn make_dirs() -> Result<()> {
@@ -150,4 +185,40 @@ fn plug_in(config: &Config, device: &Device) -> Result<Wire> {
         }
     };
     Ok(Wire::new(problem))
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    /// Node 1 of three, without a module. It stores nothing.
+    pub(crate) fn daemon() -> Arc<Daemon> {
+        daemon_of(3)
+    }
+
+    /// Node 1 of `count`.
+    pub(crate) fn daemon_of(count: u32) -> Arc<Daemon> {
+        let node = |slot| {
+            format!("[[node]]\nslot={slot}\nname=\"node{0}\"\naddr=\"10.0.0.{0}\"\n", slot + 1)
+        };
+        let nodes: String = (0..count).map(node).collect();
+        let text = format!("[holon]\nencryption=\"plain\"\n{nodes}");
+        let config = Config::parse(&text, "node1").expect("good");
+        let node = Node::new(config, Err("no module".into()), Path::new("/nowhere"));
+        Daemon::new(node, Wire::default())
+    }
+
+    #[test]
+    fn every_request_has_a_handler_and_a_unique_name() {
+        let mut declared = Vec::new();
+        for (_, text) in crate::structure_tests::sources() {
+            let name =
+                |line: &str| Some(line.strip_prefix("request!(")?.split(' ').next()?.to_owned());
+            declared.extend(text.lines().filter_map(name));
+        }
+        let mut handled = daemon().cluster.handlers.names();
+        declared.sort();
+        handled.sort_unstable();
+        assert_eq!(declared, handled);
+    }
 }

@@ -2,6 +2,7 @@
 
 use crate::cluster::{membership, store};
 use crate::config::{Config, Encryption};
+use crate::daemon::Daemon;
 use crate::job::list;
 use crate::node::Node;
 use crate::wireguard::Wire;
@@ -37,13 +38,14 @@ impl StateDir {
     }
 
     /// Loads it as the daemon does when it starts.
-    fn start(&self) -> Arc<Node> {
+    fn start(&self) -> Arc<Daemon> {
         let text = fs::read_to_string(samples().join("format-2/nodes.toml")).expect("read");
         let config = Config::parse(&text, "node1").expect("a valid file");
-        let node = Node::new(config, Err("no module".into()), Wire::default(), &self.0);
-        membership::begin(&node).expect("the members are loaded");
-        store::load(&node);
-        node
+        let daemon =
+            Daemon::new(Node::new(config, Err("no module".into()), &self.0), Wire::default());
+        membership::begin(&daemon.cluster).expect("the members are loaded");
+        store::load(&daemon.cluster);
+        daemon
     }
 }
 
@@ -56,14 +58,17 @@ impl Drop for StateDir {
 /// Checks what `job list --all` shows, also after this version has rewritten the table.
 fn assert_jobs(dir: &StateDir, expected: &Value, next_number: u32) {
     for _ in 0..2 {
-        let node = dir.start();
-        let listed = serde_json::to_value(list::jobs(&node, true).items).expect("JSON");
+        let daemon = dir.start();
+        let listed = serde_json::to_value(list::jobs(&daemon.jobs, true).items).expect("JSON");
         assert_eq!(listed, *expected);
-        assert_eq!(node.state().jobs.next_number(), next_number);
-        assert!(node.is_majority(&[0, 1]) && !node.is_majority(&[0]), "node1 keeps its vote");
-        assert!(!store::is_current(&node));
-        store::write(&node);
-        assert!(store::is_current(&node));
+        assert_eq!(daemon.cluster.state().jobs.next_number(), next_number);
+        assert!(
+            daemon.cluster.is_majority(&[0, 1]) && !daemon.cluster.is_majority(&[0]),
+            "node1 keeps its vote"
+        );
+        assert!(!store::is_current(&daemon.cluster));
+        store::write(&daemon.cluster);
+        assert!(store::is_current(&daemon.cluster));
     }
 }
 
@@ -100,20 +105,23 @@ fn format_2() {
     let dir = StateDir::copy_of("format-2");
     assert_jobs(&dir, &expected, 4);
 
-    let node = dir.start();
-    let config = &node.config;
+    let daemon = dir.start();
+    let config = &daemon.node.config;
     assert_eq!((config.timescale, config.encryption), (4, Encryption::Plain));
     assert_eq!(config.nodes[2].addr.to_string(), "10.77.0.3:288");
     assert!(config.mistakes.is_empty() && !config.asks_for_nfs);
-    assert_eq!(node.state().jobs_whole_since.as_deref(), Some("2026-12-26T06:22:54.948Z"));
-    assert_eq!(node.state().membership.ours.sets, [(65536, config.members())].into());
-    let account = node.job(1).expect("known").account;
+    assert_eq!(
+        daemon.cluster.state().jobs_whole_since.as_deref(),
+        Some("2026-12-26T06:22:54.948Z")
+    );
+    assert_eq!(daemon.cluster.state().membership.ours.sets, [(65536, config.members())].into());
+    let account = daemon.cluster.job(1).expect("known").account;
     assert_eq!(account.groups, [787, 1000]);
     assert!(account.group_names.expect("stored").contains(&(787, "holon".into())));
 
     let line = |event: &EventRow| serde_json::to_string(event).expect("JSON") + "\n";
-    let events: String = node.events.after(0).0.iter().map(line).collect();
+    let events: String = daemon.node.events.after(0).0.iter().map(line).collect();
     assert_eq!(events, fs::read_to_string(samples().join("format-2/events.jsonl")).expect("read"));
-    node.note(EventRow::default());
-    assert_eq!(node.events.after(0).1, 7, "the numbering continues");
+    daemon.node.note(EventRow::default());
+    assert_eq!(daemon.node.events.after(0).1, 7, "the numbering continues");
 }

@@ -18,3 +18,51 @@ pub(crate) fn sources() -> Vec<(PathBuf, String)> {
     }
     files
 }
+
+/// The top-level modules. Each may use only those after it.
+const LAYERS: [&str; 17] = [
+    "daemon",
+    "api",
+    "lifecycle",
+    "sched",
+    "migrate",
+    "attach",
+    "swap",
+    "job",
+    "cluster",
+    "rpc",
+    "node",
+    "init",
+    "restore",
+    "kernel",
+    "wireguard",
+    "config",
+    "host",
+];
+/// The configuration contains WireGuard's key and network types, and `holond check` asks whether
+/// the module is loaded.
+const EXCEPTIONS: [(&str, &str); 2] = [("config", "wireguard"), ("config", "kernel")];
+
+#[test]
+fn imports_point_down() {
+    let rank = |name: &str| LAYERS.iter().position(|layer| *layer == name);
+    for (path, text) in sources() {
+        let name = path.to_string_lossy();
+        let from = name.split(['/', '.']).next().unwrap_or_default();
+        if name.ends_with("_tests.rs") || ["lib", "main", "bin"].contains(&from) {
+            continue;
+        }
+        assert!(rank(from).is_some(), "{from} is missing from LAYERS");
+        let code = text.split("mod tests {").next().unwrap_or_default();
+        let lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));
+        for rest in lines.flat_map(|line| line.split("crate::").skip(1)) {
+            // `crate::{a, b}` names several modules.
+            let separator = |c: char| !c.is_alphanumeric() && c != '_';
+            let count = if rest.starts_with('{') { usize::MAX } else { 1 };
+            for to in rest.split(separator).take(count).filter(|to| rank(to).is_some()) {
+                let is_allowed = rank(to) >= rank(from) || EXCEPTIONS.contains(&(from, to));
+                assert!(is_allowed, "{name} uses {to}, which is above it");
+            }
+        }
+    }
+}

@@ -1,8 +1,8 @@
 //! `clusterctl events`: merges the event logs of all nodes in time order.
 
 use super::hidepid;
+use crate::cluster::Cluster;
 use crate::host::caller::Caller;
-use crate::node::Node;
 use crate::rpc::{request, QUERY_TIME};
 use holon_api::frame::Connection;
 use holon_api::request::Reply;
@@ -22,7 +22,7 @@ const EVENT_LEN: usize = 400;
 
 /// Sends what there is, and with `follow` what comes, until the client goes.
 pub(crate) fn serve(
-    node: &Arc<Node>,
+    cluster: &Arc<Cluster>,
     connection: &Arc<Connection>,
     caller: Caller,
     follow: bool,
@@ -30,9 +30,10 @@ pub(crate) fn serve(
     let mut seen = HashMap::new();
     let mut first = true;
     loop {
-        let list = collect(node, &mut seen);
+        let list = collect(cluster, &mut seen);
         if first || !list.items.is_empty() {
-            let shown = hidepid::filtered(node, caller, connection.socket(), Reply::Events(list));
+            let shown =
+                hidepid::filtered(cluster, caller, connection.socket(), Reply::Events(list));
             if connection.send(&shown).is_err() {
                 return Ok(());
             }
@@ -42,21 +43,21 @@ pub(crate) fn serve(
         }
         first = false;
         // Our own events wake us; the others' are fetched in this rhythm.
-        let own = seen.get(&node.own()).copied().unwrap_or(0);
-        node.events.wait_after(own, FOLLOW_TIME);
+        let own = seen.get(&cluster.node.own()).copied().unwrap_or(0);
+        cluster.node.events.wait_after(own, FOLLOW_TIME);
     }
 }
 
 /// Events of all nodes later than those seen.
-fn collect(node: &Arc<Node>, seen: &mut HashMap<u32, u64>) -> List<EventRow> {
+fn collect(cluster: &Arc<Cluster>, seen: &mut HashMap<u32, u64>) -> List<EventRow> {
     let mut list = List::new("EventList", Vec::new());
-    let threads: Vec<_> = node
+    let threads: Vec<_> = cluster
         .all_up()
         .into_iter()
         .map(|slot| {
             let after_seq = seen.get(&slot).copied().unwrap_or(0);
-            let node = node.clone();
-            let ask = move || node.call(slot, &ListEvents { after_seq }, QUERY_TIME);
+            let cluster = cluster.clone();
+            let ask = move || cluster.call(slot, &ListEvents { after_seq }, QUERY_TIME);
             (slot, std::thread::spawn(ask))
         })
         .collect();
@@ -69,7 +70,7 @@ fn collect(node: &Arc<Node>, seen: &mut HashMap<u32, u64>) -> List<EventRow> {
                 seen.insert(slot, if has_lost { 0 } else { last_seq });
                 list.items.extend(events);
             }
-            _ => list.missing.push(node.config.name(slot)),
+            _ => list.missing.push(cluster.node.config.name(slot)),
         }
     }
     list.items.sort_by(|a, b| (&a.time, &a.node, a.seq).cmp(&(&b.time, &b.node, b.seq)));
@@ -105,8 +106,10 @@ pub(crate) struct ListEvents {
 request!(ListEvents => (Vec<EventRow>, u64));
 
 /// Adds the handler of [`ListEvents`].
-pub(crate) fn register(node: &Arc<Node>) {
-    node.handlers.add(node, |node, ListEvents { after_seq }, _| Ok(node.events.after(after_seq)));
+pub(crate) fn register(cluster: &Arc<Cluster>) {
+    cluster.handlers.add(cluster, |cluster, ListEvents { after_seq }, _| {
+        Ok(cluster.node.events.after(after_seq))
+    });
 }
 
 #[cfg(test)]

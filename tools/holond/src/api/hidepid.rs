@@ -1,8 +1,8 @@
 //! Hides other users' jobs from a client if this machine's `/proc` is mounted with `hidepid=`.
 
+use crate::cluster::Cluster;
 use crate::host::caller::Caller;
 use crate::host::text;
-use crate::node::Node;
 use crate::swap::loss::MEMORY_LOST;
 use holon_api::request::Reply;
 use holon_api::ProcessId;
@@ -45,12 +45,17 @@ impl Hidden {
 }
 
 /// Leaves out of an answer what the caller may not see.
-pub(crate) fn filtered(node: &Node, caller: Caller, socket: &UnixStream, reply: Reply) -> Reply {
+pub(crate) fn filtered(
+    cluster: &Cluster,
+    caller: Caller,
+    socket: &UnixStream,
+    reply: Reply,
+) -> Reply {
     let groups = || caller.rights(socket).map(|rights| rights.groups).unwrap_or_default();
     if caller.is_root() || Hidden::now().is_shown_to(caller.uid, &groups()) {
         return reply;
     }
-    let own = |job| node.job(job).is_some_and(|record| record.account.is_of(caller.uid));
+    let own = |job| cluster.job(job).is_some_and(|record| record.account.is_of(caller.uid));
     match reply {
         Reply::Processes(mut list) => {
             list.items.retain(|row| own(row.job));

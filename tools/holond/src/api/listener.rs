@@ -1,9 +1,8 @@
 //! Creates the socket and accepts clients.
 
-use super::server;
+use super::{server, Api};
 use crate::host::caller::{Caller, Clients};
 use crate::host::tasks;
-use crate::node::Node;
 use anyhow::{Context, Result};
 use holon_api::SOCKET_PATH;
 use nix::unistd::{chown, Gid, Group, Uid};
@@ -17,17 +16,17 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Who may use the cluster.
 const GROUP: &str = "holon";
 
-pub(crate) fn listen(node: &Arc<Node>) -> Result<()> {
+pub(crate) fn listen(api: &Arc<Api>) -> Result<()> {
     let _ = fs::remove_file(SOCKET_PATH);
     let listener = UnixListener::bind(SOCKET_PATH)
         .with_context(|| format!("cannot listen on {SOCKET_PATH}"))?;
     admit_group()?;
-    log::info!("{} (slot {}) is ready", node.name(), node.own());
+    log::info!("{} (slot {}) is ready", api.node.name(), api.node.own());
     tell_systemd("READY=1");
     let clients = Arc::new(Clients::default());
     for socket in listener.incoming() {
         match socket {
-            Ok(socket) => admit(node, &clients, socket),
+            Ok(socket) => admit(api, &clients, socket),
             Err(error) => {
                 log::warn!("cannot accept a client on {SOCKET_PATH}: {error}");
                 // Out of descriptors, most likely: the next try would fail at once too.
@@ -52,12 +51,12 @@ fn admit_group() -> Result<()> {
 }
 
 /// Serves a client, if there is room for it; who is too much sees us hang up.
-fn admit(node: &Arc<Node>, clients: &Arc<Clients>, socket: UnixStream) {
+fn admit(api: &Arc<Api>, clients: &Arc<Clients>, socket: UnixStream) {
     let Ok(caller) = Caller::of(&socket) else { return };
     let Some(seat) = clients.admit(caller.uid) else { return };
-    let node = node.clone();
+    let api = api.clone();
     tasks::spawn(move || {
-        server::serve(&node, socket, caller);
+        server::serve(&api, socket, caller);
         drop(seat);
     });
 }

@@ -5,3 +5,34 @@ pub(crate) mod hidepid;
 pub(crate) mod listener;
 pub(crate) mod server;
 pub(crate) mod status;
+
+use crate::cluster::Cluster;
+use crate::job::Jobs;
+use crate::node::Node;
+use crate::swap::Swap;
+use crate::wireguard::Wire;
+use std::sync::Arc;
+
+/// What the handlers of `clusterctl`'s requests have access to.
+pub(crate) struct Api {
+    node: Arc<Node>,
+    cluster: Arc<Cluster>,
+    jobs: Arc<Jobs>,
+    swap: Arc<Swap>,
+    wire: Arc<Wire>,
+}
+
+impl Api {
+    pub(crate) fn new(jobs: &Arc<Jobs>, swap: &Arc<Swap>, wire: &Arc<Wire>) -> Arc<Self> {
+        let (node, cluster) = (jobs.node.clone(), jobs.cluster.clone());
+        let api = Arc::new(Self {
+            node,
+            cluster,
+            jobs: jobs.clone(),
+            swap: swap.clone(),
+            wire: wire.clone(),
+        });
+        events::register(&api.cluster);
+        api
+    }
+}

@@ -1,6 +1,6 @@
 //! Serves the requests of `clusterctl`: checks permissions and dispatches each request.
 
-use super::{events, hidepid, status};
+use super::{events, hidepid, status, Api};
 use crate::attach::{reattach, run};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::caller::{permission, stray, Caller, OF_A_USER};
@@ -11,7 +11,6 @@ use crate::lifecycle::shutdown;
 use crate::migrate::executor::{self, Move, Outcome};
 use crate::migrate::locate;
 use crate::migrate::requests::{Explain, Migrate};
-use crate::node::Node;
 use crate::rpc::{CallError, ACTION_TIME};
 use crate::sched::drain;
 use crate::swap;
@@ -30,7 +29,7 @@ use std::time::Duration;
 const REQUEST_TIME: Duration = Duration::from_secs(5);
 
 /// Serves one connection to its end.
-pub(crate) fn serve(node: &Arc<Node>, socket: UnixStream, caller: Caller) {
+pub(crate) fn serve(api: &Arc<Api>, socket: UnixStream, caller: Caller) {
     // Until it has said what it wants it only takes up room.
     let _ = socket.set_read_timeout(Some(REQUEST_TIME));
     let connection = Arc::new(Connection::new(socket));
@@ -46,7 +45,7 @@ pub(crate) fn serve(node: &Arc<Node>, socket: UnixStream, caller: Caller) {
         }
     };
     let _ = connection.socket().set_read_timeout(None);
-    if let Err(error) = answer(node, &connection, caller, frame.value, frame.fds) {
+    if let Err(error) = answer(api, &connection, caller, frame.value, frame.fds) {
         let _ = connection.send(&Reply::Error(error));
     }
 }
@@ -69,7 +68,7 @@ fn send(connection: &Connection, reply: &Reply) -> Result<(), ApiError> {
 }
 
 fn answer(
-    node: &Arc<Node>,
+    api: &Arc<Api>,
     connection: &Arc<Connection>,
     caller: Caller,
     request: Request,
@@ -85,59 +84,65 @@ fn answer(
             | Request::JobKill { .. }
     );
     if changes {
-        caller.at_home(node, socket, OF_A_USER).map_err(|why| stray("request refused", why))?;
+        caller
+            .at_home(&api.jobs.inits.pids(), socket, OF_A_USER)
+            .map_err(|why| stray("request refused", why))?;
     }
     let reply = match request {
-        Request::Status => Reply::Status(Box::new(status::status(node))),
-        Request::NodeList => Reply::Nodes(List::new("NodeList", status::nodes(node))),
-        Request::JobList { all } => Reply::Jobs(list::jobs(node, all)),
-        Request::Ps => Reply::Processes(list::processes(node)),
-        Request::Memory => Reply::Memory(swap::rows::all(node)),
-        Request::Blast { node: name } => Reply::Blast(Box::new(swap::blast::all(node, &name)?)),
-        Request::Events { follow } => return events::serve(node, connection, caller, follow),
+        Request::Status => Reply::Status(Box::new(status::status(api))),
+        Request::NodeList => Reply::Nodes(List::new("NodeList", status::nodes(api))),
+        Request::JobList { all } => Reply::Jobs(list::jobs(&api.jobs, all)),
+        Request::Ps => Reply::Processes(list::processes(&api.jobs)),
+        Request::Memory => Reply::Memory(swap::rows::all(&api.swap)),
+        Request::Blast { node: name } => {
+            Reply::Blast(Box::new(swap::blast::all(&api.jobs, &name)?))
+        }
+        Request::Events { follow } => {
+            return events::serve(&api.cluster, connection, caller, follow)
+        }
         Request::Run(mut spec) => {
-            let account = run::account_of(node, connection, caller, &mut spec)?;
-            return run::serve(node, connection, *spec, account, fds);
+            let account = run::account_of(&api.jobs, connection, caller, &mut spec)?;
+            return run::serve(&api.jobs, connection, *spec, account, fds);
         }
-        Request::Attach(back) => return reattach::serve(node, connection, caller, back, fds),
+        Request::Attach(back) => return reattach::serve(&api.jobs, connection, caller, back, fds),
         Request::Migrate { process, to } => {
-            own_job(node, caller, process.job, &format!("cannot move {process}"))?;
-            migrate(node, caller, process, &to)?
+            own_job(api, caller, process.job, &format!("cannot move {process}"))?;
+            migrate(api, caller, process, &to)?
         }
-        Request::Explain { process } => explain(node, caller, process)?,
+        Request::Explain { process } => explain(api, caller, process)?,
         Request::Drain { node: name, reason, dry_run, timeout_ms } => {
             root_only(caller, &format!("cannot drain {name}"))?;
             let time = Duration::from_millis(timeout_ms);
-            return drain::serve(node, connection, &name, &reason, dry_run, time);
+            return drain::serve(&api.cluster, connection, &name, &reason, dry_run, time);
         }
         Request::Undrain { node: name } => {
             root_only(caller, &format!("cannot undrain {name}"))?;
-            drain::undrain(node, &name)?
+            drain::undrain(&api.cluster, &name)?
         }
         Request::Shutdown { timeout_ms } => {
             root_only(caller, "cannot prepare this node for shutdown")?;
-            return shutdown::serve(node, connection, Duration::from_millis(timeout_ms));
+            return shutdown::serve(&api.jobs, connection, Duration::from_millis(timeout_ms));
         }
         Request::JobKill { job, signal } => {
             let what = format!("cannot signal job {job}");
-            own_job(node, caller, job, &what)?;
-            kill(node, job, signal, &what)?
+            own_job(api, caller, job, &what)?;
+            kill(api, job, signal, &what)?
         }
         Request::Version => Reply::Version {
             daemon: env!("CARGO_PKG_VERSION").into(),
-            module: node.module_version(),
+            module: api.node.module_version(),
         },
     };
-    send(connection, &hidepid::filtered(node, caller, socket, reply))
+    send(connection, &hidepid::filtered(&api.cluster, caller, socket, reply))
 }
 
 fn root_only(caller: Caller, what: &str) -> Result<(), ApiError> {
     caller.is_root().then_some(()).ok_or_else(|| permission(what))
 }
 
-fn own_job(node: &Node, caller: Caller, job: u32, what: &str) -> Result<(), ApiError> {
+fn own_job(api: &Api, caller: Caller, job: u32, what: &str) -> Result<(), ApiError> {
     let is_there = |r: &JobRecord| !r.state.is_over() || r.state == JobState::Fenced;
-    let record = node.job(job).filter(is_there);
+    let record = api.cluster.job(job).filter(is_there);
     let Some(record) = record else {
         return Err(ApiError::new(Code::NotFound, what, format!("job {job} is not running"))
             .fix("see `clusterctl job list`"));
@@ -150,38 +155,38 @@ fn own_job(node: &Node, caller: Caller, job: u32, what: &str) -> Result<(), ApiE
 }
 
 fn migrate(
-    node: &Arc<Node>,
+    api: &Arc<Api>,
     caller: Caller,
     process: ProcessId,
     to: &str,
 ) -> Result<Reply, ApiError> {
     let what = format!("cannot move {process}");
     let target = match to {
-        "home" => node.job(process.job).map(|r| r.home),
-        name => node.config.by_name(name).map(|n| n.slot),
+        "home" => api.cluster.job(process.job).map(|r| r.home),
+        name => api.node.config.by_name(name).map(|n| n.slot),
     };
     let Some(target) = target else {
         return Err(ApiError::new(Code::NotFound, what, format!("no node is named \"{to}\""))
             .fix("see `clusterctl node list`"));
     };
-    let slot =
-        locate::find(node, process).map_err(|error| ApiError { what: what.clone(), ..error })?;
+    let slot = locate::find(&api.cluster, process)
+        .map_err(|error| ApiError { what: what.clone(), ..error })?;
     let request = Migrate { process, to: target, requester: caller.uid };
-    match executor::execute(node, &Move { from: slot, request }, executor::TOTAL_TIME) {
+    match executor::execute(&api.cluster, &Move { from: slot, request }, executor::TOTAL_TIME) {
         Outcome::Moved(moved) => Ok(Reply::Moved(moved)),
         Outcome::Exited(error) => Err(error),
         Outcome::Failed(failed) => Err(failed.error),
     }
 }
 
-fn explain(node: &Arc<Node>, caller: Caller, process: ProcessId) -> Result<Reply, ApiError> {
+fn explain(api: &Arc<Api>, caller: Caller, process: ProcessId) -> Result<Reply, ApiError> {
     let what = format!("cannot inspect {process}");
-    let slot =
-        locate::find(node, process).map_err(|error| ApiError { what: what.clone(), ..error })?;
-    let is_owner = own_job(node, caller, process.job, &what).is_ok();
-    let owner = node.job(process.job).filter(|_| !is_owner).map(|record| record.account.uid);
+    let slot = locate::find(&api.cluster, process)
+        .map_err(|error| ApiError { what: what.clone(), ..error })?;
+    let is_owner = own_job(api, caller, process.job, &what).is_ok();
+    let owner = api.cluster.job(process.job).filter(|_| !is_owner).map(|record| record.account.uid);
     let requester = owner.unwrap_or(caller.uid);
-    match node.call(slot, &Explain { process, requester }, ACTION_TIME) {
+    match api.cluster.call(slot, &Explain { process, requester }, ACTION_TIME) {
         Ok(inspection) => {
             let reasons = inspection.reasons();
             let mut explanation = inspection.explanation;
@@ -192,26 +197,26 @@ fn explain(node: &Arc<Node>, caller: Caller, process: ProcessId) -> Result<Reply
             }
             Ok(Reply::Explained(explanation))
         }
-        Err(error) => Err(error.for_user(&what, &node.config.name(slot))),
+        Err(error) => Err(error.for_user(&what, &api.node.config.name(slot))),
     }
 }
 
 /// An error of another node's daemon, which names neither what was asked here nor its node.
-fn named(node: &Node, slot: u32, what: &str, error: ApiError) -> ApiError {
-    let why = format!("{}: {}", node.config.name(slot), error.why);
+fn named(api: &Api, slot: u32, what: &str, error: ApiError) -> ApiError {
+    let why = format!("{}: {}", api.node.config.name(slot), error.why);
     ApiError { what: what.into(), why, ..error }
 }
 
-fn kill(node: &Arc<Node>, job: u32, signal: i32, what: &str) -> Result<Reply, ApiError> {
+fn kill(api: &Arc<Api>, job: u32, signal: i32, what: &str) -> Result<Reply, ApiError> {
     // Surrogates pass signals on, but a process that a body forked elsewhere has none.
     let mut told = 0;
     let mut problem = None;
-    let up = node.all_up();
-    for (slot, reply) in node.call_each(&up, &SignalJob { job, signal }, ACTION_TIME) {
+    let up = api.cluster.all_up();
+    for (slot, reply) in api.cluster.call_each(&up, &SignalJob { job, signal }, ACTION_TIME) {
         match reply {
             Ok(has) => told += u32::from(has),
-            Err(CallError::Refused(error)) => problem = Some(named(node, slot, what, error)),
-            Err(error) => problem = Some(error.for_user(what, &node.config.name(slot))),
+            Err(CallError::Refused(error)) => problem = Some(named(api, slot, what, error)),
+            Err(error) => problem = Some(error.for_user(what, &api.node.config.name(slot))),
         }
     }
     if let Some(error) = problem {
@@ -219,10 +224,11 @@ fn kill(node: &Arc<Node>, job: u32, signal: i32, what: &str) -> Result<Reply, Ap
     }
     let note = match told {
         0 if signal == libc::SIGKILL => {
-            let home = node.job(job).map_or(node.own(), |record| record.home);
-            let by = if node.is_up(home) { home } else { node.own() };
-            node.call(by, &MarkKilled { job }, ACTION_TIME)
-                .map_err(|error| error.for_user(what, &node.config.name(by)))?;
+            let home = api.cluster.job(job).map_or(api.node.own(), |record| record.home);
+            let by = if api.cluster.is_up(home) { home } else { api.node.own() };
+            api.cluster
+                .call(by, &MarkKilled { job }, ACTION_TIME)
+                .map_err(|error| error.for_user(what, &api.node.config.name(by)))?;
             format!("job {job} had no processes and is now marked as ended")
         }
         0 => format!("job {job} has no processes"),

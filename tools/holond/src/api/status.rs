@@ -1,10 +1,10 @@
 //! Collects processes, jobs, node statistics and alarms from all nodes, for `clusterctl`.
 
+use super::Api;
 use crate::cluster::cordons::Word;
 use crate::cluster::requests::GetLoad;
 use crate::config::differences;
 use crate::job::list;
-use crate::node::Node;
 use crate::rpc::QUERY_TIME;
 use crate::wireguard::Handshake;
 use holon_api::rows::{ConfigRow, EncryptionRow, ModuleRow, NodeRow, Status};
@@ -13,16 +13,16 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 /// All nodes, down ones too.
-pub(crate) fn nodes(node: &Arc<Node>) -> Vec<NodeRow> {
-    let up = node.all_up();
+pub(crate) fn nodes(api: &Arc<Api>) -> Vec<NodeRow> {
+    let up = api.cluster.all_up();
     let mut infos = HashMap::new();
-    for (slot, reply) in node.call_each(&up, &GetLoad, QUERY_TIME) {
+    for (slot, reply) in api.cluster.call_each(&up, &GetLoad, QUERY_TIME) {
         if let Ok(info) = reply {
             infos.insert(slot, info);
         }
     }
-    let cordons: HashMap<u32, Word> = node.state().cordons.words().into_iter().collect();
-    let rows = node.config.nodes.iter().map(|config| {
+    let cordons: HashMap<u32, Word> = api.cluster.state().cordons.words().into_iter().collect();
+    let rows = api.node.config.nodes.iter().map(|config| {
         let info = infos.remove(&config.slot);
         let state = match (&info, up.contains(&config.slot)) {
             (Some(_), _) => NodeState::Up,
@@ -52,72 +52,72 @@ pub(crate) fn nodes(node: &Arc<Node>) -> Vec<NodeRow> {
 }
 
 /// All in short.
-pub(crate) fn status(node: &Arc<Node>) -> Status {
-    let nodes = nodes(node);
-    let processes = list::processes(node);
-    let (encryption, handshakes) = node.wire.status(&node.config);
+pub(crate) fn status(api: &Arc<Api>) -> Status {
+    let nodes = nodes(api);
+    let processes = list::processes(&api.jobs);
+    let (encryption, handshakes) = api.wire.status(&api.node.config);
     let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
     let nodes_up = count(nodes.iter().filter(|n| n.state == NodeState::Up).count());
-    let jobs = node.state().jobs.all().filter(|r| !r.state.is_over()).count();
+    let jobs = api.cluster.state().jobs.all().filter(|r| !r.state.is_over()).count();
     Status {
         api_version: API_VERSION.into(),
         kind: "Status".into(),
-        node: node.name().into(),
-        quorum: node.has_quorum(),
+        node: api.node.name().into(),
+        quorum: api.cluster.has_quorum(),
         nodes_up,
         nodes_total: count(nodes.len()),
         jobs: count(jobs),
         processes: count(processes.items.len()),
-        module: module_row(node),
-        alarms: alarms(node, &nodes, &encryption, &handshakes),
+        module: module_row(api),
+        alarms: alarms(api, &nodes, &encryption, &handshakes),
         encryption,
-        other_configs: other_configs(node),
+        other_configs: other_configs(api),
         nodes,
     }
 }
 
-fn module_row(node: &Node) -> ModuleRow {
+fn module_row(api: &Api) -> ModuleRow {
     ModuleRow {
-        loaded: node.device.is_some(),
-        version: node.module_version(),
-        problem: node.module_problem.clone(),
+        loaded: api.node.device.is_some(),
+        version: api.node.module_version(),
+        problem: api.node.module_problem.clone(),
     }
 }
 
 fn alarms(
-    node: &Node,
+    api: &Api,
     nodes: &[NodeRow],
     encryption: &EncryptionRow,
     handshakes: &[(u32, Handshake)],
 ) -> Vec<String> {
     let mut alarms = Vec::new();
-    if node.device.is_none() {
-        alarms.push(format!("{}: {}", node.name(), node.module_problem));
+    if api.node.device.is_none() {
+        alarms.push(format!("{}: {}", api.node.name(), api.node.module_problem));
     }
-    let problem = encryption.problem.as_ref().filter(|_| node.device.is_some());
+    let problem = encryption.problem.as_ref().filter(|_| api.node.device.is_some());
     if let Some(problem) = problem {
-        alarms.push(format!("{} cannot connect to other nodes: {}", node.name(), problem.text));
+        alarms.push(format!("{} cannot connect to other nodes: {}", api.node.name(), problem.text));
     }
-    if !node.has_quorum() {
-        alarms.push(no_quorum(node));
+    if !api.cluster.has_quorum() {
+        alarms.push(no_quorum(api));
     }
-    for row in other_configs(node) {
+    for row in other_configs(api) {
         let differences = row.differences.join("; ");
         alarms.push(format!("{} has a different nodes.toml: {differences}", row.node));
     }
-    for slot in &node.state().strangers {
+    for slot in &api.cluster.state().strangers {
         alarms.push(format!(
             "the node in slot {slot} was removed from nodes.toml, but the module \
                              still trusts it: drain {} and reload the module",
-            node.name()
+            api.node.name()
         ));
     }
-    let hears = node.device.is_some() && encryption.problem.is_none();
+    let hears = api.node.device.is_some() && encryption.problem.is_none();
     for row in nodes {
         match row.state {
             // It is this node that has the problem.
             NodeState::Down if !hears => {}
-            NodeState::Down => alarms.push(match complaint(node, row.slot, handshakes) {
+            NodeState::Down => alarms.push(match complaint(api, row.slot, handshakes) {
                 Some(why) => format!("{} is down: {why}", row.name),
                 None => format!("{} is down", row.name),
             }),
@@ -129,7 +129,7 @@ fn alarms(
             NodeState::Up => {}
         }
     }
-    let own = node.module_version();
+    let own = api.node.module_version();
     let differs = |row: &&NodeRow| row.state == NodeState::Up && row.version != own;
     for row in nodes.iter().filter(differs) {
         alarms.push(format!(
@@ -140,24 +140,24 @@ fn alarms(
     alarms
 }
 
-fn no_quorum(node: &Node) -> String {
-    let up = node.all_up();
-    if !node.config.is_majority(up.len()) {
+fn no_quorum(api: &Api) -> String {
+    let up = api.cluster.all_up();
+    if !api.node.config.is_majority(up.len()) {
         return "no quorum: half or more of the nodes are down, so jobs are not restarted. If they \
                 are permanently lost, see `holond help force-membership`"
             .into();
     }
-    let others: Vec<String> = other_configs(node).into_iter().map(|row| row.node).collect();
+    let others: Vec<String> = other_configs(api).into_iter().map(|row| row.node).collect();
     if !others.is_empty() {
         let others = others.join(", ");
         return format!(
             "no quorum: install this nodes.toml on {others} too and restart holond there"
         );
     }
-    let file = node.config.members();
-    let missing = node.state().membership.missing(&up);
+    let file = api.node.config.members();
+    let missing = api.cluster.state().membership.missing(&up);
     let missing = missing.iter().map(|one| match file.contains(one) {
-        true => node.config.name(one.0),
+        true => api.node.config.name(one.0),
         false => format!("the former node in slot {}", one.0),
     });
     match missing.collect::<Vec<_>>().join(", ") {
@@ -171,20 +171,20 @@ fn no_quorum(node: &Node) -> String {
 }
 
 /// Nodes that have other settings than this one where all must have the same.
-fn other_configs(node: &Node) -> Vec<ConfigRow> {
-    let ours = node.config.shared();
-    let state = node.state();
+fn other_configs(api: &Api) -> Vec<ConfigRow> {
+    let ours = api.node.config.shared();
+    let state = api.cluster.state();
     let rows = state.shared.iter().map(|(slot, theirs)| ConfigRow {
-        node: node.config.name(*slot),
+        node: api.node.config.name(*slot),
         differences: differences(theirs, &ours),
     });
     rows.filter(|row| !row.differences.is_empty()).collect()
 }
 
 /// What its handshakes say about a node that is down.
-fn complaint(node: &Node, slot: u32, handshakes: &[(u32, Handshake)]) -> Option<String> {
+fn complaint(api: &Api, slot: u32, handshakes: &[(u32, Handshake)]) -> Option<String> {
     let (_, handshake) = handshakes.iter().find(|(of, _)| *of == slot)?;
-    handshake.complaint(node.config.node(slot)?)
+    handshake.complaint(api.node.config.node(slot)?)
 }
 
 #[cfg(test)]
@@ -193,63 +193,63 @@ mod tests {
 
     #[test]
     fn a_removed_node_that_is_still_connected_is_an_alarm() {
-        let node = crate::node::tests::node();
-        node.state().strangers.insert(7);
-        let said = alarms(&node, &nodes(&node), &EncryptionRow::default(), &[]);
+        let api = crate::daemon::tests::daemon().api.clone();
+        api.cluster.state().strangers.insert(7);
+        let said = alarms(&api, &nodes(&api), &EncryptionRow::default(), &[]);
         assert!(said.iter().any(|alarm| alarm.contains("slot 7 was removed")), "{said:?}");
     }
 
     #[test]
     fn who_hears_nobody_blames_itself_alone() {
-        let node = crate::node::tests::node();
-        let said = alarms(&node, &nodes(&node), &EncryptionRow::default(), &[]);
+        let api = crate::daemon::tests::daemon().api.clone();
+        let said = alarms(&api, &nodes(&api), &EncryptionRow::default(), &[]);
         assert_eq!(said[0], "node1: no module");
         assert!(!said.iter().any(|alarm| alarm.contains("node2")), "{said:?}");
     }
 
     #[test]
     fn nodes_with_another_file_are_named() {
-        let node = crate::node::tests::node();
-        let mut theirs = node.config.shared();
-        node.state().shared.insert(1, theirs.clone());
-        assert_eq!(other_configs(&node), []);
+        let api = crate::daemon::tests::daemon().api.clone();
+        let mut theirs = api.node.config.shared();
+        api.cluster.state().shared.insert(1, theirs.clone());
+        assert_eq!(other_configs(&api), []);
         theirs.insert("timescale".into(), "4".into());
-        node.state().shared.insert(1, theirs);
-        let said = alarms(&node, &nodes(&node), &EncryptionRow::default(), &[]);
+        api.cluster.state().shared.insert(1, theirs);
+        let said = alarms(&api, &nodes(&api), &EncryptionRow::default(), &[]);
         let alarm = "node2 has a different nodes.toml: timescale is 4 there, 1 here";
         assert!(said.iter().any(|it| it == alarm), "{said:?}");
-        assert_eq!(other_configs(&node)[0].differences, ["timescale is 4 there, 1 here"]);
+        assert_eq!(other_configs(&api)[0].differences, ["timescale is 4 there, 1 here"]);
     }
 
     #[test]
     fn exactly_half_is_no_quorum_and_called_so() {
-        let why = no_quorum(&crate::node::tests::node_of(2));
+        let why = no_quorum(&crate::daemon::tests::daemon_of(2).api);
         assert!(why.contains("half or more of the nodes are down"), "{why}");
     }
 
     #[test]
     fn a_new_node_has_no_vote() {
-        let node = crate::node::tests::node();
-        node.state().up.insert(1);
-        assert!(node.has_quorum(), "of those that have not said it yet it is assumed");
-        node.state().membership.ours.sets.clear();
-        assert!(!node.has_quorum());
-        let why = no_quorum(&node);
+        let api = crate::daemon::tests::daemon().api.clone();
+        api.cluster.state().up.insert(1);
+        assert!(api.cluster.has_quorum(), "of those that have not said it yet it is assumed");
+        api.cluster.state().membership.ours.sets.clear();
+        assert!(!api.cluster.has_quorum());
+        let why = no_quorum(&api);
         assert!(why.starts_with("no quorum without node3; if"), "{why}");
-        node.state().up.insert(2);
-        assert!(no_quorum(&node).ends_with("have not exchanged their membership yet"));
+        api.cluster.state().up.insert(2);
+        assert!(no_quorum(&api).ends_with("have not exchanged their membership yet"));
     }
 
     #[test]
     fn nobody_is_given_up_while_the_file_is_being_changed() {
-        let node = crate::node::tests::node();
-        node.state().up.insert(1);
+        let api = crate::daemon::tests::daemon().api.clone();
+        api.cluster.state().up.insert(1);
         let before = [(0, "node1".into()), (4, "node5".into()), (5, "node6".into())].into();
-        node.state().membership.ours.sets.insert((1, before));
-        let why = no_quorum(&node);
+        api.cluster.state().membership.ours.sets.insert((1, before));
+        let why = no_quorum(&api);
         assert!(why.contains("slot 4, the former node in slot 5; if"), "{why}");
-        node.state().shared.insert(1, [("slot 4".into(), "node5".into())].into());
-        let why = no_quorum(&node);
+        api.cluster.state().shared.insert(1, [("slot 4".into(), "node5".into())].into());
+        let why = no_quorum(&api);
         assert_eq!(why, "no quorum: install this nodes.toml on node2 too and restart holond there");
     }
 }

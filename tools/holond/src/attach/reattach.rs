@@ -9,11 +9,10 @@ use super::{input, run};
 use crate::cluster::record::{log_path, JobRecord, JobState};
 use crate::host::caller::Caller;
 use crate::host::tasks;
-use crate::job::fd_store;
 use crate::job::requests::MarkKilled;
 use crate::job::session::{self, Client};
 use crate::job::start::Started;
-use crate::node::Node;
+use crate::job::{fd_store, Jobs};
 use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
 use crossbeam_channel::{bounded, select, Receiver};
 use holon_api::frame::Connection;
@@ -31,16 +30,16 @@ const LOST_TIME: Duration = Duration::from_secs(120);
 const LOOK_TIME: Duration = Duration::from_secs(1);
 
 /// Takes over the terminals that an earlier daemon left.
-pub(crate) fn adopt(node: &Arc<Node>) {
+pub(crate) fn adopt(jobs: &Arc<Jobs>) {
     for (job, terminal) in fd_store::take() {
-        node.sessions.leave(job, terminal);
-        let node = node.clone();
+        jobs.sessions.leave(job, terminal);
+        let jobs = jobs.clone();
         tasks::spawn(move || {
-            std::thread::sleep(node.time(AWAY_TIME));
-            if node.sessions.take_left(job).is_some() {
+            std::thread::sleep(jobs.node.time(AWAY_TIME));
+            if jobs.sessions.take_left(job).is_some() {
                 log::info!("job {job}: its client did not reconnect; hanging up its terminal");
                 fd_store::forget(job);
-                input::hang_up(&node, job);
+                input::hang_up(&jobs, job);
             }
         });
     }
@@ -48,22 +47,22 @@ pub(crate) fn adopt(node: &Arc<Node>) {
 
 /// A peer is down, or its daemon was started anew and has this `life`: its clients of jobs here may
 /// come back, or are back already.
-pub(crate) fn clients_away(node: &Arc<Node>, slot: u32, life: Option<u64>) {
-    let away = node.sessions.of_peer(slot, life);
+pub(crate) fn clients_away(jobs: &Arc<Jobs>, slot: u32, life: Option<u64>) {
+    let away = jobs.sessions.of_peer(slot, life);
     if away.is_empty() {
         return;
     }
-    let node = node.clone();
+    let jobs = jobs.clone();
     tasks::spawn(move || {
-        std::thread::sleep(node.time(AWAY_TIME));
+        std::thread::sleep(jobs.node.time(AWAY_TIME));
         // Those that came back have new sessions.
-        away.into_iter().for_each(|session| input::client_gone(&node, session));
+        away.into_iter().for_each(|session| input::client_gone(&jobs, session));
     });
 }
 
 /// Serves a client that is back, to the end of its job.
 pub(crate) fn serve(
-    node: &Arc<Node>,
+    jobs: &Arc<Jobs>,
     connection: &Arc<Connection>,
     caller: Caller,
     attach: Attach,
@@ -71,7 +70,7 @@ pub(crate) fn serve(
 ) -> Result<(), ApiError> {
     let job = attach.job;
     let what = format!("cannot reattach to job {job}");
-    let Some(record) = node.job(job) else {
+    let Some(record) = jobs.cluster.job(job) else {
         return Err(ApiError::new(Code::NotFound, what, "there is no longer a record of the job"));
     };
     if !caller.is_root() && !record.account.is_of(caller.uid) {
@@ -79,33 +78,33 @@ pub(crate) fn serve(
         return Err(ApiError::new(Code::Permission, what, why));
     }
     // Who types at a job's terminal has the job's rights.
-    let rights = run::rights_of(node, connection, caller, &what)?;
+    let rights = run::rights_of(jobs, connection, caller, &what)?;
     if !record.account.denied.covers(rights.denied) {
         let why = "the job has privileges that the caller has dropped";
         return Err(ApiError::new(Code::Permission, what, why));
     }
     if let Some(size) = attach.terminal.filter(|_| !attach.lost) {
-        if had_terminal(node, connection, &record, size) {
+        if had_terminal(jobs, connection, &record, size) {
             return Ok(());
         }
     }
-    let is_ours = record.home == node.own() && !record.state.is_over();
+    let is_ours = record.home == jobs.node.own() && !record.state.is_over();
     let keeps = is_ours && record.restart == Restart::Exec && !attach.lost;
     let uid = record.account.uid;
-    let keeps = keeps && node.restartables.admits(uid);
+    let keeps = keeps && jobs.restartables.admits(uid);
     let streams = <[OwnedFd; 3]>::try_from(fds).ok().filter(|_| keeps);
-    let kept = streams.map_or_else(Weak::new, |streams| node.restartables.keep(job, uid, streams));
+    let kept = streams.map_or_else(Weak::new, |streams| jobs.restartables.keep(job, uid, streams));
     let process = ProcessId { job, pid: record.main_pid };
     let _ = connection.send(&Reply::Started { job, process, streamed: false });
     // Its next run may have begun by now.
     let lost = attach.lost.then(|| record.restarts.saturating_sub(1));
-    follow(node, connection, job, lost, &kept);
+    follow(jobs, connection, job, lost, &kept);
     Ok(())
 }
 
 /// Gives the client its job's terminal again, until one of them ends. False if there is none.
 fn had_terminal(
-    node: &Arc<Node>,
+    jobs: &Arc<Jobs>,
     connection: &Arc<Connection>,
     record: &JobRecord,
     size: WindowSize,
@@ -114,24 +113,24 @@ fn had_terminal(
     let told = |process| {
         let _ = connection.send(&Reply::Started { job, process, streamed: true });
     };
-    if home == node.own() {
-        let Ok(started) = resume(node, job, Client::Local(connection.clone()), size) else {
+    if home == jobs.node.own() {
+        let Ok(started) = resume(jobs, job, Client::Local(connection.clone()), size) else {
             return false;
         };
         told(started.process);
-        input::pass_here(node, connection, started.session);
+        input::pass_here(jobs, connection, started.session);
         return true;
     }
-    let ours = node.sessions.add_remote(home, connection.clone());
-    match node.call(home, &Reattach { job, session: ours, size }, QUERY_TIME) {
+    let ours = jobs.sessions.add_remote(home, connection.clone());
+    match jobs.cluster.call(home, &Reattach { job, session: ours, size }, QUERY_TIME) {
         Ok(Started { process, session: theirs }) => {
             told(process);
-            input::pass_on(node, connection, home, (ours, theirs));
+            input::pass_on(jobs, connection, home, (ours, theirs));
             true
         }
         Err(error) => {
-            node.sessions.remove_remote(ours);
-            cut_if_unanswered(connection, &node.config.name(home), &error)
+            jobs.sessions.remove_remote(ours);
+            cut_if_unanswered(connection, &jobs.node.config.name(home), &error)
         }
     }
 }
@@ -148,7 +147,7 @@ fn cut_if_unanswered(connection: &Connection, home: &str, error: &CallError) -> 
 
 /// A client of a job of ours is back: a new session with the job's terminal.
 pub(crate) fn resume(
-    node: &Arc<Node>,
+    jobs: &Arc<Jobs>,
     job: u32,
     client: Client,
     size: WindowSize,
@@ -156,16 +155,18 @@ pub(crate) fn resume(
     let what = format!("cannot reattach to job {job}");
     let error = |why: String| ApiError::new(Code::NotFound, what.clone(), why);
     let ours =
-        node.sessions.take_terminal(job).ok_or_else(|| error("the job has no terminal".into()))?;
-    let begun = ours.and_then(|ours| session::begin(node, job, client, ours, true));
+        jobs.sessions.take_terminal(job).ok_or_else(|| error("the job has no terminal".into()))?;
+    let begun = ours.and_then(|ours| session::begin(jobs, job, client, ours, true));
     let session = begun.inspect_err(|_| fd_store::forget(job)).map_err(|e| error(e.to_string()))?;
     session.resize(size);
-    let record =
-        node.job(job).ok_or_else(|| error("there is no longer a record of the job".into()))?;
+    let record = jobs
+        .cluster
+        .job(job)
+        .ok_or_else(|| error("there is no longer a record of the job".into()))?;
     if let Some(status) = end_of(&record) {
         // It ended while nobody was there: what it wrote at last is still to be had.
-        let (node, session) = (node.clone(), session.clone());
-        tasks::spawn(move || session.finish(&node, status, None));
+        let (jobs, session) = (jobs.clone(), session.clone());
+        tasks::spawn(move || session.finish(&jobs, status, None));
     }
     Ok(Started { process: ProcessId { job, pid: record.main_pid }, session: session.id })
 }
@@ -225,22 +226,22 @@ fn run_again_at(record: &JobRecord, now: &Standing, lost: u32) -> Option<u32> {
 /// Waits for the end of a job and tells the client; after the loss of a run, of a later one.
 /// `kept`: the client's own streams, as long as its job would have them again.
 fn follow(
-    node: &Arc<Node>,
+    jobs: &Arc<Jobs>,
     connection: &Arc<Connection>,
     job: u32,
     mut lost: Option<u32>,
     kept: &Weak<[OwnedFd; 3]>,
 ) {
-    let news = node.state().jobs.watch();
+    let news = jobs.cluster.state().jobs.watch();
     let said = frames(connection);
-    let mut end = Instant::now() + node.time(LOST_TIME);
+    let mut end = Instant::now() + jobs.node.time(LOST_TIME);
     loop {
-        let record = node.job(job);
-        let now = standing(record.as_ref(), |slot| node.is_up(slot));
+        let record = jobs.cluster.job(job);
+        let now = standing(record.as_ref(), |slot| jobs.cluster.is_up(slot));
         let again = record.as_ref().zip(lost).and_then(|(r, lost)| run_again_at(r, &now, lost));
         if let Some(home) = again {
             lost = None;
-            let mut line = format!("restarted on {}", node.config.name(home));
+            let mut line = format!("restarted on {}", jobs.node.config.name(home));
             if kept.strong_count() == 0 {
                 line += &format!("; its output is in {} there", log_path(job).display());
             }
@@ -252,7 +253,7 @@ fn follow(
                 return;
             }
             Standing::Runs(home) => {
-                end = Instant::now() + node.time(LOST_TIME);
+                end = Instant::now() + jobs.node.time(LOST_TIME);
                 Some(home)
             }
             Standing::Lost if Instant::now() > end => {
@@ -270,15 +271,15 @@ fn follow(
             recv(news) -> _ => {}
             recv(said) -> input => match input {
                 Ok(RunInput::Signal { signal }) if home.is_some() => {
-                    signal_main(node, home, job, signal);
+                    signal_main(jobs, home, job, signal);
                 }
                 // None of these signals would leave a command that has just begun.
-                Ok(RunInput::Signal { .. }) => give_up(node, job),
+                Ok(RunInput::Signal { .. }) => give_up(jobs, job),
                 Ok(RunInput::Stdin | RunInput::Resize(_)) => {}
                 Err(_) => {
                     // The client is gone: its job is told as by a terminal that hangs up.
-                    signal_main(node, home, job, libc::SIGHUP);
-                    signal_main(node, home, job, libc::SIGCONT);
+                    signal_main(jobs, home, job, libc::SIGHUP);
+                    signal_main(jobs, home, job, libc::SIGCONT);
                     return;
                 }
             },
@@ -287,18 +288,18 @@ fn follow(
     }
 }
 
-fn signal_main(node: &Arc<Node>, home: Option<u32>, job: u32, signal: i32) {
+fn signal_main(jobs: &Arc<Jobs>, home: Option<u32>, job: u32, signal: i32) {
     let Some(home) = home else { return };
-    if let Err(error) = node.call(home, &SignalMain { job, signal }, ACTION_TIME) {
+    if let Err(error) = jobs.cluster.call(home, &SignalMain { job, signal }, ACTION_TIME) {
         log::warn!("cannot signal job {job}: {error}");
     }
 }
 
 /// The user does not want to wait for a job's next run: there is none, unless it has begun.
-fn give_up(node: &Arc<Node>, job: u32) {
-    let home = node.job(job).map_or(node.own(), |record| record.home);
-    let by = if node.is_up(home) { home } else { node.own() };
-    if let Err(error) = node.call(by, &MarkKilled { job }, ACTION_TIME) {
+fn give_up(jobs: &Arc<Jobs>, job: u32) {
+    let home = jobs.cluster.job(job).map_or(jobs.node.own(), |record| record.home);
+    let by = if jobs.cluster.is_up(home) { home } else { jobs.node.own() };
+    if let Err(error) = jobs.cluster.call(by, &MarkKilled { job }, ACTION_TIME) {
         log::warn!("cannot cancel the restart of job {job}: {error}");
     }
 }
@@ -317,11 +318,21 @@ fn frames(connection: &Arc<Connection>) -> Receiver<RunInput> {
     said
 }
 
+/// Notifies the local clients of a failed home's jobs, and waits for that node's clients to return.
+pub(crate) fn on_peer_down(jobs: &Arc<Jobs>, slot: u32) {
+    let note = Some(format!("{}, the job's home, failed", jobs.node.config.name(slot)));
+    jobs.sessions.lose_home(
+        slot,
+        None,
+        &Reply::Exited { status: EXIT_NODE_LOST, note, again: true },
+    );
+    clients_away(jobs, slot, None);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::cluster::record::tests::record;
-    use crate::node::tests::node;
     use std::os::unix::net::UnixStream;
 
     #[test]
@@ -373,7 +384,7 @@ mod tests {
 
     #[test]
     fn a_client_ends_as_the_next_run_does() {
-        let node = node();
+        let jobs = crate::daemon::tests::daemon().jobs.clone();
         let state = |restarts, state| JobRecord {
             state,
             restarts,
@@ -381,29 +392,33 @@ mod tests {
             status: Some(7),
             ..record(3, 0)
         };
-        node.state().jobs.merge(state(0, JobState::Fenced));
+        jobs.cluster.state().jobs.merge(state(0, JobState::Fenced));
         let (connection, client) = connected();
-        let follower = node.clone();
+        let follower = jobs.clone();
         let follower = std::thread::spawn(move || {
             follow(&follower, &connection, 3, Some(0), &Weak::new());
         });
-        node.state().jobs.merge(state(1, JobState::Running));
+        jobs.cluster.state().jobs.merge(state(1, JobState::Running));
         let Reply::Progress { line } = said(&client) else { panic!("not told") };
         assert_eq!(line, "restarted on node1; its output is in /var/log/holon/job-3.out there");
-        node.state().jobs.change(3, |r| r.state = JobState::Finishing);
+        jobs.cluster.state().jobs.change(3, |r| r.state = JobState::Finishing);
         assert!(matches!(said(&client), Reply::Exited { status: 7, again: false, .. }));
         follower.join().expect("no panic");
     }
 
     #[test]
     fn who_does_not_wait_for_a_next_run_has_none() {
-        let node = node();
+        let jobs = crate::daemon::tests::daemon().jobs.clone();
         let restart = Restart::Exec;
-        node.state().jobs.merge(JobRecord { state: JobState::Fenced, restart, ..record(3, 0) });
+        jobs.cluster.state().jobs.merge(JobRecord {
+            state: JobState::Fenced,
+            restart,
+            ..record(3, 0)
+        });
         let (connection, client) = connected();
         client.send(&RunInput::Signal { signal: libc::SIGINT }).expect("sent");
-        follow(&node, &connection, 3, Some(0), &Weak::new());
+        follow(&jobs, &connection, 3, Some(0), &Weak::new());
         assert!(matches!(said(&client), Reply::Exited { again: false, .. }));
-        assert_eq!(node.job(3).map(|record| record.state), Some(JobState::Ended));
+        assert_eq!(jobs.cluster.job(3).map(|record| record.state), Some(JobState::Ended));
     }
 }

@@ -4,7 +4,7 @@ use super::{input, reattach};
 use crate::host::users::Account;
 use crate::job::session::Client;
 use crate::job::start::{self, Started};
-use crate::node::Node;
+use crate::job::Jobs;
 use crate::rpc::request;
 use holon_api::request::{RunInput, RunSpec, WindowSize};
 use serde::{Deserialize, Serialize};
@@ -57,30 +57,31 @@ pub(crate) struct SessionClosed {
 request!(SessionClosed => ());
 
 /// Adds the handlers of this folder.
-pub(crate) fn register(node: &Arc<Node>) {
-    let handlers = &node.handlers;
-    handlers.add(node, |node, StartJob { spec, account, session }, envelope| {
-        if let Some(why) = account.stranger(&node.config.name(envelope.from), node.name()) {
+pub(crate) fn register(jobs: &Arc<Jobs>) {
+    let handlers = &jobs.cluster.handlers;
+    handlers.add(jobs, |jobs, StartJob { spec, account, session }, envelope| {
+        if let Some(why) = account.stranger(&jobs.node.config.name(envelope.from), jobs.node.name())
+        {
             return Err(start::stranger("cannot start the job", why));
         }
         let client = (session != 0).then_some(Client::Peer(envelope.from, session));
-        start::start(node, spec, account, client, Vec::new())
+        start::start(jobs, spec, account, client, Vec::new())
     });
-    handlers.add(node, |node, Reattach { job, session, size }, envelope| {
-        reattach::resume(node, job, Client::Peer(envelope.from, session), size)
+    handlers.add(jobs, |jobs, Reattach { job, session, size }, envelope| {
+        reattach::resume(jobs, job, Client::Peer(envelope.from, session), size)
     });
-    handlers.add(node, |node, SignalMain { job, signal }, _| {
-        input::signal_group(node, job, signal);
+    handlers.add(jobs, |jobs, SignalMain { job, signal }, _| {
+        input::signal_group(jobs, job, signal);
         Ok(())
     });
-    handlers.add(node, |node, SessionInput { session, input }, envelope| {
-        if let Some(session) = node.sessions.get(session) {
-            input::take(node, &session, input, envelope.blob);
+    handlers.add(jobs, |jobs, SessionInput { session, input }, envelope| {
+        if let Some(session) = jobs.sessions.get(session) {
+            input::take(jobs, &session, input, envelope.blob);
         }
         Ok(())
     });
-    handlers.add(node, |node, SessionClosed { session }, _| {
-        input::client_gone(node, session);
+    handlers.add(jobs, |jobs, SessionClosed { session }, _| {
+        input::client_gone(jobs, session);
         Ok(())
     });
 }

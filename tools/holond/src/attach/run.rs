@@ -7,7 +7,7 @@ use crate::host::caller::{permission, stray, Caller, Rights, OF_A_JOB};
 use crate::host::users::{account, Account};
 use crate::job::session::Client;
 use crate::job::start::{self, Started};
-use crate::node::Node;
+use crate::job::Jobs;
 use crate::rpc::ACTION_TIME;
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, RunSpec};
@@ -18,14 +18,14 @@ use std::sync::Arc;
 /// What a caller may that is about to have a job do what it likes. Refused if it is kept from
 /// something that its job would not be kept from.
 pub(crate) fn rights_of(
-    node: &Node,
+    jobs: &Jobs,
     connection: &Connection,
     caller: Caller,
     what: &str,
 ) -> Result<Rights, ApiError> {
     let socket = connection.socket();
     let stray = |why| stray(what, why).with_code(Code::RunFailed);
-    caller.at_home(node, socket, OF_A_JOB).map_err(stray)?;
+    caller.at_home(&jobs.inits.pids(), socket, OF_A_JOB).map_err(stray)?;
     let unknown = |e: anyhow::Error| ApiError::new(Code::RunFailed, what, format!("{e:#}"));
     let rights = caller.rights(socket).map_err(unknown)?;
     if rights.is_filtered {
@@ -40,14 +40,14 @@ pub(crate) fn rights_of(
 /// As whom a caller's job runs: with no more rights than the caller has, for whoever starts it is
 /// root.
 pub(crate) fn account_of(
-    node: &Node,
+    jobs: &Jobs,
     connection: &Connection,
     caller: Caller,
     spec: &mut RunSpec,
 ) -> Result<Account, ApiError> {
     let cant =
         |e: anyhow::Error| ApiError::new(Code::RunFailed, "cannot start the job", format!("{e:#}"));
-    let rights = rights_of(node, connection, caller, "cannot start the job")?;
+    let rights = rights_of(jobs, connection, caller, "cannot start the job")?;
     let wanted = spec.uid.clone().unwrap_or_else(|| caller.uid.to_string());
     let mut account = account(&wanted)?;
     if !caller.is_root() {
@@ -63,38 +63,38 @@ pub(crate) fn account_of(
 
 /// Serves a `run` to its end.
 pub(crate) fn serve(
-    node: &Arc<Node>,
+    jobs: &Arc<Jobs>,
     connection: &Arc<Connection>,
     spec: RunSpec,
     account: Account,
     fds: Vec<OwnedFd>,
 ) -> Result<(), ApiError> {
     let home = match &spec.on {
-        None => node.own(),
-        Some(name) => home_named(node, name)?,
+        None => jobs.node.own(),
+        Some(name) => home_named(jobs, name)?,
     };
-    if home == node.own() {
-        here(node, connection, spec, account, fds)
+    if home == jobs.node.own() {
+        here(jobs, connection, spec, account, fds)
     } else {
-        elsewhere(node, connection, home, spec, account)
+        elsewhere(jobs, connection, home, spec, account)
     }
 }
 
-fn home_named(node: &Node, name: &str) -> Result<u32, ApiError> {
+fn home_named(jobs: &Jobs, name: &str) -> Result<u32, ApiError> {
     let error = |code: Code, why: String| {
         ApiError::new(code, "cannot start the job", why).fix("see `clusterctl node list`")
     };
-    let Some(config) = node.config.by_name(name) else {
+    let Some(config) = jobs.node.config.by_name(name) else {
         return Err(error(Code::RunFailed, format!("no node is named \"{name}\"")));
     };
-    if !node.is_up(config.slot) {
+    if !jobs.cluster.is_up(config.slot) {
         return Err(error(Code::RunFailed, format!("{name} is down")));
     }
     Ok(config.slot)
 }
 
 fn here(
-    node: &Arc<Node>,
+    jobs: &Arc<Jobs>,
     connection: &Arc<Connection>,
     spec: RunSpec,
     account: Account,
@@ -102,41 +102,41 @@ fn here(
 ) -> Result<(), ApiError> {
     let client = (!spec.detach).then(|| Client::Local(connection.clone()));
     let streamed = spec.terminal.is_some();
-    let started = start::start(node, spec, account, client, fds)?;
+    let started = start::start(jobs, spec, account, client, fds)?;
     let (job, process) = (started.process.job, started.process);
     let _ = connection.send(&Reply::Started { job, process, streamed });
     if started.session != 0 {
-        input::pass_here(node, connection, started.session);
+        input::pass_here(jobs, connection, started.session);
     }
     Ok(())
 }
 
 fn elsewhere(
-    node: &Arc<Node>,
+    jobs: &Arc<Jobs>,
     connection: &Arc<Connection>,
     home: u32,
     spec: RunSpec,
     account: Account,
 ) -> Result<(), ApiError> {
     let detach = spec.detach;
-    let ours = if detach { 0 } else { node.sessions.add_remote(home, connection.clone()) };
+    let ours = if detach { 0 } else { jobs.sessions.add_remote(home, connection.clone()) };
     let request = StartJob { spec, account, session: ours };
-    let theirs = match node.call(home, &request, ACTION_TIME) {
+    let theirs = match jobs.cluster.call(home, &request, ACTION_TIME) {
         Ok(Started { process, session }) => {
             let job = process.job;
             let _ = connection.send(&Reply::Started { job, process, streamed: true });
             session
         }
         Err(error) => {
-            node.sessions.remove_remote(ours);
-            let error = error.for_user("cannot start the job", &node.config.name(home));
+            jobs.sessions.remove_remote(ours);
+            let error = error.for_user("cannot start the job", &jobs.node.config.name(home));
             let own_codes = [Code::RunNotFound, Code::RunNotExecutable];
             let keeps = own_codes.contains(&error.code);
             return Err(if keeps { error } else { error.with_code(Code::RunFailed) });
         }
     };
     if !detach {
-        input::pass_on(node, connection, home, (ours, theirs));
+        input::pass_on(jobs, connection, home, (ours, theirs));
     }
     Ok(())
 }

@@ -3,8 +3,8 @@
 //! All timeouts are given at timescale 1. A request to this node takes the same path as one from a
 //! peer, apart from the transport, and has the same timeout.
 
+use super::Cluster;
 use crate::host::tasks;
-use crate::node::Node;
 use crate::rpc::{self, CallError, Envelope, Incoming, Request, ACTION_TIME};
 use std::collections::HashMap;
 use std::sync::mpsc::{channel, Receiver};
@@ -14,7 +14,7 @@ use std::time::Duration;
 /// The slot of a node, with its reply to `R`.
 type NodeReply<R> = (u32, Result<<R as Request>::Reply, CallError>);
 
-impl Node {
+impl Cluster {
     /// Sends a request to one node and waits for the reply.
     pub(crate) fn call<R: Request>(
         &self,
@@ -33,13 +33,13 @@ impl Node {
         blob: &[u8],
         timeout: Duration,
     ) -> Result<R::Reply, CallError> {
-        let (request, timeout) = (rpc::encode_request(request)?, self.time(timeout));
-        let reply = if slot == self.own() {
+        let (request, timeout) = (rpc::encode_request(request)?, self.node.time(timeout));
+        let reply = if slot == self.node.own() {
             let envelope = Envelope { from: slot, blob: blob.to_vec() };
             self.handlers.handle_within(request, envelope, timeout)?
         } else {
             let device =
-                self.device.as_ref().filter(|_| self.is_up(slot)).ok_or(CallError::Down)?;
+                self.node.device.as_ref().filter(|_| self.is_up(slot)).ok_or(CallError::Down)?;
             self.rpc.call(&**device, slot, request, blob, timeout)?
         };
         rpc::decode_reply::<R>(&reply)
@@ -54,9 +54,9 @@ impl Node {
     ) -> Receiver<NodeReply<R>> {
         let (sender, replies) = channel();
         for &slot in slots {
-            let (node, request, sender) = (self.clone(), request.clone(), sender.clone());
+            let (cluster, request, sender) = (self.clone(), request.clone(), sender.clone());
             // Sending fails if the caller has stopped reading replies.
-            tasks::spawn(move || drop(sender.send((slot, node.call(slot, &request, timeout)))));
+            tasks::spawn(move || drop(sender.send((slot, cluster.call(slot, &request, timeout)))));
         }
         replies
     }
@@ -79,10 +79,13 @@ impl Node {
     pub(crate) fn broadcast<R: Request<Reply = ()>>(self: &Arc<Self>, request: R) {
         let peers: Vec<u32> = self.state().up.iter().copied().collect();
         for slot in peers {
-            let (node, request) = (self.clone(), request.clone());
+            let (cluster, request) = (self.clone(), request.clone());
             tasks::spawn(move || {
-                if let Err(error) = node.call(slot, &request, ACTION_TIME) {
-                    log::info!("cannot send an update to {}: {error}", node.config.name(slot));
+                if let Err(error) = cluster.call(slot, &request, ACTION_TIME) {
+                    log::info!(
+                        "cannot send an update to {}: {error}",
+                        cluster.node.config.name(slot)
+                    );
                 }
             });
         }
@@ -94,11 +97,11 @@ impl Node {
         let Some(Incoming { slot, id, request, blob }) = self.rpc.take(slot, fragment) else {
             return;
         };
-        let node = self.clone();
+        let cluster = self.clone();
         tasks::spawn(move || {
-            let reply = node.handlers.handle(&request, Envelope { from: slot, blob });
-            if let Some(device) = &node.device {
-                node.rpc.reply(&**device, slot, id, reply);
+            let reply = cluster.handlers.handle(&request, Envelope { from: slot, blob });
+            if let Some(device) = &cluster.node.device {
+                cluster.rpc.reply(&**device, slot, id, reply);
             }
         });
     }

@@ -5,8 +5,7 @@
 
 use super::requests::SetCordon;
 use super::store::{self, STATE_DIR};
-use crate::node::Node;
-use crate::sched::placement;
+use super::Cluster;
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
 use serde::{Deserialize, Serialize};
@@ -111,19 +110,19 @@ pub(crate) fn kept() -> Option<Word> {
 }
 
 /// Hears whether a node is cordoned.
-pub(crate) fn cordon(node: &Arc<Node>, slot: u32, word: Word) {
-    let is_own = slot == node.own();
-    let answer = is_own.then(|| node.state().cordons.answer(slot, &word)).flatten();
+pub(crate) fn cordon(cluster: &Arc<Cluster>, slot: u32, word: Word) {
+    let is_own = slot == cluster.node.own();
+    let answer = is_own.then(|| cluster.state().cordons.answer(slot, &word)).flatten();
     if let Some(answer) = &answer {
-        node.broadcast(SetCordon { slot, word: answer.clone() });
+        cluster.broadcast(SetCordon { slot, word: answer.clone() });
     }
-    take_word(node, slot, answer.unwrap_or(word));
+    take_word(cluster, slot, answer.unwrap_or(word));
 }
 
 /// Does what a word about a node says.
-pub(crate) fn take_word(node: &Arc<Node>, slot: u32, word: Word) {
-    let is_own = slot == node.own();
-    if is_own && node.state().cordons.is_news(slot, &word) {
+pub(crate) fn take_word(cluster: &Arc<Cluster>, slot: u32, word: Word) {
+    let is_own = slot == cluster.node.own();
+    if is_own && cluster.state().cordons.is_news(slot, &word) {
         if let Err(error) = keep(&word) {
             log::error!(
                 "cannot store this node's cordon state: {error}; it may be lost at a reboot"
@@ -131,11 +130,11 @@ pub(crate) fn take_word(node: &Arc<Node>, slot: u32, word: Word) {
         }
     }
     let reason = word.reason.clone();
-    if !node.state().cordons.hear(slot, word) {
+    if !cluster.state().cordons.hear(slot, word) {
         return;
     }
     if is_own {
-        node.note(EventRow {
+        cluster.node.note(EventRow {
             kind: if reason.is_some() {
                 EventKind::NodeCordoned
             } else {
@@ -145,15 +144,15 @@ pub(crate) fn take_word(node: &Arc<Node>, slot: u32, word: Word) {
             reason,
             ..EventRow::default()
         });
-        tell_kernel(node);
+        tell_kernel(cluster);
     }
-    placement::refresh_placement(node);
+    cluster.listener().cordon_changed();
 }
 
 /// The kernel refuses what comes to a cordoned node, and keeps the cordon when this daemon ends.
-fn tell_kernel(node: &Node) {
-    let Some(device) = &node.device else { return };
-    let why = node.state().cordons.why(node.own()).cloned();
+fn tell_kernel(cluster: &Cluster) {
+    let Some(device) = &cluster.node.device else { return };
+    let why = cluster.state().cordons.why(cluster.node.own()).cloned();
     if let Err(errno) = device.set_cordon(why.as_deref()) {
         log::error!("cannot set the cordon state in the module: {errno}");
     }
@@ -161,11 +160,11 @@ fn tell_kernel(node: &Node) {
 
 /// Whether this node is cordoned as an earlier daemon left it: in the kernel, which may have been
 /// started anew, and on disk.
-pub(crate) fn read_cordon(node: &Arc<Node>) {
-    match node.device.as_ref().map(|device| device.cordon()) {
+pub(crate) fn read_cordon(cluster: &Arc<Cluster>) {
+    match cluster.node.device.as_ref().map(|device| device.cordon()) {
         Some(Ok(Some(why))) => {
             let word = Word { revision: 0, reason: Some(why), is_passing: false };
-            node.state().cordons.hear(node.own(), word);
+            cluster.state().cordons.hear(cluster.node.own(), word);
         }
         None | Some(Ok(None)) => {}
         Some(Err(errno)) => {
@@ -173,10 +172,10 @@ pub(crate) fn read_cordon(node: &Arc<Node>) {
         }
     }
     if let Some(word) = kept() {
-        cordon(node, node.own(), word);
+        cordon(cluster, cluster.node.own(), word);
     }
     // The kernel may have outlived a shutdown, and take the node for one that goes down.
-    tell_kernel(node);
+    tell_kernel(cluster);
 }
 
 #[cfg(test)]
@@ -268,8 +267,8 @@ mod tests {
 
     #[test]
     fn who_reboots_has_not_left() {
-        let node = crate::node::tests::node();
-        let mut state = node.state();
+        let cluster = crate::daemon::tests::daemon().cluster.clone();
+        let mut state = cluster.state();
         let mut goes = |is_passing, reason: Option<&str>| {
             let word = Word { is_passing, ..state.cordons.next(1, reason.map(str::to_owned)) };
             state.cordons.hear(1, word);
@@ -285,17 +284,17 @@ mod tests {
     #[test]
     fn a_daemon_that_has_just_begun_is_told_who_has_left() {
         use crate::cluster::peers::ConfigWord;
-        let node = crate::node::tests::node();
-        node.state().peer_up(1);
-        let mut hello = peers::own_hello(&node, 0);
+        let cluster = crate::daemon::tests::daemon().cluster.clone();
+        cluster.state().peer_up(1);
+        let mut hello = peers::own_hello(&cluster, 0);
         (hello.left, hello.config) = (vec![2], ConfigWord::default());
-        peers::take_hello(&node, 1, &hello);
-        assert_eq!(peers::own_hello(&node, 1).left, [2], "and tells it on");
-        assert!(!node.others_may_decide(Some(1)), "of three one has left and one goes");
-        node.state().peer_up(2);
-        node.state().lives.insert(2, 7);
-        node.state().peer_down(2, false);
-        peers::take_hello(&node, 1, &hello);
-        assert!(node.state().left.is_empty(), "it has seen it come back, and die");
+        peers::take_hello(&cluster, 1, &hello);
+        assert_eq!(peers::own_hello(&cluster, 1).left, [2], "and tells it on");
+        assert!(!cluster.others_may_decide(Some(1)), "of three one has left and one goes");
+        cluster.state().peer_up(2);
+        cluster.state().lives.insert(2, 7);
+        cluster.state().peer_down(2, false);
+        peers::take_hello(&cluster, 1, &hello);
+        assert!(cluster.state().left.is_empty(), "it has seen it come back, and die");
     }
 }

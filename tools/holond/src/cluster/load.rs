@@ -2,7 +2,7 @@
 
 use super::record::JobRecord;
 use super::requests::GetLoad;
-use crate::node::Node;
+use super::Cluster;
 use crate::rpc::QUERY_TIME;
 use serde::{Deserialize, Serialize};
 use std::fs;
@@ -90,25 +90,25 @@ pub(crate) fn count_jobs<'a>(records: impl Iterator<Item = &'a JobRecord>, home:
 }
 
 /// What a daemon last told about each node that may get work, for placement.
-pub(crate) fn refresh_infos(node: &Arc<Node>) {
-    let up = node.all_up();
+pub(crate) fn refresh_infos(cluster: &Arc<Cluster>) {
+    let up = cluster.all_up();
     let mut infos: Vec<(u32, NodeInfo)> = Vec::new();
-    for (slot, reply) in node.call_each(&up, &GetLoad, QUERY_TIME) {
+    for (slot, reply) in cluster.call_each(&up, &GetLoad, QUERY_TIME) {
         if let Ok(info) = reply {
             infos.push((slot, info));
         }
     }
-    node.state().infos = infos.into_iter().collect();
+    cluster.state().infos = infos.into_iter().collect();
 }
 
 /// How it is doing.
-pub(crate) fn info(node: &Node) -> NodeInfo {
-    let counts = node.device.as_ref().and_then(|d| d.counts().ok()).unwrap_or_default();
+pub(crate) fn info(cluster: &Cluster) -> NodeInfo {
+    let counts = cluster.node.device.as_ref().and_then(|d| d.counts().ok()).unwrap_or_default();
     NodeInfo {
-        jobs: count_jobs(node.state().jobs.all(), node.own()),
+        jobs: count_jobs(cluster.state().jobs.all(), cluster.node.own()),
         bodies: counts.bodies,
         surrogates: counts.surrogates,
-        version: node.module_version(),
+        version: cluster.node.module_version(),
         ..measure()
     }
 }

@@ -303,17 +303,25 @@ fn no_job_runs_twice() {
 
 #[test]
 fn hellos_arrive_as_they_were_sent() {
-    let node = crate::node::tests::node();
-    node.state().up.insert(1);
-    assert_eq!((node.voters(), node.has_quorum()), (vec![0, 1], true), "it has not spoken yet");
-    let hello = peers::own_hello(&node, 1);
+    let cluster = crate::daemon::tests::daemon().cluster.clone();
+    cluster.state().up.insert(1);
+    assert_eq!(
+        (cluster.voters(), cluster.has_quorum()),
+        (vec![0, 1], true),
+        "it has not spoken yet"
+    );
+    let hello = peers::own_hello(&cluster, 1);
     let request = serde_json::to_vec(&hello).expect("JSON");
     let reply = serde_json::to_vec(&Ok::<_, ()>(hello)).expect("JSON");
     let asked: Hello = serde_json::from_slice(&request).expect("a hello");
     let mut said = decode_reply::<Hello>(&reply).expect("a hello");
-    let ours = node.state().membership.ours.clone();
+    let ours = cluster.state().membership.ours.clone();
     assert_eq!([&asked.config.member, &said.config.member], [&ours; 2]);
     said.config.member.sets.clear();
-    peers::take_hello(&node, 1, &said);
-    assert_eq!((node.voters(), node.has_quorum()), (vec![0], false), "a new node has no vote");
+    peers::take_hello(&cluster, 1, &said);
+    assert_eq!(
+        (cluster.voters(), cluster.has_quorum()),
+        (vec![0], false),
+        "a new node has no vote"
+    );
 }

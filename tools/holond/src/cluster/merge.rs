@@ -1,11 +1,9 @@
 //! Merges job records from other nodes into the local table, and resolves conflicts.
 
-use super::reconcile;
+use super::listener::Superseded;
 use super::record::JobRecord;
 use super::requests::UpdateJobs;
-use crate::host::tasks;
-use crate::job::end;
-use crate::node::Node;
+use super::{reconcile, Cluster};
 use std::sync::Arc;
 
 /// What becomes of a record from another node.
@@ -50,22 +48,22 @@ fn verdict(known: Option<&JobRecord>, said: &JobRecord, own: u32) -> Verdict {
 }
 
 /// Takes records; what they put an end to here is ended.
-pub(crate) fn take(node: &Arc<Node>, records: Vec<JobRecord>) {
+pub(crate) fn take(cluster: &Arc<Cluster>, records: Vec<JobRecord>) {
     for record in records {
         let (job, home, over, restarts) =
             (record.job, record.home, record.state.is_over(), record.restarts);
-        if crate::job::adopt::claim(node, &record) {
+        if cluster.listener().claim_record(&record) {
             continue;
         }
         let old = {
-            let mut state = node.state();
+            let mut state = cluster.state();
             let old = state.jobs.get(job).cloned();
-            match verdict(old.as_ref(), &record, node.own()) {
+            match verdict(old.as_ref(), &record, cluster.node.own()) {
                 Verdict::Take => drop(state.jobs.merge(record)),
                 Verdict::Drop => continue,
                 Verdict::Doubt => {
                     drop(state);
-                    old.into_iter().for_each(|old| reconcile::doubt(node, old));
+                    old.into_iter().for_each(|old| reconcile::doubt(cluster, old));
                     continue;
                 }
                 Verdict::EarlierLife => {
@@ -76,22 +74,16 @@ pub(crate) fn take(node: &Arc<Node>, records: Vec<JobRecord>) {
                     let defended = state.jobs.change(job, |r| r.revision = revision);
                     drop(state);
                     let records = defended.into_iter().collect();
-                    node.broadcast(UpdateJobs { records });
+                    cluster.broadcast(UpdateJobs { records });
                     continue;
                 }
             }
             old
         };
-        let was_ours = old.as_ref().is_some_and(|old| old.home == node.own());
+        let was_ours = old.as_ref().is_some_and(|old| old.home == cluster.node.own());
         let moved_from = old.filter(|old| old.home != home).map(|old| old.restarts);
         if let Some(upto) = if over { Some(restarts) } else { moved_from } {
-            let node = node.clone();
-            tasks::spawn(move || {
-                end::forget_logged(&node, job, upto);
-                if let Some(session) = node.sessions.of_job(job).filter(|_| was_ours) {
-                    session.lose(&node, format!("restarted on {}", node.config.name(home)));
-                }
-            });
+            cluster.listener().run_superseded(Superseded { job, upto, home, was_ours });
         }
     }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod calls;
 pub(crate) mod cordons;
+pub(crate) mod listener;
 pub(crate) mod load;
 pub(crate) mod membership;
 pub(crate) mod merge;
@@ -15,3 +16,49 @@ pub(crate) mod store;
 pub(crate) mod table;
 pub(crate) mod takeover;
 pub(crate) mod verdict;
+
+use crate::node::Node;
+use crate::rpc::{Handlers, Transport};
+use listener::Listener;
+use state::State;
+use std::sync::{Arc, Mutex, OnceLock};
+use store::Written;
+
+/// This node's view of the cluster, and its means to call other nodes.
+pub(crate) struct Cluster {
+    pub(crate) node: Arc<Node>,
+    /// The handlers of requests; each folder adds its own at startup.
+    pub(crate) handlers: Arc<Handlers>,
+    rpc: Transport,
+    /// The version of the job table that is on disk. Taken before `state`.
+    written: Mutex<Written>,
+    /// Held while the membership is written to disk. Taken before `state`.
+    recording: Mutex<()>,
+    state: Mutex<State>,
+    listener: OnceLock<Arc<dyn Listener>>,
+}
+
+impl Cluster {
+    /// Starts with all peers down. [`Self::set_listener`] must be called before any other method.
+    pub(crate) fn new(node: &Arc<Node>) -> Arc<Self> {
+        let cluster = Arc::new(Self {
+            node: node.clone(),
+            handlers: Arc::default(),
+            rpc: Transport::default(),
+            written: Mutex::default(),
+            recording: Mutex::default(),
+            state: Mutex::new(State::new(&node.config)),
+            listener: OnceLock::new(),
+        });
+        requests::register(&cluster);
+        cluster
+    }
+
+    pub(crate) fn set_listener(&self, listener: Arc<dyn Listener>) {
+        assert!(self.listener.set(listener).is_ok(), "there is only one listener");
+    }
+
+    fn listener(&self) -> &dyn Listener {
+        &**self.listener.get().expect("the listener is set at startup")
+    }
+}

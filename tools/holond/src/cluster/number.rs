@@ -1,7 +1,7 @@
 //! Allocates cluster-wide unique job numbers.
 
 use super::requests::{Grant, GrantJobNumber};
-use crate::node::Node;
+use super::Cluster;
 use crate::rpc::QUERY_TIME;
 use holon_api::{ApiError, Code};
 use std::sync::Arc;
@@ -15,32 +15,32 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 /// A number for which more than half of all nodes have said that they know nothing against it;
 /// without a quorum one of our own range.
-pub(crate) fn next(node: &Arc<Node>, end: Instant) -> Result<u32, ApiError> {
-    let settled = Instant::now() + node.time(SETTLE_TIME);
+pub(crate) fn next(cluster: &Arc<Cluster>, end: Instant) -> Result<u32, ApiError> {
+    let settled = Instant::now() + cluster.node.time(SETTLE_TIME);
     loop {
-        if !node.has_quorum() {
-            if are_settling(node) && Instant::now() < settled {
+        if !cluster.has_quorum() {
+            if are_settling(cluster) && Instant::now() < settled {
                 std::thread::sleep(PAUSE);
                 continue;
             }
-            return Ok(node.state().jobs.next_lonely_number(node.own()));
+            return Ok(cluster.state().jobs.next_lonely_number(cluster.node.own()));
         }
         let (wanted, sets) = {
-            let state = node.state();
+            let state = cluster.state();
             (state.jobs.next_number(), state.membership.ours.sets.clone())
         };
         let request = GrantJobNumber { job: wanted, sets: sets.clone() };
         let (mut grants, mut known) = (Vec::new(), Vec::new());
-        for (slot, reply) in node.start_calls(&node.voters(), &request, QUERY_TIME) {
+        for (slot, reply) in cluster.start_calls(&cluster.voters(), &request, QUERY_TIME) {
             if let Ok(Grant { granted, max }) = reply {
                 grants.extend(granted.then_some(slot));
                 known.push(max);
             }
-            if node.is_majority(&grants) {
+            if cluster.is_majority(&grants) {
                 break;
             }
         }
-        if node.have_decided(&sets, &grants) {
+        if cluster.have_decided(&sets, &grants) {
             return Ok(wanted);
         }
         if Instant::now() > end {
@@ -52,7 +52,7 @@ pub(crate) fn next(node: &Arc<Node>, end: Instant) -> Result<u32, ApiError> {
             .fix("see `clusterctl node list`"));
         }
         let is_behind = {
-            let jobs = &mut node.state().jobs;
+            let jobs = &mut cluster.state().jobs;
             known.into_iter().for_each(|job| jobs.note_number(job));
             jobs.last_number() != wanted && !jobs.is_ahead(wanted)
         };
@@ -65,10 +65,10 @@ pub(crate) fn next(node: &Arc<Node>, end: Instant) -> Result<u32, ApiError> {
 
 /// Whether a quorum may be a matter of moments: this node has just begun, or all are up with one
 /// file and only have to hear of each other.
-fn are_settling(node: &Node) -> bool {
-    let state = node.state();
-    let is_young = state.membership.since.elapsed() < node.time(SETTLE_TIME);
-    let all_up = state.up.len() + 1 == node.config.nodes.len();
+fn are_settling(cluster: &Cluster) -> bool {
+    let state = cluster.state();
+    let is_young = state.membership.since.elapsed() < cluster.node.time(SETTLE_TIME);
+    let all_up = state.up.len() + 1 == cluster.node.config.nodes.len();
     (is_young || all_up) && state.membership.have_one_file()
 }
 
@@ -78,12 +78,12 @@ mod tests {
 
     #[test]
     fn the_first_job_after_a_boot_waits_for_the_others() {
-        let node = crate::node::tests::node();
-        assert!(are_settling(&node));
+        let cluster = crate::daemon::tests::daemon().cluster.clone();
+        assert!(are_settling(&cluster));
         let before = Instant::now().checked_sub(SETTLE_TIME).expect("up for longer");
-        node.state().membership.since = before;
-        assert!(!are_settling(&node), "they are down");
-        node.state().up.extend([1, 2]);
-        assert!(are_settling(&node));
+        cluster.state().membership.since = before;
+        assert!(!are_settling(&cluster), "they are down");
+        cluster.state().up.extend([1, 2]);
+        assert!(are_settling(&cluster));
     }
 }

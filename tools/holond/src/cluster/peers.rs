@@ -2,19 +2,14 @@
 
 use super::cordons::{self, Word};
 use super::membership::{self, Member};
-use super::merge;
 use super::record::JobRecord;
 use super::requests::UpdateJobs;
 use super::verdict::{self, GivenUp};
-use crate::attach::{input, reattach};
+use super::{merge, Cluster};
 use crate::config::Shared;
 use crate::host::tasks;
-use crate::job::failure;
 use crate::kernel::event::Down;
-use crate::node::Node;
 use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
-use crate::swap::loss;
-use holon_api::request::Reply;
 use holon_api::rows::EventRow;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -35,85 +30,77 @@ const RECORD_LEN: usize = 1024;
 /// Between two questions to a home that does not answer well.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// A peer is gone.
-pub(crate) fn on_peer_down(node: &Arc<Node>, slot: u32, reason: Down) {
-    if !node.state().peer_down(slot, reason == Down::Left) {
-        return;
+/// Records that a peer has disconnected. Returns false if it was not connected.
+pub(crate) fn on_peer_down(cluster: &Arc<Cluster>, slot: u32, reason: Down) -> bool {
+    if !cluster.state().peer_down(slot, reason == Down::Left) {
+        return false;
     }
-    membership::departed::keep(node);
-    node.rpc.peer_down(slot);
-    node.note(EventRow {
+    membership::departed::keep(cluster);
+    cluster.rpc.peer_down(slot);
+    cluster.node.note(EventRow {
         kind: holon_api::EventKind::NodeDown.into(),
-        from: Some(node.config.name(slot)),
+        from: Some(cluster.node.config.name(slot)),
         reason: Some(reason.text().into()),
         ..EventRow::default()
     });
-    let note = Some(format!("{}, the job's home, failed", node.config.name(slot)));
-    let status = holon_api::EXIT_NODE_LOST;
-    node.sessions.lose_home(slot, None, &Reply::Exited { status, note, again: true });
-    reattach::clients_away(node, slot, None);
-    failure::fence_own(node);
-    let orphans = node.state().jobs.alive_at(slot);
-    let leftovers: Vec<(u32, u32)> = orphans.iter().map(|r| (r.job, r.restarts)).collect();
-    let cleaner = node.clone();
-    tasks::spawn(move || failure::end_all(&cleaner, &leftovers));
+    true
 }
 
 /// A peer is there: tell it all that we know.
-pub(crate) fn on_peer_up(node: &Arc<Node>, slot: u32) {
-    if !node.state().peer_up(slot) {
+pub(crate) fn on_peer_up(cluster: &Arc<Cluster>, slot: u32) {
+    if !cluster.state().peer_up(slot) {
         return;
     }
-    membership::departed::keep(node);
-    node.note(EventRow {
+    membership::departed::keep(cluster);
+    cluster.node.note(EventRow {
         kind: holon_api::EventKind::NodeUp.into(),
-        to: Some(node.config.name(slot)),
+        to: Some(cluster.node.config.name(slot)),
         ..EventRow::default()
     });
-    let node = node.clone();
-    tasks::spawn(move || meet(&node, slot));
+    let cluster = cluster.clone();
+    tasks::spawn(move || meet(&cluster, slot));
 }
 
 /// Repeats the state exchange with a peer until it succeeds or the peer is down. The peer's daemon
 /// may need some time before it listens.
-fn meet(node: &Arc<Node>, slot: u32) {
-    while node.is_up(slot) && !exchange(node, slot) {
+fn meet(cluster: &Arc<Cluster>, slot: u32) {
+    while cluster.is_up(slot) && !exchange(cluster, slot) {
         // Some errors are returned immediately.
         std::thread::sleep(RETRY_PAUSE);
     }
 }
 
 /// Has all peers hear for certain what they must know within the fence's time.
-pub(crate) fn meet_all(node: &Arc<Node>) {
-    let peers: Vec<u32> = node.state().up.iter().copied().collect();
+pub(crate) fn meet_all(cluster: &Arc<Cluster>) {
+    let peers: Vec<u32> = cluster.state().up.iter().copied().collect();
     for slot in peers {
-        let node = node.clone();
-        tasks::spawn(move || meet(&node, slot));
+        let cluster = cluster.clone();
+        tasks::spawn(move || meet(&cluster, slot));
     }
 }
 
 /// Tells a peer what we know and learns what it knows. False if it does not answer.
-fn exchange(node: &Arc<Node>, slot: u32) -> bool {
-    let hello = own_hello(node, slot);
-    if let Err(error) = tell_records(node, slot) {
-        log::info!("cannot send the job table to {}: {error}", node.config.name(slot));
+fn exchange(cluster: &Arc<Cluster>, slot: u32) -> bool {
+    let hello = own_hello(cluster, slot);
+    if let Err(error) = tell_records(cluster, slot) {
+        log::info!("cannot send the job table to {}: {error}", cluster.node.config.name(slot));
         return false;
     }
     // Before it answers it tells us of its jobs.
-    let Ok(theirs) = node.call(slot, &hello, ACTION_TIME) else {
+    let Ok(theirs) = cluster.call(slot, &hello, ACTION_TIME) else {
         return false;
     };
-    take_hello(node, slot, &theirs);
-    node.state().greet(slot);
+    take_hello(cluster, slot, &theirs);
+    cluster.state().greet(slot);
     true
 }
 
 /// Tells a peer of all jobs, in messages of bounded length. Goes before each hello, and before the
 /// answer to one: who has greeted has told all that it knows.
-pub(crate) fn tell_records(node: &Arc<Node>, slot: u32) -> Result<(), CallError> {
-    let records: Vec<JobRecord> = node.state().jobs.all().cloned().collect();
+pub(crate) fn tell_records(cluster: &Arc<Cluster>, slot: u32) -> Result<(), CallError> {
+    let records: Vec<JobRecord> = cluster.state().jobs.all().cloned().collect();
     for records in in_pieces(records) {
-        node.call(slot, &UpdateJobs { records }, QUERY_TIME)?;
+        cluster.call(slot, &UpdateJobs { records }, QUERY_TIME)?;
     }
     Ok(())
 }
@@ -136,13 +123,13 @@ fn in_pieces(records: Vec<JobRecord>) -> Vec<Vec<JobRecord>> {
 }
 
 /// Exchanges what is known with all peers: what one was told and did not hear is told by that.
-pub(crate) fn exchange_all(node: &Arc<Node>) {
-    let peers: Vec<u32> = node.state().up.iter().copied().collect();
+pub(crate) fn exchange_all(cluster: &Arc<Cluster>) {
+    let peers: Vec<u32> = cluster.state().up.iter().copied().collect();
     for slot in peers {
-        let node = node.clone();
+        let cluster = cluster.clone();
         tasks::spawn(move || {
-            if !exchange(&node, slot) {
-                log::info!("the state exchange with {} failed", node.config.name(slot));
+            if !exchange(&cluster, slot) {
+                log::info!("the state exchange with {} failed", cluster.node.config.name(slot));
             }
         });
     }
@@ -182,14 +169,14 @@ pub(crate) struct ConfigWord {
 
 /// What this node knows, for a peer. The jobs are told after it was made: who hears of new members
 /// hears of all that was decided before them.
-pub(crate) fn own_hello(node: &Node, to: u32) -> Hello {
-    let given_up = verdict::given_up(node, to);
-    let shared = node.config.shared();
-    let state = node.state();
+pub(crate) fn own_hello(cluster: &Cluster, to: u32) -> Hello {
+    let given_up = verdict::given_up(cluster, to);
+    let shared = cluster.node.config.shared();
+    let state = cluster.state();
     let config = ConfigWord { shared, member: state.membership.ours.clone() };
     Hello {
         version: env!("CARGO_PKG_VERSION").into(),
-        life: node.life,
+        life: cluster.node.life,
         records: Vec::new(),
         job_max: state.jobs.last_number(),
         cordons: state.cordons.words(),
@@ -200,37 +187,37 @@ pub(crate) fn own_hello(node: &Node, to: u32) -> Hello {
 }
 
 /// Learns what another node knows.
-pub(crate) fn take_hello(node: &Arc<Node>, from: u32, hello: &Hello) {
+pub(crate) fn take_hello(cluster: &Arc<Cluster>, from: u32, hello: &Hello) {
     if hello.version != env!("CARGO_PKG_VERSION") {
         log::warn!(
             "{} runs holond {}: install the same version on all nodes",
-            node.config.name(from),
+            cluster.node.config.name(from),
             hello.version
         );
     }
-    node.state().jobs.note_number(hello.job_max);
+    cluster.state().jobs.note_number(hello.job_max);
     for (slot, word) in &hello.cordons {
-        cordons::cordon(node, *slot, word.clone());
+        cordons::cordon(cluster, *slot, word.clone());
     }
-    let old_life = node.state().lives.insert(from, hello.life);
+    let old_life = cluster.state().lives.insert(from, hello.life);
     // Its last daemon may have given a client a session, and ended before its hello.
     if old_life != Some(hello.life) {
-        input::home_restarted(node, from);
+        cluster.listener().peer_daemon_seen(from);
     }
     if old_life.is_some_and(|life| life != hello.life) {
-        node.state().membership.forget(from);
-        reattach::clients_away(node, from, Some(hello.life));
+        cluster.state().membership.forget(from);
+        cluster.listener().peer_daemon_restarted(from, hello.life);
     }
     if let Some(lives) = &hello.given_up {
-        loss::heard(node, from, lives);
+        cluster.listener().declared_dead_by(from, lives);
     }
     // Before this node looks at whether others may decide.
-    let is_news = node.state().hear_left(&hello.left);
+    let is_news = cluster.state().hear_left(&hello.left);
     if is_news {
-        membership::departed::keep(node);
+        membership::departed::keep(cluster);
     }
-    membership::heard(node, from, hello.config.clone());
-    merge::take(node, hello.records.clone());
+    membership::heard(cluster, from, hello.config.clone());
+    merge::take(cluster, hello.records.clone());
 }
 
 #[cfg(test)]

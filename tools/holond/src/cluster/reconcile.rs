@@ -1,27 +1,26 @@
 //! Reconciles job records with their homes, by asking each home whether its jobs still exist.
 
-use super::merge;
 use super::peers::FENCE_TIME;
 use super::record::{JobRecord, JobState};
 use super::requests::{ForgetJob, GetJob, JobLookup};
 use super::takeover::give_up;
+use super::{merge, Cluster};
 use crate::host::tasks;
-use crate::node::Node;
 use crate::rpc::{ACTION_TIME, QUERY_TIME};
 use holon_api::rows::EventRow;
 use std::sync::Arc;
 
 /// Homes that came up again, and now and then all, are asked whether they still have their jobs.
-pub(super) fn homes(node: &Arc<Node>) {
-    let doubtful = node.state().doubtful.clone();
-    for home in doubtful.into_iter().filter(|home| has_say(node, *home)) {
+pub(super) fn homes(cluster: &Arc<Cluster>) {
+    let doubtful = cluster.state().doubtful.clone();
+    for home in doubtful.into_iter().filter(|home| has_say(cluster, *home)) {
         // Asked again when it comes up again; what does not answer now is asked next time.
-        node.state().doubtful.remove(&home);
-        let node = node.clone();
+        cluster.state().doubtful.remove(&home);
+        let cluster = cluster.clone();
         tasks::spawn(move || {
-            let alive = node.state().jobs.alive_at(home);
-            if !alive.iter().all(|record| about(&node, record)) && node.is_up(home) {
-                node.state().doubtful.insert(home);
+            let alive = cluster.state().jobs.alive_at(home);
+            if !alive.iter().all(|record| about(&cluster, record)) && cluster.is_up(home) {
+                cluster.state().doubtful.insert(home);
             }
         });
     }
@@ -29,24 +28,24 @@ pub(super) fn homes(node: &Arc<Node>) {
 
 /// Whether a home can say what became of its jobs: it has told what it knows, and no other machine
 /// that had the slot may still have to end them.
-fn has_say(node: &Node, home: u32) -> bool {
-    let state = node.state();
+fn has_say(cluster: &Cluster, home: u32) -> bool {
+    let state = cluster.state();
     let members = &state.membership;
-    let is_settled = members.since.elapsed() >= node.time(FENCE_TIME);
+    let is_settled = members.since.elapsed() >= cluster.node.time(FENCE_TIME);
     is_settled && state.greeted.contains(&home) && !members.changes_hands(home)
 }
 
 /// A job that runs, as far as is known here, has the number of another one that has ended: asks its
 /// home whether it still has it.
-pub(crate) fn doubt(node: &Arc<Node>, record: JobRecord) {
+pub(crate) fn doubt(cluster: &Arc<Cluster>, record: JobRecord) {
     let job = record.job;
-    if !has_say(node, record.home) || !node.state().deciding.insert(job) {
+    if !has_say(cluster, record.home) || !cluster.state().deciding.insert(job) {
         return;
     }
-    let node = node.clone();
+    let cluster = cluster.clone();
     tasks::spawn(move || {
-        about(&node, &record);
-        node.state().deciding.remove(&job);
+        about(&cluster, &record);
+        cluster.state().deciding.remove(&job);
     });
 }
 
@@ -58,16 +57,16 @@ fn is_answer(record: &JobRecord, known: &JobRecord) -> bool {
 
 /// Asks a job's home for it. If it does not know the job nothing of it runs there. False if it does
 /// not say.
-fn about(node: &Arc<Node>, record: &JobRecord) -> bool {
+fn about(cluster: &Arc<Cluster>, record: &JobRecord) -> bool {
     let (job, restarts) = (record.job, record.restarts);
-    match node.call(record.home, &GetJob { job }, QUERY_TIME) {
+    match cluster.call(record.home, &GetJob { job }, QUERY_TIME) {
         Ok(JobLookup { record: Some(known), .. }) if is_answer(record, &known) => {
-            merge::take(node, vec![known]);
+            merge::take(cluster, vec![known]);
             true
         }
         Ok(JobLookup { record: other, whole_since }) => {
             let forget = ForgetJob { job, restarts };
-            if let Err(error) = node.call(record.home, &forget, ACTION_TIME) {
+            if let Err(error) = cluster.call(record.home, &forget, ACTION_TIME) {
                 log::warn!("cannot confirm that job {job} has ended: {error}");
                 return false;
             }
@@ -78,11 +77,11 @@ fn about(node: &Arc<Node>, record: &JobRecord) -> bool {
                 || whole_since.is_some_and(|since| since.as_str() <= record.at_home_since())
             {
                 given_up.state = JobState::Ended;
-                node.publish(given_up);
-                node.note(EventRow {
+                cluster.publish(given_up);
+                cluster.node.note(EventRow {
                     kind: holon_api::EventKind::JobEnded.into(),
                     job: Some(job),
-                    from: Some(node.config.name(record.home)),
+                    from: Some(cluster.node.config.name(record.home)),
                     reason: Some("its home no longer has a record of it".into()),
                     ..EventRow::default()
                 });
@@ -91,9 +90,9 @@ fn about(node: &Arc<Node>, record: &JobRecord) -> bool {
             given_up.status = Some(holon_api::EXIT_NODE_LOST);
             if record.runs_again() {
                 given_up.state = JobState::Fenced;
-                node.publish(given_up);
+                cluster.publish(given_up);
             } else {
-                give_up(node, record.clone());
+                give_up(cluster, record.clone());
             }
             true
         }

@@ -3,11 +3,10 @@
 use super::cordons::{self, Word};
 use super::load::{self, NodeInfo};
 use super::membership::Sets;
-use super::merge;
 use super::peers::{self, Hello};
 use super::record::JobRecord;
 use super::takeover::{self, Vote};
-use crate::node::Node;
+use super::{merge, Cluster};
 use crate::rpc::request;
 use holon_api::{ApiError, Code};
 use serde::{Deserialize, Serialize};
@@ -116,48 +115,50 @@ request!(ForgetJob => ());
 request!(Hello => Hello);
 
 /// Adds the handlers of this folder.
-pub(crate) fn register(node: &Arc<Node>) {
-    let handlers = &node.handlers;
-    handlers.add(node, |node, hello: Hello, envelope| {
+pub(crate) fn register(cluster: &Arc<Cluster>) {
+    let handlers = &cluster.handlers;
+    handlers.add(cluster, |cluster, hello: Hello, envelope| {
         let from = envelope.from;
-        peers::take_hello(node, from, &hello);
-        node.state().greet(from);
-        let hello = peers::own_hello(node, from);
+        peers::take_hello(cluster, from, &hello);
+        cluster.state().greet(from);
+        let hello = peers::own_hello(cluster, from);
         let failed = |error| ApiError::new(Code::Failure, "cannot send the job table", error);
-        peers::tell_records(node, from).map_err(failed)?;
+        peers::tell_records(cluster, from).map_err(failed)?;
         Ok(hello)
     });
-    handlers.add(node, |node, GetLoad, _| Ok(load::info(node)));
-    handlers.add(node, |node, DownFor { slot, sets }, _| {
-        let time = node.down_for(slot).filter(|_| node.state().membership.votes_by(&sets));
+    handlers.add(cluster, |cluster, GetLoad, _| Ok(load::info(cluster)));
+    handlers.add(cluster, |cluster, DownFor { slot, sets }, _| {
+        let time = cluster.down_for(slot).filter(|_| cluster.state().membership.votes_by(&sets));
         Ok(time.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)))
     });
-    handlers.add(node, |node, GrantJobNumber { job, sets }, _| {
+    handlers.add(cluster, |cluster, GrantJobNumber { job, sets }, _| {
         // A node that has just started does not know yet which numbers are in use.
-        let has_heard = node.has_heard();
-        let mut state = node.state();
+        let has_heard = cluster.has_heard();
+        let mut state = cluster.state();
         let may_grant = has_heard && state.membership.votes_by(&sets);
         let granted = may_grant && state.jobs.grant(job);
         Ok(Grant { granted, max: state.jobs.last_number() })
     });
-    handlers.add(node, |node, GetJob { job }, _| {
-        let state = node.state();
+    handlers.add(cluster, |cluster, GetJob { job }, _| {
+        let state = cluster.state();
         let record = state.jobs.get(job).cloned();
         // Jobs that are not known here may run on the machine that had the slot before.
-        let has_slot = !state.membership.changes_hands(node.own());
+        let has_slot = !state.membership.changes_hands(cluster.node.own());
         let whole_since = state.jobs_whole_since.clone().filter(|_| has_slot);
         Ok(JobLookup { record, whole_since })
     });
-    handlers.add(node, |node, UpdateJobs { records }, _| {
-        merge::take(node, records);
+    handlers.add(cluster, |cluster, UpdateJobs { records }, _| {
+        merge::take(cluster, records);
         Ok(())
     });
-    handlers.add(node, |node, GetVote { job, restarts, home }, _| {
-        Ok(takeover::vote(node, job, restarts, home))
+    handlers.add(cluster, |cluster, GetVote { job, restarts, home }, _| {
+        Ok(takeover::vote(cluster, job, restarts, home))
     });
-    handlers.add(node, |node, AcceptRun { record, sets }, _| takeover::accept(node, record, &sets));
-    handlers.add(node, |node, SetCordon { slot, word }, _| {
-        cordons::cordon(node, slot, word);
+    handlers.add(cluster, |cluster, AcceptRun { record, sets }, _| {
+        takeover::accept(cluster, record, &sets)
+    });
+    handlers.add(cluster, |cluster, SetCordon { slot, word }, _| {
+        cordons::cordon(cluster, slot, word);
         Ok(())
     });
 }

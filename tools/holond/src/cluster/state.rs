@@ -2,12 +2,16 @@
 
 use super::cordons::Cordons;
 use super::load::NodeInfo;
-use super::membership::Membership;
+use super::membership::{Member, Membership};
+use super::record::JobRecord;
+use super::requests::UpdateJobs;
 use super::table::JobTable;
-use crate::config::Shared;
+use super::Cluster;
+use crate::config::{Config, Shared};
 use crate::host::cgroup::Instance;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
+use std::sync::{Arc, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 /// The mutable state of the daemon, protected by one mutex.
 #[derive(Default)]
@@ -22,10 +26,6 @@ pub(crate) struct State {
     pub(crate) cordons: Cordons,
     /// The latest word of each node's daemon.
     pub(crate) infos: BTreeMap<u32, NodeInfo>,
-    /// For how many more ticks the loads of all nodes are polled; see [`crate::daemon::pace`].
-    pub(crate) active_ticks: u32,
-    /// Processes whose body was lost with its node: job and PID.
-    pub(crate) lost: BTreeSet<(u32, u32)>,
     /// Peers that have told what they know since they came up.
     pub(crate) greeted: BTreeSet<u32>,
     /// Configured peers that are not in session, and since when.
@@ -53,6 +53,13 @@ pub(crate) struct State {
 }
 
 impl State {
+    pub(super) fn new(config: &Config) -> Self {
+        let peers = config.nodes.iter().map(|n| n.slot).filter(|slot| *slot != config.own);
+        let down_since = peers.map(|slot| (slot, Instant::now())).collect();
+        let membership = Membership::new(config.own, Member::first(config.own, config.members()));
+        Self { down_since, membership, ..Self::default() }
+    }
+
     /// A peer is in session. False if it was.
     pub(crate) fn peer_up(&mut self, slot: u32) -> bool {
         self.down_since.remove(&slot);
@@ -97,5 +104,56 @@ impl State {
         if self.up.contains(&slot) {
             self.greeted.insert(slot);
         }
+    }
+}
+
+impl Cluster {
+    /// The changing part.
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a node is up as far as the transport knows.
+    pub(crate) fn is_up(&self, slot: u32) -> bool {
+        slot == self.node.own() || self.state().up.contains(&slot)
+    }
+
+    /// All nodes that are up, this one included.
+    pub(crate) fn all_up(&self) -> Vec<u32> {
+        let mut up: Vec<u32> = self.state().up.iter().copied().collect();
+        up.push(self.node.own());
+        up.sort_unstable();
+        up
+    }
+
+    /// For how long a peer has not been in session; none if it is.
+    pub(crate) fn down_for(&self, slot: u32) -> Option<Duration> {
+        self.state().down_since.get(&slot).map(Instant::elapsed)
+    }
+
+    /// A job's record.
+    pub(crate) fn job(&self, job: u32) -> Option<JobRecord> {
+        self.state().jobs.get(job).cloned()
+    }
+
+    /// Notes what became of another home's job and tells the others. False if something newer is
+    /// known.
+    pub(crate) fn publish(self: &Arc<Self>, record: JobRecord) -> bool {
+        let is_news = self.state().jobs.merge(record.clone());
+        if is_news {
+            self.broadcast(UpdateJobs { records: vec![record] });
+        }
+        is_news
+    }
+
+    /// Changes a job of this home and tells the others.
+    pub(crate) fn change_job(
+        self: &Arc<Self>,
+        job: u32,
+        change: impl FnOnce(&mut JobRecord),
+    ) -> Option<JobRecord> {
+        let changed = self.state().jobs.change_own(self.node.own(), job, change)?;
+        self.broadcast(UpdateJobs { records: vec![changed.clone()] });
+        Some(changed)
     }
 }

@@ -2,7 +2,7 @@
 
 use super::membership::Member;
 use super::record::JobRecord;
-use crate::node::Node;
+use super::Cluster;
 use anyhow::Context;
 use holon_api::time::now_rfc3339;
 use std::fs::{self, File, OpenOptions};
@@ -27,24 +27,24 @@ pub(crate) struct Written {
 }
 
 /// Whether the table on disk is up to date. Never waits for a write in progress.
-pub(crate) fn is_current(node: &Node) -> bool {
-    let Ok(written) = node.written.try_lock() else { return false };
-    let jobs = &node.state().jobs;
+pub(crate) fn is_current(cluster: &Cluster) -> bool {
+    let Ok(written) = cluster.written.try_lock() else { return false };
+    let jobs = &cluster.state().jobs;
     written.generation == Some(jobs.generation()) && written.last_number == Some(jobs.last_number())
 }
 
 /// Writes the table if it has changed since it was written last.
-pub(crate) fn write(node: &Node) {
+pub(crate) fn write(cluster: &Cluster) {
     // Held over the writing, so that an older table never replaces a newer one.
-    let mut written = node.written.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut written = cluster.written.lock().unwrap_or_else(PoisonError::into_inner);
     let (records, generation, last_number) = {
-        let state = node.state();
+        let state = cluster.state();
         let generation = Some(state.jobs.generation());
         let records = (written.generation != generation)
             .then(|| state.jobs.all().cloned().collect::<Vec<_>>());
         (records, generation, state.jobs.last_number())
     };
-    let dir = &node.state_dir;
+    let dir = &cluster.node.state_dir;
     let mut kept = Ok(());
     if written.last_number != Some(last_number) {
         kept = put(dir, NUMBER_MAX, last_number.to_string().as_bytes());
@@ -114,12 +114,12 @@ pub(crate) fn write_members(dir: &Path, member: &Member) -> anyhow::Result<()> {
 }
 
 /// Loads the job table and the last job number that the previous daemon stored.
-pub(crate) fn load(node: &Node) {
-    let dir = &node.state_dir;
+pub(crate) fn load(cluster: &Cluster) {
+    let dir = &cluster.node.state_dir;
     let last_number = fs::read_to_string(dir.join(NUMBER_MAX)).unwrap_or_default();
     let (records, is_whole) = read_from(dir);
     let whole_since = whole_since(dir, is_whole);
-    let mut state = node.state();
+    let mut state = cluster.state();
     state.jobs.note_number(last_number.trim().parse().unwrap_or(0));
     state.jobs_whole_since = Some(whole_since);
     for record in records {

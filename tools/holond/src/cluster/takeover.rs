@@ -16,9 +16,8 @@ use super::membership::Sets;
 use super::peers::FENCE_TIME;
 use super::record::{JobRecord, JobState};
 use super::requests::{AcceptRun, GetVote, TakeOver};
-use super::{load, reconcile};
+use super::{load, reconcile, Cluster};
 use crate::host::tasks;
-use crate::node::Node;
 use crate::rpc::{ACTION_TIME, QUERY_TIME};
 use holon_api::rows::EventRow;
 use holon_api::{ApiError, Code};
@@ -52,9 +51,9 @@ impl Vote {
 }
 
 /// What this node has to say.
-pub(crate) fn vote(node: &Node, job: u32, restarts: u32, home: u32) -> Vote {
-    let down = node.home_down_for(home);
-    own_vote(node.job(job), restarts, home, down)
+pub(crate) fn vote(cluster: &Cluster, job: u32, restarts: u32, home: u32) -> Vote {
+    let down = cluster.home_down_for(home);
+    own_vote(cluster.job(job), restarts, home, down)
 }
 
 fn own_vote(known: Option<JobRecord>, restarts: u32, home: u32, down: Option<Duration>) -> Vote {
@@ -70,82 +69,83 @@ fn own_vote(known: Option<JobRecord>, restarts: u32, home: u32, down: Option<Dur
 }
 
 /// Looks at all jobs; called each second.
-pub(crate) fn look(node: &Arc<Node>) {
-    if decider(node) != Some(node.own()) || !node.has_quorum() || !node.has_heard() {
+pub(crate) fn look(cluster: &Arc<Cluster>) {
+    if decider(cluster) != Some(cluster.node.own()) || !cluster.has_quorum() || !cluster.has_heard()
+    {
         return;
     }
-    for record in due(node) {
+    for record in due(cluster) {
         let job = record.job;
         {
-            let mut state = node.state();
+            let mut state = cluster.state();
             if state.deciding.len() >= DECIDING_MAX || !state.deciding.insert(job) {
                 continue;
             }
         }
-        let node = node.clone();
+        let cluster = cluster.clone();
         tasks::spawn(move || {
-            decide(&node, &record);
-            std::thread::sleep(node.time(RETRY_TIME));
-            node.state().deciding.remove(&job);
+            decide(&cluster, &record);
+            std::thread::sleep(cluster.node.time(RETRY_TIME));
+            cluster.state().deciding.remove(&job);
         });
     }
-    reconcile::homes(node);
+    reconcile::homes(cluster);
 }
 
 /// The lowest node with a vote whose daemon answers: a module without one is up as well.
-fn decider(node: &Node) -> Option<u32> {
-    let voters = node.voters();
-    let state = node.state();
+fn decider(cluster: &Cluster) -> Option<u32> {
+    let voters = cluster.voters();
+    let state = cluster.state();
     voters.into_iter().find(|slot| state.infos.contains_key(slot))
 }
 
 /// Jobs that somebody has to decide about.
-pub(crate) fn due(node: &Node) -> Vec<JobRecord> {
-    let fence = node.time(FENCE_TIME);
+pub(crate) fn due(cluster: &Cluster) -> Vec<JobRecord> {
+    let fence = cluster.node.time(FENCE_TIME);
     // Not only those of nodes.toml: a home may have been taken out of it.
     let mut gone: BTreeSet<u32> = {
-        let state = node.state();
+        let state = cluster.state();
         state.jobs.all().filter(|r| !r.state.is_over()).map(|r| r.home).collect()
     };
-    gone.retain(|home| node.home_down_for(*home).is_some_and(|down| down >= fence));
-    let state = node.state();
+    gone.retain(|home| cluster.home_down_for(*home).is_some_and(|down| down >= fence));
+    let state = cluster.state();
     let is_due = |r: &&JobRecord| {
         r.state == JobState::Fenced || (!r.state.is_over() && gone.contains(&r.home))
     };
     state.jobs.all().filter(is_due).cloned().collect()
 }
 
-fn decide(node: &Arc<Node>, record: &JobRecord) {
+fn decide(cluster: &Arc<Cluster>, record: &JobRecord) {
     if record.runs_again() {
-        propose(node, record);
-    } else if is_gone(node, record) {
-        give_up(node, record.clone());
+        propose(cluster, record);
+    } else if is_gone(cluster, record) {
+        give_up(cluster, record.clone());
     }
 }
 
 /// Tells everybody that a job is lost for good.
-pub(crate) fn give_up(node: &Arc<Node>, mut record: JobRecord) {
+pub(crate) fn give_up(cluster: &Arc<Cluster>, mut record: JobRecord) {
     let (job, home) = (record.job, record.home);
     record.state = JobState::Lost;
     record.revision += 1;
     record.status = Some(holon_api::EXIT_NODE_LOST);
-    if !node.publish(record) {
+    if !cluster.publish(record) {
         return;
     }
-    node.note(EventRow {
+    cluster.node.note(EventRow {
         kind: holon_api::EventKind::JobLost.into(),
         job: Some(job),
-        from: Some(node.config.name(home)),
+        from: Some(cluster.node.config.name(home)),
         reason: Some("its home failed".into()),
         ..EventRow::default()
     });
 }
 
 /// Finds a new home for a job and has it try.
-fn propose(node: &Arc<Node>, record: &JobRecord) {
+fn propose(cluster: &Arc<Cluster>, record: &JobRecord) {
     let job = record.job;
     let mut record = record.clone();
-    record.home = candidate(node);
+    record.home = candidate(cluster);
     record.restarts += 1;
     record.revision += 1;
     record.state = JobState::Starting;
@@ -156,66 +156,71 @@ fn propose(node: &Arc<Node>, record: &JobRecord) {
     record.oom_kills.clear();
     let home = record.home;
     let request = TakeOver { record };
-    if let Err(error) = node.call(home, &request, ACTION_TIME) {
+    if let Err(error) = cluster.call(home, &request, ACTION_TIME) {
         log::info!("the takeover of job {job} failed: {error}");
     }
 }
 
-fn candidate(node: &Node) -> u32 {
-    let state = node.state();
+fn candidate(cluster: &Cluster) -> u32 {
+    let state = cluster.state();
     let is_open = |slot: &u32| {
-        let is_up = *slot == node.own() || state.up.contains(slot);
+        let is_up = *slot == cluster.node.own() || state.up.contains(slot);
         is_up && !state.cordons.has(*slot)
     };
     let open = state.infos.iter().filter(|(slot, _)| is_open(slot));
     let candidates: Vec<_> = open.map(|(slot, info)| (*slot, info.clone(), info.jobs)).collect();
-    load::best(&candidates, 0).unwrap_or(node.own())
+    load::best(&candidates, 0).unwrap_or(cluster.node.own())
 }
 
 /// Whether the run that a record tells of is gone, by the votes of more than half of all nodes.
-pub(crate) fn is_gone(node: &Arc<Node>, record: &JobRecord) -> bool {
+pub(crate) fn is_gone(cluster: &Arc<Cluster>, record: &JobRecord) -> bool {
     let JobRecord { job, restarts, home, .. } = *record;
     let begin = Instant::now();
-    let fence = node.time(FENCE_TIME);
+    let fence = cluster.node.time(FENCE_TIME);
     let request = GetVote { job, restarts, home };
     let mut yes = Vec::new();
-    for (slot, reply) in node.call_each(&node.all_up(), &request, QUERY_TIME) {
+    for (slot, reply) in cluster.call_each(&cluster.all_up(), &request, QUERY_TIME) {
         let Ok(mut vote) = reply else { continue };
         if vote.is_yes(fence, begin.elapsed()) {
             yes.push(slot);
         }
         if let Some(later) = vote.later.take() {
-            super::merge::take(node, vec![*later]);
+            super::merge::take(cluster, vec![*later]);
             return false;
         }
     }
-    node.is_majority(&yes)
+    cluster.is_majority(&yes)
 }
 
 /// Whether more than half of all nodes know this run now.
-pub(crate) fn is_accepted(node: &Arc<Node>, record: &JobRecord) -> bool {
-    let peers: Vec<u32> = node.all_up().into_iter().filter(|slot| *slot != node.own()).collect();
-    let sets = node.state().membership.ours.sets.clone();
+pub(crate) fn is_accepted(cluster: &Arc<Cluster>, record: &JobRecord) -> bool {
+    let peers: Vec<u32> =
+        cluster.all_up().into_iter().filter(|slot| *slot != cluster.node.own()).collect();
+    let sets = cluster.state().membership.ours.sets.clone();
     let request = AcceptRun { record: record.clone(), sets: sets.clone() };
-    let replies = node.call_each(&peers, &request, QUERY_TIME);
+    let replies = cluster.call_each(&peers, &request, QUERY_TIME);
     let accepted = replies.iter().filter(|(_, reply)| reply.is_ok());
-    let accepted: Vec<u32> = accepted.map(|(slot, _)| *slot).chain([node.own()]).collect();
-    node.have_decided(&sets, &accepted)
+    let accepted: Vec<u32> = accepted.map(|(slot, _)| *slot).chain([cluster.node.own()]).collect();
+    cluster.have_decided(&sets, &accepted)
 }
 
 /// Takes a run's record, unless another is known, or other members than the asker knows.
-pub(crate) fn accept(node: &Arc<Node>, record: JobRecord, sets: &Sets) -> Result<(), ApiError> {
+pub(crate) fn accept(
+    cluster: &Arc<Cluster>,
+    record: JobRecord,
+    sets: &Sets,
+) -> Result<(), ApiError> {
     let (job, home, restarts) = (record.job, record.home, record.restarts);
-    super::merge::take(node, vec![record]);
+    super::merge::take(cluster, vec![record]);
     let is_it = |known: JobRecord| (known.home, known.restarts) == (home, restarts);
     let refuse = |why: &str| {
         Err(ApiError::new(Code::Refused, format!("cannot accept the record of job {job}"), why))
     };
-    if !node.job(job).is_some_and(is_it) {
+    if !cluster.job(job).is_some_and(is_it) {
         return refuse("this node has a record of a different run");
     }
     // After the record was taken: who hears of a later set from here hears of the run before.
-    if !node.state().membership.votes_by(sets) {
+    if !cluster.state().membership.votes_by(sets) {
         return refuse("the membership is changing; the takeover will be retried");
     }
     Ok(())
@@ -243,12 +248,12 @@ mod tests {
 
     #[test]
     fn a_node_whose_daemon_is_stopped_keeps_no_other_from_deciding() {
-        let node = crate::node::tests::node();
-        node.state().up.extend([1, 2]);
+        let cluster = crate::daemon::tests::daemon().cluster.clone();
+        cluster.state().up.extend([1, 2]);
         let answer = |slots: &[u32]| {
             let infos = slots.iter().map(|slot| (*slot, load::NodeInfo::default()));
-            node.state().infos = infos.collect();
-            decider(&node)
+            cluster.state().infos = infos.collect();
+            decider(&cluster)
         };
         assert_eq!(answer(&[0, 1, 2]), Some(0));
         assert_eq!(answer(&[1, 2]), Some(1));

@@ -10,50 +10,49 @@
 //! its processes would wait for pages that were freed.
 
 use super::requests::DownFor;
+use super::Cluster;
 use crate::host::tasks;
-use crate::node::Node;
 use crate::rpc::{CallError, QUERY_TIME};
-use crate::swap::loss;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Gives up who is due; each second.
-pub(crate) fn look(node: &Arc<Node>) {
-    if node.device.is_none() || !node.has_quorum() {
+pub(crate) fn look(cluster: &Arc<Cluster>) {
+    if cluster.node.device.is_none() || !cluster.has_quorum() {
         return;
     }
-    let time = lost_after(node);
+    let time = lost_after(cluster);
     let due: Vec<u32> = {
-        let mut state = node.state();
+        let mut state = cluster.state();
         let due = state.down_since.iter().filter(|(_, since)| since.elapsed() >= time);
         let due: Vec<u32> = due.map(|(slot, _)| *slot).collect();
         // Asked once a second, by one thread.
         due.into_iter().filter(|slot| state.given_up.insert(*slot)).collect()
     };
     for slot in due {
-        let node = node.clone();
+        let cluster = cluster.clone();
         tasks::spawn(move || {
-            if !decide(&node, slot) {
-                node.state().given_up.remove(&slot);
+            if !decide(&cluster, slot) {
+                cluster.state().given_up.remove(&slot);
             }
         });
     }
 }
 
-fn lost_after(node: &Node) -> Duration {
-    node.time(node.config.memory.lost_after)
+fn lost_after(cluster: &Cluster) -> Duration {
+    cluster.node.time(cluster.node.config.memory.lost_after)
 }
 
 /// Asks the others, and does as they say. False if it is to be asked again.
-fn decide(node: &Arc<Node>, slot: u32) -> bool {
-    let time = lost_after(node);
-    let sets = node.state().membership.ours.sets.clone();
+fn decide(cluster: &Arc<Cluster>, slot: u32) -> bool {
+    let time = lost_after(cluster);
+    let sets = cluster.state().membership.ours.sets.clone();
     let request = DownFor { slot, sets: sets.clone() };
-    let votes = node.call_each(&node.voters(), &request, QUERY_TIME);
+    let votes = cluster.call_each(&cluster.voters(), &request, QUERY_TIME);
     let votes = votes.iter().filter(|(_, reply)| has_missed(reply, time));
     let votes: Vec<u32> = votes.map(|(slot, _)| *slot).collect();
-    node.have_decided(&sets, &votes) && loss::give_up(node, slot)
+    cluster.have_decided(&sets, &votes) && cluster.listener().declare_dead(slot)
 }
 
 /// Whether a node has missed it for long enough.
@@ -62,8 +61,8 @@ fn has_missed(reply: &Result<Option<u64>, CallError>, time: Duration) -> bool {
 }
 
 /// What a peer is to be told that was given up in this incarnation of it.
-pub(crate) fn given_up(node: &Node, slot: u32) -> Option<GivenUp> {
-    let device = node.device.as_ref()?;
+pub(crate) fn given_up(cluster: &Cluster, slot: u32) -> Option<GivenUp> {
+    let device = cluster.node.device.as_ref()?;
     let yours = device.given_up(slot).ok().flatten()?;
     Some(GivenUp { mine: device.incarnation().ok()?, yours })
 }

@@ -1,14 +1,18 @@
 //! Reads the module's events and passes each to the folder that handles it.
 
-use super::pace;
+use super::Daemon;
+use crate::attach::{input, reattach};
+use crate::cluster::listener::{Listener, Superseded};
 use crate::cluster::peers;
+use crate::cluster::record::JobRecord;
+use crate::cluster::verdict::GivenUp;
 use crate::host::tasks;
-use crate::job::{end, start};
+use crate::job::{adopt, end, failure, start};
 use crate::kernel::event::{Down, Event};
 use crate::kernel::Device;
 use crate::migrate::tree;
-use crate::node::Node;
-use crate::swap;
+use crate::sched::placement;
+use crate::swap::{loss, monitor};
 use holon_api::rows::EventRow;
 use holon_uapi::proc as uapi;
 use std::sync::Arc;
@@ -16,13 +20,13 @@ use std::sync::Arc;
 /// Room for the largest event of the module and some small ones.
 const READ_LEN: usize = 256 << 10;
 
-pub(crate) fn read_events(node: &Arc<Node>, device: &Device) {
+pub(crate) fn read_events(daemon: &Arc<Daemon>, device: &Device) {
     let mut buffer = vec![0; READ_LEN];
     loop {
         match device.read_events(&mut buffer) {
             Ok(events) => {
                 for event in events {
-                    on_event(node, event);
+                    on_event(daemon, event);
                 }
             }
             Err(error) => {
@@ -33,60 +37,60 @@ pub(crate) fn read_events(node: &Arc<Node>, device: &Device) {
     }
 }
 
-pub(crate) fn on_event(node: &Arc<Node>, event: Event) {
+pub(crate) fn on_event(daemon: &Arc<Daemon>, event: Event) {
     match event {
         // Taken out of nodes.toml, and known to the module until it is loaded anew.
-        Event::PeerUp(slot) if node.config.node(slot).is_none() => {
-            node.state().strangers.insert(slot);
+        Event::PeerUp(slot) if daemon.node.config.node(slot).is_none() => {
+            daemon.cluster.state().strangers.insert(slot);
         }
-        Event::Message(slot, _) if node.config.node(slot).is_none() => {}
-        Event::PeerUp(slot) => peers::on_peer_up(node, slot),
-        Event::PeerDown(slot, reason) => peers::on_peer_down(node, slot, reason),
-        Event::Message(slot, part) => node.on_fragment(slot, &part),
+        Event::Message(slot, _) if daemon.node.config.node(slot).is_none() => {}
+        Event::PeerUp(slot) => peers::on_peer_up(&daemon.cluster, slot),
+        Event::PeerDown(slot, reason) => on_peer_down(daemon, slot, reason),
+        Event::Message(slot, part) => daemon.cluster.on_fragment(slot, &part),
         Event::Restore(restore) => {
-            let node = node.clone();
-            tasks::spawn(move || start::restore(&node, &restore));
+            let daemon = daemon.clone();
+            tasks::spawn(move || start::restore(&daemon.jobs, &restore));
         }
-        Event::Migrated(migrated) => tree::on_migrated(node, migrated),
-        Event::Process(process) => on_process(node, &process),
+        Event::Migrated(migrated) => tree::on_migrated(&daemon.migrator, migrated),
+        Event::Process(process) => on_process(daemon, &process),
         Event::PageLost(lost) => {
-            let node = node.clone();
-            tasks::spawn(move || swap::on_lost(&node, &lost));
+            let daemon = daemon.clone();
+            tasks::spawn(move || monitor::on_lost(&daemon.swap, &lost));
         }
         Event::Lost => {
             log::warn!("the module's event queue overflowed; resynchronizing with the other nodes");
-            look_at_peers(node);
-            peers::exchange_all(node);
+            look_at_peers(daemon);
+            peers::exchange_all(&daemon.cluster);
         }
     }
 }
 
-fn look_at_peers(node: &Arc<Node>) {
-    let Some(device) = &node.device else { return };
+fn look_at_peers(daemon: &Arc<Daemon>) {
+    let Some(device) = &daemon.node.device else { return };
     let Ok(up) = device.peers_up() else { return };
     let known: Vec<u32> = {
-        let state = node.state();
+        let state = daemon.cluster.state();
         state.up.union(&state.strangers).copied().collect()
     };
     for slot in known.iter().filter(|slot| !up.contains(slot)) {
-        peers::on_peer_down(node, *slot, Down::Unnoticed);
+        on_peer_down(daemon, *slot, Down::Unnoticed);
     }
     for slot in up {
-        on_event(node, Event::PeerUp(slot));
+        on_event(daemon, Event::PeerUp(slot));
     }
 }
 
-fn on_process(node: &Arc<Node>, event: &uapi::EvProcess) {
+fn on_process(daemon: &Arc<Daemon>, event: &uapi::EvProcess) {
     let process = end::process(event.job, event.pid);
-    let other = Some(node.config.name(event.slot));
+    let other = Some(daemon.node.config.name(event.slot));
     if matches!(event.what, uapi::PEV_PLACED | uapi::PEV_PLACED_AGAIN) {
-        pace::note_activity(node);
+        daemon.jobs.note_activity();
     }
     let (kind, from, to) = match event.what {
         // The ordinary end of a body is no news: its surrogate tells it.
         uapi::PEV_EXITED => return,
         uapi::PEV_NODE_LOST => {
-            node.state().lost.insert((event.job, process.pid));
+            daemon.jobs.lost().insert((event.job, process.pid));
             (holon_api::EventKind::NodeLost, other, None)
         }
         uapi::PEV_ORIGIN_LOST => (holon_api::EventKind::OriginLost, other, None),
@@ -97,7 +101,7 @@ fn on_process(node: &Arc<Node>, event: &uapi::EvProcess) {
         uapi::PEV_FILE_SLOW => (holon_api::EventKind::FileSlow, other, None),
         _ => (holon_api::EventKind::Process, other, None),
     };
-    node.note(EventRow {
+    daemon.node.note(EventRow {
         kind: kind.into(),
         process: Some(process),
         job: Some(event.job),
@@ -105,4 +109,45 @@ fn on_process(node: &Arc<Node>, event: &uapi::EvProcess) {
         to,
         ..EventRow::default()
     });
+}
+
+fn on_peer_down(daemon: &Arc<Daemon>, slot: u32, reason: Down) {
+    if peers::on_peer_down(&daemon.cluster, slot, reason) {
+        reattach::on_peer_down(&daemon.jobs, slot);
+        failure::on_peer_down(&daemon.jobs, slot);
+    }
+}
+
+impl Listener for Daemon {
+    fn cordon_changed(&self) {
+        placement::refresh_placement(&self.placement);
+    }
+
+    fn membership_reported(&self) {
+        failure::fence_own(&self.jobs);
+    }
+
+    fn peer_daemon_seen(&self, slot: u32) {
+        input::home_restarted(&self.jobs, slot);
+    }
+
+    fn peer_daemon_restarted(&self, slot: u32, life: u64) {
+        reattach::clients_away(&self.jobs, slot, Some(life));
+    }
+
+    fn claim_record(&self, record: &JobRecord) -> bool {
+        adopt::claim(&self.jobs, record)
+    }
+
+    fn run_superseded(&self, run: Superseded) {
+        failure::on_superseded(&self.jobs, run);
+    }
+
+    fn declare_dead(&self, slot: u32) -> bool {
+        loss::give_up(&self.jobs, slot)
+    }
+
+    fn declared_dead_by(&self, slot: u32, notice: &GivenUp) {
+        loss::heard(&self.jobs, slot, notice);
+    }
 }

@@ -6,17 +6,10 @@
 //! retries anything that failed.
 
 use crate::cluster::takeover;
-use crate::node::Node;
+use crate::job::Jobs;
 
 /// The interval of work that has no reason to run sooner.
 const SLOW_TICKS: u64 = 15;
-/// How long loads are polled on every tick after a job has started or a program was placed.
-const ACTIVE_TICKS: u32 = 10;
-
-/// Notes that programs may be placed from this node soon.
-pub(crate) fn note_activity(node: &Node) {
-    node.state().active_ticks = ACTIVE_TICKS;
-}
 
 /// The work that one tick has to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,15 +29,14 @@ pub(crate) struct Pace {
 
 impl Pace {
     /// The work of tick number `count`.
-    pub(crate) fn due(&mut self, node: &Node, count: u64) -> Due {
+    pub(crate) fn due(&mut self, jobs: &Jobs, count: u64) -> Due {
         let is_slow_tick = count.is_multiple_of(SLOW_TICKS);
-        let (up, has_inits) = (node.all_up(), !node.inits.jobs().is_empty());
-        let needs_home = !takeover::due(node).is_empty();
-        let mut state = node.state();
-        let is_active = state.active_ticks > 0;
-        state.active_ticks = state.active_ticks.saturating_sub(1);
+        let (up, has_inits) = (jobs.cluster.all_up(), !jobs.inits.jobs().is_empty());
+        let needs_home = !takeover::due(&jobs.cluster).is_empty();
+        let is_active = jobs.take_active_tick();
+        let state = jobs.cluster.state();
         let is_stale = up != self.up || !state.infos.keys().eq(&up);
-        let has_jobs = state.jobs.all().any(|it| it.home == node.own() && !it.state.is_over());
+        let has_jobs = state.jobs.all().any(|it| it.home == jobs.node.own() && !it.state.is_over());
         let has_changed = self.generation != state.jobs.generation();
         *self = Self { generation: state.jobs.generation(), up };
         Due {
@@ -62,46 +54,46 @@ mod tests {
     use std::sync::Arc;
 
     /// A node after its first tick, with all peers up.
-    fn settled() -> (Arc<Node>, Pace) {
-        let (node, mut pace) = (crate::node::tests::node(), Pace::default());
-        node.state().up.extend([1, 2]);
-        assert!(pace.due(&node, 1).loads);
-        node.state().infos = (0..3).map(|slot| (slot, Default::default())).collect();
-        (node, pace)
+    fn settled() -> (Arc<Jobs>, Pace) {
+        let (jobs, mut pace) = (crate::daemon::tests::daemon().jobs.clone(), Pace::default());
+        jobs.cluster.state().up.extend([1, 2]);
+        assert!(pace.due(&jobs, 1).loads);
+        jobs.cluster.state().infos = (0..3).map(|slot| (slot, Default::default())).collect();
+        (jobs, pace)
     }
 
     /// How many ticks of one minute poll loads, and how many do job housekeeping.
-    fn minute(node: &Node, pace: &mut Pace) -> (usize, usize) {
-        let all: Vec<Due> = (1..=60).map(|count| pace.due(node, count)).collect();
+    fn minute(jobs: &Jobs, pace: &mut Pace) -> (usize, usize) {
+        let all: Vec<Due> = (1..=60).map(|count| pace.due(jobs, count)).collect();
         (all.iter().filter(|it| it.loads).count(), all.iter().filter(|it| it.jobs).count())
     }
 
     #[test]
     fn an_idle_node_skips_most_ticks() {
-        let (node, mut pace) = settled();
-        assert_eq!(minute(&node, &mut pace), (4, 4));
-        node.state().jobs.merge(JobRecord { state: JobState::Ended, ..record(3, 0) });
+        let (jobs, mut pace) = settled();
+        assert_eq!(minute(&jobs, &mut pace), (4, 4));
+        jobs.cluster.state().jobs.merge(JobRecord { state: JobState::Ended, ..record(3, 0) });
         assert_eq!(
-            minute(&node, &mut pace),
+            minute(&jobs, &mut pace),
             (4, 5),
             "the log of a job that has just ended is trimmed"
         );
-        node.state().jobs.merge(record(4, 0));
-        assert_eq!(minute(&node, &mut pace), (4, 60), "a quiet job needs no load figures");
-        note_activity(&node);
-        assert_eq!(minute(&node, &mut pace), (14, 60));
+        jobs.cluster.state().jobs.merge(record(4, 0));
+        assert_eq!(minute(&jobs, &mut pace), (4, 60), "a quiet job needs no load figures");
+        jobs.note_activity();
+        assert_eq!(minute(&jobs, &mut pace), (14, 60));
     }
 
     #[test]
     fn failures_are_followed_on_every_tick() {
-        let (node, mut pace) = settled();
-        node.state().peer_down(2, false);
-        assert_eq!(minute(&node, &mut pace).0, 5, "its weight is removed at once");
-        node.state().jobs.merge(JobRecord { state: JobState::Fenced, ..record(3, 2) });
-        assert_eq!(minute(&node, &mut pace).0, 60, "a job needs a new home");
+        let (jobs, mut pace) = settled();
+        jobs.cluster.state().peer_down(2, false);
+        assert_eq!(minute(&jobs, &mut pace).0, 5, "its weight is removed at once");
+        jobs.cluster.state().jobs.merge(JobRecord { state: JobState::Fenced, ..record(3, 2) });
+        assert_eq!(minute(&jobs, &mut pace).0, 60, "a job needs a new home");
 
-        let (node, mut pace) = settled();
-        node.state().infos.remove(&1);
-        assert_eq!(minute(&node, &mut pace).0, 60, "a daemon does not respond");
+        let (jobs, mut pace) = settled();
+        jobs.cluster.state().infos.remove(&1);
+        assert_eq!(minute(&jobs, &mut pace).0, 60, "a daemon does not respond");
     }
 }

@@ -1,12 +1,12 @@
 //! The daemon's periodic work: load updates, job cleanup, takeovers and persistence.
 
 use super::pace::Pace;
+use super::Daemon;
 use crate::cluster::{load, peers, store, takeover, verdict};
 use crate::host::tasks;
 use crate::job::{end, logs, oom};
-use crate::node::Node;
 use crate::sched::placement;
-use crate::swap;
+use crate::swap::monitor;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,11 +25,11 @@ struct Alone(Arc<()>);
 
 impl Alone {
     /// Does it unless the last time is not over.
-    fn run(&self, node: &Arc<Node>, work: fn(&Arc<Node>)) {
+    fn run<T: Send + Sync + 'static>(&self, handle: &Arc<T>, work: fn(&Arc<T>)) {
         if Arc::strong_count(&self.0) == 1 {
-            let (node, share) = (node.clone(), self.0.clone());
+            let (handle, share) = (handle.clone(), self.0.clone());
             tasks::spawn(move || {
-                work(&node);
+                work(&handle);
                 drop(share);
             });
         }
@@ -37,43 +37,45 @@ impl Alone {
 }
 
 /// Runs for ever.
-pub(crate) fn run(node: &Arc<Node>) {
+pub(crate) fn run(daemon: &Arc<Daemon>) {
     let (finisher, keeper, reporter) = (Alone::default(), Alone::default(), Alone::default());
     let mut pace = Pace::default();
     for count in 1u64.. {
         std::thread::sleep(TICK_TIME);
-        let due = pace.due(node, count);
-        if !store::is_current(node) {
+        let due = pace.due(&daemon.jobs, count);
+        if !store::is_current(&daemon.cluster) {
             // Writing can block on the disk.
-            keeper.run(node, |node| store::write(node));
+            keeper.run(&daemon.cluster, |cluster| store::write(cluster));
         }
         if due.jobs {
-            logs::cut(node);
-            placement::prepare_peers(node);
+            logs::cut(&daemon.jobs);
+            placement::prepare_peers(&daemon.placement);
             // Ending a job's processes can take long.
-            finisher.run(node, end::finish_jobs);
-            reporter.run(node, oom::report_all);
-            end::end_leftovers(node);
+            finisher.run(&daemon.jobs, end::finish_jobs);
+            reporter.run(&daemon.jobs, oom::report_all);
+            end::end_leftovers(&daemon.jobs);
         }
         if due.loads {
-            load::refresh_infos(node);
-            placement::refresh_placement(node);
+            load::refresh_infos(&daemon.cluster);
+            placement::refresh_placement(&daemon.placement);
         }
         if count % DOUBT_TICKS == 0 {
-            let mut state = node.state();
+            let mut state = daemon.cluster.state();
             let up = state.up.clone();
             state.doubtful.extend(up);
             drop(state);
-            logs::remove_old(node);
+            logs::remove_old(&daemon.jobs);
         }
         if count % HELLO_TICKS == 0 {
-            peers::exchange_all(node);
+            peers::exchange_all(&daemon.cluster);
         }
-        takeover::look(node);
-        swap::look(node);
-        verdict::look(node);
+        takeover::look(&daemon.cluster);
+        monitor::look(&daemon.swap);
+        verdict::look(&daemon.cluster);
         if count % WIRE_TICKS == 0 {
-            node.wire.watch(node);
+            daemon
+                .wire
+                .watch(&daemon.node.config, &daemon.node.events, |slot| daemon.cluster.is_up(slot));
         }
     }
 }

@@ -5,7 +5,6 @@
 
 use super::sys;
 use super::users::Denied;
-use crate::node::Node;
 use anyhow::{bail, ensure, Context, Result};
 use holon_api::request::Limit;
 use holon_api::{ApiError, Code};
@@ -125,11 +124,10 @@ impl Caller {
         Ok(Rights { gid: self.gid, ..rights })
     }
 
-    /// An error if it is neither in these namespaces of the machine nor in those of a job here.
-    pub(crate) fn at_home(self, node: &Node, socket: &UnixStream, kinds: &[Kind]) -> Result<()> {
-        let inits = node.inits.jobs().into_iter().filter_map(|job| node.inits.get(job));
-        let inits: Vec<i32> = inits.map(|init| init.pid).collect();
-        match self.stray(socket, kinds, &inits)? {
+    /// Fails unless the caller is in these namespaces of the machine, or in those of a job on this
+    /// node. `inits` are the PIDs of the job inits.
+    pub(crate) fn at_home(self, inits: &[i32], socket: &UnixStream, kinds: &[Kind]) -> Result<()> {
+        match self.stray(socket, kinds, inits)? {
             None => Ok(()),
             Some(kind) => bail!(
                 "the caller is in a separate {kind} namespace (a container or a sandboxed \

@@ -4,7 +4,7 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// This daemon's machine goes down.
-pub(crate) static HAS_BEGUN: AtomicBool = AtomicBool::new(false);
+static HAS_BEGUN: AtomicBool = AtomicBool::new(false);
 
 /// Whether this node is on its way out: what began here would end at once, and for good.
 pub(crate) fn has_begun() -> bool {
@@ -43,6 +43,11 @@ pub(crate) fn has_job(unit: &str) -> bool {
 /// Whether a unit's property `Job` names one.
 fn is_job(said: &str) -> bool {
     said.trim().parse::<u32>().is_ok_and(|number| number != 0)
+}
+
+/// Records that the daemon has started to clear this node for a shutdown.
+pub(crate) fn mark_shutdown_begun() {
+    HAS_BEGUN.store(true, Ordering::Release);
 }
 
 #[cfg(test)]

@@ -2,14 +2,12 @@
 //! without one as lost.
 
 use super::init_handle::InitHandle;
-use super::{end, inits, start};
-use crate::attach::reattach;
+use super::{end, inits, start, Jobs};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::{ForgetJob, UpdateJobs};
 use crate::host::cgroup::Instance;
 use crate::host::tasks;
 use crate::init::proto::{InitReply, InitRequest};
-use crate::node::Node;
 use crate::rpc::QUERY_TIME;
 use anyhow::Result;
 use holon_api::rows::EventRow;
@@ -20,44 +18,43 @@ use std::time::{Duration, Instant};
 const HEARING_TIME: Duration = Duration::from_secs(5);
 const HEARING_PAUSE: Duration = Duration::from_millis(100);
 
-/// Takes over the inits and terminals, and clears up after those that died.
-pub(crate) fn run(node: &Arc<Node>) {
-    reattach::adopt(node);
+/// Reconnects to the surviving inits, and cleans up after those that have exited.
+pub(crate) fn run(jobs: &Arc<Jobs>) {
     for instance in inits::left_behind() {
-        match node.job(instance.job) {
-            Some(record) if !record.state.is_over() => adopt_one(node, instance, &record),
-            Some(_) => end::forget_logged(node, instance.job, instance.restarts),
+        match jobs.cluster.job(instance.job) {
+            Some(record) if !record.state.is_over() => adopt_one(jobs, instance, &record),
+            Some(_) => end::forget_logged(jobs, instance.job, instance.restarts),
             // Nobody has said that its job is over: the other nodes may know it.
-            None => drop(node.state().unclaimed.insert(instance)),
+            None => drop(jobs.cluster.state().unclaimed.insert(instance)),
         }
     }
-    let ours = node.state().jobs.alive_at(node.own());
+    let ours = jobs.cluster.state().jobs.alive_at(jobs.node.own());
     let gone: Vec<u32> =
-        ours.iter().map(|r| r.job).filter(|job| node.inits.get(*job).is_none()).collect();
+        ours.iter().map(|r| r.job).filter(|job| jobs.inits.get(*job).is_none()).collect();
     for job in &gone {
         // At once, for peers ask what goes on here before they decide who runs a job again.
-        node.state().jobs.change(*job, |r| {
+        jobs.cluster.state().jobs.change(*job, |r| {
             r.state = r.when_lost();
             r.status = Some(holon_api::EXIT_NODE_LOST);
         });
     }
-    let node = node.clone();
+    let jobs = jobs.clone();
     tasks::spawn(move || {
-        hear(&node);
-        let unclaimed = std::mem::take(&mut node.state().unclaimed);
+        hear(&jobs);
+        let unclaimed = std::mem::take(&mut jobs.cluster.state().unclaimed);
         for instance in unclaimed {
             log::warn!("no node has a record of job {instance}; killing it");
-            end::forget_logged(&node, instance.job, instance.restarts);
+            end::forget_logged(&jobs, instance.job, instance.restarts);
         }
-        give_up(&node, &gone);
+        give_up(&jobs, &gone);
     });
 }
 
 /// A record came: takes over the job's init if it waited for that. False if it did not.
-pub(crate) fn claim(node: &Arc<Node>, record: &JobRecord) -> bool {
+pub(crate) fn claim(jobs: &Arc<Jobs>, record: &JobRecord) -> bool {
     let is_it = |i: &Instance| i.job == record.job && i.restarts <= record.restarts;
     let instance = {
-        let mut state = node.state();
+        let mut state = jobs.cluster.state();
         let found = state.unclaimed.iter().copied().find(is_it);
         let Some(instance) = found else { return false };
         state.unclaimed.remove(&instance);
@@ -65,46 +62,46 @@ pub(crate) fn claim(node: &Arc<Node>, record: &JobRecord) -> bool {
         instance
     };
     if record.state.is_over() {
-        end::forget_logged(node, instance.job, instance.restarts);
+        end::forget_logged(jobs, instance.job, instance.restarts);
     } else {
-        adopt_one(node, instance, record);
+        adopt_one(jobs, instance, record);
     }
     true
 }
 
 /// Takes over an init whose job goes on.
-fn adopt_one(node: &Arc<Node>, instance: Instance, record: &JobRecord) {
+fn adopt_one(jobs: &Arc<Jobs>, instance: Instance, record: &JobRecord) {
     let job = instance.job;
-    let listener = node.clone();
+    let listener = jobs.clone();
     let news = move |init: &InitHandle, news| end::on_news(&listener, init, news);
-    let adopted = node.inits.get_or_make(job, || inits::adopt(instance, record.home, news));
+    let adopted = jobs.inits.get_or_make(job, || inits::adopt(instance, record.home, news));
     match adopted {
         Ok(init) => {
             // EEXIST: the module has not forgotten it.
-            if let Err(error) = start::register(node, &init, record.account.uid) {
+            if let Err(error) = start::register(jobs, &init, record.account.uid) {
                 log::info!("job {instance}: {error:#}");
             }
-            let node = node.clone();
+            let jobs = jobs.clone();
             match record.state {
-                _ if record.home != node.own() => {}
-                JobState::Starting => drop(tasks::spawn(move || resume(&node, &init))),
+                _ if record.home != jobs.node.own() => {}
+                JobState::Starting => drop(tasks::spawn(move || resume(&jobs, &init))),
                 JobState::Running => {
                     let pid = record.main_pid;
-                    tasks::spawn(move || look_for_end(&node, &init, pid));
+                    tasks::spawn(move || look_for_end(&jobs, &init, pid));
                 }
                 JobState::Finishing | JobState::Ended | JobState::Lost | JobState::Fenced => {}
             }
         }
         Err(error) => {
             log::info!("job {instance}: {error:#}");
-            end::forget_logged(node, job, instance.restarts);
+            end::forget_logged(jobs, job, instance.restarts);
         }
     }
 }
 
 /// Commands that a job's init has started and that run.
-fn commands(node: &Node, init: &InitHandle) -> Result<Vec<i32>> {
-    match init.call(&InitRequest::Commands, &[], node.time(QUERY_TIME))? {
+fn commands(jobs: &Jobs, init: &InitHandle) -> Result<Vec<i32>> {
+    match init.call(&InitRequest::Commands, &[], jobs.node.time(QUERY_TIME))? {
         InitReply::Commands { pids } => Ok(pids),
         _ => anyhow::bail!("unexpected reply from the job's init"),
     }
@@ -112,64 +109,64 @@ fn commands(node: &Node, init: &InitHandle) -> Result<Vec<i32>> {
 
 /// The earlier daemon may have heard of the end of a job's first process, and ended itself before
 /// it saw to that.
-fn look_for_end(node: &Arc<Node>, init: &InitHandle, pid: u32) {
+fn look_for_end(jobs: &Arc<Jobs>, init: &InitHandle, pid: u32) {
     let job = init.instance.job;
-    match commands(node, init) {
+    match commands(jobs, init) {
         Ok(pids) if pids.iter().any(|it| it.unsigned_abs() == pid) => return,
         Ok(_) => {}
         Err(error) => return log::warn!("job {job}: {error:#}"),
     }
     // What nobody has heard yet the init has told before its answer, and that was noted.
     let noted = inits::noted_exit(init.instance, pid);
-    if node.job(job).is_none_or(|record| record.state != JobState::Running) {
+    if jobs.cluster.job(job).is_none_or(|record| record.state != JobState::Running) {
         return;
     }
     let status = noted.unwrap_or_else(|| {
         log::error!("job {job}: its exit status was lost when holond restarted");
         holon_api::EXIT_NODE_LOST << 8
     });
-    end::main_ended(node, job, pid, status);
+    end::main_ended(jobs, job, pid, status);
 }
 
 /// The earlier daemon ended while it started the job: its init tells how far that came.
-fn resume(node: &Arc<Node>, init: &InitHandle) {
+fn resume(jobs: &Arc<Jobs>, init: &InitHandle) {
     let job = init.instance.job;
-    let runs = commands(node, init).unwrap_or_else(|error| {
+    let runs = commands(jobs, init).unwrap_or_else(|error| {
         log::warn!("job {job}: {error:#}");
         Vec::new()
     });
     // It may have ended already: the init has told that before its answer.
-    let early = node.state().jobs.early_exit(job);
+    let early = jobs.cluster.state().jobs.early_exit(job);
     match runs.first().map(|pid| pid.unsigned_abs()).or(early) {
-        Some(pid) => drop(start::note_started(node, job, pid)),
+        Some(pid) => drop(start::note_started(jobs, job, pid)),
         None => {
-            let state = node.job(job).map_or(JobState::Lost, |record| record.when_lost());
+            let state = jobs.cluster.job(job).map_or(JobState::Lost, |record| record.when_lost());
             let reason = "holond restarted while the job was starting";
-            end::over(node, job, state, Some(reason.into()));
+            end::over(jobs, job, state, Some(reason.into()));
         }
     }
 }
 
 /// Waits until all others have said what they know, if they are there.
-fn hear(node: &Arc<Node>) {
-    let end = Instant::now() + node.time(HEARING_TIME);
-    let all = node.config.nodes.len() - 1;
-    while node.state().greeted.len() < all && Instant::now() < end {
+fn hear(jobs: &Arc<Jobs>) {
+    let end = Instant::now() + jobs.node.time(HEARING_TIME);
+    let all = jobs.node.config.nodes.len() - 1;
+    while jobs.cluster.state().greeted.len() < all && Instant::now() < end {
         std::thread::sleep(HEARING_PAUSE);
     }
 }
 
 /// Tells that our jobs that died with this node are over, unless another has taken them over
 /// meanwhile.
-fn give_up(node: &Arc<Node>, gone: &[u32]) {
+fn give_up(jobs: &Arc<Jobs>, gone: &[u32]) {
     for job in gone {
-        let Some(record) = node.job(*job).filter(|r| r.home == node.own()) else {
+        let Some(record) = jobs.cluster.job(*job).filter(|r| r.home == jobs.node.own()) else {
             continue;
         };
         let restarts = record.restarts;
-        node.broadcast(UpdateJobs { records: vec![record] });
-        node.broadcast(ForgetJob { job: *job, restarts });
-        node.note(EventRow {
+        jobs.cluster.broadcast(UpdateJobs { records: vec![record] });
+        jobs.cluster.broadcast(ForgetJob { job: *job, restarts });
+        jobs.node.note(EventRow {
             kind: holon_api::EventKind::JobLost.into(),
             job: Some(*job),
             reason: Some("its home rebooted".into()),

@@ -3,13 +3,12 @@
 
 use super::init_handle::{InitHandle, InitNews};
 use super::requests::HasProcesses;
-use super::{failure, inits, oom};
+use super::{failure, inits, oom, Jobs};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::ForgetJob;
 use crate::cluster::store;
 use crate::host::cgroup::{self, Instance};
 use crate::host::tasks;
-use crate::node::Node;
 use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
 use holon_api::rows::EventRow;
 use holon_api::{EventKind, ProcessId};
@@ -28,39 +27,39 @@ pub(crate) fn status_code(status: i32) -> i32 {
 }
 
 /// A job's init on this node says something.
-pub(crate) fn on_news(node: &Arc<Node>, init: &InitHandle, news: InitNews) {
+pub(crate) fn on_news(jobs: &Arc<Jobs>, init: &InitHandle, news: InitNews) {
     let job = init.instance.job;
     match news {
         InitNews::Exited(pid, status) => {
             let pid = pid.unsigned_abs();
-            if node.state().jobs.command_ended(node.own(), job, pid, status) {
+            if jobs.cluster.state().jobs.command_ended(jobs.node.own(), job, pid, status) {
                 inits::note_exit(init.instance, pid, status);
                 // May wait for the module's word about a lost node, so not on the reader's thread.
-                let node = node.clone();
-                tasks::spawn(move || main_ended(&node, job, pid, status));
+                let jobs = jobs.clone();
+                tasks::spawn(move || main_ended(&jobs, job, pid, status));
             }
         }
         InitNews::Count => {
             let is_finishing = |r: JobRecord| r.state == JobState::Finishing;
-            if node.job(job).is_some_and(is_finishing) {
-                let node = node.clone();
-                tasks::spawn(move || finish_if_empty(&node, job));
+            if jobs.cluster.job(job).is_some_and(is_finishing) {
+                let jobs = jobs.clone();
+                tasks::spawn(move || finish_if_empty(&jobs, job));
             }
         }
-        InitNews::Gone => init_gone(node, init),
+        InitNews::Gone => init_gone(jobs, init),
     }
 }
 
 /// The job's first process ended.
-pub(crate) fn main_ended(node: &Arc<Node>, job: u32, pid: u32, status: i32) {
+pub(crate) fn main_ended(jobs: &Arc<Jobs>, job: u32, pid: u32, status: i32) {
     let code = status_code(status);
-    let lost = code == holon_api::EXIT_NODE_LOST && failure::was_lost(node, job, pid);
-    if lost && failure::run_again_here(node, job) {
+    let lost = code == holon_api::EXIT_NODE_LOST && failure::was_lost(jobs, job, pid);
+    if lost && failure::run_again_here(jobs, job) {
         return;
     }
-    let out_of_memory = (code == SIGNAL_BASE + libc::SIGKILL).then(|| oom::collect(node, job));
+    let out_of_memory = (code == SIGNAL_BASE + libc::SIGKILL).then(|| oom::collect(jobs, job));
     let mut is_over = true;
-    node.change_job(job, |r| {
+    jobs.cluster.change_job(job, |r| {
         is_over = r.state.is_over();
         if !is_over {
             r.state = JobState::Finishing;
@@ -72,37 +71,37 @@ pub(crate) fn main_ended(node: &Arc<Node>, job: u32, pid: u32, status: i32) {
     }
     let note =
         lost.then(|| "the node that was running it failed".to_owned()).or(out_of_memory.flatten());
-    if let Some(session) = node.sessions.of_job(job) {
-        session.finish(node, code, note);
+    if let Some(session) = jobs.sessions.of_job(job) {
+        session.finish(jobs, code, note);
     }
-    finish_if_empty(node, job);
+    finish_if_empty(jobs, job);
 }
 
 /// Ends a job of ours whose command has ended, if no process of it is left anywhere.
-pub(crate) fn finish_if_empty(node: &Arc<Node>, job: u32) {
-    let ours = |r: &JobRecord| r.home == node.own() && r.state == JobState::Finishing;
-    let is_finishing = node.job(job).as_ref().is_some_and(ours);
-    let is_empty_here = node.inits.get(job).is_none_or(|init| init.is_empty());
+pub(crate) fn finish_if_empty(jobs: &Arc<Jobs>, job: u32) {
+    let ours = |r: &JobRecord| r.home == jobs.node.own() && r.state == JobState::Finishing;
+    let is_finishing = jobs.cluster.job(job).as_ref().is_some_and(ours);
+    let is_empty_here = jobs.inits.get(job).is_none_or(|init| init.is_empty());
     if !is_finishing || !is_empty_here {
         return;
     }
-    oom::report(node, job);
-    let peers: Vec<u32> = node.state().up.iter().copied().collect();
+    oom::report(jobs, job);
+    let peers: Vec<u32> = jobs.cluster.state().up.iter().copied().collect();
     let request = HasProcesses { job };
-    for (_, reply) in node.call_each(&peers, &request, QUERY_TIME) {
+    for (_, reply) in jobs.cluster.call_each(&peers, &request, QUERY_TIME) {
         // Who does not answer is asked again at the next tick; who died has none.
         match reply {
             Ok(false) | Err(CallError::Down) => {}
             _ => return,
         }
     }
-    over(node, job, JobState::Ended, None);
+    over(jobs, job, JobState::Ended, None);
 }
 
 /// A job of ours is over: tells everybody and clears up.
-pub(crate) fn over(node: &Arc<Node>, job: u32, state: JobState, reason: Option<String>) {
+pub(crate) fn over(jobs: &Arc<Jobs>, job: u32, state: JobState, reason: Option<String>) {
     let mut first = false;
-    let changed = node.change_job(job, |r| {
+    let changed = jobs.cluster.change_job(job, |r| {
         first = note_end(r, state, |r| kill_all(&cgroup::instances_of(job, r.restarts)));
     });
     let Some(record) = changed.filter(|_| first) else {
@@ -110,17 +109,14 @@ pub(crate) fn over(node: &Arc<Node>, job: u32, state: JobState, reason: Option<S
     };
     let restarts = record.restarts;
     // Before its init goes: a daemon that is started anew takes one without for lost.
-    store::write(node);
-    forget_logged(node, job, restarts);
-    {
-        let mut state = node.state();
-        state.prepared.remove(&job);
-        state.lost.retain(|(of, _)| *of != job);
-    }
-    node.broadcast(ForgetJob { job, restarts });
+    store::write(&jobs.cluster);
+    forget_logged(jobs, job, restarts);
+    jobs.cluster.state().prepared.remove(&job);
+    jobs.lost().retain(|(of, _)| *of != job);
+    jobs.cluster.broadcast(ForgetJob { job, restarts });
     let cause = if record.oom_kills.is_empty() { "" } else { ", after running out of memory" };
     let status = record.status.map(|status| format!("status {status}{cause}"));
-    node.note(EventRow {
+    jobs.node.note(EventRow {
         kind: event_kind(state).into(),
         job: Some(job),
         reason: reason.or(status),
@@ -153,8 +149,8 @@ fn event_kind(over: JobState) -> EventKind {
 
 /// Ends what is left on this node of a job's runs up to this one. After success no process of them
 /// runs here. Meanwhile no init of the job can be made here; that of a later run is left alone.
-pub(crate) fn forget(node: &Arc<Node>, job: u32, upto: u32) -> anyhow::Result<()> {
-    node.inits.with(job, |slot| {
+pub(crate) fn forget(jobs: &Arc<Jobs>, job: u32, upto: u32) -> anyhow::Result<()> {
+    jobs.inits.with(job, |slot| {
         let is_old = slot.get().is_some_and(|init| init.instance.restarts <= upto);
         if is_old {
             slot.set(None);
@@ -162,20 +158,20 @@ pub(crate) fn forget(node: &Arc<Node>, job: u32, upto: u32) -> anyhow::Result<()
         let old = cgroup::instances_of(job, upto);
         let is_free = slot.get().is_none();
         if is_free {
-            node.restartables.drop_job(job);
+            jobs.restartables.drop_job(job);
         }
         if !is_old && old.is_empty() {
             return Ok(());
         }
-        let is_empty = clear_away(&old, node.time(ACTION_TIME));
-        if let Some(device) = node.device.as_ref().filter(|_| is_free) {
+        let is_empty = clear_away(&old, jobs.node.time(ACTION_TIME));
+        if let Some(device) = jobs.node.device.as_ref().filter(|_| is_free) {
             // ENOENT: the module has seen the init's end itself.
             let _ = device.job_del(job);
         }
         anyhow::ensure!(
             is_empty,
             "processes of job {job} on {} were killed but have not exited",
-            node.name()
+            jobs.node.name()
         );
         Ok(())
     })
@@ -200,18 +196,18 @@ pub(crate) fn clear_away(instances: &[Instance], time: Duration) -> bool {
 }
 
 /// [`forget`] where nobody waits for the outcome.
-pub(crate) fn forget_logged(node: &Arc<Node>, job: u32, upto: u32) {
-    if let Err(error) = forget(node, job, upto) {
+pub(crate) fn forget_logged(jobs: &Arc<Jobs>, job: u32, upto: u32) {
+    if let Err(error) = forget(jobs, job, upto) {
         log::warn!("{error:#}");
     }
 }
 
 /// The init is gone: killed with its job, or by somebody.
-fn init_gone(node: &Arc<Node>, init: &InitHandle) {
+fn init_gone(jobs: &Arc<Jobs>, init: &InitHandle) {
     let (job, pid, upto) = (init.instance.job, init.pid, init.instance.restarts);
-    let node = node.clone();
+    let jobs = jobs.clone();
     tasks::spawn(move || {
-        let was_current = node.inits.with(job, |slot| {
+        let was_current = jobs.inits.with(job, |slot| {
             let is_it = slot.get().is_some_and(|init| init.pid == pid);
             if is_it {
                 slot.set(None);
@@ -221,18 +217,18 @@ fn init_gone(node: &Arc<Node>, init: &InitHandle) {
         if !was_current {
             return;
         }
-        forget_logged(&node, job, upto);
-        let Some(record) = node.job(job) else { return };
-        if record.home != node.own() || record.state.is_over() {
+        forget_logged(&jobs, job, upto);
+        let Some(record) = jobs.cluster.job(job) else { return };
+        if record.home != jobs.node.own() || record.state.is_over() {
             return;
         }
         let killed = SIGNAL_BASE + libc::SIGKILL;
-        node.change_job(job, |r| r.status = r.status.or(Some(killed)));
+        jobs.cluster.change_job(job, |r| r.status = r.status.or(Some(killed)));
         // First: a client may take its time to read what is left.
-        over(&node, job, JobState::Ended, Some("its init was killed".into()));
-        if let Some(session) = node.sessions.of_job(job) {
+        over(&jobs, job, JobState::Ended, Some("its init was killed".into()));
+        if let Some(session) = jobs.sessions.of_job(job) {
             session.finish(
-                &node,
+                &jobs,
                 killed,
                 Some("the job's init was killed, and all of its processes with it".into()),
             );
@@ -241,12 +237,12 @@ fn init_gone(node: &Arc<Node>, init: &InitHandle) {
 }
 
 /// Sends a signal to a job's processes here; whether there are any.
-pub(crate) fn signal(node: &Node, job: u32, signal: i32) -> anyhow::Result<bool> {
+pub(crate) fn signal(jobs: &Jobs, job: u32, signal: i32) -> anyhow::Result<bool> {
     use crate::init::proto::{InitReply, InitRequest};
-    let Some(init) = node.inits.get(job) else {
+    let Some(init) = jobs.inits.get(job) else {
         return Ok(false);
     };
-    match init.call(&InitRequest::Signal { pid: -1, signal }, &[], node.time(QUERY_TIME))? {
+    match init.call(&InitRequest::Signal { pid: -1, signal }, &[], jobs.node.time(QUERY_TIME))? {
         InitReply::Failed { errno: libc::ESRCH, .. } => Ok(false),
         InitReply::Failed { errno, .. } => {
             anyhow::bail!("{}", nix::errno::Errno::from_raw(errno).desc())
@@ -256,17 +252,17 @@ pub(crate) fn signal(node: &Node, job: u32, signal: i32) -> anyhow::Result<bool>
 }
 
 /// A job that was killed has no process anywhere: its record ends too, lest it be run again.
-pub(crate) fn killed(node: &Arc<Node>, job: u32) {
-    let Some(mut record) = node.job(job) else { return };
+pub(crate) fn killed(jobs: &Arc<Jobs>, job: u32) {
+    let Some(mut record) = jobs.cluster.job(job) else { return };
     let status = SIGNAL_BASE + libc::SIGKILL;
-    if record.home == node.own() && !record.state.is_over() {
-        node.change_job(job, |r| r.status = r.status.or(Some(status)));
-        return over(node, job, JobState::Ended, Some("it was killed".into()));
+    if record.home == jobs.node.own() && !record.state.is_over() {
+        jobs.cluster.change_job(job, |r| r.status = r.status.or(Some(status)));
+        return over(jobs, job, JobState::Ended, Some("it was killed".into()));
     }
     record.state = JobState::Ended;
     record.status = Some(status);
     record.revision += 1;
-    node.publish(record);
+    jobs.cluster.publish(record);
 }
 
 /// The name of a process in an event.
@@ -275,24 +271,24 @@ pub(crate) fn process(job: u32, pid: i32) -> ProcessId {
 }
 
 /// An init that was made while the word of its job's end was under way is ended now.
-pub(crate) fn end_leftovers(node: &Arc<Node>) {
-    for job in node.inits.jobs() {
-        let is_over = node.job(job).is_none_or(|record| record.state.is_over());
-        if let Some(init) = node.inits.get(job).filter(|_| is_over) {
-            let node = node.clone();
-            tasks::spawn(move || forget_logged(&node, job, init.instance.restarts));
+pub(crate) fn end_leftovers(jobs: &Arc<Jobs>) {
+    for job in jobs.inits.jobs() {
+        let is_over = jobs.cluster.job(job).is_none_or(|record| record.state.is_over());
+        if let Some(init) = jobs.inits.get(job).filter(|_| is_over) {
+            let jobs = jobs.clone();
+            tasks::spawn(move || forget_logged(&jobs, job, init.instance.restarts));
         }
     }
 }
 
-pub(crate) fn finish_jobs(node: &Arc<Node>) {
+pub(crate) fn finish_jobs(jobs: &Arc<Jobs>) {
     let finishing: Vec<u32> = {
-        let state = node.state();
-        let ours = state.jobs.all().filter(|r| r.home == node.own());
+        let state = jobs.cluster.state();
+        let ours = state.jobs.all().filter(|r| r.home == jobs.node.own());
         ours.filter(|r| r.state == JobState::Finishing).map(|r| r.job).collect()
     };
     for job in finishing {
-        finish_if_empty(node, job);
+        finish_if_empty(jobs, job);
     }
 }
 
@@ -322,16 +318,16 @@ mod tests {
 
     #[test]
     fn a_killed_job_stays_ended() {
-        let node = crate::node::tests::node();
+        let jobs = crate::daemon::tests::daemon().jobs.clone();
         let fenced = JobRecord {
             state: JobState::Fenced,
             status: Some(245),
             ..crate::cluster::record::tests::record(3, 0)
         };
-        node.state().jobs.merge(fenced);
-        killed(&node, 3);
-        over(&node, 3, JobState::Lost, None);
-        let record = node.job(3).expect("known");
+        jobs.cluster.state().jobs.merge(fenced);
+        killed(&jobs, 3);
+        over(&jobs, 3, JobState::Lost, None);
+        let record = jobs.cluster.job(3).expect("known");
         assert_eq!((record.state, record.status), (JobState::Ended, Some(137)));
     }
 }

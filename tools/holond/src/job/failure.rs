@@ -5,13 +5,13 @@
 //! a possible majority fences its own restartable jobs ([`fence_own`]) before that majority can
 //! restart them.
 
-use super::{end, start};
+use super::{end, start, Jobs};
+use crate::cluster::listener::Superseded;
 use crate::cluster::peers::FENCE_TIME;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::takeover;
 use crate::host::{cgroup, systemd, tasks};
-use crate::node::Node;
 use holon_api::request::Restart;
 use holon_api::time::now_rfc3339;
 use holon_api::{ApiError, Code};
@@ -23,44 +23,44 @@ const WORD_TIME: Duration = Duration::from_secs(1);
 const WORD_PAUSE: Duration = Duration::from_millis(20);
 
 /// Ends runs of jobs here: all at once, then each is waited for.
-pub(crate) fn end_all(node: &Arc<Node>, runs: &[(u32, u32)]) {
+fn end_all(jobs: &Arc<Jobs>, runs: &[(u32, u32)]) {
     for (job, upto) in runs {
         end::kill_all(&cgroup::instances_of(*job, *upto));
     }
     std::thread::scope(|scope| {
         for (job, upto) in runs {
-            scope.spawn(|| end::forget_logged(node, *job, *upto));
+            scope.spawn(|| end::forget_logged(jobs, *job, *upto));
         }
     });
 }
 
 /// Without a quorum the others may start our restartable jobs again: ends them here first, unless
 /// the others are too few for that too.
-pub(crate) fn fence_own(node: &Arc<Node>) {
-    if !node.others_may_decide(None) {
+pub(crate) fn fence_own(jobs: &Arc<Jobs>) {
+    if !jobs.cluster.others_may_decide(None) {
         return;
     }
-    let ours = node.state().jobs.alive_at(node.own());
+    let ours = jobs.cluster.state().jobs.alive_at(jobs.node.own());
     for record in ours.into_iter().filter(JobRecord::runs_again) {
         log::warn!("no quorum: stopping job {}, because other nodes may restart it", record.job);
-        let node = node.clone();
-        tasks::spawn(move || fence(&node, record.job, "this node lost the quorum"));
+        let jobs = jobs.clone();
+        tasks::spawn(move || fence(&jobs, record.job, "this node lost the quorum"));
     }
 }
 
 /// Ends a restartable job of ours here, so that others may start it again.
-pub(crate) fn fence(node: &Arc<Node>, job: u32, reason: &str) {
-    end::over(node, job, JobState::Fenced, Some(reason.into()));
-    if let Some(session) = node.sessions.of_job(job) {
-        session.lose(node, reason.into());
+pub(crate) fn fence(jobs: &Arc<Jobs>, job: u32, reason: &str) {
+    end::over(jobs, job, JobState::Fenced, Some(reason.into()));
+    if let Some(session) = jobs.sessions.of_job(job) {
+        session.lose(jobs, reason.into());
     }
 }
 
 /// Whether a first process that ended with the status of a lost node was lost with one: the module
 /// says so, soon. Otherwise the program itself has chosen this status.
-pub(crate) fn was_lost(node: &Arc<Node>, job: u32, pid: u32) -> bool {
-    let end = Instant::now() + node.time(WORD_TIME);
-    while !node.state().lost.remove(&(job, pid)) {
+pub(crate) fn was_lost(jobs: &Arc<Jobs>, job: u32, pid: u32) -> bool {
+    let end = Instant::now() + jobs.node.time(WORD_TIME);
+    while !jobs.lost().remove(&(job, pid)) {
         if Instant::now() > end {
             return false;
         }
@@ -70,21 +70,21 @@ pub(crate) fn was_lost(node: &Arc<Node>, job: u32, pid: u32) -> bool {
 }
 
 /// A first process was lost with the node that it ran on: runs it again if its job wants that.
-pub(crate) fn run_again_here(node: &Arc<Node>, job: u32) -> bool {
-    if node.job(job).is_none_or(|record| record.restart != Restart::Exec) {
+pub(crate) fn run_again_here(jobs: &Arc<Jobs>, job: u32) -> bool {
+    if jobs.cluster.job(job).is_none_or(|record| record.restart != Restart::Exec) {
         return false;
     }
-    let Some(record) = node.state().jobs.command_starts(node.own(), job) else {
+    let Some(record) = jobs.cluster.state().jobs.command_starts(jobs.node.own(), job) else {
         return false;
     };
-    node.broadcast(UpdateJobs { records: vec![record.clone()] });
+    jobs.cluster.broadcast(UpdateJobs { records: vec![record.clone()] });
     // A node that was merely cut off may still run it. It notices that as we do, and ends it.
-    std::thread::sleep(node.time(FENCE_TIME));
-    if !node.has_quorum() {
+    std::thread::sleep(jobs.node.time(FENCE_TIME));
+    if !jobs.cluster.has_quorum() {
         log::warn!("no quorum: job {job} is not restarted");
         return false;
     }
-    match start::respawn(node, &record) {
+    match start::respawn(jobs, &record) {
         Ok(()) => true,
         Err(error) => {
             log::warn!("cannot restart job {job}: {error}");
@@ -94,44 +94,67 @@ pub(crate) fn run_again_here(node: &Arc<Node>, job: u32) -> bool {
 }
 
 /// This node is to be a job's new home.
-pub(crate) fn taken_over(node: &Arc<Node>, mut record: JobRecord) -> Result<(), ApiError> {
+pub(crate) fn taken_over(jobs: &Arc<Jobs>, mut record: JobRecord) -> Result<(), ApiError> {
     let job = record.job;
     let refuse =
         |why: String| ApiError::new(Code::Refused, format!("cannot restart job {job}"), why);
     if systemd::has_begun() {
         return Err(refuse("this node is shutting down".into()));
     }
-    let before = match node.job(job).filter(|known| known.restarts + 1 == record.restarts) {
+    let before = match jobs.cluster.job(job).filter(|known| known.restarts + 1 == record.restarts) {
         Some(before) => before,
         None => return Err(refuse("this node has a record of a different run".into())),
     };
-    if let Some(why) = record.account.stranger(&node.config.name(before.home), node.name()) {
+    if let Some(why) =
+        record.account.stranger(&jobs.node.config.name(before.home), jobs.node.name())
+    {
         return Err(refuse(why));
     }
-    if !takeover::is_gone(node, &before) {
+    if !takeover::is_gone(&jobs.cluster, &before) {
         return Err(refuse("a majority has not confirmed that its home is down".into()));
     }
-    end::forget(node, job, before.restarts).map_err(|error| refuse(format!("{error:#}")))?;
+    end::forget(jobs, job, before.restarts).map_err(|error| refuse(format!("{error:#}")))?;
     record.taken_over = Some(now_rfc3339());
-    if !node.state().jobs.merge(record.clone()) {
+    if !jobs.cluster.state().jobs.merge(record.clone()) {
         return Err(refuse("this node has a newer record".into()));
     }
-    if !takeover::is_accepted(node, &record) {
+    if !takeover::is_accepted(&jobs.cluster, &record) {
         let reason = "a majority did not accept its new home";
-        end::over(node, job, JobState::Fenced, Some(reason.into()));
+        end::over(jobs, job, JobState::Fenced, Some(reason.into()));
         return Err(refuse(reason.into()));
     }
     let Some(mut spec) = record.spec.as_deref().cloned() else {
-        end::over(node, job, JobState::Lost, Some("its record contains no command".into()));
+        end::over(jobs, job, JobState::Lost, Some("its record contains no command".into()));
         return Ok(());
     };
     // The terminal and the client went down with the old home.
     spec.terminal = None;
-    let result = start::start_record(node, &record, spec, None, Vec::new());
+    let result = start::start_record(jobs, &record, spec, None, Vec::new());
     if let Err(error) = &result {
         // A node that goes down starts nothing: another can.
         let state = if systemd::is_near() { JobState::Fenced } else { JobState::Lost };
-        end::over(node, job, state, Some(error.to_string()));
+        end::over(jobs, job, state, Some(error.to_string()));
     }
     result.map(drop)
+}
+
+/// Handles the loss of a peer: fences this home's jobs if the quorum is gone, and kills the local
+/// processes of that peer's jobs.
+pub(crate) fn on_peer_down(jobs: &Arc<Jobs>, slot: u32) {
+    fence_own(jobs);
+    let orphans = jobs.cluster.state().jobs.alive_at(slot);
+    let leftovers: Vec<(u32, u32)> = orphans.iter().map(|r| (r.job, r.restarts)).collect();
+    let jobs = jobs.clone();
+    tasks::spawn(move || end_all(&jobs, &leftovers));
+}
+
+/// Cleans up, in the background, after runs of a job that have ended or were replaced.
+pub(crate) fn on_superseded(jobs: &Arc<Jobs>, run: Superseded) {
+    let jobs = jobs.clone();
+    tasks::spawn(move || {
+        end::forget_logged(&jobs, run.job, run.upto);
+        if let Some(session) = jobs.sessions.of_job(run.job).filter(|_| run.was_ours) {
+            session.lose(&jobs, format!("restarted on {}", jobs.node.config.name(run.home)));
+        }
+    });
 }

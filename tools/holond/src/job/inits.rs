@@ -114,6 +114,11 @@ impl Inits {
         result
     }
 
+    /// The PIDs of all inits.
+    pub(crate) fn pids(&self) -> Vec<i32> {
+        self.jobs().into_iter().filter_map(|job| self.get(job)).map(|init| init.pid).collect()
+    }
+
     /// Jobs that have an init here.
     pub(crate) fn jobs(&self) -> Vec<u32> {
         let slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);

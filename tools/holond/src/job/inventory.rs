@@ -1,10 +1,9 @@
 //! Operations on this node: reports its load and processes, applies cordons, and removes idle job
 //! namespaces.
 
-use super::end;
+use super::{end, Jobs};
 use crate::cluster::load;
 use crate::host::{cgroup, ps};
-use crate::node::Node;
 use holon_api::rows::{Left, ProcessRow};
 use holon_api::{ApiError, Code, ProcessId};
 use holon_uapi::proc::ProcInfo;
@@ -17,12 +16,12 @@ pub(crate) const COMMANDS_LEN_MAX: usize = 2 << 20;
 
 /// Processes that run here. One of another node's that the module does not know is being made, or
 /// has just left; an error if it does not tell which it knows.
-pub(crate) fn rows(node: &Node) -> Result<Vec<ProcessRow>, ApiError> {
-    let Seen { rows, known, .. } = look(node);
+pub(crate) fn rows(jobs: &Jobs) -> Result<Vec<ProcessRow>, ApiError> {
+    let Seen { rows, known, .. } = look(jobs);
     let what = "cannot list processes";
     let known = known.map_err(|errno| ApiError::new(Code::Failure, what, errno))?;
     let is_ours = |id: ProcessId| {
-        id.origin_slot() == node.own()
+        id.origin_slot() == jobs.node.own()
             || known.iter().any(|it| it.job == id.job && it.pid.unsigned_abs() == id.pid)
     };
     let mut rows: Vec<ProcessRow> = rows.into_values().filter(|row| is_ours(row.id)).collect();
@@ -32,8 +31,8 @@ pub(crate) fn rows(node: &Node) -> Result<Vec<ProcessRow>, ApiError> {
 }
 
 /// All that may run here, by their numbers here.
-pub(crate) fn numbered_rows(node: &Node) -> HashMap<u32, ProcessRow> {
-    look(node).rows
+pub(crate) fn numbered_rows(jobs: &Jobs) -> HashMap<u32, ProcessRow> {
+    look(jobs).rows
 }
 
 /// What a look at this node's processes gave.
@@ -46,42 +45,43 @@ struct Seen {
     known: nix::Result<Vec<ProcInfo>>,
 }
 
-fn look(node: &Node) -> Seen {
+fn look(jobs: &Jobs) -> Seen {
     // By their cgroups: those of a job that this daemon has no record of run as well.
     let (found, unread) = ps::find(&cgroup::instances());
-    let swapped = node.device.as_ref().and_then(|d| d.memory_of(None).ok()).unwrap_or_default();
-    let known = match node.device.as_ref().map(|device| device.processes()) {
+    let swapped =
+        jobs.node.device.as_ref().and_then(|d| d.memory_of(None).ok()).unwrap_or_default();
+    let known = match jobs.node.device.as_ref().map(|device| device.processes()) {
         // A module that moves none.
         None | Some(Err(Errno::ENOTTY)) => Ok(Vec::new()),
         Some(known) => known,
     };
     let home = |job| {
-        let state = node.state();
+        let state = jobs.cluster.state();
         state.jobs.get(job).map(|r| ps::JobFacts {
-            home: node.config.name(r.home),
+            home: jobs.node.config.name(r.home),
             uid: r.account.uid,
             user: r.account.name.clone(),
         })
     };
     let told = known.as_deref().unwrap_or_default();
     let elsewhere = ps::Elsewhere { known: told, swapped: &swapped };
-    let name = |slot| node.config.name(slot);
-    let rows = ps::rows((&name, node.own()), found, &elsewhere, &node.commands, &home);
+    let name = |slot| jobs.node.config.name(slot);
+    let rows = ps::rows((&name, jobs.node.own()), found, &elsewhere, &jobs.commands, &home);
     Seen { rows, unread, known }
 }
 
 /// What of Holon's is here; counted by the module, jobs and running processes by us.
-pub(crate) fn left(node: &Node) -> Result<Left, ApiError> {
-    let seen = look(node);
+pub(crate) fn left(jobs: &Jobs) -> Result<Left, ApiError> {
+    let seen = look(jobs);
     let running = u32::try_from(seen.rows.len()).unwrap_or(u32::MAX).saturating_add(seen.unread);
-    let jobs = load::count_jobs(node.state().jobs.all(), node.own());
-    let clients = u32::try_from(node.sessions.count_remotes()).unwrap_or(u32::MAX);
-    let left = Left { jobs, running, clients, ..Left::default() };
+    let homed = load::count_jobs(jobs.cluster.state().jobs.all(), jobs.node.own());
+    let clients = u32::try_from(jobs.sessions.count_remotes()).unwrap_or(u32::MAX);
+    let left = Left { jobs: homed, running, clients, ..Left::default() };
     let what = "cannot determine what remains on the node";
-    if node.is_blind() {
-        return Err(ApiError::new(Code::NotReady, what, &node.module_problem));
+    if jobs.node.is_blind() {
+        return Err(ApiError::new(Code::NotReady, what, &jobs.node.module_problem));
     }
-    let Some(device) = &node.device else {
+    let Some(device) = &jobs.node.device else {
         return Ok(left);
     };
     let counts = device.counts().map_err(|e| ApiError::new(Code::Failure, what, e))?;
@@ -97,11 +97,11 @@ pub(crate) fn left(node: &Node) -> Result<Left, ApiError> {
 }
 
 /// Ends the inits of other homes' jobs that have no process here.
-pub(crate) fn tidy(node: &Arc<Node>) {
-    for job in node.inits.jobs() {
-        let is_home = node.job(job).is_some_and(|r| r.home == node.own());
-        if let Some(init) = node.inits.get(job).filter(|init| !is_home && init.is_empty()) {
-            end::forget_logged(node, job, init.instance.restarts);
+pub(crate) fn tidy(jobs: &Arc<Jobs>) {
+    for job in jobs.inits.jobs() {
+        let is_home = jobs.cluster.job(job).is_some_and(|r| r.home == jobs.node.own());
+        if let Some(init) = jobs.inits.get(job).filter(|init| !is_home && init.is_empty()) {
+            end::forget_logged(jobs, job, init.instance.restarts);
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Lists the jobs and processes of the whole cluster.
 
 use super::requests::ListProcesses;
+use super::Jobs;
 use crate::cluster::record::JobState;
 use crate::host::ps;
-use crate::node::Node;
 use crate::rpc::QUERY_TIME;
 use holon_api::rows::{JobRow, List, ProcessRow};
 use holon_api::ProcessState;
@@ -14,13 +14,13 @@ use std::sync::Arc;
 const COMMANDS_LEN_MAX: usize = 4 << 20;
 
 /// All processes of all jobs.
-pub(crate) fn processes(node: &Arc<Node>) -> List<ProcessRow> {
+pub(crate) fn processes(jobs: &Arc<Jobs>) -> List<ProcessRow> {
     let mut list = List::new("ProcessList", Vec::new());
-    let up = node.all_up();
-    for (slot, reply) in node.call_each(&up, &ListProcesses, QUERY_TIME) {
+    let up = jobs.cluster.all_up();
+    for (slot, reply) in jobs.cluster.call_each(&up, &ListProcesses, QUERY_TIME) {
         match reply {
             Ok(rows) => list.items.extend(rows),
-            _ => list.missing.push(node.config.name(slot)),
+            _ => list.missing.push(jobs.node.config.name(slot)),
         }
     }
     list.items = merge(list.items);
@@ -37,21 +37,21 @@ fn merge(mut rows: Vec<ProcessRow>) -> Vec<ProcessRow> {
 }
 
 /// Jobs.
-pub(crate) fn jobs(node: &Arc<Node>, all: bool) -> List<JobRow> {
-    let processes = processes(node);
+pub(crate) fn jobs(jobs: &Arc<Jobs>, all: bool) -> List<JobRow> {
+    let processes = processes(jobs);
     let mut counts: HashMap<u32, u32> = HashMap::new();
     for row in &processes.items {
         *counts.entry(row.job).or_default() += 1;
     }
-    let state = node.state();
+    let state = jobs.cluster.state();
     let mut list = List::new("JobList", Vec::new());
     list.missing = processes.missing;
     for record in
         state.jobs.all().filter(|r| all || !r.state.is_over() || r.state == JobState::Fenced)
     {
         let count = counts.get(&record.job).copied().unwrap_or(0);
-        let mut row = record.row(node.config.name(record.home), count);
-        let home_is_up = record.home == node.own() || state.up.contains(&record.home);
+        let mut row = record.row(jobs.node.config.name(record.home), count);
+        let home_is_up = record.home == jobs.node.own() || state.up.contains(&record.home);
         if !home_is_up && !record.state.is_over() {
             row.state = "home-down".into();
         }

@@ -3,8 +3,8 @@
 //! When a log exceeds its limit, its older part is discarded. This is never silent: the file then
 //! starts with a notice, the job record is marked, and an event is logged once.
 
+use super::Jobs;
 use crate::cluster::record::{log_path, LOG_DIR};
-use crate::node::Node;
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
 use holon_uapi::proc::ROLE_SURROGATE;
@@ -36,14 +36,14 @@ const PUNCH: FallocateFlags =
 
 /// Cuts the logs of this node's jobs that have grown too long. Called each second; what was written
 /// in the last one of a job is cut after its end.
-pub(crate) fn cut(node: &Arc<Node>) {
+pub(crate) fn cut(jobs: &Arc<Jobs>) {
     let ours: Vec<(u32, u32, bool)> = {
-        let state = node.state();
-        let ours = state.jobs.all().filter(|r| r.home == node.own());
+        let state = jobs.cluster.state();
+        let ours = state.jobs.all().filter(|r| r.home == jobs.node.own());
         ours.map(|r| (r.job, r.account.uid, !r.state.is_over())).collect()
     };
     // Asked for a log that is too long alone.
-    let away = LazyCell::new(|| jobs_with_processes_elsewhere(node));
+    let away = LazyCell::new(|| jobs_with_processes_elsewhere(jobs));
     let running = |of: u32| ours.iter().filter(|(_, uid, runs)| *runs && *uid == of).count();
     let mut shares: HashMap<u32, u64> = HashMap::new();
     for (job, uid, _) in &ours {
@@ -53,25 +53,25 @@ pub(crate) fn cut(node: &Arc<Node>) {
         });
         let path = log_path(*job);
         match cut_one(&path, share, || away.contains(job)) {
-            Ok(true) => report_dropped(node, *job, share),
+            Ok(true) => report_dropped(jobs, *job, share),
             Ok(false) => {}
             Err(error) => log::warn!("cannot trim {}: {error}", path.display()),
         }
     }
 }
 
-fn report_dropped(node: &Arc<Node>, job: u32, limit: u64) {
-    if node.job(job).is_none_or(|record| record.output_dropped) {
+fn report_dropped(jobs: &Arc<Jobs>, job: u32, limit: u64) {
+    if jobs.cluster.job(job).is_none_or(|record| record.output_dropped) {
         return;
     }
-    node.change_job(job, |record| record.output_dropped = true);
+    jobs.cluster.change_job(job, |record| record.output_dropped = true);
     let reason = format!(
         "{} exceeded {} KiB, so older output is discarded; redirect the output to a file to keep \
          all of it",
         log_path(job).display(),
         limit >> 10
     );
-    node.note(EventRow {
+    jobs.node.note(EventRow {
         kind: EventKind::OutputDropped.into(),
         job: Some(job),
         reason: Some(reason),
@@ -79,8 +79,8 @@ fn report_dropped(node: &Arc<Node>, job: u32, limit: u64) {
     });
 }
 
-fn jobs_with_processes_elsewhere(node: &Node) -> BTreeSet<u32> {
-    let known = node.device.as_ref().and_then(|device| device.processes().ok());
+fn jobs_with_processes_elsewhere(jobs: &Jobs) -> BTreeSet<u32> {
+    let known = jobs.node.device.as_ref().and_then(|device| device.processes().ok());
     let surrogates = known.into_iter().flatten().filter(|it| it.role == ROLE_SURROGATE);
     surrogates.map(|it| it.job).collect()
 }
@@ -152,9 +152,15 @@ struct Old {
 }
 
 /// Removes the oldest logs of users whose logs take up too much. Called now and then.
-pub(crate) fn remove_old(node: &Node) {
-    let alive: BTreeSet<PathBuf> =
-        node.state().jobs.alive_at(node.own()).iter().map(|r| log_path(r.job)).collect();
+pub(crate) fn remove_old(jobs: &Jobs) {
+    let alive: BTreeSet<PathBuf> = jobs
+        .cluster
+        .state()
+        .jobs
+        .alive_at(jobs.node.own())
+        .iter()
+        .map(|r| log_path(r.job))
+        .collect();
     let entries = fs::read_dir(LOG_DIR).into_iter().flatten().flatten();
     let old = |entry: fs::DirEntry| {
         let path = Some(entry.path()).filter(|path| !alive.contains(path) && is_log(path))?;

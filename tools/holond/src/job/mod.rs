@@ -17,3 +17,62 @@ pub(crate) mod session;
 pub(crate) mod start;
 pub(crate) mod stdio;
 pub(crate) mod streams;
+
+use crate::cluster::Cluster;
+use crate::host::ps::Commands;
+use crate::node::Node;
+use inits::Inits;
+use session::Sessions;
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use streams::Restartables;
+
+/// How long loads are polled on every tick after a job has started or a program was placed.
+const ACTIVE_TICKS: u32 = 10;
+
+/// What this node has of jobs, apart from their replicated records.
+pub(crate) struct Jobs {
+    pub(crate) node: Arc<Node>,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) inits: Inits,
+    pub(crate) sessions: Sessions,
+    pub(crate) restartables: Restartables,
+    pub(crate) commands: Commands,
+    lost: Mutex<BTreeSet<(u32, u32)>>,
+    /// For how many more ticks the loads of all nodes are polled.
+    active_ticks: AtomicU32,
+}
+
+impl Jobs {
+    pub(crate) fn new(cluster: &Arc<Cluster>) -> Arc<Self> {
+        let jobs = Arc::new(Self {
+            node: cluster.node.clone(),
+            cluster: cluster.clone(),
+            inits: Inits::default(),
+            sessions: Sessions::new(cluster.node.life),
+            restartables: Restartables::default(),
+            commands: Commands::default(),
+            lost: Mutex::default(),
+            active_ticks: AtomicU32::default(),
+        });
+        requests::register(&jobs);
+        jobs
+    }
+
+    /// The job and PID of each process whose body was lost with its node.
+    pub(crate) fn lost(&self) -> MutexGuard<'_, BTreeSet<(u32, u32)>> {
+        self.lost.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records that programs may be placed from this node soon.
+    pub(crate) fn note_activity(&self) {
+        self.active_ticks.store(ACTIVE_TICKS, Ordering::Relaxed);
+    }
+
+    /// Counts one tick, and returns whether it follows recent activity.
+    pub(crate) fn take_active_tick(&self) -> bool {
+        let count_down = |ticks: u32| ticks.checked_sub(1);
+        self.active_ticks.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count_down).is_ok()
+    }
+}

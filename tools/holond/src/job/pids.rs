@@ -4,9 +4,9 @@
 //! to avoid allocating their PIDs again.
 
 use super::requests::ListPids;
+use super::Jobs;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::cgroup::{self, Instance};
-use crate::node::Node;
 use holon_api::id::{pid_range, SLOTS_MAX};
 use std::fs;
 use std::sync::Arc;
@@ -18,26 +18,30 @@ const ASK_TIME: Duration = Duration::from_millis(500);
 const BLOCK: u32 = 64;
 
 /// Asks all peers at once. A node can't know whether the job ran on it before its last boot.
-pub(super) fn ask(node: &Arc<Node>, record: &JobRecord) -> Vec<u32> {
+pub(super) fn ask(jobs: &Arc<Jobs>, record: &JobRecord) -> Vec<u32> {
     // A run does not outlive the init at its home.
-    if record.home == node.own() || record.state == JobState::Starting {
+    if record.home == jobs.node.own() || record.state == JobState::Starting {
         return Vec::new();
     }
-    let (instance, slot) = (Instance { job: record.job, restarts: record.restarts }, node.own());
-    let peers: Vec<u32> = node.state().up.iter().copied().collect();
+    let (instance, slot) =
+        (Instance { job: record.job, restarts: record.restarts }, jobs.node.own());
+    let peers: Vec<u32> = jobs.cluster.state().up.iter().copied().collect();
     let mut all = Vec::new();
-    for (peer, answer) in node.call_each(&peers, &ListPids { instance, slot }, ASK_TIME) {
+    for (peer, answer) in jobs.cluster.call_each(&peers, &ListPids { instance, slot }, ASK_TIME) {
         match answer {
             Ok(numbers) => all.extend(numbers),
-            _ => log::info!("{} did not report the PIDs of job {instance}", node.config.name(peer)),
+            _ => log::info!(
+                "{} did not report the PIDs of job {instance}",
+                jobs.node.config.name(peer)
+            ),
         }
     }
     thinned(all, slot)
 }
 
 /// Those of a slot's range that the job's threads, groups and sessions have here.
-pub(crate) fn here(node: &Node, instance: Instance, slot: u32) -> Vec<u32> {
-    if slot >= SLOTS_MAX || node.inits.get(instance.job).is_none() {
+pub(crate) fn here(jobs: &Jobs, instance: Instance, slot: u32) -> Vec<u32> {
+    if slot >= SLOTS_MAX || jobs.inits.get(instance.job).is_none() {
         return Vec::new();
     }
     let threads = |pid| fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();

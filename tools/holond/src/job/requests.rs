@@ -1,11 +1,10 @@
 //! The requests about the processes and namespaces of jobs, and their handlers.
 
 use super::session::{deliver, SessionOutput};
-use super::{end, failure, inventory, oom, pids, start};
+use super::{end, failure, inventory, oom, pids, start, Jobs};
 use crate::cluster::requests::{ForgetJob, TakeOver};
 use crate::host::cgroup::Instance;
 use crate::host::clock::Clocks;
-use crate::node::Node;
 use crate::rpc::request;
 use holon_api::rows::{Left, ProcessRow};
 use holon_api::{ApiError, Code, ProcessId};
@@ -103,56 +102,56 @@ pub(crate) struct RemoveIdleInits;
 request!(RemoveIdleInits => ());
 
 /// Adds the handlers of this folder.
-pub(crate) fn register(node: &Arc<Node>) {
-    let handlers = &node.handlers;
-    handlers.add(node, |node, Prepare { job }, envelope| {
-        let record = start::find_record(node, job, envelope.from);
-        record.map_or(Ok(()), |record| start::prepare(node, &record))
+pub(crate) fn register(jobs: &Arc<Jobs>) {
+    let handlers = &jobs.cluster.handlers;
+    handlers.add(jobs, |jobs, Prepare { job }, envelope| {
+        let record = start::find_record(jobs, job, envelope.from);
+        record.map_or(Ok(()), |record| start::prepare(jobs, &record))
     });
-    handlers.add(node, |_, ReadClocks, _| Ok(Clocks::now()));
-    handlers.add(node, |node, ListPids { instance, slot }, _| Ok(pids::here(node, instance, slot)));
-    handlers.add(node, |node, ListProcesses, _| inventory::rows(node));
-    handlers.add(node, |node, SetCommand { process, command }, _| {
-        node.commands.note(process, command);
+    handlers.add(jobs, |_, ReadClocks, _| Ok(Clocks::now()));
+    handlers.add(jobs, |jobs, ListPids { instance, slot }, _| Ok(pids::here(jobs, instance, slot)));
+    handlers.add(jobs, |jobs, ListProcesses, _| inventory::rows(jobs));
+    handlers.add(jobs, |jobs, SetCommand { process, command }, _| {
+        jobs.commands.note(process, command);
         Ok(())
     });
-    handlers.add(node, |node, SignalJob { job, signal }, _| {
+    handlers.add(jobs, |jobs, SignalJob { job, signal }, _| {
         let failed = |error| ApiError::new(Code::Failure, "cannot signal the job", error);
-        end::signal(node, job, signal).map_err(failed)
+        end::signal(jobs, job, signal).map_err(failed)
     });
-    handlers.add(node, |node, HasProcesses { job }, _| {
+    handlers.add(jobs, |jobs, HasProcesses { job }, _| {
         // The job may end with this reply, and its cgroup's counters with it.
-        oom::report(node, job);
-        Ok(node.inits.get(job).is_some_and(|init| !init.is_empty()))
+        oom::report(jobs, job);
+        Ok(jobs.inits.get(job).is_some_and(|init| !init.is_empty()))
     });
-    handlers.add(node, |node, MarkKilled { job }, _| {
-        end::killed(node, job);
+    handlers.add(jobs, |jobs, MarkKilled { job }, _| {
+        end::killed(jobs, job);
         Ok(())
     });
-    handlers.add(node, |node, OomKilled { job, count }, envelope| {
-        oom::record(node, job, envelope.from, count);
+    handlers.add(jobs, |jobs, OomKilled { job, count }, envelope| {
+        oom::record(jobs, job, envelope.from, count);
         Ok(())
     });
-    handlers.add(node, |node, ReportOom { job }, _| {
-        oom::report(node, job);
+    handlers.add(jobs, |jobs, ReportOom { job }, _| {
+        oom::report(jobs, job);
         Ok(())
     });
-    handlers.add(node, |node, DeliverOutput { session, output }, envelope| {
-        let remote = node.sessions.remote(session);
+    handlers.add(jobs, |jobs, DeliverOutput { session, output }, envelope| {
+        let remote = jobs.sessions.remote(session);
         if remote.is_some_and(|remote| deliver(&remote.connection, &output, &envelope.blob)) {
             return Ok(());
         }
         let what = "cannot deliver the job's output";
         Err(ApiError::new(Code::Cancelled, what, "the client has disconnected"))
     });
-    handlers.add(node, |node, CountRemaining, _| inventory::left(node));
-    handlers.add(node, |node, RemoveIdleInits, _| {
-        inventory::tidy(node);
+    handlers.add(jobs, |jobs, CountRemaining, _| inventory::left(jobs));
+    handlers.add(jobs, |jobs, RemoveIdleInits, _| {
+        inventory::tidy(jobs);
         Ok(())
     });
-    handlers.add(node, |node, TakeOver { record }, _| failure::taken_over(node, record));
-    handlers.add(node, |node, ForgetJob { job, restarts }, _| {
+    handlers.add(jobs, |jobs, TakeOver { record }, _| failure::taken_over(jobs, record));
+    handlers.add(jobs, |jobs, ForgetJob { job, restarts }, _| {
         let failed = |error| ApiError::new(Code::Failure, "cannot end the job", error);
-        end::forget(node, job, restarts).map_err(failed)
+        end::forget(jobs, job, restarts).map_err(failed)
     });
 }

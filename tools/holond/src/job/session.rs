@@ -8,11 +8,10 @@
 //! Data is sent one chunk at a time, and the next chunk only after the previous one was accepted,
 //! so a slow reader slows the writer instead of filling a buffer.
 
-use super::fd_store;
 use super::requests::DeliverOutput;
 use super::stdio::Ours;
+use super::{fd_store, Jobs};
 use crate::host::{sys, tasks};
-use crate::node::Node;
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, WindowSize};
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
@@ -224,7 +223,7 @@ impl Sessions {
 
 /// Begins a session and its pumps.
 pub(crate) fn begin(
-    node: &Arc<Node>,
+    jobs: &Arc<Jobs>,
     job: u32,
     client: Client,
     ours: Ours,
@@ -236,7 +235,7 @@ pub(crate) fn begin(
         _ => None,
     };
     let session = Arc::new(Session {
-        id: node.sessions.number(),
+        id: jobs.sessions.number(),
         job,
         client,
         input: Mutex::default(),
@@ -247,20 +246,20 @@ pub(crate) fn begin(
         is_cut: AtomicBool::new(false),
         unsent: Mutex::new(ours.unsent),
     });
-    node.sessions.homes().insert(session.id, session.clone());
+    jobs.sessions.homes().insert(session.id, session.clone());
     if let Some(terminal) = &session.terminal {
         fd_store::keep(job, terminal.as_fd());
     }
     if let Some(input) = ours.input {
-        session.start_input(node, input);
+        session.start_input(jobs, input);
     }
     for (from, output) in
         [(ours.output, SessionOutput::Stdout), (ours.errors, SessionOutput::Stderr)]
     {
         if let Some(from) = from {
-            let (node, worker) = (node.clone(), session.clone());
+            let (jobs, worker) = (jobs.clone(), session.clone());
             let done = done_seen.try_clone()?;
-            let pump = std::thread::spawn(move || worker.pump(&node, from.into(), &output, &done));
+            let pump = std::thread::spawn(move || worker.pump(&jobs, from.into(), &output, &done));
             session.pumps.lock().unwrap_or_else(PoisonError::into_inner).push(pump);
         }
     }
@@ -268,16 +267,16 @@ pub(crate) fn begin(
 }
 
 impl Session {
-    fn start_input(self: &Arc<Self>, node: &Arc<Node>, input: OwnedFd) {
+    fn start_input(self: &Arc<Self>, jobs: &Arc<Jobs>, input: OwnedFd) {
         let (sender, pieces) = sync_channel::<Vec<u8>>(PIECES_MAX);
         *self.input.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
-        let (node, session) = (node.clone(), self.clone());
+        let (jobs, session) = (jobs.clone(), self.clone());
         tasks::spawn(move || {
             let mut input = File::from(input);
             for piece in pieces {
                 // The command may have closed its stdin: then the bytes go nowhere, as in a pipe.
                 let _ = input.write_all(&piece);
-                session.emit(&node, &SessionOutput::StdinTaken, &[]);
+                session.emit(&jobs, &SessionOutput::StdinTaken, &[]);
             }
         });
     }
@@ -311,10 +310,10 @@ impl Session {
         }
     }
 
-    fn pump(&self, node: &Arc<Node>, mut from: File, output: &SessionOutput, done: &PipeReader) {
+    fn pump(&self, jobs: &Arc<Jobs>, mut from: File, output: &SessionOutput, done: &PipeReader) {
         let before = self.unsent().clone();
         if !before.is_empty() {
-            if !self.emit(node, output, &before) {
+            if !self.emit(jobs, output, &before) {
                 return;
             }
             self.unsent().clear();
@@ -337,7 +336,7 @@ impl Session {
                 (false, false) => continue,
             }
             let got = self.read(&mut from, &mut buffer);
-            if got == 0 || !self.emit(node, output, &buffer[..got]) {
+            if got == 0 || !self.emit(jobs, output, &buffer[..got]) {
                 return;
             }
             self.unsent().clear();
@@ -364,37 +363,37 @@ impl Session {
     }
 
     /// Sends to the client; false if it is gone.
-    fn emit(&self, node: &Arc<Node>, output: &SessionOutput, bytes: &[u8]) -> bool {
+    fn emit(&self, jobs: &Arc<Jobs>, output: &SessionOutput, bytes: &[u8]) -> bool {
         match &self.client {
             Client::Local(connection) => deliver(connection, output, bytes),
             Client::Peer(slot, session) => {
                 let request = DeliverOutput { session: *session, output: output.clone() };
-                node.call_with_blob(*slot, &request, bytes, PIECE_TIME).is_ok()
+                jobs.cluster.call_with_blob(*slot, &request, bytes, PIECE_TIME).is_ok()
             }
         }
     }
 
     /// The command has ended: sends what is left of its output, then its status.
-    pub(crate) fn finish(&self, node: &Arc<Node>, status: i32, note: Option<String>) {
-        self.end(node, &SessionOutput::Exited { status, note, again: false });
+    pub(crate) fn finish(&self, jobs: &Arc<Jobs>, status: i32, note: Option<String>) {
+        self.end(jobs, &SessionOutput::Exited { status, note, again: false });
     }
 
     /// This run of the job is lost, for a reason: its client may go on with the next one.
-    pub(crate) fn lose(&self, node: &Arc<Node>, why: String) {
+    pub(crate) fn lose(&self, jobs: &Arc<Jobs>, why: String) {
         let status = holon_api::EXIT_NODE_LOST;
-        self.end(node, &SessionOutput::Exited { status, note: Some(why), again: true });
+        self.end(jobs, &SessionOutput::Exited { status, note: Some(why), again: true });
     }
 
-    fn end(&self, node: &Arc<Node>, last: &SessionOutput) {
+    fn end(&self, jobs: &Arc<Jobs>, last: &SessionOutput) {
         self.done.lock().unwrap_or_else(PoisonError::into_inner).take();
         let pumps: Vec<_> =
             self.pumps.lock().unwrap_or_else(PoisonError::into_inner).drain(..).collect();
         for pump in pumps {
             let _ = pump.join();
         }
-        self.emit(node, last, &[]);
+        self.emit(jobs, last, &[]);
         self.input.lock().unwrap_or_else(PoisonError::into_inner).take();
-        node.sessions.remove(self.id);
+        jobs.sessions.remove(self.id);
     }
 }
 

@@ -4,7 +4,7 @@ use super::init_handle::InitHandle;
 use super::requests::ReadClocks;
 use super::session::{self, Client};
 use super::stdio::{self, Ours, Stdio};
-use super::{end, inits, quota};
+use super::{end, inits, quota, Jobs};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::{GetJob, UpdateJobs};
 use crate::cluster::{number, store};
@@ -12,7 +12,6 @@ use crate::host::cgroup::Instance;
 use crate::host::users::Account;
 use crate::host::{clock, tasks};
 use crate::init::proto::{InitConfig, InitReply, InitRequest, SpawnSpec, SpawnStep, View};
-use crate::node::Node;
 use crate::restore::failed_at;
 use crate::rpc::{ACTION_TIME, QUERY_TIME};
 use anyhow::{Context, Result};
@@ -43,52 +42,52 @@ fn cant(why: impl std::fmt::Display) -> ApiError {
 
 /// Starts a job whose home is this node.
 pub(crate) fn start(
-    node: &Arc<Node>,
+    jobs: &Arc<Jobs>,
     spec: RunSpec,
     account: Account,
     client: Option<Client>,
     fds: Vec<OwnedFd>,
 ) -> Result<Started, ApiError> {
-    let cordoned = node.state().cordons.why(node.own()).cloned();
+    let cordoned = jobs.cluster.state().cordons.why(jobs.node.own()).cloned();
     if let Some(reason) = cordoned {
-        return Err(cant(format!("{} is cordoned: {reason}", node.name()))
+        return Err(cant(format!("{} is cordoned: {reason}", jobs.node.name()))
             .fix("choose another node with --on, or run `clusterctl undrain` for this one"));
     }
-    let new = record(node, 0, &spec, &account);
-    if let Some(problem) = quota::problem(node.state().jobs.all(), &account, &new) {
+    let new = record(jobs, 0, &spec, &account);
+    if let Some(problem) = quota::problem(jobs.cluster.state().jobs.all(), &account, &new) {
         return Err(cant(problem).fix("end some jobs first; see `clusterctl job list`"));
     }
-    if spec.restart == Restart::Exec && !fds.is_empty() && !node.restartables.admits(account.uid) {
+    if spec.restart == Restart::Exec && !fds.is_empty() && !jobs.restartables.admits(account.uid) {
         let why = format!(
             "the standard streams of too many ended jobs of {} block on close",
             account.name
         );
         return Err(cant(why).fix("check the file systems or sockets behind them, or use --detach"));
     }
-    let record = numbered(node, &spec, &account)?;
+    let record = numbered(jobs, &spec, &account)?;
     let job = record.job;
     // When its record is known, so that whoever loses the quorum from then on ends it.
-    let result = match spec.restart == Restart::Exec && node.others_may_decide(None) {
+    let result = match spec.restart == Restart::Exec && jobs.cluster.others_may_decide(None) {
         true => {
             Err(cant("no quorum: other nodes could restart the job while it is still running here")
                 .fix("see `clusterctl status`, or run it without --restart exec"))
         }
-        false => start_record(node, &record, spec, client, fds),
+        false => start_record(jobs, &record, spec, client, fds),
     };
     if let Err(error) = &result {
-        node.change_job(job, |r| {
+        jobs.cluster.change_job(job, |r| {
             r.state = JobState::Ended;
             r.status = Some(i32::from(error.code.status()));
         });
-        end::forget_logged(node, job, record.restarts);
+        end::forget_logged(jobs, job, record.restarts);
     }
     result
 }
 
-fn record(node: &Node, job: u32, spec: &RunSpec, account: &Account) -> JobRecord {
+fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -> JobRecord {
     JobRecord {
         job,
-        home: node.own(),
+        home: jobs.node.own(),
         account: account.clone(),
         restart: spec.restart,
         command: command_line(&spec.argv),
@@ -107,12 +106,12 @@ fn record(node: &Node, job: u32, spec: &RunSpec, account: &Account) -> JobRecord
 }
 
 /// The record of a new job, with a number that no other has.
-fn numbered(node: &Arc<Node>, spec: &RunSpec, account: &Account) -> Result<JobRecord, ApiError> {
-    let end = Instant::now() + node.time(number::TIME);
+fn numbered(jobs: &Arc<Jobs>, spec: &RunSpec, account: &Account) -> Result<JobRecord, ApiError> {
+    let end = Instant::now() + jobs.node.time(number::TIME);
     loop {
-        let job = number::next(node, end)?;
-        let record = record(node, job, spec, account);
-        if node.state().jobs.merge(record.clone()) {
+        let job = number::next(&jobs.cluster, end)?;
+        let record = record(jobs, job, spec, account);
+        if jobs.cluster.state().jobs.merge(record.clone()) {
             return Ok(record);
         }
     }
@@ -120,7 +119,7 @@ fn numbered(node: &Arc<Node>, spec: &RunSpec, account: &Account) -> Result<JobRe
 
 /// Starts (or starts again) a job whose record says that this is its home.
 pub(crate) fn start_record(
-    node: &Arc<Node>,
+    jobs: &Arc<Jobs>,
     record: &JobRecord,
     mut spec: RunSpec,
     client: Option<Client>,
@@ -130,31 +129,31 @@ pub(crate) fn start_record(
     let account = record.account.clone();
     let Stdio { command, ours } =
         streams(record, &spec, client.is_some(), fds).map_err(|e| cant(format!("{e:#}")))?;
-    let init = ensure_init(node, record).map_err(|e| cant(format!("{e:#}")))?;
+    let init = ensure_init(jobs, record).map_err(|e| cant(format!("{e:#}")))?;
     set_account_env(&mut spec, &account);
     let terminal = spec.terminal.is_some();
     let session = match client {
         Some(client) => Some(
-            session::begin(node, job, client, ours, terminal)
+            session::begin(jobs, job, client, ours, terminal)
                 .map_err(|e| cant(format!("cannot set up its standard streams: {e}")))?,
         ),
         None => None,
     };
     let raw = [0, 1, 2].map(|i: usize| command[i].as_raw_fd());
-    let spawned = spawn(node, &init, &spec, &account, &raw);
+    let spawned = spawn(jobs, &init, &spec, &account, &raw);
     let pid = match spawned {
         Ok(pid) => pid,
         Err(error) => {
             if let Some(session) = session {
-                node.sessions.remove(session.id);
+                jobs.sessions.remove(session.id);
             }
             return Err(error);
         }
     };
     if record.restart == Restart::Exec {
-        node.restartables.keep(job, account.uid, command);
+        jobs.restartables.keep(job, account.uid, command);
     }
-    if !note_started(node, job, pid) {
+    if !note_started(jobs, job, pid) {
         return Err(cant("it was ended while it was starting"));
     }
     let session = session.map_or(0, |session| session.id);
@@ -162,49 +161,51 @@ pub(crate) fn start_record(
 }
 
 /// Notes a start. False if the job is over meanwhile.
-pub(crate) fn note_started(node: &Arc<Node>, job: u32, pid: u32) -> bool {
-    let Some((record, early)) = node.state().jobs.command_started(node.own(), job, pid) else {
+pub(crate) fn note_started(jobs: &Arc<Jobs>, job: u32, pid: u32) -> bool {
+    let Some((record, early)) =
+        jobs.cluster.state().jobs.command_started(jobs.node.own(), job, pid)
+    else {
         return false;
     };
     let restarts = record.restarts;
     // A daemon that is started anew ends what it has no record of.
-    store::write(node);
-    node.broadcast(UpdateJobs { records: vec![record] });
-    node.note(EventRow {
+    store::write(&jobs.cluster);
+    jobs.cluster.broadcast(UpdateJobs { records: vec![record] });
+    jobs.node.note(EventRow {
         kind: if restarts == 0 { EventKind::JobStarted } else { EventKind::JobRestarted }.into(),
         job: Some(job),
         process: Some(ProcessId { job, pid }),
-        to: Some(node.name().into()),
+        to: Some(jobs.node.name().into()),
         ..EventRow::default()
     });
     if let Some(status) = early {
-        let node = node.clone();
-        tasks::spawn(move || end::main_ended(&node, job, pid, status));
+        let jobs = jobs.clone();
+        tasks::spawn(move || end::main_ended(&jobs, job, pid, status));
     }
     true
 }
 
 /// Runs a job's command once more in its namespaces at home. It has its streams again, or its log
 /// if they went with an earlier daemon.
-pub(crate) fn respawn(node: &Arc<Node>, record: &JobRecord) -> Result<(), ApiError> {
+pub(crate) fn respawn(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<(), ApiError> {
     let job = record.job;
     let spec = record.spec.as_deref().ok_or_else(|| cant("its record contains no command"))?;
     let mut spec = spec.clone();
     set_account_env(&mut spec, &record.account);
-    let init = ensure_init(node, record).map_err(|e| cant(format!("{e:#}")))?;
-    if node.restartables.streams(job).is_none() {
+    let init = ensure_init(jobs, record).map_err(|e| cant(format!("{e:#}")))?;
+    if jobs.restartables.streams(job).is_none() {
         let log = stdio::detached(job, &record.account, true);
         let log = log.map_err(|e| cant(format!("{e:#}")))?;
-        node.restartables.keep(job, record.account.uid, log.command);
-        node.state().jobs.change_own(node.own(), job, |r| r.has_log = true);
+        jobs.restartables.keep(job, record.account.uid, log.command);
+        jobs.cluster.state().jobs.change_own(jobs.node.own(), job, |r| r.has_log = true);
         spec.terminal = None;
     }
     let streams =
-        node.restartables.streams(job).ok_or_else(|| cant("it was ended while it was starting"))?;
+        jobs.restartables.streams(job).ok_or_else(|| cant("it was ended while it was starting"))?;
     let raw = [0, 1, 2].map(|i: usize| streams[i].as_raw_fd());
-    node.state().jobs.change_own(node.own(), job, |r| r.restarts += 1);
-    let pid = spawn(node, &init, &spec, &record.account, &raw)?;
-    match note_started(node, job, pid) {
+    jobs.cluster.state().jobs.change_own(jobs.node.own(), job, |r| r.restarts += 1);
+    let pid = spawn(jobs, &init, &spec, &record.account, &raw)?;
+    match note_started(jobs, job, pid) {
         true => Ok(()),
         false => Err(cant("it was ended while it was starting")),
     }
@@ -242,7 +243,7 @@ fn set_account_env(spec: &mut RunSpec, account: &Account) {
 }
 
 fn spawn(
-    node: &Node,
+    jobs: &Jobs,
     init: &InitHandle,
     spec: &RunSpec,
     account: &Account,
@@ -256,7 +257,7 @@ fn spawn(
         denied: account.denied,
     }));
     let reply = init
-        .call(&request, streams, node.time(ACTION_TIME))
+        .call(&request, streams, jobs.node.time(ACTION_TIME))
         .map_err(|error| cant(format!("{error:#}")))?;
     match reply {
         InitReply::Done { pid } => Ok(pid.unsigned_abs()),
@@ -300,23 +301,24 @@ fn spawn_error(spec: &RunSpec, step: SpawnStep, errno: Errno) -> ApiError {
 pub(crate) struct Stranger(String);
 
 /// A job's init on this node, made if need be and made known to the module.
-pub(crate) fn ensure_init(node: &Arc<Node>, record: &JobRecord) -> Result<Arc<InitHandle>> {
+pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<InitHandle>> {
     let job = record.job;
-    let init = node.inits.get_or_make(job, || {
+    let init = jobs.inits.get_or_make(job, || {
         // Its end may have come while this waited for its turn.
-        if node.job(job).is_some_and(|now| now.state.is_over() || now.home != record.home) {
+        if jobs.cluster.job(job).is_some_and(|now| now.state.is_over() || now.home != record.home) {
             anyhow::bail!("job {job} has ended or has a new home");
         }
-        let is_home = record.home == node.own();
-        let home = node.config.node(record.home).context("the job's home is not in nodes.toml")?;
+        let is_home = record.home == jobs.node.own();
+        let home =
+            jobs.node.config.node(record.home).context("the job's home is not in nodes.toml")?;
         let account = &record.account;
-        if let Some(why) = account.stranger(&home.name, node.name()).filter(|_| !is_home) {
+        if let Some(why) = account.stranger(&home.name, jobs.node.name()).filter(|_| !is_home) {
             anyhow::bail!(Stranger(why));
         }
         if let Some(why) = account.unknown_to_server().filter(|_| !is_home) {
             anyhow::bail!(Stranger(why));
         }
-        let view = match (is_home, &node.device) {
+        let view = match (is_home, &jobs.node.device) {
             (true, Some(_)) => View::Served,
             (true, None) => View::Own,
             (false, _) => View::Tree,
@@ -325,20 +327,20 @@ pub(crate) fn ensure_init(node: &Arc<Node>, record: &JobRecord) -> Result<Arc<In
         let config = InitConfig {
             instance,
             home: record.home,
-            slot: node.own(),
+            slot: jobs.node.own(),
             hostname: home.name.clone(),
             socket: inits::socket_path(instance),
             view,
             lead: (!is_home)
-                .then(|| clock::lead_of(|| node.call(record.home, &ReadClocks, QUERY_TIME)))
+                .then(|| clock::lead_of(|| jobs.cluster.call(record.home, &ReadClocks, QUERY_TIME)))
                 .transpose()?,
-            strays: super::pids::ask(node, record),
+            strays: super::pids::ask(jobs, record),
         };
-        let listener = node.clone();
-        let time = node.time(ACTION_TIME);
+        let listener = jobs.clone();
+        let time = jobs.node.time(ACTION_TIME);
         let news = move |init: &InitHandle, news| end::on_news(&listener, init, news);
         let init = inits::make(&config, account.uid, time, news)?;
-        if let Err(error) = register(node, &init, account.uid) {
+        if let Err(error) = register(jobs, &init, account.uid) {
             end::clear_away(&[instance], QUERY_TIME);
             return Err(error);
         }
@@ -353,8 +355,8 @@ pub(crate) fn ensure_init(node: &Arc<Node>, record: &JobRecord) -> Result<Arc<In
 }
 
 /// Makes a job's init ahead. Only that its user is somebody else here is for its home to know.
-pub(crate) fn prepare(node: &Arc<Node>, record: &JobRecord) -> Result<(), ApiError> {
-    let Err(error) = ensure_init(node, record) else { return Ok(()) };
+pub(crate) fn prepare(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<(), ApiError> {
+    let Err(error) = ensure_init(jobs, record) else { return Ok(()) };
     log::warn!("cannot create the namespaces of job {}: {error:#}", record.job);
     match error.downcast::<Stranger>() {
         Ok(Stranger(why)) => {
@@ -371,13 +373,13 @@ pub(crate) fn stranger(what: &str, why: String) -> ApiError {
 }
 
 /// Tells the module about a job's namespace.
-pub(crate) fn register(node: &Arc<Node>, init: &Arc<InitHandle>, user: u32) -> Result<()> {
-    let Some(device) = &node.device else {
+pub(crate) fn register(jobs: &Arc<Jobs>, init: &Arc<InitHandle>, user: u32) -> Result<()> {
+    let Some(device) = &jobs.node.device else {
         return Ok(());
     };
-    crate::daemon::pace::note_activity(node);
+    jobs.note_activity();
     let job = init.instance.job;
-    let place = !node.config.place.is_empty();
+    let place = !jobs.node.config.place.is_empty();
     match device.job_add(job, init.home, init.pid, place, user) {
         Ok(()) => Ok(()),
         Err(Errno::ENOTTY) => {
@@ -389,32 +391,32 @@ pub(crate) fn register(node: &Arc<Node>, init: &Arc<InitHandle>, user: u32) -> R
 }
 
 /// A job's record; the home is asked if it is not known here.
-pub(crate) fn find_record(node: &Arc<Node>, job: u32, home: u32) -> Option<JobRecord> {
-    if let Some(record) = node.job(job) {
+pub(crate) fn find_record(jobs: &Arc<Jobs>, job: u32, home: u32) -> Option<JobRecord> {
+    if let Some(record) = jobs.cluster.job(job) {
         return Some(record);
     }
-    let record = node.call(home, &GetJob { job }, QUERY_TIME).ok()?.record?;
-    node.state().jobs.merge(record.clone());
+    let record = jobs.cluster.call(home, &GetJob { job }, QUERY_TIME).ok()?.record?;
+    jobs.cluster.state().jobs.merge(record.clone());
     Some(record)
 }
 
 /// The module wants a helper for an image.
-pub(crate) fn restore(node: &Arc<Node>, event: &holon_uapi::proc::EvRestore) {
+pub(crate) fn restore(jobs: &Arc<Jobs>, event: &holon_uapi::proc::EvRestore) {
     let failed = |errno: Errno, why: &str| {
         log::warn!("cannot restore {}.{} here: {why}", event.job, event.pid);
-        if let Some(device) = &node.device {
+        if let Some(device) = &jobs.node.device {
             let _ = device.image_fail(event.image, failed_at(Step::Fork)(errno));
         }
     };
-    let Some(record) = find_record(node, event.job, event.home) else {
+    let Some(record) = find_record(jobs, event.job, event.home) else {
         return failed(Errno::ESRCH, "there is no record of the job");
     };
-    let init = match ensure_init(node, &record) {
+    let init = match ensure_init(jobs, &record) {
         Ok(init) => init,
         Err(error) => return failed(Errno::EHOSTUNREACH, &format!("{error:#}")),
     };
     let request = InitRequest::Restore { image: event.image, pid: event.pid };
-    match init.call(&request, &[], node.time(ACTION_TIME)) {
+    match init.call(&request, &[], jobs.node.time(ACTION_TIME)) {
         Ok(InitReply::Done { .. }) => {}
         Ok(InitReply::Failed { errno, .. }) => {
             let errno = Errno::from_raw(errno);

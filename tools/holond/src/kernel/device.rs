@@ -3,7 +3,6 @@
 use super::event::{self, Event};
 use crate::config::Config;
 use crate::host::sys::{address, ioctl_record};
-use crate::rpc::Link;
 use crate::wireguard::Binding;
 use anyhow::{bail, Context, Result};
 use holon_api::id::SLOTS_MAX;
@@ -187,8 +186,9 @@ impl Device {
     }
 }
 
-impl Link for Device {
-    fn send(&self, slot: u32, part: &[u8]) -> std::io::Result<()> {
+impl Device {
+    /// Sends one message to the daemon of a peer, and waits a while if its queue is full.
+    pub(crate) fn send(&self, slot: u32, part: &[u8]) -> std::io::Result<()> {
         let len = u32::try_from(part.len()).map_err(std::io::Error::other)?;
         for _ in 0..BUSY_TRIES_MAX {
             let mut record =

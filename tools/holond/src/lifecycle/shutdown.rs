@@ -8,13 +8,13 @@
 use super::teardown::Left;
 use crate::cluster::record::JobRecord;
 use crate::cluster::store;
+use crate::config;
 use crate::host::cgroup::{self, Instance};
 use crate::host::{systemd, tasks, text};
-use crate::job::{end, failure};
+use crate::job::{end, failure, Jobs};
 use crate::kernel::Device;
-use crate::node::Node;
 use crate::sched::drain::evacuate;
-use crate::{config, swap};
+use crate::swap::monitor;
 use anyhow::{bail, ensure, Context, Result};
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, Request};
@@ -23,7 +23,6 @@ use sd_notify::NotifyState;
 use std::collections::HashMap;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::sync::atomic::Ordering;
 use std::sync::mpsc::channel;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -63,7 +62,7 @@ pub fn run() -> Result<()> {
     lose(device.as_ref(), &guests, say);
     // Whoever touches a page that is elsewhere when the network is gone waits for it in vain.
     let end = end.max(Instant::now() + END_TIME);
-    let far = device.map_or(0, |device| swap::bring_home(&device, end));
+    let far = device.map_or(0, |device| monitor::bring_home(&device, end));
     if far != 0 {
         log::warn!("{} MiB of this machine's memory are still on other nodes", far.div_ceil(256));
     }
@@ -94,41 +93,42 @@ fn ask_daemon(time: Duration) -> Result<()> {
 
 /// The daemon's part. Whoever asks is gone or not: the machine goes down.
 pub(crate) fn serve(
-    node: &Arc<Node>,
+    jobs: &Arc<Jobs>,
     connection: &Connection,
     time: Duration,
 ) -> Result<(), ApiError> {
-    systemd::HAS_BEGUN.store(true, Ordering::Release);
+    systemd::mark_shutdown_begun();
     // Before anything moves: of several nodes that go down none is another's refuge.
-    evacuate::close(node, systemd::comes_back);
-    give_back(node);
+    evacuate::close(&jobs.cluster, systemd::comes_back);
+    give_back(jobs);
     let end = Instant::now() + time;
     let moves = !time.is_zero();
-    let moved = if moves { evacuate::move_guests(node, connection, end) } else { Ok(()) };
+    let moved = if moves { evacuate::move_guests(&jobs.cluster, connection, end) } else { Ok(()) };
     // A start that was under way before may have come through.
-    give_back(node);
+    give_back(jobs);
     let say = |line| drop(connection.send(&Reply::Progress { line }));
-    let home = |job| node.job(job).map(|record| record.home);
-    let (guests, ours) = left_here(|job| is_guest(Some(node.own()), home(job)));
+    let home = |job| jobs.cluster.job(job).map(|record| record.home);
+    let (guests, ours) = left_here(|job| is_guest(Some(jobs.node.own()), home(job)));
     end_jobs(&ours, say);
     // After the end of this home's jobs, whose memory nobody needs to fetch. What has moved at the
     // last moment needs its own.
     let end = end.max(Instant::now() + END_TIME);
-    let fetched = if moves { evacuate::wait_for_fetches(node, connection, end) } else { Ok(()) };
-    lose(node.device.as_deref(), &guests, say);
+    let fetched =
+        if moves { evacuate::wait_for_fetches(&jobs.cluster, connection, end) } else { Ok(()) };
+    lose(jobs.node.device.as_deref(), &guests, say);
     moved.and(fetched)?;
     let _ = connection.send(&Reply::Done { note: String::new() });
     Ok(())
 }
 
 /// Ends this home's restartable jobs: others start them again at once, as after a node's death.
-fn give_back(node: &Arc<Node>) {
-    let ours = node.state().jobs.alive_at(node.own());
+fn give_back(jobs: &Arc<Jobs>) {
+    let ours = jobs.cluster.state().jobs.alive_at(jobs.node.own());
     let (ended, all) = channel::<()>();
     for record in ours.into_iter().filter(JobRecord::runs_again) {
-        let (node, ended) = (node.clone(), ended.clone());
+        let (jobs, ended) = (jobs.clone(), ended.clone());
         tasks::spawn(move || {
-            failure::fence(&node, record.job, "its home is shutting down");
+            failure::fence(&jobs, record.job, "its home is shutting down");
             drop(ended);
         });
     }

@@ -5,8 +5,8 @@ use super::executor::{self, Move, Outcome, MOVE_TIME};
 use super::outcome::{Inspection, MoveError};
 use super::requests::{Explain, Migrate};
 use super::tree::AGAIN_TIME;
+use crate::cluster::Cluster;
 use crate::kernel::Device;
-use crate::node::Node;
 use crate::rpc::QUERY_TIME;
 use holon_api::rows::Reason;
 use holon_api::{ApiError, Code, ProcessId};
@@ -34,8 +34,8 @@ struct Absent {
 }
 
 impl Absent {
-    fn of(node: &Node, known: &ProcInfo) -> Option<Self> {
-        (known.role == ROLE_SURROGATE && known.slot != node.own()).then(|| Self {
+    fn of(cluster: &Cluster, known: &ProcInfo) -> Option<Self> {
+        (known.role == ROLE_SURROGATE && known.slot != cluster.node.own()).then(|| Self {
             process: ProcessId { job: known.job, pid: known.pid.unsigned_abs() },
             slot: known.slot,
             is_placed: known.state & PSTATE_PLACED != 0,
@@ -43,13 +43,14 @@ impl Absent {
     }
 
     /// Asks its node what blocks it. If that node does not reply, the migration reports the error.
-    fn inspect(&self, node: &Arc<Node>, requester: u32, time: Duration) -> Inspection {
-        node.call(self.slot, &Explain { process: self.process, requester }, time)
+    fn inspect(&self, cluster: &Arc<Cluster>, requester: u32, time: Duration) -> Inspection {
+        cluster
+            .call(self.slot, &Explain { process: self.process, requester }, time)
             .unwrap_or_default()
     }
 
-    fn told(&self, node: &Node, why: &str) -> String {
-        let there = node.config.name(self.slot);
+    fn told(&self, cluster: &Cluster, why: &str) -> String {
+        let there = cluster.node.config.name(self.slot);
         format!("Descendant {} cannot return from {there}: {why}", self.process.pid)
     }
 }
@@ -62,7 +63,7 @@ fn are_transient(reasons: Reasons) -> bool {
 
 /// What keeps the first of a head's absent descendants that a move would not wait for.
 pub(super) fn reasons(
-    node: &Arc<Node>,
+    cluster: &Arc<Cluster>,
     device: &Device,
     head: ProcessId,
     requester: u32,
@@ -70,17 +71,17 @@ pub(super) fn reasons(
     let (Ok(top), Ok(all)) = (device.process(head), device.processes()) else {
         return Default::default();
     };
-    let end = Instant::now() + node.time(EXPLAIN_TIME / 2);
+    let end = Instant::now() + cluster.node.time(EXPLAIN_TIME / 2);
     let kept = |absent: Absent| {
-        let inspection = absent.inspect(node, requester, EXPLAIN_TIME);
-        let named = |it: &Reason| Reason { text: absent.told(node, &it.text), ..it.clone() };
+        let inspection = absent.inspect(cluster, requester, EXPLAIN_TIME);
+        let named = |it: &Reason| Reason { text: absent.told(cluster, &it.text), ..it.clone() };
         let rows = inspection.explanation.reasons.iter().map(named).collect();
         (!are_transient(inspection.reasons())).then_some((inspection.reasons(), rows))
     };
     all.iter()
         .filter(|it| it.job == head.job && it.role == ROLE_SURROGATE)
         .filter(|it| is_below(it.host_pid, top.host_pid))
-        .filter_map(|it| Absent::of(node, it).filter(|it| !it.is_placed))
+        .filter_map(|it| Absent::of(cluster, it).filter(|it| !it.is_placed))
         .enumerate()
         .take_while(|(i, _)| *i == 0 || Instant::now() < end)
         .find_map(|(_, absent)| kept(absent))
@@ -111,7 +112,7 @@ impl Gathering {
     /// Tries to have a descendant back: when to look at the tree again, or none if that is in vain.
     pub(super) fn fetch(
         &mut self,
-        node: &Arc<Node>,
+        cluster: &Arc<Cluster>,
         device: &Device,
         process: ProcessId,
         requester: u32,
@@ -119,17 +120,17 @@ impl Gathering {
         if self.pid != process.pid {
             *self = Self { pid: process.pid, ..Self::default() };
         }
-        let absent = device.process(process).ok().and_then(|known| Absent::of(node, &known));
+        let absent = device.process(process).ok().and_then(|known| Absent::of(cluster, &known));
         // It is on its way; or it was tried often enough, and its end is waited for.
         let Some(absent) = absent.filter(|_| self.failures < FETCHES_MAX) else {
             return Some(self.pause());
         };
         // Asked first, for each move that is refused leaves events.
-        let inspection = absent.inspect(node, requester, QUERY_TIME);
+        let inspection = absent.inspect(cluster, requester, QUERY_TIME);
         let reasons = inspection.reasons();
         let refusal: MoveError = if reasons.is_empty() {
-            let request = Migrate { process, to: node.own(), requester };
-            match executor::execute(node, &Move { from: absent.slot, request }, MOVE_TIME) {
+            let request = Migrate { process, to: cluster.node.own(), requester };
+            match executor::execute(cluster, &Move { from: absent.slot, request }, MOVE_TIME) {
                 Outcome::Moved(_) => {
                     *self = Self::default();
                     return Some(Duration::ZERO);
@@ -147,7 +148,7 @@ impl Gathering {
 
         // A set-id program is placed at home too, but may be there for ever.
         let will_end = absent.is_placed && failure != Some(Failure::Rights);
-        self.kept = Some(ApiError { why: absent.told(node, &error.why), ..error });
+        self.kept = Some(ApiError { why: absent.told(cluster, &error.why), ..error });
         if !reasons.is_empty() && (will_end || are_transient(reasons)) {
             return Some(self.pause());
         }

@@ -6,7 +6,7 @@
 
 use super::outcome::MoveError;
 use super::requests::Migrate;
-use crate::node::Node;
+use crate::cluster::Cluster;
 use holon_api::rows::Moved;
 use holon_api::{ApiError, Code};
 use std::time::{Duration, Instant};
@@ -57,11 +57,11 @@ pub(crate) enum Progress {
 }
 
 /// Carries out one move, and waits for at most `timeout`, which is given at timescale 1.
-pub(crate) fn execute(node: &Node, planned: &Move, timeout: Duration) -> Outcome {
-    let reply = node.call(planned.from, &planned.request, timeout);
+pub(crate) fn execute(cluster: &Cluster, planned: &Move, timeout: Duration) -> Outcome {
+    let reply = cluster.call(planned.from, &planned.request, timeout);
     let result = reply.unwrap_or_else(|error| {
         let what = format!("cannot move {}", planned.request.process);
-        Err(error.for_user(&what, &node.config.name(planned.from)).into())
+        Err(error.for_user(&what, &cluster.node.config.name(planned.from)).into())
     });
     result.into()
 }
@@ -71,7 +71,7 @@ pub(crate) fn execute(node: &Node, planned: &Move, timeout: Duration) -> Outcome
 /// Each move comes with a tag of the caller's choice, which is passed to `report`. An error from
 /// `report` ends the plan.
 pub(crate) fn execute_plan<T, E>(
-    node: &Node,
+    cluster: &Cluster,
     moves: impl IntoIterator<Item = (T, Move)>,
     deadline: Instant,
     mut report: impl FnMut(&T, Progress) -> Result<(), E>,
@@ -81,8 +81,9 @@ pub(crate) fn execute_plan<T, E>(
             return Ok(false);
         }
         report(&tag, Progress::Starting)?;
-        let remaining = deadline.saturating_duration_since(Instant::now()) / node.config.timescale;
-        report(&tag, Progress::Finished(execute(node, &planned, TOTAL_TIME.min(remaining))))?;
+        let remaining =
+            deadline.saturating_duration_since(Instant::now()) / cluster.node.config.timescale;
+        report(&tag, Progress::Finished(execute(cluster, &planned, TOTAL_TIME.min(remaining))))?;
     }
     Ok(true)
 }
@@ -95,9 +96,9 @@ mod tests {
     use std::sync::Arc;
 
     /// A node on which PID 1 moves, PID 2 has exited, and the target of any other is full.
-    fn fixture() -> Arc<Node> {
-        let node = crate::node::tests::node();
-        node.handlers.add(&Arc::new(()), |_, Migrate { process, .. }, _| {
+    fn fixture() -> Arc<Cluster> {
+        let cluster = crate::daemon::tests::daemon().cluster.clone();
+        cluster.handlers.add(&Arc::new(()), |_, Migrate { process, .. }, _| {
             let error = |failure, code| MoveError::new(failure, ApiError::new(code, "", ""));
             let (from, to) = ("node1".into(), "node2".into());
             Ok(match process.pid {
@@ -106,7 +107,7 @@ mod tests {
                 _ => Err(error(Failure::Full, Code::Refused)),
             })
         });
-        node
+        cluster
     }
 
     fn planned(from: u32, pid: u32) -> Move {
@@ -115,8 +116,8 @@ mod tests {
 
     #[test]
     fn outcomes_are_typed() {
-        let node = fixture();
-        let outcome = |from, pid| execute(&node, &planned(from, pid), TOTAL_TIME);
+        let cluster = fixture();
+        let outcome = |from, pid| execute(&cluster, &planned(from, pid), TOTAL_TIME);
         assert!(matches!(outcome(0, 1), Outcome::Moved(it) if it.freeze_us == 5));
         assert!(matches!(outcome(0, 2), Outcome::Exited(_)));
         assert!(
@@ -131,11 +132,11 @@ mod tests {
 
     #[test]
     fn a_plan_survives_refusals_and_ends_at_its_deadline_or_on_request() {
-        let node = fixture();
+        let cluster = fixture();
         let run = |deadline, stop_at| {
             let mut steps = Vec::new();
             let moves = [3, 2, 1].map(|pid| (pid, planned(0, pid)));
-            let result = execute_plan(&node, moves, deadline, |pid, progress| {
+            let result = execute_plan(&cluster, moves, deadline, |pid, progress| {
                 steps.push((*pid, matches!(progress, Progress::Finished(_))));
                 if *pid == stop_at {
                     Err(())

@@ -4,8 +4,8 @@
 //! migrated as a descendant leaves no surrogate, so all nodes are asked as a fallback.
 
 use super::requests::Locate;
+use crate::cluster::Cluster;
 use crate::kernel::Device;
-use crate::node::Node;
 use crate::rpc::{CallError, QUERY_TIME};
 use holon_api::{ApiError, Code, ProcessId};
 use holon_uapi::proc::{ROLE_BODY, ROLE_RESTORING, ROLE_SURROGATE};
@@ -14,27 +14,27 @@ use std::sync::Arc;
 
 /// The node where a process runs. If that is not this one, the one where it began is asked;
 /// the others only if that does not know it.
-pub(crate) fn find(node: &Arc<Node>, process: ProcessId) -> Result<u32, ApiError> {
+pub(crate) fn find(cluster: &Arc<Cluster>, process: ProcessId) -> Result<u32, ApiError> {
     let origin = process.origin_slot();
-    if node.config.node(origin).is_none() {
+    if cluster.node.config.node(origin).is_none() {
         return Err(nobody());
     }
     let is_here =
         |device: &Device| device.process(process).is_ok_and(|known| known.role == ROLE_BODY);
-    if node.device.as_deref().is_some_and(is_here) {
-        return Ok(node.own());
+    if cluster.node.device.as_deref().is_some_and(is_here) {
+        return Ok(cluster.node.own());
     }
-    match node.call(origin, &Locate { process }, QUERY_TIME) {
+    match cluster.call(origin, &Locate { process }, QUERY_TIME) {
         Ok(slot) => Ok(slot),
         Err(error) => {
-            let error = unanswered(&node.config.name(origin), error);
-            (error.code == Code::NotFound).then(|| search(node, process)).flatten().ok_or(error)
+            let error = unanswered(&cluster.node.config.name(origin), error);
+            (error.code == Code::NotFound).then(|| search(cluster, process)).flatten().ok_or(error)
         }
     }
 }
 
-fn search(node: &Arc<Node>, process: ProcessId) -> Option<u32> {
-    let replies = node.start_calls(&node.all_up(), &Locate { process }, QUERY_TIME);
+fn search(cluster: &Arc<Cluster>, process: ProcessId) -> Option<u32> {
+    let replies = cluster.start_calls(&cluster.all_up(), &Locate { process }, QUERY_TIME);
     replies.into_iter().find_map(|(_, reply)| reply.ok())
 }
 
@@ -54,15 +54,15 @@ fn unanswered(origin: &str, error: CallError) -> ApiError {
 }
 
 /// The same, as far as this node knows.
-pub(crate) fn of_own(node: &Node, process: ProcessId) -> Result<u32, ApiError> {
-    let Some(device) = &node.device else {
-        let why = format!("{}: {}", node.name(), node.module_problem);
+pub(crate) fn of_own(cluster: &Cluster, process: ProcessId) -> Result<u32, ApiError> {
+    let Some(device) = &cluster.node.device else {
+        let why = format!("{}: {}", cluster.node.name(), cluster.node.module_problem);
         return Err(ApiError::new(Code::NotReady, "", why));
     };
     match device.process(process) {
         Ok(known) if known.role == ROLE_SURROGATE => Ok(known.slot),
         Ok(known) if known.role == ROLE_RESTORING => Err(nobody()),
-        Ok(_) => Ok(node.own()),
+        Ok(_) => Ok(cluster.node.own()),
         Err(Errno::ESRCH | Errno::ENOENT | Errno::EINVAL) => Err(nobody()),
         Err(errno) => Err(ApiError::new(Code::Failure, "", errno.desc())),
     }
@@ -79,13 +79,13 @@ mod tests {
 
     #[test]
     fn only_its_origin_is_asked() {
-        let node = crate::node::tests::node();
+        let cluster = crate::daemon::tests::daemon().cluster.clone();
         // Without a module it would answer for none but itself.
-        assert_eq!(find(&node, began_on(0)).expect_err("no module").code, Code::NotReady);
-        let lost = find(&node, began_on(1)).expect_err("down");
+        assert_eq!(find(&cluster, began_on(0)).expect_err("no module").code, Code::NotReady);
+        let lost = find(&cluster, began_on(1)).expect_err("down");
         assert_eq!(lost.code, Code::NotFound);
         assert!(lost.why.contains("node2, which is down"), "{}", lost.why);
-        let never = find(&node, began_on(7)).expect_err("no such node");
+        let never = find(&cluster, began_on(7)).expect_err("no such node");
         assert_eq!((never.code, &*never.why), (Code::NotFound, "no such process"));
     }
 

@@ -6,3 +6,27 @@ pub(crate) mod locate;
 pub(crate) mod outcome;
 pub(crate) mod requests;
 pub(crate) mod tree;
+
+use crate::cluster::Cluster;
+use crate::job::Jobs;
+use crate::node::Node;
+use std::sync::Arc;
+use tree::Moves;
+
+/// The migrations that start on this node.
+pub(crate) struct Migrator {
+    node: Arc<Node>,
+    cluster: Arc<Cluster>,
+    jobs: Arc<Jobs>,
+    moves: Moves,
+}
+
+impl Migrator {
+    pub(crate) fn new(jobs: &Arc<Jobs>) -> Arc<Self> {
+        let (node, cluster) = (jobs.node.clone(), jobs.cluster.clone());
+        let migrator =
+            Arc::new(Self { node, cluster, jobs: jobs.clone(), moves: Moves::default() });
+        requests::register(&migrator);
+        migrator
+    }
+}

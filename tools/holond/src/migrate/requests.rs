@@ -1,8 +1,7 @@
 //! The requests to find, inspect and migrate a process, and their handlers.
 
 use super::outcome::{Inspection, MoveError};
-use super::{locate, tree};
-use crate::node::Node;
+use super::{locate, tree, Migrator};
 use crate::rpc::request;
 use holon_api::rows::Moved;
 use holon_api::ProcessId;
@@ -36,13 +35,15 @@ pub(crate) struct Migrate {
 request!(Migrate => Result<Moved, MoveError>);
 
 /// Adds the handlers of this folder.
-pub(crate) fn register(node: &Arc<Node>) {
-    let handlers = &node.handlers;
-    handlers.add(node, |node, Locate { process }, _| locate::of_own(node, process));
-    handlers.add(node, |node, Explain { process, requester }, _| {
-        tree::explain(node, process, requester)
+pub(crate) fn register(migrator: &Arc<Migrator>) {
+    let handlers = &migrator.cluster.handlers;
+    handlers.add(migrator, |migrator, Locate { process }, _| {
+        locate::of_own(&migrator.cluster, process)
     });
-    handlers.add(node, |node, Migrate { process, to, requester }, _| {
-        Ok(tree::migrate(node, process, to, requester))
+    handlers.add(migrator, |migrator, Explain { process, requester }, _| {
+        tree::explain(migrator, process, requester)
+    });
+    handlers.add(migrator, |migrator, Migrate { process, to, requester }, _| {
+        Ok(tree::migrate(migrator, process, to, requester))
     });
 }

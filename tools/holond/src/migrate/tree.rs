@@ -1,14 +1,13 @@
 //! Migrates or inspects a process that runs on this node. The module does the work; this code
 //! checks the target, retries transient failures, and logs the events.
 
-use super::descendants;
 use super::executor::{MOVE_TIME, RESULT_TIME};
 use super::outcome::{Inspection, MoveError};
+use super::{descendants, Migrator};
 use crate::host::{ps, tasks};
 use crate::job::requests::{Prepare, SetCommand};
 use crate::kernel::blockers::Why;
 use crate::kernel::Device;
-use crate::node::Node;
 use crate::rpc::{CallError, QUERY_TIME};
 use holon_api::rows::{EventRow, Explanation, Moved, Reason};
 use holon_api::{ApiError, Code, EventKind, ProcessId};
@@ -79,44 +78,53 @@ impl Moves {
 
 /// Moves a process whose body is on this node, with its descendants.
 pub(crate) fn migrate(
-    node: &Arc<Node>,
+    migrator: &Arc<Migrator>,
     process: ProcessId,
     to: u32,
     requester: u32,
 ) -> Result<Moved, MoveError> {
     let what = format!("cannot move {process}");
-    let Some(device) = &node.device else {
-        let why = format!("{}: {}", node.name(), node.module_problem);
+    let Some(device) = &migrator.node.device else {
+        let why = format!("{}: {}", migrator.node.name(), migrator.node.module_problem);
         return Err(ApiError::new(Code::NotReady, what, why).into());
     };
-    check_target(node, process, to, &what)?;
-    check_user(node, process, to).map_err(|error| ApiError { what: what.clone(), ..error })?;
-    note(node, EventKind::MigrateStart, process, to, None);
-    tell_command(node, device, process, to);
-    let (end, mut tries) = (Instant::now() + node.time(MOVE_TIME), 0);
+    check_target(migrator, process, to, &what)?;
+    check_user(migrator, process, to).map_err(|error| ApiError { what: what.clone(), ..error })?;
+    note(migrator, EventKind::MigrateStart, process, to, None);
+    tell_command(migrator, device, process, to);
+    let (end, mut tries) = (Instant::now() + migrator.node.time(MOVE_TIME), 0);
     let mut gathering = descendants::Gathering::default();
     loop {
-        let (why, is_noted) = match device.migrate(process, to, node.time(MOVE_TIME), requester) {
-            Ok(Ok(attempt)) => match outcome(node, attempt, &what)? {
-                Ok(moved) => return Ok(moved),
-                Err(why) => (why, true),
-            },
-            Ok(Err(why)) => (why, false),
-            Err(errno) => {
-                note(node, EventKind::MigrateRefused, process, to, Some(errno.desc().into()));
-                return Err(ApiError::new(Code::Failure, what, errno.desc()).into());
-            }
-        };
+        let (why, is_noted) =
+            match device.migrate(process, to, migrator.node.time(MOVE_TIME), requester) {
+                Ok(Ok(attempt)) => match outcome(migrator, attempt, &what)? {
+                    Ok(moved) => return Ok(moved),
+                    Err(why) => (why, true),
+                },
+                Ok(Err(why)) => (why, false),
+                Err(errno) => {
+                    note(
+                        migrator,
+                        EventKind::MigrateRefused,
+                        process,
+                        to,
+                        Some(errno.desc().into()),
+                    );
+                    return Err(ApiError::new(Code::Failure, what, errno.desc()).into());
+                }
+            };
         tries += u32::from(!why.is_scattered());
         let away = why.culprit.as_ref().filter(|_| why.is_scattered()).map(|it| it.id);
         let pause = match away {
             _ if !may_pass(&why) || tries == TRIES_MAX || Instant::now() > end => None,
-            Some(pid) => gathering.fetch(node, device, ProcessId { pid, ..process }, requester),
+            Some(pid) => {
+                gathering.fetch(&migrator.cluster, device, ProcessId { pid, ..process }, requester)
+            }
             None => Some(AGAIN_TIME),
         };
         let Some(pause) = pause else {
             if !is_noted {
-                note(node, EventKind::MigrateRefused, process, to, Some(why.in_general()));
+                note(migrator, EventKind::MigrateRefused, process, to, Some(why.in_general()));
             }
             let error = match away.and_then(|pid| gathering.kept(pid)) {
                 Some(error) => ApiError { what, ..error },
@@ -124,7 +132,7 @@ pub(crate) fn migrate(
             };
             return Err(MoveError::new(why.failure, error));
         };
-        std::thread::sleep(node.time(pause));
+        std::thread::sleep(migrator.node.time(pause));
     }
 }
 
@@ -133,9 +141,9 @@ fn may_pass(why: &Why) -> bool {
 }
 
 /// Waits for the end of a move that the module has begun.
-fn outcome(node: &Node, attempt: u64, what: &str) -> Result<Result<Moved, Why>, ApiError> {
-    let result = node.moves.wait_for(attempt).recv_timeout(node.time(RESULT_TIME));
-    node.moves.forget(attempt);
+fn outcome(migrator: &Migrator, attempt: u64, what: &str) -> Result<Result<Moved, Why>, ApiError> {
+    let result = migrator.moves.wait_for(attempt).recv_timeout(migrator.node.time(RESULT_TIME));
+    migrator.moves.forget(attempt);
     let Ok(event) = result else {
         return Err(ApiError::new(
             Code::TimedOut,
@@ -147,8 +155,8 @@ fn outcome(node: &Node, attempt: u64, what: &str) -> Result<Result<Moved, Why>, 
     Ok(match Why::from_event(&event) {
         None => Ok(Moved {
             process: crate::job::end::process(event.job, event.pid),
-            from: node.name().into(),
-            to: node.config.name(event.to),
+            from: migrator.node.name().into(),
+            to: migrator.node.config.name(event.to),
             freeze_us: event.freeze_us,
             total_us: event.total_us,
         }),
@@ -157,50 +165,55 @@ fn outcome(node: &Node, attempt: u64, what: &str) -> Result<Result<Moved, Why>, 
 }
 
 /// Has the target know the command line: there it is in memory that is still here.
-fn tell_command(node: &Arc<Node>, device: &Device, process: ProcessId, to: u32) {
+fn tell_command(migrator: &Arc<Migrator>, device: &Device, process: ProcessId, to: u32) {
     let Ok(known) = device.process(process) else { return };
     let swapped = device.memory_of(None).unwrap_or_default();
     let swapped = swapped.get(&known.host_pid.unsigned_abs()).copied().unwrap_or(0);
-    let command = ps::command_of(&known, swapped, &node.commands);
-    let node = node.clone();
+    let command = ps::command_of(&known, swapped, &migrator.jobs.commands);
+    let migrator = migrator.clone();
     tasks::spawn(move || {
         let request = SetCommand { process, command };
-        if let Err(error) = node.call(to, &request, QUERY_TIME) {
+        if let Err(error) = migrator.cluster.call(to, &request, QUERY_TIME) {
             log::info!(
                 "cannot send the command line of {process} to {}: {error}",
-                node.config.name(to)
+                migrator.node.config.name(to)
             );
         }
     });
 }
 
 /// Has the target make the job's place, unless the job's user is somebody else there.
-fn check_user(node: &Arc<Node>, process: ProcessId, to: u32) -> Result<(), ApiError> {
-    if node.job(process.job).is_some_and(|record| record.home == to) {
+fn check_user(migrator: &Arc<Migrator>, process: ProcessId, to: u32) -> Result<(), ApiError> {
+    if migrator.cluster.job(process.job).is_some_and(|record| record.home == to) {
         return Ok(());
     }
-    match node.call(to, &Prepare { job: process.job }, QUERY_TIME) {
+    match migrator.cluster.call(to, &Prepare { job: process.job }, QUERY_TIME) {
         Err(CallError::Refused(error)) if error.code == Code::Refused => Err(error),
         // What else is wrong the move itself meets, and names.
         _ => Ok(()),
     }
 }
 
-fn check_target(node: &Node, process: ProcessId, to: u32, what: &str) -> Result<(), MoveError> {
-    let name = node.config.name(to);
+fn check_target(
+    migrator: &Migrator,
+    process: ProcessId,
+    to: u32,
+    what: &str,
+) -> Result<(), MoveError> {
+    let name = migrator.node.config.name(to);
     let refuse = |why: String, failure: Failure| {
         let why = format!("{why} ({})", failure.name());
         Err(MoveError::new(failure, ApiError::new(Code::Refused, what, why)))
     };
-    if to == node.own() {
+    if to == migrator.node.own() {
         return refuse(format!("it is already on {name}"), Failure::SameNode);
     }
-    if !node.is_up(to) {
+    if !migrator.cluster.is_up(to) {
         return refuse(format!("{name} is down"), Failure::TargetDown);
     }
-    let known = node.device.as_ref().and_then(|device| device.process(process).ok());
+    let known = migrator.node.device.as_ref().and_then(|device| device.process(process).ok());
     let comes_home = known.is_some_and(|it| it.role == ROLE_BODY && it.slot == to);
-    let state = node.state();
+    let state = migrator.cluster.state();
     // What comes home is no new work. The target's kernel has the last word.
     match state.cordons.why(to) {
         Some(reason) if !comes_home => {
@@ -212,31 +225,32 @@ fn check_target(node: &Node, process: ProcessId, to: u32, what: &str) -> Result<
 
 /// Tells whether a process whose body is here could move.
 pub(crate) fn explain(
-    node: &Arc<Node>,
+    migrator: &Arc<Migrator>,
     process: ProcessId,
     requester: u32,
 ) -> Result<Inspection, ApiError> {
     let what = format!("cannot inspect {process}");
-    let Some(device) = &node.device else {
-        return Err(ApiError::new(Code::NotReady, what, &node.module_problem));
+    let Some(device) = &migrator.node.device else {
+        return Err(ApiError::new(Code::NotReady, what, &migrator.node.module_problem));
     };
     let (blockers, reasons) = match device.explain(process, requester) {
         Ok(None) => (eligible::Reasons::NONE, Vec::new()),
         Ok(Some(why)) if why.is_scattered() => {
-            descendants::reasons(node, device, process, requester)
+            descendants::reasons(&migrator.cluster, device, process, requester)
         }
         Ok(Some(why)) if why.failure == Failure::Ineligible => (why.reasons, why.rows()),
         Ok(Some(why)) => return Err(why.error(&what, process)),
         Err(errno) => return Err(ApiError::new(Code::Failure, what, errno.desc())),
     };
-    let (files, movable) = (far_files(node, process), blockers.is_empty());
-    let explanation = Explanation { process, node: node.name().into(), movable, reasons, files };
+    let (files, movable) = (far_files(migrator, process), blockers.is_empty());
+    let explanation =
+        Explanation { process, node: migrator.node.name().into(), movable, reasons, files };
     Ok(Inspection::new(blockers, explanation))
 }
 
 /// What it has cost a process here that its files are at home, as far as that is remembered.
-fn far_files(node: &Node, process: ProcessId) -> Vec<Reason> {
-    let (mut events, _) = node.events.after(0);
+fn far_files(migrator: &Migrator, process: ProcessId) -> Vec<Reason> {
+    let (mut events, _) = migrator.node.events.after(0);
     events.retain(|event| event.process == Some(process));
     let fix = format!("To avoid this, run `clusterctl migrate {process} --to home`.");
     [EventKind::MappingRefused, EventKind::FileSlow]
@@ -246,34 +260,34 @@ fn far_files(node: &Node, process: ProcessId) -> Vec<Reason> {
         .collect()
 }
 
-fn note(node: &Node, kind: EventKind, process: ProcessId, to: u32, reason: Option<String>) {
-    node.note(EventRow {
+fn note(migrator: &Migrator, kind: EventKind, process: ProcessId, to: u32, reason: Option<String>) {
+    migrator.node.note(EventRow {
         kind: kind.into(),
         process: Some(process),
         job: Some(process.job),
-        from: Some(node.name().into()),
-        to: Some(node.config.name(to)),
+        from: Some(migrator.node.name().into()),
+        to: Some(migrator.node.config.name(to)),
         reason,
         ..EventRow::default()
     });
 }
 
 /// The module tells the end of a move that began here.
-pub(crate) fn on_migrated(node: &Node, event: EvMigrated) {
+pub(crate) fn on_migrated(migrator: &Migrator, event: EvMigrated) {
     let why = Why::from_event(&event);
     let done = why.is_none();
-    node.note(EventRow {
+    migrator.node.note(EventRow {
         kind: if done { EventKind::MigrateDone } else { EventKind::MigrateFailed }.into(),
         process: Some(crate::job::end::process(event.job, event.pid)),
         job: Some(event.job),
-        from: Some(node.config.name(event.from)),
-        to: Some(node.config.name(event.to)),
+        from: Some(migrator.node.config.name(event.from)),
+        to: Some(migrator.node.config.name(event.to)),
         reason: why.map(|why| why.in_general()),
         freeze_us: done.then_some(event.freeze_us),
         total_us: done.then_some(event.total_us),
         ..EventRow::default()
     });
-    node.moves.over(event);
+    migrator.moves.over(event);
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 
 use super::codec::{encode_error, CallError};
 use super::fragment::{self, Joiner, Kind, Message};
+use crate::kernel::Device;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{sync_channel, SyncSender};
@@ -140,6 +141,12 @@ fn send_error(error: &std::io::Error) -> CallError {
     match error.raw_os_error() {
         Some(libc::EHOSTDOWN | libc::ENOTCONN | libc::ENOENT) => CallError::Down,
         _ => CallError::Busy(error.to_string()),
+    }
+}
+
+impl Link for Device {
+    fn send(&self, slot: u32, part: &[u8]) -> std::io::Result<()> {
+        Device::send(self, slot, part)
     }
 }
 

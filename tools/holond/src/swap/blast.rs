@@ -2,8 +2,7 @@
 
 use super::requests::ListAffected;
 use crate::host::ps;
-use crate::job::{inventory, list};
-use crate::node::Node;
+use crate::job::{inventory, list, Jobs};
 use crate::rpc::QUERY_TIME;
 use holon_api::rows::{Blast, Hurt, ProcessRow};
 use holon_api::{ApiError, Code, ProcessId, API_VERSION};
@@ -34,8 +33,8 @@ impl Named {
 }
 
 /// Names a process by its number here.
-pub(crate) fn name(node: &Node, pid: u32) -> Named {
-    let row = inventory::numbered_rows(node).remove(&pid);
+pub(crate) fn name(jobs: &Jobs, pid: u32) -> Named {
+    let row = inventory::numbered_rows(jobs).remove(&pid);
     of_row(row.as_ref(), pid)
 }
 
@@ -50,8 +49,8 @@ fn of_row(row: Option<&ProcessRow>, pid: u32) -> Named {
 }
 
 /// Processes here with pages that are only at `slot`, or anywhere elsewhere: names and bytes.
-pub(crate) fn names(node: &Node, slot: Option<u32>) -> HashMap<u32, (Named, u64)> {
-    let Some(device) = &node.device else { return HashMap::new() };
+pub(crate) fn names(jobs: &Jobs, slot: Option<u32>) -> HashMap<u32, (Named, u64)> {
+    let Some(device) = &jobs.node.device else { return HashMap::new() };
     let pages = match device.memory_of(slot) {
         Ok(pages) if pages.is_empty() => return HashMap::new(),
         Ok(pages) => pages,
@@ -60,7 +59,7 @@ pub(crate) fn names(node: &Node, slot: Option<u32>) -> HashMap<u32, (Named, u64)
             return HashMap::new();
         }
     };
-    let rows = inventory::numbered_rows(node);
+    let rows = inventory::numbered_rows(jobs);
     let named = |(pid, pages): (u32, u64)| {
         (pid, (of_row(rows.get(&pid), pid), pages.saturating_mul(PAGE_BYTES)))
     };
@@ -69,20 +68,20 @@ pub(crate) fn names(node: &Node, slot: Option<u32>) -> HashMap<u32, (Named, u64)
 
 /// Processes of this node with memory that is nowhere but at `slot`: swapped out to there, or left
 /// there by a move.
-pub(crate) fn own(node: &Node, slot: u32) -> Vec<Hurt> {
+pub(crate) fn own(jobs: &Jobs, slot: u32) -> Vec<Hurt> {
     let hurt = |(pid, (named, bytes)): (u32, (Named, u64))| Hurt {
         process: named.process,
-        node: node.name().into(),
+        node: jobs.node.name().into(),
         node_pid: named.process.is_none().then_some(pid),
         command: named.command,
         why: "memory".into(),
         bytes,
     };
-    let mut found = names(node, Some(slot));
+    let mut found = names(jobs, Some(slot));
     let mut others = Vec::new();
-    let left = left_behind(&records(node), slot);
+    let left = left_behind(&records(jobs), slot);
     if !left.is_empty() {
-        let rows = inventory::numbered_rows(node);
+        let rows = inventory::numbered_rows(jobs);
         for (process, pages) in left {
             let bytes = pages.saturating_mul(PAGE_BYTES);
             match rows.iter().find(|(_, row)| row.id == process) {
@@ -103,8 +102,8 @@ pub(crate) fn own(node: &Node, slot: u32) -> Vec<Hurt> {
     all
 }
 
-fn records(node: &Node) -> Vec<ProcInfo> {
-    let Some(device) = &node.device else { return Vec::new() };
+fn records(jobs: &Jobs) -> Vec<ProcInfo> {
+    let Some(device) = &jobs.node.device else { return Vec::new() };
     device.processes().unwrap_or_else(|errno| {
         log::warn!("cannot list the processes with unfetched memory: {errno}");
         Vec::new()
@@ -119,27 +118,27 @@ fn left_behind(records: &[ProcInfo], slot: u32) -> Vec<(ProcessId, u64)> {
 }
 
 /// All that is known of it.
-pub(crate) fn all(node: &Arc<Node>, name: &str) -> Result<Blast, ApiError> {
-    let found = node.config.by_name(name).map(|config| config.slot);
+pub(crate) fn all(jobs: &Arc<Jobs>, name: &str) -> Result<Blast, ApiError> {
+    let found = jobs.node.config.by_name(name).map(|config| config.slot);
     let slot = found.ok_or_else(|| {
         let what = "cannot show the effect of a node failure";
         ApiError::new(Code::NotFound, what, format!("no node is named \"{name}\""))
             .fix("see `clusterctl node list`")
     })?;
-    let listed = list::processes(node);
+    let listed = list::processes(jobs);
     let mut processes = by_place(&listed.items, name);
     let mut missing = listed.missing;
-    let up = node.all_up();
-    for (peer, reply) in node.call_each(&up, &ListAffected { slot }, QUERY_TIME) {
+    let up = jobs.cluster.all_up();
+    for (peer, reply) in jobs.cluster.call_each(&up, &ListAffected { slot }, QUERY_TIME) {
         match reply {
             Ok(hurt) => processes.extend(hurt),
-            _ => missing.push(node.config.name(peer)),
+            _ => missing.push(jobs.node.config.name(peer)),
         }
     }
     processes.sort();
     missing.sort();
     missing.dedup();
-    let homes = list::jobs(node, false).items.into_iter().filter(|job| job.home == name).collect();
+    let homes = list::jobs(jobs, false).items.into_iter().filter(|job| job.home == name).collect();
     let (api_version, kind) = (API_VERSION.into(), "Blast".into());
     Ok(Blast { api_version, kind, node: name.into(), processes, homes, missing })
 }

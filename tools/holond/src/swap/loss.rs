@@ -2,7 +2,7 @@
 
 use super::blast;
 use crate::cluster::verdict::GivenUp;
-use crate::node::Node;
+use crate::job::Jobs;
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
 use std::collections::HashMap;
@@ -10,12 +10,12 @@ use std::collections::HashMap;
 /// The event of a page that is no more.
 pub(crate) const MEMORY_LOST: &str = EventKind::MemoryLost.name();
 
-pub(crate) fn give_up(node: &Node, slot: u32) -> bool {
-    let Some(device) = &node.device else { return true };
-    let hurt = blast::names(node, Some(slot));
+pub(crate) fn give_up(jobs: &Jobs, slot: u32) -> bool {
+    let Some(device) = &jobs.node.device else { return true };
+    let hurt = blast::names(jobs, Some(slot));
     match device.give_up(slot) {
         Ok(true) => tell(
-            node,
+            jobs,
             slot,
             "a majority of the nodes has seen it down for longer than lost_after_ms",
             hurt,
@@ -23,7 +23,7 @@ pub(crate) fn give_up(node: &Node, slot: u32) -> bool {
         // It was known to be no more, or never was there.
         Ok(false) => {}
         Err(errno) => {
-            log::error!("cannot declare {} dead: {errno}", node.config.name(slot));
+            log::error!("cannot declare {} dead: {errno}", jobs.node.config.name(slot));
             return false;
         }
     }
@@ -31,8 +31,8 @@ pub(crate) fn give_up(node: &Node, slot: u32) -> bool {
 }
 
 /// A peer says that it has given this node up.
-pub(crate) fn heard(node: &Node, from: u32, word: &GivenUp) {
-    let Some(device) = &node.device else { return };
+pub(crate) fn heard(jobs: &Jobs, from: u32, word: &GivenUp) {
+    let Some(device) = &jobs.node.device else { return };
     let is_teller =
         device.incarnation_of(from).is_ok_and(|known| known.is_some_and(|it| it.0 == word.mine));
     let is_meant = is_teller && device.incarnation() == Ok(word.yours);
@@ -40,38 +40,38 @@ pub(crate) fn heard(node: &Node, from: u32, word: &GivenUp) {
     if !is_meant || is_known {
         return;
     }
-    let hurt = blast::names(node, Some(from));
+    let hurt = blast::names(jobs, Some(from));
     match device.give_up_incarnation(from, word.mine) {
         Ok(true) => {
             let why =
                 "it has declared this node dead; reload the module here to share memory again";
-            tell(node, from, why, hurt);
+            tell(jobs, from, why, hurt);
         }
         // It has a new incarnation already, or another word of it was quicker.
         Ok(false) => {}
-        Err(errno) => log::error!("cannot declare {} dead: {errno}", node.config.name(from)),
+        Err(errno) => log::error!("cannot declare {} dead: {errno}", jobs.node.config.name(from)),
     }
 }
 
-fn tell(node: &Node, slot: u32, why: &str, hurt: HashMap<u32, (blast::Named, u64)>) {
-    let from = Some(node.config.name(slot));
+fn tell(jobs: &Jobs, slot: u32, why: &str, hurt: HashMap<u32, (blast::Named, u64)>) {
+    let from = Some(jobs.node.config.name(slot));
     let reason = Some(why.into());
     let event =
         EventRow { kind: EventKind::NodeGivenUp.into(), from, reason, ..EventRow::default() };
-    node.note(event);
+    jobs.node.note(event);
     for (pid, (named, bytes)) in hurt {
         let reason = format!("{} KiB of {} had no other copy", bytes >> 10, named.text(pid));
-        note_lost(node, &named, Some(slot), reason);
+        note_lost(jobs, &named, Some(slot), reason);
     }
 }
 
 /// A process has lost memory.
-pub(crate) fn note_lost(node: &Node, named: &blast::Named, slot: Option<u32>, reason: String) {
-    node.note(EventRow {
+pub(crate) fn note_lost(jobs: &Jobs, named: &blast::Named, slot: Option<u32>, reason: String) {
+    jobs.node.note(EventRow {
         kind: MEMORY_LOST.into(),
         process: named.process,
         job: named.process.map(|process| process.job),
-        from: slot.map(|slot| node.config.name(slot)),
+        from: slot.map(|slot| jobs.node.config.name(slot)),
         reason: Some(reason),
         ..EventRow::default()
     });

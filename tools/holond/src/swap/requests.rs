@@ -1,7 +1,6 @@
 //! The requests about remote memory, and their handlers.
 
-use super::{blast, rows};
-use crate::node::Node;
+use super::{blast, rows, Swap};
 use crate::rpc::request;
 use holon_api::rows::{Hurt, MemoryRow};
 use serde::{Deserialize, Serialize};
@@ -20,8 +19,8 @@ pub(crate) struct ListAffected {
 request!(ListAffected => Vec<Hurt>);
 
 /// Adds the handlers of this folder.
-pub(crate) fn register(node: &Arc<Node>) {
-    let handlers = &node.handlers;
-    handlers.add(node, |node, GetMemory, _| Ok(rows::own(node)));
-    handlers.add(node, |node, ListAffected { slot }, _| Ok(blast::own(node, slot)));
+pub(crate) fn register(swap: &Arc<Swap>) {
+    let handlers = &swap.cluster.handlers;
+    handlers.add(swap, |swap, GetMemory, _| Ok(rows::own(swap)));
+    handlers.add(swap, |swap, ListAffected { slot }, _| Ok(blast::own(&swap.jobs, slot)));
 }

@@ -1,7 +1,7 @@
 //! `clusterctl mem status`: converts the module's remote memory statistics into rows.
 
 use super::requests::GetMemory;
-use crate::node::Node;
+use super::Swap;
 use crate::rpc::QUERY_TIME;
 use holon_api::rows::{Latencies, List, MemoryPeer, MemoryRow};
 use holon_uapi::memory as uapi;
@@ -19,30 +19,30 @@ fn us(ns: u64) -> f64 {
 }
 
 /// All nodes'.
-pub(crate) fn all(node: &Arc<Node>) -> List<MemoryRow> {
+pub(crate) fn all(swap: &Arc<Swap>) -> List<MemoryRow> {
     let mut list = List::new("MemoryList", Vec::new());
-    let up = node.all_up();
-    for (slot, reply) in node.call_each(&up, &GetMemory, QUERY_TIME) {
+    let up = swap.cluster.all_up();
+    for (slot, reply) in swap.cluster.call_each(&up, &GetMemory, QUERY_TIME) {
         match reply {
             Ok(row) => list.items.push(row),
-            _ => list.missing.push(node.config.name(slot)),
+            _ => list.missing.push(swap.node.config.name(slot)),
         }
     }
     list
 }
 
 /// This node's; without a module, none.
-pub(crate) fn own(node: &Node) -> MemoryRow {
-    let mut row = MemoryRow { node: node.name().into(), ..MemoryRow::default() };
-    let Some(device) = &node.device else { return row };
+pub(crate) fn own(swap: &Swap) -> MemoryRow {
+    let mut row = MemoryRow { node: swap.node.name().into(), ..MemoryRow::default() };
+    let Some(device) = &swap.node.device else { return row };
     if let Ok(status) = device.memory() {
         fill(&mut row, &status);
-        let [faults, evicted, fetched] = node.memory.inner().rates;
+        let [faults, evicted, fetched] = swap.memory.rates();
         row.faults_per_second = faults;
         (row.evicted_per_second, row.fetched_per_second) = (evicted, fetched);
     }
     let peers = device.memory_peers().unwrap_or_default();
-    row.peers = peers.iter().map(|peer| shared(node.config.name(peer.slot), peer)).collect();
+    row.peers = peers.iter().map(|peer| shared(swap.node.config.name(peer.slot), peer)).collect();
     row
 }
 

@@ -2,7 +2,7 @@
 
 use super::{query, Handshake, Problem, INTERFACE};
 use crate::config::{Config, Encryption};
-use crate::node::Node;
+use crate::host::event_log::EventLog;
 use holon_api::rows::{EncryptionRow, EventRow};
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -54,23 +54,23 @@ impl Wire {
     }
 
     /// Notes an event for each peer that is down and with which there is no handshake, once.
-    pub(crate) fn watch(&self, node: &Node) {
+    pub(crate) fn watch(&self, config: &Config, events: &EventLog, is_up: impl Fn(u32) -> bool) {
         // Looking means running `wg`, which is not worth it while every peer is up.
-        let all_up = node.config.nodes.iter().all(|peer| node.is_up(peer.slot));
+        let all_up = config.nodes.iter().all(|peer| is_up(peer.slot));
         if all_up {
             return self.told.lock().unwrap_or_else(PoisonError::into_inner).clear();
         }
-        let Ok(handshakes) = self.look(&node.config) else { return };
+        let Ok(handshakes) = self.look(config) else { return };
         let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
         for (slot, handshake) in handshakes {
-            let Some(peer) = node.config.node(slot) else { continue };
-            let complaint = handshake.complaint(peer).filter(|_| !node.is_up(slot));
+            let Some(peer) = config.node(slot) else { continue };
+            let complaint = handshake.complaint(peer).filter(|_| !is_up(slot));
             let Some(complaint) = complaint else {
                 told.remove(&slot);
                 continue;
             };
             if told.insert(slot) {
-                node.note(EventRow {
+                events.note(EventRow {
                     kind: holon_api::EventKind::NoHandshake.into(),
                     to: Some(peer.name.clone()),
                     reason: Some(format!("{}: {complaint}", handshake.name())),

@@ -4,9 +4,8 @@
 //! This is only valid until the module sees the node again, so the list is kept in `/run` together
 //! with the incarnations of the module and of each node.
 
-use crate::cluster::store;
+use crate::cluster::{store, Cluster};
 use crate::kernel::Device;
-use crate::node::Node;
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,13 +40,13 @@ impl Absent {
 }
 
 /// Keeps who has left, after each change.
-pub(crate) fn keep(node: &Node) {
+pub(crate) fn keep(cluster: &Cluster) {
     // Held over the writing, so that an older word never replaces a newer one.
     static TURN: Mutex<()> = Mutex::new(());
-    let Some(device) = &node.device else { return };
+    let Some(device) = &cluster.node.device else { return };
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let kept = Absent::of(device).and_then(|mut absent| {
-        let state = node.state();
+        let state = cluster.state();
         absent.peers.retain(|slot, _| state.left.contains(slot));
         drop(state);
         Ok(store::put(Path::new(DIR), FILE, &serde_json::to_vec(&absent)?)?)
@@ -60,11 +59,11 @@ pub(crate) fn keep(node: &Node) {
 }
 
 /// Takes up what an earlier daemon kept.
-pub(crate) fn take_up(node: &Node, device: &Device) -> Result<()> {
+pub(crate) fn take_up(cluster: &Cluster, device: &Device) -> Result<()> {
     let Ok(bytes) = fs::read(Path::new(DIR).join(FILE)) else { return Ok(()) };
     let kept: Absent = serde_json::from_slice(&bytes)?;
     let still = kept.still(&Absent::of(device)?);
-    node.state().left.extend(still);
+    cluster.state().left.extend(still);
     Ok(())
 }
 
@@ -89,10 +88,10 @@ mod tests {
 
     #[test]
     fn a_restart_ends_no_job_for_want_of_those_who_have_left() {
-        let node = crate::node::tests::node();
-        assert!(node.others_may_decide(None));
+        let cluster = crate::daemon::tests::daemon().cluster.clone();
+        assert!(cluster.others_may_decide(None));
         let kept = Absent { module: [1; 16], peers: [(1, [2; 16]), (2, [3; 16])].into() };
-        node.state().left.extend(kept.still(&kept));
-        assert!(!node.others_may_decide(None));
+        cluster.state().left.extend(kept.still(&kept));
+        assert!(!cluster.others_may_decide(None));
     }
 }

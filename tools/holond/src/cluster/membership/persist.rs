@@ -3,10 +3,8 @@
 
 use super::{Member, Membership};
 use crate::cluster::peers::{self, ConfigWord};
-use crate::cluster::store;
+use crate::cluster::{store, Cluster};
 use crate::config::{Config, PATH};
-use crate::job::failure;
-use crate::node::Node;
 use anyhow::Result;
 use std::path::Path;
 use std::sync::{Arc, PoisonError};
@@ -16,28 +14,28 @@ use std::time::Instant;
 pub(super) const AHEAD: u64 = 1 << 32;
 
 /// Takes up what this node knew before it was started with this file.
-pub(crate) fn begin(node: &Node) -> Result<()> {
-    let (own, file) = (node.own(), node.config.members());
-    let kept = store::read_members(&node.state_dir);
+pub(crate) fn begin(cluster: &Cluster) -> Result<()> {
+    let (own, file) = (cluster.node.own(), cluster.node.config.members());
+    let kept = store::read_members(&cluster.node.state_dir);
     let known = match &kept {
         Some(kept) => kept.clone(),
         // Records alone are of a version that kept no members. So there are none before these.
-        None if store::has_records(&node.state_dir) => Member::first(own, file.clone()),
+        None if store::has_records(&cluster.node.state_dir) => Member::first(own, file.clone()),
         None => Member::default(),
     };
     let ours = known.started(own, file);
     if kept.is_none_or(|kept| kept.ids != ours.ids) {
-        store::write_members(&node.state_dir, &ours)?;
+        store::write_members(&cluster.node.state_dir, &ours)?;
     }
-    node.state().membership = Membership::new(own, ours);
-    look(node);
+    cluster.state().membership = Membership::new(own, ours);
+    look(cluster);
     Ok(())
 }
 
 /// Takes what another node says of its file.
-pub(crate) fn heard(node: &Arc<Node>, from: u32, word: ConfigWord) {
+pub(crate) fn heard(cluster: &Arc<Cluster>, from: u32, word: ConfigWord) {
     {
-        let mut state = node.state();
+        let mut state = cluster.state();
         if !state.up.contains(&from) {
             return;
         }
@@ -45,30 +43,30 @@ pub(crate) fn heard(node: &Arc<Node>, from: u32, word: ConfigWord) {
         state.membership.hear(from, word.member);
     }
     // A set may be in force of which this node sees too few. That must not wait for the disk.
-    failure::fence_own(node);
-    if look(node) {
-        peers::meet_all(node);
+    cluster.listener().membership_reported();
+    if look(cluster) {
+        peers::meet_all(cluster);
     }
 }
 
 /// Goes by what the others have said. True if that is news.
-fn look(node: &Node) -> bool {
+fn look(cluster: &Cluster) -> bool {
     // Not the state's own lock: who needs that must not wait for the disk.
-    let _turn = node.recording.lock().unwrap_or_else(PoisonError::into_inner);
-    let now = node.state().membership.clone();
+    let _turn = cluster.recording.lock().unwrap_or_else(PoisonError::into_inner);
+    let now = cluster.state().membership.clone();
     let mut next = now.clone();
     next.ours.sets = now.next();
     if next.ours.sets == now.ours.sets {
         return false;
     }
     // The jobs of the machine that had the slot before are not known here, and have not ended.
-    let has_slot = now.changes_hands(node.own()) && !next.changes_hands(node.own());
-    let whole_since = has_slot.then(|| store::whole_from_now(&node.state_dir));
-    if let Err(error) = store::write_members(&node.state_dir, &next.ours) {
+    let has_slot = now.changes_hands(cluster.node.own()) && !next.changes_hands(cluster.node.own());
+    let whole_since = has_slot.then(|| store::whole_from_now(&cluster.node.state_dir));
+    if let Err(error) = store::write_members(&cluster.node.state_dir, &next.ours) {
         log::error!("{error:#}; this node keeps using the previous membership");
         return false;
     }
-    let mut state = node.state();
+    let mut state = cluster.state();
     state.membership.ours = next.ours;
     // Who is outside of the new quorum may hear of it only now, and needs time to end its jobs.
     state.membership.since = Instant::now();

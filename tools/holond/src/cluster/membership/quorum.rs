@@ -1,10 +1,10 @@
 //! Quorum queries, based on the membership and on which nodes are connected.
 
 use super::Sets;
-use crate::node::Node;
+use crate::cluster::Cluster;
 use std::time::Duration;
 
-impl Node {
+impl Cluster {
     /// All nodes that are up and have a vote.
     pub(crate) fn voters(&self) -> Vec<u32> {
         let mut up = self.all_up();
@@ -33,7 +33,7 @@ impl Node {
     /// Whether a quorum has told what it knows.
     pub(crate) fn has_heard(&self) -> bool {
         let mut greeted: Vec<u32> = self.state().greeted.iter().copied().collect();
-        greeted.push(self.own());
+        greeted.push(self.node.own());
         self.is_majority(&greeted)
     }
 
@@ -52,7 +52,7 @@ impl Node {
     pub(crate) fn home_down_for(&self, slot: u32) -> Option<Duration> {
         let state = self.state();
         let members = &state.membership;
-        let is_heard = slot == self.own() || state.up.contains(&slot);
+        let is_heard = slot == self.node.own() || state.up.contains(&slot);
         if is_heard || state.strangers.contains(&slot) || members.changes_hands(slot) {
             return None;
         }
@@ -67,60 +67,63 @@ mod tests {
     use crate::config::Members;
     use crate::host::users;
     use crate::job::start;
-    use crate::node::tests::node;
     use crate::rpc::ACTION_TIME;
     use holon_api::request::{Restart, RunSpec};
 
     #[test]
     fn a_home_that_was_taken_out_or_replaced_is_down_when_its_machine_is() {
-        let node = node();
-        let is_down = |slot| node.home_down_for(slot).is_some();
+        let cluster = crate::daemon::tests::daemon().cluster.clone();
+        let is_down = |slot| cluster.home_down_for(slot).is_some();
         assert_eq!([0, 1, 7].map(is_down), [false, true, true]);
-        node.state().strangers.insert(7);
+        cluster.state().strangers.insert(7);
         assert!(!is_down(7), "the module still hears it");
-        let before = node.state().membership.since;
-        node.state().peer_down(7, false);
-        assert!(is_down(7) && node.state().membership.since > before, "it has its time to notice");
+        let before = cluster.state().membership.since;
+        cluster.state().peer_down(7, false);
+        assert!(
+            is_down(7) && cluster.state().membership.since > before,
+            "it has its time to notice"
+        );
         let old: Members = [(0, "node1".into()), (1, "other".into())].into();
-        node.state().membership.ours.sets.insert((1, old));
+        cluster.state().membership.ours.sets.insert((1, old));
         assert!(!is_down(1), "the machine that had the slot may run on");
     }
 
     #[test]
     fn a_quorum_is_heard_when_the_old_nodes_are_too() {
-        let node = node();
-        node.state().up.insert(1);
-        node.state().greet(1);
-        assert!(node.has_heard());
+        let cluster = crate::daemon::tests::daemon().cluster.clone();
+        cluster.state().up.insert(1);
+        cluster.state().greet(1);
+        assert!(cluster.has_heard());
         let old = [(0, "node1".into()), (4, "node5".into()), (5, "node6".into())].into();
-        node.state().membership.ours.sets.insert((0, old));
-        assert!(!node.has_heard());
+        cluster.state().membership.ours.sets.insert((0, old));
+        assert!(!cluster.has_heard());
     }
 
     #[test]
     fn votes_that_were_asked_for_under_earlier_sets_do_not_count() {
-        let node = node();
-        let sets = node.state().membership.ours.sets.clone();
-        assert!(node.have_decided(&sets, &[0, 1]) && !node.have_decided(&sets, &[0]));
-        let next = (1, node.config.members());
-        node.state().membership.ours.sets.insert(next);
-        assert!(node.is_majority(&[0, 1]) && !node.have_decided(&sets, &[0, 1]));
+        let cluster = crate::daemon::tests::daemon().cluster.clone();
+        let sets = cluster.state().membership.ours.sets.clone();
+        assert!(cluster.have_decided(&sets, &[0, 1]) && !cluster.have_decided(&sets, &[0]));
+        let next = (1, cluster.node.config.members());
+        cluster.state().membership.ours.sets.insert(next);
+        assert!(cluster.is_majority(&[0, 1]) && !cluster.have_decided(&sets, &[0, 1]));
     }
 
     #[test]
     fn who_got_another_machines_slot_does_not_say_that_its_jobs_have_ended() {
-        let node = node();
-        node.state().jobs_whole_since = Some("2026-01-01T00:00:00.000Z".into());
+        let cluster = crate::daemon::tests::daemon().cluster.clone();
+        cluster.state().jobs_whole_since = Some("2026-01-01T00:00:00.000Z".into());
         let whole_since =
-            || node.call(0, &GetJob { job: 3 }, ACTION_TIME).expect("a reply").whole_since;
+            || cluster.call(0, &GetJob { job: 3 }, ACTION_TIME).expect("a reply").whole_since;
         assert!(whole_since().is_some());
-        node.state().membership.ours.sets.insert((1, [(0, "other".into())].into()));
+        cluster.state().membership.ours.sets.insert((1, [(0, "other".into())].into()));
         assert_eq!(whole_since(), None);
     }
 
     #[test]
     fn no_restartable_job_is_started_where_others_could_start_it_too() {
-        let node = node();
+        let daemon = crate::daemon::tests::daemon();
+        let cluster = &daemon.cluster;
         let spec = |restart| RunSpec {
             argv: vec![],
             env: vec![],
@@ -134,11 +137,11 @@ mod tests {
             terminal: None,
         };
         let account = users::account("root").expect("everywhere");
-        let refused = start::start(&node, spec(Restart::Exec), account, None, vec![]);
+        let refused = start::start(&daemon.jobs, spec(Restart::Exec), account, None, vec![]);
         let why = refused.map(|_| ()).expect_err("one of three").to_string();
         assert!(why.contains("no quorum"), "{why}");
-        assert!(node.state().jobs.all().all(|record| record.state.is_over()));
-        node.state().up.insert(1);
-        assert!(!node.others_may_decide(None) && node.others_may_decide(Some(1)));
+        assert!(cluster.state().jobs.all().all(|record| record.state.is_over()));
+        cluster.state().up.insert(1);
+        assert!(!cluster.others_may_decide(None) && cluster.others_may_decide(Some(1)));
     }
 }

@@ -5,7 +5,7 @@ use super::attempts::Tried;
 use super::plan::{self, Item};
 use super::run::{note, tell_cordon, Drain};
 use crate::cluster::cordons::{self, Word};
-use crate::node::Node;
+use crate::cluster::Cluster;
 use holon_api::frame::Connection;
 use holon_api::{ApiError, EventKind};
 use std::sync::Arc;
@@ -16,10 +16,10 @@ const GOES_DOWN: &str = "shutting down";
 
 /// Lets nothing in any more, for this node goes down. An administrator's cordon outlasts that; but
 /// if the node `comes_back` by itself, the others must not take it for one that has left.
-pub(crate) fn close(node: &Arc<Node>, comes_back: impl FnOnce() -> bool) {
-    let own = node.own();
+pub(crate) fn close(cluster: &Arc<Cluster>, comes_back: impl FnOnce() -> bool) {
+    let own = cluster.node.own();
     let drained = {
-        let state = node.state();
+        let state = cluster.state();
         if state.cordons.has(own) && !state.cordons.is_drained(own) {
             return;
         }
@@ -30,28 +30,37 @@ pub(crate) fn close(node: &Arc<Node>, comes_back: impl FnOnce() -> bool) {
         return;
     }
     let reason = drained.unwrap_or_else(|| GOES_DOWN.into());
-    let word = Word { is_passing: true, ..node.state().cordons.next(own, Some(reason)) };
+    let word = Word { is_passing: true, ..cluster.state().cordons.next(own, Some(reason)) };
     if is_drained {
         // In memory alone: the next daemon goes by the administrator's word on disk.
-        node.state().cordons.hear(own, word.clone());
+        cluster.state().cordons.hear(own, word.clone());
     } else {
-        cordons::take_word(node, own, word.clone());
+        cordons::take_word(cluster, own, word.clone());
     }
-    tell_cordon(node, own, &word);
+    tell_cordon(cluster, own, &word);
 }
 
-fn drain<'a>(node: &'a Arc<Node>, connection: &'a Connection, end: Instant) -> Drain<'a> {
-    let (name, slot, goes_down) = (node.name(), node.own(), true);
-    Drain { node, connection, name, slot, goes_down, end, tried: Tried::whole(), stays: Vec::new() }
+fn drain<'a>(cluster: &'a Arc<Cluster>, connection: &'a Connection, end: Instant) -> Drain<'a> {
+    let (name, slot, goes_down) = (cluster.node.name(), cluster.node.own(), true);
+    Drain {
+        cluster,
+        connection,
+        name,
+        slot,
+        goes_down,
+        end,
+        tried: Tried::whole(),
+        stays: Vec::new(),
+    }
 }
 
 /// Moves off this node what can go on without it, and says how far that is.
 pub(crate) fn move_guests(
-    node: &Arc<Node>,
+    cluster: &Arc<Cluster>,
     connection: &Connection,
     end: Instant,
 ) -> Result<(), ApiError> {
-    let mut drain = drain(node, connection, end);
+    let mut drain = drain(cluster, connection, end);
     let items = drain.plan()?;
     if !items.is_empty() {
         let (count, moving) = (items.len(), plan::moving(&items));
@@ -60,7 +69,7 @@ pub(crate) fn move_guests(
             "{moving} of {count} processes of other nodes' jobs can move; waiting up to {limit} s"
         ))?;
     }
-    note(node, EventKind::DrainStart, node.name(), Some(GOES_DOWN.into()));
+    note(cluster, EventKind::DrainStart, cluster.node.name(), Some(GOES_DOWN.into()));
     drain.move_till_end(items)?;
     for one in &drain.stays {
         let command = plan::short(&one.command);
@@ -74,12 +83,12 @@ pub(crate) fn move_guests(
 
 /// Waits until others have fetched what this node keeps for them.
 pub(crate) fn wait_for_fetches(
-    node: &Arc<Node>,
+    cluster: &Arc<Cluster>,
     connection: &Connection,
     end: Instant,
 ) -> Result<(), ApiError> {
-    drain(node, connection, end).wait_for_fetches()?;
-    note(node, EventKind::DrainDone, node.name(), None);
+    drain(cluster, connection, end).wait_for_fetches()?;
+    note(cluster, EventKind::DrainDone, cluster.node.name(), None);
     Ok(())
 }
 
@@ -121,11 +130,11 @@ mod tests {
     #[test]
     fn a_drained_node_that_only_reboots_says_so() {
         let word_of = |comes_back: bool| {
-            let node = crate::node::tests::node();
-            let drained = node.state().cordons.next(0, Some("fan".into()));
-            node.state().cordons.hear(0, drained);
-            close(&node, || comes_back);
-            let words = node.state().cordons.words();
+            let cluster = crate::daemon::tests::daemon().cluster.clone();
+            let drained = cluster.state().cordons.next(0, Some("fan".into()));
+            cluster.state().cordons.hear(0, drained);
+            close(&cluster, || comes_back);
+            let words = cluster.state().cordons.words();
             words.into_iter().map(|(_, word)| (word.reason, word.is_passing)).collect::<Vec<_>>()
         };
         assert_eq!(word_of(true), [(Some("fan".into()), true)]);

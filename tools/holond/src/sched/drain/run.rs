@@ -6,13 +6,12 @@
 use super::attempts::{self, Outcome, Tried};
 use super::plan::{self, Candidate, Fate, Item, Obstacle};
 use crate::cluster::cordons::{self, Word};
-use crate::cluster::load;
 use crate::cluster::record::JobRecord;
 use crate::cluster::requests::SetCordon;
+use crate::cluster::{load, Cluster};
 use crate::job::requests::{CountRemaining, ListProcesses, RemoveIdleInits};
 use crate::migrate::executor::{self, Move, Progress};
 use crate::migrate::requests::{Explain, Locate, Migrate};
-use crate::node::Node;
 use crate::rpc::{CallError, Request, ACTION_TIME, QUERY_TIME};
 use holon_api::frame::Connection;
 use holon_api::request::Reply;
@@ -37,7 +36,7 @@ const PLANS_MAX: u32 = 64;
 
 /// A drain in progress.
 pub(super) struct Drain<'a> {
-    pub(super) node: &'a Arc<Node>,
+    pub(super) cluster: &'a Arc<Cluster>,
     pub(super) connection: &'a Connection,
     pub(super) name: &'a str,
     pub(super) slot: u32,
@@ -50,7 +49,7 @@ pub(super) struct Drain<'a> {
 
 /// Drains a node and tells the client how it goes.
 pub(crate) fn serve(
-    node: &Arc<Node>,
+    cluster: &Arc<Cluster>,
     connection: &Arc<Connection>,
     name: &str,
     reason: &str,
@@ -58,8 +57,8 @@ pub(crate) fn serve(
     time: Duration,
 ) -> Result<(), ApiError> {
     let what = format!("cannot drain {name}");
-    let slot = find(node, name, &what)?;
-    if !node.is_up(slot) {
+    let slot = find(cluster, name, &what)?;
+    if !cluster.is_up(slot) {
         return Err(ApiError::new(
             Code::Refused,
             what,
@@ -68,30 +67,30 @@ pub(crate) fn serve(
     }
     let begin = Instant::now();
     if !dry_run {
-        cordon(node, slot, Some(reason.to_owned()));
+        cordon(cluster, slot, Some(reason.to_owned()));
     }
     let (goes_down, tried, stays) = (false, Tried::default(), Vec::new());
     let end = begin + time;
-    let mut drain = Drain { node, connection, name, slot, goes_down, end, tried, stays };
+    let mut drain = Drain { cluster, connection, name, slot, goes_down, end, tried, stays };
     let items = drain.plan()?;
     let left = drain.left()?;
-    let lines = plan::lines(name, reason, &items, &left, &|slot| node.config.name(slot));
+    let lines = plan::lines(name, reason, &items, &left, &|slot| cluster.node.config.name(slot));
     drain.say(&Reply::Plan { lines })?;
     if dry_run {
         return drain.say(&Reply::Done { note: "nothing was changed (--dry-run)".into() });
     }
-    note(node, EventKind::DrainStart, name, Some(reason.into()));
+    note(cluster, EventKind::DrainStart, name, Some(reason.into()));
     drain.move_off(items)?;
     drain.wait_for_fetches()?;
     drain.tidy();
     let left = drain.left()?;
-    let fenced = fenced_without(node, slot);
+    let fenced = fenced_without(cluster, slot);
     let because = plan::obstacles(&left, &drain.stays, fenced);
     let safe = because.is_empty();
     // Everybody reads events, and a reason may name files.
     let named = drain.stays.iter().map(|one| Stays { reason: EXPLAIN.into(), ..one.clone() });
     let told = plan::obstacles(&left, &named.collect::<Vec<_>>(), fenced);
-    note(node, EventKind::DrainDone, name, (!safe).then(|| told.join("; ")));
+    note(cluster, EventKind::DrainDone, name, (!safe).then(|| told.join("; ")));
     let result = DrainResult {
         api_version: API_VERSION.into(),
         kind: "DrainResult".into(),
@@ -107,30 +106,30 @@ pub(crate) fn serve(
 }
 
 /// Restartable jobs on other nodes that these would end if this one were switched off.
-fn fenced_without(node: &Node, slot: u32) -> u32 {
-    if !node.others_may_decide(Some(slot)) {
+fn fenced_without(cluster: &Cluster, slot: u32) -> u32 {
+    if !cluster.others_may_decide(Some(slot)) {
         return 0;
     }
-    let state = node.state();
+    let state = cluster.state();
     let would_end = |r: &&JobRecord| {
-        let is_up = r.home == node.own() || state.up.contains(&r.home);
+        let is_up = r.home == cluster.node.own() || state.up.contains(&r.home);
         r.runs_again() && !r.state.is_over() && r.home != slot && is_up
     };
     u32::try_from(state.jobs.all().filter(would_end).count()).unwrap_or(u32::MAX)
 }
 
 /// Lets new work in again.
-pub(crate) fn undrain(node: &Arc<Node>, name: &str) -> Result<Reply, ApiError> {
-    let slot = find(node, name, &format!("cannot undrain {name}"))?;
-    let was = node.state().cordons.has(slot);
-    cordon(node, slot, None);
+pub(crate) fn undrain(cluster: &Arc<Cluster>, name: &str) -> Result<Reply, ApiError> {
+    let slot = find(cluster, name, &format!("cannot undrain {name}"))?;
+    let was = cluster.state().cordons.has(slot);
+    cordon(cluster, slot, None);
     let note =
         if was { format!("{name} accepts work again") } else { format!("{name} was not drained") };
     Ok(Reply::Done { note })
 }
 
-fn find(node: &Node, name: &str, what: &str) -> Result<u32, ApiError> {
-    let found = node.config.by_name(name).map(|config| config.slot);
+fn find(cluster: &Cluster, name: &str, what: &str) -> Result<u32, ApiError> {
+    let found = cluster.node.config.by_name(name).map(|config| config.slot);
     found.ok_or_else(|| {
         ApiError::new(Code::NotFound, what, format!("no node is named \"{name}\""))
             .fix("see `clusterctl node list`")
@@ -138,28 +137,31 @@ fn find(node: &Node, name: &str, what: &str) -> Result<u32, ApiError> {
 }
 
 /// Makes the cordon known on all nodes.
-fn cordon(node: &Arc<Node>, slot: u32, reason: Option<String>) {
-    let word = node.state().cordons.next(slot, reason);
-    tell_cordon(node, slot, &word);
+fn cordon(cluster: &Arc<Cluster>, slot: u32, reason: Option<String>) {
+    let word = cluster.state().cordons.next(slot, reason);
+    tell_cordon(cluster, slot, &word);
 }
 
-pub(super) fn tell_cordon(node: &Arc<Node>, slot: u32, word: &Word) {
+pub(super) fn tell_cordon(cluster: &Arc<Cluster>, slot: u32, word: &Word) {
     let request = SetCordon { slot, word: word.clone() };
-    let peers: Vec<u32> = node.state().up.iter().copied().collect();
-    let replies = node.start_calls(&peers, &request, QUERY_TIME);
+    let peers: Vec<u32> = cluster.state().up.iter().copied().collect();
+    let replies = cluster.start_calls(&peers, &request, QUERY_TIME);
     // Applied directly: the drain must not start before this node has stored the cordon, however
     // slow its disk is.
-    cordons::cordon(node, slot, word.clone());
+    cordons::cordon(cluster, slot, word.clone());
     for (peer, reply) in replies {
         if let Err(error) = reply {
-            log::warn!("cannot send the cordon update to {}: {error}", node.config.name(peer));
+            log::warn!(
+                "cannot send the cordon update to {}: {error}",
+                cluster.node.config.name(peer)
+            );
         }
     }
 }
 
-pub(super) fn note(node: &Node, kind: EventKind, from: &str, reason: Option<String>) {
+pub(super) fn note(cluster: &Cluster, kind: EventKind, from: &str, reason: Option<String>) {
     let from = Some(from.to_owned());
-    node.note(EventRow { kind: kind.into(), from, reason, ..EventRow::default() });
+    cluster.node.note(EventRow { kind: kind.into(), from, reason, ..EventRow::default() });
 }
 
 impl Drain<'_> {
@@ -189,12 +191,12 @@ impl Drain<'_> {
     /// Queries the drained node. A shutdown kills whatever its drain fails to move, and there is
     /// no network to allow for, so this node gets the longer timeout.
     fn query<R: Request>(&self, request: &R) -> Result<R::Reply, CallError> {
-        let timeout = if self.slot == self.node.own() { ACTION_TIME } else { QUERY_TIME };
-        self.node.call(self.slot, request, timeout)
+        let timeout = if self.slot == self.cluster.node.own() { ACTION_TIME } else { QUERY_TIME };
+        self.cluster.call(self.slot, request, timeout)
     }
 
     fn failed(&self, what: &str, error: CallError) -> ApiError {
-        error.for_user(what, &self.node.config.name(self.slot))
+        error.for_user(what, &self.cluster.node.config.name(self.slot))
     }
 
     fn rows(&self) -> Result<Vec<ProcessRow>, ApiError> {
@@ -229,24 +231,24 @@ impl Drain<'_> {
     }
 
     pub(super) fn candidates(&self) -> Vec<Candidate> {
-        load::refresh_infos(self.node);
-        let state = self.node.state();
+        load::refresh_infos(self.cluster);
+        let state = self.cluster.state();
         let fit = |slot: &u32| *slot != self.slot && !state.cordons.has(*slot);
         let infos = state.infos.iter().filter(|(slot, _)| fit(slot));
         infos
             .map(|(slot, info)| Candidate {
                 slot: *slot,
-                name: self.node.config.name(*slot),
+                name: self.cluster.node.config.name(*slot),
                 info: info.clone(),
             })
             .collect()
     }
 
     pub(super) fn plan(&mut self) -> Result<Vec<Item>, ApiError> {
-        let (rows, node, slot) = (self.rows()?, self.node, self.slot);
+        let (rows, cluster, slot) = (self.rows()?, self.cluster, self.slot);
         self.tried.sees(&rows);
         self.tried.forget_ended(|process| {
-            let answer = node.call(slot, &Locate { process }, QUERY_TIME);
+            let answer = cluster.call(slot, &Locate { process }, QUERY_TIME);
             matches!(answer, Err(CallError::Refused(error)) if error.code == Code::NotFound)
         });
         Ok(plan::make(&rows, |row| self.obstacle(row), &self.candidates(), &self.tried))
@@ -274,15 +276,15 @@ impl Drain<'_> {
     /// Carries out a plan. Returns false if the deadline passed first.
     pub(super) fn round(&mut self, items: &[Item]) -> Result<bool, ApiError> {
         let goal = self.tried.moved() + plan::moving(items);
-        let (node, from, mut outcomes) = (self.node, self.slot, HashMap::new());
+        let (cluster, from, mut outcomes) = (self.cluster, self.slot, HashMap::new());
         let moves = items.iter().enumerate().filter_map(|(i, item)| {
             let Fate::Moves(to) = item.fate else { return None };
             let request = Migrate { process: item.row.id, to, requester: ROOT };
             Some(((i, to), Move { from, request }))
         });
         // The module continues a move that outlasts the deadline; what remains is counted later.
-        let is_in_time = executor::execute_plan(node, moves, self.end, |&(i, to), progress| {
-            let (row, target) = (&items[i].row, node.config.name(to));
+        let is_in_time = executor::execute_plan(cluster, moves, self.end, |&(i, to), progress| {
+            let (row, target) = (&items[i].row, cluster.node.config.name(to));
             let prefix = format!("[{}/{}] {}", i + 1, items.len(), row.id);
             let Progress::Finished(outcome) = progress else {
                 return self.detail(format!("{prefix} {} -> {target}", plan::short(&row.command)));
@@ -331,7 +333,7 @@ impl Drain<'_> {
 
     /// Removes the namespaces that no process uses any more.
     fn tidy(&self) {
-        let tidied = self.node.call(self.slot, &RemoveIdleInits, ACTION_TIME);
+        let tidied = self.cluster.call(self.slot, &RemoveIdleInits, ACTION_TIME);
         if let Err(error) = tidied {
             log::warn!("cannot remove idle job namespaces on {}: {error}", self.name);
         }
@@ -344,7 +346,7 @@ impl Drain<'_> {
             let left = self.left()?;
             let waiting = left.spaces + left.attempts;
             let is_left = waiting == 0 && left.held_pages == 0;
-            let is_alone = self.node.all_up() == [self.slot];
+            let is_alone = self.cluster.all_up() == [self.slot];
             if is_left || is_alone || Instant::now() > self.end {
                 return Ok(());
             }

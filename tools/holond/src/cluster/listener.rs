@@ -1,0 +1,46 @@
+//! How the rest of the daemon learns of changes to the agreed state.
+
+use super::record::JobRecord;
+use super::verdict::GivenUp;
+
+/// Runs of a job that have ended, or were replaced by a run on another home.
+pub(crate) struct Superseded {
+    pub(crate) job: u32,
+    /// The last such run.
+    pub(crate) upto: u32,
+    /// The job's home according to its new record.
+    pub(crate) home: u32,
+    /// Whether this node was the home before.
+    pub(crate) was_ours: bool,
+}
+
+/// Acts on the cluster's decisions, so that this folder need not know about processes and clients.
+///
+/// The methods are called synchronously, without the state lock. The order matters for safety: for
+/// example, jobs must be fenced before a new membership is written to disk.
+pub(crate) trait Listener: Send + Sync {
+    /// A node was cordoned or uncordoned.
+    fn cordon_changed(&self);
+
+    /// A peer has reported its membership, so this node may have lost the quorum.
+    fn membership_reported(&self);
+
+    /// The first state exchange with the peer's current daemon is in progress.
+    fn peer_daemon_seen(&self, slot: u32);
+
+    /// The peer's daemon was restarted, and now has this [`crate::node::Node::life`].
+    fn peer_daemon_restarted(&self, slot: u32, life: u64);
+
+    /// Offers a received record. Returns true if a surviving init was waiting for it, in which
+    /// case the record has been merged.
+    fn claim_record(&self, record: &JobRecord) -> bool;
+
+    /// A received record has superseded runs that may still have processes here.
+    fn run_superseded(&self, run: Superseded);
+
+    /// A majority has seen a node down for `lost_after_ms`. Returns false to have the vote repeated.
+    fn declare_dead(&self, slot: u32) -> bool;
+
+    /// A peer has declared this node dead.
+    fn declared_dead_by(&self, slot: u32, notice: &GivenUp);
+}
