@@ -4,8 +4,8 @@ use super::record::JobRecord;
 use super::requests::GetLoad;
 use super::Cluster;
 use crate::rpc::QUERY_TIME;
+use procfs::{Current, LoadAverage, Meminfo};
 use serde::{Deserialize, Serialize};
-use std::fs;
 use std::sync::Arc;
 
 /// The load and capacity that a daemon reports for its node.
@@ -31,34 +31,26 @@ pub(crate) struct NodeInfo {
     pub(crate) running: u32,
 }
 
-/// Reads what `/proc` tells.
+/// Reads the figures that come from `/proc`; those that cannot be read are zero.
 pub(crate) fn measure() -> NodeInfo {
-    let loadavg = fs::read_to_string("/proc/loadavg").unwrap_or_default();
-    let meminfo = fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-    let (load, running) = parse_loadavg(&loadavg);
+    let (load, running) = LoadAverage::current().map_or((0.0, 0), |it| load_and_running(&it));
+    let memory = Meminfo::current().ok();
     NodeInfo {
         cpus: u32::try_from(cpus).unwrap_or(1),
         load,
         running,
-        mem_total: meminfo_bytes(&meminfo, "MemTotal:"),
-        mem_free: meminfo_bytes(&meminfo, "MemAvailable:"),
+        mem_total: memory.as_ref().map_or(0, |it| it.mem_total),
+        mem_free: memory.and_then(|it| it.mem_available).unwrap_or(0),
         ..NodeInfo::default()
     }
 }
 
-fn parse_loadavg(text: &str) -> (f64, u32) {
-    let mut words = text.split_ascii_whitespace();
-    let load = words.next().and_then(|w| w.parse().ok()).unwrap_or(0.0);
-    let running = words.nth(2).and_then(|w| w.split_once('/')?.0.parse::<u32>().ok());
-    // The reader itself runs while it reads.
-    (load, running.unwrap_or(1).saturating_sub(1))
-}
-
-fn meminfo_bytes(text: &str, key: &str) -> u64 {
-    let line = text.lines().find_map(|line| line.strip_prefix(key));
-    let kib = line.and_then(|rest| rest.trim().trim_end_matches(" kB").parse::<u64>().ok());
-    kib.unwrap_or(0) * 1024
+fn load_and_running(average: &LoadAverage) -> (f64, u32) {
+    // The kernel prints two decimals, which an `f32` holds only approximately.
+    let load = (f64::from(average.one) * 100.0).round() / 100.0;
+    // The reader itself is running.
+    (load, average.cur.saturating_sub(1))
 }
 
 /// Share of placed execs that a node should get: its processors, less what keeps them busy.
@@ -119,9 +111,9 @@ mod tests {
 
     #[test]
     fn reads_proc() {
-        assert_eq!(parse_loadavg("0.50 0.40 0.30 3/123 4567\n"), (0.5, 2));
-        let text = "MemTotal:       100 kB\nMemFree: 1 kB\nMemAvailable:   50 kB\n";
-        assert_eq!(meminfo_bytes(text, "MemAvailable:"), 51_200);
+        use procfs::FromRead;
+        let average = LoadAverage::from_read(&b"0.12 0.40 0.30 3/123 4567\n"[..]).expect("parsed");
+        assert_eq!(load_and_running(&average), (0.12, 2));
         let own = measure();
         assert!(own.cpus > 0 && own.mem_total > own.mem_free && own.mem_free > 0);
     }

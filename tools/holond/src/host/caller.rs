@@ -3,14 +3,15 @@
 //! The identity, credentials and namespaces of a client come from the kernel (`SO_PEERCRED` and
 //! `/proc`), never from its request.
 
-use super::sys;
 use super::users::Denied;
+use super::{proc_status, sys};
 use anyhow::{bail, ensure, Context, Result};
 use holon_api::request::Limit;
 use holon_api::{ApiError, Code};
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::{PeerCredentials, PeerPidfd};
+use procfs::process::Status;
 use std::collections::HashMap;
 use std::fs;
 use std::os::fd::AsFd;
@@ -56,26 +57,17 @@ pub(crate) struct Rights {
 }
 
 impl Rights {
-    /// From `/proc/PID/status`.
-    fn parse(status: &str) -> Option<Self> {
-        let of = |key: &str| {
-            let value =
-                |line: &str| Some(line.strip_prefix(key)?.strip_prefix(':')?.trim().to_owned());
-            status.lines().find_map(value)
-        };
-        let bounding = u64::from_str_radix(&of("CapBnd")?, 16).ok()?;
-        let numbers = |key: &str| -> Option<Vec<u32>> {
-            Some(of(key)?.split_ascii_whitespace().map_while(|one| one.parse().ok()).collect())
-        };
+    /// Returns `None` if the kernel does not report one of the restrictions.
+    fn from_status(status: Status) -> Option<Self> {
         Some(Self {
-            gid: *numbers("Gid")?.get(1)?,
-            uids: numbers("Uid")?,
-            groups: numbers("Groups")?,
+            gid: status.egid,
+            uids: vec![status.ruid, status.euid, status.suid, status.fuid],
             denied: Denied {
-                new_privileges: of("NoNewPrivs")? != "0",
-                capabilities: !bounding & sys::known_capabilities(),
+                new_privileges: status.nonewprivs? != 0,
+                capabilities: !status.capbnd? & sys::known_capabilities(),
             },
-            is_filtered: of("Seccomp")? != "0",
+            is_filtered: status.seccomp? != 0,
+            groups: status.groups,
         })
     }
 }
@@ -105,11 +97,10 @@ impl Caller {
 
     /// What it may.
     pub(crate) fn rights(self, socket: &UnixStream) -> Result<Rights> {
-        let status = fs::read(format!("/proc/{}/status", self.pid));
+        let status = proc_status::read(self.pid);
         let status = status.context("cannot read the caller's credentials")?;
         self.ensure_alive(socket)?;
-        // Its name may be anything.
-        let rights = Rights::parse(&String::from_utf8_lossy(&status));
+        let rights = Rights::from_status(status);
         self.as_connected(rights.context("cannot parse the caller's /proc/PID/status")?)
     }
 
@@ -261,13 +252,18 @@ mod tests {
                  Seccomp_filters:\t0\n"
             )
         };
-        let free = Rights::parse(&status(all, 0, 0)).expect("all there");
+        let parse = |lines: String| {
+            Rights::from_status(
+                proc_status::parse(&proc_status::tests::sample(lines.as_bytes())).ok()?,
+            )
+        };
+        let free = parse(status(all, 0, 0)).expect("all there");
         assert_eq!((free.gid, &free.groups[..], free.is_filtered), (2, &[5, 6][..], false));
         assert_eq!(free.denied, Denied::default());
-        let bound = Rights::parse(&status(all & !0b110, 1, 2)).expect("all there");
+        let bound = parse(status(all & !0b110, 1, 2)).expect("all there");
         assert_eq!(bound.denied, Denied { new_privileges: true, capabilities: 0b110 });
         assert!(bound.is_filtered);
-        assert_eq!(Rights::parse("Name:\tx\n"), None);
+        assert_eq!(parse("Seccomp:\tx\n".into()), None);
     }
 
     #[test]

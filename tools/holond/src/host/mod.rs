@@ -5,6 +5,7 @@ pub(crate) mod cgroup;
 pub(crate) mod clock;
 pub(crate) mod event_log;
 pub(crate) mod nfs_cleanup;
+pub(crate) mod proc_status;
 pub(crate) mod ps;
 pub(crate) mod sys;
 pub(crate) mod systemd;

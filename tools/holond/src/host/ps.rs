@@ -1,13 +1,15 @@
 //! Builds the rows of `clusterctl ps` for the job processes that run on this node.
 
 use super::cgroup::{self, Instance};
+use super::proc_status;
 use super::users::user_name;
 use holon_api::rows::ProcessRow;
 use holon_api::{arg, ProcessId, ProcessState};
 use holon_uapi::proc::{ProcInfo, PSTATE_MOVING, ROLE_BODY, ROLE_RESTORING, ROLE_SURROGATE};
+use procfs::process::Status;
 use std::collections::HashMap;
 use std::fs::{self, File};
-use std::io::{ErrorKind, Read};
+use std::io::{self, ErrorKind, Read};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -73,48 +75,33 @@ pub(crate) fn culprit(number: i32) -> Option<Culprit> {
     Some(Culprit { id, name: name.escape_debug().to_string(), waits_in })
 }
 
-/// Reads `/proc/PID/status`. A name may be cut within a character, or be no text at all.
 fn look_at(pid: i32) -> Look {
-    match fs::read(format!("/proc/{pid}/status")) {
-        Ok(bytes) => parse_status(&bytes),
-        Err(error) if error.kind() == ErrorKind::NotFound => Look::Nothing,
-        Err(error) if error.raw_os_error() == Some(libc::ESRCH) => Look::Nothing,
-        Err(_) => Look::Unread,
-    }
+    classify(proc_status::read(pid))
 }
 
-fn parse_status(bytes: &[u8]) -> Look {
-    let mut facts = Facts::default();
-    let mut numbers = 0;
-    for line in String::from_utf8_lossy(bytes).lines() {
-        let Some((key, value)) = line.split_once(':') else { continue };
-        let mut words = value.split_ascii_whitespace();
-        match key {
-            "Name" => facts.name = value.trim().to_owned(),
-            "State" => facts.state = value.trim().chars().next().unwrap_or_default(),
-            "PPid" => facts.parent = number(words.next()).cast_signed(),
-            "NSpgid" => facts.group = number(words.next()).cast_signed(),
-            "Uid" => facts.uid = number(words.nth(1)),
-            // Ours, then the job's, then those of namespaces that the job made itself.
-            "NSpid" => {
-                numbers = words.clone().count();
-                facts.inner_pid = number(words.nth(1));
-            }
-            "RssAnon" | "RssShmem" => facts.resident_bytes += u64::from(number(words.next())) << 10,
-            _ => {}
-        }
-    }
-    match (numbers, facts.inner_pid) {
-        (0, _) => Look::Unread,
-        // Of no job's namespace, or its init.
-        (1, _) | (_, 1) => Look::Nothing,
-        (_, 0) => Look::Unread,
-        _ => Look::Process(facts),
-    }
-}
-
-fn number(word: Option<&str>) -> u32 {
-    word.and_then(|word| word.parse().ok()).unwrap_or(0)
+fn classify(status: io::Result<Status>) -> Look {
+    let status = match status {
+        Ok(status) => status,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Look::Nothing,
+        Err(error) if error.raw_os_error() == Some(libc::ESRCH) => return Look::Nothing,
+        Err(_) => return Look::Unread,
+    };
+    // The PID in our namespace, then in the job's, then in those that the job has created.
+    let inner_pid = match *status.nspid.as_deref().unwrap_or_default() {
+        // It is outside of any job, or it is the job's init.
+        [_] | [_, 1, ..] => return Look::Nothing,
+        [] | [_, 0, ..] => return Look::Unread,
+        [_, pid, ..] => pid.unsigned_abs(),
+    };
+    Look::Process(Facts {
+        state: status.state.chars().next().unwrap_or_default(),
+        uid: status.euid,
+        inner_pid,
+        parent: status.ppid,
+        group: status.nspgid.and_then(|ids| ids.first().copied()).unwrap_or(0),
+        resident_bytes: (status.rssanon.unwrap_or(0) + status.rssshmem.unwrap_or(0)) << 10,
+        name: status.name,
+    })
 }
 
 fn state_of(letter: char) -> ProcessState {
@@ -330,6 +317,10 @@ mod tests {
         Uid:\t1000\t1001\t1000\t1000\nNSpid:\t4711\t65537\nVmRSS:\t     900 kB\n\
         RssAnon:\t     100 kB\nRssFile:\t     796 kB\nRssShmem:\t       4 kB\n";
 
+    fn parse_status(lines: &[u8]) -> Look {
+        classify(proc_status::parse(&proc_status::tests::sample(lines)))
+    }
+
     fn facts() -> Facts {
         match parse_status(STATUS.as_bytes()) {
             Look::Process(facts) => facts,
@@ -357,7 +348,7 @@ mod tests {
 
     #[test]
     fn what_does_not_tell_its_number_is_there() {
-        assert_eq!(parse_status(b""), Look::Unread);
+        assert_eq!(classify(proc_status::parse(b"")), Look::Unread);
         assert_eq!(parse_status(STATUS.replace("65537", "x").as_bytes()), Look::Unread);
         let own = i32::try_from(std::process::id()).expect("a PID");
         assert_ne!(look_at(own), Look::Unread);

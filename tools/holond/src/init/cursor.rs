@@ -5,7 +5,7 @@
 //! `/tmp`. Before the cursor leaves the range it is reset to the start; the kernel skips PIDs that
 //! are in use.
 
-use crate::host::cgroup;
+use crate::host::{cgroup, proc_status};
 use holon_api::id::{pid_cursor_must_reset, pid_cursor_start, pid_range, PIDS_PER_SLOT, SLOTS_MAX};
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -63,14 +63,9 @@ impl Cursor {
 pub(super) fn taken() -> Vec<u32> {
     let of = |instance| cgroup::processes(instance).unwrap_or_default();
     let processes = cgroup::instances().into_iter().flat_map(of);
-    processes.filter_map(|pid| inner_pid(&fs::read(format!("/proc/{pid}/status")).ok()?)).collect()
-}
-
-/// The PID one namespace down, of a process's `status`, where its name may be anything.
-fn inner_pid(status: &[u8]) -> Option<u32> {
-    let status = String::from_utf8_lossy(status);
-    let numbers = status.lines().find_map(|line| line.strip_prefix("NSpid:"))?;
-    numbers.split_ascii_whitespace().nth(1)?.parse().ok()
+    processes
+        .filter_map(|pid| proc_status::in_job(proc_status::read(pid).ok()?.nspid.as_deref()))
+        .collect()
 }
 
 /// The first PID of a job in a slot: of a few places the one that is farthest from all that others
@@ -136,13 +131,6 @@ mod tests {
             assert!(strays.iter().all(|old| new.abs_diff(*old) > BEGIN_SPAN / 8), "{strays:?}");
             strays.push(new + 3);
         }
-    }
-
-    #[test]
-    fn reads_the_pid_within_the_job() {
-        assert_eq!(inner_pid(b"Name:\tsh\nNSpid:\t812\t65540\nVmPeak: 1\n"), Some(65_540));
-        assert_eq!(inner_pid(b"Name:\t\xd0\nNSpid:\t812\t65540\n"), Some(65_540), "a cut name");
-        assert_eq!(inner_pid(b"NSpid:\t812\n"), None);
     }
 
     #[test]

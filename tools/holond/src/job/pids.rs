@@ -7,7 +7,9 @@ use super::requests::ListPids;
 use super::Jobs;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::cgroup::{self, Instance};
+use crate::host::proc_status;
 use holon_api::id::{pid_range, SLOTS_MAX};
+use procfs::process::Status;
 use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,17 +49,14 @@ pub(crate) fn here(jobs: &Jobs, instance: Instance, slot: u32) -> Vec<u32> {
     let threads = |pid| fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     let all = cgroup::processes(instance).unwrap_or_default().into_iter().flat_map(threads);
     let statuses = all.filter_map(|thread| fs::read(thread.path().join("status")).ok());
+    let statuses = statuses.filter_map(|bytes| proc_status::parse(&bytes).ok());
     thinned(statuses.flat_map(|status| numbers(&status)).collect(), slot)
 }
 
-/// One namespace down, of a thread's `status`.
-fn numbers(status: &[u8]) -> Vec<u32> {
-    let inner = |line: &str| {
-        let numbers =
-            ["NSpid:", "NSpgid:", "NSsid:"].iter().find_map(|it| line.strip_prefix(it))?;
-        numbers.split_ascii_whitespace().nth(1)?.parse().ok()
-    };
-    String::from_utf8_lossy(status).lines().filter_map(inner).collect()
+/// The thread's own ID, its process group and its session, as the job sees them.
+fn numbers(status: &Status) -> Vec<u32> {
+    let lists = [&status.nspid, &status.nspgid, &status.nssid];
+    lists.into_iter().filter_map(|ids| proc_status::in_job(ids.as_deref())).collect()
 }
 
 fn thinned(mut numbers: Vec<u32>, slot: u32) -> Vec<u32> {
@@ -76,7 +75,8 @@ mod tests {
     fn a_thread_holds_three_numbers() {
         let status =
             b"Name:\t\xd0\nNStgid:\t8\t70\nNSpid:\t9\t71\t1\nNSpgid:\t7\t60\nNSsid:\t5\t0\n";
-        assert_eq!(numbers(status), [71, 60, 0]);
+        let status = proc_status::parse(&proc_status::tests::sample(status)).expect("parsed");
+        assert_eq!(numbers(&status), [71, 60, 0]);
     }
 
     #[test]

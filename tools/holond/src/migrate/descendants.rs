@@ -6,6 +6,7 @@ use super::outcome::{Inspection, MoveError};
 use super::requests::{Explain, Migrate};
 use super::tree::AGAIN_TIME;
 use crate::cluster::Cluster;
+use crate::host::proc_status;
 use crate::kernel::Device;
 use crate::rpc::QUERY_TIME;
 use holon_api::rows::Reason;
@@ -89,11 +90,7 @@ pub(super) fn reasons(
 }
 
 fn is_below(pid: i32, top: i32) -> bool {
-    let parent = |pid: &i32| {
-        let status = std::fs::read(format!("/proc/{pid}/status")).ok()?;
-        let status = String::from_utf8_lossy(&status);
-        status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().parse().ok()
-    };
+    let parent = |pid: &i32| Some(proc_status::read(*pid).ok()?.ppid);
     std::iter::successors(parent(&pid), parent).take(DEPTH_MAX).any(|above| above == top)
 }
 

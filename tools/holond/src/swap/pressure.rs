@@ -4,7 +4,8 @@
 
 use crate::kernel::Device;
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
-use std::fs::{self, File, OpenOptions};
+use procfs::{Current, MemoryPressure};
+use std::fs::{File, OpenOptions};
 use std::io::Write;
 use std::os::fd::AsFd;
 use std::sync::Arc;
@@ -72,12 +73,7 @@ fn measure(device: &Device) {
 }
 
 fn total_us() -> u64 {
-    fs::read_to_string(PATH).ok().and_then(|text| parse(&text)).unwrap_or(0)
-}
-
-fn parse(text: &str) -> Option<u64> {
-    let line = text.lines().find_map(|line| line.strip_prefix("some "))?;
-    line.split_ascii_whitespace().find_map(|word| word.strip_prefix("total="))?.parse().ok()
+    MemoryPressure::current().map_or(0, |pressure| pressure.some.total)
 }
 
 /// In hundredths of a per cent.
@@ -90,14 +86,6 @@ fn share(waited_us: u64, elapsed: Duration) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn reads_what_the_kernel_tells() {
-        let text = "some avg10=1.23 avg60=0.40 avg300=0.09 total=123456\n\
-            full avg10=0.00 avg60=0.00 avg300=0.00 total=99\n";
-        assert_eq!(parse(text), Some(123_456));
-        assert_eq!(parse(""), None);
-    }
 
     #[test]
     fn a_share_is_of_the_time_that_went_by() {
