@@ -109,10 +109,7 @@ impl Drain<'_> {
             };
             if !pause.is_zero() && !is_told {
                 is_told = true;
-                let count = self.stays.len();
-                self.progress(format!(
-                    "{count} processes cannot move yet; retrying until the deadline"
-                ))?;
+                self.progress(plan::retrying(self.stays.len()))?;
             }
             if !pause.is_zero() {
                 self.tried.forgive();

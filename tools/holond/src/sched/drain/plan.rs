@@ -264,6 +264,20 @@ pub(crate) fn obstacles(left: &Left, stays: &[Stays], fenced: u32) -> Vec<String
     out
 }
 
+/// The progress line while moved processes still have memory on the drained node.
+pub(super) fn waiting_for_fetches(count: u32) -> String {
+    match count {
+        1 => "waiting for 1 moved process to fetch its memory".into(),
+        _ => format!("waiting for {count} moved processes to fetch their memory"),
+    }
+}
+
+/// The progress line while a shutdown retries the processes that could not move.
+pub(super) fn retrying(count: usize) -> String {
+    let processes = if count == 1 { "process" } else { "processes" };
+    format!("{count} {processes} cannot move yet; retrying until the deadline")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -502,5 +516,13 @@ mod tests {
     fn a_node_that_goes_down_splits_no_tree() {
         let items = super::make(&family(), |_| None, &[candidate(0, 1, 15)], &Tried::whole());
         assert_eq!((items.len(), moving(&items)), (2, 0));
+    }
+
+    #[test]
+    fn one_process_is_singular() {
+        assert_eq!(waiting_for_fetches(1), "waiting for 1 moved process to fetch its memory");
+        assert_eq!(waiting_for_fetches(2), "waiting for 2 moved processes to fetch their memory");
+        assert!(retrying(1).starts_with("1 process cannot move"));
+        assert!(retrying(2).starts_with("2 processes cannot move"));
     }
 }

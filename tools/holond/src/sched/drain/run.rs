@@ -352,9 +352,7 @@ impl Drain<'_> {
             }
             if waiting != told {
                 told = waiting;
-                self.progress(format!(
-                    "waiting for {waiting} moved processes to fetch their memory"
-                ))?;
+                self.progress(plan::waiting_for_fetches(waiting))?;
             }
             if left.held_pages / HELD_STEP != held_pages {
                 held_pages = left.held_pages / HELD_STEP;
