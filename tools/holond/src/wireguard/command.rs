@@ -5,6 +5,18 @@ use std::fmt;
 use std::io::{ErrorKind, Write};
 use std::process::{Command, Stdio};
 
+/// What a command is for, which determines the possible causes of its failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// Creates the interface.
+    Create,
+    /// May bind the tunnel to this UDP port.
+    Listen(u16),
+    /// Reads the state of the interface.
+    Query,
+    Other,
+}
+
 /// A command line with its standard input.
 #[derive(PartialEq, Eq)]
 pub(super) struct Call {
@@ -12,12 +24,17 @@ pub(super) struct Call {
     args: Vec<String>,
     // May have the private key in it: not shown.
     input: String,
+    pub(super) purpose: Purpose,
 }
 
 impl Call {
     pub(super) fn new(program: &'static str, args: &[&str]) -> Self {
         let args = args.iter().map(|arg| (*arg).to_owned()).collect();
-        Self { program, args, input: String::new() }
+        Self { program, args, input: String::new(), purpose: Purpose::Other }
+    }
+
+    pub(super) fn purpose(self, purpose: Purpose) -> Self {
+        Self { purpose, ..self }
     }
 
     /// What it reads.
@@ -43,7 +60,7 @@ impl fmt::Debug for Call {
 pub(super) fn output(call: &Call) -> Result<String, Problem> {
     let failed = |why: String| Problem::Failed(call.to_string(), why);
     let mut command = Command::new(call.program);
-    // Its messages are looked at.
+    // Its output is parsed, and its errors become part of English messages.
     command.args(&call.args).env("LC_ALL", "C");
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(|error| match error.kind() {

@@ -14,6 +14,7 @@
 //! plaintext.
 
 mod command;
+mod diagnose;
 mod key;
 mod monitor;
 mod network;

@@ -1,7 +1,7 @@
 //! Computes the `ip` and `wg` commands that bring the interface to its configured state. It runs
 //! none of them.
 
-use super::command::Call;
+use super::command::{Call, Purpose};
 use super::key::PrivateKey;
 use super::network::Network;
 use super::problem::Problem;
@@ -140,8 +140,9 @@ pub(super) fn commands(
     calls.push(ip_call(&["link", "set", "dev", INTERFACE, "mtu", &mtu.to_string()]));
     // Unlike `setconf` it leaves the peers that are there already alone.
     let sync = Call::new("wg", &["syncconf", INTERFACE, "/dev/stdin"]);
-    calls.push(sync.input(&settings(config, key)));
-    calls.push(ip_call(&["link", "set", "dev", INTERFACE, "up"]));
+    let listen = Purpose::Listen(config.own_node().outer.port());
+    calls.push(sync.input(&settings(config, key)).purpose(listen));
+    calls.push(ip_call(&["link", "set", "dev", INTERFACE, "up"]).purpose(listen));
     Ok(calls)
 }
 
@@ -154,7 +155,7 @@ fn add(index: Option<u32>) -> Call {
     let mut args = vec!["link", "add", "name", INTERFACE];
     args.extend(number.iter().flat_map(|number| ["index", number]));
     args.extend(["type", "wireguard"]);
-    ip_call(&args)
+    ip_call(&args).purpose(Purpose::Create)
 }
 
 /// Who may say what: each peer's own address within the tunnel, and nothing else.
@@ -169,21 +170,6 @@ fn settings(config: &Config, key: &PrivateKey) -> String {
             &format!("[Peer]\nPublicKey = {public}\nAllowedIPs = {ip}/32\nEndpoint = {outer}\n");
     }
     text
-}
-
-/// What a failed command means.
-pub(super) fn explain(problem: Problem, port: u16) -> Problem {
-    let Problem::Failed(command, said) = &problem else {
-        return problem;
-    };
-    let has = |words: &str| said.contains(words);
-    if command.contains(" type wireguard") && (has("Unknown device type") || has("not supported")) {
-        return Problem::NoWireguard(said.clone());
-    }
-    if has("Address already in use") || has("Address in use") {
-        return Problem::PortTaken(port);
-    }
-    problem
 }
 
 #[cfg(test)]

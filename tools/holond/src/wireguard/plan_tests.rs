@@ -116,14 +116,12 @@ fn the_tunnel_fits_the_narrowest_way() {
 }
 
 #[test]
-fn failures_get_their_names() {
-    let failed = |command: &str, said: &str| Problem::Failed(command.into(), said.into());
-    let add = "ip link add name holon0 type wireguard";
-    let name = |problem| explain(problem, 7788).name();
-    assert_eq!(name(failed(add, "Error: Unknown device type.")), "no-wireguard");
-    assert_eq!(name(failed(add, "RTNETLINK answers: Operation not supported")), "no-wireguard");
-    let up = failed("ip link set dev holon0 up", "RTNETLINK answers: Address already in use");
-    assert_eq!(explain(up, 7788), Problem::PortTaken(7788));
-    assert_eq!(name(failed(add, "RTNETLINK answers: File exists")), "command-failed");
-    assert_eq!(name(Problem::Gone), "interface-gone");
+fn commands_that_can_fail_for_a_known_cause_are_marked() {
+    let calls =
+        commands(&config(), &[], 1420, None, &key::tests::private(SECRET)).expect("no conflict");
+    let marked = calls.iter().map(|call| call.purpose).filter(|it| *it != Purpose::Other);
+    assert_eq!(
+        marked.collect::<Vec<_>>(),
+        [Purpose::Create, Purpose::Listen(7788), Purpose::Listen(7788)]
+    );
 }

@@ -1,8 +1,8 @@
 //! Queries the state of the tunnel: interfaces, routes, and the latest handshake with each peer.
 
-use super::command::{self, Call};
+use super::command::{self, Call, Purpose};
 use super::problem::Problem;
-use super::{plan, INTERFACE};
+use super::{diagnose, plan, INTERFACE};
 use crate::config::{Config, NodeConfig};
 use holon_api::rows::TunnelPeerRow;
 use std::collections::HashMap;
@@ -64,10 +64,7 @@ impl Handshake {
 /// The last handshake with each peer, by slot.
 pub(crate) fn handshakes(config: &Config) -> Result<Vec<(u32, Handshake)>, Problem> {
     let call = Call::new("wg", &["show", INTERFACE, "latest-handshakes"]);
-    let text = command::output(&call).map_err(|problem| match problem {
-        Problem::Failed(_, said) if said.contains("No such device") => Problem::Gone,
-        other => other,
-    })?;
+    let text = diagnose::run(&call.purpose(Purpose::Query))?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     Ok(of_peers(config, &text, now))
 }

@@ -1,6 +1,6 @@
 //! Creates and removes the WireGuard tunnel.
 
-use super::{command, key, plan, query, Problem, INTERFACE};
+use super::{command, diagnose, key, plan, query, Problem, INTERFACE};
 use crate::config::{Config, Encryption};
 use crate::host::nfs_cleanup;
 use anyhow::Context;
@@ -105,7 +105,7 @@ fn make(config: &Config, bound: Option<Bound>) -> Result<Binding, Problem> {
     // A module that talks already knows the interface by its number.
     let index = bound.map(|bound| bound.ifindex).filter(|index| *index != 0);
     for call in plan::commands(config, &links, mtu, index, &key)? {
-        command::output(&call).map_err(|problem| plan::explain(problem, own.outer.port()))?;
+        diagnose::run(&call)?;
     }
     let links = query::links()?;
     let made = plan::ours(&links).ok_or(Problem::Gone)?;
