@@ -17,7 +17,7 @@ use crate::migrate::Migrator;
 use crate::node::Node;
 use crate::sched::placement::Placement;
 use crate::swap::{self, Swap};
-use crate::wireguard::{self, Problem, Wire};
+use crate::wireguard::{self, Problem, Tunnel};
 use anyhow::{Context, Result};
 use nix::sys::mman::{mlockall, MlockAllFlags};
 use std::fs::{self, File, Permissions};
@@ -41,20 +41,20 @@ pub(crate) struct Daemon {
     pub(crate) migrator: Arc<Migrator>,
     pub(crate) placement: Arc<Placement>,
     pub(crate) api: Arc<Api>,
-    wire: Arc<Wire>,
+    tunnel: Arc<Tunnel>,
 }
 
 impl Daemon {
     /// Creates and connects the parts. It loads no job records and starts no thread.
-    pub(crate) fn new(node: Node, wire: Wire) -> Arc<Self> {
-        let (node, wire) = (Arc::new(node), Arc::new(wire));
+    pub(crate) fn new(node: Node, tunnel: Tunnel) -> Arc<Self> {
+        let (node, tunnel) = (Arc::new(node), Arc::new(tunnel));
         let cluster = Cluster::new(&node);
         let jobs = Jobs::new(&cluster);
         attach::requests::register(&jobs);
         let swap = Swap::new(&jobs);
         let (migrator, placement) = (Migrator::new(&jobs), Placement::new(&jobs));
-        let api = Api::new(&jobs, &swap, &wire);
-        let daemon = Arc::new(Self { node, cluster, jobs, swap, migrator, placement, api, wire });
+        let api = Api::new(&jobs, &swap, &tunnel);
+        let daemon = Arc::new(Self { node, cluster, jobs, swap, migrator, placement, api, tunnel });
         daemon.cluster.set_listener(daemon.clone());
         daemon
     }
@@ -72,15 +72,15 @@ pub fn run() -> Result<()> {
         log::warn!("{}: {}", config::PATH, config::NFS_NOTICE);
     }
     teardown::clean_up_nfs();
-    let (device, wire) = match connect(&config) {
-        Ok((device, wire)) => (Ok(device), wire),
+    let (device, tunnel) = match connect(&config) {
+        Ok((device, tunnel)) => (Ok(device), tunnel),
         Err(problem) => {
             log::error!("{problem}");
             log::error!("without the module, jobs can run on this node but cannot move");
-            (Err(problem), Wire::new(Some(Problem::NoModule)))
+            (Err(problem), Tunnel::new(Some(Problem::NoModule)))
         }
     };
-    let daemon = Daemon::new(Node::new(config, device, Path::new(STATE_DIR)), wire);
+    let daemon = Daemon::new(Node::new(config, device, Path::new(STATE_DIR)), tunnel);
     membership::begin(&daemon.cluster)?;
     store::load(&daemon.cluster);
     cordons::read_cordon(&daemon.cluster);
@@ -138,14 +138,14 @@ fn stay_in_memory() {
 }
 
 /// Loads the module, tells it who we are, and becomes its daemon.
-fn connect(config: &Config) -> Result<(Arc<Device>, Wire), String> {
+fn connect(config: &Config) -> Result<(Arc<Device>, Tunnel), String> {
     // What was made for the last life of the module may just be taken away.
     let _turn = wireguard::turn().map_err(|error| format!("{error:#}"))?;
     module::ensure()?;
-    let open = || -> Result<(Arc<Device>, Wire)> {
+    let open = || -> Result<(Arc<Device>, Tunnel)> {
         let device = Device::open()?;
         device.attach()?;
-        let wire = plug_in(config, &device)?;
+        let tunnel = plug_in(config, &device)?;
         // A file of its own for helpers, so that what one of them does can't end our attachment.
         let spare = Device::open()?;
         match File::open(HELPER) {
@@ -165,13 +165,13 @@ fn connect(config: &Config) -> Result<(Arc<Device>, Wire), String> {
         if let Err(error) = restart_block::teach(&device) {
             log::warn!("a move may interrupt a sleeping system call with EINTR: {error:#}");
         }
-        Ok((Arc::new(device), wire))
+        Ok((Arc::new(device), tunnel))
     };
     open().map_err(|error| format!("{error:#}"))
 }
 
 /// Lets the module talk, if what it says is protected as `nodes.toml` wants it.
-fn plug_in(config: &Config, device: &Device) -> Result<Wire> {
+fn plug_in(config: &Config, device: &Device) -> Result<Tunnel> {
     let problem = match wireguard::set_up(config) {
         Ok(binding) => {
             if device.configure(config, binding)? {
@@ -184,7 +184,7 @@ fn plug_in(config: &Config, device: &Device) -> Result<Wire> {
             Some(problem)
         }
     };
-    Ok(Wire::new(problem))
+    Ok(Tunnel::new(problem))
 }
 
 #[cfg(test)]
@@ -205,7 +205,7 @@ pub(crate) mod tests {
         let text = format!("[holon]\nencryption=\"plain\"\n{nodes}");
         let config = Config::parse(&text, "node1").expect("good");
         let node = Node::new(config, Err("no module".into()), Path::new("/nowhere"));
-        Daemon::new(node, Wire::default())
+        Daemon::new(node, Tunnel::default())
     }
 
     #[test]

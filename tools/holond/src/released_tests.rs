@@ -5,7 +5,7 @@ use crate::config::{Config, Encryption};
 use crate::daemon::Daemon;
 use crate::job::list;
 use crate::node::Node;
-use crate::wireguard::Wire;
+use crate::wireguard::Tunnel;
 use holon_api::rows::EventRow;
 use serde_json::{json, Value};
 use std::fs;
@@ -42,7 +42,7 @@ impl StateDir {
         let text = fs::read_to_string(samples().join("format-2/nodes.toml")).expect("read");
         let config = Config::parse(&text, "node1").expect("a valid file");
         let daemon =
-            Daemon::new(Node::new(config, Err("no module".into()), &self.0), Wire::default());
+            Daemon::new(Node::new(config, Err("no module".into()), &self.0), Tunnel::default());
         membership::begin(&daemon.cluster).expect("the members are loaded");
         store::load(&daemon.cluster);
         daemon

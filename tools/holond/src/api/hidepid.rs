@@ -51,7 +51,8 @@ pub(crate) fn filtered(
     socket: &UnixStream,
     reply: Reply,
 ) -> Reply {
-    let groups = || caller.rights(socket).map(|rights| rights.groups).unwrap_or_default();
+    let groups =
+        || caller.credentials(socket).map(|credentials| credentials.groups).unwrap_or_default();
     if caller.is_root() || Hidden::now().is_shown_to(caller.uid, &groups()) {
         return reply;
     }

@@ -22,7 +22,7 @@ pub(crate) fn listen(api: &Arc<Api>) -> Result<()> {
         .with_context(|| format!("cannot listen on {SOCKET_PATH}"))?;
     admit_group()?;
     log::info!("{} (slot {}) is ready", api.node.name(), api.node.own());
-    tell_systemd("READY=1");
+    notify_systemd("READY=1");
     let clients = Arc::new(Clients::default());
     for socket in listener.incoming() {
         match socket {
@@ -61,7 +61,7 @@ fn admit(api: &Arc<Api>, clients: &Arc<Clients>, socket: UnixStream) {
     });
 }
 
-fn tell_systemd(word: &str) {
+fn notify_systemd(word: &str) {
     let Ok(path) = std::env::var("NOTIFY_SOCKET") else {
         return;
     };

@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 use crate::job::Jobs;
 use crate::node::Node;
 use crate::swap::Swap;
-use crate::wireguard::Wire;
+use crate::wireguard::Tunnel;
 use std::sync::Arc;
 
 /// What the handlers of `clusterctl`'s requests have access to.
@@ -19,18 +19,18 @@ pub(crate) struct Api {
     cluster: Arc<Cluster>,
     jobs: Arc<Jobs>,
     swap: Arc<Swap>,
-    wire: Arc<Wire>,
+    tunnel: Arc<Tunnel>,
 }
 
 impl Api {
-    pub(crate) fn new(jobs: &Arc<Jobs>, swap: &Arc<Swap>, wire: &Arc<Wire>) -> Arc<Self> {
+    pub(crate) fn new(jobs: &Arc<Jobs>, swap: &Arc<Swap>, tunnel: &Arc<Tunnel>) -> Arc<Self> {
         let (node, cluster) = (jobs.node.clone(), jobs.cluster.clone());
         let api = Arc::new(Self {
             node,
             cluster,
             jobs: jobs.clone(),
             swap: swap.clone(),
-            wire: wire.clone(),
+            tunnel: tunnel.clone(),
         });
         events::register(&api.cluster);
         api

@@ -6,7 +6,7 @@ use crate::cluster::record::{JobRecord, JobState};
 use crate::host::caller::{permission, stray, Caller, OF_A_USER};
 use crate::job::list;
 use crate::job::requests::{MarkKilled, SignalJob};
-use crate::kernel::blockers::Why;
+use crate::kernel::blockers::Refusal;
 use crate::lifecycle::shutdown;
 use crate::migrate::executor::{self, Move, Outcome};
 use crate::migrate::locate;
@@ -192,7 +192,8 @@ fn explain(api: &Arc<Api>, caller: Caller, process: ProcessId) -> Result<Reply, 
             let mut explanation = inspection.explanation;
             if !is_owner {
                 // Paths and names of descendants are for the job's owner only.
-                let why = Why::from_numbers(Failure::Ineligible.number().into(), reasons.bits());
+                let why =
+                    Refusal::from_numbers(Failure::Ineligible.number().into(), reasons.bits());
                 explanation.reasons = why.map(|why| why.rows()).unwrap_or_default();
             }
             Ok(Reply::Explained(explanation))

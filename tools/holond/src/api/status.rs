@@ -1,7 +1,7 @@
 //! Collects processes, jobs, node statistics and alarms from all nodes, for `clusterctl`.
 
 use super::Api;
-use crate::cluster::cordons::Word;
+use crate::cluster::cordons::CordonUpdate;
 use crate::cluster::requests::GetLoad;
 use crate::config::differences;
 use crate::job::list;
@@ -15,22 +15,23 @@ use std::sync::Arc;
 /// All nodes, down ones too.
 pub(crate) fn nodes(api: &Arc<Api>) -> Vec<NodeRow> {
     let up = api.cluster.all_up();
-    let mut infos = HashMap::new();
+    let mut loads = HashMap::new();
     for (slot, reply) in api.cluster.call_each(&up, &GetLoad, QUERY_TIME) {
         if let Ok(info) = reply {
-            infos.insert(slot, info);
+            loads.insert(slot, info);
         }
     }
-    let cordons: HashMap<u32, Word> = api.cluster.state().cordons.words().into_iter().collect();
+    let cordons: HashMap<u32, CordonUpdate> =
+        api.cluster.state().cordons.updates().into_iter().collect();
     let rows = api.node.config.nodes.iter().map(|config| {
-        let info = infos.remove(&config.slot);
+        let info = loads.remove(&config.slot);
         let state = match (&info, up.contains(&config.slot)) {
             (Some(_), _) => NodeState::Up,
             (None, true) => NodeState::Unknown,
             (None, false) => NodeState::Down,
         };
         let info = info.unwrap_or_default();
-        let reason = cordons.get(&config.slot).and_then(|word| word.reason.as_ref());
+        let reason = cordons.get(&config.slot).and_then(|update| update.reason.as_ref());
         NodeRow {
             name: config.name.clone(),
             slot: config.slot,
@@ -55,7 +56,7 @@ pub(crate) fn nodes(api: &Arc<Api>) -> Vec<NodeRow> {
 pub(crate) fn status(api: &Arc<Api>) -> Status {
     let nodes = nodes(api);
     let processes = list::processes(&api.jobs);
-    let (encryption, handshakes) = api.wire.status(&api.node.config);
+    let (encryption, handshakes) = api.tunnel.status(&api.node.config);
     let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
     let nodes_up = count(nodes.iter().filter(|n| n.state == NodeState::Up).count());
     let jobs = api.cluster.state().jobs.all().filter(|r| !r.state.is_over()).count();
@@ -105,7 +106,7 @@ fn alarms(
         let differences = row.differences.join("; ");
         alarms.push(format!("{} has a different nodes.toml: {differences}", row.node));
     }
-    for slot in &api.cluster.state().strangers {
+    for slot in &api.cluster.state().removed {
         alarms.push(format!(
             "the node in slot {slot} was removed from nodes.toml, but the module \
                              still trusts it: drain {} and reload the module",
@@ -194,7 +195,7 @@ mod tests {
     #[test]
     fn a_removed_node_that_is_still_connected_is_an_alarm() {
         let api = crate::daemon::tests::daemon().api.clone();
-        api.cluster.state().strangers.insert(7);
+        api.cluster.state().removed.insert(7);
         let said = alarms(&api, &nodes(&api), &EncryptionRow::default(), &[]);
         assert!(said.iter().any(|alarm| alarm.contains("slot 7 was removed")), "{said:?}");
     }

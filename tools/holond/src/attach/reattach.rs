@@ -78,8 +78,8 @@ pub(crate) fn serve(
         return Err(ApiError::new(Code::Permission, what, why));
     }
     // Who types at a job's terminal has the job's rights.
-    let rights = run::rights_of(jobs, connection, caller, &what)?;
-    if !record.account.denied.covers(rights.denied) {
+    let credentials = run::credentials_of(jobs, connection, caller, &what)?;
+    if !record.account.denied.covers(credentials.denied) {
         let why = "the job has privileges that the caller has dropped";
         return Err(ApiError::new(Code::Permission, what, why));
     }

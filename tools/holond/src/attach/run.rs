@@ -3,7 +3,7 @@
 
 use super::input;
 use super::requests::StartJob;
-use crate::host::caller::{permission, stray, Caller, Rights, OF_A_JOB};
+use crate::host::caller::{permission, stray, Caller, Credentials, OF_A_JOB};
 use crate::host::users::{account, Account};
 use crate::job::session::Client;
 use crate::job::start::{self, Started};
@@ -17,24 +17,24 @@ use std::sync::Arc;
 
 /// What a caller may that is about to have a job do what it likes. Refused if it is kept from
 /// something that its job would not be kept from.
-pub(crate) fn rights_of(
+pub(crate) fn credentials_of(
     jobs: &Jobs,
     connection: &Connection,
     caller: Caller,
     what: &str,
-) -> Result<Rights, ApiError> {
+) -> Result<Credentials, ApiError> {
     let socket = connection.socket();
     let stray = |why| stray(what, why).with_code(Code::RunFailed);
     caller.at_home(&jobs.inits.pids(), socket, OF_A_JOB).map_err(stray)?;
     let unknown = |e: anyhow::Error| ApiError::new(Code::RunFailed, what, format!("{e:#}"));
-    let rights = caller.rights(socket).map_err(unknown)?;
-    if rights.is_filtered {
+    let credentials = caller.credentials(socket).map_err(unknown)?;
+    if credentials.is_filtered {
         let why = "the caller has a seccomp filter, which the job would escape";
         return Err(
             ApiError::new(Code::RunFailed, what, why).fix("run clusterctl outside the sandbox")
         );
     }
-    Ok(rights)
+    Ok(credentials)
 }
 
 /// As whom a caller's job runs: with no more rights than the caller has, for whoever starts it is
@@ -47,7 +47,7 @@ pub(crate) fn account_of(
 ) -> Result<Account, ApiError> {
     let cant =
         |e: anyhow::Error| ApiError::new(Code::RunFailed, "cannot start the job", format!("{e:#}"));
-    let rights = rights_of(jobs, connection, caller, "cannot start the job")?;
+    let credentials = credentials_of(jobs, connection, caller, "cannot start the job")?;
     let wanted = spec.uid.clone().unwrap_or_else(|| caller.uid.to_string());
     let mut account = account(&wanted)?;
     if !caller.is_root() {
@@ -55,9 +55,9 @@ pub(crate) fn account_of(
             return Err(permission("cannot run a job as another user").with_code(Code::RunFailed));
         }
         spec.limits = caller.limits().map_err(cant)?;
-        account = account.in_groups(rights.gid, rights.groups);
+        account = account.in_groups(credentials.gid, credentials.groups);
     }
-    account.denied = rights.denied;
+    account.denied = credentials.denied;
     Ok(account)
 }
 

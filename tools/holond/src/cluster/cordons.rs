@@ -20,7 +20,7 @@ const FILE: &str = "cordon.json";
 
 /// An update that cordons or uncordons a node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Word {
+pub(crate) struct CordonUpdate {
     /// Grows with each word about the node.
     pub(crate) revision: u64,
     /// Why it is cordoned; none: it is not. Of two words at once the cordon holds.
@@ -32,7 +32,7 @@ pub(crate) struct Word {
 
 /// The latest update for each slot, including those that lifted a cordon.
 #[derive(Debug, Default)]
-pub(crate) struct Cordons(BTreeMap<u32, Word>);
+pub(crate) struct Cordons(BTreeMap<u32, CordonUpdate>);
 
 impl Cordons {
     /// Whether a node is cordoned.
@@ -47,90 +47,91 @@ impl Cordons {
 
     /// Whether an administrator has drained a node: a shutdown's cordon is over with the reboot.
     pub(crate) fn is_drained(&self, slot: u32) -> bool {
-        self.0.get(&slot).is_some_and(|word| word.reason.is_some() && !word.is_passing)
+        self.0.get(&slot).is_some_and(|update| update.reason.is_some() && !update.is_passing)
     }
 
     /// A new word about a node; to be told to all, this node included. A daemon that has just begun
     /// may not have heard the last one: its clock has gone on.
-    pub(crate) fn next(&self, slot: u32, reason: Option<String>) -> Word {
+    pub(crate) fn next(&self, slot: u32, reason: Option<String>) -> CordonUpdate {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let known = self.0.get(&slot).map_or(0, |word| word.revision);
-        Word { revision: now.as_secs().max(known + 1), reason, is_passing: false }
+        let known = self.0.get(&slot).map_or(0, |update| update.revision);
+        CordonUpdate { revision: now.as_secs().max(known + 1), reason, is_passing: false }
     }
 
     /// Whether a word is later than the last one.
-    pub(crate) fn is_news(&self, slot: u32, word: &Word) -> bool {
-        self.0.get(&slot).is_none_or(|known| known < word)
+    pub(crate) fn is_news(&self, slot: u32, update: &CordonUpdate) -> bool {
+        self.0.get(&slot).is_none_or(|known| known < update)
     }
 
     /// What a node says to a word about itself: a cordon for a shutdown that this daemon knows
     /// nothing of is of an earlier one, and over; an administrator's from before holds again. None
     /// if the word holds.
-    pub(crate) fn answer(&self, slot: u32, word: &Word) -> Option<Word> {
-        let is_over = word.is_passing && self.is_news(slot, word);
-        let revision = word.revision.saturating_add(1);
+    pub(crate) fn answer(&self, slot: u32, update: &CordonUpdate) -> Option<CordonUpdate> {
+        let is_over = update.is_passing && self.is_news(slot, update);
+        let revision = update.revision.saturating_add(1);
         // What the kernel kept may be the cordon that is over.
         let known = self.0.get(&slot).filter(|known| known.revision != 0 && !known.is_passing);
         let reason = known.and_then(|known| known.reason.clone());
-        is_over.then_some(Word { revision, reason, is_passing: false })
+        is_over.then_some(CordonUpdate { revision, reason, is_passing: false })
     }
 
     /// Hears a word. True if it changes whether or why the node is cordoned.
-    pub(crate) fn hear(&mut self, slot: u32, word: Word) -> bool {
-        if !self.is_news(slot, &word) {
+    pub(crate) fn hear(&mut self, slot: u32, update: CordonUpdate) -> bool {
+        if !self.is_news(slot, &update) {
             return false;
         }
-        let changes = self.why(slot) != word.reason.as_ref();
-        self.0.insert(slot, word);
+        let changes = self.why(slot) != update.reason.as_ref();
+        self.0.insert(slot, update);
         changes
     }
 
     /// All words.
-    pub(crate) fn words(&self) -> Vec<(u32, Word)> {
-        self.0.iter().map(|(slot, word)| (*slot, word.clone())).collect()
+    pub(crate) fn updates(&self) -> Vec<(u32, CordonUpdate)> {
+        self.0.iter().map(|(slot, update)| (*slot, update.clone())).collect()
     }
 }
 
 /// Keeps the word about this node for its next daemon.
-pub(crate) fn keep(word: &Word) -> io::Result<()> {
-    store::put(Path::new(STATE_DIR), FILE, &serde_json::to_vec(word)?)
+pub(crate) fn keep(update: &CordonUpdate) -> io::Result<()> {
+    store::put(Path::new(STATE_DIR), FILE, &serde_json::to_vec(update)?)
 }
 
 /// The word that an earlier daemon kept.
-pub(crate) fn kept() -> Option<Word> {
+pub(crate) fn kept() -> Option<CordonUpdate> {
     let bytes = fs::read(Path::new(STATE_DIR).join(FILE)).ok()?;
-    let word = serde_json::from_slice(&bytes);
-    word.inspect_err(|error| {
-        log::error!(
-            "cannot parse {STATE_DIR}/{FILE}: {error}; drain this node again if it should be \
+    let update = serde_json::from_slice(&bytes);
+    update
+        .inspect_err(|error| {
+            log::error!(
+                "cannot parse {STATE_DIR}/{FILE}: {error}; drain this node again if it should be \
          cordoned"
-        )
-    })
-    .ok()
+            )
+        })
+        .ok()
 }
 
 /// Hears whether a node is cordoned.
-pub(crate) fn cordon(cluster: &Arc<Cluster>, slot: u32, word: Word) {
+pub(crate) fn receive(cluster: &Arc<Cluster>, slot: u32, update: CordonUpdate) {
     let is_own = slot == cluster.node.own();
-    let answer = is_own.then(|| cluster.state().cordons.answer(slot, &word)).flatten();
+    let answer = is_own.then(|| cluster.state().cordons.answer(slot, &update)).flatten();
     if let Some(answer) = &answer {
-        cluster.broadcast(SetCordon { slot, word: answer.clone() });
+        cluster.broadcast(SetCordon { slot, update: answer.clone() });
     }
-    take_word(cluster, slot, answer.unwrap_or(word));
+    apply(cluster, slot, answer.unwrap_or(update));
 }
 
 /// Does what a word about a node says.
-pub(crate) fn take_word(cluster: &Arc<Cluster>, slot: u32, word: Word) {
+pub(crate) fn apply(cluster: &Arc<Cluster>, slot: u32, update: CordonUpdate) {
     let is_own = slot == cluster.node.own();
-    if is_own && cluster.state().cordons.is_news(slot, &word) {
-        if let Err(error) = keep(&word) {
+    if is_own && cluster.state().cordons.is_news(slot, &update) {
+        if let Err(error) = keep(&update) {
             log::error!(
                 "cannot store this node's cordon state: {error}; it may be lost at a reboot"
             );
         }
     }
-    let reason = word.reason.clone();
-    if !cluster.state().cordons.hear(slot, word) {
+    let reason = update.reason.clone();
+    if !cluster.state().cordons.hear(slot, update) {
         return;
     }
     if is_own {
@@ -144,13 +145,13 @@ pub(crate) fn take_word(cluster: &Arc<Cluster>, slot: u32, word: Word) {
             reason,
             ..EventRow::default()
         });
-        tell_kernel(cluster);
+        update_module(cluster);
     }
     cluster.listener().cordon_changed();
 }
 
 /// The kernel refuses what comes to a cordoned node, and keeps the cordon when this daemon ends.
-fn tell_kernel(cluster: &Cluster) {
+fn update_module(cluster: &Cluster) {
     let Some(device) = &cluster.node.device else { return };
     let why = cluster.state().cordons.why(cluster.node.own()).cloned();
     if let Err(errno) = device.set_cordon(why.as_deref()) {
@@ -163,19 +164,19 @@ fn tell_kernel(cluster: &Cluster) {
 pub(crate) fn read_cordon(cluster: &Arc<Cluster>) {
     match cluster.node.device.as_ref().map(|device| device.cordon()) {
         Some(Ok(Some(why))) => {
-            let word = Word { revision: 0, reason: Some(why), is_passing: false };
-            cluster.state().cordons.hear(cluster.node.own(), word);
+            let update = CordonUpdate { revision: 0, reason: Some(why), is_passing: false };
+            cluster.state().cordons.hear(cluster.node.own(), update);
         }
         None | Some(Ok(None)) => {}
         Some(Err(errno)) => {
             log::error!("cannot read the cordon state from the module: {errno}");
         }
     }
-    if let Some(word) = kept() {
-        cordon(cluster, cluster.node.own(), word);
+    if let Some(update) = kept() {
+        receive(cluster, cluster.node.own(), update);
     }
     // The kernel may have outlived a shutdown, and take the node for one that goes down.
-    tell_kernel(cluster);
+    update_module(cluster);
 }
 
 #[cfg(test)]
@@ -187,8 +188,8 @@ mod tests {
         Some("fan".into())
     }
 
-    fn word(revision: u64, reason: Option<String>) -> Word {
-        Word { revision, reason, is_passing: false }
+    fn update(revision: u64, reason: Option<String>) -> CordonUpdate {
+        CordonUpdate { revision, reason, is_passing: false }
     }
 
     #[test]
@@ -205,7 +206,7 @@ mod tests {
 
     #[test]
     fn a_new_daemons_word_is_newer_than_what_others_remember() {
-        let remembered = word(1000, fan());
+        let remembered = update(1000, fan());
         let mut cordons = Cordons::default();
         let undrained = cordons.next(1, None);
         cordons.hear(1, undrained);
@@ -215,17 +216,17 @@ mod tests {
     #[test]
     fn what_the_kernel_kept_is_older_than_any_word() {
         let mut cordons = Cordons::default();
-        assert!(cordons.hear(1, word(0, fan())));
-        assert!(cordons.hear(1, word(1, None)));
+        assert!(cordons.hear(1, update(0, fan())));
+        assert!(cordons.hear(1, update(1, None)));
     }
 
     #[test]
     fn of_two_words_at_once_the_cordon_holds_everywhere() {
-        let words = [word(3, None), word(3, fan())];
+        let updates = [update(3, None), update(3, fan())];
         for order in [[0, 1], [1, 0]] {
             let mut cordons = Cordons::default();
             for i in order {
-                cordons.hear(1, words[i].clone());
+                cordons.hear(1, updates[i].clone());
             }
             assert!(cordons.has(1));
         }
@@ -233,25 +234,25 @@ mod tests {
 
     #[test]
     fn a_shutdowns_cordon_ends_with_it_and_an_administrators_does_not() {
-        let passing = Word { is_passing: true, ..word(1000, fan()) };
+        let passing = CordonUpdate { is_passing: true, ..update(1000, fan()) };
         let mut before = Cordons::default();
         before.hear(1, passing.clone());
         assert_eq!(before.answer(1, &passing), None, "the node is going down");
         let after = Cordons::default();
         let answer = after.answer(1, &passing).expect("another life");
         assert!(before.hear(1, answer) && !before.has(1), "the others take it");
-        assert_eq!(after.answer(1, &word(1000, fan())), None);
+        assert_eq!(after.answer(1, &update(1000, fan())), None);
     }
 
     #[test]
     fn an_administrators_cordon_is_back_after_a_reboot() {
         let mut others = Cordons::default();
-        others.hear(1, word(1000, fan()));
-        let passing = Word { is_passing: true, ..word(1001, fan()) };
+        others.hear(1, update(1000, fan()));
+        let passing = CordonUpdate { is_passing: true, ..update(1001, fan()) };
         others.hear(1, passing.clone());
         assert!(others.has(1) && !others.is_drained(1), "it will be back");
         let mut after = Cordons::default();
-        after.hear(1, word(1000, fan()));
+        after.hear(1, update(1000, fan()));
         let answer = after.answer(1, &passing).expect("another life");
         assert!(!others.hear(1, answer), "it is cordoned as before");
         assert!(others.is_drained(1));
@@ -259,10 +260,10 @@ mod tests {
 
     #[test]
     fn what_the_kernel_kept_of_a_shutdowns_cordon_is_over_too() {
-        let passing = Word { is_passing: true, ..word(1000, fan()) };
+        let passing = CordonUpdate { is_passing: true, ..update(1000, fan()) };
         let mut after = Cordons::default();
-        after.hear(1, word(0, fan()));
-        assert_eq!(after.answer(1, &passing), Some(word(1001, None)));
+        after.hear(1, update(0, fan()));
+        assert_eq!(after.answer(1, &passing), Some(update(1001, None)));
     }
 
     #[test]
@@ -270,8 +271,9 @@ mod tests {
         let cluster = crate::daemon::tests::daemon().cluster.clone();
         let mut state = cluster.state();
         let mut goes = |is_passing, reason: Option<&str>| {
-            let word = Word { is_passing, ..state.cordons.next(1, reason.map(str::to_owned)) };
-            state.cordons.hear(1, word);
+            let update =
+                CordonUpdate { is_passing, ..state.cordons.next(1, reason.map(str::to_owned)) };
+            state.cordons.hear(1, update);
             state.peer_up(1);
             assert!(state.peer_down(1, true));
             state.left.contains(&1)
@@ -283,18 +285,18 @@ mod tests {
 
     #[test]
     fn a_daemon_that_has_just_begun_is_told_who_has_left() {
-        use crate::cluster::peers::ConfigWord;
+        use crate::cluster::peers::MembershipReport;
         let cluster = crate::daemon::tests::daemon().cluster.clone();
         cluster.state().peer_up(1);
         let mut hello = peers::own_hello(&cluster, 0);
-        (hello.left, hello.config) = (vec![2], ConfigWord::default());
-        peers::take_hello(&cluster, 1, &hello);
+        (hello.left, hello.config) = (vec![2], MembershipReport::default());
+        peers::merge_hello(&cluster, 1, &hello);
         assert_eq!(peers::own_hello(&cluster, 1).left, [2], "and tells it on");
         assert!(!cluster.others_may_decide(Some(1)), "of three one has left and one goes");
         cluster.state().peer_up(2);
         cluster.state().lives.insert(2, 7);
         cluster.state().peer_down(2, false);
-        peers::take_hello(&cluster, 1, &hello);
+        peers::merge_hello(&cluster, 1, &hello);
         assert!(cluster.state().left.is_empty(), "it has seen it come back, and die");
     }
 }

@@ -1,7 +1,7 @@
 //! How the rest of the daemon learns of changes to the agreed state.
 
 use super::record::JobRecord;
-use super::verdict::GivenUp;
+use super::verdict::DeathNotice;
 
 /// Runs of a job that have ended, or were replaced by a run on another home.
 pub(crate) struct Superseded {
@@ -42,5 +42,5 @@ pub(crate) trait Listener: Send + Sync {
     fn declare_dead(&self, slot: u32) -> bool;
 
     /// A peer has declared this node dead.
-    fn declared_dead_by(&self, slot: u32, notice: &GivenUp);
+    fn declared_dead_by(&self, slot: u32, notice: &DeathNotice);
 }

@@ -82,15 +82,15 @@ pub(crate) fn count_jobs<'a>(records: impl Iterator<Item = &'a JobRecord>, home:
 }
 
 /// What a daemon last told about each node that may get work, for placement.
-pub(crate) fn refresh_infos(cluster: &Arc<Cluster>) {
+pub(crate) fn refresh_loads(cluster: &Arc<Cluster>) {
     let up = cluster.all_up();
-    let mut infos: Vec<(u32, NodeInfo)> = Vec::new();
+    let mut loads: Vec<(u32, NodeInfo)> = Vec::new();
     for (slot, reply) in cluster.call_each(&up, &GetLoad, QUERY_TIME) {
         if let Ok(info) = reply {
-            infos.push((slot, info));
+            loads.push((slot, info));
         }
     }
-    cluster.state().infos = infos.into_iter().collect();
+    cluster.state().loads = loads.into_iter().collect();
 }
 
 /// How it is doing.

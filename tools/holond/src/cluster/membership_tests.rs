@@ -318,7 +318,7 @@ fn hellos_arrive_as_they_were_sent() {
     let ours = cluster.state().membership.ours.clone();
     assert_eq!([&asked.config.member, &said.config.member], [&ours; 2]);
     said.config.member.sets.clear();
-    peers::take_hello(&cluster, 1, &said);
+    peers::merge_hello(&cluster, 1, &said);
     assert_eq!(
         (cluster.voters(), cluster.has_quorum()),
         (vec![0], false),

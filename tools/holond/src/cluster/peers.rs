@@ -1,10 +1,10 @@
 //! Tracks which peers are connected, and exchanges state with them.
 
-use super::cordons::{self, Word};
+use super::cordons::{self, CordonUpdate};
 use super::membership::{self, Member};
 use super::record::JobRecord;
 use super::requests::UpdateJobs;
-use super::verdict::{self, GivenUp};
+use super::verdict::{self, DeathNotice};
 use super::{merge, Cluster};
 use crate::config::Shared;
 use crate::host::tasks;
@@ -82,7 +82,7 @@ pub(crate) fn meet_all(cluster: &Arc<Cluster>) {
 /// Tells a peer what we know and learns what it knows. False if it does not answer.
 fn exchange(cluster: &Arc<Cluster>, slot: u32) -> bool {
     let hello = own_hello(cluster, slot);
-    if let Err(error) = tell_records(cluster, slot) {
+    if let Err(error) = send_records(cluster, slot) {
         log::info!("cannot send the job table to {}: {error}", cluster.node.config.name(slot));
         return false;
     }
@@ -90,14 +90,14 @@ fn exchange(cluster: &Arc<Cluster>, slot: u32) -> bool {
     let Ok(theirs) = cluster.call(slot, &hello, ACTION_TIME) else {
         return false;
     };
-    take_hello(cluster, slot, &theirs);
-    cluster.state().greet(slot);
+    merge_hello(cluster, slot, &theirs);
+    cluster.state().mark_synced(slot);
     true
 }
 
 /// Tells a peer of all jobs, in messages of bounded length. Goes before each hello, and before the
 /// answer to one: who has greeted has told all that it knows.
-pub(crate) fn tell_records(cluster: &Arc<Cluster>, slot: u32) -> Result<(), CallError> {
+pub(crate) fn send_records(cluster: &Arc<Cluster>, slot: u32) -> Result<(), CallError> {
     let records: Vec<JobRecord> = cluster.state().jobs.all().cloned().collect();
     for records in in_pieces(records) {
         cluster.call(slot, &UpdateJobs { records }, QUERY_TIME)?;
@@ -147,20 +147,20 @@ pub(crate) struct Hello {
     /// The latest job number that the sender knows.
     pub(crate) job_max: u32,
     /// The latest cordon update for each node.
-    pub(crate) cordons: Vec<(u32, Word)>,
+    pub(crate) cordons: Vec<(u32, CordonUpdate)>,
     /// The drained nodes that have left the cluster.
     #[serde(default)]
     pub(crate) left: Vec<u32>,
     /// Present if the sender has declared the receiver dead.
     #[serde(default)]
-    pub(crate) given_up: Option<GivenUp>,
+    pub(crate) given_up: Option<DeathNotice>,
     /// The sender's shared settings and membership.
-    pub(crate) config: ConfigWord,
+    pub(crate) config: MembershipReport,
 }
 
 /// The parts of a node's configuration and membership that its peers compare with their own.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct ConfigWord {
+pub(crate) struct MembershipReport {
     /// All that must be the same everywhere.
     pub(crate) shared: Shared,
     /// Who decides, as it knows it.
@@ -173,13 +173,13 @@ pub(crate) fn own_hello(cluster: &Cluster, to: u32) -> Hello {
     let given_up = verdict::given_up(cluster, to);
     let shared = cluster.node.config.shared();
     let state = cluster.state();
-    let config = ConfigWord { shared, member: state.membership.ours.clone() };
+    let config = MembershipReport { shared, member: state.membership.ours.clone() };
     Hello {
         version: env!("CARGO_PKG_VERSION").into(),
         life: cluster.node.life,
         records: Vec::new(),
         job_max: state.jobs.last_number(),
-        cordons: state.cordons.words(),
+        cordons: state.cordons.updates(),
         left: state.left.iter().copied().collect(),
         given_up,
         config,
@@ -187,7 +187,7 @@ pub(crate) fn own_hello(cluster: &Cluster, to: u32) -> Hello {
 }
 
 /// Learns what another node knows.
-pub(crate) fn take_hello(cluster: &Arc<Cluster>, from: u32, hello: &Hello) {
+pub(crate) fn merge_hello(cluster: &Arc<Cluster>, from: u32, hello: &Hello) {
     if hello.version != env!("CARGO_PKG_VERSION") {
         log::warn!(
             "{} runs holond {}: install the same version on all nodes",
@@ -196,8 +196,8 @@ pub(crate) fn take_hello(cluster: &Arc<Cluster>, from: u32, hello: &Hello) {
         );
     }
     cluster.state().jobs.note_number(hello.job_max);
-    for (slot, word) in &hello.cordons {
-        cordons::cordon(cluster, *slot, word.clone());
+    for (slot, update) in &hello.cordons {
+        cordons::receive(cluster, *slot, update.clone());
     }
     let old_life = cluster.state().lives.insert(from, hello.life);
     // Its last daemon may have given a client a session, and ended before its hello.
@@ -212,7 +212,7 @@ pub(crate) fn take_hello(cluster: &Arc<Cluster>, from: u32, hello: &Hello) {
         cluster.listener().declared_dead_by(from, lives);
     }
     // Before this node looks at whether others may decide.
-    let is_news = cluster.state().hear_left(&hello.left);
+    let is_news = cluster.state().merge_left(&hello.left);
     if is_news {
         membership::departed::keep(cluster);
     }
@@ -257,7 +257,7 @@ mod tests {
             cordons: Vec::new(),
             left: Vec::new(),
             given_up: None,
-            config: ConfigWord::default(),
+            config: MembershipReport::default(),
         };
         assert_eq!(sent(&hello).map(|parts| parts.len()), Some(1));
     }

@@ -32,7 +32,7 @@ fn has_say(cluster: &Cluster, home: u32) -> bool {
     let state = cluster.state();
     let members = &state.membership;
     let is_settled = members.since.elapsed() >= cluster.node.time(FENCE_TIME);
-    is_settled && state.greeted.contains(&home) && !members.changes_hands(home)
+    is_settled && state.synced.contains(&home) && !members.changes_hands(home)
 }
 
 /// A job that runs, as far as is known here, has the number of another one that has ended: asks its

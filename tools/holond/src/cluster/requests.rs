@@ -1,6 +1,6 @@
 //! The requests that keep the agreed state consistent, and their handlers.
 
-use super::cordons::{self, Word};
+use super::cordons::{self, CordonUpdate};
 use super::load::{self, NodeInfo};
 use super::membership::Sets;
 use super::peers::{self, Hello};
@@ -89,7 +89,7 @@ request!(AcceptRun => ());
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct SetCordon {
     pub(crate) slot: u32,
-    pub(crate) word: Word,
+    pub(crate) update: CordonUpdate,
 }
 request!(SetCordon => ());
 
@@ -119,11 +119,11 @@ pub(crate) fn register(cluster: &Arc<Cluster>) {
     let handlers = &cluster.handlers;
     handlers.add(cluster, |cluster, hello: Hello, envelope| {
         let from = envelope.from;
-        peers::take_hello(cluster, from, &hello);
-        cluster.state().greet(from);
+        peers::merge_hello(cluster, from, &hello);
+        cluster.state().mark_synced(from);
         let hello = peers::own_hello(cluster, from);
         let failed = |error| ApiError::new(Code::Failure, "cannot send the job table", error);
-        peers::tell_records(cluster, from).map_err(failed)?;
+        peers::send_records(cluster, from).map_err(failed)?;
         Ok(hello)
     });
     handlers.add(cluster, |cluster, GetLoad, _| Ok(load::info(cluster)));
@@ -133,9 +133,9 @@ pub(crate) fn register(cluster: &Arc<Cluster>) {
     });
     handlers.add(cluster, |cluster, GrantJobNumber { job, sets }, _| {
         // A node that has just started does not know yet which numbers are in use.
-        let has_heard = cluster.has_heard();
+        let is_synced = cluster.is_synced();
         let mut state = cluster.state();
-        let may_grant = has_heard && state.membership.votes_by(&sets);
+        let may_grant = is_synced && state.membership.votes_by(&sets);
         let granted = may_grant && state.jobs.grant(job);
         Ok(Grant { granted, max: state.jobs.last_number() })
     });
@@ -157,8 +157,8 @@ pub(crate) fn register(cluster: &Arc<Cluster>) {
     handlers.add(cluster, |cluster, AcceptRun { record, sets }, _| {
         takeover::accept(cluster, record, &sets)
     });
-    handlers.add(cluster, |cluster, SetCordon { slot, word }, _| {
-        cordons::cordon(cluster, slot, word);
+    handlers.add(cluster, |cluster, SetCordon { slot, update }, _| {
+        cordons::receive(cluster, slot, update);
         Ok(())
     });
 }

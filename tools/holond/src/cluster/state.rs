@@ -25,9 +25,9 @@ pub(crate) struct State {
     /// Cordoned nodes, with reasons.
     pub(crate) cordons: Cordons,
     /// The latest word of each node's daemon.
-    pub(crate) infos: BTreeMap<u32, NodeInfo>,
+    pub(crate) loads: BTreeMap<u32, NodeInfo>,
     /// Peers that have told what they know since they came up.
-    pub(crate) greeted: BTreeSet<u32>,
+    pub(crate) synced: BTreeSet<u32>,
     /// Configured peers that are not in session, and since when.
     pub(crate) down_since: BTreeMap<u32, Instant>,
     /// Of these, those that are given up, or about whom the others are asked.
@@ -45,7 +45,7 @@ pub(crate) struct State {
     /// Of whom more than half make a quorum.
     pub(crate) membership: Membership,
     /// Slots that nodes.toml has no more, and that the module still hears.
-    pub(crate) strangers: BTreeSet<u32>,
+    pub(crate) removed: BTreeSet<u32>,
     /// What of each peer's file must be the same as in ours.
     pub(crate) shared: BTreeMap<u32, Shared>,
     /// Jobs of ours whose namespaces the other nodes were told to make.
@@ -71,7 +71,7 @@ impl State {
 
     /// A peer is no longer in session. False if it was not.
     pub(crate) fn peer_down(&mut self, slot: u32, said_goodbye: bool) -> bool {
-        if self.strangers.remove(&slot) {
+        if self.removed.remove(&slot) {
             self.membership.since = Instant::now();
         }
         if !self.up.remove(&slot) {
@@ -82,16 +82,16 @@ impl State {
         if said_goodbye && self.cordons.is_drained(slot) {
             self.left.insert(slot);
         }
-        self.infos.remove(&slot);
+        self.loads.remove(&slot);
         self.membership.forget(slot);
         self.shared.remove(&slot);
-        self.greeted.remove(&slot);
+        self.synced.remove(&slot);
         true
     }
 
     /// A peer tells who has left. What this daemon has heard itself it knows better. True if that
     /// is news.
-    pub(crate) fn hear_left(&mut self, slots: &[u32]) -> bool {
+    pub(crate) fn merge_left(&mut self, slots: &[u32]) -> bool {
         let (down, lives) = (&self.down_since, &self.lives);
         let is_unheard = |slot: &&u32| down.contains_key(slot) && !lives.contains_key(slot);
         let before = self.left.len();
@@ -100,9 +100,9 @@ impl State {
     }
 
     /// A peer has told what it knows.
-    pub(crate) fn greet(&mut self, slot: u32) {
+    pub(crate) fn mark_synced(&mut self, slot: u32) {
         if self.up.contains(&slot) {
-            self.greeted.insert(slot);
+            self.synced.insert(slot);
         }
     }
 }

@@ -69,8 +69,8 @@ fn own_vote(known: Option<JobRecord>, restarts: u32, home: u32, down: Option<Dur
 }
 
 /// Looks at all jobs; called each second.
-pub(crate) fn look(cluster: &Arc<Cluster>) {
-    if decider(cluster) != Some(cluster.node.own()) || !cluster.has_quorum() || !cluster.has_heard()
+pub(crate) fn tick(cluster: &Arc<Cluster>) {
+    if decider(cluster) != Some(cluster.node.own()) || !cluster.has_quorum() || !cluster.is_synced()
     {
         return;
     }
@@ -96,7 +96,7 @@ pub(crate) fn look(cluster: &Arc<Cluster>) {
 fn decider(cluster: &Cluster) -> Option<u32> {
     let voters = cluster.voters();
     let state = cluster.state();
-    voters.into_iter().find(|slot| state.infos.contains_key(slot))
+    voters.into_iter().find(|slot| state.loads.contains_key(slot))
 }
 
 /// Jobs that somebody has to decide about.
@@ -167,7 +167,7 @@ fn candidate(cluster: &Cluster) -> u32 {
         let is_up = *slot == cluster.node.own() || state.up.contains(slot);
         is_up && !state.cordons.has(*slot)
     };
-    let open = state.infos.iter().filter(|(slot, _)| is_open(slot));
+    let open = state.loads.iter().filter(|(slot, _)| is_open(slot));
     let candidates: Vec<_> = open.map(|(slot, info)| (*slot, info.clone(), info.jobs)).collect();
     load::best(&candidates, 0).unwrap_or(cluster.node.own())
 }
@@ -251,8 +251,8 @@ mod tests {
         let cluster = crate::daemon::tests::daemon().cluster.clone();
         cluster.state().up.extend([1, 2]);
         let answer = |slots: &[u32]| {
-            let infos = slots.iter().map(|slot| (*slot, load::NodeInfo::default()));
-            cluster.state().infos = infos.collect();
+            let loads = slots.iter().map(|slot| (*slot, load::NodeInfo::default()));
+            cluster.state().loads = loads.collect();
             decider(&cluster)
         };
         assert_eq!(answer(&[0, 1, 2]), Some(0));

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Gives up who is due; each second.
-pub(crate) fn look(cluster: &Arc<Cluster>) {
+pub(crate) fn tick(cluster: &Arc<Cluster>) {
     if cluster.node.device.is_none() || !cluster.has_quorum() {
         return;
     }
@@ -61,15 +61,15 @@ fn has_missed(reply: &Result<Option<u64>, CallError>, time: Duration) -> bool {
 }
 
 /// What a peer is to be told that was given up in this incarnation of it.
-pub(crate) fn given_up(cluster: &Cluster, slot: u32) -> Option<GivenUp> {
+pub(crate) fn given_up(cluster: &Cluster, slot: u32) -> Option<DeathNotice> {
     let device = cluster.node.device.as_ref()?;
     let yours = device.given_up(slot).ok().flatten()?;
-    Some(GivenUp { mine: device.incarnation().ok()?, yours })
+    Some(DeathNotice { mine: device.incarnation().ok()?, yours })
 }
 
 /// The notice that one module incarnation has declared another dead.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct GivenUp {
+pub(crate) struct DeathNotice {
     /// The asker's.
     pub(crate) mine: [u8; 16],
     /// The one that was given up.

@@ -5,7 +5,7 @@ use crate::attach::{input, reattach};
 use crate::cluster::listener::{Listener, Superseded};
 use crate::cluster::peers;
 use crate::cluster::record::JobRecord;
-use crate::cluster::verdict::GivenUp;
+use crate::cluster::verdict::DeathNotice;
 use crate::host::tasks;
 use crate::job::{adopt, end, failure, start};
 use crate::kernel::event::{Down, Event};
@@ -41,7 +41,7 @@ pub(crate) fn on_event(daemon: &Arc<Daemon>, event: Event) {
     match event {
         // Taken out of nodes.toml, and known to the module until it is loaded anew.
         Event::PeerUp(slot) if daemon.node.config.node(slot).is_none() => {
-            daemon.cluster.state().strangers.insert(slot);
+            daemon.cluster.state().removed.insert(slot);
         }
         Event::Message(slot, _) if daemon.node.config.node(slot).is_none() => {}
         Event::PeerUp(slot) => peers::on_peer_up(&daemon.cluster, slot),
@@ -59,18 +59,18 @@ pub(crate) fn on_event(daemon: &Arc<Daemon>, event: Event) {
         }
         Event::Lost => {
             log::warn!("the module's event queue overflowed; resynchronizing with the other nodes");
-            look_at_peers(daemon);
+            resync_peers(daemon);
             peers::exchange_all(&daemon.cluster);
         }
     }
 }
 
-fn look_at_peers(daemon: &Arc<Daemon>) {
+fn resync_peers(daemon: &Arc<Daemon>) {
     let Some(device) = &daemon.node.device else { return };
     let Ok(up) = device.peers_up() else { return };
     let known: Vec<u32> = {
         let state = daemon.cluster.state();
-        state.up.union(&state.strangers).copied().collect()
+        state.up.union(&state.removed).copied().collect()
     };
     for slot in known.iter().filter(|slot| !up.contains(slot)) {
         on_peer_down(daemon, *slot, Down::Unnoticed);
@@ -147,7 +147,7 @@ impl Listener for Daemon {
         loss::give_up(&self.jobs, slot)
     }
 
-    fn declared_dead_by(&self, slot: u32, notice: &GivenUp) {
+    fn declared_dead_by(&self, slot: u32, notice: &DeathNotice) {
         loss::heard(&self.jobs, slot, notice);
     }
 }

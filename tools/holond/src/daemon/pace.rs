@@ -35,7 +35,7 @@ impl Pace {
         let needs_home = !takeover::due(&jobs.cluster).is_empty();
         let is_active = jobs.take_active_tick();
         let state = jobs.cluster.state();
-        let is_stale = up != self.up || !state.infos.keys().eq(&up);
+        let is_stale = up != self.up || !state.loads.keys().eq(&up);
         let has_jobs = state.jobs.all().any(|it| it.home == jobs.node.own() && !it.state.is_over());
         let has_changed = self.generation != state.jobs.generation();
         *self = Self { generation: state.jobs.generation(), up };
@@ -58,7 +58,7 @@ mod tests {
         let (jobs, mut pace) = (crate::daemon::tests::daemon().jobs.clone(), Pace::default());
         jobs.cluster.state().up.extend([1, 2]);
         assert!(pace.due(&jobs, 1).loads);
-        jobs.cluster.state().infos = (0..3).map(|slot| (slot, Default::default())).collect();
+        jobs.cluster.state().loads = (0..3).map(|slot| (slot, Default::default())).collect();
         (jobs, pace)
     }
 
@@ -93,7 +93,7 @@ mod tests {
         assert_eq!(minute(&jobs, &mut pace).0, 60, "a job needs a new home");
 
         let (jobs, mut pace) = settled();
-        jobs.cluster.state().infos.remove(&1);
+        jobs.cluster.state().loads.remove(&1);
         assert_eq!(minute(&jobs, &mut pace).0, 60, "a daemon does not respond");
     }
 }

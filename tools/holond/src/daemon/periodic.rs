@@ -21,9 +21,9 @@ const WIRE_TICKS: u64 = 15;
 /// Work that others must not wait for, and that is done by one thread at a time: it has a share
 /// of this.
 #[derive(Default)]
-struct Alone(Arc<()>);
+struct Exclusive(Arc<()>);
 
-impl Alone {
+impl Exclusive {
     /// Does it unless the last time is not over.
     fn run<T: Send + Sync + 'static>(&self, handle: &Arc<T>, work: fn(&Arc<T>)) {
         if Arc::strong_count(&self.0) == 1 {
@@ -38,7 +38,8 @@ impl Alone {
 
 /// Runs for ever.
 pub(crate) fn run(daemon: &Arc<Daemon>) {
-    let (finisher, keeper, reporter) = (Alone::default(), Alone::default(), Alone::default());
+    let (finisher, keeper, reporter) =
+        (Exclusive::default(), Exclusive::default(), Exclusive::default());
     let mut pace = Pace::default();
     for count in 1u64.. {
         std::thread::sleep(TICK_TIME);
@@ -56,7 +57,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
             end::end_leftovers(&daemon.jobs);
         }
         if due.loads {
-            load::refresh_infos(&daemon.cluster);
+            load::refresh_loads(&daemon.cluster);
             placement::refresh_placement(&daemon.placement);
         }
         if count % DOUBT_TICKS == 0 {
@@ -69,13 +70,12 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
         if count % HELLO_TICKS == 0 {
             peers::exchange_all(&daemon.cluster);
         }
-        takeover::look(&daemon.cluster);
-        monitor::look(&daemon.swap);
-        verdict::look(&daemon.cluster);
+        takeover::tick(&daemon.cluster);
+        monitor::tick(&daemon.swap);
+        verdict::tick(&daemon.cluster);
         if count % WIRE_TICKS == 0 {
-            daemon
-                .wire
-                .watch(&daemon.node.config, &daemon.node.events, |slot| daemon.cluster.is_up(slot));
+            let is_up = |slot| daemon.cluster.is_up(slot);
+            daemon.tunnel.watch(&daemon.node.config, &daemon.node.events, is_up);
         }
     }
 }

@@ -43,7 +43,7 @@ pub(crate) struct Caller {
 
 /// The credentials and restrictions of a caller.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Rights {
+pub(crate) struct Credentials {
     /// Group.
     pub(crate) gid: u32,
     /// Its real, effective, saved and file system's user numbers.
@@ -56,7 +56,7 @@ pub(crate) struct Rights {
     pub(crate) is_filtered: bool,
 }
 
-impl Rights {
+impl Credentials {
     /// Returns `None` if the kernel does not report one of the restrictions.
     fn from_status(status: Status) -> Option<Self> {
         Some(Self {
@@ -96,23 +96,23 @@ impl Caller {
     }
 
     /// What it may.
-    pub(crate) fn rights(self, socket: &UnixStream) -> Result<Rights> {
+    pub(crate) fn credentials(self, socket: &UnixStream) -> Result<Credentials> {
         let status = proc_status::read(self.pid);
         let status = status.context("cannot read the caller's credentials")?;
         self.ensure_alive(socket)?;
-        let rights = Rights::from_status(status);
-        self.as_connected(rights.context("cannot parse the caller's /proc/PID/status")?)
+        let credentials = Credentials::from_status(status);
+        self.as_connected(credentials.context("cannot parse the caller's /proc/PID/status")?)
     }
 
     /// Without what it got by executing a set-id program since it connected: the rights of that are
     /// for that program alone, and another process may hold the socket.
-    fn as_connected(self, rights: Rights) -> Result<Rights> {
-        let is_same = rights.uids.iter().all(|uid| *uid == self.uid);
+    fn as_connected(self, credentials: Credentials) -> Result<Credentials> {
+        let is_same = credentials.uids.iter().all(|uid| *uid == self.uid);
         ensure!(
             self.is_root() || is_same,
             "the caller has executed a set-user-ID program since it connected"
         );
-        Ok(Rights { gid: self.gid, ..rights })
+        Ok(Credentials { gid: self.gid, ..credentials })
     }
 
     /// Fails unless the caller is in these namespaces of the machine, or in those of a job on this
@@ -253,7 +253,7 @@ mod tests {
             )
         };
         let parse = |lines: String| {
-            Rights::from_status(
+            Credentials::from_status(
                 proc_status::parse(&proc_status::tests::sample(lines.as_bytes())).ok()?,
             )
         };
@@ -269,22 +269,23 @@ mod tests {
     #[test]
     fn a_program_that_gives_rights_gives_none_to_a_job() {
         let caller = Caller { uid: 1000, gid: 1000, pid: 1 };
-        let rights = |uids: [u32; 4], gid| Rights { gid, uids: uids.into(), ..Rights::default() };
-        let of_shadow = caller.as_connected(rights([1000; 4], 42)).expect("the same user");
+        let credentials =
+            |uids: [u32; 4], gid| Credentials { gid, uids: uids.into(), ..Credentials::default() };
+        let of_shadow = caller.as_connected(credentials([1000; 4], 42)).expect("the same user");
         assert_eq!(of_shadow.gid, 1000);
         assert!(
-            caller.as_connected(rights([1000, 0, 0, 0], 1000)).is_err(),
+            caller.as_connected(credentials([1000, 0, 0, 0], 1000)).is_err(),
             "sudo asks for a word"
         );
-        assert!(caller.as_connected(rights([0; 4], 0)).is_err());
+        assert!(caller.as_connected(credentials([0; 4], 0)).is_err());
     }
 
     #[test]
     fn who_is_in_a_place_of_its_own_is_seen() {
         let (socket, _other) = UnixStream::pair().expect("a socket pair");
         let caller = Caller::of(&socket).expect("ourselves");
-        let rights = caller.rights(&socket).expect("ourselves");
-        assert_eq!(rights.gid, nix::unistd::getegid().as_raw());
+        let credentials = caller.credentials(&socket).expect("ourselves");
+        assert_eq!(credentials.gid, nix::unistd::getegid().as_raw());
         // Wherever the tests run, that is the place of a job of this very process.
         let own = i32::try_from(std::process::id()).expect("a number");
         assert_eq!(caller.stray(&socket, OF_A_JOB, &[own]).expect("ourselves"), None);

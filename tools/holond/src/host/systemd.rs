@@ -7,23 +7,23 @@ use std::sync::atomic::{AtomicBool, Ordering};
 static HAS_BEGUN: AtomicBool = AtomicBool::new(false);
 
 /// Whether this node is on its way out: what began here would end at once, and for good.
-pub(crate) fn has_begun() -> bool {
+pub(crate) fn shutdown_has_begun() -> bool {
     HAS_BEGUN.load(Ordering::Acquire)
 }
 
 /// Whether this node goes down or is about to: systemd starts nothing new for it.
-pub(crate) fn is_near() -> bool {
-    has_begun() || is_under_way()
+pub(crate) fn shutdown_is_near() -> bool {
+    shutdown_has_begun() || is_shutting_down()
 }
 
 /// Whether systemd is on its way to a shutdown, a reboot or the like.
-pub(crate) fn is_under_way() -> bool {
+pub(crate) fn is_shutting_down() -> bool {
     // `is-system-running` says "starting" as long as any unit does.
     has_job("shutdown.target")
 }
 
 /// Whether this machine, which goes down, is to start again by itself.
-pub(crate) fn comes_back() -> bool {
+pub(crate) fn will_reboot() -> bool {
     !["poweroff.target", "halt.target"].into_iter().any(has_job)
 }
 

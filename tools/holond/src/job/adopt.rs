@@ -73,7 +73,7 @@ pub(crate) fn claim(jobs: &Arc<Jobs>, record: &JobRecord) -> bool {
 fn adopt_one(jobs: &Arc<Jobs>, instance: Instance, record: &JobRecord) {
     let job = instance.job;
     let listener = jobs.clone();
-    let news = move |init: &InitHandle, news| end::on_news(&listener, init, news);
+    let news = move |init: &InitHandle, news| end::on_init_event(&listener, init, news);
     let adopted = jobs.inits.get_or_make(job, || inits::adopt(instance, record.home, news));
     match adopted {
         Ok(init) => {
@@ -151,7 +151,7 @@ fn resume(jobs: &Arc<Jobs>, init: &InitHandle) {
 fn hear(jobs: &Arc<Jobs>) {
     let end = Instant::now() + jobs.node.time(HEARING_TIME);
     let all = jobs.node.config.nodes.len() - 1;
-    while jobs.cluster.state().greeted.len() < all && Instant::now() < end {
+    while jobs.cluster.state().synced.len() < all && Instant::now() < end {
         std::thread::sleep(HEARING_PAUSE);
     }
 }

@@ -1,7 +1,7 @@
 //! Ends a job: its command exits, then its last process on any node, and then its namespaces are
 //! removed on all nodes.
 
-use super::init_handle::{InitHandle, InitNews};
+use super::init_handle::{InitEvent, InitHandle};
 use super::requests::HasProcesses;
 use super::{failure, inits, oom, Jobs};
 use crate::cluster::record::{JobRecord, JobState};
@@ -27,10 +27,10 @@ pub(crate) fn status_code(status: i32) -> i32 {
 }
 
 /// A job's init on this node says something.
-pub(crate) fn on_news(jobs: &Arc<Jobs>, init: &InitHandle, news: InitNews) {
+pub(crate) fn on_init_event(jobs: &Arc<Jobs>, init: &InitHandle, news: InitEvent) {
     let job = init.instance.job;
     match news {
-        InitNews::Exited(pid, status) => {
+        InitEvent::Exited(pid, status) => {
             let pid = pid.unsigned_abs();
             if jobs.cluster.state().jobs.command_ended(jobs.node.own(), job, pid, status) {
                 inits::note_exit(init.instance, pid, status);
@@ -39,14 +39,14 @@ pub(crate) fn on_news(jobs: &Arc<Jobs>, init: &InitHandle, news: InitNews) {
                 tasks::spawn(move || main_ended(&jobs, job, pid, status));
             }
         }
-        InitNews::Count => {
+        InitEvent::Count => {
             let is_finishing = |r: JobRecord| r.state == JobState::Finishing;
             if jobs.cluster.job(job).is_some_and(is_finishing) {
                 let jobs = jobs.clone();
                 tasks::spawn(move || finish_if_empty(&jobs, job));
             }
         }
-        InitNews::Gone => init_gone(jobs, init),
+        InitEvent::Gone => init_gone(jobs, init),
     }
 }
 
@@ -54,7 +54,7 @@ pub(crate) fn on_news(jobs: &Arc<Jobs>, init: &InitHandle, news: InitNews) {
 pub(crate) fn main_ended(jobs: &Arc<Jobs>, job: u32, pid: u32, status: i32) {
     let code = status_code(status);
     let lost = code == holon_api::EXIT_NODE_LOST && failure::was_lost(jobs, job, pid);
-    if lost && failure::run_again_here(jobs, job) {
+    if lost && failure::restart_here(jobs, job) {
         return;
     }
     let out_of_memory = (code == SIGNAL_BASE + libc::SIGKILL).then(|| oom::collect(jobs, job));

@@ -70,7 +70,7 @@ pub(crate) fn was_lost(jobs: &Arc<Jobs>, job: u32, pid: u32) -> bool {
 }
 
 /// A first process was lost with the node that it ran on: runs it again if its job wants that.
-pub(crate) fn run_again_here(jobs: &Arc<Jobs>, job: u32) -> bool {
+pub(crate) fn restart_here(jobs: &Arc<Jobs>, job: u32) -> bool {
     if jobs.cluster.job(job).is_none_or(|record| record.restart != Restart::Exec) {
         return false;
     }
@@ -98,7 +98,7 @@ pub(crate) fn taken_over(jobs: &Arc<Jobs>, mut record: JobRecord) -> Result<(), 
     let job = record.job;
     let refuse =
         |why: String| ApiError::new(Code::Refused, format!("cannot restart job {job}"), why);
-    if systemd::has_begun() {
+    if systemd::shutdown_has_begun() {
         return Err(refuse("this node is shutting down".into()));
     }
     let before = match jobs.cluster.job(job).filter(|known| known.restarts + 1 == record.restarts) {
@@ -132,7 +132,7 @@ pub(crate) fn taken_over(jobs: &Arc<Jobs>, mut record: JobRecord) -> Result<(), 
     let result = start::start_record(jobs, &record, spec, None, Vec::new());
     if let Err(error) = &result {
         // A node that goes down starts nothing: another can.
-        let state = if systemd::is_near() { JobState::Fenced } else { JobState::Lost };
+        let state = if systemd::shutdown_is_near() { JobState::Fenced } else { JobState::Lost };
         end::over(jobs, job, state, Some(error.to_string()));
     }
     result.map(drop)

@@ -44,7 +44,7 @@ pub(crate) struct InitHandle {
 
 /// A notification from an init.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum InitNews {
+pub(crate) enum InitEvent {
     /// A started command ended: PID inside, wait status.
     Exited(i32, i32),
     /// No process but the init is left, or the first one came.
@@ -109,7 +109,7 @@ impl InitHandle {
     }
 
     /// Reads what the init says until it is gone.
-    pub(crate) fn read(&self, news: &dyn Fn(&Self, InitNews)) {
+    pub(crate) fn read(&self, news: &dyn Fn(&Self, InitEvent)) {
         loop {
             let connection = self.connection().clone();
             while let Ok(Some(frame)) = connection.receive::<Numbered<InitReply>>() {
@@ -119,17 +119,17 @@ impl InitHandle {
             self.waiting().clear();
             match self.reconnect() {
                 Some(fresh) => *self.connection() = fresh,
-                None => return news(self, InitNews::Gone),
+                None => return news(self, InitEvent::Gone),
             }
         }
     }
 
-    fn take(&self, said: Numbered<InitReply>, news: &dyn Fn(&Self, InitNews)) {
+    fn take(&self, said: Numbered<InitReply>, news: &dyn Fn(&Self, InitEvent)) {
         match said.what {
-            InitReply::Exited { pid, status } => news(self, InitNews::Exited(pid, status)),
+            InitReply::Exited { pid, status } => news(self, InitEvent::Exited(pid, status)),
             InitReply::Count { empty } => {
                 self.empty.store(empty, Ordering::Release);
-                news(self, InitNews::Count);
+                news(self, InitEvent::Count);
             }
             reply @ (InitReply::Done { .. }
             | InitReply::Failed { .. }
@@ -233,11 +233,11 @@ mod tests {
         assert_eq!(error.to_string(), "the job's init closed the connection");
         let init = Connection::new(listener.accept().expect("the same daemon again").0);
         init.send(&Numbered { number: 0, what: InitReply::Count { empty: true } }).expect("sent");
-        assert_eq!(told.recv_timeout(LONG), Ok(InitNews::Count));
+        assert_eq!(told.recv_timeout(LONG), Ok(InitEvent::Count));
         assert!(handle.is_empty());
 
         drop((listener, init));
-        assert_eq!(told.recv_timeout(LONG), Ok(InitNews::Gone));
+        assert_eq!(told.recv_timeout(LONG), Ok(InitEvent::Gone));
         reader.join().expect("no panic");
         let _ = std::fs::remove_file(path);
     }

@@ -1,7 +1,7 @@
 //! The job inits of this node: starts them, tracks them, and finds them again after a daemon
 //! restart.
 
-use super::init_handle::{InitHandle, InitNews};
+use super::init_handle::{InitEvent, InitHandle};
 use crate::host::cgroup::{self, Instance};
 use crate::host::systemd;
 use crate::init::proto::InitConfig;
@@ -131,7 +131,7 @@ pub(crate) fn make(
     config: &InitConfig,
     uid: u32,
     time: Duration,
-    news: impl Fn(&InitHandle, InitNews) + Send + 'static,
+    news: impl Fn(&InitHandle, InitEvent) + Send + 'static,
 ) -> Result<Arc<InitHandle>> {
     fs::create_dir_all(DIR).with_context(|| format!("cannot create {DIR}"))?;
     fs::create_dir_all(crate::init::STAGE)
@@ -167,7 +167,7 @@ fn launch_when_possible(config: &InitConfig, uid: u32, end: Instant) -> Result<V
     let slice = cgroup::user_slice(uid);
     for _ in 1..LAUNCHES_MAX {
         let lines = launch(config, uid, end)?;
-        if !lines.is_empty() || Instant::now() >= end || systemd::is_near() {
+        if !lines.is_empty() || Instant::now() >= end || systemd::shutdown_is_near() {
             return Ok(lines);
         }
         while systemd::has_job(&slice) {
@@ -232,7 +232,7 @@ fn connect(
     instance: Instance,
     home: u32,
     pid: i32,
-    news: impl Fn(&InitHandle, InitNews) + Send + 'static,
+    news: impl Fn(&InitHandle, InitEvent) + Send + 'static,
 ) -> Result<Arc<InitHandle>> {
     let handle = Arc::new(InitHandle::connect(instance, home, pid, socket_path(instance))?);
     let reader = handle.clone();
@@ -257,7 +257,7 @@ pub(crate) fn left_behind() -> Vec<Instance> {
 pub(crate) fn adopt(
     instance: Instance,
     home: u32,
-    news: impl Fn(&InitHandle, InitNews) + Send + 'static,
+    news: impl Fn(&InitHandle, InitEvent) + Send + 'static,
 ) -> Result<Arc<InitHandle>> {
     let text = fs::read_to_string(pid_path(instance))
         .context("the PID file of its init is missing or invalid")?;

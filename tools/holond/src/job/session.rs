@@ -9,7 +9,7 @@
 //! so a slow reader slows the writer instead of filling a buffer.
 
 use super::requests::DeliverOutput;
-use super::stdio::Ours;
+use super::stdio::DaemonEnds;
 use super::{fd_store, Jobs};
 use crate::host::{sys, tasks};
 use holon_api::frame::Connection;
@@ -181,9 +181,9 @@ impl Sessions {
     }
 
     /// The terminal of a job of ours, for a client that is back: the old session ends.
-    pub(crate) fn take_terminal(&self, job: u32) -> Option<std::io::Result<Ours>> {
+    pub(crate) fn take_terminal(&self, job: u32) -> Option<std::io::Result<DaemonEnds>> {
         if let Some(left) = self.take_left(job) {
-            return Some(Ours::of_terminal(left));
+            return Some(DaemonEnds::of_terminal(left));
         }
         let session = self.of_job(job)?;
         let terminal = session.terminal.as_ref()?.try_clone();
@@ -195,7 +195,7 @@ impl Sessions {
         session.done.lock().unwrap_or_else(PoisonError::into_inner).take();
         // systemd keeps it meanwhile, for this daemon may end before the next session begins.
         self.homes().remove(&session.id);
-        Some(terminal.and_then(Ours::of_terminal).map(|ours| Ours { unsent, ..ours }))
+        Some(terminal.and_then(DaemonEnds::of_terminal).map(|ours| DaemonEnds { unsent, ..ours }))
     }
 
     /// Clients of jobs here that were connected to a peer's daemon, before it had this life.
@@ -226,7 +226,7 @@ pub(crate) fn begin(
     jobs: &Arc<Jobs>,
     job: u32,
     client: Client,
-    ours: Ours,
+    ours: DaemonEnds,
     has_terminal: bool,
 ) -> std::io::Result<Arc<Session>> {
     let (done_seen, done) = std::io::pipe()?;

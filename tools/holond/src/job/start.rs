@@ -3,7 +3,7 @@
 use super::init_handle::InitHandle;
 use super::requests::ReadClocks;
 use super::session::{self, Client};
-use super::stdio::{self, Ours, Stdio};
+use super::stdio::{self, DaemonEnds, Stdio};
 use super::{end, inits, quota, Jobs};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::{GetJob, UpdateJobs};
@@ -220,7 +220,7 @@ fn streams(
     match (spec.terminal, <[OwnedFd; 3]>::try_from(fds)) {
         _ if !has_client => stdio::detached(record.job, &record.account, record.restarts > 0),
         (Some(size), _) => stdio::terminal(size, record.account.uid),
-        (None, Ok(command)) => Ok(Stdio { command, ours: Ours::default() }),
+        (None, Ok(command)) => Ok(Stdio { command, ours: DaemonEnds::default() }),
         (None, Err(_)) => stdio::pipes(),
     }
 }
@@ -298,7 +298,7 @@ fn spawn_error(spec: &RunSpec, step: SpawnStep, errno: Errno) -> ApiError {
 /// The error for a user or group whose ID differs between this node and the job's home.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct Stranger(String);
+pub(crate) struct IdMismatch(String);
 
 /// A job's init on this node, made if need be and made known to the module.
 pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<InitHandle>> {
@@ -313,10 +313,10 @@ pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<In
             jobs.node.config.node(record.home).context("the job's home is not in nodes.toml")?;
         let account = &record.account;
         if let Some(why) = account.stranger(&home.name, jobs.node.name()).filter(|_| !is_home) {
-            anyhow::bail!(Stranger(why));
+            anyhow::bail!(IdMismatch(why));
         }
         if let Some(why) = account.unknown_to_server().filter(|_| !is_home) {
-            anyhow::bail!(Stranger(why));
+            anyhow::bail!(IdMismatch(why));
         }
         let view = match (is_home, &jobs.node.device) {
             (true, Some(_)) => View::Served,
@@ -338,7 +338,7 @@ pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<In
         };
         let listener = jobs.clone();
         let time = jobs.node.time(ACTION_TIME);
-        let news = move |init: &InitHandle, news| end::on_news(&listener, init, news);
+        let news = move |init: &InitHandle, news| end::on_init_event(&listener, init, news);
         let init = inits::make(&config, account.uid, time, news)?;
         if let Err(error) = register(jobs, &init, account.uid) {
             end::clear_away(&[instance], QUERY_TIME);
@@ -358,8 +358,8 @@ pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<In
 pub(crate) fn prepare(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<(), ApiError> {
     let Err(error) = ensure_init(jobs, record) else { return Ok(()) };
     log::warn!("cannot create the namespaces of job {}: {error:#}", record.job);
-    match error.downcast::<Stranger>() {
-        Ok(Stranger(why)) => {
+    match error.downcast::<IdMismatch>() {
+        Ok(IdMismatch(why)) => {
             Err(stranger(&format!("job {} cannot run on this node", record.job), why))
         }
         Err(_) => Ok(()),

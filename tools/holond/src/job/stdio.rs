@@ -18,12 +18,12 @@ pub(crate) struct Stdio {
     /// For the command: stdin, stdout, stderr.
     pub(crate) command: [OwnedFd; 3],
     /// Ours.
-    pub(crate) ours: Ours,
+    pub(crate) ours: DaemonEnds,
 }
 
 /// The daemon's ends of a command's standard streams.
 #[derive(Default)]
-pub(crate) struct Ours {
+pub(crate) struct DaemonEnds {
     /// Writes to the command's stdin, or to its terminal.
     pub(crate) input: Option<OwnedFd>,
     /// Reads its stdout, or its terminal.
@@ -34,7 +34,7 @@ pub(crate) struct Ours {
     pub(crate) unsent: Vec<u8>,
 }
 
-impl Ours {
+impl DaemonEnds {
     /// All that there is of a terminal.
     pub(crate) fn of_terminal(master: OwnedFd) -> io::Result<Self> {
         let input = Some(master.try_clone()?);
@@ -51,7 +51,7 @@ pub(crate) fn detached(job: u32, account: &Account, is_again: bool) -> Result<St
         .with_context(|| format!("cannot open {}", path.display()))?;
     let null = File::open("/dev/null").context("/dev/null")?;
     let command = [null.into(), log.try_clone()?.into(), log.into()];
-    Ok(Stdio { command, ours: Ours::default() })
+    Ok(Stdio { command, ours: DaemonEnds::default() })
 }
 
 fn open_log(path: &Path, account: &Account, is_again: bool) -> io::Result<File> {
@@ -82,7 +82,7 @@ pub(crate) fn pipes() -> Result<Stdio> {
     let (errors, stderr) = io::pipe().context("pipe")?;
     Ok(Stdio {
         command: [stdin.into(), stdout.into(), stderr.into()],
-        ours: Ours {
+        ours: DaemonEnds {
             input: Some(input.into()),
             output: Some(output.into()),
             errors: Some(errors.into()),
@@ -102,7 +102,7 @@ pub(crate) fn terminal(size: WindowSize, uid: u32) -> Result<Stdio> {
         nix::fcntl::fcntl(fd, flags).context("fcntl")?;
     }
     let command = [pty.slave.try_clone()?, pty.slave.try_clone()?, pty.slave];
-    Ok(Stdio { command, ours: Ours::of_terminal(pty.master)? })
+    Ok(Stdio { command, ours: DaemonEnds::of_terminal(pty.master)? })
 }
 
 #[cfg(test)]

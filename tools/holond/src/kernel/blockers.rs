@@ -14,7 +14,7 @@ use sched_migrate::Failure;
 
 /// Why a process was not moved, or could not be.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Why {
+pub(crate) struct Refusal {
     /// What went wrong; [`Failure::Ineligible`] if the state of the process is the obstacle.
     pub(crate) failure: Failure,
     /// The obstacles in the state of the process.
@@ -29,7 +29,7 @@ pub(crate) struct Why {
     pub(crate) is_about_descendant: bool,
 }
 
-impl Why {
+impl Refusal {
     /// Decodes the module's numbers; `None` if they report no failure.
     pub(crate) fn from_numbers(failure: u32, reasons: u64) -> Option<Self> {
         let number = u16::try_from(failure).unwrap_or(u16::MAX);
@@ -126,7 +126,7 @@ impl Why {
         }
     }
 
-    /// Like [`Why::sentence`], without the paths and names that only the job's owner may see.
+    /// Like [`Refusal::sentence`], without the paths and names that only the job's owner may see.
     pub(crate) fn in_general(&self) -> String {
         Self { paths: Vec::new(), culprit: None, ..self.clone() }.sentence()
     }
@@ -193,7 +193,7 @@ mod tests {
     const PROCESS: ProcessId = ProcessId { job: 3, pid: 17 };
 
     /// What the daemon makes of the module's reply with these blockers and paths.
-    fn refused(found: &[Blocker], paths: &[u8]) -> Why {
+    fn refused(found: &[Blocker], paths: &[u8]) -> Refusal {
         let mut blockers = Blockers::default();
         found.iter().for_each(|blocker| blockers.add(*blocker));
         let reply = uapi::Why {
@@ -203,7 +203,7 @@ mod tests {
             paths_bytes: paths.len().try_into().expect("short"),
             ..uapi::Why::default()
         };
-        Why::from_reply(&reply, paths).expect("a failure")
+        Refusal::from_reply(&reply, paths).expect("a failure")
     }
 
     fn names(rows: &[Reason]) -> Vec<&str> {
@@ -235,7 +235,7 @@ mod tests {
     #[test]
     fn a_reason_without_a_blocker_has_its_summary() {
         let reason = eligible::Reason::Epoll;
-        let rows = Why::new(Failure::Ineligible, Reasons::from_iter([reason])).rows();
+        let rows = Refusal::new(Failure::Ineligible, Reasons::from_iter([reason])).rows();
         assert_eq!(rows[0].text, reason.why());
     }
 
@@ -253,10 +253,10 @@ mod tests {
     #[test]
     fn only_the_guilty_node_is_blamed() {
         let error = |failure: Failure| {
-            let why = Why::from_numbers(failure.number().into(), 0).expect("a failure");
+            let why = Refusal::from_numbers(failure.number().into(), 0).expect("a failure");
             why.error("can't move 3.17", PROCESS)
         };
-        assert_eq!(Why::from_numbers(0, 0), None);
+        assert_eq!(Refusal::from_numbers(0, 0), None);
         for failure in [Failure::Timeout, Failure::Full, Failure::Kernel, Failure::TargetDown] {
             assert!(error(failure).why.starts_with("the target"), "{failure}");
         }

@@ -1,6 +1,6 @@
 //! The module's ioctls for jobs, migrations and restores.
 
-use super::blockers::{mounts, Why};
+use super::blockers::{mounts, Refusal};
 use super::device::{name_field, text_of};
 use super::Device;
 use crate::host::sys::{address, ioctl_record, take_fd};
@@ -158,7 +158,7 @@ impl Device {
         target: u32,
         time: Duration,
         requester: u32,
-    ) -> Result<std::result::Result<u64, Why>> {
+    ) -> Result<std::result::Result<u64, Refusal>> {
         if let Some(why) = self.mount_refusal(process) {
             return Ok(Err(why));
         }
@@ -168,11 +168,11 @@ impl Device {
         let mut record =
             uapi::Migrate { job, pid, target, timeout_ms, requester, reserved: 0, attempt: 0, why };
         ioctl_record(self.as_fd(), uapi::MIGRATE, &mut record)?;
-        Ok(Why::from_reply(&record.why, &paths).map_or(Ok(record.attempt), Err))
+        Ok(Refusal::from_reply(&record.why, &paths).map_or(Ok(record.attempt), Err))
     }
 
     /// What would prevent a migration that `requester` asks for, if anything.
-    pub(crate) fn explain(&self, process: ProcessId, requester: u32) -> Result<Option<Why>> {
+    pub(crate) fn explain(&self, process: ProcessId, requester: u32) -> Result<Option<Refusal>> {
         if let Some(why) = self.mount_refusal(process) {
             return Ok(Some(why));
         }
@@ -180,11 +180,11 @@ impl Device {
         let (job, pid, why) = (process.job, pid_of(process), room_for(&mut paths));
         let mut record = uapi::Explain { job, pid, requester, reserved: 0, why };
         ioctl_record(self.as_fd(), uapi::EXPLAIN, &mut record)?;
-        Ok(Why::from_reply(&record.why, &paths))
+        Ok(Refusal::from_reply(&record.why, &paths))
     }
 
     /// The one check that the module cannot make. It reports a process that is not here itself.
-    fn mount_refusal(&self, process: ProcessId) -> Option<Why> {
+    fn mount_refusal(&self, process: ProcessId) -> Option<Refusal> {
         let known = self.process(process).ok().filter(|it| it.role != uapi::ROLE_SURROGATE)?;
         mounts::refusal(known.host_pid)
     }

@@ -39,7 +39,7 @@ const SLOT: &str = "/proc/sys/holon/slot";
 /// Clears this node for a shutdown. Does nothing if there is none under way: then somebody has only
 /// stopped the unit.
 pub fn run() -> Result<()> {
-    if !systemd::is_under_way() {
+    if !systemd::is_shutting_down() {
         log::info!("the machine is not shutting down, so jobs keep running");
         return Ok(());
     }
@@ -99,7 +99,7 @@ pub(crate) fn serve(
 ) -> Result<(), ApiError> {
     systemd::mark_shutdown_begun();
     // Before anything moves: of several nodes that go down none is another's refuge.
-    evacuate::close(&jobs.cluster, systemd::comes_back);
+    evacuate::close(&jobs.cluster, systemd::will_reboot);
     give_back(jobs);
     let end = Instant::now() + time;
     let moves = !time.is_zero();

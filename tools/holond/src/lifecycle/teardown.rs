@@ -78,7 +78,7 @@ pub fn ended() -> Result<()> {
     if let Some(names) = Left::look().names() {
         log::warn!("still running without holond: {names}");
     }
-    if systemd::is_under_way() {
+    if systemd::is_shutting_down() {
         // While there is a network to say goodbye by.
         return unload().and_then(|()| wireguard::take_down());
     }

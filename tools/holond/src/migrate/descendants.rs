@@ -96,7 +96,7 @@ fn is_below(pid: i32, top: i32) -> bool {
 
 /// The retry state of one migration that is collecting its remote descendants, one at a time.
 #[derive(Default)]
-pub(super) struct Gathering {
+pub(super) struct Collector {
     /// For whom now.
     pid: u32,
     pauses: u32,
@@ -105,7 +105,7 @@ pub(super) struct Gathering {
     kept: Option<ApiError>,
 }
 
-impl Gathering {
+impl Collector {
     /// Tries to have a descendant back: when to look at the tree again, or none if that is in vain.
     pub(super) fn fetch(
         &mut self,
@@ -175,14 +175,14 @@ mod tests {
 
     #[test]
     fn who_cant_come_is_given_up_after_a_few_tries() {
-        let mut gathering = Gathering::default();
+        let mut gathering = Collector::default();
         let pauses = std::iter::from_fn(|| gathering.failed(false)).take(100);
         assert_eq!(pauses.map(|it| it.as_millis()).collect::<Vec<_>>(), [50, 100, 200, 400]);
     }
 
     #[test]
     fn a_placed_program_is_waited_for() {
-        let mut gathering = Gathering::default();
+        let mut gathering = Collector::default();
         assert_eq!(std::iter::from_fn(|| gathering.failed(true)).nth(99), Some(PAUSE_MAX));
     }
 

@@ -11,21 +11,25 @@ use crate::cluster::Cluster;
 use crate::job::Jobs;
 use crate::node::Node;
 use std::sync::Arc;
-use tree::Moves;
+use tree::Completions;
 
 /// The migrations that start on this node.
 pub(crate) struct Migrator {
     node: Arc<Node>,
     cluster: Arc<Cluster>,
     jobs: Arc<Jobs>,
-    moves: Moves,
+    completions: Completions,
 }
 
 impl Migrator {
     pub(crate) fn new(jobs: &Arc<Jobs>) -> Arc<Self> {
         let (node, cluster) = (jobs.node.clone(), jobs.cluster.clone());
-        let migrator =
-            Arc::new(Self { node, cluster, jobs: jobs.clone(), moves: Moves::default() });
+        let migrator = Arc::new(Self {
+            node,
+            cluster,
+            jobs: jobs.clone(),
+            completions: Completions::default(),
+        });
         requests::register(&migrator);
         migrator
     }

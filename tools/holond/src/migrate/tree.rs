@@ -6,7 +6,7 @@ use super::outcome::{Inspection, MoveError};
 use super::{descendants, Migrator};
 use crate::host::{ps, tasks};
 use crate::job::requests::{Prepare, SetCommand};
-use crate::kernel::blockers::Why;
+use crate::kernel::blockers::Refusal;
 use crate::kernel::Device;
 use crate::rpc::{CallError, QUERY_TIME};
 use holon_api::rows::{EventRow, Explanation, Moved, Reason};
@@ -28,7 +28,7 @@ const UNWANTED_MAX: usize = 64;
 /// Matches the module's completion events to the threads that wait for them. An event can arrive
 /// before its waiter.
 #[derive(Default)]
-pub(crate) struct Moves {
+pub(crate) struct Completions {
     inner: Mutex<BTreeMap<u64, Attempt>>,
 }
 
@@ -37,7 +37,7 @@ enum Attempt {
     Over(EvMigrated),
 }
 
-impl Moves {
+impl Completions {
     fn all(&self) -> MutexGuard<'_, BTreeMap<u64, Attempt>> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -91,9 +91,9 @@ pub(crate) fn migrate(
     check_target(migrator, process, to, &what)?;
     check_user(migrator, process, to).map_err(|error| ApiError { what: what.clone(), ..error })?;
     note(migrator, EventKind::MigrateStart, process, to, None);
-    tell_command(migrator, device, process, to);
+    send_command(migrator, device, process, to);
     let (end, mut tries) = (Instant::now() + migrator.node.time(MOVE_TIME), 0);
-    let mut gathering = descendants::Gathering::default();
+    let mut collector = descendants::Collector::default();
     loop {
         let (why, is_noted) =
             match device.migrate(process, to, migrator.node.time(MOVE_TIME), requester) {
@@ -118,7 +118,7 @@ pub(crate) fn migrate(
         let pause = match away {
             _ if !may_pass(&why) || tries == TRIES_MAX || Instant::now() > end => None,
             Some(pid) => {
-                gathering.fetch(&migrator.cluster, device, ProcessId { pid, ..process }, requester)
+                collector.fetch(&migrator.cluster, device, ProcessId { pid, ..process }, requester)
             }
             None => Some(AGAIN_TIME),
         };
@@ -126,7 +126,7 @@ pub(crate) fn migrate(
             if !is_noted {
                 note(migrator, EventKind::MigrateRefused, process, to, Some(why.in_general()));
             }
-            let error = match away.and_then(|pid| gathering.kept(pid)) {
+            let error = match away.and_then(|pid| collector.kept(pid)) {
                 Some(error) => ApiError { what, ..error },
                 None => why.error(&what, process),
             };
@@ -136,14 +136,19 @@ pub(crate) fn migrate(
     }
 }
 
-fn may_pass(why: &Why) -> bool {
+fn may_pass(why: &Refusal) -> bool {
     why.is_about_descendant || why.reasons.contains(eligible::Reason::Vfork)
 }
 
 /// Waits for the end of a move that the module has begun.
-fn outcome(migrator: &Migrator, attempt: u64, what: &str) -> Result<Result<Moved, Why>, ApiError> {
-    let result = migrator.moves.wait_for(attempt).recv_timeout(migrator.node.time(RESULT_TIME));
-    migrator.moves.forget(attempt);
+fn outcome(
+    migrator: &Migrator,
+    attempt: u64,
+    what: &str,
+) -> Result<Result<Moved, Refusal>, ApiError> {
+    let result =
+        migrator.completions.wait_for(attempt).recv_timeout(migrator.node.time(RESULT_TIME));
+    migrator.completions.forget(attempt);
     let Ok(event) = result else {
         return Err(ApiError::new(
             Code::TimedOut,
@@ -152,7 +157,7 @@ fn outcome(migrator: &Migrator, attempt: u64, what: &str) -> Result<Result<Moved
         )
         .fix("see `clusterctl ps` for where the process is now"));
     };
-    Ok(match Why::from_event(&event) {
+    Ok(match Refusal::from_event(&event) {
         None => Ok(Moved {
             process: crate::job::end::process(event.job, event.pid),
             from: migrator.node.name().into(),
@@ -165,7 +170,7 @@ fn outcome(migrator: &Migrator, attempt: u64, what: &str) -> Result<Result<Moved
 }
 
 /// Has the target know the command line: there it is in memory that is still here.
-fn tell_command(migrator: &Arc<Migrator>, device: &Device, process: ProcessId, to: u32) {
+fn send_command(migrator: &Arc<Migrator>, device: &Device, process: ProcessId, to: u32) {
     let Ok(known) = device.process(process) else { return };
     let swapped = device.memory_of(None).unwrap_or_default();
     let swapped = swapped.get(&known.host_pid.unsigned_abs()).copied().unwrap_or(0);
@@ -242,14 +247,14 @@ pub(crate) fn explain(
         Ok(Some(why)) => return Err(why.error(&what, process)),
         Err(errno) => return Err(ApiError::new(Code::Failure, what, errno.desc())),
     };
-    let (files, movable) = (far_files(migrator, process), blockers.is_empty());
+    let (files, movable) = (remote_file_notes(migrator, process), blockers.is_empty());
     let explanation =
         Explanation { process, node: migrator.node.name().into(), movable, reasons, files };
     Ok(Inspection::new(blockers, explanation))
 }
 
 /// What it has cost a process here that its files are at home, as far as that is remembered.
-fn far_files(migrator: &Migrator, process: ProcessId) -> Vec<Reason> {
+fn remote_file_notes(migrator: &Migrator, process: ProcessId) -> Vec<Reason> {
     let (mut events, _) = migrator.node.events.after(0);
     events.retain(|event| event.process == Some(process));
     let fix = format!("To avoid this, run `clusterctl migrate {process} --to home`.");
@@ -274,7 +279,7 @@ fn note(migrator: &Migrator, kind: EventKind, process: ProcessId, to: u32, reaso
 
 /// The module tells the end of a move that began here.
 pub(crate) fn on_migrated(migrator: &Migrator, event: EvMigrated) {
-    let why = Why::from_event(&event);
+    let why = Refusal::from_event(&event);
     let done = why.is_none();
     migrator.node.note(EventRow {
         kind: if done { EventKind::MigrateDone } else { EventKind::MigrateFailed }.into(),
@@ -287,7 +292,7 @@ pub(crate) fn on_migrated(migrator: &Migrator, event: EvMigrated) {
         total_us: done.then_some(event.total_us),
         ..EventRow::default()
     });
-    migrator.moves.over(event);
+    migrator.completions.over(event);
 }
 
 #[cfg(test)]
@@ -300,19 +305,19 @@ mod tests {
 
     #[test]
     fn a_result_may_come_before_its_waiter() {
-        let moves = Moves::default();
-        moves.over(event(7));
-        let waited = moves.wait_for(7).recv_timeout(Duration::from_secs(5));
+        let completions = Completions::default();
+        completions.over(event(7));
+        let waited = completions.wait_for(7).recv_timeout(Duration::from_secs(5));
         assert_eq!(waited.map(|e| e.freeze_us), Ok(5));
     }
 
     #[test]
     fn results_that_nobody_wants_do_not_pile_up() {
-        let moves = Moves::default();
-        let waited = moves.wait_for(1);
-        (2..1000).for_each(|attempt| moves.over(event(attempt)));
-        assert_eq!(moves.all().len(), 1 + UNWANTED_MAX);
-        moves.over(event(1));
+        let completions = Completions::default();
+        let waited = completions.wait_for(1);
+        (2..1000).for_each(|attempt| completions.over(event(attempt)));
+        assert_eq!(completions.all().len(), 1 + UNWANTED_MAX);
+        completions.over(event(1));
         assert!(waited.try_recv().is_ok(), "it was waited for all the time");
     }
 }

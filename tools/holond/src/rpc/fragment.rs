@@ -81,11 +81,11 @@ struct Unfinished {
 
 /// Reassembles the messages of one peer.
 #[derive(Default)]
-pub(crate) struct Joiner {
+pub(crate) struct Reassembler {
     unfinished: BTreeMap<(u64, u8), Unfinished>,
 }
 
-impl Joiner {
+impl Reassembler {
     /// Takes a part; a message when it was the last one.
     pub(crate) fn take(&mut self, bytes: &[u8]) -> Option<Message> {
         let (header, chunk) = bytes.split_at_checked(HEADER_LEN)?;
@@ -141,7 +141,7 @@ mod tests {
             let message = message(json, blob);
             let parts = cut(&message).expect("short enough");
             assert!(parts.iter().all(|part| part.len() <= PART_LEN_MAX));
-            let mut joiner = Joiner::default();
+            let mut joiner = Reassembler::default();
             let (last, others) = parts.split_last().expect("one part at least");
             assert!(others.iter().all(|part| joiner.take(part).is_none()));
             assert_eq!(joiner.take(last), Some(message));
@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn drops_nonsense() {
-        let mut joiner = Joiner::default();
+        let mut joiner = Reassembler::default();
         let parts = cut(&message(5, 200_000)).expect("short enough");
         assert!(joiner.take(&parts[1]).is_none(), "its beginning is missing");
         assert!(joiner.take(&parts[0]).is_none());

@@ -4,7 +4,7 @@
 //! dropped.
 
 use super::codec::{encode_error, CallError};
-use super::fragment::{self, Joiner, Kind, Message};
+use super::fragment::{self, Kind, Message, Reassembler};
 use crate::kernel::Device;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,7 +30,7 @@ struct Waiting {
 pub(crate) struct Transport {
     next_id: AtomicU64,
     waiting: Mutex<HashMap<u64, Waiting>>,
-    joiners: Mutex<HashMap<u32, Joiner>>,
+    reassemblers: Mutex<HashMap<u32, Reassembler>>,
 }
 
 /// A request received from a peer.
@@ -53,7 +53,7 @@ impl Default for Transport {
         Self {
             next_id: AtomicU64::new(since.as_secs() << 24),
             waiting: Mutex::default(),
-            joiners: Mutex::default(),
+            reassemblers: Mutex::default(),
         }
     }
 }
@@ -101,8 +101,8 @@ impl Transport {
     /// Takes a part from the transport; a question if it completed one.
     pub(crate) fn take(&self, slot: u32, part: &[u8]) -> Option<Incoming> {
         let message = {
-            let mut joiners = self.joiners.lock().unwrap_or_else(PoisonError::into_inner);
-            joiners.entry(slot).or_default().take(part)?
+            let mut reassemblers = self.reassemblers.lock().unwrap_or_else(PoisonError::into_inner);
+            reassemblers.entry(slot).or_default().take(part)?
         };
         let Message { id, kind, json, blob } = message;
         match kind {
@@ -122,7 +122,7 @@ impl Transport {
 
     /// A peer died: nobody waits for it longer.
     pub(crate) fn peer_down(&self, slot: u32) {
-        self.joiners.lock().unwrap_or_else(PoisonError::into_inner).remove(&slot);
+        self.reassemblers.lock().unwrap_or_else(PoisonError::into_inner).remove(&slot);
         self.waiting().retain(|_, w| {
             if w.slot == slot {
                 let _ = w.answer.try_send(Err(CallError::Down));

@@ -63,7 +63,7 @@ pub(crate) fn refresh_placement(placement: &Arc<Placement>) {
     let mut problem = placement.placing.lock().unwrap_or_else(PoisonError::into_inner);
     let mut weights = [0; SLOTS_MAX as usize];
     let state = placement.cluster.state();
-    for (slot, info) in &state.infos {
+    for (slot, info) in &state.loads {
         let up = *slot == placement.node.own() || state.up.contains(slot);
         let index = usize::try_from(*slot).unwrap_or(usize::MAX);
         if let Some(weight) = weights.get_mut(index).filter(|_| up) {

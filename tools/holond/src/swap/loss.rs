@@ -1,7 +1,7 @@
 //! Applies the verdict that a node is dead to remote memory, and logs which processes lost pages.
 
 use super::blast;
-use crate::cluster::verdict::GivenUp;
+use crate::cluster::verdict::DeathNotice;
 use crate::job::Jobs;
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
@@ -31,7 +31,7 @@ pub(crate) fn give_up(jobs: &Jobs, slot: u32) -> bool {
 }
 
 /// A peer says that it has given this node up.
-pub(crate) fn heard(jobs: &Jobs, from: u32, word: &GivenUp) {
+pub(crate) fn heard(jobs: &Jobs, from: u32, word: &DeathNotice) {
     let Some(device) = &jobs.node.device else { return };
     let is_teller =
         device.incarnation_of(from).is_ok_and(|known| known.is_some_and(|it| it.0 == word.mine));

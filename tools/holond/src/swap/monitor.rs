@@ -51,7 +51,7 @@ impl Memory {
 const NAMES_PAUSE: Duration = Duration::from_secs(10);
 
 /// Looks at this node's remote memory; each second.
-pub(crate) fn look(swap: &Swap) {
+pub(crate) fn tick(swap: &Swap) {
     let Some(status) = swap.node.device.as_ref().and_then(|device| device.memory().ok()) else {
         return;
     };

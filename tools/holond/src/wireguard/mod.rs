@@ -24,7 +24,7 @@ mod query;
 mod setup;
 
 pub(crate) use key::PublicKey;
-pub(crate) use monitor::Wire;
+pub(crate) use monitor::Tunnel;
 pub(crate) use network::Network;
 pub(crate) use problem::Problem;
 pub(crate) use query::Handshake;

@@ -9,14 +9,14 @@ use std::sync::{Mutex, PoisonError};
 
 /// The result of the tunnel's setup, and the peers already reported as lacking a handshake.
 #[derive(Default)]
-pub(crate) struct Wire {
+pub(crate) struct Tunnel {
     /// Why it is not as `nodes.toml` says.
     problem: Option<Problem>,
     /// Peers whose missing handshake was told.
     told: Mutex<BTreeSet<u32>>,
 }
 
-impl Wire {
+impl Tunnel {
     /// As [`set_up`] left it.
     pub(crate) fn new(problem: Option<Problem>) -> Self {
         Self { problem, told: Mutex::default() }
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn a_problem_is_never_shown_as_encryption() {
-        let wire = Wire::new(Some(Problem::PortTaken(7788)));
+        let wire = Tunnel::new(Some(Problem::PortTaken(7788)));
         let (row, handshakes) = wire.status(&config());
         assert_eq!((row.mode.as_str(), row.chosen.as_str()), ("not-up", "wireguard"));
         assert_eq!(row.problem.expect("told").name, "port-taken");

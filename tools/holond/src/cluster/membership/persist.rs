@@ -2,7 +2,7 @@
 //! on it at once.
 
 use super::{Member, Membership};
-use crate::cluster::peers::{self, ConfigWord};
+use crate::cluster::peers::{self, MembershipReport};
 use crate::cluster::{store, Cluster};
 use crate::config::{Config, PATH};
 use anyhow::Result;
@@ -33,7 +33,7 @@ pub(crate) fn begin(cluster: &Cluster) -> Result<()> {
 }
 
 /// Takes what another node says of its file.
-pub(crate) fn heard(cluster: &Arc<Cluster>, from: u32, word: ConfigWord) {
+pub(crate) fn heard(cluster: &Arc<Cluster>, from: u32, word: MembershipReport) {
     {
         let mut state = cluster.state();
         if !state.up.contains(&from) {

@@ -31,10 +31,10 @@ impl Cluster {
     }
 
     /// Whether a quorum has told what it knows.
-    pub(crate) fn has_heard(&self) -> bool {
-        let mut greeted: Vec<u32> = self.state().greeted.iter().copied().collect();
-        greeted.push(self.node.own());
-        self.is_majority(&greeted)
+    pub(crate) fn is_synced(&self) -> bool {
+        let mut synced: Vec<u32> = self.state().synced.iter().copied().collect();
+        synced.push(self.node.own());
+        self.is_majority(&synced)
     }
 
     /// Whether nodes that this one does not see, or would not if `absent` were off, may be a
@@ -53,7 +53,7 @@ impl Cluster {
         let state = self.state();
         let members = &state.membership;
         let is_heard = slot == self.node.own() || state.up.contains(&slot);
-        if is_heard || state.strangers.contains(&slot) || members.changes_hands(slot) {
+        if is_heard || state.removed.contains(&slot) || members.changes_hands(slot) {
             return None;
         }
         let down_since = state.down_since.get(&slot).copied();
@@ -75,7 +75,7 @@ mod tests {
         let cluster = crate::daemon::tests::daemon().cluster.clone();
         let is_down = |slot| cluster.home_down_for(slot).is_some();
         assert_eq!([0, 1, 7].map(is_down), [false, true, true]);
-        cluster.state().strangers.insert(7);
+        cluster.state().removed.insert(7);
         assert!(!is_down(7), "the module still hears it");
         let before = cluster.state().membership.since;
         cluster.state().peer_down(7, false);
@@ -92,11 +92,11 @@ mod tests {
     fn a_quorum_is_heard_when_the_old_nodes_are_too() {
         let cluster = crate::daemon::tests::daemon().cluster.clone();
         cluster.state().up.insert(1);
-        cluster.state().greet(1);
-        assert!(cluster.has_heard());
+        cluster.state().mark_synced(1);
+        assert!(cluster.is_synced());
         let old = [(0, "node1".into()), (4, "node5".into()), (5, "node6".into())].into();
         cluster.state().membership.ours.sets.insert((0, old));
-        assert!(!cluster.has_heard());
+        assert!(!cluster.is_synced());
     }
 
     #[test]

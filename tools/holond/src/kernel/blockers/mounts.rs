@@ -4,7 +4,7 @@
 //! would silently see the directory underneath. The module cannot list mounts, because the kernel
 //! exports no interface for that. Mounts at home are harmless: holonfs serves them to every node.
 
-use super::Why;
+use super::Refusal;
 use crate::host::text;
 use holon_uapi::file::TREE_TYPE;
 use sched_migrate::eligible::{Fact, Object};
@@ -14,10 +14,10 @@ use std::path::Path;
 const NODE_LOCAL: [&str; 3] = ["/proc", "/sys", "/dev"];
 
 /// The refusal for the process with this PID, if its job has such a mount.
-pub(crate) fn refusal(host_pid: i32) -> Option<Why> {
+pub(crate) fn refusal(host_pid: i32) -> Option<Refusal> {
     let table = text::read(format!("/proc/{host_pid}/mountinfo")).ok()?;
     let path = local_mount(&table)?.replace("\\040", " ");
-    Some(Why::of(Fact::Mount.about(Object::Job), path.as_bytes()))
+    Some(Refusal::of(Fact::Mount.about(Object::Job), path.as_bytes()))
 }
 
 /// The mount point of the first such file system in a `mountinfo` table.

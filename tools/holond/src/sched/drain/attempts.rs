@@ -19,7 +19,7 @@ pub(super) enum Outcome {
 
 /// The history of one drain.
 #[derive(Debug, Default)]
-pub(super) struct Tried {
+pub(super) struct Attempts {
     /// Processes that have left.
     gone: HashSet<ProcessId>,
     /// By head: where its tree did not get, and why.
@@ -39,7 +39,7 @@ struct Split {
     for_good: Option<String>,
 }
 
-impl Tried {
+impl Attempts {
     /// For a node that goes down: a part would leave its surrogate there, and end with that.
     pub(super) fn whole() -> Self {
         Self { keeps_whole: true, ..Self::default() }

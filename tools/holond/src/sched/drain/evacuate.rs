@@ -1,10 +1,10 @@
 //! The drain during a shutdown. Processes that do not move are killed, so it retries until the
 //! deadline.
 
-use super::attempts::Tried;
+use super::attempts::Attempts;
 use super::plan::{self, Item};
-use super::run::{note, tell_cordon, Drain};
-use crate::cluster::cordons::{self, Word};
+use super::run::{announce_cordon, note, Drain};
+use crate::cluster::cordons::{self, CordonUpdate};
 use crate::cluster::Cluster;
 use holon_api::frame::Connection;
 use holon_api::{ApiError, EventKind};
@@ -16,7 +16,7 @@ const GOES_DOWN: &str = "shutting down";
 
 /// Lets nothing in any more, for this node goes down. An administrator's cordon outlasts that; but
 /// if the node `comes_back` by itself, the others must not take it for one that has left.
-pub(crate) fn close(cluster: &Arc<Cluster>, comes_back: impl FnOnce() -> bool) {
+pub(crate) fn close(cluster: &Arc<Cluster>, will_reboot: impl FnOnce() -> bool) {
     let own = cluster.node.own();
     let drained = {
         let state = cluster.state();
@@ -26,18 +26,19 @@ pub(crate) fn close(cluster: &Arc<Cluster>, comes_back: impl FnOnce() -> bool) {
         state.cordons.why(own).cloned()
     };
     let is_drained = drained.is_some();
-    if is_drained && !comes_back() {
+    if is_drained && !will_reboot() {
         return;
     }
     let reason = drained.unwrap_or_else(|| GOES_DOWN.into());
-    let word = Word { is_passing: true, ..cluster.state().cordons.next(own, Some(reason)) };
+    let update =
+        CordonUpdate { is_passing: true, ..cluster.state().cordons.next(own, Some(reason)) };
     if is_drained {
         // In memory alone: the next daemon goes by the administrator's word on disk.
-        cluster.state().cordons.hear(own, word.clone());
+        cluster.state().cordons.hear(own, update.clone());
     } else {
-        cordons::take_word(cluster, own, word.clone());
+        cordons::apply(cluster, own, update.clone());
     }
-    tell_cordon(cluster, own, &word);
+    announce_cordon(cluster, own, &update);
 }
 
 fn drain<'a>(cluster: &'a Arc<Cluster>, connection: &'a Connection, end: Instant) -> Drain<'a> {
@@ -49,7 +50,7 @@ fn drain<'a>(cluster: &'a Arc<Cluster>, connection: &'a Connection, end: Instant
         slot,
         goes_down,
         end,
-        tried: Tried::whole(),
+        attempts: Attempts::whole(),
         stays: Vec::new(),
     }
 }
@@ -97,12 +98,12 @@ impl Drain<'_> {
     fn move_till_end(&mut self, mut items: Vec<Item>) -> Result<(), ApiError> {
         let mut is_told = false;
         loop {
-            let before = (self.tried.moved(), self.tried.refusals());
+            let before = (self.attempts.moved(), self.attempts.refusals());
             if !self.round(&items)? {
                 return Ok(());
             }
             let has_refuge = !self.candidates().is_empty();
-            let has_news = (self.tried.moved(), self.tried.refusals()) != before;
+            let has_news = (self.attempts.moved(), self.attempts.refusals()) != before;
             let pause = plan::pause(&items, has_news, has_refuge);
             let Some(pause) = pause.filter(|pause| Instant::now() + *pause < self.end) else {
                 return Ok(());
@@ -112,7 +113,7 @@ impl Drain<'_> {
                 self.progress(plan::retrying(self.stays.len()))?;
             }
             if !pause.is_zero() {
-                self.tried.forgive();
+                self.attempts.forgive();
             }
             std::thread::sleep(pause);
             items = self.plan()?;
@@ -126,13 +127,16 @@ mod tests {
 
     #[test]
     fn a_drained_node_that_only_reboots_says_so() {
-        let word_of = |comes_back: bool| {
+        let word_of = |will_reboot: bool| {
             let cluster = crate::daemon::tests::daemon().cluster.clone();
             let drained = cluster.state().cordons.next(0, Some("fan".into()));
             cluster.state().cordons.hear(0, drained);
-            close(&cluster, || comes_back);
-            let words = cluster.state().cordons.words();
-            words.into_iter().map(|(_, word)| (word.reason, word.is_passing)).collect::<Vec<_>>()
+            close(&cluster, || will_reboot);
+            let updates = cluster.state().cordons.updates();
+            updates
+                .into_iter()
+                .map(|(_, update)| (update.reason, update.is_passing))
+                .collect::<Vec<_>>()
         };
         assert_eq!(word_of(true), [(Some("fan".into()), true)]);
         assert_eq!(word_of(false), [(Some("fan".into()), false)]);

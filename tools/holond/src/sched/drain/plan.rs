@@ -1,7 +1,7 @@
 //! The drain planner: chooses a target for each process tree, and formats the plan and the result.
 //! It performs no I/O.
 
-use super::attempts::Tried;
+use super::attempts::Attempts;
 use crate::cluster::load::{self, NodeInfo};
 use holon_api::rows::{Left, ProcessRow, Stays};
 use holon_api::{ProcessId, ProcessState};
@@ -71,7 +71,7 @@ pub(super) fn make(
     rows: &[ProcessRow],
     mut obstacle: impl FnMut(&ProcessRow) -> Option<Obstacle>,
     candidates: &[Candidate],
-    tried: &Tried,
+    attempts: &Attempts,
 ) -> Vec<Item> {
     let mut room: Vec<(u32, NodeInfo, u32)> =
         candidates.iter().map(|c| (c.slot, c.info.clone(), 0)).collect();
@@ -88,15 +88,15 @@ pub(super) fn make(
         }
         let bytes = tree.iter().map(|row| row.local_bytes + row.remote_bytes).sum();
         let origin = candidates.iter().find(|it| it.name == head.origin).map(|it| it.slot);
-        let obstacle = tried.why_split(head.id).map(Obstacle::other).or_else(|| obstacle(head));
+        let obstacle = attempts.why_split(head.id).map(Obstacle::other).or_else(|| obstacle(head));
         let is_kept_as_tree = obstacle.as_ref().is_none_or(Obstacle::is_about_shape);
         let fate = match obstacle {
             Some(obstacle) => Fate::Stays(obstacle.text),
-            None => choose(head.id, origin, bytes, &mut room, tried),
+            None => choose(head.id, origin, bytes, &mut room, attempts),
         };
         let mut below = Fate::With(head.id);
         match fate {
-            Fate::Stays(_) if tried.keeps_whole => {
+            Fate::Stays(_) if attempts.keeps_whole => {
                 below = Fate::Stays(format!("its ancestor {} cannot move", head.id));
             }
             Fate::Stays(_) => {
@@ -117,9 +117,9 @@ fn choose(
     origin: Option<u32>,
     bytes: u64,
     room: &mut [(u32, NodeInfo, u32)],
-    tried: &Tried,
+    attempts: &Attempts,
 ) -> Fate {
-    let open: Vec<_> = room.iter().filter(|c| tried.may_try(head, c.0)).cloned().collect();
+    let open: Vec<_> = room.iter().filter(|c| attempts.may_try(head, c.0)).cloned().collect();
     let fits = |origin: &u32| open.iter().any(|c| c.0 == *origin && c.1.mem_free > bytes);
     let chosen = origin.filter(fits).or_else(|| load::best(&open, bytes));
     let Some(slot) = chosen else {
@@ -128,7 +128,7 @@ fn choose(
         } else {
             "no other node has enough free memory"
         };
-        return Fate::Stays(tried.last_refusal(head).unwrap_or_else(|| why.into()));
+        return Fate::Stays(attempts.last_refusal(head).unwrap_or_else(|| why.into()));
     };
     if let Some(target) = room.iter_mut().find(|c| c.0 == slot) {
         target.2 += 1;
@@ -315,7 +315,7 @@ mod tests {
             &rows,
             |row| all.iter().find(|(it, _)| it == row)?.1.as_ref().map(Obstacle::other),
             candidates,
-            &Tried::default(),
+            &Attempts::default(),
         )
     }
 
@@ -448,21 +448,22 @@ mod tests {
 
     #[test]
     fn a_refused_tree_is_offered_elsewhere_and_then_split() {
-        let (nodes, mut tried) = ([candidate(0, 1, 100), candidate(2, 1, 100)], Tried::default());
+        let (nodes, mut attempts) =
+            ([candidate(0, 1, 100), candidate(2, 1, 100)], Attempts::default());
         for to in [0, 2] {
-            let items = super::make(&family(), |_| None, &nodes, &tried);
+            let items = super::make(&family(), |_| None, &nodes, &attempts);
             assert_eq!(fates(&items), [Fate::Moves(to), Fate::With(HEAD)]);
-            tried.note(&items, HEAD, to, &Outcome::Failed("not stopped".into()));
+            attempts.note(&items, HEAD, to, &Outcome::Failed("not stopped".into()));
         }
-        let items = super::make(&family(), |_| None, &nodes, &tried);
+        let items = super::make(&family(), |_| None, &nodes, &attempts);
         assert_eq!(fates(&items), [Fate::Stays("not stopped".into()), Fate::Moves(0)]);
-        tried.note(&items, CHILD, 0, &Outcome::Moved);
-        assert_eq!(tried.moved(), 1);
+        attempts.note(&items, CHILD, 0, &Outcome::Moved);
+        assert_eq!(attempts.moved(), 1);
     }
 
     #[test]
     fn all_that_did_not_leave_are_named() {
-        let items = super::make(&family(), |_| None, &[candidate(0, 1, 100)], &Tried::default());
+        let items = super::make(&family(), |_| None, &[candidate(0, 1, 100)], &Attempts::default());
         let named = |outcome: Option<Outcome>| {
             let outcomes = outcome.map(|it| (HEAD, it)).into_iter().collect();
             stays(&items, &outcomes, "time was up").iter().map(|it| it.process).collect::<Vec<_>>()
@@ -474,32 +475,32 @@ mod tests {
     }
 
     /// The head's fate once its child has left so many times because of `obstacle`.
-    fn after_split(obstacle: Option<(Reason, &str)>, room: u64, times: u32) -> (Fate, Tried) {
-        let (nodes, mut tried) = ([candidate(0, 1, room)], Tried::default());
+    fn after_split(obstacle: Option<(Reason, &str)>, room: u64, times: u32) -> (Fate, Attempts) {
+        let (nodes, mut attempts) = ([candidate(0, 1, room)], Attempts::default());
         for _ in 0..times {
-            tried.sees(&family());
-            assert_eq!(tried.moved(), 0, "what was fetched back has not moved");
+            attempts.sees(&family());
+            assert_eq!(attempts.moved(), 0, "what was fetched back has not moved");
             let kept = |row: &ProcessRow| {
                 let (reason, text) = obstacle.filter(|_| row.id == HEAD)?;
                 Some(Obstacle { reasons: Reasons::from_iter([reason]), text: text.into() })
             };
-            let items = super::make(&family(), kept, &nodes, &tried);
+            let items = super::make(&family(), kept, &nodes, &attempts);
             assert_eq!(items[1].fate, Fate::Moves(0));
-            tried.note(&items, CHILD, 0, &Outcome::Moved);
+            attempts.note(&items, CHILD, 0, &Outcome::Moved);
         }
-        (super::make(&family()[..1], |_| None, &nodes, &tried).remove(0).fate, tried)
+        (super::make(&family()[..1], |_| None, &nodes, &attempts).remove(0).fate, attempts)
     }
 
     #[test]
     fn a_split_tree_does_not_fetch_its_part_back() {
         let odd = "any text";
         assert_eq!(after_split(Some((Reason::Children, odd)), 100, 1).0, Fate::Stays(odd.into()));
-        let (fate, mut tried) = after_split(None, 15, 1);
+        let (fate, mut attempts) = after_split(None, 15, 1);
         assert_eq!(fate, Fate::Stays("no other node has enough free memory".into()));
-        tried.forget_ended(|_| false);
-        assert!(tried.why_split(HEAD).is_some());
-        tried.forget_ended(|part| part == CHILD);
-        assert_eq!(tried.why_split(HEAD), None, "nothing would be fetched");
+        attempts.forget_ended(|_| false);
+        assert!(attempts.why_split(HEAD).is_some());
+        attempts.forget_ended(|part| part == CHILD);
+        assert_eq!(attempts.why_split(HEAD), None, "nothing would be fetched");
     }
 
     #[test]
@@ -514,7 +515,7 @@ mod tests {
 
     #[test]
     fn a_node_that_goes_down_splits_no_tree() {
-        let items = super::make(&family(), |_| None, &[candidate(0, 1, 15)], &Tried::whole());
+        let items = super::make(&family(), |_| None, &[candidate(0, 1, 15)], &Attempts::whole());
         assert_eq!((items.len(), moving(&items)), (2, 0));
     }
 

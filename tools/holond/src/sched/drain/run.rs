@@ -3,9 +3,9 @@
 //! Only the cordon is persistent. Running the command again after an interruption continues with
 //! the remaining processes.
 
-use super::attempts::{self, Outcome, Tried};
+use super::attempts::{self, Attempts, Outcome};
 use super::plan::{self, Candidate, Fate, Item, Obstacle};
-use crate::cluster::cordons::{self, Word};
+use crate::cluster::cordons::{self, CordonUpdate};
 use crate::cluster::record::JobRecord;
 use crate::cluster::requests::SetCordon;
 use crate::cluster::{load, Cluster};
@@ -43,7 +43,7 @@ pub(super) struct Drain<'a> {
     /// It is this node, and at its console somebody waits for it to be off.
     pub(super) goes_down: bool,
     pub(super) end: Instant,
-    pub(super) tried: Tried,
+    pub(super) attempts: Attempts,
     pub(super) stays: Vec<Stays>,
 }
 
@@ -69,9 +69,9 @@ pub(crate) fn serve(
     if !dry_run {
         cordon(cluster, slot, Some(reason.to_owned()));
     }
-    let (goes_down, tried, stays) = (false, Tried::default(), Vec::new());
+    let (goes_down, attempts, stays) = (false, Attempts::default(), Vec::new());
     let end = begin + time;
-    let mut drain = Drain { cluster, connection, name, slot, goes_down, end, tried, stays };
+    let mut drain = Drain { cluster, connection, name, slot, goes_down, end, attempts, stays };
     let items = drain.plan()?;
     let left = drain.left()?;
     let lines = plan::lines(name, reason, &items, &left, &|slot| cluster.node.config.name(slot));
@@ -95,7 +95,7 @@ pub(crate) fn serve(
         api_version: API_VERSION.into(),
         kind: "DrainResult".into(),
         node: name.into(),
-        moved: drain.tried.moved(),
+        moved: drain.attempts.moved(),
         stays: drain.stays.clone(),
         left,
         safe,
@@ -138,17 +138,17 @@ fn find(cluster: &Cluster, name: &str, what: &str) -> Result<u32, ApiError> {
 
 /// Makes the cordon known on all nodes.
 fn cordon(cluster: &Arc<Cluster>, slot: u32, reason: Option<String>) {
-    let word = cluster.state().cordons.next(slot, reason);
-    tell_cordon(cluster, slot, &word);
+    let update = cluster.state().cordons.next(slot, reason);
+    announce_cordon(cluster, slot, &update);
 }
 
-pub(super) fn tell_cordon(cluster: &Arc<Cluster>, slot: u32, word: &Word) {
-    let request = SetCordon { slot, word: word.clone() };
+pub(super) fn announce_cordon(cluster: &Arc<Cluster>, slot: u32, update: &CordonUpdate) {
+    let request = SetCordon { slot, update: update.clone() };
     let peers: Vec<u32> = cluster.state().up.iter().copied().collect();
     let replies = cluster.start_calls(&peers, &request, QUERY_TIME);
     // Applied directly: the drain must not start before this node has stored the cordon, however
     // slow its disk is.
-    cordons::cordon(cluster, slot, word.clone());
+    cordons::receive(cluster, slot, update.clone());
     for (peer, reply) in replies {
         if let Err(error) = reply {
             log::warn!(
@@ -231,11 +231,11 @@ impl Drain<'_> {
     }
 
     pub(super) fn candidates(&self) -> Vec<Candidate> {
-        load::refresh_infos(self.cluster);
+        load::refresh_loads(self.cluster);
         let state = self.cluster.state();
         let fit = |slot: &u32| *slot != self.slot && !state.cordons.has(*slot);
-        let infos = state.infos.iter().filter(|(slot, _)| fit(slot));
-        infos
+        let loads = state.loads.iter().filter(|(slot, _)| fit(slot));
+        loads
             .map(|(slot, info)| Candidate {
                 slot: *slot,
                 name: self.cluster.node.config.name(*slot),
@@ -246,24 +246,24 @@ impl Drain<'_> {
 
     pub(super) fn plan(&mut self) -> Result<Vec<Item>, ApiError> {
         let (rows, cluster, slot) = (self.rows()?, self.cluster, self.slot);
-        self.tried.sees(&rows);
-        self.tried.forget_ended(|process| {
+        self.attempts.sees(&rows);
+        self.attempts.forget_ended(|process| {
             let answer = cluster.call(slot, &Locate { process }, QUERY_TIME);
             matches!(answer, Err(CallError::Refused(error)) if error.code == Code::NotFound)
         });
-        Ok(plan::make(&rows, |row| self.obstacle(row), &self.candidates(), &self.tried))
+        Ok(plan::make(&rows, |row| self.obstacle(row), &self.candidates(), &self.attempts))
     }
 
     /// Moves what can move; again for what was refused, or was forked or orphaned meanwhile.
     fn move_off(&mut self, mut items: Vec<Item>) -> Result<(), ApiError> {
         let mut rounds = 0;
         for _ in 0..PLANS_MAX {
-            let refusals = self.tried.refusals();
+            let refusals = self.attempts.refusals();
             if !self.round(&items)? || plan::moving(&items) == 0 || Instant::now() > self.end {
                 return Ok(());
             }
             items = self.plan()?;
-            rounds += u32::from(self.tried.refusals() == refusals);
+            rounds += u32::from(self.attempts.refusals() == refusals);
             if rounds == ROUNDS_MAX {
                 break;
             }
@@ -275,7 +275,7 @@ impl Drain<'_> {
 
     /// Carries out a plan. Returns false if the deadline passed first.
     pub(super) fn round(&mut self, items: &[Item]) -> Result<bool, ApiError> {
-        let goal = self.tried.moved() + plan::moving(items);
+        let goal = self.attempts.moved() + plan::moving(items);
         let (cluster, from, mut outcomes) = (self.cluster, self.slot, HashMap::new());
         let moves = items.iter().enumerate().filter_map(|(i, item)| {
             let Fate::Moves(to) = item.fate else { return None };
@@ -290,10 +290,10 @@ impl Drain<'_> {
                 return self.detail(format!("{prefix} {} -> {target}", plan::short(&row.command)));
             };
             let outcome = self.report(&prefix, &target, outcome)?;
-            self.tried.note(items, row.id, to, &outcome);
+            self.attempts.note(items, row.id, to, &outcome);
             outcomes.insert(row.id, outcome);
             if self.goes_down {
-                self.progress(format!("{} of {goal} processes moved", self.tried.moved()))?;
+                self.progress(format!("{} of {goal} processes moved", self.attempts.moved()))?;
             }
             Ok(())
         })?;
