@@ -26,10 +26,10 @@ pub(crate) use wait::await_file;
 
 /// Where the file is.
 pub(crate) const PATH: &str = "/etc/holon/nodes.toml";
-/// The tunnel's.
+/// The default UDP port of the tunnel.
 const PORT: u16 = 7788;
-/// The module's, and with the next one what is urgent: root's alone, so that no user of a node can
-/// speak for it. Remote procedure calls take theirs from 600 up.
+/// The module's UDP port; urgent messages use the next one. Both are privileged, so that no user
+/// can impersonate a node, and below 600, where SunRPC starts to allocate.
 const MODULE_PORT: u16 = 288;
 const PRIVILEGED_END: u16 = 1024;
 /// GCC's passes: they may run twice.
@@ -49,7 +49,7 @@ const OTHERS_WRITE: u32 = 0o002;
 /// The parsed configuration, including which node this machine is.
 #[derive(Clone, Debug)]
 pub(crate) struct Config {
-    /// All time-outs are multiplied by it.
+    /// The factor by which all timeouts are multiplied.
     pub(crate) timescale: u32,
     /// Payload bytes per datagram; 0: the module's default, or what fits the tunnel.
     pub(crate) mtu: u32,
@@ -77,12 +77,12 @@ pub(crate) enum Encryption {
     /// The kernel's WireGuard encrypts and authenticates all of it.
     #[default]
     Wireguard,
-    /// Nothing does: the wire is trusted.
+    /// No protection: the network is trusted.
     Plain,
 }
 
 impl Encryption {
-    /// As the file has it.
+    /// The value in nodes.toml.
     pub(crate) fn word(self) -> &'static str {
         match self {
             Self::Wireguard => "wireguard",

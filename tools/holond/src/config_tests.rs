@@ -1,4 +1,4 @@
-//! What nodes.toml may say, and what is said of what it may not.
+//! Checks which nodes.toml files are accepted, and the errors for the others.
 
 use super::*;
 

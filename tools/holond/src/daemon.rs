@@ -1,4 +1,4 @@
-//! The daemon's startup, its dispatch of the module's events, and its accept loop.
+//! Starts the daemon and connects its parts.
 
 pub(crate) mod dispatch;
 pub(crate) mod pace;
@@ -125,8 +125,8 @@ fn make_dirs() -> Result<()> {
     fs::set_permissions(INITS_DIR, Permissions::from_mode(0o700)).context(INITS_DIR)
 }
 
-/// What it has used of its program and data stays: a node that is short of memory is one that has
-/// the most to do for it.
+/// Locks the daemon's pages in memory as they are touched, because it has most to do when the node
+/// is short of memory.
 fn stay_in_memory() {
     let flags = libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT;
     if let Err(errno) = mlockall(MlockAllFlags::from_bits_retain(flags)) {
@@ -137,7 +137,7 @@ fn stay_in_memory() {
     }
 }
 
-/// Loads the module, tells it who we are, and becomes its daemon.
+/// Loads and configures the module, and registers as its daemon.
 fn connect(config: &Config) -> Result<(Arc<Device>, Tunnel), String> {
     // What was made for the last life of the module may just be taken away.
     let _turn = wireguard::turn().map_err(|error| format!("{error:#}"))?;
@@ -170,7 +170,7 @@ fn connect(config: &Config) -> Result<(Arc<Device>, Tunnel), String> {
     open().map_err(|error| format!("{error:#}"))
 }
 
-/// Lets the module talk, if what it says is protected as `nodes.toml` wants it.
+/// Connects the module to the network, but only if traffic is protected as `nodes.toml` requires.
 fn plug_in(config: &Config, device: &Device) -> Result<Tunnel> {
     let problem = match wireguard::set_up(config) {
         Ok(binding) => {

@@ -4,11 +4,25 @@
 //! `clusterctl` on a Unix socket, and exchanges RPCs with the other daemons over the module's
 //! transport. The mechanisms (migration, remote memory and holonfs) are in the module.
 //!
-//! ```text
-//! clusterctl ─ socket ─ client, run, drain ─┐        ┌─ jobs ─ socket ─ job init (pid 1)
-//!                                           ├─ node ─┤
-//! other daemons ─ module ─ peer::serve ─────┘        └─ kernel ─ /dev/holon
-//! ```
+//! Each module below may use only those after it, which a unit test checks. A folder with state
+//! keeps it in a handle, and its functions take that handle or one from further down.
+//!
+//! | module | handle | subject |
+//! |---|---|---|
+//! | `daemon` | `Daemon` | startup, wiring, the module's events, periodic work |
+//! | `api` | `Api` | the socket of `clusterctl` |
+//! | `lifecycle` | | shutdown of the machine, removal of Holon |
+//! | `sched` | `Placement` | exec placement, drains |
+//! | `migrate` | `Migrator` | finding, inspecting and migrating process trees |
+//! | `attach` | | clients of running jobs |
+//! | `swap` | `Swap` | remote memory |
+//! | `job` | `Jobs` | the processes, namespaces and streams of jobs |
+//! | `cluster` | `Cluster` | the state that nodes agree on, and calls to other nodes |
+//! | `rpc` | | typed requests and their transport |
+//! | `node` | `Node` | this node's configuration, module and event log |
+//! | `init`, `restore` | | PID 1 of a job, and the helper that restores a process |
+//! | `kernel`, `wireguard`, `config` | | `/dev/holon`, the tunnel, `nodes.toml` |
+//! | `host` | | `/proc`, cgroups, users, systemd, threads |
 
 // These panic when nobody reads any more.
 #![deny(clippy::print_stdout, clippy::print_stderr)]

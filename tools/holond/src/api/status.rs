@@ -1,4 +1,4 @@
-//! Collects processes, jobs, node statistics and alarms from all nodes, for `clusterctl`.
+//! Collects the state of all nodes and the alarms, for `clusterctl status` and `node list`.
 
 use super::Api;
 use crate::cluster::cordons::CordonUpdate;

@@ -15,17 +15,18 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
-/// Holds the last word about this node: other nodes may all be off when it starts.
+/// Stores this node's own cordon state, because all other nodes may be off when it starts.
 const FILE: &str = "cordon.json";
 
 /// An update that cordons or uncordons a node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct CordonUpdate {
-    /// Grows with each word about the node.
+    /// Increases with each update for the node.
     pub(crate) revision: u64,
-    /// Why it is cordoned; none: it is not. Of two words at once the cordon holds.
+    /// Why the node is cordoned; `None` lifts the cordon. Of two updates with the same revision,
+    /// the cordon wins.
     pub(crate) reason: Option<String>,
-    /// The node goes down: the cordon is for that alone, and its next daemon takes it back.
+    /// The cordon is only for a shutdown, and the node's next daemon lifts it.
     #[serde(default)]
     pub(crate) is_passing: bool,
 }
@@ -45,27 +46,27 @@ impl Cordons {
         self.0.get(&slot)?.reason.as_ref()
     }
 
-    /// Whether an administrator has drained a node: a shutdown's cordon is over with the reboot.
+    /// Whether an administrator has drained a node, as opposed to a cordon for a shutdown.
     pub(crate) fn is_drained(&self, slot: u32) -> bool {
         self.0.get(&slot).is_some_and(|update| update.reason.is_some() && !update.is_passing)
     }
 
-    /// A new word about a node; to be told to all, this node included. A daemon that has just begun
-    /// may not have heard the last one: its clock has gone on.
+    /// Creates the next update for a node. The revision is based on the clock, because a daemon
+    /// that has just started may not have received the previous update.
     pub(crate) fn next(&self, slot: u32, reason: Option<String>) -> CordonUpdate {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let known = self.0.get(&slot).map_or(0, |update| update.revision);
         CordonUpdate { revision: now.as_secs().max(known + 1), reason, is_passing: false }
     }
 
-    /// Whether a word is later than the last one.
+    /// Whether an update is newer than the known one.
     pub(crate) fn is_news(&self, slot: u32, update: &CordonUpdate) -> bool {
         self.0.get(&slot).is_none_or(|known| known < update)
     }
 
-    /// What a node says to a word about itself: a cordon for a shutdown that this daemon knows
-    /// nothing of is of an earlier one, and over; an administrator's from before holds again. None
-    /// if the word holds.
+    /// Corrects an update about this node. A shutdown cordon that this daemon does not know comes
+    /// from an earlier one and is over, so the administrator's previous setting applies again.
+    /// Returns `None` if the update is valid.
     pub(crate) fn answer(&self, slot: u32, update: &CordonUpdate) -> Option<CordonUpdate> {
         let is_over = update.is_passing && self.is_news(slot, update);
         let revision = update.revision.saturating_add(1);
@@ -75,7 +76,7 @@ impl Cordons {
         is_over.then_some(CordonUpdate { revision, reason, is_passing: false })
     }
 
-    /// Hears a word. True if it changes whether or why the node is cordoned.
+    /// Merges an update. Returns true if it changes whether or why the node is cordoned.
     pub(crate) fn hear(&mut self, slot: u32, update: CordonUpdate) -> bool {
         if !self.is_news(slot, &update) {
             return false;
@@ -85,18 +86,18 @@ impl Cordons {
         changes
     }
 
-    /// All words.
+    /// The latest update for each node.
     pub(crate) fn updates(&self) -> Vec<(u32, CordonUpdate)> {
         self.0.iter().map(|(slot, update)| (*slot, update.clone())).collect()
     }
 }
 
-/// Keeps the word about this node for its next daemon.
+/// Stores this node's cordon state for its next daemon.
 pub(crate) fn keep(update: &CordonUpdate) -> io::Result<()> {
     store::put(Path::new(STATE_DIR), FILE, &serde_json::to_vec(update)?)
 }
 
-/// The word that an earlier daemon kept.
+/// Loads the cordon state that an earlier daemon stored.
 pub(crate) fn kept() -> Option<CordonUpdate> {
     let bytes = fs::read(Path::new(STATE_DIR).join(FILE)).ok()?;
     let update = serde_json::from_slice(&bytes);
@@ -110,7 +111,7 @@ pub(crate) fn kept() -> Option<CordonUpdate> {
         .ok()
 }
 
-/// Hears whether a node is cordoned.
+/// Handles a cordon update, and corrects it if it is a stale one about this node.
 pub(crate) fn receive(cluster: &Arc<Cluster>, slot: u32, update: CordonUpdate) {
     let is_own = slot == cluster.node.own();
     let answer = is_own.then(|| cluster.state().cordons.answer(slot, &update)).flatten();
@@ -120,7 +121,7 @@ pub(crate) fn receive(cluster: &Arc<Cluster>, slot: u32, update: CordonUpdate) {
     apply(cluster, slot, answer.unwrap_or(update));
 }
 
-/// Does what a word about a node says.
+/// Applies a cordon update. One about this node is stored and passed to the module.
 pub(crate) fn apply(cluster: &Arc<Cluster>, slot: u32, update: CordonUpdate) {
     let is_own = slot == cluster.node.own();
     if is_own && cluster.state().cordons.is_news(slot, &update) {
@@ -159,8 +160,7 @@ fn update_module(cluster: &Cluster) {
     }
 }
 
-/// Whether this node is cordoned as an earlier daemon left it: in the kernel, which may have been
-/// started anew, and on disk.
+/// Restores this node's cordon state at startup, from the module and from disk.
 pub(crate) fn read_cordon(cluster: &Arc<Cluster>) {
     match cluster.node.device.as_ref().map(|device| device.cordon()) {
         Some(Ok(Some(why))) => {

@@ -1,4 +1,5 @@
-//! Measures the load of this node, and ranks nodes as targets for moves and exec placement.
+//! Measures the load of this node, polls that of the others, and ranks nodes as targets for
+//! takeovers, moves and exec placement.
 
 use super::record::JobRecord;
 use super::requests::GetLoad;
@@ -11,23 +12,23 @@ use std::sync::Arc;
 /// The load and capacity that a daemon reports for its node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct NodeInfo {
-    /// Processors.
+    /// The number of CPUs.
     pub(crate) cpus: u32,
     /// Load average of the last minute.
     pub(crate) load: f64,
     /// Memory, in bytes.
     pub(crate) mem_total: u64,
-    /// Of that, what new work can have.
+    /// The memory that is available for new work, in bytes.
     pub(crate) mem_free: u64,
-    /// Jobs whose home it is.
+    /// The number of live jobs whose home it is.
     pub(crate) jobs: u32,
-    /// Bodies from elsewhere.
+    /// The number of processes that have moved there.
     pub(crate) bodies: u32,
-    /// Surrogates for elsewhere.
+    /// The number of processes that have moved away from there.
     pub(crate) surrogates: u32,
     /// The module's version.
     pub(crate) version: String,
-    /// Processes that run now, here.
+    /// The number of runnable threads.
     pub(crate) running: u32,
 }
 
@@ -53,9 +54,8 @@ fn load_and_running(average: &LoadAverage) -> (f64, u32) {
     (load, average.cur.saturating_sub(1))
 }
 
-/// Share of placed execs that a node should get: its processors, less what keeps them busy.
-///
-/// At least 1 for a node that may be used at all, so that a busy cluster still uses all of it.
+/// A node's share of placed execs: its CPUs, reduced by the runnable threads. It is at least 1
+/// unless the node is cordoned, so that a busy cluster still uses every node.
 pub(crate) fn weight(info: &NodeInfo, cordoned: bool) -> u16 {
     if cordoned {
         return 0;
@@ -65,8 +65,8 @@ pub(crate) fn weight(info: &NodeInfo, cordoned: bool) -> u16 {
     idle.clamp(1.0, 6400.0) as u16
 }
 
-/// The node to move a process to: among the candidates the one with most room per processor, if it
-/// has the memory.
+/// The candidate with the lowest load per CPU among those with enough free memory. The third
+/// element of a candidate counts work that its load does not show yet.
 pub(crate) fn best(candidates: &[(u32, NodeInfo, u32)], bytes: u64) -> Option<u32> {
     let room = |info: &NodeInfo, coming: u32| {
         (info.load + f64::from(coming)) / f64::from(info.cpus.max(1))
@@ -81,7 +81,7 @@ pub(crate) fn count_jobs<'a>(records: impl Iterator<Item = &'a JobRecord>, home:
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
-/// What a daemon last told about each node that may get work, for placement.
+/// Polls the load of all connected nodes.
 pub(crate) fn refresh_loads(cluster: &Arc<Cluster>) {
     let up = cluster.all_up();
     let mut loads: Vec<(u32, NodeInfo)> = Vec::new();
@@ -93,7 +93,7 @@ pub(crate) fn refresh_loads(cluster: &Arc<Cluster>) {
     cluster.state().loads = loads.into_iter().collect();
 }
 
-/// How it is doing.
+/// This node's load and capacity.
 pub(crate) fn info(cluster: &Cluster) -> NodeInfo {
     let counts = cluster.node.device.as_ref().and_then(|d| d.counts().ok()).unwrap_or_default();
     NodeInfo {

@@ -24,23 +24,25 @@ use std::time::Instant;
 /// The committed membership followed by the proposed ones, each with its sequence number.
 pub(crate) type Sets = BTreeSet<(u64, Members)>;
 
-/// Sets of several nodes have numbers from here on: what a machine took for its cluster when it was
-/// tried alone, or came from a version that kept no sets, replaces none of them.
+/// The first sequence number of memberships with several nodes. One that a machine stored when it
+/// ran alone, or that was derived from a version without memberships, is therefore always older.
 const CLUSTER: u64 = 1 << 16;
 
 /// The membership state that a node stores and reports to its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Member {
-    /// The nodes of its file.
+    /// The nodes in its nodes.toml.
     pub(crate) file: Members,
-    /// As which nodes its disk was ever started: it has one vote, whatever its key and name are.
+    /// Every identity under which this disk has been started. It has one vote, whatever its key and
+    /// name are.
     pub(crate) ids: Members,
-    /// What it has on disk. None: it is new or has lost its disk, and has no vote yet.
+    /// The memberships on its disk. If there are none, the node is new or has lost its disk, and
+    /// cannot vote yet.
     pub(crate) sets: Sets,
 }
 
 impl Member {
-    /// Of a node that has always had this file.
+    /// The state of a node that has always had this nodes.toml.
     pub(crate) fn first(own: u32, file: Members) -> Self {
         let sets = [(0, file.clone())].into();
         Self { sets, ..Self::default() }.started(own, file)
@@ -62,11 +64,11 @@ impl Member {
 #[derive(Clone, Debug)]
 pub(crate) struct Membership {
     own: u32,
-    /// Its own word.
+    /// This node's own state.
     pub(crate) ours: Member,
-    /// The words of peers that are up.
+    /// The latest report from each connected peer.
     said: BTreeMap<u32, Member>,
-    /// Since when these sets are known, and nobody is heard who is not in the file.
+    /// When the memberships last changed, or a removed node last disconnected.
     pub(crate) since: Instant,
 }
 
@@ -82,14 +84,14 @@ impl Membership {
         Self { own, ours, said: BTreeMap::new(), since: Instant::now() }
     }
 
-    /// A peer says this of itself. An answer may come after a later word.
+    /// Merges a peer's report. Reports can arrive out of order.
     pub(crate) fn hear(&mut self, from: u32, word: Member) {
         let before = self.said.remove(&from).unwrap_or_default();
         let sets = merged([&before.sets, &word.sets]);
         self.said.insert(from, Member { sets, ..word });
     }
 
-    /// A peer is down, or another daemon speaks for it from now on.
+    /// Drops a peer's report, after it has disconnected or its daemon has restarted.
     pub(crate) fn forget(&mut self, slot: u32) {
         self.said.remove(&slot);
     }
@@ -120,7 +122,7 @@ impl Membership {
         sets.chain([&self.ours.file]).all(|set| self.count(set, slots) * 2 > set.len())
     }
 
-    /// Whether a node's vote counts: that of one that has not spoken does.
+    /// Whether a node's vote counts. A node that has not reported yet is assumed to have one.
     pub(crate) fn has_vote(&self, slot: u32) -> bool {
         self.member(slot).is_none_or(|member| !member.is_new())
     }
@@ -132,8 +134,8 @@ impl Membership {
         !self.ours.is_new() && self.are_most(&self.ours.sets, &voters)
     }
 
-    /// Whether nodes that are neither `up` nor have `left` may be a quorum, by all that was heard:
-    /// a full disk must not keep a node from ending its jobs.
+    /// Whether the nodes that are neither `up` nor have `left` could form a quorum. This also uses
+    /// reported memberships that are not stored yet, so that a full disk cannot prevent fencing.
     pub(crate) fn others_may_decide(&self, up: &[u32], left: &[u32]) -> bool {
         let mut sets = self.known();
         if sets.is_empty() {
@@ -145,20 +147,20 @@ impl Membership {
         })
     }
 
-    /// Whether jobs of a slot may be another machine's than that of the file: that one's word does
-    /// not count for them.
+    /// Whether a slot's jobs may belong to another machine than the one in nodes.toml, in which
+    /// case that one's reports do not count for them.
     pub(crate) fn changes_hands(&self, slot: u32) -> bool {
         let mut known = self.ours.sets.iter().flat_map(|(_, set)| set);
         self.ours.is_new() || known.any(|one| one.0 == slot && !self.is(slot, one))
     }
 
-    /// Whether somebody who knows these sets may count on this node's vote: it has one, and knows
-    /// of no others who decide.
+    /// Whether this node may vote for a requester that knows these memberships: it has a vote, and
+    /// knows of no other membership.
     pub(crate) fn votes_by(&self, asked: &Sets) -> bool {
         !self.ours.is_new() && merged([asked, &self.ours.sets]) == *asked
     }
 
-    /// Whether all that have spoken have the same nodes in their files.
+    /// Whether all peers that have reported list the same nodes in nodes.toml.
     pub(crate) fn have_one_file(&self) -> bool {
         self.said.values().all(|member| member.file == self.ours.file)
     }

@@ -1,4 +1,4 @@
-//! No job runs twice, and no number is given twice, however the files are changed.
+//! Checks that no job runs twice and no job number is allocated twice, however nodes.toml changes.
 
 use super::simulation::{set, Cluster};
 use super::*;

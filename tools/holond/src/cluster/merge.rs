@@ -6,19 +6,19 @@ use super::requests::UpdateJobs;
 use super::{reconcile, Cluster};
 use std::sync::Arc;
 
-/// What becomes of a record from another node.
+/// What to do with a record from another node.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     /// It replaces what is known.
     Take,
-    /// Not news.
+    /// It is not newer than ours.
     Drop,
-    /// Another job that had this number has ended. What is known to run may have ended before.
+    /// It shows that another job with this number has ended, so the one we know may have ended too.
     Doubt,
-    /// It says that a job is over which runs here: our record must win, from this revision on.
+    /// It declares a job over that runs here. Our record must win, with this revision.
     Defend(u32),
-    /// It tells of a job of this node that this node does not know: of an earlier life. Whoever saw
-    /// the end of that life decides what becomes of it.
+    /// It is a job of this home from before a reboot. The nodes that saw the failure decide about
+    /// it.
     EarlierLife,
 }
 
@@ -47,7 +47,7 @@ fn verdict(known: Option<&JobRecord>, said: &JobRecord, own: u32) -> Verdict {
     }
 }
 
-/// Takes records; what they put an end to here is ended.
+/// Merges records, and reports the runs that they supersede.
 pub(crate) fn take(cluster: &Arc<Cluster>, records: Vec<JobRecord>) {
     for record in records {
         let (job, home, over, restarts) =

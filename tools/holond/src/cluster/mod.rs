@@ -1,4 +1,8 @@
-//! The state that the nodes agree on.
+//! The state that the nodes agree on: the membership, job numbers and records, takeovers, cordons,
+//! and the verdict that a node is dead.
+//!
+//! This folder starts and kills no processes. It reports its decisions to a [`Listener`], or sends
+//! them as requests that [`crate::job`] handles.
 
 pub(crate) mod calls;
 pub(crate) mod cordons;

@@ -13,8 +13,8 @@ pub(crate) const TIME: Duration = Duration::from_secs(10);
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// A number for which more than half of all nodes have said that they know nothing against it;
-/// without a quorum one of our own range.
+/// Allocates a number that a majority has granted, or one from this node's own range if there is no
+/// quorum.
 pub(crate) fn next(cluster: &Arc<Cluster>, end: Instant) -> Result<u32, ApiError> {
     let settled = Instant::now() + cluster.node.time(SETTLE_TIME);
     loop {

@@ -15,19 +15,19 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The transport's: a peer not heard for so long is down, and how often each is heard.
+/// The transport's timeout for a silent peer, and its heartbeat interval.
 const SILENCE_TIME: Duration = Duration::from_millis(netproto::config::SILENCE.as_ms());
 const HEARTBEAT_TIME: Duration = Duration::from_millis(netproto::config::HEARTBEAT.as_ms());
-/// How long a node takes to end what it must not run any longer, once it knows.
+/// How long a node takes to kill its restartable jobs once it has lost the quorum.
 const KILL_TIME: Duration = Duration::from_millis(1800);
-/// After so long a node that we see down has noticed that it does not see us, and acted on it: it
-/// may have heard us until the moment when we gave it up.
+/// After this time, a node that we see as down has noticed the disconnect too and has fenced its
+/// jobs. It may have received our heartbeats until the moment we timed it out.
 pub(crate) const FENCE_TIME: Duration =
     SILENCE_TIME.saturating_add(HEARTBEAT_TIME).saturating_add(KILL_TIME);
-/// About how long a message with records is to be, and a record besides its command.
+/// The approximate size of a message with records, and of a record without its command.
 const PIECE_LEN: usize = 256 << 10;
 const RECORD_LEN: usize = 1024;
-/// Between two questions to a home that does not answer well.
+/// The pause between attempts at a state exchange.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Records that a peer has disconnected. Returns false if it was not connected.
@@ -46,7 +46,7 @@ pub(crate) fn on_peer_down(cluster: &Arc<Cluster>, slot: u32, reason: Down) -> b
     true
 }
 
-/// A peer is there: tell it all that we know.
+/// Records that a peer has connected, and starts a state exchange with it.
 pub(crate) fn on_peer_up(cluster: &Arc<Cluster>, slot: u32) {
     if !cluster.state().peer_up(slot) {
         return;
@@ -70,7 +70,8 @@ fn meet(cluster: &Arc<Cluster>, slot: u32) {
     }
 }
 
-/// Has all peers hear for certain what they must know within the fence's time.
+/// Exchanges state with all peers, with retries, for changes that must arrive within
+/// [`FENCE_TIME`].
 pub(crate) fn meet_all(cluster: &Arc<Cluster>) {
     let peers: Vec<u32> = cluster.state().up.iter().copied().collect();
     for slot in peers {
@@ -79,7 +80,7 @@ pub(crate) fn meet_all(cluster: &Arc<Cluster>) {
     }
 }
 
-/// Tells a peer what we know and learns what it knows. False if it does not answer.
+/// Exchanges state with a peer once. Returns false if that fails.
 fn exchange(cluster: &Arc<Cluster>, slot: u32) -> bool {
     let hello = own_hello(cluster, slot);
     if let Err(error) = send_records(cluster, slot) {
@@ -95,8 +96,8 @@ fn exchange(cluster: &Arc<Cluster>, slot: u32) -> bool {
     true
 }
 
-/// Tells a peer of all jobs, in messages of bounded length. Goes before each hello, and before the
-/// answer to one: who has greeted has told all that it knows.
+/// Sends all job records to a peer, in messages of bounded size. This precedes each [`Hello`] in
+/// either direction, so a peer that has sent one has also sent its records.
 pub(crate) fn send_records(cluster: &Arc<Cluster>, slot: u32) -> Result<(), CallError> {
     let records: Vec<JobRecord> = cluster.state().jobs.all().cloned().collect();
     for records in in_pieces(records) {
@@ -105,8 +106,8 @@ pub(crate) fn send_records(cluster: &Arc<Cluster>, slot: u32) -> Result<(), Call
     Ok(())
 }
 
-/// Cuts a list so that no piece but that of a single record is longer than a message should be.
-/// There is always one: whether it is answered tells whether the peer's daemon listens.
+/// Splits records into batches of about [`PIECE_LEN`]. There is always at least one, so that the
+/// reply shows whether the peer's daemon is listening.
 fn in_pieces(records: Vec<JobRecord>) -> Vec<Vec<JobRecord>> {
     let (mut pieces, mut piece, mut room) = (Vec::new(), Vec::new(), PIECE_LEN);
     for record in records {
@@ -122,7 +123,7 @@ fn in_pieces(records: Vec<JobRecord>) -> Vec<Vec<JobRecord>> {
     pieces
 }
 
-/// Exchanges what is known with all peers: what one was told and did not hear is told by that.
+/// Exchanges state with all peers once, which repairs any updates that were missed.
 pub(crate) fn exchange_all(cluster: &Arc<Cluster>) {
     let peers: Vec<u32> = cluster.state().up.iter().copied().collect();
     for slot in peers {
@@ -161,14 +162,14 @@ pub(crate) struct Hello {
 /// The parts of a node's configuration and membership that its peers compare with their own.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct MembershipReport {
-    /// All that must be the same everywhere.
+    /// The settings that must be the same on all nodes.
     pub(crate) shared: Shared,
-    /// Who decides, as it knows it.
+    /// The sender's membership state.
     pub(crate) member: Member,
 }
 
-/// What this node knows, for a peer. The jobs are told after it was made: who hears of new members
-/// hears of all that was decided before them.
+/// This node's state for a peer. The job records are sent after this snapshot is taken, so a peer
+/// that learns of a new membership also has all decisions that preceded it.
 pub(crate) fn own_hello(cluster: &Cluster, to: u32) -> Hello {
     let given_up = verdict::given_up(cluster, to);
     let shared = cluster.node.config.shared();
@@ -186,7 +187,7 @@ pub(crate) fn own_hello(cluster: &Cluster, to: u32) -> Hello {
     }
 }
 
-/// Learns what another node knows.
+/// Merges a peer's state into ours.
 pub(crate) fn merge_hello(cluster: &Arc<Cluster>, from: u32, hello: &Hello) {
     if hello.version != env!("CARGO_PKG_VERSION") {
         log::warn!(

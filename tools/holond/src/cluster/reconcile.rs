@@ -10,7 +10,7 @@ use crate::rpc::{ACTION_TIME, QUERY_TIME};
 use holon_api::rows::EventRow;
 use std::sync::Arc;
 
-/// Homes that came up again, and now and then all, are asked whether they still have their jobs.
+/// Queries the homes in `doubtful`: those that have reconnected, and periodically all of them.
 pub(super) fn homes(cluster: &Arc<Cluster>) {
     let doubtful = cluster.state().doubtful.clone();
     for home in doubtful.into_iter().filter(|home| has_say(cluster, *home)) {
@@ -55,8 +55,8 @@ fn is_answer(record: &JobRecord, known: &JobRecord) -> bool {
     known.started == record.started || !known.state.is_over()
 }
 
-/// Asks a job's home for it. If it does not know the job nothing of it runs there. False if it does
-/// not say.
+/// Asks a job's home for its record, and ends the job if there is none. Returns false if the home
+/// does not reply.
 fn about(cluster: &Arc<Cluster>, record: &JobRecord) -> bool {
     let (job, restarts) = (record.job, record.restarts);
     match cluster.call(record.home, &GetJob { job }, QUERY_TIME) {

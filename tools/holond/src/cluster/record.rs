@@ -12,18 +12,17 @@ use std::path::PathBuf;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum JobState {
-    /// Its namespaces are being made.
+    /// Its namespaces are being created.
     Starting,
     /// Its command runs.
     Running,
-    /// Its command ended, other processes run.
+    /// Its command has exited, but other processes still run.
     Finishing,
-    /// Over.
+    /// All of its processes have exited.
     Ended,
-    /// Over, because of a lost node.
+    /// It ended because a node failed.
     Lost,
-    /// Its home has ended it or knows that it does not run, but did not want that: it may be run
-    /// again. Only with `restart: exec`.
+    /// It is known not to run, and is waiting for a restart. Only with `--restart exec`.
     Fenced,
 }
 
@@ -54,13 +53,13 @@ pub(crate) struct JobRecord {
     pub(crate) job: u32,
     /// Slot of its home.
     pub(crate) home: u32,
-    /// As whom it runs.
+    /// The credentials that it runs under.
     pub(crate) account: Account,
     /// What to do when it is lost.
     pub(crate) restart: Restart,
-    /// Its command, for people.
+    /// Its command line, for display.
     pub(crate) command: String,
-    /// How far it is.
+    /// Its life cycle state.
     pub(crate) state: JobState,
     /// PID of its first process; 0 before it is there.
     pub(crate) main_pid: u32,
@@ -69,7 +68,7 @@ pub(crate) struct JobRecord {
     /// When this home took it over, by the home's clock.
     #[serde(default)]
     pub(crate) taken_over: Option<String>,
-    /// How often it was started again.
+    /// How often it has been restarted; this identifies the current run.
     pub(crate) restarts: u32,
     /// Grows with each change by the same home.
     pub(crate) revision: u32,
@@ -89,9 +88,9 @@ pub(crate) struct JobRecord {
 }
 
 impl JobRecord {
-    /// Whether this is later than `other`: who took a job over wins against its old home. Two that
-    /// were not started at one time are two jobs: their number has come round. A home that lost its
-    /// last changes with its power counts on from before them: what has ended stays so.
+    /// Whether this record supersedes `other`. Different start times mean different jobs with a
+    /// reused number. A later run wins over an earlier one. At equal revisions `Ended` wins,
+    /// because a home that lost its last changes in a power failure reuses revisions.
     pub(crate) fn is_newer_than(&self, other: &Self) -> bool {
         let order = |r: &Self| (r.restarts, r.revision, r.state == JobState::Ended);
         match self.started.cmp(&other.started) {
@@ -105,7 +104,7 @@ impl JobRecord {
         self.restart == Restart::Exec && self.state != JobState::Finishing
     }
 
-    /// How it stands when it is lost.
+    /// The state that it enters when its run is lost.
     pub(crate) fn when_lost(&self) -> JobState {
         if self.runs_again() {
             JobState::Fenced
@@ -119,7 +118,7 @@ impl JobRecord {
         self.taken_over.as_ref().unwrap_or(&self.started)
     }
 
-    /// What its command and environment take up, where they are kept to start it again.
+    /// The size of the command and environment that are stored for a restart.
     pub(crate) fn spec_len(&self) -> usize {
         let all = |spec: &RunSpec| {
             let args = spec.argv.iter().chain(&spec.env);
@@ -128,7 +127,7 @@ impl JobRecord {
         self.spec.as_deref().map_or(0, all)
     }
 
-    /// What is over for good needs no command and no environment any more.
+    /// Drops the command and environment once the job can no longer be restarted.
     pub(crate) fn drop_unneeded(&mut self) {
         if matches!(self.state, JobState::Ended | JobState::Lost) {
             self.spec = None;

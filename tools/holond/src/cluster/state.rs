@@ -1,4 +1,4 @@
-//! The mutable state of the cluster as this node knows it.
+//! The state of the cluster as this node knows it, and the queries that most callers need.
 
 use super::cordons::Cordons;
 use super::load::NodeInfo;
@@ -13,42 +13,46 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The mutable state of the daemon, protected by one mutex.
+/// The replicated state, and what is known about each peer. One mutex protects all of it, because
+/// most decisions read several fields and a disconnect changes most of them at once. Never call
+/// another node or wait for the disk while holding it.
 #[derive(Default)]
 pub(crate) struct State {
-    /// Peers in session.
+    /// The peers that the module is connected to.
     pub(crate) up: BTreeSet<u32>,
-    /// All known jobs.
+    /// The records of all known jobs.
     pub(crate) jobs: JobTable,
-    /// Jobs of this home that began later and are not among them have ended.
+    /// A job of this home that started after this time and has no record has ended.
     pub(crate) jobs_whole_since: Option<String>,
-    /// Cordoned nodes, with reasons.
+    /// The cordon state of each node.
     pub(crate) cordons: Cordons,
-    /// The latest word of each node's daemon.
+    /// The latest load of each node whose daemon has responded.
     pub(crate) loads: BTreeMap<u32, NodeInfo>,
-    /// Peers that have told what they know since they came up.
+    /// The peers that have completed a state exchange since they connected.
     pub(crate) synced: BTreeSet<u32>,
-    /// Configured peers that are not in session, and since when.
+    /// The configured peers that are not connected, and since when.
     pub(crate) down_since: BTreeMap<u32, Instant>,
-    /// Of these, those that are given up, or about whom the others are asked.
+    /// The disconnected peers that have been declared dead, or on which a vote is in progress.
     pub(crate) given_up: BTreeSet<u32>,
-    /// Of these, those that were drained and said that they leave.
+    /// The disconnected peers that were drained and announced their departure.
     pub(crate) left: BTreeSet<u32>,
-    /// Homes that are to be asked whether they still have their jobs.
+    /// The homes that are to be asked whether their jobs still exist.
     pub(crate) doubtful: BTreeSet<u32>,
-    /// Jobs of homes that are gone that are being decided about.
+    /// The jobs for which a takeover or a reconciliation is in progress.
     pub(crate) deciding: BTreeSet<u32>,
-    /// Inits of an earlier daemon whose job is not known here yet.
+    /// Inits that survived a daemon restart and wait for their job's record. An entry is removed
+    /// atomically with the merge of that record.
     pub(crate) unclaimed: BTreeSet<Instance>,
-    /// The life of each peer's daemon that we know.
+    /// The last known [`crate::node::Node::life`] of each peer's daemon.
     pub(crate) lives: BTreeMap<u32, u64>,
-    /// Of whom more than half make a quorum.
+    /// Determines which sets of nodes are a quorum.
     pub(crate) membership: Membership,
-    /// Slots that nodes.toml has no more, and that the module still hears.
+    /// Nodes that are no longer in nodes.toml, but to which the module is still connected.
     pub(crate) removed: BTreeSet<u32>,
-    /// What of each peer's file must be the same as in ours.
+    /// Each peer's values of the settings that must be the same on all nodes.
     pub(crate) shared: BTreeMap<u32, Shared>,
-    /// Jobs of ours whose namespaces the other nodes were told to make.
+    /// This home's running jobs whose namespaces the peers were asked to create. It is updated
+    /// atomically with a scan of `jobs`.
     pub(crate) prepared: BTreeSet<u32>,
 }
 
@@ -60,7 +64,7 @@ impl State {
         Self { down_since, membership, ..Self::default() }
     }
 
-    /// A peer is in session. False if it was.
+    /// Records that a peer has connected. Returns false if it was connected already.
     pub(crate) fn peer_up(&mut self, slot: u32) -> bool {
         self.down_since.remove(&slot);
         self.left.remove(&slot);
@@ -69,7 +73,7 @@ impl State {
         self.up.insert(slot)
     }
 
-    /// A peer is no longer in session. False if it was not.
+    /// Records that a peer has disconnected. Returns false if it was not connected.
     pub(crate) fn peer_down(&mut self, slot: u32, said_goodbye: bool) -> bool {
         if self.removed.remove(&slot) {
             self.membership.since = Instant::now();
@@ -89,8 +93,8 @@ impl State {
         true
     }
 
-    /// A peer tells who has left. What this daemon has heard itself it knows better. True if that
-    /// is news.
+    /// Adopts a peer's list of departed nodes, except for nodes that this daemon has been in
+    /// contact with itself. Returns whether anything changed.
     pub(crate) fn merge_left(&mut self, slots: &[u32]) -> bool {
         let (down, lives) = (&self.down_since, &self.lives);
         let is_unheard = |slot: &&u32| down.contains_key(slot) && !lives.contains_key(slot);
@@ -99,7 +103,7 @@ impl State {
         self.left.len() != before
     }
 
-    /// A peer has told what it knows.
+    /// Records a completed state exchange with a peer.
     pub(crate) fn mark_synced(&mut self, slot: u32) {
         if self.up.contains(&slot) {
             self.synced.insert(slot);
@@ -108,7 +112,7 @@ impl State {
 }
 
 impl Cluster {
-    /// The changing part.
+    /// Locks the state.
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -126,7 +130,7 @@ impl Cluster {
         up
     }
 
-    /// For how long a peer has not been in session; none if it is.
+    /// For how long a peer has been disconnected; `None` if it is connected.
     pub(crate) fn down_for(&self, slot: u32) -> Option<Duration> {
         self.state().down_since.get(&slot).map(Instant::elapsed)
     }
@@ -136,7 +140,7 @@ impl Cluster {
         self.state().jobs.get(job).cloned()
     }
 
-    /// Notes what became of another home's job and tells the others. False if something newer is
+    /// Merges a new record of another home's job and replicates it. Returns false if a newer one is
     /// known.
     pub(crate) fn publish(self: &Arc<Self>, record: JobRecord) -> bool {
         let is_news = self.state().jobs.merge(record.clone());
@@ -146,7 +150,7 @@ impl Cluster {
         is_news
     }
 
-    /// Changes a job of this home and tells the others.
+    /// Changes a job of this home and replicates the record.
     pub(crate) fn change_job(
         self: &Arc<Self>,
         job: u32,

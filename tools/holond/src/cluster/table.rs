@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 /// Ended jobs that are remembered.
 const ENDED_MAX: usize = 256;
-/// Numbers from here on are given without a quorum: each slot has its own million. Those below come
-/// round: after the last one the first is next.
+/// Numbers from here on are allocated without a quorum, a million for each slot. The ordinary
+/// numbers below wrap around.
 const LONELY_FIRST: u32 = 1_000_000;
 const LONELY_PER_SLOT: u32 = 1_000_000;
 /// How many ordinary numbers there are, from 1 on.
@@ -28,9 +28,9 @@ const _: () = {
 pub(crate) struct JobTable {
     records: BTreeMap<u32, JobRecord>,
     last_number: u32,
-    /// Commands that ended before the word of their start: job and PID, wait status.
+    /// The wait status, by job and PID, of commands that exited before their start was recorded.
     early_exits: BTreeMap<(u32, u32), i32>,
-    /// Who waits for a change.
+    /// The channels that are notified of changes.
     watchers: Vec<Sender<()>>,
     generation: u64,
 }
@@ -46,7 +46,7 @@ impl JobTable {
         self.generation
     }
 
-    /// Gets a word after each change, or one for several.
+    /// Returns a channel that is notified after changes. Notifications are coalesced.
     pub(crate) fn watch(&mut self) -> Receiver<()> {
         let (sender, news) = bounded(1);
         self.watchers.push(sender);
@@ -65,7 +65,7 @@ impl JobTable {
         self.records.values()
     }
 
-    /// Takes a record that another node sent. True if it was news.
+    /// Merges a record. Returns true if it was newer than the known one.
     pub(crate) fn merge(&mut self, record: JobRecord) -> bool {
         let known = self.records.get(&record.job);
         if known.is_some_and(|known| !record.is_newer_than(known)) {
@@ -82,8 +82,7 @@ impl JobTable {
         true
     }
 
-    /// Changes a job of this home; the changed record, to be told to the others. None if it has
-    /// another home, by now perhaps.
+    /// Changes a job and returns the record to replicate; `None` unless `own` is still its home.
     pub(crate) fn change_own(
         &mut self,
         own: u32,
@@ -94,7 +93,7 @@ impl JobTable {
         self.change(job, change)
     }
 
-    /// Changes a job; the changed record, to be told to the others.
+    /// Changes a job and returns the record to replicate.
     pub(crate) fn change(
         &mut self,
         job: u32,
@@ -162,8 +161,7 @@ impl JobTable {
         Some((record, early))
     }
 
-    /// Somebody wants this number for a new job. Each is granted once at most; the last one known
-    /// then is it, or what stands against it.
+    /// Grants a number for a new job. Each number is granted at most once.
     pub(crate) fn grant(&mut self, job: u32) -> bool {
         let is_next = self.is_ahead(job);
         self.note_number(job);
@@ -180,8 +178,8 @@ impl JobTable {
         job
     }
 
-    /// The next number of a node that sees no quorum: from its own range, so that the other part
-    /// of the cluster can't give the same.
+    /// The next number for a node without a quorum. It comes from the node's own range, so that
+    /// another partition cannot allocate the same one.
     pub(crate) fn next_lonely_number(&self, slot: u32) -> u32 {
         let first = LONELY_FIRST + slot * LONELY_PER_SLOT;
         let range = first..first + LONELY_PER_SLOT;
@@ -198,7 +196,7 @@ impl JobTable {
         self.last_number
     }
 
-    /// Heard of a number.
+    /// Records that a number is in use.
     pub(crate) fn note_number(&mut self, job: u32) {
         if self.is_ahead(job) {
             self.last_number = job;

@@ -34,11 +34,11 @@ const RETRY_TIME: Duration = Duration::from_secs(3);
 /// One node's vote on whether a run of a job is dead.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Vote {
-    /// For how long it has seen the job's home down; none: it sees it.
+    /// For how long the voter has seen the job's home down; `None` if it is connected.
     pub(crate) down_ms: Option<u64>,
-    /// The home itself has given this run up.
+    /// The home itself has reported that it stopped this run.
     pub(crate) is_fenced: bool,
-    /// It knows of a later run, or of the job's end.
+    /// The voter's record, if it shows a later run or the job's end.
     pub(crate) later: Option<Box<JobRecord>>,
 }
 
@@ -50,7 +50,7 @@ impl Vote {
     }
 }
 
-/// What this node has to say.
+/// This node's vote on a run.
 pub(crate) fn vote(cluster: &Cluster, job: u32, restarts: u32, home: u32) -> Vote {
     let down = cluster.home_down_for(home);
     own_vote(cluster.job(job), restarts, home, down)
@@ -68,7 +68,7 @@ fn own_vote(known: Option<JobRecord>, restarts: u32, home: u32, down: Option<Dur
     Vote { down_ms, is_fenced, later: None }
 }
 
-/// Looks at all jobs; called each second.
+/// Starts the takeovers that are due, if this node is the coordinator. Called every second.
 pub(crate) fn tick(cluster: &Arc<Cluster>) {
     if decider(cluster) != Some(cluster.node.own()) || !cluster.has_quorum() || !cluster.is_synced()
     {
@@ -92,14 +92,15 @@ pub(crate) fn tick(cluster: &Arc<Cluster>) {
     reconcile::homes(cluster);
 }
 
-/// The lowest node with a vote whose daemon answers: a module without one is up as well.
+/// The coordinator: the lowest voting node whose daemon responds. Being connected is not enough,
+/// because the module runs without a daemon.
 fn decider(cluster: &Cluster) -> Option<u32> {
     let voters = cluster.voters();
     let state = cluster.state();
     voters.into_iter().find(|slot| state.loads.contains_key(slot))
 }
 
-/// Jobs that somebody has to decide about.
+/// The jobs that are fenced or whose home has been down for the fencing time.
 pub(crate) fn due(cluster: &Cluster) -> Vec<JobRecord> {
     let fence = cluster.node.time(FENCE_TIME);
     // Not only those of nodes.toml: a home may have been taken out of it.
@@ -123,7 +124,7 @@ fn decide(cluster: &Arc<Cluster>, record: &JobRecord) {
     }
 }
 
-/// Tells everybody that a job is lost for good.
+/// Publishes that a job is permanently lost.
 pub(crate) fn give_up(cluster: &Arc<Cluster>, mut record: JobRecord) {
     let (job, home) = (record.job, record.home);
     record.state = JobState::Lost;
@@ -141,7 +142,7 @@ pub(crate) fn give_up(cluster: &Arc<Cluster>, mut record: JobRecord) {
     });
 }
 
-/// Finds a new home for a job and has it try.
+/// Chooses a new home for a job and asks it to take over.
 fn propose(cluster: &Arc<Cluster>, record: &JobRecord) {
     let job = record.job;
     let mut record = record.clone();
@@ -172,7 +173,7 @@ fn candidate(cluster: &Cluster) -> u32 {
     load::best(&candidates, 0).unwrap_or(cluster.node.own())
 }
 
-/// Whether the run that a record tells of is gone, by the votes of more than half of all nodes.
+/// Whether a majority confirms that the run in this record is dead.
 pub(crate) fn is_gone(cluster: &Arc<Cluster>, record: &JobRecord) -> bool {
     let JobRecord { job, restarts, home, .. } = *record;
     let begin = Instant::now();
@@ -192,7 +193,7 @@ pub(crate) fn is_gone(cluster: &Arc<Cluster>, record: &JobRecord) -> bool {
     cluster.is_majority(&yes)
 }
 
-/// Whether more than half of all nodes know this run now.
+/// Whether a majority has accepted the record of a new run.
 pub(crate) fn is_accepted(cluster: &Arc<Cluster>, record: &JobRecord) -> bool {
     let peers: Vec<u32> =
         cluster.all_up().into_iter().filter(|slot| *slot != cluster.node.own()).collect();
@@ -204,7 +205,7 @@ pub(crate) fn is_accepted(cluster: &Arc<Cluster>, record: &JobRecord) -> bool {
     cluster.have_decided(&sets, &accepted)
 }
 
-/// Takes a run's record, unless another is known, or other members than the asker knows.
+/// Accepts the record of a new run, unless there is a rival one or the memberships differ.
 pub(crate) fn accept(
     cluster: &Arc<Cluster>,
     record: JobRecord,

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Gives up who is due; each second.
+/// Starts a vote on each node that has been down for long enough. Called every second.
 pub(crate) fn tick(cluster: &Arc<Cluster>) {
     if cluster.node.device.is_none() || !cluster.has_quorum() {
         return;
@@ -44,7 +44,7 @@ fn lost_after(cluster: &Cluster) -> Duration {
     cluster.node.time(cluster.node.config.memory.lost_after)
 }
 
-/// Asks the others, and does as they say. False if it is to be asked again.
+/// Holds the vote and applies its result. Returns false if it has to be repeated.
 fn decide(cluster: &Arc<Cluster>, slot: u32) -> bool {
     let time = lost_after(cluster);
     let sets = cluster.state().membership.ours.sets.clone();
@@ -55,12 +55,12 @@ fn decide(cluster: &Arc<Cluster>, slot: u32) -> bool {
     cluster.have_decided(&sets, &votes) && cluster.listener().declare_dead(slot)
 }
 
-/// Whether a node has missed it for long enough.
+/// Whether the voter has seen the node down for at least `time`.
 fn has_missed(reply: &Result<Option<u64>, CallError>, time: Duration) -> bool {
     matches!(reply, Ok(Some(ms)) if Duration::from_millis(*ms) >= time)
 }
 
-/// What a peer is to be told that was given up in this incarnation of it.
+/// The notice for a peer whose current incarnation this node has declared dead.
 pub(crate) fn given_up(cluster: &Cluster, slot: u32) -> Option<DeathNotice> {
     let device = cluster.node.device.as_ref()?;
     let yours = device.given_up(slot).ok().flatten()?;
@@ -70,9 +70,9 @@ pub(crate) fn given_up(cluster: &Cluster, slot: u32) -> Option<DeathNotice> {
 /// The notice that one module incarnation has declared another dead.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct DeathNotice {
-    /// The asker's.
+    /// The sender's incarnation.
     pub(crate) mine: [u8; 16],
-    /// The one that was given up.
+    /// The incarnation that was declared dead.
     pub(crate) yours: [u8; 16],
 }
 

@@ -11,20 +11,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const TICK_TIME: Duration = Duration::from_secs(1);
-/// How often all homes are asked whether they still have their jobs.
+/// How often all homes are asked whether their jobs still exist.
 const DOUBT_TICKS: u64 = 60;
-/// How often all peers are told all that is known here.
+/// How often state is exchanged with all peers.
 const HELLO_TICKS: u64 = 30;
-/// How often it is asked with whom there is no handshake.
+/// How often the WireGuard handshakes are checked.
 const WIRE_TICKS: u64 = 15;
 
-/// Work that others must not wait for, and that is done by one thread at a time: it has a share
-/// of this.
+/// Runs slow work in the background, at most one instance at a time. The running instance holds a
+/// second reference.
 #[derive(Default)]
 struct Exclusive(Arc<()>);
 
 impl Exclusive {
-    /// Does it unless the last time is not over.
+    /// Starts `work`, unless its previous run is still in progress.
     fn run<T: Send + Sync + 'static>(&self, handle: &Arc<T>, work: fn(&Arc<T>)) {
         if Arc::strong_count(&self.0) == 1 {
             let (handle, share) = (handle.clone(), self.0.clone());
@@ -36,7 +36,7 @@ impl Exclusive {
     }
 }
 
-/// Runs for ever.
+/// The loop of the `tick` thread. Work that can block must not run directly on it.
 pub(crate) fn run(daemon: &Arc<Daemon>) {
     let (finisher, keeper, reporter) =
         (Exclusive::default(), Exclusive::default(), Exclusive::default());

@@ -19,11 +19,11 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// A process with the machine's own namespaces.
+/// The PID of a process that is in the machine's initial namespaces.
 const MACHINE: i32 = 1;
-/// What would be another thing for a job than for who started it.
+/// The namespaces that a caller must share with the machine to start a job.
 pub(crate) const OF_A_JOB: &[Kind] = &[USERS, PIDS, ("mount", "mnt"), ("network", "net")];
-/// What makes a user, or root, of one place another's than of this machine.
+/// The namespaces that a caller must share with the machine for its UID to be trusted.
 pub(crate) const OF_A_USER: &[Kind] = &[USERS, PIDS];
 const USERS: Kind = ("user", "user");
 const PIDS: Kind = ("pid", "pid");
@@ -34,7 +34,7 @@ type Kind = (&'static str, &'static str);
 /// The process that connected to the socket.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Caller {
-    /// User number.
+    /// The effective UID at the time it connected.
     pub(crate) uid: u32,
     /// Group number that it had when it connected.
     gid: u32,
@@ -50,9 +50,9 @@ pub(crate) struct Credentials {
     uids: Vec<u32>,
     /// Other groups.
     pub(crate) groups: Vec<u32>,
-    /// What it has lost.
+    /// The privileges that it has dropped.
     pub(crate) denied: Denied,
-    /// System calls of it are filtered.
+    /// Whether it runs under seccomp.
     pub(crate) is_filtered: bool,
 }
 
@@ -73,19 +73,19 @@ impl Credentials {
 }
 
 impl Caller {
-    /// Who connected.
+    /// Identifies the peer of a socket.
     pub(crate) fn of(socket: &UnixStream) -> nix::Result<Self> {
         let credentials = getsockopt(socket, PeerCredentials)?;
         Ok(Self { uid: credentials.uid(), gid: credentials.gid(), pid: credentials.pid() })
     }
 
-    /// Whether it may do anything.
+    /// Whether it is root.
     pub(crate) fn is_root(self) -> bool {
         self.uid == 0
     }
 
-    /// The resource limits that it has. What it says of them itself proves nothing: whoever starts
-    /// the command for it is root.
+    /// Its resource limits, read from the kernel. Limits in its request cannot be trusted, because
+    /// root starts the command.
     pub(crate) fn limits(self) -> Result<Vec<Limit>> {
         let found = sys::limits_of(self.pid).context("cannot read the caller's resource limits")?;
         // Looked at afterwards: its number may be another process's by now, with other limits.
@@ -95,7 +95,7 @@ impl Caller {
         Ok(found.into_iter().map(limit).collect())
     }
 
-    /// What it may.
+    /// Its current credentials and restrictions.
     pub(crate) fn credentials(self, socket: &UnixStream) -> Result<Credentials> {
         let status = proc_status::read(self.pid);
         let status = status.context("cannot read the caller's credentials")?;
@@ -148,7 +148,7 @@ impl Caller {
         Ok(other(MACHINE).filter(|_| !is_in_a_job()))
     }
 
-    /// What was read under its number was its own.
+    /// Fails if the caller has exited, since its PID may then have been reused.
     fn ensure_alive(self, socket: &UnixStream) -> Result<()> {
         let process = getsockopt(socket, PeerPidfd).context("the calling process has exited")?;
         let mut fds = [PollFd::new(process.as_fd(), PollFlags::POLLIN)];
@@ -175,7 +175,7 @@ pub(crate) struct Seat {
 }
 
 impl Clients {
-    /// A place for a client of this user, if it may have one.
+    /// Admits a client of this user, if the limits allow it.
     pub(crate) fn admit(self: &Arc<Self>, uid: u32) -> Option<Seat> {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let all: usize = counts.values().sum();

@@ -35,7 +35,7 @@ impl JobFacts {
     }
 }
 
-/// What `/proc/PID/status` tells of a process.
+/// The fields of `/proc/PID/status` that the rows need.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Facts {
     name: String,
@@ -47,14 +47,14 @@ struct Facts {
     resident_bytes: u64,
 }
 
-/// What a look at a process gave.
+/// The result of reading a process's status.
 #[derive(Debug, PartialEq, Eq)]
 enum Look {
     /// A process of the job.
     Process(Facts),
     /// It has gone, or is none of the job's own, such as its init.
     Nothing,
-    /// It is there, and does not tell more.
+    /// It exists, but its status cannot be read.
     Unread,
 }
 
@@ -68,7 +68,7 @@ pub(crate) struct Culprit {
     pub(crate) waits_in: Option<String>,
 }
 
-/// The one with this number here, if it is still there.
+/// Describes the task with this host PID, if it still exists.
 pub(crate) fn culprit(number: i32) -> Option<Culprit> {
     let Look::Process(Facts { name, inner_pid: id, .. }) = look_at(number) else { return None };
     let waits_in = fs::read_to_string(format!("/proc/{number}/wchan")).ok().filter(|it| it != "0");
@@ -189,9 +189,8 @@ pub(crate) struct Found {
     facts: Facts,
 }
 
-/// All that are in `instances` now, and how many besides are there without telling more. To be
-/// looked for before the module is asked: else one that it takes up in between would seem to be
-/// none of its own.
+/// The processes in `instances`, and the number of further ones that could not be read. Call this
+/// before querying the module, or a process that arrives in between would have no record.
 pub(crate) fn find(instances: &[Instance]) -> (Vec<Found>, u32) {
     let (mut found, mut unread) = (Vec::new(), 0);
     for instance in instances {

@@ -3,15 +3,15 @@
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// This daemon's machine goes down.
+/// Set when the daemon starts to clear this node for a shutdown.
 static HAS_BEGUN: AtomicBool = AtomicBool::new(false);
 
-/// Whether this node is on its way out: what began here would end at once, and for good.
+/// Whether the daemon is clearing this node, so that a new job would be killed at once.
 pub(crate) fn shutdown_has_begun() -> bool {
     HAS_BEGUN.load(Ordering::Acquire)
 }
 
-/// Whether this node goes down or is about to: systemd starts nothing new for it.
+/// Whether the daemon or systemd has begun a shutdown; systemd then creates no more scopes.
 pub(crate) fn shutdown_is_near() -> bool {
     shutdown_has_begun() || is_shutting_down()
 }
@@ -22,7 +22,7 @@ pub(crate) fn is_shutting_down() -> bool {
     has_job("shutdown.target")
 }
 
-/// Whether this machine, which goes down, is to start again by itself.
+/// Whether the shutdown in progress is a reboot.
 pub(crate) fn will_reboot() -> bool {
     !["poweroff.target", "halt.target"].into_iter().any(has_job)
 }

@@ -9,16 +9,15 @@ use std::time::Duration;
 /// The system may be short of threads for a moment.
 const TRIES_MAX: u32 = 50;
 const PAUSE: Duration = Duration::from_millis(20);
-/// How long a thread waits for more to do. Those that wait take turns: the longer, the more stay.
+/// How long an idle thread waits for more work.
 const KEPT: Duration = Duration::from_secs(3);
 
 type Work = Box<dyn FnOnce() + Send>;
 
-/// Holds nothing: work goes from hand to hand, to a thread that waits for it, or not at all.
+/// A rendezvous channel: sending succeeds only if an idle thread is waiting.
 static IDLE: LazyLock<(Sender<Work>, Receiver<Work>)> = LazyLock::new(|| bounded(0));
 
-/// Has a thread of its own do the work. False, and the work is not done, if there is none to have;
-/// the caller's thread goes on in any case.
+/// Runs `work` on another thread. Returns false, without running it, if no thread can be created.
 pub(crate) fn spawn(work: impl FnOnce() + Send + 'static) -> bool {
     let work = Arc::new(Mutex::new(Some(work)));
     for _ in 0..TRIES_MAX {

@@ -24,7 +24,7 @@ pub(crate) struct Account {
     pub(crate) home: String,
     /// Shell.
     pub(crate) shell: String,
-    /// What whoever started the job could not do either.
+    /// The restrictions that the job inherits from the process that started it.
     #[serde(default)]
     pub(crate) denied: Denied,
 }
@@ -39,7 +39,7 @@ pub(crate) struct Denied {
 }
 
 impl Denied {
-    /// Whether who has lost this has lost all that `other` has.
+    /// Whether this includes every restriction of `other`.
     pub(crate) fn covers(self, other: Self) -> bool {
         let has_more = other.new_privileges && !self.new_privileges;
         !has_more && other.capabilities & !self.capabilities == 0
@@ -59,7 +59,7 @@ impl Account {
         self.uid == uid && self.name == user_name(uid)
     }
 
-    /// Why this is somebody else here than on `home`, where the account was looked up.
+    /// Why the user or one of its groups has a different identity here than on `home`, if so.
     pub(crate) fn stranger(&self, home: &str, here: &str) -> Option<String> {
         let name_here = User::from_uid(Uid::from_raw(self.uid)).ok().flatten().map(|u| u.name);
         let uid_here = User::from_name(&self.name).ok().flatten().map(|u| u.uid.as_raw());

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 const SIGNAL_BASE: i32 = 128;
 
-/// A wait status as a shell tells it.
+/// Converts a wait status to the exit status that a shell would report.
 pub(crate) fn status_code(status: i32) -> i32 {
     if libc::WIFEXITED(status) {
         libc::WEXITSTATUS(status)
@@ -26,7 +26,7 @@ pub(crate) fn status_code(status: i32) -> i32 {
     }
 }
 
-/// A job's init on this node says something.
+/// Handles an event from a job's init on this node.
 pub(crate) fn on_init_event(jobs: &Arc<Jobs>, init: &InitHandle, news: InitEvent) {
     let job = init.instance.job;
     match news {
@@ -98,7 +98,7 @@ pub(crate) fn finish_if_empty(jobs: &Arc<Jobs>, job: u32) {
     over(jobs, job, JobState::Ended, None);
 }
 
-/// A job of ours is over: tells everybody and clears up.
+/// Ends a job of this home: replicates its final state and cleans up on all nodes.
 pub(crate) fn over(jobs: &Arc<Jobs>, job: u32, state: JobState, reason: Option<String>) {
     let mut first = false;
     let changed = jobs.cluster.change_job(job, |r| {
@@ -147,8 +147,8 @@ fn event_kind(over: JobState) -> EventKind {
     }
 }
 
-/// Ends what is left on this node of a job's runs up to this one. After success no process of them
-/// runs here. Meanwhile no init of the job can be made here; that of a later run is left alone.
+/// Kills and cleans up the runs of a job up to `upto` on this node; later runs are left alone. No
+/// init of the job can be created meanwhile.
 pub(crate) fn forget(jobs: &Arc<Jobs>, job: u32, upto: u32) -> anyhow::Result<()> {
     jobs.inits.with(job, |slot| {
         let is_old = slot.get().is_some_and(|init| init.instance.restarts <= upto);
@@ -177,7 +177,7 @@ pub(crate) fn forget(jobs: &Arc<Jobs>, job: u32, upto: u32) -> anyhow::Result<()
     })
 }
 
-/// Begins the end of instances: nobody waits for it here.
+/// Kills instances without waiting for them.
 pub(crate) fn kill_all(instances: &[Instance]) {
     for instance in instances {
         // ENOENT: it has gone by itself.
@@ -195,7 +195,7 @@ pub(crate) fn clear_away(instances: &[Instance], time: Duration) -> bool {
     is_empty
 }
 
-/// [`forget`] where nobody waits for the outcome.
+/// Like [`forget`], but logs an error instead of returning it.
 pub(crate) fn forget_logged(jobs: &Arc<Jobs>, job: u32, upto: u32) {
     if let Err(error) = forget(jobs, job, upto) {
         log::warn!("{error:#}");
@@ -270,7 +270,7 @@ pub(crate) fn process(job: u32, pid: i32) -> ProcessId {
     ProcessId { job, pid: pid.unsigned_abs() }
 }
 
-/// An init that was made while the word of its job's end was under way is ended now.
+/// Ends inits that were created while the news of their job's end was in transit.
 pub(crate) fn end_leftovers(jobs: &Arc<Jobs>) {
     for job in jobs.inits.jobs() {
         let is_over = jobs.cluster.job(job).is_none_or(|record| record.state.is_over());

@@ -18,11 +18,11 @@ use holon_api::{ApiError, Code};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long the module's word about a lost body may come after the surrogate's end.
+/// How long the module's event about a lost body may lag behind the surrogate's exit.
 const WORD_TIME: Duration = Duration::from_secs(1);
 const WORD_PAUSE: Duration = Duration::from_millis(20);
 
-/// Ends runs of jobs here: all at once, then each is waited for.
+/// Kills runs of jobs on this node all at once, and then waits for each.
 fn end_all(jobs: &Arc<Jobs>, runs: &[(u32, u32)]) {
     for (job, upto) in runs {
         end::kill_all(&cgroup::instances_of(*job, *upto));
@@ -34,8 +34,8 @@ fn end_all(jobs: &Arc<Jobs>, runs: &[(u32, u32)]) {
     });
 }
 
-/// Without a quorum the others may start our restartable jobs again: ends them here first, unless
-/// the others are too few for that too.
+/// Kills this home's restartable jobs if the unreachable nodes could form a quorum and restart
+/// them.
 pub(crate) fn fence_own(jobs: &Arc<Jobs>) {
     if !jobs.cluster.others_may_decide(None) {
         return;
@@ -56,8 +56,8 @@ pub(crate) fn fence(jobs: &Arc<Jobs>, job: u32, reason: &str) {
     }
 }
 
-/// Whether a first process that ended with the status of a lost node was lost with one: the module
-/// says so, soon. Otherwise the program itself has chosen this status.
+/// Whether a command that exited with the status for a lost node was really lost, which the module
+/// confirms with an event. Otherwise the program chose that status itself.
 pub(crate) fn was_lost(jobs: &Arc<Jobs>, job: u32, pid: u32) -> bool {
     let end = Instant::now() + jobs.node.time(WORD_TIME);
     while !jobs.lost().remove(&(job, pid)) {
@@ -69,7 +69,7 @@ pub(crate) fn was_lost(jobs: &Arc<Jobs>, job: u32, pid: u32) -> bool {
     true
 }
 
-/// A first process was lost with the node that it ran on: runs it again if its job wants that.
+/// Restarts a command that was lost with the node it ran on, if its job is restartable.
 pub(crate) fn restart_here(jobs: &Arc<Jobs>, job: u32) -> bool {
     if jobs.cluster.job(job).is_none_or(|record| record.restart != Restart::Exec) {
         return false;
@@ -93,7 +93,7 @@ pub(crate) fn restart_here(jobs: &Arc<Jobs>, job: u32) -> bool {
     }
 }
 
-/// This node is to be a job's new home.
+/// Makes this node the new home of a job, and restarts it.
 pub(crate) fn taken_over(jobs: &Arc<Jobs>, mut record: JobRecord) -> Result<(), ApiError> {
     let job = record.job;
     let refuse =

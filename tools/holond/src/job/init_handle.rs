@@ -26,9 +26,9 @@ const SEND_TIME: Duration = Duration::from_secs(10);
 
 /// A connection to the init of one job on this node.
 pub(crate) struct InitHandle {
-    /// Of which job and run.
+    /// The job and run that it belongs to.
     pub(crate) instance: Instance,
-    /// The job's home, whose tree it shows.
+    /// The job's home, whose files it sees.
     pub(crate) home: u32,
     /// Its PID as the daemon sees it.
     pub(crate) pid: i32,
@@ -77,7 +77,7 @@ impl InitHandle {
         })
     }
 
-    /// Asks; bounded by `time`.
+    /// Sends a request and waits for at most `time`.
     pub(crate) fn call(
         &self,
         request: &InitRequest,
@@ -108,7 +108,7 @@ impl InitHandle {
         self.empty.load(Ordering::Acquire)
     }
 
-    /// Reads what the init says until it is gone.
+    /// Reads the init's messages until it exits.
     pub(crate) fn read(&self, news: &dyn Fn(&Self, InitEvent)) {
         loop {
             let connection = self.connection().clone();

@@ -1,4 +1,4 @@
-//! Operations on this node: reports its load and processes, applies cordons, and removes idle job
+//! Lists the job processes on this node, counts what remains for a drain, and removes idle job
 //! namespaces.
 
 use super::{end, Jobs};
@@ -14,8 +14,8 @@ use std::sync::Arc;
 /// What the commands in one answer may take up: a part of what a message can have.
 pub(crate) const COMMANDS_LEN_MAX: usize = 2 << 20;
 
-/// Processes that run here. One of another node's that the module does not know is being made, or
-/// has just left; an error if it does not tell which it knows.
+/// The job processes that run on this node. A process from another node that the module has no
+/// record of is being restored or has just left, and is omitted.
 pub(crate) fn rows(jobs: &Jobs) -> Result<Vec<ProcessRow>, ApiError> {
     let Seen { rows, known, .. } = look(jobs);
     let what = "cannot list processes";
@@ -30,16 +30,16 @@ pub(crate) fn rows(jobs: &Jobs) -> Result<Vec<ProcessRow>, ApiError> {
     Ok(rows)
 }
 
-/// All that may run here, by their numbers here.
+/// All job processes that may run here, by host PID.
 pub(crate) fn numbered_rows(jobs: &Jobs) -> HashMap<u32, ProcessRow> {
     look(jobs).rows
 }
 
-/// What a look at this node's processes gave.
+/// A snapshot of this node's job processes.
 struct Seen {
     /// By their numbers here.
     rows: HashMap<u32, ProcessRow>,
-    /// Processes that are there, and of which no more is known.
+    /// The number of processes whose status could not be read.
     unread: u32,
     /// What the module knows.
     known: nix::Result<Vec<ProcInfo>>,
@@ -70,7 +70,7 @@ fn look(jobs: &Jobs) -> Seen {
     Seen { rows, unread, known }
 }
 
-/// What of Holon's is here; counted by the module, jobs and running processes by us.
+/// Counts what remains of the cluster's state on this node.
 pub(crate) fn left(jobs: &Jobs) -> Result<Left, ApiError> {
     let seen = look(jobs);
     let running = u32::try_from(seen.rows.len()).unwrap_or(u32::MAX).saturating_add(seen.unread);

@@ -1,4 +1,5 @@
-//! Jobs: their records, which every node replicates, their init processes, and their life cycle.
+//! The life cycle of jobs on this node: their inits, processes, streams and logs. The records that
+//! every node replicates are in [`crate::cluster`].
 
 pub(crate) mod adopt;
 pub(crate) mod end;

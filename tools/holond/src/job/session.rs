@@ -35,15 +35,15 @@ const PIECE_TIME: Duration = Duration::from_secs(24 * 3600);
 /// The receiver of a session's output.
 #[derive(Clone)]
 pub(crate) enum Client {
-    /// Connected to this daemon.
+    /// A client of this daemon.
     Local(Arc<Connection>),
-    /// Connected to a peer's; it has this number there.
+    /// A client of another daemon: its slot, and the session's ID there.
     Peer(u32, u64),
 }
 
 /// The home node's end of a session.
 pub(crate) struct Session {
-    /// Our number of it.
+    /// This node's ID of the session.
     pub(crate) id: u64,
     /// The job.
     pub(crate) job: u32,
@@ -75,7 +75,7 @@ pub(crate) struct Sessions {
 pub(crate) struct Remote {
     /// The home's slot.
     pub(crate) home: u32,
-    /// The home's number of the session; 0 before the job is there.
+    /// The home's ID of the session; 0 until the job has started.
     theirs: u64,
     /// The client.
     pub(crate) connection: Arc<Connection>,
@@ -90,8 +90,8 @@ fn is_of_life(life: u64, number: u64) -> bool {
 }
 
 impl Sessions {
-    /// None yet. They are numbered from the daemon's life on: a peer may still speak of one of an
-    /// earlier daemon, which must be no other's.
+    /// Session IDs start at the daemon's life, so that a peer's late message for an earlier
+    /// daemon's session matches no current one.
     pub(crate) fn new(life: u64) -> Self {
         Self {
             next: AtomicU64::new(life),
@@ -129,8 +129,8 @@ impl Sessions {
         self.remotes().remove(&id)
     }
 
-    /// Tells the clients of a home that they have lost it; if its daemon has another `life` now,
-    /// those of the earlier one. Nobody waits for that: each takes what it is told when it likes.
+    /// Sends `reply` to the local clients of a home and drops them, without waiting for them to
+    /// read it. If `life` is given, only sessions of the home's earlier daemons are affected.
     pub(crate) fn lose_home(&self, home: u32, life: Option<u64>, reply: &Reply) {
         let is_kept = |theirs| life.is_some_and(|life| theirs == 0 || is_of_life(life, theirs));
         let is_lost = |remote: &Remote| remote.home == home && !is_kept(remote.theirs);
@@ -434,7 +434,7 @@ pub(crate) enum SessionOutput {
         status: i32,
         /// Why, if Holon ended it.
         note: Option<String>,
-        /// The run is lost, and the job may go on elsewhere.
+        /// The run was lost, and the job may be restarted elsewhere.
         #[serde(default)]
         again: bool,
     },

@@ -17,7 +17,7 @@ use std::path::Path;
 pub(crate) struct Stdio {
     /// For the command: stdin, stdout, stderr.
     pub(crate) command: [OwnedFd; 3],
-    /// Ours.
+    /// The daemon's ends.
     pub(crate) ours: DaemonEnds,
 }
 

@@ -17,7 +17,7 @@ use sched_migrate::Failure;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// A descendant is found unable to come so many times before that is told.
+/// How often moving a descendant back may fail before the error is reported.
 const FETCHES_MAX: u32 = 5;
 /// Below the 2 s for which a refused move keeps the job's programs from being placed.
 const PAUSE_MAX: Duration = Duration::from_millis(800);
@@ -26,11 +26,11 @@ const EXPLAIN_TIME: Duration = Duration::from_millis(1000);
 /// No tree that moves is deeper.
 const DEPTH_MAX: usize = 1024;
 
-/// One of which the surrogate is here.
+/// A descendant that runs on another node and has its surrogate here.
 struct Absent {
     process: ProcessId,
     slot: u32,
-    /// A compiler or the like, which will end.
+    /// It was started by exec placement, and so is expected to exit soon.
     is_placed: bool,
 }
 
@@ -62,7 +62,7 @@ fn are_transient(reasons: Reasons) -> bool {
     reasons.iter().all(|reason| matches!(reason, BeingMoved | Exiting | Vfork))
 }
 
-/// What keeps the first of a head's absent descendants that a move would not wait for.
+/// The blockers of the first remote descendant that a move could neither fetch nor wait for.
 pub(super) fn reasons(
     cluster: &Arc<Cluster>,
     device: &Device,
@@ -106,7 +106,8 @@ pub(super) struct Collector {
 }
 
 impl Collector {
-    /// Tries to have a descendant back: when to look at the tree again, or none if that is in vain.
+    /// Tries to move a descendant back. Returns the pause before the next attempt at the tree, or
+    /// `None` to give up.
     pub(super) fn fetch(
         &mut self,
         cluster: &Arc<Cluster>,

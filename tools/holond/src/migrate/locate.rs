@@ -12,8 +12,7 @@ use holon_uapi::proc::{ROLE_BODY, ROLE_RESTORING, ROLE_SURROGATE};
 use nix::errno::Errno;
 use std::sync::Arc;
 
-/// The node where a process runs. If that is not this one, the one where it began is asked;
-/// the others only if that does not know it.
+/// The slot of the node that runs a process.
 pub(crate) fn find(cluster: &Arc<Cluster>, process: ProcessId) -> Result<u32, ApiError> {
     let origin = process.origin_slot();
     if cluster.node.config.node(origin).is_none() {
@@ -53,7 +52,7 @@ fn unanswered(origin: &str, error: CallError) -> ApiError {
     }
 }
 
-/// The same, as far as this node knows.
+/// The slot of the node that runs a process, according to this node's module.
 pub(crate) fn of_own(cluster: &Cluster, process: ProcessId) -> Result<u32, ApiError> {
     let Some(device) = &cluster.node.device else {
         let why = format!("{}: {}", cluster.node.name(), cluster.node.module_problem);

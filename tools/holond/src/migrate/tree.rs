@@ -18,11 +18,11 @@ use std::sync::mpsc::{sync_channel, Receiver, SyncSender};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// What is often over in a moment is met so many times before it is told, with so long between.
+/// How often a move is attempted while its blockers are transient, and the pause in between.
 const TRIES_MAX: u32 = 4;
 pub(super) const AGAIN_TIME: Duration = Duration::from_millis(50);
 
-/// Results that may wait for somebody: the module begins moves of its own as well.
+/// How many unclaimed results are kept. The module also starts moves by itself.
 const UNWANTED_MAX: usize = 64;
 
 /// Matches the module's completion events to the threads that wait for them. An event can arrive
@@ -140,7 +140,7 @@ fn may_pass(why: &Refusal) -> bool {
     why.is_about_descendant || why.reasons.contains(eligible::Reason::Vfork)
 }
 
-/// Waits for the end of a move that the module has begun.
+/// Waits for the result of an attempt that the module has started.
 fn outcome(
     migrator: &Migrator,
     attempt: u64,
@@ -169,7 +169,7 @@ fn outcome(
     })
 }
 
-/// Has the target know the command line: there it is in memory that is still here.
+/// Sends the command line to the target, where reading it would fault on memory that is still here.
 fn send_command(migrator: &Arc<Migrator>, device: &Device, process: ProcessId, to: u32) {
     let Ok(known) = device.process(process) else { return };
     let swapped = device.memory_of(None).unwrap_or_default();
@@ -187,7 +187,7 @@ fn send_command(migrator: &Arc<Migrator>, device: &Device, process: ProcessId, t
     });
 }
 
-/// Has the target make the job's place, unless the job's user is somebody else there.
+/// Has the target create the job's namespaces, and fails if the job's user differs there.
 fn check_user(migrator: &Arc<Migrator>, process: ProcessId, to: u32) -> Result<(), ApiError> {
     if migrator.cluster.job(process.job).is_some_and(|record| record.home == to) {
         return Ok(());
@@ -228,7 +228,7 @@ fn check_target(
     }
 }
 
-/// Tells whether a process whose body is here could move.
+/// Reports whether a process that runs here could move.
 pub(crate) fn explain(
     migrator: &Arc<Migrator>,
     process: ProcessId,
@@ -253,7 +253,7 @@ pub(crate) fn explain(
     Ok(Inspection::new(blockers, explanation))
 }
 
-/// What it has cost a process here that its files are at home, as far as that is remembered.
+/// Notes on the cost of remote file access, from this node's recent events about the process.
 fn remote_file_notes(migrator: &Migrator, process: ProcessId) -> Vec<Reason> {
     let (mut events, _) = migrator.node.events.after(0);
     events.retain(|event| event.process == Some(process));
@@ -277,7 +277,7 @@ fn note(migrator: &Migrator, kind: EventKind, process: ProcessId, to: u32, reaso
     });
 }
 
-/// The module tells the end of a move that began here.
+/// Handles the module's result of a move that started here.
 pub(crate) fn on_migrated(migrator: &Migrator, event: EvMigrated) {
     let why = Refusal::from_event(&event);
     let done = why.is_none();

@@ -21,26 +21,26 @@ const UNFINISHED_LEN_MAX: usize = 64 << 20;
 /// Whether a message is a request or a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Wants an answer.
+    /// It expects a reply.
     Request,
-    /// Is one.
+    /// It answers the request with the same ID.
     Reply,
 }
 
 /// A whole message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Message {
-    /// The request's number, chosen by who asks.
+    /// The ID that the caller chose for the request.
     pub(crate) id: u64,
-    /// Question or answer.
+    /// Whether it is a request or a reply.
     pub(crate) kind: Kind,
-    /// The JSON part.
+    /// The encoded request or reply.
     pub(crate) json: Vec<u8>,
-    /// Bytes beside it.
+    /// Raw data that is sent with it.
     pub(crate) blob: Vec<u8>,
 }
 
-/// Cuts a message; `None` if it is too long.
+/// Splits a message into fragments; `None` if it is too long.
 pub(crate) fn cut(message: &Message) -> Option<Vec<Vec<u8>>> {
     let whole: Vec<u8> = [&message.json[..], &message.blob[..]].concat();
     let chunks: Vec<&[u8]> = if whole.is_empty() {

@@ -12,7 +12,7 @@ use std::sync::mpsc::{sync_channel, SyncSender};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Sends one part to a peer. The module is one; tests have another.
+/// Sends fragments to peers. Tests replace the module with their own.
 pub(crate) trait Link {
     /// Hands a part to the transport.
     fn send(&self, slot: u32, part: &[u8]) -> std::io::Result<()>;
@@ -98,7 +98,7 @@ impl Transport {
         }
     }
 
-    /// Takes a part from the transport; a question if it completed one.
+    /// Takes a fragment from the module. Returns the request that it completes, if any.
     pub(crate) fn take(&self, slot: u32, part: &[u8]) -> Option<Incoming> {
         let message = {
             let mut reassemblers = self.reassemblers.lock().unwrap_or_else(PoisonError::into_inner);
@@ -120,7 +120,7 @@ impl Transport {
         }
     }
 
-    /// A peer died: nobody waits for it longer.
+    /// Fails all pending calls to a peer that has disconnected.
     pub(crate) fn peer_down(&self, slot: u32) {
         self.reassemblers.lock().unwrap_or_else(PoisonError::into_inner).remove(&slot);
         self.waiting().retain(|_, w| {
@@ -136,7 +136,8 @@ impl Transport {
     }
 }
 
-/// A full queue or a lack of memory is no death: who is taken for dead is taken to have nothing.
+/// A full queue or a lack of memory must not count as `Down`, because callers assume that a node
+/// that is down has no processes.
 fn send_error(error: &std::io::Error) -> CallError {
     match error.raw_os_error() {
         Some(libc::EHOSTDOWN | libc::ENOTCONN | libc::ENOENT) => CallError::Down,

@@ -12,7 +12,7 @@ use nix::errno::Errno;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// How long an exec may wait for the node that was chosen, at timescale 1.
+/// How long an exec may wait for the chosen node, at timescale 1.
 const PLACE_TIME: Duration = Duration::from_secs(2);
 
 /// The state of exec placement.
@@ -31,8 +31,8 @@ impl Placement {
     }
 }
 
-/// Has the other nodes make the namespaces of jobs that turn out not to be short: a first move, or
-/// a first placed exec, then need not wait for them.
+/// Has the other nodes create the namespaces of jobs that are still running at a tick, so that the
+/// first move or placed exec need not wait for them.
 pub(crate) fn prepare_peers(placement: &Arc<Placement>) {
     let (jobs, peers) = {
         let mut state = placement.cluster.state();

@@ -1,8 +1,8 @@
 //! Policy and reporting for remote memory.
 //!
 //! The module lends, evicts and fetches pages by itself. The daemon writes the configuration to its
-//! sysctls, feeds it memory pressure ([`pressure`]), declares nodes dead by majority vote
-//! ([`verdict`]), and reports usage ([`rows`]) and the effect of a node failure ([`blast`]).
+//! sysctls, feeds it memory pressure ([`pressure`]), applies the verdict that a node is dead
+//! ([`loss`]), and reports usage ([`rows`]) and the effect of a node failure ([`blast`]).
 
 pub(crate) mod blast;
 pub(crate) mod loss;

@@ -1,4 +1,4 @@
-//! Which keys and which key files are taken.
+//! Checks the validation of keys and key files.
 
 use super::*;
 use std::fs::Permissions;

@@ -17,7 +17,7 @@ pub(crate) struct Tunnel {
 }
 
 impl Tunnel {
-    /// As [`set_up`] left it.
+    /// `problem` is the error of [`super::set_up`], if it failed.
     pub(crate) fn new(problem: Option<Problem>) -> Self {
         Self { problem, told: Mutex::default() }
     }

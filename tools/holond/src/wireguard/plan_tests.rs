@@ -1,4 +1,4 @@
-//! Which commands come of what there is.
+//! Checks which commands are planned for each state of the interfaces.
 
 use super::super::tests::config;
 use super::*;

@@ -9,10 +9,10 @@ use thiserror::Error;
 /// Why traffic cannot be protected as `nodes.toml` requires.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub(crate) enum Problem {
-    /// There is no module that could talk.
+    /// The module is not available.
     #[error("the module is not loaded, so nothing is sent to other nodes")]
     NoModule,
-    /// The kernel can't make such an interface.
+    /// The kernel has no WireGuard driver.
     #[error("this kernel does not support WireGuard ({0}): install its `wireguard` module")]
     NoWireguard(String),
     /// A program is missing: it, and its package.
@@ -23,7 +23,7 @@ pub(crate) enum Problem {
         "{0} has an address in {1}, the tunnel's network: set a different `network` in nodes.toml"
     )]
     AddressTaken(String, Network),
-    /// Something else listens there.
+    /// Another socket is bound to the tunnel's port.
     #[error("UDP port {0} is already in use: free it, or set a different `port` in nodes.toml")]
     PortTaken(u16),
     /// The interface's name is taken.
@@ -55,7 +55,7 @@ pub(crate) enum Problem {
          holond again"
     )]
     Bound(String, String),
-    /// A command failed: it, and what it said.
+    /// A command failed: its command line, and its error output.
     #[error("`{0}` failed: {1}")]
     Failed(String, String),
 }
@@ -79,7 +79,7 @@ impl Problem {
         }
     }
 
-    /// As it is shown.
+    /// The name and the text, for `clusterctl status`.
     pub(crate) fn reason(&self) -> Reason {
         Reason { name: self.name().into(), text: self.to_string() }
     }

@@ -18,7 +18,7 @@ const FILE: &str = "left.json";
 
 type Incarnation = [u8; 16];
 
-/// Peers that are not in session, as a module knows them.
+/// The disconnected peers, according to one incarnation of the module.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Absent {
     module: Incarnation,
@@ -39,7 +39,7 @@ impl Absent {
     }
 }
 
-/// Keeps who has left, after each change.
+/// Stores the list of departed nodes. Called after each change.
 pub(crate) fn keep(cluster: &Cluster) {
     // Held over the writing, so that an older word never replaces a newer one.
     static TURN: Mutex<()> = Mutex::new(());
@@ -58,7 +58,7 @@ pub(crate) fn keep(cluster: &Cluster) {
     }
 }
 
-/// Takes up what an earlier daemon kept.
+/// Loads the list that an earlier daemon stored.
 pub(crate) fn take_up(cluster: &Cluster, device: &Device) -> Result<()> {
     let Ok(bytes) = fs::read(Path::new(DIR).join(FILE)) else { return Ok(()) };
     let kept: Absent = serde_json::from_slice(&bytes)?;

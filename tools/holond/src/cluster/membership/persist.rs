@@ -10,10 +10,11 @@ use std::path::Path;
 use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 
-/// What the administrator puts in force comes after all that this node may not have heard of.
+/// A forced membership skips this many sequence numbers, so that it supersedes any that this node
+/// has missed.
 pub(super) const AHEAD: u64 = 1 << 32;
 
-/// Takes up what this node knew before it was started with this file.
+/// Loads the stored membership at startup, and combines it with nodes.toml.
 pub(crate) fn begin(cluster: &Cluster) -> Result<()> {
     let (own, file) = (cluster.node.own(), cluster.node.config.members());
     let kept = store::read_members(&cluster.node.state_dir);
@@ -32,7 +33,7 @@ pub(crate) fn begin(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Takes what another node says of its file.
+/// Handles a peer's membership report.
 pub(crate) fn heard(cluster: &Arc<Cluster>, from: u32, word: MembershipReport) {
     {
         let mut state = cluster.state();
@@ -49,7 +50,7 @@ pub(crate) fn heard(cluster: &Arc<Cluster>, from: u32, word: MembershipReport) {
     }
 }
 
-/// Goes by what the others have said. True if that is news.
+/// Advances the membership according to the peers' reports. Returns true if it changed.
 fn look(cluster: &Cluster) -> bool {
     // Not the state's own lock: who needs that must not wait for the disk.
     let _turn = cluster.recording.lock().unwrap_or_else(PoisonError::into_inner);

@@ -13,13 +13,13 @@ impl Cluster {
         up
     }
 
-    /// Whether some nodes are a quorum: more than half of the file's, and of those in force.
+    /// Whether these nodes are a majority of nodes.toml and of each stored membership.
     pub(crate) fn is_majority(&self, slots: &[u32]) -> bool {
         self.state().membership.is_majority(slots)
     }
 
-    /// Whether some nodes are a quorum by the sets with which they were asked: who has voted under
-    /// earlier ones has said nothing about these.
+    /// Whether these voters are a quorum and the memberships are still those that the vote was held
+    /// under.
     pub(crate) fn have_decided(&self, sets: &Sets, slots: &[u32]) -> bool {
         let state = self.state();
         state.membership.ours.sets == *sets && state.membership.is_majority(slots)
@@ -30,15 +30,15 @@ impl Cluster {
         self.is_majority(&self.all_up())
     }
 
-    /// Whether a quorum has told what it knows.
+    /// Whether this node has exchanged state with a quorum.
     pub(crate) fn is_synced(&self) -> bool {
         let mut synced: Vec<u32> = self.state().synced.iter().copied().collect();
         synced.push(self.node.own());
         self.is_majority(&synced)
     }
 
-    /// Whether nodes that this one does not see, or would not if `absent` were off, may be a
-    /// quorum. Those that have said that they leave are not there.
+    /// Whether the unreachable nodes, counting `absent` among them, could form a quorum. Nodes that
+    /// have announced their departure do not count.
     pub(crate) fn others_may_decide(&self, absent: Option<u32>) -> bool {
         let mut up = self.all_up();
         up.retain(|slot| Some(*slot) != absent);
@@ -47,8 +47,8 @@ impl Cluster {
         state.membership.others_may_decide(&up, &left)
     }
 
-    /// For how long no machine that may run jobs of this home has been heard; none if one is. It
-    /// need not be in nodes.toml any more, or another is there in its slot.
+    /// For how long every machine that may run this home's jobs has been disconnected; `None` if
+    /// one is connected. Such a machine may have been removed from nodes.toml or replaced.
     pub(crate) fn home_down_for(&self, slot: u32) -> Option<Duration> {
         let state = self.state();
         let members = &state.membership;

@@ -1,4 +1,4 @@
-//! Machines whose files are changed, and the network between them, for tests.
+//! Simulates machines, changes to their nodes.toml, and the network between them.
 
 use super::{Member, Members, Membership};
 use std::collections::{BTreeMap, BTreeSet};

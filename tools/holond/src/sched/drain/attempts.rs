@@ -12,7 +12,7 @@ const TARGETS_MAX: usize = 4;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Moved,
-    /// Its head has; the rest are trees of their own now.
+    /// The root has exited, and its descendants are trees of their own now.
     Ended,
     Failed(String),
 }
@@ -26,7 +26,7 @@ pub(super) struct Attempts {
     refused: HashMap<ProcessId, Vec<(u32, String)>>,
     /// By head: those that stayed while a part of their tree left.
     split: HashMap<ProcessId, Split>,
-    /// No part of a tree is to leave by itself.
+    /// Subtrees must not move without their root.
     pub(super) keeps_whole: bool,
 }
 

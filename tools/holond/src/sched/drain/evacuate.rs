@@ -14,8 +14,8 @@ use std::time::Instant;
 /// The reason of a cordon, for those who look at the node meanwhile.
 const GOES_DOWN: &str = "shutting down";
 
-/// Lets nothing in any more, for this node goes down. An administrator's cordon outlasts that; but
-/// if the node `comes_back` by itself, the others must not take it for one that has left.
+/// Cordons this node for its shutdown. An administrator's cordon outlasts that, but if the node is
+/// only rebooting, the others must not count it as departed.
 pub(crate) fn close(cluster: &Arc<Cluster>, will_reboot: impl FnOnce() -> bool) {
     let own = cluster.node.own();
     let drained = {
@@ -55,7 +55,7 @@ fn drain<'a>(cluster: &'a Arc<Cluster>, connection: &'a Connection, end: Instant
     }
 }
 
-/// Moves off this node what can go on without it, and says how far that is.
+/// Moves away the processes that can continue without this node, and reports the progress.
 pub(crate) fn move_guests(
     cluster: &Arc<Cluster>,
     connection: &Connection,

@@ -12,11 +12,11 @@ use std::time::Duration;
 /// What the plan does with a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
-    /// It goes to this slot.
+    /// It moves to this slot.
     Moves(u32),
-    /// It goes with this process, of which it is a descendant.
+    /// It moves with this ancestor.
     With(ProcessId),
-    /// It stays, because.
+    /// It cannot move, for this reason.
     Stays(String),
 }
 
@@ -48,9 +48,9 @@ impl Obstacle {
 pub(crate) struct Item {
     /// The process.
     pub(crate) row: ProcessRow,
-    /// What is to become of it.
+    /// What the plan does with it.
     pub(crate) fate: Fate,
-    /// What keeps it is about its tree as a whole, and is not seen once a part of that has left.
+    /// Its blocker concerns the whole tree, and is no longer reported once a subtree has left.
     pub(crate) is_kept_as_tree: bool,
 }
 
@@ -61,12 +61,12 @@ pub(crate) struct Candidate {
     pub(crate) slot: u32,
     /// Its name.
     pub(crate) name: String,
-    /// How it is doing.
+    /// Its load and capacity.
     pub(crate) info: NodeInfo,
 }
 
-/// Decides for each tree: back where its relatives are, else where there is most room. Of one that
-/// has to stay, the trees below its head may still go.
+/// Plans each tree: back to its origin if possible, otherwise to the least loaded node. If a root
+/// cannot move, its subtrees are planned separately.
 pub(super) fn make(
     rows: &[ProcessRow],
     mut obstacle: impl FnMut(&ProcessRow) -> Option<Obstacle>,

@@ -40,14 +40,14 @@ pub(super) struct Drain<'a> {
     pub(super) connection: &'a Connection,
     pub(super) name: &'a str,
     pub(super) slot: u32,
-    /// It is this node, and at its console somebody waits for it to be off.
+    /// The drained node is this one, and is shutting down.
     pub(super) goes_down: bool,
     pub(super) end: Instant,
     pub(super) attempts: Attempts,
     pub(super) stays: Vec<Stays>,
 }
 
-/// Drains a node and tells the client how it goes.
+/// Drains a node and reports the progress to the client.
 pub(crate) fn serve(
     cluster: &Arc<Cluster>,
     connection: &Arc<Connection>,
@@ -118,7 +118,7 @@ fn fenced_without(cluster: &Cluster, slot: u32) -> u32 {
     u32::try_from(state.jobs.all().filter(would_end).count()).unwrap_or(u32::MAX)
 }
 
-/// Lets new work in again.
+/// Lifts a node's cordon.
 pub(crate) fn undrain(cluster: &Arc<Cluster>, name: &str) -> Result<Reply, ApiError> {
     let slot = find(cluster, name, &format!("cannot undrain {name}"))?;
     let was = cluster.state().cordons.has(slot);
@@ -180,7 +180,7 @@ impl Drain<'_> {
         self.say(&Reply::Progress { line })
     }
 
-    /// What becomes of one process: too much for a console.
+    /// A progress line about one process, which a shutdown omits to keep the console readable.
     fn detail(&self, line: String) -> Result<(), ApiError> {
         if self.goes_down {
             return Ok(());
