@@ -16,7 +16,7 @@ pub(crate) struct Superseded {
 
 /// Acts on the cluster's decisions, so that this folder need not know about processes and clients.
 ///
-/// The methods are called synchronously, without the state lock. The order matters for safety: for
+/// The methods are called synchronously, without the state lock. Their order matters. For
 /// example, jobs must be fenced before a new membership is written to disk.
 pub(crate) trait Listener: Send + Sync {
     /// A node was cordoned or uncordoned.
@@ -38,7 +38,7 @@ pub(crate) trait Listener: Send + Sync {
     /// A received record has superseded runs that may still have processes here.
     fn run_superseded(&self, run: Superseded);
 
-    /// A majority has seen a node down for `lost_after_ms`. Returns false to have the vote repeated.
+    /// A majority has seen a node down for `lost_after_ms`. Returns false to repeat the vote.
     fn declare_dead(&self, slot: u32) -> bool;
 
     /// A peer has declared this node dead.

@@ -7,7 +7,7 @@
 //! have it in their file and form a quorum, and it is committed when a quorum has stored it.
 //! `docs/internals/cluster.md` explains why two disjoint quorums cannot exist.
 //!
-//! This module holds the rules. [`persist`] persists memberships, [`departed`] tracks nodes that have
+//! This module holds the rules. [`persist`] stores memberships, [`departed`] tracks nodes that have
 //! left, and [`quorum`] answers queries from the rest of the daemon.
 
 pub(crate) mod departed;

@@ -18,6 +18,9 @@ pub(crate) struct Envelope {
     pub(crate) blob: Vec<u8>,
 }
 
+/// A handler as a folder writes it; `C` is the handle that it needs.
+type TypedHandler<C, R> = fn(&Arc<C>, R, Envelope) -> Result<<R as Request>::Reply, ApiError>;
+
 /// Takes the JSON of a request and returns the encoded reply.
 type Handler = Arc<dyn Fn(&[u8], Envelope) -> Vec<u8> + Send + Sync>;
 
@@ -31,7 +34,7 @@ impl Handlers {
     pub(crate) fn add<C: Send + Sync + 'static, R: Request>(
         &self,
         context: &Arc<C>,
-        handler: fn(&Arc<C>, R, Envelope) -> Result<R::Reply, ApiError>,
+        handler: TypedHandler<C, R>,
     ) {
         let context = context.clone();
         let handler = move |json: &[u8], envelope| match serde_json::from_slice(json) {
