@@ -182,7 +182,7 @@ mod tests {
             include_str!("../../../kernel-mod/src/proc/facts/mappings.rs"),
             include_str!("../../../kernel-mod/src/proc/members.rs"),
             include_str!("../../../kernel-mod/src/proc/paths.rs"),
-            include_str!("../../../tools/holond/src/stays/mounts.rs"),
+            include_str!("../../../tools/holond/src/kernel/blockers/mounts.rs"),
         );
         let names = sources.split("Fact::").skip(1);
         let used: Vec<_> =

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 /// Keys that are knobs of the module, by the same names.
 const KNOBS: &[(&str, Wanted)] = &[
-    ("scope", Wanted::CordonUpdate(&[("none", 0), ("jobs", 1), ("all", 2)])),
+    ("scope", Wanted::Word(&[("none", 0), ("jobs", 1), ("all", 2)])),
     ("copies", Wanted::Number(1..=2, "1 or 2")),
     ("job_max_mb", MEGABYTES),
     ("lend_max_mb", MEGABYTES),
@@ -32,7 +32,7 @@ pub(crate) struct MemoryConfig {
 /// What a key may be.
 enum Wanted {
     /// One of these words, each with its number.
-    CordonUpdate(&'static [(&'static str, u64)]),
+    Word(&'static [(&'static str, u64)]),
     /// One of these numbers, and how to say so.
     Number(RangeInclusive<u64>, &'static str),
 }
@@ -45,7 +45,7 @@ impl Wanted {
         key: &'static str,
     ) -> Option<u64> {
         match self {
-            Self::CordonUpdate(words) => table.word(source, key, words),
+            Self::Word(words) => table.word(source, key, words),
             Self::Number(range, wanted) => {
                 let Lined { line, value } = table.value(source, key, wanted)?;
                 if !range.contains(&value) {
