@@ -1,7 +1,7 @@
 //! Which process may move, where to, and how it is handed off exactly once.
 //!
 //! - [`eligible`]: the reasons why a process can't move, found before it is disturbed.
-//! - [`policy`]: which execs may be placed on another node.
+//! - [`policy`]: which execs may be placed on another node, and which processes should move.
 //! - [`Mover`]: a node's part in all hand-offs: as the source, as the target, and as the origin
 //!   that keeps the directory. Messages, completions of local work, verdicts about peers and time
 //!   go in; [`Effect`]s come out. It does no I/O, reads no clock and holds no image.

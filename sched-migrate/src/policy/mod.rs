@@ -1,5 +1,7 @@
-//! Exec placement: which programs are placed, and on which node. These are pure functions of the
-//! configuration and the load that the daemon supplies.
+//! Where work should run. [`names`] and [`balance`] choose which programs are placed at exec, and
+//! on which node. `balancer`, behind the feature of that name, moves running processes.
 
 pub mod balance;
+#[cfg(feature = "balancer")]
+pub mod balancer;
 pub mod names;

@@ -11,6 +11,7 @@
 //! excuses it.
 #![forbid(unsafe_code)]
 
+pub mod balance;
 mod cluster;
 mod ends;
 mod judge;

@@ -1,0 +1,338 @@
+//! The state machine: its inputs, and what the driver can ask it.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
+
+use netproto::time::{Duration, Instant};
+
+use super::arrivals::Arrivals;
+use super::cost::Cost;
+use super::fixed::{sum, ONE};
+use super::load::Load;
+use super::peers::{Peers, REPLY_TIMEOUT};
+use super::plan::{Departure, Stage, THRASHING};
+use super::process::Process;
+use super::rating::rate;
+use super::units::{self, Unit};
+use super::{Action, Capacity, Cause, Decision, History, NodeId, NodeSample, Outcome, ProcessId};
+use super::{ProcessSample, Reply, Request, Status, Stay};
+
+/// The sampling interval under pressure.
+pub(super) const FAST: Duration = Duration::from_ms(250);
+/// The sampling interval of a node that has guests or was recently probed.
+pub(super) const SLOW: Duration = Duration::from_ms(1000);
+/// Rates over a shorter interval would be mostly noise.
+const INTERVAL_MIN: Duration = Duration::from_ms(50);
+/// How long a node keeps sampling after a request.
+const LINGER: Duration = Duration::from_ms(2000);
+/// The time for a unit's memory to be freed after it has left.
+const MEMORY_SETTLING: Duration = Duration::from_ms(5000);
+
+/// The settings of a [`Balancer`].
+#[derive(Debug, Clone, Copy)]
+pub struct Config {
+    /// This node.
+    pub node: NodeId,
+    /// Seeds the choice of peers to probe. It should differ between nodes.
+    pub seed: u64,
+    /// The cost of moving a small process, until real moves have shown it.
+    pub move_cost: Duration,
+    /// Bytes per second that a move transfers, until real moves have shown it.
+    pub bandwidth: u64,
+    /// The round-trip time between nodes.
+    pub round_trip: Duration,
+    /// How long a node that was lost gets no guests.
+    pub quarantine: Duration,
+}
+
+impl Config {
+    /// The defaults, which suit gigabit Ethernet.
+    pub const fn new(node: NodeId, seed: u64) -> Self {
+        Self {
+            node,
+            seed,
+            move_cost: Duration::from_ms(200),
+            bandwidth: 100 << 20,
+            round_trip: Duration::from_us(200),
+            quarantine: Duration::from_ms(10 * 60 * 1000),
+        }
+    }
+}
+
+/// One node's load balancer.
+///
+/// The driver calls [`sample`](Self::sample) at the time that [`next_sample`](Self::next_sample)
+/// names, and whenever CPU or memory pressure or an arriving guest wakes it. After each input it
+/// performs all that [`next_action`](Self::next_action) returns.
+#[derive(Debug)]
+pub struct Balancer {
+    pub(super) config: Config,
+    pub(super) is_paused: bool,
+    pub(super) load: Load,
+    pub(super) cost: Cost,
+    pub(super) peers: Peers,
+    pub(super) units: Vec<Unit>,
+    pub(super) decisions: BTreeMap<ProcessId, Decision>,
+    pub(super) departures: Vec<Departure>,
+    pub(super) next_probe: Instant,
+    pub(super) probe_pause: Duration,
+    pub(super) memory_settled: Instant,
+    processes: BTreeMap<ProcessId, Process>,
+    arrivals: Arrivals,
+    sampled: Option<Instant>,
+    awake_until: Instant,
+    actions: VecDeque<Action>,
+    last_id: u64,
+}
+
+impl Balancer {
+    /// Creates a balancer without peers.
+    pub fn new(config: Config) -> Self {
+        Self {
+            config,
+            is_paused: false,
+            load: Load::default(),
+            cost: Cost::new(config.move_cost, config.bandwidth),
+            peers: Peers::new(config.seed),
+            units: Vec::new(),
+            decisions: BTreeMap::new(),
+            departures: Vec::new(),
+            next_probe: Instant::ZERO,
+            probe_pause: Duration::ZERO,
+            memory_settled: Instant::ZERO,
+            processes: BTreeMap::new(),
+            arrivals: Arrivals::default(),
+            sampled: None,
+            awake_until: Instant::ZERO,
+            actions: VecDeque::new(),
+            last_id: 0,
+        }
+    }
+
+    /// Sets the nodes that are reachable. The list may include this node.
+    pub fn set_peers(&mut self, live: &[NodeId]) {
+        let own = self.config.node;
+        self.peers.set_live(live.iter().copied().filter(|node| *node != own));
+    }
+
+    /// Pauses or resumes balancing. A paused node starts no move and grants no reservation.
+    pub fn set_paused(&mut self, now: Instant, paused: bool) {
+        self.is_paused = paused;
+        self.plan(now);
+    }
+
+    /// Takes a sample with all processes of balanced jobs that run here, and decides. A sample
+    /// within 50 ms of the previous one is ignored.
+    pub fn sample(&mut self, now: Instant, node: &NodeSample, processes: &[ProcessSample]) {
+        let elapsed = now.since(self.sampled.unwrap_or(now));
+        if self.sampled.is_some() && elapsed < INTERVAL_MIN {
+            self.awake_until = now.after(LINGER);
+            return;
+        }
+        self.sampled = Some(now);
+        self.load.set_node(*node, elapsed);
+        let mut known = core::mem::take(&mut self.processes);
+        for sample in processes {
+            let mut process = known.remove(&sample.id);
+            if let Some(process) = &mut process {
+                process.update(*sample, elapsed, self.config.round_trip);
+            }
+            let process = process.unwrap_or_else(|| Process::new(now, *sample));
+            self.processes.insert(sample.id, process);
+        }
+        self.load.set_processes(self.processes.values(), elapsed);
+        self.departures.retain(|it| match it.stage {
+            Stage::Reserving(_, sent) => now.since(sent) < REPLY_TIMEOUT,
+            Stage::Moving => true,
+            Stage::Gone => false,
+        });
+        self.regroup(now);
+        if self.arrivals.update(now, &self.units, &mut self.processes) {
+            self.regroup(now);
+        }
+        self.plan(now);
+    }
+
+    fn regroup(&mut self, now: Instant) {
+        self.units = units::build(now, self.config.node, &self.processes, self.load.is_saturated);
+        for departure in &mut self.departures {
+            let unit = self.units.iter().find(|unit| unit.id == departure.order.unit);
+            departure.members = unit.map_or(0..0, |unit| unit.members.clone());
+            departure.demand = unit.map_or(0, |unit| unit.demand);
+        }
+    }
+
+    /// When the next sample is due. `None` means that none is needed until the driver is woken.
+    pub fn next_sample(&self) -> Option<Instant> {
+        let Some(sampled) = self.sampled else {
+            return Some(Instant::ZERO);
+        };
+        let is_pressed = |unit: &Unit| {
+            self.load.has_queue() || unit.swap_wait >= THRASHING / 2 || unit.is_new_and_swapped()
+        };
+        let is_pressed = !self.is_paused && self.units.iter().any(is_pressed);
+        let has_guests = !self.is_paused && self.units.iter().any(|unit| unit.is_guest);
+        if is_pressed || !self.departures.is_empty() || self.arrivals.has_reservations() {
+            Some(sampled.after(FAST))
+        } else {
+            let is_searching = self.probe_pause > Duration::ZERO;
+            (has_guests || is_searching || sampled < self.awake_until).then(|| sampled.after(SLOW))
+        }
+    }
+
+    /// Whether the last sample is too old for [`request`](Self::request) or a status report.
+    pub fn needs_sample(&self, now: Instant) -> bool {
+        self.sampled.is_none_or(|sampled| now.since(sampled) > FAST)
+    }
+
+    /// Answers a peer. The driver first takes a sample if [`needs_sample`](Self::needs_sample).
+    pub fn request(&mut self, now: Instant, from: NodeId, request: &Request) -> Reply {
+        // The peer is likely to ask again, and busy time is known only between close samples.
+        self.awake_until = now.after(LINGER);
+        let granted = match request {
+            Request::Probe => false,
+            Request::Release(unit) => {
+                self.arrivals.release(from, Some(*unit));
+                false
+            }
+            Request::Reserve(claim) => {
+                // After a lost reply, the unit must not compete with its own reservation.
+                self.arrivals.release(from, Some(claim.unit));
+                let node = Some(self.config.node);
+                rate(claim, node, &self.offered()).objection.is_none()
+                    && self.arrivals.reserve(now, from, claim, claim.bytes_for(node))
+            }
+        };
+        Reply { granted, capacity: self.offered() }
+    }
+
+    /// Takes the reply to the request with this ID, or `None` if the request failed.
+    pub fn reply(&mut self, now: Instant, id: u64, reply: Option<Reply>) {
+        if let Some(node) = self.peers.probe_ended(id) {
+            match reply {
+                Some(reply) => self.peers.record(now, node, reply.capacity),
+                None => self.peers.forget(node),
+            }
+            // If a probe stays unanswered, the next sample decides without it.
+            if !self.peers.has_probes() {
+                self.plan(now);
+            }
+            return;
+        }
+        let is_meant = |it: &Departure| matches!(it.stage, Stage::Reserving(sent, _) if sent == id);
+        let Some(position) = self.departures.iter().position(is_meant) else { return };
+        let departure = self.departures.remove(position);
+        let order = departure.order;
+        match reply {
+            Some(reply) if reply.granted => self.peers.record(now, order.to, reply.capacity),
+            // Forgetting the answer limits the attempts to one for each probe.
+            _ => self.peers.forget(order.to),
+        }
+        let may_move = |unit: &Unit| unit.id == order.unit && unit.obstacle.is_none();
+        let is_wanted = !self.is_paused && self.units.iter().any(may_move);
+        match reply.map(|reply| reply.granted) {
+            Some(true) if is_wanted => {
+                self.departures.push(Departure { stage: Stage::Moving, ..departure });
+                self.actions.push_back(Action::Move(order));
+                self.probe_pause = Duration::ZERO;
+            }
+            Some(false) => {}
+            _ => {
+                self.send(order.to, Request::Release(order.unit));
+            }
+        }
+        self.plan(now);
+    }
+
+    /// Takes the outcome of an [`Action::Move`].
+    pub fn moved(&mut self, now: Instant, unit: ProcessId, outcome: Outcome) {
+        let is_meant = |it: &Departure| it.order.unit == unit && it.stage == Stage::Moving;
+        let Some(position) = self.departures.iter().position(is_meant) else { return };
+        let departure = self.departures.remove(position);
+        let to = departure.order.to;
+        let (stay, try_parent) = match outcome {
+            Outcome::Done { duration, bytes } => {
+                self.cost.learn(duration, bytes);
+                if departure.order.cause == Cause::Memory {
+                    self.memory_settled = now.after(MEMORY_SETTLING.plus(duration));
+                }
+                self.departures.push(Departure { stage: Stage::Gone, ..departure });
+                return;
+            }
+            Outcome::Refused { reason, try_parent } => (Stay::Refused(reason), try_parent),
+            Outcome::Failed => (Stay::Failed, false),
+        };
+        if let Some(process) = self.processes.get_mut(&unit) {
+            process.set_back(now, stay, to, try_parent);
+        }
+        self.send(to, Request::Release(unit));
+        self.peers.forget(to);
+        self.regroup(now);
+        self.plan(now);
+    }
+
+    /// Tells a home that a unit had to return to it, before or after a sample has shown the unit.
+    /// Its age starts again, and it is charged for the way out and back.
+    pub fn forced_home(&mut self, now: Instant, unit: ProcessId) {
+        let spent_ms = self.cost.of(0).times(2).as_ms();
+        self.arrivals.expect_return(now, unit, History { spent_ms, ..History::default() });
+        self.awake_until = now.after(LINGER);
+    }
+
+    /// Tells the balancer that a node has failed. It gets no guests for [`Config::quarantine`].
+    pub fn node_lost(&mut self, now: Instant, node: NodeId) {
+        self.peers.quarantine(node, now.after(self.config.quarantine));
+        self.arrivals.release(node, None);
+        self.departures
+            .retain(|it| it.order.to != node || !matches!(it.stage, Stage::Reserving(..)));
+    }
+
+    /// Returns the next thing that the driver must do.
+    pub fn next_action(&mut self) -> Option<Action> {
+        self.actions.pop_front()
+    }
+
+    /// The latest decision for each process of the last sample.
+    pub fn decisions(&self) -> &BTreeMap<ProcessId, Decision> {
+        &self.decisions
+    }
+
+    /// The node as of the last sample.
+    pub fn status(&self) -> Status {
+        let rates = self.processes.values().filter_map(|process| process.rates);
+        Status {
+            capacity: self.capacity(),
+            paused: self.is_paused,
+            swap_wait: sum(rates.map(|rates| rates.swap_wait)),
+            guests: self.units.iter().filter(|unit| unit.is_guest).count(),
+            leaving: self.departures.iter().filter(|it| it.stage != Stage::Gone).count(),
+            move_cost_ms: self.cost.of(0).as_ms(),
+        }
+    }
+
+    pub(super) fn capacity(&self) -> Capacity {
+        let demand = self.load.high(self.arrivals.unmeasured_demand());
+        self.load.node.map_or_else(Capacity::default, |node| Capacity {
+            cpus: node.cpus,
+            demand: sum([demand, self.arrivals.expected_demand()]),
+            available: node.available.saturating_sub(self.arrivals.expected_bytes()),
+            speed: node.speed,
+            takes_guests: node.takes_guests,
+            compatibility: node.compatibility,
+        })
+    }
+
+    fn offered(&self) -> Capacity {
+        if self.is_paused {
+            Capacity::default()
+        } else {
+            self.capacity()
+        }
+    }
+
+    pub(super) fn send(&mut self, to: NodeId, request: Request) -> u64 {
+        self.last_id += 1;
+        self.actions.push_back(Action::Send { to, id: self.last_id, request });
+        self.last_id
+    }
+}

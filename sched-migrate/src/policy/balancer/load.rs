@@ -1,0 +1,86 @@
+//! Estimates the demand for this node's CPUs.
+//!
+//! The demand of balanced processes is measured, so it counts at once and ends when they leave. The
+//! rest is known only from the number of runnable threads, which is noisy, and is averaged. The
+//! node sheds work by a low estimate and accepts work by a high one, so noise prevents moves
+//! instead of causing them.
+
+use netproto::time::Duration;
+
+use super::fixed::{blend, scale, sum, ONE};
+use super::process::Process;
+use super::NodeSample;
+
+const WINDOW: Duration = Duration::from_ms(1500);
+/// The mean over a longer interval than this says little about the present.
+const GAP: Duration = Duration::from_ms(2000);
+/// The share of busy time from which threads are taken to queue for lack of CPUs.
+const SATURATED: u64 = 850;
+
+#[derive(Debug, Default)]
+pub(super) struct Load {
+    pub(super) node: Option<NodeSample>,
+    pub(super) is_saturated: bool,
+    /// The demand that the last sample showed.
+    current: u64,
+    /// The demand of the balanced processes.
+    measured: u64,
+    /// The demand that would explain how long those processes wait for a CPU.
+    experienced: u64,
+    /// The busy CPUs in the last interval, unless that was too long.
+    busy: Option<u64>,
+    mean_total: u64,
+    mean_measured: u64,
+}
+
+impl Load {
+    /// Takes the node's part of a sample. [`Self::set_processes`] must follow.
+    pub(super) fn set_node(&mut self, node: NodeSample, elapsed: Duration) {
+        let before = self.node.replace(node).filter(|_| elapsed <= GAP);
+        self.busy = before.map(|it| scale(node.busy.minus(it.busy).as_ns(), ONE, elapsed.as_ns()));
+        self.is_saturated = self.busy.is_some_and(|busy| busy >= u64::from(node.cpus) * SATURATED);
+    }
+
+    pub(super) fn set_processes<'a>(
+        &mut self,
+        processes: impl Iterator<Item = &'a Process>,
+        elapsed: Duration,
+    ) {
+        let (mut measured, mut running, mut new) = (0, 0, 0);
+        for process in processes {
+            measured = sum([measured, process.demand(self.is_saturated)]);
+            match process.rates {
+                Some(rates) => running = sum([running, rates.run]),
+                None => new = sum([new, u64::from(process.sample.threads) * ONE]),
+            }
+        }
+        let (cpus, runnable) = self.node.map_or((0, 0), |node| (node.cpus, node.runnable));
+        self.measured = measured;
+        self.experienced = scale(u64::from(cpus) * ONE, measured, running).max(measured);
+        let Some(busy) = self.busy else {
+            (self.current, self.mean_total, self.mean_measured) = (runnable, 0, 0);
+            return;
+        };
+        let total = if self.is_saturated { runnable } else { busy };
+        self.current = runnable.min(total.max(sum([measured, new])));
+        self.mean_total = blend(self.mean_total, total, elapsed, WINDOW);
+        self.mean_measured = blend(self.mean_measured, measured, elapsed, WINDOW);
+    }
+
+    fn averaged(&self) -> u64 {
+        sum([self.measured, self.mean_total.saturating_sub(self.mean_measured)])
+    }
+
+    pub(super) fn low(&self) -> u64 {
+        self.averaged().min(self.current).min(self.experienced)
+    }
+
+    /// `unmeasured` is the demand that recent arrivals have reserved but not shown yet.
+    pub(super) fn high(&self, unmeasured: u64) -> u64 {
+        sum([self.averaged(), unmeasured]).max(self.current)
+    }
+
+    pub(super) fn has_queue(&self) -> bool {
+        self.node.is_some_and(|node| node.runnable > u64::from(node.cpus) * ONE)
+    }
+}

@@ -1,0 +1,120 @@
+//! The peers: which may be asked, which have been, and what they answered a moment ago.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use netproto::time::{Duration, Instant};
+
+use super::{Capacity, NodeId};
+
+/// How long an answer is used to choose a target. The reservation checks it again.
+const ANSWER_LIFETIME: Duration = Duration::from_ms(1500);
+/// After this time a request counts as lost, even if the driver has not said so.
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_ms(3000);
+
+#[derive(Debug, Default)]
+pub(super) struct Peers {
+    /// Sorted.
+    live: Vec<NodeId>,
+    /// Nodes that were lost, and until when they get no guests.
+    quarantined: BTreeMap<NodeId, Instant>,
+    /// The ID and time of each unanswered probe.
+    probes: BTreeMap<NodeId, (u64, Instant)>,
+    answers: BTreeMap<NodeId, (Capacity, Instant)>,
+    /// The highest speed that a peer has reported.
+    pub(super) top_speed: u64,
+    random: u64,
+}
+
+impl Peers {
+    pub(super) fn new(seed: u64) -> Self {
+        Self { random: seed, ..Self::default() }
+    }
+
+    pub(super) fn set_live(&mut self, live: impl Iterator<Item = NodeId>) {
+        self.live = live.collect();
+        self.live.sort_unstable();
+        self.live.dedup();
+        self.answers.retain(|node, _| self.live.binary_search(node).is_ok());
+    }
+
+    pub(super) fn is_live(&self, node: NodeId) -> bool {
+        self.live.binary_search(&node).is_ok()
+    }
+
+    pub(super) fn may_host(&self, node: NodeId) -> bool {
+        self.is_live(node) && !self.quarantined.contains_key(&node)
+    }
+
+    pub(super) fn quarantine(&mut self, node: NodeId, until: Instant) {
+        self.quarantined.insert(node, until);
+        self.probes.remove(&node);
+        self.forget(node);
+    }
+
+    pub(super) fn expire(&mut self, now: Instant) {
+        self.quarantined.retain(|_, until| now < *until);
+        self.probes.retain(|_, (_, sent)| now.since(*sent) < REPLY_TIMEOUT);
+        self.answers.retain(|_, (_, received)| now.since(*received) < ANSWER_LIFETIME);
+    }
+
+    /// Draws up to `count` different peers that may get guests and are not being probed.
+    pub(super) fn draw(&mut self, count: usize) -> Vec<NodeId> {
+        let mut drawn = Vec::new();
+        for _ in 0..count {
+            let len = u64::try_from(self.live.len()).unwrap_or(u64::MAX);
+            let start = self.next_random().checked_rem(len).unwrap_or(0);
+            let (before, after) = self.live.split_at(usize::try_from(start).unwrap_or(0));
+            let is_free = |node: &NodeId| {
+                !self.quarantined.contains_key(node)
+                    && !self.is_probed(*node)
+                    && !drawn.contains(node)
+            };
+            let Some(node) = after.iter().chain(before).copied().find(is_free) else { break };
+            drawn.push(node);
+        }
+        drawn
+    }
+
+    /// SplitMix64.
+    fn next_random(&mut self) -> u64 {
+        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.random ^ (self.random >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        mixed ^ (mixed >> 31)
+    }
+
+    pub(super) fn probe_sent(&mut self, now: Instant, node: NodeId, id: u64) {
+        self.probes.insert(node, (id, now));
+    }
+
+    /// Ends the probe with this ID, and returns the node that it went to.
+    pub(super) fn probe_ended(&mut self, id: u64) -> Option<NodeId> {
+        let node = *self.probes.iter().find(|(_, (sent, _))| *sent == id)?.0;
+        self.probes.remove(&node);
+        Some(node)
+    }
+
+    pub(super) fn is_probed(&self, node: NodeId) -> bool {
+        self.probes.contains_key(&node)
+    }
+
+    pub(super) fn has_probes(&self) -> bool {
+        !self.probes.is_empty()
+    }
+
+    pub(super) fn record(&mut self, now: Instant, node: NodeId, capacity: Capacity) {
+        if self.is_live(node) {
+            self.top_speed = self.top_speed.max(capacity.speed);
+            self.answers.insert(node, (capacity, now));
+        }
+    }
+
+    pub(super) fn forget(&mut self, node: NodeId) {
+        self.answers.remove(&node);
+    }
+
+    pub(super) fn answers(&self) -> impl Iterator<Item = (NodeId, Capacity)> + '_ {
+        self.answers.iter().map(|(node, (capacity, _))| (*node, *capacity))
+    }
+}

@@ -1,0 +1,303 @@
+//! Decides for each unit whether it leaves, and which peers to probe.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+use core::ops::Range;
+
+use netproto::time::{Duration, Instant};
+
+use super::engine::{Balancer, FAST, SLOW};
+use super::fixed::{scale, sum, ONE};
+use super::rating::{burden, rate, stretch, Rating, FILE_BOUND, RISK, SLACK};
+use super::units::{Unit, ACTIVE};
+use super::{Capacity, Cause, Claim, Decision, Figures, History, Move, NodeId, Request};
+use super::{Stay, Verdict};
+
+/// The most units that leave a node at once.
+const DEPARTURES_MAX: usize = 4;
+/// The random peers that are probed for each unit.
+const PROBES_PER_UNIT: usize = 2;
+/// A unit's earlier moves may have cost its age divided by this.
+const AGE_PER_COST: u64 = 10;
+/// From this share of its time spent waiting for swapped pages, a unit thrashes.
+pub(super) const THRASHING: u64 = ONE / 5;
+
+/// A unit that is leaving.
+#[derive(Debug)]
+pub(super) struct Departure {
+    pub(super) order: Move,
+    pub(super) stage: Stage,
+    /// The positions of its members among the current units.
+    pub(super) members: Range<usize>,
+    pub(super) demand: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// The request with this ID was sent at this time.
+    Reserving(u64, Instant),
+    Moving,
+    /// It has left, but the last sample still counts it.
+    Gone,
+}
+
+/// The peers whose capacity the units want to know.
+#[derive(Default)]
+struct Wanted {
+    named: BTreeSet<NodeId>,
+    random: usize,
+}
+
+impl Balancer {
+    /// Rates all units, and reserves room for those that should leave.
+    pub(super) fn plan(&mut self, now: Instant) {
+        self.peers.expire(now);
+        let units = core::mem::take(&mut self.units);
+        // Small subtrees go first so that a job spreads, and old ones because they will run longest.
+        let mut order: Vec<&Unit> = units.iter().filter(|unit| unit.is_separable()).collect();
+        order.sort_by_key(|it| {
+            (it.swap_wait < THRASHING, it.members.len(), Reverse(it.history.age_ms))
+        });
+        let mut wanted = Wanted::default();
+        self.decisions.clear();
+        for unit in order {
+            let decision = self.decide(now, unit, &mut wanted);
+            self.decisions.insert(unit.id, decision);
+        }
+        for unit in units.iter().filter(|unit| !unit.is_separable()) {
+            let root = units.get(unit.root).and_then(|root| self.decisions.get(&root.id));
+            if let Some(decision) = root.copied() {
+                self.decisions.insert(unit.id, decision);
+            }
+        }
+        self.units = units;
+        self.probe(now, wanted);
+    }
+
+    fn decide(&mut self, now: Instant, unit: &Unit, wanted: &mut Wanted) -> Decision {
+        let overlapping = self.departures.iter().find(|it| unit.overlaps(&it.members));
+        if let Some(it) = overlapping.filter(|it| it.members.contains(&unit.members.start)) {
+            let Move { unit, cause, figures, .. } = it.order;
+            return Decision { unit, verdict: Verdict::Moves(cause), figures };
+        }
+        let claim = self.claim(now, unit);
+        let abroad = self.rate_best_case(&claim, None);
+        let at_home = unit.is_guest.then(|| self.rate_best_case(&claim, Some(unit.home)));
+        let best_case = at_home.unwrap_or(abroad);
+        let stays =
+            |stay, figures| Decision { unit: unit.id, verdict: Verdict::Stays(stay), figures };
+
+        let is_urgent = matches!(claim.cause, Cause::Owner | Cause::Files);
+        let is_over_budget = claim.history.spent_ms > claim.history.age_ms / AGE_PER_COST;
+        let obstacle = (self.is_paused.then_some(Stay::Paused))
+            .or(unit.obstacle)
+            .or(overlapping.map(|_| Stay::Scattered))
+            .or(best_case.objection)
+            .or((is_over_budget && !is_urgent).then_some(Stay::MovedOften));
+        let unrated = figures(unit, &claim, None, best_case);
+        if let Some(stay) = obstacle {
+            return stays(stay, unrated);
+        }
+        if self.departures.len() >= DEPARTURES_MAX {
+            return stays(Stay::Waiting, unrated);
+        }
+
+        let holder = claim.holder.map(|(node, _)| node).filter(|_| claim.cause == Cause::Memory);
+        let holder = holder.filter(|node| self.peers.may_host(*node));
+        let has_holder_answered = self.peers.answers().any(|(node, _)| Some(node) == holder);
+        // The holder gets three rounds of probes to answer before another peer is taken.
+        let awaits_holder = holder.is_some() && !has_holder_answered && self.probe_pause < SLOW;
+        let choice = self.choose(unit, &claim, holder).filter(|_| !awaits_holder);
+        let (stay, figures) = match choice {
+            None if self.peers.has_probes() => (Stay::Waiting, unrated),
+            None => (Stay::NoPeer, unrated),
+            Some((node, claim, rating)) => {
+                let figures = figures(unit, &claim, Some(node), rating);
+                match rating.objection {
+                    Some(stay) => (stay, figures),
+                    None => return self.depart(now, unit, node, claim, figures),
+                }
+            }
+        };
+        if wanted.named.len() < DEPARTURES_MAX * PROBES_PER_UNIT {
+            wanted.named.extend(holder.into_iter().chain(unit.is_guest.then_some(unit.home)));
+        }
+        wanted.random += usize::from(abroad.objection.is_none());
+        stays(stay, figures)
+    }
+
+    /// Describes a unit and what its departure would save here.
+    fn claim(&self, now: Instant, unit: &Unit) -> Claim {
+        let here = self.capacity();
+        let leaving = sum(self.departures.iter().map(|it| it.demand));
+        let others = self.load.low().saturating_sub(leaving).saturating_sub(unit.demand);
+        let stretch = stretch(sum([others, unit.demand]), here.cpus);
+        let relief = burden(others, unit.demand, here.cpus);
+        let queueing = sum([relief, scale(unit.weight, stretch - ONE, ONE)]);
+
+        // Waiting for pages is no reason to move if they can come back, or soon can.
+        let makes_room = self.departures.iter().any(|it| it.order.cause == Cause::Memory);
+        let is_short = unit.swapped > here.available && !makes_room && now >= self.memory_settled;
+        let thrashes = is_short && unit.swap_wait >= THRASHING;
+        let swap_wait = if thrashes { unit.per_cpu_second(unit.swap_wait) } else { 0 };
+
+        let file_wait = unit.file_wait(self.config.round_trip);
+        let (home_wait, risk) = if unit.is_guest { (file_wait, RISK) } else { (0, 0) };
+        let measured = History { file_wait, io_rate: unit.io_rate(), ..unit.history };
+        let bytes = sum([unit.resident, unit.swapped]);
+        let cost = self.cost.of(bytes);
+        let cause = if thrashes { Cause::Memory } else { Cause::Cpu };
+        // A sleeping guest gains nothing but safety, and returns when it could run at home.
+        let sleeps = unit.is_guest && unit.weight < ACTIVE;
+        let (weight, slowdown) =
+            if sleeps { (ONE, ONE) } else { (unit.weight, sum([stretch, swap_wait, home_wait])) };
+        Claim {
+            unit: unit.id,
+            home: unit.home,
+            cause: recall(unit, &here, file_wait, cost, thrashes).unwrap_or(cause),
+            weight,
+            slowdown,
+            relief: sum([relief, scale(weight, risk, ONE)]),
+            margin: queueing / 8 + queueing.min(unit.weight) / 2,
+            file_wait,
+            bytes,
+            holder: unit.holder,
+            cost_ms: cost.as_ms(),
+            speed: here.speed,
+            compatibility: here.compatibility,
+            history: if unit.is_guest { measured } else { unit.history },
+        }
+    }
+
+    /// Rates a move to an idle node. If even that does not pay, nobody needs to be asked.
+    fn rate_best_case(&self, claim: &Claim, node: Option<NodeId>) -> Rating {
+        let idle = Capacity {
+            cpus: u32::MAX,
+            demand: 0,
+            available: u64::MAX,
+            speed: claim.speed.max(self.peers.top_speed),
+            takes_guests: true,
+            compatibility: claim.compatibility,
+        };
+        let cost_ms = self.cost.of(claim.bytes_for(claim.holder.map(|(node, _)| node))).as_ms();
+        rate(&Claim { cost_ms, ..*claim }, node, &idle)
+    }
+
+    /// Finds the best of the peers that have answered, even if it is not good enough.
+    fn choose(
+        &self,
+        unit: &Unit,
+        claim: &Claim,
+        holder: Option<NodeId>,
+    ) -> Option<(NodeId, Claim, Rating)> {
+        let usable =
+            self.peers.answers().filter(|(to, _)| *to == unit.home || self.peers.may_host(*to));
+        let rated = usable.map(|(to, mut capacity)| {
+            // The answer does not include the reservations that are on their way to the peer.
+            for it in self.departures.iter().filter(|it| it.order.to == to) {
+                if matches!(it.stage, Stage::Reserving(..)) {
+                    let figures = &it.order.figures;
+                    let bytes = figures.bytes.saturating_sub(figures.bytes_there);
+                    capacity.demand = sum([capacity.demand, figures.weight]);
+                    capacity.available = capacity.available.saturating_sub(bytes);
+                }
+            }
+            let returns = to == unit.home && claim.cause == Cause::Cpu;
+            let cause = if returns { Cause::Home } else { claim.cause };
+            let cost_ms = self.cost.of(claim.bytes_for(Some(to))).as_ms();
+            let claim = Claim { cause, cost_ms, ..*claim };
+            (to, claim, rate(&claim, Some(to), &capacity))
+        });
+        rated.max_by_key(|(to, _, rating)| {
+            let (is_good, is_open) =
+                (rating.objection.is_none(), rating.objection != Some(Stay::NoPeer));
+            (is_good, is_open, Some(*to) != unit.avoid, Some(*to) == holder, rating.gain)
+        })
+    }
+
+    fn depart(
+        &mut self,
+        now: Instant,
+        unit: &Unit,
+        to: NodeId,
+        claim: Claim,
+        figures: Figures,
+    ) -> Decision {
+        let id = self.send(to, Request::Reserve(claim));
+        self.departures.push(Departure {
+            order: Move { unit: unit.id, to, cause: claim.cause, figures },
+            stage: Stage::Reserving(id, now),
+            members: unit.members.clone(),
+            demand: unit.demand,
+        });
+        Decision { unit: unit.id, verdict: Verdict::Moves(claim.cause), figures }
+    }
+
+    /// Sends a round of probes if one is due. While rounds lead to no move, they become smaller
+    /// and less frequent, so that a cluster that is busy everywhere exchanges few messages.
+    fn probe(&mut self, now: Instant, wanted: Wanted) {
+        if wanted.named.is_empty() && wanted.random == 0 {
+            self.probe_pause = Duration::ZERO;
+            return;
+        }
+        if now < self.next_probe {
+            return;
+        }
+        let units = wanted.random.min(if self.probe_pause < SLOW { DEPARTURES_MAX } else { 1 });
+        self.probe_pause = self.probe_pause.times(2).clamp(FAST, SLOW);
+        // Samples come at slightly irregular times, and the one that is meant must not miss it.
+        self.next_probe = now.after(self.probe_pause.minus(FAST.over(4)));
+        let random = self.peers.draw(units * PROBES_PER_UNIT);
+        for node in wanted.named.into_iter().chain(random) {
+            if self.peers.is_live(node) && !self.peers.is_probed(node) {
+                let id = self.send(node, Request::Probe);
+                self.peers.probe_sent(now, node, id);
+            }
+        }
+    }
+}
+
+/// Why a guest must go home regardless of the load there.
+fn recall(
+    unit: &Unit,
+    here: &Capacity,
+    file_wait: u64,
+    cost: Duration,
+    thrashes: bool,
+) -> Option<Cause> {
+    // Any program waits for its home while it starts or has just arrived. It returns only when
+    // that has cost more than going there and back would.
+    let has_waited = unit.file_excess > cost.times(2).max(SLOW);
+    let has_grown = unit.arrival_weight.is_none_or(|weight| unit.demand > sum([weight, ONE / 2]));
+    let exceeds_node = unit.demand > u64::from(here.cpus) * ONE + 2 * SLACK;
+    if !unit.is_guest {
+        None
+    } else if !here.takes_guests {
+        Some(Cause::Owner)
+    } else if thrashes {
+        None
+    } else if file_wait >= FILE_BOUND && has_waited {
+        Some(Cause::Files)
+    } else {
+        (unit.active_members > 1 && has_grown && exceeds_node).then_some(Cause::Split)
+    }
+}
+
+fn figures(unit: &Unit, claim: &Claim, peer: Option<NodeId>, rating: Rating) -> Figures {
+    Figures {
+        peer,
+        weight: claim.weight,
+        slowdown_here: claim.slowdown,
+        slowdown_there: rating.slowdown,
+        gain: rating.gain,
+        age_ms: claim.history.age_ms,
+        cost_ms: claim.cost_ms,
+        spent_ms: claim.history.spent_ms,
+        io_rate: unit.io_rate(),
+        file_wait: claim.file_wait,
+        swap_wait: unit.swap_wait,
+        bytes: claim.bytes,
+        bytes_there: claim.held_by(peer),
+    }
+}

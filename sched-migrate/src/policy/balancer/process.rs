@@ -1,0 +1,122 @@
+//! Turns the cumulative counters of a process into rates, and keeps its history.
+
+use netproto::time::{Duration, Instant};
+
+use super::fixed::{blend, scale, sum, ONE};
+use super::{History, NodeId, ProcessSample, Stay};
+
+/// The window of the moving averages.
+const WINDOW: Duration = Duration::from_ms(500);
+/// A request to the home includes work there, so it may take up to this many round trips.
+const ROUND_TRIPS_PER_REQUEST: u64 = 10;
+/// How long a wait for the home that was measured on another node is trusted.
+const FILE_WAIT_LIFETIME: Duration = Duration::from_ms(15 * 60 * 1000);
+
+/// Rates per second of wall time, in fixed point.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Rates {
+    pub(super) run: u64,
+    pub(super) delay: u64,
+    pub(super) swap_wait: u64,
+    pub(super) home_wait: u64,
+    pub(super) io_calls: u64,
+}
+
+/// A process that is not tried again for a while, after a move was refused or failed.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Setback {
+    pub(super) stay: Stay,
+    pub(super) until: Instant,
+    pub(super) target: NodeId,
+    pub(super) try_parent: bool,
+    count: u32,
+}
+
+#[derive(Debug)]
+pub(super) struct Process {
+    pub(super) sample: ProcessSample,
+    /// `None` until two samples have been compared.
+    pub(super) rates: Option<Rates>,
+    pub(super) setback: Option<Setback>,
+    /// By how much its waits for its home have exceeded its CPU time lately.
+    pub(super) file_excess: Duration,
+    /// The weight of its unit when it arrived.
+    pub(super) arrival_weight: Option<u64>,
+    age: Duration,
+    history: History,
+    history_since: Instant,
+}
+
+impl Process {
+    pub(super) fn new(now: Instant, sample: ProcessSample) -> Self {
+        Self {
+            sample,
+            rates: None,
+            setback: None,
+            file_excess: Duration::ZERO,
+            arrival_weight: None,
+            age: sample.run_time,
+            history: History::default(),
+            history_since: now,
+        }
+    }
+
+    pub(super) fn update(&mut self, new: ProcessSample, elapsed: Duration, round_trip: Duration) {
+        let old = core::mem::replace(&mut self.sample, new);
+        let run = new.run_time.minus(old.run_time);
+        let possible = elapsed.times(new.threads.max(old.threads).max(1).into());
+        // A restore sets the counters, and an interval with such a jump says nothing.
+        if new.run_time < old.run_time || run > possible.times(2) {
+            return;
+        }
+        // Delay is credited only when the task gets a CPU, so it may exceed one interval.
+        let delay = new.run_delay.minus(old.run_delay).min(possible.times(8));
+        let swap_wait = new.swap_wait.minus(old.swap_wait).min(possible);
+        let requests = new.home_requests.saturating_sub(old.home_requests);
+        let asleep = possible.minus(run).minus(delay).minus(swap_wait);
+        let home_wait = round_trip.times(ROUND_TRIPS_PER_REQUEST).times(requests).min(asleep);
+        self.age = self.age.plus(run).plus(swap_wait);
+        self.file_excess = self.file_excess.plus(home_wait).minus(run);
+
+        let calls = new.io_calls.saturating_sub(old.io_calls);
+        let rate = |before: fn(&Rates) -> u64, amount: u64| {
+            let value = scale(amount, ONE, elapsed.as_ns());
+            self.rates.map_or(value, |rates| blend(before(&rates), value, elapsed, WINDOW))
+        };
+        self.rates = Some(Rates {
+            run: rate(|it| it.run, run.as_ns()),
+            delay: rate(|it| it.delay, delay.as_ns()),
+            swap_wait: rate(|it| it.swap_wait, swap_wait.as_ns()),
+            home_wait: rate(|it| it.home_wait, home_wait.as_ns()),
+            io_calls: rate(|it| it.io_calls, calls.saturating_mul(1_000_000_000)),
+        });
+    }
+
+    /// Its runnable threads. On a node with idle CPUs, delay comes from a quota or an affinity
+    /// mask, which a move would not lift.
+    pub(super) fn demand(&self, is_saturated: bool) -> u64 {
+        let rates = self.rates.unwrap_or_default();
+        let delay = if is_saturated { rates.delay } else { 0 };
+        sum([rates.run, delay]).min(u64::from(self.sample.threads.max(1)) * ONE)
+    }
+
+    pub(super) fn adopt(&mut self, now: Instant, history: History) {
+        self.age = Duration::from_ms(history.age_ms);
+        self.history = history;
+        self.history_since = now;
+    }
+
+    pub(super) fn history(&self, now: Instant) -> History {
+        let is_recent = now.since(self.history_since) < FILE_WAIT_LIFETIME;
+        let file_wait = if is_recent { self.history.file_wait } else { 0 };
+        History { age_ms: self.age.as_ms(), file_wait, ..self.history }
+    }
+
+    /// Records a refusal or failure. The pause doubles with each one, up to 32 times the first.
+    pub(super) fn set_back(&mut self, now: Instant, stay: Stay, target: NodeId, try_parent: bool) {
+        let first = Duration::from_ms(if stay == Stay::Failed { 2000 } else { 10_000 });
+        let count = self.setback.map_or(0, |it| (it.count + 1).min(5));
+        let until = now.after(first.times(1 << count));
+        self.setback = Some(Setback { stay, until, target, try_parent, count });
+    }
+}

@@ -1,0 +1,85 @@
+//! The rule: a unit moves if gain × age exceeds the cost of the move.
+//!
+//! The source and the target apply [`rate`] to the same [`Claim`], each with what it knows about
+//! the target's capacity.
+
+use super::fixed::{difference, scale, sum, ONE};
+use super::{Capacity, Cause, Claim, NodeId, Stay};
+
+/// The slowdown that stands for a guest's dependence on a second node.
+pub(super) const RISK: u64 = ONE / 10;
+/// Demand beyond the CPUs that is ignored, because daemons cause that much on any node.
+pub(super) const SLACK: u64 = ONE / 4;
+/// From this wait per second of CPU time, a unit is file-bound and belongs at home.
+pub(super) const FILE_BOUND: u64 = ONE;
+
+/// Wall time per second of CPU time for each runnable thread.
+pub(super) fn stretch(demand: u64, cpus: u32) -> u64 {
+    (demand.saturating_sub(SLACK) / u64::from(cpus.max(1))).max(ONE)
+}
+
+/// How much the slowdowns of `others` threads rise in total when `added` threads join them.
+pub(super) fn burden(others: u64, added: u64, cpus: u32) -> u64 {
+    scale(others, stretch(sum([others, added]), cpus) - stretch(others, cpus), ONE)
+}
+
+/// A move to one node, rated.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Rating {
+    pub(super) slowdown: u64,
+    pub(super) gain: i64,
+    /// Why the move should not happen.
+    pub(super) objection: Option<Stay>,
+}
+
+impl Claim {
+    pub(super) fn held_by(&self, node: Option<NodeId>) -> u64 {
+        self.holder.filter(|(holder, _)| Some(*holder) == node).map_or(0, |(_, held)| held)
+    }
+
+    /// The memory that the unit would newly occupy on a node.
+    pub(super) fn bytes_for(&self, node: Option<NodeId>) -> u64 {
+        self.bytes.saturating_sub(self.held_by(node))
+    }
+}
+
+/// Rates a move to `node`. `None` is an imaginary node that is not the unit's home.
+pub(super) fn rate(claim: &Claim, node: Option<NodeId>, target: &Capacity) -> Rating {
+    let is_home = node == Some(claim.home);
+    // Speeds are measured, so a difference of less than a fifth is none.
+    let is_alike = claim.speed.abs_diff(target.speed) <= claim.speed.max(target.speed) / 5;
+    let adjust = |value| if is_alike { value } else { scale(value, claim.speed, target.speed) };
+    let (file_wait, risk) = if is_home { (0, 0) } else { (claim.file_wait, RISK) };
+
+    let computing = adjust(stretch(sum([target.demand, claim.weight]), target.cpus));
+    let slowdown = sum([computing, file_wait]);
+    let saved = sum([claim.relief, scale(claim.weight, claim.slowdown, ONE)]);
+    let others = adjust(burden(target.demand, claim.weight, target.cpus));
+    let added = sum([others, scale(claim.weight, sum([slowdown, risk]), ONE)]);
+    let gain = saved.saturating_sub(added);
+
+    let is_open = target.cpus > 0 && (is_home || target.takes_guests);
+    // The headroom keeps the unit from thrashing again as soon as it has arrived.
+    let fits = sum([claim.bytes_for(node), claim.bytes / 16]) <= target.available;
+    let is_worse = slowdown > claim.slowdown || gain <= claim.margin;
+    let gain_without_files =
+        sum([saved, scale(claim.weight, file_wait, ONE)]).saturating_sub(added);
+    let pays_without_files = computing <= claim.slowdown && gain_without_files > claim.margin;
+    let is_file_bound = file_wait >= FILE_BOUND && claim.cause != Cause::Memory;
+    let objection = if !is_open || target.compatibility != claim.compatibility {
+        Some(Stay::NoPeer)
+    } else if !fits && claim.cause != Cause::Owner {
+        Some(Stay::NoRoom)
+    } else if claim.cause.is_recall() {
+        (!is_home).then_some(Stay::NoPeer)
+    } else if is_file_bound || is_worse && pays_without_files {
+        Some(Stay::FileBound)
+    } else if is_worse {
+        Some(Stay::NoGain)
+    } else {
+        // The move stops all threads of the unit.
+        let cost = claim.cost_ms.saturating_mul(claim.weight.max(ONE));
+        (gain.saturating_mul(claim.history.age_ms) <= cost).then_some(Stay::Young)
+    };
+    Rating { slowdown, gain: difference(saved, added), objection }
+}

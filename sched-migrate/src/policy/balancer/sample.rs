@@ -1,0 +1,71 @@
+//! The measurements that the driver supplies.
+
+use netproto::time::Duration;
+
+/// A node, in a numbering that all nodes share.
+pub type NodeId = u32;
+
+/// A process, identified in the same way on all nodes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ProcessId {
+    /// Its job.
+    pub job: u32,
+    /// Its PID within the job.
+    pub pid: u32,
+}
+
+/// The state of this node.
+#[derive(Debug, Clone, Copy)]
+pub struct NodeSample {
+    /// Online CPUs.
+    pub cpus: u32,
+    /// Cumulative time that the CPUs were not idle, summed over all of them. Includes steal time.
+    pub busy: Duration,
+    /// Threads that run or wait for a CPU, in or outside of jobs, without the sampling thread.
+    /// Fixed-point; either the current number or the mean since the previous sample.
+    pub runnable: u64,
+    /// Bytes of memory that new processes could use without causing swapping.
+    pub available: u64,
+    /// The speed of one CPU, on any scale that all nodes share.
+    pub speed: u64,
+    /// Whether processes of other homes may run here. If not, those that do are sent home.
+    pub takes_guests: bool,
+    /// Identifies the kernel build and instruction sets. Processes move only between equal values.
+    pub compatibility: u64,
+}
+
+/// A process of a balanced job that runs on this node. Surrogates are not reported.
+///
+/// The counters are cumulative and cover all threads. They may also cover children that exited
+/// without appearing in a sample, but no others. They may jump when the process arrives.
+#[derive(Debug, Clone, Copy)]
+pub struct ProcessSample {
+    /// The process.
+    pub id: ProcessId,
+    /// The PID of its parent, which need not be in the sample.
+    pub parent: u32,
+    /// The home of its job.
+    pub home: NodeId,
+    /// Whether it and its descendants must stay.
+    pub pinned: bool,
+    /// Whether one of its descendants runs on another node.
+    pub has_remote_descendants: bool,
+    /// The number of its threads.
+    pub threads: u32,
+    /// Time on a CPU.
+    pub run_time: Duration,
+    /// Time spent waiting for a CPU.
+    pub run_delay: Duration,
+    /// Read and write system calls.
+    pub io_calls: u64,
+    /// Requests sent to its home.
+    pub home_requests: u64,
+    /// Time spent waiting for pages that were swapped to other nodes.
+    pub swap_wait: Duration,
+    /// Bytes in this node's memory.
+    pub resident: u64,
+    /// Bytes swapped to other nodes.
+    pub swapped: u64,
+    /// The node that holds most of the swapped bytes, and how many it holds.
+    pub holder: Option<(NodeId, u64)>,
+}

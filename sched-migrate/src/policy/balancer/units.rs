@@ -1,0 +1,213 @@
+//! Groups the processes into subtrees, and finds those that may move as a unit.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::ops::Range;
+
+use netproto::time::{Duration, Instant};
+
+use super::fixed::{scale, sum, ONE};
+use super::process::Process;
+use super::{History, NodeId, ProcessId, Stay};
+
+/// A process that keeps fewer threads busy than this is not worth moving.
+pub(super) const ACTIVE: u64 = ONE / 10;
+/// Bounds the waits per second of CPU time of a process that hardly runs.
+const WAIT_MAX: u64 = 100 * ONE;
+
+/// A process together with its descendants on this node.
+#[derive(Debug, Clone)]
+pub(super) struct Unit {
+    pub(super) id: ProcessId,
+    pub(super) home: NodeId,
+    pub(super) is_guest: bool,
+    /// The positions of its members in the list of units, which is in preorder.
+    pub(super) members: Range<usize>,
+    /// The position of its topmost ancestor on this node, or its own.
+    pub(super) root: usize,
+    /// What keeps it here regardless of the load.
+    pub(super) obstacle: Option<Stay>,
+    /// The target of its last unsuccessful move.
+    pub(super) avoid: Option<NodeId>,
+    pub(super) demand: u64,
+    pub(super) weight: u64,
+    pub(super) swap_wait: u64,
+    pub(super) resident: u64,
+    pub(super) swapped: u64,
+    pub(super) holder: Option<(NodeId, u64)>,
+    pub(super) history: History,
+    pub(super) file_excess: Duration,
+    pub(super) arrival_weight: Option<u64>,
+    pub(super) active_members: u64,
+    parent: Option<usize>,
+    own_weight: u64,
+    run: u64,
+    home_wait: u64,
+    io_calls: u64,
+    is_pinned: bool,
+    is_scattered: bool,
+    is_measured: bool,
+    needs_parent: bool,
+    is_needed_by_child: bool,
+}
+
+/// Builds the unit of each process, in preorder.
+pub(super) fn build(
+    now: Instant,
+    node: NodeId,
+    processes: &BTreeMap<ProcessId, Process>,
+    is_saturated: bool,
+) -> Vec<Unit> {
+    let mut children: BTreeMap<ProcessId, Vec<&Process>> = BTreeMap::new();
+    let mut stack = Vec::new();
+    for (id, process) in processes {
+        let parent = ProcessId { job: id.job, pid: process.sample.parent };
+        if processes.contains_key(&parent) {
+            children.entry(parent).or_default().push(process);
+        } else {
+            stack.push((process, None));
+        }
+    }
+    let mut units: Vec<Unit> = Vec::with_capacity(processes.len());
+    while let Some((process, parent)) = stack.pop() {
+        let position = units.len();
+        let mut unit = Unit::new(now, node, process, position, is_saturated);
+        if let Some(above) = parent.and_then(|at: usize| units.get(at)) {
+            (unit.parent, unit.root) = (parent, above.root);
+            unit.is_pinned |= above.is_pinned;
+        }
+        let below = children.remove(&unit.id).unwrap_or_default();
+        stack.extend(below.into_iter().map(|child| (child, Some(position))));
+        units.push(unit);
+    }
+    for position in (0..units.len()).rev() {
+        let (before, rest) = units.split_at_mut(position);
+        let Some(unit) = rest.first_mut() else { continue };
+        unit.obstacle = unit.find_obstacle();
+        if let Some(parent) = unit.parent.and_then(|at| before.get_mut(at)) {
+            parent.include(unit);
+        }
+    }
+    units
+}
+
+impl Unit {
+    fn new(now: Instant, node: NodeId, process: &Process, at: usize, is_saturated: bool) -> Self {
+        let (sample, rates) = (&process.sample, process.rates.unwrap_or_default());
+        let is_guest = sample.home != node;
+        let home_wait = if is_guest { rates.home_wait } else { 0 };
+        let demand = process.demand(is_saturated);
+        let threads = u64::from(sample.threads.max(1)) * ONE;
+        let weight = sum([demand, rates.swap_wait, home_wait]).min(threads);
+        let setback = process.setback.filter(|it| now < it.until);
+        Self {
+            id: sample.id,
+            home: sample.home,
+            is_guest,
+            members: at..at + 1,
+            root: at,
+            obstacle: setback.map(|it| it.stay),
+            avoid: process.setback.map(|it| it.target),
+            demand,
+            weight,
+            swap_wait: rates.swap_wait,
+            resident: sample.resident,
+            swapped: sample.swapped,
+            holder: sample.holder,
+            history: process.history(now),
+            file_excess: process.file_excess,
+            arrival_weight: process.arrival_weight,
+            active_members: (weight >= ONE / 2).into(),
+            parent: None,
+            own_weight: weight,
+            run: rates.run,
+            home_wait,
+            io_calls: rates.io_calls,
+            is_pinned: sample.pinned,
+            is_scattered: sample.has_remote_descendants,
+            is_measured: process.rates.is_some(),
+            needs_parent: setback.is_some_and(|it| it.try_parent),
+            is_needed_by_child: false,
+        }
+    }
+
+    fn include(&mut self, child: &Self) {
+        self.members.end = self.members.end.max(child.members.end);
+        for (total, part) in [
+            (&mut self.demand, child.demand),
+            (&mut self.weight, child.weight),
+            (&mut self.swap_wait, child.swap_wait),
+            (&mut self.resident, child.resident),
+            (&mut self.swapped, child.swapped),
+            (&mut self.active_members, child.active_members),
+            (&mut self.run, child.run),
+            (&mut self.home_wait, child.home_wait),
+            (&mut self.io_calls, child.io_calls),
+        ] {
+            *total = total.saturating_add(part);
+        }
+        self.holder = match (self.holder, child.holder) {
+            (Some((a, held)), Some((b, more))) if a == b => Some((a, sum([held, more]))),
+            (a, b) => a.into_iter().chain(b).max_by_key(|(_, held)| *held),
+        };
+        self.history.age_ms = self.history.age_ms.max(child.history.age_ms);
+        self.history.spent_ms = self.history.spent_ms.max(child.history.spent_ms);
+        self.file_excess = self.file_excess.max(child.file_excess);
+        self.is_pinned |= child.is_pinned;
+        self.is_scattered |= child.is_scattered;
+        self.is_needed_by_child |= child.needs_parent;
+    }
+
+    fn find_obstacle(&self) -> Option<Stay> {
+        // A parent that mostly waits for its children stays, so that they can go to several nodes.
+        let works = self.own_weight >= ACTIVE.max(self.weight / 3);
+        if self.is_pinned {
+            Some(Stay::Pinned)
+        } else if self.is_scattered {
+            Some(Stay::Scattered)
+        } else if self.obstacle.is_some() {
+            self.obstacle
+        } else if !self.is_measured {
+            Some(Stay::Young)
+        } else {
+            (!(works || self.is_guest || self.is_needed_by_child)).then_some(Stay::Idle)
+        }
+    }
+
+    /// Whether it is rated by itself. Only the home splits a job, so a guest tree moves whole.
+    pub(super) fn is_separable(&self) -> bool {
+        !self.is_guest || self.parent.is_none()
+    }
+
+    /// Whether it may be thrashing, which only a second sample can show.
+    pub(super) fn is_new_and_swapped(&self) -> bool {
+        !self.is_measured && self.swapped > 0
+    }
+
+    pub(super) fn overlaps(&self, members: &Range<usize>) -> bool {
+        self.members.start < members.end && members.start < self.members.end
+    }
+
+    /// Converts a wait per second of wall time into one per second of CPU time.
+    pub(super) fn per_cpu_second(&self, wait: u64) -> u64 {
+        scale(wait, ONE, self.run).min(WAIT_MAX)
+    }
+
+    pub(super) fn io_rate(&self) -> u64 {
+        self.io_calls / self.run.max(1)
+    }
+
+    /// Its wait for its home per second of CPU time, when it runs on another node.
+    pub(super) fn file_wait(&self, round_trip: Duration) -> u64 {
+        if self.is_guest {
+            // The few requests of a sleeping guest say nothing about the time when it computes.
+            let is_active = self.weight >= ACTIVE;
+            return if is_active { self.per_cpu_second(self.home_wait) } else { 0 };
+        }
+        // The home sees only reads and writes. A measurement from another node is better, for as
+        // long as the process keeps making calls at a similar rate.
+        let expected = scale(self.io_rate(), round_trip.as_us(), 1000).min(WAIT_MAX);
+        let is_unchanged = self.io_rate() >= self.history.io_rate / 2;
+        expected.max(if is_unchanged { self.history.file_wait } else { 0 })
+    }
+}

@@ -1,0 +1,206 @@
+//! The balancer's handling of single inputs. Its behaviour in a cluster is tested in `tools/sim`.
+
+use holon_simkit::Rng;
+use netproto::time::{Duration, Instant};
+use sched_migrate::policy::balancer::*;
+
+const GIB: u64 = 1 << 30;
+
+/// A node with one CPU, whose processes all compute.
+struct Node {
+    balancer: Balancer,
+    now: Instant,
+    sample: NodeSample,
+    processes: Vec<ProcessSample>,
+}
+
+fn id(pid: u32) -> ProcessId {
+    ProcessId { job: 1, pid }
+}
+
+impl Node {
+    fn new(node: NodeId, processes: u32) -> Self {
+        let mut balancer = Balancer::new(Config::new(node, 1));
+        balancer.set_peers(&[0, 1]);
+        let sample = NodeSample {
+            cpus: 1,
+            busy: Duration::ZERO,
+            runnable: u64::from(processes) * ONE,
+            available: GIB,
+            speed: ONE,
+            takes_guests: true,
+            compatibility: 1,
+        };
+        let process = |pid| ProcessSample {
+            id: id(pid),
+            parent: 0,
+            home: node,
+            pinned: false,
+            has_remote_descendants: false,
+            threads: 1,
+            run_time: Duration::from_ms(5000),
+            run_delay: Duration::ZERO,
+            io_calls: 0,
+            home_requests: 0,
+            swap_wait: Duration::ZERO,
+            resident: 1 << 20,
+            swapped: 0,
+            holder: None,
+        };
+        let processes = (1..=processes).map(process).collect();
+        Self { balancer, now: Instant::ZERO, sample, processes }
+    }
+
+    /// Lets 250 ms pass, in which the CPU is busy for `busy_ms`, and takes a sample.
+    fn run(&mut self, busy_ms: u64) {
+        let (interval, busy) = (Duration::from_ms(250), Duration::from_ms(busy_ms));
+        let share = busy.over(self.processes.len() as u64);
+        for process in &mut self.processes {
+            process.run_time = process.run_time.plus(share);
+            process.run_delay = process.run_delay.plus(interval.minus(share));
+        }
+        self.sample.busy = self.sample.busy.plus(busy);
+        self.now = self.now.after(interval);
+        self.balancer.sample(self.now, &self.sample, &self.processes);
+    }
+
+    fn request(&mut self) -> (u64, Request) {
+        match self.balancer.next_action() {
+            Some(Action::Send { id, request, .. }) => (id, request),
+            other => panic!("expected a request, got {other:?}"),
+        }
+    }
+
+    fn verdict(&self, pid: u32) -> Verdict {
+        self.balancer.decisions()[&id(pid)].verdict
+    }
+}
+
+/// An overloaded node that has asked an idle one for a reservation, with the request and its ID.
+fn reserving() -> (Node, Node, u64, Claim) {
+    let (mut source, mut target) = (Node::new(0, 2), Node::new(1, 0));
+    source.run(250);
+    source.run(250);
+    target.run(0);
+    let (probe, request) = source.request();
+    let reply = target.balancer.request(target.now, 0, &request);
+    source.balancer.reply(source.now, probe, Some(reply));
+    let (id, Request::Reserve(claim)) = source.request() else { panic!("expected a reservation") };
+    (source, target, id, claim)
+}
+
+#[test]
+fn a_reservation_counts_until_it_is_released_or_expires() {
+    let (_, mut target, _, claim) = reserving();
+    let other = Claim { unit: id(9), ..claim };
+    let ask = |target: &mut Node, request| target.balancer.request(target.now, 0, &request);
+    assert!(ask(&mut target, Request::Reserve(claim)).granted);
+    assert!(ask(&mut target, Request::Reserve(claim)).granted, "a repeated request");
+    assert!(!ask(&mut target, Request::Reserve(other)).granted);
+    assert_eq!(ask(&mut target, Request::Release(claim.unit)).capacity.demand, 0);
+    assert_eq!(ask(&mut target, Request::Reserve(other)).capacity.demand, ONE);
+    (0..24).for_each(|_| target.run(0));
+    assert_eq!(target.balancer.status().capacity.demand, 0);
+    assert_eq!(target.balancer.next_sample(), None);
+}
+
+#[test]
+fn a_unit_that_may_no_longer_move_gives_up_its_reservation() {
+    let changes: [fn(&mut Node); 3] = [
+        |node| node.processes.clear(),
+        |node| node.processes.iter_mut().for_each(|process| process.pinned = true),
+        |node| node.balancer.set_paused(node.now, true),
+    ];
+    for change in changes {
+        let (mut source, mut target, id, claim) = reserving();
+        let reply = target.balancer.request(target.now, 0, &Request::Reserve(claim));
+        change(&mut source);
+        source.run(250);
+        source.balancer.reply(source.now, id, Some(reply));
+        assert_eq!(source.request().1, Request::Release(claim.unit));
+        assert_eq!(source.balancer.next_action(), None);
+    }
+}
+
+#[test]
+fn a_reply_starts_one_move_and_its_duration_is_learned() {
+    let (mut source, mut target, id, claim) = reserving();
+    let reply = target.balancer.request(target.now, 0, &Request::Reserve(claim));
+    source.balancer.reply(source.now, id, Some(reply));
+    source.balancer.reply(source.now, id, Some(reply));
+    let Some(Action::Move(order)) = source.balancer.next_action() else { panic!("no move") };
+    assert_eq!((order.unit, order.to, order.cause), (claim.unit, 1, Cause::Cpu));
+    assert_eq!((order.figures.slowdown_here, order.figures.slowdown_there), (1750, ONE));
+    assert_eq!(source.balancer.next_action(), None);
+    let done = Outcome::Done { duration: Duration::from_ms(1000), bytes: 0 };
+    source.balancer.moved(source.now, order.unit, done);
+    assert_eq!(source.balancer.status().move_cost_ms, 600);
+}
+
+#[test]
+fn delay_on_a_node_with_idle_time_is_no_reason_to_move() {
+    let mut node = Node::new(0, 4);
+    (0..20).for_each(|_| node.run(125));
+    assert_eq!(node.balancer.next_action(), None);
+    assert_eq!(node.verdict(1), Verdict::Stays(Stay::NoGain));
+}
+
+#[test]
+fn a_jump_of_the_counters_is_not_taken_for_work() {
+    let mut node = Node::new(0, 1);
+    node.run(250);
+    node.run(250);
+    node.processes[0].run_time = Duration::from_ms(900_000);
+    node.run(250);
+    let figures = node.balancer.decisions()[&id(1)].figures;
+    assert_eq!((figures.age_ms, figures.weight), (5500, ONE));
+}
+
+#[test]
+fn a_pin_holds_ancestors_and_descendants_but_not_siblings() {
+    let mut node = Node::new(0, 4);
+    for (process, parent) in node.processes.iter_mut().zip([0, 1, 2, 1]) {
+        process.parent = parent;
+    }
+    node.processes[1].pinned = true;
+    node.run(250);
+    node.run(250);
+    let is_pinned = [1, 2, 3, 4].map(|pid| node.verdict(pid) == Verdict::Stays(Stay::Pinned));
+    assert_eq!(is_pinned, [true, true, true, false]);
+}
+
+#[test]
+fn extreme_numbers_in_messages_cause_no_overflow() {
+    let mut rng = Rng::new(1);
+    let mut granted = 0;
+    for _ in 0..2000 {
+        let (mut source, mut target, id, claim) = reserving();
+        let mut vary = |usual: u64| rng.pick(&[usual, usual, usual, 0, u64::MAX]);
+        let history =
+            History { age_ms: vary(5000), spent_ms: vary(0), file_wait: vary(0), io_rate: vary(0) };
+        let claim = Claim {
+            weight: vary(claim.weight),
+            slowdown: vary(claim.slowdown),
+            relief: vary(claim.relief),
+            margin: vary(claim.margin),
+            file_wait: vary(0),
+            bytes: vary(claim.bytes),
+            holder: Some((1, vary(0))),
+            cost_ms: vary(claim.cost_ms),
+            speed: vary(ONE),
+            history,
+            ..claim
+        };
+        let reply = target.balancer.request(target.now, 0, &Request::Reserve(claim));
+        granted += u32::from(reply.granted);
+        target.processes.push(source.processes[claim.unit.pid as usize - 1]);
+        let (cpus, demand, speed) = (vary(1) as u32, vary(0), vary(ONE));
+        let capacity = Capacity { cpus, demand, speed, available: vary(GIB), ..reply.capacity };
+        source.balancer.reply(source.now, id, Some(Reply { capacity, ..reply }));
+        for _ in 0..3 {
+            source.run(250);
+            target.run(250);
+        }
+    }
+    assert!((1..2000).contains(&granted), "{granted}");
+}

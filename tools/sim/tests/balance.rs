@@ -1,0 +1,325 @@
+//! The load balancer's properties, on simulated clusters. All times are simulated.
+
+use holon_sim::balance::workload::{Lifetimes, Workload};
+use holon_sim::balance::{Cluster, Policy, Program, Setup};
+use sched_migrate::policy::balancer::{Cause, NodeId, ProcessId, Stay, Verdict};
+
+const ENDLESS: Program = Program::computing(f64::INFINITY);
+const MIB: u64 = 1 << 20;
+
+/// Runs a test with several seeds. `HOLON_FUZZ_ROUNDS` sets their number.
+fn with_seeds(setup: Setup, test: impl Fn(&mut Cluster)) {
+    let seeds = std::env::var("HOLON_FUZZ_ROUNDS").map_or(4, |it| it.parse().expect("a number"));
+    for seed in 0..seeds {
+        println!("seed {seed}, moves of {:?} s, loss {}", setup.move_time, setup.loss);
+        test(&mut Cluster::new(setup.clone(), seed));
+    }
+}
+
+/// Runs a test with the costs of real and of emulated machines.
+fn with_both_costs(nodes: usize, test: impl Fn(&mut Cluster)) {
+    with_seeds(Setup::new(nodes), &test);
+    with_seeds(Setup::emulated(nodes), &test);
+}
+
+fn start(cluster: &mut Cluster, home: NodeId, count: usize, program: Program) -> Vec<ProcessId> {
+    (0..count).map(|_| cluster.start(home, program)).collect()
+}
+
+fn causes(cluster: &Cluster) -> Vec<Cause> {
+    cluster.totals.moves.iter().map(|it| it.order.cause).collect()
+}
+
+#[track_caller]
+fn assert_stays(cluster: &mut Cluster, id: ProcessId, stay: Stay) {
+    let decision = cluster.explain(id).expect("the process is alive");
+    assert_eq!(decision.verdict, Verdict::Stays(stay), "{decision:?}");
+}
+
+/// Starts a process that has to leave node 0, because a pinned one computes there for a while.
+fn displace(cluster: &mut Cluster, program: Program, pinned_work: f64) -> ProcessId {
+    cluster.start(0, Program { pinned: true, ..Program::computing(pinned_work) });
+    cluster.start(0, program)
+}
+
+#[test]
+fn an_overloaded_node_reacts_within_about_a_second() {
+    with_seeds(Setup::new(2), |cluster| {
+        cluster.run_for(10.0);
+        start(cluster, 0, 4, ENDLESS);
+        cluster.run_for(3.0);
+        assert_eq!(cluster.spread(), [2, 2]);
+        assert!(cluster.totals.moves[0].at < 11.2, "{:?}", cluster.totals.moves);
+    });
+}
+
+#[test]
+fn three_tasks_on_two_nodes_come_to_rest() {
+    with_both_costs(2, |cluster| {
+        let tasks = start(cluster, 0, 3, ENDLESS);
+        cluster.run_for(600.0);
+        assert_eq!((cluster.spread(), causes(cluster)), (vec![2, 1], vec![Cause::Cpu]));
+        let at_home = tasks.into_iter().find(|id| cluster.node_of(*id) == Some(0));
+        assert_stays(cluster, at_home.expect("two are at home"), Stay::NoGain);
+    });
+}
+
+#[test]
+fn a_steady_load_settles_and_then_nothing_moves() {
+    let mut unequal = Setup::new(6);
+    for (machine, (cpus, speed)) in unequal.machines.iter_mut().zip([(2, 1.0), (4, 0.5), (1, 2.0)])
+    {
+        (machine.cpus, machine.speed) = (cpus, speed);
+    }
+    for setup in [Setup::new(6), Setup::emulated(6), Setup::new(6).unreliable(), unequal] {
+        with_seeds(setup, |cluster| {
+            start(cluster, 0, 11, ENDLESS);
+            start(cluster, 3, 4, ENDLESS);
+            cluster.run_for(120.0);
+            let settled = cluster.totals.moves.len();
+            assert!(cluster.spread().iter().all(|tasks| (1..=5).contains(tasks)));
+            cluster.run_for(600.0);
+            assert_eq!(cluster.totals.moves[settled..], []);
+            assert!(settled <= 15, "{settled} moves");
+        });
+    }
+}
+
+#[test]
+fn an_idle_cluster_neither_sends_nor_samples() {
+    with_seeds(Setup::new(16), |cluster| {
+        cluster.start(3, Program::shell());
+        cluster.start(4, ENDLESS);
+        cluster.run_for(5.0);
+        assert_eq!(cluster.totals.messages, 0);
+        start(cluster, 0, 8, Program::computing(3.0));
+        cluster.run_for(30.0);
+        let before = cluster.totals.clone();
+        assert!(before.finished == 8 && before.messages > 0);
+        cluster.run_for(60.0);
+        assert_eq!(cluster.totals, before);
+    });
+}
+
+#[test]
+fn workers_leave_and_their_shells_stay() {
+    with_both_costs(4, |cluster| {
+        let xargs = cluster.start(0, Program::shell());
+        let shells: Vec<_> = (0..4).map(|_| cluster.fork(xargs, Program::shell())).collect();
+        let workers: Vec<_> = shells.iter().map(|shell| cluster.fork(*shell, ENDLESS)).collect();
+        cluster.run_for(20.0);
+        assert_eq!(cluster.spread(), [1; 4]);
+        assert!(cluster.totals.moves.iter().all(|it| workers.contains(&it.order.unit)));
+        assert_stays(cluster, xargs, Stay::Scattered);
+    });
+}
+
+#[test]
+fn a_process_that_cannot_move_alone_moves_with_its_parent() {
+    with_both_costs(2, |cluster| {
+        let parent = displace(cluster, Program::shell(), f64::INFINITY);
+        let child = cluster.fork(parent, Program { needs_parent: true, ..ENDLESS });
+        cluster.run_for(60.0);
+        assert_eq!([parent, child].map(|id| cluster.node_of(id)), [Some(1); 2]);
+        assert_eq!((cluster.totals.failed_moves, cluster.totals.moves.len()), (1, 1));
+        assert_eq!(cluster.explain(child).map(|it| it.unit), Some(parent));
+    });
+}
+
+#[test]
+fn a_refused_process_is_tried_less_and_less_often() {
+    with_seeds(Setup::new(2), |cluster| {
+        let id = displace(cluster, Program { needs_parent: true, ..ENDLESS }, f64::INFINITY);
+        cluster.run_for(100.0);
+        assert_eq!(cluster.totals.failed_moves, 4);
+        assert_stays(cluster, id, Stay::Refused(None));
+    });
+}
+
+#[test]
+fn a_guest_tree_that_grows_is_split_by_its_home() {
+    with_both_costs(5, |cluster| {
+        let script = displace(cluster, ENDLESS, f64::INFINITY);
+        cluster.run_for(10.0);
+        assert_ne!(cluster.node_of(script), Some(0));
+        cluster.exec(script, Program::shell());
+        for _ in 0..4 {
+            cluster.fork(script, ENDLESS);
+        }
+        cluster.run_for(120.0);
+        assert_eq!((cluster.spread(), cluster.node_of(script)), (vec![1; 5], Some(0)));
+        assert_eq!(causes(cluster).iter().filter(|it| **it == Cause::Split).count(), 1);
+    });
+}
+
+#[test]
+fn guests_return_when_their_home_has_room() {
+    for sleeps in [false, true] {
+        with_both_costs(2, |cluster| {
+            let guest = displace(cluster, ENDLESS, 60.0);
+            cluster.run_for(50.0);
+            cluster.exec(guest, Program { sleeps, ..ENDLESS });
+            cluster.run_for(9.0);
+            assert_eq!(cluster.node_of(guest), Some(1));
+            cluster.run_for(15.0);
+            assert_eq!(causes(cluster), [Cause::Cpu, Cause::Home]);
+        });
+    }
+}
+
+#[test]
+fn a_process_that_writes_all_the_time_stays_at_home() {
+    with_both_costs(2, |cluster| {
+        let writers = start(cluster, 0, 4, Program { io_calls: 9000.0, ..ENDLESS });
+        cluster.run_for(30.0);
+        assert_eq!(cluster.totals.messages, 0);
+        assert_stays(cluster, writers[0], Stay::FileBound);
+    });
+}
+
+#[test]
+fn a_guest_that_turns_out_file_bound_returns_and_stays() {
+    with_both_costs(2, |cluster| {
+        let program = Program { io_calls: 100.0, home_requests: 3000.0, ..ENDLESS };
+        let id = displace(cluster, program, f64::INFINITY);
+        cluster.run_for(600.0);
+        assert_eq!((cluster.node_of(id), cluster.totals.moves.len()), (Some(0), 2));
+        assert!(cluster.totals.moves[1].at < 15.0, "{:?}", cluster.totals.moves);
+        assert_stays(cluster, id, Stay::FileBound);
+    });
+}
+
+#[test]
+fn forced_returns_cost_about_a_tenth_of_the_cpu_time() {
+    with_seeds(Setup::new(2), |cluster| {
+        displace(cluster, Program { needs_home_after: 0.5, ..ENDLESS }, f64::INFINITY);
+        cluster.run_for(300.0);
+        // It gets about 150 s of CPU time, and going there and back takes 0.6 s.
+        let returns = cluster.totals.forced_returns;
+        assert!((10..=28).contains(&returns), "{returns}");
+    });
+}
+
+#[test]
+fn a_thrashing_process_moves_to_the_holder_of_its_pages() {
+    for mut setup in [Setup::new(8), Setup::emulated(8)] {
+        setup.machines.iter_mut().for_each(|machine| machine.cpus = 4);
+        with_seeds(setup, |cluster| {
+            start(cluster, 0, 2, Program { bytes: 614 * MIB, ..ENDLESS });
+            cluster.run_for(60.0);
+            assert_eq!(causes(cluster), [Cause::Memory]);
+            assert_eq!(cluster.spread()[..2], [1, 1]);
+            cluster.run_for(300.0);
+            assert_eq!(causes(cluster), [Cause::Memory]);
+        });
+    }
+}
+
+#[test]
+fn a_holder_that_is_full_of_the_process_itself_takes_it() {
+    let mut setup = Setup::new(2);
+    setup.machines[1].memory = 2200 * MIB;
+    with_seeds(setup, |cluster| {
+        let id = cluster.start(0, Program { bytes: 2000 * MIB, ..ENDLESS });
+        cluster.run_for(120.0);
+        assert_eq!((cluster.node_of(id), causes(cluster)), (Some(1), vec![Cause::Memory]));
+    });
+}
+
+#[test]
+fn two_nodes_that_are_short_of_memory_do_not_trade() {
+    with_both_costs(2, |cluster| {
+        let program = Program { bytes: 614 * MIB, ..ENDLESS };
+        let tasks = [0, 1].map(|home| start(cluster, home, 2, program));
+        cluster.run_for(120.0);
+        assert_eq!(causes(cluster), []);
+        assert_stays(cluster, tasks[0][0], Stay::NoRoom);
+    });
+}
+
+#[test]
+fn a_node_that_was_lost_gets_no_guests_for_ten_minutes() {
+    with_seeds(Setup::new(2), |cluster| {
+        cluster.kill(1);
+        let tasks = start(cluster, 0, 2, ENDLESS);
+        cluster.run_for(600.0);
+        assert_eq!(cluster.spread(), [2, 0]);
+        assert_stays(cluster, tasks[0], Stay::NoPeer);
+        cluster.run_for(10.0);
+        assert_eq!(cluster.spread(), [1, 1]);
+    });
+}
+
+#[test]
+fn only_compatible_nodes_that_take_guests_get_any() {
+    let mut setup = Setup::new(4);
+    setup.machines[1].compatibility = 2;
+    setup.machines[2].takes_guests = false;
+    with_seeds(setup, |cluster| {
+        start(cluster, 0, 4, ENDLESS);
+        cluster.run_for(20.0);
+        assert_eq!(cluster.spread(), [2, 0, 0, 2]);
+        cluster.machine(3).takes_guests = false;
+        cluster.run_for(3.0);
+        assert_eq!(cluster.spread(), [4, 0, 0, 0], "a full home takes its own");
+        assert_eq!(causes(cluster)[2..], [Cause::Owner; 2]);
+    });
+}
+
+#[test]
+fn a_paused_node_neither_sheds_nor_takes_work() {
+    for paused in [0, 1] {
+        with_seeds(Setup::new(2), |cluster| {
+            cluster.set_paused(paused, true);
+            let tasks = start(cluster, 0, 2, ENDLESS);
+            cluster.run_for(10.0);
+            assert_stays(cluster, tasks[0], if paused == 0 { Stay::Paused } else { Stay::NoPeer });
+            cluster.set_paused(paused, false);
+            cluster.run_for(3.0);
+            assert_eq!(cluster.spread(), [1, 1]);
+        });
+    }
+}
+
+#[test]
+fn many_sources_do_not_flood_one_idle_node() {
+    with_both_costs(9, |cluster| {
+        for home in 1..9 {
+            start(cluster, home, 2, ENDLESS);
+        }
+        cluster.run_for(60.0);
+        assert_eq!((cluster.spread()[0], cluster.totals.moves.len()), (1, 1));
+    });
+}
+
+#[test]
+fn a_batch_finishes_in_little_more_than_half_the_time_on_two_nodes() {
+    let batch = Workload::Batch { tasks: 4, parallel: 4, work: 10.0 };
+    for seed in 0..4 {
+        assert!(batch.run(Setup::new(2), seed).seconds < 22.0, "seed {seed}");
+        assert!(batch.run(Setup::emulated(2), seed).seconds < 25.0, "seed {seed}");
+    }
+}
+
+fn pareto(seconds: f64, crashes: u32) -> Workload {
+    let lifetimes = Lifetimes::Pareto(1.0);
+    Workload::Arrivals { lifetimes, load: 0.7, one_hot_node: false, seconds, crashes }
+}
+
+#[test]
+fn balancing_helps_despite_lost_messages_and_crashes() {
+    let (load, setup) = (pareto(200.0, 2), Setup::new(32).unreliable());
+    let still = load.run(Setup { policy: Policy::NoMoves, ..setup.clone() }, 1);
+    let balanced = load.run(setup.clone(), 1);
+    let totals = &balanced.totals;
+    assert!(totals.lost_messages > 0 && totals.failed_moves > 0 && totals.killed > 0);
+    assert!(balanced.mean_slowdown < 0.9 * still.mean_slowdown);
+    assert!(balanced == load.run(setup, 1), "a seed gave two different runs");
+}
+
+#[test]
+fn a_thousand_nodes_do_as_well_as_sixty_four() {
+    let [small, large] = [64, 1000].map(|nodes| pareto(15.0, 1).run(Setup::new(nodes), 1));
+    assert!(large.mean_slowdown < 1.15 * small.mean_slowdown);
+    assert!(large.message_rate < 1.25 * small.message_rate);
+}
