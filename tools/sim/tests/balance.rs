@@ -319,7 +319,8 @@ fn balancing_helps_despite_lost_messages_and_crashes() {
 
 #[test]
 fn a_thousand_nodes_do_as_well_as_sixty_four() {
-    let [small, large] = [64, 1000].map(|nodes| pareto(15.0, 1).run(Setup::new(nodes), 1));
+    let [small, large] =
+        [64, 1000].map(|nodes| pareto(15.0, 1).run(Setup::new(nodes).unreliable(), 1));
     assert!(large.mean_slowdown < 1.15 * small.mean_slowdown);
     assert!(large.message_rate < 1.25 * small.message_rate);
 }

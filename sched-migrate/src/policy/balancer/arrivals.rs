@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 
 use netproto::time::{Duration, Instant};
 
-use super::fixed::sum;
+use super::fixed::{sum, whole_threads};
 use super::process::Process;
 use super::units::Unit;
 use super::{Cause, Claim, History, NodeId, ProcessId};
@@ -53,7 +53,7 @@ impl Arrivals {
             until: now.after(hold),
             history: History { spent_ms, ..claim.history },
             is_split: claim.cause == Cause::Split,
-            weight: claim.weight,
+            weight: whole_threads(claim.weight),
             bytes,
             seen: None,
         };

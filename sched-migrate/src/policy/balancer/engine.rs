@@ -7,7 +7,7 @@ use netproto::time::{Duration, Instant};
 
 use super::arrivals::Arrivals;
 use super::cost::Cost;
-use super::fixed::{sum, ONE};
+use super::fixed::sum;
 use super::load::Load;
 use super::peers::{Peers, REPLY_TIMEOUT};
 use super::plan::{Departure, Stage, THRASHING};

@@ -15,6 +15,12 @@ pub(super) fn sum(values: impl IntoIterator<Item = u64>) -> u64 {
     values.into_iter().fold(0, u64::saturating_add)
 }
 
+/// Rounds a demand up to whole threads if it is at least halfway there. The first measurements of
+/// a process are too low, because delay is credited only when it gets to run.
+pub(super) fn whole_threads(demand: u64) -> u64 {
+    (demand.saturating_add(ONE / 2) / ONE * ONE).max(demand)
+}
+
 pub(super) fn difference(a: u64, b: u64) -> i64 {
     let signed = |value| i64::try_from(value).unwrap_or(i64::MAX);
     signed(a) - signed(b)
@@ -24,7 +30,7 @@ pub(super) fn difference(a: u64, b: u64) -> i64 {
 /// as a value that held for `window`.
 pub(super) fn blend(average: u64, value: u64, elapsed: Duration, window: Duration) -> u64 {
     let total = elapsed.plus(window).as_ns();
-    // Rounding the step up lets the average reach a constant input exactly.
+    // Rounding the distance down lets the average reach a constant input exactly.
     let kept = scale(average.abs_diff(value), window.as_ns(), total);
     if average < value {
         value - kept

@@ -8,9 +8,9 @@ use core::ops::Range;
 use netproto::time::{Duration, Instant};
 
 use super::engine::{Balancer, FAST, SLOW};
-use super::fixed::{scale, sum, ONE};
+use super::fixed::{scale, sum, whole_threads, ONE};
 use super::rating::{burden, rate, stretch, Rating, FILE_BOUND, RISK, SLACK};
-use super::units::{Unit, ACTIVE};
+use super::units::Unit;
 use super::{Capacity, Cause, Claim, Decision, Figures, History, Move, NodeId, Request};
 use super::{Stay, Verdict};
 
@@ -130,7 +130,7 @@ impl Balancer {
     /// Describes a unit and what its departure would save here.
     fn claim(&self, now: Instant, unit: &Unit) -> Claim {
         let here = self.capacity();
-        let leaving = sum(self.departures.iter().map(|it| it.demand));
+        let leaving = sum(self.departures.iter().map(|it| whole_threads(it.demand)));
         let others = self.load.low().saturating_sub(leaving).saturating_sub(unit.demand);
         let stretch = stretch(sum([others, unit.demand]), here.cpus);
         let relief = burden(others, unit.demand, here.cpus);
@@ -148,8 +148,8 @@ impl Balancer {
         let bytes = sum([unit.resident, unit.swapped]);
         let cost = self.cost.of(bytes);
         let cause = if thrashes { Cause::Memory } else { Cause::Cpu };
-        // A sleeping guest gains nothing but safety, and returns when it could run at home.
-        let sleeps = unit.is_guest && unit.weight < ACTIVE;
+        // A guest that mostly sleeps gains nothing but safety, and returns when its home is free.
+        let sleeps = unit.is_guest && unit.weight < ONE / 3;
         let (weight, slowdown) =
             if sleeps { (ONE, ONE) } else { (unit.weight, sum([stretch, swap_wait, home_wait])) };
         Claim {
@@ -199,7 +199,7 @@ impl Balancer {
                 if matches!(it.stage, Stage::Reserving(..)) {
                     let figures = &it.order.figures;
                     let bytes = figures.bytes.saturating_sub(figures.bytes_there);
-                    capacity.demand = sum([capacity.demand, figures.weight]);
+                    capacity.demand = sum([capacity.demand, whole_threads(figures.weight)]);
                     capacity.available = capacity.available.saturating_sub(bytes);
                 }
             }

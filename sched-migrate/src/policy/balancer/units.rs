@@ -11,7 +11,7 @@ use super::process::Process;
 use super::{History, NodeId, ProcessId, Stay};
 
 /// A process that keeps fewer threads busy than this is not worth moving.
-pub(super) const ACTIVE: u64 = ONE / 10;
+const ACTIVE: u64 = ONE / 10;
 /// Bounds the waits per second of CPU time of a process that hardly runs.
 const WAIT_MAX: u64 = 100 * ONE;
 

@@ -47,13 +47,11 @@ fn main() -> ExitCode {
     heading("MEAN SLOWDOWN");
     let row = |name, setup, load| compare(name, &setup, load, seeds, |it| it.mean_slowdown);
     let pareto = arrivals(Lifetimes::Pareto(1.0), 0.7, false, 0);
-    for nodes in [2, 8, 64, 1000] {
+    for nodes in [2, 8, 64] {
         row("Pareto 1", Setup::new(nodes), pareto);
     }
-    for (nodes, crashes) in [(64, 3), (1000, 50)] {
-        let load = arrivals(Lifetimes::Pareto(1.0), 0.7, false, crashes);
-        row("Pareto 1, losses and crashes", Setup::new(nodes).unreliable(), load);
-    }
+    let crashing = |crashes| arrivals(Lifetimes::Pareto(1.0), 0.7, false, crashes);
+    row("Pareto 1, losses and crashes", Setup::new(64).unreliable(), crashing(3));
     row("Pareto 1, emulated", Setup::emulated(64), pareto);
     row("Pareto 0.69", Setup::new(64), arrivals(Lifetimes::Pareto(0.69), 0.7, false, 0));
     row("equal, 1 s", Setup::new(64), arrivals(Lifetimes::Equal(1.0), 0.7, false, 0));
@@ -74,5 +72,10 @@ fn main() -> ExitCode {
             compare(&name, &setup, load, seeds, |it| it.seconds);
         }
     }
+
+    println!();
+    heading("MEAN SLOWDOWN, LARGE CLUSTERS");
+    row("Pareto 1, losses and crashes", Setup::new(1000).unreliable(), crashing(50));
+    row("Pareto 1", Setup::new(1000), pareto);
     ExitCode::SUCCESS
 }
