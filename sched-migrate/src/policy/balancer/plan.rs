@@ -54,7 +54,7 @@ impl Balancer {
     pub(super) fn plan(&mut self, now: Instant) {
         self.peers.expire(now);
         let units = core::mem::take(&mut self.units);
-        // Small subtrees go first so that a job spreads, and old ones because they will run longest.
+        // Small subtrees go first so that a job spreads, and old ones because they last longest.
         let mut order: Vec<&Unit> = units.iter().filter(|unit| unit.is_separable()).collect();
         order.sort_by_key(|it| {
             (it.swap_wait < THRASHING, it.members.len(), Reverse(it.history.age_ms))
