@@ -253,8 +253,10 @@ impl Balancer {
         let (stay, try_parent) = match outcome {
             Outcome::Done { duration, bytes } => {
                 self.cost.learn(duration, bytes);
-                if departure.order.cause == Cause::Memory {
-                    self.memory_settled = now.after(MEMORY_SETTLING.plus(duration));
+                if departure.frees_memory(self.capacity().available) {
+                    // Its memory follows after the move, and is freed only then.
+                    let transfer = duration.max(self.cost.of(departure.order.figures.bytes));
+                    self.memory_settled = now.after(MEMORY_SETTLING.plus(transfer));
                 }
                 self.departures.push(Departure { stage: Stage::Gone, ..departure });
                 return;

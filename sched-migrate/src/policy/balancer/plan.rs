@@ -33,6 +33,13 @@ pub(super) struct Departure {
     pub(super) demand: u64,
 }
 
+impl Departure {
+    /// Whether it leaves for lack of memory, or at least doubles what is `available`.
+    pub(super) fn frees_memory(&self, available: u64) -> bool {
+        self.order.cause == Cause::Memory || self.order.figures.bytes > available
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
     /// The request with this ID was sent at this time.
@@ -137,7 +144,7 @@ impl Balancer {
         let queueing = sum([relief, scale(unit.weight, stretch - ONE, ONE)]);
 
         // Waiting for pages is no reason to move if they can come back, or soon can.
-        let makes_room = self.departures.iter().any(|it| it.order.cause == Cause::Memory);
+        let makes_room = self.departures.iter().any(|it| it.frees_memory(here.available));
         let is_short = unit.swapped > here.available && !makes_room && now >= self.memory_settled;
         let thrashes = is_short && unit.swap_wait >= THRASHING;
         let swap_wait = if thrashes { unit.per_cpu_second(unit.swap_wait) } else { 0 };

@@ -35,6 +35,8 @@ const EAGER: &str = ".then_some(";
 pub(super) fn check(file: &File, offences: &mut Vec<Offence>) {
     let folder = file.path.split_once("/src/").map_or("", |(folder, _)| folder);
     let is_kernel = ["kernel-mod", "kernel-mod/kapi"].contains(&folder) || PURE.contains(&folder);
+    // A cargo feature keeps the load balancer out of the module.
+    let is_kernel = is_kernel && !file.path.starts_with("sched-migrate/src/policy/balancer/");
     if !is_kernel || file.extension() != "rs" || file.is_test() {
         return;
     }
