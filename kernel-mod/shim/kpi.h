@@ -245,6 +245,7 @@ void kpi_guard_free(struct kpi_guard *guard);
 #include "kpi_task.h"
 #include "kpi_inspect.h"
 #include "kpi_creds.h"
+#include "kpi_balance.h"
 
 /* --- file --- */
 

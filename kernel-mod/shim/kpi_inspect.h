@@ -47,8 +47,11 @@ void kpi_leftovers(struct kpi_leftovers *out); /* own */
 /* --- jobs (job.c) --- */
 
 struct kpi_job;
-/* Records the settings of a job's namespaces and marks it as a job. NULL if out of memory. */
-struct kpi_job *kpi_job_register(struct task_struct *init, struct pid_namespace *ns);
+/*
+ * Records the settings of a job's namespaces and marks it as a job. NULL if out of memory. balanced
+ * is the job's number if kpi_load_list() is to report its processes, and otherwise 0.
+ */
+struct kpi_job *kpi_job_register(struct task_struct *init, struct pid_namespace *ns, u32 balanced);
 void kpi_job_unregister(struct kpi_job *job);
 
 /* --- process state and descriptors (inspect.c, files.c, sandbox.c) --- */

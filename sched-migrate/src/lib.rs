@@ -1,6 +1,7 @@
 //! Which process may move, where to, and how it is handed off exactly once.
 //!
 //! - [`eligible`]: the reasons why a process can't move, found before it is disturbed.
+//! - [`guard`]: which system calls a process of a balanced job may make away from home.
 //! - [`policy`]: which execs may be placed on another node, and which processes should move.
 //! - [`Mover`]: a node's part in all hand-offs: as the source, as the target, and as the origin
 //!   that keeps the directory. Messages, completions of local work, verdicts about peers and time
@@ -24,6 +25,7 @@ pub mod directory;
 pub mod effect;
 pub mod eligible;
 pub mod failure;
+pub mod guard;
 pub mod message;
 pub mod mover;
 pub mod phase;

@@ -33,7 +33,8 @@ pub struct Strings {
 pub trait Loader: Sync {
     /// The file is an image with this number.
     fn image(&self, own: &Own, bprm: Bprm<'_>, image: u64) -> Result;
-    /// The file is an ELF binary, and placement is on, or it is a set-id file or the helper's.
+    /// The file is an ELF binary, and placement is on, the caller's job is guarded, or the file is
+    /// set-ID or the restore helper.
     fn exec(&self, own: &Own, bprm: Bprm<'_>) -> Result;
 }
 
@@ -115,6 +116,12 @@ impl Bprm<'_> {
     pub fn gives_rights(&self) -> bool {
         // SAFETY: a live exec.
         unsafe { raw::kpi_bprm_gives_rights(self.0.as_ptr()) }
+    }
+
+    /// Whether the file is a 32-bit program.
+    pub fn is_compat(&self) -> bool {
+        // SAFETY: a live exec.
+        unsafe { raw::kpi_bprm_is_compat(self.0.as_ptr()) }
     }
 
     /// Whether the file gives capabilities.

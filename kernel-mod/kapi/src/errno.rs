@@ -57,6 +57,7 @@ numbers! {
     EPROTO = 71, "A peer broke the protocol.";
     EOVERFLOW = 75, "Does not fit.";
     EMSGSIZE = 90, "A message is too long.";
+    EREMOTE = 66, "The object is on another node.";
     EOPNOTSUPP = 95, "Not supported.";
     ENOBUFS = 105, "Too much is under way.";
     ENOTCONN = 107, "Not connected.";

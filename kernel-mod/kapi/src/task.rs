@@ -86,10 +86,12 @@ unsafe impl Send for JobNamespaces {}
 unsafe impl Sync for JobNamespaces {}
 
 impl JobNamespaces {
-    /// Registers the namespaces of `init`, which is process 1 of `ns`.
-    pub fn register(init: &Task, ns: &PidNs) -> Result<Self> {
+    /// Registers the namespaces of `init`, which is process 1 of `ns`. A balanced job gives its
+    /// number, under which [`crate::load::sample`] reports its processes.
+    pub fn register(init: &Task, ns: &PidNs, balanced: Option<u32>) -> Result<Self> {
+        let balanced = balanced.unwrap_or(0);
         // SAFETY: a live task and a live namespace.
-        let job = unsafe { raw::kpi_job_register(init.as_raw(), ns.0.as_ptr()) };
+        let job = unsafe { raw::kpi_job_register(init.as_raw(), ns.0.as_ptr(), balanced) };
         NonNull::new(job).map(Self).ok_or(Errno::ENOMEM)
     }
 }

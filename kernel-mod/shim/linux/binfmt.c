@@ -15,15 +15,21 @@
 #include <linux/xattr.h>
 
 #include "cpus_shim.h"
+#include "job_shim.h"
 
 static atomic_t placement = ATOMIC_INIT(0);
 /* A reference, so that no other file is ever taken for it. */
 static struct inode *helper;
 
+bool holon_is_helper(const struct inode *inode)
+{
+	return inode == READ_ONCE(helper);
+}
+
 static bool is_shown(const struct inode *inode)
 {
 	return atomic_read(&placement) || (inode->i_mode & (S_ISUID | S_ISGID)) ||
-	       inode == READ_ONCE(helper);
+	       holon_is_helper(inode) || kpi_syscall_guarded();
 }
 
 static int load(struct linux_binprm *bprm)
@@ -62,7 +68,12 @@ void kpi_helper_set(struct kpi_file *file)
 
 bool kpi_bprm_is_helper(struct linux_binprm *bprm)
 {
-	return file_inode(bprm->file) == READ_ONCE(helper);
+	return holon_is_helper(file_inode(bprm->file));
+}
+
+bool kpi_bprm_is_compat(struct linux_binprm *bprm)
+{
+	return bprm->buf[EI_CLASS] != ELFCLASS64;
 }
 
 /* As the kernel's own check of set-id files, but for what only the mount tells. */

@@ -12,6 +12,7 @@
 #include <linux/utsname.h>
 
 #include "job_shim.h"
+#include "syscall_guard_shim.h"
 
 /* The indexes of ipc_namespace.ids, from the private header ipc/util.h. */
 enum { JOB_IPC_SEM, JOB_IPC_MSG, JOB_IPC_SHM };
@@ -30,13 +31,17 @@ struct kpi_job {
 	struct rcu_head rcu;
 	struct pid_namespace *ns;
 	struct job_settings initial;
+	/* Only compared. The init pins it, and no process of the job outlives the init. */
+	const struct inode *init_program;
+	u32 balanced;
+	bool guarded; /* written under job_table_lock */
 };
 
 /* Keyed by PID namespace. Readers use RCU. */
 static DEFINE_HASHTABLE(job_table, 8);
 static DEFINE_SPINLOCK(job_table_lock);
 
-static const struct kpi_job *job_find(const struct pid_namespace *ns)
+static struct kpi_job *job_find(const struct pid_namespace *ns)
 {
 	struct kpi_job *job;
 
@@ -50,6 +55,56 @@ bool holon_in_job(struct task_struct *task)
 {
 	guard(rcu)();
 	return job_find(task_active_pid_ns(task));
+}
+
+u32 holon_job_balanced(struct task_struct *task)
+{
+	const struct kpi_job *job;
+
+	guard(rcu)();
+	job = job_find(task_active_pid_ns(task));
+	return job ? job->balanced : 0;
+}
+
+bool holon_job_is_guarded(void)
+{
+	const struct kpi_job *job;
+
+	guard(rcu)();
+	job = job_find(task_active_pid_ns(current));
+	return job && READ_ONCE(job->guarded);
+}
+
+bool holon_job_set_guarded(void)
+{
+	struct kpi_job *job;
+
+	guard(rcu)();
+	guard(spinlock)(&job_table_lock);
+	job = job_find(task_active_pid_ns(current));
+	if (!job || job->guarded)
+		return false;
+	WRITE_ONCE(job->guarded, true);
+	return true;
+}
+
+bool holon_job_is_init_program(const struct inode *inode)
+{
+	const struct kpi_job *job;
+
+	guard(rcu)();
+	job = job_find(task_active_pid_ns(current));
+	return job && job->init_program == inode;
+}
+
+/* The caller holds the task lock that keeps the address space alive. */
+static const struct inode *job_program_of(const struct task_struct *task)
+{
+	struct file *exe;
+
+	guard(rcu)();
+	exe = task->mm ? rcu_dereference(task->mm->exe_file) : NULL;
+	return exe ? file_inode(exe) : NULL;
 }
 
 /* The caller holds the task lock that keeps the nsproxy alive. */
@@ -73,16 +128,18 @@ static void job_settings_read(const struct nsproxy *proxy, const struct pid_name
 	};
 }
 
-struct kpi_job *kpi_job_register(struct task_struct *init, struct pid_namespace *ns)
+struct kpi_job *kpi_job_register(struct task_struct *init, struct pid_namespace *ns, u32 balanced)
 {
 	struct kpi_job *job = kzalloc(sizeof(*job), GFP_KERNEL);
 
 	if (!job)
 		return NULL;
 	job->ns = get_pid_ns(ns);
+	job->balanced = balanced;
 	task_lock(init);
 	if (init->nsproxy)
 		job_settings_read(init->nsproxy, ns, &job->initial);
+	job->init_program = job_program_of(init);
 	task_unlock(init);
 	guard(spinlock)(&job_table_lock);
 	hash_add_rcu(job_table, &job->node, (unsigned long)ns);
@@ -93,6 +150,8 @@ void kpi_job_unregister(struct kpi_job *job)
 {
 	scoped_guard(spinlock, &job_table_lock)
 		hash_del_rcu(&job->node);
+	if (job->guarded)
+		holon_syscall_guard_put();
 	put_pid_ns(job->ns);
 	kfree_rcu(job, rcu);
 }

@@ -8,6 +8,12 @@
 #include "kpi.h"
 
 bool holon_in_job(struct task_struct *task); /* does not sleep */
+u32 holon_job_balanced(struct task_struct *task); /* the number of a balanced job, or 0 */
+/* These three concern the caller's job, and do not sleep. */
+bool holon_job_is_guarded(void);
+bool holon_job_set_guarded(void); /* false if it was guarded already, or is not registered */
+bool holon_job_is_init_program(const struct inode *inode);
+bool holon_is_helper(const struct inode *inode); /* the restore helper's program; in binfmt.c */
 /* Fills in the facts about the namespaces of the job that has this init. */
 void holon_job_facts(struct task_struct *init, struct kpi_facts *f);
 

@@ -7,6 +7,7 @@
 #include <linux/namei.h>
 
 #include "probed.h"
+#include "syscall_guard_shim.h"
 #include "tree_shim.h"
 
 /* How often a name may come and go at home while one open tries to make or find it. */
@@ -38,10 +39,13 @@ static int tree_revalidate(struct inode *dir, const struct qstr *name, struct de
 			   unsigned int flags)
 {
 	struct inode *inode = d_inode_rcu(dentry);
-	s64 grant = tree_grant(dir, !(flags & LOOKUP_RCU));
+	int rc = holon_syscall_guard_lookup(dentry, name, flags);
 	void *found;
-	int rc;
+	s64 grant;
 
+	if (rc)
+		return rc;
+	grant = tree_grant(dir, !(flags & LOOKUP_RCU));
 	if (grant < 0)
 		return grant;
 	/* The kernel looks at owners and modes in the inode without asking us. */

@@ -9,7 +9,7 @@ use kapi::{
     exits, lock_class,
     module::Unloading,
     own::{self, Own},
-    park,
+    park, syscall,
     sysctl::Table,
     thread::KThread,
     Errno, Global, Mutex, Result,
@@ -17,7 +17,9 @@ use kapi::{
 use netproto::{AttemptId, Class, Message, Slot};
 
 use super::{
-    counters, driver, exec, ioctl, load as loader,
+    counters, driver, exec,
+    guard::Guard,
+    ioctl, load as loader,
     state::{self, Input, Proc},
 };
 use crate::{areas::Area, port::net::Down};
@@ -45,6 +47,7 @@ pub(crate) static AREA: Area = Area {
 /// What is registered while the module is loaded; dropped in this order.
 struct Doors {
     format: Option<Format>,
+    guard: Option<syscall::Installed>,
     _counters: Table,
     _hook: exits::Hook,
     _thread: KThread,
@@ -81,9 +84,10 @@ fn load() -> Result {
     let doors = DOORS.set(Mutex::new(lock_class!(c"holon-proc-doors"), None)?)?;
     let hook = exits::Hook::new(&proc.wake)?;
     let thread = KThread::spawn(c"holon-proc", move || driver::run(proc))?;
+    let guard = Some(syscall::Installed::new(&Guard)?);
     let format = Some(Format::new(&LOADER)?);
     *doors.lock() =
-        Some(Doors { format, _counters: counters::table()?, _hook: hook, _thread: thread });
+        Some(Doors { format, guard, _counters: counters::table()?, _hook: hook, _thread: thread });
     Ok(())
 }
 
@@ -94,9 +98,13 @@ fn unload(token: &Unloading) {
             if let Some(format) = doors.format.take() {
                 format.end(token);
             }
+            if let Some(guard) = doors.guard.take() {
+                guard.end(token);
+            }
         }
     }
     park::quiesce();
+    kapi::load::end(token);
     state::global().clear(token);
     DOORS.clear(token);
 }

@@ -10,7 +10,7 @@ use sched_migrate::{effect::Arrival, Step};
 use super::{
     again, events,
     incoming::{failure, Incoming, Member},
-    record::{Record, Role},
+    record::{HomeIds, Record, Role},
     state::{Input, Proc},
 };
 use crate::postcopy::space;
@@ -102,7 +102,17 @@ fn settle_in(
             .iter()
             .find(|it| ckpt::tree::is_in_former_group(&it.manifest.subject, all.clone()));
         let group = stayed.and_then(|it| it.task().ok()).as_ref().unwrap_or(&record.task).group();
-        record.state.lock().group = Some(group);
+        let subject = &member.manifest.subject;
+        let is_from_home = tables.jobs.get(process.job)?.home == incoming.source;
+        let ids = HomeIds {
+            parent: subject.parent_pid.0,
+            group: subject.group_pid.0,
+            session: subject.session_pid.0,
+        };
+        record.change(|state| {
+            state.group = Some(group);
+            state.home_ids = is_from_home.then_some(ids);
+        });
         return Ok(tables.records.insert(process, record)?);
     }
     if let Some(surrogate) = tables.records.remove(process) {

@@ -29,6 +29,10 @@ pub(crate) enum What {
     MappingAtHome,
     /// It has made very many synchronous requests for a file of the given home.
     FileSlow,
+    /// Its tree returns to the given home for a system call.
+    NeedsHome,
+    /// A system call failed, because the process could not return to the given home.
+    HomeRefused,
 }
 
 fn own() -> u32 {
@@ -50,6 +54,8 @@ pub(crate) fn process(process: GlobalPid, what: What, slot: Slot, detail: u64) {
         What::MappingRefused => uapi::PEV_MAPPING_REFUSED,
         What::MappingAtHome => uapi::PEV_MAPPING_AT_HOME,
         What::FileSlow => uapi::PEV_FILE_SLOW,
+        What::NeedsHome => uapi::PEV_NEEDS_HOME,
+        What::HomeRefused => uapi::PEV_HOME_REFUSED,
     };
     let event = uapi::EvProcess {
         job: process.job.0,

@@ -15,6 +15,7 @@ use kapi::{
     clock,
     fileref::FileRef,
     own::Own,
+    syscall,
     task::Task,
     Errno, Result,
 };
@@ -22,7 +23,7 @@ use netproto::{GlobalPid, RequestId, Slot};
 use sched_migrate::{source::Work, Failure, Reason, Request};
 
 use super::{
-    driver, facts,
+    driver, facts, guard,
     homeward::{self, Need},
     jobs,
     leaving::{Leaving, Verdict, What},
@@ -115,12 +116,19 @@ pub(crate) fn exec(own: &Own, bprm: &Bprm<'_>) -> Result {
         return surrogate::executes_helper(own, bprm, proc);
     }
     let path = bprm.file()?.path().map_err(|_| Errno::ENOEXEC)?;
-    let chosen = if bprm.gives_rights() {
+    // In a balanced job, file capabilities must work too, and a 32-bit program could never return.
+    let is_guarded = syscall::is_guarded();
+    let needs_home =
+        bprm.gives_rights() || is_guarded && (bprm.is_compat() || bprm.has_capabilities());
+    if needs_home && is_guarded && !syscall::is_vfork_child() {
+        return Err(guard::hold_exec());
+    }
+    let chosen = if needs_home {
         let moves = || if homeward::restarts(SetId) { Errno::ERESTARTNOINTR } else { Errno::EPERM };
         choose_home(proc)?.ok_or_else(moves)?
     } else {
         let called = bprm.name().map_err(|_| Errno::ENOEXEC)?;
-        choose(proc, &called, &path).ok_or(Errno::ENOEXEC)?
+        choose(proc, bprm, &called, &path).ok_or(Errno::ENOEXEC)?
     };
     // On this node, a set-ID program would silently run without its privileges.
     let stay = if chosen.gives_rights { Errno::EPERM } else { Errno::ENOEXEC };
@@ -142,7 +150,7 @@ pub(crate) fn exec(own: &Own, bprm: &Bprm<'_>) -> Result {
     }
 }
 
-fn choose(proc: &Proc, called: &[u8], path: &[u8]) -> Option<Chosen> {
+fn choose(proc: &Proc, bprm: &Bprm<'_>, called: &[u8], path: &[u8]) -> Option<Chosen> {
     let own = net::own_slot()?;
     let mut tables = proc.tables.lock();
     if !tables.placement.wants(called, path) {
@@ -150,7 +158,10 @@ fn choose(proc: &Proc, called: &[u8], path: &[u8]) -> Option<Chosen> {
     }
     let (job, process) = tables.jobs.current()?;
     let is_gathered = clock::now_ns() < job.place_from_ns || tables.is_moving(process);
-    if !job.place || is_gathered || !may_place(process, &tables) {
+    // Only the home splits a balanced job, so that each tree elsewhere can return as a whole.
+    // The guard does not know the calls of 32-bit programs.
+    let stays_balanced = job.is_guarded() || job.balance && bprm.is_compat();
+    if !job.place || stays_balanced || is_gathered || !may_place(process, &tables) {
         return None;
     }
     let (init, requester) = (job.init.clone(), job.user);

@@ -42,6 +42,11 @@ pub(crate) trait Need: Send + Sync + 'static {
         Ok(Vec::new())
     }
 
+    /// Whether the caller moves only as part of one of those, and never by itself.
+    fn takes_whole_tree(&self) -> bool {
+        false
+    }
+
     /// One of them has begun to move, or can't.
     fn tell(&self, _process: GlobalPid, _goes: bool) {}
 }
@@ -106,9 +111,11 @@ fn begin(start: &Start<'_>) -> Result {
         return Err(Errno::EPERM);
     }
     let (own, mut line) = (Task::current()?, start.need.processes()?);
-    line.retain(|other| other.identity() != own.identity() && own.goes_with(other));
-    line.try_reserve(1)?;
-    line.push(own);
+    if !start.need.takes_whole_tree() {
+        line.retain(|other| other.identity() != own.identity() && own.goes_with(other));
+        line.try_reserve(1)?;
+        line.push(own);
+    }
     match start.all(&line)? {
         Outcome::Goes => ways.with_own(key, |way| way.tries += 1),
         Outcome::Later | Outcome::Scattered => Ok(()),

@@ -5,6 +5,7 @@ use alloc::sync::Arc;
 
 use holon_uapi::proc as uapi;
 use kapi::{
+    syscall,
     task::Task,
     thread::{capable, CAP_SYS_ADMIN},
     uaccess::{self, UserSlice},
@@ -52,7 +53,8 @@ pub(super) fn attach(_file: &OpenFile, arg: u64) -> Result<u64> {
     let mut call: uapi::ImageAttach = take(arg)?;
     let incoming = incoming_of(call.image)?;
     let (task, tables) = (Task::current()?, &state::get()?.tables);
-    let caller = tables.lock().jobs.current().ok_or(Errno::EPERM)?.1;
+    let found = tables.lock().jobs.current().map(|(job, caller)| (caller, job.is_guarded()));
+    let (caller, is_guarded) = found.ok_or(Errno::EPERM)?;
     // Only the process with this very name, or the surrogate that was told to; and what they fork.
     let may = match caller == incoming.process {
         true => incoming.record.as_ref().is_none_or(|record| record.is_helper()),
@@ -60,6 +62,9 @@ pub(super) fn attach(_file: &OpenFile, arg: u64) -> Result<u64> {
     };
     if !may {
         return Err(Errno::EPERM);
+    }
+    if is_guarded {
+        syscall::guard_current_job()?;
     }
     let Some(member) = incoming.member(caller) else { return end_as_zombie(&incoming, caller.pid) };
     tables.lock().watch(caller, &task)?;

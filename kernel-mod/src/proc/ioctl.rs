@@ -3,7 +3,7 @@
 use alloc::{sync::Arc, vec::Vec};
 use core::time::Duration;
 
-use holon_uapi::{gate as gate_uapi, proc as uapi};
+use holon_uapi::{gate as gate_uapi, load::LOAD_LIST, proc as uapi};
 use kapi::{
     alloc::collected,
     clock,
@@ -27,7 +27,7 @@ use super::{
     members::{Member, Members, Trouble},
     paths,
     record::Role,
-    signals,
+    sample, signals,
     source::capture,
     state::{self, Helper, Input, Proc, Tables},
 };
@@ -57,6 +57,7 @@ pub(super) static RECORDS: &[Record] = &[
     Record::new(uapi::EXPLAIN, "explain", ADMIN, explain),
     Record::new(uapi::PROC_LIST, "proc_list", ADMIN, list::proc_list),
     Record::new(uapi::PROC_FIND, "proc_find", ADMIN, list::proc_find),
+    Record::new(LOAD_LIST, "load_list", ADMIN, sample::load_list),
     Record::new(uapi::IMAGE_ATTACH, "image_attach", None, images::attach),
     Record::new(uapi::IMAGE_READ, "image_read", None, images::read),
     Record::new(uapi::IMAGE_FILE, "image_file", None, images::file),
@@ -83,7 +84,7 @@ pub(super) fn process_of(job: u32, pid: i32) -> Result<GlobalPid> {
 
 fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
     let add: uapi::JobAdd = take(arg)?;
-    let unknown = add.flags & !uapi::JOB_PLACE;
+    let unknown = add.flags & !(uapi::JOB_PLACE | uapi::JOB_BALANCE);
     if add.job == 0 || unknown != 0 {
         return Err(Errno::EINVAL);
     }
@@ -91,15 +92,17 @@ fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
         .read_all(uapi::JOB_GROUPS_MAX * size_of::<u32>())?;
     let ns = PidNs::of_init(add.init_pid)?;
     let init = Task::find(&ns, 1)?;
+    let balance = add.flags & uapi::JOB_BALANCE != 0;
     let job = Job {
         id: JobId(add.job),
         home: slot_of(add.home)?,
-        _namespaces: JobNamespaces::register(&init, &ns)?,
+        _namespaces: JobNamespaces::register(&init, &ns, balance.then_some(add.job))?,
         user: add.user,
         groups,
         init,
         ns,
         place: add.flags & uapi::JOB_PLACE != 0,
+        balance,
         place_from_ns: 0,
     };
     state::get()?.tables.lock().jobs.add(job).map(|()| 0)
@@ -232,8 +235,7 @@ fn movable(
 ) -> core::result::Result<(Task, Task), Stays> {
     let (task, init) = {
         let tables = proc.tables.lock();
-        let record = tables.records.get(process);
-        if record.is_some_and(|record| record.role() == Role::Surrogate) {
+        if tables.is_surrogate(process) {
             return Err(Failure::NotHere.into());
         }
         let found = find(&tables, process).map_err(|_| Failure::Killed)?;

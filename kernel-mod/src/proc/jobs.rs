@@ -22,8 +22,17 @@ pub(crate) struct Job {
     pub(crate) init: Task,
     /// Execs of its processes may be placed.
     pub(crate) place: bool,
+    /// Its processes may be moved without a request, and must not notice.
+    pub(crate) balance: bool,
     /// Placement is suspended until this time.
     pub(crate) place_from_ns: u64,
+}
+
+impl Job {
+    /// Whether the system call guard applies to its processes on this node.
+    pub(crate) fn is_guarded(&self) -> bool {
+        self.balance && crate::port::net::own_slot() != Some(self.home)
+    }
 }
 
 /// Whether `gid` is none of the groups of a job's user, as after `sudo -g`. Locks the tables.

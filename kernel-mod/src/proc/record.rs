@@ -45,6 +45,14 @@ pub(crate) struct Helping {
     pub(crate) trusted: bool,
 }
 
+/// The parent, process group and session that a process has on its job's home.
+#[derive(Clone, Copy)]
+pub(crate) struct HomeIds {
+    pub(crate) parent: u32,
+    pub(crate) group: u32,
+    pub(crate) session: u32,
+}
+
 /// The mutable part of a [`Record`].
 pub(crate) struct State {
     pub(crate) role: Role,
@@ -54,6 +62,8 @@ pub(crate) struct State {
     /// Body: the process group that it was restored into. If it had left its surrogate's group
     /// before and descendants had stayed in it, the group that those were restored into.
     pub(crate) group: Option<u32>,
+    /// Body: its relatives at home, if it came from there.
+    pub(crate) home_ids: Option<HomeIds>,
     /// Surrogate: whether it led its process group when it became one.
     pub(crate) leads_group: bool,
     /// Surrogate: end like this.
@@ -105,6 +115,7 @@ impl Record {
             slot,
             epoch,
             group: None,
+            home_ids: None,
             leads_group: false,
             ended: None,
             stop: false,

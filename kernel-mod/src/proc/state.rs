@@ -13,8 +13,16 @@ use sched_migrate::{table::Table, Failure, Mover};
 use crate::{port::net, postcopy::space};
 
 use super::{
-    gate::Why, homeward::Ways, incoming::Incoming, jobs::Jobs, leaving::Leaving, look::Looks,
-    outbox::Outbox, place::Placement, record::Record, signals::LeftGroups,
+    gate::Why,
+    homeward::Ways,
+    incoming::Incoming,
+    jobs::Jobs,
+    leaving::Leaving,
+    look::Looks,
+    outbox::Outbox,
+    place::Placement,
+    record::{Record, Role},
+    signals::LeftGroups,
 };
 
 /// Bytes of a peer's messages that wait for the driver at most, with what each of them costs: some
@@ -240,6 +248,11 @@ impl Tables {
         }
         let watch = Watch::new(task, watch_id(process))?;
         Ok(self.watches.insert(process, watch)?)
+    }
+
+    /// Whether the task with this ID is the surrogate of a process that runs elsewhere.
+    pub(crate) fn is_surrogate(&self, process: GlobalPid) -> bool {
+        self.records.get(process).is_some_and(|record| record.role() == Role::Surrogate)
     }
 
     /// Whether a process is on its way out, or a running one above or below it.

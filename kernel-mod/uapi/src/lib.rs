@@ -9,6 +9,7 @@ pub mod base;
 pub mod event;
 pub mod file;
 pub mod gate;
+pub mod load;
 pub mod memory;
 pub mod number;
 pub mod proc;
@@ -24,6 +25,7 @@ mod tests {
             include_str!("event.rs"),
             include_str!("file.rs"),
             include_str!("gate.rs"),
+            include_str!("load.rs"),
             include_str!("memory.rs"),
             include_str!("number.rs"),
             include_str!("proc.rs"),
@@ -41,7 +43,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, print),
-            (7, 0xd95c_092f_864e_6be9),
+            (8, 0x869e_c45b_f1a9_04ee),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }

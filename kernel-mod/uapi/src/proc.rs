@@ -68,7 +68,7 @@ pub struct JobAdd {
     pub home: u32,
     /// Pid (in the caller's namespace) of the job init, which is pid 1 of the job's namespace here.
     pub init_pid: i32,
-    /// `JOB_PLACE`.
+    /// `JOB_PLACE`, `JOB_BALANCE`.
     pub flags: u32,
     /// UID of the job's user. Placing an exec counts as that user's request.
     pub user: u32,
@@ -81,6 +81,8 @@ pub struct JobAdd {
 pub const JOB_GROUPS_MAX: usize = 65_537;
 /// Exec placement is on for this job.
 pub const JOB_PLACE: u32 = 1;
+/// The job is balanced: away from home, its system calls are guarded and its execs are not placed.
+pub const JOB_BALANCE: u32 = 2;
 
 /// `JOB_DEL`.
 #[repr(C)]
@@ -432,6 +434,11 @@ pub const PEV_MAPPING_REFUSED: u32 = 6;
 pub const PEV_FILE_SLOW: u32 = 7;
 /// It goes to `slot`, to map a file of there that is written elsewhere too.
 pub const PEV_MAPPING_AT_HOME: u32 = 8;
+/// Its tree returns to `slot` for a system call. Detail: the number of the call, and in the upper
+/// half that of a `sched_migrate::guard::Cause`.
+pub const PEV_NEEDS_HOME: u32 = 9;
+/// Its system call failed, because it could not return to `slot`. Detail: as above.
+pub const PEV_HOME_REFUSED: u32 = 10;
 
 const _: () = {
     assert!(size_of::<JobAdd>() == 32);

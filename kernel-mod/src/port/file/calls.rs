@@ -101,6 +101,7 @@ impl Calls {
     pub(super) fn call(&self, ask: Ask, data: &[u8], ends: Ends) -> Result<Answer> {
         let (id, call) = self.begin(ask.slot, None)?;
         self.send(id, ask, data)?;
+        kapi::load::charge_request();
         let mode = match ends {
             Ends::Cancelled => Mode::Interruptible,
             Ends::Killed => Mode::Killable,

@@ -351,6 +351,7 @@ impl OwnerDriver {
         let waited = fetch.and_then(|fetch| fetch.ahead.as_mut()?.end_wait());
         let took = now().since(waited.unwrap_or(began));
         state.latency.record(took.as_ns());
+        kapi::load::charge_swap_wait(took.as_ns());
     }
 
     /// Whether others have had the pool's page for long, while this one was to take its place: they

@@ -221,6 +221,7 @@ impl View {
             can_be_cancelled,
         };
         counters::CALLS.add(1);
+        kapi::load::charge_request();
         with_caller(|caller| {
             let caller = caller.filter(|_| !ask.is_anonymous);
             let groups = caller.map_or(&[][..], |caller| caller.groups);

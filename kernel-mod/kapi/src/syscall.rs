@@ -1,0 +1,157 @@
+//! Hooks on the system calls of guarded jobs.
+
+use core::{marker::PhantomData, slice};
+
+use crate::{
+    errno::{to_code, Errno, Result},
+    global::Global,
+    module::Unloading,
+    panic::poisoned,
+    raw,
+};
+
+/// The IDs of the calling process, in its own PID namespace.
+pub use crate::raw::kpi_caller_ids as CallerIds;
+/// A call's number and arguments.
+pub use crate::raw::kpi_syscall as Syscall;
+
+/// What happens to a call.
+pub enum Action {
+    /// It runs.
+    Run,
+    /// It returns this result instead.
+    Return(Result<u32>),
+    /// It is made again, once the task work that the hook has added has run.
+    Restart,
+}
+
+/// What a descriptor refers to.
+pub enum FdClass {
+    /// An object of this node, or nothing.
+    Local,
+    /// A file of holonfs.
+    Holonfs,
+    /// A remote pipe or device.
+    Remote,
+    /// A remote regular file.
+    RemoteRegular,
+    /// A remote terminal.
+    Terminal,
+}
+
+/// Decides on calls. Both methods run in the calling task and may sleep.
+pub trait Hook: Sync {
+    /// A call has entered the kernel.
+    fn enter(&self, current: &Current, call: &Syscall) -> Action;
+    /// A call's path lookup enters the mount on this entry of the root directory.
+    fn lookup(&self, current: &Current, call: &Syscall, name: &[u8]) -> Action;
+}
+
+static HOOK: Global<&'static dyn Hook> = Global::new();
+
+/// The installed hook.
+pub struct Installed(());
+
+impl Installed {
+    /// Installs the hook. It sees no call until [`guard_current_job`] has been called.
+    pub fn new(hook: &'static dyn Hook) -> Result<Self> {
+        HOOK.set(hook)?;
+        // SAFETY: no condition on the caller.
+        Errno::check(unsafe { raw::kpi_syscall_guard_init() }).map(|_| Self(()))
+    }
+
+    /// Removes the hook, and waits until no task is inside it.
+    pub fn end(self, token: &Unloading) {
+        drop(self);
+        HOOK.clear(token);
+    }
+}
+
+impl Drop for Installed {
+    fn drop(&mut self) {
+        // SAFETY: initialized by `new`.
+        unsafe { raw::kpi_syscall_guard_fini() }
+    }
+}
+
+/// Shows the hook all calls that the caller's job makes on this node from now on.
+pub fn guard_current_job() -> Result {
+    // SAFETY: no condition on the caller.
+    Errno::check(unsafe { raw::kpi_syscall_guard_enable() }).map(drop)
+}
+
+/// Whether the hook sees the caller's calls.
+pub fn is_guarded() -> bool {
+    // SAFETY: no condition on the caller.
+    unsafe { raw::kpi_syscall_guarded() }
+}
+
+/// Whether the caller is the child of a `vfork` that has not completed.
+pub fn is_vfork_child() -> bool {
+    Current(PhantomData).ids().is_vfork_child
+}
+
+/// The task that is making a call.
+pub struct Current(PhantomData<*const ()>);
+
+impl Current {
+    /// Its IDs.
+    pub fn ids(&self) -> CallerIds {
+        let mut ids = CallerIds::default();
+        // SAFETY: a writable structure.
+        unsafe { raw::kpi_caller_ids_get(&raw mut ids) };
+        ids
+    }
+
+    /// What one of its descriptors refers to.
+    pub fn fd(&self, fd: u32) -> FdClass {
+        // SAFETY: a task in a system call has a descriptor table.
+        match unsafe { raw::kpi_fd_class(fd) } {
+            raw::KPI_FD_HOLONFS => FdClass::Holonfs,
+            raw::KPI_FD_REMOTE => FdClass::Remote,
+            raw::KPI_FD_REMOTE_REGULAR => FdClass::RemoteRegular,
+            raw::KPI_FD_TERMINAL => FdClass::Terminal,
+            _ => FdClass::Local,
+        }
+    }
+
+    /// Reads a NUL-terminated string. None if it is unreadable or does not fit.
+    pub fn string<'a>(&self, address: u64, buffer: &'a mut [u8]) -> Option<&'a [u8]> {
+        // SAFETY: a buffer of that length; the shim checks the user address.
+        let len = unsafe { raw::kpi_user_string(buffer.as_mut_ptr(), address, buffer.len()) };
+        let len = usize::try_from(len).ok().filter(|len| *len < buffer.len())?;
+        buffer.get(..len)
+    }
+}
+
+/// # Safety
+/// Both pointers are valid, and the calling task is entering that system call.
+#[no_mangle]
+unsafe extern "C" fn kapi_syscall_enter(call: *const Syscall, result: *mut i64) -> u32 {
+    let Some(hook) = HOOK.get().filter(|_| !poisoned()) else { return raw::KPI_SYSCALL_RUN };
+    // SAFETY: by the function's contract.
+    match hook.enter(&Current(PhantomData), unsafe { &*call }) {
+        Action::Run => raw::KPI_SYSCALL_RUN,
+        Action::Restart => raw::KPI_SYSCALL_RESTART,
+        Action::Return(value) => {
+            let value = value.map_or_else(|errno| i64::from(errno.code()), i64::from);
+            // SAFETY: by the function's contract.
+            unsafe { result.write(value) };
+            raw::KPI_SYSCALL_RETURN
+        }
+    }
+}
+
+/// # Safety
+/// `call` is the calling task's system call, and `name` has `len` bytes.
+#[no_mangle]
+unsafe extern "C" fn kapi_syscall_lookup(call: *const Syscall, name: *const u8, len: usize) -> i32 {
+    let Some(hook) = HOOK.get().filter(|_| !poisoned()) else { return 0 };
+    // SAFETY: by the function's contract.
+    let (call, name) = unsafe { (&*call, slice::from_raw_parts(name, len)) };
+    to_code(match hook.lookup(&Current(PhantomData), call, name) {
+        Action::Run => Ok(()),
+        Action::Restart => Err(Errno::ERESTARTNOINTR),
+        Action::Return(result) => result.map(drop),
+    })
+}

@@ -1,0 +1,60 @@
+/* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
+/* Load balancing: the system call guard and the scheduler's counters. Included by kpi.h. */
+#ifndef HOLON_KPI_BALANCE_H
+#define HOLON_KPI_BALANCE_H
+
+/* --- the system call guard (syscall_guard.c) --- */
+
+struct kpi_syscall {
+	u64 args[6];
+	u32 number;
+};
+
+/* The verdicts of kapi_syscall_enter(). */
+enum {
+	KPI_SYSCALL_RUN,
+	KPI_SYSCALL_RETURN, /* it is skipped, and returns *result */
+	KPI_SYSCALL_RESTART, /* it is skipped, and made again after the task's pending work */
+};
+
+enum { KPI_FD_LOCAL, KPI_FD_HOLONFS, KPI_FD_REMOTE, KPI_FD_REMOTE_REGULAR, KPI_FD_TERMINAL };
+
+/* IDs in the caller's PID namespace. */
+struct kpi_caller_ids {
+	u32 pid, parent, group, session;
+	bool is_vfork_child;
+};
+
+int kpi_syscall_guard_init(void);
+void kpi_syscall_guard_fini(void);
+/* Guards the caller's job on this node from now on, until the job is unregistered. Sleeps. */
+int kpi_syscall_guard_enable(void);
+bool kpi_syscall_guarded(void); /* whether that applies to the caller */
+void kpi_caller_ids_get(struct kpi_caller_ids *out);
+u32 kpi_fd_class(u32 fd);
+s64 kpi_user_string(u8 *out, u64 address, size_t len); /* as strncpy_from_user() */
+
+/* These run in the calling task's context, and may sleep. */
+u32 kapi_syscall_enter(const struct kpi_syscall *call, s64 *result);
+/* The call's path lookup enters the mount on this entry of the root. Returns 0 or its error. */
+int kapi_syscall_lookup(const struct kpi_syscall *call, const u8 *name, size_t len);
+
+/* --- load (load.c); the fields are described in uapi/src/load.rs --- */
+
+struct kpi_node_load {
+	u64 busy_ns;
+	u32 cpus, runnable;
+};
+
+struct kpi_load {
+	u64 run_ns, delay_ns, io_calls, requests, swap_wait_ns, pages;
+	u32 job, pid, parent, host_pid, threads;
+	u8 comm[16];
+};
+
+/* Fills in up to room processes of balanced jobs, and returns how many there are. Sleeps. */
+u32 kpi_load_list(struct kpi_node_load *node, struct kpi_load *list, u32 room);
+void kpi_load_charge(u64 requests, u64 swap_wait_ns); /* to the caller; does not sleep */
+void kpi_load_fini(void);
+
+#endif

@@ -1,0 +1,198 @@
+// SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
+/*
+ * Shows the system calls of guarded jobs to the module before they run, by a probe on the sys_enter
+ * tracepoint. A probe there puts every task of the node on the slow entry path, so it is registered
+ * only on nodes that have had a process of such a job, and only while that job exists.
+ */
+#include <linux/compat.h>
+#include <linux/file.h>
+#include <linux/namei.h>
+#include <linux/pid_namespace.h>
+#include <linux/sched/task_stack.h>
+#include <linux/tracepoint.h>
+#include <linux/uaccess.h>
+#include <linux/workqueue.h>
+#include <asm/syscall.h>
+
+#include "job_shim.h"
+#include "rfile_shim.h"
+#include "syscall_guard_shim.h"
+#include "tree_shim.h"
+
+/* Registering patches kernel text on all CPUs, which a series of short jobs should do only once. */
+#define GUARD_LINGER (60 * HZ)
+#define SYSCALL_INSN_LEN 2
+
+static struct tracepoint *guard_point;
+/* Protects guard_probing, and orders increments of guard_jobs against the unregistration. */
+static DEFINE_MUTEX(guard_mutex);
+static bool guard_probing;
+static atomic_t guard_jobs = ATOMIC_INIT(0);
+
+/* Whether the caller is the job's init, a fork of it or a restore helper. */
+static bool guard_is_helper(void)
+{
+	struct file *exe;
+
+	if (!current->mm)
+		return true;
+	guard(rcu)();
+	/* The caller's address space pins its executable. */
+	exe = rcu_dereference(current->mm->exe_file);
+	return !exe || holon_is_helper(file_inode(exe)) ||
+	       holon_job_is_init_program(file_inode(exe));
+}
+
+bool kpi_syscall_guarded(void)
+{
+	return atomic_read(&guard_jobs) && holon_job_is_guarded() && !guard_is_helper();
+}
+
+static void guard_read_call(struct pt_regs *regs, struct kpi_syscall *call)
+{
+	unsigned long args[6];
+
+	syscall_get_arguments(current, regs, args);
+	memcpy(call->args, args, sizeof(args));
+	/* The 32-bit calls have other numbers. They count as unknown. */
+	call->number = in_compat_syscall() ? U32_MAX : syscall_get_nr(current, regs);
+}
+
+static void guard_on_enter(void *data, struct pt_regs *regs, long number)
+{
+	struct kpi_syscall call;
+	s64 result;
+
+	if (number == -1 || !kpi_syscall_guarded())
+		return;
+	guard_read_call(regs, &call);
+	switch (kapi_syscall_enter(&call, &result)) {
+	case KPI_SYSCALL_RETURN:
+		regs->ax = result;
+		break;
+	case KPI_SYSCALL_RESTART:
+		/* The kernel ignores -ERESTARTNOINTR for a skipped call, so rewind by hand. */
+		regs->ax = regs->orig_ax;
+		regs->ip -= SYSCALL_INSN_LEN;
+		break;
+	default:
+		return;
+	}
+	/* The entry code reads the number again, and leaves the registers alone for this one. */
+	regs->orig_ax = -1;
+}
+
+int holon_syscall_guard_lookup(const struct dentry *dentry, const struct qstr *name,
+			       unsigned int flags)
+{
+	struct pt_regs *regs;
+	struct kpi_syscall call;
+
+	if (!d_mountpoint(dentry) || !IS_ROOT(READ_ONCE(dentry->d_parent)) ||
+	    !kpi_syscall_guarded())
+		return 0;
+	/* Only a call in progress still has the preset result. Task work can look up paths too. */
+	regs = task_pt_regs(current);
+	if (syscall_get_nr(current, regs) == -1 || regs->ax != -ENOSYS)
+		return 0;
+	if (flags & LOOKUP_RCU)
+		return -ECHILD;
+	guard_read_call(regs, &call);
+	return kapi_syscall_lookup(&call, name->name, name->len);
+}
+
+int kpi_syscall_guard_enable(void)
+{
+	if (holon_job_is_guarded())
+		return 0;
+	guard(mutex)(&guard_mutex);
+	if (!guard_probing) {
+		int rc = tracepoint_probe_register(guard_point, guard_on_enter, NULL);
+
+		if (rc)
+			return rc;
+		guard_probing = true;
+	}
+	atomic_inc(&guard_jobs);
+	if (!holon_job_set_guarded())
+		holon_syscall_guard_put();
+	return 0;
+}
+
+static void guard_stop_if_unused(struct work_struct *work)
+{
+	guard(mutex)(&guard_mutex);
+	if (guard_probing && !atomic_read(&guard_jobs)) {
+		tracepoint_probe_unregister(guard_point, guard_on_enter, NULL);
+		guard_probing = false;
+	}
+}
+
+static DECLARE_DELAYED_WORK(guard_stop, guard_stop_if_unused);
+
+void holon_syscall_guard_put(void)
+{
+	if (atomic_dec_and_test(&guard_jobs))
+		schedule_delayed_work(&guard_stop, GUARD_LINGER);
+}
+
+static void guard_match(struct tracepoint *tp, void *unused)
+{
+	if (!strcmp(tp->name, "sys_enter"))
+		guard_point = tp;
+}
+
+int kpi_syscall_guard_init(void)
+{
+	for_each_kernel_tracepoint(guard_match, NULL);
+	return guard_point ? 0 : -ENOENT;
+}
+
+/* Jobs that are unregistered after this call no longer schedule the work. */
+void kpi_syscall_guard_fini(void)
+{
+	disable_delayed_work_sync(&guard_stop);
+	if (guard_probing)
+		tracepoint_probe_unregister(guard_point, guard_on_enter, NULL);
+	guard_probing = false;
+	tracepoint_synchronize_unregister();
+}
+
+void kpi_caller_ids_get(struct kpi_caller_ids *out)
+{
+	guard(rcu)();
+	*out = (struct kpi_caller_ids){
+		.pid = task_tgid_vnr(current),
+		.parent = task_tgid_vnr(rcu_dereference(current->real_parent)),
+		.group = task_pgrp_vnr(current),
+		.session = task_session_vnr(current),
+		.is_vfork_child = !!current->vfork_done,
+	};
+}
+
+static u32 guard_remote_class(const struct kpi_file_info *info)
+{
+	if (info->kind == KPI_FILE_TTY)
+		return KPI_FD_TERMINAL;
+	return S_ISREG(info->mode) ? KPI_FD_REMOTE_REGULAR : KPI_FD_REMOTE;
+}
+
+u32 kpi_fd_class(u32 number)
+{
+	struct file *file = fget(number);
+	u32 class = KPI_FD_LOCAL;
+
+	if (!file)
+		return class;
+	if (holon_rfile_is(file))
+		class = guard_remote_class(&holon_rfile_of(file)->info);
+	else if (tree_is(file_inode(file)->i_sb))
+		class = KPI_FD_HOLONFS;
+	fput(file);
+	return class;
+}
+
+s64 kpi_user_string(u8 *out, u64 address, size_t len)
+{
+	return strncpy_from_user(out, u64_to_user_ptr(address), len);
+}

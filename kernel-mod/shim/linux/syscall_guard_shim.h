@@ -1,0 +1,16 @@
+/* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
+/* What syscall_guard.c offers to other shims. */
+#ifndef HOLON_SYSCALL_GUARD_SHIM_H
+#define HOLON_SYSCALL_GUARD_SHIM_H
+
+#include <linux/dcache.h>
+
+#include "kpi.h"
+
+/* A guarded job was unregistered. Does not sleep. */
+void holon_syscall_guard_put(void);
+/* For ->d_revalidate() of holonfs. Returns 0, or the error that ends the lookup. */
+int holon_syscall_guard_lookup(const struct dentry *dentry, const struct qstr *name,
+			       unsigned int flags);
+
+#endif

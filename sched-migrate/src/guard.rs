@@ -1,0 +1,152 @@
+//! The system call guard: decides which calls a process of a balanced job may make away from home.
+//!
+//! Nobody asked for the moves of such a process, so it must not notice them. Each call either has
+//! the same result on every node, is answered with the home's value, or makes the process return
+//! home first. The table is an allow-list: a call that it does not know goes home.
+//!
+//! This is not a security boundary. A program that changes a path while its call is in progress
+//! only gets the answer of the node that it runs on.
+
+mod arguments;
+mod calls;
+mod paths;
+#[cfg(test)]
+mod tests;
+
+use calls::{Call, Class};
+pub use paths::{enter, Mount, PATH_LEN_MAX};
+
+/// A system call as the program made it.
+#[derive(Clone, Copy, Debug)]
+pub struct Syscall {
+    /// Its x86-64 number.
+    pub number: u32,
+    /// Its arguments.
+    pub args: [u64; 6],
+}
+
+/// Where a call runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// On this node.
+    Local,
+    /// Nowhere: it returns this value, as it would at home.
+    Answer(u32),
+    /// At home if the process can return, and otherwise on this node.
+    PreferHome(Cause),
+    /// At home if the process can return. Otherwise it returns this value, which was the home's
+    /// answer when the process left.
+    HomeOrAnswer(Cause, u32),
+    /// At home. If the process cannot return, the call fails.
+    Home(Cause),
+}
+
+/// Why a call needs the home. The names appear in events, so they never change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// It creates or addresses a socket.
+    Network,
+    /// It uses System V IPC or a POSIX message queue.
+    Ipc,
+    /// It concerns a process that does not run on this node.
+    OtherProcess,
+    /// It reads or controls the terminal, or changes a process group or session.
+    JobControl,
+    /// Its path leads to a file of this node's `/proc`, `/sys` or `/dev`.
+    NodeFile,
+    /// It is an operation that holonfs or remote files do not support.
+    FileOperation,
+    /// It creates state that cannot migrate.
+    Pins,
+    /// It reads or changes other state of the machine, or is unknown.
+    Node,
+}
+
+impl Cause {
+    /// All causes, in the order of their numbers.
+    const ALL: [(Self, &'static str); 8] = [
+        (Self::Network, "network"),
+        (Self::Ipc, "ipc"),
+        (Self::OtherProcess, "other-process"),
+        (Self::JobControl, "job-control"),
+        (Self::NodeFile, "node-file"),
+        (Self::FileOperation, "file-operation"),
+        (Self::Pins, "immovable-state"),
+        (Self::Node, "node-state"),
+    ];
+
+    /// The number that the module sends to the daemon.
+    pub fn number(self) -> u32 {
+        (0..).zip(Self::ALL).find(|(_, (cause, _))| *cause == self).map_or(0, |(number, _)| number)
+    }
+
+    /// The name of the cause with this number.
+    pub fn name_of(number: u32) -> Option<&'static str> {
+        Self::ALL.get(usize::try_from(number).ok()?).map(|(_, name)| *name)
+    }
+}
+
+/// What a descriptor refers to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FileClass {
+    /// A terminal on another node.
+    Terminal,
+    /// A regular file that is forwarded to another node, such as a log shared with the parent.
+    RemoteRegular,
+    /// Any other remote file, such as a pipe.
+    Remote,
+    /// A file of holonfs.
+    Holonfs,
+    /// An object of this node, or nothing.
+    Local,
+}
+
+/// The process group or the session of a process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Membership {
+    /// Its process group.
+    Group,
+    /// Its session.
+    Session,
+}
+
+/// The process that makes a call. The guard asks only what the call depends on.
+pub trait Caller {
+    /// Its process ID in the job.
+    fn pid(&self) -> u32;
+    /// What one of its descriptors refers to.
+    fn file(&self, fd: u32) -> FileClass;
+    /// Whether the process or thread with this ID runs on this node. The job's init does not count.
+    fn runs_here(&self, id: u32) -> bool;
+    /// Whether its parent on this node is its real one.
+    fn has_parent_here(&self) -> bool;
+    /// The parent that it had at home, if this node knows it.
+    fn home_parent(&self) -> Option<u32>;
+    /// The ID that its group or session has at home, if this node knows it.
+    fn home_id(&self, of: Membership) -> Option<u32>;
+    /// Reads a word of its memory.
+    fn word(&self, address: u64) -> Option<u64>;
+    /// Reads a NUL-terminated string of its memory. None if it does not fit.
+    fn string<'a>(&self, address: u64, buffer: &'a mut [u8]) -> Option<&'a [u8]>;
+}
+
+/// Decides where a call runs, when it enters the kernel.
+pub fn check(syscall: &Syscall, caller: &dyn Caller) -> Verdict {
+    let Some(call) = Call::from_number(syscall.number) else { return Verdict::Home(Cause::Node) };
+    match call.class() {
+        Class::Local => Verdict::Local,
+        Class::ByArguments => arguments::check(call, &syscall.args, caller),
+        Class::PreferHome(cause) => Verdict::PreferHome(cause),
+        Class::Home(cause) => Verdict::Home(cause),
+    }
+}
+
+/// The name of a system call, if the guard knows it.
+pub fn call_name(number: u32) -> Option<&'static str> {
+    Call::from_number(number).map(Call::name)
+}
+
+/// An argument of type `int`. The kernel ignores the upper half of its register.
+fn int(argument: u64) -> u32 {
+    u32::try_from(argument & u64::from(u32::MAX)).unwrap_or(u32::MAX)
+}

@@ -1,0 +1,240 @@
+//! The system calls whose verdict depends on their arguments.
+
+use super::{
+    calls::Call,
+    int, Caller, Cause, FileClass, Membership,
+    Verdict::{self, Answer, Home, HomeOrAnswer, Local, PreferHome},
+    PATH_LEN_MAX,
+};
+
+pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict {
+    let [first, second, third, ..] = args.map(int);
+    let of_self = |pid| if pid == 0 { Local } else { process(pid, caller) };
+    match call {
+        Call::read | Call::readv | Call::preadv2 => read(caller.file(first)),
+        // A remote pipe is not a pipe to the kernel.
+        Call::splice => unless_remote(caller.file(first), unless_remote(caller.file(third), Local)),
+        Call::tee => unless_remote(caller.file(first), unless_remote(caller.file(second), Local)),
+        Call::sendfile => read(caller.file(second)),
+        Call::ioctl => ioctl(caller.file(first), second),
+        Call::fcntl => fcntl(second, || caller.file(first)),
+        Call::flock => lock(caller.file(first)),
+        Call::mmap => mmap(args, caller),
+        // The last three change the descriptor itself if their path is empty.
+        Call::vmsplice
+        | Call::ftruncate
+        | Call::fallocate
+        | Call::fchmod
+        | Call::fchown
+        | Call::fgetxattr
+        | Call::flistxattr
+        | Call::fsetxattr
+        | Call::fremovexattr
+        | Call::utimensat
+        | Call::fchownat
+        | Call::fchmodat2 => unless_remote(caller.file(first), Local),
+        Call::statfs => statfs(args[0], caller),
+        Call::clone => clone(args[0] & !EXIT_SIGNAL, caller),
+        Call::clone3 => caller.word(args[0]).map_or(Local, |flags| clone(flags, caller)),
+        Call::prctl => prctl(first, caller),
+        Call::getppid => match (parent(caller), caller.home_parent()) {
+            (Home(cause), Some(parent)) => HomeOrAnswer(cause, parent),
+            (verdict, _) => verdict,
+        },
+        Call::getpgrp => membership(0, Membership::Group, caller),
+        Call::getpgid => membership(first, Membership::Group, caller),
+        Call::getsid => membership(first, Membership::Session, caller),
+        // Zero and negative numbers address groups, and no process has them.
+        Call::kill | Call::tkill | Call::tgkill => process(first, caller),
+        Call::rt_sigqueueinfo | Call::rt_tgsigqueueinfo => process(first, caller),
+        Call::pidfd_open if caller.runs_here(first) => PreferHome(Cause::Pins),
+        Call::getpriority | Call::setpriority if first == PRIO_PROCESS => of_self(second),
+        Call::ioprio_get | Call::ioprio_set if first == IOPRIO_WHO_PROCESS => of_self(second),
+        Call::prlimit64
+        | Call::get_robust_list
+        | Call::sched_getaffinity
+        | Call::sched_getparam
+        | Call::sched_getscheduler
+        | Call::sched_getattr
+        | Call::sched_rr_get_interval => of_self(first),
+        _ => Home(Cause::OtherProcess),
+    }
+}
+
+const PRIO_PROCESS: u32 = 0;
+const IOPRIO_WHO_PROCESS: u32 = 1;
+
+fn process(id: u32, caller: &dyn Caller) -> Verdict {
+    if caller.runs_here(id) {
+        Local
+    } else {
+        Home(Cause::OtherProcess)
+    }
+}
+
+/// The home's answer cannot be cached, because a program polls it to notice its parent's death.
+fn parent(caller: &dyn Caller) -> Verdict {
+    if caller.has_parent_here() {
+        Local
+    } else {
+        Home(Cause::OtherProcess)
+    }
+}
+
+fn membership(pid: u32, of: Membership, caller: &dyn Caller) -> Verdict {
+    let is_own = pid == 0 || pid == caller.pid();
+    let id = if is_own { caller.home_id(of) } else { None };
+    id.map_or(Home(Cause::OtherProcess), Answer)
+}
+
+/// Only the terminal's own node can stop a background reader with `SIGTTIN`.
+fn read(file: FileClass) -> Verdict {
+    match file {
+        FileClass::Terminal => PreferHome(Cause::JobControl),
+        _ => Local,
+    }
+}
+
+fn unless_remote(file: FileClass, otherwise: Verdict) -> Verdict {
+    match file {
+        FileClass::Holonfs | FileClass::Local => otherwise,
+        _ => Home(Cause::FileOperation),
+    }
+}
+
+fn lock(file: FileClass) -> Verdict {
+    unless_remote(file, PreferHome(Cause::Pins))
+}
+
+fn ioctl(file: FileClass, request: u32) -> Verdict {
+    const TCGETS: u32 = 0x5401;
+    const TIOCGPGRP: u32 = 0x540f;
+    const TIOCGWINSZ: u32 = 0x5413;
+    const FIONBIO: u32 = 0x5421;
+    const FIONCLEX: u32 = 0x5450;
+    const FIOCLEX: u32 = 0x5451;
+    const FICLONE: u32 = 0x4004_9409;
+    const TCGETS2: u32 = 0x802c_542a;
+    match (file, request) {
+        (FileClass::Local, _) => Local,
+        (_, TCGETS | TCGETS2 | TIOCGPGRP | TIOCGWINSZ | FIONCLEX | FIOCLEX) => Local,
+        // `cp` tries a reflink for every file, and copies the data if that fails.
+        (FileClass::Holonfs, FICLONE | FIONBIO) => Local,
+        (FileClass::Terminal, _) => PreferHome(Cause::JobControl),
+        _ => Home(Cause::FileOperation),
+    }
+}
+
+fn fcntl(command: u32, file: impl Fn() -> FileClass) -> Verdict {
+    const DUPFD: u32 = 0;
+    const GETFL: u32 = 3;
+    const SETFL: u32 = 4;
+    const GETLK: u32 = 5;
+    const SETLKW: u32 = 7;
+    const OFD_GETLK: u32 = 36;
+    const OFD_SETLKW: u32 = 38;
+    const DUPFD_CLOEXEC: u32 = 1030;
+    const SETPIPE_SZ: u32 = 1031;
+    const GETPIPE_SZ: u32 = 1032;
+    match command {
+        DUPFD..=GETFL | DUPFD_CLOEXEC => Local,
+        // The status flags of a remote file are separate on each node.
+        SETFL if unless_remote(file(), Local) != Local => PreferHome(Cause::FileOperation),
+        SETFL | SETPIPE_SZ | GETPIPE_SZ => unless_remote(file(), Local),
+        GETLK..=SETLKW | OFD_GETLK..=OFD_SETLKW => lock(file()),
+        _ if file() == FileClass::Local => PreferHome(Cause::Pins),
+        _ => Home(Cause::FileOperation),
+    }
+}
+
+fn mmap(args: &[u64; 6], caller: &dyn Caller) -> Verdict {
+    const PROT_WRITE: u64 = 0x2;
+    const SHARED: u64 = 0x1;
+    const ANONYMOUS: u64 = 0x20;
+    const HUGETLB: u64 = 0x4_0000;
+    /// The most shared memory that can migrate.
+    const SHARED_LEN_MAX: u64 = 16 << 20;
+    let [_, len, protection, flags, fd, _] = *args;
+    let pins = |does| if does { PreferHome(Cause::Pins) } else { Local };
+    let is_shared = flags & SHARED != 0;
+    if flags & HUGETLB != 0 {
+        Home(Cause::Node)
+    } else if flags & ANONYMOUS != 0 {
+        pins(is_shared && len > SHARED_LEN_MAX)
+    } else {
+        unless_remote(caller.file(int(fd)), pins(is_shared && protection & PROT_WRITE != 0))
+    }
+}
+
+/// holonfs reports its own type. libselinux looks for its file system whenever `ls`, `cp` or `sed`
+/// starts, and what it finds is a property of the kernel.
+fn statfs(path: u64, caller: &dyn Caller) -> Verdict {
+    match caller.string(path, &mut [0; PATH_LEN_MAX]) {
+        Some(b"/sys/fs/selinux" | b"/selinux") => Local,
+        _ => Home(Cause::FileOperation),
+    }
+}
+
+const EXIT_SIGNAL: u64 = 0xff;
+
+fn clone(flags: u64, caller: &dyn Caller) -> Verdict {
+    const VM: u64 = 0x100;
+    const FS: u64 = 0x200;
+    const FILES: u64 = 0x400;
+    const PIDFD: u64 = 0x1000;
+    const VFORK: u64 = 0x4000;
+    const PARENT: u64 = 0x8000;
+    const THREAD: u64 = 0x1_0000;
+    /// The flags up to `CLONE_CHILD_SETTID` other than `CLONE_NEWNS`, and `CLONE_CLEAR_SIGHAND`.
+    /// The others create namespaces, choose a cgroup, or are newer than this table.
+    const KNOWN: u64 = 0x1_01fd_ff00;
+    let shares = flags & (VM | FS | FILES) != 0 && flags & (THREAD | VFORK) == 0;
+    if flags & !KNOWN != 0 {
+        Home(Cause::Node)
+    } else if flags & PARENT != 0 {
+        parent(caller)
+    } else if shares || flags & PIDFD != 0 {
+        PreferHome(Cause::Pins)
+    } else {
+        Local
+    }
+}
+
+fn prctl(option: u32, caller: &dyn Caller) -> Verdict {
+    const SET_PDEATHSIG: u32 = 1;
+    /// Options whose state migrates: `PR_GET_PDEATHSIG`, the dumpable flag, kept capabilities, the
+    /// name, `PR_GET_SECCOMP`, the bounding set, secure bits, timer slack, the subreaper flag,
+    /// `no_new_privs`, huge pages, ambient capabilities, the futex hash, `PR_GET_AUXV` and
+    /// `PR_SET_VMA`.
+    const MIGRATING: &[u32] = &[
+        2,
+        3,
+        4,
+        7,
+        8,
+        15,
+        16,
+        21,
+        23,
+        24,
+        27,
+        28,
+        29,
+        30,
+        36,
+        37,
+        38,
+        39,
+        41,
+        42,
+        47,
+        78,
+        0x4155_5856,
+        0x5356_4d41,
+    ];
+    match option {
+        SET_PDEATHSIG => parent(caller),
+        _ if MIGRATING.contains(&option) => Local,
+        _ => PreferHome(Cause::Pins),
+    }
+}

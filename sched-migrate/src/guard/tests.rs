@@ -1,0 +1,152 @@
+use super::{Verdict::*, *};
+
+/// Process 20, which has moved here alone. Its child 21 runs here too.
+struct Moved {
+    path: &'static str,
+}
+
+const TERMINAL: u64 = 0;
+const PIPE: u64 = 1;
+const LOG: u64 = 2;
+const FILE: u64 = 3;
+const LOCAL_PIPE: u64 = 4;
+
+impl Caller for Moved {
+    fn pid(&self) -> u32 {
+        20
+    }
+
+    fn file(&self, fd: u32) -> FileClass {
+        match u64::from(fd) {
+            TERMINAL => FileClass::Terminal,
+            PIPE => FileClass::Remote,
+            LOG => FileClass::RemoteRegular,
+            FILE => FileClass::Holonfs,
+            _ => FileClass::Local,
+        }
+    }
+
+    fn runs_here(&self, id: u32) -> bool {
+        matches!(id, 20 | 21)
+    }
+
+    fn has_parent_here(&self) -> bool {
+        false
+    }
+
+    fn home_parent(&self) -> Option<u32> {
+        Some(5)
+    }
+
+    fn home_id(&self, of: Membership) -> Option<u32> {
+        (of == Membership::Group).then_some(7)
+    }
+
+    fn word(&self, address: u64) -> Option<u64> {
+        Some(address)
+    }
+
+    fn string<'a>(&self, _address: u64, buffer: &'a mut [u8]) -> Option<&'a [u8]> {
+        let room = buffer.get_mut(..self.path.len())?;
+        room.copy_from_slice(self.path.as_bytes());
+        Some(room)
+    }
+}
+
+fn syscall(name: &str, given: &[u64]) -> Syscall {
+    let number = (0..512).find(|number| call_name(*number) == Some(name)).expect(name);
+    let mut args = [0; 6];
+    args.iter_mut().zip(given).for_each(|(arg, value)| *arg = *value);
+    Syscall { number, args }
+}
+
+fn verdict(name: &str, args: &[u64]) -> Verdict {
+    check(&syscall(name, args), &Moved { path: "/home" })
+}
+
+fn stays(name: &str, args: &[u64], mount: Mount, path: &'static str) -> bool {
+    enter(mount, &syscall(name, args), &Moved { path }) == Local
+}
+
+#[test]
+fn unknown_calls_and_sockets_go_home() {
+    let unknown = Syscall { number: 9999, args: [0; 6] };
+    assert_eq!(check(&unknown, &Moved { path: "" }), Home(Cause::Node));
+    assert_eq!(verdict("socket", &[2, 1]), Home(Cause::Network));
+    assert_eq!(verdict("epoll_create1", &[]), PreferHome(Cause::Pins));
+    assert_eq!(verdict("write", &[TERMINAL]), Local);
+}
+
+#[test]
+fn only_processes_on_this_node_are_signalled_from_here() {
+    assert_eq!(verdict("kill", &[21, 15]), Local);
+    for target in [0, 1, 5, u64::MAX, 21u64.wrapping_neg()] {
+        assert_eq!(verdict("kill", &[target, 15]), Home(Cause::OtherProcess), "{target}");
+    }
+    assert_eq!(verdict("prlimit64", &[0]), Local);
+    assert_eq!(verdict("setpriority", &[1, 0]), Home(Cause::OtherProcess));
+}
+
+#[test]
+fn relatives_have_the_numbers_of_the_home() {
+    assert_eq!(verdict("getpgrp", &[]), Answer(7));
+    assert_eq!(verdict("getpgid", &[20]), Answer(7));
+    assert_eq!(verdict("getsid", &[0]), Home(Cause::OtherProcess));
+    assert_eq!(verdict("getppid", &[]), HomeOrAnswer(Cause::OtherProcess, 5));
+    assert_eq!(verdict("prctl", &[1, 9]), Home(Cause::OtherProcess));
+}
+
+#[test]
+fn the_kind_of_file_decides() {
+    assert_eq!(verdict("read", &[TERMINAL]), PreferHome(Cause::JobControl));
+    assert_eq!(verdict("read", &[PIPE | 1 << 40]), Local);
+    assert_eq!(verdict("ioctl", &[TERMINAL, 0x5401]), Local);
+    assert_eq!(verdict("ioctl", &[TERMINAL, 0x5402]), PreferHome(Cause::JobControl));
+    assert_eq!(verdict("ioctl", &[PIPE, 0x541b]), Home(Cause::FileOperation));
+    assert_eq!(verdict("ioctl", &[LOCAL_PIPE, 0x541b]), Local);
+    assert_eq!(verdict("fcntl", &[PIPE, 4]), PreferHome(Cause::FileOperation));
+    assert_eq!(verdict("splice", &[FILE, 0, PIPE]), Home(Cause::FileOperation));
+    assert_eq!(verdict("utimensat", &[LOG, 0]), Home(Cause::FileOperation));
+    assert_eq!(verdict("fcntl", &[FILE, 6]), PreferHome(Cause::Pins));
+    assert_eq!(verdict("mmap", &[0, 4096, 3, 2, FILE]), Local);
+    assert_eq!(verdict("mmap", &[0, 4096, 3, 1, FILE]), PreferHome(Cause::Pins));
+    assert_eq!(verdict("mmap", &[0, 4096, 1, 2, PIPE]), Home(Cause::FileOperation));
+}
+
+#[test]
+fn threads_and_children_start_here_but_containers_do_not() {
+    for flags in [0x3d_0f00, 0x120_0000, 0x4100] {
+        assert_eq!(verdict("clone", &[flags | 17]), Local, "{flags:#x}");
+        assert_eq!(verdict("clone3", &[flags]), Local, "{flags:#x}");
+    }
+    assert_eq!(verdict("clone3", &[0x1000_0000]), Home(Cause::Node));
+    assert_eq!(verdict("clone3", &[1 << 37]), Home(Cause::Node));
+    assert_eq!(verdict("clone", &[0x400]), PreferHome(Cause::Pins));
+}
+
+#[test]
+fn only_listed_paths_of_the_node_are_used_here() {
+    let (read, write) = (&[0, 0, 0][..], &[0, 0, 1][..]);
+    assert!(stays("openat", write, Mount::Dev, "/dev/null"));
+    assert!(stays("openat", write, Mount::Proc, "/dev/fd/63"));
+    assert!(stays("openat", read, Mount::Proc, "/proc/20/maps"));
+    assert!(stays("openat", read, Mount::Proc, "/proc/sys/vm/overcommit_memory"));
+    assert!(stays("unlink", &[], Mount::Dev, "/dev/shm/sem.a"));
+    assert!(!stays("openat", write, Mount::Proc, "/proc/sys/vm/overcommit_memory"));
+    assert!(stays("openat", write, Mount::Dev, "/dev/stdout"));
+    assert!(!stays("openat", write, Mount::Dev, "/dev/stderr"));
+    assert!(!stays("unlink", &[], Mount::Dev, "/dev/null"));
+    for path in ["/proc", "/proc/5/maps", "/proc/self/stat", "/etc/mtab", "/dev/shm/link"] {
+        assert!(!stays("openat", read, Mount::Proc, path), "{path}");
+    }
+    for path in ["/dev/nvidia0", "/dev/ptmx", "/dev/shm/../sda", "dev/null"] {
+        assert!(!stays("openat", read, Mount::Dev, path), "{path}");
+    }
+}
+
+#[test]
+fn causes_have_stable_numbers() {
+    assert_eq!(Cause::name_of(Cause::Network.number()), Some("network"));
+    assert_eq!(Cause::name_of(Cause::Node.number()), Some("node-state"));
+    assert_eq!(Cause::name_of(8), None);
+}
