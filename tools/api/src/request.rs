@@ -4,8 +4,8 @@ use crate::arg::Arg;
 use crate::error::ApiError;
 use crate::id::ProcessId;
 use crate::rows::{
-    Blast, DrainResult, EventRow, Explanation, JobRow, List, MemoryRow, Moved, NodeRow, ProcessRow,
-    Status,
+    BalanceRow, Blast, DrainResult, EventRow, Explanation, JobRow, List, MemoryRow, Moved, NodeRow,
+    ProcessRow, Status,
 };
 use serde::{Deserialize, Serialize};
 
@@ -55,6 +55,20 @@ pub enum Request {
     Explain {
         /// The process.
         process: ProcessId,
+    },
+    /// What the load balancers see.
+    Balance,
+    /// Pause or resume load balancing on all nodes.
+    BalancePause {
+        /// Whether to pause.
+        paused: bool,
+    },
+    /// Keep the load balancer from moving a process and its descendants, or allow it again.
+    Pin {
+        /// The process.
+        process: ProcessId,
+        /// Whether to pin it.
+        pinned: bool,
     },
     /// Move everything off a node.
     Drain {
@@ -112,6 +126,9 @@ pub struct RunSpec {
     pub detach: bool,
     /// Make a terminal for the job.
     pub terminal: Option<WindowSize>,
+    /// Whether the job is balanced. If the user has not said, its first home decides.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub balance: Option<bool>,
 }
 
 /// The request of a client that reconnects to its job.
@@ -203,6 +220,8 @@ pub enum Reply {
     Processes(List<ProcessRow>),
     /// To [`Request::Memory`].
     Memory(List<MemoryRow>),
+    /// To [`Request::Balance`].
+    Balance(List<BalanceRow>),
     /// To [`Request::Blast`].
     Blast(Box<Blast>),
     /// To [`Request::Events`]; with `follow`, many.

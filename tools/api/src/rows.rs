@@ -3,8 +3,10 @@
 //! Daemons also send these records to each other. A missing field takes its default value, so a
 //! node of another version still appears in lists.
 
+mod balance;
 mod memory;
 
+pub use balance::{BalanceRow, DecisionRow};
 pub use memory::{Blast, Hurt, Latencies, MemoryPeer, MemoryRow};
 
 use crate::id::ProcessId;
@@ -115,6 +117,8 @@ pub struct JobRow {
     pub uid: u32,
     /// `never` or `exec`.
     pub restart: String,
+    /// Whether its processes move by themselves.
+    pub balance: bool,
     /// `running`, `finishing` (the command ended, others run), `ended`, `lost`.
     pub state: String,
     /// Its processes now.
@@ -287,7 +291,7 @@ impl Status {
 }
 
 /// Whether a process can move now.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Explanation {
     /// The process.
@@ -300,6 +304,9 @@ pub struct Explanation {
     pub reasons: Vec<Reason>,
     /// What was refused or slow on this node because its files are at home: kinds of events.
     pub files: Vec<Reason>,
+    /// The load balancer's latest decision on it, if its job is balanced.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub balance: Option<DecisionRow>,
 }
 
 /// A cause with a stable name and a description, such as a migration blocker.

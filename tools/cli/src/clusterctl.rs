@@ -62,6 +62,15 @@ pub enum Command {
     /// Without --detach, clusterctl forwards input, output and signals, and exits with the
     /// command's exit status.
     Run(RunArgs),
+    /// Start your shell as a balanced job, so that all commands in it can use the cluster
+    ///
+    /// The shell is $SHELL. It stays on this node, and its busy commands move to other nodes when
+    /// this one is overloaded.
+    Shell {
+        /// Use NODE as the job's home instead of this node
+        #[arg(long, value_name = "NODE")]
+        on: Option<String>,
+    },
     /// Show the state of the cluster and any problems
     ///
     /// The exit status is 0 if all nodes are up and there are no problems. It is 11 if there are
@@ -75,6 +84,8 @@ pub enum Command {
         watch: bool,
     },
     /// Move a running process and its descendants, or a whole job, to another node
+    ///
+    /// In a balanced job this also pins the process, so that the load balancer leaves it there.
     Migrate {
         /// A process, such as 3.17, or a job, such as 3
         #[arg(value_name = "JOB[.PID]")]
@@ -82,6 +93,27 @@ pub enum Command {
         /// The target node, or "home" for the job's home node
         #[arg(long, value_name = "NODE")]
         to: String,
+    },
+    /// Show the load of each node, and why each busy process moves or stays
+    Balance {
+        /// Pause or resume instead.
+        #[command(subcommand)]
+        command: Option<BalanceCommand>,
+    },
+    /// Keep the load balancer from moving a process and its descendants
+    ///
+    /// The pin ends when the process exits, or when it leaves the node because of a drain or a
+    /// system call that needs its home.
+    Pin {
+        /// The process, such as 3.17
+        #[arg(value_name = "JOB.PID")]
+        process: ProcessId,
+    },
+    /// Let the load balancer move a pinned process again
+    Unpin {
+        /// The process, such as 3.17
+        #[arg(value_name = "JOB.PID")]
+        process: ProcessId,
     },
     /// Cordon a node and move its processes to other nodes
     ///
@@ -125,7 +157,7 @@ pub enum Command {
 }
 
 /// The arguments of `run`.
-#[derive(ClapArgs, Debug)]
+#[derive(ClapArgs, Debug, Default)]
 pub struct RunArgs {
     /// Use NODE as the job's home instead of this node
     #[arg(long, value_name = "NODE")]
@@ -133,6 +165,14 @@ pub struct RunArgs {
     /// What to do if a node failure ends the job
     #[arg(long, value_enum, default_value_t = RestartArg::Never)]
     pub restart: RestartArg,
+    /// Let the job's processes move to other nodes by themselves when their node is overloaded
+    ///
+    /// The default is set by the key "jobs" under [balance] in nodes.toml.
+    #[arg(long, overrides_with = "no_balance")]
+    pub balance: bool,
+    /// Move the job's processes only on request
+    #[arg(long, overrides_with = "balance")]
+    pub no_balance: bool,
     /// Run as this user, given by name or UID (root only)
     #[arg(long, value_name = "USER")]
     pub uid: Option<String>,
@@ -154,9 +194,10 @@ pub struct RunArgs {
 }
 
 /// The restart policies.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum RestartArg {
     /// Do not restart the job
+    #[default]
     Never,
     /// Run the command again from the start, on a surviving node
     Exec,
@@ -185,6 +226,15 @@ pub struct DrainArgs {
     /// Stop waiting after this long (for example 90s or 10m); the node stays cordoned
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration_ms)]
     pub timeout: u64,
+}
+
+/// The subcommands of `balance`.
+#[derive(Subcommand, Debug)]
+pub enum BalanceCommand {
+    /// Stop all automatic moves on the nodes that are up, until they reboot (root only)
+    Pause,
+    /// Allow automatic moves again (root only)
+    Resume,
 }
 
 /// The subcommands of `node`.
@@ -307,6 +357,11 @@ mod tests {
             "migrate 3 --to node2",
             "undrain node2",
             "explain 3.17",
+            "run --no-balance -- true",
+            "balance -o json",
+            "balance pause",
+            "pin 3.17",
+            "shell --on node2",
             "version",
         ] {
             let words: Vec<&str> = line.split(' ').collect();

@@ -13,6 +13,7 @@ use std::io::IsTerminal;
 pub(crate) fn execute(args: &Args) -> Result<u8, ApiError> {
     match &args.command {
         Command::Run(run_args) => return run::run(args, run_args),
+        Command::Shell { on } => return run::shell(args, on.clone()),
         Command::Drain(drain_args) => return drain(args, drain_args),
         Command::Status => return status(args),
         Command::Ps { watch: true } => return watch_processes(args),
@@ -42,6 +43,11 @@ pub(crate) fn execute(args: &Args) -> Result<u8, ApiError> {
                 other => return Err(odd(&other)),
             }
         }
+        Command::Balance { command } => crate::balance::run(args, command.as_ref())?,
+        Command::Pin { process } | Command::Unpin { process } => {
+            let pinned = matches!(args.command, Command::Pin { .. });
+            done(args, client::ask(args, &Request::Pin { process: *process, pinned })?)?;
+        }
         Command::Undrain { node } => {
             done(args, client::ask(args, &Request::Undrain { node: node.clone() })?)?;
         }
@@ -56,7 +62,7 @@ pub(crate) fn odd(reply: &Reply) -> ApiError {
         .fix("install the same version of clusterctl and holond, and restart holond")
 }
 
-fn done(args: &Args, reply: Reply) -> Result<(), ApiError> {
+pub(crate) fn done(args: &Args, reply: Reply) -> Result<(), ApiError> {
     match reply {
         Reply::Done { note } if args.output == Format::Json => {
             output::json(&serde_json::json!({ "done": true, "note": note }))

@@ -81,7 +81,9 @@ pub(crate) fn jobs(rows: &[JobRow], room: Room) -> String {
 /// One job with its processes.
 pub(crate) fn job(row: &JobRow, processes_of: &[ProcessRow], room: Room) -> String {
     let mut out = format!("job {} at {}: {}\n", row.job, row.home, row.command);
-    out += &format!("  user {}, restart {}, started {}\n", row.user, row.restart, row.started);
+    let (user, restart, started) = (&row.user, &row.restart, &row.started);
+    let balance = if row.balance { "balanced" } else { "not balanced" };
+    out += &format!("  user {user}, restart {restart}, {balance}, started {started}\n");
     let status = row.status.map(|status| format!(", status {status}")).unwrap_or_default();
     out += &format!("  {}{status}, restarts {}\n", row.state, row.restarts);
     if let Some(path) = &row.output {

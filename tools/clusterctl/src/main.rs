@@ -4,6 +4,7 @@
 // These panic when nobody reads any more, in the middle of a drain too: `output` does not.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+mod balance;
 mod client;
 mod commands;
 mod former;

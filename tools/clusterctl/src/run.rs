@@ -76,6 +76,13 @@ pub(crate) fn run(args: &Args, run: &RunArgs) -> Result<u8, ApiError> {
     }
 }
 
+/// Runs the user's shell as a balanced job; its exit status.
+pub(crate) fn shell(args: &Args, on: Option<String>) -> Result<u8, ApiError> {
+    let shell = std::env::var_os("SHELL").filter(|it| !it.is_empty());
+    let command = vec![shell.unwrap_or_else(|| "/bin/sh".into())];
+    run(args, &RunArgs { on, command, balance: true, ..RunArgs::default() })
+}
+
 fn exit_status(status: i32) -> u8 {
     u8::try_from(status & 0xff).unwrap_or(u8::MAX)
 }
@@ -250,6 +257,7 @@ fn spec(run: &RunArgs) -> Result<RunSpec, ApiError> {
         uid: run.uid.clone(),
         detach: run.detach,
         terminal,
+        balance: (run.balance || run.no_balance).then_some(run.balance),
     })
 }
 

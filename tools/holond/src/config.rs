@@ -1,5 +1,6 @@
 //! The cluster configuration, `/etc/holon/nodes.toml`: the list of nodes and their settings.
 
+mod balance;
 mod change;
 mod check;
 mod fault;
@@ -12,6 +13,7 @@ mod text;
 mod wait;
 
 use crate::wireguard::{Network, PublicKey};
+use balance::BalanceConfig;
 pub use check::check;
 pub(crate) use check::{note_read, note_told};
 pub(crate) use fault::Faults;
@@ -63,6 +65,8 @@ pub(crate) struct Config {
     pub(crate) mistakes: Faults,
     /// Basenames of programs that exec placement may send elsewhere.
     pub(crate) place: Vec<String>,
+    /// Which jobs are balanced.
+    pub(crate) balance: BalanceConfig,
     /// Remote memory.
     pub(crate) memory: MemoryConfig,
     /// All nodes, by slot.

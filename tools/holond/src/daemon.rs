@@ -15,6 +15,7 @@ use crate::kernel::{module, restart_block, Device};
 use crate::lifecycle::teardown;
 use crate::migrate::Migrator;
 use crate::node::Node;
+use crate::sched::balance::Balance;
 use crate::sched::placement::Placement;
 use crate::swap::{self, Swap};
 use crate::wireguard::{self, Problem, Tunnel};
@@ -40,6 +41,7 @@ pub(crate) struct Daemon {
     pub(crate) swap: Arc<Swap>,
     pub(crate) migrator: Arc<Migrator>,
     pub(crate) placement: Arc<Placement>,
+    pub(crate) balance: Arc<Balance>,
     pub(crate) api: Arc<Api>,
     tunnel: Arc<Tunnel>,
 }
@@ -53,8 +55,10 @@ impl Daemon {
         attach::requests::register(&jobs);
         let swap = Swap::new(&jobs);
         let (migrator, placement) = (Migrator::new(&jobs), Placement::new(&jobs));
+        let balance = Balance::new(&jobs, &migrator);
         let api = Api::new(&jobs, &swap, &tunnel);
-        let daemon = Arc::new(Self { node, cluster, jobs, swap, migrator, placement, api, tunnel });
+        let daemon =
+            Arc::new(Self { node, cluster, jobs, swap, migrator, placement, balance, api, tunnel });
         daemon.cluster.set_listener(daemon.clone());
         daemon
     }
@@ -107,6 +111,7 @@ pub fn run() -> Result<()> {
         }
         // The jobs that an earlier daemon left; with others around they may be started there.
         failure::fence_own(&daemon.jobs);
+        daemon.balance.start()?;
         let reader = daemon.clone();
         std::thread::Builder::new()
             .name("events".into())

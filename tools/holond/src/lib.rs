@@ -12,7 +12,7 @@
 //! | `daemon` | `Daemon` | startup, wiring, the module's events, periodic work |
 //! | `api` | `Api` | the socket of `clusterctl` |
 //! | `lifecycle` | | shutdown of the machine, removal of Holon |
-//! | `sched` | `Placement` | exec placement, drains |
+//! | `sched` | `Placement`, `Balance` | exec placement, load balancing, drains |
 //! | `migrate` | `Migrator` | finding, inspecting and migrating process trees |
 //! | `attach` | | clients of running jobs |
 //! | `swap` | `Swap` | remote memory |

@@ -62,6 +62,10 @@ pub(crate) fn filtered(
             list.items.retain(|row| own(row.job));
             Reply::Processes(list)
         }
+        Reply::Balance(mut list) => {
+            list.items.iter_mut().for_each(|row| row.decisions.retain(|it| own(it.process.job)));
+            Reply::Balance(list)
+        }
         Reply::Jobs(mut list) => {
             list.items.retain(|row| own(row.job));
             Reply::Jobs(list)

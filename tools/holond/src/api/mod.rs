@@ -1,5 +1,6 @@
 //! The socket that `clusterctl` connects to.
 
+mod balance;
 pub(crate) mod events;
 pub(crate) mod hidepid;
 pub(crate) mod listener;

@@ -1,6 +1,6 @@
 //! Serves the requests of `clusterctl`: checks permissions and dispatches each request.
 
-use super::{events, hidepid, status, Api};
+use super::{balance, events, hidepid, status, Api};
 use crate::attach::{reattach, run};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::caller::{permission, stray, Caller, OF_A_USER};
@@ -11,7 +11,8 @@ use crate::lifecycle::shutdown;
 use crate::migrate::executor::{self, Move, Outcome};
 use crate::migrate::locate;
 use crate::migrate::requests::{Explain, Migrate};
-use crate::rpc::{CallError, ACTION_TIME};
+use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
+use crate::sched::balance::requests::GetDecision;
 use crate::sched::drain;
 use crate::swap;
 use holon_api::frame::Connection;
@@ -78,6 +79,8 @@ fn answer(
     let changes = matches!(
         request,
         Request::Migrate { .. }
+            | Request::BalancePause { .. }
+            | Request::Pin { .. }
             | Request::Drain { .. }
             | Request::Undrain { .. }
             | Request::Shutdown { .. }
@@ -110,6 +113,17 @@ fn answer(
             migrate(api, caller, process, &to)?
         }
         Request::Explain { process } => explain(api, caller, process)?,
+        Request::Balance => balance::list(&api.cluster),
+        Request::BalancePause { paused } => {
+            let what = "cannot pause or resume load balancing";
+            root_only(caller, what)?;
+            balance::pause(&api.cluster, paused, what)?
+        }
+        Request::Pin { process, pinned } => {
+            let what = format!("cannot {} {process}", if pinned { "pin" } else { "unpin" });
+            own_job(api, caller, process.job, &what)?;
+            balance::pin(&api.cluster, process, pinned, &what)?
+        }
         Request::Drain { node: name, reason, dry_run, timeout_ms } => {
             root_only(caller, &format!("cannot drain {name}"))?;
             let time = Duration::from_millis(timeout_ms);
@@ -172,7 +186,18 @@ fn migrate(
     let slot = locate::find(&api.cluster, process)
         .map_err(|error| ApiError { what: what.clone(), ..error })?;
     let request = Migrate { process, to: target, requester: caller.uid };
-    match executor::execute(&api.cluster, &Move { from: slot, request }, executor::TOTAL_TIME) {
+    let pin = |pinned| {
+        if slot != target {
+            balance::pin_on_target(&api.cluster, process, target, pinned);
+        }
+    };
+    pin(true);
+    let outcome =
+        executor::execute(&api.cluster, &Move { from: slot, request }, executor::TOTAL_TIME);
+    if !matches!(outcome, Outcome::Moved(_)) {
+        pin(false);
+    }
+    match outcome {
         Outcome::Moved(moved) => Ok(Reply::Moved(moved)),
         Outcome::Exited(error) => Err(error),
         Outcome::Failed(failed) => Err(failed.error),
@@ -195,6 +220,10 @@ fn explain(api: &Arc<Api>, caller: Caller, process: ProcessId) -> Result<Reply, 
                 let why =
                     Refusal::from_numbers(Failure::Ineligible.number().into(), reasons.bits());
                 explanation.reasons = why.map(|why| why.rows()).unwrap_or_default();
+            }
+            if balance::is_balanced(&api.cluster, process) {
+                let decision = api.cluster.call(slot, &GetDecision { process }, QUERY_TIME);
+                explanation.balance = decision.ok().flatten();
             }
             Ok(Reply::Explained(explanation))
         }

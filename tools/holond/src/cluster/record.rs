@@ -57,6 +57,9 @@ pub(crate) struct JobRecord {
     pub(crate) account: Account,
     /// What to do when it is lost.
     pub(crate) restart: Restart,
+    /// Whether the load balancer may move its processes.
+    #[serde(default)]
+    pub(crate) balance: bool,
     /// Its command line, for display.
     pub(crate) command: String,
     /// Its life cycle state.
@@ -143,6 +146,7 @@ impl JobRecord {
             user: self.account.name.clone(),
             uid: self.account.uid,
             restart: self.restart.name().into(),
+            balance: self.balance,
             state: self.state.name().into(),
             processes,
             main: (pid != 0).then_some(ProcessId { job: self.job, pid }),
@@ -173,6 +177,7 @@ pub(crate) mod tests {
     /// A job that runs at its home.
     pub(crate) fn record(job: u32, home: u32) -> JobRecord {
         JobRecord {
+            balance: false,
             job,
             home,
             account: account("root").expect("everywhere"),

@@ -338,6 +338,7 @@ mod tests {
     #[test]
     fn what_can_not_run_again_keeps_no_environment() {
         let spec = Some(Box::new(holon_api::request::RunSpec {
+            balance: None,
             argv: vec![],
             env: vec!["SECRET=1".into()],
             cwd: "/".into(),

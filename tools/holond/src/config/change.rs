@@ -22,6 +22,7 @@ impl Change {
             encryption,
             network,
             place,
+            balance,
             memory,
             asks_for_nfs: _,
             mistakes: _,
@@ -41,6 +42,9 @@ impl Change {
         reload(has_tunnel && *network != new.network, "network");
         if *place != new.place {
             change.restart.push("place".into());
+        }
+        if *balance != new.balance {
+            change.restart.push("[balance]".into());
         }
         if *memory != new.memory {
             change.restart.push("[memory]".into());

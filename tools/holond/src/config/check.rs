@@ -1,7 +1,7 @@
 //! `holond check`: validates a nodes.toml and shows how to apply its changes.
 
 use super::change::Change;
-use super::{Config, NodeConfig, NFS_NOTICE, PATH};
+use super::{balance, Config, NodeConfig, NFS_NOTICE, PATH};
 use crate::kernel::module;
 use std::fs;
 use std::io::Write;
@@ -55,7 +55,10 @@ pub fn check(file: Option<&Path>) -> bool {
 fn good(config: &Config) -> String {
     let (nodes, word) = (config.nodes.len(), config.encryption.word());
     let own = config.own_node();
-    let notice = if config.asks_for_nfs { format!("{NFS_NOTICE}\n") } else { String::new() };
+    let notices =
+        [(config.asks_for_nfs, NFS_NOTICE), (config.balance.is_default(), balance::NOTICE)];
+    let notices = notices.into_iter().filter(|(applies, _)| *applies);
+    let notice: String = notices.map(|(_, text)| format!("{text}\n")).collect();
     format!(
         "good: {nodes} nodes, {word}; this machine is {} (slot {})\n{notice}",
         own.name, own.slot

@@ -1,5 +1,6 @@
 //! Parses and validates nodes.toml, collecting all errors instead of stopping at the first.
 
+use super::balance::BalanceConfig;
 use super::fault::Faults;
 use super::memory::MemoryConfig;
 use super::table::{Lined, Source, Table};
@@ -43,6 +44,8 @@ pub(super) fn parse(text: &str, hostname: &str) -> Result<Config, Faults> {
     holon.finish(&mut source);
     let table = file.table(&mut source, "memory");
     let memory = MemoryConfig::read(&mut source, table);
+    let table = file.table(&mut source, "balance");
+    let balance = BalanceConfig::read(&mut source, table);
 
     let port = port.map_or(default_port(encryption), |port| port.value);
     let tables = file.tables(&mut source, "node");
@@ -67,6 +70,7 @@ pub(super) fn parse(text: &str, hostname: &str) -> Result<Config, Faults> {
             asks_for_nfs,
             mistakes,
             place,
+            balance,
             memory,
             own,
             nodes,

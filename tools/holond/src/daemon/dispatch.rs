@@ -15,6 +15,7 @@ use crate::sched::placement;
 use crate::swap::{loss, monitor};
 use holon_api::rows::EventRow;
 use holon_uapi::proc as uapi;
+use sched_migrate::guard;
 use std::sync::Arc;
 
 /// Room for the largest event of the module and some small ones.
@@ -99,6 +100,11 @@ fn on_process(daemon: &Arc<Daemon>, event: &uapi::EvProcess) {
         uapi::PEV_MAPPING_REFUSED => (holon_api::EventKind::MappingRefused, other, None),
         uapi::PEV_MAPPING_AT_HOME => (holon_api::EventKind::MappingAtHome, None, other),
         uapi::PEV_FILE_SLOW => (holon_api::EventKind::FileSlow, other, None),
+        uapi::PEV_NEEDS_HOME => {
+            daemon.balance.forced_home(process, event.slot);
+            (holon_api::EventKind::NeedsHome, None, other)
+        }
+        uapi::PEV_HOME_REFUSED => (holon_api::EventKind::HomeRefused, None, other),
         _ => (holon_api::EventKind::Process, other, None),
     };
     daemon.node.note(EventRow {
@@ -107,14 +113,26 @@ fn on_process(daemon: &Arc<Daemon>, event: &uapi::EvProcess) {
         job: Some(event.job),
         from,
         to,
+        reason: matches!(event.what, uapi::PEV_NEEDS_HOME | uapi::PEV_HOME_REFUSED)
+            .then(|| held_call(event.detail)),
         ..EventRow::default()
     });
+}
+
+/// Names the cause and the system call in the detail of a guard's event.
+fn held_call(detail: u64) -> String {
+    let (cause, number) = ((detail >> 32) as u32, detail as u32);
+    let call = guard::call_name(number).map_or(format!("system call {number}"), String::from);
+    format!("{}: {call}", guard::Cause::name_of(cause).unwrap_or("unknown"))
 }
 
 fn on_peer_down(daemon: &Arc<Daemon>, slot: u32, reason: Down) {
     if peers::on_peer_down(&daemon.cluster, slot, reason) {
         reattach::on_peer_down(&daemon.jobs, slot);
         failure::on_peer_down(&daemon.jobs, slot);
+        if !matches!(reason, Down::Left) {
+            daemon.balance.node_lost(slot);
+        }
     }
 }
 

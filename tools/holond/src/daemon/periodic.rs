@@ -5,7 +5,7 @@ use super::Daemon;
 use crate::cluster::{load, peers, store, takeover, verdict};
 use crate::host::tasks;
 use crate::job::{end, logs, oom};
-use crate::sched::placement;
+use crate::sched::{balance::Balance, placement};
 use crate::swap::monitor;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,6 +40,7 @@ impl Exclusive {
 pub(crate) fn run(daemon: &Arc<Daemon>) {
     let (finisher, keeper, reporter) =
         (Exclusive::default(), Exclusive::default(), Exclusive::default());
+    let balancer = Exclusive::default();
     let mut pace = Pace::default();
     for count in 1u64.. {
         std::thread::sleep(TICK_TIME);
@@ -51,6 +52,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
         if due.jobs {
             logs::cut(&daemon.jobs);
             placement::prepare_peers(&daemon.placement);
+            balancer.run(&daemon.balance, Balance::tick);
             // Ending a job's processes can take long.
             finisher.run(&daemon.jobs, end::finish_jobs);
             reporter.run(&daemon.jobs, oom::report_all);

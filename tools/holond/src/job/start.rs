@@ -7,7 +7,7 @@ use super::stdio::{self, DaemonEnds, Stdio};
 use super::{end, inits, quota, Jobs};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::{GetJob, UpdateJobs};
-use crate::cluster::{number, store};
+use crate::cluster::{load, number, store};
 use crate::host::cgroup::Instance;
 use crate::host::users::Account;
 use crate::host::{clock, tasks};
@@ -20,6 +20,7 @@ use holon_api::request::{Restart, RunSpec};
 use holon_api::rows::EventRow;
 use holon_api::time::now_rfc3339;
 use holon_api::{ApiError, Code, EventKind, ProcessId};
+use holon_uapi::proc::{JOB_BALANCE, JOB_PLACE};
 use nix::errno::Errno;
 use sched_migrate::Step;
 use serde::{Deserialize, Serialize};
@@ -90,6 +91,7 @@ fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -> JobRecord
         home: jobs.node.own(),
         account: account.clone(),
         restart: spec.restart,
+        balance: jobs.node.config.balance.applies(spec.balance),
         command: command_line(&spec.argv),
         state: JobState::Starting,
         main_pid: 0,
@@ -131,6 +133,7 @@ pub(crate) fn start_record(
         streams(record, &spec, client.is_some(), fds).map_err(|e| cant(format!("{e:#}")))?;
     let init = ensure_init(jobs, record).map_err(|e| cant(format!("{e:#}")))?;
     set_account_env(&mut spec, &account);
+    set_cluster_env(jobs, &mut spec, record);
     let terminal = spec.terminal.is_some();
     let session = match client {
         Some(client) => Some(
@@ -192,6 +195,7 @@ pub(crate) fn respawn(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<(), ApiErr
     let spec = record.spec.as_deref().ok_or_else(|| cant("its record contains no command"))?;
     let mut spec = spec.clone();
     set_account_env(&mut spec, &record.account);
+    set_cluster_env(jobs, &mut spec, record);
     let init = ensure_init(jobs, record).map_err(|e| cant(format!("{e:#}")))?;
     if jobs.restartables.streams(job).is_none() {
         let log = stdio::detached(job, &record.account, true);
@@ -240,6 +244,19 @@ fn set_account_env(spec: &mut RunSpec, account: &Account) {
         spec.env.retain(|e| !e.as_bytes().starts_with(name.as_bytes()));
         spec.env.push(Arg::Text(format!("{name}{value}")));
     }
+}
+
+/// Programs count the CPUs of one node, so `-j$(nproc)` would never overload it.
+fn set_cluster_env(jobs: &Jobs, spec: &mut RunSpec, record: &JobRecord) {
+    if !record.balance {
+        return;
+    }
+    let own = load::measure().cpus;
+    let state = jobs.cluster.state();
+    let open = state.up.iter().filter(|slot| !state.cordons.has(**slot));
+    let others: u32 = open.filter_map(|slot| state.loads.get(slot)).map(|it| it.cpus).sum();
+    spec.env.retain(|entry| !entry.as_bytes().starts_with(b"HOLON_CPUS="));
+    spec.env.push(Arg::Text(format!("HOLON_CPUS={}", own + others)));
 }
 
 fn spawn(
@@ -340,7 +357,7 @@ pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<In
         let time = jobs.node.time(ACTION_TIME);
         let news = move |init: &InitHandle, news| end::on_init_event(&listener, init, news);
         let init = inits::make(&config, account.uid, time, news)?;
-        if let Err(error) = register(jobs, &init, account.uid) {
+        if let Err(error) = register(jobs, &init, record) {
             end::clear_away(&[instance], QUERY_TIME);
             return Err(error);
         }
@@ -373,14 +390,15 @@ pub(crate) fn stranger(what: &str, why: String) -> ApiError {
 }
 
 /// Tells the module about a job's namespace.
-pub(crate) fn register(jobs: &Arc<Jobs>, init: &Arc<InitHandle>, user: u32) -> Result<()> {
+pub(crate) fn register(jobs: &Arc<Jobs>, init: &Arc<InitHandle>, record: &JobRecord) -> Result<()> {
     let Some(device) = &jobs.node.device else {
         return Ok(());
     };
     jobs.note_activity();
     let job = init.instance.job;
-    let place = !jobs.node.config.place.is_empty();
-    match device.job_add(job, init.home, init.pid, place, user) {
+    let place = if jobs.node.config.place.is_empty() { 0 } else { JOB_PLACE };
+    let balance = if record.balance { JOB_BALANCE } else { 0 };
+    match device.job_add(job, init.home, init.pid, place | balance, record.account.uid) {
         Ok(()) => Ok(()),
         Err(Errno::ENOTTY) => {
             log::error!("the module does not support migration, so job {job} cannot move");

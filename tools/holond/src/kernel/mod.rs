@@ -3,6 +3,7 @@
 pub(crate) mod blockers;
 pub(crate) mod device;
 pub(crate) mod event;
+mod load;
 pub(crate) mod memory;
 pub(crate) mod module;
 pub(crate) mod process;

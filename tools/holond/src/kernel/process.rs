@@ -69,10 +69,9 @@ impl Device {
         job: u32,
         home: u32,
         init_pid: i32,
-        place: bool,
+        flags: u32,
         user: u32,
     ) -> Result<()> {
-        let flags = if place { uapi::JOB_PLACE } else { 0 };
         let gids = groups_of(user);
         let (groups, groups_count) = (address(gids.as_ptr()), gids.len().try_into().unwrap_or(0));
         let mut record = uapi::JobAdd { job, home, init_pid, flags, user, groups_count, groups };

@@ -1,14 +1,17 @@
 //! Carries out migrations, wherever in the cluster their processes run, and reports typed outcomes.
 //!
-//! Everything that decides to move a process goes through here: [`execute`] for one move, and
-//! [`execute_plan`] for a list of them. The node that runs the process does the work, in
-//! [`super::tree`].
+//! Everything that decides to move a process goes through here: [`execute`] for one move,
+//! [`execute_plan`] for a list of them, and [`attempt`] for a move that nobody waits for.
+//! The node that runs the process does the work, in [`super::tree`].
 
 use super::outcome::MoveError;
 use super::requests::Migrate;
+use super::{tree, Migrator};
 use crate::cluster::Cluster;
 use holon_api::rows::Moved;
-use holon_api::{ApiError, Code};
+use holon_api::{ApiError, Code, ProcessId};
+use sched_migrate::{Failure, Reasons};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long the module may take for one attempt, and how long attempts are repeated, at
@@ -66,6 +69,29 @@ pub(crate) fn execute(cluster: &Cluster, planned: &Move, timeout: Duration) -> O
     result.into()
 }
 
+/// The result of [`attempt`].
+pub(crate) enum Attempt {
+    Moved(Moved),
+    /// The state of the tree prevents a move.
+    Blocked(Reasons),
+    Failed,
+}
+
+/// Tries once to move a tree that runs on this node. Unlike [`execute`], it fetches no descendant
+/// from another node, waits for no obstacle to pass, and logs no event for a refusal.
+pub(crate) fn attempt(
+    migrator: &Arc<Migrator>,
+    process: ProcessId,
+    to: u32,
+    requester: u32,
+) -> Attempt {
+    match tree::migrate_once(migrator, process, to, requester) {
+        Some(Ok(moved)) => Attempt::Moved(moved),
+        Some(Err(why)) if why.failure == Failure::Ineligible => Attempt::Blocked(why.reasons),
+        Some(Err(_)) | None => Attempt::Failed,
+    }
+}
+
 /// Carries out moves one after another, and returns whether all were started before the deadline.
 ///
 /// Each move comes with a tag of the caller's choice, which is passed to `report`. An error from
@@ -91,9 +117,6 @@ pub(crate) fn execute_plan<T, E>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holon_api::ProcessId;
-    use sched_migrate::Failure;
-    use std::sync::Arc;
 
     /// A node on which PID 1 moves, PID 2 has exited, and the target of any other is full.
     fn fixture() -> Arc<Cluster> {

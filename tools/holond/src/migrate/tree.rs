@@ -136,6 +136,24 @@ pub(crate) fn migrate(
     }
 }
 
+/// Makes one attempt to move a process of this node. `None` if the module was not asked, or has not
+/// answered.
+pub(super) fn migrate_once(
+    migrator: &Arc<Migrator>,
+    process: ProcessId,
+    to: u32,
+    requester: u32,
+) -> Option<Result<Moved, Refusal>> {
+    let device = migrator.node.device.as_ref()?;
+    check_target(migrator, process, to, "").ok()?;
+    check_user(migrator, process, to).ok()?;
+    send_command(migrator, device, process, to);
+    match device.migrate(process, to, migrator.node.time(MOVE_TIME), requester).ok()? {
+        Ok(attempt) => outcome(migrator, attempt, "").ok(),
+        Err(why) => Some(Err(why)),
+    }
+}
+
 fn may_pass(why: &Refusal) -> bool {
     why.is_about_descendant || why.reasons.contains(eligible::Reason::Vfork)
 }
@@ -248,8 +266,8 @@ pub(crate) fn explain(
         Err(errno) => return Err(ApiError::new(Code::Failure, what, errno.desc())),
     };
     let (files, movable) = (remote_file_notes(migrator, process), blockers.is_empty());
-    let explanation =
-        Explanation { process, node: migrator.node.name().into(), movable, reasons, files };
+    let node = migrator.node.name().into();
+    let explanation = Explanation { process, node, movable, reasons, files, balance: None };
     Ok(Inspection::new(blockers, explanation))
 }
 

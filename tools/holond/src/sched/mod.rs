@@ -1,4 +1,5 @@
 //! Decides where processes run.
 
+pub(crate) mod balance;
 pub(crate) mod drain;
 pub(crate) mod placement;

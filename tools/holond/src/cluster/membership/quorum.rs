@@ -125,6 +125,7 @@ mod tests {
         let daemon = crate::daemon::tests::daemon();
         let cluster = &daemon.cluster;
         let spec = |restart| RunSpec {
+            balance: None,
             argv: vec![],
             env: vec![],
             cwd: "/nowhere".into(),

@@ -1,0 +1,249 @@
+//! Drives the load balancer of `sched_migrate`, which makes all decisions: gives it samples and
+//! messages, and carries out its actions. See `docs/internals/balancing.md`.
+
+mod holds;
+mod report;
+pub(crate) mod requests;
+mod sample;
+mod wire;
+
+use crate::cluster::Cluster;
+use crate::host::tasks;
+use crate::job::Jobs;
+use crate::migrate::executor::{self, Attempt};
+use crate::migrate::Migrator;
+use crate::node::Node;
+use crate::rpc::QUERY_TIME;
+use holds::Holds;
+use holon_api::rows::EventRow;
+use holon_api::{EventKind, ProcessId};
+use netproto::time;
+use requests::{AskBalancer, ForcedHome};
+use sample::Sampler;
+use sched_migrate::policy::balancer::{self, Action, Balancer, Config, Move, Outcome};
+use sched_migrate::Reason;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+/// The sampling interval while balanced jobs run here and the balancer asks for no shorter one.
+const WATCH_TIME: Duration = Duration::from_millis(500);
+
+/// This node's load balancer.
+pub(crate) struct Balance {
+    node: Arc<Node>,
+    cluster: Arc<Cluster>,
+    jobs: Arc<Jobs>,
+    migrator: Arc<Migrator>,
+    /// The origin of the balancer's clock.
+    started: Instant,
+    /// Taken before the cluster's state.
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+struct State {
+    balancer: Balancer,
+    sampler: Sampler,
+    holds: Holds,
+    /// When the last sample was taken, if it showed a process. Otherwise the thread has no reason
+    /// of its own to wake up.
+    watching: Option<Instant>,
+}
+
+impl Balance {
+    pub(crate) fn new(jobs: &Arc<Jobs>, migrator: &Arc<Migrator>) -> Arc<Self> {
+        let (node, cluster) = (jobs.node.clone(), jobs.cluster.clone());
+        let state = State {
+            balancer: Balancer::new(config(&node)),
+            sampler: Sampler::default(),
+            holds: Holds::default(),
+            watching: None,
+        };
+        let balance = Arc::new(Self {
+            node,
+            cluster,
+            jobs: jobs.clone(),
+            migrator: migrator.clone(),
+            started: Instant::now(),
+            state: Mutex::new(state),
+            changed: Condvar::new(),
+        });
+        requests::register(&balance);
+        balance
+    }
+
+    /// Restores the pins and the pause of an earlier daemon, and starts to sample.
+    pub(crate) fn start(self: &Arc<Self>) -> std::io::Result<()> {
+        self.lock().holds = Holds::load();
+        let balance = self.clone();
+        std::thread::Builder::new().name("balance".into()).spawn(move || balance.run()).map(drop)
+    }
+
+    /// Looks for the first process of a balanced job. Called once a second while there are jobs.
+    pub(crate) fn tick(self: &Arc<Self>) {
+        let is_balanced = |job| self.cluster.job(job).is_some_and(|record| record.balance);
+        if self.jobs.inits.jobs().into_iter().any(is_balanced) {
+            let is_asleep = self.state.try_lock().is_ok_and(|state| state.watching.is_none());
+            if is_asleep {
+                self.refreshed(|_, _| ());
+            }
+        }
+    }
+
+    /// A node has failed, so it gets no guests for a while.
+    pub(crate) fn node_lost(self: &Arc<Self>, slot: u32) {
+        let balance = self.clone();
+        tasks::spawn(move || balance.update(|state, now| state.balancer.node_lost(now, slot)));
+    }
+
+    /// A guest returns home for a system call. Its home must not send it straight back.
+    pub(crate) fn forced_home(&self, process: ProcessId, home: u32) {
+        let cluster = self.cluster.clone();
+        tasks::spawn(move || drop(cluster.call(home, &ForcedHome { process }, QUERY_TIME)));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn now(&self) -> time::Instant {
+        time::Instant::ZERO.after(span(self.started.elapsed()))
+    }
+
+    fn run(self: &Arc<Self>) {
+        let mut state = self.lock();
+        loop {
+            let wanted = state.balancer.next_sample();
+            let wanted = wanted.map(|at| self.started + Duration::from_nanos(at.as_ns()));
+            let due = wanted.into_iter().chain(state.watching.map(|at| at + WATCH_TIME)).min();
+            state = match due.map(|at| at.saturating_duration_since(Instant::now())) {
+                None => self.changed.wait(state).unwrap_or_else(PoisonError::into_inner),
+                Some(Duration::ZERO) => {
+                    let is_sampled = self.sample(&mut state);
+                    self.act(&mut state);
+                    // A sample that is due stays due if it has failed or came too early.
+                    let pause =
+                        if is_sampled { Duration::from_millis(50) } else { 60 * WATCH_TIME };
+                    drop(state);
+                    std::thread::sleep(pause);
+                    self.lock()
+                }
+                Some(left) => {
+                    self.changed.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0
+                }
+            };
+        }
+    }
+
+    /// Gives the balancer an input, and carries out what it decides.
+    fn update<T>(self: &Arc<Self>, input: impl FnOnce(&mut State, time::Instant) -> T) -> T {
+        let mut state = self.lock();
+        let result = input(&mut state, self.now());
+        self.act(&mut state);
+        self.changed.notify_one();
+        result
+    }
+
+    /// Like [`Self::update`], but with a recent sample.
+    fn refreshed<T>(self: &Arc<Self>, input: impl FnOnce(&mut State, time::Instant) -> T) -> T {
+        self.update(|state, now| {
+            if state.balancer.needs_sample(now) {
+                self.sample(state);
+            }
+            input(state, self.now())
+        })
+    }
+
+    fn sample(&self, state: &mut State) -> bool {
+        let Some(device) = &self.node.device else { return false };
+        let (node, processes) = match state.sampler.take(&self.cluster, device, &state.holds) {
+            Ok(sample) => sample,
+            Err(errno) => {
+                log::warn!("cannot sample the load: {errno}; processes are not balanced");
+                return false;
+            }
+        };
+        let patience = self.node.time(executor::TOTAL_TIME);
+        state.holds.prune(|id| processes.iter().any(|it| it.id == unit(id)), patience);
+        state.watching = (!processes.is_empty()).then(Instant::now);
+        state.balancer.set_peers(&self.cluster.all_up());
+        // A drain has its own plan for the processes of a cordoned node.
+        let is_cordoned = self.cluster.state().cordons.has(self.node.own());
+        state.balancer.sample(self.now(), &node, &processes);
+        state.balancer.set_paused(self.now(), state.holds.is_paused() || is_cordoned);
+        true
+    }
+
+    fn act(self: &Arc<Self>, state: &mut State) {
+        while let Some(action) = state.balancer.next_action() {
+            let balance = self.clone();
+            match action {
+                Action::Send { to, id, request } => {
+                    let is_sent = tasks::spawn(move || {
+                        let reply = balance.cluster.call(to, &AskBalancer(request), QUERY_TIME);
+                        balance.update(|state, now| {
+                            state.balancer.reply(now, id, reply.ok().map(|it| it.0))
+                        });
+                    });
+                    if !is_sent {
+                        state.balancer.reply(self.now(), id, None);
+                    }
+                }
+                Action::Move(order) => {
+                    let is_started = tasks::spawn(move || {
+                        let outcome = balance.execute(&order);
+                        balance.update(|state, now| state.balancer.moved(now, order.unit, outcome));
+                    });
+                    if !is_started {
+                        state.balancer.moved(self.now(), order.unit, Outcome::Failed);
+                    }
+                }
+            }
+        }
+    }
+
+    fn execute(&self, order: &Move) -> Outcome {
+        let process = ProcessId { job: order.unit.job, pid: order.unit.pid };
+        let Some(record) = self.cluster.job(process.job) else { return Outcome::Failed };
+        match executor::attempt(&self.migrator, process, order.to, record.account.uid) {
+            Attempt::Moved(moved) => {
+                self.node.note(EventRow {
+                    kind: EventKind::Balanced.into(),
+                    process: Some(process),
+                    job: Some(process.job),
+                    from: Some(moved.from),
+                    to: Some(moved.to),
+                    reason: Some(report::cause(order)),
+                    ..EventRow::default()
+                });
+                let duration = time::Duration::from_us(moved.total_us);
+                Outcome::Done { duration, bytes: order.figures.bytes }
+            }
+            Attempt::Blocked(reasons) => {
+                let shared = [Reason::SharedMapping, Reason::FilesShared, Reason::MemoryShared];
+                let try_parent = shared.into_iter().any(|reason| reasons.contains(reason));
+                Outcome::Refused { reason: reasons.iter().next(), try_parent }
+            }
+            Attempt::Failed => Outcome::Failed,
+        }
+    }
+}
+
+/// The initial estimates grow with `timescale`, which slow machines raise.
+fn config(node: &Node) -> Config {
+    let (usual, factor) = (Config::new(node.own(), node.life), u64::from(node.config.timescale));
+    Config {
+        move_cost: usual.move_cost.times(factor),
+        bandwidth: usual.bandwidth / factor,
+        round_trip: usual.round_trip.times(factor),
+        ..usual
+    }
+}
+
+fn span(duration: Duration) -> time::Duration {
+    time::Duration::from_ns(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX))
+}
+
+fn unit(process: ProcessId) -> balancer::ProcessId {
+    balancer::ProcessId { job: process.job, pid: process.pid }
+}

@@ -1,0 +1,89 @@
+//! The requests between load balancers and those of `clusterctl`, and their handlers.
+
+use super::{report, unit, wire, Balance};
+use crate::rpc::request;
+use holon_api::rows::{BalanceRow, DecisionRow};
+use holon_api::ProcessId;
+use sched_migrate::policy::balancer;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// A message from one balancer to another.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct AskBalancer(#[serde(with = "wire::RequestDef")] pub(crate) balancer::Request);
+request!(AskBalancer => BalancerReply);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct BalancerReply(#[serde(with = "wire::ReplyDef")] pub(crate) balancer::Reply);
+
+/// Tells a home that a tree is returning to it for a system call.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ForcedHome {
+    pub(crate) process: ProcessId,
+}
+request!(ForcedHome => ());
+
+/// Asks for the receiver's row of `clusterctl balance`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct GetBalance;
+request!(GetBalance => BalanceRow);
+
+/// Asks for the latest decision on a process that runs on the receiver.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct GetDecision {
+    pub(crate) process: ProcessId,
+}
+request!(GetDecision => Option<DecisionRow>);
+
+/// Pauses or resumes the receiver's balancer.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SetPaused {
+    pub(crate) paused: bool,
+}
+request!(SetPaused => ());
+
+/// Pins or unpins a process that runs on the receiver, or is about to.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SetPinned {
+    pub(crate) process: ProcessId,
+    pub(crate) pinned: bool,
+}
+request!(SetPinned => ());
+
+/// Adds the handlers of this folder.
+pub(super) fn register(balance: &Arc<Balance>) {
+    let handlers = &balance.cluster.handlers;
+    handlers.add(balance, |balance, AskBalancer(request), envelope| {
+        let from = envelope.from;
+        Ok(BalancerReply(
+            balance.refreshed(|state, now| state.balancer.request(now, from, &request)),
+        ))
+    });
+    handlers.add(balance, |balance, ForcedHome { process }, _| {
+        balance.update(|state, now| state.balancer.forced_home(now, unit(process)));
+        Ok(())
+    });
+    handlers.add(balance, |balance, GetBalance, _| {
+        Ok(balance.refreshed(|state, _| report::node(&balance.node.config, &state.balancer)))
+    });
+    handlers.add(balance, |balance, GetDecision { process }, _| {
+        Ok(balance.refreshed(|state, _| {
+            let decision = state.balancer.decisions().get(&unit(process));
+            decision.map(|it| report::decision(&balance.node.config, unit(process), it))
+        }))
+    });
+    handlers.add(balance, |balance, SetPaused { paused }, _| {
+        balance.update(|state, _| {
+            state.holds.set_paused(paused);
+            balance.sample(state);
+        });
+        Ok(())
+    });
+    handlers.add(balance, |balance, SetPinned { process, pinned }, _| {
+        balance.update(|state, _| {
+            state.holds.set_pinned(process, pinned);
+            balance.sample(state);
+        });
+        Ok(())
+    });
+}

@@ -1,0 +1,147 @@
+//! Turns the module's counters into the samples that the balancer takes.
+
+use super::holds::Holds;
+use crate::cluster::Cluster;
+use crate::kernel::Device;
+use holon_api::ProcessId;
+use holon_uapi::load::ProcessLoad;
+use holon_uapi::proc::ROLE_SURROGATE;
+use netproto::time::Duration;
+use procfs::{Current, Meminfo};
+use sched_migrate::policy::balancer::{NodeSample, ProcessSample, ONE};
+use std::collections::{HashMap, HashSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+const PAGE_LEN: u64 = 4096;
+/// The kernel cuts the name of a process to this length.
+const NAME_LEN_MAX: usize = 15;
+
+/// Remembers where swapped pages are, which is too expensive to ask for with every sample.
+#[derive(Default)]
+pub(super) struct Sampler {
+    /// The sum of all waits for swapped pages when `swapped` was read.
+    swap_wait_ns: u64,
+    /// By host PID.
+    swapped: HashMap<u32, Swapped>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Swapped {
+    pages: u64,
+    /// The slot that holds most of them, and how many it holds.
+    holder: Option<(u32, u64)>,
+}
+
+impl Sampler {
+    pub(super) fn take(
+        &mut self,
+        cluster: &Cluster,
+        device: &Device,
+        holds: &Holds,
+    ) -> nix::Result<(NodeSample, Vec<ProcessSample>)> {
+        let (load, all) = device.load()?;
+        let swap_wait_ns = all.iter().map(|it| it.swap_wait_ns).sum();
+        if std::mem::replace(&mut self.swap_wait_ns, swap_wait_ns) != swap_wait_ns {
+            self.swapped = swapped(cluster, device)?;
+        }
+        let node = NodeSample {
+            cpus: load.cpus,
+            busy: Duration::from_ns(load.busy_ns),
+            runnable: u64::from(load.runnable) * ONE,
+            available: Meminfo::current().ok().and_then(|it| it.mem_available).unwrap_or(0),
+            speed: ONE,
+            takes_guests: true,
+            compatibility: compatibility(),
+        };
+        let scattered = ancestors_of_surrogates(&all);
+        let running = all.iter().filter(|it| it.role == 0 && it.pid > 1);
+        let processes = running.filter_map(|it| {
+            let id = ProcessId { job: it.job, pid: it.pid };
+            let swapped = self.swapped.get(&it.host_pid).copied().unwrap_or_default();
+            Some(ProcessSample {
+                id: super::unit(id),
+                parent: it.parent,
+                home: cluster.state().jobs.get(it.job)?.home,
+                // A placed program survives the loss of its node, which a moved one would not.
+                pinned: holds.is_pinned(id) || is_listed(&it.comm, &cluster.node.config.place),
+                has_remote_descendants: scattered.contains(&id),
+                threads: it.threads,
+                run_time: Duration::from_ns(it.run_ns),
+                run_delay: Duration::from_ns(it.delay_ns),
+                io_calls: it.io_calls,
+                home_requests: it.requests,
+                swap_wait: Duration::from_ns(it.swap_wait_ns),
+                resident: it.pages.saturating_sub(swapped.pages) * PAGE_LEN,
+                swapped: swapped.pages * PAGE_LEN,
+                holder: swapped.holder.map(|(slot, pages)| (slot, pages * PAGE_LEN)),
+            })
+        });
+        Ok((node, processes.collect()))
+    }
+}
+
+fn swapped(cluster: &Cluster, device: &Device) -> nix::Result<HashMap<u32, Swapped>> {
+    let entry = |(pid, pages)| (pid, Swapped { pages, holder: None });
+    let mut all: HashMap<_, _> = device.memory_of(None)?.into_iter().map(entry).collect();
+    let peers = cluster.all_up().into_iter().filter(|slot| *slot != cluster.node.own());
+    for slot in peers {
+        for (pid, pages) in device.memory_of(Some(slot))? {
+            let holder = &mut all.entry(pid).or_default().holder;
+            if holder.is_none_or(|(_, most)| pages > most) {
+                *holder = Some((slot, pages));
+            }
+        }
+    }
+    Ok(all)
+}
+
+/// Only spares the balancer hopeless attempts: the target's module also compares instruction sets.
+fn compatibility() -> u64 {
+    let mut hasher = DefaultHasher::new();
+    nix::sys::utsname::uname().ok().as_ref().map(|it| it.release()).hash(&mut hasher);
+    hasher.finish()
+}
+
+fn is_listed(comm: &[u8], names: &[String]) -> bool {
+    let comm = comm.split(|byte| *byte == 0).next().unwrap_or_default();
+    names.iter().any(|name| name.as_bytes().iter().take(NAME_LEN_MAX).eq(comm))
+}
+
+fn ancestors_of_surrogates(all: &[ProcessLoad]) -> HashSet<ProcessId> {
+    let parents: HashMap<_, _> = all.iter().map(|it| ((it.job, it.pid), it.parent)).collect();
+    let mut found = HashSet::new();
+    for surrogate in all.iter().filter(|it| it.role == ROLE_SURROGATE) {
+        let (job, mut pid) = (surrogate.job, surrogate.parent);
+        while pid > 1 && found.insert(ProcessId { job, pid }) {
+            pid = parents.get(&(job, pid)).copied().unwrap_or(0);
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_ancestor_of_a_surrogate_is_scattered() {
+        let entry =
+            |job, pid, parent, role| ProcessLoad { job, pid, parent, role, ..Default::default() };
+        let all = [
+            entry(1, 2, 1, 0),
+            entry(1, 3, 2, 0),
+            entry(1, 4, 3, ROLE_SURROGATE),
+            entry(1, 5, 2, 0),
+            entry(2, 3, 2, 0),
+        ];
+        let expected = [2, 3].map(|pid| ProcessId { job: 1, pid });
+        assert_eq!(ancestors_of_surrogates(&all), HashSet::from(expected));
+    }
+
+    #[test]
+    fn listed_names_are_compared_as_the_kernel_cuts_them() {
+        let names = ["as".to_owned(), "x86_64-linux-gnu-as".to_owned()];
+        assert!(is_listed(b"as\0\0junk", &names) && is_listed(b"x86_64-linux-gn\0", &names));
+        assert!(!is_listed(b"ash\0", &names));
+    }
+}

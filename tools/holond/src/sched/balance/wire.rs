@@ -1,0 +1,81 @@
+//! Serialization of the balancer's messages, whose crate does not depend on serde. The compiler
+//! checks that these definitions match the originals.
+
+use sched_migrate::policy::balancer::{Capacity, Cause, Claim, History, ProcessId, Reply, Request};
+use serde::{Deserialize, Serialize};
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Request")]
+pub(super) enum RequestDef {
+    Probe,
+    Reserve(#[serde(with = "ClaimDef")] Claim),
+    Release(#[serde(with = "ProcessIdDef")] ProcessId),
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Reply")]
+pub(super) struct ReplyDef {
+    granted: bool,
+    #[serde(with = "CapacityDef")]
+    capacity: Capacity,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Capacity")]
+struct CapacityDef {
+    cpus: u32,
+    demand: u64,
+    available: u64,
+    speed: u64,
+    takes_guests: bool,
+    compatibility: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Claim")]
+struct ClaimDef {
+    #[serde(with = "ProcessIdDef")]
+    unit: ProcessId,
+    home: u32,
+    #[serde(with = "CauseDef")]
+    cause: Cause,
+    weight: u64,
+    slowdown: u64,
+    relief: u64,
+    margin: u64,
+    file_wait: u64,
+    bytes: u64,
+    holder: Option<(u32, u64)>,
+    cost_ms: u64,
+    speed: u64,
+    compatibility: u64,
+    #[serde(with = "HistoryDef")]
+    history: History,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "History")]
+struct HistoryDef {
+    age_ms: u64,
+    spent_ms: u64,
+    file_wait: u64,
+    io_rate: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "ProcessId")]
+struct ProcessIdDef {
+    job: u32,
+    pid: u32,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Cause")]
+enum CauseDef {
+    Cpu,
+    Memory,
+    Files,
+    Home,
+    Owner,
+    Split,
+}
