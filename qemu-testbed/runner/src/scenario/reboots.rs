@@ -42,6 +42,10 @@ pub(crate) fn reboot(cluster: &mut Cluster) -> Result<()> {
     cluster.capture(2, "systemctl reboot")?;
     eventually("node2 to go down", DOWN, || Ok(said(cluster)?.contains(RESTARTS).then_some(())))?;
     let said = said(cluster)?;
+    // After a reset QEMU keeps the code that it has translated, and each store to such a page is
+    // slow. Unpacking the kernel over them can take a quarter of an hour, so use a new QEMU.
+    cluster.kill(2)?;
+    cluster.instance().start(2, Boot::Cold)?;
     ensure!(
         said.contains("1 of 1 processes moved"),
         "the console does not tell of the move: {said}"
