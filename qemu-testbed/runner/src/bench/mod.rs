@@ -1,6 +1,7 @@
 //! `cargo testbed bench`: measures in the guests, beside a peer in the same guests, and prints
 //! ratios. Absolute numbers under emulation mean little; ratios of like with like mean something.
 
+mod balance;
 mod build;
 mod files;
 mod idle;
@@ -34,6 +35,7 @@ type Bench = (&'static str, fn(&mut Cluster, &mut Report) -> Result<()>);
 const OF_TWO: &[Bench] = &[
     ("idle", idle::run),
     ("migrate", migrate::run),
+    ("balance", balance::run),
     ("paging-faults", paging::faults),
     ("paging-programs", paging::programs),
     ("paging-holder", paging::holder),

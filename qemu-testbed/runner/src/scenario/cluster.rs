@@ -57,6 +57,8 @@ pub(crate) struct Event {
     pub process: Option<String>,
     /// Name of the node that it went to.
     pub to: Option<String>,
+    /// Why it happened.
+    pub reason: Option<String>,
     /// How long the process stood still.
     pub freeze_us: Option<u64>,
     /// From the command to the release.
@@ -143,6 +145,11 @@ impl Cluster {
     /// The connection to the supervisor.
     pub(crate) fn instance(&mut self) -> &mut Instance {
         &mut self.instance
+    }
+
+    /// A second connection to the supervisor.
+    pub(crate) fn instance_again(&self) -> Result<Instance> {
+        self.instance.again()
     }
 
     /// How many nodes it has.

@@ -18,6 +18,7 @@ const KINDS: &[&[&str]] = &[
     &["bad-input", "load-killed"],
     &["attacker"],
     &["limits-"],
+    &["balance-"],
     &["drain", "reboot"],
     &["build", "node-killed", "pipe-node-killed", "busy-node-is-heard"],
 ];

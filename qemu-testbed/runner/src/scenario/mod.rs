@@ -5,6 +5,7 @@
 //! below, so each must leave it as it found it: all nodes up, and none of its processes running.
 
 mod afar;
+mod balance;
 pub(crate) mod builds;
 pub(crate) mod checks;
 pub(crate) mod cluster;
@@ -94,6 +95,7 @@ pub(crate) fn in_clear() -> impl Iterator<Item = &'static Scenario> {
         wire::ALL,
         places::ALL,
         files::ALL,
+        balance::ALL,
         DEATHS,
     ]
     .into_iter()

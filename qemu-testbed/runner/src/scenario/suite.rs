@@ -84,9 +84,14 @@ pub(super) struct Resting<'a> {
 
 impl<'a> Resting<'a> {
     pub(super) fn start(cluster: &'a Cluster, script: &str) -> Result<Self> {
+        Self::start_with(cluster, "", script)
+    }
+
+    /// The same, with options for `clusterctl run`.
+    pub(super) fn start_with(cluster: &'a Cluster, options: &str, script: &str) -> Result<Self> {
         let script = quote(&format!("exec >>out 2>&1; {script}"));
-        let line =
-            format!("cd $(mktemp -dp .) && :>out && pwd && clusterctl run -d -- sh -c {script}");
+        let run = format!("clusterctl run -d {options} -- sh -c {script}");
+        let line = format!("cd $(mktemp -dp .) && :>out && pwd && {run}");
         let said = cluster.sh(1, &as_user(&line))?;
         let (folder, job) = said.split_once('\n').unwrap_or_default();
         let this = Self { cluster, folder: folder.into(), job: job.parse()? };

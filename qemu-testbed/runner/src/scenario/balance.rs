@@ -1,0 +1,191 @@
+//! Scenarios for load balancing: processes move without a request, and do not notice.
+
+use std::collections::BTreeSet;
+
+use anyhow::{ensure, Context, Result};
+
+use super::cluster::{as_user, eventually, Cluster, Process, SOON};
+use super::suite::Resting;
+use super::{long, quick, Scenario};
+use crate::place;
+
+pub(super) const ALL: &[Scenario] = &[
+    quick("balance-guard", guard),
+    quick("balance-spread", spread),
+    long("balance-holds", holds),
+    long("balance-memory", memory),
+    long("balance-node-killed", node_killed),
+];
+
+/// Each kind of call gives the home's result, and takes the process home only if it must.
+fn guard(cluster: &mut Cluster) -> Result<()> {
+    let script = place::repo().join("qemu-testbed/scenario/balance/guard.py");
+    cluster.push(1, &script, "/var/tmp/guard.py")?;
+    for node in [1, 2] {
+        let server =
+            format!("socat TCP-LISTEN:7411,bind=127.0.0.1,fork,reuseaddr 'EXEC:echo {node}'");
+        cluster.sh(node, &format!("systemd-run --collect -p Type=exec -u greeter {server}"))?;
+    }
+    let result = guarded_calls(cluster);
+    [1, 2].iter().try_for_each(|node| cluster.sh(*node, "systemctl stop greeter").map(drop))?;
+    result
+}
+
+fn guarded_calls(cluster: &Cluster) -> Result<()> {
+    let job = Resting::start_with(cluster, "--balance", "python3 -S /var/tmp/guard.py; :")?;
+    let id = cluster.find(1, job.job, "python3")?;
+    let (mut said, mut node) = (job.says(":", "ready0:")?, "node1".to_owned());
+    for number in 0.. {
+        let announcement = said.lines().last().unwrap_or_default().to_owned();
+        let [_, case, expected] = announcement.split(' ').collect::<Vec<_>>()[..] else { break };
+        if node == "node1" {
+            cluster.sh(1, &format!("clusterctl migrate {id} --to node2"))?;
+        }
+        said = job.says(&format!(":>go{number}"), &format!("ready{}:", number + 1))?;
+        node = cluster.alive(1, &id)?.node;
+        if node != expected {
+            let events = cluster.sh(1, "clusterctl events | tail -n 5")?;
+            anyhow::bail!("after the case {case} it runs on {node}:\n{events}");
+        }
+    }
+    let events = cluster.events(1)?;
+    for (kind, reason) in [("needs-home", "network: socket"), ("home-refused", "node-file: openat")]
+    {
+        let is_reported =
+            events.iter().any(|it| it.kind == kind && it.reason.as_deref() == Some(reason));
+        ensure!(is_reported, "there is no event {kind} for {reason}");
+    }
+    job.finish().map(drop)
+}
+
+/// Four tasks under `xargs` on a node with two CPUs. Each computes until `go` or `goN` exists.
+const BATCH: &str = "echo ready; seq 4 | xargs -P 4 -n 1 dash -c \
+    'until [ -e go -o -e go$0 ]; do i=0; while [ $i -lt 9999 ]; do i=$((i+1)); done; done; \
+    echo task $0' | sort; echo ok";
+
+fn tasks(cluster: &Cluster, job: &Resting<'_>) -> Result<Vec<Process>> {
+    let mut all = cluster.processes(1)?;
+    all.retain(|it| it.job == job.job && it.command.starts_with("dash"));
+    Ok(all)
+}
+
+fn four_tasks(cluster: &Cluster, job: &Resting<'_>) -> Result<Vec<Process>> {
+    eventually("four tasks", SOON, || Ok(Some(tasks(cluster, job)?).filter(|it| it.len() == 4)))
+}
+
+/// Waits until the home has no more tasks than CPUs, and returns the others.
+fn guests(cluster: &Cluster, job: &Resting<'_>) -> Result<Vec<Process>> {
+    let waited = eventually("two tasks to leave node1", SOON * 2, || {
+        let mut all = tasks(cluster, job)?;
+        all.retain(|it| it.node != "node1" && it.remote_bytes == 0);
+        Ok(Some(all).filter(|away| away.len() >= 2))
+    });
+    waited.with_context(|| cluster.sh(1, "clusterctl balance").unwrap_or_default())
+}
+
+fn number_of(task: &Process) -> &str {
+    task.command.rsplit(' ').next().unwrap_or_default()
+}
+
+/// The tasks spread while `xargs` stays, the last one returns to its idle home, and the output is
+/// that of one machine.
+fn spread(cluster: &mut Cluster) -> Result<()> {
+    let job = Resting::start_with(cluster, "--balance", BATCH)?;
+    let last = guests(cluster, &job)?.remove(0);
+    cluster.sees_on(1, &cluster.find(1, job.job, "xargs")?, 1)?;
+    ensure!(cluster.event(1, "balanced", &last.id)?.is_some(), "no event reports {}", last.id);
+    let others = ["1", "2", "3", "4"].into_iter().filter(|it| *it != number_of(&last));
+    job.says(
+        &format!("touch {}", others.map(|it| format!("go{it} ")).collect::<String>()),
+        "ready",
+    )?;
+    eventually("the last task to return home", SOON * 3, || {
+        Ok((cluster.alive(1, &last.id)?.node == "node1").then_some(()))
+    })
+    .with_context(|| cluster.sh(1, "clusterctl balance").unwrap_or_default())?;
+    let said = job.finish()?;
+    ensure!(said == "ready\ntask 1\ntask 2\ntask 3\ntask 4\nok", "the batch printed: {said}");
+    Ok(())
+}
+
+/// Waits until `explain` gives this reason for each of the processes to stay, or none for "null".
+fn all_stay(cluster: &Cluster, processes: &[Process], reason: &str) -> Result<()> {
+    processes.iter().try_for_each(|Process { id, .. }| {
+        let line = format!("clusterctl explain {id} -o json | jq -r .balance.name");
+        eventually(&format!("{id} to stay as {reason}"), SOON, || {
+            Ok((cluster.sh(1, &line)? == reason).then_some(()))
+        })?;
+        cluster.sees_on(1, id, 1)
+    })
+}
+
+/// A pause and pins keep an overloaded node's processes there, also across a restart of the daemon.
+fn holds(cluster: &mut Cluster) -> Result<()> {
+    let refused = cluster.capture(1, &as_user("clusterctl balance pause"))?;
+    ensure!(!refused.status.success(), "an ordinary user has paused balancing");
+    cluster.sh(2, "clusterctl balance pause")?;
+    let job = Resting::start_with(cluster, "--balance", BATCH)?;
+    let all = four_tasks(cluster, &job)?;
+    all_stay(cluster, &all, "paused")?;
+    let xargs = cluster.find(1, job.job, "xargs")?;
+    cluster.sh(1, &as_user(&format!("clusterctl pin {xargs}")))?;
+    cluster.sh(1, "systemctl restart holond")?;
+    cluster.sees_up(1, cluster.len())?;
+    cluster.sh(1, "clusterctl balance resume")?;
+    all_stay(cluster, &all, "pinned")?;
+    cluster.sh(1, &as_user(&format!("clusterctl unpin {xargs}")))?;
+    guests(cluster, &job)?;
+    job.finish()?;
+
+    let job = Resting::start_with(cluster, "--no-balance", BATCH)?;
+    all_stay(cluster, &four_tasks(cluster, &job)?, "null")?;
+    job.finish().map(drop)
+}
+
+/// A program that does not fit beside a large file in RAM moves to where it does, with all its data.
+fn memory(cluster: &mut Cluster) -> Result<()> {
+    let script = place::repo().join("qemu-testbed/scenario/balance/sweep.py");
+    cluster.push(1, &script, "/var/tmp/sweep.py")?;
+    cluster.sh(1, "fallocate -l 300M /dev/shm/ballast")?;
+    let result = thrashing_program(cluster);
+    cluster.sh(1, "rm /dev/shm/ballast")?;
+    result
+}
+
+fn thrashing_program(cluster: &Cluster) -> Result<()> {
+    let script = "echo ready; python3 -S /var/tmp/sweep.py 300 || echo failed; echo ok";
+    let job = Resting::start_with(cluster, "--balance", script)?;
+    let id = cluster.find(1, job.job, "python3")?;
+    // Asking another node keeps this scenario's own load away from node1.
+    let moved = eventually("the program to move", SOON * 5, || cluster.event(2, "balanced", &id))
+        .with_context(|| {
+        cluster.sh(1, "clusterctl balance; clusterctl ps").unwrap_or_default()
+    })?;
+    let reason = moved.reason.unwrap_or_default();
+    ensure!(reason.starts_with("memory:"), "it moved for another reason: {reason}");
+    cluster.fetched(2, &id)?;
+    job.finish().map(drop)
+}
+
+/// The failure of a node ends the tasks that ran on it, and no others.
+fn node_killed(cluster: &mut Cluster) -> Result<()> {
+    let job = Resting::start_with(cluster, "--balance", BATCH)?;
+    guests(cluster, &job)?;
+    cluster.sh(1, "clusterctl balance pause")?;
+    let all = eventually("the moves to finish", SOON, || {
+        let moving = "clusterctl balance -o json | jq '[.items[].decisions[].moves] | any'";
+        let is_settled = cluster.sh(1, moving)? == "false";
+        let is_whole = |all: &Vec<Process>| all.iter().all(|it| it.remote_bytes == 0);
+        Ok(Some(four_tasks(cluster, &job)?).filter(|all| is_settled && is_whole(all)))
+    })?;
+    let victim = if all.iter().any(|it| it.node == "node2") { 2 } else { 3 };
+    let survivors = all.iter().filter(|it| it.node != format!("node{victim}"));
+    let lines: BTreeSet<_> = survivors.map(|it| format!("task {}", number_of(it))).collect();
+    // The job borrows the cluster, so the node is switched off through another connection.
+    cluster.instance_again()?.kill(victim)?;
+    let said = job.finish()?;
+    let printed = said.lines().filter(|line| line.starts_with("task")).map(String::from);
+    ensure!(printed.collect::<BTreeSet<_>>() == lines, "expected {lines:?}, but it said {said}");
+    cluster.start(victim)?;
+    cluster.sh(1, "clusterctl balance resume").map(drop)
+}
