@@ -204,3 +204,23 @@ fn extreme_numbers_in_messages_cause_no_overflow() {
     }
     assert!((1..2000).contains(&granted), "{granted}");
 }
+
+#[test]
+fn swapped_pages_must_be_on_the_target_or_fit_through_the_source() {
+    for (holder, moves) in [(1, true), (2, false)] {
+        let (mut source, mut target) = (Node::new(0, 2), Node::new(1, 0));
+        source.sample.available = 16 << 20;
+        for process in &mut source.processes {
+            (process.swapped, process.holder) = (32 << 20, Some((holder, 32 << 20)));
+        }
+        source.run(250);
+        source.run(250);
+        target.run(0);
+        let (probe, request) = source.request();
+        let reply = target.balancer.request(target.now, 0, &request);
+        source.balancer.reply(source.now, probe, Some(reply));
+        let stays = |pid| source.verdict(pid) == Verdict::Stays(Stay::PagesElsewhere);
+        assert_eq!(source.balancer.status().leaving == 1, moves);
+        assert_eq!(stays(1) && stays(2), !moves);
+    }
+}

@@ -142,12 +142,15 @@ fn holds(cluster: &mut Cluster) -> Result<()> {
     job.finish().map(drop)
 }
 
-/// A program that does not fit beside a large file in RAM moves to where it does, with all its data.
+/// A program that does not fit beside a large file in RAM moves to the holder of its pages.
 fn memory(cluster: &mut Cluster) -> Result<()> {
     let script = place::repo().join("qemu-testbed/scenario/balance/sweep.py");
     cluster.push(1, &script, "/var/tmp/sweep.py")?;
     cluster.sh(1, "fallocate -l 300M /dev/shm/ballast")?;
+    // A process whose pages are on several nodes would stay, so only node2 may lend memory.
+    cluster.sh(3, "clusterctl drain node3")?;
     let result = thrashing_program(cluster);
+    cluster.sh(3, "clusterctl undrain node3")?;
     cluster.sh(1, "rm /dev/shm/ballast")?;
     result
 }
@@ -163,6 +166,7 @@ fn thrashing_program(cluster: &Cluster) -> Result<()> {
     })?;
     let reason = moved.reason.unwrap_or_default();
     ensure!(reason.starts_with("memory:"), "it moved for another reason: {reason}");
+    cluster.sees_on(2, &id, 2)?;
     cluster.fetched(2, &id)?;
     job.finish().map(drop)
 }

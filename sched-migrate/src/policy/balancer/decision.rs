@@ -110,6 +110,8 @@ pub enum Stay {
     FileBound,
     /// It does not fit into the memory of the peers that were asked.
     NoRoom,
+    /// This node has no room to pass on its pages that are swapped to nodes other than the target.
+    PagesElsewhere,
     /// Its moves have cost more than a tenth of its age.
     MovedOften,
     /// Its last move was refused.
@@ -134,6 +136,7 @@ impl Stay {
             Self::NoGain => "no-gain",
             Self::FileBound => "file-bound",
             Self::NoRoom => "no-room",
+            Self::PagesElsewhere => "pages-elsewhere",
             Self::MovedOften => "moved-often",
             Self::Refused(_) => "refused",
             Self::Failed => "failed",

@@ -14,7 +14,7 @@ use super::plan::{Departure, Stage, THRASHING};
 use super::process::Process;
 use super::rating::rate;
 use super::units::{self, Unit};
-use super::{Action, Capacity, Cause, Decision, History, NodeId, NodeSample, Outcome, ProcessId};
+use super::{Action, Capacity, Decision, History, NodeId, NodeSample, Outcome, ProcessId};
 use super::{ProcessSample, Reply, Request, Status, Stay};
 
 /// The sampling interval under pressure.

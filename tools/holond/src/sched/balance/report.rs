@@ -92,7 +92,7 @@ fn why_it_stays(stay: Stay, figures: &Figures, peer: &str) -> String {
         Stay::Scattered => "one of its descendants runs on another node or is moving".into(),
         Stay::Idle => "it uses little CPU time itself".into(),
         Stay::Young => {
-            format!("it has run for {age:.1} s, too briefly to repay a move of {cost:.1} s")
+            format!("at an age of {age:.1} s, the gain would not yet repay a move of {cost:.1} s")
         }
         Stay::NoGain => format!(
             "its slowdown is {:.1} here and would be {:.1} on {peer}",
@@ -106,6 +106,9 @@ fn why_it_stays(stay: Stay, figures: &Figures, peer: &str) -> String {
             ratio(figures.file_wait)
         ),
         Stay::NoRoom => format!("its {} MiB do not fit on {peer}", figures.bytes >> 20),
+        Stay::PagesElsewhere => format!(
+            "it has pages on nodes other than {peer}, and this node has no room to pass them on"
+        ),
         Stay::MovedOften => {
             format!("its moves have taken {:.1} s of its {age:.1} s", seconds(figures.spent_ms))
         }
