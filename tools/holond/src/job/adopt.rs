@@ -78,7 +78,7 @@ fn adopt_one(jobs: &Arc<Jobs>, instance: Instance, record: &JobRecord) {
     match adopted {
         Ok(init) => {
             // EEXIST: the module has not forgotten it.
-            if let Err(error) = start::register(jobs, &init, &record) {
+            if let Err(error) = start::register(jobs, &init, record) {
                 log::info!("job {instance}: {error:#}");
             }
             let jobs = jobs.clone();
