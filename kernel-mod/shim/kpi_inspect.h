@@ -32,6 +32,7 @@ bool kpi_task_is_within(struct task_struct *task, struct task_struct *head); /* 
 bool kpi_task_goes_with(struct task_struct *task, struct task_struct *head); /* of its tree */
 struct task_struct *kpi_task_parent(struct task_struct *task); /* a reference, or NULL */
 void kpi_parent_leaves_to_init(void); /* own: when its parent ends, no subreaper gets it */
+u64 kpi_task_own_pages(struct task_struct *task);
 bool kpi_task_is_orphan(struct task_struct *task); /* a child of an init */
 struct task_struct *kpi_thread_find(struct pid_namespace *ns, s32 tid); /* a reference, or NULL */
 s32 kpi_thread_id_here(struct task_struct *thread); /* in the caller's namespace */

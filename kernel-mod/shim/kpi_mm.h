@@ -305,7 +305,6 @@ int kpi_mm_present(struct mm_struct *mm, u64 start, u64 pages, struct kpi_presen
 int kpi_mm_tags(struct mm_struct *mm, u64 start, u64 pages, u64 *tag);
 /* Nonzero if some of its pages are in swap. */
 int kpi_mm_swapped(struct mm_struct *mm);
-u64 kpi_mm_anon_pages(struct mm_struct *mm);
 
 /* --- called by the shim (kapi/src/page.rs, rswap.rs) --- */
 /*

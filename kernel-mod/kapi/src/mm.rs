@@ -309,12 +309,6 @@ impl Mm {
         Ok(batch.src.get(..len).unwrap_or_default())
     }
 
-    /// The approximate number of its anonymous pages.
-    pub fn anonymous_pages(&self) -> u64 {
-        // SAFETY: a live address space.
-        unsafe { raw::kpi_mm_anon_pages(self.raw.as_ptr()) }
-    }
-
     /// Whether some of its pages are in swap.
     pub fn has_swapped(&self) -> bool {
         // SAFETY: a live address space.

@@ -205,6 +205,12 @@ impl Task {
         unsafe { Mm::from_raw(raw::kpi_task_mm(self.as_raw())) }.ok_or(Errno::ESRCH)
     }
 
+    /// Roughly how many anonymous pages it has that its ancestors cannot share.
+    pub fn own_pages(&self) -> u64 {
+        // SAFETY: a live task.
+        unsafe { raw::kpi_task_own_pages(self.as_raw()) }
+    }
+
     /// What each of these processes shares with others, found in one walk of the process list.
     pub fn shared_by(processes: &[Self]) -> Result<Vec<Shared>> {
         let count = u32::try_from(processes.len()).map_err(|_| Errno::E2BIG)?;

@@ -265,11 +265,6 @@ int kpi_mm_guard(struct mm_struct *mm, u64 *start, u64 *end)
 	return rc;
 }
 
-u64 kpi_mm_anon_pages(struct mm_struct *mm)
-{
-	return get_mm_counter(mm, MM_ANONPAGES);
-}
-
 int kpi_mm_swapped(struct mm_struct *mm)
 {
 	return get_mm_counter_sum(mm, MM_SWAPENTS) != 0;

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /* Threads and descendants. Lists of children need a lock that modules don't have. */
+#include <linux/mm.h>
 #include <linux/pid_namespace.h>
 #include <linux/posix-timers.h>
 #include <linux/sched/signal.h>
@@ -71,6 +72,18 @@ bool kpi_task_is_orphan(struct task_struct *task)
 {
 	guard(rcu)();
 	return pid_alive(task) && is_orphan(task);
+}
+
+/* Without an exec since its fork, any of its pages may be its parent's too. */
+u64 kpi_task_own_pages(struct task_struct *task)
+{
+	u64 pages = 0;
+
+	task_lock(task);
+	if (task->mm && !(task->flags & PF_FORKNOEXEC))
+		pages = get_mm_counter(task->mm, MM_ANONPAGES);
+	task_unlock(task);
+	return pages;
 }
 
 struct task_struct *kpi_task_parent(struct task_struct *task)

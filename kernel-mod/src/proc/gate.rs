@@ -6,7 +6,7 @@ use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use ckpt::Manifest;
 use holon_uapi::gate as uapi;
-use kapi::{alloc::Memory, mm::Mm, task::Task, uaccess, Errno, Result};
+use kapi::{alloc::Memory, task::Task, uaccess, Errno, Result};
 use netproto::{GlobalPid, Slot};
 use sched_migrate::{Failure, Gate};
 use vm_remote::rswap::lending::Gate as Lends;
@@ -125,11 +125,10 @@ pub(super) fn admit(
     let surrogate = record.filter(|record| record.role() == Role::Surrogate);
     // A process that returns at once finds its surrogate still unmapping the old memory. That is
     // freed before the first page comes back, because the surrogate executes the restore helper.
-    let old_memory = surrogate.as_ref().and_then(|record| record.task.mm().ok());
-    if !has_room(&proc.tables.lock(), head, members, old_memory.as_ref()) {
+    let freed = surrogate.as_ref().map_or(0, |record| record.task.own_pages());
+    if !has_room(&proc.tables.lock(), head, members, freed) {
         return Err(Failure::Full);
     }
-    drop(old_memory);
     surrogate.map_or(Ok(()), |record| may_become(&record.task, members))
 }
 
@@ -156,7 +155,7 @@ fn may_become(surrogate: &Task, members: &[Manifest]) -> core::result::Result<()
 ///
 /// Pages that processes share copy-on-write arrive as separate copies, so each process is counted
 /// in full.
-fn has_room(tables: &Tables, process: GlobalPid, members: &[Manifest], freed: Option<&Mm>) -> bool {
+fn has_room(tables: &Tables, process: GlobalPid, members: &[Manifest], freed: u64) -> bool {
     let memories = || members.iter().filter_map(Manifest::memory);
     let segments = memories().flat_map(|it| &it.belongings.segments);
     let shared: u64 = segments.map(|it| (it.len() as u64).div_ceil(PAGE_LEN)).sum();
@@ -165,7 +164,6 @@ fn has_room(tables: &Tables, process: GlobalPid, members: &[Manifest], freed: Op
     let coming: u64 = others.map(|(_, incoming)| incoming.pages()).sum();
     let fetching: u64 = tables.spaces.iter().map(|(_, space)| space.stat().outstanding).sum();
     let memory = Memory::now();
-    let freed = freed.map_or(0, Mm::anonymous_pages);
     let wanted = pages.saturating_add(coming + fetching).saturating_sub(freed);
     let wanted = wanted.saturating_mul(PAGE_LEN);
     wanted.saturating_add(memory.total / SPARE_PART) <= memory.available

@@ -48,8 +48,6 @@ fn apply(verdict: Verdict, number: u32) -> Action {
         }
         Verdict::Home(cause) => hold(number, cause, REQUIRED).unwrap_or_else(|need| {
             need.report_refusal();
-            // What has kept the process may be gone by its next call.
-            homeward::forget(REQUIRED);
             Action::Return(Err(Errno::EREMOTE))
         }),
     }
@@ -93,7 +91,7 @@ fn program() -> Option<(GlobalPid, Slot)> {
 }
 
 /// The root of the caller's tree on this node, and its record if it has a surrogate. That is the
-/// ancestor which is a child of the job's init, unless it is an orphan that belongs to another tree.
+/// ancestor which is a child of the job's init, unless it is an orphan of another tree.
 fn root_of_tree() -> Result<(Task, Option<Arc<Record>>)> {
     let mut top = Task::current()?;
     for _ in 0..ckpt::limits::MEMBERS_MAX {
@@ -140,6 +138,10 @@ impl Need for HomeCall {
 
     fn processes(&self) -> Result<Vec<Task>> {
         collected([root_of_tree().map(|(root, _)| root)])
+    }
+
+    fn is_optional(&self) -> bool {
+        self.key == OPTIONAL
     }
 
     /// By itself the caller would lose its parent and its process group.

@@ -47,6 +47,12 @@ pub(crate) trait Need: Send + Sync + 'static {
         false
     }
 
+    /// Whether the caller can do without the move. It then waits for no descendant on another
+    /// node, and after a refusal does not try again for a while.
+    fn is_optional(&self) -> bool {
+        false
+    }
+
     /// One of them has begun to move, or can't.
     fn tell(&self, _process: GlobalPid, _goes: bool) {}
 }
@@ -63,6 +69,10 @@ fn left(until_ns: u64) -> Duration {
 /// Else it has to stay, and fails.
 pub(crate) fn restarts(need: impl Need) -> bool {
     let key = need.key();
+    let was_refused = || state::get().and_then(|proc| proc.ways.with_own(key, |way| way.stays));
+    if need.is_optional() && was_refused() == Ok(true) {
+        return false;
+    }
     let request = || {
         let thread = Task::current_thread()?;
         state::get()?.ways.with_own(key, |way| way.ask(&thread))??;
@@ -118,6 +128,7 @@ fn begin(start: &Start<'_>) -> Result {
     }
     match start.all(&line)? {
         Outcome::Goes => ways.with_own(key, |way| way.tries += 1),
+        Outcome::Scattered if start.need.is_optional() => Err(Errno::EPERM),
         Outcome::Later | Outcome::Scattered => Ok(()),
         Outcome::Stays => Err(Errno::EPERM),
     }
