@@ -46,6 +46,9 @@ impl Cluster {
     }
 
     /// Starts calls to several nodes at once. The replies can be received in order of arrival.
+    ///
+    /// This node gets at least [`ACTION_TIME`], so that it does not list itself as missing when it
+    /// is slow.
     pub(crate) fn start_calls<R: Request>(
         self: &Arc<Self>,
         slots: &[u32],
@@ -55,6 +58,7 @@ impl Cluster {
         let (sender, replies) = channel();
         for &slot in slots {
             let (cluster, request, sender) = (self.clone(), request.clone(), sender.clone());
+            let timeout = if slot == self.node.own() { timeout.max(ACTION_TIME) } else { timeout };
             // Sending fails if the caller has stopped reading replies.
             tasks::spawn(move || drop(sender.send((slot, cluster.call(slot, &request, timeout)))));
         }

@@ -191,7 +191,9 @@ impl Drain<'_> {
     /// Queries the drained node. A shutdown kills whatever its drain fails to move, and there is
     /// no network to allow for, so this node gets the longer timeout.
     fn query<R: Request>(&self, request: &R) -> Result<R::Reply, CallError> {
-        let timeout = if self.slot == self.cluster.node.own() { ACTION_TIME } else { QUERY_TIME };
+        let node = &self.cluster.node;
+        let left = self.end.saturating_duration_since(Instant::now()) / node.config.timescale;
+        let timeout = if self.slot == node.own() { ACTION_TIME.max(left) } else { QUERY_TIME };
         self.cluster.call(self.slot, request, timeout)
     }
 
