@@ -9,6 +9,8 @@ use holon_api::rows::List;
 use holon_api::{ApiError, Code, ProcessId};
 use std::sync::Arc;
 
+pub(super) const CANNOT_PAUSE: &str = "cannot pause or resume load balancing";
+
 pub(super) fn list(cluster: &Arc<Cluster>) -> Reply {
     let mut list = List::new("BalanceList", Vec::new());
     let mut up = cluster.all_up();
@@ -22,10 +24,10 @@ pub(super) fn list(cluster: &Arc<Cluster>) -> Reply {
     Reply::Balance(list)
 }
 
-pub(super) fn pause(cluster: &Arc<Cluster>, paused: bool, what: &str) -> Result<Reply, ApiError> {
+pub(super) fn pause(cluster: &Arc<Cluster>, paused: bool) -> Result<Reply, ApiError> {
     for (slot, reply) in cluster.call_each(&cluster.all_up(), &SetPaused { paused }, QUERY_TIME) {
         let name = cluster.node.config.name(slot);
-        reply.map_err(|error| error.for_user(what, &name).with_code(Code::Partial))?;
+        reply.map_err(|error| error.for_user(CANNOT_PAUSE, &name).with_code(Code::Partial))?;
     }
     let state = if paused { "paused" } else { "resumed" };
     Ok(Reply::Done { note: format!("load balancing is {state} on all nodes that are up") })

@@ -76,17 +76,7 @@ fn answer(
     fds: Vec<OwnedFd>,
 ) -> Result<(), ApiError> {
     let socket = connection.socket();
-    let changes = matches!(
-        request,
-        Request::Migrate { .. }
-            | Request::BalancePause { .. }
-            | Request::Pin { .. }
-            | Request::Drain { .. }
-            | Request::Undrain { .. }
-            | Request::Shutdown { .. }
-            | Request::JobKill { .. }
-    );
-    if changes {
+    if changes_state(&request) {
         caller
             .at_home(&api.jobs.inits.pids(), socket, OF_A_USER)
             .map_err(|why| stray("request refused", why))?;
@@ -97,9 +87,7 @@ fn answer(
         Request::JobList { all } => Reply::Jobs(list::jobs(&api.jobs, all)),
         Request::Ps => Reply::Processes(list::processes(&api.jobs)),
         Request::Memory => Reply::Memory(swap::rows::all(&api.swap)),
-        Request::Blast { node: name } => {
-            Reply::Blast(Box::new(swap::blast::all(&api.jobs, &name)?))
-        }
+        Request::Blast { node } => Reply::Blast(Box::new(swap::blast::all(&api.jobs, &node)?)),
         Request::Events { follow } => {
             return events::serve(&api.cluster, connection, caller, follow)
         }
@@ -115,9 +103,8 @@ fn answer(
         Request::Explain { process } => explain(api, caller, process)?,
         Request::Balance => balance::list(&api.cluster),
         Request::BalancePause { paused } => {
-            let what = "cannot pause or resume load balancing";
-            root_only(caller, what)?;
-            balance::pause(&api.cluster, paused, what)?
+            root_only(caller, balance::CANNOT_PAUSE)?;
+            balance::pause(&api.cluster, paused)?
         }
         Request::Pin { process, pinned } => {
             let what = format!("cannot {} {process}", if pinned { "pin" } else { "unpin" });
@@ -148,6 +135,20 @@ fn answer(
         },
     };
     send(connection, &hidepid::filtered(&api.cluster, caller, socket, reply))
+}
+
+/// Whether a request changes jobs or nodes, other than by starting a job.
+fn changes_state(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::Migrate { .. }
+            | Request::BalancePause { .. }
+            | Request::Pin { .. }
+            | Request::Drain { .. }
+            | Request::Undrain { .. }
+            | Request::Shutdown { .. }
+            | Request::JobKill { .. }
+    )
 }
 
 fn root_only(caller: Caller, what: &str) -> Result<(), ApiError> {
@@ -194,7 +195,8 @@ fn migrate(
     pin(true);
     let outcome =
         executor::execute(&api.cluster, &Move { from: slot, request }, executor::TOTAL_TIME);
-    if !matches!(outcome, Outcome::Moved(_)) {
+    // After a timeout the move may still complete; otherwise the pin expires.
+    if matches!(&outcome, Outcome::Failed(it) if it.error.code != Code::TimedOut) {
         pin(false);
     }
     match outcome {

@@ -50,9 +50,8 @@ mod tests {
 
     /// For a job that says nothing, `--balance` and `--no-balance`.
     fn balanced(table: &str) -> Option<[bool; 3]> {
-        let text = format!(
-            "[holon]\nencryption=\"plain\"\n{table}\n[[node]]\nslot=0\nname=\"a\"\naddr=\"10.0.0.1\"\n"
-        );
+        let node = "[[node]]\nslot=0\nname=\"a\"\naddr=\"10.0.0.1\"";
+        let text = format!("[holon]\nencryption=\"plain\"\n{table}\n{node}\n");
         let config = Config::parse(&text, "a").ok()?;
         Some([None, Some(true), Some(false)].map(|asked| config.balance.applies(asked)))
     }

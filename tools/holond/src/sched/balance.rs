@@ -28,6 +28,9 @@ use std::time::{Duration, Instant};
 /// The sampling interval while balanced jobs run here and the balancer asks for no shorter one.
 const WATCH_TIME: Duration = Duration::from_millis(500);
 
+/// The balancer ignores a sample that follows another more closely than this.
+const SAMPLE_GAP: Duration = Duration::from_millis(51);
+
 /// This node's load balancer.
 pub(crate) struct Balance {
     node: Arc<Node>,
@@ -122,8 +125,7 @@ impl Balance {
                     let is_sampled = self.sample(&mut state);
                     self.act(&mut state);
                     // A sample that is due stays due if it has failed or came too early.
-                    let pause =
-                        if is_sampled { Duration::from_millis(50) } else { 60 * WATCH_TIME };
+                    let pause = if is_sampled { SAMPLE_GAP } else { 2 * WATCH_TIME };
                     drop(state);
                     std::thread::sleep(pause);
                     self.lock()
@@ -155,6 +157,12 @@ impl Balance {
     }
 
     fn sample(&self, state: &mut State) -> bool {
+        // A drain has its own plan for the processes of a cordoned node.
+        let is_cordoned = self.cluster.state().cordons.has(self.node.own());
+        let is_paused = state.holds.is_paused() || is_cordoned;
+        if is_paused != state.balancer.status().paused {
+            state.balancer.set_paused(self.now(), is_paused);
+        }
         let Some(device) = &self.node.device else { return false };
         let (node, processes) = match state.sampler.take(&self.cluster, device, &state.holds) {
             Ok(sample) => sample,
@@ -167,10 +175,7 @@ impl Balance {
         state.holds.prune(|id| processes.iter().any(|it| it.id == unit(id)), patience);
         state.watching = (!processes.is_empty()).then(Instant::now);
         state.balancer.set_peers(&self.cluster.all_up());
-        // A drain has its own plan for the processes of a cordoned node.
-        let is_cordoned = self.cluster.state().cordons.has(self.node.own());
         state.balancer.sample(self.now(), &node, &processes);
-        state.balancer.set_paused(self.now(), state.holds.is_paused() || is_cordoned);
         true
     }
 

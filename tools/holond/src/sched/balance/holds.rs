@@ -29,7 +29,9 @@ impl Holds {
 
     fn load_from(path: PathBuf) -> Self {
         let stored = fs::read(&path).ok().and_then(|json| serde_json::from_slice(&json).ok());
-        Self { path: Some(path), ..stored.unwrap_or_default() }
+        let stored: Self = stored.unwrap_or_default();
+        let expected = stored.pinned.iter().map(|process| (*process, Instant::now())).collect();
+        Self { path: Some(path), expected, ..stored }
     }
 
     pub(super) fn is_paused(&self) -> bool {
@@ -105,7 +107,8 @@ mod tests {
         let mut holds = Holds::load_from(path.clone());
         holds.set_paused(true);
         holds.set_pinned(PROCESS, true);
-        let holds = Holds::load_from(path.clone());
+        let mut holds = Holds::load_from(path.clone());
+        holds.prune(|_| false, LONG);
         fs::remove_file(path).expect("it was written");
         assert!(holds.is_paused() && holds.is_pinned(PROCESS));
     }

@@ -1,6 +1,6 @@
 //! The requests between load balancers and those of `clusterctl`, and their handlers.
 
-use super::{report, unit, wire, Balance};
+use super::{report, unit, wire, Balance, SAMPLE_GAP};
 use crate::rpc::request;
 use holon_api::rows::{BalanceRow, DecisionRow};
 use holon_api::ProcessId;
@@ -82,6 +82,9 @@ pub(super) fn register(balance: &Arc<Balance>) {
     handlers.add(balance, |balance, SetPinned { process, pinned }, _| {
         balance.update(|state, _| {
             state.holds.set_pinned(process, pinned);
+            // The balancer learns of pins from samples, and must not ignore this one. The lock
+            // keeps it from deciding anything meanwhile.
+            std::thread::sleep(SAMPLE_GAP);
             balance.sample(state);
         });
         Ok(())

@@ -11,7 +11,9 @@ use procfs::{Current, Meminfo};
 use sched_migrate::policy::balancer::{NodeSample, ProcessSample, ONE};
 use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::Instant;
 
+const SWAPPED_AGE_MAX: std::time::Duration = std::time::Duration::from_secs(1);
 const PAGE_LEN: u64 = 4096;
 /// The kernel cuts the name of a process to this length.
 const NAME_LEN_MAX: usize = 15;
@@ -19,8 +21,8 @@ const NAME_LEN_MAX: usize = 15;
 /// Remembers where swapped pages are, which is too expensive to ask for with every sample.
 #[derive(Default)]
 pub(super) struct Sampler {
-    /// The sum of all waits for swapped pages when `swapped` was read.
-    swap_wait_ns: u64,
+    /// When `swapped` was read.
+    read: Option<Instant>,
     /// By host PID.
     swapped: HashMap<u32, Swapped>,
 }
@@ -40,9 +42,10 @@ impl Sampler {
         holds: &Holds,
     ) -> nix::Result<(NodeSample, Vec<ProcessSample>)> {
         let (load, all) = device.load()?;
-        let swap_wait_ns = all.iter().map(|it| it.swap_wait_ns).sum();
-        if std::mem::replace(&mut self.swap_wait_ns, swap_wait_ns) != swap_wait_ns {
-            self.swapped = swapped(cluster, device)?;
+        if all.is_empty() || device.memory()?.swapped == 0 {
+            *self = Self::default();
+        } else if self.read.is_none_or(|at| at.elapsed() > SWAPPED_AGE_MAX) {
+            *self = Self { swapped: swapped(cluster, device)?, read: Some(Instant::now()) };
         }
         let node = NodeSample {
             cpus: load.cpus,
