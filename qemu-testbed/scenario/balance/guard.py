@@ -1,7 +1,7 @@
 """Makes one kind of system call at home and again after a move, and compares the results.
 
-For each case it prints "readyN: NAME NODE", where NODE is where it expects to be after the call, and
-waits for the file goN, which the scenario creates once it has moved this process to node2.
+For each case it prints "readyN: NAME NODE", with the node where it should be after the call. It
+then waits for the file goN, which the scenario creates once it has moved this process to node2.
 """
 
 import errno
