@@ -57,9 +57,9 @@ def from_a_child() -> object:
     return subprocess.check_output(["cat", BOOT_ID])
 
 
-def lock() -> object:
+def lock() -> None:
     with open("out") as file:
-        return fcntl.flock(file, fcntl.LOCK_SH)
+        fcntl.flock(file, fcntl.LOCK_SH)
 
 
 def epoll() -> object:
