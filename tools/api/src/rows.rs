@@ -118,6 +118,7 @@ pub struct JobRow {
     /// `never` or `exec`.
     pub restart: String,
     /// Whether its processes move by themselves.
+    #[serde(skip_serializing_if = "is_default")]
     pub balance: bool,
     /// `running`, `finishing` (the command ended, others run), `ended`, `lost`.
     pub state: String,
