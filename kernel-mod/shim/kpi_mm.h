@@ -219,6 +219,8 @@ long kpi_mm_regions(struct mm_struct *mm, u64 start, struct kpi_region *out, u64
  * if there is none.  Looks at all tasks.
  */
 u32 kpi_process_of(u64 mm);
+/* Fills `out` and returns true if the pages of the task's process may be swapped out. */
+bool kpi_process_get(struct task_struct *task, struct kpi_process *out);
 /* The processes of this machine, `max` at most: how many. */
 long kpi_processes(struct kpi_process *out, u64 max);
 

@@ -10,7 +10,9 @@ use crate::{
     mm::Mm,
     module::Unloading,
     page::PAGE_LEN,
-    raw, Global,
+    raw,
+    task::Task,
+    Global,
 };
 
 /// Most pages in one batch.
@@ -259,7 +261,8 @@ impl SwapBatch {
     }
 }
 
-/// A process whose pages may go.
+/// A process whose pages may be swapped out.
+#[derive(Clone)]
 pub struct Process {
     /// Its address space.
     pub mm: MmName,
@@ -267,6 +270,22 @@ pub struct Process {
     pub pid: u32,
     /// A number that is its pid namespace's, see [`PidNs::number`](crate::task::PidNs::number).
     pub ns: u64,
+}
+
+impl Process {
+    /// The process of `task`, unless [`Processes::each`] would leave it out.
+    pub fn of(task: &Task) -> Option<Self> {
+        let mut process = NO_PROCESS;
+        // SAFETY: the task is referenced, and the structure is writable.
+        unsafe { raw::kpi_process_get(task.as_raw(), &raw mut process) };
+        Self::adopt(process)
+    }
+
+    /// Takes over the address space reference in an entry that the shim has filled.
+    fn adopt(process: raw::kpi_process) -> Option<Self> {
+        let mm = MmName { raw: NonNull::new(process.mm)? };
+        Some(Self { mm, pid: process.pid, ns: process.pid_ns as u64 })
+    }
 }
 
 /// Looks at the processes of this machine, in room that was made once.
@@ -291,10 +310,8 @@ impl Processes {
         // SAFETY: there are that many entries.
         let count = Errno::check_len(unsafe { raw::kpi_processes(self.0.as_mut_ptr(), most) })?;
         for process in self.0.iter_mut().take(count) {
-            let process = core::mem::replace(process, NO_PROCESS);
-            if let Some(raw) = NonNull::new(process.mm) {
-                let ns = process.pid_ns as u64;
-                take(Process { mm: MmName { raw }, pid: process.pid, ns });
+            if let Some(process) = Process::adopt(core::mem::replace(process, NO_PROCESS)) {
+                take(process);
             }
         }
         Ok(())

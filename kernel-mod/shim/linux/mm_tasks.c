@@ -40,31 +40,37 @@ u32 kpi_process_of(u64 mm)
 	return found;
 }
 
+bool kpi_process_get(struct task_struct *task, struct kpi_process *out)
+{
+	struct mm_struct *mm;
+
+	guard(rcu)();
+	if (!pid_alive(task) || !may_be_asked(task))
+		return false;
+	task_lock(task);
+	mm = task->mm;
+	if (mm)
+		mmgrab(mm);
+	task_unlock(task);
+	if (!mm)
+		return false;
+	out->mm = mm;
+	out->pid = task_tgid_nr(task);
+	out->pid_ns = task_active_pid_ns(task);
+	return true;
+}
+
 long kpi_processes(struct kpi_process *out, u64 max)
 {
 	struct task_struct *task;
 	u64 n = 0;
 
-	rcu_read_lock();
+	guard(rcu)();
 	for_each_process(task) {
-		struct mm_struct *mm;
-
 		if (n == max)
 			break;
-		if (!may_be_asked(task))
-			continue;
-		task_lock(task);
-		mm = task->mm;
-		if (mm)
-			mmgrab(mm);
-		task_unlock(task);
-		if (!mm)
-			continue;
-		out[n].mm = mm;
-		out[n].pid = task_tgid_nr(task);
-		out[n].pid_ns = task_active_pid_ns(task);
-		n++;
+		if (kpi_process_get(task, &out[n]))
+			n++;
 	}
-	rcu_read_unlock();
 	return n;
 }

@@ -36,10 +36,14 @@ asm(".pushsection .rodata\n"
 
 #define HANDLER_NOWHERE ((__sighandler_t)0x1000)
 
+/*
+ * The stub shares its address space with the memory that the process has left behind, which remote
+ * swap may evict. It is locked so that the surrogate never depends on a third node.
+ */
 int kpi_stub_map(struct kpi_stub *out)
 {
-	unsigned long code = vm_mmap(NULL, 0, 2 * PAGE_SIZE, PROT_READ | PROT_EXEC,
-				     MAP_PRIVATE | MAP_ANONYMOUS, 0);
+	const unsigned long flags = MAP_PRIVATE | MAP_ANONYMOUS | MAP_LOCKED;
+	unsigned long code = vm_mmap(NULL, 0, 2 * PAGE_SIZE, PROT_READ | PROT_EXEC, flags, 0);
 	int rc;
 
 	if (IS_ERR_VALUE(code))
@@ -51,8 +55,7 @@ int kpi_stub_map(struct kpi_stub *out)
 	if (!rc)
 		rc = kpi_unmap(out->data, PAGE_SIZE);
 	if (!rc)
-		rc = kpi_map(out->data, PAGE_SIZE, PROT_READ | PROT_WRITE,
-			     MAP_PRIVATE | MAP_ANONYMOUS, NULL, 0);
+		rc = kpi_map(out->data, PAGE_SIZE, PROT_READ | PROT_WRITE, flags, NULL, 0);
 	if (rc)
 		vm_munmap(code, 2 * PAGE_SIZE);
 	return rc;

@@ -93,7 +93,7 @@ fn step(op: u64, arg: &mut [u64; 5]) -> Result {
     match op {
         uapi::TEST_SOURCE => {
             let mm = Mm::current().ok_or(Errno::ESRCH)?;
-            let id = space::create_source(mm, slot(arg[0])?, |_why| {
+            let id = space::create_source(mm, None, slot(arg[0])?, |_why| {
                 RELEASED.fetch_add(1, Ordering::Relaxed);
             })?;
             arg[0] = id.0;

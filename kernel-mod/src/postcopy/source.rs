@@ -1,4 +1,4 @@
-//! Spaces that processes have left here.
+//! The address spaces that migrating processes leave on this node until their pages are fetched.
 
 use alloc::{boxed::Box, sync::Arc};
 use core::{
@@ -7,8 +7,8 @@ use core::{
 };
 
 use kapi::{
-    alloc::shared, clock, lock_class, mm::Mm, module::Hold, wait::Mode, workqueue::WorkQueue,
-    Errno, Mutex, Result, SpinLock, WaitQueue,
+    alloc::shared, clock, lock_class, mm::Mm, module::Hold, rswap::Process, wait::Mode,
+    workqueue::WorkQueue, Errno, Mutex, Result, SpinLock, WaitQueue,
 };
 use netproto::{Slot, SpaceId};
 use sched_migrate::table::Table;
@@ -20,6 +20,8 @@ pub(crate) type OnRelease = Box<dyn FnOnce(Release) + Send>;
 /// One space. Its memory lives as long as somebody reads it.
 pub(super) struct SourceSpace {
     mm: Mm,
+    /// The process that it belonged to, if remote swap may evict that process's pages.
+    swappable: Option<Process>,
     state: SpinLock<Source>,
     on_release: Mutex<Option<OnRelease>>,
     /// Bytes sent of it.
@@ -78,9 +80,16 @@ impl Sources {
     }
 
     /// Keeps an address space for `target`, closed.
-    pub(super) fn add(&self, mm: Mm, target: Slot, on_release: OnRelease) -> Result<SpaceId> {
+    pub(super) fn add(
+        &self,
+        mm: Mm,
+        swappable: Option<Process>,
+        target: Slot,
+        on_release: OnRelease,
+    ) -> Result<SpaceId> {
         let space = SourceSpace {
             mm,
+            swappable,
             state: SpinLock::new(lock_class!(c"holon-source"), Source::new(target))?,
             on_release: Mutex::new(lock_class!(c"holon-release"), Some(on_release))?,
             served: AtomicU64::new(0),
@@ -89,6 +98,14 @@ impl Sources {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         self.spaces.lock().insert(id, shared(space)?)?;
         Ok(SpaceId(id))
+    }
+
+    /// Passes the swappable spaces to `take`. The evictor calls this, and the holder of the lock may
+    /// be waiting for the evictor in an allocation, so a contended call passes nothing.
+    pub(super) fn each_swappable(&self, take: impl FnMut(Process)) {
+        if let Some(spaces) = self.spaces.try_lock() {
+            spaces.iter().filter_map(|(_, space)| space.swappable.clone()).for_each(take);
+        }
     }
 
     /// A space that is kept.

@@ -14,6 +14,7 @@ use core::{sync::atomic::Ordering, time::Duration};
 use kapi::{
     alloc::boxed,
     mm::Mm,
+    rswap::Process,
     wait::{Mode, Waited},
     Errno, Result,
 };
@@ -28,20 +29,32 @@ use super::{
 
 /// Keeps an address space for the node `target`. Until it is opened, requests are answered as
 /// busy. `on_release` runs once, on a worker, when the memory is to be let go; the reference to it
-/// is dropped after that.
+/// is dropped after that. With `swappable`, remote swap may evict its pages in the meantime.
 pub(crate) fn create_source(
     mm: Mm,
+    swappable: Option<Process>,
     target: Slot,
     on_release: impl FnOnce(Release) + Send + 'static,
 ) -> Result<SpaceId> {
     let sources = &get()?.sources;
-    let id = sources.add(mm, target, boxed(on_release)?)?;
+    let id = sources.add(mm, swappable, target, boxed(on_release)?)?;
     if !super::wire::is_up(target) {
         // It went down before it could be told of the space.
         sources.peer_down(target);
         return Err(Errno::EHOSTDOWN);
     }
     Ok(id)
+}
+
+/// Passes to `take` the processes whose memory is kept for a target and may be swapped out.
+///
+/// No task that remote swap would look at uses these address spaces. They must stay evictable all
+/// the same: serving a page that is swapped to a third node brings it back here, where it remains
+/// until the target has all pages. Otherwise a move would exhaust the memory of its source.
+pub(crate) fn each_swappable_source(take: impl FnMut(Process)) {
+    if let Ok(postcopy) = get() {
+        postcopy.sources.each_swappable(take);
+    }
 }
 
 /// The process is frozen for good, as far as this space is concerned: its pages are final.

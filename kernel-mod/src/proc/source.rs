@@ -12,7 +12,7 @@ use ckpt::{
     },
     EncodeError,
 };
-use kapi::{clock, own, task::Facts, Errno, Result};
+use kapi::{clock, own, rswap::Process, task::Facts, Errno, Result};
 use netproto::{
     msg::migrate::{self, ImageKind},
     AttemptId, Class, Epoch, Kind, Pid, Slot, SpaceId,
@@ -165,7 +165,8 @@ fn prepare_live(leaving: &Leaving, plan: &Plan, members: &Members) -> Result<Out
     for (index, member) in (0..).zip(all) {
         let (process, request, survey) = (member.process, leaving.request, &member.survey);
         let on_release = move |_: space::Release| super::driver::memory_released(process, request);
-        let space = space::create_source(survey.mm.share(), plan.target, on_release)?;
+        let swappable = Process::of(&member.task);
+        let space = space::create_source(survey.mm.share(), swappable, plan.target, on_release)?;
         out.spaces.push(space);
         out.memories.push(survey.mm.identity());
         let of_head = subject(leaving, plan, SubjectKind::Live, space, &survey.outline.facts)?;

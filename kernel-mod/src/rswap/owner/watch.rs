@@ -27,8 +27,8 @@ impl Watch {
         Ok(Self { processes: Processes::new(PROCESSES_MAX)?, jobs })
     }
 
-    /// Gives those processes of this node to `take` whose pages may go now, and their job (zero:
-    /// none).
+    /// Passes each process whose pages may be evicted to `take`, with its job (zero for none). This
+    /// includes the memory that migrated processes have left here. A process may be passed twice.
     pub(super) fn each(&mut self, mut take: impl FnMut(Process, u64)) -> Result {
         let scope = knobs::scope();
         if scope == Scope::None {
@@ -37,7 +37,7 @@ impl Watch {
         let own = crate::control::daemon::pid();
         let Self { processes, jobs } = self;
         crate::proc::put_job_spaces(jobs);
-        processes.each(|process| {
+        let mut offer = |process: Process| {
             let job = if jobs.contains(&process.ns) { process.ns } else { 0 };
             let is_wanted = match scope {
                 Scope::None => false,
@@ -47,7 +47,10 @@ impl Watch {
             if is_wanted && Some(process.pid) != own {
                 take(process, job);
             }
-        })
+        };
+        processes.each(&mut offer)?;
+        crate::postcopy::space::each_swappable_source(offer);
+        Ok(())
     }
 }
 

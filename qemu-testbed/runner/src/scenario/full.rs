@@ -84,6 +84,32 @@ pub(crate) fn nowhere(cluster: &mut Cluster) -> Result<()> {
     (1..=cluster.len()).try_for_each(|node| cluster.sees_up(node, cluster.len()))
 }
 
+/// A process moves off a node without free memory while most of its pages are on a third node.
+/// Those pages travel through the source, which must evict them again instead of killing processes.
+pub(crate) fn moved_off(cluster: &mut Cluster) -> Result<()> {
+    const PROGRAM_MIB: u64 = 160;
+    const EVICTED_MIB: u64 = 110;
+    lend_on(cluster, &[3])?;
+    cluster.sh(3, &format!("echo {} >{SWAP}/lend_max_mb", 2 * PROGRAM_MIB))?;
+    let swapped = Swapped::begin_of(cluster, "/home/user/moved-off.out", PROGRAM_MIB)?;
+    let kills = cluster.sh(1, KILLS)?;
+    // Files in RAM cannot be evicted, so they displace the program.
+    cluster.sh(1, "mount --mkdir -t tmpfs -o size=100% ballast /run/ballast")?;
+    let moved = eventually("the program's pages to be evicted", SOON * 3, || {
+        cluster.sh(1, "fallocate -l 16M $(mktemp /run/ballast/XXXXXX)")?;
+        Ok((cluster.memory(3, 1)?.swapped_bytes >= EVICTED_MIB << 20).then_some(()))
+    })
+    .and_then(|()| cluster.migrate(&swapped.id, 2))
+    .and_then(|()| cluster.fetched(2, &swapped.id));
+    cluster.sh(1, "umount /run/ballast")?;
+    let killed = cluster.sh(1, "dmesg | grep 'Killed process' | tail -n 3")?;
+    ensure!(cluster.sh(1, KILLS)? == kills, "the OOM killer has run: {killed}");
+    moved?;
+    swapped.is_intact(cluster)?;
+    swapped.end(cluster)?;
+    lend_on(cluster, &[2, 3])
+}
+
 /// All of node1's memory.
 fn total_mb(cluster: &Cluster) -> Result<u64> {
     let line = "awk '$1 == \"MemTotal:\" { print int($2 / 1024) }' /proc/meminfo";
