@@ -32,6 +32,8 @@ kinds! {
     NoHandshake "no-handshake" "A node is down, and WireGuard has no handshake with it."
     NodeCordoned "node-cordoned" "The node is cordoned and accepts no new work."
     NodeUncordoned "node-uncordoned" "The node accepts new work again."
+    GuestsRefused "guests-refused" "The node sends guests away: its owner is, or may be, active."
+    GuestsAccepted "guests-accepted" "The node takes guests again, because its owner is idle."
     DrainStart "drain-start" "A drain of the node started."
     DrainDone "drain-done" "A drain ended; if powering off is unsafe, the reason says why."
     JobStarted "job-started" "A job's command started."

@@ -15,8 +15,16 @@ const NODES: &[Column<BalanceRow>] = &[
     right("MEM-WAIT", |row| format!("{:.2}", row.memory_wait)),
     right("GUESTS", |row| row.guests.to_string()),
     right("MOVE-COST", |row| format!("{} ms", row.move_cost_ms)),
-    left("STATE", |row| if row.paused { "paused" } else { "active" }.into()),
+    loose("STATE", state),
 ];
+
+fn state(row: &BalanceRow) -> String {
+    let state = if row.paused { "paused" } else { "active" };
+    match &row.refusal_text {
+        Some(why) => format!("{state}, takes no guests: {why}"),
+        None => state.into(),
+    }
+}
 
 const DECISIONS: &[Column<(String, DecisionRow)>] = &[
     left("ID", |(_, row)| row.process.to_string()),
@@ -53,6 +61,13 @@ fn tables(rows: &[BalanceRow], room: Room) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_says_why_it_takes_no_guests() {
+        let row = BalanceRow { refusal_text: Some("it is in use".into()), ..BalanceRow::default() };
+        let text = tables(&[row], None);
+        assert!(text.ends_with("active, takes no guests: it is in use\n"), "{text}");
+    }
 
     #[test]
     fn decisions_follow_the_nodes() {

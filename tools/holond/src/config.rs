@@ -4,6 +4,7 @@ mod balance;
 mod change;
 mod check;
 mod fault;
+mod hosting;
 mod lint;
 mod memory;
 mod parse;
@@ -17,6 +18,8 @@ use balance::BalanceConfig;
 pub use check::check;
 pub(crate) use check::{note_read, note_told};
 pub(crate) use fault::Faults;
+pub(crate) use hosting::Guests;
+use hosting::Hosting;
 use memory::MemoryConfig;
 pub(crate) use shared::{differences, Members, Shared};
 use std::fs;
@@ -110,6 +113,8 @@ pub(crate) struct NodeConfig {
     pub(crate) host: String,
     /// Its public key; always there if there is a tunnel.
     pub(crate) key: Option<PublicKey>,
+    /// What it offers to the jobs of other nodes.
+    pub(crate) hosting: Hosting,
 }
 
 impl Config {

@@ -16,6 +16,7 @@ use crate::lifecycle::teardown;
 use crate::migrate::Migrator;
 use crate::node::Node;
 use crate::sched::balance::Balance;
+use crate::sched::owner::Owner;
 use crate::sched::placement::Placement;
 use crate::swap::{self, Swap};
 use crate::wireguard::{self, Problem, Tunnel};
@@ -87,6 +88,8 @@ pub fn run() -> Result<()> {
     let daemon = Daemon::new(Node::new(config, device, Path::new(STATE_DIR)), tunnel);
     membership::begin(&daemon.cluster)?;
     store::load(&daemon.cluster);
+    // Before the cordon is passed to the module, which would otherwise open its gate meanwhile.
+    let owner = Owner::new(&daemon.cluster);
     cordons::read_cordon(&daemon.cluster);
     if let Some(device) = &daemon.node.device {
         swap::scope::reopen();
@@ -112,6 +115,7 @@ pub fn run() -> Result<()> {
         // The jobs that an earlier daemon left; with others around they may be started there.
         failure::fence_own(&daemon.jobs);
         daemon.balance.start()?;
+        owner.watch(&daemon.balance)?;
         let reader = daemon.clone();
         std::thread::Builder::new()
             .name("events".into())
@@ -203,12 +207,17 @@ pub(crate) mod tests {
 
     /// Node 1 of `count`.
     pub(crate) fn daemon_of(count: u32) -> Arc<Daemon> {
+        daemon_in(count, 0)
+    }
+
+    /// The node in slot `own` of `count`.
+    pub(crate) fn daemon_in(count: u32, own: u32) -> Arc<Daemon> {
         let node = |slot| {
             format!("[[node]]\nslot={slot}\nname=\"node{0}\"\naddr=\"10.0.0.{0}\"\n", slot + 1)
         };
         let nodes: String = (0..count).map(node).collect();
         let text = format!("[holon]\nencryption=\"plain\"\n{nodes}");
-        let config = Config::parse(&text, "node1").expect("good");
+        let config = Config::parse(&text, &format!("node{}", own + 1)).expect("good");
         let node = Node::new(config, Err("no module".into()), Path::new("/nowhere"));
         Daemon::new(node, Tunnel::default())
     }

@@ -110,6 +110,8 @@ pub enum Stay {
     FileBound,
     /// It does not fit into the memory of the peers that were asked.
     NoRoom,
+    /// The peers that were asked have fewer CPUs than it can use here.
+    FewCpus,
     /// This node has no room to pass on its pages that are swapped to nodes other than the target.
     PagesElsewhere,
     /// Its moves have cost more than a tenth of its age.
@@ -136,6 +138,7 @@ impl Stay {
             Self::NoGain => "no-gain",
             Self::FileBound => "file-bound",
             Self::NoRoom => "no-room",
+            Self::FewCpus => "few-cpus",
             Self::PagesElsewhere => "pages-elsewhere",
             Self::MovedOften => "moved-often",
             Self::Refused(_) => "refused",

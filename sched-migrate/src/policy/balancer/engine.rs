@@ -43,6 +43,8 @@ pub struct Config {
     pub round_trip: Duration,
     /// How long a node that was lost gets no guests.
     pub quarantine: Duration,
+    /// The highest speed that a peer is known to have before any has been asked.
+    pub top_speed: u64,
 }
 
 impl Config {
@@ -55,6 +57,7 @@ impl Config {
             bandwidth: 100 << 20,
             round_trip: Duration::from_us(200),
             quarantine: Duration::from_ms(10 * 60 * 1000),
+            top_speed: 0,
         }
     }
 }
@@ -93,7 +96,7 @@ impl Balancer {
             is_paused: false,
             load: Load::default(),
             cost: Cost::new(config.move_cost, config.bandwidth),
-            peers: Peers::new(config.seed),
+            peers: Peers::new(config.seed, config.top_speed),
             units: Vec::new(),
             decisions: BTreeMap::new(),
             departures: Vec::new(),

@@ -50,6 +50,8 @@ pub struct Claim {
     pub cause: Cause,
     /// The threads that it would keep runnable if it waited for neither files nor pages.
     pub weight: u64,
+    /// The CPUs that one of its processes can use on the source: no more than it has threads.
+    pub cpus: u32,
     /// Its slowdown on the source.
     pub slowdown: u64,
     /// What the source saves apart from that: the slowdown of other threads, and a guest's risk.

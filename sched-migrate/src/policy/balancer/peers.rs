@@ -21,14 +21,14 @@ pub(super) struct Peers {
     /// The ID and time of each unanswered probe.
     probes: BTreeMap<NodeId, (u64, Instant)>,
     answers: BTreeMap<NodeId, (Capacity, Instant)>,
-    /// The highest speed that a peer has reported.
+    /// The highest speed that a peer is known to have.
     pub(super) top_speed: u64,
     random: u64,
 }
 
 impl Peers {
-    pub(super) fn new(seed: u64) -> Self {
-        Self { random: seed, ..Self::default() }
+    pub(super) fn new(seed: u64, top_speed: u64) -> Self {
+        Self { random: seed, top_speed, ..Self::default() }
     }
 
     pub(super) fn set_live(&mut self, live: impl Iterator<Item = NodeId>) {

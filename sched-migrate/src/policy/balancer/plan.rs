@@ -164,6 +164,7 @@ impl Balancer {
             home: unit.home,
             cause: recall(unit, &here, file_wait, cost, thrashes).unwrap_or(cause),
             weight,
+            cpus: unit.threads.min(here.cpus),
             slowdown,
             relief: sum([relief, scale(weight, risk, ONE)]),
             margin: queueing / 8 + queueing.min(unit.weight) / 2,

@@ -72,6 +72,9 @@ pub(super) fn rate(claim: &Claim, node: Option<NodeId>, target: &Capacity) -> Ra
         Some(Stay::NoRoom)
     } else if claim.cause.is_recall() {
         (!is_home).then_some(Stay::NoPeer)
+    } else if !is_home && target.cpus < claim.cpus {
+        // A process stays confined to the CPUs of the smallest node that it has visited.
+        Some(Stay::FewCpus)
     } else if is_file_bound || is_worse && pays_without_files {
         Some(Stay::FileBound)
     } else if is_worse {
@@ -82,4 +85,38 @@ pub(super) fn rate(claim: &Claim, node: Option<NodeId>, target: &Capacity) -> Ra
         (gain.saturating_mul(claim.history.age_ms) <= cost).then_some(Stay::Young)
     };
     Rating { slowdown, gain: difference(saved, added), objection }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{History, ProcessId};
+    use super::*;
+
+    #[test]
+    fn a_process_is_not_sent_where_it_would_lose_cpus_for_good() {
+        let claim = Claim {
+            unit: ProcessId::default(),
+            home: 0,
+            cause: Cause::Cpu,
+            weight: ONE,
+            cpus: 4,
+            slowdown: 9 * ONE,
+            relief: 0,
+            margin: 0,
+            file_wait: 0,
+            bytes: 0,
+            holder: None,
+            cost_ms: 1,
+            speed: ONE,
+            compatibility: 0,
+            history: History { age_ms: 1000, ..History::default() },
+        };
+        let objection = |node, cpus| {
+            let target = Capacity { cpus, speed: ONE, takes_guests: true, ..Capacity::default() };
+            rate(&claim, Some(node), &target).objection
+        };
+        assert_eq!(objection(1, 3), Some(Stay::FewCpus));
+        assert_eq!(objection(1, 4), None);
+        assert_eq!(objection(0, 3), None, "it has been at home before");
+    }
 }

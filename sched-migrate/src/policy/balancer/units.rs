@@ -31,6 +31,8 @@ pub(super) struct Unit {
     pub(super) avoid: Option<NodeId>,
     pub(super) demand: u64,
     pub(super) weight: u64,
+    /// The most threads that one of its members has.
+    pub(super) threads: u32,
     pub(super) swap_wait: u64,
     pub(super) resident: u64,
     pub(super) swapped: u64,
@@ -110,6 +112,7 @@ impl Unit {
             avoid: process.setback.map(|it| it.target),
             demand,
             weight,
+            threads: sample.threads,
             swap_wait: rates.swap_wait,
             resident: sample.resident,
             swapped: sample.swapped,
@@ -152,6 +155,7 @@ impl Unit {
         };
         self.history.age_ms = self.history.age_ms.max(child.history.age_ms);
         self.history.spent_ms = self.history.spent_ms.max(child.history.spent_ms);
+        self.threads = self.threads.max(child.threads);
         self.file_excess = self.file_excess.max(child.file_excess);
         self.is_pinned |= child.is_pinned;
         self.is_scattered |= child.is_scattered;

@@ -18,6 +18,12 @@ pub struct BalanceRow {
     pub guests: u32,
     /// Whether balancing is paused, or the node is cordoned.
     pub paused: bool,
+    /// Why it takes no guests: `never`, `owner-active` or `owner-unknown`. Absent if it takes them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<String>,
+    /// The same in words.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub refusal_text: Option<String>,
     /// How long it expects the move of a small process to take, in milliseconds.
     pub move_cost_ms: u64,
     /// Its latest decision on each busy process.

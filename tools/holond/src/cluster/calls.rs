@@ -14,6 +14,9 @@ use std::time::Duration;
 /// The slot of a node, with its reply to `R`.
 type NodeReply<R> = (u32, Result<<R as Request>::Reply, CallError>);
 
+#[cfg(test)]
+pub(crate) type FakePeers = Box<dyn Fn(u32, &[u8]) -> Result<Vec<u8>, CallError> + Send + Sync>;
+
 impl Cluster {
     /// Sends a request to one node and waits for the reply.
     pub(crate) fn call<R: Request>(
@@ -38,6 +41,10 @@ impl Cluster {
             let envelope = Envelope { from: slot, blob: blob.to_vec() };
             self.handlers.handle_within(request, envelope, timeout)?
         } else {
+            #[cfg(test)]
+            if let Some(answer) = self.fake_peers.get() {
+                return rpc::decode_reply::<R>(&answer(slot, &request)?);
+            }
             let device =
                 self.node.device.as_ref().filter(|_| self.is_up(slot)).ok_or(CallError::Down)?;
             self.rpc.call(&**device, slot, request, blob, timeout)?
@@ -78,8 +85,8 @@ impl Cluster {
         slots.iter().map(|slot| (*slot, replies.remove(slot).unwrap_or_else(not_sent))).collect()
     }
 
-    /// Sends an update to all connected peers without waiting. A peer that misses it catches up at
-    /// the next state exchange.
+    /// Sends an update to all connected peers without waiting. A peer that misses it is included in
+    /// the next periodic state exchange.
     pub(crate) fn broadcast<R: Request<Reply = ()>>(self: &Arc<Self>, request: R) {
         let peers: Vec<u32> = self.state().up.iter().copied().collect();
         for slot in peers {
@@ -90,6 +97,7 @@ impl Cluster {
                         "cannot send an update to {}: {error}",
                         cluster.node.config.name(slot)
                     );
+                    cluster.state().behind.insert(slot);
                 }
             });
         }

@@ -11,12 +11,15 @@ use holon_api::EventKind;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
 /// Stores this node's own cordon state, because all other nodes may be off when it starts.
 const FILE: &str = "cordon.json";
+/// The module refuses guests by means of its cordon. This value in place of the reason tells the
+/// next daemon that no administrator has set it.
+const NO_GUESTS: &str = "holon:no-guests";
 
 /// An update that cordons or uncordons a node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -151,10 +154,16 @@ pub(crate) fn apply(cluster: &Arc<Cluster>, slot: u32, update: CordonUpdate) {
     cluster.listener().cordon_changed();
 }
 
-/// The kernel refuses what comes to a cordoned node, and keeps the cordon when this daemon ends.
-fn update_module(cluster: &Cluster) {
+/// Closes or opens the module's gate, which stays as it is when this daemon ends. Behind a closed
+/// gate, the module admits only processes that return, and hands lent memory back.
+pub(super) fn update_module(cluster: &Cluster) {
     let Some(device) = &cluster.node.device else { return };
-    let why = cluster.state().cordons.why(cluster.node.own()).cloned();
+    let _turn = cluster.admitting.lock().unwrap_or_else(PoisonError::into_inner);
+    let why = {
+        let state = cluster.state();
+        let no_guests = state.refusal.as_ref().map(|_| NO_GUESTS.to_owned());
+        state.cordons.why(cluster.node.own()).cloned().or(no_guests)
+    };
     if let Err(errno) = device.set_cordon(why.as_deref()) {
         log::error!("cannot set the cordon state in the module: {errno}");
     }
@@ -163,11 +172,11 @@ fn update_module(cluster: &Cluster) {
 /// Restores this node's cordon state at startup, from the module and from disk.
 pub(crate) fn read_cordon(cluster: &Arc<Cluster>) {
     match cluster.node.device.as_ref().map(|device| device.cordon()) {
-        Some(Ok(Some(why))) => {
+        Some(Ok(Some(why))) if why != NO_GUESTS => {
             let update = CordonUpdate { revision: 0, reason: Some(why), is_passing: false };
             cluster.state().cordons.hear(cluster.node.own(), update);
         }
-        None | Some(Ok(None)) => {}
+        None | Some(Ok(_)) => {}
         Some(Err(errno)) => {
             log::error!("cannot read the cordon state from the module: {errno}");
         }

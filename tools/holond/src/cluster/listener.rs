@@ -19,7 +19,7 @@ pub(crate) struct Superseded {
 /// The methods are called synchronously, without the state lock. Their order matters. For
 /// example, jobs must be fenced before a new membership is written to disk.
 pub(crate) trait Listener: Send + Sync {
-    /// A node was cordoned or uncordoned.
+    /// A node was cordoned or uncordoned, or has begun or ceased to take guests.
     fn cordon_changed(&self);
 
     /// A peer has reported its membership, so this node may have lost the quorum.

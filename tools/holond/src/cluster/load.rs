@@ -30,6 +30,12 @@ pub(crate) struct NodeInfo {
     pub(crate) version: String,
     /// The number of runnable threads.
     pub(crate) running: u32,
+    /// Whether it refuses the processes and pages of other nodes' jobs.
+    pub(crate) refuses_guests: bool,
+    /// The [`crate::node::Node::life`] of the daemon that made this report.
+    pub(crate) life: u64,
+    /// Orders that daemon's reports, which can overtake each other.
+    pub(crate) number: u64,
 }
 
 /// Reads the figures that come from `/proc`; those that cannot be read are zero.
@@ -55,9 +61,9 @@ fn load_and_running(average: &LoadAverage) -> (f64, u32) {
 }
 
 /// A node's share of placed execs: its CPUs, reduced by the runnable threads. It is at least 1
-/// unless the node is cordoned, so that a busy cluster still uses every node.
+/// unless the node is cordoned or refuses guests, so that a busy cluster still uses every node.
 pub(crate) fn weight(info: &NodeInfo, cordoned: bool) -> u16 {
-    if cordoned {
+    if cordoned || info.refuses_guests {
         return 0;
     }
     let idle = f64::from(info.cpus) * 100.0 - f64::from(info.running.min(info.cpus)) * 50.0;
@@ -65,13 +71,14 @@ pub(crate) fn weight(info: &NodeInfo, cordoned: bool) -> u16 {
     idle.clamp(1.0, 6400.0) as u16
 }
 
-/// The candidate with the lowest load per CPU among those with enough free memory. The third
-/// element of a candidate counts work that its load does not show yet.
+/// The candidate with the lowest load per CPU among those that take guests and have enough free
+/// memory. The third element of a candidate counts work that its load does not show yet.
 pub(crate) fn best(candidates: &[(u32, NodeInfo, u32)], bytes: u64) -> Option<u32> {
     let room = |info: &NodeInfo, coming: u32| {
         (info.load + f64::from(coming)) / f64::from(info.cpus.max(1))
     };
-    let fits = candidates.iter().filter(|(_, info, _)| info.mem_free > bytes);
+    let fits =
+        candidates.iter().filter(|(_, info, _)| !info.refuses_guests && info.mem_free > bytes);
     fits.min_by(|a, b| room(&a.1, a.2).total_cmp(&room(&b.1, b.2))).map(|(slot, ..)| *slot)
 }
 
@@ -81,27 +88,68 @@ pub(crate) fn count_jobs<'a>(records: impl Iterator<Item = &'a JobRecord>, home:
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
-/// Polls the load of all connected nodes.
+/// Polls the load of all connected nodes, for a decision that needs current figures.
 pub(crate) fn refresh_loads(cluster: &Arc<Cluster>) {
-    let up = cluster.all_up();
-    let mut loads: Vec<(u32, NodeInfo)> = Vec::new();
-    for (slot, reply) in cluster.call_each(&up, &GetLoad, QUERY_TIME) {
-        if let Ok(info) = reply {
-            loads.push((slot, info));
+    poll(cluster, &cluster.all_up());
+}
+
+/// Polls some nodes, and drops the load of those that do not respond. Returns whether any did.
+fn poll(cluster: &Arc<Cluster>, slots: &[u32]) -> bool {
+    let replies = cluster.call_each(slots, &GetLoad, QUERY_TIME);
+    let has_reply = replies.iter().any(|(_, reply)| reply.is_ok());
+    let mut state = cluster.state();
+    for (slot, reply) in replies {
+        match reply {
+            Ok(info) => state.note_load(slot, info),
+            Err(_) => drop(state.loads.remove(&slot)),
         }
     }
-    cluster.state().loads = loads.into_iter().collect();
+    has_reply
+}
+
+/// The connected nodes whose daemon has not responded.
+pub(crate) fn silent(cluster: &Cluster) -> Vec<u32> {
+    let mut up = cluster.all_up();
+    let state = cluster.state();
+    up.retain(|slot| !state.loads.contains_key(slot));
+    up
+}
+
+/// Polls one of the [`silent`] nodes, a different one in each round.
+pub(crate) fn poll_silent(cluster: &Arc<Cluster>, round: u64) {
+    let silent = silent(cluster);
+    if let Some(turn) = round.checked_rem(silent.len() as u64) {
+        poll(cluster, &[silent[turn as usize]]);
+    }
+}
+
+/// Polls the voters with lower slots, nearest first, until one responds. If none does, this node
+/// finds that it coordinates takeovers. Asking the coordinator itself would make its traffic grow
+/// with the cluster.
+pub(crate) fn poll_predecessor(cluster: &Arc<Cluster>) {
+    for slot in cluster.voters().into_iter().rev().filter(|slot| *slot < cluster.node.own()) {
+        let has_responded = cluster.state().loads.contains_key(&slot);
+        if has_responded && poll(cluster, &[slot]) {
+            return;
+        }
+    }
 }
 
 /// This node's load and capacity.
 pub(crate) fn info(cluster: &Cluster) -> NodeInfo {
     let counts = cluster.node.device.as_ref().and_then(|d| d.counts().ok()).unwrap_or_default();
+    let (measured, version) = (measure(), cluster.node.module_version());
+    let mut state = cluster.state();
+    state.reports += 1;
     NodeInfo {
-        jobs: count_jobs(cluster.state().jobs.all(), cluster.node.own()),
+        jobs: count_jobs(state.jobs.all(), cluster.node.own()),
         bodies: counts.bodies,
         surrogates: counts.surrogates,
-        version: cluster.node.module_version(),
-        ..measure()
+        version,
+        refuses_guests: state.refusal.is_some(),
+        life: cluster.node.life,
+        number: state.reports,
+        ..measured
     }
 }
 

@@ -6,6 +6,7 @@
 
 pub(crate) mod calls;
 pub(crate) mod cordons;
+pub(crate) mod guests;
 pub(crate) mod listener;
 pub(crate) mod load;
 pub(crate) mod membership;
@@ -38,8 +39,13 @@ pub(crate) struct Cluster {
     written: Mutex<Written>,
     /// Held while the membership is written to disk. Taken before `state`.
     recording: Mutex<()>,
+    /// Held while the module is told what it may admit. Taken before `state`.
+    admitting: Mutex<()>,
     state: Mutex<State>,
     listener: OnceLock<Arc<dyn Listener>>,
+    /// Answers encoded requests in place of the peers.
+    #[cfg(test)]
+    pub(crate) fake_peers: OnceLock<calls::FakePeers>,
 }
 
 impl Cluster {
@@ -51,8 +57,11 @@ impl Cluster {
             rpc: Transport::default(),
             written: Mutex::default(),
             recording: Mutex::default(),
+            admitting: Mutex::default(),
             state: Mutex::new(State::new(&node.config)),
             listener: OnceLock::new(),
+            #[cfg(test)]
+            fake_peers: OnceLock::new(),
         });
         requests::register(&cluster);
         cluster

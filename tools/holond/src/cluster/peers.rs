@@ -1,6 +1,7 @@
 //! Tracks which peers are connected, and exchanges state with them.
 
 use super::cordons::{self, CordonUpdate};
+use super::load::{self, NodeInfo};
 use super::membership::{self, Member};
 use super::record::JobRecord;
 use super::requests::UpdateJobs;
@@ -29,6 +30,8 @@ const PIECE_LEN: usize = 256 << 10;
 const RECORD_LEN: usize = 1024;
 /// The pause between attempts at a state exchange.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// With how many peers a node exchanges state in each period.
+const PARTNERS: usize = 2;
 
 /// Records that a peer has disconnected. Returns false if it was not connected.
 pub(crate) fn on_peer_down(cluster: &Arc<Cluster>, slot: u32, reason: Down) -> bool {
@@ -126,14 +129,45 @@ fn in_pieces(records: Vec<JobRecord>) -> Vec<Vec<JobRecord>> {
 /// Exchanges state with all peers once, which repairs any updates that were missed.
 pub(crate) fn exchange_all(cluster: &Arc<Cluster>) {
     let peers: Vec<u32> = cluster.state().up.iter().copied().collect();
-    for slot in peers {
+    catch_up(cluster, peers);
+}
+
+/// Starts a state exchange with each of these peers. One that fails is repeated in the next period.
+fn catch_up(cluster: &Arc<Cluster>, peers: impl IntoIterator<Item = u32>) {
+    for slot in peers.into_iter().filter(|slot| cluster.is_up(*slot)) {
         let cluster = cluster.clone();
         tasks::spawn(move || {
             if !exchange(&cluster, slot) {
                 log::info!("the state exchange with {} failed", cluster.node.config.name(slot));
+                cluster.state().behind.insert(slot);
             }
         });
     }
+}
+
+/// Starts a state exchange with the peers that have missed an update from this node.
+pub(crate) fn exchange_behind(cluster: &Arc<Cluster>) {
+    let behind = std::mem::take(&mut cluster.state().behind);
+    catch_up(cluster, behind);
+}
+
+/// Exchanges state with the partners of this round. That spreads the updates whose sender failed
+/// before it had reached everyone.
+pub(crate) fn exchange_round(cluster: &Arc<Cluster>, round: u64) {
+    for slot in partners(&cluster.all_up(), cluster.node.own(), round) {
+        if !exchange(cluster, slot) {
+            log::info!("the state exchange with {} failed", cluster.node.config.name(slot));
+            cluster.state().loads.remove(&slot);
+        }
+    }
+}
+
+/// Takes the peers in turn. Each node starts after its own slot, which spreads the requests evenly.
+fn partners(up: &[u32], own: u32, round: u64) -> Vec<u32> {
+    let (after, before) = (up.iter().filter(|it| **it > own), up.iter().filter(|it| **it < own));
+    let peers: Vec<u32> = after.chain(before).copied().collect();
+    let first = (round * PARTNERS as u64).checked_rem(peers.len() as u64).unwrap_or(0);
+    peers.iter().cycle().skip(first as usize).take(PARTNERS.min(peers.len())).copied().collect()
 }
 
 /// The state that two daemons exchange when they connect, and periodically afterwards.
@@ -157,6 +191,8 @@ pub(crate) struct Hello {
     pub(crate) given_up: Option<DeathNotice>,
     /// The sender's shared settings and membership.
     pub(crate) config: MembershipReport,
+    /// The sender's load, so that nobody needs to poll a node that connects.
+    pub(crate) load: NodeInfo,
 }
 
 /// The parts of a node's configuration and membership that its peers compare with their own.
@@ -172,7 +208,7 @@ pub(crate) struct MembershipReport {
 /// that learns of a new membership also has all decisions that preceded it.
 pub(crate) fn own_hello(cluster: &Cluster, to: u32) -> Hello {
     let given_up = verdict::given_up(cluster, to);
-    let shared = cluster.node.config.shared();
+    let (shared, load) = (cluster.node.config.shared(), load::info(cluster));
     let state = cluster.state();
     let config = MembershipReport { shared, member: state.membership.ours.clone() };
     Hello {
@@ -184,6 +220,7 @@ pub(crate) fn own_hello(cluster: &Cluster, to: u32) -> Hello {
         left: state.left.iter().copied().collect(),
         given_up,
         config,
+        load,
     }
 }
 
@@ -197,6 +234,7 @@ pub(crate) fn merge_hello(cluster: &Arc<Cluster>, from: u32, hello: &Hello) {
         );
     }
     cluster.state().jobs.note_number(hello.job_max);
+    cluster.state().note_load(from, hello.load.clone());
     for (slot, update) in &hello.cordons {
         cordons::receive(cluster, *slot, update.clone());
     }
@@ -235,6 +273,19 @@ mod tests {
     }
 
     #[test]
+    fn partners_cover_all_peers_and_spread_evenly() {
+        assert_eq!(partners(&[4], 4, 9), [0; 0]);
+        assert_eq!(partners(&[4, 7], 7, 9), [4]);
+        assert_eq!(partners(&[0, 1, 2], 1, 9), [2, 0]);
+        let up: Vec<u32> = (0..64).collect();
+        let met: std::collections::BTreeSet<u32> =
+            (5..37).flat_map(|round| partners(&up, 9, round)).collect();
+        assert!(met.len() == 63 && !met.contains(&9));
+        let chosen: Vec<u32> = up.iter().flat_map(|own| partners(&up, *own, 5)).collect();
+        assert!(up.iter().all(|slot| chosen.iter().filter(|it| *it == slot).count() == PARTNERS));
+    }
+
+    #[test]
     fn long_commands_do_not_keep_nodes_apart() {
         let mut table = crate::cluster::table::JobTable::default();
         // `run -- sh -c "$(cat script)"`, and what an earlier version wrote down of it.
@@ -259,6 +310,7 @@ mod tests {
             left: Vec::new(),
             given_up: None,
             config: MembershipReport::default(),
+            load: NodeInfo::default(),
         };
         assert_eq!(sent(&hello).map(|parts| parts.len()), Some(1));
     }

@@ -16,9 +16,12 @@ pub(super) fn homes(cluster: &Arc<Cluster>) {
     for home in doubtful.into_iter().filter(|home| has_say(cluster, *home)) {
         // Asked again when it comes up again; what does not answer now is asked next time.
         cluster.state().doubtful.remove(&home);
+        let alive = cluster.state().jobs.alive_at(home);
+        if alive.is_empty() {
+            continue;
+        }
         let cluster = cluster.clone();
         tasks::spawn(move || {
-            let alive = cluster.state().jobs.alive_at(home);
             if !alive.iter().all(|record| about(&cluster, record)) && cluster.is_up(home) {
                 cluster.state().doubtful.insert(home);
             }

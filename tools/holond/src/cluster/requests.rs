@@ -17,6 +17,11 @@ use std::sync::Arc;
 pub(crate) struct GetLoad;
 request!(GetLoad => NodeInfo);
 
+/// Reports the sender's load, because it has begun or ceased to take guests.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct UpdateLoad(pub(crate) NodeInfo);
+request!(UpdateLoad => ());
+
 /// Asks for how many milliseconds the receiver has seen a node down; `None` if it is up.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct DownFor {
@@ -127,6 +132,11 @@ pub(crate) fn register(cluster: &Arc<Cluster>) {
         Ok(hello)
     });
     handlers.add(cluster, |cluster, GetLoad, _| Ok(load::info(cluster)));
+    handlers.add(cluster, |cluster, UpdateLoad(info), envelope| {
+        cluster.state().note_load(envelope.from, info);
+        cluster.listener().cordon_changed();
+        Ok(())
+    });
     handlers.add(cluster, |cluster, DownFor { slot, sets }, _| {
         let time = cluster.down_for(slot).filter(|_| cluster.state().membership.votes_by(&sets));
         Ok(time.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)))

@@ -1,6 +1,7 @@
 //! The state of the cluster as this node knows it, and the queries that most callers need.
 
 use super::cordons::Cordons;
+use super::guests::Refusal;
 use super::load::NodeInfo;
 use super::membership::{Member, Membership};
 use super::record::JobRecord;
@@ -18,6 +19,8 @@ use std::time::{Duration, Instant};
 /// another node or wait for the disk while holding it.
 #[derive(Default)]
 pub(crate) struct State {
+    /// This node's slot.
+    pub(super) own: u32,
     /// The peers that the module is connected to.
     pub(crate) up: BTreeSet<u32>,
     /// The records of all known jobs.
@@ -26,8 +29,15 @@ pub(crate) struct State {
     pub(crate) jobs_whole_since: Option<String>,
     /// The cordon state of each node.
     pub(crate) cordons: Cordons,
-    /// The latest load of each node whose daemon has responded.
+    /// Why this node takes no guests, if it does not.
+    pub(crate) refusal: Option<Refusal>,
+    /// The latest load of each node whose daemon has responded, which may be old. It describes
+    /// what the node offers to this one's jobs, so this node's own entry never refuses guests.
     pub(crate) loads: BTreeMap<u32, NodeInfo>,
+    /// How many load reports this daemon has made.
+    pub(super) reports: u64,
+    /// The peers that may have missed an update from this node.
+    pub(crate) behind: BTreeSet<u32>,
     /// The peers that have completed a state exchange since they connected.
     pub(crate) synced: BTreeSet<u32>,
     /// The configured peers that are not connected, and since when.
@@ -61,7 +71,7 @@ impl State {
         let peers = config.nodes.iter().map(|n| n.slot).filter(|slot| *slot != config.own);
         let down_since = peers.map(|slot| (slot, Instant::now())).collect();
         let membership = Membership::new(config.own, Member::first(config.own, config.members()));
-        Self { down_since, membership, ..Self::default() }
+        Self { own: config.own, down_since, membership, ..Self::default() }
     }
 
     /// Records that a peer has connected. Returns false if it was connected already.
@@ -101,6 +111,16 @@ impl State {
         let before = self.left.len();
         self.left.extend(slots.iter().filter(is_unheard));
         self.left.len() != before
+    }
+
+    /// Records a node's load, unless the node is down or a later report has overtaken this one.
+    pub(crate) fn note_load(&mut self, slot: u32, mut info: NodeInfo) {
+        let is_later = |known: &NodeInfo| known.life == info.life && known.number > info.number;
+        let is_own = slot == self.own;
+        if (is_own || self.up.contains(&slot)) && !self.loads.get(&slot).is_some_and(is_later) {
+            info.refuses_guests &= !is_own;
+            self.loads.insert(slot, info);
+        }
     }
 
     /// Records a completed state exchange with a peer.

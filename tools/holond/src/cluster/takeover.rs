@@ -145,8 +145,12 @@ pub(crate) fn give_up(cluster: &Arc<Cluster>, mut record: JobRecord) {
 /// Chooses a new home for a job and asks it to take over.
 fn propose(cluster: &Arc<Cluster>, record: &JobRecord) {
     let job = record.job;
+    let Some(home) = candidate(cluster, record.home) else {
+        log::info!("job {job} cannot be restarted yet: no node takes guests");
+        return;
+    };
     let mut record = record.clone();
-    record.home = candidate(cluster);
+    record.home = home;
     record.restarts += 1;
     record.revision += 1;
     record.state = JobState::Starting;
@@ -155,22 +159,25 @@ fn propose(cluster: &Arc<Cluster>, record: &JobRecord) {
     // The new run writes to a new log file on its new home.
     (record.has_log, record.output_dropped) = (true, false);
     record.oom_kills.clear();
-    let home = record.home;
     let request = TakeOver { record };
     if let Err(error) = cluster.call(home, &request, ACTION_TIME) {
         log::info!("the takeover of job {job} failed: {error}");
     }
 }
 
-fn candidate(cluster: &Cluster) -> u32 {
-    let state = cluster.state();
-    let is_open = |slot: &u32| {
-        let is_up = *slot == cluster.node.own() || state.up.contains(slot);
-        is_up && !state.cordons.has(*slot)
-    };
-    let open = state.loads.iter().filter(|(slot, _)| is_open(slot));
-    let candidates: Vec<_> = open.map(|(slot, info)| (*slot, info.clone(), info.jobs)).collect();
-    load::best(&candidates, 0).unwrap_or(cluster.node.own())
+/// The new home for a job of `old_home`, on which the job is no guest. `None` if it has to wait for
+/// a node that takes guests.
+fn candidate(cluster: &Cluster, old_home: u32) -> Option<u32> {
+    let (state, own) = (cluster.state(), cluster.node.own());
+    let candidates: Vec<_> = state
+        .targets()
+        .map(|(slot, mut info)| {
+            info.refuses_guests &= slot != old_home;
+            let jobs = info.jobs;
+            (slot, info, jobs)
+        })
+        .collect();
+    load::best(&candidates, 0).or((own == old_home || !state.refuses_guests(own)).then_some(own))
 }
 
 /// Whether a majority confirms that the run in this record is dead.
@@ -259,6 +266,22 @@ mod tests {
         assert_eq!(answer(&[0, 1, 2]), Some(0));
         assert_eq!(answer(&[1, 2]), Some(1));
         assert_eq!(answer(&[]), None);
+    }
+
+    #[test]
+    fn a_node_that_refuses_guests_restarts_only_its_own_jobs() {
+        let cluster = crate::daemon::tests::daemon().cluster.clone();
+        let report = |slot, load, refuses_guests| {
+            let info = load::NodeInfo { load, refuses_guests, mem_free: 1, ..Default::default() };
+            cluster.state().note_load(slot, info);
+        };
+        cluster.state().up.insert(1);
+        cluster.state().refusal = Some(crate::cluster::guests::Refusal::OwnerActive);
+        report(0, 0.0, true);
+        report(1, 9.0, false);
+        assert_eq!(candidate(&cluster, 2), Some(1));
+        report(1, 9.0, true);
+        assert_eq!([0, 1, 2].map(|home| candidate(&cluster, home)), [Some(0), Some(1), None]);
     }
 
     #[test]

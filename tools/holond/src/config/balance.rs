@@ -63,4 +63,11 @@ mod tests {
         assert_eq!(balanced("[balance]\njobs=\"none\""), Some([false; 3]));
         assert_eq!(balanced("[balance]\njobs=\"some\""), None);
     }
+
+    #[test]
+    fn a_new_installation_balances_all_jobs() {
+        let example = include_str!("../../pkg/nodes.toml.example");
+        let table = example.split("\n\n").find(|part| part.contains("\n[balance]\n"));
+        assert_eq!(balanced(table.expect("a [balance] table")), Some([true, true, false]));
+    }
 }

@@ -75,6 +75,12 @@ impl Change {
             if node.key != was.key {
                 self.restart.push(format!("key of {}", node.name));
             }
+            if node.hosting.speed_percent != was.hosting.speed_percent {
+                self.restart.push(format!("speed of {}", node.name));
+            }
+            if node.slot == new.own && node.hosting.guests != was.hosting.guests {
+                self.restart.push(format!("guests of {}", node.name));
+            }
             if node.outer != was.outer {
                 let needs = match new.encryption {
                     Encryption::Wireguard => &mut self.restart,

@@ -2,6 +2,7 @@
 
 use super::balance::BalanceConfig;
 use super::fault::Faults;
+use super::hosting::Hosting;
 use super::memory::MemoryConfig;
 use super::table::{Lined, Source, Table};
 use super::{lint, text, Config, Encryption, NodeConfig};
@@ -183,6 +184,7 @@ fn node(source: &mut Source<'_>, mut table: Table<'_>, port: u16) -> Option<Entr
     let name = table.text(source, "name");
     let addr = table.text(source, "addr");
     let key = table.text(source, "key");
+    let hosting = Hosting::read(source, &mut table);
     table.finish(source);
     let called = name.as_ref().map_or("this node", |name| &name.value).to_owned();
     let has_key = key.is_some();
@@ -193,7 +195,8 @@ fn node(source: &mut Source<'_>, mut table: Table<'_>, port: u16) -> Option<Entr
     let slot = slot.filter(|slot| is_slot(source, slot, &called));
     let name = name.filter(|name| is_name(source, name));
     let (host, addr) = address(source, &called, addr?, port)?;
-    let value = NodeConfig { slot: slot?.value, name: name?.value, addr, outer: addr, host, key };
+    let (slot, name) = (slot?.value, name?.value);
+    let value = NodeConfig { slot, name, addr, outer: addr, host, key, hosting };
     Some(Entry { line, value, has_key })
 }
 

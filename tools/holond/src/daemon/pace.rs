@@ -2,20 +2,22 @@
 //!
 //! Polling the load of every peer costs an RPC to each of them, and the result is only needed while
 //! programs are being placed or a job needs a new home. Job housekeeping is only needed while there
-//! are jobs. Both still run every [`SLOW_TICKS`], which bounds the age of the load figures and
-//! retries anything that failed.
+//! are jobs. Work that sends nothing still runs every [`SLOW_TICKS`], which retries anything that
+//! failed.
 
 use crate::cluster::takeover;
 use crate::job::Jobs;
 
 /// The interval of work that has no reason to run sooner.
-const SLOW_TICKS: u64 = 15;
+pub(super) const SLOW_TICKS: u64 = 15;
 
 /// The work that one tick has to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Due {
-    /// Poll the load of all nodes and update the placement weights.
+    /// Poll the load of all nodes.
     pub(crate) loads: bool,
+    /// Update the placement weights.
+    pub(crate) weights: bool,
     /// Trim logs and clean up after jobs.
     pub(crate) jobs: bool,
 }
@@ -24,23 +26,27 @@ pub(crate) struct Due {
 #[derive(Default)]
 pub(crate) struct Pace {
     generation: u64,
-    up: Vec<u32>,
+    /// The nodes whose load was known, and whether they refused guests.
+    known: Vec<(u32, bool)>,
 }
 
 impl Pace {
     /// The work of tick number `count`.
     pub(crate) fn due(&mut self, jobs: &Jobs, count: u64) -> Due {
         let is_slow_tick = count.is_multiple_of(SLOW_TICKS);
-        let (up, has_inits) = (jobs.cluster.all_up(), !jobs.inits.jobs().is_empty());
+        let has_inits = !jobs.inits.jobs().is_empty();
         let needs_home = !takeover::due(&jobs.cluster).is_empty();
         let is_active = jobs.take_active_tick();
         let state = jobs.cluster.state();
-        let is_stale = up != self.up || !state.loads.keys().eq(&up);
+        let known: Vec<_> =
+            state.loads.iter().map(|(slot, info)| (*slot, info.refuses_guests)).collect();
+        let is_stale = self.known != known;
         let has_jobs = state.jobs.all().any(|it| it.home == jobs.node.own() && !it.state.is_over());
         let has_changed = self.generation != state.jobs.generation();
-        *self = Self { generation: state.jobs.generation(), up };
+        *self = Self { generation: state.jobs.generation(), known };
         Due {
-            loads: is_slow_tick || is_active || is_stale || needs_home,
+            loads: is_active || needs_home,
+            weights: is_slow_tick || is_active || is_stale || needs_home,
             jobs: is_slow_tick || has_inits || has_jobs || has_changed,
         }
     }
@@ -57,8 +63,8 @@ mod tests {
     fn settled() -> (Arc<Jobs>, Pace) {
         let (jobs, mut pace) = (crate::daemon::tests::daemon().jobs.clone(), Pace::default());
         jobs.cluster.state().up.extend([1, 2]);
-        assert!(pace.due(&jobs, 1).loads);
         jobs.cluster.state().loads = (0..3).map(|slot| (slot, Default::default())).collect();
+        assert!(pace.due(&jobs, 1).weights);
         (jobs, pace)
     }
 
@@ -71,29 +77,26 @@ mod tests {
     #[test]
     fn an_idle_node_skips_most_ticks() {
         let (jobs, mut pace) = settled();
-        assert_eq!(minute(&jobs, &mut pace), (4, 4));
+        assert_eq!(minute(&jobs, &mut pace), (0, 4));
         jobs.cluster.state().jobs.merge(JobRecord { state: JobState::Ended, ..record(3, 0) });
         assert_eq!(
             minute(&jobs, &mut pace),
-            (4, 5),
+            (0, 5),
             "the log of a job that has just ended is trimmed"
         );
         jobs.cluster.state().jobs.merge(record(4, 0));
-        assert_eq!(minute(&jobs, &mut pace), (4, 60), "a quiet job needs no load figures");
+        assert_eq!(minute(&jobs, &mut pace), (0, 60), "a quiet job needs no load figures");
         jobs.note_activity();
-        assert_eq!(minute(&jobs, &mut pace), (14, 60));
+        assert_eq!(minute(&jobs, &mut pace), (10, 60));
     }
 
     #[test]
     fn failures_are_followed_on_every_tick() {
         let (jobs, mut pace) = settled();
         jobs.cluster.state().peer_down(2, false);
-        assert_eq!(minute(&jobs, &mut pace).0, 5, "its weight is removed at once");
+        assert!(pace.due(&jobs, 2).weights, "its weight is removed at once");
+        assert!(!pace.due(&jobs, 3).weights);
         jobs.cluster.state().jobs.merge(JobRecord { state: JobState::Fenced, ..record(3, 2) });
         assert_eq!(minute(&jobs, &mut pace).0, 60, "a job needs a new home");
-
-        let (jobs, mut pace) = settled();
-        jobs.cluster.state().loads.remove(&1);
-        assert_eq!(minute(&jobs, &mut pace).0, 60, "a daemon does not respond");
     }
 }

@@ -1,47 +1,91 @@
 //! The daemon's periodic work: load updates, job cleanup, takeovers and persistence.
 
-use super::pace::Pace;
+use super::pace::{Due, Pace, SLOW_TICKS};
 use super::Daemon;
-use crate::cluster::{load, peers, store, takeover, verdict};
+use crate::cluster::{load, peers, store, takeover, verdict, Cluster};
 use crate::host::tasks;
 use crate::job::{end, logs, oom};
 use crate::sched::{balance::Balance, placement};
 use crate::swap::monitor;
+use std::sync::mpsc::{channel, Receiver, TryRecvError};
 use std::sync::Arc;
 use std::time::Duration;
 
 const TICK_TIME: Duration = Duration::from_secs(1);
 /// How often all homes are asked whether their jobs still exist.
 const DOUBT_TICKS: u64 = 60;
-/// How often state is exchanged with all peers.
+/// How often state is exchanged with a few peers.
 const HELLO_TICKS: u64 = 30;
 /// How often the WireGuard handshakes are checked.
 const WIRE_TICKS: u64 = 15;
 
-/// Runs slow work in the background, at most one instance at a time. The running instance holds a
-/// second reference.
+/// Runs slow work in the background, at most one instance at a time. The running instance holds the
+/// other end of the channel.
 #[derive(Default)]
-struct Exclusive(Arc<()>);
+struct Exclusive(Option<Receiver<()>>);
 
 impl Exclusive {
-    /// Starts `work`, unless its previous run is still in progress.
-    fn run<T: Send + Sync + 'static>(&self, handle: &Arc<T>, work: fn(&Arc<T>)) {
-        if Arc::strong_count(&self.0) == 1 {
-            let (handle, share) = (handle.clone(), self.0.clone());
-            tasks::spawn(move || {
-                work(&handle);
-                drop(share);
-            });
+    /// Starts `work`, unless its previous run is still in progress. Returns whether it did.
+    fn run<T: Send + Sync + 'static>(
+        &mut self,
+        handle: &Arc<T>,
+        work: impl FnOnce(&Arc<T>) + Send + 'static,
+    ) -> bool {
+        if self.0.as_ref().is_some_and(|ended| ended.try_recv() == Err(TryRecvError::Empty)) {
+            return false;
         }
+        let (handle, (running, ended)) = (handle.clone(), channel());
+        self.0 = Some(ended);
+        tasks::spawn(move || {
+            work(&handle);
+            drop(running);
+        })
+    }
+}
+
+/// The periodic work that involves other nodes. On an idle node, the number of its requests and
+/// threads does not depend on the size of the cluster.
+#[derive(Default)]
+struct PeerWork {
+    silent: Exclusive,
+    predecessor: Exclusive,
+    exchange: Exclusive,
+    /// How often a silent node has been polled.
+    polls: u64,
+}
+
+impl PeerWork {
+    fn tick(&mut self, cluster: &Arc<Cluster>, count: u64, due: Due) {
+        if due.loads {
+            load::refresh_loads(cluster);
+        } else if !load::silent(cluster).is_empty() {
+            let round = self.polls;
+            let is_started = self.silent.run(cluster, move |it| load::poll_silent(it, round));
+            self.polls += u64::from(is_started);
+        }
+        if count.is_multiple_of(SLOW_TICKS) {
+            self.predecessor.run(cluster, load::poll_predecessor);
+        }
+        if count.is_multiple_of(DOUBT_TICKS) {
+            let mut state = cluster.state();
+            let up = state.up.clone();
+            state.doubtful.extend(up);
+        }
+        if count.is_multiple_of(HELLO_TICKS) {
+            peers::exchange_behind(cluster);
+            self.exchange.run(cluster, move |it| peers::exchange_round(it, count / HELLO_TICKS));
+        }
+        takeover::tick(cluster);
+        verdict::tick(cluster);
     }
 }
 
 /// The loop of the `tick` thread. Work that can block must not run directly on it.
 pub(crate) fn run(daemon: &Arc<Daemon>) {
-    let (finisher, keeper, reporter) =
+    let (mut finisher, mut keeper, mut reporter) =
         (Exclusive::default(), Exclusive::default(), Exclusive::default());
-    let balancer = Exclusive::default();
-    let mut pace = Pace::default();
+    let mut balancer = Exclusive::default();
+    let (mut pace, mut peer_work) = (Pace::default(), PeerWork::default());
     for count in 1u64.. {
         std::thread::sleep(TICK_TIME);
         let due = pace.due(&daemon.jobs, count);
@@ -58,26 +102,21 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
             reporter.run(&daemon.jobs, oom::report_all);
             end::end_leftovers(&daemon.jobs);
         }
-        if due.loads {
-            load::refresh_loads(&daemon.cluster);
+        peer_work.tick(&daemon.cluster, count, due);
+        if due.weights {
             placement::refresh_placement(&daemon.placement);
         }
         if count % DOUBT_TICKS == 0 {
-            let mut state = daemon.cluster.state();
-            let up = state.up.clone();
-            state.doubtful.extend(up);
-            drop(state);
             logs::remove_old(&daemon.jobs);
         }
-        if count % HELLO_TICKS == 0 {
-            peers::exchange_all(&daemon.cluster);
-        }
-        takeover::tick(&daemon.cluster);
         monitor::tick(&daemon.swap);
-        verdict::tick(&daemon.cluster);
         if count % WIRE_TICKS == 0 {
             let is_up = |slot| daemon.cluster.is_up(slot);
             daemon.tunnel.watch(&daemon.node.config, &daemon.node.events, is_up);
         }
     }
 }
+
+#[cfg(test)]
+#[path = "periodic_tests.rs"]
+mod tests;

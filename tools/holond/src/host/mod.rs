@@ -4,6 +4,7 @@ pub(crate) mod caller;
 pub(crate) mod cgroup;
 pub(crate) mod clock;
 pub(crate) mod event_log;
+pub(crate) mod logind;
 pub(crate) mod nfs_cleanup;
 pub(crate) mod proc_status;
 pub(crate) mod ps;

@@ -8,6 +8,7 @@ mod sample;
 mod wire;
 
 use crate::cluster::Cluster;
+use crate::config::NodeConfig;
 use crate::host::tasks;
 use crate::job::Jobs;
 use crate::migrate::executor::{self, Attempt};
@@ -21,6 +22,7 @@ use netproto::time;
 use requests::{AskBalancer, ForcedHome};
 use sample::Sampler;
 use sched_migrate::policy::balancer::{self, Action, Balancer, Config, Move, Outcome};
+use sched_migrate::policy::balancer::{Cause, Decision, Verdict, ONE};
 use sched_migrate::Reason;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -91,6 +93,17 @@ impl Balance {
                 self.refreshed(|_, _| ());
             }
         }
+    }
+
+    /// Takes a sample at once, because this node has begun or ceased to take guests.
+    pub(crate) fn resample(self: &Arc<Self>) {
+        self.update(|state, _| self.sample(state));
+    }
+
+    /// Whether guests are on their way home because this node refuses them.
+    pub(crate) fn is_recalling(&self) -> bool {
+        let is_recalled = |it: &Decision| it.verdict == Verdict::Moves(Cause::Owner);
+        self.lock().balancer.decisions().values().any(is_recalled)
     }
 
     /// A node has failed, so it gets no guests for a while.
@@ -241,8 +254,13 @@ fn config(node: &Node) -> Config {
         move_cost: usual.move_cost.times(factor),
         bandwidth: usual.bandwidth / factor,
         round_trip: usual.round_trip.times(factor),
+        top_speed: node.config.nodes.iter().map(speed).max().unwrap_or(ONE),
         ..usual
     }
+}
+
+fn speed(node: &NodeConfig) -> u64 {
+    node.hosting.speed_percent * ONE / 100
 }
 
 fn span(duration: Duration) -> time::Duration {

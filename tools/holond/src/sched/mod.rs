@@ -2,4 +2,5 @@
 
 pub(crate) mod balance;
 pub(crate) mod drain;
+pub(crate) mod owner;
 pub(crate) mod placement;

@@ -198,6 +198,7 @@ mod tests {
             local_bytes: 0,
             remote_bytes: 0,
             command: "counter".into(),
+            cpu_ms: None,
         };
         let rows = [row(17, "node1"), row(65_537, "node1"), row(18, "node2"), row(65_538, "node2")];
         let hurt = by_place(&rows, "node2");

@@ -1,5 +1,6 @@
 //! Describes the balancer's decisions for `clusterctl balance`, `explain` and `events`.
 
+use crate::cluster::guests::Refusal;
 use crate::config::Config;
 use holon_api::rows::{BalanceRow, DecisionRow};
 use holon_api::ProcessId;
@@ -18,7 +19,7 @@ fn seconds(ms: u64) -> f64 {
     ms as f64 / 1000.0
 }
 
-pub(super) fn node(config: &Config, balancer: &Balancer) -> BalanceRow {
+pub(super) fn node(config: &Config, balancer: &Balancer, refusal: Option<Refusal>) -> BalanceRow {
     let status = balancer.status();
     let is_busy = |it: &Decision| it.figures.weight >= BUSY;
     let busy = balancer.decisions().iter().filter(|(_, it)| is_busy(it));
@@ -29,6 +30,8 @@ pub(super) fn node(config: &Config, balancer: &Balancer) -> BalanceRow {
         memory_wait: ratio(status.swap_wait),
         guests: u32::try_from(status.guests).unwrap_or(u32::MAX),
         paused: status.paused,
+        refusal: refusal.as_ref().map(|it| it.name().into()),
+        refusal_text: refusal.map(|it| it.to_string()),
         move_cost_ms: status.move_cost_ms,
         decisions: busy.map(|(id, it)| decision(config, *id, it)).collect(),
     }
@@ -106,6 +109,9 @@ fn why_it_stays(stay: Stay, figures: &Figures, peer: &str) -> String {
             ratio(figures.file_wait)
         ),
         Stay::NoRoom => format!("its {} MiB do not fit on {peer}", figures.bytes >> 20),
+        Stay::FewCpus => format!(
+            "it has more threads than {peer} has CPUs, and would stay confined to that many"
+        ),
         Stay::PagesElsewhere => format!(
             "it has pages on nodes other than {peer}, and this node has no room to pass them on"
         ),

@@ -64,7 +64,8 @@ pub(super) fn register(balance: &Arc<Balance>) {
         Ok(())
     });
     handlers.add(balance, |balance, GetBalance, _| {
-        Ok(balance.refreshed(|state, _| report::node(&balance.node.config, &state.balancer)))
+        let (config, refusal) = (&balance.node.config, balance.cluster.state().refusal.clone());
+        Ok(balance.refreshed(|state, _| report::node(config, &state.balancer, refusal)))
     });
     handlers.add(balance, |balance, GetDecision { process }, _| {
         Ok(balance.refreshed(|state, _| {

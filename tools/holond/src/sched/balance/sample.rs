@@ -47,13 +47,14 @@ impl Sampler {
         } else if self.read.is_none_or(|at| at.elapsed() > SWAPPED_AGE_MAX) {
             *self = Self { swapped: swapped(cluster, device)?, read: Some(Instant::now()) };
         }
+        let takes_guests = cluster.state().refusal.is_none();
         let node = NodeSample {
             cpus: load.cpus,
             busy: Duration::from_ns(load.busy_ns),
             runnable: u64::from(load.runnable) * ONE,
             available: Meminfo::current().ok().and_then(|it| it.mem_available).unwrap_or(0),
-            speed: ONE,
-            takes_guests: true,
+            speed: super::speed(cluster.node.config.own_node()),
+            takes_guests,
             compatibility: compatibility(),
         };
         let scattered = ancestors_of_surrogates(&all);

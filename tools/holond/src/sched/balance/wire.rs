@@ -40,6 +40,7 @@ struct ClaimDef {
     #[serde(with = "CauseDef")]
     cause: Cause,
     weight: u64,
+    cpus: u32,
     slowdown: u64,
     relief: u64,
     margin: u64,

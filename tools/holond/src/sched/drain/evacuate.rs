@@ -1,11 +1,12 @@
-//! The drain during a shutdown. Processes that do not move are killed, so it retries until the
-//! deadline.
+//! The drains that a node starts by itself, which move only the processes of other nodes' jobs.
+//! During a shutdown, processes that do not move are killed, so it retries until the deadline.
 
 use super::attempts::Attempts;
 use super::plan::{self, Item};
 use super::run::{announce_cordon, note, Drain};
 use crate::cluster::cordons::{self, CordonUpdate};
 use crate::cluster::Cluster;
+use crate::migrate::executor;
 use holon_api::frame::Connection;
 use holon_api::{ApiError, EventKind};
 use std::sync::Arc;
@@ -41,14 +42,18 @@ pub(crate) fn close(cluster: &Arc<Cluster>, will_reboot: impl FnOnce() -> bool) 
     announce_cordon(cluster, own, &update);
 }
 
-fn drain<'a>(cluster: &'a Arc<Cluster>, connection: &'a Connection, end: Instant) -> Drain<'a> {
-    let (name, slot, goes_down) = (cluster.node.name(), cluster.node.own(), true);
+fn drain<'a>(
+    cluster: &'a Arc<Cluster>,
+    connection: Option<&'a Connection>,
+    end: Instant,
+) -> Drain<'a> {
+    let (name, slot, only_guests) = (cluster.node.name(), cluster.node.own(), true);
     Drain {
         cluster,
         connection,
         name,
         slot,
-        goes_down,
+        only_guests,
         end,
         attempts: Attempts::whole(),
         stays: Vec::new(),
@@ -61,7 +66,7 @@ pub(crate) fn move_guests(
     connection: &Connection,
     end: Instant,
 ) -> Result<(), ApiError> {
-    let mut drain = drain(cluster, connection, end);
+    let mut drain = drain(cluster, Some(connection), end);
     let items = drain.plan()?;
     if !items.is_empty() {
         let (count, moving) = (items.len(), plan::moving(&items));
@@ -82,13 +87,30 @@ pub(crate) fn move_guests(
     Ok(())
 }
 
+/// Moves away the guests of a node that no longer takes any. Those that cannot move keep running.
+pub(crate) fn evict_guests(cluster: &Arc<Cluster>) -> Result<(), ApiError> {
+    let mut drain = drain(cluster, None, Instant::now() + cluster.node.time(executor::TOTAL_TIME));
+    // The drain of a cordoned node has its own plan.
+    let is_cordoned = cluster.state().cordons.has(drain.slot);
+    // A plan polls all nodes, which a node without guests must not do.
+    if is_cordoned || drain.rows()?.is_empty() {
+        return Ok(());
+    }
+    let items = drain.plan()?;
+    drain.move_off(items)?;
+    for one in &drain.stays {
+        log::info!("the guest {} cannot leave: {}", one.process, one.reason);
+    }
+    Ok(())
+}
+
 /// Waits until others have fetched what this node keeps for them.
 pub(crate) fn wait_for_fetches(
     cluster: &Arc<Cluster>,
     connection: &Connection,
     end: Instant,
 ) -> Result<(), ApiError> {
-    drain(cluster, connection, end).wait_for_fetches()?;
+    drain(cluster, Some(connection), end).wait_for_fetches()?;
     note(cluster, EventKind::DrainDone, cluster.node.name(), None);
     Ok(())
 }

@@ -125,6 +125,8 @@ fn choose(
     let Some(slot) = chosen else {
         let why = if room.is_empty() {
             "no other node is up and uncordoned"
+        } else if room.iter().all(|c| c.1.refuses_guests && Some(c.0) != origin) {
+            "no other node takes guests"
         } else {
             "no other node has enough free memory"
         };
@@ -298,7 +300,19 @@ mod tests {
             local_bytes: bytes,
             remote_bytes: 0,
             command: "counter out".into(),
+            cpu_ms: None,
         }
+    }
+
+    #[test]
+    fn a_node_that_refuses_guests_gets_only_its_own_processes() {
+        let info = NodeInfo { mem_free: 9, refuses_guests: true, ..NodeInfo::default() };
+        let head = ProcessId { job: 1, pid: 2 };
+        let fate = |origin| {
+            choose(head, Some(origin), 1, &mut [(1, info.clone(), 0)], &Attempts::default())
+        };
+        assert!(matches!(fate(1), Fate::Moves(1)));
+        assert!(matches!(fate(2), Fate::Stays(why) if why == "no other node takes guests"));
     }
 
     fn candidate(slot: u32, cpus: u32, mem_free: u64) -> Candidate {

@@ -37,11 +37,12 @@ const PLANS_MAX: u32 = 64;
 /// A drain in progress.
 pub(super) struct Drain<'a> {
     pub(super) cluster: &'a Arc<Cluster>,
-    pub(super) connection: &'a Connection,
+    /// The client that is shown the progress.
+    pub(super) connection: Option<&'a Connection>,
     pub(super) name: &'a str,
     pub(super) slot: u32,
-    /// The drained node is this one, and is shutting down.
-    pub(super) goes_down: bool,
+    /// The drained node is this one, and only the processes of other nodes' jobs are to leave.
+    pub(super) only_guests: bool,
     pub(super) end: Instant,
     pub(super) attempts: Attempts,
     pub(super) stays: Vec<Stays>,
@@ -69,9 +70,9 @@ pub(crate) fn serve(
     if !dry_run {
         cordon(cluster, slot, Some(reason.to_owned()));
     }
-    let (goes_down, attempts, stays) = (false, Attempts::default(), Vec::new());
-    let end = begin + time;
-    let mut drain = Drain { cluster, connection, name, slot, goes_down, end, attempts, stays };
+    let (only_guests, attempts, stays) = (false, Attempts::default(), Vec::new());
+    let (end, connection) = (begin + time, Some(&**connection));
+    let mut drain = Drain { cluster, connection, name, slot, only_guests, end, attempts, stays };
     let items = drain.plan()?;
     let left = drain.left()?;
     let lines = plan::lines(name, reason, &items, &left, &|slot| cluster.node.config.name(slot));
@@ -155,6 +156,7 @@ pub(super) fn announce_cordon(cluster: &Arc<Cluster>, slot: u32, update: &Cordon
                 "cannot send the cordon update to {}: {error}",
                 cluster.node.config.name(peer)
             );
+            cluster.state().behind.insert(peer);
         }
     }
 }
@@ -166,7 +168,8 @@ pub(super) fn note(cluster: &Cluster, kind: EventKind, from: &str, reason: Optio
 
 impl Drain<'_> {
     fn say(&self, reply: &Reply) -> Result<(), ApiError> {
-        self.connection.send(reply).map_err(|_| {
+        let Some(connection) = self.connection else { return Ok(()) };
+        connection.send(reply).map_err(|_| {
             // Nobody listens: stop moving. The cordon stays, as the client was told.
             ApiError::new(
                 Code::Cancelled,
@@ -182,7 +185,7 @@ impl Drain<'_> {
 
     /// A progress line about one process, which a shutdown omits to keep the console readable.
     fn detail(&self, line: String) -> Result<(), ApiError> {
-        if self.goes_down {
+        if self.only_guests {
             return Ok(());
         }
         self.progress(line)
@@ -201,10 +204,10 @@ impl Drain<'_> {
         error.for_user(what, &self.cluster.node.config.name(self.slot))
     }
 
-    fn rows(&self) -> Result<Vec<ProcessRow>, ApiError> {
+    pub(super) fn rows(&self) -> Result<Vec<ProcessRow>, ApiError> {
         let what = "cannot list the node's processes";
         let mut rows = self.query(&ListProcesses).map_err(|error| self.failed(what, error))?;
-        if self.goes_down {
+        if self.only_guests {
             plan::drop_doomed(self.name, &mut rows);
         }
         Ok(rows)
@@ -235,15 +238,9 @@ impl Drain<'_> {
     pub(super) fn candidates(&self) -> Vec<Candidate> {
         load::refresh_loads(self.cluster);
         let state = self.cluster.state();
-        let fit = |slot: &u32| *slot != self.slot && !state.cordons.has(*slot);
-        let loads = state.loads.iter().filter(|(slot, _)| fit(slot));
-        loads
-            .map(|(slot, info)| Candidate {
-                slot: *slot,
-                name: self.cluster.node.config.name(*slot),
-                info: info.clone(),
-            })
-            .collect()
+        let others = state.targets().filter(|(slot, _)| *slot != self.slot);
+        let name = |slot| self.cluster.node.config.name(slot);
+        others.map(|(slot, info)| Candidate { slot, name: name(slot), info }).collect()
     }
 
     pub(super) fn plan(&mut self) -> Result<Vec<Item>, ApiError> {
@@ -257,7 +254,7 @@ impl Drain<'_> {
     }
 
     /// Moves what can move; again for what was refused, or was forked or orphaned meanwhile.
-    fn move_off(&mut self, mut items: Vec<Item>) -> Result<(), ApiError> {
+    pub(super) fn move_off(&mut self, mut items: Vec<Item>) -> Result<(), ApiError> {
         let mut rounds = 0;
         for _ in 0..PLANS_MAX {
             let refusals = self.attempts.refusals();
@@ -294,7 +291,7 @@ impl Drain<'_> {
             let outcome = self.report(&prefix, &target, outcome)?;
             self.attempts.note(items, row.id, to, &outcome);
             outcomes.insert(row.id, outcome);
-            if self.goes_down {
+            if self.only_guests {
                 self.progress(format!("{} of {goal} processes moved", self.attempts.moved()))?;
             }
             Ok(())
