@@ -66,6 +66,9 @@ pub struct ProcessRow {
     pub remote_bytes: u64,
     /// Its command line.
     pub command: String,
+    /// The CPU time that it has used on all nodes, in milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cpu_ms: Option<u64>,
 }
 
 /// One node.

@@ -17,6 +17,7 @@ fn process() -> ProcessRow {
         local_bytes: 4096,
         remote_bytes: 8192,
         command: "sh -c true".into(),
+        cpu_ms: None,
     }
 }
 

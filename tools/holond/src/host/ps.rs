@@ -256,9 +256,17 @@ pub(crate) fn rows(
             None => name(slot),
         };
         let row = row(&name(slot), &about, facts, (id, record, far), command);
-        rows.insert(number, ProcessRow { parent, origin, has_surrogate: body.is_some(), ..row });
+        let (has_surrogate, cpu_ms) = (body.is_some(), cpu_ms(pid));
+        rows.insert(number, ProcessRow { parent, origin, has_surrogate, cpu_ms, ..row });
     }
     rows
+}
+
+/// The CPU time of a process, which a move preserves. Unlike `/proc/PID/stat`, its clock can be
+/// read while an exec waits for another node.
+fn cpu_ms(pid: i32) -> Option<u64> {
+    let clock = nix::time::clock_getcpuclockid(nix::unistd::Pid::from_raw(pid)).ok()?;
+    Duration::from(clock.now().ok()?).as_millis().try_into().ok()
 }
 
 /// The command line of one process that runs here, of which the module says `known`, and that has
@@ -363,6 +371,18 @@ mod tests {
             Found { job: 3, pid, facts: Facts { parent, group, inner_pid, ..Facts::default() } }
         });
         assert_eq!(parents(&found), HashMap::from([(11, 110), (12, 110)]));
+    }
+
+    #[test]
+    fn cpu_time_is_that_of_the_process() {
+        let own = std::process::id().cast_signed();
+        let now = || {
+            let time = nix::time::ClockId::CLOCK_PROCESS_CPUTIME_ID.now().expect("a clock");
+            Duration::from(time).as_millis()
+        };
+        let (before, read, after) = (now(), cpu_ms(own).expect("it exists"), now());
+        assert!((before..=after).contains(&read.into()), "{before} {read} {after}");
+        assert_eq!(cpu_ms(5_000_000), None, "no PID is that large");
     }
 
     #[test]

@@ -81,6 +81,7 @@ mod tests {
             local_bytes: 0,
             remote_bytes: 0,
             command: "counter".into(),
+            cpu_ms: None,
         };
         let rows = vec![
             row(17, "node1", ProcessState::Moving),
