@@ -93,6 +93,14 @@ fn home_named(jobs: &Jobs, name: &str) -> Result<u32, ApiError> {
     Ok(config.slot)
 }
 
+/// Tells a client that has asked for balancing that the job's home does not allow it.
+fn warn_unbalanced(connection: &Connection, home: &str) {
+    let line = format!(
+        "the job is not balanced, because nodes.toml on {home} has jobs = \"none\" under [balance]"
+    );
+    let _ = connection.send(&Reply::Progress { line });
+}
+
 fn here(
     jobs: &Arc<Jobs>,
     connection: &Arc<Connection>,
@@ -102,6 +110,9 @@ fn here(
 ) -> Result<(), ApiError> {
     let client = (!spec.detach).then(|| Client::Local(connection.clone()));
     let streamed = spec.terminal.is_some();
+    if spec.balance == Some(true) && !jobs.node.config.balance.applies(spec.balance) {
+        warn_unbalanced(connection, jobs.node.name());
+    }
     let started = start::start(jobs, spec, account, client, fds)?;
     let (job, process) = (started.process.job, started.process);
     let _ = connection.send(&Reply::Started { job, process, streamed });
@@ -118,12 +129,15 @@ fn elsewhere(
     spec: RunSpec,
     account: Account,
 ) -> Result<(), ApiError> {
-    let detach = spec.detach;
+    let (detach, wants_balance) = (spec.detach, spec.balance == Some(true));
     let ours = if detach { 0 } else { jobs.sessions.add_remote(home, connection.clone()) };
     let request = StartJob { spec, account, session: ours };
     let theirs = match jobs.cluster.call(home, &request, ACTION_TIME) {
         Ok(Started { process, session }) => {
             let job = process.job;
+            if wants_balance && start::find_record(jobs, job, home).is_some_and(|it| !it.balance) {
+                warn_unbalanced(connection, &jobs.node.config.name(home));
+            }
             let _ = connection.send(&Reply::Started { job, process, streamed: true });
             session
         }
