@@ -4,7 +4,9 @@ use clap::{ArgAction, Args as ClapArgs, CommandFactory, Parser, Subcommand, Valu
 use holon_api::request::Restart;
 use holon_api::{Code, ProcessId, EXIT_NODE_LOST};
 use std::ffi::OsString;
+use std::num::NonZeroU64;
 use std::path::PathBuf;
+use std::time::Duration;
 
 /// Each exit status and what it means.
 pub fn exit_codes() -> Vec<(String, String)> {
@@ -83,6 +85,13 @@ pub enum Command {
         #[arg(short, long)]
         watch: bool,
     },
+    /// Show nodes, processes and the latest moves, and keep them up to date
+    ///
+    /// Keys: q quits; the arrow keys, PgUp, PgDn, Home and End scroll; P, M, T, N and O sort by CPU
+    /// use, memory, CPU time, ID and node; R reverses the order.
+    ///
+    /// With -n or -o json, or if stdout is not a terminal, a report is printed after each interval.
+    Top(TopArgs),
     /// Move a running process and its descendants, or a whole job, to another node
     ///
     /// In a balanced job this also pins the process, so that the load balancer leaves it there.
@@ -193,6 +202,17 @@ pub struct RunArgs {
     pub command: Vec<OsString>,
 }
 
+/// The arguments of `top`.
+#[derive(ClapArgs, Debug)]
+pub struct TopArgs {
+    /// The interval between updates, from 0.1 to 3600
+    #[arg(short, long, value_name = "SECONDS", default_value = "2", value_parser = interval)]
+    pub delay: Duration,
+    /// Print N reports as plain tables, and exit
+    #[arg(short = 'n', long, value_name = "N")]
+    pub iterations: Option<NonZeroU64>,
+}
+
 /// The restart policies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum RestartArg {
@@ -295,6 +315,11 @@ fn duration_ms(text: &str) -> Result<u64, String> {
     number.checked_mul(factor).ok_or_else(|| "the duration is too large".into())
 }
 
+fn interval(text: &str) -> Result<Duration, String> {
+    let seconds = text.parse().ok().filter(|seconds| (0.1..=3600.0).contains(seconds));
+    seconds.map(Duration::from_secs_f64).ok_or_else(|| "expected 0.1 to 3600 seconds".into())
+}
+
 fn signal_number(text: &str) -> Result<i32, String> {
     if let Ok(number) = text.parse::<i32>() {
         let known = nix::sys::signal::Signal::try_from(number);
@@ -362,6 +387,7 @@ mod tests {
             "balance pause",
             "pin 3.17",
             "shell --on node2",
+            "top -d 0.5 -n 3",
             "version",
         ] {
             let words: Vec<&str> = line.split(' ').collect();
@@ -393,6 +419,8 @@ mod tests {
         assert_eq!(duration_ms("2m"), Ok(120_000));
         assert_eq!(duration_ms("5"), Ok(5000));
         assert!(duration_ms("m").is_err() && duration_ms("5 parsecs").is_err());
+        assert_eq!(interval("0.5"), Ok(Duration::from_millis(500)));
+        assert!(["0", "-1", "nan", "inf", "1s"].iter().all(|text| interval(text).is_err()));
         assert_eq!(signal_number("KILL"), Ok(9));
         assert_eq!(signal_number("sigterm"), Ok(15));
         assert_eq!(signal_number("10"), Ok(10));

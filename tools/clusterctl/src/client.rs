@@ -7,10 +7,17 @@ use holon_api::{ApiError, Code};
 use std::io;
 use std::os::fd::RawFd;
 use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::time::Duration;
 
 /// Connects.
 pub(crate) fn connect(args: &Args) -> Result<Connection, ApiError> {
-    UnixStream::connect(&args.socket).map(Connection::new).map_err(|error| unreachable(&error))
+    connect_to(&args.socket)
+}
+
+/// Connects to the daemon at this socket.
+pub(crate) fn connect_to(socket: &Path) -> Result<Connection, ApiError> {
+    UnixStream::connect(socket).map(Connection::new).map_err(|error| unreachable(&error))
 }
 
 fn unreachable(error: &io::Error) -> ApiError {
@@ -53,9 +60,27 @@ pub(crate) fn receive(connection: &Connection) -> Result<(Reply, Vec<u8>), ApiEr
 
 /// Asks and waits for the one reply.
 pub(crate) fn ask(args: &Args, request: &Request) -> Result<Reply, ApiError> {
-    let connection = connect(args)?;
+    ask_at(&args.socket, request, None)
+}
+
+/// Asks the daemon at this socket, and waits for at most `limit`.
+pub(crate) fn ask_at(
+    socket: &Path,
+    request: &Request,
+    limit: Option<Duration>,
+) -> Result<Reply, ApiError> {
+    let connection = connect_to(socket)?;
     send(&connection, request, &[])?;
-    receive(&connection).map(|(reply, _)| reply)
+    receive_within(&connection, limit)
+}
+
+/// The next reply, if it comes within `limit`.
+pub(crate) fn receive_within(
+    connection: &Connection,
+    limit: Option<Duration>,
+) -> Result<Reply, ApiError> {
+    connection.socket().set_read_timeout(limit).map_err(lost)?;
+    receive(connection).map(|(reply, _)| reply)
 }
 
 fn lost(error: io::Error) -> ApiError {
@@ -63,6 +88,7 @@ fn lost(error: io::Error) -> ApiError {
         io::ErrorKind::UnexpectedEof | io::ErrorKind::BrokenPipe => {
             "it closed the connection".to_owned()
         }
+        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => "it does not respond".to_owned(),
         _ => error.to_string(),
     };
     ApiError::new(Code::NotReady, "lost the connection to holond", why)

@@ -17,6 +17,7 @@ pub(crate) fn execute(args: &Args) -> Result<u8, ApiError> {
         Command::Drain(drain_args) => return drain(args, drain_args),
         Command::Status => return status(args),
         Command::Ps { watch: true } => return watch_processes(args),
+        Command::Top(top_args) => return crate::top::run(args, top_args),
         Command::Events { watch } => return events(args, *watch),
         Command::Ps { watch: false } => output::list(args, &processes(args)?, lists::processes)?,
         Command::Node(NodeCommand::List) => match client::ask(args, &Request::NodeList)? {
@@ -158,7 +159,10 @@ fn watch_processes(args: &Args) -> Result<u8, ApiError> {
     let mut shown: Option<Vec<ProcessRow>> = None;
     loop {
         let list = processes(args)?;
-        let is_new = shown.as_ref() != Some(&list.items);
+        // The CPU time of a busy process always changes, and the table does not show it.
+        let rows = list.items.iter().map(|row| ProcessRow { cpu_ms: None, ..row.clone() });
+        let rows = Some(rows.collect());
+        let is_new = shown != rows;
         match args.output {
             Format::Json if is_new => output::json(&list)?,
             Format::Table if is_new || is_terminal => {
@@ -169,7 +173,7 @@ fn watch_processes(args: &Args) -> Result<u8, ApiError> {
             }
             Format::Json | Format::Table => {}
         }
-        shown = Some(list.items);
+        shown = rows;
         std::thread::sleep(std::time::Duration::from_secs(1));
     }
 }

@@ -39,7 +39,8 @@ const JOBS: &[Column<JobRow>] = &[
     loose("COMMAND", |row| row.command.clone()),
 ];
 
-fn state(row: &NodeRow) -> String {
+/// The node's state, with its cordon.
+pub(crate) fn state(row: &NodeRow) -> String {
     match (row.cordoned, row.cordon_reason.as_str()) {
         (false, _) => row.state.to_string(),
         (true, "") => format!("{}, cordoned", row.state),
@@ -48,7 +49,7 @@ fn state(row: &NodeRow) -> String {
 }
 
 /// What only a node that answers can tell.
-fn of_up(row: &NodeRow, text: String) -> String {
+pub(crate) fn of_up(row: &NodeRow, text: String) -> String {
     if row.state == NodeState::Up {
         text
     } else {

@@ -10,6 +10,7 @@ mod commands;
 mod former;
 mod link;
 mod lists;
+mod login;
 mod memory;
 mod migrate;
 mod output;
@@ -20,12 +21,16 @@ mod sys;
 mod table;
 mod terminal;
 mod text;
+mod top;
 
 use clap::Parser;
 use holon_cli::clusterctl as args;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    if let Some(status) = login::intercept() {
+        return status;
+    }
     let args = args::Args::parse();
     match commands::execute(&args) {
         Ok(status) => ExitCode::from(status),

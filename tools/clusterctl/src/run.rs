@@ -222,7 +222,8 @@ impl Client {
     }
 }
 
-fn spec(run: &RunArgs) -> Result<RunSpec, ApiError> {
+/// The request for a job with this process's environment, directory and limits.
+pub(crate) fn spec(run: &RunArgs) -> Result<RunSpec, ApiError> {
     let cwd = match &run.cwd {
         Some(dir) => Ok(dir.clone()),
         None => std::env::current_dir(),

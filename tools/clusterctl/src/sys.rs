@@ -2,7 +2,10 @@
 
 use holon_api::request::{Limit, WindowSize};
 use nix::errno::Errno;
+use nix::sys::signal::{SigHandler, SigSet, Signal};
 use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::unix::process::CommandExt;
+use std::process::Command;
 
 /// How many resource limits Linux has.
 const LIMITS: u32 = 16;
@@ -29,7 +32,49 @@ pub(crate) fn limits() -> Vec<Limit> {
 }
 
 /// Gives a signal its default action again.
-pub(crate) fn default_action(signal: nix::sys::signal::Signal) -> nix::Result<()> {
+pub(crate) fn default_action(signal: Signal) -> nix::Result<()> {
     // SAFETY: SIG_DFL runs no code of ours.
-    unsafe { nix::sys::signal::signal(signal, nix::sys::signal::SigHandler::SigDfl) }.map(drop)
+    unsafe { nix::sys::signal::signal(signal, SigHandler::SigDfl) }.map(drop)
+}
+
+/// Ends this process by a signal, which may be a real-time one, without a core dump.
+pub(crate) fn die_by(signal: i32) -> ! {
+    let _ = nix::sys::prctl::set_dumpable(false);
+    // SAFETY: SIG_DFL runs no code of ours.
+    unsafe { libc::signal(signal, libc::SIG_DFL) };
+    let _ = SigSet::empty().thread_set_mask();
+    // SAFETY: takes a number, and the signal has no handler.
+    unsafe { libc::raise(signal) };
+    std::process::exit(128 + signal)
+}
+
+/// Detaches the terminal on stdin from the session that this process leads, so that another
+/// session can acquire it.
+pub(crate) fn release_terminal() -> nix::Result<()> {
+    // The kernel sends SIGHUP to the foreground group, which is this process.
+    // SAFETY: SIG_IGN runs no code of ours.
+    unsafe { nix::sys::signal::signal(Signal::SIGHUP, SigHandler::SigIgn) }?;
+    // SAFETY: TIOCNOTTY takes no argument.
+    let released = Errno::result(unsafe { libc::ioctl(0, libc::TIOCNOTTY) });
+    default_action(Signal::SIGHUP).and(released).map(drop)
+}
+
+/// Makes stdin the controlling terminal of the session that this process leads.
+pub(crate) fn acquire_terminal() -> nix::Result<()> {
+    // SAFETY: TIOCSCTTY takes a number, no memory.
+    Errno::result(unsafe { libc::ioctl(0, libc::TIOCSCTTY, 0) }).map(drop)
+}
+
+/// Makes the command lead a new session and start with no signal blocked. With `terminal`, its
+/// stdin becomes its controlling terminal.
+pub(crate) fn in_new_session(command: &mut Command, terminal: bool) {
+    let prepare = move || {
+        nix::unistd::setsid()?;
+        if terminal {
+            acquire_terminal()?;
+        }
+        Ok(SigSet::empty().thread_set_mask()?)
+    };
+    // SAFETY: the closure only makes system calls, so it neither allocates nor takes a lock.
+    unsafe { command.pre_exec(prepare) };
 }

@@ -182,3 +182,46 @@ fn guests_get_the_same_tools_not_compressed() {
         assert_eq!(dpkg_deb(&["-c"], path), dpkg_deb(&["-c"], &made().packages[name]));
     }
 }
+
+const SHELLS: &str = include_str!("../debian/clusterctl.shells");
+
+#[test]
+fn each_listed_login_shell_is_installed() {
+    assert_has("clusterctl", &["/usr/share/debianutils/shells.d/clusterctl"]);
+    assert_has("clusterctl", &SHELLS.lines().collect::<Vec<_>>());
+}
+
+/// Runs the script that follows the removal of clusterctl, in a root with one account whose login
+/// shell was in the package.
+fn after_removal(sources: &str) -> TempDir {
+    let root = TempDir::new().expect("a folder");
+    for (path, text) in [
+        ("bin/bash", ""),
+        ("etc/passwd", "one:x:1000:1000::/home/one:/usr/lib/holon/bash\n"),
+        ("etc/nsswitch.conf", &format!("passwd: {sources} # ldap\nhosts: files dns\n")),
+    ] {
+        let path = root.path().join(path);
+        std::fs::create_dir_all(path.parent().expect("a folder")).expect("created");
+        std::fs::write(path, text).expect("written");
+    }
+    let mut script = Command::new("sh");
+    script.arg(contents::debian(&repo()).join("clusterctl.postrm")).arg("remove");
+    script.env("DPKG_ROOT", root.path()).env("PATH", "/usr/sbin:/usr/bin");
+    assert!(script.output().expect("sh runs").status.success());
+    root
+}
+
+#[test]
+fn a_removal_locks_nobody_out() {
+    let local = after_removal("files systemd");
+    let passwd = std::fs::read_to_string(local.path().join("etc/passwd")).expect("read");
+    assert!(passwd.ends_with(":/bin/bash\n"), "{passwd}");
+    assert!(!local.path().join("usr/lib/holon").exists());
+
+    let with_directory = after_removal("files sss");
+    for shell in SHELLS.lines() {
+        let target = std::fs::read_link(with_directory.path().join(&shell[1..])).expect("a link");
+        let expected = if shell.ends_with("/bash") { "/bin/bash" } else { "/bin/sh" };
+        assert_eq!(target, Path::new(expected));
+    }
+}

@@ -1,0 +1,194 @@
+//! The process that sshd has started. It stands in for the shell, or becomes the plain shell.
+
+use super::shell::Shell;
+use super::{Order, Report, SUPERVISE};
+use crate::args::RunArgs;
+use crate::{client, output, signals, sys};
+use holon_api::arg::Arg;
+use holon_api::frame::Connection;
+use holon_api::request::{Reply, Request, RunSpec};
+use holon_api::{ApiError, Code};
+use nix::errno::Errno;
+use nix::sys::signal::Signal;
+use nix::unistd::{dup2_stderr, dup2_stdin, dup2_stdout, getpid, getsid, getuid, tcgetpgrp};
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
+use std::process::{ExitCode, ExitStatus};
+use std::sync::{mpsc, Arc};
+use std::thread;
+use std::time::Duration;
+
+/// How long `holond` may take to show that it responds at all.
+const PROBE_TIME: Duration = Duration::from_secs(5);
+/// How long it may then take to start the job.
+const START_TIME: Duration = Duration::from_secs(20);
+
+/// A job whose supervisor waits for its order.
+struct Job {
+    supervisor: Connection,
+    /// When this is closed, `holond` sends `SIGHUP` to the supervisor's process group. It must stay
+    /// open until the shell has left that group.
+    daemon: Connection,
+}
+
+/// Runs the shell, in a job if possible.
+pub(super) fn run(shell: &Shell) -> ExitCode {
+    if !is_remote_login() {
+        return shell.exec();
+    }
+    match start_job(shell).and_then(|job| hand_over(job, shell)) {
+        Ok(supervisor) => stand_in(supervisor),
+        Err(error) => {
+            // An account that may not use the cluster is no fault to report at each login.
+            if error.code != Code::Permission {
+                let ApiError { what, why, .. } = error;
+                output::note(&format!("holon: this login is not a cluster job: {what}: {why}"));
+            }
+            shell.exec()
+        }
+    }
+}
+
+/// Whether this is an ordinary user's ssh login, outside of any job. Desktops and consoles need
+/// their logind session, which a job is not part of. Only the leader of a session can give its
+/// terminal away, which also excludes `su`.
+fn is_remote_login() -> bool {
+    let is_in_job = || std::fs::read("/proc/1/comm").is_ok_and(|name| name == b"holon-init\n");
+    let session_type = std::env::var_os("XDG_SESSION_TYPE").unwrap_or_default();
+    std::env::var_os("SSH_CONNECTION").is_some()
+        && !matches!(session_type.to_str(), Some("x11" | "wayland"))
+        && !getuid().is_root()
+        && getsid(None) == Ok(getpid())
+        && !is_in_job()
+}
+
+fn failed(why: impl std::fmt::Display) -> ApiError {
+    ApiError::new(Code::RunFailed, "cannot start the job", why)
+}
+
+/// The request for a job that runs the supervisor in this process's environment.
+fn job_spec(shell: &Shell) -> Result<RunSpec, ApiError> {
+    let program = std::env::current_exe().map_err(failed)?;
+    let command = vec![program.into(), SUPERVISE.into()];
+    let mut spec = crate::run::spec(&RunArgs { command, balance: true, ..RunArgs::default() })?;
+    spec.terminal = None;
+    spec.env.retain(|entry| !entry.as_bytes().starts_with(b"SHELL="));
+    spec.env.push(Arg::Text(format!("SHELL={}", shell.program.display())));
+    Ok(spec)
+}
+
+/// Starts the job, or gives up in time.
+fn start_job(shell: &Shell) -> Result<Job, ApiError> {
+    let (spec, socket) = (job_spec(shell)?, Path::new(holon_api::SOCKET_PATH));
+    within(PROBE_TIME, || client::ask_at(socket, &Request::Version, None))?;
+    within(START_TIME, || request_job(socket, spec))
+}
+
+/// Socket timeouts would not cover `connect`. The exec of the plain shell ends a late thread.
+fn within<T: Send + 'static>(
+    limit: Duration,
+    work: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
+) -> Result<T, ApiError> {
+    let (sender, receiver) = mpsc::channel();
+    let worker = thread::Builder::new().spawn(move || drop(sender.send(work()))).map_err(failed)?;
+    let late = |_| failed(format!("holond did not respond within {} s", limit.as_secs()));
+    let result = receiver.recv_timeout(limit).map_err(late)?;
+    // It must not be there to receive the signals that this thread blocks later.
+    let _ = worker.join();
+    result
+}
+
+fn request_job(socket: &Path, spec: RunSpec) -> Result<Job, ApiError> {
+    let (ours, theirs) = UnixStream::pair().map_err(failed)?;
+    let null = File::create("/dev/null").map_err(failed)?;
+    let daemon = client::connect_to(socket)?;
+    let streams = [theirs.as_raw_fd(), null.as_raw_fd(), null.as_raw_fd()];
+    client::send(&daemon, &Request::Run(Box::new(spec)), &streams)?;
+    drop(theirs);
+    while matches!(client::receive(&daemon)?.0, Reply::Progress { .. }) {}
+    let supervisor = Connection::new(ours);
+    match report(&supervisor) {
+        Some(Report::Ready) => Ok(Job { supervisor, daemon }),
+        _ => Err(failed("its first process exited at once")),
+    }
+}
+
+fn report(supervisor: &Connection) -> Option<Report> {
+    Some(supervisor.receive().ok()??.value)
+}
+
+/// Has the supervisor start the shell. After an error it has certainly not run.
+fn hand_over(Job { supervisor, daemon }: Job, shell: &Shell) -> Result<Connection, ApiError> {
+    let terminal = tcgetpgrp(io::stdin()).is_ok();
+    if terminal {
+        sys::release_terminal().map_err(failed)?;
+    }
+    let order = Order::Start {
+        program: shell.program.as_os_str().into(),
+        argv: shell.argv.iter().map(|word| word.as_os_str().into()).collect(),
+        terminal,
+    };
+    let why = match supervisor.send_with(&order, &[], &[0, 1, 2]).map(|()| report(&supervisor)) {
+        Err(error) => error.to_string(),
+        Ok(Some(Report::Failed(why))) => why,
+        // Without a report the supervisor was killed, and the shell may have run.
+        Ok(_) => {
+            drop(daemon);
+            return Ok(supervisor);
+        }
+    };
+    if terminal && sys::acquire_terminal() == Err(Errno::EIO) {
+        // The terminal has hung up while it had no session to notify.
+        sys::die_by(Signal::SIGHUP as i32);
+    }
+    Err(failed(why))
+}
+
+/// Forwards signals to the shell, and ends as it does.
+fn stand_in(supervisor: Connection) -> ExitCode {
+    // sshd must see the end of a stream as soon as the shell closes it.
+    if let Ok(null) = File::options().read(true).write(true).open("/dev/null") {
+        let _ = (dup2_stdin(&null), dup2_stdout(&null), dup2_stderr(&null));
+    }
+    let supervisor = Arc::new(supervisor);
+    let (blocked, link) = (signals::block(), supervisor.clone());
+    // Without this thread the login still works, and that is better than ending it.
+    let _ = thread::Builder::new().spawn(move || {
+        while let Ok(signal) = blocked.wait() {
+            let _ = link.send(&Order::Signal(signal as i32));
+        }
+    });
+    let status = match report(&supervisor) {
+        Some(Report::Ended(status)) => ExitStatus::from_raw(status),
+        _ => ExitStatus::from_raw(Signal::SIGKILL as i32),
+    };
+    match status.signal() {
+        Some(signal) => sys::die_by(signal),
+        None => ExitCode::from(status.code().and_then(|it| it.try_into().ok()).unwrap_or(u8::MAX)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_daemon_that_never_responds_is_given_up() {
+        let (_held, never) = mpsc::channel::<()>();
+        let result = within(Duration::ZERO, move || never.recv().map_err(failed));
+        assert!(result.expect_err("too late").why.contains("did not respond"));
+    }
+
+    #[test]
+    fn the_job_is_balanced_and_has_the_real_shell() {
+        let shell = Shell { program: "/bin/dash".into(), argv: vec!["-dash".into()] };
+        let spec = job_spec(&shell).expect("a request");
+        let shells = spec.env.iter().map(Arg::to_lossy).filter(|it| it.starts_with("SHELL="));
+        assert_eq!(shells.collect::<Vec<_>>(), ["SHELL=/bin/dash"]);
+        assert_eq!((spec.balance, spec.terminal, spec.detach), (Some(true), None, false));
+    }
+}
