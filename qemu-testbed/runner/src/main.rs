@@ -21,6 +21,7 @@ mod switch;
 mod test;
 mod ui;
 
+use std::fmt::{self, Write};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::ExitCode;
@@ -32,7 +33,7 @@ use build::tools::{self, Profile};
 use cli::{Cli, Command, Files, NodeName};
 use host::Consent;
 use instance::client::Instance;
-use instance::control::{Boot, NodeState, Status};
+use instance::control::{Balance, Boot, NodeState, Status};
 use instance::up::{self, Payload, Size, Spec};
 use instance::{ready, reload, supervisor};
 use node::ssh::Terminal;
@@ -72,7 +73,7 @@ fn run(cli: Cli) -> Result<ExitCode> {
         Command::Resume { node } => Instance::open(&dir)?.resume(node.0)?,
         Command::Link(args) => link(&dir, &args)?,
         Command::Test(args) if args.list => {
-            println!("{}", test::select(true, &args.names, &args.skip)?.join("\n"));
+            ui::print(&test::select(true, &args.names, &args.skip)?.join("\n"))?;
         }
         Command::Test(args) => {
             note_files(args.files);
@@ -80,7 +81,7 @@ fn run(cli: Cli) -> Result<ExitCode> {
         }
         Command::Demo(args) => return demo::run(&dir, consent(args.yes)),
         Command::Record(args) => record::run(&dir, &args, consent(args.yes))?,
-        Command::Bench(args) if args.list => println!("{}", bench::names().join("\n")),
+        Command::Bench(args) if args.list => ui::print(&bench::names().join("\n"))?,
         Command::Bench(args) => {
             tools::choose(Profile::Shipped);
             return bench::run(&dir, &args.names, consent(args.yes));
@@ -103,19 +104,18 @@ fn prepare(args: &cli::Prepare) -> Result<()> {
         true => image::prepare_fresh(consent(args.yes))?,
         false => image::prepare(consent(args.yes))?,
     };
-    println!("root:   {}", image.root.path.display());
-    println!("kernel: {}", image.root.kernel);
-    println!("image:  {}", image.dir.display());
-    Ok(())
+    ui::print(&format!("root:   {}", image.root.path.display()))?;
+    ui::print(&format!("kernel: {}", image.root.kernel))?;
+    ui::print(&format!("image:  {}", image.dir.display()))
 }
 
 fn build(args: &cli::Build) -> Result<()> {
     tools::choose(if args.dev { Profile::Tested } else { Profile::Shipped });
     for package in build::all(consent(args.yes))?.1 {
-        println!("{}", package.display());
+        ui::print(&package.to_string_lossy())?;
     }
     if args.selftest {
-        println!("{}", build::selftest_module()?.display());
+        ui::print(&build::selftest_module()?.to_string_lossy())?;
     }
     Ok(())
 }
@@ -145,55 +145,44 @@ fn up(dir: &Path, args: &cli::Up) -> Result<()> {
         (false, false) => Payload::Holon,
     };
     note_files(args.files);
-    up::up(dir, Spec { size, seed: args.seed, payload, encryption: args.encryption })?.detach()
+    let (seed, encryption) = (args.seed, args.encryption);
+    up::up(dir, Spec { size, seed, payload, encryption, balance: Balance::All })?.detach()
 }
 
 fn status(dir: &Path) -> Result<()> {
     let mut instance = Instance::open(dir)?;
     let status = instance.status()?;
     let config = &instance.config;
-    println!(
-        "{}: {} MB, {} CPU each, seed {}",
-        dir.display(),
-        config.mem_mb,
-        config.cpus,
-        config.seed
-    );
+    let (dir, mem_mb, cpus, seed) = (dir.display(), config.mem_mb, config.cpus, config.seed);
+    let mut text = format!("{dir}: {mem_mb} MB, {cpus} CPU each, seed {seed}\n");
     for (index, state) in status.nodes.iter().enumerate() {
-        let node = index + 1;
+        let (node, port) = (index + 1, config.ssh_ports[index]);
         let state = format!("{state:?}").to_lowercase();
         let serial = config.file(node, "serial.log");
-        println!(
-            "node{node}  {state:8} 10.77.0.{node}  ssh port {}  console {}",
-            config.ssh_ports[index],
-            serial.display()
-        );
+        let serial = serial.display();
+        writeln!(text, "node{node}  {state:8} 10.77.0.{node}  ssh port {port}  console {serial}")?;
     }
-    print_links(&status);
-    Ok(())
+    write_links(&mut text, &status)?;
+    ui::print(text.trim_end())
 }
 
-fn print_links(status: &Status) {
+fn write_links(text: &mut String, status: &Status) -> fmt::Result {
     for link in &status.links {
-        let c = link.counters;
-        print!(
-            "node{} -> node{}: {} frames, {} bytes",
-            link.from + 1,
-            link.to + 1,
-            c.frames,
-            c.bytes
-        );
+        let (from, to, c) = (link.from + 1, link.to + 1, link.counters);
+        write!(text, "node{from} -> node{to}: {} frames, {} bytes", c.frames, c.bytes)?;
         if c.dropped + c.duplicated + c.reordered + c.corrupted > 0 {
-            print!(
+            write!(
+                text,
                 ", {} dropped, {} duplicated, {} reordered, {} corrupted",
                 c.dropped, c.duplicated, c.reordered, c.corrupted
-            );
+            )?;
         }
         if !link.faults.is_none() {
-            print!("; now {:?}", link.faults);
+            write!(text, "; now {:?}", link.faults)?;
         }
-        println!();
+        text.push('\n');
     }
+    Ok(())
 }
 
 fn exec(dir: &Path, args: &cli::Exec) -> Result<()> {

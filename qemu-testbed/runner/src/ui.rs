@@ -1,8 +1,11 @@
-//! What a person sees of long steps: each named when it starts, timed when it ends. On stderr, so
-//! that the output of commands stays clean.
+//! Prints the results of commands to stdout, and progress to stderr. A long step is named when it
+//! starts and timed when it ends.
 
+use std::io::{self, ErrorKind, Write};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
 
 /// Steps that have ended, and how long they took.
 static STEPS: Mutex<Vec<(String, Duration)>> = Mutex::new(Vec::new());
@@ -38,4 +41,31 @@ pub(crate) fn steps() -> Vec<(String, Duration)> {
 /// Tells something that happened at once.
 pub(crate) fn note(text: impl AsRef<str>) {
     eprintln!("testbed: {}", text.as_ref());
+}
+
+/// Prints the result of a command and a newline. Unlike `println!` it does not panic if the reader
+/// has exited, as `head` does.
+pub(crate) fn print(text: &str) -> Result<()> {
+    write_line(io::stdout().lock(), text).context("cannot write to stdout")
+}
+
+fn write_line(mut out: impl Write, text: &str) -> io::Result<()> {
+    match writeln!(out, "{text}") {
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
+        result => result,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_closed_pipe_is_no_error_but_a_full_disk_is() {
+        let (reader, writer) = io::pipe().expect("a pipe");
+        drop(reader);
+        assert!(write_line(writer, "node1").is_ok());
+        let full = std::fs::File::options().write(true).open("/dev/full").expect("opened");
+        assert!(write_line(full, "node1").is_err());
+    }
 }

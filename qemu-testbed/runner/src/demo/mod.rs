@@ -1,6 +1,7 @@
 //! `cargo testbed demo`: shows Holon's main use cases on three guests. Each one runs commands as a
 //! person would type them and checks their effects. The exit status is 0 if every check passed.
 
+mod batch;
 mod story;
 mod uses;
 
@@ -12,7 +13,8 @@ use anyhow::Result;
 
 use crate::build;
 use crate::host::Consent;
-use crate::instance::up::Size;
+use crate::instance::control::{Balance, Encryption};
+use crate::instance::up::{Payload, Size, Spec};
 use crate::scenario::checks;
 use crate::scenario::cluster::Cluster;
 use story::Story;
@@ -23,18 +25,23 @@ const SEED: u64 = 1;
 /// A use case: its title, and the function that runs it.
 type Use = (&'static str, fn(&mut Story) -> Result<()>);
 
+/// The parts that need all nodes come first, because a node that has failed gets no automatic work
+/// for ten minutes.
 const USES: &[Use] = &[
+    ("A batch spreads over the cluster by itself", batch::spreads),
     ("Running processes migrate between three nodes", uses::moves),
+    ("A parallel build runs on all nodes and survives a node failure", uses::build),
     ("A node is drained and powered off", uses::drain),
     ("A node fails without warning", uses::death),
-    ("A parallel build runs on all nodes and survives a node failure", uses::build),
 ];
 
 /// Runs all use cases and prints a summary.
 pub(crate) fn run(dir: &Path, consent: Consent) -> Result<ExitCode> {
     let started = Instant::now();
     build::all(consent)?;
-    let cluster = Cluster::up(dir, SIZE, SEED)?;
+    let (payload, encryption) = (Payload::LastBuild, Encryption::Plain);
+    let spec = Spec { size: SIZE, seed: SEED, payload, encryption, balance: Balance::All };
+    let cluster = Cluster::up_with(dir, spec)?;
     println!("\nThree nodes are up after {:.0} s.", started.elapsed().as_secs_f64());
 
     let mut story = Story::new(cluster);

@@ -49,9 +49,24 @@ pub(crate) struct Config {
     pub has_holond: bool,
     /// What protects what they say to each other.
     pub encryption: Encryption,
+    /// Which jobs are balanced.
+    #[serde(default)]
+    pub balance: Balance,
     /// The digest of each package that the nodes have installed, by its name.
     #[serde(default)]
     pub packages: BTreeMap<String, String>,
+}
+
+/// Which jobs a cluster balances.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Balance {
+    /// Only those that ask for it. Scenarios and benchmarks need this, because they assert where
+    /// processes run.
+    #[default]
+    Asked,
+    /// All jobs, as in a new installation.
+    All,
 }
 
 /// What protects the nodes' traffic.

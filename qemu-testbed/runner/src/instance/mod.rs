@@ -3,6 +3,7 @@
 
 pub(crate) mod client;
 pub(crate) mod control;
+pub(crate) mod cores;
 pub(crate) mod ready;
 pub(crate) mod reload;
 pub(crate) mod reuse;

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::{anyhow, bail, Context, Result};
 
 use super::client::Instance;
-use super::control::{Boot, Config, Encryption, NodeState};
+use super::control::{Balance, Boot, Config, Encryption, NodeState};
 use super::reload;
 use crate::image::{self, Kernel};
 use crate::node::console;
@@ -173,7 +173,15 @@ fn give_key(instance: &Instance, node: usize) -> Result<()> {
 /// Where a node keeps its private key.
 pub(crate) const KEY: &str = "/var/lib/holon/wireguard.key";
 
-/// Tells a guest that was never started before of the cluster.
+/// Rewrites `nodes.toml` on all nodes, and restarts the daemons that are running.
+pub(super) fn reconfigure(instance: &Instance) -> Result<()> {
+    on_all(instance, |instance, node| {
+        configure(instance, node)?;
+        instance.ssh_unchecked(node)?.sh("systemctl try-restart holond.service").map(drop)
+    })
+}
+
+/// Writes a node's `nodes.toml`.
 fn configure(instance: &Instance, node: usize) -> Result<()> {
     let config = &instance.config;
     if config.has_holond {
@@ -214,6 +222,9 @@ fn nodes_toml(config: &Config) -> Result<String> {
     };
     let mut toml =
         format!("[holon]\ntimescale = {timescale}\n{SETTINGS}\nencryption = \"{word}\"\n");
+    if config.balance == Balance::All {
+        toml += "[balance]\njobs = \"all\"\n";
+    }
     for n in 1..=config.nodes {
         let slot = n - 1;
         toml += &format!("[[node]]\nslot = {slot}\nname = \"node{n}\"\naddr = \"10.77.0.{n}\"\n");

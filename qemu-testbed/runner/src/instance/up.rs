@@ -12,7 +12,7 @@ use anyhow::{bail, Context, Result};
 use rustix::process::{setsid, Pid, Signal};
 
 use super::client::Instance;
-use super::control::{self, Boot, Config, Encryption, NODES_MAX};
+use super::control::{self, Balance, Boot, Config, Encryption, NODES_MAX};
 use super::{ready, reload};
 use crate::build;
 use crate::host::Consent;
@@ -44,6 +44,8 @@ pub(crate) struct Spec {
     pub payload: Payload,
     /// How traffic between nodes is protected.
     pub encryption: Encryption,
+    /// Which jobs are balanced.
+    pub balance: Balance,
 }
 
 /// What is put into the guests.
@@ -76,7 +78,8 @@ fn is_holond(package: &Path) -> bool {
 }
 
 /// Brings up a cluster that is tied to the returned connection until `detach`.
-pub(crate) fn up(dir: &Path, Spec { size, seed, payload, encryption }: Spec) -> Result<Instance> {
+pub(crate) fn up(dir: &Path, spec: Spec) -> Result<Instance> {
+    let Spec { size, seed, payload, encryption, balance } = spec;
     if size.nodes == 0 || size.nodes > NODES_MAX {
         bail!("a cluster has 1 to {NODES_MAX} nodes");
     }
@@ -116,6 +119,7 @@ pub(crate) fn up(dir: &Path, Spec { size, seed, payload, encryption }: Spec) -> 
         template: template.dir,
         has_holond: packages.iter().any(|package| is_holond(package)),
         encryption,
+        balance,
         packages: reload::digests(&packages)?,
     };
     let mut instance = supervise(&config)?;

@@ -12,7 +12,7 @@ use anyhow::{ensure, Context, Result};
 use picture::{Move, Recording};
 
 use crate::host::Consent;
-use crate::instance::control::Encryption;
+use crate::instance::control::{Balance, Encryption};
 use crate::instance::up::{Payload, Size, Spec};
 use crate::scenario::cluster::{eventually, Cluster, PROGRAMS, SOON};
 use crate::ui::{self, Step};
@@ -51,7 +51,8 @@ pub(crate) fn run(dir: &Path, args: &cli::Record, consent: Consent) -> Result<()
         build::all(consent)?;
     }
     let (payload, encryption) = (Payload::LastBuild, Encryption::Plain);
-    let mut cluster = Cluster::up_with(dir, Spec { size: SIZE, seed: 1, payload, encryption })?;
+    let spec = Spec { size: SIZE, seed: 1, payload, encryption, balance: Balance::All };
+    let mut cluster = Cluster::up_with(dir, spec)?;
     let step = Step::start(format!("start programs on node{DRAINED} and drain it"));
     let recording = record(&mut cluster)?;
     step.done();
@@ -100,7 +101,8 @@ fn record(cluster: &mut Cluster) -> Result<Recording> {
 fn start(cluster: &Cluster, program: &Program) -> Result<String> {
     let Program { name, command, home } = *program;
     cluster.sh(home, SCRIPTS)?;
-    let job = cluster.run(home, &format!("-- sh -c 'PATH={PROGRAMS}:$PATH; exec {command}'"))?;
+    let words = format!("--no-balance -- sh -c 'PATH={PROGRAMS}:$PATH; exec {command}'");
+    let job = cluster.run(home, &words)?;
     let id = cluster.find(home, job, name)?;
     makes_progress(cluster, program)?;
     cluster.migrate(&id, DRAINED)?;

@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure, Context, Result};
 use serde::Deserialize;
+use serde_json::Value;
 
 use crate::given::Stopwatch;
 use crate::image::{self, Kernel};
 use crate::instance::client::Instance;
-use crate::instance::control::{Boot, Encryption};
+use crate::instance::control::{Balance, Boot, Encryption};
 use crate::instance::ready;
 use crate::instance::up::{self, Payload, Size, Spec};
 use crate::node::ssh::{Ssh, Terminal};
@@ -113,10 +114,10 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Brings one up in a folder, joined and ready, its traffic in clear.
+    /// Starts an unencrypted cluster that balances only the jobs which ask for it.
     pub(crate) fn up(dir: &Path, size: Size, seed: u64) -> Result<Self> {
         let (payload, encryption) = (Payload::Holon, Encryption::Plain);
-        Self::up_with(dir, Spec { size, seed, payload, encryption })
+        Self::up_with(dir, Spec { size, seed, payload, encryption, balance: Balance::Asked })
     }
 
     /// Starts a cluster in a directory, replacing any that runs there.
@@ -335,13 +336,22 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until a node's `status` counts so many members up.
+    /// Waits until a node's `status` shows this many members as up.
     pub(crate) fn sees_up(&self, node: usize, count: usize) -> Result<()> {
-        let line =
-            "clusterctl status -o json | jq '[.nodes[] | select(.state == \"up\")] | length'";
         eventually(&format!("{count} nodes up, seen by node{node}"), SOON, || {
-            Ok((self.sh(node, line)?.parse() == Ok(count)).then_some(()))
+            // The command fails if a node is down, and prints nothing while the daemon starts.
+            let output = self.capture(node, "clusterctl status -o json")?;
+            let status: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+            let nodes = status["nodes"].as_array().into_iter().flatten();
+            Ok((nodes.filter(|row| row["state"] == "up").count() == count).then_some(()))
         })
+    }
+
+    /// The result of a `clusterctl` command. Parsing it on the host is much faster than starting
+    /// `jq` under emulation.
+    pub(crate) fn json(&self, node: usize, words: &str) -> Result<Value> {
+        let text = self.sh(node, &format!("clusterctl {words} -o json"))?;
+        serde_json::from_str(&text).with_context(|| format!("clusterctl {words}: {text}"))
     }
 }
 

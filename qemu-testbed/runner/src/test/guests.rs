@@ -14,7 +14,7 @@ use super::Tally;
 use crate::cli;
 use crate::given::Stopwatch;
 use crate::image::{self, Kernel};
-use crate::instance::control::Encryption;
+use crate::instance::control::{Balance, Encryption};
 use crate::instance::up::{self, Payload, Size, Spec};
 use crate::instance::{ready, reuse};
 use crate::scenario::cluster::Cluster;
@@ -60,8 +60,8 @@ struct Group {
 
 /// All scenarios, by the kind of cluster that they need.
 fn groups(seed: u64) -> [Group; 4] {
-    let usual =
-        Spec { size: SIZE, seed, payload: Payload::LastBuild, encryption: Encryption::Plain };
+    let (payload, encryption) = (Payload::LastBuild, Encryption::Plain);
+    let usual = Spec { size: SIZE, seed, payload, encryption, balance: Balance::Asked };
     // Under emulation, the debug kernel cannot bring up more than ten CPUs in time.
     let nodes = if image::kernel() == Kernel::Debug { 2 } else { SIZE.nodes };
     let wide = Spec { size: Size { nodes, wide: Some(1), ..SIZE }, ..usual };
