@@ -92,6 +92,14 @@ u64 now_ns(void)
 	return t.tv_sec * 1000000000ull + t.tv_nsec;
 }
 
+void note_time(const char *test, u64 began_ns)
+{
+	u64 seconds = (now_ns() - began_ns) / 1000000000;
+
+	if (seconds >= 10)
+		printf("slow: %s took %lu s\n", test, seconds);
+}
+
 u64 word(u64 base, u64 j)
 {
 	u64 x = base + j;

@@ -12,7 +12,8 @@
 
 /* Pages of one. */
 #define HUGE 512ull
-#define UNITS 8ull
+/* Huge pages of most tests: five that huge_parts() damages, and one that it leaves whole. */
+#define UNITS 6ull
 
 /* Of the mappings from `from` on, as long as `pages`: huge pages. */
 static u64 huge_here(char *from, u64 pages)

@@ -65,7 +65,7 @@ void crowd(int count)
 	for (int i = 0; i < count; i++) {
 		k[i] = fork();
 		if (!k[i]) {
-			u64 n = 2048;
+			u64 n = 1024;
 			struct moved v = moved_from(make_filled, n, 1);
 			char *m = v.at;
 

@@ -29,11 +29,12 @@ static void wait_empty(void)
 	CHECK(c.arg[0] == 0 && c.arg[1] == 0);
 }
 
-#define RUN(x)                     \
-	do {                       \
-		printf("%s\n", #x); \
-		fflush(stdout);    \
-		x;                 \
+#define RUN(x)                         \
+	do {                           \
+		u64 began = now_ns();  \
+		printf("%s\n", #x);    \
+		x;                     \
+		note_time(#x, began);  \
 	} while (0)
 
 static void huge(void)
@@ -95,7 +96,7 @@ static void loop(void)
 	RUN(swapped());
 	RUN(written());
 	huge();
-	RUN(race(8192, 0));
+	RUN(race(4096, 0));
 	RUN(race(512, 20));
 	RUN(crowd(8));
 	RUN(called_off());

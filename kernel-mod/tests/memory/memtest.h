@@ -50,6 +50,8 @@ extern int fails;
 /* harness.c: a call; a failure is one of the test's, unless the caller asks for it. */
 struct self_test call(int op, u64 a, u64 b, u64 c, u64 d, int *rc);
 u64 now_ns(void);
+/* Prints how long a test took since `began_ns`, if it was slow. */
+void note_time(const char *test, u64 began_ns);
 
 /* Writes a text into a file that is there.  Whether that went well. */
 int put(const char *file, const char *text);

@@ -387,10 +387,13 @@ int main(int argc, char **argv)
 		return names();
 	set("scope", 2);
 	for (size_t i = 0; i < sizeof(tests) / sizeof(*tests); i++) {
+		u64 began = now_ns();
+
 		if (strcmp(argv[1], "all") && strcmp(argv[1], tests[i].name))
 			continue;
 		printf("%s\n", tests[i].name);
 		tests[i].run();
+		note_time(tests[i].name, began);
 		known = 1;
 	}
 	if (!known && argc == 3 && !strcmp(argv[1], "speed"))

@@ -3,7 +3,8 @@
 // counter FILE LINES SPIN: appends the numbers 1..LINES to FILE, a line each with the writer's
 // PID, doing SPIN rounds of arithmetic between two lines. A reader can tell from the file alone
 // whether a line was lost, written twice or out of order, or whether the PID changed. SIGUSR1
-// ends it earlier: its last line is then "end" instead of a number.
+// ends it earlier: its last line is then "end" instead of a number. If SPIN is 0 it sleeps between
+// two lines.
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <signal.h>
@@ -38,6 +39,8 @@ int main(int argc, char **argv)
 		char line[64];
 		for (unsigned long i = 0; i < spin; i++)
 			sink = sink * 6364136223846793005UL + 1442695040888963407UL;
+		if (!spin)
+			usleep(20000);
 		int len = snprintf(line, sizeof(line), "%lu %d\n", n, (int)getpid());
 		if (write(fd, line, len) != len) {
 			perror("write");

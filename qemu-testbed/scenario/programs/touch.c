@@ -1,16 +1,19 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 //
-// touch MEGABYTES: touches that much anonymous memory with a pattern, prints "ready PID", then
-// counts until SIGTERM. On SIGUSR1 it checks the whole pattern and prints "intact" or the first
-// bad page. For measuring a move beside CRIU: nothing in it changes after "ready" but registers
-// and a few stack words. With THREADS PROCESSES FILES behind, it has so many of each;
-// the others sleep.
+// touch [--spin] MEGABYTES [THREADS PROCESSES FILES]: fills that much anonymous memory with a
+// pattern, prints "ready PID", and waits to be killed. On SIGUSR1 it checks the whole pattern and
+// prints "intact" or the first bad page. Nothing but registers and a few stack words changes after
+// "ready". The additional threads and processes sleep.
+//
+// It wakes up often, so that its stack stays in use, but leaves the CPU to the emulator's other
+// work. With --spin it never sleeps, which is how the benchmarks measure a move.
 #include <fcntl.h>
 #include <pthread.h>
 #include <signal.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/mman.h>
 #include <unistd.h>
 
@@ -61,8 +64,12 @@ static void multiply(int threads, int processes, int files)
 int main(int argc, char **argv)
 {
 	struct sigaction action = { .sa_handler = on_usr1 };
+	const int spins = argc > 1 && !strcmp(argv[1], "--spin");
+
+	argc -= spins;
+	argv += spins;
 	if (argc != 2 && argc != 5) {
-		fprintf(stderr, "usage: touch MEGABYTES [THREADS PROCESSES FILES]\n");
+		fprintf(stderr, "usage: touch [--spin] MEGABYTES [THREADS PROCESSES FILES]\n");
 		return 2;
 	}
 	if (argc == 5)
@@ -79,7 +86,10 @@ int main(int argc, char **argv)
 	sigaction(SIGUSR1, &action, NULL);
 	printf("ready %d\n", (int)getpid());
 	fflush(stdout);
-	for (volatile unsigned long count = 0;; count++)
+	for (volatile unsigned long count = 0;; count++) {
 		if (asked)
 			check(memory, words);
+		if (!spins)
+			usleep(20000);
+	}
 }

@@ -63,7 +63,7 @@ fn holon(cluster: &mut Cluster, shape: &str) -> Result<Moves> {
     let (mut stopped, mut total) = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
         let out = "/root/bench.out";
-        let command = format!("-- sh -c 'exec {PROGRAMS}/touch {shape} >{out}'");
+        let command = format!("-- sh -c 'exec {PROGRAMS}/touch --spin {shape} >{out}'");
         let job = cluster.run_as_root(1, &command)?;
         let id = cluster.find(1, job, "touch")?;
         ready(cluster, out)?;
@@ -91,7 +91,7 @@ fn criu(cluster: &mut Cluster, shape: &str) -> Result<Vec<f64>> {
                 "mkdir -p /run/criu; rm -rf /run/criu/*; mountpoint -q /run/criu || \
              mount -t tmpfs -o size=90% criu /run/criu; : >{out}; \
              echo 900000 >/proc/sys/kernel/ns_last_pid; \
-             cd /root; setsid {PROGRAMS}/touch {shape} </dev/null >{out} 2>&1 & \
+             cd /root; setsid {PROGRAMS}/touch --spin {shape} </dev/null >{out} 2>&1 & \
              echo $! >/root/criu.pid"
             ),
         )?;

@@ -157,7 +157,7 @@ pub(crate) fn cut_stays(cluster: &mut Cluster) -> Result<()> {
     let swapped = Swapped::begin(cluster, "/home/user/afar-stays.out")?;
     swapped.evict(cluster)?;
     let bystander =
-        cluster.run(1, &format!("-- {}", counting::command("/home/user/afar-by.out")))?;
+        cluster.run(1, &format!("-- {}", counting::idle_command("/home/user/afar-by.out")))?;
     let knob = "/proc/sys/holon/swap/give_up_ms";
     let usual = cluster.sh(1, &format!("cat {knob}; echo {GIVE_UP_MS} >{knob}"))?;
     cut(cluster)?;

@@ -23,6 +23,12 @@ pub(crate) fn command(file: &str) -> String {
     command_of(&format!("{PROGRAMS}/counter"), file)
 }
 
+/// A counter that sleeps between its lines. A bystander only has to survive, and a busy one would
+/// take a host core from the guests.
+pub(crate) fn idle_command(file: &str) -> String {
+    format!("{PROGRAMS}/counter {file} {LINES} 0")
+}
+
 /// The job's counter goes on, and ends when it is told to; its file on `node` is complete and in
 /// order.
 pub(crate) fn finished(cluster: &Cluster, node: usize, job: u32, file: &str) -> Result<()> {

@@ -8,7 +8,8 @@ use super::counting;
 /// node2 has a body and keeps another's unfetched memory; after the drain it is powered off.
 pub(crate) fn drain(cluster: &mut Cluster) -> Result<()> {
     let job = cluster.run(1, &format!("-- {}", counting::command("/home/user/drain.out")))?;
-    let bystander = cluster.run(3, &format!("-- {}", counting::command("/home/user/by.out")))?;
+    let bystander =
+        cluster.run(3, &format!("-- {}", counting::idle_command("/home/user/by.out")))?;
     let id = cluster.find(1, job, "counter")?;
     cluster.migrate(&id, 2)?;
     let (odd_job, odd) = odd_name(cluster)?;

@@ -117,7 +117,7 @@ pub(crate) fn attacker(cluster: &mut Cluster) -> Result<()> {
     let own = Swapped::begin_on(cluster, 3, "/home/user/attacked-own.out", MIB)?;
     [&other, &own].into_iter().try_for_each(|swapped| swapped.evict(cluster))?;
     let counting =
-        cluster.run(2, &format!("-- {}", counting::command("/home/user/attacked.out")))?;
+        cluster.run(2, &format!("-- {}", counting::idle_command("/home/user/attacked.out")))?;
     lend_on(cluster, &[3])?;
     let hurt = Swapped::begin(cluster, "/home/user/attacked-hurt.out")?;
     hurt.evict(cluster)?;

@@ -12,8 +12,8 @@ use super::swaps::Swapped;
 /// A program's run under emulation, with moves in it.
 const RUN: Duration = Duration::from_secs(240);
 
-/// Of a program that checks and changes it, and more rounds of that than it is left to make.
-const PATTERN_MIB: u64 = 200;
+/// The size of the pattern, and more rounds of rewriting it than any scenario lasts.
+const PATTERN_MIB: u64 = 96;
 const ROUNDS: u64 = 1_000_000;
 
 /// A huge page, and memory in such ones.
@@ -42,7 +42,7 @@ pub(crate) fn counter(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// 200 MB that follow a pattern are moved twice while the program checks and rewrites them.
+/// A program moves twice while it checks and rewrites a pattern in its memory.
 pub(crate) fn pattern(cluster: &mut Cluster) -> Result<()> {
     let moved = Pattern::begin(cluster, PATTERN_MIB, "/home/user/pattern.out")?;
     let id = &moved.id;

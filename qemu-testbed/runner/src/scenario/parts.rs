@@ -5,7 +5,7 @@ use anyhow::{ensure, Result};
 use super::cluster::{eventually, Cluster, PROGRAMS, SOON};
 use super::holders::rots;
 use super::swaps::{holds_nothing, lend_much, lend_on, recall};
-use crate::build;
+use crate::{build, ui};
 
 /// Where `holon-filetest agent` listens: over the cluster's own network.
 const AGENT: &str = "10.77.0.1:7799";
@@ -47,7 +47,13 @@ pub(crate) fn memory(cluster: &mut Cluster) -> Result<()> {
     }
     let said = tested?;
     ensure!(!said.contains("FAIL"), "{said}");
+    note_slow_cases(&said);
     Ok(())
+}
+
+/// Shows where a memory test program has spent its time.
+fn note_slow_cases(output: &str) {
+    output.lines().filter_map(|line| line.strip_prefix("slow: ")).for_each(ui::note);
 }
 
 /// Swapped pages: whatever a process, its kernel and others may do with its memory, each with the
@@ -81,6 +87,7 @@ fn swaptest(cluster: &Cluster, what: &str) -> Result<()> {
         "swaptest {what}: {}: {text}{more}",
         said.status
     );
+    note_slow_cases(&text);
     Ok(())
 }
 

@@ -121,20 +121,19 @@ impl Swapped {
     }
 }
 
-/// Only these nodes lend.
+/// Makes exactly these of the nodes other than node1 lend memory.
 pub(super) fn lend_on(cluster: &Cluster, nodes: &[usize]) -> Result<()> {
-    for node in 2..=cluster.len() {
-        let mib = if nodes.contains(&node) { 64 } else { 0 };
-        cluster.sh(node, &format!("sysctl -qw holon.swap.lend_max_mb={mib}"))?;
-    }
-    eventually("what is lent to change", SOON, || {
-        for node in 2..=cluster.len() {
-            let lends = cluster.sh(node, "cat /proc/sys/holon/swap/lend_frames")?;
-            if lends.starts_with("frames 0 ") == nodes.contains(&node) {
-                return Ok(None);
+    let mut pending: Vec<usize> = (2..=cluster.len()).collect();
+    eventually("the amount of lent memory to change", SOON, || {
+        for node in std::mem::take(&mut pending) {
+            let mib = if nodes.contains(&node) { 64 } else { 0 };
+            let line =
+                format!("cd /proc/sys/holon/swap && echo {mib} >lend_max_mb && cat lend_frames");
+            if cluster.sh(node, &line)?.starts_with("frames 0 ") == nodes.contains(&node) {
+                pending.push(node);
             }
         }
-        Ok(Some(()))
+        Ok(pending.is_empty().then_some(()))
     })
 }
 
@@ -154,16 +153,17 @@ pub(crate) fn recall(cluster: &Cluster) -> Result<()> {
     })
 }
 
-/// Whether a loss would hurt a process for its memory, as another node tells.
+/// Whether `blast`, run on node `from`, says that a process has memory on node `lost`.
 pub(super) fn blast_names(cluster: &Cluster, from: usize, lost: usize, id: &str) -> Result<bool> {
-    let wanted = format!("select(.process == \"{id}\" and .why == \"memory\")");
-    let jq = format!("(.missing | length), (.processes[] | {wanted} | .bytes)");
-    let line = format!("clusterctl blast node{lost} -o json | jq '{jq}'");
-    // Who does not answer might have named it.
     eventually(&format!("all nodes to answer node{from}'s blast"), SOON, || {
-        let text = cluster.sh(from, &line)?;
-        let bytes = text.strip_prefix('0').map(|bytes| bytes.trim().parse::<u64>());
-        Ok(bytes.map(|bytes| bytes.is_ok_and(|bytes| bytes > 0)))
+        let blast = cluster.json(from, &format!("blast node{lost}"))?;
+        // A node that did not answer might have named the process.
+        let is_complete = blast["missing"].as_array().is_none_or(Vec::is_empty);
+        let mut hurt = blast["processes"].as_array().context("blast lists no processes")?.iter();
+        let is_named = hurt.any(|it| {
+            it["process"] == id && it["why"] == "memory" && it["bytes"].as_u64() > Some(0)
+        });
+        Ok(is_complete.then_some(is_named))
     })
 }
 
@@ -291,7 +291,7 @@ pub(crate) fn holder_killed(cluster: &mut Cluster) -> Result<()> {
     swapped.evict(cluster)?;
     lend_on(cluster, &[2, 3])?;
     let bystander =
-        cluster.run(1, &format!("-- {}", counting::command("/home/user/swap-by.out")))?;
+        cluster.run(1, &format!("-- {}", counting::idle_command("/home/user/swap-by.out")))?;
     ensure!(blast_names(cluster, 3, 2, &swapped.id)?, "blast node2 does not name {}", swapped.id);
     cluster.kill(2)?;
     swapped.dies_of_loss(cluster)?;

@@ -116,13 +116,18 @@ const LOADED: Duration = Duration::from_secs(3 * 4 * 4);
 
 /// What programs hold in the module while they don't get on can't make a node look dead.
 fn busy_node_is_heard(cluster: &mut Cluster) -> Result<()> {
+    // The pipes are not read until all writers have moved, or the first would slow down the rest.
+    let pipeline = "yes | { until [ -e /run/heard.go ]; do sleep 2; done; cat >/dev/null; }";
     let mut jobs = Vec::new();
     for _ in 0..WRITERS {
-        let job = cluster.run(1, "-- sh -c 'yes | cat >/dev/null'")?;
+        let job = cluster.run(1, &format!("-- sh -c '{pipeline}'"))?;
         let id = cluster.find(1, job, "yes")?;
         cluster.migrate(&id, 2)?;
         jobs.push(job);
     }
+    cluster.sh(1, "touch /run/heard.go")?;
+    jobs.iter().try_for_each(|job| cluster.find(1, *job, "cat").map(drop))?;
+    cluster.sh(1, "rm /run/heard.go")?;
     let before = sessions(cluster)?;
     // In one cgroup, or each group would get its share.
     let load = format!(
