@@ -58,6 +58,13 @@ fn guarded_calls(cluster: &Cluster) -> Result<()> {
     job.finish().map(drop)
 }
 
+/// Makes node1 forget the nodes that earlier scenarios have switched off. Its balancer would send
+/// them no guests for ten minutes.
+pub(super) fn forget_failures(cluster: &Cluster) -> Result<()> {
+    cluster.sh(1, "systemctl restart holond")?;
+    cluster.sees_up(1, cluster.len())
+}
+
 /// Four tasks under `xargs` on a node with two CPUs. Each computes until `go` or `goN` exists.
 const BATCH: &str = "echo ready; seq 4 | xargs -P 4 -n 1 dash -c \
     'until [ -e go -o -e go$0 ]; do i=0; while [ $i -lt 9999 ]; do i=$((i+1)); done; done; \
@@ -90,6 +97,7 @@ fn number_of(task: &Process) -> &str {
 /// The tasks spread while `xargs` stays, the last one returns to its idle home, and the output is
 /// that of one machine.
 fn spread(cluster: &mut Cluster) -> Result<()> {
+    forget_failures(cluster)?;
     let job = Resting::start_with(cluster, "--balance", BATCH)?;
     let last = guests(cluster, &job)?.remove(0);
     cluster.sees_on(1, &cluster.find(1, job.job, "xargs")?, 1)?;
@@ -111,9 +119,9 @@ fn spread(cluster: &mut Cluster) -> Result<()> {
 /// Waits until `explain` gives this reason for each of the processes to stay, or none for "null".
 fn all_stay(cluster: &Cluster, processes: &[Process], reason: &str) -> Result<()> {
     processes.iter().try_for_each(|Process { id, .. }| {
-        let line = format!("clusterctl explain {id} -o json | jq -r .balance.name");
         eventually(&format!("{id} to stay as {reason}"), SOON, || {
-            Ok((cluster.sh(1, &line)? == reason).then_some(()))
+            let explanation = cluster.json(1, &format!("explain {id}"))?;
+            Ok((explanation["balance"]["name"].as_str().unwrap_or("null") == reason).then_some(()))
         })?;
         cluster.sees_on(1, id, 1)
     })
@@ -144,6 +152,7 @@ fn holds(cluster: &mut Cluster) -> Result<()> {
 
 /// A program that does not fit beside a large file in RAM moves to the holder of its pages.
 fn memory(cluster: &mut Cluster) -> Result<()> {
+    forget_failures(cluster)?;
     let script = place::repo().join("qemu-testbed/scenario/balance/sweep.py");
     cluster.push(1, &script, "/var/tmp/sweep.py")?;
     cluster.sh(1, "fallocate -l 300M /dev/shm/ballast")?;
@@ -173,6 +182,7 @@ fn thrashing_program(cluster: &Cluster) -> Result<()> {
 
 /// The failure of a node ends the tasks that ran on it, and no others.
 fn node_killed(cluster: &mut Cluster) -> Result<()> {
+    forget_failures(cluster)?;
     let job = Resting::start_with(cluster, "--balance", BATCH)?;
     guests(cluster, &job)?;
     cluster.sh(1, "clusterctl balance pause")?;
@@ -191,5 +201,6 @@ fn node_killed(cluster: &mut Cluster) -> Result<()> {
     let printed = said.lines().filter(|line| line.starts_with("task")).map(String::from);
     ensure!(printed.collect::<BTreeSet<_>>() == lines, "expected {lines:?}, but it said {said}");
     cluster.start(victim)?;
-    cluster.sh(1, "clusterctl balance resume").map(drop)
+    cluster.sh(1, "clusterctl balance resume")?;
+    forget_failures(cluster)
 }

@@ -3,18 +3,28 @@
 use anyhow::{ensure, Context, Result};
 
 use super::cluster::{eventually, Cluster, PROGRAMS, SOON};
+use super::counters::{self, until_changed, STARTED};
 use super::counting::{self, finished};
+use super::links::between;
 use super::swaps::{blast_names, holds_nothing, lend_on, Swapped, MIB};
+use crate::switch::Faults;
 
 /// The target dies while a process is handed to it: the process runs on where it was.
 pub(crate) fn target_killed(cluster: &mut Cluster) -> Result<()> {
     let job = cluster.run(1, &format!("-- {}", counting::command("/home/user/target.out")))?;
     let id = cluster.find(1, job, "counter")?;
-    // The target hears the request and answers nothing: the hand-off is under way when it dies.
-    cluster.instance().pause(3)?;
+    // After this round trip node3 has the job's namespaces, so the next move starts at once.
+    for node in [3, 1] {
+        cluster.migrate(&id, node)?;
+        cluster.fetched(1, &id)?;
+    }
+    // Over a slow link the hand-off is still under way when its start has been seen.
+    between(cluster, 1, 3, Faults { delay_ms: 700, ..Faults::default() })?;
+    let started = until_changed(STARTED, counters::read(cluster, 1, STARTED)?);
     let moving = cluster.begin(1, &format!("clusterctl migrate {id} --to node3"))?;
-    eventually("the hand-off to begin", SOON, || cluster.event(1, "migrate-start", &id))?;
+    cluster.sh(1, &started)?;
     cluster.kill(3)?;
+    cluster.instance().link_clear()?;
     let output = moving.finish()?;
     ensure!(!output.status.success(), "a move to a dead node was reported as done");
     let process = cluster.alive(2, &id)?;
@@ -37,7 +47,7 @@ pub(crate) fn source_killed(cluster: &mut Cluster) -> Result<()> {
         Ok(cluster.sh(2, "cat /home/user/touch.out")?.contains("ready").then_some(()))
     })?;
     let bystander =
-        cluster.run(1, &format!("-- {}", counting::command("/home/user/source.out")))?;
+        cluster.run(1, &format!("-- {}", counting::idle_command("/home/user/source.out")))?;
     cluster.sh(3, "sysctl -qw holon.postcopy.stream=0")?;
     cluster.migrate(&id, 3)?;
     ensure!(blast_names(cluster, 1, 2, &id)?, "blast node2 does not name memory of {id}");
@@ -61,10 +71,11 @@ pub(crate) fn node_killed(cluster: &mut Cluster) -> Result<()> {
     let job = cluster.run(1, &format!("-- sh -c '{script}'"))?;
     let id = cluster.find(1, job, "counter")?;
     cluster.migrate(&id, 3)?;
-    let bystander = cluster.run(1, &format!("-- {}", counting::command("/home/user/other.out")))?;
+    let bystander =
+        cluster.run(1, &format!("-- {}", counting::idle_command("/home/user/other.out")))?;
     let again = cluster.run(
         1,
-        &format!("--on node3 --restart exec -- {}", counting::command("/home/user/again.out")),
+        &format!("--on node3 --restart exec -- {}", counting::idle_command("/home/user/again.out")),
     )?;
     cluster.find(1, again, "counter")?;
     cluster.kill(3)?;

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::thread;
+use std::time::Duration;
 
 use anyhow::{anyhow, ensure, Context, Result};
 
@@ -16,6 +17,8 @@ use crate::ui::Step;
 const DIR: &str = "/root/packages";
 const UPGRADE: &str = "/root/upgrade";
 const TOML: &str = "/etc/holon/nodes.toml";
+/// Four emulated machines compile the module at once, which can exceed the limit of other commands.
+const INSTALL_MAX: Duration = Duration::from_secs(90 * 60);
 /// All files of the machine that may be ours, by their names.
 const FIND: &str = "find / /run -xdev \\( -name '*holon*' -o -name 'clusterctl*' \\) | sort";
 
@@ -38,8 +41,12 @@ pub(crate) fn and_remove(cluster: &mut Cluster) -> Result<()> {
     upgrade_kernel(cluster, 4)?;
     step.done();
     ensure!(cluster.alive(1, &id)?.node != "node4", "{id} is still shown on node4");
-    let said = cluster.sh(1, &format!("! clusterctl migrate {id} --to node4 2>&1"))?;
-    ensure!(said.contains("kernel"), "a move to another kernel is not refused by name: {said}");
+    // The cordon from the shutdown is lifted shortly after the boot.
+    let said = eventually("node4 to accept work again", SOON, || {
+        let said = cluster.sh(1, &format!("! clusterctl migrate {id} --to node4 2>&1"))?;
+        Ok(Some(said).filter(|said| !said.contains("(target-cordoned)")))
+    })?;
+    ensure!(said.contains("(kernel-differs)"), "the refusal does not name the kernel: {said}");
     cluster.sh(3, &format!("clusterctl job kill {job}"))?;
     cluster.ended(1, job, SOON)?;
     on_all(cluster, |node| remove(cluster, node)).map(drop)
@@ -57,7 +64,10 @@ fn on_all<T: Send>(cluster: &Cluster, work: impl Fn(usize) -> Result<T> + Sync) 
 fn install(cluster: &Cluster, node: usize, packages: &[PathBuf]) -> Result<String> {
     cluster.sh(node, &format!("! command -v rustc && ! command -v exportfs && mkdir {DIR}"))?;
     packages.iter().try_for_each(|package| cluster.push(node, package, DIR))?;
-    cluster.sh(node, &format!("cd {DIR} && apt-get install -y ./*.deb && rm -r {DIR}"))?;
+    let line = format!("cd {DIR} && apt-get install -y ./*.deb 2>&1 && rm -r {DIR}");
+    let output = cluster.capture_within(node, &line, INSTALL_MAX)?;
+    let said = String::from_utf8_lossy(&output.stdout);
+    ensure!(output.status.success(), "`{line}` ended with {}: {said}", output.status);
     cluster.sh(node, "usermod -aG holon user")?;
     // Without a list of nodes it does not even try.
     cluster.sh(node, "systemctl start holond && ! systemctl is-active holond")?;

@@ -1,41 +1,44 @@
-//! Small allocations fail, as they do in a task that the OOM killer has chosen: what wanted them
-//! may end, and nothing else does.
+//! Small allocations of the module fail, as they do in a task that the OOM killer has chosen. The
+//! process that needed the memory may end, but nothing else may.
 
 use std::time::Duration;
 
-use anyhow::{ensure, Result};
+use anyhow::{ensure, Context, Result};
 
 use super::cluster::{as_user, eventually, Cluster, SOON};
-use super::parts::reload;
-use super::{checks, counting, kills};
+use super::parts::{reload, SELFTEST};
+use super::suite::Resting;
+use super::{checks, counting, kills, Test};
 use crate::build;
+use crate::ui::Step;
 
-const SELFTEST: &str = "/root/holon-selftest.ko";
 const KNOBS: &str = "/proc/sys/holon";
+/// The nodes between which everything here moves. Only they need the module with fault injection.
+const NODES: [usize; 2] = [1, 2];
 
-/// Which of the allocations fail: the first ones each, and fewer and fewer of all that follow, as a
-/// round takes long and a compiler's exec needs a hundred.
+/// The ordinal numbers of the allocations that fail: each of the first ones, and then a thinning
+/// sample, because a round is slow and one exec of a compiler makes a hundred allocations.
 fn numbers() -> impl Iterator<Item = u64> {
     (1..12).chain(std::iter::successors(Some(12), |number| Some(number * 4 / 3)))
 }
 
-/// All of the module's own objects, in tasks of programs.
+/// Fails the allocations that the module makes in the tasks of programs.
 pub(crate) fn objects(cluster: &mut Cluster) -> Result<()> {
-    for node in 1..=cluster.len() {
-        cluster.push(node, &build::selftest_module()?, SELFTEST)?;
+    let module = build::selftest_module()?;
+    for node in NODES {
+        cluster.push(node, &module, SELFTEST)?;
         reload(cluster, node, &format!("insmod {SELFTEST}"))?;
     }
-    let tested = locks(cluster)
-        .and_then(|()| killed(cluster))
-        .and_then(|()| moves(cluster))
-        .and_then(|()| files(cluster))
-        .and_then(|()| execs(cluster))
-        .and_then(|()| checks::consoles(cluster));
-    let after = (1..=cluster.len()).try_for_each(|node| {
-        set(cluster, node, "fail_program_in", 0)?;
-        reload(cluster, node, "modprobe holon")
-    });
-    tested.and(after)
+    let parts: [(&str, Test); 4] =
+        [("killed tasks", killed), ("moves", moves), ("remote files", files), ("execs", execs)];
+    locks(cluster)?;
+    for (what, part) in parts {
+        let step = Step::start(format!("fail allocations in {what}"));
+        part(cluster)?;
+        step.done();
+    }
+    checks::consoles(cluster)?;
+    NODES.into_iter().try_for_each(|node| reload(cluster, node, "modprobe holon"))
 }
 
 /// A lock that another task has is not taken, nor taken from it.
@@ -49,47 +52,44 @@ fn set(cluster: &Cluster, node: usize, knob: &str, value: u64) -> Result<()> {
     cluster.sh(node, &format!("echo {value} >{KNOBS}/{knob}")).map(drop)
 }
 
-/// What is killed on its way to another node gets no memory any more.
+/// A task that is killed during a move gets no more memory.
 fn killed(cluster: &mut Cluster) -> Result<()> {
-    let all = 1..=cluster.len();
-    all.clone().try_for_each(|node| set(cluster, node, "starve_killed", 1))?;
+    NODES.into_iter().try_for_each(|node| set(cluster, node, "starve_killed", 1))?;
     kills::mid_move(cluster)?;
-    all.clone().try_for_each(|node| set(cluster, node, "starve_killed", 0))
+    NODES.into_iter().try_for_each(|node| set(cluster, node, "starve_killed", 0))
 }
 
-/// Sets the number on two nodes, has something done, and says whether both got as far as it.
-fn failing(cluster: &Cluster, number: u64, work: impl FnOnce() -> Result<()>) -> Result<bool> {
-    [1, 2].iter().try_for_each(|node| set(cluster, *node, "fail_program_in", number))?;
-    work()?;
-    let mut have_failed = true;
-    for node in [1, 2] {
-        let left = cluster.sh(node, &format!("cat {KNOBS}/fail_program_in"))?;
-        have_failed &= left == "0";
-        set(cluster, node, "fail_program_in", 0)?;
+/// Runs `work`, which reports its success, while the allocation with this number fails on each
+/// node. Returns whether a higher number is worth trying: both nodes have reached this one, or the
+/// failure on one of them has ended the work early.
+fn failing(cluster: &Cluster, number: u64, work: impl FnOnce() -> Result<bool>) -> Result<bool> {
+    NODES.into_iter().try_for_each(|node| set(cluster, node, "fail_program_in", number))?;
+    let has_succeeded = work()?;
+    let mut reached = 0;
+    for node in NODES {
+        let line = format!("cat {KNOBS}/fail_program_in && echo 0 >{KNOBS}/fail_program_in");
+        reached += usize::from(cluster.sh(node, &line)? == "0");
     }
-    Ok(have_failed)
+    Ok(reached == NODES.len() || (reached > 0 && !has_succeeded))
 }
 
-/// A counter goes there and back; it may stay or end, but not go on wrongly.
+/// A counter moves away and back. It may stay where it is or end, but must not count wrongly.
 fn moves(cluster: &mut Cluster) -> Result<()> {
     let file = "/home/user/starved.out";
     let begin = || -> Result<(u32, String)> {
-        cluster.sh(1, &format!("rm -f {file}"))?;
-        let job = cluster.run(1, &format!("-- {}", counting::command(file)))?;
+        let job = cluster.run(1, &format!("-- {}", counting::idle_command(file)))?;
         Ok((job, cluster.find(1, job, "counter")?))
     };
     let (mut job, mut id) = begin()?;
     for number in numbers() {
-        let have_failed = failing(cluster, number, || {
-            for to in [2, 1] {
-                cluster.capture(3, &format!("clusterctl migrate {id} --to node{to}"))?;
-            }
-            Ok(())
+        let goes_on = failing(cluster, number, || {
+            let to = |node| format!("clusterctl migrate {id} --to node{node}");
+            Ok(cluster.capture(3, &format!("{}; {}", to(2), to(1)))?.status.success())
         })?;
         if cluster.process(1, &id)?.is_none() {
             cluster.ended(1, job, SOON)?;
             (job, id) = begin()?;
-        } else if !have_failed {
+        } else if !goes_on {
             break;
         }
     }
@@ -98,9 +98,9 @@ fn moves(cluster: &mut Cluster) -> Result<()> {
 
 /// A reader of a pipe that stayed at home.
 fn files(cluster: &mut Cluster) -> Result<()> {
-    let pipe = "-- sh -c 'while echo line; do sleep 0.05; done | cat >/dev/null'";
+    let pipe = format!("-- sh -c '{} | cat >/dev/null'", counting::idle_command("/dev/stdout"));
     for number in 1..10 {
-        let job = cluster.run(1, pipe)?;
+        let job = cluster.run(1, &pipe)?;
         let id = cluster.find(1, job, "cat")?;
         cluster.migrate(&id, 2)?;
         // It may be the node's own daemon that gets no memory.
@@ -113,24 +113,35 @@ fn files(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Compilers that would run elsewhere: one that says that it succeeded has.
+/// Compilers are placed on node2. One that reports success has produced the right file.
 fn execs(cluster: &mut Cluster) -> Result<()> {
     let compile = "rm -f starved.o && gcc -c starved.c";
     let digest = "sha256sum /home/user/starved.o";
     let source = "echo 'int one(void) { return 1; }' >starved.c";
     cluster.sh(1, &as_user(&format!("{source} && {compile}")))?;
     let wanted = cluster.sh(1, digest)?;
+    let build = || -> Result<bool> {
+        let run = format!("clusterctl run -- sh -c '{compile}'");
+        let has_succeeded = cluster.capture(1, &as_user(&run))?.status.success();
+        ensure!(!has_succeeded || cluster.sh(1, digest)? == wanted, "the object file is wrong");
+        Ok(has_succeeded)
+    };
+    cluster.sh(1, "clusterctl drain node3")?;
+    // A program is placed only while another placeable one runs at home.
+    let occupant = "cp /bin/dash as; ./as -c 'echo ready; sleep 9999; :'";
+    let occupant = Resting::start(cluster, occupant)?;
+    let placed = || -> Result<Option<String>> {
+        Ok(cluster.events(1)?.into_iter().rfind(|it| it.kind == "placed").map(|it| it.time))
+    };
+    let before = placed()?;
+    ensure!(build()? && placed()? != before, "no compiler is placed even without failures");
     for number in numbers() {
-        let have_failed = failing(cluster, number, || {
-            let run = format!("clusterctl run -- sh -c '{compile}'");
-            let said = cluster.capture(1, &as_user(&run))?;
-            let right = !said.status.success() || cluster.sh(1, digest)? == wanted;
-            ensure!(right, "with allocation {number} failing, the compiler made something else");
-            Ok(())
-        })?;
-        if !have_failed {
+        if !failing(cluster, number, build).with_context(|| format!("allocation {number}"))? {
             break;
         }
     }
-    Ok(())
+    let job = occupant.job;
+    drop(occupant);
+    cluster.ended(1, job, SOON)?;
+    cluster.sh(1, "clusterctl undrain node3").map(drop)
 }

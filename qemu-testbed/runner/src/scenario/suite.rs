@@ -98,24 +98,33 @@ impl<'a> Resting<'a> {
         this.says(":", "ready").map(|_| this)
     }
 
-    /// Runs a line in its folder, and gives all that it has said once that word is among it.
+    /// Runs `first` in the job's directory, and returns the job's output once a line of it starts
+    /// with `word`. `first` is repeated only if it fails.
     pub(super) fn says(&self, first: &str, word: &str) -> Result<String> {
-        let wait = format!("tail -n +1 -f out | grep -q -e ^{word} -e ^failed");
-        let line = format!("cd {} && {first} && timeout 10 {wait}; cat out", self.folder);
-        let mut said = String::new();
+        const FIRST_FAILED: i32 = 77;
+        let wait = format!("timeout 10 tail -n +1 -f out | grep -q -e ^{word} -e ^failed");
+        let (mut first, mut said) = (first, String::new());
         let waited = eventually(word, SOON * 2, || {
-            said = self.cluster.sh(1, &line)?;
-            Ok(said
-                .lines()
-                .any(|it| it.starts_with(word) || it.starts_with("failed"))
-                .then_some(()))
+            let prepare = format!("cd {} && {{ {first}; }} || exit {FIRST_FAILED}", self.folder);
+            let output = self.cluster.capture(1, &format!("{prepare}; {wait}; cat out"))?;
+            if output.status.code() == Some(FIRST_FAILED) {
+                said = format!("`{first}` failed: {}", String::from_utf8_lossy(&output.stderr));
+                return Ok(None);
+            }
+            first = ":";
+            said = String::from_utf8_lossy(&output.stdout).trim_end().into();
+            let is_last = |line: &str| line.starts_with(word) || line.starts_with("failed");
+            Ok(said.lines().any(is_last).then_some(()))
         });
         ensure!(waited.is_ok() && !said.contains("failed"), "instead of {word} it says: {said}");
         Ok(said)
     }
 
-    /// Moves all of it to these nodes, one after the other.
+    /// Moves the whole job to these nodes, one after the other.
     pub(super) fn travel(&self, way: &str) -> Result<()> {
+        if way.is_empty() {
+            return Ok(());
+        }
         let (job, folder) = (self.job, &self.folder);
         let step = format!(
             "clusterctl migrate {job} --to node$to || {{ tail -n 3 {folder}/out; exit 1; }}"
@@ -154,8 +163,10 @@ fn adopted(cluster: &mut Cluster) -> Result<()> {
     let job = Resting::start(cluster, &script)?;
     job.travel("2")?;
     job.says(":>out; :>begin", "ready")?;
-    let said = cluster.sh(1, "clusterctl drain node2 2>&1; clusterctl undrain node2")?;
-    ensure!(said.contains("safe to power off: yes"), "{said}");
+    // A drain succeeds only if the node can be powered off.
+    let drained = cluster.sh(1, "clusterctl drain node2");
+    cluster.sh(1, "clusterctl undrain node2")?;
+    drained?;
     job.travel("3 1")?;
     job.finish().map(drop)
 }
@@ -202,7 +213,8 @@ fn late_node(cluster: &mut Cluster) -> Result<()> {
     cases.iter().try_for_each(|case| play(cluster, case, "3 2 3"))
 }
 
-/// More than guests of this size let a user have.
+/// The largest number of threads that can move, which is above the limits of guests of this size.
+/// The first trip creates the job's cgroup on node2, so that its limit can be lifted.
 fn most_threads(cluster: &mut Cluster) -> Result<()> {
     let script = format!(
         "echo ready; until [ -e begin ]; do sleep 1; done; exec {PROGRAMS}/threaded most >out 2>&1"

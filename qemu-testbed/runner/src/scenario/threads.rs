@@ -171,9 +171,9 @@ fn served(cluster: &mut Cluster) -> Result<()> {
     let moved = cluster.migrate(&waits.id, 3).and_then(|()| cluster.migrate(&threads.id, 3));
     between(cluster, 1, 2, Faults { down: true, ..Faults::default() })?;
     let intact = moved.and_then(|()| {
-        cluster.sh(3, LOOK)?;
         let asked = || counters::read(cluster, 1, "postcopy/served_busy");
         let before = asked()?;
+        cluster.sh(3, LOOK)?;
         eventually("node1 to look for a page in vain", SOON, || {
             Ok((asked()? > before).then_some(()))
         })?;

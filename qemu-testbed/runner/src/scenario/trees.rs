@@ -4,6 +4,7 @@ use anyhow::{ensure, Result};
 
 use super::builds::{local_digest, DIGEST, FRESH};
 use super::cluster::{eventually, Cluster, PROGRAMS, SOON};
+use super::counters::{self, until_changed, STARTED};
 use super::suite::Resting;
 use super::{long, Scenario};
 use crate::process::quote;
@@ -101,19 +102,24 @@ fn kept_away(cluster: &mut Cluster) -> Result<()> {
     job.finish().map(drop)
 }
 
-/// Its group is killed at any point of a move away or home: nobody lives on, nobody stays stopped.
+/// A tree's process group is killed at moments throughout a move away and back. No process survives
+/// or stays stopped. The delays count from the start of the hand-off, because creating the job's
+/// namespaces on the target can take longer than all of them.
 fn killed(cluster: &mut Cluster) -> Result<()> {
-    for delay in ["0.2", "0.5", "0.8", "1.2", "1.7", "2.3"] {
+    for delay in ["0", "0.2", "0.5", "0.9", "1.4", "2.1"] {
         let job = Resting::start(cluster, &format!("{PROGRAMS}/threaded waits | cat"))?;
         let moves =
             format!("for to in node2 node1; do clusterctl migrate {} --to $to; done", job.job);
         let head = "head=$(pgrep -ou user -f 'threaded waits')";
-        cluster.sh(1, &format!("{head}; {moves} & sleep {delay}; kill -KILL -$head && wait"))?;
+        let started = until_changed(STARTED, counters::read(cluster, 1, STARTED)?);
+        let kill = format!("{started} && sleep {delay} && kill -KILL -$head");
+        cluster.sh(1, &format!("{head}; {moves} & {kill} && wait"))?;
         cluster.ended(1, job.job, SOON)?;
     }
     Ok(())
 }
 
+/// A thread that waits for its `vfork` child cannot be stopped, and the error names it.
 fn stuck(cluster: &mut Cluster) -> Result<()> {
     let job = Resting::start(cluster, &format!("exec {PROGRAMS}/threaded stuck"))?;
     let said = job.travel("2").err().map(|error| error.to_string()).unwrap_or_default();

@@ -158,6 +158,17 @@ pub(in crate::scenario) fn at_home_first(cluster: &mut Cluster) -> Result<()> {
     job.finish().map(drop)
 }
 
+/// A command that calls a function of libc in a process's mount namespace, and exits with its
+/// errno. In a user's job root may only look up names, which is not enough for mount(8).
+fn in_mount_namespace(pid: &str, call: &str) -> String {
+    let program = format!(
+        "import ctypes, os\nlibc = ctypes.CDLL(None, use_errno=True)\n\
+         os.setns(os.open('/proc/{pid}/ns/mnt', os.O_RDONLY))\n\
+         os._exit(libc.{call} and ctypes.get_errno())"
+    );
+    format!("python3 -IS -c {}", quote(&program))
+}
+
 /// What root changes around a process on one node keeps it there, until the change is undone.
 pub(in crate::scenario) fn namespaces(cluster: &mut Cluster) -> Result<()> {
     let job = cluster.run(1, "-- sleep 9997")?;
@@ -176,8 +187,8 @@ pub(in crate::scenario) fn namespaces(cluster: &mut Cluster) -> Result<()> {
             ["R24", "sysctl"],
         ),
         (
-            format!("mount -N {pid} -t tmpfs none /mnt"),
-            format!("umount -N {pid} /mnt"),
+            in_mount_namespace(&pid, "mount(b'none', b'/mnt', b'tmpfs', 0, None)"),
+            in_mount_namespace(&pid, "umount(b'/mnt')"),
             ["R24", "only on this node (/mnt)"],
         ),
         (
