@@ -8,7 +8,7 @@ import subprocess
 import sys
 
 from runner import case, main
-from stage import AS_USER, Stage, eventually, process, sh
+from stage import AS_USER, BALANCED, RUN, Stage, eventually, process, sh
 
 
 def together(s: Stage, code: str) -> list:
@@ -18,7 +18,10 @@ def together(s: Stage, code: str) -> list:
 
 
 def is_told(s: Stage, kind: str) -> None:
-    """Of the far actor, unless this is the control."""
+    """The far actor has this event, unless this is the control. In a balanced job that depends on
+    where the guard has left it."""
+    if BALANCED:
+        return
     its = process(s.far.mark)["id"]
     for line in (f"clusterctl events | grep -Fw {its}", f"clusterctl explain {its}"):
         assert (kind in sh(f"{line}; true")) == s.is_spread, line
@@ -97,15 +100,15 @@ def two_writers(s: Stage) -> None:
     maps = "m = mmap.mmap(f.fileno(), 0)"
     s.home(f"put('m', b'..'); f = open('m', 'r+b'); {maps}")
     s.far("f = open('m', 'r+b'); fcntl.flock(f, fcntl.LOCK_SH)")
-    s.far(maps, "ENODEV" if s.is_spread else None)
+    s.far(maps, "ENODEV" if s.differs else None)
     is_told(s, "mapping-refused")
     s.far("fcntl.flock(f, fcntl.LOCK_UN)")
-    s.far("maps_fixed(f.fileno())", not s.is_spread)
+    s.far("maps_fixed(f.fileno())", not s.differs)
     s.far(f"{maps}; m[0] = 97")
     s.home("m[1] = 98")
     for actor in (s.home, s.far):
         actor("(m[:], m.close(), f.close())", (b"ab", None, None))
-    assert ("mapping-at-home" in sh("clusterctl events")) or not s.is_spread
+    assert ("mapping-at-home" in sh("clusterctl events")) or not s.differs
     s.comes_back(s.far)
 
 
@@ -144,7 +147,7 @@ def mapping_shared_with_parent(s: Stage) -> None:
         s.far("lk = open('m'); fcntl.flock(lk, fcntl.LOCK_SH)" if is_kept else "lk.close()")
         child = f"lk.close(); both[0] = {byte}; os._exit(perform({maps!r}) == 'ENODEV')"
         s.far(f"if not (child := os.fork()): {child}")
-        s.far("os.waitpid(child, 0)[1] != 0", is_kept and s.is_spread)
+        s.far("os.waitpid(child, 0)[1] != 0", is_kept and s.differs)
         s.far("(both[0], both.write_byte(0), both.seek(0))[0]", byte)
     s.far("both.close()")
     s.home("f.close()")
@@ -206,7 +209,7 @@ def busy_directory(s: Stage) -> None:
     s.far("for n in range(100): os.mkdir(f'd/{n}')")
     # The kernel looks a name up before it makes it.
     calls = s.far.ask("calls() - before")
-    assert not s.is_spread or 100 <= calls < 270, f"{calls} calls went home"
+    assert not s.differs or 100 <= calls < 270, f"{calls} calls went home"
 
 
 @case
@@ -237,7 +240,7 @@ def started(s: Stage) -> None:
 def terminal(s: Stage) -> None:
     ours, its = pty.openpty()
     script = "echo ready; read x; read y </dev/tty; echo got-$y >/dev/tty # asks"
-    child = subprocess.Popen([*AS_USER.split(), "clusterctl", "run", "--", "sh", "-c", script],
+    child = subprocess.Popen([*AS_USER.split(), *RUN.split(), "sh", "-c", script],
                              stdin=its, stdout=its, stderr=its, cwd=s.dir)
     os.close(its)
     with open(ours, "r+b", 0) as screen:
@@ -257,7 +260,7 @@ def two_kinds_of_terminal(s: Stage) -> None:
     inner = "script -qec 'echo inner >/dev/tty' /dev/null </dev/null"
     script = (f"echo ready; read x; for n in 1 2 3; do {inner} && echo outer >/dev/tty || exit; "
               "done # nested")
-    child = subprocess.Popen([*AS_USER.split(), "clusterctl", "run", "--", "sh", "-c", script],
+    child = subprocess.Popen([*AS_USER.split(), *RUN.split(), "sh", "-c", script],
                              stdin=its, stdout=its, stderr=its, cwd=s.dir)
     os.close(its)
     with open(ours, "r+b", 0) as screen:

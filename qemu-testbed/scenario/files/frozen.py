@@ -1,4 +1,5 @@
 """What a frozen file system at home does to jobs on other nodes, and what it must not do."""
+import contextlib
 import os
 
 from stage import Stage, eventually, job, sh
@@ -8,8 +9,19 @@ IMAGE, DIR = "/var/tmp/frozen.img", "/srv/frozen"
 STALLED = "/var/tmp/frozen-stalled"
 
 
+def read(path: str) -> bytes:
+    with open(path, "rb", 0) as file:
+        return file.read()
+
+
 def is_writing() -> bool:
-    return "percpu_rwsem_wait" in sh("cat /proc/[0-9]*/stack 2>&1; true")
+    """Unwinding a stack is slow under emulation, so only those of blocked tasks are read."""
+    for pid in filter(str.isdigit, os.listdir("/proc")):
+        with contextlib.suppress(OSError):
+            if b") D " in read(f"/proc/{pid}/stat"):
+                if b"percpu_rwsem_wait" in read(f"/proc/{pid}/stack"):
+                    return True
+    return False
 
 
 def stalled_mapping(s: Stage) -> None:

@@ -1,9 +1,9 @@
 """Runs cases twice: with all actors at home, which shows that a case expects the right results, and
-then with two of them on other nodes."""
+then with two of them on other nodes. Balanced jobs get only the second run."""
 import time
 from collections.abc import Callable
 
-from stage import Stage, sh
+from stage import BALANCED, Stage, sh
 
 Case = Callable[[Stage], None]
 CASES: dict[str, Case] = {}
@@ -14,16 +14,34 @@ def case(function: Case) -> Case:
     return function
 
 
+def run(stage: Stage, name: str, where: str) -> None:
+    began = time.monotonic()
+    stage.enter("/home/user")
+    CASES[name](stage)
+    print(f"{name}, {where}: {time.monotonic() - began:.1f} s", flush=True)
+
+
+def run_balanced(stage: Stage, names: list[str]) -> None:
+    """Each case starts away from home, wherever the guard has left the actors before."""
+    stage.spread()
+    stayed = 0
+    for name in names:
+        run(stage, name, "balanced")
+        stage.enter("/home/user")
+        stayed += stage.spread_again()[0]
+    assert stayed >= len(names) // 5, f"only {stayed} cases ran to their end away from home"
+
+
 def main(names: list[str]) -> None:
-    stage = Stage()
-    for where in ("at home", "moved"):
-        if where == "moved":
-            stage.spread()
-        for name in names or CASES:
-            began = time.monotonic()
-            stage.enter("/home/user")
-            CASES[name](stage)
-            print(f"{name}, {where}: {time.monotonic() - began:.1f} s", flush=True)
+    stage, names = Stage(), names or list(CASES)
+    if BALANCED:
+        run_balanced(stage, names)
+    else:
+        for name in names:
+            run(stage, name, "at home")
+        stage.spread()
+        for name in names:
+            run(stage, name, "moved")
     for actor in stage.all():
         actor.end()
     sh("rm -rf /home/user/stage-* /tmp/stage-*")

@@ -8,6 +8,11 @@ from typing import Any
 
 ACTOR = f"-IS {os.path.dirname(os.path.abspath(__file__))}/actor.py"
 AS_USER = "setpriv --reuid user --regid user --init-groups"
+# In a balanced job the system call guard may take an actor home at any time. Every result must
+# then be the home's, including those in which other jobs are documented to differ.
+BALANCED = "BALANCED" in os.environ
+RUN = "clusterctl run --balance --" if BALANCED else "clusterctl run --"
+REFUSED = 5
 PLACE_TRIES = 8
 PATIENCE_S = 120
 
@@ -56,8 +61,15 @@ class Actor:
         self.begin(code)
         self.gave(wanted)
 
-    def move(self, node: str) -> None:
-        sh(f"clusterctl migrate {process(self.mark)['id']} --to {node}")
+    def move(self, node: str, may_stay: bool = False) -> bool:
+        """Returns whether it was there already, which only an actor of a balanced job may be."""
+        row = process(self.mark)
+        if BALANCED and row["node"] == node:
+            return True
+        status = subprocess.call(["clusterctl", "migrate", row["id"], "--to", node],
+                                 stdout=subprocess.DEVNULL)
+        assert status == 0 or (may_stay and status == REFUSED), f"the move ended with {status}"
+        return False
 
     def end(self) -> None:
         self.child.stdin.close()
@@ -65,7 +77,7 @@ class Actor:
 
 
 def job(node: str) -> Actor:
-    return Actor("clusterctl run -- python3", node)
+    return Actor(f"{RUN} python3", node)
 
 
 def placed() -> Actor:
@@ -74,7 +86,7 @@ def placed() -> Actor:
     # The home wins ties, so those that stay there keep running until one is placed.
     at_home: list[Actor] = []
     for _ in range(PLACE_TRIES):
-        actor = Actor("clusterctl run -- env /var/tmp/as")
+        actor = Actor(f"{RUN} env /var/tmp/as")
         actor("None")
         if process(actor.mark)["node"] != "node1":
             for other in at_home:
@@ -99,6 +111,15 @@ class Stage:
             actor.move(actor.node)
         self.is_spread = True
 
+    @property
+    def differs(self) -> bool:
+        """Whether the documented differences from the home apply."""
+        return self.is_spread and not BALANCED
+
+    def spread_again(self, may_stay: bool = False) -> list[bool]:
+        """Undoes the guard's moves. Returns for each moved actor whether it had stayed away."""
+        return [it.move(it.node, may_stay) for it in (self.far, self.third) if it.node]
+
     def tour(self, *nodes: str) -> None:
         """The far actor visits these, unless this is the control."""
         for node in nodes if self.is_spread else ():
@@ -107,7 +128,8 @@ class Stage:
     def comes_back(self, *actors: Actor) -> None:
         """These have gone home by themselves, and return to their nodes."""
         for actor in actors if self.is_spread else ():
-            eventually("it to be at home", lambda: process(actor.mark)["node"] == "node1")
+            if self.differs:
+                eventually("it to be at home", lambda: process(actor.mark)["node"] == "node1")
             actor.move(actor.node)
 
     def enter(self, base: str) -> None:

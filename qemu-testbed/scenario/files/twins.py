@@ -3,7 +3,7 @@ be the same whether all are at home, two are moved, or one of these is placed in
 import random
 import sys
 
-from stage import Stage, placed, sh
+from stage import BALANCED, Stage, placed, sh
 
 SPREAD = "/var/tmp/twins-spread"
 BASES = ["/home/user", "/dev/shm"]
@@ -13,6 +13,15 @@ FLAGS = ["0", "2", "2 | os.O_CREAT", "2 | os.O_CREAT", "2 | os.O_CREAT | os.O_EX
 LOCKS = ["F_SETLK", "F_GETLK", "F_OFD_SETLK", "F_OFD_GETLK"]
 FDS = range(50, 53)
 MAPPED_LEN = 80000
+# The guard takes an actor home for a lock, so balanced actors are sent away again this often.
+TURNS_AWAY = 50
+# For each such stretch of turns and each actor, whether the actor stayed away throughout.
+stayed_away: list[bool] = []
+
+
+def stores(who: int) -> bool:
+    """Whether an actor has a writable mapping, which would keep a balanced one at home for good."""
+    return who != 0 and not BALANCED
 
 
 def choose_mapped(dice: random.Random, who: int) -> str:
@@ -20,7 +29,7 @@ def choose_mapped(dice: random.Random, who: int) -> str:
     reach other nodes only with the next poll, so the actor at home uses pwrite alone."""
     size, at, other = dice.choice([1, 5000, 70000]), dice.choice([0, 4090]), dice.randrange(3)
     data = f"bytes([{dice.randrange(1, 256)}]) * {size}"
-    store = [f"maps[{who}][{at}:{at + size}] = {data}"] * (2 if who else 0)
+    store = [f"maps[{who}][{at}:{at + size}] = {data}"] * (2 if stores(who) else 0)
     return dice.choice([*store, f"os.pwrite(files[{who}].fileno(), {data}, {at})",
                         f"crc32(maps[{other}])", f"crc32(maps[{other}])",
                         f"crc32(os.pread(files[{other}].fileno(), {size}, {at}))",
@@ -30,9 +39,15 @@ def choose_mapped(dice: random.Random, who: int) -> str:
 def map_files(stage: Stage) -> None:
     stage.home(f"for n in range(3): put(f'm{{n}}', bytes({MAPPED_LEN}))")
     for who, actor in enumerate(stage.all()):
-        actor(f"files = [open(f'm{{n}}', 'r+b' if n == {who} else 'rb') for n in range(3)]")
-        actor(f"maps = [mmap.mmap(f.fileno(), 0, prot=3 if f.writable() and {who} else 1) "
+        actor("files = [open(f'm{n}', 'rb') for n in range(3)]")
+        reopen = f"files[{who}].close(); files[{who}] = open('m{who}', 'r+b')"
+        # A mapping of a writable descriptor could be made writable, so it counts as such.
+        if not BALANCED:
+            actor(reopen)
+        actor(f"maps = [mmap.mmap(f.fileno(), 0, prot=3 if f.writable() and {stores(who)} else 1) "
               "for f in files]")
+        if BALANCED:
+            actor(reopen)
 
 
 def choose(dice: random.Random) -> str:
@@ -85,7 +100,11 @@ def play(stage: Stage, seed: int, turns: int) -> list[tuple]:
     for actor in stage.all():
         actor("_ = os.umask(0o22)")
     map_files(stage)
-    for _ in range(turns):
+    for turn in range(turns):
+        if BALANCED and stage.is_spread and turn % TURNS_AWAY == 0:
+            # An actor that holds a lock cannot move.
+            has_stayed = stage.spread_again(may_stay=turn > 0)
+            stayed_away.extend(has_stayed if turn > 0 else [])
         who = dice.randrange(3)
         code = choose(dice) if dice.randrange(5) else choose_mapped(dice, who)
         got = stage.all()[who].ask(code)
@@ -112,6 +131,7 @@ def main(turns: int, *seeds: int) -> None:
     sh(f"touch {SPREAD}")
     compare(stage, "moved", controls)
     sh(f"rm {SPREAD}")
+    assert any(stayed_away) or not BALANCED, "no actor has done its work away from home"
     stage.far.end()
     stage.far = placed()
     compare(stage, "placed", controls)

@@ -1,5 +1,6 @@
 //! Everyday programs, each moved with its shell in the middle of its work, beside the same at home.
 
+mod balanced;
 mod moments;
 
 use anyhow::{ensure, Result};
@@ -17,10 +18,12 @@ pub(super) const ALL: &[Scenario] = &[
     long("everyday-moments-3", |cluster| moments::part(cluster, IN_THE_IMAGE, 2)),
     long("everyday-moments-4", |cluster| moments::part(cluster, IN_THE_IMAGE, 3)),
     long("everyday-moments-5", |cluster| moments::part(cluster, IN_THE_IMAGE, 4)),
+    long("balance-everyday", |cluster| balanced::all(cluster, IN_THE_IMAGE)),
 ];
 
-/// `feed` rests when more than a pipe holds was read; `sip` when the first byte has come. `must`
-/// marks the programs that a row is about.
+/// `feed` pauses once more than a pipe's capacity has been read, and `sip` after the first byte.
+/// `must` marks the programs that a row is about. A program that ends by the clock instead of
+/// waiting for these runs for `$seconds`, which the caller sets.
 const PRELUDE: &str = "rest() { echo ready >&2; until [ -e go ]; do sleep 1; done; }; \
     feed() { seq 40000; rest; seq 10000; }; sip() { head -c 1; rest; cat; }; \
     must() { \"$@\" || echo failed: $1 ended with $? >>bad; }; :>bad";
@@ -38,7 +41,10 @@ const IN_THE_IMAGE: &[(&str, &str)] = &[
     ("`find -exec`", "must find /usr/include/rdma -type f -exec cat {} ';' | sip"),
     ("`xargs -P`", "seq 40001 40004 | must xargs -P 3 -n 1 seq | sip | wc -c"),
     ("`make -j3`", "echo 'a b c d:; @seq 40000' >Makefile; must make -j3 a b c d | sip | wc -c"),
-    ("`openssl speed`", "must openssl speed -seconds 30 -bytes 64 md5 2>&1 | sip | grep -c ^md5"),
+    (
+        "`openssl speed`",
+        "must openssl speed -seconds $seconds -bytes 64 md5 2>&1 | sip | grep -c ^md5",
+    ),
     (
         "python with a thread pool",
         "must python3 -c 'from concurrent.futures import *; p = ThreadPoolExecutor(4); \
@@ -89,10 +95,11 @@ fn all(cluster: &Cluster, programs: &[(&str, &str)]) -> Result<()> {
 
 /// "moves", or the names of the reasons why not.
 fn one(cluster: &Cluster, line: &str) -> Result<String> {
-    let script = format!("{PRELUDE}; {line} | cksum; cat bad; echo ok");
-    let at_home = Resting::start(cluster, &script)?.finish()?;
+    let script =
+        |seconds: u32| format!("seconds={seconds}; {PRELUDE}; {line} | cksum; cat bad; echo ok");
+    let at_home = Resting::start(cluster, &script(1))?.finish()?;
     ensure!(at_home.lines().count() == 3, "at home it says: {at_home}");
-    let job = Resting::start(cluster, &script)?;
+    let job = Resting::start(cluster, &script(30))?;
     let refusal = job.travel("2 1 3").err().map(|error| error.to_string());
     if refusal.is_none() {
         are_on_node3(cluster, job.job, line)?;
@@ -107,15 +114,33 @@ fn one(cluster: &Cluster, line: &str) -> Result<String> {
 }
 
 fn are_on_node3(cluster: &Cluster, job: u32, line: &str) -> Result<()> {
-    let mut all = cluster.processes(1)?;
-    all.retain(|it| it.job == job && it.node == "node3" && it.state != "zombie");
-    for wanted in line.split("must ").skip(1).map(program) {
-        ensure!(all.iter().any(|it| program(&it.command) == wanted), "no {wanted} among {all:?}");
-    }
+    let missing = not_on(cluster, job, line, 3)?;
+    ensure!(missing.is_empty(), "{missing:?} do not run on node3: {:?}", cluster.processes(1)?);
     Ok(())
 }
 
-/// `ps` has a name in brackets while the command line is in memory elsewhere.
+/// Those programs of a row that the job does not run on this node.
+fn not_on<'a>(cluster: &Cluster, job: u32, line: &'a str, node: usize) -> Result<Vec<&'a str>> {
+    let (mut all, node) = (cluster.processes(1)?, format!("node{node}"));
+    all.retain(|it| it.job == job && it.node == node && it.state != "zombie");
+    let wanted = line.split("must ").skip(1).map(program);
+    Ok(wanted.filter(|name| !all.iter().any(|it| program(&it.command) == *name)).collect())
+}
+
+/// Asks for a move of a job that may be in any state, and returns whether it has moved. A refusal
+/// with a named reason or a timeout is acceptable, but a failed capture or restore is not.
+fn try_move(cluster: &Cluster, job: u32, node: u64) -> Result<bool> {
+    const REFUSED_OR_TIMED_OUT: [Option<i32>; 2] = [Some(5), Some(6)];
+    const FORBIDDEN: [&str; 3] = ["(restore-failed)", "(capture-failed)", "(bad-image)"];
+    let output = cluster.capture(1, &format!("clusterctl migrate {job} --to node{node}"))?;
+    let (status, said) = (output.status, String::from_utf8_lossy(&output.stderr));
+    let is_acceptable = REFUSED_OR_TIMED_OUT.contains(&status.code())
+        && !FORBIDDEN.iter().any(|name| said.contains(name));
+    ensure!(status.success() || is_acceptable, "a move to node{node} ended with {status}: {said}");
+    Ok(status.success())
+}
+
+/// The name of a command's program. `ps` puts it in brackets if the command line is remote.
 fn program(command: &str) -> &str {
     let first = command.split(' ').next().unwrap_or_default();
     first.rsplit('/').next().unwrap_or_default().trim_matches(['[', ']'])

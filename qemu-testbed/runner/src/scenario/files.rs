@@ -24,6 +24,7 @@ pub(super) const ALL: &[Scenario] = &[
     long("files-walkers", |cluster| play(cluster, "walkers.py")),
     long("files-quota", |cluster| play(cluster, "quota.py")),
     long("files-frozen", frozen),
+    long("balance-files", balanced),
     long("files-attacker", attacker),
     long("files-cut-off", cut_off),
     long("files-revoked", revoked),
@@ -33,22 +34,26 @@ pub(super) const ALL: &[Scenario] = &[
 
 /// A little more than a term at the testbed's time scale.
 const OUTAGE: Duration = Duration::from_secs(5);
-const SCRIPT_LIMIT: Duration = Duration::from_secs(3600);
 
 /// Where node1 gets the scripts of `qemu-testbed/scenario/files`.
 const SCRIPTS: &str = "/var/tmp/files";
 
 /// Copies the scripts to node1, and returns the command that runs one of them.
 fn script(cluster: &Cluster, words: &str) -> Result<String> {
-    cluster.sh(1, &format!("mkdir -p {SCRIPTS}"))?;
-    for script in std::fs::read_dir(place::repo().join("qemu-testbed/scenario/files"))? {
-        cluster.push(1, &script?.path(), SCRIPTS)?;
-    }
+    cluster.push(1, &place::repo().join("qemu-testbed/scenario/files"), "/var/tmp")?;
     Ok(format!("chmod -R a+rX {SCRIPTS} && python3 -S {SCRIPTS}/{words}"))
 }
 
 fn play(cluster: &Cluster, words: &str) -> Result<()> {
     cluster.sh(1, &script(cluster, words)?).map(drop)
+}
+
+/// The cases and the twins in balanced jobs, where every result must be the home's.
+fn balanced(cluster: &mut Cluster) -> Result<()> {
+    for words in ["cases.py", "coherence.py", &twins(cluster, 300, 0..2)] {
+        cluster.sh(1, &format!("export BALANCED=1; {}", script(cluster, words)?))?;
+    }
+    Ok(())
 }
 
 /// Runs a script, and calls `act` repeatedly while the script keeps the file `flag` on node1.
@@ -58,16 +63,17 @@ fn play_with(
     flag: &str,
     mut act: impl FnMut(&mut Cluster) -> Result<()>,
 ) -> Result<()> {
-    cluster.sh(1, &format!("rm -f {flag}"))?;
-    let mut running = cluster.begin(1, &script(cluster, words)?)?;
+    const ENDED: &str = "/var/tmp/script-ended";
+    cluster.sh(1, &format!("rm -f {flag} {ENDED}"))?;
+    let line = format!("trap ':>{ENDED}' EXIT; {}", script(cluster, words)?);
+    let running = cluster.begin(1, &line)?;
+    // Waiting in the guest costs far less of its CPU time than an ssh session for each check.
+    let wait = format!("until [ -e {ENDED} -o -e {flag} ]; do sleep 0.5; done; [ ! -e {ENDED} ]");
     let mut acts = 0;
-    eventually("the script to end", SCRIPT_LIMIT, || {
-        if cluster.capture(1, &format!("test -e {flag}"))?.status.success() {
-            act(cluster)?;
-            acts += 1;
-        }
-        Ok(running.has_ended()?.then_some(()))
-    })?;
+    while cluster.capture(1, &wait)?.status.success() {
+        act(cluster)?;
+        acts += 1;
+    }
     let output = running.finish()?;
     ensure!(output.status.success(), "{words}: {}", String::from_utf8_lossy(&output.stderr));
     ensure!(acts > 0, "{words} never created {flag}");

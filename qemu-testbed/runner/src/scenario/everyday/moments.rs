@@ -4,11 +4,13 @@
 //! refused for a named reason or time out. It must never fail in the capture or the restore, and
 //! every round must print what the first one has printed at home.
 
-use std::fmt::Write;
+use std::thread;
+use std::time::Duration;
 
 use anyhow::{ensure, Context, Result};
 use holon_simkit::Rng;
 
+use super::try_move;
 use crate::scenario::cluster::Cluster;
 use crate::scenario::suite::Resting;
 use crate::ui;
@@ -17,13 +19,9 @@ const MOMENTS: usize = 50;
 const PAUSE_MS_MAX: u64 = 700;
 /// The programs are spread over this many scenarios, so that each ends in time.
 const PARTS: usize = 5;
-/// The exit statuses of `clusterctl` for success, a refusal and a timeout.
-const STATUSES: [&str; 3] = ["0", "5", "6"];
-/// Failures that a process which can move must never meet.
-const FORBIDDEN: [&str; 3] = ["(restore-failed)", "(capture-failed)", "(bad-image)"];
 
 /// The functions that the programs' command lines use, without their pauses.
-const PRELUDE: &str = "feed() { seq 40000; seq 10000; }; sip() { cat; }; \
+const PRELUDE: &str = "seconds=2; feed() { seq 40000; seq 10000; }; sip() { cat; }; \
     must() { \"$@\" || echo failed: $1 ended with $? >&2; }";
 
 pub(super) fn part(cluster: &Cluster, programs: &[(&str, &str)], number: usize) -> Result<()> {
@@ -46,19 +44,15 @@ fn one(cluster: &Cluster, line: &str, rng: &mut Rng) -> Result<usize> {
          echo ok"
     );
     let job = Resting::start(cluster, &script)?;
-    let (mut moves, mut node) = (String::new(), 1);
+    let (mut moved, mut node) = (0, 1);
     for _ in 0..MOMENTS {
-        node = (node + rng.below(2)) % 3 + 1;
-        let pause = rng.below(PAUSE_MS_MAX);
-        let migrate = format!("clusterctl migrate {} --to node{node}", job.job);
-        write!(moves, "sleep 0.{pause:03}; said=$({migrate} 2>&1); echo $? $said; ")?;
-    }
-    let said = cluster.sh(1, &moves)?;
-    for outcome in said.lines() {
-        let is_expected = STATUSES.contains(&outcome.split(' ').next().unwrap_or_default())
-            && !FORBIDDEN.iter().any(|name| outcome.contains(name));
-        ensure!(is_expected, "a move ended with status {outcome}");
+        // The target is never the node that the job is on, so each moment is a real attempt.
+        let target = (node + rng.below(2)) % 3 + 1;
+        thread::sleep(Duration::from_millis(rng.below(PAUSE_MS_MAX)));
+        if try_move(cluster, job.job, target)? {
+            (moved, node) = (moved + 1, target);
+        }
     }
     job.finish()?;
-    Ok(said.lines().filter(|outcome| outcome.contains(" moved from ")).count())
+    Ok(moved)
 }
