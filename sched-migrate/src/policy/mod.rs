@@ -1,7 +1,10 @@
 //! Where work should run. [`names`] and [`balance`] choose which programs are placed at exec, and
-//! on which node. `balancer`, behind the feature of that name, moves running processes.
+//! on which node. [`learned`] and [`rooms`] do the same for the unlisted programs of balanced jobs.
+//! `balancer`, behind the feature of that name, moves running processes.
 
 pub mod balance;
 #[cfg(feature = "balancer")]
 pub mod balancer;
+pub mod learned;
 pub mod names;
+pub mod rooms;

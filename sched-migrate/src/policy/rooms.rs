@@ -1,0 +1,171 @@
+//! Decides whether a [learned](super::learned) program leaves its home, and for which node.
+//!
+//! An exec cannot wait for other nodes to be asked. The daemon therefore reports their capacity in
+//! advance, for as long as a job asks for it, and the programs placed since are counted against it.
+
+use netproto::time::{Duration, Instant};
+use netproto::Slot;
+
+use crate::table::Table;
+
+/// The shortest time between two requests of a job for room.
+const ASK_INTERVAL: Duration = Duration::from_ms(1000);
+
+/// Whether the home has no CPU left for another program.
+///
+/// `runnable` counts all threads but the caller, and may include its parent, which is about to wait
+/// for it. One thread is therefore ignored, unless `learned` programs at home account for it.
+pub fn is_home_full(cpus: u32, runnable: u32, learned: u32) -> bool {
+    runnable > cpus || runnable.min(learned) >= cpus
+}
+
+/// The capacity that a node has reported.
+#[derive(Debug, Clone, Copy)]
+pub struct Report {
+    /// Its CPUs.
+    pub cpus: u32,
+    /// Its runnable threads, including the programs that were placed there.
+    pub busy: u32,
+    /// Its available memory, in pages.
+    pub free_pages: u64,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Room {
+    /// How many programs of this home may run there at once.
+    limit: u32,
+    /// The most that have done so since the report.
+    peak: u32,
+    free_pages: u64,
+    until: Instant,
+}
+
+/// The nodes on which one job may place learned programs.
+#[derive(Debug, Default)]
+pub struct Rooms {
+    nodes: Table<Slot, Room>,
+    asked: Option<Instant>,
+    /// Whether a program has found no room since the last request.
+    is_short: bool,
+}
+
+impl Rooms {
+    /// Accepts the report of a node on which `running` programs of this home run now. Returns how
+    /// many may run there until the report expires.
+    pub fn report(&mut self, slot: Slot, report: Report, running: u32, until: Instant) -> u32 {
+        // The node's figure is an average, and still includes programs that have just exited.
+        let ours = self.nodes.get(slot).map_or(running, |room| room.peak.max(running));
+        let limit = report.cpus.saturating_sub(report.busy.saturating_sub(ours));
+        let room = Room { limit, peak: running, free_pages: report.free_pages, until };
+        self.nodes.insert(slot, room).map_or(0, |()| limit)
+    }
+
+    /// Stops using nodes until their next report.
+    pub fn close(&mut self, is_closed: impl Fn(Slot) -> bool) {
+        self.nodes.retain(|slot, _| !is_closed(slot));
+    }
+
+    /// Chooses the node with the most free CPUs for a program that needs `pages` of memory.
+    pub fn take(
+        &mut self,
+        now: Instant,
+        pages: u64,
+        running: impl Fn(Slot) -> u32,
+    ) -> Option<Slot> {
+        // The next run may need more memory than the earlier ones did.
+        let fits = |room: &Room| now < room.until && pages <= room.free_pages / 2;
+        let open = self.nodes.iter_mut().filter(|(slot, it)| fits(it) && running(*slot) < it.limit);
+        let Some((slot, room)) = open.max_by_key(|(slot, it)| it.limit - running(*slot)) else {
+            self.is_short = true;
+            return None;
+        };
+        room.peak = room.peak.max(running(slot) + 1);
+        room.free_pages -= pages;
+        Some(slot)
+    }
+
+    /// Called after [`Self::take`]. If it is time to ask the daemon for further reports, returns
+    /// whether the job needs more nodes than it has.
+    pub fn ask(&mut self, now: Instant) -> Option<bool> {
+        if self.asked.is_some_and(|asked| now < asked.after(ASK_INTERVAL)) {
+            return None;
+        }
+        self.asked = Some(now);
+        Some(core::mem::take(&mut self.is_short))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::vec::Vec;
+
+    fn at(ms: u64) -> Instant {
+        Instant::ZERO.after(Duration::from_ms(ms))
+    }
+
+    fn slot(number: u8) -> Slot {
+        Slot::new(number).expect("a slot")
+    }
+
+    fn node(cpus: u32, busy: u32) -> Report {
+        Report { cpus, busy, free_pages: 1000 }
+    }
+
+    /// The nodes that get programs which never exit, until there is no room left.
+    fn fill(rooms: &mut Rooms, now: Instant, pages: u64) -> Vec<u8> {
+        let mut chosen: Vec<u8> = Vec::new();
+        while let Some(next) = rooms
+            .take(now, pages, |slot| chosen.iter().map(|it| u32::from(*it == slot.get())).sum())
+        {
+            chosen.push(next.get());
+        }
+        chosen
+    }
+
+    #[test]
+    fn a_parent_that_is_still_runnable_does_not_fill_the_home() {
+        assert!(!is_home_full(1, 1, 0), "a sequential script");
+        assert!(is_home_full(1, 1, 1) && is_home_full(2, 2, 2));
+        assert!(is_home_full(2, 3, 0), "other work");
+        assert!(!is_home_full(2, 1, 4), "the learned programs sleep");
+    }
+
+    #[test]
+    fn only_free_cpus_are_used() {
+        let mut rooms = Rooms::default();
+        for (number, report, limit) in [(1, node(4, 1), 3), (2, node(2, 1), 1), (3, node(2, 5), 0)]
+        {
+            assert_eq!(rooms.report(slot(number), report, 0, at(3000)), limit);
+        }
+        assert!(fill(&mut rooms, at(3000), 1).is_empty(), "the reports have expired");
+        assert_eq!(fill(&mut rooms, at(0), 1), [1, 1, 2, 1]);
+        rooms.close(|it| it == slot(1));
+        assert_eq!(fill(&mut rooms, at(0), 1), [2]);
+    }
+
+    #[test]
+    fn placed_programs_are_not_mistaken_for_other_work() {
+        let mut rooms = Rooms::default();
+        rooms.report(slot(1), node(2, 0), 0, at(3000));
+        assert_eq!(fill(&mut rooms, at(0), 1), [1, 1]);
+        assert_eq!(rooms.report(slot(1), node(2, 2), 0, at(3000)), 2, "they have just exited");
+        assert_eq!(rooms.report(slot(1), node(2, 2), 0, at(3000)), 0);
+    }
+
+    #[test]
+    fn memory_limits_the_programs_too() {
+        let mut rooms = Rooms::default();
+        rooms.report(slot(1), node(8, 0), 0, at(3000));
+        assert!(fill(&mut rooms, at(0), 501).is_empty());
+        assert_eq!(fill(&mut rooms, at(0), 300), [1, 1]);
+    }
+
+    #[test]
+    fn a_shortage_is_reported_with_the_next_request() {
+        let mut rooms = Rooms::default();
+        assert_eq!(rooms.ask(at(0)), Some(false));
+        assert!(fill(&mut rooms, at(1), 1).is_empty());
+        assert_eq!([999, 1000, 2000].map(|ms| rooms.ask(at(ms))), [None, Some(true), Some(false)]);
+    }
+}
