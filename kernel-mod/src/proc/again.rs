@@ -20,6 +20,7 @@ use super::{
     exec::Kept,
     files::{self, Exported},
     incoming::{Incoming, Parts},
+    learn,
     leaving::{self, Leaving},
     manifest,
     paths::Opener,
@@ -30,13 +31,19 @@ use super::{
 use crate::port::net;
 
 /// Restarts the saved exec of a surrogate on the least loaded node other than `not_at`.
+///
+/// A learned program gets here only if its target has not won the commit, and so has never started
+/// it. It then runs on this node.
 pub(super) fn place(proc: &'static Proc, process: GlobalPid, epoch: Epoch, not_at: Slot) {
     let Some(own) = net::own_slot() else { return };
     // The record is created before any restart can be needed, so without one the process is gone.
     let Some(record) = effects::record(proc, process) else { return };
     // Hold signals back until the program's new node is known.
     record.change(|state| (state.slot, state.epoch) = (own, epoch));
-    let target = {
+    let is_learned = record.state.lock().kept.as_ref().is_some_and(|kept| kept.is_learned);
+    let target = if is_learned {
+        None
+    } else {
         let mut tables = proc.tables.lock();
         count(&mut tables, &record, None);
         let target = tables.placement.choose(own, Some(not_at)).filter(|target| *target != own);
@@ -52,7 +59,9 @@ pub(super) fn place(proc: &'static Proc, process: GlobalPid, epoch: Epoch, not_a
             }
         }
     }
-    events::process(process, What::PlacedAgain, own, 0);
+    if !is_learned {
+        events::process(process, What::PlacedAgain, own, 0);
+    }
     if let Err(errno) = here(proc, &record, epoch) {
         log::error!("{process}: killed, cannot restart the placed program on this node: {errno}");
         let ended = Ended::with_status(9);
@@ -161,10 +170,19 @@ pub(super) fn is_local(attempt: AttemptId) -> bool {
 
 /// Handles the outcome of a placement. After an early failure the program runs on this node.
 pub(super) fn placed(proc: &Proc, report: &Report, kept: Option<&Kept>) {
-    let Err(failure) = report.result else { return };
+    let is_learned = kept.is_some_and(|kept| kept.is_learned);
+    let Err(failure) = report.result else {
+        // A learned program is never restarted. Its saved descriptors would only keep a pipe open
+        // after the program has closed it.
+        let record = effects::record(proc, report.process).filter(|_| is_learned);
+        let saved = record.and_then(|record| record.state.lock().kept.take());
+        return drop(saved);
+    };
     log::debug!("{}: cannot place the exec on node {}: {failure}", report.process, report.target);
     let mut tables = proc.tables.lock();
-    if let (None, Some(kept)) = (tables.records.get(report.process), kept) {
+    if is_learned {
+        learn::stays(&mut tables, report.process, true);
+    } else if let (None, Some(kept)) = (tables.records.get(report.process), kept) {
         tables.placement.change(&kept.counted, None);
     }
 }

@@ -250,6 +250,7 @@ fn process_ended(
         let mut tables = proc.tables.lock();
         tables.watches.remove(process);
         tables.spaces.remove(process);
+        super::learn::exited(&mut tables, process, ended);
         tables.forget_native(process);
         let record = tables.records.remove(process);
         record.iter().for_each(|record| tables.left_groups.note(record));
@@ -347,6 +348,7 @@ pub(super) fn drop_watch(tables: &mut Tables, process: GlobalPid) {
         || tables.spaces.get(process).is_some()
         || tables.at_home.contains(&process)
         || tables.stayed.contains(&process)
+        || tables.learning.measures(process)
         || tables.images_of(process).next().is_some();
     if !known {
         tables.watches.remove(process);

@@ -33,6 +33,10 @@ pub(crate) enum What {
     NeedsHome,
     /// A system call failed, because the process could not return to the given home.
     HomeRefused,
+    /// It is the first process of its job on this node to execute a listed program.
+    FirstListed,
+    /// Its job needs the capacity of other nodes for its learned programs.
+    WantsRoom,
 }
 
 fn own() -> u32 {
@@ -56,6 +60,8 @@ pub(crate) fn process(process: GlobalPid, what: What, slot: Slot, detail: u64) {
         What::FileSlow => uapi::PEV_FILE_SLOW,
         What::NeedsHome => uapi::PEV_NEEDS_HOME,
         What::HomeRefused => uapi::PEV_HOME_REFUSED,
+        What::FirstListed => uapi::PEV_FIRST_LISTED,
+        What::WantsRoom => uapi::PEV_WANTS_ROOM,
     };
     let event = uapi::EvProcess {
         job: process.job.0,

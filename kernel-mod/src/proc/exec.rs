@@ -14,7 +14,8 @@ use kapi::{
     binfmt::{Bprm, Strings},
     clock,
     fileref::FileRef,
-    own::Own,
+    load,
+    own::{self, Own},
     syscall,
     task::Task,
     Errno, Result,
@@ -23,9 +24,9 @@ use netproto::{GlobalPid, RequestId, Slot};
 use sched_migrate::{source::Work, Failure, Reason, Request};
 
 use super::{
-    driver, facts, guard,
+    driver, events, facts, guard,
     homeward::{self, Need},
-    jobs,
+    jobs, learn,
     leaving::{Leaving, Verdict, What},
     look::unseen,
     place::Counted,
@@ -47,6 +48,8 @@ pub(crate) struct Kept {
     pub(crate) blocked: u64,
     pub(crate) ignored: u64,
     gives_rights: bool,
+    /// The program is not listed, so nobody has declared it safe to run twice.
+    pub(crate) is_learned: bool,
     pub(crate) streams: Streams,
     pub(crate) counted: Counted,
 }
@@ -54,7 +57,7 @@ pub(crate) struct Kept {
 impl Kept {
     /// Whether it is safe to restart. A set-ID program may already have used its privileges.
     pub(crate) fn is_repeatable(&self) -> bool {
-        !self.gives_rights && !self.streams.may_be_used()
+        !self.is_learned && !self.gives_rights && !self.streams.may_be_used()
     }
 
     /// How many references to a file the saved descriptors hold.
@@ -96,6 +99,9 @@ fn take<'a>(strings: &mut impl Iterator<Item = &'a [u8]>, count: usize) -> Resul
 
 /// How long an exec waits for its target if the daemon did not say.
 const WAIT_MS_DEFAULT: u32 = 2000;
+/// For this many waits after a job's first listed program, targets may still be creating the job's
+/// namespaces. An exec may wait until that time is over.
+const FIRST_WAITS: u32 = 4;
 const SIG_IGN: u64 = 1;
 
 struct Chosen {
@@ -107,6 +113,7 @@ struct Chosen {
     requester: u32,
     /// It is a set-ID program, and only the target can grant its privileges.
     gives_rights: bool,
+    is_learned: bool,
 }
 
 /// Handles the exec of an ELF binary. `ENOEXEC` passes it on to the ELF loader of this node.
@@ -135,7 +142,11 @@ pub(crate) fn exec(own: &Own, bprm: &Bprm<'_>) -> Result {
     let result =
         keep(own, bprm, &chosen, path).and_then(shared).and_then(|kept| offer(proc, &chosen, kept));
     let Ok(leaving) = result else {
-        proc.tables.lock().placement.end(chosen.target);
+        let mut tables = proc.tables.lock();
+        match chosen.is_learned {
+            true => learn::stays(&mut tables, chosen.process, false),
+            false => tables.placement.end(chosen.target),
+        }
         return Err(stay);
     };
     match leaving.wait_go(chosen.wait) {
@@ -153,24 +164,74 @@ pub(crate) fn exec(own: &Own, bprm: &Bprm<'_>) -> Result {
 fn choose(proc: &Proc, bprm: &Bprm<'_>, called: &[u8], path: &[u8]) -> Option<Chosen> {
     let own = net::own_slot()?;
     let mut tables = proc.tables.lock();
+    let (process, learns) = tables.jobs.current().map(|(job, process)| (process, job.learns()))?;
     if !tables.placement.wants(called, path) {
-        return None;
+        drop(tables);
+        return if learns { choose_learned(proc, bprm, process, path) } else { None };
     }
-    let (job, process) = tables.jobs.current()?;
-    let is_gathered = clock::now_ns() < job.place_from_ns || tables.is_moving(process);
+    if learns {
+        learn::starts_listed(&mut tables, process);
+    }
+    let job = tables.jobs.get(process.job).ok()?;
     // Only the home splits a balanced job, so that each tree elsewhere can return as a whole.
     // The guard does not know the calls of 32-bit programs.
     let stays_balanced = job.is_guarded() || job.balance && bprm.is_compat();
-    if !job.place || stays_balanced || is_gathered || !may_place(process, &tables) {
+    if !job.place || stays_balanced || is_gathered(process, &tables) || !may_place(process, &tables)
+    {
         return None;
     }
     let (init, requester) = (job.init.clone(), job.user);
+    let first_ns = note_listed(&mut tables, process, own)?;
     let target = tables.placement.choose(own, None)?;
     if target == own {
         note_stayed(&mut tables, process, own);
         return None;
     }
-    Some(Chosen { requester, ..begin(&mut tables, process, init, target) })
+    let chosen = begin(&mut tables, process, init, target);
+    let prepared_ns = first_ns.saturating_add(own::nanos(chosen.wait * FIRST_WAITS));
+    let wait = chosen.wait.max(Duration::from_nanos(prepared_ns.saturating_sub(clock::now_ns())));
+    Some(Chosen { requester, wait, ..chosen })
+}
+
+/// Returns when the job first executed a listed program. If that is now, the daemon is told, and
+/// has the other nodes create the job's namespaces.
+fn note_listed(tables: &mut Tables, process: GlobalPid, own: Slot) -> Option<u64> {
+    let job = tables.jobs.get_mut(process.job).ok()?;
+    Some(*job.first_listed_ns.get_or_insert_with(|| {
+        events::process(process, events::What::FirstListed, own, 0);
+        clock::now_ns()
+    }))
+}
+
+/// Measures an unlisted program of a balanced job, and chooses a node if it is worth placing.
+#[inline(never)]
+fn choose_learned(proc: &Proc, bprm: &Bprm<'_>, process: GlobalPid, path: &[u8]) -> Option<Chosen> {
+    let pair = learn::pair_of(bprm).ok()?;
+    let pages = {
+        let mut tables = proc.tables.lock();
+        may_place(process, &tables).then(|| learn::begin(&mut tables, process, pair))??
+    };
+    // The guard does not know the calls of 32-bit programs, and the target opens the file by path.
+    if bprm.is_compat() || !facts::is_plain(path) {
+        return None;
+    }
+    // This walks the task list, which costs little beside a program that is worth placing.
+    let home = load::sample(0).ok()?.node;
+    let mut tables = proc.tables.lock();
+    if is_gathered(process, &tables) {
+        return None;
+    }
+    let (init, requester) =
+        tables.jobs.get(process.job).map(|it| (it.init.clone(), it.user)).ok()?;
+    let target = learn::choose(&mut tables, process, pages, &home)?;
+    let wait = wait_time(&tables);
+    Some(Chosen { process, init, target, wait, requester, gives_rights: false, is_learned: true })
+}
+
+/// Whether a move needs the process to stay where it is.
+fn is_gathered(process: GlobalPid, tables: &Tables) -> bool {
+    let is_suspended = |job: &jobs::Job| clock::now_ns() < job.place_from_ns;
+    tables.jobs.get(process.job).is_ok_and(is_suspended) || tables.is_moving(process)
 }
 
 struct SetId;
@@ -196,12 +257,16 @@ fn choose_home(proc: &Proc) -> Result<Option<Chosen>> {
 
 fn begin(tables: &mut Tables, process: GlobalPid, init: Task, target: Slot) -> Chosen {
     tables.placement.begin(target);
+    let (wait, requester) = (wait_time(tables), facts::ROOT);
+    Chosen { process, init, target, wait, requester, gives_rights: false, is_learned: false }
+}
+
+fn wait_time(tables: &Tables) -> Duration {
     let wait_ms = match tables.placement.timeout_ms {
         0 => WAIT_MS_DEFAULT,
         given => given,
     };
-    let wait = Duration::from_millis(u64::from(wait_ms) * u64::from(net::timescale()));
-    Chosen { process, init, target, wait, requester: facts::ROOT, gives_rights: false }
+    Duration::from_millis(u64::from(wait_ms) * u64::from(net::timescale()))
 }
 
 /// Counts a program that was placed on this node in the local load until it exits.
@@ -254,8 +319,9 @@ fn keep(own: &Own, bprm: &Bprm<'_>, chosen: &Chosen, path: Vec<u8>) -> Result<Ke
         blocked: own.thread_state().blocked,
         ignored,
         gives_rights: chosen.gives_rights,
+        is_learned: chosen.is_learned,
         streams: Streams::new()?,
-        counted: Counted::at(chosen.target),
+        counted: if chosen.is_learned { Counted::nowhere() } else { Counted::at(chosen.target) },
     })
 }
 

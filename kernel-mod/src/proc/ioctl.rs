@@ -3,7 +3,7 @@
 use alloc::{sync::Arc, vec::Vec};
 use core::time::Duration;
 
-use holon_uapi::{gate as gate_uapi, load::LOAD_LIST, proc as uapi};
+use holon_uapi::{gate as gate_uapi, load as load_uapi, proc as uapi};
 use kapi::{
     alloc::collected,
     clock,
@@ -14,13 +14,16 @@ use kapi::{
     uaccess::{self, UserSlice},
     Errno, Result,
 };
-use netproto::{GlobalPid, JobId, RequestId, Slot};
-use sched_migrate::{eligible::Reason, source::Work, Failure, Request, Timing};
+use netproto::{time, GlobalPid, JobId, RequestId, Slot};
+use sched_migrate::{
+    eligible::Reason, policy::learned::Thresholds, source::Work, Failure, Request, Timing,
+};
 
 use super::{
     driver::{forget_leaving, with_mover},
     facts, gate, images,
     jobs::Job,
+    learn,
     leaving::{Cause, Leaving, What},
     list,
     look::{unseen, Look},
@@ -57,7 +60,9 @@ pub(super) static RECORDS: &[Record] = &[
     Record::new(uapi::EXPLAIN, "explain", ADMIN, explain),
     Record::new(uapi::PROC_LIST, "proc_list", ADMIN, list::proc_list),
     Record::new(uapi::PROC_FIND, "proc_find", ADMIN, list::proc_find),
-    Record::new(LOAD_LIST, "load_list", ADMIN, sample::load_list),
+    Record::new(load_uapi::LOAD_LIST, "load_list", ADMIN, sample::load_list),
+    Record::new(load_uapi::ROOM_SET, "room_set", ADMIN, learn::room_set),
+    Record::new(load_uapi::HOLD_SET, "hold_set", ADMIN, learn::hold_set),
     Record::new(uapi::IMAGE_ATTACH, "image_attach", None, images::attach),
     Record::new(uapi::IMAGE_READ, "image_read", None, images::read),
     Record::new(uapi::IMAGE_FILE, "image_file", None, images::file),
@@ -70,7 +75,7 @@ pub(super) static RECORDS: &[Record] = &[
     Record::new(gate_uapi::GATE_GET, "gate_get", ADMIN, gate::get),
 ];
 
-fn slot_of(number: u32) -> Result<Slot> {
+pub(super) fn slot_of(number: u32) -> Result<Slot> {
     u8::try_from(number).ok().and_then(Slot::new).ok_or(Errno::EINVAL)
 }
 
@@ -104,8 +109,19 @@ fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
         place: add.flags & uapi::JOB_PLACE != 0,
         balance,
         place_from_ns: 0,
+        first_listed_ns: None,
+        history: Default::default(),
+        rooms: Default::default(),
     };
-    state::get()?.tables.lock().jobs.add(job).map(|()| 0)
+    let mut tables = state::get()?.tables.lock();
+    tables.jobs.add(job)?;
+    show_execs(&tables);
+    Ok(0)
+}
+
+/// Has the binary format handler see every exec only while one may be placed or measured.
+fn show_execs(tables: &Tables) {
+    kapi::binfmt::placement(tables.placement.is_on() || tables.jobs.any_learns());
 }
 
 fn job_del(_file: &OpenFile, arg: u64) -> Result<u64> {
@@ -120,16 +136,24 @@ fn job_del(_file: &OpenFile, arg: u64) -> Result<u64> {
     if used {
         return Err(Errno::EBUSY);
     }
-    tables.jobs.remove(job).map(|()| 0)
+    tables.jobs.remove(job)?;
+    show_execs(&tables);
+    Ok(0)
 }
 
 fn place_set(_file: &OpenFile, arg: u64) -> Result<u64> {
     let set: uapi::PlaceSet = take(arg)?;
+    must_be_zero(&[set.reserved])?;
     let names = UserSlice::new(set.names, set.names_bytes as usize)
         .read_all(uapi::PLACE_NAMES_BYTES_MAX as usize)?;
     let mut tables = state::get()?.tables.lock();
     tables.placement.set(names, set.weights, set.timeout_ms)?;
-    kapi::binfmt::placement(tables.placement.is_on());
+    tables.learning.thresholds = Thresholds {
+        cpu_time: time::Duration::from_us(set.learn_cpu_us.into()),
+        round_trip: time::Duration::from_us(set.round_trip_us.into()),
+        runs: set.learn_runs,
+    };
+    show_execs(&tables);
     Ok(0)
 }
 

@@ -7,6 +7,7 @@ use kapi::{
     Errno, Result,
 };
 use netproto::{GlobalPid, JobId, Slot};
+use sched_migrate::policy::{learned::History, rooms::Rooms};
 
 /// A job that the daemon has registered on this node.
 pub(crate) struct Job {
@@ -26,12 +27,23 @@ pub(crate) struct Job {
     pub(crate) balance: bool,
     /// Placement is suspended until this time.
     pub(crate) place_from_ns: u64,
+    /// When it first executed a listed program on this node.
+    pub(crate) first_listed_ns: Option<u64>,
+    /// Which other programs are worth placing.
+    pub(crate) history: History,
+    /// Where those may go.
+    pub(crate) rooms: Rooms,
 }
 
 impl Job {
     /// Whether the system call guard applies to its processes on this node.
     pub(crate) fn is_guarded(&self) -> bool {
         self.balance && crate::port::net::own_slot() != Some(self.home)
+    }
+
+    /// Whether its programs are measured on this node, for learned placement.
+    pub(crate) fn learns(&self) -> bool {
+        self.balance && !self.is_guarded()
     }
 }
 
@@ -61,6 +73,14 @@ impl Jobs {
 
     pub(crate) fn get(&self, id: JobId) -> Result<&Job> {
         self.0.iter().find(|job| job.id == id).ok_or(Errno::ENOENT)
+    }
+
+    pub(crate) fn get_mut(&mut self, id: JobId) -> Result<&mut Job> {
+        self.0.iter_mut().find(|job| job.id == id).ok_or(Errno::ENOENT)
+    }
+
+    pub(crate) fn any_learns(&self) -> bool {
+        self.0.iter().any(Job::learns)
     }
 
     pub(crate) fn add(&mut self, job: Job) -> Result {

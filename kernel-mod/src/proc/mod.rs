@@ -38,6 +38,7 @@ mod incoming;
 mod ioctl;
 mod jobs;
 mod layout;
+mod learn;
 mod leaving;
 mod list;
 mod lists;

@@ -29,6 +29,11 @@ pub(crate) struct Placement {
 pub(crate) struct Counted(AtomicU8);
 
 impl Counted {
+    /// For a learned program, which is counted by its run instead.
+    pub(crate) fn nowhere() -> Self {
+        Self(AtomicU8::new(0))
+    }
+
     /// After [`Placement::begin`].
     pub(crate) fn at(slot: Slot) -> Self {
         Self(AtomicU8::new(slot.get() + 1))
@@ -53,7 +58,7 @@ impl Placement {
         Ok(())
     }
 
-    /// Whether any exec may be placed.
+    /// Whether any program is listed.
     pub(crate) fn is_on(&self) -> bool {
         names::has_programs(&self.names)
     }

@@ -17,6 +17,7 @@ use super::{
     homeward::Ways,
     incoming::Incoming,
     jobs::Jobs,
+    learn::Learning,
     leaving::Leaving,
     look::Looks,
     outbox::Outbox,
@@ -96,6 +97,7 @@ pub(crate) struct Tables {
     pub(crate) left_groups: LeftGroups,
     pub(crate) helper: Option<Helper>,
     pub(crate) placement: Placement,
+    pub(crate) learning: Learning,
     /// Why the gate is as it is.
     pub(crate) why: Why,
 }
@@ -273,6 +275,7 @@ impl Tables {
     /// A process that had no part elsewhere is not here any more.
     pub(crate) fn forget_native(&mut self, process: GlobalPid) {
         self.at_home.retain(|one| *one != process);
+        self.learning.forget(process);
         let stayed = self.stayed.len();
         self.stayed.retain(|one| *one != process);
         if let (true, Some(own)) = (self.stayed.len() < stayed, net::own_slot()) {

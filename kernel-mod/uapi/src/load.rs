@@ -1,4 +1,5 @@
-//! The measurements of the load balancer. The ioctl needs CAP_SYS_ADMIN.
+//! The measurements of the load balancer, and the inputs of learned placement. The ioctls need
+//! CAP_SYS_ADMIN.
 
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 
@@ -8,6 +9,12 @@ use crate::number::iowr;
 pub const LOAD_LIST: u32 = iowr::<LoadList>(0x52);
 /// The most entries that one call returns.
 pub const LOAD_ENTRIES_MAX: u32 = 65_536;
+/// Replaces the nodes on which a job may place learned programs.
+pub const ROOM_SET: u32 = iowr::<RoomSet>(0x58);
+/// Replaces the pause and the pins, which keep learned programs at home.
+pub const HOLD_SET: u32 = iowr::<HoldSet>(0x59);
+/// The most pins that `HOLD_SET` accepts.
+pub const HOLDS_MAX: usize = 4096;
 
 /// `LOAD_LIST`.
 #[repr(C)]
@@ -60,7 +67,64 @@ pub struct ProcessLoad {
     pub comm: [u8; 16],
 }
 
+/// `ROOM_SET`.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, FromBytes, IntoBytes, Immutable, KnownLayout)]
+pub struct RoomSet {
+    /// Address of [`RoomEntry`] entries, at most one for each other node.
+    pub entries: u64,
+    /// Their number.
+    pub count: u32,
+    /// Job number.
+    pub job: u32,
+    /// How long they may be used.
+    pub valid_ms: u32,
+    /// Zero.
+    pub reserved: u32,
+}
+
+/// The capacity of a node that has the job's namespaces.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, FromBytes, IntoBytes, Immutable, KnownLayout)]
+pub struct RoomEntry {
+    /// Its slot.
+    pub slot: u32,
+    /// Its CPUs.
+    pub cpus: u32,
+    /// Its runnable threads.
+    pub busy: u32,
+    /// Out: how many learned programs of this node may run there at once.
+    pub limit: u32,
+    /// Its available memory.
+    pub free_pages: u64,
+}
+
+/// `HOLD_SET`.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, FromBytes, IntoBytes, Immutable, KnownLayout)]
+pub struct HoldSet {
+    /// Address of [`Hold`] entries.
+    pub pins: u64,
+    /// Their number.
+    pub count: u32,
+    /// 1 if no learned program may be placed, and otherwise 0.
+    pub paused: u32,
+}
+
+/// A pinned process. Neither it nor its descendants are placed as learned programs.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, FromBytes, IntoBytes, Immutable, KnownLayout)]
+pub struct Hold {
+    /// Job number.
+    pub job: u32,
+    /// PID inside the job.
+    pub pid: u32,
+}
+
 const _: () = {
+    assert!(size_of::<RoomSet>() == 24);
+    assert!(size_of::<RoomEntry>() == 24);
+    assert!(size_of::<HoldSet>() == 16);
     assert!(size_of::<LoadList>() == 32);
     assert!(size_of::<ProcessLoad>() == 88);
 };

@@ -101,12 +101,21 @@ pub struct JobDel {
 pub struct PlaceSet {
     /// Address of basenames, each ended by a NUL.
     pub names: u64,
-    /// Bytes of the list; 0 switches placement off.
+    /// Bytes of the list; 0 switches the placement of listed programs off.
     pub names_bytes: u32,
     /// How long an exec may wait for the chosen node before it runs here.
     pub timeout_ms: u32,
     /// Weight per slot.
     pub weights: [u16; SLOTS],
+    /// How many suitable runs in a row make a balanced job place a program that is not listed.
+    /// 0 switches learning off.
+    pub learn_runs: u32,
+    /// The least CPU time of a suitable run.
+    pub learn_cpu_us: u32,
+    /// The cost of a request to the home. A suitable run computes for longer than it would wait.
+    pub round_trip_us: u32,
+    /// Zero.
+    pub reserved: u32,
 }
 
 /// `HELPER_SET`.
@@ -439,10 +448,15 @@ pub const PEV_MAPPING_AT_HOME: u32 = 8;
 pub const PEV_NEEDS_HOME: u32 = 9;
 /// Its system call failed, because it could not return to `slot`. Detail: as above.
 pub const PEV_HOME_REFUSED: u32 = 10;
+/// It is the first process of its job on this node to execute a listed program.
+pub const PEV_FIRST_LISTED: u32 = 11;
+/// Its job wants `ROOM_SET`, because the home has no CPU for a learned program. Sent at most once a
+/// second for each job. Detail: 1 if a program has found no room since the previous event.
+pub const PEV_WANTS_ROOM: u32 = 12;
 
 const _: () = {
     assert!(size_of::<JobAdd>() == 32);
-    assert!(size_of::<PlaceSet>() == 144);
+    assert!(size_of::<PlaceSet>() == 160);
     assert!(size_of::<Migrate>() == 128);
     assert!(size_of::<Explain>() == 112);
     assert!(size_of::<ProcInfo>() == 72);

@@ -90,6 +90,10 @@ fn on_process(daemon: &Arc<Daemon>, event: &uapi::EvProcess) {
     let (kind, from, to) = match event.what {
         // The ordinary end of a body is no news: its surrogate tells it.
         uapi::PEV_EXITED => return,
+        uapi::PEV_FIRST_LISTED => return placement::prepare_all(&daemon.placement, event.job),
+        uapi::PEV_WANTS_ROOM => {
+            return placement::room_wanted(&daemon.placement, event.job, event.detail != 0);
+        }
         uapi::PEV_NODE_LOST => {
             daemon.jobs.lost().insert((event.job, process.pid));
             (holon_api::EventKind::NodeLost, other, None)
@@ -132,6 +136,7 @@ fn on_peer_down(daemon: &Arc<Daemon>, slot: u32, reason: Down) {
         failure::on_peer_down(&daemon.jobs, slot);
         if !matches!(reason, Down::Left) {
             daemon.balance.node_lost(slot);
+            placement::node_lost(&daemon.placement, slot);
         }
     }
 }

@@ -11,6 +11,7 @@ use holon_uapi::gate as gate_uapi;
 use holon_uapi::proc as uapi;
 use nix::unistd::{getgrouplist, Gid, Uid, User};
 use nix::Result;
+use sched_migrate::policy::learned::Thresholds;
 use sched_migrate::Failure;
 use std::ffi::CString;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
@@ -39,7 +40,7 @@ pub(crate) struct Image {
     pub(crate) manifest_bytes: u64,
 }
 
-fn millis(time: Duration) -> u32 {
+pub(super) fn millis(time: Duration) -> u32 {
     u32::try_from(time.as_millis()).unwrap_or(u32::MAX)
 }
 
@@ -90,13 +91,15 @@ impl Device {
         ioctl_record(self.as_fd(), uapi::JOB_DEL, &mut record).map(drop)
     }
 
-    /// Sets which programs are placed at exec, and the nodes' weights.
+    /// Sets which programs are placed at exec, the nodes' weights, and which others are learned.
     pub(crate) fn place_set(
         &self,
         names: &[String],
         weights: [u16; SLOTS_MAX as usize],
         timeout: Duration,
+        learning: &Thresholds,
     ) -> Result<()> {
+        let micros = |ns: u64| u32::try_from(ns / 1000).unwrap_or(u32::MAX);
         let mut list = Vec::new();
         for name in names {
             list.extend_from_slice(name.as_bytes());
@@ -107,6 +110,10 @@ impl Device {
             names_bytes: u32::try_from(list.len()).unwrap_or(u32::MAX),
             timeout_ms: millis(timeout),
             weights,
+            learn_runs: learning.runs,
+            learn_cpu_us: micros(learning.cpu_time.as_ns()),
+            round_trip_us: micros(learning.round_trip.as_ns()),
+            reserved: 0,
         };
         ioctl_record(self.as_fd(), uapi::PLACE_SET, &mut record).map(drop)
     }

@@ -1,6 +1,8 @@
-//! Exec placement: gives the module the weight of each node, and prepares jobs on the other nodes.
+//! Exec placement: gives the module the weight of each node, and prepares other nodes for the jobs
+//! that place programs.
 
-use crate::cluster::record::JobState;
+mod rooms;
+
 use crate::cluster::{load, Cluster};
 use crate::host::tasks;
 use crate::job::requests::Prepare;
@@ -8,8 +10,12 @@ use crate::job::Jobs;
 use crate::node::Node;
 use crate::rpc::ACTION_TIME;
 use holon_api::id::SLOTS_MAX;
+use netproto::time;
 use nix::errno::Errno;
-use std::sync::{Arc, Mutex, PoisonError};
+use rooms::Searches;
+pub(crate) use rooms::{node_lost, room_wanted};
+use sched_migrate::policy::learned::Thresholds;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// How long an exec may wait for the chosen node, at timescale 1.
@@ -22,37 +28,49 @@ pub(crate) struct Placement {
     jobs: Arc<Jobs>,
     /// Why the module refused the latest placement table.
     placing: Mutex<Option<Errno>>,
+    searches: Mutex<Searches>,
 }
 
 impl Placement {
     pub(crate) fn new(jobs: &Arc<Jobs>) -> Arc<Self> {
         let (node, cluster) = (jobs.node.clone(), jobs.cluster.clone());
-        Arc::new(Self { node, cluster, jobs: jobs.clone(), placing: Mutex::default() })
+        let (placing, searches) = Default::default();
+        Arc::new(Self { node, cluster, jobs: jobs.clone(), placing, searches })
+    }
+
+    fn searches(&self) -> MutexGuard<'_, Searches> {
+        self.searches.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The other nodes that are up and not cordoned.
+    fn open_peers(&self) -> Vec<u32> {
+        let state = self.cluster.state();
+        state.up.iter().copied().filter(|slot| !state.cordons.has(*slot)).collect()
     }
 }
 
-/// Has the other nodes create the namespaces of jobs that are still running at a tick, so that the
-/// first move or placed exec need not wait for them.
+/// Keeps other nodes ready for the jobs that are placing learned programs. Called once a second.
 pub(crate) fn prepare_peers(placement: &Arc<Placement>) {
-    let (jobs, peers) = {
-        let mut state = placement.cluster.state();
-        let ours = state.jobs.all().filter(|r| r.home == placement.node.own());
-        let running = ours.filter(|r| r.state == JobState::Running).map(|r| r.job);
-        let is_new =
-            |job: &u32| !state.prepared.contains(job) && placement.jobs.inits.get(*job).is_some();
-        let jobs: Vec<u32> = running.filter(is_new).collect();
-        state.prepared.extend(&jobs);
-        let open = state.up.iter().filter(|slot| !state.cordons.has(**slot));
-        (jobs, open.copied().collect::<Vec<u32>>())
-    };
-    if placement.node.device.is_none() {
-        return;
-    }
-    for job in jobs {
-        let (placement, peers) = (placement.clone(), peers.clone());
-        tasks::spawn(move || {
-            drop(placement.cluster.call_each(&peers, &Prepare { job }, ACTION_TIME))
-        });
+    rooms::tick(placement);
+}
+
+/// Has all other nodes create the namespaces of a job that has begun to execute listed programs.
+/// A node that misses this creates them when the first process arrives.
+pub(crate) fn prepare_all(placement: &Arc<Placement>, job: u32) {
+    placement.jobs.note_activity();
+    let placement = placement.clone();
+    tasks::spawn(move || {
+        drop(placement.cluster.call_each(&placement.open_peers(), &Prepare { job }, ACTION_TIME))
+    });
+}
+
+/// When a program that is not listed is worth placing.
+fn thresholds(node: &Node) -> Thresholds {
+    let factor = u64::from(node.config.timescale);
+    Thresholds {
+        cpu_time: time::Duration::from_ms(100).times(factor),
+        round_trip: time::Duration::from_us(200).times(factor),
+        runs: 3,
     }
 }
 
@@ -71,8 +89,9 @@ pub(crate) fn refresh_placement(placement: &Arc<Placement>) {
         }
     }
     drop(state);
+    let node = &placement.node;
     let result =
-        device.place_set(&placement.node.config.place, weights, placement.node.time(PLACE_TIME));
+        device.place_set(&node.config.place, weights, node.time(PLACE_TIME), &thresholds(node));
     // Comes every second: told once, until it changes.
     if *problem != result.err() {
         *problem = result.err();
