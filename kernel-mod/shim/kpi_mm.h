@@ -14,6 +14,7 @@
 #define HOLON_KPI_MM_H
 
 struct mm_struct;
+struct task_struct;
 struct page;
 
 #define KPI_PAGE_SIZE 4096

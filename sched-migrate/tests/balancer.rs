@@ -206,8 +206,8 @@ fn extreme_numbers_in_messages_cause_no_overflow() {
 }
 
 #[test]
-fn swapped_pages_must_be_on_the_target_or_fit_through_the_source() {
-    for (holder, moves) in [(1, true), (2, false)] {
+fn swapped_pages_need_not_be_on_the_target() {
+    for holder in [1, 2] {
         let (mut source, mut target) = (Node::new(0, 2), Node::new(1, 0));
         source.sample.available = 16 << 20;
         for process in &mut source.processes {
@@ -219,8 +219,6 @@ fn swapped_pages_must_be_on_the_target_or_fit_through_the_source() {
         let (probe, request) = source.request();
         let reply = target.balancer.request(target.now, 0, &request);
         source.balancer.reply(source.now, probe, Some(reply));
-        let stays = |pid| source.verdict(pid) == Verdict::Stays(Stay::PagesElsewhere);
-        assert_eq!(source.balancer.status().leaving == 1, moves);
-        assert_eq!(stays(1) && stays(2), !moves);
+        assert_eq!(source.balancer.status().leaving, 1);
     }
 }

@@ -112,8 +112,6 @@ pub enum Stay {
     NoRoom,
     /// The peers that were asked have fewer CPUs than it can use here.
     FewCpus,
-    /// This node has no room to pass on its pages that are swapped to nodes other than the target.
-    PagesElsewhere,
     /// Its moves have cost more than a tenth of its age.
     MovedOften,
     /// Its last move was refused.
@@ -139,7 +137,6 @@ impl Stay {
             Self::FileBound => "file-bound",
             Self::NoRoom => "no-room",
             Self::FewCpus => "few-cpus",
-            Self::PagesElsewhere => "pages-elsewhere",
             Self::MovedOften => "moved-often",
             Self::Refused(_) => "refused",
             Self::Failed => "failed",

@@ -201,7 +201,6 @@ impl Balancer {
     ) -> Option<(NodeId, Claim, Rating)> {
         let usable =
             self.peers.answers().filter(|(to, _)| *to == unit.home || self.peers.may_host(*to));
-        let available = self.capacity().available;
         let rated = usable.map(|(to, mut capacity)| {
             // The answer does not include the reservations that are on their way to the peer.
             for it in self.departures.iter().filter(|it| it.order.to == to) {
@@ -216,13 +215,7 @@ impl Balancer {
             let cause = if returns { Cause::Home } else { claim.cause };
             let cost_ms = self.cost.of(claim.bytes_for(Some(to))).as_ms();
             let claim = Claim { cause, cost_ms, ..*claim };
-            let mut rating = rate(&claim, Some(to), &capacity);
-            // Pages on third nodes travel through this one, and stay here until all have left. A
-            // node that has no room for them would kill other processes to make some.
-            let passing = unit.swapped.saturating_sub(claim.held_by(Some(to)));
-            if rating.objection.is_none() && passing > available / 2 {
-                rating.objection = Some(Stay::PagesElsewhere);
-            }
+            let rating = rate(&claim, Some(to), &capacity);
             (to, claim, rating)
         });
         rated.max_by_key(|(to, _, rating)| {

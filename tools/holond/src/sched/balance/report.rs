@@ -112,9 +112,6 @@ fn why_it_stays(stay: Stay, figures: &Figures, peer: &str) -> String {
         Stay::FewCpus => format!(
             "it has more threads than {peer} has CPUs, and would stay confined to that many"
         ),
-        Stay::PagesElsewhere => format!(
-            "it has pages on nodes other than {peer}, and this node has no room to pass them on"
-        ),
         Stay::MovedOften => {
             format!("its moves have taken {:.1} s of its {age:.1} s", seconds(figures.spent_ms))
         }
