@@ -234,7 +234,8 @@ fn add_incoming(
         return Err(Failure::Kernel);
     }
     // Not even more of them: programs size their stacks by the vector state.
-    if kind == ImageKind::Live && subject.xfeatures != own::instruction_sets() {
+    let needs_same_cpu = kind == ImageKind::Live || subject.xfeatures != 0;
+    if needs_same_cpu && subject.xfeatures != own::instruction_sets() {
         return Err(Failure::Processor);
     }
     let into = match driver::configured() {

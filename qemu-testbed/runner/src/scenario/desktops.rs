@@ -2,6 +2,7 @@
 
 use anyhow::{ensure, Context, Result};
 
+use super::balance::forget_failures;
 use super::cluster::{as_user, eventually, Cluster, SOON};
 use super::suite::Resting;
 use super::{long, Scenario};
@@ -22,6 +23,7 @@ const OWNER_RETURNS: &str =
 
 /// node2 is a desktop whose owner comes and goes, and node3 never takes guests.
 fn desktop(cluster: &mut Cluster) -> Result<()> {
+    forget_failures(cluster)?;
     let settings = [(2, "guests = \"idle\"\\nidle_after_s = 1"), (3, "guests = \"never\"")];
     let configured = settings.iter().try_for_each(|(node, lines)| {
         let edit = format!("sed -i '/^name = \"node{node}\"/a {lines}' {TOML}");

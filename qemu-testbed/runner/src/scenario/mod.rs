@@ -12,6 +12,7 @@ pub(crate) mod cluster;
 mod counters;
 mod counting;
 mod deaths;
+mod desktops;
 mod drains;
 mod everyday;
 mod files;
@@ -25,10 +26,13 @@ mod kinds;
 mod limits;
 mod links;
 mod loads;
+mod login;
 mod moves;
 mod parts;
+mod placement;
 mod places;
 mod pressure;
+mod proxies;
 mod reboots;
 mod refusals;
 mod rights;
@@ -96,6 +100,10 @@ pub(crate) fn in_clear() -> impl Iterator<Item = &'static Scenario> {
         places::ALL,
         files::ALL,
         balance::ALL,
+        placement::ALL,
+        desktops::ALL,
+        proxies::ALL,
+        login::ALL,
         DEATHS,
     ]
     .into_iter()
@@ -140,6 +148,7 @@ const GENERAL: &[Scenario] = &[
     long("memory-full", full::memory),
     long("memory-exhausted", full::exhausted),
     long("memory-nowhere", full::nowhere),
+    long("memory-moved-off", full::moved_off),
     long("swap-memory", parts::swapped),
     long("memory-refused", starved::objects),
     long("swap-drained", swaps::drained),

@@ -2,6 +2,7 @@
 
 use anyhow::{bail, ensure, Result};
 
+use super::balance::forget_failures;
 use super::cluster::{eventually, Cluster, Event, Process, SOON};
 use super::suite::Resting;
 use super::{long, Scenario};
@@ -30,12 +31,6 @@ fn set_up(cluster: &Cluster) -> Result<()> {
     let task = TASK.replace("CPU_TIME", &(timescale / 4.0).to_string());
     cluster.sh(1, &format!("cat >/var/tmp/task.pl <<'END'{task}END"))?;
     forget_failures(cluster)
-}
-
-/// A daemon sends no work to a node for ten minutes after it has seen that node fail.
-fn forget_failures(cluster: &Cluster) -> Result<()> {
-    cluster.sh(1, "systemctl restart holond")?;
-    cluster.sees_up(1, cluster.len())
 }
 
 fn events(cluster: &Cluster, job: &Resting<'_>, kind: &str) -> Result<Vec<Event>> {

@@ -61,9 +61,6 @@ pub(crate) struct State {
     pub(crate) removed: BTreeSet<u32>,
     /// Each peer's values of the settings that must be the same on all nodes.
     pub(crate) shared: BTreeMap<u32, Shared>,
-    /// This home's running jobs whose namespaces the peers were asked to create. It is updated
-    /// atomically with a scan of `jobs`.
-    pub(crate) prepared: BTreeSet<u32>,
 }
 
 impl State {

@@ -242,6 +242,9 @@ fn check_target(
         Some(reason) if !comes_home => {
             refuse(format!("{name} is cordoned: {reason}"), Failure::Cordoned)
         }
+        None if !comes_home && state.refuses_guests(to) => {
+            refuse(format!("{name} takes no guests; see `clusterctl balance`"), Failure::Cordoned)
+        }
         _ => Ok(()),
     }
 }

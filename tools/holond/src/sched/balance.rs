@@ -177,6 +177,9 @@ impl Balance {
             state.balancer.set_paused(self.now(), is_paused);
         }
         let Some(device) = &self.node.device else { return false };
+        if let Err(errno) = device.hold_set(is_paused, state.holds.pins()) {
+            log::warn!("cannot give the module the pins: {errno}; learned placement ignores them");
+        }
         let (node, processes) = match state.sampler.take(&self.cluster, device, &state.holds) {
             Ok(sample) => sample,
             Err(errno) => {

@@ -42,6 +42,10 @@ impl Holds {
         self.pinned.contains(&process)
     }
 
+    pub(super) fn pins(&self) -> impl Iterator<Item = ProcessId> + '_ {
+        self.pinned.iter().copied()
+    }
+
     pub(super) fn set_paused(&mut self, paused: bool) {
         self.paused = paused;
         self.store();
