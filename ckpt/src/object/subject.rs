@@ -42,14 +42,16 @@ pub struct Subject {
     pub xfeatures: u64,
     /// Whose task its surrogate is: that user's signals come through it, whoever the process is.
     pub surrogate_user: u32,
+    /// For the root of a tree, the PID of its parent on the source, which does not move with it.
+    pub outside_parent: Pid,
 }
 
 impl Record for Subject {
     const KIND: Kind = Kind::Subject;
-    const VERSION: u16 = 2;
+    const VERSION: u16 = 3;
 
     fn check(&self) -> Result<(), Field> {
-        let others = [self.parent_pid, self.group_pid, self.session_pid];
+        let others = [self.parent_pid, self.group_pid, self.session_pid, self.outside_parent];
         let is_pid = |pid: &Pid| i32::try_from(pid.0).is_ok();
         // PID 1 is the job's own init, which never moves.
         match self.process.pid.0 >= 2 && is_pid(&self.process.pid) && others.iter().all(is_pid) {
@@ -74,7 +76,8 @@ impl Record for Subject {
         out.u64(self.space.0)?;
         out.u64(self.kernel_build)?;
         out.u64(self.xfeatures)?;
-        out.u32(self.surrogate_user)
+        out.u32(self.surrogate_user)?;
+        out.u32(self.outside_parent.0)
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -100,6 +103,7 @@ impl Record for Subject {
             kernel_build: reader.u64()?,
             xfeatures: reader.u64()?,
             surrogate_user: reader.u32()?,
+            outside_parent: Pid(reader.u32()?),
         })
     }
 }

@@ -71,6 +71,7 @@ pub fn subject(rng: &mut Rng, kind: ImageKind) -> Subject {
         kernel_build: rng.draw(),
         xfeatures: rng.draw(),
         surrogate_user: rng.u32(),
+        outside_parent: Pid(rng.u32() >> 1),
     }
 }
 

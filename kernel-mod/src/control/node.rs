@@ -4,7 +4,7 @@ use kapi::{clock, module::Unloading, Global, Result};
 use netproto::Incarnation;
 
 /// The module's version, which peers compare before they hand processes over.
-pub(crate) const MODULE_VERSION: u32 = 6;
+pub(crate) const MODULE_VERSION: u32 = 7;
 /// What this module can do beyond its version's basics.
 pub(crate) const FEATURES: u64 = 0;
 

@@ -137,6 +137,7 @@ fn here(proc: &'static Proc, record: &Arc<Record>, epoch: Epoch) -> Result {
         kernel_build: kernel_build(),
         xfeatures: 0,
         surrogate_user: kept.outline.facts.uid,
+        outside_parent: Pid(0),
     };
     let opener = Opener::new(&record.task, record.process.job)?;
     let mut exported: Vec<Exported> = Vec::new();

@@ -105,7 +105,7 @@ fn settle_in(
         let subject = &member.manifest.subject;
         let is_from_home = tables.jobs.get(process.job)?.home == incoming.source;
         let ids = HomeIds {
-            parent: subject.parent_pid.0,
+            parent: subject.outside_parent.0,
             group: subject.group_pid.0,
             session: subject.session_pid.0,
         };

@@ -121,11 +121,13 @@ impl HomeCall {
         u64::from(self.cause.number()) << 32 | u64::from(self.number)
     }
 
-    /// A program that retries the call in a loop must not flood the event log.
+    /// A program that retries the call in a loop must not flood the event log, so the latest
+    /// reported process is remembered for each of several PID classes.
     fn report_refusal(&self) {
-        static LAST: AtomicU64 = AtomicU64::new(0);
+        static REPORTED: [AtomicU64; 256] = [const { AtomicU64::new(0) }; 256];
         let key = u64::from(self.process.job.0) << 32 | u64::from(self.process.pid.0);
-        if LAST.swap(key, Ordering::Relaxed) != key {
+        let last = &REPORTED[self.process.pid.0 as usize % REPORTED.len()];
+        if last.swap(key, Ordering::Relaxed) != key {
             events::process(self.process, What::HomeRefused, self.home, self.detail());
         }
     }

@@ -76,6 +76,12 @@ fn subject(
     // A body's surrogate stays whose it was, whoever the program became here.
     let record = effects::record(state::get()?, leaving.process);
     let body = record.filter(|record| record.role() == Role::Body);
+    // A learned program must be able to return, which takes equal instruction sets.
+    let runs_on_any_cpu = leaving.kept.as_ref().is_some_and(|kept| !kept.is_learned);
+    let parent = match leaving.task.parent() {
+        Ok(parent) => parent.pid_in(&state::get()?.tables.lock().jobs.get(leaving.process.job)?.ns),
+        Err(_) => 0,
+    };
     Ok(Subject {
         attempt: plan.attempt,
         kind,
@@ -88,8 +94,9 @@ fn subject(
         epoch: plan.epoch,
         space,
         kernel_build: kernel_build(),
-        xfeatures: own::instruction_sets(),
+        xfeatures: if runs_on_any_cpu { 0 } else { own::instruction_sets() },
         surrogate_user: body.map_or(facts.uid, |body| body.user),
+        outside_parent: pid(parent),
     })
 }
 
