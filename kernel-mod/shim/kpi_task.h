@@ -22,6 +22,7 @@ struct kpi_file; /* struct file */
 struct pid_namespace *kpi_ns_of_init(s32 pid);
 void kpi_ns_put(struct pid_namespace *ns);
 struct pid_namespace *kpi_ns_current(void); /* no reference: for comparing */
+u32 kpi_task_saved_gid(struct task_struct *task);
 struct task_struct *kpi_task_find(struct pid_namespace *ns, s32 pid); /* leader; a reference */
 struct task_struct *kpi_task_find_here(s32 nr); /* the same, in the caller's namespace */
 struct task_struct *kpi_task_current(void); /* a reference to the caller's leader */
@@ -99,6 +100,7 @@ struct kpi_times {
 	u64 peak_resident_pages, peak_mapped_pages; /* of its present address space */
 };
 
+void kpi_cpu_time_show(struct task_struct *task, u64 user_ns, u64 system_ns);
 void kpi_times_get(struct task_struct *task, struct kpi_times *out);
 void kpi_times_set(const struct kpi_times *in); /* own, after all threads have their usage */
 void kpi_thread_usage_get(struct task_struct *thread, struct kpi_usage *out);
@@ -288,7 +290,7 @@ void kpi_fds_close_all(void); /* own */
 /* Next signal to forward: 1, 0 none, 2: a stop is to be taken natively, 3: dying. */
 int kpi_surrogate_signal(struct kpi_siginfo *out); /* own */
 void kpi_surrogate_mask(bool open); /* own: open: all deliverable; else all blocked */
-void kpi_stop_self(void); /* own: stops natively on return to user mode */
+void kpi_stop_self(u32 signo); /* own: stops natively on return to user mode */
 void kpi_exit_self(s32 status); /* own: with this wait status */
 /* An fd of the stub's task to exec from: writes the argument page for fds. */
 int kpi_fd_install(struct kpi_file *file, u32 flags); /* own; fd or -errno; keeps no reference */

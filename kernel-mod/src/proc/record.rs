@@ -68,8 +68,8 @@ pub(crate) struct State {
     pub(crate) leads_group: bool,
     /// Surrogate: end like this.
     pub(crate) ended: Option<Ended>,
-    /// Surrogate: stop.
-    pub(crate) stop: bool,
+    /// Surrogate: the signal with which it has yet to stop.
+    pub(crate) stop: Option<u32>,
     /// The body is stopped.
     pub(crate) stopped: bool,
     /// Surrogate: the next SIGCONT is not for the body.
@@ -118,7 +118,7 @@ impl Record {
             home_ids: None,
             leads_group: false,
             ended: None,
-            stop: false,
+            stop: None,
             stopped: false,
             swallow_continue: false,
             release: false,

@@ -293,7 +293,7 @@ fn body_stopped(proc: &Proc, from: Slot, stopped: &Stopped) {
     let record = proc.tables.lock().records.get(stopped.process).cloned();
     if let Some(record) = record {
         record.change(|state| {
-            state.stop = !state.stopped;
+            state.stop = (!state.stopped).then_some(stopped.signo.into());
             state.stopped = true;
         });
     }
@@ -307,8 +307,8 @@ fn body_continued(proc: &Proc, from: Slot, continued: &Continued) {
     let Some(record) = record else { return };
     let was_stopped = {
         let mut state = record.state.lock();
-        let was_stopped = core::mem::replace(&mut state.stopped, false) && !state.stop;
-        state.stop = false;
+        let was_stopped = core::mem::replace(&mut state.stopped, false) && state.stop.is_none();
+        state.stop = None;
         state.swallow_continue |= was_stopped;
         was_stopped
     };

@@ -137,7 +137,7 @@ impl Ctl for Control {
 /// What the surrogate's task has to do.
 enum Duty {
     End(Ended),
-    Stop,
+    Stop(u32),
     Release,
     Help(AttemptId),
     /// Signals may have come.
@@ -153,9 +153,8 @@ fn duty(record: &Record) -> Option<Duty> {
         state.release = false;
         return Some(Duty::Release);
     }
-    if state.stop {
-        state.stop = false;
-        return Some(Duty::Stop);
+    if let Some(signal) = state.stop.take() {
+        return Some(Duty::Stop(signal));
     }
     if let Some(attempt) = state.become_helper.take() {
         state.helping = Some(Helping { attempt, fds: None, trusted: false });
@@ -166,7 +165,7 @@ fn duty(record: &Record) -> Option<Duty> {
 
 fn has_duty(record: &Record) -> bool {
     let state = record.state.lock();
-    state.ended.is_some() || state.release || state.stop || state.become_helper.is_some()
+    state.ended.is_some() || state.release || state.stop.is_some() || state.become_helper.is_some()
 }
 
 fn wait(own: &Own, record: &Record, arg: u64) -> Result<u64> {
@@ -189,8 +188,8 @@ fn wait(own: &Own, record: &Record, arg: u64) -> Result<u64> {
                 }
                 return Err(Errno::ERESTARTNOINTR);
             }
-            Duty::Stop => {
-                own.stop();
+            Duty::Stop(signal) => {
+                own.stop(signal);
                 return Err(Errno::ERESTARTNOINTR);
             }
             Duty::Release => release(own, record),
@@ -362,7 +361,7 @@ fn forward(own: &Own, record: &Record) -> Result {
 fn goes_on(record: &Record) -> bool {
     let mut state = record.state.lock();
     state.stopped = false;
-    state.stop = false;
+    state.stop = None;
     !core::mem::replace(&mut state.swallow_continue, false)
 }
 

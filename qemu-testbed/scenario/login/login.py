@@ -177,6 +177,7 @@ def terminal():
     term.start_on_node2("while :; do :; done")
     term.type("\x1a")
     assert "Stopped" in term.expect("ready:")
+    term.run("echo status $?", "status 148")
     assert loop_is("stopped")
     term.type("fg\n")
     eventually("the command to continue", lambda: loop_is("running"))
