@@ -172,6 +172,12 @@ impl Task {
         unsafe { raw::kpi_task_group(self.as_raw()) }
     }
 
+    /// Its saved set-group-ID, in the initial user namespace.
+    pub fn saved_gid(&self) -> u32 {
+        // SAFETY: a live task.
+        unsafe { raw::kpi_task_saved_gid(self.as_raw()) }
+    }
+
     /// Its command name.
     pub fn comm(&self) -> [u8; 16] {
         let mut comm = [0; 16];

@@ -24,6 +24,13 @@ impl Task {
         out
     }
 
+    /// Makes the kernel report at least this CPU time for the process. The scheduler, CPU timers
+    /// and the CPU time limit are not affected.
+    pub fn show_cpu_time(&self, user_ns: u64, system_ns: u64) {
+        // SAFETY: a live task.
+        unsafe { raw::kpi_cpu_time_show(self.as_raw(), user_ns, system_ns) };
+    }
+
     /// When the thread was created, by the boot clock of its job.
     pub fn started_ns(&self) -> u64 {
         // SAFETY: a live task.

@@ -36,6 +36,12 @@ struct pid_namespace *kpi_ns_current(void)
 	return task_active_pid_ns(current);
 }
 
+u32 kpi_task_saved_gid(struct task_struct *task)
+{
+	guard(rcu)();
+	return __kgid_val(__task_cred(task)->sgid);
+}
+
 struct task_struct *kpi_task_find(struct pid_namespace *ns, s32 nr)
 {
 	struct task_struct *task;

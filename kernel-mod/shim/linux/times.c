@@ -166,6 +166,16 @@ static void times_told(struct prev_cputime *told, u64 user_ns, u64 system_ns)
 	told->stime = system_ns;
 }
 
+/* cputime_adjust() keeps reporting these values until the real run time exceeds their sum. */
+void kpi_cpu_time_show(struct task_struct *task, u64 user_ns, u64 system_ns)
+{
+	struct prev_cputime *told = &task->signal->prev_cputime;
+
+	guard(raw_spinlock_irqsave)(&told->lock);
+	told->utime = max(told->utime, user_ns);
+	told->stime = max(told->stime, system_ns);
+}
+
 /*
  * Another CPU may be adding to the run time right now, under the lock of our run queue, which
  * modules cannot take. It would then overwrite the new value. schedule() takes that lock, so

@@ -69,6 +69,7 @@ pub(super) static RECORDS: &[Record] = &[
     Record::new(uapi::IMAGE_FAIL, "image_fail", None, images::fail),
     Record::new(uapi::EXEC_GO, "exec_go", None, images::exec_go),
     Record::new(uapi::BODY_STATE, "body_state", ADMIN, body_state),
+    Record::new(uapi::SHOW_CPU_TIME, "show_cpu_time", ADMIN, super::usage::show_cpu_time),
     Record::new(uapi::PROC_COUNTS, "proc_counts", ADMIN, proc_counts),
     Record::new(uapi::RESTART_LEARN, "restart_learn", ADMIN, restart_learn),
     Record::new(gate_uapi::GATE_SET, "gate_set", ADMIN, gate::set),

@@ -2,6 +2,7 @@
 
 use alloc::vec::Vec;
 
+use holon_uapi::proc::PROXY_SAVED_GID;
 use kapi::{
     task::{JobNamespaces, PidNs, Task},
     Errno, Result,
@@ -120,13 +121,14 @@ impl Jobs {
         self.0.iter_mut().filter(|job| job.id == id).for_each(|job| job.place_from_ns = until_ns);
     }
 
-    /// A process of a job.
+    /// A process of a job. A proxy has the PID of a process on another node, and is not found.
     pub(crate) fn find(&self, process: GlobalPid) -> Result<Task> {
         let job = self.get(process.job)?;
         if process.pid.0 < 2 {
             return Err(Errno::EINVAL);
         }
         let pid = i32::try_from(process.pid.0).map_err(|_| Errno::EINVAL)?;
-        Task::find(&job.ns, pid)
+        let task = Task::find(&job.ns, pid)?;
+        (task.saved_gid() != PROXY_SAVED_GID).then_some(task).ok_or(Errno::ESRCH)
     }
 }

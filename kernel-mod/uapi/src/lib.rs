@@ -43,7 +43,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, print),
-            (8, 0x869e_c45b_f1a9_04ee),
+            (9, 0xc855_f22c_1a9c_b881),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }

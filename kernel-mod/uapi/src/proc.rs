@@ -48,6 +48,12 @@ pub const RESTART_LEARN: u32 = iowr::<RestartLearn>(0x4d);
 /// *helper* Opens a file of the image that is known by a handle, or that an earlier member has.
 pub const IMAGE_FILE: u32 = iowr::<ImageFile>(0x50);
 
+/// Raises the CPU time that `/proc` reports for a surrogate or a proxy to that of its process.
+pub const SHOW_CPU_TIME: u32 = iowr::<ShowCpuTime>(0x5a);
+
+/// The saved GID that marks a proxy: a task on a job's home that only stands for a process on
+/// another node. Only root can set it. The module does not count such a task as a process.
+pub const PROXY_SAVED_GID: u32 = 0xffff_fffe;
 /// Magic of the file that a helper execs: these 8 bytes, then the image id as 8 bytes, little end
 /// first.
 pub const IMAGE_MAGIC: [u8; 8] = *b"HOLONIMG";
@@ -334,6 +340,20 @@ pub struct BodyState {
     pub state: u32,
     /// Signal that stopped it.
     pub signo: u32,
+}
+
+/// `SHOW_CPU_TIME`.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, FromBytes, IntoBytes, Immutable, KnownLayout)]
+pub struct ShowCpuTime {
+    /// Job number.
+    pub job: u32,
+    /// PID inside the job.
+    pub pid: i32,
+    /// Time in user mode.
+    pub user_ns: u64,
+    /// Time in the kernel.
+    pub system_ns: u64,
 }
 
 /// `PROC_COUNTS`.

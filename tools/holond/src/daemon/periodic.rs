@@ -4,7 +4,7 @@ use super::pace::{Due, Pace, SLOW_TICKS};
 use super::Daemon;
 use crate::cluster::{load, peers, store, takeover, verdict, Cluster};
 use crate::host::tasks;
-use crate::job::{end, logs, oom};
+use crate::job::{end, logs, mirror, oom};
 use crate::sched::{balance::Balance, placement};
 use crate::swap::monitor;
 use std::sync::mpsc::{channel, Receiver, TryRecvError};
@@ -84,7 +84,7 @@ impl PeerWork {
 pub(crate) fn run(daemon: &Arc<Daemon>) {
     let (mut finisher, mut keeper, mut reporter) =
         (Exclusive::default(), Exclusive::default(), Exclusive::default());
-    let mut balancer = Exclusive::default();
+    let (mut balancer, mut mirrorer) = (Exclusive::default(), Exclusive::default());
     let (mut pace, mut peer_work) = (Pace::default(), PeerWork::default());
     for count in 1u64.. {
         std::thread::sleep(TICK_TIME);
@@ -97,6 +97,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
             logs::cut(&daemon.jobs);
             placement::prepare_peers(&daemon.placement);
             balancer.run(&daemon.balance, Balance::tick);
+            mirrorer.run(&daemon.jobs, mirror::tick);
             // Ending a job's processes can take long.
             finisher.run(&daemon.jobs, end::finish_jobs);
             reporter.run(&daemon.jobs, oom::report_all);

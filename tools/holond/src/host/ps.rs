@@ -52,7 +52,7 @@ struct Facts {
 enum Look {
     /// A process of the job.
     Process(Facts),
-    /// It has gone, or is none of the job's own, such as its init.
+    /// It has gone, or is none of the job's own, such as its init or a proxy.
     Nothing,
     /// It exists, but its status cannot be read.
     Unread,
@@ -86,6 +86,9 @@ fn classify(status: io::Result<Status>) -> Look {
         Err(error) if error.raw_os_error() == Some(libc::ESRCH) => return Look::Nothing,
         Err(_) => return Look::Unread,
     };
+    if status.sgid == holon_uapi::proc::PROXY_SAVED_GID {
+        return Look::Nothing;
+    }
     // The PID in our namespace, then in the job's, then in those that the job has created.
     let inner_pid = match *status.nspid.as_deref().unwrap_or_default() {
         // It is outside of any job, or it is the job's init.

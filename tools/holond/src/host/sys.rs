@@ -80,7 +80,7 @@ pub(crate) fn place_fd(fd: BorrowedFd<'_>, at: RawFd) -> nix::Result<()> {
 
 /// Closes every descriptor number from `first` to `last`.
 pub(crate) fn close_range(first: u32, last: u32) -> nix::Result<()> {
-    // SAFETY: only for children about to exec, which use none of those descriptors any more.
+    // SAFETY: only for forked children that never use or drop those descriptors again.
     Errno::result(unsafe { libc::syscall(libc::SYS_close_range, first, last, 0) }).map(drop)
 }
 
@@ -137,6 +137,29 @@ pub(crate) fn reset_signals() -> nix::Result<()> {
         }
     }
     sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None)
+}
+
+/// Like `kill` of nix, which knows no real-time signals.
+pub(crate) fn send_signal(pid: i32, signal: i32) -> nix::Result<()> {
+    // SAFETY: takes numbers only.
+    Errno::result(unsafe { libc::kill(pid, signal) }).map(drop)
+}
+
+/// Sends a signal with a value.
+pub(crate) fn queue_signal(pid: i32, signal: i32, value: usize) -> nix::Result<()> {
+    let value = libc::sigval { sival_ptr: std::ptr::without_provenance_mut(value) };
+    // SAFETY: the pointer is only a number, which nobody dereferences.
+    Errno::result(unsafe { libc::sigqueue(pid, signal, value) }).map(drop)
+}
+
+/// Makes `/proc/PID/cmdline` of the caller show `text`, which must be on the heap and end with a
+/// zero byte. This needs `CAP_SYS_RESOURCE`.
+pub(crate) fn show_command_line(text: &'static str) -> nix::Result<()> {
+    let range = text.as_bytes().as_ptr_range();
+    // The start must never be above the end, and the heap is below the old arguments.
+    prctl(libc::PR_SET_MM, libc::PR_SET_MM_ARG_START.unsigned_abs().into(), address(range.start))?;
+    prctl(libc::PR_SET_MM, libc::PR_SET_MM_ARG_END.unsigned_abs().into(), address(range.end))
+        .map(drop)
 }
 
 /// Ignores a signal.
@@ -221,7 +244,7 @@ pub(crate) fn set_nice(value: i32) -> nix::Result<()> {
 }
 
 fn prctl(option: i32, a: libc::c_ulong, b: libc::c_ulong) -> nix::Result<i32> {
-    // SAFETY: the options used here take numbers only.
+    // SAFETY: the options used here take numbers, or addresses of memory that is never freed.
     Errno::result(unsafe { libc::prctl(option, a, b, 0, 0) })
 }
 

@@ -2,6 +2,7 @@
 
 use super::cursor::Cursor;
 use super::proto::{InitConfig, InitReply, InitRequest, Numbered, SpawnStep};
+use super::proxies::{Proxies, Received};
 use super::spawn::{self, Pending};
 use crate::host::caller::Caller;
 use crate::host::sys;
@@ -25,6 +26,9 @@ const GUARD_BUSY_MS: u16 = 100;
 /// How long the job's processes may take to end once all of it was asked to: less than systemd
 /// waits for a scope.
 const END_TIME: Duration = Duration::from_secs(4);
+
+/// How many signals from proxies are kept while the daemon is not running.
+const UNTOLD_SIGNALS_MAX: usize = 1024;
 
 /// The device, if the module is there: opened before the view hides it.
 pub(super) fn open_device() -> Option<Device> {
@@ -67,8 +71,9 @@ pub(super) struct Init {
     pending: Vec<(u64, Pending)>,
     /// Helpers whose PIDs an earlier child still has, with the number of the request.
     taken: Vec<(u64, Wanted, Instant)>,
-    /// Exits that no daemon has heard of yet.
+    /// Exits and signals that have not reached a daemon yet.
     untold: Vec<InitReply>,
+    proxies: Proxies,
     empty: bool,
     cursor: Cursor,
 }
@@ -91,6 +96,7 @@ impl Init {
             pending: Vec::new(),
             taken: Vec::new(),
             untold: Vec::new(),
+            proxies: Proxies::new()?,
             empty: true,
             cursor,
         })
@@ -106,9 +112,13 @@ impl Init {
             while let Ok(Some(signal)) = self.signals.read_signal() {
                 if ends_us(signal.ssi_signo, signal.ssi_code, signal.ssi_pid) {
                     end.get_or_insert_with(|| Instant::now() + END_TIME);
+                    self.proxies.set(&[]);
                 }
             }
             self.tell_spawned();
+            while let Some(received) = self.proxies.next_report() {
+                self.forward(received);
+            }
             self.reap();
             self.restore_taken();
             if called {
@@ -138,6 +148,7 @@ impl Init {
         let reports = self.pending.iter().map(|(_, pending)| pending.report());
         let asked = self.daemon.as_ref().map(|_| 2);
         fds.extend(reports.map(|report| PollFd::new(report, PollFlags::POLLIN)));
+        fds.push(PollFd::new(self.proxies.reports(), PollFlags::POLLIN));
         match poll(&mut fds, PollTimeout::from(wait_ms)) {
             Err(Errno::EINTR) => return Ok((false, false)),
             other => other?,
@@ -194,16 +205,23 @@ impl Init {
                 Some(InitReply::Commands { pids })
             }
             InitRequest::Restore { image, pid } => {
+                self.proxies.remove(*pid);
                 let wanted = Wanted { image: *image, pid: *pid };
                 self.restore(frame.value.number, wanted, Instant::now() + FREED_TIME)
             }
             InitRequest::Signal { pid, signal } => {
-                let result = nix::sys::signal::Signal::try_from(*signal)
-                    .and_then(|signal| kill(Pid::from_raw(*pid), signal));
-                Some(match result {
+                if *pid == -1 {
+                    // Every node gets this request, so proxies would deliver the signal twice.
+                    self.proxies.set(&[]);
+                }
+                Some(match sys::send_signal(*pid, *signal) {
                     Ok(()) => InitReply::Done { pid: 0 },
                     Err(errno) => spawn::failed(SpawnStep::Signal, errno),
                 })
+            }
+            InitRequest::SetProxies { processes } => {
+                self.proxies.set(processes);
+                Some(InitReply::Done { pid: 0 })
             }
         }
     }
@@ -274,11 +292,21 @@ impl Init {
                     if self.commands.remove(&pid) {
                         self.say(0, InitReply::Exited { pid, status });
                     }
+                    if let Some(received) = self.proxies.exited(pid, status) {
+                        self.forward(received);
+                    }
                 }
-                Child::Stopped(signal) => self.body_state(pid, Stop::Stopped(signal)),
+                Child::Stopped(signal) => match self.proxies.stopped(pid) {
+                    Some(received) => self.forward(received),
+                    None => self.body_state(pid, Stop::Stopped(signal)),
+                },
                 Child::Continued => self.body_state(pid, Stop::Continued),
             }
         }
+    }
+
+    fn forward(&mut self, Received { pid, signal }: Received) {
+        self.say(0, InitReply::Signalled { pid, signal });
     }
 
     fn body_state(&self, pid: i32, state: Stop) {
@@ -300,7 +328,12 @@ impl Init {
     fn say(&mut self, number: u64, what: InitReply) {
         let said = Numbered { number, what };
         let told = self.daemon.as_ref().is_some_and(|daemon| daemon.send(&said).is_ok());
-        if !told && matches!(said.what, InitReply::Exited { .. }) {
+        let is_kept = match said.what {
+            InitReply::Exited { .. } => true,
+            InitReply::Signalled { .. } => self.untold.len() < UNTOLD_SIGNALS_MAX,
+            _ => false,
+        };
+        if !told && is_kept {
             self.untold.push(said.what);
         }
     }

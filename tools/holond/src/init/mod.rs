@@ -2,13 +2,14 @@
 //!
 //! `holond` starts `holond job-init`, which creates the job's namespaces, becomes PID 1 in them,
 //! sets up the mounts, and then serves [`proto`] on a Unix socket. It starts commands, forks
-//! restore helpers with given PIDs, sends signals, reaps orphans, and keeps PID allocation within
-//! this node's range. It is single-threaded, so it can fork safely, and it survives a restart of
-//! the daemon.
+//! restore helpers with given PIDs, sends signals, reaps orphans, keeps proxies for processes on
+//! other nodes, and keeps PID allocation within this node's range. It is single-threaded, so it can
+//! fork safely, and it survives a restart of the daemon.
 
 mod cursor;
 mod main_loop;
 pub(crate) mod proto;
+mod proxies;
 mod setup;
 mod spawn;
 mod view;

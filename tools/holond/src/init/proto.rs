@@ -69,6 +69,26 @@ pub(crate) enum InitRequest {
         /// Signal number.
         signal: i32,
     },
+    /// Replaces the set of processes on other nodes for which the init keeps a proxy.
+    SetProxies {
+        /// The processes.
+        processes: Vec<Proxied>,
+    },
+}
+
+/// What a proxy shows of a process on another node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Proxied {
+    /// Its PID inside the job.
+    pub(crate) pid: i32,
+    /// Its real user ID, which decides who may signal it.
+    pub(crate) uid: u32,
+    /// Its real group ID.
+    pub(crate) gid: u32,
+    /// Its name, as in `/proc/PID/comm`.
+    pub(crate) name: String,
+    /// Its arguments, separated by spaces.
+    pub(crate) command: String,
 }
 
 /// A command to start, with the credentials to run it under.
@@ -114,6 +134,13 @@ pub(crate) enum InitReply {
         pid: i32,
         /// Its wait status as the kernel gives it.
         status: i32,
+    },
+    /// Notification: a proxy has received a signal for its process.
+    Signalled {
+        /// The PID of both.
+        pid: i32,
+        /// Signal number.
+        signal: i32,
     },
     /// Unasked: the last process of the job here is gone, or the first one came.
     Count {

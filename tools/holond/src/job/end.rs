@@ -39,6 +39,10 @@ pub(crate) fn on_init_event(jobs: &Arc<Jobs>, init: &InitHandle, news: InitEvent
                 tasks::spawn(move || main_ended(&jobs, job, pid, status));
             }
         }
+        InitEvent::Signalled(pid, signal) => {
+            let process = ProcessId { job, pid: pid.unsigned_abs() };
+            super::mirror::forward(jobs, process, signal);
+        }
         InitEvent::Count => {
             let is_finishing = |r: JobRecord| r.state == JobState::Finishing;
             if jobs.cluster.job(job).is_some_and(is_finishing) {
@@ -111,7 +115,6 @@ pub(crate) fn over(jobs: &Arc<Jobs>, job: u32, state: JobState, reason: Option<S
     // Before its init goes: a daemon that is started anew takes one without for lost.
     store::write(&jobs.cluster);
     forget_logged(jobs, job, restarts);
-    jobs.cluster.state().prepared.remove(&job);
     jobs.lost().retain(|(of, _)| *of != job);
     jobs.cluster.broadcast(ForgetJob { job, restarts });
     let cause = if record.oom_kills.is_empty() { "" } else { ", after running out of memory" };

@@ -47,6 +47,8 @@ pub(crate) struct InitHandle {
 pub(crate) enum InitEvent {
     /// A started command ended: PID inside, wait status.
     Exited(i32, i32),
+    /// A proxy has received a signal: PID inside, signal number.
+    Signalled(i32, i32),
     /// No process but the init is left, or the first one came.
     Count,
     /// The init itself is gone, and with it all processes of the job here.
@@ -127,6 +129,7 @@ impl InitHandle {
     fn take(&self, said: Numbered<InitReply>, news: &dyn Fn(&Self, InitEvent)) {
         match said.what {
             InitReply::Exited { pid, status } => news(self, InitEvent::Exited(pid, status)),
+            InitReply::Signalled { pid, signal } => news(self, InitEvent::Signalled(pid, signal)),
             InitReply::Count { empty } => {
                 self.empty.store(empty, Ordering::Release);
                 news(self, InitEvent::Count);

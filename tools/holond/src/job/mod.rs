@@ -10,6 +10,7 @@ pub(crate) mod inits;
 pub(crate) mod inventory;
 pub(crate) mod list;
 pub(crate) mod logs;
+pub(crate) mod mirror;
 pub(crate) mod oom;
 pub(crate) mod pids;
 mod quota;
@@ -40,6 +41,7 @@ pub(crate) struct Jobs {
     pub(crate) sessions: Sessions,
     pub(crate) restartables: Restartables,
     pub(crate) commands: Commands,
+    mirror: mirror::Mirror,
     lost: Mutex<BTreeSet<(u32, u32)>>,
     /// For how many more ticks the loads of all nodes are polled.
     active_ticks: AtomicU32,
@@ -54,10 +56,12 @@ impl Jobs {
             sessions: Sessions::new(cluster.node.life),
             restartables: Restartables::default(),
             commands: Commands::default(),
+            mirror: mirror::Mirror::default(),
             lost: Mutex::default(),
             active_ticks: AtomicU32::default(),
         });
         requests::register(&jobs);
+        mirror::register(&jobs);
         jobs
     }
 

@@ -253,7 +253,8 @@ fn set_cluster_env(jobs: &Jobs, spec: &mut RunSpec, record: &JobRecord) {
     }
     let own = load::measure().cpus;
     let state = jobs.cluster.state();
-    let open = state.up.iter().filter(|slot| !state.cordons.has(**slot));
+    let open =
+        state.up.iter().filter(|slot| !state.cordons.has(**slot) && !state.refuses_guests(**slot));
     let others: u32 = open.filter_map(|slot| state.loads.get(slot)).map(|it| it.cpus).sum();
     spec.env.retain(|entry| !entry.as_bytes().starts_with(b"HOLON_CPUS="));
     spec.env.push(Arg::Text(format!("HOLON_CPUS={}", own + others)));
@@ -279,9 +280,10 @@ fn spawn(
     match reply {
         InitReply::Done { pid } => Ok(pid.unsigned_abs()),
         InitReply::Failed { step, errno } => Err(spawn_error(spec, step, Errno::from_raw(errno))),
-        InitReply::Commands { .. } | InitReply::Exited { .. } | InitReply::Count { .. } => {
-            Err(cant("unexpected reply from the job's init"))
-        }
+        InitReply::Commands { .. }
+        | InitReply::Exited { .. }
+        | InitReply::Signalled { .. }
+        | InitReply::Count { .. } => Err(cant("unexpected reply from the job's init")),
     }
 }
 

@@ -240,6 +240,18 @@ impl Device {
         ioctl_record(self.as_fd(), uapi::BODY_STATE, &mut record).map(drop)
     }
 
+    /// Makes `/proc` report at least this CPU time for a surrogate or proxy.
+    pub(crate) fn show_cpu_time(
+        &self,
+        job: u32,
+        pid: i32,
+        user_ns: u64,
+        system_ns: u64,
+    ) -> Result<()> {
+        let mut record = uapi::ShowCpuTime { job, pid, user_ns, system_ns };
+        ioctl_record(self.as_fd(), uapi::SHOW_CPU_TIME, &mut record).map(drop)
+    }
+
     /// Binds the caller to an image.
     pub(crate) fn image_attach(&self, image: u64) -> Result<Image> {
         let mut record = uapi::ImageAttach { image, manifest_bytes: 0 };

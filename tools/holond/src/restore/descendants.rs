@@ -15,7 +15,8 @@ use nix::sys::wait::{waitid, waitpid, Id, WaitPidFlag, WaitStatus};
 use nix::unistd::{getpgrp, getsid, pipe, read, setpgid, setsid, write, ForkResult, Pid};
 use std::time::{Duration, Instant};
 
-/// How long a PID may still be that of a task which is ending; nobody but its parent is told.
+/// How long a PID may still be that of a proxy or of an exiting task. Only its parent is notified
+/// when it becomes free, so the helper has to poll.
 const FREED_TIME: Duration = Duration::from_secs(2);
 const FREED_LOOK: Duration = Duration::from_millis(2);
 
@@ -167,7 +168,10 @@ fn fork(pid: u32) -> nix::Result<ForkResult> {
     let end = Instant::now() + FREED_TIME;
     loop {
         match sys::fork_with_pid(pid.cast_signed()) {
-            Err(Errno::EEXIST) if Instant::now() < end => std::thread::sleep(FREED_LOOK),
+            Err(Errno::EEXIST) if Instant::now() < end => {
+                super::proxy::ask_to_yield(pid.cast_signed());
+                std::thread::sleep(FREED_LOOK);
+            }
             forked => return forked,
         }
     }

@@ -13,6 +13,7 @@ mod context;
 mod descendants;
 mod files;
 mod helper;
+pub(crate) mod proxy;
 mod rights;
 
 pub use helper::run_at_home;
