@@ -31,6 +31,8 @@ const PAGE_LEN: u64 = 4096;
 static ENDING: AtomicBool = AtomicBool::new(false);
 /// A bit for each origin node that was not notified of an exit because of the shutdown.
 static UNTOLD: AtomicU64 = AtomicU64::new(0);
+/// See [`uapi::GATE_NO_GUESTS`].
+static NO_GUESTS: AtomicBool = AtomicBool::new(false);
 const SIGKILL: i32 = 9;
 
 /// Whether this node is shutting down and killing its remaining processes.
@@ -70,7 +72,8 @@ impl Default for Why {
 pub(super) fn set(_file: &OpenFile, arg: u64) -> Result<u64> {
     let gate: uapi::Gate = take(arg)?;
     let flags = gate.flags & !uapi::GATE_ENDING;
-    let known = [0, uapi::GATE_CORDONED, uapi::GATE_CORDONED | uapi::GATE_LEAVING];
+    let known =
+        [0, uapi::GATE_CORDONED, uapi::GATE_CORDONED | uapi::GATE_LEAVING, uapi::GATE_NO_GUESTS];
     if !known.contains(&flags) || gate.reserved != 0 || gate.why.last() != Some(&0) {
         return Err(Errno::EINVAL);
     }
@@ -88,7 +91,10 @@ pub(super) fn set(_file: &OpenFile, arg: u64) -> Result<u64> {
     .ok_or(Errno::ENOTCONN)?;
     set_ending(gate.flags & uapi::GATE_ENDING != 0);
     proc.tables.lock().why = Why(gate.why);
+    let no_guests = flags == uapi::GATE_NO_GUESTS;
+    NO_GUESTS.store(no_guests, Ordering::Relaxed);
     rswap::set_gate(match (cordoned, flags & uapi::GATE_LEAVING != 0) {
+        _ if no_guests => Lends::Leaving,
         (false, _) => Lends::Open,
         (true, false) => Lends::Closed,
         (true, true) => Lends::Leaving,
@@ -104,6 +110,7 @@ pub(super) fn get(_file: &OpenFile, arg: u64) -> Result<u64> {
     let gate = with_mover(proc, |mover, _| mover.gate()).unwrap_or(Gate::OPEN);
     let record = uapi::Gate {
         flags: match (gate.cordoned, rswap::gate()) {
+            (false, _) if NO_GUESTS.load(Ordering::Relaxed) => uapi::GATE_NO_GUESTS,
             (false, _) => 0,
             (true, Lends::Leaving) => uapi::GATE_CORDONED | uapi::GATE_LEAVING,
             (true, Lends::Open | Lends::Closed) => uapi::GATE_CORDONED,
@@ -123,6 +130,13 @@ pub(super) fn admit(
 ) -> core::result::Result<(), Failure> {
     let record = proc.tables.lock().records.get(head).cloned();
     let surrogate = record.filter(|record| record.role() == Role::Surrogate);
+    if NO_GUESTS.load(Ordering::Relaxed) && surrogate.is_none() {
+        // An orphan of one of this node's jobs has no surrogate, but is no guest either.
+        let home = proc.tables.lock().jobs.get(head.job).map(|job| job.home).ok();
+        if home != net::own_slot() {
+            return Err(Failure::Cordoned);
+        }
+    }
     // A process that returns at once finds its surrogate still unmapping the old memory. That is
     // freed before the first page comes back, because the surrogate executes the restore helper.
     let freed = surrogate.as_ref().map_or(0, |record| record.task.own_pages());

@@ -34,5 +34,8 @@ pub const GATE_LEAVING: u32 = 2;
 /// than if the power had gone. [`GATE_GET`] does not tell it. When it is taken back, the sessions
 /// with those surrogates' nodes end, which tells them.
 pub const GATE_ENDING: u32 = 4;
+/// Only the processes of this node's own jobs and those that return are accepted, and pages held
+/// here are to leave. Not together with [`GATE_CORDONED`].
+pub const GATE_NO_GUESTS: u32 = 8;
 
 const _: () = assert!(size_of::<Gate>() == 128);

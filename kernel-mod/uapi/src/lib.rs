@@ -43,7 +43,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, print),
-            (9, 0xc855_f22c_1a9c_b881),
+            (9, 0x1189_f83f_c3b4_6b6c),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }

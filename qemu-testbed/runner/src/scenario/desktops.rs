@@ -83,6 +83,7 @@ fn owner_comes_and_goes(cluster: &Cluster) -> Result<()> {
     cluster.sees_up(2, cluster.len())?;
     let own = cluster.sh(2, &as_user("clusterctl run -- echo own job"))?;
     ensure!(own == "own job", "the owner's job printed: {own}");
+    own_orphan_returns(cluster)?;
 
     cluster.sh(2, "systemctl stop desktop-owner")?;
     has_guests(cluster, &[batch.job], true)?;
@@ -93,4 +94,18 @@ fn owner_comes_and_goes(cluster: &Cluster) -> Result<()> {
     let said = batch.finish()?;
     ensure!(said == "ready\ntask 1\ntask 2\ntask 3\ntask 4\nok", "the batch printed: {said}");
     Ok(())
+}
+
+/// A daemon that the owner's job has started on another node is no guest on the desktop, although
+/// it has no surrogate there.
+fn own_orphan_returns(cluster: &Cluster) -> Result<()> {
+    let script = "until [ -e orphan.go ]; do sleep 0.3; done; (sleep 9998 &); exec sleep 9997";
+    let job = cluster.run(2, &format!("--no-balance -- sh -c '{script}'"))?;
+    cluster.migrate(&cluster.find(2, job, "sh")?, 1)?;
+    cluster.sh(2, "touch /home/user/orphan.go")?;
+    let orphan = cluster.find(2, job, "sleep 9998")?;
+    cluster.find(2, job, "sleep 9997")?;
+    cluster.migrate(&orphan, 2)?;
+    cluster.sh(2, &format!("rm /home/user/orphan.go; clusterctl job kill {job} -s KILL"))?;
+    cluster.ended(2, job, SOON)
 }

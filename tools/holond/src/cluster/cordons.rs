@@ -17,10 +17,6 @@ use std::{fs, io};
 
 /// Stores this node's own cordon state, because all other nodes may be off when it starts.
 const FILE: &str = "cordon.json";
-/// The module refuses guests by means of its cordon. This value in place of the reason tells the
-/// next daemon that no administrator has set it.
-const NO_GUESTS: &str = "holon:no-guests";
-
 /// An update that cordons or uncordons a node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct CordonUpdate {
@@ -159,12 +155,11 @@ pub(crate) fn apply(cluster: &Arc<Cluster>, slot: u32, update: CordonUpdate) {
 pub(super) fn update_module(cluster: &Cluster) {
     let Some(device) = &cluster.node.device else { return };
     let _turn = cluster.admitting.lock().unwrap_or_else(PoisonError::into_inner);
-    let why = {
+    let (why, takes_guests) = {
         let state = cluster.state();
-        let no_guests = state.refusal.as_ref().map(|_| NO_GUESTS.to_owned());
-        state.cordons.why(cluster.node.own()).cloned().or(no_guests)
+        (state.cordons.why(cluster.node.own()).cloned(), state.refusal.is_none())
     };
-    if let Err(errno) = device.set_cordon(why.as_deref()) {
+    if let Err(errno) = device.set_cordon(why.as_deref(), takes_guests) {
         log::error!("cannot set the cordon state in the module: {errno}");
     }
 }
@@ -172,11 +167,11 @@ pub(super) fn update_module(cluster: &Cluster) {
 /// Restores this node's cordon state at startup, from the module and from disk.
 pub(crate) fn read_cordon(cluster: &Arc<Cluster>) {
     match cluster.node.device.as_ref().map(|device| device.cordon()) {
-        Some(Ok(Some(why))) if why != NO_GUESTS => {
+        Some(Ok(Some(why))) => {
             let update = CordonUpdate { revision: 0, reason: Some(why), is_passing: false };
             cluster.state().cordons.hear(cluster.node.own(), update);
         }
-        None | Some(Ok(_)) => {}
+        None | Some(Ok(None)) => {}
         Some(Err(errno)) => {
             log::error!("cannot read the cordon state from the module: {errno}");
         }

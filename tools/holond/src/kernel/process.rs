@@ -126,10 +126,11 @@ impl Device {
     }
 
     /// Cordons the node in its kernel, or no longer.
-    pub(crate) fn set_cordon(&self, why: Option<&str>) -> Result<()> {
+    pub(crate) fn set_cordon(&self, why: Option<&str>, takes_guests: bool) -> Result<()> {
         // Pages that such a node holds are to leave too: it is about to be switched off.
         let closed = gate_uapi::GATE_CORDONED | gate_uapi::GATE_LEAVING;
-        let flags = if why.is_some() { closed } else { 0 };
+        let uncordoned = if takes_guests { 0 } else { gate_uapi::GATE_NO_GUESTS };
+        let flags = if why.is_some() { closed } else { uncordoned };
         let why = name_field(why.unwrap_or_default());
         let mut gate = gate_uapi::Gate { flags, bodies_max: 0, reserved: 0, why };
         ioctl_record(self.as_fd(), gate_uapi::GATE_SET, &mut gate).map(drop)

@@ -236,13 +236,14 @@ fn check_target(
     }
     let known = migrator.node.device.as_ref().and_then(|device| device.process(process).ok());
     let comes_home = known.is_some_and(|it| it.role == ROLE_BODY && it.slot == to);
+    let is_guest = migrator.cluster.job(process.job).is_none_or(|job| job.home != to);
     let state = migrator.cluster.state();
     // What comes home is no new work. The target's kernel has the last word.
     match state.cordons.why(to) {
         Some(reason) if !comes_home => {
             refuse(format!("{name} is cordoned: {reason}"), Failure::Cordoned)
         }
-        None if !comes_home && state.refuses_guests(to) => {
+        None if is_guest && !comes_home && state.refuses_guests(to) => {
             refuse(format!("{name} takes no guests; see `clusterctl balance`"), Failure::Cordoned)
         }
         _ => Ok(()),
