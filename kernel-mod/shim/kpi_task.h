@@ -347,6 +347,8 @@ s64 kpi_bprm_args(struct linux_binprm *bprm, u8 *out, size_t len, u32 *argc, u32
 struct kpi_file *kpi_bprm_file(struct linux_binprm *bprm); /* no reference */
 bool kpi_bprm_is_helper(struct linux_binprm *bprm);
 bool kpi_bprm_gives_rights(struct linux_binprm *bprm); /* a set-id file that changes something */
+/* A binfmt_misc interpreter that is told more than its arguments and environment. */
+bool kpi_bprm_is_emulator(struct linux_binprm *bprm);
 bool kpi_bprm_is_compat(struct linux_binprm *bprm); /* a 32-bit ELF file */
 bool kpi_bprm_has_caps(struct linux_binprm *bprm); /* a file with capabilities of its own */
 /* A security module is to treat the new program otherwise than init. */

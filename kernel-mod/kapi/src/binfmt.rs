@@ -96,6 +96,12 @@ impl Bprm<'_> {
         unsafe { raw::kpi_bprm_is_named(self.0.as_ptr()) }
     }
 
+    /// Whether it is a `binfmt_misc` interpreter that gets a descriptor or a flag from the kernel.
+    pub fn is_emulator(&self) -> bool {
+        // SAFETY: a live exec.
+        unsafe { raw::kpi_bprm_is_emulator(self.0.as_ptr()) }
+    }
+
     /// The file that is executed.
     pub fn file(&self) -> Result<FileRef> {
         // SAFETY: a live exec, which holds its file; we take a reference of our own.

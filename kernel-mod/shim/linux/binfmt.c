@@ -71,6 +71,11 @@ bool kpi_bprm_is_helper(struct linux_binprm *bprm)
 	return holon_is_helper(file_inode(bprm->file));
 }
 
+bool kpi_bprm_is_emulator(struct linux_binprm *bprm)
+{
+	return bprm->have_execfd || (bprm->interp_flags & BINPRM_FLAGS_PRESERVE_ARGV0);
+}
+
 bool kpi_bprm_is_compat(struct linux_binprm *bprm)
 {
 	return bprm->buf[EI_CLASS] != ELFCLASS64;

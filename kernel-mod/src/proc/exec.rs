@@ -304,6 +304,9 @@ fn keep(own: &Own, bprm: &Bprm<'_>, chosen: &Chosen, path: Vec<u8>) -> Result<Ke
     if !chosen.gives_rights && bprm.is_confined(&chosen.init) {
         return Err(stays(chosen, Reason::Confined));
     }
+    if bprm.is_emulator() {
+        return Err(stays(chosen, "binfmt_misc passes it more than an execve can"));
+    }
     // File capabilities have no effect on holonfs.
     if !chosen.gives_rights && bprm.has_capabilities() {
         return Err(stays(chosen, "the file has capabilities"));
@@ -392,6 +395,8 @@ fn become_surrogate(
     let personality =
         leaving.kept.as_ref().map_or(0, |kept| kept.outline.facts.attributes.personality);
     bprm.begin(personality)?;
+    // The previous program has handled these, so they must not mark later signals.
+    leaving.task.forget_group_signals();
     let epoch =
         leaving.out.lock().as_ref().and_then(|out| Some(out.manifests.first()?.subject.epoch));
     let epoch = epoch.ok_or(Errno::EIO)?;

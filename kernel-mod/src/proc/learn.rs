@@ -127,6 +127,9 @@ pub(super) fn begin(tables: &mut Tables, process: GlobalPid, pair: Pair) -> Opti
     }
     let pages =
         tables.jobs.get(process.job).ok()?.history.learned(pair, &tables.learning.thresholds);
+    // A placed program starts with a resource usage of zero, which must be close to the truth.
+    let is_fresh = before.cpu_ns <= tables.learning.thresholds.cpu_time.as_ns() / 4;
+    let pages = pages.filter(|_| is_fresh);
     tables.watch(process, &task).ok()?;
     let run = Run { pair, before, is_learned: pages.is_some(), target: None };
     tables.learning.runs.insert(process, run).ok()?;

@@ -1,5 +1,6 @@
 //! The main sequence of a restore helper, from reading the manifest to the final exec.
 
+use super::program::Program;
 use super::{context, descendants, files, rights};
 use crate::host::sys;
 use crate::kernel::process::Image;
@@ -84,12 +85,13 @@ fn become_process(device: &mut Device, image: u64, place: Place) -> Result<Infal
     match &manifest.body {
         Body::Live(_) => exec_image(&image, manifest).map_err(failed_at(Step::Exec)),
         Body::Exec(exec) => {
+            let program = Program::open(exec).map_err(failed_at(Step::Exec))?;
             match device.exec_go(image.id) {
                 Ok(()) => {}
                 Err(Errno::ECANCELED) => std::process::exit(0),
                 Err(errno) => return Err(failed_at(Step::Exec)(errno)),
             }
-            exec_program(exec)
+            exec_program(exec, &program)
         }
     }
 }
@@ -126,21 +128,14 @@ fn exec_image(image: &Image, manifest: &Manifest) -> nix::Result<Infallible> {
 }
 
 /// Execs a program that was placed here. From here on a failure is the program's own.
-fn exec_program(exec: &ckpt::object::exec::Exec) -> ! {
+fn exec_program(exec: &ckpt::object::exec::Exec, program: &Program) -> ! {
     let strings = |list: &[ckpt::Bytes]| -> Vec<CString> {
         list.iter().filter_map(|s| CString::new(s.as_slice()).ok()).collect()
     };
     let (argv, envp) = (strings(&exec.argv), strings(&exec.envp));
-    let path = if exec.name.is_empty() { &exec.path } else { &exec.name };
-    let errno = match CString::new(path.as_slice()) {
-        Err(_) => Errno::EINVAL,
-        Ok(path) => match context::set_signals(exec.blocked, exec.ignored) {
-            Err(errno) => errno,
-            Ok(()) => {
-                let Err(errno) = nix::unistd::execve(&path, &argv, &envp);
-                errno
-            }
-        },
+    let errno = match context::set_signals(exec.blocked, exec.ignored) {
+        Err(errno) => errno,
+        Ok(()) => program.exec(&argv, &envp),
     };
     std::process::exit(if errno == Errno::ENOENT { 127 } else { 126 })
 }

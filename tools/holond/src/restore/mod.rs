@@ -13,6 +13,7 @@ mod context;
 mod descendants;
 mod files;
 mod helper;
+mod program;
 pub(crate) mod proxy;
 mod rights;
 
