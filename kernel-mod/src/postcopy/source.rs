@@ -101,11 +101,11 @@ impl Sources {
     }
 
     /// Passes the swappable spaces to `take`. The evictor calls this, and the holder of the lock may
-    /// be waiting for the evictor in an allocation, so a contended call passes nothing.
-    pub(super) fn each_swappable(&self, take: impl FnMut(Process)) {
-        if let Some(spaces) = self.spaces.try_lock() {
-            spaces.iter().filter_map(|(_, space)| space.swappable.clone()).for_each(take);
-        }
+    /// be waiting for the evictor in an allocation, so a contended call fails with `EAGAIN`.
+    pub(super) fn each_swappable(&self, take: impl FnMut(Process)) -> Result {
+        let spaces = self.spaces.try_lock().ok_or(Errno::EAGAIN)?;
+        spaces.iter().filter_map(|(_, space)| space.swappable.clone()).for_each(take);
+        Ok(())
     }
 
     /// A space that is kept.

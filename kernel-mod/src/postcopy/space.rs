@@ -51,10 +51,10 @@ pub(crate) fn create_source(
 /// No task that remote swap would look at uses these address spaces. They must stay evictable all
 /// the same: serving a page that is swapped to a third node brings it back here, where it remains
 /// until the target has all pages. Otherwise a move would exhaust the memory of its source.
-pub(crate) fn each_swappable_source(take: impl FnMut(Process)) {
-    if let Ok(postcopy) = get() {
-        postcopy.sources.each_swappable(take);
-    }
+///
+/// Fails with `EAGAIN` if the list cannot be read without waiting.
+pub(crate) fn each_swappable_source(take: impl FnMut(Process)) -> Result {
+    get().map_or(Ok(()), |postcopy| postcopy.sources.each_swappable(take))
 }
 
 /// The process is frozen for good, as far as this space is concerned: its pages are final.

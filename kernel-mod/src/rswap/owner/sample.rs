@@ -153,8 +153,10 @@ impl Sampler {
     /// Looks at all processes once.
     #[inline(never)]
     pub(super) fn round(&mut self) {
-        if let Err(errno) = self.watch() {
-            log::warn!("cannot scan all processes for cold pages: {errno}");
+        match self.watch() {
+            // After a failure the list keeps all its entries, and the next round tries again.
+            Ok(()) | Err(Errno::EAGAIN) => {}
+            Err(errno) => log::warn!("cannot scan all processes for cold pages: {errno}"),
         }
         self.found = ByNode::new();
         for at in 0..self.watched.len() {

@@ -49,8 +49,7 @@ impl Watch {
             }
         };
         processes.each(&mut offer)?;
-        crate::postcopy::space::each_swappable_source(offer);
-        Ok(())
+        crate::postcopy::space::each_swappable_source(offer)
     }
 }
 
