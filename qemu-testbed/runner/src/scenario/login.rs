@@ -7,7 +7,9 @@ use super::{long, Scenario};
 use crate::place;
 
 pub(super) const ALL: &[Scenario] = &[
-    long("balance-login-batch", |cluster| play(cluster, "batch")),
+    long("balance-login-batch", |cluster| {
+        super::balance::forget_failures(cluster).and_then(|()| play(cluster, "batch"))
+    }),
     long("balance-login-streams", |cluster| play(cluster, "streams")),
     long("balance-login-terminal", |cluster| play(cluster, "terminal")),
     long("balance-login-no-daemon", |cluster| play(cluster, "no_daemon")),

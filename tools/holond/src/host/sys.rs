@@ -145,6 +145,12 @@ pub(crate) fn send_signal(pid: i32, signal: i32) -> nix::Result<()> {
     Errno::result(unsafe { libc::kill(pid, signal) }).map(drop)
 }
 
+/// Sends a signal to the first thread of a process.
+pub(crate) fn signal_main_thread(pid: i32, signal: i32) -> nix::Result<()> {
+    // SAFETY: takes numbers only.
+    Errno::result(unsafe { libc::syscall(libc::SYS_tgkill, pid, pid, signal) }).map(drop)
+}
+
 /// Sends a signal with a value.
 pub(crate) fn queue_signal(pid: i32, signal: i32, value: usize) -> nix::Result<()> {
     let value = libc::sigval { sival_ptr: std::ptr::without_provenance_mut(value) };

@@ -111,7 +111,8 @@ impl Proxies {
     /// Handles the stop of a child of the init. A proxy is continued at once, so that it can yield.
     pub(super) fn stopped(&self, pid: i32) -> Option<Received> {
         self.running.get(&pid)?;
-        let _ = kill(Pid::from_raw(pid), Signal::SIGCONT);
+        // Sent to the process, this signal would merge with a user's own `SIGCONT`.
+        let _ = sys::signal_main_thread(pid, libc::SIGCONT);
         Some(Received { pid, signal: libc::SIGSTOP })
     }
 

@@ -7,13 +7,14 @@
 
 use super::{inventory, Jobs};
 use crate::host::{proc_status, tasks};
-use crate::init::proto::{InitRequest, Proxied};
-use crate::rpc::{request, QUERY_TIME};
+use crate::init::proto::{InitReply, InitRequest, Proxied};
+use crate::rpc::{request, CallError, QUERY_TIME};
 use holon_api::{arg, ApiError, Code, ProcessId, ProcessState};
 use holon_uapi::proc::{ProcInfo, ROLE_SURROGATE};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 /// The most processes of one job that a node describes.
 const PROCESSES_MAX: usize = 512;
@@ -21,21 +22,35 @@ const PROCESSES_MAX: usize = 512;
 const COMMAND_LEN_MAX: usize = 1024;
 /// The most signals that wait to be forwarded.
 const SIGNALS_MAX: usize = 4096;
+/// How long a process that no node has is looked for, since it may be in the middle of a move.
+const MOVE_TIME: Duration = Duration::from_millis(500);
+/// How long a signal is retried while the daemon of some node cannot be reached.
+const RESTART_TIME: Duration = Duration::from_secs(15);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Describes the processes that a job has on the receiver.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct DescribeProcesses {
     job: u32,
 }
-request!(DescribeProcesses => Vec<Described>);
+request!(DescribeProcesses => Description);
 
-/// Signals one process on the receiver. The home's kernel has checked the sender's permission.
+/// What a job has on one node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Description {
+    processes: Vec<Described>,
+    /// The slots of the nodes to which its processes have moved on from there.
+    onward: BTreeSet<u32>,
+}
+
+/// Signals a process if it runs on the receiver, and replies whether it does. The home's kernel has
+/// checked the sender's permission.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct SignalProcess {
     process: ProcessId,
     signal: i32,
 }
-request!(SignalProcess => ());
+request!(SignalProcess => bool);
 
 /// A process on another node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -61,14 +76,26 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// Adds the handlers of this file.
 pub(super) fn register(jobs: &Arc<Jobs>) {
     let handlers = &jobs.cluster.handlers;
-    handlers.add(jobs, |jobs, DescribeProcesses { job }, _| Ok(describe(jobs, job)));
-    handlers.add(jobs, |jobs, SignalProcess { process, signal }, _| {
-        // `kill` gives other meanings to the numbers below 2.
-        let pid = i32::try_from(process.pid).ok().filter(|pid| *pid > 1);
-        let Some((pid, init)) = pid.zip(jobs.inits.get(process.job)) else { return Ok(()) };
-        let sent = init.call(&InitRequest::Signal { pid, signal }, &[], jobs.node.time(QUERY_TIME));
-        sent.map(drop).map_err(|error| ApiError::new(Code::Failure, "cannot send a signal", error))
+    handlers.add(jobs, |jobs, DescribeProcesses { job }, _| {
+        let known = jobs.node.device.as_ref().and_then(|device| device.processes().ok());
+        let onward = surrogates(&known.unwrap_or_default(), job).into_values().collect();
+        Ok(Description { processes: describe(jobs, job), onward })
     });
+    handlers.add(jobs, |jobs, SignalProcess { process, signal }, _| {
+        let is_here = inventory::numbered_rows(jobs).values().any(|row| row.id == process);
+        let Some(init) = jobs.inits.get(process.job).filter(|_| is_here) else { return Ok(false) };
+        let request = InitRequest::Signal { pid: process.pid.cast_signed(), signal };
+        match init.call(&request, &[], jobs.node.time(QUERY_TIME)) {
+            Ok(reply) => Ok(matches!(reply, InitReply::Done { .. })),
+            Err(error) => Err(ApiError::new(Code::Failure, "cannot send a signal", error)),
+        }
+    });
+}
+
+/// For each surrogate of a job, the slot of the node to which its process has moved.
+fn surrogates(known: &[ProcInfo], job: u32) -> BTreeMap<i32, u32> {
+    let is_surrogate = |it: &&ProcInfo| it.job == job && it.role == ROLE_SURROGATE;
+    known.iter().filter(is_surrogate).map(|it| (it.pid, it.slot)).collect()
 }
 
 fn describe(jobs: &Jobs, job: u32) -> Vec<Described> {
@@ -103,12 +130,10 @@ pub(crate) fn tick(jobs: &Arc<Jobs>) {
     let Some(device) = jobs.node.device.as_ref().filter(|_| !ours.is_empty()) else { return };
     let Ok(known) = device.processes() else { return };
     for job in ours {
-        let is_surrogate = |it: &&ProcInfo| it.job == job && it.role == ROLE_SURROGATE;
-        update(jobs, job, &known.iter().filter(is_surrogate).map(|it| (it.pid, it.slot)).collect());
+        update(jobs, job, &surrogates(&known, job));
     }
 }
 
-/// `surrogates` has the slot of the node to which each surrogate's process has moved.
 fn update(jobs: &Arc<Jobs>, job: u32, surrogates: &BTreeMap<i32, u32>) {
     let (Some(init), Some(device)) = (jobs.inits.get(job), &jobs.node.device) else { return };
     // Without an entry, an earlier daemon may have left proxies.
@@ -118,15 +143,19 @@ fn update(jobs: &Arc<Jobs>, job: u32, surrogates: &BTreeMap<i32, u32>) {
     }
     let before = before.unwrap_or_default();
     // Orphans stay on a node after the surrogate of their tree has exited.
-    let slots: BTreeSet<u32> = surrogates.values().chain(before.values()).copied().collect();
-    let is_peer = |slot: &u32| *slot != jobs.node.own() && jobs.cluster.is_up(*slot);
-    let slots: Vec<u32> = slots.into_iter().filter(is_peer).collect();
-    let (mut seen, mut all) = (BTreeMap::new(), Vec::new());
-    for (slot, reply) in jobs.cluster.call_each(&slots, &DescribeProcesses { job }, QUERY_TIME) {
-        // The processes of a slow node must not seem to have exited.
-        let Ok(described) = reply else { return };
-        seen.extend(described.iter().map(|it| (it.identity.pid, slot)));
-        all.extend(described);
+    let mut slots: BTreeSet<u32> = surrogates.values().chain(before.values()).copied().collect();
+    let (mut asked, mut seen, mut all) =
+        (BTreeSet::from([jobs.node.own()]), BTreeMap::new(), Vec::new());
+    while !slots.is_empty() {
+        let is_due = |slot: &u32| asked.insert(*slot) && jobs.cluster.is_up(*slot);
+        let due: Vec<u32> = std::mem::take(&mut slots).into_iter().filter(is_due).collect();
+        for (slot, reply) in jobs.cluster.call_each(&due, &DescribeProcesses { job }, QUERY_TIME) {
+            // The processes of a slow node must not seem to have exited.
+            let Ok(Description { processes, onward }) = reply else { return };
+            seen.extend(processes.iter().map(|it| (it.identity.pid, slot)));
+            all.extend(processes);
+            slots.extend(onward);
+        }
     }
     lock(&jobs.mirror.seen).insert(job, seen);
     let request = InitRequest::SetProxies { processes: to_proxy(&all, &before, surrogates) };
@@ -175,21 +204,30 @@ fn send_queued(jobs: &Arc<Jobs>) {
     }
 }
 
-/// The process may have moved since it was last seen, so the nodes are asked where it is.
+/// Tries the node on which the process was last seen, and then each of the others. A request that
+/// times out may have been carried out, so only `SIGKILL` is repeated after that.
 fn send(jobs: &Arc<Jobs>, request: &SignalProcess) {
     let SignalProcess { process, signal } = *request;
-    let (pid, describe) = (process.pid.cast_signed(), DescribeProcesses { job: process.job });
-    let has_it = |(slot, reply): (u32, Result<Vec<Described>, _>)| {
-        reply.is_ok_and(|all| all.iter().any(|it| it.identity.pid == pid)).then_some(slot)
-    };
-    let ask = |slots: &[u32]| {
-        jobs.cluster.call_each(slots, &describe, QUERY_TIME).into_iter().find_map(has_it)
-    };
+    let (pid, began) = (process.pid.cast_signed(), Instant::now());
     let last = lock(&jobs.mirror.seen).get(&process.job).and_then(|seen| seen.get(&pid).copied());
-    let Some(slot) = ask(last.as_slice()).or_else(|| ask(&jobs.cluster.all_up())) else { return };
-    if let Err(error) = jobs.cluster.call(slot, request, QUERY_TIME) {
-        let node = jobs.node.config.name(slot);
-        log::warn!("cannot forward signal {signal} for {process} to {node}: {error:?}");
+    loop {
+        let mut limit = MOVE_TIME;
+        let mut slots = jobs.cluster.all_up();
+        slots.sort_by_key(|slot| Some(*slot) != last);
+        for slot in slots {
+            match jobs.cluster.call(slot, request, QUERY_TIME) {
+                Ok(true) => return,
+                Ok(false) | Err(CallError::Down) => {}
+                Err(CallError::TimedOut) if signal != libc::SIGKILL && Some(slot) == last => {
+                    return log::warn!("signal {signal} for {process} may not have arrived");
+                }
+                Err(_) => limit = RESTART_TIME,
+            }
+        }
+        if began.elapsed() > jobs.node.time(limit) {
+            return log::info!("dropped signal {signal} for {process}: no node has that process");
+        }
+        std::thread::sleep(RETRY_PAUSE);
     }
 }
 
