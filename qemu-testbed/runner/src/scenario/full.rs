@@ -87,14 +87,16 @@ pub(crate) fn nowhere(cluster: &mut Cluster) -> Result<()> {
 /// A process moves off a node without free memory while most of its pages are on a third node.
 /// Those pages travel through the source, which must evict them again instead of killing processes.
 pub(crate) fn moved_off(cluster: &mut Cluster) -> Result<()> {
-    const PROGRAM_MIB: u64 = 160;
-    const EVICTED_MIB: u64 = 110;
+    const PROGRAM_MIB: u64 = 128;
+    const EVICTED_MIB: u64 = 88;
     lend_on(cluster, &[3])?;
     cluster.sh(3, &format!("echo {} >{SWAP}/lend_max_mb", 2 * PROGRAM_MIB))?;
     let swapped = Swapped::begin_of(cluster, "/home/user/moved-off.out", PROGRAM_MIB)?;
     let kills = cluster.sh(1, KILLS)?;
     // Files in RAM cannot be evicted, so they displace the program.
     cluster.sh(1, "mount --mkdir -t tmpfs -o size=100% ballast /run/ballast")?;
+    let available = "$(awk '$1 == \"MemAvailable:\" { print $2 }' /proc/meminfo)";
+    cluster.sh(1, &format!("fallocate -l {available}K /run/ballast/first"))?;
     let moved = eventually("the program's pages to be evicted", SOON * 3, || {
         cluster.sh(1, "fallocate -l 16M $(mktemp /run/ballast/XXXXXX)")?;
         Ok((cluster.memory(3, 1)?.swapped_bytes >= EVICTED_MIB << 20).then_some(()))

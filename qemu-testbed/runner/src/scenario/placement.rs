@@ -12,7 +12,8 @@ pub(super) const ALL: &[Scenario] =
 
 /// A task that appends its name to `marks` and computes for `CPU_TIME` seconds. If the link `hold`
 /// exists when it starts, it goes on until that changes. It is no shell script, because a shell
-/// asks for its parent's PID when it starts, and would return home for that.
+/// asks for its parent's PID when it starts, and would return home for that. It calls
+/// `getrusage` (98) because `times` needs the home too.
 const TASK: &str = r#"
 my ($name) = @ARGV;
 my $round = readlink "hold";
@@ -20,7 +21,13 @@ open my $marks, ">>", "marks" or die "failed: $!";
 print $marks "$name $round\n";
 close $marks;
 my $parent = $name =~ /^ask/ ? " of " . readlink("/proc/" . getppid . "/exe") =~ s|.*/||r : "";
-until ((times)[0] > CPU_TIME && !($round && readlink("hold") eq $round)) { $x++ for 1 .. 50000 }
+sub cpu_time {
+    my $usage = "\0" x 144;
+    syscall(98, 0, $usage);
+    my ($seconds, $micros) = unpack "qq", $usage;
+    return $seconds + $micros / 1e6;
+}
+until (cpu_time() > CPU_TIME && !($round && readlink("hold") eq $round)) { $x++ for 1 .. 50000 }
 print "task $name$parent\n" unless $name =~ /^quiet/;
 "#;
 
