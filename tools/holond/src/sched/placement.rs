@@ -70,7 +70,8 @@ fn thresholds(node: &Node) -> Thresholds {
     Thresholds {
         cpu_time: time::Duration::from_ms(100).times(factor),
         round_trip: time::Duration::from_us(200).times(factor),
-        runs: 3,
+        // An empty list turns all placement off.
+        runs: if node.config.place.is_empty() { 0 } else { 3 },
     }
 }
 
