@@ -100,8 +100,8 @@ impl Sources {
         Ok(SpaceId(id))
     }
 
-    /// Passes the swappable spaces to `take`. The evictor calls this, and the holder of the lock may
-    /// be waiting for the evictor in an allocation, so a contended call fails with `EAGAIN`.
+    /// Passes the swappable spaces to `take`. The evictor calls this, and the holder of the lock
+    /// may be waiting for the evictor in an allocation, so a contended call fails with `EAGAIN`.
     pub(super) fn each_swappable(&self, take: impl FnMut(Process)) -> Result {
         let spaces = self.spaces.try_lock().ok_or(Errno::EAGAIN)?;
         spaces.iter().filter_map(|(_, space)| space.swappable.clone()).for_each(take);

@@ -75,8 +75,8 @@ pub(super) fn exit(own: &Own, status: i32, usage: &Usage) {
     own.exit(status);
 }
 
-/// The ioctl `SHOW_CPU_TIME`. It only raises what is reported, and a process never has less CPU time
-/// than it had before, so a call that comes after the process has returned is harmless.
+/// The ioctl `SHOW_CPU_TIME`. It only raises what is reported, and a process never has less CPU
+/// time than it had before, so a call that comes after the process has returned is harmless.
 pub(super) fn show_cpu_time(_file: &OpenFile, arg: u64) -> Result<u64> {
     let call: ShowCpuTime = take(arg)?;
     let tables = super::state::get()?.tables.lock();
