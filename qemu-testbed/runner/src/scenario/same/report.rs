@@ -207,7 +207,7 @@ fn differences<'a>(before: &'a Report, now: &'a Report) -> impl Iterator<Item = 
 fn unknown_options(cluster: &Cluster, report: &Report) -> Result<Vec<String>> {
     let defined = cluster.sh(
         1,
-        "cd /lib/modules/$(uname -r) && { cd source || cd build; } && \
+        "{ cd /lib/modules/$(uname -r)/source || cd /usr/src/linux-headers-$(uname -r); } && \
          grep -hE '^#define\\s+(PR|ARCH)_' \
          include/uapi/linux/prctl.h arch/x86/include/uapi/asm/prctl.h",
     )?;
