@@ -15,6 +15,7 @@ import sys
 import termios
 import time
 from pathlib import Path
+from typing import Any
 
 SHELL = "/usr/lib/holon/bash"
 WORK = Path("/home/user/login-test")
@@ -26,7 +27,7 @@ OPTIONS = shlex.split(
 TARGET = "user@127.0.0.1"
 SSH = ["ssh", *OPTIONS, TARGET]
 LIMIT = 120
-PIPES = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+PIPES: dict[str, Any] = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
 
 
 def sh(line):
@@ -113,7 +114,7 @@ def streams():
     same(login("kill -TERM $$"), (255, b"", b""))
     (WORK / "sent").write_bytes(data)
     for protocol, name in (("-O", "by-scp"), ("-s", "by-sftp")):
-        copy = ["scp", protocol, *OPTIONS, WORK / "sent", f"{TARGET}:{WORK / name}"]
+        copy = ["scp", protocol, *OPTIONS, f"{WORK}/sent", f"{TARGET}:{WORK / name}"]
         subprocess.run(copy, check=True, timeout=LIMIT)
         same((WORK / name).read_bytes(), data)
     same(login("sleep 9001 </dev/null >/dev/null 2>&1 &"), (0, b"", b""))
@@ -213,6 +214,7 @@ def plain_login(reason):
 def no_daemon():
     """Without the daemon, a login in progress continues, and a new one gets the plain shell."""
     client = subprocess.Popen([*SSH, "cat /proc/1/comm; cat; exit 7"], bufsize=0, **PIPES)
+    assert client.stdout
     same(client.stdout.readline(), b"holon-init\n")
     sh("systemctl kill --kill-whom=main -s STOP holond")
     try:
