@@ -1,5 +1,7 @@
 //! Checks that no guest kernel has printed a warning, and that the module has leaked nothing.
 
+use std::time::Duration;
+
 use anyhow::{bail, Result};
 
 use super::cluster::Cluster;
@@ -52,13 +54,18 @@ pub(crate) fn clean(cluster: &mut Cluster) -> Result<()> {
     consoles(cluster)
 }
 
+/// A guest whose kernel panics never ends the command, and no watchdog covers this check.
+const UNLOAD_MAX: Duration = Duration::from_secs(240);
+
 fn unload(cluster: &mut Cluster, node: usize) -> Result<()> {
     let line = "systemctl stop holond && cat /proc/sys/holon/held && rmmod holon && \
                 ! test -e /dev/holon && ! test -e /proc/sys/holon";
-    let output = cluster.capture(node, line)?;
+    let output = cluster.capture_within(node, line, UNLOAD_MAX)?;
     if output.status.success() {
         return Ok(());
     }
+    // A guest that has panicked would not answer the next command either.
+    consoles(cluster)?;
     // For the report: the module's reference count, remaining processes, and users of the device.
     let users = cluster.capture(
         node,
