@@ -75,6 +75,7 @@ fn ensure_of(root: root::Root, prepare: fn(&root::Root) -> Result<()>) -> Result
     let mut key = Key::default();
     key.add(VERSION).add(&root.key).add(&root.kernel);
     key.add_tree(&recipe.join("overlay"))?.add_tree(&recipe.join("init"))?;
+    key.add_tree(&recipe.join(initramfs::STALE_INT3))?;
     let key = key.add_tree(&public_key)?.finish();
     let dir = place::cache()?.join(format!("image-{key}"));
     let image = Image { dir, key, root };

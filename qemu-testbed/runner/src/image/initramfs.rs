@@ -1,5 +1,5 @@
-//! A small initramfs: busybox, the modules for the root disk, and an init of our own. The
-//! distribution's would take most of the boot time under emulation.
+//! A small initramfs: busybox, the modules for the root disk, a workaround for the emulator, and an
+//! init of our own. The distribution's would take most of the boot time under emulation.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -11,10 +11,12 @@ use anyhow::{bail, Context, Result};
 
 use super::cpio::Archive;
 use super::root::Root;
-use crate::place;
+use crate::{place, process};
 
 /// What finds and mounts the root disk; what these depend on is added.
 const MODULES: &[&str] = &["virtio_pci", "virtio_blk", "ext4"];
+/// The directory in the recipe with the module that recovers from stale breakpoints.
+pub(super) const STALE_INT3: &str = "stale-int3";
 
 /// Writes the initramfs for a root.
 pub(crate) fn write(root: &Root, path: &Path) -> Result<()> {
@@ -29,7 +31,9 @@ pub(crate) fn write(root: &Root, path: &Path) -> Result<()> {
     let busybox = root.path.join("usr/bin/busybox");
     archive.file("bin/busybox", &fs::read(&busybox).context("busybox-static in the root")?)?;
     archive.file("init", &fs::read(place::recipe().join("init"))?)?;
-    let mut order = String::new();
+    // It is loaded first, because loading the others patches kernel text.
+    archive.file("modules/stale_int3.ko", &build_stale_int3(root)?)?;
+    let mut order = "stale_int3.ko\n".to_owned();
     for module in &modules {
         let name = name(module);
         archive.file(&format!("modules/{name}.ko"), &read_module(&library.join(module))?)?;
@@ -38,6 +42,24 @@ pub(crate) fn write(root: &Root, path: &Path) -> Result<()> {
     archive.file("modules/order", order.as_bytes())?;
     archive.finish()?;
     Ok(())
+}
+
+/// Compiles the module in the root, which has its kernel's headers.
+fn build_stale_int3(root: &Root) -> Result<Vec<u8>> {
+    let inside = format!("tmp/{STALE_INT3}");
+    let dir = root.path.join(&inside);
+    let source = place::recipe().join(STALE_INT3);
+    process::output(Command::new("cp").arg("-rT").arg(source).arg(&dir))?;
+    // objtool reads /proc.
+    let enter = r#"mount -t proc proc "$0/proc"; exec chroot "$0" "$@""#;
+    let mut make = Command::new("unshare");
+    make.args(["--mount", "--propagation", "private", "sh", "-ec", enter]).arg(&root.path);
+    make.args(["env", "-i", "PATH=/usr/sbin:/usr/bin", "make", "-C"]);
+    make.arg(format!("/usr/lib/modules/{}/build", root.kernel)).arg(format!("M=/{inside}"));
+    process::output(&mut make)?;
+    let module = fs::read(dir.join("stale_int3.ko"))?;
+    fs::remove_dir_all(dir)?;
+    Ok(module)
 }
 
 /// The files to load, dependencies first. What is not listed is built in.

@@ -5,9 +5,10 @@
 //! multi-threaded TCG, another virtual CPU can keep executing a stale translation that still
 //! contains the breakpoint. The kernel no longer expects it and panics with `Oops: int3`.
 //!
-//! Single-threaded TCG would avoid that, but would also hide the races that the scenarios look for,
-//! so such a boot is repeated instead. No other panic is retried, and neither is this one once
-//! Holon is loaded: a retry must never hide a bug in the module.
+//! Single-threaded TCG would avoid that, but would also hide the races that the scenarios look for.
+//! The module in `guest/stale-int3` recovers from it, and a boot that panics before that module is
+//! loaded is repeated. No other panic is retried, and neither is this one once Holon is loaded: a
+//! retry must never hide a bug in the module.
 
 use std::fmt;
 use std::fs::{self, File};
