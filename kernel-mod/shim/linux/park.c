@@ -7,7 +7,9 @@
 #include <linux/sched/task_stack.h>
 #include <linux/slab.h>
 #include <linux/task_work.h>
+#include <linux/uaccess.h>
 #include <linux/workqueue.h>
+#include <asm/sigframe.h>
 #include <asm/syscall.h>
 #include <asm/vdso.h>
 
@@ -20,6 +22,10 @@
  */
 #define VDSO_TRIES_MAX 1000
 #define VDSO_PAUSE_NS(tries) ((20 + (tries)) * NSEC_PER_USEC)
+/* A signal handler need never return, so it gets only about 90 ms. */
+#define HANDLER_TRIES_MAX 400
+/* How far above the stack pointer a signal frame is looked for. */
+#define HANDLER_STACK_MAX (2 * PAGE_SIZE)
 
 struct park {
 	struct callback_head work;
@@ -40,20 +46,62 @@ static void park_free(struct park *park)
 	kfree(park);
 }
 
+static bool is_vdso_address(unsigned long ip)
+{
+	const struct mm_struct *mm = current->mm;
+
+	return ip - (unsigned long)mm->context.vdso < mm->context.vdso_image->size;
+}
+
+/*
+ * Whether the caller runs a signal handler that will return into the vDSO. The kernel records
+ * signal frames only on the user's stack, where old ones remain too. A frame counts if a signal is
+ * blocked now that was not when it was built. A wrong guess only delays the freeze.
+ */
+static bool handler_returns_to_vdso(unsigned long sp)
+{
+	/* Frames begin 8 bytes below a multiple of 16. The return has already popped those 8. */
+	const unsigned long first = round_down(sp, 16) - 8, blocked = current->blocked.sig[0];
+
+	if (!blocked)
+		return false;
+	for (unsigned long offset = 0; offset < HANDLER_STACK_MAX; offset += 16) {
+		const struct rt_sigframe __user *frame = (void __user *)(first + offset);
+		const struct ucontext __user *uc = &frame->uc;
+		unsigned long ip, mask;
+		u16 cs;
+
+		if (copy_from_user_nofault(&ip, &uc->uc_mcontext.ip, sizeof(ip)))
+			return false;
+		if (is_vdso_address(ip) &&
+		    !copy_from_user_nofault(&cs, &uc->uc_mcontext.cs, sizeof(cs)) &&
+		    !copy_from_user_nofault(&mask, &uc->uc_sigmask, sizeof(mask)) &&
+		    cs == __USER_CS && (blocked & ~mask))
+			return true;
+	}
+	return false;
+}
+
 /*
  * The vDSO reads the node's clock and then, after its sequence check, the offset of the time
  * namespace. A thread that moved in between would combine the values of two nodes. A system call
  * made by the vDSO is a fallback that uses none of these values.
  */
-static bool is_in_vdso(void)
+static bool is_in_vdso(u32 tries)
 {
 	struct pt_regs *regs = task_pt_regs(current);
 	const struct mm_struct *mm = current->mm;
 
-	if (kpi_current_exiting() || !mm || !mm->context.vdso_image)
+	if (tries >= VDSO_TRIES_MAX || kpi_current_exiting() || !mm || !mm->context.vdso_image)
 		return false;
-	return syscall_get_nr(current, regs) == -1 &&
-	       regs->ip - (unsigned long)mm->context.vdso < mm->context.vdso_image->size;
+	if (syscall_get_nr(current, regs) == -1) {
+		if (is_vdso_address(regs->ip))
+			return true;
+	} else if (syscall_get_error(current, regs)) {
+		/* We may have interrupted this call, which must not return EINTR to the program. */
+		return false;
+	}
+	return tries < HANDLER_TRIES_MAX && handler_returns_to_vdso(regs->sp);
 }
 
 static void park_missed(struct work_struct *work)
@@ -90,7 +138,7 @@ static void park_run(struct callback_head *work)
 	 */
 	if (work->next && !task_work_add(current, work, TWA_SIGNAL))
 		return;
-	if (park->task && park->tries < VDSO_TRIES_MAX && is_in_vdso()) {
+	if (park->task && is_in_vdso(park->tries)) {
 		hrtimer_start(&park->retry, VDSO_PAUSE_NS(park->tries++), HRTIMER_MODE_REL);
 		return;
 	}

@@ -6,6 +6,7 @@
 #include <sched.h>
 #include <sys/stat.h>
 #include <sys/sysinfo.h>
+#include <sys/time.h>
 #include <sys/uio.h>
 
 #define MIB (1L << 20)
@@ -51,6 +52,9 @@ static void expect_exit(pid_t child, int status)
 // The coarse clocks have the shortest code, so the largest share of it is the critical part.
 static void *read_clocks(void *unused)
 {
+	const sigset_t profiling = block(SIGPROF);
+
+	MUST(!pthread_sigmask(SIG_UNBLOCK, &profiling, NULL));
 	for (long was = 0, coarse_was = 0; !is_over;) {
 		long coarse = now(CLOCK_MONOTONIC_COARSE), exact = now(CLOCK_MONOTONIC);
 
@@ -61,9 +65,19 @@ static void *read_clocks(void *unused)
 	return unused;
 }
 
-// Threads that are nearly always in the vDSO.
+static void linger(int signo)
+{
+	for (long end = now(CLOCK_MONOTONIC) + 2 * MS; now(CLOCK_MONOTONIC) < end;)
+		;
+}
+
+// Threads that are nearly always in the vDSO, or in a signal handler that has interrupted it.
 static void vdso(void)
 {
+	const struct itimerval often = { { 0, 10000 }, { 0, 10000 } };
+
+	block(SIGPROF);
+	MUST(signal(SIGPROF, linger) != SIG_ERR && !setitimer(ITIMER_PROF, &often, NULL));
 	run_beside_rest(read_clocks, 8);
 }
 
