@@ -62,8 +62,9 @@ static const struct cpumask *unconfined_cpus(void)
 	if (!current->user_cpus_ptr || has_own_affinity() ||
 	    !cpumask_subset(&current->cpus_mask, &init->cpus_mask))
 		return NULL;
+	/* Offline CPUs count too, because they may be the only ones that are excluded. */
 	for (u32 cpu = 0; cpu < nr_cpu_ids; cpu++)
-		if (cpu_active(cpu) && cpumask_test_cpu(cpu, &init->cpus_mask) &&
+		if (cpumask_test_cpu(cpu, &init->cpus_mask) &&
 		    !cpumask_test_cpu(cpu, &current->cpus_mask))
 			return &init->cpus_mask;
 	return NULL;
