@@ -72,7 +72,8 @@ fn infos(tables: &Tables) -> Result<Vec<uapi::ProcInfo>> {
     for (process, record) in tables.records.iter() {
         list.push(recorded(tables, process, record));
     }
-    for process in &tables.at_home {
+    // A process that has arrived here becomes a surrogate if one of its execs is placed.
+    for process in tables.at_home.iter().filter(|it| tables.records.get(**it).is_none()) {
         let mut entry = nameless(*process, uapi::ROLE_HOME);
         tell_state(tables, *process, &mut entry);
         list.push(entry);

@@ -148,7 +148,14 @@ fn all_on_node1(cluster: &Cluster, job: u32) -> Result<()> {
 
 /// One program runs where it was started. A second is placed, unless the job has IPC objects.
 pub(in crate::scenario) fn at_home_first(cluster: &mut Cluster) -> Result<()> {
-    let job = Resting::start(cluster, &format!("{BUSY}; ./as -c '{REPORT}'"))?;
+    // The second is executed by a process that has moved before, and is listed where it runs.
+    let script = format!(
+        "(until [ -e busy ]; do sleep 1; done; exec ./as -c 'echo placed; {REPORT}') & \
+         echo ready; until [ -e back ]; do sleep 1; done; {BUSY}; wait"
+    );
+    let job = Resting::start(cluster, &script)?;
+    job.travel("2 1")?;
+    job.says(":>back", "placed")?;
     let nodes = assemblers(cluster, job.job)?;
     ensure!(nodes.len() == 2 && nodes[0] == "node1", "two programs run on {nodes:?}");
     job.says(":>go", "ok")?;
