@@ -35,12 +35,18 @@ enum kpi_op_code {
 	KPI_OP_HAS_LOCK = 37,
 	KPI_OP_SYNC_ALL = 38,
 	KPI_OP_WATCH = 39,
+	KPI_OP_PROTECTED = 42,
 };
 
 enum kpi_open_how { KPI_OPEN_PLAIN, KPI_OPEN_EXEC, KPI_OPEN_LATE, KPI_OPEN_STREAM };
 enum kpi_transfer { KPI_TRANSFER_PAGES = 1, KPI_TRANSFER_APPEND = 2, KPI_TRANSFER_SYNC = 4 };
 enum kpi_sync_what { KPI_SYNC_FILE, KPI_SYNC_DATA, KPI_SYNC_FS };
 enum kpi_watch_how { KPI_WATCH_ADD, KPI_WATCH_NARROW };
+enum kpi_protected {
+	KPI_PROTECTED_SYMLINKS,
+	KPI_PROTECTED_REGULAR,
+	KPI_PROTECTED_FIFOS,
+};
 enum kpi_map_when { KPI_MAP_STORE, KPI_MAP_RESTARTS /* the call or store can begin again */ };
 
 enum kpi_lock_flags {
@@ -123,8 +129,12 @@ void kpi_tree_raise(struct super_block *sb, u64 handle, u32 mask, u32 cookie, co
 		    size_t len);
 /* If no inotify watch here wants this event, asks the home to send only the wanted ones. */
 void kpi_tree_narrow_watch(struct super_block *sb, u64 handle, u32 mask);
-/* Moves the dentry of a file or directory to the path that it has at home now. */
-void kpi_tree_walk(struct super_block *sb, u64 handle, const u8 *path, size_t len);
+/*
+ * Moves the dentry of a file or directory to the path that it has at home now. `is_only_name` says
+ * that this mount has never found the file by another of its hard links.
+ */
+void kpi_tree_walk(struct super_block *sb, u64 handle, const u8 *path, size_t len,
+		   bool is_only_name);
 void kpi_tree_shrink(struct super_block *sb);
 /* Writes back all dirty pages of a mount, or with NULL of the caller's root. -EINTR if killed. */
 int kpi_tree_settle(struct super_block *sb);
@@ -200,7 +210,10 @@ int kpi_path_access(const struct kpi_path *path, u32 may);
 s64 kpi_path_name(const struct kpi_path *path, u8 *out, size_t len);
 int kpi_path_lookup(const struct kpi_path *dir, const u8 *name, size_t len, bool automount,
 		    struct kpi_path *out);
-/* KPI_OP_MAKE to KPI_OP_STATFS, and KPI_OP_SYNC_ALL for its file system; `other` may be NULL. */
+/*
+ * KPI_OP_MAKE to KPI_OP_STATFS, KPI_OP_PROTECTED, and KPI_OP_SYNC_ALL for its file system. `other`
+ * may be NULL.
+ */
 s64 kpi_path_call(const struct kpi_path *path, const struct kpi_path *other,
 		  const struct kpi_op *op);
 /* KPI_OP_OPEN and KPI_OP_CREATE. */

@@ -167,6 +167,11 @@ impl Path {
         key
     }
 
+    /// Whether both are the same directory entry, and not just links to the same file.
+    pub fn is_same_name(&self, other: &Self) -> bool {
+        self.0.opaque == other.0.opaque
+    }
+
     /// Type and permissions.
     pub fn mode(&self) -> u32 {
         // SAFETY: a live path.

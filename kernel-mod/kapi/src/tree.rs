@@ -31,10 +31,11 @@ pub mod numbers {
         KPI_MAP_RESTARTS, KPI_OPEN_EXEC, KPI_OPEN_LATE, KPI_OPEN_PLAIN, KPI_OPEN_STREAM,
         KPI_OP_ACCESS, KPI_OP_ADOPT, KPI_OP_ALLOCATE, KPI_OP_CHMOD, KPI_OP_CHOWN, KPI_OP_CREATE,
         KPI_OP_FLUSH, KPI_OP_GET_XATTR, KPI_OP_HAS_LOCK, KPI_OP_LINK, KPI_OP_LOCK, KPI_OP_MAKE,
-        KPI_OP_MAP, KPI_OP_OPEN, KPI_OP_READLINK, KPI_OP_REMOVE, KPI_OP_REMOVE_XATTR,
-        KPI_OP_RENAME, KPI_OP_SEEK, KPI_OP_SET_XATTR, KPI_OP_STATFS, KPI_OP_SYMLINK, KPI_OP_SYNC,
-        KPI_OP_SYNC_ALL, KPI_OP_TRUNCATE, KPI_OP_UTIMES, KPI_OP_WATCH, KPI_SYNC_DATA, KPI_SYNC_FS,
-        KPI_TRANSFER_APPEND, KPI_TRANSFER_PAGES, KPI_TRANSFER_SYNC, KPI_WATCH_ADD,
+        KPI_OP_MAP, KPI_OP_OPEN, KPI_OP_PROTECTED, KPI_OP_READLINK, KPI_OP_REMOVE,
+        KPI_OP_REMOVE_XATTR, KPI_OP_RENAME, KPI_OP_SEEK, KPI_OP_SET_XATTR, KPI_OP_STATFS,
+        KPI_OP_SYMLINK, KPI_OP_SYNC, KPI_OP_SYNC_ALL, KPI_OP_TRUNCATE, KPI_OP_UTIMES, KPI_OP_WATCH,
+        KPI_PROTECTED_FIFOS, KPI_PROTECTED_REGULAR, KPI_PROTECTED_SYMLINKS, KPI_SYNC_DATA,
+        KPI_SYNC_FS, KPI_TRANSFER_APPEND, KPI_TRANSFER_PAGES, KPI_TRANSFER_SYNC, KPI_WATCH_ADD,
         KPI_WATCH_NARROW,
     };
 }
@@ -205,9 +206,11 @@ impl Super {
     }
 
     /// Moves a file or directory to the path that it has at home now, with the directories above.
-    pub fn walk(&self, handle: u64, path: &[u8]) {
+    /// `is_only_name` says that this mount has never found it by another of its hard links.
+    pub fn walk(&self, handle: u64, path: &[u8], is_only_name: bool) {
+        let block = self.0.as_ptr();
         // SAFETY: a live superblock; the path is readable for its length.
-        unsafe { raw::kpi_tree_walk(self.0.as_ptr(), handle, path.as_ptr(), path.len()) }
+        unsafe { raw::kpi_tree_walk(block, handle, path.as_ptr(), path.len(), is_only_name) }
     }
 
     /// Unhashes the name of a file or directory that the home has removed.

@@ -5,6 +5,7 @@
  * The vfs_*() helpers do most of the work. The security_path_*() hooks that the system calls invoke
  * before them are left out: a process that a path-based security module confines does not migrate.
  */
+#include <linux/file.h>
 #include <linux/filelock.h>
 #include <linux/fsnotify.h>
 #include <linux/magic.h>
@@ -158,14 +159,52 @@ int kpi_path_lookup(const struct kpi_path *dir, const u8 *name, size_t len, bool
 			       automount ? LOOKUP_AUTOMOUNT : 0, (struct path *)out);
 }
 
-/* As fs.protected_hardlinks has it, which modules can't read. */
+/*
+ * Returns one of the fs.protected_* settings. Their variables are static, so they are read from the
+ * job's /proc. If that fails, the strictest value applies.
+ */
+static unsigned int home_protection(const char *path)
+{
+	struct kpi_worker *worker = home_worker();
+	unsigned int value;
+	struct file *file;
+	char text[8] = {};
+	loff_t pos = 0;
+
+	if (!worker)
+		return UINT_MAX;
+	file = file_open_root(worker->root, path, O_RDONLY | O_NONBLOCK | O_NOCTTY, 0);
+	if (IS_ERR(file))
+		return UINT_MAX;
+	if (file_inode(file)->i_sb->s_magic != PROC_SUPER_MAGIC ||
+	    kernel_read(file, text, sizeof(text) - 1, &pos) <= 0 || kstrtouint(text, 10, &value))
+		value = UINT_MAX;
+	__fput_sync(file);
+	return value;
+}
+
+static int home_check_protected(const struct kpi_op *op)
+{
+	static const char *const paths[] = {
+		[KPI_PROTECTED_SYMLINKS] = "proc/sys/fs/protected_symlinks",
+		[KPI_PROTECTED_REGULAR] = "proc/sys/fs/protected_regular",
+		[KPI_PROTECTED_FIFOS] = "proc/sys/fs/protected_fifos",
+	};
+
+	if (op->flags >= ARRAY_SIZE(paths))
+		return -EINVAL;
+	return home_protection(paths[op->flags]) >= op->args[0] ? -EACCES : 0;
+}
+
+/* As may_linkat(), which is not exported. */
 static bool home_may_link(const struct path *old)
 {
 	umode_t mode = d_inode(old->dentry)->i_mode;
 	bool gives_rights = (mode & S_ISUID) || ((mode & S_ISGID) && (mode & S_IXGRP));
 
 	return inode_owner_or_capable(mnt_idmap(old->mnt), d_inode(old->dentry)) ||
-	       (S_ISREG(mode) && !gives_rights && !path_permission(old, MAY_READ | MAY_WRITE));
+	       (S_ISREG(mode) && !gives_rights && !path_permission(old, MAY_READ | MAY_WRITE)) ||
+	       !home_protection("proc/sys/fs/protected_hardlinks");
 }
 
 static int home_make(const struct path *dir, const struct path *old, const struct kpi_op *op,
@@ -415,6 +454,8 @@ s64 kpi_path_call(const struct kpi_path *of, const struct kpi_path *other, const
 		return home_sync(path->dentry->d_sb);
 	case KPI_OP_STATFS:
 		return home_statfs(path, op);
+	case KPI_OP_PROTECTED:
+		return home_check_protected(op);
 	default:
 		return home_change(path, home_path(other), op);
 	}

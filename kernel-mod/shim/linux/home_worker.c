@@ -107,7 +107,8 @@ int kpi_worker_spawn(struct kpi_home *home, u64 view, void *data)
 		return -ENOMEM;
 	}
 	*worker = (struct kpi_worker){ .data = data, .memcg = home->memcg, .view = view,
-				       .io = home->io, .begun = &begun, .error = &rc };
+				       .root = &home->root, .io = home->io, .begun = &begun,
+				       .error = &rc };
 	thread = kthread_run(home_work, worker, "holon-tree");
 	if (IS_ERR(thread)) {
 		kfree(worker);

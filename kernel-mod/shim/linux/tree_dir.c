@@ -27,6 +27,33 @@ static bool tree_automounts(unsigned int flags)
 			LOOKUP_AUTOMOUNT);
 }
 
+/*
+ * Applies the home's fs.protected_* settings to another user's file in a sticky directory. The VFS
+ * applies only this node's, in may_follow_link() and may_create_in_sticky(). The check belongs to
+ * the lookup, because ->open() and ->get_link() are not told how the file was reached.
+ */
+static int tree_check_sticky(struct inode *dir, struct inode *inode, unsigned int flags)
+{
+	const unsigned int creates = LOOKUP_OPEN | LOOKUP_CREATE;
+	struct kpi_op op = { .code = KPI_OP_PROTECTED };
+	umode_t mode = READ_ONCE(dir->i_mode);
+
+	if (!(mode & S_ISVTX) || !(mode & (S_IWOTH | S_IWGRP)) || !inode ||
+	    (flags & (LOOKUP_PARENT | LOOKUP_EXCL)) || uid_eq(inode->i_uid, dir->i_uid) ||
+	    uid_eq(inode->i_uid, current_fsuid()))
+		return 0;
+	if (S_ISLNK(inode->i_mode) && (flags & LOOKUP_FOLLOW) && (mode & S_IWOTH))
+		op.flags = KPI_PROTECTED_SYMLINKS;
+	else if (S_ISREG(inode->i_mode) && (flags & creates) == creates)
+		op.flags = KPI_PROTECTED_REGULAR;
+	else if (S_ISFIFO(inode->i_mode) && (flags & creates) == creates)
+		op.flags = KPI_PROTECTED_FIFOS;
+	else
+		return 0;
+	op.args[0] = mode & S_IWOTH ? 1 : 2;
+	return flags & LOOKUP_RCU ? -ECHILD : tree_call(dir, NULL, &op);
+}
+
 /* Revalidation runs without the directory's lock, so this node's own rename may have crossed it. */
 static bool tree_was_renamed(struct dentry *dentry, struct inode *dir, const struct qstr *name)
 {
@@ -51,7 +78,7 @@ static int tree_revalidate(struct inode *dir, const struct qstr *name, struct de
 	/* The kernel looks at owners and modes in the inode without asking us. */
 	if (grant && READ_ONCE(dentry->d_time) == grant &&
 	    (!inode || tree_rights(inode, !(flags & LOOKUP_RCU)) > 0))
-		return 1;
+		return tree_check_sticky(dir, inode, flags) ?: 1;
 	if (flags & LOOKUP_RCU)
 		return -ECHILD;
 	if (!inode)
@@ -66,7 +93,7 @@ static int tree_revalidate(struct inode *dir, const struct qstr *name, struct de
 		return tree_was_renamed(dentry, dir, name);
 	tree_take_attr(inode);
 	WRITE_ONCE(dentry->d_time, grant);
-	return 1;
+	return tree_check_sticky(dir, inode, flags) ?: 1;
 }
 
 /* Nothing would tell that it was removed, and its handle would keep its blocks at home. */
@@ -134,7 +161,14 @@ static struct dentry *tree_lookup(struct inode *dir, struct dentry *dentry, unsi
 	if (rc && rc != -ENOENT)
 		return ERR_PTR(rc);
 	inode = rc ? NULL : tree_iget(dir->i_sb, found);
-	if (!IS_ERR_OR_NULL(inode) && READ_ONCE(TREE_I(inode)->mover) == current)
+	if (IS_ERR(inode))
+		return ERR_CAST(inode);
+	rc = tree_check_sticky(dir, inode, flags);
+	if (rc) {
+		iput(inode);
+		return ERR_PTR(rc);
+	}
+	if (inode && READ_ONCE(TREE_I(inode)->mover) == current)
 		alias = tree_move_alias(inode, dentry);
 	else
 		alias = d_splice_alias(inode, dentry);
@@ -171,15 +205,26 @@ static int tree_create_open(struct inode *dir, struct dentry *dentry, struct fil
 	return tree_finish_open(file, dentry, open);
 }
 
+/* The lookup flags of an open, which ->atomic_open() is not given. */
+static unsigned int tree_open_intent(const struct file *file)
+{
+	unsigned int intent = LOOKUP_OPEN | (file->f_flags & O_NOFOLLOW ? 0 : LOOKUP_FOLLOW);
+
+	if (file->f_flags & O_CREAT)
+		intent |= LOOKUP_CREATE | (file->f_flags & O_EXCL ? LOOKUP_EXCL : 0);
+	return intent;
+}
+
 /* The home makes files exclusively. What is there already is opened as any other. */
 static int tree_atomic_open(struct inode *dir, struct dentry *dentry, struct file *file,
 			    unsigned int flags, umode_t mode)
 {
+	unsigned int intent = tree_open_intent(file);
 	struct dentry *alias = NULL;
 	int rc;
 
 	if (!(flags & O_CREAT)) {
-		alias = d_in_lookup(dentry) ? tree_lookup(dir, dentry, LOOKUP_OPEN) : NULL;
+		alias = d_in_lookup(dentry) ? tree_lookup(dir, dentry, intent) : NULL;
 		return finish_no_open(file, alias);
 	}
 	for (int i = 0; i < TREE_CREATE_TRIES && !alias && d_is_negative(dentry); i++) {
@@ -187,7 +232,7 @@ static int tree_atomic_open(struct inode *dir, struct dentry *dentry, struct fil
 		if (rc != -EEXIST || (flags & O_EXCL))
 			return rc;
 		d_drop(dentry);
-		alias = tree_lookup(dir, dentry, 0);
+		alias = tree_lookup(dir, dentry, intent);
 	}
 	return finish_no_open(file, alias);
 }
@@ -386,14 +431,15 @@ static void tree_walk(struct super_block *sb, const u8 *path, size_t len)
 	dput(at);
 }
 
-void kpi_tree_walk(struct super_block *sb, u64 handle, const u8 *path, size_t len)
+void kpi_tree_walk(struct super_block *sb, u64 handle, const u8 *path, size_t len,
+		   bool is_only_name)
 {
 	struct inode *inode = tree_ifind(sb, handle);
 
 	if (!inode)
 		return;
-	/* With several links, the path may be that of another name than the open one. */
-	if (S_ISREG(inode->i_mode) && inode->i_nlink == 1)
+	/* If several links were looked up, the path may be that of another than the open one. */
+	if (!S_ISDIR(inode->i_mode) && (inode->i_nlink == 1 || is_only_name))
 		WRITE_ONCE(TREE_I(inode)->mover, current);
 	tree_walk(sb, path, len);
 	WRITE_ONCE(TREE_I(inode)->mover, NULL);

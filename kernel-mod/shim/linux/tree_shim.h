@@ -116,6 +116,7 @@ struct kpi_home {
 
 struct kpi_worker {
 	void *data;
+	const struct path *root; /* the job's, valid during kapi_worker_run() */
 	struct mem_cgroup *memcg;
 	struct cgroup_subsys_state *io;
 	struct user_struct *user; /* of the last caller other than root */

@@ -2,7 +2,7 @@
 
 use kapi::tree::Attr;
 use netproto::{
-    msg::tree::{lock, open, sync, transfer, watch, Attr as WireAttr, Op},
+    msg::tree::{lock, open, protected, sync, transfer, watch, Attr as WireAttr, Op},
     Duration,
 };
 use vm_remote::tree::grant;
@@ -11,6 +11,7 @@ use crate::port::net;
 
 /// Types of files, by their modes.
 pub(super) const TYPE: u32 = 0o170_000;
+pub(super) const FIFO: u32 = 0o010_000;
 pub(super) const DIRECTORY: u32 = 0o040_000;
 pub(super) const REGULAR: u32 = 0o100_000;
 pub(super) const SYMLINK: u32 = 0o120_000;
@@ -81,6 +82,10 @@ same! {
     KPI_OP_HAS_LOCK = Op::HAS_LOCK.0,
     KPI_OP_SYNC_ALL = Op::SYNC_ALL.0,
     KPI_OP_WATCH = Op::WATCH.0,
+    KPI_OP_PROTECTED = Op::PROTECTED.0,
+    KPI_PROTECTED_SYMLINKS = protected::SYMLINKS,
+    KPI_PROTECTED_REGULAR = protected::REGULAR,
+    KPI_PROTECTED_FIFOS = protected::FIFOS,
     KPI_OPEN_PLAIN = open::PLAIN,
     KPI_OPEN_EXEC = open::EXEC,
     KPI_OPEN_LATE = open::LATE,

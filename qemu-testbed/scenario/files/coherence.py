@@ -1,14 +1,30 @@
 """Cases for cached pages, names and mount flags. Usage as for cases.py."""
+import ctypes
+import errno
+import os
+import select
+import struct
 import sys
 
 from runner import case, main
-from stage import Stage, eventually, sh
+from stage import PATIENCE_S, Stage, eventually, job, sh
 
 PAGE = 4096
 
 
 def recalls() -> int:
     return int(sh("cat /proc/sys/holon/tree/recalls"))
+
+
+def mount_ext4(s: Stage) -> None:
+    sh(f"cd {s.dir} && mkfs.ext4 -qF image 8M && mount -m image m && chown user m")
+
+
+def total(path: str, key: str) -> int:
+    """Adds up the values of a key in a cgroup's memory.stat or io.stat."""
+    with open(path) as file:
+        words = file.read().replace("=", " ").split()
+    return sum(int(value) for word, value in zip(words, words[1:]) if word == key)
 
 
 @case
@@ -102,6 +118,40 @@ def open_file_follows_renames(s: Stage) -> None:
 
 
 @case
+def links_pipes_and_mappings_follow_renames(s: Stage) -> None:
+    s.home("put('a', b'x'); os.link('a', 'twin'); os.mkfifo('p')")
+    s.far("fds = [os.open('a', os.O_RDONLY), os.open('p', os.O_RDWR)]")
+    s.far("m = mmap.mmap(fds[0], 0, prot=1)")
+    s.home("os.rename('a', 'b'); os.rename('p', 'q'); os.rename('twin', 'other')")
+    s.far("[os.readlink(f'/proc/self/fd/{fd}') for fd in fds]", [f"{s.dir}/b", f"{s.dir}/q"])
+    s.far(f"b'{s.dir}/b' in get('/proc/self/maps').split()", True)
+    s.far("for fd in fds: os.close(fd)")
+    s.tour("node3", "node2")
+    s.far("(m[:], m.close())", (b"x", None))
+
+
+@case
+def protections_of_the_home_apply(s: Stage) -> None:
+    """The runner has turned them off on node2. Level 1 meets new names, and level 2 cached ones."""
+    sh(f"cd {s.dir} && mkdir -m 1777 all && mkdir -m 1775 group && chgrp user group && "
+       "for d in all group; do : >$d/f; mkfifo $d/p; chmod 666 $d/?; done && "
+       "ln -s .. all/l && chown -h nobody all/? group/?")
+    usual = sh("cd /proc/sys && grep . fs/protected_* | tr : = | xargs")
+    try:
+        for level in (1, 0, 2):
+            sh(f"cd /proc/sys/fs && echo {level} | tee protected_regular protected_fifos && "
+               f"echo {min(level, 1)} | tee protected_symlinks protected_hardlinks")
+            for path, least in (("all/f", 1), ("all/p", 1), ("group/f", 2), ("group/p", 2)):
+                s.far(f"os.close(os.open({path!r}, os.O_RDWR | os.O_CREAT))",
+                      "EACCES" if level >= least else None)
+            s.far("bool(os.stat('all/l'))", "EACCES" if level else True)
+            s.far("bool(os.lstat('all/l') and os.stat('all/l/all')), get('all/f')", (True, b""))
+            s.far("os.link('all/p', 'x') or os.unlink('x')", "EPERM" if level else None)
+    finally:
+        sh(f"sysctl -qw {usual}")
+
+
+@case
 def nosymfollow_mount(s: Stage) -> None:
     sh(f"mount -m -t tmpfs -o nosymfollow links {s.dir}/m")
     s.far("_ = put('m/a', b''); os.symlink('a', 'm/l')")
@@ -149,6 +199,75 @@ def syncfs_reports_failed_writes(s: Stage) -> None:
         s.far("(libc.syncfs(f.fileno()), f.close())", (-1, None))
     finally:
         sh(f"umount -l {s.dir}/m {s.dir}/t")
+
+
+@case
+def storage_manager_can_deny_truncation(s: Stage) -> None:
+    pre_content_class, mark_add, pre_access, deny = 8, 1, 1 << 20, 2
+    libc = ctypes.CDLL(None, use_errno=True)
+    group = libc.fanotify_init(pre_content_class, os.O_RDONLY)
+    if group < 0:
+        assert ctypes.get_errno() == errno.ENOSYS
+        print("skipped: this kernel has no fanotify")
+        return
+    mount_ext4(s)
+    try:
+        s.home("put('m/f', b'ab')", 2)
+        path = f"{s.dir}/m/f".encode()
+        assert libc.fanotify_mark(group, mark_add, ctypes.c_uint64(pre_access), -1, path) == 0
+        s.far("fd = os.open('m/f', os.O_RDWR)")
+        s.far.begin("os.ftruncate(fd, 1)")
+        assert select.select([group], [], [], PATIENCE_S)[0], "there is no pre-content event"
+        fd = struct.unpack_from("IBBHQi", os.read(group, PAGE))[-1]
+        os.write(group, struct.pack("iI", fd, deny))
+        os.close(fd)
+        s.far.gave("EPERM")
+        s.far("os.close(fd)")
+    finally:
+        os.close(group)
+        sh(f"umount -l {s.dir}/m")
+
+
+@case
+def pipe_buffers_count_against_the_user(s: Stage) -> None:
+    """Above fs.pipe-user-pages-soft, a user's new pipes get two pages."""
+    s.home(f"""os.mkfifo('p'); hogs = list(os.pipe())
+while fcntl.fcntl(hogs[-1], fcntl.F_GETPIPE_SZ) > {2 * PAGE}:
+ perform('fcntl.fcntl(hogs[-1], fcntl.F_SETPIPE_SZ, 1 << 20)'); hogs += os.pipe()""")
+    s.far("p = open('p', 'r+b', 0)")
+    s.home("with open('p', 'r+b', 0) as p: size = fcntl.fcntl(p, fcntl.F_GETPIPE_SZ)")
+    s.home("for fd in hogs: os.close(fd)")
+    s.far("p.close()")
+    s.home("size", 2 * PAGE)
+
+
+@case
+def job_is_charged_for_handles_and_reads(s: Stage) -> None:
+    """It needs a new job: the I/O controller has to be enabled when the job starts."""
+    if not s.differs:
+        return
+    links, size, users = 500, 1 << 20, "/sys/fs/cgroup/user.slice/user-1000.slice"
+    accounting = "systemctl set-property --runtime user-1000.slice IOAccounting="
+    mount_ext4(s)
+    sh(f"{accounting}yes")
+    try:
+        s.home(f"put('m/f', b'x' * {size}); [os.symlink('f', f'm/{{n}}') for n in range({links})]")
+        sh(f"dd of={s.dir}/m/f oflag=nocache conv=notrunc,fdatasync count=0 status=none")
+        eventually("the I/O controller", lambda: os.path.exists(f"{users}/io.stat"))
+        other = job("node2")
+        parts = other.ask(f"os.chdir('{s.dir}/m') or get('/proc/self/cgroup').decode()").split("/")
+        memory = f"{users}/{next(it for it in parts if '.scope' in it).strip()}/memory.stat"
+        other.move("node2")
+        other("None")
+        slab, read = total(memory, "slab_unreclaimable"), total(f"{users}/io.stat", "rbytes")
+        other(f"all(os.lstat(str(n)) for n in range({links})), len(get('f'))", (True, size))
+        eventually("the handles to be charged",
+                   lambda: total(memory, "slab_unreclaimable") > slab + 200 * links)
+        eventually("the reads to be charged",
+                   lambda: total(f"{users}/io.stat", "rbytes") >= read + size)
+        other.end()
+    finally:
+        sh(f"umount -l {s.dir}/m; {accounting}no")
 
 
 main(sys.argv[1:])

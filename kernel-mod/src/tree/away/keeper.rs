@@ -282,7 +282,10 @@ fn follow(view: &View, block: &Super, handle: u64) {
     if block.is_used(handle) {
         let ask = Ask { room: PATH_LEN_MAX, ..Ask::new(Op::PATH, handle, 0) };
         match view.ask(&ask) {
-            Ok(path) => block.walk(handle, path.data()),
+            Ok(mut path) => {
+                let is_only_name = path.head().is_ok_and(|head| head.value != 0);
+                block.walk(handle, path.data(), is_only_name);
+            }
             Err(Errno::ENOENT) => block.removed(handle),
             Err(_) => {}
         }

@@ -22,7 +22,7 @@ use crate::{
     },
     tree::{
         counters,
-        wire::{self, DIRECTORY, REGULAR, SYMLINK, TYPE},
+        wire::{self, DIRECTORY, FIFO, REGULAR, SYMLINK, TYPE},
     },
 };
 
@@ -33,7 +33,7 @@ const OWNERS_MAX: usize = 4096;
 pub(super) struct Handle {
     news: News,
     pub(super) key: (usize, usize),
-    /// Pipes and devices have none: nothing of them is lent.
+    /// Sockets and devices have none. That of a named pipe only reports renames and removals.
     trigger: Option<Trigger>,
     /// A caller of the view had the right to read it, and so may have opened it without a word.
     is_readable: AtomicBool,
@@ -45,6 +45,8 @@ pub(super) struct Handle {
 struct State {
     /// Of its names, that which was last looked up.
     path: Path,
+    /// Whether the view has looked it up by no other name.
+    has_one_name: bool,
     heat: Heat,
     /// Brings dirty pages home when somebody opens the file.
     on_open: Option<Trigger>,
@@ -58,11 +60,12 @@ struct State {
 impl Handle {
     pub(super) fn new(path: Path, news: News) -> Result<Self> {
         let triggers = &server()?.recalls.triggers;
-        let is_lent = matches!(path.mode() & TYPE, REGULAR | DIRECTORY | SYMLINK);
-        let trigger = is_lent.then(|| triggers.of_file(&path, On::Change, news)).transpose()?;
+        let is_tracked = matches!(path.mode() & TYPE, REGULAR | DIRECTORY | SYMLINK | FIFO);
+        let trigger = is_tracked.then(|| triggers.of_file(&path, On::Change, news)).transpose()?;
         let key = path.key();
         let state = State {
             path,
+            has_one_name: true,
             heat: Heat::default(),
             on_open: None,
             watch: None,
@@ -83,7 +86,13 @@ impl Handle {
     }
 
     pub(super) fn found_as(&self, mut path: Path) {
-        core::mem::swap(&mut self.state.lock().path, &mut path);
+        let mut state = self.state.lock();
+        state.has_one_name &= state.path.is_same_name(&path);
+        core::mem::swap(&mut state.path, &mut path);
+    }
+
+    pub(super) fn has_one_name(&self) -> bool {
+        self.state.lock().has_one_name
     }
 
     /// Its attributes, with a grant if there can be one. The grant comes first: what changes after
@@ -107,9 +116,9 @@ impl Handle {
     }
 
     fn grant(&self, path: &Path) -> bool {
-        let Some(trigger) = self.trigger.as_ref().filter(|_| !path.is_foreign()) else {
-            return false;
-        };
+        // Taking a lease opens the file, which the other end of a named pipe would notice.
+        let may_lease = path.mode() & TYPE != FIFO && !path.is_foreign();
+        let Some(trigger) = self.trigger.as_ref().filter(|_| may_lease) else { return false };
         // A link takes no lease, and where it leads never changes.
         if path.mode() & TYPE == SYMLINK {
             trigger.arm(false);

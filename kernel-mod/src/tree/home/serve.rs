@@ -242,6 +242,7 @@ impl<'a> Serving<'a> {
     /// Some file systems count no links, and a name may end in any word.
     fn path(&mut self) -> Result<usize> {
         let path = self.handle()?.path();
+        self.reply.value = u64::from(self.handle()?.has_one_name()).into();
         let len = path.name(self.out)?;
         match self.out[..len].ends_with(DELETED) && path.attr()?.nlink == 0 {
             true => Err(Errno::ENOENT),

@@ -43,7 +43,8 @@ impl Op {
     pub const LIST: Self = Self(15);
     /// Asks to store through a shared mapping, until the next recall (how: [`map`]).
     pub const MAP: Self = Self(16);
-    /// Gives the path of a file or directory; `ENOENT` if it was removed.
+    /// Gives the path of a file or directory; `ENOENT` if it was removed. Value: 1 if the view has
+    /// looked it up by no other hard link.
     pub const PATH: Self = Self(17);
     /// Makes a directory, file, pipe, socket or device (mode, device).
     pub const MAKE: Self = Self(18);
@@ -93,6 +94,18 @@ impl Op {
     pub const EVENTS: Self = Self(40);
     /// Keeps the data for the open's next write, behind (count) pieces. Wants no answer.
     pub const STAGE: Self = Self(41);
+    /// Fails with `EACCES` if a setting of the home is at least (level); flags: [`protected`].
+    pub const PROTECTED: Self = Self(42);
+}
+
+/// The sysctl that [`Op::PROTECTED`] checks.
+pub mod protected {
+    /// `fs.protected_symlinks`.
+    pub const SYMLINKS: u32 = 0;
+    /// `fs.protected_regular`.
+    pub const REGULAR: u32 = 1;
+    /// `fs.protected_fifos`.
+    pub const FIFOS: u32 = 2;
 }
 
 /// How [`Op::MAP`] asks.
@@ -234,6 +247,7 @@ impl Request<'_> {
     #[must_use]
     pub fn only_looks(&self) -> bool {
         matches!(self.op(), Op::MOUNT | Op::LOOKUP | Op::ACCESS | Op::READLINK | Op::STATFS)
+            || self.op() == Op::PROTECTED
     }
 
     /// Whether a system call could have asked so. The kernel's inner functions count on that.
@@ -251,6 +265,7 @@ impl Request<'_> {
             Op::EXPORT | Op::CLOSE | Op::ALLOCATE | Op::FLUSH | Op::HAS_LOCK => has_open,
             Op::EVENTS => true,
             Op::WATCH => flags <= watch::NARROW,
+            Op::PROTECTED => flags <= protected::FIFOS && matches!(first, 1 | 2),
             Op::LOOKUP => is_name(name) && only(1),
             Op::ACCESS => only(0x17),
             Op::MAP => first == if has_open { map::OPEN } else { map::AGAIN },
@@ -332,6 +347,8 @@ mod tests {
             (Op::WRITE, transfer::PAGES | transfer::APPEND, 0),
             (Op::MAP, 0, map::AGAIN),
             (Op::STAGE, 0, 0),
+            (Op::PROTECTED, protected::FIFOS + 1, 1),
+            (Op::PROTECTED, protected::FIFOS, 0),
             (Op(0), 0, 0),
         ];
         for (op, flags, first) in wrong {

@@ -16,7 +16,7 @@ use crate::{build, place};
 pub(super) const ALL: &[Scenario] = &[
     quick("files-twins", |cluster| play(cluster, &twins(cluster, 300, 0..2))),
     quick("files-cases", |cluster| play(cluster, "cases.py")),
-    quick("files-coherence", |cluster| play(cluster, "coherence.py")),
+    quick("files-coherence", |cluster| unprotected(cluster, || play(cluster, "coherence.py"))),
     long("files-long-twins", |cluster| play(cluster, &twins(cluster, 1000, 2..8))),
     long("files-twins-faults", twins_with_faults),
     long("files-compilers", compilers),
@@ -48,10 +48,19 @@ fn play(cluster: &Cluster, words: &str) -> Result<()> {
     cluster.sh(1, &script(cluster, words)?).map(drop)
 }
 
+/// Turns node2's `fs.protected_*` settings off meanwhile, so that only the home's can deny access.
+fn unprotected(cluster: &Cluster, act: impl FnOnce() -> Result<()>) -> Result<()> {
+    let usual = cluster.sh(2, "cd /proc/sys && grep . fs/protected_* | tr : = | xargs")?;
+    cluster.sh(2, "echo 0 | tee /proc/sys/fs/protected_*")?;
+    let result = act();
+    result.and(cluster.sh(2, &format!("sysctl -qw {usual}")).map(drop))
+}
+
 /// The cases and the twins in balanced jobs, where every result must be the home's.
 fn balanced(cluster: &mut Cluster) -> Result<()> {
     for words in ["cases.py", "coherence.py", &twins(cluster, 300, 0..2)] {
-        cluster.sh(1, &format!("export BALANCED=1; {}", script(cluster, words)?))?;
+        let line = format!("export BALANCED=1; {}", script(cluster, words)?);
+        unprotected(cluster, || cluster.sh(1, &line).map(drop))?;
     }
     Ok(())
 }
