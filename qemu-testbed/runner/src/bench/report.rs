@@ -42,6 +42,11 @@ impl Report {
         Ok(())
     }
 
+    /// A count that is compared with its target directly.
+    pub(crate) fn count(&mut self, what: &str, count: usize, bar: Bar) {
+        self.rows.push(Row { what: what.to_owned(), rounds: vec![count as f64], bar });
+    }
+
     /// Something could not be measured, and why.
     pub(crate) fn missing(&mut self, what: &str, error: &anyhow::Error) {
         println!("NOT MEASURED: {what}: {}", format!("{error:#}").trim_end());
@@ -114,6 +119,15 @@ mod tests {
         let line = report.rows[0].line();
         assert!(line.contains("1.000") && line.contains("0.750 .. 2.000"), "{line}");
         assert!(line.contains("<= 0.9") && line.ends_with("MISSED"), "{line}");
+    }
+
+    #[test]
+    fn only_a_count_of_zero_meets_a_target_of_zero() {
+        let mut report = Report::default();
+        report.count("none", 0, Bar::AtMost(0.0));
+        report.count("one", 1, Bar::AtMost(0.0));
+        assert!(!report.rows[0].line().ends_with("MISSED"));
+        assert!(report.rows[1].line().ends_with("MISSED"));
     }
 
     #[test]

@@ -6,8 +6,9 @@ mod faults;
 mod holder;
 mod moved;
 mod output;
-mod peers;
+pub(super) mod peers;
 mod sets;
+pub(super) mod shrink;
 mod table;
 
 use anyhow::Result;
@@ -34,7 +35,7 @@ pub(super) fn holder(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
 }
 
 /// Whatever comes of it, the guests are as before.
-fn beside_peers(
+pub(super) fn beside_peers(
     cluster: &mut Cluster,
     report: &mut Report,
     run: fn(&mut Cluster, &mut Report) -> Result<()>,

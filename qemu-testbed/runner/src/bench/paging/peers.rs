@@ -14,7 +14,7 @@ pub(super) const HOLDER: &str = "10.77.0.2";
 
 /// Where memory goes that there is no room for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Side {
+pub(in crate::bench) enum Side {
     /// Other nodes, by Holon.
     Holon,
     /// The same, as if nothing could be packed.
@@ -40,7 +40,7 @@ impl Side {
     }
 
     /// Makes it what node 1 uses. For Holon, `scope` says whose pages may go.
-    pub(super) fn on(self, cluster: &Cluster, scope: Scope) -> Result<()> {
+    pub(in crate::bench) fn on(self, cluster: &Cluster, scope: Scope) -> Result<()> {
         let line = match self {
             Self::Holon => format!("echo {} >/proc/sys/holon/swap/scope", scope as u8),
             Self::Whole => format!(
@@ -64,7 +64,7 @@ impl Side {
     }
 
     /// The way back.
-    pub(super) fn off(self, cluster: &Cluster) -> Result<()> {
+    pub(in crate::bench) fn off(self, cluster: &Cluster) -> Result<()> {
         let line = match self {
             Self::Holon => "echo 0 >/proc/sys/holon/swap/scope",
             Self::Whole => {
@@ -80,7 +80,7 @@ impl Side {
 
 /// `holon/swap/scope`.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Scope {
+pub(in crate::bench) enum Scope {
     /// Pages of jobs.
     Jobs = 1,
     /// Pages of all processes.

@@ -6,14 +6,14 @@
 
 use std::time::Duration;
 
-use anyhow::{anyhow, bail, ensure, Context, Result};
+use anyhow::{anyhow, bail, Context, Result};
 
 use super::faults::Series;
 use super::output::Figures;
 use super::peers::{Scope, Side};
-use super::ROUNDS;
+use super::{shrink, ROUNDS};
 use crate::bench::report::{Bar, Report};
-use crate::scenario::cluster::{eventually, Cluster, PROGRAMS};
+use crate::scenario::cluster::{Cluster, PROGRAMS};
 
 /// What is to be left by the kernel's estimate: what is available, and the memory of the system's
 /// own processes, which either side may send away as well. It is less than what a program gets:
@@ -67,8 +67,8 @@ const FILL: &str = "for i = 0, ARGV[1] - 1 do redis.call('set', string.format('k
 pub(super) fn run(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     let source = include_str!("../../../../scenario/programs/compile.cc");
     cluster.sh(1, &format!("cat >/root/compile.cc <<'END'\n{source}\nEND"))?;
-    let made = tables(cluster);
-    let left = shrink(cluster)?;
+    let made = shrink::tables(cluster);
+    let left = shrink::to(cluster, RAM_MB)?;
     let room = room(cluster, left)?;
     println!("\nnode1 has {room} MB for programs, {left} by its estimate; they use {}.", 2 * room);
     println!("\n{:26} {:>12} {:>12}", "s, median", "Holon", "nbd swap");
@@ -127,63 +127,4 @@ fn run_with(cluster: &Cluster, program: &Program, side: Side) -> Result<String> 
     }
     side.off(cluster)?;
     Ok(said)
-}
-
-/// Has Holon make its tables: those of what is watched are as large as node 1 is, not as what will
-/// be left of it.
-fn tables(cluster: &Cluster) -> Result<()> {
-    Side::Holon.on(cluster, Scope::All)?;
-    eventually("Holon's tables", RUN_MAX, || {
-        let owner = cluster.sh(1, "cat /proc/sys/holon/swap/owner")?;
-        Ok((!owner.trim().is_empty()).then_some(()))
-    })?;
-    Side::Holon.off(cluster)
-}
-
-/// Takes away all memory but `RAM_MB`; what is left then.
-fn shrink(cluster: &Cluster) -> Result<i64> {
-    // A block that can't be emptied stays.
-    let line = format!(
-        "cd /sys/devices/system/memory && for block in $(ls -d memory* | sort -rV); do \
-         test $({LEFT}) -gt $(({RAM_MB} + ($((0x$(cat block_size_bytes))) >> 20))) || break; \
-         echo 3 >/proc/sys/vm/drop_caches; \
-         timeout 10 sh -c \"echo offline >$block/state\" 2>/dev/null || true; done"
-    );
-    cluster.sh(1, &line)?;
-    cluster.sh(
-        1,
-        "mkdir -p /run/ballast && mount -t tmpfs -o noswap,size=100% ballast /run/ballast",
-    )?;
-    let mut held = 0;
-    // In steps, up and down: what is available is an estimate.
-    for _ in 0..4 {
-        held = (held + left_mb(cluster)? - RAM_MB).max(0);
-        cluster.sh(
-            1,
-            &format!(
-                "cd /run/ballast && touch all && has=$(($(stat -c %s all) >> 20)) && \
-                 if [ $has -gt {held} ]; then truncate -s {held}M all; \
-                 else head -c $(({held} - has))M /dev/zero >>all; fi && \
-                 echo 3 >/proc/sys/vm/drop_caches"
-            ),
-        )?;
-        // What it had set aside to lend goes when it is that small itself.
-        eventually("no frames of node1 to lend", RUN_MAX, || {
-            let frames = cluster.sh(1, "cat /proc/sys/holon/swap/lend_frames")?;
-            Ok(frames.starts_with("frames 0 ").then_some(()))
-        })?;
-    }
-    let left = left_mb(cluster)?;
-    println!("\n{}", cluster.sh(1, "head -n 3 /proc/meminfo; du -m /run/ballast/all")?);
-    ensure!((left - RAM_MB).abs() <= RAM_MB / 4, "{left} MB are left instead of {RAM_MB}");
-    Ok(left)
-}
-
-/// Prints what there is for a program, in MB.
-const LEFT: &str =
-    "awk '/^(MemAvailable|AnonPages):/ { sum += $2 } END { print int(sum / 1024) }' \
-                    /proc/meminfo";
-
-fn left_mb(cluster: &Cluster) -> Result<i64> {
-    Ok(cluster.sh(1, LEFT)?.parse()?)
 }

@@ -1,0 +1,92 @@
+//! Prepares the guests, and times commands in them.
+
+use std::time::Duration;
+
+use anyhow::{ensure, Context, Result};
+
+use super::turns::Measured;
+use crate::instance::cores::Pinned;
+use crate::place;
+use crate::scenario::cluster::{as_user, Cluster};
+
+/// Where the guests have the files of `qemu-testbed/scenario/bench`.
+pub(super) const SCRIPTS: &str = "/var/tmp/bench";
+/// The CPU-bound task. Its argument is a number of iterations.
+pub(super) const SUM: &str = "awk -f /var/tmp/bench/sum.awk";
+/// A run that takes longer has hung.
+const RUN_MAX: Duration = Duration::from_secs(400);
+/// A trial run of this many seconds is not dominated by the start of its programs.
+const TRIAL_MIN: f64 = 2.0;
+
+/// Copies the scripts to the guests, and pins each guest to a core until the result is dropped.
+pub(super) fn prepare(cluster: &mut Cluster) -> Result<Pinned> {
+    for node in 1..=cluster.len() {
+        cluster.sh(node, &format!("rm -rf {SCRIPTS}"))?;
+        cluster.push(node, &place::repo().join("qemu-testbed/scenario/bench"), SCRIPTS)?;
+        cluster.sh(node, &format!("chmod -R a+rX {SCRIPTS}"))?;
+    }
+    let pinned = Pinned::one_core_per_node(cluster.instance())?;
+    println!("Pinned {pinned}.");
+    Ok(pinned)
+}
+
+/// Runs a shell line as the ordinary user on node1, and returns its output.
+pub(super) fn run(cluster: &Cluster, line: &str) -> Result<String> {
+    let output = cluster.capture_within(1, &as_user(line), RUN_MAX)?;
+    if !output.status.success() {
+        // What is left would compete with the next run.
+        for node in 1..=cluster.len() {
+            cluster.capture(node, "pkill -KILL -u user")?;
+        }
+    }
+    let errors = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "`{line}` ended with {}: {errors}", output.status);
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Runs a shell line like [`run`], and measures its wall time in seconds. The guest reads the
+/// clock, so that the time excludes the login.
+pub(super) fn timed(cluster: &Cluster, line: &str) -> Result<Measured> {
+    let line = format!("began=$EPOCHREALTIME && {line} && echo $began $EPOCHREALTIME");
+    let output = run(cluster, &line)?;
+    parse_timed(&output).with_context(|| format!("`{line}` printed no times: {output}"))
+}
+
+fn parse_timed(output: &str) -> Option<Measured> {
+    let mut lines = output.lines();
+    let (began, ended) = lines.next_back()?.split_once(' ')?;
+    Some(Measured::new(ended.parse::<f64>().ok()? - began.parse::<f64>().ok()?, lines))
+}
+
+/// How many units of work node1 does in a second. `line` makes a command that does so many units,
+/// and `units` is the first number to try.
+pub(super) fn rate(cluster: &Cluster, mut units: u64, line: impl Fn(u64) -> String) -> Result<f64> {
+    // The first run fills the caches.
+    run(cluster, &line(1))?;
+    loop {
+        let seconds = timed(cluster, &line(units))?.figure;
+        if seconds >= TRIAL_MIN {
+            return Ok(units as f64 / seconds);
+        }
+        units = (units as f64 * (1.5 * TRIAL_MIN / seconds).min(10.0)) as u64;
+    }
+}
+
+/// How many iterations of [`SUM`] take one second.
+pub(super) fn sum_rate(cluster: &Cluster) -> Result<f64> {
+    let rate = rate(cluster, 500_000, |iterations| format!("{SUM} {iterations}"))?;
+    println!("A task does {rate:.0} iterations per second.");
+    Ok(rate)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_line_holds_the_times() {
+        let measured = parse_timed("b 2\na 1\n100.25 102.75\n").expect("times");
+        assert_eq!(measured, Measured::new(2.5, ["a 1", "b 2"]));
+        assert_eq!(parse_timed("b 2\n"), None);
+    }
+}

@@ -1,0 +1,69 @@
+//! Two programs that each need 0.6 of the memory that node1 has for programs.
+//!
+//! node1 is made small, as in the paging benchmarks, because filling a whole guest would take too
+//! long. node2 keeps its size. With balancing off, the job still uses Holon's remote swap.
+
+use anyhow::{Context, Result};
+
+use super::guests;
+use super::turns::{Side, Turns};
+use crate::bench::paging::peers::{Scope, Side as Swap};
+use crate::bench::paging::{self, shrink};
+use crate::bench::report::{Bar, Report};
+use crate::scenario::cluster::{Cluster, PROGRAMS};
+
+/// What node1 keeps by the kernel's estimate. Programs get somewhat more, which is measured.
+const RAM_MB: i64 = 200;
+const SHARE: f64 = 0.6;
+/// How often a program accesses each of its pages on average, in random order. A move costs a fixed
+/// time and paging does not, so the ratios fall as this grows.
+const ACCESSES_PER_PAGE: f64 = 1.5;
+const PAGES_PER_MB: f64 = 256.0;
+
+/// Compares balancing with remote swap alone, and with swap over NBD.
+pub(in crate::bench) fn run(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+    let _pinned = guests::prepare(cluster)?;
+    let settings = cluster.sh(1, "sysctl holon.swap.scope holon.swap.lend_max_mb")?;
+    let settings = settings.replace(" = ", "=").replace('\n', " ");
+    // What node1 sets aside for lending is sized for its full memory.
+    cluster.sh(1, "sysctl -qw holon.swap.lend_max_mb=0")?;
+    let result = paging::beside_peers(cluster, report, compare);
+    cluster.sh(1, &format!("sysctl -qw {settings}"))?;
+    result
+}
+
+fn compare(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+    shrink::tables(cluster)?;
+    let room = room(cluster, shrink::to(cluster, RAM_MB)?)?;
+    let size = (room * SHARE).round();
+    println!("node1 has {room:.0} MB for programs, and each of the two uses {size} MB.");
+    // The program checks its data itself, and prints only figures that differ from run to run.
+    let accesses = (size * PAGES_PER_MB * ACCESSES_PER_PAGE).round();
+    let xargs = format!("xargs -P 2 -n 1 {PROGRAMS}/workset random {size} >/dev/null");
+    let sides = [Side::Balanced, Side::Unbalanced, Side::Nbd];
+    let turns = Turns::take(cluster, "2 programs of 0.6 of the memory", &sides, |side, _| {
+        let line = format!("echo {accesses} {accesses} | {} {xargs}", side.job());
+        let swap = if side == Side::Nbd { Swap::Nbd } else { Swap::Holon };
+        with_swap(cluster, swap, || guests::timed(cluster, &line))
+    });
+    turns.compare(report, Side::Unbalanced, Bar::AtMost(0.5));
+    turns.compare(report, Side::Nbd, Bar::AtMost(0.3));
+    Ok(())
+}
+
+/// The megabytes that stay resident of a program which is larger than the memory that is `left`.
+fn room(cluster: &Cluster, left: i64) -> Result<f64> {
+    let line = format!("{PROGRAMS}/workset scan {} 0", 2 * left);
+    let output = with_swap(cluster, Swap::Nbd, || guests::run(cluster, &line))?;
+    let resident_kb = output.split_whitespace().skip_while(|word| *word != "resident_kb").nth(1);
+    let resident_kb = resident_kb.and_then(|it| it.parse::<f64>().ok());
+    Ok(resident_kb.with_context(|| format!("`{line}` printed {output}"))? / 1024.0)
+}
+
+/// Both kinds of swap may take the pages of all processes.
+fn with_swap<T>(cluster: &Cluster, swap: Swap, work: impl FnOnce() -> Result<T>) -> Result<T> {
+    swap.on(cluster, Scope::All)?;
+    let result = work();
+    let off = swap.off(cluster);
+    result.and_then(|value| off.map(|()| value))
+}

@@ -1,0 +1,227 @@
+//! Lets the sides of a comparison take turns, and reports their ratios.
+
+use anyhow::{anyhow, ensure, Context, Result};
+
+use crate::bench::report::{median, Bar, Report};
+use crate::scenario::cluster::Cluster;
+
+const ROUNDS: usize = 3;
+/// Only the faster scheduler counts for a target. One that is slower than the other by this factor
+/// in the first round is not run again.
+const FAR_BEHIND: f64 = 1.5;
+
+/// A way to run a load.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Side {
+    /// In a balanced job.
+    Balanced,
+    /// In a job that is not balanced.
+    Unbalanced,
+    /// On node1, outside of any job.
+    Alone,
+    /// The same, with swap on a network block device.
+    Nbd,
+    /// By GNU parallel, over ssh.
+    Parallel,
+    /// By Slurm.
+    Slurm,
+}
+
+impl Side {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Balanced => "balanced",
+            Self::Unbalanced => "balancing off",
+            Self::Alone => "one node",
+            Self::Nbd => "NBD swap",
+            Self::Parallel => "GNU parallel",
+            Self::Slurm => "Slurm",
+        }
+    }
+
+    fn is_scheduler(self) -> bool {
+        matches!(self, Self::Parallel | Self::Slurm)
+    }
+
+    /// What precedes a command to run it in this side's job, if it has one.
+    pub(super) fn job(self) -> &'static str {
+        match self {
+            Self::Balanced => "clusterctl run --balance --",
+            Self::Unbalanced => "clusterctl run --no-balance --",
+            Self::Alone | Self::Nbd | Self::Parallel | Self::Slurm => "",
+        }
+    }
+}
+
+/// The result of one run.
+#[derive(Debug, PartialEq)]
+pub(super) struct Measured {
+    /// A time or a slowdown; less is better.
+    pub figure: f64,
+    /// The lines that the load printed. They are sorted, because tasks finish in any order.
+    output: Vec<String>,
+}
+
+impl Measured {
+    pub(super) fn new<'a>(figure: f64, lines: impl IntoIterator<Item = &'a str>) -> Self {
+        let mut output: Vec<_> = lines.into_iter().map(String::from).collect();
+        output.sort();
+        Self { figure, output }
+    }
+
+    /// Fails unless the load printed this many lines.
+    pub(super) fn with_lines(self, count: usize) -> Result<Self> {
+        ensure!(self.output.len() == count, "expected {count} lines, but got {:?}", self.output);
+        Ok(self)
+    }
+}
+
+/// The figures of each side for one load, round by round, or why a side has none.
+pub(super) struct Turns {
+    load: String,
+    sides: Vec<(Side, Result<Vec<f64>>)>,
+}
+
+impl Turns {
+    /// Measures each side in each round. A side that fails, or prints something else than the first
+    /// one of its round, is not run again.
+    pub(super) fn take(
+        cluster: &Cluster,
+        load: &str,
+        sides: &[Side],
+        mut measure: impl FnMut(Side, usize) -> Result<Measured>,
+    ) -> Self {
+        println!("\n{load}");
+        let mut turns = Self::new(load, sides);
+        for round in 0..ROUNDS {
+            turns.round(round, |side| {
+                let since = (side == Side::Balanced).then(|| last_event(cluster));
+                let measured = measure(side, round)?;
+                let moves = since.map(|since| moves(cluster, &since)).unwrap_or_default();
+                println!("  round {}  {:14}{:8.2}{moves}", round + 1, side.name(), measured.figure);
+                Ok(measured)
+            });
+        }
+        for (side, figures) in &turns.sides {
+            if let Ok(figures) = figures {
+                println!("  median   {:14}{:8.2}", side.name(), median(figures));
+            }
+        }
+        turns
+    }
+
+    fn new(load: &str, sides: &[Side]) -> Self {
+        let sides = sides.iter().map(|side| (*side, Ok(Vec::new()))).collect();
+        Self { load: load.to_owned(), sides }
+    }
+
+    fn round(&mut self, round: usize, mut measure: impl FnMut(Side) -> Result<Measured>) {
+        let best = self.schedulers().filter_map(|(_, all)| all.first().copied()).reduce(f64::min);
+        let mut first: Option<(Side, Vec<String>)> = None;
+        for (side, result) in &mut self.sides {
+            let Ok(figures) = result else { continue };
+            let is_behind =
+                figures.first().zip(best).is_some_and(|(own, best)| *own > best * FAR_BEHIND);
+            if side.is_scheduler() && is_behind {
+                continue;
+            }
+            let checked = measure(*side).and_then(|Measured { figure, output }| {
+                let (other, expected) = first.get_or_insert_with(|| (*side, output.clone()));
+                let other = other.name();
+                ensure!(output == *expected, "it printed {output:?}, but {other} {expected:?}");
+                Ok(figure)
+            });
+            match checked {
+                Ok(figure) => figures.push(figure),
+                Err(error) => {
+                    println!("  round {}  {:14}failed: {error:#}", round + 1, side.name());
+                    *result = Err(error);
+                }
+            }
+        }
+    }
+
+    /// The schedulers that have not failed.
+    fn schedulers(&self) -> impl Iterator<Item = (Side, &[f64])> {
+        let all = self.sides.iter().filter(|(side, _)| side.is_scheduler());
+        all.filter_map(|(side, figures)| Some((*side, figures.as_deref().ok()?)))
+    }
+
+    /// The better of the schedulers that have run all rounds.
+    fn best_scheduler(&self) -> Option<Side> {
+        let complete = self.schedulers().filter(|(_, figures)| figures.len() == ROUNDS);
+        complete.min_by(|a, b| median(a.1).total_cmp(&median(b.1))).map(|(side, _)| side)
+    }
+
+    fn figures(&self, side: Side) -> Result<&[f64]> {
+        let (_, figures) = self.sides.iter().find(|it| it.0 == side).context("it was not run")?;
+        figures.as_deref().map_err(|error| anyhow!("{}: {error:#}", side.name()))
+    }
+
+    /// Reports the ratio of the balanced side to another one, or that it is missing.
+    pub(super) fn compare(&self, report: &mut Report, other: Side, bar: Bar) {
+        let what = format!("{}: to {}", self.load, other.name());
+        let added = self.figures(Side::Balanced).and_then(|ours| match self.figures(other)? {
+            [only] => report.ratio(&format!("{what}, one round"), &ours[..1], &[*only], bar),
+            theirs => report.ratio(&what, ours, theirs, bar),
+        });
+        if let Err(error) = added {
+            report.missing(&what, &error);
+        }
+    }
+
+    /// Reports the ratios to both schedulers. The target applies to the better one.
+    pub(super) fn compare_with_schedulers(&self, report: &mut Report, bar: Bar) {
+        for side in [Side::Parallel, Side::Slurm] {
+            let is_best = self.best_scheduler() == Some(side);
+            self.compare(report, side, if is_best { bar } else { Bar::Shown });
+        }
+    }
+}
+
+/// The time of the newest event, or an empty string.
+fn last_event(cluster: &Cluster) -> String {
+    cluster.events(1).unwrap_or_default().into_iter().map(|it| it.time).max().unwrap_or_default()
+}
+
+/// Describes what Holon has done since then, to explain a figure.
+fn moves(cluster: &Cluster, since: &str) -> String {
+    let Ok(events) = cluster.events(1) else { return "  (cannot list the events)".into() };
+    let count = |kind| events.iter().filter(|it| it.kind == kind && *it.time > *since).count();
+    let counts = ["balanced", "placed", "needs-home"].map(|kind| format!("{kind} {}", count(kind)));
+    format!("  (events: {})", counts.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use anyhow::bail;
+
+    use super::*;
+
+    fn play(measure: impl Fn(Side) -> Result<Measured>) -> Turns {
+        let mut turns = Turns::new("load", &[Side::Balanced, Side::Parallel, Side::Slurm]);
+        (0..ROUNDS).for_each(|round| turns.round(round, &measure));
+        turns
+    }
+
+    #[test]
+    fn a_scheduler_that_is_far_behind_runs_once() {
+        let turns =
+            play(|side| Ok(Measured::new(if side == Side::Slurm { 1.0 } else { 2.0 }, ["a"])));
+        assert_eq!(turns.figures(Side::Balanced).expect("figures"), [2.0; ROUNDS]);
+        assert_eq!(turns.figures(Side::Parallel).expect("figures"), [2.0]);
+        assert_eq!(turns.best_scheduler(), Some(Side::Slurm));
+    }
+
+    #[test]
+    fn a_failure_or_another_output_costs_only_that_side() {
+        let turns = play(|side| match side {
+            Side::Parallel => bail!("no connection"),
+            Side::Slurm => Ok(Measured::new(1.0, ["b"])),
+            _ => Ok(Measured::new(1.0, ["a"])),
+        });
+        assert_eq!(turns.figures(Side::Balanced).expect("figures"), [1.0; ROUNDS]);
+        assert!(turns.figures(Side::Parallel).is_err() && turns.figures(Side::Slurm).is_err());
+        assert_eq!(turns.best_scheduler(), None);
+    }
+}
