@@ -1,4 +1,5 @@
-//! Holon comes to machines that know nothing of it, by its packages alone, and leaves them.
+//! Installs Holon from its packages on plain Debian machines, and removes it again, with the
+//! commands that the guides show.
 
 use std::path::PathBuf;
 use std::thread;
@@ -6,35 +7,81 @@ use std::time::Duration;
 
 use anyhow::{anyhow, ensure, Context, Result};
 
-use super::cluster::{eventually, Cluster, SOON};
+use super::cluster::{as_user, eventually, Cluster, SOON};
 use crate::build;
 use crate::instance::control::Boot;
 use crate::instance::ready;
 use crate::node::console;
+use crate::process::quote;
 use crate::ui::Step;
 
-/// Where an administrator has put the packages, and those of a newer kernel.
+/// The directories that hold Holon's packages, and those of a newer kernel.
 const DIR: &str = "/root/packages";
 const UPGRADE: &str = "/root/upgrade";
 const TOML: &str = "/etc/holon/nodes.toml";
 /// Four emulated machines compile the module at once, which can exceed the limit of other commands.
 const INSTALL_MAX: Duration = Duration::from_secs(90 * 60);
-/// All files of the machine that may be ours, by their names.
+/// Lists all files whose names suggest that they belong to Holon.
 const FIND: &str = "find / /run -xdev \\( -name '*holon*' -o -name 'clusterctl*' \\) | sort";
+/// Answers apt's questions, and lets dpkg unpack `/usr/share/doc`, which the image leaves out.
+const PREPARE: &str = "echo 'APT::Get::Assume-Yes \"true\";' >/etc/apt/apt.conf.d/90testbed && \
+                       echo 'path-include=/usr/share/doc/*' >/etc/dpkg/dpkg.cfg.d/with-docs";
 
-/// As the manual says: three plain machines become a cluster, a fourth is added, one gets a newer
-/// kernel, and after the removal nothing of Holon is left.
+/// Defines a constant for each command, and a test that its guide shows it word for word.
+macro_rules! guide_commands {
+    ($($page:literal: $name:ident = $command:literal;)*) => {
+        $(const $name: &str = $command;)*
+
+        #[test]
+        fn the_guides_show_these_commands() {
+            for (page, command) in [$(($page, $name)),*] {
+                let path = crate::place::repo().join(format!("docs/guide/{page}.md"));
+                let text = std::fs::read_to_string(path).expect("the guide is readable");
+                assert!(text.contains(command), "{page}.md does not show `{command}`");
+            }
+        }
+    };
+}
+
+guide_commands! {
+    "install": INSTALL = "apt install ./*.deb";
+    "install": PRINT_KEY = "holond key";
+    "install": DKMS_STATUS = "dkms status holon";
+    "install": COPY_EXAMPLE = "cp /usr/share/doc/holond/examples/nodes.toml /etc/holon/";
+    "install": COPY_TO_NODE2 = "scp /etc/holon/nodes.toml node2:/etc/holon/";
+    "install": COPY_TO_NODE3 = "scp /etc/holon/nodes.toml node3:/etc/holon/";
+    "install": CHECK = "holond check";
+    "install": START = "systemctl start holond";
+    "install": ADD_USER = "adduser anna holon";
+    "install": STATUS = "clusterctl status";
+    "install": RUN = "clusterctl run -d -- sleep 1000";
+    "install": MIGRATE = "clusterctl migrate 1 --to node2";
+    "install": LIST = "clusterctl ps";
+    "admin": ENABLE = "systemctl enable --now holond";
+    "admin": RESTART = "systemctl restart holond";
+    "admin": DRAIN = "clusterctl drain node3";
+    "admin": REMOVE_NODE = "apt remove holond && apt remove holon-dkms";
+    "admin": REMOVE_CLIENT = "apt remove clusterctl";
+    "admin": PURGE = "apt purge holond clusterctl";
+}
+
+/// Three plain machines become a cluster, a fourth is added and gets a newer kernel, and after the
+/// removal nothing of Holon is left.
 pub(crate) fn and_remove(cluster: &mut Cluster) -> Result<()> {
     let packages = build::for_users()?;
+    // This comes first, so that a failure does not cost the time of the builds.
+    allow_scp(cluster)?;
     let step = Step::start("install the packages; DKMS builds the module on each machine");
     let keys = on_all(cluster, |node| install(cluster, node, &packages))?;
     step.done();
-    join(cluster, &keys[..3], &[1, 2, 3])?;
+    form(cluster, &keys[..3])?;
+    try_it(cluster)?;
+
+    // The guide's `sleep 1000` could end before the module has been built for the new kernel.
     let job = cluster.run(1, "-- sleep 100000")?;
     let id = cluster.find(1, job, "sleep")?;
     cluster.migrate(&id, 2)?;
-
-    join(cluster, &keys, &[4, 1, 2, 3])?;
+    add_node4(cluster, &keys[3])?;
     cluster.migrate(&id, 4)?;
 
     let step = Step::start("upgrade the kernel of node4, and reboot it");
@@ -47,8 +94,13 @@ pub(crate) fn and_remove(cluster: &mut Cluster) -> Result<()> {
         Ok(Some(said).filter(|said| !said.contains("(target-cordoned)")))
     })?;
     ensure!(said.contains("(kernel-differs)"), "the refusal does not name the kernel: {said}");
+
+    let removal = cluster.capture(1, REMOVE_NODE)?;
+    ensure!(!removal.status.success(), "holond was removed from the home of a running job");
+    cluster.alive(1, &id)?;
     cluster.sh(3, &format!("clusterctl job kill {job}"))?;
     cluster.ended(1, job, SOON)?;
+    cluster.sh(3, DRAIN)?;
     on_all(cluster, |node| remove(cluster, node)).map(drop)
 }
 
@@ -60,45 +112,102 @@ fn on_all<T: Send>(cluster: &Cluster, work: impl Fn(usize) -> Result<T> + Sync) 
     })
 }
 
-/// Installs the packages and gives the line with the node's key.
+/// Lets root on node1 log in to the other nodes with a new key.
+fn allow_scp(cluster: &Cluster) -> Result<()> {
+    let key = cluster.sh(
+        1,
+        "cd /root/.ssh && echo 'StrictHostKeyChecking accept-new' >config && chmod 600 config && \
+         ssh-keygen -q -t ed25519 -N '' -f id_ed25519 && cat id_ed25519.pub",
+    )?;
+    for node in 2..=cluster.len() {
+        cluster.sh(node, &format!("echo {} >>/root/.ssh/authorized_keys", quote(&key)))?;
+    }
+    cluster.sh(1, "ssh node2 true").map(drop)
+}
+
+/// Installs the packages, and returns the line with the node's key.
 fn install(cluster: &Cluster, node: usize, packages: &[PathBuf]) -> Result<String> {
-    cluster.sh(node, &format!("! command -v rustc && ! command -v exportfs && mkdir {DIR}"))?;
+    cluster.sh(node, &format!("! command -v rustc && {PREPARE} && mkdir {DIR}"))?;
     packages.iter().try_for_each(|package| cluster.push(node, package, DIR))?;
-    let line = format!("cd {DIR} && apt-get install -y ./*.deb 2>&1 && rm -r {DIR}");
+    let line = format!("cd {DIR} && {INSTALL} 2>&1 && rm -r {DIR}");
     let output = cluster.capture_within(node, &line, INSTALL_MAX)?;
     let said = String::from_utf8_lossy(&output.stdout);
     ensure!(output.status.success(), "`{line}` ended with {}: {said}", output.status);
-    cluster.sh(node, "usermod -aG holon user")?;
-    // Without a list of nodes it does not even try.
-    cluster.sh(node, "systemctl start holond && ! systemctl is-active holond")?;
-    cluster.sh(node, "holond key")
+    // Without a nodes.toml, systemd skips the unit.
+    cluster.sh(node, &format!("{START} && ! systemctl is-active holond"))?;
+    cluster.sh(node, PRINT_KEY)
 }
 
-/// Gives the nodes a list with these keys, and starts their daemons in this order.
-fn join(cluster: &Cluster, keys: &[String], order: &[usize]) -> Result<()> {
-    let toml = nodes_toml(keys);
-    for node in order {
-        cluster.sh(*node, &format!("cat >{TOML} <<'END' && holond check\n{toml}END"))?;
+/// Forms a cluster of the first three nodes from the packaged example.
+fn form(cluster: &Cluster, keys: &[String]) -> Result<()> {
+    let example = cluster.sh(1, &format!("{COPY_EXAMPLE} && cat {TOML}"))?;
+    cluster.sh(1, &format!("echo {} >{TOML}", quote(&filled_in(&example, keys))))?;
+    cluster.sh(1, COPY_TO_NODE2)?;
+    cluster.sh(1, COPY_TO_NODE3)?;
+    for node in 1..=3 {
+        cluster.sh(node, &format!("{CHECK} && {START} && systemctl is-enabled holond"))?;
+        add_user(cluster, node)?;
     }
-    for node in order {
-        cluster.sh(*node, "systemctl is-enabled holond && systemctl restart holond")?;
-    }
-    order.iter().try_for_each(|node| is_well(cluster, *node, order.len()))
+    (1..=3).try_for_each(|node| is_healthy(cluster, node, 3))
 }
 
-fn is_well(cluster: &Cluster, node: usize, members: usize) -> Result<()> {
-    eventually(&format!("node{node}'s status to name nothing wrong"), 5 * SOON, || {
-        Ok(cluster.capture(node, "clusterctl status")?.status.success().then_some(()))
+/// The edits that an administrator makes to the example, and longer timeouts for emulated guests.
+fn filled_in(example: &str, keys: &[String]) -> String {
+    let toml = example
+        .replace("addr = \"192.0.2.", "addr = \"10.77.0.")
+        .replace("\ntimescale = 1\n", "\ntimescale = 4\nshutdown_drain_s = 600\n");
+    keys.iter().fold(toml, |toml, key| toml.replacen("key = \"?\"", key, 1))
+}
+
+fn add_user(cluster: &Cluster, node: usize) -> Result<()> {
+    cluster.sh(node, &ADD_USER.replace("anna", "user")).map(drop)
+}
+
+/// Runs and moves the first job of the new cluster, as an ordinary user.
+fn try_it(cluster: &Cluster) -> Result<()> {
+    let said = cluster.sh(1, &as_user(RUN))?;
+    let job: u32 = said.parse().with_context(|| format!("`{RUN}` printed {said:?}"))?;
+    let id = cluster.find(1, job, "sleep")?;
+    cluster.sh(1, &as_user(&MIGRATE.replace(" 1 ", &format!(" {job} "))))?;
+    let list = cluster.sh(1, &as_user(LIST))?;
+    ensure!(list.contains(&id), "`{LIST}` does not show {id}: {list}");
+    cluster.sees_on(1, &id, 2)?;
+    cluster.sh(1, &as_user(&format!("clusterctl job kill {job}")))?;
+    cluster.ended(1, job, SOON)
+}
+
+/// Adds a node in the order of the administration guide: the new one starts first.
+fn add_node4(cluster: &Cluster, key: &str) -> Result<()> {
+    let table = format!("\n[[node]]\nslot = 3\nname = \"node4\"\naddr = \"10.77.0.4\"\n{key}");
+    cluster.sh(1, &format!("echo {} >>{TOML}", quote(&table)))?;
+    for node in 2..=4 {
+        cluster.sh(1, &format!("scp {TOML} node{node}:/etc/holon/"))?;
+    }
+    on_all(cluster, |node| cluster.sh(node, CHECK))?;
+    add_user(cluster, 4)?;
+    cluster.sh(4, ENABLE)?;
+    for node in 1..=3 {
+        cluster.sh(node, RESTART)?;
+    }
+    (1..=4).try_for_each(|node| is_healthy(cluster, node, 4))
+}
+
+fn is_healthy(cluster: &Cluster, node: usize, members: usize) -> Result<()> {
+    eventually(&format!("node{node}'s status to report no problem"), 5 * SOON, || {
+        Ok(cluster.capture(node, STATUS)?.status.success().then_some(()))
     })
-    .or_else(|_| cluster.sh(node, "clusterctl status").map(drop))?;
+    .or_else(|_| cluster.sh(node, STATUS).map(drop))?;
     cluster.sees_up(node, members)
 }
 
-/// The node comes back by itself, with a module that nobody asked for.
+/// Installs and boots a newer kernel. DKMS must build the module for it, and the node must rejoin,
+/// without any further command.
 fn upgrade_kernel(cluster: &mut Cluster, node: usize) -> Result<()> {
     let new = cluster.sh(node, &format!("cat {UPGRADE}/release"))?;
     ensure!(cluster.sh(node, "uname -r")? != new, "node{node} runs {new} already");
     cluster.sh(node, &format!("apt-get install -y --no-install-recommends {UPGRADE}/*.deb"))?;
+    let built = cluster.sh(node, DKMS_STATUS)?;
+    ensure!(built.contains(&new), "DKMS has no module for Linux {new}: {built}");
     // If the emulator makes the new kernel panic, the node comes back with the old one.
     for _ in 0..console::BOOT_ATTEMPTS {
         kexec(cluster, node, &new)?;
@@ -131,24 +240,14 @@ fn kexec(cluster: &mut Cluster, node: usize, release: &str) -> Result<()> {
     ready::one(cluster.instance(), node, Boot::Cold)
 }
 
-fn nodes_toml(keys: &[String]) -> String {
-    // Emulated guests are slow.
-    let mut toml = "[holon]\ntimescale = 4\nshutdown_drain_s = 600\n".to_owned();
-    for (slot, key) in keys.iter().enumerate() {
-        let n = slot + 1;
-        toml += &format!("\n[[node]]\nslot = {slot}\nname = \"node{n}\"\n");
-        toml += &format!("addr = \"10.77.0.{n}\"\n{key}\n");
-    }
-    toml
-}
-
 fn remove(cluster: &Cluster, node: usize) -> Result<()> {
-    cluster.sh(node, "apt-get remove -y holond clusterctl")?;
+    cluster.sh(node, REMOVE_NODE)?;
+    cluster.sh(node, REMOVE_CLIENT)?;
     cluster.sh(node, "! ip link show holon0 2>/dev/null")?;
     cluster.sh(node, "! test -e /sys/module/holon && ! systemctl cat holond 2>/dev/null")?;
-    // What an administrator wrote, and what jobs did, outlives a removal.
+    // The configuration and the node's state are kept until the purge.
     cluster.sh(node, &format!("test -s {TOML} && test -d /var/lib/holon"))?;
-    cluster.sh(node, "apt-get purge -y holond clusterctl holon-dkms")?;
+    cluster.sh(node, PURGE)?;
     let left = cluster.sh(node, FIND)?;
     ensure!(left.is_empty(), "these files are left: {left}");
     Ok(())
@@ -157,11 +256,21 @@ fn remove(cluster: &Cluster, node: usize) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::place;
 
     #[test]
-    fn each_node_has_its_key() {
-        let toml = nodes_toml(&["key = \"a\"".into(), "key = \"b\"".into()]);
-        let second = toml.split("[[node]]").nth(2).expect("two nodes");
-        assert_eq!(second, "\nslot = 1\nname = \"node2\"\naddr = \"10.77.0.2\"\nkey = \"b\"\n");
+    fn every_placeholder_of_the_packaged_example_is_filled_in() {
+        let path = place::repo().join("tools/holond/pkg/nodes.toml.example");
+        let example = std::fs::read_to_string(path).expect("the example is readable");
+        let keys = ["a", "b", "c"].map(|key| format!("key = \"{key}\""));
+        let toml = filled_in(&example, &keys);
+        let tables: Vec<_> = toml.split("\n[[node]]\n").collect();
+        assert_eq!(tables.len(), 4, "{toml}");
+        assert!(tables[0].contains("\ntimescale = 4\n"), "{toml}");
+        for (node, (table, key)) in (1..).zip(tables[1..].iter().zip(&keys)) {
+            assert!(table.contains(&format!("name = \"node{node}\"")), "{table}");
+            assert!(table.contains(&format!("addr = \"10.77.0.{node}\"")), "{table}");
+            assert!(table.contains(key.as_str()), "{table}");
+        }
     }
 }
