@@ -9,7 +9,7 @@ use crate::attach::{self, reattach};
 use crate::cluster::store::{self, STATE_DIR};
 use crate::cluster::{cordons, membership, Cluster};
 use crate::config::{self, Config};
-use crate::job::{adopt, failure, Jobs};
+use crate::job::{adopt, failure, mirror, Jobs};
 use crate::kernel::event::Event;
 use crate::kernel::{module, restart_block, Device};
 use crate::lifecycle::teardown;
@@ -114,6 +114,7 @@ pub fn run() -> Result<()> {
         }
         // The jobs that an earlier daemon left; with others around they may be started there.
         failure::fence_own(&daemon.jobs);
+        mirror::search_after_restart(&daemon.jobs, &daemon.jobs.inits.jobs());
         daemon.balance.start()?;
         owner.watch(&daemon.balance)?;
         let reader = daemon.clone();

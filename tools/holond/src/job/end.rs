@@ -41,7 +41,7 @@ pub(crate) fn on_init_event(jobs: &Arc<Jobs>, init: &InitHandle, news: InitEvent
         }
         InitEvent::Signalled(pid, signal) => {
             let process = ProcessId { job, pid: pid.unsigned_abs() };
-            super::mirror::forward(jobs, process, signal);
+            super::mirror::signals::forward(jobs, process, signal);
         }
         InitEvent::Count => {
             let is_finishing = |r: JobRecord| r.state == JobState::Finishing;

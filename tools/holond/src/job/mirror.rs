@@ -5,28 +5,22 @@
 //! each surrogate the CPU time of its process, and has the init keep a proxy for each process that
 //! has no surrogate. A job that is entirely at home causes no requests.
 
+pub(super) mod signals;
+
 use super::{inventory, Jobs};
-use crate::host::{proc_status, tasks};
-use crate::init::proto::{InitReply, InitRequest, Proxied};
-use crate::rpc::{request, CallError, QUERY_TIME};
-use holon_api::{arg, ApiError, Code, ProcessId, ProcessState};
+use crate::host::proc_status;
+use crate::init::proto::{InitRequest, Proxied};
+use crate::rpc::{request, QUERY_TIME};
+use holon_api::{arg, ProcessState};
 use holon_uapi::proc::{ProcInfo, ROLE_SURROGATE};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
 
 /// The most processes of one job that a node describes.
 const PROCESSES_MAX: usize = 512;
 /// The most bytes of a command line that a proxy shows.
 const COMMAND_LEN_MAX: usize = 1024;
-/// The most signals that wait to be forwarded.
-const SIGNALS_MAX: usize = 4096;
-/// How long a process that no node has is looked for, since it may be in the middle of a move.
-const MOVE_TIME: Duration = Duration::from_millis(500);
-/// How long a signal is retried while the daemon of some node cannot be reached.
-const RESTART_TIME: Duration = Duration::from_secs(15);
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Describes the processes that a job has on the receiver.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -43,15 +37,6 @@ struct Description {
     onward: BTreeSet<u32>,
 }
 
-/// Signals a process if it runs on the receiver, and replies whether it does. The home's kernel has
-/// checked the sender's permission.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct SignalProcess {
-    process: ProcessId,
-    signal: i32,
-}
-request!(SignalProcess => bool);
-
 /// A process on another node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Described {
@@ -65,8 +50,9 @@ struct Described {
 pub(super) struct Mirror {
     /// By job, the slot of the node on which each PID was last seen.
     seen: Mutex<BTreeMap<u32, BTreeMap<i32, u32>>>,
-    /// Signals that wait to be forwarded in order. The first one is being sent.
-    signals: Mutex<VecDeque<SignalProcess>>,
+    /// For each job that is older than this daemon, the nodes that have yet to describe it.
+    unsearched: Mutex<BTreeMap<u32, BTreeSet<u32>>>,
+    signals: signals::Queues,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -81,15 +67,14 @@ pub(super) fn register(jobs: &Arc<Jobs>) {
         let onward = surrogates(&known.unwrap_or_default(), job).into_values().collect();
         Ok(Description { processes: describe(jobs, job), onward })
     });
-    handlers.add(jobs, |jobs, SignalProcess { process, signal }, _| {
-        let is_here = inventory::numbered_rows(jobs).values().any(|row| row.id == process);
-        let Some(init) = jobs.inits.get(process.job).filter(|_| is_here) else { return Ok(false) };
-        let request = InitRequest::Signal { pid: process.pid.cast_signed(), signal };
-        match init.call(&request, &[], jobs.node.time(QUERY_TIME)) {
-            Ok(reply) => Ok(matches!(reply, InitReply::Done { .. })),
-            Err(error) => Err(ApiError::new(Code::Failure, "cannot send a signal", error)),
-        }
-    });
+    signals::register(jobs);
+}
+
+/// Has every connected node asked once about the jobs that this daemon has taken over. No surrogate
+/// leads to a node on which a job has only orphans, and the daemon that knew of them is gone.
+pub(crate) fn search_after_restart(jobs: &Jobs, adopted: &[u32]) {
+    let peers = jobs.cluster.state().up.iter().copied().collect::<BTreeSet<u32>>();
+    *lock(&jobs.mirror.unsearched) = adopted.iter().map(|job| (*job, peers.clone())).collect();
 }
 
 /// For each surrogate of a job, the slot of the node to which its process has moved.
@@ -125,7 +110,9 @@ pub(crate) fn tick(jobs: &Arc<Jobs>) {
     let is_ours = |job: &u32| {
         jobs.cluster.job(*job).is_some_and(|it| it.balance && it.home == jobs.node.own())
     };
-    let ours: Vec<u32> = jobs.inits.jobs().into_iter().filter(is_ours).collect();
+    let present = jobs.inits.jobs();
+    lock(&jobs.mirror.unsearched).retain(|job, _| present.contains(job));
+    let ours: Vec<u32> = present.into_iter().filter(is_ours).collect();
     lock(&jobs.mirror.seen).retain(|job, _| ours.contains(job));
     let Some(device) = jobs.node.device.as_ref().filter(|_| !ours.is_empty()) else { return };
     let Ok(known) = device.processes() else { return };
@@ -136,29 +123,10 @@ pub(crate) fn tick(jobs: &Arc<Jobs>) {
 
 fn update(jobs: &Arc<Jobs>, job: u32, surrogates: &BTreeMap<i32, u32>) {
     let (Some(init), Some(device)) = (jobs.inits.get(job), &jobs.node.device) else { return };
-    // Without an entry, an earlier daemon may have left proxies.
     let before = lock(&jobs.mirror.seen).get(&job).cloned();
-    if surrogates.is_empty() && before.as_ref().is_some_and(BTreeMap::is_empty) {
-        return;
-    }
-    let before = before.unwrap_or_default();
-    // Orphans stay on a node after the surrogate of their tree has exited.
-    let mut slots: BTreeSet<u32> = surrogates.values().chain(before.values()).copied().collect();
-    let (mut asked, mut seen, mut all) =
-        (BTreeSet::from([jobs.node.own()]), BTreeMap::new(), Vec::new());
-    while !slots.is_empty() {
-        let is_due = |slot: &u32| asked.insert(*slot) && jobs.cluster.is_up(*slot);
-        let due: Vec<u32> = std::mem::take(&mut slots).into_iter().filter(is_due).collect();
-        for (slot, reply) in jobs.cluster.call_each(&due, &DescribeProcesses { job }, QUERY_TIME) {
-            // The processes of a slow node must not seem to have exited.
-            let Ok(Description { processes, onward }) = reply else { return };
-            seen.extend(processes.iter().map(|it| (it.identity.pid, slot)));
-            all.extend(processes);
-            slots.extend(onward);
-        }
-    }
-    lock(&jobs.mirror.seen).insert(job, seen);
-    let request = InitRequest::SetProxies { processes: to_proxy(&all, &before, surrogates) };
+    let Some(all) = poll(jobs, job, surrogates) else { return };
+    let processes = to_proxy(&all, before.as_ref(), surrogates);
+    let request = InitRequest::SetProxies { processes };
     if let Err(error) = init.call(&request, &[], jobs.node.time(QUERY_TIME)) {
         log::debug!("cannot update the proxies of job {job}: {error:#}");
     }
@@ -168,82 +136,120 @@ fn update(jobs: &Arc<Jobs>, job: u32, surrogates: &BTreeMap<i32, u32>) {
     }
 }
 
-/// The processes that get a proxy. One that is seen for the first time has none yet, so that the
-/// many short commands of a script cost nothing.
+/// Asks the nodes for the remote processes of a job, and records where they are. None if the
+/// proxies are to stay as they are.
+fn poll(jobs: &Jobs, job: u32, surrogates: &BTreeMap<i32, u32>) -> Option<Vec<Described>> {
+    let before = lock(&jobs.mirror.seen).get(&job).cloned();
+    let unsearched = lock(&jobs.mirror.unsearched).get(&job).cloned().unwrap_or_default();
+    // Orphans stay on a node after the surrogate of their tree has exited.
+    let last_seen = before.iter().flat_map(BTreeMap::values);
+    let mut used: BTreeSet<u32> = surrogates.values().chain(last_seen).copied().collect();
+    // Without an earlier sample, an earlier daemon may have left proxies.
+    if used.is_empty() && unsearched.is_empty() && before.is_some() {
+        return None;
+    }
+    let (mut slots, mut asked) = (&used | &unsearched, BTreeSet::from([jobs.node.own()]));
+    let (mut silent, mut seen, mut all) = (BTreeSet::new(), BTreeMap::new(), Vec::new());
+    while !slots.is_empty() {
+        let is_due = |slot: &u32| asked.insert(*slot) && jobs.cluster.is_up(*slot);
+        let due: Vec<u32> = std::mem::take(&mut slots).into_iter().filter(is_due).collect();
+        for (slot, reply) in jobs.cluster.call_each(&due, &DescribeProcesses { job }, QUERY_TIME) {
+            let Ok(Description { processes, onward }) = reply else {
+                silent.insert(slot);
+                continue;
+            };
+            seen.extend(processes.iter().map(|it| (it.identity.pid, slot)));
+            all.extend(processes);
+            used.extend(&onward);
+            slots.extend(onward);
+        }
+    }
+    // The processes of a slow node must not seem to have exited.
+    if !silent.is_disjoint(&used) {
+        return None;
+    }
+    lock(&jobs.mirror.unsearched).insert(job, silent);
+    lock(&jobs.mirror.seen).insert(job, seen);
+    Some(all)
+}
+
+/// The processes that get a proxy. One that is new since the last sample has none yet, so that the
+/// many short commands of a script cost nothing. Without a last sample none counts as new, because
+/// it may have a proxy from an earlier daemon.
 fn to_proxy(
     all: &[Described],
-    seen_before: &BTreeMap<i32, u32>,
+    seen_before: Option<&BTreeMap<i32, u32>>,
     surrogates: &BTreeMap<i32, u32>,
 ) -> Vec<Proxied> {
-    let is_due =
-        |it: &&Proxied| seen_before.contains_key(&it.pid) && !surrogates.contains_key(&it.pid);
+    let is_due = |it: &&Proxied| {
+        seen_before.is_none_or(|seen| seen.contains_key(&it.pid))
+            && !surrogates.contains_key(&it.pid)
+    };
     all.iter().map(|it| &it.identity).filter(is_due).cloned().collect()
-}
-
-/// Forwards a signal that a proxy has received. This does not block.
-pub(super) fn forward(jobs: &Arc<Jobs>, process: ProcessId, signal: i32) {
-    let mut signals = lock(&jobs.mirror.signals);
-    if signals.len() == SIGNALS_MAX {
-        log::warn!("dropped signal {signal} for {process}: too many signals are waiting");
-        return;
-    }
-    signals.push_back(SignalProcess { process, signal });
-    if signals.len() == 1 {
-        let jobs = jobs.clone();
-        tasks::spawn(move || send_queued(&jobs));
-    }
-}
-
-fn send_queued(jobs: &Arc<Jobs>) {
-    let mut next = lock(&jobs.mirror.signals).front().cloned();
-    while let Some(request) = next {
-        send(jobs, &request);
-        let mut signals = lock(&jobs.mirror.signals);
-        signals.pop_front();
-        next = signals.front().cloned();
-    }
-}
-
-/// Tries the node on which the process was last seen, and then each of the others. A request that
-/// times out may have been carried out, so only `SIGKILL` is repeated after that.
-fn send(jobs: &Arc<Jobs>, request: &SignalProcess) {
-    let SignalProcess { process, signal } = *request;
-    let (pid, began) = (process.pid.cast_signed(), Instant::now());
-    let last = lock(&jobs.mirror.seen).get(&process.job).and_then(|seen| seen.get(&pid).copied());
-    loop {
-        let mut limit = MOVE_TIME;
-        let mut slots = jobs.cluster.all_up();
-        slots.sort_by_key(|slot| Some(*slot) != last);
-        for slot in slots {
-            match jobs.cluster.call(slot, request, QUERY_TIME) {
-                Ok(true) => return,
-                Ok(false) | Err(CallError::Down) => {}
-                Err(CallError::TimedOut) if signal != libc::SIGKILL && Some(slot) == last => {
-                    return log::warn!("signal {signal} for {process} may not have arrived");
-                }
-                Err(_) => limit = RESTART_TIME,
-            }
-        }
-        if began.elapsed() > jobs.node.time(limit) {
-            return log::info!("dropped signal {signal} for {process}: no node has that process");
-        }
-        std::thread::sleep(RETRY_PAUSE);
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rpc::CallError;
+    use serde_json::{json, Value};
+    use std::sync::atomic::{AtomicBool, Ordering};
 
-    #[test]
-    fn surrogates_and_new_processes_get_no_proxy() {
-        let described = |pid| Described {
+    /// The first of several connected nodes. `peers` gets the slot, name and body of each request.
+    pub(super) fn home_with_peers(
+        nodes: u32,
+        peers: impl Fn(u32, &str, &str) -> Result<Value, CallError> + Send + Sync + 'static,
+    ) -> Arc<Jobs> {
+        let jobs = crate::daemon::tests::daemon_of(nodes).jobs.clone();
+        let answer = move |slot: u32, request: &[u8]| {
+            let text = std::str::from_utf8(request).expect("text");
+            let (name, body) = text.split_once('\n').expect("a name");
+            peers(slot, name, body).map(|reply| json!({ "Ok": reply }).to_string().into_bytes())
+        };
+        assert!(jobs.cluster.fake_peers.set(Box::new(answer)).is_ok());
+        jobs.cluster.state().up.extend(1..nodes);
+        jobs
+    }
+
+    fn described(pid: i32) -> Described {
+        Described {
             identity: Proxied { pid, uid: 1000, gid: 1000, name: "x".into(), command: "x".into() },
             user_ns: 0,
             system_ns: 0,
-        };
+        }
+    }
+
+    #[test]
+    fn surrogates_and_new_processes_get_no_proxy() {
         let (all, before) = ([7, 8, 9].map(described), BTreeMap::from([(7, 1), (8, 1), (10, 1)]));
-        let proxies = to_proxy(&all, &before, &BTreeMap::from([(7, 1)]));
-        assert_eq!(proxies.iter().map(|it| it.pid).collect::<Vec<_>>(), [8]);
+        let pids = |before| {
+            let proxies = to_proxy(&all, before, &BTreeMap::from([(7, 1)]));
+            proxies.iter().map(|it| it.pid).collect::<Vec<_>>()
+        };
+        assert_eq!(pids(Some(&before)), [8]);
+        assert_eq!(pids(None), [8, 9]);
+    }
+
+    /// Slots 1 and 2 each have an orphan. The daemon in slot 2 misses its first request.
+    #[test]
+    fn orphans_are_found_after_a_restart() {
+        let ((sender, asked), is_slow) = (crossbeam_channel::unbounded(), AtomicBool::new(true));
+        let jobs = home_with_peers(4, move |slot, _, _| {
+            sender.send(slot).expect("a receiver");
+            if slot == 2 && is_slow.swap(false, Ordering::Relaxed) {
+                return Err(CallError::TimedOut);
+            }
+            let processes = Vec::from_iter((slot < 3).then(|| described(10 * slot.cast_signed())));
+            Ok(json!(Description { processes, onward: BTreeSet::new() }))
+        });
+        let round = |job| {
+            let all = poll(&jobs, job, &BTreeMap::new()).unwrap_or_default();
+            let pids: Vec<i32> = all.iter().map(|it| it.identity.pid).collect();
+            (pids, asked.try_iter().count())
+        };
+        search_after_restart(&jobs, &[7]);
+        assert_eq!(round(7), (vec![10], 3));
+        assert_eq!(round(7), (vec![10, 20], 2));
+        assert_eq!(round(8), (vec![], 0), "a job that this daemon has started needs no search");
     }
 }
