@@ -21,6 +21,7 @@ enum { KPI_FD_LOCAL, KPI_FD_HOLONFS, KPI_FD_REMOTE, KPI_FD_REMOTE_REGULAR, KPI_F
 
 /* IDs in the caller's PID namespace. */
 struct kpi_caller_ids {
+	u64 age_ns; /* since the process was created, on any node */
 	u32 pid, parent, group, session;
 	bool is_vfork_child;
 };

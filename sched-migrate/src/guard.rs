@@ -13,8 +13,14 @@ mod paths;
 #[cfg(test)]
 mod tests;
 
+use core::time::Duration;
+
 use calls::{Call, Class};
 pub use paths::{enter, Mount, PATH_LEN_MAX};
+
+/// For how long after its creation a moved process is told the parent that it had when it left, at
+/// timescale 1. That answer is younger than the process, so it is never more out of date than this.
+pub const STARTUP_TIME: Duration = Duration::from_secs(2);
 
 /// A system call as the program made it.
 #[derive(Clone, Copy, Debug)]
@@ -50,7 +56,7 @@ pub enum Cause {
     Ipc,
     /// It concerns a process that does not run on this node.
     OtherProcess,
-    /// It reads or controls the terminal, or changes a process group or session.
+    /// It uses the terminal in a way that may stop it, or changes a process group or session.
     JobControl,
     /// Its path leads to a file of this node's `/proc`, `/sys` or `/dev`.
     NodeFile,
@@ -116,12 +122,16 @@ pub trait Caller {
     fn pid(&self) -> u32;
     /// What one of its descriptors refers to.
     fn file(&self, fd: u32) -> FileClass;
+    /// Whether this remote terminal has `TOSTOP` set. The answer costs a round trip.
+    fn stops_background_writers(&self, fd: u32) -> bool;
     /// Whether the process or thread with this ID runs on this node. The job's init does not count.
     fn runs_here(&self, id: u32) -> bool;
     /// Whether its parent on this node is its real one.
     fn has_parent_here(&self) -> bool;
     /// The parent that it had at home, if this node knows it.
     fn home_parent(&self) -> Option<u32>;
+    /// Whether it was created less than [`STARTUP_TIME`] ago, on any node.
+    fn is_starting(&self) -> bool;
     /// The ID that its group or session has at home, if this node knows it.
     fn home_id(&self, of: Membership) -> Option<u32>;
     /// Reads a word of its memory.

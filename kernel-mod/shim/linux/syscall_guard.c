@@ -6,9 +6,11 @@
  */
 #include <linux/compat.h>
 #include <linux/file.h>
+#include <linux/math.h>
 #include <linux/namei.h>
 #include <linux/pid_namespace.h>
 #include <linux/sched/task_stack.h>
+#include <linux/timekeeping.h>
 #include <linux/tracepoint.h>
 #include <linux/uaccess.h>
 #include <linux/workqueue.h>
@@ -160,8 +162,13 @@ void kpi_syscall_guard_fini(void)
 
 void kpi_caller_ids_get(struct kpi_caller_ids *out)
 {
+	s64 age_ns;
+
 	guard(rcu)();
+	/* A restored start time is only as exact as the job's clock, and may be ahead. */
+	age_ns = ktime_get_boottime_ns() - current->group_leader->start_boottime;
 	*out = (struct kpi_caller_ids){
+		.age_ns = abs(age_ns),
 		.pid = task_tgid_vnr(current),
 		.parent = task_tgid_vnr(rcu_dereference(current->real_parent)),
 		.group = task_pgrp_vnr(current),

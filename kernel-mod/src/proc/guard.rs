@@ -7,6 +7,7 @@ use core::sync::atomic::{AtomicU64, Ordering};
 
 use kapi::{
     alloc::collected,
+    own, rfile,
     syscall::{self, Action, Current, FdClass, Hook},
     task::Task,
     uaccess, Errno, Result,
@@ -21,6 +22,7 @@ use super::{
     record::{Record, Role},
     state,
 };
+use crate::port::net;
 
 /// The hook that the module installs.
 pub(super) struct Guard;
@@ -175,6 +177,12 @@ impl Caller for Guest<'_> {
         }
     }
 
+    /// If the terminal cannot be asked, the write itself reports the error.
+    fn stops_background_writers(&self, fd: u32) -> bool {
+        let Ok(file) = Task::current_thread().and_then(|it| it.file(fd)) else { return false };
+        rfile::operations_of(&file).is_some_and(|it| it.stops_background_writers() == Ok(true))
+    }
+
     fn runs_here(&self, id: u32) -> bool {
         let Ok(proc) = state::get() else { return false };
         let tables = proc.tables.lock();
@@ -194,6 +202,10 @@ impl Caller for Guest<'_> {
             // An orphan is a child of the init on every node.
             None => Some(ckpt::tree::INIT.0),
         }
+    }
+
+    fn is_starting(&self) -> bool {
+        self.0.ids().age_ns < own::nanos(guard::STARTUP_TIME * net::timescale())
     }
 
     fn home_id(&self, of: Membership) -> Option<u32> {

@@ -2,6 +2,7 @@
 
 For each case it prints "readyN: NAME NODE", with the node where it should be after the call. It
 then waits for the file goN, which the scenario creates once it has moved this process to node2.
+The argument is the cluster's timescale.
 """
 
 import errno
@@ -10,12 +11,14 @@ import os
 import select
 import socket
 import subprocess
+import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
 
 BOOT_ID = "/proc/sys/kernel/random/boot_id"
 PARENT = os.getppid()
+STARTUP_END = time.monotonic() + 2 * float(sys.argv[1]) + 1
 FOLDER = Path.cwd()
 EVERYDAY = """
 ls /usr | sort | sed 1q; grep -c . /etc/passwd; echo >/dev/null; cat <(echo a) | tee /dev/null
@@ -34,6 +37,15 @@ def group() -> object:
 def localhost() -> object:
     with socket.create_connection(("127.0.0.1", 7411)) as connection:
         return connection.recv(100)
+
+
+def poll_parent() -> object:
+    """Only a starting process is answered without a move, so polling must lead home."""
+    answers = set()
+    while time.monotonic() < STARTUP_END:
+        answers.add(os.getppid())
+        time.sleep(0.2)
+    return answers | {os.getppid()}
 
 
 def signal_parent() -> object:
@@ -81,7 +93,7 @@ CASES: list[tuple[Callable[[], object], str]] = [
     (group, "node2"),
     (before_exec, "node2"),
     (localhost, "node1"),
-    (os.getppid, "node1"),
+    (poll_parent, "node1"),
     (signal_parent, "node1"),
     (through_link, "node1"),
     (relative_path, "node1"),
@@ -94,7 +106,8 @@ CASES: list[tuple[Callable[[], object], str]] = [
 
 def main() -> None:
     os.symlink(BOOT_ID, "link")
-    expected = [errno.EREMOTE if case is before_exec else case() for case, _ in CASES]
+    known: dict[Callable[[], object], object] = {before_exec: errno.EREMOTE, poll_parent: {PARENT}}
+    expected = [known[case] if case in known else case() for case, _ in CASES]
     for number, (case, node) in enumerate(CASES):
         print(f"ready{number}: {case.__name__} {node}", flush=True)
         while not os.path.exists(f"go{number}"):

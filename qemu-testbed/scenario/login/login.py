@@ -155,8 +155,8 @@ class Terminal:
         output = self.expect("ready:")
         assert expected in output, f"{line}: no {expected!r} in {output!r}"
 
-    def start_on_node2(self, script):
-        self.type(f"dash -c '{script}'\n")
+    def start_on_node2(self, script, suffix=""):
+        self.type(f"dash -c '{script}'{suffix}\n")
         process = eventually(script, lambda: processes(f"dash -c {script}"))[0]["id"]
         sh(f"clusterctl migrate {process} --to node2")
 
@@ -191,6 +191,17 @@ def terminal():
     term.start_on_node2(f"until [ -e {WORK}/go ]; do :; done; read word; echo read $word")
     (WORK / "go").touch()
     term.run("this", "read this")
+
+    term.run("stty tostop")
+    term.start_on_node2(f"until [ -e {WORK}/write ]; do :; done; echo wrote $((6*7))", " &")
+    term.expect("ready:")
+    (WORK / "write").touch()
+    eventually(
+        "the background writer to stop",
+        lambda: [row["state"] for row in processes("dash -c until")] == ["stopped"],
+    )
+    term.run("fg", "wrote 42")
+    term.run("stty -tostop")
 
     term.type("before=$(stty -g); clusterctl top\n")
     term.expect("COMMAND")

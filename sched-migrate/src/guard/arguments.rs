@@ -12,10 +12,14 @@ pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict
     let of_self = |pid| if pid == 0 { Local } else { process(pid, caller) };
     match call {
         Call::read | Call::readv | Call::preadv2 => read(caller.file(first)),
+        Call::write | Call::writev | Call::pwritev2 => write(first, caller),
         // A remote pipe is not a pipe to the kernel.
         Call::splice => unless_remote(caller.file(first), unless_remote(caller.file(third), Local)),
         Call::tee => unless_remote(caller.file(first), unless_remote(caller.file(second), Local)),
-        Call::sendfile => read(caller.file(second)),
+        Call::sendfile => match read(caller.file(second)) {
+            Local => write(first, caller),
+            verdict => verdict,
+        },
         Call::ioctl => ioctl(caller.file(first), second),
         Call::fcntl => fcntl(second, || caller.file(first)),
         Call::flock => lock(caller.file(first)),
@@ -37,10 +41,7 @@ pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict
         Call::clone => clone(args[0] & !EXIT_SIGNAL, caller),
         Call::clone3 => caller.word(args[0]).map_or(Local, |flags| clone(flags, caller)),
         Call::prctl => prctl(first, caller),
-        Call::getppid => match (parent(caller), caller.home_parent()) {
-            (Home(cause), Some(parent)) => HomeOrAnswer(cause, parent),
-            (verdict, _) => verdict,
-        },
+        Call::getppid => getppid(caller),
         Call::getpgrp => membership(0, Membership::Group, caller),
         Call::getpgid => membership(first, Membership::Group, caller),
         Call::getsid => membership(first, Membership::Session, caller),
@@ -72,7 +73,20 @@ fn process(id: u32, caller: &dyn Caller) -> Verdict {
     }
 }
 
-/// The home's answer cannot be cached, because a program polls it to notice its parent's death.
+/// Every shell asks for its parent when it starts, and must not return home for that. Later calls
+/// do, because a program may poll the answer to notice its parent's death. An orphan is a child of
+/// the init here, but might have been adopted by a subreaper at home.
+fn getppid(caller: &dyn Caller) -> Verdict {
+    const INIT: u32 = 1;
+    let verdict = parent(caller);
+    let Home(cause) = verdict else { return verdict };
+    match caller.home_parent() {
+        Some(id) if id > INIT && caller.is_starting() => Answer(id),
+        Some(id) => HomeOrAnswer(cause, id),
+        None => verdict,
+    }
+}
+
 fn parent(caller: &dyn Caller) -> Verdict {
     if caller.has_parent_here() {
         Local
@@ -92,6 +106,15 @@ fn read(file: FileClass) -> Verdict {
     match file {
         FileClass::Terminal => PreferHome(Cause::JobControl),
         _ => Local,
+    }
+}
+
+/// The same holds for a background writer and `SIGTTOU`, if the terminal is set to send that.
+fn write(fd: u32, caller: &dyn Caller) -> Verdict {
+    if caller.file(fd) == FileClass::Terminal && caller.stops_background_writers(fd) {
+        PreferHome(Cause::JobControl)
+    } else {
+        Local
     }
 }
 

@@ -76,11 +76,11 @@ calls! {
     }
     // Open files, on which holonfs and remote files give the home's results.
     Local => {
-        write = 1, writev = 20, pwrite64 = 18, pwritev = 296, pwritev2 = 328, pread64 = 17,
-        preadv = 295, lseek = 8, close = 3, close_range = 436, dup = 32, dup2 = 33, dup3 = 292,
-        pipe = 22, pipe2 = 293, fstat = 5, fsync = 74, fdatasync = 75, sync_file_range = 277,
-        fadvise64 = 221, readahead = 187, getdents = 78, getdents64 = 217, getcwd = 79, fchdir = 81,
-        poll = 7, ppoll = 271, select = 23, pselect6 = 270, copy_file_range = 326,
+        pwrite64 = 18, pwritev = 296, pread64 = 17, preadv = 295, lseek = 8, close = 3,
+        close_range = 436, dup = 32, dup2 = 33, dup3 = 292, pipe = 22, pipe2 = 293, fstat = 5,
+        fsync = 74, fdatasync = 75, sync_file_range = 277, fadvise64 = 221, readahead = 187,
+        getdents = 78, getdents64 = 217, getcwd = 79, fchdir = 81, poll = 7, ppoll = 271,
+        select = 23, pselect6 = 270, copy_file_range = 326,
     }
     // Calls on descriptors whose creation has already been decided on.
     Local => {
@@ -114,6 +114,7 @@ calls! {
         pidfd_open = 434, getpriority = 140, setpriority = 141, ioprio_get = 252, ioprio_set = 251,
         prlimit64 = 302, get_robust_list = 274, sched_getaffinity = 204, sched_getparam = 143,
         sched_getscheduler = 145, sched_getattr = 315, sched_rr_get_interval = 148,
+        write = 1, writev = 20, pwritev2 = 328,
     }
     // These work on any node, but the process could not leave it afterwards.
     PreferHome(Cause::Pins) => {

@@ -3,13 +3,18 @@ use super::{Verdict::*, *};
 /// Process 20, which has moved here alone. Its child 21 runs here too.
 struct Moved {
     path: &'static str,
+    home_parent: Option<u32>,
+    is_starting: bool,
 }
+
+const MOVED: Moved = Moved { path: "/home", home_parent: Some(5), is_starting: false };
 
 const TERMINAL: u64 = 0;
 const PIPE: u64 = 1;
 const LOG: u64 = 2;
 const FILE: u64 = 3;
 const LOCAL_PIPE: u64 = 4;
+const TOSTOP_TERMINAL: u64 = 5;
 
 impl Caller for Moved {
     fn pid(&self) -> u32 {
@@ -18,12 +23,17 @@ impl Caller for Moved {
 
     fn file(&self, fd: u32) -> FileClass {
         match u64::from(fd) {
-            TERMINAL => FileClass::Terminal,
+            TERMINAL | TOSTOP_TERMINAL => FileClass::Terminal,
             PIPE => FileClass::Remote,
             LOG => FileClass::RemoteRegular,
             FILE => FileClass::Holonfs,
             _ => FileClass::Local,
         }
+    }
+
+    fn stops_background_writers(&self, fd: u32) -> bool {
+        assert_eq!(self.file(fd), FileClass::Terminal, "a needless round trip");
+        u64::from(fd) == TOSTOP_TERMINAL
     }
 
     fn runs_here(&self, id: u32) -> bool {
@@ -35,7 +45,11 @@ impl Caller for Moved {
     }
 
     fn home_parent(&self) -> Option<u32> {
-        Some(5)
+        self.home_parent
+    }
+
+    fn is_starting(&self) -> bool {
+        self.is_starting
     }
 
     fn home_id(&self, of: Membership) -> Option<u32> {
@@ -61,17 +75,17 @@ fn syscall(name: &str, given: &[u64]) -> Syscall {
 }
 
 fn verdict(name: &str, args: &[u64]) -> Verdict {
-    check(&syscall(name, args), &Moved { path: "/home" })
+    check(&syscall(name, args), &MOVED)
 }
 
 fn stays(name: &str, args: &[u64], mount: Mount, path: &'static str) -> bool {
-    enter(mount, &syscall(name, args), &Moved { path }) == Local
+    enter(mount, &syscall(name, args), &Moved { path, ..MOVED }) == Local
 }
 
 #[test]
 fn unknown_calls_and_sockets_go_home() {
     let unknown = Syscall { number: 9999, args: [0; 6] };
-    assert_eq!(check(&unknown, &Moved { path: "" }), Home(Cause::Node));
+    assert_eq!(check(&unknown, &MOVED), Home(Cause::Node));
     assert_eq!(verdict("socket", &[2, 1]), Home(Cause::Network));
     assert_eq!(verdict("epoll_create1", &[]), PreferHome(Cause::Pins));
     assert_eq!(verdict("write", &[TERMINAL]), Local);
@@ -94,6 +108,31 @@ fn relatives_have_the_numbers_of_the_home() {
     assert_eq!(verdict("getsid", &[0]), Home(Cause::OtherProcess));
     assert_eq!(verdict("getppid", &[]), HomeOrAnswer(Cause::OtherProcess, 5));
     assert_eq!(verdict("prctl", &[1, 9]), Home(Cause::OtherProcess));
+}
+
+#[test]
+fn only_a_starting_process_learns_its_parent_without_a_move() {
+    let starting = |name, args: &[u64], home_parent| {
+        check(&syscall(name, args), &Moved { home_parent, is_starting: true, ..MOVED })
+    };
+    assert_eq!(starting("getppid", &[], Some(5)), Answer(5));
+    assert_eq!(starting("getppid", &[], Some(1)), HomeOrAnswer(Cause::OtherProcess, 1));
+    assert_eq!(starting("getppid", &[], None), Home(Cause::OtherProcess));
+    assert_eq!(starting("prctl", &[1, 9], Some(5)), Home(Cause::OtherProcess));
+}
+
+#[test]
+fn a_terminal_that_stops_background_writers_is_written_at_home() {
+    for name in ["write", "writev", "pwritev2", "sendfile"] {
+        assert_eq!(
+            verdict(name, &[TOSTOP_TERMINAL, FILE]),
+            PreferHome(Cause::JobControl),
+            "{name}"
+        );
+        for fd in [TERMINAL, PIPE, LOG, FILE, LOCAL_PIPE] {
+            assert_eq!(verdict(name, &[fd, FILE]), Local, "{name} {fd}");
+        }
+    }
 }
 
 #[test]

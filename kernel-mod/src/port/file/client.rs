@@ -328,6 +328,16 @@ impl Operations for Handle {
         }
     }
 
+    fn stops_background_writers(&self) -> Result<bool> {
+        const TCGETS: u64 = 0x5401;
+        /// The offset of `c_lflag` in `struct termios`.
+        const LOCAL_MODES_AT: usize = 12;
+        const TOSTOP: u32 = 0x100;
+        let (_, termios) = self.0.call(self.0.ask(Op::IOCTL, TCGETS, 0), &[], Ends::Killed)?;
+        let modes = termios.get(LOCAL_MODES_AT..).and_then(|rest| rest.first_chunk());
+        Ok(u32::from_ne_bytes(*modes.ok_or(Errno::EPROTO)?) & TOSTOP != 0)
+    }
+
     fn llseek(&self, offset: i64, whence: u32) -> Result<u64> {
         let ask = self.0.ask(Op::LSEEK, offset as u64, whence.into());
         self.0.call(ask, &[], Ends::Killed).map(|(pos, _)| pos)

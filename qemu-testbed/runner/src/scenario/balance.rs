@@ -32,7 +32,8 @@ fn guard(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn guarded_calls(cluster: &Cluster) -> Result<()> {
-    let job = Resting::start_with(cluster, "--balance", "python3 -S /var/tmp/guard.py; :")?;
+    let script = format!("python3 -S /var/tmp/guard.py {}; :", timescale(cluster)?);
+    let job = Resting::start_with(cluster, "--balance", &script)?;
     let id = cluster.find(1, job.job, "python3")?;
     let (mut said, mut node) = (job.says(":", "ready0:")?, "node1".to_owned());
     for number in 0.. {
@@ -56,6 +57,10 @@ fn guarded_calls(cluster: &Cluster) -> Result<()> {
         ensure!(is_reported, "there is no event {kind} for {reason}");
     }
     job.finish().map(drop)
+}
+
+pub(super) fn timescale(cluster: &Cluster) -> Result<f64> {
+    Ok(cluster.sh(1, "sed -n 's/^timescale = //p' /etc/holon/nodes.toml")?.parse()?)
 }
 
 /// Makes node1 forget the nodes that earlier scenarios have switched off. Its balancer would send

@@ -2,7 +2,7 @@
 
 use anyhow::{bail, ensure, Result};
 
-use super::balance::forget_failures;
+use super::balance::{forget_failures, timescale};
 use super::cluster::{eventually, Cluster, Event, Process, SOON};
 use super::suite::Resting;
 use super::{long, Scenario};
@@ -11,9 +11,8 @@ pub(super) const ALL: &[Scenario] =
     &[long("balance-learned", learned), long("balance-learned-killed", killed)];
 
 /// A task that appends its name to `marks` and computes for `CPU_TIME` seconds. If the link `hold`
-/// exists when it starts, it goes on until that changes. It is no shell script, because a shell
-/// asks for its parent's PID when it starts, and would return home for that. It calls
-/// `getrusage` (98) because `times` needs the home too.
+/// exists when it starts, it goes on until that changes. It calls `getrusage` (98) because
+/// `times` needs the home.
 const TASK: &str = r#"
 my ($name) = @ARGV;
 my $round = readlink "hold";
@@ -33,9 +32,7 @@ print "task $name$parent\n" unless $name =~ /^quiet/;
 
 /// Installs the task, which takes a little over twice the CPU time that is needed to be placed.
 fn set_up(cluster: &Cluster) -> Result<()> {
-    let timescale: f64 =
-        cluster.sh(1, "sed -n 's/^timescale = //p' /etc/holon/nodes.toml")?.parse()?;
-    let task = TASK.replace("CPU_TIME", &(timescale / 4.0).to_string());
+    let task = TASK.replace("CPU_TIME", &(timescale(cluster)? / 4.0).to_string());
     cluster.sh(1, &format!("cat >/var/tmp/task.pl <<'END'{task}END"))?;
     forget_failures(cluster)
 }
@@ -56,7 +53,9 @@ fn learned(cluster: &mut Cluster) -> Result<()> {
         seq 60 | xargs -P 6 -n 1 expr 1 + >/dev/null; echo short; read x <next; \
         { seq -f 'run%02g' 20; seq -f 'ask%02g' 8; } | \
         xargs -P 4 -n 1 perl /var/tmp/task.pl | sort; \
-        echo \"marks $(wc -l <marks)\"; echo ok";
+        echo \"marks $(wc -l <marks)\"; read x <next; seq 20 >numbers; \
+        xargs -a numbers -P 4 -n 1 dash -c 'perl /var/tmp/task.pl quiet; echo shell $$ $PPID' & \
+        wait; echo \"xargs $!\"; echo ok";
     let job = Resting::start_with(cluster, "--balance", script)?;
     for node in 1..=cluster.len() {
         let socket = format!("test -S /run/holon/jobs/{}.0.sock", job.job);
@@ -70,16 +69,33 @@ fn learned(cluster: &mut Cluster) -> Result<()> {
     let placed = events(cluster, &job, "placed")?;
     ensure!(placed.is_empty(), "very short commands were placed: {placed:?}");
 
-    let said = job.says(&once("second", "echo >next"), "ok")?;
+    let said = job.says(&once("second", "echo >next"), "marks")?;
     let asked = (1..=8).map(|n| format!("task ask{n:02} of xargs\n"));
     let tasks: String = asked.chain((1..=20).map(|n| format!("task run{n:02}\n"))).collect();
-    ensure!(said == format!("ready\nshort\n{tasks}marks 28\nok"), "the batch printed: {said}");
+    ensure!(said == format!("ready\nshort\n{tasks}marks 28"), "the batch printed: {said}");
     let (placed, returned) =
         (events(cluster, &job, "placed")?, events(cluster, &job, "needs-home")?);
     let has_returned = |it: &&Event| returned.iter().any(|other| other.process == it.process);
     let (back, away): (Vec<&Event>, Vec<&Event>) = placed.iter().partition(has_returned);
     ensure!(away.len() >= 3, "too few tasks ran elsewhere: {placed:?}, of which {returned:?}");
-    ensure!(!back.is_empty(), "no placed task returned home to ask for its parent: {placed:?}");
+    ensure!(!back.is_empty(), "no placed task returned home to inspect its parent: {placed:?}");
+    placed_shells(cluster, &job)
+}
+
+/// A shell asks for its parent when it starts. It gets the home's answer, and stays where it is.
+fn placed_shells(cluster: &Cluster, job: &Resting<'_>) -> Result<()> {
+    let said = job.says(&once("third", "echo >next"), "ok")?;
+    let xargs = said.lines().find_map(|line| line.strip_prefix("xargs ")).unwrap_or_default();
+    let shells = said.lines().filter_map(|line| line.strip_prefix("shell ")?.split_once(' '));
+    let shells: Vec<(&str, &str)> = shells.collect();
+    let have_xargs = shells.iter().all(|(_, parent)| *parent == xargs);
+    ensure!(shells.len() == 20 && have_xargs, "the shells printed: {said}");
+    let (placed, returned) = (events(cluster, job, "placed")?, events(cluster, job, "needs-home")?);
+    let has_stayed_away = |(pid, _): &(&str, &str)| {
+        let id = Some(format!("{}.{pid}", job.job));
+        placed.iter().any(|it| it.process == id) && returned.iter().all(|it| it.process != id)
+    };
+    ensure!(shells.iter().any(has_stayed_away), "no shell ran elsewhere: {placed:?}, {returned:?}");
     Ok(())
 }
 
