@@ -39,7 +39,16 @@ pub(super) fn pin(
     pinned: bool,
     what: &str,
 ) -> Result<Reply, ApiError> {
-    let slot = locate::find(cluster, process).map_err(|e| ApiError { what: what.into(), ..e })?;
+    locate::follow(cluster, process, what, |slot| pin_on(cluster, slot, process, pinned, what))
+}
+
+fn pin_on(
+    cluster: &Arc<Cluster>,
+    slot: u32,
+    process: ProcessId,
+    pinned: bool,
+    what: &str,
+) -> Result<Reply, ApiError> {
     if !is_balanced(cluster, process) {
         let note =
             format!("job {} is not balanced, so {process} moves only on request", process.job);
@@ -49,6 +58,11 @@ pub(super) fn pin(
     cluster
         .call(slot, &SetPinned { process, pinned }, QUERY_TIME)
         .map_err(|error| error.for_user(what, &name))?;
+    // A node accepts a pin for a process that it does not run, as the target of a move must.
+    if locate::find(cluster, process).ok() != Some(slot) {
+        return Err(ApiError::new(Code::NotFound, what, format!("it no longer runs on {name}"))
+            .fix("see `clusterctl ps`"));
+    }
     let state = if pinned { "pinned" } else { "no longer pinned" };
     Ok(Reply::Done { note: format!("{process} is {state} to {name}") })
 }

@@ -184,9 +184,12 @@ fn migrate(
         return Err(ApiError::new(Code::NotFound, what, format!("no node is named \"{to}\""))
             .fix("see `clusterctl node list`"));
     };
-    let slot = locate::find(&api.cluster, process)
-        .map_err(|error| ApiError { what: what.clone(), ..error })?;
     let request = Migrate { process, to: target, requester: caller.uid };
+    locate::follow(&api.cluster, process, &what, |slot| migrate_from(api, slot, request.clone()))
+}
+
+fn migrate_from(api: &Arc<Api>, slot: u32, request: Migrate) -> Result<Reply, ApiError> {
+    let (process, target) = (request.process, request.to);
     let pin = |pinned| {
         if slot != target {
             balance::pin_on_target(&api.cluster, process, target, pinned);
@@ -208,9 +211,19 @@ fn migrate(
 
 fn explain(api: &Arc<Api>, caller: Caller, process: ProcessId) -> Result<Reply, ApiError> {
     let what = format!("cannot inspect {process}");
-    let slot = locate::find(&api.cluster, process)
-        .map_err(|error| ApiError { what: what.clone(), ..error })?;
-    let is_owner = own_job(api, caller, process.job, &what).is_ok();
+    locate::follow(&api.cluster, process, &what, |slot| {
+        explain_on(api, slot, caller, process, &what)
+    })
+}
+
+fn explain_on(
+    api: &Arc<Api>,
+    slot: u32,
+    caller: Caller,
+    process: ProcessId,
+    what: &str,
+) -> Result<Reply, ApiError> {
+    let is_owner = own_job(api, caller, process.job, what).is_ok();
     let owner = api.cluster.job(process.job).filter(|_| !is_owner).map(|record| record.account.uid);
     let requester = owner.unwrap_or(caller.uid);
     match api.cluster.call(slot, &Explain { process, requester }, ACTION_TIME) {
@@ -229,7 +242,7 @@ fn explain(api: &Arc<Api>, caller: Caller, process: ProcessId) -> Result<Reply, 
             }
             Ok(Reply::Explained(explanation))
         }
-        Err(error) => Err(error.for_user(&what, &api.node.config.name(slot))),
+        Err(error) => Err(error.for_user(what, &api.node.config.name(slot))),
     }
 }
 

@@ -12,6 +12,9 @@ use holon_uapi::proc::{ROLE_BODY, ROLE_RESTORING, ROLE_SURROGATE};
 use nix::errno::Errno;
 use std::sync::Arc;
 
+/// How many moves of a process a request follows.
+const FOLLOWS_MAX: usize = 3;
+
 /// The slot of the node that runs a process.
 pub(crate) fn find(cluster: &Arc<Cluster>, process: ProcessId) -> Result<u32, ApiError> {
     let origin = process.origin_slot();
@@ -30,6 +33,36 @@ pub(crate) fn find(cluster: &Arc<Cluster>, process: ProcessId) -> Result<u32, Ap
             (error.code == Code::NotFound).then(|| search(cluster, process)).flatten().ok_or(error)
         }
     }
+}
+
+/// Runs `request` with the slot of the node that runs a process. `what` names it in errors.
+///
+/// A balanced process can leave between the lookup and the request, and the node that it has left
+/// cannot tell that from an exit. The request is then repeated where the process has gone.
+pub(crate) fn follow<T>(
+    cluster: &Arc<Cluster>,
+    process: ProcessId,
+    what: &str,
+    request: impl FnMut(u32) -> Result<T, ApiError>,
+) -> Result<T, ApiError> {
+    let find = || find(cluster, process).map_err(|error| ApiError { what: what.into(), ..error });
+    follow_with(find, request)
+}
+
+fn follow_with<T>(
+    mut find: impl FnMut() -> Result<u32, ApiError>,
+    mut request: impl FnMut(u32) -> Result<T, ApiError>,
+) -> Result<T, ApiError> {
+    let mut slot = find()?;
+    for _ in 0..FOLLOWS_MAX {
+        match request(slot) {
+            Err(error) if error.code == Code::NotFound => {
+                slot = find().ok().filter(|now| *now != slot).ok_or(error)?;
+            }
+            result => return result,
+        }
+    }
+    request(slot)
 }
 
 fn search(cluster: &Arc<Cluster>, process: ProcessId) -> Option<u32> {
@@ -86,6 +119,28 @@ mod tests {
         assert!(lost.why.contains("node2, which is down"), "{}", lost.why);
         let never = find(&cluster, began_on(7)).expect_err("no such node");
         assert_eq!((never.code, &*never.why), (Code::NotFound, "no such process"));
+    }
+
+    #[test]
+    fn a_request_follows_a_process_that_has_just_moved() {
+        let follow = |mut places: &[u32], error: ApiError| {
+            let mut asked = Vec::new();
+            let find = || {
+                let (slot, later) = places.split_first().ok_or_else(nobody)?;
+                places = later;
+                Ok(*slot)
+            };
+            let result = follow_with(find, |slot| {
+                asked.push(slot);
+                (slot == 0).then_some(()).ok_or_else(|| error.clone())
+            });
+            (result.is_ok(), asked)
+        };
+        assert_eq!(follow(&[1, 2, 0], nobody()), (true, vec![1, 2, 0]));
+        assert_eq!(follow(&[1], nobody()), (false, vec![1]), "it has exited");
+        assert_eq!(follow(&[1, 1, 0], nobody()), (false, vec![1]), "it is exiting");
+        let late = ApiError::new(Code::TimedOut, "", "");
+        assert_eq!(follow(&[1, 0], late), (false, vec![1]), "the request may have moved it");
     }
 
     #[test]
