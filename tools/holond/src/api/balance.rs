@@ -59,7 +59,7 @@ fn pin_on(
         .call(slot, &SetPinned { process, pinned }, QUERY_TIME)
         .map_err(|error| error.for_user(what, &name))?;
     // A node accepts a pin for a process that it does not run, as the target of a move must.
-    if locate::find(cluster, process).ok() != Some(slot) {
+    if locate::find(cluster, process).is_ok_and(|now| now != slot) {
         return Err(ApiError::new(Code::NotFound, what, format!("it no longer runs on {name}"))
             .fix("see `clusterctl ps`"));
     }

@@ -125,24 +125,31 @@ fn locate(jobs: &Jobs, process: ProcessId) -> Location {
 /// carried out.
 fn send(jobs: &Jobs, request: &SignalProcess) {
     let SignalProcess { process, signal } = *request;
-    let began = Instant::now();
+    let search_end = Instant::now() + jobs.node.time(RESTART_TIME);
+    // A slow search must not use up the time that a moving process has to reappear.
+    let mut missing_end = None;
     loop {
-        let limit = match locate(jobs, process) {
+        let is_missing = match locate(jobs, process) {
             Location::At(slot) => match jobs.cluster.call(slot, request, QUERY_TIME) {
                 Ok(true) => return,
-                Ok(false) => MOVE_TIME,
-                Err(CallError::Busy(_)) => RESTART_TIME,
-                Err(_) if signal == libc::SIGKILL => RESTART_TIME,
+                Ok(false) => true,
+                Err(CallError::Busy(_)) => false,
+                Err(_) if signal == libc::SIGKILL => false,
                 Err(error) => {
                     let node = jobs.node.config.name(slot);
                     log::warn!("signal {signal} for {process} may be lost: {node}: {error}");
                     return;
                 }
             },
-            Location::Nowhere => MOVE_TIME,
-            Location::Unknown => RESTART_TIME,
+            Location::Nowhere => true,
+            Location::Unknown => false,
         };
-        if began.elapsed() > jobs.node.time(limit) {
+        let now = Instant::now();
+        let end = match is_missing {
+            true => *missing_end.get_or_insert(now + jobs.node.time(MOVE_TIME)),
+            false => search_end,
+        };
+        if now > end {
             return log::info!("dropped signal {signal} for {process}: no node has that process");
         }
         std::thread::sleep(RETRY_PAUSE);
@@ -196,6 +203,21 @@ mod tests {
         let (jobs, sent) = home(move |_| lock(&replies).pop().expect("only two requests"));
         send(&jobs, &SignalProcess { process: process_of(7), signal: libc::SIGKILL });
         assert_eq!(sent.try_iter().collect::<Vec<_>>(), [(2, 7, libc::SIGKILL); 2]);
+    }
+
+    #[test]
+    fn a_process_that_left_during_a_slow_request_is_looked_for_again() {
+        let replies = Mutex::new(vec![true, false]);
+        let timescale = crate::daemon::tests::daemon_of(3).jobs.node.config.timescale;
+        let (jobs, sent) = home(move |_| {
+            let has_it = lock(&replies).pop().expect("only two requests");
+            if !has_it {
+                std::thread::sleep(MOVE_TIME * timescale + RETRY_PAUSE);
+            }
+            Ok(has_it)
+        });
+        send(&jobs, &SignalProcess { process: process_of(7), signal: libc::SIGTERM });
+        assert_eq!(sent.try_iter().count(), 2);
     }
 
     #[test]
