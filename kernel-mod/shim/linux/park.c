@@ -82,6 +82,12 @@ static bool handler_returns_to_vdso(unsigned long sp)
 	return false;
 }
 
+static bool is_interrupted(long error)
+{
+	return error == -EINTR || error == -ERESTARTSYS || error == -ERESTARTNOINTR ||
+	       error == -ERESTARTNOHAND || error == -ERESTART_RESTARTBLOCK;
+}
+
 /*
  * The vDSO reads the node's clock and then, after its sequence check, the offset of the time
  * namespace. A thread that moved in between would combine the values of two nodes. A system call
@@ -97,7 +103,7 @@ static bool is_in_vdso(u32 tries)
 	if (syscall_get_nr(current, regs) == -1) {
 		if (is_vdso_address(regs->ip))
 			return true;
-	} else if (syscall_get_error(current, regs)) {
+	} else if (is_interrupted(syscall_get_error(current, regs))) {
 		/* We may have interrupted this call, which must not return EINTR to the program. */
 		return false;
 	}
