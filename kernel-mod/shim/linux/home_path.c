@@ -215,10 +215,13 @@ static int home_make(const struct path *dir, const struct path *old, const struc
 	struct inode *inode = d_inode(dir->dentry);
 	umode_t mode = op->args[0];
 	struct dentry *new;
+	bool may_link;
 	int rc;
 
 	if (!target)
 		return -ENOMEM;
+	/* This may look up a path, so it must precede the directory's lock. */
+	may_link = op->code == KPI_OP_LINK && old && home_may_link(old);
 	new = start_creating(idmap, dir->dentry, &QSTR_LEN(op->name, op->name_len));
 	if (IS_ERR(new))
 		return PTR_ERR(new);
@@ -227,7 +230,7 @@ static int home_make(const struct path *dir, const struct path *old, const struc
 	else if (op->code == KPI_OP_LINK && (!old || old->mnt != dir->mnt))
 		rc = -EXDEV;
 	else if (op->code == KPI_OP_LINK)
-		rc = home_may_link(old) ? vfs_link(old->dentry, idmap, inode, new, lent) : -EPERM;
+		rc = may_link ? vfs_link(old->dentry, idmap, inode, new, lent) : -EPERM;
 	else if (S_ISDIR(mode))
 		rc = PTR_ERR_OR_ZERO(new = vfs_mkdir(idmap, inode, new, mode & S_IALLUGO, lent));
 	else if (S_ISREG(mode))

@@ -205,11 +205,16 @@ static int tree_create_open(struct inode *dir, struct dentry *dentry, struct fil
 	return tree_finish_open(file, dentry, open);
 }
 
-/* The lookup flags of an open, which ->atomic_open() is not given. */
-static unsigned int tree_open_intent(const struct file *file)
+/*
+ * The lookup flags of an open, which ->atomic_open() is not given. A trailing slash overrides
+ * O_NOFOLLOW, and shows only as O_DIRECTORY. Without the slash, that open fails on any link.
+ */
+static unsigned int tree_open_intent(const struct file *file, unsigned int flags)
 {
-	unsigned int intent = LOOKUP_OPEN | (file->f_flags & O_NOFOLLOW ? 0 : LOOKUP_FOLLOW);
+	unsigned int intent = LOOKUP_OPEN;
 
+	if (!(file->f_flags & O_NOFOLLOW) || (flags & O_DIRECTORY))
+		intent |= LOOKUP_FOLLOW;
 	if (file->f_flags & O_CREAT)
 		intent |= LOOKUP_CREATE | (file->f_flags & O_EXCL ? LOOKUP_EXCL : 0);
 	return intent;
@@ -219,7 +224,7 @@ static unsigned int tree_open_intent(const struct file *file)
 static int tree_atomic_open(struct inode *dir, struct dentry *dentry, struct file *file,
 			    unsigned int flags, umode_t mode)
 {
-	unsigned int intent = tree_open_intent(file);
+	unsigned int intent = tree_open_intent(file, flags);
 	struct dentry *alias = NULL;
 	int rc;
 

@@ -144,6 +144,9 @@ def protections_of_the_home_apply(s: Stage) -> None:
             for path, least in (("all/f", 1), ("all/p", 1), ("group/f", 2), ("group/p", 2)):
                 s.far(f"os.close(os.open({path!r}, os.O_RDWR | os.O_CREAT))",
                       "EACCES" if level >= least else None)
+            sh(f"cd {s.dir} && ln -s .. all/new{level} && chown -h nobody all/new{level}")
+            s.far(f"os.close(os.open('all/new{level}/', os.O_NOFOLLOW))",
+                  "EACCES" if level else None)
             s.far("bool(os.stat('all/l'))", "EACCES" if level else True)
             s.far("bool(os.lstat('all/l') and os.stat('all/l/all')), get('all/f')", (True, b""))
             s.far("os.link('all/p', 'x') or os.unlink('x')", "EPERM" if level else None)

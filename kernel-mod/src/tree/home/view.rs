@@ -86,6 +86,8 @@ impl View {
         let new = shared_charged(Handle::new(path, news)?)?;
         let mut tables = self.tables.lock();
         if let Some(quicker) = tables.once_more(new.key) {
+            drop(tables);
+            quicker.found_as(new.path());
             return Ok(quicker);
         }
         if tables.handles.len() == HANDLES_MAX {
