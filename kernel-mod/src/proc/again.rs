@@ -188,10 +188,10 @@ pub(super) fn placed(proc: &Proc, report: &Report, kept: Option<&Kept>) {
     }
 }
 
-/// Status of a program that can't be executed, as `wait` has it.
+/// The wait status of a program that cannot be executed.
 const STATUS_NOT_RUN: i32 = 126 << 8;
 
-/// The surrogate could not even execute the helper of an image that never left this node.
+/// Ends a surrogate that could not execute the restore helper for a restart on this node.
 pub(super) fn not_run(record: &Record, attempt: AttemptId) {
     let Ok(proc) = state::get() else { return };
     let incoming = proc.tables.lock().incoming.remove(attempt);

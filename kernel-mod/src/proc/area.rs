@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{areas::Area, port::net::Down};
 
-/// The high bytes of the kinds of messages.
+/// The high byte of the message kinds that this area handles.
 const MIGRATE: u8 = 0x02;
 pub(super) const SURROGATE: u8 = 0x03;
 
@@ -44,7 +44,7 @@ pub(crate) static AREA: Area = Area {
     ..Area::NONE
 };
 
-/// What is registered while the module is loaded; dropped in this order.
+/// The kernel hooks that are registered while the module is loaded. They are dropped in this order.
 struct Doors {
     format: Option<Format>,
     guard: Option<syscall::Installed>,
@@ -69,7 +69,7 @@ impl Loader for ImageLoader {
         loader::image(own, &bprm, &incoming, member).inspect_err(|errno| {
             log::debug!("{}: cannot recreate the address space: {errno}", member.process());
             let step = sched_migrate::Step::Layout;
-            // The machine is told in any case; what follows ends the task or returns to it.
+            // Report the failure now, because the error may kill the task.
             incoming.tell(Err(super::incoming::failure(step, *errno)));
         })
     }
@@ -144,7 +144,7 @@ fn writable(slot: Slot, _class: Class) {
     }
 }
 
-/// Without a daemon there is no helper; and its device file would keep the module loaded.
+/// Releases the helper's files. The open device would keep the module from being unloaded.
 fn daemon_died() {
     if let Ok(proc) = state::get() {
         let helper = proc.tables.lock().helper.take();

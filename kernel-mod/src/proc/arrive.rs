@@ -63,7 +63,7 @@ pub(super) fn release(proc: &'static Proc, attempt: AttemptId, origin: Slot, epo
         log::error!("{}: killed, because it cannot be registered here: {errno}", member.process());
         member.task().iter().for_each(Task::kill);
         if incoming.into == Arrival::Guest && member.process() == incoming.process {
-            // After the word to the source that it has left there.
+            // Queued, so that the exit is reported after the source has been told of the commit.
             proc.push(Input::Stillborn(incoming.process, origin, epoch));
         }
     }
@@ -82,7 +82,7 @@ fn settle_in(
     let process = member.process();
     let space = member.space.lock().take();
     if let Some(space) = &space {
-        // Lost already: the process meets that at its first missing page.
+        // If the memory is already lost, the process finds out at its first missing page.
         let _ = space.start();
     }
     let task = member.task()?;
@@ -129,7 +129,7 @@ pub(super) fn discard(proc: &'static Proc, attempt: AttemptId) {
         return;
     };
     if let Some(record) = &incoming.record {
-        // It may not have begun.
+        // The surrogate may not have started to become the helper yet.
         record.state.lock().become_helper.take_if(|wanted| *wanted == attempt);
     }
     incoming.discard();

@@ -26,12 +26,13 @@ use super::{
 };
 use crate::port::net;
 
-/// Images that are incomplete at one time.
+/// The most incomplete images of one kind that can exist at once.
 const ASSEMBLIES_MAX: usize = 256;
-/// Bytes of incomplete images of one peer, which sends one after the other, or a few at once.
+/// The most bytes that one peer's incomplete images of one kind may occupy. A peer sends only a few
+/// images at once.
 const PEER_BYTES_MAX: usize = 2 * IMAGE_LEN_MAX;
-/// How long an image may stay incomplete without another piece, times the time scale: longer than
-/// its source would wait to send one.
+/// How long an incomplete image is kept after its last fragment, times the time scale. This is
+/// longer than the source waits to send a fragment.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
 struct Assembly {
@@ -47,8 +48,8 @@ impl Assembly {
         Some(Self { from, total, bytes: Vec::new(), touched_ns: 0 })
     }
 
-    /// Takes the next piece; `None` if it is not the next one or does not fit what was announced,
-    /// `Some(true)` when all are here.
+    /// Appends a fragment, and returns whether the image is complete. Returns `None` if the
+    /// fragment is out of order, contradicts the announced length, or cannot be stored.
     fn add(&mut self, total: u32, offset: u32, piece: &[u8]) -> Option<bool> {
         let is_next = usize::try_from(offset).ok()? == self.bytes.len();
         let is_same = usize::try_from(total).ok()? == self.total;
@@ -56,7 +57,7 @@ impl Assembly {
             return None;
         }
         self.touched_ns = clock::now_ns();
-        // Memory for what came, not for what was announced.
+        // Allocate only for the bytes received, so that a peer cannot choose the size.
         self.bytes.try_reserve(piece.len()).ok()?;
         self.bytes.extend_from_slice(piece);
         Some(self.bytes.len() == self.total)
@@ -101,7 +102,7 @@ fn grow(
     }
 }
 
-/// Images of which nothing comes any more.
+/// Drops the images that have received no fragment for `IDLE_MAX`.
 fn drop_idle(table: &mut Table<AttemptId, Assembly>) {
     let idle_ns = own::nanos(IDLE_MAX).saturating_mul(u64::from(net::timescale()));
     let now_ns = clock::now_ns();
@@ -109,7 +110,7 @@ fn drop_idle(table: &mut Table<AttemptId, Assembly>) {
 }
 
 impl Assemblies {
-    /// The source gave an attempt up: the rest won't come.
+    /// Drops the incomplete images of an attempt that its source has aborted.
     pub(super) fn abort(&mut self, from: Slot, payload: &[u8]) {
         let Ok(abort) = migrate::Abort::decode(payload) else { return };
         for table in [&mut self.manifests, &mut self.finals] {
@@ -119,13 +120,13 @@ impl Assemblies {
         }
     }
 
-    /// A peer's session ended: the rest won't come.
+    /// Drops the incomplete images of a peer whose session has ended.
     pub(super) fn forget(&mut self, slot: Slot) {
         self.manifests.retain(|_, assembly| assembly.from != slot);
         self.finals.retain(|_, assembly| assembly.from != slot);
     }
 
-    /// A piece of a manifest.
+    /// Handles a fragment of a manifest.
     pub(super) fn prepare(&mut self, proc: &'static Proc, from: Slot, payload: &[u8]) {
         let Ok((head, piece)) = migrate::Prepare::decode(payload) else {
             log::warn!("invalid manifest fragment from node {from}");
@@ -146,7 +147,7 @@ impl Assemblies {
                 return;
             }
         } else if self.manifests.get(attempt).is_none() {
-            // The rest of an image that was refused at its first piece.
+            // This image was refused at an earlier fragment.
             return;
         }
         let key = (attempt, head.total_len, head.offset);
@@ -159,7 +160,7 @@ impl Assemblies {
         }
     }
 
-    /// A piece of a final part.
+    /// Handles a fragment of a freeze image.
     pub(super) fn finish(&mut self, proc: &'static Proc, from: Slot, payload: &[u8]) {
         let Ok((head, piece)) = migrate::Final::decode(payload) else {
             log::warn!("invalid freeze image fragment from node {from}");
@@ -171,7 +172,7 @@ impl Assemblies {
             tables.incoming.get(attempt).is_some_and(|incoming| incoming.source == from)
         };
         if !expected {
-            // The machine answers, once.
+            // Let the state machine reply to the unknown attempt, but only once.
             if head.offset == 0 {
                 with_mover(proc, |mover, now| mover.handle_final(now, from, attempt));
             }
@@ -233,7 +234,7 @@ fn add_incoming(
     if subject.kernel_build != kernel_build() {
         return Err(Failure::Kernel);
     }
-    // Not even more of them: programs size their stacks by the vector state.
+    // A superset is refused too, because programs size their stacks by the vector state.
     let needs_same_cpu = kind == ImageKind::Live || subject.xfeatures != 0;
     if needs_same_cpu && subject.xfeatures != own::instruction_sets() {
         return Err(Failure::Processor);
@@ -275,7 +276,7 @@ fn take_final(
     bytes: &[u8],
 ) -> core::result::Result<(), Failure> {
     let incoming = proc.tables.lock().incoming.get(attempt).cloned();
-    // One that is not known is answered by the machine.
+    // The state machine replies to an unknown attempt.
     let Some(incoming) = incoming.filter(|incoming| incoming.source == from) else {
         return Ok(());
     };
@@ -296,7 +297,7 @@ fn take_final(
         let about = (part.freeze.attempt, part.freeze.process, part.freeze.epoch);
         threads += part.threads.0.len();
         let fits = about == (attempt, member.process(), incoming.epoch) && threads <= THREADS_MAX;
-        // One that is there is not replaced: a source sends one.
+        // A source sends one freeze image, so a second must not replace the first.
         if !fits || member.part().is_ok() {
             return Err(Failure::BadImage);
         }

@@ -7,7 +7,7 @@ use crate::control::stats::{counters_of, directory};
 
 counters_of! {
     static ALL;
-    /// Shows what was counted.
+    /// Copies the statistics of the state machines to the counters.
     pub(super) fn publish(Stats) {
         started => c"started",
         offered => c"offered",

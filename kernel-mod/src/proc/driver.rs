@@ -25,16 +25,16 @@ use super::{
 };
 use crate::{control::node, port::net};
 
-/// Hand-offs at one time, each way.
+/// The most concurrent migrations in each direction.
 const MOVES_MAX: usize = 256;
 /// Wait status of a process that was killed.
 const SIGKILL: i32 = 9;
-/// When messages are tried again for which there was neither room nor memory.
+/// The delay before retrying messages for which there was no queue space or memory.
 const RETRY_NS: u64 = 200_000_000;
-/// Inputs between two looks at effects and time.
+/// The most inputs that are handled before task exits and timeouts are checked.
 const BATCH_MAX: usize = 64;
 
-/// The thread.
+/// The main loop of the driver thread.
 pub(super) fn run(proc: &'static Proc) {
     let mut assemblies = Assemblies::default();
     while !thread::should_stop() {
@@ -58,11 +58,11 @@ fn wait(proc: &Proc) {
         return;
     }
     let ready = || proc.waiting.load(Ordering::Acquire) || exits::any() || thread::should_stop();
-    // Whatever ended the wait, the loop looks.
+    // The loop checks for all kinds of work, however the wait ends.
     let _ = proc.wake.wait(Mode::Idle, left, ready);
 }
 
-/// Some inputs and all that follows from them; whether there was any.
+/// Handles a batch of inputs and their effects. Returns whether there was any input.
 fn step(proc: &'static Proc, assemblies: &mut Assemblies) -> bool {
     let mut any = false;
     for _ in 0..BATCH_MAX {
@@ -90,14 +90,14 @@ fn step(proc: &'static Proc, assemblies: &mut Assemblies) -> bool {
     any
 }
 
-/// When the first of the users who wait loses patience.
+/// The earliest deadline of all outgoing migrations.
 fn soonest_patience(proc: &Proc) -> u64 {
     let tables = proc.tables.lock();
     let all = tables.leaving.iter().map(|(_, leaving)| leaving.patience_ns());
     all.min().unwrap_or(u64::MAX)
 }
 
-/// Gives up what nobody waits for any more. What was promised to the target already goes on.
+/// Aborts a migration whose deadline has passed, unless its target may already commit it.
 fn give_up_late(proc: &Proc) {
     let now_ns = clock::now_ns();
     if soonest_patience(proc) > now_ns {
@@ -116,7 +116,7 @@ fn give_up_late(proc: &Proc) {
     }
 }
 
-/// Calls the machines, if the node is configured.
+/// Calls the state machines. Returns `None` until the node is configured.
 pub(super) fn with_mover<T>(proc: &Proc, call: impl FnOnce(&mut Mover, Instant) -> T) -> Option<T> {
     let mut mover = proc.mover.lock();
     if mover.is_none() {
@@ -221,8 +221,8 @@ fn take_message(proc: &'static Proc, assemblies: &mut Assemblies, message: Messa
     }
 }
 
-/// Sends a short message, from any of the area's contexts; never waits. What can't be sent is lost
-/// with the peer's session: its end makes up for it.
+/// Sends a short message without waiting for the peer. A message is lost only together with the
+/// peer's session, and the handling of that loss replaces it.
 #[inline(never)]
 pub(crate) fn send(to: Slot, kind: Kind, payload: &[u8]) {
     let Ok(proc) = state::get() else { return };
@@ -238,7 +238,7 @@ pub(crate) fn send(to: Slot, kind: Kind, payload: &[u8]) {
     }
 }
 
-/// A watched process has ended.
+/// Handles the exit of a watched process.
 #[inline(never)]
 fn process_ended(
     proc: &'static Proc,
@@ -307,7 +307,8 @@ fn process_stopped(proc: &Proc, process: GlobalPid) {
     }
 }
 
-/// One after the other: the tables can't be kept while something is done about one.
+/// The next restore after `last` that includes the process. The tables cannot stay locked while the
+/// caller handles one, so this replaces an iterator.
 fn next_incoming(
     proc: &Proc,
     process: GlobalPid,
@@ -321,7 +322,7 @@ fn next_incoming(
 fn helper_ended(proc: &Proc, incoming: &Incoming, process: GlobalPid) {
     let was_helper = incoming.member(process).is_some_and(|member| incoming.forget_helper(member));
     if super::again::is_local(incoming.attempt) {
-        // The machines know nothing of it, and nobody else will run it.
+        // The state machines do not know a local restart, so they will not discard it.
         proc.tables.lock().incoming.remove(incoming.attempt);
     } else if was_helper {
         let attempt = incoming.attempt;
@@ -330,7 +331,7 @@ fn helper_ended(proc: &Proc, incoming: &Incoming, process: GlobalPid) {
     }
 }
 
-/// Forgets a process that is not on its way out any more, and what was made for that.
+/// Removes the state of an outgoing migration that has ended, and wakes its waiters.
 pub(super) fn forget_leaving(proc: &Proc, process: GlobalPid) -> Option<Arc<Leaving>> {
     let mut tables = proc.tables.lock();
     let leaving = tables.leaving.remove(process);
@@ -341,7 +342,7 @@ pub(super) fn forget_leaving(proc: &Proc, process: GlobalPid) -> Option<Arc<Leav
     leaving
 }
 
-/// A process of which nothing is known any more needs no watch.
+/// Stops watching for the exit of a process if no table refers to it any more.
 pub(super) fn drop_watch(tables: &mut Tables, process: GlobalPid) {
     let known = tables.records.get(process).is_some()
         || tables.leaving.get(process).is_some()
@@ -355,14 +356,15 @@ pub(super) fn drop_watch(tables: &mut Tables, process: GlobalPid) {
     }
 }
 
-/// On a worker: the memory that a process left here is not needed any more, or was called off.
+/// Lets a surrogate unmap its old memory once post-copy has finished or was cancelled. Runs on a
+/// worker.
 pub(super) fn memory_released(process: GlobalPid, request: u64) {
     let Ok(proc) = state::get() else { return };
     let record = proc.tables.lock().records.get(process).cloned();
     let Some(record) = record.filter(|record| record.role() == Role::Surrogate) else {
         return;
     };
-    // Only the memory that this very departure left.
+    // Ignore the release of memory that an earlier migration had left.
     if record.state.lock().left_with == request {
         record.change(|state| {
             state.keeps_memory = false;
@@ -371,7 +373,7 @@ pub(super) fn memory_released(process: GlobalPid, request: u64) {
     }
 }
 
-/// For the callers of [`send`] that have a result to give.
+/// The slot of this node, or `ENOTCONN` until it is configured.
 pub(super) fn configured() -> Result<Slot> {
     net::own_slot().ok_or(kapi::Errno::ENOTCONN)
 }

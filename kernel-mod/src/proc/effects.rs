@@ -22,7 +22,7 @@ use super::{
 };
 use crate::postcopy::space;
 
-/// Performs all effects that wait.
+/// Carries out all pending effects.
 pub(super) fn perform_all(proc: &'static Proc) {
     while let Some(effect) = with_mover(proc, |mover, _| mover.poll_effect()).flatten() {
         perform(proc, effect);
@@ -103,7 +103,7 @@ fn freeze(proc: &'static Proc, attempt: AttemptId, process: GlobalPid) {
         return;
     };
     if leaving.kind == ImageKind::Exec {
-        // One that is placed again is a surrogate already.
+        // The task of a restarted exec is already a surrogate, so there is nothing to freeze.
         if record(proc, process).is_some() {
             proc.push(Input::Source(attempt, Ok(Done::Frozen)));
         } else if !leaving.go() {
@@ -111,7 +111,7 @@ fn freeze(proc: &'static Proc, attempt: AttemptId, process: GlobalPid) {
         }
         return;
     }
-    // Begun here, so that a thaw finds it, however late the worker is.
+    // Create the freeze here, so that a thaw finds it even if the worker has not started.
     let begun = leaving.stop().and_then(|stop| {
         proc.spawn(move || proc.push(Input::Source(attempt, frozen::compare(&leaving, &stop))))
     });
@@ -124,7 +124,7 @@ fn send_final(proc: &'static Proc, attempt: AttemptId, process: GlobalPid, targe
     let Some(leaving) = leaving(proc, process) else {
         return;
     };
-    // What is not sent is not answered: the source then asks the origin.
+    // If sending fails, the target never replies, and the source then asks the origin.
     let work = move || {
         if let Err(failure) = source::send_final(&leaving, attempt, target) {
             log::warn!("{process}: cannot send the freeze image: {failure}");
@@ -144,7 +144,7 @@ fn next_leaving(proc: &Proc, last: Option<GlobalPid>) -> Option<(GlobalPid, Arc<
 
 fn drop_image(proc: &Proc, attempt: AttemptId) {
     let mut last = None;
-    // One after the other: what is dropped takes locks of its own.
+    // Drop the image outside the locks, because its destructors take locks of their own.
     while let Some((process, leaving)) = next_leaving(proc, last) {
         last = Some(process);
         let mut out = leaving.out.lock();
@@ -163,7 +163,8 @@ fn thaw(proc: &Proc, process: GlobalPid, epoch: Epoch) {
     }
 }
 
-/// The memory stays for the target from here on: it is not the attempt's any more.
+/// Detaches the old address spaces from the attempt, so that they stay available to the target.
+/// Returns whether there were any.
 fn keep_memory(leaving: &Leaving) -> bool {
     let spaces = leaving.out.lock().as_mut().map(|out| core::mem::take(&mut out.spaces));
     spaces.into_iter().flatten().map(space::settle_source).count() != 0
@@ -202,7 +203,7 @@ fn new_surrogate(
     keeps: bool,
 ) -> Result<Arc<Record>> {
     let process = leaving.process;
-    // The exec of a further thread makes that the first one.
+    // Look the task up again, because an exec by another thread makes that the main thread.
     let task = proc.tables.lock().jobs.find(process)?;
     let record = Record::new(process, task, Role::Surrogate, (slot, epoch), 0)?;
     record.change(|state| {
@@ -210,8 +211,8 @@ fn new_surrogate(
         state.left_with = leaving.request;
     });
     let mut tables = proc.tables.lock();
-    // Killed while it was handed over: its end was reported, or will be, and takes no surrogate
-    // away that is made after it.
+    // The process was killed during the handover. The handling of its exit would not remove a
+    // record that is created afterwards.
     if record.task.dead() || tables.watches.get(process).is_none() {
         return Err(Errno::ESRCH);
     }
@@ -226,7 +227,7 @@ fn end(proc: &Proc, process: GlobalPid, slot: Slot, epoch: Epoch) {
     };
     keep_memory(&leaving);
     {
-        // Its end is nobody's business.
+        // The process continues elsewhere, so the exit of its task must not be reported.
         let mut tables = proc.tables.lock();
         tables.records.remove(process);
         tables.watches.remove(process);
@@ -244,7 +245,7 @@ fn kill(proc: &Proc, process: GlobalPid, failure: Failure) {
     }
 }
 
-/// Exit status, as `wait` has it, of a surrogate whose body's node is lost.
+/// The wait status of a surrogate whose body's node was lost.
 const STATUS_NODE_LOST: i32 = (holon_uapi::proc::EXIT_NODE_LOST << 8) as i32;
 
 fn body_lost(proc: &'static Proc, process: GlobalPid, slot: Slot, epoch: Epoch) {
@@ -275,7 +276,7 @@ fn origin_lost(proc: &Proc, process: GlobalPid) {
 
 fn report(proc: &Proc, report: &Report) {
     let known = leaving(proc, report.process);
-    // An exec that is placed again is known by its new request already.
+    // If the exec has been restarted, the entry already belongs to the new request.
     let known = known.filter(|leaving| leaving.request == report.request.0);
     if known.is_some() {
         forget_leaving(proc, report.process);
@@ -284,7 +285,7 @@ fn report(proc: &Proc, report: &Report) {
         Work::Running => {
             events::report(report, known.as_deref());
         }
-        // Nobody asked for a move.
+        // No request waits for the result of a placement.
         Work::Exec | Work::PlacedAgain => {
             again::placed(proc, report, known.as_ref().and_then(|leaving| leaving.kept.as_deref()));
         }

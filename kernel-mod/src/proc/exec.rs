@@ -65,7 +65,7 @@ impl Kept {
         self.outline.fds.iter().filter(|fd| fd.file.identity() == file.identity()).count() as u64
     }
 
-    /// The command line: each argument ends with a zero.
+    /// The command line, with a NUL byte after each argument.
     fn arguments(&self) -> &[u8] {
         let ends = self.strings.bytes.iter().enumerate().filter(|(_, byte)| **byte == 0);
         let end = ends.take(self.strings.argc).last().map_or(0, |(at, _)| at + 1);
@@ -228,7 +228,7 @@ fn choose_learned(proc: &Proc, bprm: &Bprm<'_>, process: GlobalPid, path: &[u8])
     Some(Chosen { process, init, target, wait, requester, gives_rights: false, is_learned: true })
 }
 
-/// Whether a move needs the process to stay where it is.
+/// Whether placement is suspended for the process, because a migration needs it on this node.
 fn is_gathered(process: GlobalPid, tables: &Tables) -> bool {
     let is_suspended = |job: &jobs::Job| clock::now_ns() < job.place_from_ns;
     tables.jobs.get(process.job).is_ok_and(is_suspended) || tables.is_moving(process)

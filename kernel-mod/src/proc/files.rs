@@ -19,7 +19,7 @@ use kapi::{
 use super::{facts::is_plain, handles, paths::Opener};
 use crate::port::file::{hand_over, HandOver};
 
-/// `O_CREAT`, `O_EXCL`, `O_NOCTTY`, `O_TRUNC`, `O_CLOEXEC`: of no use when a file is opened again.
+/// `O_CREAT`, `O_EXCL`, `O_NOCTTY`, `O_TRUNC` and `O_CLOEXEC`, which do not apply to reopening.
 const FLAGS_DROPPED: u32 = 0o100 | 0o200 | 0o400 | 0o1000 | 0o2_000_000;
 /// `O_NOCTTY`: a restore must never give a process a terminal.
 const O_NOCTTY: u32 = 0o400;
@@ -154,7 +154,8 @@ fn opened_again(file: &FileRef, info: &FileInfo) -> Result<Option<FileKind>> {
     }))
 }
 
-/// Describes a file again in the freeze. `ESTALE` means that the earlier way no longer works.
+/// Describes a file again during the freeze. Fails with `ESTALE` if the method in the manifest no
+/// longer works.
 pub(crate) fn describe_again(
     file: &FileRef,
     is_alone: bool,

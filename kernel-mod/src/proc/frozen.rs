@@ -42,16 +42,16 @@ use crate::{
     postcopy::{pagemap, space},
 };
 
-/// How many changes of the layout a target carries out at the freeze.
+/// The most changes to the address space layout that a freeze image may carry.
 const CHANGES_MAX: usize = 256;
 
-/// Stops the tree and looks at it; fails if something keeps it here.
+/// Freezes and inspects the tree. Fails if it has a blocker.
 pub(super) fn look(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<Members, Failure> {
     let members = stopped(leaving, stop)?;
     if !members.trouble().is_some_and(|it| it.reasons.contains(Reason::SharedMapping)) {
         return movable(leaving, members);
     }
-    // An earlier attempt may still hold the mappings of a member that has ended.
+    // An earlier attempt may still hold the mappings of a process that has exited.
     drop(members);
     space::wait_for_dropped(core::time::Duration::from_nanos(stop_ns()));
     movable(leaving, stopped(leaving, stop)?)
@@ -73,17 +73,18 @@ fn stopped(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<Members,
     leaving.members().map_err(capture)
 }
 
-/// Whether they are the processes that were prepared, with the same address spaces.
+/// Whether these are the processes of the manifests, with the same address spaces.
 fn are_prepared(Members { all, is_partial, .. }: &Members, out: &Out) -> bool {
     let prepared =
         out.manifests.iter().map(|it| it.subject.process).zip(out.memories.iter().copied());
     !is_partial && prepared.eq(all.iter().map(|it| (it.process, it.survey.mm.identity())))
 }
 
-/// Stops, compares, and makes the final parts.
+/// Freezes the tree, compares it with its manifests, and builds the freeze image.
 pub(super) fn compare(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<Done, Failure> {
     let members = stopped(leaving, stop)?;
-    // First, for what the image holds of one that is gone would pass for a stranger's.
+    // Check this first. The attempt's references to the files of an exited process would otherwise
+    // count as those of a process outside the tree.
     if !are_prepared(&members, leaving.out.lock().as_ref().ok_or(Failure::Aborted)?) {
         return Ok(Done::Incompatible);
     }
@@ -104,7 +105,7 @@ pub(super) fn compare(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Resu
     Ok(Done::Frozen)
 }
 
-/// Of each member; `ESTALE` if they are too many to be carried.
+/// The changes of each process since its manifest. `ESTALE` if a freeze image cannot carry them.
 #[inline(never)]
 fn changes(members: &Members, openers: &[Opener<'_>], out: &Out) -> Result<Vec<Compatible>> {
     let Members { all, sharing, .. } = members;
@@ -141,7 +142,7 @@ fn look_again(
     let is_head = member.parent == Pid(0);
     let parent_pid = if is_head { before.subject.parent_pid } else { member.parent };
     let subject = Subject { parent_pid, group_pid, session_pid, ..before.subject };
-    // The manifest's pages need no second look.
+    // The pages that the manifest lists need not be examined again.
     let mut known = RunSet::new();
     let ranges = before.memory().map(|memory| memory.pagemap.ranges()).unwrap_or_default();
     ranges
@@ -161,7 +162,8 @@ fn final_part(
     image: &mut Vec<u8>,
 ) -> Result {
     let Subject { attempt, process, epoch, .. } = manifest.subject;
-    // Before the signals: an alarm that comes in between is in both, and counts once.
+    // Read the timers before the signals. An alarm that expires in between is then in both, and the
+    // two signals merge into one.
     let timers = timers::of(&member.task)?;
     let shared = pending(&member.task, true)?;
     let actions = member.task.actions()?.into_iter().map(|it| {

@@ -23,7 +23,7 @@ use crate::{
     rswap,
 };
 
-/// This fraction of the memory is kept free of incoming processes.
+/// Incoming processes must leave 1/`SPARE_PART` of the memory free.
 const SPARE_PART: u64 = 32;
 const PAGE_LEN: u64 = 4096;
 

@@ -25,24 +25,24 @@ pub(super) use ways::Ways;
 
 /// How long a process waits, times the time scale.
 const WAIT: Duration = Duration::from_secs(10);
-/// Moves that it begins meanwhile.
+/// The most migrations that a process starts during that time.
 const TRIES_MAX: u8 = 3;
-/// From one look at a process that can't move just now to the next, times the time scale.
+/// The delay before a temporarily blocked process is inspected again, times the time scale.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// A reason why processes have to migrate home.
 pub(crate) trait Need: Send + Sync + 'static {
-    /// Tells it from others that a process may have.
+    /// Distinguishes this need from others of the same process.
     fn key(&self) -> u64 {
         0
     }
 
-    /// Those that have it, as far as they are known without their asking.
+    /// The processes that are known to have this need, whether or not they have reported it.
     fn processes(&self) -> Result<Vec<Task>> {
         Ok(Vec::new())
     }
 
-    /// Whether the caller moves only as part of one of those, and never by itself.
+    /// Whether the caller moves only as part of one of [`Self::processes`], never by itself.
     fn takes_whole_tree(&self) -> bool {
         false
     }
@@ -53,7 +53,7 @@ pub(crate) trait Need: Send + Sync + 'static {
         false
     }
 
-    /// One of them has begun to move, or can't.
+    /// Reports that a process has started to migrate, or that it cannot.
     fn tell(&self, _process: GlobalPid, _goes: bool) {}
 }
 
@@ -65,8 +65,8 @@ fn left(until_ns: u64) -> Duration {
     Duration::from_nanos(until_ns.saturating_sub(clock::now_ns()))
 }
 
-/// Whether the caller is to begin its call or store again, by `ERESTARTNOINTR` or another fault.
-/// Else it has to stay, and fails.
+/// Has the caller wait for its migration home. Returns `true` if it must then restart its system
+/// call with `ERESTARTNOINTR` or repeat its fault, and `false` if it cannot move and has to fail.
 pub(crate) fn restarts(need: impl Need) -> bool {
     let key = need.key();
     let was_refused = || state::get().and_then(|proc| proc.ways.with_own(key, |way| way.stays));
@@ -81,12 +81,12 @@ pub(crate) fn restarts(need: impl Need) -> bool {
     request().inspect_err(|_| forget(key)).is_ok()
 }
 
-/// The caller has its answer here, for the need with this key.
+/// Drops the caller's state for the need with this key, which has been resolved on this node.
 pub(crate) fn forget(need: u64) {
     state::get().iter().for_each(|proc| proc.ways.forget(need));
 }
 
-/// Begins the moves of all that have a need, and waits for none of them.
+/// Starts the migrations of all processes that have a need, without waiting for them to finish.
 pub(crate) fn send(job: JobId, need: &dyn Need) -> Result {
     let (proc, until_ns) = (state::get()?, clock::now_ns().saturating_add(wait_ns()));
     let _turn = proc.ways.turn(job, until_ns)?;
@@ -95,7 +95,8 @@ pub(crate) fn send(job: JobId, need: &dyn Need) -> Result {
 
 struct Waiter<N>(N);
 
-/// Fails if the caller has to stay. Its stop ends each wait, as a signal does.
+/// Starts the caller's migration and waits for it. Fails if the caller has to stay. The freeze
+/// interrupts each wait, as a signal does.
 fn go(proc: &'static Proc, need: &dyn Need) -> Result {
     let process = proc.tables.lock().jobs.current().ok_or(Errno::ESRCH)?.1;
     let under_way = || proc.tables.lock().move_of(process).cloned();
@@ -114,7 +115,7 @@ fn go(proc: &'static Proc, need: &dyn Need) -> Result {
     (left(until_ns) > pause).then_some(()).ok_or(Errno::ETIMEDOUT)
 }
 
-/// The caller's move, or that of an ancestor with the same need.
+/// Starts the migration of the caller, or of an ancestor with the same need.
 fn begin(start: &Start<'_>) -> Result {
     let (ways, key) = (&start.proc.ways, start.need.key());
     if ways.with_own(key, |way| way.stays || way.tries == TRIES_MAX)? {
@@ -138,7 +139,7 @@ impl<N: Need> Parked for Waiter<N> {
     fn parked(self: Arc<Self>, own: &Own) -> Then {
         if let Some(proc) = state::get().ok().filter(|_| !own.exiting()) {
             if go(proc, &self.0).is_err() {
-                // Without memory its call will find none either.
+                // If this fails for lack of memory, the restarted call will fail for it too.
                 let _ = proc.ways.with_own(self.0.key(), |way| way.stays = true);
             }
         }

@@ -30,7 +30,7 @@ fn incoming_of(image: u64) -> Result<Arc<Incoming>> {
     tables.incoming.get(AttemptId(image)).cloned().ok_or(Errno::ENOENT)
 }
 
-/// The image and the member whose helper the caller is.
+/// The incoming tree, and the process in it whose helper is the caller.
 fn mine(image: u64) -> Result<(Arc<Incoming>, Arc<Member>)> {
     let incoming = incoming_of(image)?;
     let member = incoming.mine().cloned().ok_or(Errno::EPERM)?;
@@ -55,7 +55,8 @@ pub(super) fn attach(_file: &OpenFile, arg: u64) -> Result<u64> {
     let (task, tables) = (Task::current()?, &state::get()?.tables);
     let found = tables.lock().jobs.current().map(|(job, caller)| (caller, job.is_guarded()));
     let (caller, is_guarded) = found.ok_or(Errno::EPERM)?;
-    // Only the process with this very name, or the surrogate that was told to; and what they fork.
+    // Admit only the process with the root's PID, which at the origin must be the trusted
+    // surrogate, and the descendants of attached helpers.
     let may = match caller == incoming.process {
         true => incoming.record.as_ref().is_none_or(|record| record.is_helper()),
         false => incoming.members.iter().flat_map(|it| it.task()).any(|it| task.is_within(&it)),
@@ -70,7 +71,7 @@ pub(super) fn attach(_file: &OpenFile, arg: u64) -> Result<u64> {
     tables.lock().watch(caller, &task)?;
     incoming.attach(member, task)?;
     with_own(|own| {
-        // A subreaper would take a helper that is discarded for the orphan's end.
+        // If the helper is discarded, a subreaper would mistake its exit for that of the orphan.
         if caller != incoming.process && member.manifest.subject.parent_pid == ckpt::tree::INIT {
             own.pass_subreapers();
         }
@@ -103,10 +104,10 @@ pub(super) fn fail(_file: &OpenFile, arg: u64) -> Result<u64> {
     let call: uapi::ImageFail = take(arg)?;
     must_be_zero(&[call.reserved])?;
     let failure = Failure::from_number(u16::try_from(call.failure).map_err(|_| Errno::EINVAL)?);
-    // A helper can speak for nobody but itself.
+    // A helper may report only its own failures.
     let Failure::Helper { .. } = failure else { return Err(Errno::EINVAL) };
     let incoming = incoming_of(call.image)?;
-    // One that comes too late to attach is to be the surrogate again all the same.
+    // A surrogate that was too late to attach must still turn back from being the helper.
     let is_surrogate = incoming.record.as_ref().is_some_and(|record| record.is_helper());
     if !is_surrogate && incoming.mine().is_none() && !capable(CAP_SYS_ADMIN) {
         return Err(Errno::EPERM);

@@ -30,12 +30,12 @@ use super::{
     surrogate,
 };
 
-/// A failure of a helper's, as the other side hears it.
+/// Converts an error of the restore helper into the failure that is sent to the source.
 pub(crate) fn failure(step: Step, errno: Errno) -> Failure {
     Failure::Helper { step, errno: u16::try_from(-errno.code()).unwrap_or(u16::MAX) }
 }
 
-/// Gives a failure of the restore its own name, where its cause has one.
+/// Reports a restore that has run out of memory as [`Failure::Full`].
 fn named(failure: Failure) -> Failure {
     match failure {
         Failure::Helper { errno, .. } if -i32::from(errno) == Errno::ENOMEM.code() => Failure::Full,
@@ -56,12 +56,13 @@ pub(crate) enum Phase {
 #[derive(Default)]
 struct State {
     phase: Phase,
-    /// Threads that have not parked yet, and members that have not put their final part in.
+    /// The number of threads that have yet to park. `unapplied` is the number of processes that
+    /// have yet to apply their freeze image.
     unready: usize,
     unapplied: usize,
-    /// The surrogate's task was given the right to choose PIDs.
+    /// The surrogate's task was lent `CAP_CHECKPOINT_RESTORE`, to choose PIDs.
     has_lent: bool,
-    /// It is on its way back to being the surrogate; it has got there.
+    /// The root's helper has to turn back into the surrogate. `is_back` is set once it has.
     turns_back: bool,
     is_back: bool,
 }
@@ -79,7 +80,7 @@ pub(crate) struct Incoming {
     pub(crate) manifest_bytes: Vec<u8>,
     /// If the tree returns to its origin, the surrogate whose task becomes the root again.
     pub(crate) record: Option<Arc<Record>>,
-    /// Shared memory, once the head has its files.
+    /// The shared memory segments, once the root has opened its files.
     pub(crate) segments: Mutex<Vec<FileRef>>,
     /// Files that stay available until the helper has them.
     files: Mutex<Vec<Exported>>,
@@ -130,7 +131,7 @@ impl Incoming {
         self.members.iter().find(|member| member.process() == process)
     }
 
-    /// The member whose helper's first thread calls.
+    /// The process whose restore helper has the caller as its main thread.
     pub(crate) fn mine(&self) -> Option<&Arc<Member>> {
         self.members.iter().find(|member| member.task().is_ok_and(|task| task.is_this_thread()))
     }
@@ -140,12 +141,12 @@ impl Incoming {
         self.record.as_ref().filter(|_| member.process() == self.process)
     }
 
-    /// Whether a program is to be executed.
+    /// Whether this is a placed exec and not a running tree.
     pub(crate) fn is_exec(&self) -> bool {
         self.head().manifest.exec().is_some()
     }
 
-    /// Pages of all members.
+    /// The number of pages in the pagemaps of all processes.
     pub(crate) fn pages(&self) -> u64 {
         self.members.iter().flat_map(|it| it.memory()).map(|it| it.pagemap.pages()).sum()
     }
@@ -154,7 +155,7 @@ impl Incoming {
         self.state.lock().phase
     }
 
-    /// The calling process says that it is a member's helper.
+    /// Registers `task` as the restore helper of a process.
     pub(crate) fn attach(&self, member: &Member, task: Task) -> Result {
         let mut helper = member.helper.lock();
         if helper.is_some() || self.phase() == Phase::Discard {
@@ -164,7 +165,7 @@ impl Incoming {
         Ok(())
     }
 
-    /// Lets a helper at home give threads and children their numbers, up to its next exec.
+    /// Lets the helper of a returning process choose thread IDs and PIDs, until its next exec.
     pub(crate) fn lend(&self, own: &Own) -> Result {
         if self.into == Arrival::Home && !self.is_exec() && own.may_choose_pids(true)? {
             self.state.lock().has_lent |= own.id() == self.process.pid.0;
@@ -183,14 +184,15 @@ impl Incoming {
         }
     }
 
-    /// One more thread of the manifests has parked.
+    /// Counts a parked thread. After the last one in the manifests, the restore is reported as
+    /// done.
     pub(crate) fn ready(&self) {
         if count_down(&mut self.state.lock().unready) {
             self.tell(Ok(Done::Restored));
         }
     }
 
-    /// One more member has put its final part in.
+    /// Counts a process that has applied its freeze image, and reports when all have.
     pub(crate) fn applied(&self) {
         if count_down(&mut self.state.lock().unapplied) {
             let away = |it: &Arc<Member>| it.space.lock().as_ref().map(|it| it.stat().outstanding);
@@ -198,7 +200,7 @@ impl Incoming {
         }
     }
 
-    /// Own context: waits on a member's queue. Fails if the tree is discarded, or the task killed.
+    /// Waits in a helper until `is_so` holds. Fails if the tree is discarded or the task is killed.
     pub(crate) fn wait(&self, queue: &WaitQueue, is_so: impl Fn() -> bool) -> Result {
         queue.wait(Mode::Killable, None, || self.phase() == Phase::Discard || is_so())?;
         if self.phase() == Phase::Discard {
@@ -208,12 +210,12 @@ impl Incoming {
         }
     }
 
-    /// The same, for a word of the driver.
+    /// Like [`Self::wait`], until the driver has ordered `phase`.
     pub(crate) fn wait_for(&self, member: &Member, phase: Phase) -> Result {
         self.wait(&member.wake, || self.phase() >= phase)
     }
 
-    /// The same, until another member has its files.
+    /// Like [`Self::wait`], until `member` has opened its files.
     pub(crate) fn wait_for_files(&self, member: &Member) -> Result {
         self.wait(&member.wake, || member.progress.lock().has_files)
     }
@@ -223,7 +225,7 @@ impl Incoming {
         self.members.iter().for_each(|member| member.wake.wake_all());
     }
 
-    /// Driver: has the final parts put in.
+    /// Orders the helpers to apply their freeze images. Called by the driver.
     pub(crate) fn begin_apply(&self) {
         if self.is_exec() {
             self.applied()
@@ -232,13 +234,14 @@ impl Incoming {
         }
     }
 
-    /// Driver: lets all run.
+    /// Lets all processes run. Called by the driver.
     pub(crate) fn release(&self) {
         self.segments.lock().clear();
         self.enter(Phase::Release);
     }
 
-    /// Driver: has all of it go away. [`Input::Discarded`] follows, from whoever is the last.
+    /// Ends all helpers. Called by the driver, which gets [`Input::Discarded`] when the last is
+    /// gone.
     pub(crate) fn discard(self: &Arc<Self>) {
         let at_work = self.record.as_ref().filter(|record| {
             record.state.lock().helping.is_some_and(|it| it.attempt == self.attempt)
@@ -251,7 +254,7 @@ impl Incoming {
                 member.task().iter().for_each(Task::kill);
             }
         }
-        // It may be in user mode, and its helper would end when nobody knows the image.
+        // The helper may be in user mode, where it would exit on finding that its image is gone.
         if let Some(Err(errno)) = at_work.map(|record| park::request(&record.task, self.clone())) {
             log::warn!("{}: cannot interrupt the restore helper: {errno}", self.process);
             self.state.lock().turns_back = false;
@@ -259,7 +262,7 @@ impl Incoming {
         self.tell_if_gone();
     }
 
-    /// A member's helper has ended, or is the surrogate again. Whether it had one.
+    /// Forgets a helper that has exited or is the surrogate again. Returns whether there was one.
     pub(crate) fn forget_helper(&self, member: &Member) -> bool {
         let had = member.helper.lock().take().is_some();
         if self.surrogate_of(member).is_some() {
@@ -280,16 +283,16 @@ impl Incoming {
         }
     }
 
-    /// Own context of a first thread: what becomes of a helper that is not to become the process.
+    /// Makes a discarded helper exit, or turn back into the surrogate. Called by its main thread.
     #[inline(never)]
     pub(super) fn leave(&self, own: &Own, member: &Member) {
         if kapi::thread::fatal_signal_pending() {
             return;
         }
-        // Its end is reported.
+        // The driver learns of the exit from its watch.
         let Some(record) = self.surrogate_of(member) else { return own.exit(0) };
         let has_lent = self.state.lock().has_lent;
-        // Its user may steer the surrogate: nothing of what was lent is left by then.
+        // The user can trace the surrogate, so the lent capability must be revoked first.
         let back = surrogate::wait_alone(own, record)
             .and_then(|()| has_lent.then(|| own.may_choose_pids(false)).transpose())
             .and_then(|_| surrogate::become_one(own, record));
@@ -303,8 +306,8 @@ impl Incoming {
         self.forget_helper(member);
     }
 
-    /// Own context, in user mode's helper that gave up: a surrogate is one again on its way out of
-    /// the call. Waiting for the driver's word would let it end first, and the body with it.
+    /// Turns a helper that has failed in user mode back into the surrogate when its ioctl returns.
+    /// If this waited for the driver, the helper could exit first, which would kill the body.
     pub(crate) fn turn_back(self: &Arc<Self>) -> Result {
         match self.record.as_ref().filter(|_| !again::is_local(self.attempt)) {
             Some(record) => park::request(&record.task, self.clone()),
@@ -312,7 +315,7 @@ impl Incoming {
         }
     }
 
-    /// Own context of an exec's helper: waits for the word.
+    /// Waits in the helper of a placed exec until the driver releases or discards it.
     pub(crate) fn wait_exec(&self, own: &Own) -> Result {
         self.ready();
         if self.wait_for(self.head(), Phase::Release).is_err() {
@@ -320,7 +323,7 @@ impl Incoming {
             return Err(Errno::ERESTARTNOINTR);
         }
         self.files.lock().clear();
-        // An image that never left this node: the surrogate is none any more.
+        // After a restart on this node, the task is no longer a surrogate.
         if again::is_local(self.attempt) {
             let mut tables = state::get()?.tables.lock();
             tables.incoming.remove(self.attempt);
@@ -333,12 +336,12 @@ impl Incoming {
     }
 }
 
-/// Whether this was the last.
+/// Decrements a counter, and returns whether it has just reached zero.
 pub(super) fn count_down(left: &mut usize) -> bool {
     core::mem::replace(left, left.saturating_sub(1)) == 1
 }
 
-/// Turns a helper that is somewhere in user mode into the surrogate again.
+/// Interrupts a helper in user mode, and turns it back into the surrogate.
 impl Parked for Incoming {
     fn parked(self: Arc<Self>, own: &Own) -> Then {
         if !own.exiting() && !self.state.lock().is_back {

@@ -170,7 +170,7 @@ fn helper_set(_file: &OpenFile, arg: u64) -> Result<u64> {
     Ok(0)
 }
 
-/// The process here and its job's init.
+/// The task of a process on this node, and its job's init.
 fn find(tables: &Tables, process: GlobalPid) -> Result<(Task, Task)> {
     Ok((tables.jobs.find(process)?, tables.jobs.get(process.job)?.init.clone()))
 }

@@ -32,7 +32,7 @@ pub(crate) struct Job {
     pub(crate) first_listed_ns: Option<u64>,
     /// Which other programs are worth placing.
     pub(crate) history: History,
-    /// Where those may go.
+    /// The nodes that have capacity for those programs.
     pub(crate) rooms: Rooms,
 }
 
@@ -59,7 +59,7 @@ pub(super) fn is_foreign_group(job: JobId, gid: u32) -> Result<bool> {
 #[derive(Default)]
 pub(crate) struct Jobs(Vec<Job>);
 
-/// Jobs on one node at most: each has a daemon's child and a set of namespaces.
+/// The most jobs on one node. Each takes an init process and a set of namespaces.
 const JOBS_MAX: usize = 4096;
 
 impl Jobs {
@@ -67,7 +67,7 @@ impl Jobs {
         self.0.len()
     }
 
-    /// Their pid namespaces.
+    /// The numbers of the jobs' PID namespaces.
     pub(crate) fn spaces(&self) -> impl Iterator<Item = u64> + '_ {
         self.0.iter().map(|job| job.ns.number())
     }
@@ -103,12 +103,12 @@ impl Jobs {
         Ok(())
     }
 
-    /// Drops jobs whose init has ended: no process of them is left here.
+    /// Drops the jobs whose init has exited, which have no processes left on this node.
     pub(crate) fn forget_ended(&mut self) {
         self.0.retain(|job| !job.init.dead());
     }
 
-    /// The calling process, if it is one of a job and not its init.
+    /// The calling process and its job, unless it is outside all jobs or is a job's init.
     pub(crate) fn current(&self) -> Option<(&Job, GlobalPid)> {
         let job = self.0.iter().find(|job| job.ns.is_current())?;
         let task = Task::current().ok()?;

@@ -24,19 +24,20 @@ use super::{
 /// What one migration attempt has dumped, and the references that it holds for the target.
 pub(crate) struct Out {
     pub(crate) attempt: AttemptId,
-    /// The head's first.
+    /// One manifest for each process, starting with the root of the tree.
     #[allow(clippy::vec_box, reason = "they are too large for the stack")]
     pub(crate) manifests: Vec<Box<Manifest>>,
     pub(crate) spaces: Vec<SpaceId>,
-    /// Identities of the address spaces that these keep: after an exec all else may look the same.
+    /// The identities of the address spaces that `spaces` keeps alive. They reveal an exec after
+    /// which everything else about the process is unchanged.
     pub(crate) memories: Vec<usize>,
-    /// Files by their identity, so that a second look says the same.
+    /// The open files by identity, so that the freeze describes each as the manifest did.
     pub(crate) exported: Table<usize, Exported>,
     pub(crate) final_parts: Vec<u8>,
 }
 
 impl Out {
-    /// With room for so many members.
+    /// Reserves capacity for a tree of `members` processes.
     pub(crate) fn new(attempt: AttemptId, members: usize) -> Result<Self> {
         let (mut manifests, mut spaces, mut memories) = (Vec::new(), Vec::new(), Vec::new());
         manifests.try_reserve_exact(members)?;
@@ -49,7 +50,7 @@ impl Out {
 
 impl Drop for Out {
     fn drop(&mut self) {
-        // Unless they were taken out for a target that has the tree now.
+        // After a commit the list is empty, because the target still fetches pages from them.
         self.spaces.drain(..).for_each(space::drop_source);
     }
 }
@@ -57,9 +58,9 @@ impl Drop for Out {
 #[derive(Default)]
 struct Stopping {
     stop: Option<Arc<Stop>>,
-    /// Exec: the target is ready, go on.
+    /// The target of a placed exec is ready, so the exec may proceed.
     go: bool,
-    /// Nothing comes any more.
+    /// The migration has finished or was abandoned.
     over: bool,
 }
 
@@ -67,20 +68,22 @@ struct Stopping {
 pub(crate) struct Leaving {
     pub(crate) process: GlobalPid,
     pub(crate) task: Task,
-    /// Has the job's namespaces.
+    /// The job's init process, which has the job's namespaces.
     pub(crate) init: Task,
     pub(crate) kind: ImageKind,
     pub(crate) request: u64,
     pub(crate) kept: Option<Arc<Kept>>,
-    /// An orphan that goes to its job's home: nobody here waits for it, so nothing stays.
+    /// The root is an orphan that moves to its job's home. No parent waits for it here, so it
+    /// leaves no surrogate.
     pub(crate) is_adopted: bool,
     cause: Cause,
     pub(crate) out: Mutex<Option<Out>>,
-    /// When its user's patience ends, in ns; never for [`u64::MAX`].
+    /// The deadline of the request in ns, or [`u64::MAX`] if it has none.
     patience_ns: AtomicU64,
     /// The blockers that were found after the migration had started.
     trouble: SpinLock<Trouble>,
-    /// How long it stood still for looks of which the machines know nothing.
+    /// The time for which the tree was frozen for inspections. The state machines do not know of
+    /// these freezes, so it is added to the downtime that they report.
     pub(crate) held_ns: AtomicU64,
     stopping: SpinLock<Stopping>,
     wake: WaitQueue,
@@ -98,16 +101,17 @@ pub(crate) enum What {
 pub(crate) enum Cause {
     /// The user with this UID has requested it.
     Asked { by: u32 },
-    /// It can go on only at its job's home. So it takes writable mappings of files along.
+    /// The process can continue only on its job's home. Unlike other moves, this one may take
+    /// writable file mappings along.
     Homeward,
 }
 
 /// The outcome of an exec that has waited for its target node.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// Go on as the surrogate.
+    /// The task becomes the surrogate.
     Go,
-    /// Run here.
+    /// The program runs on this node.
     Stay,
 }
 
@@ -143,38 +147,39 @@ impl Leaving {
         })
     }
 
-    /// A look at its tree.
+    /// Inspects the process tree without freezing it.
     pub(crate) fn members(&self) -> Result<Members> {
         Members::of(self.process, &self.task, &self.init, self.cause)
     }
 
-    /// The request is to be given up at this time, if it can be.
+    /// Sets the deadline at which the migration is aborted, if it still can be.
     pub(crate) fn set_patience(&self, until_ns: u64) {
         self.patience_ns.store(until_ns, Ordering::Release);
     }
 
-    /// When it is to be given up, in ns.
+    /// The deadline of the request in ns.
     pub(crate) fn patience_ns(&self) -> u64 {
         self.patience_ns.load(Ordering::Acquire)
     }
 
-    /// Notes why it can't leave, for who asked for it.
+    /// Records the blockers for the requester, and returns the failure to report.
     pub(crate) fn stays(&self, trouble: &Trouble) -> Failure {
         *self.trouble.lock() = *trouble;
         Failure::Ineligible
     }
 
-    /// What was in the way.
+    /// The blockers that have been recorded.
     pub(crate) fn trouble(&self) -> Trouble {
         *self.trouble.lock()
     }
 
-    /// The stop that it is in.
+    /// The current freeze, if there is one.
     pub(crate) fn held(&self) -> Option<Arc<Stop>> {
         self.stopping.lock().stop.clone()
     }
 
-    /// The stop that lasts up to the next command.
+    /// Returns the current freeze or creates one, which lasts until [`Self::command`]. Fails with
+    /// `ESTALE` if the migration is over.
     pub(crate) fn stop(&self) -> Result<Arc<Stop>> {
         let fresh = Stop::new(self.process)?;
         let mut stopping = self.stopping.lock();
@@ -184,18 +189,18 @@ impl Leaving {
         Ok(stopping.stop.get_or_insert_with(|| fresh.clone()).clone())
     }
 
-    /// Ends the stop, if there is one.
+    /// Ends the freeze, if there is one, and records a thread that has failed to park.
     pub(crate) fn command(&self, command: Command) {
         let Some(stop) = self.stopping.lock().stop.take() else { return };
         if let Some(thread) = stop.straggler() {
             self.trouble.lock().culprit = thread.id_here();
         }
-        // Up to now the others of its group have got them themselves.
+        // Until now, the other processes of the group have received group signals directly.
         self.task.forget_group_signals();
         stop.command(command);
     }
 
-    /// Exec: the target is ready. `false` if the exec does not wait any more.
+    /// Tells a waiting exec that its target is ready. Returns `false` if it no longer waits.
     pub(crate) fn go(&self) -> bool {
         let mut stopping = self.stopping.lock();
         if stopping.over {
@@ -207,19 +212,19 @@ impl Leaving {
         true
     }
 
-    /// Nothing comes of it any more.
+    /// Marks the migration as over, and wakes the tasks that wait for it.
     pub(crate) fn over(&self) {
         self.stopping.lock().over = true;
         self.wake.wake_all();
     }
 
-    /// Exec, own context: waits for the target.
+    /// Waits until the target of an exec is ready. Called by the executing task.
     pub(crate) fn wait_go(&self, timeout: core::time::Duration) -> Verdict {
         let decided = || {
             let stopping = self.stopping.lock();
             stopping.go || stopping.over
         };
-        // Whatever ended the wait: without "go" nothing was given up.
+        // However the wait ends, the exec can still run locally unless `go` is set.
         let _ = self.wake.wait(Mode::Killable, Some(timeout), decided);
         let mut stopping = self.stopping.lock();
         if stopping.go {
@@ -230,10 +235,10 @@ impl Leaving {
         }
     }
 
-    /// Own context: waits until nothing comes of it any more, or the task is wanted: it is to stop,
-    /// or has a signal.
+    /// Waits until the migration is over, or until a freeze or a signal interrupts the wait. Called
+    /// by a thread of the migrating tree.
     pub(crate) fn wait_over(&self, timeout: core::time::Duration) {
-        // Whatever ended the wait, its call begins again.
+        // However the wait ends, the caller restarts its system call.
         let _ = self.wake.wait(Mode::Interruptible, Some(timeout), || self.stopping.lock().over);
     }
 }

@@ -17,8 +17,9 @@ use kapi::{
 };
 use netproto::Pid;
 
-/// What a thread says at the end of a list: a further one when it was made and when it has its
-/// state; the first when it has prepared, has made late threads, and has done the rest.
+/// The codes that a thread reports at the end of a list. The main thread reports `PREPARED`,
+/// `CLONED` once it has created the threads that are newer than the manifest, and `FINISHED`. Any
+/// other thread reports `BORN` when it starts, and `LOADED` when it has its state.
 pub(super) const BORN: u64 = 0;
 pub(super) const LOADED: u64 = 1;
 pub(super) const PREPARED: u64 = 2;
@@ -30,9 +31,10 @@ pub(super) const FINISHED: u64 = 4;
 pub(crate) struct Lists {
     pages: Stub,
     len: u64,
-    /// The restorer's way into the module.
+    /// The descriptor on which the restorer makes its ioctl.
     pub(super) fd: u32,
-    /// The preparation's one. Or one for each thread of the final part, and one for late threads.
+    /// The address of each list. The preparation has one list. The freeze has one for each thread,
+    /// and a last one that creates the threads that are newer than the manifest.
     starts: Vec<u64>,
 }
 
@@ -71,7 +73,7 @@ impl Ending<'_> {
 }
 
 impl Lists {
-    /// Maps the list of the preparation.
+    /// Maps the list that runs before the freeze.
     pub(super) fn prepare(&mut self, own: &Own, manifest: &Manifest, memory: &Memory) -> Result {
         let mut program = Program::default();
         let start = program.here();
@@ -82,7 +84,7 @@ impl Lists {
         self.map(own, program, &[start])
     }
 
-    /// Maps those of the stop time.
+    /// Maps the lists that run during the freeze.
     pub(super) fn end(&mut self, own: &Own, ending: &Ending<'_>) -> Result {
         let mut program = Program::default();
         let starts = ending.write(&mut program, own.xstate_len() as usize);
@@ -97,18 +99,18 @@ impl Lists {
         UserSlice::new(self.pages.data, bytes.len()).write(&bytes)
     }
 
-    /// While no thread is in user mode.
+    /// Unmaps the restorer. No thread of the process may be in user mode.
     pub(super) fn unmap(&self, own: &Own) -> Result {
         own.unmap(self.pages.code, Mm::PAGE)?;
         own.unmap(self.pages.data, self.len)
     }
 
-    /// The code, and one of the lists.
+    /// The addresses of the restorer's code and of the list `index`.
     pub(super) fn entry(&self, index: usize) -> Result<Stub> {
         Ok(Stub { data: *self.starts.get(index).ok_or(Errno::EINVAL)?, ..self.pages })
     }
 
-    /// The calling thread works through that list next.
+    /// Makes the calling thread execute the list `index` when it returns to user mode.
     pub(super) fn enter(&self, own: &Own, index: usize) -> Result {
         self.entry(index).map(|entry| own.enter_stub(&entry, self.fd))
     }

@@ -29,12 +29,12 @@ use super::{
     usage,
 };
 
-/// The futex code's flags of a wait.
+/// The kernel's internal flags of a futex wait.
 const FUTEX_CLOCKRT: u32 = 0x20;
 const FUTEX_HAS_TIMEOUT: u32 = 0x40;
 
-/// Captures the calling thread at the edge to user mode. Its signals are added when nobody of the
-/// tree can send one any more.
+/// Dumps the calling thread just before it returns to user mode. Its pending signals are added
+/// later, when no thread of the tree can send one any more.
 #[inline(never)]
 pub(crate) fn capture(own: &Own, task: &Task) -> Result<Box<Thread>> {
     own.restart_syscall();
@@ -104,12 +104,12 @@ fn restart_out(raw: &own::Restart) -> Restart {
             deadline: (raw.flags & FUTEX_HAS_TIMEOUT != 0)
                 .then(|| Deadline { clock: clock_of(raw), at_ns: raw.expires_ns }),
         },
-        // Nothing to go on with, or a call that then ends with EINTR.
+        // There is no call to restart, or it is one that then fails with `EINTR`.
         _ => Restart::None,
     }
 }
 
-/// From the node's clock to the job's (1), or back (-1).
+/// Converts the deadline from the node's clock to the job's if `way` is 1, and back if it is -1.
 fn shifted(raw: own::Restart, task: &Task, way: i64) -> own::Restart {
     let at = (raw.expires_ns as i64).saturating_add(way * task.clock_offset(clock_of(&raw)));
     own::Restart { expires_ns: at.max(0) as u64, ..raw }
@@ -145,11 +145,11 @@ fn restart_in(restart: &Restart) -> own::Restart {
     raw
 }
 
-/// The value in `rax` that makes the kernel go on with the restart function.
+/// The value in `rax` that makes the kernel call the restart function.
 const RESTART_BLOCK: u64 = -516i64 as u64;
 const EINTR: u64 = -4i64 as u64;
 
-/// The calling thread goes on as this one, once it has its mask.
+/// Restores the registers and state of the calling thread, but leaves all signals blocked.
 #[inline(never)]
 pub(crate) fn put_back(own: &Own, task: &Task, image: &Thread) {
     let mut regs = image.regs.0;
@@ -178,7 +178,7 @@ pub(crate) fn put_back(own: &Own, task: &Task, image: &Thread) {
     });
 }
 
-/// What was pending for a thread, or for its process.
+/// Converts the pending signals of a thread, or of its process if `shared` is set.
 pub(crate) fn pending(all: &[Pending], shared: bool) -> impl Iterator<Item = SigInfo> + '_ {
     let shared = u32::from(shared);
     all.iter().map(move |it| SigInfo {
@@ -189,8 +189,8 @@ pub(crate) fn pending(all: &[Pending], shared: bool) -> impl Iterator<Item = Sig
     })
 }
 
-/// Lets signals in again. One to the process is its first thread's, if that takes it: programs
-/// count on that thread's call being interrupted.
+/// Restores the signal mask of the calling thread. It first gives the main thread time to take the
+/// process's signals, because programs rely on that thread's system call being interrupted.
 pub(crate) fn unblock(own: &Own, blocked: u64, idle: &WaitQueue) {
     const PAUSES_MAX: usize = 100;
     let pause = || idle.wait(Mode::Killable, Some(Duration::from_millis(1)), || false).is_ok();

@@ -37,10 +37,10 @@ use super::{
 use crate::port::{file::take_over, net};
 
 const O_RDONLY: u32 = 0;
-/// What took a file's name may be a pipe, whose opening waits.
+/// The path may now name a named pipe, whose open would block.
 const O_NONBLOCK: u32 = 0o4000;
 
-/// The exec of an image by its helper.
+/// Loads an image that its restore helper has executed.
 pub(crate) fn image(
     own: &Own,
     bprm: &Bprm<'_>,
@@ -48,7 +48,7 @@ pub(crate) fn image(
     member: &Arc<Member>,
 ) -> Result {
     let memory = member.memory()?;
-    // What can fail without harm comes first.
+    // Do the steps that can fail before the point of no return.
     if incoming.pages() > group_pages_max() {
         return Err(Errno::ENOMEM);
     }
@@ -57,7 +57,7 @@ pub(crate) fn image(
     let files = open_mapped(incoming, memory)?;
     let info = mm_info(memory)?;
     let format = bprm.format_now();
-    // Not before it has its own rights; and then as it was.
+    // The process must not be dumpable until it has its own credentials.
     bprm.hide();
     bprm.begin(member.manifest.task.personality)?;
     bprm.keep_format(&format);
@@ -69,7 +69,7 @@ pub(crate) fn image(
     }
 }
 
-/// Lets later members have its files, and the shared memory that the head makes.
+/// Makes a process's open files available to later ones. The root also creates the shared memory.
 fn share(own: &Own, incoming: &Incoming, member: &Member) -> Result {
     if member.process() == incoming.process {
         let made = collected(member.memory()?.belongings.segments.iter().map(|bytes| {
@@ -83,14 +83,14 @@ fn share(own: &Own, incoming: &Incoming, member: &Member) -> Result {
     Ok(())
 }
 
-/// What a mapping maps that no path leads to.
+/// The file behind a mapping that cannot be reopened by path.
 fn without_path(incoming: &Incoming, vma: &Vma) -> Result<Option<FileRef>> {
     match vma.kind {
         VmaKind::Segment { segment, .. } => {
             incoming.wait_for_files(incoming.head())?;
             incoming.segments.lock().get(segment as usize).cloned().map(Some).ok_or(Errno::EINVAL)
         }
-        // Opened anew, so that the source learns of one more writer.
+        // Open it again, so that the source learns of the additional writer.
         VmaKind::Held { file, .. } => {
             let own = net::own_slot().ok_or(Errno::ENOTCONN)?;
             take_over(own, FileId(file), 0)?.open_again().map(Some)
@@ -116,7 +116,8 @@ fn make(
     pages::insert(own, member)
 }
 
-/// Past the point of no return an error would end the task, and with it the body elsewhere.
+/// Turns the helper back into the surrogate after an error past the exec's point of no return. The
+/// kernel would otherwise kill the task, and with it the body on the other node.
 #[inline(never)]
 fn back_to_surrogate(
     own: &Own,
@@ -134,8 +135,8 @@ fn back_to_surrogate(
     Ok(())
 }
 
-/// Opens a file with the helper's rights, which are the process's, if it still is the one that the
-/// source had.
+/// Opens a file with the helper's credentials, which are those of the process, and checks that it
+/// is the file that the source had.
 fn open_same(path: &[u8], inode: Inode) -> Result<FileRef> {
     let file = FileRef::open(path, O_RDONLY | O_NONBLOCK)?;
     if !files::inode(&file)?.is_same(inode) {
@@ -198,7 +199,7 @@ fn enter_restorer(
 ) -> Result {
     let (memory, mut lists) = (member.memory()?, member.lists.lock());
     let (start, end) = (memory.mm.vdso_start, memory.mm.vdso_end);
-    // So that the restorer does not lie where the vDSO goes.
+    // Reserve the vDSO's range, so that the restorer is not mapped there.
     if end > start {
         layout::reserve(own, start, end)?;
     }
@@ -212,7 +213,8 @@ fn enter_restorer(
     bprm.start(entry.code, u64::from(lists.fd), entry.data)
 }
 
-/// Puts in what changed in the layout between the manifest and the freeze, positions and contents.
+/// Applies the freeze image's changes to the layout, the file positions, and the contents of shared
+/// memory and pipes.
 #[inline(never)]
 pub(crate) fn apply(own: &Own, incoming: &Incoming, member: &Member, part: &Final) -> Result {
     let memory = member.memory()?;
@@ -241,7 +243,7 @@ fn apply_files(own: &Own, member: &Member, part: &Final) -> Result {
     for position in &part.positions.0 {
         let file = file(position.group)?;
         file.set_flags(position.flags);
-        // What can't be positioned has no position to lose.
+        // A file that cannot seek has no position to restore.
         let _ = file.seek(position.position);
     }
     for (group, kind) in (0..).zip(&files.descriptions) {

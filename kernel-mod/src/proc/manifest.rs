@@ -140,7 +140,7 @@ fn task(facts: &Facts) -> Result<ImageTask> {
     })
 }
 
-/// Who it is and what it may.
+/// The credentials of a process.
 pub(crate) fn creds(facts: &Facts, groups: &[u32]) -> Result<Creds> {
     let mut copied = Vec::new();
     copied.try_reserve_exact(groups.len())?;
@@ -186,7 +186,7 @@ fn files(fds: &[Fd], describe: Describe<'_>) -> Result<Files> {
 fn mm(info: &MmInfo, mappings: &[Mapping]) -> Result<ImageMm> {
     let special = || mappings.iter().filter(|mapping| mapping.special);
     let used = usize::try_from(info.auxv_count).unwrap_or(0).min(info.auxv.len());
-    // Pairs only, up to and with the one that ends the vector.
+    // Copy whole pairs only, up to and including the one that ends the vector.
     let end = info.auxv[..used].chunks_exact(2).position(|pair| pair.first() == Some(&0));
     let words = end.map_or(used & !1, |end| (end + 1) * 2);
     Ok(ImageMm {
@@ -234,7 +234,7 @@ fn flags(mapping: &Mapping) -> VmaFlags {
     flags
 }
 
-/// What it maps, if that is shared memory which goes with the tree.
+/// The kind of a mapping, if it is shared memory that moves with the tree.
 pub(super) fn segment(mapping: &Mapping, sharing: &Sharing) -> Option<VmaKind> {
     let file = mapping.file.as_ref().filter(|_| mapping.flags & vm::SHARED != 0)?;
     Some(VmaKind::Segment { segment: sharing.segment(file)?, page_offset: mapping.page_off })

@@ -191,9 +191,9 @@ impl Members {
         Ok(false)
     }
 
-    /// Why the requester may not move this process. Nothing else is revealed about such a one.
+    /// Why the requester may not move this process. No other blocker of it is then revealed.
     pub(crate) fn forbidden(&self, member: &Member) -> Option<Trouble> {
-        // A process that needs to go home asks for itself, but cannot take others' along.
+        // A process may always send itself home, but takes along only those of its own user.
         let requester = match (self.requester, self.all.first()) {
             (Some(user), _) => user,
             (None, Some(root)) if root.process != member.process => root.survey.outline.facts.euid,

@@ -8,10 +8,10 @@ use netproto::{limits::SLOT_COUNT, Class, Kind, SendError, Slot};
 
 use crate::port::net;
 
-/// Messages that wait for one peer at most. A link that is so far behind is of no use: its session
-/// ends, which both sides know how to live with.
+/// The most messages that may be queued for one peer. If a link falls further behind, its session
+/// is ended, from which both nodes can recover.
 const WAITING_MAX: usize = 1 << 14;
-/// And their bytes: what waits is memory of ours that a slow peer holds.
+/// The most bytes that may be queued for one peer, which bounds the memory that a slow peer pins.
 const BYTES_MAX: usize = 16 << 20;
 
 struct Waiting {
@@ -20,7 +20,7 @@ struct Waiting {
     payload: Vec<u8>,
 }
 
-/// What waits for one peer.
+/// The queued messages for one peer.
 struct Queue {
     messages: VecDeque<Waiting>,
     bytes: usize,
@@ -38,7 +38,7 @@ impl Outbox {
         Ok(Self(Mutex::new(lock_class!(c"holon-outbox"), queues)?))
     }
 
-    /// Sends a message, or keeps it until there is room. It is lost with the session only.
+    /// Sends a message, or queues it until there is room. It is lost only if the session ends.
     pub(super) fn send(&self, to: Slot, kind: Kind, payload: &[u8]) {
         let class = kind.class();
         let mut queues = self.0.lock();
@@ -62,14 +62,14 @@ impl Outbox {
         }
     }
 
-    /// There is room again.
+    /// Sends queued messages when the link has room again.
     pub(super) fn writable(&self, to: Slot) {
         if let Some(queue) = self.0.lock().get_mut(to.index()) {
             queue.drain(to);
         }
     }
 
-    /// Tries again what there was no memory for. Whether anything waits still.
+    /// Retries the messages that failed for lack of memory. Returns whether any are still queued.
     pub(super) fn retry(&self) -> bool {
         let mut queues = self.0.lock();
         for (to, queue) in Slot::all().zip(queues.iter_mut()) {
@@ -78,7 +78,7 @@ impl Outbox {
         queues.iter().any(|queue| !queue.messages.is_empty())
     }
 
-    /// The session ended, and with it what was to be said.
+    /// Drops the queued messages of a session that has ended.
     pub(super) fn forget(&self, to: Slot) {
         if let Some(queue) = self.0.lock().get_mut(to.index()) {
             queue.clear();
@@ -87,7 +87,7 @@ impl Outbox {
 }
 
 impl Queue {
-    /// Adds a message, or says `ENOMEM` and is as it was.
+    /// Queues a message, or fails with `ENOMEM` and leaves the queue unchanged.
     fn keep(&mut self, class: Class, kind: Kind, payload: &[u8]) -> Result {
         let bytes = self.bytes.saturating_add(payload.len());
         if self.messages.len() >= WAITING_MAX || bytes > BYTES_MAX {
@@ -102,7 +102,7 @@ impl Queue {
         Ok(())
     }
 
-    /// Sends as many as there is room for.
+    /// Sends queued messages until the link is full.
     fn drain(&mut self, to: Slot) {
         while let Some(first) = self.messages.front() {
             match net::send(to, first.class, first.kind, &[&first.payload]) {

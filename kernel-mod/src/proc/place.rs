@@ -47,7 +47,7 @@ impl Default for Placement {
 }
 
 impl Placement {
-    /// Sets the policy. What is under way goes on.
+    /// Sets the policy, and keeps the counts of running programs.
     pub(crate) fn set(&mut self, names: Vec<u8>, weights: [u16; SLOTS], timeout_ms: u32) -> Result {
         if names.last().is_some_and(|last| *last != 0) {
             return Err(Errno::EINVAL);

@@ -29,7 +29,7 @@ pub(crate) struct Ended {
 }
 
 impl Ended {
-    /// An end of which only the wait status is known.
+    /// An exit of which only the wait status is known.
     pub(crate) const fn with_status(status: i32) -> Self {
         Self { status, usage: None }
     }
@@ -39,9 +39,9 @@ impl Ended {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Helping {
     pub(crate) attempt: AttemptId,
-    /// What it was given for that.
+    /// The descriptors of the helper's executable and of the module's device.
     pub(crate) fds: Option<[u32; 2]>,
-    /// It runs the helper's program, and nobody can steer that.
+    /// The exec of the helper has succeeded, and no tracer can influence the task.
     pub(crate) trusted: bool,
 }
 
@@ -56,36 +56,36 @@ pub(crate) struct HomeIds {
 /// The mutable part of a [`Record`].
 pub(crate) struct State {
     pub(crate) role: Role,
-    /// Surrogate: where the body is. Body: where the surrogate is.
+    /// Surrogate: the node of the body. Body: the node of the surrogate.
     pub(crate) slot: Slot,
     pub(crate) epoch: Epoch,
     /// Body: the process group that it was restored into. If it had left its surrogate's group
     /// before and descendants had stayed in it, the group that those were restored into.
     pub(crate) group: Option<u32>,
-    /// Body: its relatives at home, if it came from there.
+    /// Body: its parent, group and session at home, if it came directly from there.
     pub(crate) home_ids: Option<HomeIds>,
     /// Surrogate: whether it led its process group when it became one.
     pub(crate) leads_group: bool,
-    /// Surrogate: end like this.
+    /// Surrogate: the status and usage with which it has to exit.
     pub(crate) ended: Option<Ended>,
     /// Surrogate: the signal with which it has yet to stop.
     pub(crate) stop: Option<u32>,
     /// The body is stopped.
     pub(crate) stopped: bool,
-    /// Surrogate: the next SIGCONT is not for the body.
+    /// Surrogate: the next `SIGCONT` only wakes the surrogate, and is not forwarded.
     pub(crate) swallow_continue: bool,
-    /// Surrogate: the old memory is not needed any more.
+    /// Surrogate: it has to unmap the old memory.
     pub(crate) release: bool,
-    /// Surrogate: pages of the old memory that are kept, while they are.
+    /// Surrogate: post-copy still serves pages from the old memory.
     pub(crate) keeps_memory: bool,
-    /// Surrogate: the request that the memory was left with.
+    /// Surrogate: the number of the migration request that left the old memory.
     pub(crate) left_with: u64,
-    /// Surrogate: become the helper of this image.
+    /// Surrogate: the attempt for which it has to execute the restore helper.
     pub(crate) become_helper: Option<AttemptId>,
-    /// Surrogate: it is the helper now.
+    /// Surrogate: set while it acts as the restore helper.
     pub(crate) helping: Option<Helping>,
     pub(crate) stub: Option<Stub>,
-    /// Placed at exec: what to run again.
+    /// The saved exec of a placed program, from which it can be restarted.
     pub(crate) kept: Option<Arc<Kept>>,
 }
 
@@ -93,10 +93,10 @@ pub(crate) struct State {
 pub(crate) struct Record {
     pub(crate) process: GlobalPid,
     pub(crate) task: Task,
-    /// Body: whose process its surrogate is, as far as this node knows.
+    /// Body: the UID that owns its surrogate, as far as this node knows.
     pub(crate) user: u32,
     pub(crate) state: SpinLock<State>,
-    /// Surrogate: what it was.
+    /// Surrogate: the saved attributes of the original process.
     pub(crate) before: Mutex<Option<Before>>,
     pub(crate) wake: WaitQueue,
     _hold: Hold,
@@ -140,23 +140,23 @@ impl Record {
         })
     }
 
-    /// Which part it is.
+    /// Whether this is the surrogate or the body.
     pub(crate) fn role(&self) -> Role {
         self.state.lock().role
     }
 
-    /// Where the other part is, and the epoch.
+    /// The node of the other task, and the epoch.
     pub(crate) fn peer(&self) -> (Slot, Epoch) {
         let state = self.state.lock();
         (state.slot, state.epoch)
     }
 
-    /// Whether the calling process is the surrogate, and the helper now.
+    /// Whether the caller is this surrogate, and runs the trusted restore helper.
     pub(crate) fn is_helper(&self) -> bool {
         self.task.is_current() && self.state.lock().helping.is_some_and(|helping| helping.trusted)
     }
 
-    /// Changes it and tells the surrogate's task.
+    /// Changes the state and wakes the surrogate.
     pub(crate) fn change(&self, change: impl FnOnce(&mut State)) {
         change(&mut self.state.lock());
         self.wake.wake_all();

@@ -40,7 +40,7 @@ impl Ctl for Control {
             return Err(Errno::ENOTTY);
         }
         let parked = shared(Seat { incoming, member, task: task.clone(), said });
-        // Without memory for this, the restorer calls again.
+        // If this fails for lack of memory, the restorer repeats the ioctl.
         parked.and_then(|it| park::request(&task, it)).map(|()| 0)
     }
 }
@@ -56,7 +56,7 @@ struct Seat {
 impl Parked for Seat {
     fn parked(self: Arc<Self>, own: &Own) -> Then {
         let Self { incoming, member, said, .. } = &*self;
-        // Without a helper it is the surrogate again.
+        // If the helper is gone, the task has turned back into the surrogate.
         if own.exiting() || member.task().is_err() {
             return Then::GoOn;
         }
@@ -90,7 +90,7 @@ impl Seat {
         incoming.ready();
         incoming.wait(&member.threads, || member.progress.lock().unloaded.is_some())?;
         let Some((index, _)) = member.part()?.threads.find(Pid(own.id())) else {
-            // It has ended since the manifest.
+            // The thread has exited on the source since the manifest was taken.
             self.count_loaded();
             return Ok(Then::End);
         };
@@ -117,7 +117,8 @@ impl Seat {
         }
     }
 
-    /// All that another thread could ask about it is so before any runs.
+    /// Restores a thread other than the main one. Everything that other threads could observe about
+    /// it is in place before any of them runs.
     #[inline(never)]
     fn loaded(&self, own: &Own) -> Result<Then> {
         let Self { incoming, member, task, .. } = self;
@@ -145,7 +146,7 @@ impl Seat {
             incoming.tell(Err(Failure::Processor));
             return Err(Errno::EOPNOTSUPP);
         }
-        // What was mapped since the manifest may lie where the restorer does.
+        // A mapping that is newer than the manifest may overlap the restorer.
         member.lists.lock().unmap(own)?;
         load::apply(own, incoming, member, part)?;
         let is_late = |id: &Pid| id.0 != own.id() && made.binary_search(id).is_err();
@@ -162,7 +163,8 @@ impl Seat {
         member.lists.lock().enter(own, part.threads.0.len()).map(|()| Then::GoOn)
     }
 
-    /// Timers are armed when all clocks are set.
+    /// Starts the main thread's last list. That arms the timers, so all CPU clocks must be set
+    /// first.
     fn cloned(&self, own: &Own) -> Result<Then> {
         let Self { incoming, member, .. } = self;
         incoming.wait(&member.wake, || member.progress.lock().unloaded == Some(0))?;
@@ -181,7 +183,7 @@ impl Seat {
         let (_, thread) = part.threads.find(Pid(own.id())).ok_or(Errno::EINVAL)?;
         self.clean_up(own, &part)?;
         self.catch_up_with_group()?;
-        // Made while a failure is still a refusal.
+        // Build the credentials before the commit, while a failure only aborts the move.
         let mut rights = Some(rights::make(own, &manifest.creds)?);
         let become_it = |rights| {
             rights::limit(own, &manifest.task);
@@ -189,7 +191,8 @@ impl Seat {
             rights::set_thread(own, manifest, thread);
             live::put_back(own, task, thread);
         };
-        // Its parent may be the first to run. Only a surrogate has to be able to turn back.
+        // Switch a descendant now, because its parent may run first. A surrogate switches after the
+        // commit, because until then it must be able to turn back.
         rights.take_if(|_| incoming.surrogate_of(member).is_none()).into_iter().for_each(become_it);
         let pending =
             live::pending(&part.signals.pending, true).chain(live::pending(&thread.pending, false));
@@ -207,8 +210,9 @@ impl Seat {
         Ok(Then::GoOn)
     }
 
-    /// What was sent to its group at home before its helper was there, only the surrogate has got.
-    /// One that it has got too counts once; real-time signals would not.
+    /// Delivers the group signals that only the surrogate has received, because this helper did not
+    /// exist yet. A duplicate merges with the pending signal. Real-time signals would not merge, so
+    /// they are left out.
     fn catch_up_with_group(&self) -> Result {
         const SIGRTMIN: u32 = 32;
         let Self { incoming, member, task, .. } = self;

@@ -14,7 +14,7 @@ use kapi::{
 
 use super::usage;
 
-/// Makes those of an image. With them nobody may look into the process yet.
+/// Builds the credentials that an image records, without applying them to the calling thread.
 pub(super) fn make(own: &Own, creds: &Creds) -> Result<NewCreds> {
     let Creds { user, group, caps, .. } = creds;
     let raw = Raw {
@@ -38,13 +38,13 @@ pub(super) fn make(own: &Own, creds: &Creds) -> Result<NewCreds> {
     own.make_creds(raw, &creds.groups)
 }
 
-/// Sets what a placed exec then keeps.
+/// Sets the CPU times and attributes of a placed program, which its exec then preserves.
 pub(super) fn set_attributes(own: &Own, manifest: &Manifest) {
     usage::set_process(own, &manifest.task.times);
     own.set_attributes(&attributes(manifest, &manifest.attributes));
 }
 
-/// Sets what a thread had set about itself.
+/// Restores the name, nice value, personality and other attributes of the calling thread.
 pub(super) fn set_thread(own: &Own, manifest: &Manifest, thread: &Thread) {
     let Thread { nice, personality, .. } = *thread;
     own.set_comm(&thread.name);
@@ -77,7 +77,8 @@ fn attributes(manifest: &Manifest, had: &Had) -> Attributes {
     }
 }
 
-/// Sets the limits of an image: the helper could not have worked under them.
+/// Applies the resource limits of an image. This comes late in the restore, because the helper
+/// might not be able to work within them.
 pub(super) fn limit(own: &Own, task: &Task) {
     let mut limits = Limits::default();
     for ((soft, hard), limit) in limits.soft.iter_mut().zip(&mut limits.hard).zip(&task.rlimits) {

@@ -20,11 +20,11 @@ const KILL: SigInfo = SigInfo { bytes: [0; 48], signo: 9, shared: 1, group: 0 };
 const SIGSTOP: u32 = 19;
 pub(super) const SIGCONT: u32 = 18;
 
-/// Codes of `kill` and `tgkill`, which `sigqueue` can't use.
+/// The `si_code` values of `kill` and `tgkill`, which `sigqueue` cannot forge.
 const SI_USER: i32 = 0;
 const SI_TKILL: i32 = -6;
 
-/// Where the kernel has what in a siginfo.
+/// The offsets of the fields in a `siginfo_t`.
 mod at {
     pub(super) const CODE: usize = 8;
     pub(super) const PID: usize = 16;
@@ -36,7 +36,8 @@ fn word(bytes: &[u8; 48], at: usize) -> u32 {
     bytes.get(at..).and_then(|rest| rest.first_chunk()).map_or(0, |word| u32::from_ne_bytes(*word))
 }
 
-/// Whether it tells of a child or a timer: what has left has its own, and these are old ones.
+/// Whether a signal comes from a child or a timer on this node. It is stale, because the children
+/// and timers have moved with the process.
 fn is_left_over(signal: &SigInfo) -> bool {
     /// `SIGALRM`, `SIGCHLD`, `SIGVTALRM` and `SIGPROF`.
     const SIGNALS: [u32; 4] = [14, 17, 26, 27];
@@ -45,12 +46,12 @@ fn is_left_over(signal: &SigInfo) -> bool {
     code == SI_TIMER || code > 0 && SIGNALS.contains(&signal.signo)
 }
 
-/// Sends a signal on to the body. One that can't be sent is lost with its node.
+/// Forwards a signal to the body. It is lost only if the body's node is.
 pub(crate) fn forward(process: GlobalPid, slot: Slot, epoch: Epoch, signal: &SigInfo) {
     forward_to(process, 0, slot, epoch, signal);
 }
 
-/// The same for a thread of its tree, or that thread's process.
+/// Like [`forward`], but to the thread `member` of the body's tree, or to that thread's process.
 pub(crate) fn forward_to(
     process: GlobalPid,
     member: u32,
@@ -100,7 +101,7 @@ fn send(
     driver::send(slot, Signal::KIND, &message.encode());
 }
 
-/// A signal that this user has sent to a process group.
+/// Builds a signal that the user `sender` has sent to a process group.
 pub(super) fn to_group(signo: u32, sender: u32) -> SigInfo {
     let mut signal = SigInfo { signo, group: 1, ..KILL };
     signal.bytes[at::UID..][..4].copy_from_slice(&sender.to_ne_bytes());
@@ -151,8 +152,8 @@ pub(crate) fn kill_body(process: GlobalPid, slot: Slot, epoch: Epoch) {
     forward(process, slot, epoch, &KILL);
 }
 
-/// The same, for a process whose task here was killed when it had left. A node that goes down kills
-/// what it still has: such a process has been saved.
+/// Forwards the kill of a task whose process has already moved. This is skipped on a node that is
+/// shutting down, which kills all its remaining tasks: the process has been evacuated.
 pub(super) fn pass_on_kill(process: GlobalPid, member: u32, slot: Slot, epoch: Epoch) {
     if !gate::is_ending() {
         forward_to(process, member, slot, epoch, &KILL);
@@ -174,7 +175,7 @@ fn to_info(message: &Signal) -> SigInfo {
     info
 }
 
-/// A message of the SURROGATE class, on the driver.
+/// Handles a message of the SURROGATE class, on the driver thread.
 #[inline(never)]
 pub(super) fn message(proc: &'static Proc, message: &Message) {
     let bytes = &message.payload[..];
@@ -191,7 +192,7 @@ pub(super) fn message(proc: &'static Proc, message: &Message) {
         Kind::SURROGATE_CONTINUED => {
             Continued::decode(bytes).map(|continued| body_continued(proc, message.from, &continued))
         }
-        // The end was noted: nothing is kept here for it.
+        // No state is kept for an exit that has been reported.
         Kind::SURROGATE_EXITED_ACK => ExitedAck::decode(bytes).map(drop),
         _ => return,
     };
@@ -200,8 +201,9 @@ pub(super) fn message(proc: &'static Proc, message: &Message) {
     }
 }
 
-/// The kernel let the signal in at the surrogate. Where the body executes a program that gave it
-/// another user's rights, only what no user can make up goes on.
+/// Whether a forwarded signal may be delivered. The kernel has checked it against the surrogate's
+/// user. If the body has since become another user's, it gets only `SIGKILL`, `SIGSTOP`, `SIGCONT`
+/// and signals that no unprivileged user can forge.
 fn may_send(body: &Record, signal: &Signal) -> bool {
     let is_roots = matches!(signal.code, SI_USER | SI_TKILL) && signal.sender_uid == 0;
     body.user == 0
@@ -219,10 +221,10 @@ fn deliver(proc: &Proc, from: Slot, signal: &Signal) {
     };
     let tables = proc.tables.lock();
     let Ok(job) = tables.jobs.get(process.job) else { return };
-    // An orphan that was adopted here has no entry, and late signals all the same.
+    // An adopted orphan has no directory entry, but its source may still forward late signals.
     let is_late = tables.records.get(process).is_none()
         && tables.spaces.get(process).is_some_and(|space| space.source() == from);
-    // The rest of its tree may have outlived it.
+    // If the root has exited, the signal may still be meant for the rest of its tree.
     if !is_for_it && !is_late && tables.jobs.find(process).is_ok_and(|head| !head.dead()) {
         log::debug!("{process}: dropped a stale signal from node {from}");
         return;
@@ -257,11 +259,11 @@ fn deliver(proc: &Proc, from: Slot, signal: &Signal) {
         return;
     }
     let id = if signal.member == 0 { process.pid.0 } else { signal.member };
-    // Of one that has just ended, the end is on its way.
+    // If the task has just exited, its exit is about to be reported.
     let _ = Task::find_thread(&job.ns, id).and_then(|task| task.signal(&to_info(signal)));
 }
 
-/// Whether a node speaks for the body.
+/// Whether `from` runs the body in this epoch, and so may report on it.
 fn speaks_for(proc: &Proc, process: GlobalPid, from: Slot, epoch: Epoch) -> bool {
     let mover = proc.mover.lock();
     mover.as_ref().is_some_and(|mover| mover.speaks_for(process, from, epoch))
@@ -317,7 +319,8 @@ fn body_continued(proc: &Proc, from: Slot, continued: &Continued) {
     }
 }
 
-/// The job's init saw a child stop or go on: if it is a body, its surrogate is told.
+/// Reports to the surrogate that the job's init has seen a child stop or continue. Returns whether
+/// the child is a body.
 pub(super) fn body_state(proc: &Proc, process: GlobalPid, stopped: Option<u32>) -> bool {
     let record = proc.tables.lock().records.get(process).cloned();
     let Some(record) = record.filter(|record| record.role() == Role::Body) else {
@@ -335,8 +338,9 @@ pub(super) fn body_state(proc: &Proc, process: GlobalPid, stopped: Option<u32>) 
     true
 }
 
-/// A body ended here: its surrogate is told. If it was lost with this node, the node's own end says
-/// so, and no sooner: what runs again must not meet what is left here.
+/// Reports the exit of a body to its surrogate. A body that is lost together with this node is not
+/// reported. The origin waits for the loss of the node instead, so that a restarted program cannot
+/// overlap with what remains here.
 pub(super) fn tell_exit(process: GlobalPid, slot: Slot, epoch: Epoch, ended: &Ended) {
     if gate::is_lost(slot, ended) {
         return;

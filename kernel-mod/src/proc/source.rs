@@ -36,9 +36,10 @@ use crate::{
     tree,
 };
 
-/// Bytes of an image in one message: a quarter of what a message may hold, so that others get in.
+/// The size of an image fragment. It is a quarter of the largest message, so that other traffic is
+/// not held up.
 const PIECE_LEN: usize = 16 << 10;
-/// How long one piece may wait for room, times the time scale.
+/// How long a fragment may wait for space in the send queue, times the time scale.
 const PIECE_WAIT: Duration = Duration::from_millis(2000);
 
 /// The parameters of one migration attempt.
@@ -50,7 +51,7 @@ pub(crate) struct Plan {
     pub(crate) epoch: Epoch,
 }
 
-/// The failure of a step that the process's own node takes.
+/// Converts an error on the source into the failure of the migration.
 pub(super) fn capture(errno: Errno) -> Failure {
     match errno {
         Errno::ESRCH => Failure::Killed,
@@ -59,7 +60,7 @@ pub(super) fn capture(errno: Errno) -> Failure {
     }
 }
 
-/// A number that nodes with the same kernel have in common.
+/// A hash of the kernel release, which is equal on nodes that run the same one.
 pub(crate) fn kernel_build() -> u64 {
     let release = kapi::module::kernel_release();
     u64::from(netproto::wire::checksum(&[release.as_bytes()])) | (release.len() as u64) << 32
@@ -73,7 +74,7 @@ fn subject(
     facts: &Facts,
 ) -> Result<Subject> {
     let pid = |number: i32| Pid(u32::try_from(number).unwrap_or(0));
-    // A body's surrogate stays whose it was, whoever the program became here.
+    // The surrogate keeps its user, even if the body has changed its own.
     let record = effects::record(state::get()?, leaving.process);
     let body = record.filter(|record| record.role() == Role::Body);
     // A learned program must be able to return, which takes equal instruction sets.
@@ -117,7 +118,7 @@ pub(super) fn listed(found: &pagemap::Pagemap) -> Result<Pagemap> {
     Ok(pagemap)
 }
 
-/// Adds a member's part to an image.
+/// Appends the encoded part of one process to an image.
 pub(super) fn append(
     image: &mut Vec<u8>,
     part: core::result::Result<Vec<u8>, EncodeError>,
@@ -143,12 +144,13 @@ pub(crate) fn prepare(leaving: &Leaving, plan: &Plan) -> core::result::Result<()
     };
     let (out, mut bytes) = (out.map_err(capture)?, Vec::new());
     out.manifests.iter().try_for_each(|it| append(&mut bytes, it.encode())).map_err(capture)?;
-    // Where it is found again, to be dropped, whatever happens next.
+    // Store it before sending, so that it is released however the attempt ends.
     *leaving.out.lock() = Some(out);
     send_manifest(leaving, plan, &bytes)
 }
 
-/// What runs is stopped for a moment if nothing else tells who is in it and what is its own.
+/// Inspects the tree. It is frozen briefly if that is the only way to be sure of its processes, its
+/// blockers, and the files that only it uses.
 #[inline(never)]
 fn look(leaving: &Leaving) -> core::result::Result<Members, Failure> {
     if let Some(stop) = leaving.held() {
@@ -202,7 +204,8 @@ fn prepare_exec(leaving: &Leaving, plan: &Plan) -> Result<Out> {
     let opener = Opener::new(&leaving.task, leaving.process.job)?;
     let mut out = Out::new(plan.attempt, 1)?;
     let manifest = manifest::exec(&kept.outline, subject, kept.exec()?, &mut |file, _| {
-        // The table's and the kept ones; of one that is placed again only these are left.
+        // Our own references are those of the descriptor table and of the saved exec. At a restart,
+        // only the saved ones are left.
         let kept_refs = kept.refs_of(file);
         let in_table = leaving.task.fd_refs(file);
         let (kind, keep) =
@@ -218,7 +221,7 @@ fn prepare_exec(leaving: &Leaving, plan: &Plan) -> Result<Out> {
     Ok(out)
 }
 
-/// The pieces of an image: offset and bytes. One of no bytes is one empty piece.
+/// Splits an image into fragments with their offsets. An empty image has one empty fragment.
 fn pieces(bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     let count = bytes.len().div_ceil(PIECE_LEN).max(1);
     (0..count).map(move |index| {
@@ -249,7 +252,7 @@ fn send_manifest(
     Ok(())
 }
 
-/// Sends the final part that [`frozen::compare`] made.
+/// Sends the freeze image that [`frozen::compare`] has built.
 pub(crate) fn send_final(
     leaving: &Leaving,
     attempt: AttemptId,

@@ -26,29 +26,29 @@ use super::{
     signals::LeftGroups,
 };
 
-/// Bytes of a peer's messages that wait for the driver at most, with what each of them costs: some
-/// images as large as can be. A peer that is further ahead loses its session.
+/// The most bytes that one peer's queued messages may occupy, including their overhead. This is
+/// enough for several images of the maximum size. A peer that exceeds it loses its session.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 const MESSAGE_COST: usize = 256;
-/// Places in the queue that peers leave to this node's own tasks: one that is killed for want of
-/// memory gets none to make room with, and still has to say that it ends.
+/// Queue slots that are reserved for this node's tasks. An OOM victim cannot allocate memory to
+/// grow the queue, but still has to report its exit.
 const OWN_PLACES: usize = 512;
 
 /// An event for the driver thread.
 pub(crate) enum Input {
     /// A message of the MIGRATE or SURROGATE class.
     Message(Message),
-    /// A session began.
+    /// The session with a peer has started.
     PeerUp(Slot),
-    /// A session ended.
+    /// The session with a peer has ended.
     PeerDown(Slot),
-    /// A source step is done.
+    /// A dump step has finished on this node, the source.
     Source(AttemptId, core::result::Result<Done, Failure>),
     /// A process that is being moved away was killed.
     Killed(GlobalPid),
-    /// The memory of a process' last move is here.
+    /// All memory from the previous migration of a process has arrived.
     Fetched(GlobalPid),
-    /// A target step is done.
+    /// A restore step has finished on this node, the target.
     Target(AttemptId, core::result::Result<Done, Failure>),
     /// A migration to this node was committed, but the process had died before it could run.
     /// Carries its origin and epoch.
@@ -84,25 +84,27 @@ pub(crate) struct Tables {
     pub(crate) jobs: Jobs,
     pub(crate) records: Table<GlobalPid, Arc<Record>>,
     pub(crate) leaving: Table<GlobalPid, Arc<Leaving>>,
-    /// How many look at files of a job's processes.
+    /// The number of inspections in progress in each job.
     pub(crate) looks: Table<JobId, u32>,
     pub(crate) incoming: Table<AttemptId, Arc<Incoming>>,
     pub(crate) watches: Table<GlobalPid, Watch>,
-    /// Memory of processes that came here, while they live.
+    /// The post-copy state of the processes that have migrated here, until they exit.
     pub(crate) spaces: Table<GlobalPid, Arc<space::Target>>,
-    /// Processes that came here and have no surrogate: home, or as descendants.
+    /// Processes that have migrated here and have no surrogate, because they have returned to their
+    /// origin or came as descendants.
     pub(crate) at_home: Vec<GlobalPid>,
-    /// Execs that run here by choice, and count as such till they end.
+    /// Listed programs that placement has left on this node. They count as its load until they
+    /// exit.
     pub(crate) stayed: Vec<GlobalPid>,
     pub(crate) left_groups: LeftGroups,
     pub(crate) helper: Option<Helper>,
     pub(crate) placement: Placement,
     pub(crate) learning: Learning,
-    /// Why the gate is as it is.
+    /// The causes of the current state of admission control.
     pub(crate) why: Why,
 }
 
-/// What waits for the driver.
+/// The inputs that wait for the driver thread.
 #[derive(Default)]
 struct Queue {
     inputs: VecDeque<Input>,
@@ -110,7 +112,7 @@ struct Queue {
     bytes: Vec<usize>,
 }
 
-/// Whose message it is, and what it costs.
+/// The sender of a message, and the bytes that are charged to it.
 fn cost(input: &Input) -> Option<(Slot, usize)> {
     match input {
         Input::Message(message) => Some((message.from, message.payload.len() + MESSAGE_COST)),
@@ -119,14 +121,14 @@ fn cost(input: &Input) -> Option<(Slot, usize)> {
 }
 
 impl Queue {
-    /// Whether one more finds room: without memory only what this node's own tasks say.
+    /// Whether another input fits. If the queue cannot grow, only this node's own inputs do.
     fn has_room(&mut self, is_peers: bool) -> bool {
         self.inputs.try_reserve(OWN_PLACES).is_ok()
             || !is_peers && self.inputs.len() < self.inputs.capacity()
     }
 }
 
-/// Waits for the memory of so many processes at once.
+/// The most migrations that can wait for an earlier post-copy at once.
 const FETCHES_MAX: u32 = 256;
 
 /// The global state of process migration.
@@ -139,11 +141,11 @@ pub(crate) struct Proc {
     queue: Mutex<Queue>,
     pub(crate) waiting: AtomicBool,
     pub(crate) wake: WaitQueue,
-    /// For what may take long: manifests, comparisons.
+    /// Runs slow steps, such as taking manifests and comparing them at the freeze.
     pub(crate) work: WorkQueue,
-    /// For final parts, whose processes stand still: a slow peer holds up its own only.
+    /// Sends freeze images. Their processes are frozen, so a slow peer must not delay the others.
     pub(crate) finals: WorkQueue,
-    /// For waits until the memory of a process that is to move again has come.
+    /// Waits for the post-copy of processes that are about to migrate again.
     pub(crate) fetches: WorkQueue,
     requests: AtomicU64,
 }
@@ -172,8 +174,8 @@ impl Proc {
         })
     }
 
-    /// Gives the driver something to do. Never fails for a task that lives: one that is killed is
-    /// reported when it has ended, whatever it could say.
+    /// Queues an input for the driver thread. A local input is dropped only if its task is being
+    /// killed, and that task's exit is reported anyway.
     pub(crate) fn push(&self, input: Input) {
         let cost = cost(&input);
         let peer = cost.filter(|(from, _)| Some(*from) != net::own_slot());
@@ -205,7 +207,7 @@ impl Proc {
         self.look();
     }
 
-    /// Has the driver look for effects and deadlines.
+    /// Wakes the driver thread to check for effects and deadlines.
     pub(crate) fn look(&self) {
         self.waiting.store(true, Ordering::Release);
         self.wake.wake_all();
@@ -222,12 +224,12 @@ impl Proc {
         Some(input)
     }
 
-    /// A number for a request.
+    /// Allocates a request number.
     pub(crate) fn next_request(&self) -> u64 {
         self.requests.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Has something done on a worker.
+    /// Runs `body` on a worker.
     pub(crate) fn spawn(&self, body: impl FnOnce() + Send + 'static) -> Result {
         self.work.push(body)
     }
@@ -243,7 +245,7 @@ pub(crate) fn global() -> &'static Global<Proc> {
 }
 
 impl Tables {
-    /// Sees to it that the end of a process is reported to the driver.
+    /// Has the exit of a process reported to the driver thread.
     pub(crate) fn watch(&mut self, process: GlobalPid, task: &Task) -> Result {
         if self.watches.get(process).is_some() {
             return Ok(());
@@ -257,12 +259,12 @@ impl Tables {
         self.records.get(process).is_some_and(|record| record.role() == Role::Surrogate)
     }
 
-    /// Whether a process is on its way out, or a running one above or below it.
+    /// Whether the process is migrating away, or a running ancestor or descendant of it is.
     pub(crate) fn is_moving(&self, process: GlobalPid) -> bool {
         self.move_of(process).is_some()
     }
 
-    /// That move.
+    /// The migration that [`Self::is_moving`] refers to.
     pub(crate) fn move_of(&self, process: GlobalPid) -> Option<&Arc<Leaving>> {
         let task = self.jobs.find(process).ok()?;
         let found = self.leaving.iter().find(|(head, it)| {
@@ -272,7 +274,7 @@ impl Tables {
         found.map(|(_, leaving)| leaving)
     }
 
-    /// A process that had no part elsewhere is not here any more.
+    /// Forgets a process without a surrogate that has exited or left this node.
     pub(crate) fn forget_native(&mut self, process: GlobalPid) {
         self.at_home.retain(|one| *one != process);
         self.learning.forget(process);
@@ -283,7 +285,7 @@ impl Tables {
         }
     }
 
-    /// The images of which a process is a member.
+    /// The incoming trees that include a process.
     pub(crate) fn images_of(
         &self,
         process: GlobalPid,
@@ -298,7 +300,7 @@ fn watch_id(process: GlobalPid) -> u64 {
     u64::from(process.job.0) << 32 | u64::from(process.pid.0)
 }
 
-/// The process whose end was reported under a number.
+/// The process that the ID of an exit watch stands for.
 pub(crate) fn watched(id: u64) -> GlobalPid {
     GlobalPid::new((id >> 32) as u32, id as u32)
 }

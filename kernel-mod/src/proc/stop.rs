@@ -27,9 +27,9 @@ use super::{
     surrogate,
 };
 
-/// Between two looks at threads that end or execute, which nobody announces.
+/// The interval for polling threads that are exiting or in a `vfork`, for which there is no event.
 const LOOK: Duration = Duration::from_millis(2);
-/// Late signals are sent on in so many batches of so many.
+/// The most batches in which late signals are forwarded. Each has up to `LATE_BATCH` signals.
 const LATE_BATCHES: usize = 1024;
 const LATE_BATCH: u32 = 64;
 
@@ -46,17 +46,18 @@ pub(crate) enum Command {
     Kill,
 }
 
-/// A thread's place.
+/// The state of one thread in a freeze.
 struct Seat {
     task: Task,
-    /// Its process' number, if it is the first thread.
+    /// The PID of its process, if it is the main thread.
     leads: Option<u32>,
-    /// What it told of itself; `None` until it has parked.
+    /// The state that the thread has dumped, or `None` until it has parked.
     told: Option<Result<Box<Thread>>>,
     /// Pending signals that are in the image.
     travelled: Vec<SigInfo>,
     is_killed: bool,
-    /// The last look that found it in the tree. Its parent may end before that parks.
+    /// The last scan that found the thread in the tree. It drops out if its parent exits before
+    /// parking.
     seen: u64,
 }
 
@@ -68,12 +69,12 @@ impl Seat {
 
 #[derive(Default)]
 struct State {
-    /// Threads that are on their way to their seats.
+    /// The number of threads that were asked to park and have not yet done so.
     asked: usize,
-    /// Threads that still could change the memory, by ending.
+    /// The number of parked threads whose exit could still write to user memory.
     seated: usize,
     looks: u64,
-    /// The last look that found all of them parked.
+    /// The last scan that found all threads parked.
     whole: Option<u64>,
     command: Option<Command>,
 }
@@ -83,7 +84,7 @@ pub(crate) struct Stop {
     head: GlobalPid,
     seats: Mutex<Table<usize, Seat>>,
     state: SpinLock<State>,
-    /// For who waits for the threads, and for them.
+    /// Woken when `asked` or `seated` reaches zero.
     counted: WaitQueue,
     commanded: WaitQueue,
 }
@@ -99,8 +100,11 @@ impl Stop {
         })
     }
 
-    /// On a worker: stops all. A parked thread makes no other, so this ends; `ETIMEDOUT` if not in
-    /// time. The child of a `vfork` runs on until its parent can park.
+    /// Freezes all threads of the tree, or fails with `ETIMEDOUT` after `limit_ns`. Runs on a
+    /// worker.
+    ///
+    /// The scans converge because a parked thread creates no new ones. The child of a `vfork` keeps
+    /// running until its parent can park.
     pub(super) fn gather(self: &Arc<Self>, head: &Task, limit_ns: u64) -> Result {
         let end_ns = clock::now_ns().saturating_add(limit_ns);
         while clock::now_ns() < end_ns && self.state.lock().command.is_none() {
@@ -130,7 +134,7 @@ impl Stop {
         Err(Errno::ETIMEDOUT)
     }
 
-    /// Whether the thread is news.
+    /// Asks a thread to park. Returns whether this freeze did not know the thread yet.
     fn ask(self: &Arc<Self>, Relative { task, is }: Relative, seen: u64) -> Result<bool> {
         let mut seats = self.seats.lock();
         if let Some(seat) = seats.get_mut(task.identity()) {
@@ -152,14 +156,15 @@ impl Stop {
         Ok(true)
     }
 
-    /// A thread that has not parked.
+    /// A thread that has not parked, if there is one.
     pub(super) fn straggler(&self) -> Option<Task> {
         let seats = self.seats.lock();
         let found = seats.iter().find(|(_, seat)| seat.told.is_none());
         found.map(|(_, seat)| seat.task.clone())
     }
 
-    /// Takes what a thread told, for an image in which these signals travel.
+    /// Takes the dumped state of a thread, and records which of its pending signals are in the
+    /// image.
     pub(super) fn take(&self, thread: &Task, travelled: Vec<SigInfo>) -> Result<Box<Thread>> {
         let mut seats = self.seats.lock();
         let seat = seats.get_mut(thread.identity()).ok_or(Errno::ESTALE)?;
@@ -167,7 +172,7 @@ impl Stop {
         seat.told.replace(Err(Errno::ESTALE)).ok_or(Errno::ESTALE)?
     }
 
-    /// Ends the stop. Threads that have not parked yet won't.
+    /// Ends the freeze. Threads that have not parked yet will not wait.
     pub(super) fn command(&self, command: Command) {
         let seats = self.seats.lock();
         if let Command::Left(slot, epoch, _) = command {
@@ -207,7 +212,7 @@ impl Parked for Request {
     fn parked(self: Arc<Self>, own: &Own) -> Then {
         let blocked = own.thread_state().blocked;
         let told = if own.exiting() { Err(Errno::ESRCH) } else { live::capture(own, &self.task) };
-        // A signal that would kill it waits like any other, and follows it.
+        // Block fatal signals too, so that they stay pending and move with the process.
         own.set_mask(blocked | !self.handled(own));
         match self.sit(own, told) {
             Some(Command::Left(slot, epoch, record)) if !own.exiting() => {
@@ -236,13 +241,15 @@ impl Request {
         self.pid == self.stop.head.pid.0
     }
 
-    /// Signals that the first thread stays open for, so that they do not go to another one.
+    /// The signals with a handler, if this is the main thread. It leaves them unblocked, because
+    /// the kernel would otherwise direct them to another thread.
     fn handled(&self, own: &Own) -> u64 {
         let actions = (own.id() == self.pid).then(|| self.task.actions().ok()).flatten();
         actions.iter().flatten().rfold(0, |set, it| set << 1 | u64::from(it.handler > 1))
     }
 
-    /// `None` if it was killed before the command.
+    /// Publishes the thread's state and waits for the command. Returns `None` if the thread is
+    /// killed first.
     fn sit(&self, own: &Own, told: Result<Box<Thread>>) -> Option<Command> {
         let (stop, key) = (&self.stop, self.task.identity());
         if let Some(seat) = stop.seats.lock().get_mut(key) {
@@ -264,7 +271,7 @@ impl Request {
             command = command.map(|it| if seat.is_member(whole) { it } else { Command::Thaw });
         }
         drop(seats);
-        // Before the tree stood still it may have been another thread's exec.
+        // Before the tree was fully frozen, the kill may have come from another thread's exec.
         if command.is_none() && whole.is_some() && self.is_heads() {
             state::get().ok()?.push(Input::Killed(stop.head));
         }
@@ -294,7 +301,7 @@ impl Request {
         if !leads {
             return Then::End;
         }
-        // No process ends before that: the others would take it for news.
+        // Wait for all threads, or those still parked would be notified of this process's exit.
         let waited = stop.counted.wait(Mode::Killable, None, || stop.state.lock().seated == 0);
         match record {
             _ if waited.is_err() || thread::fatal_signal_pending() => {}

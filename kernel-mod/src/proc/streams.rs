@@ -19,7 +19,8 @@ struct Stream {
 }
 
 impl Stream {
-    /// Errs towards yes: any process's I/O counts, and a file of another node has no counters.
+    /// Whether the program may have used the file. This is conservative, because the I/O of any
+    /// process counts, and a file on another node has no counters.
     fn may_be_used(&self) -> bool {
         match (self.before, self.handed.traffic()) {
             (Some(before), Some(now)) => {

@@ -29,16 +29,17 @@ use super::{
 };
 use crate::port::net;
 
-/// Turns the calling task, wherever it came from, into the surrogate of a record. On an error it
-/// is in no state to go on and must end.
+/// Turns the calling task into the surrogate of `record`. After an error the task is unusable, and
+/// the caller must make it exit.
 #[inline(never)]
 pub(crate) fn become_one(own: &Own, record: &Arc<Record>) -> Result {
-    // One that comes back from being a helper shows what it showed before.
+    // A helper that turns back into a surrogate keeps its saved command line.
     let args = if record.before.lock().is_some() { Vec::new() } else { own.arguments()? };
     let fd = prepare(own, record, &args)?;
     let stub = record.state.lock().stub.ok_or(Errno::EIO)?;
     own.enter_stub(&stub, fd);
-    // The kernel would take a stop before the stub's first call, and the body run on.
+    // Forward a pending stop signal now. The kernel would otherwise act on it before the stub's
+    // first ioctl, and the body would keep running.
     let _ = forward(own, record);
     Ok(())
 }
@@ -47,22 +48,23 @@ pub(crate) fn become_one(own: &Own, record: &Arc<Record>) -> Result {
 pub(crate) struct Before {
     args: Vec<u8>,
     oom_score: i32,
-    /// Its own, while it stands in, and while it is the helper, which has others.
+    /// The original resource limits, saved while the surrogate or the helper runs with others.
     limits: Option<Limits>,
-    /// While it is the helper, which nobody may look at.
+    /// The original dumpable flag, saved while the task is the helper, which is not dumpable.
     dumpable: Option<u32>,
 }
 
-/// All of it but the jump: for an exec, whose registers are set otherwise. Gives the control fd.
+/// Does everything for [`become_one`] except entering the stub, because an exec sets the registers
+/// in its own way. Returns the descriptor for the stub's ioctl.
 pub(crate) fn prepare(own: &Own, record: &Arc<Record>, args: &[u8]) -> Result<u32> {
     own.clear_thread_state();
     own.become_deaf();
     own.close_all();
-    // It could not execute the helper. The process makes it again when it comes back.
+    // A Landlock sandbox would prevent the exec of the helper. A returning process recreates it.
     own.leave_sandbox();
-    // The process's own limits are no reason to end it.
+    // The resource limits of the process must not make this fail, which would kill it.
     let (stub, fd) = own.without_limits(|| {
-        // With as many mappings as there may be, the kernel's own make room: no body fetches them.
+        // At the limit on mappings, unmap the vDSO to make room. The body never fetches its pages.
         let stub = own.map_stub().or_else(|_| own.unmap_special().and_then(|()| own.map_stub()))?;
         resemble(own, record, &stub, args)?;
         let fd = ctl::open(own, shared(Control(record.clone()))?, 0)?;
@@ -80,14 +82,14 @@ pub(crate) fn prepare(own: &Own, record: &Arc<Record>, args: &[u8]) -> Result<u3
     Ok(fd)
 }
 
-/// Shows the command line of the process, and keeps the OOM killer from a task that has next to no
-/// memory of its own, and whose end is the body's.
+/// Shows the command line of the process, and exempts the surrogate from the OOM killer. Killing it
+/// would free almost no memory, and would kill the body.
 fn resemble(own: &Own, record: &Record, stub: &Stub, args: &[u8]) -> Result {
     let mut before = record.before.lock();
     let oom_score = own.set_oom_score(OOM_NEVER);
     if before.is_none() {
         let mut args = copied_vec(&args[..args.len().min(STUB_ARGS_LEN_MAX)])?;
-        // Cut off or not: without a zero at its end the kernel would look for more behind it.
+        // Terminate even a truncated command line, or the kernel would read beyond its end.
         if let Some(last) = args.last_mut() {
             *last = 0;
         }
@@ -96,7 +98,7 @@ fn resemble(own: &Own, record: &Record, stub: &Stub, args: &[u8]) -> Result {
     before.as_ref().map_or(Ok(()), |before| own.show_arguments(stub, &before.args))
 }
 
-/// The helper's part is over: the task has its own limits again, and is as open as it was.
+/// Restores the resource limits and the dumpable flag that were saved for the helper.
 fn end_help(own: &Own, record: &Record) {
     let mut before = record.before.lock();
     let Some(before) = before.as_mut() else { return };
@@ -108,8 +110,8 @@ fn end_help(own: &Own, record: &Record) {
     }
 }
 
-/// Whoever traces a surrogate can have it run anything, and the OOM killer spares it: so it gets no
-/// more memory, files or processes.
+/// Denies the surrogate any more memory, files or processes. A tracer can make it run arbitrary
+/// code, which would be exempt from the OOM killer.
 fn confine(own: &Own, record: &Record) {
     /// `RLIMIT_NPROC`, `RLIMIT_NOFILE`, `RLIMIT_AS`.
     const SHUT: [usize; 3] = [6, 7, 9];
@@ -140,7 +142,7 @@ enum Duty {
     Stop(u32),
     Release,
     Help(AttemptId),
-    /// Signals may have come.
+    /// Forward any signals that have arrived.
     Listen,
 }
 
@@ -169,11 +171,11 @@ fn has_duty(record: &Record) -> bool {
 }
 
 fn wait(own: &Own, record: &Record, arg: u64) -> Result<u64> {
-    // Again, if it comes back from an exec that failed.
+    // The score was reset if the task has tried to execute the helper and failed.
     own.set_oom_score(OOM_NEVER);
     came_back(own, record);
     let chore = chore(own, record, arg)?;
-    // What the chores have left must not be there when the process comes back.
+    // Dequeue the signals that the cleanup has left, or a returning process would get them.
     forward(own, record)?;
     if let Some(call) = chore {
         uaccess::UserSlice::new(arg, size_of_val(&call)).write(call.as_bytes())?;
@@ -211,7 +213,8 @@ fn wait(own: &Own, record: &Record, arg: u64) -> Result<u64> {
     }
 }
 
-/// Waits until the further threads, which are ending, are gone. The kernel tells nobody of that.
+/// Waits until the other threads have finished exiting. This polls, because the kernel has no event
+/// for it.
 pub(super) fn wait_alone(own: &Own, record: &Record) -> Result {
     while own.leftovers().threads != 0 {
         record.wake.wait(Mode::Killable, Some(Duration::from_millis(1)), || false)?;
@@ -219,8 +222,8 @@ pub(super) fn wait_alone(own: &Own, record: &Record) -> Result {
     Ok(())
 }
 
-/// The next call that clears away what the process had here, and has elsewhere now: its number, its
-/// arguments, and zeros for them to point to.
+/// The next system call with which the stub cleans up a timer or a child that has moved with the
+/// process. The array holds the call's number, its arguments, and zeros for a pointer argument.
 fn chore(own: &Own, record: &Record, page: u64) -> Result<Option<[u64; 10]>> {
     const SETITIMER: u64 = 38;
     const WAIT4: u64 = 61;
@@ -240,12 +243,13 @@ fn chore(own: &Own, record: &Record, page: u64) -> Result<Option<[u64; 10]>> {
     Ok(Some([number, first, second, third, 0, 0, 0, 0, 0, 0]))
 }
 
-/// The stub's exec of the helper failed, if it was told to execute one.
+/// If the stub was told to execute the helper, that exec has failed. Undoes the preparations and
+/// reports the failure.
 fn came_back(own: &Own, record: &Record) {
     let helping = record.state.lock().helping;
     let Some(Helping { attempt, fds, .. }) = helping else { return };
     for fd in fds.into_iter().flatten() {
-        // One that is not there does no harm.
+        // It is harmless if the descriptor is already closed.
         let _ = own.close(fd);
     }
     end_help(own, record);
@@ -253,8 +257,9 @@ fn came_back(own: &Own, record: &Record) {
     helper_failed(record, attempt, Errno::ENOEXEC);
 }
 
-/// An exec of the helper's program. If it is a surrogate that was told to, it gets what the helper
-/// needs here, where nobody can put another program in its place. `ENOEXEC`: the kernel goes on.
+/// Handles an exec of the restore helper. A surrogate that was told to execute it gets what the
+/// helper needs at this point, where the program can no longer be substituted. `ENOEXEC` passes the
+/// exec on to the ELF loader.
 pub(super) fn executes_helper(own: &Own, bprm: &Bprm<'_>, proc: &Proc) -> Result {
     let record = {
         let tables = proc.tables.lock();
@@ -263,9 +268,9 @@ pub(super) fn executes_helper(own: &Own, bprm: &Bprm<'_>, proc: &Proc) -> Result
     };
     let told =
         |record: &Arc<Record>| record.task.is_current() && record.state.lock().helping.is_some();
-    // Executed by anybody else it finds no image.
+    // Any other caller gets nothing, and its helper will find no image.
     let Some(record) = record.filter(told) else { return Err(Errno::ENOEXEC) };
-    // A tracer may have left it a child, which would pass for a member's helper.
+    // A tracer may have made it fork a child, which could pose as the helper of a descendant.
     let left = own.leftovers();
     if bprm.is_steered() || left.children != 0 || left.threads != 0 {
         return Err(Errno::EPERM);
@@ -280,10 +285,12 @@ pub(super) fn executes_helper(own: &Own, bprm: &Bprm<'_>, proc: &Proc) -> Result
     Err(Errno::ENOEXEC)
 }
 
-/// The end of that exec, before user mode. If it failed, what a tracer has left there goes on.
+/// Runs after the helper's exec, before the return to user mode. The task is trusted only if the
+/// exec has succeeded, because otherwise code that a tracer has injected could still run.
 struct Executed {
     record: Arc<Record>,
-    /// The address space before: the new one is made while that is there.
+    /// The identity of the old address space. The new one is allocated while the old one exists, so
+    /// the two differ.
     memory: usize,
 }
 
@@ -306,13 +313,13 @@ fn next(own: &Own, record: &Record) -> Duty {
     }
     let here = net::own_slot();
     if Some(record.peer().0) == here {
-        // It is not known yet where the body is: signals stay in their queue.
+        // The body's node is not known yet, so signals stay queued.
         let known = || has_duty(record) || Some(record.peer().0) != here;
         let _ = record.wake.wait(Mode::Killable, None, known);
         return duty(record).unwrap_or(Duty::Listen);
     }
     own.listen(true);
-    // A signal or a duty: looked at again in either case.
+    // Both signals and duties are checked again, whichever has ended the wait.
     let _ = record.wake.wait(Mode::Interruptible, None, || has_duty(record));
     match duty(record) {
         Some(duty) => {
@@ -323,7 +330,7 @@ fn next(own: &Own, record: &Record) -> Duty {
     }
 }
 
-/// Sends on what has come. An error is how the call has to end.
+/// Forwards the pending signals to the body. The ioctl must return any error from here.
 fn forward(own: &Own, record: &Record) -> Result {
     if Some(record.peer().0) == net::own_slot() {
         return if kapi::thread::fatal_signal_pending() {
@@ -340,12 +347,12 @@ fn forward(own: &Own, record: &Record) -> Result {
                 }
             }
             ForSurrogate::Stop(signal) => {
-                // The body's word of its stop is no news then.
+                // The surrogate stops now, and must not stop again when the body reports its stop.
                 record.state.lock().stopped = true;
                 signals::forward_from(record, &signal);
                 break Err(Errno::ERESTARTNOINTR);
             }
-            // The end of the task is reported, and then the body is killed.
+            // The driver kills the body when it learns of this task's exit.
             ForSurrogate::Dying => break Err(Errno::ERESTARTNOINTR),
             ForSurrogate::Nothing if kapi::thread::signal_pending() => {
                 break Err(Errno::ERESTARTNOINTR)
@@ -357,7 +364,8 @@ fn forward(own: &Own, record: &Record) -> Result {
     outcome
 }
 
-/// A SIGCONT came. `false` if it was only sent to wake the surrogate, for its body went on.
+/// Handles a `SIGCONT`, and returns whether to forward it. It is not forwarded if it was sent only
+/// to wake the surrogate after the body had continued.
 fn goes_on(record: &Record) -> bool {
     let mut state = record.state.lock();
     state.stopped = false;
@@ -377,7 +385,7 @@ fn release(own: &Own, record: &Record) {
 const O_CLOEXEC: u32 = 0o2000000;
 const EXECVEAT: u64 = 322;
 const AT_EMPTY_PATH: u64 = 0x1000;
-/// What the stub finds in its data page: a call, then "" for the path, argv, envp and the strings.
+/// The layout of the stub's data page: a system call, an empty path, argv, envp and their strings.
 const EMPTY_AT: usize = 48;
 const ARGV_AT: usize = 56;
 const ENVP_AT: usize = ARGV_AT + 6 * 8;
@@ -415,8 +423,8 @@ fn exec_helper(own: &Own, record: &Record, attempt: AttemptId, page: u64) -> Res
         data[at..at + string.len()].copy_from_slice(string);
     }
     uaccess::UserSlice::new(page, data.len()).write(&data)?;
-    // A user's helper could not do it: what comes home must not stay spared. Nor can the stub
-    // execute anything without its own limits.
+    // Restore the OOM score here, because an unprivileged helper could not, and a returning process
+    // must not stay exempt. The exec also needs the original resource limits.
     if let Some(before) = record.before.lock().as_mut() {
         own.set_oom_score(before.oom_score);
         if let Some(limits) = before.limits.take() {

@@ -20,14 +20,14 @@ pub(super) const CLOCK_REALTIME: i32 = 0;
 pub(super) const CLOCK_MONOTONIC: i32 = 1;
 const CLOCK_MONOTONIC_COARSE: i32 = 6;
 const CLOCK_BOOTTIME: i32 = 7;
-/// By how much a job's clock may be behind the one that a process last read, times the time scale.
+/// How far the job's clock on the target may be behind that on the source, times the time scale.
 const BEHIND_MAX: Duration = Duration::from_secs(1);
 
 fn read(task: &Task, clock: i32) -> u64 {
     clock_now(clock).saturating_add_signed(task.clock_offset(clock))
 }
 
-/// As a process reads them.
+/// The clocks as the process reads them, in its time namespace.
 pub(super) fn clocks(task: &Task) -> Clocks {
     let read = |clock| read(task, clock);
     Clocks {
@@ -37,7 +37,7 @@ pub(super) fn clocks(task: &Task) -> Clocks {
     }
 }
 
-/// Waits until the clocks that never go back have come so far here.
+/// Waits until the monotonic and boot clocks have reached `then`, so that they never go backwards.
 pub(super) fn catch_up(task: &Task, then: &Clocks) -> Result<Clocks> {
     loop {
         let now = clocks(task);
@@ -51,7 +51,7 @@ pub(super) fn catch_up(task: &Task, then: &Clocks) -> Result<Clocks> {
     }
 }
 
-/// Those of a process that stands still.
+/// Dumps the timers of a frozen process.
 pub(super) fn of(task: &Task) -> Result<Timers> {
     let setting = |raw: kapi::timers::Setting| Setting {
         value_ns: raw.value_ns,
@@ -73,7 +73,7 @@ pub(super) fn of(task: &Task) -> Result<Timers> {
     Ok(Timers { interval: task.interval_timers().map(setting), posix: collected(posix)? })
 }
 
-/// Gives the calling process' timers what the list of calls could not.
+/// Restores the state of the calling process's POSIX timers that no system call can set.
 pub(super) fn finish(own: &Own, timers: &Timers) -> Result {
     let wanting = timers.posix.iter().filter(|timer| timer.overruns != 0 || timer.is_relative);
     let mut all = collected(wanting.map(|timer| {

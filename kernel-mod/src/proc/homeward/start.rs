@@ -16,9 +16,9 @@ use crate::proc::{
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
     Goes,
-    /// What keeps it may pass by itself.
+    /// The blockers may clear by themselves.
     Later,
-    /// The same, and its descendants here need not wait for it: one has left before.
+    /// A descendant runs on another node. The descendants on this node need not wait for it.
     Scattered,
     Stays,
 }
@@ -46,8 +46,8 @@ pub(super) struct Start<'a> {
 }
 
 impl Start<'_> {
-    /// Ancestors first: a tree goes as one, and nobody moves whose descendant has left before.
-    /// What became of the last.
+    /// Starts the migrations, and returns the outcome of the last. Ancestors come first, because a
+    /// tree moves as a whole, and cannot move once a descendant has left.
     pub(super) fn all(&self, tasks: &[Task]) -> Result<Outcome> {
         let depth = |task: &Task| tasks.iter().filter(|other| task.goes_with(other)).count();
         let mut order = collected(tasks.iter().map(|task| Ok((depth(task), task))))?;
@@ -62,7 +62,7 @@ impl Start<'_> {
         Ok(outcome)
     }
 
-    /// With as many ancestors as it takes for all to go that share its memory.
+    /// Starts the migration of one task, with as many ancestors as share its memory.
     fn one(&self, task: &Task) -> Outcome {
         let Some((process, home)) = self.find(task) else { return Outcome::Stays };
         if self.proc.tables.lock().is_moving(process) {
@@ -90,7 +90,8 @@ impl Start<'_> {
         outcome
     }
 
-    /// A process of the job other than its init, and its home.
+    /// The ID of a task and its job's home. `None` for the job's init and for tasks outside the
+    /// job.
     fn find(&self, task: &Task) -> Option<(GlobalPid, Slot)> {
         let tables = self.proc.tables.lock();
         let job = tables.jobs.get(self.job).ok()?;

@@ -25,17 +25,19 @@ fn own_space() -> Result<MmName> {
 
 /// State kept across system call restarts while one process waits to migrate home.
 pub(super) struct Way {
-    /// A process that has moved, or executed, has another one, and begins anew.
+    /// The address space that identifies the process. A migration or an exec replaces it, so the
+    /// process then starts with new state.
     _space: MmName,
     until_ns: u64,
     pub(super) tries: u8,
     pub(super) stays: bool,
-    /// Threads that are to wait, and have not got there.
+    /// Threads that have requested the wait and have not reached it yet.
     asking: Table<usize, ()>,
 }
 
 impl Way {
-    /// A thread that asks twice is in a fault of the kernel's, which never gets to the wait.
+    /// Registers a thread that is about to wait. A second request fails: it comes from a page fault
+    /// in kernel mode, which is retried without ever reaching the wait.
     pub(super) fn ask(&mut self, thread: &Task) -> Result {
         if self.stays || self.asking.get(thread.identity()).is_some() {
             return Err(Errno::EPERM);
@@ -46,10 +48,10 @@ impl Way {
 
 /// All processes that wait to migrate home. Its locks nest inside an address space's lock.
 pub(crate) struct Ways {
-    /// By address space and need.
+    /// Indexed by address space and [`super::Need::key`].
     all: Mutex<Table<(u64, u64), Way>>,
-    /// Jobs in which a move is being begun. Two looks at once would take each other's references
-    /// for a stranger's.
+    /// The jobs in which a migration is being started. Two concurrent inspections would mistake
+    /// each other's file references for those of a process outside the tree.
     busy: Mutex<Table<JobId, ()>>,
     turns: AtomicU64,
     turn_over: WaitQueue,
@@ -68,7 +70,7 @@ impl Ways {
         })
     }
 
-    /// Does something with the calling process' way, which begins now if it has none.
+    /// Calls `act` on the state of the calling process, which is created if necessary.
     pub(super) fn with_own<T>(&self, need: u64, act: impl FnOnce(&mut Way) -> T) -> Result<T> {
         let (space, now_ns, mut all) = (own_space()?, clock::now_ns(), self.all.lock());
         let key = (space.number(), need);
@@ -83,8 +85,8 @@ impl Ways {
         all.get_mut(key).map(act).ok_or(Errno::ESRCH)
     }
 
-    /// The calling thread has got to its wait. When that ends; none if another thread has had the
-    /// answer meanwhile.
+    /// Notes that the calling thread has reached its wait, and returns the deadline. Returns `None`
+    /// if another thread has resolved the need in the meantime.
     pub(super) fn arrive(&self, need: u64) -> Option<u64> {
         let (key, thread) = ((own_space().ok()?.number(), need), Task::current_thread().ok()?);
         let mut all = self.all.lock();
@@ -98,13 +100,13 @@ impl Ways {
         }
     }
 
-    /// Sleeps, until a signal at most.
+    /// Sleeps for `time`, or until a signal arrives.
     pub(super) fn pause(&self, time: Duration) {
         let _ = self.turn_over.wait(Mode::Interruptible, Some(time), || false);
     }
 
-    /// None if the caller has a signal, or is to stop. A sleep that heeds neither would be a reason
-    /// against its move.
+    /// Takes the job's lock. Returns `None` if a signal or a freeze interrupts the wait, which is
+    /// interruptible because an uninterruptible sleep would block the caller's migration.
     pub(super) fn turn(&self, job: JobId, until_ns: u64) -> Result<Option<Turn<'_>>> {
         loop {
             let (before, mut busy) = (self.turns.load(Ordering::Acquire), self.busy.lock());

@@ -11,9 +11,10 @@ use crate::{postcopy::space, proc::lists::Lists};
 /// How far the restore of one process has come.
 #[derive(Default)]
 pub(crate) struct Progress {
-    /// It has its files under their numbers, for later members to share.
+    /// Its descriptors are in place, so later processes of the tree can share its open files.
     pub(crate) has_files: bool,
-    /// The lists of the final part are there; so many further threads have not done theirs.
+    /// Set once the system call lists of the freeze image are ready: the number of threads, other
+    /// than the main one, that have yet to run theirs.
     pub(crate) unloaded: Option<usize>,
     pub(crate) runs: bool,
 }
@@ -28,7 +29,7 @@ pub(crate) struct Member {
     pub(crate) beyond_end: Mutex<Vec<PageRange>>,
     pub(crate) lists: Mutex<Lists>,
     pub(crate) progress: SpinLock<Progress>,
-    /// For its further threads, which need not wake for what first threads wait for.
+    /// The other threads wait here, so that they are not woken for the main threads' events.
     pub(crate) threads: WaitQueue,
     pub(crate) wake: WaitQueue,
 }
