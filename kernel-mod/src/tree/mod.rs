@@ -32,7 +32,7 @@ use crate::{
 
 pub(crate) use home::{let_out, send_recalls};
 
-/// The file tree.
+/// The callbacks and ioctls of holonfs.
 pub(crate) static AREA: Area = Area {
     name: "trees",
     load: || home::load().and_then(|()| away::load()),

@@ -9,7 +9,7 @@ use vm_remote::tree::grant;
 
 use crate::port::net;
 
-/// Types of files, by their modes.
+/// The file type bits of a mode.
 pub(super) const TYPE: u32 = 0o170_000;
 pub(super) const FIFO: u32 = 0o010_000;
 pub(super) const DIRECTORY: u32 = 0o040_000;
@@ -53,7 +53,7 @@ macro_rules! same {
     };
 }
 
-// The shims' numbers travel as they are.
+// The shims' constants are sent unchanged, so they must equal those of the wire format.
 same! {
     KPI_OP_ACCESS = Op::ACCESS.0,
     KPI_OP_OPEN = Op::OPEN.0,

@@ -24,8 +24,8 @@ use zerocopy::{FromBytes, IntoBytes};
 use super::{client, keeper, view::View};
 use crate::{port::net, tree::counters};
 
-/// How long a task that is being killed stays for its answer, times the time scale: what it has
-/// asked for should be done when its end is told.
+/// How long a killed task still waits for its reply, times the time scale. Its request should be
+/// complete by the time its exit is reported.
 const LAST_WORD: Duration = Duration::from_millis(200);
 
 /// A request that has not been sent yet.
@@ -40,7 +40,7 @@ pub(super) struct Ask<'a> {
     pub(super) room: usize,
     pub(super) name: &'a [u8],
     pub(super) data: &'a [u8],
-    /// It does not depend on who asks: an open file was judged when it was opened.
+    /// It is sent without credentials, because permissions were checked when the file was opened.
     pub(super) is_anonymous: bool,
 }
 
@@ -74,13 +74,14 @@ impl<'a> Ask<'a> {
         }
     }
 
-    /// Sends what wants no answer. Without a session the home has ended all that it is about.
+    /// Sends a request that has no reply. If the session is down, the home has already released
+    /// whatever the request refers to.
     pub(super) fn tell(&self, home: Slot, view: u64) {
         let _ = send(home, view, &[self.head(view, 0).as_bytes(), self.data]);
     }
 }
 
-/// A view's requests arrive in their order.
+/// Sends a request on the view's lane, so that the requests of a view arrive in order.
 fn send(home: Slot, view: u64, parts: &[&[u8]]) -> Result {
     let order = (Kind::TREE_REQUEST.class(), Lane::of(view));
     net::send_surely(home, order, Kind::TREE_REQUEST, parts).map_err(|error| match error {
@@ -95,7 +96,7 @@ pub(super) struct Answer {
     home: Slot,
     /// Begins with a [`Reply`].
     payload: Vec<u8>,
-    /// The view's recalls when it was asked for.
+    /// The result of [`View::mark`] when the request was sent.
     pub(super) mark: usize,
 }
 
@@ -112,7 +113,7 @@ impl Answer {
         Some(core::mem::take(&mut self.head()?.open).get()).filter(|id| *id != 0).ok_or(Errno::EIO)
     }
 
-    /// Copies the data to where a call wants them, and gives its result.
+    /// Copies the reply's data to the call's buffer, and returns the call's result.
     pub(super) fn result(&mut self, call: &mut Call<'_>) -> Result<u64> {
         let data = self.data();
         call.out.get_mut(..data.len()).ok_or(Errno::EIO)?.copy_from_slice(data);
@@ -128,7 +129,8 @@ impl Drop for Answer {
     fn drop(&mut self) {
         let home = self.home;
         if let Ok(&mut Reply { view, handle, open, .. }) = self.head() {
-            // Perhaps on the driver, which can't wait for room: then they end with the view.
+            // This may run on the driver thread, which cannot wait for queue space. If a message is
+            // dropped, the home releases the object when the view ends.
             let tell = |ask: Ask<'_>| {
                 let (kind, head) = (Kind::TREE_REQUEST, ask.head(view.get(), 0));
                 let _ = net::send(home, kind.class(), kind, &[head.as_bytes(), ask.data]);
@@ -155,7 +157,7 @@ pub(super) struct Calls {
 
 impl Calls {
     pub(super) fn new() -> Result<Self> {
-        // An answer to a former incarnation of this node must not be taken for one to this.
+        // Start at a random ID, so that no reply to an earlier incarnation of this node matches.
         let last = AtomicU64::new(u64::from_ne_bytes(clock::random()) >> 1);
         Ok(Self { last, open: Mutex::new(lock_class!(c"holon-tree-calls"), Table::new())? })
     }
@@ -167,7 +169,7 @@ impl Calls {
     }
 }
 
-/// Takes an answer. On the driver thread.
+/// Passes a reply to the task that waits for it. Runs on the driver thread.
 pub(crate) fn reply(home: Slot, payload: Vec<u8>) -> core::result::Result<(), DecodeError> {
     let Reply { request, recalls, .. } = *Reply::decode(&payload)?.0;
     let Ok(client) = client() else { return Ok(()) };
@@ -190,12 +192,12 @@ pub(super) struct Pending<'a> {
 }
 
 impl View {
-    /// Asks, and waits for the answer, the home's loss or a signal.
+    /// Sends a request, and waits for its reply, the loss of the home, or a signal.
     pub(super) fn ask(&self, ask: &Ask<'_>) -> Result<Answer> {
         self.begin(ask)?.finish()
     }
 
-    /// Asks.
+    /// Sends a request without waiting for its reply.
     #[inline(never)]
     pub(super) fn begin(&self, ask: &Ask<'_>) -> Result<Pending<'_>> {
         if ask.name.len() > NAME_LEN_MAX {
@@ -246,7 +248,8 @@ impl Pending<'_> {
         }
     }
 
-    /// Any signal ends a wait for other programs, and the home tells whether that came in time.
+    /// Waits for the reply. Any signal cancels a request that waits for another program, such as
+    /// for a lock. The reply then shows whether the cancellation came in time.
     #[inline(never)]
     pub(super) fn finish(self) -> Result<Answer> {
         let mut came = Err(Errno::EINTR);

@@ -25,21 +25,22 @@ use crate::{
     tree::{counters, wire},
 };
 
-/// Pieces of one read of pages that are under way at once.
+/// The most read requests that one read has in flight.
 const AHEAD: usize = 4;
-/// So many reads and writes that wait for the home are worth an event.
+/// The number of reads and writes that go to the home before the file is reported as slow.
 const TRIPS_MANY: u64 = 1000;
 
 /// An open file. One that was opened read-only under a lease is opened at home only when needed.
 pub(super) struct File {
     entry: Arc<Entry>,
-    /// Its open at home; 0 while it has needed none.
+    /// The ID of the open file at home, or 0 until one is needed.
     open: AtomicU64,
     writes: bool,
-    /// Others notice while it is open at home.
+    /// Other processes can observe that it is open at home, so its close must be synchronous.
     is_noticed: bool,
     closes_one_way: bool,
-    /// One more than the file's recalls when the home last let it store through a mapping, or 0.
+    /// The file's recall count plus one when the home last permitted stores through a mapping, or 0
+    /// if it never has.
     stores_at: AtomicU64,
     exported: AtomicU64,
     trips: AtomicU64,
@@ -62,7 +63,7 @@ impl File {
         }
     }
 
-    /// Its open at home, made if need be.
+    /// Returns the ID of the open file at home, and opens it there first if necessary.
     fn at_home(&self) -> Result<u64> {
         if self.open.load(Ordering::Acquire) == 0 {
             let mut answer = self.entry.ask(&Ask::new(Op::OPEN, self.entry.handle, open::LATE))?;
@@ -80,7 +81,8 @@ impl File {
         }
     }
 
-    /// A process that may not store here does so at home, if it can move.
+    /// Requests permission to store through a mapping. If the file has another writer, the process
+    /// migrates home if it can, and restarts its call there.
     fn may_store_or_restart(&self) -> Result {
         let (Entry { view, handle, .. }, result) = (&*self.entry, self.may_store());
         if result != Err(Errno::ENODEV) {
@@ -108,11 +110,11 @@ impl File {
         Ok(())
     }
 
-    /// Reads some pieces side by side. Whether the file goes on behind them.
+    /// Reads up to `AHEAD` chunks in parallel. Returns whether the file may continue after them.
     fn read_some(&self, offset: &mut u64, to: &mut Buffers<'_>, flags: u32) -> Result<bool> {
         let (entry, open, len) = (&self.entry, self.open.load(Ordering::Acquire), to.len());
         let mut pieces: [Option<(Pending<'_>, usize)>; AHEAD] = Default::default();
-        // Programs offer far more room than their files have.
+        // Buffers are often far larger than the file, so request nothing beyond its known size.
         let size = entry.known.lock().attr.size;
         let starts = (0..len).step_by(CHUNK_LEN_MAX);
         let starts = starts.take_while(|start| *start == 0 || *offset + (*start as u64) < size);
@@ -152,10 +154,10 @@ impl Open for File {
                 return result.map(|()| 0);
             }
             Op::LOCK => entry.was_locked.store(true, Ordering::Release),
-            // A file server of the home may have errors that only a close tells.
+            // If the home has the file from a file server, a write error may show only at close.
             Op::FLUSH if !was_locked && self.writes && entry.has(Attr::FOREIGN) => {}
             Op::FLUSH | Op::HAS_LOCK if !was_locked => return Ok(0),
-            // Who gets the lock next finds what was stored under it.
+            // Write back dirty pages first, so that the next holder of the lock sees the stores.
             Op::FLUSH => {
                 call.flags = lock::RELEASES;
                 // A killed process still has to release its locks.
@@ -178,7 +180,7 @@ impl Open for File {
         while !to.is_empty() {
             match self.read_some(&mut offset, to, flags) {
                 Ok(true) => {}
-                // For pages, less than was asked for means the end of the file.
+                // A short read of pages would be taken for the end of the file.
                 Err(errno) if offset == start || flags == transfer::PAGES => return Err(errno),
                 Ok(false) | Err(_) => break,
             }

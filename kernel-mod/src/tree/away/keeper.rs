@@ -1,4 +1,5 @@
-//! Handles recalls on the node.
+//! Handles recalls on the client. A recall ends a lease and invalidates what was cached under it,
+//! and a *receipt* acknowledges it to the home.
 //!
 //! The driver thread ends a lease at once. Everything that can block runs in work items, which the
 //! `holon-keeper` thread starts: each view has one for each [`Duty`], and a file with dirty pages
@@ -36,17 +37,17 @@ use super::{
 };
 use crate::port::net;
 
-/// What is stored through a mapping is at home so much later, at most.
+/// The interval at which stores through mappings are written back to the home.
 const STORES_LATE: Duration = Duration::from_secs(1);
 /// Work items that run at once: the most that a workqueue allows.
 const TENDED_MAX: u32 = 2048;
-/// Enough for all events that a home keeps; later ones come with a recall of their own.
+/// Enough requests to fetch all events that a home can queue. Later events have their own recall.
 const EVENT_FETCHES_MAX: usize = 128;
 const PATH_LEN_MAX: usize = 4096;
 
-/// Wakes the keeper, from any context.
+/// Wakes the `holon-keeper` thread from any context.
 pub(super) struct Bell {
-    /// A bit for each home whose views need a look.
+    /// A bit for each home whose views may have work.
     homes: AtomicU64,
     queue: WaitQueue,
 }
@@ -81,7 +82,7 @@ pub(super) struct Progress([AtomicBool; DUTIES.len()]);
 pub(super) struct Keeper {
     pub(super) tenders: WorkQueue,
     pub(super) bell: Arc<Bell>,
-    /// By slot.
+    /// The recall state of each home, indexed by slot.
     homes: SpinLock<Vec<Borrower>>,
     thread: Mutex<Option<KThread>>,
 }
@@ -113,13 +114,14 @@ impl Keeper {
 
 pub(super) fn start(client: &'static Client) -> Result {
     let thread = KThread::spawn(c"holon-keeper", move || run(client))?;
-    // Programs at other nodes wait for it.
+    // Writers on other nodes wait for the receipts that this thread's work sends.
     thread.set_nice(-15);
     *client.keeper.thread.lock() = Some(thread);
     Ok(())
 }
 
-/// Ends all leases unless `count` recalls have arrived. On the driver thread.
+/// Ends all leases from a home if fewer than `count` of its recalls have arrived. Runs on the
+/// driver thread.
 pub(super) fn expect(client: &Client, home: Slot, count: u64) {
     if client.keeper.with(home, |borrower| borrower.has_missed(count)) {
         for view in client.views_of(home) {
@@ -164,12 +166,12 @@ fn acknowledge(view: &View, handle: u64, flags: u64, number: u64) {
 
 fn run(client: &'static Client) {
     let bell = &client.keeper.bell;
-    // A bit for each home that has views with something to do when it is due.
+    // `later` has a bit for each home whose views have periodic work, which is due at `due_ns`.
     let (mut later, mut due_ns) = (0u64, 0u64);
     while !thread::should_stop() {
         let left = Duration::from_nanos(due_ns.saturating_sub(clock::now_ns()));
         let ready = || thread::should_stop() || bell.homes.load(Ordering::Acquire) != 0;
-        // Whatever ended the wait, the loop looks.
+        // The loop checks for all kinds of work, however the wait ends.
         let _ = bell.queue.wait(Mode::Idle, (later != 0).then_some(left), ready);
         let mut homes = bell.homes.swap(0, Ordering::AcqRel);
         let is_due = clock::now_ns() >= due_ns;
@@ -241,7 +243,7 @@ fn invalidate_all(client: &'static Client, view: &Arc<View>, is_due: bool) {
     }
 }
 
-/// Returns whether a work item of its own has taken the file over.
+/// Queues a separate work item to invalidate a file. Returns whether that has succeeded.
 fn invalidate_later(client: &Client, view: &Arc<View>, stale: Stale) -> bool {
     let its = view.clone();
     let work = move || {
@@ -259,7 +261,7 @@ fn invalidate(view: &Arc<View>, stale: Stale) {
     acknowledge(view, stale.handle, Recall::PAGES, stale.number);
 }
 
-/// Whether the home has more.
+/// Fetches a batch of inotify events and raises them. Returns whether the home has more.
 fn raise_events(view: &View) -> Result<bool> {
     let mut answer = view.ask(&Ask { room: CHUNK_LEN_MAX, ..Ask::new(Op::EVENTS, 0, 0) })?;
     let (mut rest, mut last) = (answer.data(), None);

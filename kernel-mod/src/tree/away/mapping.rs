@@ -36,21 +36,22 @@ impl Need for Contested {
     }
 }
 
-/// After a recall, and before its receipt: who has opened the file may be a writer. A process that
-/// only waits for a futex in it, or reads, would not find out by itself.
+/// Checks for a new writer after a recall and before its receipt. A process that only reads the
+/// mapping, or waits on a futex in it, would never notice one by itself.
 pub(super) fn recalled(view: &Arc<View>, handle: u64) {
     if view.stores_alone(handle) {
         ask_again(view, handle);
     }
 }
 
-/// Each second, for those that are left: the writer may have gone, or what kept a process here.
+/// Checks the contested files again, once a second. The other writer may have closed the file, or a
+/// blocked process may have become movable.
 pub(super) fn due(view: &Arc<View>) {
     let all = core::iter::successors(view.next_stored(0), |last| view.next_stored(*last));
     all.filter(|handle| !view.stores_alone(*handle)).for_each(|handle| ask_again(view, handle));
 }
 
-/// The home has refused a store.
+/// Handles the home's refusal of a store.
 pub(super) fn contest(view: &Arc<View>, handle: u64) {
     if view.stores_alone(handle) {
         refused(view, handle);
@@ -65,14 +66,14 @@ fn ask_again(view: &Arc<View>, handle: u64) {
     }
 }
 
-/// Processes that can't move are looked at ever more seldom.
+/// Counts a refusal, and starts migrating the mappers home with exponential backoff.
 fn refused(view: &Arc<View>, handle: u64) {
     if !view.count_refusals(handle, |count| count.saturating_add(1)).is_power_of_two() {
         return;
     }
     let (Ok(client), Some(hold)) = (client(), Hold::new()) else { return };
     let need = Contested { view: view.clone(), handle };
-    // Not here, for recalls would wait. What fails is tried again.
+    // Use a separate work item, so that recalls do not wait. A failure is retried later.
     let _ = client.keeper.tenders.push(move || {
         let _ = homeward::send(JobId(need.view.job), &need);
         drop(hold);

@@ -37,7 +37,7 @@ fn client() -> Result<&'static Client> {
 }
 
 impl Client {
-    /// The views of a home, one after the other, without a lock held.
+    /// Iterates over the views of a home, without holding a lock between them.
     fn views_of(&self, home: Slot) -> impl Iterator<Item = Arc<View>> + '_ {
         let after = move |id| {
             let views = self.views.lock();
@@ -65,7 +65,7 @@ pub(super) fn unload(token: &Unloading) {
     CLIENT.clear(token);
 }
 
-/// How many are mounted.
+/// The number of mounted views.
 pub(super) fn views() -> u64 {
     let Some(client) = CLIENT.get() else { return 0 };
     Slot::all().flat_map(|home| client.views_of(home)).fold(0, |mut count, view| {
@@ -74,7 +74,7 @@ pub(super) fn views() -> u64 {
     })
 }
 
-/// Its views are of no use any more, whatever session comes next.
+/// Ends all views of a home whose session has ended. A new session does not revive them.
 pub(super) fn home_lost(home: Slot) {
     if let Some(client) = CLIENT.get() {
         client.views_of(home).for_each(|view| view.lost());

@@ -19,7 +19,7 @@ use super::{
     node::Entry,
 };
 
-/// Of a piece that is not kept: about what the buffer of libc's `readdir` takes.
+/// The size of a chunk that is not cached, which is about what libc's `readdir` buffer holds.
 const PIECE_LEN: usize = 24 << 10;
 
 /// A directory's cached listing, valid for the current lease.
@@ -27,12 +27,13 @@ const PIECE_LEN: usize = 24 << 10;
 pub(super) struct Names {
     listing: Option<(u64, Arc<Listing>)>,
     misses: u32,
-    /// It is asked for once: it may be under way, or too large.
+    /// The listing has been requested. That happens only once per lease, because it may be in
+    /// flight or too large.
     is_asked: bool,
 }
 
 impl Entry {
-    /// Whether a name is known not to be there.
+    /// Whether the cached listing shows that a name does not exist.
     pub(super) fn lacks(&self, name: &[u8]) -> bool {
         let known = self.known.lock();
         let is_worth = listing::is_worth(known.attr.size, known.names.misses);
@@ -40,7 +41,7 @@ impl Entry {
         name.len() <= NAME_LEN_MAX && self.listing(is_worth).is_some_and(|all| all.lacks(name))
     }
 
-    /// The home was asked for a name in vain.
+    /// Counts a failed lookup that had to go to the home.
     pub(super) fn missed(&self) {
         let names = &mut self.known.lock().names;
         names.misses = names.misses.saturating_add(1);
@@ -79,7 +80,8 @@ impl Entry {
         }
     }
 
-    /// Entries, the position behind them, and whether that is the end.
+    /// Fetches a chunk of entries, with the position after them and whether the directory ends
+    /// there.
     fn piece(&self, open: u64, position: i64, room: usize) -> Result<(Answer, i64, bool)> {
         let ask = Ask { open, room, ..Ask::new(Op::LIST, self.handle, position as u64) };
         let mut answer = self.view.ask(&ask)?;
@@ -91,7 +93,7 @@ impl Entry {
         Ok((answer, (value & !DirEntry::END) as i64, has_ended))
     }
 
-    /// Gives a program entries, and the position to go on at.
+    /// Passes entries to `readdir`, and returns the position at which to continue.
     pub(super) fn list(&self, open: u64, position: i64, to: &mut Entries<'_>) -> Result<i64> {
         let all = self.listing(position == 0);
         if let Some((rest, end)) = all.as_ref().and_then(|all| Listing::from(all, position)) {

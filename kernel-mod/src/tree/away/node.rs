@@ -41,18 +41,18 @@ const STALL_TERMS: u64 = 5;
 pub(super) struct Entry {
     pub(super) view: Arc<View>,
     pub(super) handle: u64,
-    /// The type in its mode.
+    /// The file type bits of its mode.
     pub(super) kind: u32,
-    /// Somebody here has asked for a lock on it, so closes matter at home.
+    /// A process on this node has requested a lock on it, so each close must reach the home.
     pub(super) was_locked: AtomicBool,
-    /// How often the home has given its handle.
+    /// The number of times that the home has returned this handle.
     lookups: AtomicU64,
     inodes: AtomicU32,
-    /// Changed under the view's lock.
+    /// The number of the current lease, or 0. It is changed under the view's lock.
     grant: AtomicU64,
-    /// A grant of a directory's rights alone.
+    /// The number of a lease on only the mode and owner of a directory, or 0.
     rights: AtomicU64,
-    /// That is used for a term: the next question may bring a whole one.
+    /// That lease is used for only one term, so that the next request can obtain a full one.
     rights_until_ns: AtomicU64,
     recalls: AtomicU64,
     pub(super) known: SpinLock<Known>,
@@ -62,7 +62,7 @@ pub(super) struct Entry {
 #[derive(Default)]
 pub(super) struct Known {
     pub(super) attr: Attr,
-    /// Which brought them.
+    /// The ID of the latest request that has updated the attributes.
     request: u64,
     pub(super) names: Names,
 }
@@ -87,7 +87,7 @@ impl Entry {
         })
     }
 
-    /// 0 if it has none.
+    /// The number of the current lease, or 0 if there is none.
     pub(super) fn grant(&self) -> u64 {
         self.grant.load(Ordering::Acquire)
     }
@@ -100,7 +100,8 @@ impl Entry {
         self.known.lock().attr.flags & flag != 0
     }
 
-    /// Answers overtake each other: one without a grant replaces neither a later nor a granted one.
+    /// Caches attributes. Replies can arrive out of order, so attributes without a lease replace
+    /// neither newer nor leased ones.
     pub(super) fn learn(&self, attr: &Attr, request: u64, grant: Option<u64>) {
         let (mut known, had) = (self.known.lock(), self.grant() != 0);
         let (grant, rights) = match attr.flags & tree::Attr::GRANTED {
@@ -144,7 +145,7 @@ impl Entry {
         self.lookups.swap(0, Ordering::AcqRel)
     }
 
-    /// Asks about it, and learns from the answer.
+    /// Sends a request about this file, and caches the attributes from the reply.
     pub(super) fn ask(&self, ask: &Ask<'_>) -> Result<Answer> {
         let mut answer = self.view.ask(ask)?;
         self.view.learn(self, &mut answer).map(|()| answer)
@@ -155,7 +156,7 @@ impl Entry {
 pub(super) struct Inode(Arc<Entry>);
 
 impl Inode {
-    /// The home has given the handle once more. Under the view's lock.
+    /// Counts a lookup that has returned this handle. The caller holds the view's lock.
     pub(super) fn once_more(entry: &Arc<Entry>) -> Self {
         entry.lookups.fetch_add(1, Ordering::AcqRel);
         entry.inodes.fetch_add(1, Ordering::AcqRel);
@@ -266,7 +267,7 @@ impl Node for Inode {
 
     fn stream(&self, call: Call<'_>) -> Result<FileRef> {
         let mut answer = self.ask(&self.opening(&call))?;
-        // It keeps the remote file until we have a reference of our own.
+        // This keeps the remote file open at home until we have our own reference.
         let _open = File::new(&self.0, answer.take_open()?, call.flags, open::STREAM);
         take_over(self.view.home, FileId(answer.head()?.value.get()), call.flags)
     }

@@ -14,7 +14,7 @@ use super::{calls::Ask, client, node::Inode, view::View};
 /// A view's first handle.
 const ROOT: u64 = 1;
 
-/// "ok" if a home refuses them all. It takes the views of two jobs of ordinary users.
+/// Reads "ok" if the home refuses all forged requests. Needs views of two jobs of ordinary users.
 pub(crate) static FORGED: TextFn = |out| {
     let _ = match first_not_refused() {
         Ok(None) => out.write_str("ok"),

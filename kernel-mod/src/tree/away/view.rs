@@ -33,9 +33,10 @@ use crate::{
     tree::wire::{self, DIRECTORY, REGULAR, TYPE},
 };
 
-/// With so many files more, those that nobody uses are given back: each takes memory at home.
+/// Each time the view has grown by this many files, it releases the unused ones, because each takes
+/// memory at home.
 const ENTRIES_MANY: usize = 1 << 17;
-/// More are gone through only when the keeper is due: all calls wait meanwhile.
+/// A larger table is scanned for unused files only periodically, because a scan blocks all calls.
 const ENTRIES_FEW: usize = 4096;
 /// The work items for single files that one view may take from the workqueue that all share.
 const INVALIDATING_MAX: usize = 32;
@@ -49,7 +50,7 @@ pub(super) struct View {
     pub(super) mounted: Mounted,
     pub(super) progress: Progress,
     bell: Arc<Bell>,
-    /// The end of its term.
+    /// The end of the current term, until which the view may trust its leases.
     until_ns: AtomicU64,
     is_lost: AtomicBool,
     has_unused: AtomicBool,
@@ -77,9 +78,9 @@ struct State {
 }
 
 struct Stored {
-    /// That may make them.
+    /// The number of open files through which pages may become dirty.
     opens: u32,
-    /// How often in a row the home has said that it has another writer.
+    /// The number of consecutive times that the home has reported another writer.
     refusals: u32,
 }
 
@@ -112,7 +113,7 @@ pub(super) fn mount(source: &[u8]) -> Result<Box<dyn Node>> {
     let view = View::new(home, job, client.keeper.bell.clone())?;
     client.views.lock().insert((home, view.id), view.clone())?;
     let root = view.ask(&Ask::new(Op::MOUNT, 0, job.into())).and_then(|mut it| view.take(&mut it));
-    // It ends with its last file.
+    // A view is removed when it has no files left, so have the keeper check it.
     let root = root.inspect_err(|_| view.note_unused())?;
     if root.kind != DIRECTORY {
         return Err(Errno::EIO);
@@ -139,7 +140,7 @@ impl View {
         })
     }
 
-    /// Tells the daemon what the calling process has met.
+    /// Sends the daemon an event about the calling process.
     pub(super) fn tell_of_caller(&self, what: What) {
         self.tell_of(Task::current().map_or(0, |task| task.pid_here()) as u32, what);
     }
@@ -158,7 +159,7 @@ impl View {
         self.until_ns.fetch_max(asked.after(wire::term()).as_ns(), Ordering::AcqRel);
     }
 
-    /// To be taken before asking.
+    /// The position in the log of recent recalls. It must be read before a request is sent.
     pub(super) fn mark(&self) -> Result<usize> {
         match self.is_lost() {
             true => Err(Errno::EIO),
@@ -166,7 +167,7 @@ impl View {
         }
     }
 
-    /// Takes the file that an answer brings.
+    /// Enters the file from a reply in the table, and returns a reference to it.
     pub(super) fn take(self: &Arc<Self>, answer: &mut Answer) -> Result<Inode> {
         let head = answer.head()?;
         let (handle, kind) = (head.handle.get(), head.attr.mode.get() & TYPE);
@@ -196,7 +197,7 @@ impl View {
         self.learn(&inode, answer).map(|()| inode)
     }
 
-    /// Takes the attributes of an answer, and their grant unless its recall was quicker.
+    /// Caches the attributes from a reply, and accepts its lease unless a recall has overtaken it.
     pub(super) fn learn(&self, entry: &Entry, answer: &mut Answer) -> Result {
         let (mark, head) = (answer.mark, answer.head()?);
         if head.attr.mode == 0 {
@@ -232,7 +233,7 @@ impl View {
             let mut defer = |table: &mut Table<u64, u64>, flag: u64| {
                 let is_awaited = flags & flag != 0 && handle != 0;
                 let before = table.get(entry.handle).copied().unwrap_or(0);
-                // There is room.
+                // This cannot fail, because the table has room for all entries.
                 let _ = table
                     .insert(entry.handle, if is_awaited { number.max(before) } else { before });
                 deferred |= if is_awaited { flag } else { 0 };
@@ -255,7 +256,7 @@ impl View {
         deferred
     }
 
-    /// Takes the next file below a handle whose pages have to be invalidated.
+    /// Takes the next file whose pages have to be invalidated, among the handles less than `below`.
     pub(super) fn next_stale(&self, below: u64) -> Option<Stale> {
         let state = &mut *self.state.lock();
         let mut handle = state.stale.before(below)?;
@@ -277,7 +278,7 @@ impl View {
         self.bell.ring(self.home);
     }
 
-    /// Takes the next renamed file below a handle, with the recall to acknowledge.
+    /// Takes the next renamed file with a handle less than `below`, and the recall to acknowledge.
     pub(super) fn next_moved(&self, below: u64) -> Option<(u64, u64)> {
         let moved = &mut self.state.lock().moved;
         let handle = moved.before(below)?;
@@ -319,7 +320,7 @@ impl View {
         self.recall(0, Recall::PAGES, 0);
     }
 
-    /// An open may make pages of a file dirty from now on.
+    /// Counts an open file through which pages of `handle` may become dirty.
     pub(super) fn begin_stores(&self, handle: u64) -> Result {
         let stored = &mut self.state.lock().stored;
         let opens = stored.get(handle).map_or(1, |it| it.opens + 1);
@@ -336,12 +337,12 @@ impl View {
         self.has_stored.store(!stored.is_empty(), Ordering::Release);
     }
 
-    /// Whether it may have dirty pages of a file, and knows of no other writer.
+    /// Whether the view may have dirty pages of a file, and knows of no other writer.
     pub(super) fn stores_alone(&self, handle: u64) -> bool {
         self.state.lock().stored.get(handle).is_some_and(|it| it.refusals == 0)
     }
 
-    /// Gives the new count; 0 for a file that nothing was stored to.
+    /// Updates a file's count of refusals and returns it, or 0 if the file cannot have dirty pages.
     pub(super) fn count_refusals(&self, handle: u64, count: fn(u32) -> u32) -> u32 {
         self.state.lock().stored.get_mut(handle).map_or(0, |it| {
             it.refusals = count(it.refusals);
@@ -363,14 +364,15 @@ impl View {
         self.state.lock().stored.after(after).next().map(|(handle, _)| handle)
     }
 
-    /// A file has lost its last inode. From any context: reclaim must not wait for a lock of ours.
+    /// Notes that a file has lost its last inode. This does not take the view's lock, because
+    /// reclaim calls it.
     pub(super) fn note_unused(&self) {
         if !self.has_unused.swap(true, Ordering::AcqRel) {
             self.bell.ring(self.home);
         }
     }
 
-    /// Gives back the handles of such files. Whether none is left, not even the root.
+    /// Releases the handles of unused files. Returns whether no file is left, not even the root.
     pub(super) fn forget_unused(&self, is_due: bool) -> bool {
         let (mut state, mut items) = (self.state.lock(), Vec::new());
         if !state.may_forget(is_due) || !self.has_unused.swap(false, Ordering::AcqRel) {
@@ -380,7 +382,7 @@ impl View {
             if entry.is_used() {
                 return true;
             }
-            // Without memory it ends at home with the view.
+            // If there is no memory, the home releases the handle when the view ends.
             if items.try_reserve(1).is_ok() {
                 items.push(Forget { handle: handle.into(), count: entry.give_up().into() });
             }
@@ -391,7 +393,7 @@ impl View {
         }
         drop(state);
         items.retain(|item| item.count != 0);
-        // From the last: the home's table moves least then.
+        // Removal in descending order shifts the fewest entries in the home's table.
         items.reverse();
         for data in items.as_bytes().chunks(CHUNK_LEN_MAX) {
             Ask { data, ..Ask::new(Op::FORGET, 0, 0) }.tell(self.home, self.id);
@@ -399,7 +401,7 @@ impl View {
         false
     }
 
-    /// Its entries refer to it.
+    /// Drops all entries, which breaks their reference cycle with the view.
     pub(super) fn clear(&self) {
         self.state.lock().entries = Table::new();
     }

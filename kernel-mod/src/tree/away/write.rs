@@ -37,7 +37,7 @@ impl LongWrites {
         Ok(Self { count: 0.into(), fewer: WaitQueue::new()? })
     }
 
-    /// The others end with their answers, or with the home.
+    /// Waits for a free slot. Each other write frees its slot on its reply or the loss of the home.
     fn turn(&self) -> Result<Turn<'_>> {
         let more = |count: u32| (count < LONG_WRITES_MAX).then_some(count + 1);
         while self.count.fetch_update(Ordering::AcqRel, Ordering::Acquire, more).is_err() {
@@ -64,7 +64,7 @@ pub(super) struct Write<'a> {
 }
 
 impl Write<'_> {
-    /// Something done counts more than how the rest ended.
+    /// Writes all data. An error after some progress results in a short count.
     pub(super) fn all(mut self, from: &mut Buffers<'_>) -> Result<u64> {
         let (mut buffer, mut done) = (zeroed_vec(from.len().min(CHUNK_LEN_MAX))?, 0);
         while !from.is_empty() {

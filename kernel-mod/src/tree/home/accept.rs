@@ -19,7 +19,8 @@ use super::{
 };
 use crate::{port::net, tree::counters};
 
-/// Of one job on one node: the last init's may not have ended when the next one mounts.
+/// The most views of one job on one node. The previous init's view may still exist when the next
+/// init mounts.
 const VIEWS_MAX: usize = 8;
 
 pub(crate) fn request(from: Slot, payload: Vec<u8>) -> core::result::Result<(), DecodeError> {
@@ -38,14 +39,15 @@ pub(crate) fn request(from: Slot, payload: Vec<u8>) -> core::result::Result<(), 
     Ok(())
 }
 
-/// One that can't be kept is missed by its write.
+/// Stores a chunk of a long write. If that fails, the write finds the chunk missing and fails.
 fn stage(view: &View, work: Work, piece: Vec<u8>) -> Result {
     let staged = Staged::with(work.staged, piece, &view.long_writes)?;
     *work.open.ok_or(Errno::EBADF)?.staged.lock() = Some(staged);
     Ok(())
 }
 
-/// Finds what a request names now: the next one may close or forget it before a worker has begun.
+/// Takes references to a request's handles and open file now, because a later request may release
+/// them before a worker starts on this one.
 fn resolve(
     server: &Server,
     from: Slot,
@@ -111,7 +113,8 @@ fn mount(server: &Server, from: Slot, id: u64, job: JobId) -> Result {
     mounted.unwrap_or(Err(Errno::ESRCH))
 }
 
-/// Answers with an error, without a wait. A node that can't be told would wait for ever.
+/// Replies with an error, without blocking. If the reply cannot be queued, the session is ended,
+/// because the node would otherwise wait forever.
 pub(super) fn refuse(to: Slot, request: u64, errno: Errno) {
     counters::REFUSED.add(1);
     let result = i64::from(errno.code()).into();
@@ -126,7 +129,8 @@ pub(super) fn refuse(to: Slot, request: u64, errno: Errno) {
     }
 }
 
-/// Answers behind all recalls so far. Pages hold up nothing else, if there is none to overtake.
+/// Sends a reply, ordered after all earlier recalls. Page data uses the bulk class, where it delays
+/// nothing else, unless it could overtake a recall there.
 pub(super) fn answer(to: Slot, mut reply: Reply, data: &[u8], has_pages: bool) {
     let Ok(server) = server() else { return };
     let (recalls, have_arrived) = server.recalls.answer(to);
@@ -135,6 +139,6 @@ pub(super) fn answer(to: Slot, mut reply: Reply, data: &[u8], has_pages: bool) {
         true => (Class::Bulk, Lane::Free),
         false => (Class::Control, Lane::of(reply.request.get())),
     };
-    // Without a session nobody waits for it.
+    // If the session has ended, nobody waits for the reply.
     let _ = net::send_surely(to, order, Kind::TREE_REPLY, &[reply.as_bytes(), data]);
 }

@@ -10,7 +10,7 @@ use zerocopy::IntoBytes;
 use super::server;
 use crate::tree::counters;
 
-/// As many as inotify keeps.
+/// The same as inotify's default limit.
 const EVENTS_MAX: usize = 16384;
 
 /// A view's queue of encoded events.
@@ -36,7 +36,7 @@ impl Events {
         (all.len() < EVENTS_MAX && all.try_reserve(1).is_ok()).then(|| all.push_back(bytes))
     }
 
-    /// Takes as many as fit. Their length, and whether more are left.
+    /// Moves as many events as fit into `out`. Returns their length, and whether more are queued.
     pub(super) fn take(&self, out: &mut [u8]) -> (usize, bool) {
         let (mut all, mut len) = (self.0.lock(), 0);
         while let Some(first) = all.front() {
@@ -49,7 +49,7 @@ impl Events {
     }
 }
 
-/// Notes one, in its changer.
+/// Queues an event. Runs in the task that has changed the file.
 pub(super) fn note(slot: u32, view: u64, event: tree::Event<'_>) {
     let (Ok(server), Some(slot)) = (server(), Slot::new(slot as u8)) else { return };
     let view = server.views.lock().get((slot, view)).cloned();

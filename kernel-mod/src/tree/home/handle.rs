@@ -26,34 +26,36 @@ use crate::{
     },
 };
 
-/// Processes that have POSIX locks by one open at most.
+/// The most processes that can hold POSIX locks through one open file.
 const OWNERS_MAX: usize = 4096;
 
 /// A file that a view has looked up.
 pub(super) struct Handle {
     news: News,
     pub(super) key: (usize, usize),
-    /// Sockets and devices have none. That of a named pipe only reports renames and removals.
+    /// Detects changes to the file. Sockets and devices have no trigger, and that of a named pipe
+    /// reports only renames and removals.
     trigger: Option<Trigger>,
-    /// A caller of the view had the right to read it, and so may have opened it without a word.
+    /// A caller in the view has had read permission, so the node may have opened the file under its
+    /// lease, without a request.
     is_readable: AtomicBool,
-    /// At least as many as the view has opens for writing.
+    /// An upper bound on the number of times that the view has the file open for writing.
     writers: AtomicU32,
     state: Mutex<State>,
 }
 
 struct State {
-    /// Of its names, that which was last looked up.
+    /// The name by which the file was most recently looked up.
     path: Path,
     /// Whether the view has looked it up by no other name.
     has_one_name: bool,
     heat: Heat,
-    /// Brings dirty pages home when somebody opens the file.
+    /// Recalls the node's dirty pages when the file is opened.
     on_open: Option<Trigger>,
     watch: Option<Trigger>,
     /// The highest serial number of a request that added a watch.
     watch_serial: u64,
-    /// Of a directory that has been without a grant.
+    /// The lease on the mode and owner of a directory that could not get a full lease.
     rights: Option<(Trigger, Heat)>,
 }
 
@@ -95,8 +97,8 @@ impl Handle {
         self.state.lock().has_one_name
     }
 
-    /// Its attributes, with a grant if there can be one. The grant comes first: what changes after
-    /// it is recalled.
+    /// Returns the file's attributes, with a lease if possible. The lease is taken before the
+    /// attributes are read, so that any later change causes a recall.
     pub(super) fn describe(&self) -> Result<Attr> {
         let path = self.path();
         let is_granted = self.grant(&path);
@@ -119,7 +121,7 @@ impl Handle {
         // Taking a lease opens the file, which the other end of a named pipe would notice.
         let may_lease = path.mode() & TYPE != FIFO && !path.is_foreign();
         let Some(trigger) = self.trigger.as_ref().filter(|_| may_lease) else { return false };
-        // A link takes no lease, and where it leads never changes.
+        // A symbolic link needs no kernel lease, because its target never changes.
         if path.mode() & TYPE == SYMLINK {
             trigger.arm(false);
             return true;
@@ -127,7 +129,8 @@ impl Handle {
         lease(trigger, &mut self.state.lock().heat, path)
     }
 
-    /// Each path through a directory whose names change all the time would wait for its mode.
+    /// Grants a lease on only the mode and owner of a directory. Without it, every path lookup
+    /// through a frequently changing directory would have to request them.
     fn grant_rights(&self, path: &Path) -> Result<bool> {
         if path.mode() & TYPE != DIRECTORY || path.is_foreign() {
             return Ok(false);
@@ -140,13 +143,13 @@ impl Handle {
         Ok(rights.as_mut().is_some_and(|(trigger, heat)| lease(trigger, heat, path)))
     }
 
-    /// For a node that has opened it by itself.
+    /// The file from which to serve a node that has opened it under its lease, without a request.
     pub(super) fn reader(&self) -> Result<&File> {
         let reader = self.trigger.as_ref().and_then(Trigger::reader);
         reader.filter(|_| self.is_readable.load(Ordering::Relaxed)).ok_or(Errno::EACCES)
     }
 
-    /// Has the view told of others' changes, if the caller may read it.
+    /// Starts reporting changes by others to the view, if the caller may read the file.
     pub(super) fn watch(&self, serial: u64) -> Result {
         self.path().access(MAY_READ)?;
         let (mut state, news) = (self.state.lock(), News { events: true, ..self.news });
@@ -168,13 +171,14 @@ impl Handle {
         }
     }
 
-    /// Pages are about to be read, which the next change has to recall.
+    /// Notes that the node is about to read pages, which the next change must recall.
     pub(super) fn lend_pages(&self) {
         self.trigger.iter().for_each(|trigger| trigger.arm(true));
     }
 
-    /// Lets the view store through mappings, if it alone writes the file: a page goes home whole,
-    /// and carries no futex. Whoever opens the file next ends this.
+    /// Permits stores through mappings until the file is next opened, if the view is its only
+    /// writer. Two writers are unsafe, because pages are written back whole and futexes do not work
+    /// across nodes.
     pub(super) fn lend_for_stores(&self) -> Result {
         let mut state = self.state.lock();
         if state.on_open.is_none() {
@@ -191,7 +195,7 @@ impl Handle {
     }
 }
 
-/// Arms a trigger, if it has a lease or gets one.
+/// Arms a trigger if it has a kernel lease or can take one. Returns whether it is armed.
 fn lease(trigger: &Trigger, heat: &mut Heat, path: &Path) -> bool {
     if trigger.arm_if_leased() {
         return true;
@@ -225,16 +229,17 @@ impl Drop for Writer {
 
 /// A file that is open at home on behalf of a process on another node.
 pub(super) struct Open {
-    /// Dirty pages of its handle come home by it.
+    /// The node writes back the file's dirty pages through this open file.
     pub(super) stores: AtomicBool,
     pub(super) handle: u64,
-    /// It can only be closed: all else is asked of the remote file, where nothing waits.
+    /// It is neither a regular file nor a directory. Its I/O goes through a remote file, where it
+    /// blocks no worker, so holonfs only closes it.
     pub(super) is_stream: bool,
     job: Arc<Job>,
-    /// Who may have POSIX locks by it, which must not outlive it.
+    /// The owners that may hold POSIX locks through this file. Their locks are released with it.
     owners: Mutex<Vec<u64>>,
     exported: Mutex<Option<HandOver>>,
-    /// For the driver alone.
+    /// The chunks of a long write that have arrived so far. Only the driver thread uses them.
     pub(super) staged: Mutex<Option<Staged>>,
     pub(super) file: File,
     _writer: Option<Writer>,
@@ -250,13 +255,14 @@ impl Open {
         Ok(Self { stores, handle, is_stream, job, owners, exported, staged, file, _writer: w })
     }
 
-    /// Makes it a remote file for as long as it is open, and gives its number.
+    /// Exports it as a remote file for as long as it is open, and returns that file's number.
     pub(super) fn export(&self) -> Result<u64> {
         let handed = hand_over(self.file.plain())?;
         Ok(self.exported.lock().insert(handed).file.0)
     }
 
-    /// An owner has got a POSIX lock. If that can't be noted it loses them.
+    /// Records that `owner` has taken a POSIX lock. If that is impossible, releases the owner's
+    /// locks and fails with `ENOLCK`.
     pub(super) fn locked(&self, owner: u64) -> Result {
         let mut owners = self.owners.lock();
         if owners.contains(&owner) {
@@ -269,7 +275,7 @@ impl Open {
         Ok(())
     }
 
-    /// As when an owner closes a descriptor.
+    /// Releases the POSIX locks of `owner`, as closing a descriptor does.
     pub(super) fn flush(&self, owner: u64) -> Result<usize> {
         self.owners.lock().retain(|other| *other != owner);
         self.unlock(owner)
@@ -284,7 +290,7 @@ impl Open {
 impl Drop for Open {
     fn drop(&mut self) {
         for owner in self.owners.lock().iter() {
-            // Nobody is left to be told.
+            // There is no caller to report an error to.
             let _ = self.unlock(*owner);
         }
     }

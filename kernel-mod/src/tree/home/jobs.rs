@@ -20,22 +20,23 @@ use vm_remote::tree::rights::{self, Ceiling};
 use super::{server, view};
 use crate::tree::counters;
 
-/// Different identities that leave with one job at most.
+/// The most distinct sets of credentials that are recorded for one job.
 const CEILINGS_MAX: usize = 1024;
-/// What a job's init on another node is here, which has to find the places to mount on.
+/// The credentials for callers that the job does not have, such as its init on another node, which
+/// has to look up its mount points.
 const NOBODY: Caller<'static> = Caller { uid: 65534, gid: 65534, groups: &[], caps: 0, umask: 0 };
 
 /// A job whose files other nodes may mount.
 pub(super) struct Job {
     pub(super) id: JobId,
-    /// Its init's open device: it is served for as long.
+    /// The open device of the job's init. The job is served until that is closed.
     pub(super) opener: u64,
     pub(super) home: Home,
     ceilings: Mutex<Vec<Ceiling>>,
     _mounts: Trigger,
 }
 
-/// Serves the caller's tree as that of a job.
+/// Starts serving the caller's root directory and mounts as the files of a job.
 pub(crate) fn serve(id: JobId, opener: u64) -> Result {
     let server = server()?;
     let job = shared(Job {
@@ -64,12 +65,13 @@ pub(crate) fn opener_closed(opener: u64) {
     }
 }
 
-/// Does something with a job's last run, which does not end meanwhile.
+/// Calls `act` on the latest run of a job, which cannot end in the meantime.
 pub(super) fn with<T>(id: JobId, act: impl FnOnce(&Arc<Job>) -> T) -> Option<T> {
     server().ok()?.jobs.lock().iter().rfind(|job| job.id == id).map(act)
 }
 
-/// A process is about to leave: if this is its job's home, nodes may ask with its rights.
+/// Records the credentials of a process that is about to leave. If this is its job's home, other
+/// nodes may then make requests with them.
 pub(crate) fn let_out(id: JobId, creds: &Creds) -> Result {
     let Some(job) = with(id, Arc::clone) else { return Ok(()) };
     let all = |ids: Ids| [ids.fs, ids.real, ids.effective, ids.saved];
@@ -90,7 +92,7 @@ pub(crate) fn let_out(id: JobId, creds: &Creds) -> Result {
 }
 
 impl Job {
-    /// Gives a worker the rights that a request names, as far as the job has them.
+    /// Gives a worker the credentials in a request, limited to those recorded for the job.
     pub(super) fn empower(&self, worker: &Worker, request: &Request<'_>) -> Result {
         let head = request.head;
         let (uid, gid, umask) = (head.uid.get(), head.gid.get(), head.umask.get());

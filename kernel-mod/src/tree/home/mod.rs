@@ -28,12 +28,12 @@ pub(super) use jobs::{opener_closed, serve};
 struct Server {
     jobs: Mutex<Vec<Arc<jobs::Job>>>,
     views: Mutex<Table<(Slot, u64), Arc<view::View>>>,
-    /// For what the driver must not wait for.
+    /// Runs work that would block the driver thread.
     late: WorkQueue,
-    /// Closes the files of views that have ended, which a disk may hold up.
+    /// Closes the files of views that have ended, which can block on a disk.
     closers: WorkQueue,
     _counters: sysctl::Table,
-    // Last: it outlives all triggers.
+    // This comes last, so that it is dropped after all triggers.
     recalls: recalls::Recalls,
 }
 
@@ -68,8 +68,9 @@ pub(super) fn views() -> u64 {
     SERVER.get().map_or(0, |server| server.views.lock().len() as u64)
 }
 
-/// To be called before a program's word goes to another node, which then finds all changes that
-/// the program can have seen. Never waits for a peer.
+/// Sends all pending recalls, without waiting for a peer. Call this before sending another node
+/// anything that comes from a process, so that the node sees every change that the process has
+/// seen.
 pub(crate) fn send_recalls() {
     if let Some(server) = SERVER.get() {
         server.recalls.send_if_any();

@@ -23,12 +23,12 @@ use super::{
 };
 use crate::port::net;
 
-/// The workers of a view, without those of [`Class::Waits`].
+/// The most workers that a view may have, not counting those of [`Class::Waits`].
 const WORKERS_MAX: usize = 192;
-/// Requests that wait for a lock or a pipe's other end: each has a worker besides.
+/// The most requests that may wait for a lock or a pipe's other end. Each has its own worker.
 const WAITING_MAX: usize = 1024;
 const QUEUED_MAX: usize = 4096;
-/// How long a worker stays without work.
+/// How long an idle worker waits before it exits.
 const IDLE: Duration = Duration::from_secs(10);
 
 /// A view's request queue and worker threads.
@@ -91,10 +91,10 @@ struct Running {
 #[derive(Default)]
 struct State {
     queue: VecDeque<Work>,
-    /// With those that are being started.
+    /// The number of workers, including those that are being started.
     workers: usize,
     waiting: usize,
-    /// The last is woken first, so that the others get to go.
+    /// The idle workers. The most recent one is woken first, so that the others can time out.
     idle: Vec<Arc<Completion<()>>>,
     running: Vec<Running>,
     /// When a page was last written, by mount.
@@ -107,7 +107,7 @@ impl Pool {
         Ok(Self(Mutex::new(lock_class!(c"holon-tree-pool"), State::default())?))
     }
 
-    /// Ends a request as a signal would.
+    /// Cancels a request, as a signal would.
     pub(super) fn cancel(&self, request: u64) {
         self.0.lock().cancel(|id, _| id == request);
     }
@@ -120,7 +120,7 @@ impl Pool {
         while state.wake() {}
     }
 
-    /// Waits for work; none if the worker is to go, which then counts no more.
+    /// Waits for a request. Returns `None` if the worker has to exit, and no longer counts it then.
     fn next(&self, bell: &Arc<Completion<()>>, own: &Task) -> Option<Work> {
         let mut is_tired = false;
         loop {
@@ -139,14 +139,14 @@ impl Pool {
         }
     }
 
-    /// The calling worker's request can be cancelled no more: no signal comes after this.
+    /// Marks the calling worker's request as done, after which no cancellation signals the worker.
     pub(super) fn done(&self, work: &Work) {
         let mut state = self.0.lock();
         state.waiting -= usize::from(work.class == Class::Waits);
         let own = state.running.iter_mut().filter(|it| it.worker.is_current());
         own.for_each(|it| it.is_done = true);
         if let Class::PageWrite(mount) = work.class {
-            // Without memory, the next page will be noted.
+            // If there is no memory, the next page write records the time.
             let _ = state.pages_written.insert(mount, net::now());
         }
     }
@@ -165,8 +165,9 @@ impl Pool {
 }
 
 impl State {
-    /// What a killed process has begun under its lock must not come after that is released. Such
-    /// closes stay queued, for the worker that they wait for.
+    /// Takes the next request that may run. While a cancelled request is still running, requests
+    /// that release a lock stay queued, so that an operation of a killed process cannot take effect
+    /// after its lock is gone. The cancelled request's worker takes them afterwards.
     fn take(&mut self, worker: &Task) -> Option<Work> {
         self.running.retain(|it| it.worker.identity() != worker.identity());
         let is_held_up = self.running.iter().any(|it| it.is_cancelled);
@@ -205,14 +206,14 @@ impl State {
     }
 }
 
-/// Has a request carried out. Never waits for a worker.
+/// Queues a request, and starts a worker if one is needed. Never waits for a worker.
 pub(super) fn push(view: &Arc<View>, work: Work) -> Result {
     let late = &server()?.late;
     let mut state = view.pool.0.lock();
     if state.is_closed {
         return Err(Errno::EIO);
     }
-    // What wants no answer gives something back, and would not be tried again.
+    // A request without a reply releases something and is never retried, so it gets extra room.
     let room = if work.id == 0 { 2 * QUEUED_MAX } else { QUEUED_MAX };
     if state.queue.len() >= room || work.class == Class::Waits && state.waiting == WAITING_MAX {
         return Err(Errno::ENOBUFS);
@@ -250,7 +251,7 @@ fn start(view: &Arc<View>) {
     });
     let Err(errno) = started else { return };
     view.pool.0.lock().workers -= 1;
-    // What is queued fails if no worker is left that will come to it.
+    // Fail the queued requests if no remaining worker will get to them.
     let next = || {
         let mut state = view.pool.0.lock();
         let work = if state.workers <= state.waiting { state.queue.pop_back() } else { None }?;

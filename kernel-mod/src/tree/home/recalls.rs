@@ -80,14 +80,15 @@ impl Recalls {
         drop(self.thread.lock().take());
     }
 
-    /// For changers that are threads of the kernel, or whose call lasts.
+    /// Sends the recalls of changes that kernel threads or long system calls make, polls for stores
+    /// through mappings, and handles timeouts.
     fn run(&self) {
         let mut polled = net::now();
         while !thread::should_stop() {
             let polls = self.needs_poll();
             let ready =
                 || thread::should_stop() || self.triggers.any() || !polls && self.needs_poll();
-            // Whatever ended the wait, the loop looks.
+            // The loop checks for all kinds of work, however the wait ends.
             let _ = self.fired.wait(Mode::Idle, polls.then_some(POLL), ready);
             if polls && Duration::from_nanos(net::now().since(polled).as_ns()) >= POLL {
                 polled = net::now();
@@ -221,7 +222,7 @@ impl Recalls {
         (lender.sent(), lender.have_arrived())
     }
 
-    /// Applies news of a node that may end waits.
+    /// Changes the recall state of a node, and wakes the writers that wait for receipts.
     pub(super) fn change(&self, slot: Slot, change: impl FnOnce(&mut Lender)) {
         let mut lenders = self.lenders.lock();
         change(&mut lenders[slot.index()]);
@@ -242,8 +243,8 @@ impl Recalls {
         self.received.wake_all();
     }
 
-    /// Waits until no node uses data from before now of the files that `is_meant` selects. Only a
-    /// fatal signal ends the wait early. The recall timeout bounds it, by fencing the view.
+    /// Waits until every node has invalidated its cache of the files that `is_meant` selects. Only
+    /// a fatal signal ends the wait early. The recall timeout bounds it, by fencing the view.
     pub(super) fn settle(&self, asker: Option<Slot>, is_meant: impl Fn(Subject) -> bool) {
         let mut lenders = self.send();
         for slot in Slot::all() {
@@ -261,7 +262,8 @@ impl Recalls {
     }
 }
 
-/// The node keeps its mapped pages until it hears of this, so the message must not be dropped.
+/// Tells a node that its view is revoked. The node keeps its mapped pages until then, so this
+/// message must not be dropped.
 fn announce_revocation(server: &Server, to: Slot, view: u64) {
     let recall = Recall { view: view.into(), flags: Recall::REVOKED.into(), ..Recall::default() };
     let (kind, order) = (Kind::TREE_RECALL, (Kind::TREE_RECALL.class(), Lane::Strict));

@@ -31,7 +31,7 @@ use crate::{
     },
 };
 
-/// What the kernel adds to the path of a file that has lost it.
+/// The suffix that the kernel appends to the path of an unlinked file.
 const DELETED: &[u8] = b" (deleted)";
 
 /// A validated request, with references to the handles and the open file that it names.
@@ -59,11 +59,11 @@ pub(super) fn run(worker: &Worker, view: &View, mut work: Work, buffer: &mut Vec
         Serving { worker, view, work: &work, request, reply: &mut reply, out }.carry_out()
     });
     view.pool.done(&work);
-    // A close that follows the answer has to be the last.
+    // Drop our references first, so that a close that follows the reply is the final one.
     drop(work);
     let changed = worker.done();
     if !changed.is_empty() {
-        // The view's own receipt waits for its dirty pages, so they must not wait for it.
+        // A page write must not wait for its own view's receipt, which waits for that write.
         server.recalls.settle(Some(view.slot), |recall| {
             changed.contains(recall.file) && !(is_pages && recall.view == view.id)
         });
@@ -90,7 +90,8 @@ fn grow(buffer: &mut Vec<u8>, len: usize) -> Result<&mut [u8]> {
     Ok(&mut buffer[..len])
 }
 
-/// Handles and opens that are in the reply are the node's to give back, after an error too.
+/// The context of a request that is being executed. The node must release any handle or open file
+/// in the reply, even after an error.
 struct Serving<'a> {
     worker: &'a Worker,
     view: &'a View,
@@ -226,7 +227,7 @@ impl<'a> Serving<'a> {
         self.describe()
     }
 
-    /// Who knows a remote file's number has been given it.
+    /// Opens a remote file in this view. Knowing its number is proof of having been given the file.
     fn adopt(&mut self, id: FileId) -> Result<usize> {
         let file = File::new(take_over(net::own_slot().ok_or(Errno::ENOTCONN)?, id, 0)?);
         let path = file.path();
@@ -234,12 +235,13 @@ impl<'a> Serving<'a> {
             return Err(Errno::EINVAL);
         }
         self.lend_open(file)?;
-        // It is only shown, and the node adds that word itself.
+        // The name is only for display, and the node appends " (deleted)" itself.
         let len = path.name(self.out).unwrap_or(0);
         Ok(self.out[..len].strip_suffix(DELETED).map_or(len, <[u8]>::len))
     }
 
-    /// Some file systems count no links, and a name may end in any word.
+    /// Returns a file's path, or `ENOENT` if it is unlinked. That takes both the suffix and the
+    /// link count, because some file systems count no links, and a real name may end in the suffix.
     fn path(&mut self) -> Result<usize> {
         let path = self.handle()?.path();
         self.reply.value = u64::from(self.handle()?.has_one_name()).into();

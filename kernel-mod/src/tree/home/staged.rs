@@ -6,12 +6,12 @@ use core::sync::atomic::{AtomicU32, Ordering};
 use kapi::{Errno, Result};
 use netproto::{limits::CHUNK_LEN_MAX, msg::tree::LONG_WRITES_MAX};
 
-/// Of one view. Some may be left over by writers that were killed.
+/// The most staged writes in one view. This leaves room for those that killed writers have left.
 const WRITES_MAX: u32 = 4 * LONG_WRITES_MAX;
 
 /// The chunks of one write that have arrived so far.
 pub(super) struct Staged {
-    /// Requests whose data are one chunk.
+    /// The request messages, each of which ends with one chunk.
     payloads: Vec<Vec<u8>>,
     of_view: Arc<AtomicU32>,
 }
@@ -23,7 +23,8 @@ impl Staged {
         Ok(Self { payloads: Vec::new(), of_view: of_view.clone() })
     }
 
-    /// What a request that counts on so many pieces goes on with.
+    /// Returns the staged chunks for a request that expects `count` of them, or fails with
+    /// `ENOBUFS`.
     pub(super) fn checked(had: Option<Self>, count: u64) -> Result<Option<Self>> {
         match had {
             _ if count == 0 => Ok(None),
@@ -32,7 +33,7 @@ impl Staged {
         }
     }
 
-    /// With one piece more.
+    /// Appends a chunk, and starts a new write if `had` is `None`.
     pub(super) fn with(had: Option<Self>, piece: Vec<u8>, of: &Arc<AtomicU32>) -> Result<Self> {
         let mut this = had.map_or_else(|| Self::new(of), Ok)?;
         this.payloads.try_reserve(1)?;

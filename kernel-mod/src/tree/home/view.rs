@@ -32,18 +32,18 @@ pub(super) struct View {
     pub(super) job: Arc<Job>,
     pub(super) pool: Pool,
     pub(super) events: Events,
-    /// Writes that have staged pieces.
+    /// The number of writes that have staged chunks.
     pub(super) long_writes: Arc<AtomicU32>,
-    /// Makes its owners of locks differ from all others.
+    /// Makes this view's lock owners differ from those of other views.
     salt: u64,
     last: AtomicU64,
-    // The driver takes it: nothing is opened or closed under it.
+    // The driver thread takes this lock, so no file may be opened or closed under it.
     tables: Mutex<Tables>,
 }
 
 #[derive(Default)]
 struct Tables {
-    /// With how often the node has got each.
+    /// Each handle, with the number of times that it was returned to the node.
     handles: Table<u64, (Arc<Handle>, u64)>,
     by_key: Table<(usize, usize), u64>,
     opens: Table<u64, Arc<Open>>,
@@ -69,12 +69,13 @@ impl View {
         self.last.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// An owner of locks as this kernel knows it: odd, so none of its own.
+    /// Maps a node's lock owner to a local one. The result is odd, so that it never equals one of
+    /// this kernel's own owners, which are pointers.
     pub(super) fn owner(&self, at_node: u64) -> u64 {
         (at_node ^ self.salt) | 1
     }
 
-    /// The handle of a file, which the node gets once more.
+    /// Finds or creates the handle of a file, and counts one more reference by the node.
     pub(super) fn lend(&self, path: Path) -> Result<Arc<Handle>> {
         let known = self.tables.lock().once_more(path.key());
         if let Some(handle) = known {
@@ -112,7 +113,7 @@ impl View {
         }
     }
 
-    /// None for 0.
+    /// Looks up a handle. ID 0 yields `None`.
     pub(super) fn handle(&self, id: u64) -> Result<Option<Arc<Handle>>> {
         let find = || self.tables.lock().handles.get(id).map(|(handle, _)| handle.clone());
         (id != 0).then(|| find().ok_or(Errno::ESTALE)).transpose()
@@ -125,20 +126,20 @@ impl View {
         mount.is_some_and(|mount| self.pool.is_writing_back(mount, now, span))
     }
 
-    /// An open of a handle; none for 0.
+    /// Looks up an open file of a handle. ID 0 yields `None`.
     pub(super) fn open(&self, id: u64, handle: u64) -> Result<Option<Arc<Open>>> {
         let find = || self.tables.lock().opens.get(id).filter(|it| it.handle == handle).cloned();
         (id != 0).then(|| find().ok_or(Errno::EBADF)).transpose()
     }
 
-    /// One by which dirty pages of a handle can be written.
+    /// An open file through which the dirty pages of a handle can be written.
     pub(super) fn storing(&self, handle: u64) -> Option<Arc<Open>> {
         let tables = self.tables.lock();
         let mut opens = tables.opens.iter().map(|(_, open)| open);
         opens.find(|open| open.handle == handle && open.stores.load(Ordering::Relaxed)).cloned()
     }
 
-    /// A file of each mount that it knows.
+    /// One file from each mount in which the view has a handle.
     pub(super) fn mounts(&self) -> impl Iterator<Item = Path> + '_ {
         let after = |mount: usize| {
             let tables = self.tables.lock();
@@ -175,7 +176,7 @@ pub(super) fn end_all(server: &Server, ends: impl Fn(&View) -> bool) {
     while let Some(view) = next() {
         view.pool.close();
         server.recalls.change(view.slot, |lender| lender.forget(view.id));
-        // Without memory it is dropped here.
+        // If the work item cannot be allocated, the view is dropped here instead.
         let _ = server.closers.push(move || drop(view));
     }
 }
