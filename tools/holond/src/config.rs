@@ -29,7 +29,7 @@ use std::path::Path;
 use std::time::Duration;
 pub(crate) use wait::await_file;
 
-/// Where the file is.
+/// The path of the file.
 pub(crate) const PATH: &str = "/etc/holon/nodes.toml";
 /// The default UDP port of the tunnel.
 const PORT: u16 = 7788;
@@ -37,10 +37,10 @@ const PORT: u16 = 7788;
 /// can impersonate a node, and below 600, where SunRPC starts to allocate.
 const MODULE_PORT: u16 = 288;
 const PRIVILEGED_END: u16 = 1024;
-/// GCC's passes: they may run twice.
+/// The programs that are placed by default: GCC's passes, which are safe to run twice.
 const PLACE: [&str; 3] = ["cc1", "cc1plus", "as"];
 const TIMESCALE_MAX: u32 = 1000;
-/// How long a node that goes down moves processes away.
+/// The default time that a shutdown spends moving processes away.
 const SHUTDOWN_DRAIN_S: u64 = 60;
 /// After 30 minutes systemd forces the reboot, whatever is left to do.
 const SHUTDOWN_DRAIN_MAX_S: u64 = 1500;
@@ -48,7 +48,7 @@ const SHUTDOWN_DRAIN_MAX_S: u64 = 1500;
 pub(crate) const NFS_NOTICE: &str =
     "files = \"nfs\" selects holonfs: Holon no longer uses NFS, and removes its old exports and \
      mounts. You can delete the line";
-/// The permission bit for everybody's writing.
+/// The permission bit that makes a file writable for everyone.
 const OTHERS_WRITE: u32 = 0o002;
 
 /// The parsed configuration, including which node this machine is.
@@ -107,7 +107,7 @@ pub(crate) struct NodeConfig {
     pub(crate) name: String,
     /// Address of the node-to-node protocol: within the tunnel if there is one.
     pub(crate) addr: SocketAddr,
-    /// The configured address: of the tunnel's end, if there is one, else the same.
+    /// The configured address. With a tunnel it is the WireGuard endpoint, and otherwise `addr`.
     pub(crate) outer: SocketAddr,
     /// The host of that address as the file has it, which is the same on all nodes.
     pub(crate) host: String,
@@ -124,7 +124,7 @@ impl Config {
             let bytes = fs::read(path).map_err(|error| {
                 Faults::one(0, format!("cannot read the file: {error}; see nodes.toml(5)"))
             })?;
-            // It says whom this node trusts.
+            // The file decides which nodes are trusted.
             let mode = fs::metadata(path).map_or(0, |data| data.mode());
             if mode & OTHERS_WRITE != 0 {
                 return Err(Faults::one(0, "the file is world-writable: run `chmod o-w` on it"));
@@ -136,13 +136,13 @@ impl Config {
         Ok(Self { mistakes: config.mistakes.of_file(path.display()), ..config })
     }
 
-    /// The same from text.
+    /// Like [`Self::load`], from the text of a file.
     #[cfg(test)]
     pub(crate) fn parse(text: &str, hostname: &str) -> Result<Self, Faults> {
         parse::parse(text, hostname)
     }
 
-    /// A time-out, scaled.
+    /// Multiplies a timeout by the timescale.
     pub(crate) fn scaled(&self, time: Duration) -> Duration {
         time * self.timescale
     }
@@ -174,7 +174,7 @@ impl Config {
     }
 }
 
-/// A node by name. Capitals make no difference.
+/// Finds a node by name, ignoring case.
 fn find<'a>(nodes: &'a [NodeConfig], name: &str) -> Option<&'a NodeConfig> {
     nodes.iter().find(|node| node.name.eq_ignore_ascii_case(name))
 }

@@ -31,7 +31,7 @@ use std::sync::Arc;
 const INITS_DIR: &str = "/run/holon/jobs";
 const HELPER: &str = "/usr/libexec/holon/holon-restore";
 
-/// The state of all folders. Only this folder sees all of it; the others get what they need.
+/// The state of all modules. Only this one sees all of it; the others get what they need.
 ///
 /// The request handlers and the cluster's listener refer back to these handles, so they are never
 /// freed.
@@ -88,7 +88,7 @@ pub fn run() -> Result<()> {
     let daemon = Daemon::new(Node::new(config, device, Path::new(STATE_DIR)), tunnel);
     membership::begin(&daemon.cluster)?;
     store::load(&daemon.cluster);
-    // Before the cordon is passed to the module, which would otherwise open its gate meanwhile.
+    // This must precede the cordon, or the module would admit guests in the meantime.
     let owner = Owner::new(&daemon.cluster);
     cordons::read_cordon(&daemon.cluster);
     if let Some(device) = &daemon.node.device {
@@ -99,7 +99,7 @@ pub fn run() -> Result<()> {
     reattach::adopt(&daemon.jobs);
     adopt::run(&daemon.jobs);
     if let Some(device) = daemon.node.device.clone() {
-        // Before any peer is met: then it is written anew.
+        // This must precede the first peer event, which rewrites the list.
         if let Err(error) = membership::departed::take_up(&daemon.cluster, &device) {
             log::warn!("cannot load the list of nodes that have left: {error:#}");
         }
@@ -112,7 +112,7 @@ pub fn run() -> Result<()> {
             }
             dispatch::on_event(&daemon, Event::PeerUp(slot));
         }
-        // The jobs that an earlier daemon left; with others around they may be started there.
+        // Without a quorum, other nodes may restart the jobs that an earlier daemon has left.
         failure::fence_own(&daemon.jobs);
         mirror::search_after_restart(&daemon.jobs, &daemon.jobs.inits.jobs());
         daemon.balance.start()?;
@@ -131,7 +131,7 @@ fn make_dirs() -> Result<()> {
     for dir in [STATE_DIR, "/run/holon", INITS_DIR] {
         fs::create_dir_all(dir).with_context(|| format!("cannot create {dir}"))?;
     }
-    // Whoever reaches a job's init could have it start anything.
+    // Anyone who can connect to a job's init could make it run arbitrary commands.
     fs::set_permissions(INITS_DIR, Permissions::from_mode(0o700)).context(INITS_DIR)
 }
 
@@ -149,14 +149,14 @@ fn stay_in_memory() {
 
 /// Loads and configures the module, and registers as its daemon.
 fn connect(config: &Config) -> Result<(Arc<Device>, Tunnel), String> {
-    // What was made for the last life of the module may just be taken away.
+    // The interface of the previously loaded module may be in the process of being removed.
     let _turn = wireguard::turn().map_err(|error| format!("{error:#}"))?;
     module::ensure()?;
     let open = || -> Result<(Arc<Device>, Tunnel)> {
         let device = Device::open()?;
         device.attach()?;
         let tunnel = plug_in(config, &device)?;
-        // A file of its own for helpers, so that what one of them does can't end our attachment.
+        // Helpers get their own open file, so that they cannot end the daemon's attachment.
         let spare = Device::open()?;
         match File::open(HELPER) {
             Ok(helper) => {

@@ -4,7 +4,7 @@
 //! `clusterctl` on a Unix socket, and exchanges RPCs with the other daemons over the module's
 //! transport. The mechanisms (migration, remote memory and holonfs) are in the module.
 //!
-//! Each module below may use only those after it, which a unit test checks. A folder with state
+//! Each module below may use only those after it, which a unit test checks. A module with state
 //! keeps it in a handle, and its functions take that handle or one from further down.
 //!
 //! | module | handle | subject |

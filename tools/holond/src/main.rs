@@ -56,7 +56,7 @@ impl log::Log for Journal {
                 log::Level::Info => 6,
                 log::Level::Debug | log::Level::Trace => 7,
             };
-            // Words of users are part of some: they make no lines of their own.
+            // Messages can contain text from users, which must not be able to forge log lines.
             let line = record.args().to_string().replace(char::is_control, " ");
             let is_read = || std::env::var_os("JOURNAL_STREAM").is_some();
             let _ = if *self.is_read.get_or_init(is_read) {

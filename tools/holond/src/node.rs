@@ -1,5 +1,5 @@
-//! The facts about this node that every folder needs: its configuration, its module and its event
-//! log. State that changes belongs to the folder that changes it.
+//! The facts about this node that the whole daemon needs: its configuration, its kernel module and
+//! its event log. Mutable state belongs to the module that changes it.
 
 use crate::config::Config;
 use crate::host::event_log::EventLog;

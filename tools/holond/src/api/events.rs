@@ -13,14 +13,14 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often the other nodes are asked while a client follows.
+/// The interval for polling the other nodes while a client follows the log.
 const FOLLOW_TIME: Duration = Duration::from_millis(500);
-/// What one list may take up: a client takes 16 MiB.
+/// The size limit of one list. A client accepts messages of up to 16 MiB.
 const LIST_LEN_MAX: usize = 8 << 20;
-/// About how long an event is without its reason.
+/// The approximate size of an event without its reason.
 const EVENT_LEN: usize = 400;
 
-/// Sends what there is, and with `follow` what comes, until the client goes.
+/// Sends the logged events. With `follow`, it then sends new ones until the client disconnects.
 pub(crate) fn serve(
     cluster: &Arc<Cluster>,
     connection: &Arc<Connection>,
@@ -42,13 +42,13 @@ pub(crate) fn serve(
             return Ok(());
         }
         first = false;
-        // Our own events wake us; the others' are fetched in this rhythm.
+        // A local event ends this wait early. Other nodes' events are polled.
         let own = seen.get(&cluster.node.own()).copied().unwrap_or(0);
         cluster.node.events.wait_after(own, FOLLOW_TIME);
     }
 }
 
-/// Events of all nodes later than those seen.
+/// Fetches from all nodes the events after the sequence numbers in `seen`, and updates those.
 fn collect(cluster: &Arc<Cluster>, seen: &mut HashMap<u32, u64>) -> List<EventRow> {
     let mut list = List::new("EventList", Vec::new());
     let threads: Vec<_> = cluster
@@ -64,8 +64,8 @@ fn collect(cluster: &Arc<Cluster>, seen: &mut HashMap<u32, u64>) -> List<EventRo
     for (slot, thread) in threads {
         match thread.join() {
             Ok(Ok((events, last_seq))) => {
-                // Lower than what we had: the node has lost its log and counts anew. What it has
-                // is fetched at the next look.
+                // A lower number means that the node has lost its log and counts from zero again.
+                // The next poll fetches its new events.
                 let has_lost = seen.get(&slot).is_some_and(|seen| *seen > last_seq);
                 seen.insert(slot, if has_lost { 0 } else { last_seq });
                 list.items.extend(events);
@@ -94,7 +94,7 @@ fn is_closed(connection: &Connection) -> bool {
     use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
     use std::os::fd::AsFd;
     let mut fds = [PollFd::new(connection.socket().as_fd(), PollFlags::POLLIN)];
-    // A follower has nothing more to say: readable means that it closed.
+    // The client sends nothing more, so a readable socket means that it has closed.
     matches!(poll(&mut fds, PollTimeout::ZERO), Ok(n) if n > 0)
 }
 

@@ -18,9 +18,9 @@ pub(crate) enum Hidden {
 }
 
 impl Hidden {
-    /// As it is now.
+    /// Reads the current mount options of `/proc`.
     pub(crate) fn now() -> Self {
-        // Not our own: a job's view has a `/proc` of its own, and so may a daemon's.
+        // Use PID 1's mounts, because the daemon may have a `/proc` of its own.
         Self::parse(&text::read("/proc/1/mounts").unwrap_or_default())
     }
 
@@ -44,7 +44,7 @@ impl Hidden {
     }
 }
 
-/// Leaves out of an answer what the caller may not see.
+/// Removes from a reply what the caller may not see.
 pub(crate) fn filtered(
     cluster: &Cluster,
     caller: Caller,
@@ -73,7 +73,7 @@ pub(crate) fn filtered(
         Reply::Events(mut list) => {
             list.items.retain(|event| match event.job {
                 Some(job) => own(job),
-                // It names the process, which may be of no job.
+                // This event names a process, which need not belong to any job.
                 None => event.kind != MEMORY_LOST,
             });
             Reply::Events(list)

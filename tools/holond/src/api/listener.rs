@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Who may use the cluster.
+/// The group whose members may use the cluster.
 const GROUP: &str = "holon";
 
 pub(crate) fn listen(api: &Arc<Api>) -> Result<()> {
@@ -29,7 +29,7 @@ pub(crate) fn listen(api: &Arc<Api>) -> Result<()> {
             Ok(socket) => admit(api, &clients, socket),
             Err(error) => {
                 log::warn!("cannot accept a client on {SOCKET_PATH}: {error}");
-                // Out of descriptors, most likely: the next try would fail at once too.
+                // The likely cause is a lack of descriptors, so an immediate retry would fail too.
                 std::thread::sleep(ACCEPT_PAUSE);
             }
         }
@@ -37,7 +37,7 @@ pub(crate) fn listen(api: &Arc<Api>) -> Result<()> {
     Ok(())
 }
 
-/// Lets the group's members connect; who may do what is decided by the caller's uid.
+/// Lets the group's members connect. Each request is then authorized by the caller's UID.
 fn admit_group() -> Result<()> {
     let group = Group::from_name(GROUP).ok().flatten().map(|group| group.gid);
     if group.is_none() {
@@ -50,7 +50,7 @@ fn admit_group() -> Result<()> {
     fs::set_permissions(SOCKET_PATH, Permissions::from_mode(0o660)).context(SOCKET_PATH)
 }
 
-/// Serves a client, if there is room for it; who is too much sees us hang up.
+/// Serves a client on a new thread, or closes the connection if there are too many clients.
 fn admit(api: &Arc<Api>, clients: &Arc<Clients>, socket: UnixStream) {
     let Ok(caller) = Caller::of(&socket) else { return };
     let Some(seat) = clients.admit(caller.uid) else { return };

@@ -26,12 +26,12 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a client may take to say what it wants.
+/// How long a client may take to send its request.
 const REQUEST_TIME: Duration = Duration::from_secs(5);
 
-/// Serves one connection to its end.
+/// Serves one connection until it closes.
 pub(crate) fn serve(api: &Arc<Api>, socket: UnixStream, caller: Caller) {
-    // Until it has said what it wants it only takes up room.
+    // A client that sends nothing must not hold a connection indefinitely.
     let _ = socket.set_read_timeout(Some(REQUEST_TIME));
     let connection = Arc::new(Connection::new(socket));
     let _served = Served(connection.clone());
@@ -51,8 +51,8 @@ pub(crate) fn serve(api: &Arc<Api>, socket: UnixStream, caller: Caller) {
     }
 }
 
-/// Hangs up when it goes. Threads that still read or write for the client end then: else they and
-/// their descriptors would outlive what a user may have of them.
+/// Shuts the socket down when dropped, which ends the threads that still read or write it. They and
+/// their descriptors would otherwise outlive the connection, and escape the user's limit.
 struct Served(Arc<Connection>);
 
 impl Drop for Served {
@@ -246,14 +246,14 @@ fn explain_on(
     }
 }
 
-/// An error of another node's daemon, which names neither what was asked here nor its node.
+/// Adds the failed operation and the node's name to an error from another node's daemon.
 fn named(api: &Api, slot: u32, what: &str, error: ApiError) -> ApiError {
     let why = format!("{}: {}", api.node.config.name(slot), error.why);
     ApiError { what: what.into(), why, ..error }
 }
 
 fn kill(api: &Arc<Api>, job: u32, signal: i32, what: &str) -> Result<Reply, ApiError> {
-    // Surrogates pass signals on, but a process that a body forked elsewhere has none.
+    // Ask every node, because a process that was forked away from home has no surrogate there.
     let mut told = 0;
     let mut problem = None;
     let up = api.cluster.all_up();

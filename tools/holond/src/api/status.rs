@@ -12,7 +12,7 @@ use holon_api::{NodeState, API_VERSION};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// All nodes, down ones too.
+/// A row for each node, including those that are down.
 pub(crate) fn nodes(api: &Arc<Api>) -> Vec<NodeRow> {
     let up = api.cluster.all_up();
     let mut loads = HashMap::new();
@@ -52,7 +52,7 @@ pub(crate) fn nodes(api: &Arc<Api>) -> Vec<NodeRow> {
     rows.collect()
 }
 
-/// All in short.
+/// The summary for `clusterctl status`.
 pub(crate) fn status(api: &Arc<Api>) -> Status {
     let nodes = nodes(api);
     let processes = list::processes(&api.jobs);
@@ -116,7 +116,7 @@ fn alarms(
     let hears = api.node.device.is_some() && encryption.problem.is_none();
     for row in nodes {
         match row.state {
-            // It is this node that has the problem.
+            // This node cannot communicate, so the peer may well be up.
             NodeState::Down if !hears => {}
             NodeState::Down => alarms.push(match complaint(api, row.slot, handshakes) {
                 Some(why) => format!("{} is down: {why}", row.name),
@@ -171,7 +171,7 @@ fn no_quorum(api: &Api) -> String {
     }
 }
 
-/// Nodes that have other settings than this one where all must have the same.
+/// The nodes that differ from this one in a setting that must be equal on all nodes.
 fn other_configs(api: &Api) -> Vec<ConfigRow> {
     let ours = api.node.config.shared();
     let state = api.cluster.state();
@@ -182,7 +182,7 @@ fn other_configs(api: &Api) -> Vec<ConfigRow> {
     rows.filter(|row| !row.differences.is_empty()).collect()
 }
 
-/// What its handshakes say about a node that is down.
+/// What the WireGuard handshakes reveal about why a node is down.
 fn complaint(api: &Api, slot: u32, handshakes: &[(u32, Handshake)]) -> Option<String> {
     let (_, handshake) = handshakes.iter().find(|(of, _)| *of == slot)?;
     handshake.complaint(api.node.config.node(slot)?)

@@ -10,12 +10,12 @@ use holon_api::request::{Reply, RunInput};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Longest word of a client, without the bytes for the command.
+/// The size limit of a client's message, not counting the input data for the command.
 pub(crate) const INPUT_LEN_MAX: usize = 4096;
-/// A piece of input is taken by the peer's daemon at once; its death ends the wait.
+/// The timeout for forwarding a chunk of input, which the home's daemon normally accepts at once.
 const PIECE_TIME: Duration = Duration::from_secs(60);
 
-/// Passes it on to the command.
+/// Passes a client's input, window size or signal to the command.
 pub(crate) fn take(jobs: &Jobs, session: &Session, input: RunInput, bytes: Vec<u8>) {
     match input {
         RunInput::Stdin => session.input(bytes),
@@ -24,7 +24,7 @@ pub(crate) fn take(jobs: &Jobs, session: &Session, input: RunInput, bytes: Vec<u
     }
 }
 
-/// The client went away: its command is told as by a terminal that hangs up.
+/// Ends the session of a client that has disconnected, and hangs up on its command.
 pub(crate) fn client_gone(jobs: &Jobs, session: u64) {
     if let Some(session) = jobs.sessions.remove(session) {
         hang_up(jobs, session.job);
@@ -32,13 +32,13 @@ pub(crate) fn client_gone(jobs: &Jobs, session: u64) {
     }
 }
 
-/// Tells a job's command that its terminal hung up.
+/// Sends a job's command the signals of a terminal hangup.
 pub(crate) fn hang_up(jobs: &Jobs, job: u32) {
     signal_group(jobs, job, libc::SIGHUP);
     signal_group(jobs, job, libc::SIGCONT);
 }
 
-/// Passes on what a client here says to a job of ours, until it goes.
+/// Forwards a local client's input to a local job, until the client disconnects.
 pub(crate) fn pass_here(jobs: &Jobs, connection: &Connection, session: u64) {
     while let Ok(Some(frame)) = connection.receive_within::<RunInput>(INPUT_LEN_MAX) {
         if let Some(session) = jobs.sessions.get(session) {
@@ -48,7 +48,8 @@ pub(crate) fn pass_here(jobs: &Jobs, connection: &Connection, session: u64) {
     client_gone(jobs, session);
 }
 
-/// The same for a job whose home is elsewhere: our number of the session, and the home's.
+/// Like [`pass_here`], for a job on another home. `ours` and `theirs` are the IDs of the session on
+/// this node and on the home.
 pub(crate) fn pass_on(
     jobs: &Arc<Jobs>,
     connection: &Connection,
@@ -58,13 +59,13 @@ pub(crate) fn pass_on(
     jobs.sessions.note_theirs(ours, theirs);
     let life = jobs.cluster.state().lives.get(&home).copied();
     if life.is_some_and(|life| theirs < life) {
-        // Its daemon was started anew since it gave this number.
+        // The home's daemon has restarted since it assigned this ID.
         home_restarted(jobs, home);
     }
     while let Ok(Some(frame)) = connection.receive_within::<RunInput>(INPUT_LEN_MAX) {
         let request = SessionInput { session: theirs, input: frame.value };
         match jobs.cluster.call_with_blob(home, &request, &frame.blob, PIECE_TIME) {
-            // Of a home that is down the client is told: it must not be taken for gone before.
+            // Keep the client if the home is down, because it has yet to be told of that.
             Ok(()) | Err(CallError::Down) => {}
             Err(_) => break,
         }
@@ -73,7 +74,8 @@ pub(crate) fn pass_on(
     let _ = jobs.cluster.call(home, &SessionClosed { session: theirs }, ACTION_TIME);
 }
 
-/// The daemon of a home was started anew: it has kept the terminals of its jobs, but no pipes.
+/// Disconnects the clients of a home whose daemon has restarted. The terminals of its jobs survive
+/// a restart, but their pipes do not.
 pub(crate) fn home_restarted(jobs: &Jobs, home: u32) {
     let why = format!(
         "holond on {} was restarted; the job may still be running",

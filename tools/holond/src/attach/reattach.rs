@@ -22,11 +22,11 @@ use std::os::fd::OwnedFd;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-/// How long a client may take to come back, at timescale 1: then its terminal hangs up.
+/// How long a client may take to reconnect before its terminal is hung up, at timescale 1.
 const AWAY_TIME: Duration = Duration::from_secs(60);
-/// How long a lost run may take to be followed by another, at timescale 1.
+/// How long a client waits for a lost job to be restarted, at timescale 1.
 const LOST_TIME: Duration = Duration::from_secs(120);
-/// How often it is looked whether the job's home is up.
+/// The interval for checking whether the job's home is up.
 const LOOK_TIME: Duration = Duration::from_secs(1);
 
 /// Takes over the terminals that an earlier daemon left.
@@ -45,8 +45,8 @@ pub(crate) fn adopt(jobs: &Arc<Jobs>) {
     }
 }
 
-/// A peer is down, or its daemon was started anew and has this `life`: its clients of jobs here may
-/// come back, or are back already.
+/// Gives a peer's clients time to reconnect to their jobs here, and then hangs up on the rest.
+/// Called when the peer is down, or when its daemon has restarted with the new `life`.
 pub(crate) fn clients_away(jobs: &Arc<Jobs>, slot: u32, life: Option<u64>) {
     let away = jobs.sessions.of_peer(slot, life);
     if away.is_empty() {
@@ -55,12 +55,12 @@ pub(crate) fn clients_away(jobs: &Arc<Jobs>, slot: u32, life: Option<u64>) {
     let jobs = jobs.clone();
     tasks::spawn(move || {
         std::thread::sleep(jobs.node.time(AWAY_TIME));
-        // Those that came back have new sessions.
+        // Clients that have reconnected have new sessions, which this does not affect.
         away.into_iter().for_each(|session| input::client_gone(&jobs, session));
     });
 }
 
-/// Serves a client that is back, to the end of its job.
+/// Serves a client that has reconnected, until its job ends.
 pub(crate) fn serve(
     jobs: &Arc<Jobs>,
     connection: &Arc<Connection>,
@@ -77,7 +77,7 @@ pub(crate) fn serve(
         let why = format!("the job belongs to {}", record.account.name);
         return Err(ApiError::new(Code::Permission, what, why));
     }
-    // Who types at a job's terminal has the job's rights.
+    // Input to a job's terminal runs with the job's privileges.
     let credentials = run::credentials_of(jobs, connection, caller, &what)?;
     if !record.account.denied.covers(credentials.denied) {
         let why = "the job has privileges that the caller has dropped";
@@ -96,13 +96,14 @@ pub(crate) fn serve(
     let kept = streams.map_or_else(Weak::new, |streams| jobs.restartables.keep(job, uid, streams));
     let process = ProcessId { job, pid: record.main_pid };
     let _ = connection.send(&Reply::Started { job, process, streamed: false });
-    // Its next run may have begun by now.
+    // The job may already have been restarted.
     let lost = attach.lost.then(|| record.restarts.saturating_sub(1));
     follow(jobs, connection, job, lost, &kept);
     Ok(())
 }
 
-/// Gives the client its job's terminal again, until one of them ends. False if there is none.
+/// Connects the client to its job's terminal until either ends. Returns `false` if there is no
+/// terminal, and the client should only wait for the exit status.
 fn had_terminal(
     jobs: &Arc<Jobs>,
     connection: &Arc<Connection>,
@@ -135,8 +136,9 @@ fn had_terminal(
     }
 }
 
-/// The home's daemon may be starting anew too, and keeps the terminal: the client is to ask again,
-/// and not to wait for the end without what the job writes. Whether it was told so.
+/// Tells the client to retry if the home's daemon did not reply, and returns whether it did so.
+/// That daemon may be restarting too and still hold the terminal, so a client that only waited for
+/// the exit status would miss the job's output.
 fn cut_if_unanswered(connection: &Connection, home: &str, error: &CallError) -> bool {
     if !matches!(error, CallError::TimedOut | CallError::Busy(_)) {
         return false;
@@ -145,7 +147,7 @@ fn cut_if_unanswered(connection: &Connection, home: &str, error: &CallError) -> 
     true
 }
 
-/// A client of a job of ours is back: a new session with the job's terminal.
+/// Starts a new session on the terminal of a local job, for a client that has reconnected.
 pub(crate) fn resume(
     jobs: &Arc<Jobs>,
     job: u32,
@@ -164,14 +166,14 @@ pub(crate) fn resume(
         .job(job)
         .ok_or_else(|| error("there is no longer a record of the job".into()))?;
     if let Some(status) = end_of(&record) {
-        // It ended while nobody was there: what it wrote at last is still to be had.
+        // The job ended while no client was attached, but its last output can still be read.
         let (jobs, session) = (jobs.clone(), session.clone());
         tasks::spawn(move || session.finish(&jobs, status, None));
     }
     Ok(Started { process: ProcessId { job, pid: record.main_pid }, session: session.id })
 }
 
-/// The status of a job's command, if that has ended for good.
+/// The exit status of a job's command, if it has ended and will not be restarted.
 fn end_of(record: &JobRecord) -> Option<i32> {
     match record.state {
         JobState::Starting | JobState::Running | JobState::Fenced => None,
@@ -180,14 +182,14 @@ fn end_of(record: &JobRecord) -> Option<i32> {
     }
 }
 
-/// How it stands with a job whose end a client waits for.
+/// The state of a job, as a client that waits for its exit sees it.
 #[derive(Debug, PartialEq, Eq)]
 enum Standing {
-    /// It has ended.
+    /// It has ended with this status, and perhaps a note for the user.
     Over(i32, Option<String>),
-    /// It runs there.
+    /// It runs on the home with this slot.
     Runs(u32),
-    /// Its run is lost, and it is decided who runs it again.
+    /// It is not running, and may yet be restarted.
     Lost,
 }
 
@@ -212,8 +214,8 @@ fn standing(record: Option<&JobRecord>, is_up: impl Fn(u32) -> bool) -> Standing
     }
 }
 
-/// Where a job has run again after this run was lost, though that may have ended by now. None if
-/// its home was merely out of sight.
+/// The node on which the job was restarted after the run numbered `lost`, even if it has ended
+/// since. `None` if there was no restart, for example because its home was only unreachable.
 fn run_again_at(record: &JobRecord, now: &Standing, lost: u32) -> Option<u32> {
     let is_run = match now {
         Standing::Runs(_) => true,
@@ -223,8 +225,8 @@ fn run_again_at(record: &JobRecord, now: &Standing, lost: u32) -> Option<u32> {
     (is_run && record.restarts > lost).then_some(record.home)
 }
 
-/// Waits for the end of a job and tells the client; after the loss of a run, of a later one.
-/// `kept`: the client's own streams, as long as its job would have them again.
+/// Waits until a job ends, across restarts, and reports its status to the client. `kept` refers to
+/// the client's streams for as long as a restart would reuse them.
 fn follow(
     jobs: &Arc<Jobs>,
     connection: &Arc<Connection>,
@@ -273,11 +275,11 @@ fn follow(
                 Ok(RunInput::Signal { signal }) if home.is_some() => {
                     signal_main(jobs, home, job, signal);
                 }
-                // None of these signals would leave a command that has just begun.
+                // Any of these signals would kill a command that has just started.
                 Ok(RunInput::Signal { .. }) => give_up(jobs, job),
                 Ok(RunInput::Stdin | RunInput::Resize(_)) => {}
                 Err(_) => {
-                    // The client is gone: its job is told as by a terminal that hangs up.
+                    // The client has gone, so send the signals of a terminal hangup.
                     signal_main(jobs, home, job, libc::SIGHUP);
                     signal_main(jobs, home, job, libc::SIGCONT);
                     return;
@@ -295,7 +297,7 @@ fn signal_main(jobs: &Arc<Jobs>, home: Option<u32>, job: u32, signal: i32) {
     }
 }
 
-/// The user does not want to wait for a job's next run: there is none, unless it has begun.
+/// Cancels the restart of a job at the user's request, unless it has already begun.
 fn give_up(jobs: &Arc<Jobs>, job: u32) {
     let home = jobs.cluster.job(job).map_or(jobs.node.own(), |record| record.home);
     let by = if jobs.cluster.is_up(home) { home } else { jobs.node.own() };
@@ -304,7 +306,7 @@ fn give_up(jobs: &Arc<Jobs>, job: u32) {
     }
 }
 
-/// What a client says, until it goes.
+/// Passes the client's messages to a channel until it disconnects.
 fn frames(connection: &Arc<Connection>) -> Receiver<RunInput> {
     let (sender, said) = bounded(1);
     let connection = connection.clone();

@@ -56,7 +56,7 @@ pub(crate) struct SessionClosed {
 }
 request!(SessionClosed => ());
 
-/// Adds the handlers of this folder.
+/// Registers the request handlers of this module.
 pub(crate) fn register(jobs: &Arc<Jobs>) {
     let handlers = &jobs.cluster.handlers;
     handlers.add(jobs, |jobs, StartJob { spec, account, session }, envelope| {

@@ -15,8 +15,8 @@ use holon_api::{ApiError, Code};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-/// What a caller may that is about to have a job do what it likes. Refused if it is kept from
-/// something that its job would not be kept from.
+/// The credentials of a caller that is about to control a job. Fails if the caller is confined in a
+/// way that the job would let it escape.
 pub(crate) fn credentials_of(
     jobs: &Jobs,
     connection: &Connection,
@@ -37,8 +37,8 @@ pub(crate) fn credentials_of(
     Ok(credentials)
 }
 
-/// As whom a caller's job runs: with no more rights than the caller has, for whoever starts it is
-/// root.
+/// The account under which a caller's job runs. The daemon starts the job as root, so this must
+/// ensure that it gets no more privileges than the caller has.
 pub(crate) fn account_of(
     jobs: &Jobs,
     connection: &Connection,
@@ -61,7 +61,7 @@ pub(crate) fn account_of(
     Ok(account)
 }
 
-/// Serves a `run` to its end.
+/// Serves a `run` request until the command ends, or until it has started if it is detached.
 pub(crate) fn serve(
     jobs: &Arc<Jobs>,
     connection: &Arc<Connection>,

@@ -69,7 +69,7 @@ impl Cordons {
     pub(crate) fn answer(&self, slot: u32, update: &CordonUpdate) -> Option<CordonUpdate> {
         let is_over = update.is_passing && self.is_news(slot, update);
         let revision = update.revision.saturating_add(1);
-        // What the kernel kept may be the cordon that is over.
+        // Skip revision 0, which came from the module and may be the expired cordon itself.
         let known = self.0.get(&slot).filter(|known| known.revision != 0 && !known.is_passing);
         let reason = known.and_then(|known| known.reason.clone());
         is_over.then_some(CordonUpdate { revision, reason, is_passing: false })
@@ -179,7 +179,7 @@ pub(crate) fn read_cordon(cluster: &Arc<Cluster>) {
     if let Some(update) = kept() {
         receive(cluster, cluster.node.own(), update);
     }
-    // The kernel may have outlived a shutdown, and take the node for one that goes down.
+    // After a cancelled shutdown, the module may still have the state that the shutdown has set.
     update_module(cluster);
 }
 

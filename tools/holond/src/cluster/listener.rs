@@ -14,7 +14,7 @@ pub(crate) struct Superseded {
     pub(crate) was_ours: bool,
 }
 
-/// Acts on the cluster's decisions, so that this folder need not know about processes and clients.
+/// Acts on the cluster's decisions, so that this module need not know about processes and clients.
 ///
 /// The methods are called synchronously, without the state lock. Their order matters. For
 /// example, jobs must be fenced before a new membership is written to disk.

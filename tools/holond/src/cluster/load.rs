@@ -82,7 +82,7 @@ pub(crate) fn best(candidates: &[(u32, NodeInfo, u32)], bytes: u64) -> Option<u3
     fits.min_by(|a, b| room(&a.1, a.2).total_cmp(&room(&b.1, b.2))).map(|(slot, ..)| *slot)
 }
 
-/// Jobs of a home that are not over.
+/// The number of a home's jobs that have not ended.
 pub(crate) fn count_jobs<'a>(records: impl Iterator<Item = &'a JobRecord>, home: u32) -> u32 {
     let count = records.filter(|r| r.home == home && !r.state.is_over()).count();
     u32::try_from(count).unwrap_or(u32::MAX)

@@ -48,7 +48,7 @@ impl Member {
         Self { sets, ..Self::default() }.started(own, file)
     }
 
-    /// Of the same disk after a start with this file.
+    /// The state of the same disk after the daemon has started with this file.
     fn started(mut self, own: u32, file: Members) -> Self {
         self.ids.extend(file.iter().filter(|(slot, _)| *slot == own).cloned());
         self.file = file;
@@ -79,7 +79,7 @@ impl Default for Membership {
 }
 
 impl Membership {
-    /// Of a node that has heard nobody yet.
+    /// The state before any peer has reported.
     pub(crate) fn new(own: u32, ours: Member) -> Self {
         Self { own, ours, said: BTreeMap::new(), since: Instant::now() }
     }
@@ -103,7 +103,8 @@ impl Membership {
         self.said.get(&slot)
     }
 
-    /// Whether the node in a slot is this one of a set. Who has not spoken is taken for the file's.
+    /// Whether the node in `slot` is the member `one`. A node that has not reported is assumed to
+    /// be the one in nodes.toml.
     fn is(&self, slot: u32, one: &(u32, String)) -> bool {
         match self.member(slot) {
             Some(member) => member.ids.contains(one),
@@ -111,12 +112,12 @@ impl Membership {
         }
     }
 
-    /// How many of these slots have a node of a set.
+    /// The number of these slots whose node belongs to `set`.
     fn count(&self, set: &Members, slots: &[u32]) -> usize {
         slots.iter().filter(|slot| set.iter().any(|one| self.is(**slot, one))).count()
     }
 
-    /// Whether these are more than half of each set and of the file.
+    /// Whether these nodes are a majority of each membership and of the file.
     fn are_most(&self, sets: &Sets, slots: &[u32]) -> bool {
         let sets = sets.iter().map(|(_, set)| set);
         sets.chain([&self.ours.file]).all(|set| self.count(set, slots) * 2 > set.len())
@@ -165,7 +166,7 @@ impl Membership {
         self.said.values().all(|member| member.file == self.ours.file)
     }
 
-    /// Nodes of the sets and of the file that are not among these slots.
+    /// The nodes in any membership or in the file that are not among `up`.
     pub(crate) fn missing(&self, up: &[u32]) -> Members {
         let known = self.ours.sets.iter().flat_map(|(_, set)| set).chain(&self.ours.file);
         known.filter(|one| !up.iter().any(|slot| self.is(*slot, one))).cloned().collect()
@@ -175,7 +176,7 @@ impl Membership {
         merged(self.said.values().chain([&self.ours]).map(|member| &member.sets))
     }
 
-    /// What this node is to have on disk after what the others have said.
+    /// The memberships that this node has to store, given its peers' reports.
     fn next(&self) -> Sets {
         let file = &self.ours.file;
         let voters = |is_one: &dyn Fn(&Sets) -> bool| -> Vec<u32> {
@@ -190,13 +191,13 @@ impl Membership {
             return if is_whole { [(first, file.clone())].into() } else { sets };
         };
         if self.ours.is_new() {
-            // Of each quorum that it was in before it lost its disk one of these has told it.
+            // The reporters must overlap every quorum that it was in before it lost its disk.
             let told = voters(&|_| true);
             let is_told = |set: &Members| {
                 let votes = self.count(set, &told) * 2 + self.count(set, &[self.own]);
                 votes > set.len() || (is_whole && set == file)
             };
-            // Nor does a machine that was tried alone know what the cluster had recorded.
+            // A machine that has only run alone does not know what the cluster has recorded.
             let is_of_cluster = last.0 >= first || is_whole;
             let has_all = is_of_cluster && sets.iter().all(|(_, set)| is_told(set));
             return if has_all { sets } else { Sets::new() };
@@ -212,7 +213,7 @@ impl Membership {
     }
 }
 
-/// All that some nodes know, but for what has been replaced.
+/// The union of several nodes' memberships, without those that a committed one has replaced.
 fn merged<'a>(known: impl IntoIterator<Item = &'a Sets>) -> Sets {
     let mut all = Sets::new();
     let mut in_force: Option<&(u64, Members)> = None;

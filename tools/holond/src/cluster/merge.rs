@@ -30,7 +30,7 @@ fn verdict(known: Option<&JobRecord>, said: &JobRecord, own: u32) -> Verdict {
     let is_ours = known.home == own && !known.state.is_over();
     let is_other = said.started != known.started;
     if is_other && !known.state.is_over() && (said.state.is_over() || is_ours) {
-        // Another job that has had this number, alone or in another cluster, ends nothing.
+        // The record is of another job with the same number, so it cannot end this one.
         return if is_ours { Verdict::Drop } else { Verdict::Doubt };
     }
     let same_run = said.restarts == known.restarts && said.home == own;

@@ -1,7 +1,7 @@
 //! The state that the nodes agree on: the membership, job numbers and records, takeovers, cordons,
 //! and the verdict that a node is dead.
 //!
-//! This folder starts and kills no processes. It reports its decisions to a [`Listener`], or sends
+//! This module starts and kills no processes. It reports its decisions to a [`Listener`], or sends
 //! them as requests that [`crate::job`] handles.
 
 pub(crate) mod calls;
@@ -32,7 +32,7 @@ use store::Written;
 /// This node's view of the cluster, and its means to call other nodes.
 pub(crate) struct Cluster {
     pub(crate) node: Arc<Node>,
-    /// The handlers of requests; each folder adds its own at startup.
+    /// The request handlers. Each module registers its own at startup.
     pub(crate) handlers: Arc<Handlers>,
     rpc: Transport,
     /// The version of the job table that is on disk. Taken before `state`.

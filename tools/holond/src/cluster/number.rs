@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 /// How long nodes that have just come up may take to agree to a number, at timescale 1.
 pub(crate) const TIME: Duration = Duration::from_secs(10);
-/// How long nodes that are all up may take to hear of each other, at timescale 1.
+/// How long nodes that are all up may take to exchange their state, at timescale 1.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -57,14 +57,14 @@ pub(crate) fn next(cluster: &Arc<Cluster>, end: Instant) -> Result<u32, ApiError
             jobs.last_number() != wanted && !jobs.is_ahead(wanted)
         };
         if !is_behind {
-            // They have not heard of each other yet.
+            // The nodes have not exchanged their state yet.
             std::thread::sleep(PAUSE);
         }
     }
 }
 
-/// Whether a quorum may be a matter of moments: this node has just begun, or all are up with one
-/// file and only have to hear of each other.
+/// Whether a quorum is likely to form soon: all reports list the same nodes, and either all nodes
+/// are up or the membership has just been loaded or changed.
 fn are_settling(cluster: &Cluster) -> bool {
     let state = cluster.state();
     let is_young = state.membership.since.elapsed() < cluster.node.time(SETTLE_TIME);

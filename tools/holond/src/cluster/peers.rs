@@ -90,7 +90,7 @@ fn exchange(cluster: &Arc<Cluster>, slot: u32) -> bool {
         log::info!("cannot send the job table to {}: {error}", cluster.node.config.name(slot));
         return false;
     }
-    // Before it answers it tells us of its jobs.
+    // The peer sends its job records before its reply.
     let Ok(theirs) = cluster.call(slot, &hello, ACTION_TIME) else {
         return false;
     };
@@ -239,7 +239,7 @@ pub(crate) fn merge_hello(cluster: &Arc<Cluster>, from: u32, hello: &Hello) {
         cordons::receive(cluster, *slot, update.clone());
     }
     let old_life = cluster.state().lives.insert(from, hello.life);
-    // Its last daemon may have given a client a session, and ended before its hello.
+    // Its previous daemon may have started a session for a client, and exited before its hello.
     if old_life != Some(hello.life) {
         cluster.listener().peer_daemon_seen(from);
     }
@@ -250,7 +250,7 @@ pub(crate) fn merge_hello(cluster: &Arc<Cluster>, from: u32, hello: &Hello) {
     if let Some(lives) = &hello.given_up {
         cluster.listener().declared_dead_by(from, lives);
     }
-    // Before this node looks at whether others may decide.
+    // This must precede the check whether the unreachable nodes could form a quorum.
     let is_news = cluster.state().merge_left(&hello.left);
     if is_news {
         membership::departed::keep(cluster);

@@ -14,7 +14,7 @@ use std::sync::Arc;
 pub(super) fn homes(cluster: &Arc<Cluster>) {
     let doubtful = cluster.state().doubtful.clone();
     for home in doubtful.into_iter().filter(|home| has_say(cluster, *home)) {
-        // Asked again when it comes up again; what does not answer now is asked next time.
+        // It is added again if it does not reply, or when it reconnects.
         cluster.state().doubtful.remove(&home);
         let alive = cluster.state().jobs.alive_at(home);
         if alive.is_empty() {
@@ -29,8 +29,8 @@ pub(super) fn homes(cluster: &Arc<Cluster>) {
     }
 }
 
-/// Whether a home can say what became of its jobs: it has told what it knows, and no other machine
-/// that had the slot may still have to end them.
+/// Whether a home's replies about its jobs can be trusted: it has exchanged state with us, and no
+/// earlier machine in its slot may still be running them.
 fn has_say(cluster: &Cluster, home: u32) -> bool {
     let state = cluster.state();
     let members = &state.membership;
@@ -38,8 +38,7 @@ fn has_say(cluster: &Cluster, home: u32) -> bool {
     is_settled && state.synced.contains(&home) && !members.changes_hands(home)
 }
 
-/// A job that runs, as far as is known here, has the number of another one that has ended: asks its
-/// home whether it still has it.
+/// Asks a job's home whether it still exists, after another job with its number has ended.
 pub(crate) fn doubt(cluster: &Arc<Cluster>, record: JobRecord) {
     let job = record.job;
     if !has_say(cluster, record.home) || !cluster.state().deciding.insert(job) {
@@ -52,8 +51,8 @@ pub(crate) fn doubt(cluster: &Arc<Cluster>, record: JobRecord) {
     });
 }
 
-/// Whether what a home knows is the job that it was asked for, or one that runs. Another one that
-/// has ended got the number later: then the first is not known there.
+/// Whether a home's record is of the job that was asked for, or of one that is running. The record
+/// of a different, ended job means that the home no longer knows this one.
 fn is_answer(record: &JobRecord, known: &JobRecord) -> bool {
     known.started == record.started || !known.state.is_over()
 }
@@ -75,7 +74,7 @@ fn about(cluster: &Arc<Cluster>, record: &JobRecord) -> bool {
             }
             let mut given_up = record.clone();
             given_up.revision += 1;
-            // Its number was free again, or its home has forgotten it.
+            // The job has ended if its number was reused, or if its home has dropped the record.
             if other.is_some_and(|other| other.started > record.started)
                 || whole_since.is_some_and(|since| since.as_str() <= record.at_home_since())
             {

@@ -27,12 +27,12 @@ pub(crate) enum JobState {
 }
 
 impl JobState {
-    /// Whether nothing of it runs any more.
+    /// Whether the job has no processes any more.
     pub(crate) fn is_over(self) -> bool {
         matches!(self, Self::Ended | Self::Lost | Self::Fenced)
     }
 
-    /// As in `job list`.
+    /// The name that `clusterctl job list` shows.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Starting => "starting",
@@ -102,7 +102,7 @@ impl JobRecord {
         }
     }
 
-    /// Whether it is to be started again when it is lost: not if its command has ended.
+    /// Whether the job is restarted if it is lost. It is not once its command has exited.
     pub(crate) fn runs_again(&self) -> bool {
         self.restart == Restart::Exec && self.state != JobState::Finishing
     }
@@ -116,7 +116,7 @@ impl JobRecord {
         }
     }
 
-    /// Since when its home has it, by the home's clock.
+    /// When the current home started or took over the job, by that home's clock.
     pub(crate) fn at_home_since(&self) -> &str {
         self.taken_over.as_ref().unwrap_or(&self.started)
     }
@@ -137,7 +137,7 @@ impl JobRecord {
         }
     }
 
-    /// For `job list`.
+    /// The row for `clusterctl job list`.
     pub(crate) fn row(&self, home: String, processes: u32) -> JobRow {
         let pid = self.main_pid;
         JobRow {
@@ -161,10 +161,10 @@ impl JobRecord {
     }
 }
 
-/// Where detached jobs' output goes.
+/// The directory for the output of detached jobs.
 pub(crate) const LOG_DIR: &str = "/var/log/holon";
 
-/// Where a detached job's output is, as seen at its home.
+/// The path of a detached job's log on its home.
 pub(crate) fn log_path(job: u32) -> PathBuf {
     PathBuf::from(LOG_DIR).join(format!("job-{job}.out"))
 }

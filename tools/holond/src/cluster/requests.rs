@@ -119,7 +119,7 @@ request!(ForgetJob => ());
 
 request!(Hello => Hello);
 
-/// Adds the handlers of this folder.
+/// Registers the request handlers of this module.
 pub(crate) fn register(cluster: &Arc<Cluster>) {
     let handlers = &cluster.handlers;
     handlers.add(cluster, |cluster, hello: Hello, envelope| {

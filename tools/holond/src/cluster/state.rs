@@ -89,7 +89,7 @@ impl State {
             return false;
         }
         self.down_since.insert(slot, Instant::now());
-        // One that reboots may come back to nodes that this one does not see, and decide with them.
+        // A node that only reboots may rejoin nodes that we cannot reach, and vote with them.
         if said_goodbye && self.cordons.is_drained(slot) {
             self.left.insert(slot);
         }

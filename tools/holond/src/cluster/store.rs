@@ -16,7 +16,7 @@ pub(crate) const STATE_DIR: &str = "/var/lib/holon";
 const RECORDS: &str = "jobs.json";
 const NUMBER_MAX: &str = "job-max";
 const MEMBERS: &str = "members.json";
-/// Holds the time since when the table lacks no job of this home that runs.
+/// The file with the time since which the table has all running jobs of this home.
 const WHOLE_SINCE: &str = "jobs-whole-since";
 
 /// Which version of the job table was last written, to avoid rewriting an unchanged one.
@@ -35,7 +35,7 @@ pub(crate) fn is_current(cluster: &Cluster) -> bool {
 
 /// Writes the table if it has changed since it was written last.
 pub(crate) fn write(cluster: &Cluster) {
-    // Held over the writing, so that an older table never replaces a newer one.
+    // Held during the write, so that an older table never replaces a newer one.
     let mut written = cluster.written.lock().unwrap_or_else(PoisonError::into_inner);
     let (records, generation, last_number) = {
         let state = cluster.state();
@@ -65,11 +65,12 @@ pub(crate) fn write(cluster: &Cluster) {
     }
 }
 
-/// Replaces a file as a whole: after a power cut it has its old or its new content.
+/// Replaces a file atomically, so that it has its old or its new content after a power failure.
 pub(crate) fn put(dir: &Path, name: &str, bytes: &[u8]) -> std::io::Result<()> {
     let path = dir.join(name);
     let fresh = path.with_extension("new");
-    // Records have environments in them, which are their users' own. (An old file keeps its mode.)
+    // Records contain users' environments, so the file must be private. An existing one would keep
+    // its mode.
     let _ = fs::remove_file(&fresh);
     let mut options = OpenOptions::new();
     let mut file = options.write(true).create_new(true).mode(0o600).open(&fresh)?;
@@ -79,18 +80,18 @@ pub(crate) fn put(dir: &Path, name: &str, bytes: &[u8]) -> std::io::Result<()> {
     sync(dir)
 }
 
-/// Has the directory's names survive a power cut.
+/// Makes the directory's entries durable.
 fn sync(dir: &Path) -> std::io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Whether an earlier daemon kept anything here.
+/// Whether an earlier daemon has stored a job table here.
 pub(crate) fn has_records(dir: &Path) -> bool {
     dir.join(NUMBER_MAX).exists()
 }
 
-/// What an earlier daemon knew of the members; none only if there was never a file with it. What
-/// can't be read is lost: then the other nodes are asked.
+/// The stored membership, or `None` if there is no file. An unreadable file yields an empty state,
+/// so that the node learns the membership from its peers.
 pub(crate) fn read_members(dir: &Path) -> Option<Member> {
     let member = match fs::read(dir.join(MEMBERS)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return None,
@@ -106,7 +107,7 @@ pub(crate) fn read_members(dir: &Path) -> Option<Member> {
     }))
 }
 
-/// Keeps it for the next daemon.
+/// Stores the membership for the next daemon.
 pub(crate) fn write_members(dir: &Path, member: &Member) -> anyhow::Result<()> {
     let json = serde_json::to_vec(member)?;
     put(dir, MEMBERS, &json)
@@ -127,7 +128,7 @@ pub(crate) fn load(cluster: &Cluster) {
     }
 }
 
-/// The records that an earlier daemon kept.
+/// The records that an earlier daemon has stored.
 pub(crate) fn read() -> Vec<JobRecord> {
     read_from(Path::new(STATE_DIR)).0
 }
@@ -139,7 +140,7 @@ fn whole_since(dir: &Path, is_whole: bool) -> String {
     known.filter(|known| is_whole && !known.is_empty()).unwrap_or_else(|| whole_from_now(dir))
 }
 
-/// Of jobs of this home that began before, the table may lack some that run.
+/// Records that the table is complete only from now on, and returns that time.
 pub(crate) fn whole_from_now(dir: &Path) -> String {
     let now = now_rfc3339();
     if let Err(error) = put(dir, WHOLE_SINCE, now.as_bytes()) {
@@ -155,8 +156,8 @@ fn read_from(dir: &Path) -> (Vec<JobRecord>, bool) {
     }
 }
 
-/// What can be read of it, and whether that is all: one record of another version must not cost the
-/// others.
+/// Parses the valid records, and returns whether all were valid. One record from another version
+/// must not cause the loss of the others.
 fn parse(bytes: &[u8]) -> (Vec<JobRecord>, bool) {
     if bytes.is_empty() {
         return (Vec::new(), false);

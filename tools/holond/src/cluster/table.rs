@@ -6,7 +6,7 @@ use holon_api::arg;
 use holon_api::id::SLOTS_MAX;
 use std::collections::BTreeMap;
 
-/// Ended jobs that are remembered.
+/// The most ended jobs whose records are kept.
 const ENDED_MAX: usize = 256;
 /// Numbers from here on are allocated without a quorum, a million for each slot. The ordinary
 /// numbers below wrap around.
@@ -36,7 +36,7 @@ pub(crate) struct JobTable {
 }
 
 impl JobTable {
-    /// A job.
+    /// Looks up a job's record.
     pub(crate) fn get(&self, job: u32) -> Option<&JobRecord> {
         self.records.get(&job)
     }
@@ -53,14 +53,14 @@ impl JobTable {
         news
     }
 
-    /// Never waits: who has a word to take already needs no other.
+    /// Notifies the watchers without blocking. One that has a pending notification needs no other.
     fn tell(&mut self) {
         self.generation += 1;
         self.watchers
             .retain(|watcher| !matches!(watcher.try_send(()), Err(e) if e.is_disconnected()));
     }
 
-    /// All, by number.
+    /// All records, ordered by job number.
     pub(crate) fn all(&self) -> impl Iterator<Item = &JobRecord> {
         self.records.values()
     }
@@ -74,7 +74,7 @@ impl JobTable {
         self.note_number(record.job);
         let mut record = record;
         record.drop_unneeded();
-        // An earlier version's may have a whole script.
+        // A record from an earlier version may have a whole script as its command.
         record.command = arg::shortened(record.command);
         self.records.insert(record.job, record);
         self.forget_old();
@@ -108,8 +108,8 @@ impl JobTable {
         Some(changed)
     }
 
-    /// A command that a job's init at its home started has ended. True if it was the job's first
-    /// process; if the word of a start is still to come, the end is kept for it.
+    /// Handles the exit of a command on its home, and returns whether it was the job's first
+    /// process. If its start has not been recorded yet, the exit is saved until then.
     pub(crate) fn command_ended(&mut self, own: u32, job: u32, pid: u32, status: i32) -> bool {
         let ours = |r: &&JobRecord| r.home == own && !r.state.is_over();
         let Some(record) = self.records.get(&job).filter(ours) else {
@@ -122,12 +122,12 @@ impl JobTable {
         record.state == JobState::Running && record.main_pid == pid
     }
 
-    /// The PID of a command that ended before the word of its start.
+    /// The PID of a command that has exited before its start was recorded.
     pub(crate) fn early_exit(&self, job: u32) -> Option<u32> {
         self.early_exits.keys().find(|(of, _)| *of == job).map(|(_, pid)| *pid)
     }
 
-    /// A job's command is to be started (again): its PID is not known yet.
+    /// Records that a job's command is about to be started, and has no PID yet.
     pub(crate) fn command_starts(&mut self, own: u32, job: u32) -> Option<JobRecord> {
         self.early_exits.retain(|(of, _), _| *of != job);
         let is_over = self.records.get(&job)?.state.is_over();
@@ -140,8 +140,8 @@ impl JobTable {
         })
     }
 
-    /// A job's command was started: the record, and how it ended if it has already. None if the
-    /// job is over or another's meanwhile.
+    /// Records that a job's command has started. Returns the record, and the wait status if it has
+    /// already exited. Returns `None` if the job has ended or has another home by now.
     pub(crate) fn command_started(
         &mut self,
         own: u32,
@@ -168,7 +168,7 @@ impl JobTable {
         is_next && !self.records.contains_key(&job)
     }
 
-    /// The next ordinary number that nothing is known against.
+    /// The next ordinary number that is not known to be in use.
     pub(crate) fn next_number(&self) -> u32 {
         let after = |job: u32| job % ORDINARY_COUNT + 1;
         let mut job = after(self.last_number);
@@ -203,14 +203,14 @@ impl JobTable {
         }
     }
 
-    /// Whether an ordinary number comes after the last one: less than half of the way round.
+    /// Whether an ordinary number follows the last one, by at most half of the wrapping range.
     pub(crate) fn is_ahead(&self, job: u32) -> bool {
         let way = |job: u32| (job + ORDINARY_COUNT - self.last_number) % ORDINARY_COUNT;
         (1..LONELY_FIRST).contains(&job)
             && (self.last_number == 0 || (1..=ORDINARY_COUNT / 2).contains(&way(job)))
     }
 
-    /// Jobs at a home that are not over.
+    /// The jobs of a home that have not ended.
     pub(crate) fn alive_at(&self, home: u32) -> Vec<JobRecord> {
         let alive = |r: &&JobRecord| r.home == home && !r.state.is_over();
         self.records.values().filter(alive).cloned().collect()

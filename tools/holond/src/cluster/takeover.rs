@@ -26,9 +26,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Decisions under way at once.
+/// The most takeovers that are in progress at once.
 const DECIDING_MAX: usize = 8;
-/// Between two tries to decide about one job.
+/// The pause between two attempts to decide on one job.
 const RETRY_TIME: Duration = Duration::from_secs(3);
 
 /// One node's vote on whether a run of a job is dead.
@@ -43,7 +43,8 @@ pub(crate) struct Vote {
 }
 
 impl Vote {
-    /// Whether the home counts as gone for this node: since before the question, `elapsed` ago.
+    /// Whether the vote confirms the failure. The fencing time must have passed before the request
+    /// was sent, which was `elapsed` ago.
     fn is_yes(&self, fence: Duration, elapsed: Duration) -> bool {
         let enough = |ms| Duration::from_millis(ms) >= fence.saturating_add(elapsed);
         self.later.is_none() && (self.is_fenced || self.down_ms.is_some_and(enough))
@@ -103,7 +104,7 @@ fn decider(cluster: &Cluster) -> Option<u32> {
 /// The jobs that are fenced or whose home has been down for the fencing time.
 pub(crate) fn due(cluster: &Cluster) -> Vec<JobRecord> {
     let fence = cluster.node.time(FENCE_TIME);
-    // Not only those of nodes.toml: a home may have been taken out of it.
+    // Take the homes from the records, because one may have been removed from nodes.toml.
     let mut gone: BTreeSet<u32> = {
         let state = cluster.state();
         state.jobs.all().filter(|r| !r.state.is_over()).map(|r| r.home).collect()
@@ -227,7 +228,7 @@ pub(crate) fn accept(
     if !cluster.job(job).is_some_and(is_it) {
         return refuse("this node has a record of a different run");
     }
-    // After the record was taken: who hears of a later set from here hears of the run before.
+    // Check after the merge, so that whoever learns a later membership from us gets this run too.
     if !cluster.state().membership.votes_by(sets) {
         return refuse("the membership is changing; the takeover will be retried");
     }

@@ -27,7 +27,7 @@ pub(crate) fn tick(cluster: &Arc<Cluster>) {
         let mut state = cluster.state();
         let due = state.down_since.iter().filter(|(_, since)| since.elapsed() >= time);
         let due: Vec<u32> = due.map(|(slot, _)| *slot).collect();
-        // Asked once a second, by one thread.
+        // Skip the nodes on which a vote is in progress or has succeeded.
         due.into_iter().filter(|slot| state.given_up.insert(*slot)).collect()
     };
     for slot in due {

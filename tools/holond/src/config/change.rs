@@ -6,14 +6,14 @@ use super::{Config, Encryption};
 /// The changed settings, grouped by the action that applies them.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Change {
-    /// `holond` started anew.
+    /// The settings that need a restart of `holond`.
     pub(super) restart: Vec<String>,
-    /// The module loaded anew.
+    /// The settings that need a reload of the module.
     pub(super) reload: Vec<String>,
 }
 
 impl Change {
-    /// From one file to another.
+    /// Compares two configurations.
     pub(super) fn between(old: &Config, new: &Config) -> Self {
         // Each setting is named, so that a new one is not forgotten.
         let Config {

@@ -7,17 +7,17 @@ use std::fs;
 use std::io::Write;
 use std::path::Path;
 
-/// What the daemon was started with last.
+/// A copy of the file with which the daemon was last started.
 const READ: &str = "/run/holon/nodes.toml";
-/// What the module was told of, which it keeps until it is loaded anew.
+/// A copy of the file with which the module was configured, which applies until it is reloaded.
 const TOLD: &str = "/run/holon/module.toml";
 
-/// Keeps the file that this daemon has read, for those who compare another with it.
+/// Saves the file that this daemon has read, so that `holond check` can compare with it.
 pub(crate) fn note_read() {
     keep(PATH, READ);
 }
 
-/// The module has taken what this daemon has read.
+/// Records that the module was configured with the file that this daemon has read.
 pub(crate) fn note_told() {
     keep(READ, TOLD);
 }
@@ -30,7 +30,7 @@ fn keep(from: &str, to: &str) {
     }
 }
 
-/// Says all that is wrong with a file, or what it needs to be in force. False if anything is wrong.
+/// Prints all errors in a file, or the steps that apply it. Returns `false` if it has errors.
 pub fn check(file: Option<&Path>) -> bool {
     let file = file.unwrap_or(Path::new(PATH));
     let config = Config::load(file).and_then(|config| match config.mistakes.is_empty() {
@@ -39,7 +39,7 @@ pub fn check(file: Option<&Path>) -> bool {
     });
     let text = match &config {
         Ok(config) => {
-            // What there is to say of the file was said.
+            // Loading the older files must not log their warnings.
             log::set_max_level(log::LevelFilter::Off);
             let read = Config::load(Path::new(READ)).ok();
             let told = Config::load(Path::new(TOLD)).ok().filter(|_| module::is_loaded());
@@ -47,7 +47,7 @@ pub fn check(file: Option<&Path>) -> bool {
         }
         Err(faults) => format!("{faults}\n"),
     };
-    // The exit status is right also when nobody reads.
+    // The exit status is valid even if stdout is closed.
     let _ = std::io::stdout().write_all(text.as_bytes());
     config.is_ok()
 }
@@ -65,7 +65,7 @@ fn good(config: &Config) -> String {
     )
 }
 
-/// What is to be done after a change, by what the daemon and the module go by now.
+/// The steps that apply a new file, given the files that the daemon and the module now use.
 fn needs(new: &Config, read: Option<Config>, told: Option<Config>) -> String {
     let Some(read) = read else {
         return "holond has not run since the last boot: start it with `systemctl start holond`\n"
@@ -110,7 +110,7 @@ fn needs(new: &Config, read: Option<Config>, told: Option<Config>) -> String {
     text
 }
 
-/// How many nodes of another file this one lacks: it has neither their names nor their keys.
+/// The number of old nodes that the new file lists neither by name nor by key.
 fn missing(old: &Config, new: &Config) -> usize {
     let is_it = |was: &NodeConfig, node: &NodeConfig| {
         node.name.eq_ignore_ascii_case(&was.name) || (node.key.is_some() && node.key == was.key)
@@ -119,8 +119,8 @@ fn missing(old: &Config, new: &Config) -> usize {
     old.nodes.iter().filter(is_gone).count()
 }
 
-/// Other nodes that have kept their names and not their keys. Their votes are on their disks, and
-/// no file tells whether these are still the same.
+/// The other nodes that have the same name but a new key. Their votes are on their disks, and the
+/// files do not show whether those were replaced.
 fn renewed<'a>(old: &'a Config, new: &Config) -> Vec<&'a str> {
     let has_other_key = |was: &&NodeConfig| {
         let node = new.by_name(&was.name).filter(|node| node.slot != new.own);

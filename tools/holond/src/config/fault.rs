@@ -5,10 +5,10 @@ use std::fmt;
 /// One error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Fault {
-    /// From 1; 0: no line in particular.
+    /// The line number, starting at 1, or 0 for the file as a whole.
     line: usize,
     what: String,
-    /// It may pass by itself: a name that can't be resolved yet.
+    /// The error may be temporary, such as a name that cannot be resolved yet.
     may_pass: bool,
 }
 
@@ -20,19 +20,19 @@ pub(crate) struct Faults {
 }
 
 impl Faults {
-    /// Just this.
+    /// A list with a single error.
     pub(super) fn one(line: usize, what: impl Into<String>) -> Self {
         let mut faults = Self::default();
         faults.push(line, what);
         faults
     }
 
-    /// Something that only another file can correct.
+    /// Adds an error that only a change of the file can correct.
     pub(super) fn push(&mut self, line: usize, what: impl Into<String>) {
         self.all.push(Fault { line, what: what.into(), may_pass: false });
     }
 
-    /// Something that may be right in a moment.
+    /// Adds an error that may be temporary.
     pub(super) fn push_passing(&mut self, line: usize, what: impl Into<String>) {
         self.all.push(Fault { line, what: what.into(), may_pass: true });
     }
@@ -46,12 +46,12 @@ impl Faults {
         self.all.is_empty()
     }
 
-    /// Whether another try may find nothing wrong with the same file.
+    /// Whether a retry with the same file may succeed.
     pub(super) fn may_pass(&self) -> bool {
         self.all.iter().all(|fault| fault.may_pass)
     }
 
-    /// In the order of the file, which gets its name.
+    /// Sorts the errors by line, and sets the name of the file.
     pub(super) fn of_file(mut self, file: impl fmt::Display) -> Self {
         self.file = file.to_string();
         self.all.sort_by_key(|fault| (fault.line == 0, fault.line));
@@ -59,7 +59,7 @@ impl Faults {
         self
     }
 
-    /// One line for each, as compilers tell it.
+    /// One line for each error, in the format that compilers use.
     pub(crate) fn lines(&self) -> impl Iterator<Item = String> + '_ {
         self.all.iter().map(|Fault { line, what, .. }| match (self.file.as_str(), line) {
             ("", 0) => what.clone(),

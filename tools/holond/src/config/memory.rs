@@ -4,7 +4,7 @@ use super::table::{Lined, Source, Table};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// Keys that are knobs of the module, by the same names.
+/// The keys that set a sysctl of the same name.
 const KNOBS: &[(&str, Wanted)] = &[
     ("scope", Wanted::Word(&[("none", 0), ("jobs", 1), ("all", 2)])),
     ("copies", Wanted::Number(1..=2, "1 or 2")),
@@ -17,23 +17,24 @@ const MEGABYTES: Wanted = Wanted::Number(0..=u64::MAX, "a number of megabytes");
 
 const LOST_AFTER: Wanted =
     Wanted::Number(5_000..=u64::MAX, "a number of milliseconds, at least 5000");
-/// Long enough for a node that stood still, short against a job's patience.
+/// The default is long enough to outlast a brief stall of a node, and short enough for jobs to
+/// wait.
 const LOST_AFTER_MS: u64 = 15_000;
 
 /// The settings in `[memory]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MemoryConfig {
-    /// Knobs to set; what is not given stays as the module has it.
+    /// The sysctls to set. The others keep their current values.
     pub(crate) knobs: Vec<(&'static str, u64)>,
-    /// After how long a node that most others miss is given up, at timescale 1.
+    /// How long a majority must have seen a node down before it is declared dead, at timescale 1.
     pub(crate) lost_after: Duration,
 }
 
-/// What a key may be.
+/// The valid values of a key.
 enum Wanted {
     /// One of these words, each with its number.
     Word(&'static [(&'static str, u64)]),
-    /// One of these numbers, and how to say so.
+    /// A number in this range, with the description for error messages.
     Number(RangeInclusive<u64>, &'static str),
 }
 

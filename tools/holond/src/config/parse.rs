@@ -16,15 +16,15 @@ use std::time::Duration;
 
 const NAME_LEN_MAX: usize = 63;
 
-/// A node and where it stands in the file.
+/// A node with its position in the file.
 struct Entry {
     line: usize,
     value: NodeConfig,
-    /// A key is given, be it a good one or not.
+    /// It has a key, which may be invalid.
     has_key: bool,
 }
 
-/// Finds all that is wrong, or nothing.
+/// Parses the file, or returns all of its errors.
 pub(super) fn parse(text: &str, hostname: &str) -> Result<Config, Faults> {
     let text = text::straighten(text);
     let (mut source, mut file) = Source::read(&text);
@@ -40,7 +40,7 @@ pub(super) fn parse(text: &str, hostname: &str) -> Result<Config, Faults> {
     let mtu = mtu(&mut source, &mut holon);
     let place = place(&mut source, &mut holon);
     let network = network(&mut source, &mut holon);
-    // Looked at when it matters.
+    // Only validate it here. The value is read again at shutdown.
     let _ = shutdown_drain(&mut source, &mut holon);
     holon.finish(&mut source);
     let table = file.table(&mut source, "memory");
@@ -52,11 +52,11 @@ pub(super) fn parse(text: &str, hostname: &str) -> Result<Config, Faults> {
     let tables = file.tables(&mut source, "node");
     file.finish(&mut source);
     let count = tables.len();
-    // What nodes need for a choice that can't be read is not known.
+    // If the value of `encryption` is invalid, it is unknown which keys a node needs.
     let chosen = chosen.or(is_default.then_some(encryption));
     let nodes = nodes(&mut source, tables, port, (chosen, network));
     let own = find_own(&nodes, hostname);
-    // It may be one of those that can't be read.
+    // This machine may be one of the nodes that could not be parsed.
     if own.is_none() && count == nodes.len() {
         source.missing_yet(stranger(hostname));
     }
@@ -80,7 +80,7 @@ pub(super) fn parse(text: &str, hostname: &str) -> Result<Config, Faults> {
     }
 }
 
-/// All nodes that can be read, by slot.
+/// All nodes that could be parsed, ordered by slot.
 fn nodes(
     source: &mut Source<'_>,
     tables: Vec<Table<'_>>,
@@ -132,7 +132,7 @@ fn timescale(source: &mut Source<'_>, holon: &mut Table<'_>) -> u32 {
     value
 }
 
-/// As the module takes it; 0: by the route.
+/// The payload size for the module, or 0 to derive it from the route.
 fn mtu(source: &mut Source<'_>, holon: &mut Table<'_>) -> u32 {
     let (min, max) = (u32::from(MTU_PAYLOAD_MIN), u32::from(MTU_PAYLOAD_MAX));
     let wanted = format!("a number of bytes from {min} to {max}");
@@ -143,7 +143,7 @@ fn mtu(source: &mut Source<'_>, holon: &mut Table<'_>) -> u32 {
     value
 }
 
-/// This one key of a text, without a look at any other: at a shutdown nobody may resolve names.
+/// Reads only this key, because the rest would resolve names, which may not work at shutdown.
 pub(super) fn shutdown_drain_of(text: &str) -> Duration {
     let text = text::straighten(text);
     let (mut source, mut file) = Source::read(&text);
@@ -173,7 +173,7 @@ fn network(source: &mut Source<'_>, holon: &mut Table<'_>) -> Network {
     })
 }
 
-/// One `[[node]]`; none if something of it is wrong.
+/// Parses one `[[node]]`, or returns `None` if it has an error.
 fn node(source: &mut Source<'_>, mut table: Table<'_>, port: u16) -> Option<Entry> {
     let line = table.line;
     for key in ["slot", "name", "addr"].into_iter().filter(|key| !table.has(key)) {
@@ -225,7 +225,7 @@ fn is_name(source: &mut Source<'_>, name: &Lined<String>) -> bool {
     fits
 }
 
-/// The host as the file has it, and where it is now.
+/// The host as it is written in the file, and the address to which it now resolves.
 fn address(
     source: &mut Source<'_>,
     called: &str,
@@ -241,7 +241,7 @@ fn address(
     }
     let with_port = value.split_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
     let (host, port) = with_port.unwrap_or((&value, port));
-    // The resolver would take "10.1.2" for an address, and another one than was meant.
+    // The resolver would accept "10.1.2" as an address, but not as the intended one.
     let is_name = host.contains(|c: char| c.is_ascii_alphabetic())
         && host.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_'));
     if !is_name {
@@ -268,7 +268,7 @@ fn address(
     }
 }
 
-/// Tells of slots, names, addresses and keys that two nodes have.
+/// Reports slots, names, addresses and keys that two nodes share.
 fn check_distinct(faults: &mut Faults, entries: &[Entry]) {
     for (i, Entry { line, value: node, .. }) in entries.iter().enumerate() {
         let (slot, name) = (node.slot, &node.name);
@@ -293,7 +293,7 @@ fn check_distinct(faults: &mut Faults, entries: &[Entry]) {
     }
 }
 
-/// A port that any user may take, from a file of the time when that was allowed, is not used.
+/// Replaces an unprivileged port, which any user could bind, with the default.
 fn use_privileged_port(node: &mut NodeConfig) {
     let port = node.addr.port();
     if !(1..PRIVILEGED_END - 1).contains(&port) {

@@ -15,7 +15,7 @@ pub(crate) type Shared = BTreeMap<String, String>;
 pub(crate) type Members = BTreeSet<(u32, String)>;
 
 impl Config {
-    /// What other nodes must have too.
+    /// The settings that must be equal on all nodes.
     pub(crate) fn shared(&self) -> Shared {
         let mut shared = Shared::new();
         let mut put = |name: &str, text: String| shared.insert(name.into(), text);
@@ -34,7 +34,7 @@ impl Config {
         shared
     }
 
-    /// Of whom more than half make a quorum.
+    /// The membership that the file describes.
     pub(crate) fn members(&self) -> Members {
         let id = |node: &super::NodeConfig| match (&node.key, self.encryption) {
             (Some(key), Encryption::Wireguard) => key.to_string(),
@@ -44,7 +44,7 @@ impl Config {
     }
 }
 
-/// In what another node's file differs from ours, for people.
+/// Describes for the user how another node's settings differ from ours.
 pub(crate) fn differences(theirs: &Shared, ours: &Shared) -> Vec<String> {
     let names: BTreeSet<&String> = theirs.keys().chain(ours.keys()).collect();
     let differ = names.into_iter().filter_map(|name| match (theirs.get(name), ours.get(name)) {

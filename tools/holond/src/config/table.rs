@@ -13,12 +13,12 @@ pub(super) struct Source<'a> {
     pub(super) faults: Faults,
     /// See [`super::lint`].
     pub(super) mistakes: Faults,
-    /// Lines that are no TOML, and why.
+    /// The syntax errors, by line.
     torn: BTreeMap<usize, String>,
 }
 
 impl<'a> Source<'a> {
-    /// Reads a text.
+    /// Parses the text, and continues after syntax errors.
     pub(super) fn read(text: &'a str) -> (Self, Table<'a>) {
         let (table, errors) = DeTable::parse_recoverable(text);
         let mut source = Self {
@@ -29,7 +29,7 @@ impl<'a> Source<'a> {
         };
         for error in errors {
             let line = source.line(error.span().map_or(0, |span| span.start));
-            // What follows in the same line is the first one's doing.
+            // Further errors in the same line are consequences of the first.
             source.torn.entry(line).or_insert_with(|| error.message().into());
         }
         (source, Table::new(String::new(), 0, table.into_inner()))
@@ -40,21 +40,22 @@ impl<'a> Source<'a> {
         1 + before.iter().filter(|byte| **byte == b'\n').count()
     }
 
-    /// Something that must be there is not; unless it stands in a line that can't be read.
+    /// Reports a missing entry, unless a syntax error may have hidden it.
     pub(super) fn missing(&mut self, line: usize, what: impl Into<String>) {
         if self.torn.is_empty() {
             self.faults.push(line, what);
         }
     }
 
-    /// The same of the whole file, and of what may change by itself.
+    /// Like [`Self::missing`], for an error of the whole file that may be temporary.
     pub(super) fn missing_yet(&mut self, what: impl Into<String>) {
         if self.torn.is_empty() {
             self.faults.push_passing(0, what);
         }
     }
 
-    /// All that is wrong. What should stand in a line says more than why it is no TOML.
+    /// All errors. An error about a line's value is more helpful than its syntax error, and
+    /// replaces it.
     pub(super) fn into_faults(mut self) -> Faults {
         for (line, why) in self.torn {
             if !self.faults.has(line) {
@@ -74,9 +75,9 @@ pub(super) struct Lined<T> {
 
 /// The entries of a table that have not been consumed yet.
 pub(super) struct Table<'a> {
-    /// As messages call it.
+    /// Its name in error messages.
     name: String,
-    /// Where it begins.
+    /// The line on which it starts.
     pub(super) line: usize,
     entries: Vec<(Spanned<DeString<'a>>, Spanned<DeValue<'a>>)>,
     known: Vec<&'static str>,
@@ -92,7 +93,7 @@ impl<'a> Table<'a> {
         self.entries.iter().any(|(name, _)| name.as_ref().eq_ignore_ascii_case(key))
     }
 
-    /// Takes an entry; capitals in keys make no difference.
+    /// Consumes an entry. Keys are not case-sensitive.
     fn entry(&mut self, key: &'static str) -> Option<Spanned<DeValue<'a>>> {
         self.known.push(key);
         let is_it =
@@ -101,7 +102,8 @@ impl<'a> Table<'a> {
         Some(self.entries.remove(index).1)
     }
 
-    /// Takes a value; if it is of another kind than what is `wanted`, that is told.
+    /// Consumes a value, and reports an error if it has the wrong type. `wanted` describes the
+    /// type.
     pub(super) fn value<T: DeserializeOwned>(
         &mut self,
         source: &mut Source<'_>,
@@ -121,7 +123,7 @@ impl<'a> Table<'a> {
         value.map(|value| Lined { line, value })
     }
 
-    /// Takes a text, without blanks around it.
+    /// Consumes a string, and trims its whitespace.
     pub(super) fn text(
         &mut self,
         source: &mut Source<'_>,
@@ -131,7 +133,7 @@ impl<'a> Table<'a> {
         Some(Lined { line, value: text::trim(&value).into() })
     }
 
-    /// Takes one of some words, in capitals or not.
+    /// Consumes a string that must be one of `words`, ignoring case.
     pub(super) fn word<T: Copy>(
         &mut self,
         source: &mut Source<'_>,
@@ -187,7 +189,7 @@ impl<'a> Table<'a> {
         tables
     }
 
-    /// Tells of each key that nobody took.
+    /// Reports each key that has not been consumed as unknown.
     pub(super) fn finish(self, source: &mut Source<'_>) {
         for (key, _) in self.entries {
             let line = source.line(key.span().start);

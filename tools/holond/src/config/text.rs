@@ -7,8 +7,8 @@ use toml::de::DeTable;
 
 const UTF8_MARK: &[u8] = &[0xef, 0xbb, 0xbf];
 
-/// The text of a file: UTF-8, or UTF-16 with its mark, as Windows saves "Unicode". Lines end with a
-/// line feed.
+/// Decodes UTF-8, or UTF-16 with a byte order mark, which Windows saves as "Unicode". Line endings
+/// become line feeds.
 pub(super) fn decode(bytes: &[u8]) -> Result<String, Faults> {
     let text = match bytes {
         [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes)?,
@@ -33,8 +33,8 @@ fn wide(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, Faults> {
         .map_err(|_| Faults::one(1, "the file is neither UTF-8 nor UTF-16: save it as UTF-8"))
 }
 
-/// The text itself if it is TOML. Else without what looks like a blank or a quotation mark and is
-/// none to TOML: web pages and word processors put it there.
+/// Returns valid TOML unchanged. Otherwise replaces the typographic spaces and quotation marks that
+/// web pages and word processors introduce.
 pub(super) fn straighten(text: &str) -> Cow<'_, str> {
     if DeTable::parse(text).is_ok() {
         return text.into();
@@ -48,12 +48,12 @@ pub(super) fn straighten(text: &str) -> Cow<'_, str> {
     text.chars().filter(|c| !is_invisible(*c)).map(straight).collect::<String>().into()
 }
 
-/// A value without blanks around it, and without what nobody sees.
+/// Trims whitespace and invisible characters from a value.
 pub(super) fn trim(text: &str) -> &str {
     text.trim_matches(|c: char| c.is_whitespace() || is_invisible(c))
 }
 
-/// Marks that only steer how text is broken or joined.
+/// Whether a character only controls how text is broken or joined.
 fn is_invisible(c: char) -> bool {
     matches!(c, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
 }

@@ -6,13 +6,12 @@ use sd_notify::NotifyState;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// DNS and the hostname may come a while after us at boot. Then systemd tries again, for ever: it
-/// gives up only who ends five times in ten seconds.
+/// How long to wait for DNS and the hostname at boot. After that the daemon exits, and systemd
+/// restarts it indefinitely, because its limit is five failures in ten seconds.
 const PATIENCE: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Reads the file. What may pass by itself is told and waited for, and a file that is changed
-/// meanwhile is read anew.
+/// Loads the file. Temporary errors are logged, and the file is read again until they clear.
 pub(crate) fn await_file(path: &Path) -> Result<Config> {
     await_good(|| Config::load(path), PATIENCE, PAUSE)
 }
@@ -44,7 +43,7 @@ fn await_good(
         }
         if faults != told {
             let status = faults.lines().next().unwrap_or_default();
-            // Who is not systemd's need not tell it.
+            // This does nothing if the daemon was not started by systemd.
             let _ = sd_notify::notify(&[NotifyState::Status(&format!("waiting: {status}"))]);
         }
         told = faults;

@@ -1,4 +1,4 @@
-//! Reads the module's events and passes each to the folder that handles it.
+//! Reads the kernel module's events and passes each to the part of the daemon that handles it.
 
 use super::Daemon;
 use crate::attach::{input, reattach};
@@ -40,7 +40,7 @@ pub(crate) fn read_events(daemon: &Arc<Daemon>, device: &Device) {
 
 pub(crate) fn on_event(daemon: &Arc<Daemon>, event: Event) {
     match event {
-        // Taken out of nodes.toml, and known to the module until it is loaded anew.
+        // The node was removed from nodes.toml, but the module knows it until it is reloaded.
         Event::PeerUp(slot) if daemon.node.config.node(slot).is_none() => {
             daemon.cluster.state().removed.insert(slot);
         }
@@ -88,7 +88,7 @@ fn on_process(daemon: &Arc<Daemon>, event: &uapi::EvProcess) {
         daemon.jobs.note_activity();
     }
     let (kind, from, to) = match event.what {
-        // The ordinary end of a body is no news: its surrogate tells it.
+        // The surrogate reports the ordinary exit of a body, so it needs no event.
         uapi::PEV_EXITED => return,
         uapi::PEV_FIRST_LISTED => return placement::prepare_all(&daemon.placement, event.job),
         uapi::PEV_WANTS_ROOM => {

@@ -28,7 +28,7 @@ pub(crate) const OF_A_USER: &[Kind] = &[USERS, PIDS];
 const USERS: Kind = ("user", "user");
 const PIDS: Kind = ("pid", "pid");
 
-/// A kind of namespaces: what it is called, and in `/proc/PID/ns`.
+/// A kind of namespace: its name in messages, and its name in `/proc/PID/ns`.
 type Kind = (&'static str, &'static str);
 
 /// The process that connected to the socket.
@@ -36,7 +36,7 @@ type Kind = (&'static str, &'static str);
 pub(crate) struct Caller {
     /// The effective UID at the time it connected.
     pub(crate) uid: u32,
-    /// Group number that it had when it connected.
+    /// The GID at the time it connected.
     gid: u32,
     pid: i32,
 }
@@ -44,11 +44,11 @@ pub(crate) struct Caller {
 /// The credentials and restrictions of a caller.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Credentials {
-    /// Group.
+    /// Its GID.
     pub(crate) gid: u32,
-    /// Its real, effective, saved and file system's user numbers.
+    /// Its real, effective, saved and file system UIDs.
     uids: Vec<u32>,
-    /// Other groups.
+    /// Its supplementary groups.
     pub(crate) groups: Vec<u32>,
     /// The privileges that it has dropped.
     pub(crate) denied: Denied,
@@ -88,7 +88,7 @@ impl Caller {
     /// root starts the command.
     pub(crate) fn limits(self) -> Result<Vec<Limit>> {
         let found = sys::limits_of(self.pid).context("cannot read the caller's resource limits")?;
-        // Looked at afterwards: its number may be another process's by now, with other limits.
+        // Check afterwards, because the PID may have been reused by a process with other limits.
         let owner = fs::metadata(format!("/proc/{}", self.pid)).map(|meta| meta.uid());
         ensure!(owner.is_ok_and(|uid| uid == self.uid), "the calling process has exited");
         let limit = |(resource, soft, hard)| Limit { resource, soft, hard };
@@ -104,8 +104,8 @@ impl Caller {
         self.as_connected(credentials.context("cannot parse the caller's /proc/PID/status")?)
     }
 
-    /// Without what it got by executing a set-id program since it connected: the rights of that are
-    /// for that program alone, and another process may hold the socket.
+    /// Rejects or discards the IDs that it has gained from a set-ID program since it connected.
+    /// They are meant for that program alone, and another process may hold the socket.
     fn as_connected(self, credentials: Credentials) -> Result<Credentials> {
         let is_same = credentials.uids.iter().all(|uid| *uid == self.uid);
         ensure!(
@@ -127,8 +127,8 @@ impl Caller {
         }
     }
 
-    /// The first of these namespaces that is neither the machine's own nor that of a job, whose
-    /// inits these are.
+    /// The first kind of namespace in which the caller differs from the machine, unless it is in
+    /// the namespaces of one of these job inits.
     fn stray(
         self,
         socket: &UnixStream,
@@ -157,11 +157,11 @@ impl Caller {
     }
 }
 
-/// Clients at once, of all users.
+/// The most concurrent clients of all users.
 const CLIENTS_MAX: usize = 512;
-/// Of these, what stays free for root.
+/// The number of these that is reserved for root.
 const FOR_ROOT: usize = 64;
-/// Of one user.
+/// The most concurrent clients of one user.
 const PER_USER_MAX: usize = 128;
 
 /// Counts the connections of each user, so that no user can lock out the others.
@@ -199,7 +199,7 @@ impl Drop for Seat {
     }
 }
 
-/// The refusal of a caller that is not where its user number, or what it sees, is this machine's.
+/// The error for a caller whose namespaces give it other UIDs or files than the machine has.
 pub(crate) fn stray(what: &str, why: anyhow::Error) -> ApiError {
     ApiError::new(Code::Permission, what, format!("{why:#}"))
         .fix("run clusterctl from an ordinary login session on this machine")

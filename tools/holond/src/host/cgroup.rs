@@ -17,10 +17,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Where earlier releases had them: jobs outlive an upgrade.
+/// The location of job cgroups in earlier releases, whose jobs survive an upgrade.
 const OLD: &str = "/sys/fs/cgroup/holon";
 const USERS: &str = "/sys/fs/cgroup/user.slice";
-/// When systemd stops a scope its processes are asked to end, and ended after so long.
+/// How long systemd waits between `SIGTERM` and `SIGKILL` when it stops a scope.
 const STOP_TIME: &str = "TimeoutStopSec=5s";
 /// Units stop in reverse order: at shutdown a job is stopped after its processes have had the
 /// chance to move, and before the network goes down.
@@ -35,7 +35,7 @@ const ORDER: [&str; 2] =
 pub(crate) struct Instance {
     /// The job.
     pub(crate) job: u32,
-    /// How often the job had been started again when its namespaces were made here.
+    /// The job's number of restarts when its namespaces were created on this node.
     pub(crate) restarts: u32,
 }
 
@@ -46,7 +46,7 @@ impl fmt::Display for Instance {
 }
 
 impl Instance {
-    /// The opposite of its text.
+    /// Parses what `Display` prints.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (job, restarts) = text.split_once('.')?;
         Some(Self { job: job.parse().ok()?, restarts: restarts.parse().ok()? })
@@ -69,16 +69,17 @@ pub(crate) fn user_slice(uid: u32) -> String {
     format!("user-{uid}.slice")
 }
 
-/// The slices of users who have anything here.
+/// The directories of all user slices.
 fn slices() -> impl Iterator<Item = PathBuf> {
     fs::read_dir(USERS).into_iter().flatten().flatten().map(|entry| entry.path())
 }
 
-/// As for logins. With cpusets, the kernel would patch its page allocator on all processors when
-/// the first job begins and when the last one ends.
+/// The same controllers as for logins. With cpusets, the kernel would patch its page allocator on
+/// all CPUs when the first job starts and when the last one ends.
 const CONTROLLERS: &str = "--property=Delegate=pids memory cpu";
 
-/// What runs `program`, with arguments to be added, in the cgroup of an instance, which it makes.
+/// The command that creates an instance's cgroup and runs `program` in it. The caller adds the
+/// program's arguments.
 pub(crate) fn launcher(instance: Instance, uid: u32, program: &Path) -> Command {
     let mut command = Command::new("systemd-run");
     command.args(["--scope", "--quiet", "--collect", "--no-ask-password"]);
@@ -88,7 +89,7 @@ pub(crate) fn launcher(instance: Instance, uid: u32, program: &Path) -> Command 
     command
 }
 
-/// Makes sure that the calling process is in it.
+/// Ensures that the calling process is in the instance's cgroup.
 pub(crate) fn enter(instance: Instance) -> io::Result<()> {
     let own = fs::read_to_string("/proc/self/cgroup")?;
     match own.contains(&format!("/{}", scope(instance))) {
@@ -97,7 +98,7 @@ pub(crate) fn enter(instance: Instance) -> io::Result<()> {
     }
 }
 
-/// PIDs (of the host's namespace) in it and in cgroups below it. One that is gone has none.
+/// The host PIDs in an instance's cgroup and its descendants. A removed cgroup has none.
 pub(crate) fn processes(instance: Instance) -> io::Result<Vec<i32>> {
     let mut found = Vec::new();
     let mut todo = vec![path(instance)];
@@ -117,7 +118,7 @@ pub(crate) fn processes(instance: Instance) -> io::Result<Vec<i32>> {
     Ok(found)
 }
 
-/// The members of one cgroup; of one that divides threads, the threads.
+/// The processes of one cgroup, or its threads if it is a threaded cgroup.
 fn members(dir: &Path) -> io::Result<String> {
     let of = |file: &str| fs::read_to_string(dir.join(file));
     of("cgroup.procs").or_else(|error| match error.raw_os_error() {
@@ -139,17 +140,18 @@ pub(crate) fn oom_kills(instance: Instance) -> u64 {
     events.lines().find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok()).unwrap_or(0)
 }
 
-/// Asks all of it to end, as systemd does: what is stopped hears that when it is continued.
+/// Sends all its processes `SIGTERM`, and `SIGCONT` so that stopped ones act on it, as systemd
+/// does.
 pub(crate) fn ask_to_end(instance: Instance) {
     for pid in processes(instance).unwrap_or_default() {
         for signal in [Signal::SIGTERM, Signal::SIGCONT] {
-            // ESRCH: it has gone by itself.
+            // This fails with `ESRCH` if the process has already exited.
             let _ = signal::kill(Pid::from_raw(pid), signal);
         }
     }
 }
 
-/// SIGKILL to all of it, atomically.
+/// Kills all its processes atomically.
 pub(crate) fn kill(instance: Instance) -> io::Result<()> {
     fs::write(path(instance).join("cgroup.kill"), "1")
 }
@@ -177,7 +179,7 @@ pub(crate) fn wait_empty(instance: Instance, time: Duration) -> bool {
     }
 }
 
-/// Removes one of an earlier release. Fails while processes are in it.
+/// Removes a cgroup that an earlier release has created. Fails while it has processes.
 pub(crate) fn remove(instance: Instance) -> io::Result<()> {
     let path = PathBuf::from(OLD).join(format!("job-{instance}"));
     let below = fs::read_dir(&path)?.flatten();
@@ -204,7 +206,7 @@ fn named(name: &str) -> Option<Instance> {
     Instance::parse(name.strip_prefix("job-").or_else(of_scope)?)
 }
 
-/// Those of a job up to a run.
+/// The instances of a job, up to the run `upto`.
 pub(crate) fn instances_of(job: u32, upto: u32) -> Vec<Instance> {
     let is_it = |i: &Instance| i.job == job && i.restarts <= upto;
     instances().into_iter().filter(is_it).collect()

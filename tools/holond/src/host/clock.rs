@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use std::fmt::Display;
 
 const SECOND_NS: i64 = 1_000_000_000;
-/// The home is asked so often, unless an answer comes within that time. The quickest counts.
+/// The most samples of the home's clocks. Sampling ends early at a round trip of up to `QUICK_NS`,
+/// and the fastest sample is used.
 const ASKS_MAX: usize = 4;
 const QUICK_NS: i64 = 1_000_000;
 
@@ -27,7 +28,8 @@ impl Clocks {
         }
     }
 
-    /// By how much they are ahead of ours, if they were read midway between these two.
+    /// The offsets of these readings from our clocks, assuming that they were taken midway between
+    /// `asked` and `heard`.
     fn ahead_of(self, asked: Self, heard: Self) -> Self {
         Self {
             monotonic_ns: self.monotonic_ns - asked.monotonic_ns.midpoint(heard.monotonic_ns),
@@ -42,7 +44,7 @@ impl Clocks {
         line("monotonic", self.monotonic_ns) + &line("boottime", self.boottime_ns)
     }
 
-    /// The caller's children have clocks that are so far ahead.
+    /// Creates a time namespace with these offsets for the caller's future children.
     pub(crate) fn give_to_children(self) -> Result<()> {
         unshare(CloneFlags::from_bits_retain(libc::CLONE_NEWTIME))
             .context("cannot create a time namespace (the kernel needs CONFIG_TIME_NS)")?;

@@ -29,12 +29,12 @@ struct Inner {
 }
 
 impl EventLog {
-    /// Opens the log of `node`, with what the file still has.
+    /// Opens the log of `node`, and loads the events that are still in the file.
     pub(crate) fn open(node: &str, path: PathBuf) -> Self {
         let mut kept = VecDeque::new();
         if let Ok(file) = File::open(&path) {
             for line in BufReader::new(file).lines().map_while(Result::ok) {
-                // A line cut by a power loss is no event.
+                // Skip a line that a power failure has truncated.
                 if let Ok(event) = serde_json::from_str::<EventRow>(&line) {
                     kept.push_back(event);
                 }
@@ -49,13 +49,13 @@ impl EventLog {
         Self { node: node.into(), path, inner: Mutex::new(inner), news: Condvar::new() }
     }
 
-    /// Notes an event; time, node and number are filled in.
+    /// Logs an event, and fills in its time, node and sequence number.
     pub(crate) fn note(&self, mut event: EventRow) {
         let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         event.time = now_rfc3339();
         event.node = self.node.clone();
         event.seq = inner.next_seq;
-        // A command's name may be part of it, and a line of the log is one event.
+        // The reason may contain a command's name, which must not break the event's line.
         let one_line = |reason: String| arg::shortened(reason.replace(char::is_control, " "));
         event.reason = event.reason.map(one_line);
         inner.next_seq += 1;
@@ -74,7 +74,7 @@ impl EventLog {
         };
         line.push(b'\n');
         let Some(file) = &mut inner.file else { return };
-        // The log is for people; a full disk must not stop the node.
+        // Ignore errors, because a full disk must not stop the node.
         let _ = file.write_all(&line);
         if file.metadata().is_ok_and(|meta| meta.len() > FILE_LEN_MAX) {
             let _ = fs::rename(&self.path, self.path.with_extension("jsonl.1"));
@@ -82,14 +82,14 @@ impl EventLog {
         }
     }
 
-    /// Events after a number, oldest first, and the number of the last one that there is.
+    /// The events after a sequence number, oldest first, and the latest sequence number.
     pub(crate) fn after(&self, seq: u64) -> (Vec<EventRow>, u64) {
         let inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         let events = inner.kept.iter().filter(|event| event.seq > seq).cloned().collect();
         (events, inner.next_seq - 1)
     }
 
-    /// The same, waiting for up to `time` until there is one.
+    /// The events after a sequence number. Waits for up to `time` if there are none yet.
     pub(crate) fn wait_after(&self, seq: u64, time: Duration) -> Vec<EventRow> {
         let inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         let waited = self.news.wait_timeout_while(inner, time, |inner| inner.next_seq <= seq + 1);

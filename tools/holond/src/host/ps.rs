@@ -22,14 +22,14 @@ const COMMAND_TIME: Duration = Duration::from_secs(600);
 pub(crate) struct JobFacts {
     /// The name of its home.
     pub(crate) home: String,
-    /// As whom it was started.
+    /// The UID under which it was started.
     pub(crate) uid: u32,
     /// That user's name.
     pub(crate) user: String,
 }
 
 impl JobFacts {
-    /// Of a job that this node has no record of, though it runs here.
+    /// The facts of a job that runs here, but of which this node has no record.
     fn unknown(uid: u32) -> Self {
         Self { home: "unknown".into(), uid, user: user_name(uid) }
     }
@@ -61,10 +61,10 @@ enum Look {
 /// A descendant or thread that blocks a migration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Culprit {
-    /// Its number in its job.
+    /// Its ID in the job's PID namespace.
     pub(crate) id: u32,
     pub(crate) name: String,
-    /// The function of the kernel that it sleeps in.
+    /// The kernel function in which it sleeps.
     pub(crate) waits_in: Option<String>,
 }
 
@@ -120,7 +120,7 @@ fn state_of(letter: char) -> ProcessState {
 
 fn command(pid: i32, name: &str) -> String {
     let mut bytes = Vec::new();
-    // What was read before an error is shown; more than this nobody is.
+    // Read no more than can be displayed. After an error, the part that was read is used.
     let most = u64::try_from(arg::COMMAND_LEN_MAX + 1).unwrap_or(u64::MAX);
     let _ = File::open(format!("/proc/{pid}/cmdline"))
         .and_then(|file| file.take(most).read_to_end(&mut bytes));
@@ -179,9 +179,9 @@ pub(crate) fn fit<'a>(commands: impl Iterator<Item = &'a mut String>, mut room: 
 
 /// The module's records of local processes, and their counts of remote pages.
 pub(crate) struct Elsewhere<'a> {
-    /// Its records of those that moved.
+    /// The module's records of the processes that have moved.
     pub(crate) known: &'a [ProcInfo],
-    /// Pages that are swapped out, by the process's number here.
+    /// The numbers of pages that are swapped out to other nodes, by host PID.
     pub(crate) swapped: &'a HashMap<u32, u64>,
 }
 
@@ -212,8 +212,8 @@ pub(crate) fn find(instances: &[Instance]) -> (Vec<Found>, u32) {
     (found, unread)
 }
 
-/// By number here, the job's number of the process that each goes with: its parent, or for an
-/// orphan the leader of its group, if that is a child of the init too.
+/// Maps each host PID to the job PID of the process that it would move with. That is its parent or,
+/// for an orphan, the leader of its group if that is a child of the init too.
 fn parents(found: &[Found]) -> HashMap<i32, u32> {
     let all: HashMap<i32, &Facts> = found.iter().map(|it| (it.pid, &it.facts)).collect();
     let above = |Found { pid, facts, .. }: &Found| {
@@ -224,7 +224,7 @@ fn parents(found: &[Found]) -> HashMap<i32, u32> {
     found.iter().filter_map(above).collect()
 }
 
-/// Builds rows of what was found, by number here. `facts_of` tells about a job.
+/// Builds the rows of the processes that were found, by host PID. `facts_of` looks up a job.
 pub(crate) fn rows(
     (name, slot): (&dyn Fn(u32) -> String, u32),
     found: Vec<Found>,
@@ -254,7 +254,7 @@ pub(crate) fn rows(
         let body = record.filter(|it| it.role == ROLE_BODY);
         let origin = match body {
             Some(body) => name(body.slot),
-            // An orphan leaves nothing behind if it goes there.
+            // An orphan that moves to its job's home leaves no surrogate.
             None if parent == 0 => about.home.clone(),
             None => name(slot),
         };
@@ -272,8 +272,8 @@ fn cpu_ms(pid: i32) -> Option<u64> {
     Duration::from(clock.now().ok()?).as_millis().try_into().ok()
 }
 
-/// The command line of one process that runs here, of which the module says `known`, and that has
-/// `swapped` pages elsewhere.
+/// The command line of a local process. `known` is the module's record of it, and `swapped` its
+/// number of remote pages.
 pub(crate) fn command_of(known: &ProcInfo, swapped: u64, commands: &Commands) -> String {
     let id = ProcessId { job: known.job, pid: known.pid.unsigned_abs() };
     let is_here = swapped == 0 && known.remote_pages == 0 && !is_moving(known);
@@ -282,8 +282,8 @@ pub(crate) fn command_of(known: &ProcInfo, swapped: u64, commands: &Commands) ->
     commands.of(id, is_here, &name, || command(known.host_pid, &name))
 }
 
-/// Whether it may be the process. A surrogate's row comes from where the body is, and so does that
-/// of one that is only being made; nor may anybody wait for memory of theirs.
+/// Whether the task may be the running process. A surrogate or a restore helper is not: the row
+/// comes from the node of the body, and reading their memory could block.
 fn may_run_here(record: Option<&ProcInfo>) -> bool {
     !record.is_some_and(|r| r.role == ROLE_SURROGATE || r.role == ROLE_RESTORING)
 }

@@ -1,4 +1,5 @@
-//! The system calls that need `unsafe`: fork and its kin, ioctls of terminals and of `/dev/holon`.
+//! Wrappers for the system calls that need `unsafe`, such as `fork` and the ioctls of terminals and
+//! of `/dev/holon`.
 
 use nix::errno::Errno;
 use nix::unistd::{ForkResult, Pid};

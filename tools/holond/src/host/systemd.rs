@@ -40,7 +40,7 @@ pub(crate) fn has_job(unit: &str) -> bool {
     }
 }
 
-/// Whether a unit's property `Job` names one.
+/// Whether the value of a unit's `Job` property names a job.
 fn is_job(said: &str) -> bool {
     said.trim().parse::<u32>().is_ok_and(|number| number != 0)
 }

@@ -9,16 +9,16 @@ use std::ffi::CString;
 /// A user with its groups and restrictions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Account {
-    /// User number.
+    /// The UID.
     pub(crate) uid: u32,
     /// Primary group.
     pub(crate) gid: u32,
     /// All groups.
     pub(crate) groups: Vec<u32>,
-    /// Names of those groups that have one. A record of an older daemon does not tell.
+    /// The names of the groups that have one. `None` in a record from an older daemon.
     #[serde(default)]
     pub(crate) group_names: Option<Vec<(u32, String)>>,
-    /// Name, or the number as text.
+    /// The user's name, or the UID as text.
     pub(crate) name: String,
     /// Home directory.
     pub(crate) home: String,
@@ -32,9 +32,9 @@ pub(crate) struct Account {
 /// Privileges that a process has dropped for itself and all of its descendants.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Denied {
-    /// Set-uid programs give it nothing (`PR_SET_NO_NEW_PRIVS`).
+    /// Set-ID programs grant it no privileges (`PR_SET_NO_NEW_PRIVS`).
     pub(crate) new_privileges: bool,
-    /// Capabilities that are out of its bounding set, as bits.
+    /// A mask of the capabilities that are missing from its bounding set.
     pub(crate) capabilities: u64,
 }
 
@@ -54,7 +54,7 @@ impl Account {
         Self { gid, groups, group_names: Some(names), ..self }
     }
 
-    /// Whether a user of this node is the one.
+    /// Whether the local user with this UID is the same user, by both UID and name.
     pub(crate) fn is_of(&self, uid: u32) -> bool {
         self.uid == uid && self.name == user_name(uid)
     }
@@ -95,7 +95,8 @@ struct Named<'a> {
 }
 
 impl Named<'_> {
-    /// What is different about it here, where the name has this number, and the number this name.
+    /// Describes how it differs on this node, given the local ID of its name and the local name of
+    /// its ID.
     fn differs(
         &self,
         number_here: Option<u32>,

@@ -15,9 +15,9 @@ const LAST_PID: &str = "/proc/sys/kernel/ns_last_pid";
 const PID_MAX: &str = "/proc/sys/kernel/pid_max";
 /// Longer than any PID's text.
 const TEXT_LEN_MAX: usize = 16;
-/// Where jobs may begin within a slot: before the cursor would be put back.
+/// The part of a slot's range in which jobs may start, which ends before the cursor is reset.
 const BEGIN_SPAN: u32 = PIDS_PER_SLOT / 4 * 3;
-/// How many places are looked at for one that is far from other jobs' processes.
+/// The number of candidates for a job's first PID.
 const PLACES: u32 = 16;
 
 /// The `ns_last_pid` file of the job's PID namespace.
@@ -31,7 +31,7 @@ pub(super) struct Cursor {
 }
 
 impl Cursor {
-    /// Sets the namespace up: room for every slot's PIDs, cursor at our own, where [`begin`] says.
+    /// Raises the namespace's PID limit to cover all slots, and sets the next PID to `first`.
     pub(super) fn start(slot: u32, first: u32) -> io::Result<Self> {
         // Restored processes bring PIDs of any slot, so the limit is that of all slots.
         fs::write(PID_MAX, (PIDS_PER_SLOT * SLOTS_MAX).to_string())?;
@@ -41,12 +41,13 @@ impl Cursor {
         Ok(cursor)
     }
 
-    /// The next PID is the one after `last`.
+    /// Makes the kernel allocate the next PID after `last`.
     fn put(&self, last: u32) -> io::Result<()> {
         self.file.write_all_at(last.to_string().as_bytes(), 0)
     }
 
-    /// Puts it back if it has come too far. True if it had moved much since the last look.
+    /// Resets the cursor if it is near the end of the range. Returns whether it has advanced
+    /// quickly since the last call.
     pub(super) fn guard(&mut self) -> io::Result<bool> {
         let last = read(&self.file)?;
         let busy = last > self.last_seen.saturating_add(PIDS_PER_SLOT / 64);
@@ -58,8 +59,8 @@ impl Cursor {
     }
 }
 
-/// PIDs that processes of jobs have here, each in its own job's namespace. To be called outside of
-/// any job.
+/// The PIDs that the job processes on this node have in their own namespaces. It must be called
+/// outside any job.
 pub(super) fn taken() -> Vec<u32> {
     let of = |instance| cgroup::processes(instance).unwrap_or_default();
     let processes = cgroup::instances().into_iter().flat_map(of);
@@ -68,9 +69,9 @@ pub(super) fn taken() -> Vec<u32> {
         .collect()
 }
 
-/// The first PID of a job in a slot: of a few places the one that is farthest from all that others
-/// have. Jobs with successive numbers look at places far apart, so that those which start at the
-/// same moment do not need to know of each other. `strays` are the job's own on other nodes.
+/// Chooses a job's first PID: the candidate that is farthest from all PIDs in use. Jobs with
+/// consecutive numbers prefer distant candidates, so those that start at the same time need not
+/// know of each other. `strays` are the job's own PIDs on other nodes.
 pub(super) fn begin(slot: u32, job: u32, taken: &[u32], strays: &[u32]) -> u32 {
     let (first, last) = pid_range(slot);
     let others: Vec<u32> =
@@ -78,18 +79,18 @@ pub(super) fn begin(slot: u32, job: u32, taken: &[u32], strays: &[u32]) -> u32 {
     let room =
         |place: &u32| others.iter().map(|pid| pid.abs_diff(*place)).min().unwrap_or(u32::MAX);
     let places = (0..PLACES).map(|n| first + spread(job.wrapping_add(n)));
-    // Of equals the last is taken.
+    // `max_by_key` returns the last maximum, so reverse the order to prefer the first.
     places.rev().max_by_key(room).unwrap_or(first)
 }
 
-/// Numbers in sequence, put as far from each other as can be: at 1/2, 1/4, 3/4, 1/8 … of the span.
+/// Maps consecutive numbers to offsets that are far apart: 1/2, 1/4, 3/4, 1/8 … of the span.
 fn spread(number: u32) -> u32 {
     let part = u64::from(number.reverse_bits());
-    // Less than the span, which is 32 bits wide.
+    // The result is less than the span, so it fits into 32 bits.
     ((part * u64::from(BEGIN_SPAN)) >> 32) as u32
 }
 
-/// The number in a file, each time from the file's beginning.
+/// Reads a number from the start of a file.
 fn read(file: &File) -> io::Result<u32> {
     let mut text = [0; TEXT_LEN_MAX];
     let got = file.read_at(&mut text, 0)?;

@@ -23,36 +23,36 @@ use std::time::{Duration, Instant};
 
 const GUARD_IDLE_MS: u16 = 1000;
 const GUARD_BUSY_MS: u16 = 100;
-/// How long the job's processes may take to end once all of it was asked to: less than systemd
-/// waits for a scope.
+/// How long the job's processes may take to exit after `SIGTERM`. This is less than systemd waits
+/// for a scope.
 const END_TIME: Duration = Duration::from_secs(4);
 
 /// How many signals from proxies are kept while the daemon is not running.
 const UNTOLD_SIGNALS_MAX: usize = 1024;
 
-/// The device, if the module is there: opened before the view hides it.
+/// Opens the device if the module is loaded. This must happen before the job's mounts hide it.
 pub(super) fn open_device() -> Option<Device> {
     Device::open().ok()
 }
 
-/// How long a child that is ending may keep its PID from a helper.
+/// How long a helper waits for an exiting child to free its PID.
 const FREED_TIME: Duration = Duration::from_secs(5);
 
-/// Whether a signal asks us to end. Processes of the job have numbers here, and are not obeyed;
-/// with `rt_sigqueueinfo` they can claim another number, but not the code of `kill`.
+/// Whether a signal is a `SIGTERM` from outside the job, whose sender has PID 0 here. A process of
+/// the job can forge that PID with `rt_sigqueueinfo`, but not the code `SI_USER`.
 fn ends_us(signal: u32, code: i32, sender: u32) -> bool {
     i32::try_from(signal) == Ok(libc::SIGTERM) && code == libc::SI_USER && sender == 0
 }
 
-/// A restore helper that is asked for.
+/// A request for a restore helper.
 #[derive(Clone, Copy)]
 struct Wanted {
     image: u64,
     pid: i32,
 }
 
-/// Whether a process is ours to collect: a helper that was given up, or a body that left. Its
-/// number is free when that is done, and the same for the rest of its process group.
+/// Whether a PID is about to become free: it belongs to a child that the init will reap, such as a
+/// discarded helper or a body that has left, or only to what remains of its process group.
 fn is_ending(pid: i32) -> bool {
     let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
     waitid(Id::Pid(Pid::from_raw(pid)), flags).is_ok()
@@ -67,9 +67,9 @@ pub(super) struct Init {
     signals: SignalFd,
     device: Option<Device>,
     commands: BTreeSet<i32>,
-    /// Commands on their way to their exec, with the number of the request.
+    /// The commands that have not reached their exec, with the IDs of their requests.
     pending: Vec<(u64, Pending)>,
-    /// Helpers whose PIDs an earlier child still has, with the number of the request.
+    /// The helpers whose PIDs an earlier child still has, with the IDs of their requests.
     taken: Vec<(u64, Wanted, Instant)>,
     /// Exits and signals that have not reached a daemon yet.
     untold: Vec<InitReply>,
@@ -102,8 +102,8 @@ impl Init {
         })
     }
 
-    /// Serves until it is killed, or the job's processes here have ended after it was asked to end
-    /// with them. Those that take too long end with it.
+    /// Serves until it is killed. After `SIGTERM` it returns once the job's processes have exited,
+    /// or after `END_TIME`, which kills the rest.
     pub(super) fn serve(mut self) -> Result<()> {
         let mut wait_ms = GUARD_IDLE_MS;
         let mut end: Option<Instant> = None;
@@ -136,7 +136,8 @@ impl Init {
         }
     }
 
-    /// Waits for something to do: whether the daemon asks, whether a new one calls.
+    /// Waits for an event. Returns whether the daemon has sent a request, and whether a new daemon
+    /// is connecting.
     fn wait(&self, wait_ms: u16) -> Result<(bool, bool)> {
         let mut fds = vec![
             PollFd::new(self.signals.as_fd(), PollFlags::POLLIN),
@@ -159,12 +160,12 @@ impl Init {
 
     fn accept(&mut self) {
         if let Ok((socket, _)) = self.listener.accept() {
-            // The daemon is root; whoever else reaches the socket is not it.
+            // Only root can be the daemon.
             if !Caller::of(&socket).is_ok_and(Caller::is_root) {
                 return;
             }
             self.daemon = Some(Connection::new(socket));
-            // Numbers of an earlier connection mean nothing to this one.
+            // The request IDs of an earlier connection mean nothing on this one.
             self.pending.iter_mut().for_each(|(number, _)| *number = 0);
             self.taken.clear();
             for news in std::mem::take(&mut self.untold) {
@@ -189,7 +190,7 @@ impl Init {
         }
     }
 
-    /// Does what is asked; the answer, if it is there at once.
+    /// Executes a request, and returns the reply unless it is deferred.
     fn act(&mut self, frame: &Frame<Numbered<InitRequest>>) -> Option<InitReply> {
         match &frame.value.what {
             InitRequest::Spawn(spec) => match spawn::begin(spec, &frame.fds) {
@@ -226,7 +227,7 @@ impl Init {
         }
     }
 
-    /// Answers for commands whose exec has worked or failed.
+    /// Replies to the requests whose exec has succeeded or failed.
     fn tell_spawned(&mut self) {
         let is_known = |(_, pending): &(u64, Pending)| {
             let mut fds = [PollFd::new(pending.report(), PollFlags::POLLIN)];
@@ -248,7 +249,7 @@ impl Init {
         }
     }
 
-    /// Forks a helper; no answer yet if its PID is only just becoming free.
+    /// Forks a helper. The reply is deferred if its PID is about to become free.
     fn restore(&mut self, number: u64, wanted: Wanted, until: Instant) -> Option<InitReply> {
         let Some(device) = &self.device else {
             return Some(spawn::failed(SpawnStep::Request, Errno::ENODEV));
@@ -264,7 +265,7 @@ impl Init {
         }
     }
 
-    /// Tries those again whose PID may be free now.
+    /// Retries the helpers that are waiting for their PIDs.
     fn restore_taken(&mut self) {
         for (number, wanted, until) in std::mem::take(&mut self.taken) {
             if let Some(reply) = self.restore(number, wanted, until) {
@@ -273,7 +274,7 @@ impl Init {
         }
     }
 
-    /// Collects children: ends of commands are told, stops of bodies go to the module.
+    /// Reaps children. Exits of commands go to the daemon, and stops of bodies to the module.
     fn reap(&mut self) {
         let flags = WaitPidFlag::WNOHANG | WaitPidFlag::WUNTRACED | WaitPidFlag::WCONTINUED;
         loop {
@@ -283,7 +284,7 @@ impl Init {
             };
             match status {
                 Child::Ended(status) => {
-                    // The word of its start goes before that of its end.
+                    // Report the start of a command before its exit.
                     let is_it = |(_, pending): &(u64, Pending)| pending.child == pid;
                     if let Some(i) = self.pending.iter().position(is_it) {
                         let (number, pending) = self.pending.remove(i);
@@ -311,13 +312,13 @@ impl Init {
 
     fn body_state(&self, pid: i32, state: Stop) {
         if let Some(device) = &self.device {
-            // ESRCH: a child that is no body, whose parent is not away either.
+            // This fails with `ESRCH` if the child is not a body, and so has no surrogate.
             let _ = device.body_state(self.job, pid, state);
         }
     }
 
     fn tell_count(&mut self) {
-        // To nobody but us: no process of the namespace is left.
+        // `ESRCH` means that the init is the only process left in the namespace.
         let empty = kill(Pid::from_raw(-1), None) == Err(Errno::ESRCH);
         if empty != self.empty {
             self.empty = empty;

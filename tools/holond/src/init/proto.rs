@@ -21,9 +21,9 @@ pub(crate) struct InitConfig {
     pub(crate) socket: PathBuf,
     /// Which files the job sees here.
     pub(crate) view: View,
-    /// By how much the home's clocks are ahead; none at home.
+    /// The offsets of the home's clocks from this node's. `None` on the home.
     pub(crate) lead: Option<crate::host::clock::Clocks>,
-    /// Numbers of this slot about which the job has tasks on other nodes.
+    /// PIDs from this slot's range that the job uses on other nodes, one for each block.
     pub(crate) strays: Vec<u32>,
 }
 
@@ -41,7 +41,7 @@ pub(crate) enum View {
 /// A request or reply with its request ID.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Numbered<T> {
-    /// The request's number, from 1 on; 0: unasked, or the one who asked is gone.
+    /// The request's ID, starting at 1. It is 0 for a notification, or if the requester is gone.
     pub(crate) number: u64,
     /// The request or reply.
     pub(crate) what: T,
@@ -53,7 +53,7 @@ pub(crate) struct Numbered<T> {
 pub(crate) enum InitRequest {
     /// Starts a command; the frame has its stdin, stdout and stderr.
     Spawn(Box<SpawnSpec>),
-    /// Which commands that `Spawn` started run?
+    /// Lists the running commands that `Spawn` has started.
     Commands,
     /// Forks a restore helper with this PID for this image.
     Restore {
@@ -94,7 +94,7 @@ pub(crate) struct Proxied {
 /// A command to start, with the credentials to run it under.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct SpawnSpec {
-    /// The command and its surroundings.
+    /// The command with its environment and other settings.
     pub(crate) run: RunSpec,
     /// User.
     pub(crate) uid: u32,
@@ -102,7 +102,7 @@ pub(crate) struct SpawnSpec {
     pub(crate) gid: u32,
     /// Supplementary groups.
     pub(crate) groups: Vec<u32>,
-    /// What it can't have.
+    /// The privileges that it must not have.
     #[serde(default)]
     pub(crate) denied: Denied,
 }
@@ -111,24 +111,24 @@ pub(crate) struct SpawnSpec {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "say", rename_all = "kebab-case")]
 pub(crate) enum InitReply {
-    /// To a request: done; the PID inside the job where one was made.
+    /// The request has succeeded.
     Done {
-        /// PID or 0.
+        /// The PID in the job of the process that was created, or 0.
         pid: i32,
     },
-    /// To a request: failed.
+    /// The request has failed.
     Failed {
         /// At which step.
         step: SpawnStep,
         /// With which errno.
         errno: i32,
     },
-    /// To `Commands`.
+    /// The reply to `Commands`.
     Commands {
         /// Their PIDs.
         pids: Vec<i32>,
     },
-    /// Unasked: a command that `Spawn` started ended.
+    /// Notification: a command that `Spawn` started has exited.
     Exited {
         /// Its PID.
         pid: i32,
@@ -142,7 +142,7 @@ pub(crate) enum InitReply {
         /// Signal number.
         signal: i32,
     },
-    /// Unasked: the last process of the job here is gone, or the first one came.
+    /// Notification: the job's last process on this node has gone, or its first has appeared.
     Count {
         /// Whether there are processes other than the init.
         empty: bool,
@@ -169,7 +169,7 @@ pub(crate) enum SpawnStep {
     Exec,
     /// A signal could not be sent.
     Signal,
-    /// The request made no sense.
+    /// The request was invalid.
     Request,
 }
 
@@ -189,7 +189,7 @@ impl SpawnStep {
         }
     }
 
-    /// All, at their numbers on the pipe between child and init.
+    /// All steps, indexed by their numbers on the pipe between the child and the init.
     pub(crate) const ALL: [Self; 9] = [
         Self::Fork,
         Self::Terminal,

@@ -13,13 +13,13 @@ use std::io::{Read, Write};
 use std::os::unix::net::UnixListener;
 use std::process::exit;
 
-/// Said on stdout by pid 1 when it serves requests, after a line with its PID outside.
+/// The line that PID 1 prints when it serves requests. It follows the line with its host PID.
 pub(crate) const READY: &str = "ready";
 
-/// Runs the job init; ends with the job.
+/// Runs the job's init until the job ends.
 ///
-/// Stdout is a pipe to the daemon: first the PID (of the daemon's namespace) of pid 1, then `ready`
-/// or what went wrong.
+/// Stdout is a pipe to the daemon. It carries the host PID of the init, and then either `ready` or
+/// an error message.
 pub fn run(config: &str) -> Result<()> {
     let config: InitConfig =
         serde_json::from_str(config).context("invalid job-init configuration")?;
@@ -31,7 +31,7 @@ pub fn run(config: &str) -> Result<()> {
         | CloneFlags::CLONE_NEWIPC
         | CloneFlags::CLONE_NEWUTS
         | CloneFlags::CLONE_NEWPID;
-    // Bound here, outside of the view, so that the daemon finds it under its own name.
+    // Bind before the root changes, so that the socket is at the path that the daemon uses.
     let listener = UnixListener::bind(&config.socket).context("cannot create the init's socket")?;
     unshare(flags).context("cannot create the job's namespaces")?;
     config.lead.map_or(Ok(()), crate::host::clock::Clocks::give_to_children)?;
@@ -61,7 +61,7 @@ pub fn run(config: &str) -> Result<()> {
 
 fn pid_one(config: &InitConfig, listener: UnixListener, first_pid: u32) -> Result<()> {
     nix::unistd::sethostname(&config.hostname).context("sethostname")?;
-    // Signals are read from a descriptor; of others a pid 1 gets none from inside.
+    // These are read from a signalfd. A PID 1 gets no other signals from inside its namespace.
     let mut wanted = SigSet::empty();
     wanted.add(Signal::SIGCHLD);
     wanted.add(Signal::SIGTERM);
@@ -74,7 +74,7 @@ fn pid_one(config: &InitConfig, listener: UnixListener, first_pid: u32) -> Resul
     let mut told = std::io::stdout();
     writeln!(told, "{READY}")?;
     told.flush()?;
-    // The pipe is done with: its end tells the daemon's reader so.
+    // Close the pipe, so that the daemon reads end of file.
     let null = std::fs::OpenOptions::new().read(true).write(true).open("/dev/null")?;
     for fd in 0..2 {
         sys::place_fd(std::os::fd::AsFd::as_fd(&null), fd)?;

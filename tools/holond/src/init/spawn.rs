@@ -13,7 +13,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 type Failed = (SpawnStep, Errno);
 
-/// Length of the child's word: step and errno.
+/// The length of the child's error report: the step and the errno.
 const MESSAGE_LEN: usize = 5;
 
 /// A forked command whose exec has not succeeded or failed yet.
@@ -45,15 +45,15 @@ pub(super) fn begin(spec: &SpawnSpec, streams: &[OwnedFd]) -> Result<Pending, In
 }
 
 impl Pending {
-    /// Readable when the outcome is there.
+    /// The descriptor that becomes readable when the exec has succeeded or failed.
     pub(super) fn report(&self) -> BorrowedFd<'_> {
         self.report.as_fd()
     }
 
-    /// What came of it; waits for it.
+    /// Waits for the result of the exec.
     pub(super) fn finish(mut self) -> InitReply {
         let mut message = [0; MESSAGE_LEN];
-        // The pipe closes by itself at the exec: nothing to read means that it worked.
+        // The exec closes the pipe, so end of file means success.
         match self.report.read_exact(&mut message) {
             Err(_) => InitReply::Done { pid: self.child },
             Ok(()) => outcome(message),
@@ -83,7 +83,7 @@ fn become_command(
 ) -> Result<std::convert::Infallible, Failed> {
     let at = |step| move |errno| (step, errno);
     setsid().map_err(at(SpawnStep::Terminal))?;
-    // Copies above 2 first: a stream may itself have come as number 0, 1 or 2.
+    // Duplicate the streams above 2 first, because one may have arrived as descriptor 0, 1 or 2.
     let mut copies = Vec::new();
     for stream in streams.iter().take(3) {
         let copy = nix::fcntl::fcntl(stream, nix::fcntl::FcntlArg::F_DUPFD_CLOEXEC(10))
@@ -100,7 +100,7 @@ fn become_command(
     for limit in &spec.run.limits {
         sys::set_limit(limit.resource, limit.soft, limit.hard).map_err(at(SpawnStep::Limits))?;
     }
-    // Ours is the daemon's, which is spared. No job is worth more than another service.
+    // The inherited score is the daemon's, whose protection a job must not get.
     std::fs::write("/proc/self/oom_score_adj", "0")
         .map_err(|_| (SpawnStep::Limits, Errno::EACCES))?;
     umask(Mode::from_bits_truncate(spec.run.umask));
@@ -141,7 +141,7 @@ fn exec(argv: &[Arg], env: &[Arg]) -> Result<std::convert::Infallible, Errno> {
         let Err(errno) = nix::unistd::execve(&full, &args, &env);
         match errno {
             Errno::ENOENT | Errno::ENOTDIR => {}
-            // Somebody may have an executable one of that name later in the path.
+            // A later directory in the path may have an executable file of that name.
             Errno::EACCES => verdict = errno,
             _ => return Err(errno),
         }

@@ -24,7 +24,7 @@ const NONE: Option<&str> = None;
 
 /// Builds the view in the caller's own mount namespace.
 pub(super) fn build(config: &InitConfig, device: Option<&Device>) -> Result<()> {
-    // What the host mounts later is seen; what the job mounts is not.
+    // Later mounts of the host propagate into the job, but the job's mounts do not propagate out.
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)
         .context("cannot make the job's mounts slaves of the host's")?;
     let (root, job) = (Path::new(STAGE), config.instance.job);
@@ -47,7 +47,7 @@ fn proc_at(path: &Path) -> Result<()> {
 }
 
 fn by_tree(root: &Path, home: u32, job: u32) -> Result<()> {
-    // Rights are given at home alone.
+    // Set-ID programs gain their privileges only at home.
     let flags = MsFlags::MS_NOSUID;
     mount(Some(format!("{home}:{job}").as_str()), root, Some(TREE_TYPE), flags, NONE)
         .context("cannot mount the home's files (holonfs)")?;

@@ -14,7 +14,7 @@ use holon_api::rows::EventRow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long the other nodes may take to say what they know, at timescale 1.
+/// How long to wait for the other nodes' job records, at timescale 1.
 const HEARING_TIME: Duration = Duration::from_secs(5);
 const HEARING_PAUSE: Duration = Duration::from_millis(100);
 
@@ -24,7 +24,7 @@ pub(crate) fn run(jobs: &Arc<Jobs>) {
         match jobs.cluster.job(instance.job) {
             Some(record) if !record.state.is_over() => adopt_one(jobs, instance, &record),
             Some(_) => end::forget_logged(jobs, instance.job, instance.restarts),
-            // Nobody has said that its job is over: the other nodes may know it.
+            // The job is not known to have ended, and another node may have its record.
             None => drop(jobs.cluster.state().unclaimed.insert(instance)),
         }
     }
@@ -32,7 +32,7 @@ pub(crate) fn run(jobs: &Arc<Jobs>) {
     let gone: Vec<u32> =
         ours.iter().map(|r| r.job).filter(|job| jobs.inits.get(*job).is_none()).collect();
     for job in &gone {
-        // At once, for peers ask what goes on here before they decide who runs a job again.
+        // Do this now, because peers ask for the job's state here before they restart it.
         jobs.cluster.state().jobs.change(*job, |r| {
             r.state = r.when_lost();
             r.status = Some(holon_api::EXIT_NODE_LOST);
@@ -50,7 +50,7 @@ pub(crate) fn run(jobs: &Arc<Jobs>) {
     });
 }
 
-/// A record came: takes over the job's init if it waited for that. False if it did not.
+/// Adopts the unclaimed init of a job whose record has just arrived. Returns whether there was one.
 pub(crate) fn claim(jobs: &Arc<Jobs>, record: &JobRecord) -> bool {
     let is_it = |i: &Instance| i.job == record.job && i.restarts <= record.restarts;
     let instance = {
@@ -69,7 +69,7 @@ pub(crate) fn claim(jobs: &Arc<Jobs>, record: &JobRecord) -> bool {
     true
 }
 
-/// Takes over an init whose job goes on.
+/// Adopts the init of a job that is still running.
 fn adopt_one(jobs: &Arc<Jobs>, instance: Instance, record: &JobRecord) {
     let job = instance.job;
     let listener = jobs.clone();
@@ -77,7 +77,7 @@ fn adopt_one(jobs: &Arc<Jobs>, instance: Instance, record: &JobRecord) {
     let adopted = jobs.inits.get_or_make(job, || inits::adopt(instance, record.home, news));
     match adopted {
         Ok(init) => {
-            // EEXIST: the module has not forgotten it.
+            // This fails with `EEXIST` if the job is still registered with the module.
             if let Err(error) = start::register(jobs, &init, record) {
                 log::info!("job {instance}: {error:#}");
             }
@@ -99,7 +99,7 @@ fn adopt_one(jobs: &Arc<Jobs>, instance: Instance, record: &JobRecord) {
     }
 }
 
-/// Commands that a job's init has started and that run.
+/// The PIDs of the running commands that a job's init has started.
 fn commands(jobs: &Jobs, init: &InitHandle) -> Result<Vec<i32>> {
     match init.call(&InitRequest::Commands, &[], jobs.node.time(QUERY_TIME))? {
         InitReply::Commands { pids } => Ok(pids),
@@ -107,8 +107,8 @@ fn commands(jobs: &Jobs, init: &InitHandle) -> Result<Vec<i32>> {
     }
 }
 
-/// The earlier daemon may have heard of the end of a job's first process, and ended itself before
-/// it saw to that.
+/// Handles an exit of the job's first process that the previous daemon had received, but had not
+/// acted on.
 fn look_for_end(jobs: &Arc<Jobs>, init: &InitHandle, pid: u32) {
     let job = init.instance.job;
     match commands(jobs, init) {
@@ -116,7 +116,7 @@ fn look_for_end(jobs: &Arc<Jobs>, init: &InitHandle, pid: u32) {
         Ok(_) => {}
         Err(error) => return log::warn!("job {job}: {error:#}"),
     }
-    // What nobody has heard yet the init has told before its answer, and that was noted.
+    // The init sends any unreported exit before its reply, so it has been recorded by now.
     let noted = inits::noted_exit(init.instance, pid);
     if jobs.cluster.job(job).is_none_or(|record| record.state != JobState::Running) {
         return;
@@ -128,14 +128,14 @@ fn look_for_end(jobs: &Arc<Jobs>, init: &InitHandle, pid: u32) {
     end::main_ended(jobs, job, pid, status);
 }
 
-/// The earlier daemon ended while it started the job: its init tells how far that came.
+/// Completes or fails a job start that the previous daemon had begun, by asking the job's init.
 fn resume(jobs: &Arc<Jobs>, init: &InitHandle) {
     let job = init.instance.job;
     let runs = commands(jobs, init).unwrap_or_else(|error| {
         log::warn!("job {job}: {error:#}");
         Vec::new()
     });
-    // It may have ended already: the init has told that before its answer.
+    // The command may already have exited, which the init reports before its reply.
     let early = jobs.cluster.state().jobs.early_exit(job);
     match runs.first().map(|pid| pid.unsigned_abs()).or(early) {
         Some(pid) => drop(start::note_started(jobs, job, pid)),
@@ -147,7 +147,7 @@ fn resume(jobs: &Arc<Jobs>, init: &InitHandle) {
     }
 }
 
-/// Waits until all others have said what they know, if they are there.
+/// Waits until the records of all other nodes have arrived, or until the timeout.
 fn hear(jobs: &Arc<Jobs>) {
     let end = Instant::now() + jobs.node.time(HEARING_TIME);
     let all = jobs.node.config.nodes.len() - 1;
@@ -156,8 +156,8 @@ fn hear(jobs: &Arc<Jobs>) {
     }
 }
 
-/// Tells that our jobs that died with this node are over, unless another has taken them over
-/// meanwhile.
+/// Announces the loss of this home's jobs that have no init any more, unless another node has taken
+/// them over.
 fn give_up(jobs: &Arc<Jobs>, gone: &[u32]) {
     for job in gone {
         let Some(record) = jobs.cluster.job(*job).filter(|r| r.home == jobs.node.own()) else {

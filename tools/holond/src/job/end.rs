@@ -34,7 +34,7 @@ pub(crate) fn on_init_event(jobs: &Arc<Jobs>, init: &InitHandle, news: InitEvent
             let pid = pid.unsigned_abs();
             if jobs.cluster.state().jobs.command_ended(jobs.node.own(), job, pid, status) {
                 inits::note_exit(init.instance, pid, status);
-                // May wait for the module's word about a lost node, so not on the reader's thread.
+                // This may wait for the module to report a lost node, so use another thread.
                 let jobs = jobs.clone();
                 tasks::spawn(move || main_ended(&jobs, job, pid, status));
             }
@@ -54,7 +54,7 @@ pub(crate) fn on_init_event(jobs: &Arc<Jobs>, init: &InitHandle, news: InitEvent
     }
 }
 
-/// The job's first process ended.
+/// Handles the exit of a job's first process.
 pub(crate) fn main_ended(jobs: &Arc<Jobs>, job: u32, pid: u32, status: i32) {
     let code = status_code(status);
     let lost = code == holon_api::EXIT_NODE_LOST && failure::was_lost(jobs, job, pid);
@@ -81,7 +81,7 @@ pub(crate) fn main_ended(jobs: &Arc<Jobs>, job: u32, pid: u32, status: i32) {
     finish_if_empty(jobs, job);
 }
 
-/// Ends a job of ours whose command has ended, if no process of it is left anywhere.
+/// Ends a job of this home whose command has exited, if it has no process left on any node.
 pub(crate) fn finish_if_empty(jobs: &Arc<Jobs>, job: u32) {
     let ours = |r: &JobRecord| r.home == jobs.node.own() && r.state == JobState::Finishing;
     let is_finishing = jobs.cluster.job(job).as_ref().is_some_and(ours);
@@ -93,7 +93,7 @@ pub(crate) fn finish_if_empty(jobs: &Arc<Jobs>, job: u32) {
     let peers: Vec<u32> = jobs.cluster.state().up.iter().copied().collect();
     let request = HasProcesses { job };
     for (_, reply) in jobs.cluster.call_each(&peers, &request, QUERY_TIME) {
-        // Who does not answer is asked again at the next tick; who died has none.
+        // A node that does not reply is asked again at the next tick. A dead one has no processes.
         match reply {
             Ok(false) | Err(CallError::Down) => {}
             _ => return,
@@ -112,7 +112,7 @@ pub(crate) fn over(jobs: &Arc<Jobs>, job: u32, state: JobState, reason: Option<S
         return;
     };
     let restarts = record.restarts;
-    // Before its init goes: a daemon that is started anew takes one without for lost.
+    // Save the state before the init exits, or a restarted daemon would take the job for lost.
     store::write(&jobs.cluster);
     forget_logged(jobs, job, restarts);
     jobs.lost().retain(|(of, _)| *of != job);
@@ -127,8 +127,8 @@ pub(crate) fn over(jobs: &Arc<Jobs>, job: u32, state: JobState, reason: Option<S
     });
 }
 
-/// Notes a job's end. False if it has ended before: a start that was under way then can't say
-/// otherwise. Who hears that it is fenced may start it at once, so it is killed here before.
+/// Records the end of a job, and returns `false` if it had already ended. A fenced job is killed
+/// first, because another node may restart it as soon as it sees the new state.
 fn note_end(record: &mut JobRecord, state: JobState, kill: impl FnOnce(&JobRecord)) -> bool {
     if record.state.is_over() {
         return false;
@@ -168,7 +168,7 @@ pub(crate) fn forget(jobs: &Arc<Jobs>, job: u32, upto: u32) -> anyhow::Result<()
         }
         let is_empty = clear_away(&old, jobs.node.time(ACTION_TIME));
         if let Some(device) = jobs.node.device.as_ref().filter(|_| is_free) {
-            // ENOENT: the module has seen the init's end itself.
+            // This fails with `ENOENT` if the module has already seen the init exit.
             let _ = device.job_del(job);
         }
         anyhow::ensure!(
@@ -183,12 +183,12 @@ pub(crate) fn forget(jobs: &Arc<Jobs>, job: u32, upto: u32) -> anyhow::Result<()
 /// Kills instances without waiting for them.
 pub(crate) fn kill_all(instances: &[Instance]) {
     for instance in instances {
-        // ENOENT: it has gone by itself.
+        // This fails with `ENOENT` if the instance has already ended.
         let _ = cgroup::kill(*instance);
     }
 }
 
-/// Ends instances and removes what they leave. False if their processes don't end in time.
+/// Kills instances and removes their files. Returns whether their processes exited in time.
 pub(crate) fn clear_away(instances: &[Instance], time: Duration) -> bool {
     kill_all(instances);
     let end = Instant::now() + time;
@@ -205,7 +205,7 @@ pub(crate) fn forget_logged(jobs: &Arc<Jobs>, job: u32, upto: u32) {
     }
 }
 
-/// The init is gone: killed with its job, or by somebody.
+/// Handles the death of an init, which was killed either with its job or from outside.
 fn init_gone(jobs: &Arc<Jobs>, init: &InitHandle) {
     let (job, pid, upto) = (init.instance.job, init.pid, init.instance.restarts);
     let jobs = jobs.clone();
@@ -227,7 +227,7 @@ fn init_gone(jobs: &Arc<Jobs>, init: &InitHandle) {
         }
         let killed = SIGNAL_BASE + libc::SIGKILL;
         jobs.cluster.change_job(job, |r| r.status = r.status.or(Some(killed)));
-        // First: a client may take its time to read what is left.
+        // End the job first, because a client may be slow to read the remaining output.
         over(&jobs, job, JobState::Ended, Some("its init was killed".into()));
         if let Some(session) = jobs.sessions.of_job(job) {
             session.finish(
@@ -239,7 +239,7 @@ fn init_gone(jobs: &Arc<Jobs>, init: &InitHandle) {
     });
 }
 
-/// Sends a signal to a job's processes here; whether there are any.
+/// Signals a job's processes on this node, and returns whether there were any.
 pub(crate) fn signal(jobs: &Jobs, job: u32, signal: i32) -> anyhow::Result<bool> {
     use crate::init::proto::{InitReply, InitRequest};
     let Some(init) = jobs.inits.get(job) else {
@@ -254,7 +254,7 @@ pub(crate) fn signal(jobs: &Jobs, job: u32, signal: i32) -> anyhow::Result<bool>
     }
 }
 
-/// A job that was killed has no process anywhere: its record ends too, lest it be run again.
+/// Marks a killed job that has no processes as ended, so that it is not restarted.
 pub(crate) fn killed(jobs: &Arc<Jobs>, job: u32) {
     let Some(mut record) = jobs.cluster.job(job) else { return };
     let status = SIGNAL_BASE + libc::SIGKILL;
@@ -268,7 +268,7 @@ pub(crate) fn killed(jobs: &Arc<Jobs>, job: u32) {
     jobs.cluster.publish(record);
 }
 
-/// The name of a process in an event.
+/// The ID of the process in an event of the module.
 pub(crate) fn process(job: u32, pid: i32) -> ProcessId {
     ProcessId { job, pid: pid.unsigned_abs() }
 }

@@ -48,7 +48,7 @@ pub(crate) fn fence_own(jobs: &Arc<Jobs>) {
     }
 }
 
-/// Ends a restartable job of ours here, so that others may start it again.
+/// Ends a restartable job of this home, so that another node may restart it.
 pub(crate) fn fence(jobs: &Arc<Jobs>, job: u32, reason: &str) {
     end::over(jobs, job, JobState::Fenced, Some(reason.into()));
     if let Some(session) = jobs.sessions.of_job(job) {
@@ -78,7 +78,7 @@ pub(crate) fn restart_here(jobs: &Arc<Jobs>, job: u32) -> bool {
         return false;
     };
     jobs.cluster.broadcast(UpdateJobs { records: vec![record.clone()] });
-    // A node that was merely cut off may still run it. It notices that as we do, and ends it.
+    // A node that is only cut off may still run the command. Give it time to notice and kill it.
     std::thread::sleep(jobs.node.time(FENCE_TIME));
     if !jobs.cluster.has_quorum() {
         log::warn!("no quorum: job {job} is not restarted");
@@ -131,7 +131,7 @@ pub(crate) fn taken_over(jobs: &Arc<Jobs>, mut record: JobRecord) -> Result<(), 
     spec.terminal = None;
     let result = start::start_record(jobs, &record, spec, None, Vec::new());
     if let Err(error) = &result {
-        // A node that goes down starts nothing: another can.
+        // A node that is shutting down cannot start the job, but another one can.
         let state = if systemd::shutdown_is_near() { JobState::Fenced } else { JobState::Lost };
         end::over(jobs, job, state, Some(error.to_string()));
     }

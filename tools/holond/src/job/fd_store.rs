@@ -13,10 +13,10 @@ fn name(job: u32) -> String {
     format!("{PREFIX}{job}")
 }
 
-/// Has a job's terminal kept.
+/// Stores a job's terminal.
 pub(crate) fn keep(job: u32, terminal: BorrowedFd<'_>) {
     let name = name(job);
-    // Else systemd drops a terminal whose programs have ended, with what nobody has read yet.
+    // Without `FDPOLL=0`, systemd would drop a terminal that has hung up, with its unread output.
     let state = [NotifyState::FdStore, NotifyState::FdName(&name), NotifyState::Custom("FDPOLL=0")];
     if let Err(error) = sd_notify::notify_with_fds(&state, &[terminal]) {
         log::warn!(
@@ -26,7 +26,7 @@ pub(crate) fn keep(job: u32, terminal: BorrowedFd<'_>) {
     }
 }
 
-/// No longer.
+/// Removes a job's terminal from the store.
 pub(crate) fn forget(job: u32) {
     let name = name(job);
     let state = [NotifyState::FdStoreRemove, NotifyState::FdName(&name)];
@@ -35,7 +35,7 @@ pub(crate) fn forget(job: u32) {
     }
 }
 
-/// What was kept for this daemon: jobs and their terminals. To be called once.
+/// Takes the terminals that systemd has passed to this daemon, with their jobs. Call it only once.
 pub(crate) fn take() -> Vec<(u32, OwnedFd)> {
     let kept = match sd_notify::listen_fds_with_names() {
         Ok(kept) => kept,

@@ -19,9 +19,9 @@ use std::sync::mpsc::{sync_channel, RecvTimeoutError, SyncSender};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Between two tries to reach an init whose connection broke.
+/// The pause between attempts to reconnect to an init.
 const RETRY_MS: u16 = 100;
-/// An init takes a request at once, or hangs.
+/// The timeout for sending a request. An init that does not read it at once is hung.
 const SEND_TIME: Duration = Duration::from_secs(10);
 
 /// A connection to the init of one job on this node.
@@ -45,11 +45,11 @@ pub(crate) struct InitHandle {
 /// A notification from an init.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum InitEvent {
-    /// A started command ended: PID inside, wait status.
+    /// A command has exited: its PID in the job, and its wait status.
     Exited(i32, i32),
-    /// A proxy has received a signal: PID inside, signal number.
+    /// A proxy has received a signal: its PID in the job, and the signal number.
     Signalled(i32, i32),
-    /// No process but the init is left, or the first one came.
+    /// The job has gained its first process on this node besides the init, or has lost its last.
     Count,
     /// The init itself is gone, and with it all processes of the job here.
     Gone,
@@ -92,7 +92,7 @@ impl InitHandle {
         let connection = self.connection().clone();
         if let Err(error) = connection.send_with(&Numbered { number, what: request }, &[], fds) {
             self.waiting().remove(&number);
-            // Half of a request may be sent: the rest of it must not be the next one's.
+            // Part of the request may have been sent, so the stream cannot be used for another one.
             let _ = connection.socket().shutdown(std::net::Shutdown::Both);
             return Err(error).context("cannot send a request to the job's init");
         }
@@ -117,7 +117,7 @@ impl InitHandle {
             while let Ok(Some(frame)) = connection.receive::<Numbered<InitReply>>() {
                 self.take(frame.value, news);
             }
-            // Nobody will answer them: whoever waits is told so.
+            // These requests will get no reply. Dropping their channels wakes the callers.
             self.waiting().clear();
             match self.reconnect() {
                 Some(fresh) => *self.connection() = fresh,
@@ -137,7 +137,7 @@ impl InitHandle {
             reply @ (InitReply::Done { .. }
             | InitReply::Failed { .. }
             | InitReply::Commands { .. }) => {
-                // Nobody: it came too late.
+                // There is no waiter if the reply has come too late.
                 if let Some(asker) = self.waiting().remove(&said.number) {
                     let _ = asker.try_send(reply);
                 }
@@ -145,7 +145,7 @@ impl InitHandle {
         }
     }
 
-    /// A new connection; none if the init is gone.
+    /// Connects again, or returns `None` if the init is gone.
     fn reconnect(&self) -> Option<Arc<Connection>> {
         loop {
             let mut fds = [PollFd::new(self.process.as_fd(), PollFlags::POLLIN)];
@@ -154,7 +154,7 @@ impl InitHandle {
             }
             match UnixStream::connect(&self.socket) {
                 Ok(stream) => return Some(connection(stream)),
-                // It has closed its socket: it is on its way out, with all that it had.
+                // It has closed its socket, so it is exiting, and its processes with it.
                 Err(error) if error.kind() == ErrorKind::ConnectionRefused => return None,
                 Err(error) if error.kind() == ErrorKind::NotFound => return None,
                 Err(error) => log::warn!("cannot reconnect to {}: {error}", self.socket.display()),
@@ -172,7 +172,7 @@ impl InitHandle {
 }
 
 fn connection(stream: UnixStream) -> Arc<Connection> {
-    // Fails for a time of zero only.
+    // This fails only for a timeout of zero.
     let _ = stream.set_write_timeout(Some(SEND_TIME));
     Arc::new(Connection::new(stream))
 }

@@ -35,14 +35,15 @@ fn exit_path(instance: Instance) -> PathBuf {
     PathBuf::from(DIR).join(format!("{instance}.exit"))
 }
 
-/// Notes how a job's first process ended, for the next daemon: the init tells it once.
+/// Saves the exit status of a job's first process for the next daemon, because the init reports it
+/// only once.
 pub(crate) fn note_exit(instance: Instance, pid: u32, status: i32) {
     if let Err(error) = fs::write(exit_path(instance), format!("{pid} {status}")) {
         log::warn!("cannot record the exit status of job {instance}: {error}");
     }
 }
 
-/// How it ended, as an earlier daemon noted it.
+/// The exit status that [`note_exit`] has saved.
 pub(crate) fn noted_exit(instance: Instance, pid: u32) -> Option<i32> {
     let text = fs::read_to_string(exit_path(instance)).ok()?;
     let (of, status) = text.split_once(' ')?;
@@ -57,12 +58,12 @@ pub(crate) struct Slot {
 }
 
 impl Slot {
-    /// The init that is here.
+    /// The current init.
     pub(crate) fn get(&self) -> Option<Arc<InitHandle>> {
         self.init.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// What is here from now on. For whose turn it is.
+    /// Replaces the init. The caller must be inside [`Inits::with`].
     pub(crate) fn set(&self, init: Option<Arc<InitHandle>>) {
         *self.init.lock().unwrap_or_else(PoisonError::into_inner) = init;
     }
@@ -75,13 +76,13 @@ pub(crate) struct Inits {
 }
 
 impl Inits {
-    /// The job's init, if it has one here. Waits for nobody's turn: to make one may take as long as
-    /// the mount of a home that has died.
+    /// The job's init on this node. This does not wait for one that is being created, which can
+    /// block in the mount of a home that has died.
     pub(crate) fn get(&self, job: u32) -> Option<Arc<InitHandle>> {
         self.slots.lock().unwrap_or_else(PoisonError::into_inner).get(&job)?.get()
     }
 
-    /// The job's init; `make` makes it if there is none.
+    /// Returns the job's init, and calls `make` to create it if there is none.
     pub(crate) fn get_or_make(
         &self,
         job: u32,
@@ -97,7 +98,7 @@ impl Inits {
         })
     }
 
-    /// Does something with the job's init while nobody can make or end one.
+    /// Calls `act` while no other thread can create or remove the job's init.
     pub(crate) fn with<T>(&self, job: u32, act: impl FnOnce(&Slot) -> T) -> T {
         let slot = {
             let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
@@ -107,7 +108,7 @@ impl Inits {
         let result = act(&slot);
         drop(turn);
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
-        // The table's and ours: nobody waits for a turn, and nobody can come but through the table.
+        // Only the table and we hold references, and a new one would need the table's lock.
         if Arc::strong_count(&slot) == 2 && slot.get().is_none() {
             slots.remove(&job);
         }
@@ -126,7 +127,7 @@ impl Inits {
     }
 }
 
-/// Makes the init of a job of this user. `news` is called from a thread of its own.
+/// Creates the init of a job of the user `uid`. `news` is called on a separate thread.
 pub(crate) fn make(
     config: &InitConfig,
     uid: u32,
@@ -206,7 +207,7 @@ fn launch(config: &InitConfig, uid: u32, end: Instant) -> Result<Vec<String>> {
     Ok(lines)
 }
 
-/// The first lines that come out of a pipe, if they come in time.
+/// Reads `count` lines from a pipe, or as many as arrive in time.
 fn lines_within(mut pipe: impl Read + AsFd, count: usize, time: Duration) -> Vec<String> {
     let end = Instant::now() + time;
     let mut text = Vec::new();
@@ -265,12 +266,12 @@ pub(crate) fn adopt(
     connect(instance, home, pid, news)
 }
 
-/// Removes what the init's going leaves in the file system.
+/// Removes the files and the cgroup of an init that has exited.
 pub(crate) fn forget_files(instance: Instance) {
     let _ = fs::remove_file(socket_path(instance));
     let _ = fs::remove_file(pid_path(instance));
     let _ = fs::remove_file(exit_path(instance));
-    // Fails while a process is still on its way out: `end` tries again.
+    // This fails while a process is still exiting, and `end` tries again later.
     let _ = cgroup::remove(instance);
 }
 

@@ -11,7 +11,7 @@ use nix::errno::Errno;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// What the commands in one answer may take up: a part of what a message can have.
+/// The size limit for all command lines in one reply, which is well below that of a message.
 pub(crate) const COMMANDS_LEN_MAX: usize = 2 << 20;
 
 /// The job processes that run on this node. A process from another node that the module has no
@@ -37,21 +37,21 @@ pub(crate) fn numbered_rows(jobs: &Jobs) -> HashMap<u32, ProcessRow> {
 
 /// A snapshot of this node's job processes.
 struct Seen {
-    /// By their numbers here.
+    /// The processes by host PID.
     rows: HashMap<u32, ProcessRow>,
     /// The number of processes whose status could not be read.
     unread: u32,
-    /// What the module knows.
+    /// The module's records of processes.
     known: nix::Result<Vec<ProcInfo>>,
 }
 
 fn look(jobs: &Jobs) -> Seen {
-    // By their cgroups: those of a job that this daemon has no record of run as well.
+    // Search by cgroup, which also finds the jobs that this daemon has no record of.
     let (found, unread) = ps::find(&cgroup::instances());
     let swapped =
         jobs.node.device.as_ref().and_then(|d| d.memory_of(None).ok()).unwrap_or_default();
     let known = match jobs.node.device.as_ref().map(|device| device.processes()) {
-        // A module that moves none.
+        // There is no module, or it does not support migration.
         None | Some(Err(Errno::ENOTTY)) => Ok(Vec::new()),
         Some(known) => known,
     };

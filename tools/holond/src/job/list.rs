@@ -10,7 +10,7 @@ use holon_api::ProcessState;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// What the commands of one list may take up: a client takes 16 MiB in all.
+/// The size limit for all command lines in one list. A client accepts messages of up to 16 MiB.
 const COMMANDS_LEN_MAX: usize = 4 << 20;
 
 /// All processes of all jobs.
@@ -28,15 +28,14 @@ pub(crate) fn processes(jobs: &Arc<Jobs>) -> List<ProcessRow> {
     list
 }
 
-/// One row for each process. In the moment of a commit both nodes may show it: the source as moving
-/// still, the target as what it is.
+/// Keeps one row for each process. During a commit, both the source and the target may list it.
 fn merge(mut rows: Vec<ProcessRow>) -> Vec<ProcessRow> {
     rows.sort_by_key(|row| (row.id, row.state == ProcessState::Moving));
     rows.dedup_by_key(|row| row.id);
     rows
 }
 
-/// Jobs.
+/// The jobs of the cluster.
 pub(crate) fn jobs(jobs: &Arc<Jobs>, all: bool) -> List<JobRow> {
     let processes = processes(jobs);
     let mut counts: HashMap<u32, u32> = HashMap::new();

@@ -18,31 +18,31 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-/// Longest log.
+/// The size limit of one log.
 const LOG_LEN_MAX: u64 = 16 << 20;
-/// What all logs of one user may take up; his running jobs share it.
+/// The size limit for all logs of one user, which that user's running jobs share.
 const USER_LEN_MAX: u64 = 256 << 20;
-/// Of a user with many jobs each log may still have this.
+/// The smallest limit for a log, however many jobs its user has.
 const LOG_LEN_LEAST: u64 = 256 << 10;
-/// A file takes up this much at least.
+/// The least space that a file is assumed to occupy.
 const BLOCK_LEN: u64 = 4096;
-/// What the kernel counts a file's blocks in.
+/// The unit of `st_blocks`.
 const BLOCKS_UNIT: u64 = 512;
 /// The first line of a log whose start was discarded.
 const NOTICE: &[u8] = b"[holon: this log reached its size limit; earlier output was discarded]\n";
-/// Leaves a hole.
+/// The flags with which `fallocate` punches a hole.
 const PUNCH: FallocateFlags =
     FallocateFlags::FALLOC_FL_PUNCH_HOLE.union(FallocateFlags::FALLOC_FL_KEEP_SIZE);
 
-/// Cuts the logs of this node's jobs that have grown too long. Called each second; what was written
-/// in the last one of a job is cut after its end.
+/// Trims the logs of this home's jobs that have grown too long. Called once a second. It includes
+/// ended jobs, whose last output may have exceeded the limit.
 pub(crate) fn cut(jobs: &Arc<Jobs>) {
     let ours: Vec<(u32, u32, bool)> = {
         let state = jobs.cluster.state();
         let ours = state.jobs.all().filter(|r| r.home == jobs.node.own());
         ours.map(|r| (r.job, r.account.uid, !r.state.is_over())).collect()
     };
-    // Asked for a log that is too long alone.
+    // This is needed only if a log is too long.
     let away = LazyCell::new(|| jobs_with_processes_elsewhere(jobs));
     let running = |of: u32| ours.iter().filter(|(_, uid, runs)| *runs && *uid == of).count();
     let mut shares: HashMap<u32, u64> = HashMap::new();
@@ -99,8 +99,9 @@ fn cut_one(path: &Path, len_max: u64, is_away: impl FnOnce() -> bool) -> io::Res
     if len <= len_max {
         return Ok(false);
     }
-    // Its owner, or a node that reads it, may have a lease on it: that is asked back, and the next
-    // look finds it free. Nobody waits for it, for this is the thread that sees to all jobs.
+    // The owner, or a node that caches the log, may hold a lease on it. A non-blocking open starts
+    // to break the lease, and the next call finds it gone. This thread serves all jobs, so it must
+    // not wait.
     let mut options = OpenOptions::new();
     let file = match options.read(true).append(true).custom_flags(libc::O_NONBLOCK).open(path) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
@@ -126,13 +127,13 @@ fn cut_one(path: &Path, len_max: u64, is_away: impl FnOnce() -> bool) -> io::Res
     Ok(true)
 }
 
-/// Takes out the beginning, whatever is being written at the end.
+/// Discards the first `len` bytes, which is safe while the file is being appended to.
 fn take_out(file: &File, len: u64, how: FallocateFlags) -> nix::Result<()> {
     let len = i64::try_from(len).map_err(|_| nix::errno::Errno::EFBIG)?;
     fallocate(file, how, 0, len)
 }
 
-/// Writes the end anew. What is written in this moment may come before it.
+/// Rewrites the file with only its last `len` bytes. A concurrent write may end up before them.
 fn keep_end(mut file: &File, len: u64) -> io::Result<()> {
     let mut end = Vec::new();
     let at = file.metadata()?.len().saturating_sub(len);
@@ -142,7 +143,7 @@ fn keep_end(mut file: &File, len: u64) -> io::Result<()> {
     file.write_all(&end)
 }
 
-/// A log of a job that is over.
+/// The log of a job that has ended.
 #[derive(Debug)]
 struct Old {
     path: PathBuf,
@@ -151,7 +152,7 @@ struct Old {
     written: SystemTime,
 }
 
-/// Removes the oldest logs of users whose logs take up too much. Called now and then.
+/// Removes the oldest logs of users who exceed their limit. Called periodically.
 pub(crate) fn remove_old(jobs: &Jobs) {
     let alive: BTreeSet<PathBuf> = jobs
         .cluster
@@ -181,7 +182,7 @@ fn is_log(path: &Path) -> bool {
     job.is_some_and(|job| job.parse::<u32>().is_ok())
 }
 
-/// Each user's oldest logs, without which the others take up no more than `len_max`.
+/// The oldest logs that must be removed to bring each user's total down to `len_max`.
 fn too_much(mut logs: Vec<Old>, len_max: u64) -> Vec<Old> {
     logs.sort_by_key(|log| std::cmp::Reverse(log.written));
     let mut sums: HashMap<u32, u64> = HashMap::new();

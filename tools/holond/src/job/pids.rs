@@ -14,14 +14,15 @@ use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A part of the 2 s in which a placed program wants its place.
+/// The timeout of the query. It must fit into the 2 s that a placed exec waits for its target.
 const ASK_TIME: Duration = Duration::from_millis(500);
-/// One number stands for so many: the init gets all of them in one argument.
+/// Only one PID is reported for each block of this size, because the init gets them all in one
+/// argument.
 const BLOCK: u32 = 64;
 
-/// Asks all peers at once. A node can't know whether the job ran on it before its last boot.
+/// Asks all peers at once. A node cannot know whether the job ran on it before its last boot.
 pub(super) fn ask(jobs: &Arc<Jobs>, record: &JobRecord) -> Vec<u32> {
-    // A run does not outlive the init at its home.
+    // A run ends with the init on its home, so a new init there has no earlier PIDs to avoid.
     if record.home == jobs.node.own() || record.state == JobState::Starting {
         return Vec::new();
     }
@@ -41,7 +42,7 @@ pub(super) fn ask(jobs: &Arc<Jobs>, record: &JobRecord) -> Vec<u32> {
     thinned(all, slot)
 }
 
-/// Those of a slot's range that the job's threads, groups and sessions have here.
+/// The IDs from a slot's range that the job's threads, groups and sessions use on this node.
 pub(crate) fn here(jobs: &Jobs, instance: Instance, slot: u32) -> Vec<u32> {
     if slot >= SLOTS_MAX || jobs.inits.get(instance.job).is_none() {
         return Vec::new();

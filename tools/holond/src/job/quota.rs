@@ -3,23 +3,23 @@
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::users::Account;
 
-/// Jobs at once, of all users: the module has room for so many.
+/// The most concurrent jobs of all users, which is the module's limit.
 const JOBS_MAX: usize = 4096;
-/// Of these, what stays free for root.
+/// The number of these that is reserved for root.
 const FOR_ROOT: usize = 256;
-/// Of one user.
+/// The most concurrent jobs of one user.
 const PER_USER_MAX: usize = 1000;
-/// Commands and environments of a user's restartable jobs, in bytes.
+/// The size limit for the arguments and environments of all restartable jobs of one user.
 const SPECS_LEN_MAX: usize = 16 << 20;
 
-/// Why a user may not have this job besides `all`; none if it may.
+/// Why a user may not start the job `new` in addition to `all`, if a limit forbids it.
 pub(super) fn problem<'a>(
     all: impl Iterator<Item = &'a JobRecord>,
     account: &Account,
     new: &JobRecord,
 ) -> Option<String> {
     let (mut jobs, mut own, mut specs) = (0, 0, new.spec_len());
-    // What is fenced is about to run again.
+    // A fenced job counts, because it is about to be restarted.
     let counts = |r: &&JobRecord| !r.state.is_over() || r.state == JobState::Fenced;
     for record in all.filter(counts) {
         jobs += 1;

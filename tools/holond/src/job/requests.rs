@@ -101,7 +101,7 @@ request!(CountRemaining => Left);
 pub(crate) struct RemoveIdleInits;
 request!(RemoveIdleInits => ());
 
-/// Adds the handlers of this folder.
+/// Registers the request handlers of this module.
 pub(crate) fn register(jobs: &Arc<Jobs>) {
     let handlers = &jobs.cluster.handlers;
     handlers.add(jobs, |jobs, Prepare { job }, envelope| {

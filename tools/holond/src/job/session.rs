@@ -27,9 +27,10 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 const CHUNK_LEN: usize = 32 << 10;
-/// Pieces of input on their way to the command: one, and the terminal's end of file.
+/// The capacity of the input queue. It needs room for one chunk and the terminal's end of file.
 const PIECES_MAX: usize = 4;
-/// A peer that is up takes a piece as slowly as the client reads; its death ends the wait.
+/// The timeout for delivering a chunk, which takes as long as the client takes to read it. The loss
+/// of the peer ends the wait sooner.
 const PIECE_TIME: Duration = Duration::from_secs(24 * 3600);
 
 /// The receiver of a session's output.
@@ -66,7 +67,7 @@ pub(crate) struct Sessions {
     next: AtomicU64,
     homes: Mutex<HashMap<u64, Arc<Session>>>,
     remotes: Mutex<HashMap<u64, Remote>>,
-    /// Terminals of jobs here whose client is away since this daemon was started.
+    /// The terminals of local jobs whose clients have not reconnected since the daemon started.
     left: Mutex<HashMap<u32, OwnedFd>>,
 }
 
@@ -81,10 +82,10 @@ pub(crate) struct Remote {
     pub(crate) connection: Arc<Connection>,
 }
 
-/// How many sessions a daemon may have in its life.
+/// The number of session IDs that one run of the daemon can use.
 const NUMBERS_MAX: u64 = 1 << 32;
 
-/// Whether it was the daemon with this life that gave a session its number.
+/// Whether a session ID was assigned by the run of a daemon that `life` identifies.
 fn is_of_life(life: u64, number: u64) -> bool {
     number.wrapping_sub(life) < NUMBERS_MAX
 }
@@ -105,26 +106,26 @@ impl Sessions {
         self.next.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Notes a client whose job will be elsewhere; our number for it.
+    /// Registers a client whose job has another home, and returns this node's ID of the session.
     pub(crate) fn add_remote(&self, home: u32, connection: Arc<Connection>) -> u64 {
         let id = self.number();
         self.remotes().insert(id, Remote { home, theirs: 0, connection });
         id
     }
 
-    /// The home has begun the session of a client here, and gave it this number.
+    /// Records the ID that the home has assigned to the session `id`.
     pub(crate) fn note_theirs(&self, id: u64, theirs: u64) {
         if let Some(remote) = self.remotes().get_mut(&id) {
             remote.theirs = theirs;
         }
     }
 
-    /// A client whose job is elsewhere.
+    /// Looks up a client whose job has another home.
     pub(crate) fn remote(&self, id: u64) -> Option<Remote> {
         self.remotes().get(&id).cloned()
     }
 
-    /// Forgets it.
+    /// Removes a client whose job has another home.
     pub(crate) fn remove_remote(&self, id: u64) -> Option<Remote> {
         self.remotes().remove(&id)
     }
@@ -146,22 +147,22 @@ impl Sessions {
         }
     }
 
-    /// How many clients here have their job elsewhere.
+    /// The number of local clients whose jobs have another home.
     pub(crate) fn count_remotes(&self) -> usize {
         self.remotes().len()
     }
 
-    /// A session of ours.
+    /// Looks up a session of this home.
     pub(crate) fn get(&self, id: u64) -> Option<Arc<Session>> {
         self.homes().get(&id).cloned()
     }
 
-    /// The session of a job of ours.
+    /// The session of a job of this home.
     pub(crate) fn of_job(&self, job: u32) -> Option<Arc<Session>> {
         self.homes().values().find(|session| session.job == job).cloned()
     }
 
-    /// Forgets a session of ours.
+    /// Removes a session of this home.
     pub(crate) fn remove(&self, id: u64) -> Option<Arc<Session>> {
         let session = self.homes().remove(&id)?;
         if session.terminal.is_some() {
@@ -170,17 +171,18 @@ impl Sessions {
         Some(session)
     }
 
-    /// Notes a terminal whose client may come back.
+    /// Keeps a terminal whose client may reconnect.
     pub(crate) fn leave(&self, job: u32, terminal: OwnedFd) {
         self.left().insert(job, terminal);
     }
 
-    /// Takes out a terminal whose client is away.
+    /// Takes a terminal whose client has not reconnected.
     pub(crate) fn take_left(&self, job: u32) -> Option<OwnedFd> {
         self.left().remove(&job)
     }
 
-    /// The terminal of a job of ours, for a client that is back: the old session ends.
+    /// Takes the terminal of a local job for a client that has reconnected, and ends the old
+    /// session.
     pub(crate) fn take_terminal(&self, job: u32) -> Option<std::io::Result<DaemonEnds>> {
         if let Some(left) = self.take_left(job) {
             return Some(DaemonEnds::of_terminal(left));
@@ -193,12 +195,13 @@ impl Sessions {
             std::mem::take(&mut *unsent)
         };
         session.done.lock().unwrap_or_else(PoisonError::into_inner).take();
-        // systemd keeps it meanwhile, for this daemon may end before the next session begins.
+        // Leave it in systemd's store, because the daemon may exit before the next session starts.
         self.homes().remove(&session.id);
         Some(terminal.and_then(DaemonEnds::of_terminal).map(|ours| DaemonEnds { unsent, ..ours }))
     }
 
-    /// Clients of jobs here that were connected to a peer's daemon, before it had this life.
+    /// The sessions whose clients are on a peer. If `life` is given, only those that the peer's
+    /// earlier daemons have started.
     pub(crate) fn of_peer(&self, slot: u32, life: Option<u64>) -> Vec<u64> {
         let is_back = |number| life.is_some_and(|life| is_of_life(life, number));
         let is_its = |session: &&Arc<Session>| match session.client {
@@ -221,7 +224,7 @@ impl Sessions {
     }
 }
 
-/// Begins a session and its pumps.
+/// Starts a session and the threads that relay its streams.
 pub(crate) fn begin(
     jobs: &Arc<Jobs>,
     job: u32,
@@ -274,14 +277,14 @@ impl Session {
         tasks::spawn(move || {
             let mut input = File::from(input);
             for piece in pieces {
-                // The command may have closed its stdin: then the bytes go nowhere, as in a pipe.
+                // If the command has closed its stdin, the data is discarded.
                 let _ = input.write_all(&piece);
                 session.emit(&jobs, &SessionOutput::StdinTaken, &[]);
             }
         });
     }
 
-    /// Bytes for the command; none: end of file.
+    /// Queues input for the command. An empty buffer means end of file.
     pub(crate) fn input(&self, bytes: Vec<u8>) {
         let mut input = self.input.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(last) = bytes.last() {
@@ -294,7 +297,7 @@ impl Session {
             }
             *input = None;
         } else if let Some(Err(error)) = input.as_ref().map(|sender| sender.try_send(bytes)) {
-            // Who does not wait for the word that the last piece was taken has no more to say.
+            // The queue is full only if the client has not waited for `StdinTaken`.
             log::warn!(
                 "job {}: closing its stdin, because the client ignored flow control: {error}",
                 self.job
@@ -303,7 +306,7 @@ impl Session {
         }
     }
 
-    /// The client's terminal has another size.
+    /// Applies a new window size to the job's terminal.
     pub(crate) fn resize(&self, size: WindowSize) {
         if let Some(terminal) = &self.terminal {
             let _ = sys::set_window_size(terminal.as_fd(), size.rows, size.columns);
@@ -343,14 +346,14 @@ impl Session {
         }
     }
 
-    /// Reads what is there; 0 at the end, and when another session has the terminal. What is read
-    /// before that is noted, so that this session has it or the next one.
+    /// Reads output, and returns 0 at its end or once another session has the terminal. Terminal
+    /// output is saved in `unsent`, so that the next session can deliver it if this one cannot.
     fn read(&self, from: &mut File, buffer: &mut [u8]) -> usize {
         let mut unsent = self.unsent();
         if self.is_cut.load(Ordering::Acquire) {
             return 0;
         }
-        // A terminal without a program at its other end gives EIO.
+        // A terminal gives `EIO` when no process has its other end open.
         let got = from.read(buffer).unwrap_or(0);
         if self.terminal.is_some() {
             *unsent = buffer[..got].to_vec();
@@ -362,7 +365,7 @@ impl Session {
         self.unsent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends to the client; false if it is gone.
+    /// Sends a message to the client, and returns `false` if that fails.
     fn emit(&self, jobs: &Arc<Jobs>, output: &SessionOutput, bytes: &[u8]) -> bool {
         match &self.client {
             Client::Local(connection) => deliver(connection, output, bytes),
@@ -373,12 +376,12 @@ impl Session {
         }
     }
 
-    /// The command has ended: sends what is left of its output, then its status.
+    /// Sends the remaining output of a command that has exited, and then its status.
     pub(crate) fn finish(&self, jobs: &Arc<Jobs>, status: i32, note: Option<String>) {
         self.end(jobs, &SessionOutput::Exited { status, note, again: false });
     }
 
-    /// This run of the job is lost, for a reason: its client may go on with the next one.
+    /// Tells the client why this run of the job was lost, and that it may wait for a restart.
     pub(crate) fn lose(&self, jobs: &Arc<Jobs>, why: String) {
         let status = holon_api::EXIT_NODE_LOST;
         self.end(jobs, &SessionOutput::Exited { status, note: Some(why), again: true });
@@ -397,10 +400,10 @@ impl Session {
     }
 }
 
-/// What means the end of file when typed: once at the start of a line; within one the first only
-/// hands the line over.
+/// The terminal input that signals end of file. In the middle of a line it takes two Ctrl-D,
+/// because the first only flushes the line.
 fn end_of_file(at_line_start: bool) -> Vec<u8> {
-    /// Ctrl-D, as terminals have it at first.
+    /// Ctrl-D, the default end-of-file character.
     const VEOF: u8 = 4;
     vec![VEOF; if at_line_start { 1 } else { 2 }]
 }

@@ -67,7 +67,7 @@ pub(crate) fn start(
     }
     let record = numbered(jobs, &spec, &account)?;
     let job = record.job;
-    // When its record is known, so that whoever loses the quorum from then on ends it.
+    // Check only now that the record exists, so that a later loss of the quorum fences the job.
     let result = match spec.restart == Restart::Exec && jobs.cluster.others_may_decide(None) {
         true => {
             Err(cant("no quorum: other nodes could restart the job while it is still running here")
@@ -107,7 +107,7 @@ fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -> JobRecord
     }
 }
 
-/// The record of a new job, with a number that no other has.
+/// Creates the record of a new job, with an unused job number.
 fn numbered(jobs: &Arc<Jobs>, spec: &RunSpec, account: &Account) -> Result<JobRecord, ApiError> {
     let end = Instant::now() + jobs.node.time(number::TIME);
     loop {
@@ -163,7 +163,7 @@ pub(crate) fn start_record(
     Ok(Started { process: ProcessId { job, pid }, session })
 }
 
-/// Notes a start. False if the job is over meanwhile.
+/// Records that the command has started. Returns `false` if the job has ended in the meantime.
 pub(crate) fn note_started(jobs: &Arc<Jobs>, job: u32, pid: u32) -> bool {
     let Some((record, early)) =
         jobs.cluster.state().jobs.command_started(jobs.node.own(), job, pid)
@@ -171,7 +171,7 @@ pub(crate) fn note_started(jobs: &Arc<Jobs>, job: u32, pid: u32) -> bool {
         return false;
     };
     let restarts = record.restarts;
-    // A daemon that is started anew ends what it has no record of.
+    // Save the record now, because a restarted daemon kills jobs that it has no record of.
     store::write(&jobs.cluster);
     jobs.cluster.broadcast(UpdateJobs { records: vec![record] });
     jobs.node.note(EventRow {
@@ -188,8 +188,8 @@ pub(crate) fn note_started(jobs: &Arc<Jobs>, job: u32, pid: u32) -> bool {
     true
 }
 
-/// Runs a job's command once more in its namespaces at home. It has its streams again, or its log
-/// if they went with an earlier daemon.
+/// Restarts a job's command in its namespaces at home. It gets its original streams, or a log file
+/// if those were lost in a daemon restart.
 pub(crate) fn respawn(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<(), ApiError> {
     let job = record.job;
     let spec = record.spec.as_deref().ok_or_else(|| cant("its record contains no command"))?;
@@ -229,7 +229,7 @@ fn streams(
     }
 }
 
-/// `HOME` and friends, when the job runs as somebody else than the caller.
+/// Sets `HOME`, `USER`, `LOGNAME` and `SHELL` for a job that was started with `--uid`.
 fn set_account_env(spec: &mut RunSpec, account: &Account) {
     if spec.uid.is_none() {
         return;
@@ -246,7 +246,7 @@ fn set_account_env(spec: &mut RunSpec, account: &Account) {
     }
 }
 
-/// Programs count the CPUs of one node, so `-j$(nproc)` would never overload it.
+/// Sets `HOLON_CPUS`. Programs count the CPUs of one node, so `-j$(nproc)` would never overload it.
 fn set_cluster_env(jobs: &Jobs, spec: &mut RunSpec, record: &JobRecord) {
     if !record.balance {
         return;
@@ -319,11 +319,11 @@ fn spawn_error(spec: &RunSpec, step: SpawnStep, errno: Errno) -> ApiError {
 #[error("{0}")]
 pub(crate) struct IdMismatch(String);
 
-/// A job's init on this node, made if need be and made known to the module.
+/// Returns a job's init on this node. If there is none, creates and registers it.
 pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<InitHandle>> {
     let job = record.job;
     let init = jobs.inits.get_or_make(job, || {
-        // Its end may have come while this waited for its turn.
+        // The job may have ended while this waited for the lock.
         if jobs.cluster.job(job).is_some_and(|now| now.state.is_over() || now.home != record.home) {
             anyhow::bail!("job {job} has ended or has a new home");
         }
@@ -365,7 +365,7 @@ pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<In
         }
         Ok(init)
     })?;
-    // The word of a new home may be faster than the end of what the old one had here.
+    // The news of a takeover can arrive before the old home's run has been cleaned up.
     anyhow::ensure!(
         init.home == record.home,
         "an earlier run of job {job} is still being cleaned up here"
@@ -373,7 +373,8 @@ pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<In
     Ok(init)
 }
 
-/// Makes a job's init ahead. Only that its user is somebody else here is for its home to know.
+/// Creates a job's init in advance. The only error that is returned is a mismatch of user or group
+/// IDs.
 pub(crate) fn prepare(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<(), ApiError> {
     let Err(error) = ensure_init(jobs, record) else { return Ok(()) };
     log::warn!("cannot create the namespaces of job {}: {error:#}", record.job);
@@ -385,13 +386,13 @@ pub(crate) fn prepare(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<(), ApiErr
     }
 }
 
-/// The refusal of a job whose user is not the same here.
+/// The error for a job whose user has different IDs on this node.
 pub(crate) fn stranger(what: &str, why: String) -> ApiError {
     ApiError::new(Code::Refused, what, why)
         .fix("give users and groups the same names and IDs on all nodes")
 }
 
-/// Tells the module about a job's namespace.
+/// Registers a job's namespaces with the module.
 pub(crate) fn register(jobs: &Arc<Jobs>, init: &Arc<InitHandle>, record: &JobRecord) -> Result<()> {
     let Some(device) = &jobs.node.device else {
         return Ok(());
@@ -420,7 +421,7 @@ pub(crate) fn find_record(jobs: &Arc<Jobs>, job: u32, home: u32) -> Option<JobRe
     Some(record)
 }
 
-/// The module wants a helper for an image.
+/// Handles the module's request to start a restore helper for an image.
 pub(crate) fn restore(jobs: &Arc<Jobs>, event: &holon_uapi::proc::EvRestore) {
     let failed = |errno: Errno, why: &str| {
         log::warn!("cannot restore {}.{} here: {why}", event.job, event.pid);

@@ -35,15 +35,15 @@ pub(crate) struct DaemonEnds {
 }
 
 impl DaemonEnds {
-    /// All that there is of a terminal.
+    /// The ends for the master of a pseudo-terminal.
     pub(crate) fn of_terminal(master: OwnedFd) -> io::Result<Self> {
         let input = Some(master.try_clone()?);
         Ok(Self { input, output: Some(master), ..Self::default() })
     }
 }
 
-/// For a detached job: nothing to read, output into a file. Only a later run of the job goes on
-/// with the file of the earlier one: numbers come round, and what others wrote is their own.
+/// The streams of a detached job: `/dev/null` and a log file. Only a restart appends to an existing
+/// log, because job numbers are reused and an old log may belong to another user.
 pub(crate) fn detached(job: u32, account: &Account, is_again: bool) -> Result<Stdio> {
     std::fs::create_dir_all(LOG_DIR).with_context(|| format!("cannot create {LOG_DIR}"))?;
     let path = log_path(job);
@@ -70,12 +70,12 @@ fn open_log(path: &Path, account: &Account, is_again: bool) -> io::Result<File> 
         _ => {}
     }
     let log = options.create_new(true).open(path)?;
-    // The process opens it again by name, as its user, when it moves.
+    // After a move, the process reopens the log by path with its own credentials.
     fchown(&log, Some(Uid::from_raw(account.uid)), Some(Gid::from_raw(account.gid)))?;
     Ok(log)
 }
 
-/// For a client elsewhere, without a terminal: pipes.
+/// Pipes, for a client on another node that has no terminal.
 pub(crate) fn pipes() -> Result<Stdio> {
     let (stdin, input) = io::pipe().context("pipe")?;
     let (output, stdout) = io::pipe().context("pipe")?;
@@ -91,7 +91,7 @@ pub(crate) fn pipes() -> Result<Stdio> {
     })
 }
 
-/// For a client with a terminal: one of the job's own.
+/// A new pseudo-terminal, for a client that has a terminal.
 pub(crate) fn terminal(size: WindowSize, uid: u32) -> Result<Stdio> {
     let pty = openpty(None, None).context("cannot allocate a pseudo-terminal")?;
     sys::set_window_size(pty.master.as_fd(), size.rows, size.columns).context("TIOCSWINSZ")?;

@@ -17,9 +17,9 @@ use std::sync::Mutex;
 use zerocopy::FromZeros;
 
 const PATH: &str = "/dev/holon";
-/// Where the knobs of remote memory are.
+/// The directory with the sysctls of remote memory.
 const KNOBS: &str = "/proc/sys/holon/swap";
-/// How often a message is offered to a queue that is full before the peer counts as stuck.
+/// The most attempts to send to a full queue before the peer counts as stuck.
 const BUSY_TRIES_MAX: u32 = 500;
 const BUSY_WAIT_MS: u64 = 10;
 
@@ -53,8 +53,8 @@ fn ipv4(addr: SocketAddr) -> Result<[u8; 4]> {
 }
 
 impl Device {
-    /// Opens it, unless the module is of another interface: that would take what it is told for
-    /// something else.
+    /// Opens the device. Fails if the module has another interface version, because it would
+    /// misinterpret our requests.
     pub(crate) fn open() -> Result<Self> {
         let file = OpenOptions::new().read(true).write(true).open(PATH);
         let file = file.with_context(|| format!("cannot open {PATH}"))?;
@@ -77,7 +77,7 @@ impl Device {
         }
     }
 
-    /// The module's incarnation: another one after each load.
+    /// The module's incarnation, which changes each time it is loaded.
     pub(crate) fn incarnation(&self) -> nix::Result<[u8; 16]> {
         let mut version = uapi::Version::new_zeroed();
         ioctl_record(self.as_fd(), uapi::VERSION, &mut version)?;
@@ -99,8 +99,8 @@ impl Device {
         Ok(())
     }
 
-    /// Tells the module who this node is, and about the others. A module that was told by an
-    /// earlier daemon keeps what it knows: then false.
+    /// Gives the module this node's identity and its peers. Returns `false` if an earlier daemon
+    /// has already configured it, in which case it keeps that configuration.
     pub(crate) fn configure(&self, config: &Config, binding: Binding) -> Result<bool> {
         let own = config.own_node();
         let mut record = uapi::Config::new_zeroed();
@@ -130,7 +130,7 @@ impl Device {
         Ok(is_news)
     }
 
-    /// Sets knobs of remote memory, by name.
+    /// Sets sysctls of remote memory by name.
     pub(crate) fn set_knobs(knobs: &[(&str, u64)]) {
         for (name, value) in knobs {
             let path = format!("{KNOBS}/{name}");
@@ -140,7 +140,7 @@ impl Device {
         }
     }
 
-    /// From here on events are for this opener.
+    /// Makes this open file the receiver of the module's events.
     pub(crate) fn attach(&self) -> Result<()> {
         ioctl_record(self.as_fd(), uapi::ATTACH_DAEMON, &mut 0u64)
             .map(drop)
@@ -156,14 +156,14 @@ impl Device {
         Ok(peers[..count].to_vec())
     }
 
-    /// Slots of peers that are in session.
+    /// The slots of the connected peers.
     pub(crate) fn peers_up(&self) -> Result<Vec<u32>> {
         let peers = self.peers()?;
         let up = peers.iter().filter(|peer| peer.state == uapi::PEER_UP);
         Ok(up.map(|peer| peer.slot).collect())
     }
 
-    /// Those that are not, each with its incarnation in the last session; zero if there was none.
+    /// The disconnected peers, each with its last incarnation, or zero if it was never connected.
     pub(crate) fn peers_absent(&self) -> Result<BTreeMap<u32, [u8; 16]>> {
         let peers = self.peers()?;
         let absent = peers.iter().filter(|peer| peer.state != uapi::PEER_UP);
@@ -195,7 +195,7 @@ impl Device {
                 uapi::Send { slot, len, ptr: address(part.as_ptr()), flags: 0, reserved: 0 };
             match ioctl_record(self.as_fd(), uapi::SEND, &mut record) {
                 Ok(_) => return Ok(()),
-                // The link's queue is full, or memory. There is no event for its getting empty.
+                // The queue is full or memory is short. No event announces room, so poll.
                 Err(Errno::EAGAIN | Errno::EBUSY | Errno::ENOBUFS | Errno::ENOMEM) => {
                     std::thread::sleep(std::time::Duration::from_millis(BUSY_WAIT_MS));
                 }

@@ -8,17 +8,17 @@ use zerocopy::FromBytes;
 /// An event from the module.
 #[derive(Clone, Debug)]
 pub(crate) enum Event {
-    /// A peer is there.
+    /// A peer has connected.
     PeerUp(u32),
-    /// A peer is gone, and why.
+    /// A peer has disconnected.
     PeerDown(u32, Down),
-    /// Bytes from a peer's daemon.
+    /// A message fragment from a peer's daemon.
     Message(u32, Vec<u8>),
-    /// A helper is wanted.
+    /// The module needs a restore helper.
     Restore(EvRestore),
-    /// A move ended.
+    /// A migration has finished or failed.
     Migrated(EvMigrated),
-    /// Something happened to a process.
+    /// An event about a process.
     Process(EvProcess),
     /// A process of this node lost memory that was on another.
     PageLost(Lost),
@@ -29,16 +29,17 @@ pub(crate) enum Event {
 /// Remote memory that cannot be recovered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Lost {
-    /// Who wanted it, by number here; none if it is all that a process left behind in a move.
+    /// The host PID of the process that accessed it. `None` if it is all the memory that a
+    /// migration had yet to fetch.
     pub(crate) pid: Option<u32>,
-    /// Where it was; none if it may still be there.
+    /// The node that had it, or `None` if it may still exist there.
     pub(crate) slot: Option<u32>,
     /// `LOST_*`.
     reason: u32,
 }
 
 impl Lost {
-    /// For people.
+    /// The cause, as text for the user.
     pub(crate) fn text(&self) -> &'static str {
         match self.reason {
             memory::LOST_PEER_DOWN => "the node that stored its memory has failed",
@@ -50,7 +51,7 @@ impl Lost {
     }
 }
 
-/// Decodes whole records; the events and how many bytes they took.
+/// Decodes complete records, and returns the events with the number of bytes consumed.
 pub(crate) fn decode(bytes: &[u8]) -> (Vec<Event>, usize) {
     let mut events = Vec::new();
     let mut rest = bytes;
@@ -105,19 +106,19 @@ fn one(head: &Head, payload: &[u8]) -> Option<Event> {
 /// Why a peer is down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Down {
-    /// Nothing was heard of it.
+    /// Its heartbeats have timed out.
     Silence,
-    /// It had given the session up.
+    /// It has reset the session.
     Reset,
-    /// It said that it leaves.
+    /// It has announced that it is leaving.
     Left,
-    /// It broke the protocol.
+    /// It has violated the protocol.
     Violation,
-    /// Another incarnation of it is there.
+    /// It has connected with a new incarnation.
     Restarted,
-    /// Found when all peers were looked at again.
+    /// Its event was lost, and it was found down when all peers were listed again.
     Unnoticed,
-    /// A later module's reason.
+    /// A reason from a newer module.
     Unknown,
 }
 
@@ -133,7 +134,7 @@ impl Down {
         }
     }
 
-    /// For people.
+    /// The reason, as text for the user.
     pub(crate) fn text(self) -> &'static str {
         match self {
             Self::Silence => "its heartbeats timed out",

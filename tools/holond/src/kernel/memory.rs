@@ -11,9 +11,9 @@ use std::collections::HashMap;
 use std::os::fd::AsFd;
 use zerocopy::FromZeros;
 
-/// Slots of a cluster.
+/// The number of slots in a cluster.
 const PEERS_MAX: usize = SLOTS_MAX as usize;
-/// The module tells of no more.
+/// The most processes that the module lists.
 const PROCESSES_MAX: usize = 4096;
 
 fn count_of(count: u32, room: usize) -> usize {
@@ -21,7 +21,7 @@ fn count_of(count: u32, room: usize) -> usize {
 }
 
 impl Device {
-    /// How it is with this node's remote memory.
+    /// The statistics of this node's remote memory.
     pub(crate) fn memory(&self) -> Result<Box<uapi::MemStatus>> {
         let mut record = Box::new(uapi::MemStatus::new_zeroed());
         ioctl_record(self.as_fd(), uapi::MEM_STATUS, &mut *record)?;
@@ -37,8 +37,8 @@ impl Device {
         Ok(peers)
     }
 
-    /// Processes here with pages that are only on one node, or with pages anywhere: their numbers
-    /// here, and how many pages.
+    /// The numbers of remote pages of the local processes, by host PID. With `only_at`, it counts
+    /// just the pages whose only copy is on that node.
     pub(crate) fn memory_of(&self, only_at: Option<u32>) -> Result<HashMap<u32, u64>> {
         let mut entries = vec![uapi::MemProcess::new_zeroed(); PROCESSES_MAX];
         let mut record = uapi::MemBlast {
@@ -51,14 +51,15 @@ impl Device {
         Ok(entries.into_iter().map(|entry| (entry.pid, entry.pages)).collect())
     }
 
-    /// For how long programs waited for memory, in hundredths of a per cent of the last interval.
+    /// Reports the share of the last interval in which tasks stalled on memory, in hundredths of a
+    /// percent.
     pub(crate) fn memory_stall(&self, share: u32) -> Result<()> {
         let mut record = uapi::MemStall { share, reserved: 0 };
         ioctl_record(self.as_fd(), uapi::MEM_STALL, &mut record).map(drop)
     }
 
-    /// A node is given up for good, as far as memory goes. False if it has restarted, or was never
-    /// up.
+    /// Declares a disconnected node dead for remote memory. Returns `false` if it has reconnected,
+    /// or was never connected.
     pub(crate) fn give_up(&self, slot: u32) -> Result<bool> {
         let Some((incarnation, base::PEER_DOWN)) = self.incarnation_of(slot)? else {
             return Ok(false);
@@ -66,7 +67,7 @@ impl Device {
         self.give_up_incarnation(slot, incarnation)
     }
 
-    /// The same for this incarnation of it, though it may be heard of.
+    /// Like [`Self::give_up`], for one incarnation of the node, even if that is connected.
     pub(crate) fn give_up_incarnation(&self, slot: u32, incarnation: [u8; 16]) -> Result<bool> {
         let mut record = uapi::PeerDead { slot, reserved: 0, incarnation };
         match ioctl_record(self.as_fd(), uapi::MEM_PEER_DEAD, &mut record) {
@@ -76,7 +77,7 @@ impl Device {
         }
     }
 
-    /// The incarnation of a node that was given up, if it has no new one that is known.
+    /// The incarnation of a node that was declared dead, unless a newer one is known.
     pub(crate) fn given_up(&self, slot: u32) -> Result<Option<[u8; 16]>> {
         let peers = self.memory_peers()?;
         let incarnation = peers.iter().find(|peer| peer.slot == slot).map(|peer| peer.given_up);

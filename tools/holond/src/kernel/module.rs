@@ -7,15 +7,15 @@ use std::process::{Command, Stdio};
 const DEVICE: &str = "/dev/holon";
 const SIG_ENFORCE: &str = "/sys/module/module/parameters/sig_enforce";
 const LOCKDOWN: &str = "/sys/kernel/security/lockdown";
-/// Kernel features that the module can't do without; it checks again, this is for the message.
+/// Kernel options that the module requires. They are checked here only to explain a failure.
 const FEATURES: [&str; 2] = ["CONFIG_DEVICE_PRIVATE", "CONFIG_CHECKPOINT_RESTORE"];
 
-/// Whether it is loaded; a daemon of another release can't use it.
+/// Whether the module is loaded, even if it is of another release.
 pub(crate) fn is_loaded() -> bool {
     Path::new("/sys/module/holon").exists()
 }
 
-/// Makes sure that the device is there; on failure, why it is not.
+/// Loads the module if necessary. The error explains why it is unavailable.
 pub(crate) fn ensure() -> Result<(), String> {
     if Path::new(DEVICE).exists() {
         return Ok(());

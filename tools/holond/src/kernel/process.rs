@@ -125,9 +125,9 @@ impl Device {
         ioctl_record(self.as_fd(), uapi::HELPER_SET, &mut record).map(drop)
     }
 
-    /// Cordons the node in its kernel, or no longer.
+    /// Sets or lifts the cordon in the module.
     pub(crate) fn set_cordon(&self, why: Option<&str>, takes_guests: bool) -> Result<()> {
-        // Pages that such a node holds are to leave too: it is about to be switched off.
+        // Lent memory must be returned too, because the node is about to be switched off.
         let closed = gate_uapi::GATE_CORDONED | gate_uapi::GATE_LEAVING;
         let uncordoned = if takes_guests { 0 } else { gate_uapi::GATE_NO_GUESTS };
         let flags = if why.is_some() { closed } else { uncordoned };
@@ -136,7 +136,7 @@ impl Device {
         ioctl_record(self.as_fd(), gate_uapi::GATE_SET, &mut gate).map(drop)
     }
 
-    /// From here on other nodes' processes that are killed here count as lost with this node.
+    /// Makes other nodes' processes that are killed here from now on count as lost with this node.
     pub(crate) fn lose_bodies(&self) -> Result<()> {
         let mut gate = gate_uapi::Gate::new_zeroed();
         ioctl_record(self.as_fd(), gate_uapi::GATE_GET, &mut gate)?;
@@ -144,14 +144,14 @@ impl Device {
         ioctl_record(self.as_fd(), gate_uapi::GATE_SET, &mut gate).map(drop)
     }
 
-    /// Why the kernel keeps the node cordoned, if it does.
+    /// The reason for the cordon that the module has, if any.
     pub(crate) fn cordon(&self) -> Result<Option<String>> {
         let mut gate = gate_uapi::Gate::new_zeroed();
         ioctl_record(self.as_fd(), gate_uapi::GATE_GET, &mut gate)?;
         Ok((gate.flags & gate_uapi::GATE_CORDONED != 0).then(|| text_of(&gate.why)))
     }
 
-    /// Has the module look at a process that sleeps in a call; which kinds it knows then.
+    /// Lets the module inspect a sleeping process, and returns the kinds of call that it now knows.
     pub(crate) fn restart_learn(&self, pid: i32) -> Result<u32> {
         let mut record = uapi::RestartLearn { pid, known: 0 };
         ioctl_record(self.as_fd(), uapi::RESTART_LEARN, &mut record)?;
@@ -190,13 +190,14 @@ impl Device {
         Ok(Refusal::from_reply(&record.why, &paths))
     }
 
-    /// The one check that the module cannot make. It reports a process that is not here itself.
+    /// Checks for changed mounts, which the module cannot do. A process that does not run here is
+    /// left for the module to report.
     fn mount_refusal(&self, process: ProcessId) -> Option<Refusal> {
         let known = self.process(process).ok().filter(|it| it.role != uapi::ROLE_SURROGATE)?;
         mounts::refusal(known.host_pid)
     }
 
-    /// A process that is here, or whose surrogate is.
+    /// The module's record of a local process or surrogate.
     pub(crate) fn process(&self, process: ProcessId) -> Result<uapi::ProcInfo> {
         let (job, pid) = (process.job, pid_of(process));
         let mut record = uapi::ProcInfo { job, pid, ..uapi::ProcInfo::default() };
@@ -231,7 +232,7 @@ impl Device {
         Ok(record)
     }
 
-    /// A child of the job's init stopped or went on.
+    /// Reports that a child of the job's init has stopped or continued.
     pub(crate) fn body_state(&self, job: u32, pid: i32, stop: Stop) -> Result<()> {
         let (state, signo) = match stop {
             Stop::Stopped(signal) => (1, signal.unsigned_abs()),
@@ -288,21 +289,21 @@ impl Device {
         take_fd(record.fd).map_err(|_| nix::errno::Errno::EBADF)
     }
 
-    /// Gives a restore up.
+    /// Reports that a restore has failed.
     pub(crate) fn image_fail(&self, image: u64, failure: Failure) -> Result<()> {
         let failure = failure.number().into();
         let mut record = uapi::ImageFail { image, failure, reserved: 0 };
         ioctl_record(self.as_fd(), uapi::IMAGE_FAIL, &mut record).map(drop)
     }
 
-    /// A descriptor for a file that stands on another node (or on this one).
+    /// Opens a descriptor for a file that the node in `slot` holds, which may be this node.
     pub(crate) fn file_open(&self, slot: u32, file: u64, flags: u32) -> Result<OwnedFd> {
         let mut record = file_uapi::FileOpen { slot, flags, file, fd: -1, reserved: 0 };
         ioctl_record(self.as_fd(), file_uapi::FILE_OPEN, &mut record)?;
         take_fd(record.fd).map_err(|_| nix::errno::Errno::EBADF)
     }
 
-    /// Waits for the word to exec.
+    /// Waits until a placed exec has been committed and may proceed.
     pub(crate) fn exec_go(&self, image: u64) -> Result<()> {
         let mut record = uapi::ExecGo { image };
         ioctl_record(self.as_fd(), uapi::EXEC_GO, &mut record).map(drop)

@@ -13,11 +13,11 @@ use nix::poll::{poll, PollTimeout};
 
 use super::Device;
 
-/// Longer than any lesson takes.
+/// How long a child sleeps, which is longer than the module needs to inspect it.
 const SLEEP: Duration = Duration::from_secs(60);
-/// A child that does not get to its sleep in this time never will.
+/// How long a child may take to fall asleep.
 const LESSON_MAX: Duration = Duration::from_secs(20);
-/// Between two looks: the child has to start first.
+/// The interval for checking whether it has.
 const LOOK: Duration = Duration::from_millis(20);
 
 /// The system call that a child sleeps in.
@@ -42,7 +42,7 @@ impl Sleep {
     }
 }
 
-/// The child's part: sleeps, until it is killed or the time is over.
+/// Runs in the child, and sleeps until it is killed or the time is up.
 pub fn sleep_in(kind: Sleep) -> Result<()> {
     match kind {
         Sleep::Nanosleep => std::thread::sleep(SLEEP),
@@ -52,8 +52,8 @@ pub fn sleep_in(kind: Sleep) -> Result<()> {
     Ok(())
 }
 
-/// Has the module learn all kinds. Without one, a call of that kind ends with EINTR when its
-/// process is moved out of it.
+/// Lets the module learn all kinds of call. A call of an unknown kind fails with `EINTR` when its
+/// process is moved.
 pub(crate) fn teach(device: &Device) -> Result<()> {
     for kind in [Sleep::Nanosleep, Sleep::Poll, Sleep::Futex] {
         if device.restart_learn(0)? & kind.bit() == 0 {
@@ -63,7 +63,7 @@ pub(crate) fn teach(device: &Device) -> Result<()> {
     Ok(())
 }
 
-/// A sleeping child, ended with this value.
+/// A sleeping child, which is killed when this is dropped.
 struct Sleeper(Child);
 
 impl Drop for Sleeper {

@@ -27,17 +27,16 @@ use std::sync::mpsc::channel;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long processes may take to end after they were asked to, and again after they were killed.
-/// A job's init gives up a second earlier.
+/// How long processes may take to exit after they were asked to, and again after they were killed.
+/// A job's init stops waiting a second earlier.
 const END_TIME: Duration = Duration::from_secs(5);
-/// What the daemon may need beside the moves.
+/// The time that the daemon gets in addition to the time for moves.
 const DAEMON_TIME: Duration = Duration::from_secs(20);
 
-/// Tells this node's number, if the module knows it.
+/// The sysctl with this node's slot, once the module is configured.
 const SLOT: &str = "/proc/sys/holon/slot";
 
-/// Clears this node for a shutdown. Does nothing if there is none under way: then somebody has only
-/// stopped the unit.
+/// Evacuates this node for a shutdown. Does nothing if only the unit is being stopped.
 pub fn run() -> Result<()> {
     if !systemd::is_shutting_down() {
         log::info!("the machine is not shutting down, so jobs keep running");
@@ -60,7 +59,7 @@ pub fn run() -> Result<()> {
     let (guests, ours) = left_here(|job| is_guest(own, homes.get(&job).copied()));
     end_jobs(&ours, say);
     lose(device.as_ref(), &guests, say);
-    // Whoever touches a page that is elsewhere when the network is gone waits for it in vain.
+    // Once the network is down, an access to a remote page could never complete.
     let end = end.max(Instant::now() + END_TIME);
     let far = device.map_or(0, |device| monitor::bring_home(&device, end));
     if far != 0 {
@@ -69,7 +68,7 @@ pub fn run() -> Result<()> {
     Ok(())
 }
 
-/// Has the daemon do its part, and tells how far it is.
+/// Asks the daemon to drain this node, and logs its progress.
 fn ask_daemon(time: Duration) -> Result<()> {
     let end = Instant::now() + time + DAEMON_TIME + 4 * END_TIME;
     let socket = UnixStream::connect(SOCKET_PATH).context("holond is not running")?;
@@ -91,27 +90,27 @@ fn ask_daemon(time: Duration) -> Result<()> {
     }
 }
 
-/// The daemon's part. Whoever asks is gone or not: the machine goes down.
+/// The daemon's part of a shutdown. The remaining jobs are ended even if the client disconnects.
 pub(crate) fn serve(
     jobs: &Arc<Jobs>,
     connection: &Connection,
     time: Duration,
 ) -> Result<(), ApiError> {
     systemd::mark_shutdown_begun();
-    // Before anything moves: of several nodes that go down none is another's refuge.
+    // Cordon first, so that nodes which shut down together do not move processes to each other.
     evacuate::close(&jobs.cluster, systemd::will_reboot);
     give_back(jobs);
     let end = Instant::now() + time;
     let moves = !time.is_zero();
     let moved = if moves { evacuate::move_guests(&jobs.cluster, connection, end) } else { Ok(()) };
-    // A start that was under way before may have come through.
+    // A job that was already starting may have become visible since the first call.
     give_back(jobs);
     let say = |line| drop(connection.send(&Reply::Progress { line }));
     let home = |job| jobs.cluster.job(job).map(|record| record.home);
     let (guests, ours) = left_here(|job| is_guest(Some(jobs.node.own()), home(job)));
     end_jobs(&ours, say);
-    // After the end of this home's jobs, whose memory nobody needs to fetch. What has moved at the
-    // last moment needs its own.
+    // Wait only after this home's jobs have ended, because their memory need not be fetched. A
+    // process that has moved at the last moment gets additional time.
     let end = end.max(Instant::now() + END_TIME);
     let fetched =
         if moves { evacuate::wait_for_fetches(&jobs.cluster, connection, end) } else { Ok(()) };
@@ -121,7 +120,7 @@ pub(crate) fn serve(
     Ok(())
 }
 
-/// Ends this home's restartable jobs: others start them again at once, as after a node's death.
+/// Fences this home's restartable jobs, so that other nodes restart them at once.
 fn give_back(jobs: &Arc<Jobs>) {
     let ours = jobs.cluster.state().jobs.alive_at(jobs.node.own());
     let (ended, all) = channel::<()>();
@@ -133,7 +132,7 @@ fn give_back(jobs: &Arc<Jobs>) {
         });
     }
     drop(ended);
-    // Nothing is ever sent: it is over when the last has hung up.
+    // Nothing is sent on the channel. The wait ends when the last sender is dropped.
     let _ = all.recv_timeout(END_TIME);
 }
 
@@ -142,12 +141,12 @@ fn is_guest(own: Option<u32>, home: Option<u32>) -> bool {
     own.zip(home).is_some_and(|(own, home)| own != home)
 }
 
-/// Runs of jobs here: of guests, and of this home.
+/// The job instances on this node: first those of other homes, and then those of this one.
 fn left_here(is_guest: impl Fn(u32) -> bool) -> (Vec<Instance>, Vec<Instance>) {
     cgroup::instances().into_iter().partition(|instance| is_guest(instance.job))
 }
 
-/// Ends what this home's jobs have here, inits included.
+/// Ends the local processes of this home's jobs, including their inits.
 fn end_jobs(instances: &[Instance], say: impl Fn(String)) {
     if let Some(names) = Left::look().names() {
         say(format!("ending the remaining jobs on this node: {names}"));
@@ -161,8 +160,8 @@ fn end_jobs(instances: &[Instance], say: impl Fn(String)) {
     clear_away(&stubborn, say);
 }
 
-/// Ends what other homes' jobs have here. For them it is lost with this node, as if the power had
-/// gone: what can run again does so when this node has left.
+/// Kills the local processes of other homes' jobs. Their homes see them as lost with this node, as
+/// after a power failure, and restart what they can once this node has left.
 fn lose(device: Option<&Device>, guests: &[Instance], say: impl Fn(String)) {
     if guests.is_empty() {
         return;

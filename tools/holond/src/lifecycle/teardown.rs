@@ -15,9 +15,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// What keeps the module.
+/// The sysctl that lists what keeps the module in use.
 const HELD: &str = "/proc/sys/holon/held";
-/// Inits without processes are gone at once.
+/// How long to wait for a killed init. One without processes normally exits at once.
 const INIT_TIME: Duration = Duration::from_secs(10);
 
 /// The jobs that still have processes on this node, according to their cgroups.
@@ -29,12 +29,12 @@ pub(crate) struct Left {
 impl Left {
     pub(crate) fn look() -> Self {
         let records = store::read().into_iter().map(|record| (record.job, record)).collect();
-        // A job's init is one of its processes. What can't be read is taken for somebody's work.
+        // The init counts as one process. A cgroup that cannot be read is assumed to be busy.
         let is_busy = |i: &Instance| cgroup::processes(*i).map_or(true, |found| found.len() > 1);
         Self { records, busy: cgroup::instances().into_iter().filter(is_busy).collect() }
     }
 
-    /// Them, for people; none if there are none.
+    /// A list of the jobs for a message, or `None` if there are none.
     pub(crate) fn names(&self) -> Option<String> {
         let name = |instance: &Instance| match self.records.get(&instance.job) {
             Some(record) => format!("job {} of {}", instance.job, record.account.name),
@@ -47,7 +47,7 @@ impl Left {
     /// Whether any of them may have processes on other nodes that need this machine's files.
     fn has_own(&self, own: u32) -> bool {
         let is_guest = |i: &Instance| self.records.get(&i.job).is_some_and(|r| r.home != own);
-        // Its first process has ended, and others may run elsewhere only.
+        // Its first process has exited, and all of the rest may be on other nodes.
         let is_finishing = |r: &JobRecord| r.home == own && r.state == JobState::Finishing;
         !self.busy.iter().all(is_guest) || self.records.values().any(is_finishing)
     }
@@ -79,7 +79,7 @@ pub fn ended() -> Result<()> {
         log::warn!("still running without holond: {names}");
     }
     if systemd::is_shutting_down() {
-        // While there is a network to say goodbye by.
+        // Unload while the network is still up, so that the peers are notified.
         return unload().and_then(|()| wireguard::take_down());
     }
     if module::is_loaded() {
@@ -90,7 +90,7 @@ pub fn ended() -> Result<()> {
     Ok(())
 }
 
-/// Ends all of Holon on this machine, unless that would end somebody's work.
+/// Stops Holon on this machine and unloads the module, unless jobs are still running.
 pub fn leave() -> Result<()> {
     let ensure_idle = || {
         let names = Left::look().names();
@@ -117,12 +117,12 @@ pub fn leave() -> Result<()> {
     wireguard::take_down()
 }
 
-/// Unloads the module, which says goodbye to the other nodes.
+/// Unloads the module, which notifies the other nodes that this one is leaving.
 fn unload() -> Result<()> {
     if !module::is_loaded() {
         return Ok(());
     }
-    // The workers of a job's tree end a moment after its init.
+    // The holonfs workers of a job exit shortly after its init.
     call("modprobe", &["--remove", "--wait=2000", "holon"]).with_context(|| {
         let held = fs::read_to_string(HELD).unwrap_or_default();
         format!(

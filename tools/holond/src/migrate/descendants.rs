@@ -19,11 +19,12 @@ use std::time::{Duration, Instant};
 
 /// How often moving a descendant back may fail before the error is reported.
 const FETCHES_MAX: u32 = 5;
-/// Below the 2 s for which a refused move keeps the job's programs from being placed.
+/// The longest pause between attempts. It is below the 2 s for which a refused move suspends exec
+/// placement for the job.
 const PAUSE_MAX: Duration = Duration::from_millis(800);
-/// Half of what a drain waits for all of `explain`.
+/// The timeout for inspecting a descendant: half of a drain's timeout for the whole `explain`.
 const EXPLAIN_TIME: Duration = Duration::from_millis(1000);
-/// No tree that moves is deeper.
+/// The greatest depth that a movable tree can have.
 const DEPTH_MAX: usize = 1024;
 
 /// A descendant that runs on another node and has its surrogate here.
@@ -97,11 +98,11 @@ fn is_below(pid: i32, top: i32) -> bool {
 /// The retry state of one migration that is collecting its remote descendants, one at a time.
 #[derive(Default)]
 pub(super) struct Collector {
-    /// For whom now.
+    /// The descendant that is being fetched.
     pid: u32,
     pauses: u32,
     failures: u32,
-    /// Why it has not come.
+    /// Why it could not be moved back.
     kept: Option<ApiError>,
 }
 
@@ -119,11 +120,11 @@ impl Collector {
             *self = Self { pid: process.pid, ..Self::default() };
         }
         let absent = device.process(process).ok().and_then(|known| Absent::of(cluster, &known));
-        // It is on its way; or it was tried often enough, and its end is waited for.
+        // It is already moving, or the attempts are used up and only its exit can help.
         let Some(absent) = absent.filter(|_| self.failures < FETCHES_MAX) else {
             return Some(self.pause());
         };
-        // Asked first, for each move that is refused leaves events.
+        // Inspect it first, because each refused move would log events.
         let inspection = absent.inspect(cluster, requester, QUERY_TIME);
         let reasons = inspection.reasons();
         let refusal: MoveError = if reasons.is_empty() {
@@ -144,7 +145,7 @@ impl Collector {
         };
         let (failure, error) = (refusal.failure(), refusal.error);
 
-        // A set-id program is placed at home too, but may be there for ever.
+        // A set-ID program is placed too, on the home, but may run indefinitely.
         let will_end = absent.is_placed && failure != Some(Failure::Rights);
         self.kept = Some(ApiError { why: absent.told(cluster, &error.why), ..error });
         if !reasons.is_empty() && (will_end || are_transient(reasons)) {
@@ -164,7 +165,7 @@ impl Collector {
         pause.min(PAUSE_MAX)
     }
 
-    /// Why this descendant has not come, if its node has said so.
+    /// Why the descendant `pid` could not be moved back, if its node has reported a reason.
     pub(super) fn kept(self, pid: u32) -> Option<ApiError> {
         self.kept.filter(|_| self.pid == pid)
     }

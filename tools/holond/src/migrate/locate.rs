@@ -112,7 +112,7 @@ mod tests {
     #[test]
     fn only_its_origin_is_asked() {
         let cluster = crate::daemon::tests::daemon().cluster.clone();
-        // Without a module it would answer for none but itself.
+        // The origin is this node, which has no module in the test.
         assert_eq!(find(&cluster, began_on(0)).expect_err("no module").code, Code::NotReady);
         let lost = find(&cluster, began_on(1)).expect_err("down");
         assert_eq!(lost.code, Code::NotFound);

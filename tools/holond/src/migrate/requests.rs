@@ -34,7 +34,7 @@ pub(crate) struct Migrate {
 }
 request!(Migrate => Result<Moved, MoveError>);
 
-/// Adds the handlers of this folder.
+/// Registers the request handlers of this module.
 pub(crate) fn register(migrator: &Arc<Migrator>) {
     let handlers = &migrator.cluster.handlers;
     handlers.add(migrator, |migrator, Locate { process }, _| {

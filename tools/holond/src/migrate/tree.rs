@@ -70,7 +70,7 @@ impl Completions {
         };
         let unwanted: Vec<u64> = all.iter().filter_map(is_over).collect();
         if unwanted.len() > UNWANTED_MAX {
-            // Numbers grow: the first is the oldest.
+            // Attempt numbers increase, so the first is the oldest.
             all.remove(&unwanted[0]);
         }
     }
@@ -212,7 +212,7 @@ fn check_user(migrator: &Arc<Migrator>, process: ProcessId, to: u32) -> Result<(
     }
     match migrator.cluster.call(to, &Prepare { job: process.job }, QUERY_TIME) {
         Err(CallError::Refused(error)) if error.code == Code::Refused => Err(error),
-        // What else is wrong the move itself meets, and names.
+        // The migration itself detects and reports any other problem.
         _ => Ok(()),
     }
 }
@@ -238,7 +238,7 @@ fn check_target(
     let comes_home = known.is_some_and(|it| it.role == ROLE_BODY && it.slot == to);
     let is_guest = migrator.cluster.job(process.job).is_none_or(|job| job.home != to);
     let state = migrator.cluster.state();
-    // What comes home is no new work. The target's kernel has the last word.
+    // A returning process is not new work. The target's module makes the final decision.
     match state.cordons.why(to) {
         Some(reason) if !comes_home => {
             refuse(format!("{name} is cordoned: {reason}"), Failure::Cordoned)

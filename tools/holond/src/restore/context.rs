@@ -9,7 +9,7 @@ use nix::sys::prctl;
 use nix::sys::stat::{umask, Mode};
 use nix::unistd::{getresuid, getuid, setgroups, setresgid, setresuid, Gid, Uid};
 
-/// Sets what only the helper's own rights can set, before those for files change.
+/// Sets the attributes that need the helper's privileges, before its file system IDs change.
 pub(super) fn begin(manifest: &Manifest, place: Place) -> nix::Result<()> {
     let task = &manifest.task;
     if sys::nice()? != task.nice {
@@ -22,8 +22,8 @@ pub(super) fn begin(manifest: &Manifest, place: Place) -> nix::Result<()> {
     }
 }
 
-/// At home the helper has its user's rights. What only root could have given the process meanwhile,
-/// the module gives it when it runs.
+/// Ignores a permission error at home, where the helper has only the user's privileges. The module
+/// applies such settings before the process runs.
 fn as_allowed(place: Place, result: nix::Result<()>) -> nix::Result<()> {
     match result {
         Err(Errno::EPERM | Errno::EACCES) if place == Place::Home => Ok(()),
@@ -31,13 +31,14 @@ fn as_allowed(place: Place, result: nix::Result<()>) -> nix::Result<()> {
     }
 }
 
-/// Sets the rest of what the exec keeps. A running process gets its whole identity from the module
-/// when it runs, but for the real user: only a system call changes whom a task counts for.
+/// Sets the remaining attributes that the exec preserves. A migrated process gets its credentials
+/// from the module, except for the real UID, because only a system call changes the user to whom a
+/// task is accounted.
 pub(super) fn end(manifest: &Manifest, place: Place) -> nix::Result<()> {
     umask(Mode::from_bits_truncate(manifest.fs.umask));
     let is_live = matches!(manifest.body, Body::Live(_));
     for (resource, wanted) in (0..).zip(&manifest.task.rlimits) {
-        // The exec of the image itself would meet these; the module sets them afterwards.
+        // These would make the exec of the image fail, so the module sets them afterwards.
         if is_live && IN_THE_WAY.contains(&resource) {
             continue;
         }
@@ -56,7 +57,7 @@ pub(super) fn end(manifest: &Manifest, place: Place) -> nix::Result<()> {
     }
 }
 
-/// With the effective user's rights the image can still be opened and laid out.
+/// Sets only the real UID. The effective one is still needed to load the image.
 fn real_user(creds: &Creds) -> nix::Result<()> {
     let wanted = Uid::from_raw(creds.user.real);
     if getuid() == wanted {
@@ -66,8 +67,8 @@ fn real_user(creds: &Creds) -> nix::Result<()> {
     setresuid(wanted, now.effective, now.saved)
 }
 
-/// Limits that keep even the helper from its work. That of the stack must be right at the exec,
-/// which chooses by it in which direction mappings are placed.
+/// The limits that could keep the helper from working. The stack limit is not among them, because
+/// the exec derives the direction of the address space layout from it.
 const IN_THE_WAY: [u32; 6] = [
     libc::RLIMIT_AS,
     libc::RLIMIT_DATA,
@@ -77,7 +78,7 @@ const IN_THE_WAY: [u32; 6] = [
     libc::RLIMIT_NPROC,
 ];
 
-/// Raises the number of descriptors, so that ours find place above the process's.
+/// Raises `RLIMIT_NOFILE`, so that the helper's descriptors fit above those of the process.
 pub(super) fn make_room_for_fds(min: u32) -> nix::Result<()> {
     let wanted = u64::from(min) * 2 + 64;
     let (soft, hard) = sys::limit(libc::RLIMIT_NOFILE)?;
@@ -94,7 +95,7 @@ fn oom_score(wanted: i32, place: Place) -> nix::Result<()> {
         return Ok(());
     }
     match std::fs::write(PATH, wanted.to_string()) {
-        // A user may not lower it again at home; it is a hint, not the program's state.
+        // At home the user may be unable to lower it, which is tolerated because it is only a hint.
         Err(_) if place == Place::Fresh => Err(Errno::EACCES),
         _ => Ok(()),
     }
@@ -130,7 +131,7 @@ fn drop_bounding(wanted: u64) -> nix::Result<()> {
 fn capabilities(creds: &Creds) -> nix::Result<()> {
     let Caps { inheritable, permitted, effective, ambient, .. } = creds.caps;
     if sys::securebits()? != creds.securebits {
-        // The effective set was emptied by the change of user; setting needs CAP_SETPCAP.
+        // The UID change has cleared the effective set, and securebits need `CAP_SETPCAP`.
         sys::set_capabilities(u64::MAX, u64::MAX, inheritable)?;
         sys::set_securebits(creds.securebits)?;
     }
@@ -141,7 +142,7 @@ fn capabilities(creds: &Creds) -> nix::Result<()> {
     Ok(())
 }
 
-/// Blocks and ignores what a program that is placed at its exec had blocked and ignored.
+/// Restores the blocked and ignored signals of a placed exec.
 pub(super) fn set_signals(blocked: u64, ignored: u64) -> nix::Result<()> {
     for signal in (1..=64).filter(|n| ignored & (1 << (n - 1)) != 0) {
         if signal != libc::SIGKILL && signal != libc::SIGSTOP {

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 const FREED_TIME: Duration = Duration::from_secs(2);
 const FREED_LOOK: Duration = Duration::from_millis(2);
 
-/// Returns in the helper of each member, with that member's place in the list.
+/// Forks the helpers of all processes. Returns in each helper, with the index of its process.
 pub(super) fn fork_all(
     device: &Device,
     image: u64,
@@ -67,8 +67,9 @@ pub(super) fn fork_all(
 
 /// Forks the helper of a child, and returns whether this is the child.
 fn fork_member(device: &Device, image: u64, subject: &Subject) -> nix::Result<bool> {
-    // A child learns at its birth whether there may be one above it. And if the tree is
-    // discarded, nobody outside hears of its end. The module sets what was.
+    // A child records at its fork whether an ancestor may be a subreaper. The flag also keeps the
+    // exits of a discarded tree from being reported outside it. The module later restores the
+    // original value.
     prctl::set_child_subreaper(true)?;
     if fork(subject.process.pid.0)?.is_parent() {
         return Ok(false);
@@ -113,7 +114,8 @@ pub(super) fn drop_child_signal() -> nix::Result<()> {
     }
 }
 
-/// Whether this is the orphan. Its parent lives until the module has seen whose it is.
+/// Forks the helper of an orphan, and returns whether this is that helper. Its temporary parent
+/// exits only after the helper has attached, because the module checks its ancestry.
 fn fork_orphan(device: &Device, image: u64, subject: &Subject) -> nix::Result<bool> {
     if let ForkResult::Parent { child } = sys::fork_single_threaded()? {
         return match waitpid(child, None)? {
@@ -137,7 +139,7 @@ fn fork_orphan(device: &Device, image: u64, subject: &Subject) -> nix::Result<bo
     }
 }
 
-/// Leads a session again, if it did, or else a group.
+/// Makes the helper the leader of a session if the process was one, and otherwise of a group.
 fn lead(subject: &Subject) -> nix::Result<()> {
     match subject.session_pid == subject.process.pid {
         true => setsid().map(drop),
@@ -153,7 +155,7 @@ fn lead_group() -> nix::Result<()> {
 pub(super) fn make_zombie(device: &Device, image: u64, zombie: &Zombie) -> nix::Result<()> {
     let ForkResult::Parent { child } = fork(zombie.pid.0)? else {
         zombie.leads_group.then(lead_group).transpose()?;
-        // The module ends it.
+        // The module makes the task exit during this call.
         return device.image_attach(image).and(Err(Errno::EINVAL));
     };
     let status = i32::from(zombie.status);

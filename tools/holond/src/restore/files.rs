@@ -15,9 +15,11 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::time::UNIX_EPOCH;
 
-/// Opens every description at a number from `spare_min` on, then puts it where its descriptors are.
+/// Opens each file at a descriptor of at least `spare_min`, and then duplicates it to its original
+/// numbers.
 ///
-/// The two steps keep a file that happens to get a number which another needs from being closed.
+/// Without the first step, a file could be opened at a number that another one needs, and be closed
+/// when that one is put in place.
 pub(super) fn open_all(
     device: &Device,
     image: &Image,
@@ -75,7 +77,7 @@ fn open_one(device: &Device, kind: &FileKind) -> nix::Result<OwnedFd> {
     }
 }
 
-/// Another open file of a pipe.
+/// Opens a pipe again, with different flags.
 fn reopen(end: &OwnedFd, flags: u32) -> nix::Result<OwnedFd> {
     let (path, flags) = (
         format!("/proc/self/fd/{}", end.as_raw_fd()),
@@ -90,7 +92,7 @@ pub(super) fn enter(fs: &Fs) -> nix::Result<()> {
     fchdir(open_same(&fs.cwd, flags, fs.cwd_inode, libc::S_IFDIR)?)
 }
 
-/// Opens a path that still leads to the file which the process has, and to no other one.
+/// Opens a path, and fails with `ESTALE` unless it still names the file that the process had.
 fn open_same(path: &[u8], flags: u32, inode: Inode, mode: u32) -> nix::Result<OwnedFd> {
     let file = File::from(open_path(path, flags)?);
     let found = file.metadata().map_err(|_| Errno::ESTALE)?;
@@ -107,7 +109,7 @@ fn inode_of(found: &Metadata) -> Inode {
     Inode { number: found.ino(), born_ns }
 }
 
-/// Without a link on the way: the kernel that gave the path found none.
+/// Opens a path without following symbolic links. The source's kernel has resolved all of them.
 fn open_path(path: &[u8], flags: u32) -> nix::Result<OwnedFd> {
     let how = OpenHow::new()
         .flags(again(OFlag::from_bits_retain(flags.cast_signed())))
@@ -115,7 +117,7 @@ fn open_path(path: &[u8], flags: u32) -> nix::Result<OwnedFd> {
     openat2(AT_FDCWD, OsStr::from_bytes(path), how)
 }
 
-/// The flags of an open file, as they open it again: what made or emptied it is over.
+/// The flags with which to reopen a file, without those that would create or truncate it.
 fn again(flags: OFlag) -> OFlag {
     let looking = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW;
     let using = OFlag::O_ACCMODE

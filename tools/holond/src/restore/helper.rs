@@ -16,10 +16,10 @@ use std::ffi::{CStr, CString};
 use std::io::Write;
 use std::os::fd::{AsFd, OwnedFd};
 
-/// Descriptors of ours are at least so high, above nearly every program's.
+/// The lowest descriptor that the helper uses for itself. Few programs have any as high.
 const OWN_FD_MIN: u32 = 1000;
 
-/// What a step's error says to who gave the process away.
+/// Converts the error of a restore step into the failure that is sent to the source.
 pub(crate) fn failed_at(step: Step) -> impl Fn(Errno) -> Failure {
     move |errno| Failure::Helper { step, errno: u16::try_from(errno as i32).unwrap_or(u16::MAX) }
 }
@@ -34,20 +34,21 @@ pub(super) enum Place {
     Home,
 }
 
-/// In a fresh child of a job's init: becomes the process, or ends.
+/// Runs in a new child of a job's init, which either becomes the process or exits.
 pub(crate) fn run(device: &Device, image: u64) -> ! {
     let Ok(own) = device.as_fd().try_clone_to_owned() else { std::process::exit(1) };
     restore(Device::from_fd(own), image, Place::Fresh)
 }
 
-/// In a surrogate that execed `holon-restore`: becomes the process, or the surrogate again.
+/// Runs in a surrogate that has executed `holon-restore`. The task either becomes the process or
+/// turns back into the surrogate.
 pub fn run_at_home(image: u64, device_fd: i32) -> ! {
     let Ok(own) = sys::take_fd(device_fd) else { std::process::exit(1) };
     restore(Device::from_fd(own), image, Place::Home)
 }
 
 fn restore(mut device: Device, image: u64, place: Place) -> ! {
-    // Those that libc keeps for itself too: its timers send one.
+    // This includes the signals that libc reserves, one of which its timers send.
     let _ = sys::block_signals(u64::MAX);
     let mut own = std::panic::AssertUnwindSafe(&mut device);
     let result = std::panic::catch_unwind(move || become_process(&mut own, image, place));
@@ -56,7 +57,7 @@ fn restore(mut device: Device, image: u64, place: Place) -> ! {
         Ok(Err(failure)) => failure,
         Err(_) => failed_at(Step::Other)(Errno::EFAULT),
     };
-    // At home this call does not come back: the task is the surrogate again.
+    // At home this does not return, because the task turns back into the surrogate.
     let _ = device.image_fail(image, failure);
     std::process::exit(1)
 }
@@ -96,13 +97,14 @@ fn become_process(device: &mut Device, image: u64, place: Place) -> Result<Infal
     }
 }
 
-/// The lowest number for descriptors of ours: above all of the process's.
+/// The lowest descriptor for the helper's own use, which is above all of the process's.
 fn own_fd_min(manifest: &Manifest) -> u32 {
     let highest = manifest.files.fds.iter().map(|fd| fd.fd).max().unwrap_or(0);
     OWN_FD_MIN.max(highest.saturating_add(1))
 }
 
-/// The device under a high number, and nothing below it. It is the same that a failure is told by.
+/// Moves the device to a descriptor of at least `min`, and closes all lower ones. It is replaced in
+/// place, so that the caller can still report a failure through it.
 fn raise(device: &mut Device, min: u32) -> nix::Result<()> {
     context::make_room_for_fds(min)?;
     let number = i32::try_from(min).map_err(|_| Errno::EMFILE)?;
@@ -112,7 +114,7 @@ fn raise(device: &mut Device, min: u32) -> nix::Result<()> {
     sys::close_range(0, min - 1)
 }
 
-/// Execs a file that says which image to load.
+/// Executes a small file that tells the module's loader which image to load.
 fn exec_image(image: &Image, manifest: &Manifest) -> nix::Result<Infallible> {
     let file: OwnedFd = memfd_create(c"holon-image", MFdFlags::MFD_CLOEXEC)?;
     let high = fcntl(&file, FcntlArg::F_DUPFD_CLOEXEC(i32::try_from(OWN_FD_MIN).unwrap_or(0)))?;
@@ -127,7 +129,7 @@ fn exec_image(image: &Image, manifest: &Manifest) -> nix::Result<Infallible> {
     nix::unistd::execveat(file.as_fd(), c"", &[name], &none, AtFlags::AT_EMPTY_PATH)
 }
 
-/// Execs a program that was placed here. From here on a failure is the program's own.
+/// Executes a placed program. A failure can now be reported only as its exit status.
 fn exec_program(exec: &ckpt::object::exec::Exec, program: &Program) -> ! {
     let strings = |list: &[ckpt::Bytes]| -> Vec<CString> {
         list.iter().filter_map(|s| CString::new(s.as_slice()).ok()).collect()

@@ -7,8 +7,8 @@ use ckpt::object::creds::Creds;
 use nix::errno::Errno;
 use nix::unistd::{getgroups, setfsgid, setfsuid, setgroups, Gid, Uid};
 
-/// Capabilities that set aside what a file's mode says. The kernel takes them from one whose user
-/// for files is no longer root.
+/// The capabilities that override file permissions. The kernel clears them when the file system UID
+/// changes from root to another user.
 const FOR_FILES: u64 = 1 << CAP_CHOWN
     | 1 << CAP_DAC_OVERRIDE
     | 1 << CAP_DAC_READ_SEARCH
@@ -26,15 +26,15 @@ const CAP_LINUX_IMMUTABLE: u32 = 9;
 const CAP_MKNOD: u32 = 27;
 const CAP_MAC_OVERRIDE: u32 = 32;
 
-/// From here on, up to the end of the next exec's loader, files are reached as the process would.
-/// The helper keeps what else it may.
+/// Makes the helper access files with the credentials of the process, until its next exec has
+/// loaded the image. The helper keeps its other privileges.
 pub(super) fn take_on(creds: &Creds, place: Place) -> nix::Result<()> {
     match (identity(creds), place) {
-        // A surrogate that may not change it has no more than a user's rights.
+        // A surrogate that may not change its IDs has only an ordinary user's permissions anyway.
         (Err(Errno::EPERM), Place::Home) => return Ok(()),
         (result, _) => result?,
     }
-    // The kernel gives them to root and takes them from others; the process may differ.
+    // `setfsuid` leaves these set for root and clear for others, but the process may differ.
     let usual = if creds.user.fs == 0 { FOR_FILES } else { 0 };
     let own = creds.caps.effective & FOR_FILES;
     match place {
@@ -49,7 +49,7 @@ fn identity(creds: &Creds) -> nix::Result<()> {
         setgroups(&wanted)?;
     }
     let (user, group) = (Uid::from_raw(creds.user.fs), Gid::from_raw(creds.group.fs));
-    // These calls say what was, never whether they worked.
+    // These calls return the previous ID and never an error, so a second call checks the result.
     setfsgid(group);
     setfsuid(user);
     match (setfsuid(user), setfsgid(group)) == (user, group) {

@@ -9,12 +9,12 @@
 
 use std::collections::BTreeMap;
 
-/// Bytes of one part, header included: the transport takes 64 KiB.
+/// The size of a fragment including its header. The transport accepts up to 64 KiB.
 pub(crate) const PART_LEN_MAX: usize = 60 << 10;
 const HEADER_LEN: usize = 20;
-/// Parts of one message at most: 15 MiB.
+/// The most fragments in one message, which makes 15 MiB.
 const PARTS_MAX: usize = 256;
-/// Unfinished messages kept for one peer, and what they may take up together.
+/// The limits on the number and total size of one peer's incomplete messages.
 const UNFINISHED_MAX: usize = 64;
 const UNFINISHED_LEN_MAX: usize = 64 << 20;
 
@@ -86,7 +86,7 @@ pub(crate) struct Reassembler {
 }
 
 impl Reassembler {
-    /// Takes a part; a message when it was the last one.
+    /// Adds a fragment, and returns the message if it is now complete.
     pub(crate) fn take(&mut self, bytes: &[u8]) -> Option<Message> {
         let (header, chunk) = bytes.split_at_checked(HEADER_LEN)?;
         let id = u64::from_le_bytes(header.get(0..8)?.try_into().ok()?);

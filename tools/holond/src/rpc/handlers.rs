@@ -18,7 +18,7 @@ pub(crate) struct Envelope {
     pub(crate) blob: Vec<u8>,
 }
 
-/// A handler as a folder writes it; `C` is the handle that it needs.
+/// A typed request handler. `C` is the state that it needs.
 type TypedHandler<C, R> = fn(&Arc<C>, R, Envelope) -> Result<<R as Request>::Reply, ApiError>;
 
 /// Takes the JSON of a request and returns the encoded reply.

@@ -1,9 +1,9 @@
 //! Typed RPC between daemons, over the module's transport.
 //!
 //! A request is a type that implements [`Request`], which names the type of its reply. The types
-//! and their handlers are in the `requests.rs` of the folder that they concern. [`Handlers`] maps
+//! and their handlers are in the `requests.rs` of the module that they concern. [`Handlers`] maps
 //! the name of a request to its handler, [`Transport`] matches replies to calls, and [`fragment`]
-//! splits messages to fit the module's limit.
+//! splits messages to fit the kernel module's limit.
 
 mod codec;
 pub(crate) mod fragment;

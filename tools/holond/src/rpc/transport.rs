@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Sends fragments to peers. Tests replace the module with their own.
 pub(crate) trait Link {
-    /// Hands a part to the transport.
+    /// Passes a fragment to the transport.
     fn send(&self, slot: u32, part: &[u8]) -> std::io::Result<()>;
 }
 
@@ -48,7 +48,7 @@ pub(crate) struct Incoming {
 
 impl Default for Transport {
     fn default() -> Self {
-        // Numbers of an earlier life of this daemon must not match.
+        // Request IDs must not repeat those of an earlier run of the daemon.
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
         Self {
             next_id: AtomicU64::new(since.as_secs() << 24),
@@ -109,7 +109,7 @@ impl Transport {
             Kind::Request => Some(Incoming { slot, id, request: json, blob }),
             Kind::Reply => {
                 let mut waiting = self.waiting();
-                // Only who was asked may answer.
+                // Accept a reply only from the node that the request was sent to.
                 if waiting.get(&id).is_some_and(|w| w.slot == slot) {
                     if let Some(w) = waiting.remove(&id) {
                         let _ = w.answer.try_send(Ok(json));

@@ -78,7 +78,7 @@ fn thresholds(node: &Node) -> Thresholds {
 /// Gives the module the names of the programs to place and the current weight of each node.
 pub(crate) fn refresh_placement(placement: &Arc<Placement>) {
     let Some(device) = &placement.node.device else { return };
-    // Held over all of it, so that an older table never replaces a newer one.
+    // Hold the lock throughout, so that an older table never replaces a newer one.
     let mut problem = placement.placing.lock().unwrap_or_else(PoisonError::into_inner);
     let mut weights = [0; SLOTS_MAX as usize];
     let state = placement.cluster.state();
@@ -93,7 +93,7 @@ pub(crate) fn refresh_placement(placement: &Arc<Placement>) {
     let node = &placement.node;
     let result =
         device.place_set(&node.config.place, weights, node.time(PLACE_TIME), &thresholds(node));
-    // Comes every second: told once, until it changes.
+    // This runs every second, so log an error only when it changes.
     if *problem != result.err() {
         *problem = result.err();
         if let Err(errno) = result {

@@ -16,14 +16,14 @@ const PAGE_BYTES: u64 = 4096;
 /// The ID and command of a local process, for messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Named {
-    /// It, if it is of a job.
+    /// Its cluster-wide ID, if it belongs to a job.
     pub(crate) process: Option<ProcessId>,
     /// Its command.
     pub(crate) command: String,
 }
 
 impl Named {
-    /// In a sentence.
+    /// The process as it is named in a message.
     pub(crate) fn text(&self, pid: u32) -> String {
         match self.process {
             Some(process) => format!("{process} {}", self.command),
@@ -32,7 +32,7 @@ impl Named {
     }
 }
 
-/// Names a process by its number here.
+/// Looks up a process by its host PID.
 pub(crate) fn name(jobs: &Jobs, pid: u32) -> Named {
     let row = inventory::numbered_rows(jobs).remove(&pid);
     of_row(row.as_ref(), pid)
@@ -48,7 +48,8 @@ fn of_row(row: Option<&ProcessRow>, pid: u32) -> Named {
     }
 }
 
-/// Processes here with pages that are only at `slot`, or anywhere elsewhere: names and bytes.
+/// The names and byte counts of the local processes that have pages only on `slot`, or on any other
+/// node if that is `None`.
 pub(crate) fn names(jobs: &Jobs, slot: Option<u32>) -> HashMap<u32, (Named, u64)> {
     let Some(device) = &jobs.node.device else { return HashMap::new() };
     let pages = match device.memory_of(slot) {
@@ -66,8 +67,8 @@ pub(crate) fn names(jobs: &Jobs, slot: Option<u32>) -> HashMap<u32, (Named, u64)
     pages.into_iter().map(named).collect()
 }
 
-/// Processes of this node with memory that is nowhere but at `slot`: swapped out to there, or left
-/// there by a move.
+/// The local processes with memory that exists only on `slot`, because it was swapped out there or
+/// has not been fetched since a move.
 pub(crate) fn own(jobs: &Jobs, slot: u32) -> Vec<Hurt> {
     let hurt = |(pid, (named, bytes)): (u32, (Named, u64))| Hurt {
         process: named.process,
@@ -90,7 +91,7 @@ pub(crate) fn own(jobs: &Jobs, slot: u32) -> Vec<Hurt> {
                         found.entry(*pid).or_insert_with(|| (of_row(Some(row), *pid), 0));
                     *sum = sum.saturating_add(bytes);
                 }
-                // It has ended meanwhile, or is just being seen to.
+                // The process has exited, or is not listed at this moment.
                 None => {
                     others.push((0, (Named { process: Some(process), ..Named::default() }, bytes)))
                 }
@@ -110,14 +111,14 @@ fn records(jobs: &Jobs) -> Vec<ProcInfo> {
     })
 }
 
-/// Processes here with memory that was not fetched from `slot` yet, and how many pages.
+/// The local processes that have yet to fetch pages from `slot`, with the numbers of pages.
 fn left_behind(records: &[ProcInfo], slot: u32) -> Vec<(ProcessId, u64)> {
     let is_hurt = |it: &&ProcInfo| it.remote_slot == slot && it.remote_pages != 0;
     let id = |it: &ProcInfo| ProcessId { job: it.job, pid: it.pid.unsigned_abs() };
     records.iter().filter(is_hurt).map(|it| (id(it), it.remote_pages)).collect()
 }
 
-/// All that is known of it.
+/// Collects from all nodes what the failure of the node `name` would affect.
 pub(crate) fn all(jobs: &Arc<Jobs>, name: &str) -> Result<Blast, ApiError> {
     let found = jobs.node.config.by_name(name).map(|config| config.slot);
     let slot = found.ok_or_else(|| {
@@ -143,7 +144,7 @@ pub(crate) fn all(jobs: &Arc<Jobs>, name: &str) -> Result<Blast, ApiError> {
     Ok(Blast { api_version, kind, node: name.into(), processes, homes, missing })
 }
 
-/// Those that run there, and those whose origin is there.
+/// The processes that run on the node `name`, or have it as their origin.
 fn by_place(rows: &[ProcessRow], name: &str) -> Vec<Hurt> {
     let why = |row: &ProcessRow| {
         if row.node == name {

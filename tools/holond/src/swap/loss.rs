@@ -7,7 +7,7 @@ use holon_api::rows::EventRow;
 use holon_api::EventKind;
 use std::collections::HashMap;
 
-/// The event of a page that is no more.
+/// The name of the event for lost pages.
 pub(crate) const MEMORY_LOST: &str = EventKind::MemoryLost.name();
 
 pub(crate) fn give_up(jobs: &Jobs, slot: u32) -> bool {
@@ -20,7 +20,7 @@ pub(crate) fn give_up(jobs: &Jobs, slot: u32) -> bool {
             "a majority of the nodes has seen it down for longer than lost_after_ms",
             hurt,
         ),
-        // It was known to be no more, or never was there.
+        // It had already been declared dead, or was never connected.
         Ok(false) => {}
         Err(errno) => {
             log::error!("cannot declare {} dead: {errno}", jobs.node.config.name(slot));
@@ -30,7 +30,7 @@ pub(crate) fn give_up(jobs: &Jobs, slot: u32) -> bool {
     true
 }
 
-/// A peer says that it has given this node up.
+/// Handles a peer's notice that it has declared this node dead.
 pub(crate) fn heard(jobs: &Jobs, from: u32, word: &DeathNotice) {
     let Some(device) = &jobs.node.device else { return };
     let is_teller =
@@ -47,7 +47,7 @@ pub(crate) fn heard(jobs: &Jobs, from: u32, word: &DeathNotice) {
                 "it has declared this node dead; reload the module here to share memory again";
             tell(jobs, from, why, hurt);
         }
-        // It has a new incarnation already, or another word of it was quicker.
+        // The peer has a new incarnation, or an earlier notice has already been handled.
         Ok(false) => {}
         Err(errno) => log::error!("cannot declare {} dead: {errno}", jobs.node.config.name(from)),
     }
@@ -65,7 +65,7 @@ fn tell(jobs: &Jobs, slot: u32, why: &str, hurt: HashMap<u32, (blast::Named, u64
     }
 }
 
-/// A process has lost memory.
+/// Logs the event that a process has lost memory.
 pub(crate) fn note_lost(jobs: &Jobs, named: &blast::Named, slot: Option<u32>, reason: String) {
     jobs.node.note(EventRow {
         kind: MEMORY_LOST.into(),

@@ -14,25 +14,26 @@ pub(crate) struct Memory(Mutex<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    /// What there was so far, and when that was.
+    /// The previous sample of the counters, and its time.
     counted: Option<(Instant, Counts)>,
     rates: Rates,
-    /// Who has pages elsewhere, by number here: to be named when it has died of their loss.
+    /// The processes with remote pages, by host PID. The names are cached so that a process can
+    /// still be named after the loss of a page has killed it.
     names: HashMap<u32, Named>,
-    /// When that was found out.
+    /// When `names` was last refreshed.
     named: Option<Instant>,
-    /// Whose loss was told lately.
+    /// The processes whose loss was recently reported, and when.
     told: HashMap<u32, Instant>,
 }
 
-/// Since the module was loaded: faults, pages that went, pages that came back.
+/// The numbers of faults, evicted pages and fetched pages since the module was loaded.
 type Counts = [u64; 3];
-/// The same, per second.
+/// The [`Counts`] per second.
 type Rates = [f64; 3];
 
 fn rates(before: Counts, now: Counts, seconds: f64) -> Rates {
     let seconds = seconds.max(0.001);
-    // A module that was loaded anew counts from zero. Far below 2^53 in any second.
+    // A reloaded module counts from zero. The difference is far below 2^53, so the cast is exact.
     std::array::from_fn(|at| now[at].saturating_sub(before[at]) as f64 / seconds)
 }
 
@@ -46,11 +47,12 @@ impl Memory {
     }
 }
 
-/// How often it is found out who has pages elsewhere: it takes a look at each of them, on a node
-/// that is short of memory. Who came since then is asked for its name when it has lost a page.
+/// The interval for refreshing the names of processes with remote pages. It is long because that
+/// inspects each of them, on a node that is short of memory. A newer process is looked up when it
+/// loses a page.
 const NAMES_PAUSE: Duration = Duration::from_secs(10);
 
-/// Looks at this node's remote memory; each second.
+/// Samples this node's remote memory. Called once a second.
 pub(crate) fn tick(swap: &Swap) {
     let Some(status) = swap.node.device.as_ref().and_then(|device| device.memory().ok()) else {
         return;
@@ -58,7 +60,7 @@ pub(crate) fn tick(swap: &Swap) {
     let now = Instant::now();
     let named = swap.memory.inner().named;
     let is_due = named.is_none_or(|at| now.duration_since(at) >= NAMES_PAUSE);
-    // The first that has pages elsewhere is named at once: before that nothing is found out.
+    // Clear the time while nothing is swapped, so that the first process is named at once.
     let found = match status.swapped {
         0 => Some((None, HashMap::new())),
         _ if is_due => Some((Some(now), blast::names(&swap.jobs, None))),
@@ -76,10 +78,10 @@ pub(crate) fn tick(swap: &Swap) {
     }
 }
 
-/// How often it is counted what has not come home yet.
+/// The interval for polling the number of pages that are still remote.
 const HOME_PAUSE: Duration = Duration::from_millis(250);
 
-/// Brings this node's memory home, as far as that is done in time; the pages that are not.
+/// Fetches this node's remote pages back until `end`. Returns the number that are still remote.
 pub(crate) fn bring_home(device: &Device, end: Instant) -> u64 {
     let left = || device.memory().map_or(0, |status| status.swapped);
     if left() != 0 {
@@ -92,10 +94,10 @@ pub(crate) fn bring_home(device: &Device, end: Instant) -> u64 {
     left()
 }
 
-/// A process that keeps touching what it lost is told of so often.
+/// The shortest interval between two reports about a process that keeps accessing lost pages.
 const TELL_PAUSE: Duration = Duration::from_secs(10);
 
-/// Memory was lost: tells whose.
+/// Reports a loss of memory, with the affected process if it is known.
 pub(crate) fn on_lost(swap: &Swap, lost: &Lost) {
     let Some(pid) = lost.pid else {
         return loss::note_lost(&swap.jobs, &Named::default(), lost.slot, lost.text().into());
@@ -112,7 +114,7 @@ pub(crate) fn on_lost(swap: &Swap, lost: &Lost) {
     loss::note_lost(&swap.jobs, &named, lost.slot, reason);
 }
 
-/// The name of a process here that has pages elsewhere, or had lately.
+/// The name of a local process that has remote pages, or recently had some.
 fn name_of(swap: &Swap, pid: u32) -> Named {
     let known = swap.memory.inner().names.get(&pid).cloned();
     known.unwrap_or_else(|| blast::name(&swap.jobs, pid))

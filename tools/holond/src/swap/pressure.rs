@@ -12,13 +12,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const PATH: &str = "/proc/pressure/memory";
-/// Wakes when some program waited for 20 ms of a second.
+/// Fires when tasks have stalled on memory for 20 ms within one second.
 const TRIGGER: &[u8] = b"some 20000 1000000\0";
 const INTERVAL: Duration = Duration::from_millis(500);
-/// Calm intervals until the trigger is waited for again.
+/// The number of intervals without pressure after which the thread sleeps on the trigger again.
 const CALM_INTERVALS: u32 = 6;
 
-/// Starts to measure. Without PSI the module decides by free memory alone.
+/// Starts the monitoring thread. Without PSI, the module decides by free memory alone.
 pub(crate) fn start(device: &Arc<Device>) {
     let trigger = match arm() {
         Ok(trigger) => trigger,
@@ -56,7 +56,7 @@ fn run(device: &Device, trigger: &File) {
     }
 }
 
-/// Tells the module of each interval until nobody waits any more.
+/// Reports the pressure of each interval to the module, until it has subsided.
 fn measure(device: &Device) {
     let (mut before, mut at) = (total_us(), Instant::now());
     let mut calm = 0;
@@ -76,7 +76,7 @@ fn total_us() -> u64 {
     MemoryPressure::current().map_or(0, |pressure| pressure.some.total)
 }
 
-/// In hundredths of a per cent.
+/// The stalled share of an interval, in hundredths of a percent.
 fn share(waited_us: u64, elapsed: Duration) -> u32 {
     let elapsed_us = elapsed.as_micros().max(1);
     let share = u128::from(waited_us) * 10_000 / elapsed_us;

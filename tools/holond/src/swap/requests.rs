@@ -18,7 +18,7 @@ pub(crate) struct ListAffected {
 }
 request!(ListAffected => Vec<Hurt>);
 
-/// Adds the handlers of this folder.
+/// Registers the request handlers of this module.
 pub(crate) fn register(swap: &Arc<Swap>) {
     let handlers = &swap.cluster.handlers;
     handlers.add(swap, |swap, GetMemory, _| Ok(rows::own(swap)));

@@ -14,11 +14,11 @@ fn bytes(pages: u64) -> u64 {
 }
 
 fn us(ns: u64) -> f64 {
-    // Far below 2^53 for any fault that ends.
+    // Any real fault time is far below 2^53 ns, so the cast is exact.
     ns as f64 / 1000.0
 }
 
-/// All nodes'.
+/// The rows of all nodes that are up.
 pub(crate) fn all(swap: &Arc<Swap>) -> List<MemoryRow> {
     let mut list = List::new("MemoryList", Vec::new());
     let up = swap.cluster.all_up();
@@ -31,7 +31,7 @@ pub(crate) fn all(swap: &Arc<Swap>) -> List<MemoryRow> {
     list
 }
 
-/// This node's; without a module, none.
+/// The row of this node, which has no figures if the module is not loaded.
 pub(crate) fn own(swap: &Swap) -> MemoryRow {
     let mut row = MemoryRow { node: swap.node.name().into(), ..MemoryRow::default() };
     let Some(device) = &swap.node.device else { return row };
@@ -69,7 +69,7 @@ fn fill(row: &mut MemoryRow, status: &uapi::MemStatus) {
     row.fault_latencies = latencies(&status.latencies);
 }
 
-/// Those that there were. The last one has no bound.
+/// The non-empty buckets of the latency histogram. The last bucket has no upper bound.
 fn latencies(counts: &[u64]) -> Vec<Latencies> {
     let bound = |at: usize| 1_u64.checked_shl(u32::try_from(at).unwrap_or(u32::MAX));
     let all = counts.iter().enumerate().filter(|(_, count)| **count > 0);

@@ -6,19 +6,19 @@ use std::io;
 use std::path::Path;
 
 const KNOB: &str = "/proc/sys/holon/swap/scope";
-/// Holds what it was before.
+/// The file that saves the previous setting.
 const NOTE: &str = "/run/holon/scope";
-/// Nobody's.
+/// The scope in which no process's pages are evicted.
 const NONE: &str = "0";
 
-/// Nothing goes any more.
+/// Disables eviction, and saves the previous setting.
 pub(super) fn close() {
     if let Err(error) = close_at(Path::new(KNOB), Path::new(NOTE)) {
         log::error!("cannot set {KNOB}: {error}; pages may still be evicted to other nodes");
     }
 }
 
-/// As it was before, if a shutdown was called off.
+/// Restores the saved setting after a cancelled shutdown.
 pub(crate) fn reopen() {
     if let Err(error) = reopen_at(Path::new(KNOB), Path::new(NOTE)) {
         log::error!("cannot restore {KNOB}: {error}; remote memory is off until you set it");
@@ -40,7 +40,7 @@ fn close_at(knob: &Path, note: &Path) -> io::Result<()> {
 
 fn reopen_at(knob: &Path, note: &Path) -> io::Result<()> {
     let Ok(before) = fs::read_to_string(note) else { return Ok(()) };
-    // Somebody may have set it meanwhile, or loaded the module anew.
+    // Keep a value that an administrator or a reload of the module has set in the meantime.
     if fs::read_to_string(knob)?.trim() == NONE {
         fs::write(knob, before)?;
     }

@@ -22,7 +22,7 @@ pub(super) enum Purpose {
 pub(super) struct Call {
     program: &'static str,
     args: Vec<String>,
-    // May have the private key in it: not shown.
+    // This may contain the private key, so it is never displayed.
     input: String,
     pub(super) purpose: Purpose,
 }
@@ -37,7 +37,7 @@ impl Call {
         Self { purpose, ..self }
     }
 
-    /// What it reads.
+    /// Sets its standard input.
     pub(super) fn input(mut self, text: &str) -> Self {
         self.input = text.into();
         self
@@ -56,7 +56,7 @@ impl fmt::Debug for Call {
     }
 }
 
-/// Runs it; what it printed.
+/// Runs a command and returns its output.
 pub(super) fn output(call: &Call) -> Result<String, Problem> {
     let failed = |why: String| Problem::Failed(call.to_string(), why);
     let mut command = Command::new(call.program);
@@ -68,7 +68,7 @@ pub(super) fn output(call: &Call) -> Result<String, Problem> {
         _ => failed(error.to_string()),
     })?;
     if let Some(mut stdin) = child.stdin.take() {
-        // Who does not read it says so by its status.
+        // A command that does not read its input reports that by its exit status.
         let _ = stdin.write_all(call.input.as_bytes());
     }
     let output = child.wait_with_output().map_err(|error| failed(error.to_string()))?;

@@ -22,22 +22,22 @@ const OTHERS: u32 = 0o077;
 /// Why a key or a key file is unusable.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub(crate) enum KeyError {
-    /// Not what `wg` prints.
+    /// It is not in the format that `wg` prints.
     #[error("invalid key: expected 32 bytes in base64, as printed by `holond key`")]
     Shape,
-    /// Others may read it.
+    /// Other users can access the file.
     #[error(
         "other users can access it (mode {0:03o}): delete it, run `holond key`, and put the new \
          public key into nodes.toml"
     )]
     Open(u32),
-    /// Not root's file.
+    /// The file does not belong to root.
     #[error("it is owned by UID {0} instead of root")]
     Owner(u32),
-    /// Not a plain file.
+    /// It is not a regular file.
     #[error("it is not a regular file")]
     NoFile,
-    /// The file system says no.
+    /// An I/O error.
     #[error("{0}")]
     Io(String),
 }
@@ -83,19 +83,19 @@ impl fmt::Display for PublicKey {
 pub(super) struct PrivateKey(String);
 
 impl PrivateKey {
-    /// For `wg` alone.
+    /// The secret text, which must be passed only to `wg`.
     pub(super) fn reveal(&self) -> &str {
         &self.0
     }
 
-    /// The key that belongs to it.
+    /// Derives the public key.
     pub(super) fn public(&self) -> Result<PublicKey, Problem> {
         let text = command::output(&Call::new("wg", &["pubkey"]).input(&self.0))?;
         text.trim().parse().map_err(Problem::Key)
     }
 }
 
-/// 32 bytes in base64, written in the one way that `wg` takes; not all zero, which means "none".
+/// Whether this is 32 bytes in canonical base64, and not all zero, which means "no key" to `wg`.
 fn is_key(text: &str) -> bool {
     let digit = |byte: u8| match byte {
         b'A'..=b'Z' => Some(byte - b'A'),
@@ -109,11 +109,11 @@ fn is_key(text: &str) -> bool {
         return false;
     };
     let values: Option<Vec<u8>> = digits.bytes().map(digit).collect();
-    // The last digit has but four bits of the key.
+    // The last digit holds only four bits of the key.
     values.is_some_and(|v| v.iter().any(|d| *d != 0) && v.last().is_some_and(|d| d % 4 == 0))
 }
 
-/// The private key in a file, made if there is none.
+/// Reads the private key from a file, and generates it if there is none.
 pub(super) fn ensure(path: &Path) -> Result<PrivateKey, Problem> {
     let found = read(path).map_err(|why| Problem::KeyFile(path.display().to_string(), why))?;
     if let Some(key) = found {
@@ -128,13 +128,13 @@ pub(super) fn ensure(path: &Path) -> Result<PrivateKey, Problem> {
     again.ok_or_else(|| said(ErrorKind::NotFound.into()))
 }
 
-/// The private key in a file, if there is one; an error if it can't be trusted.
+/// Reads the private key, if the file exists. Fails if the file cannot be trusted.
 fn read(path: &Path) -> Result<Option<PrivateKey>, KeyError> {
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
     let file = match OpenOptions::new().read(true).custom_flags(flags).open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        // What a link in its place gives.
+        // The path is a symbolic link.
         Err(error) if error.raw_os_error() == Some(libc::ELOOP) => return Err(KeyError::NoFile),
         Err(error) => return Err(error.into()),
     };
@@ -149,14 +149,14 @@ fn read(path: &Path) -> Result<Option<PrivateKey>, KeyError> {
         return Err(KeyError::Open(meta.mode() & 0o777));
     }
     let mut text = String::new();
-    // Whatever is longer is no key either.
+    // Anything longer cannot be a key.
     file.take(TEXT_LEN as u64 + 2).read_to_string(&mut text).map_err(|_| KeyError::Shape)?;
     let key = text.strip_suffix('\n').unwrap_or(&text);
     is_key(key).then(|| Some(PrivateKey(key.into()))).ok_or(KeyError::Shape)
 }
 
-/// Written whole or not at all: a key that was printed must be the one that is kept. Who comes
-/// second finds the first one's.
+/// Creates the key file atomically, and never replaces an existing one. A key that has been printed
+/// must stay valid, so of two concurrent callers the first one wins.
 fn write(path: &Path, key: &str) -> std::io::Result<()> {
     let dir = path.parent().unwrap_or(Path::new("/"));
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;

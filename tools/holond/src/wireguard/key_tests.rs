@@ -12,7 +12,7 @@ pub(in crate::wireguard) fn private(text: &str) -> PrivateKey {
     PrivateKey(text.into())
 }
 
-/// A folder of its own for a test; removed with it.
+/// A temporary directory for one test, which is removed when dropped.
 struct Dir(PathBuf);
 
 impl Dir {

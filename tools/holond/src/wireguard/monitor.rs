@@ -10,9 +10,9 @@ use std::sync::{Mutex, PoisonError};
 /// The result of the tunnel's setup, and the peers already reported as lacking a handshake.
 #[derive(Default)]
 pub(crate) struct Tunnel {
-    /// Why it is not as `nodes.toml` says.
+    /// Why the tunnel could not be set up as `nodes.toml` requires.
     problem: Option<Problem>,
-    /// Peers whose missing handshake was told.
+    /// The peers whose missing handshake has been reported.
     told: Mutex<BTreeSet<u32>>,
 }
 
@@ -31,7 +31,7 @@ impl Tunnel {
         }
     }
 
-    /// For `status`, and what may keep peers from being up.
+    /// The row for `clusterctl status`, and the handshakes, which may explain why a peer is down.
     pub(crate) fn status(&self, config: &Config) -> (EncryptionRow, Vec<(u32, Handshake)>) {
         let (handshakes, problem) = match self.look(config) {
             Ok(handshakes) => (handshakes, None),

@@ -6,7 +6,7 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::str::FromStr;
 
-/// With room for all slots.
+/// The longest prefix that leaves room for all slots.
 const LEN_MAX: u8 = 25;
 const LEN_MIN: u8 = 8;
 /// Private, and none of the usual choices of routers, clouds and containers.
@@ -26,14 +26,14 @@ impl Network {
         Self { base: (address.to_bits() & mask(len)).into(), len }
     }
 
-    /// Bits that all its addresses have in common.
+    /// The prefix length.
     pub(super) fn len(&self) -> u8 {
         self.len
     }
 
     /// The address of a slot's node.
     pub(crate) fn address(&self, slot: u32) -> Ipv4Addr {
-        // The first one is the network's own. `parse` saw to it that there are enough.
+        // The first address is the network's own. `parse` has checked that there are enough.
         (self.base.to_bits() + slot.min(SLOTS_MAX) + 1).into()
     }
 

@@ -11,18 +11,18 @@ use netproto::limits::{MTU_PAYLOAD_MAX, MTU_PAYLOAD_MIN};
 use serde::Deserialize;
 use std::net::Ipv4Addr;
 
-/// What WireGuard adds to a packet at most: IPv6, UDP and its own headers.
+/// The most bytes that WireGuard adds to a packet: the IPv6, UDP and WireGuard headers.
 const OVERHEAD: u32 = 80;
 /// Headers of a datagram within the tunnel: IPv4 and UDP.
 const DATAGRAM_OVERHEAD: u32 = 28;
-/// What every host takes, and what the transport can use.
+/// The MTU that every host must accept, and the largest that the transport can use.
 const MTU_MIN: u32 = 576;
 const MTU_MAX: u32 = MTU_PAYLOAD_MAX as u32 + DATAGRAM_OVERHEAD;
-/// Comes after all other routes.
+/// The metric of the blackhole route, which ranks it after all others.
 const WALL: &str = "65535";
-/// By which our route is known; a number that nobody else has taken.
+/// The protocol number that identifies our route. It is not assigned to anything else.
 pub(super) const PROTO: &str = "177";
-/// Where no route tells.
+/// The MTU to assume if no route gives one.
 const ETHERNET_MTU: u32 = 1500;
 
 /// An interface, as reported by `ip -json -details address`.
@@ -54,7 +54,7 @@ impl Link {
         self.linkinfo.info_kind == "wireguard"
     }
 
-    /// Its addresses of IPv4.
+    /// Its IPv4 addresses.
     fn addresses(&self) -> impl Iterator<Item = (Ipv4Addr, u8)> + '_ {
         self.addr_info.iter().filter_map(|a| Some((a.local.parse().ok()?, a.prefixlen)))
     }
@@ -79,7 +79,7 @@ struct Metrics {
     mtu: Option<u32>,
 }
 
-/// What fits through the tunnel in one piece, by the routes to the peers.
+/// The tunnel's MTU, derived from the routes to the peers.
 pub(super) fn mtu(links: &[Link], routes: &[Route]) -> u32 {
     let of = |route: &Route| {
         let known = route.metrics.iter().find_map(|m| m.mtu);
@@ -89,16 +89,16 @@ pub(super) fn mtu(links: &[Link], routes: &[Route]) -> u32 {
     outer.saturating_sub(OVERHEAD).clamp(MTU_MIN, MTU_MAX)
 }
 
-/// The longest datagram's payload within the tunnel. The module takes no shorter one than this: on
-/// a narrower way IP cuts it.
+/// The largest datagram payload in the tunnel. It is at least the module's minimum, so IP fragments
+/// datagrams on a path with a smaller MTU.
 pub(super) fn payload(mtu: u32) -> u32 {
     mtu.saturating_sub(DATAGRAM_OVERHEAD).max(MTU_PAYLOAD_MIN.into())
 }
 
-/// The commands that make the interface out of what there is. If they were all carried out before,
-/// they change nothing: sessions with peers last.
+/// The commands that bring the interface from its current state to the configured one. They are
+/// idempotent, so sessions with peers survive.
 ///
-/// `index`: the number that the interface must get if it is made anew.
+/// `index` is the interface index to use if the interface has to be created.
 pub(super) fn commands(
     config: &Config,
     links: &[Link],
@@ -122,8 +122,8 @@ pub(super) fn commands(
         Some(_) => {}
         None => calls.push(add(index)),
     }
-    // Should the interface go away, what is meant for it (of file systems, too) goes nowhere, not
-    // in clear to whoever is next.
+    // If the interface disappears, its traffic must be dropped instead of following another route
+    // in plaintext.
     let net = network.to_string();
     calls.push(ip_call(&["route", "replace", "blackhole", &net, "metric", WALL, "proto", PROTO]));
     let mut has_own = false;
@@ -138,7 +138,7 @@ pub(super) fn commands(
         calls.push(ip_call(&["address", "add", &format!("{own}/{len}"), "dev", INTERFACE]));
     }
     calls.push(ip_call(&["link", "set", "dev", INTERFACE, "mtu", &mtu.to_string()]));
-    // Unlike `setconf` it leaves the peers that are there already alone.
+    // Unlike `setconf`, this does not disturb existing peers.
     let sync = Call::new("wg", &["syncconf", INTERFACE, "/dev/stdin"]);
     let listen = Purpose::Listen(config.own_node().outer.port());
     calls.push(sync.input(&settings(config, key)).purpose(listen));
@@ -158,7 +158,7 @@ fn add(index: Option<u32>) -> Call {
     ip_call(&args).purpose(Purpose::Create)
 }
 
-/// Who may say what: each peer's own address within the tunnel, and nothing else.
+/// The WireGuard configuration, which allows each peer only its own tunnel address.
 fn settings(config: &Config, key: &PrivateKey) -> String {
     let own = config.own_node();
     let (secret, port) = (key.reveal(), own.outer.port());

@@ -15,7 +15,7 @@ pub(crate) enum Problem {
     /// The kernel has no WireGuard driver.
     #[error("this kernel does not support WireGuard ({0}): install its `wireguard` module")]
     NoWireguard(String),
-    /// A program is missing: it, and its package.
+    /// A program is missing: its name, and the package that provides it.
     #[error("`{0}` was not found: install the package {1}")]
     NoTool(&'static str, &'static str),
     /// Another interface has addresses of the tunnel's network.
@@ -35,7 +35,7 @@ pub(crate) enum Problem {
     /// The private key's file can't be used: its path, and why.
     #[error("{0}: {1}")]
     KeyFile(String, KeyError),
-    /// `wg` gave something else than a key.
+    /// The output of `wg` is not a key.
     #[error("`wg` did not print a key: {0}")]
     Key(KeyError),
     /// The private key does not belong to the public one in `nodes.toml`.
@@ -44,12 +44,12 @@ pub(crate) enum Problem {
          on all nodes"
     )]
     OtherKey {
-        /// In the file.
+        /// The key in the file.
         given: PublicKey,
-        /// Of the private key.
+        /// The key that is derived from the private one.
         own: PublicKey,
     },
-    /// The module was configured otherwise by an earlier daemon: how, and how it should be.
+    /// An earlier daemon has configured the module differently: its binding, and the wanted one.
     #[error(
         "the module is bound to {0} instead of {1}: drain this node, unload the module, and start \
          holond again"

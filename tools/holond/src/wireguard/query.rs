@@ -8,15 +8,15 @@ use holon_api::rows::TunnelPeerRow;
 use std::collections::HashMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// WireGuard itself uses no session for longer; with traffic a new handshake comes well before.
+/// WireGuard expires a session after this time. With traffic, it renews the handshake well before.
 const FRESH_S: u64 = 180;
 
 /// The last handshake with a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Handshake {
-    /// So many seconds ago, which is recent.
+    /// It is recent, with this age in seconds.
     Fresh(u64),
-    /// So many seconds ago, so that its session is over.
+    /// Its session has expired. This is its age in seconds.
     Stale(u64),
     /// There was none since the interface was made.
     Never,
@@ -35,7 +35,7 @@ impl Handshake {
         }
     }
 
-    /// What it means for a peer that is not up; none if it says nothing about that.
+    /// Explains why a peer is down, if the handshake shows a cause.
     pub(crate) fn complaint(self, node: &NodeConfig) -> Option<String> {
         let outer = node.outer;
         match self {
@@ -52,7 +52,7 @@ impl Handshake {
         }
     }
 
-    /// Seconds since it, if there was one.
+    /// Its age in seconds, if there was one.
     fn age_s(self) -> Option<u64> {
         match self {
             Self::Fresh(age) | Self::Stale(age) => Some(age),
@@ -76,7 +76,7 @@ fn of_peers(config: &Config, text: &str, now_s: u64) -> Vec<(u32, Handshake)> {
     let peers = config.nodes.iter().filter(|node| node.slot != config.own);
     let last = |node: &NodeConfig| match times.get(node.key.as_ref()?.as_str())? {
         0 => Some(Handshake::Never),
-        // A clock that was set back makes it the future.
+        // It lies in the future if the clock has been set back.
         time => Some(match now_s.saturating_sub(*time) {
             age if age <= FRESH_S => Handshake::Fresh(age),
             age => Handshake::Stale(age),
@@ -85,7 +85,7 @@ fn of_peers(config: &Config, text: &str, now_s: u64) -> Vec<(u32, Handshake)> {
     peers.map(|node| (node.slot, last(node).unwrap_or(Handshake::Unknown))).collect()
 }
 
-/// Peers as they are shown.
+/// The peers' rows for `clusterctl status`.
 pub(super) fn rows(config: &Config, handshakes: &[(u32, Handshake)]) -> Vec<TunnelPeerRow> {
     let row = |(slot, handshake): &(u32, Handshake)| {
         let node = config.node(*slot)?;
@@ -105,7 +105,7 @@ pub(super) fn links() -> Result<Vec<plan::Link>, Problem> {
     json(&Call::new("ip", &["-json", "-details", "address", "show"]))
 }
 
-/// The ways to the peers; one that can't be reached now has none.
+/// The routes to the peers. A peer that is unreachable has none.
 pub(super) fn routes(config: &Config) -> Vec<plan::Route> {
     let peers = config.nodes.iter().filter(|node| node.slot != config.own);
     let ways = peers.map(|node| {

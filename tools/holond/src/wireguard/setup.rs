@@ -9,14 +9,14 @@ use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::path::Path;
 
-/// Where the module talks.
+/// The sysctl with the address and interface that the module is bound to.
 const BOUND: &str = "/proc/sys/holon/wire";
 
-/// Whose turn it is.
+/// The lock file for changes to the tunnel.
 const TURN: &str = "/run/holon/wire.lock";
 
-/// Keeps the tunnel from being made and taken away at once: a daemon that starts may meet the end
-/// of what was made for the last life of the module.
+/// Serializes the creation and removal of the tunnel. A daemon may start while the tunnel of a
+/// module that was just unloaded is still being removed.
 pub(crate) fn turn() -> anyhow::Result<Flock<File>> {
     let file = File::create(TURN).with_context(|| format!("cannot create {TURN}"))?;
     Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, errno)| errno).context("flock")
@@ -25,13 +25,13 @@ pub(crate) fn turn() -> anyhow::Result<Flock<File>> {
 /// The interface and datagram size to configure the module with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Binding {
-    /// The number of the one interface to use; 0: any.
+    /// The index of the only interface to use, or 0 for any.
     pub(crate) ifindex: u32,
     /// Payload bytes per datagram; 0: the module's default.
     pub(crate) mtu: u32,
 }
 
-/// Where a module that is configured talks.
+/// The address and interface that a configured module is bound to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Bound {
     address: SocketAddr,
@@ -44,7 +44,7 @@ impl Bound {
         Some(Self { address: address.parse().ok()?, ifindex: ifindex.parse().ok()? })
     }
 
-    /// Whether its interface, if it needs one, is still the one with this number.
+    /// Whether its interface still exists, if it needs one. `tunnel` is the tunnel's current index.
     fn stands(&self, tunnel: Option<u32>) -> bool {
         self.ifindex == 0 || tunnel == Some(self.ifindex)
     }
@@ -57,7 +57,7 @@ impl Bound {
     }
 }
 
-/// Whether a module talks to peers as an earlier daemon had it do.
+/// Whether the module still has the working binding that an earlier daemon gave it.
 pub(crate) fn still_talks() -> bool {
     let index = fs::read_to_string(format!("/sys/class/net/{INTERFACE}/ifindex"));
     let index = index.ok().and_then(|text| text.trim().parse().ok());
@@ -65,7 +65,7 @@ pub(crate) fn still_talks() -> bool {
     bound.is_some_and(|bound| bound.stands(index))
 }
 
-/// Brings about what `nodes.toml` says. Done again, it changes nothing.
+/// Sets up the network as `nodes.toml` specifies. This is idempotent.
 pub(crate) fn set_up(config: &Config) -> Result<Binding, Problem> {
     let bound = Bound::parse(&fs::read_to_string(BOUND).unwrap_or_default());
     let binding = match config.encryption {
@@ -82,7 +82,7 @@ pub(crate) fn set_up(config: &Config) -> Result<Binding, Problem> {
     }
 }
 
-/// An interface of the time before plain was chosen is of no use any more.
+/// Removes an interface that is left from before `encryption` was changed to `plain`.
 fn tidy(bound: Option<Bound>) {
     let there = Path::new("/sys/class/net").join(INTERFACE).exists();
     if there && bound.is_none_or(|bound| bound.ifindex == 0) {
@@ -92,7 +92,7 @@ fn tidy(bound: Option<Bound>) {
     }
 }
 
-/// Makes the interface as it shall be.
+/// Creates or updates the interface.
 fn make(config: &Config, bound: Option<Bound>) -> Result<Binding, Problem> {
     let own = config.own_node();
     let key = key::ensure(Path::new(key::PATH))?;
@@ -102,7 +102,7 @@ fn make(config: &Config, bound: Option<Bound>) -> Result<Binding, Problem> {
     }
     let links = query::links()?;
     let mtu = plan::mtu(&links, &query::routes(config));
-    // A module that talks already knows the interface by its number.
+    // A module that is already bound knows the interface by its index.
     let index = bound.map(|bound| bound.ifindex).filter(|index| *index != 0);
     for call in plan::commands(config, &links, mtu, index, &key)? {
         diagnose::run(&call)?;
@@ -113,7 +113,7 @@ fn make(config: &Config, bound: Option<Bound>) -> Result<Binding, Problem> {
     Ok(Binding { ifindex: made.ifindex, mtu: fits })
 }
 
-/// This node's line for `nodes.toml`; makes its key if there is none.
+/// This node's `key` line for `nodes.toml`. Generates the key if there is none.
 pub fn key_line() -> anyhow::Result<String> {
     let public = key::ensure(Path::new(key::PATH))?.public()?;
     Ok(format!("key = \"{public}\""))
@@ -131,7 +131,7 @@ pub fn take_down() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Takes the interface away with its peers and the route to them.
+/// Removes the interface with its peers, and the blackhole route.
 fn remove() -> Result<(), Problem> {
     if plan::ours(&query::links()?).is_some_and(plan::Link::is_wireguard) {
         command::output(&command::Call::new("ip", &["link", "delete", "dev", INTERFACE]))?;

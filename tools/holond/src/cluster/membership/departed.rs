@@ -31,7 +31,7 @@ impl Absent {
         Ok(Self { module: device.incarnation()?, peers: device.peers_absent()? })
     }
 
-    /// Of these, those that have not been back since `self` was true.
+    /// The peers that have not reconnected between this snapshot and `now`.
     fn still(&self, now: &Self) -> BTreeSet<u32> {
         let is_same = |(slot, life): &(&u32, &Incarnation)| now.peers.get(slot) == Some(life);
         let all = self.peers.iter().filter(|_| self.module == now.module);
@@ -41,7 +41,7 @@ impl Absent {
 
 /// Stores the list of departed nodes. Called after each change.
 pub(crate) fn keep(cluster: &Cluster) {
-    // Held over the writing, so that an older word never replaces a newer one.
+    // Held during the write, so that an older list never replaces a newer one.
     static TURN: Mutex<()> = Mutex::new(());
     let Some(device) = &cluster.node.device else { return };
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
@@ -53,7 +53,7 @@ pub(crate) fn keep(cluster: &Cluster) {
     });
     if let Err(error) = kept {
         log::warn!("cannot store the list of nodes that have left: {error:#}");
-        // Nor must it believe what is not so any more.
+        // The next daemon must not load an outdated list.
         let _ = fs::remove_file(Path::new(DIR).join(FILE));
     }
 }

@@ -20,7 +20,7 @@ pub(crate) fn begin(cluster: &Cluster) -> Result<()> {
     let kept = store::read_members(&cluster.node.state_dir);
     let known = match &kept {
         Some(kept) => kept.clone(),
-        // Records alone are of a version that kept no members. So there are none before these.
+        // Job records without a membership come from a version that stored none.
         None if store::has_records(&cluster.node.state_dir) => Member::first(own, file.clone()),
         None => Member::default(),
     };
@@ -43,7 +43,8 @@ pub(crate) fn heard(cluster: &Arc<Cluster>, from: u32, word: MembershipReport) {
         state.shared.insert(from, word.shared);
         state.membership.hear(from, word.member);
     }
-    // A set may be in force of which this node sees too few. That must not wait for the disk.
+    // This node may lack a quorum of a newly committed membership. Fence before waiting for the
+    // disk.
     cluster.listener().membership_reported();
     if look(cluster) {
         peers::meet_all(cluster);
@@ -52,7 +53,7 @@ pub(crate) fn heard(cluster: &Arc<Cluster>, from: u32, word: MembershipReport) {
 
 /// Advances the membership according to the peers' reports. Returns true if it changed.
 fn look(cluster: &Cluster) -> bool {
-    // Not the state's own lock: who needs that must not wait for the disk.
+    // This is a separate lock, because users of the state must not wait for the disk.
     let _turn = cluster.recording.lock().unwrap_or_else(PoisonError::into_inner);
     let now = cluster.state().membership.clone();
     let mut next = now.clone();
@@ -60,7 +61,7 @@ fn look(cluster: &Cluster) -> bool {
     if next.ours.sets == now.ours.sets {
         return false;
     }
-    // The jobs of the machine that had the slot before are not known here, and have not ended.
+    // Jobs of the slot's previous machine have no record here, which must not mean that they ended.
     let has_slot = now.changes_hands(cluster.node.own()) && !next.changes_hands(cluster.node.own());
     let whole_since = has_slot.then(|| store::whole_from_now(&cluster.node.state_dir));
     if let Err(error) = store::write_members(&cluster.node.state_dir, &next.ours) {
@@ -69,7 +70,7 @@ fn look(cluster: &Cluster) -> bool {
     }
     let mut state = cluster.state();
     state.membership.ours = next.ours;
-    // Who is outside of the new quorum may hear of it only now, and needs time to end its jobs.
+    // A node outside the new quorum may learn of it only now, and needs time to fence its jobs.
     state.membership.since = Instant::now();
     if whole_since.is_some() {
         state.jobs_whole_since = whole_since;

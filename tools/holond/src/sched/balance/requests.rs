@@ -50,7 +50,7 @@ pub(crate) struct SetPinned {
 }
 request!(SetPinned => ());
 
-/// Adds the handlers of this folder.
+/// Registers the request handlers of this module.
 pub(super) fn register(balance: &Arc<Balance>) {
     let handlers = &balance.cluster.handlers;
     handlers.add(balance, |balance, AskBalancer(request), envelope| {

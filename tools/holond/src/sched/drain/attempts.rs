@@ -5,7 +5,8 @@ use holon_api::rows::{ProcessRow, Stays};
 use holon_api::ProcessId;
 use std::collections::{HashMap, HashSet};
 
-/// Nodes that one tree is offered to: if it is the tree's fault, each try fails alike, and slowly.
+/// The most nodes that one tree is offered to. If the cause lies in the tree, every attempt fails
+/// in the same way, and takes time.
 const TARGETS_MAX: usize = 4;
 
 /// The result of moving one process tree.
@@ -22,42 +23,43 @@ pub(super) enum Outcome {
 pub(super) struct Attempts {
     /// Processes that have left.
     gone: HashSet<ProcessId>,
-    /// By head: where its tree did not get, and why.
+    /// The targets to which each tree has failed to move, with the reasons, indexed by its root.
     refused: HashMap<ProcessId, Vec<(u32, String)>>,
-    /// By head: those that stayed while a part of their tree left.
+    /// The processes that have stayed while one of their subtrees has left.
     split: HashMap<ProcessId, Split>,
     /// Subtrees must not move without their root.
     pub(super) keeps_whole: bool,
 }
 
-/// A move of such a head first fetches the parts back to the drained node.
+/// A tree of which some subtrees have left. Moving its root would first bring them back to the
+/// drained node.
 #[derive(Debug, Default)]
 struct Split {
-    /// Their heads.
+    /// The roots of those subtrees.
     parts: HashSet<ProcessId>,
-    /// Why that would be in vain; none if the head may have been kept for a moment only.
+    /// Why the root cannot move even then. `None` if its blocker may have been temporary.
     for_good: Option<String>,
 }
 
 impl Attempts {
-    /// For a node that goes down: a part would leave its surrogate there, and end with that.
+    /// For a node that shuts down. A subtree would leave its surrogate there, and die with it.
     pub(super) fn whole() -> Self {
         Self { keeps_whole: true, ..Self::default() }
     }
 
-    /// These are on the node, some of them again.
+    /// Notes that these processes are on the node, including any that have returned.
     pub(super) fn sees(&mut self, rows: &[ProcessRow]) {
         for row in rows {
             self.gone.remove(&row.id);
         }
     }
 
-    /// Why a head stays whatever `explain` says of it now.
+    /// Why a split tree has to stay, even if `explain` no longer reports a blocker.
     pub(super) fn why_split(&self, head: ProcessId) -> Option<String> {
         self.split.get(&head)?.for_good.clone()
     }
 
-    /// Frees the heads whose parts have all ended.
+    /// Lets a root move again once all subtrees that left it have exited.
     pub(super) fn forget_ended(&mut self, has_ended: impl Fn(ProcessId) -> bool) {
         self.split.retain(|_, split| !split.parts.iter().all(|part| has_ended(*part)));
     }
@@ -83,7 +85,7 @@ impl Attempts {
         self.refused.values().map(Vec::len).sum()
     }
 
-    /// Notes what came of the move of one of a plan's trees.
+    /// Records the outcome of moving one tree of a plan.
     pub(super) fn note(&mut self, items: &[Item], head: ProcessId, to: u32, outcome: &Outcome) {
         match outcome {
             Outcome::Moved => {
@@ -96,7 +98,7 @@ impl Attempts {
         }
     }
 
-    /// Whether a tree is still to be offered to a node.
+    /// Whether a tree may still be offered to the node `to`.
     pub(super) fn may_try(&self, head: ProcessId, to: u32) -> bool {
         let refused = self.refused.get(&head).map_or(&[][..], Vec::as_slice);
         refused.len() < TARGETS_MAX && refused.iter().all(|(slot, _)| *slot != to)
@@ -112,7 +114,8 @@ impl Attempts {
     }
 }
 
-/// All of a plan that are still there. `untried` is why trees without an outcome are.
+/// The processes of a plan that are still on the node, with the reasons. `untried` is the reason
+/// for trees that have no outcome.
 pub(super) fn stays(
     items: &[Item],
     outcomes: &HashMap<ProcessId, Outcome>,

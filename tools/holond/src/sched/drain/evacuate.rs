@@ -12,7 +12,7 @@ use holon_api::{ApiError, EventKind};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The reason of a cordon, for those who look at the node meanwhile.
+/// The reason that is shown for the cordon of a node that is shutting down.
 const GOES_DOWN: &str = "shutting down";
 
 /// Cordons this node for its shutdown. An administrator's cordon outlasts that, but if the node is
@@ -34,7 +34,7 @@ pub(crate) fn close(cluster: &Arc<Cluster>, will_reboot: impl FnOnce() -> bool) 
     let update =
         CordonUpdate { is_passing: true, ..cluster.state().cordons.next(own, Some(reason)) };
     if is_drained {
-        // In memory alone: the next daemon goes by the administrator's word on disk.
+        // Change it in memory only, so that the next daemon loads the administrator's cordon.
         cluster.state().cordons.hear(own, update.clone());
     } else {
         cordons::apply(cluster, own, update.clone());
@@ -104,7 +104,7 @@ pub(crate) fn evict_guests(cluster: &Arc<Cluster>) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Waits until others have fetched what this node keeps for them.
+/// Waits until other nodes have fetched the memory that this node still holds for them.
 pub(crate) fn wait_for_fetches(
     cluster: &Arc<Cluster>,
     connection: &Connection,
@@ -116,7 +116,7 @@ pub(crate) fn wait_for_fetches(
 }
 
 impl Drain<'_> {
-    /// Plans and moves until nothing is left that may yet move, or time is up.
+    /// Plans and moves until no remaining process can move, or until the deadline.
     fn move_till_end(&mut self, mut items: Vec<Item>) -> Result<(), ApiError> {
         let mut is_told = false;
         loop {

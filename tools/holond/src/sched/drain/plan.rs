@@ -139,8 +139,8 @@ fn choose(
     Fate::Moves(slot)
 }
 
-/// Takes out the trees that end with this node wherever they run: their job's home is here, or the
-/// surrogate that would stay.
+/// Removes the trees that would die with this node wherever they ran, because it is their job's
+/// home or would keep their surrogate.
 pub(crate) fn drop_doomed(name: &str, rows: &mut Vec<ProcessRow>) {
     let above: HashMap<_, _> =
         rows.iter().map(|row| (row.id, (row.parent, row.origin != name))).collect();
@@ -151,26 +151,26 @@ pub(crate) fn drop_doomed(name: &str, rows: &mut Vec<ProcessRow>) {
     });
 }
 
-/// Between two tries to move what did not move: each is noted as an event.
+/// The pause before failed moves are retried. Each attempt logs an event.
 const AGAIN_TIME: Duration = Duration::from_secs(1);
 
-/// When a node that goes down plans anew after a round; none: nothing more can move.
+/// The pause before a shutdown plans its next round, or `None` if nothing more can move.
 pub(crate) fn pause(items: &[Item], has_news: bool, has_refuge: bool) -> Option<Duration> {
     if has_news {
-        // For what was forked meanwhile, or is to be offered to another node.
+        // Plan at once for newly forked processes, and for trees that can try another target.
         return Some(Duration::ZERO);
     }
     let is_left = items.iter().any(|item| item.row.state != ProcessState::Zombie);
     (is_left && has_refuge).then_some(AGAIN_TIME)
 }
 
-/// How many will move.
+/// The number of processes that the plan moves.
 pub(crate) fn moving(items: &[Item]) -> u32 {
     let count = items.iter().filter(|item| !matches!(item.fate, Fate::Stays(_))).count();
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
-/// The plan for people.
+/// Formats the plan for the user.
 pub(crate) fn lines(
     node: &str,
     reason: &str,
@@ -210,7 +210,7 @@ pub(crate) fn lines(
     out
 }
 
-/// A command short enough for a line.
+/// Shortens a command to fit into a line.
 pub(crate) fn short(command: &str) -> String {
     const LEN_MAX: usize = 40;
     if command.chars().count() <= LEN_MAX {
@@ -220,8 +220,8 @@ pub(crate) fn short(command: &str) -> String {
     format!("{begin}…")
 }
 
-/// Why a node may not be switched off; none if it may. `fenced` are jobs on other nodes that would
-/// end because these would have no quorum.
+/// The reasons why a node must not be switched off yet. `fenced` is the number of jobs on other
+/// nodes that would end for lack of a quorum.
 pub(crate) fn obstacles(left: &Left, stays: &[Stays], fenced: u32) -> Vec<String> {
     let mut out = Vec::new();
     let mut say = |count: u32, one: &str, many: &str| {
@@ -230,7 +230,7 @@ pub(crate) fn obstacles(left: &Left, stays: &[Stays], fenced: u32) -> Vec<String
         }
     };
     say(left.jobs, "job has its home here", "jobs have their home here");
-    // Bodies are among those that run; if fewer were seen than the kernel counts, they are there.
+    // Bodies count as running processes, even if the listing has missed some of them.
     say(left.running.max(left.bodies), "process runs here", "processes run here");
     say(
         left.surrogates,

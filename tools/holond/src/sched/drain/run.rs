@@ -23,15 +23,15 @@ use std::time::{Duration, Instant};
 
 /// Only root can drain a node or shut it down.
 const ROOT: u32 = 0;
-/// How often what is left is counted while memories are being fetched.
+/// The interval for polling what remains while other nodes fetch their memory.
 const LOOK_TIME: Duration = Duration::from_millis(250);
-/// Progress is told each time that so many held pages have left.
+/// Progress is reported each time this many lent pages have been returned.
 const HELD_STEP: u64 = 4096;
-/// Instead of the reason why a process stays.
+/// Replaces the reason why a process stays, in events.
 const EXPLAIN: &str = "see `clusterctl explain`";
-/// Times that newly found processes are moved too.
+/// The most rounds that move newly found processes.
 const ROUNDS_MAX: u32 = 5;
-/// Plans in all, with those that follow a refusal.
+/// The most plans in one drain, including those that follow a refusal.
 const PLANS_MAX: u32 = 64;
 
 /// A drain in progress.
@@ -88,7 +88,7 @@ pub(crate) fn serve(
     let fenced = fenced_without(cluster, slot);
     let because = plan::obstacles(&left, &drain.stays, fenced);
     let safe = because.is_empty();
-    // Everybody reads events, and a reason may name files.
+    // All users can read events, and a reason may contain paths.
     let named = drain.stays.iter().map(|one| Stays { reason: EXPLAIN.into(), ..one.clone() });
     let told = plan::obstacles(&left, &named.collect::<Vec<_>>(), fenced);
     note(cluster, EventKind::DrainDone, name, (!safe).then(|| told.join("; ")));
@@ -106,7 +106,7 @@ pub(crate) fn serve(
     drain.say(&Reply::Drained(Box::new(result)))
 }
 
-/// Restartable jobs on other nodes that these would end if this one were switched off.
+/// The number of restartable jobs that other nodes would fence if this one were switched off.
 fn fenced_without(cluster: &Cluster, slot: u32) -> u32 {
     if !cluster.others_may_decide(Some(slot)) {
         return 0;
@@ -170,7 +170,7 @@ impl Drain<'_> {
     fn say(&self, reply: &Reply) -> Result<(), ApiError> {
         let Some(connection) = self.connection else { return Ok(()) };
         connection.send(reply).map_err(|_| {
-            // Nobody listens: stop moving. The cordon stays, as the client was told.
+            // Stop if the client has gone. The cordon stays, as the client was told.
             ApiError::new(
                 Code::Cancelled,
                 "the drain was interrupted",
@@ -228,7 +228,7 @@ impl Drain<'_> {
             Ok(inspection) => {
                 Some(Obstacle { reasons: inspection.reasons(), text: inspection.summary() })
             }
-            // It has ended: the move hears so too, and then it is none of those that stay.
+            // It has exited. The move will find that too, and not count it as staying.
             Err(CallError::Refused(error)) if error.code == Code::NotFound => None,
 
             Err(error) => Some(Obstacle::other(error)),
@@ -253,7 +253,7 @@ impl Drain<'_> {
         Ok(plan::make(&rows, |row| self.obstacle(row), &self.candidates(), &self.attempts))
     }
 
-    /// Moves what can move; again for what was refused, or was forked or orphaned meanwhile.
+    /// Moves all that can move, and plans again after refusals and for new or orphaned processes.
     pub(super) fn move_off(&mut self, mut items: Vec<Item>) -> Result<(), ApiError> {
         let mut rounds = 0;
         for _ in 0..PLANS_MAX {
@@ -338,7 +338,8 @@ impl Drain<'_> {
         }
     }
 
-    /// Waits until what the node keeps for others was fetched, if they are there.
+    /// Waits until other nodes have fetched the memory that this node holds for them, if any are
+    /// up.
     pub(super) fn wait_for_fetches(&self) -> Result<(), ApiError> {
         let (mut told, mut held_pages) = (0, 0);
         loop {
@@ -366,6 +367,6 @@ impl Drain<'_> {
 }
 
 fn ms(us: u64) -> f64 {
-    // Far below 2^53 for any move, so exact.
+    // Any real duration is far below 2^53 microseconds, so the cast is exact.
     us as f64 / 1000.0
 }
