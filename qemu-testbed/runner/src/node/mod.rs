@@ -1,7 +1,8 @@
-//! One guest: its QEMU process (`qemu`), QEMU's control socket (`qmp`), its serial console
-//! (`console`), and commands that run inside it (`ssh`).
+//! One guest: its QEMU process (`qemu`, `emulator`), QEMU's control socket (`qmp`), its serial
+//! console (`console`), and commands that run inside it (`ssh`).
 
 pub(crate) mod console;
+mod emulator;
 pub(crate) mod qemu;
 pub(crate) mod qmp;
 pub(crate) mod ssh;

@@ -1,4 +1,4 @@
-//! QEMU's command line. Only what both QEMU 7.2 and 10 have.
+//! QEMU's command line. It uses only options that both QEMU 7.2 and 10 have.
 
 use std::fs;
 use std::net::TcpListener;
@@ -9,11 +9,11 @@ use std::sync::OnceLock;
 use anyhow::{Context, Result};
 
 use crate::image::disk::Image;
+use crate::node::emulator::{has_kvm, Emulator};
 use crate::node::qmp::Qmp;
 use crate::node::{console, tsc};
 use crate::process;
 
-const PROGRAM: &str = "qemu-system-x86_64";
 /// On the kernel's command line of every guest. Mitigations cost much under emulation and protect
 /// nobody here; the TSC is what QEMU itself keeps steady.
 const KERNEL_ARGS: &str = "console=ttyS0 loglevel=6 root=/dev/vda rw net.ifnames=0 \
@@ -110,10 +110,10 @@ fn spawn(guest: &Guest) -> Result<Child> {
     let _ = fs::remove_file(&guest.qmp);
     console::mark_power_on(&guest.serial)?;
     let log = fs::File::options().create(true).append(true).open(&guest.log)?;
-    let mut command = Command::new(PROGRAM);
+    let mut command = Emulator::get()?.command()?;
     command.args(arguments(guest)).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
     process::bind_to_parent(&mut command);
-    command.spawn().with_context(|| format!("start {PROGRAM}"))
+    command.spawn().context("start QEMU")
 }
 
 fn arguments(guest: &Guest) -> Vec<String> {
@@ -206,27 +206,17 @@ fn clock() -> String {
     }
 }
 
-/// KVM only where the CPU itself shows virtualization: `/dev/kvm` alone does not mean that a
-/// guest boots.
-fn has_kvm() -> bool {
-    let cpu = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let flags = cpu.lines().find(|line| line.starts_with("flags")).unwrap_or_default();
-    let shown = flags.split_whitespace().any(|flag| flag == "vmx" || flag == "svm");
-    shown && fs::File::options().read(true).write(true).open("/dev/kvm").is_ok()
-}
-
 /// What a saved state depends on besides the image: QEMU itself and how it is called.
 pub(crate) fn fingerprint() -> Result<&'static str> {
     static VERSION: OnceLock<String> = OnceLock::new();
     if let Some(known) = VERSION.get() {
         return Ok(known);
     }
-    let version = process::output(Command::new(PROGRAM).arg("--version"))?;
-    let first = version.lines().next().unwrap_or_default();
+    let version = Emulator::get()?.version()?;
     // A saved clock is of no use on a host of another rate.
     let kvm =
         if has_kvm() { "kvm".into() } else { format!("tcg {}", tsc::khz().div_ceil(100_000)) };
-    Ok(VERSION.get_or_init(|| format!("{first} {kvm} {CPU} {KERNEL_ARGS} devices-4")))
+    Ok(VERSION.get_or_init(|| format!("{version} {kvm} {CPU} {KERNEL_ARGS} devices-4")))
 }
 
 /// Makes a disk that keeps only what differs from `base`.
