@@ -105,7 +105,7 @@ pub enum Failure {
     #[error("the target does not have enough free memory for the process tree")]
     Full,
     /// The target is cordoned.
-    #[error("the target is cordoned")]
+    #[error("the target is cordoned or takes no guests")]
     Cordoned,
     /// The target runs a different version of the module.
     #[error("the target runs a different version of the Holon module")]

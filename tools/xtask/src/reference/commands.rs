@@ -2,7 +2,7 @@
 
 use clap::{Arg, Command};
 
-/// The synopsis and description of each command that has no subcommands.
+/// The synopsis and description of each command that can be run without a subcommand.
 pub(super) fn of(mut command: Command) -> Vec<[String; 2]> {
     command.build();
     let mut rows = Vec::new();
@@ -13,7 +13,7 @@ pub(super) fn of(mut command: Command) -> Vec<[String; 2]> {
 fn add(command: &Command, rows: &mut Vec<[String; 2]>) {
     let below = command.get_subcommands().filter(|below| !below.is_hide_set());
     let below: Vec<_> = below.filter(|below| below.get_name() != "help").collect();
-    if below.is_empty() {
+    if below.is_empty() || !command.is_subcommand_required_set() {
         let about = command.get_about().map(ToString::to_string).unwrap_or_default();
         rows.push([format!("`{}`", line(command)), about]);
     }
@@ -73,6 +73,7 @@ mod tests {
         assert_eq!(line("`clusterctl job kill"), Some("`clusterctl job kill [-s SIGNAL] JOB`"));
         let run = line("`clusterctl run").expect("there");
         assert!(run.contains(" [--restart never|exec] ") && run.ends_with(" CMD...`"), "{run}");
+        assert!(line("`clusterctl balance`").is_some(), "its subcommands are optional");
         assert_eq!(line("`clusterctl job`"), None, "does nothing by itself");
     }
 }
