@@ -16,7 +16,7 @@ use netproto::{msg::surrogate, time::Duration, GlobalPid, JobId, Slot};
 use sched_migrate::{
     policy::{
         learned::{Course, Pair, Program, Thresholds, Usage},
-        rooms::{self, Report},
+        rooms::{Home, Report},
     },
     table::Table,
 };
@@ -26,7 +26,7 @@ use super::{
     events::{self, What},
     ioctl::slot_of,
     jobs::Job,
-    record::Ended,
+    record::{Ended, Role},
     state::{self, Tables},
     usage,
 };
@@ -159,17 +159,17 @@ fn finish(tables: &mut Tables, process: GlobalPid, total: Usage) {
     }
 }
 
-/// How many learned programs of all jobs run on each node, not counting `except`. Those that the
-/// balancer has moved count nowhere, and show as other work in the reports of their nodes.
+/// How many learned programs of all jobs run on each node, not counting `except`. This includes
+/// those that the balancer has moved, so that their CPUs count as free as soon as they exit.
 fn running(tables: &Tables, own: Slot, except: Option<GlobalPid>) -> [u16; SLOTS] {
     let mut counts = [0; SLOTS];
     let others = tables.learning.runs.iter().filter(|(process, _)| Some(*process) != except);
     for (process, run) in others.filter(|(_, run)| run.is_learned) {
-        let is_away = tables.is_surrogate(process);
-        let slot = match run.target {
-            Some(target) if is_away || !tables.at_home.contains(&process) => target,
-            None if is_away => continue,
-            _ => own,
+        let surrogate = tables.records.get(process).filter(|it| it.role() == Role::Surrogate);
+        let slot = match (surrogate, run.target) {
+            (Some(record), _) => record.peer().0,
+            (None, Some(target)) if !tables.at_home.contains(&process) => target,
+            (None, _) => own,
         };
         if let Some(count) = counts.get_mut(slot.index()) {
             *count += 1;
@@ -200,12 +200,12 @@ pub(super) fn choose(
     let (own, now) = (net::own_slot()?, net::now());
     let counts = running(tables, own, Some(process));
     let job = tables.jobs.get_mut(process.job).ok()?;
-    let is_full = rooms::is_home_full(home.cpus, home.runnable, count_at(&counts, own));
-    if !is_full || is_held(&tables.learning, job) {
+    let home = Home { cpus: home.cpus, runnable: home.runnable, learned: count_at(&counts, own) };
+    if !home.is_full() || is_held(&tables.learning, job) {
         return None;
     }
     job.rooms.close(|slot| !net::is_up(slot));
-    let target = job.rooms.take(now, pages, |slot| count_at(&counts, slot));
+    let target = job.rooms.take(now, pages, home, |slot| count_at(&counts, slot));
     if let Some(is_short) = job.rooms.ask(now) {
         events::process(process, What::WantsRoom, own, is_short.into());
     }

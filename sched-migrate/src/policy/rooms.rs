@@ -11,12 +11,35 @@ use crate::table::Table;
 /// The shortest time between two requests of a job for room.
 const ASK_INTERVAL: Duration = Duration::from_ms(1000);
 
-/// Whether the home has no CPU left for another program.
-///
-/// `runnable` counts all threads but the caller, and may include its parent, which is about to wait
-/// for it. One thread is therefore ignored, unless `learned` programs at home account for it.
-pub fn is_home_full(cpus: u32, runnable: u32, learned: u32) -> bool {
-    runnable > cpus || runnable.min(learned) >= cpus
+/// The load of the home when a learned program starts there.
+#[derive(Debug, Clone, Copy)]
+pub struct Home {
+    /// Its CPUs.
+    pub cpus: u32,
+    /// All runnable threads but the caller. This may include its parent, which is about to wait.
+    pub runnable: u32,
+    /// The other learned programs that run there.
+    pub learned: u32,
+}
+
+impl Home {
+    /// Whether it has no CPU left for another program. One runnable thread may be the parent, and
+    /// is ignored unless learned programs account for it.
+    pub fn is_full(&self) -> bool {
+        self.runnable > self.cpus || self.lasting_load() >= self.cpus
+    }
+
+    /// The part of the load that is known to outlast this moment.
+    fn lasting_load(&self) -> u32 {
+        self.runnable.min(self.learned)
+    }
+
+    /// Whether a program would get a larger share of a CPU on a node with `cpus` and `busy`.
+    fn is_slower_than(&self, cpus: u32, busy: u32) -> bool {
+        let with_program = |load: u32| u64::from(load) + 1;
+        with_program(busy) * u64::from(self.cpus)
+            < with_program(self.lasting_load()) * u64::from(cpus)
+    }
 }
 
 /// The capacity that a node has reported.
@@ -32,9 +55,10 @@ pub struct Report {
 
 #[derive(Debug, Clone, Copy)]
 struct Room {
-    /// How many programs of this home may run there at once.
-    limit: u32,
-    /// The most that have done so since the report.
+    cpus: u32,
+    /// Its runnable threads that are not learned programs of this home.
+    others: u32,
+    /// The most programs of this home that have run there at once since the report.
     peak: u32,
     free_pages: u64,
     until: Instant,
@@ -45,19 +69,19 @@ struct Room {
 pub struct Rooms {
     nodes: Table<Slot, Room>,
     asked: Option<Instant>,
-    /// Whether a program has found no room since the last request.
+    /// Whether a program has found no free CPU since the last request.
     is_short: bool,
 }
 
 impl Rooms {
     /// Accepts the report of a node on which `running` programs of this home run now. Returns how
-    /// many may run there until the report expires.
+    /// many of its CPUs are free for them.
     pub fn report(&mut self, slot: Slot, report: Report, running: u32, until: Instant) -> u32 {
         // The node's figure is an average, and still includes programs that have just exited.
         let ours = self.nodes.get(slot).map_or(running, |room| room.peak.max(running));
-        let limit = report.cpus.saturating_sub(report.busy.saturating_sub(ours));
-        let room = Room { limit, peak: running, free_pages: report.free_pages, until };
-        self.nodes.insert(slot, room).map_or(0, |()| limit)
+        let (cpus, others) = (report.cpus, report.busy.saturating_sub(ours));
+        let room = Room { cpus, others, peak: running, free_pages: report.free_pages, until };
+        self.nodes.insert(slot, room).map_or(0, |()| cpus.saturating_sub(others))
     }
 
     /// Stops using nodes until their next report.
@@ -66,19 +90,27 @@ impl Rooms {
     }
 
     /// Chooses the node with the most free CPUs for a program that needs `pages` of memory.
+    ///
+    /// A node without a free CPU qualifies if it is less loaded than the home. The balancer would
+    /// otherwise move the program there a moment later, which costs much more than placing it.
     pub fn take(
         &mut self,
         now: Instant,
         pages: u64,
+        home: Home,
         running: impl Fn(Slot) -> u32,
     ) -> Option<Slot> {
+        let busy = |slot, room: &Room| room.others.saturating_add(running(slot));
+        let free = |slot, room: &Room| i64::from(room.cpus) - i64::from(busy(slot, room));
         // The next run may need more memory than the earlier ones did.
         let fits = |room: &Room| now < room.until && pages <= room.free_pages / 2;
-        let open = self.nodes.iter_mut().filter(|(slot, it)| fits(it) && running(*slot) < it.limit);
-        let Some((slot, room)) = open.max_by_key(|(slot, it)| it.limit - running(*slot)) else {
-            self.is_short = true;
-            return None;
+        let helps = |slot, room: &Room| {
+            free(slot, room) > 0 || home.is_slower_than(room.cpus, busy(slot, room))
         };
+        let open = self.nodes.iter_mut().filter(|(slot, it)| fits(it) && helps(*slot, it));
+        let best = open.max_by_key(|(slot, it)| free(*slot, it));
+        self.is_short |= best.as_ref().is_none_or(|(slot, it)| free(*slot, it) <= 0);
+        let (slot, room) = best?;
         room.peak = room.peak.max(running(slot) + 1);
         room.free_pages -= pages;
         Some(slot)
@@ -112,12 +144,16 @@ mod tests {
         Report { cpus, busy, free_pages: 1000 }
     }
 
-    /// The nodes that get programs which never exit, until there is no room left.
+    /// The nodes that get programs which never exit, from a home whose one CPU is just full.
     fn fill(rooms: &mut Rooms, now: Instant, pages: u64) -> Vec<u8> {
+        fill_from(Home { cpus: 1, runnable: 2, learned: 0 }, rooms, now, pages)
+    }
+
+    fn fill_from(home: Home, rooms: &mut Rooms, now: Instant, pages: u64) -> Vec<u8> {
         let mut chosen: Vec<u8> = Vec::new();
-        while let Some(next) = rooms
-            .take(now, pages, |slot| chosen.iter().map(|it| u32::from(*it == slot.get())).sum())
-        {
+        while let Some(next) = rooms.take(now, pages, home, |slot| {
+            chosen.iter().map(|it| u32::from(*it == slot.get())).sum()
+        }) {
             chosen.push(next.get());
         }
         chosen
@@ -125,6 +161,7 @@ mod tests {
 
     #[test]
     fn a_parent_that_is_still_runnable_does_not_fill_the_home() {
+        let is_home_full = |cpus, runnable, learned| Home { cpus, runnable, learned }.is_full();
         assert!(!is_home_full(1, 1, 0), "a sequential script");
         assert!(is_home_full(1, 1, 1) && is_home_full(2, 2, 2));
         assert!(is_home_full(2, 3, 0), "other work");
@@ -132,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn only_free_cpus_are_used() {
+    fn free_cpus_are_used() {
         let mut rooms = Rooms::default();
         for (number, report, limit) in [(1, node(4, 1), 3), (2, node(2, 1), 1), (3, node(2, 5), 0)]
         {
@@ -142,6 +179,20 @@ mod tests {
         assert_eq!(fill(&mut rooms, at(0), 1), [1, 1, 2, 1]);
         rooms.close(|it| it == slot(1));
         assert_eq!(fill(&mut rooms, at(0), 1), [2]);
+    }
+
+    #[test]
+    fn a_busy_node_gets_programs_while_it_is_less_loaded_than_the_home() {
+        let placed = |home_cpus, learned, report| {
+            let mut rooms = Rooms::default();
+            rooms.report(slot(1), report, 0, at(3000));
+            let home = Home { cpus: home_cpus, runnable: learned + 1, learned };
+            fill_from(home, &mut rooms, at(0), 1).len()
+        };
+        assert_eq!(placed(1, 1, node(1, 0)), 1);
+        assert_eq!(placed(1, 2, node(1, 0)), 2, "four tasks on two CPUs");
+        assert_eq!(placed(1, 2, node(1, 2)), 0, "equal loads");
+        assert_eq!(placed(4, 8, node(1, 0)), 2, "loads count per CPU");
     }
 
     #[test]

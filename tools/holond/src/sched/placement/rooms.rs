@@ -115,12 +115,11 @@ fn end_round(placement: &Placement, job: u32, result: Option<&nix::Result<BTreeS
     }
 }
 
-/// Probes nodes, prepares the new ones that have a free CPU, and gives the module their reports.
+/// Probes nodes, prepares the new ones that could help, and gives the module their reports.
 /// Returns the nodes that have room. Fails with `ENOENT` if the job has ended.
 fn round(placement: &Placement, job: u32, search: &Search) -> nix::Result<BTreeSet<u32>> {
     let device = placement.node.device.as_ref().ok_or(nix::errno::Errno::ENOENT)?;
     let mut entries = probe(placement, search);
-    entries.retain(|it| search.nodes.contains(&it.slot) || it.busy < it.cpus);
     let new: Vec<u32> =
         entries.iter().map(|it| it.slot).filter(|slot| !search.nodes.contains(slot)).collect();
     for (slot, reply) in placement.cluster.call_each(&new, &Prepare { job }, ACTION_TIME) {
@@ -141,7 +140,21 @@ fn probe(placement: &Placement, search: &Search) -> Vec<RoomEntry> {
     let answered = replies.into_iter().filter_map(|(slot, it)| Some((slot, it.ok()?.0.capacity)));
     let mut capacities: BTreeMap<u32, Capacity> = answered.collect();
     let Some(home) = capacities.remove(&own) else { return Vec::new() };
+    capacities.retain(|slot, node| search.nodes.contains(slot) || is_less_loaded(node, &home));
     capacities.iter().filter_map(|(slot, capacity)| entry(*slot, capacity, &home)).collect()
+}
+
+/// Whether a node has a free CPU, or less demand per CPU than the home.
+fn is_less_loaded(node: &Capacity, home: &Capacity) -> bool {
+    busy(node) < node.cpus
+        || u128::from(node.demand) * u128::from(home.cpus)
+            < u128::from(home.demand) * u128::from(node.cpus)
+}
+
+/// A node's runnable threads. The daemons of an idle node can keep more than half a CPU busy for a
+/// moment, so only three quarters are rounded up.
+fn busy(node: &Capacity) -> u32 {
+    u32::try_from(node.demand.saturating_add(ONE / 4) / ONE).unwrap_or(u32::MAX)
 }
 
 /// The report of a node, unless it or the home rules out placement.
@@ -151,8 +164,7 @@ fn entry(slot: u32, node: &Capacity, home: &Capacity) -> Option<RoomEntry> {
         RoomEntry {
             slot,
             cpus: node.cpus,
-            // The daemons of an idle node can keep more than half a CPU busy for a moment.
-            busy: u32::try_from(node.demand.saturating_add(ONE / 4) / ONE).unwrap_or(u32::MAX),
+            busy: busy(node),
             limit: 0,
             free_pages: node.available / PAGE_LEN,
         }
@@ -173,6 +185,14 @@ mod tests {
         assert_eq!(probed(&[3, 7, 61], false), [3, 7], "node 61 is no longer open");
         assert_eq!(probed(&[], true).len(), 2);
         assert_eq!(BTreeSet::from_iter(probed(&[1, 2, 3, 4], true)).len(), 8);
+    }
+
+    #[test]
+    fn a_busy_node_is_prepared_only_if_the_home_is_busier() {
+        let node = |cpus, demand| Capacity { cpus, demand: demand * ONE, ..Capacity::default() };
+        assert!(is_less_loaded(&node(2, 1), &node(1, 0)));
+        assert!(is_less_loaded(&node(2, 4), &node(1, 3)));
+        assert!(!is_less_loaded(&node(2, 4), &node(1, 2)));
     }
 
     #[test]
