@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 //
-// workset random MEGABYTES TIMES: fills its memory, then changes a page at random, TIMES times
+// workset random MEGABYTES TIMES [STEPS]: fills its memory, then changes a page at random, TIMES
+//     times, and draws STEPS further random numbers before each, which stand for its computation
 // workset scan MEGABYTES TIMES: fills it, then reads and changes each page in order, TIMES times
 // workset sort MEGABYTES: fills it with random numbers and sorts them in place
 //
@@ -62,7 +63,7 @@ static int is_right(uint64_t page, uint64_t added)
 	       at[WORDS_PER_PAGE - 2] == (page ^ (last * 0x9E3779B97F4A7C15ULL));
 }
 
-static int at_random(size_t times)
+static int at_random(size_t times, size_t steps)
 {
 	size_t pages = words / WORDS_PER_PAGE;
 	uint32_t *added = calloc(pages, sizeof(*added));
@@ -70,6 +71,8 @@ static int at_random(size_t times)
 		return 1;
 	fill();
 	for (size_t n = 0; n < times; n++) {
+		for (size_t step = 0; step < steps; step++)
+			draw();
 		size_t page = draw() % pages;
 		if (!is_right(page, added[page]))
 			return printf("bad page %zu\n", page), 1;
@@ -147,12 +150,13 @@ int main(int argc, char **argv)
 	}
 	int64_t start = now_ns();
 	size_t times = argc > 3 ? strtoul(argv[3], NULL, 0) : 1;
+	size_t steps = argc > 4 ? strtoul(argv[4], NULL, 0) : 0;
 	words = strtoul(argv[2], NULL, 0) * (1048576 / sizeof(*memory));
 	memory = mmap(NULL, words * sizeof(*memory), PROT_READ | PROT_WRITE,
 		      MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
 	if (memory == MAP_FAILED || !words)
 		return 1;
-	int bad = !strcmp(argv[1], "random") ? at_random(times) :
+	int bad = !strcmp(argv[1], "random") ? at_random(times, steps) :
 		  !strcmp(argv[1], "scan")   ? scan(times) :
 		  !strcmp(argv[1], "sort")   ? sorted() : 2;
 	if (!bad)

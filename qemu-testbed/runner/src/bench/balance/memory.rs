@@ -17,7 +17,10 @@ const RAM_MB: i64 = 200;
 const SHARE: f64 = 0.6;
 /// How often a program accesses each of its pages on average, in random order. A move costs a fixed
 /// time and paging does not, so the ratios fall as this grows.
-const ACCESSES_PER_PAGE: f64 = 1.5;
+const ACCESSES_PER_PAGE: f64 = 4.0;
+/// The computation between two accesses. Without it, the first program would finish before the
+/// second one had filled its memory.
+const STEPS_PER_ACCESS: u32 = 10_000;
 const PAGES_PER_MB: f64 = 256.0;
 
 /// Compares balancing with remote swap alone, and with swap over NBD.
@@ -39,10 +42,10 @@ fn compare(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     println!("node1 has {room:.0} MB for programs, and each of the two uses {size} MB.");
     // The program checks its data itself, and prints only figures that differ from run to run.
     let accesses = (size * PAGES_PER_MB * ACCESSES_PER_PAGE).round();
-    let xargs = format!("xargs -P 2 -n 1 {PROGRAMS}/workset random {size} >/dev/null");
+    let program = format!("{PROGRAMS}/workset random {size} {accesses} {STEPS_PER_ACCESS}");
     let sides = [Side::Balanced, Side::Unbalanced, Side::Nbd];
     let turns = Turns::take(cluster, "2 programs of 0.6 of the memory", &sides, |side, _| {
-        let line = format!("echo {accesses} {accesses} | {} {xargs}", side.job());
+        let line = format!("seq 2 | {} xargs -P 2 -I @ {program} >/dev/null", side.job());
         let swap = if side == Side::Nbd { Swap::Nbd } else { Swap::Holon };
         with_swap(cluster, swap, || guests::timed(cluster, &line))
     });
