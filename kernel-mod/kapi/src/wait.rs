@@ -5,7 +5,7 @@ use core::{ffi::c_void, ptr::NonNull, time::Duration};
 use crate::{
     errno::{Errno, Result},
     fail,
-    lock::{LockClass, SpinLock},
+    lock::{LockClass, Mutex, SpinLock},
     raw,
 };
 
@@ -87,6 +87,19 @@ impl WaitQueue {
             u64::try_from(time.as_nanos()).map_or(u64::MAX - 1, |ns| ns.min(u64::MAX - 1))
         });
         self.wait_ns(mode, timeout_ns, cond)
+    }
+
+    /// Waits killably for a resource that any number of tasks may want at once. Only the holder of
+    /// `turn` waits on the queue, and `timeout` counts from then. If they all did, each release
+    /// would wake them all, and the work would grow with the square of their number.
+    pub fn wait_in_turn(
+        &self,
+        turn: &Mutex<()>,
+        timeout: Duration,
+        cond: impl FnMut() -> bool,
+    ) -> Result<Waited> {
+        let _turn = turn.lock_killable()?;
+        self.wait(Mode::Killable, Some(timeout), cond)
     }
 
     fn wait_ns<F: FnMut() -> bool>(&self, mode: Mode, ns: u64, mut cond: F) -> Result<Waited> {

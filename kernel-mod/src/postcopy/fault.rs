@@ -67,14 +67,14 @@ fn answer(postcopy: &Postcopy, space: &TargetSpace, number: u64, fault: PageFaul
     wait(postcopy, space, (shard, request), fault)
 }
 
-/// Waits for room among the requests; there nearly always is.
+/// Waits for room in the table of requests. All threads of a process fault at once when it resumes.
 fn wait_for_room(shard: &Shard, fault: PageFault<'_>) -> Result {
     if !fault.may_wait() {
         return Err(Errno::EAGAIN);
     }
     let _apart = fault.let_go();
-    let time = Some(span(knobs::policy().longest));
-    shard.queue.wait(Mode::Killable, time, || shard.has_room()).map(drop).map_err(killed)
+    let time = span(knobs::policy().longest);
+    shard.queue.wait_in_turn(&shard.room_turn, time, || shard.has_room()).map(drop).map_err(killed)
 }
 
 fn killed(_: Errno) -> Errno {

@@ -6,7 +6,7 @@ use core::sync::atomic::{AtomicUsize, Ordering};
 use kapi::{
     clock, lock_class,
     page::{Page, PAGE_LEN},
-    Result, SpinLock, WaitQueue,
+    Mutex, Result, SpinLock, WaitQueue,
 };
 use netproto::{
     msg::page::{GetFlags, PageData, PageStatus},
@@ -77,6 +77,8 @@ pub(super) struct Shard {
     table: SpinLock<Table<PageSet>>,
     /// Woken when one of the requests is finished.
     pub(super) queue: WaitQueue,
+    /// Orders the faults that have found the table full.
+    pub(super) room_turn: Mutex<()>,
 }
 
 /// All requests under way.
@@ -95,6 +97,7 @@ impl Shard {
         Ok(Self {
             table: SpinLock::new(lock_class!(c"holon-fetches"), table)?,
             queue: WaitQueue::new()?,
+            room_turn: Mutex::new(lock_class!(c"holon-fetch-turn"), ())?,
         })
     }
 

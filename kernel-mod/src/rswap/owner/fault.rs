@@ -250,7 +250,7 @@ impl OwnerDriver {
                 let _apart = fault.let_go();
                 let span = span_until(now().after(knobs::fetch_policy().give_up));
                 let is_room = || self.state.lock().owner.has_room();
-                let waited = self.room.wait(Mode::Killable, Some(span), is_room);
+                let waited = self.room.wait_in_turn(&self.room_turn, span, is_room);
                 waited.map(drop).map_err(|_| Errno::EINTR)
             }
             // It has changed just now: the access finds out how.

@@ -131,6 +131,7 @@ fn parts(owner: Owner, entries: u32) -> Result<OwnerDriver> {
         state: state(owner)?,
         waits: list(usize::from(OPS), WaitQueue::new)?,
         room: WaitQueue::new()?,
+        room_turn: Mutex::new(lock_class!(c"holon-swap-turn"), ())?,
         stores: list(STORES, store)?,
         repairs: list(usize::from(REPAIRS), repair)?,
         unpacking: list(UNPACKING, unpacking)?,

@@ -166,6 +166,8 @@ pub(super) struct OwnerDriver {
     pub(super) waits: Vec<WaitQueue>,
     /// Woken when there is room for one more batch.
     pub(super) room: WaitQueue,
+    /// Orders the faults that wait on `room`.
+    pub(super) room_turn: Mutex<()>,
     pub(super) stores: Vec<Mutex<Store>>,
     pub(super) repairs: Vec<Mutex<Repair>>,
     /// Where a packed page lies while the page that a task waits for is made of it. There are
