@@ -1,6 +1,7 @@
 """Cases for cached pages, names and mount flags. Usage as for cases.py."""
 import ctypes
 import errno
+import itertools
 import os
 import select
 import struct
@@ -24,7 +25,7 @@ def total(path: str, key: str) -> int:
     """Adds up the values of a key in a cgroup's memory.stat or io.stat."""
     with open(path) as file:
         words = file.read().replace("=", " ").split()
-    return sum(int(value) for word, value in zip(words, words[1:]) if word == key)
+    return sum(int(value) for word, value in itertools.pairwise(words) if word == key)
 
 
 @case
