@@ -37,8 +37,14 @@ impl Load {
     /// Takes the node's part of a sample. [`Self::set_processes`] must follow.
     pub(super) fn set_node(&mut self, node: NodeSample, elapsed: Duration) {
         let before = self.node.replace(node).filter(|_| elapsed <= GAP);
+        let is_full = |busy: Option<u64>| busy >= Some(u64::from(node.cpus) * SATURATED);
+        let was_full = is_full(self.busy);
         self.busy = before.map(|it| scale(node.busy.minus(it.busy).as_ns(), ONE, elapsed.as_ns()));
-        self.is_saturated = self.busy.is_some_and(|busy| busy >= u64::from(node.cpus) * SATURATED);
+        // A sampler that is preempted between reading the clock and the counters makes one interval
+        // look partly idle. The node would then report no queue, and attract work that it sheds
+        // again a moment later.
+        let still_queues = was_full && self.busy.is_some() && self.has_queue();
+        self.is_saturated = is_full(self.busy) || still_queues;
     }
 
     pub(super) fn set_processes<'a>(
@@ -82,5 +88,33 @@ impl Load {
 
     pub(super) fn has_queue(&self) -> bool {
         self.node.is_some_and(|node| node.runnable > u64::from(node.cpus) * ONE)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// What a node with one CPU and two runnable threads offers after intervals of 500 ms, in each
+    /// of which it was busy for the given milliseconds.
+    fn offered_after(busy_ms: &[u64]) -> u64 {
+        let (mut load, interval) = (Load::default(), Duration::from_ms(500));
+        let mut busy = Duration::ZERO;
+        for ms in busy_ms {
+            busy = busy.plus(Duration::from_ms(*ms));
+            let (cpus, runnable, speed) = (1, 2 * ONE, ONE);
+            let (available, takes_guests, compatibility) = (0, true, 0);
+            let node =
+                NodeSample { cpus, busy, runnable, available, speed, takes_guests, compatibility };
+            load.set_node(node, interval);
+            load.set_processes(core::iter::empty(), interval);
+        }
+        load.high(0)
+    }
+
+    #[test]
+    fn one_interval_that_looks_idle_does_not_hide_a_queue() {
+        assert_eq!(offered_after(&[500, 500, 500, 350]), 2 * ONE);
+        assert!(offered_after(&[350, 350, 350, 350]) < ONE, "a quota leaves the CPU idle");
     }
 }

@@ -180,6 +180,9 @@ impl Balance {
         if let Err(errno) = device.hold_set(is_paused, state.holds.pins()) {
             log::warn!("cannot give the module the pins: {errno}; learned placement ignores them");
         }
+        // The sampler reads the counters first. On a busy node, the rest of it can take a large
+        // part of the interval, which would distort all rates.
+        let now = self.now();
         let (node, processes) = match state.sampler.take(&self.cluster, device, &state.holds) {
             Ok(sample) => sample,
             Err(errno) => {
@@ -191,7 +194,7 @@ impl Balance {
         state.holds.prune(|id| processes.iter().any(|it| it.id == unit(id)), patience);
         state.watching = (!processes.is_empty()).then(Instant::now);
         state.balancer.set_peers(&self.cluster.all_up());
-        state.balancer.sample(self.now(), &node, &processes);
+        state.balancer.sample(now, &node, &processes);
         true
     }
 
