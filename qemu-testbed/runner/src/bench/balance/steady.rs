@@ -62,10 +62,11 @@ fn moves(cluster: &Cluster, job: u32) -> Result<usize> {
 /// A load that has died, or has never spread, would not move either.
 fn ensure_spread(cluster: &Cluster, job: u32) -> Result<()> {
     let mut tasks = cluster.processes(1)?;
-    tasks.retain(|it| it.job == job && it.command.starts_with("awk"));
+    // A command is in brackets while its memory is on another node.
+    tasks.retain(|it| it.job == job && it.command.trim_start_matches('[').starts_with("awk"));
     let (all, away) = (tasks.len(), tasks.iter().filter(|it| it.node != "node1").count());
     println!("  {} tasks run on node1, and {away} on node2", all - away);
-    ensure!(all == TASKS, "{all} of the {TASKS} tasks are running");
+    ensure!(all == TASKS, "{all} of {TASKS} tasks run: {}", cluster.sh(1, "clusterctl ps")?);
     ensure!(away > 0, "no task has left node1");
     Ok(())
 }
