@@ -131,8 +131,8 @@ pub(super) fn urgent_of(address: SocketAddrV4) -> SocketAddrV4 {
 
 /// What the transport's lock guards.
 pub(super) struct Inner {
-    pub(super) transport: Transport,
-    /// In a box, for this all is handed on by value where the stack is short.
+    /// The large fields are boxed, because this value is copied on the stack while it is created.
+    pub(super) transport: Box<Transport>,
     burst: Box<Burst>,
     pub(super) paths: Paths,
     names: Vec<[u8; NAME_LEN]>,
@@ -185,7 +185,7 @@ pub(crate) fn now() -> Instant {
 /// The transport under its lock. Apart from [`start`], so that neither needs much of the stack.
 #[inline(never)]
 fn make_inner(own: Config) -> Result<Box<RtMutex<Inner>>> {
-    let transport = Transport::new(own).map_err(|_| Errno::EINVAL)?;
+    let transport = boxed(Transport::new(own).map_err(|_| Errno::EINVAL)?)?;
     let names = by_slot([0; NAME_LEN])?;
     let paths = by_slot(0)?;
     let burst = boxed(Burst::new()?)?;
