@@ -16,6 +16,7 @@ use anyhow::Result;
 use clap::ValueEnum;
 
 use crate::host::{self, Consent};
+use crate::node::emulator::Emulator;
 use crate::ui::Step;
 
 /// Which kernel guests run.
@@ -52,7 +53,10 @@ fn chosen_root() -> Result<root::Root> {
 /// Makes all that depends on packages and the recipe alone; quick when it is there already.
 pub(crate) fn prepare(consent: Consent) -> Result<disk::Image> {
     host::prepare(consent)?;
-    disk::ensure()
+    let image = disk::ensure()?;
+    // Fetching the emulator needs root, like the image.
+    Emulator::get()?;
+    Ok(image)
 }
 
 /// Makes it anew, with the packages of today.

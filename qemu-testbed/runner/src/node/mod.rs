@@ -2,7 +2,7 @@
 //! console (`console`), and commands that run inside it (`ssh`).
 
 pub(crate) mod console;
-mod emulator;
+pub(crate) mod emulator;
 pub(crate) mod qemu;
 pub(crate) mod qmp;
 pub(crate) mod ssh;
