@@ -3,74 +3,40 @@
 
 mod balance;
 mod build;
+mod catalog;
 mod files;
+mod guests;
 mod idle;
 mod migrate;
 mod nfs;
-mod pace;
 mod paging;
 mod report;
 mod transport;
+mod turns;
 
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Instant;
 
-use anyhow::{bail, Result};
+use anyhow::Result;
 
 use crate::host::Consent;
 use crate::image;
 use crate::instance::up::Size;
 use crate::scenario::cluster::Cluster;
+pub(crate) use catalog::names;
 use report::Report;
 
 /// CRIU keeps the image in memory beside the process.
 const SIZE: Size = Size { nodes: 2, mem_mb: 1536, cpus: 1, wide: None };
 const SEED: u64 = 1;
 
-/// A benchmark's name, and what runs it. What it can't measure it reports as missing; an error is
-/// the cluster's.
-type Bench = (&'static str, fn(&mut Cluster, &mut Report) -> Result<()>);
-
-const OF_TWO: &[Bench] = &[
-    ("idle", idle::run),
-    ("migrate", migrate::run),
-    ("balance-batch-long", balance::batch::long),
-    ("balance-batch-short", balance::batch::short),
-    ("balance-arrivals", balance::arrivals::run),
-    ("balance-overhead", balance::overhead::run),
-    ("balance-scripts", balance::batch::scripts),
-    ("balance-memory", balance::memory::run),
-    ("balance-steady", balance::steady::run),
-    ("paging-faults", paging::faults),
-    ("paging-programs", paging::programs),
-    ("paging-holder", paging::holder),
-    ("transport", transport::run),
-];
-
-const OF_THREE: &[Bench] =
-    &[("files-calls", files::calls), ("files-lent", files::lent), ("files-build", build::run)];
-
-/// All names.
-pub(crate) fn names() -> Vec<&'static str> {
-    OF_TWO.iter().chain(OF_THREE).map(|(name, _)| *name).collect()
-}
-
-/// Runs those that are named, by the start of their names, or all.
+/// Runs the benchmarks that the words select, or all but those for tuning.
 pub(crate) fn run(dir: &Path, wanted: &[String], consent: Consent) -> Result<ExitCode> {
-    let is_meant = |word: &String, name: &str| name.starts_with(word.as_str());
-    if let Some(word) = wanted.iter().find(|word| !names().iter().any(|name| is_meant(word, name)))
-    {
-        bail!("there is no benchmark {word}; these are: {}", names().join(" "));
-    }
+    let groups = catalog::select(wanted)?;
     image::prepare(consent)?;
     let mut report = Report::default();
-    for (nodes, all) in [(2, OF_TWO), (3, OF_THREE)] {
-        let is_wanted = |name| wanted.is_empty() || wanted.iter().any(|word| is_meant(word, name));
-        let all: Vec<_> = all.iter().filter(|(name, _)| is_wanted(name)).collect();
-        if all.is_empty() {
-            continue;
-        }
+    for (nodes, all) in groups {
         let mut cluster = Cluster::up(dir, Size { nodes, ..SIZE }, SEED)?;
         for (name, run) in all {
             println!("\n== {name}");

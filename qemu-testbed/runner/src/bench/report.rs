@@ -44,7 +44,12 @@ impl Report {
 
     /// A count that is compared with its target directly.
     pub(crate) fn count(&mut self, what: &str, count: usize, bar: Bar) {
-        self.rows.push(Row { what: what.to_owned(), rounds: vec![count as f64], bar });
+        self.value(what, count as f64, bar);
+    }
+
+    /// A single value, which may be zero.
+    pub(crate) fn value(&mut self, what: &str, value: f64, bar: Bar) {
+        self.rows.push(Row { what: what.to_owned(), rounds: vec![value], bar });
     }
 
     /// Something could not be measured, and why.

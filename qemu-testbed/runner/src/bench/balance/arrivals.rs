@@ -4,10 +4,10 @@
 use anyhow::{Context, Result};
 use holon_simkit::Rng;
 
-use super::guests::{self, SCRIPTS, SUM};
 use super::peers::{Peers, Submission};
-use super::turns::{Measured, Side, Turns};
+use crate::bench::guests::{self, SCRIPTS, SUM};
 use crate::bench::report::{Bar, Report};
+use crate::bench::turns::{Measured, Side, Turns};
 use crate::process::quote;
 use crate::scenario::cluster::Cluster;
 

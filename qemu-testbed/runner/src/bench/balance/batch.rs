@@ -2,10 +2,10 @@
 
 use anyhow::Result;
 
-use super::guests::{self, SCRIPTS, SUM};
 use super::peers::{Peers, Submission};
-use super::turns::{Side, Turns};
+use crate::bench::guests::{self, SCRIPTS, SUM};
 use crate::bench::report::{Bar, Report};
+use crate::bench::turns::{Side, Turns};
 use crate::scenario::cluster::Cluster;
 
 struct Batch<'a> {

@@ -5,11 +5,11 @@
 
 use anyhow::{Context, Result};
 
-use super::guests;
-use super::turns::{Side, Turns};
+use crate::bench::guests;
 use crate::bench::paging::peers::{Scope, Side as Swap};
 use crate::bench::paging::{self, shrink};
 use crate::bench::report::{Bar, Report};
+use crate::bench::turns::{Side, Turns};
 use crate::scenario::cluster::{Cluster, PROGRAMS};
 
 /// What node1 keeps by the kernel's estimate. Programs get somewhat more, which is measured.

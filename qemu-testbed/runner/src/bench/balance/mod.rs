@@ -3,9 +3,7 @@
 
 pub(super) mod arrivals;
 pub(super) mod batch;
-mod guests;
 pub(super) mod memory;
 pub(super) mod overhead;
 mod peers;
 pub(super) mod steady;
-mod turns;

@@ -3,9 +3,9 @@
 
 use anyhow::Result;
 
-use super::guests::{self, SCRIPTS};
-use super::turns::{Side, Turns};
+use crate::bench::guests::{self, SCRIPTS};
 use crate::bench::report::{Bar, Report};
+use crate::bench::turns::{Side, Turns};
 use crate::process::quote;
 use crate::scenario::cluster::{eventually, Cluster, SOON};
 

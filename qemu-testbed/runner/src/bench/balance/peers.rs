@@ -4,14 +4,12 @@
 
 use anyhow::{anyhow, Context, Result};
 
-use super::guests::{self, SCRIPTS, SUM};
-use super::turns::Side;
-use crate::image::extras;
+use crate::bench::guests::{self, SCRIPTS, SUM};
+use crate::bench::turns::Side;
 use crate::process::quote;
 use crate::scenario::cluster::{eventually, Cluster, SOON};
 
 const PACKAGES: &str = "parallel munge slurmctld slurmd slurm-client";
-const DEBS: &str = "/var/tmp/bench-peers";
 
 /// How the tasks of a load are submitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +33,7 @@ impl<'a> Peers<'a> {
     /// Installs and starts those among `sides`, and runs a few tasks on each to fill the caches.
     pub(super) fn start(cluster: &'a Cluster, sides: &[Side]) -> Self {
         println!("Setting up the peers.");
-        let installed = install(cluster);
+        let installed = guests::install(cluster, PACKAGES);
         let start = |side, set_up: fn(&Cluster) -> Result<()>| {
             if !sides.contains(&side) {
                 return Err(anyhow!("it was not started"));
@@ -87,18 +85,6 @@ fn runner(side: Side, submission: Submission) -> String {
 
 fn step(cluster: &Cluster, node: usize, words: &str) -> Result<String> {
     cluster.sh(node, &format!("sh {SCRIPTS}/peers.sh {words}"))
-}
-
-fn install(cluster: &Cluster) -> Result<()> {
-    let debs = extras::ensure(PACKAGES, None)?;
-    for node in [1, 2] {
-        if !cluster.capture(node, &format!("test -e {DEBS}/unpacked"))?.status.success() {
-            cluster.sh(node, &format!("rm -rf {DEBS}"))?;
-            cluster.push(node, &debs, DEBS)?;
-            step(cluster, node, &format!("unpack {DEBS} && touch {DEBS}/unpacked && sync"))?;
-        }
-    }
-    Ok(())
 }
 
 /// Opens the user's connection to node2, which all later ssh commands share.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{ensure, Result};
 
-use super::guests::{self, SUM};
+use crate::bench::guests::{self, SUM};
 use crate::bench::report::{Bar, Report};
 use crate::scenario::cluster::Cluster;
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{ensure, Context, Result};
 
 use super::turns::Measured;
+use crate::image::extras;
 use crate::instance::cores::Pinned;
 use crate::place;
 use crate::scenario::cluster::{as_user, Cluster};
@@ -28,6 +29,21 @@ pub(super) fn prepare(cluster: &mut Cluster) -> Result<Pinned> {
     let pinned = Pinned::one_core_per_node(cluster.instance())?;
     println!("Pinned {pinned}.");
     Ok(pinned)
+}
+
+/// Unpacks these Debian packages on all guests, unless they have them already.
+pub(super) fn install(cluster: &Cluster, packages: &str) -> Result<()> {
+    let debs = extras::ensure(packages, None)?;
+    let dir = format!("/var/tmp/{}", debs.file_name().unwrap_or_default().to_string_lossy());
+    for node in 1..=cluster.len() {
+        if !cluster.capture(node, &format!("test -e {dir}/unpacked"))?.status.success() {
+            cluster.sh(node, &format!("rm -rf {dir}"))?;
+            cluster.push(node, &debs, &dir)?;
+            let unpack = format!("sh {SCRIPTS}/peers.sh unpack {dir}");
+            cluster.sh(node, &format!("{unpack} && touch {dir}/unpacked && sync"))?;
+        }
+    }
+    Ok(())
 }
 
 /// Runs a shell line as the ordinary user on node1, and returns its output.

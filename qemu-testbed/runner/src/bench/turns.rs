@@ -2,12 +2,12 @@
 
 use anyhow::{anyhow, ensure, Context, Result};
 
-use crate::bench::report::{median, Bar, Report};
+use super::report::{median, Bar, Report};
 use crate::scenario::cluster::Cluster;
 
 const ROUNDS: usize = 3;
-/// Only the faster scheduler counts for a target. One that is slower than the other by this factor
-/// in the first round is not run again.
+/// Only the fastest scheduler counts for a target. One that is slower than that by this factor in
+/// the first round is not run again.
 const FAR_BEHIND: f64 = 1.5;
 
 /// A way to run a load.
@@ -17,6 +17,8 @@ pub(super) enum Side {
     Balanced,
     /// In a job that is not balanced.
     Unbalanced,
+    /// In a job with the default settings, which places the listed programs.
+    Job,
     /// On node1, outside of any job.
     Alone,
     /// The same, with swap on a network block device.
@@ -25,6 +27,12 @@ pub(super) enum Side {
     Parallel,
     /// By Slurm.
     Slurm,
+    /// By distcc, which preprocesses on node1.
+    Distcc,
+    /// By distcc in pump mode, which preprocesses where it compiles.
+    Pump,
+    /// By icecream.
+    Icecream,
 }
 
 impl Side {
@@ -32,15 +40,25 @@ impl Side {
         match self {
             Self::Balanced => "balanced",
             Self::Unbalanced => "balancing off",
+            Self::Job => "Holon",
             Self::Alone => "one node",
             Self::Nbd => "NBD swap",
             Self::Parallel => "GNU parallel",
             Self::Slurm => "Slurm",
+            Self::Distcc => "distcc",
+            Self::Pump => "distcc pump",
+            Self::Icecream => "icecream",
         }
     }
 
+    /// Whether it is another tool that distributes work among the nodes.
     fn is_scheduler(self) -> bool {
-        matches!(self, Self::Parallel | Self::Slurm)
+        matches!(self, Self::Parallel | Self::Slurm | Self::Distcc | Self::Pump | Self::Icecream)
+    }
+
+    /// Whether it is the side that the others are compared with. A comparison has one of these.
+    fn is_ours(self) -> bool {
+        matches!(self, Self::Balanced | Self::Job)
     }
 
     /// What precedes a command to run it in this side's job, if it has one.
@@ -48,7 +66,8 @@ impl Side {
         match self {
             Self::Balanced => "clusterctl run --balance --",
             Self::Unbalanced => "clusterctl run --no-balance --",
-            Self::Alone | Self::Nbd | Self::Parallel | Self::Slurm => "",
+            Self::Job => "clusterctl run --",
+            _ => "",
         }
     }
 }
@@ -60,13 +79,15 @@ pub(super) struct Measured {
     pub figure: f64,
     /// The lines that the load printed. They are sorted, because tasks finish in any order.
     output: Vec<String>,
+    /// Text that is printed after the figure, to explain it.
+    pub detail: String,
 }
 
 impl Measured {
     pub(super) fn new<'a>(figure: f64, lines: impl IntoIterator<Item = &'a str>) -> Self {
         let mut output: Vec<_> = lines.into_iter().map(String::from).collect();
         output.sort();
-        Self { figure, output }
+        Self { figure, output, detail: String::new() }
     }
 
     /// Fails unless the load printed this many lines.
@@ -89,16 +110,28 @@ impl Turns {
         cluster: &Cluster,
         load: &str,
         sides: &[Side],
+        measure: impl FnMut(Side, usize) -> Result<Measured>,
+    ) -> Self {
+        Self::take_rounds(cluster, load, sides, ROUNDS, measure)
+    }
+
+    /// Like [`Self::take`], with another number of rounds.
+    pub(super) fn take_rounds(
+        cluster: &Cluster,
+        load: &str,
+        sides: &[Side],
+        rounds: usize,
         mut measure: impl FnMut(Side, usize) -> Result<Measured>,
     ) -> Self {
         println!("\n{load}");
         let mut turns = Self::new(load, sides);
-        for round in 0..ROUNDS {
+        for round in 0..rounds {
             turns.round(round, |side| {
-                let since = (side == Side::Balanced).then(|| last_event(cluster));
+                let since = side.is_ours().then(|| last_event(cluster));
                 let measured = measure(side, round)?;
                 let moves = since.map(|since| moves(cluster, &since)).unwrap_or_default();
-                println!("  round {}  {:14}{:8.2}{moves}", round + 1, side.name(), measured.figure);
+                let Measured { figure, detail, .. } = &measured;
+                println!("  round {}  {:14}{figure:8.2}{moves}{detail}", round + 1, side.name());
                 Ok(measured)
             });
         }
@@ -125,7 +158,7 @@ impl Turns {
             if side.is_scheduler() && is_behind {
                 continue;
             }
-            let checked = measure(*side).and_then(|Measured { figure, output }| {
+            let checked = measure(*side).and_then(|Measured { figure, output, .. }| {
                 let (other, expected) = first.get_or_insert_with(|| (*side, output.clone()));
                 let other = other.name();
                 ensure!(output == *expected, "it printed {output:?}, but {other} {expected:?}");
@@ -147,7 +180,7 @@ impl Turns {
         all.filter_map(|(side, figures)| Some((*side, figures.as_deref().ok()?)))
     }
 
-    /// The better of the schedulers that have run all rounds.
+    /// The best of the schedulers that have run all rounds.
     fn best_scheduler(&self) -> Option<Side> {
         let complete = self.schedulers().filter(|(_, figures)| figures.len() == ROUNDS);
         complete.min_by(|a, b| median(a.1).total_cmp(&median(b.1))).map(|(side, _)| side)
@@ -158,10 +191,12 @@ impl Turns {
         figures.as_deref().map_err(|error| anyhow!("{}: {error:#}", side.name()))
     }
 
-    /// Reports the ratio of the balanced side to another one, or that it is missing.
+    /// Reports the ratio of our side to another one, or that it is missing.
     pub(super) fn compare(&self, report: &mut Report, other: Side, bar: Bar) {
         let what = format!("{}: to {}", self.load, other.name());
-        let added = self.figures(Side::Balanced).and_then(|ours| match self.figures(other)? {
+        let ours = self.sides.iter().map(|it| it.0).find(|side| side.is_ours());
+        let ours = ours.context("Holon was not run").and_then(|side| self.figures(side));
+        let added = ours.and_then(|ours| match self.figures(other)? {
             [only] => report.ratio(&format!("{what}, one round"), &ours[..1], &[*only], bar),
             theirs => report.ratio(&what, ours, theirs, bar),
         });
@@ -170,9 +205,9 @@ impl Turns {
         }
     }
 
-    /// Reports the ratios to both schedulers. The target applies to the better one.
+    /// Reports the ratios to all schedulers. The target applies to the best one.
     pub(super) fn compare_with_schedulers(&self, report: &mut Report, bar: Bar) {
-        for side in [Side::Parallel, Side::Slurm] {
+        for side in self.sides.iter().map(|it| it.0).filter(|side| side.is_scheduler()) {
             let is_best = self.best_scheduler() == Some(side);
             self.compare(report, side, if is_best { bar } else { Bar::Shown });
         }

@@ -1,0 +1,10 @@
+//! Builds on two guests with one CPU each. Holon is compared with one node outside of any job, with
+//! distcc and with icecream. `qemu-testbed/scenario/bench/projects.sh` creates the projects.
+
+mod activity;
+mod loads;
+mod peers;
+mod runs;
+
+pub(super) use loads::{c, cargo, cxx, small};
+pub(super) use peers::PEERS;

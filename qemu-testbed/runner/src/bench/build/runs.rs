@@ -1,0 +1,148 @@
+//! Times a build on each side, and checks what it has produced.
+
+use anyhow::{ensure, Context, Result};
+
+use super::activity::Activity;
+use super::peers::Peers;
+use crate::bench::guests::{self, SCRIPTS};
+use crate::bench::report::{Bar, Report};
+use crate::bench::turns::{Measured, Side, Turns};
+use crate::scenario::cluster::Cluster;
+
+/// The local build comes first, because the others must produce what it did.
+const SIDES: [Side; 2] = [Side::Alone, Side::Job];
+const TO_FASTEST_PEER: Bar = Bar::AtMost(0.85);
+/// The bytes that node2 receives during the first build, divided by the size of the sources.
+const RECEIVED_TO_SOURCES: Bar = Bar::AtMost(1.5);
+
+/// A source tree of the ordinary user on node1.
+pub(super) struct Project<'a> {
+    cluster: &'a Cluster,
+    dir: String,
+    source_bytes: u64,
+}
+
+impl<'a> Project<'a> {
+    /// Creates one of the projects of `projects.sh`.
+    pub(super) fn create(cluster: &'a Cluster, kind: &str) -> Result<Self> {
+        println!("Creating the project.");
+        let dir = format!("/home/user/{kind}");
+        let size = guests::run(cluster, &format!("sh {SCRIPTS}/projects.sh {kind} {dir}"))?;
+        let source_bytes =
+            size.trim().parse().with_context(|| format!("projects.sh printed {size}"))?;
+        println!("Its sources have {source_bytes} bytes.");
+        Ok(Self { cluster, dir, source_bytes })
+    }
+
+    /// Runs a shell line in its directory.
+    pub(super) fn run(&self, line: &str) -> Result<String> {
+        guests::run(self.cluster, &format!("cd {} && {line}", self.dir))
+    }
+}
+
+/// A build, as shell text that runs in its project's directory.
+pub(super) struct Build {
+    pub name: &'static str,
+    /// Establishes the state from which the build starts.
+    pub reset: &'static str,
+    /// A simple command. `$jobs` is the number of parallel jobs.
+    pub command: &'static str,
+    /// The files that the build produces.
+    pub outputs: &'static str,
+}
+
+/// The runs of one build.
+pub(super) struct Runs<'a> {
+    project: &'a Project<'a>,
+    build: Build,
+    /// The checksums of the outputs of the first local build.
+    expected: Option<String>,
+}
+
+impl<'a> Runs<'a> {
+    pub(super) fn new(project: &'a Project<'a>, build: Build) -> Self {
+        Self { project, build, expected: None }
+    }
+
+    /// Compares the first job since boot with a local build. Both start with empty page caches, so
+    /// both read the compiler and the headers from a disk.
+    pub(super) fn cold(&mut self, report: &mut Report, bar: Bar) {
+        let (cluster, name) = (self.project.cluster, self.build.name);
+        let mut first_job = None;
+        let load = format!("{name}, first after boot");
+        let turns = Turns::take_rounds(cluster, &load, &SIDES, 1, |side, _| {
+            self.project.run(self.build.reset)?;
+            for node in 1..=cluster.len() {
+                cluster.sh(node, "sync && echo 3 >/proc/sys/vm/drop_caches")?;
+            }
+            let read = cluster.sh(2, "cat /proc/sys/holon/tree/read_bytes")?;
+            ensure!(read == "0", "node2 is not cold: it has read {read} bytes from a home");
+            let (measured, activity) = self.measure(side, side.job())?;
+            first_job = (side == Side::Job).then_some(activity);
+            Ok(measured)
+        });
+        turns.compare(report, Side::Alone, bar);
+        let Some(activity) = first_job else { return };
+        let sources = self.project.source_bytes;
+        for (what, bytes, bar) in [
+            ("received by node2", activity.received_bytes(), RECEIVED_TO_SOURCES),
+            ("of files read by node2", activity.read_bytes(), Bar::Shown),
+        ] {
+            println!("  {bytes} bytes {what}, for {sources} bytes of sources");
+            let ratio = bytes as f64 / sources as f64;
+            report.value(&format!("{name}, first: bytes {what} to sources"), ratio, bar);
+        }
+    }
+
+    /// Lets all sides take turns. `bar` applies to the ratio to one node.
+    pub(super) fn warm(&mut self, report: &mut Report, peers: &Peers<'_>, bar: Bar) {
+        let sides: Vec<_> = SIDES.into_iter().chain(peers.sides()).collect();
+        let turns = Turns::take(self.project.cluster, self.build.name, &sides, |side, _| {
+            self.project.run(self.build.reset)?;
+            match SIDES.contains(&side) {
+                true => Ok(self.measure(side, side.job())?.0),
+                false => peers.measure(side, |prefix| Ok(self.measure(side, prefix)?.0)),
+            }
+        });
+        turns.compare(report, Side::Alone, bar);
+        turns.compare_with_schedulers(report, TO_FASTEST_PEER);
+    }
+
+    /// Runs the build once, with `prefix` before its command.
+    fn measure(&mut self, side: Side, prefix: &str) -> Result<(Measured, Activity)> {
+        let Project { cluster, dir, .. } = self.project;
+        let line = format!("cd {dir} && jobs={} && {prefix} {}", jobs(side), self.build.command);
+        let activity = Activity::during(cluster, || Ok(guests::timed(cluster, &line)?.figure))?;
+        let mut measured = Measured::new(activity.seconds, []);
+        measured.detail = format!("  {}", activity.busy());
+        let sums = cluster.sh(1, &format!("cd {dir} && sha256sum {}", self.build.outputs))?;
+        if side == Side::Alone {
+            self.expected.get_or_insert_with(|| sums.clone());
+        }
+        let expected = self.expected.as_ref().context("there is no local build to compare with")?;
+        if sums != *expected {
+            // Only Holon promises the same bytes.
+            ensure!(
+                !SIDES.contains(&side),
+                "the outputs are\n{sums}\nbut those of the first local build were\n{expected}"
+            );
+            measured.detail += ", other bytes than a local build";
+        }
+        if side == Side::Job {
+            measured.detail += &activity.counters();
+        }
+        Ok((measured, activity))
+    }
+}
+
+/// The number of parallel jobs that a user of this side would choose.
+fn jobs(side: Side) -> usize {
+    match side {
+        // A second compiler would only compete with the first one.
+        Side::Alone => 1,
+        // As many as the host list has slots. Further jobs would poll for one.
+        Side::Distcc | Side::Pump => 3,
+        // Two for each CPU, so that a node has work while a compiler waits for the network.
+        _ => 4,
+    }
+}

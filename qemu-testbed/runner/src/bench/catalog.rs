@@ -1,0 +1,100 @@
+//! Lists the benchmarks, and selects among them by name.
+
+use anyhow::{bail, Result};
+
+use super::report::Report;
+use super::{balance, build, files, idle, migrate, paging, transport};
+use crate::scenario::cluster::Cluster;
+
+/// A benchmark's name, and what runs it. What it can't measure it reports as missing; an error is
+/// the cluster's.
+pub(super) type Bench = (&'static str, fn(&mut Cluster, &mut Report) -> Result<()>);
+
+const OF_TWO: &[Bench] = &[
+    ("idle", idle::run),
+    ("migrate", migrate::run),
+    ("balance-batch-long", balance::batch::long),
+    ("balance-batch-short", balance::batch::short),
+    ("balance-arrivals", balance::arrivals::run),
+    ("balance-overhead", balance::overhead::run),
+    ("balance-scripts", balance::batch::scripts),
+    ("balance-memory", balance::memory::run),
+    ("balance-steady", balance::steady::run),
+    ("paging-faults", paging::faults),
+    ("paging-programs", paging::programs),
+    ("paging-holder", paging::holder),
+    ("transport", transport::run),
+];
+
+const OF_THREE: &[Bench] = &[("files-calls", files::calls), ("files-lent", files::lent)];
+
+/// Each of these gets two new guests, so that its first build finds nothing cached.
+const BUILDS: &[Bench] = &[
+    ("files-build-c", |cluster, report| build::c(cluster, report, build::PEERS)),
+    ("files-build-cxx", |cluster, report| build::cxx(cluster, report, build::PEERS)),
+    ("files-build-cargo", build::cargo),
+    ("files-build-small", build::small),
+];
+
+/// Builds without their peers. They measure nothing new, so they run only when they are named.
+const TUNING: &[Bench] = &[
+    ("tune-build-c", |cluster, report| build::c(cluster, report, &[])),
+    ("tune-build-cxx", |cluster, report| build::cxx(cluster, report, &[])),
+];
+
+/// All names.
+pub(crate) fn names() -> Vec<&'static str> {
+    [OF_TWO, OF_THREE, BUILDS, TUNING].concat().into_iter().map(|(name, _)| name).collect()
+}
+
+/// The selected benchmarks, in groups that share a cluster of so many nodes. A word selects the
+/// benchmark of that name or, if there is none, all whose names start with it.
+pub(super) fn select(words: &[String]) -> Result<Vec<(usize, Vec<Bench>)>> {
+    let names = names();
+    let selects = |word: &str, name: &str| match names.contains(&word) {
+        true => name == word,
+        false => name.starts_with(word),
+    };
+    if let Some(word) = words.iter().find(|word| !names.iter().any(|name| selects(word, name))) {
+        bail!("there is no benchmark {word}; these are: {}", names.join(" "));
+    }
+    let is_wanted = |(name, _): &Bench| match words {
+        [] => TUNING.iter().all(|(other, _)| other != name),
+        _ => words.iter().any(|word| selects(word, name)),
+    };
+    let builds = BUILDS.chunks(1).chain(TUNING.chunks(1)).map(|one| (2, one));
+    let groups = [(2, OF_TWO), (3, OF_THREE)].into_iter().chain(builds);
+    let groups =
+        groups.map(|(nodes, all)| (nodes, all.iter().copied().filter(is_wanted).collect()));
+    Ok(groups.filter(|(_, all): &(_, Vec<_>)| !all.is_empty()).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn selected(words: &[&str]) -> Vec<Vec<&'static str>> {
+        let words: Vec<_> = words.iter().map(|word| word.to_string()).collect();
+        let groups = select(&words).expect("known names").into_iter();
+        groups.map(|(_, all)| all.into_iter().map(|(name, _)| name).collect()).collect()
+    }
+
+    #[test]
+    fn a_whole_name_selects_only_that_benchmark() {
+        assert_eq!(selected(&["files-build-c"]), [["files-build-c"]]);
+        assert!(select(&["files-built".into()]).is_err());
+    }
+
+    #[test]
+    fn each_build_gets_its_own_cluster() {
+        let all =
+            [["files-build-c"], ["files-build-cxx"], ["files-build-cargo"], ["files-build-small"]];
+        assert_eq!(selected(&["files-build"]), all);
+    }
+
+    #[test]
+    fn tuning_runs_only_when_it_is_named() {
+        assert_eq!(selected(&[]).concat().len(), names().len() - TUNING.len());
+        assert_eq!(selected(&["tune"]), [["tune-build-c"], ["tune-build-cxx"]]);
+    }
+}
