@@ -99,6 +99,8 @@ void kpi_waitq_wake_all(struct kpi_waitq *q);
 void kpi_waitq_wake_one(struct kpi_waitq *q);
 /* 1: cond became true, 0: the time is over, -ERESTARTSYS: a signal. timeout_ns ~0: none. */
 int kpi_waitq_wait(struct kpi_waitq *q, u32 mode, u64 timeout_ns, bool (*cond)(void *), void *arg);
+/* Killable. kpi_waitq_wake_one() wakes only one of these waiters. */
+int kpi_waitq_wait_exclusive(struct kpi_waitq *q, bool (*cond)(void *), void *arg);
 
 /* --- thread --- */
 

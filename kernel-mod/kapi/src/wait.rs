@@ -1,11 +1,16 @@
 //! Wait queues and one-shot completions. Every wait has a bound or heeds a fatal signal.
 
-use core::{ffi::c_void, ptr::NonNull, time::Duration};
+use core::{
+    ffi::c_void,
+    ptr::NonNull,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use crate::{
     errno::{Errno, Result},
     fail,
-    lock::{LockClass, Mutex, SpinLock},
+    lock::{LockClass, SpinLock},
     raw,
 };
 
@@ -94,12 +99,22 @@ impl WaitQueue {
     /// would wake them all, and the work would grow with the square of their number.
     pub fn wait_in_turn(
         &self,
-        turn: &Mutex<()>,
+        turn: &Turn,
         timeout: Duration,
         cond: impl FnMut() -> bool,
     ) -> Result<Waited> {
-        let _turn = turn.lock_killable()?;
-        self.wait(Mode::Killable, Some(timeout), cond)
+        turn.queue.wait_exclusive(|| !turn.is_taken.swap(true, Ordering::Acquire))?;
+        let waited = self.wait(Mode::Killable, Some(timeout), cond);
+        turn.is_taken.store(false, Ordering::Release);
+        turn.queue.wake_one();
+        waited
+    }
+
+    fn wait_exclusive<F: FnMut() -> bool>(&self, mut cond: F) -> Result {
+        let (queue, arg) = (self.raw.as_ptr(), (&raw mut cond).cast::<c_void>());
+        // SAFETY: a live queue; `arg` is the F of `condition` and outlives the call.
+        Errno::check(unsafe { raw::kpi_waitq_wait_exclusive(queue, Some(condition::<F>), arg) })
+            .map(drop)
     }
 
     fn wait_ns<F: FnMut() -> bool>(&self, mode: Mode, ns: u64, mut cond: F) -> Result<Waited> {
@@ -125,6 +140,20 @@ impl Drop for WaitQueue {
     fn drop(&mut self) {
         // SAFETY: nobody can wait any more: a wait borrows the queue.
         unsafe { raw::kpi_waitq_free(self.raw.as_ptr()) }
+    }
+}
+
+/// The right to wait in [`WaitQueue::wait_in_turn`]. It is not a mutex, because its holder can be
+/// frozen, and a task that waits for a mutex cannot: the machine would fail to suspend.
+pub struct Turn {
+    is_taken: AtomicBool,
+    queue: WaitQueue,
+}
+
+impl Turn {
+    /// A turn that nobody holds, or `ENOMEM`.
+    pub fn new() -> Result<Self> {
+        Ok(Self { is_taken: false.into(), queue: WaitQueue::new()? })
     }
 }
 

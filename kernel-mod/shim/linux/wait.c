@@ -89,3 +89,11 @@ int kpi_waitq_wait(struct kpi_waitq *k, u32 mode, u64 timeout_ns, bool (*cond)(v
 	left = wait_long(k, state_of(mode), left, cond, arg);
 	return left < 0 ? left : left > 0;
 }
+
+int kpi_waitq_wait_exclusive(struct kpi_waitq *k, bool (*cond)(void *), void *arg)
+{
+	unsigned int state = state_of(KPI_WAIT_KILLABLE);
+
+	might_sleep();
+	return cond(arg) ? 0 : ___wait_event(k->q, cond(arg), state, 1, 0, schedule());
+}

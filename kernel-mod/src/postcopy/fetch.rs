@@ -6,7 +6,8 @@ use core::sync::atomic::{AtomicUsize, Ordering};
 use kapi::{
     clock, lock_class,
     page::{Page, PAGE_LEN},
-    Mutex, Result, SpinLock, WaitQueue,
+    wait::Turn,
+    Result, SpinLock, WaitQueue,
 };
 use netproto::{
     msg::page::{GetFlags, PageData, PageStatus},
@@ -78,7 +79,7 @@ pub(super) struct Shard {
     /// Woken when one of the requests is finished.
     pub(super) queue: WaitQueue,
     /// Orders the faults that have found the table full.
-    pub(super) room_turn: Mutex<()>,
+    pub(super) room_turn: Turn,
 }
 
 /// All requests under way.
@@ -97,7 +98,7 @@ impl Shard {
         Ok(Self {
             table: SpinLock::new(lock_class!(c"holon-fetches"), table)?,
             queue: WaitQueue::new()?,
-            room_turn: Mutex::new(lock_class!(c"holon-fetch-turn"), ())?,
+            room_turn: Turn::new()?,
         })
     }
 

@@ -9,6 +9,7 @@ use kapi::{
     pack::PACKED_MAX,
     page::PAGE_LEN,
     thread::KThread,
+    wait::Turn,
     Errno, Mutex, Result, SpinLock, WaitQueue,
 };
 use netproto::{limits::SLOT_COUNT, Duration, Slot};
@@ -131,7 +132,7 @@ fn parts(owner: Owner, entries: u32) -> Result<OwnerDriver> {
         state: state(owner)?,
         waits: list(usize::from(OPS), WaitQueue::new)?,
         room: WaitQueue::new()?,
-        room_turn: Mutex::new(lock_class!(c"holon-swap-turn"), ())?,
+        room_turn: Turn::new()?,
         stores: list(STORES, store)?,
         repairs: list(usize::from(REPAIRS), repair)?,
         unpacking: list(UNPACKING, unpacking)?,

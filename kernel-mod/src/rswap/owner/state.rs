@@ -9,6 +9,7 @@ use kapi::{
     pack::{Packer, PACKED_MAX},
     page::Page,
     rswap::{MmName, SwapBatch},
+    wait::Turn,
     Mutex, Result, SpinLock, WaitQueue,
 };
 use netproto::{Instant, RequestId};
@@ -167,7 +168,7 @@ pub(super) struct OwnerDriver {
     /// Woken when there is room for one more batch.
     pub(super) room: WaitQueue,
     /// Orders the faults that wait on `room`.
-    pub(super) room_turn: Mutex<()>,
+    pub(super) room_turn: Turn,
     pub(super) stores: Vec<Mutex<Store>>,
     pub(super) repairs: Vec<Mutex<Repair>>,
     /// Where a packed page lies while the page that a task waits for is made of it. There are
