@@ -38,6 +38,10 @@ const WINDOW: usize = Pace::FULL.requests as usize;
 /// A process that has not faulted for so long has what it needs for now.
 const CALM: netproto::Duration = netproto::Duration::from_ms(20);
 
+/// A process that has been faulting for this long needs more than a few pages. Single faults would
+/// take many times longer than the stream does at full pace, so the stream stops yielding to them.
+const STALLED: netproto::Duration = netproto::Duration::from_ms(100);
+
 /// Pages after which it is another space's turn: 64 MiB.
 const SLICE: u64 = 16_384;
 
@@ -141,10 +145,14 @@ impl Worker {
         let calm = CALM.times(u64::from(timescale()));
         self.rest = None;
         self.gone = false;
-        let (mut stuck, mut moved) = (false, 0);
+        let (mut stuck, mut moved, mut was_calm) = (false, 0, now());
         // A huge page that was begun is not fetched in vain.
         while !self.is_over(space) && !stuck && (moved < SLICE || !self.wholes.is_empty()) {
-            let is_followed = space.places.lock().stream.is_followed();
+            if space.since_fault().is_none_or(|since| since >= calm) {
+                was_calm = now();
+            }
+            let is_stalled = now().since(was_calm) >= STALLED.times(u64::from(timescale()));
+            let is_followed = is_stalled || space.places.lock().stream.is_followed();
             // Who walks behind the stream waits for just this; others' faults go first.
             if !is_followed || fetches.urgent() > space.urgent() {
                 hold_back(fetches);
