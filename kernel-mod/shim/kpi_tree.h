@@ -66,7 +66,7 @@ enum kpi_attr_flags {
 };
 
 struct kpi_attr {
-	u64 ino, size, blocks, attributes, attributes_mask;
+	u64 ino, size, blocks, attributes, attributes_mask, version;
 	s64 seconds[4];
 	u32 nanos[4];
 	u32 mode, nlink, uid, gid, dev, rdev, blksize, mask, flags;
@@ -101,7 +101,15 @@ struct kpi_caller {
 /* As kpi_alloc(), charged to the caller's memory cgroup (alloc.c). */
 void *kpi_alloc_charged(size_t size);
 
+/* Returns false if the kernel was built without SHA-256. */
+#define KPI_DIGEST_LEN 32
+bool kpi_digest(const u8 *data, size_t len, u8 *out);
+
 /* --- away from home --- */
+
+/* A page of the content cache, counted as reclaimable. The allocation does not wait for memory. */
+u8 *kpi_cache_page_new(void);
+void kpi_cache_page_free(u8 *page);
 
 struct super_block;
 struct dir_context;
@@ -136,7 +144,12 @@ void kpi_tree_narrow_watch(struct super_block *sb, u64 handle, u32 mask);
 void kpi_tree_walk(struct super_block *sb, u64 handle, const u8 *path, size_t len,
 		   bool is_only_name);
 void kpi_tree_shrink(struct super_block *sb);
-/* Writes back all dirty pages of a mount, or with NULL of the caller's root. -EINTR if killed. */
+/* Writes a path of the file within its mount, and returns the length. */
+s64 kpi_tree_path(struct super_block *sb, u64 handle, u8 *out, size_t len);
+/*
+ * Writes back all dirty pages of a mount. NULL stands for the caller's root, before it sends a
+ * message by other means, and also waits for the closes in flight. -EINTR if killed.
+ */
 int kpi_tree_settle(struct super_block *sb);
 void kpi_tree_start_writeback(struct super_block *sb); /* the same, without waiting */
 int kpi_tree_write_back(struct kpi_file *file); /* for one file */
@@ -161,6 +174,7 @@ u64 kapi_node_stall_ns(void *node); /* writeback without progress for so long is
 void kapi_node_attr(void *node, struct kpi_attr *out);
 /* May sleep: */
 int kapi_node_renew(void *node);
+int kapi_node_await_closes(void *node); /* of its whole mount */
 u64 kapi_node_next_stored(void *node, u64 after); /* handles of its tree with such mappings */
 s64 kapi_node_call(void *node, const struct kpi_op *op);
 int kapi_node_lookup(void *node, const u8 *name, size_t len, bool automount, void **found);
@@ -197,6 +211,8 @@ struct kpi_home *kpi_home_new(void); /* of the calling task */
 void kpi_home_free(struct kpi_home *home);
 void kpi_home_root(struct kpi_home *home, struct kpi_path *out);
 
+void kpi_machine_root(struct kpi_path *out); /* that of this machine's init process */
+
 void kpi_path_get(const struct kpi_path *path);
 void kpi_path_put(const struct kpi_path *path);
 void kpi_path_of(struct kpi_file *file, struct kpi_path *out);
@@ -230,6 +246,11 @@ s64 kpi_home_write(struct kpi_file *file, const struct kpi_piece *pieces, size_t
 /* 1 if the directory ended before `take` said false. */
 int kpi_home_list(struct kpi_file *file, s64 *pos, void *arg,
 		  bool (*take)(void *arg, const u8 *name, size_t len, u64 ino, s64 pos, u32 kind));
+
+int kpi_versions_init(void);
+void kpi_versions_exit(void);
+/* The content version of a regular file on which the caller holds a lease; 0 without memory. */
+u64 kpi_path_version(const struct kpi_path *path);
 
 /* A thread with a umask of its own, which SIGKILL interrupts and does not end. */
 struct kpi_worker;

@@ -159,6 +159,23 @@ unsafe impl Send for Path {}
 unsafe impl Sync for Path {}
 
 impl Path {
+    /// The root directory of this machine's init process.
+    pub fn machine_root() -> Self {
+        let mut path = raw::kpi_path::default();
+        // SAFETY: a writable structure; the path comes with its references.
+        unsafe { raw::kpi_machine_root(&raw mut path) };
+        Self(path)
+    }
+
+    /// Opens it for reading, without a permission check and without fsnotify events.
+    pub fn open_unseen(&self) -> Result<File> {
+        let mut out = null_mut();
+        // SAFETY: a live path, a writable pointer.
+        Errno::check(unsafe { raw::kpi_home_open_unseen(&self.0, &raw mut out) })?;
+        // SAFETY: a new file, whose one reference is ours.
+        unsafe { FileRef::from_raw(out) }.map(File::new).ok_or(Errno::EIO)
+    }
+
     /// What tells its mount and its file from all that live beside them.
     pub fn key(&self) -> (usize, usize) {
         let mut key = (0, 0);

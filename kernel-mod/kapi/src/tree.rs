@@ -1,5 +1,6 @@
 //! The safe interface to the VFS side of holonfs. The module implements [`Node`] and [`Open`].
 
+pub mod content;
 pub(crate) mod entry;
 
 use core::{marker::PhantomData, ptr::NonNull};
@@ -105,6 +106,8 @@ pub trait Node: Send + Sync {
     fn stall_ns(&self) -> u64;
     /// Learns of all recalls until now.
     fn renew(&self) -> Result;
+    /// Waits for the closes that its mount has sent one-way. Fails only if the caller is killed.
+    fn await_closes(&self) -> Result;
     /// Where its tree's superblock is to be noted.
     fn mounted(&self) -> &Mounted;
     /// The next handle of its tree that may have dirty pages, or 0.
@@ -245,6 +248,13 @@ impl Super {
         unsafe { raw::kpi_tree_narrow_watch(self.0.as_ptr(), handle, mask) }
     }
 
+    /// Writes a path of a file within the mount, and returns its length.
+    pub fn path(&self, handle: u64, out: &mut [u8]) -> Result<usize> {
+        let block = self.0.as_ptr();
+        // SAFETY: a live superblock; `out` is writable for its length.
+        Errno::check_len(unsafe { raw::kpi_tree_path(block, handle, out.as_mut_ptr(), out.len()) })
+    }
+
     /// Drops all that nobody uses.
     pub fn shrink(&self) {
         // SAFETY: a live superblock.
@@ -310,7 +320,8 @@ impl Drop for Registered {
     }
 }
 
-/// If the caller's root is on holonfs, writes back its dirty pages. `EINTR` if it is killed.
+/// If the caller's root is on holonfs, writes back its dirty pages and waits for its closes. Fails
+/// with `EINTR` if the caller is killed.
 pub fn settle() -> Result {
     // SAFETY: no condition on the caller.
     Errno::check(unsafe { raw::kpi_tree_settle(core::ptr::null_mut()) }).map(drop)

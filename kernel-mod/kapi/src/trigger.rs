@@ -1,6 +1,6 @@
 //! Triggers detect changes to files, and make the process that changed one wait for the recalls.
 
-use core::ptr::{null, null_mut, NonNull};
+use core::ptr::{null, NonNull};
 
 use rust_alloc::sync::Arc;
 use spin::Once;
@@ -9,7 +9,6 @@ use spin::Once;
 pub use crate::raw::kpi_trigger_news as News;
 use crate::{
     errno::{Errno, Result},
-    fileref::FileRef,
     home::{File, Path},
     panic::poisoned,
     raw,
@@ -155,11 +154,7 @@ impl Trigger {
     /// Takes a lease on its regular file or directory, by which it fires before a change.
     pub fn lease(&self, path: &Path) -> bool {
         let reader = self.reader().or_else(|| {
-            let mut out = null_mut();
-            // SAFETY: a live path, a writable pointer.
-            Errno::check(unsafe { raw::kpi_home_open_unseen(&path.0, &raw mut out) }).ok()?;
-            // SAFETY: a new file, whose one reference is ours.
-            let file = File::new(unsafe { FileRef::from_raw(out) }?);
+            let file = path.open_unseen().ok()?;
             Some(self.reader.call_once(|| file))
         });
         // SAFETY: live objects; the file ends first.

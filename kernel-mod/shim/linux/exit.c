@@ -24,6 +24,11 @@ struct kpi_exit_watch {
 	struct kpi_exit report;
 };
 
+struct late_exit {
+	struct callback_head work;
+	struct super_block *root; /* pinned */
+};
+
 static DEFINE_HASHTABLE(watches, 8);
 static LIST_HEAD(ended);
 static LIST_HEAD(stopped_watches);
@@ -83,13 +88,16 @@ static bool has_other_threads(void)
 
 static void report_exit_late(struct callback_head *work)
 {
+	struct late_exit *late = container_of(work, struct late_exit, work);
 	unsigned long end = jiffies + THREADS_END_MAX;
 
-	kfree(work);
 	/* Any of them may do the closing, and the kernel tells only a parent of their ends. */
 	while (has_other_threads() && time_before(jiffies, end))
 		schedule_timeout_idle(1);
+	tree_await_closes(late->root);
 	report_exit(current);
+	kpi_tree_unpin(late->root);
+	kfree(late);
 	module_put(THIS_MODULE);
 }
 
@@ -99,19 +107,25 @@ static void report_exit_late(struct callback_head *work)
  */
 static bool put_off_exit(struct task_struct *p)
 {
-	struct callback_head *work;
+	struct super_block *root = NULL;
+	struct late_exit *late;
 
-	scoped_guard(rcu)
-		if (!p->fs || !tree_is(READ_ONCE(p->fs->root.dentry)->d_sb))
+	scoped_guard(rcu) {
+		if (p->fs)
+			root = READ_ONCE(p->fs->root.dentry)->d_sb;
+		if (!root || !tree_is(root) || !kpi_tree_pin(root))
 			return false;
-	work = kmalloc(sizeof(*work), GFP_ATOMIC | __GFP_NOWARN);
-	if (!work)
-		return false;
+	}
 	__module_get(THIS_MODULE); /* which that mount pins */
-	init_task_work(work, report_exit_late);
-	if (!task_work_add(p, work, TWA_NONE))
-		return true;
-	kfree(work);
+	late = kmalloc(sizeof(*late), GFP_ATOMIC | __GFP_NOWARN);
+	if (late) {
+		late->root = root;
+		init_task_work(&late->work, report_exit_late);
+		if (!task_work_add(p, &late->work, TWA_NONE))
+			return true;
+	}
+	kfree(late);
+	kpi_tree_unpin(root);
 	module_put(THIS_MODULE);
 	return false;
 }

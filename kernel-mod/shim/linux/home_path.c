@@ -267,6 +267,12 @@ static int home_remove(const struct path *dir, const struct kpi_op *op,
 	return rc;
 }
 
+/* `key` is the inode's from kpi_path_key(), or 0 for any. */
+static bool home_is_expected(const struct dentry *dentry, u64 key)
+{
+	return !key || key == (size_t)d_inode(dentry);
+}
+
 static int home_rename(const struct path *dir, const struct path *to, const struct kpi_op *op,
 		       struct delegated_inode *lent)
 {
@@ -283,7 +289,11 @@ static int home_rename(const struct path *dir, const struct path *to, const stru
 			    &QSTR_LEN(op->data, op->data_len));
 	if (rc)
 		return rc;
-	if (home_is_mounted_on(dir, data.old_dentry) || home_is_mounted_on(to, data.new_dentry))
+	if (!home_is_expected(data.old_dentry, op->args[2]) ||
+	    !home_is_expected(data.new_dentry, op->args[3]))
+		rc = -ESTALE;
+	else if (home_is_mounted_on(dir, data.old_dentry) ||
+		 home_is_mounted_on(to, data.new_dentry))
 		rc = -EBUSY;
 	else
 		rc = vfs_rename(&data);

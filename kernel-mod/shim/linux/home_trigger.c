@@ -421,11 +421,17 @@ int kpi_triggers_init(struct kpi_waitq *fired)
 	return PTR_ERR_OR_ZERO(triggers_group);
 }
 
-void kpi_triggers_exit(void)
+/* Frees a group whose marks have been destroyed, once none of them can call this module. */
+void home_put_group(struct fsnotify_group *group)
 {
 	fsnotify_wait_marks_destroyed();
-	/* A question to a virus scanner keeps the marks of all groups. */
-	while (refcount_read(&triggers_group->refcnt) > 1)
+	/* A pending fanotify permission request keeps the marks of all groups. */
+	while (refcount_read(&group->refcnt) > 1)
 		schedule_timeout_idle(1);
-	fsnotify_put_group(triggers_group);
+	fsnotify_put_group(group);
+}
+
+void kpi_triggers_exit(void)
+{
+	home_put_group(triggers_group);
 }

@@ -20,6 +20,9 @@ int tree_permission(struct mnt_idmap *idmap, struct inode *inode, int mask)
 	/* An open is judged when it is done. */
 	if (!op.flags || (mask & MAY_OPEN))
 		return 0;
+	/* So is the move of a directory, where errors about the target have to come first. */
+	if (is_dir && mask == MAY_WRITE && tree_is_renaming())
+		return 0;
 	op.flags |= mask & MAY_ACCESS;
 	/* So is a change of a directory, but a refusal comes before the kernel's other errors. */
 	if (is_dir && mask == (MAY_WRITE | MAY_EXEC) && !(TREE_I(inode)->flags & unknown) &&

@@ -83,6 +83,8 @@ static int tree_revalidate(struct inode *dir, const struct qstr *name, struct de
 		return -ECHILD;
 	if (!inode)
 		return 0;
+	if (tree_assume_valid(dir, dentry, flags))
+		return 1;
 	rc = kapi_node_lookup(tree_node(dir), name->name, name->len, tree_automounts(flags),
 			      &found);
 	if (rc)
@@ -92,14 +94,18 @@ static int tree_revalidate(struct inode *dir, const struct qstr *name, struct de
 	if (!rc)
 		return tree_was_renamed(dentry, dir, name);
 	tree_take_attr(inode);
+	tree_confirm_name(inode);
 	WRITE_ONCE(dentry->d_time, grant);
 	return tree_check_sticky(dir, inode, flags) ?: 1;
 }
 
-/* Nothing would tell that it was removed, and its handle would keep its blocks at home. */
+/* Without a lease the dentry saves no lookup, and its handle may keep a removed file's blocks. */
 static int tree_delete(const struct dentry *dentry)
 {
-	return d_is_reg(dentry) && !kapi_node_grant(tree_node(d_inode(dentry)));
+	struct inode *inode = d_inode(dentry);
+
+	return d_is_reg(dentry) && !kapi_node_grant(tree_node(inode)) &&
+	       !tree_expects_rename(inode);
 }
 
 static int tree_init_dentry(struct dentry *dentry)
@@ -156,6 +162,9 @@ static struct dentry *tree_lookup(struct inode *dir, struct dentry *dentry, unsi
 
 	if (grant < 0)
 		return ERR_PTR(grant);
+	/* The dentry stays unhashed, so nobody else takes the name for missing. */
+	if (tree_skips_target(dentry, flags))
+		return NULL;
 	rc = kapi_node_lookup(tree_node(dir), dentry->d_name.name, dentry->d_name.len,
 			      tree_automounts(flags), &found);
 	if (rc && rc != -ENOENT)
@@ -168,6 +177,8 @@ static struct dentry *tree_lookup(struct inode *dir, struct dentry *dentry, unsi
 		iput(inode);
 		return ERR_PTR(rc);
 	}
+	if (inode)
+		tree_confirm_name(inode);
 	if (inode && READ_ONCE(TREE_I(inode)->mover) == current)
 		alias = tree_move_alias(inode, dentry);
 	else
@@ -195,6 +206,8 @@ static int tree_create_open(struct inode *dir, struct dentry *dentry, struct fil
 		return PTR_ERR(inode);
 	}
 	if (op.name) {
+		TREE_I(inode)->is_new = true;
+		tree_confirm_name(inode);
 		d_drop(dentry);
 		d_add(dentry, inode);
 		file->f_mode |= FMODE_CREATED;
@@ -308,6 +321,8 @@ static int tree_link(struct dentry *old, struct inode *dir, struct dentry *dentr
 	struct kpi_op op = tree_named(KPI_OP_LINK, dentry);
 
 	op.other = kapi_node_handle(tree_node(d_inode(old)));
+	/* The cached link count will be too low, so the name can no longer be relied on. */
+	WRITE_ONCE(TREE_I(d_inode(old))->named_at, U64_MAX);
 	return tree_add_name(dir, dentry, &op);
 }
 
@@ -354,6 +369,8 @@ static int tree_rename(struct mnt_idmap *idmap, struct inode *dir, struct dentry
 	op.other = kapi_node_handle(tree_node(new_dir));
 	op.data = new->d_name.name;
 	op.data_len = new->d_name.len;
+	op.args[2] = tree_assumed(old);
+	op.args[3] = tree_assumed(new);
 	if (!flags)
 		tree_give_up(new, 2, &op);
 	return tree_change(dir, NULL, &op);

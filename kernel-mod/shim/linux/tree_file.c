@@ -115,6 +115,12 @@ static int tree_release(struct inode *inode, struct file *file)
 	return 0;
 }
 
+/* Waits until the home has carried out the closes that were sent one-way. Fails if killed. */
+int tree_await_closes(struct super_block *sb)
+{
+	return kapi_node_await_closes(tree_node(d_inode(sb->s_root)));
+}
+
 static ssize_t tree_read_iter(struct kiocb *iocb, struct iov_iter *to)
 {
 	struct inode *inode = file_inode(iocb->ki_filp);

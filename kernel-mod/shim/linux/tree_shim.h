@@ -29,7 +29,9 @@ struct tree_inode {
 	void *node;
 	u64 grant; /* under which the inode last got its attributes */
 	u64 recalls; /* the count of recalls when its pages were last invalidated */
+	u64 named_at; /* the count of recalls when its name was last confirmed */
 	u32 flags; /* KPI_ATTR_* */
+	bool is_new; /* this mount has created it */
 	atomic_t watching; /* inotify_add_watch() calls in progress */
 	struct task_struct *mover; /* is looking up its new name, in kpi_tree_walk() */
 	atomic_t reads; /* requests for pages that are in flight */
@@ -88,6 +90,13 @@ int tree_finish_open(struct file *file, struct dentry *dentry, void *open);
 int tree_drop_old_pages(struct inode *inode);
 bool tree_pin_inode(struct inode *inode);
 void tree_unpin_inode(struct inode *inode);
+bool tree_is_renaming(void);
+bool tree_skips_target(const struct dentry *dentry, unsigned int flags);
+void tree_confirm_name(struct inode *inode);
+bool tree_expects_rename(struct inode *inode);
+bool tree_assume_valid(struct inode *dir, struct dentry *dentry, unsigned int flags);
+u64 tree_assumed(const struct dentry *dentry);
+int tree_await_closes(struct super_block *sb);
 bool tree_is_watching(int mask);
 int tree_watch(struct inode *inode);
 void tree_writeback_init_inode(struct tree_inode *ti);
@@ -129,6 +138,9 @@ struct kpi_worker {
 };
 
 struct kpi_worker *home_worker(void); /* NULL if the calling task is none */
+
+struct fsnotify_group;
+void home_put_group(struct fsnotify_group *group);
 
 static inline const struct path *home_path(const struct kpi_path *path)
 {

@@ -277,7 +277,8 @@ int kpi_tree_settle(struct super_block *sb)
 	if (current->fs) {
 		get_fs_root(current->fs, &root);
 		if (tree_is(root.dentry->d_sb))
-			rc = tree_write_back_all(root.dentry->d_sb, true);
+			rc = tree_write_back_all(root.dentry->d_sb, true) ?:
+			     tree_await_closes(root.dentry->d_sb);
 		path_put(&root);
 	}
 	return rc;

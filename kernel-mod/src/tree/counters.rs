@@ -11,6 +11,16 @@ counters! {
     pub(super) static WRITES: c"writes";
     /// Bytes that these reads returned.
     pub(super) static READ_BYTES: c"read_bytes";
+    /// Bytes of pages that came from the content cache.
+    pub(super) static CACHED_BYTES: c"cached_bytes";
+    /// Bytes of pages that came from this node's own files, after the home confirmed their digest.
+    pub(super) static LOCAL_BYTES: c"local_bytes";
+    /// Files whose local copy has the same size as the home's, but other content.
+    pub(super) static LOCAL_DIFFERS: c"local_differs";
+    /// Names that were looked up in batches, ahead of their use.
+    pub(super) static PREFETCHED: c"prefetched";
+    /// Lookups that were answered from such a batch.
+    pub(super) static PREFETCH_HITS: c"prefetch_hits";
     /// Failed lookups that were answered from a cached directory listing.
     pub(super) static MISSING_KNOWN: c"missing_known";
     /// Requests of other nodes that were executed.

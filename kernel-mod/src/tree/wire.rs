@@ -27,8 +27,8 @@ pub(super) fn term() -> Duration {
 
 macro_rules! convert {
     ($from:ident => $to:ident) => {
-        convert!($from => $to: ino size blocks attributes attributes_mask mode nlink uid gid dev
-            rdev blksize mask flags)
+        convert!($from => $to: ino size blocks attributes attributes_mask version mode nlink uid
+            gid dev rdev blksize mask flags)
     };
     ($from:ident => $to:ident: $($field:ident)*) => {
         $to {

@@ -8,7 +8,7 @@ mod op;
 use zerocopy::little_endian::{I64, U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-pub use op::{lock, map, open, protected, sync, transfer, watch, Op};
+pub use op::{close, lock, map, open, protected, sync, transfer, watch, Op};
 
 use super::{exact, split};
 use crate::error::DecodeError;
@@ -22,6 +22,10 @@ pub const NAME_LEN_MAX: usize = 255;
 pub const STAGED_MAX: usize = 17;
 /// Writes with such pieces that a view has under way.
 pub const LONG_WRITES_MAX: u32 = 16;
+/// The most names in one [`Op::LOOKUP_MANY`].
+pub const LOOKUPS_MAX: usize = 128;
+/// The length of the SHA-256 digest that an [`Op::READ`] may carry.
+pub const DIGEST_LEN: usize = 32;
 /// In place of a user: the node's kernel asks, for the job or for who opened the file.
 pub const NO_USER: u32 = u32::MAX;
 
@@ -81,6 +85,9 @@ wire! {
         pub attributes: U64,
         /// Which of these the file system knows.
         pub attributes_mask: U64,
+        /// Identifies the content of a regular file among all files of this home, in every view.
+        /// It is valid only with the lease that the same reply grants. 0 if there is none.
+        pub version: U64,
         /// Times of access, modification, change and birth.
         pub seconds: [I64; 4],
         /// Their nanoseconds.
@@ -121,7 +128,17 @@ wire! {
         pub handle: U64,
         /// An open that it has to close, or 0.
         pub open: U64,
+        /// The number of [`Found`] items in the data, whose handles the node has to forget too.
+        pub found: U16,
         /// Of `handle`, or else of the request's.
+        pub attr: Attr,
+    }
+
+    /// An item of the reply to [`Op::LOOKUP_MANY`].
+    pub struct Found {
+        /// The file's handle, or 0 if the home has left the name out.
+        pub handle: U64,
+        /// Its attributes.
         pub attr: Attr,
     }
 

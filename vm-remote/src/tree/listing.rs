@@ -10,12 +10,23 @@ use netproto::wire::checksum;
 /// Bytes of one at most; larger directories are asked about name by name.
 pub const LEN_MAX: usize = 2 << 20;
 
+/// Directories with more files than this are never looked up in batches.
+const PREFETCH_FILES_MAX: usize = 1024;
+/// The single lookups that a directory must have had before any batch.
+const PREFETCH_LOOKUPS_MIN: u32 = 4;
+/// About this many lookups in a batch cost as much as a single one with its round trip.
+const LOOKUPS_PER_ROUND_TRIP: usize = 16;
+/// `DT_REG` and `DT_LNK`.
+const FILE_KINDS: [u8; 2] = [8, 10];
+
 /// The entries of a directory, with sorted hashes of their names.
 #[derive(Debug)]
 pub struct Listing {
     entries: Vec<u8>,
     /// Sorted. Two names with one hash cost a question, no more.
     hashes: Vec<u32>,
+    /// The number of regular files and symbolic links.
+    files: usize,
     end: i64,
 }
 
@@ -40,6 +51,17 @@ pub fn is_worth(size: u64, misses: u32) -> bool {
     u64::from(misses) > size >> 14
 }
 
+/// Whether a directory of this size is worth listing after so many successful lookups, to find out
+/// if its files are worth prefetching.
+#[must_use]
+pub fn is_worth_listing_ahead(size: u64, lookups: u32) -> bool {
+    lookups >= PREFETCH_LOOKUPS_MIN && is_worth(size, lookups)
+}
+
+fn files(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    entries(bytes).filter(|(entry, _)| FILE_KINDS.contains(&entry.kind)).map(|(_, name)| name)
+}
+
 impl Listing {
     /// Of all entries, and the position behind them.
     ///
@@ -50,7 +72,23 @@ impl Listing {
         hashes.try_reserve_exact(entries(&all).count())?;
         hashes.extend(entries(&all).map(|(_, name)| checksum(&[name])));
         netproto::sort::by_key(&mut hashes, |item| *item);
-        Ok(Self { entries: all, hashes, end })
+        let files = files(&all).count();
+        Ok(Self { entries: all, hashes, files, end })
+    }
+
+    /// The names of the regular files and symbolic links.
+    pub fn files(&self) -> impl Iterator<Item = &[u8]> {
+        files(&self.entries)
+    }
+
+    /// Whether to look up all files at once, after so many single lookups. That happens when these
+    /// have cost as much as the batch will, so a useless batch at most doubles the cost.
+    #[must_use]
+    pub fn is_worth_prefetching(&self, lookups: u32) -> bool {
+        let paid_for = (lookups as usize).saturating_mul(LOOKUPS_PER_ROUND_TRIP);
+        lookups >= PREFETCH_LOOKUPS_MIN
+            && self.files > lookups as usize
+            && self.files <= paid_for.min(PREFETCH_FILES_MAX)
     }
 
     /// Whether a name is surely not there.
@@ -93,6 +131,19 @@ mod tests {
         assert!(listing.lacks(b"b") && !listing.lacks(b"a") && !listing.lacks(b"\xff\n"));
         let left = |position| listing.from(position).map(|(rest, _)| entries(rest).count());
         assert_eq!([0, 90, 40, 99, 41].map(left), [Some(3), Some(2), Some(1), Some(0), None]);
+    }
+
+    #[test]
+    fn files_are_prefetched_once_single_lookups_have_cost_as_much() {
+        let first_batch = |files: i64| {
+            let all = (0..files).flat_map(|at| entry(at, alloc::format!("{at}.h").as_bytes()));
+            let listing = Listing::new(all.collect(), files).expect("memory");
+            (0..2000).find(|lookups| listing.is_worth_prefetching(*lookups))
+        };
+        assert_eq!(
+            [4, 5, 160, 1024, 1025].map(first_batch),
+            [None, Some(4), Some(10), Some(64), None]
+        );
     }
 
     #[test]

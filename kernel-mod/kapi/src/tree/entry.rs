@@ -117,6 +117,11 @@ extern "C" fn kapi_node_renew(node: &AnyNode) -> i32 {
 }
 
 #[no_mangle]
+extern "C" fn kapi_node_await_closes(node: &AnyNode) -> i32 {
+    to_code(node.await_closes())
+}
+
+#[no_mangle]
 extern "C" fn kapi_node_next_stored(node: &AnyNode, after: u64) -> u64 {
     node.next_stored(after)
 }

@@ -15,7 +15,10 @@ use kapi::{
 };
 use netproto::{
     limits::CHUNK_LEN_MAX,
-    msg::tree::{Forget, Head, Op, Reply, Request, GROUPS_MAX, NAME_LEN_MAX, NO_USER},
+    msg::tree::{
+        Attr, Forget, Found, Head, Op, Reply, Request, GROUPS_MAX, LOOKUPS_MAX, NAME_LEN_MAX,
+        NO_USER,
+    },
     DecodeError, Instant, Kind, Lane, SendError, Slot,
 };
 use sched_migrate::table::Table;
@@ -52,7 +55,9 @@ impl<'a> Ask<'a> {
 
     pub(super) fn of(call: &Call<'a>, handle: u64) -> Self {
         let Call { code, flags, args, other, name, data, .. } = *call;
-        let (op, room) = (Op(code), call.out.len().min(CHUNK_LEN_MAX));
+        let op = Op(code);
+        let room = if op.changes_names() { 2 * size_of::<Attr>() } else { call.out.len() };
+        let room = room.min(CHUNK_LEN_MAX);
         let is_anonymous = matches!(op, Op::READ | Op::LIST | Op::FLUSH | Op::CLOSE | Op::MAP);
         Self { op, handle, other, open: 0, flags, args, room, name, data, is_anonymous }
     }
@@ -109,12 +114,21 @@ impl Answer {
         self.payload.get(size_of::<Reply>()..).unwrap_or_default()
     }
 
+    /// The files of a batched lookup. The caller takes one over by setting its handle to 0.
+    pub(super) fn found(&mut self) -> Option<&mut [Found]> {
+        let (head, data) = Reply::mut_from_prefix(&mut self.payload).ok()?;
+        <[Found]>::mut_from_prefix_with_elems(data, head.found.into()).ok().map(|(all, _)| all)
+    }
+
     pub(super) fn take_open(&mut self) -> Result<u64> {
         Some(core::mem::take(&mut self.head()?.open).get()).filter(|id| *id != 0).ok_or(Errno::EIO)
     }
 
     /// Copies the reply's data to the call's buffer, and returns the call's result.
     pub(super) fn result(&mut self, call: &mut Call<'_>) -> Result<u64> {
+        if Op(call.code).changes_names() {
+            return Ok(0);
+        }
         let data = self.data();
         call.out.get_mut(..data.len()).ok_or(Errno::EIO)?.copy_from_slice(data);
         match Op(call.code) {
@@ -138,7 +152,8 @@ impl Drop for Answer {
             if open != 0 {
                 tell(Ask { open: open.get(), ..Ask::new(Op::CLOSE, 0, 0) });
             }
-            if handle != 0 {
+            let found = self.found().unwrap_or_default().iter().take(LOOKUPS_MAX);
+            for handle in found.map(|it| it.handle).chain([handle]).filter(|it| *it != 0) {
                 let item = Forget { handle, count: 1.into() };
                 tell(Ask { data: item.as_bytes(), ..Ask::new(Op::FORGET, 0, 0) });
             }

@@ -9,26 +9,48 @@ use kapi::{
     tree::{numbers::KPI_MAP_RESTARTS, settle, Call, Entries, Open},
     Errno, Result,
 };
-use netproto::{
-    limits::CHUNK_LEN_MAX,
-    msg::tree::{lock, map, open, transfer, Attr, Op},
-};
+use netproto::msg::tree::{close, lock, map, open, transfer, Attr, Op};
 
 use super::{
-    calls::{Ask, Pending},
+    calls::Ask,
     mapping::{self, Contested},
     node::Entry,
+    read::Read,
+    view::View,
     write::Write,
 };
 use crate::{
     proc::{events::What, homeward},
-    tree::{counters, wire},
+    tree::wire,
 };
 
-/// The most read requests that one read has in flight.
-const AHEAD: usize = 4;
 /// The number of reads and writes that go to the home before the file is reported as slow.
 const TRIPS_MANY: u64 = 1000;
+
+/// The closes that a view has sent without waiting. The home orders the view's later requests after
+/// them. Pipe data and exit statuses take other paths, so their senders call [`Closes::wait`].
+#[derive(Default)]
+pub(super) struct Closes {
+    sent: AtomicU64,
+    done: AtomicU64,
+}
+
+impl Closes {
+    /// Waits until all closes so far are complete. Fails only if the caller is killed: if the view
+    /// is lost, the home has closed its files anyway.
+    pub(super) fn wait(&self, view: &View) -> Result {
+        let sent = self.sent.load(Ordering::Acquire);
+        if self.done.load(Ordering::Acquire) >= sent {
+            return Ok(());
+        }
+        match view.ask(&Ask::new(Op::BARRIER, 0, 0)) {
+            Ok(_) => drop(self.done.fetch_max(sent, Ordering::AcqRel)),
+            Err(Errno::EINTR) => return Err(Errno::EINTR),
+            Err(_) => {}
+        }
+        Ok(())
+    }
+}
 
 /// An open file. One that was opened read-only under a lease is opened at home only when needed.
 pub(super) struct File {
@@ -110,32 +132,19 @@ impl File {
         Ok(())
     }
 
-    /// Reads up to `AHEAD` chunks in parallel. Returns whether the file may continue after them.
-    fn read_some(&self, offset: &mut u64, to: &mut Buffers<'_>, flags: u32) -> Result<bool> {
-        let (entry, open, len) = (&self.entry, self.open.load(Ordering::Acquire), to.len());
-        let mut pieces: [Option<(Pending<'_>, usize)>; AHEAD] = Default::default();
-        // Buffers are often far larger than the file, so request nothing beyond its known size.
-        let size = entry.known.lock().attr.size;
-        let starts = (0..len).step_by(CHUNK_LEN_MAX);
-        let starts = starts.take_while(|start| *start == 0 || *offset + (*start as u64) < size);
-        for (piece, start) in pieces.iter_mut().zip(starts) {
-            let room = (len - start).min(CHUNK_LEN_MAX);
-            let ask = Ask::new(Op::READ, entry.handle, *offset + start as u64);
-            *piece = Some((entry.view.begin(&Ask { open, flags, room, ..ask })?, room));
-            counters::READS.add(1);
-        }
-        for (pending, room) in pieces.iter_mut().filter_map(Option::take) {
-            let mut answer = pending.finish()?;
-            entry.view.learn(entry, &mut answer)?;
-            let data = Some(answer.data()).filter(|data| data.len() <= room).ok_or(Errno::EIO)?;
-            let put = to.put(data);
-            counters::READ_BYTES.add(put as u64);
-            *offset += put as u64;
-            if put < room {
-                return if put < data.len() { Err(Errno::EFAULT) } else { Ok(false) };
-            }
-        }
-        Ok(true)
+    /// Whether the close of a written file can do without a reply. The file must not be a program,
+    /// which another node could be told to execute at once, and the close must not have to report
+    /// or finish anything.
+    fn can_close_ordered(&mut self) -> bool {
+        let entry = &*self.entry;
+        let attr = entry.known.lock().attr;
+        self.writes
+            && entry.kind == wire::REGULAR
+            && attr.mode & 0o111 == 0
+            && attr.flags & Attr::FOREIGN == 0
+            && !entry.was_chmoded.load(Ordering::Acquire)
+            && *self.stores_at.get_mut() == 0
+            && *self.exported.get_mut() == 0
     }
 }
 
@@ -176,16 +185,8 @@ impl Open for File {
         if flags != transfer::PAGES {
             self.count_trip();
         }
-        let mut offset = start;
-        while !to.is_empty() {
-            match self.read_some(&mut offset, to, flags) {
-                Ok(true) => {}
-                // A short read of pages would be taken for the end of the file.
-                Err(errno) if offset == start || flags == transfer::PAGES => return Err(errno),
-                Ok(false) | Err(_) => break,
-            }
-        }
-        Ok(offset - start)
+        let open = self.open.load(Ordering::Acquire);
+        Read { entry: &self.entry, open, offset: start, flags }.all(to)
     }
 
     fn write(&self, offset: &mut u64, from: &mut Buffers<'_>, flags: u32) -> Result<u64> {
@@ -216,6 +217,7 @@ impl Open for File {
 
 impl Drop for File {
     fn drop(&mut self) {
+        let can_close_ordered = self.can_close_ordered();
         let Entry { view, handle, was_locked, .. } = &*self.entry;
         if *self.stores_at.get_mut() != 0 {
             view.end_stores(*handle);
@@ -224,6 +226,11 @@ impl Drop for File {
         let flags = if was_locked { lock::RELEASES } else { 0 };
         let close = Ask { open: *self.open.get_mut(), flags, ..Ask::new(Op::CLOSE, 0, 0) };
         let waits = (self.is_noticed || was_locked) && !self.closes_one_way;
+        if close.open != 0 && can_close_ordered && !was_locked {
+            Ask { flags: close::ORDERED, ..close }.tell(view.home, view.id);
+            view.closes.sent.fetch_add(1, Ordering::AcqRel);
+            return;
+        }
         // If the synchronous CLOSE fails, for example with ENOMEM, send it one-way.
         if close.open != 0 && (!waits || view.ask(&close).is_err()) {
             close.tell(view.home, view.id);

@@ -125,6 +125,7 @@ pub(super) fn start(client: &'static Client) -> Result {
 pub(super) fn expect(client: &Client, home: Slot, count: u64) {
     if client.keeper.with(home, |borrower| borrower.has_missed(count)) {
         for view in client.views_of(home) {
+            view.note_recall(count);
             view.recall(0, Recall::PAGES | Recall::MOVED | Recall::EVENTS, 0);
         }
         client.keeper.with(home, |borrower| borrower.obeyed(count));
@@ -141,6 +142,7 @@ pub(crate) fn recall(home: Slot, recall: &Recall) {
         view.iter().for_each(|view| view.lost());
         return;
     }
+    view.iter().for_each(|view| view.note_recall(number));
     let deferred = view.map_or(0, |view| view.recall(recall.handle.get(), flags, number));
     client.keeper.with(home, |borrower| borrower.obeyed(number));
     // The receipt for the pages will cover the lease too.

@@ -1,13 +1,18 @@
-//! The holonfs client. A mount is a `view`, with its inodes (`node`, `names`) and open files
-//! (`file`, `write`, `mapping`). `calls` sends their requests to the home, and `keeper` handles the
-//! home's recalls.
+//! The holonfs client. A mount is a `view`, with its inodes (`node`, `names`, `prefetch`) and open
+//! files (`file`, `read`, `write`, `mapping`). `calls` sends their requests to the home, and
+//! `keeper` handles the home's recalls. Pages can also come from the node's content `cache`, and
+//! from its `local` files.
 
+mod cache;
 mod calls;
 mod file;
 mod keeper;
+mod local;
 mod mapping;
 mod names;
 mod node;
+mod prefetch;
+mod read;
 #[cfg(feature = "selftest")]
 pub(super) mod selftest;
 mod view;
@@ -19,6 +24,7 @@ use kapi::{lock_class, module::Unloading, tree::Registered, Errno, Global, Mutex
 use netproto::Slot;
 use sched_migrate::table::Table;
 
+pub(super) use cache::trim as trim_cache;
 pub(super) use calls::reply;
 pub(super) use keeper::recall;
 use view::View;
@@ -27,6 +33,7 @@ struct Client {
     views: Mutex<Table<(Slot, u64), Arc<View>>>,
     calls: calls::Calls,
     keeper: keeper::Keeper,
+    local: local::Readers,
     _registered: Registered,
 }
 
@@ -49,10 +56,12 @@ impl Client {
 }
 
 pub(super) fn load() -> Result {
+    cache::load()?;
     keeper::start(CLIENT.set(Client {
         views: Mutex::new(lock_class!(c"holon-tree-views"), Table::new())?,
         calls: calls::Calls::new()?,
         keeper: keeper::Keeper::new()?,
+        local: local::Readers::new()?,
         _registered: Registered::new(view::mount)?,
     })?)
 }
@@ -63,6 +72,7 @@ pub(super) fn unload(token: &Unloading) {
         client.views.lock().iter().for_each(|(_, view)| view.clear());
     }
     CLIENT.clear(token);
+    cache::unload(token);
 }
 
 /// The number of mounted views.

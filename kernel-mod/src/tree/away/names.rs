@@ -17,6 +17,7 @@ use vm_remote::tree::listing::{self, Listing};
 use super::{
     calls::{Answer, Ask},
     node::Entry,
+    prefetch::Prefetch,
 };
 
 /// The size of a chunk that is not cached, which is about what libc's `readdir` buffer holds.
@@ -30,6 +31,7 @@ pub(super) struct Names {
     /// The listing has been requested. That happens only once per lease, because it may be in
     /// flight or too large.
     is_asked: bool,
+    pub(super) prefetch: Prefetch,
 }
 
 impl Entry {
@@ -47,7 +49,8 @@ impl Entry {
         names.misses = names.misses.saturating_add(1);
     }
 
-    fn listing(&self, is_worth: bool) -> Option<Arc<Listing>> {
+    /// Returns the cached listing. If there is none, it is fetched only if `is_worth`.
+    pub(super) fn listing(&self, is_worth: bool) -> Option<Arc<Listing>> {
         let grant = self.grant();
         let mut known = self.known.lock();
         if let Some((_, listing)) = known.names.listing.as_ref().filter(|(of, _)| *of == grant) {

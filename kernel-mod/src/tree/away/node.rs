@@ -20,6 +20,7 @@ use netproto::{
 };
 
 use super::{
+    cache::Content,
     calls::{Answer, Ask},
     file::File,
     names::Names,
@@ -30,7 +31,7 @@ use crate::{
     port::{file::take_over, net},
     tree::{
         counters,
-        wire::{self, REGULAR},
+        wire::{self, DIRECTORY, REGULAR},
     },
 };
 
@@ -45,6 +46,12 @@ pub(super) struct Entry {
     pub(super) kind: u32,
     /// A process on this node has requested a lock on it, so each close must reach the home.
     pub(super) was_locked: AtomicBool,
+    /// A process on this node has changed its mode, so it may have become executable.
+    pub(super) was_chmoded: AtomicBool,
+    /// This node has no file with the same path and content.
+    pub(super) lacks_local_copy: AtomicBool,
+    /// The lease on the directory's mode and owner came with this view's own change.
+    pub(super) has_own_change: AtomicBool,
     /// The number of times that the home has returned this handle.
     lookups: AtomicU64,
     inodes: AtomicU32,
@@ -72,11 +79,15 @@ impl Entry {
         let known = SpinLock::new(lock_class!(c"holon-tree-known"), Known::default())?;
         let (was_locked, lookups, inodes, grant, recalls) = Default::default();
         let (rights, rights_until_ns) = Default::default();
+        let (was_chmoded, lacks_local_copy, has_own_change) = Default::default();
         Ok(Self {
             view,
             handle,
             kind,
             was_locked,
+            was_chmoded,
+            lacks_local_copy,
+            has_own_change,
             lookups,
             inodes,
             grant,
@@ -98,6 +109,22 @@ impl Entry {
 
     pub(super) fn has(&self, flag: u32) -> bool {
         self.known.lock().attr.flags & flag != 0
+    }
+
+    /// The number of the file's lease and the content that it covers, if the home has named one.
+    pub(super) fn content(&self) -> Result<Option<(u64, Content)>> {
+        if self.grant() != 0 && !self.view.is_in_term() {
+            self.renew_term()?;
+        }
+        // A lease begins only under this lock, so the attributes are those that came with it.
+        let known = self.known.lock();
+        let (grant, Attr { version, size, .. }) = (self.grant(), known.attr);
+        let content = Content { home: self.view.home, version, size };
+        Ok((grant != 0 && version != 0).then_some((grant, content)))
+    }
+
+    fn renew_term(&self) -> Result {
+        self.view.ask(&Ask::new(Op::RENEW, 0, 0)).map(drop)
     }
 
     /// Caches attributes. Replies can arrive out of order, so attributes without a lease replace
@@ -148,6 +175,9 @@ impl Entry {
     /// Sends a request about this file, and caches the attributes from the reply.
     pub(super) fn ask(&self, ask: &Ask<'_>) -> Result<Answer> {
         let mut answer = self.view.ask(ask)?;
+        if ask.op.changes_names() {
+            self.view.learn_changed(ask, &mut answer)?;
+        }
         self.view.learn(self, &mut answer).map(|()| answer)
     }
 }
@@ -165,6 +195,13 @@ impl Inode {
 
     fn opening<'a>(&self, call: &Call<'a>) -> Ask<'a> {
         Ask { flags: call.flags & open::FLAGS, ..Ask::of(call, self.handle) }
+    }
+}
+
+impl Clone for Inode {
+    fn clone(&self) -> Self {
+        self.inodes.fetch_add(1, Ordering::AcqRel);
+        Self(self.0.clone())
     }
 }
 
@@ -219,7 +256,11 @@ impl Node for Inode {
     }
 
     fn renew(&self) -> Result {
-        self.view.ask(&Ask::new(Op::RENEW, 0, 0)).map(drop)
+        self.renew_term()
+    }
+
+    fn await_closes(&self) -> Result {
+        self.view.closes.wait(&self.view)
     }
 
     fn mounted(&self) -> &Mounted {
@@ -231,6 +272,9 @@ impl Node for Inode {
     }
 
     fn call(&self, mut call: Call<'_>) -> Result<u64> {
+        if matches!(Op(call.code), Op::CHMOD | Op::SET_XATTR) {
+            self.was_chmoded.store(true, Ordering::Release);
+        }
         self.ask(&Ask::of(&call, self.handle))?.result(&mut call)
     }
 
@@ -239,17 +283,33 @@ impl Node for Inode {
             counters::MISSING_KNOWN.add(1);
             return Err(Errno::ENOENT);
         }
+        if let Some(inode) = self.prefetched(name) {
+            return Ok(boxed(inode)?);
+        }
+        // The directory is being read as well as changed, so have the next path lookup ask for a
+        // full lease.
+        if self.has_own_change.swap(false, Ordering::Relaxed) {
+            self.rights_until_ns.store(0, Ordering::Release);
+        }
         counters::LOOKUPS.add(1);
         let flags = automount.into();
         let answer = self.view.ask(&Ask { name, flags, ..Ask::new(Op::LOOKUP, self.handle, 0) });
         if matches!(answer, Err(Errno::ENOENT)) {
             self.missed();
         }
-        Ok(boxed(self.view.take(&mut answer?)?)?)
+        let inode = self.view.take(&mut answer?)?;
+        if inode.kind != DIRECTORY {
+            self.count_lookup();
+        }
+        Ok(boxed(inode)?)
     }
 
     fn create(&self, mut call: Call<'_>) -> Result<(Box<dyn Node>, Box<dyn Open>)> {
-        let mut answer = self.view.ask(&self.opening(&call))?;
+        let ask = self.opening(&call);
+        let mut answer = self.view.ask(&ask)?;
+        if ask.op.changes_names() {
+            self.view.learn_changed(&ask, &mut answer)?;
+        }
         let inode = self.view.take(&mut answer)?;
         let file = File::new(&inode.0, answer.take_open()?, call.flags, open::PLAIN);
         answer.result(&mut call)?;

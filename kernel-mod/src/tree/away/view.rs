@@ -13,16 +13,17 @@ use kapi::{
 };
 use netproto::{
     limits::CHUNK_LEN_MAX,
-    msg::tree::{Attr, Forget, Op, Recall},
+    msg::tree::{Attr, Forget, Found, Op, Recall},
     GlobalPid, Instant, Slot,
 };
 use sched_migrate::table::Table;
 use vm_remote::tree::grant::Recent;
-use zerocopy::IntoBytes;
+use zerocopy::{FromBytes, IntoBytes};
 
 use super::{
     calls::{Answer, Ask},
     client,
+    file::Closes,
     keeper::{Bell, Duty, Progress},
     node::{Entry, Inode},
     write::LongWrites,
@@ -47,11 +48,14 @@ pub(super) struct View {
     pub(super) id: u64,
     pub(super) job: u32,
     pub(super) long_writes: LongWrites,
+    pub(super) closes: Closes,
     pub(super) mounted: Mounted,
     pub(super) progress: Progress,
     bell: Arc<Bell>,
     /// The end of the current term, until which the view may trust its leases.
     until_ns: AtomicU64,
+    /// The highest number of a recall that has arrived for this view, or may have been lost.
+    last_recall: AtomicU64,
     is_lost: AtomicBool,
     has_unused: AtomicBool,
     has_stored: AtomicBool,
@@ -94,6 +98,17 @@ pub(super) struct Stale {
 }
 
 impl State {
+    /// Caches attributes. Their lease is accepted only if `is_current`.
+    fn learn(&mut self, entry: &Entry, attr: &Attr, request: u64, is_current: bool) -> Result {
+        if !attr.is_sound() || attr.mode.get() & TYPE != entry.kind {
+            return Err(Errno::EIO);
+        }
+        let is_granted = attr.flags.get() & (Attr::GRANTED | Attr::RIGHTS) != 0 && is_current;
+        self.last_grant += 1;
+        entry.learn(&wire::attr_in(attr), request, is_granted.then_some(self.last_grant));
+        Ok(())
+    }
+
     fn is_invalidating(&self, handle: u64) -> bool {
         self.invalidating.get(handle).is_some()
     }
@@ -129,10 +144,12 @@ impl View {
             id: u64::from_ne_bytes(clock::random()) | 1,
             job,
             long_writes: LongWrites::new()?,
+            closes: Closes::default(),
             mounted: Mounted::new()?,
             progress: Progress::default(),
             bell,
             until_ns: 0.into(),
+            last_recall: 0.into(),
             is_lost: false.into(),
             has_unused: false.into(),
             has_stored: false.into(),
@@ -170,8 +187,26 @@ impl View {
     /// Enters the file from a reply in the table, and returns a reference to it.
     pub(super) fn take(self: &Arc<Self>, answer: &mut Answer) -> Result<Inode> {
         let head = answer.head()?;
-        let (handle, kind) = (head.handle.get(), head.attr.mode.get() & TYPE);
-        if handle == 0 || !head.attr.is_sound() {
+        let inode = self.enter(head.handle.get(), &head.attr)?;
+        head.handle = 0.into();
+        self.learn(&inode, answer).map(|()| inode)
+    }
+
+    /// The same for one file of a batched lookup.
+    pub(super) fn take_found(
+        self: &Arc<Self>,
+        found: &mut Found,
+        request: u64,
+        mark: usize,
+    ) -> Result<Inode> {
+        let inode = self.enter(found.handle.get(), &found.attr)?;
+        found.handle = 0.into();
+        self.learn_unless_recalled(&inode, &found.attr, request, mark).map(|()| inode)
+    }
+
+    fn enter(self: &Arc<Self>, handle: u64, attr: &Attr) -> Result<Inode> {
+        let kind = attr.mode.get() & TYPE;
+        if handle == 0 || !attr.is_sound() {
             return Err(Errno::EIO);
         }
         let mut state = self.state.lock();
@@ -191,10 +226,12 @@ impl View {
                 self.bell.ring(self.home);
             }
         }
-        let inode = Inode::once_more(state.entries.get(handle).ok_or(Errno::EIO)?);
-        drop(state);
-        head.handle = 0.into();
-        self.learn(&inode, answer).map(|()| inode)
+        Ok(Inode::once_more(state.entries.get(handle).ok_or(Errno::EIO)?))
+    }
+
+    /// The number of files in the table.
+    pub(super) fn files(&self) -> usize {
+        self.state.lock().entries.len()
     }
 
     /// Caches the attributes from a reply, and accepts its lease unless a recall has overtaken it.
@@ -203,16 +240,41 @@ impl View {
         if head.attr.mode == 0 {
             return Ok(());
         }
-        if !head.attr.is_sound() || head.attr.mode.get() & TYPE != entry.kind {
-            return Err(Errno::EIO);
-        }
+        self.learn_unless_recalled(entry, &head.attr, head.request.get(), mark)
+    }
+
+    fn learn_unless_recalled(
+        &self,
+        entry: &Entry,
+        attr: &Attr,
+        request: u64,
+        mark: usize,
+    ) -> Result {
         let mut state = self.state.lock();
-        let is_granted = head.attr.flags.get() & (Attr::GRANTED | Attr::RIGHTS) != 0
-            && state.recent.spares(mark, entry.handle);
-        state.last_grant += 1;
-        let grant = is_granted.then_some(state.last_grant);
-        entry.learn(&wire::attr_in(&head.attr), head.request.get(), grant);
+        let is_current = state.recent.spares(mark, entry.handle);
+        state.learn(entry, attr, request, is_current)
+    }
+
+    /// Caches the attributes of the directories whose names a request has changed. The change
+    /// itself has usually recalled them, so the test for an overtaking recall goes by its number.
+    pub(super) fn learn_changed(&self, ask: &Ask<'_>, answer: &mut Answer) -> Result {
+        let (request, granted_after) =
+            answer.head().map(|it| (it.request.get(), it.value.get()))?;
+        let attrs = <[Attr]>::ref_from_bytes(answer.data()).map_err(|_| Errno::EIO)?;
+        let mut state = self.state.lock();
+        let is_current = self.last_recall.load(Ordering::SeqCst) <= granted_after;
+        for (handle, attr) in [ask.handle, ask.other].into_iter().zip(attrs) {
+            if let Some(dir) = state.entries.get(handle).filter(|_| attr.mode != 0).cloned() {
+                state.learn(&dir, attr, request, is_current)?;
+                dir.has_own_change.store(true, Ordering::Relaxed);
+            }
+        }
         Ok(())
+    }
+
+    /// To be called before [`View::recall`], with the number of the recall.
+    pub(super) fn note_recall(&self, number: u64) {
+        self.last_recall.fetch_max(number, Ordering::SeqCst);
     }
 
     /// Ends a lease now, and leaves pages, names and events to the keeper. Returns the flags that

@@ -89,6 +89,8 @@ fn resolve(
         class: pool::Class::of(request, handle.as_ref().map_or(0, |it| it.key.0)),
         can_be_cancelled: request.can_be_cancelled(),
         releases_lock: request.releases_lock(),
+        is_ordered_close: request.is_ordered_close(),
+        follows_closes: request.follows_closes(),
         is_cancelled: false,
         handle,
         other,

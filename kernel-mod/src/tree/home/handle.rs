@@ -114,6 +114,22 @@ impl Handle {
                 attr.flags |= Attr::READABLE;
             }
         }
+        if attr.flags & Attr::READABLE != 0 && attr.mode & TYPE == REGULAR && attr.size != 0 {
+            // The node may take the pages from its content cache, without any further request.
+            self.lend_pages();
+            attr.version = server()?.versions.of(&path);
+        }
+        Ok(wire::attr_out(&attr))
+    }
+
+    /// Returns a directory's attributes, with a lease on only its mode and owner if possible.
+    pub(super) fn describe_rights(&self) -> Result<Attr> {
+        let path = self.path();
+        let has_rights = self.grant_rights(&path) == Ok(true);
+        let mut attr = path.attr()?;
+        if has_rights {
+            attr.flags |= Attr::RIGHTS;
+        }
         Ok(wire::attr_out(&attr))
     }
 

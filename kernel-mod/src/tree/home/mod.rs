@@ -6,6 +6,7 @@ mod accept;
 mod events;
 mod handle;
 mod jobs;
+mod names;
 mod pool;
 mod recalls;
 mod serve;
@@ -15,7 +16,8 @@ mod view;
 use alloc::{sync::Arc, vec::Vec};
 
 use kapi::{
-    lock_class, module::Unloading, sysctl, workqueue::WorkQueue, Errno, Global, Mutex, Result,
+    lock_class, module::Unloading, sysctl, tree::content::Versions, workqueue::WorkQueue, Errno,
+    Global, Mutex, Result,
 };
 use netproto::{msg::tree::Receipt, Slot};
 use sched_migrate::table::Table;
@@ -33,6 +35,7 @@ struct Server {
     /// Closes the files of views that have ended, which can block on a disk.
     closers: WorkQueue,
     _counters: sysctl::Table,
+    versions: Versions,
     // This comes last, so that it is dropped after all triggers.
     recalls: recalls::Recalls,
 }
@@ -50,6 +53,7 @@ pub(super) fn load() -> Result {
         late: WorkQueue::new(c"holon_tree", 16)?,
         closers: WorkQueue::new(c"holon_tree_close", 256)?,
         _counters: super::knobs::table()?,
+        versions: Versions::new()?,
         recalls: recalls::Recalls::new()?,
     })?;
     server.recalls.start()

@@ -83,6 +83,7 @@ struct Running {
     class: Class,
     can_be_cancelled: bool,
     is_cancelled: bool,
+    is_ordered_close: bool,
     /// The worker only has to release its files and wait for receipts.
     is_done: bool,
     worker: Task,
@@ -129,7 +130,9 @@ impl Pool {
             if let Some(work) = state.take(own) {
                 return Some(work);
             }
-            if is_tired || state.is_closed || state.idle.try_reserve(1).is_err() {
+            // Requests that are being held back will need their workers later.
+            let is_spare = is_tired && state.queue.is_empty();
+            if is_spare || state.is_closed || state.idle.try_reserve(1).is_err() {
                 state.workers -= 1;
                 return None;
             }
@@ -145,6 +148,9 @@ impl Pool {
         state.waiting -= usize::from(work.class == Class::Waits);
         let own = state.running.iter_mut().filter(|it| it.worker.is_current());
         own.for_each(|it| it.is_done = true);
+        if work.is_ordered_close {
+            (0..state.queue.len()).all(|_| state.wake());
+        }
         if let Class::PageWrite(mount) = work.class {
             // If there is no memory, the next page write records the time.
             let _ = state.pages_written.insert(mount, net::now());
@@ -168,11 +174,18 @@ impl State {
     /// Takes the next request that may run. While a cancelled request is still running, requests
     /// that release a lock stay queued, so that an operation of a killed process cannot take effect
     /// after its lock is gone. The cancelled request's worker takes them afterwards.
+    ///
+    /// An ordered close holds back later requests in the same way. One that is still queued does so
+    /// too, which matters only if its class has no worker to spare.
     fn take(&mut self, worker: &Task) -> Option<Work> {
         self.running.retain(|it| it.worker.identity() != worker.identity());
         let is_held_up = self.running.iter().any(|it| it.is_cancelled);
-        let must_wait = |work: &Work| {
-            is_held_up && work.releases_lock
+        let mut is_closing = self.running.iter().any(|it| it.is_ordered_close && !it.is_done);
+        let mut must_wait = |work: &Work| {
+            let is_behind_close = is_closing && work.follows_closes;
+            is_closing |= work.is_ordered_close;
+            is_behind_close
+                || is_held_up && work.releases_lock
                 || self.running_of(work.class) >= work.class.workers_max()
         };
         let work = self.queue.remove(self.queue.iter().position(|work| !must_wait(work))?)?;
@@ -181,6 +194,7 @@ impl State {
             class: work.class,
             can_be_cancelled: work.can_be_cancelled,
             is_cancelled: false,
+            is_ordered_close: work.is_ordered_close,
             is_done: false,
             worker: worker.clone(),
         });

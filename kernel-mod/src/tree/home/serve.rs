@@ -6,11 +6,13 @@ use core::sync::atomic::Ordering;
 use kapi::{
     home::{File, Path, Worker},
     thread,
-    tree::Call,
+    tree::{content, Call},
     Errno, Result,
 };
 use netproto::{
-    msg::tree::{lock, map, open, transfer, watch, DirEntry, Forget, Op, Reply, Request, NO_USER},
+    msg::tree::{
+        lock, map, open, transfer, watch, DirEntry, Forget, Found, Op, Reply, Request, NO_USER,
+    },
     FileId,
 };
 use zerocopy::{FromBytes, IntoBytes};
@@ -18,6 +20,7 @@ use zerocopy::{FromBytes, IntoBytes};
 use super::{
     accept,
     handle::{Handle, Open, Writer},
+    names,
     pool::Class,
     server,
     staged::Staged,
@@ -40,6 +43,8 @@ pub(super) struct Work {
     pub(super) class: Class,
     pub(super) can_be_cancelled: bool,
     pub(super) releases_lock: bool,
+    pub(super) is_ordered_close: bool,
+    pub(super) follows_closes: bool,
     pub(super) is_cancelled: bool,
     pub(super) handle: Option<Arc<Handle>>,
     pub(super) other: Option<Arc<Handle>>,
@@ -122,8 +127,9 @@ impl<'a> Serving<'a> {
 
     fn carry_out(&mut self) -> Result<usize> {
         let (request, view) = (self.request, self.view);
-        let (op, flags, [first, second, ..]) =
-            (request.op(), request.head.flags.get(), request.args());
+        let (op, [first, second, source, target]) = (request.op(), request.args());
+        // The target's handle may be the one that is about to be forgotten.
+        let expected = (op == Op::RENAME).then(|| [source, target].map(|id| self.expected(id)));
         if matches!(op, Op::REMOVE | Op::RENAME) {
             view.forget(first, second);
         }
@@ -131,14 +137,26 @@ impl<'a> Serving<'a> {
             return Err(Errno::EINTR);
         }
         match (op, self.open()) {
-            (Op::RENEW | Op::FORGET | Op::CLOSE | Op::EXPORT | Op::HAS_LOCK, _) => {}
+            (Op::RENEW | Op::BARRIER | Op::FORGET | Op::CLOSE | Op::EXPORT | Op::HAS_LOCK, _) => {}
             (Op::READ | Op::WRITE | Op::FLUSH, Ok(open)) if request.head.uid == NO_USER => {
                 self.worker.act_as_opener(&open.file);
             }
             _ => view.job.empower(self.worker, &request)?,
         }
+        let len = match expected {
+            Some([source, target]) => self.rename([source?, target?])?,
+            None => self.dispatch()?,
+        };
+        Ok(if op.changes_names() { self.describe_changed() } else { len })
+    }
+
+    fn dispatch(&mut self) -> Result<usize> {
+        let (request, view) = (self.request, self.view);
+        let (op, flags, [first, second, ..]) =
+            (request.op(), request.head.flags.get(), request.args());
         match op {
-            Op::RENEW => {}
+            Op::RENEW | Op::BARRIER => {}
+            Op::LOOKUP_MANY => return self.lookup_many(),
             Op::MOUNT => drop(self.lend(view.job.home.root())?),
             Op::LOOKUP => drop(self.lend(self.handle()?.path().lookup(request.name, flags != 0)?)?),
             Op::FORGET => self.forget()?,
@@ -184,6 +202,35 @@ impl<'a> Serving<'a> {
             Ok(open) => home.call(&open.file, self.call()),
             Err(_) => self.handle()?.path().call(other.as_ref(), self.call()),
         }
+    }
+
+    /// The file that a name in a rename has to lead to, or `None` for any.
+    fn expected(&self, id: u64) -> Result<Option<Path>> {
+        Ok(self.view.handle(id)?.map(|handle| handle.path()))
+    }
+
+    fn rename(&mut self, expected: [Option<Path>; 2]) -> Result<usize> {
+        let (from, to) = (self.handle()?.path(), self.work.other.as_ref().map(|it| it.path()));
+        let mut call = self.call();
+        for (arg, file) in call.args[2..].iter_mut().zip(&expected) {
+            *arg = file.as_ref().map_or(0, |file| file.key().1 as u64);
+        }
+        from.call(to.as_ref(), call)
+    }
+
+    fn describe_changed(&mut self) -> usize {
+        let Ok(server) = server() else { return 0 };
+        // This sends the change's own recalls, so that the node can tell them from later ones.
+        self.reply.value = server.recalls.answer(self.view.slot).0.into();
+        let other = self.work.other.as_deref().filter(|_| self.request.op() == Op::RENAME);
+        names::describe_changed(self.work.handle.as_deref().into_iter().chain(other), self.out)
+    }
+
+    fn lookup_many(&mut self) -> Result<usize> {
+        let dir = self.handle()?.path();
+        let count = names::lookup_many(self.view, &dir, self.request.names(), self.out);
+        self.reply.found = (count as u16).into();
+        Ok(count * size_of::<Found>())
     }
 
     fn describe(&mut self) -> Result {
@@ -259,7 +306,12 @@ impl<'a> Serving<'a> {
         } else if !handle.path().is_foreign() {
             self.describe()?;
         }
-        file.read(self.out, offset)
+        let (len, theirs) = (file.read(self.out, offset)?, self.request.data);
+        if !theirs.is_empty() && content::digest(&self.out[..len]).is_some_and(|it| it == theirs) {
+            self.reply.value = 1.into();
+            return Ok(0);
+        }
+        Ok(len)
     }
 
     fn write(&mut self, mut offset: i64, flags: u32) -> Result<usize> {

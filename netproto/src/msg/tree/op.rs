@@ -1,6 +1,6 @@
 //! The operations of holonfs, and the validation of their arguments.
 
-use super::{Request, NAME_LEN_MAX, STAGED_MAX};
+use super::{Found, Request, DIGEST_LEN, LOOKUPS_MAX, NAME_LEN_MAX, STAGED_MAX};
 use crate::limits::CHUNK_LEN_MAX;
 
 /// What a [`Request`] asks for. Its `args` are named in their order.
@@ -32,9 +32,10 @@ impl Op {
     pub const ADOPT: Self = Self(10);
     /// Value: a remote file for the open, by which another node or the home takes it over.
     pub const EXPORT: Self = Self(11);
-    /// Ends an open; flags: [`lock::RELEASES`].
+    /// Ends an open; flags: [`lock::RELEASES`] or [`close::ORDERED`].
     pub const CLOSE: Self = Self(12);
-    /// Reads at (offset); flags: [`transfer`].
+    /// Reads at (offset); flags: [`transfer`]. A page read may carry a digest as its data. If what
+    /// the home has read has that digest, the reply has the value 1 and no data.
     pub const READ: Self = Self(13);
     /// Writes at (offset) the (count) staged pieces and the data; flags: [`transfer`].
     /// Value: where it ended.
@@ -55,6 +56,7 @@ impl Op {
     /// Removes a name; flags: 1 for a directory's. Forgets (handle, count) first.
     pub const REMOVE: Self = Self(21);
     /// Renames to the data in the other handle; flags: `RENAME_*`. Forgets (handle, count) first.
+    /// Fails with `ESTALE` unless the two names lead to (source, target), where these are not 0.
     pub const RENAME: Self = Self(22);
     /// Sets (size), by the open if there is one.
     pub const TRUNCATE: Self = Self(23);
@@ -96,6 +98,27 @@ impl Op {
     pub const STAGE: Self = Self(41);
     /// Fails with `EACCES` if a setting of the home is at least (level); flags: [`protected`].
     pub const PROTECTED: Self = Self(42);
+    /// Looks up the names in the data, which slashes separate. Gives a [`Found`] for each.
+    pub const LOOKUP_MANY: Self = Self(43);
+    /// Does nothing. Its reply shows that all earlier [`close::ORDERED`] closes are complete.
+    pub const BARRIER: Self = Self(44);
+
+    /// Whether it changes the names in a directory. If the request has room, the reply has the
+    /// [`super::Attr`] of that directory, followed by that of the other one of a rename. Its value
+    /// is the number of the last recall that was sent before their leases were granted.
+    #[must_use]
+    pub fn changes_names(self) -> bool {
+        matches!(
+            self,
+            Self::CREATE | Self::MAKE | Self::SYMLINK | Self::LINK | Self::REMOVE | Self::RENAME
+        )
+    }
+}
+
+/// Flags of [`Op::CLOSE`].
+pub mod close {
+    /// The node does not wait for a reply, so later requests of the view must wait for the close.
+    pub const ORDERED: u32 = 1;
 }
 
 /// The sysctl that [`Op::PROTECTED`] checks.
@@ -181,7 +204,7 @@ pub(super) fn is_name(name: &[u8]) -> bool {
     is_text(name, NAME_LEN_MAX) && !name.contains(&b'/') && !matches!(name, b"." | b"..")
 }
 
-impl Request<'_> {
+impl<'a> Request<'a> {
     /// The operation.
     #[must_use]
     pub fn op(&self) -> Op {
@@ -210,10 +233,7 @@ impl Request<'_> {
     pub fn can_be_cancelled(&self) -> bool {
         let op = self.op();
         self.waits()
-            || matches!(
-                op,
-                Op::CREATE | Op::MAKE | Op::SYMLINK | Op::LINK | Op::REMOVE | Op::RENAME
-            )
+            || op.changes_names()
             || matches!(op, Op::WRITE | Op::TRUNCATE | Op::ALLOCATE | Op::LOCK)
             || matches!(op, Op::CHMOD | Op::CHOWN | Op::UTIMES | Op::SET_XATTR | Op::REMOVE_XATTR)
     }
@@ -222,6 +242,27 @@ impl Request<'_> {
     #[must_use]
     pub fn releases_lock(&self) -> bool {
         matches!(self.op(), Op::CLOSE | Op::FLUSH) && self.head.flags.get() == lock::RELEASES
+    }
+
+    /// Whether it is a close that later requests must not overtake.
+    #[must_use]
+    pub fn is_ordered_close(&self) -> bool {
+        self.op() == Op::CLOSE && self.head.flags.get() == close::ORDERED
+    }
+
+    /// Whether it has to wait for earlier ordered closes. Requests that only read cannot tell
+    /// whether a file is still open, and a close may be waiting for those that serve a recall.
+    #[must_use]
+    pub fn follows_closes(&self) -> bool {
+        let op = self.op();
+        let only_reads = matches!(op, Op::LOOKUP | Op::LOOKUP_MANY | Op::ACCESS | Op::READLINK)
+            || matches!(op, Op::READ | Op::LIST | Op::RENEW | Op::FORGET);
+        !only_reads && !self.serves_recall()
+    }
+
+    /// The names of an [`Op::LOOKUP_MANY`].
+    pub fn names(&self) -> impl Iterator<Item = &'a [u8]> {
+        self.data.split(|byte| *byte == b'/')
     }
 
     /// Whether it reads or writes pages of the node's page cache.
@@ -247,7 +288,7 @@ impl Request<'_> {
     #[must_use]
     pub fn only_looks(&self) -> bool {
         matches!(self.op(), Op::MOUNT | Op::LOOKUP | Op::ACCESS | Op::READLINK | Op::STATFS)
-            || self.op() == Op::PROTECTED
+            || matches!(self.op(), Op::PROTECTED | Op::LOOKUP_MANY)
     }
 
     /// Whether a system call could have asked so. The kernel's inner functions count on that.
@@ -263,7 +304,11 @@ impl Request<'_> {
             Op::MOUNT | Op::UNMOUNT | Op::RENEW | Op::FORGET | Op::CANCEL | Op::ADOPT => true,
             Op::PATH | Op::CHOWN | Op::UTIMES | Op::READLINK | Op::STATFS | Op::SYNC_ALL => true,
             Op::EXPORT | Op::CLOSE | Op::ALLOCATE | Op::FLUSH | Op::HAS_LOCK => has_open,
-            Op::EVENTS => true,
+            Op::EVENTS | Op::BARRIER => true,
+            Op::LOOKUP_MANY => {
+                let (count, room) = (self.names().count(), head.room.get() as usize);
+                count <= LOOKUPS_MAX.min(room / size_of::<Found>()) && self.names().all(is_name)
+            }
             Op::WATCH => flags <= watch::NARROW,
             Op::PROTECTED => flags <= protected::FIFOS && matches!(first, 1 | 2),
             Op::LOOKUP => is_name(name) && only(1),
@@ -271,7 +316,8 @@ impl Request<'_> {
             Op::MAP => first == if has_open { map::OPEN } else { map::AGAIN },
             Op::OPEN => only(open::FLAGS) && first <= open::STREAM,
             Op::CREATE => only(open::FLAGS) && first <= 0o7777 && (name == b"" || is_name(name)),
-            Op::READ => only(transfer::PAGES) && is_offset(first),
+            Op::READ if data.len() == DIGEST_LEN => flags == transfer::PAGES && is_offset(first),
+            Op::READ => only(transfer::PAGES) && is_offset(first) && data.is_empty(),
             Op::STAGE => has_open && has_room(first) && data.len() == CHUNK_LEN_MAX,
             Op::WRITE if flags == transfer::PAGES => is_offset(first) && second == 0,
             Op::WRITE => only(transfer::APPEND | transfer::SYNC) && is_offset(first) && has_open,
@@ -307,6 +353,7 @@ mod tests {
             args: [first, 0, 0, 0].map(Into::into),
             other: 1.into(),
             open: 1.into(),
+            room: u32::try_from(CHUNK_LEN_MAX).expect("small").into(),
             ..Head::default()
         };
         Request { head: &head, groups: &[], name, data }.is_sound()
@@ -323,6 +370,24 @@ mod tests {
                 assert!(!is_sound(Op::RENAME, 0, 0, b"a", name), "{name:?}");
             }
         }
+    }
+
+    #[test]
+    fn a_batch_of_lookups_is_bounded_and_has_only_names() {
+        let batch = |names: &[u8]| is_sound(Op::LOOKUP_MANY, 0, 0, b"", names);
+        let repeated = |count| b"/a".repeat(count).split_off(1);
+        assert!(batch(b"a") && batch(&repeated(LOOKUPS_MAX)));
+        assert!(!batch(&repeated(LOOKUPS_MAX + 1)));
+        for wrong in [&b""[..], b"a/", b"a//b", b"a/..", b"./a", b"a\0"] {
+            assert!(!batch(wrong), "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_page_read_carries_a_digest() {
+        assert!(is_sound(Op::READ, transfer::PAGES, 0, b"", &[0; DIGEST_LEN]));
+        assert!(!is_sound(Op::READ, 0, 0, b"", &[0; DIGEST_LEN]));
+        assert!(!is_sound(Op::READ, transfer::PAGES, 0, b"", &[0; DIGEST_LEN - 1]));
     }
 
     #[test]

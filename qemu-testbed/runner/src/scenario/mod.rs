@@ -9,6 +9,7 @@ mod balance;
 pub(crate) mod builds;
 pub(crate) mod checks;
 pub(crate) mod cluster;
+mod contents;
 mod counters;
 mod counting;
 mod deaths;
@@ -99,6 +100,7 @@ pub(crate) fn in_clear() -> impl Iterator<Item = &'static Scenario> {
         wire::ALL,
         places::ALL,
         files::ALL,
+        contents::ALL,
         balance::ALL,
         placement::ALL,
         desktops::ALL,
