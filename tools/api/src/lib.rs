@@ -20,6 +20,7 @@ pub mod rows;
 mod state;
 mod sys;
 pub mod time;
+pub mod trace;
 
 pub use error::{ApiError, Code};
 pub use event::EventKind;

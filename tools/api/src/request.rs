@@ -7,6 +7,7 @@ use crate::rows::{
     BalanceRow, Blast, DrainResult, EventRow, Explanation, JobRow, List, MemoryRow, Moved, NodeRow,
     ProcessRow, Status,
 };
+use crate::trace::{Batch, TraceSpec};
 use serde::{Deserialize, Serialize};
 
 /// Longest request, in bytes of JSON: a command with all of its environment.
@@ -99,6 +100,9 @@ pub enum Request {
         /// The signal's number.
         signal: i32,
     },
+    /// Record what a job's threads do. The client ends the trace early by shutting down the writing
+    /// side of its socket.
+    Trace(TraceSpec),
     /// The daemon's and the module's versions.
     Version,
 }
@@ -129,6 +133,25 @@ pub struct RunSpec {
     /// Whether the job is balanced. If the user has not said, its first home decides.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub balance: Option<bool>,
+}
+
+/// The entry of [`RunSpec::env`] that names a trace. The job's home removes it, so it is neither
+/// stored for a restart nor seen by the command.
+const TRACE_ENTRY: &str = "HOLON_TRACE_ID=";
+
+impl RunSpec {
+    /// Has the job recorded by a trace that is waiting for one.
+    pub fn set_trace(&mut self, id: u64) {
+        self.env.push(Arg::Text(format!("{TRACE_ENTRY}{id}")));
+    }
+
+    /// Removes and returns the ID that [`Self::set_trace`] has added.
+    pub fn take_trace(&mut self) -> Option<u64> {
+        let Arg::Text(entry) = self.env.last()? else { return None };
+        let id = entry.strip_prefix(TRACE_ENTRY)?.parse().ok()?;
+        self.env.pop();
+        Some(id)
+    }
 }
 
 /// The request of a client that reconnects to its job.
@@ -273,6 +296,25 @@ pub enum Reply {
     },
     /// To [`Request::Drain`].
     Drained(Box<DrainResult>),
+    /// To [`Request::Trace`]: the nodes are recording. [`Reply::Done`] follows the last records.
+    Tracing {
+        /// The ID of the trace, for [`RunSpec::set_trace`].
+        id: u64,
+    },
+    /// Records of a trace.
+    Trace {
+        /// The node that made them.
+        node: String,
+        /// The records.
+        batch: Batch,
+    },
+    /// A trace continues without one of its nodes.
+    TraceLost {
+        /// The node.
+        node: String,
+        /// Why.
+        why: String,
+    },
     /// To [`Request::Version`].
     Version {
         /// The daemon's.

@@ -2,11 +2,15 @@
 
 use clap::{ArgAction, Args as ClapArgs, CommandFactory, Parser, Subcommand, ValueEnum};
 use holon_api::request::Restart;
+use holon_api::trace::INTERVAL_MS;
 use holon_api::{Code, ProcessId, EXIT_NODE_LOST};
 use std::ffi::OsString;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
+
+/// The default time between the samples of a trace.
+const TRACE_INTERVAL: &str = "50ms";
 
 /// Each exit status and what it means.
 pub fn exit_codes() -> Vec<(String, String)> {
@@ -158,7 +162,7 @@ pub enum Command {
         /// The node
         node: String,
     },
-    /// List, inspect or signal jobs
+    /// List, inspect, trace or signal jobs
     #[command(subcommand)]
     Job(JobCommand),
     /// Show the versions of clusterctl, holond and the kernel module
@@ -197,9 +201,32 @@ pub struct RunArgs {
     /// Give the job a terminal even if stdin, stdout or stderr is not one
     #[arg(short, long, action = ArgAction::SetTrue)]
     pub tty: bool,
+    /// Write a timeline of the job to FILE from its start, as `clusterctl job trace` does
+    #[arg(long, value_name = "FILE", conflicts_with = "detach")]
+    pub trace: Option<PathBuf>,
+    /// The time between the samples of --trace, from 2ms to 10s
+    #[arg(long, value_name = "TIME", default_value = TRACE_INTERVAL, value_parser = sample_ms)]
+    #[arg(requires = "trace")]
+    pub trace_interval: u64,
     /// The command and its arguments
     #[arg(required = true, trailing_var_arg = true, value_name = "CMD")]
     pub command: Vec<OsString>,
+}
+
+/// The arguments of `job trace`.
+#[derive(ClapArgs, Debug)]
+pub struct TraceArgs {
+    /// The job's number
+    pub job: u32,
+    /// Write the timeline to FILE instead of job-JOB.trace.json
+    #[arg(short, long)]
+    pub file: Option<PathBuf>,
+    /// Stop after this long (for example 30s or 5m)
+    #[arg(long, value_name = "TIME", value_parser = duration_ms)]
+    pub duration: Option<u64>,
+    /// The time between samples, from 2ms to 10s; a shorter one slows the job down more
+    #[arg(long, value_name = "TIME", default_value = TRACE_INTERVAL, value_parser = sample_ms)]
+    pub interval: u64,
 }
 
 /// The arguments of `top`.
@@ -285,6 +312,14 @@ pub enum JobCommand {
         /// The job's number
         job: u32,
     },
+    /// Record which processes of a job run on which node, and what they wait for
+    ///
+    /// The timeline is written in the JSON trace event format, which Perfetto opens. Recording ends
+    /// with the job, at Ctrl-C or after --duration, and a summary is printed. The exit status is 4
+    /// if data is missing. Only the job's owner and root may trace it.
+    ///
+    /// To trace a job from its start, use `clusterctl run --trace`.
+    Trace(TraceArgs),
     /// Send a signal to all processes of a job
     Kill {
         /// The job's number
@@ -313,6 +348,11 @@ fn duration_ms(text: &str) -> Result<u64, String> {
     };
     let number: u64 = number.parse().map_err(|_| "expected a number followed by ms, s, m or h")?;
     number.checked_mul(factor).ok_or_else(|| "the duration is too large".into())
+}
+
+fn sample_ms(text: &str) -> Result<u64, String> {
+    let time = Some(duration_ms(text)?).filter(|time| INTERVAL_MS.contains(time));
+    time.ok_or_else(|| "expected 2ms to 10s".into())
 }
 
 fn interval(text: &str) -> Result<Duration, String> {
@@ -353,7 +393,7 @@ mod tests {
         let run = root.find_subcommand("run").expect("there");
         assert_eq!(about(run).as_deref(), Some("Run a command as a cluster job"));
         let job = root.find_subcommand("job").expect("there");
-        assert_eq!(about(job).as_deref(), Some("List, inspect or signal jobs"));
+        assert_eq!(about(job).as_deref(), Some("List, inspect, trace or signal jobs"));
     }
 
     #[test]
@@ -370,6 +410,8 @@ mod tests {
             "node list",
             "job list -o json",
             "job show 3",
+            "job trace 3 -f t.json --duration 5s --interval 10ms -o json",
+            "run --trace t.json --trace-interval 10ms -- make",
             "job kill 3 -s KILL",
             "mem status",
             "mem status -o json",
@@ -400,6 +442,14 @@ mod tests {
         for line in ["", "run", "migrate 3. --to node2", "migrate 3.17", "ps -o xml", "drain"] {
             let words: Vec<&str> = line.split(' ').filter(|word| !word.is_empty()).collect();
             assert!(parse(&words).is_err(), "{line}");
+        }
+    }
+
+    #[test]
+    fn trace_options_are_checked() {
+        for line in ["job trace 3 --interval 0", "run -d --trace t x", "run --trace-interval 1s x"]
+        {
+            assert!(parse(&line.split(' ').collect::<Vec<_>>()).is_err(), "{line}");
         }
     }
 

@@ -35,7 +35,7 @@ pub(crate) fn execute(args: &Args) -> Result<u8, ApiError> {
                 other => return Err(odd(&other)),
             }
         }
-        Command::Job(command) => job(args, command)?,
+        Command::Job(command) => return job(args, command),
         Command::Migrate { process, to } => crate::migrate::run(args, *process, to)?,
         Command::Explain { process } => {
             match client::ask(args, &Request::Explain { process: *process })? {
@@ -108,15 +108,17 @@ fn jobs(args: &Args, all: bool) -> Result<List<JobRow>, ApiError> {
     }
 }
 
-fn job(args: &Args, command: &JobCommand) -> Result<(), ApiError> {
+fn job(args: &Args, command: &JobCommand) -> Result<u8, ApiError> {
     match command {
-        JobCommand::List { all } => output::list(args, &jobs(args, *all)?, lists::jobs),
-        JobCommand::Show { job } => show_job(args, *job),
+        JobCommand::List { all } => output::list(args, &jobs(args, *all)?, lists::jobs)?,
+        JobCommand::Show { job } => show_job(args, *job)?,
+        JobCommand::Trace(trace) => return crate::trace::job(args, trace),
         JobCommand::Kill { job, signal } => {
             let request = Request::JobKill { job: *job, signal: *signal };
-            done(args, client::ask(args, &request)?)
+            done(args, client::ask(args, &request)?)?;
         }
     }
+    Ok(0)
 }
 
 fn show_job(args: &Args, job: u32) -> Result<(), ApiError> {

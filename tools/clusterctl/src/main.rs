@@ -22,6 +22,7 @@ mod table;
 mod terminal;
 mod text;
 mod top;
+mod trace;
 
 use clap::Parser;
 use holon_cli::clusterctl as args;

@@ -11,7 +11,7 @@
 use crate::args::{Args, RunArgs};
 use crate::link::Link;
 use crate::terminal::Raw;
-use crate::{client, output, signals, sys};
+use crate::{client, output, signals, sys, trace};
 use holon_api::arg::Arg;
 use holon_api::request::{
     Attach, Reply, Request, Restart, RunInput, RunSpec, WindowSize, REQUEST_LEN_MAX,
@@ -36,9 +36,21 @@ const RESTART_PAUSE: Duration = Duration::from_millis(100);
 
 /// Runs the command; its exit status.
 pub(crate) fn run(args: &Args, run: &RunArgs) -> Result<u8, ApiError> {
-    let failed = |error: ApiError| error.with_code(Code::RunFailed);
+    // This comes first, so that the thread which writes a trace inherits the mask.
     let wanted = signals::block();
-    let spec = spec(run)?;
+    let mut spec = spec(run)?;
+    match &run.trace {
+        None => attend(args, run, spec, wanted),
+        Some(path) => trace::around(args, path, run.trace_interval, |id| {
+            spec.set_trace(id);
+            attend(args, run, spec, wanted)
+        }),
+    }
+}
+
+/// Starts the job and stays connected to it; its exit status.
+fn attend(args: &Args, run: &RunArgs, spec: RunSpec, wanted: SigSet) -> Result<u8, ApiError> {
+    let failed = |error: ApiError| error.with_code(Code::RunFailed);
     let size = spec.terminal;
     let request = Request::Run(Box::new(spec));
     check_len(&request)?;

@@ -19,6 +19,7 @@ use crate::sched::balance::Balance;
 use crate::sched::owner::Owner;
 use crate::sched::placement::Placement;
 use crate::swap::{self, Swap};
+use crate::trace;
 use crate::wireguard::{self, Problem, Tunnel};
 use anyhow::{Context, Result};
 use nix::sys::mman::{mlockall, MlockAllFlags};
@@ -54,6 +55,7 @@ impl Daemon {
         let cluster = Cluster::new(&node);
         let jobs = Jobs::new(&cluster);
         attach::requests::register(&jobs);
+        trace::register(&jobs);
         let swap = Swap::new(&jobs);
         let (migrator, placement) = (Migrator::new(&jobs), Placement::new(&jobs));
         let balance = Balance::new(&jobs, &migrator);

@@ -16,6 +16,7 @@
 //! | `migrate` | `Migrator` | finding, inspecting and migrating process trees |
 //! | `attach` | | clients of running jobs |
 //! | `swap` | `Swap` | remote memory |
+//! | `trace` | | sampling of a job's threads for `clusterctl job trace` |
 //! | `job` | `Jobs` | the processes, namespaces and streams of jobs |
 //! | `cluster` | `Cluster` | the state that nodes agree on, and calls to other nodes |
 //! | `rpc` | | typed requests and their transport |
@@ -47,6 +48,7 @@ mod sched;
 #[cfg(test)]
 mod structure_tests;
 mod swap;
+mod trace;
 pub mod wireguard;
 
 pub use cluster::membership::force_membership;

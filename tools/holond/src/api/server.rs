@@ -14,10 +14,11 @@ use crate::migrate::requests::{Explain, Migrate};
 use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
 use crate::sched::balance::requests::GetDecision;
 use crate::sched::drain;
-use crate::swap;
+use crate::{swap, trace};
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, Request, REQUEST_LEN_MAX};
 use holon_api::rows::List;
+use holon_api::trace::TraceSpec;
 use holon_api::{ApiError, Code, ProcessId};
 use sched_migrate::Failure;
 use std::net::Shutdown;
@@ -129,6 +130,7 @@ fn answer(
             own_job(api, caller, job, &what)?;
             kill(api, job, signal, &what)?
         }
+        Request::Trace(spec) => return serve_trace(api, connection, caller, spec),
         Request::Version => Reply::Version {
             daemon: env!("CARGO_PKG_VERSION").into(),
             module: api.node.module_version(),
@@ -149,6 +151,21 @@ fn changes_state(request: &Request) -> bool {
             | Request::Shutdown { .. }
             | Request::JobKill { .. }
     )
+}
+
+fn serve_trace(
+    api: &Api,
+    connection: &Connection,
+    caller: Caller,
+    spec: TraceSpec,
+) -> Result<(), ApiError> {
+    let at_home = caller.at_home(&api.jobs.inits.pids(), connection.socket(), OF_A_USER);
+    at_home.map_err(|why| stray("request refused", why))?;
+    // A trace without a job accepts only one of the caller's own jobs, which each node checks.
+    if let Some(job) = spec.job {
+        own_job(api, caller, job, &format!("cannot trace job {job}"))?;
+    }
+    trace::serve(&api.cluster, connection, caller.uid, spec)
 }
 
 fn root_only(caller: Caller, what: &str) -> Result<(), ApiError> {

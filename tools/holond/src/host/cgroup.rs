@@ -118,6 +118,24 @@ pub(crate) fn processes(instance: Instance) -> io::Result<Vec<i32>> {
     Ok(found)
 }
 
+/// The directory of an instance's cgroup, followed by those of its descendants.
+pub(crate) fn directories(instance: Instance) -> Vec<PathBuf> {
+    let (mut found, mut todo) = (Vec::new(), vec![path(instance)]);
+    while let Some(dir) = todo.pop() {
+        let entries = fs::read_dir(&dir).into_iter().flatten().flatten();
+        let children = entries.filter(|entry| entry.file_type().is_ok_and(|it| it.is_dir()));
+        todo.extend(children.map(|entry| entry.path()));
+        found.push(dir);
+    }
+    found
+}
+
+/// The CPU time that the cgroup in this directory and its descendants have used.
+pub(crate) fn cpu_us(dir: &Path) -> Option<u64> {
+    let stat = fs::read_to_string(dir.join("cpu.stat")).ok()?;
+    stat.lines().find_map(|line| line.strip_prefix("usage_usec ")?.parse().ok())
+}
+
 /// The processes of one cgroup, or its threads if it is a threaded cgroup.
 fn members(dir: &Path) -> io::Result<String> {
     let of = |file: &str| fs::read_to_string(dir.join(file));

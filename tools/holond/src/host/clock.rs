@@ -5,6 +5,7 @@ use nix::sched::{unshare, CloneFlags};
 use nix::time::{clock_gettime, ClockId};
 use serde::{Deserialize, Serialize};
 use std::fmt::Display;
+use std::time::{Duration, Instant};
 
 const SECOND_NS: i64 = 1_000_000_000;
 /// The most samples of the home's clocks. Sampling ends early at a round trip of up to `QUICK_NS`,
@@ -35,6 +36,13 @@ impl Clocks {
             monotonic_ns: self.monotonic_ns - asked.monotonic_ns.midpoint(heard.monotonic_ns),
             boottime_ns: self.boottime_ns - asked.boottime_ns.midpoint(heard.boottime_ns),
         }
+    }
+
+    /// When these past readings were taken on a node whose clocks are `lead` ahead of ours.
+    pub(crate) fn to_instant(self, lead: Self) -> Instant {
+        let (now, ours) = (Instant::now(), Self::now());
+        let age_ns = ours.monotonic_ns + lead.monotonic_ns - self.monotonic_ns;
+        now.checked_sub(Duration::from_nanos(age_ns.try_into().unwrap_or(0))).unwrap_or(now)
     }
 
     fn as_offsets(self) -> String {

@@ -282,9 +282,15 @@ pub(crate) fn command_of(known: &ProcInfo, swapped: u64, commands: &Commands) ->
     commands.of(id, is_here, &name, || command(known.host_pid, &name))
 }
 
+/// Like [`command_of`], but `None` instead of the name in brackets that stands for an unknown one.
+pub(crate) fn known_command(known: &ProcInfo, swapped: u64, commands: &Commands) -> Option<String> {
+    let nameless = ProcInfo { comm: [0; 16], ..*known };
+    Some(command_of(&nameless, swapped, commands)).filter(|command| command != "[]")
+}
+
 /// Whether the task may be the running process. A surrogate or a restore helper is not: the row
 /// comes from the node of the body, and reading their memory could block.
-fn may_run_here(record: Option<&ProcInfo>) -> bool {
+pub(crate) fn may_run_here(record: Option<&ProcInfo>) -> bool {
     !record.is_some_and(|r| r.role == ROLE_SURROGATE || r.role == ROLE_RESTORING)
 }
 

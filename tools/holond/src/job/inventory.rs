@@ -6,8 +6,9 @@ use crate::cluster::load;
 use crate::host::{cgroup, ps};
 use holon_api::rows::{Left, ProcessRow};
 use holon_api::{ApiError, Code, ProcessId};
-use holon_uapi::proc::ProcInfo;
+use holon_uapi::proc::{ProcInfo, ROLE_HOME};
 use nix::errno::Errno;
+use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -17,6 +18,19 @@ pub(crate) const COMMANDS_LEN_MAX: usize = 2 << 20;
 /// The job processes that run on this node. A process from another node that the module has no
 /// record of is being restored or has just left, and is omitted.
 pub(crate) fn rows(jobs: &Jobs) -> Result<Vec<ProcessRow>, ApiError> {
+    survey(jobs).map(|survey| survey.rows)
+}
+
+/// A node's part of the process list.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Survey {
+    pub(crate) rows: Vec<ProcessRow>,
+    /// The processes that have left this node or are arriving. Some node should have their rows.
+    pub(crate) expected: Vec<ProcessId>,
+}
+
+/// Like [`rows`], with the processes that should be running somewhere.
+pub(crate) fn survey(jobs: &Jobs) -> Result<Survey, ApiError> {
     let Seen { rows, known, .. } = look(jobs);
     let what = "cannot list processes";
     let known = known.map_err(|errno| ApiError::new(Code::Failure, what, errno))?;
@@ -27,7 +41,13 @@ pub(crate) fn rows(jobs: &Jobs) -> Result<Vec<ProcessRow>, ApiError> {
     let mut rows: Vec<ProcessRow> = rows.into_values().filter(|row| is_ours(row.id)).collect();
     rows.sort_by_key(|row| row.id);
     ps::fit(rows.iter_mut().map(|row| &mut row.command), COMMANDS_LEN_MAX);
-    Ok(rows)
+    let expected = known
+        .iter()
+        .filter(|it| it.role != ROLE_HOME)
+        .map(|it| ProcessId { job: it.job, pid: it.pid.unsigned_abs() })
+        .filter(|id| rows.binary_search_by_key(id, |row| row.id).is_err())
+        .collect();
+    Ok(Survey { rows, expected })
 }
 
 /// All job processes that may run here, by host PID.

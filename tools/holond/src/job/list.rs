@@ -1,31 +1,61 @@
 //! Lists the jobs and processes of the whole cluster.
 
-use super::requests::ListProcesses;
+use super::inventory::Survey;
+use super::requests::SurveyProcesses;
 use super::Jobs;
 use crate::cluster::record::JobState;
 use crate::host::ps;
 use crate::rpc::QUERY_TIME;
 use holon_api::rows::{JobRow, List, ProcessRow};
-use holon_api::ProcessState;
-use std::collections::HashMap;
+use holon_api::{ProcessId, ProcessState};
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 /// The size limit for all command lines in one list. A client accepts messages of up to 16 MiB.
 const COMMANDS_LEN_MAX: usize = 4 << 20;
+/// How often the nodes are asked at most for one list.
+const SURVEYS_MAX: usize = 4;
 
 /// All processes of all jobs.
 pub(crate) fn processes(jobs: &Arc<Jobs>) -> List<ProcessRow> {
     let mut list = List::new("ProcessList", Vec::new());
-    let up = jobs.cluster.all_up();
-    for (slot, reply) in jobs.cluster.call_each(&up, &ListProcesses, QUERY_TIME) {
-        match reply {
-            Ok(rows) => list.items.extend(rows),
-            _ => list.missing.push(jobs.node.config.name(slot)),
+    list.items = merge(gather(|| {
+        let mut up = jobs.cluster.all_up();
+        up.retain(|slot| !list.missing.contains(&jobs.node.config.name(*slot)));
+        let mut all = Survey::default();
+        for (slot, reply) in jobs.cluster.call_each(&up, &SurveyProcesses, QUERY_TIME) {
+            match reply {
+                Ok(survey) => {
+                    all.rows.extend(survey.rows);
+                    all.expected.extend(survey.expected);
+                }
+                _ => list.missing.push(jobs.node.config.name(slot)),
+            }
         }
-    }
-    list.items = merge(list.items);
+        all
+    }));
     ps::fit(list.items.iter_mut().map(|row| &mut row.command), COMMANDS_LEN_MAX);
     list
+}
+
+/// Collects the rows of all nodes. They do not reply at the same instant, so the target of a move
+/// may reply before the commit and the source after it, and neither lists the process. In that case
+/// they are asked again, until the process has been found or has exited.
+fn gather(mut survey: impl FnMut() -> Survey) -> Vec<ProcessRow> {
+    let Survey { mut rows, expected } = survey();
+    let mut sought: HashSet<ProcessId> = expected.into_iter().collect();
+    for _ in 1..SURVEYS_MAX {
+        for row in &rows {
+            sought.remove(&row.id);
+        }
+        if sought.is_empty() {
+            break;
+        }
+        let again = survey();
+        rows.extend(again.rows.into_iter().filter(|row| sought.contains(&row.id)));
+        sought.retain(|id| again.expected.contains(id));
+    }
+    rows
 }
 
 /// Keeps one row for each process. During a commit, both the source and the target may list it.
@@ -62,7 +92,31 @@ pub(crate) fn jobs(jobs: &Arc<Jobs>, all: bool) -> List<JobRow> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holon_api::ProcessId;
+
+    /// The PIDs that `gather` finds in these surveys, all of which it must take. Each has the PIDs
+    /// of its rows, and those that are expected.
+    fn gathered(surveys: &[(&[u32], &[u32])]) -> Vec<u32> {
+        let id = |pid: &u32| ProcessId { job: 3, pid: *pid };
+        let row = |pid| ProcessRow { id: id(pid), ..ProcessRow::default() };
+        let mut surveys = surveys.iter();
+        let rows = gather(|| {
+            let (rows, expected) = surveys.next().expect("no further survey is needed");
+            Survey {
+                rows: rows.iter().map(row).collect(),
+                expected: expected.iter().map(id).collect(),
+            }
+        });
+        assert_eq!(surveys.len(), 0);
+        rows.iter().map(|row| row.id.pid).collect()
+    }
+
+    #[test]
+    fn a_process_between_two_nodes_is_listed() {
+        assert_eq!(gathered(&[(&[2], &[17]), (&[2], &[17]), (&[2, 17, 18], &[17])]), [2, 17]);
+        assert_eq!(gathered(&[(&[2, 17], &[17])]), [2, 17], "its body has a row");
+        assert_eq!(gathered(&[(&[2], &[17]), (&[2], &[])]), [2], "it has exited");
+        assert_eq!(gathered(&[(&[2][..], &[17][..]); SURVEYS_MAX]), [2], "its node is silent");
+    }
 
     #[test]
     fn the_row_that_is_not_moving_is_the_bodys() {

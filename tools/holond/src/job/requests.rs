@@ -36,6 +36,23 @@ request!(ListPids => Vec<u32>);
 pub(crate) struct ListProcesses;
 request!(ListProcesses => Vec<ProcessRow>);
 
+/// Like [`ListProcesses`], but also names the processes that the receiver expects to be running
+/// somewhere, although it has no row for them.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SurveyProcesses;
+request!(SurveyProcesses => inventory::Survey);
+
+/// Tells a waiting trace which job it records, before the job's command starts. The `trace` module
+/// handles it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct BindTrace {
+    pub(crate) id: u64,
+    pub(crate) job: u32,
+    /// The job's owner.
+    pub(crate) uid: u32,
+}
+request!(BindTrace => ());
+
 /// Supplies the command line of a process that is about to arrive.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct SetCommand {
@@ -111,6 +128,7 @@ pub(crate) fn register(jobs: &Arc<Jobs>) {
     handlers.add(jobs, |_, ReadClocks, _| Ok(Clocks::now()));
     handlers.add(jobs, |jobs, ListPids { instance, slot }, _| Ok(pids::here(jobs, instance, slot)));
     handlers.add(jobs, |jobs, ListProcesses, _| inventory::rows(jobs));
+    handlers.add(jobs, |jobs, SurveyProcesses, _| inventory::survey(jobs));
     handlers.add(jobs, |jobs, SetCommand { process, command }, _| {
         jobs.commands.note(process, command);
         Ok(())

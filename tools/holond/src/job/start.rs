@@ -1,7 +1,7 @@
 //! Starts a job on its home, and creates its namespaces on other nodes.
 
 use super::init_handle::InitHandle;
-use super::requests::ReadClocks;
+use super::requests::{BindTrace, ReadClocks};
 use super::session::{self, Client};
 use super::stdio::{self, DaemonEnds, Stdio};
 use super::{end, inits, quota, Jobs};
@@ -44,11 +44,12 @@ fn cant(why: impl std::fmt::Display) -> ApiError {
 /// Starts a job whose home is this node.
 pub(crate) fn start(
     jobs: &Arc<Jobs>,
-    spec: RunSpec,
+    mut spec: RunSpec,
     account: Account,
     client: Option<Client>,
     fds: Vec<OwnedFd>,
 ) -> Result<Started, ApiError> {
+    let trace = spec.take_trace();
     let cordoned = jobs.cluster.state().cordons.why(jobs.node.own()).cloned();
     if let Some(reason) = cordoned {
         return Err(cant(format!("{} is cordoned: {reason}", jobs.node.name()))
@@ -67,6 +68,11 @@ pub(crate) fn start(
     }
     let record = numbered(jobs, &spec, &account)?;
     let job = record.job;
+    if let Some(id) = trace {
+        // The trace itself reports a node that does not respond.
+        let request = BindTrace { id, job, uid: account.uid };
+        jobs.cluster.call_each(&jobs.cluster.all_up(), &request, QUERY_TIME);
+    }
     // Check only now that the record exists, so that a later loss of the quorum fences the job.
     let result = match spec.restart == Restart::Exec && jobs.cluster.others_may_decide(None) {
         true => {
