@@ -29,6 +29,23 @@ pub struct Strings {
     pub envc: usize,
 }
 
+impl Strings {
+    /// The command line, with a NUL byte after each argument.
+    pub fn arguments(&self) -> &[u8] {
+        &self.bytes[..self.len_of(self.argc)]
+    }
+
+    /// The environment, with a NUL byte after each variable.
+    pub fn environment(&self) -> &[u8] {
+        &self.bytes[self.len_of(self.argc)..self.len_of(self.argc + self.envc)]
+    }
+
+    fn len_of(&self, count: usize) -> usize {
+        let ends = self.bytes.iter().enumerate().filter(|(_, byte)| **byte == 0);
+        ends.take(count).last().map_or(0, |(at, _)| at + 1)
+    }
+}
+
 /// Who answers execs. `ENOEXEC`: not ours, the kernel goes on.
 pub trait Loader: Sync {
     /// The file is an image with this number.
@@ -159,6 +176,15 @@ impl Bprm<'_> {
 
     /// Arguments and environment.
     pub fn strings(&self, len_max: usize) -> Result<Strings> {
+        // The limit is megabytes, which would take longer to clear than the rest of an exec.
+        const USUAL_LEN: usize = 16 << 10;
+        match self.strings_within(len_max.min(USUAL_LEN)) {
+            Err(Errno::E2BIG) => self.strings_within(len_max),
+            result => result,
+        }
+    }
+
+    fn strings_within(&self, len_max: usize) -> Result<Strings> {
         let mut bytes = zeroed_vec(len_max)?;
         let (mut argc, mut envc) = (0, 0);
         // SAFETY: a live exec, a buffer of that length, writable integers.

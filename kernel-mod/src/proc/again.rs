@@ -30,7 +30,7 @@ use super::{
 };
 use crate::port::net;
 
-/// Restarts the saved exec of a surrogate on the least loaded node other than `not_at`.
+/// Restarts the saved exec of a surrogate on the best node other than `not_at`.
 ///
 /// A learned program gets here only if its target has not won the commit, and so has never started
 /// it. It then runs on this node.
@@ -46,7 +46,7 @@ pub(super) fn place(proc: &'static Proc, process: GlobalPid, epoch: Epoch, not_a
     } else {
         let mut tables = proc.tables.lock();
         count(&mut tables, &record, None);
-        let target = tables.placement.choose(own, Some(not_at)).filter(|target| *target != own);
+        let target = tables.placement.choose(own, Some(not_at), None).filter(|it| *it != own);
         count(&mut tables, &record, target);
         target
     };

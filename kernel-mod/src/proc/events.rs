@@ -33,7 +33,7 @@ pub(crate) enum What {
     NeedsHome,
     /// A system call failed, because the process could not return to the given home.
     HomeRefused,
-    /// It is the first process of its job on this node to execute a listed program.
+    /// It is the first process of its job on this node whose listed program is to run elsewhere.
     FirstListed,
     /// Its job needs the capacity of other nodes for its learned programs.
     WantsRoom,

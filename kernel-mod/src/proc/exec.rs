@@ -21,7 +21,14 @@ use kapi::{
     Errno, Result,
 };
 use netproto::{GlobalPid, RequestId, Slot};
-use sched_migrate::{source::Work, Failure, Reason, Request};
+use sched_migrate::{
+    policy::{
+        compilers::{Placing, Words},
+        names::Listing,
+    },
+    source::Work,
+    Failure, Reason, Request,
+};
 
 use super::{
     driver, events, facts, guard,
@@ -65,13 +72,6 @@ impl Kept {
         self.outline.fds.iter().filter(|fd| fd.file.identity() == file.identity()).count() as u64
     }
 
-    /// The command line, with a NUL byte after each argument.
-    fn arguments(&self) -> &[u8] {
-        let ends = self.strings.bytes.iter().enumerate().filter(|(_, byte)| **byte == 0);
-        let end = ends.take(self.strings.argc).last().map_or(0, |(at, _)| at + 1);
-        &self.strings.bytes[..end]
-    }
-
     /// The exec as the image describes it.
     pub(crate) fn exec(&self) -> Result<Exec> {
         let mut strings = self.strings.bytes.split(|byte| *byte == 0);
@@ -99,8 +99,8 @@ fn take<'a>(strings: &mut impl Iterator<Item = &'a [u8]>, count: usize) -> Resul
 
 /// How long an exec waits for its target if the daemon did not say.
 const WAIT_MS_DEFAULT: u32 = 2000;
-/// For this many waits after a job's first listed program, targets may still be creating the job's
-/// namespaces. An exec may wait until that time is over.
+/// For this many waits after a job's first listed program was to leave, targets may still be
+/// creating the job's namespaces. An exec may wait until that time is over.
 const FIRST_WAITS: u32 = 4;
 const SIG_IGN: u64 = 1;
 
@@ -147,6 +147,7 @@ pub(crate) fn exec(own: &Own, bprm: &Bprm<'_>) -> Result {
             true => learn::stays(&mut tables, chosen.process, false),
             false => tables.placement.end(chosen.target),
         }
+        falls_back(&mut tables, &chosen);
         return Err(stay);
     };
     match leaving.wait_go(chosen.wait) {
@@ -156,46 +157,90 @@ pub(crate) fn exec(own: &Own, bprm: &Bprm<'_>) -> Result {
                 mover.abort(net::now(), leaving.process);
             }
             proc.look();
+            falls_back(&mut proc.tables.lock(), &chosen);
             Err(stay)
         }
     }
 }
 
+/// Counts a listed program that could not leave in the load of this node.
+fn falls_back(tables: &mut Tables, chosen: &Chosen) {
+    if let Some(own) = net::own_slot().filter(|_| !chosen.is_learned && !chosen.gives_rights) {
+        note_stayed(tables, chosen.process, own);
+    }
+}
+
 fn choose(proc: &Proc, bprm: &Bprm<'_>, called: &[u8], path: &[u8]) -> Option<Chosen> {
-    let own = net::own_slot()?;
     let mut tables = proc.tables.lock();
     let (process, learns) = tables.jobs.current().map(|(job, process)| (process, job.learns()))?;
-    if !tables.placement.wants(called, path) {
+    let Some(listing) = tables.placement.listing(called, path) else {
         drop(tables);
         return if learns { choose_learned(proc, bprm, process, path) } else { None };
-    }
+    };
     if learns {
         learn::starts_listed(&mut tables, process);
     }
     let job = tables.jobs.get(process.job).ok()?;
     // Only the home splits a balanced job, so that each tree elsewhere can return as a whole.
     // The guard does not know the calls of 32-bit programs.
-    let stays_balanced = job.is_guarded() || job.balance && bprm.is_compat();
-    if !job.place || stays_balanced || is_gathered(process, &tables) || !may_place(process, &tables)
-    {
+    if !job.place || job.is_guarded() || job.balance && bprm.is_compat() {
         return None;
     }
+    let is_balanced = job.balance;
+    drop(tables);
+    let placing = match listing {
+        Listing::Named => Placing::Anywhere,
+        Listing::Compiler(it) => it.placing(Words(bprm.strings(ARGS_LEN_MAX).ok()?.arguments())),
+    };
+    let may_leave = match placing {
+        Placing::Anywhere => true,
+        Placing::Unguarded => !is_balanced,
+        // A short program is not counted, because its CPU is about to be free again.
+        Placing::IfLong => is_long(proc, bprm, process).then_some(true)?,
+        Placing::Home => false,
+    };
+    choose_listed(proc, process, may_leave)
+}
+
+/// Measures a program that is usually short, and returns whether its recent runs were not.
+#[inline(never)]
+fn is_long(proc: &Proc, bprm: &Bprm<'_>, process: GlobalPid) -> bool {
+    let Ok(pair) = learn::pair_of(bprm) else { return false };
+    let mut tables = proc.tables.lock();
+    may_place(process, &tables) && learn::begin(&mut tables, process, pair).is_some()
+}
+
+/// Counts a listed program on the node that is to run it. `None` if that is this one.
+#[inline(never)]
+fn choose_listed(proc: &Proc, process: GlobalPid, may_leave: bool) -> Option<Chosen> {
+    let own = net::own_slot()?;
+    // Only reported work needs to be confirmed, which takes a walk of the task list.
+    let has_others = may_leave && proc.tables.lock().placement.has_others(own);
+    let runnable = has_others.then(|| load::sample(0).ok()).flatten().map(|it| it.node.runnable);
+    let mut tables = proc.tables.lock();
+    if is_gathered(process, &tables) || !may_place(process, &tables) {
+        return None;
+    }
+    let job = tables.jobs.get(process.job).ok()?;
     let (init, requester) = (job.init.clone(), job.user);
-    let first_ns = note_listed(&mut tables, process, own)?;
-    let target = tables.placement.choose(own, None)?;
+    // The program replaces the one that executes it, or runs while a driver such as clang waits.
+    let parent = learn::lineage(job).nth(1);
+    [Some(process), parent].into_iter().flatten().for_each(|it| tables.uncount_stayed(it));
+    let target = if may_leave { tables.placement.choose(own, None, runnable)? } else { own };
     if target == own {
         note_stayed(&mut tables, process, own);
         return None;
     }
+    let first_ns = note_leaving(&mut tables, process, own)?;
     let chosen = begin(&mut tables, process, init, target);
     let prepared_ns = first_ns.saturating_add(own::nanos(chosen.wait * FIRST_WAITS));
     let wait = chosen.wait.max(Duration::from_nanos(prepared_ns.saturating_sub(clock::now_ns())));
     Some(Chosen { requester, wait, ..chosen })
 }
 
-/// Returns when the job first executed a listed program. If that is now, the daemon is told, and
-/// has the other nodes create the job's namespaces.
-fn note_listed(tables: &mut Tables, process: GlobalPid, own: Slot) -> Option<u64> {
+/// Returns when the job's first listed program was to leave. If that is now, the daemon is told,
+/// and has the other nodes create the job's namespaces.
+fn note_leaving(tables: &mut Tables, process: GlobalPid, own: Slot) -> Option<u64> {
     let job = tables.jobs.get_mut(process.job).ok()?;
     Some(*job.first_listed_ns.get_or_insert_with(|| {
         events::process(process, events::What::FirstListed, own, 0);
@@ -314,6 +359,7 @@ fn keep(own: &Own, bprm: &Bprm<'_>, chosen: &Chosen, path: Vec<u8>) -> Result<Ke
     let actions = Task::current()?.actions()?;
     let ignored = actions.iter().rfold(0, |set, it| set << 1 | u64::from(it.handler == SIG_IGN));
     let strings = bprm.strings(ARGS_LEN_MAX)?;
+    let streams = Streams::new(&path, &strings)?;
     Ok(Kept {
         outline,
         path,
@@ -323,7 +369,7 @@ fn keep(own: &Own, bprm: &Bprm<'_>, chosen: &Chosen, path: Vec<u8>) -> Result<Ke
         ignored,
         gives_rights: chosen.gives_rights,
         is_learned: chosen.is_learned,
-        streams: Streams::new()?,
+        streams,
         counted: if chosen.is_learned { Counted::nowhere() } else { Counted::at(chosen.target) },
     })
 }
@@ -405,7 +451,7 @@ fn become_surrogate(
         Record::new(leaving.process, leaving.task.clone(), Role::Surrogate, (slot, epoch), 0)?;
     record.change(|state| state.kept = leaving.kept.clone());
     proc.tables.lock().records.insert(leaving.process, record.clone())?;
-    let args = leaving.kept.as_ref().map_or(&[][..], |kept| kept.arguments());
+    let args = leaving.kept.as_ref().map_or(&[][..], |kept| kept.strings.arguments());
     let fd = surrogate::prepare(own, &record, args)?;
     let stub = record.state.lock().stub.ok_or(Errno::EIO)?;
     bprm.start(stub.code, u64::from(fd), stub.data)

@@ -148,7 +148,7 @@ fn place_set(_file: &OpenFile, arg: u64) -> Result<u64> {
     let names = UserSlice::new(set.names, set.names_bytes as usize)
         .read_all(uapi::PLACE_NAMES_BYTES_MAX as usize)?;
     let mut tables = state::get()?.tables.lock();
-    tables.placement.set(names, set.weights, set.timeout_ms)?;
+    tables.placement.set(names, &set.nodes, set.timeout_ms)?;
     tables.learning.thresholds = Thresholds {
         cpu_time: time::Duration::from_us(set.learn_cpu_us.into()),
         round_trip: time::Duration::from_us(set.round_trip_us.into()),

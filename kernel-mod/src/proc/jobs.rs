@@ -28,7 +28,7 @@ pub(crate) struct Job {
     pub(crate) balance: bool,
     /// Placement is suspended until this time.
     pub(crate) place_from_ns: u64,
-    /// When it first executed a listed program on this node.
+    /// When this node first chose another one for one of its listed programs.
     pub(crate) first_listed_ns: Option<u64>,
     /// Which other programs are worth placing.
     pub(crate) history: History,

@@ -97,7 +97,7 @@ pub(super) fn pair_of(bprm: &Bprm<'_>) -> Result<Pair> {
 }
 
 /// The calling process and its ancestors within the job.
-fn lineage(job: &Job) -> impl Iterator<Item = GlobalPid> + '_ {
+pub(super) fn lineage(job: &Job) -> impl Iterator<Item = GlobalPid> + '_ {
     let tasks = core::iter::successors(Task::current().ok(), |task| task.parent().ok());
     let pids = tasks.map_while(|task| u32::try_from(task.pid_in(&job.ns)).ok());
     pids.take_while(|pid| *pid > 1).take(GENERATIONS_MAX).map(|pid| GlobalPid::new(job.id.0, pid))

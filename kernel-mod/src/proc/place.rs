@@ -1,25 +1,37 @@
-//! The exec placement table: the program names and node weights that the daemon has set, and the
+//! The exec placement table: the program names and capacities that the daemon has set, and the
 //! number of placeable programs that this node has running on each node.
 
 use alloc::vec::Vec;
 use core::sync::atomic::{AtomicU8, Ordering};
 
-use kapi::{Errno, Result};
+use holon_uapi::proc::PlaceNode;
+use kapi::{alloc::collected, Errno, Result};
 use netproto::{limits::SLOT_COUNT, Slot};
 use sched_migrate::policy::{
     balance::{self, Candidate},
-    names,
+    names::{self, Listing},
 };
 
 use crate::port::net;
 
 const SLOTS: usize = SLOT_COUNT as usize;
 
+/// What the daemon has last reported about a node.
+struct Node {
+    cpus: u16,
+    speed: u16,
+    /// Its runnable threads that are not listed programs of this node.
+    others: u32,
+    /// The most listed programs of this node that have run there at once since the report.
+    peak: u32,
+}
+
 /// The daemon's placement policy and the current load.
 pub(crate) struct Placement {
     /// The names of the programs to place, each terminated by a NUL.
     names: Vec<u8>,
-    weights: [u16; SLOTS],
+    /// By slot. Empty until the daemon has set them.
+    nodes: Vec<Node>,
     outstanding: [u32; SLOTS],
     pub(crate) timeout_ms: u32,
 }
@@ -42,18 +54,24 @@ impl Counted {
 
 impl Default for Placement {
     fn default() -> Self {
-        Self { names: Vec::new(), weights: [0; SLOTS], outstanding: [0; SLOTS], timeout_ms: 0 }
+        Self { names: Vec::new(), nodes: Vec::new(), outstanding: [0; SLOTS], timeout_ms: 0 }
     }
 }
 
 impl Placement {
     /// Sets the policy, and keeps the counts of running programs.
-    pub(crate) fn set(&mut self, names: Vec<u8>, weights: [u16; SLOTS], timeout_ms: u32) -> Result {
+    pub(crate) fn set(&mut self, names: Vec<u8>, nodes: &[PlaceNode], timeout_ms: u32) -> Result {
         if names.last().is_some_and(|last| *last != 0) {
             return Err(Errno::EINVAL);
         }
+        let nodes = nodes.iter().zip(&self.outstanding).enumerate().map(|(index, (new, &peak))| {
+            // The report may include programs that have exited since.
+            let ours = self.nodes.get(index).map_or(peak, |old| old.peak);
+            let others = u32::from(new.busy).saturating_sub(ours);
+            Ok(Node { cpus: new.cpus, speed: new.speed, others, peak })
+        });
+        self.nodes = collected(nodes)?;
         self.names = names;
-        self.weights = weights;
         self.timeout_ms = timeout_ms;
         Ok(())
     }
@@ -63,25 +81,44 @@ impl Placement {
         names::has_programs(&self.names)
     }
 
-    /// Whether the program at `path`, invoked as `called`, is one to place.
-    pub(crate) fn wants(&self, called: &[u8], path: &[u8]) -> bool {
-        names::has_program(&self.names, called, path)
+    /// How the program at `path`, invoked as `called`, is listed, if it is.
+    pub(crate) fn listing(&self, called: &[u8], path: &[u8]) -> Option<Listing> {
+        names::listing(&self.names, called, path)
     }
 
-    /// The least loaded node that is up, other than `not_at`.
-    pub(crate) fn choose(&self, own: Slot, not_at: Option<Slot>) -> Option<Slot> {
-        let all = Slot::all().zip(self.weights.iter().zip(&self.outstanding));
-        let all = all.map(|(slot, (&weight, &running))| Candidate { slot, weight, running });
+    /// Whether a node was reported to have work besides the listed programs of this one.
+    pub(crate) fn has_others(&self, slot: Slot) -> bool {
+        self.nodes.get(slot.index()).is_some_and(|node| node.others > 0)
+    }
+
+    /// The best node that is up, other than `not_at`. `runnable` is the current number of runnable
+    /// threads on this node, if the caller has counted them.
+    pub(crate) fn choose(
+        &self,
+        own: Slot,
+        not_at: Option<Slot>,
+        runnable: Option<u32>,
+    ) -> Option<Slot> {
+        let all = Slot::all().zip(self.nodes.iter().zip(&self.outstanding));
+        let all = all.map(|(slot, (node, &running))| {
+            let others = match runnable.filter(|_| slot == own) {
+                Some(runnable) => balance::others_at_home(node.others, runnable, running),
+                None => node.others,
+            };
+            Candidate { slot, cpus: node.cpus, speed: node.speed, running, others }
+        });
         let usable = |it: &Candidate| {
-            it.weight > 0 && Some(it.slot) != not_at && (it.slot == own || net::is_up(it.slot))
+            it.cpus > 0 && Some(it.slot) != not_at && (it.slot == own || net::is_up(it.slot))
         };
         balance::choose(all.filter(usable), own)
     }
 
     /// Counts a program on a node, which may be this one.
     pub(crate) fn begin(&mut self, slot: Slot) {
-        if let Some(count) = self.outstanding.get_mut(slot.index()) {
-            *count = count.saturating_add(1);
+        let Some(count) = self.outstanding.get_mut(slot.index()) else { return };
+        *count = count.saturating_add(1);
+        if let Some(node) = self.nodes.get_mut(slot.index()) {
+            node.peak = node.peak.max(*count);
         }
     }
 

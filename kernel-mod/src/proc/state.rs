@@ -278,6 +278,11 @@ impl Tables {
     pub(crate) fn forget_native(&mut self, process: GlobalPid) {
         self.at_home.retain(|one| *one != process);
         self.learning.forget(process);
+        self.uncount_stayed(process);
+    }
+
+    /// Takes a listed program that runs on this node out of its load. Ignores other processes.
+    pub(crate) fn uncount_stayed(&mut self, process: GlobalPid) {
         let stayed = self.stayed.len();
         self.stayed.retain(|one| *one != process);
         if let (true, Some(own)) = (self.stayed.len() < stayed, net::own_slot()) {

@@ -4,7 +4,11 @@
 
 use alloc::vec::Vec;
 
-use kapi::{fileref::FileRef, lock_class, Mutex, Result};
+use kapi::{binfmt::Strings, fileref::FileRef, lock_class, Mutex, Result};
+use sched_migrate::policy::{
+    compilers::{self, Words},
+    names,
+};
 
 use super::survey::Outline;
 use crate::port::file::{hand_over, HandOver, Traffic};
@@ -32,25 +36,41 @@ impl Stream {
 }
 
 /// The shared files of one placed program.
-pub(crate) struct Streams(Mutex<Vec<Stream>>);
+pub(crate) struct Streams {
+    all: Mutex<Vec<Stream>>,
+    stderr_is_log: bool,
+    /// The descriptors of a compiler's jobserver, whose use does not prevent a restart.
+    jobserver: Option<[u32; 2]>,
+}
 
 impl Streams {
-    pub(super) fn new() -> Result<Self> {
-        Ok(Self(Mutex::new(lock_class!(c"holon-streams"), Vec::new())?))
+    /// For the program at `path`, with these arguments and this environment.
+    #[inline(never)]
+    pub(super) fn new(path: &[u8], strings: &Strings) -> Result<Self> {
+        let compiler = names::compiler(path);
+        let reports = compiler.is_some_and(|it| it.reports_on_stderr(Words(strings.arguments())));
+        Ok(Self {
+            all: Mutex::new(lock_class!(c"holon-streams"), Vec::new())?,
+            stderr_is_log: !reports,
+            jobserver: compiler.and_then(|_| compilers::jobserver(Words(strings.environment()))),
+        })
     }
 
     /// Starts tracking a file. Must be called before the program runs.
     pub(super) fn watch(&self, file: &FileRef, outline: &Outline) -> Result {
-        let mut numbers = outline.fds.iter().filter(|fd| fd.file.identity() == file.identity());
-        let is_log = numbers.any(|fd| fd.fd == STDERR);
+        let numbers = || outline.fds.iter().filter(|fd| fd.file.identity() == file.identity());
+        if self.jobserver.is_some_and(|pipe| numbers().all(|fd| pipe.contains(&fd.fd))) {
+            return Ok(());
+        }
+        let is_log = self.stderr_is_log && numbers().any(|fd| fd.fd == STDERR);
         let handed = hand_over(file)?;
-        let mut all = self.0.lock();
+        let mut all = self.all.lock();
         all.try_reserve(1)?;
         all.push(Stream { before: handed.traffic(), handed, is_log });
         Ok(())
     }
 
     pub(super) fn may_be_used(&self) -> bool {
-        self.0.lock().iter().any(Stream::may_be_used)
+        self.all.lock().iter().any(Stream::may_be_used)
     }
 }

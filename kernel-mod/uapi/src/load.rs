@@ -93,7 +93,7 @@ pub struct RoomEntry {
     pub cpus: u32,
     /// Its runnable threads.
     pub busy: u32,
-    /// Out: how many learned programs of this node may run there at once.
+    /// Out: its free CPUs, not counting the learned programs that this node runs there.
     pub limit: u32,
     /// Its available memory.
     pub free_pages: u64,

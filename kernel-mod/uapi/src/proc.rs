@@ -13,7 +13,7 @@ use crate::number::iowr;
 pub const JOB_ADD: u32 = iowr::<JobAdd>(0x40);
 /// Forgets a job; refused with EBUSY while a process record of it exists here.
 pub const JOB_DEL: u32 = iowr::<JobDel>(0x41);
-/// Sets exec placement of this node: names of programs, weights of slots.
+/// Sets exec placement of this node: names of programs, capacities of nodes.
 pub const PLACE_SET: u32 = iowr::<PlaceSet>(0x42);
 /// Registers the helper binary and a device file for surrogates that turn into a helper.
 pub const HELPER_SET: u32 = iowr::<HelperSet>(0x43);
@@ -100,8 +100,19 @@ pub struct JobDel {
     pub reserved: u32,
 }
 
-/// `PLACE_SET`. A target's share of the execs is its weight over the sum (own slot included);
-/// a slot with weight 0 gets none.
+/// The capacity of a node for listed programs.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, Default, FromBytes, IntoBytes, Immutable, KnownLayout)]
+pub struct PlaceNode {
+    /// Its CPUs, or 0 if it gets no programs.
+    pub cpus: u16,
+    /// The relative speed of one CPU, in per cent.
+    pub speed: u16,
+    /// Its runnable threads, including the programs that were placed there.
+    pub busy: u16,
+}
+
+/// `PLACE_SET`.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, FromBytes, IntoBytes, Immutable, KnownLayout)]
 pub struct PlaceSet {
@@ -111,8 +122,8 @@ pub struct PlaceSet {
     pub names_bytes: u32,
     /// How long an exec may wait for the chosen node before it runs here.
     pub timeout_ms: u32,
-    /// Weight per slot.
-    pub weights: [u16; SLOTS],
+    /// The nodes, by slot.
+    pub nodes: [PlaceNode; SLOTS],
     /// How many suitable runs in a row make a balanced job place a program that is not listed.
     /// 0 switches learning off.
     pub learn_runs: u32,
@@ -468,7 +479,7 @@ pub const PEV_MAPPING_AT_HOME: u32 = 8;
 pub const PEV_NEEDS_HOME: u32 = 9;
 /// Its system call failed, because it could not return to `slot`. Detail: as above.
 pub const PEV_HOME_REFUSED: u32 = 10;
-/// It is the first process of its job on this node to execute a listed program.
+/// It is the first process of its job on this node whose listed program is to run elsewhere.
 pub const PEV_FIRST_LISTED: u32 = 11;
 /// Its job wants `ROOM_SET`, because the home has no CPU for a learned program. Sent at most once a
 /// second for each job. Detail: 1 if a program has found no room since the previous event.
@@ -476,7 +487,7 @@ pub const PEV_WANTS_ROOM: u32 = 12;
 
 const _: () = {
     assert!(size_of::<JobAdd>() == 32);
-    assert!(size_of::<PlaceSet>() == 160);
+    assert!(size_of::<PlaceSet>() == 416);
     assert!(size_of::<Migrate>() == 128);
     assert!(size_of::<Explain>() == 112);
     assert!(size_of::<ProcInfo>() == 72);

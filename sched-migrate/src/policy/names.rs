@@ -1,5 +1,34 @@
 //! Which programs are placed at exec. The list of their names is separated by NUL bytes.
 
+use super::compilers::Compiler;
+
+/// The entry that stands for every [`Compiler`].
+pub const COMPILERS: &str = "@compilers";
+
+/// How the list covers a program.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Listing {
+    /// By its name, which lets every run be placed.
+    Named,
+    /// By [`COMPILERS`], which leaves that to the command line.
+    Compiler(Compiler),
+}
+
+/// How the list covers the program at `path` that was invoked as `called`, if it does.
+pub fn listing(names: &[u8], called: &[u8], path: &[u8]) -> Option<Listing> {
+    if has_program(names, called, path) {
+        return Some(Listing::Named);
+    }
+    let compiler = compiler(path).filter(|_| each(names).any(|it| it == COMPILERS.as_bytes()));
+    compiler.map(Listing::Compiler)
+}
+
+/// The compiler at `path`. The name that it was invoked by does not count, because wrappers such
+/// as ccache and distcc are invoked through links with the names of compilers.
+pub fn compiler(path: &[u8]) -> Option<Compiler> {
+    Compiler::named(without_target(basename(path)))
+}
+
 /// Whether the list names any program.
 pub fn has_programs(names: &[u8]) -> bool {
     each(names).next().is_some()
@@ -7,7 +36,7 @@ pub fn has_programs(names: &[u8]) -> bool {
 
 /// Whether the list names a program, either as it was invoked or by its file name. The file name
 /// may carry a target triple, as in `x86_64-linux-gnu-as`.
-pub fn has_program(names: &[u8], called: &[u8], path: &[u8]) -> bool {
+fn has_program(names: &[u8], called: &[u8], path: &[u8]) -> bool {
     let (called, file) = (basename(called), basename(path));
     let is_meant = |name: &[u8]| name == called || name == file || name == without_target(file);
     each(names).any(is_meant)
@@ -39,6 +68,19 @@ fn without_target(name: &[u8]) -> &[u8] {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_group_covers_compilers_that_are_not_named() {
+        let of = |names: &str, called: &str, path: &str| {
+            listing(names.as_bytes(), called.as_bytes(), path.as_bytes())
+        };
+        let group = |compiler| Some(Listing::Compiler(compiler));
+        assert_eq!(of("@compilers\0", "cc", "/opt/bin/clang-19"), group(Compiler::Clang));
+        assert_eq!(of("@compilers\0", "as", "/x86_64-linux-gnu-as"), group(Compiler::Assembler));
+        assert_eq!(of("@compilers\0", "/usr/lib/ccache/clang", "/usr/bin/ccache"), None);
+        assert_eq!(of("@compilers\0as\0", "as", "/usr/bin/as"), Some(Listing::Named));
+        assert_eq!(of("cc1\0as\0", "clang", "/usr/bin/clang"), None);
+    }
 
     #[test]
     fn a_program_has_several_names() {

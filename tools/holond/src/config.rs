@@ -37,8 +37,8 @@ const PORT: u16 = 7788;
 /// can impersonate a node, and below 600, where SunRPC starts to allocate.
 const MODULE_PORT: u16 = 288;
 const PRIVILEGED_END: u16 = 1024;
-/// The programs that are placed by default: GCC's passes, which are safe to run twice.
-const PLACE: [&str; 3] = ["cc1", "cc1plus", "as"];
+/// The programs that are placed by default: the compilers whose command lines the module knows.
+const PLACE: [&str; 1] = [sched_migrate::policy::names::COMPILERS];
 const TIMESCALE_MAX: u32 = 1000;
 /// The default time that a shutdown spends moving processes away.
 const SHUTDOWN_DRAIN_S: u64 = 60;

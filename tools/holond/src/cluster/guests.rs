@@ -79,9 +79,13 @@ mod tests {
         assert!(set(&cluster, Some(Refusal::OwnerActive)));
         assert!(!set(&cluster, Some(Refusal::OwnerUnknown("no bus".into()))));
         load::refresh_loads(&cluster);
-        assert_eq!(load::weight(&load::info(&cluster), false), 0, "for the jobs of its peers");
+        assert_eq!(
+            load::offered_cpus(&load::info(&cluster), false),
+            0,
+            "for the jobs of its peers"
+        );
         let state = cluster.state();
-        assert!(!state.cordons.has(0) && load::weight(&state.loads[&0], false) > 0);
+        assert!(!state.cordons.has(0) && load::offered_cpus(&state.loads[&0], false) > 0);
         let targets: Vec<_> = state.targets().map(|(slot, it)| (slot, it.refuses_guests)).collect();
         assert_eq!(targets, [(0, true)]);
     }

@@ -60,15 +60,12 @@ fn load_and_running(average: &LoadAverage) -> (f64, u32) {
     (load, average.cur.saturating_sub(1))
 }
 
-/// A node's share of placed execs: its CPUs, reduced by the runnable threads. It is at least 1
-/// unless the node is cordoned or refuses guests, so that a busy cluster still uses every node.
-pub(crate) fn weight(info: &NodeInfo, cordoned: bool) -> u16 {
+/// The CPUs that a node offers to placed programs.
+pub(crate) fn offered_cpus(info: &NodeInfo, cordoned: bool) -> u16 {
     if cordoned || info.refuses_guests {
         return 0;
     }
-    let idle = f64::from(info.cpus) * 100.0 - f64::from(info.running.min(info.cpus)) * 50.0;
-    // In 1..=6400 by the clamp, so the cast keeps the value.
-    idle.clamp(1.0, 6400.0) as u16
+    u16::try_from(info.cpus.max(1)).unwrap_or(u16::MAX)
 }
 
 /// The candidate with the lowest load per CPU among those that take guests and have enough free
@@ -182,9 +179,7 @@ mod tests {
 
     #[test]
     fn cordoned_nodes_get_nothing() {
-        assert_eq!(weight(&node(2, 0.0, 1), true), 0);
-        assert_eq!(weight(&node(2, 0.0, 1), false), 200);
-        let busy = NodeInfo { running: 9, ..node(2, 9.0, 1) };
-        assert_eq!(weight(&busy, false), 100);
+        assert_eq!(offered_cpus(&node(2, 0.0, 1), true), 0);
+        assert_eq!(offered_cpus(&node(2, 9.0, 1), false), 2);
     }
 }

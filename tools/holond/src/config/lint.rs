@@ -4,6 +4,7 @@
 //! node that ran with such a file must still start after an upgrade.
 
 use super::{Encryption, NodeConfig};
+use sched_migrate::policy::names::COMPILERS;
 use std::net::IpAddr;
 
 /// Why an entry of `place` can never match the file name of a program.
@@ -13,6 +14,9 @@ pub(super) fn place_entry(entry: &str) -> Option<String> {
     let base_names: Vec<&str> = names.iter().filter_map(|name| name.rsplit('/').next()).collect();
     if names.is_empty() || base_names.contains(&"") {
         return Some(format!("place has the entry {entry:?}, which names no program: remove it"));
+    }
+    if base_names == [entry] && entry.starts_with('@') && entry != COMPILERS {
+        return Some(format!("place has the unknown group {entry:?}: write {COMPILERS:?}"));
     }
     (base_names != [entry]).then(|| {
         format!(
@@ -77,10 +81,11 @@ mod tests {
             (r#"["cc1, cc1plus"]"#, r#"write ["cc1", "cc1plus"]"#),
             (r#"["cc1 "]"#, r#"write ["cc1"]"#),
             (r#"["/usr/bin/as"]"#, r#"write ["as"]"#),
+            (r#"["@compiler"]"#, r#"write "@compilers""#),
             (r#"[""]"#, "remove it"),
         ] {
             assert!(of(list).starts_with("line 2: ") && of(list).ends_with(remedy), "{}", of(list));
         }
-        assert_eq!(of(r#"["cc1", "clang++-19"]"#), "");
+        assert_eq!(of(r#"["cc1", "clang++-19", "@compilers"]"#), "");
     }
 }

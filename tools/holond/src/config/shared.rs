@@ -84,7 +84,8 @@ mod tests {
     #[test]
     fn builds_spread_without_a_word() {
         assert_eq!(config("").shared(), config("files = \"tree\"").shared());
-        assert!(config("").place.contains(&"cc1".into()));
+        assert_eq!(config("").place, ["@compilers"]);
+        assert_eq!(config("place = [\"cc1\"]").place, ["cc1"]);
         assert!(config("place = []").place.is_empty());
     }
 

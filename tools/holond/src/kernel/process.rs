@@ -91,11 +91,11 @@ impl Device {
         ioctl_record(self.as_fd(), uapi::JOB_DEL, &mut record).map(drop)
     }
 
-    /// Sets which programs are placed at exec, the nodes' weights, and which others are learned.
+    /// Sets which programs are placed at exec, the nodes' capacity, and which others are learned.
     pub(crate) fn place_set(
         &self,
         names: &[String],
-        weights: [u16; SLOTS_MAX as usize],
+        nodes: [uapi::PlaceNode; SLOTS_MAX as usize],
         timeout: Duration,
         learning: &Thresholds,
     ) -> Result<()> {
@@ -109,7 +109,7 @@ impl Device {
             names: address(list.as_ptr()),
             names_bytes: u32::try_from(list.len()).unwrap_or(u32::MAX),
             timeout_ms: millis(timeout),
-            weights,
+            nodes,
             learn_runs: learning.runs,
             learn_cpu_us: micros(learning.cpu_time.as_ns()),
             round_trip_us: micros(learning.round_trip.as_ns()),

@@ -1,5 +1,5 @@
-//! Exec placement: gives the module the weight of each node, and prepares other nodes for the jobs
-//! that place programs.
+//! Exec placement: gives the module the capacity of each node, and prepares other nodes for the
+//! jobs that place programs.
 
 mod rooms;
 
@@ -10,6 +10,7 @@ use crate::job::Jobs;
 use crate::node::Node;
 use crate::rpc::ACTION_TIME;
 use holon_api::id::SLOTS_MAX;
+use holon_uapi::proc::PlaceNode;
 use netproto::time;
 use nix::errno::Errno;
 use rooms::Searches;
@@ -54,7 +55,7 @@ pub(crate) fn prepare_peers(placement: &Arc<Placement>) {
     rooms::tick(placement);
 }
 
-/// Has all other nodes create the namespaces of a job that has begun to execute listed programs.
+/// Has all other nodes create the namespaces of a job whose listed programs begin to leave.
 /// A node that misses this creates them when the first process arrives.
 pub(crate) fn prepare_all(placement: &Arc<Placement>, job: u32) {
     placement.jobs.note_activity();
@@ -75,24 +76,35 @@ fn thresholds(node: &Node) -> Thresholds {
     }
 }
 
-/// Gives the module the names of the programs to place and the current weight of each node.
+/// A node's runnable threads, as far as its load average confirms that they are not a brief burst.
+fn busy(info: &load::NodeInfo) -> u16 {
+    // The conversion saturates.
+    u16::try_from(info.running).unwrap_or(u16::MAX).min(info.load.round() as u16)
+}
+
+/// Gives the module the names of the programs to place and the current capacity of each node.
 pub(crate) fn refresh_placement(placement: &Arc<Placement>) {
     let Some(device) = &placement.node.device else { return };
     // Hold the lock throughout, so that an older table never replaces a newer one.
     let mut problem = placement.placing.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut weights = [0; SLOTS_MAX as usize];
+    let (node, mut nodes) = (&placement.node, [PlaceNode::default(); SLOTS_MAX as usize]);
+    // The table of loads is polled only while programs leave, and they leave by this node's load.
+    let own = load::measure();
     let state = placement.cluster.state();
-    for (slot, info) in &state.loads {
-        let up = *slot == placement.node.own() || state.up.contains(slot);
-        let index = usize::try_from(*slot).unwrap_or(usize::MAX);
-        if let Some(weight) = weights.get_mut(index).filter(|_| up) {
-            *weight = load::weight(info, state.cordons.has(*slot));
+    for config in &node.config.nodes {
+        let (slot, is_own) = (config.slot, config.slot == node.own());
+        let info = state.loads.get(&slot).filter(|_| is_own || state.up.contains(&slot));
+        if let (Some(info), Some(entry)) = (info, nodes.get_mut(slot as usize)) {
+            *entry = PlaceNode {
+                cpus: load::offered_cpus(info, state.cordons.has(slot)),
+                speed: u16::try_from(config.hosting.speed_percent).unwrap_or(u16::MAX),
+                busy: busy(if is_own { &own } else { info }),
+            };
         }
     }
     drop(state);
-    let node = &placement.node;
     let result =
-        device.place_set(&node.config.place, weights, node.time(PLACE_TIME), &thresholds(node));
+        device.place_set(&node.config.place, nodes, node.time(PLACE_TIME), &thresholds(node));
     // This runs every second, so log an error only when it changes.
     if *problem != result.err() {
         *problem = result.err();

@@ -9,6 +9,7 @@ use holon_uapi::proc::ROLE_SURROGATE;
 use netproto::time::Duration;
 use procfs::{Current, Meminfo};
 use sched_migrate::policy::balancer::{NodeSample, ProcessSample, ONE};
+use sched_migrate::policy::names;
 use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Instant;
@@ -108,7 +109,10 @@ fn compatibility() -> u64 {
 
 fn is_listed(comm: &[u8], names: &[String]) -> bool {
     let comm = comm.split(|byte| *byte == 0).next().unwrap_or_default();
-    names.iter().any(|name| name.as_bytes().iter().take(NAME_LEN_MAX).eq(comm))
+    names.iter().any(|name| match name.as_str() {
+        names::COMPILERS => names::compiler(comm).is_some(),
+        name => name.as_bytes().iter().take(NAME_LEN_MAX).eq(comm),
+    })
 }
 
 fn ancestors_of_surrogates(all: &[ProcessLoad]) -> HashSet<ProcessId> {
@@ -146,6 +150,8 @@ mod tests {
     fn listed_names_are_compared_as_the_kernel_cuts_them() {
         let names = ["as".to_owned(), "x86_64-linux-gnu-as".to_owned()];
         assert!(is_listed(b"as\0\0junk", &names) && is_listed(b"x86_64-linux-gn\0", &names));
-        assert!(!is_listed(b"ash\0", &names));
+        assert!(!is_listed(b"ash\0", &names) && !is_listed(b"rustc\0", &names));
+        let group = [names::COMPILERS.to_owned()];
+        assert!(is_listed(b"clang++-19\0", &group) && !is_listed(b"clangd\0", &group));
     }
 }
