@@ -14,6 +14,12 @@ const BUILD_S: u32 = 25;
 /// A digest of everything that a build leaves behind.
 pub(crate) const DIGEST: &str = "cd build && sha256sum $(sort targets) | sha256sum";
 
+/// Fills each CPU of the home with a program that counts as a compiler, so that the next one is
+/// placed. They sleep until the file `go` exists. The text has no single quotes.
+pub(super) const FILL_HOME: &str = "cp /bin/dash cc1plus; for cpu in $(seq $(nproc)); do \
+    ./cc1plus -c \":>full$cpu; until [ -e go ]; do sleep 1; done\" & \
+    until [ -e full$cpu ]; do sleep 0.2; done; done";
+
 /// The compilers run everywhere; the bytes are those of a build on one node.
 pub(crate) fn build(cluster: &mut Cluster) -> Result<()> {
     let wanted = local_digest(cluster)?;
@@ -49,8 +55,8 @@ pub(crate) fn node_killed(cluster: &mut Cluster) -> Result<()> {
 pub(crate) fn pipe_node_killed(cluster: &mut Cluster) -> Result<()> {
     let wait = "until [ -e go ]; do sleep 2; done";
     let script = format!(
-        "mkdir piped; cd piped; cp /bin/dash as; for fd in 1 2; do for n in 1 2 3 4 5 6; do \
-         (./as -c \"echo $n >&$fd; {wait}\" 2>>said.$fd; echo $? >>ends.$fd) | cat >>said.$fd & \
+        "mkdir piped; cd piped; cp /bin/dash cc1; for fd in 1 2; do for n in 1 2 3 4 5 6; do \
+         (./cc1 -c \"echo $n >&$fd; {wait}\" 2>>said.$fd; echo $? >>ends.$fd) | cat >>said.$fd & \
          until grep -qsx $n said.$fd; do sleep 0.2; done; done; done; touch ready; wait"
     );
     let job = cluster.run(1, &format!("-- sh -c {}", quote(&script)))?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{ensure, Result};
 use holon_simkit::Rng;
 
+use super::builds::FILL_HOME;
 use super::cluster::{as_user, eventually, Cluster, SOON};
 use super::parts::{reload, SELFTEST};
 use super::{counters, long, quick, Scenario};
@@ -17,6 +18,7 @@ pub(super) const ALL: &[Scenario] = &[
     quick("files-twins", |cluster| play(cluster, &twins(cluster, 300, 0..2))),
     quick("files-cases", |cluster| play(cluster, "cases.py")),
     quick("files-coherence", |cluster| unprotected(cluster, || play(cluster, "coherence.py"))),
+    quick("files-shortcuts", |cluster| play(cluster, "shortcuts.py")),
     long("files-long-twins", |cluster| play(cluster, &twins(cluster, 1000, 2..8))),
     long("files-twins-faults", twins_with_faults),
     long("files-compilers", compilers),
@@ -132,11 +134,13 @@ fn compilers(cluster: &mut Cluster) -> Result<()> {
     let placed =
         || Ok::<_, anyhow::Error>(cluster.events(1)?.iter().filter(|e| e.kind == "placed").count());
     let before = placed()?;
-    let line = "mkdir /dev/shm/c && cd /dev/shm/c && export TMPDIR=$PWD && \
-                echo 'int f(void) { return 1; }' >a.c && gcc -c a.c && \
-                clusterctl run -- sh -c 'seq 4 | xargs -P4 -I@ gcc -c a.c -o @.o' && \
-                for n in 1 2 3 4; do cmp a.o $n.o || exit; done && rm -r /dev/shm/c";
-    cluster.sh(1, &as_user(line))?;
+    let line = format!(
+        "mkdir /dev/shm/c && cd /dev/shm/c && export TMPDIR=$PWD && \
+         echo 'int f(void) {{ return 1; }}' >a.c && gcc -c a.c && clusterctl run -- \
+         sh -c '{FILL_HOME}; seq 4 | xargs -P4 -I@ gcc -c a.c -o @.o; :>go; wait' && \
+         for n in 1 2 3 4; do cmp a.o $n.o || exit; done && rm -r /dev/shm/c"
+    );
+    cluster.sh(1, &as_user(&line))?;
     ensure!(placed()? > before, "no compiler was placed");
     Ok(())
 }

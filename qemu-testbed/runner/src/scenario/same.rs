@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use anyhow::{ensure, Context, Result};
 
 pub(super) use self::restored::more_cpus;
+use super::builds::FILL_HOME;
 use super::cluster::{eventually, Cluster, PROGRAMS, SOON};
 use super::{long, quick, Scenario};
 
@@ -61,11 +62,7 @@ fn about_itself(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn start(cluster: &Cluster, name: &str) -> Result<(u32, String)> {
-    // A placeable program runs at home unless another one already does.
-    let busy = "mkdir -p busy; cp /bin/dash busy/as; \
-                busy/as -c \": >busy/up; while :; do sleep 1; done\" & \
-                until [ -e busy/up ]; do sleep 0.1; done; ";
-    let first = if name == PLACED { busy } else { "" };
+    let first = if name == PLACED { format!("{FILL_HOME}; ") } else { String::new() };
     let script = format!(
         "{first}mkfifo go.{name}; {PROGRAMS}/about odd ./{name} tell {name}.out & p=$!; \
          exec 3<>go.{name}; while read x <&3; do kill -$x $p; done"

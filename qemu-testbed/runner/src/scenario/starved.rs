@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{ensure, Context, Result};
 
+use super::builds::FILL_HOME;
 use super::cluster::{as_user, eventually, Cluster, SOON};
 use super::parts::{reload, SELFTEST};
 use super::suite::Resting;
@@ -127,9 +128,7 @@ fn execs(cluster: &mut Cluster) -> Result<()> {
         Ok(has_succeeded)
     };
     cluster.sh(1, "clusterctl drain node3")?;
-    // A program is placed only while another placeable one runs at home.
-    let occupant = "cp /bin/dash as; ./as -c 'echo ready; sleep 9999; :'";
-    let occupant = Resting::start(cluster, occupant)?;
+    let occupant = Resting::start(cluster, &format!("{FILL_HOME}; echo ready; wait"))?;
     let placed = || -> Result<Option<String>> {
         Ok(cluster.events(1)?.into_iter().rfind(|it| it.kind == "placed").map(|it| it.time))
     };

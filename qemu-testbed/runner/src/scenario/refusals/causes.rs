@@ -3,6 +3,7 @@
 use anyhow::{ensure, Context, Result};
 
 use crate::process::quote;
+use crate::scenario::builds::FILL_HOME;
 use crate::scenario::cluster::{as_user, Cluster, SOON};
 use crate::scenario::suite::Resting;
 
@@ -117,50 +118,52 @@ pub(in crate::scenario) fn privileged(cluster: &mut Cluster) -> Result<()> {
     job.travel("2")?;
     job.says(":>undo", "undone")?;
     job.finish()?;
-    // The second program would be placed if it ran as the job's user.
-    let script = format!("{BUSY}; {dir}/setpriv --reuid 0 ./as -c '{REPORT}'");
+    // The last program would be placed if it ran as the job's user.
+    let script = format!("{COMPILER}; {FILL_HOME}; {dir}/setpriv --reuid 0 ./cc1 -c '{REPORT}'");
     let job = Resting::start(cluster, &script)?;
     all_on_node1(cluster, job.job)?;
     job.finish()?;
     cluster.sh(1, &format!("rm -r {dir}")).map(drop)
 }
 
-/// Starts a program with a placeable name, which runs at home, so that the next one is placed.
-const BUSY: &str = "cp /bin/dash as; ./as -c ':>busy; until [ -e go ]; do sleep 1; done' & \
-                    until [ -e busy ]; do sleep 0.3; done";
+/// Provides a program with a listed name.
+const COMPILER: &str = "cp /bin/dash cc1";
 const REPORT: &str = "echo ready; until [ -e go ]; do sleep 1; done; echo ok";
 
-/// The nodes on which the job runs programs called `as`.
-fn assemblers(cluster: &Cluster, job: u32) -> Result<Vec<String>> {
+/// The nodes on which the job runs programs called `cc1` or `cc1plus`.
+fn compilers(cluster: &Cluster, job: u32) -> Result<Vec<String>> {
     let all = cluster.processes(1)?.into_iter().filter(|it| it.job == job);
     let mut nodes: Vec<_> =
-        all.filter(|it| it.command.starts_with("./as ")).map(|it| it.node).collect();
+        all.filter(|it| it.command.starts_with("./cc1")).map(|it| it.node).collect();
     nodes.sort();
     nodes.dedup();
     Ok(nodes)
 }
 
 fn all_on_node1(cluster: &Cluster, job: u32) -> Result<()> {
-    let nodes = assemblers(cluster, job)?;
+    let nodes = compilers(cluster, job)?;
     ensure!(nodes == ["node1"], "job {job} runs its programs on {nodes:?}");
     Ok(())
 }
 
-/// One program runs where it was started. A second is placed, unless the job has IPC objects.
+/// Programs run at home until that is full. The next is placed, unless the job has IPC objects.
 pub(in crate::scenario) fn at_home_first(cluster: &mut Cluster) -> Result<()> {
-    // The second is executed by a process that has moved before, and is listed where it runs.
+    // That one is executed by a process that has moved before, and is listed where it runs.
     let script = format!(
-        "(until [ -e busy ]; do sleep 1; done; exec ./as -c 'echo placed; {REPORT}') & \
-         echo ready; until [ -e back ]; do sleep 1; done; {BUSY}; wait"
+        "(until [ -e busy ]; do sleep 1; done; exec ./cc1 -c 'echo placed; {REPORT}') & \
+         echo ready; until [ -e back ]; do sleep 1; done; {COMPILER}; {FILL_HOME}; :>busy; wait"
     );
     let job = Resting::start(cluster, &script)?;
     job.travel("2 1")?;
     job.says(":>back", "placed")?;
-    let nodes = assemblers(cluster, job.job)?;
-    ensure!(nodes.len() == 2 && nodes[0] == "node1", "two programs run on {nodes:?}");
+    let nodes = compilers(cluster, job.job)?;
+    ensure!(nodes.len() == 2 && nodes[0] == "node1", "the programs run on {nodes:?}");
     job.says(":>go", "ok")?;
     cluster.ended(1, job.job, SOON)?;
-    let job = Resting::start(cluster, &format!("ipcmk -Q; {BUSY}; ./as -c '{REPORT}'"))?;
+    let job = Resting::start(
+        cluster,
+        &format!("ipcmk -Q; {COMPILER}; {FILL_HOME}; ./cc1 -c '{REPORT}'"),
+    )?;
     all_on_node1(cluster, job.job)?;
     job.finish().map(drop)
 }
