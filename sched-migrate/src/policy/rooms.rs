@@ -108,7 +108,8 @@ impl Rooms {
             free(slot, room) > 0 || home.is_slower_than(room.cpus, busy(slot, room))
         };
         let open = self.nodes.iter_mut().filter(|(slot, it)| fits(it) && helps(*slot, it));
-        let best = open.max_by_key(|(slot, it)| free(*slot, it));
+        let share = |slot, it: &Room| u64::from(it.cpus) * 1000 / (u64::from(busy(slot, it)) + 1);
+        let best = open.max_by_key(|(slot, it)| (free(*slot, it).max(0), share(*slot, it)));
         self.is_short |= best.as_ref().is_none_or(|(slot, it)| free(*slot, it) <= 0);
         let (slot, room) = best?;
         room.peak = room.peak.max(running(slot) + 1);
@@ -218,5 +219,15 @@ mod tests {
         assert_eq!(rooms.ask(at(0)), Some(false));
         assert!(fill(&mut rooms, at(1), 1).is_empty());
         assert_eq!([999, 1000, 2000].map(|ms| rooms.ask(at(ms))), [None, Some(true), Some(false)]);
+    }
+
+    #[test]
+    fn among_full_nodes_the_largest_share_of_a_cpu_wins() {
+        let [small, large] = [1, 2].map(|slot| Slot::new(slot).expect("a slot"));
+        let mut rooms = Rooms::default();
+        rooms.report(small, Report { cpus: 1, busy: 1, free_pages: 100 }, 0, at(1000));
+        rooms.report(large, Report { cpus: 16, busy: 17, free_pages: 100 }, 0, at(1000));
+        let home = Home { cpus: 1, runnable: 4, learned: 4 };
+        assert_eq!(rooms.take(at(0), 1, home, |_| 0), Some(large));
     }
 }
