@@ -267,10 +267,15 @@ static int home_remove(const struct path *dir, const struct kpi_op *op,
 	return rc;
 }
 
-/* `key` is the inode's from kpi_path_key(), or 0 for any. */
-static bool home_is_expected(const struct dentry *dentry, u64 key)
+/* Whether the node's assumptions hold. args[2] is the source's key from kpi_path_key(), or 0. */
+static bool home_is_as_assumed(const struct renamedata *data, const struct kpi_op *op)
 {
-	return !key || key == (size_t)d_inode(dentry);
+	struct inode *source = d_inode(data->old_dentry);
+
+	/* A rename between links of one file does nothing, but the node would move its dentry. */
+	if (op->args[3] && source == d_inode(data->new_dentry))
+		return false;
+	return !op->args[2] || op->args[2] == (size_t)source;
 }
 
 static int home_rename(const struct path *dir, const struct path *to, const struct kpi_op *op,
@@ -289,8 +294,7 @@ static int home_rename(const struct path *dir, const struct path *to, const stru
 			    &QSTR_LEN(op->data, op->data_len));
 	if (rc)
 		return rc;
-	if (!home_is_expected(data.old_dentry, op->args[2]) ||
-	    !home_is_expected(data.new_dentry, op->args[3]))
+	if (!home_is_as_assumed(&data, op))
 		rc = -ESTALE;
 	else if (home_is_mounted_on(dir, data.old_dentry) ||
 		 home_is_mounted_on(to, data.new_dentry))

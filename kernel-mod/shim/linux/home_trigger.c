@@ -22,6 +22,7 @@ struct kpi_trigger {
 	enum kpi_trigger_on on;
 	bool is_foreign;
 	u32 events; /* those that are reported, if news.events is set */
+	unsigned int links; /* the link count at the last event */
 	atomic_t own_writers; /* at least as many as its view has opens for writing */
 	/* The rest is under triggers_lock. */
 	struct list_head fired, polled;
@@ -194,6 +195,14 @@ static void trigger_removed(const struct kpi_trigger *parent, struct inode *dir)
 	}
 }
 
+/* Whether a regular file has lost one of its names, which may be the one that the node knows. */
+static bool trigger_lost_link(struct kpi_trigger *t)
+{
+	unsigned int links = READ_ONCE(t->inode->i_nlink);
+
+	return S_ISREG(t->inode->i_mode) && xchg(&t->links, links) > links;
+}
+
 static int trigger_event(struct fsnotify_group *group, u32 mask, const void *data, int data_type,
 			 struct inode *dir, const struct qstr *name, u32 cookie,
 			 struct fsnotify_iter_info *iter)
@@ -221,7 +230,7 @@ static int trigger_event(struct fsnotify_group *group, u32 mask, const void *dat
 		if (t->news.events)
 			trigger_tell(t, mask, is_named ? name : NULL, cookie);
 		else if (!of_child)
-			trigger_touched(t, moved, GFP_NOFS);
+			trigger_touched(t, (t->inode && trigger_lost_link(t)) || moved, GFP_NOFS);
 		if (is_dir && (mask & FS_DELETE) && !t->news.events)
 			trigger_removed(t, inode);
 	}
@@ -330,6 +339,7 @@ struct kpi_trigger *kpi_trigger_new(const struct kpi_path *path, enum kpi_trigge
 	if (path) {
 		t->inode = d_inode(home_path(path)->dentry);
 		t->is_foreign = kpi_path_is_foreign(path);
+		t->links = t->inode->i_nlink;
 		ihold(t->inode);
 		t->news.file = (uintptr_t)t->inode;
 		t->mark.mask = masks[on];

@@ -81,7 +81,7 @@ static int tree_revalidate(struct inode *dir, const struct qstr *name, struct de
 		return tree_check_sticky(dir, inode, flags) ?: 1;
 	if (flags & LOOKUP_RCU)
 		return -ECHILD;
-	if (!inode)
+	if (!inode || tree_drops_target(dentry, flags))
 		return 0;
 	if (tree_assume_valid(dir, dentry, flags))
 		return 1;
@@ -370,7 +370,7 @@ static int tree_rename(struct mnt_idmap *idmap, struct inode *dir, struct dentry
 	op.data = new->d_name.name;
 	op.data_len = new->d_name.len;
 	op.args[2] = tree_assumed(old);
-	op.args[3] = tree_assumed(new);
+	op.args[3] = d_is_negative(new) && d_unhashed(new);
 	if (!flags)
 		tree_give_up(new, 2, &op);
 	return tree_change(dir, NULL, &op);

@@ -92,6 +92,7 @@ bool tree_pin_inode(struct inode *inode);
 void tree_unpin_inode(struct inode *inode);
 bool tree_is_renaming(void);
 bool tree_skips_target(const struct dentry *dentry, unsigned int flags);
+bool tree_drops_target(const struct dentry *dentry, unsigned int flags);
 void tree_confirm_name(struct inode *inode);
 bool tree_expects_rename(struct inode *inode);
 bool tree_assume_valid(struct inode *dir, struct dentry *dentry, unsigned int flags);

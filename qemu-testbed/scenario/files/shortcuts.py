@@ -41,7 +41,7 @@ def saving_takes_two_round_trips_and_renaming_one(s: Stage) -> None:
 
 @case
 def rename_of_a_name_that_leads_elsewhere_now(s: Stage) -> None:
-    """The file keeps a link all the time and is not renamed, so its node is told nothing."""
+    """The file keeps a link all the time, and is not renamed."""
     teach(s)
     for replaced, kept in (("a", "b"), ("b", "a")):
         s.far("save('a', b'a'); save('b', b'b')")
@@ -51,6 +51,21 @@ def rename_of_a_name_that_leads_elsewhere_now(s: Stage) -> None:
             wanted = (["b", "c"], b"new" if kept == "b" else b"a", replaced.encode())
             actor("(sorted(os.listdir()), get('b'), get('c'))", wanted)
         s.far("os.unlink('b'); os.unlink('c')")
+
+
+@case
+def rename_between_links_of_one_file(s: Stage) -> None:
+    teach(s)
+    s.far("save('a')")
+    s.home("os.link('a', 'b'); os.unlink('a')")
+    s.far("os.rename('a', 'a')", "ENOENT")
+    s.far("os.rename('b', 'a')")
+    s.home("os.listdir()", ["a"])
+    s.far("fd = os.open('a', os.O_RDONLY)")
+    s.home("os.link('a', 'c')")
+    s.far("os.rename('a', 'c')")
+    s.far("(os.readlink(f'/proc/self/fd/{fd}'), os.close(fd))", (f"{s.dir}/a", None))
+    s.home("sorted(os.listdir())", ["a", "c"])
 
 
 @case
@@ -80,6 +95,15 @@ def close_comes_before_pipe_data(s: Stage) -> None:
     for n in range(5):
         s.far(f"save('{n}', get('/usr/bin/true'))")
         s.home(f"(os.chmod('{n}', 0o755), run('./{n}'))", (None, 0))
+
+
+@case
+def many_closes_at_once(s: Stage) -> None:
+    """They are confirmed in between, or enough of them would fill the home's queue."""
+    teach(s)
+    s.far("fds = [os.open('a', os.O_WRONLY | os.O_CREAT, 0o644) for _ in range(200)]")
+    confirmations = s.far.ask("requests(list, map(os.close, fds))")
+    assert not s.differs or 3 <= confirmations < 20, confirmations
 
 
 @case

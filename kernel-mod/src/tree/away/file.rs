@@ -27,6 +27,9 @@ use crate::{
 /// The number of reads and writes that go to the home before the file is reported as slow.
 const TRIPS_MANY: u64 = 1000;
 
+/// The most closes of a view that may be unconfirmed, so that they cannot fill the home's queue.
+const CLOSES_AHEAD_MAX: u64 = 64;
+
 /// The closes that a view has sent without waiting. The home orders the view's later requests after
 /// them. Pipe data and exit statuses take other paths, so their senders call [`Closes::wait`].
 #[derive(Default)]
@@ -36,6 +39,16 @@ pub(super) struct Closes {
 }
 
 impl Closes {
+    /// Sends a close, and waits only if too many are unconfirmed.
+    fn send(&self, view: &View, close: Ask<'_>) {
+        Ask { flags: close::ORDERED, ..close }.tell(view.home, view.id);
+        let sent = self.sent.fetch_add(1, Ordering::AcqRel) + 1;
+        if sent.saturating_sub(self.done.load(Ordering::Acquire)) >= CLOSES_AHEAD_MAX {
+            // The close has been sent, whether or not the caller is killed.
+            let _ = self.wait(view);
+        }
+    }
+
     /// Waits until all closes so far are complete. Fails only if the caller is killed: if the view
     /// is lost, the home has closed its files anyway.
     pub(super) fn wait(&self, view: &View) -> Result {
@@ -227,9 +240,7 @@ impl Drop for File {
         let close = Ask { open: *self.open.get_mut(), flags, ..Ask::new(Op::CLOSE, 0, 0) };
         let waits = (self.is_noticed || was_locked) && !self.closes_one_way;
         if close.open != 0 && can_close_ordered && !was_locked {
-            Ask { flags: close::ORDERED, ..close }.tell(view.home, view.id);
-            view.closes.sent.fetch_add(1, Ordering::AcqRel);
-            return;
+            return view.closes.send(view, close);
         }
         // If the synchronous CLOSE fails, for example with ENOMEM, send it one-way.
         if close.open != 0 && (!waits || view.ask(&close).is_err()) {

@@ -239,7 +239,10 @@ pub(super) fn push(view: &Arc<View>, work: Work) -> Result {
     let most = work.class.workers_max();
     let queued = state.queue.iter().filter(|other| other.class == work.class).take(most).count();
     let has_share = state.running_of(work.class) + queued < most;
-    if !state.wake() && has_share && state.workers < WORKERS_MAX + waiting {
+    // A worker that is woken for a request that is held back goes idle again. It is not free for
+    // this one as well, because both may block once they run.
+    let are_all_needed = state.workers <= state.running.len() + state.queue.len();
+    if (!state.wake() || are_all_needed) && has_share && state.workers < WORKERS_MAX + waiting {
         let view = view.clone();
         late.push(move || start(&view))?;
         state.workers += 1;

@@ -127,9 +127,7 @@ impl<'a> Serving<'a> {
 
     fn carry_out(&mut self) -> Result<usize> {
         let (request, view) = (self.request, self.view);
-        let (op, [first, second, source, target]) = (request.op(), request.args());
-        // The target's handle may be the one that is about to be forgotten.
-        let expected = (op == Op::RENAME).then(|| [source, target].map(|id| self.expected(id)));
+        let (op, [first, second, ..]) = (request.op(), request.args());
         if matches!(op, Op::REMOVE | Op::RENAME) {
             view.forget(first, second);
         }
@@ -143,10 +141,7 @@ impl<'a> Serving<'a> {
             }
             _ => view.job.empower(self.worker, &request)?,
         }
-        let len = match expected {
-            Some([source, target]) => self.rename([source?, target?])?,
-            None => self.dispatch()?,
-        };
+        let len = self.dispatch()?;
         Ok(if op.changes_names() { self.describe_changed() } else { len })
     }
 
@@ -157,6 +152,7 @@ impl<'a> Serving<'a> {
         match op {
             Op::RENEW | Op::BARRIER => {}
             Op::LOOKUP_MANY => return self.lookup_many(),
+            Op::RENAME => return self.rename(),
             Op::MOUNT => drop(self.lend(view.job.home.root())?),
             Op::LOOKUP => drop(self.lend(self.handle()?.path().lookup(request.name, flags != 0)?)?),
             Op::FORGET => self.forget()?,
@@ -204,17 +200,11 @@ impl<'a> Serving<'a> {
         }
     }
 
-    /// The file that a name in a rename has to lead to, or `None` for any.
-    fn expected(&self, id: u64) -> Result<Option<Path>> {
-        Ok(self.view.handle(id)?.map(|handle| handle.path()))
-    }
-
-    fn rename(&mut self, expected: [Option<Path>; 2]) -> Result<usize> {
+    fn rename(&mut self) -> Result<usize> {
         let (from, to) = (self.handle()?.path(), self.work.other.as_ref().map(|it| it.path()));
+        let source = self.view.handle(self.request.args()[2])?;
         let mut call = self.call();
-        for (arg, file) in call.args[2..].iter_mut().zip(&expected) {
-            *arg = file.as_ref().map_or(0, |file| file.key().1 as u64);
-        }
+        call.args[2] = source.as_ref().map_or(0, |it| it.key.1 as u64);
         from.call(to.as_ref(), call)
     }
 

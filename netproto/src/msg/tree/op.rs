@@ -56,7 +56,8 @@ impl Op {
     /// Removes a name; flags: 1 for a directory's. Forgets (handle, count) first.
     pub const REMOVE: Self = Self(21);
     /// Renames to the data in the other handle; flags: `RENAME_*`. Forgets (handle, count) first.
-    /// Fails with `ESTALE` unless the two names lead to (source, target), where these are not 0.
+    /// Fails with `ESTALE` if the name does not lead to (source), unless that is 0, or if both
+    /// names lead to the same file and (target is unknown) is 1.
     pub const RENAME: Self = Self(22);
     /// Sets (size), by the open if there is one.
     pub const TRUNCATE: Self = Self(23);
@@ -306,7 +307,8 @@ impl<'a> Request<'a> {
             Op::EXPORT | Op::CLOSE | Op::ALLOCATE | Op::FLUSH | Op::HAS_LOCK => has_open,
             Op::EVENTS | Op::BARRIER => true,
             Op::LOOKUP_MANY => {
-                let (count, room) = (self.names().count(), head.room.get() as usize);
+                let count = self.names().count();
+                let room = usize::try_from(head.room.get()).unwrap_or(0);
                 count <= LOOKUPS_MAX.min(room / size_of::<Found>()) && self.names().all(is_name)
             }
             Op::WATCH => flags <= watch::NARROW,
