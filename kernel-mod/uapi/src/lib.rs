@@ -43,7 +43,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, print),
-            (9, 0x1189_f83f_c3b4_6b6c),
+            (9, 0x8e6c_91ae_6702_811a),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }

@@ -187,7 +187,7 @@ pub(crate) struct Record {
 /// Arguments of `bench`.
 #[derive(Debug, Args)]
 pub(crate) struct Bench {
-    /// Run the benchmarks whose names start with one of these [default: all]
+    /// Run the benchmarks with these names, or whose names start so [default: all but tune-*]
     pub names: Vec<String>,
     /// Install missing host packages without asking
     #[arg(long, short)]

@@ -20,7 +20,7 @@ pub(crate) fn sources() -> Vec<(PathBuf, String)> {
 }
 
 /// The top-level modules. Each may use only those after it.
-const LAYERS: [&str; 17] = [
+const LAYERS: [&str; 18] = [
     "daemon",
     "api",
     "lifecycle",
@@ -28,6 +28,7 @@ const LAYERS: [&str; 17] = [
     "migrate",
     "attach",
     "swap",
+    "trace",
     "job",
     "cluster",
     "rpc",

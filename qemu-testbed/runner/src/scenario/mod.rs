@@ -9,6 +9,7 @@ mod balance;
 pub(crate) mod builds;
 pub(crate) mod checks;
 pub(crate) mod cluster;
+mod compilers;
 mod contents;
 mod counters;
 mod counting;
@@ -43,6 +44,7 @@ mod starved;
 mod suite;
 mod swaps;
 mod threads;
+mod traces;
 mod trees;
 mod trust;
 mod waits;
@@ -103,6 +105,7 @@ pub(crate) fn in_clear() -> impl Iterator<Item = &'static Scenario> {
         contents::ALL,
         balance::ALL,
         placement::ALL,
+        compilers::ALL,
         desktops::ALL,
         proxies::ALL,
         login::ALL,
@@ -136,6 +139,7 @@ const GENERAL: &[Scenario] = &[
     quick("hand-off-bad-link", links::bad),
     long("hand-off-cut-link", links::cut),
     long("build", builds::build),
+    long("build-trace", traces::timeline),
     quick("drain", drains::drain),
     long("reboot", reboots::reboot),
     quick("swap-round-trip", swaps::round_trip),
