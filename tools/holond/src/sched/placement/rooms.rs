@@ -116,21 +116,23 @@ fn end_round(placement: &Placement, job: u32, result: Option<&nix::Result<BTreeS
 }
 
 /// Probes nodes, prepares the new ones that could help, and gives the module their reports.
-/// Returns the nodes that have room. Fails with `ENOENT` if the job has ended.
+/// Returns the nodes that are worth keeping. Fails with `ENOENT` if the job has ended.
 fn round(placement: &Placement, job: u32, search: &Search) -> nix::Result<BTreeSet<u32>> {
     let device = placement.node.device.as_ref().ok_or(nix::errno::Errno::ENOENT)?;
-    let mut entries = probe(placement, search);
+    let (mut entries, less_loaded) = probe(placement, search);
     let new: Vec<u32> =
         entries.iter().map(|it| it.slot).filter(|slot| !search.nodes.contains(slot)).collect();
     for (slot, reply) in placement.cluster.call_each(&new, &Prepare { job }, ACTION_TIME) {
         entries.retain(|it| it.slot != slot || reply.is_ok());
     }
     device.room_set(job, &mut entries, placement.node.time(REPORT_TIME))?;
-    Ok(entries.iter().filter(|it| it.limit > 0).map(|it| it.slot).collect())
+    let helps = |it: &&RoomEntry| it.limit > 0 || less_loaded.contains(&it.slot);
+    Ok(entries.iter().filter(helps).map(|it| it.slot).collect())
 }
 
 /// Asks the balancers, whose replies account for reservations, pauses, cordons and desktop owners.
-fn probe(placement: &Placement, search: &Search) -> Vec<RoomEntry> {
+/// Returns the reports, and the nodes that are less loaded than this one.
+fn probe(placement: &Placement, search: &Search) -> (Vec<RoomEntry>, BTreeSet<u32>) {
     let (own, mut open) = (placement.node.own(), placement.open_peers());
     let lost = placement.searches().lost.clone();
     open.retain(|slot| lost.get(slot).is_none_or(|at| at.elapsed() > QUARANTINE));
@@ -139,9 +141,12 @@ fn probe(placement: &Placement, search: &Search) -> Vec<RoomEntry> {
     let replies = placement.cluster.call_each(&slots, &AskBalancer(Request::Probe), QUERY_TIME);
     let answered = replies.into_iter().filter_map(|(slot, it)| Some((slot, it.ok()?.0.capacity)));
     let mut capacities: BTreeMap<u32, Capacity> = answered.collect();
-    let Some(home) = capacities.remove(&own) else { return Vec::new() };
-    capacities.retain(|slot, node| search.nodes.contains(slot) || is_less_loaded(node, &home));
-    capacities.iter().filter_map(|(slot, capacity)| entry(*slot, capacity, &home)).collect()
+    let Some(home) = capacities.remove(&own) else { return Default::default() };
+    let less_loaded = capacities.iter().filter(|(_, node)| is_less_loaded(node, &home));
+    let less_loaded: BTreeSet<u32> = less_loaded.map(|(slot, _)| *slot).collect();
+    capacities.retain(|slot, _| search.nodes.contains(slot) || less_loaded.contains(slot));
+    let entries = capacities.iter().filter_map(|(slot, capacity)| entry(*slot, capacity, &home));
+    (entries.collect(), less_loaded)
 }
 
 /// Whether a node has a free CPU, or less demand per CPU than the home.
