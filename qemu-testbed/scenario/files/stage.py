@@ -82,21 +82,17 @@ def job(node: str) -> Actor:
 
 def placed() -> Actor:
     """One that runs elsewhere from its exec on, by a compiler's name."""
-    sh("ln -sf /usr/bin/python3 /var/tmp/cc1")
-    # A compiler stays at home while that has a free CPU.
-    spin = ["sh", "-c", "while :; do :; done"]
-    load = [subprocess.Popen(spin) for _ in range((os.cpu_count() or 1) + 1)]
-    try:
-        for _ in range(PLACE_TRIES):
-            actor = Actor(f"{RUN} env /var/tmp/cc1")
-            actor("None")
-            if process(actor.mark)["node"] != "node1":
-                return actor
-            actor.end()
-    finally:
-        for child in load:
-            child.kill()
-            child.wait()
+    sh("cp --remove-destination /usr/bin/python3 /var/tmp/cc1")
+    # Compilers stay while the home has a free CPU, so those keep running until one is placed.
+    at_home: list[Actor] = []
+    for _ in range(PLACE_TRIES):
+        actor = Actor(f"{RUN} env /var/tmp/cc1")
+        actor("None")
+        if process(actor.mark)["node"] != "node1":
+            for other in at_home:
+                other.end()
+            return actor
+        at_home.append(actor)
     raise AssertionError("it is never placed")
 
 
