@@ -10,11 +10,14 @@ use holon_api::trace::{Batch, Totals};
 use holon_api::{ApiError, Code};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 /// The most traces that one user can record at a time.
 const PER_USER_MAX: usize = 4;
+/// The most sampling threads of one user. A thread keeps its open files for up to one interval
+/// after its recording has ended.
+const THREADS_PER_USER_MAX: usize = 2 * PER_USER_MAX;
 /// A recording that has not been read for this long has lost its client's daemon, and ends.
 const UNREAD_TIME: Duration = Duration::from_secs(30);
 pub(super) const CANNOT_TRACE: &str = "cannot record a trace";
@@ -53,6 +56,8 @@ struct Recording {
 struct Traces {
     jobs: Arc<Jobs>,
     recordings: Mutex<HashMap<u64, Recording>>,
+    /// The user of each sampling thread, which holds the only strong reference.
+    threads: Mutex<Vec<Weak<u32>>>,
 }
 
 impl Traces {
@@ -71,14 +76,32 @@ impl Traces {
             let why = format!("you are already recording {PER_USER_MAX} traces");
             return Err(ApiError::new(Code::Refused, CANNOT_TRACE, why).fix("end one of them"));
         }
-        let traces = self.clone();
+        let (traces, counted) = (self.clone(), self.count_thread(uid)?);
         std::thread::Builder::new()
             .name("trace".into())
-            .spawn(move || traces.record(id, from, origin, interval))
+            .spawn(move || {
+                traces.record(id, from, origin, interval);
+                drop(counted);
+            })
             .map_err(|error| failed(format!("cannot create a thread: {error}")))?;
         let buffer = Buffer::default();
         recordings.insert(id, Recording { uid, job, buffer, read_at: Instant::now() });
         Ok(())
+    }
+
+    /// Counts a sampling thread of a user, until the result is dropped.
+    fn count_thread(&self, uid: u32) -> Result<Arc<u32>, ApiError> {
+        let mut threads = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
+        threads.retain(|it| it.strong_count() != 0);
+        let own = threads.iter().filter_map(Weak::upgrade).filter(|it| **it == uid);
+        if own.count() >= THREADS_PER_USER_MAX {
+            let error =
+                ApiError::new(Code::Refused, CANNOT_TRACE, "earlier traces are still ending");
+            return Err(error.fix("try again in a few seconds"));
+        }
+        let counted = Arc::new(uid);
+        threads.push(Arc::downgrade(&counted));
+        Ok(counted)
     }
 
     fn record(&self, id: u64, client: u32, origin: Instant, interval: Duration) {
@@ -133,7 +156,11 @@ impl Traces {
 
 /// Registers the request handlers of this module.
 pub(crate) fn register(jobs: &Arc<Jobs>) {
-    let traces = Arc::new(Traces { jobs: jobs.clone(), recordings: Mutex::default() });
+    let traces = Arc::new(Traces {
+        jobs: jobs.clone(),
+        recordings: Mutex::default(),
+        threads: Mutex::default(),
+    });
     let handlers = &jobs.cluster.handlers;
     handlers.add(&traces, |traces, start: StartTrace, envelope| traces.start(start, envelope.from));
     handlers.add(&traces, |traces, read: ReadTrace, _| traces.read(read));
@@ -149,7 +176,7 @@ mod tests {
 
     fn traces() -> Arc<Traces> {
         let jobs = crate::daemon::tests::daemon().jobs.clone();
-        Arc::new(Traces { jobs, recordings: Mutex::default() })
+        Arc::new(Traces { jobs, recordings: Mutex::default(), threads: Mutex::default() })
     }
 
     fn start(traces: &Arc<Traces>, id: u64, uid: u32) -> Result<(), Code> {
@@ -166,6 +193,17 @@ mod tests {
         traces.read(ReadTrace { id: 0, is_last: true }).expect("it exists");
         assert!(traces.read(ReadTrace { id: 0, is_last: false }).is_err());
         assert_eq!(start(&traces, 12, 1000), Ok(()));
+    }
+
+    #[test]
+    fn threads_count_until_they_exit() {
+        let traces = traces();
+        let count = |_| traces.count_thread(1000).expect("below the limit");
+        let mut running: Vec<_> = (0..THREADS_PER_USER_MAX).map(count).collect();
+        assert_eq!(start(&traces, 1, 1000), Err(Code::Refused));
+        assert_eq!(start(&traces, 2, 1001), Ok(()));
+        running.pop();
+        assert_eq!(start(&traces, 3, 1000), Ok(()));
     }
 
     #[test]
