@@ -190,7 +190,13 @@ fn choose(proc: &Proc, bprm: &Bprm<'_>, called: &[u8], path: &[u8]) -> Option<Ch
     drop(tables);
     let placing = match listing {
         Listing::Named => Placing::Anywhere,
-        Listing::Compiler(it) => it.placing(Words(bprm.strings(ARGS_LEN_MAX).ok()?.arguments())),
+        Listing::Compiler(it) => {
+            let strings = bprm.strings(ARGS_LEN_MAX).ok()?;
+            match it.has_hidden_options(Words(strings.environment())) {
+                true => Placing::Home,
+                false => it.placing(Words(strings.arguments())),
+            }
+        }
     };
     let may_leave = match placing {
         Placing::Anywhere => true,

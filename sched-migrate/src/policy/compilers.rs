@@ -88,6 +88,11 @@ impl Compiler {
         }
     }
 
+    /// Whether the environment may add options that the command line does not show.
+    pub fn has_hidden_options(self, environment: Words<'_>) -> bool {
+        self == Self::Clang && environment.has_prefix(b"CCC_OVERRIDE_OPTIONS=")
+    }
+
     /// Whether the parent acts on what this run writes to standard error, so that it must not be
     /// written twice. cargo starts the dependent crates when rustc announces its metadata.
     pub fn reports_on_stderr(self, args: Words<'_>) -> bool {
@@ -128,8 +133,10 @@ fn ends_with_input(args: Words<'_>) -> bool {
 /// could hide such an option, except for CMake's lists of C++ modules. GCC's driver resolves
 /// `native` before it starts a pass.
 fn may_ask_cpu(args: Words<'_>) -> bool {
+    const NATIVE: &[u8] = b"=native";
     let is_file = |arg: &[u8]| arg.starts_with(b"@") && !arg.ends_with(b".modmap");
-    args.all().any(|arg| arg.ends_with(b"=native") || is_file(arg) || arg.starts_with(b"--config"))
+    let is_native = |arg: &[u8]| arg.windows(NATIVE.len()).any(|part| part == NATIVE);
+    args.all().any(|arg| is_native(arg) || is_file(arg) || arg.starts_with(b"--config"))
 }
 
 /// False for a link, which mostly reads files, and for preprocessing and queries.
@@ -223,6 +230,15 @@ mod tests {
             "rustc a.rs --print=file-names",
         ];
         check(Placing::Home, &lines);
+    }
+
+    #[test]
+    fn a_native_cpu_is_found_inside_an_option_and_in_the_environment() {
+        let args = Words(b"rustc\0a.rs\0-Clink-args=-march=native -flto\0");
+        assert_eq!(Compiler::Rustc.placing(args), Placing::Home);
+        let environment = Words(b"A=1\0CCC_OVERRIDE_OPTIONS=+-march=native\0");
+        assert!(Compiler::Clang.has_hidden_options(environment));
+        assert!(!Compiler::Clang.has_hidden_options(Words(b"A=1\0")));
     }
 
     #[test]

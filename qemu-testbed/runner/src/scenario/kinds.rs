@@ -20,7 +20,7 @@ const KINDS: &[&[&str]] = &[
     &["limits-"],
     &["balance-"],
     &["drain", "reboot"],
-    &["build", "node-killed", "pipe-node-killed", "busy-node-is-heard"],
+    &["build", "place-", "node-killed", "pipe-node-killed", "busy-node-is-heard"],
 ];
 
 /// All scenarios except those on plain machines, where DKMS compiles the module under emulation.
