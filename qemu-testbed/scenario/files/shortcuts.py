@@ -33,8 +33,8 @@ def teach(s: Stage) -> None:
 def saving_takes_two_round_trips_and_renaming_one(s: Stage) -> None:
     """A lease may have to be renewed at any time, so the majority of the attempts counts."""
     teach(s)
-    counts = s.far.ask(
-        "[(requests(save, 'new', bytes([n])), requests(os.rename, 'new', 'old')) for n in range(7)]")
+    counts = s.far.ask("[(requests(save, 'new', bytes([n])), requests(os.rename, 'new', 'old'))"
+                       " for n in range(7)]")
     assert not s.differs or counts.count((2, 1)) > len(counts) // 2, counts
     s.home("(os.listdir(), get('old'))", (["old"], bytes([6])))
 

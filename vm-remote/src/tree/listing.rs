@@ -85,9 +85,10 @@ impl Listing {
     /// have cost as much as the batch will, so a useless batch at most doubles the cost.
     #[must_use]
     pub fn is_worth_prefetching(&self, lookups: u32) -> bool {
-        let paid_for = (lookups as usize).saturating_mul(LOOKUPS_PER_ROUND_TRIP);
+        let count = usize::try_from(lookups).unwrap_or(usize::MAX);
+        let paid_for = count.saturating_mul(LOOKUPS_PER_ROUND_TRIP);
         lookups >= PREFETCH_LOOKUPS_MIN
-            && self.files > lookups as usize
+            && self.files > count
             && self.files <= paid_for.min(PREFETCH_FILES_MAX)
     }
 

@@ -105,17 +105,21 @@ fn cache(cluster: &mut Cluster) -> Result<()> {
     })
 }
 
+fn write_sources(cluster: &Cluster, digit: u8) -> Result<String> {
+    let line = format!(
+        "echo 'int a = {digit};' >a.h && echo 'int b = {digit};' >/dev/shm/b.h && \
+         touch -d @9 a.h && printf '#include \"%s\"\\n' a.h /dev/shm/b.h >a.c"
+    );
+    at_home(cluster, &line)
+}
+
 /// A header changes between two builds, in ways that leave its size and modification time alone.
 fn headers(cluster: &mut Cluster) -> Result<()> {
     const BUILD: &str = "gcc -S -o - a.c";
     const STORE: &str = "python3 -IS -c 'import mmap, sys; f = open(sys.argv[1], \"r+b\"); \
                          m = mmap.mmap(f.fileno(), 0); m[8] += 1'";
     in_new_directory(cluster, |cluster| {
-        at_home(
-            cluster,
-            "echo 'int a = 1;' >a.h && echo 'int b = 1;' >/dev/shm/b.h && touch -d @9 a.h && \
-             printf '#include \"%s\"\\n' a.h /dev/shm/b.h >a.c",
-        )?;
+        write_sources(cluster, 1)?;
         let mut last = same_as_at_home(cluster, BUILD)?;
         let [sent] = counted(cluster, ["read_bytes"], || in_new_job(cluster, BUILD))?;
         ensure!(sent == 0, "an unchanged build received {sent} bytes, so the cache is not in use");
@@ -134,10 +138,11 @@ fn headers(cluster: &mut Cluster) -> Result<()> {
             at_home(cluster, change)?;
             has_changed(cluster, change)?;
         }
-        cluster.sh(HOME, "sync")?;
+        // The node comes back with a new disk, on which the inode numbers repeat.
         cluster.kill(HOME)?;
         cluster.start(HOME)?;
-        at_home(cluster, "echo 'int a = 5;' 1<>a.h && touch -d @9 a.h && :>/dev/shm/b.h")?;
+        cluster.sh(HOME, &format!("install -d -o user {DIR}"))?;
+        write_sources(cluster, 5)?;
         has_changed(cluster, "a reboot")
     })
 }

@@ -21,12 +21,13 @@ const MACHINE_WORDS: [(&str, &str); 4] =
     [("/work/", "main"), ("/work/", "shared"), ("/tmp/", "holon/brief"), ("/work/", ".")];
 
 /// Hosts that a text may refer to, with their subdomains.
-const HOSTS: [&str; 9] = [
+const HOSTS: [&str; 10] = [
     "github.com",
     "kernel.org",
     "debian.org",
     "rust-lang.org",
     "docs.rs",
+    "perfetto.dev",
     "example.org",
     "example.com",
     "spdx.org",
