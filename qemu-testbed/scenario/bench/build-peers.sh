@@ -13,13 +13,12 @@ run() {
     shift
     # A remote failure must not turn into a local compilation.
     export DISTCC_FALLBACK=0
-    # node2 gets a second slot, so that it compiles one file while node1 prepares the next.
     case $peer in
     distcc)
-        DISTCC_HOSTS="${local_slot-localhost/1} $NODE2/2" "$@" CC='distcc gcc' CXX='distcc g++'
+        DISTCC_HOSTS="${local_slot-localhost/1} $NODE2/1" "$@" CC='distcc gcc' CXX='distcc g++'
         ;;
     pump)
-        errors=$(DISTCC_HOSTS="${local_slot-localhost/1} $NODE2/2,cpp,lzo" \
+        errors=$(DISTCC_HOSTS="${local_slot-localhost/1} $NODE2/1,cpp,lzo" \
             distcc-pump "$@" CC='distcc gcc' CXX='distcc g++' 2>&1) || fail "$errors"
         case $errors in
         *'preprocessing locally'*) fail "distcc has left pump mode: $errors" ;;
@@ -50,10 +49,13 @@ icecc-scheduler) # On node1.
     icecc-scheduler -d -u nobody -l "$ICECREAM_LOG" -vvv
     ;;
 iceccd) # On both nodes.
-    iceccd -d -u nobody -m 2 -s "$NODE1" -b /var/tmp/icecc
+    iceccd -d -u nobody -m 1 -s "$NODE1" -b /var/tmp/icecc
     ;;
 warm-up) # PEER SUFFIX. Compiles one file on node2, which icecream first sends the compiler to.
     # It runs as root, so that Python can store the bytecode of distcc's include server.
+    # That server gives up after 3.8 s for one file, which is too little under emulation.
+    sed -i 's/^USER_TIME_QUOTA = [0-9.]*/USER_TIME_QUOTA = 60/' \
+        /usr/lib/python3/dist-packages/include_server/basics.py
     cd "$(mktemp -d)"
     echo '#include <stdio.h>' >"trial.$2"
     local_slot=

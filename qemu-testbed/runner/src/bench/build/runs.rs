@@ -135,14 +135,11 @@ impl<'a> Runs<'a> {
     }
 }
 
-/// The number of parallel jobs that a user of this side would choose.
+/// One job for each CPU. Under emulation, two compilers that share a CPU take far longer than one
+/// after the other, whichever tool has started them.
 fn jobs(side: Side) -> usize {
     match side {
-        // A second compiler would only compete with the first one.
         Side::Alone => 1,
-        // As many as the host list has slots. Further jobs would poll for one.
-        Side::Distcc | Side::Pump => 3,
-        // Two for each CPU, so that a node has work while a compiler waits for the network.
-        _ => 4,
+        _ => 2,
     }
 }
