@@ -17,7 +17,7 @@
 #include <unistd.h>
 
 /* The protocol's version, netproto/src/wire/header.rs: what is of another is not looked at. */
-#define VERSION 6
+#define VERSION 7
 
 static uint64_t state = 88172645463325252ULL;
 
