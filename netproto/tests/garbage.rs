@@ -176,7 +176,7 @@ fn each_header_field_has_its_refusal() {
     for kind in [0, 5, 8, 255] {
         expect(&mut sim, &good, DatagramError::BadKind, |b| b[5] = kind);
     }
-    for version in [0, 1, 2, 3, 4, 5, 255] {
+    for version in [0, 1, 2, 3, 4, 5, 6, 255] {
         expect(&mut sim, &good, DatagramError::BadVersion, |b| b[4] = version);
     }
     expect(&mut sim, &good, DatagramError::WrongPath, |b| b[5] = 7);

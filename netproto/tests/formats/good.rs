@@ -131,7 +131,7 @@ pub(crate) fn datagram(rng: &mut Rng) -> Vec<u8> {
     let kind = [1, 2, 3, 4, 6, 7][rng.index(6)];
     let (header_len, body_len) = (header_len(kind), rng.index(200));
     let mut bytes = noise(header_len + body_len, rng);
-    bytes[..5].copy_from_slice(b"HOLN\x06");
+    bytes[..5].copy_from_slice(b"HOLN\x07");
     let source = rng.below(64);
     put(&mut bytes, 5, 1, kind);
     put(&mut bytes, 6, 1, source);
