@@ -17,9 +17,9 @@ use kapi::{
 use netproto::{AttemptId, Class, Message, Slot};
 
 use super::{
-    counters, driver, exec,
-    guard::Guard,
-    ioctl, load as loader,
+    counters, exec, ioctl,
+    migrate::{driver, guard::Guard},
+    restore::load as loader,
     state::{self, Input, Proc},
 };
 use crate::{areas::Area, port::net::Down};
@@ -70,7 +70,7 @@ impl Loader for ImageLoader {
             log::debug!("{}: cannot recreate the address space: {errno}", member.process());
             let step = sched_migrate::Step::Layout;
             // Report the failure now, because the error may kill the task.
-            incoming.tell(Err(super::incoming::failure(step, *errno)));
+            incoming.tell(Err(super::restore::incoming::failure(step, *errno)));
         })
     }
 

@@ -7,7 +7,7 @@ use netproto::{GlobalPid, Slot};
 use sched_migrate::effect::Report;
 use zerocopy::IntoBytes;
 
-use super::{incoming::Incoming, leaving::Leaving};
+use super::{migrate::leaving::Leaving, restore::incoming::Incoming};
 use crate::{control::events::emit, port::net};
 
 /// The kind of a process event.

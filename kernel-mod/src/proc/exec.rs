@@ -5,6 +5,11 @@
 //! process that already has a surrogate cannot be placed, so its exec waits until it has moved
 //! home.
 
+pub(crate) mod learn;
+pub(crate) mod place;
+pub(crate) mod retry;
+pub(crate) mod streams;
+
 use alloc::{sync::Arc, vec::Vec};
 use core::{fmt::Display, time::Duration};
 
@@ -30,18 +35,25 @@ use sched_migrate::{
     Failure, Reason, Request,
 };
 
+use self::{place::Counted, streams::Streams};
 use super::{
-    driver, events, facts, guard,
-    homeward::{self, Need},
-    jobs, learn,
-    leaving::{Leaving, Verdict, What},
-    look::unseen,
-    place::Counted,
-    record::{Record, Role},
+    events,
+    inspect::{
+        exclusion::unseen,
+        facts,
+        survey::{self, Outline},
+    },
+    jobs,
+    migrate::{
+        driver, guard,
+        homeward::{self, Need},
+        leaving::{Leaving, Verdict, What},
+    },
     state::{self, Done, Input, Proc, Tables},
-    streams::Streams,
-    surrogate,
-    survey::{self, Outline},
+    surrogate::{
+        self,
+        record::{Record, Role},
+    },
 };
 use crate::port::net;
 

@@ -1,5 +1,9 @@
 //! The ioctls for jobs and processes, including the eligibility check that starts a migration.
 
+pub(crate) mod images;
+pub(crate) mod list;
+pub(crate) mod sample;
+
 use alloc::{sync::Arc, vec::Vec};
 use core::time::Duration;
 
@@ -20,19 +24,22 @@ use sched_migrate::{
 };
 
 use super::{
-    driver::{forget_leaving, with_mover},
-    facts, gate, images,
+    exec::learn,
+    inspect::{
+        exclusion::{unseen, Look},
+        facts,
+        members::{Member, Members, Trouble},
+        paths,
+    },
     jobs::Job,
-    learn,
-    leaving::{Cause, Leaving, What},
-    list,
-    look::{unseen, Look},
-    members::{Member, Members, Trouble},
-    paths,
-    record::Role,
-    sample, signals,
-    source::capture,
+    migrate::{
+        admission,
+        driver::{forget_leaving, with_mover},
+        leaving::{Cause, Leaving, What},
+        source::capture,
+    },
     state::{self, Helper, Input, Proc, Tables},
+    surrogate::{record::Role, signals},
 };
 use crate::{
     areas::Area,
@@ -69,11 +76,11 @@ pub(super) static RECORDS: &[Record] = &[
     Record::new(uapi::IMAGE_FAIL, "image_fail", None, images::fail),
     Record::new(uapi::EXEC_GO, "exec_go", None, images::exec_go),
     Record::new(uapi::BODY_STATE, "body_state", ADMIN, body_state),
-    Record::new(uapi::SHOW_CPU_TIME, "show_cpu_time", ADMIN, super::usage::show_cpu_time),
+    Record::new(uapi::SHOW_CPU_TIME, "show_cpu_time", ADMIN, super::object::usage::show_cpu_time),
     Record::new(uapi::PROC_COUNTS, "proc_counts", ADMIN, proc_counts),
     Record::new(uapi::RESTART_LEARN, "restart_learn", ADMIN, restart_learn),
-    Record::new(gate_uapi::GATE_SET, "gate_set", ADMIN, gate::set),
-    Record::new(gate_uapi::GATE_GET, "gate_get", ADMIN, gate::get),
+    Record::new(gate_uapi::GATE_SET, "gate_set", ADMIN, admission::set),
+    Record::new(gate_uapi::GATE_GET, "gate_get", ADMIN, admission::get),
 ];
 
 pub(super) fn slot_of(number: u32) -> Result<Slot> {

@@ -9,61 +9,29 @@
 //! *body*.
 //!
 //! ```text
-//! ioctl ───────┐                                   ┌─> source, frozen: dump, on workers
-//! messages ────┼─> input queue ─> driver ─> effects┼─> leaving, stop: freezing threads
-//! task exits ──┘                  │   ▲            ├─> incoming, restorer: restore
-//!                          sched_migrate::Mover    └─> record: surrogates and bodies
-//! exec hook ─> exec ─> leaving      exec of an image ─> load      stub's ioctl ─> surrogate
+//! ioctl ──────┐                                   ┌─> inspect, dump: on workers
+//! messages ───┼─> input queue ─> driver ─> effects┼─> restore: in the restore helpers
+//! task exits ─┘                  │   ▲            └─> surrogate: surrogates and bodies
+//!                         sched_migrate::Mover
 //! ```
+//!
+//! `exec` starts a migration from the kernel's binary format hook. `object` has the code for each
+//! kind of state, which both `dump` and `restore` call.
+//!
 //! Lock order, outermost first: the mover, the tables, an object's mutex, an object's spin lock.
 
-mod again;
 mod area;
-mod arrive;
-mod assembly;
 mod counters;
-mod driver;
-mod effects;
+mod dump;
 pub(crate) mod events;
 mod exec;
-mod facts;
-mod files;
-mod frozen;
-mod gate;
-mod guard;
-mod handles;
-pub(crate) mod homeward;
-mod images;
-mod incoming;
+mod inspect;
 mod ioctl;
 mod jobs;
-mod layout;
-mod learn;
-mod leaving;
-mod list;
-mod lists;
-mod live;
-mod load;
-mod look;
-mod manifest;
-mod members;
-mod outbox;
-mod pages;
-mod paths;
-mod place;
-mod record;
-mod restorer;
-mod rights;
-mod sample;
-mod sharing;
-mod signals;
-mod source;
+pub(crate) mod migrate;
+mod object;
+mod restore;
 mod state;
-mod stop;
-mod streams;
 mod surrogate;
-mod survey;
-mod timers;
-mod usage;
 
 pub(crate) use area::{has_jobs, put_job_spaces, AREA};

@@ -10,21 +10,18 @@ use kapi::{
 use netproto::{limits::SLOT_COUNT, AttemptId, Epoch, GlobalPid, JobId, Message, Slot};
 use sched_migrate::{table::Table, Failure, Mover};
 
-use crate::{port::net, postcopy::space};
-
 use super::{
-    gate::Why,
-    homeward::Ways,
-    incoming::Incoming,
+    exec::{learn::Learning, place::Placement},
+    inspect::exclusion::Looks,
     jobs::Jobs,
-    learn::Learning,
-    leaving::Leaving,
-    look::Looks,
-    outbox::Outbox,
-    place::Placement,
-    record::{Record, Role},
-    signals::LeftGroups,
+    migrate::{admission::Why, homeward::Ways, leaving::Leaving, outbox::Outbox},
+    restore::incoming::Incoming,
+    surrogate::{
+        record::{Record, Role},
+        signals::LeftGroups,
+    },
 };
+use crate::{port::net, postcopy::space};
 
 /// The most bytes that one peer's queued messages may occupy, including their overhead. This is
 /// enough for several images of the maximum size. A peer that exceeds it loses its session.

@@ -2,6 +2,9 @@
 //! stub that loops in an ioctl. There it forwards signals, stops and exits when its body does, and
 //! executes the restore helper when the process returns.
 
+pub(crate) mod record;
+pub(crate) mod signals;
+
 use alloc::{sync::Arc, vec::Vec};
 use core::time::Duration;
 
@@ -20,12 +23,11 @@ use netproto::AttemptId;
 use sched_migrate::{Failure, Step};
 use zerocopy::IntoBytes;
 
+use self::record::{Ended, Helping, Record};
 use super::{
-    again,
-    record::{Ended, Helping, Record},
-    signals,
+    exec::retry,
+    object::usage,
     state::{self, Proc},
-    usage,
 };
 use crate::port::net;
 
@@ -198,7 +200,7 @@ fn wait(own: &Own, record: &Record, arg: u64) -> Result<u64> {
             Duty::Help(attempt) => {
                 // The driver does not act on a stop that came before the image did.
                 // Other interruptions, such as task work or the freezer, only delay the exec.
-                let is_interrupted = !again::is_local(attempt) && forward(own, record).is_err();
+                let is_interrupted = !retry::is_local(attempt) && forward(own, record).is_err();
                 if is_interrupted && record.state.lock().stopped {
                     give_up(record, attempt, Failure::Stopped);
                     return Err(Errno::ERESTARTNOINTR);
@@ -458,13 +460,13 @@ fn decimal(number: u32) -> [u8; 10] {
 }
 
 fn helper_failed(record: &Record, attempt: AttemptId, errno: Errno) {
-    give_up(record, attempt, super::incoming::failure(Step::Fork, errno));
+    give_up(record, attempt, super::restore::incoming::failure(Step::Fork, errno));
 }
 
 fn give_up(record: &Record, attempt: AttemptId, failure: Failure) {
     record.change(|state| state.helping = None);
-    if again::is_local(attempt) {
-        again::not_run(record, attempt);
+    if retry::is_local(attempt) {
+        retry::not_run(record, attempt);
     } else if let Ok(proc) = state::get() {
         proc.push(state::Input::Target(attempt, Err(failure)));
     }

@@ -177,11 +177,11 @@ mod tests {
     #[test]
     fn the_module_or_the_daemon_reports_every_fact() {
         let sources = concat!(
-            include_str!("../../../kernel-mod/src/proc/facts.rs"),
-            include_str!("../../../kernel-mod/src/proc/facts/descriptors.rs"),
-            include_str!("../../../kernel-mod/src/proc/facts/mappings.rs"),
-            include_str!("../../../kernel-mod/src/proc/members.rs"),
-            include_str!("../../../kernel-mod/src/proc/paths.rs"),
+            include_str!("../../../kernel-mod/src/proc/inspect/facts.rs"),
+            include_str!("../../../kernel-mod/src/proc/inspect/facts/descriptors.rs"),
+            include_str!("../../../kernel-mod/src/proc/inspect/facts/mappings.rs"),
+            include_str!("../../../kernel-mod/src/proc/inspect/members.rs"),
+            include_str!("../../../kernel-mod/src/proc/inspect/paths.rs"),
             include_str!("../../../tools/holond/src/kernel/blockers/mounts.rs"),
         );
         let names = sources.split("Fact::").skip(1);

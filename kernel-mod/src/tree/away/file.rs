@@ -20,7 +20,7 @@ use super::{
     write::Write,
 };
 use crate::{
-    proc::{events::What, homeward},
+    proc::{events::What, migrate::homeward},
     tree::wire,
 };
 

@@ -12,7 +12,7 @@ use netproto::{
 use super::{calls::Ask, client, view::View};
 use crate::proc::{
     events::What,
-    homeward::{self, Need},
+    migrate::homeward::{self, Need},
 };
 
 /// A mapped file with a writer on another node: a reason for its mappers to migrate home.

@@ -1,0 +1,6 @@
+//! Builds the two images of a process tree: the manifest while it runs, and the freeze image while
+//! it is frozen.
+
+pub(crate) mod freeze;
+pub(crate) mod frozen;
+pub(crate) mod manifest;

@@ -1,0 +1,255 @@
+//! Dumps a frozen process tree. It compares the tree with the manifests that the target has
+//! prepared from, and builds the freeze image if that can carry the differences. Otherwise the
+//! migration is prepared again.
+
+use alloc::{boxed::Box, sync::Arc, vec::Vec};
+
+use ckpt::{
+    diff,
+    freeze::Freeze,
+    limits::PENDING_MAX,
+    object::{
+        change::Span,
+        contents::{Content, Contents},
+        file::{Earlier, FileKind},
+        regions::Regions,
+        signal::{Action, Pending, Signals},
+        subject::Subject,
+        thread::Threads,
+    },
+    Bytes, Carry, Compatible, Final, Incompatible, Manifest,
+};
+use kapi::{alloc::collected, own::SigInfo, task::Task, tree, vm, Errno, Result};
+use netproto::Pid;
+use sched_migrate::{eligible::Reason, Failure, Timing};
+use vm_remote::run::{Run, RunSet};
+
+use super::{freeze::Stop, manifest};
+use crate::{
+    port::net,
+    postcopy::{pagemap, space},
+    proc::{
+        inspect::{
+            members::{Member, Members},
+            paths::Opener,
+            sharing::Described,
+            survey::Survey,
+        },
+        migrate::{
+            leaving::{Leaving, Out},
+            source::{self, capture},
+        },
+        object::{files, timers, usage},
+        state::Done,
+    },
+};
+
+/// The most changes to the address space layout that a freeze image may carry.
+const CHANGES_MAX: usize = 256;
+
+/// Freezes and inspects the tree. Fails if it has a blocker.
+pub(crate) fn look(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<Members, Failure> {
+    let members = stopped(leaving, stop)?;
+    if !members.trouble().is_some_and(|it| it.reasons.contains(Reason::SharedMapping)) {
+        return movable(leaving, members);
+    }
+    // An earlier attempt may still hold the mappings of a process that has exited.
+    drop(members);
+    space::wait_for_dropped(core::time::Duration::from_nanos(stop_ns()));
+    movable(leaving, stopped(leaving, stop)?)
+}
+
+fn stop_ns() -> u64 {
+    Timing::standard().scaled(net::timescale()).stop.as_ns()
+}
+
+fn movable(leaving: &Leaving, members: Members) -> core::result::Result<Members, Failure> {
+    members.trouble().map_or(Ok(members), |trouble| Err(leaving.stays(&trouble)))
+}
+
+fn stopped(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<Members, Failure> {
+    stop.gather(&leaving.task, stop_ns()).map_err(|errno| match errno {
+        Errno::ETIMEDOUT => Failure::NotStopped,
+        other => capture(other),
+    })?;
+    leaving.members().map_err(capture)
+}
+
+/// Whether these are the processes of the manifests, with the same address spaces.
+fn are_prepared(Members { all, is_partial, .. }: &Members, out: &Out) -> bool {
+    let prepared =
+        out.manifests.iter().map(|it| it.subject.process).zip(out.memories.iter().copied());
+    !is_partial && prepared.eq(all.iter().map(|it| (it.process, it.survey.mm.identity())))
+}
+
+/// Freezes the tree, compares it with its manifests, and builds the freeze image.
+pub(crate) fn compare(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<Done, Failure> {
+    let members = stopped(leaving, stop)?;
+    // Check this first. The attempt's references to the files of an exited process would otherwise
+    // count as those of a process outside the tree.
+    if !are_prepared(&members, leaving.out.lock().as_ref().ok_or(Failure::Aborted)?) {
+        return Ok(Done::Incompatible);
+    }
+    let members = movable(leaving, members)?;
+    let mappings = members.all.iter().flat_map(|it| &it.survey.mappings);
+    mappings.filter_map(files::stored_to).try_for_each(tree::write_back).map_err(capture)?;
+    let openers = members.all.iter().map(|it| Opener::new(&it.task, it.process.job));
+    let openers = collected(openers).map_err(capture)?;
+    let mut out = leaving.out.lock();
+    let out = out.as_mut().ok_or(Failure::Aborted)?;
+    let changes = match changes(&members, &openers, out) {
+        Err(Errno::ESTALE) => return Ok(Done::Incompatible),
+        other => other.map_err(capture)?,
+    };
+    for ((member, manifest), fits) in members.all.iter().zip(&out.manifests).zip(changes) {
+        final_part(stop, member, manifest, fits, &mut out.final_parts).map_err(capture)?;
+    }
+    Ok(Done::Frozen)
+}
+
+/// The changes of each process since its manifest. `ESTALE` if a freeze image cannot carry them.
+#[inline(never)]
+fn changes(members: &Members, openers: &[Opener<'_>], out: &Out) -> Result<Vec<Compatible>> {
+    let Members { all, sharing, .. } = members;
+    let mut described = Described::default();
+    collected((0..).zip(all).zip(out.manifests.iter().zip(openers)).map(
+        |((index, member), (before, opener))| {
+            let now = look_again(members, member, before, &mut |file, group| {
+                let (is_alone, as_before) =
+                    (sharing.is_alone(file), out.exported.get(file.identity()));
+                let within = described.within(sharing, file, Earlier { member: index, group })?;
+                within.map_or_else(|| files::describe_again(file, is_alone, as_before, opener), Ok)
+            })?;
+            diff(before, &now, Carry { changes_max: CHANGES_MAX }).map_err(|difference| {
+                log::debug!("{}: changed since its manifest: {difference}", member.process);
+                if difference == Incompatible::NoMemory {
+                    Errno::ENOMEM
+                } else {
+                    Errno::ESTALE
+                }
+            })
+        },
+    ))
+}
+
+#[inline(never)]
+fn look_again(
+    members: &Members,
+    member: &Member,
+    before: &Manifest,
+    describe: manifest::Describe<'_>,
+) -> Result<Box<Manifest>> {
+    let facts = &member.survey.outline.facts;
+    let [group_pid, session_pid] = [facts.pgid, facts.sid].map(|id| Pid(id.unsigned_abs()));
+    let is_head = member.parent == Pid(0);
+    let parent_pid = if is_head { before.subject.parent_pid } else { member.parent };
+    let subject = Subject { parent_pid, group_pid, session_pid, ..before.subject };
+    // The pages that the manifest lists need not be examined again.
+    let mut known = RunSet::new();
+    let ranges = before.memory().map(|memory| memory.pagemap.ranges()).unwrap_or_default();
+    ranges
+        .iter()
+        .filter_map(|it| Run::new(it.start, it.count))
+        .try_for_each(|it| known.insert(it))?;
+    let pagemap = source::listed(&pagemap::collect_again(&member.survey.mm, &known)?)?;
+    manifest::live(member, &members.sharing, subject, pagemap, describe)
+}
+
+#[inline(never)]
+fn final_part(
+    stop: &Stop,
+    member: &Member,
+    manifest: &Manifest,
+    fits: Compatible,
+    image: &mut Vec<u8>,
+) -> Result {
+    let Subject { attempt, process, epoch, .. } = manifest.subject;
+    // Read the timers before the signals. An alarm that expires in between is then in both, and the
+    // two signals merge into one.
+    let timers = timers::of(&member.task)?;
+    let shared = pending(&member.task, true)?;
+    let actions = member.task.actions()?.into_iter().map(|it| {
+        Ok(Action { handler: it.handler, flags: it.flags, restorer: it.restorer, mask: it.mask })
+    });
+    let times = usage::of_process(&member.survey.outline.facts);
+    let part = Final {
+        freeze: Freeze { attempt, process, epoch, clocks: timers::clocks(&member.task), times },
+        pagemap: fits.pagemap,
+        signals: Signals { actions: collected(actions)?, pending: listed(&shared)? },
+        threads: threads(stop, member, &shared)?,
+        timers,
+        positions: fits.positions,
+        change: fits.change,
+        regions: regions(&member.survey)?,
+        contents: Contents { pipes: pipes(member, manifest)?, segments: fits.segments },
+    };
+    source::append(image, part.encode())
+}
+
+fn pending(task: &Task, shared: bool) -> Result<Vec<SigInfo>> {
+    for room in [4, PENDING_MAX + 1] {
+        let all = task.pending(shared, room as u32)?;
+        if all.len() < room {
+            return Ok(all);
+        }
+    }
+    Err(Errno::E2BIG)
+}
+
+fn listed(signals: &[SigInfo]) -> Result<Vec<Pending>> {
+    collected(signals.iter().map(|signal| Ok(Pending { info: signal.bytes })))
+}
+
+#[inline(never)]
+fn threads(stop: &Stop, member: &Member, shared: &[SigInfo]) -> Result<Threads> {
+    let mut all = Vec::new();
+    all.try_reserve_exact(member.threads.len())?;
+    for (id, task) in &member.threads {
+        let own = pending(task, false)?;
+        let travelling = own.iter().chain(shared.iter().filter(|_| *id == member.process.pid));
+        let mut thread = stop.take(task, collected(travelling.copied().map(Ok))?)?;
+        thread.pending = listed(&own)?;
+        all.push(*thread);
+    }
+    Ok(Threads(all))
+}
+
+fn regions(survey: &Survey) -> Result<Regions> {
+    const MCL_FUTURE: u8 = 2;
+    const MCL_ONFAULT: u8 = 4;
+    let with = |flag| survey.mappings.iter().filter(move |mapping| mapping.flags & flag != 0);
+    let mut guards = Vec::new();
+    for mapping in with(vm::MAYBE_GUARD) {
+        let mut at = mapping.start;
+        while let Some((start, end)) = survey.mm.guard(at, mapping.end)? {
+            guards.try_reserve(1)?;
+            guards.push(Span { start, end });
+            at = end;
+        }
+    }
+    // Neighbours are joined, because the target's kernel may merge them.
+    let mut fully_locked: Vec<Span> = Vec::new();
+    for mapping in with(vm::LOCKED).filter(|it| it.flags & vm::LOCKONFAULT == 0) {
+        fully_locked.try_reserve(1)?;
+        let start = fully_locked.last().filter(|last| last.end == mapping.start).map(|it| it.start);
+        if start.is_some() {
+            fully_locked.pop();
+        }
+        fully_locked.push(Span { start: start.unwrap_or(mapping.start), end: mapping.end });
+    }
+    let future = |flag, value| if survey.mm_info.def_flags & flag != 0 { value } else { 0 };
+    Ok(Regions {
+        locked: collected(with(vm::LOCKED).map(|it| Ok(Span { start: it.start, end: it.end })))?,
+        fully_locked,
+        guards,
+        lock_future: future(vm::LOCKED, MCL_FUTURE) | future(vm::LOCKONFAULT, MCL_ONFAULT),
+    })
+}
+
+fn pipes(member: &Member, Manifest { files, .. }: &Manifest) -> Result<Vec<Content>> {
+    let all = (0..).zip(&files.descriptions);
+    collected(all.filter(|(_, kind)| matches!(kind, FileKind::Pipe { .. })).map(|(of, _)| {
+        let pipe = member.task.file(files.number_of(of).ok_or(Errno::EBADF)?)?;
+        Ok(Content { of, offset: 0, bytes: Bytes::from(pipe.peek_pipe()?) })
+    }))
+}

@@ -1,0 +1,281 @@
+//! Builds the manifest of a process from the results of its inspection.
+
+use alloc::{boxed::Box, vec::Vec};
+
+use ckpt::{
+    manifest::{Body, Memory},
+    object::{
+        attributes::Attributes,
+        belongings::{Belongings, Sandbox},
+        creds::{Caps, Creds, Ids},
+        exec::Exec,
+        file::{Fd as ImageFd, FileKind, Files},
+        fs::{Exe, Fs},
+        mm::Mm as ImageMm,
+        pagemap::Pagemap,
+        subject::Subject,
+        task::{Rlimit, Task as ImageTask},
+        vma::{MappedFile, Vma, VmaFlags, VmaKind, Vmas},
+    },
+    Bytes, Manifest,
+};
+use kapi::{
+    alloc::{boxed, collected},
+    creds::Attributes as RawAttributes,
+    fileref::FileRef,
+    task::{Facts, Fd, Mapping, MmInfo},
+    tree, vm, Errno, Result,
+};
+use sched_migrate::table::Table;
+use zerocopy::IntoBytes;
+
+use crate::proc::{
+    inspect::{members::Member, sharing::Sharing, survey::Outline},
+    object::{files::inode, usage},
+};
+
+/// A callback that says how the target gets an open file. It also receives the index of the open
+/// file description in the manifest.
+pub(crate) type Describe<'a> = &'a mut dyn FnMut(&FileRef, u32) -> Result<FileKind>;
+
+fn copy(bytes: &[u8]) -> Result<Bytes> {
+    Ok(Bytes::copy_of(bytes)?)
+}
+
+/// The manifest of a running process.
+#[inline(never)]
+pub(crate) fn live(
+    member: &Member,
+    sharing: &Sharing,
+    subject: Subject,
+    pagemap: Pagemap,
+    describe: Describe<'_>,
+) -> Result<Box<Manifest>> {
+    let survey = &member.survey;
+    let mut memory = Memory {
+        exe: Exe { path: copy(&survey.exe.path()?)?, inode: inode(&survey.exe)? },
+        mm: mm(&survey.mm_info, &survey.mappings)?,
+        vmas: vmas(&survey.mappings, survey.mm_info.start_stack, sharing)?,
+        pagemap,
+        belongings: belongings(member, sharing)?,
+    };
+    memory.clip()?;
+    whole(&survey.outline, subject, Body::Live(memory), describe)
+}
+
+fn belongings(member: &Member, sharing: &Sharing) -> Result<Belongings> {
+    let further = member.threads.iter().map(|(id, _)| *id).filter(|id| *id != member.process.pid);
+    let facts = &member.survey.outline.facts;
+    let denied = &facts.sandbox;
+    Ok(Belongings {
+        sandbox: Sandbox { files: denied.files, network: denied.network, scopes: denied.scopes },
+        threads: collected(further.map(Ok))?,
+        barriers: facts.barriers,
+        zombies: collected(member.zombies.iter().copied().map(Ok))?,
+        segments: if member.parent.0 == 0 { sharing.read_segments()? } else { Vec::new() },
+    })
+}
+
+/// The manifest of an exec.
+#[inline(never)]
+pub(crate) fn exec(
+    outline: &Outline,
+    subject: Subject,
+    exec: Exec,
+    describe: Describe<'_>,
+) -> Result<Box<Manifest>> {
+    whole(outline, subject, Body::Exec(exec), describe)
+}
+
+fn whole(
+    outline: &Outline,
+    subject: Subject,
+    body: Body,
+    describe: Describe<'_>,
+) -> Result<Box<Manifest>> {
+    let facts = &outline.facts;
+    boxed(Manifest {
+        subject,
+        task: task(facts)?,
+        creds: creds(facts, &outline.groups)?,
+        fs: Fs {
+            cwd: copy(&outline.cwd.path()?)?,
+            cwd_inode: inode(&outline.cwd)?,
+            umask: facts.umask.unsigned_abs(),
+        },
+        files: files(&outline.fds, describe)?,
+        attributes: attributes(&facts.attributes),
+        body,
+    })
+}
+
+pub(crate) fn attributes(seen: &RawAttributes) -> Attributes {
+    Attributes {
+        policy: seen.policy,
+        reset_on_fork: seen.reset_on_fork != 0,
+        slice_ns: seen.slice_ns,
+        io_priority: seen.io_priority,
+        timer_slack_ns: seen.timer_slack_ns,
+        timer_slack_default_ns: seen.timer_slack_default_ns,
+        parent_death_signal: seen.parent_death_signal,
+        subreaper: seen.subreaper != 0,
+        is_fork: seen.is_fork != 0,
+        mm_flags: seen.mm_flags,
+        may_use_amx: [seen.may_use_amx != 0, seen.guests_may_use_amx != 0],
+        chooses_timer_ids: seen.chooses_timer_ids != 0,
+    }
+}
+
+fn task(facts: &Facts) -> Result<ImageTask> {
+    let len = facts.comm.iter().position(|byte| *byte == 0).unwrap_or(15).min(15);
+    let mut rlimits = [Rlimit::default(); 16];
+    for (limit, (soft, hard)) in rlimits.iter_mut().zip(facts.rlim_cur.iter().zip(&facts.rlim_max))
+    {
+        *limit = Rlimit { soft: *soft, hard: *hard };
+    }
+    Ok(ImageTask {
+        comm: copy(&facts.comm[..len])?,
+        personality: facts.attributes.personality,
+        nice: facts.attributes.nice,
+        rlimits,
+        oom_score_adj: facts.attributes.oom_score_adj,
+        times: usage::of_process(facts),
+    })
+}
+
+/// The credentials of a process.
+pub(crate) fn creds(facts: &Facts, groups: &[u32]) -> Result<Creds> {
+    let mut copied = Vec::new();
+    copied.try_reserve_exact(groups.len())?;
+    copied.extend_from_slice(groups);
+    Ok(Creds {
+        user: Ids { real: facts.uid, effective: facts.euid, saved: facts.suid, fs: facts.fsuid },
+        group: Ids { real: facts.gid, effective: facts.egid, saved: facts.sgid, fs: facts.fsgid },
+        groups: copied,
+        caps: Caps {
+            inheritable: facts.cap_inheritable,
+            permitted: facts.cap_permitted,
+            effective: facts.cap_effective,
+            bounding: facts.cap_bset,
+            ambient: facts.cap_ambient,
+        },
+        securebits: facts.securebits,
+        dumpable: u8::try_from(facts.dumpable).unwrap_or(0),
+        no_new_privs: facts.no_new_privs != 0,
+    })
+}
+
+fn files(fds: &[Fd], describe: Describe<'_>) -> Result<Files> {
+    let mut groups: Table<usize, u32> = Table::new();
+    let mut files = Files::default();
+    for fd in fds {
+        let identity = fd.file.identity();
+        let group = match groups.get(identity) {
+            Some(group) => *group,
+            None => {
+                let group = u32::try_from(groups.len()).map_err(|_| Errno::E2BIG)?;
+                files.descriptions.try_reserve(1)?;
+                files.descriptions.push(describe(&fd.file, group)?);
+                groups.insert(identity, group)?;
+                group
+            }
+        };
+        files.fds.try_reserve(1)?;
+        files.fds.push(ImageFd { fd: fd.fd, group, cloexec: fd.cloexec });
+    }
+    Ok(files)
+}
+
+fn mm(info: &MmInfo, mappings: &[Mapping]) -> Result<ImageMm> {
+    let special = || mappings.iter().filter(|mapping| mapping.special);
+    let used = usize::try_from(info.auxv_count).unwrap_or(0).min(info.auxv.len());
+    // Copy whole pairs only, up to and including the one that ends the vector.
+    let end = info.auxv[..used].chunks_exact(2).position(|pair| pair.first() == Some(&0));
+    let words = end.map_or(used & !1, |end| (end + 1) * 2);
+    Ok(ImageMm {
+        start_code: info.start_code,
+        end_code: info.end_code,
+        start_data: info.start_data,
+        end_data: info.end_data,
+        start_brk: info.start_brk,
+        brk: info.brk,
+        start_stack: info.start_stack,
+        arg_start: info.arg_start,
+        arg_end: info.arg_end,
+        env_start: info.env_start,
+        env_end: info.env_end,
+        mmap_base: info.mmap_base,
+        vdso_start: special().map(|mapping| mapping.start).min().unwrap_or(0),
+        vdso_end: special().map(|mapping| mapping.end).max().unwrap_or(0),
+        auxv: copy(info.auxv[..words].as_bytes())?,
+    })
+}
+
+const FLAGS: [(u64, VmaFlags); 14] = [
+    (vm::READ, VmaFlags::READ),
+    (vm::WRITE, VmaFlags::WRITE),
+    (vm::EXEC, VmaFlags::EXEC),
+    (vm::GROWSDOWN, VmaFlags::GROWSDOWN),
+    (vm::NORESERVE, VmaFlags::NORESERVE),
+    (vm::HUGEPAGE, VmaFlags::HUGEPAGE),
+    (vm::NOHUGEPAGE, VmaFlags::NOHUGEPAGE),
+    (vm::DONTCOPY, VmaFlags::DONTFORK),
+    (vm::DONTDUMP, VmaFlags::DONTDUMP),
+    (vm::WIPEONFORK, VmaFlags::WIPEONFORK),
+    (vm::SEQ_READ, VmaFlags::SEQUENTIAL),
+    (vm::RAND_READ, VmaFlags::RANDOM),
+    (vm::MERGEABLE, VmaFlags::MERGEABLE),
+    (vm::DROPPABLE, VmaFlags::DROPPABLE),
+];
+
+fn flags(mapping: &Mapping) -> VmaFlags {
+    let set = FLAGS.iter().filter(|(bit, _)| mapping.flags & bit != 0);
+    let mut flags = set.fold(VmaFlags::empty(), |all, (_, flag)| all | *flag);
+    // Not for code: a process under `PR_SET_MDWE` could not make that executable again.
+    let kind = mapping.flags & (vm::ACCOUNT | vm::WRITE | vm::EXEC | vm::MAYSHARE);
+    flags.set(VmaFlags::WAS_WRITABLE, kind == vm::ACCOUNT);
+    flags
+}
+
+/// The kind of a mapping, if it is shared memory that moves with the tree.
+pub(crate) fn segment(mapping: &Mapping, sharing: &Sharing) -> Option<VmaKind> {
+    let file = mapping.file.as_ref().filter(|_| mapping.flags & vm::SHARED != 0)?;
+    Some(VmaKind::Segment { segment: sharing.segment(file)?, page_offset: mapping.page_off })
+}
+
+fn vmas(mappings: &[Mapping], start_stack: u64, sharing: &Sharing) -> Result<Vmas> {
+    let mut vmas = Vec::new();
+    vmas.try_reserve_exact(mappings.len())?;
+    for mapping in mappings {
+        let holds_stack = mapping.start <= start_stack && start_stack < mapping.end;
+        let kind = match &mapping.file {
+            _ if mapping.special => VmaKind::Special,
+            Some(file) if mapping.flags & vm::SHARED != 0 => shared(file, mapping, sharing)?,
+            Some(file) if mapping.flags & vm::MAYSHARE != 0 => {
+                VmaKind::FileShared(mapped(file, mapping)?)
+            }
+            Some(file) => VmaKind::FilePrivate(mapped(file, mapping)?),
+            None if mapping.flags & vm::GROWSDOWN != 0 && holds_stack => VmaKind::Stack,
+            None => VmaKind::Anon,
+        };
+        vmas.push(Vma { start: mapping.start, end: mapping.end, flags: flags(mapping), kind });
+    }
+    Ok(Vmas(vmas))
+}
+
+fn shared(file: &FileRef, mapping: &Mapping, sharing: &Sharing) -> Result<VmaKind> {
+    Ok(match (segment(mapping, sharing), tree::open_of(file)) {
+        (Some(segment), _) => segment,
+        (None, Some(open)) => VmaKind::Held { file: open.export()?, page_offset: mapping.page_off },
+        (None, None) => VmaKind::FileShared(mapped(file, mapping)?),
+    })
+}
+
+fn mapped(file: &FileRef, mapping: &Mapping) -> Result<MappedFile> {
+    Ok(MappedFile {
+        path: copy(&file.path()?)?,
+        page_offset: mapping.page_off,
+        dev: file.info().dev,
+        inode: inode(file)?,
+    })
+}

@@ -1,0 +1,219 @@
+//! Restarts a placed exec whose node died or failed to start it, on another node or on this one.
+
+use alloc::{sync::Arc, vec::Vec};
+use core::sync::atomic::{AtomicU64, Ordering};
+
+use ckpt::{object::subject::ImageKind as SubjectKind, object::subject::Subject};
+use kapi::{Errno, Result};
+use netproto::{AttemptId, Epoch, GlobalPid, Pid, RequestId, Slot, SpaceId};
+use sched_migrate::{
+    attempt::Maker,
+    effect::{Arrival, Report},
+    source::Work,
+    Failure, Request,
+};
+
+use super::{learn, Kept};
+use crate::{
+    port::net,
+    proc::{
+        dump::manifest,
+        events::{self, What},
+        inspect::paths::Opener,
+        migrate::{
+            driver::{forget_leaving, with_mover},
+            effects,
+            leaving::{self, Leaving},
+            source::{capture, kernel_build},
+        },
+        object::files::{self, Exported},
+        restore::incoming::{Incoming, Parts},
+        state::{self, Proc, Tables},
+        surrogate::record::{Ended, Record},
+    },
+};
+
+/// Restarts the saved exec of a surrogate on the best node other than `not_at`.
+///
+/// A learned program gets here only if its target has not won the commit, and so has never started
+/// it. It then runs on this node.
+pub(crate) fn place(proc: &'static Proc, process: GlobalPid, epoch: Epoch, not_at: Slot) {
+    let Some(own) = net::own_slot() else { return };
+    // The record is created before any restart can be needed, so without one the process is gone.
+    let Some(record) = effects::record(proc, process) else { return };
+    // Hold signals back until the program's new node is known.
+    record.change(|state| (state.slot, state.epoch) = (own, epoch));
+    let is_learned = record.state.lock().kept.as_ref().is_some_and(|kept| kept.is_learned);
+    let target = if is_learned {
+        None
+    } else {
+        let mut tables = proc.tables.lock();
+        count(&mut tables, &record, None);
+        let target = tables.placement.choose(own, Some(not_at), None).filter(|it| *it != own);
+        count(&mut tables, &record, target);
+        target
+    };
+    if let Some(target) = target {
+        match there(proc, &record, target) {
+            Ok(()) => return events::process(process, What::PlacedAgain, target, 0),
+            Err(failure) => {
+                log::warn!("{process}: cannot restart the program on node {target}: {failure}");
+                count(&mut proc.tables.lock(), &record, None);
+            }
+        }
+    }
+    if !is_learned {
+        events::process(process, What::PlacedAgain, own, 0);
+    }
+    if let Err(errno) = here(proc, &record, epoch) {
+        log::error!("{process}: killed, cannot restart the placed program on this node: {errno}");
+        let ended = Ended::with_status(9);
+        record.change(|state| state.ended = Some(ended));
+    }
+}
+
+/// Counts a placed program in the load of a node, or of none. Ignores other surrogates.
+pub(crate) fn count(tables: &mut Tables, record: &Record, at: Option<Slot>) {
+    let kept = record.state.lock().kept.clone();
+    if let Some(kept) = kept {
+        tables.placement.change(&kept.counted, at);
+    }
+}
+
+#[inline(never)]
+fn there(proc: &'static Proc, record: &Record, target: Slot) -> core::result::Result<(), Failure> {
+    let process = record.process;
+    forget_leaving(proc, process);
+    let id = proc.next_request();
+    begin_leaving(proc, record, id).map_err(capture)?;
+    let request = Request {
+        request: RequestId(id),
+        process,
+        work: Work::PlacedAgain,
+        target,
+        fetching: false,
+    };
+    let started = with_mover(proc, |mover, now| mover.start(now, request));
+    // Until this node has been configured, no peer is up.
+    if let Err(failure) = started.unwrap_or(Err(Failure::TargetDown)) {
+        forget_leaving(proc, process);
+        return Err(failure);
+    }
+    proc.look();
+    Ok(())
+}
+
+fn begin_leaving(proc: &Proc, record: &Record, request: u64) -> Result {
+    let kept = record.state.lock().kept.clone().ok_or(Errno::EINVAL)?;
+    let mut tables = proc.tables.lock();
+    let init = tables.jobs.get(record.process.job)?.init.clone();
+    let leaving = Leaving::new(
+        record.process,
+        record.task.clone(),
+        init,
+        request,
+        leaving::What::Exec(kept),
+    )?;
+    Ok(tables.leaving.insert(record.process, leaving)?)
+}
+
+/// Numbers the images that are restored on the node that made them.
+static LOCAL: AtomicU64 = AtomicU64::new(0);
+
+/// Restarts the program on this node, in the surrogate's own task.
+#[inline(never)]
+fn here(proc: &'static Proc, record: &Arc<Record>, epoch: Epoch) -> Result {
+    let kept = record.state.lock().kept.clone().ok_or(Errno::EINVAL)?;
+    let own = net::own_slot().ok_or(Errno::ENOTCONN)?;
+    let attempt = Maker::Module.attempt(LOCAL.fetch_add(1, Ordering::Relaxed));
+    let subject = Subject {
+        attempt,
+        kind: SubjectKind::Exec,
+        process: record.process,
+        parent_pid: Pid(0),
+        group_pid: Pid(u32::try_from(kept.outline.facts.pgid).unwrap_or(0)),
+        session_pid: Pid(u32::try_from(kept.outline.facts.sid).unwrap_or(0)),
+        origin: own,
+        source: own,
+        epoch,
+        space: SpaceId(0),
+        kernel_build: kernel_build(),
+        xfeatures: 0,
+        surrogate_user: kept.outline.facts.uid,
+        outside_parent: Pid(0),
+    };
+    let opener = Opener::new(&record.task, record.process.job)?;
+    let mut exported: Vec<Exported> = Vec::new();
+    let manifest = manifest::exec(&kept.outline, subject, kept.exec()?, &mut |file, _| {
+        let (kind, keep) = files::describe(file, file.info().refs <= kept.refs_of(file), &opener)?;
+        exported.try_reserve(1)?;
+        exported.push(keep);
+        Ok(kind)
+    })?;
+    let manifest_bytes = manifest.encode().map_err(|_| Errno::EINVAL)?;
+    let incoming = Incoming::new(Parts {
+        attempt,
+        source: own,
+        into: Arrival::Home,
+        manifests: ckpt::tree::decode(&manifest_bytes).map_err(|_| Errno::ENOMEM)?,
+        manifest_bytes,
+        record: Some(record.clone()),
+    })?;
+    // There is no commit to wait for, so it may run as soon as it is ready.
+    incoming.keep_files(exported);
+    incoming.release();
+    proc.tables.lock().incoming.insert(attempt, incoming)?;
+    record.change(|state| state.become_helper = Some(attempt));
+    Ok(())
+}
+
+/// Whether an image never leaves this node.
+pub(crate) fn is_local(attempt: AttemptId) -> bool {
+    Maker::Module.made(attempt)
+}
+
+/// Handles the outcome of a placement. After an early failure the program runs on this node.
+pub(crate) fn placed(proc: &Proc, report: &Report, kept: Option<&Kept>) {
+    let is_learned = kept.is_some_and(|kept| kept.is_learned);
+    let Err(failure) = report.result else {
+        // A learned program is never restarted. Its saved descriptors would only keep a pipe open
+        // after the program has closed it.
+        let record = effects::record(proc, report.process).filter(|_| is_learned);
+        let saved = record.and_then(|record| record.state.lock().kept.take());
+        return drop(saved);
+    };
+    log::debug!("{}: cannot place the exec on node {}: {failure}", report.process, report.target);
+    let mut tables = proc.tables.lock();
+    if is_learned {
+        learn::stays(&mut tables, report.process, true);
+    } else if let (None, Some(kept)) = (tables.records.get(report.process), kept) {
+        tables.placement.change(&kept.counted, None);
+    }
+}
+
+/// The wait status of a program that cannot be executed.
+const STATUS_NOT_RUN: i32 = 126 << 8;
+
+/// Ends a surrogate that could not execute the restore helper for a restart on this node.
+pub(crate) fn not_run(record: &Record, attempt: AttemptId) {
+    let Ok(proc) = state::get() else { return };
+    let incoming = proc.tables.lock().incoming.remove(attempt);
+    drop(incoming);
+    log::error!(
+        "{}: cannot restart the placed program: no restore helper; is holond running?",
+        record.process
+    );
+    let ended = Ended::with_status(STATUS_NOT_RUN);
+    record.change(|state| state.ended = Some(ended));
+}
+
+/// Kills the process if its local restart has failed, since there is nowhere else to run it.
+pub(crate) fn failed_here(incoming: &Incoming, failure: Failure) {
+    if !is_local(incoming.attempt) {
+        return;
+    }
+    log::error!("{}: killed, cannot restart the placed program: {failure}", incoming.process);
+    if let Some(record) = &incoming.record {
+        record.task.kill();
+    }
+}

@@ -1,0 +1,59 @@
+//! The eligibility rules for open file descriptors.
+
+use kapi::fileref::{self, FileInfo, FileRef};
+use sched_migrate::eligible::{Fact, Object};
+
+use super::Findings;
+use crate::proc::{inspect::survey::Outline, object::files};
+
+const O_ASYNC: u32 = 0o20_000;
+
+pub(super) fn check(outline: &Outline, findings: &mut Findings<'_>) {
+    findings.note(Object::Process, &[(Fact::TooManyFiles, outline.too_many_files)]);
+    if let Some(fd) = outline.locked {
+        findings.note(Object::Descriptor(fd), &[(Fact::FileLock, true)]);
+    }
+    for fd in &outline.fds {
+        let (object, info) = (Object::Descriptor(fd.fd), fd.file.info());
+        if let Some(fact) = unsupported(&fd.file, &info) {
+            findings.note(object, &[(fact, true)]);
+        }
+        // A lease sets an owner too, and has been reported above.
+        let has_owner = info.has_owner != 0 && outline.locked != Some(fd.fd);
+        let is_directory = info.kind == fileref::KIND_DIR;
+        let signals = [
+            (Fact::FileSignals, info.flags & O_ASYNC != 0),
+            (Fact::Dnotify, has_owner && is_directory),
+            (Fact::FileOwner, has_owner && !is_directory),
+        ];
+        findings.note(object, &signals);
+    }
+}
+
+/// What kind of file this is, if it cannot be used from another node.
+fn unsupported(file: &FileRef, info: &FileInfo) -> Option<Fact> {
+    match info.kind {
+        fileref::KIND_SOCKET => Some(Fact::Socket),
+        _ if files::is_ours(file) => None,
+        fileref::KIND_ANON => Some(anonymous(&file.name())),
+        _ if files::can_describe(file, info) => None,
+        _ if info.by_program != 0 => Some(Fact::FuseFile),
+        _ if files::is_node_local(info) => Some(Fact::NodeLocalFile),
+        _ => Some(Fact::FileKind),
+    }
+}
+
+fn anonymous(name: &[u8; 64]) -> Fact {
+    const KINDS: [(&[u8], Fact); 8] = [
+        (b"[eventpoll]", Fact::Epoll),
+        (b"inotify", Fact::Inotify),
+        (b"[fanotify]", Fact::Fanotify),
+        (b"[timerfd]", Fact::TimerFd),
+        (b"[signalfd]", Fact::SignalFd),
+        (b"[eventfd", Fact::EventFd),
+        (b"[userfaultfd]", Fact::UserFaultFd),
+        (b"[io_uring]", Fact::IoUring),
+    ];
+    let known = KINDS.iter().find(|(prefix, _)| name.starts_with(prefix));
+    known.map_or(Fact::FileKind, |(_, kind)| *kind)
+}

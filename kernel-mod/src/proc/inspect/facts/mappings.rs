@@ -1,0 +1,72 @@
+//! The eligibility rules for the address space.
+
+use kapi::{
+    fileref::{self, FileRef},
+    task::Mapping,
+    vm,
+};
+use sched_migrate::eligible::{Fact, Object};
+
+use super::{Context, Findings};
+use crate::proc::{dump::manifest, inspect::survey::Survey, object::files};
+
+const DEVICE: u64 = vm::PFNMAP | vm::IO | vm::MIXEDMAP;
+
+/// Whether the process can store to memory that others see, now or after an `mprotect`.
+pub(crate) fn is_writable_shared(mapping: &Mapping) -> bool {
+    mapping.flags & vm::SHARED != 0 && mapping.flags & (vm::WRITE | vm::MAYWRITE) != 0
+}
+
+pub(super) fn check(survey: &Survey, context: Context<'_>, findings: &mut Findings<'_>) {
+    findings.note(Object::Process, &[(Fact::TooManyMappings, survey.too_many_mappings)]);
+    findings.note(Object::Executable, &[(Fact::PathDeleted, survey.exe.info().unlinked != 0)]);
+    if let Some(index) = survey.locked {
+        findings.note(Object::Mapping(index), &[(Fact::MappedFileLock, true)]);
+    }
+    for (index, mapping) in (0..).zip(&survey.mappings).filter(|(_, it)| !it.special) {
+        let has = |bits: u64| mapping.flags & bits != 0;
+        let facts = [
+            (Fact::MappingSealed, has(vm::SEALED)),
+            (Fact::ShadowStack, has(vm::SHADOW_STACK)),
+            (Fact::ProtectionKey, has(vm::PKEY)),
+            (Fact::MappingKind, mapping.file.is_none() && !mapping.anon),
+            (Fact::BoundMapping, has(vm::POLICY)),
+            (Fact::HugePages, has(vm::HUGETLB)),
+            (Fact::UserFaultMapping, has(vm::UFFD)),
+            (Fact::DeviceMapping, has(DEVICE)),
+        ];
+        findings.note(Object::Mapping(index), &facts);
+        let is_carried = manifest::segment(mapping, context.sharing).is_some()
+            || context.takes_stores && files::stored_to(mapping).is_some();
+        // The file behind these two kinds adds nothing to what was just reported.
+        let file = mapping.file.as_ref().filter(|_| !is_carried && !has(DEVICE | vm::HUGETLB));
+        match file.and_then(|file| backing(mapping, file, context)) {
+            Some(fact @ Fact::SysvMemory) => findings.note(Object::Job, &[(fact, true)]),
+            Some(fact) => findings.note(Object::Mapping(index), &[(fact, true)]),
+            None => {}
+        }
+    }
+}
+
+/// Why the target could not map the same file again.
+fn backing(mapping: &Mapping, file: &FileRef, context: Context<'_>) -> Option<Fact> {
+    let info = file.info();
+    let has_path = info.nameless == 0 && info.unlinked == 0;
+    if info.kind != fileref::KIND_REGULAR {
+        return Some(Fact::DeviceMapping);
+    }
+    if info.nameless != 0 && file.name().starts_with(b"SYSV") {
+        return Some(Fact::SysvMemory);
+    }
+    if !is_writable_shared(mapping) {
+        let fact = if info.nameless != 0 { Fact::MappingNameless } else { Fact::MappingDeleted };
+        return (!has_path).then_some(fact);
+    }
+    Some(match () {
+        () if files::stored_to(mapping).is_some() => Fact::SharedHomeFile,
+        () if has_path || info.magic != files::TMPFS_MAGIC => Fact::SharedFile,
+        () if context.sharing.is_too_large(file) => Fact::SharedTooLarge,
+        () if context.sharing.is_open(file) => Fact::SharedOpen,
+        () => Fact::SharedOutside,
+    })
+}

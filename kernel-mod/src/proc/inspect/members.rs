@@ -1,0 +1,249 @@
+//! Inspecting a process tree: which processes belong to it, and what prevents it from migrating.
+
+use alloc::vec::Vec;
+
+use ckpt::{
+    limits::{MEMBERS_MAX, THREADS_MAX},
+    object::belongings::Zombie,
+    tree::{Standing, INIT},
+};
+use kapi::{
+    alloc::collected,
+    relatives::{self, Relative},
+    task::{Shared, Task},
+    tree, Errno, Result,
+};
+use netproto::{GlobalPid, Pid};
+use sched_migrate::eligible::Fact;
+
+pub(crate) use super::facts::Trouble;
+use super::{
+    facts::{self, Context},
+    sharing::Sharing,
+    survey::{self, Survey},
+};
+use crate::proc::{jobs, migrate::leaving::Cause, object::files, state};
+
+/// One process of a tree, with its threads and its zombie children.
+pub(crate) struct Member {
+    pub(crate) process: GlobalPid,
+    /// 0 for the root of the tree.
+    pub(crate) parent: Pid,
+    pub(crate) task: Task,
+    /// All its threads, by ascending ID.
+    pub(crate) threads: Vec<(Pid, Task)>,
+    pub(crate) zombies: Vec<Zombie>,
+    pub(crate) survey: Survey,
+    /// Its GID is none of the groups of the job's user.
+    has_foreign_group: bool,
+}
+
+/// A snapshot of a process tree.
+#[derive(Default)]
+pub(crate) struct Members {
+    /// The root comes first, and parents come before their children.
+    pub(crate) all: Vec<Member>,
+    pub(crate) sharing: Sharing,
+    /// A descendant was forking, executing or exiting, so it is missing or incomplete.
+    pub(crate) is_partial: bool,
+    /// A problem with the structure of the tree, and the descendant that it concerns.
+    shape: Option<(Fact, i32)>,
+    /// The user who asked for the move. None if the root of the tree itself needs to go home.
+    requester: Option<u32>,
+    /// See [`Context::takes_stores`].
+    takes_stores: bool,
+    /// Away from home, the process group that stands for that of the root's surrogate.
+    former_group: Option<Pid>,
+}
+
+impl Member {
+    /// For [`Trouble::culprit`].
+    pub(crate) fn culprit(&self) -> i32 {
+        if self.parent == Pid(0) {
+            0
+        } else {
+            self.task.pid_here()
+        }
+    }
+}
+
+impl Members {
+    /// Inspects the tree without stopping it; `init` has the job's namespaces.
+    #[inline(never)]
+    pub(crate) fn of(head: GlobalPid, task: &Task, init: &Task, cause: Cause) -> Result<Self> {
+        let requester = match cause {
+            Cause::Asked { by } => Some(by),
+            Cause::Homeward => None,
+        };
+        let record = state::get()?.tables.lock().records.get(head).cloned();
+        let former_group = record.and_then(|it| it.state.lock().group).map(Pid);
+        let mut members = Self { requester, former_group, ..Self::default() };
+        let relatives = match task.relatives(THREADS_MAX) {
+            Err(Errno::E2BIG) => {
+                return Ok(Self { shape: Some((Fact::TooManyTasks, 0)), ..members })
+            }
+            other => other?,
+        };
+        let processes = || relatives.chunk_by(|one, next| one.is.pid == next.is.pid);
+        let standings = collected(processes().map(|threads| Ok(standing(head, &threads[0]))))?;
+        if standings.len() > MEMBERS_MAX {
+            return Ok(Self { shape: Some((Fact::TooManyTasks, 0)), ..members });
+        }
+        let shared = Task::shared_by(&collected(processes().map(|it| Ok(it[0].task.clone())))?)?;
+        for (threads, shared) in processes().zip(shared) {
+            match members.add(head, (threads, shared), &standings, init) {
+                Err(errno) if members.all.is_empty() || errno == Errno::ENOMEM => {
+                    return Err(errno)
+                }
+                added => members.is_partial |= added.is_err(),
+            }
+        }
+        if members.all.is_empty() && members.shape.is_none() {
+            return Err(Errno::ESRCH);
+        }
+        members.sharing = Sharing::of(&members.all)?;
+        members.takes_stores = cause == Cause::Homeward && !members.stores_beside_others(task)?;
+        Ok(members)
+    }
+
+    #[inline(never)]
+    fn add(
+        &mut self,
+        head: GlobalPid,
+        (threads, shared): (&[Relative], Shared),
+        all: &[Standing],
+        init: &Task,
+    ) -> Result {
+        let first @ Relative { task, is } = &threads[0];
+        let process = GlobalPid::new(head.job.0, is.pid);
+        let parent = if process == head { Pid(0) } else { Pid(is.parent) };
+        if is.life == relatives::OUTLIVED {
+            self.shape =
+                Some((Fact::MainThreadExited, if process == head { 0 } else { task.pid_here() }));
+            return Ok(());
+        }
+        if process != head {
+            let place = standing(head, first);
+            let forker = place.parent;
+            let has_stayed = self.former_group.is_some_and(|it| place.has_stayed_in(it, all));
+            let Some(parent) = self.all.iter_mut().find(|it| it.process.pid == forker) else {
+                return self.shape.map(drop).ok_or(Errno::ESRCH);
+            };
+            if is.life == relatives::ZOMBIE {
+                // The root forks its zombies when it has left its former group.
+                let has_group = place.is_born_in_group(all) || has_stayed && forker != head.pid;
+                if let Some(fact) = odd_child(threads, has_group) {
+                    self.shape = Some((fact, task.pid_here()));
+                }
+                parent.zombies.try_reserve(1)?;
+                parent.zombies.push(crate::proc::object::usage::zombie(first));
+                return Ok(());
+            }
+            if is_away(process)? {
+                self.shape.get_or_insert((Fact::DescendantAway, task.pid_here()));
+                return Ok(());
+            }
+            if matches!(is.life, relatives::VFORKED | relatives::ENDING) {
+                return Err(Errno::ESRCH);
+            }
+            if let Some(fact) = odd_child(threads, has_stayed || place.can_be_rebuilt(all)) {
+                self.shape = Some((fact, task.pid_here()));
+            }
+        }
+        let survey = survey::survey(task, init, shared)?;
+        // In the middle of an exec, the address space is incomplete.
+        self.is_partial |= survey.outline.facts.executing != 0 || survey.mm_info.end_code == 0;
+        // The terminal stays behind, and would signal a group that has no process there.
+        if survey.outline.facts.has_tty != 0 && Pid(is.group) != all[0].group {
+            self.shape = Some((Fact::ChildJobControl, task.pid_here()));
+        }
+        // On its return it would inherit the flag from the root's surrogate.
+        let inherited = self.all.first().map_or(0, |head| head.survey.outline.facts.no_new_privs);
+        if survey.outline.facts.no_new_privs < inherited {
+            self.shape = Some((Fact::ChildNoNewPrivs, task.pid_here()));
+        }
+        let living = threads.iter().filter(|it| it.is.life != relatives::ENDING);
+        let mut threads = collected(living.map(|it| Ok((Pid(it.is.tid), it.task.clone()))))?;
+        netproto::sort::by_key(&mut threads, |(id, _)| *id);
+        self.all.try_reserve(1)?;
+        self.all.push(Member {
+            process,
+            parent,
+            task: task.clone(),
+            threads,
+            zombies: Vec::new(),
+            has_foreign_group: jobs::is_foreign_group(head.job, survey.outline.facts.gid)?,
+            survey,
+        });
+        Ok(())
+    }
+
+    /// Whether a process that stays behind would lose write access to a file that both map.
+    fn stores_beside_others(&self, head: &Task) -> Result<bool> {
+        let mappings = self.all.iter().flat_map(|it| &it.survey.mappings);
+        for open in mappings.filter_map(files::stored_to).filter_map(tree::open_of) {
+            if open.sole_storers()?.iter().any(|other| !other.goes_with(head)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Why the requester may not move this process. No other blocker of it is then revealed.
+    pub(crate) fn forbidden(&self, member: &Member) -> Option<Trouble> {
+        // A process may always send itself home, but takes along only those of its own user.
+        let requester = match (self.requester, self.all.first()) {
+            (Some(user), _) => user,
+            (None, Some(root)) if root.process != member.process => root.survey.outline.facts.euid,
+            (None, _) => return None,
+        };
+        let fact =
+            facts::privilege(&member.survey.outline.facts, member.has_foreign_group, requester)?;
+        Some(Trouble::of(fact, member.culprit()))
+    }
+
+    /// Adds the blockers in the state of one process.
+    pub(crate) fn check(&self, member: &Member, is_stuck: bool, trouble: &mut Trouble) {
+        let context = Context { sharing: &self.sharing, is_stuck, takes_stores: self.takes_stores };
+        facts::check_move(&member.survey, context, trouble);
+    }
+
+    /// Why the tree cannot move even though each process could.
+    pub(crate) fn shape(&self) -> Option<Trouble> {
+        self.shape.map(|(fact, culprit)| Trouble::of(fact, culprit))
+    }
+
+    /// The blockers of the first process that has any. Does not look up paths.
+    pub(crate) fn trouble(&self) -> Option<Trouble> {
+        let own = |member: &Member| {
+            let mut trouble = Trouble { culprit: member.culprit(), ..Trouble::default() };
+            self.check(member, false, &mut trouble);
+            (!trouble.reasons.is_empty()).then_some(trouble)
+        };
+        let first = self.all.iter().find_map(|it| self.forbidden(it).or_else(|| own(it)));
+        first.or_else(|| self.shape())
+    }
+}
+
+/// Why a restore could not recreate a child's relation to its parent and its process group.
+fn odd_child(threads: &[Relative], has_group: bool) -> Option<Fact> {
+    if threads.iter().any(|it| it.is.odd_exit_signal != 0) {
+        Some(Fact::ChildExitSignal)
+    } else if threads.iter().any(|it| it.is.odd_death_signal != 0) {
+        Some(Fact::ChildDeathSignal)
+    } else {
+        (!has_group).then_some(Fact::ChildGroup)
+    }
+}
+
+/// An orphan gets its process group and session as if it were a child of the root.
+fn standing(head: GlobalPid, Relative { is, .. }: &Relative) -> Standing {
+    let [pid, parent, group, session] = [is.pid, is.parent, is.group, is.session].map(Pid);
+    let parent = if parent == INIT && pid != head.pid { head.pid } else { parent };
+    Standing { pid, parent, group, session }
+}
+
+fn is_away(process: GlobalPid) -> Result<bool> {
+    let tables = state::get()?.tables.lock();
+    Ok(tables.records.get(process).is_some() || tables.leaving.get(process).is_some())
+}

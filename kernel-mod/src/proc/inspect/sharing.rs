@@ -1,0 +1,156 @@
+//! Finds the open files, pipes and shared memory that only the processes of one tree use. These
+//! move with the tree, while anything that an outside process also uses has to stay behind.
+//!
+//! The kernel cannot list the users of a file, so they are inferred from its reference count: the
+//! file is private to the tree if the tree's descriptors and mappings account for every reference.
+
+use alloc::vec::Vec;
+
+use ckpt::{
+    limits::SHARED_LEN_MAX,
+    object::file::{Earlier, FileKind},
+    Bytes,
+};
+use kapi::{
+    alloc::collected,
+    fileref::{self, FileRef},
+    vm, Result,
+};
+use sched_migrate::table::Table;
+
+use super::members::Member;
+use crate::proc::object::files;
+
+/// Each descriptor and mapping accounts for two references: its own, and the one our survey holds.
+const REFS_EACH: u64 = 2;
+
+/// Which of a tree's files are private to it.
+#[derive(Default)]
+pub(crate) struct Sharing {
+    /// By file identity, the number of references from outside the tree.
+    others: Table<usize, u64>,
+    /// By inode number, how many open files of a pipe are not private to the tree.
+    pipes: Table<u64, u32>,
+    /// The shared memory that moves with the tree, with its length.
+    segments: Vec<(FileRef, usize)>,
+    /// The identities of the shared memory that would move, but exceeds the limit.
+    too_large: Table<usize, ()>,
+    /// The device and inode numbers of unlinked files that are open as descriptors.
+    unlinked: Table<(u64, u64), ()>,
+    /// While the tree runs, an extra reference may come from its own system call, fork or close.
+    pub(crate) is_unsure: bool,
+}
+
+impl Sharing {
+    pub(crate) fn of(members: &[Member]) -> Result<Self> {
+        let mut this = Self::default();
+        let open = || members.iter().flat_map(|it| &it.survey.outline.fds).map(|fd| &fd.file);
+        let mappings = || members.iter().flat_map(|it| &it.survey.mappings);
+        let shared = mappings().filter(|it| it.flags & vm::SHARED != 0).flat_map(|it| &it.file);
+        let (files, unopened) = (this.note(open())?, this.note(shared)?);
+        for file in open().chain(mappings().flat_map(|it| &it.file)) {
+            if let Some(refs) = this.others.get_mut(file.identity()) {
+                *refs = refs.saturating_sub(REFS_EACH);
+            }
+        }
+        for file in files {
+            let (info, is_alone) = (file.info(), this.is_alone(file));
+            if let Some(pipe) = file.pipe() {
+                let left = this.pipes.get(info.ino).copied().unwrap_or(pipe.open_files);
+                this.pipes.insert(info.ino, left.saturating_sub(is_alone.into()))?;
+            }
+            if info.nlink == 0 {
+                this.unlinked.insert((info.dev, info.ino), ())?;
+            }
+            let could_go = file.pipe().is_some() || info.kind == fileref::KIND_REGULAR;
+            this.is_unsure |= !is_alone && could_go && !files::is_ours(file);
+        }
+        this.is_unsure |= this.pipes.iter().any(|(_, others)| *others != 0);
+        let mut room = SHARED_LEN_MAX;
+        for file in unopened {
+            let len = file.info().size as usize;
+            if !this.is_alone(file) || !file.is_segment() || len == 0 {
+                continue;
+            }
+            if len > room {
+                this.too_large.insert(file.identity(), ())?;
+                continue;
+            }
+            room -= len;
+            this.segments.try_reserve(1)?;
+            this.segments.push((file.clone(), len));
+        }
+        Ok(this)
+    }
+
+    /// Records the reference counts of these files, and returns those not seen before.
+    fn note<'a>(&mut self, all: impl Iterator<Item = &'a FileRef>) -> Result<Vec<&'a FileRef>> {
+        let mut new = Vec::new();
+        for file in all {
+            if self.others.get(file.identity()).is_none() {
+                self.others.insert(file.identity(), file.info().refs)?;
+                new.try_reserve(1)?;
+                new.push(file);
+            }
+        }
+        Ok(new)
+    }
+
+    pub(crate) fn is_alone(&self, file: &FileRef) -> bool {
+        self.others.get(file.identity()) == Some(&0)
+    }
+
+    /// Whether only its size keeps this shared memory from moving.
+    pub(crate) fn is_too_large(&self, file: &FileRef) -> bool {
+        self.too_large.get(file.identity()).is_some()
+    }
+
+    /// Whether the tree also has a descriptor for this unlinked file.
+    pub(crate) fn is_open(&self, file: &FileRef) -> bool {
+        let info = file.info();
+        self.unlinked.get((info.dev, info.ino)).is_some()
+    }
+
+    /// The index of this shared memory among the segments that move with the tree.
+    pub(crate) fn segment(&self, file: &FileRef) -> Option<u32> {
+        let mut all = self.segments.iter();
+        all.position(|(one, _)| one.identity() == file.identity()).map(|index| index as u32)
+    }
+
+    /// The current contents of all segments.
+    pub(crate) fn read_segments(&self) -> Result<Vec<Bytes>> {
+        collected(self.segments.iter().map(|(file, len)| file.read_segment(*len).map(Bytes::from)))
+    }
+}
+
+/// The files and pipes that an image already describes, so that later processes can refer to them.
+#[derive(Default)]
+pub(crate) struct Described {
+    files: Table<usize, Earlier>,
+    pipes: Table<u64, Earlier>,
+}
+
+impl Described {
+    /// Describes a file that the target can recreate from within the tree; `None` for any other.
+    pub(crate) fn within(
+        &mut self,
+        sharing: &Sharing,
+        file: &FileRef,
+        at: Earlier,
+    ) -> Result<Option<FileKind>> {
+        if let Some(first) = self.files.get(file.identity()) {
+            return Ok(Some(FileKind::Shared(*first)));
+        }
+        self.files.insert(file.identity(), at)?;
+        let Some(pipe) = file.pipe() else { return Ok(None) };
+        let fileref::FileInfo { ino, flags, .. } = file.info();
+        if sharing.pipes.get(ino) != Some(&0) {
+            return Ok(None);
+        }
+        if let Some(first) = self.pipes.get(ino) {
+            return Ok(Some(FileKind::PipeEnd { of: *first, flags }));
+        }
+        self.pipes.insert(ino, at)?;
+        Ok(Some(FileKind::Pipe { flags, size: pipe.size }))
+    }
+}

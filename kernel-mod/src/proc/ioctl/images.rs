@@ -1,0 +1,136 @@
+//! The ioctls that a restore helper uses to attach to its image, read the manifests, obtain open
+//! files and report a failure.
+
+use alloc::sync::Arc;
+
+use holon_uapi::proc as uapi;
+use kapi::{
+    syscall,
+    task::Task,
+    thread::{capable, CAP_SYS_ADMIN},
+    uaccess::{self, UserSlice},
+    Errno, Result,
+};
+use netproto::{AttemptId, Pid};
+use sched_migrate::Failure;
+
+use crate::{
+    ioctl::{
+        open::OpenFile,
+        table::{must_be_zero, take},
+    },
+    proc::{
+        area::with_own,
+        object::{creds, handles, usage},
+        restore::incoming::{Incoming, Member},
+        state,
+    },
+};
+
+fn incoming_of(image: u64) -> Result<Arc<Incoming>> {
+    let tables = state::get()?.tables.lock();
+    tables.incoming.get(AttemptId(image)).cloned().ok_or(Errno::ENOENT)
+}
+
+/// The incoming tree, and the process in it whose helper is the caller.
+fn mine(image: u64) -> Result<(Arc<Incoming>, Arc<Member>)> {
+    let incoming = incoming_of(image)?;
+    let member = incoming.mine().cloned().ok_or(Errno::EPERM)?;
+    Ok((incoming, member))
+}
+
+fn end_as_zombie(incoming: &Incoming, pid: Pid) -> Result<u64> {
+    let mut all =
+        incoming.members.iter().flat_map(|it| it.memory()).flat_map(|it| &it.belongings.zombies);
+    let zombie = all.find(|zombie| zombie.pid == pid).ok_or(Errno::EPERM)?;
+    with_own(|own| {
+        own.set_comm(&zombie.name);
+        own.set_started(zombie.started_ns);
+        usage::exit(own, zombie.status.into(), &zombie.usage);
+        Err(Errno::ERESTARTNOINTR)
+    })
+}
+
+pub(crate) fn attach(_file: &OpenFile, arg: u64) -> Result<u64> {
+    let mut call: uapi::ImageAttach = take(arg)?;
+    let incoming = incoming_of(call.image)?;
+    let (task, tables) = (Task::current()?, &state::get()?.tables);
+    let found = tables.lock().jobs.current().map(|(job, caller)| (caller, job.is_guarded()));
+    let (caller, is_guarded) = found.ok_or(Errno::EPERM)?;
+    // Admit only the process with the root's PID, which at the origin must be the trusted
+    // surrogate, and the descendants of attached helpers.
+    let may = match caller == incoming.process {
+        true => incoming.record.as_ref().is_none_or(|record| record.is_helper()),
+        false => incoming.members.iter().flat_map(|it| it.task()).any(|it| task.is_within(&it)),
+    };
+    if !may {
+        return Err(Errno::EPERM);
+    }
+    if is_guarded {
+        syscall::guard_current_job()?;
+    }
+    let Some(member) = incoming.member(caller) else { return end_as_zombie(&incoming, caller.pid) };
+    tables.lock().watch(caller, &task)?;
+    incoming.attach(member, task)?;
+    with_own(|own| {
+        // If the helper is discarded, a subreaper would mistake its exit for that of the orphan.
+        if caller != incoming.process && member.manifest.subject.parent_pid == ckpt::tree::INIT {
+            own.pass_subreapers();
+        }
+        incoming.lend(own)
+    })?;
+    call.manifest_bytes = incoming.manifest_bytes.len() as u64;
+    uaccess::write(arg, &call).map(|()| 0)
+}
+
+pub(crate) fn read(_file: &OpenFile, arg: u64) -> Result<u64> {
+    let mut call: uapi::ImageRead = take(arg)?;
+    let (incoming, _) = mine(call.image)?;
+    let offset = usize::try_from(call.offset).map_err(|_| Errno::EINVAL)?;
+    let rest = incoming.manifest_bytes.get(offset..).ok_or(Errno::EINVAL)?;
+    let len = usize::try_from(call.bytes).unwrap_or(usize::MAX).min(rest.len());
+    UserSlice::new(call.data, len).write(&rest[..len])?;
+    call.bytes = len as u64;
+    uaccess::write(arg, &call).map(|()| 0)
+}
+
+pub(crate) fn file(_file: &OpenFile, arg: u64) -> Result<u64> {
+    let mut call: uapi::ImageFile = take(arg)?;
+    let (incoming, member) = mine(call.image)?;
+    let opened = handles::open(&incoming, &member, call.group)?;
+    call.fd = i32::try_from(opened.install(0)?).map_err(|_| Errno::EIO)?;
+    uaccess::write(arg, &call).map(|()| 0)
+}
+
+pub(crate) fn fail(_file: &OpenFile, arg: u64) -> Result<u64> {
+    let call: uapi::ImageFail = take(arg)?;
+    must_be_zero(&[call.reserved])?;
+    let failure = Failure::from_number(u16::try_from(call.failure).map_err(|_| Errno::EINVAL)?);
+    // A helper may report only its own failures.
+    let Failure::Helper { .. } = failure else { return Err(Errno::EINVAL) };
+    let incoming = incoming_of(call.image)?;
+    // A surrogate that was too late to attach must still turn back from being the helper.
+    let is_surrogate = incoming.record.as_ref().is_some_and(|record| record.is_helper());
+    if !is_surrogate && incoming.mine().is_none() && !capable(CAP_SYS_ADMIN) {
+        return Err(Errno::EPERM);
+    }
+    incoming.tell(Err(failure));
+    crate::proc::exec::retry::failed_here(&incoming, failure);
+    if is_surrogate {
+        incoming.turn_back()?;
+    }
+    Ok(0)
+}
+
+pub(crate) fn exec_go(_file: &OpenFile, arg: u64) -> Result<u64> {
+    let call: uapi::ExecGo = take(arg)?;
+    let (incoming, _) = mine(call.image)?;
+    if !incoming.is_exec() {
+        return Err(Errno::EINVAL);
+    }
+    with_own(|own| {
+        incoming.wait_exec(own)?;
+        creds::set_attributes(own, &incoming.head().manifest);
+        Ok(0)
+    })
+}

@@ -1,0 +1,125 @@
+//! The ioctls that list the processes on this node and the locations of those that have left.
+
+use alloc::vec::Vec;
+
+use holon_uapi::proc as uapi;
+use kapi::{
+    task::Task,
+    uaccess::{self, UserSlice},
+    Result,
+};
+use netproto::{GlobalPid, Slot};
+use zerocopy::IntoBytes;
+
+use super::process_of;
+use crate::{
+    ioctl::{open::OpenFile, table::take},
+    proc::{
+        state::{self, Tables},
+        surrogate::record::{Record, Role},
+    },
+};
+
+fn info(process: GlobalPid, task: &Task, role: u32, slot: Slot, epoch: u64) -> uapi::ProcInfo {
+    uapi::ProcInfo {
+        slot: u32::from(slot.get()),
+        epoch,
+        host_pid: task.pid_here(),
+        comm: task.comm(),
+        ..nameless(process, role)
+    }
+}
+
+fn nameless(process: GlobalPid, role: u32) -> uapi::ProcInfo {
+    uapi::ProcInfo {
+        job: process.job.0,
+        pid: i32::try_from(process.pid.0).unwrap_or(0),
+        role,
+        remote_slot: uapi::NO_SLOT,
+        ..Default::default()
+    }
+}
+
+/// Adds whether the process is being moved, and how many of its pages are on which other node.
+fn tell_state(tables: &Tables, process: GlobalPid, entry: &mut uapi::ProcInfo) {
+    if tables.leaving.get(process).is_some() {
+        entry.state |= uapi::PSTATE_MOVING;
+    }
+    let Some(space) = tables.spaces.get(process) else { return };
+    entry.remote_pages = space.stat().outstanding;
+    if entry.remote_pages != 0 {
+        entry.remote_slot = u32::from(space.source().get());
+    }
+}
+
+fn recorded(tables: &Tables, process: GlobalPid, record: &Record) -> uapi::ProcInfo {
+    let (slot, epoch) = record.peer();
+    let role = match record.role() {
+        Role::Surrogate => uapi::ROLE_SURROGATE,
+        Role::Body => uapi::ROLE_BODY,
+    };
+    let mut entry = info(process, &record.task, role, slot, epoch.0);
+    let state = record.state.lock();
+    entry.state |= if state.stopped { uapi::PSTATE_STOPPED } else { 0 };
+    entry.state |= if state.kept.is_some() { uapi::PSTATE_PLACED } else { 0 };
+    entry.kept_pages = u64::from(state.keeps_memory);
+    drop(state);
+    tell_state(tables, process, &mut entry);
+    entry
+}
+
+fn infos(tables: &Tables) -> Result<Vec<uapi::ProcInfo>> {
+    let mut list = Vec::new();
+    list.try_reserve(tables.records.len() + tables.at_home.len())?;
+    for (process, record) in tables.records.iter() {
+        list.push(recorded(tables, process, record));
+    }
+    // A process that has arrived here becomes a surrogate if one of its execs is placed.
+    for process in tables.at_home.iter().filter(|it| tables.records.get(**it).is_none()) {
+        let mut entry = nameless(*process, uapi::ROLE_HOME);
+        tell_state(tables, *process, &mut entry);
+        list.push(entry);
+    }
+    for (_, incoming) in tables.incoming.iter() {
+        let (slot, epoch) = (incoming.source, incoming.epoch.0);
+        list.try_reserve(incoming.members.len())?;
+        for member in
+            incoming.members.iter().filter(|it| tables.records.get(it.process()).is_none())
+        {
+            let entry = |task| info(member.process(), &task, uapi::ROLE_RESTORING, slot, epoch);
+            list.extend(member.task().map(entry));
+        }
+    }
+    Ok(list)
+}
+
+pub(crate) fn proc_list(_file: &OpenFile, arg: u64) -> Result<u64> {
+    let mut call: uapi::ProcList = take(arg)?;
+    let list = infos(&state::get()?.tables.lock())?;
+    let room = call.count_max as usize;
+    let fitting = list.len().min(room);
+    let to = UserSlice::new(call.entries, room.saturating_mul(size_of::<uapi::ProcInfo>()));
+    to.write(list[..fitting].as_bytes())?;
+    call.count = list.len() as u32;
+    uaccess::write(arg, &call).map(|()| 0)
+}
+
+pub(crate) fn proc_find(_file: &OpenFile, arg: u64) -> Result<u64> {
+    let call: uapi::ProcInfo = take(arg)?;
+    let process = process_of(call.job, call.pid)?;
+    let entry = {
+        let tables = state::get()?.tables.lock();
+        match tables.records.get(process) {
+            Some(record) => recorded(&tables, process, record),
+            None => {
+                let task = tables.jobs.find(process)?;
+                let is_coming = tables.images_of(process).next().is_some();
+                let mut entry = nameless(process, if is_coming { uapi::ROLE_RESTORING } else { 0 });
+                (entry.host_pid, entry.comm) = (task.pid_here(), task.comm());
+                tell_state(&tables, process, &mut entry);
+                entry
+            }
+        }
+    };
+    uaccess::write(arg, &entry).map(|()| 0)
+}

@@ -1,0 +1,60 @@
+//! The ioctl that samples the load of this node and its balanced jobs.
+
+use holon_uapi::{
+    load::{LoadList, ProcessLoad, LOAD_ENTRIES_MAX},
+    proc::{ROLE_RESTORING, ROLE_SURROGATE},
+};
+use kapi::{
+    alloc::collected,
+    load,
+    uaccess::{self, UserSlice},
+    Result,
+};
+use netproto::GlobalPid;
+use zerocopy::IntoBytes;
+
+use crate::{
+    ioctl::{open::OpenFile, table::take},
+    proc::state::{self, Tables},
+};
+
+pub(crate) fn load_list(_file: &OpenFile, arg: u64) -> Result<u64> {
+    let mut call: LoadList = take(arg)?;
+    let sample = load::sample(call.count_max.min(LOAD_ENTRIES_MAX))?;
+    let entries = {
+        let tables = state::get()?.tables.lock();
+        collected(sample.processes.iter().map(|process| Ok(entry(&tables, process))))?
+    };
+    let bytes = entries.as_bytes();
+    UserSlice::new(call.entries, bytes.len()).write(bytes)?;
+    call.count = sample.count;
+    (call.cpus, call.runnable) = (sample.node.cpus, sample.node.runnable);
+    call.busy_ns = sample.node.busy_ns;
+    uaccess::write(arg, &call).map(|()| 0)
+}
+
+fn entry(tables: &Tables, load: &load::Process) -> ProcessLoad {
+    let process = GlobalPid::new(load.job, load.pid);
+    let role = if tables.is_surrogate(process) {
+        ROLE_SURROGATE
+    } else if tables.images_of(process).next().is_some() {
+        ROLE_RESTORING
+    } else {
+        0
+    };
+    ProcessLoad {
+        job: load.job,
+        pid: load.pid,
+        parent: load.parent,
+        host_pid: load.host_pid,
+        threads: load.threads,
+        role,
+        run_ns: load.run_ns,
+        delay_ns: load.delay_ns,
+        io_calls: load.io_calls,
+        requests: load.requests,
+        swap_wait_ns: load.swap_wait_ns,
+        pages: load.pages,
+        comm: load.comm,
+    }
+}

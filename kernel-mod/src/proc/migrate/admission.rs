@@ -1,0 +1,184 @@
+//! Admission control: whether this node accepts an incoming process tree. It checks the cordon,
+//! which the daemon sets and the module keeps, the available memory, and the credentials of a
+//! process that returns to its surrogate.
+
+use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use ckpt::Manifest;
+use holon_uapi::gate as uapi;
+use kapi::{alloc::Memory, task::Task, uaccess, Errno, Result};
+use netproto::{GlobalPid, Slot};
+use sched_migrate::{Failure, Gate};
+use vm_remote::rswap::lending::Gate as Lends;
+
+use super::driver::with_mover;
+use crate::{
+    ioctl::{open::OpenFile, table::take},
+    port::net,
+    proc::{
+        dump::manifest,
+        state::{self, Proc, Tables},
+        surrogate::record::{Ended, Role},
+    },
+    rswap,
+};
+
+/// Incoming processes must leave 1/`SPARE_PART` of the memory free.
+const SPARE_PART: u64 = 32;
+const PAGE_LEN: u64 = 4096;
+
+/// See [`uapi::GATE_ENDING`].
+static ENDING: AtomicBool = AtomicBool::new(false);
+/// A bit for each origin node that was not notified of an exit because of the shutdown.
+static UNTOLD: AtomicU64 = AtomicU64::new(0);
+/// See [`uapi::GATE_NO_GUESTS`].
+static NO_GUESTS: AtomicBool = AtomicBool::new(false);
+const SIGKILL: i32 = 9;
+
+/// Whether this node is shutting down and killing its remaining processes.
+pub(crate) fn is_ending() -> bool {
+    ENDING.load(Ordering::SeqCst)
+}
+
+/// Whether a process was killed by this node's shutdown. Its exit is then not reported: the origin
+/// learns of it when the session ends, as it would after a power failure.
+pub(crate) fn is_lost(origin: Slot, ended: &Ended) -> bool {
+    if !is_ending() || ended.status & 0x7f != SIGKILL {
+        return false;
+    }
+    UNTOLD.fetch_or(1 << origin.get(), Ordering::SeqCst);
+    // If the shutdown was cancelled just now, the bit may never be read.
+    is_ending()
+}
+
+/// Starts or cancels a shutdown. Cancelling ends the sessions with the origins in `UNTOLD`.
+fn set_ending(is_ending: bool) {
+    ENDING.store(is_ending, Ordering::SeqCst);
+    if !is_ending {
+        let untold = UNTOLD.swap(0, Ordering::SeqCst);
+        Slot::all().filter(|slot| untold & 1 << slot.get() != 0).for_each(net::end_session);
+    }
+}
+
+/// The administrator's reason for the cordon, padded with NUL bytes.
+pub(crate) struct Why(pub(crate) [u8; uapi::WHY_LEN]);
+
+impl Default for Why {
+    fn default() -> Self {
+        Self([0; uapi::WHY_LEN])
+    }
+}
+
+pub(crate) fn set(_file: &OpenFile, arg: u64) -> Result<u64> {
+    let gate: uapi::Gate = take(arg)?;
+    let flags = gate.flags & !uapi::GATE_ENDING;
+    let known =
+        [0, uapi::GATE_CORDONED, uapi::GATE_CORDONED | uapi::GATE_LEAVING, uapi::GATE_NO_GUESTS];
+    if !known.contains(&flags) || gate.reserved != 0 || gate.why.last() != Some(&0) {
+        return Err(Errno::EINVAL);
+    }
+    let bodies_max = match gate.bodies_max {
+        0 => usize::MAX,
+        bound => bound as usize,
+    };
+    let cordoned = flags & uapi::GATE_CORDONED != 0;
+    let proc = state::get()?;
+    let was = with_mover(proc, |mover, _| {
+        let was = mover.gate();
+        mover.set_gate(Gate { cordoned, bodies_max });
+        was
+    })
+    .ok_or(Errno::ENOTCONN)?;
+    set_ending(gate.flags & uapi::GATE_ENDING != 0);
+    proc.tables.lock().why = Why(gate.why);
+    let no_guests = flags == uapi::GATE_NO_GUESTS;
+    NO_GUESTS.store(no_guests, Ordering::Relaxed);
+    rswap::set_gate(match (cordoned, flags & uapi::GATE_LEAVING != 0) {
+        _ if no_guests => Lends::Leaving,
+        (false, _) => Lends::Open,
+        (true, false) => Lends::Closed,
+        (true, true) => Lends::Leaving,
+    });
+    if was.cordoned != cordoned {
+        log::info!("{}", if cordoned { "node cordoned" } else { "node uncordoned" });
+    }
+    Ok(0)
+}
+
+pub(crate) fn get(_file: &OpenFile, arg: u64) -> Result<u64> {
+    let proc = state::get()?;
+    let gate = with_mover(proc, |mover, _| mover.gate()).unwrap_or(Gate::OPEN);
+    let record = uapi::Gate {
+        flags: match (gate.cordoned, rswap::gate()) {
+            (false, _) if NO_GUESTS.load(Ordering::Relaxed) => uapi::GATE_NO_GUESTS,
+            (false, _) => 0,
+            (true, Lends::Leaving) => uapi::GATE_CORDONED | uapi::GATE_LEAVING,
+            (true, Lends::Open | Lends::Closed) => uapi::GATE_CORDONED,
+        },
+        bodies_max: u32::try_from(gate.bodies_max).unwrap_or(0),
+        reserved: 0,
+        why: proc.tables.lock().why.0,
+    };
+    uaccess::write(arg, &record).map(|()| 0)
+}
+
+/// Decides from its manifests whether a tree may move to this node.
+pub(crate) fn admit(
+    proc: &Proc,
+    head: GlobalPid,
+    members: &[Manifest],
+) -> core::result::Result<(), Failure> {
+    let record = proc.tables.lock().records.get(head).cloned();
+    let surrogate = record.filter(|record| record.role() == Role::Surrogate);
+    if NO_GUESTS.load(Ordering::Relaxed) && surrogate.is_none() {
+        // An orphan of one of this node's jobs has no surrogate, but is no guest either.
+        let home = proc.tables.lock().jobs.get(head.job).map(|job| job.home).ok();
+        if home != net::own_slot() {
+            return Err(Failure::Cordoned);
+        }
+    }
+    // A process that returns at once finds its surrogate still unmapping the old memory. That is
+    // freed before the first page comes back, because the surrogate executes the restore helper.
+    let freed = surrogate.as_ref().map_or(0, |record| record.task.own_pages());
+    if !has_room(&proc.tables.lock(), head, members, freed) {
+        return Err(Failure::Full);
+    }
+    surrogate.map_or(Ok(()), |record| may_become(&record.task, members))
+}
+
+/// Checks that a surrogate may turn back into its process. Whoever traces it or shares its state
+/// would get the process's memory, and any privileges that the surrogate never had.
+fn may_become(surrogate: &Task, members: &[Manifest]) -> core::result::Result<(), Failure> {
+    let look = || {
+        let facts = surrogate.facts(surrogate)?;
+        let groups = surrogate.groups(facts.groups_count)?;
+        Ok::<_, Errno>((manifest::creds(&facts, &groups)?, facts))
+    };
+    let (creds, facts) = look().map_err(|_| Failure::Killed)?;
+    let shared = facts.shared.mm | facts.shared.fs | facts.shared.files;
+    if facts.traced != 0 || shared != 0 {
+        return Err(Failure::Traced);
+    }
+    if !members.iter().all(|member| member.creds.are_within(&creds)) {
+        return Err(Failure::Rights);
+    }
+    Ok(())
+}
+
+/// Whether the tree fits, in addition to the memory that earlier arrivals have yet to fetch.
+///
+/// Pages that processes share copy-on-write arrive as separate copies, so each process is counted
+/// in full.
+fn has_room(tables: &Tables, process: GlobalPid, members: &[Manifest], freed: u64) -> bool {
+    let memories = || members.iter().filter_map(Manifest::memory);
+    let segments = memories().flat_map(|it| &it.belongings.segments);
+    let shared: u64 = segments.map(|it| (it.len() as u64).div_ceil(PAGE_LEN)).sum();
+    let pages = memories().fold(shared, |sum, it| sum.saturating_add(it.pagemap.pages()));
+    let others = tables.incoming.iter().filter(|(_, incoming)| incoming.process != process);
+    let coming: u64 = others.map(|(_, incoming)| incoming.pages()).sum();
+    let fetching: u64 = tables.spaces.iter().map(|(_, space)| space.stat().outstanding).sum();
+    let memory = Memory::now();
+    let wanted = pages.saturating_add(coming + fetching).saturating_sub(freed);
+    let wanted = wanted.saturating_mul(PAGE_LEN);
+    wanted.saturating_add(memory.total / SPARE_PART) <= memory.available
+}

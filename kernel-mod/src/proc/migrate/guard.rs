@@ -1,0 +1,235 @@
+//! Applies the system call guard ([`sched_migrate::guard`]) to the processes of balanced jobs that
+//! run away from home. A call that needs the home is held back, the process tree migrates home, and
+//! the call is made again there.
+
+use alloc::{sync::Arc, vec::Vec};
+use core::sync::atomic::{AtomicU64, Ordering};
+
+use kapi::{
+    alloc::collected,
+    own, rfile,
+    syscall::{self, Action, Current, FdClass, Hook},
+    task::Task,
+    uaccess, Errno, Result,
+};
+use netproto::{GlobalPid, Slot};
+use sched_migrate::guard::{self, Caller, Cause, FileClass, Membership, Mount, Syscall, Verdict};
+
+use super::homeward::{self, Need};
+use crate::{
+    port::net,
+    proc::{
+        events::{self, What},
+        restore::incoming::Phase,
+        state,
+        surrogate::record::{Record, Role},
+    },
+};
+
+/// The hook that the module installs.
+pub(crate) struct Guard;
+
+impl Hook for Guard {
+    fn enter(&self, current: &Current, call: &syscall::Syscall) -> Action {
+        let call = Syscall { number: call.number, args: call.args };
+        apply(guard::check(&call, &Guest(current)), call.number)
+    }
+
+    fn lookup(&self, current: &Current, call: &syscall::Syscall, name: &[u8]) -> Action {
+        let Some(mount) = Mount::named(name) else { return Action::Run };
+        let call = Syscall { number: call.number, args: call.args };
+        apply(guard::enter(mount, &call, &Guest(current)), call.number)
+    }
+}
+
+fn apply(verdict: Verdict, number: u32) -> Action {
+    match verdict {
+        Verdict::Local => Action::Run,
+        Verdict::Answer(value) => Action::Return(Ok(value)),
+        Verdict::PreferHome(cause) => hold(number, cause, OPTIONAL).unwrap_or(Action::Run),
+        Verdict::HomeOrAnswer(cause, value) => {
+            hold(number, cause, OPTIONAL).unwrap_or(Action::Return(Ok(value)))
+        }
+        Verdict::Home(cause) => hold(number, cause, REQUIRED).unwrap_or_else(|need| {
+            need.report_refusal();
+            Action::Return(Err(Errno::EREMOTE))
+        }),
+    }
+}
+
+/// The keys of the two needs; those of others are 0 and file handles. A refusal of the optional one
+/// is remembered for a while, so that a process that cannot move is not inspected at each call.
+const OPTIONAL: u64 = u64::MAX;
+const REQUIRED: u64 = u64::MAX - 1;
+
+/// Holds the call back until the caller is at home. Fails if it cannot get there.
+#[inline(never)]
+fn hold(number: u32, cause: Cause, key: u64) -> core::result::Result<Action, HomeCall> {
+    let Some((process, home)) = program() else { return Ok(Action::Run) };
+    let need = HomeCall { process, home, number, cause, key };
+    // The child of a `vfork` cannot move before its exec, so waiting would only delay the failure.
+    if !syscall::is_vfork_child() && homeward::restarts(need) {
+        Ok(Action::Restart)
+    } else {
+        Err(need)
+    }
+}
+
+/// Holds back an exec that works only at home, and returns the error with which it ends for now.
+pub(crate) fn hold_exec() -> Errno {
+    const EXECVE: u32 = 59;
+    match apply(Verdict::Home(Cause::Node), EXECVE) {
+        Action::Restart => Errno::ERESTARTNOINTR,
+        Action::Run => Errno::ENOEXEC,
+        Action::Return(_) => Errno::EREMOTE,
+    }
+}
+
+/// The calling process and its job's home. None for a surrogate or a process that is still being
+/// restored, since their calls are Holon's own.
+fn program() -> Option<(GlobalPid, Slot)> {
+    let tables = state::get().ok()?.tables.lock();
+    let (job, process) = tables.jobs.current()?;
+    let is_restoring = tables.images_of(process).any(|it| it.phase() != Phase::Release);
+    (!is_restoring && !tables.is_surrogate(process)).then_some((process, job.home))
+}
+
+/// The root of the caller's tree on this node, and its record if it has a surrogate. That is the
+/// ancestor which is a child of the job's init, unless it is an orphan of another tree.
+fn root_of_tree() -> Result<(Task, Option<Arc<Record>>)> {
+    let mut top = Task::current()?;
+    for _ in 0..ckpt::limits::MEMBERS_MAX {
+        if top.is_orphan() {
+            let tables = state::get()?.tables.lock();
+            let mut records = tables.records.iter().map(|(_, record)| record);
+            let body = records.find(|it| it.role() == Role::Body && top.goes_with(&it.task));
+            return Ok(body.map_or((top.clone(), None), |it| (it.task.clone(), Some(it.clone()))));
+        }
+        top = top.parent()?;
+    }
+    Err(Errno::E2BIG)
+}
+
+/// A call that waits for its process to return home.
+#[derive(Clone, Copy)]
+struct HomeCall {
+    process: GlobalPid,
+    home: Slot,
+    number: u32,
+    cause: Cause,
+    key: u64,
+}
+
+impl HomeCall {
+    fn detail(&self) -> u64 {
+        u64::from(self.cause.number()) << 32 | u64::from(self.number)
+    }
+
+    /// A program that retries the call in a loop must not flood the event log, so the latest
+    /// reported process is remembered for each of several PID classes.
+    fn report_refusal(&self) {
+        static REPORTED: [AtomicU64; 256] = [const { AtomicU64::new(0) }; 256];
+        let key = u64::from(self.process.job.0) << 32 | u64::from(self.process.pid.0);
+        let last = &REPORTED[self.process.pid.0 as usize % REPORTED.len()];
+        if last.swap(key, Ordering::Relaxed) != key {
+            events::process(self.process, What::HomeRefused, self.home, self.detail());
+        }
+    }
+}
+
+impl Need for HomeCall {
+    fn key(&self) -> u64 {
+        self.key
+    }
+
+    fn processes(&self) -> Result<Vec<Task>> {
+        collected([root_of_tree().map(|(root, _)| root)])
+    }
+
+    fn is_optional(&self) -> bool {
+        self.key == OPTIONAL
+    }
+
+    /// By itself the caller would lose its parent and its process group.
+    fn takes_whole_tree(&self) -> bool {
+        true
+    }
+
+    fn tell(&self, process: GlobalPid, goes: bool) {
+        if goes {
+            events::process(process, What::NeedsHome, self.home, self.detail());
+        }
+    }
+}
+
+struct Guest<'a>(&'a Current);
+
+impl Caller for Guest<'_> {
+    fn pid(&self) -> u32 {
+        self.0.ids().pid
+    }
+
+    fn file(&self, fd: u32) -> FileClass {
+        match self.0.fd(fd) {
+            FdClass::Local => FileClass::Local,
+            FdClass::Holonfs => FileClass::Holonfs,
+            FdClass::Remote => FileClass::Remote,
+            FdClass::RemoteRegular => FileClass::RemoteRegular,
+            FdClass::Terminal => FileClass::Terminal,
+        }
+    }
+
+    /// If the terminal cannot be asked, the write itself reports the error.
+    fn stops_background_writers(&self, fd: u32) -> bool {
+        let Ok(file) = Task::current_thread().and_then(|it| it.file(fd)) else { return false };
+        rfile::operations_of(&file).is_some_and(|it| it.stops_background_writers() == Ok(true))
+    }
+
+    fn runs_here(&self, id: u32) -> bool {
+        let Ok(proc) = state::get() else { return false };
+        let tables = proc.tables.lock();
+        let Some((job, _)) = tables.jobs.current() else { return false };
+        id > 1
+            && Task::find_thread(&job.ns, id).is_ok()
+            && !tables.is_surrogate(GlobalPid::new(job.id.0, id))
+    }
+
+    fn has_parent_here(&self) -> bool {
+        self.0.ids().parent > 1
+    }
+
+    fn home_parent(&self) -> Option<u32> {
+        match root_of_tree().ok()?.1.filter(|root| root.task.is_current()) {
+            Some(root) => root.state.lock().home_ids.map(|ids| ids.parent),
+            // An orphan is a child of the init on every node.
+            None => Some(ckpt::tree::INIT.0),
+        }
+    }
+
+    fn is_starting(&self) -> bool {
+        self.0.ids().age_ns < own::nanos(guard::STARTUP_TIME * net::timescale())
+    }
+
+    fn home_id(&self, of: Membership) -> Option<u32> {
+        let (ids, record) = (self.0.ids(), root_of_tree().ok()?.1?);
+        let (root, state) = (record.process, record.state.lock());
+        // The restore has substituted the group that it put the tree in, and the init's session.
+        // Any other was created by a process of the tree, and has the same ID on every node.
+        match of {
+            Membership::Group if state.group == Some(ids.group) && ids.group != root.pid.0 => {
+                state.home_ids.map(|ids| ids.group)
+            }
+            Membership::Session if ids.session <= 1 => state.home_ids.map(|ids| ids.session),
+            Membership::Group => Some(ids.group),
+            Membership::Session => Some(ids.session),
+        }
+    }
+
+    fn word(&self, address: u64) -> Option<u64> {
+        uaccess::read(address).ok()
+    }
+
+    fn string<'b>(&self, address: u64, buffer: &'b mut [u8]) -> Option<&'b [u8]> {
+        self.0.string(address, buffer)
+    }
+}

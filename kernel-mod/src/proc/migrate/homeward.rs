@@ -1,0 +1,150 @@
+//! Migrates processes that can continue only on their job's home. A process that finds this out in
+//! a system call or page fault waits for the migration on its return to user mode, where it holds
+//! no lock, and then restarts the call or the access.
+
+mod start;
+mod ways;
+
+use alloc::{sync::Arc, vec::Vec};
+use core::time::Duration;
+
+use kapi::{
+    alloc::shared,
+    clock,
+    own::{self, Own},
+    park::{self, Parked, Then},
+    task::Task,
+    Errno, Result,
+};
+use netproto::{GlobalPid, JobId};
+
+use crate::{
+    port::net,
+    proc::state::{self, Proc},
+};
+use start::{Outcome, Start};
+pub(crate) use ways::Ways;
+
+/// How long a process waits, times the time scale.
+const WAIT: Duration = Duration::from_secs(10);
+/// The most migrations that a process starts during that time.
+const TRIES_MAX: u8 = 3;
+/// The delay before a temporarily blocked process is inspected again, times the time scale.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// A reason why processes have to migrate home.
+pub(crate) trait Need: Send + Sync + 'static {
+    /// Distinguishes this need from others of the same process.
+    fn key(&self) -> u64 {
+        0
+    }
+
+    /// The processes that are known to have this need, whether or not they have reported it.
+    fn processes(&self) -> Result<Vec<Task>> {
+        Ok(Vec::new())
+    }
+
+    /// Whether the caller moves only as part of one of [`Self::processes`], never by itself.
+    fn takes_whole_tree(&self) -> bool {
+        false
+    }
+
+    /// Whether the caller can do without the move. It then waits for no descendant on another
+    /// node, and after a refusal does not try again for a while.
+    fn is_optional(&self) -> bool {
+        false
+    }
+
+    /// Reports that a process has started to migrate, or that it cannot.
+    fn tell(&self, _process: GlobalPid, _goes: bool) {}
+}
+
+fn wait_ns() -> u64 {
+    own::nanos(WAIT * net::timescale())
+}
+
+fn left(until_ns: u64) -> Duration {
+    Duration::from_nanos(until_ns.saturating_sub(clock::now_ns()))
+}
+
+/// Has the caller wait for its migration home. Returns `true` if it must then restart its system
+/// call with `ERESTARTNOINTR` or repeat its fault, and `false` if it cannot move and has to fail.
+pub(crate) fn restarts(need: impl Need) -> bool {
+    let key = need.key();
+    let was_refused = || state::get().and_then(|proc| proc.ways.with_own(key, |way| way.stays));
+    if need.is_optional() && was_refused() == Ok(true) {
+        return false;
+    }
+    let request = || {
+        let thread = Task::current_thread()?;
+        state::get()?.ways.with_own(key, |way| way.ask(&thread))??;
+        park::request(&thread, shared(Waiter(need))?)
+    };
+    request().inspect_err(|_| forget(key)).is_ok()
+}
+
+/// Drops the caller's state for the need with this key, which has been resolved on this node.
+pub(crate) fn forget(need: u64) {
+    state::get().iter().for_each(|proc| proc.ways.forget(need));
+}
+
+/// Starts the migrations of all processes that have a need, without waiting for them to finish.
+pub(crate) fn send(job: JobId, need: &dyn Need) -> Result {
+    let (proc, until_ns) = (state::get()?, clock::now_ns().saturating_add(wait_ns()));
+    let _turn = proc.ways.turn(job, until_ns)?;
+    Start { proc, job, need, until_ns }.all(&need.processes()?).map(drop)
+}
+
+struct Waiter<N>(N);
+
+/// Starts the caller's migration and waits for it. Fails if the caller has to stay. The freeze
+/// interrupts each wait, as a signal does.
+fn go(proc: &'static Proc, need: &dyn Need) -> Result {
+    let process = proc.tables.lock().jobs.current().ok_or(Errno::ESRCH)?.1;
+    let under_way = || proc.tables.lock().move_of(process).cloned();
+    let ways = &proc.ways;
+    let Some(until_ns) = ways.arrive(need.key()) else { return Ok(()) };
+    let Some(turn) = ways.turn(process.job, until_ns)? else { return Ok(()) };
+    if under_way().is_none() {
+        begin(&Start { proc, job: process.job, need, until_ns })?;
+    }
+    drop(turn);
+    let pause = PAUSE * net::timescale();
+    match under_way() {
+        Some(leaving) => leaving.wait_over(left(until_ns)),
+        None => ways.pause(pause),
+    }
+    (left(until_ns) > pause).then_some(()).ok_or(Errno::ETIMEDOUT)
+}
+
+/// Starts the migration of the caller, or of an ancestor with the same need.
+fn begin(start: &Start<'_>) -> Result {
+    let (ways, key) = (&start.proc.ways, start.need.key());
+    if ways.with_own(key, |way| way.stays || way.tries == TRIES_MAX)? {
+        return Err(Errno::EPERM);
+    }
+    let (own, mut line) = (Task::current()?, start.need.processes()?);
+    if !start.need.takes_whole_tree() {
+        line.retain(|other| other.identity() != own.identity() && own.goes_with(other));
+        line.try_reserve(1)?;
+        line.push(own);
+    }
+    match start.all(&line)? {
+        Outcome::Goes => ways.with_own(key, |way| way.tries += 1),
+        Outcome::Scattered if start.need.is_optional() => Err(Errno::EPERM),
+        Outcome::Later | Outcome::Scattered => Ok(()),
+        Outcome::Stays => Err(Errno::EPERM),
+    }
+}
+
+impl<N: Need> Parked for Waiter<N> {
+    fn parked(self: Arc<Self>, own: &Own) -> Then {
+        if let Some(proc) = state::get().ok().filter(|_| !own.exiting()) {
+            if go(proc, &self.0).is_err() {
+                // If this fails for lack of memory, the restarted call will fail for it too.
+                let _ = proc.ways.with_own(self.0.key(), |way| way.stays = true);
+            }
+        }
+        Then::GoOn
+    }
+}

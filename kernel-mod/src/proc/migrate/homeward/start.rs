@@ -1,0 +1,101 @@
+//! Chooses the process trees to migrate so that the given processes reach their home, and starts
+//! these migrations.
+
+use kapi::{alloc::collected, task::Task, Result};
+use netproto::{GlobalPid, JobId, Slot};
+use sched_migrate::{eligible::Reason, Failure};
+
+use super::Need;
+use crate::proc::{
+    ioctl::{start_if_movable, Stays},
+    migrate::leaving::Cause,
+    state::Proc,
+};
+
+/// The result of an attempt to start a migration home.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Goes,
+    /// The blockers may clear by themselves.
+    Later,
+    /// A descendant runs on another node. The descendants on this node need not wait for it.
+    Scattered,
+    Stays,
+}
+
+impl From<&Stays> for Outcome {
+    fn from(stays: &Stays) -> Self {
+        use Reason::{BeingMoved, DescendantAway, Exiting, Uninterruptible, Vfork};
+        let reasons = stays.trouble.reasons;
+        let passes = |reason| matches!(reason, BeingMoved | Exiting | Uninterruptible | Vfork);
+        match stays.failure {
+            Failure::Ineligible if reasons.iter().all(passes) => Self::Later,
+            Failure::Ineligible if reasons.contains(DescendantAway) => Self::Scattered,
+            Failure::BeingMoved | Failure::BeingLookedAt | Failure::NoMemory => Self::Later,
+            _ => Self::Stays,
+        }
+    }
+}
+
+/// One attempt to start migrations. The caller holds the job's `Turn`.
+pub(super) struct Start<'a> {
+    pub(super) proc: &'static Proc,
+    pub(super) job: JobId,
+    pub(super) need: &'a dyn Need,
+    pub(super) until_ns: u64,
+}
+
+impl Start<'_> {
+    /// Starts the migrations, and returns the outcome of the last. Ancestors come first, because a
+    /// tree moves as a whole, and cannot move once a descendant has left.
+    pub(super) fn all(&self, tasks: &[Task]) -> Result<Outcome> {
+        let depth = |task: &Task| tasks.iter().filter(|other| task.goes_with(other)).count();
+        let mut order = collected(tasks.iter().map(|task| Ok((depth(task), task))))?;
+        netproto::sort::by_key(&mut order, |(depth, _)| *depth);
+        let mut outcome = Outcome::Stays;
+        for (_, task) in order {
+            outcome = self.one(task);
+            if outcome == Outcome::Later {
+                break;
+            }
+        }
+        Ok(outcome)
+    }
+
+    /// Starts the migration of one task, with as many ancestors as share its memory.
+    fn one(&self, task: &Task) -> Outcome {
+        let Some((process, home)) = self.find(task) else { return Outcome::Stays };
+        if self.proc.tables.lock().is_moving(process) {
+            return Outcome::Goes;
+        }
+        let (mut head, mut at) = (process, task.clone());
+        let stays = loop {
+            let to = (home, Cause::Homeward);
+            let Err(stays) = start_if_movable(self.proc, head, to, self.until_ns) else {
+                self.need.tell(process, true);
+                return Outcome::Goes;
+            };
+            let shares = stays.trouble.reasons.contains(Reason::SharedMapping);
+            let parent = at.parent().ok().filter(|_| shares);
+            let Some(above) = parent.and_then(|it| Some((self.find(&it)?.0, it))) else {
+                break stays;
+            };
+            (head, at) = above;
+        };
+        log::debug!("{head}: can't go home: {:?} {}", stays.failure, stays.trouble.reasons);
+        let outcome = Outcome::from(&stays);
+        if outcome != Outcome::Later {
+            self.need.tell(process, false);
+        }
+        outcome
+    }
+
+    /// The ID of a task and its job's home. `None` for the job's init and for tasks outside the
+    /// job.
+    fn find(&self, task: &Task) -> Option<(GlobalPid, Slot)> {
+        let tables = self.proc.tables.lock();
+        let job = tables.jobs.get(self.job).ok()?;
+        let pid = u32::try_from(task.pid_in(&job.ns)).ok().filter(|pid| *pid > 1)?;
+        Some((GlobalPid::new(self.job.0, pid), job.home))
+    }
+}

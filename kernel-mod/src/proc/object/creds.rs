@@ -1,0 +1,88 @@
+//! Restores the credentials, resource limits and scheduling attributes of a process. The restore
+//! helper cannot inherit them: it needs other privileges for its work (at home it has those of the
+//! surrogate), and the exec of the image recomputes credentials.
+
+use ckpt::{
+    object::{attributes::Attributes as Had, creds::Creds, task::Task, thread::Thread},
+    Manifest,
+};
+use kapi::{
+    creds::{Attributes, Creds as Raw, NewCreds},
+    own::{Limits, Own},
+    Result,
+};
+
+use super::usage;
+
+/// Builds the credentials that an image records, without applying them to the calling thread.
+pub(crate) fn make(own: &Own, creds: &Creds) -> Result<NewCreds> {
+    let Creds { user, group, caps, .. } = creds;
+    let raw = Raw {
+        uid: user.real,
+        euid: user.effective,
+        suid: user.saved,
+        fsuid: user.fs,
+        gid: group.real,
+        egid: group.effective,
+        sgid: group.saved,
+        fsgid: group.fs,
+        cap_inheritable: caps.inheritable,
+        cap_permitted: caps.permitted,
+        cap_effective: caps.effective,
+        cap_bset: caps.bounding,
+        cap_ambient: caps.ambient,
+        securebits: creds.securebits,
+        no_new_privs: u32::from(creds.no_new_privs),
+        ..Raw::default()
+    };
+    own.make_creds(raw, &creds.groups)
+}
+
+/// Sets the CPU times and attributes of a placed program, which its exec then preserves.
+pub(crate) fn set_attributes(own: &Own, manifest: &Manifest) {
+    usage::set_process(own, &manifest.task.times);
+    own.set_attributes(&attributes(manifest, &manifest.attributes));
+}
+
+/// Restores the name, nice value, personality and other attributes of the calling thread.
+pub(crate) fn set_thread(own: &Own, manifest: &Manifest, thread: &Thread) {
+    let Thread { nice, personality, .. } = *thread;
+    own.set_comm(&thread.name);
+    own.set_attributes(&Attributes {
+        nice,
+        personality,
+        ..attributes(manifest, &thread.attributes)
+    });
+}
+
+fn attributes(manifest: &Manifest, had: &Had) -> Attributes {
+    Attributes {
+        nice: manifest.task.nice,
+        oom_score_adj: manifest.task.oom_score_adj,
+        policy: had.policy,
+        reset_on_fork: u32::from(had.reset_on_fork),
+        io_priority: had.io_priority,
+        parent_death_signal: had.parent_death_signal,
+        subreaper: u32::from(had.subreaper),
+        personality: manifest.task.personality,
+        is_fork: u32::from(had.is_fork),
+        slice_ns: had.slice_ns,
+        timer_slack_ns: had.timer_slack_ns,
+        timer_slack_default_ns: had.timer_slack_default_ns,
+        mm_flags: had.mm_flags,
+        chooses_timer_ids: u32::from(had.chooses_timer_ids),
+        // Only a system call can grant these: see `ckpt::calls`.
+        may_use_amx: 0,
+        guests_may_use_amx: 0,
+    }
+}
+
+/// Applies the resource limits of an image. This comes late in the restore, because the helper
+/// might not be able to work within them.
+pub(crate) fn limit(own: &Own, task: &Task) {
+    let mut limits = Limits::default();
+    for ((soft, hard), limit) in limits.soft.iter_mut().zip(&mut limits.hard).zip(&task.rlimits) {
+        (*soft, *hard) = (limit.soft.min(limit.hard), limit.hard);
+    }
+    own.set_limits(&limits);
+}

@@ -1,0 +1,199 @@
+//! Dumps and restores the state of one thread: registers, signal masks, the interrupted system call
+//! and the like. Both must run in the thread's own context.
+
+use alloc::{boxed::Box, vec::Vec};
+use core::time::Duration;
+
+use ckpt::{
+    object::{
+        addresses::Addresses,
+        regs::{Regs, Xstate},
+        restart::{Deadline, Restart},
+        signal::{AltStack, Pending},
+        thread::Thread,
+    },
+    Bytes,
+};
+use kapi::{
+    alloc::boxed,
+    own::{self, Own, SigInfo, ThreadState},
+    task::Task,
+    wait::Mode,
+    Result, WaitQueue,
+};
+use netproto::Pid;
+
+use super::{
+    timers::{CLOCK_MONOTONIC, CLOCK_REALTIME},
+    usage,
+};
+use crate::proc::dump::manifest;
+
+/// The kernel's internal flags of a futex wait.
+const FUTEX_CLOCKRT: u32 = 0x20;
+const FUTEX_HAS_TIMEOUT: u32 = 0x40;
+
+/// Dumps the calling thread just before it returns to user mode. Its pending signals are added
+/// later, when no thread of the tree can send one any more.
+#[inline(never)]
+pub(crate) fn capture(own: &Own, task: &Task) -> Result<Box<Thread>> {
+    own.restart_syscall();
+    let (state, attributes, bounds) = (own.thread_state(), task.attributes(), own.cpu_bounds());
+    let mut xstate = own.xstate()?;
+    let zeros = xstate.rchunks_exact(8).take_while(|word| *word == [0; 8]).count() * 8;
+    xstate.truncate((xstate.len() - zeros).max(Xstate::LEN_MIN));
+    boxed(Thread {
+        id: Pid(own.id()),
+        name: task.comm(),
+        nice: attributes.nice,
+        personality: attributes.personality,
+        attributes: manifest::attributes(&attributes),
+        affinity: Bytes::from(own.affinity()?),
+        cpus_max: bounds.cpus,
+        numa_nodes_max: bounds.nodes,
+        started_ns: task.started_ns(),
+        usage: usage::from_raw(&task.thread_usage()),
+        regs: Regs(own.regs()?),
+        xstate: Xstate(Bytes::from(xstate)),
+        addresses: Addresses {
+            rseq_address: state.rseq,
+            rseq_len: state.rseq_len as u32,
+            rseq_signature: state.rseq_sig as u32,
+            robust_list: state.robust_list,
+            clear_child_tid: state.clear_child_tid,
+            rseq_ids: [state.rseq_cpu, state.rseq_mm_cid, state.rseq_node],
+            rseq_extends_slice: state.rseq_extends_slice != 0,
+        },
+        restart: restart_out(&shifted(own.restart(), task, 1)),
+        blocked: state.blocked,
+        saved: (state.has_saved_mask != 0).then_some(state.saved_mask),
+        alt_stack: AltStack {
+            address: state.altstack_sp,
+            len: state.altstack_size,
+            flags: state.altstack_flags as u32,
+        },
+        pending: Vec::new(),
+    })
+}
+
+fn clock_of(raw: &own::Restart) -> i32 {
+    match raw.kind {
+        own::RESTART_NANOSLEEP => raw.clock,
+        own::RESTART_FUTEX if raw.flags & FUTEX_CLOCKRT != 0 => CLOCK_REALTIME,
+        _ => CLOCK_MONOTONIC,
+    }
+}
+
+fn restart_out(raw: &own::Restart) -> Restart {
+    match raw.kind {
+        own::RESTART_NANOSLEEP => Restart::Nanosleep {
+            deadline: Deadline { clock: raw.clock, at_ns: raw.expires_ns },
+            remaining_address: raw.rmtp,
+            remaining_kind: u8::from(raw.rmtp_kind == 1),
+        },
+        own::RESTART_POLL => Restart::Poll {
+            fds_address: raw.ufds,
+            fds_len: raw.nfds,
+            deadline_ns: (raw.has_timeout != 0).then_some(raw.expires_ns),
+        },
+        own::RESTART_FUTEX => Restart::Futex {
+            address: raw.uaddr,
+            value: raw.val,
+            flags: raw.flags,
+            bitset: raw.bitset,
+            deadline: (raw.flags & FUTEX_HAS_TIMEOUT != 0)
+                .then(|| Deadline { clock: clock_of(raw), at_ns: raw.expires_ns }),
+        },
+        // There is no call to restart, or it is one that then fails with `EINTR`.
+        _ => Restart::None,
+    }
+}
+
+/// Converts the deadline from the node's clock to the job's if `way` is 1, and back if it is -1.
+fn shifted(raw: own::Restart, task: &Task, way: i64) -> own::Restart {
+    let at = (raw.expires_ns as i64).saturating_add(way * task.clock_offset(clock_of(&raw)));
+    own::Restart { expires_ns: at.max(0) as u64, ..raw }
+}
+
+fn restart_in(restart: &Restart) -> own::Restart {
+    let mut raw = own::Restart::default();
+    match *restart {
+        Restart::None => raw.kind = own::RESTART_NONE,
+        Restart::Nanosleep { deadline, remaining_address, remaining_kind } => {
+            raw.kind = own::RESTART_NANOSLEEP;
+            raw.clock = deadline.clock;
+            raw.rmtp = remaining_address;
+            raw.rmtp_kind = u32::from(remaining_kind);
+            raw.expires_ns = deadline.at_ns;
+        }
+        Restart::Poll { fds_address, fds_len, deadline_ns } => {
+            raw.kind = own::RESTART_POLL;
+            raw.ufds = fds_address;
+            raw.nfds = fds_len;
+            raw.has_timeout = u32::from(deadline_ns.is_some());
+            raw.expires_ns = deadline_ns.unwrap_or(0);
+        }
+        Restart::Futex { address, value, flags, bitset, deadline } => {
+            raw.kind = own::RESTART_FUTEX;
+            raw.uaddr = address;
+            raw.val = value;
+            raw.flags = flags;
+            raw.bitset = bitset;
+            raw.expires_ns = deadline.map_or(0, |deadline| deadline.at_ns);
+        }
+    }
+    raw
+}
+
+/// The value in `rax` that makes the kernel call the restart function.
+const RESTART_BLOCK: u64 = -516i64 as u64;
+const EINTR: u64 = -4i64 as u64;
+
+/// Restores the registers and state of the calling thread, but leaves all signals blocked.
+#[inline(never)]
+pub(crate) fn put_back(own: &Own, task: &Task, image: &Thread) {
+    let mut regs = image.regs.0;
+    let restart = shifted(restart_in(&image.restart), task, -1);
+    let lost = own.set_restart(&restart).is_err() || matches!(image.restart, Restart::None);
+    if lost && regs[Regs::RAX] == RESTART_BLOCK && regs[Regs::ORIG_RAX] != u64::MAX {
+        regs[Regs::RAX] = EINTR;
+    }
+    own.set_regs(&regs);
+    own.set_thread_state(&ThreadState {
+        blocked: u64::MAX,
+        saved_mask: image.saved.unwrap_or(0),
+        has_saved_mask: u64::from(image.saved.is_some()),
+        altstack_sp: image.alt_stack.address,
+        altstack_size: image.alt_stack.len,
+        altstack_flags: u64::from(image.alt_stack.flags),
+        robust_list: image.addresses.robust_list,
+        clear_child_tid: image.addresses.clear_child_tid,
+        rseq: image.addresses.rseq_address,
+        rseq_len: u64::from(image.addresses.rseq_len),
+        rseq_sig: u64::from(image.addresses.rseq_signature),
+        rseq_cpu: image.addresses.rseq_ids[0],
+        rseq_mm_cid: image.addresses.rseq_ids[1],
+        rseq_node: image.addresses.rseq_ids[2],
+        rseq_extends_slice: image.addresses.rseq_extends_slice.into(),
+    });
+}
+
+/// Converts the pending signals of a thread, or of its process if `shared` is set.
+pub(crate) fn pending(all: &[Pending], shared: bool) -> impl Iterator<Item = SigInfo> + '_ {
+    let shared = u32::from(shared);
+    all.iter().map(move |it| SigInfo {
+        bytes: it.info,
+        signo: it.signo().unsigned_abs(),
+        shared,
+        group: 0,
+    })
+}
+
+/// Restores the signal mask of the calling thread. It first gives the main thread time to take the
+/// process's signals, because programs rely on that thread's system call being interrupted.
+pub(crate) fn unblock(own: &Own, blocked: u64, idle: &WaitQueue) {
+    const PAUSES_MAX: usize = 100;
+    let pause = || idle.wait(Mode::Killable, Some(Duration::from_millis(1)), || false).is_ok();
+    (0..PAUSES_MAX).all(|_| own.signals_of_first() & !blocked != 0 && pause());
+    own.set_mask(blocked);
+}

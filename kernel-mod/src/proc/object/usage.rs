@@ -1,0 +1,86 @@
+//! Carries start times and resource usage between the kernel and images, so that `/proc`,
+//! `getrusage` and `wait4` report the same on every node.
+
+use ckpt::{
+    limits::TIME_NS_MAX,
+    object::{
+        belongings::Zombie,
+        thread::Thread,
+        usage::{Times, Usage},
+    },
+};
+use holon_uapi::proc::ShowCpuTime;
+use kapi::{
+    own::Own,
+    relatives::Relative,
+    task::{Facts, Task},
+    usage as raw, Result,
+};
+use netproto::{JobId, Pid};
+
+use crate::ioctl::{open::OpenFile, table::take};
+
+pub(crate) fn from_raw(usage: &raw::Usage) -> Usage {
+    Usage { user_ns: usage.user_ns, system_ns: usage.system_ns, counters: usage.counters }
+}
+
+fn to_raw(usage: &Usage) -> raw::Usage {
+    raw::Usage { user_ns: usage.user_ns, system_ns: usage.system_ns, counters: usage.counters }
+}
+
+/// What a process has used so far.
+pub(crate) fn of_process(Facts { times, .. }: &Facts) -> Times {
+    Times {
+        own: from_raw(&times.own),
+        children: from_raw(&times.children),
+        started_ns: times.started_ns,
+        peak_resident_pages: times.peak_resident_pages,
+        peak_mapped_pages: times.peak_mapped_pages,
+    }
+}
+
+/// Describes a child that has exited and was not waited for.
+pub(crate) fn zombie(Relative { task, is }: &Relative) -> Zombie {
+    Zombie {
+        pid: Pid(is.pid),
+        name: task.comm(),
+        leads_group: is.group == is.pid,
+        status: is.status as u16,
+        started_ns: task.started_ns(),
+        usage: from_raw(&task.total_usage()),
+    }
+}
+
+/// Restores the values of the calling thread.
+pub(crate) fn set_thread(own: &Own, thread: &Thread) {
+    own.set_started(thread.started_ns);
+    own.set_thread_usage(&to_raw(&thread.usage));
+}
+
+/// Restores the values of the calling process, after those of all its threads.
+#[inline(never)]
+pub(crate) fn set_process(own: &Own, times: &Times) {
+    own.set_times(&raw::Times {
+        own: to_raw(&times.own),
+        children: to_raw(&times.children),
+        started_ns: times.started_ns,
+        peak_resident_pages: times.peak_resident_pages,
+        peak_mapped_pages: times.peak_mapped_pages,
+    });
+}
+
+/// Makes the calling process exit with a wait status, and with this usage for its parent to see.
+pub(crate) fn exit(own: &Own, status: i32, usage: &Usage) {
+    own.set_total_usage(&to_raw(usage));
+    own.exit(status);
+}
+
+/// The ioctl `SHOW_CPU_TIME`. It only raises what is reported, and a process never has less CPU
+/// time than it had before, so a call that comes after the process has returned is harmless.
+pub(crate) fn show_cpu_time(_file: &OpenFile, arg: u64) -> Result<u64> {
+    let call: ShowCpuTime = take(arg)?;
+    let tables = crate::proc::state::get()?.tables.lock();
+    let task = Task::find(&tables.jobs.get(JobId(call.job))?.ns, call.pid)?;
+    task.show_cpu_time(call.user_ns.min(TIME_NS_MAX), call.system_ns.min(TIME_NS_MAX));
+    Ok(0)
+}

@@ -1,0 +1,351 @@
+//! The state of a process tree that is being restored on this node: its images, the restore helpers
+//! that become its processes, and the phase that they all wait on. Either all of them are released
+//! to run, or all are discarded.
+
+mod member;
+
+use alloc::{sync::Arc, vec::Vec};
+
+use ckpt::Manifest;
+use kapi::{
+    alloc::{collected, shared},
+    fileref::FileRef,
+    lock_class,
+    module::Hold,
+    own::Own,
+    park::{self, Parked, Then},
+    task::Task,
+    wait::Mode,
+    Errno, Mutex, Result, SpinLock, WaitQueue,
+};
+use netproto::{AttemptId, Epoch, GlobalPid, Slot};
+use sched_migrate::{effect::Arrival, Failure, Step};
+
+pub(crate) use self::member::Member;
+use crate::proc::{
+    exec::retry,
+    object::files::Exported,
+    state::{self, Done, Input},
+    surrogate::{self, record::Record},
+};
+
+/// Converts an error of the restore helper into the failure that is sent to the source.
+pub(crate) fn failure(step: Step, errno: Errno) -> Failure {
+    Failure::Helper { step, errno: u16::try_from(-errno.code()).unwrap_or(u16::MAX) }
+}
+
+/// Reports a restore that has run out of memory as [`Failure::Full`].
+fn named(failure: Failure) -> Failure {
+    match failure {
+        Failure::Helper { errno, .. } if -i32::from(errno) == Errno::ENOMEM.code() => Failure::Full,
+        other => other,
+    }
+}
+
+/// The step of a restore that the driver has most recently ordered.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Phase {
+    #[default]
+    Restore,
+    Apply,
+    Release,
+    Discard,
+}
+
+#[derive(Default)]
+struct State {
+    phase: Phase,
+    /// The number of threads that have yet to park. `unapplied` is the number of processes that
+    /// have yet to apply their freeze image.
+    unready: usize,
+    unapplied: usize,
+    /// The surrogate's task was lent `CAP_CHECKPOINT_RESTORE`, to choose PIDs.
+    has_lent: bool,
+    /// The root's helper has to turn back into the surrogate. `is_back` is set once it has.
+    turns_back: bool,
+    is_back: bool,
+}
+
+/// A process tree that is being restored on this node.
+pub(crate) struct Incoming {
+    pub(crate) attempt: AttemptId,
+    /// The root of the tree.
+    pub(crate) process: GlobalPid,
+    pub(crate) source: Slot,
+    pub(crate) epoch: Epoch,
+    pub(crate) into: Arrival,
+    /// The processes of the tree, root first. Never empty.
+    pub(crate) members: Vec<Arc<Member>>,
+    pub(crate) manifest_bytes: Vec<u8>,
+    /// If the tree returns to its origin, the surrogate whose task becomes the root again.
+    pub(crate) record: Option<Arc<Record>>,
+    /// The shared memory segments, once the root has opened its files.
+    pub(crate) segments: Mutex<Vec<FileRef>>,
+    /// Files that stay available until the helper has them.
+    files: Mutex<Vec<Exported>>,
+    state: SpinLock<State>,
+    _hold: Hold,
+}
+
+/// The arguments of [`Incoming::new`].
+pub(crate) struct Parts {
+    pub(crate) attempt: AttemptId,
+    pub(crate) source: Slot,
+    pub(crate) into: Arrival,
+    pub(crate) manifests: Vec<Manifest>,
+    pub(crate) manifest_bytes: Vec<u8>,
+    pub(crate) record: Option<Arc<Record>>,
+}
+
+impl Incoming {
+    #[inline(never)]
+    pub(crate) fn new(parts: Parts) -> Result<Arc<Self>> {
+        let members = collected(parts.manifests.into_iter().map(Member::new))?;
+        let head = &members.first().ok_or(Errno::EINVAL)?.manifest.subject;
+        let further =
+            members.iter().flat_map(|it| it.memory()).map(|it| it.belongings.threads.len());
+        let unready = members.len() + further.sum::<usize>();
+        let state = State { unready, unapplied: members.len(), ..State::default() };
+        shared(Self {
+            attempt: parts.attempt,
+            process: head.process,
+            source: parts.source,
+            epoch: head.epoch,
+            into: parts.into,
+            members,
+            manifest_bytes: parts.manifest_bytes,
+            record: parts.record,
+            segments: Mutex::new(lock_class!(c"holon-segments"), Vec::new())?,
+            files: Mutex::new(lock_class!(c"holon-incoming-files"), Vec::new())?,
+            state: SpinLock::new(lock_class!(c"holon-incoming"), state)?,
+            _hold: Hold::new().ok_or(Errno::ESHUTDOWN)?,
+        })
+    }
+
+    pub(crate) fn head(&self) -> &Member {
+        &self.members[0]
+    }
+
+    pub(crate) fn member(&self, process: GlobalPid) -> Option<&Arc<Member>> {
+        self.members.iter().find(|member| member.process() == process)
+    }
+
+    /// The process whose restore helper has the caller as its main thread.
+    pub(crate) fn mine(&self) -> Option<&Arc<Member>> {
+        self.members.iter().find(|member| member.task().is_ok_and(|task| task.is_this_thread()))
+    }
+
+    /// The surrogate, if it is this member's helper.
+    pub(crate) fn surrogate_of(&self, member: &Member) -> Option<&Arc<Record>> {
+        self.record.as_ref().filter(|_| member.process() == self.process)
+    }
+
+    /// Whether this is a placed exec and not a running tree.
+    pub(crate) fn is_exec(&self) -> bool {
+        self.head().manifest.exec().is_some()
+    }
+
+    /// The number of pages in the pagemaps of all processes.
+    pub(crate) fn pages(&self) -> u64 {
+        self.members.iter().flat_map(|it| it.memory()).map(|it| it.pagemap.pages()).sum()
+    }
+
+    pub(crate) fn phase(&self) -> Phase {
+        self.state.lock().phase
+    }
+
+    /// Registers `task` as the restore helper of a process.
+    pub(crate) fn attach(&self, member: &Member, task: Task) -> Result {
+        let mut helper = member.helper.lock();
+        if helper.is_some() || self.phase() == Phase::Discard {
+            return Err(Errno::ESTALE);
+        }
+        *helper = Some(task);
+        Ok(())
+    }
+
+    /// Lets the helper of a returning process choose thread IDs and PIDs, until its next exec.
+    pub(crate) fn lend(&self, own: &Own) -> Result {
+        if self.into == Arrival::Home && !self.is_exec() && own.may_choose_pids(true)? {
+            self.state.lock().has_lent |= own.id() == self.process.pid.0;
+        }
+        Ok(())
+    }
+
+    /// Keeps files available until the helper has them.
+    pub(crate) fn keep_files(&self, files: Vec<Exported>) {
+        *self.files.lock() = files;
+    }
+
+    pub(crate) fn tell(&self, outcome: core::result::Result<Done, Failure>) {
+        if let Ok(proc) = state::get() {
+            proc.push(Input::Target(self.attempt, outcome.map_err(named)));
+        }
+    }
+
+    /// Counts a parked thread. After the last one in the manifests, the restore is reported as
+    /// done.
+    pub(crate) fn ready(&self) {
+        if count_down(&mut self.state.lock().unready) {
+            self.tell(Ok(Done::Restored));
+        }
+    }
+
+    /// Counts a process that has applied its freeze image, and reports when all have.
+    pub(crate) fn applied(&self) {
+        if count_down(&mut self.state.lock().unapplied) {
+            let away = |it: &Arc<Member>| it.space.lock().as_ref().map(|it| it.stat().outstanding);
+            self.tell(Ok(Done::Applied(self.members.iter().filter_map(away).sum::<u64>() * 4096)));
+        }
+    }
+
+    /// Waits in a helper until `is_so` holds. Fails if the tree is discarded or the task is killed.
+    pub(crate) fn wait(&self, queue: &WaitQueue, is_so: impl Fn() -> bool) -> Result {
+        queue.wait(Mode::Killable, None, || self.phase() == Phase::Discard || is_so())?;
+        if self.phase() == Phase::Discard {
+            Err(Errno::ESTALE)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Like [`Self::wait`], until the driver has ordered `phase`.
+    pub(crate) fn wait_for(&self, member: &Member, phase: Phase) -> Result {
+        self.wait(&member.wake, || self.phase() >= phase)
+    }
+
+    /// Like [`Self::wait`], until `member` has opened its files.
+    pub(crate) fn wait_for_files(&self, member: &Member) -> Result {
+        self.wait(&member.wake, || member.progress.lock().has_files)
+    }
+
+    fn enter(&self, phase: Phase) {
+        self.state.lock().phase = phase;
+        self.members.iter().for_each(|member| member.wake.wake_all());
+    }
+
+    /// Orders the helpers to apply their freeze images. Called by the driver.
+    pub(crate) fn begin_apply(&self) {
+        if self.is_exec() {
+            self.applied()
+        } else {
+            self.enter(Phase::Apply)
+        }
+    }
+
+    /// Lets all processes run. Called by the driver.
+    pub(crate) fn release(&self) {
+        self.segments.lock().clear();
+        self.enter(Phase::Release);
+    }
+
+    /// Ends all helpers. Called by the driver, which gets [`Input::Discarded`] when the last is
+    /// gone.
+    pub(crate) fn discard(self: &Arc<Self>) {
+        let at_work = self.record.as_ref().filter(|record| {
+            record.state.lock().helping.is_some_and(|it| it.attempt == self.attempt)
+        });
+        self.state.lock().turns_back = at_work.is_some();
+        self.enter(Phase::Discard);
+        for member in &self.members {
+            member.threads.wake_all();
+            if self.surrogate_of(member).is_none() {
+                member.task().iter().for_each(Task::kill);
+            }
+        }
+        // The helper may be in user mode, where it would exit on finding that its image is gone.
+        if let Some(Err(errno)) = at_work.map(|record| park::request(&record.task, self.clone())) {
+            log::warn!("{}: cannot interrupt the restore helper: {errno}", self.process);
+            self.state.lock().turns_back = false;
+        }
+        self.tell_if_gone();
+    }
+
+    /// Forgets a helper that has exited or is the surrogate again. Returns whether there was one.
+    pub(crate) fn forget_helper(&self, member: &Member) -> bool {
+        let had = member.helper.lock().take().is_some();
+        if self.surrogate_of(member).is_some() {
+            self.state.lock().is_back = true;
+        }
+        self.tell_if_gone();
+        had
+    }
+
+    fn tell_if_gone(&self) {
+        let is_due = {
+            let state = self.state.lock();
+            state.phase == Phase::Discard && (state.is_back || !state.turns_back)
+        };
+        if is_due && self.members.iter().all(|member| member.task().is_err()) {
+            self.members.iter().for_each(|member| drop(member.space.lock().take()));
+            state::get().iter().for_each(|proc| proc.push(Input::Discarded(self.attempt)));
+        }
+    }
+
+    /// Makes a discarded helper exit, or turn back into the surrogate. Called by its main thread.
+    #[inline(never)]
+    pub(crate) fn leave(&self, own: &Own, member: &Member) {
+        if kapi::thread::fatal_signal_pending() {
+            return;
+        }
+        // The driver learns of the exit from its watch.
+        let Some(record) = self.surrogate_of(member) else { return own.exit(0) };
+        let has_lent = self.state.lock().has_lent;
+        // The user can trace the surrogate, so the lent capability must be revoked first.
+        let back = surrogate::wait_alone(own, record)
+            .and_then(|()| has_lent.then(|| own.may_choose_pids(false)).transpose())
+            .and_then(|_| surrogate::become_one(own, record));
+        if let Err(errno) = back {
+            log::error!(
+                "{}: killed, because it cannot become a surrogate again: {errno}",
+                self.process
+            );
+            own.exit(9);
+        }
+        self.forget_helper(member);
+    }
+
+    /// Turns a helper that has failed in user mode back into the surrogate when its ioctl returns.
+    /// If this waited for the driver, the helper could exit first, which would kill the body.
+    pub(crate) fn turn_back(self: &Arc<Self>) -> Result {
+        match self.record.as_ref().filter(|_| !retry::is_local(self.attempt)) {
+            Some(record) => park::request(&record.task, self.clone()),
+            None => Ok(()),
+        }
+    }
+
+    /// Waits in the helper of a placed exec until the driver releases or discards it.
+    pub(crate) fn wait_exec(&self, own: &Own) -> Result {
+        self.ready();
+        if self.wait_for(self.head(), Phase::Release).is_err() {
+            self.leave(own, self.head());
+            return Err(Errno::ERESTARTNOINTR);
+        }
+        self.files.lock().clear();
+        // After a restart on this node, the task is no longer a surrogate.
+        if retry::is_local(self.attempt) {
+            let mut tables = state::get()?.tables.lock();
+            tables.incoming.remove(self.attempt);
+            tables.records.remove(self.process);
+            if tables.at_home.try_reserve(1).is_ok() {
+                tables.at_home.push(self.process);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Decrements a counter, and returns whether it has just reached zero.
+pub(crate) fn count_down(left: &mut usize) -> bool {
+    core::mem::replace(left, left.saturating_sub(1)) == 1
+}
+
+/// Interrupts a helper in user mode, and turns it back into the surrogate.
+impl Parked for Incoming {
+    fn parked(self: Arc<Self>, own: &Own) -> Then {
+        if !own.exiting() && !self.state.lock().is_back {
+            self.leave(own, self.head());
+        }
+        Then::GoOn
+    }
+}

@@ -1,0 +1,68 @@
+//! The restore state of one process of an incoming tree.
+
+use alloc::{sync::Arc, vec::Vec};
+
+use ckpt::{manifest::Memory, object::pagemap::PageRange, Final, Manifest};
+use kapi::{lock_class, task::Task, Errno, Mutex, Result, SpinLock, WaitQueue};
+use netproto::GlobalPid;
+
+use crate::{postcopy::space, proc::restore::syscalls::Lists};
+
+/// How far the restore of one process has come.
+#[derive(Default)]
+pub(crate) struct Progress {
+    /// Its descriptors are in place, so later processes of the tree can share its open files.
+    pub(crate) has_files: bool,
+    /// Set once the system call lists of the freeze image are ready: the number of threads, other
+    /// than the main one, that have yet to run theirs.
+    pub(crate) unloaded: Option<usize>,
+    pub(crate) runs: bool,
+}
+
+/// One process of an incoming tree, with its images and its restore helper.
+pub(crate) struct Member {
+    pub(crate) manifest: Manifest,
+    pub(crate) helper: Mutex<Option<Task>>,
+    pub(crate) final_part: SpinLock<Option<Arc<Final>>>,
+    pub(crate) space: Mutex<Option<space::Target>>,
+    /// Pages of the manifest that were not inserted, because they lie beyond the end of their file.
+    pub(crate) beyond_end: Mutex<Vec<PageRange>>,
+    pub(crate) lists: Mutex<Lists>,
+    pub(crate) progress: SpinLock<Progress>,
+    /// The other threads wait here, so that they are not woken for the main threads' events.
+    pub(crate) threads: WaitQueue,
+    pub(crate) wake: WaitQueue,
+}
+
+impl Member {
+    #[inline(never)]
+    pub(super) fn new(manifest: Manifest) -> Result<Arc<Self>> {
+        kapi::alloc::shared(Self {
+            helper: Mutex::new(lock_class!(c"holon-helper"), None)?,
+            final_part: SpinLock::new(lock_class!(c"holon-final"), None)?,
+            space: Mutex::new(lock_class!(c"holon-space"), None)?,
+            beyond_end: Mutex::new(lock_class!(c"holon-beyond-end"), Vec::new())?,
+            lists: Mutex::new(lock_class!(c"holon-lists"), Lists::default())?,
+            progress: SpinLock::new(lock_class!(c"holon-progress"), Progress::default())?,
+            threads: WaitQueue::new()?,
+            wake: WaitQueue::new()?,
+            manifest,
+        })
+    }
+
+    pub(crate) fn process(&self) -> GlobalPid {
+        self.manifest.subject.process
+    }
+
+    pub(crate) fn memory(&self) -> Result<&Memory> {
+        self.manifest.memory().ok_or(Errno::EINVAL)
+    }
+
+    pub(crate) fn part(&self) -> Result<Arc<Final>> {
+        self.final_part.lock().clone().ok_or(Errno::EINVAL)
+    }
+
+    pub(crate) fn task(&self) -> Result<Task> {
+        self.helper.lock().clone().ok_or(Errno::ESRCH)
+    }
+}

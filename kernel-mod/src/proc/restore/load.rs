@@ -1,0 +1,262 @@
+//! The loader for images. When a restore helper executes an image, this module turns it into the
+//! migrating process: it opens the mapped files, rebuilds the address space and starts the
+//! restorer. Later it applies the changes that the freeze image carries.
+
+use alloc::{boxed::Box, sync::Arc, vec::Vec};
+
+use ckpt::{
+    manifest::Memory,
+    object::{
+        file::FileKind,
+        fs::Inode,
+        vma::{Vma, VmaKind},
+    },
+    Final,
+};
+use kapi::{
+    alloc::{boxed, collected, shared},
+    binfmt::Bprm,
+    ctl,
+    fileref::FileRef,
+    own::Own,
+    shrinker::group_pages_max,
+    task::MmInfo,
+    Errno, Result,
+};
+use netproto::FileId;
+use sched_migrate::Step;
+
+use super::{
+    incoming::{failure, Incoming, Member},
+    layout, pages,
+    restorer::Control,
+};
+use crate::{
+    port::{file::take_over, net},
+    proc::{
+        object::files,
+        surrogate::{self, record::Record},
+    },
+};
+
+const O_RDONLY: u32 = 0;
+/// The path may now name a named pipe, whose open would block.
+const O_NONBLOCK: u32 = 0o4000;
+
+/// Loads an image that its restore helper has executed.
+pub(crate) fn image(
+    own: &Own,
+    bprm: &Bprm<'_>,
+    incoming: &Arc<Incoming>,
+    member: &Arc<Member>,
+) -> Result {
+    let memory = member.memory()?;
+    // Do the steps that can fail before the point of no return.
+    if incoming.pages() > group_pages_max() {
+        return Err(Errno::ENOMEM);
+    }
+    share(own, incoming, member)?;
+    let exe = open_same(&memory.exe.path, memory.exe.inode)?;
+    let files = open_mapped(incoming, memory)?;
+    let info = mm_info(memory)?;
+    let format = bprm.format_now();
+    // The process must not be dumpable until it has its own credentials.
+    bprm.hide();
+    bprm.begin(member.manifest.task.personality)?;
+    bprm.keep_format(&format);
+    let made = make(own, member, memory, (&exe, &files, &info))
+        .and_then(|()| enter_restorer(own, bprm, incoming, member));
+    match (made, incoming.surrogate_of(member)) {
+        (Err(errno), Some(record)) => back_to_surrogate(own, bprm, incoming, record, errno),
+        (made, _) => made,
+    }
+}
+
+/// Makes a process's open files available to later ones. The root also creates the shared memory.
+fn share(own: &Own, incoming: &Incoming, member: &Member) -> Result {
+    if member.process() == incoming.process {
+        let made = collected(member.memory()?.belongings.segments.iter().map(|bytes| {
+            let segment = own.make_segment(bytes.len())?;
+            segment.write_segment(0, bytes).map(|()| segment)
+        }))?;
+        *incoming.segments.lock() = made;
+    }
+    member.progress.lock().has_files = true;
+    member.wake.wake_all();
+    Ok(())
+}
+
+/// The file behind a mapping that cannot be reopened by path.
+fn without_path(incoming: &Incoming, vma: &Vma) -> Result<Option<FileRef>> {
+    match vma.kind {
+        VmaKind::Segment { segment, .. } => {
+            incoming.wait_for_files(incoming.head())?;
+            incoming.segments.lock().get(segment as usize).cloned().map(Some).ok_or(Errno::EINVAL)
+        }
+        // Open it again, so that the source learns of the additional writer.
+        VmaKind::Held { file, .. } => {
+            let own = net::own_slot().ok_or(Errno::ENOTCONN)?;
+            take_over(own, FileId(file), 0)?.open_again().map(Some)
+        }
+        _ => Ok(None),
+    }
+}
+
+#[inline(never)]
+fn make(
+    own: &Own,
+    member: &Member,
+    memory: &Memory,
+    (exe, files, info): (&FileRef, &[Option<FileRef>], &MmInfo),
+) -> Result {
+    layout::map_all(own, memory, files)?;
+    own.set_mm_info(info);
+    own.set_exe(exe)?;
+    let mut comm = [0; 16];
+    let name = &member.manifest.task.comm;
+    comm[..name.len()].copy_from_slice(name);
+    own.set_comm(&comm);
+    pages::insert(own, member)
+}
+
+/// Turns the helper back into the surrogate after an error past the exec's point of no return. The
+/// kernel would otherwise kill the task, and with it the body on the other node.
+#[inline(never)]
+fn back_to_surrogate(
+    own: &Own,
+    bprm: &Bprm<'_>,
+    incoming: &Incoming,
+    record: &Arc<Record>,
+    errno: Errno,
+) -> Result {
+    let fd = surrogate::prepare(own, record, &[])?;
+    let stub = record.state.lock().stub.ok_or(Errno::EIO)?;
+    bprm.start(stub.code, u64::from(fd), stub.data)?;
+    log::warn!("{}: cannot rebuild the address space: {errno}", incoming.process);
+    incoming.tell(Err(failure(Step::Layout, errno)));
+    incoming.forget_helper(incoming.head());
+    Ok(())
+}
+
+/// Opens a file with the helper's credentials, which are those of the process, and checks that it
+/// is the file that the source had.
+fn open_same(path: &[u8], inode: Inode) -> Result<FileRef> {
+    let file = FileRef::open(path, O_RDONLY | O_NONBLOCK)?;
+    if !files::inode(&file)?.is_same(inode) {
+        log::warn!("cannot map {}: the path now names another file", path.escape_ascii());
+        return Err(Errno::ESTALE);
+    }
+    Ok(file)
+}
+
+fn open_mapped(incoming: &Incoming, memory: &Memory) -> Result<Vec<Option<FileRef>>> {
+    let mut files: Vec<Option<FileRef>> = Vec::new();
+    files.try_reserve_exact(memory.vmas.0.len())?;
+    let mut last: Option<(&[u8], FileRef)> = None;
+    for vma in &memory.vmas.0 {
+        let (VmaKind::FilePrivate(mapped) | VmaKind::FileShared(mapped)) = &vma.kind else {
+            files.push(without_path(incoming, vma)?);
+            continue;
+        };
+        let file = match &last {
+            Some((path, file)) if *path == mapped.path.as_slice() => file.clone(),
+            _ => open_same(&mapped.path, mapped.inode)?,
+        };
+        last = Some((mapped.path.as_slice(), file.clone()));
+        files.push(Some(file));
+    }
+    Ok(files)
+}
+
+#[inline(never)]
+fn mm_info(memory: &Memory) -> Result<Box<MmInfo>> {
+    let mm = &memory.mm;
+    let mut info = boxed(MmInfo {
+        start_code: mm.start_code,
+        end_code: mm.end_code,
+        start_data: mm.start_data,
+        end_data: mm.end_data,
+        start_brk: mm.start_brk,
+        brk: mm.brk,
+        start_stack: mm.start_stack,
+        arg_start: mm.arg_start,
+        arg_end: mm.arg_end,
+        env_start: mm.env_start,
+        env_end: mm.env_end,
+        mmap_base: mm.mmap_base,
+        mmap_legacy_base: mm.mmap_base,
+        ..MmInfo::default()
+    })?;
+    for (to, from) in info.auxv.iter_mut().zip(mm.auxv.chunks_exact(8)) {
+        *to = from.first_chunk().map_or(0, |word| u64::from_ne_bytes(*word));
+        info.auxv_count += 1;
+    }
+    Ok(info)
+}
+
+fn enter_restorer(
+    own: &Own,
+    bprm: &Bprm<'_>,
+    incoming: &Arc<Incoming>,
+    member: &Arc<Member>,
+) -> Result {
+    let (memory, mut lists) = (member.memory()?, member.lists.lock());
+    let (start, end) = (memory.mm.vdso_start, memory.mm.vdso_end);
+    // Reserve the vDSO's range, so that the restorer is not mapped there.
+    if end > start {
+        layout::reserve(own, start, end)?;
+    }
+    lists.prepare(own, &member.manifest, memory)?;
+    if end > start {
+        own.unmap(start, end - start)?;
+    }
+    lists.fd = ctl::open(own, shared(Control(incoming.clone(), member.clone()))?, 0)?;
+    let entry = lists.entry(0)?;
+    incoming.lend(own)?;
+    bprm.start(entry.code, u64::from(lists.fd), entry.data)
+}
+
+/// Applies the freeze image's changes to the layout, the file positions, and the contents of shared
+/// memory and pipes.
+#[inline(never)]
+pub(crate) fn apply(own: &Own, incoming: &Incoming, member: &Member, part: &Final) -> Result {
+    let memory = member.memory()?;
+    for span in &part.change.unmap {
+        own.unmap(span.start, span.end - span.start)?;
+    }
+    for vma in &part.change.map {
+        layout::map(own, vma, None)?;
+    }
+    if part.change.brk != memory.mm.brk {
+        let mut info = mm_info(memory)?;
+        info.brk = part.change.brk;
+        own.set_mm_info(&info);
+    }
+    pages::insert_changed(own, member, part)?;
+    for page in &part.contents.segments {
+        let segment = incoming.segments.lock().get(page.of as usize).cloned();
+        segment.ok_or(Errno::EINVAL)?.write_segment(page.offset, &page.bytes)?;
+    }
+    apply_files(own, member, part)
+}
+
+fn apply_files(own: &Own, member: &Member, part: &Final) -> Result {
+    let files = &member.manifest.files;
+    let file = |group| FileRef::of_fd(files.number_of(group).ok_or(Errno::EBADF)? as i32);
+    for position in &part.positions.0 {
+        let file = file(position.group)?;
+        file.set_flags(position.flags);
+        // A file that cannot seek has no position to restore.
+        let _ = file.seek(position.position);
+    }
+    for (group, kind) in (0..).zip(&files.descriptions) {
+        if let FileKind::Pipe { flags, .. } | FileKind::PipeEnd { flags, .. } = kind {
+            file(group)?.restore_pipe_end(*flags);
+        }
+    }
+    for pipe in part.contents.pipes.iter().filter(|pipe| !pipe.bytes.is_empty()) {
+        file(pipe.of)?.fill_pipe(&pipe.bytes)?;
+    }
+    files.fds.iter().filter(|fd| fd.cloexec).for_each(|fd| own.set_cloexec(fd.fd));
+    Ok(())
+}

@@ -1,0 +1,115 @@
+//! Fills the address space of a restored process with placeholders for the pages that are still on
+//! the source node. Post-copy fetches the contents once the process runs.
+
+use alloc::vec::Vec;
+
+use ckpt::{
+    manifest::Memory,
+    object::{
+        pagemap::{PageRange, Pagemap, Piece},
+        vma::VmaKind,
+    },
+    Final,
+};
+use kapi::{mm::Mm, own::Own, Errno, Result};
+
+use super::incoming::Member;
+use crate::postcopy::space::Target;
+
+struct Inserter<'a> {
+    own: &'a Own,
+    space: &'a Target,
+    mm: Mm,
+    memory: &'a Memory,
+    /// Pages of private file mappings that were left out, because they lie beyond the file's end.
+    beyond_end: Vec<PageRange>,
+}
+
+/// Inserts the pages that the manifest lists.
+pub(crate) fn insert(own: &Own, member: &Member) -> Result {
+    let beyond_end = insert_all(own, member, &member.memory()?.pagemap, &[])?;
+    *member.beyond_end.lock() = beyond_end;
+    Ok(())
+}
+
+/// Inserts the pages that the freeze image adds.
+///
+/// A file may have grown again since pages were found beyond its end, so those are tried once more.
+/// What still lies beyond it stays out: truncation discards private copies of a file's pages too,
+/// and an access gets `SIGBUS` as it would on a single machine.
+pub(crate) fn insert_changed(own: &Own, member: &Member, part: &Final) -> Result {
+    let left_out = core::mem::take(&mut *member.beyond_end.lock());
+    insert_all(own, member, &part.pagemap, &left_out).map(drop)
+}
+
+/// Returns the pages that lie beyond the end of their file.
+fn insert_all(
+    own: &Own,
+    member: &Member,
+    pagemap: &Pagemap,
+    further: &[PageRange],
+) -> Result<Vec<PageRange>> {
+    let space = member.space.lock();
+    let mut inserter = Inserter {
+        own,
+        space: space.as_ref().ok_or(Errno::EINVAL)?,
+        mm: Mm::current().ok_or(Errno::EINVAL)?,
+        memory: member.memory()?,
+        beyond_end: Vec::new(),
+    };
+    pagemap.ranges().iter().chain(further).try_for_each(|range| inserter.range(pagemap, *range))?;
+    Ok(inserter.beyond_end)
+}
+
+impl Inserter<'_> {
+    /// Splits a range at the bounds of the manifest's mappings. What lies between those is
+    /// anonymous memory that was mapped after the manifest was taken.
+    fn range(&mut self, pagemap: &Pagemap, range: PageRange) -> Result {
+        let vmas = &self.memory.vmas.0;
+        let mut at = range.start;
+        while at < range.end() {
+            let next = vmas.get(vmas.partition_point(|vma| vma.end / Mm::PAGE <= at));
+            let (edge, is_file) = match next {
+                Some(vma) if vma.start / Mm::PAGE <= at => {
+                    (vma.end / Mm::PAGE, matches!(vma.kind, VmaKind::FilePrivate(_)))
+                }
+                Some(vma) => (vma.start / Mm::PAGE, false),
+                None => (range.end(), false),
+            };
+            let part = PageRange { start: at, count: edge.min(range.end()) - at };
+            match is_file {
+                true => self.of_file(part)?,
+                false => self.anonymous(pagemap, part)?,
+            }
+            at = part.end();
+        }
+        Ok(())
+    }
+
+    fn anonymous(&self, pagemap: &Pagemap, range: PageRange) -> Result {
+        for Piece { range, huge } in pagemap.pieces(range) {
+            match huge {
+                true => self.space.insert_huge(&self.mm, range.start * Mm::PAGE, range.count)?,
+                false => self.space.insert(&self.mm, range.start * Mm::PAGE, range.count)?,
+            };
+        }
+        Ok(())
+    }
+
+    /// A placeholder can only replace a private copy of the file's page, and there is none beyond
+    /// the end of the file. The manifest lists such pages if the file was truncated, or if the
+    /// running process mapped something else there between the listing of its mappings and of its
+    /// pages, as the dynamic linker does for `.bss`.
+    fn of_file(&mut self, range: PageRange) -> Result {
+        let start = range.start * Mm::PAGE;
+        match self.space.replace(&self.mm, start, range.count) {
+            Err(Errno::EFAULT) => {}
+            other => return other.map(drop),
+        }
+        let end = (self.own.mapped_file_end(start)? / Mm::PAGE).clamp(range.start, range.end());
+        self.space.replace(&self.mm, start, end - range.start)?;
+        self.beyond_end.try_reserve(1)?;
+        self.beyond_end.push(PageRange { start: end, count: range.end() - end });
+        Ok(())
+    }
+}

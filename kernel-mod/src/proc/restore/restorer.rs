@@ -1,0 +1,253 @@
+//! The kernel side of the restorer. The restorer is a page of user-mode code that executes lists of
+//! system calls in the process being restored. At the end of each list the thread calls into the
+//! module, which restores what no system call can and waits for the next phase.
+//!
+//! ```text
+//! main thread     PREPARED ─ freeze image ─┬─ CLONED ─┬─ FINISHED ─ commit ─┬─> runs
+//! other threads   BORN ────────────────────┴─ LOADED ─┴─────────────────────┴─> run
+//! ```
+
+use alloc::sync::Arc;
+
+use ckpt::{
+    object::{signal::Action, thread::Thread},
+    tree, Final, Manifest,
+};
+use kapi::{
+    alloc::{collected, shared},
+    ctl::{self, Ctl},
+    own::{self, CpuBounds, Own},
+    park::{self, Parked, Then},
+    task::Task,
+    Errno, Result,
+};
+use netproto::Pid;
+use sched_migrate::{Failure, Step};
+
+use super::{
+    incoming::{count_down, failure, Incoming, Member, Phase},
+    load,
+    syscalls::{self, Ending},
+};
+use crate::proc::{
+    object::{creds, thread, timers, usage},
+    surrogate::signals,
+};
+
+/// The control file on which the restorer reports the end of a list.
+pub(crate) struct Control(pub(crate) Arc<Incoming>, pub(crate) Arc<Member>);
+
+impl Ctl for Control {
+    fn ioctl(&self, own: &Own, cmd: u32, said: u64) -> Result<u64> {
+        let (incoming, member, task) = (self.0.clone(), self.1.clone(), own.thread()?);
+        if cmd != ctl::DONE || !member.task()?.is_current() {
+            return Err(Errno::ENOTTY);
+        }
+        let parked = shared(Seat { incoming, member, task: task.clone(), said });
+        // If this fails for lack of memory, the restorer repeats the ioctl.
+        parked.and_then(|it| park::request(&task, it)).map(|()| 0)
+    }
+}
+
+/// A thread at the end of a list.
+struct Seat {
+    incoming: Arc<Incoming>,
+    member: Arc<Member>,
+    task: Task,
+    said: u64,
+}
+
+impl Parked for Seat {
+    fn parked(self: Arc<Self>, own: &Own) -> Then {
+        let Self { incoming, member, said, .. } = &*self;
+        // If the helper is gone, the task has turned back into the surrogate.
+        if own.exiting() || member.task().is_err() {
+            return Then::GoOn;
+        }
+        let outcome = match *said {
+            syscalls::BORN => self.born(own),
+            syscalls::LOADED => self.loaded(own),
+            syscalls::PREPARED => self.prepared(own),
+            syscalls::CLONED => self.cloned(own),
+            syscalls::FINISHED => self.finished(own),
+            code => Err(Errno::from_code(code as i64)),
+        };
+        outcome.unwrap_or_else(|errno| {
+            own.clear_thread_state();
+            let step = if *said > syscalls::FINISHED { Step::Restorer } else { Step::Apply };
+            if incoming.phase() < Phase::Release {
+                incoming.tell(Err(failure(step, errno)));
+            }
+            if own.id() != member.process().pid.0 {
+                return Then::End;
+            }
+            let _ = incoming.wait_for(member, Phase::Discard);
+            incoming.leave(own, member);
+            Then::GoOn
+        })
+    }
+}
+
+impl Seat {
+    fn born(&self, own: &Own) -> Result<Then> {
+        let Self { incoming, member, .. } = self;
+        incoming.ready();
+        incoming.wait(&member.threads, || member.progress.lock().unloaded.is_some())?;
+        let Some((index, _)) = member.part()?.threads.find(Pid(own.id())) else {
+            // The thread has exited on the source since the manifest was taken.
+            self.count_loaded();
+            return Ok(Then::End);
+        };
+        member.lists.lock().enter(own, index).map(|()| Then::GoOn)
+    }
+
+    /// Keeps the thread on CPUs whose numbers it is prepared to see. One that has chosen its CPUs
+    /// itself is bound to those by its list of calls.
+    fn confine(&self, own: &Own, thread: &Thread) -> Result {
+        if !thread.affinity.is_empty() {
+            return Ok(());
+        }
+        let bounds = CpuBounds { cpus: thread.cpus_max, nodes: thread.numa_nodes_max };
+        own.set_cpu_bounds(bounds).inspect_err(|errno| {
+            if *errno == Errno::EOPNOTSUPP {
+                self.incoming.tell(Err(Failure::Processor));
+            }
+        })
+    }
+
+    fn count_loaded(&self) {
+        if self.member.progress.lock().unloaded.as_mut().is_some_and(count_down) {
+            self.member.wake.wake_all();
+        }
+    }
+
+    /// Restores a thread other than the main one. Everything that other threads could observe about
+    /// it is in place before any of them runs.
+    #[inline(never)]
+    fn loaded(&self, own: &Own) -> Result<Then> {
+        let Self { incoming, member, task, .. } = self;
+        let part = member.part()?;
+        let (_, thread) = part.threads.find(Pid(own.id())).ok_or(Errno::EINVAL)?;
+        own.take_on(creds::make(own, &member.manifest.creds)?);
+        creds::set_thread(own, &member.manifest, thread);
+        self.confine(own, thread)?;
+        usage::set_thread(own, thread);
+        thread::pending(&thread.pending, false).try_for_each(|signal| task.signal(&signal))?;
+        thread::put_back(own, task, thread);
+        self.count_loaded();
+        incoming.wait(&member.threads, || member.progress.lock().runs)?;
+        thread::unblock(own, thread.blocked, &member.threads);
+        Ok(Then::GoOn)
+    }
+
+    #[inline(never)]
+    fn prepared(&self, own: &Own) -> Result<Then> {
+        let Self { incoming, member, task, .. } = self;
+        incoming.ready();
+        incoming.wait_for(member, Phase::Apply)?;
+        let (part, made) = (&*member.part()?, &member.memory()?.belongings.threads);
+        if !part.threads.0.iter().all(|thread| own.can_be(&thread.xstate.0, &thread.affinity)) {
+            incoming.tell(Err(Failure::Processor));
+            return Err(Errno::EOPNOTSUPP);
+        }
+        // A mapping that is newer than the manifest may overlap the restorer.
+        member.lists.lock().unmap(own)?;
+        load::apply(own, incoming, member, part)?;
+        let is_late = |id: &Pid| id.0 != own.id() && made.binary_search(id).is_err();
+        let late = &collected(part.threads.0.iter().map(|it| it.id).filter(is_late).map(Ok))?;
+        let all = incoming.members.iter().map(|it| &it.manifest);
+        let group = tree::group_to_join(&member.manifest.subject, all);
+        let now = timers::catch_up(task, &part.freeze.clocks)?;
+        member.lists.lock().end(own, &Ending { part, late, group, now })?;
+        member.progress.lock().unloaded = Some(made.len() + late.len());
+        member.threads.wake_all();
+        if late.is_empty() {
+            return self.cloned(own);
+        }
+        member.lists.lock().enter(own, part.threads.0.len()).map(|()| Then::GoOn)
+    }
+
+    /// Starts the main thread's last list. That arms the timers, so all CPU clocks must be set
+    /// first.
+    fn cloned(&self, own: &Own) -> Result<Then> {
+        let Self { incoming, member, .. } = self;
+        incoming.wait(&member.wake, || member.progress.lock().unloaded == Some(0))?;
+        let part = member.part()?;
+        let (index, thread) = part.threads.find(Pid(own.id())).ok_or(Errno::EINVAL)?;
+        self.confine(own, thread)?;
+        usage::set_thread(own, thread);
+        usage::set_process(own, &part.freeze.times);
+        member.lists.lock().enter(own, index).map(|()| Then::GoOn)
+    }
+
+    #[inline(never)]
+    fn finished(&self, own: &Own) -> Result<Then> {
+        let Self { incoming, member, task, .. } = self;
+        let (manifest, part) = (&member.manifest, member.part()?);
+        let (_, thread) = part.threads.find(Pid(own.id())).ok_or(Errno::EINVAL)?;
+        self.clean_up(own, &part)?;
+        self.catch_up_with_group()?;
+        // Build the credentials before the commit, while a failure only aborts the move.
+        let mut rights = Some(creds::make(own, &manifest.creds)?);
+        let become_it = |rights| {
+            creds::limit(own, &manifest.task);
+            own.take_on(rights);
+            creds::set_thread(own, manifest, thread);
+            thread::put_back(own, task, thread);
+        };
+        // Switch a descendant now, because its parent may run first. A surrogate switches after the
+        // commit, because until then it must be able to turn back.
+        rights.take_if(|_| incoming.surrogate_of(member).is_none()).into_iter().for_each(become_it);
+        let pending = thread::pending(&part.signals.pending, true)
+            .chain(thread::pending(&thread.pending, false));
+        let (pending, mut sent) = (collected(pending.map(Ok))?, 0);
+        let queued = pending.iter().try_for_each(|signal| task.signal(signal).map(|()| sent += 1));
+        let released = queued
+            .map(|()| incoming.applied())
+            .and_then(|()| incoming.wait_for(member, Phase::Release));
+        released.inspect_err(|_| own.drop_pending(&pending[..sent]))?;
+        rights.into_iter().for_each(become_it);
+        own.set_dumpable(manifest.creds.dumpable.into());
+        own.set_mask(thread.blocked);
+        member.progress.lock().runs = true;
+        member.threads.wake_all();
+        Ok(Then::GoOn)
+    }
+
+    /// Delivers the group signals that only the surrogate has received, because this helper did not
+    /// exist yet. A duplicate merges with the pending signal. Real-time signals would not merge, so
+    /// they are left out.
+    fn catch_up_with_group(&self) -> Result {
+        const SIGRTMIN: u32 = 32;
+        let Self { incoming, member, task, .. } = self;
+        let Manifest { subject, creds, .. } = &member.manifest;
+        let is_in_group = subject.group_pid == incoming.head().manifest.subject.group_pid;
+        let is_below = is_in_group && member.process() != incoming.process;
+        let Some(surrogate) = incoming.record.as_ref().filter(|_| is_below) else { return Ok(()) };
+        let pending = surrogate.task.pending(true, 2 * SIGRTMIN)?;
+        for signo in pending.iter().map(|signal| signal.signo).filter(|signo| *signo < SIGRTMIN) {
+            let sender = surrogate.task.group_signal_sender(signo);
+            let may = |user: &u32| [0, creds.user.real, creds.user.saved].contains(user);
+            if let Some(user) = sender.filter(may) {
+                task.signal(&signals::to_group(signo, user))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn clean_up(&self, own: &Own, part: &Final) -> Result {
+        let lists = self.member.lists.lock();
+        lists.unmap(own)?;
+        own.close(lists.fd)?;
+        part.regions.fully_locked.iter().for_each(|span| own.lock_fully(span.start, span.end));
+        timers::finish(own, &part.timers)?;
+        own.set_actions(part.signals.actions.iter().map(
+            |&Action { handler, flags, restorer, mask }| own::Action {
+                handler,
+                flags,
+                restorer,
+                mask,
+            },
+        ))
+    }
+}

@@ -1,0 +1,117 @@
+//! Builds the restorer's system call lists and maps them into the process that is being restored.
+
+use alloc::vec::Vec;
+
+use ckpt::{
+    calls::{Program, Start},
+    freeze::Clocks,
+    manifest::Memory,
+    EncodeError, Final, Manifest,
+};
+use kapi::{
+    alloc::collected,
+    mm::Mm,
+    own::{Own, Stub},
+    uaccess::UserSlice,
+    Errno, Result,
+};
+use netproto::Pid;
+
+/// The codes that a thread reports at the end of a list. The main thread reports `PREPARED`,
+/// `CLONED` once it has created the threads that are newer than the manifest, and `FINISHED`. Any
+/// other thread reports `BORN` when it starts, and `LOADED` when it has its state.
+pub(crate) const BORN: u64 = 0;
+pub(crate) const LOADED: u64 = 1;
+pub(crate) const PREPARED: u64 = 2;
+pub(crate) const CLONED: u64 = 3;
+pub(crate) const FINISHED: u64 = 4;
+
+/// The restorer's code and system call lists, as they are mapped in one process.
+#[derive(Default)]
+pub(crate) struct Lists {
+    pages: Stub,
+    len: u64,
+    /// The descriptor on which the restorer makes its ioctl.
+    pub(crate) fd: u32,
+    /// The address of each list. The preparation has one list. The freeze has one for each thread,
+    /// and a last one that creates the threads that are newer than the manifest.
+    starts: Vec<u64>,
+}
+
+/// The input for the lists that run during the freeze.
+pub(crate) struct Ending<'a> {
+    pub(crate) part: &'a Final,
+    pub(crate) late: &'a [Pid],
+    pub(crate) group: Option<Pid>,
+    pub(crate) now: Clocks,
+}
+
+impl Ending<'_> {
+    fn write(
+        &self,
+        program: &mut Program,
+        xstate_len: usize,
+    ) -> core::result::Result<Vec<Start>, EncodeError> {
+        let (part, mut starts) = (self.part, Vec::new());
+        starts.try_reserve_exact(part.threads.0.len() + 1)?;
+        for thread in &part.threads.0 {
+            starts.push(program.here());
+            let is_first = thread.id == part.freeze.process.pid;
+            if is_first {
+                part.change.map.iter().try_for_each(|vma| program.advise(vma))?;
+                self.group.iter().try_for_each(|group| program.join(*group))?;
+                program.regions(&part.regions)?;
+                program.timers(&part.timers, &self.now)?;
+            }
+            program.load_thread(thread, xstate_len)?;
+            program.end(if is_first { FINISHED } else { LOADED })?;
+        }
+        starts.push(program.here());
+        self.late.iter().try_for_each(|id| program.make_thread(*id))?;
+        program.end(CLONED).map(|()| starts)
+    }
+}
+
+impl Lists {
+    /// Maps the list that runs before the freeze.
+    pub(crate) fn prepare(&mut self, own: &Own, manifest: &Manifest, memory: &Memory) -> Result {
+        let mut program = Program::default();
+        let start = program.here();
+        program
+            .prepare(manifest, memory)
+            .and_then(|()| program.end(PREPARED))
+            .map_err(|_| Errno::ENOMEM)?;
+        self.map(own, program, &[start])
+    }
+
+    /// Maps the lists that run during the freeze.
+    pub(crate) fn end(&mut self, own: &Own, ending: &Ending<'_>) -> Result {
+        let mut program = Program::default();
+        let starts = ending.write(&mut program, own.xstate_len() as usize);
+        self.map(own, program, &starts.map_err(|_| Errno::ENOMEM)?)
+    }
+
+    fn map(&mut self, own: &Own, program: Program, starts: &[Start]) -> Result {
+        self.len = program.size();
+        self.pages = own.map_restorer(self.len)?;
+        let (bytes, placed) = program.place(self.pages.data).map_err(|_| Errno::ENOMEM)?;
+        self.starts = collected(starts.iter().map(|start| Ok(placed.address(*start))))?;
+        UserSlice::new(self.pages.data, bytes.len()).write(&bytes)
+    }
+
+    /// Unmaps the restorer. No thread of the process may be in user mode.
+    pub(crate) fn unmap(&self, own: &Own) -> Result {
+        own.unmap(self.pages.code, Mm::PAGE)?;
+        own.unmap(self.pages.data, self.len)
+    }
+
+    /// The addresses of the restorer's code and of the list `index`.
+    pub(crate) fn entry(&self, index: usize) -> Result<Stub> {
+        Ok(Stub { data: *self.starts.get(index).ok_or(Errno::EINVAL)?, ..self.pages })
+    }
+
+    /// Makes the calling thread execute the list `index` when it returns to user mode.
+    pub(crate) fn enter(&self, own: &Own, index: usize) -> Result {
+        self.entry(index).map(|entry| own.enter_stub(&entry, self.fd))
+    }
+}

@@ -1,0 +1,165 @@
+//! The state that links the two tasks of a migrated process: the surrogate on its origin node, and
+//! the body on the node where it runs.
+
+use alloc::sync::Arc;
+
+use kapi::{
+    alloc::shared, lock_class, module::Hold, own::Stub, task::Task, Errno, Mutex, Result, SpinLock,
+    WaitQueue,
+};
+use netproto::{msg::surrogate::Usage, AttemptId, Epoch, GlobalPid, Slot};
+
+use super::Before;
+use crate::proc::exec::Kept;
+
+/// Which of the two tasks of a migrated process is on this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// It represents the process to its parent and to signal senders.
+    Surrogate,
+    /// It runs the program.
+    Body,
+}
+
+/// The exit status and resource usage of a body.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ended {
+    pub(crate) status: i32,
+    /// Unknown if the process was lost or never ran; the surrogate then reports its own.
+    pub(crate) usage: Option<Usage>,
+}
+
+impl Ended {
+    /// An exit of which only the wait status is known.
+    pub(crate) const fn with_status(status: i32) -> Self {
+        Self { status, usage: None }
+    }
+}
+
+/// The state of a surrogate that runs the restore helper, because its process is returning.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Helping {
+    pub(crate) attempt: AttemptId,
+    /// The descriptors of the helper's executable and of the module's device.
+    pub(crate) fds: Option<[u32; 2]>,
+    /// The exec of the helper has succeeded, and no tracer can influence the task.
+    pub(crate) trusted: bool,
+}
+
+/// The parent, process group and session that a process has on its job's home.
+#[derive(Clone, Copy)]
+pub(crate) struct HomeIds {
+    pub(crate) parent: u32,
+    pub(crate) group: u32,
+    pub(crate) session: u32,
+}
+
+/// The mutable part of a [`Record`].
+pub(crate) struct State {
+    pub(crate) role: Role,
+    /// Surrogate: the node of the body. Body: the node of the surrogate.
+    pub(crate) slot: Slot,
+    pub(crate) epoch: Epoch,
+    /// Body: the process group that it was restored into. If it had left its surrogate's group
+    /// before and descendants had stayed in it, the group that those were restored into.
+    pub(crate) group: Option<u32>,
+    /// Body: its parent, group and session at home, if it came directly from there.
+    pub(crate) home_ids: Option<HomeIds>,
+    /// Surrogate: whether it led its process group when it became one.
+    pub(crate) leads_group: bool,
+    /// Surrogate: the status and usage with which it has to exit.
+    pub(crate) ended: Option<Ended>,
+    /// Surrogate: the signal with which it has yet to stop.
+    pub(crate) stop: Option<u32>,
+    /// The body is stopped.
+    pub(crate) stopped: bool,
+    /// Surrogate: the next `SIGCONT` only wakes the surrogate, and is not forwarded.
+    pub(crate) swallow_continue: bool,
+    /// Surrogate: it has to unmap the old memory.
+    pub(crate) release: bool,
+    /// Surrogate: post-copy still serves pages from the old memory.
+    pub(crate) keeps_memory: bool,
+    /// Surrogate: the number of the migration request that left the old memory.
+    pub(crate) left_with: u64,
+    /// Surrogate: the attempt for which it has to execute the restore helper.
+    pub(crate) become_helper: Option<AttemptId>,
+    /// Surrogate: set while it acts as the restore helper.
+    pub(crate) helping: Option<Helping>,
+    pub(crate) stub: Option<Stub>,
+    /// The saved exec of a placed program, from which it can be restarted.
+    pub(crate) kept: Option<Arc<Kept>>,
+}
+
+/// A surrogate or a body on this node.
+pub(crate) struct Record {
+    pub(crate) process: GlobalPid,
+    pub(crate) task: Task,
+    /// Body: the UID that owns its surrogate, as far as this node knows.
+    pub(crate) user: u32,
+    pub(crate) state: SpinLock<State>,
+    /// Surrogate: the saved attributes of the original process.
+    pub(crate) before: Mutex<Option<Before>>,
+    pub(crate) wake: WaitQueue,
+    _hold: Hold,
+}
+
+impl Record {
+    pub(crate) fn new(
+        process: GlobalPid,
+        task: Task,
+        role: Role,
+        (slot, epoch): (Slot, Epoch),
+        user: u32,
+    ) -> Result<Arc<Self>> {
+        let state = State {
+            role,
+            slot,
+            epoch,
+            group: None,
+            home_ids: None,
+            leads_group: false,
+            ended: None,
+            stop: None,
+            stopped: false,
+            swallow_continue: false,
+            release: false,
+            keeps_memory: false,
+            left_with: 0,
+            become_helper: None,
+            helping: None,
+            stub: None,
+            kept: None,
+        };
+        shared(Self {
+            process,
+            task,
+            user,
+            state: SpinLock::new(lock_class!(c"holon-record"), state)?,
+            before: Mutex::new(lock_class!(c"holon-before"), None)?,
+            wake: WaitQueue::new()?,
+            _hold: Hold::new().ok_or(Errno::ESHUTDOWN)?,
+        })
+    }
+
+    /// Whether this is the surrogate or the body.
+    pub(crate) fn role(&self) -> Role {
+        self.state.lock().role
+    }
+
+    /// The node of the other task, and the epoch.
+    pub(crate) fn peer(&self) -> (Slot, Epoch) {
+        let state = self.state.lock();
+        (state.slot, state.epoch)
+    }
+
+    /// Whether the caller is this surrogate, and runs the trusted restore helper.
+    pub(crate) fn is_helper(&self) -> bool {
+        self.task.is_current() && self.state.lock().helping.is_some_and(|helping| helping.trusted)
+    }
+
+    /// Changes the state and wakes the surrogate.
+    pub(crate) fn change(&self, change: impl FnOnce(&mut State)) {
+        change(&mut self.state.lock());
+        self.wake.wake_all();
+    }
+}
