@@ -5,7 +5,8 @@ mod program;
 
 pub use program::{Placed, Program, Start, END, LOAD_VECTORS};
 
-use self::program::{wide, Word, Word::Is};
+pub(crate) use self::program::Word;
+use self::program::{wide, Word::Is};
 use crate::error::EncodeError;
 use crate::freeze::Clocks;
 use crate::id::Pid;
@@ -20,7 +21,11 @@ use crate::object::vma::{Vma, VmaFlags};
 
 type Result<T = ()> = core::result::Result<T, EncodeError>;
 
-const CLOSE: u64 = 3;
+/// The lowest free descriptor of a process until its open files are installed. It has only one
+/// before that, on which the restorer reports to the module.
+pub const FIRST_FREE_FD: u32 = 1;
+
+pub(crate) const CLOSE: u64 = 3;
 const MPROTECT: u64 = 10;
 const MADVISE: u64 = 28;
 const SETITIMER: u64 = 38;
@@ -81,7 +86,7 @@ impl Program {
         memory.belongings.threads.iter().try_for_each(|id| self.make_thread(*id))
     }
 
-    fn sandbox(&mut self, Manifest { creds, files, .. }: &Manifest, denied: Sandbox) -> Result {
+    fn sandbox(&mut self, Manifest { creds, .. }: &Manifest, denied: Sandbox) -> Result {
         const PR_SET_NO_NEW_PRIVS: u64 = 38;
         if creds.no_new_privs {
             self.call(PRCTL, &[Is(PR_SET_NO_NEW_PRIVS), Is(1)])?;
@@ -89,9 +94,7 @@ impl Program {
         let attributes = [denied.files, denied.network, denied.scopes].map(Is);
         let at = self.words(&attributes)?;
         self.call(LANDLOCK_CREATE_RULESET, &[at, Is(wide(attributes.len()) * 8)])?;
-        // The lowest free descriptor is the restorer's own.
-        let is_free = |number: &u32| files.fds.binary_search_by_key(number, |it| it.fd).is_err();
-        let ruleset = Is((0..=u32::MAX).filter(is_free).nth(1).unwrap_or(u32::MAX).into());
+        let ruleset = Is(FIRST_FREE_FD.into());
         self.call(LANDLOCK_RESTRICT_SELF, &[ruleset])?;
         self.call(CLOSE, &[ruleset])
     }
@@ -210,7 +213,7 @@ impl Program {
     }
 
     /// An `itimerspec` or `itimerval`, never earlier than it was.
-    fn setting(&mut self, setting: Setting, unit_ns: u64) -> Result<Word> {
+    pub(crate) fn setting(&mut self, setting: Setting, unit_ns: u64) -> Result<Word> {
         let per_second = SECOND_NS / unit_ns;
         let units = [setting.interval_ns, setting.value_ns].map(|ns| ns.div_ceil(unit_ns));
         self.words(

@@ -1,6 +1,5 @@
 //! What changed between the manifest and the freeze, and whether the final part can carry it.
 
-mod files;
 mod layout;
 mod segments;
 
@@ -11,7 +10,6 @@ use crate::manifest::Manifest;
 use crate::object::change::Change;
 use crate::object::contents::Content;
 use crate::object::pagemap::Pagemap;
-use crate::object::position::Positions;
 
 /// What the target can still change in a body that it has prepared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,8 +25,6 @@ pub struct Compatible {
     pub pagemap: Pagemap,
     /// Changed mappings.
     pub change: Change,
-    /// Positions and flags of all descriptions that are opened by path.
-    pub positions: Positions,
     /// Pages of shared memory that were written.
     pub segments: Vec<Content>,
 }
@@ -51,9 +47,6 @@ pub enum Incompatible {
     /// The executable changed.
     #[error("the executable changed")]
     Exe,
-    /// Descriptors were opened, closed or replaced.
-    #[error("open files changed")]
-    Files,
     /// Address space bounds other than the heap's end changed.
     #[error("bounds of the address space changed")]
     Mm,
@@ -80,7 +73,7 @@ impl From<TryReserveError> for Incompatible {
 /// Compares the manifest that the target prepared with one that was taken at the freeze.
 ///
 /// On `Ok`, a target that prepared `prepared` and applies the result has what a target that had
-/// prepared `now` would have.
+/// prepared `now` would have. Open files are not compared, because the final part has them all.
 pub fn diff(prepared: &Manifest, now: &Manifest, carry: Carry) -> Result<Compatible, Incompatible> {
     let (Some(old), Some(new)) = (prepared.memory(), now.memory()) else {
         return Err(Incompatible::Subject);
@@ -108,10 +101,9 @@ pub fn diff(prepared: &Manifest, now: &Manifest, carry: Carry) -> Result<Compati
     if old.exe.path != new.exe.path || !old.exe.inode.is_same(new.exe.inode) {
         return Err(Incompatible::Exe);
     }
-    let positions = files::compare(&prepared.files, &now.files)?;
     let (change, pagemap) = layout::compare(old, new, carry)?;
     let segments = segments::compare(&old.belongings.segments, &new.belongings.segments)?;
-    Ok(Compatible { pagemap, change, positions, segments })
+    Ok(Compatible { pagemap, change, segments })
 }
 
 /// All but the times that it has used, which the final part has anyway.

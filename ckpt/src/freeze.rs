@@ -8,8 +8,8 @@ use crate::image::record::{PartReader, PartWriter};
 use crate::image::{Kind, Part, Reader, Record, Writer};
 use crate::object::change::Change;
 use crate::object::contents::Contents;
+use crate::object::fd::Files;
 use crate::object::pagemap::Pagemap;
-use crate::object::position::Positions;
 use crate::object::regions::Regions;
 use crate::object::signal::Signals;
 use crate::object::thread::Threads;
@@ -90,13 +90,13 @@ pub struct Final {
     pub threads: Threads,
     /// Timers.
     pub timers: Timers,
-    /// Positions of open files.
-    pub positions: Positions,
+    /// All open files.
+    pub files: Files,
     /// Changes of the layout since the manifest.
     pub change: Change,
     /// Locked memory and guard regions.
     pub regions: Regions,
-    /// Of pipes and shared memory.
+    /// Changed pages of shared memory.
     pub contents: Contents,
 }
 
@@ -104,12 +104,12 @@ impl Final {
     /// Writes it. What it accepts, [`Final::decode`] accepts too.
     pub fn encode(&self) -> Result<Vec<u8>, EncodeError> {
         let mut part = PartWriter::new(Part::Final)?;
+        part.put(&self.files)?;
         part.put(&self.pagemap)?;
         part.put(&self.freeze)?;
         part.put(&self.signals)?;
         part.put(&self.threads)?;
         part.put(&self.timers)?;
-        part.put(&self.positions)?;
         part.put(&self.change)?;
         part.put(&self.regions)?;
         part.put(&self.contents)?;
@@ -120,14 +120,14 @@ impl Final {
     #[inline(never)]
     pub fn decode(image: &[u8]) -> Result<Self, DecodeError> {
         let mut part = PartReader::new(image, Part::Final)?;
-        let pagemap = part.need()?;
+        let (files, pagemap) = (part.need()?, part.need()?);
         let this = Self {
             freeze: part.need()?,
             pagemap,
             signals: part.need()?,
             threads: part.need()?,
             timers: part.need()?,
-            positions: part.need()?,
+            files,
             change: part.need()?,
             regions: part.need()?,
             contents: part.need()?,

@@ -10,7 +10,7 @@ use crate::object::attributes::Attributes;
 use crate::object::belongings::Belongings;
 use crate::object::creds::Creds;
 use crate::object::exec::Exec;
-use crate::object::file::Files;
+use crate::object::fd::Files;
 use crate::object::fs::{Exe, Fs};
 use crate::object::mm::Mm;
 use crate::object::pagemap::Pagemap;
@@ -30,7 +30,7 @@ pub struct Manifest {
     pub creds: Creds,
     /// Working directory and umask.
     pub fs: Fs,
-    /// Open files.
+    /// The open files of an exec. For a running process, only those that the target opens ahead.
     pub files: Files,
     /// What the program has set for itself.
     pub attributes: Attributes,

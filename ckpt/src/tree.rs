@@ -8,7 +8,6 @@ use crate::id::Pid;
 use crate::image::header;
 use crate::limits::{MEMBERS_MAX, THREADS_MAX};
 use crate::manifest::Manifest;
-use crate::object::file::{Earlier, FileKind};
 use crate::object::subject::Subject;
 
 /// The parent of a member that is an orphan. A head has it if it leaves no surrogate.
@@ -30,7 +29,7 @@ pub fn parts(mut image: &[u8]) -> Result<Vec<&[u8]>, DecodeError> {
     Ok(parts)
 }
 
-/// Reads the manifests, and checks that they are of one tree in which nobody waits for a later one.
+/// Reads the manifests, and checks that they form one tree.
 pub fn decode(image: &[u8]) -> Result<Vec<Manifest>, DecodeError> {
     let (mut members, mut threads, mut processes) = (Vec::new(), 0, 0);
     for part in parts(image)? {
@@ -39,7 +38,7 @@ pub fn decode(image: &[u8]) -> Result<Vec<Manifest>, DecodeError> {
         threads += 1 + member.memory().map_or(0, |memory| memory.belongings.threads.len());
         processes += 1 + member.memory().map_or(0, |memory| memory.belongings.zombies.len());
         let is_too_big = threads > THREADS_MAX || processes > MEMBERS_MAX;
-        if is_too_big || !descends(&member, &members) || !looks_back(&member, &members) {
+        if is_too_big || !descends(&member, &members) {
             return Err(DecodeError::Bound(Field::Tree));
         }
         members.push(member);
@@ -54,15 +53,6 @@ fn descends(member: &Manifest, before: &[Manifest]) -> bool {
     let both_run = head.memory().is_some() && member.memory().is_some();
     let has_parent = has(parent_pid) || parent_pid == INIT;
     both_run && process.job == head.subject.process.job && has_parent && !has(process.pid)
-}
-
-fn looks_back(member: &Manifest, before: &[Manifest]) -> bool {
-    let place = |of: &Earlier| (usize::from(of.member), of.group);
-    (0..).zip(&member.files.descriptions).all(|(group, kind)| match kind {
-        FileKind::Shared(of) => place(of) < (before.len(), 0),
-        FileKind::PipeEnd { of, .. } => place(of) < (before.len(), group),
-        _ => true,
-    })
 }
 
 /// Where a process stands among the others.

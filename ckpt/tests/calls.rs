@@ -5,7 +5,8 @@ mod common;
 use ckpt::calls::{Program, END, LOAD_VECTORS};
 use ckpt::freeze::Clocks;
 use ckpt::id::Pid;
-use ckpt::object::file::Fd;
+use ckpt::object::fd::epoll::{Epoll, Item, Listed};
+use ckpt::object::fd::{eventfd::EventFd, path::Path, Earlier, Fd, FileKind, Files};
 use ckpt::object::timer::{Setting, Timer, Timers};
 use ckpt::EncodeError;
 use holon_simkit::Rng;
@@ -75,13 +76,12 @@ fn timers_expire_when_they_would_have() {
 
 #[test]
 fn a_sandbox_is_made_by_the_next_free_descriptor() {
-    let mut manifest = common::live(&mut Rng::new(7));
-    manifest.files.fds = [0, 1, 3, 4].map(|fd| Fd { fd, group: 0, cloexec: false }).into();
+    let manifest = common::live(&mut Rng::new(7));
     let memory = manifest.memory().expect("it runs");
     let list = Mapped::of(|it| it.prepare(&manifest, memory));
     let denied = memory.belongings.sandbox;
     assert_eq!(list.words(list.calls(444)[0][1]), [denied.files, denied.network, denied.scopes]);
-    assert_eq!((list.calls(446), list.calls(3)), (vec![[446, 5, 0, 0, 0]], vec![[3, 5, 0, 0, 0]]));
+    assert_eq!((list.calls(446), list.calls(3)), (vec![[446, 1, 0, 0, 0]], vec![[3, 1, 0, 0, 0]]));
 }
 
 #[test]
@@ -96,4 +96,51 @@ fn the_permission_to_use_amx_is_requested_again() {
         let made: Vec<_> = calls.iter().filter(|it| it[2] == 18).map(|it| it[1]).collect();
         assert_eq!(made, requests);
     }
+}
+
+fn table(descriptions: Vec<FileKind>, fds: &[(u32, u32)]) -> Files {
+    let fds = fds.iter().map(|&(fd, group)| Fd { fd, group, cloexec: false }).collect();
+    Files { descriptions, fds }
+}
+
+#[test]
+fn objects_are_created_in_order_and_connected_under_their_own_numbers() {
+    let line = "tfd:        9 events: 8000001d data:   7f0000000009  pos:3 ino:c1f sdev:11";
+    let listed = Listed::parse(line).expect("parsed");
+    let item = Item { fd: 9, events: 0x8000_001d, data: 0x7f00_0000_0009 };
+    assert_eq!(listed, Listed { item, position: 3, inode: 0xc1f, device: 0x11 });
+    let text = "eventfd-count:       100000000a\neventfd-id: 4\neventfd-semaphore: 1\n";
+    let descriptions = vec![
+        FileKind::Shared(Earlier { member: 0, group: 0 }),
+        FileKind::Epoll(Epoll { flags: 0, items: vec![item] }),
+        FileKind::EventFd(EventFd::parse(text, 0).expect("parsed")),
+    ];
+    let files = table(descriptions, &[(0, 0), (1, 0), (5, 1), (6, 0), (9, 2)]);
+    assert_eq!(files.first_unused(), 2);
+
+    let list = Mapped::of(|it| files.create(it, 1, &Clocks::default()));
+    assert_eq!(list.calls(290), [[290, 0, 1, 0, 0]]);
+    let [_, fd, count, ..] = list.calls(1)[0];
+    assert_eq!((fd, list.words(count)), (2, [0x10_0000_000a]));
+
+    let list = Mapped::of(|it| files.connect(it));
+    let [_, epoll, _, watched, event] = list.calls(233)[0];
+    let packed = [&item.events.to_le_bytes()[..], &item.data.to_le_bytes()].concat();
+    assert_eq!((epoll, watched, &list.bytes(event)[..12]), (5, 9, &packed[..]));
+}
+
+#[test]
+fn a_file_that_was_opened_ahead_is_used_only_for_the_same_file() {
+    const O_APPEND: u32 = 0o2000;
+    const O_DIRECT: u32 = 0o40_000;
+    let inode = common::live(&mut Rng::new(1)).fs.cwd_inode;
+    let file = |path: &str, flags, position| {
+        let path = ckpt::Bytes::from(path.as_bytes().to_vec());
+        FileKind::Path(Path { path, inode, flags, position, mode: 0 })
+    };
+    let ahead = table(vec![file("/a", 0, 0), file("/b", 0, 0)], &[(3, 0), (4, 1)]);
+    assert_eq!(ahead.prepared(4, &file("/b", O_APPEND, 77)), Some(1));
+    assert_eq!(ahead.prepared(4, &file("/b", O_DIRECT, 0)), None);
+    assert_eq!(ahead.prepared(4, &file("/a", 0, 0)), None);
+    assert_eq!(ahead.prepared(5, &file("/b", 0, 0)), None);
 }

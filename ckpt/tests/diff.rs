@@ -5,7 +5,6 @@ mod common;
 use std::collections::BTreeMap;
 
 use ckpt::manifest::{Body, Manifest, Memory};
-use ckpt::object::file::FileKind;
 use ckpt::object::pagemap::{PageRange, Pagemap};
 use ckpt::object::vma::{Vma, VmaKind, Vmas};
 use ckpt::{diff, Carry, Compatible, Incompatible};
@@ -207,38 +206,9 @@ fn what_can_not_be_carried() {
         let path = || ckpt::Bytes::from(b"/other".to_vec());
         assert_eq!(refused(&|now| memory_mut(now).exe.path = path()), Incompatible::Exe);
         assert_eq!(refused(&|now| memory_mut(now).mm.start_brk ^= 1), Incompatible::Mm);
-        let open = |now: &mut Manifest| {
-            now.files.descriptions.push(FileKind::Dev { path: path(), flags: 0 });
-        };
-        assert_eq!(refused(&open), Incompatible::Files);
+        assert!(with(seed, |now| now.files = Default::default()).is_ok());
         assert!(with(seed, |now| now.task.times.own.user_ns += 1).is_ok());
     }
-}
-
-#[test]
-fn files_may_move_in_their_files_only() {
-    let prepared = (0..).map(|seed| common::live(&mut Rng::new(seed)));
-    let path = |kind: &FileKind| matches!(kind, FileKind::Path { .. } | FileKind::Handle { .. });
-    let mut with_file = prepared.filter(|m| m.files.descriptions.iter().any(path));
-    let mut prepared = with_file.next().expect("some have");
-    for kind in &mut prepared.files.descriptions {
-        if let FileKind::Path { flags, .. } = kind {
-            *flags = 0;
-        }
-    }
-    let mut now = copy(&prepared);
-    for kind in &mut now.files.descriptions {
-        if let FileKind::Path { position, flags, .. } | FileKind::Handle { position, flags, .. } =
-            kind
-        {
-            *position = 12345;
-            *flags = 0o2000;
-        }
-    }
-    let carried = diff(&prepared, &now, CARRY).expect("positions are carried");
-    let count = now.files.descriptions.iter().filter(|kind| path(kind)).count();
-    assert_eq!(carried.positions.0.len(), count);
-    assert!(carried.positions.0.iter().all(|p| (p.position, p.flags) == (12345, 0o2000)));
 }
 
 #[test]
@@ -351,24 +321,4 @@ fn huge_pages_cut_a_range() {
         cut += usize::from(pieces.len() > 2);
     }
     assert!(cut > 200);
-}
-
-#[test]
-fn a_position_is_carried_only_for_files_that_have_one() {
-    const O_APPEND: u32 = 0o2000;
-    const O_DIRECT: u32 = 0o40_000;
-    const O_PATH: u32 = 0o10_000_000;
-    let with_flags = |flags| {
-        let mut manifest = common::live(&mut Rng::new(1));
-        let (path, inode) = (ckpt::Bytes::from(b"/usr".to_vec()), manifest.fs.cwd_inode);
-        manifest.files.descriptions =
-            vec![FileKind::Path { path, inode, flags, position: 0, mode: 0 }];
-        manifest
-    };
-    let positions = |before, now| {
-        diff(&with_flags(before), &with_flags(now), CARRY).map(|it| it.positions.0.len())
-    };
-    assert_eq!(positions(O_PATH, O_PATH), Ok(0));
-    assert_eq!(positions(0, O_APPEND), Ok(1));
-    assert_eq!(positions(0, O_DIRECT), Err(Incompatible::Files), "it must be opened again");
 }

@@ -254,7 +254,7 @@ fn counts_that_promise_more_than_there_is() {
     // The count of mappings, of ranges, of arguments, of groups: each at the start of its list.
     let [live, exec, last] = images(6);
     for (image, kind, offset) in
-        [(&live, 0x0021, 0), (&live, 0x0022, 0), (&live, 0x0011, 32), (&last, 0x0120, 0)]
+        [(&live, 0x0021, 0), (&live, 0x0022, 0), (&live, 0x0011, 32), (&last, 0x0014, 0)]
     {
         for count in [u32::MAX, 1 << 31, 1 << 18, 1 << 16, 4096] {
             let mut image = image.clone();

@@ -5,19 +5,14 @@ mod common;
 use ckpt::error::Field;
 use ckpt::id::{GlobalPid, Pid};
 use ckpt::object::belongings::Zombie;
-use ckpt::object::file::{Earlier, Fd, FileKind, Files};
 use ckpt::object::vma::{Vma, VmaFlags, VmaKind};
 use ckpt::tree::{self, Standing};
 use ckpt::{diff, Body, Carry, EncodeError, Manifest};
 use holon_simkit::Rng;
 
-const PIPE: FileKind = FileKind::Pipe { flags: 0, size: 4096 };
-
-fn member(pid: u32, parent: u32, file: FileKind) -> Manifest {
+fn member(pid: u32, parent: u32) -> Manifest {
     let mut it = common::live(&mut Rng::new(1));
     (it.subject.process, it.subject.parent_pid) = (GlobalPid::new(1, pid), Pid(parent));
-    it.files =
-        Files { descriptions: vec![file], fds: vec![Fd { fd: 0, group: 0, cloexec: false }] };
     it
 }
 
@@ -26,18 +21,12 @@ fn image(members: &[Manifest]) -> Vec<u8> {
 }
 
 #[test]
-fn members_refer_to_earlier_ones_alone() {
-    let of = |member| Earlier { member, group: 0 };
-    let good = vec![member(9, 0, PIPE), member(5, 9, FileKind::Shared(of(0))), member(7, 5, PIPE)];
+fn parents_come_before_their_children() {
+    let good = vec![member(9, 0), member(5, 9), member(7, 5)];
     assert_eq!(tree::decode(&image(&good)), Ok(good));
-    assert!(tree::decode(&image(&[member(9, 1, PIPE), member(5, 1, PIPE)])).is_ok(), "orphans");
-    for bad in [
-        member(5, 7, PIPE),
-        member(9, 9, PIPE),
-        member(5, 9, FileKind::Shared(of(1))),
-        member(5, 9, FileKind::PipeEnd { of: of(1), flags: 0 }),
-    ] {
-        assert!(tree::decode(&image(&[member(9, 0, PIPE), bad])).is_err());
+    assert!(tree::decode(&image(&[member(9, 1), member(5, 1)])).is_ok(), "orphans");
+    for bad in [member(5, 7), member(9, 9)] {
+        assert!(tree::decode(&image(&[member(9, 0), bad])).is_err());
     }
     assert!(tree::decode(&[]).is_err() && tree::parts(&[0; 64]).is_err());
 }
@@ -90,7 +79,7 @@ fn descendants_can_stay_in_the_group_that_the_head_has_left() {
 #[test]
 fn the_former_group_is_inherited_and_groups_with_a_leader_are_joined() {
     let mut all = [(9, 9), (10, 3), (11, 9), (12, 12), (13, 12), (14, 77)].map(|(pid, group)| {
-        let mut it = member(pid, 9, PIPE);
+        let mut it = member(pid, 9);
         it.subject.group_pid = Pid(group);
         let Body::Live(memory) = &mut it.body else { unreachable!("it runs") };
         memory.belongings.zombies.clear();
@@ -114,7 +103,7 @@ fn the_former_group_is_inherited_and_groups_with_a_leader_are_joined() {
 #[test]
 fn of_shared_memory_only_written_pages_travel_in_the_stop() {
     let with = |bytes: &[u8]| {
-        let mut it = member(9, 0, PIPE);
+        let mut it = member(9, 0);
         let Body::Live(memory) = &mut it.body else { unreachable!("it runs") };
         let kind = VmaKind::Segment { segment: 0, page_offset: 1 };
         memory.vmas.0.push(Vma { start: 1 << 50, end: 1 << 51, flags: VmaFlags::WRITE, kind });
@@ -133,7 +122,7 @@ fn of_shared_memory_only_written_pages_travel_in_the_stop() {
 #[test]
 fn a_mapping_of_a_held_file_has_to_stay_as_it_was_prepared() {
     let with = |file, page_offset| {
-        let mut it = member(9, 0, PIPE);
+        let mut it = member(9, 0);
         let Body::Live(memory) = &mut it.body else { unreachable!("it runs") };
         let kind = VmaKind::Held { file, page_offset };
         memory.vmas.0.push(Vma { start: 1 << 50, end: 1 << 51, flags: VmaFlags::WRITE, kind });
@@ -146,7 +135,7 @@ fn a_mapping_of_a_held_file_has_to_stay_as_it_was_prepared() {
 #[test]
 fn zombies_count_as_members() {
     let with_zombies = |pid, parent, count| {
-        let mut it = member(pid, parent, PIPE);
+        let mut it = member(pid, parent);
         let Body::Live(memory) = &mut it.body else { unreachable!("it runs") };
         let (name, leads_group) = ([0; 16], false);
         let zombie = Zombie {
@@ -171,7 +160,7 @@ fn times_whose_sum_would_wrap_are_refused() {
     assert!(part.encode().is_ok());
     part.threads.0.iter_mut().for_each(|thread| thread.usage.system_ns = 1 << 61);
     assert_eq!(part.encode(), Err(EncodeError::Bound(Field::Time)));
-    let mut head = member(9, 0, PIPE);
+    let mut head = member(9, 0);
     head.task.times.own.user_ns = 1 << 63;
     assert_eq!(head.encode(), Err(EncodeError::Bound(Field::Time)));
 }

@@ -22,6 +22,8 @@ struct cred *kpi_creds_make(const struct kpi_creds *in, int *err);
 /* own, never fails: takes new over and sets what the kernel keeps elsewhere. */
 void kpi_creds_commit(struct cred *new, u32 dumpable, bool no_new_privs);
 void kpi_creds_drop(struct cred *new);
+/* own: replaces the subjective credentials, and returns the previous ones */
+const struct cred *kpi_creds_override(const struct cred *creds);
 /* own: gives or takes CAP_CHECKPOINT_RESTORE, and nothing else changes. 1 if it was otherwise. */
 int kpi_may_choose_pids(bool may);
 u32 kpi_dumpable_set(u32 dumpable); /* own: what it was */

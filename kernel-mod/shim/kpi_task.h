@@ -56,10 +56,22 @@ void kpi_interval_timers(struct task_struct *task, struct kpi_setting *out3);
 void kpi_timers_finish(const struct kpi_timer *all, size_t count);
 s64 kpi_clock_offset(struct task_struct *task, s32 clock); /* of its time namespace */
 
+/* --- epoll, eventfd, timerfd, signalfd and pidfd (objects.c) --- */
+
+struct kpi_timerfd {
+	u64 expiry_ns; /* outside of any time namespace */
+	bool is_queued;
+};
+s64 kpi_file_fdinfo(struct kpi_file *file, u8 *out, size_t len);
+void kpi_file_mark(struct kpi_file *file, u64 position);
+int kpi_timerfd_state(struct kpi_file *file, struct kpi_timerfd *out);
+u32 kpi_pidfd_process(struct kpi_file *file, struct task_struct *viewer);
+bool kpi_file_is_open_outside(struct kpi_file *file, struct task_struct *head);
+
 /* --- pipes and shared memory (contents.c) --- */
 
 struct kpi_pipe {
-	u32 size, open_files;
+	u32 size, open_files, user, group;
 };
 bool kpi_pipe_info(struct kpi_file *file, struct kpi_pipe *out); /* a pipe without a name */
 s64 kpi_pipe_peek(struct kpi_file *file, u8 *out, size_t len); /* bytes in it; copied if they fit */
@@ -67,6 +79,7 @@ struct kpi_file *kpi_pipe_open(struct kpi_file *file, u32 flags, int *err); /* o
 struct kpi_file *kpi_file_open_again(struct kpi_file *file, int *err); /* a regular one, alike */
 /* Marks a reopened end as one that pipe() has created, or open(), by its original O_* flags. */
 void kpi_pipe_end_restore(struct kpi_file *file, u32 flags);
+void kpi_pipe_owner_set(struct kpi_file *file, u32 user, u32 group, u32 mode);
 int kpi_pipe_fill(struct kpi_file *file, const u8 *data, size_t len);
 bool kpi_is_segment(struct kpi_file *file); /* shared memory that only this open file leads to */
 struct kpi_file *kpi_segment_make(u64 len); /* own; a reference, or NULL */
@@ -376,6 +389,8 @@ int kpi_unmap(u64 start, u64 len);
 int kpi_restorer_map(u64 data_len, struct kpi_stub *out); /* own: a page of code, and room */
 int kpi_poke(u64 addr, const u8 *data, size_t len); /* own: also into read-only pages */
 struct kpi_file *kpi_file_open(const u8 *path_z, u32 flags, int *err); /* own */
-void kpi_cloexec_set(u32 fd); /* own */
+/* own: follows no symbolic link; -ESTALE unless the file has the type that mode has */
+struct kpi_file *kpi_file_open_exactly(const u8 *path_z, u32 flags, u32 mode, int *err);
+int kpi_fd_install_at(struct kpi_file *file, u32 fd, bool cloexec); /* own; fd must be free */
 
 #endif

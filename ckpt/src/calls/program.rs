@@ -15,7 +15,7 @@ const ALIGN: usize = 64;
 
 /// An argument.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Word {
+pub(crate) enum Word {
     Is(u64),
     /// The address of what is so far into the data.
     At(u64),
@@ -80,7 +80,7 @@ impl Program {
         Ok((self.data.into_bytes(), placed))
     }
 
-    pub(super) fn call(&mut self, number: u64, args: &[Word]) -> Result<(), EncodeError> {
+    pub(crate) fn call(&mut self, number: u64, args: &[Word]) -> Result<(), EncodeError> {
         self.entries.try_reserve(5)?;
         self.entries.push(Word::Is(number));
         self.entries.extend(args.iter().copied().chain([Word::Is(0); 4]).take(4));
@@ -88,7 +88,7 @@ impl Program {
     }
 
     /// Adds a structure.
-    pub(super) fn words(&mut self, words: &[Word]) -> Result<Word, EncodeError> {
+    pub(crate) fn words(&mut self, words: &[Word]) -> Result<Word, EncodeError> {
         let start = Word::At(wide(self.data.len()));
         for word in words {
             let (Word::Is(value) | Word::At(value)) = *word;

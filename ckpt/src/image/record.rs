@@ -64,8 +64,6 @@ pub enum Kind {
     Addresses,
     /// The call that is to be restarted.
     Restart,
-    /// Positions of open files.
-    Positions,
     /// Changes of the layout since the manifest.
     Change,
     /// What is made ahead beside the address space.
@@ -76,7 +74,7 @@ pub enum Kind {
     Timers,
     /// Locked memory and guard regions.
     Regions,
-    /// What is in pipes, and what changed in shared memory.
+    /// What changed in shared memory.
     Contents,
 }
 
@@ -104,7 +102,6 @@ impl Kind {
             Self::Restart => 0x0114,
             Self::Threads => 0x0115,
             Self::Timers => 0x0116,
-            Self::Positions => 0x0120,
             Self::Change => 0x0121,
             Self::Regions => 0x0122,
             Self::Contents => 0x0123,

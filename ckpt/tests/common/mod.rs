@@ -12,11 +12,14 @@ use ckpt::object::change::{Change, Span};
 use ckpt::object::contents::{Content, Contents};
 use ckpt::object::creds::{Caps, Creds, Ids};
 use ckpt::object::exec::Exec;
-use ckpt::object::file::{Earlier, Fd, FileKind, Files, Subkind};
+use ckpt::object::fd::epoll::{Epoll, Item};
+use ckpt::object::fd::path::{Device, Path};
+use ckpt::object::fd::pipe::{Pipe, PipeEnd};
+use ckpt::object::fd::{eventfd::EventFd, handle::Handle, pidfd::PidFd, remote::Remote};
+use ckpt::object::fd::{signalfd::SignalFd, timerfd::TimerFd, Earlier, Fd, FileKind, Files};
 use ckpt::object::fs::{Exe, Fs, Inode};
 use ckpt::object::mm::Mm;
 use ckpt::object::pagemap::Pagemap;
-use ckpt::object::position::{Position, Positions};
 use ckpt::object::regions::Regions;
 use ckpt::object::regs::{Regs, Xstate};
 use ckpt::object::restart::{Deadline, Restart};
@@ -151,27 +154,24 @@ fn inode(rng: &mut Rng) -> Inode {
 
 fn file_kind(rng: &mut Rng) -> FileKind {
     match rng.below(4) {
-        0 => FileKind::Path {
+        0 => FileKind::Path(Path {
             path: path(rng),
             inode: inode(rng),
             flags: rng.u32(),
             position: rng.below(1 << 63),
             mode: rng.u32(),
-        },
-        1 => FileKind::Remote {
+        }),
+        1 => FileKind::Remote(Remote {
             holder: slot(rng),
             file: FileId(rng.draw()),
             flags: rng.u32(),
-            fmode: rng.u32(),
-            subkind: Subkind::from_number(u8::try_from(rng.below(5)).expect("small"))
-                .expect("known"),
-        },
-        2 => FileKind::Handle {
+        }),
+        2 => FileKind::Handle(Handle {
             file: FileId(rng.draw()),
             flags: rng.u32(),
             position: rng.below(1 << 63),
-        },
-        _ => FileKind::Dev { path: path(rng), flags: rng.u32() },
+        }),
+        _ => FileKind::Device(Device { path: path(rng), flags: rng.u32() }),
     }
 }
 
@@ -290,10 +290,24 @@ fn push_huge(rng: &mut Rng, pagemap: &mut Pagemap) {
 
 fn kind_within(rng: &mut Rng) -> FileKind {
     let (of, flags) = (Earlier { member: rng.byte().into(), group: rng.u32() }, rng.u32());
-    match rng.below(3) {
+    let [a, b, c, d] = [(); 4].map(|()| rng.u32());
+    let (x, y) = (rng.below(u64::MAX), rng.draw());
+    let item = |rng: &mut Rng| Item { fd: rng.u32(), events: rng.u32(), data: rng.draw() };
+    match rng.below(8) {
         0 => FileKind::Shared(of),
-        1 => FileKind::Pipe { flags, size: rng.u32() },
-        _ => FileKind::PipeEnd { of, flags },
+        1 => FileKind::Pipe(Pipe { flags, size: a, user: b, group: c, mode: d, unread: path(rng) }),
+        2 => FileKind::PipeEnd(PipeEnd { of, flags }),
+        3 => FileKind::EventFd(EventFd { flags, count: x, is_semaphore: rng.coin() }),
+        4 => FileKind::TimerFd(TimerFd {
+            flags,
+            clock: a,
+            set_flags: b,
+            first_ns: x,
+            interval_ns: y,
+        }),
+        5 => FileKind::SignalFd(SignalFd { flags, mask: y }),
+        6 => FileKind::PidFd(PidFd { flags, pid: Pid(a) }),
+        _ => FileKind::Epoll(Epoll { flags, items: some(rng, item) }),
     }
 }
 
@@ -469,16 +483,13 @@ pub fn regs(rng: &mut Rng) -> Regs {
 pub fn last(rng: &mut Rng) -> Final {
     let map: Vec<Vma> = vmas(rng).0.into_iter().filter(Vma::is_anon).collect();
     let mut pagemap = Pagemap::new();
-    let mut positions = Vec::new();
     let mut unmap = Vec::new();
-    let (mut page, mut group, mut at) = (0, 0, 0);
+    let (mut page, mut at) = (0, 0);
     for _ in 0..rng.below(6) {
         page += rng.below(100);
         let count = rng.below(100);
         assert!(pagemap.push(page, count).expect("memory"));
         page += count;
-        positions.push(Position { group, position: rng.below(1 << 63), flags: rng.u32() });
-        group += 1 + rng.below_u32(3);
         let start = at + rng.below(100);
         at = start + 1 + rng.below(100);
         unmap.push(Span { start: start * PAGE, end: at * PAGE });
@@ -506,8 +517,8 @@ pub fn last(rng: &mut Rng) -> Final {
             guards: unmap.iter().skip(1).copied().collect(),
             lock_future: rng.pick(&[0, 2, 6]),
         },
-        contents: Contents { pipes: some(rng, content), segments: some(rng, content) },
-        positions: Positions(positions),
+        contents: Contents { segments: some(rng, content) },
+        files: files(rng),
         change: Change { unmap, map, brk: address(rng) },
     }
 }

@@ -44,6 +44,12 @@ impl FileRef {
         unsafe { raw::kpi_pipe_end_restore(self.as_raw(), flags) }
     }
 
+    /// Sets the owner and the permissions of its pipe.
+    pub fn set_pipe_owner(&self, user: u32, group: u32, mode: u32) {
+        // SAFETY: a live file.
+        unsafe { raw::kpi_pipe_owner_set(self.as_raw(), user, group, mode) }
+    }
+
     /// Another open of a regular file, which allows what this one does.
     pub fn open_again(&self) -> Result<Self> {
         let mut err = 0;

@@ -53,6 +53,16 @@ impl Own {
         unsafe { raw::kpi_creds_commit(made.raw.as_ptr(), made.dumpable, made.no_new_privs) }
     }
 
+    /// Calls something that accesses files with these credentials. Other tasks do not see them.
+    pub fn with_creds<T>(&self, creds: NewCreds, call: impl FnOnce() -> T) -> T {
+        // SAFETY: own context; `creds` keeps its reference until they have been replaced again.
+        let before = unsafe { raw::kpi_creds_override(creds.raw.as_ptr()) };
+        let result = call();
+        // SAFETY: own context; the task still has its reference to the previous credentials.
+        unsafe { raw::kpi_creds_override(before) };
+        result
+    }
+
     /// Says whether others with the same rights may look at the task, as `PR_SET_DUMPABLE` has it;
     /// what it was.
     pub fn set_dumpable(&self, dumpable: u32) -> u32 {
@@ -81,7 +91,7 @@ impl Own {
 
 impl Drop for NewCreds {
     fn drop(&mut self) {
-        // SAFETY: ours, and nobody has seen them.
+        // SAFETY: the value has a reference.
         unsafe { raw::kpi_creds_drop(self.raw.as_ptr()) }
     }
 }

@@ -66,6 +66,7 @@ numbers! {
     EHOSTDOWN = 112, "The node is down.";
     EHOSTUNREACH = 113, "No way to the node.";
     ESTALE = 116, "Refers to something that is gone.";
+    ECANCELED = 125, "The operation has been aborted.";
     ERESTARTSYS = 512, "Restart the call after the signal's handler, if it says so.";
     ERESTARTNOINTR = 513, "Restart the call in any case.";
 }

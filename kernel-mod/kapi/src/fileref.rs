@@ -57,14 +57,23 @@ impl FileRef {
 
     /// Opens a path (without its terminating zero) with the caller's root and credentials.
     pub fn open(path: &[u8], flags: u32) -> Result<Self> {
-        let mut path_z = zeroed_vec(path.len() + 1)?;
-        path_z[..path.len()].copy_from_slice(path);
-        let mut err = 0;
+        let (path_z, mut err) = (terminated(path)?, 0);
         // SAFETY: a terminated string, a writable integer; the result is a reference.
         let file =
             unsafe { Self::from_raw(raw::kpi_file_open(path_z.as_ptr(), flags, &raw mut err)) };
         Errno::check(err)?;
         file.ok_or(Errno::EIO)
+    }
+
+    /// Like [`Self::open`], but follows no symbolic link. `ESTALE` if the file is not of the type
+    /// that `mode` has.
+    pub fn open_exactly(path: &[u8], flags: u32, mode: u32) -> Result<Self> {
+        let (path_z, mut err) = (terminated(path)?, 0);
+        // SAFETY: a terminated string, a writable integer; the result is a reference.
+        let file = unsafe {
+            Self::from_raw(raw::kpi_file_open_exactly(path_z.as_ptr(), flags, mode, &raw mut err))
+        };
+        file.ok_or_else(|| Errno::from_code(err.into()))
     }
 
     /// What it is.
@@ -128,6 +137,12 @@ impl FileRef {
     pub fn identity(&self) -> usize {
         self.as_raw() as usize
     }
+}
+
+fn terminated(path: &[u8]) -> Result<Vec<u8>> {
+    let mut path_z = zeroed_vec(path.len() + 1)?;
+    path_z[..path.len()].copy_from_slice(path);
+    Ok(path_z)
 }
 
 impl Clone for FileRef {

@@ -43,6 +43,7 @@ pub mod lock;
 pub mod logger;
 pub mod mm;
 pub mod module;
+pub mod objects;
 pub mod own;
 pub mod pack;
 pub mod page;

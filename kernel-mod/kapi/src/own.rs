@@ -320,10 +320,10 @@ impl Own {
         Errno::check(unsafe { raw::kpi_fd_install(file.as_raw(), flags) })
     }
 
-    /// Has exec close a descriptor.
-    pub fn set_cloexec(&self, fd: u32) {
-        // SAFETY: own context.
-        unsafe { raw::kpi_cloexec_set(fd) }
+    /// Gives a file the descriptor `fd`. `EBUSY` if that is in use.
+    pub fn install_at(&self, file: &FileRef, fd: u32, cloexec: bool) -> Result {
+        // SAFETY: own context; a live file.
+        Errno::check(unsafe { raw::kpi_fd_install_at(file.as_raw(), fd, cloexec) }).map(drop)
     }
 
     /// Sets the numbers of the address space.

@@ -54,6 +54,7 @@
 #include "job.c"
 #include "load.c"
 #include "locks.c"
+#include "objects.c"
 #include "park.c"
 #include "paths.c"
 #include "regs.c"

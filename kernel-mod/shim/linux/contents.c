@@ -24,6 +24,8 @@ bool kpi_pipe_info(struct kpi_file *file, struct kpi_pipe *out)
 		return false;
 	out->size = READ_ONCE(pipe->max_usage) * PAGE_SIZE;
 	out->open_files = READ_ONCE(pipe->files);
+	out->user = __kuid_val(file_inode((struct file *)file)->i_uid);
+	out->group = __kgid_val(file_inode((struct file *)file)->i_gid);
 	return true;
 }
 
@@ -77,6 +79,19 @@ void kpi_pipe_end_restore(struct kpi_file *given, u32 flags)
 	file->f_flags = (file->f_flags & ~O_LARGEFILE) | (flags & O_LARGEFILE);
 	if (!(flags & O_LARGEFILE))
 		file->f_mode |= FMODE_NOWAIT;
+}
+
+void kpi_pipe_owner_set(struct kpi_file *file, u32 user, u32 group, u32 mode)
+{
+	struct inode *inode = file_inode((struct file *)file);
+
+	if (!nameless_pipe(file))
+		return;
+	inode_lock(inode);
+	inode->i_uid = KUIDT_INIT(user);
+	inode->i_gid = KGIDT_INIT(group);
+	inode->i_mode = S_IFIFO | (mode & S_IALLUGO);
+	inode_unlock(inode);
 }
 
 struct kpi_file *kpi_file_open_again(struct kpi_file *given, int *err)

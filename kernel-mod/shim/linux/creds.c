@@ -98,6 +98,11 @@ void kpi_creds_drop(struct cred *new)
 	abort_creds(new);
 }
 
+const struct cred *kpi_creds_override(const struct cred *creds)
+{
+	return override_creds(creds);
+}
+
 int kpi_may_choose_pids(bool may)
 {
 	const int parent_death = current->pdeath_signal;

@@ -6,6 +6,7 @@
 #include <linux/fs_struct.h>
 #include <linux/magic.h>
 #include <linux/mount.h>
+#include <linux/namei.h>
 #include <linux/sched/mm.h>
 #include <linux/sched/task.h>
 #include <linux/string.h>
@@ -185,15 +186,50 @@ struct kpi_file *kpi_file_open(const u8 *path_z, u32 flags, int *err)
 	return IS_ERR(f) ? NULL : (struct kpi_file *)f;
 }
 
-void kpi_cloexec_set(u32 fd)
+/* The type is checked before the open, because opening a FIFO or a device has effects. */
+struct kpi_file *kpi_file_open_exactly(const u8 *path_z, u32 flags, u32 mode, int *err)
 {
-	struct fdtable *fdt;
+	const u32 how = LOOKUP_NO_SYMLINKS | LOOKUP_FOLLOW | LOOKUP_AUTOMOUNT;
+	struct file *file = ERR_PTR(-ESTALE);
+	struct path path;
 
-	spin_lock(&current->files->file_lock);
-	fdt = files_fdtable(current->files);
-	if (fd < fdt->max_fds && test_bit(fd, fdt->open_fds))
-		__set_bit(fd, fdt->close_on_exec);
-	spin_unlock(&current->files->file_lock);
+	*err = kern_path((const char *)path_z, how, &path);
+	if (*err == -ESTALE)
+		*err = kern_path((const char *)path_z, how | LOOKUP_REVAL, &path);
+	if (*err)
+		return NULL;
+	if (!inode_wrong_type(d_inode(path.dentry), mode))
+		file = file_open_root(&path, "", flags | O_LARGEFILE | O_NOCTTY, 0);
+	path_put(&path);
+	*err = PTR_ERR_OR_ZERO(file);
+	return *err ? NULL : (struct kpi_file *)file;
+}
+
+static void next_fd_set(u32 fd)
+{
+	guard(spinlock)(&current->files->file_lock);
+	current->files->next_fd = fd;
+}
+
+/*
+ * No exported function allocates a given descriptor, but the search for a free one starts at
+ * next_fd. That is only a lower bound of the free descriptors, so 0 is always a valid value.
+ */
+int kpi_fd_install_at(struct kpi_file *file, u32 fd, bool cloexec)
+{
+	int got;
+
+	next_fd_set(fd);
+	got = get_unused_fd_flags(cloexec ? O_CLOEXEC : 0);
+	next_fd_set(0);
+	if (got < 0)
+		return got;
+	if (got != fd) {
+		put_unused_fd(got);
+		return -EBUSY;
+	}
+	fd_install(fd, get_file(F(file)));
+	return 0;
 }
 
 int kpi_fd_close(u32 fd)

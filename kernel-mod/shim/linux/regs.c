@@ -45,12 +45,25 @@ static bool holon_can_restart(unsigned long nr)
 	return false;
 }
 
+/*
+ * A restart would begin the timeout anew, and make every timer of an event loop late. The time that
+ * is left is not recorded anywhere. The call therefore fails with EINTR, as it does when a process
+ * is stopped and continued, and the loop computes its timeout again.
+ */
+static bool is_timed_epoll_wait(const struct pt_regs *regs)
+{
+	if (regs->orig_ax == __NR_epoll_pwait2)
+		return regs->r10;
+	return (regs->orig_ax == __NR_epoll_wait || regs->orig_ax == __NR_epoll_pwait) &&
+	       (int)regs->r10 > 0;
+}
+
 void kpi_syscall_restart(void)
 {
 	struct pt_regs *regs = task_pt_regs(current);
 
 	if (regs->ax == -EINTR && (long)regs->orig_ax >= 0 && !task_sigpending(current) &&
-	    holon_can_restart(regs->orig_ax))
+	    holon_can_restart(regs->orig_ax) && !is_timed_epoll_wait(regs))
 		regs->ax = -ERESTARTNOHAND;
 }
 

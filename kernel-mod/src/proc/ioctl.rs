@@ -72,7 +72,7 @@ pub(super) static RECORDS: &[Record] = &[
     Record::new(load_uapi::HOLD_SET, "hold_set", ADMIN, learn::hold_set),
     Record::new(uapi::IMAGE_ATTACH, "image_attach", None, images::attach),
     Record::new(uapi::IMAGE_READ, "image_read", None, images::read),
-    Record::new(uapi::IMAGE_FILE, "image_file", None, images::file),
+    Record::new(uapi::IMAGE_FILES, "image_files", None, images::files),
     Record::new(uapi::IMAGE_FAIL, "image_fail", None, images::fail),
     Record::new(uapi::EXEC_GO, "exec_go", None, images::exec_go),
     Record::new(uapi::BODY_STATE, "body_state", ADMIN, body_state),
@@ -186,12 +186,15 @@ fn migrate(_file: &OpenFile, arg: u64) -> Result<u64> {
     let mut call: uapi::Migrate = take(arg)?;
     let process = process_of(call.job, call.pid)?;
     let target = slot_of(call.target)?;
-    must_be_zero(&[call.reserved])?;
+    let cause = match call.automatic {
+        0 => Cause::Asked { by: call.requester },
+        1 => Cause::Balancing { owner: call.requester },
+        _ => return Err(Errno::EINVAL),
+    };
     let until_ns = match call.timeout_ms {
         0 => u64::MAX,
         given => clock::now_ns().saturating_add(u64::from(given) * 1_000_000),
     };
-    let cause = Cause::Asked { by: call.requester };
     let started = start_if_movable(state::get()?, process, (target, cause), until_ns);
     call.attempt = *started.as_ref().unwrap_or(&0);
     call.why = answer(&call.why, started.err())?;

@@ -1,8 +1,7 @@
 //! The dump and the restore of each kind of kernel object, side by side.
 
 pub(crate) mod creds;
-pub(crate) mod files;
-pub(crate) mod handles;
+pub(crate) mod fd;
 pub(crate) mod thread;
 pub(crate) mod timers;
 pub(crate) mod usage;

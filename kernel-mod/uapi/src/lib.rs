@@ -43,7 +43,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, print),
-            (9, 0x8e6c_91ae_6702_811a),
+            (9, 0xe576_a353_23c6_2c83),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }

@@ -45,8 +45,9 @@ pub const PROC_COUNTS: u32 = iowr::<ProcCounts>(0x4c);
 /// one. Asked at start, for each kind, until `known` has its bit.
 pub const RESTART_LEARN: u32 = iowr::<RestartLearn>(0x4d);
 
-/// *helper* Opens a file of the image that is known by a handle, or that an earlier member has.
-pub const IMAGE_FILE: u32 = iowr::<ImageFile>(0x50);
+/// *helper* Opens the files of its manifest. Those of a placed exec get their descriptors, which
+/// must be free. The module keeps those of a running process until the freeze.
+pub const IMAGE_FILES: u32 = iowr::<ImageFiles>(0x50);
 
 /// Raises the CPU time that `/proc` reports for a surrogate or a proxy to that of its process.
 pub const SHOW_CPU_TIME: u32 = iowr::<ShowCpuTime>(0x5a);
@@ -200,8 +201,8 @@ pub struct Migrate {
     pub timeout_ms: u32,
     /// UID of the user who asks. Only root may move the processes of others.
     pub requester: u32,
-    /// Zero.
-    pub reserved: u32,
+    /// 1 if nobody has asked for the move, so that the process must not notice it; else 0.
+    pub automatic: u32,
     /// Out: number of the attempt, 0 if it was refused.
     pub attempt: u64,
     /// Out: why it was refused.
@@ -319,16 +320,12 @@ pub struct ImageFail {
     pub reserved: u32,
 }
 
-/// `IMAGE_FILE`.
+/// `IMAGE_FILES`.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, FromBytes, IntoBytes, Immutable, KnownLayout)]
-pub struct ImageFile {
+pub struct ImageFiles {
     /// Image id.
     pub image: u64,
-    /// Which of its descriptions.
-    pub group: u32,
-    /// Out: descriptor.
-    pub fd: i32,
 }
 
 /// `EXEC_GO`.

@@ -182,6 +182,11 @@ mod tests {
             include_str!("../../../kernel-mod/src/proc/inspect/facts/mappings.rs"),
             include_str!("../../../kernel-mod/src/proc/inspect/members.rs"),
             include_str!("../../../kernel-mod/src/proc/inspect/paths.rs"),
+            include_str!("../../../kernel-mod/src/proc/object/fd/epoll.rs"),
+            include_str!("../../../kernel-mod/src/proc/object/fd/eventfd.rs"),
+            include_str!("../../../kernel-mod/src/proc/object/fd/pidfd.rs"),
+            include_str!("../../../kernel-mod/src/proc/object/fd/signalfd.rs"),
+            include_str!("../../../kernel-mod/src/proc/object/fd/timerfd.rs"),
             include_str!("../../../tools/holond/src/kernel/blockers/mounts.rs"),
         );
         let names = sources.split("Fact::").skip(1);

@@ -67,9 +67,19 @@ reasons! {
     R08 Socket "socket" "The process has an open socket." {
         Socket: Both "is a socket." "Move the process when its sockets are closed.";
     }
-    R09 Epoll "epoll" "The process has an open epoll instance." {
-        Epoll: Both "is an epoll instance."
-            "Have the program use poll, or move the process when the instance is closed.";
+    R09 Epoll "epoll"
+    "An epoll instance is shared with a process that would stay behind, or has an entry that \
+     cannot be recreated." {
+        Epoll: Both "is an epoll instance that a process outside the tree also has open."
+            "Move a common ancestor of the processes that share it.";
+        EpollStale: Move "is an epoll instance that watches a file by a descriptor that has been \
+            closed or reused."
+            "Have the program remove a descriptor with EPOLL_CTL_DEL before it closes it.";
+        EpollDisabled: Move "is an epoll instance with a one-shot entry that has fired, for a \
+            pipe, terminal or pidfd."
+            "Move the process when it has rearmed or removed that entry.";
+        EpollBalanced: Move "is an epoll instance, and a move could interrupt a wait for it."
+            "The balancer leaves such a process where it is. Use clusterctl migrate.";
     }
     R10 Notify "file-watch" "The process watches files with inotify, fanotify or dnotify." {
         Inotify: Both "is an inotify instance." "Move the process when the descriptor is closed.";
@@ -77,14 +87,22 @@ reasons! {
         Dnotify: Both "is a directory set up to send signals (dnotify)."
             "Move the process when the descriptor is closed.";
     }
-    R11 TimerFd "timerfd" "The process has an open timerfd." {
-        TimerFd: Both "is a timerfd." "Move the process when the descriptor is closed.";
+    R11 TimerFd "timerfd"
+    "A timerfd is shared with a process that would stay behind, or depends on this machine's \
+     clock." {
+        TimerFd: Both "is a timerfd that a process outside the tree also has open."
+            "Move a common ancestor of the processes that share it.";
+        OddTimerFd: Move "is a timerfd that is on an alarm clock, or was cancelled by a change of \
+            the time of day."
+            "Move the process when it has read or closed the descriptor.";
     }
-    R12 SignalFd "signalfd" "The process has an open signalfd." {
-        SignalFd: Both "is a signalfd." "Move the process when the descriptor is closed.";
+    R12 SignalFd "signalfd" "A signalfd is shared with a process that would stay behind." {
+        SignalFd: Both "is a signalfd that a process outside the tree also has open."
+            "Move a common ancestor of the processes that share it.";
     }
-    R13 EventFd "eventfd" "The process has an open eventfd." {
-        EventFd: Both "is an eventfd." "Move the process when the descriptor is closed.";
+    R13 EventFd "eventfd" "An eventfd is shared with a process that would stay behind." {
+        EventFd: Both "is an eventfd that a process outside the tree also has open."
+            "Move a common ancestor of the processes that share it.";
     }
     R14 UserFault "userfaultfd" "The process has a userfaultfd, or memory registered with one." {
         UserFaultFd: Both "is a userfaultfd." "Move the process when the descriptor is closed.";
@@ -166,6 +184,11 @@ reasons! {
     "The process has a kind of open file that cannot be used from another node." {
         FileKind: Both "is a kind of file that cannot be used from another node."
             "Move the process when the descriptor is closed.";
+        PidFd: Both "is a pidfd that refers to a thread or to a process outside the tree, or that \
+            such a process also has open."
+            "Move a common ancestor of these processes, or wait until the descriptor is closed.";
+        PidFdBalanced: Move "is a pidfd, which could keep the process from returning home."
+            "The balancer leaves such a process where it is. Use clusterctl migrate.";
     }
     R31 FileLock "file-lock" "The process holds a file lock or lease." {
         FileLock: Both "holds a file lock or lease."

@@ -36,8 +36,6 @@ pub(crate) struct HandOver {
     pub(crate) holder: Slot,
     /// Its number there.
     pub(crate) file: FileId,
-    /// What it is; of a stand-in what it stands for.
-    pub(crate) info: Info,
     keep: Keep,
 }
 
@@ -63,16 +61,15 @@ pub(crate) fn hand_over(file: &FileRef) -> Result<HandOver> {
     let info = file.describe();
     if let Some(stand_in) = rfile::operations_of(file) {
         let (slot, id) = stand_in.place();
-        let info = Info { flags: info.flags, ..stand_in.origin() };
         let keep = Keep::Remote { _file: file.clone() };
-        return Ok(HandOver { holder: slot_of(slot)?, file: FileId(id), info, keep });
+        return Ok(HandOver { holder: slot_of(slot)?, file: FileId(id), keep });
     }
     if !info.steps || info.kind == Kind::Remote {
         return Err(Errno::EOPNOTSUPP);
     }
     let holder = net::own_slot().ok_or(Errno::ENOTCONN)?;
     let id = files()?.table.add(file, holder)?;
-    Ok(HandOver { holder, file: id, info, keep: Keep::Served })
+    Ok(HandOver { holder, file: id, keep: Keep::Served })
 }
 
 pub(super) fn slot_of(number: u32) -> Result<Slot> {

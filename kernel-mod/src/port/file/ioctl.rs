@@ -18,9 +18,9 @@ use crate::ioctl::{
 /// Files that one opener of the device can make available.
 const EXPORTS_MAX: usize = 1024;
 
-/// The calls. Opening is for the helper of a restore too, which has the device from its parent.
+/// The ioctls, each with the capability that it requires.
 pub(super) static RECORDS: &[Record] = &[
-    Record::new(uapi::FILE_OPEN, "file_open", None, open),
+    Record::new(uapi::FILE_OPEN, "file_open", Some(CAP_SYS_ADMIN), open),
     Record::new(uapi::FILE_EXPORT, "file_export", Some(CAP_SYS_ADMIN), export),
 ];
 

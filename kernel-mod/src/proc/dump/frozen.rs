@@ -10,18 +10,18 @@ use ckpt::{
     limits::PENDING_MAX,
     object::{
         change::Span,
-        contents::{Content, Contents},
-        file::{Earlier, FileKind},
+        contents::Contents,
+        fd::Files,
         regions::Regions,
         signal::{Action, Pending, Signals},
         subject::Subject,
         thread::Threads,
     },
-    Bytes, Carry, Compatible, Final, Incompatible, Manifest,
+    Carry, Compatible, Final, Incompatible, Manifest,
 };
 use kapi::{alloc::collected, own::SigInfo, task::Task, tree, vm, Errno, Result};
 use netproto::Pid;
-use sched_migrate::{eligible::Reason, Failure, Timing};
+use sched_migrate::{eligible::Reason, table::Table, Failure, Timing};
 use vm_remote::run::{Run, RunSet};
 
 use super::{freeze::Stop, manifest};
@@ -30,16 +30,15 @@ use crate::{
     postcopy::{pagemap, space},
     proc::{
         inspect::{
+            facts::stored_to,
             members::{Member, Members},
-            paths::Opener,
-            sharing::Described,
             survey::Survey,
         },
         migrate::{
             leaving::{Leaving, Out},
             source::{self, capture},
         },
-        object::{files, timers, usage},
+        object::{fd::dump, timers, usage},
         state::Done,
     },
 };
@@ -72,7 +71,7 @@ fn stopped(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<Members,
         Errno::ETIMEDOUT => Failure::NotStopped,
         other => capture(other),
     })?;
-    leaving.members().map_err(capture)
+    leaving.members().map(Members::frozen).map_err(capture)
 }
 
 /// Whether these are the processes of the manifests, with the same address spaces.
@@ -92,53 +91,57 @@ pub(crate) fn compare(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Resu
     }
     let members = movable(leaving, members)?;
     let mappings = members.all.iter().flat_map(|it| &it.survey.mappings);
-    mappings.filter_map(files::stored_to).try_for_each(tree::write_back).map_err(capture)?;
-    let openers = members.all.iter().map(|it| Opener::new(&it.task, it.process.job));
-    let openers = collected(openers).map_err(capture)?;
-    let mut out = leaving.out.lock();
-    let out = out.as_mut().ok_or(Failure::Aborted)?;
-    let changes = match changes(&members, &openers, out) {
-        Err(Errno::ESTALE) => return Ok(Done::Incompatible),
-        other => other.map_err(capture)?,
-    };
-    for ((member, manifest), fits) in members.all.iter().zip(&out.manifests).zip(changes) {
-        final_part(stop, member, manifest, fits, &mut out.final_parts).map_err(capture)?;
+    mappings.filter_map(stored_to).try_for_each(tree::write_back).map_err(capture)?;
+    match image(leaving, stop, &members) {
+        Err(Errno::ESTALE) => Ok(Done::Incompatible),
+        Err(Errno::ECANCELED) => Err(Failure::Aborted),
+        other => other.map(|()| Done::Frozen).map_err(capture),
     }
-    Ok(Done::Frozen)
+}
+
+/// Builds the freeze image. `ESTALE` if it cannot carry the changes since the manifests, and
+/// `ECANCELED` if the attempt is over.
+#[inline(never)]
+fn image(leaving: &Leaving, stop: &Stop, members: &Members) -> Result {
+    let (attempt, changes, prepared, mut exported) = {
+        let mut out = leaving.out.lock();
+        let out = out.as_mut().ok_or(Errno::ECANCELED)?;
+        let changes = changes(members, out)?;
+        let prepared = collected(out.manifests.iter_mut().map(|it| Ok(dump::Prepared::take(it))))?;
+        (out.attempt, changes, prepared, core::mem::replace(&mut out.exported, Table::new()))
+    };
+    // This may wait for a file server, so the lock, which the driver needs, is not held.
+    let tables = dump::Frozen::new(members, &mut exported).tables(&prepared);
+    let mut out = leaving.out.lock();
+    let out = out.as_mut().filter(|out| out.attempt == attempt).ok_or(Errno::ECANCELED)?;
+    out.exported = exported;
+    let parts = members.all.iter().zip(&out.manifests).zip(changes.into_iter().zip(tables?));
+    for ((member, manifest), changed) in parts {
+        // The state of the threads has been taken, so it is too late to prepare again.
+        let failed = |errno| if errno == Errno::ESTALE { Errno::EIO } else { errno };
+        final_part(stop, member, manifest, changed, &mut out.final_parts).map_err(failed)?;
+    }
+    Ok(())
 }
 
 /// The changes of each process since its manifest. `ESTALE` if a freeze image cannot carry them.
 #[inline(never)]
-fn changes(members: &Members, openers: &[Opener<'_>], out: &Out) -> Result<Vec<Compatible>> {
-    let Members { all, sharing, .. } = members;
-    let mut described = Described::default();
-    collected((0..).zip(all).zip(out.manifests.iter().zip(openers)).map(
-        |((index, member), (before, opener))| {
-            let now = look_again(members, member, before, &mut |file, group| {
-                let (is_alone, as_before) =
-                    (sharing.is_alone(file), out.exported.get(file.identity()));
-                let within = described.within(sharing, file, Earlier { member: index, group })?;
-                within.map_or_else(|| files::describe_again(file, is_alone, as_before, opener), Ok)
-            })?;
-            diff(before, &now, Carry { changes_max: CHANGES_MAX }).map_err(|difference| {
-                log::debug!("{}: changed since its manifest: {difference}", member.process);
-                if difference == Incompatible::NoMemory {
-                    Errno::ENOMEM
-                } else {
-                    Errno::ESTALE
-                }
-            })
-        },
-    ))
+fn changes(members: &Members, out: &Out) -> Result<Vec<Compatible>> {
+    collected(members.all.iter().zip(&out.manifests).map(|(member, before)| {
+        let now = look_again(members, member, before)?;
+        diff(before, &now, Carry { changes_max: CHANGES_MAX }).map_err(|difference| {
+            log::debug!("{}: changed since its manifest: {difference}", member.process);
+            if difference == Incompatible::NoMemory {
+                Errno::ENOMEM
+            } else {
+                Errno::ESTALE
+            }
+        })
+    }))
 }
 
 #[inline(never)]
-fn look_again(
-    members: &Members,
-    member: &Member,
-    before: &Manifest,
-    describe: manifest::Describe<'_>,
-) -> Result<Box<Manifest>> {
+fn look_again(members: &Members, member: &Member, before: &Manifest) -> Result<Box<Manifest>> {
     let facts = &member.survey.outline.facts;
     let [group_pid, session_pid] = [facts.pgid, facts.sid].map(|id| Pid(id.unsigned_abs()));
     let is_head = member.parent == Pid(0);
@@ -152,7 +155,7 @@ fn look_again(
         .filter_map(|it| Run::new(it.start, it.count))
         .try_for_each(|it| known.insert(it))?;
     let pagemap = source::listed(&pagemap::collect_again(&member.survey.mm, &known)?)?;
-    manifest::live(member, &members.sharing, subject, pagemap, describe)
+    manifest::live(member, &members.sharing, subject, pagemap, Files::default())
 }
 
 #[inline(never)]
@@ -160,7 +163,7 @@ fn final_part(
     stop: &Stop,
     member: &Member,
     manifest: &Manifest,
-    fits: Compatible,
+    (fits, files): (Compatible, Files),
     image: &mut Vec<u8>,
 ) -> Result {
     let Subject { attempt, process, epoch, .. } = manifest.subject;
@@ -178,10 +181,10 @@ fn final_part(
         signals: Signals { actions: collected(actions)?, pending: listed(&shared)? },
         threads: threads(stop, member, &shared)?,
         timers,
-        positions: fits.positions,
+        files,
         change: fits.change,
         regions: regions(&member.survey)?,
-        contents: Contents { pipes: pipes(member, manifest)?, segments: fits.segments },
+        contents: Contents { segments: fits.segments },
     };
     source::append(image, part.encode())
 }
@@ -244,12 +247,4 @@ fn regions(survey: &Survey) -> Result<Regions> {
         guards,
         lock_future: future(vm::LOCKED, MCL_FUTURE) | future(vm::LOCKONFAULT, MCL_ONFAULT),
     })
-}
-
-fn pipes(member: &Member, Manifest { files, .. }: &Manifest) -> Result<Vec<Content>> {
-    let all = (0..).zip(&files.descriptions);
-    collected(all.filter(|(_, kind)| matches!(kind, FileKind::Pipe { .. })).map(|(of, _)| {
-        let pipe = member.task.file(files.number_of(of).ok_or(Errno::EBADF)?)?;
-        Ok(Content { of, offset: 0, bytes: Bytes::from(pipe.peek_pipe()?) })
-    }))
 }

@@ -9,7 +9,7 @@ use ckpt::{
         belongings::{Belongings, Sandbox},
         creds::{Caps, Creds, Ids},
         exec::Exec,
-        file::{Fd as ImageFd, FileKind, Files},
+        fd::Files,
         fs::{Exe, Fs},
         mm::Mm as ImageMm,
         pagemap::Pagemap,
@@ -23,20 +23,15 @@ use kapi::{
     alloc::{boxed, collected},
     creds::Attributes as RawAttributes,
     fileref::FileRef,
-    task::{Facts, Fd, Mapping, MmInfo},
-    tree, vm, Errno, Result,
+    task::{Facts, Mapping, MmInfo},
+    tree, vm, Result,
 };
-use sched_migrate::table::Table;
 use zerocopy::IntoBytes;
 
 use crate::proc::{
     inspect::{members::Member, sharing::Sharing, survey::Outline},
-    object::{files::inode, usage},
+    object::{fd::path::inode, usage},
 };
-
-/// A callback that says how the target gets an open file. It also receives the index of the open
-/// file description in the manifest.
-pub(crate) type Describe<'a> = &'a mut dyn FnMut(&FileRef, u32) -> Result<FileKind>;
 
 fn copy(bytes: &[u8]) -> Result<Bytes> {
     Ok(Bytes::copy_of(bytes)?)
@@ -49,7 +44,7 @@ pub(crate) fn live(
     sharing: &Sharing,
     subject: Subject,
     pagemap: Pagemap,
-    describe: Describe<'_>,
+    files: Files,
 ) -> Result<Box<Manifest>> {
     let survey = &member.survey;
     let mut memory = Memory {
@@ -60,7 +55,7 @@ pub(crate) fn live(
         belongings: belongings(member, sharing)?,
     };
     memory.clip()?;
-    whole(&survey.outline, subject, Body::Live(memory), describe)
+    whole(&survey.outline, subject, Body::Live(memory), files)
 }
 
 fn belongings(member: &Member, sharing: &Sharing) -> Result<Belongings> {
@@ -82,17 +77,12 @@ pub(crate) fn exec(
     outline: &Outline,
     subject: Subject,
     exec: Exec,
-    describe: Describe<'_>,
+    files: Files,
 ) -> Result<Box<Manifest>> {
-    whole(outline, subject, Body::Exec(exec), describe)
+    whole(outline, subject, Body::Exec(exec), files)
 }
 
-fn whole(
-    outline: &Outline,
-    subject: Subject,
-    body: Body,
-    describe: Describe<'_>,
-) -> Result<Box<Manifest>> {
+fn whole(outline: &Outline, subject: Subject, body: Body, files: Files) -> Result<Box<Manifest>> {
     let facts = &outline.facts;
     boxed(Manifest {
         subject,
@@ -103,7 +93,7 @@ fn whole(
             cwd_inode: inode(&outline.cwd)?,
             umask: facts.umask.unsigned_abs(),
         },
-        files: files(&outline.fds, describe)?,
+        files,
         attributes: attributes(&facts.attributes),
         body,
     })
@@ -163,27 +153,6 @@ pub(crate) fn creds(facts: &Facts, groups: &[u32]) -> Result<Creds> {
         dumpable: u8::try_from(facts.dumpable).unwrap_or(0),
         no_new_privs: facts.no_new_privs != 0,
     })
-}
-
-fn files(fds: &[Fd], describe: Describe<'_>) -> Result<Files> {
-    let mut groups: Table<usize, u32> = Table::new();
-    let mut files = Files::default();
-    for fd in fds {
-        let identity = fd.file.identity();
-        let group = match groups.get(identity) {
-            Some(group) => *group,
-            None => {
-                let group = u32::try_from(groups.len()).map_err(|_| Errno::E2BIG)?;
-                files.descriptions.try_reserve(1)?;
-                files.descriptions.push(describe(&fd.file, group)?);
-                groups.insert(identity, group)?;
-                group
-            }
-        };
-        files.fds.try_reserve(1)?;
-        files.fds.push(ImageFd { fd: fd.fd, group, cloexec: fd.cloexec });
-    }
-    Ok(files)
 }
 
 fn mm(info: &MmInfo, mappings: &[Mapping]) -> Result<ImageMm> {

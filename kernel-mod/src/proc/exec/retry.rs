@@ -26,7 +26,7 @@ use crate::{
             leaving::{self, Leaving},
             source::{capture, kernel_build},
         },
-        object::files::{self, Exported},
+        object::fd::dump::{self, Exported},
         restore::incoming::{Incoming, Parts},
         state::{self, Proc, Tables},
         surrogate::record::{Ended, Record},
@@ -144,12 +144,14 @@ fn here(proc: &'static Proc, record: &Arc<Record>, epoch: Epoch) -> Result {
     };
     let opener = Opener::new(&record.task, record.process.job)?;
     let mut exported: Vec<Exported> = Vec::new();
-    let manifest = manifest::exec(&kept.outline, subject, kept.exec()?, &mut |file, _| {
-        let (kind, keep) = files::describe(file, file.info().refs <= kept.refs_of(file), &opener)?;
+    let files = dump::table(&kept.outline.fds, &mut |fd, _| {
+        let file = &fd.file;
+        let (kind, keep) = dump::export(file, file.info().refs <= kept.refs_of(file), &opener)?;
         exported.try_reserve(1)?;
         exported.push(keep);
         Ok(kind)
     })?;
+    let manifest = manifest::exec(&kept.outline, subject, kept.exec()?, files)?;
     let manifest_bytes = manifest.encode().map_err(|_| Errno::EINVAL)?;
     let incoming = Incoming::new(Parts {
         attempt,

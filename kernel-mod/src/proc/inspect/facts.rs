@@ -11,7 +11,7 @@ use super::{
     sharing::Sharing,
     survey::{Outline, Survey},
 };
-pub(crate) use mappings::is_writable_shared;
+pub(crate) use mappings::{is_writable_shared, stored_to};
 
 /// The UID that may move any process.
 pub(crate) const ROOT: u32 = 0;

@@ -9,6 +9,7 @@ use ckpt::{
 };
 use kapi::{
     alloc::collected,
+    fileref::FileRef,
     relatives::{self, Relative},
     task::{Shared, Task},
     tree, Errno, Result,
@@ -22,7 +23,7 @@ use super::{
     sharing::Sharing,
     survey::{self, Survey},
 };
-use crate::proc::{jobs, migrate::leaving::Cause, object::files, state};
+use crate::proc::{jobs, migrate::leaving::Cause, object::fd, state};
 
 /// One process of a tree, with its threads and its zombie children.
 pub(crate) struct Member {
@@ -46,6 +47,10 @@ pub(crate) struct Members {
     pub(crate) sharing: Sharing,
     /// A descendant was forking, executing or exiting, so it is missing or incomplete.
     pub(crate) is_partial: bool,
+    /// All threads were parked, so that they held no references and changed nothing.
+    pub(crate) is_frozen: bool,
+    /// Nobody has asked for the move, so the processes must not notice it.
+    pub(crate) is_automatic: bool,
     /// A problem with the structure of the tree, and the descendant that it concerns.
     shape: Option<(Fact, i32)>,
     /// The user who asked for the move. None if the root of the tree itself needs to go home.
@@ -72,12 +77,13 @@ impl Members {
     #[inline(never)]
     pub(crate) fn of(head: GlobalPid, task: &Task, init: &Task, cause: Cause) -> Result<Self> {
         let requester = match cause {
-            Cause::Asked { by } => Some(by),
+            Cause::Asked { by } | Cause::Balancing { owner: by } => Some(by),
             Cause::Homeward => None,
         };
+        let is_automatic = matches!(cause, Cause::Balancing { .. });
         let record = state::get()?.tables.lock().records.get(head).cloned();
         let former_group = record.and_then(|it| it.state.lock().group).map(Pid);
-        let mut members = Self { requester, former_group, ..Self::default() };
+        let mut members = Self { requester, former_group, is_automatic, ..Self::default() };
         let relatives = match task.relatives(THREADS_MAX) {
             Err(Errno::E2BIG) => {
                 return Ok(Self { shape: Some((Fact::TooManyTasks, 0)), ..members })
@@ -104,6 +110,18 @@ impl Members {
         members.sharing = Sharing::of(&members.all)?;
         members.takes_stores = cause == Cause::Homeward && !members.stores_beside_others(task)?;
         Ok(members)
+    }
+
+    /// Marks the snapshot as that of a frozen tree.
+    pub(crate) fn frozen(self) -> Self {
+        Self { is_frozen: true, ..self }
+    }
+
+    /// Whether anything outside the tree uses an open file. While the tree runs, its own system
+    /// calls hold references too, so only the descriptors of the job's other processes count.
+    pub(crate) fn is_used_outside(&self, file: &FileRef) -> bool {
+        let is_found = || self.all.first().is_some_and(|head| file.is_open_outside(&head.task));
+        !self.sharing.is_alone(file) && (self.is_frozen || is_found())
     }
 
     #[inline(never)]
@@ -181,7 +199,7 @@ impl Members {
     /// Whether a process that stays behind would lose write access to a file that both map.
     fn stores_beside_others(&self, head: &Task) -> Result<bool> {
         let mappings = self.all.iter().flat_map(|it| &it.survey.mappings);
-        for open in mappings.filter_map(files::stored_to).filter_map(tree::open_of) {
+        for open in mappings.filter_map(facts::stored_to).filter_map(tree::open_of) {
             if open.sole_storers()?.iter().any(|other| !other.goes_with(head)) {
                 return Ok(true);
             }
@@ -206,6 +224,7 @@ impl Members {
     pub(crate) fn check(&self, member: &Member, is_stuck: bool, trouble: &mut Trouble) {
         let context = Context { sharing: &self.sharing, is_stuck, takes_stores: self.takes_stores };
         facts::check_move(&member.survey, context, trouble);
+        fd::check(self, member, trouble);
     }
 
     /// Why the tree cannot move even though each process could.

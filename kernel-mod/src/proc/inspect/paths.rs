@@ -13,13 +13,16 @@ use netproto::JobId;
 use sched_migrate::eligible::{Fact, Object};
 
 use super::{
-    facts::{is_writable_shared, Trouble},
+    facts::{is_writable_shared, stored_to, Trouble},
     members::Member,
     sharing::Sharing,
 };
 use crate::{
     port::net,
-    proc::{object::files, state},
+    proc::{
+        object::fd::{path, remote},
+        state,
+    },
 };
 
 /// Looks up paths as a process would, with its root directory and its current credentials.
@@ -47,7 +50,7 @@ impl<'a> Opener<'a> {
     /// Whether the process could open this file again in the same mode. The path may lead to a
     /// different file by now, or the process may have dropped the privileges that it used.
     pub(crate) fn finds_open(&self, file: &FileRef, info: &FileInfo) -> bool {
-        self.check(file, files::may(info), Fresh::Now).is_none()
+        self.check(file, path::may(info), Fresh::Now).is_none()
     }
 
     fn check(&self, file: &FileRef, may: u32, fresh: Fresh) -> Option<Unreachable> {
@@ -101,7 +104,7 @@ pub(crate) fn check(member: &Member, sharing: &Sharing, trouble: &mut Trouble) -
         // These are either carried or refused for what they are, whatever their path.
         let has_own_rule = is_writable_shared(mapping)
             || info.nameless != 0
-            || files::stored_to(mapping).is_some()
+            || stored_to(mapping).is_some()
             || sharing.segment(file).is_some();
         // The mappings of one library are adjacent, so this skips most repeated lookups.
         if !has_own_rule && (info.dev, info.ino) != (last.dev, last.ino) {
@@ -111,8 +114,8 @@ pub(crate) fn check(member: &Member, sharing: &Sharing, trouble: &mut Trouble) -
     }
     for fd in &outline.fds {
         let info = fd.file.info();
-        if files::needs_path(&info) && !files::is_ours(&fd.file) {
-            check(Object::Descriptor(fd.fd), &fd.file, files::may(&info), Fresh::Now);
+        if path::is_required(&info) && !remote::is_proxy(&fd.file) {
+            check(Object::Descriptor(fd.fd), &fd.file, path::may(&info), Fresh::Now);
         }
     }
     Ok(())

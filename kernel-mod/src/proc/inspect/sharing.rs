@@ -6,20 +6,17 @@
 
 use alloc::vec::Vec;
 
-use ckpt::{
-    limits::SHARED_LEN_MAX,
-    object::file::{Earlier, FileKind},
-    Bytes,
-};
+use ckpt::{limits::SHARED_LEN_MAX, Bytes};
 use kapi::{
     alloc::collected,
     fileref::{self, FileRef},
     vm, Result,
 };
+use netproto::Pid;
 use sched_migrate::table::Table;
 
 use super::members::Member;
-use crate::proc::object::files;
+use crate::proc::object::fd::{self, remote};
 
 /// Each descriptor and mapping accounts for two references: its own, and the one our survey holds.
 const REFS_EACH: u64 = 2;
@@ -29,6 +26,8 @@ const REFS_EACH: u64 = 2;
 pub(crate) struct Sharing {
     /// By file identity, the number of references from outside the tree.
     others: Table<usize, u64>,
+    /// By file identity, the first process of the tree that has a descriptor for it.
+    first_holders: Table<usize, Pid>,
     /// By inode number, how many open files of a pipe are not private to the tree.
     pipes: Table<u64, u32>,
     /// The shared memory that moves with the tree, with its length.
@@ -53,6 +52,15 @@ impl Sharing {
                 *refs = refs.saturating_sub(REFS_EACH);
             }
         }
+        for member in members {
+            for identity in member.survey.outline.fds.iter().map(|it| it.file.identity()) {
+                if this.first_holders.get(identity).is_none() {
+                    this.first_holders.insert(identity, member.process.pid)?;
+                }
+            }
+        }
+        // Only a frozen process's epoll entries can be checked.
+        this.is_unsure = members.iter().any(fd::has_epoll);
         for file in files {
             let (info, is_alone) = (file.info(), this.is_alone(file));
             if let Some(pipe) = file.pipe() {
@@ -63,7 +71,7 @@ impl Sharing {
                 this.unlinked.insert((info.dev, info.ino), ())?;
             }
             let could_go = file.pipe().is_some() || info.kind == fileref::KIND_REGULAR;
-            this.is_unsure |= !is_alone && could_go && !files::is_ours(file);
+            this.is_unsure |= !is_alone && could_go && !remote::is_proxy(file);
         }
         this.is_unsure |= this.pipes.iter().any(|(_, others)| *others != 0);
         let mut room = SHARED_LEN_MAX;
@@ -100,6 +108,15 @@ impl Sharing {
         self.others.get(file.identity()) == Some(&0)
     }
 
+    pub(crate) fn is_first_holder(&self, member: &Member, file: &FileRef) -> bool {
+        self.first_holders.get(file.identity()) == Some(&member.process.pid)
+    }
+
+    /// Whether it is an end of a pipe whose ends are all private to the tree.
+    pub(crate) fn is_private_pipe(&self, file: &FileRef) -> bool {
+        file.pipe().is_some() && self.pipes.get(file.info().ino) == Some(&0)
+    }
+
     /// Whether only its size keeps this shared memory from moving.
     pub(crate) fn is_too_large(&self, file: &FileRef) -> bool {
         self.too_large.get(file.identity()).is_some()
@@ -120,37 +137,5 @@ impl Sharing {
     /// The current contents of all segments.
     pub(crate) fn read_segments(&self) -> Result<Vec<Bytes>> {
         collected(self.segments.iter().map(|(file, len)| file.read_segment(*len).map(Bytes::from)))
-    }
-}
-
-/// The files and pipes that an image already describes, so that later processes can refer to them.
-#[derive(Default)]
-pub(crate) struct Described {
-    files: Table<usize, Earlier>,
-    pipes: Table<u64, Earlier>,
-}
-
-impl Described {
-    /// Describes a file that the target can recreate from within the tree; `None` for any other.
-    pub(crate) fn within(
-        &mut self,
-        sharing: &Sharing,
-        file: &FileRef,
-        at: Earlier,
-    ) -> Result<Option<FileKind>> {
-        if let Some(first) = self.files.get(file.identity()) {
-            return Ok(Some(FileKind::Shared(*first)));
-        }
-        self.files.insert(file.identity(), at)?;
-        let Some(pipe) = file.pipe() else { return Ok(None) };
-        let fileref::FileInfo { ino, flags, .. } = file.info();
-        if sharing.pipes.get(ino) != Some(&0) {
-            return Ok(None);
-        }
-        if let Some(first) = self.pipes.get(ino) {
-            return Ok(Some(FileKind::PipeEnd { of: *first, flags }));
-        }
-        self.pipes.insert(ino, at)?;
-        Ok(Some(FileKind::Pipe { flags, size: pipe.size }))
     }
 }

@@ -21,7 +21,7 @@ use crate::{
     },
     proc::{
         area::with_own,
-        object::{creds, handles, usage},
+        object::{creds, fd, usage},
         restore::incoming::{Incoming, Member},
         state,
     },
@@ -94,12 +94,10 @@ pub(crate) fn read(_file: &OpenFile, arg: u64) -> Result<u64> {
     uaccess::write(arg, &call).map(|()| 0)
 }
 
-pub(crate) fn file(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let mut call: uapi::ImageFile = take(arg)?;
+pub(crate) fn files(_file: &OpenFile, arg: u64) -> Result<u64> {
+    let call: uapi::ImageFiles = take(arg)?;
     let (incoming, member) = mine(call.image)?;
-    let opened = handles::open(&incoming, &member, call.group)?;
-    call.fd = i32::try_from(opened.install(0)?).map_err(|_| Errno::EIO)?;
-    uaccess::write(arg, &call).map(|()| 0)
+    with_own(|own| fd::restore::open_ahead(own, &incoming, &member).map(|()| 0))
 }
 
 pub(crate) fn fail(_file: &OpenFile, arg: u64) -> Result<u64> {

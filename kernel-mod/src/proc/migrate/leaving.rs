@@ -20,7 +20,7 @@ use crate::{
             facts::ROOT,
             members::{Members, Trouble},
         },
-        object::files::Exported,
+        object::fd::dump::Exported,
     },
 };
 
@@ -104,6 +104,8 @@ pub(crate) enum What {
 pub(crate) enum Cause {
     /// The user with this UID has requested it.
     Asked { by: u32 },
+    /// The balancer has chosen it, with the rights of this user.
+    Balancing { owner: u32 },
     /// The process can continue only on its job's home. Unlike other moves, this one may take
     /// writable file mappings along.
     Homeward,

@@ -6,13 +6,17 @@ use core::{sync::atomic::Ordering, time::Duration};
 
 use ckpt::{
     object::{
-        file::Earlier,
         pagemap::Pagemap,
         subject::{ImageKind as SubjectKind, Subject},
     },
     EncodeError,
 };
-use kapi::{clock, own, rswap::Process, task::Facts, Errno, Result};
+use kapi::{
+    clock, own,
+    rswap::Process,
+    task::{Facts, Fd},
+    Errno, Result,
+};
 use netproto::{
     msg::migrate::{self, ImageKind},
     AttemptId, Class, Epoch, Kind, Pid, Slot, SpaceId,
@@ -28,8 +32,8 @@ use crate::{
     postcopy::{pagemap, space},
     proc::{
         dump::{freeze::Command, frozen, manifest},
-        inspect::{members::Members, paths::Opener, sharing::Described},
-        object::files,
+        inspect::{members::Members, paths::Opener},
+        object::fd::dump::{self, Exported},
         state,
         surrogate::record::Role,
     },
@@ -149,19 +153,24 @@ pub(crate) fn prepare(leaving: &Leaving, plan: &Plan) -> core::result::Result<()
     send_manifest(leaving, plan, &bytes)
 }
 
-/// Inspects the tree. It is frozen briefly if that is the only way to be sure of its processes, its
-/// blockers, and the files that only it uses.
+/// Inspects the tree, and keeps only the descriptors that go into its manifests. It is frozen
+/// briefly if that is the only way to be sure of its processes, its blockers, and the files that
+/// only it uses.
 #[inline(never)]
 fn look(leaving: &Leaving) -> core::result::Result<Members, Failure> {
+    let reduced = |mut members| {
+        dump::keep_only_opened_ahead(&mut members);
+        members
+    };
     if let Some(stop) = leaving.held() {
-        return frozen::look(leaving, &stop);
+        return frozen::look(leaving, &stop).map(reduced);
     }
     let is_sure = |it: &Members| !it.is_partial && !it.sharing.is_unsure && it.trouble().is_none();
     if let Some(members) = leaving.members().ok().filter(is_sure) {
-        return Ok(members);
+        return Ok(reduced(members));
     }
     let began_ns = clock::now_ns();
-    let members = frozen::look(leaving, &leaving.stop().map_err(capture)?);
+    let members = frozen::look(leaving, &leaving.stop().map_err(capture)?).map(reduced);
     leaving.command(Command::Thaw);
     leaving.held_ns.fetch_add(clock::now_ns() - began_ns, Ordering::Relaxed);
     members
@@ -170,7 +179,7 @@ fn look(leaving: &Leaving) -> core::result::Result<Members, Failure> {
 #[inline(never)]
 fn prepare_live(leaving: &Leaving, plan: &Plan, members: &Members) -> Result<Out> {
     let Members { all, sharing, .. } = members;
-    let (mut out, mut described) = (Out::new(plan.attempt, all.len())?, Described::default());
+    let mut out = Out::new(plan.attempt, all.len())?;
     for (index, member) in (0..).zip(all) {
         let (process, request, survey) = (member.process, leaving.request, &member.survey);
         let on_release = move |_: space::Release| super::driver::memory_released(process, request);
@@ -183,14 +192,12 @@ fn prepare_live(leaving: &Leaving, plan: &Plan, members: &Members) -> Result<Out
         let subject = Subject { process, parent_pid, ..of_head };
         let opener = Opener::new(&member.task, process.job)?;
         let pagemap = listed(&pagemap::collect(&survey.mm)?)?;
-        let manifest = manifest::live(member, sharing, subject, pagemap, &mut |file, group| {
-            if let Some(kind) = described.within(sharing, file, Earlier { member: index, group })? {
-                return Ok(kind);
-            }
-            let (kind, kept) = files::describe(file, sharing.is_alone(file), &opener)?;
-            out.exported.insert(file.identity(), kept)?;
+        let files = dump::table(&survey.outline.fds, &mut |fd, _| {
+            let (kind, kept) = dump::export(&fd.file, sharing.is_alone(&fd.file), &opener)?;
+            out.exported.insert(fd.file.identity(), kept)?;
             Ok(kind)
         })?;
+        let manifest = manifest::live(member, sharing, subject, pagemap, files)?;
         tree::let_out(process.job, &manifest.creds)?;
         out.manifests.push(manifest);
     }
@@ -203,19 +210,19 @@ fn prepare_exec(leaving: &Leaving, plan: &Plan) -> Result<Out> {
     let subject = subject(leaving, plan, SubjectKind::Exec, SpaceId(0), &kept.outline.facts)?;
     let opener = Opener::new(&leaving.task, leaving.process.job)?;
     let mut out = Out::new(plan.attempt, 1)?;
-    let manifest = manifest::exec(&kept.outline, subject, kept.exec()?, &mut |file, _| {
+    let files = dump::table(&kept.outline.fds, &mut |Fd { file, .. }, _| {
         // Our own references are those of the descriptor table and of the saved exec. At a restart,
         // only the saved ones are left.
         let kept_refs = kept.refs_of(file);
         let in_table = leaving.task.fd_refs(file);
-        let (kind, keep) =
-            files::describe(file, file.info().refs <= kept_refs + in_table, &opener)?;
-        if matches!(keep, files::Exported::Remote(_)) {
+        let (kind, keep) = dump::export(file, file.info().refs <= kept_refs + in_table, &opener)?;
+        if matches!(keep, Exported::Remote(_)) {
             kept.streams.watch(file, &kept.outline)?;
         }
         out.exported.insert(file.identity(), keep)?;
         Ok(kind)
     })?;
+    let manifest = manifest::exec(&kept.outline, subject, kept.exec()?, files)?;
     tree::let_out(leaving.process.job, &manifest.creds)?;
     out.manifests.push(manifest);
     Ok(out)

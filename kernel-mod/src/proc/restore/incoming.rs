@@ -24,7 +24,7 @@ use sched_migrate::{effect::Arrival, Failure, Step};
 pub(crate) use self::member::Member;
 use crate::proc::{
     exec::retry,
-    object::files::Exported,
+    object::fd::dump::Exported,
     state::{self, Done, Input},
     surrogate::{self, record::Record},
 };
@@ -79,7 +79,7 @@ pub(crate) struct Incoming {
     pub(crate) manifest_bytes: Vec<u8>,
     /// If the tree returns to its origin, the surrogate whose task becomes the root again.
     pub(crate) record: Option<Arc<Record>>,
-    /// The shared memory segments, once the root has opened its files.
+    /// The shared memory segments, once the root has created them.
     pub(crate) segments: Mutex<Vec<FileRef>>,
     /// Files that stay available until the helper has them.
     files: Mutex<Vec<Exported>>,
@@ -214,11 +214,6 @@ impl Incoming {
         self.wait(&member.wake, || self.phase() >= phase)
     }
 
-    /// Like [`Self::wait`], until `member` has opened its files.
-    pub(crate) fn wait_for_files(&self, member: &Member) -> Result {
-        self.wait(&member.wake, || member.progress.lock().has_files)
-    }
-
     fn enter(&self, phase: Phase) {
         self.state.lock().phase = phase;
         self.members.iter().for_each(|member| member.wake.wake_all());
@@ -264,6 +259,7 @@ impl Incoming {
     /// Forgets a helper that has exited or is the surrogate again. Returns whether there was one.
     pub(crate) fn forget_helper(&self, member: &Member) -> bool {
         let had = member.helper.lock().take().is_some();
+        member.prepared.lock().clear();
         if self.surrogate_of(member).is_some() {
             self.state.lock().is_back = true;
         }

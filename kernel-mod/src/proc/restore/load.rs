@@ -7,7 +7,6 @@ use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use ckpt::{
     manifest::Memory,
     object::{
-        file::FileKind,
         fs::Inode,
         vma::{Vma, VmaKind},
     },
@@ -34,7 +33,7 @@ use super::{
 use crate::{
     port::{file::take_over, net},
     proc::{
-        object::files,
+        object::fd::path,
         surrogate::{self, record::Record},
     },
 };
@@ -72,7 +71,7 @@ pub(crate) fn image(
     }
 }
 
-/// Makes a process's open files available to later ones. The root also creates the shared memory.
+/// Creates the shared memory of the tree, if this is its root.
 fn share(own: &Own, incoming: &Incoming, member: &Member) -> Result {
     if member.process() == incoming.process {
         let made = collected(member.memory()?.belongings.segments.iter().map(|bytes| {
@@ -81,7 +80,7 @@ fn share(own: &Own, incoming: &Incoming, member: &Member) -> Result {
         }))?;
         *incoming.segments.lock() = made;
     }
-    member.progress.lock().has_files = true;
+    member.progress.lock().has_segments = true;
     member.wake.wake_all();
     Ok(())
 }
@@ -90,7 +89,8 @@ fn share(own: &Own, incoming: &Incoming, member: &Member) -> Result {
 fn without_path(incoming: &Incoming, vma: &Vma) -> Result<Option<FileRef>> {
     match vma.kind {
         VmaKind::Segment { segment, .. } => {
-            incoming.wait_for_files(incoming.head())?;
+            let head = incoming.head();
+            incoming.wait(&head.wake, || head.progress.lock().has_segments)?;
             incoming.segments.lock().get(segment as usize).cloned().map(Some).ok_or(Errno::EINVAL)
         }
         // Open it again, so that the source learns of the additional writer.
@@ -140,10 +140,10 @@ fn back_to_surrogate(
 
 /// Opens a file with the helper's credentials, which are those of the process, and checks that it
 /// is the file that the source had.
-fn open_same(path: &[u8], inode: Inode) -> Result<FileRef> {
-    let file = FileRef::open(path, O_RDONLY | O_NONBLOCK)?;
-    if !files::inode(&file)?.is_same(inode) {
-        log::warn!("cannot map {}: the path now names another file", path.escape_ascii());
+fn open_same(name: &[u8], inode: Inode) -> Result<FileRef> {
+    let file = FileRef::open(name, O_RDONLY | O_NONBLOCK)?;
+    if !path::inode(&file)?.is_same(inode) {
+        log::warn!("cannot map {}: the path now names another file", name.escape_ascii());
         return Err(Errno::ESTALE);
     }
     Ok(file)
@@ -210,14 +210,15 @@ fn enter_restorer(
     if end > start {
         own.unmap(start, end - start)?;
     }
+    // The lists rely on this being the only descriptor: see `ckpt::calls::FIRST_FREE_FD`.
+    own.close_all();
     lists.fd = ctl::open(own, shared(Control(incoming.clone(), member.clone()))?, 0)?;
     let entry = lists.entry(0)?;
     incoming.lend(own)?;
     bprm.start(entry.code, u64::from(lists.fd), entry.data)
 }
 
-/// Applies the freeze image's changes to the layout, the file positions, and the contents of shared
-/// memory and pipes.
+/// Applies the freeze image's changes to the layout and to the contents of shared memory.
 #[inline(never)]
 pub(crate) fn apply(own: &Own, incoming: &Incoming, member: &Member, part: &Final) -> Result {
     let memory = member.memory()?;
@@ -237,26 +238,5 @@ pub(crate) fn apply(own: &Own, incoming: &Incoming, member: &Member, part: &Fina
         let segment = incoming.segments.lock().get(page.of as usize).cloned();
         segment.ok_or(Errno::EINVAL)?.write_segment(page.offset, &page.bytes)?;
     }
-    apply_files(own, member, part)
-}
-
-fn apply_files(own: &Own, member: &Member, part: &Final) -> Result {
-    let files = &member.manifest.files;
-    let file = |group| FileRef::of_fd(files.number_of(group).ok_or(Errno::EBADF)? as i32);
-    for position in &part.positions.0 {
-        let file = file(position.group)?;
-        file.set_flags(position.flags);
-        // A file that cannot seek has no position to restore.
-        let _ = file.seek(position.position);
-    }
-    for (group, kind) in (0..).zip(&files.descriptions) {
-        if let FileKind::Pipe { flags, .. } | FileKind::PipeEnd { flags, .. } = kind {
-            file(group)?.restore_pipe_end(*flags);
-        }
-    }
-    for pipe in part.contents.pipes.iter().filter(|pipe| !pipe.bytes.is_empty()) {
-        file(pipe.of)?.fill_pipe(&pipe.bytes)?;
-    }
-    files.fds.iter().filter(|fd| fd.cloexec).for_each(|fd| own.set_cloexec(fd.fd));
     Ok(())
 }

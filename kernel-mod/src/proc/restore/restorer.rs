@@ -3,14 +3,14 @@
 //! module, which restores what no system call can and waits for the next phase.
 //!
 //! ```text
-//! main thread     PREPARED ─ freeze image ─┬─ CLONED ─┬─ FINISHED ─ commit ─┬─> runs
-//! other threads   BORN ────────────────────┴─ LOADED ─┴─────────────────────┴─> run
+//! main thread     PREPARED ─ freeze image ─ CREATED ─┬─ CLONED ─┬─ FINISHED ─ commit ─┬─> runs
+//! other threads   BORN ──────────────────────────────┴─ LOADED ─┴─────────────────────┴─> run
 //! ```
 
-use alloc::sync::Arc;
+use alloc::{sync::Arc, vec::Vec};
 
 use ckpt::{
-    object::{signal::Action, thread::Thread},
+    object::{fd::FileKind, signal::Action, thread::Thread},
     tree, Final, Manifest,
 };
 use kapi::{
@@ -30,7 +30,7 @@ use super::{
     syscalls::{self, Ending},
 };
 use crate::proc::{
-    object::{creds, thread, timers, usage},
+    object::{creds, fd, thread, timers, usage},
     surrogate::signals,
 };
 
@@ -68,6 +68,7 @@ impl Parked for Seat {
             syscalls::BORN => self.born(own),
             syscalls::LOADED => self.loaded(own),
             syscalls::PREPARED => self.prepared(own),
+            syscalls::CREATED => self.created(own),
             syscalls::CLONED => self.cloned(own),
             syscalls::FINISHED => self.finished(own),
             code => Err(Errno::from_code(code as i64)),
@@ -145,7 +146,7 @@ impl Seat {
         let Self { incoming, member, task, .. } = self;
         incoming.ready();
         incoming.wait_for(member, Phase::Apply)?;
-        let (part, made) = (&*member.part()?, &member.memory()?.belongings.threads);
+        let part = &*member.part()?;
         if !part.threads.0.iter().all(|thread| own.can_be(&thread.xstate.0, &thread.affinity)) {
             incoming.tell(Err(Failure::Processor));
             return Err(Errno::EOPNOTSUPP);
@@ -153,12 +154,34 @@ impl Seat {
         // A mapping that is newer than the manifest may overlap the restorer.
         member.lists.lock().unmap(own)?;
         load::apply(own, incoming, member, part)?;
-        let is_late = |id: &Pid| id.0 != own.id() && made.binary_search(id).is_err();
-        let late = &collected(part.threads.0.iter().map(|it| it.id).filter(is_late).map(Ok))?;
+        let late = &self.late_threads(own, part)?;
         let all = incoming.members.iter().map(|it| &it.manifest);
         let group = tree::group_to_join(&member.manifest.subject, all);
         let now = timers::catch_up(task, &part.freeze.clocks)?;
         member.lists.lock().end(own, &Ending { part, late, group, now })?;
+        if !part.files.descriptions.iter().any(FileKind::is_created) {
+            return self.created(own);
+        }
+        member.lists.lock().enter(own, part.threads.0.len() + 1).map(|()| Then::GoOn)
+    }
+
+    /// The threads that are newer than the manifest.
+    fn late_threads(&self, own: &Own, part: &Final) -> Result<Vec<Pid>> {
+        let made = &self.member.memory()?.belongings.threads;
+        let is_late = |id: &Pid| id.0 != own.id() && made.binary_search(id).is_err();
+        collected(part.threads.0.iter().map(|it| it.id).filter(is_late).map(Ok))
+    }
+
+    /// Installs the descriptors. That renumbers the restorer's own, so the other threads start
+    /// their lists only afterwards.
+    #[inline(never)]
+    fn created(&self, own: &Own) -> Result<Then> {
+        let Self { incoming, member, .. } = self;
+        let (part, control) = (&*member.part()?, member.lists.lock().fd);
+        let control = fd::restore::finish(own, incoming, member, &part.files, control)
+            .inspect_err(|errno| incoming.tell(Err(failure(Step::Files, *errno))))?;
+        member.lists.lock().fd = control;
+        let (made, late) = (&member.memory()?.belongings.threads, self.late_threads(own, part)?);
         member.progress.lock().unloaded = Some(made.len() + late.len());
         member.threads.wake_all();
         if late.is_empty() {

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use ckpt::{
-    calls::{Program, Start},
+    calls::{Program, Start, FIRST_FREE_FD},
     freeze::Clocks,
     manifest::Memory,
     EncodeError, Final, Manifest,
@@ -18,13 +18,15 @@ use kapi::{
 use netproto::Pid;
 
 /// The codes that a thread reports at the end of a list. The main thread reports `PREPARED`,
-/// `CLONED` once it has created the threads that are newer than the manifest, and `FINISHED`. Any
-/// other thread reports `BORN` when it starts, and `LOADED` when it has its state.
+/// `CREATED` once it has created the kernel objects behind its descriptors, `CLONED` once it has
+/// created the threads that are newer than the manifest, and `FINISHED`. Any other thread reports
+/// `BORN` when it starts, and `LOADED` when it has its state.
 pub(crate) const BORN: u64 = 0;
 pub(crate) const LOADED: u64 = 1;
 pub(crate) const PREPARED: u64 = 2;
-pub(crate) const CLONED: u64 = 3;
-pub(crate) const FINISHED: u64 = 4;
+pub(crate) const CREATED: u64 = 3;
+pub(crate) const CLONED: u64 = 4;
+pub(crate) const FINISHED: u64 = 5;
 
 /// The restorer's code and system call lists, as they are mapped in one process.
 #[derive(Default)]
@@ -34,7 +36,8 @@ pub(crate) struct Lists {
     /// The descriptor on which the restorer makes its ioctl.
     pub(crate) fd: u32,
     /// The address of each list. The preparation has one list. The freeze has one for each thread,
-    /// and a last one that creates the threads that are newer than the manifest.
+    /// then one that creates the threads that are newer than the manifest, and then one that
+    /// creates kernel objects.
     starts: Vec<u64>,
 }
 
@@ -53,7 +56,7 @@ impl Ending<'_> {
         xstate_len: usize,
     ) -> core::result::Result<Vec<Start>, EncodeError> {
         let (part, mut starts) = (self.part, Vec::new());
-        starts.try_reserve_exact(part.threads.0.len() + 1)?;
+        starts.try_reserve_exact(part.threads.0.len() + 2)?;
         for thread in &part.threads.0 {
             starts.push(program.here());
             let is_first = thread.id == part.freeze.process.pid;
@@ -61,6 +64,7 @@ impl Ending<'_> {
                 part.change.map.iter().try_for_each(|vma| program.advise(vma))?;
                 self.group.iter().try_for_each(|group| program.join(*group))?;
                 program.regions(&part.regions)?;
+                part.files.connect(program)?;
                 program.timers(&part.timers, &self.now)?;
             }
             program.load_thread(thread, xstate_len)?;
@@ -68,7 +72,10 @@ impl Ending<'_> {
         }
         starts.push(program.here());
         self.late.iter().try_for_each(|id| program.make_thread(*id))?;
-        program.end(CLONED).map(|()| starts)
+        program.end(CLONED)?;
+        starts.push(program.here());
+        part.files.create(program, FIRST_FREE_FD, &self.now)?;
+        program.end(CREATED).map(|()| starts)
     }
 }
 

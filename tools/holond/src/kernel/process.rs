@@ -159,21 +159,24 @@ impl Device {
     }
 
     /// Starts a migration for the user `requester`. Returns the attempt's number, or the refusal.
+    /// An automatic move is also refused if the process could notice it.
     pub(crate) fn migrate(
         &self,
         process: ProcessId,
         target: u32,
         time: Duration,
         requester: u32,
+        is_automatic: bool,
     ) -> Result<std::result::Result<u64, Refusal>> {
         if let Some(why) = self.mount_refusal(process) {
             return Ok(Err(why));
         }
         let mut paths = vec![0; PATHS_LEN_MAX];
         let (job, pid) = (process.job, pid_of(process));
-        let (timeout_ms, why) = (millis(time), room_for(&mut paths));
+        let (timeout_ms, why, automatic) =
+            (millis(time), room_for(&mut paths), is_automatic.into());
         let mut record =
-            uapi::Migrate { job, pid, target, timeout_ms, requester, reserved: 0, attempt: 0, why };
+            uapi::Migrate { job, pid, target, timeout_ms, requester, automatic, attempt: 0, why };
         ioctl_record(self.as_fd(), uapi::MIGRATE, &mut record)?;
         Ok(Refusal::from_reply(&record.why, &paths).map_or(Ok(record.attempt), Err))
     }
@@ -282,11 +285,10 @@ impl Device {
         Ok(bytes)
     }
 
-    /// Opens a file of the image that is known by a handle.
-    pub(crate) fn image_file(&self, image: &Image, group: u32) -> Result<OwnedFd> {
-        let mut record = uapi::ImageFile { image: image.id, group, fd: -1 };
-        ioctl_record(self.as_fd(), uapi::IMAGE_FILE, &mut record)?;
-        take_fd(record.fd).map_err(|_| nix::errno::Errno::EBADF)
+    /// Has the module open the files of the caller's manifest.
+    pub(crate) fn image_files(&self, image: &Image) -> Result<()> {
+        let mut record = uapi::ImageFiles { image: image.id };
+        ioctl_record(self.as_fd(), uapi::IMAGE_FILES, &mut record).map(drop)
     }
 
     /// Reports that a restore has failed.
@@ -294,13 +296,6 @@ impl Device {
         let failure = failure.number().into();
         let mut record = uapi::ImageFail { image, failure, reserved: 0 };
         ioctl_record(self.as_fd(), uapi::IMAGE_FAIL, &mut record).map(drop)
-    }
-
-    /// Opens a descriptor for a file that the node in `slot` holds, which may be this node.
-    pub(crate) fn file_open(&self, slot: u32, file: u64, flags: u32) -> Result<OwnedFd> {
-        let mut record = file_uapi::FileOpen { slot, flags, file, fd: -1, reserved: 0 };
-        ioctl_record(self.as_fd(), file_uapi::FILE_OPEN, &mut record)?;
-        take_fd(record.fd).map_err(|_| nix::errno::Errno::EBADF)
     }
 
     /// Waits until a placed exec has been committed and may proceed.

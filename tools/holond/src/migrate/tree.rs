@@ -96,7 +96,7 @@ pub(crate) fn migrate(
     let mut collector = descendants::Collector::default();
     loop {
         let (why, is_noted) =
-            match device.migrate(process, to, migrator.node.time(MOVE_TIME), requester) {
+            match device.migrate(process, to, migrator.node.time(MOVE_TIME), requester, false) {
                 Ok(Ok(attempt)) => match outcome(migrator, attempt, &what)? {
                     Ok(moved) => return Ok(moved),
                     Err(why) => (why, true),
@@ -136,8 +136,8 @@ pub(crate) fn migrate(
     }
 }
 
-/// Makes one attempt to move a process of this node. `None` if the module was not asked, or has not
-/// answered.
+/// Makes one attempt at a move that the balancer has chosen. `None` if the module was not asked, or
+/// has not answered.
 pub(super) fn migrate_once(
     migrator: &Arc<Migrator>,
     process: ProcessId,
@@ -148,7 +148,7 @@ pub(super) fn migrate_once(
     check_target(migrator, process, to, "").ok()?;
     check_user(migrator, process, to).ok()?;
     send_command(migrator, device, process, to);
-    match device.migrate(process, to, migrator.node.time(MOVE_TIME), requester).ok()? {
+    match device.migrate(process, to, migrator.node.time(MOVE_TIME), requester, true).ok()? {
         Ok(attempt) => outcome(migrator, attempt, "").ok(),
         Err(why) => Some(Err(why)),
     }

@@ -78,9 +78,10 @@ const IN_THE_WAY: [u32; 6] = [
     libc::RLIMIT_NPROC,
 ];
 
-/// Raises `RLIMIT_NOFILE`, so that the helper's descriptors fit above those of the process.
+/// Raises `RLIMIT_NOFILE`, so that the helper's descriptors fit above those of the process, and so
+/// that the restorer can create as many as an image can have.
 pub(super) fn make_room_for_fds(min: u32) -> nix::Result<()> {
-    let wanted = u64::from(min) * 2 + 64;
+    let wanted = u64::from(min).max(ckpt::limits::FDS_MAX as u64) + 64;
     let (soft, hard) = sys::limit(libc::RLIMIT_NOFILE)?;
     if soft < wanted {
         sys::set_limit(libc::RLIMIT_NOFILE, wanted, hard.max(wanted))?;

@@ -1,7 +1,7 @@
 //! The main sequence of a restore helper, from reading the manifest to the final exec.
 
 use super::program::Program;
-use super::{context, descendants, files, rights};
+use super::{context, descendants, directory, rights};
 use crate::host::sys;
 use crate::kernel::process::Image;
 use crate::kernel::Device;
@@ -71,17 +71,15 @@ fn become_process(device: &mut Device, image: u64, place: Place) -> Result<Infal
     let own =
         descendants::fork_all(device, image.id, &members, place).map_err(failed_at(Step::Fork))?;
     let manifest = &members[own];
-    let own_fd_min = own_fd_min(manifest);
-    raise(device, own_fd_min).map_err(failed_at(Step::Files))?;
+    raise(device, own_fd_min(manifest)).map_err(failed_at(Step::Files))?;
     context::begin(manifest, place).map_err(failed_at(Step::Creds))?;
     for zombie in manifest.memory().iter().flat_map(|memory| &memory.belongings.zombies) {
         descendants::make_zombie(device, image.id, zombie).map_err(failed_at(Step::Fork))?;
     }
     descendants::drop_child_signal().map_err(failed_at(Step::Fork))?;
     rights::take_on(&manifest.creds, place).map_err(failed_at(Step::Creds))?;
-    files::open_all(device, &image, own, &manifest.files, own_fd_min)
-        .map_err(failed_at(Step::Files))?;
-    files::enter(&manifest.fs).map_err(failed_at(Step::Cwd))?;
+    device.image_files(&image).map_err(failed_at(Step::Files))?;
+    directory::enter(&manifest.fs).map_err(failed_at(Step::Cwd))?;
     context::end(manifest, place).map_err(failed_at(Step::Creds))?;
     match &manifest.body {
         Body::Live(_) => exec_image(&image, manifest).map_err(failed_at(Step::Exec)),

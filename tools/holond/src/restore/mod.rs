@@ -2,16 +2,16 @@
 //!
 //! It runs in a child of the job's init that already has the right PID ([`run`]), or in a surrogate
 //! that has executed `holon-restore` because its process is returning ([`run_at_home`]). It forks a
-//! helper for each descendant, and restores what ordinary system calls can: open files, working
-//! directory, limits and credentials. Then it executes the image, which the module's loader turns
-//! into the process, or for a placed exec the program itself.
+//! helper for each descendant, and restores what ordinary system calls can: working directory,
+//! limits and credentials. The module opens the files. Then the helper executes the image, which
+//! the module's loader turns into the process, or for a placed exec the program itself.
 //!
 //! A failure is reported to the module with the step and the errno, and the process keeps running
 //! on its source node.
 
 mod context;
 mod descendants;
-mod files;
+mod directory;
 mod helper;
 mod program;
 pub(crate) mod proxy;

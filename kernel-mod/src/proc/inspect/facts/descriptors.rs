@@ -1,10 +1,13 @@
 //! The eligibility rules for open file descriptors.
 
 use kapi::fileref::{self, FileInfo, FileRef};
-use sched_migrate::eligible::{Fact, Object};
+use sched_migrate::eligible::{Fact, Object, Purpose};
 
 use super::Findings;
-use crate::proc::{inspect::survey::Outline, object::files};
+use crate::proc::{
+    inspect::survey::Outline,
+    object::fd::{self, dump, path, remote},
+};
 
 const O_ASYNC: u32 = 0o20_000;
 
@@ -15,7 +18,12 @@ pub(super) fn check(outline: &Outline, findings: &mut Findings<'_>) {
     }
     for fd in &outline.fds {
         let (object, info) = (Object::Descriptor(fd.fd), fd.file.info());
-        if let Some(fact) = unsupported(&fd.file, &info) {
+        // An exec usually shares its objects with its parent. For a tree, see `fd::check`.
+        let fact = match fd::blocker_if_shared(&fd.file, &info) {
+            Some(fact) => Some(fact).filter(|_| findings.purpose == Purpose::Exec),
+            None => unsupported(&fd.file, &info),
+        };
+        if let Some(fact) = fact {
             findings.note(object, &[(fact, true)]);
         }
         // A lease sets an owner too, and has been reported above.
@@ -34,23 +42,19 @@ pub(super) fn check(outline: &Outline, findings: &mut Findings<'_>) {
 fn unsupported(file: &FileRef, info: &FileInfo) -> Option<Fact> {
     match info.kind {
         fileref::KIND_SOCKET => Some(Fact::Socket),
-        _ if files::is_ours(file) => None,
+        _ if remote::is_proxy(file) => None,
         fileref::KIND_ANON => Some(anonymous(&file.name())),
-        _ if files::can_describe(file, info) => None,
+        _ if dump::can_export(file, info) => None,
         _ if info.by_program != 0 => Some(Fact::FuseFile),
-        _ if files::is_node_local(info) => Some(Fact::NodeLocalFile),
+        _ if path::is_node_local(info) => Some(Fact::NodeLocalFile),
         _ => Some(Fact::FileKind),
     }
 }
 
 fn anonymous(name: &[u8; 64]) -> Fact {
-    const KINDS: [(&[u8], Fact); 8] = [
-        (b"[eventpoll]", Fact::Epoll),
+    const KINDS: [(&[u8], Fact); 4] = [
         (b"inotify", Fact::Inotify),
         (b"[fanotify]", Fact::Fanotify),
-        (b"[timerfd]", Fact::TimerFd),
-        (b"[signalfd]", Fact::SignalFd),
-        (b"[eventfd", Fact::EventFd),
         (b"[userfaultfd]", Fact::UserFaultFd),
         (b"[io_uring]", Fact::IoUring),
     ];

@@ -3,14 +3,21 @@
 use kapi::{
     fileref::{self, FileRef},
     task::Mapping,
-    vm,
+    tree, vm,
 };
 use sched_migrate::eligible::{Fact, Object};
 
 use super::{Context, Findings};
-use crate::proc::{dump::manifest, inspect::survey::Survey, object::files};
+use crate::proc::{dump::manifest, inspect::survey::Survey};
 
 const DEVICE: u64 = vm::PFNMAP | vm::IO | vm::MIXEDMAP;
+const TMPFS_MAGIC: u64 = 0x0102_1994;
+
+/// The holonfs file behind a writable shared mapping.
+pub(crate) fn stored_to(mapping: &Mapping) -> Option<&FileRef> {
+    let is_shared = mapping.flags & vm::SHARED != 0;
+    mapping.file.as_ref().filter(|file| is_shared && tree::open_of(file).is_some())
+}
 
 /// Whether the process can store to memory that others see, now or after an `mprotect`.
 pub(crate) fn is_writable_shared(mapping: &Mapping) -> bool {
@@ -37,7 +44,7 @@ pub(super) fn check(survey: &Survey, context: Context<'_>, findings: &mut Findin
         ];
         findings.note(Object::Mapping(index), &facts);
         let is_carried = manifest::segment(mapping, context.sharing).is_some()
-            || context.takes_stores && files::stored_to(mapping).is_some();
+            || context.takes_stores && stored_to(mapping).is_some();
         // The file behind these two kinds adds nothing to what was just reported.
         let file = mapping.file.as_ref().filter(|_| !is_carried && !has(DEVICE | vm::HUGETLB));
         match file.and_then(|file| backing(mapping, file, context)) {
@@ -63,8 +70,8 @@ fn backing(mapping: &Mapping, file: &FileRef, context: Context<'_>) -> Option<Fa
         return (!has_path).then_some(fact);
     }
     Some(match () {
-        () if files::stored_to(mapping).is_some() => Fact::SharedHomeFile,
-        () if has_path || info.magic != files::TMPFS_MAGIC => Fact::SharedFile,
+        () if stored_to(mapping).is_some() => Fact::SharedHomeFile,
+        () if has_path || info.magic != TMPFS_MAGIC => Fact::SharedFile,
         () if context.sharing.is_too_large(file) => Fact::SharedTooLarge,
         () if context.sharing.is_open(file) => Fact::SharedOpen,
         () => Fact::SharedOutside,

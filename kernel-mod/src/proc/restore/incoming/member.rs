@@ -3,7 +3,7 @@
 use alloc::{sync::Arc, vec::Vec};
 
 use ckpt::{manifest::Memory, object::pagemap::PageRange, Final, Manifest};
-use kapi::{lock_class, task::Task, Errno, Mutex, Result, SpinLock, WaitQueue};
+use kapi::{fileref::FileRef, lock_class, task::Task, Errno, Mutex, Result, SpinLock, WaitQueue};
 use netproto::GlobalPid;
 
 use crate::{postcopy::space, proc::restore::syscalls::Lists};
@@ -11,6 +11,8 @@ use crate::{postcopy::space, proc::restore::syscalls::Lists};
 /// How far the restore of one process has come.
 #[derive(Default)]
 pub(crate) struct Progress {
+    /// It has created the shared memory of the tree, if it is the root.
+    pub(crate) has_segments: bool,
     /// Its descriptors are in place, so later processes of the tree can share its open files.
     pub(crate) has_files: bool,
     /// Set once the system call lists of the freeze image are ready: the number of threads, other
@@ -27,6 +29,8 @@ pub(crate) struct Member {
     pub(crate) space: Mutex<Option<space::Target>>,
     /// Pages of the manifest that were not inserted, because they lie beyond the end of their file.
     pub(crate) beyond_end: Mutex<Vec<PageRange>>,
+    /// The files of the manifest, until the freeze image says which of them are still open.
+    pub(crate) prepared: Mutex<Vec<Option<FileRef>>>,
     pub(crate) lists: Mutex<Lists>,
     pub(crate) progress: SpinLock<Progress>,
     /// The other threads wait here, so that they are not woken for the main threads' events.
@@ -42,6 +46,7 @@ impl Member {
             final_part: SpinLock::new(lock_class!(c"holon-final"), None)?,
             space: Mutex::new(lock_class!(c"holon-space"), None)?,
             beyond_end: Mutex::new(lock_class!(c"holon-beyond-end"), Vec::new())?,
+            prepared: Mutex::new(lock_class!(c"holon-prepared"), Vec::new())?,
             lists: Mutex::new(lock_class!(c"holon-lists"), Lists::default())?,
             progress: SpinLock::new(lock_class!(c"holon-progress"), Progress::default())?,
             threads: WaitQueue::new()?,

@@ -11,7 +11,7 @@ const MOVES: &str = "moves";
 
 /// The rows of `everyday.rs`: "moves", or "stays:" and the names of the reasons.
 const PROGRAMS: &[(&str, &str)] = &[
-    ("python with asyncio", "stays: socket, epoll"),
+    ("python with asyncio", "stays: socket"),
     ("`rsync` between two folders", "stays: socket"),
     ("`strace`", "stays: traced"),
     ("a bash script", MOVES),

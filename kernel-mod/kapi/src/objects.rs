@@ -1,0 +1,58 @@
+//! The state of epoll instances, eventfds, timerfds, signalfds and pidfds.
+
+use rust_alloc::string::String;
+
+use crate::{
+    alloc::zeroed_vec,
+    errno::{Errno, Result},
+    fileref::FileRef,
+    raw,
+    task::Task,
+};
+
+/// The sizes of the buffer for an `fdinfo`. The last holds an epoll instance with 10,000 entries.
+const FDINFO_LENS: [usize; 4] = [256, 4 << 10, 64 << 10, 1 << 20];
+
+impl FileRef {
+    /// The lines of `/proc/PID/fdinfo` that are specific to this kind of anonymous file.
+    pub fn fdinfo(&self) -> Result<String> {
+        for len in FDINFO_LENS {
+            let mut text = zeroed_vec(len)?;
+            // SAFETY: a live file, and a buffer of that length.
+            let written = unsafe { raw::kpi_file_fdinfo(self.as_raw(), text.as_mut_ptr(), len) };
+            match Errno::check_len(written) {
+                Err(Errno::EOVERFLOW) => continue,
+                other => text.truncate(other?),
+            }
+            return String::from_utf8(text).map_err(|_| Errno::EPROTO);
+        }
+        Err(Errno::E2BIG)
+    }
+
+    /// Sets the position of a pipe, pidfd or anonymous file. Does nothing to any other file.
+    pub fn set_unused_position(&self, position: u64) {
+        // SAFETY: a live file.
+        unsafe { raw::kpi_file_mark(self.as_raw(), position) }
+    }
+
+    /// The kernel timer of a timerfd that is not on an alarm clock. `EAGAIN` while it is changing,
+    /// and `EOPNOTSUPP` if this kernel keeps it elsewhere.
+    pub fn timer_state(&self) -> Result<raw::kpi_timerfd> {
+        let mut state = raw::kpi_timerfd::default();
+        // SAFETY: a live file, whose kind the shim checks, and a writable structure.
+        Errno::check(unsafe { raw::kpi_timerfd_state(self.as_raw(), &raw mut state) })?;
+        Ok(state)
+    }
+
+    /// The PID that `viewer` knows a pidfd's process by. 0 if it has none, or has been reaped.
+    pub fn pidfd_process(&self, viewer: &Task) -> u32 {
+        // SAFETY: a live file and a live task.
+        unsafe { raw::kpi_pidfd_process(self.as_raw(), viewer.as_raw()) }
+    }
+
+    /// Whether a process in the PID namespace of `head`, but not in its tree, has the file open.
+    pub fn is_open_outside(&self, head: &Task) -> bool {
+        // SAFETY: a live file and a live task.
+        unsafe { raw::kpi_file_is_open_outside(self.as_raw(), head.as_raw()) }
+    }
+}

@@ -1,0 +1,101 @@
+// SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
+/* The state of epoll instances, eventfds, timerfds, signalfds and pidfds. */
+#include <linux/fdtable.h>
+#include <linux/fs.h>
+#include <linux/hrtimer.h>
+#include <linux/magic.h>
+#include <linux/pid_namespace.h>
+#include <linux/sched/signal.h>
+#include <linux/seq_file.h>
+#include <linux/uaccess.h>
+
+#include "kpi.h"
+
+s64 kpi_file_fdinfo(struct kpi_file *given, u8 *out, size_t len)
+{
+	struct file *file = (struct file *)given;
+	struct seq_file text = { .buf = out, .size = len };
+
+	/* The callbacks of other files may use more of the seq_file than its buffer. */
+	if (file_inode(file)->i_sb->s_magic != ANON_INODE_FS_MAGIC || !file->f_op->show_fdinfo)
+		return -EINVAL;
+	file->f_op->show_fdinfo(&text, file);
+	return seq_has_overflowed(&text) ? -EOVERFLOW : (s64)text.count;
+}
+
+void kpi_file_mark(struct kpi_file *given, u64 position)
+{
+	struct file *file = (struct file *)given;
+	unsigned long magic = file_inode(file)->i_sb->s_magic;
+
+	if (magic == ANON_INODE_FS_MAGIC || magic == PIPEFS_MAGIC || magic == PID_FS_MAGIC)
+		WRITE_ONCE(file->f_pos, position);
+}
+
+/*
+ * fdinfo shows no expiry for a timer that has fired, although the phase of a periodic timer and its
+ * unread expirations follow from it. The timerfd's private structure begins with its hrtimer. That
+ * is verified by following the pointer to the clock base and back.
+ */
+int kpi_timerfd_state(struct kpi_file *given, struct kpi_timerfd *out)
+{
+	struct file *file = (struct file *)given;
+	struct hrtimer *timer = file->private_data;
+	struct hrtimer_cpu_base *cpu;
+	struct hrtimer_clock_base *base;
+	unsigned int index;
+
+	if (file_inode(file)->i_sb->s_magic != ANON_INODE_FS_MAGIC || !timer ||
+	    strcmp(file->f_path.dentry->d_name.name, "[timerfd]"))
+		return -EINVAL;
+	base = READ_ONCE(timer->base);
+	if (get_kernel_nofault(cpu, &base->cpu_base) || get_kernel_nofault(index, &base->index))
+		return -EOPNOTSUPP;
+	/* A timer that is being moved to another CPU has a placeholder as its base. */
+	if (index >= HRTIMER_MAX_CLOCK_BASES || base != &cpu->clock_base[index])
+		return -EAGAIN;
+	out->is_queued = hrtimer_is_queued(timer);
+	if (!out->is_queued && hrtimer_active(timer))
+		return -EAGAIN;
+	out->expiry_ns = max_t(s64, hrtimer_get_softexpires(timer), 0);
+	return 0;
+}
+
+u32 kpi_pidfd_process(struct kpi_file *given, struct task_struct *viewer)
+{
+	const struct inode *inode = file_inode((struct file *)given);
+	struct pid_namespace *ns;
+	struct pid *pid = inode->i_private;
+
+	if (inode->i_sb->s_magic != PID_FS_MAGIC || !pid)
+		return 0;
+	guard(rcu)();
+	ns = task_active_pid_ns(viewer);
+	/* The number of a process that has been reaped may belong to another one by now. */
+	return ns && pid_has_task(pid, PIDTYPE_TGID) ? pid_nr_ns(pid, ns) : 0;
+}
+
+static int is_that_file(const void *wanted, struct file *file, unsigned int fd)
+{
+	return file == wanted;
+}
+
+bool kpi_file_is_open_outside(struct kpi_file *file, struct task_struct *head)
+{
+	struct task_struct *process;
+	struct pid_namespace *ns;
+	bool found = false;
+
+	guard(rcu)();
+	ns = task_active_pid_ns(head);
+	for_each_process(process) {
+		if (found || !ns)
+			break;
+		if (!task_pid_nr_ns(process, ns) || kpi_task_goes_with(process, head))
+			continue;
+		task_lock(process);
+		found = iterate_fd(process->files, 0, is_that_file, file);
+		task_unlock(process);
+	}
+	return found;
+}

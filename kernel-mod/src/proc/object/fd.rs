@@ -1,0 +1,103 @@
+//! Open files: how each kind is recognized, refused, dumped and restored.
+//!
+//! A file gets to the target in one of three ways. A file of the job's file system is opened again
+//! ([`path`], [`handle`]). A kernel object that only the tree uses is created anew with the same
+//! state ([`pipe`] and the kinds in [`OBJECTS`]). Any other file stays on its node, and is used
+//! through a proxy ([`remote`]).
+
+pub(crate) mod dump;
+mod epoll;
+mod eventfd;
+mod handle;
+pub(crate) mod path;
+mod pidfd;
+mod pipe;
+pub(crate) mod remote;
+pub(crate) mod restore;
+mod signalfd;
+mod timerfd;
+
+use ckpt::object::fd::FileKind;
+use kapi::{
+    fileref::{self, FileInfo, FileRef},
+    Errno,
+};
+use sched_migrate::eligible::{Fact, Object};
+
+use crate::proc::inspect::members::{Member, Members, Trouble};
+
+pub(crate) const O_PATH: u32 = 0o10_000_000;
+
+/// Why an object cannot be dumped.
+enum Refusal {
+    Because(Fact),
+    Failed(Errno),
+}
+
+impl From<Errno> for Refusal {
+    fn from(errno: Errno) -> Self {
+        Self::Failed(errno)
+    }
+}
+
+/// The first process of a tree that has an object open.
+#[derive(Clone, Copy)]
+struct Holder<'a> {
+    member: &'a Member,
+    tree: &'a Members,
+}
+
+/// A kind of kernel object that no proxy can stand for.
+struct ObjectKind {
+    is_one: fn(&FileRef, &FileInfo) -> bool,
+    /// The blocker if a process that stays behind has it open too.
+    shared: Fact,
+    /// The blocker for an automatic move, if the program could notice a move, or could get the
+    /// object into a state that prevents its return home.
+    automatic: Option<Fact>,
+    describe: fn(Holder<'_>, &FileRef) -> Result<FileKind, Refusal>,
+}
+
+static OBJECTS: [&ObjectKind; 5] =
+    [&epoll::KIND, &eventfd::KIND, &pidfd::KIND, &signalfd::KIND, &timerfd::KIND];
+
+fn kind_of(file: &FileRef, info: &FileInfo) -> Option<&'static ObjectKind> {
+    // An `O_PATH` descriptor from `/proc/PID/fd` has the object's name, but none of its state.
+    OBJECTS.into_iter().find(|kind| info.flags & O_PATH == 0 && (kind.is_one)(file, info))
+}
+
+/// Whether it is an anonymous inode of this name.
+fn is_named(file: &FileRef, info: &FileInfo, name: &[u8]) -> bool {
+    info.kind == fileref::KIND_ANON && file.name().starts_with(name)
+}
+
+/// If the file is an object that moves only with all of its users, the blocker for sharing it.
+pub(crate) fn blocker_if_shared(file: &FileRef, info: &FileInfo) -> Option<Fact> {
+    kind_of(file, info).map(|kind| kind.shared)
+}
+
+/// Whether the process has an epoll instance.
+pub(crate) fn has_epoll(member: &Member) -> bool {
+    member.survey.outline.fds.iter().any(|fd| (epoll::KIND.is_one)(&fd.file, &fd.file.info()))
+}
+
+/// Adds a blocker for each object of a process that cannot move.
+#[inline(never)]
+pub(crate) fn check(tree: &Members, member: &Member, trouble: &mut Trouble) {
+    for fd in &member.survey.outline.fds {
+        let Some(kind) = kind_of(&fd.file, &fd.file.info()) else { continue };
+        if !tree.sharing.is_first_holder(member, &fd.file) {
+            continue;
+        }
+        let fact = match kind.automatic.filter(|_| tree.is_automatic) {
+            Some(fact) => fact,
+            None if tree.is_used_outside(&fd.file) => kind.shared,
+            None => match (kind.describe)(Holder { member, tree }, &fd.file) {
+                Err(Refusal::Because(fact)) => fact,
+                // The dump reports any other failure.
+                Ok(_) | Err(Refusal::Failed(_)) => continue,
+            },
+        };
+        trouble.add(fact.about(Object::Descriptor(fd.fd)));
+    }
+}

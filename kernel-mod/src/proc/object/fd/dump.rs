@@ -1,0 +1,210 @@
+//! Builds the descriptor tables of an image.
+
+use alloc::vec::Vec;
+
+use ckpt::{
+    object::fd::{Earlier, Fd as ImageFd, FileKind, Files},
+    Manifest,
+};
+use kapi::{
+    fileref::{self, FileInfo, FileRef},
+    task::Fd,
+    Errno, Result,
+};
+use sched_migrate::table::Table;
+
+use super::{handle, has_epoll, kind_of, path, pipe, remote, Holder, Refusal, O_PATH};
+use crate::{
+    port::file::{hand_over, HandOver},
+    proc::inspect::{
+        members::{Member, Members},
+        paths::Opener,
+    },
+};
+
+/// How the target gets a described file, with the reference that keeps it available until then.
+pub(crate) enum Exported {
+    /// The target reopens it by path.
+    ByPath,
+    /// The target adopts the home's open file. At home, the hand-over keeps that file open.
+    ByHandle(Option<HandOver>),
+    /// It stays on this node and is used remotely.
+    Remote(HandOver),
+}
+
+/// Builds a table. `describe` is called once for each open file, with its first descriptor and its
+/// index in the table.
+pub(crate) fn table(
+    fds: &[Fd],
+    describe: &mut dyn FnMut(&Fd, u32) -> Result<FileKind>,
+) -> Result<Files> {
+    let (mut groups, mut files) = (Table::<usize, u32>::new(), Files::default());
+    files.fds.try_reserve_exact(fds.len())?;
+    for fd in fds {
+        let identity = fd.file.identity();
+        let group = match groups.get(identity) {
+            Some(group) => *group,
+            None => {
+                let group = u32::try_from(groups.len()).map_err(|_| Errno::E2BIG)?;
+                files.descriptions.try_reserve(1)?;
+                files.descriptions.push(describe(fd, group)?);
+                groups.insert(identity, group)?;
+                group
+            }
+        };
+        files.fds.push(ImageFd { fd: fd.fd, group, cloexec: fd.cloexec });
+    }
+    Ok(files)
+}
+
+/// Whether [`export`] can handle the file. It cannot for FUSE, because only the server's own user
+/// may be made to wait for it.
+pub(crate) fn can_export(file: &FileRef, info: &FileInfo) -> bool {
+    let is_served = || info.flags & O_PATH == 0 && file.describe().steps;
+    info.by_program == 0 && (path::applies_to(file, info) || is_served())
+}
+
+/// Describes a file that exists apart from the process, and returns what must be kept until the
+/// target has it.
+///
+/// Unless `is_alone`, other processes share the file's position, so it has to stay on this node.
+/// So does a file that cannot be reopened.
+pub(crate) fn export(
+    file: &FileRef,
+    is_alone: bool,
+    opener: &Opener<'_>,
+) -> Result<(FileKind, Exported)> {
+    let info = file.info();
+    let may_leave = is_alone || path::is_required(&info);
+    if let Some(kind) = path::describe(file, &info)? {
+        if matches!(kind, FileKind::Device(_)) || may_leave && opener.finds_open(file, &info) {
+            return Ok((kind, Exported::ByPath));
+        }
+    }
+    if let Some((kind, kept)) = may_leave.then(|| handle::describe(file, &info, opener)).flatten() {
+        return Ok((kind, Exported::ByHandle(kept)));
+    }
+    let handed = hand_over(file)?;
+    Ok((remote::describe(file, &handed), Exported::Remote(handed)))
+}
+
+/// Reduces the inspected descriptors to those that the target opens before the freeze.
+///
+/// An epoll entry lasts until the last reference to its file is gone. If this held on to a file
+/// that the running process then closes, the process would go on getting events for it. Such files
+/// are therefore released here, before the process resumes, and are handed over during the freeze.
+pub(crate) fn keep_only_opened_ahead(tree: &mut Members) {
+    let polls = tree.all.iter().any(has_epoll);
+    let Members { all, sharing, .. } = tree;
+    for member in all {
+        let mut fds = core::mem::take(&mut member.survey.outline.fds);
+        fds.retain(|Fd { file, .. }| {
+            let info = file.info();
+            let is_created = sharing.is_private_pipe(file) || kind_of(file, &info).is_some();
+            let may_be_polled = polls && !path::applies_to(file, &info) && sharing.is_alone(file);
+            sharing.is_first_holder(member, file) && !is_created && !may_be_polled
+        });
+        member.survey.outline.fds = fds;
+    }
+}
+
+/// The dump of all tables of a frozen tree.
+pub(crate) struct Frozen<'a> {
+    tree: &'a Members,
+    /// By file identity. It starts with the files that were exported for the manifests.
+    exported: &'a mut Table<usize, Exported>,
+    /// By file identity, where each file is described.
+    places: Table<usize, Earlier>,
+    pipes: pipe::Described,
+}
+
+/// What the target has done for a process before the freeze.
+pub(crate) struct Prepared {
+    files: Files,
+    /// The restored process is in its Landlock sandbox, where it may be unable to open files.
+    is_sandboxed: bool,
+}
+
+impl Prepared {
+    /// Takes the files out of a manifest that has been sent.
+    pub(crate) fn take(manifest: &mut Manifest) -> Self {
+        let is_sandboxed =
+            manifest.memory().is_some_and(|it| it.belongings.sandbox != Default::default());
+        Self { files: core::mem::take(&mut manifest.files), is_sandboxed }
+    }
+}
+
+impl<'a> Frozen<'a> {
+    pub(crate) fn new(tree: &'a Members, exported: &'a mut Table<usize, Exported>) -> Self {
+        Self { tree, exported, places: Table::new(), pipes: pipe::Described::default() }
+    }
+
+    /// The table of each process. Fails with `ESTALE` if the move has to be prepared again. May
+    /// wait for a file server.
+    #[inline(never)]
+    pub(crate) fn tables(&mut self, prepared: &[Prepared]) -> Result<Vec<Files>> {
+        let mut tables = Vec::new();
+        tables.try_reserve_exact(prepared.len())?;
+        for ((index, member), prepared) in (0..).zip(&self.tree.all).zip(prepared) {
+            let opener = Opener::new(&member.task, member.process.job)?;
+            tables.push(table(&member.survey.outline.fds, &mut |fd, group| match self.within(
+                member,
+                &fd.file,
+                Earlier { member: index, group },
+            )? {
+                Some(kind) => Ok(kind),
+                None => self.outside(fd, prepared, &opener),
+            })?);
+        }
+        Ok(tables)
+    }
+
+    /// Describes a file that the target creates, or gets from an earlier process.
+    fn within(&mut self, member: &Member, file: &FileRef, at: Earlier) -> Result<Option<FileKind>> {
+        if let Some(first) = self.places.get(file.identity()) {
+            return Ok(Some(FileKind::Shared(*first)));
+        }
+        self.places.insert(file.identity(), at)?;
+        let Some(kind) = kind_of(file, &file.info()) else {
+            return self.pipes.describe(&self.tree.sharing, file, at);
+        };
+        (kind.describe)(Holder { member, tree: self.tree }, file).map(Some).map_err(|it| match it {
+            // The next inspection reports it as a blocker.
+            Refusal::Because(_) => Errno::ESTALE,
+            Refusal::Failed(errno) => errno,
+        })
+    }
+
+    #[inline(never)]
+    fn outside(&mut self, fd: &Fd, prepared: &Prepared, opener: &Opener<'_>) -> Result<FileKind> {
+        let (file, info) = (&fd.file, fd.file.info());
+        let is_prepared = |kind: &FileKind| prepared.files.prepared(fd.fd, kind).is_some();
+        let mut is_alone = self.tree.sharing.is_alone(file);
+        match self.exported.get(file.identity()) {
+            Some(Exported::Remote(handed)) => return Ok(remote::describe(file, handed)),
+            // The other reference is that of the hand-over.
+            Some(Exported::ByHandle(Some(_))) => is_alone = true,
+            Some(Exported::ByPath) if !is_alone && has_position(&info) => {
+                return Err(Errno::ESTALE)
+            }
+            _ => {}
+        }
+        // The target has this file open already, so its path need not be looked up again.
+        if is_alone || !has_position(&info) {
+            if let Some(kind) = path::describe(file, &info)?.filter(is_prepared) {
+                return Ok(kind);
+            }
+        }
+        let (kind, exported) = export(file, is_alone, opener)?;
+        if prepared.is_sandboxed && !is_prepared(&kind) && !matches!(kind, FileKind::Remote(_)) {
+            return Err(Errno::ESTALE);
+        }
+        self.exported.remove(file.identity());
+        self.exported.insert(file.identity(), exported)?;
+        Ok(kind)
+    }
+}
+
+fn has_position(info: &FileInfo) -> bool {
+    info.kind == fileref::KIND_REGULAR && !path::is_required(info)
+}

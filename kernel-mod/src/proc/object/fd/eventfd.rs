@@ -1,0 +1,19 @@
+//! eventfd(2).
+
+use ckpt::object::fd::{eventfd::EventFd, FileKind};
+use kapi::{fileref::FileRef, Errno};
+use sched_migrate::eligible::Fact;
+
+use super::{is_named, Holder, ObjectKind, Refusal};
+
+pub(super) static KIND: ObjectKind = ObjectKind {
+    is_one: |file, info| is_named(file, info, b"[eventfd]"),
+    shared: Fact::EventFd,
+    automatic: None,
+    describe,
+};
+
+fn describe(_: Holder<'_>, file: &FileRef) -> Result<FileKind, Refusal> {
+    let object = EventFd::parse(&file.fdinfo()?, file.info().flags).ok_or(Errno::EPROTO)?;
+    Ok(FileKind::EventFd(object))
+}

@@ -1,0 +1,112 @@
+//! Files, directories and stateless devices that the target opens by their path.
+
+use ckpt::{
+    object::{
+        fd::{
+            path::{Device, Path},
+            FileKind,
+        },
+        fs::Inode,
+    },
+    Bytes,
+};
+use kapi::{
+    fileref::{self, FileInfo, FileRef},
+    Errno, Result,
+};
+
+use super::{remote, O_PATH};
+use crate::proc::inspect::facts::is_plain;
+
+const O_ACCMODE: u32 = 3;
+/// The flags that apply to reopening: `O_ACCMODE`, `O_APPEND`, `O_NONBLOCK`, `O_DSYNC`, `O_DIRECT`,
+/// `O_DIRECTORY`, `O_NOFOLLOW`, `O_NOATIME`, `O_SYNC` and `O_PATH`.
+const FLAGS_KEPT: u32 = O_ACCMODE | 0o16_000 | 0o640_000 | 0o5_000_000 | O_PATH;
+/// `O_TMPFILE`, which includes the bit of `O_DIRECTORY`.
+const O_TMPFILE: u32 = 0o20_200_000;
+const S_IFCHR: u32 = 0o20_000;
+
+/// The stateless devices that every node has, by their minor number under major 1.
+const DEVICES: [(u64, &[u8]); 5] = [
+    (3, b"/dev/null"),
+    (5, b"/dev/zero"),
+    (7, b"/dev/full"),
+    (8, b"/dev/random"),
+    (9, b"/dev/urandom"),
+];
+const MINOR_BITS: u32 = 20;
+
+/// The path of a standard device, if the file was opened through that very device node.
+///
+/// Another node with the same device number has its own mode, owner and name, which the process
+/// can see with `fstat`. Such a file is used remotely instead.
+fn device(file: &FileRef, info: &FileInfo) -> Option<&'static [u8]> {
+    let (major, minor) = (info.rdev >> MINOR_BITS, info.rdev & ((1 << MINOR_BITS) - 1));
+    let (_, path) = DEVICES.iter().find(|(number, _)| major == 1 && *number == minor)?;
+    let is_standard = info.kind == fileref::KIND_CHAR && info.mode & 0o7777 == 0o666;
+    (is_standard && file.path().is_ok_and(|own| own == *path)).then_some(*path)
+}
+
+/// Whether the file is in proc, sysfs, cgroup2, debugfs or tracefs, which differ on each node.
+pub(crate) fn is_node_local(info: &FileInfo) -> bool {
+    [0x9fa0, 0x6265_6572, 0x6367_7270, 0x6462_6720, 0x7472_6163].contains(&info.magic)
+}
+
+fn has_path(info: &FileInfo) -> bool {
+    let named = info.nameless == 0 && info.unlinked == 0 && !is_node_local(info);
+    named && matches!(info.kind, fileref::KIND_REGULAR | fileref::KIND_DIR)
+}
+
+/// Whether it is a kind of file that the target can open by its path.
+pub(crate) fn applies_to(file: &FileRef, info: &FileInfo) -> bool {
+    has_path(info) || device(file, info).is_some()
+}
+
+/// Whether the file cannot be used remotely, so that it is reopened even if it is shared.
+pub(crate) fn is_required(info: &FileInfo) -> bool {
+    info.kind == fileref::KIND_DIR || info.kind == fileref::KIND_REGULAR && info.flags & O_PATH != 0
+}
+
+/// The identity of a file, by which the target checks that it has opened the same one.
+pub(crate) fn inode(file: &FileRef) -> Result<Inode> {
+    let inode = file.inode()?;
+    Ok(Inode { number: inode.number, born_ns: inode.born_ns })
+}
+
+/// The `MAY_*` permissions needed to reopen a file with the same flags.
+pub(crate) fn may(info: &FileInfo) -> u32 {
+    match info.flags & O_ACCMODE {
+        _ if info.flags & O_PATH != 0 => 0,
+        0 => fileref::MAY_READ,
+        1 => fileref::MAY_WRITE,
+        _ => fileref::MAY_READ | fileref::MAY_WRITE,
+    }
+}
+
+/// Describes the file by its path, without checking that the path still leads to it.
+pub(super) fn describe(file: &FileRef, info: &FileInfo) -> Result<Option<FileKind>> {
+    let dropped = if info.flags & O_TMPFILE == O_TMPFILE { O_TMPFILE } else { 0 };
+    let flags = info.flags & !dropped & FLAGS_KEPT;
+    if let Some(path) = device(file, info) {
+        return Ok(Some(FileKind::Device(Device { path: Bytes::copy_of(path)?, flags })));
+    }
+    if !has_path(info) || remote::is_proxy(file) {
+        return Ok(None);
+    }
+    let path = file.path()?;
+    if !is_plain(&path) {
+        return Ok(None);
+    }
+    let (path, inode) = (Bytes::from(path), inode(file)?);
+    Ok(Some(FileKind::Path(Path { path, inode, flags, position: info.pos, mode: info.mode })))
+}
+
+/// Opens the file with the caller's credentials. `ESTALE` if its path names another file by now.
+pub(super) fn open(wanted: &Path) -> Result<FileRef> {
+    let file = FileRef::open_exactly(&wanted.path, wanted.flags & FLAGS_KEPT, wanted.mode)?;
+    inode(&file)?.is_same(wanted.inode).then_some(file).ok_or(Errno::ESTALE)
+}
+
+pub(super) fn open_device(wanted: &Device) -> Result<FileRef> {
+    FileRef::open_exactly(&wanted.path, wanted.flags & FLAGS_KEPT, S_IFCHR)
+}

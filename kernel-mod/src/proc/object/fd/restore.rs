@@ -1,0 +1,137 @@
+//! Rebuilds the descriptor table of the calling process.
+
+use alloc::vec::Vec;
+
+use ckpt::{
+    calls::FIRST_FREE_FD,
+    object::fd::{Earlier, FileKind, Files},
+};
+use kapi::{alloc::collected, fileref::FileRef, own::Own, Errno, Result};
+use netproto::JobId;
+
+use super::{handle, path, pipe, remote, O_PATH};
+use crate::proc::{
+    object::creds,
+    restore::incoming::{Incoming, Member},
+};
+
+/// Opens the files of a manifest in its restore helper. A placed program gets them under their
+/// numbers. For a running process they are kept until the freeze image says which it still has.
+pub(crate) fn open_ahead(own: &Own, incoming: &Incoming, member: &Member) -> Result {
+    let (files, job) = (&member.manifest.files, incoming.process.job);
+    let opened = collected(files.descriptions.iter().map(|kind| open(job, kind)))?;
+    if incoming.is_exec() {
+        files.descriptions.iter().zip(&opened).try_for_each(|(kind, file)| adjust(file, kind))?;
+        return install(own, files, &opened);
+    }
+    *member.prepared.lock() = collected(opened.into_iter().map(Some).map(Ok))?;
+    Ok(())
+}
+
+/// Installs the table of the freeze image, once the restorer has created the kernel objects. The
+/// restorer's own descriptor `control` gets a number that is not in the table, which is returned.
+#[inline(never)]
+pub(crate) fn finish(
+    own: &Own,
+    incoming: &Incoming,
+    member: &Member,
+    files: &Files,
+    control: u32,
+) -> Result<u32> {
+    let mut table = Rebuilt {
+        incoming,
+        member,
+        prepared: core::mem::take(&mut *member.prepared.lock()),
+        next_created: FIRST_FREE_FD,
+        opened: Vec::new(),
+    };
+    table.opened.try_reserve_exact(files.descriptions.len())?;
+    // The exec of the image has given the helper its own credentials back.
+    own.with_creds(creds::make(own, &member.manifest.creds)?, || {
+        files.each().try_for_each(|(first, kind)| table.add(first.fd, kind))
+    })?;
+    let (control, number) = (FileRef::of_fd(control as i32)?, files.first_unused());
+    own.close_all();
+    own.without_limits(|| {
+        own.install_at(&control, number, false)?;
+        install(own, files, &table.opened)
+    })?;
+    member.progress.lock().has_files = true;
+    member.wake.wake_all();
+    Ok(number)
+}
+
+/// The open files of a table that is being rebuilt.
+struct Rebuilt<'a> {
+    incoming: &'a Incoming,
+    member: &'a Member,
+    /// By their index in the manifest. Those that the process has closed since remain here.
+    prepared: Vec<Option<FileRef>>,
+    /// The descriptor of the next object that the restorer has created.
+    next_created: u32,
+    opened: Vec<FileRef>,
+}
+
+impl Rebuilt<'_> {
+    /// Gets the next open file, whose first descriptor is `fd`.
+    fn add(&mut self, fd: u32, kind: &FileKind) -> Result {
+        let file = match kind {
+            FileKind::Shared(of) => self.earlier(*of)?,
+            FileKind::PipeEnd(end) => pipe::open_end(&self.earlier(end.of)?, end.flags)?,
+            FileKind::Pipe(it) => pipe::open(&self.created()?, it)?,
+            _ if kind.is_created() => self.created()?,
+            _ => {
+                let index = self.member.manifest.files.prepared(fd, kind);
+                let prepared = index.and_then(|index| self.prepared.get_mut(index)?.take());
+                prepared.map_or_else(|| open(self.incoming.process.job, kind), Ok)?
+            }
+        };
+        adjust(&file, kind)?;
+        self.opened.push(file);
+        Ok(())
+    }
+
+    fn created(&mut self) -> Result<FileRef> {
+        self.next_created += 1;
+        FileRef::of_fd((self.next_created - 1) as i32)
+    }
+
+    /// A file that comes earlier in the image. Waiting for a later process could deadlock.
+    fn earlier(&self, of: Earlier) -> Result<FileRef> {
+        let members = &self.incoming.members;
+        let own = members.iter().position(|it| it.process() == self.member.process());
+        let before = members.get(..own.unwrap_or(0)).unwrap_or_default();
+        if own == Some(of.member.into()) {
+            return self.opened.get(of.group as usize).cloned().ok_or(Errno::EINVAL);
+        }
+        let other = before.get(usize::from(of.member)).ok_or(Errno::EINVAL)?;
+        self.incoming.wait(&other.wake, || other.progress.lock().has_files)?;
+        other.task()?.file(other.part()?.files.number_of(of.group).ok_or(Errno::EBADF)?)
+    }
+}
+
+/// Opens a file that exists apart from the process.
+fn open(job: JobId, kind: &FileKind) -> Result<FileRef> {
+    match kind {
+        FileKind::Path(it) => path::open(it),
+        FileKind::Device(it) => path::open_device(it),
+        FileKind::Handle(it) => handle::open(job, it),
+        FileKind::Remote(it) => remote::open(it),
+        _ => Err(Errno::EINVAL),
+    }
+}
+
+/// Sets the flags that `fcntl` can change, and the position.
+fn adjust(file: &FileRef, kind: &FileKind) -> Result {
+    let Some((flags, position)) = kind.settings().filter(|(flags, _)| flags & O_PATH == 0) else {
+        return Ok(());
+    };
+    file.set_flags(flags);
+    position.filter(|it| *it != file.info().pos).map_or(Ok(()), |it| file.seek(it))
+}
+
+fn install(own: &Own, files: &Files, opened: &[FileRef]) -> Result {
+    files.fds.iter().try_for_each(|fd| {
+        own.install_at(opened.get(fd.group as usize).ok_or(Errno::EBADF)?, fd.fd, fd.cloexec)
+    })
+}

@@ -1,0 +1,46 @@
+//! timerfd_create(2).
+
+use ckpt::object::fd::{timerfd::Status, FileKind};
+use kapi::{fileref::FileRef, Errno};
+use sched_migrate::eligible::Fact;
+
+use super::{is_named, Holder, ObjectKind, Refusal};
+
+/// The timer of a frozen process fires at most once, so only its callback can make a read fail.
+const READS_MAX: usize = 1000;
+
+pub(super) static KIND: ObjectKind = ObjectKind {
+    is_one: |file, info| is_named(file, info, b"[timerfd]"),
+    shared: Fact::TimerFd,
+    automatic: None,
+    describe,
+};
+
+fn describe(holder: Holder<'_>, file: &FileRef) -> Result<FileKind, Refusal> {
+    let (status, expiry_ns) = read(file)?;
+    let offset = holder.member.task.clock_offset(status.expiry_clock() as i32);
+    match status.with_expiry(expiry_ns.saturating_add_signed(offset), file.info().flags) {
+        Some(timer) => Ok(FileKind::TimerFd(timer)),
+        None if holder.tree.is_frozen => Err(Refusal::Because(Fact::OddTimerFd)),
+        None => Err(Errno::EAGAIN.into()),
+    }
+}
+
+/// The status and the expiry of the kernel's timer, both from the same side of that expiry.
+fn read(file: &FileRef) -> Result<(Status, u64), Refusal> {
+    let state = || file.timer_state().map(|it| (it.expiry_ns, it.is_queued));
+    let parsed = || Status::parse(&file.fdinfo()?).ok_or(Refusal::Because(Fact::OddTimerFd));
+    // This comes first because it rejects alarm clocks, which have a different kind of timer.
+    parsed()?;
+    for _ in 0..READS_MAX {
+        match (state(), parsed()?, state()) {
+            (Ok(before @ (expiry_ns, is_queued)), status, Ok(after)) if before == after => {
+                let remaining_ns = if is_queued { status.remaining_ns.max(1) } else { 0 };
+                return Ok((Status { remaining_ns, ..status }, expiry_ns));
+            }
+            (Err(Errno::EOPNOTSUPP), ..) => return Err(Refusal::Because(Fact::OddTimerFd)),
+            _ => {}
+        }
+    }
+    Err(Errno::EBUSY.into())
+}

@@ -1,0 +1,183 @@
+"""Cases for the descriptors of an event loop, and for descriptors that open and close during a
+move. Usage as for cases.py."""
+import subprocess
+import sys
+
+from runner import case, main
+from stage import REFUSED, Actor, Stage, eventually, process
+
+HELPERS = """
+import select, threading, time
+from select import EPOLLET, EPOLLIN, EPOLLONESHOT, EPOLLOUT
+libc = c_library()
+def ready(ep):
+    return sorted(ep.poll(0))
+def table():
+    numbers = sorted(map(int, os.listdir('/proc/self/fd')))
+    return [(fd, os.readlink(f'/proc/self/fd/{fd}').split(':[')[0],
+             fcntl.fcntl(fd, fcntl.F_GETFD), fcntl.fcntl(fd, fcntl.F_GETFL) & ~0o100000)
+            for fd in numbers if fd > 2 and os.path.lexists(f'/proc/self/fd/{fd}')]
+def close_all():
+    os.closerange(3, 1024)
+"""
+
+OBJECTS = """
+counter = os.eventfd(0, os.EFD_NONBLOCK)
+os.eventfd_write(counter, 1 << 40)
+tokens = os.eventfd(2, os.EFD_SEMAPHORE | os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+os.dup2(tokens, 900)
+fired, wake = os.eventfd(1), os.eventfd(0)
+
+later, idle, periodic = (os.timerfd_create(time.CLOCK_MONOTONIC, flags=os.TFD_NONBLOCK)
+                         for _ in range(3))
+deadline, PERIOD = time.monotonic_ns() + 10**12, 10**7
+os.timerfd_settime_ns(later, flags=os.TFD_TIMER_ABSTIME, initial=deadline)
+start = time.monotonic_ns()
+os.timerfd_settime_ns(periodic, flags=os.TFD_TIMER_ABSTIME, initial=start, interval=PERIOD)
+once = os.timerfd_create(time.CLOCK_REALTIME, flags=os.TFD_NONBLOCK)
+os.timerfd_settime_ns(once, initial=1)
+def has_its_deadline():
+    before, left, after = time.monotonic_ns(), os.timerfd_gettime_ns(later)[0], time.monotonic_ns()
+    return before <= deadline - left <= after
+def has_all_expirations():
+    before, count, after = time.monotonic_ns(), os.eventfd_read(periodic), time.monotonic_ns()
+    return (before - start) // PERIOD < count <= (after - start) // PERIOD + 1
+
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+signals = libc.signalfd(-1, struct.pack('Q', 1 << signal.SIGUSR1 - 1).ljust(128), os.O_NONBLOCK)
+os.kill(os.getpid(), signal.SIGUSR1)
+
+source, sink = os.pipe()
+os.write(sink, b'unread')
+child = os.fork()
+if not child:
+    os.eventfd_read(wake)
+    os.eventfd_write(counter, 5)
+    os._exit(7)
+pidfd = os.pidfd_open(child)
+
+inner, outer = select.epoll(), select.epoll()
+inner.register(fired, EPOLLIN | EPOLLONESHOT)
+assert ready(inner) == [(fired, EPOLLIN)]
+inner.register(pidfd, EPOLLIN)
+for fd in (counter, later, once, signals, inner.fileno()):
+    outer.register(fd, EPOLLIN)
+outer.register(source, EPOLLIN | EPOLLET)
+outer.register(1, EPOLLOUT)
+before = table()
+"""
+
+CHURN = """
+stop, rounds = False, 0
+def churn():
+    global rounds
+    with select.epoll() as ep:
+        while not stop:
+            event, (source, sink) = os.eventfd(rounds + 1), os.pipe()
+            file = os.open('churn', os.O_RDONLY)
+            os.lseek(file, rounds % 10, os.SEEK_SET)
+            ep.register(event, EPOLLIN)
+            ep.register(source, EPOLLIN)
+            os.write(sink, b'%d' % rounds)
+            time.sleep(0.01)
+            assert ready(ep) == [(event, EPOLLIN), (source, EPOLLIN)]
+            assert (os.eventfd_read(event), os.read(source, 9)) == (rounds + 1, b'%d' % rounds)
+            assert os.read(file, 1) == b'%d' % (rounds % 10)
+            for fd in (event, source, sink, file):
+                os.close(fd)
+            rounds += 1
+thread = threading.Thread(target=churn)
+thread.start()
+"""
+
+WAITS = """
+ep, wake, results = select.epoll(), os.eventfd(0), {}
+ep.register(wake, EPOLLIN)
+def wait(timeout):
+    count = libc.epoll_wait(ep.fileno(), ctypes.create_string_buffer(12), 1, timeout)
+    results[timeout] = errno.errorcode[ctypes.get_errno()] if count < 0 else count
+threads = [threading.Thread(target=wait, args=(timeout,)) for timeout in (-1, 10**6)]
+for thread in threads:
+    thread.start()
+def are_waiting():
+    return all(b'ep_poll' in get(f'/proc/self/task/{it.native_id}/wchan') for it in threads)
+"""
+
+
+def assert_refused(actor: Actor, pid: int, reason: str, words: str) -> None:
+    job = process(actor.mark)["id"].split(".")[0]
+    result = subprocess.run(["clusterctl", "migrate", f"{job}.{pid}", "--to", "node3"],
+                            capture_output=True, text=True, check=False)
+    said = " ".join((result.stdout + result.stderr).split())
+    assert result.returncode == REFUSED and reason in said and words in said, said
+
+
+@case
+def objects(s: Stage) -> None:
+    s.far(HELPERS)
+    s.far(OBJECTS)
+    s.tour("node3", "node1", "node2")
+    s.far("table() == before or (table(), before)", True)
+    # The proxy of standard output learns that it is writable only after a round trip.
+    s.far("len(select.select([], [1], [])[1])", 1)
+    s.far("{fd for fd, _ in ready(outer)} ^ {1, counter, once, signals, source}", set())
+    s.far("source in dict(ready(outer)), os.read(source, 9)", (False, b"unread"))
+    s.far("os.eventfd_read(tokens), os.eventfd_read(900)", (1, 1))
+    s.far("os.eventfd_read(tokens)", "EAGAIN")
+    s.far("has_its_deadline(), has_all_expirations()", (True, True))
+    s.far("os.timerfd_gettime_ns(idle), os.eventfd_read(once)", ((0, 0), 1))
+    s.far("struct.unpack_from('I', os.read(signals, 128))[0] == signal.SIGUSR1", True)
+    s.far("ready(inner)", [])
+    s.far("os.eventfd_write(wake, 1)")
+    s.far("inner.poll() == [(pidfd, EPOLLIN)] and inner.fileno() in dict(ready(outer))", True)
+    s.far("os.waitid(os.P_PIDFD, pidfd, os.WEXITED).si_status", 7)
+    s.far("os.eventfd_read(counter)", (1 << 40) + 5)
+    s.far("inner.modify(fired, EPOLLIN) or fired in dict(ready(inner))", True)
+    s.far("inner.close(); outer.close(); close_all()")
+
+
+@case
+def descriptors_change_during_moves(s: Stage) -> None:
+    s.far(HELPERS)
+    s.far("put('churn', b'0123456789')", 10)
+    s.far(CHURN)
+    s.tour("node1", "node3", "node2")
+    rounds = s.far.ask("rounds")
+    eventually("more rounds", lambda: s.far.ask("not thread.is_alive() or rounds") != rounds)
+    s.far("thread.is_alive()", True)
+    s.far("stop = True; thread.join()")
+    s.far("table()", [])
+
+
+@case
+def only_a_wait_with_a_timeout_is_interrupted(s: Stage) -> None:
+    s.far(HELPERS)
+    s.far(WAITS)
+    eventually("both threads to wait", lambda: s.far.ask("are_waiting()"))
+    s.tour("node3", "node2")
+    s.far("os.eventfd_write(wake, 1); _ = [it.join() for it in threads]")
+    s.far("results", {-1: 1, 10**6: "EINTR" if s.is_spread else 1})
+    s.far("ep.close(); close_all()")
+
+
+@case
+def refusals(s: Stage) -> None:
+    if not s.is_spread:
+        return
+    s.far(HELPERS)
+    pid = s.far.ask("os.getpid()")
+    s.far("ep, first, second = select.epoll(), os.eventfd(0), os.eventfd(0)")
+    s.far("ep.register(first, EPOLLIN); kept = os.dup(first); _ = os.dup2(second, first)")
+    assert_refused(s.far, pid, "epoll", "closed or reused")
+    s.far("os.close(kept); source, sink = os.pipe(); ep.register(sink, EPOLLOUT | EPOLLONESHOT)")
+    s.far("len(ready(ep))", 1)
+    assert_refused(s.far, pid, "epoll", "one-shot")
+    s.far("ep.close(); os.close(source); os.close(sink)")
+    s.far("child = os.fork() or os._exit(os.eventfd_read(second))")
+    assert_refused(s.far, s.far.ask("child"), "eventfd", "outside the tree")
+    s.far("pidfd = os.pidfd_open(child); os.eventfd_write(second, 1); _ = os.waitpid(child, 0)")
+    assert_refused(s.far, pid, "file-kind", "pidfd")
+    s.far("close_all()")
+
+
+main(sys.argv[1:])

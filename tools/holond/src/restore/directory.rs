@@ -1,0 +1,63 @@
+//! Restores the working directory of a process.
+
+use ckpt::object::fs::{Fs, Inode};
+use nix::errno::Errno;
+use nix::fcntl::{openat2, OFlag, OpenHow, ResolveFlag, AT_FDCWD};
+use nix::unistd::fchdir;
+use std::ffi::OsStr;
+use std::fs::{File, Metadata};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::time::UNIX_EPOCH;
+
+/// Changes to the process's working directory, if its path still leads there.
+pub(super) fn enter(fs: &Fs) -> nix::Result<()> {
+    fchdir(open_same(&fs.cwd, fs.cwd_inode)?)
+}
+
+/// Opens a directory, and fails with `ESTALE` unless it is the one that the process had. Symbolic
+/// links are not followed, because the source's kernel has resolved all of them.
+fn open_same(path: &[u8], inode: Inode) -> nix::Result<File> {
+    let how = OpenHow::new()
+        .flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC)
+        .resolve(ResolveFlag::RESOLVE_NO_SYMLINKS | ResolveFlag::RESOLVE_NO_MAGICLINKS);
+    let directory = File::from(openat2(AT_FDCWD, OsStr::from_bytes(path), how)?);
+    let found = directory.metadata().map_err(|_| Errno::ESTALE)?;
+    inode_of(&found).is_same(inode).then_some(directory).ok_or(Errno::ESTALE)
+}
+
+fn inode_of(found: &Metadata) -> Inode {
+    let born = found.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    let born_ns = born.and_then(|time| u64::try_from(time.as_nanos()).ok()).unwrap_or(0);
+    Inode { number: found.ino(), born_ns }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+
+    fn folder(name: &str) -> std::path::PathBuf {
+        let path = std::env::temp_dir().join(format!("holon-files-{name}-{}", std::process::id()));
+        let _ = fs::remove_dir_all(&path);
+        fs::create_dir(&path).expect("made");
+        fs::canonicalize(path).expect("there")
+    }
+
+    #[test]
+    fn only_the_same_directory_is_opened() {
+        let dir = folder("same");
+        let path = dir.join("work");
+        fs::create_dir(&path).expect("made");
+        let inode = inode_of(&fs::metadata(&path).expect("there"));
+        let open = |path: &std::path::Path| open_same(path.as_os_str().as_bytes(), inode);
+        assert!(open(&path).is_ok());
+        fs::rename(&path, dir.join("old")).expect("renamed");
+        fs::create_dir(&path).expect("replaced");
+        assert_eq!(open(&path).err(), Some(Errno::ESTALE));
+        std::os::unix::fs::symlink(&dir, dir.join("link")).expect("linked");
+        assert_eq!(open(&dir.join("link/old")).err(), Some(Errno::ELOOP));
+        assert!(open(&dir.join("old")).is_ok(), "it is the directory that counts");
+        fs::remove_dir_all(dir).expect("removed");
+    }
+}
