@@ -93,7 +93,8 @@ def placed() -> Actor:
                 other.end()
             return actor
         at_home.append(actor)
-    raise AssertionError("it is never placed")
+    state = sh("clusterctl status; clusterctl ps; clusterctl events | tail -40; dmesg | tail -20")
+    raise AssertionError(f"it is never placed:\n{state}")
 
 
 class Stage:
