@@ -66,6 +66,7 @@ s64 kpi_file_fdinfo(struct kpi_file *file, u8 *out, size_t len);
 void kpi_file_mark(struct kpi_file *file, u64 position);
 int kpi_timerfd_state(struct kpi_file *file, struct kpi_timerfd *out);
 u32 kpi_pidfd_process(struct kpi_file *file, struct task_struct *viewer);
+bool kpi_file_is_polled(struct kpi_file *file); /* by any epoll instance */
 bool kpi_file_is_open_outside(struct kpi_file *file, struct task_struct *head);
 
 /* --- pipes and shared memory (contents.c) --- */

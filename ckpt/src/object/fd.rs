@@ -96,7 +96,12 @@ macro_rules! file_kinds {
                 }
             }
 
-            fn create(&self, calls: &mut Program, fd: u32, now: &Clocks) -> Result<(), EncodeError> {
+            fn create(
+                &self,
+                calls: &mut Program,
+                fd: u32,
+                now: &Clocks,
+            ) -> Result<(), EncodeError> {
                 match self {
                     $(Self::$name(it) => it.create(calls, fd, now),)+
                 }

@@ -50,6 +50,12 @@ impl FileRef {
         unsafe { raw::kpi_pidfd_process(self.as_raw(), viewer.as_raw()) }
     }
 
+    /// Whether any epoll instance has an entry for it. Entries do not count as references.
+    pub fn is_polled(&self) -> bool {
+        // SAFETY: a live file.
+        unsafe { raw::kpi_file_is_polled(self.as_raw()) }
+    }
+
     /// Whether a process in the PID namespace of `head`, but not in its tree, has the file open.
     pub fn is_open_outside(&self, head: &Task) -> bool {
         // SAFETY: a live file and a live task.

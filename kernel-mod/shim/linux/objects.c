@@ -36,6 +36,9 @@ void kpi_file_mark(struct kpi_file *given, u64 position)
  * fdinfo shows no expiry for a timer that has fired, although the phase of a periodic timer and its
  * unread expirations follow from it. The timerfd's private structure begins with its hrtimer. That
  * is verified by following the pointer to the clock base and back.
+ *
+ * A concurrent timerfd_settime() clears the hrtimer for a moment, so timer->base is read only once.
+ * That rules out hrtimer_active().
  */
 int kpi_timerfd_state(struct kpi_file *given, struct kpi_timerfd *out)
 {
@@ -55,7 +58,9 @@ int kpi_timerfd_state(struct kpi_file *given, struct kpi_timerfd *out)
 	if (index >= HRTIMER_MAX_CLOCK_BASES || base != &cpu->clock_base[index])
 		return -EAGAIN;
 	out->is_queued = hrtimer_is_queued(timer);
-	if (!out->is_queued && hrtimer_active(timer))
+	/* The timer becomes base->running before it is dequeued. */
+	smp_rmb();
+	if (!out->is_queued && READ_ONCE(base->running) == timer)
 		return -EAGAIN;
 	out->expiry_ns = max_t(s64, hrtimer_get_softexpires(timer), 0);
 	return 0;
@@ -73,6 +78,11 @@ u32 kpi_pidfd_process(struct kpi_file *given, struct task_struct *viewer)
 	ns = task_active_pid_ns(viewer);
 	/* The number of a process that has been reaped may belong to another one by now. */
 	return ns && pid_has_task(pid, PIDTYPE_TGID) ? pid_nr_ns(pid, ns) : 0;
+}
+
+bool kpi_file_is_polled(struct kpi_file *file)
+{
+	return READ_ONCE(((struct file *)file)->f_ep);
 }
 
 static int is_that_file(const void *wanted, struct file *file, unsigned int fd)

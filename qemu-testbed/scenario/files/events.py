@@ -71,11 +71,13 @@ CHURN = """
 stop, rounds = False, 0
 def churn():
     global rounds
+    timer = os.timerfd_create(time.CLOCK_MONOTONIC)
     with select.epoll() as ep:
         while not stop:
             event, (source, sink) = os.eventfd(rounds + 1), os.pipe()
             file = os.open('churn', os.O_RDONLY)
             os.lseek(file, rounds % 10, os.SEEK_SET)
+            os.timerfd_settime_ns(timer, initial=10**6, interval=10**6)
             ep.register(event, EPOLLIN)
             ep.register(source, EPOLLIN)
             os.write(sink, b'%d' % rounds)
@@ -83,9 +85,11 @@ def churn():
             assert ready(ep) == [(event, EPOLLIN), (source, EPOLLIN)]
             assert (os.eventfd_read(event), os.read(source, 9)) == (rounds + 1, b'%d' % rounds)
             assert os.read(file, 1) == b'%d' % (rounds % 10)
+            assert os.eventfd_read(timer) >= 9
             for fd in (event, source, sink, file):
                 os.close(fd)
             rounds += 1
+    os.close(timer)
 thread = threading.Thread(target=churn)
 thread.start()
 """
@@ -177,7 +181,17 @@ def refusals(s: Stage) -> None:
     assert_refused(s.far, s.far.ask("child"), "eventfd", "outside the tree")
     s.far("pidfd = os.pidfd_open(child); os.eventfd_write(second, 1); _ = os.waitpid(child, 0)")
     assert_refused(s.far, pid, "file-kind", "pidfd")
-    s.far("close_all()")
+    s.far("close_all(); ep, wake, watched = select.epoll(), os.eventfd(0), os.eventfd(0)")
+    s.far("signals = libc.signalfd(-1, bytes(128), 0); ep.register(signals, EPOLLIN)")
+    s.far("child = os.fork() or os._exit(os.eventfd_read(wake))")
+    assert_refused(s.far, pid, "epoll", "watches a signalfd")
+    s.far("os.eventfd_write(wake, 1); _ = os.waitpid(child, 0); os.close(signals)")
+    # The parent closes its descriptor, but still gets the events of the child's.
+    s.far("os.close(wake); ep.register(watched, EPOLLIN); done, tell = os.pipe()")
+    s.far("child = os.fork() or (ep.close(), os.write(tell, b'.'), time.sleep(1000))")
+    s.far("os.close(watched) or os.read(done, 1)", b".")
+    assert_refused(s.far, s.far.ask("child"), "eventfd", "outside the tree")
+    s.far("os.kill(child, signal.SIGKILL); _ = os.waitpid(child, 0); ep.close(); close_all()")
 
 
 main(sys.argv[1:])

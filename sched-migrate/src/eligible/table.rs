@@ -78,6 +78,9 @@ reasons! {
         EpollDisabled: Move "is an epoll instance with a one-shot entry that has fired, for a \
             pipe, terminal or pidfd."
             "Move the process when it has rearmed or removed that entry.";
+        EpollSignals: Move "is an epoll instance that watches a signalfd, and that several \
+            processes have open."
+            "Move the process when the others have closed the instance.";
         EpollBalanced: Move "is an epoll instance, and a move could interrupt a wait for it."
             "The balancer leaves such a process where it is. Use clusterctl migrate.";
     }
@@ -92,8 +95,8 @@ reasons! {
      clock." {
         TimerFd: Both "is a timerfd that a process outside the tree also has open."
             "Move a common ancestor of the processes that share it.";
-        OddTimerFd: Move "is a timerfd that is on an alarm clock, or was cancelled by a change of \
-            the time of day."
+        OddTimerFd: Move "is a timerfd that is on an alarm clock, or may have been cancelled by a \
+            change of the time of day."
             "Move the process when it has read or closed the descriptor.";
     }
     R12 SignalFd "signalfd" "A signalfd is shared with a process that would stay behind." {

@@ -14,6 +14,7 @@ const CLOCK_REALTIME: u32 = 0;
 const CLOCK_MONOTONIC: u32 = 1;
 const CLOCK_BOOTTIME: u32 = 7;
 const TFD_TIMER_ABSTIME: u32 = 1;
+const TFD_TIMER_CANCEL_ON_SET: u32 = 2;
 /// An expiration that is older than this may precede the target's boot, so it cannot be set there.
 const RECENT_NS: u64 = 1_000_000_000;
 
@@ -54,9 +55,13 @@ impl Status {
     /// The timer, given the expiry of its kernel timer on [`Self::expiry_clock`].
     ///
     /// The kernel leaves an expired timer stopped until the program reads it, and has then counted
-    /// that expiry too. `None` if the count does not come from expirations, as after the clock was
-    /// set under `TFD_TIMER_CANCEL_ON_SET`.
+    /// that expiry too. `None` if the count may not come from expirations: under
+    /// `TFD_TIMER_CANCEL_ON_SET`, setting the clock increments it as well.
     pub fn with_expiry(&self, expiry_ns: u64, flags: u32) -> Option<TimerFd> {
+        const CANCELS: u32 = TFD_TIMER_ABSTIME | TFD_TIMER_CANCEL_ON_SET;
+        if self.clock == CLOCK_REALTIME && self.set_flags & CANCELS == CANCELS && self.ticks > 0 {
+            return None;
+        }
         let earlier = self.ticks.saturating_sub((self.remaining_ns == 0).into());
         let first_ns = match (self.remaining_ns, self.ticks) {
             (0, 0) => 0,
@@ -190,7 +195,11 @@ mod tests {
         assert_eq!(first(status(1, 0, 0)), Some(100 * S));
         assert_eq!(first(status(3, 0, S)), Some(98 * S), "stopped at its third expiration");
         assert_eq!(first(status(3, MS, S)), Some(97 * S), "restarted by timerfd_gettime");
-        assert_eq!(first(status(1, MS, 0)), None, "cancelled");
+        assert_eq!(first(status(1, MS, 0)), None, "a count that was set");
+        let cancels = |it| Status { clock: CLOCK_REALTIME, set_flags: 3, ..it };
+        assert_eq!(first(cancels(status(0, MS, S))), Some(100 * S));
+        assert_eq!(first(cancels(status(1, MS, S))), None, "the clock may have been set");
+        assert_eq!(first(cancels(status(1, 0, 0))), None);
     }
 
     #[test]

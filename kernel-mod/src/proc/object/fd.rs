@@ -92,6 +92,7 @@ pub(crate) fn check(tree: &Members, member: &Member, trouble: &mut Trouble) {
         let fact = match kind.automatic.filter(|_| tree.is_automatic) {
             Some(fact) => fact,
             None if tree.is_used_outside(&fd.file) => kind.shared,
+            None if fd.file.is_polled() && !tree.all.iter().any(has_epoll) => kind.shared,
             None => match (kind.describe)(Holder { member, tree }, &fd.file) {
                 Err(Refusal::Because(fact)) => fact,
                 // The dump reports any other failure.

@@ -3,10 +3,9 @@
 use super::blockers::{mounts, Refusal};
 use super::device::{name_field, text_of};
 use super::Device;
-use crate::host::sys::{address, ioctl_record, take_fd};
+use crate::host::sys::{address, ioctl_record};
 use holon_api::id::SLOTS_MAX;
 use holon_api::ProcessId;
-use holon_uapi::file as file_uapi;
 use holon_uapi::gate as gate_uapi;
 use holon_uapi::proc as uapi;
 use nix::unistd::{getgrouplist, Gid, Uid, User};
@@ -14,7 +13,7 @@ use nix::Result;
 use sched_migrate::policy::learned::Thresholds;
 use sched_migrate::Failure;
 use std::ffi::CString;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::time::Duration;
 use zerocopy::FromZeros;
 

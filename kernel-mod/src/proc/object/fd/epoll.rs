@@ -40,11 +40,20 @@ fn describe(holder: Holder<'_>, file: &FileRef) -> Result<FileKind, Refusal> {
         if item.is_disabled() && !stays_quiet(watched) {
             return Err(Refusal::Because(Fact::EpollDisabled));
         }
+        // A signalfd reports the signals of the process that has added it, which is not recorded.
+        if (signalfd::KIND.is_one)(watched, &watched.info()) && is_shared(holder, file) {
+            return Err(Refusal::Because(Fact::EpollSignals));
+        }
         items.try_reserve(1).map_err(Errno::from)?;
         items.push(item);
     }
     drop(marks);
     Ok(FileKind::Epoll(Epoll { flags: file.info().flags, items }))
+}
+
+fn is_shared(Holder { member, tree }: Holder<'_>, file: &FileRef) -> bool {
+    let others = tree.all.iter().filter(|it| it.process != member.process);
+    others.flat_map(|it| &it.survey.outline.fds).any(|fd| fd.file.identity() == file.identity())
 }
 
 /// Whether the file never reports `EPOLLERR` or `EPOLLHUP`. `epoll_ctl` adds those two to every

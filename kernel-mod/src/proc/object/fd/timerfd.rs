@@ -17,23 +17,26 @@ pub(super) static KIND: ObjectKind = ObjectKind {
 };
 
 fn describe(holder: Holder<'_>, file: &FileRef) -> Result<FileKind, Refusal> {
+    // This comes first because it rejects alarm clocks, which have a different kind of timer.
+    status(file)?;
+    if !holder.tree.is_frozen {
+        return Err(Errno::EAGAIN.into());
+    }
     let (status, expiry_ns) = read(file)?;
     let offset = holder.member.task.clock_offset(status.expiry_clock() as i32);
-    match status.with_expiry(expiry_ns.saturating_add_signed(offset), file.info().flags) {
-        Some(timer) => Ok(FileKind::TimerFd(timer)),
-        None if holder.tree.is_frozen => Err(Refusal::Because(Fact::OddTimerFd)),
-        None => Err(Errno::EAGAIN.into()),
-    }
+    let timer = status.with_expiry(expiry_ns.saturating_add_signed(offset), file.info().flags);
+    timer.map(FileKind::TimerFd).ok_or(Refusal::Because(Fact::OddTimerFd))
+}
+
+fn status(file: &FileRef) -> Result<Status, Refusal> {
+    Status::parse(&file.fdinfo()?).ok_or(Refusal::Because(Fact::OddTimerFd))
 }
 
 /// The status and the expiry of the kernel's timer, both from the same side of that expiry.
 fn read(file: &FileRef) -> Result<(Status, u64), Refusal> {
     let state = || file.timer_state().map(|it| (it.expiry_ns, it.is_queued));
-    let parsed = || Status::parse(&file.fdinfo()?).ok_or(Refusal::Because(Fact::OddTimerFd));
-    // This comes first because it rejects alarm clocks, which have a different kind of timer.
-    parsed()?;
     for _ in 0..READS_MAX {
-        match (state(), parsed()?, state()) {
+        match (state(), status(file)?, state()) {
             (Ok(before @ (expiry_ns, is_queued)), status, Ok(after)) if before == after => {
                 let remaining_ns = if is_queued { status.remaining_ns.max(1) } else { 0 };
                 return Ok((Status { remaining_ns, ..status }, expiry_ns));
