@@ -74,12 +74,12 @@ pub(crate) fn process(process: GlobalPid, what: What, slot: Slot, detail: u64) {
 }
 
 /// Asks the daemon to start a restore helper.
-pub(super) fn restore(incoming: &Incoming, home: Option<Slot>) {
+pub(super) fn restore(incoming: &Incoming) {
     let event = uapi::EvRestore {
         image: incoming.attempt.0,
         job: incoming.process.job.0,
         pid: signed(incoming.process.pid.0),
-        home: home.map_or(u32::MAX, |slot| u32::from(slot.get())),
+        source: incoming.source.get().into(),
         reserved: 0,
     };
     emit(uapi::EV_RESTORE as u16, own(), event.as_bytes());

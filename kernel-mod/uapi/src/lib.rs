@@ -43,7 +43,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, print),
-            (9, 0xe576_a353_23c6_2c83),
+            (9, 0xa133_9814_7674_a2fd),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }

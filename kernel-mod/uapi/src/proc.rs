@@ -404,8 +404,8 @@ pub struct EvRestore {
     pub job: u32,
     /// Pid inside the job.
     pub pid: i32,
-    /// Slot of the job's home.
-    pub home: u32,
+    /// Slot of the node that the process comes from.
+    pub source: u32,
     /// Zero.
     pub reserved: u32,
 }

@@ -39,9 +39,7 @@ fn begin_restore(proc: &Proc, incoming: &Incoming, into: Arrival) -> Result {
     }
     match (into, &incoming.record) {
         (Arrival::Guest, _) => {
-            let job = incoming.process.job;
-            let home = proc.tables.lock().jobs.get(job).ok().map(|job| job.home);
-            events::restore(incoming, home);
+            events::restore(incoming);
             Ok(())
         }
         // A stopped surrogate cannot execute the helper, so the attempt would only time out.

@@ -15,7 +15,7 @@ use crate::switch::Faults;
 use crate::{build, place};
 
 pub(super) const ALL: &[Scenario] = &[
-    quick("files-twins", |cluster| play(cluster, &twins(cluster, 300, 0..2))),
+    quick("files-twins", short_twins),
     quick("files-cases", |cluster| play(cluster, "cases.py")),
     quick("files-coherence", |cluster| unprotected(cluster, || play(cluster, "coherence.py"))),
     quick("files-shortcuts", |cluster| play(cluster, "shortcuts.py")),
@@ -96,6 +96,18 @@ fn play_with(
 fn twins(cluster: &Cluster, turns: u32, games: Range<u64>) -> String {
     let seeds = games.map(|game| cluster.seed().wrapping_mul(8).wrapping_add(game).to_string());
     format!("twins.py {turns} {}", seeds.collect::<Vec<_>>().join(" "))
+}
+
+/// The last actor is placed as its job's first exec, usually before the job's record is replicated.
+fn short_twins(cluster: &mut Cluster) -> Result<()> {
+    let refusals = |cluster: &Cluster| -> Result<Vec<String>> {
+        let count = "journalctl -b -t holond | grep -c 'no record of the job' || true";
+        [2, 3].into_iter().map(|node| cluster.sh(node, count)).collect()
+    };
+    let before = refusals(cluster)?;
+    play(cluster, &twins(cluster, 300, 0..2))?;
+    ensure!(refusals(cluster)? == before, "a node has refused a program of a new job");
+    Ok(())
 }
 
 /// Links are cut and nodes are paused for longer than a lease's term, but not for a whole session.

@@ -417,12 +417,12 @@ pub(crate) fn register(jobs: &Arc<Jobs>, init: &Arc<InitHandle>, record: &JobRec
     }
 }
 
-/// A job's record; the home is asked if it is not known here.
-pub(crate) fn find_record(jobs: &Arc<Jobs>, job: u32, home: u32) -> Option<JobRecord> {
+/// A job's record. If it is not known here, a node that runs the job is asked for it.
+pub(crate) fn find_record(jobs: &Arc<Jobs>, job: u32, asked: u32) -> Option<JobRecord> {
     if let Some(record) = jobs.cluster.job(job) {
         return Some(record);
     }
-    let record = jobs.cluster.call(home, &GetJob { job }, QUERY_TIME).ok()?.record?;
+    let record = jobs.cluster.call(asked, &GetJob { job }, QUERY_TIME).ok()?.record?;
     jobs.cluster.state().jobs.merge(record.clone());
     Some(record)
 }
@@ -435,7 +435,8 @@ pub(crate) fn restore(jobs: &Arc<Jobs>, event: &holon_uapi::proc::EvRestore) {
             let _ = device.image_fail(event.image, failed_at(Step::Fork)(errno));
         }
     };
-    let Some(record) = find_record(jobs, event.job, event.home) else {
+    // The home replicates the record only once the command runs, which may be too late for this.
+    let Some(record) = find_record(jobs, event.job, event.source) else {
         return failed(Errno::ESRCH, "there is no record of the job");
     };
     let init = match ensure_init(jobs, &record) {
