@@ -90,7 +90,7 @@ def churn():
                 os.close(fd)
             rounds += 1
     os.close(timer)
-thread = threading.Thread(target=churn)
+thread = threading.Thread(target=churn, daemon=True)
 thread.start()
 """
 
@@ -100,11 +100,11 @@ ep.register(wake, EPOLLIN)
 def wait(timeout):
     count = libc.epoll_wait(ep.fileno(), ctypes.create_string_buffer(12), 1, timeout)
     results[timeout] = errno.errorcode[ctypes.get_errno()] if count < 0 else count
-threads = [threading.Thread(target=wait, args=(timeout,)) for timeout in (-1, 10**6)]
+threads = [threading.Thread(target=wait, args=(it,), daemon=True) for it in (-1, 10**6)]
 for thread in threads:
     thread.start()
 def are_waiting():
-    return all(b'ep_poll' in get(f'/proc/self/task/{it.native_id}/wchan') for it in threads)
+    return all(get(f'/proc/self/task/{it.native_id}/syscall')[:4] == b'232 ' for it in threads)
 """
 
 
