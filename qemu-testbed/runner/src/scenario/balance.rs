@@ -13,6 +13,7 @@ pub(super) const ALL: &[Scenario] = &[
     quick("balance-guard", guard),
     quick("balance-spread", spread),
     long("balance-holds", holds),
+    long("balance-epoll-stays", epoll_stays),
     long("balance-memory", memory),
     long("balance-node-killed", node_killed),
 ];
@@ -152,6 +153,30 @@ fn holds(cluster: &mut Cluster) -> Result<()> {
 
     let job = Resting::start_with(cluster, "--no-balance", BATCH)?;
     all_stay(cluster, &four_tasks(cluster, &job)?, "null")?;
+    job.finish().map(drop)
+}
+
+/// Four processes that compute until `go` exists. Each has an epoll instance of its own.
+const POLLERS: &str = "python3 -S -c 'import os, select
+os.fork(), os.fork()
+with select.epoll():
+    print(\"ready\", flush=True)
+    while not os.path.exists(\"go\"): sum(range(99999))'; echo ok";
+
+/// The balancer leaves a process alone if a move could interrupt its `epoll_wait`.
+fn epoll_stays(cluster: &mut Cluster) -> Result<()> {
+    forget_failures(cluster)?;
+    let job = Resting::start_with(cluster, "--balance", POLLERS)?;
+    let is_refused = |it: &Process| -> Result<bool> {
+        Ok(cluster.json(1, &format!("explain {}", it.id))?["balance"]["name"] == "refused")
+    };
+    let refused = eventually("the balancer to be refused", SOON * 2, || {
+        let mut all = cluster.processes(1)?;
+        all.retain(|it| it.job == job.job && it.command.starts_with("python3"));
+        ensure!(all.iter().all(|it| it.node == "node1"), "a process with epoll has left");
+        Ok(all.into_iter().find(|it| is_refused(it).unwrap_or(false)))
+    })?;
+    cluster.sh(1, &format!("clusterctl migrate {} --to node2", refused.id))?;
     job.finish().map(drop)
 }
 
