@@ -55,7 +55,7 @@ fn build_stale_int3(root: &Root) -> Result<Vec<u8>> {
     let mut make = Command::new("unshare");
     make.args(["--mount", "--propagation", "private", "sh", "-ec", enter]).arg(&root.path);
     make.args(["env", "-i", "PATH=/usr/sbin:/usr/bin", "make", "-C"]);
-    make.arg(format!("/usr/lib/modules/{}/build", root.kernel)).arg(format!("M=/{inside}"));
+    make.arg(format!("/usr/src/linux-headers-{}", root.kernel)).arg(format!("M=/{inside}"));
     process::output(&mut make)?;
     let module = fs::read(dir.join("stale_int3.ko"))?;
     fs::remove_dir_all(dir)?;
