@@ -16,7 +16,7 @@ use crate::{build, place};
 
 pub(super) const ALL: &[Scenario] = &[
     quick("files-twins", short_twins),
-    quick("files-cases", |cluster| play(cluster, "cases.py")),
+    long("files-cases", |cluster| play(cluster, "cases.py")),
     quick("files-coherence", |cluster| unprotected(cluster, || play(cluster, "coherence.py"))),
     quick("files-shortcuts", |cluster| play(cluster, "shortcuts.py")),
     quick("files-events", |cluster| play(cluster, "events.py")),
