@@ -35,8 +35,6 @@ pub trait Operations: Send + Sync {
     fn llseek(&self, offset: i64, whence: u32) -> Result<u64>;
     /// Writes to disk what is not there yet.
     fn fsync(&self, data_only: bool) -> Result;
-    /// What it was when it was opened.
-    fn origin(&self) -> Info;
     /// What it is now.
     fn stat(&self) -> Result<Info>;
     /// The slot where it stands and its number there.

@@ -357,10 +357,6 @@ impl Operations for Handle {
         info_of(&status, self.0.info.flags)
     }
 
-    fn origin(&self) -> Info {
-        self.0.info
-    }
-
     fn place(&self) -> (u32, u64) {
         (self.0.slot.get().into(), self.0.file.0)
     }
