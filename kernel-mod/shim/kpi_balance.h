@@ -28,9 +28,12 @@ struct kpi_caller_ids {
 
 int kpi_syscall_guard_init(void);
 void kpi_syscall_guard_fini(void);
-/* Guards the caller's job on this node from now on, until the job is unregistered. Sleeps. */
-int kpi_syscall_guard_enable(void);
-bool kpi_syscall_guarded(void); /* whether that applies to the caller */
+/*
+ * Marks the caller's job as away from its home until it is unregistered, so that its sockets are
+ * created at home. With `is_guarded`, the module sees all its system calls. Sleeps.
+ */
+int kpi_syscall_hook_job(bool is_guarded);
+bool kpi_syscall_guarded(void); /* whether the module sees the caller's calls */
 void kpi_caller_ids_get(struct kpi_caller_ids *out);
 u32 kpi_fd_class(u32 fd);
 s64 kpi_user_string(u8 *out, u64 address, size_t len); /* as strncpy_from_user() */

@@ -35,12 +35,12 @@ struct kpi_file_info {
 	u32 mode; /* st_mode */
 	u32 uid; /* as in the first user namespace */
 	u32 gid;
-	u32 rdev; /* new_encode_dev */
+	u32 rdev; /* new_encode_dev; for a socket, see HOLON_SOCKET_RDEV */
 	u32 dev; /* of the file system, new_encode_dev */
 	u32 nlink;
 	u32 blksize;
 	u64 ino;
-	s64 size;
+	s64 size; /* for a socket, whether it may have an address that others cannot bind */
 	s64 pos;
 };
 

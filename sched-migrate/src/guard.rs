@@ -99,7 +99,7 @@ pub enum FileClass {
     Terminal,
     /// A regular file that is forwarded to another node, such as a log shared with the parent.
     RemoteRegular,
-    /// Any other remote file, such as a pipe.
+    /// Any other remote file, such as a pipe or a socket.
     Remote,
     /// A file of holonfs.
     Holonfs,

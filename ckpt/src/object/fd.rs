@@ -15,6 +15,7 @@ pub mod pidfd;
 pub mod pipe;
 pub mod remote;
 pub mod signalfd;
+pub mod socket;
 pub mod timerfd;
 
 use alloc::vec::Vec;
@@ -148,6 +149,10 @@ file_kinds! {
     11 PidFd(pidfd::PidFd),
     /// By creating an epoll instance.
     12 Epoll(epoll::Epoll),
+    /// By creating a Unix socket pair, both of whose ends are in the tree.
+    13 SocketPair(socket::Pair),
+    /// From the process that has created the pair.
+    14 SocketPairEnd(socket::PairEnd),
 }
 
 /// A description that comes earlier in a tree's image.

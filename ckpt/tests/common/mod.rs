@@ -15,6 +15,7 @@ use ckpt::object::exec::Exec;
 use ckpt::object::fd::epoll::{Epoll, Item};
 use ckpt::object::fd::path::{Device, Path};
 use ckpt::object::fd::pipe::{Pipe, PipeEnd};
+use ckpt::object::fd::socket::{End, Pair, PairEnd};
 use ckpt::object::fd::{eventfd::EventFd, handle::Handle, pidfd::PidFd, remote::Remote};
 use ckpt::object::fd::{signalfd::SignalFd, timerfd::TimerFd, Earlier, Fd, FileKind, Files};
 use ckpt::object::fs::{Exe, Fs, Inode};
@@ -293,7 +294,7 @@ fn kind_within(rng: &mut Rng) -> FileKind {
     let [a, b, c, d] = [(); 4].map(|()| rng.u32());
     let (x, y) = (rng.below(u64::MAX), rng.draw());
     let item = |rng: &mut Rng| Item { fd: rng.u32(), events: rng.u32(), data: rng.draw() };
-    match rng.below(8) {
+    match rng.below(10) {
         0 => FileKind::Shared(of),
         1 => FileKind::Pipe(Pipe { flags, size: a, user: b, group: c, mode: d, unread: path(rng) }),
         2 => FileKind::PipeEnd(PipeEnd { of, flags }),
@@ -307,7 +308,29 @@ fn kind_within(rng: &mut Rng) -> FileKind {
         }),
         5 => FileKind::SignalFd(SignalFd { flags, mask: y }),
         6 => FileKind::PidFd(PidFd { flags, pid: Pid(a) }),
+        7 => FileKind::SocketPair(Pair { socket_type: 5, ends: vec![end(rng), end(rng)] }),
+        8 => FileKind::SocketPairEnd(PairEnd { of }),
         _ => FileKind::Epoll(Epoll { flags, items: some(rng, item) }),
+    }
+}
+
+fn end(rng: &mut Rng) -> End {
+    let messages = some(rng, path);
+    let framed = messages.iter().flat_map(|it| {
+        u32::try_from(it.len()).expect("short").to_le_bytes().into_iter().chain(it.iter().copied())
+    });
+    End {
+        fd: rng.u32(),
+        flags: rng.u32(),
+        shutdown: rng.u32(),
+        buffer_locks: rng.u32(),
+        send_buffer: rng.u32(),
+        receive_buffer: rng.u32(),
+        send_timeout_ms: rng.coin().then(|| rng.below(u64::MAX)),
+        receive_timeout_ms: rng.coin().then(|| rng.below(u64::MAX)),
+        owner: rng.u32(),
+        signal: rng.u32(),
+        unread: framed.collect::<Vec<_>>().into(),
     }
 }
 

@@ -59,12 +59,14 @@ numbers! {
     EMSGSIZE = 90, "A message is too long.";
     EREMOTE = 66, "The object is on another node.";
     EOPNOTSUPP = 95, "Not supported.";
+    ECONNRESET = 104, "The connection is lost.";
     ENOBUFS = 105, "Too much is under way.";
     ENOTCONN = 107, "Not connected.";
     ESHUTDOWN = 108, "Shut down already.";
     ETIMEDOUT = 110, "The time is over.";
     EHOSTDOWN = 112, "The node is down.";
     EHOSTUNREACH = 113, "No way to the node.";
+    EINPROGRESS = 115, "The connection is still being made.";
     ESTALE = 116, "Refers to something that is gone.";
     ECANCELED = 125, "The operation has been aborted.";
     ERESTARTSYS = 512, "Restart the call after the signal's handler, if it says so.";

@@ -31,6 +31,7 @@ pub enum Fresh {
 }
 
 /// A reference to an open file.
+#[repr(transparent)]
 pub struct FileRef(NonNull<raw::kpi_file>);
 
 // SAFETY: a counted reference to an object with its own locks.

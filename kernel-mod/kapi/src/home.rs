@@ -106,10 +106,7 @@ pub struct Worker(NonNull<raw::kpi_worker>);
 impl Worker {
     /// Takes on a caller's rights, until [`Worker::done`].
     pub fn act_as(&self, caller: Caller<'_>) -> Result {
-        let Caller { uid, gid, groups, caps, umask } = caller;
-        let groups_count = u32::try_from(groups.len()).map_err(|_| Errno::EINVAL)?;
-        let (groups, umask) = (groups.as_ptr(), umask.into());
-        let caller = raw::kpi_caller { caps, uid, gid, umask, groups_count, groups };
+        let caller = caller.to_raw()?;
         // SAFETY: in the worker itself; a whole structure that points to that many groups.
         Errno::check(unsafe { raw::kpi_worker_become(self.0.as_ptr(), &caller) }).map(drop)
     }

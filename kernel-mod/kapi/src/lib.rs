@@ -55,6 +55,8 @@ pub mod rfile;
 pub mod rswap;
 pub mod rt_mutex;
 pub mod shrinker;
+pub mod socket;
+pub mod socket_pair;
 pub mod stable;
 pub mod syscall;
 pub mod sysctl;

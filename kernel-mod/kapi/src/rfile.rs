@@ -15,7 +15,7 @@ use crate::{
     file::{At, Info},
     fileref::FileRef,
     panic::poisoned,
-    raw,
+    raw, socket,
     wait::WaitQueue,
 };
 
@@ -37,6 +37,10 @@ pub trait Operations: Send + Sync {
     fn fsync(&self, data_only: bool) -> Result;
     /// What it is now.
     fn stat(&self) -> Result<Info>;
+    /// An operation on a socket.
+    fn socket_call(&self, call: socket::Call<'_>) -> Result<socket::Outcome>;
+    /// Gives the file up ahead of the drop, and waits until its node knows that.
+    fn close_and_wait(&self);
     /// The slot where it stands and its number there.
     fn place(&self) -> (u32, u64);
 }
@@ -111,7 +115,7 @@ pub fn sigpipe() {
 
 /// # Safety
 /// `ctx` is from `create`, of a file that is still open.
-unsafe fn stored<'a>(ctx: *mut c_void) -> &'a dyn Operations {
+pub(crate) unsafe fn stored<'a>(ctx: *mut c_void) -> &'a dyn Operations {
     // SAFETY: by the function's contract; it is only used by shared reference.
     unsafe { (*ctx.cast::<Stored>()).as_ref() }
 }

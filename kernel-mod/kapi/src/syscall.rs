@@ -31,7 +31,7 @@ pub enum FdClass {
     Local,
     /// A file of holonfs.
     Holonfs,
-    /// A remote pipe or device.
+    /// A remote pipe, socket or device.
     Remote,
     /// A remote regular file.
     RemoteRegular,
@@ -53,7 +53,7 @@ static HOOK: Global<&'static dyn Hook> = Global::new();
 pub struct Installed(());
 
 impl Installed {
-    /// Installs the hook. It sees no call until [`guard_current_job`] has been called.
+    /// Installs the hook. It sees no call until [`hook_current_job`] has been called.
     pub fn new(hook: &'static dyn Hook) -> Result<Self> {
         HOOK.set(hook)?;
         // SAFETY: no condition on the caller.
@@ -74,10 +74,11 @@ impl Drop for Installed {
     }
 }
 
-/// Shows the hook all calls that the caller's job makes on this node from now on.
-pub fn guard_current_job() -> Result {
+/// Marks the caller's job as away from its home, so that its sockets are created there. With
+/// `is_guarded`, the hook sees all calls that the job makes on this node from now on.
+pub fn hook_current_job(is_guarded: bool) -> Result {
     // SAFETY: no condition on the caller.
-    Errno::check(unsafe { raw::kpi_syscall_guard_enable() }).map(drop)
+    Errno::check(unsafe { raw::kpi_syscall_hook_job(is_guarded) }).map(drop)
 }
 
 /// Whether the hook sees the caller's calls.

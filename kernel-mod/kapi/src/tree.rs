@@ -75,6 +75,16 @@ pub struct Caller<'a> {
     pub umask: u16,
 }
 
+impl Caller<'_> {
+    /// The result points to the groups.
+    pub(crate) fn to_raw(self) -> Result<raw::kpi_caller> {
+        let Self { uid, gid, groups, caps, umask } = self;
+        let groups_count = u32::try_from(groups.len()).map_err(|_| Errno::EINVAL)?;
+        let (groups, umask) = (groups.as_ptr(), umask.into());
+        Ok(raw::kpi_caller { caps, uid, gid, umask, groups_count, groups })
+    }
+}
+
 /// Shows the calling task's rights; none for a thread of the kernel.
 pub fn with_caller<T>(look: impl FnOnce(Option<Caller<'_>>) -> T) -> T {
     let mut found = raw::kpi_caller::default();

@@ -78,6 +78,11 @@
 #include "rfile_step.c"
 #include "rfile_tty.c"
 #include "rfile_watch.c"
+#include "socket_allowed.c"
+#include "socket_pair.c"
+#include "socket_proxy.c"
+#include "socket_step.c"
+#include "socket_syscall.c"
 
 /* The file tree. */
 #include "home_file.c"

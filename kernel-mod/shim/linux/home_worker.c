@@ -119,7 +119,7 @@ int kpi_worker_spawn(struct kpi_home *home, u64 view, void *data)
 	return rc;
 }
 
-static bool home_is_caller(const struct cred *cred, const struct kpi_caller *caller)
+bool holon_creds_are_of(const struct cred *cred, const struct kpi_caller *caller)
 {
 	return cred && __kuid_val(cred->fsuid) == caller->uid &&
 	       __kgid_val(cred->fsgid) == caller->gid && cred->cap_effective.val == caller->caps &&
@@ -146,32 +146,32 @@ static int home_hide_keys(struct cred *new)
  * Pipe buffers are counted per user_struct, and new credentials inherit root's. alloc_uid() is not
  * exported, so the user's own is taken from one of their processes, such as a surrogate.
  */
-static void home_charge_user(struct kpi_worker *worker, struct cred *new)
+static void home_charge_user(struct user_struct **known, struct cred *new)
 {
 	struct task_struct *task;
 
 	if (uid_eq(new->user->uid, new->uid))
 		return;
-	if (!worker->user || !uid_eq(worker->user->uid, new->uid)) {
-		free_uid(worker->user);
-		worker->user = NULL;
+	if (!*known || !uid_eq((*known)->uid, new->uid)) {
+		free_uid(*known);
+		*known = NULL;
 		guard(rcu)();
 		for_each_process(task) {
 			struct user_struct *user = __task_cred(task)->user;
 
 			if (uid_eq(user->uid, new->uid)) {
-				worker->user = get_uid(user);
+				*known = get_uid(user);
 				break;
 			}
 		}
 	}
-	if (worker->user) {
+	if (*known) {
 		free_uid(new->user);
-		new->user = get_uid(worker->user);
+		new->user = get_uid(*known);
 	}
 }
 
-int kpi_worker_become(struct kpi_worker *worker, const struct kpi_caller *caller)
+const struct cred *holon_creds_for(const struct kpi_caller *caller, struct user_struct **user)
 {
 	struct kpi_creds wanted = {
 		.euid = caller->uid, .suid = caller->uid, .fsuid = caller->uid,
@@ -182,18 +182,27 @@ int kpi_worker_become(struct kpi_worker *worker, const struct kpi_caller *caller
 	struct cred *new;
 	int rc;
 
+	new = kpi_creds_make(&wanted, &rc);
+	if (!new)
+		return ERR_PTR(rc);
+	new->uid = new->fsuid; /* FUSE looks at all of them */
+	home_charge_user(user, new);
+	rc = home_hide_keys(new);
+	if (rc) {
+		kpi_creds_drop(new);
+		return ERR_PTR(rc);
+	}
+	return new;
+}
+
+int kpi_worker_become(struct kpi_worker *worker, const struct kpi_caller *caller)
+{
 	revert_creds(current_real_cred());
-	if (!home_is_caller(worker->last, caller)) {
-		new = kpi_creds_make(&wanted, &rc);
-		if (!new)
-			return rc;
-		new->uid = new->fsuid; /* FUSE looks at all of them */
-		home_charge_user(worker, new);
-		rc = home_hide_keys(new);
-		if (rc) {
-			kpi_creds_drop(new);
-			return rc;
-		}
+	if (!holon_creds_are_of(worker->last, caller)) {
+		const struct cred *new = holon_creds_for(caller, &worker->user);
+
+		if (IS_ERR(new))
+			return PTR_ERR(new);
 		put_cred(worker->last);
 		worker->last = new;
 	}

@@ -34,7 +34,7 @@ struct kpi_job {
 	/* Only compared. The init pins it, and no process of the job outlives the init. */
 	const struct inode *init_program;
 	u32 balanced;
-	bool guarded; /* written under job_table_lock */
+	enum holon_hook hook; /* written under job_table_lock */
 };
 
 /* Keyed by PID namespace. Readers use RCU. */
@@ -66,25 +66,25 @@ u32 holon_job_balanced(struct task_struct *task)
 	return job ? job->balanced : 0;
 }
 
-bool holon_job_is_guarded(void)
+enum holon_hook holon_job_hook(void)
 {
 	const struct kpi_job *job;
 
 	guard(rcu)();
 	job = job_find(task_active_pid_ns(current));
-	return job && READ_ONCE(job->guarded);
+	return job ? READ_ONCE(job->hook) : HOLON_HOOK_NONE;
 }
 
-bool holon_job_set_guarded(void)
+bool holon_job_set_hook(enum holon_hook hook)
 {
 	struct kpi_job *job;
 
 	guard(rcu)();
 	guard(spinlock)(&job_table_lock);
 	job = job_find(task_active_pid_ns(current));
-	if (!job || job->guarded)
+	if (!job || job->hook)
 		return false;
-	WRITE_ONCE(job->guarded, true);
+	WRITE_ONCE(job->hook, hook);
 	return true;
 }
 
@@ -150,8 +150,8 @@ void kpi_job_unregister(struct kpi_job *job)
 {
 	scoped_guard(spinlock, &job_table_lock)
 		hash_del_rcu(&job->node);
-	if (job->guarded)
-		holon_syscall_guard_put();
+	if (job->hook)
+		holon_syscall_hook_put();
 	put_pid_ns(job->ns);
 	kfree_rcu(job, rcu);
 }

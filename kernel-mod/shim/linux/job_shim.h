@@ -9,10 +9,14 @@
 
 bool holon_in_job(struct task_struct *task); /* does not sleep */
 u32 holon_job_balanced(struct task_struct *task); /* the number of a balanced job, or 0 */
+/* Which system calls of a job are intercepted on this node. */
+enum holon_hook { HOLON_HOOK_NONE, HOLON_HOOK_SOCKETS, HOLON_HOOK_ALL };
+
 /* These three concern the caller's job, and do not sleep. */
-bool holon_job_is_guarded(void);
-bool holon_job_set_guarded(void); /* false if it was guarded already, or is not registered */
+enum holon_hook holon_job_hook(void);
+bool holon_job_set_hook(enum holon_hook hook); /* false if it has one, or is not registered */
 bool holon_job_is_init_program(const struct inode *inode);
+bool holon_syscall_is_away(void); /* whether the caller is a program of such a job */
 bool holon_is_helper(const struct inode *inode); /* the restore helper's program; in binfmt.c */
 /* Fills in the facts about the namespaces of the job that has this init. */
 void holon_job_facts(struct task_struct *init, struct kpi_facts *f);

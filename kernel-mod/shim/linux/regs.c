@@ -29,13 +29,18 @@ static const struct user_regset *regset(struct task_struct *task, u32 note)
 	return NULL;
 }
 
-/* Calls that give EINTR for any wake-up and have no effect before it: see signal(7). */
+/*
+ * Calls that give EINTR for any wake-up and have no effect before it: see signal(7). The transfers
+ * do so on a socket with a timeout.
+ */
 static bool holon_can_restart(unsigned long nr)
 {
 	static const u16 calls[] = {
 		__NR_epoll_wait, __NR_epoll_pwait, __NR_epoll_pwait2, __NR_semop, __NR_semtimedop,
 		__NR_rt_sigtimedwait, __NR_recvfrom, __NR_recvmsg, __NR_accept, __NR_accept4,
-		__NR_io_getevents, __NR_io_uring_enter,
+		__NR_io_getevents, __NR_io_uring_enter, __NR_connect, __NR_sendto, __NR_sendmsg,
+		__NR_sendmmsg, __NR_recvmmsg, __NR_read, __NR_readv, __NR_write, __NR_writev,
+		__NR_sendfile,
 	};
 	u32 i;
 

@@ -15,6 +15,7 @@
 #include <linux/slab.h>
 
 #include "rfile_shim.h"
+#include "socket_shim.h"
 
 #define HOLON_FS_MAGIC 0x484f4c4e
 
@@ -84,7 +85,7 @@ void *kpi_rfile_ctx(struct kpi_file *f)
 {
 	struct file *file = (struct file *)f;
 
-	return holon_rfile_is(file) ? holon_rfile_of(file)->ctx : NULL;
+	return holon_rfile_is(file) ? holon_rfile_of(file)->ctx : holon_proxy_socket_ctx(file);
 }
 
 static void dress(struct inode *inode, const struct kpi_file_info *info)
@@ -127,9 +128,12 @@ no_mount:
 int kpi_rfile_new(void *ctx, const struct kpi_file_info *info, const char *name, u32 flags,
 		  struct kpi_file **out)
 {
-	struct inode *inode = new_rfile(ctx, info, name);
+	struct inode *inode;
 	struct file *file;
 
+	if (info->kind == KPI_FILE_SOCKET)
+		return holon_proxy_socket_new(ctx, info, flags, out);
+	inode = new_rfile(ctx, info, name);
 	if (!inode)
 		return -ENOMEM;
 	file = alloc_file_pseudo(inode, mount, "", flags, inode->i_fop);

@@ -7,8 +7,10 @@
 #include <linux/magic.h>
 #include <linux/major.h>
 #include <linux/stat.h>
+#include <net/tcp_states.h>
 
 #include "rfile_shim.h"
+#include "socket_shim.h"
 
 /* The hypervisor console; its header is not installed. */
 #define HVC_MAJOR 229
@@ -92,6 +94,8 @@ static bool can_step(struct file *file, u32 kind)
 
 	if (kind == KPI_FILE_OURS)
 		return true; /* at its holder */
+	if (kind == KPI_FILE_SOCKET)
+		return holon_real_socket(file) || holon_proxy_socket_ctx(file);
 	if ((file->f_mode & FMODE_READ) && !op->read_iter)
 		return false;
 	if ((file->f_mode & FMODE_WRITE) && !op->write_iter)
@@ -106,6 +110,7 @@ void kpi_file_info(struct kpi_file *f, struct kpi_file_info *out)
 {
 	struct file *file = (struct file *)f;
 	const struct inode *inode = file_inode(file);
+	const struct socket *sock = holon_real_socket(file);
 
 	out->kind = holon_file_kind(file);
 	out->flags = file->f_flags;
@@ -122,6 +127,11 @@ void kpi_file_info(struct kpi_file *f, struct kpi_file_info *out)
 	out->ino = inode->i_ino;
 	out->size = i_size_read(inode);
 	out->pos = file->f_pos;
+	if (sock) {
+		out->rdev = HOLON_SOCKET_RDEV(sock->sk->sk_family, sock->type);
+		out->size = sock->type != SOCK_STREAM ||
+			    READ_ONCE(sock->sk->sk_state) == TCP_LISTEN;
+	}
 }
 
 s64 kpi_file_name(struct kpi_file *f, u8 *out, size_t len)

@@ -7,9 +7,9 @@
 #include <linux/wait.h>
 #include <linux/workqueue.h>
 
-#include "kpi.h"
+#include "socket_shim.h"
 
-/* Pipes have two at most, terminals two. */
+/* Pipes, terminals and sockets have two at most. */
 #define QUEUES_MAX 4
 #define WORKERS_MAX 64
 
@@ -54,6 +54,7 @@ void kpi_watch_exit(void)
 {
 	destroy_workqueue(workers);
 	destroy_workqueue(patient);
+	kpi_socket_step_fini();
 }
 
 /* Called with the wait queue locked, interrupts off. */
@@ -99,7 +100,10 @@ static void end(struct work_struct *work)
 		remove_wait_queue(w->entries[i].q, &w->entries[i].e);
 	cancel_delayed_work_sync(&w->later);
 	cancel_work_sync(&w->work);
-	fput(w->file);
+	if (holon_real_socket(w->file))
+		holon_socket_close_finish(w->file);
+	else
+		fput(w->file);
 	kfree(w);
 }
 
@@ -142,5 +146,7 @@ bool kpi_watch_arm(struct kpi_watch *w)
 
 void kpi_watch_free(struct kpi_watch *w)
 {
+	if (holon_real_socket(w->file))
+		holon_socket_close_begin();
 	queue_work(w->workers, &w->end);
 }

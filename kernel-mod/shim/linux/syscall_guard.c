@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /*
- * Shows the system calls of guarded jobs to the module before they run, by a probe on the sys_enter
- * tracepoint. A probe there puts every task of the node on the slow entry path, so it is registered
- * only on nodes that have had a process of such a job, and only while that job exists.
+ * Intercepts system calls by a probe on the sys_enter tracepoint: all calls of guarded jobs, and
+ * those that concern proxy sockets. A probe there puts every task of the node on the slow entry
+ * path, so it is registered only while the node has a job of another home, or a proxy socket.
  */
 #include <linux/compat.h>
 #include <linux/file.h>
@@ -18,6 +18,7 @@
 
 #include "job_shim.h"
 #include "rfile_shim.h"
+#include "socket_shim.h"
 #include "syscall_guard_shim.h"
 #include "tree_shim.h"
 
@@ -26,10 +27,10 @@
 #define SYSCALL_INSN_LEN 2
 
 static struct tracepoint *guard_point;
-/* Protects guard_probing, and orders increments of guard_jobs against the unregistration. */
+/* Protects guard_probing, and orders increments of guard_users against the unregistration. */
 static DEFINE_MUTEX(guard_mutex);
 static bool guard_probing;
-static atomic_t guard_jobs = ATOMIC_INIT(0);
+static atomic_t guard_users = ATOMIC_INIT(0);
 
 /* Whether the caller is the job's init, a fork of it or a restore helper. */
 static bool guard_is_helper(void)
@@ -47,7 +48,13 @@ static bool guard_is_helper(void)
 
 bool kpi_syscall_guarded(void)
 {
-	return atomic_read(&guard_jobs) && holon_job_is_guarded() && !guard_is_helper();
+	return atomic_read(&guard_users) && holon_job_hook() == HOLON_HOOK_ALL &&
+	       !guard_is_helper();
+}
+
+bool holon_syscall_is_away(void)
+{
+	return holon_job_hook() != HOLON_HOOK_NONE && !guard_is_helper();
 }
 
 static void guard_read_call(struct pt_regs *regs, struct kpi_syscall *call)
@@ -60,15 +67,27 @@ static void guard_read_call(struct pt_regs *regs, struct kpi_syscall *call)
 	call->number = in_compat_syscall() ? U32_MAX : syscall_get_nr(current, regs);
 }
 
+static u32 guard_decide(struct pt_regs *regs, long number, s64 *result)
+{
+	u32 action = KPI_SYSCALL_RUN;
+	struct kpi_syscall call;
+
+	if (kpi_syscall_guarded()) {
+		guard_read_call(regs, &call);
+		action = kapi_syscall_enter(&call, result);
+	}
+	if (action != KPI_SYSCALL_RUN || !holon_socket_syscall(regs, number, result))
+		return action;
+	return *result == -ERESTARTSYS ? KPI_SYSCALL_RESTART : KPI_SYSCALL_RETURN;
+}
+
 static void guard_on_enter(void *data, struct pt_regs *regs, long number)
 {
-	struct kpi_syscall call;
 	s64 result;
 
-	if (number == -1 || !kpi_syscall_guarded())
+	if (number == -1)
 		return;
-	guard_read_call(regs, &call);
-	switch (kapi_syscall_enter(&call, &result)) {
+	switch (guard_decide(regs, number, &result)) {
 	case KPI_SYSCALL_RETURN:
 		regs->ax = result;
 		break;
@@ -103,9 +122,9 @@ int holon_syscall_guard_lookup(const struct dentry *dentry, const struct qstr *n
 	return kapi_syscall_lookup(&call, name->name, name->len);
 }
 
-int kpi_syscall_guard_enable(void)
+int holon_syscall_hook_get(void)
 {
-	if (holon_job_is_guarded())
+	if (atomic_inc_not_zero(&guard_users))
 		return 0;
 	guard(mutex)(&guard_mutex);
 	if (!guard_probing) {
@@ -115,16 +134,23 @@ int kpi_syscall_guard_enable(void)
 			return rc;
 		guard_probing = true;
 	}
-	atomic_inc(&guard_jobs);
-	if (!holon_job_set_guarded())
-		holon_syscall_guard_put();
+	atomic_inc(&guard_users);
 	return 0;
+}
+
+int kpi_syscall_hook_job(bool is_guarded)
+{
+	int rc = holon_syscall_hook_get();
+
+	if (!rc && !holon_job_set_hook(is_guarded ? HOLON_HOOK_ALL : HOLON_HOOK_SOCKETS))
+		holon_syscall_hook_put();
+	return rc;
 }
 
 static void guard_stop_if_unused(struct work_struct *work)
 {
 	guard(mutex)(&guard_mutex);
-	if (guard_probing && !atomic_read(&guard_jobs)) {
+	if (guard_probing && !atomic_read(&guard_users)) {
 		tracepoint_probe_unregister(guard_point, guard_on_enter, NULL);
 		guard_probing = false;
 	}
@@ -132,9 +158,9 @@ static void guard_stop_if_unused(struct work_struct *work)
 
 static DECLARE_DELAYED_WORK(guard_stop, guard_stop_if_unused);
 
-void holon_syscall_guard_put(void)
+void holon_syscall_hook_put(void)
 {
-	if (atomic_dec_and_test(&guard_jobs))
+	if (atomic_dec_and_test(&guard_users))
 		schedule_delayed_work(&guard_stop, GUARD_LINGER);
 }
 
@@ -193,6 +219,8 @@ u32 kpi_fd_class(u32 number)
 		return class;
 	if (holon_rfile_is(file))
 		class = guard_remote_class(&holon_rfile_of(file)->info);
+	else if (holon_proxy_socket_ctx(file))
+		class = KPI_FD_REMOTE;
 	else if (tree_is(file_inode(file)->i_sb))
 		class = KPI_FD_HOLONFS;
 	fput(file);

@@ -7,8 +7,9 @@
 
 #include "kpi.h"
 
-/* A guarded job was unregistered. Does not sleep. */
-void holon_syscall_guard_put(void);
+/* The probe is registered while anything has a reference. Only the first of these may sleep. */
+int holon_syscall_hook_get(void);
+void holon_syscall_hook_put(void);
 /* For ->d_revalidate() of holonfs. Returns 0, or the error that ends the lookup. */
 int holon_syscall_guard_lookup(const struct dentry *dentry, const struct qstr *name,
 			       unsigned int flags);

@@ -351,6 +351,11 @@ static int tree_open_stream(struct inode *inode, struct file *file)
 	rc = kapi_node_stream(tree_node(inode), &op, &remote);
 	if (rc)
 		return rc;
+	/* The home names the file, and could name a socket. */
+	if (!holon_rfile_is((struct file *)remote)) {
+		kpi_file_put(remote);
+		return -EPROTO;
+	}
 	file->private_data = remote;
 	file->f_op = &holon_rfile_stream_ops; /* of the same owner */
 	return stream_open(inode, file);

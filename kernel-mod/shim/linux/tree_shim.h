@@ -138,6 +138,10 @@ struct kpi_worker {
 	struct kpi_changed changed;
 };
 
+/* Credentials for a remote caller. `*user` caches a reference that the caller has to free. */
+const struct cred *holon_creds_for(const struct kpi_caller *caller, struct user_struct **user);
+bool holon_creds_are_of(const struct cred *cred, const struct kpi_caller *caller);
+
 struct kpi_worker *home_worker(void); /* NULL if the calling task is none */
 
 struct fsnotify_group;

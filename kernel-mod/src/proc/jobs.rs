@@ -37,9 +37,14 @@ pub(crate) struct Job {
 }
 
 impl Job {
+    /// Whether this node is not its home.
+    pub(crate) fn is_away(&self) -> bool {
+        crate::port::net::own_slot() != Some(self.home)
+    }
+
     /// Whether the system call guard applies to its processes on this node.
     pub(crate) fn is_guarded(&self) -> bool {
-        self.balance && crate::port::net::own_slot() != Some(self.home)
+        self.balance && self.is_away()
     }
 
     /// Whether its programs are measured on this node, for learned placement.
@@ -53,6 +58,17 @@ pub(super) fn is_foreign_group(job: JobId, gid: u32) -> Result<bool> {
     let tables = super::state::get()?.tables.lock();
     let groups = &tables.jobs.get(job)?.groups;
     Ok(!groups.is_empty() && !groups.chunks(size_of::<u32>()).any(|it| it == gid.to_ne_bytes()))
+}
+
+/// The caller's job and that job's home. Locks the tables.
+pub(crate) fn current_job() -> Option<(JobId, Slot)> {
+    let tables = super::state::get().ok()?.tables.lock();
+    tables.jobs.0.iter().find(|job| job.ns.is_current()).map(|job| (job.id, job.home))
+}
+
+/// The init process of a job on this node. Locks the tables.
+pub(crate) fn init_of(job: JobId) -> Option<Task> {
+    super::state::get().ok()?.tables.lock().jobs.get(job).ok().map(|job| job.init.clone())
 }
 
 /// The jobs of this node.

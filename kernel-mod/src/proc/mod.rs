@@ -35,3 +35,4 @@ mod state;
 mod surrogate;
 
 pub(crate) use area::{has_jobs, put_job_spaces, AREA};
+pub(crate) use jobs::{current_job, init_of};

@@ -30,7 +30,7 @@ use crate::{
     },
 };
 
-pub(crate) use home::{let_out, send_recalls};
+pub(crate) use home::{admit, let_out, send_recalls, NOBODY};
 
 /// The callbacks and ioctls of holonfs.
 pub(crate) static AREA: Area = Area {

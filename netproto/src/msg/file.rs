@@ -32,6 +32,8 @@ impl Op {
     pub const FSYNC: Self = Self(7);
     /// Status. Data: a [`Status`].
     pub const FSTAT: Self = Self(8);
+    /// An operation on a socket. The data of request and reply is a [`super::socket::Message`].
+    pub const SOCKET: Self = Self(9);
 }
 
 /// How to do it.
@@ -179,7 +181,7 @@ pub struct Status {
     pub uid: u32,
     /// Group.
     pub gid: u32,
-    /// Device that it is.
+    /// Device that it is. For a socket, its family in the upper half and its type in the lower.
     pub rdev: u32,
     /// Device that it is on.
     pub dev: u32,
@@ -189,7 +191,7 @@ pub struct Status {
     pub blksize: u32,
     /// Inode number.
     pub ino: u64,
-    /// Bytes in it.
+    /// Bytes in it. For a socket, 1 if it may have an address that others cannot bind.
     pub size: i64,
 }
 

@@ -14,6 +14,7 @@ pub mod migrate;
 pub mod page;
 mod process;
 pub mod rswap;
+pub mod socket;
 pub mod space;
 pub mod surrogate;
 pub mod tree;

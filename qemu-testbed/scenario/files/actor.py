@@ -99,6 +99,20 @@ def events(fd: int) -> list[tuple[int, bytes]]:
     return found
 
 
+def node_socket() -> Any:
+    """A UDP socket of this node, whose datagrams bypass Holon. A process in a user namespace of its
+    own gets one, instead of a proxy for a socket of the home."""
+    import socket
+    ours, theirs = socket.socketpair()
+    if not (child := os.fork()):
+        os.unshare(os.CLONE_NEWUSER)
+        udp = socket.socket(type=socket.SOCK_DGRAM)
+        os._exit(socket.send_fds(theirs, [b"."], [udp.fileno()]))
+    with ours, theirs:
+        os.waitpid(child, 0)
+        return socket.socket(fileno=socket.recv_fds(ours, 1, 1, socket.MSG_DONTWAIT)[1][0])
+
+
 def run(*words: str) -> int:
     return os.waitstatus_to_exitcode(os.waitpid(os.posix_spawnp(words[0], words, os.environ), 0)[1])
 

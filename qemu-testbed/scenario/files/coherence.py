@@ -32,7 +32,7 @@ def total(path: str, key: str) -> int:
 def opener_waits_for_all_dirty_pages(s: Stage) -> None:
     """The pages are scattered, so that writing them back takes many round trips."""
     count, step = 3000, 2 * PAGE
-    udp = "import _socket; udp = _socket.socket(_socket.AF_INET, _socket.SOCK_DGRAM)"
+    udp = "udp = node_socket()"
     s.enter("/tmp")
     s.home(f"{udp}; udp.bind(('10.77.0.1', 0))")
     address = s.home.ask("udp.getsockname()")

@@ -34,8 +34,8 @@ def stalled_mapping(s: Stage) -> None:
     other("m[:]", b"old")
     s.home("os.mkfifo('/tmp/frozen.go'); os.mkfifo('/tmp/frozen.dead')")
     s.far("go, dead = (open(f'/tmp/frozen.{n}', 'r+b', 0) for n in ('go', 'dead'))")
-    s.far("import _socket; udp = _socket.socket(_socket.AF_INET, _socket.SOCK_DGRAM)")
-    s.home("import _socket; udp = _socket.socket(_socket.AF_INET, _socket.SOCK_DGRAM)")
+    s.far("udp = node_socket()")
+    s.home("udp = node_socket()")
     address = s.home.ask("udp.bind(('10.77.0.1', 0)) or udp.getsockname()")
     # Until the thaw it reports by datagram, because a write to a pipe would wait for the page.
     s.far.begin(f"""if not (child := os.fork()):

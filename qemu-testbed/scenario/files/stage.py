@@ -21,8 +21,8 @@ def sh(line: str) -> str:
     return subprocess.run(line, shell=True, check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
-def eventually(what: str, is_so: Callable[[], object]) -> None:
-    end = time.monotonic() + PATIENCE_S
+def eventually(what: str, is_so: Callable[[], object], limit_s: int = PATIENCE_S) -> None:
+    end = time.monotonic() + limit_s
     while not is_so():
         assert time.monotonic() < end, f"waited in vain for {what}"
         time.sleep(0.1)

@@ -64,8 +64,12 @@ reasons! {
         SharedTooLarge: Move "takes the tree's shared memory over the limit of 16 MiB."
             "Move the process after it has unmapped some shared memory.";
     }
-    R08 Socket "socket" "The process has an open socket." {
-        Socket: Both "is a socket." "Move the process when its sockets are closed.";
+    R08 Socket "socket" "The process has a socket that cannot be used from another node." {
+        Socket: Exec "is a socket." "Close it before the exec, or mark it close-on-exec.";
+        SocketFamily: Move "is a socket of a family that cannot be used from another node."
+            "Move the process when the descriptor is closed.";
+        SocketBalanced: Move "is a socket, and is much slower to use from another node."
+            "The balancer leaves such a process where it is. Use clusterctl migrate.";
     }
     R09 Epoll "epoll"
     "An epoll instance is shared with a process that would stay behind, or has an entry that \

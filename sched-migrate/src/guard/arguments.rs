@@ -23,6 +23,14 @@ pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict
         Call::ioctl => ioctl(caller.file(first), second),
         Call::fcntl => fcntl(second, || caller.file(first)),
         Call::flock => lock(caller.file(first)),
+        Call::socket => socket(first, third),
+        Call::connect | Call::bind | Call::listen | Call::accept | Call::accept4 => {
+            // A proxy forwards these to the home. A socket of this node would use its network.
+            match caller.file(first) {
+                FileClass::Remote => Local,
+                _ => Home(Cause::Network),
+            }
+        }
         Call::mmap => mmap(args, caller),
         // The last three change the descriptor itself if their path is empty.
         Call::vmsplice
@@ -64,6 +72,22 @@ pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict
 
 const PRIO_PROCESS: u32 = 0;
 const IOPRIO_WHO_PROCESS: u32 = 1;
+
+/// The process gets a proxy for these families if it cannot return, but a real socket is faster.
+fn socket(family: u32, protocol: u32) -> Verdict {
+    const AF_UNIX: u32 = 1;
+    const AF_INET: u32 = 2;
+    const AF_INET6: u32 = 10;
+    const AF_NETLINK: u32 = 16;
+    const NETLINK_ROUTE: u32 = 0;
+    const NETLINK_SOCK_DIAG: u32 = 4;
+    match (family, protocol) {
+        (AF_UNIX | AF_INET | AF_INET6, _) | (AF_NETLINK, NETLINK_ROUTE | NETLINK_SOCK_DIAG) => {
+            PreferHome(Cause::Network)
+        }
+        _ => Home(Cause::Network),
+    }
+}
 
 fn process(id: u32, caller: &dyn Caller) -> Verdict {
     if caller.runs_here(id) {

@@ -114,7 +114,8 @@ calls! {
         pidfd_open = 434, getpriority = 140, setpriority = 141, ioprio_get = 252, ioprio_set = 251,
         prlimit64 = 302, get_robust_list = 274, sched_getaffinity = 204, sched_getparam = 143,
         sched_getscheduler = 145, sched_getattr = 315, sched_rr_get_interval = 148,
-        write = 1, writev = 20, pwritev2 = 328,
+        write = 1, writev = 20, pwritev2 = 328, socket = 41, connect = 42, bind = 49, listen = 50,
+        accept = 43, accept4 = 288,
     }
     // These work on any node, but the process could not leave it afterwards.
     PreferHome(Cause::Pins) => {
@@ -126,9 +127,6 @@ calls! {
     }
     PreferHome(Cause::JobControl) => {
         setpgid = 109, setsid = 112,
-    }
-    Home(Cause::Network) => {
-        socket = 41, connect = 42, bind = 49, listen = 50, accept = 43, accept4 = 288,
     }
     Home(Cause::Ipc) => {
         shmget = 29, shmat = 30, shmdt = 67, shmctl = 31, semget = 64, semop = 65, semtimedop = 220,

@@ -86,7 +86,10 @@ fn stays(name: &str, args: &[u64], mount: Mount, path: &'static str) -> bool {
 fn unknown_calls_and_sockets_go_home() {
     let unknown = Syscall { number: 9999, args: [0; 6] };
     assert_eq!(check(&unknown, &MOVED), Home(Cause::Node));
-    assert_eq!(verdict("socket", &[2, 1]), Home(Cause::Network));
+    assert_eq!(verdict("socket", &[2, 1]), PreferHome(Cause::Network));
+    assert_eq!(verdict("socket", &[17, 3]), Home(Cause::Network));
+    assert_eq!(verdict("connect", &[PIPE]), Local);
+    assert_eq!(verdict("connect", &[LOCAL_PIPE]), Home(Cause::Network));
     assert_eq!(verdict("epoll_create1", &[]), PreferHome(Cause::Pins));
     assert_eq!(verdict("write", &[TERMINAL]), Local);
 }

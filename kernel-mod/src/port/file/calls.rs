@@ -5,7 +5,7 @@ use alloc::{
     vec::Vec,
 };
 use core::{
-    sync::atomic::{AtomicU64, Ordering},
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
     time::Duration,
 };
 
@@ -23,7 +23,7 @@ use sched_migrate::table::Table;
 
 use super::{
     client::{Client, Polled},
-    counters, server,
+    counters, server, socket,
 };
 use crate::port::net;
 
@@ -59,6 +59,8 @@ struct Call {
     done: Completion<Result<Answer>>,
     /// Who polls, for which events.
     polled: Option<(Weak<Client>, u32)>,
+    /// The caller no longer waits. Changes only under the lock of the table.
+    is_abandoned: AtomicBool,
 }
 
 /// The requests in flight.
@@ -84,7 +86,7 @@ impl Calls {
         polled: Option<(Weak<Client>, u32)>,
     ) -> Result<(RequestId, Arc<Call>)> {
         let done = Completion::new(lock_class!(c"holon-file-call"))?;
-        let call = shared(Call { slot, done, polled })?;
+        let call = shared(Call { slot, done, polled, is_abandoned: false.into() })?;
         let id = self.last.fetch_add(1, Ordering::Relaxed) + 1;
         self.open.lock().insert(id, Arc::clone(&call))?;
         counters::CALLS.add(1);
@@ -94,6 +96,28 @@ impl Calls {
     fn forget(&self, id: RequestId) {
         let call = self.open.lock().remove(id.0);
         drop(call);
+    }
+
+    /// Stops waiting for a reply that still matters: one to a poll, or one that may bring
+    /// references to files. Returns it if it has just arrived.
+    fn abandon(&self, id: RequestId, call: &Call) -> Option<Result<Answer>> {
+        let open = self.open.lock();
+        if open.get(id.0).is_some() {
+            call.is_abandoned.store(true, Ordering::Relaxed);
+            return None;
+        }
+        drop(open);
+        // The driver thread has taken it from the table, and completes it without blocking.
+        call.done.wait(Mode::Idle, None).ok()
+    }
+
+    /// Ends the wait of a caller that is being killed.
+    fn give_up(&self, id: RequestId, ask: Ask, call: &Call) -> Result<Answer> {
+        if ask.op == Op::SOCKET {
+            return self.abandon(id, call).unwrap_or(Err(Errno::EINTR));
+        }
+        self.forget(id);
+        Err(Errno::EINTR)
     }
 
     /// Asks another node and waits for the answer: until it comes, the node is down, or a signal
@@ -108,24 +132,21 @@ impl Calls {
         };
         match call.done.wait(mode, None) {
             Err(Errno::ERESTARTSYS) if ends == Ends::Cancelled => self.cancel(id, ask, &call),
-            Err(Errno::ERESTARTSYS) => {
-                self.forget(id);
-                Err(Errno::EINTR)
-            }
+            Err(Errno::ERESTARTSYS) => self.give_up(id, ask, &call),
             Err(errno) => Err(errno),
             Ok(answer) => answer,
         }
     }
 
-    /// As `call`, for polling: the answer also goes to the client, in order with events.
+    /// As `call`, for polling: the answer also goes to the client, in order with events. If a
+    /// signal interrupts the wait, the answer wakes the client's pollers instead.
     pub(super) fn poll(&self, ask: Ask, client: &Arc<Client>, events: u32) -> Result<Answer> {
         let (id, call) = self.begin(ask.slot, Some((Arc::downgrade(client), events)))?;
         self.send(id, ask, &[])?;
-        let waited = call.done.wait(Mode::Interruptible, None);
-        if waited.is_err() {
-            self.forget(id);
+        match call.done.wait(Mode::Interruptible, None) {
+            Ok(answer) => answer,
+            Err(errno) => self.abandon(id, &call).unwrap_or(Err(errno)),
         }
-        waited?
     }
 
     fn send(&self, id: RequestId, ask: Ask, data: &[u8]) -> Result {
@@ -153,9 +174,8 @@ impl Calls {
             Err(_) => {
                 // Once its end is reported, nothing written later may go to it.
                 let bound = LAST_WORD * net::timescale();
-                let _ = call.done.wait(Mode::Idle, Some(bound));
-                self.forget(id);
-                Err(Errno::EINTR)
+                let answer = call.done.wait(Mode::Idle, Some(bound));
+                answer.unwrap_or_else(|_| self.give_up(id, ask, call))
             }
         }
     }
@@ -173,10 +193,14 @@ impl Calls {
         let answer = u64::try_from(reply.result)
             .map_err(|_| Errno::from_code(reply.result))
             .and_then(|value| Ok((value, copied_vec(data)?)));
-        if let (Some((client, events)), Ok((mask, _))) = (&call.polled, &answer) {
-            if let Some(client) = client.upgrade() {
-                client.polled(Polled { mask: u32::try_from(*mask).unwrap_or(0), events: *events });
+        let is_abandoned = call.is_abandoned.load(Ordering::Relaxed);
+        match (&call.polled, u32::try_from(reply.result)) {
+            (Some((client, events)), Ok(mask)) => {
+                let polled = Polled { mask, events: *events, is_abandoned };
+                client.upgrade().inspect(|client| client.polled(polled));
             }
+            (None, _) if is_abandoned => socket::proxy::discard(from, data),
+            _ => {}
         }
         // Answered once: it is not in the map any more.
         drop(call.done.complete(answer));

@@ -9,6 +9,7 @@ use kapi::{
     file::{ioctl_arg, At, Info, IoctlArg, Kind},
     lock_class,
     rfile::{sigpipe, wake_poll, Buffers, Operations},
+    socket::{Call, Outcome},
     uaccess::UserSlice,
     Errno, Mutex, Result, SpinLock, WaitQueue,
 };
@@ -21,11 +22,13 @@ use sched_migrate::table::Table;
 
 use super::{
     calls::{self, Answer, Ask, Ends},
-    counters, files, FILES,
+    counters, files, socket, FILES,
 };
 
 /// `EPOLLERR` and `EPOLLHUP`.
 const DEAD: u32 = 0x0018;
+/// The bits of a poll mask that are events, as opposed to the flags of an epoll entry.
+const EVENTS: u32 = 0x27ff;
 
 /// All remote files that programs here have open.
 pub(super) struct Clients {
@@ -96,6 +99,8 @@ impl Clients {
 pub(super) struct Polled {
     pub(super) mask: u32,
     pub(super) events: u32,
+    /// A signal has ended the poll before this answer.
+    pub(super) is_abandoned: bool,
 }
 
 struct Seen {
@@ -136,14 +141,19 @@ impl Client {
         let mut seen = self.seen.lock();
         seen.mask = polled.mask;
         seen.armed |= polled.events;
+        drop(seen);
+        if polled.is_abandoned && polled.mask != 0 {
+            wake_poll(&self.queue, polled.mask);
+        }
     }
 
     fn told(&self, mask: u32) {
         let mut seen = self.seen.lock();
         seen.mask = mask;
-        seen.armed = 0;
+        let armed = core::mem::take(&mut seen.armed);
         drop(seen);
-        wake_poll(&self.queue, mask);
+        // The holder has forgotten all that this node waits for, so every poller must ask again.
+        wake_poll(&self.queue, mask | armed & EVENTS);
     }
 
     fn lost(&self) {
@@ -209,12 +219,14 @@ impl Client {
         usize::try_from(len).ok().filter(|len| *len <= data.len()).ok_or(Errno::EPROTO)
     }
 
-    fn poll_now(self: &Arc<Self>, events: u32) {
+    /// Asks the holder what is ready. Returns false if a signal has ended the wait.
+    fn poll_now(self: &Arc<Self>, events: u32) -> bool {
         let ask = self.ask(Op::POLL, events.into(), 0);
-        // Without an answer the mask stays: a signal ended the wait, or the node is lost.
-        if files().and_then(|files| files.calls.poll(ask, self, events)) == Err(Errno::ESTALE) {
+        let answer = files().and_then(|files| files.calls.poll(ask, self, events));
+        if answer == Err(Errno::ESTALE) {
             self.lost();
         }
+        answer != Err(Errno::ERESTARTSYS)
     }
 }
 
@@ -297,8 +309,8 @@ impl Operations for Handle {
         let known = seen.armed & events == events && seen.mask & (events | DEAD) == 0;
         let lost = seen.lost;
         drop(seen);
-        if !known && !lost {
-            client.poll_now(events);
+        if !known && !lost && !client.poll_now(events) {
+            return 0;
         }
         let seen = client.seen.lock();
         if seen.lost {
@@ -357,6 +369,26 @@ impl Operations for Handle {
         info_of(&status, self.0.info.flags)
     }
 
+    fn socket_call(&self, call: Call<'_>) -> Result<Outcome> {
+        let Self(client) = self;
+        let send = |ask, data: &[u8], ends| client.call(ask, data, ends);
+        socket::proxy::perform(client.slot, client.file, call, send).map_err(|errno| match errno {
+            Errno::EIO if client.is_lost() => Errno::ECONNRESET,
+            other => other,
+        })
+    }
+
+    fn close_and_wait(&self) {
+        let Self(client) = self;
+        if core::mem::replace(&mut client.seen.lock().lost, true) {
+            return;
+        }
+        calls::close(client.slot, client.file);
+        // Messages about one file arrive in order, so any reply to this confirms the close.
+        let _ =
+            files().and_then(|it| it.calls.call(client.ask(Op::FSTAT, 0, 0), &[], Ends::Killed));
+    }
+
     fn place(&self) -> (u32, u64) {
         (self.0.slot.get().into(), self.0.file.0)
     }
@@ -367,7 +399,9 @@ pub(super) fn info_of(status: &Status, flags: u32) -> Result<Info> {
     const TYPE: u32 = 0o170_000;
     const TYPES: [u32; 3] = [0o010_000, 0o020_000, 0o100_000];
     let kind = Kind::from_number(status.kind).ok_or(Errno::EPROTO)?;
-    if !TYPES.contains(&(status.mode & TYPE)) || status.mode & !0o177_777 != 0 {
+    // The kernel takes any inode with the mode of a socket for one of its socket file system.
+    let types = if kind == Kind::Socket { &[0o140_000] } else { &TYPES[..] };
+    if !types.contains(&(status.mode & TYPE)) || status.mode & !0o177_777 != 0 {
         return Err(Errno::EPROTO);
     }
     Ok(Info {

@@ -16,6 +16,7 @@ counters! {
     pub(super) static SERVED_WRITE: c"served_write";
     pub(super) static SERVED_POLL: c"served_poll";
     pub(super) static SERVED_IOCTL: c"served_ioctl";
+    pub(super) static SERVED_SOCKET: c"served_socket";
     pub(super) static SERVED_OTHER: c"served_other";
     /// Bytes read and written for other nodes.
     pub(super) static SERVED_READ_BYTES: c"served_read_bytes";

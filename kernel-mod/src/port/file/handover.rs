@@ -82,8 +82,12 @@ pub(crate) fn take_over(holder: Slot, file: FileId, flags: u32) -> Result<FileRe
         let object = files()?.table.get(file.0).ok_or(Errno::ESTALE)?;
         return Ok(object.file().clone());
     }
-    let data = files()?.calls.open(holder, file)?;
-    let stand_in = Status::decode(&data)
+    make_proxy(holder, file, &files()?.calls.open(holder, file)?, flags)
+}
+
+/// Makes a proxy from a file's encoded status and name. Takes over this node's reference to it.
+pub(super) fn make_proxy(holder: Slot, file: FileId, status: &[u8], flags: u32) -> Result<FileRef> {
+    let stand_in = Status::decode(status)
         .map_err(|_| Errno::EPROTO)
         .and_then(|(status, name)| Ok((info_of(&status, flags & FLAGS)?, name_of(name)?)));
     match stand_in {

@@ -23,6 +23,7 @@ mod ioctl;
 mod object;
 mod request;
 mod server;
+mod socket;
 mod table;
 
 use alloc::sync::Arc;
@@ -83,10 +84,11 @@ fn load() -> Result {
             late: WorkQueue::new(c"holon_file_late", 16)?,
             _watching: Watching::start(object::run)?,
         })
-        .map(drop)
+        .and_then(|_| kapi::socket::set_creator(socket::proxy::create))
 }
 
 fn unload(token: &Unloading) {
+    kapi::socket::clear_creator(token);
     FILES.clear(token);
 }
 

@@ -10,8 +10,13 @@ use alloc::{sync::Arc, vec::Vec};
 use core::mem::take;
 
 use kapi::{
-    alloc::shared, clock, file::Watch, fileref::FileRef, lock_class, module::Hold, Errno, Mutex,
-    Result,
+    alloc::shared,
+    clock,
+    file::Watch,
+    fileref::{FileRef, KIND_SOCKET},
+    lock_class,
+    module::Hold,
+    rfile, Errno, Mutex, Result,
 };
 use netproto::{
     msg::file::{Event, Op},
@@ -71,6 +76,7 @@ struct Desk {
 pub(super) struct Object {
     id: FileId,
     file: FileRef,
+    is_socket: bool,
     watch: Watch,
     inbox: Mutex<Inbox>,
     desk: Mutex<Desk>,
@@ -89,6 +95,7 @@ impl Object {
         shared(Self {
             id,
             file: file.clone(),
+            is_socket: file.info().kind == KIND_SOCKET,
             watch: Watch::new(file, id.0)?,
             inbox: Mutex::new(lock_class!(c"holon-file-inbox"), Inbox::default())?,
             desk: Mutex::new(lock_class!(c"holon-file-desk"), Desk::default())?,
@@ -98,6 +105,21 @@ impl Object {
 
     pub(super) fn file(&self) -> &FileRef {
         &self.file
+    }
+
+    /// Whether other nodes may ask for this. A proxy is in the table only to keep its file open,
+    /// and a socket is used only through requests that carry the caller's credentials.
+    pub(super) fn supports(&self, op: Op) -> bool {
+        match () {
+            () if rfile::operations_of(&self.file).is_some() => false,
+            () if self.is_socket => matches!(op, Op::SOCKET | Op::POLL | Op::FSTAT),
+            () => op != Op::SOCKET,
+        }
+    }
+
+    /// Makes the worker look at the requests again.
+    pub(super) fn kick(&self) {
+        self.watch.kick();
     }
 
     pub(super) fn traffic(&self) -> Traffic {
@@ -199,7 +221,7 @@ impl Object {
         let mut stuck = Waits::default();
         let mut tasks = take(&mut desk.tasks);
         tasks.retain_mut(|task| {
-            if task.can_wait() && task.want().is_some_and(|want| stuck.has(want)) {
+            if task.can_wait(&self.file) && task.want().is_some_and(|want| stuck.has(want)) {
                 return true;
             }
             let step = match task.head.op {
@@ -248,7 +270,7 @@ impl Object {
         if take(&mut desk.changed) {
             self.tell(desk, mask);
         }
-        if let Some(until) = desk.tasks.iter().filter_map(|task| task.until_ns).min() {
+        if let Some(until) = desk.tasks.iter().filter_map(Task::until_ns).min() {
             let left_ms = until.saturating_sub(clock::now_ns()) / 1_000_000 + 1;
             self.watch.kick_after_ms(u32::try_from(left_ms).unwrap_or(u32::MAX));
         }

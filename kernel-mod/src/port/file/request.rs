@@ -15,7 +15,7 @@ use netproto::{
     Slot,
 };
 
-use super::counters;
+use super::{counters, socket::serve::Progress};
 
 /// What a parked request waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,7 +111,9 @@ pub(super) struct Task {
     /// Bytes of `data` that are written.
     done: usize,
     /// When a read gives up, in ns.
-    pub(super) until_ns: Option<u64>,
+    until_ns: Option<u64>,
+    /// The state of an operation on a socket, which has its own data and timeout.
+    socket: Option<Progress>,
     pub(super) cancelled: bool,
     waited: bool,
     /// Counts a file's requests.
@@ -120,13 +122,17 @@ pub(super) struct Task {
 
 impl Task {
     pub(super) fn new(from: Slot, head: Request, data: &[u8]) -> Result<Self> {
-        let data = copied_vec(data)?;
+        let (data, socket) = match head.op {
+            Op::SOCKET => (Vec::new(), Some(Progress::new(from, head, data)?)),
+            _ => (copied_vec(data)?, None),
+        };
         Ok(Self {
             from,
             head,
             data,
             done: 0,
             until_ns: None,
+            socket,
             cancelled: false,
             waited: false,
             number: 0,
@@ -135,7 +141,12 @@ impl Task {
 
     /// Bytes that it keeps.
     pub(super) fn len(&self) -> usize {
-        self.data.len()
+        self.socket.as_ref().map_or(self.data.len(), Progress::len)
+    }
+
+    /// When a timeout ends its wait.
+    pub(super) fn until_ns(&self) -> Option<u64> {
+        self.socket.as_ref().map_or(self.until_ns, Progress::until_ns)
     }
 
     fn at(&self) -> At {
@@ -154,13 +165,14 @@ impl Task {
         match self.head.op {
             Op::READ => Some(Want::Input),
             Op::WRITE => Some(Want::Output),
-            _ => None,
+            _ => self.socket.as_ref()?.want(),
         }
     }
 
     /// Whether nothing makes it end but what it waits for.
-    pub(super) fn can_wait(&self) -> bool {
-        !self.nowait() && !self.cancelled && self.until_ns.is_none()
+    pub(super) fn can_wait(&self, file: &FileRef) -> bool {
+        let has_timeout = || file.socket_timeout_ms(self.want() == Some(Want::Output)).is_some();
+        !self.nowait() && !self.cancelled && self.until_ns().is_none() && !has_timeout()
     }
 
     fn wait(&mut self) -> Step {
@@ -173,6 +185,9 @@ impl Task {
 
     /// One attempt.
     pub(super) fn step(&mut self, file: &FileRef) -> Step {
+        if let Some(progress) = &mut self.socket {
+            return progress.step(file, self.cancelled);
+        }
         let Request { arg0, arg1, .. } = self.head;
         match self.head.op {
             Op::READ => self.read(file),

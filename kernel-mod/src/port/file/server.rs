@@ -11,7 +11,7 @@ use netproto::{
 use super::{
     counters, files,
     request::{Answer, Task},
-    Files,
+    socket, Files,
 };
 use crate::port::net;
 
@@ -34,7 +34,11 @@ fn accept(files: &'static Files, from: Slot, head: Request, data: &[u8]) -> Resu
     if head.op == Op::OPEN_REF {
         return open(files, from, head);
     }
+    if head.op == Op::SOCKET && head.file == FileId(0) {
+        return socket::serve::create(from, head, data);
+    }
     match head.op {
+        Op::SOCKET => counters::SERVED_SOCKET.add(1),
         Op::READ => counters::SERVED_READ.add(1),
         Op::WRITE => counters::SERVED_WRITE.add(1),
         Op::POLL => counters::SERVED_POLL.add(1),
@@ -42,6 +46,9 @@ fn accept(files: &'static Files, from: Slot, head: Request, data: &[u8]) -> Resu
         _ => counters::SERVED_OTHER.add(1),
     }
     let object = files.table.held_by(head.file, from).ok_or(Errno::ESTALE)?;
+    if !object.supports(head.op) {
+        return Err(Errno::EOPNOTSUPP);
+    }
     object.push(Task::new(from, head, data)?)
 }
 
@@ -54,7 +61,8 @@ fn open(files: &'static Files, from: Slot, head: Request) -> Result {
     })
 }
 
-fn reply_late(files: &'static Files, to: Slot, head: &Request, result: Answer) {
+/// Sends a result from a context that must not wait.
+pub(super) fn reply_late(files: &'static Files, to: Slot, head: &Request, result: Answer) {
     let head = *head;
     if files.late.push(move || answer(to, &head, &result)).is_err() {
         counters::REPLY_LOST.add(1);

@@ -55,8 +55,8 @@ pub(crate) fn attach(_file: &OpenFile, arg: u64) -> Result<u64> {
     let mut call: uapi::ImageAttach = take(arg)?;
     let incoming = incoming_of(call.image)?;
     let (task, tables) = (Task::current()?, &state::get()?.tables);
-    let found = tables.lock().jobs.current().map(|(job, caller)| (caller, job.is_guarded()));
-    let (caller, is_guarded) = found.ok_or(Errno::EPERM)?;
+    let found = tables.lock().jobs.current().map(|(job, it)| (it, job.is_away(), job.balance));
+    let (caller, is_away, is_balanced) = found.ok_or(Errno::EPERM)?;
     // Admit only the process with the root's PID, which at the origin must be the trusted
     // surrogate, and the descendants of attached helpers.
     let may = match caller == incoming.process {
@@ -66,8 +66,8 @@ pub(crate) fn attach(_file: &OpenFile, arg: u64) -> Result<u64> {
     if !may {
         return Err(Errno::EPERM);
     }
-    if is_guarded {
-        syscall::guard_current_job()?;
+    if is_away {
+        syscall::hook_current_job(is_balanced)?;
     }
     let Some(member) = incoming.member(caller) else { return end_as_zombie(&incoming, caller.pid) };
     tables.lock().watch(caller, &task)?;

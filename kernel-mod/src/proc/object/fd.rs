@@ -2,8 +2,8 @@
 //!
 //! A file gets to the target in one of three ways. A file of the job's file system is opened again
 //! ([`path`], [`handle`]). A kernel object that only the tree uses is created anew with the same
-//! state ([`pipe`] and the kinds in [`OBJECTS`]). Any other file stays on its node, and is used
-//! through a proxy ([`remote`]).
+//! state ([`pipe`], [`socket`] and the kinds in [`OBJECTS`]). Any other file stays on its node, and
+//! is used through a proxy ([`remote`]).
 
 pub(crate) mod dump;
 mod epoll;
@@ -15,6 +15,7 @@ mod pipe;
 pub(crate) mod remote;
 pub(crate) mod restore;
 mod signalfd;
+mod socket;
 mod timerfd;
 
 use ckpt::object::fd::FileKind;
@@ -85,10 +86,15 @@ pub(crate) fn has_epoll(member: &Member) -> bool {
 #[inline(never)]
 pub(crate) fn check(tree: &Members, member: &Member, trouble: &mut Trouble) {
     for fd in &member.survey.outline.fds {
-        let Some(kind) = kind_of(&fd.file, &fd.file.info()) else { continue };
         if !tree.sharing.is_first_holder(member, &fd.file) {
             continue;
         }
+        let info = fd.file.info();
+        if info.kind == fileref::KIND_SOCKET && info.flags & O_PATH == 0 {
+            let fact = socket::blocker(tree, &fd.file);
+            fact.into_iter().for_each(|it| trouble.add(it.about(Object::Descriptor(fd.fd))));
+        }
+        let Some(kind) = kind_of(&fd.file, &info) else { continue };
         let fact = match kind.automatic.filter(|_| tree.is_automatic) {
             Some(fact) => fact,
             None if tree.is_used_outside(&fd.file) => kind.shared,

@@ -24,7 +24,8 @@ use crate::tree::counters;
 const CEILINGS_MAX: usize = 1024;
 /// The credentials for callers that the job does not have, such as its init on another node, which
 /// has to look up its mount points.
-const NOBODY: Caller<'static> = Caller { uid: 65534, gid: 65534, groups: &[], caps: 0, umask: 0 };
+pub(crate) const NOBODY: Caller<'static> =
+    Caller { uid: 65534, gid: 65534, groups: &[], caps: 0, umask: 0 };
 
 /// A job whose files other nodes may mount.
 pub(super) struct Job {
@@ -89,6 +90,14 @@ pub(crate) fn let_out(id: JobId, creds: &Creds) -> Result {
         ceilings.push(ceiling);
     }
     Ok(())
+}
+
+/// Limits a remote caller's credentials to those recorded for its job. `None` if the job has none
+/// like them, or if this is not its home.
+pub(crate) fn admit(id: JobId, claimed: Caller<'_>) -> Option<Caller<'_>> {
+    let job = with(id, Arc::clone)?;
+    let most = rights::admit(&job.ceilings.lock(), claimed.uid, claimed.gid, claimed.groups)?;
+    Some(Caller { caps: claimed.caps & most, ..claimed })
 }
 
 impl Job {

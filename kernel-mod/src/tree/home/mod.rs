@@ -24,7 +24,7 @@ use sched_migrate::table::Table;
 use vm_remote::tree::recall::Lender;
 
 pub(super) use accept::request;
-pub(crate) use jobs::let_out;
+pub(crate) use jobs::{admit, let_out, NOBODY};
 pub(super) use jobs::{opener_closed, serve};
 
 struct Server {

@@ -82,10 +82,15 @@ const FETCHED: &[(&str, &str)] = &[
     ),
 ];
 
+/// Unpacks Debian packages on node1. Jobs that start there see their files on every node.
+pub(super) fn unpack(cluster: &Cluster, packages: &str) -> Result<()> {
+    const EACH: &str = "for deb in *.deb; do dpkg -x $deb /; done";
+    cluster.push(1, &extras::ensure(packages, None)?, "/var/tmp/extras")?;
+    cluster.sh(1, &format!("cd /var/tmp/extras && {EACH} && rm -r $PWD")).map(drop)
+}
+
 fn with_extras(cluster: &mut Cluster) -> Result<()> {
-    cluster.push(1, &extras::ensure(PACKAGES, None)?, "/var/tmp/extras")?;
-    cluster
-        .sh(1, "cd /var/tmp/extras && for deb in *.deb; do dpkg -x $deb /; done && rm -r $PWD")?;
+    unpack(cluster, PACKAGES)?;
     all(cluster, FETCHED)
 }
 

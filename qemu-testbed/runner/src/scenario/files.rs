@@ -47,7 +47,7 @@ fn script(cluster: &Cluster, words: &str) -> Result<String> {
     Ok(format!("chmod -R a+rX {SCRIPTS} && python3 -S {SCRIPTS}/{words}"))
 }
 
-fn play(cluster: &Cluster, words: &str) -> Result<()> {
+pub(super) fn play(cluster: &Cluster, words: &str) -> Result<()> {
     cluster.sh(1, &script(cluster, words)?).map(drop)
 }
 
@@ -69,7 +69,7 @@ fn balanced(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Runs a script, and calls `act` repeatedly while the script keeps the file `flag` on node1.
-fn play_with(
+pub(super) fn play_with(
     cluster: &mut Cluster,
     words: &str,
     flag: &str,

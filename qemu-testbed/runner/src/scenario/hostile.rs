@@ -20,7 +20,7 @@ const RUN: Duration = Duration::from_secs(300);
 pub(crate) fn refused(cluster: &mut Cluster) -> Result<()> {
     let threads = "import ctypes,threading,time; threading.Thread(target=lambda: \
         (ctypes.CDLL(None).unshare(0x200), time.sleep(60))).start()";
-    let socket = "import socket,time; s=socket.socket(); time.sleep(60)";
+    let socket = "import socket,time; s=socket.socket(16,3,15); time.sleep(60)";
     let shared = "import mmap,time; m=mmap.mmap(-1,17<<20); m[0]=1; time.sleep(60)";
     for (script, word) in [(threads, "threads"), (socket, "socket"), (shared, "shared")] {
         let job = cluster.run(1, &format!("-- python3 -c '{script}'"))?;

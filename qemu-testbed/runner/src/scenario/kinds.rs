@@ -12,6 +12,7 @@ const KINDS: &[&[&str]] = &[
     &["same-", "rights-"],
     &["places-", "remote-files"],
     &["files-"],
+    &["sockets-"],
     &["swap-", "memory-", "threads-", "far-memory", "pressure"],
     &["trust-"],
     &["impostor", "wireguard"],

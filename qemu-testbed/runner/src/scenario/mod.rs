@@ -40,6 +40,7 @@ mod refusals;
 mod rights;
 mod same;
 mod sealed;
+mod sockets;
 mod starved;
 mod suite;
 mod swaps;
@@ -103,6 +104,7 @@ pub(crate) fn in_clear() -> impl Iterator<Item = &'static Scenario> {
         places::ALL,
         files::ALL,
         contents::ALL,
+        sockets::ALL,
         balance::ALL,
         placement::ALL,
         compilers::ALL,

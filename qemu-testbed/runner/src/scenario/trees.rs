@@ -83,10 +83,11 @@ fn moved_on(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// A descendant that has opened a socket elsewhere keeps its tree, and is named with that reason.
+/// A descendant that has opened a uevent socket elsewhere keeps its tree, and is named with that
+/// reason.
 fn kept_away(cluster: &mut Cluster) -> Result<()> {
     let script = "perl -e '$| = 1; print qq(ready\\n); sleep 1 until -e q(begin); \
-                  socket(S, 1, 1, 0) or die; print qq(open\\n); sleep 1 until -e q(go)' && echo ok";
+                  socket(S, 16, 3, 15) or die; print qq(open\\n); sleep 1 until -e q(go)' && echo ok";
     let job = Resting::start(cluster, script)?;
     let (head, child) = (cluster.find(1, job.job, "sh")?, cluster.find(1, job.job, "perl")?);
     cluster.migrate(&child, 3)?;

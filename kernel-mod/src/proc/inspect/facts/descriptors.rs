@@ -18,6 +18,11 @@ pub(super) fn check(outline: &Outline, findings: &mut Findings<'_>) {
     }
     for fd in &outline.fds {
         let (object, info) = (Object::Descriptor(fd.fd), fd.file.info());
+        if info.kind == fileref::KIND_SOCKET && info.flags & fd::O_PATH == 0 {
+            // For a tree, see `fd::check`.
+            findings.note(object, &[(Fact::Socket, true)]);
+            continue;
+        }
         // An exec usually shares its objects with its parent. For a tree, see `fd::check`.
         let fact = match fd::blocker_if_shared(&fd.file, &info) {
             Some(fact) => Some(fact).filter(|_| findings.purpose == Purpose::Exec),
@@ -41,7 +46,6 @@ pub(super) fn check(outline: &Outline, findings: &mut Findings<'_>) {
 /// What kind of file this is, if it cannot be used from another node.
 fn unsupported(file: &FileRef, info: &FileInfo) -> Option<Fact> {
     match info.kind {
-        fileref::KIND_SOCKET => Some(Fact::Socket),
         _ if remote::is_proxy(file) => None,
         fileref::KIND_ANON => Some(anonymous(&file.name())),
         _ if dump::can_export(file, info) => None,

@@ -13,7 +13,7 @@ use kapi::{
 };
 use sched_migrate::table::Table;
 
-use super::{handle, has_epoll, kind_of, path, pipe, remote, Holder, Refusal, O_PATH};
+use super::{handle, has_epoll, kind_of, path, pipe, remote, socket, Holder, Refusal, O_PATH};
 use crate::{
     port::file::{hand_over, HandOver},
     proc::inspect::{
@@ -93,6 +93,7 @@ pub(crate) fn export(
 /// An epoll entry lasts until the last reference to its file is gone. If this held on to a file
 /// that the running process then closes, the process would go on getting events for it. Such files
 /// are therefore released here, before the process resumes, and are handed over during the freeze.
+/// So are all sockets, whose peers would not see a close while this held a reference.
 pub(crate) fn keep_only_opened_ahead(tree: &mut Members) {
     let polls = tree.all.iter().any(has_epoll);
     let Members { all, sharing, .. } = tree;
@@ -102,7 +103,8 @@ pub(crate) fn keep_only_opened_ahead(tree: &mut Members) {
             let info = file.info();
             let is_created = sharing.is_private_pipe(file) || kind_of(file, &info).is_some();
             let may_be_polled = polls && !path::applies_to(file, &info) && sharing.is_alone(file);
-            sharing.is_first_holder(member, file) && !is_created && !may_be_polled
+            let is_late = may_be_polled || info.kind == fileref::KIND_SOCKET;
+            sharing.is_first_holder(member, file) && !is_created && !is_late
         });
         member.survey.outline.fds = fds;
     }
@@ -116,6 +118,7 @@ pub(crate) struct Frozen<'a> {
     /// By file identity, where each file is described.
     places: Table<usize, Earlier>,
     pipes: pipe::Described,
+    pairs: socket::Described,
 }
 
 /// What the target has done for a process before the freeze.
@@ -136,7 +139,8 @@ impl Prepared {
 
 impl<'a> Frozen<'a> {
     pub(crate) fn new(tree: &'a Members, exported: &'a mut Table<usize, Exported>) -> Self {
-        Self { tree, exported, places: Table::new(), pipes: pipe::Described::default() }
+        let (pipes, pairs) = Default::default();
+        Self { tree, exported, places: Table::new(), pipes, pairs }
     }
 
     /// The table of each process. Fails with `ESTALE` if the move has to be prepared again. May
@@ -166,7 +170,10 @@ impl<'a> Frozen<'a> {
         }
         self.places.insert(file.identity(), at)?;
         let Some(kind) = kind_of(file, &file.info()) else {
-            return self.pipes.describe(&self.tree.sharing, file, at);
+            return match self.pairs.describe(self.tree, file, at)? {
+                None => self.pipes.describe(&self.tree.sharing, file, at),
+                pair => Ok(pair),
+            };
         };
         (kind.describe)(Holder { member, tree: self.tree }, file).map(Some).map_err(|it| match it {
             // The next inspection reports it as a blocker.

@@ -1,7 +1,10 @@
 //! Files that stay on their node, and are used through a proxy.
 
 use ckpt::object::fd::{remote::Remote, FileKind};
-use kapi::{fileref::FileRef, rfile, Result};
+use kapi::{
+    fileref::{self, FileRef},
+    rfile, Result,
+};
 
 use crate::port::file::{take_over, HandOver};
 
@@ -18,5 +21,10 @@ pub(super) fn describe(file: &FileRef, handed: &HandOver) -> FileKind {
 
 /// Makes a proxy, or finds the file itself if this node has it.
 pub(super) fn open(remote: &Remote) -> Result<FileRef> {
-    take_over(remote.holder, remote.file, remote.flags)
+    let file = take_over(remote.holder, remote.file, remote.flags)?;
+    // The process may have changed `O_NONBLOCK` on its proxy, as servers do after `accept`.
+    if file.info().kind == fileref::KIND_SOCKET {
+        file.set_flags(remote.flags);
+    }
+    Ok(file)
 }

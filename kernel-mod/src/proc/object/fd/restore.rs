@@ -9,7 +9,7 @@ use ckpt::{
 use kapi::{alloc::collected, fileref::FileRef, own::Own, Errno, Result};
 use netproto::JobId;
 
-use super::{handle, path, pipe, remote, O_PATH};
+use super::{handle, path, pipe, remote, socket, O_PATH};
 use crate::proc::{
     object::creds,
     restore::incoming::{Incoming, Member},
@@ -79,6 +79,16 @@ impl Rebuilt<'_> {
             FileKind::Shared(of) => self.earlier(*of)?,
             FileKind::PipeEnd(end) => pipe::open_end(&self.earlier(end.of)?, end.flags)?,
             FileKind::Pipe(it) => pipe::open(&self.created()?, it)?,
+            FileKind::SocketPair(pair) => {
+                let [first, second] = socket::create(pair)?;
+                self.member.second_ends.lock().insert(self.opened.len() as u32, second)?;
+                first
+            }
+            FileKind::SocketPairEnd(end) => {
+                let creator = self.finished(end.of.member)?.unwrap_or(self.member);
+                let second = creator.second_ends.lock().remove(end.of.group);
+                second.ok_or(Errno::EINVAL)?
+            }
             _ if kind.is_created() => self.created()?,
             _ => {
                 let index = self.member.manifest.files.prepared(fd, kind);
@@ -96,17 +106,26 @@ impl Rebuilt<'_> {
         FileRef::of_fd((self.next_created - 1) as i32)
     }
 
-    /// A file that comes earlier in the image. Waiting for a later process could deadlock.
+    /// A file that comes earlier in the image.
     fn earlier(&self, of: Earlier) -> Result<FileRef> {
+        let Some(other) = self.finished(of.member)? else {
+            return self.opened.get(of.group as usize).cloned().ok_or(Errno::EINVAL);
+        };
+        other.task()?.file(other.part()?.files.number_of(of.group).ok_or(Errno::EBADF)?)
+    }
+
+    /// Waits until an earlier process has its descriptors; waiting for a later one could deadlock.
+    /// `None` if the index is this process's own.
+    fn finished(&self, index: u16) -> Result<Option<&Member>> {
         let members = &self.incoming.members;
         let own = members.iter().position(|it| it.process() == self.member.process());
-        let before = members.get(..own.unwrap_or(0)).unwrap_or_default();
-        if own == Some(of.member.into()) {
-            return self.opened.get(of.group as usize).cloned().ok_or(Errno::EINVAL);
+        if own == Some(index.into()) {
+            return Ok(None);
         }
-        let other = before.get(usize::from(of.member)).ok_or(Errno::EINVAL)?;
+        let before = members.get(..own.unwrap_or(0)).unwrap_or_default();
+        let other = before.get(usize::from(index)).ok_or(Errno::EINVAL)?;
         self.incoming.wait(&other.wake, || other.progress.lock().has_files)?;
-        other.task()?.file(other.part()?.files.number_of(of.group).ok_or(Errno::EBADF)?)
+        Ok(Some(other))
     }
 }
 

@@ -5,6 +5,7 @@ use alloc::{sync::Arc, vec::Vec};
 use ckpt::{manifest::Memory, object::pagemap::PageRange, Final, Manifest};
 use kapi::{fileref::FileRef, lock_class, task::Task, Errno, Mutex, Result, SpinLock, WaitQueue};
 use netproto::GlobalPid;
+use sched_migrate::table::Table;
 
 use crate::{postcopy::space, proc::restore::syscalls::Lists};
 
@@ -31,6 +32,9 @@ pub(crate) struct Member {
     pub(crate) beyond_end: Mutex<Vec<PageRange>>,
     /// The files of the manifest, until the freeze image says which of them are still open.
     pub(crate) prepared: Mutex<Vec<Option<FileRef>>>,
+    /// The second ends of the socket pairs that it has created, by the index of the first ends,
+    /// until the processes that have them take them.
+    pub(crate) second_ends: Mutex<Table<u32, FileRef>>,
     pub(crate) lists: Mutex<Lists>,
     pub(crate) progress: SpinLock<Progress>,
     /// The other threads wait here, so that they are not woken for the main threads' events.
@@ -47,6 +51,7 @@ impl Member {
             space: Mutex::new(lock_class!(c"holon-space"), None)?,
             beyond_end: Mutex::new(lock_class!(c"holon-beyond-end"), Vec::new())?,
             prepared: Mutex::new(lock_class!(c"holon-prepared"), Vec::new())?,
+            second_ends: Mutex::new(lock_class!(c"holon-second-ends"), Table::new())?,
             lists: Mutex::new(lock_class!(c"holon-lists"), Lists::default())?,
             progress: SpinLock::new(lock_class!(c"holon-progress"), Progress::default())?,
             threads: WaitQueue::new()?,

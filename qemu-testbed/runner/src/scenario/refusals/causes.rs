@@ -35,7 +35,8 @@ fn migrate(process: impl std::fmt::Display, node: usize) -> String {
 
 /// What a program sets up, how it undoes that, and what the refusal must say meanwhile.
 const CAUSES: &[(&str, &str, &[&str])] = &[
-    ("s = socket.socket()", "s.close()", &["R08 socket", "Descriptor 3 (socket:["]),
+    ("s = socket.socket(16, 3, 15)", "s.close()", &["R08 socket", "Descriptor 3 (socket:["]),
+    ("s = socket.socket(); fcntl.fcntl(s, 4, os.O_ASYNC)", "s.close()", &["R32 async-io"]),
     ("q = libc.msgget(0, 0o600)", "libc.msgctl(q, 0, 0)", &["R35 sysv-ipc", "V message queues"]),
     ("s = libc.semget(0, 1, 0o600)", "libc.semctl(s, 0, 0)", &["R35 sysv-ipc", "semaphores"]),
     ("m = libc.shmget(0, 1, 0o600)", "libc.shmctl(m, 0, 0)", &["R35 sysv-ipc", "shared memory"]),

@@ -11,8 +11,8 @@ const MOVES: &str = "moves";
 
 /// The rows of `everyday.rs`: "moves", or "stays:" and the names of the reasons.
 const PROGRAMS: &[(&str, &str)] = &[
-    ("python with asyncio", "stays: socket"),
-    ("`rsync` between two folders", "stays: socket"),
+    ("python with asyncio", MOVES),
+    ("`rsync` between two folders", MOVES),
     ("`strace`", "stays: traced"),
     ("a bash script", MOVES),
     ("awk, perl", MOVES),

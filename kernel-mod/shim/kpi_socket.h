@@ -1,0 +1,106 @@
+/* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
+/*
+ * Sockets: proxies for those of another node, single attempts at an operation on a real one, and
+ * the state of Unix socket pairs.
+ *
+ * Included by kpi.h, after kpi_file.h and kpi_tree.h.
+ */
+#ifndef HOLON_KPI_SOCKET_H
+#define HOLON_KPI_SOCKET_H
+
+/* The operations and their arguments are described in netproto/src/msg/socket.rs. */
+enum kpi_socket_action {
+	KPI_SOCKET_CREATE = 1,
+	KPI_SOCKET_BIND = 2,
+	KPI_SOCKET_CONNECT = 3,
+	KPI_SOCKET_LISTEN = 4,
+	KPI_SOCKET_ACCEPT = 5,
+	KPI_SOCKET_NAME = 6,
+	KPI_SOCKET_SHUTDOWN = 7,
+	KPI_SOCKET_SET_OPTION = 8,
+	KPI_SOCKET_GET_OPTION = 9,
+	KPI_SOCKET_IOCTL = 10,
+	KPI_SOCKET_SEND = 11,
+	KPI_SOCKET_RECEIVE = 12,
+};
+
+#define KPI_SOCKET_NAME_MAX 128
+#define KPI_SOCKET_CONTROL_MAX 1024
+#define KPI_SOCKET_DATA_MAX (48 * 1024)
+#define KPI_SOCKET_FILES_MAX 128
+
+struct kpi_bytes {
+	u8 *at;
+	u32 len;
+};
+
+struct kpi_socket_parts {
+	struct kpi_bytes name, control, data;
+	struct kpi_file **files;
+	u32 files_len;
+};
+
+/*
+ * The lengths in `output` are the capacities on entry, and what was filled in on success. The
+ * caller gets a reference to each file in `output`, and none if the call fails.
+ */
+struct kpi_socket_call {
+	u32 action;
+	s32 args[3];
+	bool may_wait;
+	u32 result_flags; /* MSG_* of a received message */
+	struct kpi_bytes cwd; /* only if the name is a relative path */
+	struct kpi_socket_parts input, output;
+};
+
+/* --- on the node that has the socket (socket_step.c) --- */
+/*
+ * Whether the call needs user memory, a descriptor table, or the job's root directory or cgroup.
+ * The job's init process must then make it, and otherwise a kernel thread may.
+ */
+bool kpi_socket_needs_process(struct kpi_file *f, const struct kpi_socket_call *call);
+/*
+ * One attempt with the credentials of `caller`. It never waits for the socket's peer, and returns
+ * -EAGAIN if the operation would. `f` is NULL for KPI_SOCKET_CREATE.
+ */
+s64 kpi_socket_step(struct kpi_file *f, const struct kpi_caller *caller,
+		    struct kpi_socket_call *call);
+/* SO_SNDTIMEO or SO_RCVTIMEO, or -1 if there is none. */
+s64 kpi_socket_timeout_ms(struct kpi_file *f, bool of_send);
+void kpi_socket_step_fini(void);
+
+/* --- proxies (socket_proxy.c, socket_syscall.c); they are created by kpi_rfile_new() --- */
+s64 kapi_socket_call(void *ctx, struct kpi_socket_call *call);
+/* Gives the socket up, and returns once its node knows that. */
+void kapi_socket_close(void *ctx);
+/* Creates a socket on the home of the caller's job, and returns a proxy in the call's output. */
+s64 kapi_socket_create(struct kpi_socket_call *call);
+
+/* --- Unix socket pairs (socket_pair.c) --- */
+struct kpi_pair_settings {
+	u32 type, flags; /* SOCK_*, O_* */
+	u32 shutdown, buffer_locks, send_buffer, receive_buffer;
+	s64 send_timeout_ms, receive_timeout_ms; /* -1 for none */
+	u32 owner, signal; /* F_SETOWN and F_SETSIG, or 0 */
+};
+
+struct kpi_pair_end {
+	struct kpi_pair_settings settings;
+	u64 peer; /* the address of the other end's file, only for comparison */
+	u32 creator, creator_uid, creator_gid; /* SO_PEERCRED */
+	u32 unread_len; /* enough room for kpi_pair_unread() */
+};
+
+/*
+ * Fails unless the file is an end of a socket pair that has no state besides this and its unread
+ * data. PIDs are those that `viewer` sees.
+ */
+int kpi_pair_end_of(struct kpi_file *f, struct task_struct *viewer, struct kpi_pair_end *out);
+/* Copies the unread messages, each after its length as a u32. A stream is one message. */
+s64 kpi_pair_unread(struct kpi_file *f, u8 *out, size_t len);
+int kpi_pair_create(u32 type, struct kpi_file **ends);
+/* Sends a message from this end, regardless of its buffer size. */
+int kpi_pair_send(struct kpi_file *f, const u8 *data, size_t len);
+int kpi_pair_apply(struct kpi_file *f, const struct kpi_pair_settings *settings, u32 fd);
+
+#endif

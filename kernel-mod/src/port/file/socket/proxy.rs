@@ -1,0 +1,121 @@
+//! Sends the operations on a proxy socket to the node that has the socket.
+
+use alloc::vec::Vec;
+
+use kapi::{
+    alloc::{collected, copied_vec},
+    fileref::FileRef,
+    socket::{Call, Outcome},
+    tree, Errno, Result,
+};
+use netproto::{
+    msg::{
+        file::{Flags, Op},
+        socket::{Action, Fields, Message, Passed},
+        tree::{GROUPS_MAX, NO_USER},
+    },
+    FileId, Slot,
+};
+
+use super::{open_passed, pass};
+use crate::{
+    port::file::{
+        calls::{self, Answer, Ask, Ends},
+        files, handover,
+    },
+    proc,
+};
+
+const O_RDWR: u32 = 2;
+const MSG_CTRUNC: u32 = 8;
+
+/// Creates a socket on the home of the caller's job.
+pub(in crate::port::file) fn create(call: Call<'_>) -> Result<Outcome> {
+    let (_, home) = proc::current_job().ok_or(Errno::ESRCH)?;
+    perform(home, FileId(0), call, |ask, data, ends| files()?.calls.call(ask, data, ends))
+}
+
+/// Carries out a call on a socket of the node `slot`, with `send` making the request.
+#[inline(never)]
+pub(in crate::port::file) fn perform(
+    slot: Slot,
+    file: FileId,
+    call: Call<'_>,
+    send: impl FnOnce(Ask, &[u8], Ends) -> Result<Answer>,
+) -> Result<Outcome> {
+    let action = Action(call.action as u16);
+    if matches!(action, Action::SEND | Action::CONNECT | Action::SHUTDOWN) {
+        // The peer may read a file next, and must find what the caller has written to it.
+        tree::settle()?;
+    }
+    let handed = collected(call.files.iter().map(pass))?;
+    let request = encode(call, &collected(handed.iter().map(|(passed, _)| Ok(*passed)))?)?;
+    let (flags, ends) = match call.may_wait {
+        true => (Flags::default(), Ends::Cancelled),
+        false => (Flags::NOWAIT, Ends::Killed),
+    };
+    let ask = Ask { slot, file, op: Op::SOCKET, flags, arg0: 0, arg1: 0 };
+    let (value, bytes) = send(ask, &request, ends).map_err(|errno| match errno {
+        // See `serve::interrupted`.
+        Errno::ETIME => Errno::EINTR,
+        other => other,
+    })?;
+    decode(slot, action, &bytes).map(|outcome| Outcome { value, ..outcome })
+}
+
+#[inline(never)]
+fn encode(call: Call<'_>, files: &[Passed]) -> Result<Vec<u8>> {
+    let mut fields = Fields {
+        action: (call.action as u16).into(),
+        job: proc::current_job().map_or(0, |(job, _)| job.0).into(),
+        uid: NO_USER.into(),
+        args: call.args.map(Into::into),
+        data_room: (call.data_room as u16).into(),
+        control_room: (call.control_room as u16).into(),
+        ..Fields::default()
+    };
+    let groups = tree::with_caller(|caller| {
+        let Some(caller) = caller.filter(|it| it.groups.len() <= GROUPS_MAX) else {
+            return Ok(Vec::new());
+        };
+        (fields.uid, fields.gid) = (caller.uid.into(), caller.gid.into());
+        (fields.caps, fields.umask) = (caller.caps.into(), caller.umask.into());
+        collected(caller.groups.iter().map(|group| Ok((*group).into())))
+    })?;
+    let Call { name, cwd, control, data, .. } = call;
+    Ok(Message { fields, groups: &groups, files, name, cwd, control, data }.encode()?)
+}
+
+#[inline(never)]
+fn decode(slot: Slot, action: Action, bytes: &[u8]) -> Result<Outcome> {
+    let reply = Message::decode(bytes).map_err(|_| Errno::EPROTO)?;
+    let mut outcome = Outcome { flags: reply.fields.flags.get(), ..Outcome::default() };
+    if let (Action::CREATE | Action::ACCEPT, [new]) = (action, reply.files) {
+        let socket = handover::make_proxy(slot, FileId(new.kept.get()), reply.data, O_RDWR);
+        outcome.files = collected([socket])?;
+    } else {
+        outcome.files = received_files(slot, reply.files)?;
+        outcome.flags |= if outcome.files.len() < reply.files.len() { MSG_CTRUNC } else { 0 };
+        outcome.data = copied_vec(reply.data)?;
+    }
+    (outcome.name, outcome.control) = (copied_vec(reply.name)?, copied_vec(reply.control)?);
+    Ok(outcome)
+}
+
+/// Opens the files of a received message up to the first failure, as the kernel does.
+fn received_files(slot: Slot, passed: &[Passed]) -> Result<Vec<FileRef>> {
+    let opened = collected(passed.iter().map_while(|it| open_passed(it).ok()).map(Ok));
+    release(slot, passed);
+    opened
+}
+
+fn release(slot: Slot, passed: &[Passed]) {
+    passed.iter().for_each(|it| calls::close(slot, FileId(it.kept.get())));
+}
+
+/// Gives up the references that come with a reply which nobody waits for any more.
+pub(in crate::port::file) fn discard(slot: Slot, reply: &[u8]) {
+    if let Ok(reply) = Message::decode(reply) {
+        release(slot, reply.files);
+    }
+}

@@ -1,0 +1,229 @@
+"""servers.py MODE [NAME...]: moves real servers while a client outside of Holon checks every reply.
+
+tour     moves each server ten times
+drain    puts all on node2, and waits while the scenario drains that node and powers it off
+killed   puts one on node2, and waits while the scenario powers that node off
+clients  moves programs that are downloading from a server
+"""
+import http.client
+import json
+import os
+import socket
+import sys
+import threading
+from collections.abc import Callable
+from pathlib import Path
+
+from stage import AS_USER, PATIENCE_S, eventually, sh
+
+DIR = Path("/home/user/servers")
+WAITING = Path("/var/tmp/servers-waiting")
+PAGE = bytes(range(251)) * 500
+ROUTE = ["node2", "node3", "node1"] * 3 + ["node2"]
+
+NGINX = f"""
+daemon off; worker_processes 2; pid nginx.pid; error_log stderr;
+events {{}}
+http {{
+  access_log access.log; sendfile on; keepalive_requests 1000000; keepalive_timeout 1h;
+  {"".join(f"{it}_temp_path tmp; " for it in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))}
+  server {{ listen 127.0.0.1:7802; root {DIR}; }}
+}}
+"""
+
+ASYNCIO = """
+import asyncio
+async def serve(reader, writer):
+    page = open('page', 'rb').read()
+    while line := await reader.readline():
+        if line == b'\\r\\n':
+            writer.write(b'HTTP/1.1 200 OK\\r\\nContent-Length: %d\\r\\n\\r\\n' % len(page) + page)
+            await writer.drain()
+    writer.close()
+async def main():
+    await (await asyncio.start_server(serve, '127.0.0.1', 7803)).serve_forever()
+asyncio.run(main())
+"""
+
+Request = Callable[[], None]
+
+
+def redis(port: int) -> Request:
+    connection = socket.create_connection(("127.0.0.1", port), PATIENCE_S)
+    replies, key, count = connection.makefile("rb"), os.urandom(8).hex().encode(), 0
+
+    def request() -> None:
+        nonlocal count
+        count += 1
+        connection.sendall(b"INCR %s\r\n*2\r\n$4\r\nECHO\r\n$%d\r\n%s\r\n" % (key, len(PAGE), PAGE))
+        expected = b":%d\r\n$%d\r\n%s\r\n" % (count, len(PAGE), PAGE)
+        reply = replies.read(len(expected))
+        if len(reply) < len(expected) and expected.startswith(reply):
+            raise ConnectionResetError("the server has closed the connection")
+        assert reply == expected, f"reply {count} is wrong: {reply[:40]!r}"
+
+    return request
+
+
+def web(port: int) -> Request:
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)
+    connection.connect()
+    connection.auto_open = 0
+
+    def request() -> None:
+        connection.request("GET", "/page")
+        assert connection.getresponse().read() == PAGE, "the page is wrong"
+
+    return request
+
+
+SERVERS: dict[str, tuple[str, int, Callable[[int], Request]]] = {
+    "redis": ("redis-server --port 7801 --save ''", 7801, redis),
+    "nginx": (f"/usr/sbin/nginx -e stderr -p {DIR} -c nginx.conf", 7802, web),
+    "asyncio": ("python3 server.py", 7803, web),
+    "caddy": ("caddy file-server --listen 127.0.0.1:7804", 7804, web),
+}
+
+
+def start(command: str) -> str:
+    return sh(f"cd {DIR} && HOME={DIR} {AS_USER} clusterctl run -d -- {command}").strip()
+
+
+def move(job: str, node: str) -> None:
+    print(sh(f"{AS_USER} clusterctl migrate {job} --to {node}").strip(), flush=True)
+
+
+def nodes_of(job: str) -> set[str]:
+    rows = json.loads(sh("clusterctl ps -o json"))["items"]
+    return {row["node"] for row in rows if row["id"].startswith(f"{job}.")}
+
+
+def await_listener(port: int, exists: bool = True) -> None:
+    eventually(f"port {port}", lambda: bool(sh(f"ss -Hlt 'sport = :{port}'")) == exists)
+
+
+class Server:
+    """A server, and a client that uses one lasting connection and a series of new ones."""
+
+    def __init__(self, name: str, pause_s: float = 0.02) -> None:
+        command, self.port, self.connect = SERVERS[name]
+        self.name, self.job, self.rounds, self.pause_s = name, start(command), 0, pause_s
+        self.stop, self.error = threading.Event(), Exception("no error")
+        await_listener(self.port)
+        self.client = threading.Thread(target=self.use, daemon=True)
+        self.client.start()
+        self.answers()
+
+    def use(self) -> None:
+        try:
+            lasting = self.connect(self.port)
+            while not self.stop.wait(self.pause_s):
+                lasting()
+                self.connect(self.port)()
+                self.rounds += 1
+        except Exception as error:
+            self.error = error
+
+    def answers(self) -> None:
+        wanted = self.rounds + 2
+        eventually(f"replies from {self.name}",
+                   lambda: self.rounds >= wanted or not self.client.is_alive())
+        if not self.client.is_alive():
+            print(sh(f"tail -n 9 /var/log/holon/*/{self.job}.* 2>&1; :"), file=sys.stderr)
+            raise AssertionError(f"the client of {self.name} has failed") from self.error
+
+    def move(self, node: str) -> None:
+        move(self.job, node)
+        self.answers()
+        assert nodes_of(self.job) == {node}, f"{self.name} is on {nodes_of(self.job)}"
+
+    def end(self) -> None:
+        self.stop.set()
+        self.client.join()
+        sh(f"clusterctl job kill {self.job}")
+        await_listener(self.port, exists=False)
+        print(f"{self.name}: {self.rounds} rounds", flush=True)
+
+
+def await_power_off() -> None:
+    WAITING.touch()
+    eventually("node2 to be off", lambda: not WAITING.exists(), 600)
+
+
+def tour(names: list[str]) -> None:
+    for name in names:
+        server = Server(name)
+        for node in ROUTE:
+            server.move(node)
+        server.end()
+
+
+def drain(names: list[str]) -> None:
+    servers = [Server(name, pause_s=0.5) for name in names]
+    for server in servers:
+        server.move("node2")
+    await_power_off()
+    for server in servers:
+        server.answers()
+        server.end()
+
+
+def killed(_names: list[str]) -> None:
+    server = Server("redis")
+    server.move("node2")
+    await_power_off()
+    server.client.join(PATIENCE_S)
+    assert isinstance(server.error, ConnectionError), f"the client got {server.error!r}"
+    await_listener(server.port, exists=False)
+
+
+def relay(listener: socket.socket, port: int, credit: threading.Semaphore) -> None:
+    """Forwards one connection, and takes a credit for every piece that the client gets."""
+    with listener.accept()[0] as client, socket.create_connection(("127.0.0.1", port)) as server:
+        def upstream() -> None:
+            while data := client.recv(65536):
+                server.sendall(data)
+            server.shutdown(socket.SHUT_WR)
+
+        threading.Thread(target=upstream, daemon=True).start()
+        while data := server.recv(4096):
+            credit.acquire()
+            client.sendall(data)
+
+
+def clients(_names: list[str]) -> None:
+    (DIR / "random").write_bytes(os.urandom(300_000))
+    sh(f"cd {DIR} && {AS_USER} sh -c 'git init -q repo && cp random repo && git -C repo add . && "
+       "git -C repo -c user.name=test -c user.email=test@localhost commit -qm random'")
+    servers = [start("python3 -m http.server 7811"),
+               start(f"git daemon --port=7812 --export-all --base-path={DIR}")]
+    downloads = {7811: "curl -sS --create-dirs -o got/random http://localhost:7810/random",
+                 7812: "git clone -q git://localhost:7810/repo got"}
+    for port, command in downloads.items():
+        await_listener(port)
+        with socket.create_server(("127.0.0.1", 7810)) as listener:
+            credit = threading.Semaphore(0)
+            threading.Thread(target=relay, args=(listener, port, credit), daemon=True).start()
+            job = start(f"sh -c '{command}; echo $? >status'")
+            eventually("a connection", lambda: sh("ss -Ht 'dport = :7810'"))
+            for node in ROUTE:
+                move(job, node)
+                credit.release(3)
+            credit.release(1000)
+            eventually("the download", lambda: sh(f"cat {DIR}/status 2>/dev/null; :"))
+        sh(f"cd {DIR} && grep -qx 0 status && cmp random got/random && rm -r got status")
+    for job in servers:
+        sh(f"clusterctl job kill {job}")
+
+
+def main(mode: str, *names: str) -> None:
+    sh(f"rm -rf {DIR} && install -d -o user -g user {DIR}")
+    (DIR / "page").write_bytes(PAGE)
+    (DIR / "nginx.conf").write_text(NGINX)
+    (DIR / "server.py").write_text(ASYNCIO)
+    modes = {"tour": tour, "drain": drain, "killed": killed, "clients": clients}
+    modes[mode](list(names or SERVERS))
+    sh(f"rm -r {DIR}")
+
+
+main(*sys.argv[1:])

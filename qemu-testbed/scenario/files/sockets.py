@@ -1,0 +1,259 @@
+"""Cases for sockets that a process takes along, or creates away from home. Usage as for
+cases.py."""
+import sys
+
+from runner import case, main
+from stage import Stage, eventually, sh
+
+HELPERS = """
+import select, threading, time
+from socket import *
+from select import EPOLLET, EPOLLIN
+DATA = bytes(range(251)) * 1200
+def listener(address=('127.0.0.1', 0), family=AF_INET):
+    server = socket(family)
+    server.bind(address)
+    server.listen(1)
+    return server
+def connected(address, family=AF_INET):
+    client = socket(family)
+    client.connect(address)
+    return client
+def is_proxy(end):
+    return b'holon-holder' in get(f'/proc/self/fdinfo/{end.fileno()}')
+def in_thread(function, *arguments):
+    results = []
+    thread = threading.Thread(target=lambda: results.append(function(*arguments)), daemon=True)
+    thread.start()
+    return lambda: thread.join() or results[0]
+def seconds(value):
+    return struct.pack('qq', int(value), int(value % 1 * 10**6))
+def close_sockets():
+    for value in list(globals().values()):
+        if isinstance(value, (socket, select.epoll)):
+            value.close()
+"""
+
+
+def begin(s: Stage) -> None:
+    for actor in (s.home, s.far):
+        actor("close_sockets() if 'DATA' in globals() else None")
+        actor(HELPERS)
+
+
+def connect(s: Stage) -> None:
+    """Gives both actors an end `tcp` of a connection that the far one has accepted."""
+    begin(s)
+    s.far("server = listener()")
+    s.home(f"tcp = connected({s.far.ask('server.getsockname()')})")
+    s.far("tcp, peer = server.accept()")
+    s.far("peer, tcp.getpeername()", (s.home.ask("tcp.getsockname()"),) * 2)
+
+
+@case
+def connection_and_listener_survive_moves(s: Stage) -> None:
+    connect(s)
+    s.far("is_proxy(tcp), stat.S_ISSOCK(os.fstat(tcp.fileno()).st_mode)", (s.is_spread, True))
+    s.far("tcp.setsockopt(IPPROTO_TCP, TCP_NODELAY, 1); inode = os.fstat(tcp.fileno()).st_ino")
+    s.far("received = in_thread(tcp.recv, 9); accepted = in_thread(server.accept)")
+    s.tour("node3", "node1", "node2")
+    s.home("tcp.send(b'hello')", 5)
+    s.far("received()", b"hello")
+    s.home(f"second = connected({s.far.ask('server.getsockname()')})")
+    s.far("second = accepted()[0]; second.setblocking(False)")
+    s.tour("node1")
+    s.far("second.recv(1)", "EAGAIN")
+    s.tour("node2")
+    s.far("tcp.getsockopt(IPPROTO_TCP, TCP_NODELAY), os.fstat(tcp.fileno()).st_ino == inode",
+          (1, True))
+    s.far("[server.getsockopt(SOL_SOCKET, it) for it in (SO_DOMAIN, SO_TYPE, SO_ACCEPTCONN)]",
+          [2, 1, 1])
+    s.far("tcp.getsockopt(IPPROTO_TCP, TCP_INFO, 200)[0]", 1)
+    s.far("tcp.shutdown(SHUT_WR); second.close()")
+    s.home("tcp.recv(1), second.recv(1)", (b"", b""))
+
+
+@case
+def long_transfers(s: Stage) -> None:
+    connect(s)
+    s.home("sent = in_thread(tcp.sendall, DATA)")
+    s.far("tcp.recv(1000, MSG_PEEK | MSG_WAITALL) == DATA[:1000]", True)
+    s.far("tcp.recv(len(DATA), MSG_WAITALL) == DATA", True)
+    s.home("sent() or put('data', DATA) == len(DATA)", True)
+    s.home("received = in_thread(tcp.recv, 2 * len(DATA), MSG_WAITALL)")
+    s.far("tcp.send(DATA) == tcp.sendfile(open('data', 'rb')) == len(DATA)", True)
+    s.home("received() == 2 * DATA", True)
+    # A short read must mean that the socket is empty.
+    s.home("tcp.sendall(DATA[:60000])")
+    queued = "struct.unpack('i', fcntl.ioctl(tcp, 0x541B, bytes(4)))[0]"
+    eventually("all data", lambda: s.far.ask(queued) == 60000)
+    s.far("len(tcp.recv(1 << 20))", 60000)
+
+
+@case
+def errors_and_timeouts(s: Stage) -> None:
+    connect(s)
+    s.far("tcp.setsockopt(SOL_SOCKET, SO_RCVTIMEO, seconds(0.2))")
+    s.far("tcp.recv(1)", "EAGAIN")
+    s.far("tcp.setsockopt(SOL_SOCKET, SO_RCVTIMEO, seconds(0))")
+    s.far("signal.setitimer(signal.ITIMER_REAL, 0.5) and tcp.recv(1)", "EINTR")
+    s.home("tcp.setsockopt(SOL_SOCKET, SO_LINGER, struct.pack('ii', 1, 0)); tcp.close()")
+    s.far("tcp.recv(1)", "ECONNRESET")
+    s.far("pipes = []; _ = signal.signal(signal.SIGPIPE, lambda *_: pipes.append(1))")
+    s.far("tcp.send(b'.', MSG_NOSIGNAL)", "EPIPE")
+    s.far("tcp.send(b'.')", "EPIPE")
+    s.far("pipes", [1])
+    s.far("listener(('127.0.0.1', 80))", "EACCES")
+    s.far("socket(AF_INET, SOCK_RAW, IPPROTO_ICMP)", "EPERM")
+    s.far("server.close(); server = listener(); address = server.getsockname()")
+    s.far("listener(address)", "EADDRINUSE")
+    s.far("for _ in range(20): server.close(); server = listener(address)")
+    s.far("server.close() or connected(address)", "ECONNREFUSED")
+    s.far("client = socket(); client.setblocking(False)")
+    s.far("errno.errorcode[client.connect_ex(address)]", "EINPROGRESS")
+    s.far("len(select.select([], [client], [])[1])", 1)
+    s.far("errno.errorcode[client.getsockopt(SOL_SOCKET, SO_ERROR)]", "ECONNREFUSED")
+
+
+@case
+def no_edge_is_lost(s: Stage) -> None:
+    connect(s)
+    s.far("ep = select.epoll(); tcp.setblocking(False); ep.register(tcp, EPOLLIN | EPOLLET)")
+    s.far("""def echo():
+ while ep.poll() and (data := tcp.recv(99) if select.select([tcp], [], [], 0)[0] else None) != b'':
+  data and tcp.send(data)""")
+    # The signals interrupt the proxy's own requests.
+    s.far("_ = signal.signal(signal.SIGALRM, lambda *_: None)")
+    s.far.begin("_ = signal.setitimer(signal.ITIMER_REAL, 0.02, 0.02), echo(), signal.alarm(0)")
+    s.home("all(tcp.send(b'.') and tcp.recv(1) for _ in range(100))", True)
+    s.home("tcp.close()")
+    s.far.gave()
+    s.far("_ = signal.signal(signal.SIGALRM, interrupt)")
+
+
+@case
+def reader_and_writer_poll_at_once(s: Stage) -> None:
+    connect(s)
+    s.far("tcp.setsockopt(SOL_SOCKET, SO_SNDBUF, 9999); tcp.setblocking(False); sent = 0")
+    s.far("while select.select([], [tcp], [], 0.5)[1]: sent += tcp.send(DATA)")
+    s.far("writable = in_thread(select.select, [], [tcp], [])")
+    s.far("readable = in_thread(select.select, [tcp], [], [])")
+    s.home("tcp.send(b'.')", 1)
+    s.far("len(readable()[0])", 1)
+    s.home(f"_ = tcp.recv({s.far.ask('sent')}, MSG_WAITALL)")
+    s.far("len(writable()[1])", 1)
+
+
+@case
+def datagrams(s: Stage) -> None:
+    begin(s)
+    for actor in (s.home, s.far):
+        actor("udp = socket(AF_INET6, SOCK_DGRAM); udp.bind(('::1', 0))")
+    home, far = (actor.ask("udp.getsockname()") for actor in (s.home, s.far))
+    s.far("udp.setsockopt(IPPROTO_IPV6, IPV6_RECVPKTINFO, 1)")
+    s.home(f"[udp.sendto(it, {far}) for it in (b'', b'truncated', DATA[:60000])]", [0, 9, 60000])
+    s.tour("node3", "node2")
+    s.far("udp.recvfrom(9)", (b"", home))
+    s.far("data, control, flags, _ = udp.recvmsg(5, 99)")
+    s.far("data, control[0][2][:16], flags == MSG_TRUNC", (b"trunc", bytes(15) + b"\1", True))
+    s.far("len(udp.recv(65536))", "EMSGSIZE" if s.is_spread else 60000)
+    s.far(f"udp.sendmsg([b'a', b'b'], control, 0, {home})", 2)
+    s.home("udp.recvfrom(9)", (b"ab", far))
+
+
+@case
+def network_is_the_homes(s: Stage) -> None:
+    begin(s)
+    address = "fcntl.ioctl(socket(), 0x8915, b'eth1'.ljust(40, b'\\0'))[20:24]"
+    s.far(address, bytes([10, 77, 0, 1]))
+    listing = "os.popen('ip -br address; hostname -I').read()"
+    s.far(listing, s.home.ask(listing))
+    s.far("names = (ctypes := __import__('ctypes')).create_string_buffer(400)")
+    s.far("_ = fcntl.ioctl(socket(), 0x8912, struct.pack('iP', 400, ctypes.addressof(names)))")
+    s.far("bytes([10, 77, 0, 1]) in names.raw", True)
+    s.far(f"run('logger', '--socket-errors=on', {s.dir!r})", 0)
+    eventually("the message", lambda: s.dir in sh("journalctl -q -n 9 _UID=1000"))
+
+
+@case
+def unix_paths_and_descriptors(s: Stage) -> None:
+    begin(s)
+    s.far("old = os.umask(0o77); server = listener('sock', AF_UNIX); _ = os.umask(old)")
+    s.far("oct(os.stat('sock').st_mode), os.stat('sock').st_uid", ("0o140700", 1000))
+    s.far("connected('/run/systemd/private', AF_UNIX)", "EACCES")
+    s.home("unix = connected('sock', AF_UNIX)")
+    s.far("unix, _ = server.accept()")
+    for actor in (s.home, s.far):
+        actor("struct.unpack('3i', unix.getsockopt(SOL_SOCKET, SO_PEERCRED, 12))[1:]", (1000, 1000))
+        actor("source, sink = os.pipe()")
+    for sender, receiver in ((s.far, s.home), (s.home, s.far)):
+        sender("send_fds(unix, [b'pipe'], [sink]), os.close(sink)", (4, None))
+        receiver("data, (got,), flags, _ = recv_fds(unix, 9, 2)")
+        receiver("data, flags, os.write(got, b'through'), os.close(got)", (b"pipe", 0, 7, None))
+        sender("os.read(source, 9), os.read(source, 9), os.close(source)", (b"through", b"", None))
+
+
+PAIRS = """
+stream, packets, grams = (socketpair(AF_UNIX, it) for it in (SOCK_STREAM, SOCK_SEQPACKET,
+                                                             SOCK_DGRAM))
+stream[0].sendall(DATA[:100000])
+stream[1].recv(10)
+stream[1].send(b'back')
+stream[1].shutdown(SHUT_WR)
+stream[0].setsockopt(SOL_SOCKET, SO_SNDBUF, 9000)
+stream[0].setsockopt(SOL_SOCKET, SO_RCVTIMEO, seconds(7))
+for message in (b'one', b'', b'three'):
+    packets[0].send(message)
+    grams[1].send(message)
+packets[1].setblocking(False)
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGIO])
+fcntl.fcntl(packets[0], fcntl.F_SETOWN, os.getpid())
+fcntl.fcntl(packets[0], fcntl.F_SETFL, os.O_ASYNC)
+parent, other = socketpair()
+if not (child := os.fork()):
+    os._exit(other.recv(1)[0])
+other.close()
+carrier = socketpair()
+send_fds(carrier[0], [b'.'], [1])
+def settings():
+    return [(end.getsockopt(SOL_SOCKET, it, 16), fcntl.fcntl(end, fcntl.F_GETFL) & ~0o100000)
+            for end in stream + packets + grams for it in (SO_SNDBUF, SO_RCVTIMEO, SO_PEERCRED)]
+before = settings()
+"""
+
+
+@case
+def pairs_move_with_the_tree(s: Stage) -> None:
+    begin(s)
+    s.far(PAIRS)
+    s.tour("node1", "node3", "node2", "node3")
+    s.far("any(map(is_proxy, stream + packets + grams + (parent,)))", False)
+    s.far("settings() == before or (settings(), before)", True)
+    s.far("stream[1].recv(1 << 20) == DATA[10:100000]", True)
+    s.far("stream[0].recv(9), stream[0].recv(9)", (b"back", b""))
+    s.far("[end.recv(9) for end in (packets[1], grams[0]) for _ in range(3)]",
+          [b"one", b"", b"three"] * 2)
+    s.far("packets[1].recv(9)", "EAGAIN")
+    s.far("packets[1].send(b'.'), signal.sigwait([signal.SIGIO]) == signal.SIGIO", (1, True))
+    s.far("parent.send(b'\\7'), os.waitpid(child, 0)[1] >> 8", (1, 7))
+    # A pair with a descriptor in flight stays on its node, and works from here.
+    s.far("is_proxy(carrier[1]), os.close(*recv_fds(carrier[1], 1, 1)[1])", (s.is_spread, None))
+    s.far("fcntl.fcntl(packets[0], fcntl.F_SETFL, 0)", 0)
+    s.far("for end in stream + packets + grams + carrier: end.close()")
+    s.tour("node2")
+
+
+@case
+def options_with_pointers_are_not_forwarded(s: Stage) -> None:
+    if not s.is_spread:
+        return
+    connect(s)
+    attach_filter, get_filter, zerocopy_receive = 26, 26, 35
+    s.far(f"tcp.setsockopt(SOL_SOCKET, {attach_filter}, bytes(16))", "ENOPROTOOPT")
+    s.far(f"tcp.getsockopt(SOL_SOCKET, {get_filter}, 8)", "ENOPROTOOPT")
+    s.far(f"tcp.getsockopt(IPPROTO_TCP, {zerocopy_receive}, 64)", "ENOPROTOOPT")
+    s.far("fcntl.fcntl(tcp, fcntl.F_SETFL, os.O_ASYNC)", "ENOTSUP")
+    s.far("close_sockets()")
+
+
+main(sys.argv[1:])
