@@ -98,7 +98,9 @@ pub fn diff(prepared: &Manifest, now: &Manifest, carry: Carry) -> Result<Compati
     if !same_cwd || fs.umask != fs_now.umask {
         return Err(Incompatible::Fs);
     }
-    if old.exe.path != new.exe.path || !old.exe.inode.is_same(new.exe.inode) {
+    if (&old.exe.path, old.exe.open) != (&new.exe.path, new.exe.open)
+        || !old.exe.inode.is_same(new.exe.inode)
+    {
         return Err(Incompatible::Exe);
     }
     let (change, pagemap) = layout::compare(old, new, carry)?;

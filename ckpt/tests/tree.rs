@@ -124,7 +124,8 @@ fn a_mapping_of_a_held_file_has_to_stay_as_it_was_prepared() {
     let with = |file, page_offset| {
         let mut it = member(9, 0);
         let Body::Live(memory) = &mut it.body else { unreachable!("it runs") };
-        let kind = VmaKind::Held { file, page_offset };
+        let file = ckpt::object::fs::HomeFile { id: ckpt::id::FileId(file), flags: 2 };
+        let kind = VmaKind::Held { file, is_contested: false, page_offset };
         memory.vmas.0.push(Vma { start: 1 << 50, end: 1 << 51, flags: VmaFlags::WRITE, kind });
         Manifest::decode(&image(&[it])).expect("decodes")
     };

@@ -148,13 +148,26 @@ struct kpi_tfile_info {
 void kpi_tfile_info(struct kpi_file *file, struct kpi_tfile_info *out);
 s64 kpi_file_path(struct kpi_file *file, u8 *out, size_t len); /* length */
 s64 kpi_tfile_name(struct kpi_file *file, u8 *out, size_t len); /* last component */
-/* Whether it holds a lock or lease through this open file, or as a process on this file. */
-bool kpi_file_locked(struct kpi_file *file, struct task_struct *task);
+const void *kpi_file_inode_id(struct kpi_file *file); /* only for comparison */
+u64 kpi_file_writers(struct kpi_file *file); /* open files of its inode on this node */
+u64 kpi_file_writable_mappings(struct kpi_file *file); /* shared ones of its inode, likewise */
 struct kpi_file *kpi_task_exe(struct task_struct *task); /* a reference or NULL */
 s64 kpi_task_root(struct task_struct *task, u8 *out, size_t len); /* its path's length */
 int kpi_file_seek(struct kpi_file *file, u64 pos);
 /* Those of the mask, as fcntl would: of O_APPEND, O_NONBLOCK and O_NOATIME. */
 void kpi_file_flags_set(struct kpi_file *file, u32 mask, u32 flags);
+
+/* --- locks (locks.c); the functions are described in kapi/src/locks.rs --- */
+#define KPI_LOCKS_OF_FILE 1
+#define KPI_LOCKS_POSIX 2
+#define KPI_LOCKS_LEASE 4
+#define KPI_LOCKS_FIXED_OWNER 8
+u32 kpi_task_locks(struct kpi_file *file, struct task_struct *task);
+u32 kpi_owner_locks(struct kpi_file *file, u64 owner);
+u64 kpi_lock_owner(struct task_struct *task);
+void kpi_locks_detach(struct kpi_file *file, struct task_struct *task, u64 owner);
+void kpi_locks_attach(struct kpi_file *file, u64 owner);
+void kpi_locks_release(struct kpi_file *file, u64 owner);
 
 /* --- paths (paths.c) --- */
 

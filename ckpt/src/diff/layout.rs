@@ -149,7 +149,8 @@ fn same_content(old: &Vma, new: &Vma) -> bool {
             // Pages of the file that the mappings would show at one and the same address.
             let old_base = a.page_offset.wrapping_sub(old.start / PAGE_LEN);
             let new_base = b.page_offset.wrapping_sub(new.start / PAGE_LEN);
-            old_base == new_base && a.path == b.path && a.dev == b.dev && a.inode.is_same(b.inode)
+            (old_base, &a.path, a.dev, a.open) == (new_base, &b.path, b.dev, b.open)
+                && a.inode.is_same(b.inode)
         }
         (VmaKind::Segment { .. } | VmaKind::Held { .. }, _) => old == new,
         _ => false,

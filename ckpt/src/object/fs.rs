@@ -1,7 +1,9 @@
 //! Working directory, umask and executable. The root is always the job's root.
 
+use super::creds::flag;
 use crate::bytes::Bytes;
 use crate::error::{DecodeError, EncodeError, Field};
+use crate::id::FileId;
 use crate::image::{Kind, Reader, Record, Writer};
 use crate::limits::PATH_LEN_MAX;
 
@@ -49,6 +51,31 @@ pub struct Exe {
     pub path: Bytes,
     /// Which file that is.
     pub inode: Inode,
+    /// The open file to use instead, if the path no longer leads to it.
+    pub open: Option<HomeFile>,
+}
+
+/// An open file of the job's home.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HomeFile {
+    /// Its ID there.
+    pub id: FileId,
+    /// `O_*`.
+    pub flags: u32,
+}
+
+impl HomeFile {
+    pub(crate) fn encode(this: Option<Self>, out: &mut Writer) -> Result<(), EncodeError> {
+        out.u8(this.is_some().into())?;
+        this.map_or(Ok(()), |it| out.u64(it.id.0).and_then(|()| out.u32(it.flags)))
+    }
+
+    pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Option<Self>, DecodeError> {
+        if !flag(reader)? {
+            return Ok(None);
+        }
+        Ok(Some(Self { id: FileId(reader.u64()?), flags: reader.u32()? }))
+    }
 }
 
 impl Record for Fs {
@@ -75,15 +102,20 @@ impl Record for Fs {
 
 impl Record for Exe {
     const KIND: Kind = Kind::Exe;
-    const VERSION: u16 = 2;
+    const VERSION: u16 = 3;
 
     fn encode(&self, out: &mut Writer) -> Result<(), EncodeError> {
         encode_path(&self.path, out)?;
-        self.inode.encode(out)
+        self.inode.encode(out)?;
+        HomeFile::encode(self.open, out)
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self { path: path(reader)?, inode: Inode::decode(reader)? })
+        Ok(Self {
+            path: path(reader)?,
+            inode: Inode::decode(reader)?,
+            open: HomeFile::decode(reader)?,
+        })
     }
 }
 

@@ -3,7 +3,8 @@
 use alloc::collections::TryReserveError;
 use alloc::vec::Vec;
 
-use super::fs::{encode_path, path, Inode};
+use super::creds::flag;
+use super::fs::{encode_path, path, HomeFile, Inode};
 use crate::bytes::Bytes;
 use crate::error::{DecodeError, EncodeError, Field};
 use crate::image::{Kind, Reader, Record, Writer};
@@ -66,16 +67,13 @@ pub struct MappedFile {
     pub dev: u64,
     /// Which file that is.
     pub inode: Inode,
+    /// The open file to use instead, if the path no longer leads to it.
+    pub open: Option<HomeFile>,
 }
 
 impl MappedFile {
     fn try_clone(&self) -> Result<Self, TryReserveError> {
-        Ok(Self {
-            path: self.path.try_clone()?,
-            page_offset: self.page_offset,
-            dev: self.dev,
-            inode: self.inode,
-        })
+        Ok(Self { path: self.path.try_clone()?, ..*self })
     }
 }
 
@@ -99,10 +97,13 @@ pub enum VmaKind {
         /// Where in it the mapping starts, in pages.
         page_offset: u64,
     },
-    /// A shared mapping of a file that the target holds open, whatever became of its name.
+    /// A writable shared mapping of a file.
     Held {
-        /// Its number there as a remote file.
-        file: u64,
+        /// The open file that it maps.
+        file: HomeFile,
+        /// Others may write to the file too. The target is the home then, and opens it again, so
+        /// that their nodes learn of the additional writer.
+        is_contested: bool,
         /// Where in it the mapping starts, in pages.
         page_offset: u64,
     },
@@ -153,9 +154,11 @@ impl Vma {
             VmaKind::FilePrivate(file) => VmaKind::FilePrivate(moved(file)?),
             VmaKind::FileShared(file) => VmaKind::FileShared(moved(file)?),
             VmaKind::Special => VmaKind::Special,
-            VmaKind::Held { file, page_offset } => {
-                VmaKind::Held { file: *file, page_offset: page_offset.saturating_add(shift) }
-            }
+            VmaKind::Held { file, is_contested, page_offset } => VmaKind::Held {
+                file: *file,
+                is_contested: *is_contested,
+                page_offset: page_offset.saturating_add(shift),
+            },
             VmaKind::Segment { segment, page_offset } => VmaKind::Segment {
                 segment: *segment,
                 page_offset: page_offset.saturating_add(shift),
@@ -171,7 +174,7 @@ pub struct Vmas(pub Vec<Vma>);
 
 impl Record for Vmas {
     const KIND: Kind = Kind::Vmas;
-    const VERSION: u16 = 2;
+    const VERSION: u16 = 3;
 
     fn check(&self) -> Result<(), Field> {
         check_vmas(&self.0)
@@ -246,8 +249,9 @@ pub(crate) fn encode_vmas(vmas: &[Vma], out: &mut Writer) -> Result<(), EncodeEr
             out.u32(segment)?;
             out.u64(page_offset)?;
         }
-        if let VmaKind::Held { file, page_offset } = vma.kind {
-            out.u64(file)?;
+        if let VmaKind::Held { file, is_contested, page_offset } = vma.kind {
+            HomeFile::encode(Some(file), out)?;
+            out.u8(is_contested.into())?;
             out.u64(page_offset)?;
         }
         if let Some(file) = file {
@@ -255,6 +259,7 @@ pub(crate) fn encode_vmas(vmas: &[Vma], out: &mut Writer) -> Result<(), EncodeEr
             out.u64(file.page_offset)?;
             out.u64(file.dev)?;
             file.inode.encode(out)?;
+            HomeFile::encode(file.open, out)?;
         }
     }
     Ok(())
@@ -274,7 +279,11 @@ pub(crate) fn decode_vmas(reader: &mut Reader<'_>) -> Result<Vec<Vma>, DecodeErr
                 4 => VmaKind::Special,
                 5 => VmaKind::FileShared(mapped_file(reader)?),
                 6 => VmaKind::Segment { segment: reader.u32()?, page_offset: reader.u64()? },
-                7 => VmaKind::Held { file: reader.u64()?, page_offset: reader.u64()? },
+                7 => VmaKind::Held {
+                    file: HomeFile::decode(reader)?.ok_or(DecodeError::Bound(Field::Vma))?,
+                    is_contested: flag(reader)?,
+                    page_offset: reader.u64()?,
+                },
                 _ => return Err(DecodeError::Unknown(Field::VmaKind)),
             },
         })
@@ -287,5 +296,6 @@ fn mapped_file(reader: &mut Reader<'_>) -> Result<MappedFile, DecodeError> {
         page_offset: reader.u64()?,
         dev: reader.u64()?,
         inode: Inode::decode(reader)?,
+        open: HomeFile::decode(reader)?,
     })
 }

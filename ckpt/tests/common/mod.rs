@@ -18,7 +18,7 @@ use ckpt::object::fd::pipe::{Pipe, PipeEnd};
 use ckpt::object::fd::socket::{End, Pair, PairEnd};
 use ckpt::object::fd::{eventfd::EventFd, handle::Handle, pidfd::PidFd, remote::Remote};
 use ckpt::object::fd::{signalfd::SignalFd, timerfd::TimerFd, Earlier, Fd, FileKind, Files};
-use ckpt::object::fs::{Exe, Fs, Inode};
+use ckpt::object::fs::{Exe, Fs, HomeFile, Inode};
 use ckpt::object::mm::Mm;
 use ckpt::object::pagemap::Pagemap;
 use ckpt::object::regions::Regions;
@@ -229,7 +229,12 @@ pub fn mapped_file(rng: &mut Rng) -> MappedFile {
         page_offset: rng.below(1 << 30),
         dev: rng.below(4),
         inode: inode(rng),
+        open: home_file(rng),
     }
+}
+
+fn home_file(rng: &mut Rng) -> Option<HomeFile> {
+    rng.coin().then(|| HomeFile { id: FileId(rng.draw()), flags: rng.u32() })
 }
 
 pub fn vma_kind(rng: &mut Rng) -> VmaKind {
@@ -366,7 +371,7 @@ pub fn live(rng: &mut Rng) -> Manifest {
         files: files(rng),
         attributes: attributes(rng),
         body: Body::Live(Memory {
-            exe: Exe { path: path(rng), inode: inode(rng) },
+            exe: Exe { path: path(rng), inode: inode(rng), open: home_file(rng) },
             mm: mm(rng),
             vmas,
             pagemap,

@@ -59,6 +59,7 @@ numbers! {
     EMSGSIZE = 90, "A message is too long.";
     EREMOTE = 66, "The object is on another node.";
     EOPNOTSUPP = 95, "Not supported.";
+    EADDRINUSE = 98, "Another socket has the address.";
     ECONNRESET = 104, "The connection is lost.";
     ENOBUFS = 105, "Too much is under way.";
     ENOTCONN = 107, "Not connected.";

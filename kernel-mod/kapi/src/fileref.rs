@@ -134,6 +134,24 @@ impl FileRef {
         unsafe { raw::kpi_file_flags_set(self.as_raw(), CHANGEABLE, flags) }
     }
 
+    /// A number that the files of one inode share, and that means nothing else.
+    pub fn inode_identity(&self) -> usize {
+        // SAFETY: a live file.
+        unsafe { raw::kpi_file_inode_id(self.as_raw()) as usize }
+    }
+
+    /// How many open files on this node can write to its inode.
+    pub fn writers(&self) -> u64 {
+        // SAFETY: a live file.
+        unsafe { raw::kpi_file_writers(self.as_raw()) }
+    }
+
+    /// How many shared mappings on this node can store to its inode.
+    pub fn writable_mappings(&self) -> u64 {
+        // SAFETY: a live file.
+        unsafe { raw::kpi_file_writable_mappings(self.as_raw()) }
+    }
+
     /// A number that equal files share and that means nothing else.
     pub fn identity(&self) -> usize {
         self.as_raw() as usize

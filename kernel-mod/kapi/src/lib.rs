@@ -40,6 +40,7 @@ pub mod guard;
 pub mod home;
 pub mod load;
 pub mod lock;
+pub mod locks;
 pub mod logger;
 pub mod mm;
 pub mod module;

@@ -41,6 +41,8 @@ pub trait Operations: Send + Sync {
     fn socket_call(&self, call: socket::Call<'_>) -> Result<socket::Outcome>;
     /// Gives the file up ahead of the drop, and waits until its node knows that.
     fn close_and_wait(&self);
+    /// Records the job that uses it.
+    fn set_job(&self, job: u32);
     /// The slot where it stands and its number there.
     fn place(&self) -> (u32, u64);
 }

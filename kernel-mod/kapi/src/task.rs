@@ -199,12 +199,6 @@ impl Task {
         unsafe { raw::kpi_task_stuck(self.as_raw(), watch_us) }
     }
 
-    /// Whether it holds a lock or lease on a file that it has open.
-    pub fn holds_lock(&self, file: &FileRef) -> bool {
-        // SAFETY: a live file and a live task.
-        unsafe { raw::kpi_file_locked(file.as_raw(), self.as_raw()) }
-    }
-
     /// Its address space.
     pub fn mm(&self) -> Result<Mm> {
         // SAFETY: a live task; the result is a reference.

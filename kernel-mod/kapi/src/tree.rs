@@ -154,6 +154,16 @@ pub trait Open: Send + Sync {
     fn export(&self) -> Result<u64>;
     /// The processes that have its file mapped to store, unless it is written elsewhere too.
     fn sole_storers(&self) -> Result<Vec<Task>>;
+    /// How many open files at home can write to its file.
+    fn writers(&self) -> Result<u64>;
+    /// Makes the next access discard the cached pages of its file.
+    fn invalidate(&self);
+    /// Whether the process `pid` holds POSIX locks through it, which it keeps from then on.
+    fn claim_locks(&self, pid: u32) -> Result<bool>;
+    /// Makes a close by this [`Task::lock_owner`] release the POSIX locks of the process `pid`.
+    fn attach_locks(&self, owner: u64, pid: u32) -> Result;
+    /// Undoes that.
+    fn detach_locks(&self, owner: u64);
 }
 
 /// An entry of a directory.

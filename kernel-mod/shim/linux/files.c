@@ -124,6 +124,21 @@ void kpi_tfile_info(struct kpi_file *file, struct kpi_tfile_info *out)
 	out->refs = file_count(f);
 }
 
+const void *kpi_file_inode_id(struct kpi_file *file)
+{
+	return file_inode(F(file));
+}
+
+u64 kpi_file_writers(struct kpi_file *file)
+{
+	return max(atomic_read(&file_inode(F(file))->i_writecount), 0);
+}
+
+u64 kpi_file_writable_mappings(struct kpi_file *file)
+{
+	return max(atomic_read(&F(file)->f_mapping->i_mmap_writable), 0);
+}
+
 s64 kpi_file_path(struct kpi_file *file, u8 *out, size_t len)
 {
 	char *p = file_path(F(file), out, len);

@@ -408,7 +408,7 @@ s64 kpi_home_call(struct kpi_home *home, struct kpi_file *f, const struct kpi_op
 		locks_remove_posix(file, owner);
 		return rc;
 	case KPI_OP_HAS_LOCK:
-		return holon_file_locked(file, owner);
+		return kpi_owner_locks(f, op->args[0]);
 	default:
 		return -EINVAL;
 	}

@@ -94,6 +94,9 @@ static bool can_step(struct file *file, u32 kind)
 
 	if (kind == KPI_FILE_OURS)
 		return true; /* at its holder */
+	/* No driver has opened such a file, so it lacks the state that its kind implies. */
+	if (file->f_mode & FMODE_PATH)
+		return false;
 	if (kind == KPI_FILE_SOCKET)
 		return holon_real_socket(file) || holon_proxy_socket_ctx(file);
 	if ((file->f_mode & FMODE_READ) && !op->read_iter)

@@ -129,7 +129,7 @@ static s64 proxy_call_to(struct socket *sock, struct kpi_socket_call *call, void
 	if (len < 0 || len > KPI_SOCKET_NAME_MAX)
 		return -EINVAL;
 	/* The other node knows nothing of the caller's sandbox, so it must not become a way out. */
-	if (!holon_socket_caller_is_plain())
+	if (!holon_socket_caller_is_plain(proxy_of(sock)->family))
 		return -EACCES;
 	call->input.name = (struct kpi_bytes){ name, len };
 	if (proxy_of(sock)->family != AF_UNIX || len <= offsetof(struct sockaddr_un, sun_path) ||
@@ -303,6 +303,7 @@ static void proxy_show_fdinfo(struct seq_file *m, struct socket *sock)
 /* The buffers of one sendmsg(2) or recvmsg(2). */
 struct proxy_message {
 	struct kpi_socket_call call;
+	u32 control_room;
 	struct kpi_file *files[KPI_SOCKET_FILES_MAX];
 	u8 control[KPI_SOCKET_CONTROL_MAX] __aligned(sizeof(long));
 	u8 data[];
@@ -375,6 +376,7 @@ static int proxy_send_parts(struct socket *sock, struct msghdr *msg, struct prox
 		call->input = (struct kpi_socket_parts){};
 		call->cwd = (struct kpi_bytes){};
 		call->args[0] &= ~MSG_FASTOPEN;
+		call->args[1] = true;
 	} while (rc == part && msg_data_left(msg));
 	return done;
 }
@@ -447,28 +449,28 @@ static void proxy_put_control(struct msghdr *msg, const struct kpi_socket_parts 
 		proxy_put_rights(msg, output);
 }
 
-/* Receives one message or one part of a stream. `is_last` is set if it has control data. */
+/* Receives one message or one part of a stream. `is_last` is set if it has passed files. */
 static int proxy_receive_part(struct socket *sock, struct msghdr *msg, size_t wanted,
 			      struct proxy_message *message, bool *is_last)
 {
 	struct kpi_socket_call *call = &message->call;
 	struct kpi_socket_parts *output = &call->output;
-	const bool has_control = msg->msg_control_is_user && msg->msg_control_user &&
-				 !(msg->msg_flags & MSG_CMSG_COMPAT);
 	int rc;
 
 	*output = (struct kpi_socket_parts){
 		.name = { msg->msg_name, msg->msg_name ? KPI_SOCKET_NAME_MAX : 0 },
-		.control = { message->control,
-			     has_control ? min(msg->msg_controllen, KPI_SOCKET_CONTROL_MAX) : 0 },
+		.control = { message->control, message->control_room },
 		.data = { message->data, min(wanted, KPI_SOCKET_DATA_MAX) },
 		.files = message->files,
-		.files_len = has_control ? KPI_SOCKET_FILES_MAX : 0,
+		.files_len = message->control_room ? KPI_SOCKET_FILES_MAX : 0,
 	};
 	rc = proxy_call(sock, call);
 	if (rc < 0)
 		return rc;
-	*is_last = output->control.len || output->files_len;
+	*is_last = output->files_len;
+	/* Credentials and timestamps are reported once for each call. */
+	if (call->args[1])
+		output->control.len = 0;
 	msg->msg_flags |= call->result_flags & (MSG_OOB | MSG_EOR | MSG_TRUNC | MSG_CTRUNC |
 						MSG_ERRQUEUE);
 	msg->msg_namelen = output->name.len;
@@ -504,6 +506,10 @@ static int proxy_recvmsg(struct socket *sock, struct msghdr *msg, size_t len, in
 		.may_wait = !(flags & (MSG_DONTWAIT | MSG_ERRQUEUE)) &&
 			    !(sock->type == SOCK_STREAM && (flags & MSG_OOB)),
 	};
+	message->control_room = 0;
+	if (msg->msg_control_is_user && msg->msg_control_user &&
+	    !(msg->msg_flags & MSG_CMSG_COMPAT))
+		message->control_room = min(msg->msg_controllen, KPI_SOCKET_CONTROL_MAX);
 	do {
 		rc = proxy_receive_part(sock, msg, len - done, message, &is_last);
 		if (rc <= 0 || is_single)

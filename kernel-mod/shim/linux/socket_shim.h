@@ -34,7 +34,7 @@ int holon_proxy_getsockopt(struct socket *sock, int level, int name, char __user
 			   int __user *len);
 
 /* socket_syscall.c */
-bool holon_socket_caller_is_plain(void);
+bool holon_socket_caller_is_plain(int family);
 /* Carries out the caller's system call if it concerns a proxy, and returns whether it has. */
 bool holon_socket_syscall(struct pt_regs *regs, long number, s64 *result);
 

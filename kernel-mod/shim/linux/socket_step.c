@@ -8,7 +8,6 @@
 #include <linux/namei.h>
 #include <linux/poll.h>
 #include <linux/un.h>
-#include <linux/wait_bit.h>
 
 #include "socket_shim.h"
 #include "tree_shim.h"
@@ -42,16 +41,11 @@ void holon_socket_close_begin(void)
 
 void holon_socket_close_finish(struct file *file)
 {
-	struct sock *sk = sock_from_file(file)->sk;
-
-	/* As at exit, SO_LINGER does not wait: it would block a worker that all jobs share. */
-	if (file_count(file) == 1 && sk && READ_ONCE(sk->sk_lingertime)) {
-		lock_sock(sk);
-		sock_reset_flag(sk, SOCK_LINGER);
-		release_sock(sk);
-	}
+	/* SO_LINGER must not block a worker that all jobs share. A pending signal ends that wait. */
+	set_thread_flag(TIF_SIGPENDING);
 	__fput_sync(file);
-	atomic_dec_and_wake_up(&socket_closing);
+	clear_thread_flag(TIF_SIGPENDING);
+	atomic_dec(&socket_closing);
 }
 
 /* Making credentials takes a search of all processes, so the recent ones are kept. */
@@ -148,13 +142,26 @@ static int socket_name(struct socket *sock, int peer, struct kpi_bytes *name)
 	return min(len, 0);
 }
 
-static int socket_accept(struct socket *sock, struct kpi_socket_parts *output)
+/* Datagram sockets and Unix listeners report a shutdown only to a call that would sleep. */
+static bool socket_wait_is_over(struct socket *sock, const struct kpi_socket_call *call, int rc)
+{
+	return rc == -EAGAIN && call->may_wait && (READ_ONCE(sock->sk->sk_shutdown) & RCV_SHUTDOWN);
+}
+
+/* An error after the first part of a long transfer belongs to the program's next call. */
+static bool socket_error_is_later(struct socket *sock, const struct kpi_socket_call *call)
+{
+	return call->args[1] && READ_ONCE(sock->sk->sk_err);
+}
+
+static int socket_accept(struct socket *sock, const struct kpi_socket_call *call,
+			 struct kpi_socket_parts *output)
 {
 	struct socket *new;
 	int rc = kernel_accept(sock, &new, O_NONBLOCK);
 
 	if (rc)
-		return rc;
+		return socket_wait_is_over(sock, call, rc) ? -EINVAL : rc;
 	/* With 2, this works even if the peer has reset the connection, as in accept(2). */
 	socket_name(new, 2, &output->name);
 	return socket_give(new, output);
@@ -162,9 +169,11 @@ static int socket_accept(struct socket *sock, struct kpi_socket_parts *output)
 
 static int socket_bind(struct socket *sock, const struct kpi_bytes *name)
 {
+	const bool is_closing = atomic_read(&socket_closing);
+	int rc = kernel_bind(sock, (void *)name->at, name->len);
+
 	/* The program may have closed a socket with this address a moment ago. */
-	wait_var_event_timeout(&socket_closing, !atomic_read(&socket_closing), HZ / 2);
-	return kernel_bind(sock, (void *)name->at, name->len);
+	return rc == -EADDRINUSE && is_closing ? -EAGAIN : rc;
 }
 
 static int socket_connect(struct socket *sock, const struct kpi_socket_call *call)
@@ -269,7 +278,13 @@ static int socket_send(struct socket *sock, const struct kpi_socket_call *call)
 		.msg_flags = (call->args[0] & SOCKET_SEND_FLAGS) | MSG_DONTWAIT | MSG_NOSIGNAL,
 	};
 	void *control __free(kfree) = NULL;
+	int rc;
 
+	if (socket_error_is_later(sock, call))
+		return 0;
+	/* An earlier attempt has begun the handshake. */
+	if ((msg.msg_flags & MSG_FASTOPEN) && call->may_wait && sock->state == SS_CONNECTING)
+		msg.msg_flags &= ~MSG_FASTOPEN;
 	/* The program would wait for a completion that never comes. */
 	if ((call->args[0] & MSG_ZEROCOPY) && sock_flag(sock->sk, SOCK_ZEROCOPY))
 		return -ENOBUFS;
@@ -285,7 +300,8 @@ static int socket_send(struct socket *sock, const struct kpi_socket_call *call)
 		msg.msg_control = control;
 		msg.msg_controllen = input->control.len;
 	}
-	return sock_sendmsg(sock, &msg);
+	rc = sock_sendmsg(sock, &msg);
+	return rc == -EINPROGRESS && call->may_wait ? -EAGAIN : rc;
 }
 
 /* Moves the descriptors that a received control message has installed into the output. */
@@ -338,9 +354,6 @@ static bool socket_split_control(struct kpi_socket_parts *output)
 /* Whether a receive has to wait, although the socket may have some data. */
 static bool socket_receive_waits(struct socket *sock, const struct kpi_socket_call *call)
 {
-	/* An error after the first part of a long receive belongs to the program's next call. */
-	if (call->args[1] && READ_ONCE(sock->sk->sk_err))
-		return true;
 	return call->may_wait && sock->type == SOCK_STREAM &&
 	       READ_ONCE(sock->sk->sk_rcvlowat) > 1 &&
 	       !(vfs_poll(sock->file, NULL) & (EPOLLIN | EPOLLERR | EPOLLHUP));
@@ -355,6 +368,8 @@ static int socket_receive(struct socket *sock, struct kpi_socket_call *call, u8 
 	struct msghdr msg = { .msg_name = output->name.at, .msg_controllen = room };
 	int flags = (call->args[0] & SOCKET_RECEIVE_FLAGS) | MSG_DONTWAIT, len;
 
+	if (socket_error_is_later(sock, call))
+		return 0;
 	if (socket_receive_waits(sock, call))
 		return -EAGAIN;
 	if (scratch) {
@@ -368,7 +383,7 @@ static int socket_receive(struct socket *sock, struct kpi_socket_call *call, u8 
 	/* The proxy needs the full length of a datagram, to tell whose buffer was too short. */
 	len = sock_recvmsg(sock, &msg, is_stream ? flags : flags | MSG_TRUNC);
 	if (len < 0)
-		return len;
+		return socket_wait_is_over(sock, call, len) ? 0 : len;
 	call->result_flags = msg.msg_flags & ~MSG_CMSG_CLOEXEC;
 	output->name.len = msg.msg_namelen;
 	output->data.len = vec.iov_len - iov_iter_count(&msg.msg_iter);
@@ -401,7 +416,7 @@ static s64 socket_dispatch(struct socket *sock, struct kpi_socket_call *call, u8
 		return kernel_listen(sock, min_t(u32, call->args[0], READ_ONCE(
 			sock_net(sock->sk)->core.sysctl_somaxconn)));
 	case KPI_SOCKET_ACCEPT:
-		return socket_accept(sock, output);
+		return socket_accept(sock, call, output);
 	case KPI_SOCKET_NAME:
 		return socket_name(sock, !!call->args[0], &output->name);
 	case KPI_SOCKET_SHUTDOWN:

@@ -15,10 +15,11 @@
 #include "socket_shim.h"
 
 /*
- * Whether the caller has the same network, files and security context as the init process of its
- * PID namespace. The job's init acts for it on the other node, so that must make no difference.
+ * Whether the caller has the same network and security context as the init process of its PID
+ * namespace, and for Unix sockets the same root directory. The job's init acts for it on the other
+ * node, so that must make no difference.
  */
-bool holon_socket_caller_is_plain(void)
+bool holon_socket_caller_is_plain(int family)
 {
 	struct task_struct *init;
 	bool is_plain;
@@ -30,7 +31,8 @@ bool holon_socket_caller_is_plain(void)
 		return false;
 	task_lock(init);
 	is_plain = init->nsproxy && init->nsproxy->net_ns == current->nsproxy->net_ns &&
-		   init->fs && path_equal(&init->fs->root, &current->fs->root);
+		   (family != AF_UNIX ||
+		    (init->fs && path_equal(&init->fs->root, &current->fs->root)));
 	task_unlock(init);
 	return is_plain;
 }
@@ -47,7 +49,7 @@ static bool syscall_socket(int family, int type, int protocol, s64 *result)
 
 	if ((flags & ~(SOCK_CLOEXEC | SOCK_NONBLOCK)) ||
 	    !holon_socket_family_allowed(family, call.args[1], protocol) ||
-	    !holon_syscall_is_away() || !holon_socket_caller_is_plain())
+	    !holon_syscall_is_away() || !holon_socket_caller_is_plain(family))
 		return false;
 	*result = kapi_socket_create(&call);
 	if (*result < 0)

@@ -3,6 +3,7 @@
 #include <linux/cdev.h>
 #include <linux/falloc.h>
 #include <linux/filelock.h>
+#include <linux/namei.h>
 #include <linux/pagemap.h>
 #include <linux/splice.h>
 #include <linux/uio.h>
@@ -28,16 +29,38 @@ int tree_finish_open(struct file *file, struct dentry *dentry, void *open)
 	return rc;
 }
 
+/* An open file of the home that a task is about to give to the file that it is opening. */
+struct tree_adoption {
+	struct list_head link;
+	struct task_struct *task;
+	void *open;
+};
+
+static LIST_HEAD(tree_adoptions);
+static DEFINE_SPINLOCK(tree_adoptions_lock);
+
+static void *tree_take_adopted(void)
+{
+	struct tree_adoption *it;
+
+	if (list_empty(&tree_adoptions))
+		return NULL;
+	guard(spinlock)(&tree_adoptions_lock);
+	list_for_each_entry(it, &tree_adoptions, link)
+		if (it->task == current)
+			return xchg(&it->open, NULL);
+	return NULL;
+}
+
 static int tree_open(struct inode *inode, struct file *file)
 {
 	struct kpi_op op = { .code = KPI_OP_OPEN, .flags = file->f_flags };
 	int rc;
 
 	tree_opened(inode, file);
-	if (file->f_path.dentry->d_fsdata) {
-		swap(file->private_data, file->f_path.dentry->d_fsdata);
+	file->private_data = tree_take_adopted();
+	if (file->private_data)
 		return 0;
-	}
 	if (file->f_flags & __FMODE_EXEC)
 		op.args[0] = KPI_OPEN_EXEC;
 	else if (!(file->f_flags & O_ACCMODE) && tree_grant(inode, true) > 0 &&
@@ -50,41 +73,66 @@ static int tree_open(struct inode *inode, struct file *file)
 	return rc;
 }
 
-/* A file without a name. Its dentry shows the path that it had, and brings tree_open() the open. */
-int kpi_tree_adopt(struct kpi_file *root, u64 id, u32 flags, struct kpi_file **out)
+/*
+ * The path for an adopted file: its name if that still leads to it, and otherwise an unhashed
+ * dentry, which shows the name as deleted. Takes the inode over.
+ */
+static int tree_adopted_path(const struct path *root, const char *name, struct inode *inode,
+			     struct path *path)
 {
-	char name[NAME_MAX + 2] = {};
+	if (!kern_path(name, LOOKUP_NO_SYMLINKS, path)) {
+		if (d_inode(path->dentry) == inode) {
+			iput(inode);
+			return 0;
+		}
+		path_put(path);
+	}
+	path->dentry = d_alloc_name(root->dentry, strnlen(name, NAME_MAX + 2) > NAME_MAX + 1 ?
+						  kbasename(name) : name + 1);
+	if (!path->dentry) {
+		iput(inode);
+		return -ENOMEM;
+	}
+	/* The home decides whether it may be linked again. */
+	scoped_guard(spinlock, &inode->i_lock)
+		inode_state_set(inode, I_LINKABLE);
+	d_instantiate(path->dentry, inode);
+	path->mnt = mntget(root->mnt);
+	return 0;
+}
+
+/* Opens a file that is backed by an existing open file of the home. */
+int kpi_tree_adopt(struct kpi_file *root_file, u64 id, u32 flags, struct kpi_file **out)
+{
+	const struct path *root = &((struct file *)root_file)->f_path;
+	char *name __free(kfree) = kzalloc(PATH_MAX + 1, GFP_KERNEL);
 	struct kpi_op op = { .code = KPI_OP_ADOPT, .flags = flags, .args = { id },
-			     .out = name, .out_len = NAME_MAX + 1 };
-	struct path path = ((struct file *)root)->f_path;
-	struct file *file = ERR_PTR(-ENOMEM);
+			     .out = name, .out_len = PATH_MAX };
+	struct tree_adoption adoption = { .task = current };
 	struct inode *inode;
-	void *node, *open;
+	struct path path;
+	void *node;
 	int rc;
 
-	if (!tree_is(path.dentry->d_sb))
-		return -ESTALE;
-	rc = kapi_node_create(tree_node(d_inode(path.dentry)), &op, &node, &open);
+	if (!name || !tree_is(root->dentry->d_sb))
+		return name ? -ESTALE : -ENOMEM;
+	rc = kapi_node_create(tree_node(d_inode(root->dentry)), &op, &node, &adoption.open);
 	if (rc)
 		return rc;
-	inode = tree_iget(path.dentry->d_sb, node);
-	path.dentry = IS_ERR(inode) ? NULL : d_alloc_name(path.dentry, name + 1);
-	if (path.dentry) {
-		/* Whether it may get a name again, the home says. */
-		scoped_guard(spinlock, &inode->i_lock)
-			inode_state_set(inode, I_LINKABLE);
-		d_instantiate(path.dentry, inode);
-		path.dentry->d_fsdata = open;
-		file = dentry_open(&path, flags, current_cred());
-		open = path.dentry->d_fsdata;
-		dput(path.dentry);
-	} else if (!IS_ERR(inode)) {
-		iput(inode);
+	inode = tree_iget(root->dentry->d_sb, node);
+	rc = PTR_ERR_OR_ZERO(inode) ?: tree_adopted_path(root, name, inode, &path);
+	if (!rc) {
+		scoped_guard(spinlock, &tree_adoptions_lock)
+			list_add(&adoption.link, &tree_adoptions);
+		*out = (struct kpi_file *)dentry_open(&path, flags, current_cred());
+		scoped_guard(spinlock, &tree_adoptions_lock)
+			list_del(&adoption.link);
+		rc = PTR_ERR_OR_ZERO(*out);
+		path_put(&path);
 	}
-	if (open)
-		kapi_open_drop(open);
-	*out = (struct kpi_file *)file;
-	return PTR_ERR_OR_ZERO(file);
+	if (adoption.open)
+		kapi_open_drop(adoption.open);
+	return rc;
 }
 
 void *kpi_tree_open_of(struct kpi_file *f)
@@ -219,7 +267,7 @@ static int tree_lock(struct file *file, int cmd, struct file_lock *fl)
 	struct kpi_lock_found found = {};
 	struct kpi_op op = { .code = KPI_OP_LOCK, .flags = fl->c.flc_type,
 			     .args = { (unsigned long)fl->c.flc_owner, fl->fl_start, fl->fl_end,
-				       task_tgid_vnr(current) } };
+				       holon_lock_process(current) } };
 	s64 rc;
 
 	op.flags |= fl->c.flc_flags & FL_FLOCK ? KPI_LOCK_WHOLE : 0;
@@ -241,12 +289,13 @@ static int tree_lock(struct file *file, int cmd, struct file_lock *fl)
 	return min(rc, 0);
 }
 
-/* In doubt it is. */
-bool tree_is_locked(struct file *file, fl_owner_t owner)
+u32 tree_locks(struct file *file, struct task_struct *task)
 {
-	struct kpi_op op = { .code = KPI_OP_HAS_LOCK, .args = { (unsigned long)owner } };
+	struct kpi_op op = { .code = KPI_OP_HAS_LOCK,
+			     .args = { kpi_lock_owner(task), 0, 0, holon_lock_process(task) } };
+	s64 rc = kapi_open_call(file->private_data, &op);
 
-	return kapi_open_call(file->private_data, &op);
+	return rc < 0 ? U32_MAX : rc;
 }
 
 bool kpi_tree_emit(struct dir_context *to, const u8 *name, size_t len, u64 ino, s64 pos, u32 kind)

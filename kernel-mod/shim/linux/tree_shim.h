@@ -105,8 +105,8 @@ int tree_writepages(struct address_space *mapping, struct writeback_control *con
 int tree_write_back(struct inode *inode);
 void tree_close_after_writeback(struct inode *inode, void *open);
 int tree_mmap(struct file *file, struct vm_area_struct *vma);
-bool tree_is_locked(struct file *file, fl_owner_t owner);
-bool holon_file_locked(struct file *file, fl_owner_t owner);
+u32 tree_locks(struct file *file, struct task_struct *task); /* KPI_LOCKS_* */
+u32 holon_lock_process(struct task_struct *task); /* its PID in its job, or 0 outside of jobs */
 
 int tree_permission(struct mnt_idmap *idmap, struct inode *inode, int mask);
 int tree_getattr(struct mnt_idmap *idmap, const struct path *path, struct kstat *stat, u32 mask,

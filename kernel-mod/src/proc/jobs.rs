@@ -53,6 +53,14 @@ impl Job {
     }
 }
 
+impl Drop for Job {
+    fn drop(&mut self) {
+        if self.is_away() && self.init.dead() {
+            crate::port::file::revoke_sockets(self.id);
+        }
+    }
+}
+
 /// Whether `gid` is none of the groups of a job's user, as after `sudo -g`. Locks the tables.
 pub(super) fn is_foreign_group(job: JobId, gid: u32) -> Result<bool> {
     let tables = super::state::get()?.tables.lock();

@@ -2,6 +2,8 @@
 
 pub(crate) mod creds;
 pub(crate) mod fd;
+pub(crate) mod locks;
+pub(crate) mod stores;
 pub(crate) mod thread;
 pub(crate) mod timers;
 pub(crate) mod usage;

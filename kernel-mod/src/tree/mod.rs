@@ -30,7 +30,7 @@ use crate::{
     },
 };
 
-pub(crate) use home::{admit, let_out, send_recalls, NOBODY};
+pub(crate) use home::{admit, let_out, lock_owner, send_recalls, LockRef, NOBODY};
 
 /// The callbacks and ioctls of holonfs.
 pub(crate) static AREA: Area = Area {

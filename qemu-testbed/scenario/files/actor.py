@@ -99,6 +99,12 @@ def events(fd: int) -> list[tuple[int, bytes]]:
     return found
 
 
+def pin() -> Any:
+    """A uevent socket, which keeps the process on its node until it is closed."""
+    import _socket
+    return _socket.socket(_socket.AF_NETLINK, _socket.SOCK_RAW, 15)
+
+
 def node_socket() -> Any:
     """A UDP socket of this node, whose datagrams bypass Holon. A process in a user namespace of its
     own gets one, instead of a proxy for a socket of the home."""

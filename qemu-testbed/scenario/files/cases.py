@@ -58,7 +58,6 @@ def locks(s: Stage) -> None:
     s.far("f = open('lk'); signal.alarm(1); fcntl.flock(f, fcntl.LOCK_EX)", "EINTR")
     s.home("f.close()")
     s.far("fcntl.flock(f, fcntl.LOCK_EX | fcntl.LOCK_NB)")
-    assert "lock" in sh(f"clusterctl explain {process(s.far.mark)['id']}; true")
     s.far("f.close()")
 
 
@@ -99,10 +98,10 @@ def two_writers(s: Stage) -> None:
     """Two nodes can't share a page: the second goes home, unless something keeps it."""
     maps = "m = mmap.mmap(f.fileno(), 0)"
     s.home(f"put('m', b'..'); f = open('m', 'r+b'); {maps}")
-    s.far("f = open('m', 'r+b'); fcntl.flock(f, fcntl.LOCK_SH)")
+    s.far("f = open('m', 'r+b'); kept = pin()")
     s.far(maps, "ENODEV" if s.differs else None)
     is_told(s, "mapping-refused")
-    s.far("fcntl.flock(f, fcntl.LOCK_UN)")
+    s.far("kept.close()")
     s.far("maps_fixed(f.fileno())", not s.differs)
     s.far(f"{maps}; m[0] = 97")
     s.home("m[1] = 98")
@@ -144,7 +143,7 @@ def mapping_shared_with_parent(s: Stage) -> None:
     s.home("put('both', b'.'); put('m', b'.'); f = open('m', 'r+b')")
     s.far("with open('both', 'r+b') as f: both = mmap.mmap(f.fileno(), 0)")
     for byte, is_kept in ((97, True), (98, False)):
-        s.far("lk = open('m'); fcntl.flock(lk, fcntl.LOCK_SH)" if is_kept else "lk.close()")
+        s.far("lk = pin()" if is_kept else "lk.close()")
         child = f"lk.close(); both[0] = {byte}; os._exit(perform({maps!r}) == 'ENODEV')"
         s.far(f"if not (child := os.fork()): {child}")
         s.far("os.waitpid(child, 0)[1] != 0", is_kept and s.differs)

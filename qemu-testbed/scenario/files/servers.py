@@ -5,6 +5,7 @@ drain    puts all on node2, and waits while the scenario drains that node and po
 killed   puts one on node2, and waits while the scenario powers that node off
 clients  moves programs that are downloading from a server
 """
+import contextlib
 import http.client
 import json
 import os
@@ -181,9 +182,9 @@ def relay(listener: socket.socket, port: int, credit: threading.Semaphore) -> No
     """Forwards one connection, and takes a credit for every piece that the client gets."""
     with listener.accept()[0] as client, socket.create_connection(("127.0.0.1", port)) as server:
         def upstream() -> None:
-            while data := client.recv(65536):
-                server.sendall(data)
-            server.shutdown(socket.SHUT_WR)
+            with contextlib.suppress(OSError):
+                while data := client.recv(65536):
+                    server.sendall(data)
 
         threading.Thread(target=upstream, daemon=True).start()
         while data := server.recv(4096):
@@ -193,8 +194,8 @@ def relay(listener: socket.socket, port: int, credit: threading.Semaphore) -> No
 
 def clients(_names: list[str]) -> None:
     (DIR / "random").write_bytes(os.urandom(300_000))
-    sh(f"cd {DIR} && {AS_USER} sh -c 'git init -q repo && cp random repo && git -C repo add . && "
-       "git -C repo -c user.name=test -c user.email=test@localhost commit -qm random'")
+    sh(f"cd {DIR} && HOME={DIR} {AS_USER} sh -ec 'git init -q repo; cp random repo; cd repo; "
+       "git add .; git -c user.name=test -c user.email=test@localhost commit -qm random'")
     servers = [start("python3 -m http.server 7811"),
                start(f"git daemon --port=7812 --export-all --base-path={DIR}")]
     downloads = {7811: "curl -sS --create-dirs -o got/random http://localhost:7810/random",

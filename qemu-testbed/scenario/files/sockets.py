@@ -3,7 +3,7 @@ cases.py."""
 import sys
 
 from runner import case, main
-from stage import Stage, eventually, sh
+from stage import Stage, eventually, job, sh
 
 HELPERS = """
 import select, threading, time
@@ -116,6 +116,35 @@ def errors_and_timeouts(s: Stage) -> None:
 
 
 @case
+def long_transfers_end_at_a_reset(s: Stage) -> None:
+    reset = "tcp.setsockopt(SOL_SOCKET, SO_LINGER, struct.pack('ii', 1, 0)); tcp.close()"
+    connect(s)
+    s.home("tcp.send(b'part')", 4)
+    s.far("len(select.select([tcp], [], [])[0])", 1)
+    s.far("received = in_thread(tcp.recv, 9, MSG_WAITALL)")
+    eventually("it to be read", lambda: s.far.ask("select.select([tcp], [], [], 0)[0] == []"))
+    s.home(reset)
+    s.far("received()", b"part")
+    s.far("tcp.recv(1)", "ECONNRESET")
+    connect(s)
+    s.far("tcp.setsockopt(SOL_SOCKET, SO_SNDBUF, 9999); sent = in_thread(tcp.send, 99 * DATA)")
+    eventually("it to block", lambda: s.far.ask("select.select([], [tcp], [], 1)[1] == []"))
+    s.home(reset)
+    s.far("0 < sent() < 99 * len(DATA)", True)
+    s.far("tcp.send(b'.')", "ECONNRESET")
+
+
+@case
+def shutdown_ends_waits(s: Stage) -> None:
+    begin(s)
+    s.far("udp = socket(type=SOCK_DGRAM); udp.connect(('127.0.0.1', 9))")
+    s.far("server = listener('sock', AF_UNIX)")
+    s.far("waits = [in_thread(perform, it) for it in ('udp.recv(1)', 'server.accept()')]")
+    s.far("udp.shutdown(SHUT_RDWR); server.shutdown(SHUT_RDWR)")
+    s.far("[wait() for wait in waits]", [b"", "EINVAL"])
+
+
+@case
 def no_edge_is_lost(s: Stage) -> None:
     connect(s)
     s.far("ep = select.epoll(); tcp.setblocking(False); ep.register(tcp, EPOLLIN | EPOLLET)")
@@ -191,6 +220,32 @@ def unix_paths_and_descriptors(s: Stage) -> None:
         receiver("data, (got,), flags, _ = recv_fds(unix, 9, 2)")
         receiver("data, flags, os.write(got, b'through'), os.close(got)", (b"pipe", 0, 7, None))
         sender("os.read(source, 9), os.read(source, 9), os.close(source)", (b"through", b"", None))
+    s.far("udp = socket(type=SOCK_DGRAM | SOCK_NONBLOCK)")
+    s.far("_ = send_fds(unix, [b'.'], [udp.fileno()])")
+    s.home("got, = recv_fds(unix, 1, 1)[1]")
+    s.home("os.get_blocking(got), os.close(got)", (False, None))
+    # An O_PATH descriptor has no driver that a proxy could call.
+    s.home("os.mkfifo('fifo'); name = os.open('fifo', os.O_PATH)")
+    s.home("send_fds(unix, [b'.'], [name]), os.close(name)", (1, None))
+    s.far("_, got, flags, _ = recv_fds(unix, 1, 1); _ = list(map(os.close, got))")
+    s.far("len(got), flags == MSG_CTRUNC", (0, True) if s.is_spread else (1, False))
+
+
+@case
+def sockets_in_flight_end_with_their_job(s: Stage) -> None:
+    """Each of two sockets on different nodes is queued in the other."""
+    if not s.is_spread:
+        return
+    served = "cat /proc/sys/holon/files/served"
+    begin(s)
+    before, other = int(sh(served)), job("node2")
+    other(HELPERS + "os.chdir('/')")
+    other.move("node2")
+    other("server = listener(b'\\0cycle', AF_UNIX); a = connected(b'\\0cycle', AF_UNIX)")
+    other("b, (c, d) = server.accept()[0], socketpair()")
+    other("send_fds(a, [b'.'], [d.fileno()]), send_fds(c, [b'.'], [b.fileno()])", (1, 1))
+    other.end()
+    eventually("the sockets to be closed", lambda: int(sh(served)) <= before)
 
 
 PAIRS = """

@@ -188,6 +188,8 @@ mod tests {
             include_str!("../../../kernel-mod/src/proc/object/fd/signalfd.rs"),
             include_str!("../../../kernel-mod/src/proc/object/fd/socket.rs"),
             include_str!("../../../kernel-mod/src/proc/object/fd/timerfd.rs"),
+            include_str!("../../../kernel-mod/src/proc/object/locks.rs"),
+            include_str!("../../../kernel-mod/src/proc/object/stores.rs"),
             include_str!("../../../tools/holond/src/kernel/blockers/mounts.rs"),
         );
         let names = sources.split("Fact::").skip(1);

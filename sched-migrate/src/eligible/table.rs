@@ -49,14 +49,16 @@ reasons! {
             "Move it separately, or wait for it to exit.";
     }
     R07 SharedMapping "shared-mapping"
-    "The process has a writable shared mapping of a file, or shared memory that is used outside \
-     its tree or exceeds 16 MiB in total." {
-        SharedFile: Move "is a writable shared mapping of a file."
+    "The process shares writable memory with a process outside its tree, or has more than 16 MiB \
+     of anonymous shared memory." {
+        SharedFile: Move
+            "is a writable shared mapping of a file that only this node can serve, or in a sandbox."
             "Move the process before it maps the file, or after it has unmapped it.";
-        SharedHomeFile: Move
-            "is a writable shared mapping made away from home, such as a POSIX semaphore."
-            "Move the process after it has unmapped the file. Unlinked semaphores and shared \
-             memory do move if they are created at home.";
+        SharedWriters: Move
+            "is a writable shared mapping of a file that a process outside the tree can write to."
+            "Move a common ancestor of these processes, or wait until the others have closed it.";
+        SharedBalanced: Move "is a writable shared mapping, which is slow on another node."
+            "The balancer leaves such a process where it is. Use clusterctl migrate.";
         SharedOutside: Move "is shared memory that a process outside the tree also uses."
             "Move a common ancestor of all processes that share it.";
         SharedOpen: Move "is shared memory that is also open as a descriptor."
@@ -146,8 +148,8 @@ reasons! {
             "Move the process after it has unmapped it.";
     }
     R23 DeletedMapping "deleted-mapping" "A mapped file cannot be reopened by its path." {
-        MappingDeleted: Move "is backed by a file that was deleted or replaced."
-            "If a package upgrade replaced the file, restart the program.";
+        MappingDeleted: Move "is backed by a deleted file that the job's home cannot serve."
+            "Move the process after it has unmapped the file.";
         MappingNameless: Move "is backed by a file without a path, such as a memfd."
             "Move the process after it has unmapped the file.";
         MappingHidden: Move "is backed by a file that its path no longer leads to."
@@ -197,11 +199,19 @@ reasons! {
         PidFdBalanced: Move "is a pidfd, which could keep the process from returning home."
             "The balancer leaves such a process where it is. Use clusterctl migrate.";
     }
-    R31 FileLock "file-lock" "The process holds a file lock or lease." {
-        FileLock: Both "holds a file lock or lease."
+    R31 FileLock "file-lock" "The process holds a lease, or a file lock that cannot move." {
+        FileLock: Exec "holds a file lock or lease."
+            "Release the lock before the exec, or mark the descriptor close-on-exec.";
+        FileLease: Move "holds a lease." "Move the process after the lease has been released.";
+        LockedKind: Move "holds a lock that only this node can keep: on a directory or a device, \
+            in a sandbox, or a POSIX lock on a network file system."
             "Move the process after the lock has been released.";
-        MappedFileLock: Move "keeps a locked file open."
+        LockedShared: Move "holds a lock, and a process outside the tree also has it open."
+            "Move a common ancestor of the processes that share it.";
+        MappedFileLock: Move "is a private or read-only mapping that keeps a locked file open."
             "Move the process after the lock has been released.";
+        LockBalanced: Move "holds a file lock, which others may be waiting for."
+            "The balancer leaves such a process where it is. Use clusterctl migrate.";
     }
     R32 Async "async-io" "The process has used io_uring, or uses signal-driven I/O." {
         FileSignals: Both "uses signal-driven I/O (O_ASYNC)."

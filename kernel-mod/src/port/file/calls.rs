@@ -31,6 +31,9 @@ use crate::port::net;
 /// word the request may still take what others are to read: a byte of a jobserver's pipe, say.
 const LAST_WORD: Duration = Duration::from_millis(200);
 
+/// The limit of [`Ends::Bounded`], times the time scale.
+const BOUND: Duration = Duration::from_secs(10);
+
 /// What a program asks for.
 #[derive(Clone, Copy)]
 pub(super) struct Ask {
@@ -52,6 +55,9 @@ pub(super) enum Ends {
     Cancelled,
     /// By a signal that kills: it has an effect once it was sent.
     Killed,
+    /// The same, or by `ETIMEDOUT`. For calls that are made from the system call hook, where a
+    /// sleeper holds up the grace periods of all tracing on this node.
+    Bounded,
 }
 
 struct Call {
@@ -128,9 +134,10 @@ impl Calls {
         kapi::load::charge_request();
         let mode = match ends {
             Ends::Cancelled => Mode::Interruptible,
-            Ends::Killed => Mode::Killable,
+            Ends::Killed | Ends::Bounded => Mode::Killable,
         };
-        match call.done.wait(mode, None) {
+        match call.done.wait(mode, (ends == Ends::Bounded).then(|| BOUND * net::timescale())) {
+            Err(Errno::ETIMEDOUT) => self.abandon(id, &call).unwrap_or(Err(Errno::ETIMEDOUT)),
             Err(Errno::ERESTARTSYS) if ends == Ends::Cancelled => self.cancel(id, ask, &call),
             Err(Errno::ERESTARTSYS) => self.give_up(id, ask, &call),
             Err(errno) => Err(errno),

@@ -1,7 +1,7 @@
 //! The program's side: open files that stand on another node.
 
 use alloc::sync::{Arc, Weak};
-use core::sync::atomic::{AtomicU64, Ordering};
+use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use kapi::{
     alloc::{shared, zeroed_vec},
@@ -88,6 +88,18 @@ impl Clients {
         self.for_each(wanted, |client| client.told(event.mask));
     }
 
+    /// Gives up the sockets of a job.
+    pub(super) fn revoke_sockets(&self, job: u32) {
+        self.for_each(
+            |_, _| true,
+            |client| {
+                if client.info.kind == Kind::Socket && client.job.load(Ordering::Relaxed) == job {
+                    client.close_early();
+                }
+            },
+        );
+    }
+
     /// All files of a node are lost. On the driver thread.
     pub(super) fn node_lost(&self, lost: Slot) {
         self.for_each(|slot, _| slot == lost, Client::lost);
@@ -116,6 +128,8 @@ pub(super) struct Client {
     slot: Slot,
     file: FileId,
     info: Info,
+    /// The job that uses it, or 0.
+    job: AtomicU32,
     queue: WaitQueue,
     seen: SpinLock<Seen>,
 }
@@ -128,7 +142,7 @@ impl Client {
             .and_then(|queue| Ok((queue, SpinLock::new(lock_class!(c"holon-file-seen"), seen)?)));
         match made {
             // Without memory it is dropped, which gives the reference back.
-            Ok((queue, seen)) => shared(Self { slot, file, info, queue, seen }),
+            Ok((queue, seen)) => shared(Self { slot, file, info, job: 0.into(), queue, seen }),
             Err(errno) => {
                 calls::close(slot, file);
                 Err(errno)
@@ -159,6 +173,19 @@ impl Client {
     fn lost(&self) {
         self.seen.lock().lost = true;
         wake_poll(&self.queue, DEAD);
+    }
+
+    pub(super) fn set_job(&self, job: u32) {
+        self.job.store(job, Ordering::Relaxed);
+    }
+
+    /// Gives the reference back before the drop. Returns whether it still had one.
+    fn close_early(&self) -> bool {
+        let had_one = !core::mem::replace(&mut self.seen.lock().lost, true);
+        if had_one {
+            calls::close(self.slot, self.file);
+        }
+        had_one
     }
 
     fn is_lost(&self) -> bool {
@@ -380,13 +407,16 @@ impl Operations for Handle {
 
     fn close_and_wait(&self) {
         let Self(client) = self;
-        if core::mem::replace(&mut client.seen.lock().lost, true) {
+        if !client.close_early() {
             return;
         }
-        calls::close(client.slot, client.file);
         // Messages about one file arrive in order, so any reply to this confirms the close.
         let _ =
             files().and_then(|it| it.calls.call(client.ask(Op::FSTAT, 0, 0), &[], Ends::Killed));
+    }
+
+    fn set_job(&self, job: u32) {
+        self.0.set_job(job);
     }
 
     fn place(&self) -> (u32, u64) {

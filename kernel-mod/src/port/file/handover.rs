@@ -19,6 +19,9 @@ use crate::port::net;
 
 /// `O_ACCMODE`, `O_APPEND`, `O_NONBLOCK`, `O_LARGEFILE`: what a stand-in takes over.
 const FLAGS: u32 = 0o003 | 0o2000 | 0o4000 | 0o100_000;
+const O_NONBLOCK: u32 = 0o4000;
+/// Among the flags of a socket: `O_NONBLOCK` has been changed on a proxy, and not on the socket.
+const NONBLOCK_CHANGED: u32 = 1 << 31;
 /// Longest name that a stand-in shows.
 const NAME_LEN_MAX: usize = 255;
 
@@ -72,6 +75,19 @@ pub(crate) fn hand_over(file: &FileRef) -> Result<HandOver> {
     Ok(HandOver { holder, file: id, keep: Keep::Served })
 }
 
+/// The flags to pass to [`take_over`]. Servers set `O_NONBLOCK` on the connections that they accept,
+/// and the socket itself must have it by the time that they get it back.
+pub(crate) fn flags_of(file: &FileRef) -> u32 {
+    let Info { kind, flags, .. } = file.describe();
+    let proxy = rfile::operations_of(file).filter(|_| kind == Kind::Socket);
+    match proxy.and_then(|it| it.stat().ok()) {
+        Some(first) if (first.flags ^ flags) & (O_NONBLOCK | NONBLOCK_CHANGED) != 0 => {
+            flags | NONBLOCK_CHANGED
+        }
+        _ => flags,
+    }
+}
+
 pub(super) fn slot_of(number: u32) -> Result<Slot> {
     u8::try_from(number).ok().and_then(Slot::new).ok_or(Errno::EINVAL)
 }
@@ -80,6 +96,9 @@ pub(super) fn slot_of(number: u32) -> Result<Slot> {
 pub(crate) fn take_over(holder: Slot, file: FileId, flags: u32) -> Result<FileRef> {
     if net::own_slot() == Some(holder) {
         let object = files()?.table.get(file.0).ok_or(Errno::ESTALE)?;
+        if flags & NONBLOCK_CHANGED != 0 && object.file().describe().kind == Kind::Socket {
+            object.file().set_flags(flags);
+        }
         return Ok(object.file().clone());
     }
     make_proxy(holder, file, &files()?.calls.open(holder, file)?, flags)
@@ -91,7 +110,10 @@ pub(super) fn make_proxy(holder: Slot, file: FileId, status: &[u8], flags: u32) 
         .map_err(|_| Errno::EPROTO)
         .and_then(|(status, name)| Ok((info_of(&status, flags & FLAGS)?, name_of(name)?)));
     match stand_in {
-        Ok((info, name)) => make(holder, file, info, &name),
+        Ok((mut info, name)) => {
+            info.flags |= if info.kind == Kind::Socket { flags & NONBLOCK_CHANGED } else { 0 };
+            make(holder, file, info, &name)
+        }
         Err(errno) => {
             calls::close(holder, file);
             Err(errno)
@@ -101,6 +123,7 @@ pub(super) fn make_proxy(holder: Slot, file: FileId, status: &[u8], flags: u32) 
 
 fn make(holder: Slot, file: FileId, info: Info, name: &CString) -> Result<FileRef> {
     let client = Client::new(holder, file, info)?;
+    client.set_job(crate::proc::current_job().map_or(0, |(job, _)| job.0));
     files()?.clients.add(&client)?;
     if !net::is_up(holder) {
         // The session ended before the client was listed.

@@ -35,8 +35,9 @@ use netproto::{msg::file as wire, Kind, Message, Slot};
 
 use crate::{areas::Area, port::net::Down};
 
-pub(crate) use handover::{hand_over, take_over, HandOver};
+pub(crate) use handover::{flags_of, hand_over, take_over, HandOver};
 pub(crate) use object::Traffic;
+pub(crate) use socket::proxy::revoke_sockets;
 
 /// All that the area has.
 struct Files {

@@ -90,6 +90,18 @@ pub(super) fn run(id: u64) {
     }
 }
 
+/// Requests that are left belong to callers who have stopped waiting. Their nodes keep a record of
+/// each until it is answered.
+impl Drop for Object {
+    fn drop(&mut self) {
+        let Ok(files) = super::files() else { return };
+        let lists = [take(&mut self.inbox.lock().tasks), take(&mut self.desk.lock().tasks)];
+        for task in lists.iter().flatten() {
+            server::reply_late(files, task.from, &task.head, Answer::number(Err(Errno::EINTR)));
+        }
+    }
+}
+
 impl Object {
     pub(super) fn new(file: &FileRef, id: FileId) -> Result<Arc<Self>> {
         shared(Self {

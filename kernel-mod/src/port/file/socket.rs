@@ -4,13 +4,13 @@
 pub(super) mod proxy;
 pub(super) mod serve;
 
-use kapi::{fileref::FileRef, socket::numbers::*, Result};
+use kapi::{fileref::FileRef, socket::numbers::*, Errno, Result};
 use netproto::{
     msg::socket::{self as wire, Action, Passed},
     FileId,
 };
 
-use super::handover::{hand_over, slot_of, take_over, HandOver};
+use super::handover::{flags_of, hand_over, slot_of, take_over, HandOver};
 
 // Actions and buffers pass between the wire and the shims unchanged.
 const _: () = {
@@ -41,10 +41,14 @@ const _: () = {
 
 /// Makes a file of a message available to other nodes, for as long as the hand-over is kept.
 fn pass(file: &FileRef) -> Result<(Passed, HandOver)> {
+    // Only its own user may be made to wait for a FUSE server.
+    if file.info().by_program != 0 {
+        return Err(Errno::EOPNOTSUPP);
+    }
     let handed = hand_over(file)?;
     let passed = Passed {
         holder: u32::from(handed.holder.get()).into(),
-        flags: file.describe().flags.into(),
+        flags: flags_of(file).into(),
         file: handed.file.0.into(),
         kept: 0.into(),
     };

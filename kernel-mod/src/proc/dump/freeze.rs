@@ -20,7 +20,11 @@ use netproto::{Epoch, GlobalPid, Slot};
 use sched_migrate::table::Table;
 
 use crate::proc::{
-    object::thread,
+    inspect::members::Members,
+    object::{
+        locks::{self, Detached},
+        thread,
+    },
     state::{self, Input},
     surrogate::{self, record::Record, signals},
 };
@@ -82,6 +86,8 @@ pub(crate) struct Stop {
     head: GlobalPid,
     seats: Mutex<Table<usize, Seat>>,
     state: SpinLock<State>,
+    /// The POSIX locks of its processes, once the freeze image is complete.
+    locks: Mutex<Vec<(GlobalPid, Detached)>>,
     /// Woken when `asked` or `seated` reaches zero.
     counted: WaitQueue,
     commanded: WaitQueue,
@@ -93,6 +99,7 @@ impl Stop {
             head,
             seats: Mutex::new(lock_class!(c"holon-seats"), Table::new())?,
             state: SpinLock::new(lock_class!(c"holon-stop"), State::default())?,
+            locks: Mutex::new(lock_class!(c"holon-detached-locks"), Vec::new())?,
             counted: WaitQueue::new()?,
             commanded: WaitQueue::new()?,
         })
@@ -170,6 +177,25 @@ impl Stop {
         seat.told.replace(Err(Errno::ESTALE)).ok_or(Errno::ESTALE)?
     }
 
+    /// Detaches the locks of all processes, unless the freeze is over.
+    pub(crate) fn detach_locks(&self, members: &Members) -> Result {
+        let mut all = self.locks.lock();
+        if self.state.lock().command.is_some() {
+            return Ok(());
+        }
+        members.all.iter().try_for_each(|member| locks::detach(member, &mut all))
+    }
+
+    /// Gives a thawed process its locks back. Each thread calls this before it resumes.
+    fn attach_locks(&self, own: &Own, pid: u32) {
+        self.locks.lock().retain(|(process, locks)| {
+            if process.pid.0 == pid {
+                locks.attach(own, *process);
+            }
+            process.pid.0 != pid
+        });
+    }
+
     /// Ends the freeze. Threads that have not parked yet will not wait.
     pub(crate) fn command(&self, command: Command) {
         let seats = self.seats.lock();
@@ -217,7 +243,12 @@ impl Parked for Request {
                 return self.leave(own, slot, epoch, record)
             }
             Some(Command::Kill) => own.exit(9),
-            _ => thread::unblock(own, blocked, &self.stop.commanded),
+            command => {
+                if command.is_some() && !own.exiting() {
+                    self.stop.attach_locks(own, self.pid);
+                }
+                thread::unblock(own, blocked, &self.stop.commanded);
+            }
         }
         self.stop.stand_up();
         Then::GoOn

@@ -38,7 +38,10 @@ use crate::{
             leaving::{Leaving, Out},
             source::{self, capture},
         },
-        object::{fd::dump, timers, usage},
+        object::{
+            fd::dump::{self, Exported},
+            timers, usage,
+        },
         state::Done,
     },
 };
@@ -83,19 +86,43 @@ fn are_prepared(Members { all, is_partial, .. }: &Members, out: &Out) -> bool {
 
 /// Freezes the tree, compares it with its manifests, and builds the freeze image.
 pub(crate) fn compare(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<Done, Failure> {
-    let members = stopped(leaving, stop)?;
+    let mut members = stopped(leaving, stop)?;
     // Check this first. The attempt's references to the files of an exited process would otherwise
     // count as those of a process outside the tree.
     if !are_prepared(&members, leaving.out.lock().as_ref().ok_or(Failure::Aborted)?) {
         return Ok(Done::Incompatible);
     }
+    discount_own_references(leaving, &mut members);
     let members = movable(leaving, members)?;
     let mappings = members.all.iter().flat_map(|it| &it.survey.mappings);
     mappings.filter_map(stored_to).try_for_each(tree::write_back).map_err(capture)?;
     match image(leaving, stop, &members) {
         Err(Errno::ESTALE) => Ok(Done::Incompatible),
         Err(Errno::ECANCELED) => Err(Failure::Aborted),
-        other => other.map(|()| Done::Frozen).map_err(capture),
+        other => {
+            other.and_then(|()| stop.detach_locks(&members)).map(|()| Done::Frozen).map_err(capture)
+        }
+    }
+}
+
+/// At home, the hand-over of a file and the target's use of it count as references. The inspection
+/// before the manifests has found none outside the tree, so it is enough to look for descriptors
+/// that processes have taken out of the tree since.
+fn discount_own_references(leaving: &Leaving, members: &mut Members) {
+    let (out, Members { all, sharing, .. }) = (leaving.out.lock(), members);
+    let Some(Out { mapped, exported, .. }) = out.as_ref() else { return };
+    for Member { survey, .. } in all.iter() {
+        let stored = survey.mappings.iter().filter(|it| it.flags & vm::SHARED != 0);
+        let stored =
+            stored.flat_map(|it| &it.file).filter(|it| mapped.get(it.identity()).is_some());
+        let open = survey.outline.fds.iter().map(|fd| &fd.file);
+        let open = open
+            .filter(|it| matches!(exported.get(it.identity()), Some(Exported::ByHandle(Some(_)))));
+        for file in stored.chain(open) {
+            if !sharing.is_alone(file) && !file.is_open_outside(&leaving.task) {
+                sharing.set_alone(file);
+            }
+        }
     }
 }
 
@@ -155,7 +182,7 @@ fn look_again(members: &Members, member: &Member, before: &Manifest) -> Result<B
         .filter_map(|it| Run::new(it.start, it.count))
         .try_for_each(|it| known.insert(it))?;
     let pagemap = source::listed(&pagemap::collect_again(&member.survey.mm, &known)?)?;
-    manifest::live(member, &members.sharing, subject, pagemap, Files::default())
+    manifest::live(members, member, subject, pagemap, Files::default())
 }
 
 #[inline(never)]

@@ -10,7 +10,7 @@ use ckpt::{
         creds::{Caps, Creds, Ids},
         exec::Exec,
         fd::Files,
-        fs::{Exe, Fs},
+        fs::{Exe, Fs, HomeFile},
         mm::Mm as ImageMm,
         pagemap::Pagemap,
         subject::Subject,
@@ -24,13 +24,24 @@ use kapi::{
     creds::Attributes as RawAttributes,
     fileref::FileRef,
     task::{Facts, Mapping, MmInfo},
-    tree, vm, Result,
+    vm, Result,
 };
+use sched_migrate::table::Table;
 use zerocopy::IntoBytes;
 
-use crate::proc::{
-    inspect::{members::Member, sharing::Sharing, survey::Outline},
-    object::{fd::path::inode, usage},
+use crate::{
+    port::file::HandOver,
+    proc::{
+        inspect::{
+            members::{Member, Members},
+            sharing::Sharing,
+            survey::{Outline, Survey},
+        },
+        object::{
+            fd::{handle, path::inode},
+            usage,
+        },
+    },
 };
 
 fn copy(bytes: &[u8]) -> Result<Bytes> {
@@ -40,19 +51,23 @@ fn copy(bytes: &[u8]) -> Result<Bytes> {
 /// The manifest of a running process.
 #[inline(never)]
 pub(crate) fn live(
+    tree: &Members,
     member: &Member,
-    sharing: &Sharing,
     subject: Subject,
     pagemap: Pagemap,
     files: Files,
 ) -> Result<Box<Manifest>> {
     let survey = &member.survey;
     let mut memory = Memory {
-        exe: Exe { path: copy(&survey.exe.path()?)?, inode: inode(&survey.exe)? },
+        exe: Exe {
+            path: copy(&survey.exe.path()?)?,
+            inode: inode(&survey.exe)?,
+            open: if_unlinked(&survey.exe)?,
+        },
         mm: mm(&survey.mm_info, &survey.mappings)?,
-        vmas: vmas(&survey.mappings, survey.mm_info.start_stack, sharing)?,
+        vmas: vmas(&survey.mappings, survey.mm_info.start_stack, tree)?,
         pagemap,
-        belongings: belongings(member, sharing)?,
+        belongings: belongings(member, &tree.sharing)?,
     };
     memory.clip()?;
     whole(&survey.outline, subject, Body::Live(memory), files)
@@ -212,14 +227,14 @@ pub(crate) fn segment(mapping: &Mapping, sharing: &Sharing) -> Option<VmaKind> {
     Some(VmaKind::Segment { segment: sharing.segment(file)?, page_offset: mapping.page_off })
 }
 
-fn vmas(mappings: &[Mapping], start_stack: u64, sharing: &Sharing) -> Result<Vmas> {
+fn vmas(mappings: &[Mapping], start_stack: u64, tree: &Members) -> Result<Vmas> {
     let mut vmas = Vec::new();
     vmas.try_reserve_exact(mappings.len())?;
     for mapping in mappings {
         let holds_stack = mapping.start <= start_stack && start_stack < mapping.end;
         let kind = match &mapping.file {
             _ if mapping.special => VmaKind::Special,
-            Some(file) if mapping.flags & vm::SHARED != 0 => shared(file, mapping, sharing)?,
+            Some(file) if mapping.flags & vm::SHARED != 0 => shared(file, mapping, tree)?,
             Some(file) if mapping.flags & vm::MAYSHARE != 0 => {
                 VmaKind::FileShared(mapped(file, mapping)?)
             }
@@ -232,12 +247,33 @@ fn vmas(mappings: &[Mapping], start_stack: u64, sharing: &Sharing) -> Result<Vma
     Ok(Vmas(vmas))
 }
 
-fn shared(file: &FileRef, mapping: &Mapping, sharing: &Sharing) -> Result<VmaKind> {
-    Ok(match (segment(mapping, sharing), tree::open_of(file)) {
-        (Some(segment), _) => segment,
-        (None, Some(open)) => VmaKind::Held { file: open.export()?, page_offset: mapping.page_off },
-        (None, None) => VmaKind::FileShared(mapped(file, mapping)?),
-    })
+fn shared(file: &FileRef, mapping: &Mapping, tree: &Members) -> Result<VmaKind> {
+    if let Some(segment) = segment(mapping, &tree.sharing) {
+        return Ok(segment);
+    }
+    let (file, _) = handle::export(file)?;
+    Ok(VmaKind::Held { file, is_contested: tree.takes_stores, page_offset: mapping.page_off })
+}
+
+fn if_unlinked(file: &FileRef) -> Result<Option<HomeFile>> {
+    (file.info().unlinked != 0).then(|| handle::export(file).map(|(file, _)| file)).transpose()
+}
+
+/// Keeps the IDs valid by which the manifest of a process will name its mapped files.
+pub(crate) fn keep_mapped(
+    tree: &Members,
+    member: &Member,
+    kept: &mut Table<usize, Option<HandOver>>,
+) -> Result {
+    let Survey { mappings, exe, .. } = &member.survey;
+    let by_id = |it: &&Mapping| handle::is_mapped_by_id(it) && segment(it, &tree.sharing).is_none();
+    let exe = Some(exe).filter(|it| it.info().unlinked != 0);
+    for file in mappings.iter().filter(by_id).flat_map(|it| &it.file).chain(exe) {
+        if kept.get(file.identity()).is_none() {
+            kept.insert(file.identity(), handle::export(file)?.1)?;
+        }
+    }
+    Ok(())
 }
 
 fn mapped(file: &FileRef, mapping: &Mapping) -> Result<MappedFile> {
@@ -246,5 +282,6 @@ fn mapped(file: &FileRef, mapping: &Mapping) -> Result<MappedFile> {
         page_offset: mapping.page_off,
         dev: file.info().dev,
         inode: inode(file)?,
+        open: if_unlinked(file)?,
     })
 }

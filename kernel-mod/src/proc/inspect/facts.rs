@@ -8,7 +8,7 @@ use kapi::task::{control, Facts};
 use sched_migrate::eligible::{Blocker, Blockers, Fact, Object, Purpose, Reasons};
 
 use super::{
-    sharing::Sharing,
+    members::{Member, Members},
     survey::{Outline, Survey},
 };
 pub(crate) use mappings::{is_writable_shared, stored_to};
@@ -60,11 +60,10 @@ impl Findings<'_> {
 /// The conditions of a move that cannot be read from the process itself.
 #[derive(Clone, Copy)]
 pub(crate) struct Context<'a> {
-    pub(crate) sharing: &'a Sharing,
+    pub(crate) tree: &'a Members,
+    pub(crate) member: &'a Member,
     /// It has been in uninterruptible sleep for [`STUCK_US`].
     pub(crate) is_stuck: bool,
-    /// It goes home, where writable mappings of holonfs files can follow it.
-    pub(crate) takes_stores: bool,
 }
 
 /// How long an uninterruptible sleep must last to count, since most are brief.

@@ -23,7 +23,12 @@ use super::{
     sharing::Sharing,
     survey::{self, Survey},
 };
-use crate::proc::{jobs, migrate::leaving::Cause, object::fd, state};
+use crate::proc::{
+    jobs,
+    migrate::leaving::Cause,
+    object::{fd, locks},
+    state,
+};
 
 /// One process of a tree, with its threads and its zombie children.
 pub(crate) struct Member {
@@ -55,8 +60,10 @@ pub(crate) struct Members {
     shape: Option<(Fact, i32)>,
     /// The user who asked for the move. None if the root of the tree itself needs to go home.
     requester: Option<u32>,
-    /// See [`Context::takes_stores`].
-    takes_stores: bool,
+    /// It has to go home, where its writable mappings can follow it despite other writers.
+    pub(crate) takes_stores: bool,
+    /// This node is the job's home.
+    pub(crate) is_at_home: bool,
     /// Away from home, the process group that stands for that of the root's surrogate.
     former_group: Option<Pid>,
 }
@@ -83,7 +90,9 @@ impl Members {
         let is_automatic = matches!(cause, Cause::Balancing { .. });
         let record = state::get()?.tables.lock().records.get(head).cloned();
         let former_group = record.and_then(|it| it.state.lock().group).map(Pid);
-        let mut members = Self { requester, former_group, is_automatic, ..Self::default() };
+        let is_at_home = !state::get()?.tables.lock().jobs.get(head.job)?.is_away();
+        let mut members =
+            Self { requester, former_group, is_automatic, is_at_home, ..Self::default() };
         let relatives = match task.relatives(THREADS_MAX) {
             Err(Errno::E2BIG) => {
                 return Ok(Self { shape: Some((Fact::TooManyTasks, 0)), ..members })
@@ -222,9 +231,9 @@ impl Members {
 
     /// Adds the blockers in the state of one process.
     pub(crate) fn check(&self, member: &Member, is_stuck: bool, trouble: &mut Trouble) {
-        let context = Context { sharing: &self.sharing, is_stuck, takes_stores: self.takes_stores };
-        facts::check_move(&member.survey, context, trouble);
+        facts::check_move(&member.survey, Context { tree: self, member, is_stuck }, trouble);
         fd::check(self, member, trouble);
+        locks::check(self, member, trouble);
     }
 
     /// Why the tree cannot move even though each process could.

@@ -2,7 +2,7 @@
 //!
 //! A regular file that fails this check can stay behind as a remote file. The working directory,
 //! the executable, mapped files, open directories and `O_PATH` descriptors cannot, so they block
-//! the migration.
+//! the migration, unless a mapped file has merely been deleted.
 
 use kapi::{
     fileref::{FileInfo, FileRef, Fresh, MAY_EXEC, MAY_READ},
@@ -20,7 +20,7 @@ use super::{
 use crate::{
     port::net,
     proc::{
-        object::fd::{path, remote},
+        object::fd::{handle, path, remote},
         state,
     },
 };
@@ -91,8 +91,13 @@ pub(crate) fn check(member: &Member, sharing: &Sharing, trouble: &mut Trouble) -
     }
     let opener = Opener::new(task, process.job)?;
     let mut check = |object, file: &FileRef, may, fresh| {
-        if let Some(cause) = opener.check(file, may, fresh) {
-            trouble.add(cause.fact(object).about(object));
+        let is_mapped = matches!(object, Object::Executable | Object::Mapping(_));
+        match opener.check(file, may, fresh) {
+            // The target maps the home's open file instead.
+            Some(Unreachable::Deleted)
+                if is_mapped && handle::is_of_home(file, opener.is_at_home) => {}
+            Some(cause) => trouble.add(cause.fact(object).about(object)),
+            None => {}
         }
     };
     check(Object::Directory, &outline.cwd, MAY_EXEC, Fresh::Now);

@@ -10,6 +10,7 @@ use ckpt::{limits::SHARED_LEN_MAX, Bytes};
 use kapi::{
     alloc::collected,
     fileref::{self, FileRef},
+    locks::Locks,
     vm, Result,
 };
 use netproto::Pid;
@@ -36,6 +37,11 @@ pub(crate) struct Sharing {
     too_large: Table<usize, ()>,
     /// The device and inode numbers of unlinked files that are open as descriptors.
     unlinked: Table<(u64, u64), ()>,
+    /// The identities of the files through which the tree holds locks, each with whether the file
+    /// itself owns one.
+    locked: Table<usize, bool>,
+    /// The identities of the inodes that the tree maps shared and writable.
+    stored: Table<usize, ()>,
     /// While the tree runs, an extra reference may come from its own system call, fork or close.
     pub(crate) is_unsure: bool,
 }
@@ -74,6 +80,7 @@ impl Sharing {
             this.is_unsure |= !is_alone && could_go && !remote::is_proxy(file);
         }
         this.is_unsure |= this.pipes.iter().any(|(_, others)| *others != 0);
+        this.note_pinned(members)?;
         let mut room = SHARED_LEN_MAX;
         for file in unopened {
             let len = file.info().size as usize;
@@ -89,6 +96,39 @@ impl Sharing {
             this.segments.push((file.clone(), len));
         }
         Ok(this)
+    }
+
+    fn note_pinned(&mut self, members: &[Member]) -> Result {
+        for Member { survey, .. } in members {
+            for (object, locks) in &survey.outline.locks {
+                let Some(file) = survey.file_of(*object) else { continue };
+                self.locked.insert(file.identity(), locks.has(Locks::OF_FILE))?;
+            }
+            let shared = survey.mappings.iter().filter(|it| it.flags & vm::SHARED != 0);
+            for file in shared.flat_map(|it| &it.file) {
+                self.stored.insert(file.inode_identity(), ())?;
+                // Only a frozen tree's references to the file can be counted.
+                self.is_unsure |= !self.is_alone(file);
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the target must share this open file with the source instead of opening it again,
+    /// because it has a lock, or would otherwise be a second writer of a mapped file.
+    pub(crate) fn is_pinned(&self, file: &FileRef) -> bool {
+        self.locked.get(file.identity()).is_some()
+            || file.describe().writable && self.stored.get(file.inode_identity()).is_some()
+    }
+
+    /// Whether the open file has a `flock` or OFD lock.
+    pub(crate) fn has_own_lock(&self, file: &FileRef) -> bool {
+        self.locked.get(file.identity()) == Some(&true)
+    }
+
+    /// Corrects the count of a file whose other references belong to the move itself.
+    pub(crate) fn set_alone(&mut self, file: &FileRef) {
+        self.others.get_mut(file.identity()).into_iter().for_each(|refs| *refs = 0);
     }
 
     /// Records the reference counts of these files, and returns those not seen before.

@@ -5,7 +5,9 @@ use alloc::{boxed::Box, vec::Vec};
 
 use ckpt::limits::{FDS_MAX, VMAS_MAX};
 use kapi::{
+    alloc::collected,
     fileref::FileRef,
+    locks::Locks,
     mm::Mm,
     task::{Facts, Fd, Mapping, MmInfo, Shared, Task},
     Errno, Result,
@@ -15,8 +17,8 @@ use sched_migrate::eligible::Object;
 /// The state of a process without its address space, which is all that a placed exec needs.
 pub(crate) struct Outline {
     pub(crate) facts: Box<Facts>,
-    /// The first descriptor through which it holds a lock or lease.
-    pub(crate) locked: Option<u32>,
+    /// The descriptors through which it holds locks or leases. A survey adds the mappings.
+    pub(crate) locks: Vec<(Object, Locks)>,
     /// It has more descriptors than an image can hold, and `fds` is empty.
     pub(crate) too_many_files: bool,
     pub(crate) groups: Vec<u32>,
@@ -29,8 +31,6 @@ pub(crate) struct Outline {
 /// The state of a process, including its address space. It holds references to all its files.
 pub(crate) struct Survey {
     pub(crate) outline: Outline,
-    /// The first mapping of a locked file. It keeps the lock alive after the descriptor is closed.
-    pub(crate) locked: Option<u32>,
     /// It has more mappings than an image can hold, and `mappings` is empty.
     pub(crate) too_many_mappings: bool,
     pub(crate) mappings: Vec<Mapping>,
@@ -54,6 +54,13 @@ impl Survey {
     }
 }
 
+fn locks<'a>(
+    task: &'a Task,
+    files: impl Iterator<Item = (Object, &'a FileRef)> + 'a,
+) -> impl Iterator<Item = Result<(Object, Locks)>> + 'a {
+    files.map(|(object, file)| (object, task.locks(file))).filter(|it| !it.1.is_empty()).map(Ok)
+}
+
 /// Inspects a process that is about to execute a program; `init` has its job's namespaces.
 ///
 /// Close-on-exec descriptors are left out, since our references would keep their files open.
@@ -69,7 +76,7 @@ fn outline(task: &Task, init: &Task, facts: Box<Facts>, keep: fn(&Fd) -> bool) -
     fds.retain(keep);
     Ok(Outline {
         groups: task.groups(facts.groups_count)?,
-        locked: fds.iter().find(|fd| task.holds_lock(&fd.file)).map(|fd| fd.fd),
+        locks: collected(locks(task, fds.iter().map(|fd| (Object::Descriptor(fd.fd), &fd.file))))?,
         too_many_files,
         fds,
         cwd: task.cwd()?,
@@ -82,18 +89,15 @@ fn outline(task: &Task, init: &Task, facts: Box<Facts>, keep: fn(&Fd) -> bool) -
 /// Inspects a process without stopping it. `shared` is its entry of [`Task::shared_by`].
 #[inline(never)]
 pub(crate) fn survey(task: &Task, init: &Task, shared: Shared) -> Result<Survey> {
-    let outline = outline(task, init, task.facts_with(init, shared)?, |_| true)?;
+    let mut outline = outline(task, init, task.facts_with(init, shared)?, |_| true)?;
     let mm = task.mm()?;
     let too_many_mappings = outline.facts.map_count > VMAS_MAX as u64;
     let mappings = if too_many_mappings { Vec::new() } else { mm.vmas(VMAS_MAX)? };
-    let is_locked = |it: &Mapping| it.file.as_ref().is_some_and(|file| task.holds_lock(file));
-    Ok(Survey {
-        locked: mappings.iter().position(is_locked).map(|index| index as u32),
-        too_many_mappings,
-        outline,
-        mappings,
-        mm_info: mm.info()?,
-        exe: task.exe()?,
-        mm,
-    })
+    // A mapping keeps the locks of its open file after the descriptor has been closed.
+    let mapped = (0..).zip(&mappings).filter_map(|(index, it)| Some((index, it.file.as_ref()?)));
+    for found in locks(task, mapped.map(|(index, file)| (Object::Mapping(index), file))) {
+        outline.locks.try_reserve(1)?;
+        outline.locks.extend(Some(found?).filter(|(_, locks)| *locks != Locks::POSIX));
+    }
+    Ok(Survey { too_many_mappings, outline, mappings, mm_info: mm.info()?, exe: task.exe()?, mm })
 }

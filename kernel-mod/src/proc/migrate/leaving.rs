@@ -12,6 +12,7 @@ use netproto::{msg::migrate::ImageKind, AttemptId, GlobalPid, SpaceId};
 use sched_migrate::{table::Table, Failure};
 
 use crate::{
+    port::file::HandOver,
     postcopy::space,
     proc::{
         dump::freeze::{Command, Stop},
@@ -36,6 +37,8 @@ pub(crate) struct Out {
     pub(crate) memories: Vec<usize>,
     /// The open files by identity, so that the freeze describes each as the manifest did.
     pub(crate) exported: Table<usize, Exported>,
+    /// By identity, the mapped files that the manifests name by ID, with their hand-overs at home.
+    pub(crate) mapped: Table<usize, Option<HandOver>>,
     pub(crate) final_parts: Vec<u8>,
 }
 
@@ -46,8 +49,8 @@ impl Out {
         manifests.try_reserve_exact(members)?;
         spaces.try_reserve_exact(members)?;
         memories.try_reserve_exact(members)?;
-        let (exported, final_parts) = (Table::new(), Vec::new());
-        Ok(Self { attempt, manifests, spaces, memories, exported, final_parts })
+        let (exported, mapped, final_parts) = (Table::new(), Table::new(), Vec::new());
+        Ok(Self { attempt, manifests, spaces, memories, exported, mapped, final_parts })
     }
 }
 

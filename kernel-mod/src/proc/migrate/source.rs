@@ -197,7 +197,8 @@ fn prepare_live(leaving: &Leaving, plan: &Plan, members: &Members) -> Result<Out
             out.exported.insert(fd.file.identity(), kept)?;
             Ok(kind)
         })?;
-        let manifest = manifest::live(member, sharing, subject, pagemap, files)?;
+        manifest::keep_mapped(members, member, &mut out.mapped)?;
+        let manifest = manifest::live(members, member, subject, pagemap, files)?;
         tree::let_out(process.job, &manifest.creds)?;
         out.manifests.push(manifest);
     }

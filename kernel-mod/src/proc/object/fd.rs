@@ -8,7 +8,7 @@
 pub(crate) mod dump;
 mod epoll;
 mod eventfd;
-mod handle;
+pub(crate) mod handle;
 pub(crate) mod path;
 mod pidfd;
 mod pipe;

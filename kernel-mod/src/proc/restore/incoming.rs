@@ -81,6 +81,8 @@ pub(crate) struct Incoming {
     pub(crate) record: Option<Arc<Record>>,
     /// The shared memory segments, once the root has created them.
     pub(crate) segments: Mutex<Vec<FileRef>>,
+    /// By their IDs, the open files of the home that its processes share with the source.
+    pub(crate) adopted: Mutex<sched_migrate::table::Table<u64, FileRef>>,
     /// Files that stay available until the helper has them.
     files: Mutex<Vec<Exported>>,
     state: SpinLock<State>,
@@ -115,6 +117,7 @@ impl Incoming {
             members,
             manifest_bytes: parts.manifest_bytes,
             record: parts.record,
+            adopted: Mutex::new(lock_class!(c"holon-adopted"), Default::default())?,
             segments: Mutex::new(lock_class!(c"holon-segments"), Vec::new())?,
             files: Mutex::new(lock_class!(c"holon-incoming-files"), Vec::new())?,
             state: SpinLock::new(lock_class!(c"holon-incoming"), state)?,
@@ -231,6 +234,7 @@ impl Incoming {
     /// Lets all processes run. Called by the driver.
     pub(crate) fn release(&self) {
         self.segments.lock().clear();
+        self.adopted.lock().retain(|_, _| false);
         self.enter(Phase::Release);
     }
 

@@ -20,9 +20,8 @@ use kapi::{
     own::Own,
     shrinker::group_pages_max,
     task::MmInfo,
-    Errno, Result,
+    tree, Errno, Result,
 };
-use netproto::FileId;
 use sched_migrate::Step;
 
 use super::{
@@ -30,12 +29,9 @@ use super::{
     layout, pages,
     restorer::Control,
 };
-use crate::{
-    port::{file::take_over, net},
-    proc::{
-        object::fd::path,
-        surrogate::{self, record::Record},
-    },
+use crate::proc::{
+    object::fd::{handle, path},
+    surrogate::{self, record::Record},
 };
 
 const O_RDONLY: u32 = 0;
@@ -55,7 +51,10 @@ pub(crate) fn image(
         return Err(Errno::ENOMEM);
     }
     share(own, incoming, member)?;
-    let exe = open_same(&memory.exe.path, memory.exe.inode)?;
+    let exe = match memory.exe.open {
+        Some(open) => handle::open(incoming, open)?,
+        None => open_same(&memory.exe.path, memory.exe.inode)?,
+    };
     let files = open_mapped(incoming, memory)?;
     let info = mm_info(memory)?;
     let format = bprm.format_now();
@@ -93,10 +92,16 @@ fn without_path(incoming: &Incoming, vma: &Vma) -> Result<Option<FileRef>> {
             incoming.wait(&head.wake, || head.progress.lock().has_segments)?;
             incoming.segments.lock().get(segment as usize).cloned().map(Some).ok_or(Errno::EINVAL)
         }
-        // Open it again, so that the source learns of the additional writer.
-        VmaKind::Held { file, .. } => {
-            let own = net::own_slot().ok_or(Errno::ENOTCONN)?;
-            take_over(own, FileId(file), 0)?.open_again().map(Some)
+        VmaKind::Held { file, is_contested, .. } => {
+            let file = handle::open(incoming, file)?;
+            // A lock that belongs to the open file would not be on the new one.
+            let reopens =
+                is_contested && tree::open_of(&file).is_none() && file.locks_of(1).is_empty();
+            if reopens {
+                file.open_again().map(Some)
+            } else {
+                Ok(Some(file))
+            }
         }
         _ => Ok(None),
     }
@@ -158,6 +163,10 @@ fn open_mapped(incoming: &Incoming, memory: &Memory) -> Result<Vec<Option<FileRe
             files.push(without_path(incoming, vma)?);
             continue;
         };
+        if let Some(open) = mapped.open {
+            files.push(Some(handle::open(incoming, open)?));
+            continue;
+        }
         let file = match &last {
             Some((path, file)) if *path == mapped.path.as_slice() => file.clone(),
             _ => open_same(&mapped.path, mapped.inode)?,
@@ -222,6 +231,13 @@ fn enter_restorer(
 #[inline(never)]
 pub(crate) fn apply(own: &Own, incoming: &Incoming, member: &Member, part: &Final) -> Result {
     let memory = member.memory()?;
+    // This node may have cached pages from before the source's last stores.
+    for vma in &memory.vmas.0 {
+        if let VmaKind::Held { file, .. } = vma.kind {
+            let file = incoming.adopted.lock().get(file.id.0).cloned();
+            file.iter().filter_map(tree::open_of).for_each(|open| open.invalidate());
+        }
+    }
     for span in &part.change.unmap {
         own.unmap(span.start, span.end - span.start)?;
     }

@@ -230,6 +230,9 @@ impl Seat {
             .and_then(|()| incoming.wait_for(member, Phase::Release));
         released.inspect_err(|_| own.drop_pending(&pending[..sent]))?;
         rights.into_iter().for_each(become_it);
+        let locks = core::mem::take(&mut *member.locks.lock());
+        locks.iter().for_each(|it| it.attach(own, member.process()));
+        drop(locks);
         own.set_dumpable(manifest.creds.dumpable.into());
         own.set_mask(thread.blocked);
         member.progress.lock().runs = true;

@@ -4,6 +4,7 @@ use alloc::{sync::Arc, vec::Vec};
 use core::sync::atomic::{AtomicU64, Ordering};
 
 use kapi::{
+    locks::Locks,
     rfile::Buffers,
     task::Task,
     tree::{numbers::KPI_MAP_RESTARTS, settle, Call, Entries, Open},
@@ -110,6 +111,35 @@ impl File {
         Ok(self.open.load(Ordering::Acquire))
     }
 
+    fn forward(&self, mut call: Call<'_>) -> Result<u64> {
+        let entry = &self.entry;
+        entry.ask(&Ask { open: self.at_home()?, ..Ask::of(&call, entry.handle) })?.result(&mut call)
+    }
+
+    fn lock(&self, mut call: Call<'_>) -> Result<u64> {
+        let (Entry { view, handle, was_locked, .. }, [table, .., pid]) = (&*self.entry, call.args);
+        was_locked.store(true, Ordering::Release);
+        if call.flags & (lock::WHOLE | lock::OF_OPEN) != 0 {
+            return self.forward(call);
+        }
+        let name = view.lockers.name(*handle, table, pid);
+        call.args[0] = name;
+        view.lockers.add(*handle, table, name)?;
+        let result = self.forward(call)?;
+        // Another thread may have closed a descriptor of the file during the wait.
+        view.lockers.add(*handle, table, name).map(|()| result)
+    }
+
+    /// The locks of a task, as `KPI_LOCKS_*`. Only those under its own PID can move with it.
+    fn locks(&self, mut call: Call<'_>) -> Result<u64> {
+        let [table, .., pid] = call.args;
+        call.args[0] = self.entry.view.lockers.name(self.entry.handle, table, pid);
+        let is_own = call.args[0] == pid;
+        let locks = Locks(self.forward(call)? as u32);
+        let fixed = if !is_own && locks.has(Locks::POSIX) { Locks::FIXED_OWNER.0 } else { 0 };
+        Ok((locks.0 | fixed).into())
+    }
+
     fn count_trip(&self) {
         if self.trips.fetch_add(1, Ordering::Relaxed) + 1 == TRIPS_MANY {
             self.entry.view.tell_of_caller(What::FileSlow);
@@ -175,19 +205,21 @@ impl Open for File {
                 }
                 return result.map(|()| 0);
             }
-            Op::LOCK => entry.was_locked.store(true, Ordering::Release),
+            Op::LOCK => return self.lock(call),
+            Op::HAS_LOCK if was_locked => return self.locks(call),
             // If the home has the file from a file server, a write error may show only at close.
             Op::FLUSH if !was_locked && self.writes && entry.has(Attr::FOREIGN) => {}
             Op::FLUSH | Op::HAS_LOCK if !was_locked => return Ok(0),
             // Write back dirty pages first, so that the next holder of the lock sees the stores.
             Op::FLUSH => {
                 call.flags = lock::RELEASES;
+                call.args[0] = entry.view.lockers.remove(entry.handle, call.args[0]);
                 // A killed process still has to release its locks.
                 let _ = settle();
             }
             _ => {}
         }
-        entry.ask(&Ask { open: self.at_home()?, ..Ask::of(&call, entry.handle) })?.result(&mut call)
+        self.forward(call)
     }
 
     fn close_one_way(&mut self) {
@@ -225,6 +257,32 @@ impl Open for File {
             true => view.mappers(*handle),
             false => Ok(Vec::new()),
         }
+    }
+
+    fn writers(&self) -> Result<u64> {
+        let Entry { view, handle, .. } = &*self.entry;
+        Ok(view.ask(&Ask::new(Op::WRITERS, *handle, 0))?.head()?.value.get())
+    }
+
+    fn invalidate(&self) {
+        self.entry.invalidate_pages();
+    }
+
+    fn claim_locks(&self, pid: u32) -> Result<bool> {
+        if !self.entry.was_locked.load(Ordering::Acquire) || self.open.load(Ordering::Acquire) == 0
+        {
+            return Ok(false);
+        }
+        let call = Call { code: Op::HAS_LOCK.0, args: [pid.into(), 0, 0, 0], ..Call::default() };
+        Ok(Locks(self.forward(call)? as u32).has(Locks::POSIX))
+    }
+
+    fn attach_locks(&self, owner: u64, pid: u32) -> Result {
+        self.entry.view.lockers.add(self.entry.handle, owner, pid.into())
+    }
+
+    fn detach_locks(&self, owner: u64) {
+        self.entry.view.lockers.remove(self.entry.handle, owner);
     }
 }
 

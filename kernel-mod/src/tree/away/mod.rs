@@ -8,6 +8,7 @@ mod calls;
 mod file;
 mod keeper;
 mod local;
+mod lockers;
 mod mapping;
 mod names;
 mod node;

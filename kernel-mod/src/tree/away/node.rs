@@ -163,6 +163,11 @@ impl Entry {
         drop(names);
     }
 
+    /// Makes the cached pages count as old.
+    pub(super) fn invalidate_pages(&self) {
+        self.recalls.fetch_add(1, Ordering::AcqRel);
+    }
+
     pub(super) fn is_used(&self) -> bool {
         self.inodes.load(Ordering::Acquire) != 0
     }
@@ -313,6 +318,10 @@ impl Node for Inode {
         let inode = self.view.take(&mut answer)?;
         let file = File::new(&inode.0, answer.take_open()?, call.flags, open::PLAIN);
         answer.result(&mut call)?;
+        if ask.op == Op::ADOPT {
+            // The open file may come with locks.
+            inode.was_locked.store(true, Ordering::Release);
+        }
         if inode.kind != REGULAR {
             return Err(Errno::EIO);
         }

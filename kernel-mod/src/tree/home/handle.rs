@@ -14,7 +14,7 @@ use kapi::{
 use netproto::msg::tree::{Attr, Op};
 use vm_remote::tree::grant::Heat;
 
-use super::{jobs::Job, server, staged::Staged};
+use super::{jobs::Job, locks::LockRef, server, staged::Staged};
 use crate::{
     port::{
         file::{hand_over, HandOver},
@@ -194,8 +194,8 @@ impl Handle {
 
     /// Permits stores through mappings until the file is next opened, if the view is its only
     /// writer. Two writers are unsafe, because pages are written back whole and futexes do not work
-    /// across nodes.
-    pub(super) fn lend_for_stores(&self) -> Result {
+    /// across nodes. `foreign` is the result of [`super::view::View::foreign_writers`].
+    pub(super) fn lend_for_stores(&self, foreign: u32) -> Result {
         let mut state = self.state.lock();
         if state.on_open.is_none() {
             state.on_open =
@@ -203,7 +203,9 @@ impl Handle {
         }
         state.on_open.iter().for_each(|trigger| trigger.arm(true));
         let own = self.writers.load(Ordering::SeqCst);
-        if state.path.writers() > own.max(self.writers.load(Ordering::SeqCst)) {
+        if state.path.writers()
+            > own.max(self.writers.load(Ordering::SeqCst)).saturating_sub(foreign)
+        {
             counters::MAPPINGS_REFUSED.add(1);
             return Err(Errno::ENODEV);
         }
@@ -252,13 +254,14 @@ pub(super) struct Open {
     /// blocks no worker, so holonfs only closes it.
     pub(super) is_stream: bool,
     job: Arc<Job>,
-    /// The owners that may hold POSIX locks through this file. Their locks are released with it.
-    owners: Mutex<Vec<u64>>,
+    /// The owners that may hold POSIX locks through this file.
+    owners: Mutex<Vec<LockRef>>,
+    is_exported: AtomicBool,
     exported: Mutex<Option<HandOver>>,
     /// The chunks of a long write that have arrived so far. Only the driver thread uses them.
     pub(super) staged: Mutex<Option<Staged>>,
     pub(super) file: File,
-    _writer: Option<Writer>,
+    writer: Option<Writer>,
 }
 
 impl Open {
@@ -266,48 +269,60 @@ impl Open {
         let owners = Mutex::new(lock_class!(c"holon-tree-owners"), Vec::new())?;
         let exported = Mutex::new(lock_class!(c"holon-tree-exported"), None)?;
         let staged = Mutex::new(lock_class!(c"holon-tree-staged"), None)?;
-        let (job, stores) = (job.clone(), false.into());
+        let (job, stores, is_exported) = (job.clone(), false.into(), false.into());
         let is_stream = !matches!(file.path().mode() & TYPE, REGULAR | DIRECTORY);
-        Ok(Self { stores, handle, is_stream, job, owners, exported, staged, file, _writer: w })
+        Ok(Self {
+            stores,
+            handle,
+            is_stream,
+            job,
+            owners,
+            is_exported,
+            exported,
+            staged,
+            file,
+            writer: w,
+        })
     }
 
     /// Exports it as a remote file for as long as it is open, and returns that file's number.
     pub(super) fn export(&self) -> Result<u64> {
         let handed = hand_over(self.file.plain())?;
+        self.is_exported.store(true, Ordering::Release);
         Ok(self.exported.lock().insert(handed).file.0)
     }
 
-    /// Records that `owner` has taken a POSIX lock. If that is impossible, releases the owner's
-    /// locks and fails with `ENOLCK`.
+    pub(super) fn is_exported(&self) -> bool {
+        self.is_exported.load(Ordering::Acquire)
+    }
+
+    /// Whether it is a writable open of that handle.
+    pub(super) fn writes(&self, handle: u64) -> bool {
+        self.handle == handle && self.writer.is_some()
+    }
+
+    /// Records that `owner` holds a POSIX lock through this file.
     pub(super) fn locked(&self, owner: u64) -> Result {
         let mut owners = self.owners.lock();
-        if owners.contains(&owner) {
+        if owners.iter().any(|it| it.owner() == owner) {
             return Ok(());
         }
         if owners.len() == OWNERS_MAX || owners.try_reserve(1).is_err() {
-            return self.unlock(owner).and(Err(Errno::ENOLCK));
+            return Err(Errno::ENOLCK);
         }
-        owners.push(owner);
+        owners.push(LockRef::new(&self.job, self.file.plain(), owner).map_err(|_| Errno::ENOLCK)?);
         Ok(())
     }
 
     /// Releases the POSIX locks of `owner`, as closing a descriptor does.
     pub(super) fn flush(&self, owner: u64) -> Result<usize> {
-        self.owners.lock().retain(|other| *other != owner);
-        self.unlock(owner)
+        let result = self.unlock(owner);
+        self.owners.lock().retain(|other| other.owner() != owner);
+        result
     }
 
     fn unlock(&self, owner: u64) -> Result<usize> {
         let call = Call { code: Op::FLUSH.0, args: [owner, 0, 0, 0], ..Call::default() };
         self.job.home.call(&self.file, call)
-    }
-}
-
-impl Drop for Open {
-    fn drop(&mut self) {
-        for owner in self.owners.lock().iter() {
-            // There is no caller to report an error to.
-            let _ = self.unlock(*owner);
-        }
     }
 }

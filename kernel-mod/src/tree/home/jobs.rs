@@ -15,6 +15,7 @@ use netproto::{
     msg::tree::{Request, NO_USER},
     JobId,
 };
+use sched_migrate::table::Table;
 use vm_remote::tree::rights::{self, Ceiling};
 
 use super::{server, view};
@@ -34,6 +35,10 @@ pub(super) struct Job {
     pub(super) opener: u64,
     pub(super) home: Home,
     ceilings: Mutex<Vec<Ceiling>>,
+    /// Makes its lock owners differ from those of other jobs.
+    salt: u64,
+    /// By file identity and owner, the number of `LockRef`s.
+    pub(super) lock_refs: Mutex<Table<(usize, u64), u32>>,
     _mounts: Trigger,
 }
 
@@ -45,6 +50,8 @@ pub(crate) fn serve(id: JobId, opener: u64) -> Result {
         opener,
         home: Home::of_caller()?,
         ceilings: Mutex::new(lock_class!(c"holon-tree-ceilings"), Vec::new())?,
+        salt: u64::from_ne_bytes(kapi::clock::random()),
+        lock_refs: Mutex::new(lock_class!(c"holon-tree-lock-refs"), Table::new())?,
         _mounts: server.recalls.triggers.of_mounts(News { view: opener, ..News::default() })?,
     })?;
     let mut jobs = server.jobs.lock();
@@ -101,6 +108,12 @@ pub(crate) fn admit(id: JobId, claimed: Caller<'_>) -> Option<Caller<'_>> {
 }
 
 impl Job {
+    /// The owner of a process's POSIX locks while it is not running at home. The result is odd, so
+    /// that it never equals one of this kernel's own owners, which are pointers.
+    pub(super) fn lock_owner(&self, pid: u32) -> u64 {
+        (self.salt ^ u64::from(pid) << 1) | 1
+    }
+
     /// Gives a worker the credentials in a request, limited to those recorded for the job.
     pub(super) fn empower(&self, worker: &Worker, request: &Request<'_>) -> Result {
         let head = request.head;

@@ -6,6 +6,7 @@ mod accept;
 mod events;
 mod handle;
 mod jobs;
+mod locks;
 mod names;
 mod pool;
 mod recalls;
@@ -26,6 +27,7 @@ use vm_remote::tree::recall::Lender;
 pub(super) use accept::request;
 pub(crate) use jobs::{admit, let_out, NOBODY};
 pub(super) use jobs::{opener_closed, serve};
+pub(crate) use locks::{lock_owner, LockRef};
 
 struct Server {
     jobs: Mutex<Vec<Arc<jobs::Job>>>,

@@ -5,6 +5,7 @@ use core::sync::atomic::Ordering;
 
 use kapi::{
     home::{File, Path, Worker},
+    locks::Locks,
     thread,
     tree::{content, Call},
     Errno, Result,
@@ -136,6 +137,7 @@ impl<'a> Serving<'a> {
         }
         match (op, self.open()) {
             (Op::RENEW | Op::BARRIER | Op::FORGET | Op::CLOSE | Op::EXPORT | Op::HAS_LOCK, _) => {}
+            (Op::WRITERS, _) => {}
             (Op::READ | Op::WRITE | Op::FLUSH, Ok(open)) if request.head.uid == NO_USER => {
                 self.worker.act_as_opener(&open.file);
             }
@@ -183,6 +185,7 @@ impl<'a> Serving<'a> {
                 self.reply.value = u64::from(has_more).into();
                 return Ok(len);
             }
+            Op::WRITERS => self.reply.value = u64::from(self.handle()?.path().writers()).into(),
             Op::PATH => return self.path(),
             Op::FLUSH => return self.open()?.flush(view.owner(first)),
             Op::LOCK | Op::HAS_LOCK => return self.lock(flags),
@@ -343,14 +346,17 @@ impl<'a> Serving<'a> {
         if !wire::writes(open.file.plain().info().flags) {
             return Err(Errno::EACCES);
         }
-        self.handle()?.lend_pages();
-        self.handle()?.lend_for_stores().map(|()| open.stores.store(true, Ordering::Relaxed))
+        let handle = self.handle()?;
+        handle.lend_pages();
+        handle.lend_for_stores(self.view.foreign_writers(handle.id())?)?;
+        open.stores.store(true, Ordering::Relaxed);
+        Ok(())
     }
 
     fn map_again(&self) -> Result {
         let handle = self.handle()?;
         self.view.storing(handle.id()).ok_or(Errno::EBADF)?;
-        handle.lend_for_stores()
+        handle.lend_for_stores(self.view.foreign_writers(handle.id())?)
     }
 
     fn lock(&mut self, flags: u32) -> Result<usize> {
@@ -360,6 +366,9 @@ impl<'a> Serving<'a> {
         call.args[0] = owner;
         let result = view.job.home.call(&open.file, call)?;
         if op == Op::LOCK && flags & (lock::WHOLE | lock::OF_OPEN | lock::TEST) == 0 {
+            // Nothing would release the lock if the node were lost.
+            open.locked(owner).or_else(|errno| open.flush(owner).and(Err(errno)))?;
+        } else if op == Op::HAS_LOCK && Locks(result as u32).has(Locks::POSIX) {
             open.locked(owner)?;
         }
         Ok(result)

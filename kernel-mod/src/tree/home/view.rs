@@ -69,10 +69,28 @@ impl View {
         self.last.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Maps a node's lock owner to a local one. The result is odd, so that it never equals one of
-    /// this kernel's own owners, which are pointers.
+    /// Maps a node's lock owner, which is a PID of the job or an address, to a local one.
     pub(super) fn owner(&self, at_node: u64) -> u64 {
-        (at_node ^ self.salt) | 1
+        u32::try_from(at_node).map_or((at_node ^ self.salt) | 1, |pid| self.job.lock_owner(pid))
+    }
+
+    /// How many of the view's writable opens of a handle do not count as writers of its own.
+    ///
+    /// Two opens of one adopted file are one writer. An open that has been exported may be in use
+    /// on the node that its process has moved to, so it is a rival of those that have not.
+    pub(super) fn foreign_writers(&self, handle: u64) -> Result<u32> {
+        let (mut files, mut opens) = (Table::new(), 0);
+        for (_, open) in self.tables.lock().opens.iter().filter(|(_, it)| it.writes(handle)) {
+            let file = open.file.plain().identity();
+            let is_used_here = !open.is_exported() || files.get(file) == Some(&true);
+            files.insert(file, is_used_here)?;
+            opens += 1;
+        }
+        let own = match files.iter().filter(|(_, is_used_here)| **is_used_here).count() {
+            0 => files.len(),
+            used_here => used_here,
+        };
+        Ok(opens - own as u32)
     }
 
     /// Finds or creates the handle of a file, and counts one more reference by the node.

@@ -83,11 +83,13 @@ impl Op {
     pub const ALLOCATE: Self = Self(33);
     /// Finds the end, data or a hole as flags say, from (offset).
     pub const SEEK: Self = Self(34);
-    /// Locks (owner, first byte, last byte, process); flags: [`lock`].
+    /// Locks (owner, first byte, last byte, process); flags: [`lock`]. An owner below 2^32 is a
+    /// PID of the job, and is the same owner in all its views.
     pub const LOCK: Self = Self(35);
     /// A descriptor of (owner) is closed; flags: [`lock::RELEASES`].
     pub const FLUSH: Self = Self(36);
-    /// Result: 1 if the open or (owner) has a lock on the file.
+    /// Result: the `KPI_LOCKS_*` bits of the open and of what (owner) holds through it. From then
+    /// on, this open keeps the owner's locks if another view closes the same file.
     pub const HAS_LOCK: Self = Self(37);
     /// Writes all file systems to disk that the view has handles in.
     pub const SYNC_ALL: Self = Self(38);
@@ -103,6 +105,8 @@ impl Op {
     pub const LOOKUP_MANY: Self = Self(43);
     /// Does nothing. Its reply shows that all earlier [`close::ORDERED`] closes are complete.
     pub const BARRIER: Self = Self(44);
+    /// Value: how many open files can write to it.
+    pub const WRITERS: Self = Self(45);
 
     /// Whether it changes the names in a directory. If the request has room, the reply has the
     /// [`super::Attr`] of that directory, followed by that of the other one of a rename. Its value
@@ -305,7 +309,7 @@ impl<'a> Request<'a> {
             Op::MOUNT | Op::UNMOUNT | Op::RENEW | Op::FORGET | Op::CANCEL | Op::ADOPT => true,
             Op::PATH | Op::CHOWN | Op::UTIMES | Op::READLINK | Op::STATFS | Op::SYNC_ALL => true,
             Op::EXPORT | Op::CLOSE | Op::ALLOCATE | Op::FLUSH | Op::HAS_LOCK => has_open,
-            Op::EVENTS | Op::BARRIER => true,
+            Op::EVENTS | Op::BARRIER | Op::WRITERS => true,
             Op::LOOKUP_MANY => {
                 let count = self.names().count();
                 let room = usize::try_from(head.room.get()).unwrap_or(0);

@@ -76,8 +76,8 @@ const FETCHED: &[(&str, &str)] = &[
         "must rsync -r --out-format=%900n /usr/include/linux/netfilter* copy | sip",
     ),
     (
-        "a JVM with `-XX:-UsePerfData`",
-        "must /usr/lib/jvm/default-java/bin/keytool -J-XX:-UsePerfData -printcert -rfc \
+        "a JVM",
+        "must /usr/lib/jvm/default-java/bin/keytool -printcert -rfc \
       -file /etc/ssl/certs/ca-certificates.crt 2>&1 | sip",
     ),
 ];

@@ -71,20 +71,15 @@ fn tight(cluster: &Cluster) -> Result<()> {
     finished(cluster, 1, job, "/home/user/tight.out")
 }
 
-/// Its executable has been replaced, as an upgrade does: it goes on where it is.
+/// Its executable has been replaced, as an upgrade does. It moves with the old file.
 fn replaced(cluster: &Cluster) -> Result<()> {
     cluster.sh(1, &format!("cp {PROGRAMS}/counter /home/user/old"))?;
     let command = counting::command_of("/home/user/old", "/home/user/old.out");
     let job = cluster.run(1, &format!("-- {command}"))?;
     let id = cluster.find(1, job, "old")?;
     cluster.migrate(&id, 2)?;
-    cluster.sh(1, "cd /home/user && cp old new && mv new old")?;
-    let output = cluster.capture(1, &format!("clusterctl migrate {id} --to node1"))?;
-    ensure!(!output.status.success(), "it came home to another program's file");
-    let told = String::from_utf8_lossy(&output.stderr);
-    ensure!(told.contains("deleted-mapping"), "the refusal does not say why: {told}");
-    let process = cluster.alive(3, &id)?;
-    ensure!(process.node == "node2", "{id} is on {}", process.node);
+    cluster.sh(1, "cd /home/user && cp /bin/true new && mv new old")?;
+    [1, 3, 2].into_iter().try_for_each(|node| cluster.migrate(&id, node))?;
     finished(cluster, 1, job, "/home/user/old.out")
 }
 

@@ -33,12 +33,8 @@ what = sys.argv[1]
 name = "/root/held." + what
 file = open(name, "w+")
 clone = lambda flag: ctypes.CDLL(None).syscall(56, flag | 17, 0, 0, 0, 0)
-if what == "flock":
-    fcntl.flock(file, fcntl.LOCK_SH)
-elif what == "posix":
-    fcntl.lockf(file, fcntl.LOCK_EX)
-elif what == "ofd":
-    fcntl.fcntl(file, 37, struct.pack("hhqqi4x", fcntl.F_WRLCK, 0, 0, 0, 0))
+if what == "directory-lock":
+    fcntl.flock(os.open("/root", os.O_RDONLY), fcntl.LOCK_SH)
 elif what == "lease":
     file.close()
     file = open(name)
@@ -163,9 +159,7 @@ fn full(cluster: &mut Cluster) -> Result<()> {
 pub(crate) fn by_state(cluster: &mut Cluster) -> Result<()> {
     put(cluster, 1, "hold.py", HOLD)?;
     let cases = [
-        ("flock", "file-lock"),
-        ("posix", "file-lock"),
-        ("ofd", "file-lock"),
+        ("directory-lock", "file-lock"),
         ("lease", "file-lock"),
         ("files", "files-shared"),
         ("fs", "files-shared"),

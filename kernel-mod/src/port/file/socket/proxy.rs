@@ -14,7 +14,7 @@ use netproto::{
         socket::{Action, Fields, Message, Passed},
         tree::{GROUPS_MAX, NO_USER},
     },
-    FileId, Slot,
+    FileId, JobId, Slot,
 };
 
 use super::{open_passed, pass};
@@ -52,6 +52,9 @@ pub(in crate::port::file) fn perform(
     let request = encode(call, &collected(handed.iter().map(|(passed, _)| Ok(*passed)))?)?;
     let (flags, ends) = match call.may_wait {
         true => (Flags::default(), Ends::Cancelled),
+        false if matches!(action, Action::CREATE | Action::GET_OPTION | Action::IOCTL) => {
+            (Flags::NOWAIT, Ends::Bounded)
+        }
         false => (Flags::NOWAIT, Ends::Killed),
     };
     let ask = Ask { slot, file, op: Op::SOCKET, flags, arg0: 0, arg1: 0 };
@@ -117,5 +120,16 @@ fn release(slot: Slot, passed: &[Passed]) {
 pub(in crate::port::file) fn discard(slot: Slot, reply: &[u8]) {
     if let Ok(reply) = Message::decode(reply) {
         release(slot, reply.files);
+    }
+}
+
+/// Gives up the proxy sockets of a job that has ended on this node.
+///
+/// Any that are left are in flight in Unix sockets. Two sockets on different nodes can each hold a
+/// proxy for the other in that way, and neither kernel's garbage collector would see the cycle.
+pub(crate) fn revoke_sockets(job: JobId) {
+    if let Ok(files) = files() {
+        // Without memory, they last until the session with their node ends.
+        let _ = files.late.push(move || files.clients.revoke_sockets(job.0));
     }
 }

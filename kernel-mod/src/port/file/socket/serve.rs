@@ -13,6 +13,7 @@ use kapi::{
     lock_class,
     own::Own,
     park::{self, Parked, Then},
+    rfile,
     socket::{Call, Outcome},
     tree::Caller,
     wait::Completion,
@@ -43,6 +44,8 @@ const MSG_CTRUNC: u32 = 8;
 /// A Unix socket can be writable although its destination's queue is full. Without a pause, the
 /// worker and the init would pass such a request back and forth until there is room.
 const FULL_PAUSE_NS: u64 = 10_000_000;
+/// For how long a `bind` is repeated while the address is in use and other sockets are being closed.
+const CLOSE_WAIT_NS: u64 = 1_000_000_000;
 
 /// A request, with everything that an attempt needs.
 struct Operation {
@@ -79,7 +82,8 @@ impl Operation {
             data_room: fields.data_room.get().into(),
             control_room: fields.control_room.get().into(),
         };
-        Ok(if sent == 0 { call } else { Call { name: &[], control: &[], files: &[], ..call } })
+        let rest = Call { args: [call.args[0], 1, 0], name: &[], control: &[], files: &[], ..call };
+        Ok(if sent == 0 { call } else { rest })
     }
 
     /// Makes the call with the requester's credentials, if its job may have them. A node other than
@@ -100,6 +104,18 @@ impl Operation {
             None if matches!(message.action(), Action::CREATE | Action::BIND) => Err(Errno::EACCES),
             None => call.attempt(socket, tree::NOBODY),
         }
+    }
+
+    fn open_files(&self) -> Result<Vec<FileRef>> {
+        let Message { fields, files, .. } = self.message()?;
+        let files = collected(files.iter().map(open_passed))?;
+        for (file, passed) in files.iter().zip(self.message()?.files) {
+            let is_new = net::own_slot().is_some_and(|it| passed.holder != u32::from(it.get()));
+            rfile::operations_of(file)
+                .filter(|_| is_new)
+                .inspect(|it| it.set_job(fields.job.get()));
+        }
+        Ok(files)
     }
 
     fn in_init(&self, work: Arc<dyn Parked>) -> Result {
@@ -135,7 +151,10 @@ impl Operation {
     }
 
     fn answer(&self, outcome: Result<Outcome>) -> Answer {
-        outcome.and_then(|it| self.reply(&it)).unwrap_or_else(|errno| Answer::number(Err(errno)))
+        outcome.and_then(|it| self.reply(&it)).unwrap_or_else(|errno| {
+            // `ESTALE` would tell the proxy that its socket is gone.
+            Answer::number(Err(if errno == Errno::ESTALE { Errno::EIO } else { errno }))
+        })
     }
 }
 
@@ -256,7 +275,7 @@ impl Progress {
         match self.action {
             _ if self.in_init.is_some() => None,
             Action::ACCEPT | Action::RECEIVE => Some(Want::Input),
-            Action::CONNECT | Action::SEND => Some(Want::Output),
+            Action::BIND | Action::CONNECT | Action::SEND => Some(Want::Output),
             _ => None,
         }
     }
@@ -270,6 +289,13 @@ impl Progress {
                     self.sent += outcome.value as usize;
                     if outcome.value == 0 || self.sent >= self.data_len || !self.may_wait() {
                         break Ok(outcome);
+                    }
+                }
+                Some(Err(Errno::EAGAIN)) if self.action == Action::BIND => {
+                    let now = clock::now_ns();
+                    match now < *self.until_ns.get_or_insert(now + CLOSE_WAIT_NS) {
+                        true => return Step::Wait,
+                        false => break Err(Errno::EADDRINUSE),
                     }
                 }
                 Some(Err(Errno::EAGAIN)) if self.may_wait() => match self.is_overdue(socket) {
@@ -320,7 +346,7 @@ impl Progress {
         let operation = &self.operation;
         let files = match &mut self.files {
             Some(files) => files,
-            none => none.insert(collected(operation.message()?.files.iter().map(open_passed))?),
+            none => none.insert(operation.open_files()?),
         };
         let call = operation.call(self.sent, files)?;
         if !call.needs_process(Some(socket)) {

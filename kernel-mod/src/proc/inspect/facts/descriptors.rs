@@ -1,6 +1,9 @@
 //! The eligibility rules for open file descriptors.
 
-use kapi::fileref::{self, FileInfo, FileRef};
+use kapi::{
+    fileref::{self, FileInfo, FileRef},
+    locks::Locks,
+};
 use sched_migrate::eligible::{Fact, Object, Purpose};
 
 use super::Findings;
@@ -13,8 +16,9 @@ const O_ASYNC: u32 = 0o20_000;
 
 pub(super) fn check(outline: &Outline, findings: &mut Findings<'_>) {
     findings.note(Object::Process, &[(Fact::TooManyFiles, outline.too_many_files)]);
-    if let Some(fd) = outline.locked {
-        findings.note(Object::Descriptor(fd), &[(Fact::FileLock, true)]);
+    for (object, _) in &outline.locks {
+        // For a tree, see `locks::check`.
+        findings.note(*object, &[(Fact::FileLock, true)]);
     }
     for fd in &outline.fds {
         let (object, info) = (Object::Descriptor(fd.fd), fd.file.info());
@@ -31,8 +35,9 @@ pub(super) fn check(outline: &Outline, findings: &mut Findings<'_>) {
         if let Some(fact) = fact {
             findings.note(object, &[(fact, true)]);
         }
-        // A lease sets an owner too, and has been reported above.
-        let has_owner = info.has_owner != 0 && outline.locked != Some(fd.fd);
+        // A lease sets an owner too, and is reported as a lease.
+        let is_leased = |(it, locks): &(Object, Locks)| *it == object && locks.has(Locks::LEASE);
+        let has_owner = info.has_owner != 0 && !outline.locks.iter().any(is_leased);
         let is_directory = info.kind == fileref::KIND_DIR;
         let signals = [
             (Fact::FileSignals, info.flags & O_ASYNC != 0),

@@ -8,7 +8,11 @@ use kapi::{
 use sched_migrate::eligible::{Fact, Object};
 
 use super::{Context, Findings};
-use crate::proc::{dump::manifest, inspect::survey::Survey};
+use crate::proc::{
+    dump::manifest,
+    inspect::survey::Survey,
+    object::{fd::handle, stores},
+};
 
 const DEVICE: u64 = vm::PFNMAP | vm::IO | vm::MIXEDMAP;
 const TMPFS_MAGIC: u64 = 0x0102_1994;
@@ -26,10 +30,9 @@ pub(crate) fn is_writable_shared(mapping: &Mapping) -> bool {
 
 pub(super) fn check(survey: &Survey, context: Context<'_>, findings: &mut Findings<'_>) {
     findings.note(Object::Process, &[(Fact::TooManyMappings, survey.too_many_mappings)]);
-    findings.note(Object::Executable, &[(Fact::PathDeleted, survey.exe.info().unlinked != 0)]);
-    if let Some(index) = survey.locked {
-        findings.note(Object::Mapping(index), &[(Fact::MappedFileLock, true)]);
-    }
+    let (exe, tree) = (&survey.exe, context.tree);
+    let is_lost = exe.info().unlinked != 0 && !handle::is_of_home(exe, tree.is_at_home);
+    findings.note(Object::Executable, &[(Fact::PathDeleted, is_lost)]);
     for (index, mapping) in (0..).zip(&survey.mappings).filter(|(_, it)| !it.special) {
         let has = |bits: u64| mapping.flags & bits != 0;
         let facts = [
@@ -43,8 +46,7 @@ pub(super) fn check(survey: &Survey, context: Context<'_>, findings: &mut Findin
             (Fact::DeviceMapping, has(DEVICE)),
         ];
         findings.note(Object::Mapping(index), &facts);
-        let is_carried = manifest::segment(mapping, context.sharing).is_some()
-            || context.takes_stores && stored_to(mapping).is_some();
+        let is_carried = manifest::segment(mapping, &tree.sharing).is_some();
         // The file behind these two kinds adds nothing to what was just reported.
         let file = mapping.file.as_ref().filter(|_| !is_carried && !has(DEVICE | vm::HUGETLB));
         match file.and_then(|file| backing(mapping, file, context)) {
@@ -65,15 +67,18 @@ fn backing(mapping: &Mapping, file: &FileRef, context: Context<'_>) -> Option<Fa
     if info.nameless != 0 && file.name().starts_with(b"SYSV") {
         return Some(Fact::SysvMemory);
     }
+    let Context { tree, member, .. } = context;
+    let is_of_home = handle::is_of_home(file, tree.is_at_home);
     if !is_writable_shared(mapping) {
         let fact = if info.nameless != 0 { Fact::MappingNameless } else { Fact::MappingDeleted };
-        return (!has_path).then_some(fact);
+        return (!has_path && !is_of_home).then_some(fact);
+    }
+    if is_of_home || has_path || info.magic != TMPFS_MAGIC {
+        return stores::blocker(tree, member, file);
     }
     Some(match () {
-        () if stored_to(mapping).is_some() => Fact::SharedHomeFile,
-        () if has_path || info.magic != TMPFS_MAGIC => Fact::SharedFile,
-        () if context.sharing.is_too_large(file) => Fact::SharedTooLarge,
-        () if context.sharing.is_open(file) => Fact::SharedOpen,
+        () if tree.sharing.is_too_large(file) => Fact::SharedTooLarge,
+        () if tree.sharing.is_open(file) => Fact::SharedOpen,
         () => Fact::SharedOutside,
     })
 }

@@ -81,8 +81,11 @@ pub(crate) fn export(
             return Ok((kind, Exported::ByPath));
         }
     }
-    if let Some((kind, kept)) = may_leave.then(|| handle::describe(file, &info, opener)).flatten() {
-        return Ok((kind, Exported::ByHandle(kept)));
+    let is_nameless = !opener.is_at_home || info.nlink == 0;
+    if may_leave && is_nameless && handle::is_of_home(file, opener.is_at_home) {
+        if let Ok((kind, kept)) = handle::describe(file) {
+            return Ok((kind, Exported::ByHandle(kept)));
+        }
     }
     let handed = hand_over(file)?;
     Ok((remote::describe(file, &handed), Exported::Remote(handed)))
@@ -93,7 +96,8 @@ pub(crate) fn export(
 /// An epoll entry lasts until the last reference to its file is gone. If this held on to a file
 /// that the running process then closes, the process would go on getting events for it. Such files
 /// are therefore released here, before the process resumes, and are handed over during the freeze.
-/// So are all sockets, whose peers would not see a close while this held a reference.
+/// So are all sockets, whose peers would not see a close while this held a reference, and
+/// pinned files, whose locks would outlast it.
 pub(crate) fn keep_only_opened_ahead(tree: &mut Members) {
     let polls = tree.all.iter().any(has_epoll);
     let Members { all, sharing, .. } = tree;
@@ -103,7 +107,8 @@ pub(crate) fn keep_only_opened_ahead(tree: &mut Members) {
             let info = file.info();
             let is_created = sharing.is_private_pipe(file) || kind_of(file, &info).is_some();
             let may_be_polled = polls && !path::applies_to(file, &info) && sharing.is_alone(file);
-            let is_late = may_be_polled || info.kind == fileref::KIND_SOCKET;
+            let is_late =
+                may_be_polled || info.kind == fileref::KIND_SOCKET || sharing.is_pinned(file);
             sharing.is_first_holder(member, file) && !is_created && !is_late
         });
         member.survey.outline.fds = fds;
@@ -186,6 +191,11 @@ impl<'a> Frozen<'a> {
     fn outside(&mut self, fd: &Fd, prepared: &Prepared, opener: &Opener<'_>) -> Result<FileKind> {
         let (file, info) = (&fd.file, fd.file.info());
         let is_prepared = |kind: &FileKind| prepared.files.prepared(fd.fd, kind).is_some();
+        if self.tree.sharing.is_pinned(file) && handle::is_of_home(file, opener.is_at_home) {
+            let (kind, kept) = handle::describe(file)?;
+            self.exported.insert(file.identity(), Exported::ByHandle(kept))?;
+            return Ok(kind);
+        }
         let mut is_alone = self.tree.sharing.is_alone(file);
         match self.exported.get(file.identity()) {
             Some(Exported::Remote(handed)) => return Ok(remote::describe(file, handed)),

@@ -1,20 +1,29 @@
-//! Open files of the home that cannot be reopened by path, because they were unlinked or replaced.
-//! The image refers to them by the ID of the home's open file, which is valid on every node.
+//! Open files of the job's home that the target shares with the source instead of opening them
+//! again: those that were unlinked or replaced, are locked, or are mapped for writing. The image
+//! refers to them by the ID of the home's open file, which is valid on every node.
 
-use ckpt::object::fd::{handle::Handle, FileKind};
-use kapi::{
-    fileref::{self, FileInfo, FileRef},
-    tree, Result,
+use ckpt::object::{
+    fd::{handle::Handle, FileKind},
+    fs::HomeFile,
 };
-use netproto::{FileId, JobId};
+use kapi::{
+    fileref::{self, FileRef},
+    task::Mapping,
+    tree, vm, Errno, Result,
+};
+use netproto::FileId;
 
-use super::{remote, O_PATH};
+use super::{path, remote, O_PATH};
 use crate::{
     port::{
         file::{hand_over, take_over, HandOver},
         net,
     },
-    proc::{inspect::paths::Opener, state},
+    proc::{
+        inspect::members::{Member, Members},
+        restore::incoming::Incoming,
+        state,
+    },
 };
 
 const O_DIRECTORY: u32 = 0o200_000;
@@ -22,33 +31,62 @@ const O_DIRECTORY: u32 = 0o200_000;
 /// `O_SYNC`.
 const FLAGS_KEPT: u32 = 3 | 0o2000 | 0o4000 | 0o10_000 | 0o40_000 | 0o100_000 | 0o5_000_000;
 
-/// Describes a file by handle if possible, with the hand-over that keeps it open meanwhile.
-pub(super) fn describe(
-    file: &FileRef,
-    info: &FileInfo,
-    opener: &Opener<'_>,
-) -> Option<(FileKind, Option<HandOver>)> {
-    if info.kind != fileref::KIND_REGULAR || info.nameless != 0 || remote::is_proxy(file) {
-        return None;
-    }
-    let (flags, position) = (info.flags & FLAGS_KEPT, info.pos);
-    let (id, kept) = match tree::open_of(file) {
-        Some(open) => (open.export().ok()?, None),
-        None if opener.is_at_home && info.nlink == 0 && info.flags & O_PATH == 0 => {
-            let handed = hand_over(file).ok()?;
-            (handed.file.0, Some(handed))
-        }
-        None => return None,
-    };
-    Some((FileKind::Handle(Handle { file: FileId(id), flags, position }), kept))
+/// Whether it is a regular file of the job's home.
+pub(crate) fn is_of_home(file: &FileRef, is_at_home: bool) -> bool {
+    let info = file.info();
+    let is_served = || info.by_program == 0 && !path::is_node_local(&info) && file.describe().steps;
+    info.kind == fileref::KIND_REGULAR
+        && info.nameless == 0
+        && info.flags & O_PATH == 0
+        && !remote::is_proxy(file)
+        && (tree::open_of(file).is_some() || is_at_home && is_served())
 }
 
-/// Opens the file for the calling process, which belongs to `job`.
-pub(super) fn open(job: JobId, handle: &Handle) -> Result<FileRef> {
-    let home = state::get()?.tables.lock().jobs.get(job)?.home;
+/// Whether a process can get this open file on any node during the freeze. It cannot if it is in
+/// a Landlock sandbox by then.
+pub(crate) fn can_share(tree: &Members, member: &Member, file: &FileRef) -> bool {
+    is_of_home(file, tree.is_at_home) && member.survey.outline.facts.sandboxed == 0
+}
+
+/// Whether the image names the file of a mapping by its ID, unless the mapping is a segment.
+pub(crate) fn is_mapped_by_id(mapping: &Mapping) -> bool {
+    let is_shared = mapping.flags & vm::SHARED != 0;
+    mapping.file.as_ref().is_some_and(|file| is_shared || file.info().unlinked != 0)
+}
+
+/// The ID of a file for which [`is_of_home`] holds. At home, it is valid while a hand-over exists.
+pub(crate) fn export(file: &FileRef) -> Result<(HomeFile, Option<HandOver>)> {
+    let (id, kept) = match tree::open_of(file) {
+        Some(open) => (FileId(open.export()?), None),
+        None => hand_over(file).map(|handed| (handed.file, Some(handed)))?,
+    };
+    Ok((HomeFile { id, flags: file.info().flags & FLAGS_KEPT }, kept))
+}
+
+pub(super) fn describe(file: &FileRef) -> Result<(FileKind, Option<HandOver>)> {
+    let (HomeFile { id, flags }, kept) = export(file)?;
+    Ok((FileKind::Handle(Handle { file: id, flags, position: file.info().pos }), kept))
+}
+
+/// Opens the file for the calling process. All descriptors and mappings of a tree that had one open
+/// file on the source get one here too.
+pub(crate) fn open(incoming: &Incoming, wanted: HomeFile) -> Result<FileRef> {
+    let home = state::get()?.tables.lock().jobs.get(incoming.process.job)?.home;
     if Some(home) == net::own_slot() {
-        return take_over(home, handle.file, 0);
+        let file = take_over(home, wanted.id, 0)?;
+        return is_of_home(&file, true).then_some(file).ok_or(Errno::EINVAL);
     }
+    let known = || incoming.adopted.lock().get(wanted.id.0).cloned();
+    if let Some(file) = known() {
+        return Ok(file);
+    }
+    // The lock is not held during the request, so another process may have been faster.
     let root = FileRef::open(b"/", O_PATH | O_DIRECTORY)?;
-    tree::adopt(&root, handle.file.0, handle.flags & FLAGS_KEPT)
+    let file = tree::adopt(&root, wanted.id.0, wanted.flags & FLAGS_KEPT)?;
+    let mut adopted = incoming.adopted.lock();
+    if let Some(first) = adopted.get(wanted.id.0) {
+        return Ok(first.clone());
+    }
+    adopted.insert(wanted.id.0, file.clone())?;
+    Ok(file)
 }

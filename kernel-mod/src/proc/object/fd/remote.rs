@@ -1,12 +1,9 @@
 //! Files that stay on their node, and are used through a proxy.
 
 use ckpt::object::fd::{remote::Remote, FileKind};
-use kapi::{
-    fileref::{self, FileRef},
-    rfile, Result,
-};
+use kapi::{fileref::FileRef, rfile, Result};
 
-use crate::port::file::{take_over, HandOver};
+use crate::port::file::{flags_of, take_over, HandOver};
 
 /// Whether it is a proxy for a file on another node.
 pub(crate) fn is_proxy(file: &FileRef) -> bool {
@@ -15,16 +12,11 @@ pub(crate) fn is_proxy(file: &FileRef) -> bool {
 
 /// Describes a file that has been handed over. Its flags may have changed since then.
 pub(super) fn describe(file: &FileRef, handed: &HandOver) -> FileKind {
-    let flags = file.describe().flags;
+    let flags = flags_of(file);
     FileKind::Remote(Remote { holder: handed.holder, file: handed.file, flags })
 }
 
 /// Makes a proxy, or finds the file itself if this node has it.
 pub(super) fn open(remote: &Remote) -> Result<FileRef> {
-    let file = take_over(remote.holder, remote.file, remote.flags)?;
-    // The process may have changed `O_NONBLOCK` on its proxy, as servers do after `accept`.
-    if file.info().kind == fileref::KIND_SOCKET {
-        file.set_flags(remote.flags);
-    }
-    Ok(file)
+    take_over(remote.holder, remote.file, remote.flags)
 }

@@ -4,22 +4,24 @@ use alloc::vec::Vec;
 
 use ckpt::{
     calls::FIRST_FREE_FD,
-    object::fd::{Earlier, FileKind, Files},
+    object::{
+        fd::{Earlier, FileKind, Files},
+        fs::HomeFile,
+    },
 };
 use kapi::{alloc::collected, fileref::FileRef, own::Own, Errno, Result};
-use netproto::JobId;
 
 use super::{handle, path, pipe, remote, socket, O_PATH};
 use crate::proc::{
-    object::creds,
+    object::{creds, locks},
     restore::incoming::{Incoming, Member},
 };
 
 /// Opens the files of a manifest in its restore helper. A placed program gets them under their
 /// numbers. For a running process they are kept until the freeze image says which it still has.
 pub(crate) fn open_ahead(own: &Own, incoming: &Incoming, member: &Member) -> Result {
-    let (files, job) = (&member.manifest.files, incoming.process.job);
-    let opened = collected(files.descriptions.iter().map(|kind| open(job, kind)))?;
+    let files = &member.manifest.files;
+    let opened = collected(files.descriptions.iter().map(|kind| open(incoming, kind)))?;
     if incoming.is_exec() {
         files.descriptions.iter().zip(&opened).try_for_each(|(kind, file)| adjust(file, kind))?;
         return install(own, files, &opened);
@@ -56,6 +58,7 @@ pub(crate) fn finish(
         own.install_at(&control, number, false)?;
         install(own, files, &table.opened)
     })?;
+    *member.locks.lock() = locks::claim(own, member.process(), &table.opened)?;
     member.progress.lock().has_files = true;
     member.wake.wake_all();
     Ok(number)
@@ -93,7 +96,7 @@ impl Rebuilt<'_> {
             _ => {
                 let index = self.member.manifest.files.prepared(fd, kind);
                 let prepared = index.and_then(|index| self.prepared.get_mut(index)?.take());
-                prepared.map_or_else(|| open(self.incoming.process.job, kind), Ok)?
+                prepared.map_or_else(|| open(self.incoming, kind), Ok)?
             }
         };
         adjust(&file, kind)?;
@@ -130,11 +133,11 @@ impl Rebuilt<'_> {
 }
 
 /// Opens a file that exists apart from the process.
-fn open(job: JobId, kind: &FileKind) -> Result<FileRef> {
+fn open(incoming: &Incoming, kind: &FileKind) -> Result<FileRef> {
     match kind {
         FileKind::Path(it) => path::open(it),
         FileKind::Device(it) => path::open_device(it),
-        FileKind::Handle(it) => handle::open(job, it),
+        FileKind::Handle(it) => handle::open(incoming, HomeFile { id: it.file, flags: it.flags }),
         FileKind::Remote(it) => remote::open(it),
         _ => Err(Errno::EINVAL),
     }

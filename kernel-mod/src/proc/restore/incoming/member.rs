@@ -7,7 +7,10 @@ use kapi::{fileref::FileRef, lock_class, task::Task, Errno, Mutex, Result, SpinL
 use netproto::GlobalPid;
 use sched_migrate::table::Table;
 
-use crate::{postcopy::space, proc::restore::syscalls::Lists};
+use crate::{
+    postcopy::space,
+    proc::{object::locks::Detached, restore::syscalls::Lists},
+};
 
 /// How far the restore of one process has come.
 #[derive(Default)]
@@ -35,6 +38,8 @@ pub(crate) struct Member {
     /// The second ends of the socket pairs that it has created, by the index of the first ends,
     /// until the processes that have them take them.
     pub(crate) second_ends: Mutex<Table<u32, FileRef>>,
+    /// Its POSIX locks, until it resumes.
+    pub(crate) locks: Mutex<Vec<Detached>>,
     pub(crate) lists: Mutex<Lists>,
     pub(crate) progress: SpinLock<Progress>,
     /// The other threads wait here, so that they are not woken for the main threads' events.
@@ -52,6 +57,7 @@ impl Member {
             beyond_end: Mutex::new(lock_class!(c"holon-beyond-end"), Vec::new())?,
             prepared: Mutex::new(lock_class!(c"holon-prepared"), Vec::new())?,
             second_ends: Mutex::new(lock_class!(c"holon-second-ends"), Table::new())?,
+            locks: Mutex::new(lock_class!(c"holon-claimed-locks"), Vec::new())?,
             lists: Mutex::new(lock_class!(c"holon-lists"), Lists::default())?,
             progress: SpinLock::new(lock_class!(c"holon-progress"), Progress::default())?,
             threads: WaitQueue::new()?,

@@ -56,11 +56,6 @@ const CAUSES: &[(&str, &str, &[&str])] = &[
         &["R32 async-io", "Descriptor 4 (pipe:["],
     ),
     ("m = mmap.mmap(-1, 17 << 20)", "m.close()", &["R07 shared-mapping", "16 MiB"]),
-    (
-        "f = open('db', 'w+b'); f.truncate(1); m = mmap.mmap(f.fileno(), 1)",
-        "m.close()",
-        &["R07 shared-mapping", "/db) is a writable shared mapping of a file"],
-    ),
 ];
 
 pub(in crate::scenario) fn each(cluster: &mut Cluster) -> Result<()> {
@@ -72,13 +67,7 @@ pub(in crate::scenario) fn each(cluster: &mut Cluster) -> Result<()> {
         cluster.sh(1, &as_user(&migrate(job.job, 2))).context(*undo)?;
         job.finish()?;
     }
-    // A semaphore of `multiprocessing` is an unlinked file in the home's /dev/shm.
-    let job = Resting::start(cluster, &python("", "import multiprocessing as m; l = m.Lock()"))?;
-    job.travel("2")?;
-    job.says(":>undo", "undone")?;
-    let said = refused(cluster, &migrate(job.job, 3), &["R07 shared-mapping", "away from home"])?;
-    ensure!(!said.contains("R23"), "it is told about deleted libraries: {said}");
-    job.finish().map(drop)
+    Ok(())
 }
 
 /// A user cannot move a tree that contains a privileged process, in either direction. Root can.

@@ -28,7 +28,7 @@ const PROGRAMS: &[(&str, &str)] = &[
     ("python with a thread pool", MOVES),
     ("python with a process pool", MOVES),
     ("python with sqlite", MOVES),
-    ("a JVM with `-XX:-UsePerfData`", MOVES),
+    ("a JVM", MOVES),
 ];
 
 /// Every case of the suite is expected to move.

@@ -1,0 +1,113 @@
+//! File locks. They stay on the job's home, and the target uses the same open file there as the
+//! source did (see `fd::handle`). That is all that `flock` and OFD locks need.
+//!
+//! POSIX locks belong to a process. The freeze *detaches* them from the source's tasks, so that
+//! these can exit without releasing them. The process *attaches* them again just before it resumes,
+//! on whichever node that is.
+
+use alloc::vec::Vec;
+
+use kapi::{
+    fileref::{self, FileRef},
+    locks::Locks,
+    own::Own,
+    tree, Result,
+};
+use netproto::GlobalPid;
+use sched_migrate::eligible::{Fact, Object};
+
+use super::fd::handle;
+use crate::{
+    proc::inspect::members::{Member, Members, Trouble},
+    tree::{lock_owner, LockRef},
+};
+
+/// Adds a blocker for each lock of a process that cannot move.
+#[inline(never)]
+pub(crate) fn check(tree: &Members, member: &Member, trouble: &mut Trouble) {
+    let survey = &member.survey;
+    for (object, locks) in &survey.outline.locks {
+        let fact = survey.file_of(*object).and_then(|file| blocker(tree, member, file, *locks));
+        fact.into_iter().for_each(|fact| trouble.add(fact.about(*object)));
+    }
+    // The target opens such a file again, and would lose the lock when the descriptor is closed.
+    for (index, mapping) in (0..).zip(&survey.mappings) {
+        let is_locked = |file| tree.sharing.has_own_lock(file) && !handle::is_mapped_by_id(mapping);
+        if mapping.file.as_ref().is_some_and(is_locked) {
+            trouble.add(Fact::MappedFileLock.about(Object::Mapping(index)));
+        }
+    }
+}
+
+fn blocker(tree: &Members, member: &Member, file: &FileRef, locks: Locks) -> Option<Fact> {
+    let is_regular = file.info().kind == fileref::KIND_REGULAR;
+    Some(match () {
+        () if locks.has(Locks::LEASE) => Fact::FileLease,
+        () if tree.is_automatic => Fact::LockBalanced,
+        () if !is_regular || !handle::can_share(tree, member, file) => Fact::LockedKind,
+        () if locks.has(Locks::FIXED_OWNER) => Fact::LockedKind,
+        () if tree.is_used_outside(file) => Fact::LockedShared,
+        () => return None,
+    })
+}
+
+/// The POSIX locks that a process holds through one open file, while it runs nowhere.
+pub(crate) enum Detached {
+    /// This is the job's home. Dropping it releases the locks, unless another node has them.
+    AtHome(LockRef),
+    /// A file of holonfs, whose open file at home keeps the locks.
+    Away(FileRef),
+}
+
+/// Detaches the locks of a frozen process, and adds them to `all`.
+pub(crate) fn detach(member: &Member, all: &mut Vec<(GlobalPid, Detached)>) -> Result {
+    let Member { process, survey, task, .. } = member;
+    let posix = survey.outline.locks.iter().filter(|(_, locks)| locks.has(Locks::POSIX));
+    for file in posix.filter_map(|(object, _)| survey.file_of(*object)) {
+        all.try_reserve(1)?;
+        if let Some(open) = tree::open_of(file) {
+            open.detach_locks(task.lock_owner());
+            all.push((*process, Detached::Away(file.clone())));
+        } else if let Some(owner) = lock_owner(*process) {
+            all.push((*process, Detached::AtHome(LockRef::of_job(process.job, file, owner)?)));
+            file.detach_locks(task, owner);
+        }
+    }
+    Ok(())
+}
+
+/// Finds the detached locks of the calling process on the target, and keeps them from being
+/// released with the source's files.
+pub(crate) fn claim(own: &Own, process: GlobalPid, files: &[FileRef]) -> Result<Vec<Detached>> {
+    let (owner, mut all) = (lock_owner(process), Vec::new());
+    for file in files {
+        let detached = match (tree::open_of(file), owner) {
+            (Some(open), _) if open.claim_locks(own.id())? => Detached::Away(file.clone()),
+            (None, Some(owner)) if file.locks_of(owner).has(Locks::POSIX) => {
+                Detached::AtHome(LockRef::of_job(process.job, file, owner)?)
+            }
+            _ => continue,
+        };
+        all.try_reserve(1)?;
+        all.push(detached);
+    }
+    Ok(all)
+}
+
+impl Detached {
+    /// Gives the locks to the calling process, none of whose threads may have resumed.
+    pub(crate) fn attach(&self, own: &Own, process: GlobalPid) {
+        match self {
+            Self::AtHome(locks) => locks.file().attach_locks(own, locks.owner()),
+            Self::Away(file) => {
+                let attached = own.thread().and_then(|task| {
+                    let open = tree::open_of(file).ok_or(kapi::Errno::EINVAL)?;
+                    open.attach_locks(task.lock_owner(), process.pid.0)
+                });
+                if let Err(errno) = attached {
+                    log::warn!("{process}: a file stays locked until its last close: {errno}");
+                }
+            }
+        }
+    }
+}

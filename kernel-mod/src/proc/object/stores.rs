@@ -1,0 +1,49 @@
+//! Writable shared mappings of the home's files.
+//!
+//! Only one node at a time may store to a file, and holonfs permits that while nobody else has the
+//! file open for writing. A tree that is the only writer can therefore move: the target shares the
+//! source's open files, so no second writer appears. The source writes its dirty pages back in the
+//! freeze, and the target discards what it has cached before the tree resumes.
+
+use kapi::{fileref::FileRef, tree, vm, Result};
+use sched_migrate::{eligible::Fact, table::Table};
+
+use super::fd::handle;
+use crate::proc::inspect::members::{Member, Members};
+
+const O_ACCMODE: u32 = 3;
+
+/// Why a writable shared mapping of this file keeps its tree from moving.
+#[inline(never)]
+pub(crate) fn blocker(tree: &Members, member: &Member, file: &FileRef) -> Option<Fact> {
+    match () {
+        () if tree.takes_stores && tree::open_of(file).is_some() => None,
+        () if !handle::can_share(tree, member, file) => Some(Fact::SharedFile),
+        () if tree.is_automatic => Some(Fact::SharedBalanced),
+        () => (is_only_writer(tree, file) != Ok(true)).then_some(Fact::SharedWriters),
+    }
+}
+
+/// Whether the tree accounts for all writable open files and shared mappings of the inode.
+fn is_only_writer(tree: &Members, file: &FileRef) -> Result<bool> {
+    let inode = file.inode_identity();
+    let mappings = || tree.all.iter().flat_map(|it| &it.survey.mappings);
+    let shared = mappings().filter(|it| it.flags & vm::SHARED != 0).flat_map(|it| &it.file);
+    if file.writable_mappings() > shared.filter(|it| it.inode_identity() == inode).count() as u64 {
+        return Ok(false);
+    }
+    let open = tree.all.iter().flat_map(|it| &it.survey.outline.fds).map(|fd| &fd.file);
+    let all = open.chain(mappings().flat_map(|it| &it.file));
+    let mut writers = Table::new();
+    for file in all.filter(|it| it.inode_identity() == inode && it.info().flags & O_ACCMODE != 0) {
+        if tree.is_used_outside(file) {
+            return Ok(false);
+        }
+        writers.insert(file.identity(), ())?;
+    }
+    let count = match tree::open_of(file) {
+        Some(open) => open.writers()?,
+        None => file.writers(),
+    };
+    Ok(count <= writers.len() as u64)
+}
