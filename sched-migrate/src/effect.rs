@@ -54,6 +54,9 @@ pub enum Effect {
         attempt: AttemptId,
         /// The process.
         process: GlobalPid,
+        /// The target has failed to prepare. A file of the manifest that the process has closed
+        /// since then may be the cause, so that counts as incompatible too.
+        has_failed: bool,
     },
     /// Source: send the final part that was made at the freeze (for an exec, an empty one).
     SendFinal {

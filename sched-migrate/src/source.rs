@@ -220,7 +220,8 @@ impl Source {
             self.held_at = Some(cx.now);
         }
         self.deadline = Some(cx.now.after(cx.timing.freeze));
-        cx.effects.push(Effect::Freeze { attempt: self.attempt, process: self.start.process });
+        let (attempt, process) = (self.attempt, self.start.process);
+        cx.effects.push(Effect::Freeze { attempt, process, has_failed: self.cause.is_some() });
     }
 
     /// The process is stopped and captured, and the final part can carry what changed.

@@ -411,6 +411,7 @@ fn a_lost_path_is_a_refusal_only_if_the_process_still_has_it() {
     let mut after = |compared: fn(&mut Mover, Instant, AttemptId)| {
         let refused = Message::Refused(Refused { attempt, reason: lost.number() });
         node.handle_message(NOW, slot(1), refused);
+        assert!(matches!(effects(&mut node).pop(), Some(Effect::Freeze { has_failed: true, .. })));
         compared(&mut node, NOW, attempt);
         let last = effects(&mut node).pop();
         if let Some(Effect::Prepare { attempt: next, .. }) = last {

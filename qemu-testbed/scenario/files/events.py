@@ -154,6 +154,20 @@ def descriptors_change_during_moves(s: Stage) -> None:
 
 
 @case
+def files_are_renamed_during_moves(s: Stage) -> None:
+    """As git does with its lock files. No manifest is still true when the target reads it."""
+    s.far("import threading, time; stop = False")
+    s.far("""def rename():
+ while not stop:
+  with open(name := os.urandom(4).hex(), 'w'): time.sleep(0.02)
+  os.rename(name, 'done')""")
+    s.far("thread = threading.Thread(target=rename, daemon=True); thread.start()")
+    s.tour("node1", "node3", "node2")
+    s.far("thread.is_alive()", True)
+    s.far("stop = True; thread.join()")
+
+
+@case
 def only_a_wait_with_a_timeout_is_interrupted(s: Stage) -> None:
     s.far(HELPERS)
     s.far(WAITS)

@@ -168,7 +168,7 @@ impl Cluster {
                 };
                 self.after(node, local);
             }
-            Effect::Freeze { attempt, process } => {
+            Effect::Freeze { attempt, process, .. } => {
                 self.life(node).freezing.insert(process, attempt);
                 let process = self.number_of(process);
                 self.perhaps(node, Local::Freeze { process, attempt });

@@ -84,12 +84,20 @@ fn are_prepared(Members { all, is_partial, .. }: &Members, out: &Out) -> bool {
     !is_partial && prepared.eq(all.iter().map(|it| (it.process, it.survey.mm.identity())))
 }
 
-/// Freezes the tree, compares it with its manifests, and builds the freeze image.
-pub(crate) fn compare(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<Done, Failure> {
+/// Freezes the tree, compares it with its manifests, and builds the freeze image. For
+/// `has_failed`, see [`sched_migrate::Effect::Freeze`].
+pub(crate) fn compare(
+    leaving: &Leaving,
+    stop: &Arc<Stop>,
+    has_failed: bool,
+) -> core::result::Result<Done, Failure> {
     let mut members = stopped(leaving, stop)?;
     // Check this first. The attempt's references to the files of an exited process would otherwise
     // count as those of a process outside the tree.
     if !are_prepared(&members, leaving.out.lock().as_ref().ok_or(Failure::Aborted)?) {
+        return Ok(Done::Incompatible);
+    }
+    if has_failed && has_closed_a_file(leaving, &members) {
         return Ok(Done::Incompatible);
     }
     discount_own_references(leaving, &mut members);
@@ -103,6 +111,12 @@ pub(crate) fn compare(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Resu
             other.and_then(|()| stop.detach_locks(&members)).map(|()| Done::Frozen).map_err(capture)
         }
     }
+}
+
+fn has_closed_a_file(leaving: &Leaving, members: &Members) -> bool {
+    let out = leaving.out.lock();
+    let manifests = out.iter().flat_map(|out| &out.manifests);
+    members.all.iter().zip(manifests).any(|(member, it)| !dump::has_same_paths(member, &it.files))
 }
 
 /// At home, the hand-over of a file and the target's use of it count as references. The inspection

@@ -46,7 +46,9 @@ fn perform(proc: &'static Proc, effect: Effect) {
         Effect::Prepare { attempt, process, target, origin, epoch, .. } => {
             prepare(proc, process, Plan { attempt, target, origin, epoch });
         }
-        Effect::Freeze { attempt, process } => freeze(proc, attempt, process),
+        Effect::Freeze { attempt, process, has_failed } => {
+            freeze(proc, attempt, process, has_failed)
+        }
         Effect::SendFinal { attempt, process, target } => {
             send_final(proc, attempt, process, target)
         }
@@ -104,7 +106,7 @@ fn prepare(proc: &'static Proc, process: GlobalPid, plan: Plan) {
     }
 }
 
-fn freeze(proc: &'static Proc, attempt: AttemptId, process: GlobalPid) {
+fn freeze(proc: &'static Proc, attempt: AttemptId, process: GlobalPid, has_failed: bool) {
     let Some(leaving) = leaving(proc, process) else {
         return;
     };
@@ -119,7 +121,9 @@ fn freeze(proc: &'static Proc, attempt: AttemptId, process: GlobalPid) {
     }
     // Create the freeze here, so that a thaw finds it even if the worker has not started.
     let begun = leaving.stop().and_then(|stop| {
-        proc.spawn(move || proc.push(Input::Source(attempt, frozen::compare(&leaving, &stop))))
+        proc.spawn(move || {
+            proc.push(Input::Source(attempt, frozen::compare(&leaving, &stop, has_failed)))
+        })
     });
     if let Err(errno) = begun {
         proc.push(Input::Source(attempt, Err(source::capture(errno))));

@@ -11,7 +11,7 @@ use kapi::{
     task::Fd,
     Errno, Result,
 };
-use sched_migrate::table::Table;
+use sched_migrate::{eligible::Object, table::Table};
 
 use super::{handle, has_epoll, kind_of, path, pipe, remote, socket, Holder, Refusal, O_PATH};
 use crate::{
@@ -113,6 +113,16 @@ pub(crate) fn keep_only_opened_ahead(tree: &mut Members) {
         });
         member.survey.outline.fds = fds;
     }
+}
+
+/// Whether a process still has all files that its manifest names by path, under the same names.
+#[inline(never)]
+pub(crate) fn has_same_paths(member: &Member, manifest: &Files) -> bool {
+    manifest.each().filter(|(_, kind)| matches!(kind, FileKind::Path(_))).all(|(first, _)| {
+        let file = member.survey.file_of(Object::Descriptor(first.fd));
+        let now = file.and_then(|file| path::describe(file, &file.info()).ok().flatten());
+        now.is_some_and(|now| manifest.prepared(first.fd, &now).is_some())
+    })
 }
 
 /// The dump of all tables of a frozen tree.
