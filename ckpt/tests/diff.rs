@@ -24,7 +24,9 @@ fn pages(vmas: &[Vma]) -> BTreeMap<u64, Page> {
                 VmaKind::Anon => (1, 0),
                 VmaKind::Stack => (3, 0),
                 VmaKind::Special => (4, 0),
-                VmaKind::Segment { .. } | VmaKind::Held { .. } => unreachable!("not drawn"),
+                VmaKind::Segment { .. } | VmaKind::Held { .. } | VmaKind::IoUring { .. } => {
+                    unreachable!("not drawn")
+                }
                 VmaKind::FilePrivate(file) => (2, file.page_offset + page - vma.start / PAGE),
                 VmaKind::FileShared(file) => (5, file.page_offset + page - vma.start / PAGE),
             };
@@ -135,7 +137,9 @@ fn split(rng: &mut Rng, mut vma: Vma, list: &mut Vec<Vma>) -> Vma {
         VmaKind::Anon => VmaKind::Anon,
         VmaKind::Stack => VmaKind::Stack,
         VmaKind::Special => VmaKind::Special,
-        VmaKind::Segment { .. } | VmaKind::Held { .. } => unreachable!("not drawn"),
+        VmaKind::Segment { .. } | VmaKind::Held { .. } | VmaKind::IoUring { .. } => {
+            unreachable!("not drawn")
+        }
         VmaKind::FilePrivate(mapped) => VmaKind::FilePrivate(file(mapped, shift)),
         VmaKind::FileShared(mapped) => VmaKind::FileShared(file(mapped, shift)),
     };

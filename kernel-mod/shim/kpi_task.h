@@ -69,6 +69,16 @@ u32 kpi_pidfd_process(struct kpi_file *file, struct task_struct *viewer);
 bool kpi_file_is_polled(struct kpi_file *file); /* by any epoll instance */
 bool kpi_file_is_open_outside(struct kpi_file *file, struct task_struct *head);
 
+/* --- io_uring (ring.c); the functions are described in kapi/src/ring.rs --- */
+
+struct kpi_ring {
+	u32 flags, sq_entries, cq_entries, sq_head, cq_tail;
+	u64 len; /* of its memory */
+};
+int kpi_ring_get(struct kpi_file *file, struct kpi_ring *out, u8 *memory, size_t len);
+int kpi_ring_set(struct kpi_file *file, u32 sq_head, u32 cq_tail, const u8 *memory, size_t len);
+int kpi_ring_map(struct kpi_file *file, u64 start, u64 len, u64 prot, u64 page_off);
+
 /* --- pipes and shared memory (contents.c) --- */
 
 struct kpi_pipe {

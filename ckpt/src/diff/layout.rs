@@ -152,7 +152,7 @@ fn same_content(old: &Vma, new: &Vma) -> bool {
             (old_base, &a.path, a.dev, a.open) == (new_base, &b.path, b.dev, b.open)
                 && a.inode.is_same(b.inode)
         }
-        (VmaKind::Segment { .. } | VmaKind::Held { .. }, _) => old == new,
+        (VmaKind::Segment { .. } | VmaKind::Held { .. } | VmaKind::IoUring { .. }, _) => old == new,
         _ => false,
     }
 }

@@ -10,6 +10,7 @@ pub mod epoll;
 pub mod eventfd;
 mod fdinfo;
 pub mod handle;
+pub mod io_uring;
 pub mod path;
 pub mod pidfd;
 pub mod pipe;
@@ -153,6 +154,8 @@ file_kinds! {
     13 SocketPair(socket::Pair),
     /// From the process that has created the pair.
     14 SocketPairEnd(socket::PairEnd),
+    /// By creating an io_uring instance.
+    15 IoUring(io_uring::IoUring),
 }
 
 /// A description that comes earlier in a tree's image.

@@ -107,6 +107,13 @@ pub enum VmaKind {
         /// Where in it the mapping starts, in pages.
         page_offset: u64,
     },
+    /// The queues of an io_uring instance.
+    IoUring {
+        /// The process's descriptor for it.
+        fd: u32,
+        /// Which of its parts is mapped, as an offset in pages.
+        page_offset: u64,
+    },
 }
 
 /// A mapping.
@@ -136,7 +143,8 @@ impl Vma {
             VmaKind::FileShared(_)
             | VmaKind::Special
             | VmaKind::Segment { .. }
-            | VmaKind::Held { .. } => false,
+            | VmaKind::Held { .. }
+            | VmaKind::IoUring { .. } => false,
         }
     }
 
@@ -159,6 +167,9 @@ impl Vma {
                 is_contested: *is_contested,
                 page_offset: page_offset.saturating_add(shift),
             },
+            VmaKind::IoUring { fd, page_offset } => {
+                VmaKind::IoUring { fd: *fd, page_offset: page_offset.saturating_add(shift) }
+            }
             VmaKind::Segment { segment, page_offset } => VmaKind::Segment {
                 segment: *segment,
                 page_offset: page_offset.saturating_add(shift),
@@ -212,7 +223,8 @@ pub(super) fn check_vmas(vmas: &[Vma]) -> Result<(), Field> {
             VmaKind::FilePrivate(MappedFile { page_offset, .. })
             | VmaKind::FileShared(MappedFile { page_offset, .. })
             | VmaKind::Segment { page_offset, .. }
-            | VmaKind::Held { page_offset, .. } => {
+            | VmaKind::Held { page_offset, .. }
+            | VmaKind::IoUring { page_offset, .. } => {
                 let end = page_offset.checked_add(pages).ok_or(Field::Vma)?;
                 if end > u64::MAX / PAGE_LEN {
                     return Err(Field::Vma);
@@ -243,10 +255,13 @@ pub(crate) fn encode_vmas(vmas: &[Vma], out: &mut Writer) -> Result<(), EncodeEr
             VmaKind::FileShared(file) => (5, Some(file)),
             VmaKind::Segment { .. } => (6, None),
             VmaKind::Held { .. } => (7, None),
+            VmaKind::IoUring { .. } => (8, None),
         };
         out.u8(number)?;
-        if let VmaKind::Segment { segment, page_offset } = vma.kind {
-            out.u32(segment)?;
+        if let VmaKind::Segment { segment: number, page_offset }
+        | VmaKind::IoUring { fd: number, page_offset } = vma.kind
+        {
+            out.u32(number)?;
             out.u64(page_offset)?;
         }
         if let VmaKind::Held { file, is_contested, page_offset } = vma.kind {
@@ -284,6 +299,7 @@ pub(crate) fn decode_vmas(reader: &mut Reader<'_>) -> Result<Vec<Vma>, DecodeErr
                     is_contested: flag(reader)?,
                     page_offset: reader.u64()?,
                 },
+                8 => VmaKind::IoUring { fd: reader.u32()?, page_offset: reader.u64()? },
                 _ => return Err(DecodeError::Unknown(Field::VmaKind)),
             },
         })

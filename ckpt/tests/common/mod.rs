@@ -13,6 +13,7 @@ use ckpt::object::contents::{Content, Contents};
 use ckpt::object::creds::{Caps, Creds, Ids};
 use ckpt::object::exec::Exec;
 use ckpt::object::fd::epoll::{Epoll, Item};
+use ckpt::object::fd::io_uring::{IoUring, SETUP_FLAGS};
 use ckpt::object::fd::path::{Device, Path};
 use ckpt::object::fd::pipe::{Pipe, PipeEnd};
 use ckpt::object::fd::socket::{End, Pair, PairEnd};
@@ -299,7 +300,7 @@ fn kind_within(rng: &mut Rng) -> FileKind {
     let [a, b, c, d] = [(); 4].map(|()| rng.u32());
     let (x, y) = (rng.below(u64::MAX), rng.draw());
     let item = |rng: &mut Rng| Item { fd: rng.u32(), events: rng.u32(), data: rng.draw() };
-    match rng.below(10) {
+    match rng.below(11) {
         0 => FileKind::Shared(of),
         1 => FileKind::Pipe(Pipe { flags, size: a, user: b, group: c, mode: d, unread: path(rng) }),
         2 => FileKind::PipeEnd(PipeEnd { of, flags }),
@@ -315,6 +316,15 @@ fn kind_within(rng: &mut Rng) -> FileKind {
         6 => FileKind::PidFd(PidFd { flags, pid: Pid(a) }),
         7 => FileKind::SocketPair(Pair { socket_type: 5, ends: vec![end(rng), end(rng)] }),
         8 => FileKind::SocketPairEnd(PairEnd { of }),
+        9 => FileKind::IoUring(IoUring {
+            flags,
+            setup_flags: rng.u32() & SETUP_FLAGS,
+            sq_entries: a,
+            cq_entries: b,
+            sq_head: c,
+            cq_tail: d,
+            memory: path(rng),
+        }),
         _ => FileKind::Epoll(Epoll { flags, items: some(rng, item) }),
     }
 }

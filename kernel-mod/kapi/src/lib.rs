@@ -53,6 +53,7 @@ mod panic;
 pub mod park;
 pub mod relatives;
 pub mod rfile;
+pub mod ring;
 pub mod rswap;
 pub mod rt_mutex;
 pub mod shrinker;

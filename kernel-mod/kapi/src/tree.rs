@@ -162,8 +162,12 @@ pub trait Open: Send + Sync {
     fn claim_locks(&self, pid: u32) -> Result<bool>;
     /// Makes a close by this [`Task::lock_owner`] release the POSIX locks of the process `pid`.
     fn attach_locks(&self, owner: u64, pid: u32) -> Result;
-    /// Undoes that.
-    fn detach_locks(&self, owner: u64);
+    /// Undoes that. Returns whether the owner stood for the process `pid`.
+    fn detach_locks(&self, owner: u64, pid: u32) -> bool;
+    /// Releases the POSIX locks of the process `pid`, which no owner stands for.
+    fn release_locks(&self, pid: u32);
+    /// Requests permission to store through mappings of it.
+    fn request_stores(&self) -> Result;
 }
 
 /// An entry of a directory.

@@ -61,6 +61,7 @@
 #include "relatives.c"
 #include "restart.c"
 #include "restore.c"
+#include "ring.c"
 #include "sandbox.c"
 #include "signal.c"
 #include "standin.c"

@@ -187,6 +187,8 @@ void kpi_file_flags_set(struct kpi_file *file, u32 mask, u32 flags)
 {
 	struct file *f = F(file);
 
+	if (IS_APPEND(file_inode(f)))
+		mask &= ~O_APPEND;
 	spin_lock(&f->f_lock);
 	f->f_flags = (f->f_flags & ~mask) | (flags & mask);
 	f->f_iocb_flags = iocb_flags(f);

@@ -6,6 +6,7 @@
 #include <linux/cred.h>
 #include <linux/fdtable.h>
 #include <linux/fs_struct.h>
+#include <linux/io_uring_types.h>
 #include <linux/key-type.h>
 #include <linux/key.h>
 #include <linux/membarrier.h>
@@ -245,15 +246,28 @@ static void facts_task(struct task_struct *task, struct kpi_facts *f)
 	f->sid = task_session_nr_ns(task, task_active_pid_ns(task));
 }
 
+/* The task may exit and free its context meanwhile, which only makes the answer meaningless. */
+static bool has_registered_rings(struct task_struct *task)
+{
+#ifdef CONFIG_IO_URING
+	const struct io_uring_task *context = READ_ONCE(task->io_uring);
+	struct file *rings[ARRAY_SIZE(context->registered_rings)];
+
+	return context &&
+	       !copy_from_kernel_nofault(rings, context->registered_rings, sizeof(rings)) &&
+	       memchr_inv(rings, 0, sizeof(rings));
+#else
+	return false;
+#endif
+}
+
 static void facts_thread(struct task_struct *task, struct kpi_facts *f)
 {
 	f->children |= !list_empty(&task->children);
 	f->traced |= !!task->ptrace;
 	f->tracing |= !list_empty(&task->ptraced);
 	f->seccomp |= task->seccomp.mode != 0;
-#ifdef CONFIG_IO_URING
-	f->io_uring |= !!task->io_uring;
-#endif
+	f->io_uring |= (task->flags & PF_IO_WORKER) || has_registered_rings(task);
 #ifdef HAVE_IO_URING_RESTRICT
 	/* Kept over forks and execs, as seccomp's filters are. */
 	f->io_uring_filter |= !!task->io_uring_restrict;

@@ -329,7 +329,8 @@ int tree_mmap(struct file *file, struct vm_area_struct *vma)
 			return -EPERM;
 		vm_flags_clear(vma, VM_MAYEXEC);
 	}
-	if (is_shared && (vma->vm_flags & VM_WRITE))
+	/* A restore maps its files in exec, while the source may still store. It asks later. */
+	if (is_shared && (vma->vm_flags & VM_WRITE) && !current->in_execve)
 		rc = tree_may_store(file, tree_can_restart() ? KPI_MAP_RESTARTS : KPI_MAP_STORE);
 	vma->vm_ops = is_shared ? &tree_shared_ops : &tree_private_ops;
 	return rc ?: tree_drop_old_pages(inode);

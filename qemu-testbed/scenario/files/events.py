@@ -107,6 +107,24 @@ def are_waiting():
     return all(get(f'/proc/self/task/{it.native_id}/syscall')[:4] == b'232 ' for it in threads)
 """
 
+RING = """
+params = ctypes.create_string_buffer(struct.pack('3I', 0, 0, 1 << 16), 120)
+ring = libc.syscall(425, 4, params)
+sq_tail, cq_head, cqes = (struct.unpack_from('I', params, at)[0] for at in (44, 80, 100))
+rings, sqes = (mmap.mmap(ring, 4096, offset=at, trackfd=False) for at in (0, 1 << 28))
+words = memoryview(rings).cast('I')
+def queue(data, opcode=0, fd=0):
+    entry = struct.pack('BxxxiQQIIQ', opcode, fd, 0, 0, 0, EPOLLIN if opcode else 0, data)
+    sqes.seek(words[sq_tail // 4] % 4 * 64)
+    sqes.write(entry.ljust(64, bytes(1)))
+    words[sq_tail // 4] += 1
+def submit(completions):
+    return libc.syscall(426, ring, 1, completions, 1, None, None)
+def reap():
+    words[cq_head // 4] += 1
+    return struct.unpack_from('Q', rings, cqes + (words[cq_head // 4] - 1) % 8 * 16)[0]
+"""
+
 
 def assert_refused(actor: Actor, pid: int, reason: str, words: str) -> None:
     job = process(actor.mark)["id"].split(".")[0]
@@ -176,6 +194,25 @@ def only_a_wait_with_a_timeout_is_interrupted(s: Stage) -> None:
     s.far("os.eventfd_write(wake, 1); _ = [it.join() for it in threads]")
     s.far("results", {-1: 1, 10**6: "EINTR" if s.is_spread else 1})
     s.far("ep.close(); close_all()")
+
+
+@case
+def idle_io_uring(s: Stage) -> None:
+    s.far(HELPERS)
+    s.far(RING)
+    s.far("[queue(n) or submit(1) and reap() for n in range(11)]", list(range(11)))
+    # One completion is unread, and one request has not been submitted.
+    s.far("queue(11), submit(1), queue(12)", (None, 1, None))
+    s.tour("node3", "node1", "node2")
+    s.far("submit(2), reap(), reap()", (1, 11, 12))
+    poll_add = 6
+    s.far(f"source, sink = os.pipe(); queue(13, {poll_add}, source); _ = submit(0)")
+    if s.is_spread:
+        assert_refused(s.far, s.far.ask("os.getpid()"), "io-uring", "in flight")
+    s.far("_ = os.write(sink, b'.'), submit(1)")
+    s.tour("node3", "node2")
+    s.far("reap()", 13)
+    s.far("words.release(); rings.close(); sqes.close(); close_all()")
 
 
 @case

@@ -116,6 +116,30 @@ def each_process_keeps_its_own(s: Stage) -> None:
     s.far("f.close(); os.close(done); os.close(tell)")
 
 
+@case
+def a_lock_taken_right_after_a_move_is_kept(s: Stage) -> None:
+    begin(s)
+    s.far("""
+f = open('posix', 'r+b')
+def check():
+    lost = 0
+    while not is_over:
+        take('posix', f)
+        time.sleep(0.05)
+        # An OFD query conflicts with the caller's own POSIX lock.
+        lost += lock(f.fileno(), fcntl.F_OFD_GETLK, F_WRLCK, 0, 10)[0] == F_UNLCK
+        lock(f.fileno(), F_SETLK, F_UNLCK, 0, 0)
+        time.sleep(0.01)
+    return lost
+is_over = False
+lost = in_thread(check)
+""")
+    s.tour("node3", "node2", "node3", "node2")
+    s.far("is_over = True")
+    s.far("lost()", 0)
+    s.far("f.close()")
+
+
 COUNTER = """
 f = open('m', 'w+b')
 f.truncate(1 << 20)

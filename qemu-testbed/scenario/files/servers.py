@@ -46,6 +46,42 @@ async def main():
 asyncio.run(main())
 """
 
+NODE = """
+const page = require('fs').readFileSync('page');
+const server = require('http').createServer((_, response) => response.end(page));
+server.keepAliveTimeout = 0;
+server.listen(7805, '127.0.0.1');
+"""
+
+# Two processes move a balance between rows, and the server replies with the page if it adds up.
+SQLITE = """
+import http.server, os, sqlite3, threading, time
+def connect():
+    return sqlite3.connect('db', timeout=100, isolation_level=None, check_same_thread=False)
+if not (child := os.fork()):
+    connect().executescript('pragma journal_mode=wal; create table t(a);'
+                            'insert into t values(0), (0)')
+    os._exit(0)
+os.waitpid(child, 0)
+is_server, db = os.fork(), connect()
+def transfer():
+    db.executescript('begin immediate; update t set a = a + 1 where rowid = 1;'
+                     'update t set a = a - 1 where rowid = 2; commit')
+while not is_server:
+    transfer()
+    time.sleep(0.2)
+class Handler(http.server.SimpleHTTPRequestHandler):
+    protocol_version, seen, lock = 'HTTP/1.1', 0, threading.Lock()
+    def do_GET(self):
+        with self.lock:
+            transfer()
+            total, most = db.execute('select sum(a), max(a) from t').fetchone()
+            assert total == 0 and most > Handler.seen and os.waitpid(-1, os.WNOHANG)[0] == 0
+            Handler.seen = most
+        super().do_GET()
+http.server.ThreadingHTTPServer(('127.0.0.1', 7806), Handler).serve_forever()
+"""
+
 Request = Callable[[], None]
 
 
@@ -83,6 +119,8 @@ SERVERS: dict[str, tuple[str, int, Callable[[int], Request]]] = {
     "nginx": (f"/usr/sbin/nginx -e stderr -p {DIR} -c nginx.conf", 7802, web),
     "asyncio": ("python3 server.py", 7803, web),
     "caddy": ("caddy file-server --listen 127.0.0.1:7804", 7804, web),
+    "node": ("node server.js", 7805, web),
+    "sqlite": ("python3 wal.py", 7806, web),
 }
 
 
@@ -222,6 +260,8 @@ def main(mode: str, *names: str) -> None:
     (DIR / "page").write_bytes(PAGE)
     (DIR / "nginx.conf").write_text(NGINX)
     (DIR / "server.py").write_text(ASYNCIO)
+    (DIR / "server.js").write_text(NODE)
+    (DIR / "wal.py").write_text(SQLITE)
     modes = {"tour": tour, "drain": drain, "killed": killed, "clients": clients}
     modes[mode](list(names or SERVERS))
     sh(f"rm -r {DIR}")

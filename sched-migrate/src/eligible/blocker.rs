@@ -184,6 +184,7 @@ mod tests {
             include_str!("../../../kernel-mod/src/proc/inspect/paths.rs"),
             include_str!("../../../kernel-mod/src/proc/object/fd/epoll.rs"),
             include_str!("../../../kernel-mod/src/proc/object/fd/eventfd.rs"),
+            include_str!("../../../kernel-mod/src/proc/object/fd/io_uring.rs"),
             include_str!("../../../kernel-mod/src/proc/object/fd/pidfd.rs"),
             include_str!("../../../kernel-mod/src/proc/object/fd/signalfd.rs"),
             include_str!("../../../kernel-mod/src/proc/object/fd/socket.rs"),

@@ -118,9 +118,17 @@ reasons! {
         UserFaultMapping: Move "is registered with a userfaultfd."
             "Move the process when the userfaultfd is closed.";
     }
-    R15 IoUring "io-uring" "The process has an open io_uring instance." {
-        IoUring: Both "is an io_uring instance."
+    R15 IoUring "io-uring"
+    "The process has an io_uring instance that is in use or cannot be recreated." {
+        IoUring: Both "is an io_uring instance that a process outside the tree also has open."
+            "Move a common ancestor of the processes that share it.";
+        IoUringBusy: Move "is an io_uring instance with requests in flight."
+            "Try again, or configure the program not to use io_uring.";
+        IoUringState: Move "is an io_uring instance with a polling thread, a single issuer, \
+            registered resources or more than 16 MiB of queues."
             "Configure the program not to use io_uring.";
+        IoUringBalanced: Move "is an io_uring instance, which could keep it from returning home."
+            "The balancer leaves such a process where it is. Use clusterctl migrate.";
     }
     R16 Traced "traced" "The process is being traced, or traces another process." {
         Traced: Both "is being traced with ptrace." "Detach the debugger or tracer.";
@@ -213,12 +221,13 @@ reasons! {
         LockBalanced: Move "holds a file lock, which others may be waiting for."
             "The balancer leaves such a process where it is. Use clusterctl migrate.";
     }
-    R32 Async "async-io" "The process has used io_uring, or uses signal-driven I/O." {
+    R32 Async "async-io" "The process has io_uring workers, or uses signal-driven I/O." {
         FileSignals: Both "uses signal-driven I/O (O_ASYNC)."
             "Move the process when the descriptor is closed.";
         FileOwner: Both "has an owner or signal set for I/O notifications (F_SETOWN, F_SETSIG)."
             "Move the process when the descriptor is closed.";
-        IoUringContext: Move "has used io_uring." "Configure the program not to use io_uring.";
+        IoUringContext: Move "has io_uring worker threads or registered rings."
+            "Configure the program not to use io_uring.";
     }
     R33 MappingKind "mapping-kind"
     "A mapping is sealed, is a shadow stack, has a protection key, or belongs to the kernel." {

@@ -194,6 +194,23 @@ impl Stop {
             }
             process.pid.0 != pid
         });
+        // A killed process has not released its locks, and may have shared its open files.
+        while let Some((process, locks)) = self.take_locks_of_killed() {
+            locks.release(process);
+        }
+    }
+
+    fn take_locks_of_killed(&self) -> Option<(GlobalPid, Detached)> {
+        let (mut all, seats) = (self.locks.lock(), self.seats.lock());
+        let is_killed = |pid| seats.iter().any(|(_, it)| it.is_killed && it.leads == Some(pid));
+        let index = all.iter().position(|(process, _)| is_killed(process.pid.0))?;
+        Some(all.swap_remove(index))
+    }
+
+    /// Waits, unless the freeze ends first.
+    pub(crate) fn pause(&self, limit: Duration) {
+        let _ =
+            self.commanded.wait(Mode::Idle, Some(limit), || self.state.lock().command.is_some());
     }
 
     /// Ends the freeze. Threads that have not parked yet will not wait.

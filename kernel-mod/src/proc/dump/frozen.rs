@@ -3,6 +3,7 @@
 //! migration is prepared again.
 
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
+use core::{mem, time::Duration};
 
 use ckpt::{
     diff,
@@ -21,7 +22,7 @@ use ckpt::{
 };
 use kapi::{alloc::collected, own::SigInfo, task::Task, tree, vm, Errno, Result};
 use netproto::Pid;
-use sched_migrate::{eligible::Reason, table::Table, Failure, Timing};
+use sched_migrate::{eligible::Reason, Failure, Timing};
 use vm_remote::run::{Run, RunSet};
 
 use super::{freeze::Stop, manifest};
@@ -48,16 +49,24 @@ use crate::{
 
 /// The most changes to the address space layout that a freeze image may carry.
 const CHANGES_MAX: usize = 256;
+/// How often, and after what pause, the users of a tree's files are counted again.
+const RECOUNTS: usize = 2;
+const RECOUNT_PAUSE: Duration = Duration::from_millis(10);
 
 /// Freezes and inspects the tree. Fails if it has a blocker.
 pub(crate) fn look(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<Members, Failure> {
-    let members = stopped(leaving, stop)?;
-    if !members.trouble().is_some_and(|it| it.reasons.contains(Reason::SharedMapping)) {
-        return movable(leaving, members);
+    let is_counted = |reason| matches!(reason, Reason::SharedMapping | Reason::FileLock);
+    for _ in 0..RECOUNTS {
+        let members = stopped(leaving, stop)?;
+        if !members.trouble().is_some_and(|it| it.reasons.iter().all(is_counted)) {
+            return movable(leaving, members);
+        }
+        // An earlier attempt may still hold the mappings of a process that has exited, and its
+        // target may still be closing files. This node is not told when that is over.
+        drop(members);
+        space::wait_for_dropped(Duration::from_nanos(stop_ns()));
+        stop.pause(RECOUNT_PAUSE * net::timescale());
     }
-    // An earlier attempt may still hold the mappings of a process that has exited.
-    drop(members);
-    space::wait_for_dropped(core::time::Duration::from_nanos(stop_ns()));
     movable(leaving, stopped(leaving, stop)?)
 }
 
@@ -144,19 +153,22 @@ fn discount_own_references(leaving: &Leaving, members: &mut Members) {
 /// `ECANCELED` if the attempt is over.
 #[inline(never)]
 fn image(leaving: &Leaving, stop: &Stop, members: &Members) -> Result {
-    let (attempt, changes, prepared, mut exported) = {
+    let (attempt, mut manifests, mut exported) = {
         let mut out = leaving.out.lock();
         let out = out.as_mut().ok_or(Errno::ECANCELED)?;
-        let changes = changes(members, out)?;
-        let prepared = collected(out.manifests.iter_mut().map(|it| Ok(dump::Prepared::take(it))))?;
-        (out.attempt, changes, prepared, core::mem::replace(&mut out.exported, Table::new()))
+        (out.attempt, mem::take(&mut out.manifests), mem::take(&mut out.exported))
     };
-    // This may wait for a file server, so the lock, which the driver needs, is not held.
-    let tables = dump::Frozen::new(members, &mut exported).tables(&prepared);
+    // These may wait for the home or a file server, so the lock, which the driver needs, is not
+    // held.
+    let changed = changes(members, &manifests).and_then(|changes| {
+        let prepared = collected(manifests.iter_mut().map(|it| Ok(dump::Prepared::take(it))))?;
+        Ok((changes, dump::Frozen::new(members, &mut exported).tables(&prepared)?))
+    });
     let mut out = leaving.out.lock();
     let out = out.as_mut().filter(|out| out.attempt == attempt).ok_or(Errno::ECANCELED)?;
-    out.exported = exported;
-    let parts = members.all.iter().zip(&out.manifests).zip(changes.into_iter().zip(tables?));
+    (out.manifests, out.exported) = (manifests, exported);
+    let (changes, tables) = changed?;
+    let parts = members.all.iter().zip(&out.manifests).zip(changes.into_iter().zip(tables));
     for ((member, manifest), changed) in parts {
         // The state of the threads has been taken, so it is too late to prepare again.
         let failed = |errno| if errno == Errno::ESTALE { Errno::EIO } else { errno };
@@ -167,8 +179,8 @@ fn image(leaving: &Leaving, stop: &Stop, members: &Members) -> Result {
 
 /// The changes of each process since its manifest. `ESTALE` if a freeze image cannot carry them.
 #[inline(never)]
-fn changes(members: &Members, out: &Out) -> Result<Vec<Compatible>> {
-    collected(members.all.iter().zip(&out.manifests).map(|(member, before)| {
+fn changes(members: &Members, manifests: &[Box<Manifest>]) -> Result<Vec<Compatible>> {
+    collected(members.all.iter().zip(manifests).map(|(member, before)| {
         let now = look_again(members, member, before)?;
         diff(before, &now, Carry { changes_max: CHANGES_MAX }).map_err(|difference| {
             log::debug!("{}: changed since its manifest: {difference}", member.process);

@@ -38,7 +38,7 @@ use crate::{
             survey::{Outline, Survey},
         },
         object::{
-            fd::{handle, path::inode},
+            fd::{handle, io_uring, path::inode},
             usage,
         },
     },
@@ -65,7 +65,7 @@ pub(crate) fn live(
             open: if_unlinked(&survey.exe)?,
         },
         mm: mm(&survey.mm_info, &survey.mappings)?,
-        vmas: vmas(&survey.mappings, survey.mm_info.start_stack, tree)?,
+        vmas: vmas(survey, tree)?,
         pagemap,
         belongings: belongings(member, &tree.sharing)?,
     };
@@ -227,14 +227,20 @@ pub(crate) fn segment(mapping: &Mapping, sharing: &Sharing) -> Option<VmaKind> {
     Some(VmaKind::Segment { segment: sharing.segment(file)?, page_offset: mapping.page_off })
 }
 
-fn vmas(mappings: &[Mapping], start_stack: u64, tree: &Members) -> Result<Vmas> {
+fn vmas(survey: &Survey, tree: &Members) -> Result<Vmas> {
+    let (mappings, start_stack) = (&survey.mappings, survey.mm_info.start_stack);
     let mut vmas = Vec::new();
     vmas.try_reserve_exact(mappings.len())?;
     for mapping in mappings {
         let holds_stack = mapping.start <= start_stack && start_stack < mapping.end;
         let kind = match &mapping.file {
             _ if mapping.special => VmaKind::Special,
-            Some(file) if mapping.flags & vm::SHARED != 0 => shared(file, mapping, tree)?,
+            Some(file) if mapping.flags & vm::SHARED != 0 => {
+                match io_uring::mapping(survey, mapping) {
+                    Some(ring) => ring,
+                    None => shared(file, mapping, tree)?,
+                }
+            }
             Some(file) if mapping.flags & vm::MAYSHARE != 0 => {
                 VmaKind::FileShared(mapped(file, mapping)?)
             }
@@ -265,8 +271,12 @@ pub(crate) fn keep_mapped(
     member: &Member,
     kept: &mut Table<usize, Option<HandOver>>,
 ) -> Result {
-    let Survey { mappings, exe, .. } = &member.survey;
-    let by_id = |it: &&Mapping| handle::is_mapped_by_id(it) && segment(it, &tree.sharing).is_none();
+    let survey @ Survey { mappings, exe, .. } = &member.survey;
+    let by_id = |it: &&Mapping| {
+        handle::is_mapped_by_id(it)
+            && segment(it, &tree.sharing).is_none()
+            && io_uring::mapping(survey, it).is_none()
+    };
     let exe = Some(exe).filter(|it| it.info().unlinked != 0);
     for file in mappings.iter().filter(by_id).flat_map(|it| &it.file).chain(exe) {
         if kept.get(file.identity()).is_none() {

@@ -117,7 +117,10 @@ impl Members {
             return Err(Errno::ESRCH);
         }
         members.sharing = Sharing::of(&members.all)?;
-        members.takes_stores = cause == Cause::Homeward && !members.stores_beside_others(task)?;
+        members.takes_stores = cause == Cause::Homeward && !members.stores_beside_others()?;
+        if members.takes_stores {
+            members.sharing.unpin_writers();
+        }
         Ok(members)
     }
 
@@ -206,14 +209,22 @@ impl Members {
     }
 
     /// Whether a process that stays behind would lose write access to a file that both map.
-    fn stores_beside_others(&self, head: &Task) -> Result<bool> {
+    fn stores_beside_others(&self) -> Result<bool> {
         let mappings = self.all.iter().flat_map(|it| &it.survey.mappings);
-        for open in mappings.filter_map(facts::stored_to).filter_map(tree::open_of) {
-            if open.sole_storers()?.iter().any(|other| !other.goes_with(head)) {
+        for file in mappings.filter_map(facts::stored_to) {
+            if self.has_outside_storer(file)? {
                 return Ok(true);
             }
         }
         Ok(false)
+    }
+
+    /// Whether this node alone may store to a file of holonfs, and a process outside the tree does.
+    pub(crate) fn has_outside_storer(&self, file: &FileRef) -> Result<bool> {
+        let (Some(open), Some(head)) = (tree::open_of(file), self.all.first()) else {
+            return Ok(false);
+        };
+        Ok(open.sole_storers()?.iter().any(|other| !other.goes_with(&head.task)))
     }
 
     /// Why the requester may not move this process. No other blocker of it is then revealed.

@@ -121,6 +121,11 @@ impl Sharing {
             || file.describe().writable && self.stored.get(file.inode_identity()).is_some()
     }
 
+    /// For a tree that goes home, where a mapped file can have any number of writers.
+    pub(crate) fn unpin_writers(&mut self) {
+        self.stored = Table::new();
+    }
+
     /// Whether the open file has a `flock` or OFD lock.
     pub(crate) fn has_own_lock(&self, file: &FileRef) -> bool {
         self.locked.get(file.identity()) == Some(&true)

@@ -12,7 +12,9 @@ use kapi::{
     task::{Facts, Fd, Mapping, MmInfo, Shared, Task},
     Errno, Result,
 };
-use sched_migrate::eligible::Object;
+use sched_migrate::{eligible::Object, table::Table};
+
+use crate::proc::object::fd::io_uring;
 
 /// The state of a process without its address space, which is all that a placed exec needs.
 pub(crate) struct Outline {
@@ -34,6 +36,8 @@ pub(crate) struct Survey {
     /// It has more mappings than an image can hold, and `mappings` is empty.
     pub(crate) too_many_mappings: bool,
     pub(crate) mappings: Vec<Mapping>,
+    /// By the start of each mapping of an io_uring instance, the descriptor of that instance.
+    pub(crate) ring_fds: Table<u64, u32>,
     pub(crate) mm: Mm,
     pub(crate) mm_info: Box<MmInfo>,
     pub(crate) exe: FileRef,
@@ -99,5 +103,13 @@ pub(crate) fn survey(task: &Task, init: &Task, shared: Shared) -> Result<Survey>
         outline.locks.try_reserve(1)?;
         outline.locks.extend(Some(found?).filter(|(_, locks)| *locks != Locks::POSIX));
     }
-    Ok(Survey { too_many_mappings, outline, mappings, mm_info: mm.info()?, exe: task.exe()?, mm })
+    Ok(Survey {
+        ring_fds: io_uring::descriptors(&outline, &mappings)?,
+        too_many_mappings,
+        outline,
+        mappings,
+        mm_info: mm.info()?,
+        exe: task.exe()?,
+        mm,
+    })
 }

@@ -9,6 +9,7 @@ pub(crate) mod dump;
 mod epoll;
 mod eventfd;
 pub(crate) mod handle;
+pub(crate) mod io_uring;
 pub(crate) mod path;
 mod pidfd;
 mod pipe;
@@ -59,8 +60,8 @@ struct ObjectKind {
     describe: fn(Holder<'_>, &FileRef) -> Result<FileKind, Refusal>,
 }
 
-static OBJECTS: [&ObjectKind; 5] =
-    [&epoll::KIND, &eventfd::KIND, &pidfd::KIND, &signalfd::KIND, &timerfd::KIND];
+static OBJECTS: [&ObjectKind; 6] =
+    [&epoll::KIND, &eventfd::KIND, &io_uring::KIND, &pidfd::KIND, &signalfd::KIND, &timerfd::KIND];
 
 fn kind_of(file: &FileRef, info: &FileInfo) -> Option<&'static ObjectKind> {
     // An `O_PATH` descriptor from `/proc/PID/fd` has the object's name, but none of its state.

@@ -11,6 +11,7 @@ use kapi::{
     fileref::{self, FileRef},
     locks::Locks,
     own::Own,
+    task::Fd,
     tree, Result,
 };
 use netproto::GlobalPid;
@@ -47,6 +48,10 @@ fn blocker(tree: &Members, member: &Member, file: &FileRef, locks: Locks) -> Opt
         () if !is_regular || !handle::can_share(tree, member, file) => Fact::LockedKind,
         () if locks.has(Locks::FIXED_OWNER) => Fact::LockedKind,
         () if tree.is_used_outside(file) => Fact::LockedShared,
+        // The lock keeps this open file, which would then count as a writer on another node.
+        () if file.describe().writable && tree.has_outside_storer(file) != Ok(false) => {
+            Fact::LockedShared
+        }
         () => return None,
     })
 }
@@ -62,16 +67,20 @@ pub(crate) enum Detached {
 /// Detaches the locks of a frozen process, and adds them to `all`.
 pub(crate) fn detach(member: &Member, all: &mut Vec<(GlobalPid, Detached)>) -> Result {
     let Member { process, survey, task, .. } = member;
+    // This includes files without a lock: the process may take one on the target, before its task
+    // on this node has closed the file.
+    for Fd { file, .. } in &survey.outline.fds {
+        all.try_reserve(1)?;
+        if tree::open_of(file).is_some_and(|it| it.detach_locks(task.lock_owner(), process.pid.0)) {
+            all.push((*process, Detached::Away(file.clone())));
+        }
+    }
+    let Some(owner) = lock_owner(*process) else { return Ok(()) };
     let posix = survey.outline.locks.iter().filter(|(_, locks)| locks.has(Locks::POSIX));
     for file in posix.filter_map(|(object, _)| survey.file_of(*object)) {
         all.try_reserve(1)?;
-        if let Some(open) = tree::open_of(file) {
-            open.detach_locks(task.lock_owner());
-            all.push((*process, Detached::Away(file.clone())));
-        } else if let Some(owner) = lock_owner(*process) {
-            all.push((*process, Detached::AtHome(LockRef::of_job(process.job, file, owner)?)));
-            file.detach_locks(task, owner);
-        }
+        all.push((*process, Detached::AtHome(LockRef::of_job(process.job, file, owner)?)));
+        file.detach_locks(task, owner);
     }
     Ok(())
 }
@@ -95,6 +104,13 @@ pub(crate) fn claim(own: &Own, process: GlobalPid, files: &[FileRef]) -> Result<
 }
 
 impl Detached {
+    /// Releases the locks of a process that was killed while they were detached.
+    pub(crate) fn release(self, process: GlobalPid) {
+        if let Self::Away(file) = &self {
+            tree::open_of(file).into_iter().for_each(|open| open.release_locks(process.pid.0));
+        }
+    }
+
     /// Gives the locks to the calling process, none of whose threads may have resumed.
     pub(crate) fn attach(&self, own: &Own, process: GlobalPid) {
         match self {

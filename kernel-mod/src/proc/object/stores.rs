@@ -5,11 +5,17 @@
 //! source's open files, so no second writer appears. The source writes its dirty pages back in the
 //! freeze, and the target discards what it has cached before the tree resumes.
 
-use kapi::{fileref::FileRef, tree, vm, Result};
+use alloc::vec::Vec;
+
+use ckpt::{manifest::Memory, object::vma::VmaKind};
+use kapi::{alloc::collected, fileref::FileRef, tree, vm, Result};
 use sched_migrate::{eligible::Fact, table::Table};
 
 use super::fd::handle;
-use crate::proc::inspect::members::{Member, Members};
+use crate::proc::{
+    inspect::members::{Member, Members},
+    restore::incoming::Incoming,
+};
 
 const O_ACCMODE: u32 = 3;
 
@@ -46,4 +52,23 @@ fn is_only_writer(tree: &Members, file: &FileRef) -> Result<bool> {
         None => file.writers(),
     };
     Ok(count <= writers.len() as u64)
+}
+
+/// Discards the pages that the target may have cached before the source's last stores, and returns
+/// the files.
+pub(crate) fn invalidate(incoming: &Incoming, memory: &Memory) -> Result<Vec<FileRef>> {
+    let files = collected(memory.vmas.0.iter().filter_map(|vma| match vma.kind {
+        VmaKind::Held { file, .. } => incoming.adopted.lock().get(file.id.0).cloned().map(Ok),
+        _ => None,
+    }))?;
+    files.iter().filter_map(tree::open_of).for_each(|open| open.invalidate());
+    Ok(files)
+}
+
+/// Requests permission to store, after the commit. If a second writer has appeared, the first store
+/// asks again and takes the process home.
+pub(crate) fn resume(files: Vec<FileRef>) {
+    for open in files.iter().filter_map(tree::open_of) {
+        let _ = open.request_stores();
+    }
 }

@@ -32,7 +32,7 @@ pub(crate) fn map_all(own: &Own, memory: &Memory, files: &[Option<FileRef>]) -> 
 }
 
 /// The `VM_*` flags that the program has set with `madvise` and that the module can set directly.
-fn hints(vma: &Vma) -> u64 {
+pub(crate) fn hints(vma: &Vma) -> u64 {
     let bits = [
         (VmaFlags::DONTFORK, vm::DONTCOPY),
         (VmaFlags::DONTDUMP, vm::DONTDUMP),
@@ -55,6 +55,7 @@ pub(crate) fn map(own: &Own, vma: &Vma, file: Option<&FileRef>) -> Result {
     let bit = |flag, value| if vma.flags.contains(flag) { value } else { 0 };
     let (kind, page_offset) = match &vma.kind {
         VmaKind::Special => return Ok(()),
+        VmaKind::IoUring { .. } => return reserve(own, vma.start, vma.end),
         VmaKind::Anon if vma.flags.contains(VmaFlags::DROPPABLE) => {
             (MAP_DROPPABLE | MAP_ANONYMOUS, 0)
         }

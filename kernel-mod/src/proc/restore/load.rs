@@ -30,7 +30,10 @@ use super::{
     restorer::Control,
 };
 use crate::proc::{
-    object::fd::{handle, path},
+    object::{
+        fd::{handle, path},
+        stores,
+    },
     surrogate::{self, record::Record},
 };
 
@@ -231,13 +234,7 @@ fn enter_restorer(
 #[inline(never)]
 pub(crate) fn apply(own: &Own, incoming: &Incoming, member: &Member, part: &Final) -> Result {
     let memory = member.memory()?;
-    // This node may have cached pages from before the source's last stores.
-    for vma in &memory.vmas.0 {
-        if let VmaKind::Held { file, .. } = vma.kind {
-            let file = incoming.adopted.lock().get(file.id.0).cloned();
-            file.iter().filter_map(tree::open_of).for_each(|open| open.invalidate());
-        }
-    }
+    *member.stored.lock() = stores::invalidate(incoming, memory)?;
     for span in &part.change.unmap {
         own.unmap(span.start, span.end - span.start)?;
     }

@@ -30,7 +30,7 @@ use super::{
     syscalls::{self, Ending},
 };
 use crate::proc::{
-    object::{creds, fd, thread, timers, usage},
+    object::{creds, fd, stores, thread, timers, usage},
     surrogate::signals,
 };
 
@@ -233,6 +233,8 @@ impl Seat {
         let locks = core::mem::take(&mut *member.locks.lock());
         locks.iter().for_each(|it| it.attach(own, member.process()));
         drop(locks);
+        let stored = core::mem::take(&mut *member.stored.lock());
+        stores::resume(stored);
         own.set_dumpable(manifest.creds.dumpable.into());
         own.set_mask(thread.blocked);
         member.progress.lock().runs = true;

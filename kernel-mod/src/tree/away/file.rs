@@ -281,8 +281,18 @@ impl Open for File {
         self.entry.view.lockers.add(self.entry.handle, owner, pid.into())
     }
 
-    fn detach_locks(&self, owner: u64) {
-        self.entry.view.lockers.remove(self.entry.handle, owner);
+    fn detach_locks(&self, owner: u64, pid: u32) -> bool {
+        self.entry.view.lockers.remove(self.entry.handle, owner) == u64::from(pid)
+    }
+
+    fn release_locks(&self, pid: u32) {
+        let call = Call { code: Op::FLUSH.0, args: [pid.into(), 0, 0, 0], ..Call::default() };
+        // If this fails, the locks last until the open file is closed.
+        let _ = self.call(call);
+    }
+
+    fn request_stores(&self) -> Result {
+        self.may_store()
     }
 }
 

@@ -28,6 +28,9 @@ use crate::{
 
 /// The most processes that can hold POSIX locks through one open file.
 const OWNERS_MAX: usize = 4096;
+/// The references to an exported file that nobody else uses: one of its [`Open`], and two of the
+/// table of remote files.
+const EXPORTED_REFS: u64 = 3;
 
 /// A file that a view has looked up.
 pub(super) struct Handle {
@@ -292,8 +295,10 @@ impl Open {
         Ok(self.exported.lock().insert(handed).file.0)
     }
 
+    /// Whether it has been exported and has another user. After an aborted move it has none.
     pub(super) fn is_exported(&self) -> bool {
         self.is_exported.load(Ordering::Acquire)
+            && self.file.plain().info().refs > EXPORTED_REFS + self.owners.lock().len() as u64
     }
 
     /// Whether it is a writable open of that handle.

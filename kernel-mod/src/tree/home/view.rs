@@ -4,7 +4,7 @@ use alloc::sync::Arc;
 use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use kapi::{
-    alloc::{shared, shared_charged},
+    alloc::{collected, shared, shared_charged},
     clock,
     home::Path,
     lock_class,
@@ -79,18 +79,20 @@ impl View {
     /// Two opens of one adopted file are one writer. An open that has been exported may be in use
     /// on the node that its process has moved to, so it is a rival of those that have not.
     pub(super) fn foreign_writers(&self, handle: u64) -> Result<u32> {
-        let (mut files, mut opens) = (Table::new(), 0);
-        for (_, open) in self.tables.lock().opens.iter().filter(|(_, it)| it.writes(handle)) {
+        let (mut files, tables) = (Table::new(), self.tables.lock());
+        let opens = tables.opens.iter().filter(|(_, it)| it.writes(handle));
+        let opens = collected(opens.map(|(_, it)| Ok(it.clone())))?;
+        drop(tables);
+        for open in &opens {
             let file = open.file.plain().identity();
             let is_used_here = !open.is_exported() || files.get(file) == Some(&true);
             files.insert(file, is_used_here)?;
-            opens += 1;
         }
         let own = match files.iter().filter(|(_, is_used_here)| **is_used_here).count() {
             0 => files.len(),
             used_here => used_here,
         };
-        Ok(opens - own as u32)
+        Ok((opens.len() - own) as u32)
     }
 
     /// Finds or creates the handle of a file, and counts one more reference by the node.

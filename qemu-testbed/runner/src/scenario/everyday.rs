@@ -56,6 +56,12 @@ const IN_THE_IMAGE: &[(&str, &str)] = &[
       [print(*p.map(bytes, [9000] * 4)) for _ in (1, 2)]' | sip",
     ),
     (
+        "python with `spawn` and `forkserver` pools",
+        "must python3 -c 'import multiprocessing as m; \
+      pools = [m.get_context(it).Pool(1) for it in (\"spawn\", \"forkserver\")]; \
+      [print(*it.map(bytes, [9000] * 4)) for it in pools]; [it.terminate() for it in pools]' | sip",
+    ),
+    (
         "python with sqlite",
         "must python3 -c 'import sqlite3; d = sqlite3.connect(\"d\", autocommit=True); \
       [print(bytes(40000), *d.execute(it)) for it in (\"create table t(a)\", \

@@ -20,7 +20,7 @@ pub(super) const ALL: &[Scenario] = &[
     quick("files-coherence", |cluster| unprotected(cluster, || play(cluster, "coherence.py"))),
     quick("files-shortcuts", |cluster| play(cluster, "shortcuts.py")),
     quick("files-events", |cluster| play(cluster, "events.py")),
-    quick("files-locks", |cluster| play(cluster, "locks.py")),
+    long("files-locks", |cluster| play(cluster, "locks.py")),
     long("files-long-twins", |cluster| play(cluster, &twins(cluster, 1000, 2..8))),
     long("files-twins-faults", twins_with_faults),
     long("files-compilers", compilers),

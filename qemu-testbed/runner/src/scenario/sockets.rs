@@ -8,14 +8,16 @@ use super::files::{play, play_with};
 use super::{long, quick, Scenario};
 
 pub(super) const ALL: &[Scenario] = &[
-    quick("sockets-cases", |cluster| play(cluster, "sockets.py")),
+    quick("sockets-move", |cluster| play(cluster, QUICK)),
+    long("sockets-cases", |cluster| play(cluster, "sockets.py")),
     long("sockets-servers", servers),
     long("sockets-clients", clients),
     long("sockets-drain", drain),
     long("sockets-node-killed", node_killed),
 ];
 
-const PACKAGES: &str = "nginx caddy curl git";
+const QUICK: &str = "sockets.py connection_and_listener_survive_moves unix_paths_and_descriptors";
+const PACKAGES: &str = "nginx caddy nodejs curl git";
 /// `servers.py` creates this file when its servers are on node2, and waits until it is gone.
 const WAITING: &str = "/var/tmp/servers-waiting";
 

@@ -154,12 +154,12 @@ pub(super) fn migrate_once(
     }
 }
 
-/// Whether another attempt may succeed. A busy server has a file of `/proc` open for a moment, or a
-/// one-shot epoll entry that it is about to rearm. Right after a move, the previous node may still
-/// have a locked or mapped file open.
+/// Whether another attempt may succeed. A busy server has a file of `/proc` open for a moment, an
+/// io_uring request in flight, or a one-shot epoll entry that it is about to rearm. Right after a
+/// move, the previous node may still have a locked or mapped file open.
 fn may_pass(why: &Refusal) -> bool {
-    use eligible::Reason::{Epoll, FileLock, OutsideView, SharedMapping, Vfork};
-    let brief = [Vfork, OutsideView, Epoll, FileLock, SharedMapping];
+    use eligible::Reason::{Epoll, FileLock, IoUring, OutsideView, SharedMapping, Vfork};
+    let brief = [Vfork, OutsideView, Epoll, IoUring, FileLock, SharedMapping];
     why.is_about_descendant || brief.into_iter().any(|reason| why.reasons.contains(reason))
 }
 

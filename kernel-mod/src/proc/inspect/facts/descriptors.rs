@@ -61,11 +61,10 @@ fn unsupported(file: &FileRef, info: &FileInfo) -> Option<Fact> {
 }
 
 fn anonymous(name: &[u8; 64]) -> Fact {
-    const KINDS: [(&[u8], Fact); 4] = [
+    const KINDS: [(&[u8], Fact); 3] = [
         (b"inotify", Fact::Inotify),
         (b"[fanotify]", Fact::Fanotify),
         (b"[userfaultfd]", Fact::UserFaultFd),
-        (b"[io_uring]", Fact::IoUring),
     ];
     let known = KINDS.iter().find(|(prefix, _)| name.starts_with(prefix));
     known.map_or(Fact::FileKind, |(_, kind)| *kind)

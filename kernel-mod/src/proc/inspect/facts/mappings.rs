@@ -11,7 +11,10 @@ use super::{Context, Findings};
 use crate::proc::{
     dump::manifest,
     inspect::survey::Survey,
-    object::{fd::handle, stores},
+    object::{
+        fd::{handle, io_uring},
+        stores,
+    },
 };
 
 const DEVICE: u64 = vm::PFNMAP | vm::IO | vm::MIXEDMAP;
@@ -34,6 +37,10 @@ pub(super) fn check(survey: &Survey, context: Context<'_>, findings: &mut Findin
     let is_lost = exe.info().unlinked != 0 && !handle::is_of_home(exe, tree.is_at_home);
     findings.note(Object::Executable, &[(Fact::PathDeleted, is_lost)]);
     for (index, mapping) in (0..).zip(&survey.mappings).filter(|(_, it)| !it.special) {
+        // What matters about such a mapping is reported for its descriptor.
+        if io_uring::mapping(survey, mapping).is_some() {
+            continue;
+        }
         let has = |bits: u64| mapping.flags & bits != 0;
         let facts = [
             (Fact::MappingSealed, has(vm::SEALED)),

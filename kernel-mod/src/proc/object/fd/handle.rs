@@ -35,11 +35,14 @@ const FLAGS_KEPT: u32 = 3 | 0o2000 | 0o4000 | 0o10_000 | 0o40_000 | 0o100_000 | 
 pub(crate) fn is_of_home(file: &FileRef, is_at_home: bool) -> bool {
     let info = file.info();
     let is_served = || info.by_program == 0 && !path::is_node_local(&info) && file.describe().steps;
-    info.kind == fileref::KIND_REGULAR
+    is_open_regular(file)
         && info.nameless == 0
-        && info.flags & O_PATH == 0
-        && !remote::is_proxy(file)
         && (tree::open_of(file).is_some() || is_at_home && is_served())
+}
+
+fn is_open_regular(file: &FileRef) -> bool {
+    let info = file.info();
+    info.kind == fileref::KIND_REGULAR && info.flags & O_PATH == 0 && !remote::is_proxy(file)
 }
 
 /// Whether a process can get this open file on any node during the freeze. It cannot if it is in
@@ -74,7 +77,8 @@ pub(crate) fn open(incoming: &Incoming, wanted: HomeFile) -> Result<FileRef> {
     let home = state::get()?.tables.lock().jobs.get(incoming.process.job)?.home;
     if Some(home) == net::own_slot() {
         let file = take_over(home, wanted.id, 0)?;
-        return is_of_home(&file, true).then_some(file).ok_or(Errno::EINVAL);
+        // Away from home, the source could not tell what kind of file system it is on.
+        return is_open_regular(&file).then_some(file).ok_or(Errno::EINVAL);
     }
     let known = || incoming.adopted.lock().get(wanted.id.0).cloned();
     if let Some(file) = known() {

@@ -11,7 +11,7 @@ use ckpt::{
 };
 use kapi::{alloc::collected, fileref::FileRef, own::Own, Errno, Result};
 
-use super::{handle, path, pipe, remote, socket, O_PATH};
+use super::{handle, io_uring, path, pipe, remote, socket, O_PATH};
 use crate::proc::{
     object::{creds, locks},
     restore::incoming::{Incoming, Member},
@@ -58,6 +58,7 @@ pub(crate) fn finish(
         own.install_at(&control, number, false)?;
         install(own, files, &table.opened)
     })?;
+    io_uring::map_all(own, &member.memory()?.vmas.0)?;
     *member.locks.lock() = locks::claim(own, member.process(), &table.opened)?;
     member.progress.lock().has_files = true;
     member.wake.wake_all();
@@ -82,6 +83,7 @@ impl Rebuilt<'_> {
             FileKind::Shared(of) => self.earlier(*of)?,
             FileKind::PipeEnd(end) => pipe::open_end(&self.earlier(end.of)?, end.flags)?,
             FileKind::Pipe(it) => pipe::open(&self.created()?, it)?,
+            FileKind::IoUring(it) => io_uring::fill(self.created()?, it)?,
             FileKind::SocketPair(pair) => {
                 let [first, second] = socket::create(pair)?;
                 self.member.second_ends.lock().insert(self.opened.len() as u32, second)?;

@@ -40,6 +40,8 @@ pub(crate) struct Member {
     pub(crate) second_ends: Mutex<Table<u32, FileRef>>,
     /// Its POSIX locks, until it resumes.
     pub(crate) locks: Mutex<Vec<Detached>>,
+    /// The files of holonfs that it maps for writing, until it resumes.
+    pub(crate) stored: Mutex<Vec<FileRef>>,
     pub(crate) lists: Mutex<Lists>,
     pub(crate) progress: SpinLock<Progress>,
     /// The other threads wait here, so that they are not woken for the main threads' events.
@@ -58,6 +60,7 @@ impl Member {
             prepared: Mutex::new(lock_class!(c"holon-prepared"), Vec::new())?,
             second_ends: Mutex::new(lock_class!(c"holon-second-ends"), Table::new())?,
             locks: Mutex::new(lock_class!(c"holon-claimed-locks"), Vec::new())?,
+            stored: Mutex::new(lock_class!(c"holon-stored-files"), Vec::new())?,
             lists: Mutex::new(lock_class!(c"holon-lists"), Lists::default())?,
             progress: SpinLock::new(lock_class!(c"holon-progress"), Progress::default())?,
             threads: WaitQueue::new()?,

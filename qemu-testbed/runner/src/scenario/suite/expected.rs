@@ -27,6 +27,7 @@ const PROGRAMS: &[(&str, &str)] = &[
     ("`openssl speed`", MOVES),
     ("python with a thread pool", MOVES),
     ("python with a process pool", MOVES),
+    ("python with `spawn` and `forkserver` pools", MOVES),
     ("python with sqlite", MOVES),
     ("a JVM", MOVES),
 ];

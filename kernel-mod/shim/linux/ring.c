@@ -1,0 +1,121 @@
+// SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
+/* Reads and restores io_uring instances that have no requests in flight and nothing registered. */
+#include <linux/fs.h>
+#include <linux/io_uring_types.h>
+#include <linux/magic.h>
+#include <linux/mman.h>
+
+#include "kpi.h"
+
+/* The others tie a ring to a task, a polling thread or the program's own memory. */
+#define RING_FLAGS_KNOWN                                                                        \
+	(IORING_SETUP_CQSIZE | IORING_SETUP_CLAMP | IORING_SETUP_SUBMIT_ALL |                   \
+	 IORING_SETUP_COOP_TASKRUN | IORING_SETUP_TASKRUN_FLAG | IORING_SETUP_SQE128 |          \
+	 IORING_SETUP_CQE32 | IORING_SETUP_NO_SQARRAY)
+
+static struct io_ring_ctx *ring_of(struct kpi_file *f)
+{
+	struct file *file = (struct file *)f;
+
+	if (file_inode(file)->i_sb->s_magic != ANON_INODE_FS_MAGIC ||
+	    (file->f_mode & FMODE_PATH) || strcmp(file->f_path.dentry->d_name.name, "[io_uring]"))
+		return NULL;
+	return file->private_data;
+}
+
+static bool ring_is_plain(struct io_ring_ctx *ctx)
+{
+	return !(ctx->flags & ~RING_FLAGS_KNOWN) && !ctx->file_table.data.nr &&
+	       !ctx->buf_table.nr && xa_empty(&ctx->io_bl_xa) && xa_empty(&ctx->personalities) &&
+	       !rcu_access_pointer(ctx->io_ev_fd) && !ctx->param_region.nr_pages && !ctx->clockid &&
+	       !memchr_inv(&ctx->restrictions, 0, sizeof(ctx->restrictions));
+}
+
+/* A request that has completed returns to the ring's own free list. */
+static bool ring_is_idle(struct io_ring_ctx *ctx)
+{
+	const struct io_wq_work_node *node;
+	unsigned int free = 0;
+
+	for (node = ctx->submit_state.free_list.next; node; node = node->next)
+		free++;
+	return free == ctx->nr_req_allocated && list_empty(&ctx->cq_overflow_list);
+}
+
+static size_t ring_region_len(const struct io_mapped_region *region)
+{
+	return (size_t)region->nr_pages << PAGE_SHIFT;
+}
+
+static size_t ring_memory_len(const struct io_ring_ctx *ctx)
+{
+	return ring_region_len(&ctx->ring_region) + ring_region_len(&ctx->sq_region);
+}
+
+int kpi_ring_get(struct kpi_file *f, struct kpi_ring *out, u8 *memory, size_t len)
+{
+	struct io_ring_ctx *ctx = ring_of(f);
+	int rc = 0;
+
+	if (!ctx)
+		return -EINVAL;
+	/* A request of the program may hold the lock for any time. */
+	if (!mutex_trylock(&ctx->uring_lock))
+		return -EBUSY;
+	*out = (struct kpi_ring){ .flags = ctx->flags, .sq_entries = ctx->sq_entries,
+				  .cq_entries = ctx->cq_entries, .sq_head = ctx->cached_sq_head,
+				  .cq_tail = ctx->cached_cq_tail, .len = ring_memory_len(ctx) };
+	if (!ring_is_plain(ctx)) {
+		rc = -EOPNOTSUPP;
+	} else if (!ring_is_idle(ctx)) {
+		rc = -EBUSY;
+	} else if (len == out->len) {
+		const size_t first = ring_region_len(&ctx->ring_region);
+
+		memcpy(memory, ctx->ring_region.ptr, first);
+		memcpy(memory + first, ctx->sq_region.ptr, len - first);
+	}
+	mutex_unlock(&ctx->uring_lock);
+	return rc;
+}
+
+/* The kernel trusts nothing in this memory, because the program can write to all of it. */
+int kpi_ring_set(struct kpi_file *f, u32 sq_head, u32 cq_tail, const u8 *memory, size_t len)
+{
+	struct io_ring_ctx *ctx = ring_of(f);
+	size_t first;
+
+	if (!ctx)
+		return -EINVAL;
+	guard(mutex)(&ctx->uring_lock);
+	if (!ring_is_plain(ctx) || ctx->nr_req_allocated || len != ring_memory_len(ctx))
+		return -EINVAL;
+	first = ring_region_len(&ctx->ring_region);
+	memcpy(ctx->ring_region.ptr, memory, first);
+	memcpy(ctx->sq_region.ptr, memory + first, len - first);
+	ctx->cached_sq_head = sq_head;
+	ctx->cached_cq_tail = cq_tail;
+	ctx->cq_last_tm_flush = cq_tail;
+	return 0;
+}
+
+/*
+ * io_uring refuses a given address, and takes the highest free range below mmap_base. That is the
+ * wanted one while mmap_base is its end. The caller's other threads are parked.
+ */
+int kpi_ring_map(struct kpi_file *f, u64 start, u64 len, u64 prot, u64 page_off)
+{
+	struct mm_struct *mm = current->mm;
+	const bool was_topdown = mm_flags_test(MMF_TOPDOWN, mm);
+	unsigned long base = start + len, got;
+
+	if (!ring_of(f) || base > TASK_SIZE)
+		return -EINVAL;
+	swap(mm->mmap_base, base);
+	mm_flags_set(MMF_TOPDOWN, mm);
+	got = vm_mmap((struct file *)f, 0, len, prot, MAP_SHARED, page_off << PAGE_SHIFT);
+	if (!was_topdown)
+		mm_flags_clear(MMF_TOPDOWN, mm);
+	mm->mmap_base = base;
+	return IS_ERR_VALUE(got) ? got : got == start ? 0 : -EEXIST;
+}

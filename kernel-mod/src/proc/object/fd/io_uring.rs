@@ -1,0 +1,94 @@
+//! io_uring(7). An instance moves while it has no requests in flight, as that of libuv has whenever
+//! its thread is outside `io_uring_enter`. Its mappings are made once the descriptors are in place.
+
+use ckpt::{
+    limits::SHARED_LEN_MAX,
+    object::{
+        fd::{io_uring::IoUring, FileKind},
+        vma::{Vma, VmaKind},
+    },
+    Bytes,
+};
+use kapi::{
+    alloc::zeroed_vec,
+    fileref::FileRef,
+    own::Own,
+    task::{Fd, Mapping},
+    vm, Errno, Result,
+};
+use sched_migrate::{eligible::Fact, table::Table};
+
+use super::{is_named, Holder, ObjectKind, Refusal};
+use crate::proc::{
+    inspect::survey::{Outline, Survey},
+    restore::layout,
+};
+
+pub(super) static KIND: ObjectKind = ObjectKind {
+    is_one: |file, info| is_named(file, info, b"[io_uring]"),
+    shared: Fact::IoUring,
+    automatic: Some(Fact::IoUringBalanced),
+    describe,
+};
+
+fn describe(holder: Holder<'_>, file: &FileRef) -> core::result::Result<FileKind, Refusal> {
+    let refusal = |errno| match errno {
+        // The requests of a running process may have completed by the time that it is frozen.
+        Errno::EBUSY if holder.tree.is_frozen => Refusal::Because(Fact::IoUringBusy),
+        Errno::EOPNOTSUPP => Refusal::Because(Fact::IoUringState),
+        other => Refusal::Failed(other),
+    };
+    let len = file.ring(&mut []).map_err(refusal)?.len as usize;
+    if len > SHARED_LEN_MAX {
+        return Err(Refusal::Because(Fact::IoUringState));
+    }
+    let mut memory = zeroed_vec(len)?;
+    let ring = file.ring(&mut memory).map_err(refusal)?;
+    Ok(FileKind::IoUring(IoUring {
+        flags: file.info().flags,
+        setup_flags: ring.flags,
+        sq_entries: ring.sq_entries,
+        cq_entries: ring.cq_entries,
+        sq_head: ring.sq_head,
+        cq_tail: ring.cq_tail,
+        memory: Bytes::from(memory),
+    }))
+}
+
+/// Finds the descriptor for each mapping of an instance. A mapping without one cannot move.
+pub(crate) fn descriptors(outline: &Outline, mappings: &[Mapping]) -> Result<Table<u64, u32>> {
+    let mut found = Table::new();
+    for mapping in mappings.iter().filter(|it| it.flags & vm::SHARED != 0) {
+        let file = mapping.file.as_ref().filter(|file| (KIND.is_one)(file, &file.info()));
+        let is_its = |fd: &&Fd| file.is_some_and(|file| file.identity() == fd.file.identity());
+        if let Some(fd) = file.and_then(|_| outline.fds.iter().find(is_its)) {
+            found.insert(mapping.start, fd.fd)?;
+        }
+    }
+    Ok(found)
+}
+
+/// The kind of a mapping, if it is one of those.
+pub(crate) fn mapping(survey: &Survey, mapping: &Mapping) -> Option<VmaKind> {
+    let fd = *survey.ring_fds.get(mapping.start)?;
+    Some(VmaKind::IoUring { fd, page_offset: mapping.page_off })
+}
+
+/// Fills the instance that the restorer has created.
+pub(super) fn fill(file: FileRef, ring: &IoUring) -> Result<FileRef> {
+    file.set_ring(ring.sq_head, ring.cq_tail, &ring.memory).map(|()| file)
+}
+
+/// Replaces the placeholders of the calling process's mappings of instances.
+pub(super) fn map_all(own: &Own, vmas: &[Vma]) -> Result {
+    for vma in vmas {
+        let VmaKind::IoUring { fd, page_offset } = vma.kind else { continue };
+        let (file, len) = (FileRef::of_fd(fd as i32)?, vma.end - vma.start);
+        own.unmap(vma.start, len)?;
+        own.map_ring(&file, vma.start, len, vma.flags.protection(), page_offset)?;
+        if layout::hints(vma) != 0 {
+            own.hint(vma.start, vma.end, layout::hints(vma))?;
+        }
+    }
+    Ok(())
+}
