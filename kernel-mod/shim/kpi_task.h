@@ -78,6 +78,7 @@ struct kpi_ring {
 int kpi_ring_get(struct kpi_file *file, struct kpi_ring *out, u8 *memory, size_t len);
 int kpi_ring_set(struct kpi_file *file, u32 sq_head, u32 cq_tail, const u8 *memory, size_t len);
 int kpi_ring_map(struct kpi_file *file, u64 start, u64 len, u64 prot, u64 page_off);
+bool kpi_ring_caller_is_busy(void);
 
 /* --- pipes and shared memory (contents.c) --- */
 

@@ -319,11 +319,11 @@ fn kind_within(rng: &mut Rng) -> FileKind {
         9 => FileKind::IoUring(IoUring {
             flags,
             setup_flags: rng.u32() & SETUP_FLAGS,
-            sq_entries: a,
-            cq_entries: b,
+            sq_entries: a % 2,
+            cq_entries: b % 3,
             sq_head: c,
             cq_tail: d,
-            memory: path(rng),
+            memory: Bytes::from(vec![x as u8; 96]),
         }),
         _ => FileKind::Epoll(Epoll { flags, items: some(rng, item) }),
     }

@@ -28,6 +28,12 @@ impl FileRef {
 }
 
 impl Own {
+    /// Whether the thread has requests in flight, or has parked inside an io_uring system call.
+    pub fn is_using_a_ring(&self) -> bool {
+        // SAFETY: in a task's own context.
+        unsafe { raw::kpi_ring_caller_is_busy() }
+    }
+
     /// Maps a part of an instance at a free range. No other thread may change the mappings.
     pub fn map_ring(&self, ring: &FileRef, start: u64, len: u64, prot: u64, page: u64) -> Result {
         // SAFETY: a live file, in a task's own context.

@@ -4,6 +4,7 @@
 #include <linux/io_uring_types.h>
 #include <linux/magic.h>
 #include <linux/mman.h>
+#include <linux/sched/user.h>
 
 #include "kpi.h"
 
@@ -25,9 +26,14 @@ static struct io_ring_ctx *ring_of(struct kpi_file *f)
 
 static bool ring_is_plain(struct io_ring_ctx *ctx)
 {
+#ifdef CONFIG_NET_RX_BUSY_POLL
+	if (ctx->napi_track_mode != IO_URING_NAPI_TRACKING_INACTIVE)
+		return false;
+#endif
 	return !(ctx->flags & ~RING_FLAGS_KNOWN) && !ctx->file_table.data.nr &&
 	       !ctx->buf_table.nr && xa_empty(&ctx->io_bl_xa) && xa_empty(&ctx->personalities) &&
-	       !rcu_access_pointer(ctx->io_ev_fd) && !ctx->param_region.nr_pages && !ctx->clockid &&
+	       !rcu_access_pointer(ctx->io_ev_fd) && !ctx->param_region.nr_pages &&
+	       ctx->clockid == CLOCK_MONOTONIC && !ctx->iowq_limits[0] && !ctx->iowq_limits[1] &&
 	       !memchr_inv(&ctx->restrictions, 0, sizeof(ctx->restrictions));
 }
 
@@ -45,6 +51,12 @@ static bool ring_is_idle(struct io_ring_ctx *ctx)
 static size_t ring_region_len(const struct io_mapped_region *region)
 {
 	return (size_t)region->nr_pages << PAGE_SHIFT;
+}
+
+/* The pages that io_free_region() will subtract from the user's locked memory. */
+static long ring_charge(const struct io_mapped_region *region)
+{
+	return max_t(long, region->nr_pages, folio_nr_pages(page_folio(region->pages[0])));
 }
 
 static size_t ring_memory_len(const struct io_ring_ctx *ctx)
@@ -90,6 +102,15 @@ int kpi_ring_set(struct kpi_file *f, u32 sq_head, u32 cq_tail, const u8 *memory,
 	guard(mutex)(&ctx->uring_lock);
 	if (!ring_is_plain(ctx) || ctx->nr_req_allocated || len != ring_memory_len(ctx))
 		return -EINVAL;
+	/*
+	 * A helper with root's capabilities has created it, which exempts a ring from RLIMIT_MEMLOCK
+	 * for life. The caller now has the credentials of the process.
+	 */
+	if (!ctx->user && !ns_capable_noaudit(&init_user_ns, CAP_IPC_LOCK)) {
+		ctx->user = get_uid(current_user());
+		atomic_long_add(ring_charge(&ctx->ring_region) + ring_charge(&ctx->sq_region),
+				&ctx->user->locked_vm);
+	}
 	first = ring_region_len(&ctx->ring_region);
 	memcpy(ctx->ring_region.ptr, memory, first);
 	memcpy(ctx->sq_region.ptr, memory + first, len - first);
@@ -118,4 +139,19 @@ int kpi_ring_map(struct kpi_file *f, u64 start, u64 len, u64 prot, u64 page_off)
 		mm_flags_clear(MMF_TOPDOWN, mm);
 	mm->mmap_base = base;
 	return IS_ERR_VALUE(got) ? got : got == start ? 0 : -EEXIST;
+}
+
+/*
+ * These two system calls run task work themselves, so a thread can park in the middle of them. Its
+ * requests may also be on a ring that its process no longer has open.
+ */
+bool kpi_ring_caller_is_busy(void)
+{
+	const struct pt_regs *regs = current_pt_regs();
+	struct io_uring_task *context = current->io_uring;
+
+	if (regs->ax == -ENOSYS &&
+	    (regs->orig_ax == __NR_io_uring_enter || regs->orig_ax == __NR_io_uring_register))
+		return true;
+	return context && percpu_counter_sum(&context->inflight) > context->cached_refs;
 }

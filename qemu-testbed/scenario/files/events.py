@@ -212,6 +212,10 @@ def idle_io_uring(s: Stage) -> None:
     s.far("_ = os.write(sink, b'.'), submit(1)")
     s.tour("node3", "node2")
     s.far("reap()", 13)
+    # Registered buffers still count against RLIMIT_MEMLOCK, which is 8 MiB.
+    s.far("big = mmap.mmap(-1, 32 << 20, mmap.MAP_PRIVATE); at = ctypes.c_char.from_buffer(big)")
+    s.far("libc.syscall(427, ring, 0, struct.pack('QQ', ctypes.addressof(at), len(big)), 1)", -1)
+    s.far("del at; big.close()")
     s.far("words.release(); rings.close(); sqes.close(); close_all()")
 
 

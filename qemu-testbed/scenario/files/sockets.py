@@ -74,6 +74,19 @@ def connection_and_listener_survive_moves(s: Stage) -> None:
 
 
 @case
+def many_connections(s: Stage) -> None:
+    begin(s)
+    s.home("server = listener(); server.listen(100)")
+    s.far(f"ends = [connected({s.home.ask('server.getsockname()')}) for _ in range(100)]")
+    s.home("ends = [server.accept()[0] for _ in range(100)]")
+    s.tour("node3", "node1", "node2")
+    s.home("{end.send(bytes([index])) for index, end in enumerate(ends)}", {1})
+    s.far("b''.join(end.recv(9) for end in ends)", bytes(range(100)))
+    for actor in (s.far, s.home):
+        actor("for end in ends: end.close()")
+
+
+@case
 def long_transfers(s: Stage) -> None:
     connect(s)
     s.home("sent = in_thread(tcp.sendall, DATA)")

@@ -120,12 +120,13 @@ reasons! {
     }
     R15 IoUring "io-uring"
     "The process has an io_uring instance that is in use or cannot be recreated." {
-        IoUring: Both "is an io_uring instance that a process outside the tree also has open."
-            "Move a common ancestor of the processes that share it.";
+        IoUring: Both "is an io_uring instance that a thread is waiting on, or that a process \
+            outside the tree also has open."
+            "Try again, or move a common ancestor of the processes that share it.";
         IoUringBusy: Move "is an io_uring instance with requests in flight."
             "Try again, or configure the program not to use io_uring.";
         IoUringState: Move "is an io_uring instance with a polling thread, a single issuer, \
-            registered resources or more than 16 MiB of queues."
+            registered resources or settings, or the tree has more than 16 MiB of queues."
             "Configure the program not to use io_uring.";
         IoUringBalanced: Move "is an io_uring instance, which could keep it from returning home."
             "The balancer leaves such a process where it is. Use clusterctl migrate.";

@@ -33,6 +33,15 @@ pub struct IoUring {
     pub memory: Bytes,
 }
 
+impl IoUring {
+    /// Whether the image has the memory of its queues. A few bytes could otherwise make the target
+    /// allocate megabytes.
+    fn has_memory(&self) -> bool {
+        u64::from(self.sq_entries) * 64 + u64::from(self.cq_entries) * 16
+            <= self.memory.len() as u64
+    }
+}
+
 impl Description for IoUring {
     const IS_CREATED: bool = true;
 
@@ -44,6 +53,9 @@ impl Description for IoUring {
         if self.setup_flags & !SETUP_FLAGS != 0 {
             return Err(EncodeError::Bound(Field::Flags));
         }
+        if !self.has_memory() {
+            return Err(EncodeError::Bound(Field::Content));
+        }
         let sizes = [self.flags, self.setup_flags, self.sq_entries, self.cq_entries];
         sizes.into_iter().chain([self.sq_head, self.cq_tail]).try_for_each(|it| out.u32(it))?;
         out.string(&self.memory, SHARED_LEN_MAX, Field::Content)
@@ -54,7 +66,7 @@ impl Description for IoUring {
         if setup_flags & !SETUP_FLAGS != 0 {
             return Err(DecodeError::Unknown(Field::Flags));
         }
-        Ok(Self {
+        let ring = Self {
             flags,
             setup_flags,
             sq_entries: reader.u32()?,
@@ -62,7 +74,12 @@ impl Description for IoUring {
             sq_head: reader.u32()?,
             cq_tail: reader.u32()?,
             memory: reader.string(SHARED_LEN_MAX, Field::Content)?,
-        })
+        };
+        if ring.has_memory() {
+            Ok(ring)
+        } else {
+            Err(DecodeError::Bound(Field::Content))
+        }
     }
 
     /// Leaves an empty instance of the same size, which the module fills.

@@ -42,6 +42,8 @@ pub(crate) struct Sharing {
     locked: Table<usize, bool>,
     /// The identities of the inodes that the tree maps shared and writable.
     stored: Table<usize, ()>,
+    /// The total size of the queues of its idle io_uring instances.
+    pub(crate) ring_bytes: usize,
     /// While the tree runs, an extra reference may come from its own system call, fork or close.
     pub(crate) is_unsure: bool,
 }
@@ -76,6 +78,7 @@ impl Sharing {
             if info.nlink == 0 {
                 this.unlinked.insert((info.dev, info.ino), ())?;
             }
+            this.ring_bytes += file.ring(&mut []).map_or(0, |ring| ring.len as usize);
             let could_go = file.pipe().is_some() || info.kind == fileref::KIND_REGULAR;
             this.is_unsure |= !is_alone && could_go && !remote::is_proxy(file);
         }

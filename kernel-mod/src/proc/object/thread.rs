@@ -38,6 +38,10 @@ const FUTEX_HAS_TIMEOUT: u32 = 0x40;
 #[inline(never)]
 pub(crate) fn capture(own: &Own, task: &Task) -> Result<Box<Thread>> {
     own.restart_syscall();
+    // If the tree still has the ring open, the inspection reports it before this error is seen.
+    if own.is_using_a_ring() {
+        return Err(kapi::Errno::EBUSY);
+    }
     let (state, attributes, bounds) = (own.thread_state(), task.attributes(), own.cpu_bounds());
     let mut xstate = own.xstate()?;
     let zeros = xstate.rchunks_exact(8).take_while(|word| *word == [0; 8]).count() * 8;

@@ -31,7 +31,7 @@ const USES: &[Use] = &[
     ("A batch spreads over the cluster by itself", batch::spreads),
     ("Running processes migrate between three nodes", uses::moves),
     ("A parallel build runs on all nodes and survives a node failure", uses::build),
-    ("A node is drained and powered off", uses::drain),
+    ("A node is drained and powered off under a server", uses::drain),
     ("A node fails without warning", uses::death),
 ];
 

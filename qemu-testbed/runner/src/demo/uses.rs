@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::story::Story;
+use super::story::{Begun, Story};
 use crate::scenario::cluster::{eventually, Event, PROGRAMS, SOON};
 
 /// How long a program may run under emulation, including its moves.
@@ -138,8 +138,35 @@ fn comes_back(story: &mut Story, node: usize) -> Result<()> {
     story.verify("three nodes are up", seen.trim() == "3")
 }
 
-/// Drains node2 and powers it off. The process that ran there continues on another node.
+/// Starts a server on node2, and a client outside its job that increments a counter over one
+/// connection until the file `stop` exists. Returns the server's job and the client.
+fn serve(story: &mut Story) -> Result<(u32, Begun)> {
+    let job = start(story, 1, "-- redis-server --port 7000 --save ''")?;
+    eventually("the server to listen", SOON, || {
+        Ok(story.cluster().capture(1, "redis-cli -p 7000 ping")?.status.success().then_some(()))
+    })?;
+    let requests = "until [ -e stop ]; do echo incr n; sleep 0.1; done";
+    let client =
+        story.user_begins(1, &format!("{requests} | socat - TCP:localhost:7000 >replies"))?;
+    let id = story.cluster().find(1, job, "redis-server")?;
+    migrate(story, &id, 2).map(|()| (job, client))
+}
+
+/// Checks that the client of [`serve`] has seen every value of the counter, up to now.
+fn was_served(story: &mut Story, (job, client): (u32, Begun)) -> Result<()> {
+    story.user_types(1, "touch stop")?;
+    story.ends(client)?;
+    let check =
+        "seq $(redis-cli -p 7000 get n) | sed 's/.*/:&\\r/' | cmp - replies && wc -l <replies";
+    let count = story.user_types(1, check)?;
+    let what = format!("the client got all {} replies, in order, on one connection", count.trim());
+    story.verify(&what, count.trim() != "0")?;
+    story.user_types(1, &format!("rm stop; clusterctl job kill {job}")).map(drop)
+}
+
+/// Drains node2 and powers it off. A computation and a server that ran there continue elsewhere.
 pub(super) fn drain(story: &mut Story) -> Result<()> {
+    let server = serve(story)?;
     let job = start(story, 1, &format!("-- {PROGRAMS}/counter drain.out 8000 300000"))?;
     let id = story.cluster().find(1, job, "counter")?;
     migrate(story, &id, 2)?;
@@ -154,6 +181,7 @@ pub(super) fn drain(story: &mut Story) -> Result<()> {
     story.types(3, "clusterctl status; echo \"exit status $?\"")?;
     story.cluster().ended(1, job, RUN)?;
     counted(story, 1, "drain.out", 8000)?;
+    was_served(story, server)?;
     comes_back(story, 2)?;
     story.types(1, "clusterctl undrain node2")?;
     Ok(())

@@ -37,10 +37,7 @@ pub(super) fn check(survey: &Survey, context: Context<'_>, findings: &mut Findin
     let is_lost = exe.info().unlinked != 0 && !handle::is_of_home(exe, tree.is_at_home);
     findings.note(Object::Executable, &[(Fact::PathDeleted, is_lost)]);
     for (index, mapping) in (0..).zip(&survey.mappings).filter(|(_, it)| !it.special) {
-        // What matters about such a mapping is reported for its descriptor.
-        if io_uring::mapping(survey, mapping).is_some() {
-            continue;
-        }
+        let is_ring = io_uring::mapping(survey, mapping).is_some();
         let has = |bits: u64| mapping.flags & bits != 0;
         let facts = [
             (Fact::MappingSealed, has(vm::SEALED)),
@@ -50,10 +47,10 @@ pub(super) fn check(survey: &Survey, context: Context<'_>, findings: &mut Findin
             (Fact::BoundMapping, has(vm::POLICY)),
             (Fact::HugePages, has(vm::HUGETLB)),
             (Fact::UserFaultMapping, has(vm::UFFD)),
-            (Fact::DeviceMapping, has(DEVICE)),
+            (Fact::DeviceMapping, has(DEVICE) && !is_ring),
         ];
         findings.note(Object::Mapping(index), &facts);
-        let is_carried = manifest::segment(mapping, &tree.sharing).is_some();
+        let is_carried = is_ring || manifest::segment(mapping, &tree.sharing).is_some();
         // The file behind these two kinds adds nothing to what was just reported.
         let file = mapping.file.as_ref().filter(|_| !is_carried && !has(DEVICE | vm::HUGETLB));
         match file.and_then(|file| backing(mapping, file, context)) {

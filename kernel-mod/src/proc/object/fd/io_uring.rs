@@ -24,6 +24,9 @@ use crate::proc::{
     restore::layout,
 };
 
+/// `IORING_OFF_SQ_RING`, `IORING_OFF_CQ_RING` and `IORING_OFF_SQES`, in pages.
+const REGIONS: [u64; 3] = [0, 0x8000, 0x1_0000];
+
 pub(super) static KIND: ObjectKind = ObjectKind {
     is_one: |file, info| is_named(file, info, b"[io_uring]"),
     shared: Fact::IoUring,
@@ -39,7 +42,7 @@ fn describe(holder: Holder<'_>, file: &FileRef) -> core::result::Result<FileKind
         other => Refusal::Failed(other),
     };
     let len = file.ring(&mut []).map_err(refusal)?.len as usize;
-    if len > SHARED_LEN_MAX {
+    if len.max(holder.tree.sharing.ring_bytes) > SHARED_LEN_MAX {
         return Err(Refusal::Because(Fact::IoUringState));
     }
     let mut memory = zeroed_vec(len)?;
@@ -58,7 +61,9 @@ fn describe(holder: Holder<'_>, file: &FileRef) -> core::result::Result<FileKind
 /// Finds the descriptor for each mapping of an instance. A mapping without one cannot move.
 pub(crate) fn descriptors(outline: &Outline, mappings: &[Mapping]) -> Result<Table<u64, u32>> {
     let mut found = Table::new();
-    for mapping in mappings.iter().filter(|it| it.flags & vm::SHARED != 0) {
+    // io_uring maps a region from its beginning, so the rest of a split mapping cannot be restored.
+    let is_whole = |it: &&Mapping| it.flags & vm::SHARED != 0 && REGIONS.contains(&it.page_off);
+    for mapping in mappings.iter().filter(is_whole) {
         let file = mapping.file.as_ref().filter(|file| (KIND.is_one)(file, &file.info()));
         let is_its = |fd: &&Fd| file.is_some_and(|file| file.identity() == fd.file.identity());
         if let Some(fd) = file.and_then(|_| outline.fds.iter().find(is_its)) {
