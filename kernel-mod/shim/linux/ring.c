@@ -103,8 +103,8 @@ int kpi_ring_set(struct kpi_file *f, u32 sq_head, u32 cq_tail, const u8 *memory,
 	if (!ring_is_plain(ctx) || ctx->nr_req_allocated || len != ring_memory_len(ctx))
 		return -EINVAL;
 	/*
-	 * A helper with root's capabilities has created it, which exempts a ring from RLIMIT_MEMLOCK
-	 * for life. The caller now has the credentials of the process.
+	 * A helper with root's capabilities has created it, which exempts a ring from
+	 * RLIMIT_MEMLOCK for life. The caller now has the credentials of the process.
 	 */
 	if (!ctx->user && !ns_capable_noaudit(&init_user_ns, CAP_IPC_LOCK)) {
 		ctx->user = get_uid(current_user());

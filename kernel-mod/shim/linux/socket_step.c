@@ -41,7 +41,7 @@ void holon_socket_close_begin(void)
 
 void holon_socket_close_finish(struct file *file)
 {
-	/* SO_LINGER must not block a worker that all jobs share. A pending signal ends that wait. */
+	/* A pending signal keeps SO_LINGER from blocking a worker that all jobs share. */
 	set_thread_flag(TIF_SIGPENDING);
 	__fput_sync(file);
 	clear_thread_flag(TIF_SIGPENDING);

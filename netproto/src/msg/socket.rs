@@ -60,7 +60,7 @@ impl Action {
     pub const GET_OPTION: Self = Self(9);
     /// Argument: the command. Request and reply have the structure that it points to.
     pub const IOCTL: Self = Self(10);
-    /// Arguments: `MSG_*`, and whether this continues a send. The result is the number of bytes sent.
+    /// Arguments: `MSG_*`, and whether this continues a send. Returns the number of bytes sent.
     pub const SEND: Self = Self(11);
     /// Arguments: `MSG_*`, and whether this continues a receive that has returned data. The result
     /// is the length of the message, which may exceed that of the reply's data.

@@ -75,8 +75,8 @@ pub(crate) fn hand_over(file: &FileRef) -> Result<HandOver> {
     Ok(HandOver { holder, file: id, keep: Keep::Served })
 }
 
-/// The flags to pass to [`take_over`]. Servers set `O_NONBLOCK` on the connections that they accept,
-/// and the socket itself must have it by the time that they get it back.
+/// The flags to pass to [`take_over`]. Servers set `O_NONBLOCK` on the connections that they
+/// accept, and the socket itself must have it by the time that they get it back.
 pub(crate) fn flags_of(file: &FileRef) -> u32 {
     let Info { kind, flags, .. } = file.describe();
     let proxy = rfile::operations_of(file).filter(|_| kind == Kind::Socket);

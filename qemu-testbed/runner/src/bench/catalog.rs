@@ -3,7 +3,7 @@
 use anyhow::{bail, Result};
 
 use super::report::Report;
-use super::{balance, build, files, idle, migrate, paging, transport};
+use super::{balance, build, connections, files, idle, migrate, paging, transport};
 use crate::scenario::cluster::Cluster;
 
 /// A benchmark's name, and what runs it. What it can't measure it reports as missing; an error is
@@ -13,6 +13,7 @@ pub(super) type Bench = (&'static str, fn(&mut Cluster, &mut Report) -> Result<(
 const OF_TWO: &[Bench] = &[
     ("idle", idle::run),
     ("migrate", migrate::run),
+    ("migrate-connections", connections::run),
     ("balance-batch-long", balance::batch::long),
     ("balance-batch-short", balance::batch::short),
     ("balance-arrivals", balance::arrivals::run),

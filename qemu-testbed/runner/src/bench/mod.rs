@@ -4,6 +4,7 @@
 mod balance;
 mod build;
 mod catalog;
+mod connections;
 mod files;
 mod guests;
 mod idle;

@@ -87,7 +87,8 @@ fn moved_on(cluster: &mut Cluster) -> Result<()> {
 /// reason.
 fn kept_away(cluster: &mut Cluster) -> Result<()> {
     let script = "perl -e '$| = 1; print qq(ready\\n); sleep 1 until -e q(begin); \
-                  socket(S, 16, 3, 15) or die; print qq(open\\n); sleep 1 until -e q(go)' && echo ok";
+                  socket(S, 16, 3, 15) or die; print qq(open\\n); sleep 1 until -e q(go)' \
+                  && echo ok";
     let job = Resting::start(cluster, script)?;
     let (head, child) = (cluster.find(1, job.job, "sh")?, cluster.find(1, job.job, "perl")?);
     cluster.migrate(&child, 3)?;

@@ -44,7 +44,7 @@ const MSG_CTRUNC: u32 = 8;
 /// A Unix socket can be writable although its destination's queue is full. Without a pause, the
 /// worker and the init would pass such a request back and forth until there is room.
 const FULL_PAUSE_NS: u64 = 10_000_000;
-/// For how long a `bind` is repeated while the address is in use and other sockets are being closed.
+/// How long a `bind` is repeated while the address is in use and other sockets are being closed.
 const CLOSE_WAIT_NS: u64 = 1_000_000_000;
 
 /// A request, with everything that an attempt needs.

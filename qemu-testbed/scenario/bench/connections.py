@@ -1,0 +1,87 @@
+"""connections.py holon|criu COUNT: interrupts a redis-server that has COUNT connections.
+
+Holon moves it from this node to node2. CRIU dumps and restores it on this node, because its
+connections need the same address. One of the connections is in constant use.
+
+Prints the downtime and the client's longest pause in milliseconds, and its requests per second
+before and afterwards. Fails if a connection has broken.
+"""
+
+import json
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+
+PORT = 7821
+SERVER = f"redis-server --port {PORT} --save '' --logfile /dev/null"
+CRIU_OPTIONS = "-D /run/criu --tcp-established --network-lock nftables"
+RATE_SECONDS = 2
+
+
+def sh(line: str) -> str:
+    return subprocess.run(line, shell=True, check=True, stdout=subprocess.PIPE, text=True).stdout
+
+
+def ping(connection: socket.socket) -> float:
+    """Returns the seconds that a request has taken."""
+    began = time.monotonic()
+    connection.sendall(b"PING\r\n")
+    assert connection.recv(9) == b"+PONG\r\n"
+    return time.monotonic() - began
+
+
+def rate(connection: socket.socket) -> float:
+    count, seconds = 0, 0.0
+    while seconds < RATE_SECONDS:
+        count, seconds = count + 1, seconds + ping(connection)
+    return count / seconds
+
+
+def start_for_holon() -> Callable[[], float]:
+    job = sh(f"clusterctl run -d --no-balance -- {SERVER}").strip()
+
+    def move() -> float:
+        sh(f"clusterctl migrate {job} --to node2")
+        events = json.loads(sh("clusterctl events -o json"))["items"]
+        moves = [event for event in events if event["type"] == "migrate-done"]
+        return float(moves[-1]["freeze_us"]) / 1e6
+
+    return move
+
+
+def start_for_criu() -> Callable[[], float]:
+    sh("rm -rf /run/criu/*; mkdir -p /run/criu")
+    sh(f"setsid -f {SERVER} </dev/null >/dev/null 2>&1")
+
+    def dump_and_restore() -> float:
+        pid, began = sh("pgrep -nx redis-server").strip(), time.monotonic()
+        sh(f"criu dump -t {pid} {CRIU_OPTIONS} && criu restore -d {CRIU_OPTIONS}")
+        return time.monotonic() - began
+
+    return dump_and_restore
+
+
+def main(tool: str, count: str) -> None:
+    interrupt = {"holon": start_for_holon, "criu": start_for_criu}[tool]()
+    sh(f"timeout 60 sh -c 'until redis-cli -p {PORT} ping; do sleep 0.1; done' 2>&1")
+    connections = [socket.create_connection(("127.0.0.1", PORT), 120) for _ in range(int(count))]
+    try:
+        for connection in connections:
+            ping(connection)
+        before, pause = rate(connections[0]), 0.0
+        with ThreadPoolExecutor() as pool:
+            downtime = pool.submit(interrupt)
+            while not downtime.done():
+                pause = max(pause, ping(connections[0]))
+                time.sleep(0.005)
+        for connection in connections:
+            ping(connection)
+        print(downtime.result() * 1e3, pause * 1e3, before, rate(connections[0]))
+    finally:
+        sh(f"redis-cli -p {PORT} shutdown nosave")
+
+
+main(*sys.argv[1:])
