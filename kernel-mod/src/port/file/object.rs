@@ -95,8 +95,9 @@ pub(super) fn run(id: u64) {
 impl Drop for Object {
     fn drop(&mut self) {
         let Ok(files) = super::files() else { return };
-        let lists = [take(&mut self.inbox.lock().tasks), take(&mut self.desk.lock().tasks)];
-        for task in lists.iter().flatten() {
+        let queued = take(&mut self.inbox.lock().tasks);
+        let parked = take(&mut self.desk.lock().tasks);
+        for task in queued.iter().chain(&parked) {
             server::reply_late(files, task.from, &task.head, Answer::number(Err(Errno::EINTR)));
         }
     }
