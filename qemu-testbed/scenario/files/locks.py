@@ -172,6 +172,17 @@ def writable_mapping_loses_no_store(s: Stage) -> None:
 
 
 @case
+def a_tree_that_keeps_forking_takes_its_mapping_along(s: Stage) -> None:
+    begin(s)
+    s.far("with open('m', 'w+b') as f: f.truncate(1); m = mmap.mmap(f.fileno(), 0)")
+    s.far("held = open('flock'); take('flock', held); is_over = False")
+    s.far("def forks():\n    while not is_over: os.system('sleep 0.1')")
+    s.far("forked = in_thread(forks)")
+    s.tour("node1", "node3", "node1", "node2")
+    s.far("is_over = True; forked(); m.close(); held.close()")
+
+
+@case
 def another_writer_keeps_a_mapping_in_place(s: Stage) -> None:
     if not s.is_spread:
         return

@@ -20,7 +20,7 @@ use ckpt::{
     },
     Carry, Compatible, Final, Incompatible, Manifest,
 };
-use kapi::{alloc::collected, own::SigInfo, task::Task, tree, vm, Errno, Result};
+use kapi::{alloc::collected, fileref::FileRef, own::SigInfo, task::Task, tree, vm, Errno, Result};
 use netproto::Pid;
 use sched_migrate::{eligible::Reason, Failure, Timing};
 use vm_remote::run::{Run, RunSet};
@@ -40,7 +40,7 @@ use crate::{
             source::{self, capture},
         },
         object::{
-            fd::dump::{self, Exported},
+            fd::{dump, handle},
             timers, usage,
         },
         state::Done,
@@ -61,8 +61,8 @@ pub(crate) fn look(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<
         if !members.trouble().is_some_and(|it| it.reasons.iter().all(is_counted)) {
             return movable(leaving, members);
         }
-        // An earlier attempt may still hold the mappings of a process that has exited, and its
-        // target may still be closing files. This node is not told when that is over.
+        // An earlier attempt may still hold the mappings of a process that has exited, and the
+        // other node of an earlier move may still be closing files, of which this one is not told.
         drop(members);
         space::wait_for_dropped(Duration::from_nanos(stop_ns()));
         stop.pause(RECOUNT_PAUSE * net::timescale());
@@ -83,7 +83,9 @@ fn stopped(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<Members,
         Errno::ETIMEDOUT => Failure::NotStopped,
         other => capture(other),
     })?;
-    leaving.members().map(Members::frozen).map_err(capture)
+    let mut members = leaving.members().map(Members::frozen).map_err(capture)?;
+    discount_own_references(leaving, &mut members);
+    Ok(members)
 }
 
 /// Whether these are the processes of the manifests, with the same address spaces.
@@ -100,7 +102,7 @@ pub(crate) fn compare(
     stop: &Arc<Stop>,
     has_failed: bool,
 ) -> core::result::Result<Done, Failure> {
-    let mut members = stopped(leaving, stop)?;
+    let members = stopped(leaving, stop)?;
     // Check this first. The attempt's references to the files of an exited process would otherwise
     // count as those of a process outside the tree.
     if !are_prepared(&members, leaving.out.lock().as_ref().ok_or(Failure::Aborted)?) {
@@ -109,7 +111,6 @@ pub(crate) fn compare(
     if has_failed && has_closed_a_file(leaving, &members) {
         return Ok(Done::Incompatible);
     }
-    discount_own_references(leaving, &mut members);
     let members = movable(leaving, members)?;
     let mappings = members.all.iter().flat_map(|it| &it.survey.mappings);
     mappings.filter_map(stored_to).try_for_each(tree::write_back).map_err(capture)?;
@@ -128,23 +129,32 @@ fn has_closed_a_file(leaving: &Leaving, members: &Members) -> bool {
     members.all.iter().zip(manifests).any(|(member, it)| !dump::has_same_paths(member, &it.files))
 }
 
-/// At home, the hand-over of a file and the target's use of it count as references. The inspection
-/// before the manifests has found none outside the tree, so it is enough to look for descriptors
-/// that processes have taken out of the tree since.
+fn files(Member { survey, .. }: &Member) -> impl Iterator<Item = &FileRef> {
+    let shared = survey.mappings.iter().filter(|it| it.flags & vm::SHARED != 0);
+    survey.outline.fds.iter().map(|fd| &fd.file).chain(shared.flat_map(|it| &it.file))
+}
+
+/// Records the private files that the target may come to share with the source.
+pub(crate) fn note_private_files(leaving: &Leaving, members: &Members) -> Result {
+    let (mut private, Members { all, sharing, .. }) = (leaving.private_files.lock(), members);
+    let is_shareable = |file: &&FileRef| sharing.is_pinned(file) || file.info().unlinked != 0;
+    let shareable = all.iter().flat_map(files).filter(is_shareable);
+    for file in
+        shareable.filter(|it| sharing.is_alone(it) && handle::is_of_home(it, members.is_at_home))
+    {
+        private.insert(file.identity(), ())?;
+    }
+    Ok(())
+}
+
+/// At home, the hand-over of a file and the target's use of it count as references. An earlier
+/// inspection has found none outside the tree, so it is enough to look for descriptors that
+/// processes have taken out of the tree since.
 fn discount_own_references(leaving: &Leaving, members: &mut Members) {
-    let (out, Members { all, sharing, .. }) = (leaving.out.lock(), members);
-    let Some(Out { mapped, exported, .. }) = out.as_ref() else { return };
-    for Member { survey, .. } in all.iter() {
-        let stored = survey.mappings.iter().filter(|it| it.flags & vm::SHARED != 0);
-        let stored =
-            stored.flat_map(|it| &it.file).filter(|it| mapped.get(it.identity()).is_some());
-        let open = survey.outline.fds.iter().map(|fd| &fd.file);
-        let open = open
-            .filter(|it| matches!(exported.get(it.identity()), Some(Exported::ByHandle(Some(_)))));
-        for file in stored.chain(open) {
-            if !sharing.is_alone(file) && !file.is_open_outside(&leaving.task) {
-                sharing.set_alone(file);
-            }
+    let (private, Members { all, sharing, .. }) = (leaving.private_files.lock(), members);
+    for file in all.iter().flat_map(files).filter(|it| private.get(it.identity()).is_some()) {
+        if !sharing.is_alone(file) && !file.is_open_outside(&leaving.task) {
+            sharing.set_alone(file);
         }
     }
 }

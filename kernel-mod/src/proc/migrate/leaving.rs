@@ -91,6 +91,9 @@ pub(crate) struct Leaving {
     /// The time for which the tree was frozen for inspections. The state machines do not know of
     /// these freezes, so it is added to the downtime that they report.
     pub(crate) held_ns: AtomicU64,
+    /// The identities of the locked and mapped files that only the tree was found to use. Since
+    /// then, this attempt and the targets of earlier ones may have added references to them.
+    pub(crate) private_files: Mutex<Table<usize, ()>>,
     stopping: SpinLock<Stopping>,
     wake: WaitQueue,
     _hold: Hold,
@@ -149,6 +152,7 @@ impl Leaving {
             patience_ns: AtomicU64::new(u64::MAX),
             trouble: SpinLock::new(lock_class!(c"holon-trouble"), Trouble::default())?,
             held_ns: AtomicU64::new(0),
+            private_files: Mutex::new(lock_class!(c"holon-private-files"), Table::new())?,
             stopping: SpinLock::new(lock_class!(c"holon-stopping"), Stopping::default())?,
             wake: WaitQueue::new()?,
             _hold: Hold::new().ok_or(Errno::ESHUTDOWN)?,

@@ -159,18 +159,19 @@ pub(crate) fn prepare(leaving: &Leaving, plan: &Plan) -> core::result::Result<()
 #[inline(never)]
 fn look(leaving: &Leaving) -> core::result::Result<Members, Failure> {
     let reduced = |mut members| {
+        frozen::note_private_files(leaving, &members).map_err(capture)?;
         dump::keep_only_opened_ahead(&mut members);
-        members
+        Ok(members)
     };
     if let Some(stop) = leaving.held() {
-        return frozen::look(leaving, &stop).map(reduced);
+        return frozen::look(leaving, &stop).and_then(reduced);
     }
     let is_sure = |it: &Members| !it.is_partial && !it.sharing.is_unsure && it.trouble().is_none();
     if let Some(members) = leaving.members().ok().filter(is_sure) {
-        return Ok(reduced(members));
+        return reduced(members);
     }
     let began_ns = clock::now_ns();
-    let members = frozen::look(leaving, &leaving.stop().map_err(capture)?).map(reduced);
+    let members = frozen::look(leaving, &leaving.stop().map_err(capture)?).and_then(reduced);
     leaving.command(Command::Thaw);
     leaving.held_ns.fetch_add(clock::now_ns() - began_ns, Ordering::Relaxed);
     members
