@@ -210,6 +210,7 @@ impl<'a> Message<'a> {
 }
 
 #[cfg(test)]
+#[expect(clippy::indexing_slicing, reason = "a test may panic")]
 mod tests {
     use alloc::vec;
 

@@ -37,8 +37,8 @@ impl IoUring {
     /// Whether the image has the memory of its queues. A few bytes could otherwise make the target
     /// allocate megabytes.
     fn has_memory(&self) -> bool {
-        u64::from(self.sq_entries) * 64 + u64::from(self.cq_entries) * 16
-            <= self.memory.len() as u64
+        let needed = u64::from(self.sq_entries) * 64 + u64::from(self.cq_entries) * 16;
+        usize::try_from(needed).is_ok_and(|needed| needed <= self.memory.len())
     }
 }
 
