@@ -13,6 +13,7 @@
 mod calls;
 mod client;
 mod counters;
+mod dispatch;
 mod handover;
 mod ioctl;
 mod object;
@@ -26,7 +27,7 @@ use alloc::sync::Arc;
 use kapi::{
     file::Watching, module::Unloading, workqueue::WorkQueue, Errno, Global, Result, WaitQueue,
 };
-use netproto::{msg::file as wire, Kind, Message, Slot};
+use netproto::Slot;
 
 use crate::{areas::Area, port::net::Down};
 
@@ -61,7 +62,7 @@ pub(crate) static AREA: Area = Area {
     unload,
     held: || FILES.get().map_or(0, |files| files.table.len() + files.clients.len()),
     kind_classes: &[0x05],
-    message,
+    message: dispatch::message,
     peer_down,
     opener_closed,
     ioctls: ioctl::RECORDS,
@@ -92,32 +93,6 @@ fn unload(token: &Unloading) {
 pub(crate) fn opener_closed(opener: u64) {
     if let Some(files) = FILES.get() {
         files.exports.closed(opener);
-    }
-}
-
-fn message(message: Message) {
-    let Some(files) = FILES.get() else { return };
-    let from = message.from;
-    let decoded =
-        match message.kind {
-            Kind::FILE_REQUEST => wire::Request::decode(&message.payload)
-                .map(|(request, data)| server::request(files, from, request, data)),
-            Kind::FILE_REPLY => wire::Reply::decode(&message.payload)
-                .map(|(reply, data)| files.calls.reply(from, reply, data)),
-            Kind::FILE_CANCEL => wire::Cancel::decode(&message.payload)
-                .map(|cancel| server::cancel(files, from, cancel)),
-            Kind::FILE_REF => wire::Ref::decode(&message.payload)
-                .map(|change| server::change(files, from, change)),
-            Kind::FILE_EVENT => {
-                wire::Event::decode(&message.payload).map(|event| files.clients.event(from, event))
-            }
-            _ => {
-                counters::MALFORMED.add(1);
-                return;
-            }
-        };
-    if decoded.is_err() {
-        counters::MALFORMED.add(1);
     }
 }
 

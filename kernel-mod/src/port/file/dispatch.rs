@@ -1,0 +1,31 @@
+//! Decodes the messages about remote files, and passes each to its handler.
+
+use netproto::{msg::file as wire, Kind, Message};
+
+use super::{counters, server, FILES};
+
+pub(super) fn message(message: Message) {
+    let Some(files) = FILES.get() else { return };
+    let from = message.from;
+    let decoded =
+        match message.kind {
+            Kind::FILE_REQUEST => wire::Request::decode(&message.payload)
+                .map(|(request, data)| server::request(files, from, request, data)),
+            Kind::FILE_REPLY => wire::Reply::decode(&message.payload)
+                .map(|(reply, data)| files.calls.reply(from, reply, data)),
+            Kind::FILE_CANCEL => wire::Cancel::decode(&message.payload)
+                .map(|cancel| server::cancel(files, from, cancel)),
+            Kind::FILE_REF => wire::Ref::decode(&message.payload)
+                .map(|change| server::change(files, from, change)),
+            Kind::FILE_EVENT => {
+                wire::Event::decode(&message.payload).map(|event| files.clients.event(from, event))
+            }
+            _ => {
+                counters::MALFORMED.add(1);
+                return;
+            }
+        };
+    if decoded.is_err() {
+        counters::MALFORMED.add(1);
+    }
+}
