@@ -222,7 +222,7 @@ mod tests {
             "{rows:?}"
         );
         assert!(
-            rows[1].text.starts_with("Descriptor 3 (socket:[7]) is a socket. Move"),
+            rows[1].text.starts_with("Descriptor 3 (socket:[7]) is a socket. Close"),
             "{rows:?}"
         );
         why.culprit = Some(Culprit { id: 18, name: "nc".into(), waits_in: None });
