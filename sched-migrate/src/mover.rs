@@ -68,6 +68,9 @@ pub struct Request {
     /// Whether its memory of the last move is still being fetched: then [`Mover::fetched`] starts
     /// the move.
     pub fetching: bool,
+    /// The node freezes a running process at [`Effect::Prepare`] already. There is only one
+    /// preparation then.
+    pub freezes_first: bool,
 }
 
 /// Where a process' signals and reports go.
@@ -214,8 +217,8 @@ impl Mover {
         self.reserve_effects().map_err(no_memory)?;
         self.sources.reserve(1).map_err(no_memory)?;
         let (origin, epoch) = self.whereabouts(process)?;
-        let Request { request, work, target, fetching, .. } = request;
-        let start = Start { request, process, work, target, origin, epoch };
+        let Request { request, work, target, fetching, freezes_first, .. } = request;
+        let start = Start { request, process, work, target, origin, epoch, freezes_first };
         let attempt = self.next_attempt();
         let source = Source::new(start, attempt, now);
         self.sources.insert(process, source).map_err(no_memory)?;

@@ -44,6 +44,7 @@ pub(crate) struct Start {
     pub(crate) target: Slot,
     pub(crate) origin: Slot,
     pub(crate) epoch: Epoch,
+    pub(crate) freezes_first: bool,
 }
 
 /// What is to be moved.
@@ -194,6 +195,9 @@ impl Source {
     fn prepare(&mut self, cx: &mut Context<'_>) {
         self.become_phase(Phase::Preparing);
         self.tries = self.tries.saturating_add(1);
+        if self.start.freezes_first {
+            (self.hold, self.held_at) = (Hold::Stopping, Some(cx.now));
+        }
         let bound = match self.hold {
             Hold::Stopped => cx.timing.prepare_stopped,
             Hold::Runs | Hold::Stopping | Hold::Passed => cx.timing.prepare,
@@ -269,6 +273,9 @@ impl Source {
             return;
         }
         self.hold = Hold::Stopped;
+        if self.start.freezes_first {
+            return self.give_up(Failure::ChangesTooFast, cx);
+        }
         if self.tries > TRIES_THAWED_MAX {
             // Nothing can have changed while it was frozen: the capture itself is at fault.
             self.give_up(Failure::Capture { errno: 0 }, cx);

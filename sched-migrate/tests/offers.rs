@@ -248,6 +248,7 @@ fn request(pid: u32, target: u8) -> Request {
         work: Work::Running,
         target: slot(target),
         fetching: false,
+        freezes_first: false,
     }
 }
 
@@ -338,6 +339,30 @@ fn who_waits_no_longer_hears_whose_fault_it_was() {
     node.handle_message(NOW, slot(1), Message::Prepared(Prepared { attempt }));
     node.expire(NOW, process);
     assert_eq!(ending(&mut node), Failure::NotStopped);
+}
+
+#[test]
+fn a_process_that_is_frozen_first_is_thawed_however_its_one_attempt_fails() {
+    let thaws_with = |failure, end: &dyn Fn(&mut Mover, AttemptId)| {
+        let mut node = mover();
+        let attempt =
+            node.start(NOW, Request { freezes_first: true, ..request(10, 1) }).expect("started");
+        effects(&mut node);
+        end(&mut node, attempt);
+        let ended = effects(&mut node);
+        let thaws = ended.iter().filter(|it| matches!(it, Effect::Thaw { .. })).count();
+        let Some(Effect::Report(report)) = ended.last() else { panic!("no report in {ended:?}") };
+        assert_eq!((thaws, report.result, report.tries), (1, Err(failure), 1));
+    };
+    thaws_with(Failure::Aborted, &|node, attempt| {
+        node.capture_failed(NOW, attempt, Failure::Aborted)
+    });
+    thaws_with(Failure::Timeout, &|node, _| node.expire(NOW, GlobalPid::new(1, 10)));
+    thaws_with(Failure::TargetDown, &|node, _| node.handle_peer_down(NOW, slot(1)));
+    thaws_with(Failure::ChangesTooFast, &|node, attempt| {
+        node.handle_message(NOW, slot(1), Message::Prepared(Prepared { attempt }));
+        node.incompatible(NOW, attempt);
+    });
 }
 
 #[test]

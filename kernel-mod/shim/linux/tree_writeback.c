@@ -288,11 +288,12 @@ int kpi_tree_settle(struct super_block *sb)
 int kpi_tree_write_back(struct kpi_file *f)
 {
 	struct file *file = (struct file *)f;
+	int rc;
 
-	if (file->f_mapping->a_ops != &tree_aops)
-		return filemap_write_and_wait(file->f_mapping);
-	return tree_write_back(file_inode(file)) ?:
-	       filemap_check_wb_err(file->f_mapping, READ_ONCE(file->f_wb_err));
+	/* NFS records its errors only in the mapping's error sequence. */
+	rc = file->f_mapping->a_ops == &tree_aops ? tree_write_back(file_inode(file)) :
+						    filemap_write_and_wait(file->f_mapping);
+	return rc ?: filemap_check_wb_err(file->f_mapping, READ_ONCE(file->f_wb_err));
 }
 
 void tree_writeback_init_inode(struct tree_inode *ti)

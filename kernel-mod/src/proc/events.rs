@@ -37,6 +37,8 @@ pub(crate) enum What {
     FirstListed,
     /// Its job needs the capacity of other nodes for its learned programs.
     WantsRoom,
+    /// Its tree is frozen for a relocation to the given node, and waits for the daemon.
+    Frozen,
 }
 
 fn own() -> u32 {
@@ -62,6 +64,7 @@ pub(crate) fn process(process: GlobalPid, what: What, slot: Slot, detail: u64) {
         What::HomeRefused => uapi::PEV_HOME_REFUSED,
         What::FirstListed => uapi::PEV_FIRST_LISTED,
         What::WantsRoom => uapi::PEV_WANTS_ROOM,
+        What::Frozen => uapi::PEV_FROZEN,
     };
     let event = uapi::EvProcess {
         job: process.job.0,

@@ -293,7 +293,7 @@ fn choose_learned(proc: &Proc, bprm: &Bprm<'_>, process: GlobalPid, path: &[u8])
 
 /// Whether placement is suspended for the process, because a migration needs it on this node.
 fn is_gathered(process: GlobalPid, tables: &Tables) -> bool {
-    let is_suspended = |job: &jobs::Job| clock::now_ns() < job.place_from_ns;
+    let is_suspended = |job: &jobs::Job| clock::now_ns() < job.place_from_ns || job.is_relocating();
     tables.jobs.get(process.job).is_ok_and(is_suspended) || tables.is_moving(process)
 }
 
@@ -409,6 +409,7 @@ fn offer(proc: &'static Proc, chosen: &Chosen, kept: Arc<Kept>) -> Result<Arc<Le
         work: Work::Exec,
         target: chosen.target,
         fetching: false,
+        freezes_first: false,
     };
     let started = match proc.mover.lock().as_mut() {
         Some(mover) => mover.start(net::now(), request).map_err(|_| Errno::EBUSY).map(drop),

@@ -7,7 +7,7 @@ pub(crate) mod sample;
 use alloc::{sync::Arc, vec::Vec};
 use core::time::Duration;
 
-use holon_uapi::{gate as gate_uapi, load as load_uapi, proc as uapi};
+use holon_uapi::{gate as gate_uapi, load as load_uapi, proc as uapi, relocate};
 use kapi::{
     alloc::collected,
     clock,
@@ -36,6 +36,7 @@ use super::{
         admission,
         driver::{forget_leaving, with_mover},
         leaving::{Cause, Leaving, What},
+        relocation::{self, Relocation},
         source::capture,
     },
     state::{self, Helper, Input, Proc, Tables},
@@ -65,6 +66,7 @@ pub(super) static RECORDS: &[Record] = &[
     Record::new(uapi::HELPER_SET, "helper_set", ADMIN, helper_set),
     Record::new(uapi::MIGRATE, "migrate", ADMIN, migrate),
     Record::new(uapi::EXPLAIN, "explain", ADMIN, explain),
+    Record::new(relocate::RELOCATE, "relocate", ADMIN, relocation::step),
     Record::new(uapi::PROC_LIST, "proc_list", ADMIN, list::proc_list),
     Record::new(uapi::PROC_FIND, "proc_find", ADMIN, list::proc_find),
     Record::new(load_uapi::LOAD_LIST, "load_list", ADMIN, sample::load_list),
@@ -97,7 +99,7 @@ pub(super) fn process_of(job: u32, pid: i32) -> Result<GlobalPid> {
 
 fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
     let add: uapi::JobAdd = take(arg)?;
-    let unknown = add.flags & !(uapi::JOB_PLACE | uapi::JOB_BALANCE);
+    let unknown = add.flags & !(uapi::JOB_PLACE | uapi::JOB_BALANCE | uapi::JOB_ARRIVING);
     if add.job == 0 || unknown != 0 {
         return Err(Errno::EINVAL);
     }
@@ -117,6 +119,10 @@ fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
         place: add.flags & uapi::JOB_PLACE != 0,
         balance,
         place_from_ns: 0,
+        relocation: match add.flags & uapi::JOB_ARRIVING {
+            0 => Relocation::Idle,
+            _ => Relocation::Arriving,
+        },
         first_listed_ns: None,
         history: Default::default(),
         rooms: Default::default(),
@@ -182,15 +188,20 @@ fn find(tables: &Tables, process: GlobalPid) -> Result<(Task, Task)> {
     Ok((tables.jobs.find(process)?, tables.jobs.get(process.job)?.init.clone()))
 }
 
+fn cause_of(number: u32, user: u32) -> Result<Cause> {
+    match number {
+        uapi::CAUSE_ASKED => Ok(Cause::Asked { by: user }),
+        uapi::CAUSE_BALANCING => Ok(Cause::Balancing { owner: user }),
+        uapi::CAUSE_RELOCATION => Ok(Cause::Relocation { by: user }),
+        _ => Err(Errno::EINVAL),
+    }
+}
+
 fn migrate(_file: &OpenFile, arg: u64) -> Result<u64> {
     let mut call: uapi::Migrate = take(arg)?;
     let process = process_of(call.job, call.pid)?;
     let target = slot_of(call.target)?;
-    let cause = match call.automatic {
-        0 => Cause::Asked { by: call.requester },
-        1 => Cause::Balancing { owner: call.requester },
-        _ => return Err(Errno::EINVAL),
-    };
+    let cause = cause_of(call.cause, call.requester)?;
     let until_ns = match call.timeout_ms {
         0 => u64::MAX,
         given => clock::now_ns().saturating_add(u64::from(given) * 1_000_000),
@@ -204,8 +215,7 @@ fn migrate(_file: &OpenFile, arg: u64) -> Result<u64> {
 fn explain(_file: &OpenFile, arg: u64) -> Result<u64> {
     let mut call: uapi::Explain = take(arg)?;
     let process = process_of(call.job, call.pid)?;
-    must_be_zero(&[call.reserved])?;
-    let cause = Cause::Asked { by: call.requester };
+    let cause = cause_of(call.cause, call.requester)?;
     call.why = answer(&call.why, movable(state::get()?, process, cause).err())?;
     uaccess::write(arg, &call).map(|()| 0)
 }
@@ -291,7 +301,7 @@ fn movable(
             return Err(trouble.into());
         }
         let mut trouble = Trouble { culprit: member.culprit(), ..Trouble::default() };
-        match paths::check(member, &members.sharing, &mut trouble) {
+        match paths::check(&members, member, &mut trouble) {
             _ if member.process != process && member.task.dead() => continue,
             checked => checked.map_err(capture)?,
         }
@@ -331,17 +341,23 @@ fn start(
     until_ns: u64,
 ) -> core::result::Result<u64, Failure> {
     let id = proc.next_request();
+    let is_relocation = matches!(cause, Cause::Relocation { .. });
     let is_adopted = {
         let tables = proc.tables.lock();
         let goes_home = tables.jobs.get(process.job).is_ok_and(|job| job.home == target);
-        goes_home && tables.records.get(process).is_none() && task.is_orphan()
+        (goes_home || is_relocation) && tables.records.get(process).is_none() && task.is_orphan()
     };
+    if is_relocation && !is_adopted {
+        return Err(Failure::NotHere);
+    }
     let what = What::Tree { is_adopted, cause };
     let leaving = Leaving::new(process, task.clone(), init, id, what).map_err(capture)?;
     leaving.set_patience(until_ns);
     let spaces = {
         let mut tables = unseen(proc, process)?;
-        if tables.is_moving(process) {
+        let needed = if is_relocation { Relocation::Outgoing } else { Relocation::Idle };
+        let may_leave = tables.jobs.get(process.job).is_ok_and(|job| job.relocation == needed);
+        if tables.is_moving(process) || !may_leave {
             return Err(Failure::BeingMoved);
         }
         let spaces = unfetched(&tables, &task).map_err(capture)?;
@@ -351,7 +367,14 @@ fn start(
     };
     let fetching = !spaces.is_empty();
     let request = RequestId(id);
-    let request = Request { request, process, work: Work::Running, target, fetching };
+    let request = Request {
+        request,
+        process,
+        work: Work::Running,
+        target,
+        fetching,
+        freezes_first: is_relocation,
+    };
     // Until this node has been configured, no peer is up.
     let started = with_mover(proc, |mover, now| mover.start(now, request))
         .unwrap_or(Err(Failure::TargetDown));

@@ -10,6 +10,8 @@ use kapi::{
 use netproto::{GlobalPid, JobId, Slot};
 use sched_migrate::policy::{learned::History, rooms::Rooms};
 
+use super::migrate::relocation::Relocation;
+
 /// A job that the daemon has registered on this node.
 pub(crate) struct Job {
     pub(crate) id: JobId,
@@ -28,6 +30,7 @@ pub(crate) struct Job {
     pub(crate) balance: bool,
     /// Placement is suspended until this time.
     pub(crate) place_from_ns: u64,
+    pub(crate) relocation: Relocation,
     /// When this node first chose another one for one of its listed programs.
     pub(crate) first_listed_ns: Option<u64>,
     /// Which other programs are worth placing.
@@ -40,6 +43,11 @@ impl Job {
     /// Whether this node is not its home.
     pub(crate) fn is_away(&self) -> bool {
         crate::port::net::own_slot() != Some(self.home)
+    }
+
+    /// Whether its home is moving, so that its processes have to stay together.
+    pub(crate) fn is_relocating(&self) -> bool {
+        self.relocation != Relocation::Idle
     }
 
     /// Whether the system call guard applies to its processes on this node.

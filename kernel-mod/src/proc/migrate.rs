@@ -9,5 +9,6 @@ pub(crate) mod guard;
 pub(crate) mod homeward;
 pub(crate) mod leaving;
 pub(crate) mod outbox;
+pub(crate) mod relocation;
 pub(crate) mod source;
 pub(crate) mod target;

@@ -13,6 +13,7 @@ pub mod load;
 pub mod memory;
 pub mod number;
 pub mod proc;
+pub mod relocate;
 
 #[cfg(test)]
 mod tests {
@@ -29,6 +30,7 @@ mod tests {
             include_str!("memory.rs"),
             include_str!("number.rs"),
             include_str!("proc.rs"),
+            include_str!("relocate.rs"),
         ];
         let lines = files.into_iter().flat_map(str::lines).map(str::trim);
         let lines = lines.filter(|line| !line.starts_with("//"));
@@ -43,7 +45,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, print),
-            (9, 0xa133_9814_7674_a2fd),
+            (9, 0x582f_f120_aa9b_6418),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }

@@ -75,7 +75,7 @@ pub struct JobAdd {
     pub home: u32,
     /// Pid (in the caller's namespace) of the job init, which is pid 1 of the job's namespace here.
     pub init_pid: i32,
-    /// `JOB_PLACE`, `JOB_BALANCE`.
+    /// `JOB_PLACE`, `JOB_BALANCE`, `JOB_ARRIVING`.
     pub flags: u32,
     /// UID of the job's user. Placing an exec counts as that user's request.
     pub user: u32,
@@ -90,6 +90,8 @@ pub const JOB_GROUPS_MAX: usize = 65_537;
 pub const JOB_PLACE: u32 = 1;
 /// The job is balanced: away from home, its system calls are guarded and its execs are not placed.
 pub const JOB_BALANCE: u32 = 2;
+/// This node is about to become the job's home; see [`crate::relocate`].
+pub const JOB_ARRIVING: u32 = 4;
 
 /// `JOB_DEL`.
 #[repr(C)]
@@ -201,13 +203,20 @@ pub struct Migrate {
     pub timeout_ms: u32,
     /// UID of the user who asks. Only root may move the processes of others.
     pub requester: u32,
-    /// 1 if nobody has asked for the move, so that the process must not notice it; else 0.
-    pub automatic: u32,
+    /// `CAUSE_*`.
+    pub cause: u32,
     /// Out: number of the attempt, 0 if it was refused.
     pub attempt: u64,
     /// Out: why it was refused.
     pub why: Why,
 }
+
+/// A user has asked for the move.
+pub const CAUSE_ASKED: u32 = 0;
+/// Nobody has asked for the move, so the process must not notice it.
+pub const CAUSE_BALANCING: u32 = 1;
+/// The target becomes the job's home; see [`crate::relocate`].
+pub const CAUSE_RELOCATION: u32 = 2;
 
 /// `EXPLAIN`.
 #[repr(C)]
@@ -219,8 +228,8 @@ pub struct Explain {
     pub pid: i32,
     /// UID of the user who would ask for the move.
     pub requester: u32,
-    /// Zero.
-    pub reserved: u32,
+    /// `CAUSE_*`.
+    pub cause: u32,
     /// Out: what prevents it.
     pub why: Why,
 }
@@ -481,6 +490,8 @@ pub const PEV_FIRST_LISTED: u32 = 11;
 /// Its job wants `ROOM_SET`, because the home has no CPU for a learned program. Sent at most once a
 /// second for each job. Detail: 1 if a program has found no room since the previous event.
 pub const PEV_WANTS_ROOM: u32 = 12;
+/// Its tree is frozen for a relocation to `slot`, and waits for [`crate::relocate::STEP_PROCEED`].
+pub const PEV_FROZEN: u32 = 13;
 
 const _: () = {
     assert!(size_of::<JobAdd>() == 32);

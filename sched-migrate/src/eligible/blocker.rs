@@ -182,6 +182,7 @@ mod tests {
             include_str!("../../../kernel-mod/src/proc/inspect/facts/mappings.rs"),
             include_str!("../../../kernel-mod/src/proc/inspect/members.rs"),
             include_str!("../../../kernel-mod/src/proc/inspect/paths.rs"),
+            include_str!("../../../kernel-mod/src/proc/migrate/relocation.rs"),
             include_str!("../../../kernel-mod/src/proc/object/fd/epoll.rs"),
             include_str!("../../../kernel-mod/src/proc/object/fd/eventfd.rs"),
             include_str!("../../../kernel-mod/src/proc/object/fd/io_uring.rs"),

@@ -344,4 +344,18 @@ reasons! {
         Cgroup: Both "is not in its job's cgroup, and a move would lift its own cgroup's limits."
             "Put it back into the job's cgroup.";
     }
+    R51 HomeBound "home-bound"
+    "The job's home cannot move, because the process uses something that would stay behind." {
+        HomeSocket: Move "is a socket, which belongs to the network of the present home."
+            "Move the job when the socket is closed.";
+        HomeFile: Move "is not a file that the new home could open, or is used outside the job."
+            "Move the job when the descriptor is closed.";
+        HomeDeleted: Move "was deleted or replaced, so it exists only on the present home."
+            "Move the job when it no longer uses the file, or restart the program.";
+        HomeLock: Move "is locked, or is also mapped for writing."
+            "Move the job when it has released the file.";
+        HomeMapping: Move "is a shared mapping of a file that is open for writing."
+            "Move the job when it has unmapped the file.";
+        HomeDirectory: Move "is a directory that is being read." "Try again.";
+    }
 }

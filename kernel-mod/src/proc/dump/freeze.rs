@@ -21,6 +21,7 @@ use sched_migrate::table::Table;
 
 use crate::proc::{
     inspect::members::Members,
+    migrate::relocation,
     object::{
         locks::{self, Detached},
         thread,
@@ -334,12 +335,15 @@ impl Request {
         if let Some(seat) = stop.seats.lock().get(self.task.identity()) {
             own.drop_pending(&seat.travelled);
         }
-        if record.is_none() {
+        // The old home of a relocated job kills what is left of it, which may include this task.
+        // That signal must not reach the process on the new home.
+        let is_cleared_away = || fatal_signal_pending() && relocation::has_left(stop.head.job);
+        if record.is_none() && !is_cleared_away() {
             self.send_late_signals(own, false, slot, epoch);
         }
-        if record.is_none() && leads {
+        if record.is_none() && leads && !is_cleared_away() {
             self.send_late_signals(own, true, slot, epoch);
-            if fatal_signal_pending() {
+            if fatal_signal_pending() && !is_cleared_away() {
                 signals::pass_on_kill(stop.head, self.pid, slot, epoch);
             }
         }

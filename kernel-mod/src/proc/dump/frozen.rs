@@ -37,6 +37,7 @@ use crate::{
         },
         migrate::{
             leaving::{Leaving, Out},
+            relocation,
             source::{self, capture},
         },
         object::{
@@ -178,6 +179,10 @@ fn image(leaving: &Leaving, stop: &Stop, members: &Members) -> Result {
     let out = out.as_mut().filter(|out| out.attempt == attempt).ok_or(Errno::ECANCELED)?;
     (out.manifests, out.exported) = (manifests, exported);
     let (changes, tables) = changed?;
+    // The inspection has found no such file, but a path may have changed since.
+    if leaving.is_relocation() && !relocation::is_self_contained(out) {
+        return Err(Errno::ESTALE);
+    }
     let parts = members.all.iter().zip(&out.manifests).zip(changes.into_iter().zip(tables));
     for ((member, manifest), changed) in parts {
         // The state of the threads has been taken, so it is too late to prepare again.

@@ -92,6 +92,7 @@ fn there(proc: &'static Proc, record: &Record, target: Slot) -> core::result::Re
         work: Work::PlacedAgain,
         target,
         fetching: false,
+        freezes_first: false,
     };
     let started = with_mover(proc, |mover, now| mover.start(now, request));
     // Until this node has been configured, no peer is up.

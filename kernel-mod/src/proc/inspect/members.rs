@@ -25,7 +25,7 @@ use super::{
 };
 use crate::proc::{
     jobs,
-    migrate::leaving::Cause,
+    migrate::{leaving::Cause, relocation},
     object::{fd, locks},
     state,
 };
@@ -56,6 +56,8 @@ pub(crate) struct Members {
     pub(crate) is_frozen: bool,
     /// Nobody has asked for the move, so the processes must not notice it.
     pub(crate) is_automatic: bool,
+    /// The target becomes the job's home, so nothing may stay behind.
+    pub(crate) is_relocation: bool,
     /// A problem with the structure of the tree, and the descendant that it concerns.
     shape: Option<(Fact, i32)>,
     /// The user who asked for the move. None if the root of the tree itself needs to go home.
@@ -84,15 +86,24 @@ impl Members {
     #[inline(never)]
     pub(crate) fn of(head: GlobalPid, task: &Task, init: &Task, cause: Cause) -> Result<Self> {
         let requester = match cause {
-            Cause::Asked { by } | Cause::Balancing { owner: by } => Some(by),
+            Cause::Asked { by } | Cause::Balancing { owner: by } | Cause::Relocation { by } => {
+                Some(by)
+            }
             Cause::Homeward => None,
         };
         let is_automatic = matches!(cause, Cause::Balancing { .. });
+        let is_relocation = matches!(cause, Cause::Relocation { .. });
         let record = state::get()?.tables.lock().records.get(head).cloned();
         let former_group = record.and_then(|it| it.state.lock().group).map(Pid);
         let is_at_home = !state::get()?.tables.lock().jobs.get(head.job)?.is_away();
-        let mut members =
-            Self { requester, former_group, is_automatic, is_at_home, ..Self::default() };
+        let mut members = Self {
+            requester,
+            former_group,
+            is_automatic,
+            is_relocation,
+            is_at_home,
+            ..Self::default()
+        };
         let relatives = match task.relatives(THREADS_MAX) {
             Err(Errno::E2BIG) => {
                 return Ok(Self { shape: Some((Fact::TooManyTasks, 0)), ..members })
@@ -245,6 +256,9 @@ impl Members {
         facts::check_move(&member.survey, Context { tree: self, member, is_stuck }, trouble);
         fd::check(self, member, trouble);
         locks::check(self, member, trouble);
+        if self.is_relocation {
+            relocation::check(self, member, trouble);
+        }
     }
 
     /// Why the tree cannot move even though each process could.

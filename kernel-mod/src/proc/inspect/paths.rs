@@ -14,8 +14,7 @@ use sched_migrate::eligible::{Fact, Object};
 
 use super::{
     facts::{is_writable_shared, stored_to, Trouble},
-    members::Member,
-    sharing::Sharing,
+    members::{Member, Members},
 };
 use crate::{
     port::net,
@@ -82,7 +81,7 @@ impl Unreachable {
 
 /// Adds a blocker for each kind of file that cannot be reopened. May wait for a file server.
 #[inline(never)]
-pub(crate) fn check(member: &Member, sharing: &Sharing, trouble: &mut Trouble) -> Result {
+pub(crate) fn check(tree: &Members, member: &Member, trouble: &mut Trouble) -> Result {
     let Member { survey, task, process, .. } = member;
     let outline = &survey.outline;
     // Such a process cannot move anyway, and its paths may lead through its own mounts.
@@ -110,7 +109,7 @@ pub(crate) fn check(member: &Member, sharing: &Sharing, trouble: &mut Trouble) -
         let has_own_rule = is_writable_shared(mapping)
             || info.nameless != 0
             || stored_to(mapping).is_some()
-            || sharing.segment(file).is_some();
+            || tree.sharing.segment(file).is_some();
         // The mappings of one library are adjacent, so this skips most repeated lookups.
         if !has_own_rule && (info.dev, info.ino) != (last.dev, last.ino) {
             check(Object::Mapping(index), file, MAY_READ, Fresh::AsUsual);
@@ -119,7 +118,8 @@ pub(crate) fn check(member: &Member, sharing: &Sharing, trouble: &mut Trouble) -
     }
     for fd in &outline.fds {
         let info = fd.file.info();
-        if path::is_required(&info) && !remote::is_proxy(&fd.file) {
+        let needs_path = path::is_required(&info) || tree.is_relocation && path::has_path(&info);
+        if needs_path && !remote::is_proxy(&fd.file) {
             check(Object::Descriptor(fd.fd), &fd.file, path::may(&info), Fresh::Now);
         }
     }

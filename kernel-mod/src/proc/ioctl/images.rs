@@ -55,8 +55,11 @@ pub(crate) fn attach(_file: &OpenFile, arg: u64) -> Result<u64> {
     let mut call: uapi::ImageAttach = take(arg)?;
     let incoming = incoming_of(call.image)?;
     let (task, tables) = (Task::current()?, &state::get()?.tables);
-    let found = tables.lock().jobs.current().map(|(job, it)| (it, job.is_away(), job.balance));
-    let (caller, is_away, is_balanced) = found.ok_or(Errno::EPERM)?;
+    let (caller, is_away, is_balanced, relocation) = {
+        let tables = tables.lock();
+        let (job, caller) = tables.jobs.current().ok_or(Errno::EPERM)?;
+        (caller, job.is_away(), job.balance, job.relocation)
+    };
     // Admit only the process with the root's PID, which at the origin must be the trusted
     // surrogate, and the descendants of attached helpers.
     let may = match caller == incoming.process {
@@ -65,6 +68,9 @@ pub(crate) fn attach(_file: &OpenFile, arg: u64) -> Result<u64> {
     };
     if !may {
         return Err(Errno::EPERM);
+    }
+    if !relocation.admits(&incoming) {
+        return Err(Errno::EBUSY);
     }
     if is_away {
         syscall::hook_current_job(is_balanced)?;

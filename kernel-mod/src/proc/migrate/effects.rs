@@ -11,6 +11,7 @@ use sched_migrate::{effect::Report, Effect, Failure, Work};
 use super::{
     driver::{self, forget_leaving, with_mover},
     leaving::Leaving,
+    relocation::Relocation,
     source::{self, Plan},
     target,
 };
@@ -96,6 +97,10 @@ fn prepare(proc: &'static Proc, process: GlobalPid, plan: Plan) {
     let Some(leaving) = leaving(proc, process) else {
         return fail(Failure::Aborted);
     };
+    // Create the freeze here, so that a thaw finds it even if the worker has not started.
+    if let Some(Err(errno)) = leaving.is_relocation().then(|| leaving.stop()) {
+        return fail(source::capture(errno));
+    }
     let work = move || {
         if let Err(failure) = source::prepare(&leaving, &plan) {
             proc.push(Input::Source(attempt, Err(failure)));
@@ -243,6 +248,10 @@ fn end(proc: &Proc, process: GlobalPid, slot: Slot, epoch: Epoch) {
         tables.watches.remove(process);
         tables.spaces.remove(process);
         tables.forget_native(process);
+        if let Some(job) = tables.jobs.get_mut(process.job).ok().filter(|_| leaving.is_relocation())
+        {
+            job.relocation = Relocation::Left;
+        }
     }
     leaving.command(Command::Left(slot, epoch, None));
 }

@@ -64,7 +64,7 @@ impl Drop for Out {
 #[derive(Default)]
 struct Stopping {
     stop: Option<Arc<Stop>>,
-    /// The target of a placed exec is ready, so the exec may proceed.
+    /// The target of a placed exec is ready, or the files of a relocation have been copied.
     go: bool,
     /// The migration has finished or was abandoned.
     over: bool,
@@ -79,8 +79,8 @@ pub(crate) struct Leaving {
     pub(crate) kind: ImageKind,
     pub(crate) request: u64,
     pub(crate) kept: Option<Arc<Kept>>,
-    /// The root is an orphan that moves to its job's home. No parent waits for it here, so it
-    /// leaves no surrogate.
+    /// The root is a child of the job's init, and moves to the node that is or becomes the job's
+    /// home. No parent waits for it here, so it leaves no surrogate.
     pub(crate) is_adopted: bool,
     cause: Cause,
     pub(crate) out: Mutex<Option<Out>>,
@@ -115,12 +115,14 @@ pub(crate) enum Cause {
     /// The process can continue only on its job's home. Unlike other moves, this one may take
     /// writable file mappings along.
     Homeward,
+    /// The target becomes the job's home, at the request of the user with this UID.
+    Relocation { by: u32 },
 }
 
-/// The outcome of an exec that has waited for its target node.
+/// The outcome of [`Leaving::wait_go`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// The task becomes the surrogate.
+    /// The task of an exec becomes the surrogate, or a relocation proceeds.
     Go,
     /// The program runs on this node.
     Stay,
@@ -157,6 +159,10 @@ impl Leaving {
             wake: WaitQueue::new()?,
             _hold: Hold::new().ok_or(Errno::ESHUTDOWN)?,
         })
+    }
+
+    pub(crate) fn is_relocation(&self) -> bool {
+        matches!(self.cause, Cause::Relocation { .. })
     }
 
     /// Inspects the process tree without freezing it.
@@ -212,7 +218,7 @@ impl Leaving {
         stop.command(command);
     }
 
-    /// Tells a waiting exec that its target is ready. Returns `false` if it no longer waits.
+    /// Ends [`Self::wait_go`] with [`Verdict::Go`]. Returns `false` if it is too late for that.
     pub(crate) fn go(&self) -> bool {
         let mut stopping = self.stopping.lock();
         if stopping.over {
@@ -224,13 +230,25 @@ impl Leaving {
         true
     }
 
+    /// Ends [`Self::wait_go`] with [`Verdict::Stay`], unless it is too late for that.
+    pub(crate) fn cancel_wait(&self) {
+        let mut stopping = self.stopping.lock();
+        stopping.over |= !stopping.go;
+        drop(stopping);
+        self.wake.wake_all();
+    }
+
+    pub(crate) fn is_over(&self) -> bool {
+        self.stopping.lock().over
+    }
+
     /// Marks the migration as over, and wakes the tasks that wait for it.
     pub(crate) fn over(&self) {
         self.stopping.lock().over = true;
         self.wake.wake_all();
     }
 
-    /// Waits until the target of an exec is ready. Called by the executing task.
+    /// Waits for [`Self::go`]. Called by the task of an exec, or by the worker of a relocation.
     pub(crate) fn wait_go(&self, timeout: core::time::Duration) -> Verdict {
         let decided = || {
             let stopping = self.stopping.lock();

@@ -26,6 +26,7 @@ use sched_migrate::Failure;
 use super::{
     effects,
     leaving::{Leaving, Out},
+    relocation,
 };
 use crate::{
     port::net,
@@ -142,6 +143,9 @@ pub(crate) fn append(
 
 /// Takes the manifests and sends them.
 pub(crate) fn prepare(leaving: &Leaving, plan: &Plan) -> core::result::Result<(), Failure> {
+    if leaving.is_relocation() {
+        relocation::freeze_and_wait(leaving, plan.target)?;
+    }
     let out = match leaving.kind {
         ImageKind::Live => prepare_live(leaving, plan, &look(leaving)?),
         ImageKind::Exec => prepare_exec(leaving, plan),

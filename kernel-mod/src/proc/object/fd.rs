@@ -78,6 +78,14 @@ pub(crate) fn blocker_if_shared(file: &FileRef, info: &FileInfo) -> Option<Fact>
     kind_of(file, info).map(|kind| kind.shared)
 }
 
+/// Whether the target creates the file anew, provided that the tree can move at all.
+pub(crate) fn is_recreated(tree: &Members, file: &FileRef) -> bool {
+    let info = file.info();
+    kind_of(file, &info).is_some()
+        || tree.sharing.is_private_pipe(file)
+        || info.kind == fileref::KIND_SOCKET && socket::is_private_pair(tree, file)
+}
+
 /// Whether the process has an epoll instance.
 pub(crate) fn has_epoll(member: &Member) -> bool {
     member.survey.outline.fds.iter().any(|fd| (epoll::KIND.is_one)(&fd.file, &fd.file.info()))

@@ -150,7 +150,7 @@ fn back_to_surrogate(
 /// is the file that the source had.
 fn open_same(name: &[u8], inode: Inode) -> Result<FileRef> {
     let file = FileRef::open(name, O_RDONLY | O_NONBLOCK)?;
-    if !path::inode(&file)?.is_same(inode) {
+    if !path::is_same(&file, inode)? {
         log::warn!("cannot map {}: the path now names another file", name.escape_ascii());
         return Err(Errno::ESTALE);
     }

@@ -16,7 +16,7 @@ use kapi::{
 };
 
 use super::{remote, O_PATH};
-use crate::proc::inspect::facts::is_plain;
+use crate::proc::{inspect::facts::is_plain, migrate::relocation};
 
 const O_ACCMODE: u32 = 3;
 /// The flags that apply to reopening: `O_ACCMODE`, `O_APPEND`, `O_NONBLOCK`, `O_DSYNC`, `O_DIRECT`,
@@ -25,6 +25,7 @@ const FLAGS_KEPT: u32 = O_ACCMODE | 0o16_000 | 0o640_000 | 0o5_000_000 | O_PATH;
 /// `O_TMPFILE`, which includes the bit of `O_DIRECTORY`.
 const O_TMPFILE: u32 = 0o20_200_000;
 const S_IFCHR: u32 = 0o20_000;
+const NFS_MAGIC: u64 = 0x6969;
 
 /// The stateless devices that every node has, by their minor number under major 1.
 const DEVICES: [(u64, &[u8]); 5] = [
@@ -52,7 +53,12 @@ pub(crate) fn is_node_local(info: &FileInfo) -> bool {
     [0x9fa0, 0x6265_6572, 0x6367_7270, 0x6462_6720, 0x7472_6163].contains(&info.magic)
 }
 
-fn has_path(info: &FileInfo) -> bool {
+pub(crate) fn is_on_nfs(info: &FileInfo) -> bool {
+    info.magic == NFS_MAGIC
+}
+
+/// Whether it is a regular file or a directory that has a name on every node.
+pub(crate) fn has_path(info: &FileInfo) -> bool {
     let named = info.nameless == 0 && info.unlinked == 0 && !is_node_local(info);
     named && matches!(info.kind, fileref::KIND_REGULAR | fileref::KIND_DIR)
 }
@@ -71,6 +77,14 @@ pub(crate) fn is_required(info: &FileInfo) -> bool {
 pub(crate) fn inode(file: &FileRef) -> Result<Inode> {
     let inode = file.inode()?;
     Ok(Inode { number: inode.number, born_ns: inode.born_ns })
+}
+
+/// Whether a file that the caller has opened on the target is the one that the source had.
+///
+/// A job's new home shares only NFS files with the old one. Its other files are copies, whose
+/// content the daemons have compared while the job was frozen.
+pub(crate) fn is_same(file: &FileRef, wanted: Inode) -> Result<bool> {
+    Ok(inode(file)?.is_same(wanted) || !is_on_nfs(&file.info()) && relocation::is_arriving())
 }
 
 /// The `MAY_*` permissions needed to reopen a file with the same flags.
@@ -104,7 +118,7 @@ pub(super) fn describe(file: &FileRef, info: &FileInfo) -> Result<Option<FileKin
 /// Opens the file with the caller's credentials. `ESTALE` if its path names another file by now.
 pub(super) fn open(wanted: &Path) -> Result<FileRef> {
     let file = FileRef::open_exactly(&wanted.path, wanted.flags & FLAGS_KEPT, wanted.mode)?;
-    inode(&file)?.is_same(wanted.inode).then_some(file).ok_or(Errno::ESTALE)
+    is_same(&file, wanted.inode)?.then_some(file).ok_or(Errno::ESTALE)
 }
 
 pub(super) fn open_device(wanted: &Device) -> Result<FileRef> {

@@ -43,6 +43,12 @@ fn ends<'a>(tree: &'a Members, file: &'a FileRef) -> Option<[(&'a FileRef, socke
     Some([(file, own), (peer, other)]).filter(|ends| ends.iter().all(can_move))
 }
 
+/// Whether it is an end of a pair that can be recreated.
+#[inline(never)]
+pub(super) fn is_private_pair(tree: &Members, file: &FileRef) -> bool {
+    ends(tree, file).is_some()
+}
+
 /// Why a socket keeps its tree from moving.
 #[inline(never)]
 pub(super) fn blocker(tree: &Members, file: &FileRef) -> Option<Fact> {
@@ -55,7 +61,7 @@ pub(super) fn blocker(tree: &Members, file: &FileRef) -> Option<Fact> {
         () => return None,
     };
     // A proxy sends no signals.
-    ends(tree, file).is_none().then_some(signals)
+    (!is_private_pair(tree, file)).then_some(signals)
 }
 
 /// For each pair that an image describes, where that is, by the identity of its second end.

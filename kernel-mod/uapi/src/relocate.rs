@@ -1,0 +1,38 @@
+//! Moving a job's home: ioctl 0x5b of the device.
+//!
+//! A relocation is a migration of the job's only process tree, requested with
+//! [`crate::proc::CAUSE_RELOCATION`]. The target has registered the job with itself as the home and
+//! with [`crate::proc::JOB_ARRIVING`]. The module freezes the tree before it prepares the target,
+//! and reports [`crate::proc::PEV_FROZEN`], so that the daemon can copy the job's files.
+
+use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
+
+use crate::number::iow;
+
+/// Performs one step of a relocation. Requires CAP_SYS_ADMIN.
+pub const RELOCATE: u32 = iow::<Relocate>(0x5b);
+
+/// `RELOCATE`.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, FromBytes, IntoBytes, Immutable, KnownLayout)]
+pub struct Relocate {
+    /// Job number.
+    pub job: u32,
+    /// `STEP_*`.
+    pub step: u32,
+}
+
+/// On the old home: no process of the job may leave this node, except by a relocation.
+pub const STEP_BEGIN: u32 = 1;
+/// On the old home: the files have been copied, so the frozen tree may be sent.
+pub const STEP_PROCEED: u32 = 2;
+/// On either home: ends the relocation, and returns an `END_*`. A tree that waits for
+/// [`STEP_PROCEED`] is thawed.
+pub const STEP_END: u32 = 3;
+
+/// The job's processes are on this node, and may move again.
+pub const END_HERE: u64 = 0;
+/// The migration is still in progress; ask again.
+pub const END_UNDECIDED: u64 = 1;
+/// The migration has committed. This is reported until the job is removed from this node.
+pub const END_LEFT: u64 = 2;
