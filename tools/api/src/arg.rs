@@ -32,6 +32,12 @@ impl Arg {
     }
 }
 
+impl Default for Arg {
+    fn default() -> Self {
+        Self::Text(String::new())
+    }
+}
+
 impl From<&OsStr> for Arg {
     fn from(text: &OsStr) -> Self {
         match text.to_str() {

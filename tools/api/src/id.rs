@@ -69,6 +69,43 @@ impl FromStr for JobOrProcess {
     }
 }
 
+/// The longest name of a job, in bytes.
+pub const JOB_NAME_LEN_MAX: usize = 63;
+
+/// Checks the name of a job. It starts with a letter, so that it cannot be taken for a number.
+pub fn job_name(text: &str) -> Result<String, String> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    let starts_well = text.starts_with(|c: char| c.is_ascii_alphabetic());
+    if starts_well && text.len() <= JOB_NAME_LEN_MAX && text.chars().all(is_allowed) {
+        return Ok(text.into());
+    }
+    Err(format!(
+        "a job's name starts with a letter, and has up to {JOB_NAME_LEN_MAX} ASCII letters, \
+         digits, dots, hyphens and underscores"
+    ))
+}
+
+/// A job, as a user refers to it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum JobRef {
+    /// By its number.
+    Number(u32),
+    /// By the name that `run --name` has given it.
+    Name(String),
+}
+
+impl FromStr for JobRef {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let named = |_| job_name(text).map(Self::Name);
+        text.parse()
+            .map(Self::Number)
+            .or_else(named)
+            .map_err(|_| "expected a job's number or name".into())
+    }
+}
+
 impl fmt::Display for ProcessId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.job, self.pid)
@@ -122,6 +159,15 @@ mod tests {
     fn refuses_what_is_no_process() {
         for text in ["", "3", "3.", ".17", "3.0", "a.b", "3.+7", "3.17.1", "-3.7", "3.4194304"] {
             assert!(text.parse::<ProcessId>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_name_is_never_a_number_or_a_process() {
+        assert_eq!("17".parse(), Ok(JobRef::Number(17)));
+        assert_eq!("run-2.b".parse(), Ok(JobRef::Name("run-2.b".into())));
+        for text in ["", "3.17", "2nd", "-x", "a b", "a\x1b", "é", &"a".repeat(64)] {
+            assert!(text.parse::<JobRef>().is_err(), "{text}");
         }
     }
 

@@ -4,8 +4,8 @@ use crate::arg::Arg;
 use crate::error::ApiError;
 use crate::id::ProcessId;
 use crate::rows::{
-    BalanceRow, Blast, DrainResult, EventRow, Explanation, JobRow, List, MemoryRow, Moved, NodeRow,
-    ProcessRow, Status,
+    BalanceRow, Blast, DrainResult, EventRow, Explanation, JobMoved, JobRow, List, MemoryRow,
+    Moved, NodeRow, ProcessRow, Status,
 };
 use crate::trace::{Batch, TraceSpec};
 use serde::{Deserialize, Serialize};
@@ -25,6 +25,9 @@ pub enum Request {
     JobList {
         /// Also those that have ended.
         all: bool,
+        /// Do not count their processes, which takes a request to every node.
+        #[serde(default)]
+        brief: bool,
     },
     /// All processes of all jobs.
     Ps,
@@ -45,6 +48,36 @@ pub enum Request {
     /// Go on with a job that this client started. Its stdin, stdout and stderr come with the frame,
     /// unless they are a terminal.
     Attach(Attach),
+    /// Start another command in a running job. The descriptors are as for [`Request::Run`].
+    JobExec {
+        /// The job.
+        job: u32,
+        /// The command.
+        spec: Box<RunSpec>,
+    },
+    /// Send the log of a detached job, as [`Reply::Stdout`].
+    JobLogs {
+        /// The job.
+        job: u32,
+        /// Start this many lines before the end.
+        tail: Option<u64>,
+        /// Continue until the job has ended, and then send [`Reply::Exited`].
+        follow: bool,
+    },
+    /// Wait until a job has ended, and send [`Reply::Exited`].
+    JobWait {
+        /// The job.
+        job: u32,
+    },
+    /// Move a job's home.
+    JobMove {
+        /// The job.
+        job: u32,
+        /// The new home.
+        to: String,
+        /// Only check whether it can move.
+        dry_run: bool,
+    },
     /// Move a process.
     Migrate {
         /// The process.
@@ -71,18 +104,37 @@ pub enum Request {
         /// Whether to pin it.
         pinned: bool,
     },
-    /// Move everything off a node.
+    /// Start a drain, or join the one in progress.
     Drain {
+        /// The node.
+        node: String,
+        /// How to drain it.
+        #[serde(flatten)]
+        spec: DrainSpec,
+        /// Only tell what would be done.
+        dry_run: bool,
+        /// Do not wait for the result.
+        #[serde(default)]
+        detach: bool,
+    },
+    /// Show the progress and the result of a node's latest drain.
+    DrainWatch {
+        /// The node.
+        node: String,
+    },
+    /// Stop a drain. The node stays cordoned.
+    DrainCancel {
+        /// The node.
+        node: String,
+    },
+    /// Keep new work off a node.
+    Cordon {
         /// The node.
         node: String,
         /// Why, for those who look at the node later.
         reason: String,
-        /// Only tell what would be done.
-        dry_run: bool,
-        /// Give up waiting after this long; the node stays cordoned.
-        timeout_ms: u64,
     },
-    /// Let new work in again.
+    /// Cancel a node's drain, and let new work in again.
     Undrain {
         /// The node.
         node: String,
@@ -107,8 +159,42 @@ pub enum Request {
     Version,
 }
 
-/// How the first process of a job is started.
+/// The options of a drain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrainSpec {
+    /// Why, for those who look at the node later.
+    pub reason: String,
+    /// Start no move after this long; the node stays cordoned.
+    pub timeout_ms: u64,
+    /// Keep trying until then, even if nothing can move at present.
+    #[serde(default)]
+    pub persist: bool,
+    /// End whatever has not moved.
+    #[serde(default)]
+    pub force: bool,
+}
+
+/// The limits of a job's cgroup on each node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Resources {
+    /// The most memory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory_bytes: Option<u64>,
+    /// The most CPU time, in per cent of one CPU.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cpu_percent: Option<u32>,
+}
+
+impl Resources {
+    /// Whether there is no limit.
+    pub fn is_unlimited(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// How the first process of a job is started.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunSpec {
     /// The command.
     pub argv: Vec<Arg>,
@@ -133,6 +219,15 @@ pub struct RunSpec {
     /// Whether the job is balanced. If the user has not said, its first home decides.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub balance: Option<bool>,
+    /// The job's name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// The limits of its cgroup.
+    #[serde(default, skip_serializing_if = "Resources::is_unlimited")]
+    pub resources: Resources,
+    /// Hide the home's own disk from it, so that its home can move.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub portable: bool,
 }
 
 /// The entry of [`RunSpec::env`] that names a trace. The job's home removes it, so it is neither
@@ -163,6 +258,9 @@ pub struct Attach {
     pub terminal: Option<WindowSize>,
     /// The run that the client was connected to is lost: it waits for the next one.
     pub lost: bool,
+    /// The job is detached, and must not be hung up when this client goes.
+    #[serde(default)]
+    pub detached: bool,
 }
 
 /// One resource limit.
@@ -282,6 +380,8 @@ pub enum Reply {
     },
     /// To [`Request::Migrate`].
     Moved(Moved),
+    /// To [`Request::JobMove`].
+    JobMoved(JobMoved),
     /// To [`Request::Explain`].
     Explained(Explanation),
     /// What a drain is going to do: one line each.

@@ -4,12 +4,15 @@
 //! node of another version still appears in lists.
 
 mod balance;
+mod drain;
 mod memory;
 
 pub use balance::{BalanceRow, DecisionRow};
+pub use drain::{DrainResult, JobFate, JobOutcome, Left, Stays};
 pub use memory::{Blast, Hurt, Latencies, MemoryPeer, MemoryRow};
 
 use crate::id::ProcessId;
+use crate::request::Resources;
 use crate::{NodeState, ProcessState, API_VERSION};
 use serde::{Deserialize, Serialize};
 
@@ -147,6 +150,24 @@ pub struct JobRow {
     /// How many of its processes the kernel's OOM killer has killed.
     #[serde(skip_serializing_if = "is_default")]
     pub oom_kills: u64,
+    /// Its name, if it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// The limits of its cgroup on each node.
+    #[serde(flatten)]
+    pub resources: Resources,
+    /// Whether its home can move.
+    #[serde(skip_serializing_if = "is_default")]
+    pub portable: bool,
+    /// Whether it is detached and has a terminal that `job attach` connects to.
+    #[serde(skip_serializing_if = "is_default")]
+    pub terminal: bool,
+    /// How often its home has moved.
+    #[serde(skip_serializing_if = "is_default")]
+    pub moves: u32,
+    /// The node that its home is moving to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub moving_to: Option<String>,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -339,65 +360,22 @@ pub struct Moved {
     pub total_us: u64,
 }
 
-/// The cluster state that remains on a node, which a drain tries to bring to zero.
+/// A finished move of a job's home.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Left {
-    /// Jobs whose home it is and which have not ended.
-    pub jobs: u32,
-    /// Processes of jobs that run there, whatever their home.
-    pub running: u32,
-    /// Of those, bodies of processes that came from elsewhere.
-    pub bodies: u32,
-    /// Surrogates there of processes elsewhere.
-    pub surrogates: u32,
-    /// Address spaces kept there for migrated processes that have not fetched them yet.
-    pub spaces: u32,
-    /// Open files served to bodies elsewhere.
-    pub files: u32,
-    /// Moves under way.
-    pub attempts: u32,
-    /// Clients there that wait for a job elsewhere.
-    pub clients: u32,
-    /// Pages of others held there.
-    pub held_pages: u64,
-}
-
-/// The outcome of `drain`.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default, rename_all = "snake_case")]
-pub struct DrainResult {
-    /// Always [`API_VERSION`].
-    #[serde(rename = "apiVersion")]
-    pub api_version: String,
-    /// Always `DrainResult`.
-    pub kind: String,
-    /// The node.
-    pub node: String,
-    /// How many processes were moved off.
-    pub moved: u32,
-    /// What could not be moved, with reasons.
-    pub stays: Vec<Stays>,
-    /// What is left.
-    pub left: Left,
-    /// Whether the node may be switched off and nothing suffers.
-    pub safe: bool,
-    /// Why not.
-    pub because: Vec<String>,
-    /// How long it took.
-    pub seconds: f64,
-}
-
-/// A process that a drain could not move.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Stays {
-    /// The process.
-    pub process: ProcessId,
-    /// Its command.
-    pub command: String,
-    /// Why.
-    pub reason: String,
+pub struct JobMoved {
+    /// The job.
+    pub job: u32,
+    /// Its old home.
+    pub from: String,
+    /// Its new home.
+    pub to: String,
+    /// The downtime, in microseconds.
+    pub freeze_us: u64,
+    /// The time of the whole move, in microseconds.
+    pub total_us: u64,
+    /// The size of the temporary files and of the log that were sent.
+    pub copied_bytes: u64,
 }
 
 #[cfg(test)]

@@ -1,13 +1,22 @@
 //! The command line of `clusterctl`.
 
-use clap::{ArgAction, Args as ClapArgs, CommandFactory, Parser, Subcommand, ValueEnum};
+mod job;
+mod values;
+
+use clap::{ArgAction, ArgGroup, Args as ClapArgs, CommandFactory, Parser, Subcommand, ValueEnum};
+use holon_api::id::{job_name, JobRef};
 use holon_api::request::Restart;
-use holon_api::trace::INTERVAL_MS;
 use holon_api::{Code, ProcessId, EXIT_NODE_LOST};
 use std::ffi::OsString;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
+use values::{cpu_percent, duration_ms, interval, memory_bytes, sample_ms};
+
+pub use job::{ExecArgs, JobCommand, JobFilter, TraceArgs};
+
+/// The environment variable with which a shell asks `clusterctl` to complete a command line.
+pub const COMPLETE_VARIABLE: &str = "HOLON_COMPLETE";
 
 /// The default time between the samples of a trace.
 const TRACE_INTERVAL: &str = "50ms";
@@ -88,6 +97,9 @@ pub enum Command {
         /// Keep running, and print the list again when it changes
         #[arg(short, long)]
         watch: bool,
+        /// Which processes to list.
+        #[command(flatten)]
+        filter: ProcessFilter,
     },
     /// Show nodes, processes and the latest moves, and keep them up to date
     ///
@@ -128,13 +140,28 @@ pub enum Command {
         #[arg(value_name = "JOB.PID")]
         process: ProcessId,
     },
-    /// Cordon a node and move its processes to other nodes
+    /// Cordon a node and move its processes and portable jobs to other nodes
     ///
-    /// A cordoned node accepts no new work until it is undrained. The last line of the output says
-    /// whether the node is safe to power off. If it is not, the exit status is 4, and each process
-    /// that could not move is listed with the reason.
+    /// The node itself carries out the drain, which continues if clusterctl is interrupted. Running
+    /// the command again joins a drain in progress, or resumes one that has ended.
+    ///
+    /// The last line of the output says whether the node is safe to power off. If it is not, the
+    /// exit status is 4, and each job and process that could not move is listed with the reason.
     Drain(DrainArgs),
-    /// Let a drained node accept work again
+    /// Keep new jobs and processes off a node, without moving those that are there
+    Cordon {
+        /// The node
+        node: String,
+        /// The reason, shown in the node list
+        #[arg(long, default_value = "cordon")]
+        reason: String,
+    },
+    /// Let a cordoned node accept work again, and cancel its drain
+    Uncordon {
+        /// The node
+        node: String,
+    },
+    /// The same as uncordon
     Undrain {
         /// The node
         node: String,
@@ -162,7 +189,7 @@ pub enum Command {
         /// The node
         node: String,
     },
-    /// List, inspect, trace or signal jobs
+    /// List, inspect and control jobs
     #[command(subcommand)]
     Job(JobCommand),
     /// Show the versions of clusterctl, holond and the kernel module
@@ -172,6 +199,21 @@ pub enum Command {
 /// The arguments of `run`.
 #[derive(ClapArgs, Debug, Default)]
 pub struct RunArgs {
+    /// Name the job, so that the `job` commands accept NAME in place of its number
+    #[arg(long, value_parser = job_name)]
+    pub name: Option<String>,
+    /// Limit the job's memory on each node (for example 512M or 4G)
+    #[arg(long, value_name = "SIZE", value_parser = memory_bytes)]
+    pub memory: Option<u64>,
+    /// Limit the job's CPU time on each node to that of N CPUs (for example 2 or 0.5)
+    #[arg(long, value_name = "N", value_parser = cpu_percent)]
+    pub cpus: Option<u32>,
+    /// Let the job's home move, so that a drain can take the whole job off its node
+    ///
+    /// The job sees the NFS mounts of its home, /usr, /opt and /etc read-only, and a private /tmp,
+    /// /var/tmp and /dev/shm. It does not see the rest of the home's disk.
+    #[arg(long, requires = "detach", conflicts_with = "tty")]
+    pub portable: bool,
     /// Use NODE as the job's home instead of this node
     #[arg(long, value_name = "NODE")]
     pub on: Option<String>,
@@ -199,6 +241,8 @@ pub struct RunArgs {
     #[arg(long, value_name = "DIR")]
     pub cwd: Option<PathBuf>,
     /// Give the job a terminal even if stdin, stdout or stderr is not one
+    ///
+    /// With --detach, `clusterctl job attach` connects to that terminal.
     #[arg(short, long, action = ArgAction::SetTrue)]
     pub tty: bool,
     /// Write a timeline of the job to FILE from its start, as `clusterctl job trace` does
@@ -213,20 +257,18 @@ pub struct RunArgs {
     pub command: Vec<OsString>,
 }
 
-/// The arguments of `job trace`.
-#[derive(ClapArgs, Debug)]
-pub struct TraceArgs {
-    /// The job's number
-    pub job: u32,
-    /// Write the timeline to FILE instead of job-JOB.trace.json
+/// The filters of `ps`.
+#[derive(ClapArgs, Debug, Default)]
+pub struct ProcessFilter {
+    /// List only the processes of this job
     #[arg(short, long)]
-    pub file: Option<PathBuf>,
-    /// Stop after this long (for example 30s or 5m)
-    #[arg(long, value_name = "TIME", value_parser = duration_ms)]
-    pub duration: Option<u64>,
-    /// The time between samples, from 2ms to 10s; a shorter one slows the job down more
-    #[arg(long, value_name = "TIME", default_value = TRACE_INTERVAL, value_parser = sample_ms)]
-    pub interval: u64,
+    pub job: Option<JobRef>,
+    /// List only the processes of this user's jobs
+    #[arg(short, long)]
+    pub user: Option<String>,
+    /// List only the processes that run on this node
+    #[arg(short, long)]
+    pub node: Option<String>,
 }
 
 /// The arguments of `top`.
@@ -261,18 +303,35 @@ impl From<RestartArg> for Restart {
 
 /// The arguments of `drain`.
 #[derive(ClapArgs, Debug)]
+#[command(group = ArgGroup::new("existing")
+    .conflicts_with_all(["reason", "dry_run", "timeout", "deadline", "force", "detach"]))]
 pub struct DrainArgs {
     /// The node
     pub node: String,
     /// The reason for the drain, shown in the node list
     #[arg(long, default_value = "drain")]
     pub reason: String,
-    /// Print the plan without changing anything
-    #[arg(long)]
+    /// Print the plan and the expected result without changing anything
+    #[arg(long, conflicts_with = "detach")]
     pub dry_run: bool,
-    /// Stop waiting after this long (for example 90s or 10m); the node stays cordoned
+    /// Stop after this long at the latest (for example 90s or 10m); the node stays cordoned
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration_ms)]
     pub timeout: u64,
+    /// Keep trying for this long, so that jobs which cannot move have time to finish
+    #[arg(long, value_name = "TIME", value_parser = duration_ms, conflicts_with = "timeout")]
+    pub deadline: Option<u64>,
+    /// Finally end whatever has not moved; jobs with --restart exec start again on another node
+    #[arg(long)]
+    pub force: bool,
+    /// Start the drain and return
+    #[arg(short, long)]
+    pub detach: bool,
+    /// Show the progress and the result of the node's latest drain, without starting one
+    #[arg(short, long, group = "existing")]
+    pub watch: bool,
+    /// Stop the drain after the moves that are in progress; the node stays cordoned
+    #[arg(long, group = "existing")]
+    pub cancel: bool,
 }
 
 /// The subcommands of `balance`.
@@ -298,79 +357,9 @@ pub enum MemCommand {
     Status,
 }
 
-/// The subcommands of `job`.
-#[derive(Subcommand, Debug)]
-pub enum JobCommand {
-    /// List the jobs
-    List {
-        /// Include jobs that have ended
-        #[arg(short, long)]
-        all: bool,
-    },
-    /// Show a job's state, the location of its output, and its processes
-    Show {
-        /// The job's number
-        job: u32,
-    },
-    /// Record which processes of a job run on which node, and what they wait for
-    ///
-    /// The timeline is written in the JSON trace event format, which Perfetto opens. Recording ends
-    /// with the job, at Ctrl-C or after --duration, and a summary is printed. The exit status is 4
-    /// if data is missing. Only the job's owner and root may trace it.
-    ///
-    /// To trace a job from its start, use `clusterctl run --trace`.
-    Trace(TraceArgs),
-    /// Send a signal to all processes of a job
-    Kill {
-        /// The job's number
-        job: u32,
-        /// The signal, by name or number
-        #[arg(short, long, default_value = "TERM", value_parser = signal_number)]
-        signal: i32,
-    },
-}
-
 /// The definition, for manual pages and completions.
 pub fn command() -> clap::Command {
     Args::command()
-}
-
-/// A time such as `90s`, `10m`, `500ms`; a bare number is seconds.
-fn duration_ms(text: &str) -> Result<u64, String> {
-    let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
-    let (number, unit) = text.split_at(digits);
-    let factor = match unit {
-        "ms" => 1,
-        "" | "s" => 1000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        _ => return Err("expected a number followed by ms, s, m or h".into()),
-    };
-    let number: u64 = number.parse().map_err(|_| "expected a number followed by ms, s, m or h")?;
-    number.checked_mul(factor).ok_or_else(|| "the duration is too large".into())
-}
-
-fn sample_ms(text: &str) -> Result<u64, String> {
-    let time = Some(duration_ms(text)?).filter(|time| INTERVAL_MS.contains(time));
-    time.ok_or_else(|| "expected 2ms to 10s".into())
-}
-
-fn interval(text: &str) -> Result<Duration, String> {
-    let seconds = text.parse().ok().filter(|seconds| (0.1..=3600.0).contains(seconds));
-    seconds.map(Duration::from_secs_f64).ok_or_else(|| "expected 0.1 to 3600 seconds".into())
-}
-
-fn signal_number(text: &str) -> Result<i32, String> {
-    if let Ok(number) = text.parse::<i32>() {
-        let known = nix::sys::signal::Signal::try_from(number);
-        return known
-            .map(|s| s as i32)
-            .map_err(|_| format!("unknown signal {number}; see `kill -l`"));
-    }
-    let upper = text.to_ascii_uppercase();
-    let name = if upper.starts_with("SIG") { upper } else { format!("SIG{upper}") };
-    let signal: Result<nix::sys::signal::Signal, _> = name.parse();
-    signal.map(|s| s as i32).map_err(|_| format!("unknown signal {text}; see `kill -l`"))
 }
 
 #[cfg(test)]
@@ -393,7 +382,7 @@ mod tests {
         let run = root.find_subcommand("run").expect("there");
         assert_eq!(about(run).as_deref(), Some("Run a command as a cluster job"));
         let job = root.find_subcommand("job").expect("there");
-        assert_eq!(about(job).as_deref(), Some("List, inspect, trace or signal jobs"));
+        assert_eq!(about(job).as_deref(), Some("List, inspect and control jobs"));
     }
 
     #[test]
@@ -423,6 +412,19 @@ mod tests {
             "drain node2 --reason fan --timeout 90s",
             "migrate 3 --to node2",
             "undrain node2",
+            "cordon node2 --reason fan",
+            "uncordon node2",
+            "drain node2 -d --deadline 1h --force",
+            "drain node2 --watch",
+            "drain node2 --cancel",
+            "run -d --portable --name sim --memory 4G --cpus 0.5 -- sim",
+            "ps --job sim --user anna --node node2",
+            "job list --user anna --home node1 --state running",
+            "job logs -f -n 10 sim",
+            "job wait 3 sim --timeout 1m",
+            "job attach sim",
+            "job exec sim ls -l",
+            "job move sim --to node2 --dry-run",
             "explain 3.17",
             "run --no-balance -- true",
             "balance -o json",
@@ -446,6 +448,19 @@ mod tests {
     }
 
     #[test]
+    fn contradicting_options_are_refused() {
+        for line in [
+            "run --portable x",
+            "run -d -t --portable x",
+            "drain n --cancel --watch",
+            "drain n --cancel --force",
+            "drain n --timeout 1m --deadline 1m",
+        ] {
+            assert!(parse(&line.split(' ').collect::<Vec<_>>()).is_err(), "{line}");
+        }
+    }
+
+    #[test]
     fn trace_options_are_checked() {
         for line in ["job trace 3 --interval 0", "run -d --trace t x", "run --trace-interval 1s x"]
         {
@@ -461,19 +476,5 @@ mod tests {
         };
         assert!(!run.detach && run.on.is_none());
         assert_eq!(run.command, ["ls", "-d", "--on"]);
-    }
-
-    #[test]
-    fn times_and_signals() {
-        assert_eq!(duration_ms("90s"), Ok(90_000));
-        assert_eq!(duration_ms("2m"), Ok(120_000));
-        assert_eq!(duration_ms("5"), Ok(5000));
-        assert!(duration_ms("m").is_err() && duration_ms("5 parsecs").is_err());
-        assert_eq!(interval("0.5"), Ok(Duration::from_millis(500)));
-        assert!(["0", "-1", "nan", "inf", "1s"].iter().all(|text| interval(text).is_err()));
-        assert_eq!(signal_number("KILL"), Ok(9));
-        assert_eq!(signal_number("sigterm"), Ok(15));
-        assert_eq!(signal_number("10"), Ok(10));
-        assert!(signal_number("77").is_err() && signal_number("x").is_err());
     }
 }

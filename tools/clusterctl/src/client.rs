@@ -1,6 +1,7 @@
 //! The connection to `holond`.
 
 use crate::args::Args;
+use crate::output;
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, Request};
 use holon_api::{ApiError, Code};
@@ -61,6 +62,19 @@ pub(crate) fn receive(connection: &Connection) -> Result<(Reply, Vec<u8>), ApiEr
 /// Asks and waits for the one reply.
 pub(crate) fn ask(args: &Args, request: &Request) -> Result<Reply, ApiError> {
     ask_at(&args.socket, request, None)
+}
+
+/// Like [`ask`], and prints the plan and the progress that come before the reply.
+pub(crate) fn ask_with_progress(args: &Args, request: &Request) -> Result<Reply, ApiError> {
+    let connection = connect(args)?;
+    send(&connection, request, &[])?;
+    loop {
+        match receive(&connection)?.0 {
+            Reply::Plan { lines } => output::note(&lines.join("\n")),
+            Reply::Progress { line } => output::note(&line),
+            reply => return Ok(reply),
+        }
+    }
 }
 
 /// Asks the daemon at this socket, and waits for at most `limit`.

@@ -1,10 +1,10 @@
 //! The implementation of each command.
 
-use crate::args::{Args, Command, DrainArgs, Format, JobCommand, MemCommand, NodeCommand};
+use crate::args::{Args, Command, Format, MemCommand, NodeCommand, ProcessFilter};
 use crate::terminal::room;
-use crate::{client, lists, memory, output, run, text};
+use crate::{client, drain, job, lists, memory, output, run, text};
 use holon_api::request::{Reply, Request};
-use holon_api::rows::{EventRow, JobRow, List, ProcessRow, Status};
+use holon_api::rows::{EventRow, List, ProcessRow, Status};
 use holon_api::{ApiError, Code};
 use serde::Serialize;
 use std::io::IsTerminal;
@@ -14,12 +14,16 @@ pub(crate) fn execute(args: &Args) -> Result<u8, ApiError> {
     match &args.command {
         Command::Run(run_args) => return run::run(args, run_args),
         Command::Shell { on } => return run::shell(args, on.clone()),
-        Command::Drain(drain_args) => return drain(args, drain_args),
+        Command::Drain(drain_args) => return drain::run(args, drain_args),
         Command::Status => return status(args),
-        Command::Ps { watch: true } => return watch_processes(args),
+        Command::Ps { watch: true, filter } => {
+            return watch_processes(args, &Selection::new(args, filter)?)
+        }
         Command::Top(top_args) => return crate::top::run(args, top_args),
         Command::Events { watch } => return events(args, *watch),
-        Command::Ps { watch: false } => output::list(args, &processes(args)?, lists::processes)?,
+        Command::Ps { watch: false, filter } => {
+            output::list(args, &Selection::new(args, filter)?.list(args)?, lists::processes)?
+        }
         Command::Node(NodeCommand::List) => match client::ask(args, &Request::NodeList)? {
             Reply::Nodes(list) => output::list(args, &list, lists::nodes)?,
             other => return Err(odd(&other)),
@@ -35,7 +39,7 @@ pub(crate) fn execute(args: &Args) -> Result<u8, ApiError> {
                 other => return Err(odd(&other)),
             }
         }
-        Command::Job(command) => return job(args, command),
+        Command::Job(command) => return job::run(args, command),
         Command::Migrate { process, to } => crate::migrate::run(args, *process, to)?,
         Command::Explain { process } => {
             match client::ask(args, &Request::Explain { process: *process })? {
@@ -49,7 +53,13 @@ pub(crate) fn execute(args: &Args) -> Result<u8, ApiError> {
             let pinned = matches!(args.command, Command::Pin { .. });
             done(args, client::ask(args, &Request::Pin { process: *process, pinned })?)?;
         }
-        Command::Undrain { node } => {
+        Command::Cordon { node, reason } => {
+            done(
+                args,
+                client::ask(args, &Request::Cordon { node: node.clone(), reason: reason.clone() })?,
+            )?;
+        }
+        Command::Uncordon { node } | Command::Undrain { node } => {
             done(args, client::ask(args, &Request::Undrain { node: node.clone() })?)?;
         }
         Command::Version => version(args)?,
@@ -101,39 +111,26 @@ pub(crate) fn processes(args: &Args) -> Result<List<ProcessRow>, ApiError> {
     }
 }
 
-fn jobs(args: &Args, all: bool) -> Result<List<JobRow>, ApiError> {
-    match client::ask(args, &Request::JobList { all })? {
-        Reply::Jobs(list) => Ok(list),
-        other => Err(odd(&other)),
-    }
+/// The processes that `ps` lists.
+struct Selection<'a> {
+    job: Option<u32>,
+    filter: &'a ProcessFilter,
 }
 
-fn job(args: &Args, command: &JobCommand) -> Result<u8, ApiError> {
-    match command {
-        JobCommand::List { all } => output::list(args, &jobs(args, *all)?, lists::jobs)?,
-        JobCommand::Show { job } => show_job(args, *job)?,
-        JobCommand::Trace(trace) => return crate::trace::job(args, trace),
-        JobCommand::Kill { job, signal } => {
-            let request = Request::JobKill { job: *job, signal: *signal };
-            done(args, client::ask(args, &request)?)?;
-        }
+impl<'a> Selection<'a> {
+    fn new(args: &Args, filter: &'a ProcessFilter) -> Result<Self, ApiError> {
+        Ok(Self { job: filter.job.as_ref().map(|job| job::number(args, job)).transpose()?, filter })
     }
-    Ok(0)
-}
 
-fn show_job(args: &Args, job: u32) -> Result<(), ApiError> {
-    let list = jobs(args, true)?;
-    let Some(row) = list.items.iter().find(|row| row.job == job) else {
-        let what = format!("cannot show job {job}");
-        return Err(ApiError::new(Code::NotFound, what, "no such job")
-            .fix("see `clusterctl job list --all`"));
-    };
-    if args.output == Format::Json {
-        return output::json(row);
+    fn list(&self, args: &Args) -> Result<List<ProcessRow>, ApiError> {
+        let (mut list, ProcessFilter { user, node, .. }) = (processes(args)?, self.filter);
+        list.items.retain(|row| {
+            self.job.is_none_or(|job| job == row.job)
+                && user.as_ref().is_none_or(|user| *user == row.user)
+                && node.as_ref().is_none_or(|node| node.eq_ignore_ascii_case(&row.node))
+        });
+        Ok(list)
     }
-    let mut rows = processes(args)?.items;
-    rows.retain(|process| process.job == job);
-    output::print(&lists::job(row, &rows, room()))
 }
 
 fn events(args: &Args, watch: bool) -> Result<u8, ApiError> {
@@ -156,11 +153,11 @@ fn events(args: &Args, watch: bool) -> Result<u8, ApiError> {
 }
 
 /// Looks once a second, and lists again what has changed; on a terminal each time.
-fn watch_processes(args: &Args) -> Result<u8, ApiError> {
+fn watch_processes(args: &Args, selection: &Selection<'_>) -> Result<u8, ApiError> {
     let is_terminal = std::io::stdout().is_terminal();
     let mut shown: Option<Vec<ProcessRow>> = None;
     loop {
-        let list = processes(args)?;
+        let list = selection.list(args)?;
         // The CPU time of a busy process always changes, and the table does not show it.
         let rows = list.items.iter().map(|row| ProcessRow { cpu_ms: None, ..row.clone() });
         let rows = Some(rows.collect());
@@ -177,31 +174,6 @@ fn watch_processes(args: &Args) -> Result<u8, ApiError> {
         }
         shown = rows;
         std::thread::sleep(std::time::Duration::from_secs(1));
-    }
-}
-
-fn drain(args: &Args, drain: &DrainArgs) -> Result<u8, ApiError> {
-    let connection = client::connect(args)?;
-    let request = Request::Drain {
-        node: drain.node.clone(),
-        reason: drain.reason.clone(),
-        dry_run: drain.dry_run,
-        timeout_ms: drain.timeout,
-    };
-    client::send(&connection, &request, &[])?;
-    loop {
-        match client::receive(&connection)?.0 {
-            Reply::Plan { lines } => output::note(&lines.join("\n")),
-            Reply::Progress { line } => output::note(&line),
-            Reply::Drained(result) => {
-                output::outcome(args, &*result, text::drained)?;
-                return Ok(if result.safe { 0 } else { Code::Partial.status() });
-            }
-            reply => {
-                done(args, reply)?;
-                return Ok(0);
-            }
-        }
     }
 }
 

@@ -30,6 +30,7 @@ const NODES: &[Column<NodeRow>] = &[
 
 const JOBS: &[Column<JobRow>] = &[
     right("JOB", |row| row.job.to_string()),
+    left("NAME", |row| row.name.clone().unwrap_or_else(|| "-".into())),
     left("HOME", |row| row.home.clone()),
     left("USER", |row| row.user.clone()),
     left("STATE", |row| row.state.clone()),
@@ -74,19 +75,31 @@ pub(crate) fn nodes(rows: &[NodeRow], room: Room) -> String {
     render(NODES, rows, room)
 }
 
-/// The table of `job list`.
+/// The table of `job list`. It has a column of names only if a job has one.
 pub(crate) fn jobs(rows: &[JobRow], room: Room) -> String {
-    render(JOBS, rows, room)
+    let has_names = rows.iter().any(|row| row.name.is_some());
+    render(JOBS.iter().filter(|column| has_names || column.head != "NAME"), rows, room)
 }
 
 /// One job with its processes.
 pub(crate) fn job(row: &JobRow, processes_of: &[ProcessRow], room: Room) -> String {
-    let mut out = format!("job {} at {}: {}\n", row.job, row.home, row.command);
+    let name = row.name.as_ref().map(|name| format!(" ({name})")).unwrap_or_default();
+    let mut out = format!("job {}{name} at {}: {}\n", row.job, row.home, row.command);
     let (user, restart, started) = (&row.user, &row.restart, &row.started);
     let balance = if row.balance { "balanced" } else { "not balanced" };
     out += &format!("  user {user}, restart {restart}, {balance}, started {started}\n");
     let status = row.status.map(|status| format!(", status {status}")).unwrap_or_default();
     out += &format!("  {}{status}, restarts {}\n", row.state, row.restarts);
+    if row.portable {
+        let moving = row.moving_to.as_ref().map(|to| format!(", moving to {to}"));
+        out += &format!("  portable, moves {}{}\n", row.moves, moving.unwrap_or_default());
+    }
+    let memory = row.resources.memory_bytes.map(|bytes| format!("{} of memory", size(bytes)));
+    let cpus = row.resources.cpu_percent.map(|it| format!("{} CPUs", f64::from(it) / 100.0));
+    let limits: Vec<String> = memory.into_iter().chain(cpus).collect();
+    if !limits.is_empty() {
+        out += &format!("  limited to {} on each node\n", limits.join(" and "));
+    }
     if let Some(path) = &row.output {
         out += &format!("  output in {path} on {}\n", row.home);
     }

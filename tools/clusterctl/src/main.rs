@@ -4,10 +4,14 @@
 // These panic when nobody reads any more, in the middle of a drain too: `output` does not.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+mod attach;
 mod balance;
 mod client;
 mod commands;
+mod complete;
+mod drain;
 mod former;
+mod job;
 mod link;
 mod lists;
 mod login;
@@ -32,6 +36,7 @@ fn main() -> ExitCode {
     if let Some(status) = login::intercept() {
         return status;
     }
+    complete::intercept();
     let args = args::Args::parse();
     match commands::execute(&args) {
         Ok(status) => ExitCode::from(status),

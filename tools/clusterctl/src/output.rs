@@ -12,20 +12,21 @@ use std::io::{ErrorKind, IsTerminal, Write};
 
 /// Writes to stdout; a reader that has gone away ends us quietly.
 pub(crate) fn print(text: &str) -> Result<(), ApiError> {
-    write(&plain::lines(text))
+    write(plain::lines(text))
 }
 
-fn write(text: &str) -> Result<(), ApiError> {
-    match to_stdout(text) {
+/// Writes to stdout without escaping control characters, as for a job's own output.
+pub(crate) fn write(text: impl AsRef<[u8]>) -> Result<(), ApiError> {
+    match to_stdout(text.as_ref()) {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(0),
         Err(error) => Err(ApiError::new(Code::Failure, "cannot write to stdout", error)),
     }
 }
 
-fn to_stdout(text: &str) -> std::io::Result<()> {
+fn to_stdout(bytes: &[u8]) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
-    out.write_all(text.as_bytes()).and_then(|()| out.flush())
+    out.write_all(bytes).and_then(|()| out.flush())
 }
 
 /// Empties the terminal.
@@ -40,7 +41,7 @@ pub(crate) fn note(text: &str) {
 
 /// Writes a value as one line of JSON.
 pub(crate) fn json<T: Serialize>(value: &T) -> Result<(), ApiError> {
-    write(&json_line(value)?)
+    write(json_line(value)?)
 }
 
 fn json_line<T: Serialize>(value: &T) -> Result<String, ApiError> {
@@ -61,7 +62,7 @@ pub(crate) fn outcome<T: Serialize>(
         Format::Json => json_line(value)?,
         Format::Table => plain::lines(&text(value)),
     };
-    match to_stdout(&text) {
+    match to_stdout(text.as_bytes()) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
             Err(ApiError::new(Code::Failure, "cannot write to stdout", error))
         }

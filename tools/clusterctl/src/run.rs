@@ -8,13 +8,13 @@
 //! A job survives the loss of its connection. The client reattaches after a daemon restart, and
 //! waits for a job that is restarted after its home has failed.
 
-use crate::args::{Args, RunArgs};
+use crate::args::{Args, ExecArgs, RunArgs};
 use crate::link::Link;
 use crate::terminal::Raw;
 use crate::{client, output, signals, sys, trace};
 use holon_api::arg::Arg;
 use holon_api::request::{
-    Attach, Reply, Request, Restart, RunInput, RunSpec, WindowSize, REQUEST_LEN_MAX,
+    Attach, Reply, Request, Resources, Restart, RunInput, RunSpec, WindowSize, REQUEST_LEN_MAX,
 };
 use holon_api::{ApiError, Code};
 use nix::sys::signal::{SigSet, Signal};
@@ -30,6 +30,8 @@ use std::time::{Duration, Instant};
 const CHUNK_LEN: usize = 32 << 10;
 const STREAMS: [i32; 3] = [0, 1, 2];
 const SIGNAL_BASE: i32 = 128;
+/// The size of a detached job's terminal until a client attaches, if the caller has none.
+const UNATTENDED_SIZE: WindowSize = WindowSize { rows: 24, columns: 80 };
 /// How long a daemon may take to be there again.
 const RESTART_TIME: Duration = Duration::from_secs(60);
 const RESTART_PAUSE: Duration = Duration::from_millis(100);
@@ -40,19 +42,36 @@ pub(crate) fn run(args: &Args, run: &RunArgs) -> Result<u8, ApiError> {
     let wanted = signals::block();
     let mut spec = spec(run)?;
     match &run.trace {
-        None => attend(args, run, spec, wanted),
+        None => attend(args, run, spec, wanted, None),
         Some(path) => trace::around(args, path, run.trace_interval, |id| {
             spec.set_trace(id);
-            attend(args, run, spec, wanted)
+            attend(args, run, spec, wanted, None)
         }),
     }
 }
 
-/// Starts the job and stays connected to it; its exit status.
-fn attend(args: &Args, run: &RunArgs, spec: RunSpec, wanted: SigSet) -> Result<u8, ApiError> {
+/// Runs a command in a job; its exit status.
+pub(crate) fn exec(args: &Args, exec: &ExecArgs) -> Result<u8, ApiError> {
+    let job = crate::job::number(args, &exec.job).map_err(|it| it.with_code(Code::RunFailed))?;
+    let (cwd, command) = (exec.cwd.clone(), exec.command.clone());
+    let run = RunArgs { cwd, command, tty: exec.tty, ..RunArgs::default() };
+    attend(args, &run, spec(&run)?, signals::block(), Some(job))
+}
+
+/// Starts a command, as a new job or `within` one, and stays connected to it; its exit status.
+fn attend(
+    args: &Args,
+    run: &RunArgs,
+    spec: RunSpec,
+    wanted: SigSet,
+    within: Option<u32>,
+) -> Result<u8, ApiError> {
     let failed = |error: ApiError| error.with_code(Code::RunFailed);
     let size = spec.terminal;
-    let request = Request::Run(Box::new(spec));
+    let request = match within {
+        None => Request::Run(Box::new(spec)),
+        Some(job) => Request::JobExec { job, spec: Box::new(spec) },
+    };
     check_len(&request)?;
     let connection = client::connect(args).map_err(failed)?;
     let fds: &[i32] = if size.is_none() && !run.detach { &STREAMS } else { &[] };
@@ -78,7 +97,8 @@ fn attend(args: &Args, run: &RunArgs, spec: RunSpec, wanted: SigSet) -> Result<u
         if let End::Exited { note: Some(note), .. } = &end {
             client.tell(note);
         }
-        if !client.goes_on(args, &end) {
+        // Only a job's first command can be attached to again.
+        if within.is_some() || !client.goes_on(args, &end) {
             return match end {
                 End::Detached(job) => output::print(&format!("{job}\n")).map(|()| 0),
                 End::Exited { status, .. } => Ok(exit_status(status)),
@@ -95,7 +115,7 @@ pub(crate) fn shell(args: &Args, on: Option<String>) -> Result<u8, ApiError> {
     run(args, &RunArgs { on, command, balance: true, ..RunArgs::default() })
 }
 
-fn exit_status(status: i32) -> u8 {
+pub(crate) fn exit_status(status: i32) -> u8 {
     u8::try_from(status & 0xff).unwrap_or(u8::MAX)
 }
 
@@ -218,7 +238,7 @@ impl Client {
     fn attach(&mut self, args: &Args, job: u32) -> bool {
         let terminal = self.size.map(|before| own_size().unwrap_or(before));
         let lost = self.lost_status.is_some();
-        let request = Request::Attach(Attach { job, terminal, lost });
+        let request = Request::Attach(Attach { job, terminal, lost, detached: false });
         let fds: &[i32] = if self.size.is_none() { &STREAMS } else { &[] };
         let since = *self.away_since.get_or_insert_with(Instant::now);
         while since.elapsed() < RESTART_TIME {
@@ -257,8 +277,10 @@ pub(crate) fn spec(run: &RunArgs) -> Result<RunSpec, ApiError> {
         std::io::stdout().is_terminal(),
         std::io::stderr().is_terminal(),
     ];
-    let terminal =
-        (wants_terminal(run.tty, ours) && !run.detach).then(|| own_size().unwrap_or_default());
+    let terminal = match run.detach {
+        true => run.tty.then(|| own_size().unwrap_or(UNATTENDED_SIZE)),
+        false => wants_terminal(run.tty, ours).then(|| own_size().unwrap_or_default()),
+    };
     Ok(RunSpec {
         argv: run.command.iter().map(|word| Arg::from(word.as_os_str())).collect(),
         env: env.collect(),
@@ -271,6 +293,9 @@ pub(crate) fn spec(run: &RunArgs) -> Result<RunSpec, ApiError> {
         detach: run.detach,
         terminal,
         balance: (run.balance || run.no_balance).then_some(run.balance),
+        name: run.name.clone(),
+        resources: Resources { memory_bytes: run.memory, cpu_percent: run.cpus },
+        portable: run.portable,
     })
 }
 
@@ -294,7 +319,7 @@ fn wants_terminal(forced: bool, ours: [bool; 3]) -> bool {
     forced || ours == [true; 3]
 }
 
-fn own_size() -> Option<WindowSize> {
+pub(crate) fn own_size() -> Option<WindowSize> {
     let (stdin, stdout) = (std::io::stdin(), std::io::stdout());
     sys::window_size(stdin.as_fd()).or_else(|_| sys::window_size(stdout.as_fd())).ok()
 }

@@ -25,7 +25,7 @@ pub(crate) enum Align {
 
 /// A column of a table of `R`s.
 pub(crate) struct Column<R> {
-    head: &'static str,
+    pub(crate) head: &'static str,
     align: Align,
     cell: fn(&R) -> String,
 }
@@ -46,7 +46,12 @@ pub(crate) const fn loose<R>(head: &'static str, cell: fn(&R) -> String) -> Colu
 }
 
 /// The table, with its heads.
-pub(crate) fn render<R>(columns: &[Column<R>], rows: &[R], room: Room) -> String {
+pub(crate) fn render<'a, R: 'a>(
+    columns: impl IntoIterator<Item = &'a Column<R>>,
+    rows: &[R],
+    room: Room,
+) -> String {
+    let columns = Vec::from_iter(columns);
     let heads: Vec<_> = columns.iter().map(|column| (column.head, column.align)).collect();
     let cells = |row| columns.iter().map(|column| (column.cell)(row)).collect();
     lay_out(&heads, rows.iter().map(cells).collect(), room)

@@ -1,8 +1,8 @@
 //! The text output of the commands, except for tables.
 
 use crate::lists;
-use crate::table::{size, Room};
-use holon_api::rows::{DrainResult, EncryptionRow, EventRow, Explanation, Reason, Status};
+use crate::table::Room;
+use holon_api::rows::{EncryptionRow, EventRow, Explanation, Reason, Status};
 
 /// One line per event.
 pub(crate) fn events(rows: &[EventRow]) -> String {
@@ -88,76 +88,11 @@ pub(crate) fn explanation(e: &Explanation) -> String {
     out
 }
 
-/// The end of a drain.
-pub(crate) fn drained(result: &DrainResult) -> String {
-    let mut out = format!(
-        "{} drained in {:.1} s: {} moved, {} not moved\n",
-        result.node,
-        result.seconds,
-        result.moved,
-        result.stays.len()
-    );
-    for item in &result.stays {
-        out += &format!("  {} {}: {}\n", item.process, item.command, item.reason);
-    }
-    let left = &result.left;
-    out += &format!(
-        "remaining: {} jobs with their home here, {} processes ({} guests), {} surrogates, {} \
-         address spaces, {} open files, {} moves in progress, {} lent\n",
-        left.jobs,
-        left.running,
-        left.bodies,
-        left.surrogates,
-        left.spaces,
-        left.files,
-        left.attempts,
-        size(left.held_pages.saturating_mul(4096))
-    );
-    out += &match result.safe {
-        true => "safe to power off: yes\n".to_owned(),
-        false => format!("safe to power off: no, because {}\n", result.because.join("; ")),
-    };
-    out
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holon_api::rows::{Left, Reason, Stays, TunnelPeerRow};
+    use holon_api::rows::{Reason, TunnelPeerRow};
     use holon_api::ProcessId;
-
-    #[test]
-    fn a_drain_ends_with_a_plain_word() {
-        let mut result = DrainResult {
-            api_version: "clusterctl/v1".into(),
-            kind: "DrainResult".into(),
-            node: "node2".into(),
-            moved: 2,
-            stays: vec![],
-            left: Left::default(),
-            safe: true,
-            because: vec![],
-            seconds: 1.25,
-        };
-        assert_eq!(
-            drained(&result),
-            "node2 drained in 1.2 s: 2 moved, 0 not moved\n\
-             remaining: 0 jobs with their home here, 0 processes (0 guests), 0 surrogates, \
-             0 address spaces, 0 open files, 0 moves in progress, 0 B lent\n\
-             safe to power off: yes\n"
-        );
-        let process = ProcessId { job: 3, pid: 17 };
-        let (command, reason) = ("nc -l".into(), "it has a socket".into());
-        result.stays.push(Stays { process, command, reason });
-        result.safe = false;
-        result.because = vec!["1 process runs here".into(), "3.17 stays".into()];
-        let text = drained(&result);
-        let last = "safe to power off: no, because 1 process runs here; 3.17 stays\n";
-        assert!(
-            text.contains("\n  3.17 nc -l: it has a socket\n") && text.ends_with(last),
-            "{text}"
-        );
-    }
 
     #[test]
     fn encryption_is_told_in_one_line() {

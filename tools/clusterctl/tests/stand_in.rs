@@ -81,6 +81,7 @@ fn a_drain_goes_on_when_nobody_reads() {
         safe: false,
         because: vec!["1 process runs here".into()],
         seconds: 1.0,
+        ..DrainResult::default()
     };
     connection.send(&Reply::Drained(Box::new(result))).expect("heard");
     assert_eq!(outcome(child).0, Some(4), "not safe, whoever reads that");
@@ -134,7 +135,8 @@ fn a_job_outlives_the_daemon() {
     started(&connection, false);
     drop(connection);
     let (connection, request) = daemon.asked();
-    let Request::Attach(Attach { job: 7, terminal: None, lost: false }) = request else {
+    let Request::Attach(Attach { job: 7, terminal: None, lost: false, detached: false }) = request
+    else {
         panic!("{request:?}");
     };
     started(&connection, false);

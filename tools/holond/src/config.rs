@@ -7,6 +7,7 @@ mod fault;
 mod hosting;
 mod lint;
 mod memory;
+mod metrics;
 mod parse;
 mod shared;
 mod table;
@@ -18,6 +19,7 @@ use balance::BalanceConfig;
 pub use check::check;
 pub(crate) use check::{note_read, note_told};
 pub(crate) use fault::Faults;
+use holon_api::{ApiError, Code};
 pub(crate) use hosting::Guests;
 use hosting::Hosting;
 use memory::MemoryConfig;
@@ -72,6 +74,8 @@ pub(crate) struct Config {
     pub(crate) balance: BalanceConfig,
     /// Remote memory.
     pub(crate) memory: MemoryConfig,
+    /// Where this node serves Prometheus metrics, if it does.
+    pub(crate) metrics: Option<SocketAddr>,
     /// All nodes, by slot.
     pub(crate) nodes: Vec<NodeConfig>,
     /// This node's slot.
@@ -155,6 +159,14 @@ impl Config {
     /// A node by name.
     pub(crate) fn by_name(&self, name: &str) -> Option<&NodeConfig> {
         find(&self.nodes, name)
+    }
+
+    /// The slot of a node that a user has named; `what` is the operation that fails without it.
+    pub(crate) fn slot_of(&self, name: &str, what: &str) -> Result<u32, ApiError> {
+        self.by_name(name).map(|node| node.slot).ok_or_else(|| {
+            ApiError::new(Code::NotFound, what, format!("no node is named \"{name}\""))
+                .fix("see `clusterctl node list`")
+        })
     }
 
     /// A node's name, or its slot as text.

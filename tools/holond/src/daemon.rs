@@ -13,9 +13,12 @@ use crate::job::{adopt, failure, mirror, Jobs};
 use crate::kernel::event::Event;
 use crate::kernel::{module, restart_block, Device};
 use crate::lifecycle::teardown;
+use crate::metrics;
 use crate::migrate::Migrator;
 use crate::node::Node;
+use crate::relocate::Relocator;
 use crate::sched::balance::Balance;
+use crate::sched::drain::operation::Drains;
 use crate::sched::owner::Owner;
 use crate::sched::placement::Placement;
 use crate::swap::{self, Swap};
@@ -42,7 +45,9 @@ pub(crate) struct Daemon {
     pub(crate) jobs: Arc<Jobs>,
     pub(crate) swap: Arc<Swap>,
     pub(crate) migrator: Arc<Migrator>,
+    pub(crate) relocator: Arc<Relocator>,
     pub(crate) placement: Arc<Placement>,
+    pub(crate) drains: Arc<Drains>,
     pub(crate) balance: Arc<Balance>,
     pub(crate) api: Arc<Api>,
     tunnel: Arc<Tunnel>,
@@ -59,9 +64,21 @@ impl Daemon {
         let swap = Swap::new(&jobs);
         let (migrator, placement) = (Migrator::new(&jobs), Placement::new(&jobs));
         let balance = Balance::new(&jobs, &migrator);
+        let (relocator, drains) = (Relocator::new(&jobs, &migrator), Drains::new(&jobs));
         let api = Api::new(&jobs, &swap, &tunnel);
-        let daemon =
-            Arc::new(Self { node, cluster, jobs, swap, migrator, placement, balance, api, tunnel });
+        let daemon = Arc::new(Self {
+            node,
+            cluster,
+            jobs,
+            swap,
+            migrator,
+            relocator,
+            placement,
+            drains,
+            balance,
+            api,
+            tunnel,
+        });
         daemon.cluster.set_listener(daemon.clone());
         daemon
     }
@@ -126,6 +143,8 @@ pub fn run() -> Result<()> {
     }
     let worker = daemon.clone();
     std::thread::Builder::new().name("tick".into()).spawn(move || periodic::run(&worker))?;
+    daemon.drains.resume();
+    metrics::start(&daemon.jobs, &daemon.swap, &daemon.drains);
     listener::listen(&daemon.api)
 }
 
@@ -215,13 +234,17 @@ pub(crate) mod tests {
 
     /// The node in slot `own` of `count`.
     pub(crate) fn daemon_in(count: u32, own: u32) -> Arc<Daemon> {
+        daemon_storing_in(Path::new("/nowhere"), count, own)
+    }
+
+    pub(crate) fn daemon_storing_in(state_dir: &Path, count: u32, own: u32) -> Arc<Daemon> {
         let node = |slot| {
             format!("[[node]]\nslot={slot}\nname=\"node{0}\"\naddr=\"10.0.0.{0}\"\n", slot + 1)
         };
         let nodes: String = (0..count).map(node).collect();
         let text = format!("[holon]\nencryption=\"plain\"\n{nodes}");
         let config = Config::parse(&text, &format!("node{}", own + 1)).expect("good");
-        let node = Node::new(config, Err("no module".into()), Path::new("/nowhere"));
+        let node = Node::new(config, Err("no module".into()), state_dir);
         Daemon::new(node, Tunnel::default())
     }
 

@@ -11,8 +11,10 @@
 //! |---|---|---|
 //! | `daemon` | `Daemon` | startup, wiring, the module's events, periodic work |
 //! | `api` | `Api` | the socket of `clusterctl` |
+//! | `metrics` | | the HTTP endpoint for Prometheus |
 //! | `lifecycle` | | shutdown of the machine, removal of Holon |
-//! | `sched` | `Placement`, `Balance` | exec placement, load balancing, drains |
+//! | `sched` | `Placement`, `Balance`, `Drains` | exec placement, load balancing, drains |
+//! | `relocate` | `Relocator` | moving the home of a portable job |
 //! | `migrate` | `Migrator` | finding, inspecting and migrating process trees |
 //! | `attach` | | clients of running jobs |
 //! | `swap` | `Swap` | remote memory |
@@ -38,10 +40,12 @@ pub mod init;
 mod job;
 mod kernel;
 pub mod lifecycle;
+mod metrics;
 mod migrate;
 mod node;
 #[cfg(test)]
 mod released_tests;
+mod relocate;
 pub mod restore;
 mod rpc;
 mod sched;

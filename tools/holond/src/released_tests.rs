@@ -59,7 +59,8 @@ impl Drop for StateDir {
 fn assert_jobs(dir: &StateDir, expected: &Value, next_number: u32) {
     for _ in 0..2 {
         let daemon = dir.start();
-        let listed = serde_json::to_value(list::jobs(&daemon.jobs, true).items).expect("JSON");
+        let listed =
+            serde_json::to_value(list::jobs(&daemon.jobs, true, false).items).expect("JSON");
         assert_eq!(listed, *expected);
         assert_eq!(daemon.cluster.state().jobs.next_number(), next_number);
         assert!(

@@ -20,11 +20,13 @@ pub(crate) fn sources() -> Vec<(PathBuf, String)> {
 }
 
 /// The top-level modules. Each may use only those after it.
-const LAYERS: [&str; 18] = [
+const LAYERS: [&str; 20] = [
     "daemon",
     "api",
+    "metrics",
     "lifecycle",
     "sched",
+    "relocate",
     "migrate",
     "attach",
     "swap",

@@ -3,6 +3,7 @@
 use std::io;
 
 use clap::Command;
+use clap_complete::env::Shells;
 use clap_complete::Shell;
 use clap_mangen::roff::{bold, roman, Roff};
 use clap_mangen::Man;
@@ -37,11 +38,7 @@ fn add(command: Command, section: &str, more: &Roff, pages: &mut Vec<Page>) {
         (Shell::Fish, format!("{name}.fish")),
     ];
     for (shell, file) in shells {
-        let text = text(|out| {
-            clap_complete::generate(shell, &mut command.clone(), &name, out);
-            Ok(())
-        });
-        pages.push((format!("completions/{shell}/{file}"), text));
+        pages.push((format!("completions/{shell}/{file}"), completion(&command, shell)));
     }
     let mut command = command.disable_help_subcommand(true);
     command.build();
@@ -49,6 +46,24 @@ fn add(command: Command, section: &str, more: &Roff, pages: &mut Vec<Page>) {
     if let Some((_, first)) = pages.last_mut() {
         *first += &text(|out| more.to_writer(out));
     }
+}
+
+/// The script of `clusterctl` calls the program itself, which knows the nodes and the jobs.
+fn completion(command: &Command, shell: Shell) -> String {
+    let (name, shells) = (command.get_name(), Shells::builtins());
+    let dynamic = shells.completer(&shell.to_string()).filter(|_| name == "clusterctl");
+    text(|out| {
+        let Some(dynamic) = dynamic else {
+            clap_complete::generate(shell, &mut command.clone(), name, out);
+            return Ok(());
+        };
+        dynamic.write_registration(clusterctl::COMPLETE_VARIABLE, name, name, name, out)?;
+        if shell == Shell::Zsh {
+            // zsh loads the file at the first completion, which the new function has to do too.
+            out.extend(format!("_clap_dynamic_completer_{name} \"$@\"\n").bytes());
+        }
+        Ok(())
+    })
 }
 
 /// A page for each command below this one, and then its own.

@@ -69,7 +69,7 @@ mod tests {
     fn each_key_is_explained() {
         let tables = tables();
         let heads: Vec<_> = tables.iter().map(|table| table.head).collect();
-        assert_eq!(heads, ["[holon]", "[balance]", "[memory]", "[[node]]"]);
+        assert_eq!(heads, ["[holon]", "[balance]", "[memory]", "[metrics]", "[[node]]"]);
         for key in tables.iter().flat_map(|table| &table.keys) {
             assert!(!key.text.is_empty(), "nothing says what {} means", key.name);
         }

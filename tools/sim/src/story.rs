@@ -98,6 +98,7 @@ fn start_move(cluster: &mut Cluster, at: usize, process: usize, target: usize) {
         work: Work::Running,
         target: slot(target),
         fetching: false,
+        freezes_first: false,
     };
     let now = cluster.now();
     let life = cluster.nodes[at].number;

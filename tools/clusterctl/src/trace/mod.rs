@@ -16,7 +16,7 @@ use std::path::Path;
 
 /// Executes `job trace`; its exit status.
 pub(crate) fn job(args: &Args, trace: &TraceArgs) -> Result<u8, ApiError> {
-    let job = trace.job;
+    let job = crate::job::number(args, &trace.job)?;
     let path = trace.file.clone().unwrap_or_else(|| format!("job-{job}.trace.json").into());
     let spec =
         TraceSpec { job: Some(job), interval_ms: trace.interval, duration_ms: trace.duration };

@@ -90,7 +90,8 @@ fn keep_latest(events: &mut Vec<EventRow>, mut room: usize) {
     events.drain(..events.len() - kept);
 }
 
-fn is_closed(connection: &Connection) -> bool {
+/// Whether a client that sends only one request has disconnected.
+pub(super) fn is_closed(connection: &Connection) -> bool {
     use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
     use std::os::fd::AsFd;
     let mut fds = [PollFd::new(connection.socket().as_fd(), PollFlags::POLLIN)];

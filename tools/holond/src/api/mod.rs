@@ -1,8 +1,11 @@
 //! The socket that `clusterctl` connects to.
 
 mod balance;
+mod drain;
 pub(crate) mod events;
+mod follow;
 pub(crate) mod hidepid;
+mod jobs;
 pub(crate) mod listener;
 pub(crate) mod server;
 pub(crate) mod status;

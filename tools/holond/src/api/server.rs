@@ -1,19 +1,18 @@
 //! Serves the requests of `clusterctl`: checks permissions and dispatches each request.
 
-use super::{balance, events, hidepid, status, Api};
+use super::jobs::{self, own_job, owned};
+use super::{balance, drain, events, follow, hidepid, status, Api};
 use crate::attach::{reattach, run};
-use crate::cluster::record::{JobRecord, JobState};
 use crate::host::caller::{permission, stray, Caller, OF_A_USER};
 use crate::job::list;
-use crate::job::requests::{MarkKilled, SignalJob};
+use crate::job::log_reader::Cursor;
 use crate::kernel::blockers::Refusal;
 use crate::lifecycle::shutdown;
 use crate::migrate::executor::{self, Move, Outcome};
 use crate::migrate::locate;
 use crate::migrate::requests::{Explain, Migrate};
-use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
+use crate::rpc::{ACTION_TIME, QUERY_TIME};
 use crate::sched::balance::requests::GetDecision;
-use crate::sched::drain;
 use crate::{swap, trace};
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, Request, REQUEST_LEN_MAX};
@@ -63,7 +62,7 @@ impl Drop for Served {
     }
 }
 
-fn send(connection: &Connection, reply: &Reply) -> Result<(), ApiError> {
+pub(super) fn send(connection: &Connection, reply: &Reply) -> Result<(), ApiError> {
     connection
         .send(reply)
         .map_err(|e| ApiError::new(Code::Cancelled, "the client has disconnected", e))
@@ -76,16 +75,11 @@ fn answer(
     request: Request,
     fds: Vec<OwnedFd>,
 ) -> Result<(), ApiError> {
-    let socket = connection.socket();
-    if changes_state(&request) {
-        caller
-            .at_home(&api.jobs.inits.pids(), socket, OF_A_USER)
-            .map_err(|why| stray("request refused", why))?;
-    }
+    check_caller(api, connection, caller, &request)?;
     let reply = match request {
         Request::Status => Reply::Status(Box::new(status::status(api))),
         Request::NodeList => Reply::Nodes(List::new("NodeList", status::nodes(api))),
-        Request::JobList { all } => Reply::Jobs(list::jobs(&api.jobs, all)),
+        Request::JobList { all, brief } => Reply::Jobs(list::jobs(&api.jobs, all, brief)),
         Request::Ps => Reply::Processes(list::processes(&api.jobs)),
         Request::Memory => Reply::Memory(swap::rows::all(&api.swap)),
         Request::Blast { node } => Reply::Blast(Box::new(swap::blast::all(&api.jobs, &node)?)),
@@ -107,20 +101,17 @@ fn answer(
             root_only(caller, balance::CANNOT_PAUSE)?;
             balance::pause(&api.cluster, paused)?
         }
-        Request::Pin { process, pinned } => {
-            let what = format!("cannot {} {process}", if pinned { "pin" } else { "unpin" });
-            own_job(api, caller, process.job, &what)?;
-            balance::pin(&api.cluster, process, pinned, &what)?
+        Request::Pin { process, pinned } => pin(api, caller, process, pinned)?,
+        Request::Drain { node, spec, dry_run: true, .. } => {
+            drain::dry_run(api, connection, caller, &node, spec)?
         }
-        Request::Drain { node: name, reason, dry_run, timeout_ms } => {
-            root_only(caller, &format!("cannot drain {name}"))?;
-            let time = Duration::from_millis(timeout_ms);
-            return drain::serve(&api.cluster, connection, &name, &reason, dry_run, time);
+        Request::Drain { node, spec, detach, .. } => {
+            drain::start(api, connection, caller, &node, (spec, detach))?
         }
-        Request::Undrain { node: name } => {
-            root_only(caller, &format!("cannot undrain {name}"))?;
-            drain::undrain(&api.cluster, &name)?
-        }
+        Request::DrainWatch { node } => drain::watch(api, connection, caller, &node)?,
+        Request::DrainCancel { node } => drain::cancel(api, caller, &node)?,
+        Request::Cordon { node, reason } => drain::cordon(api, caller, &node, reason)?,
+        Request::Undrain { node } => drain::uncordon(api, caller, &node)?,
         Request::Shutdown { timeout_ms } => {
             root_only(caller, "cannot prepare this node for shutdown")?;
             return shutdown::serve(&api.jobs, connection, Duration::from_millis(timeout_ms));
@@ -128,26 +119,63 @@ fn answer(
         Request::JobKill { job, signal } => {
             let what = format!("cannot signal job {job}");
             own_job(api, caller, job, &what)?;
-            kill(api, job, signal, &what)?
+            jobs::kill(api, job, signal, &what)?
+        }
+        Request::JobExec { job, spec } => {
+            let record = own_job(api, caller, job, &format!("cannot run a command in job {job}"))?;
+            return run::serve_exec(&api.jobs, connection, (caller, &record), *spec, fds);
+        }
+        Request::JobLogs { job, tail, follow } => {
+            logs(api, connection, caller, job, (tail, follow))?
+        }
+        Request::JobWait { job } => wait(api, connection, caller, job)?,
+        Request::JobMove { job, to, dry_run } => {
+            jobs::move_home(api, connection, caller, job, (&to, dry_run))?
         }
         Request::Trace(spec) => return serve_trace(api, connection, caller, spec),
-        Request::Version => Reply::Version {
-            daemon: env!("CARGO_PKG_VERSION").into(),
-            module: api.node.module_version(),
-        },
+        Request::Version => version(api),
     };
-    send(connection, &hidepid::filtered(&api.cluster, caller, socket, reply))
+    send(connection, &hidepid::filtered(&api.cluster, caller, connection.socket(), reply))
 }
 
-/// Whether a request changes jobs or nodes, other than by starting a job.
-fn changes_state(request: &Request) -> bool {
+fn pin(api: &Api, caller: Caller, process: ProcessId, pinned: bool) -> Result<Reply, ApiError> {
+    let what = format!("cannot {} {process}", if pinned { "pin" } else { "unpin" });
+    own_job(api, caller, process.job, &what)?;
+    balance::pin(&api.cluster, process, pinned, &what)
+}
+
+fn version(api: &Api) -> Reply {
+    Reply::Version { daemon: env!("CARGO_PKG_VERSION").into(), module: api.node.module_version() }
+}
+
+fn check_caller(
+    api: &Api,
+    connection: &Connection,
+    caller: Caller,
+    request: &Request,
+) -> Result<(), ApiError> {
+    if needs_trusted_caller(request) {
+        caller
+            .at_home(&api.jobs.inits.pids(), connection.socket(), OF_A_USER)
+            .map_err(|why| stray("request refused", why))?;
+    }
+    Ok(())
+}
+
+/// Whether a request changes jobs or nodes, other than by starting a command, or reveals files.
+fn needs_trusted_caller(request: &Request) -> bool {
     matches!(
         request,
         Request::Migrate { .. }
             | Request::BalancePause { .. }
             | Request::Pin { .. }
             | Request::Drain { .. }
+            | Request::DrainWatch { .. }
+            | Request::DrainCancel { .. }
+            | Request::Cordon { .. }
             | Request::Undrain { .. }
+            | Request::JobLogs { .. }
+            | Request::JobMove { .. }
             | Request::Shutdown { .. }
             | Request::JobKill { .. }
     )
@@ -168,22 +196,26 @@ fn serve_trace(
     trace::serve(&api.cluster, connection, caller.uid, spec)
 }
 
-fn root_only(caller: Caller, what: &str) -> Result<(), ApiError> {
-    caller.is_root().then_some(()).ok_or_else(|| permission(what))
+fn logs(
+    api: &Api,
+    connection: &Connection,
+    caller: Caller,
+    job: u32,
+    (tail, follows): (Option<u64>, bool),
+) -> Result<Reply, ApiError> {
+    let what = format!("cannot show the log of job {job}");
+    let (record, cursor) =
+        (owned(api, caller, job, &what)?, tail.map_or(Cursor::START, Cursor::Tail));
+    follow::logs(&api.cluster, connection, &record, (cursor, follows), &what)
 }
 
-fn own_job(api: &Api, caller: Caller, job: u32, what: &str) -> Result<(), ApiError> {
-    let is_there = |r: &JobRecord| !r.state.is_over() || r.state == JobState::Fenced;
-    let record = api.cluster.job(job).filter(is_there);
-    let Some(record) = record else {
-        return Err(ApiError::new(Code::NotFound, what, format!("job {job} is not running"))
-            .fix("see `clusterctl job list`"));
-    };
-    if caller.is_root() || record.account.is_of(caller.uid) {
-        return Ok(());
-    }
-    let why = format!("the job belongs to {}", record.account.name);
-    Err(ApiError::new(Code::Permission, what, why).fix("run the command as that user or as root"))
+fn wait(api: &Api, connection: &Connection, caller: Caller, job: u32) -> Result<Reply, ApiError> {
+    let what = format!("cannot wait for job {job}");
+    follow::wait(&api.cluster, connection, &owned(api, caller, job, &what)?, &what)
+}
+
+pub(super) fn root_only(caller: Caller, what: &str) -> Result<(), ApiError> {
+    caller.is_root().then_some(()).ok_or_else(|| permission(what))
 }
 
 fn migrate(
@@ -193,13 +225,9 @@ fn migrate(
     to: &str,
 ) -> Result<Reply, ApiError> {
     let what = format!("cannot move {process}");
-    let target = match to {
-        "home" => api.cluster.job(process.job).map(|r| r.home),
-        name => api.node.config.by_name(name).map(|n| n.slot),
-    };
-    let Some(target) = target else {
-        return Err(ApiError::new(Code::NotFound, what, format!("no node is named \"{to}\""))
-            .fix("see `clusterctl node list`"));
+    let target = match api.cluster.job(process.job).filter(|_| to == "home") {
+        Some(record) => record.home,
+        None => api.node.config.slot_of(to, &what)?,
     };
     let request = Migrate { process, to: target, requester: caller.uid };
     locate::follow(&api.cluster, process, &what, |slot| migrate_from(api, slot, request.clone()))
@@ -261,43 +289,6 @@ fn explain_on(
         }
         Err(error) => Err(error.for_user(what, &api.node.config.name(slot))),
     }
-}
-
-/// Adds the failed operation and the node's name to an error from another node's daemon.
-fn named(api: &Api, slot: u32, what: &str, error: ApiError) -> ApiError {
-    let why = format!("{}: {}", api.node.config.name(slot), error.why);
-    ApiError { what: what.into(), why, ..error }
-}
-
-fn kill(api: &Arc<Api>, job: u32, signal: i32, what: &str) -> Result<Reply, ApiError> {
-    // Ask every node, because a process that was forked away from home has no surrogate there.
-    let mut told = 0;
-    let mut problem = None;
-    let up = api.cluster.all_up();
-    for (slot, reply) in api.cluster.call_each(&up, &SignalJob { job, signal }, ACTION_TIME) {
-        match reply {
-            Ok(has) => told += u32::from(has),
-            Err(CallError::Refused(error)) => problem = Some(named(api, slot, what, error)),
-            Err(error) => problem = Some(error.for_user(what, &api.node.config.name(slot))),
-        }
-    }
-    if let Some(error) = problem {
-        return Err(error.with_code(Code::Partial));
-    }
-    let note = match told {
-        0 if signal == libc::SIGKILL => {
-            let home = api.cluster.job(job).map_or(api.node.own(), |record| record.home);
-            let by = if api.cluster.is_up(home) { home } else { api.node.own() };
-            api.cluster
-                .call(by, &MarkKilled { job }, ACTION_TIME)
-                .map_err(|error| error.for_user(what, &api.node.config.name(by)))?;
-            format!("job {job} had no processes and is now marked as ended")
-        }
-        0 => format!("job {job} has no processes"),
-        1 => format!("signal {signal} sent to job {job} on 1 node"),
-        _ => format!("signal {signal} sent to job {job} on {told} nodes"),
-    };
-    Ok(Reply::Done { note })
 }
 
 #[cfg(test)]

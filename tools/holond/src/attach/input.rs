@@ -1,8 +1,9 @@
 //! Forwards a client's input, window size and signals to its job on the home node.
 
+use super::reattach;
 use super::requests::{SessionClosed, SessionInput};
 use crate::init::proto::InitRequest;
-use crate::job::session::Session;
+use crate::job::session::{Purpose, Session};
 use crate::job::Jobs;
 use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
 use holon_api::frame::Connection;
@@ -20,14 +21,20 @@ pub(crate) fn take(jobs: &Jobs, session: &Session, input: RunInput, bytes: Vec<u
     match input {
         RunInput::Stdin => session.input(bytes),
         RunInput::Resize(size) => session.resize(size),
-        RunInput::Signal { signal } => signal_group(jobs, session.job, signal),
+        RunInput::Signal { signal } => signal_command(jobs, session, signal),
     }
 }
 
-/// Ends the session of a client that has disconnected, and hangs up on its command.
-pub(crate) fn client_gone(jobs: &Jobs, session: u64) {
-    if let Some(session) = jobs.sessions.remove(session) {
-        hang_up(jobs, session.job);
+/// Ends the session of a client that has disconnected, and hangs up on its command unless the job
+/// is detached.
+pub(crate) fn client_gone(jobs: &Arc<Jobs>, id: u64) {
+    let Some(session) = jobs.sessions.get(id) else { return };
+    if matches!(session.purpose, Purpose::Detached(_)) {
+        return reattach::detach(jobs, session.job);
+    }
+    if jobs.sessions.remove(id).is_some() {
+        signal_command(jobs, &session, libc::SIGHUP);
+        signal_command(jobs, &session, libc::SIGCONT);
         session.input(Vec::new());
     }
 }
@@ -39,7 +46,7 @@ pub(crate) fn hang_up(jobs: &Jobs, job: u32) {
 }
 
 /// Forwards a local client's input to a local job, until the client disconnects.
-pub(crate) fn pass_here(jobs: &Jobs, connection: &Connection, session: u64) {
+pub(crate) fn pass_here(jobs: &Arc<Jobs>, connection: &Connection, session: u64) {
     while let Ok(Some(frame)) = connection.receive_within::<RunInput>(INPUT_LEN_MAX) {
         if let Some(session) = jobs.sessions.get(session) {
             take(jobs, &session, frame.value, frame.blob);
@@ -87,15 +94,27 @@ pub(crate) fn home_restarted(jobs: &Jobs, home: u32) {
     }
 }
 
+/// Signals the process group of a session's command.
+fn signal_command(jobs: &Jobs, session: &Session, signal: i32) {
+    if !session.is_exec() {
+        signal_group(jobs, session.job, signal);
+    } else if let Some(process) = jobs.execs.process_of(session.id) {
+        signal_group_of(jobs, process.job, process.pid, signal);
+    }
+}
+
 /// Signals the process group of the job's first process.
 pub(crate) fn signal_group(jobs: &Jobs, job: u32, signal: i32) {
-    let Some(record) = jobs.cluster.job(job).filter(|r| r.main_pid > 1) else {
-        return;
-    };
+    if let Some(record) = jobs.cluster.job(job).filter(|r| r.main_pid > 1) {
+        signal_group_of(jobs, job, record.main_pid, signal);
+    }
+}
+
+fn signal_group_of(jobs: &Jobs, job: u32, leader: u32, signal: i32) {
     let Some(init) = jobs.inits.get(job) else {
         return;
     };
-    let pid = i32::try_from(record.main_pid).map_or(0, |pid| -pid);
+    let pid = i32::try_from(leader).map_or(0, |pid| -pid);
     let request = InitRequest::Signal { pid, signal };
     if let Err(error) = init.call(&request, &[], jobs.node.time(QUERY_TIME)) {
         log::warn!("cannot signal job {job}: {error:#}");

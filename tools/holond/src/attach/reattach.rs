@@ -10,9 +10,9 @@ use crate::cluster::record::{log_path, JobRecord, JobState};
 use crate::host::caller::Caller;
 use crate::host::tasks;
 use crate::job::requests::MarkKilled;
-use crate::job::session::{self, Client};
+use crate::job::session::{self, Client, Purpose};
 use crate::job::start::Started;
-use crate::job::{fd_store, Jobs};
+use crate::job::{fd_store, stdio, Jobs};
 use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
 use crossbeam_channel::{bounded, select, Receiver};
 use holon_api::frame::Connection;
@@ -33,6 +33,12 @@ const LOOK_TIME: Duration = Duration::from_secs(1);
 pub(crate) fn adopt(jobs: &Arc<Jobs>) {
     for (job, terminal) in fd_store::take() {
         jobs.sessions.leave(job, terminal);
+        if jobs.cluster.job(job).is_some_and(|record| record.has_terminal) {
+            // This opens the log, on which its owner may hold a lease.
+            let jobs = jobs.clone();
+            tasks::spawn(move || detach(&jobs, job));
+            continue;
+        }
         let jobs = jobs.clone();
         tasks::spawn(move || {
             std::thread::sleep(jobs.node.time(AWAY_TIME));
@@ -88,6 +94,11 @@ pub(crate) fn serve(
             return Ok(());
         }
     }
+    if attach.detached {
+        let why = "its terminal is not available";
+        return Err(ApiError::new(Code::NotFound, format!("cannot attach to job {job}"), why)
+            .fix(format!("see `clusterctl job show {job}`")));
+    }
     let is_ours = record.home == jobs.node.own() && !record.state.is_over();
     let keeps = is_ours && record.restart == Restart::Exec && !attach.lost;
     let uid = record.account.uid;
@@ -115,7 +126,7 @@ fn had_terminal(
         let _ = connection.send(&Reply::Started { job, process, streamed: true });
     };
     if home == jobs.node.own() {
-        let Ok(started) = resume(jobs, job, Client::Local(connection.clone()), size) else {
+        let Ok(started) = resume(jobs, job, Client::Local(connection.clone()), Some(size)) else {
             return false;
         };
         told(started.process);
@@ -147,24 +158,39 @@ fn cut_if_unanswered(connection: &Connection, home: &str, error: &CallError) -> 
     true
 }
 
-/// Starts a new session on the terminal of a local job, for a client that has reconnected.
+/// Lets the output of a detached job's terminal go only to its log.
+pub(crate) fn detach(jobs: &Arc<Jobs>, job: u32) {
+    if let Err(error) = resume(jobs, job, Client::Nobody, None) {
+        log::warn!("{error}");
+    }
+}
+
+/// Starts a new session on the terminal of a local job, in place of the previous one.
 pub(crate) fn resume(
     jobs: &Arc<Jobs>,
     job: u32,
     client: Client,
-    size: WindowSize,
+    size: Option<WindowSize>,
 ) -> Result<Started, ApiError> {
     let what = format!("cannot reattach to job {job}");
     let error = |why: String| ApiError::new(Code::NotFound, what.clone(), why);
-    let ours =
-        jobs.sessions.take_terminal(job).ok_or_else(|| error("the job has no terminal".into()))?;
-    let begun = ours.and_then(|ours| session::begin(jobs, job, client, ours, true));
+    let record =
+        || jobs.cluster.job(job).ok_or_else(|| error("there is no record of the job".into()));
+    let purpose = match record()? {
+        JobRecord { has_terminal: true, account, .. } => {
+            Purpose::Detached(stdio::log(job, &account, true).map_err(|e| error(format!("{e:#}")))?)
+        }
+        _ => Purpose::Foreground,
+    };
+    let ours = jobs.sessions.take_terminal(jobs, job);
+    let ours = ours.ok_or_else(|| error("the job has no terminal".into()))?;
+    let begun = ours.and_then(|ours| session::begin(jobs, job, client, ours, purpose));
     let session = begun.inspect_err(|_| fd_store::forget(job)).map_err(|e| error(e.to_string()))?;
-    session.resize(size);
-    let record = jobs
-        .cluster
-        .job(job)
-        .ok_or_else(|| error("there is no longer a record of the job".into()))?;
+    if let Some(size) = size {
+        session.resize(size);
+    }
+    // An exit from now on finds the new session.
+    let record = record()?;
     if let Some(status) = end_of(&record) {
         // The job ended while no client was attached, but its last output can still be read.
         let (jobs, session) = (jobs.clone(), session.clone());

@@ -4,7 +4,7 @@ use super::{input, reattach};
 use crate::host::users::Account;
 use crate::job::session::Client;
 use crate::job::start::{self, Started};
-use crate::job::Jobs;
+use crate::job::{exec, namespaces, Jobs};
 use crate::rpc::request;
 use holon_api::request::{RunInput, RunSpec, WindowSize};
 use serde::{Deserialize, Serialize};
@@ -20,6 +20,14 @@ pub(crate) struct StartJob {
     pub(crate) session: u64,
 }
 request!(StartJob => Started);
+
+/// Starts another command in a job whose home is the receiver.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ExecInJob {
+    pub(crate) job: u32,
+    pub(crate) command: StartJob,
+}
+request!(ExecInJob => Started);
 
 /// Reattaches a client on the sender to the terminal of a job on the receiver.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -62,13 +70,21 @@ pub(crate) fn register(jobs: &Arc<Jobs>) {
     handlers.add(jobs, |jobs, StartJob { spec, account, session }, envelope| {
         if let Some(why) = account.stranger(&jobs.node.config.name(envelope.from), jobs.node.name())
         {
-            return Err(start::stranger("cannot start the job", why));
+            return Err(namespaces::stranger("cannot start the job", why));
         }
         let client = (session != 0).then_some(Client::Peer(envelope.from, session));
         start::start(jobs, spec, account, client, Vec::new())
     });
+    handlers.add(jobs, |jobs, ExecInJob { job, command }, envelope| {
+        let StartJob { spec, account, session } = command;
+        if let Some(why) = account.stranger(&jobs.node.config.name(envelope.from), jobs.node.name())
+        {
+            return Err(namespaces::stranger("cannot run the command", why));
+        }
+        exec::start(jobs, job, (spec, account), Client::Peer(envelope.from, session), Vec::new())
+    });
     handlers.add(jobs, |jobs, Reattach { job, session, size }, envelope| {
-        reattach::resume(jobs, job, Client::Peer(envelope.from, session), size)
+        reattach::resume(jobs, job, Client::Peer(envelope.from, session), Some(size))
     });
     handlers.add(jobs, |jobs, SignalMain { job, signal }, _| {
         input::signal_group(jobs, job, signal);

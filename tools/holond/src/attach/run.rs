@@ -2,13 +2,14 @@
 //! streams.
 
 use super::input;
-use super::requests::StartJob;
+use super::requests::{ExecInJob, StartJob};
+use crate::cluster::record::JobRecord;
 use crate::host::caller::{permission, stray, Caller, Credentials, OF_A_JOB};
 use crate::host::users::{account, Account};
 use crate::job::session::Client;
 use crate::job::start::{self, Started};
-use crate::job::Jobs;
-use crate::rpc::ACTION_TIME;
+use crate::job::{exec, namespaces, Jobs};
+use crate::rpc::{CallError, ACTION_TIME};
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, RunSpec};
 use holon_api::{ApiError, Code};
@@ -135,7 +136,9 @@ fn elsewhere(
     let theirs = match jobs.cluster.call(home, &request, ACTION_TIME) {
         Ok(Started { process, session }) => {
             let job = process.job;
-            if wants_balance && start::find_record(jobs, job, home).is_some_and(|it| !it.balance) {
+            if wants_balance
+                && namespaces::find_record(jobs, job, home).is_some_and(|it| !it.balance)
+            {
                 warn_unbalanced(connection, &jobs.node.config.name(home));
             }
             let _ = connection.send(&Reply::Started { job, process, streamed: true });
@@ -143,14 +146,51 @@ fn elsewhere(
         }
         Err(error) => {
             jobs.sessions.remove_remote(ours);
-            let error = error.for_user("cannot start the job", &jobs.node.config.name(home));
-            let own_codes = [Code::RunNotFound, Code::RunNotExecutable];
-            let keeps = own_codes.contains(&error.code);
-            return Err(if keeps { error } else { error.with_code(Code::RunFailed) });
+            return Err(not_started(jobs, home, "cannot start the job", error));
         }
     };
     if !detach {
         input::pass_on(jobs, connection, home, (ours, theirs));
     }
+    Ok(())
+}
+
+fn not_started(jobs: &Jobs, home: u32, what: &str, error: CallError) -> ApiError {
+    let error = error.for_user(what, &jobs.node.config.name(home));
+    match error.code {
+        Code::RunNotFound | Code::RunNotExecutable => error,
+        _ => error.with_code(Code::RunFailed),
+    }
+}
+
+/// Serves `job exec` until the command ends. The caller owns the job, or is root.
+pub(crate) fn serve_exec(
+    jobs: &Arc<Jobs>,
+    connection: &Arc<Connection>,
+    (caller, record): (Caller, &JobRecord),
+    mut spec: RunSpec,
+    fds: Vec<OwnedFd>,
+) -> Result<(), ApiError> {
+    let JobRecord { job, home, .. } = *record;
+    spec.uid = (caller.uid != record.account.uid).then(|| record.account.uid.to_string());
+    spec.portable = record.is_portable;
+    let account = account_of(jobs, connection, caller, &mut spec)?;
+    let announce =
+        |process, streamed| drop(connection.send(&Reply::Started { job, process, streamed }));
+    if home == jobs.node.own() {
+        let (streamed, client) = (spec.terminal.is_some(), Client::Local(connection.clone()));
+        let started = exec::start(jobs, job, (spec, account), client, fds)?;
+        announce(started.process, streamed);
+        input::pass_here(jobs, connection, started.session);
+        return Ok(());
+    }
+    let ours = jobs.sessions.add_remote(home, connection.clone());
+    let request = ExecInJob { job, command: StartJob { spec, account, session: ours } };
+    let started = jobs.cluster.call(home, &request, ACTION_TIME).map_err(|error| {
+        jobs.sessions.remove_remote(ours);
+        not_started(jobs, home, &format!("cannot run a command in job {job}"), error)
+    })?;
+    announce(started.process, true);
+    input::pass_on(jobs, connection, home, (ours, started.session));
     Ok(())
 }

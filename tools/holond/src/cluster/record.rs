@@ -1,7 +1,8 @@
 //! The record of a job, which every node replicates.
 
+use crate::config::Config;
 use crate::host::users::Account;
-use holon_api::request::{Restart, RunSpec};
+use holon_api::request::{Resources, Restart, RunSpec};
 use holon_api::rows::JobRow;
 use holon_api::ProcessId;
 use serde::{Deserialize, Serialize};
@@ -68,10 +69,13 @@ pub(crate) struct JobRecord {
     pub(crate) main_pid: u32,
     /// When it was started, RFC 3339.
     pub(crate) started: String,
+    /// When it ended or was given up, RFC 3339.
+    #[serde(default)]
+    pub(crate) ended: Option<String>,
     /// When this home took it over, by the home's clock.
     #[serde(default)]
     pub(crate) taken_over: Option<String>,
-    /// How often it has been restarted; this identifies the current run.
+    /// How often it has been restarted or its home has moved; this identifies the current run.
     pub(crate) restarts: u32,
     /// Grows with each change by the same home.
     pub(crate) revision: u32,
@@ -88,6 +92,30 @@ pub(crate) struct JobRecord {
     /// How many of its processes the OOM killer has killed, by slot; the latest report is last.
     #[serde(default)]
     pub(crate) oom_kills: Vec<(u32, u64)>,
+    /// The name that its user has given it.
+    #[serde(default)]
+    pub(crate) name: Option<String>,
+    /// The limits of its cgroup on each node.
+    #[serde(default)]
+    pub(crate) resources: Resources,
+    /// Whether it is detached, and its home keeps a terminal for it.
+    #[serde(default)]
+    pub(crate) has_terminal: bool,
+    /// Whether it runs in a root file system that another home can recreate.
+    #[serde(default)]
+    pub(crate) is_portable: bool,
+    /// The host name that it sees, if that is not the name of its present home.
+    #[serde(default)]
+    pub(crate) hostname: Option<String>,
+    /// How many of its `restarts` were moves of its home.
+    #[serde(default)]
+    pub(crate) moves: u32,
+    /// The value of `restarts` after the latest of these moves.
+    #[serde(default)]
+    pub(crate) moved_in_run: u32,
+    /// The slot of the node that is about to become its home, and may already be running it.
+    #[serde(default)]
+    pub(crate) moving_to: Option<u32>,
 }
 
 impl JobRecord {
@@ -102,9 +130,17 @@ impl JobRecord {
         }
     }
 
-    /// Whether the job is restarted if it is lost. It is not once its command has exited.
+    /// Whether the job is restarted if it is lost. It is not once its command has exited, nor while
+    /// its home moves, because the loss of the old home then does not prove that it has stopped.
     pub(crate) fn runs_again(&self) -> bool {
-        self.restart == Restart::Exec && self.state != JobState::Finishing
+        self.restart == Restart::Exec
+            && self.state != JobState::Finishing
+            && self.moving_to.is_none()
+    }
+
+    /// Whether its current run began with a move of its home, as opposed to a start or a restart.
+    pub(crate) fn has_just_moved(&self) -> bool {
+        self.moves != 0 && self.moved_in_run == self.restarts
     }
 
     /// The state that it enters when its run is lost.
@@ -130,6 +166,14 @@ impl JobRecord {
         self.spec.as_deref().map_or(0, all)
     }
 
+    /// Records the time if the job has just ended. Only the node that changes a record does this,
+    /// so that all nodes agree on which records are the oldest.
+    pub(crate) fn note_end(&mut self) {
+        if matches!(self.state, JobState::Ended | JobState::Lost) {
+            self.ended.get_or_insert_with(holon_api::time::now_rfc3339);
+        }
+    }
+
     /// Drops the command and environment once the job can no longer be restarted.
     pub(crate) fn drop_unneeded(&mut self) {
         if matches!(self.state, JobState::Ended | JobState::Lost) {
@@ -138,11 +182,11 @@ impl JobRecord {
     }
 
     /// The row for `clusterctl job list`.
-    pub(crate) fn row(&self, home: String, processes: u32) -> JobRow {
+    pub(crate) fn row(&self, config: &Config, processes: u32) -> JobRow {
         let pid = self.main_pid;
         JobRow {
             job: self.job,
-            home,
+            home: config.name(self.home),
             user: self.account.name.clone(),
             uid: self.account.uid,
             restart: self.restart.name().into(),
@@ -150,13 +194,19 @@ impl JobRecord {
             state: self.state.name().into(),
             processes,
             main: (pid != 0).then_some(ProcessId { job: self.job, pid }),
-            restarts: self.restarts,
+            restarts: self.restarts.saturating_sub(self.moves),
             command: self.command.clone(),
             started: self.started.clone(),
             status: self.status,
             output: self.has_log.then(|| log_path(self.job).display().to_string()),
             output_dropped: self.output_dropped,
             oom_kills: self.oom_kills.iter().map(|(_, count)| count).sum(),
+            name: self.name.clone(),
+            resources: self.resources,
+            portable: self.is_portable,
+            terminal: self.has_terminal,
+            moves: self.moves,
+            moving_to: self.moving_to.filter(|_| !self.state.is_over()).map(|to| config.name(to)),
         }
     }
 }
@@ -186,6 +236,7 @@ pub(crate) mod tests {
             state: JobState::Running,
             main_pid: 2,
             started: String::new(),
+            ended: None,
             taken_over: None,
             restarts: 0,
             revision: 0,
@@ -194,6 +245,14 @@ pub(crate) mod tests {
             has_log: false,
             output_dropped: false,
             oom_kills: Vec::new(),
+            name: None,
+            resources: Resources::default(),
+            has_terminal: false,
+            is_portable: false,
+            hostname: None,
+            moves: 0,
+            moved_in_run: 0,
+            moving_to: None,
         }
     }
 

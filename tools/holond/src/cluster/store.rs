@@ -13,7 +13,7 @@ use std::sync::PoisonError;
 
 /// The daemon's own directory.
 pub(crate) const STATE_DIR: &str = "/var/lib/holon";
-const RECORDS: &str = "jobs.json";
+pub(super) const RECORDS: &str = "jobs.json";
 const NUMBER_MAX: &str = "job-max";
 const MEMBERS: &str = "members.json";
 /// The file with the time since which the table has all running jobs of this home.
@@ -33,8 +33,13 @@ pub(crate) fn is_current(cluster: &Cluster) -> bool {
     written.generation == Some(jobs.generation()) && written.last_number == Some(jobs.last_number())
 }
 
-/// Writes the table if it has changed since it was written last.
+/// Writes the table if it has changed since it was written last. A failure is only logged.
 pub(crate) fn write(cluster: &Cluster) {
+    let _ = commit(cluster);
+}
+
+/// Like [`write`], for a caller that must not continue unless the table is on disk.
+pub(crate) fn commit(cluster: &Cluster) -> std::io::Result<()> {
     // Held during the write, so that an older table never replaces a newer one.
     let mut written = cluster.written.lock().unwrap_or_else(PoisonError::into_inner);
     let (records, generation, last_number) = {
@@ -58,11 +63,12 @@ pub(crate) fn write(cluster: &Cluster) {
             written.generation = generation;
         }
     }
-    if let Err(error) = kept {
+    if let Err(error) = &kept {
         log::warn!("cannot write the job table in {}: {error}", dir.display());
         // The next daemon must not take a job that the table lacks for one that has ended.
         let _ = fs::remove_file(dir.join(WHOLE_SINCE)).and_then(|()| sync(dir));
     }
+    kept
 }
 
 /// Replaces a file atomically, so that it has its old or its new content after a power failure.

@@ -102,6 +102,7 @@ impl JobTable {
         let record = self.records.get_mut(&job)?;
         change(record);
         record.revision += 1;
+        record.note_end();
         record.drop_unneeded();
         let changed = record.clone();
         self.tell();
@@ -220,7 +221,7 @@ impl JobTable {
         let over = |r: &&JobRecord| matches!(r.state, JobState::Ended | JobState::Lost);
         let mut ended: Vec<&JobRecord> = self.records.values().filter(over).collect();
         let too_many = ended.len().saturating_sub(ENDED_MAX);
-        ended.sort_by_key(|r| (&r.started, r.job));
+        ended.sort_by_key(|r| (r.ended.as_ref().unwrap_or(&r.started), r.job));
         let oldest: Vec<u32> = ended[..too_many].iter().map(|r| r.job).collect();
         self.records.retain(|job, _| !oldest.contains(job));
     }
@@ -231,6 +232,18 @@ mod tests {
     use super::*;
     use crate::cluster::record::tests::record;
     use holon_api::request::Restart;
+
+    #[test]
+    fn a_long_job_is_remembered_after_it_has_ended() {
+        let mut table = JobTable::default();
+        let started = |job, year: &str| JobRecord { started: year.into(), ..record(job, 0) };
+        table.merge(started(1, "2001"));
+        table.change(1, |record| record.state = JobState::Ended);
+        for job in 2..300 {
+            table.merge(JobRecord { state: JobState::Ended, ..started(job, "2002") });
+        }
+        assert!(table.get(1).is_some() && table.get(2).is_none());
+    }
 
     #[test]
     fn numbers_are_small_and_never_given_twice() {
@@ -338,17 +351,9 @@ mod tests {
     #[test]
     fn what_can_not_run_again_keeps_no_environment() {
         let spec = Some(Box::new(holon_api::request::RunSpec {
-            balance: None,
-            argv: vec![],
             env: vec!["SECRET=1".into()],
-            cwd: "/".into(),
-            umask: 0,
-            limits: vec![],
-            on: None,
             restart: Restart::Exec,
-            uid: None,
-            detach: true,
-            terminal: None,
+            ..Default::default()
         }));
         let mut table = JobTable::default();
         table.merge(JobRecord { spec: spec.clone(), restart: Restart::Exec, ..record(3, 0) });

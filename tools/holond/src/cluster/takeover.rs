@@ -16,7 +16,7 @@ use super::membership::Sets;
 use super::peers::FENCE_TIME;
 use super::record::{JobRecord, JobState};
 use super::requests::{AcceptRun, GetVote, TakeOver};
-use super::{load, reconcile, Cluster};
+use super::{load, reconcile, store, Cluster};
 use crate::host::tasks;
 use crate::rpc::{ACTION_TIME, QUERY_TIME};
 use holon_api::rows::EventRow;
@@ -31,6 +31,9 @@ const DECIDING_MAX: usize = 8;
 /// The pause between two attempts to decide on one job.
 const RETRY_TIME: Duration = Duration::from_secs(3);
 
+/// The timeout for accepting a record, which includes writing it to disk.
+const ACCEPT_TIME: Duration = Duration::from_secs(5);
+
 /// One node's vote on whether a run of a job is dead.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Vote {
@@ -40,6 +43,9 @@ pub(crate) struct Vote {
     pub(crate) is_fenced: bool,
     /// The voter's record, if it shows a later run or the job's end.
     pub(crate) later: Option<Box<JobRecord>>,
+    /// The voter's record, if it shows that the job's home is moving.
+    #[serde(default)]
+    pub(crate) moving: Option<Box<JobRecord>>,
 }
 
 impl Vote {
@@ -66,7 +72,7 @@ fn own_vote(known: Option<JobRecord>, restarts: u32, home: u32, down: Option<Dur
     if known.restarts > restarts || known.home != home || (known.state.is_over() && !is_fenced) {
         return Vote { later: Some(Box::new(known)), ..Vote::default() };
     }
-    Vote { down_ms, is_fenced, later: None }
+    Vote { down_ms, is_fenced, later: None, moving: known.moving_to.map(|_| Box::new(known)) }
 }
 
 /// Starts the takeovers that are due, if this node is the coordinator. Called every second.
@@ -131,6 +137,7 @@ pub(crate) fn give_up(cluster: &Arc<Cluster>, mut record: JobRecord) {
     record.state = JobState::Lost;
     record.revision += 1;
     record.status = Some(holon_api::EXIT_NODE_LOST);
+    record.note_end();
     if !cluster.publish(record) {
         return;
     }
@@ -159,6 +166,7 @@ fn propose(cluster: &Arc<Cluster>, record: &JobRecord) {
     record.status = None;
     // The new run writes to a new log file on its new home.
     (record.has_log, record.output_dropped) = (true, false);
+    (record.has_terminal, record.hostname) = (false, None);
     record.oom_kills.clear();
     let request = TakeOver { record };
     if let Err(error) = cluster.call(home, &request, ACTION_TIME) {
@@ -178,7 +186,9 @@ fn candidate(cluster: &Cluster, old_home: u32) -> Option<u32> {
             (slot, info, jobs)
         })
         .collect();
-    load::best(&candidates, 0).or((own == old_home || !state.refuses_guests(own)).then_some(own))
+    // A drained node may have reported that it is safe to power off.
+    let is_open = !state.cordons.is_drained(own) && (own == old_home || !state.refuses_guests(own));
+    load::best(&candidates, 0).or(is_open.then_some(own))
 }
 
 /// Whether a majority confirms that the run in this record is dead.
@@ -193,7 +203,9 @@ pub(crate) fn is_gone(cluster: &Arc<Cluster>, record: &JobRecord) -> bool {
         if vote.is_yes(fence, begin.elapsed()) {
             yes.push(slot);
         }
-        if let Some(later) = vote.later.take() {
+        // A majority has stored the start of a move, so this cannot miss one.
+        let moving = vote.moving.take().filter(|it| it.is_newer_than(record));
+        if let Some(later) = vote.later.take().or(moving) {
             super::merge::take(cluster, vec![*later]);
             return false;
         }
@@ -201,13 +213,17 @@ pub(crate) fn is_gone(cluster: &Arc<Cluster>, record: &JobRecord) -> bool {
     cluster.is_majority(&yes)
 }
 
-/// Whether a majority has accepted the record of a new run.
+/// Whether a majority has stored the record of a new run, or of the start of a move. This node has
+/// the record already.
 pub(crate) fn is_accepted(cluster: &Arc<Cluster>, record: &JobRecord) -> bool {
+    if store::commit(cluster).is_err() {
+        return false;
+    }
     let peers: Vec<u32> =
         cluster.all_up().into_iter().filter(|slot| *slot != cluster.node.own()).collect();
     let sets = cluster.state().membership.ours.sets.clone();
     let request = AcceptRun { record: record.clone(), sets: sets.clone() };
-    let replies = cluster.call_each(&peers, &request, QUERY_TIME);
+    let replies = cluster.call_each(&peers, &request, ACCEPT_TIME);
     let accepted = replies.iter().filter(|(_, reply)| reply.is_ok());
     let accepted: Vec<u32> = accepted.map(|(slot, _)| *slot).chain([cluster.node.own()]).collect();
     cluster.have_decided(&sets, &accepted)
@@ -219,9 +235,11 @@ pub(crate) fn accept(
     record: JobRecord,
     sets: &Sets,
 ) -> Result<(), ApiError> {
-    let (job, home, restarts) = (record.job, record.home, record.restarts);
+    let JobRecord { job, home, restarts, moving_to, .. } = record;
     super::merge::take(cluster, vec![record]);
-    let is_it = |known: JobRecord| (known.home, known.restarts) == (home, restarts);
+    let is_it = |known: JobRecord| {
+        (known.home, known.restarts, known.moving_to) == (home, restarts, moving_to)
+    };
     let refuse = |why: &str| {
         Err(ApiError::new(Code::Refused, format!("cannot accept the record of job {job}"), why))
     };
@@ -232,7 +250,8 @@ pub(crate) fn accept(
     if !cluster.state().membership.votes_by(sets) {
         return refuse("the membership is changing; the takeover will be retried");
     }
-    Ok(())
+    // A voter that forgot this in a power failure could accept a rival run.
+    store::commit(cluster).or_else(|error| refuse(&format!("cannot write the job table: {error}")))
 }
 
 #[cfg(test)]
@@ -283,6 +302,31 @@ mod tests {
         assert_eq!(candidate(&cluster, 2), Some(1));
         report(1, 9.0, true);
         assert_eq!([0, 1, 2].map(|home| candidate(&cluster, home)), [Some(0), Some(1), None]);
+    }
+
+    #[test]
+    fn a_vote_is_on_disk_before_it_is_answered() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let vote = |state_dir: &std::path::Path| {
+            let cluster = crate::daemon::tests::daemon_storing_in(state_dir, 3, 0).cluster.clone();
+            let sets = cluster.state().membership.ours.sets.clone();
+            accept(&cluster, JobRecord { restarts: 1, ..record(7, 1) }, &sets)
+        };
+        let error = vote(&directory.path().join("missing")).expect_err("it cannot be stored");
+        assert!(error.why.starts_with("cannot write the job table"), "{error}");
+        vote(directory.path()).expect("accepted");
+        let stored = std::fs::read(directory.path().join(store::RECORDS)).expect("written");
+        let stored: Vec<JobRecord> = serde_json::from_slice(&stored).expect("valid");
+        assert_eq!((stored[0].job, stored[0].home, stored[0].restarts), (7, 1, 1));
+    }
+
+    #[test]
+    fn a_drained_node_restarts_no_job() {
+        let cluster = crate::daemon::tests::daemon().cluster.clone();
+        assert_eq!(candidate(&cluster, 0), Some(0));
+        let cordon = cluster.state().cordons.next(0, Some("fan".into()));
+        cluster.state().cordons.hear(0, cordon);
+        assert_eq!(candidate(&cluster, 0), None);
     }
 
     #[test]

@@ -24,6 +24,7 @@ impl Change {
             place,
             balance,
             memory,
+            metrics,
             asks_for_nfs: _,
             mistakes: _,
             nodes: _,
@@ -48,6 +49,9 @@ impl Change {
         }
         if *memory != new.memory {
             change.restart.push("[memory]".into());
+        }
+        if *metrics != new.metrics {
+            change.restart.push("[metrics]".into());
         }
         change.compare_nodes(old, new);
         change

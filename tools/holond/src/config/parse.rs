@@ -5,7 +5,7 @@ use super::fault::Faults;
 use super::hosting::Hosting;
 use super::memory::MemoryConfig;
 use super::table::{Lined, Source, Table};
-use super::{lint, text, Config, Encryption, NodeConfig};
+use super::{lint, metrics, text, Config, Encryption, NodeConfig};
 use super::{MODULE_PORT, PORT, PRIVILEGED_END, TIMESCALE_MAX};
 use super::{SHUTDOWN_DRAIN_MAX_S, SHUTDOWN_DRAIN_S};
 use crate::wireguard::{Network, PublicKey};
@@ -47,6 +47,8 @@ pub(super) fn parse(text: &str, hostname: &str) -> Result<Config, Faults> {
     let memory = MemoryConfig::read(&mut source, table);
     let table = file.table(&mut source, "balance");
     let balance = BalanceConfig::read(&mut source, table);
+    let table = file.table(&mut source, "metrics");
+    let metrics = metrics::read(&mut source, table);
 
     let port = port.map_or(default_port(encryption), |port| port.value);
     let tables = file.tables(&mut source, "node");
@@ -73,6 +75,7 @@ pub(super) fn parse(text: &str, hostname: &str) -> Result<Config, Faults> {
             place,
             balance,
             memory,
+            metrics,
             own,
             nodes,
         }),

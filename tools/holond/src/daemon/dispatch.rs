@@ -7,7 +7,7 @@ use crate::cluster::peers;
 use crate::cluster::record::JobRecord;
 use crate::cluster::verdict::DeathNotice;
 use crate::host::tasks;
-use crate::job::{adopt, end, failure, start};
+use crate::job::{adopt, end, failure, namespaces};
 use crate::kernel::event::{Down, Event};
 use crate::kernel::Device;
 use crate::migrate::tree;
@@ -50,7 +50,7 @@ pub(crate) fn on_event(daemon: &Arc<Daemon>, event: Event) {
         Event::Message(slot, part) => daemon.cluster.on_fragment(slot, &part),
         Event::Restore(restore) => {
             let daemon = daemon.clone();
-            tasks::spawn(move || start::restore(&daemon.jobs, &restore));
+            tasks::spawn(move || namespaces::restore(&daemon.jobs, &restore));
         }
         Event::Migrated(migrated) => tree::on_migrated(&daemon.migrator, migrated),
         Event::Process(process) => on_process(daemon, &process),
@@ -90,6 +90,7 @@ fn on_process(daemon: &Arc<Daemon>, event: &uapi::EvProcess) {
     let (kind, from, to) = match event.what {
         // The surrogate reports the ordinary exit of a body, so it needs no event.
         uapi::PEV_EXITED => return,
+        uapi::PEV_FROZEN => return daemon.relocator.on_frozen(event.job),
         uapi::PEV_FIRST_LISTED => return placement::prepare_all(&daemon.placement, event.job),
         uapi::PEV_WANTS_ROOM => {
             return placement::room_wanted(&daemon.placement, event.job, event.detail != 0);

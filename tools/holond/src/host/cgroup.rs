@@ -4,6 +4,7 @@
 //! user's jobs and logins share the slice's limits. systemd creates the scope, and removes it when
 //! it is empty.
 
+use holon_api::request::Resources;
 use nix::errno::Errno;
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
 use nix::sys::signal::{self, Signal};
@@ -80,10 +81,12 @@ const CONTROLLERS: &str = "--property=Delegate=pids memory cpu";
 
 /// The command that creates an instance's cgroup and runs `program` in it. The caller adds the
 /// program's arguments.
-pub(crate) fn launcher(instance: Instance, uid: u32, program: &Path) -> Command {
+pub(crate) fn launcher(instance: Instance, uid: u32, limits: Resources, program: &Path) -> Command {
     let mut command = Command::new("systemd-run");
     command.args(["--scope", "--quiet", "--collect", "--no-ask-password"]);
     command.args([CONTROLLERS, &format!("--property={STOP_TIME}")]).args(ORDER);
+    command.args(limits.memory_bytes.map(|bytes| format!("--property=MemoryMax={bytes}")));
+    command.args(limits.cpu_percent.map(|percent| format!("--property=CPUQuota={percent}%")));
     command.arg(format!("--slice={}", user_slice(uid))).arg(format!("--unit={}", scope(instance)));
     command.arg(format!("--description=Holon job {}", instance.job)).arg("--").arg(program);
     command
@@ -252,9 +255,12 @@ mod tests {
     #[test]
     fn a_job_is_in_its_users_slice() {
         let instance = Instance { job: 12, restarts: 3 };
-        let command = launcher(instance, 1000, Path::new("/usr/sbin/holond"));
+        let limits = Resources { memory_bytes: None, cpu_percent: Some(150) };
+        let command = launcher(instance, 1000, limits, Path::new("/usr/sbin/holond"));
         let args: Vec<_> = command.get_args().filter_map(|arg| arg.to_str()).collect();
-        assert!(args.contains(&"--slice=user-1000.slice"));
+        assert!(
+            args.contains(&"--slice=user-1000.slice") && args.contains(&"--property=CPUQuota=150%")
+        );
         assert!(args.contains(&"--unit=holon-job-12.3.scope"));
         assert_eq!(args[args.len() - 2..], ["--", "/usr/sbin/holond"]);
     }

@@ -29,6 +29,26 @@ impl Clocks {
         }
     }
 
+    /// The clocks as a process reads them in its time namespace.
+    pub(crate) fn of_process(pid: i32) -> Result<Self> {
+        let text = std::fs::read_to_string(format!("/proc/{pid}/timens_offsets"))?;
+        let (lead, now) =
+            (Self::from_offsets(&text).context("invalid clock offsets")?, Self::now());
+        Ok(Self {
+            monotonic_ns: now.monotonic_ns + lead.monotonic_ns,
+            boottime_ns: now.boottime_ns + lead.boottime_ns,
+        })
+    }
+
+    fn from_offsets(text: &str) -> Option<Self> {
+        let offset = |clock: &str| {
+            let line = text.lines().find_map(|line| line.strip_prefix(clock))?;
+            let mut numbers = line.split_whitespace().map(|word| word.parse::<i64>().ok());
+            Some(numbers.next()?? * SECOND_NS + numbers.next()??)
+        };
+        Some(Self { monotonic_ns: offset("monotonic")?, boottime_ns: offset("boottime")? })
+    }
+
     /// The offsets of these readings from our clocks, assuming that they were taken midway between
     /// `asked` and `heard`.
     fn ahead_of(self, asked: Self, heard: Self) -> Self {

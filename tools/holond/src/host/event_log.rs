@@ -1,6 +1,7 @@
 //! This node's event log: kept in memory, appended to a size-limited file, and streamed to
 //! watchers.
 
+use super::event_totals::EventTotals;
 use holon_api::arg;
 use holon_api::rows::EventRow;
 use holon_api::time::now_rfc3339;
@@ -20,6 +21,7 @@ pub(crate) struct EventLog {
     path: PathBuf,
     inner: Mutex<Inner>,
     news: Condvar,
+    totals: EventTotals,
 }
 
 struct Inner {
@@ -46,7 +48,17 @@ impl EventLog {
         let next_seq = kept.back().map_or(1, |event| event.seq + 1);
         let file = OpenOptions::new().create(true).append(true).open(&path).ok();
         let inner = Inner { kept, next_seq, file };
-        Self { node: node.into(), path, inner: Mutex::new(inner), news: Condvar::new() }
+        Self {
+            node: node.into(),
+            path,
+            inner: Mutex::new(inner),
+            news: Condvar::new(),
+            totals: EventTotals::default(),
+        }
+    }
+
+    pub(crate) fn totals(&self) -> &EventTotals {
+        &self.totals
     }
 
     /// Logs an event, and fills in its time, node and sequence number.
@@ -60,6 +72,7 @@ impl EventLog {
         event.reason = event.reason.map(one_line);
         inner.next_seq += 1;
         log::info!("{}", summary(&event));
+        self.totals.count(&event);
         self.append(&mut inner, &event);
         inner.kept.push_back(event);
         if inner.kept.len() > KEPT_MAX {

@@ -19,6 +19,33 @@ pub(crate) fn fork_single_threaded() -> nix::Result<ForkResult> {
     unsafe { nix::unistd::fork() }
 }
 
+/// Makes the mount at `path` read-only and, if `is_recursive`, those below it too.
+pub(crate) fn make_read_only(path: &std::path::Path, is_recursive: bool) -> nix::Result<()> {
+    use nix::NixPath;
+    let change = libc::mount_attr {
+        attr_set: libc::MOUNT_ATTR_RDONLY,
+        attr_clr: 0,
+        propagation: 0,
+        userns_fd: 0,
+    };
+    let flags = if is_recursive { libc::AT_RECURSIVE } else { 0 };
+    let result = path.with_nix_path(|path| {
+        let (change, len) = (&raw const change, size_of_val(&change));
+        // SAFETY: the kernel only reads the string and the structure, which outlive the call.
+        unsafe {
+            libc::syscall(
+                libc::SYS_mount_setattr,
+                libc::AT_FDCWD,
+                path.as_ptr(),
+                flags,
+                change,
+                len,
+            )
+        }
+    })?;
+    Errno::result(result).map(drop)
+}
+
 fn thread_count() -> usize {
     std::fs::read_dir("/proc/self/task").map_or(1, Iterator::count)
 }

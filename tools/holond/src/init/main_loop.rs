@@ -1,7 +1,7 @@
 //! The event loop of a job's PID 1: serves the daemon, reaps children, and checks the PID cursor.
 
 use super::cursor::Cursor;
-use super::proto::{InitConfig, InitReply, InitRequest, Numbered, SpawnStep};
+use super::proto::{Arrival, InitConfig, InitReply, InitRequest, Numbered, SpawnStep, View};
 use super::proxies::{Proxies, Received};
 use super::spawn::{self, Pending};
 use crate::host::caller::Caller;
@@ -11,6 +11,7 @@ use crate::restore;
 use anyhow::Result;
 use holon_api::frame::{Connection, Frame};
 use nix::errno::Errno;
+use nix::fcntl::{fallocate, FallocateFlags};
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
 use nix::sys::signal::{kill, SigSet};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
@@ -67,6 +68,11 @@ pub(super) struct Init {
     signals: SignalFd,
     device: Option<Device>,
     commands: BTreeSet<i32>,
+    /// Set while the job's home is moving here.
+    arrival: Option<Arrival>,
+    /// The wait status of the last child with the PID of the arriving command. Until the arrival is
+    /// confirmed, that may have been a discarded helper.
+    early_exit: Option<i32>,
     /// The commands that have not reached their exec, with the IDs of their requests.
     pending: Vec<(u64, Pending)>,
     /// The helpers whose PIDs an earlier child still has, with the IDs of their requests.
@@ -93,6 +99,11 @@ impl Init {
             signals: SignalFd::with_flags(&wanted, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?,
             device,
             commands: BTreeSet::new(),
+            arrival: match &config.view {
+                View::Portable(portable) => portable.arrival,
+                View::Own | View::Served | View::Tree => None,
+            },
+            early_exit: None,
             pending: Vec::new(),
             taken: Vec::new(),
             untold: Vec::new(),
@@ -210,6 +221,20 @@ impl Init {
                 let wanted = Wanted { image: *image, pid: *pid };
                 self.restore(frame.value.number, wanted, Instant::now() + FREED_TIME)
             }
+            InitRequest::Allocate { offset, len } => {
+                let (offset, len) = (offset.cast_signed(), len.cast_signed());
+                let file = frame.fds.first().ok_or(Errno::EBADF);
+                Some(
+                    match file.and_then(|it| fallocate(it, FallocateFlags::empty(), offset, len)) {
+                        Ok(()) => InitReply::Done { pid: 0 },
+                        Err(errno) => spawn::failed(SpawnStep::Allocate, errno),
+                    },
+                )
+            }
+            InitRequest::Arrived => {
+                self.take_over_command();
+                Some(InitReply::Done { pid: 0 })
+            }
             InitRequest::Signal { pid, signal } => {
                 if *pid == -1 {
                     // Every node gets this request, so proxies would deliver the signal twice.
@@ -224,6 +249,19 @@ impl Init {
                 self.proxies.set(processes);
                 Some(InitReply::Done { pid: 0 })
             }
+        }
+    }
+
+    /// Treats the command that has arrived like one that was started here.
+    fn take_over_command(&mut self) {
+        let Some(pid) = self.arrival.take().and_then(|arrival| arrival.command) else { return };
+        if kill(Pid::from_raw(pid), None).is_ok() {
+            self.commands.insert(pid);
+        } else {
+            self.say(
+                0,
+                InitReply::Exited { pid, status: self.early_exit.unwrap_or(libc::SIGKILL) },
+            );
         }
     }
 
@@ -261,7 +299,7 @@ impl Init {
             }
             Err(errno) => Some(spawn::failed(SpawnStep::Fork, errno)),
             Ok(ForkResult::Parent { child }) => Some(InitReply::Done { pid: child.as_raw() }),
-            Ok(ForkResult::Child) => restore::run(device, wanted.image),
+            Ok(ForkResult::Child) => restore::run(device, wanted.image, self.arrival.is_some()),
         }
     }
 
@@ -289,6 +327,9 @@ impl Init {
                     if let Some(i) = self.pending.iter().position(is_it) {
                         let (number, pending) = self.pending.remove(i);
                         self.spawned(number, pending);
+                    }
+                    if self.arrival.is_some_and(|arrival| arrival.command == Some(pid)) {
+                        self.early_exit = Some(status);
                     }
                     if self.commands.remove(&pid) {
                         self.say(0, InitReply::Exited { pid, status });

@@ -8,6 +8,7 @@
 
 mod cursor;
 mod main_loop;
+pub(crate) mod portable;
 pub(crate) mod proto;
 mod proxies;
 mod setup;

@@ -1,8 +1,9 @@
 //! The protocol between `holond` and a job init, sent as frames on a Unix socket.
 
 use crate::host::cgroup::Instance;
+use crate::host::mounts::NfsMount;
 use crate::host::users::Denied;
-use holon_api::request::RunSpec;
+use holon_api::request::{Resources, RunSpec};
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
@@ -15,16 +16,18 @@ pub(crate) struct InitConfig {
     pub(crate) home: u32,
     /// This node's slot: PIDs are allocated in its range.
     pub(crate) slot: u32,
-    /// The host name that the job sees: its home's.
+    /// The host name that the job sees: its first home's.
     pub(crate) hostname: String,
     /// Where to listen.
     pub(crate) socket: PathBuf,
     /// Which files the job sees here.
     pub(crate) view: View,
-    /// The offsets of the home's clocks from this node's. `None` on the home.
+    /// The offsets of the job's clocks from this node's. `None` on its first home.
     pub(crate) lead: Option<crate::host::clock::Clocks>,
     /// PIDs from this slot's range that the job uses on other nodes, one for each block.
     pub(crate) strays: Vec<u32>,
+    /// The limits of the job's cgroup.
+    pub(crate) resources: Resources,
 }
 
 /// The root file system of a job on one node.
@@ -36,6 +39,25 @@ pub(crate) enum View {
     Served,
     /// On another node: a holonfs mount of the home's root.
     Tree,
+    /// On the present or future home of a portable job.
+    Portable(Portable),
+}
+
+/// What the root file system of a portable job has besides the usual directories.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Portable {
+    /// This node's mounts of the job's NFS directories.
+    pub(crate) nfs: Vec<NfsMount>,
+    pub(crate) log: PathBuf,
+    /// Set if the job is running already, and moves here.
+    pub(crate) arrival: Option<Arrival>,
+}
+
+/// A job whose home is moving to this node.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Arrival {
+    /// The PID of its first command, if that is still running.
+    pub(crate) command: Option<i32>,
 }
 
 /// A request or reply with its request ID.
@@ -62,6 +84,15 @@ pub(crate) enum InitRequest {
         /// The PID that the process has.
         pid: i32,
     },
+    /// Allocates a range of the file in the frame, so that its memory is charged to the job.
+    Allocate {
+        /// The start of the range.
+        offset: u64,
+        /// Its length in bytes.
+        len: u64,
+    },
+    /// The job's processes have moved here, and this node is its home now.
+    Arrived,
     /// Sends a signal: to a PID, to a group if negative, to all if -1.
     Signal {
         /// PID inside the job.
@@ -171,6 +202,8 @@ pub(crate) enum SpawnStep {
     Signal,
     /// The request was invalid.
     Request,
+    /// A range of a file could not be allocated.
+    Allocate,
 }
 
 impl SpawnStep {
@@ -185,12 +218,13 @@ impl SpawnStep {
             Self::Directory => "enter its working directory",
             Self::Exec => "execute it",
             Self::Signal => "signal it",
+            Self::Allocate => "allocate memory for a file",
             Self::Request => "prepare its process",
         }
     }
 
     /// All steps, indexed by their numbers on the pipe between the child and the init.
-    pub(crate) const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::Fork,
         Self::Terminal,
         Self::Streams,
@@ -200,5 +234,6 @@ impl SpawnStep {
         Self::Exec,
         Self::Signal,
         Self::Request,
+        Self::Allocate,
     ];
 }

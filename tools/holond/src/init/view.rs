@@ -1,8 +1,9 @@
 //! Builds the file system view of a job on this node.
 //!
-//! On the home node the job sees the node's own root, with a `/proc` for its PID namespace. On
-//! other nodes its root is a holonfs mount of the home's root. `/proc`, `/sys` and `/dev` are local
-//! there, except for `/dev/shm` and `/dev/tty`, which come from the home.
+//! On the home node the job sees the node's own root, with a `/proc` for its PID namespace,
+//! unless it is [portable](super::portable). On other nodes its root is a holonfs mount of the
+//! home's root. `/proc`, `/sys` and `/dev` are local there, except for `/dev/shm` and `/dev/tty`,
+//! which come from the home.
 
 use super::proto::{InitConfig, View};
 use crate::kernel::Device;
@@ -20,7 +21,7 @@ use std::path::Path;
 /// Where the new root is mounted before it becomes the root; `holond` makes the directory.
 pub(crate) const STAGE: &str = "/run/holon/view";
 
-const NONE: Option<&str> = None;
+pub(super) const NONE: Option<&str> = None;
 
 /// Builds the view in the caller's own mount namespace.
 pub(super) fn build(config: &InitConfig, device: Option<&Device>) -> Result<()> {
@@ -33,6 +34,11 @@ pub(super) fn build(config: &InitConfig, device: Option<&Device>) -> Result<()> 
         (View::Served, Some(device)) => {
             proc_at(Path::new("/proc"))?;
             device.tree_serve(job).context("cannot start the holonfs server for the job")
+        }
+        (View::Portable(portable), device) => {
+            super::portable::build(root, portable)?;
+            let served = device.map_or(Ok(()), |device| device.tree_serve(job));
+            served.context("cannot start the holonfs server for the job")
         }
         (View::Tree, _) => by_tree(root, config.home, job).and_then(|()| enter(root)),
     }
@@ -66,14 +72,16 @@ fn by_tree(root: &Path, home: u32, job: u32) -> Result<()> {
     Ok(())
 }
 
-fn own_places(root: &Path) -> Result<()> {
+/// Mounts this node's `/proc`, `/sys` and `/dev` below `root`.
+pub(super) fn own_places(root: &Path) -> Result<()> {
     proc_at(&root.join("proc"))?;
     mount(Some("/sys"), &root.join("sys"), NONE, MsFlags::MS_BIND | MsFlags::MS_REC, NONE)
         .context("cannot bind-mount /sys")?;
     devices(&root.join("dev"))
 }
 
-fn enter(root: &Path) -> Result<()> {
+/// Makes `root` the caller's root directory.
+pub(super) fn enter(root: &Path) -> Result<()> {
     chdir(root).context("chdir")?;
     pivot_root(".", ".").context("pivot_root")?;
     umount2(".", MntFlags::MNT_DETACH).context("cannot detach the old root")?;

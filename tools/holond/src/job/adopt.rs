@@ -2,7 +2,7 @@
 //! without one as lost.
 
 use super::init_handle::InitHandle;
-use super::{end, inits, start, Jobs};
+use super::{end, inits, namespaces, start, Jobs};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::{ForgetJob, UpdateJobs};
 use crate::host::cgroup::Instance;
@@ -22,6 +22,10 @@ const HEARING_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) fn run(jobs: &Arc<Jobs>) {
     for instance in inits::left_behind() {
         match jobs.cluster.job(instance.job) {
+            // The job's home has moved, and the previous daemon has not cleaned up.
+            Some(record) if is_of_former_home(instance, &record) => {
+                end::forget_logged(jobs, instance.job, instance.restarts);
+            }
             Some(record) if !record.state.is_over() => adopt_one(jobs, instance, &record),
             Some(_) => end::forget_logged(jobs, instance.job, instance.restarts),
             // The job is not known to have ended, and another node may have its record.
@@ -50,6 +54,10 @@ pub(crate) fn run(jobs: &Arc<Jobs>) {
     });
 }
 
+fn is_of_former_home(instance: Instance, record: &JobRecord) -> bool {
+    instance.restarts < record.moved_in_run
+}
+
 /// Adopts the unclaimed init of a job whose record has just arrived. Returns whether there was one.
 pub(crate) fn claim(jobs: &Arc<Jobs>, record: &JobRecord) -> bool {
     let is_it = |i: &Instance| i.job == record.job && i.restarts <= record.restarts;
@@ -74,16 +82,22 @@ fn adopt_one(jobs: &Arc<Jobs>, instance: Instance, record: &JobRecord) {
     let job = instance.job;
     let listener = jobs.clone();
     let news = move |init: &InitHandle, news| end::on_init_event(&listener, init, news);
-    let adopted = jobs.inits.get_or_make(job, || inits::adopt(instance, record.home, news));
+    let home =
+        if namespaces::awaits_arrival(instance, record) { jobs.node.own() } else { record.home };
+    let adopted = jobs.inits.get_or_make(job, || inits::adopt(instance, home, news));
     match adopted {
         Ok(init) => {
             // This fails with `EEXIST` if the job is still registered with the module.
-            if let Err(error) = start::register(jobs, &init, record) {
+            if let Err(error) = namespaces::register(jobs, &init, record) {
                 log::info!("job {instance}: {error:#}");
+            }
+            if record.moves > 0 && record.home == jobs.node.own() && record.moving_to.is_none() {
+                // The previous daemon may have stored the record and then died.
+                confirm_arrival(jobs, &init);
             }
             let jobs = jobs.clone();
             match record.state {
-                _ if record.home != jobs.node.own() => {}
+                _ if record.home != jobs.node.own() || record.moving_to.is_some() => {}
                 JobState::Starting => drop(tasks::spawn(move || resume(&jobs, &init))),
                 JobState::Running => {
                     let pid = record.main_pid;
@@ -96,6 +110,17 @@ fn adopt_one(jobs: &Arc<Jobs>, instance: Instance, record: &JobRecord) {
             log::info!("job {instance}: {error:#}");
             end::forget_logged(jobs, job, instance.restarts);
         }
+    }
+}
+
+/// Tells a job's init and the module that this node is the job's home now. It can be repeated.
+pub(crate) fn confirm_arrival(jobs: &Jobs, init: &InitHandle) {
+    let job = init.instance.job;
+    if let Some(Err(errno)) = jobs.node.device.as_ref().map(|it| it.end_relocation(job)) {
+        log::warn!("job {job}: cannot report its arrival to the module: {errno}");
+    }
+    if let Err(error) = init.call(&InitRequest::Arrived, &[], jobs.node.time(QUERY_TIME)) {
+        log::warn!("job {job}: cannot report its arrival to its init: {error:#}");
     }
 }
 

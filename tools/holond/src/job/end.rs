@@ -3,7 +3,7 @@
 
 use super::init_handle::{InitEvent, InitHandle};
 use super::requests::HasProcesses;
-use super::{failure, inits, oom, Jobs};
+use super::{exec, failure, inits, oom, Jobs};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::ForgetJob;
 use crate::cluster::store;
@@ -32,8 +32,16 @@ pub(crate) fn on_init_event(jobs: &Arc<Jobs>, init: &InitHandle, news: InitEvent
     match news {
         InitEvent::Exited(pid, status) => {
             let pid = pid.unsigned_abs();
-            if jobs.cluster.state().jobs.command_ended(jobs.node.own(), job, pid, status) {
-                inits::note_exit(init.instance, pid, status);
+            exec::exited(jobs, ProcessId { job, pid }, status);
+            let mut state = jobs.cluster.state();
+            if !state.jobs.command_ended(jobs.node.own(), job, pid, status) {
+                return;
+            }
+            inits::note_exit(init.instance, pid, status);
+            // The task also exits here when the process has moved to the job's new home. The end of
+            // the move handles the noted exit if it has not, and reads it under the same lock.
+            if state.jobs.get(job).is_some_and(|record| record.moving_to.is_none()) {
+                drop(state);
                 // This may wait for the module to report a lost node, so use another thread.
                 let jobs = jobs.clone();
                 tasks::spawn(move || main_ended(&jobs, job, pid, status));
@@ -83,7 +91,9 @@ pub(crate) fn main_ended(jobs: &Arc<Jobs>, job: u32, pid: u32, status: i32) {
 
 /// Ends a job of this home whose command has exited, if it has no process left on any node.
 pub(crate) fn finish_if_empty(jobs: &Arc<Jobs>, job: u32) {
-    let ours = |r: &JobRecord| r.home == jobs.node.own() && r.state == JobState::Finishing;
+    let ours = |r: &JobRecord| {
+        r.home == jobs.node.own() && r.state == JobState::Finishing && r.moving_to.is_none()
+    };
     let is_finishing = jobs.cluster.job(job).as_ref().is_some_and(ours);
     let is_empty_here = jobs.inits.get(job).is_none_or(|init| init.is_empty());
     if !is_finishing || !is_empty_here {
@@ -157,6 +167,7 @@ pub(crate) fn forget(jobs: &Arc<Jobs>, job: u32, upto: u32) -> anyhow::Result<()
         let is_old = slot.get().is_some_and(|init| init.instance.restarts <= upto);
         if is_old {
             slot.set(None);
+            exec::job_killed(jobs, job);
         }
         let old = cgroup::instances_of(job, upto);
         let is_free = slot.get().is_none();
@@ -214,6 +225,7 @@ fn init_gone(jobs: &Arc<Jobs>, init: &InitHandle) {
             let is_it = slot.get().is_some_and(|init| init.pid == pid);
             if is_it {
                 slot.set(None);
+                exec::job_killed(&jobs, job);
             }
             is_it
         });

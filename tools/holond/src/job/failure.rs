@@ -8,7 +8,7 @@
 use super::{end, start, Jobs};
 use crate::cluster::listener::Superseded;
 use crate::cluster::peers::FENCE_TIME;
-use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::record::{log_path, JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::takeover;
 use crate::host::{cgroup, systemd, tasks};
@@ -41,7 +41,8 @@ pub(crate) fn fence_own(jobs: &Arc<Jobs>) {
         return;
     }
     let ours = jobs.cluster.state().jobs.alive_at(jobs.node.own());
-    for record in ours.into_iter().filter(JobRecord::runs_again) {
+    let unaccepted = jobs.unaccepted().clone();
+    for record in ours.into_iter().filter(|it| it.runs_again() || unaccepted.contains(&it.job)) {
         log::warn!("no quorum: stopping job {}, because other nodes may restart it", record.job);
         let jobs = jobs.clone();
         tasks::spawn(move || fence(&jobs, record.job, "this node lost the quorum"));
@@ -110,10 +111,14 @@ pub(crate) fn taken_over(jobs: &Arc<Jobs>, mut record: JobRecord) -> Result<(), 
     {
         return Err(refuse(why));
     }
+    if before.moving_to.is_some() {
+        return Err(refuse("its home was moving, so it may still be running".into()));
+    }
     if !takeover::is_gone(&jobs.cluster, &before) {
         return Err(refuse("a majority has not confirmed that its home is down".into()));
     }
-    end::forget(jobs, job, before.restarts).map_err(|error| refuse(format!("{error:#}")))?;
+    // An abandoned move to this node may have left an init with the number of the new run.
+    end::forget(jobs, job, record.restarts).map_err(|error| refuse(format!("{error:#}")))?;
     record.taken_over = Some(now_rfc3339());
     if !jobs.cluster.state().jobs.merge(record.clone()) {
         return Err(refuse("this node has a newer record".into()));
@@ -143,7 +148,9 @@ pub(crate) fn taken_over(jobs: &Arc<Jobs>, mut record: JobRecord) -> Result<(), 
 pub(crate) fn on_peer_down(jobs: &Arc<Jobs>, slot: u32) {
     fence_own(jobs);
     let orphans = jobs.cluster.state().jobs.alive_at(slot);
-    let leftovers: Vec<(u32, u32)> = orphans.iter().map(|r| (r.job, r.restarts)).collect();
+    // If this node was to become a job's home, it has an init for the next run.
+    let last_run = |r: &JobRecord| r.restarts + u32::from(r.moving_to.is_some());
+    let leftovers: Vec<(u32, u32)> = orphans.iter().map(|r| (r.job, last_run(r))).collect();
     let jobs = jobs.clone();
     tasks::spawn(move || end_all(&jobs, &leftovers));
 }
@@ -153,6 +160,13 @@ pub(crate) fn on_superseded(jobs: &Arc<Jobs>, run: Superseded) {
     let jobs = jobs.clone();
     tasks::spawn(move || {
         end::forget_logged(&jobs, run.job, run.upto);
+        // The new home has a copy, and a later restart here would append to this one.
+        let has_moved = |it: JobRecord| {
+            it.home != jobs.node.own() && it.has_just_moved() && it.moving_to.is_none()
+        };
+        if run.was_ours && jobs.cluster.job(run.job).is_some_and(has_moved) {
+            let _ = std::fs::remove_file(log_path(run.job));
+        }
         if let Some(session) = jobs.sessions.of_job(run.job).filter(|_| run.was_ours) {
             session.lose(&jobs, format!("restarted on {}", jobs.node.config.name(run.home)));
         }

@@ -189,7 +189,7 @@ fn launch(config: &InitConfig, uid: u32, end: Instant) -> Result<Vec<String>> {
     let _ = fs::remove_file(&config.socket);
     // The running executable, which an upgrade may have replaced on disk.
     let program = format!("/proc/{}/exe", std::process::id());
-    let mut child = cgroup::launcher(config.instance, uid, Path::new(&program))
+    let mut child = cgroup::launcher(config.instance, uid, config.resources, Path::new(&program))
         .arg("job-init")
         .arg(serde_json::to_string(config)?)
         .stdin(Stdio::null())

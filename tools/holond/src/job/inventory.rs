@@ -55,6 +55,11 @@ pub(crate) fn numbered_rows(jobs: &Jobs) -> HashMap<u32, ProcessRow> {
     look(jobs).rows
 }
 
+/// The processes of one run of a job on this node.
+pub(crate) fn rows_of(jobs: &Jobs, instance: cgroup::Instance) -> Vec<ProcessRow> {
+    look_at(jobs, &[instance]).rows.into_values().collect()
+}
+
 /// A snapshot of this node's job processes.
 struct Seen {
     /// The processes by host PID.
@@ -67,7 +72,11 @@ struct Seen {
 
 fn look(jobs: &Jobs) -> Seen {
     // Search by cgroup, which also finds the jobs that this daemon has no record of.
-    let (found, unread) = ps::find(&cgroup::instances());
+    look_at(jobs, &cgroup::instances())
+}
+
+fn look_at(jobs: &Jobs, instances: &[cgroup::Instance]) -> Seen {
+    let (found, unread) = ps::find(instances);
     let swapped =
         jobs.node.device.as_ref().and_then(|d| d.memory_of(None).ok()).unwrap_or_default();
     let known = match jobs.node.device.as_ref().map(|device| device.processes()) {

@@ -65,9 +65,9 @@ fn merge(mut rows: Vec<ProcessRow>) -> Vec<ProcessRow> {
     rows
 }
 
-/// The jobs of the cluster.
-pub(crate) fn jobs(jobs: &Arc<Jobs>, all: bool) -> List<JobRow> {
-    let processes = processes(jobs);
+/// The jobs of the cluster. With `brief`, no node is asked, and all have 0 processes.
+pub(crate) fn jobs(jobs: &Arc<Jobs>, all: bool, brief: bool) -> List<JobRow> {
+    let processes = if brief { List::new("ProcessList", Vec::new()) } else { processes(jobs) };
     let mut counts: HashMap<u32, u32> = HashMap::new();
     for row in &processes.items {
         *counts.entry(row.job).or_default() += 1;
@@ -79,7 +79,7 @@ pub(crate) fn jobs(jobs: &Arc<Jobs>, all: bool) -> List<JobRow> {
         state.jobs.all().filter(|r| all || !r.state.is_over() || r.state == JobState::Fenced)
     {
         let count = counts.get(&record.job).copied().unwrap_or(0);
-        let mut row = record.row(jobs.node.config.name(record.home), count);
+        let mut row = record.row(&jobs.node.config, count);
         let home_is_up = record.home == jobs.node.own() || state.up.contains(&record.home);
         if !home_is_up && !record.state.is_over() {
             row.state = "home-down".into();

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 /// The size limit of one log.
-const LOG_LEN_MAX: u64 = 16 << 20;
+pub(super) const LOG_LEN_MAX: u64 = 16 << 20;
 /// The size limit for all logs of one user, which that user's running jobs share.
 const USER_LEN_MAX: u64 = 256 << 20;
 /// The smallest limit for a log, however many jobs its user has.
@@ -29,7 +29,8 @@ const BLOCK_LEN: u64 = 4096;
 /// The unit of `st_blocks`.
 const BLOCKS_UNIT: u64 = 512;
 /// The first line of a log whose start was discarded.
-const NOTICE: &[u8] = b"[holon: this log reached its size limit; earlier output was discarded]\n";
+pub(super) const NOTICE: &[u8] =
+    b"[holon: this log reached its size limit; earlier output was discarded]\n";
 /// The flags with which `fallocate` punches a hole.
 const PUNCH: FallocateFlags =
     FallocateFlags::FALLOC_FL_PUNCH_HOLE.union(FallocateFlags::FALLOC_FL_KEEP_SIZE);
@@ -39,9 +40,11 @@ const PUNCH: FallocateFlags =
 pub(crate) fn cut(jobs: &Arc<Jobs>) {
     let ours: Vec<(u32, u32, bool)> = {
         let state = jobs.cluster.state();
-        let ours = state.jobs.all().filter(|r| r.home == jobs.node.own());
+        // The log of a job whose home is moving is being copied.
+        let ours = state.jobs.all().filter(|r| r.home == jobs.node.own() && r.moving_to.is_none());
         ours.map(|r| (r.job, r.account.uid, !r.state.is_over())).collect()
     };
+    jobs.trimmed().retain(|job, _| jobs.cluster.state().jobs.get(*job).is_some());
     // This is needed only if a log is too long.
     let away = LazyCell::new(|| jobs_with_processes_elsewhere(jobs));
     let running = |of: u32| ours.iter().filter(|(_, uid, runs)| *runs && *uid == of).count();
@@ -52,9 +55,14 @@ pub(crate) fn cut(jobs: &Arc<Jobs>) {
             (USER_LEN_MAX / count).clamp(LOG_LEN_LEAST, LOG_LEN_MAX)
         });
         let path = log_path(*job);
+        let mut trimmed = jobs.trimmed();
         match cut_one(&path, share, || away.contains(job)) {
-            Ok(true) => report_dropped(jobs, *job, share),
-            Ok(false) => {}
+            Ok(Some(shift)) => {
+                *trimmed.entry(*job).or_default() += shift;
+                drop(trimmed);
+                report_dropped(jobs, *job, share);
+            }
+            Ok(None) => {}
             Err(error) => log::warn!("cannot trim {}: {error}", path.display()),
         }
     }
@@ -85,46 +93,50 @@ fn jobs_with_processes_elsewhere(jobs: &Jobs) -> BTreeSet<u32> {
     surrogates.map(|it| it.job).collect()
 }
 
-/// Discards the older part of a file that is longer than `len_max`, and returns whether it did.
+/// Discards the older part of a file that is longer than `len_max`. If it did, it returns by how
+/// many bytes the rest has been shifted.
 ///
 /// A process on another node appends at the file size that its node has cached. While the job has
 /// such a process, the file therefore keeps its length and the old data becomes a hole.
-fn cut_one(path: &Path, len_max: u64, is_away: impl FnOnce() -> bool) -> io::Result<bool> {
+fn cut_one(path: &Path, len_max: u64, is_away: impl FnOnce() -> bool) -> io::Result<Option<u64>> {
     let len = match fs::symlink_metadata(path) {
         Ok(meta) if meta.is_file() => meta.len(),
-        Ok(_) => return Ok(false),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        Ok(_) => return Ok(None),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
     if len <= len_max {
-        return Ok(false);
+        return Ok(None);
     }
     // The owner, or a node that caches the log, may hold a lease on it. A non-blocking open starts
     // to break the lease, and the next call finds it gone. This thread serves all jobs, so it must
     // not wait.
     let mut options = OpenOptions::new();
     let file = match options.read(true).append(true).custom_flags(libc::O_NONBLOCK).open(path) {
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
         file => file?,
     };
     let meta = file.metadata()?;
     let block = meta.blksize().max(1);
     let old = (len - len_max / 2) / block * block;
-    if is_away() {
+    let shift = if is_away() {
         // If the file system cannot punch holes, trimming waits until the processes are back.
         if meta.blocks() * BLOCKS_UNIT <= len_max || take_out(&file, old, PUNCH).is_err() {
-            return Ok(false);
+            return Ok(None);
         }
-    } else if take_out(&file, old, FallocateFlags::FALLOC_FL_COLLAPSE_RANGE).is_err() {
+        0
+    } else if take_out(&file, old, FallocateFlags::FALLOC_FL_COLLAPSE_RANGE).is_ok() {
+        old
+    } else {
         // Not every file system can collapse a range.
-        keep_end(&file, len_max / 2)?;
-    }
+        keep_end(&file, len_max / 2)?
+    };
     // With O_APPEND, pwrite ignores the offset.
     let noted = fcntl(&file, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).map_err(io::Error::from);
     if let Err(error) = noted.and_then(|_| file.write_all_at(NOTICE, 0)) {
         log::warn!("cannot write the truncation notice to {}: {error}", path.display());
     }
-    Ok(true)
+    Ok(Some(shift))
 }
 
 /// Discards the first `len` bytes, which is safe while the file is being appended to.
@@ -133,14 +145,15 @@ fn take_out(file: &File, len: u64, how: FallocateFlags) -> nix::Result<()> {
     fallocate(file, how, 0, len)
 }
 
-/// Rewrites the file with only its last `len` bytes. A concurrent write may end up before them.
-fn keep_end(mut file: &File, len: u64) -> io::Result<()> {
+/// Rewrites the file with only its last `len` bytes, and returns their old offset. A concurrent
+/// write may end up before them.
+fn keep_end(mut file: &File, len: u64) -> io::Result<u64> {
     let mut end = Vec::new();
     let at = file.metadata()?.len().saturating_sub(len);
     file.seek(SeekFrom::Start(at))?;
     file.take(len).read_to_end(&mut end)?;
     file.set_len(0)?;
-    file.write_all(&end)
+    file.write_all(&end).map(|()| at)
 }
 
 /// The log of a job that has ended.
@@ -220,9 +233,10 @@ mod tests {
         const LINES: u32 = 20_000;
         let path = written("long", LINES);
         let writer = OpenOptions::new().append(true).open(&path).expect("opened");
-        assert!(!cut_one(&path, 160_000, || false).expect("short enough"));
+        assert_eq!(cut_one(&path, 160_000, || false).expect("short enough"), None);
         assert_eq!(fs::metadata(&path).expect("there").len(), 160_000, "left as it is");
-        assert!(cut_one(&path, 100_000, || false).expect("cut"));
+        let shift = cut_one(&path, 100_000, || false).expect("cut");
+        assert_eq!(shift, Some(160_000 - fs::metadata(&path).expect("there").len()));
         assert!(fs::read(&path).expect("read").starts_with(NOTICE));
         check(&path, &writer, LINES);
 

@@ -3,14 +3,17 @@
 
 pub(crate) mod adopt;
 pub(crate) mod end;
+pub(crate) mod exec;
 pub(crate) mod failure;
 pub(crate) mod fd_store;
 pub(crate) mod init_handle;
 pub(crate) mod inits;
 pub(crate) mod inventory;
 pub(crate) mod list;
+pub(crate) mod log_reader;
 pub(crate) mod logs;
 pub(crate) mod mirror;
+pub(crate) mod namespaces;
 pub(crate) mod oom;
 pub(crate) mod pids;
 mod quota;
@@ -25,7 +28,7 @@ use crate::host::ps::Commands;
 use crate::node::Node;
 use inits::Inits;
 use session::Sessions;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use streams::Restartables;
@@ -39,10 +42,13 @@ pub(crate) struct Jobs {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) inits: Inits,
     pub(crate) sessions: Sessions,
+    pub(crate) execs: exec::Execs,
     pub(crate) restartables: Restartables,
     pub(crate) commands: Commands,
     mirror: mirror::Mirror,
     lost: Mutex<BTreeSet<(u32, u32)>>,
+    trimmed: Mutex<HashMap<u32, u64>>,
+    unaccepted: Mutex<BTreeSet<u32>>,
     /// For how many more ticks the loads of all nodes are polled.
     active_ticks: AtomicU32,
 }
@@ -54,10 +60,13 @@ impl Jobs {
             cluster: cluster.clone(),
             inits: Inits::default(),
             sessions: Sessions::new(cluster.node.life),
+            execs: exec::Execs::default(),
             restartables: Restartables::default(),
             commands: Commands::default(),
             mirror: mirror::Mirror::default(),
             lost: Mutex::default(),
+            trimmed: Mutex::default(),
+            unaccepted: Mutex::default(),
             active_ticks: AtomicU32::default(),
         });
         requests::register(&jobs);
@@ -68,6 +77,18 @@ impl Jobs {
     /// The job and PID of each process whose body was lost with its node.
     pub(crate) fn lost(&self) -> MutexGuard<'_, BTreeSet<(u32, u32)>> {
         self.lost.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The restartable jobs whose home is to move, while no majority has stored that. Other nodes
+    /// may still restart them, so they have to be fenced like the rest.
+    pub(crate) fn unaccepted(&self) -> MutexGuard<'_, BTreeSet<u32>> {
+        self.unaccepted.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// By job, how many bytes this daemon has cut from the start of its log. The lock is held
+    /// while a log is trimmed or read.
+    fn trimmed(&self) -> MutexGuard<'_, HashMap<u32, u64>> {
+        self.trimmed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records that programs may be placed from this node soon.

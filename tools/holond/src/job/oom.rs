@@ -85,7 +85,7 @@ mod tests {
             record(&jobs, 3, slot, count);
         }
         assert_eq!(jobs.node.events.after(0).0.len(), 3);
-        assert_eq!(jobs.cluster.job(3).expect("known").row(String::new(), 0).oom_kills, 4);
+        assert_eq!(jobs.cluster.job(3).expect("known").row(&jobs.node.config, 0).oom_kills, 4);
         assert!(collect(&jobs, 3).expect("a note").contains("on node2 has killed 3 processes"));
     }
 }

@@ -24,6 +24,9 @@ pub(super) fn problem<'a>(
     for record in all.filter(counts) {
         jobs += 1;
         if record.account.uid == account.uid {
+            if let Some(name) = new.name.as_ref().filter(|_| record.name == new.name) {
+                return Some(format!("job {} is already named {name}", record.job));
+            }
             own += 1;
             specs += record.spec_len();
         }

@@ -1,7 +1,8 @@
 //! The requests about the processes and namespaces of jobs, and their handlers.
 
+use super::log_reader::{self, Chunk, Cursor};
 use super::session::{deliver, SessionOutput};
-use super::{end, failure, inventory, oom, pids, start, Jobs};
+use super::{end, failure, inventory, namespaces, oom, pids, Jobs};
 use crate::cluster::requests::{ForgetJob, TakeOver};
 use crate::host::cgroup::Instance;
 use crate::host::clock::Clocks;
@@ -22,6 +23,23 @@ request!(Prepare => ());
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ReadClocks;
 request!(ReadClocks => Clocks);
+
+/// Reads the clocks of a job on the receiver, which are those of its first home.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ReadJobClocks {
+    pub(crate) job: u32,
+}
+request!(ReadJobClocks => Clocks);
+
+/// Reads a part of the log of a job whose home is the receiver.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ReadLog {
+    pub(crate) job: u32,
+    pub(crate) cursor: Cursor,
+    /// At the end of the log, wait briefly for more.
+    pub(crate) wait: bool,
+}
+request!(ReadLog => Chunk);
 
 /// Lists the PIDs from the range of `slot` that a job uses on the receiver, one for each block.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -122,10 +140,14 @@ request!(RemoveIdleInits => ());
 pub(crate) fn register(jobs: &Arc<Jobs>) {
     let handlers = &jobs.cluster.handlers;
     handlers.add(jobs, |jobs, Prepare { job }, envelope| {
-        let record = start::find_record(jobs, job, envelope.from);
-        record.map_or(Ok(()), |record| start::prepare(jobs, &record))
+        let record = namespaces::find_record(jobs, job, envelope.from);
+        record.map_or(Ok(()), |record| namespaces::prepare(jobs, &record))
     });
     handlers.add(jobs, |_, ReadClocks, _| Ok(Clocks::now()));
+    handlers.add(jobs, |jobs, ReadJobClocks { job }, _| namespaces::clocks(jobs, job));
+    handlers.add(jobs, |jobs, ReadLog { job, cursor, wait }, _| {
+        log_reader::read(jobs, job, cursor, wait)
+    });
     handlers.add(jobs, |jobs, ListPids { instance, slot }, _| Ok(pids::here(jobs, instance, slot)));
     handlers.add(jobs, |jobs, ListProcesses, _| inventory::rows(jobs));
     handlers.add(jobs, |jobs, SurveyProcesses, _| inventory::survey(jobs));

@@ -40,6 +40,18 @@ pub(crate) enum Client {
     Local(Arc<Connection>),
     /// A client of another daemon: its slot, and the session's ID there.
     Peer(u32, u64),
+    /// No client is attached to the terminal of a detached job.
+    Nobody,
+}
+
+/// Which command a session belongs to.
+pub(crate) enum Purpose {
+    /// The first command of a job that is hung up when its client goes.
+    Foreground,
+    /// The first command of a detached job. Its terminal's output is also written to this log.
+    Detached(File),
+    /// A command of `clusterctl job exec`.
+    Exec,
 }
 
 /// The home node's end of a session.
@@ -48,6 +60,7 @@ pub(crate) struct Session {
     pub(crate) id: u64,
     /// The job.
     pub(crate) job: u32,
+    pub(crate) purpose: Purpose,
     client: Client,
     input: Mutex<Option<SyncSender<Vec<u8>>>>,
     terminal: Option<OwnedFd>,
@@ -157,18 +170,25 @@ impl Sessions {
         self.homes().get(&id).cloned()
     }
 
-    /// The session of a job of this home.
+    /// The session of the first command of a job of this home.
     pub(crate) fn of_job(&self, job: u32) -> Option<Arc<Session>> {
-        self.homes().values().find(|session| session.job == job).cloned()
+        self.homes().values().find(|session| session.job == job && !session.is_exec()).cloned()
     }
 
     /// Removes a session of this home.
     pub(crate) fn remove(&self, id: u64) -> Option<Arc<Session>> {
         let session = self.homes().remove(&id)?;
-        if session.terminal.is_some() {
+        if session.terminal.is_some() && !session.is_exec() {
             fd_store::forget(session.job);
         }
         Some(session)
+    }
+
+    /// Removes the session of a command that could not be started, and ends its threads.
+    pub(crate) fn discard(&self, id: u64) {
+        if let Some(session) = self.remove(id) {
+            session.stop_threads();
+        }
     }
 
     /// Keeps a terminal whose client may reconnect.
@@ -183,7 +203,11 @@ impl Sessions {
 
     /// Takes the terminal of a local job for a client that has reconnected, and ends the old
     /// session.
-    pub(crate) fn take_terminal(&self, job: u32) -> Option<std::io::Result<DaemonEnds>> {
+    pub(crate) fn take_terminal(
+        &self,
+        jobs: &Arc<Jobs>,
+        job: u32,
+    ) -> Option<std::io::Result<DaemonEnds>> {
         if let Some(left) = self.take_left(job) {
             return Some(DaemonEnds::of_terminal(left));
         }
@@ -194,7 +218,13 @@ impl Sessions {
             session.is_cut.store(true, Ordering::Release);
             std::mem::take(&mut *unsent)
         };
-        session.done.lock().unwrap_or_else(PoisonError::into_inner).take();
+        session.stop_threads();
+        if matches!(session.purpose, Purpose::Detached(_)) {
+            let (jobs, session) = (jobs.clone(), session.clone());
+            tasks::spawn(move || {
+                session.emit(&jobs, &SessionOutput::Replaced, &[]);
+            });
+        }
         // Leave it in systemd's store, because the daemon may exit before the next session starts.
         self.homes().remove(&session.id);
         Some(terminal.and_then(DaemonEnds::of_terminal).map(|ours| DaemonEnds { unsent, ..ours }))
@@ -206,7 +236,7 @@ impl Sessions {
         let is_back = |number| life.is_some_and(|life| is_of_life(life, number));
         let is_its = |session: &&Arc<Session>| match session.client {
             Client::Peer(of, number) => of == slot && !is_back(number),
-            Client::Local(_) => false,
+            Client::Local(_) | Client::Nobody => false,
         };
         self.homes().values().filter(is_its).map(|session| session.id).collect()
     }
@@ -230,16 +260,17 @@ pub(crate) fn begin(
     job: u32,
     client: Client,
     ours: DaemonEnds,
-    has_terminal: bool,
+    purpose: Purpose,
 ) -> std::io::Result<Arc<Session>> {
     let (done_seen, done) = std::io::pipe()?;
     let terminal = match &ours.input {
-        Some(input) if has_terminal => Some(input.try_clone()?),
+        Some(input) if ours.is_terminal => Some(input.try_clone()?),
         _ => None,
     };
     let session = Arc::new(Session {
         id: jobs.sessions.number(),
         job,
+        purpose,
         client,
         input: Mutex::default(),
         terminal,
@@ -250,7 +281,7 @@ pub(crate) fn begin(
         unsent: Mutex::new(ours.unsent),
     });
     jobs.sessions.homes().insert(session.id, session.clone());
-    if let Some(terminal) = &session.terminal {
+    if let Some(terminal) = session.terminal.as_ref().filter(|_| !session.is_exec()) {
         fd_store::keep(job, terminal.as_fd());
     }
     if let Some(input) = ours.input {
@@ -270,6 +301,16 @@ pub(crate) fn begin(
 }
 
 impl Session {
+    pub(crate) fn is_exec(&self) -> bool {
+        matches!(self.purpose, Purpose::Exec)
+    }
+
+    /// Lets the threads that relay its streams exit, without waiting for them.
+    fn stop_threads(&self) {
+        self.done.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.input.lock().unwrap_or_else(PoisonError::into_inner).take();
+    }
+
     fn start_input(self: &Arc<Self>, jobs: &Arc<Jobs>, input: OwnedFd) {
         let (sender, pieces) = sync_channel::<Vec<u8>>(PIECES_MAX);
         *self.input.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
@@ -358,6 +399,10 @@ impl Session {
         if self.terminal.is_some() {
             *unsent = buffer[..got].to_vec();
         }
+        if let Purpose::Detached(log) = &self.purpose {
+            // A full disk must not block the job's terminal.
+            let _ = (&*log).write_all(&buffer[..got]);
+        }
         got
     }
 
@@ -368,6 +413,7 @@ impl Session {
     /// Sends a message to the client, and returns `false` if that fails.
     fn emit(&self, jobs: &Arc<Jobs>, output: &SessionOutput, bytes: &[u8]) -> bool {
         match &self.client {
+            Client::Nobody => true,
             Client::Local(connection) => deliver(connection, output, bytes),
             Client::Peer(slot, session) => {
                 let request = DeliverOutput { session: *session, output: output.clone() };
@@ -414,6 +460,7 @@ pub(crate) fn deliver(connection: &Connection, output: &SessionOutput, bytes: &[
         SessionOutput::Stdout => Reply::Stdout,
         SessionOutput::Stderr => Reply::Stderr,
         SessionOutput::StdinTaken => Reply::StdinTaken,
+        SessionOutput::Replaced => Reply::Done { note: "another client has attached".into() },
         SessionOutput::Exited { status, note, again } => {
             Reply::Exited { status: *status, note: note.clone(), again: *again }
         }
@@ -431,6 +478,8 @@ pub(crate) enum SessionOutput {
     Stderr,
     /// The last bytes for stdin were taken.
     StdinTaken,
+    /// Another client has the terminal of a detached job now.
+    Replaced,
     /// The command ended.
     Exited {
         /// Its status, or 128+n.
@@ -482,6 +531,7 @@ mod tests {
         let session = Session {
             id: 1,
             job: 3,
+            purpose: Purpose::Foreground,
             client: Client::Peer(1, 1),
             input: Mutex::default(),
             terminal: Some(pty.master.try_clone().expect("another")),
@@ -492,14 +542,14 @@ mod tests {
             unsent: Mutex::default(),
         };
         let session = Arc::new(session);
-        let sessions = Sessions::new(7);
-        sessions.homes().insert(1, session.clone());
+        let jobs = crate::daemon::tests::daemon().jobs.clone();
+        jobs.sessions.homes().insert(1, session.clone());
         let mut program = File::from(pty.slave);
         let mut from = File::from(pty.master);
         let mut buffer = [0; 64];
         program.write_all(b"one").expect("written");
         assert_eq!(session.read(&mut from, &mut buffer), 3);
-        let ours = sessions.take_terminal(3).expect("there").expect("had");
+        let ours = jobs.sessions.take_terminal(&jobs, 3).expect("there").expect("had");
         assert_eq!(ours.unsent, b"one", "nobody has got it");
         program.write_all(b"two").expect("written");
         assert_eq!(session.read(&mut from, &mut buffer), 0, "that is for the next session");

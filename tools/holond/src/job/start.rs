@@ -1,28 +1,25 @@
-//! Starts a job on its home, and creates its namespaces on other nodes.
+//! Starts a job on its home.
 
 use super::init_handle::InitHandle;
-use super::requests::{BindTrace, ReadClocks};
-use super::session::{self, Client};
-use super::stdio::{self, DaemonEnds, Stdio};
-use super::{end, inits, quota, Jobs};
+use super::namespaces::ensure_init;
+use super::requests::BindTrace;
+use super::session::{self, Client, Purpose};
+use super::stdio::{self, Stdio};
+use super::{end, quota, Jobs};
 use crate::cluster::record::{JobRecord, JobState};
-use crate::cluster::requests::{GetJob, UpdateJobs};
+use crate::cluster::requests::UpdateJobs;
 use crate::cluster::{load, number, store};
-use crate::host::cgroup::Instance;
+use crate::host::tasks;
 use crate::host::users::Account;
-use crate::host::{clock, tasks};
-use crate::init::proto::{InitConfig, InitReply, InitRequest, SpawnSpec, SpawnStep, View};
-use crate::restore::failed_at;
+use crate::init::proto::{InitReply, InitRequest, SpawnSpec, SpawnStep};
 use crate::rpc::{ACTION_TIME, QUERY_TIME};
-use anyhow::{Context, Result};
+use anyhow::Result;
 use holon_api::arg::{command_line, Arg};
 use holon_api::request::{Restart, RunSpec};
 use holon_api::rows::EventRow;
 use holon_api::time::now_rfc3339;
 use holon_api::{ApiError, Code, EventKind, ProcessId};
-use holon_uapi::proc::{JOB_BALANCE, JOB_PLACE};
 use nix::errno::Errno;
-use sched_migrate::Step;
 use serde::{Deserialize, Serialize};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
@@ -50,10 +47,11 @@ pub(crate) fn start(
     fds: Vec<OwnedFd>,
 ) -> Result<Started, ApiError> {
     let trace = spec.take_trace();
+    check(&spec)?;
     let cordoned = jobs.cluster.state().cordons.why(jobs.node.own()).cloned();
     if let Some(reason) = cordoned {
         return Err(cant(format!("{} is cordoned: {reason}", jobs.node.name()))
-            .fix("choose another node with --on, or run `clusterctl undrain` for this one"));
+            .fix("choose another node with --on, or run `clusterctl uncordon` for this one"));
     }
     let new = record(jobs, 0, &spec, &account);
     if let Some(problem) = quota::problem(jobs.cluster.state().jobs.all(), &account, &new) {
@@ -91,6 +89,15 @@ pub(crate) fn start(
     result
 }
 
+/// Checks what `clusterctl` has checked too, because any user can send a request.
+fn check(spec: &RunSpec) -> Result<(), ApiError> {
+    spec.name.as_deref().map(holon_api::id::job_name).transpose().map_err(cant)?;
+    if spec.portable && (!spec.detach || spec.terminal.is_some()) {
+        return Err(cant("a portable job must be detached, and cannot have a terminal"));
+    }
+    Ok(())
+}
+
 fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -> JobRecord {
     JobRecord {
         job,
@@ -110,6 +117,15 @@ fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -> JobRecord
         has_log: spec.detach,
         output_dropped: false,
         oom_kills: Vec::new(),
+        name: spec.name.clone(),
+        resources: spec.resources,
+        has_terminal: spec.detach && spec.terminal.is_some(),
+        is_portable: spec.portable,
+        hostname: None,
+        moves: 0,
+        moved_in_run: 0,
+        ended: None,
+        moving_to: None,
     }
 }
 
@@ -135,26 +151,22 @@ pub(crate) fn start_record(
 ) -> Result<Started, ApiError> {
     let job = record.job;
     let account = record.account.clone();
-    let Stdio { command, ours } =
-        streams(record, &spec, client.is_some(), fds).map_err(|e| cant(format!("{e:#}")))?;
+    let is_attended = client.is_some();
+    let (Stdio { command, ours }, purpose) =
+        streams(record, &spec, is_attended, fds).map_err(|e| cant(format!("{e:#}")))?;
     let init = ensure_init(jobs, record).map_err(|e| cant(format!("{e:#}")))?;
-    set_account_env(&mut spec, &account);
-    set_cluster_env(jobs, &mut spec, record);
-    let terminal = spec.terminal.is_some();
-    let session = match client {
-        Some(client) => Some(
-            session::begin(jobs, job, client, ours, terminal)
-                .map_err(|e| cant(format!("cannot set up its standard streams: {e}")))?,
-        ),
-        None => None,
-    };
+    set_env(jobs, &mut spec, record);
+    let session = purpose
+        .map(|purpose| session::begin(jobs, job, client.unwrap_or(Client::Nobody), ours, purpose))
+        .transpose()
+        .map_err(|e| cant(format!("cannot set up its standard streams: {e}")))?;
     let raw = [0, 1, 2].map(|i: usize| command[i].as_raw_fd());
     let spawned = spawn(jobs, &init, &spec, &account, &raw);
     let pid = match spawned {
         Ok(pid) => pid,
         Err(error) => {
             if let Some(session) = session {
-                jobs.sessions.remove(session.id);
+                jobs.sessions.discard(session.id);
             }
             return Err(error);
         }
@@ -165,7 +177,7 @@ pub(crate) fn start_record(
     if !note_started(jobs, job, pid) {
         return Err(cant("it was ended while it was starting"));
     }
-    let session = session.map_or(0, |session| session.id);
+    let session = session.filter(|_| is_attended).map_or(0, |session| session.id);
     Ok(Started { process: ProcessId { job, pid }, session })
 }
 
@@ -200,8 +212,7 @@ pub(crate) fn respawn(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<(), ApiErr
     let job = record.job;
     let spec = record.spec.as_deref().ok_or_else(|| cant("its record contains no command"))?;
     let mut spec = spec.clone();
-    set_account_env(&mut spec, &record.account);
-    set_cluster_env(jobs, &mut spec, record);
+    set_env(jobs, &mut spec, record);
     let init = ensure_init(jobs, record).map_err(|e| cant(format!("{e:#}")))?;
     if jobs.restartables.streams(job).is_none() {
         let log = stdio::detached(job, &record.account, true);
@@ -221,18 +232,29 @@ pub(crate) fn respawn(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<(), ApiErr
     }
 }
 
+/// The streams of a job's first command, and the purpose of the session if they need one.
 fn streams(
     record: &JobRecord,
     spec: &RunSpec,
     has_client: bool,
     fds: Vec<OwnedFd>,
-) -> Result<Stdio> {
-    match (spec.terminal, <[OwnedFd; 3]>::try_from(fds)) {
-        _ if !has_client => stdio::detached(record.job, &record.account, record.restarts > 0),
-        (Some(size), _) => stdio::terminal(size, record.account.uid),
-        (None, Ok(command)) => Ok(Stdio { command, ours: DaemonEnds::default() }),
-        (None, Err(_)) => stdio::pipes(),
-    }
+) -> Result<(Stdio, Option<Purpose>)> {
+    let JobRecord { job, account, .. } = record;
+    let is_again = record.restarts > 0;
+    Ok(match spec.terminal {
+        _ if has_client => (stdio::attended(spec, account.uid, fds)?, Some(Purpose::Foreground)),
+        Some(size) => {
+            let log = stdio::log(*job, account, is_again)?;
+            (stdio::terminal(size, account.uid)?, Some(Purpose::Detached(log)))
+        }
+        None => (stdio::detached(*job, account, is_again)?, None),
+    })
+}
+
+/// Adds the variables that depend on the job to the environment of one of its commands.
+pub(super) fn set_env(jobs: &Jobs, spec: &mut RunSpec, record: &JobRecord) {
+    set_account_env(spec, &record.account);
+    set_cluster_env(jobs, spec, record);
 }
 
 /// Sets `HOME`, `USER`, `LOGNAME` and `SHELL` for a job that was started with `--uid`.
@@ -266,7 +288,7 @@ fn set_cluster_env(jobs: &Jobs, spec: &mut RunSpec, record: &JobRecord) {
     spec.env.push(Arg::Text(format!("HOLON_CPUS={}", own + others)));
 }
 
-fn spawn(
+pub(super) fn spawn(
     jobs: &Jobs,
     init: &InitHandle,
     spec: &RunSpec,
@@ -297,6 +319,16 @@ fn spawn_error(spec: &RunSpec, step: SpawnStep, errno: Errno) -> ApiError {
     let command = spec.argv.first().map(Arg::to_lossy).unwrap_or_default();
     let what = format!("cannot run {command}");
     match step {
+        SpawnStep::Exec | SpawnStep::Directory if errno == Errno::ENOENT && spec.portable => {
+            let (code, why) = match step {
+                SpawnStep::Exec => (Code::RunNotFound, "command not found".into()),
+                _ => (Code::RunFailed, format!("it cannot see {}", spec.cwd.to_lossy())),
+            };
+            ApiError::new(code, what, why).fix(
+                "a portable job sees only NFS mounts, /usr, /opt, /etc and its own empty /tmp; \
+                 choose its directory with --cwd",
+            )
+        }
         SpawnStep::Exec if errno == Errno::ENOENT => {
             ApiError::new(Code::RunNotFound, what, "command not found")
         }
@@ -311,146 +343,12 @@ fn spawn_error(spec: &RunSpec, step: SpawnStep, errno: Errno) -> ApiError {
         | SpawnStep::Streams
         | SpawnStep::Limits
         | SpawnStep::User
+        | SpawnStep::Allocate
         | SpawnStep::Signal
         | SpawnStep::Request => ApiError::new(
             Code::RunFailed,
             what,
             format!("cannot {}: {}", step.action(), errno.desc()),
         ),
-    }
-}
-
-/// The error for a user or group whose ID differs between this node and the job's home.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(crate) struct IdMismatch(String);
-
-/// Returns a job's init on this node. If there is none, creates and registers it.
-pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<InitHandle>> {
-    let job = record.job;
-    let init = jobs.inits.get_or_make(job, || {
-        // The job may have ended while this waited for the lock.
-        if jobs.cluster.job(job).is_some_and(|now| now.state.is_over() || now.home != record.home) {
-            anyhow::bail!("job {job} has ended or has a new home");
-        }
-        let is_home = record.home == jobs.node.own();
-        let home =
-            jobs.node.config.node(record.home).context("the job's home is not in nodes.toml")?;
-        let account = &record.account;
-        if let Some(why) = account.stranger(&home.name, jobs.node.name()).filter(|_| !is_home) {
-            anyhow::bail!(IdMismatch(why));
-        }
-        if let Some(why) = account.unknown_to_server().filter(|_| !is_home) {
-            anyhow::bail!(IdMismatch(why));
-        }
-        let view = match (is_home, &jobs.node.device) {
-            (true, Some(_)) => View::Served,
-            (true, None) => View::Own,
-            (false, _) => View::Tree,
-        };
-        let instance = Instance { job, restarts: record.restarts };
-        let config = InitConfig {
-            instance,
-            home: record.home,
-            slot: jobs.node.own(),
-            hostname: home.name.clone(),
-            socket: inits::socket_path(instance),
-            view,
-            lead: (!is_home)
-                .then(|| clock::lead_of(|| jobs.cluster.call(record.home, &ReadClocks, QUERY_TIME)))
-                .transpose()?,
-            strays: super::pids::ask(jobs, record),
-        };
-        let listener = jobs.clone();
-        let time = jobs.node.time(ACTION_TIME);
-        let news = move |init: &InitHandle, news| end::on_init_event(&listener, init, news);
-        let init = inits::make(&config, account.uid, time, news)?;
-        if let Err(error) = register(jobs, &init, record) {
-            end::clear_away(&[instance], QUERY_TIME);
-            return Err(error);
-        }
-        Ok(init)
-    })?;
-    // The news of a takeover can arrive before the old home's run has been cleaned up.
-    anyhow::ensure!(
-        init.home == record.home,
-        "an earlier run of job {job} is still being cleaned up here"
-    );
-    Ok(init)
-}
-
-/// Creates a job's init in advance. The only error that is returned is a mismatch of user or group
-/// IDs.
-pub(crate) fn prepare(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<(), ApiError> {
-    let Err(error) = ensure_init(jobs, record) else { return Ok(()) };
-    log::warn!("cannot create the namespaces of job {}: {error:#}", record.job);
-    match error.downcast::<IdMismatch>() {
-        Ok(IdMismatch(why)) => {
-            Err(stranger(&format!("job {} cannot run on this node", record.job), why))
-        }
-        Err(_) => Ok(()),
-    }
-}
-
-/// The error for a job whose user has different IDs on this node.
-pub(crate) fn stranger(what: &str, why: String) -> ApiError {
-    ApiError::new(Code::Refused, what, why)
-        .fix("give users and groups the same names and IDs on all nodes")
-}
-
-/// Registers a job's namespaces with the module.
-pub(crate) fn register(jobs: &Arc<Jobs>, init: &Arc<InitHandle>, record: &JobRecord) -> Result<()> {
-    let Some(device) = &jobs.node.device else {
-        return Ok(());
-    };
-    jobs.note_activity();
-    let job = init.instance.job;
-    let place = if jobs.node.config.place.is_empty() { 0 } else { JOB_PLACE };
-    let balance = if record.balance { JOB_BALANCE } else { 0 };
-    match device.job_add(job, init.home, init.pid, place | balance, record.account.uid) {
-        Ok(()) => Ok(()),
-        Err(Errno::ENOTTY) => {
-            log::error!("the module does not support migration, so job {job} cannot move");
-            Ok(())
-        }
-        Err(errno) => Err(errno).context("cannot register the job with the module"),
-    }
-}
-
-/// A job's record. If it is not known here, a node that runs the job is asked for it.
-pub(crate) fn find_record(jobs: &Arc<Jobs>, job: u32, asked: u32) -> Option<JobRecord> {
-    if let Some(record) = jobs.cluster.job(job) {
-        return Some(record);
-    }
-    let record = jobs.cluster.call(asked, &GetJob { job }, QUERY_TIME).ok()?.record?;
-    jobs.cluster.state().jobs.merge(record.clone());
-    Some(record)
-}
-
-/// Handles the module's request to start a restore helper for an image.
-pub(crate) fn restore(jobs: &Arc<Jobs>, event: &holon_uapi::proc::EvRestore) {
-    let failed = |errno: Errno, why: &str| {
-        log::warn!("cannot restore {}.{} here: {why}", event.job, event.pid);
-        if let Some(device) = &jobs.node.device {
-            let _ = device.image_fail(event.image, failed_at(Step::Fork)(errno));
-        }
-    };
-    // The home replicates the record only once the command runs, which may be too late for this.
-    let Some(record) = find_record(jobs, event.job, event.source) else {
-        return failed(Errno::ESRCH, "there is no record of the job");
-    };
-    let init = match ensure_init(jobs, &record) {
-        Ok(init) => init,
-        Err(error) => return failed(Errno::EHOSTUNREACH, &format!("{error:#}")),
-    };
-    let request = InitRequest::Restore { image: event.image, pid: event.pid };
-    match init.call(&request, &[], jobs.node.time(ACTION_TIME)) {
-        Ok(InitReply::Done { .. }) => {}
-        Ok(InitReply::Failed { errno, .. }) => {
-            let errno = Errno::from_raw(errno);
-            failed(errno, errno.desc());
-        }
-        Ok(_) => failed(Errno::EIO, "unexpected reply from the job's init"),
-        Err(error) => failed(Errno::EIO, &format!("{error:#}")),
     }
 }

@@ -4,7 +4,7 @@ use crate::cluster::record::{log_path, LOG_DIR};
 use crate::host::sys;
 use crate::host::users::Account;
 use anyhow::{Context, Result};
-use holon_api::request::WindowSize;
+use holon_api::request::{RunSpec, WindowSize};
 use nix::pty::openpty;
 use nix::unistd::{fchown, Gid, Uid};
 use std::fs::{File, OpenOptions};
@@ -30,6 +30,8 @@ pub(crate) struct DaemonEnds {
     pub(crate) output: Option<OwnedFd>,
     /// Reads its stderr.
     pub(crate) errors: Option<OwnedFd>,
+    /// Whether `input` and `output` are the master of a pseudo-terminal.
+    pub(crate) is_terminal: bool,
     /// Output that was read and did not reach an earlier client.
     pub(crate) unsent: Vec<u8>,
 }
@@ -38,20 +40,24 @@ impl DaemonEnds {
     /// The ends for the master of a pseudo-terminal.
     pub(crate) fn of_terminal(master: OwnedFd) -> io::Result<Self> {
         let input = Some(master.try_clone()?);
-        Ok(Self { input, output: Some(master), ..Self::default() })
+        Ok(Self { input, output: Some(master), is_terminal: true, ..Self::default() })
     }
 }
 
 /// The streams of a detached job: `/dev/null` and a log file. Only a restart appends to an existing
 /// log, because job numbers are reused and an old log may belong to another user.
 pub(crate) fn detached(job: u32, account: &Account, is_again: bool) -> Result<Stdio> {
-    std::fs::create_dir_all(LOG_DIR).with_context(|| format!("cannot create {LOG_DIR}"))?;
-    let path = log_path(job);
-    let log = open_log(&path, account, is_again)
-        .with_context(|| format!("cannot open {}", path.display()))?;
+    let log = log(job, account, is_again)?;
     let null = File::open("/dev/null").context("/dev/null")?;
     let command = [null.into(), log.try_clone()?.into(), log.into()];
     Ok(Stdio { command, ours: DaemonEnds::default() })
+}
+
+/// Opens a job's log for appending. Unless `is_again`, it is a new and empty file.
+pub(crate) fn log(job: u32, account: &Account, is_again: bool) -> Result<File> {
+    std::fs::create_dir_all(LOG_DIR).with_context(|| format!("cannot create {LOG_DIR}"))?;
+    let path = log_path(job);
+    open_log(&path, account, is_again).with_context(|| format!("cannot open {}", path.display()))
 }
 
 fn open_log(path: &Path, account: &Account, is_again: bool) -> io::Result<File> {
@@ -75,8 +81,17 @@ fn open_log(path: &Path, account: &Account, is_again: bool) -> io::Result<File> 
     Ok(log)
 }
 
+/// The streams of a command that has a client. `fds` are that client's own, if it has sent them.
+pub(crate) fn attended(spec: &RunSpec, uid: u32, fds: Vec<OwnedFd>) -> Result<Stdio> {
+    match (spec.terminal, <[OwnedFd; 3]>::try_from(fds)) {
+        (Some(size), _) => terminal(size, uid),
+        (None, Ok(command)) => Ok(Stdio { command, ours: DaemonEnds::default() }),
+        (None, Err(_)) => pipes(),
+    }
+}
+
 /// Pipes, for a client on another node that has no terminal.
-pub(crate) fn pipes() -> Result<Stdio> {
+fn pipes() -> Result<Stdio> {
     let (stdin, input) = io::pipe().context("pipe")?;
     let (output, stdout) = io::pipe().context("pipe")?;
     let (errors, stderr) = io::pipe().context("pipe")?;
@@ -86,7 +101,7 @@ pub(crate) fn pipes() -> Result<Stdio> {
             input: Some(input.into()),
             output: Some(output.into()),
             errors: Some(errors.into()),
-            unsent: Vec::new(),
+            ..DaemonEnds::default()
         },
     })
 }

@@ -7,6 +7,7 @@ mod load;
 pub(crate) mod memory;
 pub(crate) mod module;
 pub(crate) mod process;
+pub(crate) mod relocation;
 pub(crate) mod restart_block;
 
 pub(crate) use device::Device;

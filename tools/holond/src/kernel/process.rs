@@ -165,29 +165,46 @@ impl Device {
         target: u32,
         time: Duration,
         requester: u32,
-        is_automatic: bool,
+        cause: u32,
     ) -> Result<std::result::Result<u64, Refusal>> {
         if let Some(why) = self.mount_refusal(process) {
             return Ok(Err(why));
         }
         let mut paths = vec![0; PATHS_LEN_MAX];
         let (job, pid) = (process.job, pid_of(process));
-        let (timeout_ms, why, automatic) =
-            (millis(time), room_for(&mut paths), is_automatic.into());
+        let (timeout_ms, why) = (millis(time), room_for(&mut paths));
         let mut record =
-            uapi::Migrate { job, pid, target, timeout_ms, requester, automatic, attempt: 0, why };
+            uapi::Migrate { job, pid, target, timeout_ms, requester, cause, attempt: 0, why };
         ioctl_record(self.as_fd(), uapi::MIGRATE, &mut record)?;
         Ok(Refusal::from_reply(&record.why, &paths).map_or(Ok(record.attempt), Err))
     }
 
     /// What would prevent a migration that `requester` asks for, if anything.
     pub(crate) fn explain(&self, process: ProcessId, requester: u32) -> Result<Option<Refusal>> {
+        self.explain_move(process, requester, uapi::CAUSE_ASKED)
+    }
+
+    /// Like [`Self::explain`], for a migration that moves the job's home.
+    pub(crate) fn explain_relocation(
+        &self,
+        process: ProcessId,
+        requester: u32,
+    ) -> Result<Option<Refusal>> {
+        self.explain_move(process, requester, uapi::CAUSE_RELOCATION)
+    }
+
+    fn explain_move(
+        &self,
+        process: ProcessId,
+        requester: u32,
+        cause: u32,
+    ) -> Result<Option<Refusal>> {
         if let Some(why) = self.mount_refusal(process) {
             return Ok(Some(why));
         }
         let mut paths = vec![0; PATHS_LEN_MAX];
         let (job, pid, why) = (process.job, pid_of(process), room_for(&mut paths));
-        let mut record = uapi::Explain { job, pid, requester, reserved: 0, why };
+        let mut record = uapi::Explain { job, pid, requester, cause, why };
         ioctl_record(self.as_fd(), uapi::EXPLAIN, &mut record)?;
         Ok(Refusal::from_reply(&record.why, &paths))
     }

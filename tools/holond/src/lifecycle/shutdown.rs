@@ -23,7 +23,7 @@ use sd_notify::NotifyState;
 use std::collections::HashMap;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::sync::mpsc::channel;
+use std::sync::mpsc::{channel, Receiver};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -99,12 +99,17 @@ pub(crate) fn serve(
     systemd::mark_shutdown_begun();
     // Cordon first, so that nodes which shut down together do not move processes to each other.
     evacuate::close(&jobs.cluster, systemd::will_reboot);
-    give_back(jobs);
     let end = Instant::now() + time;
     let moves = !time.is_zero();
+    // A slow move of a home must not take the time of the guests, nor that for ending the jobs.
+    let homes_moved = moves.then(|| move_homes(jobs, end));
+    give_back(jobs, |record| !(moves && record.is_portable));
     let moved = if moves { evacuate::move_guests(&jobs.cluster, connection, end) } else { Ok(()) };
-    // A job that was already starting may have become visible since the first call.
-    give_back(jobs);
+    if let Some(homes_moved) = homes_moved {
+        let _ = homes_moved.recv_timeout(end.saturating_duration_since(Instant::now()));
+    }
+    // This includes a job that was still starting during the first call.
+    give_back(jobs, |_| true);
     let say = |line| drop(connection.send(&Reply::Progress { line }));
     let home = |job| jobs.cluster.job(job).map(|record| record.home);
     let (guests, ours) = left_here(|job| is_guest(Some(jobs.node.own()), home(job)));
@@ -120,11 +125,23 @@ pub(crate) fn serve(
     Ok(())
 }
 
-/// Fences this home's restartable jobs, so that other nodes restart them at once.
-fn give_back(jobs: &Arc<Jobs>) {
+/// Starts to move the portable jobs. The returned channel is closed when that has finished.
+fn move_homes(jobs: &Arc<Jobs>, end: Instant) -> Receiver<()> {
+    let (jobs, (running, finished)) = (jobs.clone(), channel());
+    tasks::spawn(move || {
+        if let Err(error) = evacuate::move_homes(&jobs, end) {
+            log::warn!("cannot move this node's portable jobs: {error}");
+        }
+        drop(running);
+    });
+    finished
+}
+
+/// Fences the chosen restartable jobs of this home, so that other nodes restart them at once.
+fn give_back(jobs: &Arc<Jobs>, is_chosen: impl Fn(&JobRecord) -> bool) {
     let ours = jobs.cluster.state().jobs.alive_at(jobs.node.own());
     let (ended, all) = channel::<()>();
-    for record in ours.into_iter().filter(JobRecord::runs_again) {
+    for record in ours.into_iter().filter(|it| it.runs_again() && is_chosen(it)) {
         let (jobs, ended) = (jobs.clone(), ended.clone());
         tasks::spawn(move || {
             failure::fence(&jobs, record.job, "its home is shutting down");

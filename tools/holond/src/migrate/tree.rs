@@ -11,7 +11,7 @@ use crate::kernel::Device;
 use crate::rpc::{CallError, QUERY_TIME};
 use holon_api::rows::{EventRow, Explanation, Moved, Reason};
 use holon_api::{ApiError, Code, EventKind, ProcessId};
-use holon_uapi::proc::{EvMigrated, ROLE_BODY};
+use holon_uapi::proc::{EvMigrated, CAUSE_ASKED, CAUSE_BALANCING, CAUSE_RELOCATION, ROLE_BODY};
 use sched_migrate::{eligible, Failure};
 use std::collections::BTreeMap;
 use std::sync::mpsc::{sync_channel, Receiver, SyncSender};
@@ -95,24 +95,23 @@ pub(crate) fn migrate(
     let (end, mut tries) = (Instant::now() + migrator.node.time(MOVE_TIME), 0);
     let mut collector = descendants::Collector::default();
     loop {
-        let (why, is_noted) =
-            match device.migrate(process, to, migrator.node.time(MOVE_TIME), requester, false) {
-                Ok(Ok(attempt)) => match outcome(migrator, attempt, &what)? {
-                    Ok(moved) => return Ok(moved),
-                    Err(why) => (why, true),
-                },
-                Ok(Err(why)) => (why, false),
-                Err(errno) => {
-                    note(
-                        migrator,
-                        EventKind::MigrateRefused,
-                        process,
-                        to,
-                        Some(errno.desc().into()),
-                    );
-                    return Err(ApiError::new(Code::Failure, what, errno.desc()).into());
-                }
-            };
+        let (why, is_noted) = match device.migrate(
+            process,
+            to,
+            migrator.node.time(MOVE_TIME),
+            requester,
+            CAUSE_ASKED,
+        ) {
+            Ok(Ok(attempt)) => match outcome(migrator, attempt, &what)? {
+                Ok(moved) => return Ok(moved),
+                Err(why) => (why, true),
+            },
+            Ok(Err(why)) => (why, false),
+            Err(errno) => {
+                note(migrator, EventKind::MigrateRefused, process, to, Some(errno.desc().into()));
+                return Err(ApiError::new(Code::Failure, what, errno.desc()).into());
+            }
+        };
         tries += u32::from(!why.is_scattered());
         let away = why.culprit.as_ref().filter(|_| why.is_scattered()).map(|it| it.id);
         let pause = match away {
@@ -148,16 +147,40 @@ pub(super) fn migrate_once(
     check_target(migrator, process, to, "").ok()?;
     check_user(migrator, process, to).ok()?;
     send_command(migrator, device, process, to);
-    match device.migrate(process, to, migrator.node.time(MOVE_TIME), requester, true).ok()? {
+    match device
+        .migrate(process, to, migrator.node.time(MOVE_TIME), requester, CAUSE_BALANCING)
+        .ok()?
+    {
         Ok(attempt) => outcome(migrator, attempt, "").ok(),
         Err(why) => Some(Err(why)),
+    }
+}
+
+/// Makes one attempt to move a job's only tree to the node that is to become its home.
+pub(crate) fn relocate(
+    migrator: &Arc<Migrator>,
+    process: ProcessId,
+    to: u32,
+    requester: u32,
+) -> Result<Result<Moved, Refusal>, ApiError> {
+    let failed = |why: &str| ApiError::new(Code::Failure, "", why);
+    let device =
+        migrator.node.device.as_ref().ok_or_else(|| failed(&migrator.node.module_problem))?;
+    send_command(migrator, device, process, to);
+    let time = migrator.node.time(MOVE_TIME);
+    match device
+        .migrate(process, to, time, requester, CAUSE_RELOCATION)
+        .map_err(|it| failed(it.desc()))?
+    {
+        Ok(attempt) => outcome(migrator, attempt, ""),
+        Err(why) => Ok(Err(why)),
     }
 }
 
 /// Whether another attempt may succeed. A busy server has a file of `/proc` open for a moment, an
 /// io_uring request in flight, or a one-shot epoll entry that it is about to rearm. Right after a
 /// move, the previous node may still have a locked or mapped file open.
-fn may_pass(why: &Refusal) -> bool {
+pub(crate) fn may_pass(why: &Refusal) -> bool {
     use eligible::Reason::{Epoll, FileLock, IoUring, OutsideView, SharedMapping, Vfork};
     let brief = [Vfork, OutsideView, Epoll, IoUring, FileLock, SharedMapping];
     why.is_about_descendant || brief.into_iter().any(|reason| why.reasons.contains(reason))

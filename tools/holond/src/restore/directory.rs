@@ -3,6 +3,7 @@
 use ckpt::object::fs::{Fs, Inode};
 use nix::errno::Errno;
 use nix::fcntl::{openat2, OFlag, OpenHow, ResolveFlag, AT_FDCWD};
+use nix::sys::statfs::{fstatfs, NFS_SUPER_MAGIC};
 use nix::unistd::fchdir;
 use std::ffi::OsStr;
 use std::fs::{File, Metadata};
@@ -11,17 +12,28 @@ use std::os::unix::fs::MetadataExt;
 use std::time::UNIX_EPOCH;
 
 /// Changes to the process's working directory, if its path still leads there.
-pub(super) fn enter(fs: &Fs) -> nix::Result<()> {
+pub(super) fn enter(fs: &Fs, is_relocation: bool) -> nix::Result<()> {
+    if is_relocation {
+        // A job's new home shares only NFS directories with the old one. The others are copies.
+        let directory = open(&fs.cwd)?;
+        if fstatfs(&directory)?.filesystem_type() != NFS_SUPER_MAGIC {
+            return fchdir(directory);
+        }
+    }
     fchdir(open_same(&fs.cwd, fs.cwd_inode)?)
 }
 
-/// Opens a directory, and fails with `ESTALE` unless it is the one that the process had. Symbolic
-/// links are not followed, because the source's kernel has resolved all of them.
-fn open_same(path: &[u8], inode: Inode) -> nix::Result<File> {
+/// Symbolic links are not followed, because the source's kernel has resolved all of them.
+fn open(path: &[u8]) -> nix::Result<File> {
     let how = OpenHow::new()
         .flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC)
         .resolve(ResolveFlag::RESOLVE_NO_SYMLINKS | ResolveFlag::RESOLVE_NO_MAGICLINKS);
-    let directory = File::from(openat2(AT_FDCWD, OsStr::from_bytes(path), how)?);
+    openat2(AT_FDCWD, OsStr::from_bytes(path), how).map(File::from)
+}
+
+/// Opens a directory, and fails with `ESTALE` unless it is the one that the process had.
+fn open_same(path: &[u8], inode: Inode) -> nix::Result<File> {
+    let directory = open(path)?;
     let found = directory.metadata().map_err(|_| Errno::ESTALE)?;
     inode_of(&found).is_same(inode).then_some(directory).ok_or(Errno::ESTALE)
 }

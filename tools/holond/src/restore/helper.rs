@@ -34,24 +34,26 @@ pub(super) enum Place {
     Home,
 }
 
-/// Runs in a new child of a job's init, which either becomes the process or exits.
-pub(crate) fn run(device: &Device, image: u64) -> ! {
+/// Runs in a new child of a job's init, which either becomes the process or exits. With
+/// `is_relocation`, this node is about to become the job's home.
+pub(crate) fn run(device: &Device, image: u64, is_relocation: bool) -> ! {
     let Ok(own) = device.as_fd().try_clone_to_owned() else { std::process::exit(1) };
-    restore(Device::from_fd(own), image, Place::Fresh)
+    restore(Device::from_fd(own), image, Place::Fresh, is_relocation)
 }
 
 /// Runs in a surrogate that has executed `holon-restore`. The task either becomes the process or
 /// turns back into the surrogate.
 pub fn run_at_home(image: u64, device_fd: i32) -> ! {
     let Ok(own) = sys::take_fd(device_fd) else { std::process::exit(1) };
-    restore(Device::from_fd(own), image, Place::Home)
+    restore(Device::from_fd(own), image, Place::Home, false)
 }
 
-fn restore(mut device: Device, image: u64, place: Place) -> ! {
+fn restore(mut device: Device, image: u64, place: Place, is_relocation: bool) -> ! {
     // This includes the signals that libc reserves, one of which its timers send.
     let _ = sys::block_signals(u64::MAX);
     let mut own = std::panic::AssertUnwindSafe(&mut device);
-    let result = std::panic::catch_unwind(move || become_process(&mut own, image, place));
+    let result =
+        std::panic::catch_unwind(move || become_process(&mut own, image, place, is_relocation));
     let failure = match result {
         Ok(Ok(never)) => match never {},
         Ok(Err(failure)) => failure,
@@ -62,7 +64,12 @@ fn restore(mut device: Device, image: u64, place: Place) -> ! {
     std::process::exit(1)
 }
 
-fn become_process(device: &mut Device, image: u64, place: Place) -> Result<Infallible, Failure> {
+fn become_process(
+    device: &mut Device,
+    image: u64,
+    place: Place,
+    is_relocation: bool,
+) -> Result<Infallible, Failure> {
     let bad_manifest = failed_at(Step::Manifest);
     let image = device.image_attach(image).map_err(&bad_manifest)?;
     let bytes = device.image_read(&image).map_err(&bad_manifest)?;
@@ -79,7 +86,7 @@ fn become_process(device: &mut Device, image: u64, place: Place) -> Result<Infal
     descendants::drop_child_signal().map_err(failed_at(Step::Fork))?;
     rights::take_on(&manifest.creds, place).map_err(failed_at(Step::Creds))?;
     device.image_files(&image).map_err(failed_at(Step::Files))?;
-    directory::enter(&manifest.fs).map_err(failed_at(Step::Cwd))?;
+    directory::enter(&manifest.fs, is_relocation).map_err(failed_at(Step::Cwd))?;
     context::end(manifest, place).map_err(failed_at(Step::Creds))?;
     match &manifest.body {
         Body::Live(_) => exec_image(&image, manifest).map_err(failed_at(Step::Exec)),

@@ -139,7 +139,8 @@ pub(crate) fn all(jobs: &Arc<Jobs>, name: &str) -> Result<Blast, ApiError> {
     processes.sort();
     missing.sort();
     missing.dedup();
-    let homes = list::jobs(jobs, false).items.into_iter().filter(|job| job.home == name).collect();
+    let homes =
+        list::jobs(jobs, false, false).items.into_iter().filter(|job| job.home == name).collect();
     let (api_version, kind) = (API_VERSION.into(), "Blast".into());
     Ok(Blast { api_version, kind, node: name.into(), processes, homes, missing })
 }

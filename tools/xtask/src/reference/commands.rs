@@ -68,7 +68,10 @@ mod tests {
             let found = rows.iter().find(|[line, _]| line.starts_with(of));
             found.map(|[line, _]| line.as_str())
         };
-        assert_eq!(line("`clusterctl ps"), Some("`clusterctl ps [-w]`"));
+        assert_eq!(
+            line("`clusterctl ps"),
+            Some("`clusterctl ps [-w] [-j JOB] [-u USER] [-n NODE]`")
+        );
         assert_eq!(line("`clusterctl migrate"), Some("`clusterctl migrate --to NODE JOB[.PID]`"));
         assert_eq!(line("`clusterctl job kill"), Some("`clusterctl job kill [-s SIGNAL] JOB`"));
         let run = line("`clusterctl run").expect("there");

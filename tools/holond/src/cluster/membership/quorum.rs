@@ -125,17 +125,10 @@ mod tests {
         let daemon = crate::daemon::tests::daemon();
         let cluster = &daemon.cluster;
         let spec = |restart| RunSpec {
-            balance: None,
-            argv: vec![],
-            env: vec![],
             cwd: "/nowhere".into(),
-            umask: 0,
-            limits: vec![],
-            on: None,
             restart,
-            uid: None,
             detach: true,
-            terminal: None,
+            ..RunSpec::default()
         };
         let account = users::account("root").expect("everywhere");
         let refused = start::start(&daemon.jobs, spec(Restart::Exec), account, None, vec![]);

@@ -1,11 +1,14 @@
-//! The drains that a node starts by itself, which move only the processes of other nodes' jobs.
+//! The drains that a node starts by itself, which move only what can continue without it.
 //! During a shutdown, processes that do not move are killed, so it retries until the deadline.
 
 use super::attempts::Attempts;
+use super::observer::{Journal, Nobody, Observer};
 use super::plan::{self, Item};
-use super::run::{announce_cordon, note, Drain};
+use super::run::Drain;
+use super::{announce_cordon, homes, note};
 use crate::cluster::cordons::{self, CordonUpdate};
 use crate::cluster::Cluster;
+use crate::job::Jobs;
 use crate::migrate::executor;
 use holon_api::frame::Connection;
 use holon_api::{ApiError, EventKind};
@@ -42,22 +45,27 @@ pub(crate) fn close(cluster: &Arc<Cluster>, will_reboot: impl FnOnce() -> bool) 
     announce_cordon(cluster, own, &update);
 }
 
-fn drain<'a>(
-    cluster: &'a Arc<Cluster>,
-    connection: Option<&'a Connection>,
-    end: Instant,
-) -> Drain<'a> {
-    let (name, slot, only_guests) = (cluster.node.name(), cluster.node.own(), true);
-    Drain {
-        cluster,
-        connection,
-        name,
-        slot,
-        only_guests,
-        end,
-        attempts: Attempts::whole(),
-        stays: Vec::new(),
+fn drain<'a>(cluster: &'a Arc<Cluster>, observer: &'a dyn Observer, end: Instant) -> Drain<'a> {
+    let mut drain = Drain::new(cluster, observer, end);
+    (drain.only_guests, drain.attempts) = (true, Attempts::whole());
+    drain
+}
+
+/// Moves the homes of this node's portable jobs. A move that has begun can take longer than `end`.
+pub(crate) fn move_homes(jobs: &Jobs, end: Instant) -> Result<(), ApiError> {
+    if !jobs.cluster.state().jobs.alive_at(jobs.node.own()).iter().any(|it| it.is_portable) {
+        return Ok(());
     }
+    homes::wait_for_others(&jobs.cluster, end, &Journal)?;
+    let drain = drain(&jobs.cluster, &Journal, end);
+    let mut homes = homes::plan(jobs, &drain.all_rows()?, &drain.candidates());
+    homes.retain(|home| home.record.is_portable);
+    for home in &homes {
+        if let Err(reason) = &home.target {
+            drain.progress(format!("job {} cannot move: {reason}", home.record.job))?;
+        }
+    }
+    homes::move_all(&jobs.cluster, &homes, end, &Journal).map(drop)
 }
 
 /// Moves away the processes that can continue without this node, and reports the progress.
@@ -66,7 +74,7 @@ pub(crate) fn move_guests(
     connection: &Connection,
     end: Instant,
 ) -> Result<(), ApiError> {
-    let mut drain = drain(cluster, Some(connection), end);
+    let mut drain = drain(cluster, connection, end);
     let items = drain.plan()?;
     if !items.is_empty() {
         let (count, moving) = (items.len(), plan::moving(&items));
@@ -89,7 +97,8 @@ pub(crate) fn move_guests(
 
 /// Moves away the guests of a node that no longer takes any. Those that cannot move keep running.
 pub(crate) fn evict_guests(cluster: &Arc<Cluster>) -> Result<(), ApiError> {
-    let mut drain = drain(cluster, None, Instant::now() + cluster.node.time(executor::TOTAL_TIME));
+    let mut drain =
+        drain(cluster, &Nobody, Instant::now() + cluster.node.time(executor::TOTAL_TIME));
     // The drain of a cordoned node has its own plan.
     let is_cordoned = cluster.state().cordons.has(drain.slot);
     // A plan polls all nodes, which a node without guests must not do.
@@ -110,7 +119,7 @@ pub(crate) fn wait_for_fetches(
     connection: &Connection,
     end: Instant,
 ) -> Result<(), ApiError> {
-    drain(cluster, Some(connection), end).wait_for_fetches()?;
+    drain(cluster, connection, end).wait_for_fetches()?;
     note(cluster, EventKind::DrainDone, cluster.node.name(), None);
     Ok(())
 }

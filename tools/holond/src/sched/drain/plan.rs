@@ -170,11 +170,11 @@ pub(crate) fn moving(items: &[Item]) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
-/// Formats the plan for the user.
+/// Formats the plan for the user. `homes` has a line for each job whose home is the node.
 pub(crate) fn lines(
-    node: &str,
-    reason: &str,
+    (node, reason): (&str, &str),
     items: &[Item],
+    homes: &[String],
     left: &Left,
     name: &dyn Fn(u32) -> String,
 ) -> Vec<String> {
@@ -192,8 +192,9 @@ pub(crate) fn lines(
         };
         out.push(format!("     {} {}  {fate}", row.id, short(&row.command)));
     }
-    if left.jobs > 0 {
-        out.push(format!("  jobs whose home is here     {:>4}   a home cannot move", left.jobs));
+    if !homes.is_empty() {
+        out.push(format!("  jobs whose home is here     {:>4}", homes.len()));
+        out.extend_from_slice(homes);
     }
     if left.spaces > 0 {
         out.push(format!(
@@ -416,8 +417,9 @@ mod tests {
             vec![(row(2, 5 << 20), None), (row(3, 0), Some("it has a socket (socket)".into()))],
             &[candidate(0, 1, 1 << 30)],
         );
-        let left = Left { jobs: 1, ..Left::default() };
-        let text = lines("node2", "fan", &items, &left, &|slot| format!("node{}", slot + 1));
+        let (homes, left) = (["     job 4".to_owned()], Left::default());
+        let text =
+            lines(("node2", "fan"), &items, &homes, &left, &|slot| format!("node{}", slot + 1));
         assert_eq!(
             text,
             [
@@ -426,7 +428,8 @@ mod tests {
                 "  processes to move              1   5 MiB",
                 "     3.2 counter out  -> node1",
                 "     3.3 counter out  cannot move: it has a socket (socket)",
-                "  jobs whose home is here        1   a home cannot move",
+                "  jobs whose home is here        1",
+                "     job 4",
             ]
         );
     }

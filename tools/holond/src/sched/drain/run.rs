@@ -1,22 +1,15 @@
-//! Executes a drain, in the daemon that the client is connected to.
-//!
-//! Only the cordon is persistent. Running the command again after an interruption continues with
-//! the remaining processes.
+//! Moves the processes off this node, and waits until their memory has followed.
 
 use super::attempts::{self, Attempts, Outcome};
+use super::observer::Observer;
 use super::plan::{self, Candidate, Fate, Item, Obstacle};
-use crate::cluster::cordons::{self, CordonUpdate};
-use crate::cluster::record::JobRecord;
-use crate::cluster::requests::SetCordon;
 use crate::cluster::{load, Cluster};
 use crate::job::requests::{CountRemaining, ListProcesses, RemoveIdleInits};
 use crate::migrate::executor::{self, Move, Progress};
 use crate::migrate::requests::{Explain, Locate, Migrate};
 use crate::rpc::{CallError, Request, ACTION_TIME, QUERY_TIME};
-use holon_api::frame::Connection;
-use holon_api::request::Reply;
-use holon_api::rows::{DrainResult, EventRow, Left, ProcessRow, Stays};
-use holon_api::{ApiError, Code, EventKind, ProcessState, API_VERSION};
+use holon_api::rows::{Left, ProcessRow, Stays};
+use holon_api::{ApiError, Code, ProcessState};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -27,8 +20,6 @@ const ROOT: u32 = 0;
 const LOOK_TIME: Duration = Duration::from_millis(250);
 /// Progress is reported each time this many lent pages have been returned.
 const HELD_STEP: u64 = 4096;
-/// Replaces the reason why a process stays, in events.
-const EXPLAIN: &str = "see `clusterctl explain`";
 /// The most rounds that move newly found processes.
 const ROUNDS_MAX: u32 = 5;
 /// The most plans in one drain, including those that follow a refusal.
@@ -37,150 +28,26 @@ const PLANS_MAX: u32 = 64;
 /// A drain in progress.
 pub(super) struct Drain<'a> {
     pub(super) cluster: &'a Arc<Cluster>,
-    /// The client that is shown the progress.
-    pub(super) connection: Option<&'a Connection>,
-    pub(super) name: &'a str,
+    pub(super) observer: &'a dyn Observer,
+    /// This node's name and slot.
+    name: &'a str,
     pub(super) slot: u32,
-    /// The drained node is this one, and only the processes of other nodes' jobs are to leave.
+    /// Only the processes of other nodes' jobs are to leave.
     pub(super) only_guests: bool,
     pub(super) end: Instant,
     pub(super) attempts: Attempts,
     pub(super) stays: Vec<Stays>,
 }
 
-/// Drains a node and reports the progress to the client.
-pub(crate) fn serve(
-    cluster: &Arc<Cluster>,
-    connection: &Arc<Connection>,
-    name: &str,
-    reason: &str,
-    dry_run: bool,
-    time: Duration,
-) -> Result<(), ApiError> {
-    let what = format!("cannot drain {name}");
-    let slot = find(cluster, name, &what)?;
-    if !cluster.is_up(slot) {
-        return Err(ApiError::new(
-            Code::Refused,
-            what,
-            "the node is down, so nothing can be moved off it",
-        ));
-    }
-    let begin = Instant::now();
-    if !dry_run {
-        cordon(cluster, slot, Some(reason.to_owned()));
-    }
-    let (only_guests, attempts, stays) = (false, Attempts::default(), Vec::new());
-    let (end, connection) = (begin + time, Some(&**connection));
-    let mut drain = Drain { cluster, connection, name, slot, only_guests, end, attempts, stays };
-    let items = drain.plan()?;
-    let left = drain.left()?;
-    let lines = plan::lines(name, reason, &items, &left, &|slot| cluster.node.config.name(slot));
-    drain.say(&Reply::Plan { lines })?;
-    if dry_run {
-        return drain.say(&Reply::Done { note: "nothing was changed (--dry-run)".into() });
-    }
-    note(cluster, EventKind::DrainStart, name, Some(reason.into()));
-    drain.move_off(items)?;
-    drain.wait_for_fetches()?;
-    drain.tidy();
-    let left = drain.left()?;
-    let fenced = fenced_without(cluster, slot);
-    let because = plan::obstacles(&left, &drain.stays, fenced);
-    let safe = because.is_empty();
-    // All users can read events, and a reason may contain paths.
-    let named = drain.stays.iter().map(|one| Stays { reason: EXPLAIN.into(), ..one.clone() });
-    let told = plan::obstacles(&left, &named.collect::<Vec<_>>(), fenced);
-    note(cluster, EventKind::DrainDone, name, (!safe).then(|| told.join("; ")));
-    let result = DrainResult {
-        api_version: API_VERSION.into(),
-        kind: "DrainResult".into(),
-        node: name.into(),
-        moved: drain.attempts.moved(),
-        stays: drain.stays.clone(),
-        left,
-        safe,
-        because,
-        seconds: begin.elapsed().as_secs_f64(),
-    };
-    drain.say(&Reply::Drained(Box::new(result)))
-}
-
-/// The number of restartable jobs that other nodes would fence if this one were switched off.
-fn fenced_without(cluster: &Cluster, slot: u32) -> u32 {
-    if !cluster.others_may_decide(Some(slot)) {
-        return 0;
-    }
-    let state = cluster.state();
-    let would_end = |r: &&JobRecord| {
-        let is_up = r.home == cluster.node.own() || state.up.contains(&r.home);
-        r.runs_again() && !r.state.is_over() && r.home != slot && is_up
-    };
-    u32::try_from(state.jobs.all().filter(would_end).count()).unwrap_or(u32::MAX)
-}
-
-/// Lifts a node's cordon.
-pub(crate) fn undrain(cluster: &Arc<Cluster>, name: &str) -> Result<Reply, ApiError> {
-    let slot = find(cluster, name, &format!("cannot undrain {name}"))?;
-    let was = cluster.state().cordons.has(slot);
-    cordon(cluster, slot, None);
-    let note =
-        if was { format!("{name} accepts work again") } else { format!("{name} was not drained") };
-    Ok(Reply::Done { note })
-}
-
-fn find(cluster: &Cluster, name: &str, what: &str) -> Result<u32, ApiError> {
-    let found = cluster.node.config.by_name(name).map(|config| config.slot);
-    found.ok_or_else(|| {
-        ApiError::new(Code::NotFound, what, format!("no node is named \"{name}\""))
-            .fix("see `clusterctl node list`")
-    })
-}
-
-/// Makes the cordon known on all nodes.
-fn cordon(cluster: &Arc<Cluster>, slot: u32, reason: Option<String>) {
-    let update = cluster.state().cordons.next(slot, reason);
-    announce_cordon(cluster, slot, &update);
-}
-
-pub(super) fn announce_cordon(cluster: &Arc<Cluster>, slot: u32, update: &CordonUpdate) {
-    let request = SetCordon { slot, update: update.clone() };
-    let peers: Vec<u32> = cluster.state().up.iter().copied().collect();
-    let replies = cluster.start_calls(&peers, &request, QUERY_TIME);
-    // Applied directly: the drain must not start before this node has stored the cordon, however
-    // slow its disk is.
-    cordons::receive(cluster, slot, update.clone());
-    for (peer, reply) in replies {
-        if let Err(error) = reply {
-            log::warn!(
-                "cannot send the cordon update to {}: {error}",
-                cluster.node.config.name(peer)
-            );
-            cluster.state().behind.insert(peer);
-        }
-    }
-}
-
-pub(super) fn note(cluster: &Cluster, kind: EventKind, from: &str, reason: Option<String>) {
-    let from = Some(from.to_owned());
-    cluster.node.note(EventRow { kind: kind.into(), from, reason, ..EventRow::default() });
-}
-
-impl Drain<'_> {
-    fn say(&self, reply: &Reply) -> Result<(), ApiError> {
-        let Some(connection) = self.connection else { return Ok(()) };
-        connection.send(reply).map_err(|_| {
-            // Stop if the client has gone. The cordon stays, as the client was told.
-            ApiError::new(
-                Code::Cancelled,
-                "the drain was interrupted",
-                "the client has disconnected",
-            )
-        })
+impl<'a> Drain<'a> {
+    /// A drain that starts no move after `end`.
+    pub(super) fn new(cluster: &'a Arc<Cluster>, observer: &'a dyn Observer, end: Instant) -> Self {
+        let (name, slot, attempts) = (cluster.node.name(), cluster.node.own(), Attempts::default());
+        Self { cluster, observer, name, slot, only_guests: false, end, attempts, stays: Vec::new() }
     }
 
     pub(super) fn progress(&self, line: String) -> Result<(), ApiError> {
-        self.say(&Reply::Progress { line })
+        self.observer.progress(line)
     }
 
     /// A progress line about one process, which a shutdown omits to keep the console readable.
@@ -191,29 +58,36 @@ impl Drain<'_> {
         self.progress(line)
     }
 
-    /// Queries the drained node. A shutdown kills whatever its drain fails to move, and there is
-    /// no network to allow for, so this node gets the longer timeout.
+    /// Queries this node. A shutdown kills whatever its drain fails to move, so this waits long.
     fn query<R: Request>(&self, request: &R) -> Result<R::Reply, CallError> {
-        let node = &self.cluster.node;
-        let left = self.end.saturating_duration_since(Instant::now()) / node.config.timescale;
-        let timeout = if self.slot == node.own() { ACTION_TIME.max(left) } else { QUERY_TIME };
-        self.cluster.call(self.slot, request, timeout)
+        let left =
+            self.end.saturating_duration_since(Instant::now()) / self.cluster.node.config.timescale;
+        self.cluster.call(self.slot, request, ACTION_TIME.max(left))
     }
 
     fn failed(&self, what: &str, error: CallError) -> ApiError {
         error.for_user(what, &self.cluster.node.config.name(self.slot))
     }
 
-    pub(super) fn rows(&self) -> Result<Vec<ProcessRow>, ApiError> {
+    pub(super) fn all_rows(&self) -> Result<Vec<ProcessRow>, ApiError> {
         let what = "cannot list the node's processes";
-        let mut rows = self.query(&ListProcesses).map_err(|error| self.failed(what, error))?;
+        self.query(&ListProcesses).map_err(|error| self.failed(what, error))
+    }
+
+    /// The processes that are to move as trees. Those of a portable job move only with its home.
+    pub(super) fn rows(&self) -> Result<Vec<ProcessRow>, ApiError> {
+        let mut rows = self.all_rows()?;
         if self.only_guests {
             plan::drop_doomed(self.name, &mut rows);
         }
+        let state = self.cluster.state();
+        rows.retain(|row| {
+            !state.jobs.get(row.job).is_some_and(|it| it.is_portable && it.home == self.slot)
+        });
         Ok(rows)
     }
 
-    fn left(&self) -> Result<Left, ApiError> {
+    pub(super) fn left(&self) -> Result<Left, ApiError> {
         let what = "cannot determine what remains on the node";
         self.query(&CountRemaining).map_err(|error| self.failed(what, error))
     }
@@ -331,7 +205,7 @@ impl Drain<'_> {
     }
 
     /// Removes the namespaces that no process uses any more.
-    fn tidy(&self) {
+    pub(super) fn tidy(&self) {
         let tidied = self.cluster.call(self.slot, &RemoveIdleInits, ACTION_TIME);
         if let Err(error) = tidied {
             log::warn!("cannot remove idle job namespaces on {}: {error}", self.name);
@@ -361,7 +235,7 @@ impl Drain<'_> {
                     "waiting for other nodes to reclaim {mib} MiB of lent memory"
                 ))?;
             }
-            std::thread::sleep(LOOK_TIME);
+            self.observer.pause(LOOK_TIME)?;
         }
     }
 }

@@ -1,0 +1,144 @@
+//! The subcommands of `clusterctl job`.
+
+use super::values::{duration_ms, sample_ms, signal_number};
+use super::TRACE_INTERVAL;
+use clap::{Args, Subcommand};
+use holon_api::id::JobRef;
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+/// The states that `job list` shows.
+const STATES: [&str; 7] =
+    ["starting", "running", "finishing", "ended", "lost", "fenced", "home-down"];
+
+/// The subcommands of `job`.
+#[derive(Subcommand, Debug)]
+pub enum JobCommand {
+    /// List the jobs
+    List {
+        /// Include jobs that have ended
+        #[arg(short, long)]
+        all: bool,
+        /// Which jobs to list.
+        #[command(flatten)]
+        filter: JobFilter,
+    },
+    /// Show a job's state, the location of its output, and its processes
+    Show {
+        /// The job's number or name
+        job: JobRef,
+    },
+    /// Print the output of a detached job
+    Logs {
+        /// The job's number or name
+        job: JobRef,
+        /// Keep printing new output until the job has ended
+        #[arg(short, long)]
+        follow: bool,
+        /// Start with the last N lines
+        #[arg(short = 'n', long, value_name = "N")]
+        tail: Option<u64>,
+    },
+    /// Wait until jobs have ended
+    ///
+    /// A job has ended when all of its processes have exited and it will not be restarted. The exit
+    /// status is that of the first job in the list whose command has failed, or 0.
+    Wait {
+        /// The number or name of each job
+        #[arg(required = true, value_name = "JOB")]
+        jobs: Vec<JobRef>,
+        /// Give up after this long (for example 90s or 10m), with exit status 6
+        #[arg(long, value_name = "TIME", value_parser = duration_ms)]
+        timeout: Option<u64>,
+    },
+    /// Connect to a detached job
+    ///
+    /// If the job was started with --tty, this connects to its terminal until you type Ctrl-].
+    /// Otherwise it prints new output until you type Ctrl-C. The job keeps running in both cases.
+    /// If it ends first, clusterctl exits with its status.
+    Attach {
+        /// The job's number or name
+        job: JobRef,
+    },
+    /// Run another command in a job
+    ///
+    /// The command runs on the job's home as the job's user, and sees the job's processes and
+    /// files. Input, output, signals and the exit status are forwarded as by `clusterctl run`.
+    Exec(ExecArgs),
+    /// Move the home of a portable job, with all its processes, temporary files and its log
+    Move {
+        /// The job's number or name
+        job: JobRef,
+        /// The new home
+        #[arg(long, value_name = "NODE")]
+        to: String,
+        /// Check whether the job can move, without moving it
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Record which processes of a job run on which node, and what they wait for
+    ///
+    /// The timeline is written in the JSON trace event format, which Perfetto opens. Recording ends
+    /// with the job, at Ctrl-C or after --duration, and a summary is printed. The exit status is 4
+    /// if data is missing. Only the job's owner and root may trace it.
+    ///
+    /// To trace a job from its start, use `clusterctl run --trace`.
+    Trace(TraceArgs),
+    /// Send a signal to all processes of a job
+    Kill {
+        /// The job's number or name
+        job: JobRef,
+        /// The signal, by name or number
+        #[arg(short, long, default_value = "TERM", value_parser = signal_number)]
+        signal: i32,
+    },
+}
+
+/// The filters of `job list`.
+#[derive(Args, Debug, Default)]
+pub struct JobFilter {
+    /// List only the jobs of this user
+    #[arg(short, long)]
+    pub user: Option<String>,
+    /// List only the jobs whose home is this node
+    #[arg(long, value_name = "NODE")]
+    pub home: Option<String>,
+    /// List only the jobs with this name
+    #[arg(long)]
+    pub name: Option<String>,
+    /// List only the jobs in this state, even if they have ended
+    #[arg(long, value_parser = STATES)]
+    pub state: Option<String>,
+}
+
+/// The arguments of `job exec`.
+#[derive(Args, Debug)]
+pub struct ExecArgs {
+    /// Start in DIR instead of the current directory
+    #[arg(long, value_name = "DIR")]
+    pub cwd: Option<PathBuf>,
+    /// Give the command a terminal even if stdin, stdout or stderr is not one
+    #[arg(short, long)]
+    pub tty: bool,
+    /// The job's number or name
+    pub job: JobRef,
+    /// The command and its arguments
+    #[arg(required = true, trailing_var_arg = true, value_name = "CMD")]
+    pub command: Vec<OsString>,
+}
+
+/// The arguments of `job trace`.
+#[derive(Args, Debug)]
+pub struct TraceArgs {
+    /// The job's number or name
+    pub job: JobRef,
+    /// Write the timeline to FILE instead of job-JOB.trace.json
+    #[arg(short, long)]
+    pub file: Option<PathBuf>,
+    /// Stop after this long (for example 30s or 5m)
+    #[arg(long, value_name = "TIME", value_parser = duration_ms)]
+    pub duration: Option<u64>,
+    /// The time between samples, from 2ms to 10s; a shorter one slows the job down more
+    #[arg(long, value_name = "TIME", default_value = TRACE_INTERVAL, value_parser = sample_ms)]
+    pub interval: u64,
+}

@@ -1,0 +1,222 @@
+//! The subcommands of `clusterctl job`.
+
+use crate::args::{Args, Format, JobCommand, JobFilter};
+use crate::commands::{done, odd, processes};
+use crate::run::exit_status;
+use crate::terminal::room;
+use crate::{attach, client, lists, output, text};
+use holon_api::id::JobRef;
+use holon_api::request::{Reply, Request};
+use holon_api::rows::{JobMoved, JobRow, List};
+use holon_api::{ApiError, Code};
+use std::time::{Duration, Instant};
+
+/// How long `job wait` tries to reach a daemon that is restarting, and the pause in between.
+const RESTART_TIME: Duration = Duration::from_secs(60);
+const RESTART_PAUSE: Duration = Duration::from_millis(200);
+
+/// Executes the command; its exit status.
+pub(crate) fn run(args: &Args, command: &JobCommand) -> Result<u8, ApiError> {
+    match command {
+        JobCommand::List { all, filter } => {
+            let mut list = list(args, *all || filter.state.is_some(), false)?;
+            list.items.retain(|row| matches(filter, row));
+            output::list(args, &list, lists::jobs)?;
+        }
+        JobCommand::Show { job } => show(args, number(args, job)?)?,
+        JobCommand::Logs { job, follow, tail } => {
+            return logs(args, number(args, job)?, *tail, *follow).map(|_| 0)
+        }
+        JobCommand::Wait { jobs, timeout } => return wait(args, jobs, *timeout),
+        JobCommand::Attach { job } => {
+            let row = row(args, number(args, job)?, "attach to")?;
+            return match row.terminal && row.status.is_none() {
+                true => attach::run(args, row.job),
+                false => logs(args, row.job, Some(0), true),
+            };
+        }
+        JobCommand::Exec(exec) => return crate::run::exec(args, exec),
+        JobCommand::Move { job, to, dry_run } => {
+            let request =
+                Request::JobMove { job: number(args, job)?, to: to.clone(), dry_run: *dry_run };
+            match client::ask_with_progress(args, &request)? {
+                Reply::JobMoved(it) => output::outcome(args, &it, moved)?,
+                reply => done(args, reply)?,
+            }
+        }
+        JobCommand::Trace(trace) => return crate::trace::job(args, trace),
+        JobCommand::Kill { job, signal } => {
+            let request = Request::JobKill { job: number(args, job)?, signal: *signal };
+            done(args, client::ask(args, &request)?)?;
+        }
+    }
+    Ok(0)
+}
+
+fn list(args: &Args, all: bool, brief: bool) -> Result<List<JobRow>, ApiError> {
+    match client::ask(args, &Request::JobList { all, brief })? {
+        Reply::Jobs(list) => Ok(list),
+        other => Err(odd(&other)),
+    }
+}
+
+fn matches(filter: &JobFilter, row: &JobRow) -> bool {
+    let JobFilter { user, home, name, state } = filter;
+    user.as_ref().is_none_or(|user| *user == row.user)
+        && home.as_ref().is_none_or(|home| home.eq_ignore_ascii_case(&row.home))
+        && (name.is_none() || *name == row.name)
+        && state.as_ref().is_none_or(|state| *state == row.state)
+}
+
+/// The number of the job that a user means.
+pub(crate) fn number(args: &Args, job: &JobRef) -> Result<u32, ApiError> {
+    match job {
+        JobRef::Number(number) => Ok(*number),
+        JobRef::Name(name) => {
+            named(&list(args, true, true)?.items, name, nix::unistd::getuid().as_raw())
+        }
+    }
+}
+
+/// Finds the caller's latest job with this name or, if it has none, that of the only user who has.
+fn named(all: &[JobRow], name: &str, caller: u32) -> Result<u32, ApiError> {
+    let what = format!("cannot find job {name}");
+    let mut found: Vec<&JobRow> =
+        all.iter().filter(|row| row.name.as_deref() == Some(name)).collect();
+    if found.iter().any(|row| row.uid == caller) {
+        found.retain(|row| row.uid == caller);
+    }
+    let is_live = |row: &JobRow| !["ended", "lost"].contains(&&*row.state);
+    match found.iter().max_by_key(|row| (is_live(row), &row.started)) {
+        None => Err(ApiError::new(Code::NotFound, what, "no job has this name")
+            .fix("see `clusterctl job list --all`")),
+        Some(latest) if found.iter().any(|row| row.uid != latest.uid) => {
+            Err(ApiError::new(Code::Usage, what, "several users have a job with this name")
+                .fix(format!("use its number; see `clusterctl job list --all --name {name}`")))
+        }
+        Some(latest) => Ok(latest.job),
+    }
+}
+
+fn row(args: &Args, job: u32, verb: &str) -> Result<JobRow, ApiError> {
+    list(args, true, false)?.items.into_iter().find(|row| row.job == job).ok_or_else(|| {
+        ApiError::new(Code::NotFound, format!("cannot {verb} job {job}"), "no such job")
+            .fix("see `clusterctl job list --all`")
+    })
+}
+
+fn show(args: &Args, job: u32) -> Result<(), ApiError> {
+    let row = row(args, job, "show")?;
+    if args.output == Format::Json {
+        return output::json(&row);
+    }
+    let mut rows = processes(args)?.items;
+    rows.retain(|process| process.job == job);
+    output::print(&lists::job(&row, &rows, room()))
+}
+
+/// Prints a job's log. If it is followed, this returns the job's exit status.
+fn logs(args: &Args, job: u32, tail: Option<u64>, follow: bool) -> Result<u8, ApiError> {
+    let connection = client::connect(args)?;
+    client::send(&connection, &Request::JobLogs { job, tail, follow }, &[])?;
+    loop {
+        match client::receive(&connection)? {
+            (Reply::Stdout, bytes) => output::write(bytes)?,
+            (Reply::Done { .. }, _) => return Ok(0),
+            (Reply::Exited { status, note, .. }, _) => return Ok(ended(job, status, note)),
+            (other, _) => return Err(odd(&other)),
+        }
+    }
+}
+
+/// Prints why Holon has ended a job, if it has, and returns the exit status.
+pub(crate) fn ended(job: u32, status: i32, note: Option<String>) -> u8 {
+    if let Some(note) = note {
+        output::note(&format!("clusterctl: job {job}: {note}"));
+    }
+    exit_status(status)
+}
+
+fn wait(args: &Args, jobs: &[JobRef], timeout_ms: Option<u64>) -> Result<u8, ApiError> {
+    let end = timeout_ms.and_then(|ms| Instant::now().checked_add(Duration::from_millis(ms)));
+    // A name is looked up at once, because a later job may reuse it.
+    let jobs = jobs.iter().map(|job| number(args, job)).collect::<Result<Vec<_>, _>>()?;
+    let statuses =
+        jobs.iter().map(|job| wait_for(args, *job, end)).collect::<Result<Vec<_>, _>>()?;
+    if args.output == Format::Json {
+        let items = jobs
+            .iter()
+            .zip(&statuses)
+            .map(|(job, status)| serde_json::json!({ "job": job, "status": status }));
+        output::outcome(args, &List::new("JobStatusList", items.collect()), |_| String::new())?;
+    }
+    Ok(statuses.into_iter().find(|status| *status != 0).unwrap_or(0))
+}
+
+fn wait_for(args: &Args, job: u32, end: Option<Instant>) -> Result<u8, ApiError> {
+    let mut lost_at: Option<Instant> = None;
+    loop {
+        let limit = end.map(|end| end.saturating_duration_since(Instant::now()).max(RESTART_PAUSE));
+        let reply = match client::connect(args) {
+            Ok(connection) => {
+                let sent = client::send(&connection, &Request::JobWait { job }, &[]);
+                let reply = sent.and_then(|()| client::receive_within(&connection, limit));
+                lost_at = Some(Instant::now());
+                reply
+            }
+            Err(error) => Err(error),
+        };
+        match reply {
+            Ok(Reply::Exited { status, note, .. }) => return Ok(ended(job, status, note)),
+            Ok(other) => return Err(odd(&other)),
+            Err(error) if error.code != Code::NotReady => return Err(error),
+            Err(_) if end.is_some_and(|end| Instant::now() >= end) => {
+                let what = format!("stopped waiting for job {job}");
+                return Err(ApiError::new(Code::TimedOut, what, "it has not ended in time"));
+            }
+            Err(_) if lost_at.is_some_and(|at| at.elapsed() < RESTART_TIME) => {
+                std::thread::sleep(RESTART_PAUSE)
+            }
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+fn moved(it: &JobMoved) -> String {
+    let JobMoved { job, from, to, .. } = it;
+    let (downtime, total) = (text::ms(it.freeze_us), text::ms(it.total_us));
+    let files = crate::table::size(it.copied_bytes);
+    format!(
+        "job {job} moved from {from} to {to}: downtime {downtime}, total {total}, \
+         {files} of files\n"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_means_the_callers_own_latest_job() {
+        let row = |job: u32, uid, state: &str| JobRow {
+            job,
+            uid,
+            state: state.into(),
+            started: job.to_string(),
+            name: Some("sim".into()),
+            ..JobRow::default()
+        };
+        let all = [
+            row(1, 1000, "ended"),
+            row(2, 1000, "ended"),
+            row(3, 1001, "running"),
+            row(4, 1001, "lost"),
+        ];
+        let find = |all, name, caller| named(all, name, caller).map_err(|error| error.code);
+        assert_eq!(find(&all, "sim", 1000), Ok(2));
+        assert_eq!(find(&all, "sim", 1001), Ok(3));
+        assert_eq!(find(&all[2..], "sim", 0), Ok(3));
+        assert_eq!(find(&all, "sim", 0), Err(Code::Usage));
+        assert_eq!(find(&all, "other", 1000), Err(Code::NotFound));
+    }
+}

@@ -1,0 +1,114 @@
+//! `clusterctl job logs` and `job wait`, which follow a job across restarts and moves of its home.
+
+use super::events::is_closed;
+use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::Cluster;
+use crate::job::log_reader::Cursor;
+use crate::job::requests::ReadLog;
+use crate::rpc::{CallError, QUERY_TIME};
+use holon_api::frame::Connection;
+use holon_api::request::Reply;
+use holon_api::{ApiError, Code, EXIT_NODE_LOST};
+use std::time::Duration;
+
+/// The interval for checking whether the client has gone, or a home is back.
+const LOOK_TIME: Duration = Duration::from_secs(1);
+
+/// The last reply about a job that has ended and will not be restarted.
+fn end_of(record: &JobRecord) -> Option<Reply> {
+    let (status, note) = match record.state {
+        JobState::Ended => (record.status.unwrap_or(EXIT_NODE_LOST), None),
+        JobState::Lost => (EXIT_NODE_LOST, Some("its home failed".into())),
+        JobState::Starting | JobState::Running | JobState::Finishing | JobState::Fenced => {
+            return None
+        }
+    };
+    Some(Reply::Exited { status, note, again: false })
+}
+
+/// The present record of the same job. Its number may have been reused.
+fn current(cluster: &Cluster, job: &JobRecord, what: &str) -> Result<JobRecord, ApiError> {
+    let found = cluster.job(job.job).filter(|now| now.started == job.started);
+    found.ok_or_else(|| ApiError::new(Code::NotFound, what, "the record of the job has expired"))
+}
+
+fn client_gone(what: &str) -> ApiError {
+    ApiError::new(Code::Cancelled, what, "the client has disconnected")
+}
+
+/// Waits until a job has ended.
+pub(super) fn wait(
+    cluster: &Cluster,
+    connection: &Connection,
+    job: &JobRecord,
+    what: &str,
+) -> Result<Reply, ApiError> {
+    let news = cluster.state().jobs.watch();
+    while !is_closed(connection) {
+        if let Some(end) = end_of(&current(cluster, job, what)?) {
+            return Ok(end);
+        }
+        let _ = news.recv_timeout(LOOK_TIME);
+    }
+    Err(client_gone(what))
+}
+
+/// Sends a job's log from `cursor` on, and returns the last reply.
+pub(super) fn logs(
+    cluster: &Cluster,
+    connection: &Connection,
+    job: &JobRecord,
+    (mut cursor, follow): (Cursor, bool),
+    what: &str,
+) -> Result<Reply, ApiError> {
+    if !job.has_log {
+        return Err(ApiError::new(Code::NotFound, what, "its output goes to its client")
+            .fix("only jobs that were started with --detach have a log"));
+    }
+    let (news, mut home, mut moves) = (cluster.state().jobs.watch(), job.home, job.moves);
+    while !is_closed(connection) {
+        // Read before the log, so that all output of an ended job is sent.
+        let record = current(cluster, job, what)?;
+        if record.home != home && record.moves == moves {
+            // A move takes the log along, but a restart on another node begins a new one.
+            cursor = Cursor::START;
+        }
+        (home, moves) = (record.home, record.moves);
+        let end = end_of(&record);
+        let wait = follow && end.is_none();
+        match cluster.call(home, &ReadLog { job: job.job, cursor, wait }, QUERY_TIME) {
+            Ok(chunk) if chunk.data.as_bytes().is_empty() && !wait => {
+                return Ok(end.filter(|_| follow).unwrap_or(Reply::Done { note: String::new() }));
+            }
+            Ok(chunk) => {
+                cursor = chunk.next;
+                let sent = connection.send_with(&Reply::Stdout, chunk.data.as_bytes(), &[]);
+                sent.map_err(|_| client_gone(what))?;
+            }
+            Err(CallError::Down) if follow && record.state == JobState::Lost => {
+                return end.ok_or_else(|| client_gone(what));
+            }
+            Err(error) if is_passing(cluster, &record, &error, wait) => {
+                let _ = news.recv_timeout(LOOK_TIME);
+            }
+            Err(error) => return Err(error.for_user(what, &cluster.node.config.name(home))),
+        }
+    }
+    Err(client_gone(what))
+}
+
+/// Whether a failure to read the log is likely to pass, because the job is getting another home or
+/// its daemon is restarting.
+fn is_passing(
+    cluster: &Cluster,
+    record: &JobRecord,
+    error: &CallError,
+    is_following: bool,
+) -> bool {
+    let has_changed = cluster.job(record.job).is_some_and(|now| now.home != record.home);
+    let is_moving = record.moving_to.is_some() && !record.state.is_over();
+    match error {
+        CallError::Refused(_) => has_changed || is_moving || record.state == JobState::Starting,
+        _ => is_following,
+    }
+}

@@ -1,0 +1,140 @@
+//! The requests of `clusterctl job` that act on one job.
+
+use super::Api;
+use crate::cluster::record::{JobRecord, JobState};
+use crate::host::caller::Caller;
+use crate::job::requests::{MarkKilled, SignalJob};
+use crate::relocate::requests::{CheckHome, GetHomeProgress, MoveHome, Stays, MOVE_TIME};
+use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
+use holon_api::frame::Connection;
+use holon_api::request::Reply;
+use holon_api::{ApiError, Code};
+use std::sync::mpsc::RecvTimeoutError;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The interval of the progress lines of a slow move.
+const PROGRESS_TIME: Duration = Duration::from_secs(2);
+
+/// The record of a job that the caller may control, whether it has ended or not.
+pub(super) fn owned(
+    api: &Api,
+    caller: Caller,
+    job: u32,
+    what: &str,
+) -> Result<JobRecord, ApiError> {
+    let Some(record) = api.cluster.job(job) else {
+        return Err(ApiError::new(Code::NotFound, what, "no such job")
+            .fix("see `clusterctl job list --all`"));
+    };
+    if caller.is_root() || record.account.is_of(caller.uid) {
+        return Ok(record);
+    }
+    let why = format!("the job belongs to {}", record.account.name);
+    Err(ApiError::new(Code::Permission, what, why).fix("run the command as that user or as root"))
+}
+
+/// Like [`owned`], for a job that is running or waits for its restart.
+pub(super) fn own_job(
+    api: &Api,
+    caller: Caller,
+    job: u32,
+    what: &str,
+) -> Result<JobRecord, ApiError> {
+    let is_there = |r: JobRecord| !r.state.is_over() || r.state == JobState::Fenced;
+    if !api.cluster.job(job).is_some_and(is_there) {
+        return Err(ApiError::new(Code::NotFound, what, format!("job {job} is not running"))
+            .fix("see `clusterctl job list`"));
+    }
+    owned(api, caller, job, what)
+}
+
+/// Has a job's home move it to the node named `to`, or only check whether it could.
+pub(super) fn move_home(
+    api: &Api,
+    connection: &Connection,
+    caller: Caller,
+    job: u32,
+    (to, dry_run): (&str, bool),
+) -> Result<Reply, ApiError> {
+    let what = format!("cannot move job {job}");
+    let home = own_job(api, caller, job, &what)?.home;
+    let (target, requester) = (api.node.config.slot_of(to, &what)?, caller.uid);
+    let unreached = |error: CallError| error.for_user(&what, &api.node.config.name(home));
+    let refused = |stays: Stays| stays.error;
+    if dry_run {
+        let checked = api.cluster.call(home, &CheckHome { job, to: target, requester }, MOVE_TIME);
+        checked.map_err(unreached)?.map_err(refused)?;
+        return Ok(Reply::Done { note: format!("job {job} can move to {to}") });
+    }
+    let replies =
+        api.cluster.start_calls(&[home], &MoveHome { job, to: target, requester }, MOVE_TIME);
+    let mut shown = None;
+    loop {
+        match replies.recv_timeout(PROGRESS_TIME) {
+            Ok((_, reply)) => {
+                return reply.map_err(unreached)?.map(Reply::JobMoved).map_err(refused)
+            }
+            Err(RecvTimeoutError::Disconnected) => {
+                return Err(unreached(CallError::Busy("cannot create a thread".into())));
+            }
+            Err(RecvTimeoutError::Timeout) => {}
+        }
+        match api.cluster.call(home, &GetHomeProgress { job }, QUERY_TIME) {
+            Ok(Some(line)) if shown.as_ref() != Some(&line) => {
+                // The move continues if the client has gone.
+                let _ = connection.send(&Reply::Progress { line: line.clone() });
+                shown = Some(line);
+            }
+            Ok(Some(_)) | Err(_) => {}
+            // The reply is on its way, unless the home's daemon has restarted and lost the request.
+            Ok(None) => {
+                let late = replies.recv_timeout(api.node.time(QUERY_TIME));
+                let (_, reply) = late.map_err(|_| interrupted(&what, job))?;
+                return reply.map_err(unreached)?.map(Reply::JobMoved).map_err(refused);
+            }
+        }
+    }
+}
+
+fn interrupted(what: &str, job: u32) -> ApiError {
+    ApiError::new(Code::Failure, what, "holond on its home was restarted during the move")
+        .fix(format!("the job keeps running; `clusterctl job show {job}` tells where"))
+}
+
+/// Adds the failed operation and the node's name to an error from another node's daemon.
+fn named(api: &Api, slot: u32, what: &str, error: ApiError) -> ApiError {
+    let why = format!("{}: {}", api.node.config.name(slot), error.why);
+    ApiError { what: what.into(), why, ..error }
+}
+
+pub(super) fn kill(api: &Arc<Api>, job: u32, signal: i32, what: &str) -> Result<Reply, ApiError> {
+    // Ask every node, because a process that was forked away from home has no surrogate there.
+    let mut told = 0;
+    let mut problem = None;
+    let up = api.cluster.all_up();
+    for (slot, reply) in api.cluster.call_each(&up, &SignalJob { job, signal }, ACTION_TIME) {
+        match reply {
+            Ok(has) => told += u32::from(has),
+            Err(CallError::Refused(error)) => problem = Some(named(api, slot, what, error)),
+            Err(error) => problem = Some(error.for_user(what, &api.node.config.name(slot))),
+        }
+    }
+    if let Some(error) = problem {
+        return Err(error.with_code(Code::Partial));
+    }
+    let note = match told {
+        0 if signal == libc::SIGKILL => {
+            let home = api.cluster.job(job).map_or(api.node.own(), |record| record.home);
+            let by = if api.cluster.is_up(home) { home } else { api.node.own() };
+            api.cluster
+                .call(by, &MarkKilled { job }, ACTION_TIME)
+                .map_err(|error| error.for_user(what, &api.node.config.name(by)))?;
+            format!("job {job} had no processes and is now marked as ended")
+        }
+        0 => format!("job {job} has no processes"),
+        1 => format!("signal {signal} sent to job {job} on 1 node"),
+        _ => format!("signal {signal} sent to job {job} on {told} nodes"),
+    };
+    Ok(Reply::Done { note })
+}

@@ -1,0 +1,150 @@
+//! Builds the root file system of a portable job on its home.
+//!
+//! It contains only what another home can provide too. The root itself is a read-only tmpfs, so a
+//! job that tries to store data on its home's disk gets an error instead of losing that data later.
+
+use super::proto::Portable;
+use super::view::{self, NONE};
+use crate::host::sys;
+use anyhow::{Context, Result};
+use nix::mount::{mount, MsFlags};
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::{symlink, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+/// The directories that come from the present home, read-only. Most are symbolic links into `/usr`.
+pub(crate) const SYSTEM: [&str; 8] =
+    ["/usr", "/opt", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32"];
+/// The directories through which programs reach the journal, the resolver and user databases.
+const SERVICES: [&str; 6] = [
+    "/run/systemd",
+    "/run/dbus",
+    "/run/nscd",
+    "/run/resolvconf",
+    "/run/NetworkManager",
+    // Not the cache files next to it, which a program would map and which differ between nodes.
+    "/var/lib/sss/pipes",
+];
+const LINKS: [(&str, &str); 2] =
+    [("/var/run", "/run"), ("/dev/log", "/run/systemd/journal/dev-log")];
+
+/// Only root can enter this directory of the job, through which the daemon reaches its files.
+const PRIVATE: &str = "/.holon";
+/// A copy of the job's mount table as the init has set it up.
+pub(crate) const MOUNT_TABLE: &str = "/.holon/scratch/mountinfo";
+
+/// A tmpfs whose directories are bind-mounted into the job, and are copied to a new home.
+pub(crate) struct Store {
+    /// Its mount point in the job.
+    pub(crate) path: &'static str,
+    /// The name of each directory in it, and where the job sees that.
+    pub(crate) directories: &'static [(&'static str, &'static str)],
+}
+
+/// The directory of a store in which files wait for their names while they are being copied. It is
+/// the last inode that the init creates there.
+pub(crate) const STAGING: &str = "staging";
+
+/// The temporary files of the job.
+pub(crate) const SCRATCH: Store = Store {
+    path: "/.holon/scratch",
+    directories: &[("tmp", "/tmp"), ("var-tmp", "/var/tmp"), ("shm", "/dev/shm")],
+};
+/// A copy of the first home's `/etc`. On that home, the job sees the original.
+pub(crate) const CONFIGURATION: Store =
+    Store { path: "/.holon/etc", directories: &[("etc", "/etc")] };
+
+/// The place of one of the job's paths below `root`.
+pub(crate) fn below(root: &Path, path: impl AsRef<Path>) -> PathBuf {
+    root.join(path.as_ref().strip_prefix("/").unwrap_or(path.as_ref()))
+}
+
+/// Builds the file system at `root`, and makes it the caller's root.
+pub(super) fn build(root: &Path, portable: &Portable) -> Result<()> {
+    nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
+    tmpfs(root, "mode=755,size=1m")?;
+    for name in ["/proc", "/sys", "/dev", "/run", "/var", PRIVATE] {
+        fs::create_dir(below(root, name))?;
+    }
+    fs::set_permissions(below(root, PRIVATE), Permissions::from_mode(0o700))?;
+    view::own_places(root)?;
+    for path in SYSTEM.iter().chain(&SERVICES) {
+        from_host(root, path)?;
+    }
+    for (path, target) in LINKS {
+        symlink(target, below(root, path))?;
+    }
+    store(root, &SCRATCH, 0o1777)?;
+    if portable.arrival.is_some() {
+        store(root, &CONFIGURATION, 0o755)?;
+        sys::make_read_only(&below(root, "/etc"), false).context("cannot make /etc read-only")?;
+    } else {
+        from_host(root, "/etc")?;
+    }
+    for nfs in &portable.nfs {
+        let (path, target) = (nfs.path(), below(root, nfs.path()));
+        // This fails if the directory exists in an outer NFS mount that root cannot search.
+        let _ = fs::create_dir_all(&target);
+        let mounted = match portable.arrival {
+            Some(_) => nfs.mount_with_empty_cache(&target),
+            None => mount(Some(&path), &target, NONE, MsFlags::MS_BIND, NONE),
+        };
+        mounted.with_context(|| format!("cannot mount {} at {}", nfs.source, path.display()))?;
+    }
+    // After a move, the job's processes reopen their log by its path.
+    let log = below(root, &portable.log);
+    log.parent().map(fs::create_dir_all).transpose()?;
+    File::create_new(&log).context("the directory of the job logs must not be on NFS")?;
+    bind(&portable.log, &log)?;
+    view::enter(root)?;
+    // After a move, `sudo` and `su` would trust a copy of `/etc` that may be out of date.
+    nix::sys::prctl::set_no_new_privs()?;
+    mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
+    sys::make_read_only(Path::new("/"), false).context("cannot make the job's root read-only")?;
+    Ok(fs::write(MOUNT_TABLE, fs::read("/proc/self/mountinfo")?)?)
+}
+
+fn tmpfs(at: &Path, options: &str) -> Result<()> {
+    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+    mount(Some("tmpfs"), at, Some("tmpfs"), flags, Some(options))
+        .with_context(|| format!("cannot mount a tmpfs at {}", at.display()))
+}
+
+fn bind(from: &Path, to: &Path) -> Result<()> {
+    mount(Some(from), to, NONE, MsFlags::MS_BIND | MsFlags::MS_REC, NONE)
+        .with_context(|| format!("cannot bind-mount {}", from.display()))
+}
+
+/// Gives the job a directory or a symbolic link of this node, if it exists.
+fn from_host(root: &Path, path: &str) -> Result<()> {
+    let (source, target) = (Path::new(path), below(root, path));
+    if let Ok(link) = fs::read_link(source) {
+        target.parent().map(fs::create_dir_all).transpose()?;
+        return Ok(symlink(link, target)?);
+    }
+    if source.is_dir() {
+        fs::create_dir_all(&target)?;
+        bind(source, &target)?;
+        sys::make_read_only(&target, true)
+            .with_context(|| format!("cannot make {path} read-only"))?;
+    }
+    Ok(())
+}
+
+/// Creates a store. Every home does the same steps, so its inodes have the same numbers on each.
+pub(crate) fn store(root: &Path, store: &Store, mode: u32) -> Result<()> {
+    let top = below(root, store.path);
+    fs::create_dir(&top)?;
+    tmpfs(&top, "mode=700")?;
+    for (name, place) in store.directories {
+        let (directory, place) = (top.join(name), below(root, place));
+        fs::create_dir(&directory)?;
+        fs::set_permissions(&directory, Permissions::from_mode(mode))?;
+        fs::create_dir_all(&place)?;
+        bind(&directory, &place)?;
+    }
+    if store.path == SCRATCH.path {
+        File::create(below(root, MOUNT_TABLE))?;
+    }
+    Ok(fs::create_dir(top.join(STAGING))?)
+}

@@ -1,0 +1,112 @@
+//! `clusterctl job exec`: starts another command in a job's namespaces on its home.
+
+use super::session::{self, Client, Purpose, Session};
+use super::start::{self, Started};
+use super::stdio::{self, Stdio};
+use super::{end, Jobs};
+use crate::cluster::record::JobState;
+use crate::host::tasks;
+use crate::host::users::Account;
+use holon_api::request::RunSpec;
+use holon_api::{ApiError, Code, ProcessId};
+use std::collections::HashMap;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Matches the exits that job inits report with the sessions of these commands.
+#[derive(Default)]
+pub(crate) struct Execs(Mutex<Table>);
+
+#[derive(Default)]
+struct Table {
+    /// The session of each running command.
+    running: HashMap<ProcessId, Arc<Session>>,
+    /// How many commands are being started.
+    starting: usize,
+    /// The exits that were reported meanwhile. One may be that of a command whose PID is not known
+    /// yet.
+    early: HashMap<ProcessId, i32>,
+}
+
+impl Execs {
+    fn table(&self) -> MutexGuard<'_, Table> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The command of a session, while it runs.
+    pub(crate) fn process_of(&self, session: u64) -> Option<ProcessId> {
+        self.table().running.iter().find(|(_, it)| it.id == session).map(|(process, _)| *process)
+    }
+}
+
+/// Starts a command in a job whose home is this node.
+pub(crate) fn start(
+    jobs: &Arc<Jobs>,
+    job: u32,
+    (mut spec, account): (RunSpec, Account),
+    client: Client,
+    fds: Vec<OwnedFd>,
+) -> Result<Started, ApiError> {
+    let refuse = |why: String| {
+        ApiError::new(Code::RunFailed, format!("cannot run a command in job {job}"), why)
+    };
+    let runs = |state| matches!(state, JobState::Running | JobState::Finishing);
+    let record = jobs.cluster.job(job).filter(|it| it.home == jobs.node.own() && runs(it.state));
+    let Some((record, init)) = record.zip(jobs.inits.get(job)) else {
+        return Err(refuse(format!("it is not running on {}", jobs.node.name())));
+    };
+    if record.moving_to.is_some() {
+        return Err(refuse("its home is moving".into()).fix("try again"));
+    }
+    if record.account.uid != account.uid {
+        return Err(refuse(format!("the job belongs to {}", record.account.name)));
+    }
+    let Stdio { command, ours } =
+        stdio::attended(&spec, account.uid, fds).map_err(|error| refuse(format!("{error:#}")))?;
+    let session = session::begin(jobs, job, client, ours, Purpose::Exec)
+        .map_err(|error| refuse(format!("cannot set up its standard streams: {error}")))?;
+    start::set_env(jobs, &mut spec, &record);
+
+    jobs.execs.table().starting += 1;
+    let raw = [0, 1, 2].map(|i: usize| command[i].as_raw_fd());
+    let spawned =
+        start::spawn(jobs, &init, &spec, &account, &raw).map(|pid| ProcessId { job, pid });
+    let mut table = jobs.execs.table();
+    table.starting -= 1;
+    match spawned.as_ref().map(|process| (process, table.early.remove(process))) {
+        Ok((_, Some(status))) => finish(jobs, session.clone(), end::status_code(status), None),
+        Ok((process, None)) => drop(table.running.insert(*process, session.clone())),
+        Err(_) => jobs.sessions.discard(session.id),
+    }
+    if table.starting == 0 {
+        table.early.clear();
+    }
+    spawned.map(|process| Started { process, session: session.id })
+}
+
+/// Handles the exit of a command that a job's init has started.
+pub(super) fn exited(jobs: &Arc<Jobs>, process: ProcessId, status: i32) {
+    let mut table = jobs.execs.table();
+    match table.running.remove(&process) {
+        Some(session) => finish(jobs, session, end::status_code(status), None),
+        None if table.starting > 0 => drop(table.early.insert(process, status)),
+        None => {}
+    }
+}
+
+/// Ends the sessions of a job whose init has been killed, and so cannot report their exits.
+pub(super) fn job_killed(jobs: &Arc<Jobs>, job: u32) {
+    jobs.execs.table().running.retain(|process, session| {
+        if process.job == job {
+            let status = end::status_code(libc::SIGKILL);
+            finish(jobs, session.clone(), status, Some("the job was ended".into()));
+        }
+        process.job != job
+    });
+}
+
+/// The client may be slow to read the remaining output, so this uses another thread.
+fn finish(jobs: &Arc<Jobs>, session: Arc<Session>, status: i32, note: Option<String>) {
+    let jobs = jobs.clone();
+    tasks::spawn(move || session.finish(&jobs, status, note));
+}

@@ -1,0 +1,196 @@
+//! Reads the log of a detached job on its home, for `clusterctl job logs`.
+
+use super::logs::{LOG_LEN_MAX, NOTICE};
+use super::Jobs;
+use crate::cluster::record::log_path;
+use holon_api::arg::Arg;
+use holon_api::{ApiError, Code};
+use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
+use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
+use nix::unistd::{lseek, Whence};
+use serde::{Deserialize, Serialize};
+use std::ffi::OsStr;
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::path::Path;
+
+const CHUNK_LEN: usize = 128 << 10;
+/// How long a request waits for new output. The reader then checks whether the job has ended.
+const WAIT_MS: u16 = 500;
+
+/// Where a reader continues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Cursor {
+    /// This many lines before the end.
+    Tail(u64),
+    /// At an offset. Trimming shifts the rest of a log, so it comes with the number of bytes that
+    /// the daemon with this `life` had removed by then.
+    At { offset: u64, removed: u64, life: u64 },
+}
+
+impl Cursor {
+    pub(crate) const START: Self = Self::At { offset: 0, removed: 0, life: 0 };
+}
+
+/// A part of a log. It is empty at the end.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Chunk {
+    pub(crate) data: Arg,
+    pub(crate) next: Cursor,
+}
+
+/// Reads from a job's log. With `wait`, it waits briefly for more if it is at the end.
+pub(super) fn read(jobs: &Jobs, job: u32, cursor: Cursor, wait: bool) -> Result<Chunk, ApiError> {
+    let (what, path) = (format!("cannot read the log of job {job}"), log_path(job));
+    let failed = |error: io::Error| {
+        let code =
+            if error.kind() == io::ErrorKind::NotFound { Code::NotFound } else { Code::Failure };
+        ApiError::new(code, &what, format!("{} on {}: {error}", path.display(), jobs.node.name()))
+    };
+    let file = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(&path);
+    let file = file.map_err(failed)?;
+    // Job numbers are reused, and the log of an earlier job may belong to another user.
+    let owner = file.metadata().map_err(failed)?.uid();
+    if jobs.cluster.job(job).is_none_or(|record| record.account.uid != owner) {
+        return Err(failed(io::ErrorKind::NotFound.into()));
+    }
+    let once = |cursor| {
+        let trimmed = jobs.trimmed();
+        let removed = trimmed.get(&job).copied().unwrap_or(0);
+        read_chunk(&file, cursor, removed, jobs.node.life).map_err(failed)
+    };
+    let chunk = once(cursor)?;
+    if !wait || !chunk.data.as_bytes().is_empty() {
+        return Ok(chunk);
+    }
+    // Output that came before the watch is found by reading again.
+    let watch = watch(&path);
+    let chunk = once(chunk.next)?;
+    if !chunk.data.as_bytes().is_empty() {
+        return Ok(chunk);
+    }
+    // Without a watch, for example at the limit of inotify instances, this polls.
+    let watch = watch.as_ref().map(|it| PollFd::new(it.as_fd(), PollFlags::POLLIN));
+    let _ = poll(&mut Vec::from_iter(watch), PollTimeout::from(WAIT_MS));
+    once(chunk.next)
+}
+
+fn watch(path: &Path) -> Option<Inotify> {
+    let inotify = Inotify::init(InitFlags::IN_CLOEXEC).ok()?;
+    inotify.add_watch(path, AddWatchFlags::IN_MODIFY).ok().map(|_| inotify)
+}
+
+/// `removed` is the number of bytes that this daemon has cut from the start of the file.
+fn read_chunk(file: &File, cursor: Cursor, removed: u64, life: u64) -> io::Result<Chunk> {
+    let len = file.metadata()?.len();
+    let offset = match cursor {
+        Cursor::Tail(lines) => start_of_tail(file, len, lines)?,
+        Cursor::At { offset, removed: before, life: of } if of == life => {
+            offset.saturating_sub(removed.saturating_sub(before))
+        }
+        Cursor::At { offset, .. } => offset,
+    };
+    // A job can truncate its own log, for example with `>/dev/stdout`.
+    let offset = if offset > len { 0 } else { offset };
+    // While the job has processes on other nodes, trimming leaves a hole after the notice.
+    let data_at = |offset: u64| {
+        let found = lseek(file, offset.cast_signed(), Whence::SeekData);
+        found.map_or(offset, i64::cast_unsigned)
+    };
+    let (offset, block) = (data_at(offset), file.metadata()?.blksize());
+    let mut bytes = read_at(file, offset, CHUNK_LEN)?;
+    let mut next = offset + bytes.len() as u64;
+    if offset < block && has_hole_after_notice(file)? {
+        bytes = NOTICE.to_vec();
+        next = data_at(block);
+    }
+    let data = Arg::from(OsStr::from_bytes(&bytes));
+    Ok(Chunk { data, next: Cursor::At { offset: next, removed, life } })
+}
+
+fn has_hole_after_notice(file: &File) -> io::Result<bool> {
+    Ok(read_at(file, 0, NOTICE.len() + 1)?.strip_prefix(NOTICE) == Some(&[0]))
+}
+
+fn read_at(file: &File, offset: u64, len_max: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; len_max];
+    let len = file.read_at(&mut bytes, offset)?;
+    bytes.truncate(len);
+    Ok(bytes)
+}
+
+/// The offset of the last `lines` lines. The newline that ends the file starts no line.
+///
+/// The owner can make the file arbitrarily long, and trimming waits for this search. It therefore
+/// covers only as much as a log can keep.
+fn start_of_tail(file: &File, len: u64, mut lines: u64) -> io::Result<u64> {
+    let mut end = len.saturating_sub(1);
+    let first = len.saturating_sub(LOG_LEN_MAX);
+    while lines > 0 && end > first {
+        let start = end.saturating_sub(CHUNK_LEN as u64).max(first);
+        let bytes = read_at(file, start, (end - start) as usize)?;
+        for (index, _) in bytes.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
+            lines -= 1;
+            if lines == 0 {
+                return Ok(start + index as u64 + 1);
+            }
+        }
+        end = start;
+    }
+    Ok(if lines == 0 { len } else { first })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::Write;
+
+    fn log(bytes: &[u8]) -> File {
+        let mut file = tempfile::tempfile().expect("a temporary file");
+        file.write_all(bytes).expect("written");
+        file
+    }
+
+    fn text(file: &File, cursor: Cursor, removed: u64) -> (String, Cursor) {
+        let chunk = read_chunk(file, cursor, removed, 1).expect("readable");
+        (chunk.data.to_lossy(), chunk.next)
+    }
+
+    #[test]
+    fn the_tail_is_counted_as_by_tail() {
+        let tail = |bytes: &[u8], lines| text(&log(bytes), Cursor::Tail(lines), 0).0;
+        assert_eq!(tail(b"a\nb\nc\n", 2), "b\nc\n");
+        assert_eq!(tail(b"a\nb\nc", 1), "c");
+        assert_eq!(tail(b"a\nb\n", 9), "a\nb\n");
+        assert_eq!(tail(b"a\nb\n", 0), "");
+        assert_eq!(tail(b"", 3), "");
+        assert_eq!(tail(&[b"a\nb".to_vec(), vec![b'x'; CHUNK_LEN]].concat(), 1)[..2], *"bx");
+    }
+
+    #[test]
+    fn the_search_for_the_tail_of_a_huge_file_is_bounded() {
+        let (file, len) = (log(b"a\n"), 1 << 40);
+        file.set_len(len).expect("extended");
+        assert_eq!(start_of_tail(&file, len, 1).expect("readable"), len - LOG_LEN_MAX);
+    }
+
+    #[test]
+    fn a_reader_follows_a_log_that_is_trimmed_or_truncated() {
+        let (_, cursor) = text(&log(b"0123456789"), Cursor::START, 0);
+        assert_eq!(text(&log(b"456789ab"), cursor, 4).0, "ab");
+        assert_eq!(text(&log(b"cd"), cursor, 12).0, "cd");
+        assert_eq!(text(&log(b"new"), cursor, 0).0, "new");
+    }
+
+    #[test]
+    fn the_hole_after_the_notice_is_not_output() {
+        let file = log(NOTICE);
+        file.write_all_at(b"rest", 8 << 20).expect("written");
+        let (notice, cursor) = text(&file, Cursor::START, 0);
+        assert_eq!(notice.as_bytes(), NOTICE);
+        assert_eq!(text(&file, cursor, 0).0, "rest");
+    }
+}

@@ -1,0 +1,199 @@
+//! Creates the namespaces of a job on this node, and starts the restore helpers in them.
+
+use super::init_handle::InitHandle;
+use super::requests::{ReadClocks, ReadJobClocks};
+use super::{end, inits, pids, Jobs};
+use crate::cluster::record::{log_path, JobRecord, JobState};
+use crate::cluster::requests::GetJob;
+use crate::host::cgroup::Instance;
+use crate::host::clock::{self, Clocks};
+use crate::host::mounts::{self, NfsMount};
+use crate::init::proto::{Arrival, InitConfig, InitReply, InitRequest, Portable, View};
+use crate::restore::failed_at;
+use crate::rpc::{ACTION_TIME, QUERY_TIME};
+use anyhow::{Context, Result};
+use holon_api::{ApiError, Code};
+use holon_uapi::proc::{JOB_ARRIVING, JOB_BALANCE, JOB_PLACE};
+use nix::errno::Errno;
+use sched_migrate::Step;
+use std::sync::Arc;
+
+/// The error for a user or group whose ID differs between this node and the job's home.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct IdMismatch(String);
+
+/// Returns a job's init on this node. If there is none, creates and registers it.
+pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<InitHandle>> {
+    let job = record.job;
+    let init = jobs.inits.get_or_make(job, || {
+        // The job may have ended while this waited for the lock.
+        if jobs.cluster.job(job).is_some_and(|now| now.state.is_over() || now.home != record.home) {
+            anyhow::bail!("job {job} has ended or has a new home");
+        }
+        if jobs.cluster.job(job).is_some_and(|now| now.moving_to.is_some()) {
+            anyhow::bail!("the home of job {job} is moving");
+        }
+        let view = match (record.home == jobs.node.own(), &jobs.node.device) {
+            (true, _) if record.is_portable => {
+                let (nfs, log) = (mounts::nfs_of("self")?, log_path(job));
+                View::Portable(Portable { nfs, log, arrival: None })
+            }
+            (true, Some(_)) => View::Served,
+            (true, None) => View::Own,
+            (false, _) => View::Tree,
+        };
+        create(jobs, record, view)
+    })?;
+    // The news of a takeover can arrive before the old home's run has been cleaned up.
+    anyhow::ensure!(
+        init.home == record.home,
+        "an earlier run of job {job} is still being cleaned up here"
+    );
+    Ok(init)
+}
+
+/// Creates the init of a portable job's next run, of which this node is to be the home.
+pub(crate) fn create_for_arrival(
+    jobs: &Arc<Jobs>,
+    record: &JobRecord,
+    nfs: Vec<NfsMount>,
+) -> Result<Arc<InitHandle>> {
+    let command = (record.state == JobState::Running).then_some(record.main_pid.cast_signed());
+    let portable = Portable { nfs, log: log_path(record.job), arrival: Some(Arrival { command }) };
+    jobs.inits.with(record.job, |slot| {
+        anyhow::ensure!(slot.get().is_none(), "the job still has namespaces here");
+        let init = create(jobs, record, View::Portable(portable))?;
+        slot.set(Some(init.clone()));
+        Ok(init)
+    })
+}
+
+/// Whether an init was made by [`create_for_arrival`], and the job has not arrived yet.
+pub(crate) fn awaits_arrival(instance: Instance, record: &JobRecord) -> bool {
+    record.is_portable && instance.restarts > record.restarts
+}
+
+fn create(jobs: &Arc<Jobs>, record: &JobRecord, view: View) -> Result<Arc<InitHandle>> {
+    let (job, own, account) = (record.job, jobs.node.own(), &record.account);
+    let home = jobs.node.config.node(record.home).context("the job's home is not in nodes.toml")?;
+    let is_home = record.home == own;
+    if !is_home {
+        let why = account.stranger(&home.name, jobs.node.name());
+        if let Some(why) = why.or_else(|| account.unknown_to_server()) {
+            anyhow::bail!(IdMismatch(why));
+        }
+    }
+    let is_arrival = !is_home && matches!(view, View::Portable(_));
+    let instance = Instance { job, restarts: record.restarts + u32::from(is_arrival) };
+    let read_clocks = || match record.moves {
+        0 => jobs.cluster.call(record.home, &ReadClocks, QUERY_TIME),
+        _ => jobs.cluster.call(record.home, &ReadJobClocks { job }, QUERY_TIME),
+    };
+    let config = InitConfig {
+        instance,
+        home: if is_arrival { own } else { record.home },
+        slot: own,
+        hostname: record.hostname.clone().unwrap_or_else(|| home.name.clone()),
+        socket: inits::socket_path(instance),
+        view,
+        lead: (!is_home).then(|| clock::lead_of(read_clocks)).transpose()?,
+        strays: pids::ask(jobs, record),
+        resources: record.resources,
+    };
+    let listener = jobs.clone();
+    let news = move |init: &InitHandle, news| end::on_init_event(&listener, init, news);
+    let init = inits::make(&config, account.uid, jobs.node.time(ACTION_TIME), news)?;
+    if let Err(error) = register(jobs, &init, record) {
+        end::clear_away(&[instance], QUERY_TIME);
+        return Err(error);
+    }
+    Ok(init)
+}
+
+/// The clocks that a job's processes read on this node.
+pub(super) fn clocks(jobs: &Jobs, job: u32) -> Result<Clocks, ApiError> {
+    let init = jobs.inits.get(job).context("the job has no namespaces here");
+    init.and_then(|init| Clocks::of_process(init.pid)).map_err(|error| {
+        ApiError::new(Code::NotFound, format!("cannot read the clocks of job {job}"), error)
+    })
+}
+
+/// Creates a job's init in advance. The only error that is returned is a mismatch of user or group
+/// IDs.
+pub(crate) fn prepare(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<(), ApiError> {
+    let Err(error) = ensure_init(jobs, record) else { return Ok(()) };
+    log::warn!("cannot create the namespaces of job {}: {error:#}", record.job);
+    match error.downcast::<IdMismatch>() {
+        Ok(IdMismatch(why)) => {
+            Err(stranger(&format!("job {} cannot run on this node", record.job), why))
+        }
+        Err(_) => Ok(()),
+    }
+}
+
+/// The error for a job whose user has different IDs on this node.
+pub(crate) fn stranger(what: &str, why: String) -> ApiError {
+    ApiError::new(Code::Refused, what, why)
+        .fix("give users and groups the same names and IDs on all nodes")
+}
+
+/// Registers a job's namespaces with the module.
+pub(crate) fn register(jobs: &Arc<Jobs>, init: &Arc<InitHandle>, record: &JobRecord) -> Result<()> {
+    let Some(device) = &jobs.node.device else {
+        return Ok(());
+    };
+    jobs.note_activity();
+    let job = init.instance.job;
+    let place = if jobs.node.config.place.is_empty() { 0 } else { JOB_PLACE };
+    let balance = if record.balance { JOB_BALANCE } else { 0 };
+    let arriving = if awaits_arrival(init.instance, record) { JOB_ARRIVING } else { 0 };
+    match device.job_add(job, init.home, init.pid, place | balance | arriving, record.account.uid) {
+        Ok(()) => Ok(()),
+        Err(Errno::ENOTTY) => {
+            log::error!("the module does not support migration, so job {job} cannot move");
+            Ok(())
+        }
+        Err(errno) => Err(errno).context("cannot register the job with the module"),
+    }
+}
+
+/// A job's record. If it is not known here, a node that runs the job is asked for it.
+pub(crate) fn find_record(jobs: &Arc<Jobs>, job: u32, asked: u32) -> Option<JobRecord> {
+    if let Some(record) = jobs.cluster.job(job) {
+        return Some(record);
+    }
+    let record = jobs.cluster.call(asked, &GetJob { job }, QUERY_TIME).ok()?.record?;
+    jobs.cluster.state().jobs.merge(record.clone());
+    Some(record)
+}
+
+/// Handles the module's request to start a restore helper for an image.
+pub(crate) fn restore(jobs: &Arc<Jobs>, event: &holon_uapi::proc::EvRestore) {
+    let failed = |errno: Errno, why: &str| {
+        log::warn!("cannot restore {}.{} here: {why}", event.job, event.pid);
+        if let Some(device) = &jobs.node.device {
+            let _ = device.image_fail(event.image, failed_at(Step::Fork)(errno));
+        }
+    };
+    // The home replicates the record only once the command runs, which may be too late for this.
+    let Some(record) = find_record(jobs, event.job, event.source) else {
+        return failed(Errno::ESRCH, "there is no record of the job");
+    };
+    // The module lets nothing but the relocation itself be restored there.
+    let awaiting = jobs.inits.get(event.job).filter(|it| awaits_arrival(it.instance, &record));
+    let init = match awaiting.map_or_else(|| ensure_init(jobs, &record), Ok) {
+        Ok(init) => init,
+        Err(error) => return failed(Errno::EHOSTUNREACH, &format!("{error:#}")),
+    };
+    let request = InitRequest::Restore { image: event.image, pid: event.pid };
+    match init.call(&request, &[], jobs.node.time(ACTION_TIME)) {
+        Ok(InitReply::Done { .. }) => {}
+        Ok(InitReply::Failed { errno, .. }) => {
+            let errno = Errno::from_raw(errno);
+            failed(errno, errno.desc());
+        }
+        Ok(_) => failed(Errno::EIO, "unexpected reply from the job's init"),
+        Err(error) => failed(Errno::EIO, &format!("{error:#}")),
+    }
+}

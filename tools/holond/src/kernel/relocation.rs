@@ -1,0 +1,44 @@
+//! The steps of moving a job's home that the module takes part in.
+
+use super::Device;
+use crate::host::sys::ioctl_record;
+use holon_uapi::relocate as uapi;
+use nix::errno::Errno;
+use nix::Result;
+use std::os::fd::AsFd;
+
+/// Where a job's processes are at the end of a relocation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Relocation {
+    Here,
+    Left,
+    /// The migration is still in progress.
+    Undecided,
+}
+
+impl Device {
+    /// Keeps the job's processes from leaving this node, except by a relocation.
+    pub(crate) fn begin_relocation(&self, job: u32) -> Result<()> {
+        self.relocation_step(job, uapi::STEP_BEGIN).map(drop)
+    }
+
+    /// Lets the module send the tree that it has frozen.
+    pub(crate) fn proceed_with_relocation(&self, job: u32) -> Result<()> {
+        self.relocation_step(job, uapi::STEP_PROCEED).map(drop)
+    }
+
+    /// Ends a relocation, or cancels its migration if that is still possible.
+    pub(crate) fn end_relocation(&self, job: u32) -> Result<Relocation> {
+        match self.relocation_step(job, uapi::STEP_END)? {
+            uapi::END_HERE => Ok(Relocation::Here),
+            uapi::END_LEFT => Ok(Relocation::Left),
+            uapi::END_UNDECIDED => Ok(Relocation::Undecided),
+            _ => Err(Errno::EPROTO),
+        }
+    }
+
+    fn relocation_step(&self, job: u32, step: u32) -> Result<u64> {
+        let result = ioctl_record(self.as_fd(), uapi::RELOCATE, &mut uapi::Relocate { job, step })?;
+        u64::try_from(result).map_err(|_| Errno::EPROTO)
+    }
+}

@@ -1,0 +1,235 @@
+//! Decides whether a job's home can move to a node, without disturbing the job.
+
+use super::digest::FileDigest;
+use super::requests::{Cause, OfferHome, Stays};
+use super::{software, Relocator};
+use crate::cluster::record::{JobRecord, JobState};
+use crate::host::mounts::{self, NfsMount};
+use crate::host::{cgroup, text};
+use crate::init::portable::{below, CONFIGURATION, MOUNT_TABLE, SYSTEM};
+use crate::job::init_handle::InitHandle;
+use crate::job::inventory;
+use crate::kernel::blockers::Refusal;
+use crate::kernel::Device;
+use crate::migrate::tree;
+use anyhow::Context;
+use holon_api::{ProcessId, ProcessState};
+use holon_uapi::proc::ROLE_SURROGATE;
+use sched_migrate::eligible::Reason;
+use sched_migrate::Failure;
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long a blocker that usually passes, such as a lock, is waited for, and the pause in between.
+pub(super) const PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const PAUSE: Duration = Duration::from_millis(50);
+
+/// A job of this home that is allowed to move.
+pub(super) struct Candidate {
+    pub(super) record: JobRecord,
+    pub(super) init: Arc<InitHandle>,
+    pub(super) device: Arc<Device>,
+    pub(super) nfs: Vec<NfsMount>,
+}
+
+impl Candidate {
+    /// The job's root directory.
+    pub(super) fn root(&self) -> PathBuf {
+        format!("/proc/{}/root", self.init.pid).into()
+    }
+
+    /// Sends this node's modified pages of the job's NFS mounts to their servers. A store through a
+    /// mapping leaves such pages behind without an open file. The module reports the errors of the
+    /// files that are open; those of other files would not reach the job at home either.
+    pub(super) fn write_back(&self) {
+        for mount in self.nfs.iter().filter(|it| !it.is_read_only()) {
+            match fs::File::open(below(&self.root(), mount.path())) {
+                Ok(top) => drop(nix::unistd::syncfs(top)),
+                // The server may deny root access to the directory.
+                Err(_) => return nix::unistd::sync(),
+            }
+        }
+    }
+}
+
+/// Makes all checks.
+pub(super) fn all(it: &Relocator, job: u32, to: u32, requester: u32) -> Result<Candidate, Stays> {
+    let candidate = of_job(it, job)?;
+    of_processes(it, &candidate, requester)?;
+    of_target(it, &candidate, to)?;
+    Ok(candidate)
+}
+
+fn of_job(it: &Relocator, job: u32) -> Result<Candidate, Stays> {
+    let refuse = |why: &str| Stays::new(Cause::Job, why);
+    let runs = |state| matches!(state, JobState::Running | JobState::Finishing);
+    let record = it.cluster.job(job).filter(|r| r.home == it.node.own() && runs(r.state));
+    let Some((record, init)) = record.zip(it.jobs.inits.get(job)) else {
+        return Err(refuse(&format!("it is not running on {}", it.node.name())));
+    };
+    if !record.is_portable {
+        return Err(refuse("it was not started with --portable, so it uses its home's disk")
+            .fix(format!("`clusterctl migrate {job} --to NODE` moves only its processes")));
+    }
+    if record.moving_to.is_some() {
+        return Err(refuse("its home is already moving"));
+    }
+    let device = it.node.device.clone().ok_or_else(|| refuse(&it.node.module_problem))?;
+    let nfs = mounts::nfs_of(init.pid).map_err(|error| Stays::new(Cause::Job, error))?;
+    let candidate = Candidate { record, init, device, nfs };
+    has_no_own_mount(&candidate).map_err(|error| Stays::new(Cause::Job, error))?;
+    Ok(candidate)
+}
+
+fn has_no_own_mount(job: &Candidate) -> anyhow::Result<()> {
+    let first = mounts::parse(&text::read(below(&job.root(), MOUNT_TABLE))?);
+    // The NFS client mounts a server's other file systems by itself.
+    for mount in mounts::table_of(job.init.pid)?.iter().filter(|it| !mounts::is_nfs(it)) {
+        let is_known = first.iter().any(|it| it.mnt_id == mount.mnt_id);
+        anyhow::ensure!(is_known, "it has mounted {} itself", mount.mount_point.display());
+    }
+    Ok(())
+}
+
+/// Asks the module about the processes that are here. Those on other nodes can be inspected only
+/// once they have returned.
+fn of_processes(it: &Relocator, job: &Candidate, requester: u32) -> Result<(), Stays> {
+    let end = Instant::now() + it.node.time(PATIENCE);
+    loop {
+        let head = match root_process(it, job) {
+            Ok(Some(head)) => head,
+            Ok(None) => return Ok(()),
+            // A process that is exiting or forking can look like a second tree.
+            Err(_) if Instant::now() < end => {
+                std::thread::sleep(it.node.time(PAUSE));
+                continue;
+            }
+            Err(stays) => return Err(stays),
+        };
+        let why = job.device.explain_relocation(head, requester);
+        match why.map_err(|errno| Stays::new(Cause::Job, errno.desc()))? {
+            None => return Ok(()),
+            Some(why) if why.is_scattered() => return Ok(()),
+            Some(why) if may_pass(&why) && Instant::now() < end => {
+                std::thread::sleep(it.node.time(PAUSE));
+            }
+            Some(why) => return Err(refused(&why, head)),
+        }
+    }
+}
+
+/// Whether the module's refusal is likely to pass by itself.
+pub(super) fn may_pass(why: &Refusal) -> bool {
+    tree::may_pass(why) || why.reasons.contains(Reason::HomeBound)
+}
+
+/// Converts a refusal of the module.
+pub(super) fn refused(why: &Refusal, head: ProcessId) -> Stays {
+    let cause = match why.failure {
+        Failure::Ineligible | Failure::NotStopped => Cause::Job,
+        Failure::ChangesTooFast | Failure::Killed => Cause::Change,
+        _ => Cause::Target,
+    };
+    let mut error = why.error("", head);
+    if why.failure == Failure::Ineligible {
+        // `explain` reports only what prevents an ordinary move.
+        error.fix.clear();
+    }
+    Stays { cause, error }
+}
+
+/// The root of the job's only process tree, or `None` if some of its processes are on other nodes.
+pub(super) fn root_process(it: &Relocator, job: &Candidate) -> Result<Option<ProcessId>, Stays> {
+    let number = job.record.job;
+    let known = job.device.processes().map_err(|errno| Stays::new(Cause::Job, errno.desc()))?;
+    if known.iter().any(|it| it.job == number && it.role == ROLE_SURROGATE) {
+        return Ok(None);
+    }
+    let mut rows = inventory::rows_of(&it.jobs, job.init.instance);
+    rows.retain(|row| row.parent == 0 && row.state != ProcessState::Zombie);
+    rows.sort_by_key(|row| row.id);
+    match rows.as_slice() {
+        [] => Ok(None),
+        [head] => Ok(Some(head.id)),
+        [first, second, ..] => {
+            let (first, second) = (first.id, second.id);
+            let why = format!(
+                "{first} and {second} are in separate process trees, and only one can move"
+            );
+            Err(Stays::new(Cause::Job, why).fix("move the job when one of them has exited"))
+        }
+    }
+}
+
+fn of_target(it: &Relocator, job: &Candidate, to: u32) -> Result<(), Stays> {
+    let name = it.node.config.name(to);
+    let (cordon, refuses_guests) = {
+        let state = it.cluster.state();
+        (state.cordons.why(to).cloned(), state.refuses_guests(to))
+    };
+    let problem = match cordon {
+        _ if to == it.node.own() => Some(format!("{name} is already its home")),
+        _ if !it.cluster.is_up(to) => Some(format!("{name} is down")),
+        Some(reason) => Some(format!("{name} is cordoned: {reason}")),
+        None => refuses_guests.then(|| format!("{name} takes no guests")),
+    };
+    problem.map_or(Ok(()), |why| Err(Stays::new(Cause::Target, why)))?;
+    let mut files = system_files(it, job)?;
+    // The target gets a copy of these.
+    let is_copied = |path: &Path| CONFIGURATION.directories.iter().any(|it| path.starts_with(it.1));
+    files.retain(|file| !is_copied(file.path()));
+    let (record, nfs) = (job.record.clone(), job.nfs.clone());
+    it.ask_target(to, &OfferHome { record, kernel_release: kernel_release(), nfs, files }, &[])?;
+    software::check(it, to)
+}
+
+pub(super) fn kernel_release() -> String {
+    nix::sys::utsname::uname().map(|it| it.release().to_string_lossy().into()).unwrap_or_default()
+}
+
+/// The digests of the files that the job has open or mapped, and that the new home will open in its
+/// own directories or in its copy of `/etc`.
+pub(super) fn system_files(it: &Relocator, job: &Candidate) -> Result<Vec<FileDigest>, Stays> {
+    let is_system = |path: &Path| {
+        let mut tops = SYSTEM.iter().chain(&["/etc", "/run", "/var/lib"]);
+        tops.any(|top| path.starts_with(top))
+            && !job.nfs.iter().any(|it| path.starts_with(it.path()))
+    };
+    let pids =
+        cgroup::processes(job.init.instance).map_err(|error| Stays::new(Cause::Job, error))?;
+    let (mut seen, mut files) = (BTreeSet::new(), Vec::new());
+    for pid in pids.into_iter().filter(|pid| *pid != job.init.pid) {
+        let entries = |name| fs::read_dir(format!("/proc/{pid}/{name}")).into_iter().flatten();
+        let links = entries("fd").chain(entries("map_files")).flatten().map(|entry| entry.path());
+        for link in links.chain([format!("/proc/{pid}/exe").into()]) {
+            // While the job runs, the process or its file may be gone.
+            if let Some((path, file)) =
+                open_regular(&link, |it| is_system(it) && !seen.contains(it))
+            {
+                let digest =
+                    it.digests.of(&file, &path).with_context(|| path.display().to_string());
+                files.extend(digest.map_err(|error| Stays::new(Cause::Job, error))?);
+                seen.insert(path);
+            }
+        }
+    }
+    Ok(files)
+}
+
+/// Opens the file behind a link in `/proc` if it is a regular one with a wanted path. The link is
+/// resolved only once, because its process could make it refer to a FIFO between two steps.
+fn open_regular(link: &Path, is_wanted: impl Fn(&Path) -> bool) -> Option<(PathBuf, fs::File)> {
+    let open =
+        |path: &Path, flags| fs::OpenOptions::new().read(true).custom_flags(flags).open(path);
+    fs::read_link(link).ok().filter(|path| is_wanted(path))?;
+    let pinned = open(link, libc::O_PATH).ok()?;
+    let own = PathBuf::from(format!("/proc/self/fd/{}", pinned.as_raw_fd()));
+    let path = fs::read_link(&own).ok().filter(|path| is_wanted(path))?;
+    pinned.metadata().ok().filter(fs::Metadata::is_file)?;
+    Some((path, open(&own, libc::O_NONBLOCK).ok()?))
+}

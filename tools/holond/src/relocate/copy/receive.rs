@@ -1,0 +1,187 @@
+//! Writes a job's files on its new home. None of the job's processes runs there yet, so nothing
+//! else changes these directories.
+
+use super::{Attributes, Kind, Object, Op};
+use crate::init::portable::{below, CONFIGURATION, SCRATCH, STAGING};
+use crate::relocate::digest::{path_of, Cache};
+use anyhow::{ensure, Context, Result};
+use holon_api::arg::Arg;
+use nix::fcntl::{fallocate, FallocateFlags, AT_FDCWD};
+use nix::sys::stat::{mknod, utimensat, Mode, SFlag, UtimensatFlags};
+use nix::sys::time::TimeSpec;
+use std::fs::{self, File, OpenOptions, Permissions};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{lchown, symlink, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Component, Path, PathBuf};
+
+const PAGE_LEN: usize = 4096;
+
+/// Allocates a range of a temporary file, given its offset and length. tmpfs charges a page to the
+/// cgroup of the process that allocates it, so the daemon must not do that itself.
+pub(crate) type Allocate = Box<dyn Fn(&File, u64, u64) -> Result<()> + Send>;
+
+/// The copy of one job's files.
+pub(crate) struct Receiver {
+    /// Keeps `root` valid even if the job's init dies and its PID is reused.
+    _directory: File,
+    root: PathBuf,
+    log: PathBuf,
+    /// The inode number that the next temporary file gets.
+    next_number: u64,
+    allocate: Allocate,
+}
+
+impl Receiver {
+    /// `root` is the root directory of the job.
+    pub(crate) fn new(root: &Path, log: &Path, allocate: Allocate) -> Result<Self> {
+        let directory = File::open(root).context("the job's root directory")?;
+        let root = PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()));
+        let last = fs::metadata(below(&root, SCRATCH.path).join(STAGING))?.ino();
+        Ok(Self { _directory: directory, root, log: log.into(), next_number: last + 1, allocate })
+    }
+
+    pub(in crate::relocate) fn apply(
+        &mut self,
+        ops: &[Op],
+        mut blob: &[u8],
+        digests: &Cache,
+    ) -> Result<()> {
+        for op in ops {
+            let mut step = || match op {
+                Op::SkipTo(number) => self.skip_to(*number),
+                Op::Create(object, kind) => self.create(*object, kind),
+                Op::SetLen(object, len) => Ok(self.open(*object)?.set_len(*len)?),
+                Op::Write { object, offset, len } => {
+                    let bytes = blob.split_off(..*len).context("the data is missing")?;
+                    self.write(*object, *offset, bytes)
+                }
+                Op::Name(object, path) => self.name(*object, path),
+                Op::Describe(object, path, attributes) => {
+                    describe(&self.named(*object, path)?, attributes)
+                }
+                Op::Finish => self.clear_staging(),
+                Op::Compare(_) => Ok(()),
+            };
+            step().context("cannot store the job's files")?;
+            if let Op::Compare(files) = op {
+                digests.compare(&self.root, files)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn store(&self, object: Object) -> PathBuf {
+        let is_scratch = matches!(object, Object::Scratch(_));
+        below(&self.root, if is_scratch { SCRATCH.path } else { CONFIGURATION.path })
+    }
+
+    fn staged(&self, object: Object) -> PathBuf {
+        match object {
+            Object::Log => self.log.clone(),
+            Object::Scratch(number) | Object::Configuration(number) => {
+                self.store(object).join(STAGING).join(number.to_string())
+            }
+        }
+    }
+
+    fn named(&self, object: Object, path: &Arg) -> Result<PathBuf> {
+        let path = path_of(path);
+        ensure!(path.components().all(|it| matches!(it, Component::Normal(_))), "invalid path");
+        Ok(self.store(object).join(path))
+    }
+
+    fn open(&self, object: Object) -> Result<File> {
+        Ok(OpenOptions::new()
+            .write(true)
+            .custom_flags(libc::O_NOFOLLOW)
+            .open(self.staged(object))?)
+    }
+
+    /// Pages of zeros in a temporary file become holes. Otherwise the copy of a sparse file could
+    /// take many times the memory of the original.
+    fn write(&self, object: Object, mut offset: u64, mut bytes: &[u8]) -> Result<()> {
+        let file = self.open(object)?;
+        if !matches!(object, Object::Scratch(_)) {
+            return Ok(file.write_all_at(bytes, offset)?);
+        }
+        let is_zero = |page: &[u8]| *page == [0; PAGE_LEN][..page.len()];
+        while let Some(is_hole) = bytes.chunks(PAGE_LEN).next().map(is_zero) {
+            let alike = bytes.chunks(PAGE_LEN).take_while(|page| is_zero(page) == is_hole);
+            let (run, rest) = bytes.split_at(alike.map(<[u8]>::len).sum());
+            let len = run.len() as u64;
+            if is_hole {
+                let punch =
+                    FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
+                fallocate(&file, punch, offset.cast_signed(), len.cast_signed())?;
+            } else {
+                (self.allocate)(&file, offset, len)?;
+                file.write_all_at(run, offset)?;
+            }
+            (offset, bytes) = (offset + len, rest);
+        }
+        Ok(())
+    }
+
+    fn skip_to(&mut self, number: u64) -> Result<()> {
+        let staging = below(&self.root, SCRATCH.path).join(STAGING);
+        while self.next_number < number {
+            OpenOptions::new().write(true).custom_flags(libc::O_TMPFILE).open(&staging)?;
+            self.next_number += 1;
+        }
+        Ok(())
+    }
+
+    fn create(&mut self, object: Object, kind: &Kind) -> Result<()> {
+        let path = self.staged(object);
+        match kind {
+            Kind::File => drop(File::create_new(&path)?),
+            Kind::Directory => fs::create_dir(&path)?,
+            Kind::Link(target) => symlink(path_of(target), &path)?,
+            Kind::Special(kind, device) => {
+                mknod(&path, SFlag::from_bits_truncate(*kind), Mode::empty(), *device)?;
+            }
+        }
+        if let Object::Scratch(number) = object {
+            let found = fs::symlink_metadata(&path)?.ino();
+            ensure!(found == number, "tmpfs has assigned inode number {found} instead of {number}");
+            self.next_number = number + 1;
+        }
+        Ok(())
+    }
+
+    fn name(&self, object: Object, path: &Arg) -> Result<()> {
+        let (staged, named) = (self.staged(object), self.named(object, path)?);
+        // Any other object may get further names.
+        match fs::symlink_metadata(&staged)?.is_dir() {
+            true => Ok(fs::rename(staged, named)?),
+            false => Ok(fs::hard_link(staged, named)?),
+        }
+    }
+
+    fn clear_staging(&self) -> Result<()> {
+        for store in [SCRATCH, CONFIGURATION] {
+            for entry in fs::read_dir(below(&self.root, store.path).join(STAGING))? {
+                let entry = entry?;
+                match entry.file_type()?.is_dir() {
+                    true => fs::remove_dir(entry.path())?,
+                    false => fs::remove_file(entry.path())?,
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn describe(path: &Path, attributes: &Attributes) -> Result<()> {
+    // This comes first, because it clears the set-ID bits and capabilities.
+    lchown(path, Some(attributes.uid), Some(attributes.gid))?;
+    if !path.is_symlink() {
+        fs::set_permissions(path, Permissions::from_mode(attributes.mode))?;
+    }
+    for (name, value) in &attributes.extended {
+        xattr::set(path, path_of(name), value)?;
+    }
+    let [accessed, modified] =
+        [attributes.accessed, attributes.modified].map(|(seconds, ns)| TimeSpec::new(seconds, ns));
+    Ok(utimensat(AT_FDCWD, path, &accessed, &modified, UtimensatFlags::NoFollowSymlink)?)
+}

@@ -1,0 +1,276 @@
+//! Reads a job's files on its old home.
+
+use super::walk::{is_change, Entry, Tree};
+use super::{Kind, Object, Op, CHUNK_LEN};
+use crate::cluster::record::log_path;
+use crate::init::portable::{below, Store, CONFIGURATION, SCRATCH, STAGING};
+use crate::relocate::digest::FileDigest;
+use crate::relocate::requests::{Cause, Stays};
+use anyhow::{Context, Result};
+use nix::errno::Errno;
+use nix::unistd::{lseek, Whence};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::fs::{File, OpenOptions};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use xxhash_rust::xxh3::xxh3_128;
+
+/// A batch is sent when it has this much data, or this many steps.
+const BLOB_LEN_MAX: usize = 1 << 20;
+const OPS_MAX: usize = 1024;
+/// The most inode numbers that one batch uses up.
+const SKIP_MAX: u64 = 20_000;
+
+/// Sends a batch with its data. The number is that of all bytes so far.
+type Send<'a> = &'a dyn Fn(Vec<Op>, &[u8], u64) -> Result<(), Stays>;
+
+/// What the receiver has of an object.
+#[derive(Default)]
+struct Sent {
+    len: u64,
+    /// The hash of each chunk that was written, by its offset.
+    chunks: BTreeMap<u64, u128>,
+}
+
+/// The copy of one job's files.
+pub(crate) struct Sender<'a> {
+    send: Send<'a>,
+    root: PathBuf,
+    log: PathBuf,
+    sent: HashMap<Object, Sent>,
+    /// The inode number that the receiver's next temporary file gets.
+    next_number: u64,
+    ops: Vec<Op>,
+    blob: Vec<u8>,
+    /// The size of the extended attributes in `ops`.
+    extended_len: usize,
+    copied_bytes: u64,
+    is_finished: bool,
+    /// Why the copy has ended, if that was not a local error.
+    refusal: Option<Stays>,
+}
+
+impl<'a> Sender<'a> {
+    /// `root` is the root directory of the job.
+    pub(crate) fn new(root: &Path, job: u32, send: Send<'a>) -> Result<Self, Stays> {
+        let staging = below(root, SCRATCH.path).join(STAGING);
+        let last = std::fs::metadata(staging).map_err(|error| Stays::new(Cause::Job, error))?;
+        Ok(Self {
+            send,
+            root: root.into(),
+            log: below(root, log_path(job)),
+            sent: HashMap::new(),
+            next_number: last.ino() + 1,
+            ops: Vec::new(),
+            blob: Vec::new(),
+            extended_len: 0,
+            copied_bytes: 0,
+            is_finished: false,
+            refusal: None,
+        })
+    }
+
+    pub(crate) fn copied_bytes(&self) -> u64 {
+        self.copied_bytes
+    }
+
+    /// Whether [`Self::finish`] has been called. It cannot be repeated.
+    pub(crate) fn is_finished(&self) -> bool {
+        self.is_finished
+    }
+
+    /// The first pass. `files` are compared too, so that the receiver has their digests later.
+    pub(crate) fn send_ahead(&mut self, files: Vec<FileDigest>) -> Result<(), Stays> {
+        self.pass(files, |this| {
+            this.configuration()?;
+            this.copied_bytes = 0;
+            // The walk may miss a file that is created during it. Its number is then above this
+            // one, and so is still available in the second pass.
+            let limit = this.unused_number()?;
+            this.scratch(Some(limit)).map(drop)?;
+            this.skip_to(limit)
+        })
+    }
+
+    /// The second pass, for which the job must be frozen.
+    pub(crate) fn finish(&mut self, files: Vec<FileDigest>) -> Result<(), Stays> {
+        self.is_finished = true;
+        self.pass(files, |this| {
+            let all = this.scratch(None)?;
+            all.iter().try_for_each(|(tree, entries)| {
+                this.name(tree, entries, |_, entry| Object::Scratch(entry.stat.st_ino))
+            })?;
+            this.push(Op::Finish)
+        })
+    }
+
+    fn pass(
+        &mut self,
+        files: Vec<FileDigest>,
+        trees: impl FnOnce(&mut Self) -> Result<()>,
+    ) -> Result<(), Stays> {
+        let result = trees(self).and_then(|()| {
+            let log = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(&self.log);
+            self.content(Object::Log, &log.context("its log")?)?;
+            self.ops.push(Op::Compare(files));
+            self.flush()
+        });
+        result.map_err(|error| {
+            let local = || Stays::new(Cause::Job, error.context("cannot copy its files"));
+            self.refusal.take().unwrap_or_else(local)
+        })
+    }
+
+    fn trees(&self, store: &Store) -> Result<Vec<Tree>> {
+        let open = |&(name, place): &(&'static str, &'static str)| {
+            Ok(Tree { name, place, top: File::open(below(&self.root, place)).context(place)? })
+        };
+        store.directories.iter().map(open).collect()
+    }
+
+    fn unused_number(&self) -> Result<u64> {
+        let staging = below(&self.root, SCRATCH.path).join(STAGING);
+        let file = OpenOptions::new().write(true).custom_flags(libc::O_TMPFILE).open(staging)?;
+        Ok(file.metadata()?.ino())
+    }
+
+    /// Copies `/etc` in one pass. The job cannot write to it.
+    fn configuration(&mut self) -> Result<()> {
+        for tree in self.trees(&CONFIGURATION)? {
+            let entries = tree.entries(true)?;
+            for (index, entry) in (0..).zip(&entries).skip(1) {
+                self.push(Op::Create(Object::Configuration(index), entry.kind.clone()))?;
+                if entry.kind == Kind::File {
+                    self.content(Object::Configuration(index), &tree.open(entry)?)?;
+                }
+            }
+            self.name(&tree, &entries, |index, _| Object::Configuration(index))?;
+        }
+        self.push(Op::Finish)
+    }
+
+    /// Creates and fills the inodes of the temporary files. With a `limit` the job is running, and
+    /// only the inodes below that number are sent.
+    fn scratch(&mut self, limit: Option<u64>) -> Result<Vec<(Tree, Vec<Entry>)>> {
+        let listed = |tree: Tree| tree.entries(limit.is_none()).map(|entries| (tree, entries));
+        let all = self.trees(&SCRATCH)?.into_iter().map(listed).collect::<Result<Vec<_>>>()?;
+        let below_tops =
+            all.iter().flat_map(|(tree, all)| all[1..].iter().map(move |it| (tree, it)));
+        let by_number: BTreeMap<u64, _> = below_tops.map(|it| (it.1.stat.st_ino, it)).collect();
+        for (&number, (tree, entry)) in by_number.range(..limit.unwrap_or(u64::MAX)) {
+            let object = Object::Scratch(number);
+            if !self.sent.contains_key(&object) {
+                if number < self.next_number {
+                    let why = format!("{} was renamed during the copy", tree.shown(entry));
+                    return Err(self.refuse(Stays::new(Cause::Change, why).fix("try again")));
+                }
+                self.skip_to(number)?;
+                self.push(Op::Create(object, entry.kind.clone()))?;
+                self.sent.insert(object, Sent::default());
+                self.next_number = number + 1;
+            }
+            if entry.kind == Kind::File {
+                match tree.open(entry) {
+                    Err(error) if limit.is_some() && is_change(&error) => {}
+                    file => self.content(object, &file?)?,
+                }
+            }
+        }
+        Ok(all)
+    }
+
+    fn skip_to(&mut self, number: u64) -> Result<()> {
+        while self.next_number < number {
+            let is_far = number - self.next_number > SKIP_MAX;
+            self.next_number = number.min(self.next_number + SKIP_MAX);
+            self.push(Op::SkipTo(self.next_number))?;
+            if is_far {
+                self.flush()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends the names of a tree, and then its attributes. A directory comes after its entries,
+    /// whose creation changes its times.
+    fn name(
+        &mut self,
+        tree: &Tree,
+        entries: &[Entry],
+        object: impl Fn(u64, &Entry) -> Object,
+    ) -> Result<()> {
+        let path = |entry: &Entry| Path::new(tree.name).join(&entry.path).as_os_str().into();
+        for (index, entry) in (0..).zip(entries).skip(1) {
+            self.push(Op::Name(object(index, entry), path(entry)))?;
+        }
+        let mut described = HashSet::new();
+        for (index, entry) in entries.iter().enumerate().rev() {
+            let object = object(index as u64, entry);
+            if described.insert(object) {
+                let has_more = matches!(entry.kind, Kind::File | Kind::Directory);
+                let file = has_more.then(|| tree.open(entry)).transpose()?;
+                let attributes = entry.attributes(file.as_ref())?;
+                self.extended_len += attributes.extended.iter().map(|it| it.1.len()).sum::<usize>();
+                self.push(Op::Describe(object, path(entry), attributes))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends the chunks of a file that the receiver does not have yet. Holes are not read.
+    fn content(&mut self, object: Object, file: &File) -> Result<()> {
+        let (len, mut sent) =
+            (file.metadata()?.len(), self.sent.remove(&object).unwrap_or_default());
+        if len != sent.len {
+            self.push(Op::SetLen(object, len))?;
+            sent.chunks.retain(|offset, _| *offset < len);
+            sent.len = len;
+        }
+        let mut offset = 0;
+        while offset < len {
+            let data = match lseek(file, offset.cast_signed(), Whence::SeekData) {
+                Err(Errno::ENXIO) => None,
+                found => Some(found?.cast_unsigned() / CHUNK_LEN * CHUNK_LEN),
+            };
+            // A chunk that has become a hole has to be overwritten.
+            let written = sent.chunks.range(offset..).next().map(|(offset, _)| *offset);
+            let next = data.into_iter().chain(written).min();
+            let Some(start) = next.filter(|start| *start < len) else { break };
+            let mut bytes = vec![0; CHUNK_LEN.min(len - start) as usize];
+            let got = file.read_at(&mut bytes, start)?;
+            // The running job may have truncated the file.
+            bytes[got..].fill(0);
+            let hash = xxh3_128(&bytes);
+            if sent.chunks.insert(start, hash) != Some(hash) {
+                self.copied_bytes += bytes.len() as u64;
+                self.blob.extend_from_slice(&bytes);
+                self.push(Op::Write { object, offset: start, len: bytes.len() })?;
+            }
+            offset = start + CHUNK_LEN;
+        }
+        self.sent.insert(object, sent);
+        Ok(())
+    }
+
+    fn push(&mut self, op: Op) -> Result<()> {
+        self.ops.push(op);
+        let is_full =
+            self.ops.len() >= OPS_MAX || self.blob.len() + self.extended_len >= BLOB_LEN_MAX;
+        if is_full {
+            self.flush()
+        } else {
+            Ok(())
+        }
+    }
+
+    fn flush(&mut self) -> Result<()> {
+        let sent = (self.send)(std::mem::take(&mut self.ops), &self.blob, self.copied_bytes);
+        self.blob.clear();
+        self.extended_len = 0;
+        sent.map_err(|stays| self.refuse(stays))
+    }
+
+    fn refuse(&mut self, stays: Stays) -> anyhow::Error {
+        self.refusal.insert(stays).error.clone().into()
+    }
+}

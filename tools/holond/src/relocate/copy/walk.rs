@@ -1,0 +1,127 @@
+//! Lists a directory tree of a job. The job may be running and replacing directories with symbolic
+//! links, so no path is resolved without the kernel's check that it stays inside the tree.
+
+use super::{Attributes, Kind};
+use anyhow::{ensure, Context, Result};
+use nix::dir::Dir;
+use nix::errno::Errno;
+use nix::fcntl::{openat2, readlinkat, AtFlags, OFlag, OpenHow, ResolveFlag};
+use nix::sys::stat::{fstat, fstatat, FileStat};
+use std::ffi::OsStr;
+use std::fs::File;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use xattr::FileExt;
+
+/// The most entries of one tree. The names of all of them are sent while the job is frozen.
+const ENTRIES_MAX: usize = 100_000;
+
+/// A tree, and its name in its store.
+pub(super) struct Tree {
+    pub(super) name: &'static str,
+    /// Its path in the job, for messages.
+    pub(super) place: &'static str,
+    pub(super) top: File,
+}
+
+pub(super) struct Entry {
+    /// Relative to the top of the tree, and empty for the top itself.
+    pub(super) path: PathBuf,
+    pub(super) kind: Kind,
+    pub(super) stat: FileStat,
+}
+
+/// Whether an error shows that the running job has changed or leased the entry.
+pub(super) fn is_change(error: &anyhow::Error) -> bool {
+    use Errno::{EAGAIN, EINVAL, ELOOP, ENOENT, ENOTDIR, ENXIO, ESTALE};
+    matches!(
+        error.downcast_ref(),
+        Some(EAGAIN | EINVAL | ELOOP | ENOENT | ENOTDIR | ENXIO | ESTALE)
+    )
+}
+
+impl Tree {
+    /// All entries, each after its directory. Unless the job `is_frozen`, some may be missing.
+    pub(super) fn entries(&self, is_frozen: bool) -> Result<Vec<Entry>> {
+        let top = Entry { path: PathBuf::new(), kind: Kind::Directory, stat: fstat(&self.top)? };
+        let (mut all, mut next) = (vec![top], 0);
+        while let Some(entry) = all.get(next) {
+            next += 1;
+            if entry.kind != Kind::Directory {
+                continue;
+            }
+            match self.children(entry, is_frozen) {
+                Err(error) if !is_frozen && is_change(&error) => {}
+                children => all.extend(children?),
+            }
+            ensure!(all.len() <= ENTRIES_MAX, "{} has more than {ENTRIES_MAX} files", self.place);
+        }
+        Ok(all)
+    }
+
+    fn children(&self, parent: &Entry, is_frozen: bool) -> Result<Vec<Entry>> {
+        let directory = self.open(parent)?;
+        let mut children = Vec::new();
+        for found in Dir::from_fd(directory.try_clone()?.into())?.iter() {
+            let found = found?;
+            let name = OsStr::from_bytes(found.file_name().to_bytes());
+            if name == "." || name == ".." {
+                continue;
+            }
+            match child(&directory, &parent.path, name) {
+                Err(error) if !is_frozen && is_change(&error) => {}
+                child => children.push(child?),
+            }
+        }
+        Ok(children)
+    }
+
+    /// Opens a file or a directory, and fails with `ESTALE` if it has been replaced.
+    pub(super) fn open(&self, entry: &Entry) -> Result<File> {
+        let flags = OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_NOCTTY | OFlag::O_CLOEXEC;
+        let how = OpenHow::new()
+            .flags(flags | OFlag::O_NOATIME)
+            .resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS);
+        let open = || {
+            let file = File::from(openat2(&self.top, &Path::new(".").join(&entry.path), how)?);
+            (fstat(&file)?.st_ino == entry.stat.st_ino).then_some(file).ok_or(Errno::ESTALE)
+        };
+        open().with_context(|| self.shown(entry))
+    }
+
+    pub(super) fn shown(&self, entry: &Entry) -> String {
+        Path::new(self.place).join(&entry.path).display().to_string()
+    }
+}
+
+fn child(directory: &File, parent: &Path, name: &OsStr) -> Result<Entry> {
+    let stat = fstatat(directory, name, AtFlags::AT_SYMLINK_NOFOLLOW)?;
+    let kind = match stat.st_mode & libc::S_IFMT {
+        libc::S_IFREG => Kind::File,
+        libc::S_IFDIR => Kind::Directory,
+        libc::S_IFLNK => Kind::Link(readlinkat(directory, name)?.as_os_str().into()),
+        other => Kind::Special(other, stat.st_rdev),
+    };
+    Ok(Entry { path: parent.join(name), kind, stat })
+}
+
+impl Entry {
+    /// `file` is the entry itself, if it is of a kind that has extended attributes.
+    pub(super) fn attributes(&self, file: Option<&File>) -> Result<Attributes> {
+        let mut extended = Vec::new();
+        // Not every file system below `/etc` supports them.
+        for name in file.and_then(|file| file.list_xattr().ok()).into_iter().flatten() {
+            let value = file.map(|file| file.get_xattr(&name)).transpose()?.flatten();
+            extended.extend(value.map(|value| (name.as_os_str().into(), value)));
+        }
+        let stat = &self.stat;
+        Ok(Attributes {
+            mode: stat.st_mode & !libc::S_IFMT,
+            uid: stat.st_uid,
+            gid: stat.st_gid,
+            accessed: (stat.st_atime, stat.st_atime_nsec),
+            modified: (stat.st_mtime, stat.st_mtime_nsec),
+            extended,
+        })
+    }
+}

@@ -1,0 +1,86 @@
+//! Brings all processes of a job home, and removes its namespaces on the other nodes. Those mount
+//! the files of the old home, and so cannot be used after the move.
+
+use super::check::{Candidate, PAUSE};
+use super::requests::{Cause, Stays, Vacate};
+use super::Relocator;
+use crate::cluster::merge;
+use crate::cluster::record::JobRecord;
+use crate::job::{end, list};
+use crate::migrate::executor::{self, Move, Outcome};
+use crate::migrate::requests::Migrate;
+use crate::rpc::ACTION_TIME;
+use holon_uapi::proc::NO_SLOT;
+use std::time::{Duration, Instant};
+
+/// How long processes that cannot return are given to exit.
+const GATHER_TIME: Duration = Duration::from_secs(30);
+
+/// The module must already keep the job's processes from leaving this node.
+pub(super) fn run(
+    it: &Relocator,
+    job: &Candidate,
+    record: &JobRecord,
+    requester: u32,
+) -> Result<(), Stays> {
+    let end = Instant::now() + it.node.time(GATHER_TIME);
+    loop {
+        let obstacle = match is_fetching(job) {
+            true => "its processes are still fetching their memory from other nodes".into(),
+            false => match occupied(it, record)? {
+                None => return Ok(()),
+                Some(node) => format!("it still has processes on {node}"),
+            },
+        };
+        let obstacle = bring_home(it, record.job, requester).unwrap_or(obstacle);
+        if Instant::now() > end {
+            return Err(Stays::new(Cause::Job, obstacle));
+        }
+        std::thread::sleep(it.node.time(PAUSE));
+    }
+}
+
+fn is_fetching(job: &Candidate) -> bool {
+    let known = job.device.processes().unwrap_or_default();
+    known.iter().any(|it| it.job == job.record.job && it.remote_slot != NO_SLOT)
+}
+
+/// Has all peers vacate, and returns the name of one that cannot yet. Every peer must hear of the
+/// move, or it could later create namespaces with the old home's files.
+fn occupied(it: &Relocator, record: &JobRecord) -> Result<Option<String>, Stays> {
+    let peers: Vec<u32> = it.cluster.state().up.iter().copied().collect();
+    let mut occupied = None;
+    for (slot, reply) in it.cluster.call_each(&peers, &Vacate(record.clone()), ACTION_TIME) {
+        let name = it.node.config.name(slot);
+        let is_free = reply.map_err(|error| Stays::new(Cause::Job, format!("{name}: {error}")))?;
+        occupied = occupied.or((!is_free).then_some(name));
+    }
+    Ok(occupied)
+}
+
+/// Moves the trees on other nodes here, and returns why one of them has stayed.
+fn bring_home(it: &Relocator, job: u32, requester: u32) -> Option<String> {
+    let mut obstacle = None;
+    for row in
+        list::processes(&it.jobs).items.iter().filter(|row| row.job == job && row.parent == 0)
+    {
+        let from = it.node.config.by_name(&row.node).map(|node| node.slot);
+        let Some(from) = from.filter(|from| *from != it.node.own()) else { continue };
+        let request = Migrate { process: row.id, to: it.node.own(), requester };
+        let outcome = executor::execute(&it.cluster, &Move { from, request }, executor::TOTAL_TIME);
+        if let Outcome::Failed(failed) = outcome {
+            obstacle =
+                Some(format!("{} cannot return from {}: {}", row.id, row.node, failed.error.why));
+        }
+    }
+    obstacle
+}
+
+/// Handles [`Vacate`].
+pub(super) fn vacate(it: &Relocator, record: JobRecord) -> bool {
+    let (job, restarts) = (record.job, record.restarts);
+    merge::take(&it.cluster, vec![record]);
+    // This waits for an init that is being created. No later one is, now that the record is known.
+    let is_in_use = it.jobs.inits.with(job, |slot| slot.get().is_some_and(|init| !init.is_empty()));
+    !is_in_use && end::forget(&it.jobs, job, restarts).is_ok()
+}

@@ -1,0 +1,62 @@
+//! Moves the home of a portable job. `docs/internals/homes.md` explains the protocol.
+//!
+//! The old home coordinates ([`source`]). It has the new one create the job's namespaces
+//! ([`target`]), sends the job's files ([`copy`]), and migrates its only process tree. The old
+//! home's module alone knows whether that migration has committed, and [`settle`] acts on its
+//! answer, even after a restart of either daemon.
+
+mod check;
+mod copy;
+mod digest;
+mod gather;
+pub(crate) mod requests;
+pub(crate) mod settle;
+mod software;
+mod source;
+mod target;
+
+pub(crate) use source::CONCURRENT_MAX;
+
+use crate::cluster::Cluster;
+use crate::job::Jobs;
+use crate::migrate::Migrator;
+use crate::node::Node;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// The moves of homes in which this node takes part.
+pub(crate) struct Relocator {
+    node: Arc<Node>,
+    cluster: Arc<Cluster>,
+    jobs: Arc<Jobs>,
+    migrator: Arc<Migrator>,
+    outgoing: source::Outgoing,
+    incoming: target::Incoming,
+    digests: digest::Cache,
+    software: software::Checked,
+}
+
+impl Relocator {
+    pub(crate) fn new(jobs: &Arc<Jobs>, migrator: &Arc<Migrator>) -> Arc<Self> {
+        let relocator = Arc::new(Self {
+            node: jobs.node.clone(),
+            cluster: jobs.cluster.clone(),
+            jobs: jobs.clone(),
+            migrator: migrator.clone(),
+            outgoing: Default::default(),
+            incoming: Default::default(),
+            digests: Default::default(),
+            software: Default::default(),
+        });
+        requests::register(&relocator);
+        relocator
+    }
+
+    /// Handles the module's report that a job is frozen and waits for its files to be copied.
+    pub(crate) fn on_frozen(&self, job: u32) {
+        self.outgoing.frozen(job);
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

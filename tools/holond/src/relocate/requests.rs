@@ -1,0 +1,184 @@
+//! The requests that move a job's home, and their handlers.
+
+use super::copy::Op;
+use super::digest::FileDigest;
+use super::software::{self, Listed};
+use super::{check, gather, source, target, Relocator};
+use crate::cluster::record::JobRecord;
+use crate::host::mounts::NfsMount;
+use crate::rpc::request;
+use holon_api::arg::Arg;
+use holon_api::rows::JobMoved;
+use holon_api::{ApiError, Code};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The timeout of [`MoveHome`] and [`CheckHome`], which may have to read gigabytes.
+pub(crate) const MOVE_TIME: Duration = Duration::from_secs(3600);
+
+/// What has kept a job's home from moving.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Cause {
+    /// The job itself, whatever the target.
+    Job,
+    /// The chosen target; another one may do.
+    Target,
+    /// The job has changed during the attempt; the next one may succeed.
+    Change,
+}
+
+/// Why a job's home has not moved.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Stays {
+    pub(crate) cause: Cause,
+    pub(crate) error: ApiError,
+}
+
+impl Stays {
+    pub(crate) fn new(cause: Cause, why: impl std::fmt::Display) -> Self {
+        Self { cause, error: ApiError::new(Code::Refused, "", format!("{why:#}")) }
+    }
+
+    #[must_use]
+    pub(crate) fn fix(self, fix: impl Into<String>) -> Self {
+        Self { error: self.error.fix(fix), ..self }
+    }
+
+    fn of(self, job: u32) -> Self {
+        Self { error: ApiError { what: format!("cannot move job {job}"), ..self.error }, ..self }
+    }
+}
+
+/// Asks a job's home to hand it over to the node in slot `to`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct MoveHome {
+    pub(crate) job: u32,
+    pub(crate) to: u32,
+    /// The UID on whose behalf it moves, which is 0 for a drain.
+    pub(crate) requester: u32,
+}
+request!(MoveHome => Result<JobMoved, Stays>);
+
+/// Makes the checks of [`MoveHome`] without disturbing the job.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct CheckHome {
+    pub(crate) job: u32,
+    pub(crate) to: u32,
+    pub(crate) requester: u32,
+}
+request!(CheckHome => Result<(), Stays>);
+
+/// Asks what a [`MoveHome`] is doing; `None` if none is in progress.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct GetHomeProgress {
+    pub(crate) job: u32,
+}
+request!(GetHomeProgress => Option<String>);
+
+/// Asks whether the receiver could be the home of a job.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct OfferHome {
+    pub(super) record: JobRecord,
+    pub(super) kernel_release: String,
+    pub(super) nfs: Vec<NfsMount>,
+    /// The system files that the job has open or mapped.
+    pub(super) files: Vec<FileDigest>,
+}
+request!(OfferHome => ());
+
+/// Checks that the receiver has these packages installed, in any version.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct ComparePackages(pub(super) Vec<String>);
+request!(ComparePackages => ());
+
+/// Checks that the receiver has these files. The reply lists those whose content may differ.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct CompareListing(pub(super) Vec<Listed>);
+request!(CompareListing => Vec<Arg>);
+
+/// Checks that the receiver's files have this content.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct CompareContents(pub(super) Vec<FileDigest>);
+request!(CompareContents => ());
+
+/// Announces the move of a job's home, and removes the job's namespaces on the receiver. The reply
+/// is false if they are still in use.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Vacate(pub(super) JobRecord);
+request!(Vacate => bool);
+
+/// Creates the namespaces in which the receiver will run a job as its home.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct PrepareHome {
+    pub(super) record: JobRecord,
+    pub(super) nfs: Vec<NfsMount>,
+}
+request!(PrepareHome => ());
+
+/// A batch of the copy of a job's files. The data of its writes is in the blob.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct CopyFiles {
+    pub(super) job: u32,
+    pub(super) ops: Vec<Op>,
+}
+request!(CopyFiles => ());
+
+/// Reports that the job's processes have moved to the receiver. It can be repeated. The reply is
+/// the record of the job's next run, or `None` if the job has not survived there.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct BecomeHome(pub(super) JobRecord);
+request!(BecomeHome => Option<JobRecord>);
+
+/// Registers the request handlers of this module.
+pub(super) fn register(relocator: &Arc<Relocator>) {
+    let handlers = &relocator.cluster.handlers;
+    handlers.add(relocator, |it, MoveHome { job, to, requester }, _| {
+        Ok(source::relocate(it, job, to, requester).map_err(|stays| stays.of(job)))
+    });
+    handlers.add(relocator, |it, CheckHome { job, to, requester }, _| {
+        Ok(check::all(it, job, to, requester).map(drop).map_err(|stays| stays.of(job)))
+    });
+    handlers.add(relocator, |it, GetHomeProgress { job }, _| Ok(it.outgoing.progress(job)));
+    handlers
+        .add(relocator, |it, offer: OfferHome, _| target::consider(it, &offer).map_err(refusal));
+    handlers.add(relocator, |_, ComparePackages(names), _| {
+        software::has_packages(&names).map_err(refusal)
+    });
+    handlers.add(relocator, |_, CompareListing(all), _| software::compare(all).map_err(refusal));
+    handlers.add(relocator, |it, CompareContents(files), _| {
+        it.digests.compare(std::path::Path::new("/"), &files).map_err(refusal)
+    });
+    handlers.add(relocator, |it, Vacate(record), _| Ok(gather::vacate(it, record)));
+    handlers.add(relocator, |it, PrepareHome { record, nfs }, _| {
+        target::prepare(it, record, &nfs).map_err(refusal)
+    });
+    handlers.add(relocator, |it, CopyFiles { job, ops }, envelope| {
+        target::receive(it, job, &ops, &envelope.blob).map_err(refusal)
+    });
+    handlers.add(relocator, |it, BecomeHome(record), _| target::become_home(it, &record));
+}
+
+fn refusal(error: anyhow::Error) -> ApiError {
+    ApiError::new(Code::Refused, "", format!("{error:#}"))
+}
+
+impl Relocator {
+    /// Calls the target of a move. Any failure is attributed to that node.
+    pub(super) fn ask_target<R: crate::rpc::Request>(
+        &self,
+        to: u32,
+        request: &R,
+        blob: &[u8],
+    ) -> Result<R::Reply, Stays> {
+        /// Comparing files may take the target long. Its loss ends the wait sooner.
+        const TIME: Duration = Duration::from_secs(120);
+        self.cluster.call_with_blob(to, request, blob, TIME).map_err(|error| {
+            let why = match error {
+                crate::rpc::CallError::Refused(error) => error.why,
+                other => other.to_string(),
+            };
+            Stays::new(Cause::Target, format!("{}: {why}", self.node.config.name(to)))
+        })
+    }
+}

@@ -1,0 +1,104 @@
+//! Ends a move of a job's home on the old home, according to what the module has decided.
+//!
+//! No timeout decides where the job runs. While the module has not decided, or the new home's
+//! daemon does not answer, the record keeps saying that the home is moving, and [`tick`] asks
+//! again. That also completes a move whose coordinator has died.
+
+use super::requests::BecomeHome;
+use super::{target, Relocator};
+use crate::cluster::record::{log_path, JobRecord, JobState};
+use crate::cluster::{merge, store};
+use crate::job::{end, failure, inits};
+use crate::kernel::relocation::Relocation;
+use crate::rpc::{CallError, ACTION_TIME};
+use holon_api::rows::EventRow;
+use holon_api::{EventKind, EXIT_NODE_LOST};
+use nix::errno::Errno;
+use std::sync::Arc;
+
+/// The outcome of a move.
+pub(super) enum Settled {
+    Moved,
+    Stayed,
+    /// The processes have left, and have not survived on the new home.
+    Lost,
+    Undecided,
+}
+
+/// Settles the moves that no thread attends to, and removes what abandoned ones have left here.
+pub(crate) fn tick(it: &Arc<Relocator>) {
+    let ours = it.cluster.state().jobs.alive_at(it.node.own());
+    for record in ours.iter().filter(|record| record.moving_to.is_some()) {
+        if let Some(_turn) = it.outgoing.take_turn(record.job) {
+            now(it, record.job, 0);
+        }
+    }
+    target::remove_abandoned(it);
+}
+
+/// The caller has the job's turn. `freeze_us` is the downtime for the event, or 0 if it is unknown.
+pub(super) fn now(it: &Relocator, job: u32, freeze_us: u64) -> Settled {
+    let Some(record) = it.cluster.job(job) else { return Settled::Stayed };
+    let Some(to) = record.moving_to.filter(|_| record.home == it.node.own()) else {
+        // It may also have been fenced here and restarted elsewhere.
+        let has_moved = record.home != it.node.own() && record.has_just_moved();
+        return if has_moved { Settled::Moved } else { Settled::Stayed };
+    };
+    match it.node.device.as_ref().map(|device| device.end_relocation(job)) {
+        Some(Ok(Relocation::Left)) => hand_over(it, &record, to, freeze_us),
+        Some(Ok(Relocation::Here)) => {
+            stay(it, &record);
+            Settled::Stayed
+        }
+        // The job's init has died, which ends the job on both nodes.
+        Some(Err(Errno::ENOENT)) => Settled::Stayed,
+        Some(Ok(Relocation::Undecided) | Err(_)) | None => Settled::Undecided,
+    }
+}
+
+fn stay(it: &Relocator, record: &JobRecord) {
+    let (job, init) = (record.job, it.jobs.inits.get(record.job));
+    let mut exit = None;
+    it.cluster.change_job(job, |record| {
+        record.moving_to = None;
+        let init = init.filter(|_| record.state == JobState::Running);
+        exit = init.and_then(|init| inits::noted_exit(init.instance, record.main_pid));
+    });
+    // The quorum may have been lost while the job was not restartable.
+    failure::fence_own(&it.jobs);
+    if let Some(status) = exit {
+        end::main_ended(&it.jobs, job, record.main_pid, status);
+    }
+}
+
+fn hand_over(it: &Relocator, record: &JobRecord, to: u32, freeze_us: u64) -> Settled {
+    let (job, name) = (record.job, it.node.config.name(to));
+    match it.cluster.call(to, &BecomeHome(record.clone()), ACTION_TIME) {
+        Ok(Some(next)) => {
+            merge::take(&it.cluster, vec![next]);
+            store::write(&it.cluster);
+            // Wait for this, so that a drain finds nothing left.
+            end::forget_logged(&it.jobs, job, record.restarts);
+            let _ = std::fs::remove_file(log_path(job));
+            it.node.note(EventRow {
+                kind: EventKind::JobMoved.into(),
+                job: Some(job),
+                from: Some(it.node.name().into()),
+                to: Some(name),
+                freeze_us: Some(freeze_us).filter(|us| *us != 0),
+                ..EventRow::default()
+            });
+            Settled::Moved
+        }
+        // If the new home is only cut off and has stored its record, that record wins later.
+        Ok(None) | Err(CallError::Down) => {
+            it.cluster.change_job(job, |record| record.status = Some(EXIT_NODE_LOST));
+            end::over(&it.jobs, job, JobState::Lost, Some(format!("its new home {name} failed")));
+            Settled::Lost
+        }
+        Err(error) => {
+            log::warn!("job {job} has moved to {name}, which has not confirmed it: {error}");
+            Settled::Undecided
+        }
+    }
+}

@@ -1,0 +1,284 @@
+//! Coordinates the move of a job's home, on the old home.
+
+use super::check::{self, Candidate, PATIENCE, PAUSE};
+use super::copy::send::Sender;
+use super::requests::{Cause, CopyFiles, PrepareHome, Stays};
+use super::settle::{self, Settled};
+use super::{gather, lock, Relocator};
+use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::{store, takeover};
+use crate::job::inits;
+use crate::kernel::blockers::Refusal;
+use crate::migrate::tree;
+use holon_api::rows::{JobMoved, Moved};
+use holon_api::ProcessId;
+use std::collections::HashMap;
+use std::sync::{mpsc, Condvar, Mutex, PoisonError};
+use std::time::Instant;
+
+/// The most moves at a time. Each occupies one of the module's eight workers while it is frozen.
+pub(crate) const CONCURRENT_MAX: usize = 4;
+/// How often a move is attempted if the job changes under it.
+const ATTEMPTS_MAX: u32 = 3;
+
+/// What the coordinator of a move waits for during the migration.
+enum News {
+    Frozen,
+    Finished(Result<Result<Moved, Refusal>, holon_api::ApiError>),
+}
+
+#[derive(Default)]
+struct Entry {
+    progress: String,
+    is_admitted: bool,
+    news: Option<mpsc::Sender<News>>,
+}
+
+/// The jobs for which a thread is moving the home, or is settling an interrupted move.
+#[derive(Default)]
+pub(super) struct Outgoing {
+    entries: Mutex<HashMap<u32, Entry>>,
+    finished: Condvar,
+}
+
+/// The exclusive right to move one job's home.
+pub(super) struct Turn<'a> {
+    outgoing: &'a Outgoing,
+    job: u32,
+}
+
+impl Outgoing {
+    pub(super) fn take_turn(&self, job: u32) -> Option<Turn<'_>> {
+        let mut entries = lock(&self.entries);
+        if entries.contains_key(&job) {
+            return None;
+        }
+        entries
+            .insert(job, Entry { progress: "waiting for other moves".into(), ..Entry::default() });
+        Some(Turn { outgoing: self, job })
+    }
+
+    pub(super) fn progress(&self, job: u32) -> Option<String> {
+        lock(&self.entries).get(&job).map(|entry| entry.progress.clone())
+    }
+
+    pub(super) fn frozen(&self, job: u32) {
+        if let Some(news) = lock(&self.entries).get(&job).and_then(|entry| entry.news.as_ref()) {
+            let _ = news.send(News::Frozen);
+        }
+    }
+}
+
+impl Turn<'_> {
+    fn change(&self, change: impl FnOnce(&mut Entry)) {
+        lock(&self.outgoing.entries).get_mut(&self.job).map(change);
+    }
+
+    fn report(&self, progress: impl Into<String>) {
+        self.change(|entry| entry.progress = progress.into());
+    }
+
+    fn wait_for_admission(&self) {
+        let Outgoing { entries, finished } = self.outgoing;
+        let is_full = |all: &mut HashMap<u32, Entry>| {
+            all.values().filter(|entry| entry.is_admitted).count() >= CONCURRENT_MAX
+        };
+        let mut all =
+            finished.wait_while(lock(entries), is_full).unwrap_or_else(PoisonError::into_inner);
+        all.entry(self.job).or_default().is_admitted = true;
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        lock(&self.outgoing.entries).remove(&self.job);
+        self.outgoing.finished.notify_all();
+    }
+}
+
+/// Moves the home of a job from this node to the one in slot `to`.
+pub(super) fn relocate(
+    it: &Relocator,
+    job: u32,
+    to: u32,
+    requester: u32,
+) -> Result<JobMoved, Stays> {
+    let began = Instant::now();
+    let turn = it.outgoing.take_turn(job);
+    let turn = turn.ok_or_else(|| Stays::new(Cause::Job, "its home is already moving"))?;
+    turn.wait_for_admission();
+    let mut attempts = 0;
+    loop {
+        turn.report(format!("comparing the software of {}", it.node.config.name(to)));
+        let candidate = check::all(it, job, to, requester)?;
+        let attempt = Attempt { it, turn: &turn, job: &candidate, to, requester };
+        let result = attempt.run();
+        attempts += 1;
+        let (freeze_us, copied_bytes) = *result.as_ref().unwrap_or(&(0, 0));
+        let why = match (settle::now(it, job, freeze_us), result) {
+            (Settled::Moved, _) => {
+                let (from, to) = (it.node.name().into(), it.node.config.name(to));
+                let total_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
+                return Ok(JobMoved { job, from, to, freeze_us, total_us, copied_bytes });
+            }
+            (Settled::Stayed, Err(stays))
+                if stays.cause == Cause::Change && attempts < ATTEMPTS_MAX =>
+            {
+                continue
+            }
+            (Settled::Stayed, Err(stays)) => return Err(stays),
+            (Settled::Stayed, Ok(_)) => "it has ended",
+            (Settled::Lost, _) => "the new home failed during the move, and the job is lost",
+            (Settled::Undecided, _) => "the new home has not confirmed the move yet",
+        };
+        return Err(Stays::new(Cause::Job, why).fix(format!("see `clusterctl job show {job}`")));
+    }
+}
+
+struct Attempt<'a> {
+    it: &'a Relocator,
+    turn: &'a Turn<'a>,
+    job: &'a Candidate,
+    to: u32,
+    requester: u32,
+}
+
+impl Attempt<'_> {
+    /// Returns the downtime in microseconds and the bytes that were copied. Whatever the result,
+    /// the move has to be settled afterwards.
+    fn run(&self) -> Result<(u64, u64), Stays> {
+        let Self { it, turn, job, to, requester } = *self;
+        let (number, name) = (job.record.job, it.node.config.name(to));
+        let record = self.announce()?;
+        turn.report("bringing its processes home");
+        gather::run(it, job, &record, requester)?;
+        turn.report(format!("creating its namespaces on {name}"));
+        it.ask_target(to, &PrepareHome { record: record.clone(), nfs: job.nfs.clone() }, &[])?;
+        let send = |ops, blob: &[u8], copied: u64| {
+            turn.report(format!("copying its files to {name}: {} MiB", copied >> 20));
+            it.ask_target(to, &CopyFiles { job: number, ops }, blob)
+        };
+        let mut sender = Sender::new(&job.root(), number, &send)?;
+        sender.send_ahead(check::system_files(it, job)?)?;
+        // This keeps most of the writing out of the downtime.
+        job.write_back();
+        let end = Instant::now() + it.node.time(PATIENCE);
+        loop {
+            let head = self.root_process()?;
+            match self.migrate(head, &record, &mut sender)? {
+                Ok(moved) => return Ok((moved.freeze_us, sender.copied_bytes())),
+                Err(why)
+                    if check::may_pass(&why) && !sender.is_finished() && Instant::now() < end =>
+                {
+                    std::thread::sleep(it.node.time(PAUSE));
+                }
+                Err(why) => return Err(check::refused(&why, head)),
+            }
+        }
+    }
+
+    /// Records that the home is moving, and keeps the job's processes from leaving this node.
+    fn announce(&self) -> Result<JobRecord, Stays> {
+        let (it, before) = (self.it, &self.job.record);
+        if before.runs_again() {
+            it.jobs.unaccepted().insert(before.job);
+        }
+        let record = self.record_move();
+        if record.is_err() {
+            // The job may have been fenced meanwhile, and is restarted only without this mark.
+            it.cluster.change_job(before.job, |record| record.moving_to = None);
+        }
+        it.jobs.unaccepted().remove(&before.job);
+        let record = record?;
+        // The daemon's copies would make the log look shared. A restart opens it again.
+        self.it.jobs.restartables.drop_job(before.job);
+        let begun = self.job.device.begin_relocation(before.job);
+        begun.map(|()| record).map_err(|errno| Stays::new(Cause::Job, errno.desc()))
+    }
+
+    fn record_move(&self) -> Result<JobRecord, Stays> {
+        let (cluster, before) = (&self.it.cluster, &self.job.record);
+        let is_same = |it: &JobRecord| (it.restarts, it.state) == (before.restarts, before.state);
+        let mark = |record: &mut JobRecord| record.moving_to = is_same(record).then_some(self.to);
+        let record = cluster.change_job(before.job, mark).filter(is_same).ok_or_else(changed)?;
+        store::commit(cluster).map_err(|error| {
+            Stays::new(Cause::Job, format!("cannot write the job table: {error}"))
+        })?;
+        // Otherwise a majority could restart the job after the loss of this node, although it has
+        // moved and is running.
+        if before.runs_again() && !takeover::is_accepted(cluster, &record) {
+            let why = "it is restartable, and no majority of the nodes has accepted the move";
+            return Err(Stays::new(Cause::Job, why).fix("see `clusterctl status`"));
+        }
+        cluster.job(before.job).filter(is_same).map(|_| record).ok_or_else(changed)
+    }
+
+    fn root_process(&self) -> Result<ProcessId, Stays> {
+        match check::root_process(self.it, self.job) {
+            Ok(Some(head)) => Ok(head),
+            Ok(None) => Err(changed()),
+            // The next attempt reports this if it lasts.
+            Err(stays) => Err(Stays { cause: Cause::Change, ..stays }),
+        }
+    }
+
+    /// Migrates the tree, and finishes the copy when the module has frozen it.
+    fn migrate(
+        &self,
+        head: ProcessId,
+        record: &JobRecord,
+        sender: &mut Sender<'_>,
+    ) -> Result<Result<Moved, Refusal>, Stays> {
+        let Self { it, job, to, requester, .. } = *self;
+        let (news, received) = mpsc::channel();
+        self.turn.change(|entry| entry.news = Some(news.clone()));
+        std::thread::scope(|scope| {
+            let migrate = move || {
+                let outcome = tree::relocate(&it.migrator, head, to, requester);
+                drop(news.send(News::Finished(outcome)));
+            };
+            let spawned = std::thread::Builder::new().spawn_scoped(scope, migrate);
+            spawned.map_err(|error| {
+                Stays::new(Cause::Job, format!("cannot create a thread: {error}"))
+            })?;
+            let mut copied = Ok(());
+            for news in &received {
+                match news {
+                    News::Finished(result) => {
+                        return copied
+                            .and(result.map_err(|error| Stays { cause: Cause::Job, error }));
+                    }
+                    News::Frozen => copied = self.finish_copy(head, record, sender),
+                }
+                // If either fails, the migration has already ended, and reports why.
+                let _ = match copied {
+                    Ok(()) => job.device.proceed_with_relocation(head.job),
+                    Err(_) => job.device.end_relocation(head.job).map(drop),
+                };
+            }
+            Err(changed())
+        })
+    }
+
+    /// The job is frozen, so what this sees cannot change.
+    fn finish_copy(
+        &self,
+        head: ProcessId,
+        record: &JobRecord,
+        sender: &mut Sender<'_>,
+    ) -> Result<(), Stays> {
+        // The new home expects the command that the record names, and nothing may be left behind.
+        let has_exited = inits::noted_exit(self.job.init.instance, record.main_pid).is_some();
+        let has_command =
+            record.state != JobState::Running || head.pid == record.main_pid && !has_exited;
+        if self.root_process()? != head || !has_command {
+            return Err(changed());
+        }
+        self.job.write_back();
+        sender.finish(check::system_files(self.it, self.job)?)
+    }
+}
+
+fn changed() -> Stays {
+    Stays::new(Cause::Change, "its processes keep changing").fix("try again")
+}

@@ -1,0 +1,160 @@
+//! The part of a job's new home in a move.
+
+use super::check::kernel_release;
+use super::copy::receive::Receiver;
+use super::copy::Op;
+use super::requests::OfferHome;
+use super::{lock, Relocator};
+use crate::cluster::record::{log_path, JobRecord};
+use crate::cluster::requests::UpdateJobs;
+use crate::cluster::{merge, store};
+use crate::host::mounts::{self, NfsMount};
+use crate::host::systemd;
+use crate::init::proto::{InitReply, InitRequest};
+use crate::job::namespaces::{self, awaits_arrival};
+use crate::job::{adopt, end, failure, stdio};
+use crate::rpc::ACTION_TIME;
+use anyhow::{bail, ensure, Context, Result};
+use holon_api::time::now_rfc3339;
+use holon_api::{ApiError, Code};
+use std::collections::HashMap;
+use std::fs::File;
+use std::os::fd::AsRawFd;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+
+/// The jobs whose home this node is about to become.
+#[derive(Default)]
+pub(super) struct Incoming {
+    receivers: Mutex<HashMap<u32, Arc<Mutex<Receiver>>>>,
+    /// Held while an arrival is abandoned or completed, and while the next one is announced.
+    deciding: Mutex<()>,
+}
+
+/// Handles [`OfferHome`].
+pub(super) fn consider(it: &Relocator, offer: &OfferHome) -> Result<()> {
+    let OfferHome { record, nfs, files, .. } = offer;
+    ensure!(it.node.device.is_some(), "{}", it.node.module_problem);
+    ensure!(!systemd::shutdown_has_begun(), "it is shutting down");
+    let (theirs, ours) = (&offer.kernel_release, kernel_release());
+    ensure!(*theirs == ours, "it runs Linux {ours} instead of {theirs} (kernel-differs)");
+    if let Some(why) = record.account.stranger(&it.node.config.name(record.home), it.node.name()) {
+        bail!(why);
+    }
+    own_mounts(nfs)?;
+    it.digests.compare(Path::new("/"), files)
+}
+
+/// This node's mounts of the same NFS directories, with its own addresses and options.
+fn own_mounts(wanted: &[NfsMount]) -> Result<Vec<NfsMount>> {
+    // Looking at a directory lets an automounter mount it.
+    wanted.iter().for_each(|it| drop(std::fs::metadata(it.path().join("."))));
+    let ours = mounts::nfs_of("self")?;
+    let find = |wanted: &NfsMount| {
+        let (source, path) = (&wanted.source, wanted.path());
+        let found = ours.iter().find(|it| it.path() == path && it.source == *source);
+        let found = found.with_context(|| format!("mount {source} at {} there", path.display()))?;
+        let is_alike = found.is_read_only() == wanted.is_read_only();
+        ensure!(is_alike, "{} is read-only on only one of the nodes", path.display());
+        Ok(found.clone())
+    };
+    wanted.iter().map(find).collect()
+}
+
+/// Creates the job's namespaces and an empty log, in place of those of an earlier attempt.
+pub(super) fn prepare(it: &Relocator, record: JobRecord, nfs: &[NfsMount]) -> Result<()> {
+    let (job, nfs) = (record.job, own_mounts(nfs)?);
+    {
+        let _deciding = lock(&it.incoming.deciding);
+        merge::take(&it.cluster, vec![record.clone()]);
+        ensure!(expected(it, &record).is_some(), "it has a newer record of the job");
+        end::forget(&it.jobs, job, record.restarts + 1)?;
+    }
+    // A restarted daemon would kill an init for which it has no record.
+    store::commit(&it.cluster).context("cannot write the job table")?;
+    stdio::log(job, &record.account, false)?;
+    let init = namespaces::create_for_arrival(&it.jobs, &record, nfs)?;
+    let (root, time) = (format!("/proc/{}/root", init.pid), it.node.time(ACTION_TIME));
+    let allocate = move |file: &File, offset, len| {
+        let reply = init.call(&InitRequest::Allocate { offset, len }, &[file.as_raw_fd()], time)?;
+        let is_done = matches!(reply, InitReply::Done { .. });
+        ensure!(is_done, "there is not enough memory for its temporary files");
+        Ok(())
+    };
+    let receiver = Receiver::new(Path::new(&root), &log_path(job), Box::new(allocate))?;
+    lock(&it.incoming.receivers).insert(job, Arc::new(Mutex::new(receiver)));
+    Ok(())
+}
+
+/// This node's record of the same run, if it says that the job is moving here.
+fn expected(it: &Relocator, record: &JobRecord) -> Option<JobRecord> {
+    it.cluster.job(record.job).filter(|known| {
+        let is_same = (&known.started, known.restarts) == (&record.started, record.restarts);
+        is_same && known.moving_to == Some(it.node.own()) && !known.state.is_over()
+    })
+}
+
+/// Applies a batch of the copy.
+pub(super) fn receive(it: &Relocator, job: u32, ops: &[Op], blob: &[u8]) -> Result<()> {
+    let receiver = lock(&it.incoming.receivers).get(&job).cloned();
+    let receiver = receiver.context("its holond was restarted during the move")?;
+    let applied = lock(&receiver).apply(ops, blob, &it.digests);
+    applied
+}
+
+/// Makes this node the home of a job whose processes have arrived.
+pub(super) fn become_home(
+    it: &Relocator,
+    before: &JobRecord,
+) -> Result<Option<JobRecord>, ApiError> {
+    let (job, own) = (before.job, it.node.own());
+    let _deciding = lock(&it.incoming.deciding);
+    lock(&it.incoming.receivers).remove(&job);
+    let init = it.jobs.inits.get(job).filter(|init| awaits_arrival(init.instance, before));
+    if expected(it, before).is_some() && init.is_some() {
+        let hostname = before.hostname.clone().unwrap_or_else(|| it.node.config.name(before.home));
+        it.cluster.state().jobs.merge(JobRecord {
+            home: own,
+            restarts: before.restarts + 1,
+            moves: before.moves + 1,
+            moved_in_run: before.restarts + 1,
+            moving_to: None,
+            hostname: Some(hostname),
+            taken_over: Some(now_rfc3339()),
+            ..before.clone()
+        });
+    }
+    let is_next = |it: &JobRecord| it.started == before.started && it.restarts > before.restarts;
+    let Some(record) = it.cluster.job(job).filter(is_next) else { return Ok(None) };
+    store::commit(&it.cluster)
+        .map_err(|error| ApiError::new(Code::Failure, "cannot write the job table", error))?;
+    it.cluster.broadcast(UpdateJobs { records: vec![record.clone()] });
+    if let Some(init) = init.filter(|_| record.home == own && record.moving_to.is_none()) {
+        adopt::confirm_arrival(&it.jobs, &init);
+    }
+    // The job is restartable again, and this node may have no quorum.
+    failure::fence_own(&it.jobs);
+    Ok(Some(record))
+}
+
+/// Removes the namespaces and logs of moves that the old home has given up.
+pub(super) fn remove_abandoned(it: &Relocator) {
+    let _deciding = lock(&it.incoming.deciding);
+    let is_coming =
+        |record: &JobRecord| record.moving_to == Some(it.node.own()) && !record.state.is_over();
+    for job in it.jobs.inits.jobs() {
+        let Some((init, record)) = it.jobs.inits.get(job).zip(it.cluster.job(job)) else {
+            continue;
+        };
+        if awaits_arrival(init.instance, &record) && !is_coming(&record) {
+            end::forget_logged(&it.jobs, job, init.instance.restarts);
+        }
+    }
+    lock(&it.incoming.receivers).retain(|job, _| {
+        let record = it.cluster.job(*job);
+        if record.as_ref().is_some_and(|it_is| !is_coming(it_is) && it_is.home != it.node.own()) {
+            let _ = std::fs::remove_file(log_path(*job));
+        }
+        record.as_ref().is_some_and(is_coming)
+    });
+}
