@@ -82,6 +82,9 @@ def brief_mapping_at_home(s: Stage) -> None:
 
 @case
 def append_flag_on_overlay(s: Stage) -> None:
+    if "overlay" not in sh("modprobe -q overlay; cat /proc/filesystems"):
+        print("skipped, because this kernel has no overlayfs")
+        return
     sh(f"cd {s.dir} && mkdir l u w m && chown user u && "
        "mount -t overlay -o lowerdir=l,upperdir=u,workdir=w overlay m")
     s.far(f"f = open('m/x', 'a+b', 0); f.write(b'a' * {PAGE}); m = mmap.mmap(f.fileno(), 0)")

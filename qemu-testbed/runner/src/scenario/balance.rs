@@ -185,18 +185,23 @@ fn memory(cluster: &mut Cluster) -> Result<()> {
     forget_failures(cluster)?;
     let script = place::repo().join("qemu-testbed/scenario/balance/sweep.py");
     cluster.push(1, &script, "/var/tmp/sweep.py")?;
-    cluster.sh(1, "fallocate -l 300M /dev/shm/ballast")?;
+    // The ballast and the program each fit into the node's memory, but not both.
+    let available: u64 =
+        cluster.sh(1, "awk '/^MemAvailable/ {print $2}' /proc/meminfo")?.parse()?;
+    let mb = available / 1024 * 64 / 100;
+    let ballast = "mkdir /run/ballast && mount -t tmpfs -o size=90% ballast /run/ballast";
+    cluster.sh(1, &format!("{ballast} && fallocate -l {mb}M /run/ballast/file"))?;
     // A process whose pages are on several nodes would stay, so only node2 may lend memory.
     cluster.sh(3, "clusterctl drain node3")?;
-    let result = thrashing_program(cluster);
+    let result = thrashing_program(cluster, mb);
     cluster.sh(3, "clusterctl undrain node3")?;
-    cluster.sh(1, "rm /dev/shm/ballast")?;
+    cluster.sh(1, "umount /run/ballast && rmdir /run/ballast")?;
     result
 }
 
-fn thrashing_program(cluster: &Cluster) -> Result<()> {
-    let script = "echo ready; python3 -S /var/tmp/sweep.py 300 || echo failed; echo ok";
-    let job = Resting::start_with(cluster, "--balance", script)?;
+fn thrashing_program(cluster: &Cluster, mb: u64) -> Result<()> {
+    let script = format!("echo ready; python3 -S /var/tmp/sweep.py {mb} || echo failed; echo ok");
+    let job = Resting::start_with(cluster, "--balance", &script)?;
     let id = cluster.find(1, job.job, "python3")?;
     // Asking another node keeps this scenario's own load away from node1.
     let moved = eventually("the program to move", SOON * 5, || cluster.event(2, "balanced", &id))
