@@ -3,7 +3,7 @@
 use anyhow::{bail, Result};
 
 use super::report::Report;
-use super::{balance, build, connections, files, idle, migrate, paging, transport};
+use super::{balance, build, connections, drain, files, idle, migrate, paging, transport};
 use crate::scenario::cluster::Cluster;
 
 /// A benchmark's name, and what runs it. What it can't measure it reports as missing; an error is
@@ -14,6 +14,8 @@ const OF_TWO: &[Bench] = &[
     ("idle", idle::run),
     ("migrate", migrate::run),
     ("migrate-connections", connections::run),
+    ("drain-downtime", drain::downtime),
+    ("drain-node", drain::node),
     ("balance-batch-long", balance::batch::long),
     ("balance-batch-short", balance::batch::short),
     ("balance-arrivals", balance::arrivals::run),

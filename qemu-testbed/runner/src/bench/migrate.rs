@@ -79,49 +79,51 @@ fn holon(cluster: &mut Cluster, shape: &str) -> Result<Moves> {
     Ok(Moves { stopped, total })
 }
 
-/// From the dump's start on one node to the end of the restore on the other.
-fn criu(cluster: &mut Cluster, shape: &str) -> Result<Vec<f64>> {
-    let mut stopped = Vec::new();
-    for _ in 0..ROUNDS {
-        let out = "/root/criu.out";
-        cluster.sh(2, &format!("touch {out}; mkdir -p /run/criu; rm -rf /run/criu/*"))?;
-        cluster.sh(
-            1,
-            &format!(
-                "mkdir -p /run/criu; rm -rf /run/criu/*; mountpoint -q /run/criu || \
+fn criu(cluster: &Cluster, shape: &str) -> Result<Vec<f64>> {
+    (0..ROUNDS).map(|_| criu_once(cluster, &format!("--spin {shape}"))).collect()
+}
+
+/// Moves `touch` with CRIU. Returns the milliseconds from the start of the dump on node1 to the end
+/// of the restore on node2.
+pub(super) fn criu_once(cluster: &Cluster, arguments: &str) -> Result<f64> {
+    let out = "/root/criu.out";
+    cluster.sh(2, &format!("touch {out}; mkdir -p /run/criu; rm -rf /run/criu/*"))?;
+    cluster.sh(
+        1,
+        &format!(
+            "mkdir -p /run/criu; rm -rf /run/criu/*; mountpoint -q /run/criu || \
              mount -t tmpfs -o size=90% criu /run/criu; : >{out}; \
              echo 900000 >/proc/sys/kernel/ns_last_pid; \
-             cd /root; setsid {PROGRAMS}/touch --spin {shape} </dev/null >{out} 2>&1 & \
+             cd /root; setsid {PROGRAMS}/touch {arguments} </dev/null >{out} 2>&1 & \
              echo $! >/root/criu.pid"
-            ),
-        )?;
-        cluster.sh(2, "mountpoint -q /run/criu || mount -t tmpfs -o size=90% criu /run/criu")?;
-        ready(cluster, out)?;
-        cluster.sh(1, &format!("cat {out} >/root/criu.copy"))?;
-        let copy = cluster.sh(1, &format!("cat {out}"))?;
-        cluster.sh(2, &format!("echo '{copy}' >{out}"))?;
-        let listening = cluster.begin(
-            2,
-            "socat -u TCP-LISTEN:7799,reuseaddr - | tar -x -C /run/criu && \
+        ),
+    )?;
+    cluster.sh(2, "mountpoint -q /run/criu || mount -t tmpfs -o size=90% criu /run/criu")?;
+    ready(cluster, out)?;
+    cluster.sh(1, &format!("cat {out} >/root/criu.copy"))?;
+    let copy = cluster.sh(1, &format!("cat {out}"))?;
+    cluster.sh(2, &format!("echo '{copy}' >{out}"))?;
+    let listening = cluster.begin(
+        2,
+        "socat -u TCP-LISTEN:7799,reuseaddr - | tar -x -C /run/criu && \
              criu restore -D /run/criu -d --shell-job >/root/criu.log 2>&1; \
              echo $? $(cut -d' ' -f1 /proc/uptime)",
-        )?;
-        eventually("the listener", SOON, || {
-            Ok(cluster.sh(2, "ss -ltn")?.contains(":7799").then_some(()))
-        })?;
-        let began = std::time::Instant::now();
-        cluster.sh(
-            1,
-            "criu dump -t $(cat /root/criu.pid) -D /run/criu --shell-job >/root/criu.log 2>&1 && \
+    )?;
+    eventually("the listener", SOON, || {
+        Ok(cluster.sh(2, "ss -ltn")?.contains(":7799").then_some(()))
+    })?;
+    let began = std::time::Instant::now();
+    cluster.sh(
+        1,
+        "criu dump -t $(cat /root/criu.pid) -D /run/criu --shell-job >/root/criu.log 2>&1 && \
              tar -c -C /run/criu . | socat -u - TCP:node2:7799",
-        )?;
-        let restored = listening.finish()?;
-        stopped.push(began.elapsed().as_secs_f64() * 1e3);
-        let said = String::from_utf8_lossy(&restored.stdout).into_owned();
-        ensure!(said.starts_with("0 "), "CRIU could not restore: {said}");
-        cluster.sh(2, "pkill -KILL -x touch; rm -rf /run/criu/*")?;
-        cluster.sh(1, "rm -rf /run/criu/*")?;
-    }
+    )?;
+    let restored = listening.finish()?;
+    let stopped = began.elapsed().as_secs_f64() * 1e3;
+    let said = String::from_utf8_lossy(&restored.stdout).into_owned();
+    ensure!(said.starts_with("0 "), "CRIU could not restore: {said}");
+    cluster.sh(2, "pkill -KILL -x touch; rm -rf /run/criu/*")?;
+    cluster.sh(1, "rm -rf /run/criu/*")?;
     Ok(stopped)
 }
 

@@ -5,6 +5,7 @@ mod balance;
 mod build;
 mod catalog;
 mod connections;
+mod drain;
 mod files;
 mod guests;
 mod idle;

@@ -164,9 +164,14 @@ fn was_served(story: &mut Story, (job, client): (u32, Begun)) -> Result<()> {
     story.user_types(1, &format!("rm stop; clusterctl job kill {job}")).map(drop)
 }
 
-/// Drains node2 and powers it off. A computation and a server that ran there continue elsewhere.
+/// Drains node2 and powers it off. A computation and a server that ran there continue elsewhere,
+/// and so does a portable job that was started there.
 pub(super) fn drain(story: &mut Story) -> Result<()> {
     let server = serve(story)?;
+    let count =
+        "seq 60 | while read -r n; do echo $n >>/tmp/numbers; sleep 1; done; wc -l </tmp/numbers";
+    let portable =
+        start(story, 2, &format!("--portable --name count --cwd /tmp -- sh -c '{count}'"))?;
     let job = start(story, 1, &format!("-- {PROGRAMS}/counter drain.out 8000 300000"))?;
     let id = story.cluster().find(1, job, "counter")?;
     migrate(story, &id, 2)?;
@@ -182,8 +187,11 @@ pub(super) fn drain(story: &mut Story) -> Result<()> {
     story.cluster().ended(1, job, RUN)?;
     counted(story, 1, "drain.out", 8000)?;
     was_served(story, server)?;
+    let log = story.user_types(1, "clusterctl job wait count && clusterctl job logs count")?;
+    let what = format!("job {portable} has outlived its first home, with its file in /tmp");
+    story.verify(&what, log.trim() == "60")?;
     comes_back(story, 2)?;
-    story.types(1, "clusterctl undrain node2")?;
+    story.types(1, "clusterctl uncordon node2")?;
     Ok(())
 }
 

@@ -2,7 +2,7 @@
 
 use anyhow::{ensure, Result};
 
-use super::cluster::{Cluster, PROGRAMS};
+use super::cluster::{eventually, Cluster, PROGRAMS, SOON};
 use super::counting;
 
 /// node2 has a body and keeps another's unfetched memory; after the drain it is powered off.
@@ -44,4 +44,49 @@ fn odd_name(cluster: &Cluster) -> Result<(u32, String)> {
     let id = cluster.find(1, job, "проверка-журнала")?;
     cluster.migrate(&id, 2)?;
     Ok((job, id))
+}
+
+/// A drain outlives its client and both daemons, and can be watched, cancelled, resumed and forced.
+pub(crate) fn operation(cluster: &mut Cluster) -> Result<()> {
+    let stubborn = cluster.run(2, "-- sh -c 'trap \"\" TERM; exec sleep 1000'")?;
+    let restartable = cluster.run(2, "--restart exec -- sleep 1000")?;
+    let says = |cluster: &Cluster, words: &str, status: i32, text: &str| {
+        let output = cluster.capture(3, &format!("clusterctl {words} 2>&1"))?;
+        let said = String::from_utf8_lossy(&output.stdout);
+        ensure!(output.status.code() == Some(status) && said.contains(text), "{words}: {output:?}");
+        Ok(())
+    };
+    says(cluster, "drain node2 --dry-run", 0, "expected: safe to power off: no, because 2 jobs")?;
+    says(cluster, "drain node2 --dry-run --force", 0, "expected: safe to power off: yes")?;
+    ensure!(!cluster.sh(1, "clusterctl node list")?.contains("cordoned"), "a dry run has cordoned");
+
+    let client =
+        cluster.begin(1, "clusterctl drain node2 --deadline 20m 2>/root/drain.progress")?;
+    eventually("the drain to wait", SOON, || {
+        Ok(cluster
+            .capture(1, "grep -q 'trying again' /root/drain.progress")?
+            .status
+            .success()
+            .then_some(()))
+    })?;
+    let watcher = cluster.begin(3, "clusterctl drain node2 --watch")?;
+    (1..=2).try_for_each(|node| cluster.sh(node, "systemctl restart holond").map(drop))?;
+    ensure!(client.finish()?.status.code() == Some(8), "the client has not noticed the restart");
+    cluster.sees_up(3, 3)?;
+    says(cluster, "drain node2 --force", 5, "is in progress")?;
+    says(cluster, "drain node2 --cancel", 0, "is cancelled")?;
+    let watched = watcher.finish()?;
+    ensure!(watched.status.code() == Some(10), "the watcher has ended with {watched:?}");
+    says(cluster, "node list", 0, "cordoned")?;
+
+    says(cluster, "drain node2 -d --deadline 5s --force", 0, "is being drained")?;
+    says(cluster, "drain node2 --watch", 0, &format!("job {restartable} (user) is restarted"))?;
+    says(cluster, &format!("job wait {stubborn}"), 137, "")?;
+    eventually("the restart", SOON, || {
+        let job = cluster.json(1, &format!("job show {restartable}"))?;
+        Ok((job["state"] == "running" && job["home"] != "node2").then_some(()))
+    })?;
+    says(cluster, "uncordon node2", 0, "accepts work again")?;
+    cluster.sh(1, &format!("clusterctl job kill {restartable}"))?;
+    cluster.ended(1, restartable, SOON)
 }

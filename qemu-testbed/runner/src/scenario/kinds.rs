@@ -19,6 +19,8 @@ const KINDS: &[&[&str]] = &[
     &["bad-input", "load-killed"],
     &["attacker"],
     &["limits-"],
+    &["job-"],
+    &["home-"],
     &["balance-"],
     &["drain", "reboot"],
     &["build", "place-", "node-killed", "pipe-node-killed", "busy-node-is-heard"],

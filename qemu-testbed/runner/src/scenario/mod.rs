@@ -20,8 +20,10 @@ mod everyday;
 mod files;
 mod full;
 mod holders;
+mod homes;
 mod hostile;
 mod install;
+mod jobs;
 mod kills;
 #[cfg(test)]
 mod kinds;
@@ -40,6 +42,7 @@ mod refusals;
 mod rights;
 mod same;
 mod sealed;
+pub(crate) mod shared;
 mod sockets;
 mod starved;
 mod suite;
@@ -105,6 +108,8 @@ pub(crate) fn in_clear() -> impl Iterator<Item = &'static Scenario> {
         files::ALL,
         contents::ALL,
         sockets::ALL,
+        jobs::ALL,
+        homes::ALL,
         balance::ALL,
         placement::ALL,
         compilers::ALL,
@@ -143,6 +148,7 @@ const GENERAL: &[Scenario] = &[
     long("build", builds::build),
     long("build-trace", traces::timeline),
     quick("drain", drains::drain),
+    long("drain-operation", drains::operation),
     long("reboot", reboots::reboot),
     quick("swap-round-trip", swaps::round_trip),
     long("swap-job-limit", swaps::job_limit),

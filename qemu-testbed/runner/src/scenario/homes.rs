@@ -1,0 +1,136 @@
+//! The home of a portable job moves, and the job does not notice.
+
+mod failures;
+mod refusals;
+
+use anyhow::{ensure, Context, Result};
+
+use super::cluster::{as_user, eventually, Cluster, PROGRAMS, SOON};
+use super::shared::{with_nfs, SHARED};
+use super::{long, quick, Scenario};
+use crate::place;
+
+pub(super) const ALL: &[Scenario] = &[
+    quick("home-move", |cluster| with_nfs(cluster, SERVER, tour)),
+    long("home-refused", |cluster| with_nfs(cluster, SERVER, refusals::all)),
+    long("home-drain", |cluster| with_nfs(cluster, SERVER, drain)),
+    long("home-daemon-killed", |cluster| with_nfs(cluster, SERVER, failures::daemons)),
+    long("home-node-killed", |cluster| with_nfs(cluster, SERVER, failures::nodes)),
+];
+
+/// The NFS server, which no scenario here switches off.
+const SERVER: usize = 3;
+
+/// A job that runs `worker.py`.
+struct Worker(u32);
+
+impl Worker {
+    /// Starts it on node1 after the shell commands in `setup`, and waits until it works.
+    fn start(cluster: &Cluster, options: &str, setup: &str) -> Result<Self> {
+        let script = place::repo().join("qemu-testbed/scenario/homes/worker.py");
+        cluster.push(SERVER, &script, "/srv/shared/worker.py")?;
+        let command = format!("{setup} exec python3 -S worker.py $(mktemp -u -p {SHARED})");
+        let job =
+            cluster.run(1, &format!("--portable --cwd {SHARED} {options} -- sh -c '{command}'"))?;
+        Self(job).works(cluster).map(|()| Self(job))
+    }
+
+    /// Waits until its log has grown.
+    fn works(&self, cluster: &Cluster) -> Result<()> {
+        let last = || -> Result<u64> {
+            let line = cluster.sh(SERVER, &format!("clusterctl job logs -n 1 {}", self.0))?;
+            let log = || cluster.sh(SERVER, &format!("clusterctl job logs -n 12 {}", self.0));
+            if line.is_empty() {
+                Ok(0)
+            } else {
+                line.parse().with_context(|| format!("{:?}", log()))
+            }
+        };
+        let before = last()?;
+        eventually("the worker's log to grow", SOON, || Ok((last()? > before + 1).then_some(())))
+    }
+
+    /// Stops it, and checks its verdict, its exit status and its whole log.
+    fn finish(self, cluster: &Cluster) -> Result<()> {
+        self.works(cluster)?;
+        let job = self.0;
+        let stop =
+            format!("clusterctl job kill {job} -s USR1 >/dev/null; clusterctl job wait {job}");
+        let status = cluster.capture(SERVER, &stop)?.status.code();
+        let log = cluster.sh(SERVER, &format!("clusterctl job logs {job}"))?;
+        let expected =
+            (1..log.lines().count()).map(|number| number.to_string()).chain(["ok".into()]);
+        ensure!(status == Some(7) && log.lines().eq(expected), "status {status:?}, log: {log}");
+        Ok(())
+    }
+}
+
+/// A field of a job, as the NFS server's node knows it.
+fn field(cluster: &Cluster, job: u32, name: &str) -> Result<serde_json::Value> {
+    Ok(cluster.json(SERVER, &format!("job show {job}"))?[name].clone())
+}
+
+/// Moves a job's home as its user, and checks that the old one has nothing left of it.
+fn move_home(cluster: &Cluster, job: u32, from: usize, to: usize) -> Result<()> {
+    println!("{}", cluster.sh(2, &as_user(&format!("clusterctl job move {job} --to node{to}")))?);
+    ensure!(field(cluster, job, "home")? == format!("node{to}"), "job {job} is not at node{to}");
+    has_nothing_of(cluster, from, job)
+}
+
+fn has_nothing_of(cluster: &Cluster, node: usize, job: u32) -> Result<()> {
+    let list =
+        format!("find /run/holon/jobs /var/log/holon -name '{job}.*' -o -name job-{job}.out");
+    eventually(&format!("node{node} to forget job {job}"), SOON, || {
+        Ok(cluster.sh(node, &list)?.is_empty().then_some(()))
+    })
+}
+
+/// A restartable job gets a new home, sends a process to its old one, and returns there.
+fn tour(cluster: &mut Cluster) -> Result<()> {
+    let worker = Worker::start(cluster, "--restart exec", "")?;
+    let job = worker.0;
+    let follower = cluster.begin(1, &format!("clusterctl job logs -f {job}"))?;
+    move_home(cluster, job, 1, 2)?;
+    worker.works(cluster)?;
+    cluster.migrate(&cluster.find(2, job, "cat")?, 1)?;
+    worker.works(cluster)?;
+    move_home(cluster, job, 2, 1)?;
+    let counts = (field(cluster, job, "moves")?, field(cluster, job, "restarts")?);
+    ensure!(counts == (2.into(), 0.into()), "moves and restarts: {counts:?}");
+    worker.finish(cluster)?;
+    let (followed, log) =
+        (follower.finish()?.stdout, cluster.sh(1, &format!("clusterctl job logs {job}"))?);
+    ensure!(
+        String::from_utf8_lossy(&followed).trim_end() == log,
+        "`job logs -f` printed another log"
+    );
+    Ok(())
+}
+
+/// node1 is drained and powered off under a worker and a parallel build that were started there.
+fn drain(cluster: &mut Cluster) -> Result<()> {
+    const DIGEST: &str = "sha256sum $(sort targets) | sha256sum";
+    let prepare = format!(
+        "cd {SHARED} && {PROGRAMS}/project project 40 && cp -a project local && cd local && \
+         make -j2 $(cat targets) >/dev/null && {DIGEST}"
+    );
+    let expected = cluster.sh(2, &as_user(&prepare))?;
+    let worker = Worker::start(cluster, "", "")?;
+    let script = format!("make -j3 $(cat targets) >/dev/null && {DIGEST}");
+    let build =
+        cluster.run(1, &format!("--portable --cwd {SHARED}/project -- sh -c '{script}'"))?;
+    cluster.find(1, build, "make")?;
+
+    let expectation = cluster.sh(2, "clusterctl drain node1 --dry-run")?;
+    ensure!(expectation.contains("expected: safe to power off: yes"), "{expectation}");
+    println!("{}", cluster.sh(2, "clusterctl drain node1 2>&1")?);
+    cluster.kill(1)?;
+    cluster.sees_up(2, 2)?;
+    worker.finish(cluster)?;
+    let log =
+        cluster.sh(2, &format!("clusterctl job wait {build}; clusterctl job logs {build}"))?;
+    ensure!(Some(&*log) == expected.lines().last(), "the build has printed: {log}");
+    ensure!(field(cluster, build, "moves")? == 1, "the build had ended before the drain");
+    cluster.start(1)?;
+    cluster.sh(2, "clusterctl uncordon node1").map(drop)
+}
