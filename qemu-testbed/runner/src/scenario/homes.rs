@@ -1,6 +1,7 @@
 //! The home of a portable job moves, and the job does not notice.
 
 mod failures;
+mod files;
 mod refusals;
 
 use anyhow::{ensure, Context, Result};
@@ -13,6 +14,7 @@ use crate::place;
 pub(super) const ALL: &[Scenario] = &[
     quick("home-move", |cluster| with_nfs(cluster, SERVER, tour)),
     long("home-refused", |cluster| with_nfs(cluster, SERVER, refusals::all)),
+    long("home-files", |cluster| with_nfs(cluster, SERVER, files::all)),
     long("home-drain", |cluster| with_nfs(cluster, SERVER, drain)),
     long("home-daemon-killed", |cluster| with_nfs(cluster, SERVER, failures::daemons)),
     long("home-node-killed", |cluster| with_nfs(cluster, SERVER, failures::nodes)),
@@ -39,12 +41,8 @@ impl Worker {
     fn works(&self, cluster: &Cluster) -> Result<()> {
         let last = || -> Result<u64> {
             let line = cluster.sh(SERVER, &format!("clusterctl job logs -n 1 {}", self.0))?;
-            let log = || cluster.sh(SERVER, &format!("clusterctl job logs -n 12 {}", self.0));
-            if line.is_empty() {
-                Ok(0)
-            } else {
-                line.parse().with_context(|| format!("{:?}", log()))
-            }
+            let line = line.lines().last().unwrap_or("0");
+            line.parse().with_context(|| format!("the worker has printed: {line}"))
         };
         let before = last()?;
         eventually("the worker's log to grow", SOON, || Ok((last()? > before + 1).then_some(())))
