@@ -224,6 +224,18 @@ pub(crate) fn own_hello(cluster: &Cluster, to: u32) -> Hello {
     }
 }
 
+/// Ends the calls that a peer's previous daemon has left unanswered, some of which would wait for
+/// an hour. The latest may have reached the new daemon, so that gets time to answer.
+fn expire_calls(cluster: &Arc<Cluster>, slot: u32) {
+    let (cluster, calls) = (cluster.clone(), cluster.rpc.pending(slot));
+    if !calls.is_empty() {
+        tasks::spawn(move || {
+            std::thread::sleep(cluster.node.time(QUERY_TIME));
+            cluster.rpc.expire(&calls);
+        });
+    }
+}
+
 /// Merges a peer's state into ours.
 pub(crate) fn merge_hello(cluster: &Arc<Cluster>, from: u32, hello: &Hello) {
     if hello.version != env!("CARGO_PKG_VERSION") {
@@ -246,6 +258,7 @@ pub(crate) fn merge_hello(cluster: &Arc<Cluster>, from: u32, hello: &Hello) {
     if old_life.is_some_and(|life| life != hello.life) {
         cluster.state().membership.forget(from);
         cluster.listener().peer_daemon_restarted(from, hello.life);
+        expire_calls(cluster, from);
     }
     if let Some(lives) = &hello.given_up {
         cluster.listener().declared_dead_by(from, lives);

@@ -131,6 +131,18 @@ impl Transport {
         });
     }
 
+    /// The IDs of the calls that are waiting for a peer.
+    pub(crate) fn pending(&self, slot: u32) -> Vec<u64> {
+        self.waiting().iter().filter(|(_, w)| w.slot == slot).map(|(id, _)| *id).collect()
+    }
+
+    /// Makes these calls time out now, if they are still waiting.
+    pub(crate) fn expire(&self, ids: &[u64]) {
+        for waiting in ids.iter().filter_map(|id| self.waiting().remove(id)) {
+            let _ = waiting.answer.try_send(Err(CallError::TimedOut));
+        }
+    }
+
     fn waiting(&self) -> std::sync::MutexGuard<'_, HashMap<u64, Waiting>> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -221,5 +233,19 @@ mod tests {
         }
         rpc.peer_down(1);
         assert_eq!(call.join().expect("no panic"), Err(CallError::Down));
+    }
+
+    #[test]
+    fn a_call_to_a_restarted_daemon_can_be_expired() {
+        let (wire, rpc) = (Wire(Mutex::default()), Transport::default());
+        std::thread::scope(|scope| {
+            let call = scope.spawn(|| rpc.call(&wire, 1, b"request".to_vec(), &[], Duration::MAX));
+            while rpc.pending(1).is_empty() {
+                std::thread::yield_now();
+            }
+            assert!(rpc.pending(2).is_empty());
+            rpc.expire(&rpc.pending(1));
+            assert_eq!(call.join().expect("no panic"), Err(CallError::TimedOut));
+        });
     }
 }
