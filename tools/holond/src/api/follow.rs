@@ -77,13 +77,16 @@ pub(super) fn logs(
         let end = end_of(&record);
         let wait = follow && end.is_none();
         match cluster.call(home, &ReadLog { job: job.job, cursor, wait }, QUERY_TIME) {
-            Ok(chunk) if chunk.data.as_bytes().is_empty() && !wait => {
-                return Ok(end.filter(|_| follow).unwrap_or(Reply::Done { note: String::new() }));
-            }
             Ok(chunk) => {
                 cursor = chunk.next;
                 let sent = connection.send_with(&Reply::Stdout, chunk.data.as_bytes(), &[]);
                 sent.map_err(|_| client_gone(what))?;
+                // Without this, a job that keeps writing would be followed for ever.
+                if !wait && (chunk.is_last || chunk.data.as_bytes().is_empty()) {
+                    return Ok(end
+                        .filter(|_| follow)
+                        .unwrap_or(Reply::Done { note: String::new() }));
+                }
             }
             Err(CallError::Down) if follow && record.state == JobState::Lost => {
                 return end.ok_or_else(|| client_gone(what));

@@ -40,6 +40,8 @@ impl Cursor {
 pub(crate) struct Chunk {
     pub(crate) data: Arg,
     pub(crate) next: Cursor,
+    /// It reaches up to what was the end of the log when it was read.
+    pub(crate) is_last: bool,
 }
 
 /// Reads from a job's log. With `wait`, it waits briefly for more if it is at the end.
@@ -101,14 +103,15 @@ fn read_chunk(file: &File, cursor: Cursor, removed: u64, life: u64) -> io::Resul
         found.map_or(offset, i64::cast_unsigned)
     };
     let (offset, block) = (data_at(offset), file.metadata()?.blksize());
-    let mut bytes = read_at(file, offset, CHUNK_LEN)?;
+    let mut bytes =
+        read_at(file, offset, len.saturating_sub(offset).min(CHUNK_LEN as u64) as usize)?;
     let mut next = offset + bytes.len() as u64;
     if offset < block && has_hole_after_notice(file)? {
         bytes = NOTICE.to_vec();
         next = data_at(block);
     }
     let data = Arg::from(OsStr::from_bytes(&bytes));
-    Ok(Chunk { data, next: Cursor::At { offset: next, removed, life } })
+    Ok(Chunk { data, next: Cursor::At { offset: next, removed, life }, is_last: next >= len })
 }
 
 fn has_hole_after_notice(file: &File) -> io::Result<bool> {
