@@ -39,11 +39,11 @@ impl Step {
     }
 }
 
-/// Starts a move, and runs `action` on the new home when it has reached `step`.
-fn interrupt(cluster: &Cluster, job: u32, to: usize, step: Step, action: &str) -> Result<Running> {
+/// Starts a move, and holds it at `step` by stopping the new home's daemon.
+fn interrupt(cluster: &Cluster, job: u32, to: usize, step: Step) -> Result<Running> {
     let wait = format!(
-        "mkfifo /root/tick; exec 9<>/root/tick; rm /root/tick; \
-         until {{ {}; }} 2>/dev/null; do read -rt 0.02 -u 9; done; {action}",
+        "mkfifo /root/tick; exec 9<>/root/tick; rm /root/tick; daemon=$(pgrep -x holond); \
+         until {{ {}; }} 2>/dev/null; do read -rt 0.02 -u 9; done; kill -STOP $daemon",
         step.condition(job)
     );
     let watcher =
@@ -69,8 +69,7 @@ pub(super) fn daemons(cluster: &mut Cluster) -> Result<()> {
     for step in Step::ALL {
         for is_old_home in [false, true] {
             let to = 3 - home;
-            // Stopping the new home's daemon holds the move at this step.
-            let mover = interrupt(cluster, job, to, step, "pkill -STOP -x holond")?;
+            let mover = interrupt(cluster, job, to, step)?;
             cluster.sh(if is_old_home { home } else { to }, KILL)?;
             cluster.sh(to, "pkill -CONT -x holond; true")?;
             (1..=2).try_for_each(|node| cluster.sees_up(node, 3))?;
@@ -93,13 +92,12 @@ pub(super) fn daemons(cluster: &mut Cluster) -> Result<()> {
 
 /// The power of either home is cut.
 pub(super) fn nodes(cluster: &mut Cluster) -> Result<()> {
-    const HOLD: &str = "pkill -STOP -x holond";
     let revive = |cluster: &mut Cluster, node| {
         cluster.start(node).and_then(|()| mount(cluster, node, SERVER))
     };
     let worker = Worker::start(cluster, "--restart exec", BALLAST)?;
     for step in [Step::Copying, Step::Restoring] {
-        let mover = interrupt(cluster, worker.0, 2, step, HOLD)?;
+        let mover = interrupt(cluster, worker.0, 2, step)?;
         cluster.kill(2)?;
         ensure!(!mover.finish()?.status.success(), "{step:?}: the move has succeeded");
         ensure!(settled(cluster, worker.0)? == 1, "{step:?}: the job has left node1");
@@ -110,7 +108,7 @@ pub(super) fn nodes(cluster: &mut Cluster) -> Result<()> {
 
     for (step, victim) in [(Step::Copying, 1), (Step::Committed, 1), (Step::Committed, 2)] {
         let Worker(job) = Worker::start(cluster, "--restart exec", BALLAST)?;
-        let mover = interrupt(cluster, job, 2, step, HOLD)?;
+        let mover = interrupt(cluster, job, 2, step)?;
         cluster.kill(victim)?;
         cluster.sees_up(SERVER, 1 + usize::from(victim == 2))?;
         if victim == 1 {
