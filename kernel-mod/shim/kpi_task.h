@@ -93,6 +93,11 @@ struct kpi_file *kpi_file_open_again(struct kpi_file *file, int *err); /* a regu
 void kpi_pipe_end_restore(struct kpi_file *file, u32 flags);
 void kpi_pipe_owner_set(struct kpi_file *file, u32 user, u32 group, u32 mode);
 int kpi_pipe_fill(struct kpi_file *file, const u8 *data, size_t len);
+/* A named pipe on tmpfs that kpi_fifo_open() can recreate. */
+bool kpi_fifo_info(struct kpi_file *file, struct kpi_pipe *out);
+/* Opens an end of the named pipe behind an O_PATH file, and puts the data into it. */
+struct kpi_file *kpi_fifo_open(struct kpi_file *place, u32 flags, const u8 *data, size_t len,
+			       int *err);
 bool kpi_is_segment(struct kpi_file *file); /* shared memory that only this open file leads to */
 struct kpi_file *kpi_segment_make(u64 len); /* own; a reference, or NULL */
 int kpi_segment_read(struct kpi_file *file, u8 *out, size_t len);

@@ -9,6 +9,7 @@
 pub mod epoll;
 pub mod eventfd;
 mod fdinfo;
+pub mod fifo;
 pub mod handle;
 pub mod io_uring;
 pub mod path;
@@ -156,6 +157,8 @@ file_kinds! {
     14 SocketPairEnd(socket::PairEnd),
     /// By creating an io_uring instance.
     15 IoUring(io_uring::IoUring),
+    /// By opening the copy of a named pipe on the job's new home.
+    16 Fifo(fifo::Fifo),
 }
 
 /// A description that comes earlier in a tree's image.

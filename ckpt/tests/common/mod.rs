@@ -13,6 +13,7 @@ use ckpt::object::contents::{Content, Contents};
 use ckpt::object::creds::{Caps, Creds, Ids};
 use ckpt::object::exec::Exec;
 use ckpt::object::fd::epoll::{Epoll, Item};
+use ckpt::object::fd::fifo::Fifo;
 use ckpt::object::fd::io_uring::{IoUring, SETUP_FLAGS};
 use ckpt::object::fd::path::{Device, Path};
 use ckpt::object::fd::pipe::{Pipe, PipeEnd};
@@ -303,6 +304,14 @@ fn kind_within(rng: &mut Rng) -> FileKind {
     match rng.below(11) {
         0 => FileKind::Shared(of),
         1 => FileKind::Pipe(Pipe { flags, size: a, user: b, group: c, mode: d, unread: path(rng) }),
+        2 if a % 2 == 0 => {
+            let (name, unread) = (Bytes::copy_of(b"/tmp/fifo"), Bytes::copy_of(&x.to_le_bytes()));
+            FileKind::Fifo(Fifo {
+                path: name.expect("short"),
+                flags,
+                unread: unread.expect("short"),
+            })
+        }
         2 => FileKind::PipeEnd(PipeEnd { of, flags }),
         3 => FileKind::EventFd(EventFd { flags, count: x, is_semaphore: rng.coin() }),
         4 => FileKind::TimerFd(TimerFd {

@@ -18,6 +18,23 @@ impl FileRef {
         unsafe { raw::kpi_pipe_info(self.as_raw(), &raw mut pipe) }.then_some(pipe)
     }
 
+    /// The number of open files of its named pipe, if [`Self::open_fifo`] can recreate that.
+    pub fn fifo(&self) -> Option<u32> {
+        let mut pipe = raw::kpi_pipe::default();
+        // SAFETY: a live file; a writable structure.
+        unsafe { raw::kpi_fifo_info(self.as_raw(), &raw mut pipe) }.then_some(pipe.open_files)
+    }
+
+    /// Opens an end of the named pipe that this `O_PATH` file refers to, and adds data to it.
+    pub fn open_fifo(&self, flags: u32, data: &[u8]) -> Result<Self> {
+        let (file, mut err) = (self.as_raw(), 0);
+        // SAFETY: a live file; `data` has this length; the result is a reference.
+        let end = unsafe {
+            Self::from_raw(raw::kpi_fifo_open(file, flags, data.as_ptr(), data.len(), &raw mut err))
+        };
+        end.ok_or_else(|| Errno::from_code(err.into()))
+    }
+
     /// What is in its pipe, and stays there. `EBUSY` if that is in use.
     pub fn peek_pipe(&self) -> Result<Vec<u8>> {
         // SAFETY: a live file; so many bytes.

@@ -16,6 +16,33 @@ static struct pipe_inode_info *nameless_pipe(struct kpi_file *given)
 	return is_one && !(file->f_flags & (O_PATH | O_DIRECT)) ? file->private_data : NULL;
 }
 
+static bool is_fifo_on_tmpfs(const struct inode *inode)
+{
+	return S_ISFIFO(inode->i_mode) && inode->i_sb->s_magic == TMPFS_MAGIC;
+}
+
+static struct pipe_inode_info *named_pipe(struct kpi_file *given)
+{
+	const struct file *file = (struct file *)given;
+	bool is_one = is_fifo_on_tmpfs(file_inode(file));
+
+	return is_one && !(file->f_flags & (O_PATH | O_DIRECT)) ? file->private_data : NULL;
+}
+
+/*
+ * Without a writer, poll() reports a hangup only to the readers that have seen one, which the
+ * restored ends could not imitate. No exported function sets the size of a pipe.
+ */
+bool kpi_fifo_info(struct kpi_file *file, struct kpi_pipe *out)
+{
+	struct pipe_inode_info *pipe = named_pipe(file);
+
+	if (!pipe || !READ_ONCE(pipe->writers) || READ_ONCE(pipe->max_usage) != PIPE_DEF_BUFFERS)
+		return false;
+	out->open_files = READ_ONCE(pipe->files);
+	return true;
+}
+
 bool kpi_pipe_info(struct kpi_file *file, struct kpi_pipe *out)
 {
 	struct pipe_inode_info *pipe = nameless_pipe(file);
@@ -31,7 +58,7 @@ bool kpi_pipe_info(struct kpi_file *file, struct kpi_pipe *out)
 
 s64 kpi_pipe_peek(struct kpi_file *file, u8 *out, size_t len)
 {
-	struct pipe_inode_info *pipe = nameless_pipe(file);
+	struct pipe_inode_info *pipe = nameless_pipe(file) ?: named_pipe(file);
 	size_t n = 0;
 	int rc = 0;
 
@@ -117,6 +144,30 @@ int kpi_pipe_fill(struct kpi_file *file, const u8 *data, size_t len)
 	done = kernel_write(both, data, len, NULL);
 	__fput_sync(both);
 	return all_or_error(done, len);
+}
+
+/* While an end for both directions is open, no other open waits or fails for lack of a partner. */
+struct kpi_file *kpi_fifo_open(struct kpi_file *place, u32 flags, const u8 *data, size_t len,
+			       int *err)
+{
+	const struct path *path = &((struct file *)place)->f_path;
+	struct file *both = ERR_PTR(-EINVAL), *end = NULL;
+
+	if (is_fifo_on_tmpfs(d_inode(path->dentry)))
+		both = dentry_open(path, O_RDWR | O_NONBLOCK, current_cred());
+	*err = PTR_ERR_OR_ZERO(both);
+	if (*err)
+		return NULL;
+	both->f_mode |= FMODE_NOCMTIME;
+	if (len)
+		*err = all_or_error(kernel_write(both, data, len, NULL), len);
+	if (!*err) {
+		flags &= O_ACCMODE | O_NONBLOCK | O_APPEND | O_NOATIME | O_LARGEFILE;
+		end = dentry_open(path, flags, current_cred());
+		*err = PTR_ERR_OR_ZERO(end);
+	}
+	__fput_sync(both);
+	return *err ? NULL : (struct kpi_file *)end;
 }
 
 bool kpi_is_segment(struct kpi_file *given)

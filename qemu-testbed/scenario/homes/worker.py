@@ -33,13 +33,16 @@ def main(path: str) -> None:
     child = subprocess.Popen(["sh", "-c", "trap '' USR1; exec cat >copy"], stdin=subprocess.PIPE,
                              bufsize=0)
     assert child.stdin
+    os.mkfifo("/tmp/fifo")
+    reader = os.open("/tmp/fifo", os.O_RDONLY | os.O_NONBLOCK)
+    writer = os.open("/tmp/fifo", os.O_WRONLY)
     database = sqlite3.connect("/tmp/db")
     database.execute("create table lines (number)")
     first, clock, count = identity(), time.monotonic(), 0
     while not stop:
         count += 1
         line = b"%d\n" % count
-        for descriptor in (out, state, child.stdin.fileno(), 1):
+        for descriptor in (out, state, writer, child.stdin.fileno(), 1):
             os.write(descriptor, line)
         with database:
             database.execute("insert into lines values (?)", (count,))
@@ -52,6 +55,9 @@ def main(path: str) -> None:
         time.sleep(0.2)
         for name in ("/dev/shm/last", f"{path}.{count % 7}"):
             assert os.stat(name).st_size == len(str(count)), name
+        with open("/tmp/fifo", "ab") as again:
+            again.write(b".")
+        assert os.read(reader, 99) == line + b"." and not os.get_blocking(reader)
         assert identity() == first, (identity(), first)
         before, clock = clock, time.monotonic()
         assert 0 < clock - before < 300, (before, clock)

@@ -31,6 +31,8 @@ pub(crate) struct Sharing {
     first_holders: Table<usize, Pid>,
     /// By inode number, how many open files of a pipe are not private to the tree.
     pipes: Table<u64, u32>,
+    /// The same for named pipes, by the identity of their inodes.
+    fifos: Table<usize, u32>,
     /// The shared memory that moves with the tree, with its length.
     segments: Vec<(FileRef, usize)>,
     /// The identities of the shared memory that would move, but exceeds the limit.
@@ -74,6 +76,10 @@ impl Sharing {
             if let Some(pipe) = file.pipe() {
                 let left = this.pipes.get(info.ino).copied().unwrap_or(pipe.open_files);
                 this.pipes.insert(info.ino, left.saturating_sub(is_alone.into()))?;
+            }
+            if let Some(open_files) = file.fifo() {
+                let left = this.fifos.get(file.inode_identity()).copied().unwrap_or(open_files);
+                this.fifos.insert(file.inode_identity(), left.saturating_sub(is_alone.into()))?;
             }
             if info.nlink == 0 {
                 this.unlinked.insert((info.dev, info.ino), ())?;
@@ -163,6 +169,11 @@ impl Sharing {
     /// Whether it is an end of a pipe whose ends are all private to the tree.
     pub(crate) fn is_private_pipe(&self, file: &FileRef) -> bool {
         file.pipe().is_some() && self.pipes.get(file.info().ino) == Some(&0)
+    }
+
+    /// Like [`Self::is_private_pipe`], for an end of a named pipe.
+    pub(crate) fn is_private_fifo(&self, file: &FileRef) -> bool {
+        self.fifos.get(file.inode_identity()) == Some(&0)
     }
 
     /// Whether only its size keeps this shared memory from moving.

@@ -2,12 +2,13 @@
 //!
 //! A file gets to the target in one of three ways. A file of the job's file system is opened again
 //! ([`path`], [`handle`]). A kernel object that only the tree uses is created anew with the same
-//! state ([`pipe`], [`socket`] and the kinds in [`OBJECTS`]). Any other file stays on its node, and
-//! is used through a proxy ([`remote`]).
+//! state ([`pipe`], [`fifo`], [`socket`] and the kinds in [`OBJECTS`]). Any other file stays on its
+//! node, and is used through a proxy ([`remote`]).
 
 pub(crate) mod dump;
 mod epoll;
 mod eventfd;
+mod fifo;
 pub(crate) mod handle;
 pub(crate) mod io_uring;
 pub(crate) mod path;
@@ -83,6 +84,7 @@ pub(crate) fn is_recreated(tree: &Members, file: &FileRef) -> bool {
     let info = file.info();
     kind_of(file, &info).is_some()
         || tree.sharing.is_private_pipe(file)
+        || fifo::is_carried(tree, file)
         || info.kind == fileref::KIND_SOCKET && socket::is_private_pair(tree, file)
 }
 

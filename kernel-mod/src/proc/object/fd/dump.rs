@@ -13,7 +13,9 @@ use kapi::{
 };
 use sched_migrate::{eligible::Object, table::Table};
 
-use super::{handle, has_epoll, kind_of, path, pipe, remote, socket, Holder, Refusal, O_PATH};
+use super::{
+    fifo, handle, has_epoll, kind_of, path, pipe, remote, socket, Holder, Refusal, O_PATH,
+};
 use crate::{
     port::file::{hand_over, HandOver},
     proc::inspect::{
@@ -100,12 +102,14 @@ pub(crate) fn export(
 /// pinned files, whose locks would outlast it.
 pub(crate) fn keep_only_opened_ahead(tree: &mut Members) {
     let polls = tree.all.iter().any(has_epoll);
-    let Members { all, sharing, .. } = tree;
+    let Members { all, sharing, is_relocation, .. } = tree;
     for member in all {
         let mut fds = core::mem::take(&mut member.survey.outline.fds);
         fds.retain(|Fd { file, .. }| {
             let info = file.info();
-            let is_created = sharing.is_private_pipe(file) || kind_of(file, &info).is_some();
+            let is_created = sharing.is_private_pipe(file)
+                || *is_relocation && file.fifo().is_some()
+                || kind_of(file, &info).is_some();
             let may_be_polled = polls && !path::applies_to(file, &info) && sharing.is_alone(file);
             let is_late =
                 may_be_polled || info.kind == fileref::KIND_SOCKET || sharing.is_pinned(file);
@@ -133,6 +137,7 @@ pub(crate) struct Frozen<'a> {
     /// By file identity, where each file is described.
     places: Table<usize, Earlier>,
     pipes: pipe::Described,
+    fifos: fifo::Described,
     pairs: socket::Described,
 }
 
@@ -154,8 +159,8 @@ impl Prepared {
 
 impl<'a> Frozen<'a> {
     pub(crate) fn new(tree: &'a Members, exported: &'a mut Table<usize, Exported>) -> Self {
-        let (pipes, pairs) = Default::default();
-        Self { tree, exported, places: Table::new(), pipes, pairs }
+        let (pipes, fifos, pairs) = Default::default();
+        Self { tree, exported, places: Table::new(), pipes, fifos, pairs }
     }
 
     /// The table of each process. Fails with `ESTALE` if the move has to be prepared again. May
@@ -184,6 +189,9 @@ impl<'a> Frozen<'a> {
             return Ok(Some(FileKind::Shared(*first)));
         }
         self.places.insert(file.identity(), at)?;
+        if let Some(fifo) = self.fifos.describe(self.tree, file)? {
+            return Ok(Some(fifo));
+        }
         let Some(kind) = kind_of(file, &file.info()) else {
             return match self.pairs.describe(self.tree, file, at)? {
                 None => self.pipes.describe(&self.tree.sharing, file, at),

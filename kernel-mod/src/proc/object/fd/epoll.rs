@@ -76,7 +76,8 @@ impl<'a> Marks<'a> {
         this.0.try_reserve_exact(fds.len())?;
         for fd in fds.iter().filter(|fd| tree.sharing.is_alone(&fd.file)) {
             let info = fd.file.info();
-            if fd.file.pipe().is_some() || kind_of(&fd.file, &info).is_some() {
+            let is_pipe = fd.file.pipe().is_some() || fd.file.fifo().is_some();
+            if is_pipe || kind_of(&fd.file, &info).is_some() {
                 this.0.push((&fd.file, info.pos));
                 fd.file.set_unused_position(u64::from(fd.fd) + 1);
             }

@@ -11,7 +11,7 @@ use ckpt::{
 };
 use kapi::{alloc::collected, fileref::FileRef, own::Own, Errno, Result};
 
-use super::{handle, io_uring, path, pipe, remote, socket, O_PATH};
+use super::{fifo, handle, io_uring, path, pipe, remote, socket, O_PATH};
 use crate::proc::{
     object::{creds, locks},
     restore::incoming::{Incoming, Member},
@@ -83,6 +83,7 @@ impl Rebuilt<'_> {
             FileKind::Shared(of) => self.earlier(*of)?,
             FileKind::PipeEnd(end) => pipe::open_end(&self.earlier(end.of)?, end.flags)?,
             FileKind::Pipe(it) => pipe::open(&self.created()?, it)?,
+            FileKind::Fifo(it) => fifo::open(it)?,
             FileKind::IoUring(it) => io_uring::fill(self.created()?, it)?,
             FileKind::SocketPair(pair) => {
                 let [first, second] = socket::create(pair)?;

@@ -47,21 +47,14 @@ fn by_job(cluster: &Cluster) -> Result<()> {
         (portable("exec 5>/tmp/x; rm /tmp/x"), "was deleted"),
         (portable("exec 5>nfs; rm nfs"), "was deleted"),
         (portable("exec 5>lock; flock 5"), "is locked"),
-        (portable("mkfifo /tmp/f; exec 5<>/tmp/f"), "R51 home-bound"),
+        (portable("mkfifo f; exec 5<>f"), "R51 home-bound"),
+        (portable("mkfifo /tmp/f; exec 5<>/tmp/f 6</tmp/f 5<&-"), "R51 home-bound"),
         (portable("setsid -f sleep 2000"), "separate process trees"),
     ];
     for (words, reason) in cases {
         let job = cluster.run(1, &words)?;
         let id = cluster.find(1, job, "sleep 1000")?;
-        match reason {
-            // Whether a pipe is used outside the job can be seen only while the job is frozen.
-            "R51 home-bound" => {
-                let output =
-                    cluster.capture(1, &format!("clusterctl job move {job} --to node2"))?;
-                ensure!(String::from_utf8_lossy(&output.stderr).contains(reason), "{output:?}");
-            }
-            _ => refused(cluster, job, reason)?,
-        }
+        refused(cluster, job, reason)?;
         // An ordinary move shows that the job is not left frozen or tied to its node.
         cluster.migrate(&id, 2)?;
         cluster.sh(1, &format!("clusterctl job kill {job}; clusterctl job wait {job}; true"))?;
