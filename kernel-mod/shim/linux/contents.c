@@ -159,7 +159,10 @@ struct kpi_file *kpi_fifo_open(struct kpi_file *place, u32 flags, const u8 *data
 	if (*err)
 		return NULL;
 	both->f_mode |= FMODE_NOCMTIME;
-	if (len)
+	/* A user who is over fs.pipe-user-pages-soft gets a smaller pipe. */
+	if (((struct pipe_inode_info *)both->private_data)->max_usage != PIPE_DEF_BUFFERS)
+		*err = -ENOSPC;
+	else if (len)
 		*err = all_or_error(kernel_write(both, data, len, NULL), len);
 	if (!*err) {
 		flags &= O_ACCMODE | O_NONBLOCK | O_APPEND | O_NOATIME | O_LARGEFILE;

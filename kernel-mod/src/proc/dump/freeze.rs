@@ -335,15 +335,12 @@ impl Request {
         if let Some(seat) = stop.seats.lock().get(self.task.identity()) {
             own.drop_pending(&seat.travelled);
         }
-        // The old home of a relocated job kills what is left of it, which may include this task.
-        // That signal must not reach the process on the new home.
-        let is_cleared_away = || fatal_signal_pending() && relocation::has_left(stop.head.job);
-        if record.is_none() && !is_cleared_away() {
+        if record.is_none() {
             self.send_late_signals(own, false, slot, epoch);
         }
-        if record.is_none() && leads && !is_cleared_away() {
+        if record.is_none() && leads {
             self.send_late_signals(own, true, slot, epoch);
-            if fatal_signal_pending() && !is_cleared_away() {
+            if fatal_signal_pending() && !self.is_cleared_away() {
                 signals::pass_on_kill(stop.head, self.pid, slot, epoch);
             }
         }
@@ -371,11 +368,17 @@ impl Request {
 
     fn send_late_signals(&self, own: &Own, shared: bool, slot: Slot, epoch: Epoch) {
         let batches = (0..LATE_BATCHES).map_while(|_| self.task.pending(shared, LATE_BATCH).ok());
-        for batch in batches.take_while(|batch| !batch.is_empty()) {
+        for batch in batches.take_while(|batch| !batch.is_empty() && !self.is_cleared_away()) {
             own.drop_pending(&batch);
             for signal in &batch {
                 signals::forward_to(self.stop.head, own.id(), slot, epoch, signal);
             }
         }
+    }
+
+    /// The old home of a relocated job kills what is left of it, which may include this task. That
+    /// signal must not reach the process on the new home.
+    fn is_cleared_away(&self) -> bool {
+        fatal_signal_pending() && relocation::has_left(self.stop.head.job)
     }
 }

@@ -118,7 +118,8 @@ pub(crate) fn check(tree: &Members, member: &Member, trouble: &mut Trouble) -> R
     }
     for fd in &outline.fds {
         let info = fd.file.info();
-        let needs_path = path::is_required(&info) || tree.is_relocation && path::has_path(&info);
+        let is_named = path::has_path(&info) || fd.file.fifo().is_some();
+        let needs_path = path::is_required(&info) || tree.is_relocation && is_named;
         if needs_path && !remote::is_proxy(&fd.file) {
             check(Object::Descriptor(fd.fd), &fd.file, path::may(&info), Fresh::Now);
         }

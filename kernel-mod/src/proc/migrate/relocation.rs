@@ -146,7 +146,9 @@ pub(crate) fn check(tree: &Members, member: &Member, trouble: &mut Trouble) {
     let survey = &member.survey;
     for fd in &survey.outline.fds {
         if tree.sharing.is_first_holder(member, &fd.file) {
-            let fact = descriptor(tree, &fd.file);
+            // A named pipe is opened when the restored process is in its Landlock sandbox again.
+            let is_denied = survey.outline.facts.sandboxed != 0 && fd.file.fifo().is_some();
+            let fact = descriptor(tree, &fd.file).or(is_denied.then_some(Fact::HomeFile));
             fact.into_iter().for_each(|it| trouble.add(it.about(Object::Descriptor(fd.fd))));
         }
     }

@@ -189,7 +189,7 @@ impl<'a> Frozen<'a> {
             return Ok(Some(FileKind::Shared(*first)));
         }
         self.places.insert(file.identity(), at)?;
-        if let Some(fifo) = self.fifos.describe(self.tree, file)? {
+        if let Some(fifo) = self.fifos.describe(Holder { member, tree: self.tree }, file)? {
             return Ok(Some(fifo));
         }
         let Some(kind) = kind_of(file, &file.info()) else {

@@ -9,8 +9,8 @@ use ckpt::{
 use kapi::{fileref::FileRef, Errno, Result};
 use sched_migrate::table::Table;
 
-use super::O_PATH;
-use crate::proc::inspect::{facts::is_plain, members::Members};
+use super::{Holder, O_PATH};
+use crate::proc::inspect::{facts::is_plain, members::Members, paths::Opener};
 
 const S_IFIFO: u32 = 0o10_000;
 
@@ -26,9 +26,18 @@ pub(super) struct Described(Table<usize, ()>);
 
 impl Described {
     /// Describes the file, if it is an end of such a pipe.
-    pub(super) fn describe(&mut self, tree: &Members, file: &FileRef) -> Result<Option<FileKind>> {
+    pub(super) fn describe(
+        &mut self,
+        Holder { member, tree }: Holder<'_>,
+        file: &FileRef,
+    ) -> Result<Option<FileKind>> {
         if !is_carried(tree, file) {
             return Ok(None);
+        }
+        // The target opens the name without a check of its own. It could belong to another pipe,
+        // if this one comes from a different mount namespace.
+        if !Opener::new(&member.task, member.process.job)?.finds_open(file, &file.info()) {
+            return Err(Errno::ESTALE);
         }
         let path = Some(file.path()?).filter(|it| is_plain(it)).ok_or(Errno::ESTALE)?;
         let mut unread = Bytes::default();

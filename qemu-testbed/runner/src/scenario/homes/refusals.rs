@@ -49,6 +49,7 @@ fn by_job(cluster: &Cluster) -> Result<()> {
         (portable("exec 5>lock; flock 5"), "is locked"),
         (portable("mkfifo f; exec 5<>f"), "R51 home-bound"),
         (portable("mkfifo /tmp/f; exec 5<>/tmp/f 6</tmp/f 5<&-"), "R51 home-bound"),
+        (portable("mkfifo /tmp/f; exec 5<>/tmp/f; chmod 0 /tmp/f"), "Descriptor 5"),
         (portable("setsid -f sleep 2000"), "separate process trees"),
     ];
     for (words, reason) in cases {
