@@ -181,7 +181,9 @@ pub(crate) fn lines(
     let mut out = vec![format!("Plan for {node} (reason: \"{reason}\")")];
     let moving: Vec<&Item> = items.iter().filter(|i| !matches!(i.fate, Fate::Stays(_))).collect();
     let bytes: u64 = moving.iter().map(|i| i.row.local_bytes + i.row.remote_bytes).sum();
-    out.push(format!("  processes on this node      {:>4}", items.len()));
+    // The items leave out the processes that move with their job's home.
+    let present = items.len().max(left.running as usize);
+    out.push(format!("  processes on this node      {present:>4}"));
     out.push(format!("  processes to move           {:>4}   {} MiB", moving.len(), bytes >> 20));
     for item in items {
         let row = &item.row;
