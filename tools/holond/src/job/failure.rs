@@ -8,7 +8,7 @@
 use super::{end, start, Jobs};
 use crate::cluster::listener::Superseded;
 use crate::cluster::peers::FENCE_TIME;
-use crate::cluster::record::{log_path, JobRecord, JobState};
+use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::takeover;
 use crate::host::{cgroup, systemd, tasks};
@@ -160,13 +160,6 @@ pub(crate) fn on_superseded(jobs: &Arc<Jobs>, run: Superseded) {
     let jobs = jobs.clone();
     tasks::spawn(move || {
         end::forget_logged(&jobs, run.job, run.upto);
-        // The new home has a copy, and a later restart here would append to this one.
-        let has_moved = |it: JobRecord| {
-            it.home != jobs.node.own() && it.has_just_moved() && it.moving_to.is_none()
-        };
-        if run.was_ours && jobs.cluster.job(run.job).is_some_and(has_moved) {
-            let _ = std::fs::remove_file(log_path(run.job));
-        }
         if let Some(session) = jobs.sessions.of_job(run.job).filter(|_| run.was_ours) {
             session.lose(&jobs, format!("restarted on {}", jobs.node.config.name(run.home)));
         }

@@ -17,6 +17,7 @@ use crate::rpc::ACTION_TIME;
 use anyhow::{bail, ensure, Context, Result};
 use holon_api::time::now_rfc3339;
 use holon_api::{ApiError, Code};
+use nix::errno::Errno;
 use std::collections::HashMap;
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -29,6 +30,8 @@ pub(super) struct Incoming {
     receivers: Mutex<HashMap<u32, Arc<Mutex<Receiver>>>>,
     /// Held while an arrival is abandoned or completed, and while the next one is announced.
     deciding: Mutex<()>,
+    /// The generation of the job table for which stale logs were last removed.
+    swept: Mutex<Option<u64>>,
 }
 
 /// Handles [`OfferHome`].
@@ -77,9 +80,12 @@ pub(super) fn prepare(it: &Relocator, record: JobRecord, nfs: &[NfsMount]) -> Re
     let (root, time) = (format!("/proc/{}/root", init.pid), it.node.time(ACTION_TIME));
     let allocate = move |file: &File, offset, len| {
         let reply = init.call(&InitRequest::Allocate { offset, len }, &[file.as_raw_fd()], time)?;
-        let is_done = matches!(reply, InitReply::Done { .. });
-        ensure!(is_done, "there is not enough memory for its temporary files");
-        Ok(())
+        match reply {
+            InitReply::Failed { errno, .. } => {
+                bail!("cannot allocate memory for them: {}", Errno::from_raw(errno).desc())
+            }
+            _ => Ok(()),
+        }
     };
     let receiver = Receiver::new(Path::new(&root), &log_path(job), Box::new(allocate))?;
     lock(&it.incoming.receivers).insert(job, Arc::new(Mutex::new(receiver)));
@@ -157,4 +163,21 @@ pub(super) fn remove_abandoned(it: &Relocator) {
         }
         record.as_ref().is_some_and(is_coming)
     });
+    remove_stale_logs(it);
+}
+
+/// Removes this node's copies of the logs that other homes have, which remain if this daemon was
+/// restarted during a move. The log of a run that ended in a restart is not a copy, and is kept.
+fn remove_stale_logs(it: &Relocator) {
+    let (own, mut swept) = (it.node.own(), lock(&it.incoming.swept));
+    let stale: Vec<u32> = {
+        let state = it.cluster.state();
+        if swept.replace(state.jobs.generation()) == Some(state.jobs.generation()) {
+            return;
+        }
+        let is_elsewhere = |it: &&JobRecord| it.home != own && it.moving_to != Some(own);
+        let has_one_log = |it: &&JobRecord| it.is_portable && it.restarts == it.moves;
+        state.jobs.all().filter(is_elsewhere).filter(has_one_log).map(|it| it.job).collect()
+    };
+    stale.into_iter().for_each(|job| drop(std::fs::remove_file(log_path(job))));
 }
