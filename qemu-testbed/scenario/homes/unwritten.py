@@ -19,7 +19,8 @@ def pause() -> None:
 def mapped(descriptor: int) -> str:
     """Stores through a mapping after the last close, which is when NFS writes a file back."""
     os.ftruncate(descriptor, SIZE)
-    with mmap.mmap(descriptor, SIZE, trackfd=False) as mapping:
+    # The guests have Python 3.13, which added trackfd; mypy checks against 3.11.
+    with mmap.mmap(descriptor, SIZE, trackfd=False) as mapping:  # type: ignore[call-arg]
         os.close(descriptor)
         mapping[:6] = b"stored"
     pause()
