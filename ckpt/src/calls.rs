@@ -3,7 +3,7 @@
 
 mod program;
 
-pub use program::{Placed, Program, Start, END, LOAD_VECTORS};
+pub use program::{Placed, Program, Start, END, LOAD_VECTORS, TOUCH};
 
 pub(crate) use self::program::Word;
 use self::program::{wide, Word::Is};
@@ -12,7 +12,7 @@ use crate::freeze::Clocks;
 use crate::id::Pid;
 use crate::limits::AFFINITY_LEN_MAX;
 use crate::manifest::{Manifest, Memory};
-use crate::object::belongings::Sandbox;
+use crate::object::belongings::{Belongings, Sandbox};
 use crate::object::regions::Regions;
 use crate::object::regs::Regs;
 use crate::object::thread::Thread;
@@ -56,8 +56,10 @@ const ADVICE: [(VmaFlags, u64); 7] = [
 ];
 
 impl Program {
-    /// What is done while the process still runs at its source.
-    pub fn prepare(&mut self, manifest: &Manifest, memory: &Memory) -> Result {
+    /// What is done while the process still runs at its source. A touch of `seccomp_page` suspends
+    /// the filters that have been installed.
+    pub fn prepare(&mut self, manifest: &Manifest, memory: &Memory, seccomp_page: u64) -> Result {
+        const PR_SET_NO_NEW_PRIVS: u64 = 38;
         const ARCH_MAP_VDSO_64: u64 = 0x2003;
         /// `MEMBARRIER_CMD_REGISTER_*`: each takes a grace period once there are threads.
         const REGISTRATIONS: [u32; 4] = [1 << 2, 1 << 4, 1 << 6, 1 << 8];
@@ -79,18 +81,20 @@ impl Program {
         memory.vmas.0.iter().try_for_each(|vma| self.finish_mapping(vma))?;
         // A surrogate is still bound as it was when the process left.
         self.bind(&[u8::MAX; AFFINITY_LEN_MAX])?;
-        // Before the threads, which share it.
-        if memory.belongings.sandbox != Sandbox::default() {
-            self.sandbox(manifest, memory.belongings.sandbox)?;
+        // Before the threads, which share them.
+        let Belongings { sandbox, filters, .. } = &memory.belongings;
+        let is_sandboxed = *sandbox != Sandbox::default();
+        if manifest.creds.no_new_privs && (is_sandboxed || !filters.is_empty()) {
+            self.call(PRCTL, &[Is(PR_SET_NO_NEW_PRIVS), Is(1)])?;
         }
+        if is_sandboxed {
+            self.sandbox(*sandbox)?;
+        }
+        filters.iter().try_for_each(|filter| filter.install(self, seccomp_page))?;
         memory.belongings.threads.iter().try_for_each(|id| self.make_thread(*id))
     }
 
-    fn sandbox(&mut self, Manifest { creds, .. }: &Manifest, denied: Sandbox) -> Result {
-        const PR_SET_NO_NEW_PRIVS: u64 = 38;
-        if creds.no_new_privs {
-            self.call(PRCTL, &[Is(PR_SET_NO_NEW_PRIVS), Is(1)])?;
-        }
+    fn sandbox(&mut self, denied: Sandbox) -> Result {
         let attributes = [denied.files, denied.network, denied.scopes].map(Is);
         let at = self.words(&attributes)?;
         self.call(LANDLOCK_CREATE_RULESET, &[at, Is(wide(attributes.len()) * 8)])?;

@@ -87,7 +87,9 @@ pub fn diff(prepared: &Manifest, now: &Manifest, carry: Carry) -> Result<Compati
     if !same_process {
         return Err(Incompatible::Subject);
     }
-    if prepared.creds != now.creds || old.belongings.sandbox != new.belongings.sandbox {
+    let same_confinement = old.belongings.sandbox == new.belongings.sandbox
+        && old.belongings.filters == new.belongings.filters;
+    if prepared.creds != now.creds || !same_confinement {
         return Err(Incompatible::Creds);
     }
     if !same_task(prepared, now) || old.belongings.barriers != new.belongings.barriers {

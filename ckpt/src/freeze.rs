@@ -96,7 +96,7 @@ pub struct Final {
     pub change: Change,
     /// Locked memory and guard regions.
     pub regions: Regions,
-    /// Changed pages of shared memory.
+    /// Changed pages of shared memory, and the job's address.
     pub contents: Contents,
 }
 

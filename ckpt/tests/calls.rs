@@ -78,7 +78,7 @@ fn timers_expire_when_they_would_have() {
 fn a_sandbox_is_made_by_the_next_free_descriptor() {
     let manifest = common::live(&mut Rng::new(7));
     let memory = manifest.memory().expect("it runs");
-    let list = Mapped::of(|it| it.prepare(&manifest, memory));
+    let list = Mapped::of(|it| it.prepare(&manifest, memory, 0));
     let denied = memory.belongings.sandbox;
     assert_eq!(list.words(list.calls(444)[0][1]), [denied.files, denied.network, denied.scopes]);
     assert_eq!((list.calls(446), list.calls(3)), (vec![[446, 1, 0, 0, 0]], vec![[3, 1, 0, 0, 0]]));
@@ -91,7 +91,7 @@ fn the_permission_to_use_amx_is_requested_again() {
     {
         let mut manifest = common::live(&mut Rng::new(7));
         manifest.attributes.may_use_amx = granted;
-        let list = Mapped::of(|it| it.prepare(&manifest, manifest.memory().expect("it runs")));
+        let list = Mapped::of(|it| it.prepare(&manifest, manifest.memory().expect("it runs"), 0));
         let calls = list.calls(158);
         let made: Vec<_> = calls.iter().filter(|it| it[2] == 18).map(|it| it[1]).collect();
         assert_eq!(made, requests);

@@ -254,5 +254,6 @@ void kpi_guard_free(struct kpi_guard *guard);
 #include "kpi_file.h"
 #include "kpi_tree.h"
 #include "kpi_socket.h"
+#include "kpi_address.h"
 
 #endif

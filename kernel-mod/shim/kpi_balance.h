@@ -26,20 +26,28 @@ struct kpi_caller_ids {
 	bool is_vfork_child;
 };
 
+/* What decides whether the caller may send a signal. */
+struct kpi_caller_rights {
+	u32 uid, euid;
+	bool may_signal_all;
+	bool is_plain; /* it is in no sandbox and has no namespaces of its own */
+};
+
 int kpi_syscall_guard_init(void);
 void kpi_syscall_guard_fini(void);
 /*
- * Marks the caller's job as away from its home until it is unregistered, so that its sockets are
- * created at home. With `is_guarded`, the module sees all its system calls. Sleeps.
+ * Marks the caller's job as away from its home until it is unregistered, so that the module sees
+ * its system calls. With `is_guarded`, it sees its path lookups too. Sleeps.
  */
 int kpi_syscall_hook_job(bool is_guarded);
-bool kpi_syscall_guarded(void); /* whether the module sees the caller's calls */
+bool kpi_syscall_guarded(void); /* whether the caller is a program of such a job */
 void kpi_caller_ids_get(struct kpi_caller_ids *out);
+void kpi_caller_rights_get(struct kpi_caller_rights *out);
 u32 kpi_fd_class(u32 fd);
 s64 kpi_user_string(u8 *out, u64 address, size_t len); /* as strncpy_from_user() */
 
 /* These run in the calling task's context, and may sleep. */
-u32 kapi_syscall_enter(const struct kpi_syscall *call, s64 *result);
+u32 kapi_syscall_enter(const struct kpi_syscall *call, bool is_guarded, s64 *result);
 /* The call's path lookup enters the mount on this entry of the root. Returns 0 or its error. */
 int kapi_syscall_lookup(const struct kpi_syscall *call, const u8 *name, size_t len);
 

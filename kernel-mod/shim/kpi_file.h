@@ -64,6 +64,10 @@ s64 kpi_file_name(struct kpi_file *f, u8 *out, size_t len);
  * files may wait for their disk. To be called from kernel threads only.
  */
 s64 kpi_step_read(struct kpi_file *f, u8 *buf, size_t len, s64 pos);
+/* The same for an inotify instance, and its FIONREAD. Both borrow the memory of a job's init. */
+bool kpi_file_is_inotify(struct kpi_file *f);
+s64 kpi_inotify_read(struct kpi_file *f, struct task_struct *init, u8 *buf, size_t len);
+s64 kpi_inotify_unread(struct kpi_file *f, struct task_struct *init);
 s64 kpi_step_write(struct kpi_file *f, const u8 *buf, size_t len, s64 pos);
 u32 kpi_step_poll(struct kpi_file *f); /* EPOLL* */
 s64 kpi_step_llseek(struct kpi_file *f, s64 offset, u32 whence);

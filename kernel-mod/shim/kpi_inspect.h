@@ -85,7 +85,7 @@ int kpi_shared_find(struct task_struct *const *tasks, struct kpi_shared *out, u3
 struct kpi_facts {
 	u32 threads, children, odd_timers, itimers, executing;
 	/* The ID of a thread that differs from the main thread in this respect, or 0. */
-	u32 thread_creds, thread_files, thread_fs, thread_namespaces;
+	u32 thread_creds, thread_files, thread_fs, thread_namespaces, thread_seccomp;
 	u32 real_time; /* the ID of a thread with such a policy, or 0 */
 	u32 barriers; /* MEMBARRIER_CMD_REGISTER_* */
 	u32 traced, tracing, vforked, stopped, exiting, kernel;

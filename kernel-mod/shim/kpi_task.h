@@ -103,6 +103,21 @@ struct kpi_file *kpi_segment_make(u64 len); /* own; a reference, or NULL */
 int kpi_segment_read(struct kpi_file *file, u8 *out, size_t len);
 int kpi_segment_write(struct kpi_file *file, u64 offset, const u8 *data, size_t len);
 
+/* --- the functions of shared_memory.c and seccomp.c are described in their kapi modules --- */
+
+bool kpi_shm_can_lend(struct kpi_file *file);
+bool kpi_shm_is_attached(struct kpi_file *file);
+void kpi_shm_notify(struct kpi_file *file);
+u64 kpi_shm_mappings(struct kpi_file *file);
+int kpi_shm_lend(struct kpi_file *attached, struct task_struct *user, struct kpi_file **out);
+struct kpi_file *kpi_shm_attached_of(struct kpi_file *loan); /* a reference, or NULL */
+
+/* The length of the program, which is copied if it fits; 0 if there is no such filter. */
+s64 kpi_seccomp_filter(struct task_struct *task, u32 age, u8 *out, size_t room, bool *logs);
+s64 kpi_seccomp_page_map(void); /* own */
+void kpi_seccomp_resume(void); /* own */
+int kpi_seccomp_leave(void); /* own */
+
 /* --- attributes and CPU times (attributes.c, times.c) --- */
 
 /* What a program may set about itself. */

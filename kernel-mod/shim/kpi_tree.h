@@ -63,6 +63,7 @@ enum kpi_attr_flags {
 	KPI_ATTR_FOREIGN = 4,
 	KPI_ATTR_READABLE = 8,
 	KPI_ATTR_NOSYMFOLLOW = 64,
+	KPI_ATTR_MEMORY = 128,
 };
 
 struct kpi_attr {

@@ -12,11 +12,13 @@ mod calls;
 mod paths;
 #[cfg(test)]
 mod tests;
+mod unbalanced;
 
 use core::time::Duration;
 
 use calls::{Call, Class};
 pub use paths::{enter, Mount, PATH_LEN_MAX};
+pub use unbalanced::check_unbalanced;
 
 /// For how long after its creation a moved process is told the parent that it had when it left, at
 /// timescale 1. That answer is younger than the process, so it is never more out of date than this.
@@ -45,6 +47,15 @@ pub enum Verdict {
     HomeOrAnswer(Cause, u32),
     /// At home. If the process cannot return, the call fails.
     Home(Cause),
+    /// On the node of the caller's surrogate, which knows its parent.
+    AskParent,
+    /// On whichever node has the process that it signals.
+    Forward {
+        /// That process.
+        pid: u32,
+        /// The signal.
+        signal: u32,
+    },
 }
 
 /// Why a call needs the home. The names appear in events, so they never change.

@@ -10,6 +10,8 @@ use crate::image::Writer;
 pub const END: u64 = u64::MAX;
 /// Not a call: the vector state is loaded from the first argument.
 pub const LOAD_VECTORS: u64 = u64::MAX - 1;
+/// Not a call: the first argument is read as an address, for the page fault that this causes.
+pub const TOUCH: u64 = u64::MAX - 2;
 /// What `XRSTOR` asks of an address.
 const ALIGN: usize = 64;
 
@@ -102,7 +104,7 @@ impl Program {
     }
 
     /// Adds bytes, and zeros up to `len`.
-    pub(super) fn block(&mut self, bytes: &[u8], len: usize) -> Result<Word, EncodeError> {
+    pub(crate) fn block(&mut self, bytes: &[u8], len: usize) -> Result<Word, EncodeError> {
         if bytes.len() > len {
             return Err(EncodeError::Bound(Field::Xstate));
         }

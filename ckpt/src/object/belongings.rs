@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 
 use super::creds::flag;
+use super::seccomp::{Filter, FILTERS_MAX};
 use super::usage::{self, Usage};
 use crate::bytes::Bytes;
 use crate::error::{DecodeError, EncodeError, Field};
@@ -47,6 +48,8 @@ pub struct Belongings {
     pub barriers: u32,
     /// What it has denied itself.
     pub sandbox: Sandbox,
+    /// Its seccomp filters, oldest first.
+    pub filters: Vec<Filter>,
     /// Its children that have ended.
     pub zombies: Vec<Zombie>,
     /// In the head's manifest: the shared memory of the whole tree, as it was at some time.
@@ -55,7 +58,7 @@ pub struct Belongings {
 
 impl Record for Belongings {
     const KIND: Kind = Kind::Belongings;
-    const VERSION: u16 = 2;
+    const VERSION: u16 = 3;
 
     fn check(&self) -> Result<(), Field> {
         if !self.threads.is_sorted_by(|one, next| one < next) {
@@ -73,6 +76,7 @@ impl Record for Belongings {
         out.u32(self.barriers)?;
         let Sandbox { files, network, scopes } = self.sandbox;
         [files, network, scopes].into_iter().try_for_each(|denied| out.u64(denied))?;
+        out.list(&self.filters, FILTERS_MAX, Field::Content, Filter::encode)?;
         out.list(&self.zombies, MEMBERS_MAX, Field::Tree, |zombie, out| {
             out.u32(zombie.pid.0)?;
             out.raw(&zombie.name)?;
@@ -95,6 +99,7 @@ impl Record for Belongings {
                 network: reader.u64()?,
                 scopes: reader.u64()?,
             },
+            filters: reader.list(FILTERS_MAX, 5, Field::Content, Filter::decode)?,
             zombies: reader.list(MEMBERS_MAX, 159, Field::Tree, |reader| {
                 Ok(Zombie {
                     pid: Pid(reader.u32()?),

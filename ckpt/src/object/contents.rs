@@ -2,10 +2,15 @@
 
 use alloc::vec::Vec;
 
+use super::creds::flag;
+use super::fd::{inet::Inet, Description};
 use crate::bytes::Bytes;
 use crate::error::{DecodeError, EncodeError, Field};
 use crate::image::{Kind, Reader, Record, Writer};
 use crate::limits::{SHARED_LEN_MAX, VMAS_MAX};
+
+/// The most closed connections that move with an address.
+const ORPHANS_MAX: usize = 1 << 16;
 
 /// A part of a segment of shared memory.
 #[derive(Debug, PartialEq, Eq)]
@@ -18,23 +23,30 @@ pub struct Content {
     pub bytes: Bytes,
 }
 
-/// The changes to shared memory since the manifest.
+/// What belongs to a tree as a whole. Only its root has any.
 #[derive(Debug, PartialEq, Eq, Default)]
 pub struct Contents {
-    /// The pages that differ from the manifest's.
+    /// The pages of shared memory that differ from the manifest's.
     pub segments: Vec<Content>,
+    /// Set if the job's address moves with the tree: the connections that have been closed, and
+    /// have more to send.
+    pub orphans: Option<Vec<Inet>>,
 }
 
 impl Record for Contents {
     const KIND: Kind = Kind::Contents;
-    const VERSION: u16 = 2;
+    const VERSION: u16 = 3;
 
     fn encode(&self, out: &mut Writer) -> Result<(), EncodeError> {
         out.list(&self.segments, VMAS_MAX, Field::Content, |content, out| {
             out.u32(content.of)?;
             out.u32(content.offset)?;
             out.string(&content.bytes, SHARED_LEN_MAX, Field::Content)
-        })
+        })?;
+        out.u8(self.orphans.is_some().into())?;
+        self.orphans
+            .iter()
+            .try_for_each(|it| out.list(it, ORPHANS_MAX, Field::Content, Inet::encode))
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -42,6 +54,10 @@ impl Record for Contents {
             let (of, offset) = (reader.u32()?, reader.u32()?);
             Ok(Content { of, offset, bytes: reader.string(SHARED_LEN_MAX, Field::Content)? })
         })?;
-        Ok(Self { segments })
+        let orphans = match flag(reader)? {
+            true => Some(reader.list(ORPHANS_MAX, 20, Field::Content, Inet::decode)?),
+            false => None,
+        };
+        Ok(Self { segments, orphans })
     }
 }

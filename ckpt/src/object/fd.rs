@@ -11,6 +11,7 @@ pub mod eventfd;
 mod fdinfo;
 pub mod fifo;
 pub mod handle;
+pub mod inet;
 pub mod io_uring;
 pub mod path;
 pub mod pidfd;
@@ -159,6 +160,8 @@ file_kinds! {
     15 IoUring(io_uring::IoUring),
     /// By opening the copy of a named pipe on the job's new home.
     16 Fifo(fifo::Fifo),
+    /// By creating a TCP or UDP socket on the job's own address.
+    17 Inet(inet::Inet),
 }
 
 /// A description that comes earlier in a tree's image.

@@ -14,6 +14,7 @@ pub mod pagemap;
 pub mod regions;
 pub mod regs;
 pub mod restart;
+pub mod seccomp;
 pub mod signal;
 pub mod subject;
 pub mod task;

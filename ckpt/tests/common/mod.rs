@@ -14,6 +14,7 @@ use ckpt::object::creds::{Caps, Creds, Ids};
 use ckpt::object::exec::Exec;
 use ckpt::object::fd::epoll::{Epoll, Item};
 use ckpt::object::fd::fifo::Fifo;
+use ckpt::object::fd::inet::Inet;
 use ckpt::object::fd::io_uring::{IoUring, SETUP_FLAGS};
 use ckpt::object::fd::path::{Device, Path};
 use ckpt::object::fd::pipe::{Pipe, PipeEnd};
@@ -26,6 +27,7 @@ use ckpt::object::pagemap::Pagemap;
 use ckpt::object::regions::Regions;
 use ckpt::object::regs::{Regs, Xstate};
 use ckpt::object::restart::{Deadline, Restart};
+use ckpt::object::seccomp::Filter;
 use ckpt::object::signal::{Action, AltStack, Pending, Signals};
 use ckpt::object::subject::{ImageKind, Subject};
 use ckpt::object::task::{Rlimit, Task};
@@ -362,11 +364,21 @@ fn some<T>(rng: &mut Rng, one: fn(&mut Rng) -> T) -> Vec<T> {
     (0..rng.below(3)).map(|_| one(rng)).collect()
 }
 
+fn noise(rng: &mut Rng) -> Bytes {
+    Bytes::from(some(rng, Rng::byte))
+}
+
+fn inet(rng: &mut Rng) -> Inet {
+    let [state, options, unread, unsent] = [(); 4].map(|()| noise(rng));
+    Inet { flags: rng.u32(), state, options, unread, unsent }
+}
+
 fn belongings(rng: &mut Rng) -> Belongings {
     Belongings {
         threads: (0..rng.below_u32(4)).map(Pid).collect(),
         barriers: rng.u32(),
         sandbox: Sandbox { files: rng.draw(), network: rng.draw(), scopes: rng.draw() },
+        filters: some(rng, |rng| Filter { program: noise(rng), logs: rng.below_u32(2) == 0 }),
         zombies: some(rng, |rng| Zombie {
             pid: Pid(rng.u32()),
             name: [rng.byte(); 16],
@@ -564,7 +576,10 @@ pub fn last(rng: &mut Rng) -> Final {
             guards: unmap.iter().skip(1).copied().collect(),
             lock_future: rng.pick(&[0, 2, 6]),
         },
-        contents: Contents { segments: some(rng, content) },
+        contents: Contents {
+            segments: some(rng, content),
+            orphans: (rng.below_u32(2) == 0).then(|| some(rng, inet)),
+        },
         files: files(rng),
         change: Change { unmap, map, brk: address(rng) },
     }

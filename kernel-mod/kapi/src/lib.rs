@@ -23,6 +23,7 @@ pub(crate) mod raw {
     include!(concat!(env!("OUT_DIR"), "/raw.rs"));
 }
 
+pub mod address;
 pub mod alloc;
 pub mod binfmt;
 pub mod chardev;
@@ -56,6 +57,8 @@ pub mod rfile;
 pub mod ring;
 pub mod rswap;
 pub mod rt_mutex;
+pub mod seccomp;
+pub mod shared_memory;
 pub mod shrinker;
 pub mod socket;
 pub mod socket_pair;

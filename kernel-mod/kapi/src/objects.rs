@@ -50,6 +50,26 @@ impl FileRef {
         unsafe { raw::kpi_pidfd_process(self.as_raw(), viewer.as_raw()) }
     }
 
+    /// Whether it is an inotify instance.
+    pub fn is_inotify(&self) -> bool {
+        // SAFETY: a live file.
+        unsafe { raw::kpi_file_is_inotify(self.as_raw()) }
+    }
+
+    /// Reads an inotify instance without waiting. In kernel threads only; `init` is a job's.
+    pub fn read_inotify(&self, init: &Task, to: &mut [u8]) -> Result<usize> {
+        // SAFETY: a live file, a live task, and a buffer of that length.
+        Errno::check_len(unsafe {
+            raw::kpi_inotify_read(self.as_raw(), init.as_raw(), to.as_mut_ptr(), to.len())
+        })
+    }
+
+    /// How many bytes [`Self::read_inotify`] could get.
+    pub fn inotify_unread(&self, init: &Task) -> Result<usize> {
+        // SAFETY: a live file and a live task.
+        Errno::check_len(unsafe { raw::kpi_inotify_unread(self.as_raw(), init.as_raw()) })
+    }
+
     /// Whether any epoll instance has an entry for it. Entries do not count as references.
     pub fn is_polled(&self) -> bool {
         // SAFETY: a live file.

@@ -12,6 +12,8 @@ use crate::{
 
 /// The IDs of the calling process, in its own PID namespace.
 pub use crate::raw::kpi_caller_ids as CallerIds;
+/// What decides whether the caller may send a signal.
+pub use crate::raw::kpi_caller_rights as CallerRights;
 /// A call's number and arguments.
 pub use crate::raw::kpi_syscall as Syscall;
 
@@ -41,8 +43,8 @@ pub enum FdClass {
 
 /// Decides on calls. Both methods run in the calling task and may sleep.
 pub trait Hook: Sync {
-    /// A call has entered the kernel.
-    fn enter(&self, current: &Current, call: &Syscall) -> Action;
+    /// A call has entered the kernel. For `is_guarded`, see [`hook_current_job`].
+    fn enter(&self, current: &Current, call: &Syscall, is_guarded: bool) -> Action;
     /// A call's path lookup enters the mount on this entry of the root directory.
     fn lookup(&self, current: &Current, call: &Syscall, name: &[u8]) -> Action;
 }
@@ -74,14 +76,14 @@ impl Drop for Installed {
     }
 }
 
-/// Marks the caller's job as away from its home, so that its sockets are created there. With
-/// `is_guarded`, the hook sees all calls that the job makes on this node from now on.
+/// Marks the caller's job as away from its home, so that the hook sees the calls that it makes on
+/// this node from now on. With `is_guarded`, the hook sees its lookups too.
 pub fn hook_current_job(is_guarded: bool) -> Result {
     // SAFETY: no condition on the caller.
     Errno::check(unsafe { raw::kpi_syscall_hook_job(is_guarded) }).map(drop)
 }
 
-/// Whether the hook sees the caller's calls.
+/// Whether the caller is a program of a guarded job.
 pub fn is_guarded() -> bool {
     // SAFETY: no condition on the caller.
     unsafe { raw::kpi_syscall_guarded() }
@@ -102,6 +104,14 @@ impl Current {
         // SAFETY: a writable structure.
         unsafe { raw::kpi_caller_ids_get(&raw mut ids) };
         ids
+    }
+
+    /// Its rights.
+    pub fn rights(&self) -> CallerRights {
+        let mut rights = CallerRights::default();
+        // SAFETY: a writable structure.
+        unsafe { raw::kpi_caller_rights_get(&raw mut rights) };
+        rights
     }
 
     /// What one of its descriptors refers to.
@@ -128,10 +138,14 @@ impl Current {
 /// # Safety
 /// Both pointers are valid, and the calling task is entering that system call.
 #[no_mangle]
-unsafe extern "C" fn kapi_syscall_enter(call: *const Syscall, result: *mut i64) -> u32 {
+unsafe extern "C" fn kapi_syscall_enter(
+    call: *const Syscall,
+    is_guarded: bool,
+    result: *mut i64,
+) -> u32 {
     let Some(hook) = HOOK.get().filter(|_| !poisoned()) else { return raw::KPI_SYSCALL_RUN };
     // SAFETY: by the function's contract.
-    match hook.enter(&Current(PhantomData), unsafe { &*call }) {
+    match hook.enter(&Current(PhantomData), unsafe { &*call }, is_guarded) {
         Action::Run => raw::KPI_SYSCALL_RUN,
         Action::Restart => raw::KPI_SYSCALL_RESTART,
         Action::Return(value) => {

@@ -63,6 +63,9 @@
 #include "restore.c"
 #include "ring.c"
 #include "sandbox.c"
+#include "scratch.c"
+#include "seccomp.c"
+#include "shared_memory.c"
 #include "signal.c"
 #include "standin.c"
 #include "surrogate.c"
@@ -73,8 +76,12 @@
 #include "vma.c"
 
 /* Files. */
+#include "address.c"
+#include "inet_dump.c"
+#include "inet_restore.c"
 #include "rfile_fs.c"
 #include "rfile_info.c"
+#include "rfile_inotify.c"
 #include "rfile_ops.c"
 #include "rfile_step.c"
 #include "rfile_tty.c"

@@ -62,6 +62,9 @@ bool kpi_path_is_foreign(const struct kpi_path *path)
 {
 	struct inode *inode = home_inode(path);
 
+	/* The file of shared memory does not count as a writer, so a lease would prove nothing. */
+	if (home_path(path)->mnt->mnt_flags & MNT_INTERNAL)
+		return true;
 	/* A virus scanner, say, wants to judge each open. */
 	if (fsnotify_sb_has_priority_watchers(inode->i_sb, FSNOTIFY_PRIO_CONTENT))
 		return true;
@@ -106,6 +109,8 @@ int kpi_path_attr(const struct kpi_path *path, struct kpi_attr *out)
 		out->flags |= KPI_ATTR_NOEXEC;
 	if (home_path(path)->mnt->mnt_flags & MNT_NOSYMFOLLOW)
 		out->flags |= KPI_ATTR_NOSYMFOLLOW;
+	if (home_path(path)->mnt->mnt_flags & MNT_INTERNAL)
+		out->flags |= KPI_ATTR_MEMORY;
 	if (kpi_path_is_foreign(path)) {
 		out->flags |= KPI_ATTR_FOREIGN;
 	} else if ((acl = get_inode_acl(home_inode(path), ACL_TYPE_ACCESS))) {

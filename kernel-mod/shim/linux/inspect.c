@@ -298,6 +298,8 @@ static void facts_differences(struct task_struct *thread, struct task_struct *fi
 	const bool files = READ_ONCE(thread->files) != first->files;
 	const bool fs = READ_ONCE(thread->fs) != first->fs;
 	const bool namespaces = READ_ONCE(thread->nsproxy) != first->nsproxy;
+	const bool seccomp = READ_ONCE(thread->seccomp.filter) != first->seccomp.filter ||
+			     READ_ONCE(thread->seccomp.mode) != first->seccomp.mode;
 	const bool creds = task_no_new_privs(thread) != task_no_new_privs(first) ||
 			   !has_same_rights(__task_cred(thread), __task_cred(first));
 	const u32 id = task_pid_nr_ns(thread, task_active_pid_ns(thread));
@@ -308,6 +310,7 @@ static void facts_differences(struct task_struct *thread, struct task_struct *fi
 	f->thread_files = files ? id : f->thread_files;
 	f->thread_fs = fs ? id : f->thread_fs;
 	f->thread_namespaces = namespaces ? id : f->thread_namespaces;
+	f->thread_seccomp = seccomp ? id : f->thread_seccomp;
 	f->thread_creds = creds ? id : f->thread_creds;
 }
 

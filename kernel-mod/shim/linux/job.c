@@ -107,6 +107,28 @@ static const struct inode *job_program_of(const struct task_struct *task)
 	return exe ? file_inode(exe) : NULL;
 }
 
+/* Forks of the init, such as discarded restore helpers, do not count. */
+bool kpi_job_has_others(struct task_struct *head)
+{
+	struct task_struct *process;
+	const struct kpi_job *job;
+	bool found = false;
+
+	guard(rcu)();
+	job = job_find(task_active_pid_ns(head));
+	for_each_process(process) {
+		if (found || !job)
+			break;
+		if (!task_pid_nr_ns(process, job->ns) || !atomic_read(&process->signal->live) ||
+		    kpi_task_goes_with(process, head))
+			continue;
+		task_lock(process);
+		found = job_program_of(process) != job->init_program;
+		task_unlock(process);
+	}
+	return found;
+}
+
 /* The caller holds the task lock that keeps the nsproxy alive. */
 static void job_settings_read(const struct nsproxy *proxy, const struct pid_namespace *pids,
 			      struct job_settings *out)

@@ -9,8 +9,8 @@
 
 bool holon_in_job(struct task_struct *task); /* does not sleep */
 u32 holon_job_balanced(struct task_struct *task); /* the number of a balanced job, or 0 */
-/* Which system calls of a job are intercepted on this node. */
-enum holon_hook { HOLON_HOOK_NONE, HOLON_HOOK_SOCKETS, HOLON_HOOK_ALL };
+/* Whether a job's system calls are intercepted on this node, and whether it is balanced. */
+enum holon_hook { HOLON_HOOK_NONE, HOLON_HOOK_AWAY, HOLON_HOOK_GUARDED };
 
 /* These three concern the caller's job, and do not sleep. */
 enum holon_hook holon_job_hook(void);

@@ -26,6 +26,8 @@ asm(".pushsection .rodata\n"
     "	cmp	$-2, %rax\n"
     "	ja	3f\n" /* END */
     "	je	2f\n" /* LOAD_VECTORS */
+    "	cmp	$-3, %rax\n"
+    "	je	5f\n" /* TOUCH */
     "	syscall\n"
     "	mov	%rax, %rdi\n"
     "	test	%rax, %rax\n"
@@ -46,6 +48,8 @@ asm(".pushsection .rodata\n"
     "	cmp	$-12, %rax\n" /* ENOMEM */
     "	je	4b\n"
     "	ud2\n"
+    "5:	mov	(%rdi), %eax\n" /* the fault handler in seccomp.c skips these two bytes */
+    "	jmp	1b\n"
     "holon_restorer_end:\n"
     ".popsection\n");
 

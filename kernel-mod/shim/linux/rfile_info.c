@@ -130,6 +130,9 @@ void kpi_file_info(struct kpi_file *f, struct kpi_file_info *out)
 	out->ino = inode->i_ino;
 	out->size = i_size_read(inode);
 	out->pos = file->f_pos;
+	/* A proxy needs a type of file that has no position. rf_getattr() hides it again. */
+	if (out->kind == KPI_FILE_ANON)
+		out->mode = S_IFIFO | (inode->i_mode & S_IALLUGO);
 	if (sock) {
 		out->rdev = HOLON_SOCKET_RDEV(sock->sk->sk_family, sock->type);
 		out->size = sock->type != SOCK_STREAM ||

@@ -152,6 +152,8 @@ static int rf_getattr(struct mnt_idmap *idmap, const struct path *path, struct k
 	stat->nlink = now.nlink;
 	stat->size = now.size;
 	stat->blksize = now.blksize;
+	if (now.kind == KPI_FILE_ANON)
+		stat->mode &= ~S_IFMT;
 	return 0;
 }
 

@@ -10,6 +10,7 @@
 #include <linux/pid_namespace.h>
 #include <asm/syscall.h>
 
+#include "address_shim.h"
 #include "job_shim.h"
 #include "sandbox_shim.h"
 #include "socket_shim.h"
@@ -50,6 +51,9 @@ static bool syscall_socket(int family, int type, int protocol, s64 *result)
 	if ((flags & ~(SOCK_CLOEXEC | SOCK_NONBLOCK)) ||
 	    !holon_socket_family_allowed(family, call.args[1], protocol) ||
 	    !holon_syscall_is_away() || !holon_socket_caller_is_plain(family))
+		return false;
+	if ((family == AF_INET || family == AF_INET6) &&
+	    holon_net_has_address(current->nsproxy->net_ns))
 		return false;
 	*result = kapi_socket_create(&call);
 	if (*result < 0)

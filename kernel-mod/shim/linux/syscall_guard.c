@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /*
- * Intercepts system calls by a probe on the sys_enter tracepoint: all calls of guarded jobs, and
- * those that concern proxy sockets. A probe there puts every task of the node on the slow entry
- * path, so it is registered only while the node has a job of another home, or a proxy socket.
+ * Intercepts system calls by a probe on the sys_enter tracepoint: those of jobs that are away from
+ * home, and those that concern proxy sockets or lent System V segments. A probe there puts every
+ * task of the node on the slow entry path, so it is registered only while the node has any of these.
  */
 #include <linux/compat.h>
 #include <linux/file.h>
@@ -48,7 +48,7 @@ static bool guard_is_helper(void)
 
 bool kpi_syscall_guarded(void)
 {
-	return atomic_read(&guard_users) && holon_job_hook() == HOLON_HOOK_ALL &&
+	return atomic_read(&guard_users) && holon_job_hook() == HOLON_HOOK_GUARDED &&
 	       !guard_is_helper();
 }
 
@@ -69,14 +69,16 @@ static void guard_read_call(struct pt_regs *regs, struct kpi_syscall *call)
 
 static u32 guard_decide(struct pt_regs *regs, long number, s64 *result)
 {
+	const enum holon_hook hook = holon_job_hook();
 	u32 action = KPI_SYSCALL_RUN;
 	struct kpi_syscall call;
 
-	if (kpi_syscall_guarded()) {
+	if (hook != HOLON_HOOK_NONE && !guard_is_helper()) {
 		guard_read_call(regs, &call);
-		action = kapi_syscall_enter(&call, result);
+		action = kapi_syscall_enter(&call, hook == HOLON_HOOK_GUARDED, result);
 	}
-	if (action != KPI_SYSCALL_RUN || !holon_socket_syscall(regs, number, result))
+	if (action != KPI_SYSCALL_RUN ||
+	    !(holon_socket_syscall(regs, number, result) || holon_shm_syscall(regs, number, result)))
 		return action;
 	return *result == -ERESTARTSYS ? KPI_SYSCALL_RESTART : KPI_SYSCALL_RETURN;
 }
@@ -142,7 +144,7 @@ int kpi_syscall_hook_job(bool is_guarded)
 {
 	int rc = holon_syscall_hook_get();
 
-	if (!rc && !holon_job_set_hook(is_guarded ? HOLON_HOOK_ALL : HOLON_HOOK_SOCKETS))
+	if (!rc && !holon_job_set_hook(is_guarded ? HOLON_HOOK_GUARDED : HOLON_HOOK_AWAY))
 		holon_syscall_hook_put();
 	return rc;
 }
@@ -200,6 +202,16 @@ void kpi_caller_ids_get(struct kpi_caller_ids *out)
 		.group = task_pgrp_vnr(current),
 		.session = task_session_vnr(current),
 		.is_vfork_child = !!current->vfork_done,
+	};
+}
+
+void kpi_caller_rights_get(struct kpi_caller_rights *out)
+{
+	*out = (struct kpi_caller_rights){
+		.uid = __kuid_val(current_uid()),
+		.euid = __kuid_val(current_euid()),
+		.may_signal_all = ns_capable_noaudit(&init_user_ns, CAP_KILL),
+		.is_plain = holon_socket_caller_is_plain(AF_UNSPEC),
 	};
 }
 

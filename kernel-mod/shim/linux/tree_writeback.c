@@ -254,7 +254,8 @@ static int tree_write_back_all(struct super_block *sb, bool waits)
 
 	while (!rc && (handle = kapi_node_next_stored(root, handle))) {
 		inode = tree_ifind(sb, handle);
-		if (inode)
+		/* Nobody on another node could see the pages of shared memory. */
+		if (inode && !(TREE_I(inode)->flags & KPI_ATTR_MEMORY))
 			rc = waits ? tree_write_back(inode) :
 				     tree_writepages(inode->i_mapping, NULL);
 		iput(inode);

@@ -39,6 +39,7 @@ use super::{
         relocation::{self, Relocation},
         source::capture,
     },
+    object::address::JobAddress,
     state::{self, Helper, Input, Proc, Tables},
     surrogate::{record::Role, signals},
 };
@@ -99,8 +100,11 @@ pub(super) fn process_of(job: u32, pid: i32) -> Result<GlobalPid> {
 
 fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
     let add: uapi::JobAdd = take(arg)?;
-    let unknown = add.flags & !(uapi::JOB_PLACE | uapi::JOB_BALANCE | uapi::JOB_ARRIVING);
-    if add.job == 0 || unknown != 0 {
+    let known = match add.flags & uapi::JOB_ADDRESS {
+        0 => uapi::JOB_PLACE | uapi::JOB_BALANCE | uapi::JOB_ARRIVING,
+        _ => uapi::JOB_ADDRESS,
+    };
+    if add.job == 0 || add.flags & !known != 0 {
         return Err(Errno::EINVAL);
     }
     let groups = UserSlice::new(add.groups, add.groups_count as usize * size_of::<u32>())
@@ -108,9 +112,13 @@ fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
     let ns = PidNs::of_init(add.init_pid)?;
     let init = Task::find(&ns, 1)?;
     let balance = add.flags & uapi::JOB_BALANCE != 0;
+    let home = slot_of(add.home)?;
+    let address = (add.flags & uapi::JOB_ADDRESS != 0)
+        .then(|| JobAddress::new(&init, Some(home) == net::own_slot()));
     let job = Job {
         id: JobId(add.job),
-        home: slot_of(add.home)?,
+        home,
+        address: address.transpose()?,
         _namespaces: JobNamespaces::register(&init, &ns, balance.then_some(add.job))?,
         user: add.user,
         groups,

@@ -1,6 +1,6 @@
 //! The jobs that have processes on this node, each identified by its PID namespace.
 
-use alloc::vec::Vec;
+use alloc::{sync::Arc, vec::Vec};
 
 use holon_uapi::proc::PROXY_SAVED_GID;
 use kapi::{
@@ -10,7 +10,7 @@ use kapi::{
 use netproto::{GlobalPid, JobId, Slot};
 use sched_migrate::policy::{learned::History, rooms::Rooms};
 
-use super::migrate::relocation::Relocation;
+use super::{migrate::relocation::Relocation, object::address::JobAddress};
 
 /// A job that the daemon has registered on this node.
 pub(crate) struct Job {
@@ -24,6 +24,8 @@ pub(crate) struct Job {
     pub(crate) groups: Vec<u8>,
     /// Its init process on this node, which defines the job's namespaces and cgroup.
     pub(crate) init: Task,
+    /// Its own IP address, if it has one.
+    pub(crate) address: Option<Arc<JobAddress>>,
     /// Execs of its processes may be placed.
     pub(crate) place: bool,
     /// Its processes may be moved without a request, and must not notice.

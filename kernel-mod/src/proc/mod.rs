@@ -30,6 +30,7 @@ mod ioctl;
 mod jobs;
 pub(crate) mod migrate;
 mod object;
+pub(crate) mod relatives;
 mod restore;
 mod state;
 mod surrogate;

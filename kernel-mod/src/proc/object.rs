@@ -1,8 +1,10 @@
 //! The dump and the restore of each kind of kernel object, side by side.
 
+pub(crate) mod address;
 pub(crate) mod creds;
 pub(crate) mod fd;
 pub(crate) mod locks;
+pub(crate) mod seccomp;
 pub(crate) mod stores;
 pub(crate) mod thread;
 pub(crate) mod timers;

@@ -64,6 +64,8 @@ pub(crate) fn prepare(own: &Own, record: &Arc<Record>, args: &[u8]) -> Result<u3
     own.close_all();
     // A Landlock sandbox would prevent the exec of the helper. A returning process recreates it.
     own.leave_sandbox();
+    // So would a seccomp filter, which may forbid the stub's calls too.
+    own.leave_seccomp()?;
     // The resource limits of the process must not make this fail, which would kill it.
     let (stub, fd) = own.without_limits(|| {
         // At the limit on mappings, unmap the vDSO to make room. The body never fetches its pages.

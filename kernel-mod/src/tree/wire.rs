@@ -106,5 +106,6 @@ same! {
     KPI_ATTR_ACL = WireAttr::ACL,
     KPI_ATTR_NOEXEC = WireAttr::NOEXEC,
     KPI_ATTR_FOREIGN = WireAttr::FOREIGN,
+    KPI_ATTR_MEMORY = WireAttr::MEMORY,
     KPI_ATTR_READABLE = WireAttr::READABLE,
 }

@@ -75,7 +75,7 @@ pub struct JobAdd {
     pub home: u32,
     /// Pid (in the caller's namespace) of the job init, which is pid 1 of the job's namespace here.
     pub init_pid: i32,
-    /// `JOB_PLACE`, `JOB_BALANCE`, `JOB_ARRIVING`.
+    /// `JOB_PLACE`, `JOB_BALANCE`, `JOB_ARRIVING`, `JOB_ADDRESS`.
     pub flags: u32,
     /// UID of the job's user. Placing an exec counts as that user's request.
     pub user: u32,
@@ -92,6 +92,9 @@ pub const JOB_PLACE: u32 = 1;
 pub const JOB_BALANCE: u32 = 2;
 /// This node is about to become the job's home; see [`crate::relocate`].
 pub const JOB_ARRIVING: u32 = 4;
+/// The job has its own IP address, in the network namespace of its init. The address begins at the
+/// job's home, and the namespace's interface must be down until the job has been added.
+pub const JOB_ADDRESS: u32 = 8;
 
 /// `JOB_DEL`.
 #[repr(C)]

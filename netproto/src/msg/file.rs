@@ -34,6 +34,23 @@ impl Op {
     pub const FSTAT: Self = Self(8);
     /// An operation on a socket. The data of request and reply is a [`super::socket::Message`].
     pub const SOCKET: Self = Self(9);
+    /// For file 0: the parent of a process. `arg0` = its job in the upper half, its PID in the
+    /// lower. Result: a PID.
+    pub const PARENT: Self = Self(10);
+    /// For file 0: `kill`. `arg0` as for [`Self::PARENT`], `arg1` = signal, data = a [`Sender`].
+    pub const KILL: Self = Self(11);
+}
+
+/// The process that sends a signal.
+#[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
+#[repr(C)]
+pub struct Sender {
+    /// Its real user ID.
+    pub uid: U32,
+    /// Its effective user ID.
+    pub euid: U32,
+    /// 1 if it has `CAP_KILL`.
+    pub may_signal_all: U32,
 }
 
 /// How to do it.

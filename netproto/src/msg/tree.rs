@@ -267,6 +267,8 @@ impl Attr {
     pub const RIGHTS: u32 = 32;
     /// Symbolic links on its mount must not be followed.
     pub const NOSYMFOLLOW: u32 = 64;
+    /// It is shared memory without a name, which nobody outside the view uses.
+    pub const MEMORY: u32 = 128;
 
     /// Whether a file can have them.
     #[must_use]

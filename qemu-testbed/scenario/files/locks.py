@@ -1,10 +1,9 @@
 """Cases for processes that move with file locks, writable shared mappings, and mappings of deleted
 files. Usage as for cases.py."""
-import subprocess
 import sys
 
 from runner import case, main
-from stage import REFUSED, Stage, eventually, process
+from stage import Stage, assert_refused, eventually
 
 ROUTE = ("node3", "node1", "node2")
 
@@ -47,14 +46,6 @@ def begin(s: Stage) -> None:
     for actor in s.all():
         actor(HELPERS)
     s.home("for kind in KINDS: put(kind, b'.')")
-
-
-def assert_refused(s: Stage, pid: int, words: str) -> None:
-    job = process(s.far.mark)["id"].split(".")[0]
-    result = subprocess.run(["clusterctl", "migrate", f"{job}.{pid}", "--to", "node3"],
-                            capture_output=True, text=True, check=False)
-    said = " ".join(result.stderr.split())
-    assert result.returncode == REFUSED and words in said, said
 
 
 @case
@@ -108,7 +99,7 @@ def each_process_keeps_its_own(s: Stage) -> None:
     s.tour(*ROUTE)
     s.far("take('posix', f)", "EAGAIN")
     if s.is_spread:
-        assert_refused(s, s.far.ask("child"), "a process outside the tree also has it open")
+        assert_refused(s.far, s.far.ask("child"), "a process outside the tree also has it open")
     s.far("os.kill(child, 9); _ = os.waitpid(child, 0)")
     s.home("can_take('posix')", True)
     s.home("with open('posix', 'r+b') as f: found = lock(f.fileno(), F_GETLK, F_WRLCK, 0, 0)")
@@ -189,7 +180,7 @@ def another_writer_keeps_a_mapping_in_place(s: Stage) -> None:
     s.tour("node1")
     s.home("f = open('m', 'w+b'); _ = f.truncate(1)")
     s.far("with open('m', 'r+b') as f: m = mmap.mmap(f.fileno(), 0)")
-    assert_refused(s, s.far.ask("os.getpid()"), "a process outside the tree can write to")
+    assert_refused(s.far, s.far.ask("os.getpid()"), "a process outside the tree can write to")
     s.home("f.close()")
     s.tour("node2")
     s.far("m.close()")

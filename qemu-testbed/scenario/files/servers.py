@@ -4,12 +4,17 @@ tour     moves each server ten times
 drain    puts all on node2, and waits while the scenario drains that node and powers it off
 killed   puts one on node2, and waits while the scenario powers that node off
 clients  moves programs that are downloading from a server
+
+With --addr before the mode, each server has its own address.
 """
 import contextlib
+import ctypes
 import http.client
 import json
 import os
 import socket
+import struct
+import subprocess
 import sys
 import threading
 from collections.abc import Callable
@@ -20,6 +25,10 @@ from stage import AS_USER, PATIENCE_S, eventually, sh
 DIR = Path("/home/user/servers")
 WAITING = Path("/var/tmp/servers-waiting")
 PAGE = bytes(range(251)) * 500
+HAVE_ADDRESSES = sys.argv[1] == "--addr"
+# A node cannot reach the addresses of its own jobs, so their clients get a namespace.
+NETNS = "holon-clients"
+POSTGRES = "/usr/lib/postgresql/17/bin"
 ROUTE = ["node2", "node3", "node1"] * 3 + ["node2"]
 
 NGINX = f"""
@@ -28,7 +37,7 @@ events {{}}
 http {{
   access_log access.log; sendfile on; keepalive_requests 1000000; keepalive_timeout 1h;
   {"".join(f"{it}_temp_path tmp; " for it in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))}
-  server {{ listen 127.0.0.1:7802; root {DIR}; }}
+  server {{ listen 7802; root {DIR}; }}
 }}
 """
 
@@ -42,7 +51,7 @@ async def serve(reader, writer):
             await writer.drain()
     writer.close()
 async def main():
-    await (await asyncio.start_server(serve, '127.0.0.1', 7803)).serve_forever()
+    await (await asyncio.start_server(serve, '0.0.0.0', 7803)).serve_forever()
 asyncio.run(main())
 """
 
@@ -50,7 +59,7 @@ NODE = """
 const page = require('fs').readFileSync('page');
 const server = require('http').createServer((_, response) => response.end(page));
 server.keepAliveTimeout = 0;
-server.listen(7805, '127.0.0.1');
+server.listen(7805);
 """
 
 # Two processes move a balance between rows, and the server replies with the page if it adds up.
@@ -79,14 +88,15 @@ class Handler(http.server.SimpleHTTPRequestHandler):
             assert total == 0 and most > Handler.seen and os.waitpid(-1, os.WNOHANG)[0] == 0
             Handler.seen = most
         super().do_GET()
-http.server.ThreadingHTTPServer(('127.0.0.1', 7806), Handler).serve_forever()
+http.server.ThreadingHTTPServer(('', 7806), Handler).serve_forever()
 """
 
 Request = Callable[[], None]
+Place = tuple[str, int]
 
 
-def redis(port: int) -> Request:
-    connection = socket.create_connection(("127.0.0.1", port), PATIENCE_S)
+def redis(place: Place) -> Request:
+    connection = socket.create_connection(place, PATIENCE_S)
     replies, key, count = connection.makefile("rb"), os.urandom(8).hex().encode(), 0
 
     def request() -> None:
@@ -102,8 +112,8 @@ def redis(port: int) -> Request:
     return request
 
 
-def web(port: int) -> Request:
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)
+def web(place: Place) -> Request:
+    connection = http.client.HTTPConnection(*place, timeout=PATIENCE_S)
     connection.connect()
     connection.auto_open = 0
 
@@ -114,18 +124,46 @@ def web(port: int) -> Request:
     return request
 
 
-SERVERS: dict[str, tuple[str, int, Callable[[int], Request]]] = {
-    "redis": ("redis-server --port 7801 --save ''", 7801, redis),
+def postgres(place: Place) -> Request:
+    connection = socket.create_connection(place, PATIENCE_S)
+    replies, count = connection.makefile("rb"), 0
+
+    def exchange(kind: bytes, body: bytes) -> list[bytes]:
+        """Sends a message, and returns the rows of the reply."""
+        connection.sendall(kind + struct.pack("!i", len(body) + 4) + body)
+        rows = []
+        while kind != b"Z":
+            kind, length = struct.unpack("!ci", replies.read(5))
+            body = replies.read(length - 4)
+            assert kind != b"E", body
+            rows += [body[6:]] if kind == b"D" else []
+        return rows
+
+    exchange(b"", b"\0\3\0\0user\0user\0database\0postgres\0\0")
+    key = exchange(b"Q", b"insert into counters(n) values (0) returning id\0")[0]
+
+    def request() -> None:
+        nonlocal count
+        count += 1
+        rows = exchange(b"Q", b"update counters set n = n + 1 where id = %s returning n\0" % key)
+        assert rows == [b"%d" % count], f"reply {count} is wrong: {rows}"
+
+    return request
+
+
+SERVERS: dict[str, tuple[str, int, Callable[[Place], Request]]] = {
+    "redis": ("redis-server --port 7801 --save '' --protected-mode no", 7801, redis),
     "nginx": (f"/usr/sbin/nginx -e stderr -p {DIR} -c nginx.conf", 7802, web),
     "asyncio": ("python3 server.py", 7803, web),
-    "caddy": ("caddy file-server --listen 127.0.0.1:7804", 7804, web),
+    "caddy": ("caddy file-server --listen :7804", 7804, web),
     "node": ("node server.js", 7805, web),
     "sqlite": ("python3 wal.py", 7806, web),
+    "postgres": (f"{POSTGRES}/postgres -D pg -p 7807 -h '*' -k {DIR} -c jit=off", 7807, postgres),
 }
 
 
-def start(command: str) -> str:
-    return sh(f"cd {DIR} && HOME={DIR} {AS_USER} clusterctl run -d -- {command}").strip()
+def start(command: str, options: str = "") -> str:
+    return sh(f"cd {DIR} && HOME={DIR} {AS_USER} clusterctl run -d {options} -- {command}").strip()
 
 
 def move(job: str, node: str) -> None:
@@ -141,24 +179,68 @@ def await_listener(port: int, exists: bool = True) -> None:
     eventually(f"port {port}", lambda: bool(sh(f"ss -Hlt 'sport = :{port}'")) == exists)
 
 
+def as_client(command: str) -> str:
+    return f"nsenter --net=/run/netns/{NETNS} {command}" if HAVE_ADDRESSES else command
+
+
+def create_database() -> None:
+    sh(f"cd {DIR} && {AS_USER} {POSTGRES}/initdb -N --no-locale -A trust pg")
+    with (DIR / "pg/pg_hba.conf").open("a") as file:
+        file.write("host all all 0.0.0.0/0 trust\n")
+
+
+class Pgbench:
+    """Runs transactions that keep the sums of pgbench's tables equal."""
+
+    def __init__(self, host: str, port: int) -> None:
+        self.where = f"-h {host} -p {port} -U user postgres"
+        ready = as_client(f"{POSTGRES}/pg_isready -h {host} -p {port} -U user -d postgres; :")
+        eventually("PostgreSQL to start", lambda: "accepting" in sh(ready))
+        self.query("create table counters(id serial primary key, n int)")
+        sh(as_client(f"{POSTGRES}/pgbench -i -q -I dtGp {self.where} 2>&1"))
+        line = as_client(f"{POSTGRES}/pgbench -n -c 2 -R 2 -T 9999 --exit-on-abort {self.where}")
+        self.child = subprocess.Popen(line.split(), stdout=subprocess.DEVNULL)
+
+    def query(self, text: str) -> str:
+        return sh(as_client(f"{POSTGRES}/psql -Atc '{text}' {self.where}")).strip()
+
+    def end(self) -> None:
+        assert self.child.poll() is None, "a client of pgbench has failed"
+        self.child.terminate()
+        self.child.wait()
+        sums = ("(select sum(abalance) from pgbench_accounts)",
+                "(select sum(bbalance) from pgbench_branches)")
+        equal = " and ".join(f"sum(delta) = {it}" for it in sums)
+        assert self.query(f"select {equal} from pgbench_history") == "t"
+
+
 class Server:
     """A server, and a client that uses one lasting connection and a series of new ones."""
 
     def __init__(self, name: str, pause_s: float = 0.02) -> None:
         command, self.port, self.connect = SERVERS[name]
-        self.name, self.job, self.rounds, self.pause_s = name, start(command), 0, pause_s
+        self.host = f"10.77.0.{self.port - 7730}" if HAVE_ADDRESSES else "127.0.0.1"
+        if name == "postgres":
+            create_database()
+        self.job = start(command, f"--addr {self.host}/24" if HAVE_ADDRESSES else "")
+        self.name, self.rounds, self.pause_s = name, 0, pause_s
         self.stop, self.error = threading.Event(), Exception("no error")
-        await_listener(self.port)
+        probe = as_client(f"bash -c ': </dev/tcp/{self.host}/{self.port}' 2>&1; :")
+        eventually(f"{name} to listen", lambda: not sh(probe))
+        self.load = Pgbench(self.host, self.port) if name == "postgres" else None
         self.client = threading.Thread(target=self.use, daemon=True)
         self.client.start()
         self.answers()
 
     def use(self) -> None:
         try:
-            lasting = self.connect(self.port)
+            if HAVE_ADDRESSES:
+                with open(f"/run/netns/{NETNS}") as namespace:
+                    assert ctypes.CDLL(None).setns(namespace.fileno(), 0) == 0
+            lasting = self.connect((self.host, self.port))
             while not self.stop.wait(self.pause_s):
                 lasting()
-                self.connect(self.port)()
+                self.connect((self.host, self.port))()
                 self.rounds += 1
         except Exception as error:
             self.error = error
@@ -179,7 +261,9 @@ class Server:
     def end(self) -> None:
         self.stop.set()
         self.client.join()
-        sh(f"clusterctl job kill {self.job}")
+        if self.load:
+            self.load.end()
+        sh(f"clusterctl job kill {self.job}; clusterctl job wait {self.job}; :")
         await_listener(self.port, exists=False)
         print(f"{self.name}: {self.rounds} rounds", flush=True)
 
@@ -263,8 +347,14 @@ def main(mode: str, *names: str) -> None:
     (DIR / "server.js").write_text(NODE)
     (DIR / "wal.py").write_text(SQLITE)
     modes = {"tour": tour, "drain": drain, "killed": killed, "clients": clients}
+    if HAVE_ADDRESSES:
+        sh(f"ip netns del {NETNS} 2>&1; ip netns add {NETNS} && "
+           f"ip link add link eth1 name clients netns {NETNS} type macvlan mode bridge && "
+           f"ip -n {NETNS} addr add 10.77.0.60/24 dev clients && ip -n {NETNS} link set clients up")
     modes[mode](list(names or SERVERS))
+    if HAVE_ADDRESSES:
+        sh(f"ip netns del {NETNS}")
     sh(f"rm -r {DIR}")
 
 
-main(*sys.argv[1:])
+main(*sys.argv[1 + HAVE_ADDRESSES:])

@@ -71,9 +71,21 @@ class Actor:
         assert status == 0 or (may_stay and status == REFUSED), f"the move ended with {status}"
         return False
 
+    def move_relative(self, pid: object, node: str) -> subprocess.CompletedProcess[str]:
+        """Tries to move a process of its job."""
+        job = process(self.mark)["id"].split(".")[0]
+        return subprocess.run(["clusterctl", "migrate", f"{job}.{pid}", "--to", node],
+                              capture_output=True, text=True, check=False)
+
     def end(self) -> None:
         self.child.stdin.close()
         assert self.child.wait() == 0
+
+
+def assert_refused(actor: Actor, pid: int, words: str) -> None:
+    result = actor.move_relative(pid, "node3")
+    said = " ".join(result.stderr.split())
+    assert result.returncode == REFUSED and words in said, said
 
 
 def job(node: str) -> Actor:

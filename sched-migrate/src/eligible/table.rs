@@ -49,8 +49,8 @@ reasons! {
             "Move it separately, or wait for it to exit.";
     }
     R07 SharedMapping "shared-mapping"
-    "The process shares writable memory with a process outside its tree, or has more than 16 MiB \
-     of anonymous shared memory." {
+    "The process shares writable memory with a process outside its tree, or has created shared \
+     memory away from home that cannot be copied." {
         SharedFile: Move
             "is a writable shared mapping of a file that only this node can serve, or in a sandbox."
             "Move the process before it maps the file, or after it has unmapped it.";
@@ -61,9 +61,11 @@ reasons! {
             "The balancer leaves such a process where it is. Use clusterctl migrate.";
         SharedOutside: Move "is shared memory that a process outside the tree also uses."
             "Move a common ancestor of all processes that share it.";
-        SharedOpen: Move "is shared memory that is also open as a descriptor."
+        SharedOpen: Move "is shared memory that is also open as a descriptor, and was created away from home, \
+            opened again, or sealed against writes."
             "Have the program close the descriptor after mapping it.";
-        SharedTooLarge: Move "takes the tree's shared memory over the limit of 16 MiB."
+        SharedTooLarge: Move "takes the shared memory that the tree has created away from home over the limit of \
+            16 MiB."
             "Move the process after it has unmapped some shared memory.";
     }
     R08 Socket "socket" "The process has a socket that cannot be used from another node." {
@@ -90,8 +92,14 @@ reasons! {
         EpollBalanced: Move "is an epoll instance, and a move could interrupt a wait for it."
             "The balancer leaves such a process where it is. Use clusterctl migrate.";
     }
-    R10 Notify "file-watch" "The process watches files with inotify, fanotify or dnotify." {
-        Inotify: Both "is an inotify instance." "Move the process when the descriptor is closed.";
+    R10 Notify "file-watch"
+    "The process watches files with fanotify or dnotify, or has created an inotify instance away \
+     from home." {
+        Inotify: Exec "is an inotify instance." "Close it before the exec, or mark it close-on-exec.";
+        InotifyAway: Move "is an inotify instance that was created away from the job's home."
+            "Move the process when the descriptor is closed.";
+        InotifyBalanced: Move "is an inotify instance, which is slow on another node."
+            "The balancer leaves such a process where it is. Use clusterctl migrate.";
         Fanotify: Both "is a fanotify group." "Move the process when the descriptor is closed.";
         Dnotify: Both "is a directory set up to send signals (dnotify)."
             "Move the process when the descriptor is closed.";
@@ -145,8 +153,16 @@ reasons! {
         OddTimer: Move "has a POSIX timer on an alarm clock or on another process's CPU clock."
             "Move it after the timer has been deleted.";
     }
-    R19 Seccomp "seccomp" "The process runs under a seccomp filter or io_uring restrictions." {
-        Seccomp: Both "runs under seccomp." "Start it without the seccomp filter.";
+    R19 Seccomp "seccomp"
+    "The process runs under io_uring restrictions, or has a seccomp filter that cannot move." {
+        Seccomp: Exec "runs under seccomp." "Start it without the seccomp filter.";
+        SeccompKind: Move "is in strict seccomp mode, has a filter with a listener, or has given up \
+            the privilege with which it installed a filter."
+            "Start it without the seccomp filter.";
+        SeccompThreads: Move "has threads with different seccomp filters."
+            "Have the program install its filters with SECCOMP_FILTER_FLAG_TSYNC.";
+        SeccompBalanced: Move "has a seccomp filter, which may forbid the restart of a system call."
+            "The balancer leaves such a process where it is. Use clusterctl migrate.";
         IoUringFilter: Both "runs under io_uring restrictions." "Start it without them.";
     }
     R21 HugePages "huge-pages" "The process maps hugetlbfs memory." {
@@ -250,7 +266,7 @@ reasons! {
             "Move the process after they have been removed (ipcrm, run inside the job).";
         SysvQueues: Both "has System V message queues on this node."
             "Move the process after they have been removed (ipcrm, run inside the job).";
-        SysvMemory: Both "has System V shared memory on this node."
+        SysvMemory: Both "has System V shared memory that cannot be used from another node."
             "Move the process after it has been detached and removed (ipcrm, run inside the job).";
         PosixQueues: Both "has POSIX message queues on this node."
             "Move the process after they have been closed and unlinked.";
@@ -357,5 +373,17 @@ reasons! {
         HomeMapping: Move "is a shared mapping of a file that is open for writing."
             "Move the job when it has unmapped the file.";
         HomeDirectory: Move "is a directory that is being read." "Try again.";
+    }
+    R52 Address "address" "The job has its own IP address, which cannot move at the moment." {
+        AddressSplit: Move "would be separated from the job's address, which moves only with all of \
+            the job's processes."
+            "Move the job when it is a single process tree. Run servers in the foreground.";
+        AddressSocket: Move "is a socket with state that does not move: raw or multicast, with a \
+            filter, TLS or timestamping, or with urgent data or errors queued."
+            "Move the job when the descriptor is closed.";
+        AddressSocketShared: Move "is a socket that is also in use outside the job, or in a message."
+            "Move the job when the others have closed it.";
+        AddressBacklog: Move "has connections that it has not accepted, or unread datagrams."
+            "Try again.";
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{
     calls::Call,
-    int, Caller, Cause, FileClass, Membership,
+    int, unbalanced, Caller, Cause, FileClass, Membership,
     Verdict::{self, Answer, Home, HomeOrAnswer, Local, PreferHome},
     PATH_LEN_MAX,
 };
@@ -22,6 +22,7 @@ pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict
         },
         Call::ioctl => ioctl(caller.file(first), second),
         Call::fcntl => fcntl(second, || caller.file(first)),
+        Call::inotify_add_watch | Call::inotify_rm_watch => unbalanced::watch(caller.file(first)),
         Call::flock => lock(caller.file(first)),
         Call::socket => socket(first, third),
         Call::connect | Call::bind | Call::listen | Call::accept | Call::accept4 => {

@@ -85,7 +85,7 @@ calls! {
     // Calls on descriptors whose creation has already been decided on.
     Local => {
         epoll_ctl = 233, epoll_wait = 232, epoll_pwait = 281, epoll_pwait2 = 441,
-        timerfd_settime = 286, timerfd_gettime = 287, inotify_rm_watch = 255,
+        timerfd_settime = 286, timerfd_gettime = 287,
         pidfd_send_signal = 424, sendto = 44, recvfrom = 45, sendmsg = 46, recvmsg = 47,
         sendmmsg = 307, recvmmsg = 299, shutdown = 48, getsockname = 51, getpeername = 52,
         getsockopt = 55, setsockopt = 54, io_submit = 209, io_getevents = 208, io_pgetevents = 333,
@@ -102,7 +102,6 @@ calls! {
         utimes = 235, futimesat = 261, getxattr = 191, lgetxattr = 192, getxattrat = 464,
         listxattr = 194, llistxattr = 195, listxattrat = 465, setxattr = 188, lsetxattr = 189,
         setxattrat = 463, removexattr = 197, lremovexattr = 198, removexattrat = 466,
-        inotify_add_watch = 254,
     }
     ByArguments => {
         tee = 276, vmsplice = 278, utimensat = 280, fchownat = 260, fchmodat2 = 452, read = 0,
@@ -115,7 +114,7 @@ calls! {
         prlimit64 = 302, get_robust_list = 274, sched_getaffinity = 204, sched_getparam = 143,
         sched_getscheduler = 145, sched_getattr = 315, sched_rr_get_interval = 148,
         write = 1, writev = 20, pwritev2 = 328, socket = 41, connect = 42, bind = 49, listen = 50,
-        accept = 43, accept4 = 288,
+        accept = 43, accept4 = 288, inotify_add_watch = 254, inotify_rm_watch = 255,
     }
     // These work on any node, but the process could not leave it afterwards.
     PreferHome(Cause::Pins) => {

@@ -192,3 +192,26 @@ fn causes_have_stable_numbers() {
     assert_eq!(Cause::name_of(Cause::Node.number()), Some("node-state"));
     assert_eq!(Cause::name_of(8), None);
 }
+
+#[test]
+fn a_job_that_is_not_balanced_goes_home_only_for_the_homes_objects() {
+    let verdict = |name, args: &[u64]| check_unbalanced(&syscall(name, args), &MOVED);
+    assert_eq!(verdict("shmget", &[]), Home(Cause::Ipc));
+    assert_eq!(verdict("inotify_add_watch", &[PIPE]), Home(Cause::FileOperation));
+    assert_eq!(verdict("fcntl", &[FILE, 1034]), PreferHome(Cause::FileOperation));
+    assert_eq!(verdict("getppid", &[]), AskParent);
+    assert_eq!(verdict("kill", &[9, 15]), Forward { pid: 9, signal: 15 });
+    let local: [(_, &[u64]); 8] = [
+        ("shmdt", &[]),
+        ("inotify_rm_watch", &[LOCAL_PIPE]),
+        ("fcntl", &[FILE, 4]),
+        ("kill", &[21, 15]),
+        ("kill", &[1, 15]),
+        ("kill", &[u64::MAX, 15]),
+        ("socket", &[2]),
+        ("mount", &[]),
+    ];
+    for (name, args) in local {
+        assert_eq!(verdict(name, args), Local, "{name}{args:?}");
+    }
+}

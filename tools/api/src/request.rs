@@ -228,6 +228,9 @@ pub struct RunSpec {
     /// Hide the home's own disk from it, so that its home can move.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub portable: bool,
+    /// Its own IP addresses, which move with its processes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<ipnet::IpNet>,
 }
 
 /// The entry of [`RunSpec::env`] that names a trace. The job's home removes it, so it is neither

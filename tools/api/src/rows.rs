@@ -159,6 +159,9 @@ pub struct JobRow {
     /// Whether its home can move.
     #[serde(skip_serializing_if = "is_default")]
     pub portable: bool,
+    /// Its own IP addresses.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<ipnet::IpNet>,
     /// Whether it is detached and has a terminal that `job attach` connects to.
     #[serde(skip_serializing_if = "is_default")]
     pub terminal: bool,

@@ -214,6 +214,12 @@ pub struct RunArgs {
     /// /var/tmp and /dev/shm. It does not see the rest of the home's disk.
     #[arg(long, requires = "detach", conflicts_with = "tty")]
     pub portable: bool,
+    /// Give the job its own IP address, which moves with its connections (for example 192.0.2.7/24)
+    ///
+    /// The job gets a network namespace with this address on the node's network. It is not balanced,
+    /// and moves only as a whole. May be given several times, for example for IPv4 and IPv6.
+    #[arg(long = "addr", value_name = "ADDRESS/PREFIX", conflicts_with_all = ["portable", "balance"])]
+    pub addresses: Vec<ipnet::IpNet>,
     /// Use NODE as the job's home instead of this node
     #[arg(long, value_name = "NODE")]
     pub on: Option<String>,
@@ -451,6 +457,7 @@ mod tests {
     fn contradicting_options_are_refused() {
         for line in [
             "run --portable x",
+            "run --addr 192.0.2.7 x",
             "run -d -t --portable x",
             "drain n --cancel --watch",
             "drain n --cancel --force",

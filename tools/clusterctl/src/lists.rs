@@ -90,6 +90,9 @@ pub(crate) fn job(row: &JobRow, processes_of: &[ProcessRow], room: Room) -> Stri
     out += &format!("  user {user}, restart {restart}, {balance}, started {started}\n");
     let status = row.status.map(|status| format!(", status {status}")).unwrap_or_default();
     out += &format!("  {}{status}, restarts {}\n", row.state, row.restarts);
+    for address in &row.addresses {
+        out += &format!("  address {address}\n");
+    }
     if row.portable {
         let moving = row.moving_to.as_ref().map(|to| format!(", moving to {to}"));
         out += &format!("  portable, moves {}{}\n", row.moves, moving.unwrap_or_default());

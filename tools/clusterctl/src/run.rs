@@ -296,6 +296,7 @@ pub(crate) fn spec(run: &RunArgs) -> Result<RunSpec, ApiError> {
         name: run.name.clone(),
         resources: Resources { memory_bytes: run.memory, cpu_percent: run.cpus },
         portable: run.portable,
+        addresses: run.addresses.clone(),
     })
 }
 

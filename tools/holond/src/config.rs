@@ -70,6 +70,8 @@ pub(crate) struct Config {
     pub(crate) mistakes: Faults,
     /// Basenames of programs that exec placement may send elsewhere.
     pub(crate) place: Vec<String>,
+    /// The ranges from which any user may take addresses for jobs.
+    pub(crate) job_addresses: Vec<ipnet::IpNet>,
     /// Which jobs are balanced.
     pub(crate) balance: BalanceConfig,
     /// Remote memory.

@@ -8,7 +8,7 @@ use kapi::{
     fileref::FileRef,
     rfile, Errno, Result,
 };
-use netproto::{msg::file::Status, FileId, Slot};
+use netproto::{msg::file::Status, FileId, JobId, Slot};
 
 use super::{
     calls,
@@ -73,6 +73,14 @@ pub(crate) fn hand_over(file: &FileRef) -> Result<HandOver> {
     let holder = net::own_slot().ok_or(Errno::ENOTCONN)?;
     let id = files()?.table.add(file, holder)?;
     Ok(HandOver { holder, file: id, keep: Keep::Served })
+}
+
+/// Like [`hand_over`], for an inotify instance of a job whose home is this node.
+pub(crate) fn hand_over_inotify(file: &FileRef, job: JobId) -> Result<HandOver> {
+    let (holder, table) = (net::own_slot().ok_or(Errno::ENOTCONN)?, &files()?.table);
+    let handed = HandOver { holder, file: table.add(file, holder)?, keep: Keep::Served };
+    table.get(handed.file.0).ok_or(Errno::EIO)?.set_watching_job(job);
+    Ok(handed)
 }
 
 /// The flags to pass to [`take_over`]. Servers set `O_NONBLOCK` on the connections that they

@@ -17,6 +17,7 @@ mod dispatch;
 mod handover;
 mod ioctl;
 mod object;
+mod process;
 mod request;
 mod server;
 mod socket;
@@ -31,8 +32,9 @@ use netproto::Slot;
 
 use crate::{areas::Area, port::net::Down};
 
-pub(crate) use handover::{flags_of, hand_over, take_over, HandOver};
+pub(crate) use handover::{flags_of, hand_over, hand_over_inotify, take_over, HandOver};
 pub(crate) use object::Traffic;
+pub(crate) use process::{ask_parent, kill};
 pub(crate) use socket::proxy::revoke_sockets;
 
 /// All that the area has.

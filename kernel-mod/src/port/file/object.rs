@@ -7,7 +7,10 @@
 //! ```
 
 use alloc::{sync::Arc, vec::Vec};
-use core::mem::take;
+use core::{
+    mem::take,
+    sync::atomic::{AtomicU32, Ordering},
+};
 
 use kapi::{
     alloc::shared,
@@ -20,7 +23,7 @@ use kapi::{
 };
 use netproto::{
     msg::file::{Event, Op},
-    FileId, RequestId, Slot,
+    FileId, JobId, RequestId, Slot,
 };
 
 use super::{
@@ -77,6 +80,8 @@ pub(super) struct Object {
     id: FileId,
     file: FileRef,
     is_socket: bool,
+    /// For an inotify instance, the job in whose init it is read; otherwise 0.
+    watching_job: AtomicU32,
     watch: Watch,
     inbox: Mutex<Inbox>,
     desk: Mutex<Desk>,
@@ -109,6 +114,7 @@ impl Object {
             id,
             file: file.clone(),
             is_socket: file.info().kind == KIND_SOCKET,
+            watching_job: 0.into(),
             watch: Watch::new(file, id.0)?,
             inbox: Mutex::new(lock_class!(c"holon-file-inbox"), Inbox::default())?,
             desk: Mutex::new(lock_class!(c"holon-file-desk"), Desk::default())?,
@@ -120,12 +126,19 @@ impl Object {
         &self.file
     }
 
+    pub(super) fn set_watching_job(&self, job: JobId) {
+        self.watching_job.store(job.0, Ordering::Relaxed);
+    }
+
     /// Whether other nodes may ask for this. A proxy is in the table only to keep its file open,
     /// and a socket is used only through requests that carry the caller's credentials.
     pub(super) fn supports(&self, op: Op) -> bool {
         match () {
             () if rfile::operations_of(&self.file).is_some() => false,
             () if self.is_socket => matches!(op, Op::SOCKET | Op::POLL | Op::FSTAT),
+            () if self.file.is_inotify() => {
+                matches!(op, Op::READ | Op::POLL | Op::IOCTL | Op::FSTAT)
+            }
             () => op != Op::SOCKET,
         }
     }
@@ -239,7 +252,7 @@ impl Object {
             }
             let step = match task.head.op {
                 Op::POLL => Step::Done(self.poll(desk, task)),
-                _ => task.step(&self.file),
+                _ => task.step(&self.file, JobId(self.watching_job.load(Ordering::Relaxed))),
             };
             match step {
                 Step::Done(answer) => {

@@ -12,10 +12,11 @@ use kapi::{
 use netproto::{
     limits::CHUNK_LEN_MAX,
     msg::file::{Flags, Op, Request, Status},
-    Slot,
+    JobId, Slot,
 };
 
 use super::{counters, socket::serve::Progress};
+use crate::proc::init_of;
 
 /// What a parked request waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -183,14 +184,15 @@ impl Task {
         Step::Wait
     }
 
-    /// One attempt.
-    pub(super) fn step(&mut self, file: &FileRef) -> Step {
+    /// One attempt. `watcher` is the job of an inotify instance.
+    pub(super) fn step(&mut self, file: &FileRef, watcher: JobId) -> Step {
         if let Some(progress) = &mut self.socket {
             return progress.step(file, self.cancelled);
         }
         let Request { arg0, arg1, .. } = self.head;
         match self.head.op {
-            Op::READ => self.read(file),
+            Op::READ => self.read(file, watcher),
+            Op::IOCTL if file.is_inotify() => Step::Done(self.unread_events(file, watcher)),
             Op::WRITE => self.write(file),
             Op::IOCTL => Step::Done(self.ioctl(file)),
             Op::LSEEK => {
@@ -203,10 +205,13 @@ impl Task {
         }
     }
 
-    fn read(&mut self, file: &FileRef) -> Step {
+    fn read(&mut self, file: &FileRef, watcher: JobId) -> Step {
         let len = usize::try_from(self.head.arg0).unwrap_or(usize::MAX).min(CHUNK_LEN_MAX);
         let read = zeroed_vec(len).and_then(|mut buffer| {
-            let len = file.step_read(&mut buffer, self.at())?;
+            let len = match file.is_inotify() {
+                true => file.read_inotify(&init_of(watcher).ok_or(Errno::EIO)?, &mut buffer)?,
+                false => file.step_read(&mut buffer, self.at())?,
+            };
             buffer.truncate(len);
             Ok(buffer)
         });
@@ -220,6 +225,16 @@ impl Task {
             Err(Errno::EAGAIN) if self.patience_is_over(file) => Step::Done(Answer::number(Ok(0))),
             Err(Errno::EAGAIN) => self.wait(),
             Err(errno) => Step::Done(Answer::number(Err(errno))),
+        }
+    }
+
+    fn unread_events(&self, file: &FileRef, watcher: JobId) -> Answer {
+        const FIONREAD: u64 = 0x541b;
+        let init = init_of(watcher).filter(|_| self.head.arg0 == FIONREAD).ok_or(Errno::ENOTTY);
+        let len = init.and_then(|init| file.inotify_unread(&init));
+        match len.and_then(|len| copied_vec(&(len as u32).to_ne_bytes())) {
+            Ok(data) => Answer { result: 0, data },
+            Err(errno) => Answer::number(Err(errno)),
         }
     }
 

@@ -9,7 +9,7 @@ use netproto::{
 };
 
 use super::{
-    counters, files,
+    counters, files, process,
     request::{Answer, Task},
     socket, Files,
 };
@@ -36,6 +36,9 @@ fn accept(files: &'static Files, from: Slot, head: Request, data: &[u8]) -> Resu
     }
     if head.op == Op::SOCKET && head.file == FileId(0) {
         return socket::serve::create(from, head, data);
+    }
+    if matches!(head.op, Op::PARENT | Op::KILL) && head.file == FileId(0) {
+        return process::serve(from, head, data);
     }
     match head.op {
         Op::SOCKET => counters::SERVED_SOCKET.add(1),

@@ -6,6 +6,7 @@ use core::time::Duration;
 
 use ckpt::{limits::THREADS_MAX, object::thread::Thread};
 use kapi::{
+    address::Gate,
     alloc::shared,
     clock, lock_class,
     own::{Own, SigInfo},
@@ -23,6 +24,7 @@ use crate::proc::{
     inspect::members::Members,
     migrate::relocation,
     object::{
+        address::JobAddress,
         locks::{self, Detached},
         thread,
     },
@@ -89,6 +91,8 @@ pub(crate) struct Stop {
     state: SpinLock<State>,
     /// The POSIX locks of its processes, once the freeze image is complete.
     locks: Mutex<Vec<(GlobalPid, Detached)>>,
+    /// The job's address, once this freeze has narrowed its gate. Changes under `seats`.
+    address: SpinLock<Option<(Arc<JobAddress>, Gate)>>,
     /// Woken when `asked` or `seated` reaches zero.
     counted: WaitQueue,
     commanded: WaitQueue,
@@ -101,6 +105,7 @@ impl Stop {
             seats: Mutex::new(lock_class!(c"holon-seats"), Table::new())?,
             state: SpinLock::new(lock_class!(c"holon-stop"), State::default())?,
             locks: Mutex::new(lock_class!(c"holon-detached-locks"), Vec::new())?,
+            address: SpinLock::new(lock_class!(c"holon-stop-address"), None)?,
             counted: WaitQueue::new()?,
             commanded: WaitQueue::new()?,
         })
@@ -187,6 +192,36 @@ impl Stop {
         members.all.iter().try_for_each(|member| locks::detach(member, &mut all))
     }
 
+    /// Narrows the gate of the job's address for the rest of the freeze. Returns `false` if the
+    /// freeze is over, or has closed the gate already.
+    pub(crate) fn narrow_gate(&self, address: &Arc<JobAddress>, gate: Gate) -> bool {
+        let _seats = self.seats.lock();
+        let is_closed = matches!(*self.address.lock(), Some((_, Gate::Closed)));
+        if self.state.lock().command.is_some() || is_closed {
+            return false;
+        }
+        address.set_gate(gate);
+        *self.address.lock() = Some((address.clone(), gate));
+        true
+    }
+
+    /// Undoes [`Self::narrow_gate`] if the address turns out to stay.
+    pub(crate) fn reopen_gate(&self) {
+        let _seats = self.seats.lock();
+        if self.state.lock().command.is_none() {
+            self.address.lock().take().inspect(|(address, _)| address.set_gate(Gate::Open));
+        }
+    }
+
+    /// After a kill it is unknown whether the target has the address, so a closed gate stays so.
+    fn settle_gate(&self, command: &Command) {
+        match (&*self.address.lock(), command) {
+            (Some((address, Gate::Closed)), Command::Left(..) | Command::Kill) => address.leave(),
+            (Some((address, _)), _) => address.set_gate(Gate::Open),
+            (None, _) => {}
+        }
+    }
+
     /// Gives a thawed process its locks back. Each thread calls this before it resumes.
     fn attach_locks(&self, own: &Own, pid: u32) {
         self.locks.lock().retain(|(process, locks)| {
@@ -224,6 +259,7 @@ impl Stop {
                 signals::pass_on_kill(self.head, pid, slot, epoch);
             }
         }
+        self.settle_gate(&command);
         self.state.lock().command = Some(command);
         drop(seats);
         self.commanded.wake_all();
@@ -344,6 +380,9 @@ impl Request {
                 signals::pass_on_kill(stop.head, self.pid, slot, epoch);
             }
         }
+        // With `SO_LINGER`, closing a connection behind the closed gate would block.
+        let address = stop.address.lock().clone().filter(|_| leads && self.is_heads());
+        address.inspect(|(address, _)| address.purge());
         stop.stand_up();
         if !leads {
             return Then::End;

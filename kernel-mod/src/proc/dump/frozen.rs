@@ -41,6 +41,7 @@ use crate::{
             source::{self, capture},
         },
         object::{
+            address,
             fd::{dump, handle},
             timers, usage,
         },
@@ -103,6 +104,7 @@ pub(crate) fn compare(
     stop: &Arc<Stop>,
     has_failed: bool,
 ) -> core::result::Result<Done, Failure> {
+    address::drain(stop, leaving.process.job, &leaving.task);
     let members = stopped(leaving, stop)?;
     // Check this first. The attempt's references to the files of an exited process would otherwise
     // count as those of a process outside the tree.
@@ -115,6 +117,7 @@ pub(crate) fn compare(
     let members = movable(leaving, members)?;
     let mappings = members.all.iter().flat_map(|it| &it.survey.mappings);
     mappings.filter_map(stored_to).try_for_each(tree::write_back).map_err(capture)?;
+    address::close(stop, &members).map_err(|trouble| leaving.stays(&trouble))?;
     match image(leaving, stop, &members) {
         Err(Errno::ESTALE) => Ok(Done::Incompatible),
         Err(Errno::ECANCELED) => Err(Failure::Aborted),
@@ -138,7 +141,7 @@ fn files(Member { survey, .. }: &Member) -> impl Iterator<Item = &FileRef> {
 /// Records the private files that the target may come to share with the source.
 pub(crate) fn note_private_files(leaving: &Leaving, members: &Members) -> Result {
     let (mut private, Members { all, sharing, .. }) = (leaving.private_files.lock(), members);
-    let is_shareable = |file: &&FileRef| sharing.is_pinned(file) || file.info().unlinked != 0;
+    let is_shareable = |file: &&FileRef| sharing.is_pinned(file) || handle::has_no_path(file);
     let shareable = all.iter().flat_map(files).filter(is_shareable);
     for file in
         shareable.filter(|it| sharing.is_alone(it) && handle::is_of_home(it, members.is_at_home))
@@ -173,18 +176,22 @@ fn image(leaving: &Leaving, stop: &Stop, members: &Members) -> Result {
     // held.
     let changed = changes(members, &manifests).and_then(|changes| {
         let prepared = collected(manifests.iter_mut().map(|it| Ok(dump::Prepared::take(it))))?;
-        Ok((changes, dump::Frozen::new(members, &mut exported).tables(&prepared)?))
+        let address::Dumped { open, orphans } = address::dump(members, &leaving.init)?;
+        Ok((changes, dump::Frozen::new(members, &mut exported, open).tables(&prepared)?, orphans))
     });
     let mut out = leaving.out.lock();
     let out = out.as_mut().filter(|out| out.attempt == attempt).ok_or(Errno::ECANCELED)?;
     (out.manifests, out.exported) = (manifests, exported);
-    let (changes, tables) = changed?;
+    let (changes, tables, mut orphans) = changed?;
     // The inspection has found no such file, but a path may have changed since.
     if leaving.is_relocation() && !relocation::is_self_contained(out) {
         return Err(Errno::ESTALE);
     }
     let parts = members.all.iter().zip(&out.manifests).zip(changes.into_iter().zip(tables));
-    for ((member, manifest), changed) in parts {
+    for ((member, manifest), (mut fits, files)) in parts {
+        let contents =
+            Contents { segments: mem::take(&mut fits.segments), orphans: orphans.take() };
+        let changed = (fits, files, contents);
         // The state of the threads has been taken, so it is too late to prepare again.
         let failed = |errno| if errno == Errno::ESTALE { Errno::EIO } else { errno };
         final_part(stop, member, manifest, changed, &mut out.final_parts).map_err(failed)?;
@@ -231,7 +238,7 @@ fn final_part(
     stop: &Stop,
     member: &Member,
     manifest: &Manifest,
-    (fits, files): (Compatible, Files),
+    (fits, files, contents): (Compatible, Files, Contents),
     image: &mut Vec<u8>,
 ) -> Result {
     let Subject { attempt, process, epoch, .. } = manifest.subject;
@@ -252,7 +259,7 @@ fn final_part(
         files,
         change: fits.change,
         regions: regions(&member.survey)?,
-        contents: Contents { segments: fits.segments },
+        contents,
     };
     source::append(image, part.encode())
 }

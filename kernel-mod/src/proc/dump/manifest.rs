@@ -39,7 +39,7 @@ use crate::{
         },
         object::{
             fd::{handle, io_uring, path::inode},
-            usage,
+            seccomp, usage,
         },
     },
 };
@@ -79,6 +79,7 @@ fn belongings(member: &Member, sharing: &Sharing) -> Result<Belongings> {
     let denied = &facts.sandbox;
     Ok(Belongings {
         sandbox: Sandbox { files: denied.files, network: denied.network, scopes: denied.scopes },
+        filters: if facts.seccomp != 0 { seccomp::dump(&member.task)? } else { Vec::new() },
         threads: collected(further.map(Ok))?,
         barriers: facts.barriers,
         zombies: collected(member.zombies.iter().copied().map(Ok))?,
@@ -257,12 +258,12 @@ fn shared(file: &FileRef, mapping: &Mapping, tree: &Members) -> Result<VmaKind> 
     if let Some(segment) = segment(mapping, &tree.sharing) {
         return Ok(segment);
     }
-    let (file, _) = handle::export(file)?;
+    let (file, _) = handle::export_mapped(tree, file)?;
     Ok(VmaKind::Held { file, is_contested: tree.takes_stores, page_offset: mapping.page_off })
 }
 
 fn if_unlinked(file: &FileRef) -> Result<Option<HomeFile>> {
-    (file.info().unlinked != 0).then(|| handle::export(file).map(|(file, _)| file)).transpose()
+    handle::has_no_path(file).then(|| handle::export(file).map(|(file, _)| file)).transpose()
 }
 
 /// Keeps the IDs valid by which the manifest of a process will name its mapped files.
@@ -277,10 +278,10 @@ pub(crate) fn keep_mapped(
             && segment(it, &tree.sharing).is_none()
             && io_uring::mapping(survey, it).is_none()
     };
-    let exe = Some(exe).filter(|it| it.info().unlinked != 0);
+    let exe = Some(exe).filter(|it| handle::has_no_path(it));
     for file in mappings.iter().filter(by_id).flat_map(|it| &it.file).chain(exe) {
         if kept.get(file.identity()).is_none() {
-            kept.insert(file.identity(), handle::export(file)?.1)?;
+            kept.insert(file.identity(), handle::export_mapped(tree, file)?.1)?;
         }
     }
     Ok(())

@@ -97,7 +97,9 @@ pub(crate) fn privilege(seen: &Facts, has_foreign_group: bool, requester: u32) -
 pub(crate) fn check_move(survey: &Survey, context: Context<'_>, trouble: &mut Trouble) {
     let mut findings = Findings { purpose: Purpose::Move, trouble };
     check_outline(&survey.outline, context.is_stuck, &mut findings);
-    check_job(&survey.outline.facts, &mut findings);
+    // The home serves the segments that are attached, and every other use takes a process there.
+    let serves_segments = context.tree.is_at_home && !context.tree.is_relocation;
+    check_job(&survey.outline.facts, serves_segments, &mut findings);
     mappings::check(survey, context, &mut findings);
 }
 
@@ -115,7 +117,7 @@ pub(crate) fn reasons_at_exec(
     let mut findings = Findings { purpose: Purpose::Exec, trouble: &mut trouble };
     check_outline(outline, false, &mut findings);
     if !is_set_id {
-        check_job(&outline.facts, &mut findings);
+        check_job(&outline.facts, false, &mut findings);
     }
     trouble.reasons
 }
@@ -213,11 +215,11 @@ fn check_cpu(seen: &Facts, findings: &mut Findings<'_>) {
 }
 
 /// Any process of the job may use this state later, so it blocks all of them.
-fn check_job(seen: &Facts, findings: &mut Findings<'_>) {
+fn check_job(seen: &Facts, serves_segments: bool, findings: &mut Findings<'_>) {
     let facts = [
         (Fact::SysvSemaphores, seen.sysv_semaphores != 0),
         (Fact::SysvQueues, seen.sysv_queues != 0),
-        (Fact::SysvMemory, seen.sysv_memory != 0),
+        (Fact::SysvMemory, seen.sysv_memory != 0 && !serves_segments),
         (Fact::PosixQueues, seen.posix_queues != 0),
         (Fact::Hostname, seen.hostname_changed != 0),
         (Fact::NamespaceSysctl, seen.sysctl_changed != 0),

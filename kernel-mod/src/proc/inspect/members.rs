@@ -1,6 +1,6 @@
 //! Inspecting a process tree: which processes belong to it, and what prevents it from migrating.
 
-use alloc::vec::Vec;
+use alloc::{sync::Arc, vec::Vec};
 
 use ckpt::{
     limits::{MEMBERS_MAX, THREADS_MAX},
@@ -26,7 +26,7 @@ use super::{
 use crate::proc::{
     jobs,
     migrate::{leaving::Cause, relocation},
-    object::{fd, locks},
+    object::{address::JobAddress, fd, locks, seccomp},
     state,
 };
 
@@ -66,6 +66,9 @@ pub(crate) struct Members {
     pub(crate) takes_stores: bool,
     /// This node is the job's home.
     pub(crate) is_at_home: bool,
+    /// The job's own IP address, and whether that moves with the tree.
+    pub(crate) address: Option<Arc<JobAddress>>,
+    pub(crate) takes_address: bool,
     /// Away from home, the process group that stands for that of the root's surrogate.
     former_group: Option<Pid>,
 }
@@ -127,12 +130,25 @@ impl Members {
         if members.all.is_empty() && members.shape.is_none() {
             return Err(Errno::ESRCH);
         }
+        members.note_address(head, task, cause);
         members.sharing = Sharing::of(&members.all)?;
         members.takes_stores = cause == Cause::Homeward && !members.stores_beside_others()?;
         if members.takes_stores {
             members.sharing.unpin_writers();
         }
         Ok(members)
+    }
+
+    /// A process that has to go home may leave the address behind. Any other would be cut off from
+    /// the network without a need.
+    fn note_address(&mut self, head: GlobalPid, task: &Task, cause: Cause) {
+        self.address = JobAddress::of(head.job);
+        if self.address.as_ref().is_some_and(|it| it.is_here()) {
+            self.takes_address = !task.has_others_in_job();
+            if !self.takes_address && cause != Cause::Homeward {
+                self.shape.get_or_insert((Fact::AddressSplit, 0));
+            }
+        }
     }
 
     /// Marks the snapshot as that of a frozen tree.
@@ -256,6 +272,7 @@ impl Members {
         facts::check_move(&member.survey, Context { tree: self, member, is_stuck }, trouble);
         fd::check(self, member, trouble);
         locks::check(self, member, trouble);
+        seccomp::check(self, member, trouble);
         if self.is_relocation {
             relocation::check(self, member, trouble);
         }

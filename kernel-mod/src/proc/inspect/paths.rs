@@ -27,6 +27,7 @@ use crate::{
 /// Looks up paths as a process would, with its root directory and its current credentials.
 pub(crate) struct Opener<'a> {
     task: &'a Task,
+    pub(crate) job: JobId,
     /// This node is the job's home, and serves the files to the others.
     pub(crate) is_at_home: bool,
 }
@@ -43,7 +44,7 @@ enum Unreachable {
 impl<'a> Opener<'a> {
     pub(crate) fn new(task: &'a Task, job: JobId) -> Result<Self> {
         let home = state::get()?.tables.lock().jobs.get(job)?.home;
-        Ok(Self { task, is_at_home: Some(home) == net::own_slot() })
+        Ok(Self { task, job, is_at_home: Some(home) == net::own_slot() })
     }
 
     /// Whether the process could open this file again in the same mode. The path may lead to a

@@ -20,6 +20,7 @@ use crate::{
     port::net,
     proc::{
         events::{self, What},
+        relatives,
         restore::incoming::Phase,
         state,
         surrogate::record::{Record, Role},
@@ -30,9 +31,17 @@ use crate::{
 pub(crate) struct Guard;
 
 impl Hook for Guard {
-    fn enter(&self, current: &Current, call: &syscall::Syscall) -> Action {
+    fn enter(&self, current: &Current, call: &syscall::Syscall, is_guarded: bool) -> Action {
         let call = Syscall { number: call.number, args: call.args };
-        apply(guard::check(&call, &Guest(current)), call.number)
+        let check = if is_guarded { guard::check } else { guard::check_unbalanced };
+        let result = match check(&call, &Guest(current)) {
+            Verdict::AskParent => relatives::own_parent().map(Ok),
+            Verdict::Forward { pid, signal } => {
+                relatives::kill(current, pid, signal).map(|sent| sent.map(|()| 0))
+            }
+            verdict => return apply(verdict, call.number),
+        };
+        result.map_or(Action::Run, Action::Return)
     }
 
     fn lookup(&self, current: &Current, call: &syscall::Syscall, name: &[u8]) -> Action {
@@ -44,7 +53,7 @@ impl Hook for Guard {
 
 fn apply(verdict: Verdict, number: u32) -> Action {
     match verdict {
-        Verdict::Local => Action::Run,
+        Verdict::Local | Verdict::AskParent | Verdict::Forward { .. } => Action::Run,
         Verdict::Answer(value) => Action::Return(Ok(value)),
         Verdict::PreferHome(cause) => hold(number, cause, OPTIONAL).unwrap_or(Action::Run),
         Verdict::HomeOrAnswer(cause, value) => {

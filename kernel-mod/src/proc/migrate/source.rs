@@ -34,7 +34,10 @@ use crate::{
     proc::{
         dump::{freeze::Command, frozen, manifest},
         inspect::{members::Members, paths::Opener},
-        object::fd::dump::{self, Exported},
+        object::{
+            address,
+            fd::dump::{self, Exported},
+        },
         state,
         surrogate::record::Role,
     },
@@ -168,6 +171,7 @@ fn look(leaving: &Leaving) -> core::result::Result<Members, Failure> {
         Ok(members)
     };
     if let Some(stop) = leaving.held() {
+        address::drain(&stop, leaving.process.job, &leaving.task);
         return frozen::look(leaving, &stop).and_then(reduced);
     }
     let is_sure = |it: &Members| !it.is_partial && !it.sharing.is_unsure && it.trouble().is_none();

@@ -12,6 +12,7 @@ use crate::{
     proc::{
         events,
         exec::retry,
+        object::address::JobAddress,
         restore::incoming::{failure, Incoming, Member},
         state::{Input, Proc},
         surrogate::record::{HomeIds, Record, Role},
@@ -67,6 +68,9 @@ pub(crate) fn release(proc: &'static Proc, attempt: AttemptId, origin: Slot, epo
             // Queued, so that the exit is reported after the source has been told of the commit.
             proc.push(Input::Stillborn(incoming.process, origin, epoch));
         }
+    }
+    if incoming.head().part().is_ok_and(|part| part.contents.orphans.is_some()) {
+        JobAddress::of(incoming.process.job).inspect(|address| address.arrive());
     }
     incoming.release();
     proc.tables.lock().incoming.remove(attempt);

@@ -105,6 +105,11 @@ pub(crate) fn check(tree: &Members, member: &Member, trouble: &mut Trouble) {
             let fact = socket::blocker(tree, &fd.file);
             fact.into_iter().for_each(|it| trouble.add(it.about(Object::Descriptor(fd.fd))));
         }
+        // An inotify instance stays where it is, and a process returns there to change it.
+        if fd.file.is_inotify() && (tree.is_automatic || !tree.is_at_home) {
+            let fact = if tree.is_at_home { Fact::InotifyBalanced } else { Fact::InotifyAway };
+            trouble.add(fact.about(Object::Descriptor(fd.fd)));
+        }
         let Some(kind) = kind_of(&fd.file, &info) else { continue };
         let fact = match kind.automatic.filter(|_| tree.is_automatic) {
             Some(fact) => fact,

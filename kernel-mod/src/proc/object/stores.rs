@@ -30,6 +30,21 @@ pub(crate) fn blocker(tree: &Members, member: &Member, file: &FileRef) -> Option
     }
 }
 
+/// The same for any mapping of shared memory that stays on the job's home. holonfs would not notice
+/// the stores of a process that stays there too, so the tree must be its only user.
+#[inline(never)]
+pub(crate) fn memory_blocker(tree: &Members, member: &Member, file: &FileRef) -> Option<Fact> {
+    let mapped = tree.all.iter().flat_map(|it| &it.survey.mappings).flat_map(|it| &it.file);
+    let own = mapped.filter(|it| it.inode_identity() == file.inode_identity()).count() as u64;
+    // A segment has no descriptors, and its loan holds a reference.
+    let is_open_outside = || !file.is_attached_segment() && tree.is_used_outside(file);
+    match () {
+        () if !handle::can_share(tree, member, file) => Some(Fact::SharedFile),
+        () if tree.is_automatic => Some(Fact::SharedBalanced),
+        () => (file.mappings() > own || is_open_outside()).then_some(Fact::SharedOutside),
+    }
+}
+
 /// Whether the tree accounts for all writable open files and shared mappings of the inode.
 fn is_only_writer(tree: &Members, file: &FileRef) -> Result<bool> {
     let inode = file.inode_identity();

@@ -31,6 +31,7 @@ use super::{
 };
 use crate::proc::{
     object::{
+        address::JobAddress,
         fd::{handle, path},
         stores,
     },
@@ -54,6 +55,9 @@ pub(crate) fn image(
         return Err(Errno::ENOMEM);
     }
     share(own, incoming, member)?;
+    if member.process() == incoming.process {
+        JobAddress::prepare_arrival(incoming.process.job);
+    }
     let exe = match memory.exe.open {
         Some(open) => handle::open(incoming, open)?,
         None => open_same(&memory.exe.path, memory.exe.inode)?,
@@ -98,8 +102,8 @@ fn without_path(incoming: &Incoming, vma: &Vma) -> Result<Option<FileRef>> {
         VmaKind::Held { file, is_contested, .. } => {
             let file = handle::open(incoming, file)?;
             // A lock that belongs to the open file would not be on the new one.
-            let reopens =
-                is_contested && tree::open_of(&file).is_none() && file.locks_of(1).is_empty();
+            let is_local = tree::open_of(&file).is_none() && file.info().nameless == 0;
+            let reopens = is_contested && is_local && file.locks_of(1).is_empty();
             if reopens {
                 file.open_again().map(Some)
             } else {
@@ -230,7 +234,7 @@ fn enter_restorer(
     bprm.start(entry.code, u64::from(lists.fd), entry.data)
 }
 
-/// Applies the freeze image's changes to the layout and to the contents of shared memory.
+/// Applies the freeze image's changes to the layout, and what belongs to the tree as a whole.
 #[inline(never)]
 pub(crate) fn apply(own: &Own, incoming: &Incoming, member: &Member, part: &Final) -> Result {
     let memory = member.memory()?;
@@ -250,6 +254,10 @@ pub(crate) fn apply(own: &Own, incoming: &Incoming, member: &Member, part: &Fina
     for page in &part.contents.segments {
         let segment = incoming.segments.lock().get(page.of as usize).cloned();
         segment.ok_or(Errno::EINVAL)?.write_segment(page.offset, &page.bytes)?;
+    }
+    // Closing such a connection again leaves it to the kernel to send the rest.
+    for orphan in part.contents.orphans.iter().flatten() {
+        JobAddress::of(incoming.process.job).ok_or(Errno::EINVAL)?.restore(orphan)?;
     }
     Ok(())
 }

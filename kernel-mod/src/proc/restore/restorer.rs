@@ -135,6 +135,7 @@ impl Seat {
         usage::set_thread(own, thread);
         thread::pending(&thread.pending, false).try_for_each(|signal| task.signal(&signal))?;
         thread::put_back(own, task, thread);
+        own.resume_seccomp();
         self.count_loaded();
         incoming.wait(&member.threads, || member.progress.lock().runs)?;
         thread::unblock(own, thread.blocked, &member.threads);
@@ -217,6 +218,7 @@ impl Seat {
             own.take_on(rights);
             creds::set_thread(own, manifest, thread);
             thread::put_back(own, task, thread);
+            own.resume_seccomp();
         };
         // Switch a descendant now, because its parent may run first. A surrogate switches after the
         // commit, because until then it must be able to turn back.
@@ -264,7 +266,7 @@ impl Seat {
     }
 
     fn clean_up(&self, own: &Own, part: &Final) -> Result {
-        let lists = self.member.lists.lock();
+        let mut lists = self.member.lists.lock();
         lists.unmap(own)?;
         own.close(lists.fd)?;
         part.regions.fully_locked.iter().for_each(|span| own.lock_fully(span.start, span.end));

@@ -33,6 +33,8 @@ pub(crate) const FINISHED: u64 = 5;
 pub(crate) struct Lists {
     pages: Stub,
     len: u64,
+    /// The page that suspends seccomp filters, while the preparation installs any.
+    seccomp_page: Option<u64>,
     /// The descriptor on which the restorer makes its ioctl.
     pub(crate) fd: u32,
     /// The address of each list. The preparation has one list. The freeze has one for each thread,
@@ -84,8 +86,10 @@ impl Lists {
     pub(crate) fn prepare(&mut self, own: &Own, manifest: &Manifest, memory: &Memory) -> Result {
         let mut program = Program::default();
         let start = program.here();
+        let has_filters = !memory.belongings.filters.is_empty();
+        self.seccomp_page = has_filters.then(|| own.map_seccomp_page()).transpose()?;
         program
-            .prepare(manifest, memory)
+            .prepare(manifest, memory, self.seccomp_page.unwrap_or(0))
             .and_then(|()| program.end(PREPARED))
             .map_err(|_| Errno::ENOMEM)?;
         self.map(own, program, &[start])
@@ -107,7 +111,8 @@ impl Lists {
     }
 
     /// Unmaps the restorer. No thread of the process may be in user mode.
-    pub(crate) fn unmap(&self, own: &Own) -> Result {
+    pub(crate) fn unmap(&mut self, own: &Own) -> Result {
+        self.seccomp_page.take().map_or(Ok(()), |page| own.unmap(page, Mm::PAGE))?;
         own.unmap(self.pages.code, Mm::PAGE)?;
         own.unmap(self.pages.data, self.len)
     }

@@ -108,6 +108,11 @@ pub(crate) fn to_group(signo: u32, sender: u32) -> SigInfo {
     signal
 }
 
+/// Builds a signal that the user `sender` has sent to a process.
+pub(crate) fn from_user(signo: u32, sender: u32) -> SigInfo {
+    SigInfo { group: 0, ..to_group(signo, sender) }
+}
+
 /// Forwards the `SIGSTOP` that a surrogate has received and cannot forward itself.
 pub(crate) fn forward_stop(record: &Record) {
     record.state.lock().stopped = true;

@@ -142,7 +142,9 @@ impl Entry {
         let keeps_rights = grant.or(rights).is_none() && self.rights.load(Ordering::Acquire) != 0;
         let attr = &if keeps_rights { Attr { mode, uid, gid, flags, ..*attr } } else { *attr };
         let version = |attr: &Attr| (attr.size, attr.seconds[2], attr.nanos[2]);
-        if attr.flags & tree::Attr::FOREIGN != 0 && version(attr) != version(&known.attr) {
+        let others_may_write =
+            attr.flags & (tree::Attr::FOREIGN | tree::Attr::MEMORY) == tree::Attr::FOREIGN;
+        if others_may_write && version(attr) != version(&known.attr) {
             self.recalls.fetch_add(1, Ordering::AcqRel);
         }
         (known.attr, known.request) = (*attr, request.max(known.request));

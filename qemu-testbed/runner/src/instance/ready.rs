@@ -211,7 +211,7 @@ fn begin(instance: &Instance, node: usize) -> Result<()> {
 }
 
 /// A shutdown waits for emulated guests.
-const SETTINGS: &str = "shutdown_drain_s = 600";
+const SETTINGS: &str = "shutdown_drain_s = 600\njob_addresses = [\"10.77.0.64/26\", \"fd77::/64\"]";
 
 fn nodes_toml(config: &Config) -> Result<String> {
     let word = config.encryption.word();

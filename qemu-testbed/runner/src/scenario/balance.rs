@@ -202,7 +202,13 @@ fn memory(cluster: &mut Cluster) -> Result<()> {
 fn thrashing_program(cluster: &Cluster, mb: u64) -> Result<()> {
     let script = format!("echo ready; python3 -S /var/tmp/sweep.py {mb} || echo failed; echo ok");
     let job = Resting::start_with(cluster, "--balance", &script)?;
-    let id = cluster.find(1, job.job, "python3")?;
+    // `ps` shows only the name of a process whose arguments may have been swapped out.
+    let id = eventually("the program to start", SOON, || {
+        let mut all = cluster.processes(1)?.into_iter().filter(|it| it.job == job.job);
+        Ok(all
+            .find(|it| it.command.contains("python3") && !it.command.starts_with("sh "))
+            .map(|it| it.id))
+    })?;
     // Asking another node keeps this scenario's own load away from node1.
     let moved = eventually("the program to move", SOON * 5, || cluster.event(2, "balanced", &id))
         .with_context(|| {

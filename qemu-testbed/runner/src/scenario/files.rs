@@ -21,6 +21,8 @@ pub(super) const ALL: &[Scenario] = &[
     quick("files-shortcuts", |cluster| play(cluster, "shortcuts.py")),
     quick("files-events", |cluster| play(cluster, "events.py")),
     long("files-locks", |cluster| play(cluster, "locks.py")),
+    long("files-shared-memory", |cluster| play(cluster, "shared_memory.py")),
+    long("files-process-state", |cluster| play(cluster, "process_state.py")),
     long("files-long-twins", |cluster| play(cluster, &twins(cluster, 1000, 2..8))),
     long("files-twins-faults", twins_with_faults),
     long("files-compilers", compilers),

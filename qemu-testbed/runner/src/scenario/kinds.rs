@@ -13,6 +13,7 @@ const KINDS: &[&[&str]] = &[
     &["places-", "remote-files"],
     &["files-"],
     &["sockets-"],
+    &["address-"],
     &["swap-", "memory-", "threads-", "far-memory", "pressure"],
     &["trust-"],
     &["impostor", "wireguard"],

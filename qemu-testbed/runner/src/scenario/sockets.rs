@@ -10,20 +10,24 @@ use super::{long, quick, Scenario};
 pub(super) const ALL: &[Scenario] = &[
     quick("sockets-move", |cluster| play(cluster, QUICK)),
     long("sockets-cases", |cluster| play(cluster, "sockets.py")),
-    long("sockets-servers", servers),
+    long("sockets-servers", |cluster| servers(cluster, "servers.py tour")),
     long("sockets-clients", clients),
-    long("sockets-drain", drain),
+    long("sockets-drain", |cluster| drain(cluster, "servers.py drain")),
     long("sockets-node-killed", node_killed),
+    quick("address-move", |cluster| play(cluster, "address.py streams_continue_on_every_node")),
+    long("address-cases", |cluster| play(cluster, "address.py")),
+    long("address-servers", |cluster| servers(cluster, "servers.py --addr tour")),
+    long("address-drain", |cluster| drain(cluster, "servers.py --addr drain")),
 ];
 
 const QUICK: &str = "sockets.py connection_and_listener_survive_moves unix_paths_and_descriptors";
-const PACKAGES: &str = "nginx caddy nodejs curl git";
+const PACKAGES: &str = "nginx caddy nodejs curl git postgresql-17";
 /// `servers.py` creates this file when its servers are on node2, and waits until it is gone.
 const WAITING: &str = "/var/tmp/servers-waiting";
 
-fn servers(cluster: &mut Cluster) -> Result<()> {
+fn servers(cluster: &mut Cluster, words: &str) -> Result<()> {
     unpack(cluster, PACKAGES)?;
-    play(cluster, "servers.py tour")
+    play(cluster, words)
 }
 
 fn clients(cluster: &mut Cluster) -> Result<()> {
@@ -32,9 +36,9 @@ fn clients(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// node2 is drained and powered off under servers that are in use.
-fn drain(cluster: &mut Cluster) -> Result<()> {
+fn drain(cluster: &mut Cluster, words: &str) -> Result<()> {
     unpack(cluster, PACKAGES)?;
-    play_with(cluster, "servers.py drain", WAITING, |cluster| {
+    play_with(cluster, words, WAITING, |cluster| {
         let text = cluster.sh(1, "clusterctl drain node2 --timeout 5m")?;
         ensure!(text.contains("safe to power off: yes"), "drain ended with: {text}");
         power_off(cluster)

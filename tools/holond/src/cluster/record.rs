@@ -104,6 +104,9 @@ pub(crate) struct JobRecord {
     /// Whether it runs in a root file system that another home can recreate.
     #[serde(default)]
     pub(crate) is_portable: bool,
+    /// Its own IP addresses.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) addresses: Vec<ipnet::IpNet>,
     /// The host name that it sees, if that is not the name of its present home.
     #[serde(default)]
     pub(crate) hostname: Option<String>,
@@ -204,6 +207,7 @@ impl JobRecord {
             name: self.name.clone(),
             resources: self.resources,
             portable: self.is_portable,
+            addresses: self.addresses.clone(),
             terminal: self.has_terminal,
             moves: self.moves,
             moving_to: self.moving_to.filter(|_| !self.state.is_over()).map(|to| config.name(to)),
@@ -249,6 +253,7 @@ pub(crate) mod tests {
             resources: Resources::default(),
             has_terminal: false,
             is_portable: false,
+            addresses: Vec::new(),
             hostname: None,
             moves: 0,
             moved_in_run: 0,

@@ -22,6 +22,7 @@ impl Change {
             encryption,
             network,
             place,
+            job_addresses,
             balance,
             memory,
             metrics,
@@ -43,6 +44,9 @@ impl Change {
         reload(has_tunnel && *network != new.network, "network");
         if *place != new.place {
             change.restart.push("place".into());
+        }
+        if *job_addresses != new.job_addresses {
+            change.restart.push("job_addresses".into());
         }
         if *balance != new.balance {
             change.restart.push("[balance]".into());

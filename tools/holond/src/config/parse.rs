@@ -39,6 +39,7 @@ pub(super) fn parse(text: &str, hostname: &str) -> Result<Config, Faults> {
     let timescale = timescale(&mut source, &mut holon);
     let mtu = mtu(&mut source, &mut holon);
     let place = place(&mut source, &mut holon);
+    let job_addresses = job_addresses(&mut source, &mut holon);
     let network = network(&mut source, &mut holon);
     // Only validate it here. The value is read again at shutdown.
     let _ = shutdown_drain(&mut source, &mut holon);
@@ -73,6 +74,7 @@ pub(super) fn parse(text: &str, hostname: &str) -> Result<Config, Faults> {
             asks_for_nfs,
             mistakes,
             place,
+            job_addresses,
             balance,
             memory,
             metrics,
@@ -117,6 +119,11 @@ fn place(source: &mut Source<'_>, holon: &mut Table<'_>) -> Vec<String> {
         source.mistakes.push(line, mistake);
     }
     value
+}
+
+fn job_addresses(source: &mut Source<'_>, holon: &mut Table<'_>) -> Vec<ipnet::IpNet> {
+    let wanted = "a list of quoted networks, such as [\"192.0.2.128/25\"]";
+    holon.value(source, "job_addresses", wanted).map(|it| it.value).unwrap_or_default()
 }
 
 fn default_port(encryption: Encryption) -> u16 {

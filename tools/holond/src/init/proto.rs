@@ -28,6 +28,8 @@ pub(crate) struct InitConfig {
     pub(crate) strays: Vec<u32>,
     /// The limits of the job's cgroup.
     pub(crate) resources: Resources,
+    /// Whether the job has a network namespace of its own.
+    pub(crate) has_network: bool,
 }
 
 /// The root file system of a job on one node.

@@ -27,10 +27,11 @@ pub fn run(config: &str) -> Result<()> {
         cursor::begin(config.slot, config.instance.job, &cursor::taken(), &config.strays);
     cgroup::enter(config.instance).context("cannot enter the job's cgroup")?;
     nix::unistd::setsid().context("setsid")?;
-    let flags = CloneFlags::CLONE_NEWNS
+    let mut flags = CloneFlags::CLONE_NEWNS
         | CloneFlags::CLONE_NEWIPC
         | CloneFlags::CLONE_NEWUTS
         | CloneFlags::CLONE_NEWPID;
+    flags.set(CloneFlags::CLONE_NEWNET, config.has_network);
     // Bind before the root changes, so that the socket is at the path that the daemon uses.
     let listener = UnixListener::bind(&config.socket).context("cannot create the init's socket")?;
     unshare(flags).context("cannot create the job's namespaces")?;

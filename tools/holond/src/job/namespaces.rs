@@ -2,7 +2,7 @@
 
 use super::init_handle::InitHandle;
 use super::requests::{ReadClocks, ReadJobClocks};
-use super::{end, inits, pids, Jobs};
+use super::{address, end, inits, pids, Jobs};
 use crate::cluster::record::{log_path, JobRecord, JobState};
 use crate::cluster::requests::GetJob;
 use crate::host::cgroup::Instance;
@@ -13,7 +13,7 @@ use crate::restore::failed_at;
 use crate::rpc::{ACTION_TIME, QUERY_TIME};
 use anyhow::{Context, Result};
 use holon_api::{ApiError, Code};
-use holon_uapi::proc::{JOB_ARRIVING, JOB_BALANCE, JOB_PLACE};
+use holon_uapi::proc::{JOB_ADDRESS, JOB_ARRIVING, JOB_BALANCE, JOB_PLACE};
 use nix::errno::Errno;
 use sched_migrate::Step;
 use std::sync::Arc;
@@ -100,11 +100,16 @@ fn create(jobs: &Arc<Jobs>, record: &JobRecord, view: View) -> Result<Arc<InitHa
         lead: (!is_home).then(|| clock::lead_of(read_clocks)).transpose()?,
         strays: pids::ask(jobs, record),
         resources: record.resources,
+        has_network: !record.addresses.is_empty(),
     };
     let listener = jobs.clone();
     let news = move |init: &InitHandle, news| end::on_init_event(&listener, init, news);
     let init = inits::make(&config, account.uid, jobs.node.time(ACTION_TIME), news)?;
-    if let Err(error) = register(jobs, &init, record) {
+    let connect = |()| match config.has_network {
+        true => address::connect(init.pid, &record.addresses),
+        false => Ok(()),
+    };
+    if let Err(error) = register(jobs, &init, record).and_then(connect) {
         end::clear_away(&[instance], QUERY_TIME);
         return Err(error);
     }
@@ -148,7 +153,8 @@ pub(crate) fn register(jobs: &Arc<Jobs>, init: &Arc<InitHandle>, record: &JobRec
     let place = if jobs.node.config.place.is_empty() { 0 } else { JOB_PLACE };
     let balance = if record.balance { JOB_BALANCE } else { 0 };
     let arriving = if awaits_arrival(init.instance, record) { JOB_ARRIVING } else { 0 };
-    match device.job_add(job, init.home, init.pid, place | balance | arriving, record.account.uid) {
+    let flags = if record.addresses.is_empty() { place | balance | arriving } else { JOB_ADDRESS };
+    match device.job_add(job, init.home, init.pid, flags, record.account.uid) {
         Ok(()) => Ok(()),
         Err(Errno::ENOTTY) => {
             log::error!("the module does not support migration, so job {job} cannot move");

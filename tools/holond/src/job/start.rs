@@ -5,7 +5,7 @@ use super::namespaces::ensure_init;
 use super::requests::BindTrace;
 use super::session::{self, Client, Purpose};
 use super::stdio::{self, Stdio};
-use super::{end, quota, Jobs};
+use super::{address, end, quota, Jobs};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::{load, number, store};
@@ -53,6 +53,7 @@ pub(crate) fn start(
         return Err(cant(format!("{} is cordoned: {reason}", jobs.node.name()))
             .fix("choose another node with --on, or run `clusterctl uncordon` for this one"));
     }
+    address::check(jobs, &spec, account.uid)?;
     let new = record(jobs, 0, &spec, &account);
     if let Some(problem) = quota::problem(jobs.cluster.state().jobs.all(), &account, &new) {
         return Err(cant(problem).fix("end some jobs first; see `clusterctl job list`"));
@@ -77,7 +78,8 @@ pub(crate) fn start(
             Err(cant("no quorum: other nodes could restart the job while it is still running here")
                 .fix("see `clusterctl status`, or run it without --restart exec"))
         }
-        false => start_record(jobs, &record, spec, client, fds),
+        false => address::check_unused(jobs, job, &record.addresses)
+            .and_then(|()| start_record(jobs, &record, spec, client, fds)),
     };
     if let Err(error) = &result {
         jobs.cluster.change_job(job, |r| {
@@ -104,7 +106,7 @@ fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -> JobRecord
         home: jobs.node.own(),
         account: account.clone(),
         restart: spec.restart,
-        balance: jobs.node.config.balance.applies(spec.balance),
+        balance: jobs.node.config.balance.applies(spec.balance) && spec.addresses.is_empty(),
         command: command_line(&spec.argv),
         state: JobState::Starting,
         main_pid: 0,
@@ -121,6 +123,7 @@ fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -> JobRecord
         resources: spec.resources,
         has_terminal: spec.detach && spec.terminal.is_some(),
         is_portable: spec.portable,
+        addresses: spec.addresses.clone(),
         hostname: None,
         moves: 0,
         moved_in_run: 0,

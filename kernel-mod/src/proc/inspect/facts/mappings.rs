@@ -68,11 +68,14 @@ fn backing(mapping: &Mapping, file: &FileRef, context: Context<'_>) -> Option<Fa
     if info.kind != fileref::KIND_REGULAR {
         return Some(Fact::DeviceMapping);
     }
-    if info.nameless != 0 && file.name().starts_with(b"SYSV") {
-        return Some(Fact::SysvMemory);
-    }
     let Context { tree, member, .. } = context;
     let is_of_home = handle::is_of_home(file, tree.is_at_home);
+    if info.nameless != 0 && is_of_home {
+        return stores::memory_blocker(tree, member, file);
+    }
+    if file.is_attached_segment() {
+        return Some(Fact::SysvMemory);
+    }
     if !is_writable_shared(mapping) {
         let fact = if info.nameless != 0 { Fact::MappingNameless } else { Fact::MappingDeleted };
         return (!has_path && !is_of_home).then_some(fact);
@@ -82,7 +85,7 @@ fn backing(mapping: &Mapping, file: &FileRef, context: Context<'_>) -> Option<Fa
     }
     Some(match () {
         () if tree.sharing.is_too_large(file) => Fact::SharedTooLarge,
-        () if tree.sharing.is_open(file) => Fact::SharedOpen,
+        () if tree.sharing.is_open(file) && !tree.is_used_outside(file) => Fact::SharedOpen,
         () => Fact::SharedOutside,
     })
 }

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use ckpt::{
-    object::fd::{Earlier, Fd as ImageFd, FileKind, Files},
+    object::fd::{inet::Inet, Earlier, Fd as ImageFd, FileKind, Files},
     Manifest,
 };
 use kapi::{
@@ -17,7 +17,7 @@ use super::{
     fifo, handle, has_epoll, kind_of, path, pipe, remote, socket, Holder, Refusal, O_PATH,
 };
 use crate::{
-    port::file::{hand_over, HandOver},
+    port::file::{hand_over, hand_over_inotify, HandOver},
     proc::inspect::{
         members::{Member, Members},
         paths::Opener,
@@ -89,7 +89,10 @@ pub(crate) fn export(
             return Ok((kind, Exported::ByHandle(kept)));
         }
     }
-    let handed = hand_over(file)?;
+    let handed = match file.is_inotify() && opener.is_at_home {
+        true => hand_over_inotify(file, opener.job)?,
+        false => hand_over(file)?,
+    };
     Ok((remote::describe(file, &handed), Exported::Remote(handed)))
 }
 
@@ -139,6 +142,8 @@ pub(crate) struct Frozen<'a> {
     pipes: pipe::Described,
     fifos: fifo::Described,
     pairs: socket::Described,
+    /// By file identity, the sockets that move with the job's address.
+    sockets: Table<usize, Inet>,
 }
 
 /// What the target has done for a process before the freeze.
@@ -158,9 +163,13 @@ impl Prepared {
 }
 
 impl<'a> Frozen<'a> {
-    pub(crate) fn new(tree: &'a Members, exported: &'a mut Table<usize, Exported>) -> Self {
+    pub(crate) fn new(
+        tree: &'a Members,
+        exported: &'a mut Table<usize, Exported>,
+        sockets: Table<usize, Inet>,
+    ) -> Self {
         let (pipes, fifos, pairs) = Default::default();
-        Self { tree, exported, places: Table::new(), pipes, fifos, pairs }
+        Self { tree, exported, places: Table::new(), pipes, fifos, pairs, sockets }
     }
 
     /// The table of each process. Fails with `ESTALE` if the move has to be prepared again. May
@@ -189,6 +198,9 @@ impl<'a> Frozen<'a> {
             return Ok(Some(FileKind::Shared(*first)));
         }
         self.places.insert(file.identity(), at)?;
+        if let Some(socket) = self.sockets.remove(file.identity()) {
+            return Ok(Some(FileKind::Inet(socket)));
+        }
         if let Some(fifo) = self.fifos.describe(Holder { member, tree: self.tree }, file)? {
             return Ok(Some(fifo));
         }

@@ -77,7 +77,7 @@ impl<'a> Marks<'a> {
         for fd in fds.iter().filter(|fd| tree.sharing.is_alone(&fd.file)) {
             let info = fd.file.info();
             let is_pipe = fd.file.pipe().is_some() || fd.file.fifo().is_some();
-            if is_pipe || kind_of(&fd.file, &info).is_some() {
+            if is_pipe || fd.file.is_inotify() || kind_of(&fd.file, &info).is_some() {
                 this.0.push((&fd.file, info.pos));
                 fd.file.set_unused_position(u64::from(fd.fd) + 1);
             }

@@ -31,13 +31,20 @@ const O_DIRECTORY: u32 = 0o200_000;
 /// `O_SYNC`.
 const FLAGS_KEPT: u32 = 3 | 0o2000 | 0o4000 | 0o10_000 | 0o40_000 | 0o100_000 | 0o5_000_000;
 
-/// Whether it is a regular file of the job's home.
+/// Whether it is a regular file or shared memory of the job's home.
 pub(crate) fn is_of_home(file: &FileRef, is_at_home: bool) -> bool {
     let info = file.info();
     let is_served = || info.by_program == 0 && !path::is_node_local(&info) && file.describe().steps;
-    is_open_regular(file)
-        && info.nameless == 0
-        && (tree::open_of(file).is_some() || is_at_home && is_served())
+    if info.nameless != 0 {
+        return is_at_home && file.is_lendable_memory();
+    }
+    is_open_regular(file) && (tree::open_of(file).is_some() || is_at_home && is_served())
+}
+
+/// Whether no path leads to a regular file.
+pub(crate) fn has_no_path(file: &FileRef) -> bool {
+    let info = file.info();
+    info.unlinked != 0 || info.nameless != 0
 }
 
 fn is_open_regular(file: &FileRef) -> bool {
@@ -54,16 +61,30 @@ pub(crate) fn can_share(tree: &Members, member: &Member, file: &FileRef) -> bool
 /// Whether the image names the file of a mapping by its ID, unless the mapping is a segment.
 pub(crate) fn is_mapped_by_id(mapping: &Mapping) -> bool {
     let is_shared = mapping.flags & vm::SHARED != 0;
-    mapping.file.as_ref().is_some_and(|file| is_shared || file.info().unlinked != 0)
+    mapping.file.as_ref().is_some_and(|file| is_shared || has_no_path(file))
 }
 
 /// The ID of a file for which [`is_of_home`] holds. At home, it is valid while a hand-over exists.
 pub(crate) fn export(file: &FileRef) -> Result<(HomeFile, Option<HandOver>)> {
     let (id, kept) = match tree::open_of(file) {
         Some(open) => (FileId(open.export()?), None),
-        None => hand_over(file).map(|handed| (handed.file, Some(handed)))?,
+        None => {
+            file.notify_of_changes();
+            hand_over(file).map(|handed| (handed.file, Some(handed)))?
+        }
     };
     Ok((HomeFile { id, flags: file.info().flags & FLAGS_KEPT }, kept))
+}
+
+/// Like [`export`], for a file that a tree maps.
+pub(crate) fn export_mapped(
+    tree: &Members,
+    file: &FileRef,
+) -> Result<(HomeFile, Option<HandOver>)> {
+    match tree.all.first().filter(|_| file.is_attached_segment()) {
+        Some(head) => export(&file.lend_segment(&head.task)?),
+        None => export(file),
+    }
 }
 
 pub(super) fn describe(file: &FileRef) -> Result<(FileKind, Option<HandOver>)> {
@@ -77,6 +98,7 @@ pub(crate) fn open(incoming: &Incoming, wanted: HomeFile) -> Result<FileRef> {
     let home = state::get()?.tables.lock().jobs.get(incoming.process.job)?.home;
     if Some(home) == net::own_slot() {
         let file = take_over(home, wanted.id, 0)?;
+        let file = file.lent_segment().unwrap_or(file);
         // Away from home, the source could not tell what kind of file system it is on.
         return is_open_regular(&file).then_some(file).ok_or(Errno::EINVAL);
     }

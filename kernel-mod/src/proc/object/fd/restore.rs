@@ -13,7 +13,7 @@ use kapi::{alloc::collected, fileref::FileRef, own::Own, Errno, Result};
 
 use super::{fifo, handle, io_uring, path, pipe, remote, socket, O_PATH};
 use crate::proc::{
-    object::{creds, locks},
+    object::{address::JobAddress, creds, locks},
     restore::incoming::{Incoming, Member},
 };
 
@@ -84,6 +84,9 @@ impl Rebuilt<'_> {
             FileKind::PipeEnd(end) => pipe::open_end(&self.earlier(end.of)?, end.flags)?,
             FileKind::Pipe(it) => pipe::open(&self.created()?, it)?,
             FileKind::Fifo(it) => fifo::open(it)?,
+            FileKind::Inet(it) => {
+                JobAddress::of(self.incoming.process.job).ok_or(Errno::EINVAL)?.restore(it)?
+            }
             FileKind::IoUring(it) => io_uring::fill(self.created()?, it)?,
             FileKind::SocketPair(pair) => {
                 let [first, second] = socket::create(pair)?;

@@ -15,7 +15,7 @@ use kapi::{
 };
 use sched_migrate::{eligible::Fact, table::Table};
 
-use crate::proc::inspect::members::Members;
+use crate::proc::{inspect::members::Members, object::address};
 
 const O_ASYNC: u32 = 0o20_000;
 
@@ -58,7 +58,10 @@ pub(super) fn blocker(tree: &Members, file: &FileRef) -> Option<Fact> {
         () if tree.is_automatic => return Some(Fact::SocketBalanced),
         () if info.flags & O_ASYNC != 0 => Fact::FileSignals,
         () if info.has_owner != 0 => Fact::FileOwner,
-        () => return None,
+        () => {
+            let is_of_address = tree.address.as_ref().is_some_and(|it| it.has(file));
+            return is_of_address.then(|| address::blocker(tree, file)).flatten();
+        }
     };
     // A proxy sends no signals.
     (!is_private_pair(tree, file)).then_some(signals)

@@ -39,7 +39,6 @@ const CAUSES: &[(&str, &str, &[&str])] = &[
     ("s = socket.socket(); fcntl.fcntl(s, 4, os.O_ASYNC)", "s.close()", &["R32 async-io"]),
     ("q = libc.msgget(0, 0o600)", "libc.msgctl(q, 0, 0)", &["R35 sysv-ipc", "V message queues"]),
     ("s = libc.semget(0, 1, 0o600)", "libc.semctl(s, 0, 0)", &["R35 sysv-ipc", "semaphores"]),
-    ("m = libc.shmget(0, 1, 0o600)", "libc.shmctl(m, 0, 0)", &["R35 sysv-ipc", "shared memory"]),
     (
         "os.close(libc.mq_open(b'/q', os.O_CREAT, 0o600, None))",
         "libc.mq_unlink(b'/q')",
@@ -55,7 +54,12 @@ const CAUSES: &[(&str, &str, &[&str])] = &[
         "fcntl.fcntl(w, fcntl.F_SETOWN, 0)",
         &["R32 async-io", "Descriptor 4 (pipe:["],
     ),
-    ("m = mmap.mmap(-1, 17 << 20)", "m.close()", &["R07 shared-mapping", "16 MiB"]),
+    (
+        "f = os.memfd_create('m'); os.write(f, b'.'); m = mmap.mmap(f, 1)\n\
+         g = open(f'/proc/self/fd/{f}')",
+        "g.close()",
+        &["R07 shared-mapping", "opened again"],
+    ),
 ];
 
 pub(in crate::scenario) fn each(cluster: &mut Cluster) -> Result<()> {

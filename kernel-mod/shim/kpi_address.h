@@ -1,0 +1,79 @@
+/* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
+/*
+ * Jobs with an IP address of their own: the gate of their network namespace, and the state of their
+ * TCP and UDP sockets. Included by kpi.h. The functions are described in kapi/src/address.rs.
+ */
+#ifndef HOLON_KPI_ADDRESS_H
+#define HOLON_KPI_ADDRESS_H
+
+/* --- the gate (address.c) --- */
+
+struct kpi_address;
+
+enum kpi_gate {
+	KPI_GATE_CLOSED, /* the address is on another node, and no packet passes */
+	KPI_GATE_DRAINING, /* no new connection or datagram comes in */
+	KPI_GATE_OPEN,
+};
+
+struct kpi_backlog {
+	u32 handshakes; /* connections that a client has begun */
+	u32 unaccepted; /* connections that wait for accept(2) */
+	u32 datagrams; /* UDP sockets with unread data */
+};
+
+int kpi_address_new(struct task_struct *init, enum kpi_gate gate, struct kpi_address **out);
+void kpi_address_free(struct kpi_address *address);
+enum kpi_gate kpi_address_gate(const struct kpi_address *address);
+void kpi_address_set_gate(struct kpi_address *address, enum kpi_gate gate);
+void kpi_address_announce(struct kpi_address *address);
+void kpi_address_backlog(const struct kpi_address *address, struct kpi_backlog *out);
+void kpi_address_purge(const struct kpi_address *address);
+bool kpi_address_has(const struct kpi_address *address, struct kpi_file *file);
+bool kpi_job_has_others(struct task_struct *head); /* in job.c */
+
+/* --- sockets (inet_dump.c, inet_restore.c) --- */
+
+/* The layout is part of the image format: see ckpt::object::fd::inet. Ports are big-endian. */
+struct kpi_inet {
+	u8 local[16], peer[16];
+	u16 local_port, peer_port;
+	u16 family, protocol;
+	u32 user, group;
+	u32 state, socket_state; /* TCP_*, SS_* */
+	u32 shutdown, error, reuse, locks;
+	u32 send_buffer, receive_buffer, backlog;
+	/* The rest is for TCP. The sequence numbers are those of the first queued bytes. */
+	u32 send_seq, receive_seq;
+	u32 in_flight; /* bytes of the send queue that have been sent */
+	u32 has_fin; /* the peer has closed its side */
+	u32 send_wl1, send_window, max_window, receive_window, receive_wup;
+	u32 user_mss, mss_clamp, send_scale, receive_scale;
+	u32 has_scale, has_sack, has_timestamps, timestamp;
+	u32 srtt_us, rttvar_us, rto_us;
+};
+
+/* A socket, as three buffers and its fixed state. The lengths are capacities for a dump. */
+struct kpi_inet_parts {
+	struct kpi_inet state;
+	struct kpi_bytes options, unread, unsent;
+};
+
+#define KPI_INET_OPTIONS_MAX 2048
+
+struct kpi_inet_dumper;
+
+bool kpi_inet_can_move(struct kpi_file *file);
+int kpi_inet_dumper_new(const struct kpi_address *address, struct task_struct *init,
+			struct kpi_inet_dumper **out);
+void kpi_inet_dumper_free(struct kpi_inet_dumper *dumper);
+/* -ENOSPC with the needed lengths if a buffer is too short. */
+int kpi_inet_dump(struct kpi_inet_dumper *dumper, struct kpi_file *file,
+		  struct kpi_inet_parts *out);
+/* Likewise for one of the connections that have been closed, but have more to send. */
+u32 kpi_inet_orphans(const struct kpi_inet_dumper *dumper);
+int kpi_inet_dump_orphan(struct kpi_inet_dumper *dumper, u32 index, struct kpi_inet_parts *out);
+int kpi_inet_restore(const struct kpi_address *address, const struct kpi_inet_parts *parts,
+		     struct kpi_file **out);
+
+#endif
