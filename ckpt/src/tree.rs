@@ -91,6 +91,21 @@ impl Standing {
         has_group && [self.pid, parent.session].contains(&self.session)
     }
 
+    /// Whether a descendant is in a group without a leader that one parent can create for its
+    /// children, like a pipeline whose first command has exited.
+    pub fn is_in_leaderless_group(&self, all: &[Self]) -> bool {
+        let find = |pid| all.iter().find(|other| other.pid == pid);
+        if all.first().is_none_or(|head| head.group == self.group) || find(self.group).is_some() {
+            return false;
+        }
+        let members = all.iter().filter(|it| it.group == self.group);
+        let mut creators =
+            members.filter_map(|it| find(it.parent)).filter(|it| it.group != self.group);
+        creators
+            .next()
+            .is_some_and(|first| first.session == self.session && creators.all(|it| it == first))
+    }
+
     /// Whether a descendant is still in the group `former`, which the head has left to lead its own
     /// group or session. It gets there again if the head forks its line before it leaves.
     pub fn has_stayed_in(&self, former: Pid, all: &[Self]) -> bool {
@@ -101,14 +116,15 @@ impl Standing {
     }
 }
 
-/// Whether a member is in the group that the head has left: see [`Standing::has_stayed_in`]. Apart
-/// from the head's, that is the only group in an image whose leader is not in the tree.
+/// Whether a member is in the group that the head has left: see [`Standing::has_stayed_in`].
 pub fn is_in_former_group<'a>(
     member: &Subject,
     all: impl IntoIterator<Item = &'a Manifest>,
 ) -> bool {
     let (mut all, group) = (all.into_iter().peekable(), member.group_pid);
-    all.peek().is_some_and(|head| head.subject.group_pid != group) && !has_process(all, group)
+    !member.is_group_leaderless
+        && all.peek().is_some_and(|head| head.subject.group_pid != group)
+        && !has_process(all, group)
 }
 
 /// The process group that a member joins when all are there. `all` begins with the head.

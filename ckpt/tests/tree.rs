@@ -165,3 +165,30 @@ fn times_whose_sum_would_wrap_are_refused() {
     head.task.times.own.user_ns = 1 << 63;
     assert_eq!(head.encode(), Err(EncodeError::Bound(Field::Time)));
 }
+
+#[test]
+fn a_group_without_a_leader_needs_one_parent_that_creates_it() {
+    let cases = [
+        ([10, 1, 9, 5], false),
+        // The rest of a pipeline, and a child of it.
+        ([21, 10, 20, 5], true),
+        ([22, 10, 20, 5], true),
+        ([23, 22, 20, 5], true),
+        // Children of two parents.
+        ([31, 10, 30, 5], false),
+        ([32, 21, 30, 5], false),
+        // Another session, a group with a leader, and the group of the root.
+        ([41, 10, 40, 40], false),
+        ([50, 10, 50, 5], false),
+        ([60, 10, 9, 5], false),
+    ];
+    let all = cases.map(|(ids, _)| ids.map(Pid)).map(|[pid, parent, group, session]| Standing {
+        pid,
+        parent,
+        group,
+        session,
+    });
+    for (standing, (_, expected)) in all.iter().zip(cases) {
+        assert_eq!(standing.is_in_leaderless_group(&all), expected, "{standing:?}");
+    }
+}

@@ -255,5 +255,6 @@ void kpi_guard_free(struct kpi_guard *guard);
 #include "kpi_tree.h"
 #include "kpi_socket.h"
 #include "kpi_address.h"
+#include "kpi_job_control.h"
 
 #endif

@@ -50,6 +50,8 @@ s64 kpi_user_string(u8 *out, u64 address, size_t len); /* as strncpy_from_user()
 u32 kapi_syscall_enter(const struct kpi_syscall *call, bool is_guarded, s64 *result);
 /* The call's path lookup enters the mount on this entry of the root. Returns 0 or its error. */
 int kapi_syscall_lookup(const struct kpi_syscall *call, const u8 *name, size_t len);
+/* The call with this number opens a file that it must open at home. Returns its error. */
+int kapi_syscall_open_at_home(u32 number);
 
 /* --- load (load.c); the fields are described in uapi/src/load.rs --- */
 

@@ -92,7 +92,8 @@ struct kpi_facts {
 	u32 seccomp, io_uring, io_uring_filter;
 	u32 compat, ldt, io_ports;
 	u32 other_namespaces, other_cgroup; /* than the job's init */
-	u32 job_control; /* it is an interactive shell on its controlling terminal */
+	u32 job_control; /* it is an interactive shell, if it has a controlling terminal */
+	u32 stopped_in_vdso;
 	/* The objects in the job's IPC namespace, and changes to its namespaces' settings. */
 	u32 sysv_semaphores, sysv_queues, sysv_memory, posix_queues;
 	u32 hostname_changed, sysctl_changed;

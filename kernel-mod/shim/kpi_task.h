@@ -335,7 +335,6 @@ void kpi_fds_close_all(void); /* own */
 /* Next signal to forward: 1, 0 none, 2: a stop is to be taken natively, 3: dying. */
 int kpi_surrogate_signal(struct kpi_siginfo *out); /* own */
 void kpi_surrogate_mask(bool open); /* own: open: all deliverable; else all blocked */
-void kpi_stop_self(u32 signo); /* own: stops natively on return to user mode */
 void kpi_exit_self(s32 status); /* own: with this wait status */
 /* An fd of the stub's task to exec from: writes the argument page for fds. */
 int kpi_fd_install(struct kpi_file *file, u32 flags); /* own; fd or -errno; keeps no reference */

@@ -133,8 +133,6 @@ pub trait Caller {
     fn pid(&self) -> u32;
     /// What one of its descriptors refers to.
     fn file(&self, fd: u32) -> FileClass;
-    /// Whether this remote terminal has `TOSTOP` set. The answer costs a round trip.
-    fn stops_background_writers(&self, fd: u32) -> bool;
     /// Whether the process or thread with this ID runs on this node. The job's init does not count.
     fn runs_here(&self, id: u32) -> bool;
     /// Whether its parent on this node is its real one.

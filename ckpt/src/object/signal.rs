@@ -44,6 +44,66 @@ impl Pending {
     }
 }
 
+/// Whether a signal has stopped a process, and what its parent knows of that. The numbers are
+/// those of the signal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum GroupStop {
+    /// It runs.
+    #[default]
+    None,
+    /// It is stopping, and its parent has yet to be notified.
+    Begun(u8),
+    /// It is stopped, and `wait` has yet to report that.
+    Notified(u8),
+    /// It is stopped, and `wait` has reported that.
+    Reported(u8),
+    /// It has been continued, and its parent has yet to be notified.
+    Continued,
+}
+
+impl GroupStop {
+    /// The signal, if the process is stopped or stopping.
+    pub fn signal(self) -> Option<u8> {
+        match self {
+            Self::Begun(signal) | Self::Notified(signal) | Self::Reported(signal) => Some(signal),
+            Self::None | Self::Continued => None,
+        }
+    }
+
+    /// The state of a process that the source had in this one, for a parent that has seen `seen`
+    /// instead. The root of a tree has another parent on each node.
+    #[must_use]
+    pub fn after(self, seen: Self) -> Self {
+        match (self.signal(), seen) {
+            (Some(signal), Self::Reported(_)) => Self::Reported(signal),
+            (Some(signal), _) => Self::Begun(signal),
+            (None, Self::None | Self::Begun(_)) => Self::None,
+            (None, _) => Self::Continued,
+        }
+    }
+
+    fn encode(self) -> [u8; 2] {
+        match self {
+            Self::None => [0, 0],
+            Self::Begun(signal) => [1, signal],
+            Self::Notified(signal) => [2, signal],
+            Self::Reported(signal) => [3, signal],
+            Self::Continued => [4, 0],
+        }
+    }
+
+    fn decode(bytes: [u8; 2]) -> Result<Self, DecodeError> {
+        Ok(match bytes {
+            [0, 0] => Self::None,
+            [1, signal @ 19..=22] => Self::Begun(signal),
+            [2, signal @ 19..=22] => Self::Notified(signal),
+            [3, signal @ 19..=22] => Self::Reported(signal),
+            [4, 0] => Self::Continued,
+            _ => return Err(DecodeError::Bound(Field::Signal)),
+        })
+    }
+}
+
 /// Signal state of a process as a whole.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Signals {
@@ -51,11 +111,13 @@ pub struct Signals {
     pub actions: Vec<Action>,
     /// Pending signals, oldest first.
     pub pending: Vec<Pending>,
+    /// Whether it is stopped.
+    pub stop: GroupStop,
 }
 
 impl Record for Signals {
     const KIND: Kind = Kind::Signals;
-    const VERSION: u16 = 2;
+    const VERSION: u16 = 3;
 
     fn check(&self) -> Result<(), Field> {
         if self.actions.len() == SIGNALS {
@@ -70,7 +132,8 @@ impl Record for Signals {
             let words = [action.handler, action.flags, action.restorer, action.mask];
             words.into_iter().try_for_each(|word| out.u64(word))
         })?;
-        encode_pending(&self.pending, out)
+        encode_pending(&self.pending, out)?;
+        out.raw(&self.stop.encode())
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -82,7 +145,11 @@ impl Record for Signals {
                 mask: reader.u64()?,
             })
         })?;
-        Ok(Self { actions, pending: decode_pending(reader)? })
+        Ok(Self {
+            actions,
+            pending: decode_pending(reader)?,
+            stop: GroupStop::decode(reader.array()?)?,
+        })
     }
 }
 

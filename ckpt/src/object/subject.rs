@@ -1,5 +1,6 @@
 //! Who is moved, from where, in which attempt.
 
+use super::creds::flag;
 use crate::error::{DecodeError, EncodeError, Field};
 use crate::id::{AttemptId, Epoch, GlobalPid, JobId, Pid, Slot, SpaceId};
 use crate::image::{Kind, Reader, Record, Writer};
@@ -26,6 +27,8 @@ pub struct Subject {
     pub parent_pid: Pid,
     /// Its process group.
     pub group_pid: Pid,
+    /// That group lies within the tree, and its leader has exited.
+    pub is_group_leaderless: bool,
     /// Its session.
     pub session_pid: Pid,
     /// The node that keeps its directory entry.
@@ -48,7 +51,7 @@ pub struct Subject {
 
 impl Record for Subject {
     const KIND: Kind = Kind::Subject;
-    const VERSION: u16 = 3;
+    const VERSION: u16 = 4;
 
     fn check(&self) -> Result<(), Field> {
         let others = [self.parent_pid, self.group_pid, self.session_pid, self.outside_parent];
@@ -77,7 +80,8 @@ impl Record for Subject {
         out.u64(self.kernel_build)?;
         out.u64(self.xfeatures)?;
         out.u32(self.surrogate_user)?;
-        out.u32(self.outside_parent.0)
+        out.u32(self.outside_parent.0)?;
+        out.u8(self.is_group_leaderless.into())
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -104,6 +108,7 @@ impl Record for Subject {
             xfeatures: reader.u64()?,
             surrogate_user: reader.u32()?,
             outside_parent: Pid(reader.u32()?),
+            is_group_leaderless: flag(reader)?,
         })
     }
 }

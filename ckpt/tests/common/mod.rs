@@ -28,7 +28,7 @@ use ckpt::object::regions::Regions;
 use ckpt::object::regs::{Regs, Xstate};
 use ckpt::object::restart::{Deadline, Restart};
 use ckpt::object::seccomp::Filter;
-use ckpt::object::signal::{Action, AltStack, Pending, Signals};
+use ckpt::object::signal::{Action, AltStack, GroupStop, Pending, Signals};
 use ckpt::object::subject::{ImageKind, Subject};
 use ckpt::object::task::{Rlimit, Task};
 use ckpt::object::thread::{Thread, Threads};
@@ -80,6 +80,7 @@ pub fn subject(rng: &mut Rng, kind: ImageKind) -> Subject {
         xfeatures: rng.draw(),
         surrogate_user: rng.u32(),
         outside_parent: Pid(rng.u32() >> 1),
+        is_group_leaderless: false,
     }
 }
 
@@ -465,7 +466,14 @@ fn signals(rng: &mut Rng) -> Signals {
             mask: rng.draw(),
         };
     }
-    Signals { actions, pending: some(rng, pending) }
+    let stop = rng.pick(&[
+        GroupStop::None,
+        GroupStop::Begun(19),
+        GroupStop::Notified(20),
+        GroupStop::Reported(22),
+        GroupStop::Continued,
+    ]);
+    Signals { actions, pending: some(rng, pending), stop }
 }
 
 fn pending(rng: &mut Rng) -> Pending {

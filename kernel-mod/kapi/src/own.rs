@@ -290,12 +290,6 @@ impl Own {
         }
     }
 
-    /// The kernel stops the task when it returns to user mode, and reports `signal` to its parent.
-    pub fn stop(&self, signal: u32) {
-        // SAFETY: own context.
-        unsafe { raw::kpi_stop_self(signal) }
-    }
-
     /// The task ends, when it returns to user mode, with this wait status.
     pub fn exit(&self, status: i32) {
         // SAFETY: own context.

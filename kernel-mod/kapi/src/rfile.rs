@@ -29,8 +29,6 @@ pub trait Operations: Send + Sync {
     fn poll(&self, table: &PollTable<'_>, events: u32) -> u32;
     /// A control call.
     fn ioctl(&self, cmd: u32, arg: u64) -> Result<u64>;
-    /// Whether it is a terminal that has `TOSTOP` set.
-    fn stops_background_writers(&self) -> Result<bool>;
     /// Moves the position.
     fn llseek(&self, offset: i64, whence: u32) -> Result<u64>;
     /// Writes to disk what is not there yet.

@@ -41,12 +41,14 @@ pub enum FdClass {
     Terminal,
 }
 
-/// Decides on calls. Both methods run in the calling task and may sleep.
+/// Decides on calls. All methods run in the calling task and may sleep.
 pub trait Hook: Sync {
     /// A call has entered the kernel. For `is_guarded`, see [`hook_current_job`].
     fn enter(&self, current: &Current, call: &Syscall, is_guarded: bool) -> Action;
     /// A call's path lookup enters the mount on this entry of the root directory.
     fn lookup(&self, current: &Current, call: &Syscall, name: &[u8]) -> Action;
+    /// The call with this number opens a file that it must open at home. Returns its error.
+    fn open_at_home(&self, number: u32) -> Errno;
 }
 
 static HOOK: Global<&'static dyn Hook> = Global::new();
@@ -169,4 +171,9 @@ unsafe extern "C" fn kapi_syscall_lookup(call: *const Syscall, name: *const u8, 
         Action::Restart => Err(Errno::ERESTARTNOINTR),
         Action::Return(result) => result.map(drop),
     })
+}
+
+#[no_mangle]
+extern "C" fn kapi_syscall_open_at_home(number: u32) -> i32 {
+    HOOK.get().filter(|_| !poisoned()).map_or(Errno::EIO, |hook| hook.open_at_home(number)).code()
 }

@@ -177,7 +177,8 @@ void kpi_group_signals_forget(struct task_struct *task, u64 signals)
 static bool is_to_group(int signo, const struct kernel_siginfo *info)
 {
 	const u64 of_terminal = sigmask(SIGHUP) | sigmask(SIGINT) | sigmask(SIGQUIT) |
-				sigmask(SIGCONT) | sigmask(SIGTSTP) | sigmask(SIGWINCH);
+				sigmask(SIGCONT) | sigmask(SIGTSTP) | sigmask(SIGWINCH) |
+				sigmask(SIGTTIN) | sigmask(SIGTTOU);
 	const struct pt_regs *regs = task_pt_regs(current);
 
 	if (in_task() && regs->orig_ax == __NR_kill && (int)regs->si == signo)

@@ -38,18 +38,11 @@ static struct file *home_open_program(const struct kpi_path *path)
 
 static struct tty_struct *home_tty_of(struct kpi_home *home, pid_t pid)
 {
-	struct sighand_struct *sighand;
 	struct task_struct *task;
 
 	guard(rcu)();
 	task = pid_task(find_pid_ns(pid, home->pids), PIDTYPE_TGID);
-	sighand = task ? rcu_dereference(task->sighand) : NULL;
-	if (!sighand)
-		return NULL;
-	guard(spinlock_irq)(&sighand->siglock);
-	if (sighand != rcu_access_pointer(task->sighand))
-		return NULL;
-	return tty_kref_get(task->signal->tty);
+	return task ? holon_controlling_tty(task) : NULL;
 }
 
 /* /dev/tty for a process of the job, which needs no right to the terminal's own name. */

@@ -21,10 +21,12 @@
 #include <linux/sort.h>
 #include <linux/user_namespace.h>
 #include <asm/mmu_context.h>
+#include <asm/vdso.h>
 
 #include "job_shim.h"
 #include "probed.h"
 #include "sandbox_shim.h"
+#include "signal_shim.h"
 
 /* A structure that clone() can share, and the index of the inspected process that uses it. */
 struct shared_key {
@@ -211,7 +213,7 @@ static bool does_job_control(struct task_struct *task)
 	/* The cache of these is SLAB_TYPESAFE_BY_RCU, so a stale one is still safe to read. */
 	const struct sighand_struct *hand = rcu_dereference(task->sighand);
 
-	return hand && READ_ONCE(task->signal->tty) && task_pgrp(task) == task_tgid(task) &&
+	return hand && task_pgrp(task) == task_tgid(task) &&
 	       READ_ONCE(hand->action[SIGTSTP - 1].sa.sa_handler) == SIG_IGN &&
 	       READ_ONCE(hand->action[SIGTTOU - 1].sa.sa_handler) == SIG_IGN;
 }
@@ -399,6 +401,27 @@ static void facts_namespaces(struct task_struct *task, struct task_struct *init,
 		f->other_namespaces = 1;
 }
 
+/* Such a thread cannot run on to leave the vDSO; see park.c. The caller holds the task lock. */
+static bool is_stopped_in_vdso(struct task_struct *task)
+{
+	const mm_context_t *context = &task->mm->context;
+	struct task_struct *thread;
+	spinlock_t *held;
+	bool is_so = false;
+
+	/* The lock keeps a stopped thread from exiting, and so pins its stack. */
+	held = task_is_stopped(task) && context->vdso_image ? holon_signals_lock(task) : NULL;
+	if (!held)
+		return false;
+	guard(rcu)();
+	for_each_thread(task, thread)
+		is_so |= task_is_stopped(thread) && task_pt_regs(thread)->orig_ax == -1 &&
+			 task_pt_regs(thread)->ip - (unsigned long)context->vdso <
+				 context->vdso_image->size;
+	spin_unlock_irq(held);
+	return is_so;
+}
+
 static void facts_shared(struct task_struct *task, struct kpi_facts *f)
 {
 	task_lock(task);
@@ -406,6 +429,7 @@ static void facts_shared(struct task_struct *task, struct kpi_facts *f)
 		f->umask = task->fs->umask;
 	if (task->mm) {
 		f->barriers = barriers_of(atomic_read(&task->mm->membarrier_state));
+		f->stopped_in_vdso = is_stopped_in_vdso(task);
 		f->map_count = task->mm->map_count;
 		if (mm_lam_cr3_mask(task->mm))
 			f->controls |= KPI_CONTROL_TAGGED;

@@ -25,6 +25,10 @@ bool holon_rfile_is(const struct file *file);
 bool holon_is_tty(const struct inode *inode);
 u32 holon_file_kind(struct file *file);
 
+/* terminal.c */
+struct tty_struct *holon_controlling_tty(struct task_struct *task); /* a reference, or NULL */
+int holon_tty_set_foreground(struct tty_struct *tty, struct pid *group); /* under RCU */
+
 /* What was opened by its name in a tree has a file of ours behind it. */
 static inline struct holon_rfile *holon_rfile_of(const struct file *file)
 {

@@ -72,6 +72,15 @@ u32 kpi_ioctl_dir(u32 cmd, size_t *len)
 	}
 }
 
+bool kpi_ioctl_changes_terminal(u32 cmd)
+{
+	size_t len;
+	const u32 dir = kpi_ioctl_dir(cmd, &len);
+
+	return (dir == KPI_IOCTL_IN || dir == KPI_IOCTL_NUMBER) && cmd != TIOCSWINSZ &&
+	       cmd != TIOCEXCL && cmd != TIOCNXCL;
+}
+
 static bool is_master(const struct tty_struct *tty)
 {
 	return tty->driver->type == TTY_DRIVER_TYPE_PTY &&
@@ -134,39 +143,16 @@ static struct pid *session_of(struct tty_struct *tty)
 	return pid;
 }
 
-/* True if a process of the group `pgrp` is in the session. */
-static bool in_session(struct pid *pgrp, struct pid *session)
-{
-	struct task_struct *t = pid_task(pgrp, PIDTYPE_PGID);
-
-	return t && task_session(t) == session;
-}
-
 static s64 set_pgrp(struct tty_struct *tty, const u8 *buf)
 {
-	struct pid *session = session_of(tty), *pgrp, *old = NULL;
-	int nr;
-	s64 rc = 0;
+	struct pid *session = session_of(tty);
+	int nr, rc;
 
 	memcpy(&nr, buf, sizeof(nr));
 	if (!session)
 		return -ENOTTY;
-	rcu_read_lock();
-	pgrp = find_pid_ns(nr, ns_of_pid(session));
-	if (!pgrp)
-		rc = -ESRCH;
-	else if (!in_session(pgrp, session))
-		rc = -EPERM;
-	spin_lock_irq(&tty->ctrl.lock);
-	if (!rc && tty->ctrl.session != session)
-		rc = -ENOTTY;
-	if (!rc) {
-		old = tty->ctrl.pgrp;
-		tty->ctrl.pgrp = get_pid(pgrp);
-	}
-	spin_unlock_irq(&tty->ctrl.lock);
-	rcu_read_unlock();
-	put_pid(old);
+	scoped_guard(rcu)
+		rc = holon_tty_set_foreground(tty, find_pid_ns(nr, ns_of_pid(session)));
 	put_pid(session);
 	return rc;
 }

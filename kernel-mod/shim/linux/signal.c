@@ -112,6 +112,9 @@ void kpi_mask_set(u64 blocked)
 	sigset_t mask = { .sig = { blocked & ~(sigmask(SIGKILL) | sigmask(SIGSTOP)) } };
 
 	sigprocmask(SIG_SETMASK, &mask, NULL);
+	/* That may have cleared the flag, without which the parent is not told of a SIGCONT. */
+	if (READ_ONCE(current->signal->flags) & SIGNAL_CLD_MASK)
+		set_thread_flag(TIF_SIGPENDING);
 }
 
 void kpi_thread_state_set(const struct kpi_thread_state *in)

@@ -2,7 +2,6 @@
 /* A task that stands for a body elsewhere: two pages, a loop in an ioctl, and its signals. */
 #include <linux/mm.h>
 #include <linux/mman.h>
-#include <linux/sched/jobctl.h>
 #include <linux/sched/mm.h>
 #include <linux/sched/signal.h>
 #include <linux/sched/task_stack.h>
@@ -218,31 +217,6 @@ int kpi_surrogate_signal(struct kpi_siginfo *out)
 	if (stop)
 		take_group_note(out);
 	return stop ? 2 : 0;
-}
-
-/*
- * A surrogate catches the terminal's stop signals in order to forward them, so it cannot stop by
- * sending one to itself.  It begins the group stop of its only thread as do_signal_stop() would.
- * A pending SIGCONT is about to be forwarded, and ends the stop anyway.
- */
-void kpi_stop_self(u32 signo)
-{
-	struct signal_struct *sig = current->signal;
-
-	if (signo != SIGTSTP && signo != SIGTTIN && signo != SIGTTOU) {
-		send_sig(SIGSTOP, current, 1);
-		return;
-	}
-	guard(spinlock_irq)(&current->sighand->siglock);
-	if ((sig->flags & SIGNAL_GROUP_EXIT) || (current->jobctl & JOBCTL_STOP_PENDING) ||
-	    sigismember(&sig->shared_pending.signal, SIGCONT) ||
-	    sigismember(&current->pending.signal, SIGCONT))
-		return;
-	sig->group_exit_code = signo;
-	sig->group_stop_count = 1;
-	current->jobctl &= ~JOBCTL_STOP_SIGMASK;
-	current->jobctl |= JOBCTL_STOP_PENDING | JOBCTL_STOP_CONSUME | signo;
-	set_thread_flag(TIF_SIGPENDING);
 }
 
 /*

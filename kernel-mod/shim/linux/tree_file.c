@@ -397,6 +397,9 @@ static int tree_open_stream(struct inode *inode, struct file *file)
 
 	if (tree_is_own_device(inode))
 		return tree_open_own_device(inode, file);
+	/* A terminal cannot move, so one that was created here would prevent a drain. */
+	if (S_ISCHR(inode->i_mode) && inode->i_rdev == TREE_PTMX)
+		return kapi_syscall_open_at_home(current_pt_regs()->orig_ax);
 	rc = kapi_node_stream(tree_node(inode), &op, &remote);
 	if (rc)
 		return rc;

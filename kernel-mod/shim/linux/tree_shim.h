@@ -12,6 +12,7 @@
 
 #define TREE_MAGIC 0x484f4c54
 #define TREE_OWN_TTY MKDEV(TTYAUX_MAJOR, 0)
+#define TREE_PTMX MKDEV(TTYAUX_MAJOR, 2)
 #define TREE_CHANGES \
 	(FS_MODIFY | FS_ATTRIB | FS_CLOSE_WRITE | FS_CREATE | FS_DELETE | FS_MOVE | FS_MOVE_SELF)
 /* Pages in a message, and how many are asked for at once. */

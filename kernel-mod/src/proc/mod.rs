@@ -34,6 +34,7 @@ pub(crate) mod relatives;
 mod restore;
 mod state;
 mod surrogate;
+pub(crate) mod terminal;
 
 pub(crate) use area::{has_jobs, put_job_spaces, AREA};
 pub(crate) use jobs::{current_job, init_of};

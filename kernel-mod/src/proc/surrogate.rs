@@ -8,6 +8,7 @@ pub(crate) mod signals;
 use alloc::{sync::Arc, vec::Vec};
 use core::time::Duration;
 
+use ckpt::object::signal::GroupStop;
 use kapi::{
     alloc::{copied_vec, shared},
     binfmt::Bprm,
@@ -26,7 +27,7 @@ use zerocopy::IntoBytes;
 use self::record::{Ended, Helping, Record};
 use super::{
     exec::retry,
-    object::usage,
+    object::{group_stop, usage},
     state::{self, Proc},
 };
 use crate::port::net;
@@ -143,7 +144,8 @@ impl Ctl for Control {
 /// What the surrogate's task has to do.
 enum Duty {
     End(Ended),
-    Stop(u32),
+    /// Stop, or stop again, on the way to user mode.
+    Stop,
     Release,
     Help(AttemptId),
     /// Forward any signals that have arrived.
@@ -159,9 +161,6 @@ fn duty(record: &Record) -> Option<Duty> {
         state.release = false;
         return Some(Duty::Release);
     }
-    if let Some(signal) = state.stop.take() {
-        return Some(Duty::Stop(signal));
-    }
     if let Some(attempt) = state.become_helper.take() {
         state.helping = Some(Helping { attempt, fds: None, trusted: false });
         return Some(Duty::Help(attempt));
@@ -171,7 +170,7 @@ fn duty(record: &Record) -> Option<Duty> {
 
 fn has_duty(record: &Record) -> bool {
     let state = record.state.lock();
-    state.ended.is_some() || state.release || state.stop.is_some() || state.become_helper.is_some()
+    state.has_work() || state.stop.is_some()
 }
 
 fn wait(own: &Own, record: &Record, arg: u64) -> Result<u64> {
@@ -194,12 +193,13 @@ fn wait(own: &Own, record: &Record, arg: u64) -> Result<u64> {
                 }
                 return Err(Errno::ERESTARTNOINTR);
             }
-            Duty::Stop(signal) => {
-                own.stop(signal);
+            Duty::Stop => {
+                record.suspend_stop_for_work();
                 return Err(Errno::ERESTARTNOINTR);
             }
             Duty::Release => release(own, record),
             Duty::Help(attempt) => {
+                hide_stop(own, record);
                 // The driver does not act on a stop that came before the image did.
                 // Other interruptions, such as task work or the freezer, only delay the exec.
                 let is_interrupted = !retry::is_local(attempt) && forward(own, record).is_err();
@@ -311,9 +311,33 @@ impl Parked for Executed {
     }
 }
 
+/// Takes a surrogate out of its stop before it becomes the helper.
+fn hide_stop(own: &Own, record: &Record) {
+    let mut state = record.state.lock();
+    let taken = Some(group_stop::take(own)).filter(|it| *it != GroupStop::None);
+    let begun = state.stop.take().map(|signal| GroupStop::Begun(signal as u8));
+    state.hidden_stop = taken.or(begun).unwrap_or(state.hidden_stop);
+    state.stopped = false;
+}
+
+/// Has an idle surrogate stop if its body is stopped. Returns whether the kernel has to act.
+fn follow_stop(own: &Own, record: &Record) -> bool {
+    let mut state = record.state.lock();
+    let hidden = core::mem::take(&mut state.hidden_stop);
+    // The surrogate catches the terminal's stop signals, so it cannot send one to itself.
+    let stop =
+        state.stop.take().map_or(hidden, |signal| GroupStop::Begun(signal as u8)).after(hidden);
+    state.stopped |= stop.signal().is_some();
+    group_stop::restore(own, stop);
+    own.rejoin_stop() || stop != GroupStop::None
+}
+
 fn next(own: &Own, record: &Record) -> Duty {
     if let Some(duty) = duty(record) {
         return duty;
+    }
+    if follow_stop(own, record) {
+        return Duty::Stop;
     }
     let here = net::own_slot();
     if Some(record.peer().0) == here {
@@ -372,8 +396,7 @@ fn forward(own: &Own, record: &Record) -> Result {
 /// to wake the surrogate after the body had continued.
 fn goes_on(record: &Record) -> bool {
     let mut state = record.state.lock();
-    state.stopped = false;
-    state.stop = None;
+    state.note_continued();
     !core::mem::replace(&mut state.swallow_continue, false)
 }
 

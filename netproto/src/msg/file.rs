@@ -39,6 +39,36 @@ impl Op {
     pub const PARENT: Self = Self(10);
     /// For file 0: `kill`. `arg0` as for [`Self::PARENT`], `arg1` = signal, data = a [`Sender`].
     pub const KILL: Self = Self(11);
+    /// For file 0: the controlling terminal of a surrogate. `arg0` as for [`Self::PARENT`]. The
+    /// data of the reply is a [`Terminal`].
+    pub const TERMINAL: Self = Self(12);
+    /// Likewise: makes the group `arg1` of the surrogate's node the foreground group.
+    pub const SET_FOREGROUND: Self = Self(13);
+    /// Likewise for the group `arg1` of the tree that the surrogate stands for.
+    pub const DELEGATE_FOREGROUND: Self = Self(14);
+    /// Likewise: sends `SIGTTIN` or `SIGTTOU` (`arg1`) to the rest of the surrogate's group.
+    pub const STOP_GROUP: Self = Self(15);
+}
+
+/// A controlling terminal.
+#[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
+#[repr(C)]
+pub struct Terminal {
+    /// Its device number.
+    pub device: U32,
+    /// The session that it controls.
+    pub session: U32,
+    /// Its foreground process group.
+    pub foreground: U32,
+    /// The slot of its node.
+    pub holder: u8,
+    /// 1 if it has `TOSTOP` set.
+    pub stops_writers: u8,
+}
+
+impl Terminal {
+    /// Stands for the process group of the surrogate, which may have another ID on the body's node.
+    pub const SURROGATES_GROUP: u32 = u32::MAX;
 }
 
 /// The process that sends a signal.

@@ -53,7 +53,8 @@ pub struct Signal {
     pub sender_uid: u32,
     /// How to deliver it.
     pub flags: SignalFlags,
-    /// The descendant or thread that it is for, which left with the process; else 0.
+    /// The descendant or thread that it is for, which left with the process; else 0. With
+    /// [`SignalFlags::GROUP`], the process group of the tree that a terminal has signalled.
     pub member: u32,
     /// The value of a queued signal.
     pub value: u64,

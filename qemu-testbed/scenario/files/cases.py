@@ -254,9 +254,12 @@ def terminal(s: Stage) -> None:
 
 @case
 def two_kinds_of_terminal(s: Stage) -> None:
-    """/dev/tty is the home's terminal for the shell, and a local one below `script`."""
+    """/dev/tty is the home's terminal for the shell, and a local one below `script`, which gets a
+    devpts of its own for that."""
     ours, its = pty.openpty()
-    inner = "script -qec 'echo inner >/dev/tty' /dev/null </dev/null"
+    inner = ("unshare -Urm sh -ec 'mount -nt devpts -o ptmxmode=666 pts /dev/pts; "
+             "mount -nB /dev/pts/ptmx /dev/ptmx; "
+             "script -qec \"echo inner >/dev/tty\" /dev/null </dev/null'")
     script = (f"echo ready; read x; for n in 1 2 3; do {inner} && echo outer >/dev/tty || exit; "
               "done # nested")
     child = subprocess.Popen([*AS_USER.split(), *RUN.split(), "sh", "-c", script],

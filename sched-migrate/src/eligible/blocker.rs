@@ -185,6 +185,7 @@ mod tests {
             include_str!("../../../kernel-mod/src/proc/migrate/relocation.rs"),
             include_str!("../../../kernel-mod/src/proc/object/address.rs"),
             include_str!("../../../kernel-mod/src/proc/object/fd.rs"),
+            include_str!("../../../kernel-mod/src/proc/terminal/origin.rs"),
             include_str!("../../../kernel-mod/src/proc/object/seccomp.rs"),
             include_str!("../../../kernel-mod/src/proc/object/fd/epoll.rs"),
             include_str!("../../../kernel-mod/src/proc/object/fd/eventfd.rs"),

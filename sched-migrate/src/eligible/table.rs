@@ -43,7 +43,10 @@ reasons! {
             "Move it separately, or wait for it to exit.";
         ChildGroup: Both "is in a process group or session whose leader is not part of the tree."
             "Move it separately, or wait for it to exit.";
-        ChildJobControl: Both "is in a separate process group on a controlling terminal."
+        ChildTerminal: Move "has a controlling terminal of its own, as in tmux or script."
+            "Move it separately, or wait for it to exit.";
+        ChildJobControl: Both "is in a separate process group on a controlling terminal, and the \
+            job is balanced or a process outside the tree shares one of the tree's groups."
             "Move it separately, or wait for it to exit.";
         ChildNoNewPrivs: Both "lacks the no_new_privs flag that the root of the tree has."
             "Move it separately, or wait for it to exit.";
@@ -61,11 +64,11 @@ reasons! {
             "The balancer leaves such a process where it is. Use clusterctl migrate.";
         SharedOutside: Move "is shared memory that a process outside the tree also uses."
             "Move a common ancestor of all processes that share it.";
-        SharedOpen: Move "is shared memory that is also open as a descriptor, and was created away from home, \
-            opened again, or sealed against writes."
+        SharedOpen: Move "is shared memory that is also open as a descriptor, and was created away \
+            from home, opened again, or sealed against writes."
             "Have the program close the descriptor after mapping it.";
-        SharedTooLarge: Move "takes the shared memory that the tree has created away from home over the limit of \
-            16 MiB."
+        SharedTooLarge: Move "takes the shared memory that the tree has created away from home \
+            over the limit of 16 MiB."
             "Move the process after it has unmapped some shared memory.";
     }
     R08 Socket "socket" "The process has a socket that cannot be used from another node." {
@@ -95,7 +98,8 @@ reasons! {
     R10 Notify "file-watch"
     "The process watches files with fanotify or dnotify, or has created an inotify instance away \
      from home." {
-        Inotify: Exec "is an inotify instance." "Close it before the exec, or mark it close-on-exec.";
+        Inotify: Exec "is an inotify instance."
+            "Close it before the exec, or mark it close-on-exec.";
         InotifyAway: Move "is an inotify instance that was created away from the job's home."
             "Move the process when the descriptor is closed.";
         InotifyBalanced: Move "is an inotify instance, which is slow on another node."
@@ -156,12 +160,13 @@ reasons! {
     R19 Seccomp "seccomp"
     "The process runs under io_uring restrictions, or has a seccomp filter that cannot move." {
         Seccomp: Exec "runs under seccomp." "Start it without the seccomp filter.";
-        SeccompKind: Move "is in strict seccomp mode, has a filter with a listener, or has given up \
-            the privilege with which it installed a filter."
+        SeccompKind: Move "is in strict seccomp mode, has a filter with a listener, or has given \
+            up the privilege with which it installed a filter."
             "Start it without the seccomp filter.";
         SeccompThreads: Move "has threads with different seccomp filters."
             "Have the program install its filters with SECCOMP_FILTER_FLAG_TSYNC.";
-        SeccompBalanced: Move "has a seccomp filter, which may forbid the restart of a system call."
+        SeccompBalanced: Move
+            "has a seccomp filter, which may forbid the restart of a system call."
             "The balancer leaves such a process where it is. Use clusterctl migrate.";
         IoUringFilter: Both "runs under io_uring restrictions." "Start it without them.";
     }
@@ -200,8 +205,11 @@ reasons! {
         Uninterruptible: Both "is in uninterruptible sleep (state D)."
             "Try again. If it persists, /proc/PID/stack shows what the process is waiting for.";
     }
-    R27 Stopped "stopped" "The process is stopped by a signal." {
-        Stopped: Both "is stopped by a signal." "Continue it with SIGCONT.";
+    R27 Stopped "stopped" "The process is stopped by a signal, and cannot move in that state." {
+        Stopped: Both "was stopped by a signal while it was reading the clock."
+            "Continue it with SIGCONT.";
+        StoppedBalanced: Move "is stopped by a signal."
+            "The balancer leaves such a process where it is. Use clusterctl migrate.";
     }
     R28 FilesShared "files-shared"
     "The process shares its descriptor table or working directory with another process." {
@@ -343,10 +351,14 @@ reasons! {
         DescendantAway: Both "runs on another node, or is moving there."
             "Moving the tree brings it back first, or waits for it to exit.";
     }
-    R48 JobControl "job-control" "The process is a shell that does job control on a terminal." {
-        JobControl: Move
-            "is a shell that does job control on a terminal; Ctrl-C and Ctrl-Z would stop working."
-            "Move the commands that it runs instead.";
+    R48 JobControl "job-control"
+    "The process is an interactive shell that could not do job control from another node." {
+        JobControl: Move "is an interactive shell that shares its process group or a remote \
+            terminal with a process outside the tree."
+            "Move a common ancestor of these processes, or the commands that the shell runs.";
+        JobControlBalanced: Move "is an interactive shell in a balanced job, and would return home \
+            as soon as it reads its terminal."
+            "Move the commands that it runs instead, or start the job with --no-balance.";
     }
     R49 Privileged "privileged"
     "The process runs as another user or with extra privileges, so only root may move it." {
@@ -375,13 +387,14 @@ reasons! {
         HomeDirectory: Move "is a directory that is being read." "Try again.";
     }
     R52 Address "address" "The job has its own IP address, which cannot move at the moment." {
-        AddressSplit: Move "would be separated from the job's address, which moves only with all of \
-            the job's processes."
+        AddressSplit: Move "would be separated from the job's address, which moves only with all \
+            of the job's processes."
             "Move the job when it is a single process tree. Run servers in the foreground.";
         AddressSocket: Move "is a socket with state that does not move: raw or multicast, with a \
             filter, TLS or timestamping, or with urgent data or errors queued."
             "Move the job when the descriptor is closed.";
-        AddressSocketShared: Move "is a socket that is also in use outside the job, or in a message."
+        AddressSocketShared: Move
+            "is a socket that is also in use outside the job, or in a message."
             "Move the job when the others have closed it.";
         AddressBacklog: Move "has connections that it has not accepted, or unread datagrams."
             "Try again.";

@@ -12,14 +12,10 @@ pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict
     let of_self = |pid| if pid == 0 { Local } else { process(pid, caller) };
     match call {
         Call::read | Call::readv | Call::preadv2 => read(caller.file(first)),
-        Call::write | Call::writev | Call::pwritev2 => write(first, caller),
         // A remote pipe is not a pipe to the kernel.
         Call::splice => unless_remote(caller.file(first), unless_remote(caller.file(third), Local)),
         Call::tee => unless_remote(caller.file(first), unless_remote(caller.file(second), Local)),
-        Call::sendfile => match read(caller.file(second)) {
-            Local => write(first, caller),
-            verdict => verdict,
-        },
+        Call::sendfile => read(caller.file(second)),
         Call::ioctl => ioctl(caller.file(first), second),
         Call::fcntl => fcntl(second, || caller.file(first)),
         Call::inotify_add_watch | Call::inotify_rm_watch => unbalanced::watch(caller.file(first)),
@@ -126,20 +122,11 @@ fn membership(pid: u32, of: Membership, caller: &dyn Caller) -> Verdict {
     id.map_or(Home(Cause::OtherProcess), Answer)
 }
 
-/// Only the terminal's own node can stop a background reader with `SIGTTIN`.
+/// A program that reads its terminal is interactive, and responds faster at home.
 fn read(file: FileClass) -> Verdict {
     match file {
         FileClass::Terminal => PreferHome(Cause::JobControl),
         _ => Local,
-    }
-}
-
-/// The same holds for a background writer and `SIGTTOU`, if the terminal is set to send that.
-fn write(fd: u32, caller: &dyn Caller) -> Verdict {
-    if caller.file(fd) == FileClass::Terminal && caller.stops_background_writers(fd) {
-        PreferHome(Cause::JobControl)
-    } else {
-        Local
     }
 }
 
@@ -195,20 +182,25 @@ fn fcntl(command: u32, file: impl Fn() -> FileClass) -> Verdict {
     }
 }
 
+const SHARED: u64 = 0x1;
+const ANONYMOUS: u64 = 0x20;
+
+/// Whether an `mmap` creates more anonymous shared memory than a move can copy.
+pub(super) fn maps_too_much_to_copy(&[_, len, _, flags, ..]: &[u64; 6]) -> bool {
+    const SHARED_LEN_MAX: u64 = 16 << 20;
+    flags & (SHARED | ANONYMOUS) == SHARED | ANONYMOUS && len > SHARED_LEN_MAX
+}
+
 fn mmap(args: &[u64; 6], caller: &dyn Caller) -> Verdict {
     const PROT_WRITE: u64 = 0x2;
-    const SHARED: u64 = 0x1;
-    const ANONYMOUS: u64 = 0x20;
     const HUGETLB: u64 = 0x4_0000;
-    /// The most shared memory that can migrate.
-    const SHARED_LEN_MAX: u64 = 16 << 20;
-    let [_, len, protection, flags, fd, _] = *args;
+    let [_, _, protection, flags, fd, _] = *args;
     let pins = |does| if does { PreferHome(Cause::Pins) } else { Local };
     let is_shared = flags & SHARED != 0;
     if flags & HUGETLB != 0 {
         Home(Cause::Node)
     } else if flags & ANONYMOUS != 0 {
-        pins(is_shared && len > SHARED_LEN_MAX)
+        pins(maps_too_much_to_copy(args))
     } else {
         unless_remote(caller.file(int(fd)), pins(is_shared && protection & PROT_WRITE != 0))
     }

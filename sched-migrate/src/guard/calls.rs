@@ -80,7 +80,7 @@ calls! {
         close_range = 436, dup = 32, dup2 = 33, dup3 = 292, pipe = 22, pipe2 = 293, fstat = 5,
         fsync = 74, fdatasync = 75, sync_file_range = 277, fadvise64 = 221, readahead = 187,
         getdents = 78, getdents64 = 217, getcwd = 79, fchdir = 81, poll = 7, ppoll = 271,
-        select = 23, pselect6 = 270, copy_file_range = 326,
+        select = 23, pselect6 = 270, copy_file_range = 326, write = 1, writev = 20, pwritev2 = 328,
     }
     // Calls on descriptors whose creation has already been decided on.
     Local => {
@@ -113,7 +113,7 @@ calls! {
         pidfd_open = 434, getpriority = 140, setpriority = 141, ioprio_get = 252, ioprio_set = 251,
         prlimit64 = 302, get_robust_list = 274, sched_getaffinity = 204, sched_getparam = 143,
         sched_getscheduler = 145, sched_getattr = 315, sched_rr_get_interval = 148,
-        write = 1, writev = 20, pwritev2 = 328, socket = 41, connect = 42, bind = 49, listen = 50,
+        socket = 41, connect = 42, bind = 49, listen = 50,
         accept = 43, accept4 = 288, inotify_add_watch = 254, inotify_rm_watch = 255,
     }
     // These work on any node, but the process could not leave it afterwards.

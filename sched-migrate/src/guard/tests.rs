@@ -14,7 +14,6 @@ const PIPE: u64 = 1;
 const LOG: u64 = 2;
 const FILE: u64 = 3;
 const LOCAL_PIPE: u64 = 4;
-const TOSTOP_TERMINAL: u64 = 5;
 
 impl Caller for Moved {
     fn pid(&self) -> u32 {
@@ -23,17 +22,12 @@ impl Caller for Moved {
 
     fn file(&self, fd: u32) -> FileClass {
         match u64::from(fd) {
-            TERMINAL | TOSTOP_TERMINAL => FileClass::Terminal,
+            TERMINAL => FileClass::Terminal,
             PIPE => FileClass::Remote,
             LOG => FileClass::RemoteRegular,
             FILE => FileClass::Holonfs,
             _ => FileClass::Local,
         }
-    }
-
-    fn stops_background_writers(&self, fd: u32) -> bool {
-        assert_eq!(self.file(fd), FileClass::Terminal, "a needless round trip");
-        u64::from(fd) == TOSTOP_TERMINAL
     }
 
     fn runs_here(&self, id: u32) -> bool {
@@ -125,20 +119,6 @@ fn only_a_starting_process_learns_its_parent_without_a_move() {
 }
 
 #[test]
-fn a_terminal_that_stops_background_writers_is_written_at_home() {
-    for name in ["write", "writev", "pwritev2", "sendfile"] {
-        assert_eq!(
-            verdict(name, &[TOSTOP_TERMINAL, FILE]),
-            PreferHome(Cause::JobControl),
-            "{name}"
-        );
-        for fd in [TERMINAL, PIPE, LOG, FILE, LOCAL_PIPE] {
-            assert_eq!(verdict(name, &[fd, FILE]), Local, "{name} {fd}");
-        }
-    }
-}
-
-#[test]
 fn the_kind_of_file_decides() {
     assert_eq!(verdict("read", &[TERMINAL]), PreferHome(Cause::JobControl));
     assert_eq!(verdict("read", &[PIPE | 1 << 40]), Local);
@@ -201,7 +181,12 @@ fn a_job_that_is_not_balanced_goes_home_only_for_the_homes_objects() {
     assert_eq!(verdict("fcntl", &[FILE, 1034]), PreferHome(Cause::FileOperation));
     assert_eq!(verdict("getppid", &[]), AskParent);
     assert_eq!(verdict("kill", &[9, 15]), Forward { pid: 9, signal: 15 });
-    let local: [(_, &[u64]); 8] = [
+    assert_eq!(verdict("ioctl", &[TERMINAL, 0x540e]), Home(Cause::JobControl));
+    assert_eq!(verdict("mmap", &[0, 17 << 20, 3, 0x21]), PreferHome(Cause::Pins));
+    let local: [(_, &[u64]); 11] = [
+        ("ioctl", &[TERMINAL, 0x5410]),
+        ("mmap", &[0, 4096, 3, 0x21]),
+        ("mmap", &[0, 17 << 20, 3, 1, FILE]),
         ("shmdt", &[]),
         ("inotify_rm_watch", &[LOCAL_PIPE]),
         ("fcntl", &[FILE, 4]),

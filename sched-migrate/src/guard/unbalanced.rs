@@ -1,15 +1,18 @@
 //! The calls that are intercepted in a job that is not balanced.
 //!
 //! Somebody has asked for such a process to run where it does, so it returns home only for calls
-//! that would otherwise act on the wrong node's objects.
+//! that would otherwise act on the wrong node's objects, or keep that node from being drained.
 
 use super::{
+    arguments,
     calls::{Call, Class},
     int, Caller, Cause, FileClass, Syscall, Verdict,
 };
 
 const F_ADD_SEALS: u32 = 1033;
 const F_GET_SEALS: u32 = 1034;
+/// `TIOCSCTTY`, `TIOCPKT`, `TIOCNOTTY`, `TIOCGPTPEER` and `TIOCSPTLCK`.
+const TERMINAL_SETUP: [u32; 5] = [0x540e, 0x5420, 0x5422, 0x5441, 0x4004_5431];
 
 /// Decides where a call of a job that is not balanced runs.
 pub fn check_unbalanced(syscall: &Syscall, caller: &dyn Caller) -> Verdict {
@@ -24,6 +27,16 @@ pub fn check_unbalanced(syscall: &Syscall, caller: &dyn Caller) -> Verdict {
             FileClass::Local => Verdict::Local,
             _ => Verdict::PreferHome(Cause::FileOperation),
         },
+        Call::ioctl
+            if TERMINAL_SETUP.contains(&second) && caller.file(first) == FileClass::Terminal =>
+        {
+            Verdict::Home(Cause::JobControl)
+        }
+        // Only the home can serve such memory to other nodes.
+        Call::memfd_create => Verdict::PreferHome(Cause::Pins),
+        Call::mmap if arguments::maps_too_much_to_copy(&syscall.args) => {
+            Verdict::PreferHome(Cause::Pins)
+        }
         Call::getppid if !caller.has_parent_here() => Verdict::AskParent,
         // Zero and negative numbers address groups, and 1 is the init of every node.
         Call::kill if i32::try_from(first).is_ok_and(|pid| pid > 1) && !caller.runs_here(first) => {

@@ -24,6 +24,7 @@ use super::{
     calls::{self, Answer, Ask, Ends},
     counters, files, socket, FILES,
 };
+use crate::proc::terminal::Proxy;
 
 /// `EPOLLERR` and `EPOLLHUP`.
 const DEAD: u32 = 0x0018;
@@ -210,6 +211,11 @@ impl Client {
         }
     }
 
+    fn terminal(&self) -> Option<Proxy> {
+        (self.info.kind == Kind::Terminal)
+            .then_some(Proxy { holder: self.slot, device: self.info.rdev })
+    }
+
     fn positioned(&self) -> bool {
         matches!(self.info.kind, Kind::Regular | Kind::Deleted)
     }
@@ -282,6 +288,7 @@ pub(super) struct Handle(pub(super) Arc<Client>);
 
 impl Operations for Handle {
     fn read(&self, to: &mut Buffers<'_>, at: At, blocking: Blocking) -> Result<usize> {
+        self.0.terminal().map_or(Ok(()), Proxy::check_read)?;
         let mut done = 0;
         while !to.is_empty() {
             let wanted = to.len().min(CHUNK_LEN_MAX);
@@ -299,6 +306,7 @@ impl Operations for Handle {
     }
 
     fn write(&self, from: &mut Buffers<'_>, at: At, blocking: Blocking) -> Result<usize> {
+        self.0.terminal().map_or(Ok(()), Proxy::check_write)?;
         // Who reads this finds what the writer has stored through mappings.
         kapi::tree::settle()?;
         let mut done = 0;
@@ -348,6 +356,9 @@ impl Operations for Handle {
     }
 
     fn ioctl(&self, cmd: u32, arg: u64) -> Result<u64> {
+        if self.0.terminal().map_or(Ok(false), |it| it.ioctl(cmd, arg))? {
+            return Ok(0);
+        }
         let ask = self.0.ask(Op::IOCTL, cmd.into(), 0);
         match ioctl_arg(cmd).ok_or(Errno::ENOTTY)? {
             IoctlArg::Number => {
@@ -365,16 +376,6 @@ impl Operations for Handle {
                 UserSlice::new(arg, len).write(&data).map(|()| value)
             }
         }
-    }
-
-    fn stops_background_writers(&self) -> Result<bool> {
-        const TCGETS: u64 = 0x5401;
-        /// The offset of `c_lflag` in `struct termios`.
-        const LOCAL_MODES_AT: usize = 12;
-        const TOSTOP: u32 = 0x100;
-        let (_, termios) = self.0.call(self.0.ask(Op::IOCTL, TCGETS, 0), &[], Ends::Killed)?;
-        let modes = termios.get(LOCAL_MODES_AT..).and_then(|rest| rest.first_chunk());
-        Ok(u32::from_ne_bytes(*modes.ok_or(Errno::EPROTO)?) & TOSTOP != 0)
     }
 
     fn llseek(&self, offset: i64, whence: u32) -> Result<u64> {

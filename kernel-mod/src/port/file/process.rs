@@ -1,8 +1,9 @@
-//! Requests about a process of a job on another node: who its parent is, and signals for it.
+//! Requests about a process of a job on another node: its parent, its controlling terminal, and
+//! signals for it.
 
-use kapi::{tree, Errno, Result};
+use kapi::{alloc::copied_vec, task::Task, tree, Errno, Result};
 use netproto::{
-    msg::file::{Flags, Op, Request, Sender},
+    msg::file::{Flags, Op, Request, Sender, Terminal},
     FileId, GlobalPid, Slot,
 };
 use zerocopy::{FromBytes, IntoBytes};
@@ -13,12 +14,28 @@ use super::{
     request::Answer,
     server,
 };
-use crate::proc::relatives;
+use crate::proc::{relatives, terminal};
+
+fn ask(slot: Slot, op: Op, process: GlobalPid, arg1: u64) -> Ask {
+    let arg0 = u64::from(process.job.0) << 32 | u64::from(process.pid.0);
+    Ask { slot, file: FileId(0), op, flags: Flags::NOWAIT, arg0, arg1 }
+}
 
 fn call(slot: Slot, op: Op, process: GlobalPid, arg1: u64, data: &[u8]) -> Result<u64> {
-    let arg0 = u64::from(process.job.0) << 32 | u64::from(process.pid.0);
-    let ask = Ask { slot, file: FileId(0), op, flags: Flags::NOWAIT, arg0, arg1 };
-    files()?.calls.call(ask, data, Ends::Bounded).map(|(value, _)| value)
+    files()?.calls.call(ask(slot, op, process, arg1), data, Ends::Bounded).map(|(value, _)| value)
+}
+
+/// Makes a request about the terminal of a surrogate on the node `slot`, for the task `user`.
+pub(crate) fn call_terminal(
+    slot: Slot,
+    process: GlobalPid,
+    user: &Task,
+    (op, arg): (Op, u32),
+) -> Result<Option<Terminal>> {
+    // A worker that passes on another node's request cannot be killed.
+    let ends = if user.is_current() { Ends::Killed } else { Ends::Bounded };
+    let (_, data) = files()?.calls.call(ask(slot, op, process, arg.into()), &[], ends)?;
+    Ok(Terminal::read_from_bytes(&data).ok())
 }
 
 /// The parent of a process or surrogate on the node `slot`.
@@ -41,10 +58,34 @@ pub(super) fn serve(from: Slot, head: Request, data: &[u8]) -> Result {
         _ => None,
     };
     files()?.late.push(move || {
-        let result = match &sender {
-            Some(sender) => relatives::kill_here(process, head.arg1, sender).map(|()| 0),
-            None => relatives::parent_here(process).map(u64::from),
+        let answer = match (&sender, head.op) {
+            (Some(sender), _) => {
+                Answer::number(relatives::kill_here(process, head.arg1, sender).map(|()| 0))
+            }
+            (None, Op::PARENT) => Answer::number(relatives::parent_here(process).map(u64::from)),
+            (None, Op::TERMINAL) => {
+                match terminal::origin::state(process).and_then(|it| copied_vec(it.as_bytes())) {
+                    Ok(data) => Answer { result: 0, data },
+                    Err(errno) => Answer::number(Err(errno)),
+                }
+            }
+            (None, op) => {
+                Answer::number(terminal::origin::change(process, op, head.arg1 as u32).map(|()| 0))
+            }
         };
-        server::answer(from, &head, &Answer::number(result));
+        server::answer(from, &head, &answer);
     })
+}
+
+/// Whether [`serve`] takes this operation.
+pub(super) fn serves(op: Op) -> bool {
+    matches!(
+        op,
+        Op::PARENT
+            | Op::KILL
+            | Op::TERMINAL
+            | Op::SET_FOREGROUND
+            | Op::DELEGATE_FOREGROUND
+            | Op::STOP_GROUP
+    )
 }

@@ -37,7 +37,7 @@ fn accept(files: &'static Files, from: Slot, head: Request, data: &[u8]) -> Resu
     if head.op == Op::SOCKET && head.file == FileId(0) {
         return socket::serve::create(from, head, data);
     }
-    if matches!(head.op, Op::PARENT | Op::KILL) && head.file == FileId(0) {
+    if process::serves(head.op) && head.file == FileId(0) {
         return process::serve(from, head, data);
     }
     match head.op {

@@ -25,6 +25,7 @@ use crate::proc::{
     migrate::relocation,
     object::{
         address::JobAddress,
+        group_stop,
         locks::{self, Detached},
         thread,
     },
@@ -150,6 +151,8 @@ impl Stop {
         let mut seats = self.seats.lock();
         if let Some(seat) = seats.get_mut(task.identity()) {
             seat.seen = seen;
+            // It may have stopped before it saw the request.
+            task.run_work_despite_stop()?;
             return Ok(false);
         }
         seats.reserve(1)?;
@@ -162,9 +165,16 @@ impl Stop {
         let (key, leads) = (task.identity(), Some(is.pid).filter(|pid| *pid == is.tid));
         seats.insert(
             key,
-            Seat { task, leads, told: None, travelled: Vec::new(), is_killed: false, seen },
+            Seat {
+                task: task.clone(),
+                leads,
+                told: None,
+                travelled: Vec::new(),
+                is_killed: false,
+                seen,
+            },
         )?;
-        Ok(true)
+        task.run_work_despite_stop().map(|()| true)
     }
 
     /// A thread that has not parked, if there is one.
@@ -393,6 +403,10 @@ impl Request {
             _ if waited.is_err() || fatal_signal_pending() => {}
             None => own.exit(0),
             Some(record) => {
+                // The surrogate cleans up first, and then stops again.
+                let is_stopped = group_stop::of(&self.task).signal().is_some();
+                record.state.lock().stopped |= is_stopped;
+                self.task.suspend_stop();
                 if let Err(errno) = surrogate::become_one(own, &record) {
                     log::error!(
                         "{}: killed, because it cannot become a surrogate: {errno}",

@@ -43,9 +43,10 @@ use crate::{
         object::{
             address,
             fd::{dump, handle},
-            timers, usage,
+            group_stop, timers, usage,
         },
         state::Done,
+        surrogate::signals::SIGSTOP,
     },
 };
 
@@ -221,7 +222,9 @@ fn look_again(members: &Members, member: &Member, before: &Manifest) -> Result<B
     let [group_pid, session_pid] = [facts.pgid, facts.sid].map(|id| Pid(id.unsigned_abs()));
     let is_head = member.parent == Pid(0);
     let parent_pid = if is_head { before.subject.parent_pid } else { member.parent };
-    let subject = Subject { parent_pid, group_pid, session_pid, ..before.subject };
+    let is_group_leaderless = member.is_group_leaderless;
+    let subject =
+        Subject { parent_pid, is_group_leaderless, group_pid, session_pid, ..before.subject };
     // The pages that the manifest lists need not be examined again.
     let mut known = RunSet::new();
     let ranges = before.memory().map(|memory| memory.pagemap.ranges()).unwrap_or_default();
@@ -246,6 +249,9 @@ fn final_part(
     // two signals merge into one.
     let timers = timers::of(&member.task)?;
     let shared = pending(&member.task, true)?;
+    let threads = threads(stop, member, &shared)?;
+    // Read last, so that it covers every `SIGSTOP` above.
+    let group_stop = group_stop::of(&member.task);
     let actions = member.task.actions()?.into_iter().map(|it| {
         Ok(Action { handler: it.handler, flags: it.flags, restorer: it.restorer, mask: it.mask })
     });
@@ -253,8 +259,12 @@ fn final_part(
     let part = Final {
         freeze: Freeze { attempt, process, epoch, clocks: timers::clocks(&member.task), times },
         pagemap: fits.pagemap,
-        signals: Signals { actions: collected(actions)?, pending: listed(&shared)? },
-        threads: threads(stop, member, &shared)?,
+        signals: Signals {
+            actions: collected(actions)?,
+            pending: listed(&shared)?,
+            stop: group_stop,
+        },
+        threads,
         timers,
         files,
         change: fits.change,
@@ -274,8 +284,11 @@ fn pending(task: &Task, shared: bool) -> Result<Vec<SigInfo>> {
     Err(Errno::E2BIG)
 }
 
+/// `SIGSTOP` would stop the restore, so the image has it as a stop that has begun.
 fn listed(signals: &[SigInfo]) -> Result<Vec<Pending>> {
-    collected(signals.iter().map(|signal| Ok(Pending { info: signal.bytes })))
+    collected(
+        signals.iter().filter(|it| it.signo != SIGSTOP).map(|it| Ok(Pending { info: it.bytes })),
+    )
 }
 
 #[inline(never)]

@@ -142,6 +142,7 @@ fn here(proc: &'static Proc, record: &Arc<Record>, epoch: Epoch) -> Result {
         xfeatures: 0,
         surrogate_user: kept.outline.facts.uid,
         outside_parent: Pid(0),
+        is_group_leaderless: false,
     };
     let opener = Opener::new(&record.task, record.process.job)?;
     let mut exported: Vec<Exported> = Vec::new();

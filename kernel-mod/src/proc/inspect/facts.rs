@@ -97,6 +97,8 @@ pub(crate) fn privilege(seen: &Facts, has_foreign_group: bool, requester: u32) -
 pub(crate) fn check_move(survey: &Survey, context: Context<'_>, trouble: &mut Trouble) {
     let mut findings = Findings { purpose: Purpose::Move, trouble };
     check_outline(&survey.outline, context.is_stuck, &mut findings);
+    let is_stopped = context.tree.is_automatic && survey.outline.facts.stopped != 0;
+    findings.note(Object::Process, &[(Fact::StoppedBalanced, is_stopped)]);
     // The home serves the segments that are attached, and every other use takes a process there.
     let serves_segments = context.tree.is_at_home && !context.tree.is_relocation;
     check_job(&survey.outline.facts, serves_segments, &mut findings);
@@ -152,13 +154,11 @@ fn check_state(seen: &Facts, is_stuck: bool, findings: &mut Findings<'_>) {
         (Fact::IntervalTimer, seen.itimers != 0),
         (Fact::OddTimer, seen.odd_timers != 0),
         (Fact::Uninterruptible, is_stuck),
-        // A ptrace stop looks the same, and is reported as such.
-        (Fact::Stopped, seen.stopped != 0 && seen.traced == 0),
+        (Fact::Stopped, seen.stopped_in_vdso != 0),
         (Fact::FilesShared, seen.shared.files != 0),
         (Fact::DirectoryShared, seen.shared.fs != 0),
         (Fact::MemoryShared, seen.shared.mm != 0),
         (Fact::IoUringContext, seen.io_uring != 0),
-        (Fact::JobControl, seen.job_control != 0),
     ];
     findings.note(Object::Process, &facts);
 }

@@ -27,7 +27,7 @@ use crate::proc::{
     jobs,
     migrate::{leaving::Cause, relocation},
     object::{address::JobAddress, fd, locks, seccomp},
-    state,
+    state, terminal,
 };
 
 /// One process of a tree, with its threads and its zombie children.
@@ -40,6 +40,8 @@ pub(crate) struct Member {
     pub(crate) threads: Vec<(Pid, Task)>,
     pub(crate) zombies: Vec<Zombie>,
     pub(crate) survey: Survey,
+    /// Its process group lies within the tree, and the leader has exited.
+    pub(crate) is_group_leaderless: bool,
     /// Its GID is none of the groups of the job's user.
     has_foreign_group: bool,
 }
@@ -66,6 +68,10 @@ pub(crate) struct Members {
     pub(crate) takes_stores: bool,
     /// This node is the job's home.
     pub(crate) is_at_home: bool,
+    /// The job is balanced.
+    pub(crate) is_balanced: bool,
+    /// The root has come from another node, and has its surrogate there.
+    pub(crate) has_surrogate: bool,
     /// The job's own IP address, and whether that moves with the tree.
     pub(crate) address: Option<Arc<JobAddress>>,
     pub(crate) takes_address: bool,
@@ -98,13 +104,16 @@ impl Members {
         let is_relocation = matches!(cause, Cause::Relocation { .. });
         let record = state::get()?.tables.lock().records.get(head).cloned();
         let former_group = record.and_then(|it| it.state.lock().group).map(Pid);
-        let is_at_home = !state::get()?.tables.lock().jobs.get(head.job)?.is_away();
+        let (is_at_home, is_balanced) =
+            state::get()?.tables.lock().jobs.get(head.job).map(|it| (!it.is_away(), it.balance))?;
         let mut members = Self {
             requester,
             former_group,
             is_automatic,
             is_relocation,
             is_at_home,
+            is_balanced,
+            has_surrogate: former_group.is_some(),
             ..Self::default()
         };
         let relatives = match task.relatives(THREADS_MAX) {
@@ -179,8 +188,9 @@ impl Members {
                 Some((Fact::MainThreadExited, if process == head { 0 } else { task.pid_here() }));
             return Ok(());
         }
+        let place = standing(head, first);
+        let is_group_leaderless = self.is_group_leaderless(&place, all);
         if process != head {
-            let place = standing(head, first);
             let forker = place.parent;
             let has_stayed = self.former_group.is_some_and(|it| place.has_stayed_in(it, all));
             let Some(parent) = self.all.iter_mut().find(|it| it.process.pid == forker) else {
@@ -188,7 +198,9 @@ impl Members {
             };
             if is.life == relatives::ZOMBIE {
                 // The root forks its zombies when it has left its former group.
-                let has_group = place.is_born_in_group(all) || has_stayed && forker != head.pid;
+                let has_group = place.is_born_in_group(all)
+                    || has_stayed && forker != head.pid
+                    || is_group_leaderless && parent.task.group() == is.group;
                 if let Some(fact) = odd_child(threads, has_group) {
                     self.shape = Some((fact, task.pid_here()));
                 }
@@ -203,17 +215,14 @@ impl Members {
             if matches!(is.life, relatives::VFORKED | relatives::ENDING) {
                 return Err(Errno::ESRCH);
             }
-            if let Some(fact) = odd_child(threads, has_stayed || place.can_be_rebuilt(all)) {
+            let has_group = has_stayed || is_group_leaderless || place.can_be_rebuilt(all);
+            if let Some(fact) = odd_child(threads, has_group) {
                 self.shape = Some((fact, task.pid_here()));
             }
         }
         let survey = survey::survey(task, init, shared)?;
         // In the middle of an exec, the address space is incomplete.
         self.is_partial |= survey.outline.facts.executing != 0 || survey.mm_info.end_code == 0;
-        // The terminal stays behind, and would signal a group that has no process there.
-        if survey.outline.facts.has_tty != 0 && Pid(is.group) != all[0].group {
-            self.shape = Some((Fact::ChildJobControl, task.pid_here()));
-        }
         // On its return it would inherit the flag from the root's surrogate.
         let inherited = self.all.first().map_or(0, |head| head.survey.outline.facts.no_new_privs);
         if survey.outline.facts.no_new_privs < inherited {
@@ -229,10 +238,18 @@ impl Members {
             task: task.clone(),
             threads,
             zombies: Vec::new(),
+            is_group_leaderless,
             has_foreign_group: jobs::is_foreign_group(head.job, survey.outline.facts.gid)?,
             survey,
         });
         Ok(())
+    }
+
+    fn is_group_leaderless(&self, place: &Standing, all: &[Standing]) -> bool {
+        let is_within = |root: &Member| !root.task.members_of_group(place.group.0).outside_tree;
+        self.former_group != Some(place.group)
+            && place.is_in_leaderless_group(all)
+            && self.all.first().is_some_and(is_within)
     }
 
     /// Whether a process that stays behind would lose write access to a file that both map.
@@ -273,6 +290,7 @@ impl Members {
         fd::check(self, member, trouble);
         locks::check(self, member, trouble);
         seccomp::check(self, member, trouble);
+        terminal::origin::check(self, member, trouble);
         if self.is_relocation {
             relocation::check(self, member, trouble);
         }

@@ -283,6 +283,7 @@ fn process_ended(
             }
             Role::Surrogate => {
                 crate::proc::exec::retry::count(&mut proc.tables.lock(), &record, None);
+                signals::hang_up_foreground(&record);
                 let told = record.state.lock().ended.is_some();
                 if !told && Some(slot) != net::own_slot() {
                     signals::forward_kill(&record, group_killer);

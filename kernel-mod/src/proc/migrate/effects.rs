@@ -26,6 +26,7 @@ use crate::{
             record::{Ended, Record, Role},
             signals,
         },
+        terminal,
     },
 };
 
@@ -231,6 +232,7 @@ fn new_surrogate(
     if record.task.dead() || tables.watches.get(process).is_none() {
         return Err(Errno::ESRCH);
     }
+    terminal::origin::depart(&record);
     tables.at_home.retain(|one| *one != process);
     tables.records.insert(process, record.clone())?;
     Ok(record)

@@ -1,13 +1,13 @@
-//! Applies the system call guard ([`sched_migrate::guard`]) to the processes of balanced jobs that
-//! run away from home. A call that needs the home is held back, the process tree migrates home, and
-//! the call is made again there.
+//! Applies the system call guard ([`sched_migrate::guard`]) to the processes that run away from
+//! home. A call that needs the home is held back, the process tree migrates home, and the call is
+//! made again there.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::sync::atomic::{AtomicU64, Ordering};
 
 use kapi::{
     alloc::collected,
-    own, rfile,
+    own,
     syscall::{self, Action, Current, FdClass, Hook},
     task::Task,
     uaccess, Errno, Result,
@@ -48,6 +48,10 @@ impl Hook for Guard {
         let Some(mount) = Mount::named(name) else { return Action::Run };
         let call = Syscall { number: call.number, args: call.args };
         apply(guard::enter(mount, &call, &Guest(current)), call.number)
+    }
+
+    fn open_at_home(&self, number: u32) -> Errno {
+        hold_call(Cause::FileOperation, number)
     }
 }
 
@@ -94,6 +98,14 @@ pub(crate) fn hold_exec() -> Errno {
     }
 }
 
+/// The same for a call that turns out to need the home when it is already in progress.
+pub(crate) fn hold_call(cause: Cause, number: u32) -> Errno {
+    match apply(Verdict::Home(cause), number) {
+        Action::Restart => Errno::ERESTARTNOINTR,
+        Action::Run | Action::Return(_) => Errno::EREMOTE,
+    }
+}
+
 /// The calling process and its job's home. None for a surrogate or a process that is still being
 /// restored, since their calls are Holon's own.
 fn program() -> Option<(GlobalPid, Slot)> {
@@ -103,10 +115,13 @@ fn program() -> Option<(GlobalPid, Slot)> {
     (!is_restoring && !tables.is_surrogate(process)).then_some((process, job.home))
 }
 
-/// The root of the caller's tree on this node, and its record if it has a surrogate. That is the
-/// ancestor which is a child of the job's init, unless it is an orphan of another tree.
 fn root_of_tree() -> Result<(Task, Option<Arc<Record>>)> {
-    let mut top = Task::current()?;
+    root_of(Task::current()?)
+}
+
+/// The root of a process's tree on this node, and its record if it has a surrogate. That is the
+/// ancestor which is a child of the job's init, unless it is an orphan of another tree.
+pub(crate) fn root_of(mut top: Task) -> Result<(Task, Option<Arc<Record>>)> {
     for _ in 0..ckpt::limits::MEMBERS_MAX {
         if top.is_orphan() {
             let tables = state::get()?.tables.lock();
@@ -186,12 +201,6 @@ impl Caller for Guest<'_> {
             FdClass::RemoteRegular => FileClass::RemoteRegular,
             FdClass::Terminal => FileClass::Terminal,
         }
-    }
-
-    /// If the terminal cannot be asked, the write itself reports the error.
-    fn stops_background_writers(&self, fd: u32) -> bool {
-        let Ok(file) = Task::current_thread().and_then(|it| it.file(fd)) else { return false };
-        rfile::operations_of(&file).is_some_and(|it| it.stops_background_writers() == Ok(true))
     }
 
     fn runs_here(&self, id: u32) -> bool {

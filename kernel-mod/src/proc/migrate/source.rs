@@ -106,6 +106,7 @@ fn subject(
         xfeatures: if runs_on_any_cpu { 0 } else { own::instruction_sets() },
         surrogate_user: body.map_or(facts.uid, |body| body.user),
         outside_parent: pid(parent),
+        is_group_leaderless: false,
     })
 }
 
@@ -198,7 +199,8 @@ fn prepare_live(leaving: &Leaving, plan: &Plan, members: &Members) -> Result<Out
         out.memories.push(survey.mm.identity());
         let of_head = subject(leaving, plan, SubjectKind::Live, space, &survey.outline.facts)?;
         let parent_pid = if index == 0 { of_head.parent_pid } else { member.parent };
-        let subject = Subject { process, parent_pid, ..of_head };
+        let is_group_leaderless = member.is_group_leaderless;
+        let subject = Subject { process, parent_pid, is_group_leaderless, ..of_head };
         let opener = Opener::new(&member.task, process.job)?;
         let pagemap = listed(&pagemap::collect(&survey.mm)?)?;
         let files = dump::table(&survey.outline.fds, &mut |fd, _| {

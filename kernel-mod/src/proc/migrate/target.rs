@@ -16,6 +16,7 @@ use crate::{
         restore::incoming::{failure, Incoming, Member},
         state::{Input, Proc},
         surrogate::record::{HomeIds, Record, Role},
+        terminal,
     },
 };
 
@@ -27,13 +28,13 @@ pub(crate) fn restore(proc: &'static Proc, attempt: AttemptId, into: Arrival) {
     let Some(incoming) = incoming(proc, attempt) else {
         return;
     };
-    if let Err(errno) = begin_restore(proc, &incoming, into) {
+    if let Err(errno) = begin_restore(&incoming, into) {
         proc.push(Input::Target(attempt, Err(failure(Step::Fork, errno))));
     }
 }
 
 #[inline(never)]
-fn begin_restore(proc: &Proc, incoming: &Incoming, into: Arrival) -> Result {
+fn begin_restore(incoming: &Incoming, into: Arrival) -> Result {
     for member in incoming.members.iter().filter(|_| !incoming.is_exec()) {
         let target = space::create_target(incoming.source, member.manifest.subject.space)?;
         *member.space.lock() = Some(target);
@@ -41,11 +42,6 @@ fn begin_restore(proc: &Proc, incoming: &Incoming, into: Arrival) -> Result {
     match (into, &incoming.record) {
         (Arrival::Guest, _) => {
             events::restore(incoming);
-            Ok(())
-        }
-        // A stopped surrogate cannot execute the helper, so the attempt would only time out.
-        (Arrival::Home, Some(record)) if record.state.lock().stopped => {
-            proc.push(Input::Target(incoming.attempt, Err(sched_migrate::Failure::Stopped)));
             Ok(())
         }
         (Arrival::Home, Some(record)) => {
@@ -114,13 +110,16 @@ fn settle_in(
             group: subject.group_pid.0,
             session: subject.session_pid.0,
         };
+        let is_stopped = member.part().is_ok_and(|it| it.signals.stop.signal().is_some());
         record.change(|state| {
+            state.stopped = is_stopped;
             state.group = Some(group);
             state.home_ids = is_from_home.then_some(ids);
         });
         return Ok(tables.records.insert(process, record)?);
     }
     if let Some(surrogate) = tables.records.remove(process) {
+        terminal::origin::arrive(&surrogate);
         retry::count(&mut tables, &surrogate, None);
     }
     tables.at_home.try_reserve(1)?;

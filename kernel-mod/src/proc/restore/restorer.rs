@@ -30,8 +30,9 @@ use super::{
     syscalls::{self, Ending},
 };
 use crate::proc::{
-    object::{creds, fd, stores, thread, timers, usage},
+    object::{creds, fd, group_stop, stores, thread, timers, usage},
     surrogate::signals,
+    terminal,
 };
 
 /// The control file on which the restorer reports the end of a list.
@@ -227,6 +228,11 @@ impl Seat {
             .chain(thread::pending(&thread.pending, false));
         let (pending, mut sent) = (collected(pending.map(Ok))?, 0);
         let queued = pending.iter().try_for_each(|signal| task.signal(signal).map(|()| sent += 1));
+        let (stop, surrogate) = (part.signals.stop, incoming.surrogate_of(member));
+        // The parent of a descendant may run first, and continue it or wait for it.
+        if member.process() != incoming.process {
+            group_stop::restore(own, stop);
+        }
         let released = queued
             .map(|()| incoming.applied())
             .and_then(|()| incoming.wait_for(member, Phase::Release));
@@ -237,6 +243,13 @@ impl Seat {
         drop(locks);
         let stored = core::mem::take(&mut *member.stored.lock());
         stores::resume(stored);
+        if let Some(record) = surrogate {
+            terminal::origin::pass_on_pending(own, record);
+        }
+        if member.process() == incoming.process {
+            let seen = surrogate.map_or(stop, |record| record.state.lock().hidden_stop);
+            group_stop::restore(own, stop.after(seen));
+        }
         own.set_dumpable(manifest.creds.dumpable.into());
         own.set_mask(thread.blocked);
         member.progress.lock().runs = true;

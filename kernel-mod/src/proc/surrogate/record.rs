@@ -3,6 +3,7 @@
 
 use alloc::sync::Arc;
 
+use ckpt::object::signal::GroupStop;
 use kapi::{
     alloc::shared, lock_class, module::Hold, own::Stub, task::Task, Errno, Mutex, Result, SpinLock,
     WaitQueue,
@@ -10,7 +11,7 @@ use kapi::{
 use netproto::{msg::surrogate::Usage, AttemptId, Epoch, GlobalPid, Slot};
 
 use super::Before;
-use crate::proc::exec::Kept;
+use crate::proc::{exec::Kept, terminal::origin::Delegation};
 
 /// Which of the two tasks of a migrated process is on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +74,11 @@ pub(crate) struct State {
     pub(crate) stop: Option<u32>,
     /// The body is stopped.
     pub(crate) stopped: bool,
+    /// Surrogate: the stop that it has left to act as the restore helper, whose threads would
+    /// otherwise join it.
+    pub(crate) hidden_stop: GroupStop,
+    /// Surrogate: set while a process group of its tree is in the foreground of its terminal.
+    pub(crate) delegation: Option<Delegation>,
     /// Surrogate: the next `SIGCONT` only wakes the surrogate, and is not forwarded.
     pub(crate) swallow_continue: bool,
     /// Surrogate: it has to unmap the old memory.
@@ -88,6 +94,19 @@ pub(crate) struct State {
     pub(crate) stub: Option<Stub>,
     /// The saved exec of a placed program, from which it can be restarted.
     pub(crate) kept: Option<Arc<Kept>>,
+}
+
+impl State {
+    /// Whether the surrogate has something to do that cannot wait for the end of a stop.
+    pub(crate) fn has_work(&self) -> bool {
+        self.ended.is_some() || self.release || self.become_helper.is_some()
+    }
+
+    /// Records that the process has been continued.
+    pub(crate) fn note_continued(&mut self) {
+        (self.stopped, self.stop) = (false, None);
+        self.hidden_stop = GroupStop::None.after(self.hidden_stop);
+    }
 }
 
 /// A surrogate or a body on this node.
@@ -121,6 +140,8 @@ impl Record {
             ended: None,
             stop: None,
             stopped: false,
+            hidden_stop: GroupStop::None,
+            delegation: None,
             swallow_continue: false,
             release: false,
             keeps_memory: false,
@@ -161,5 +182,14 @@ impl Record {
     pub(crate) fn change(&self, change: impl FnOnce(&mut State)) {
         change(&mut self.state.lock());
         self.wake.wake_all();
+        self.suspend_stop_for_work();
+    }
+
+    /// Lets a stopped surrogate run if it has work. It stops again when that is done.
+    pub(crate) fn suspend_stop_for_work(&self) {
+        let state = self.state.lock();
+        if state.has_work() && state.stub.is_some() && state.helping.is_none() {
+            self.task.suspend_stop();
+        }
     }
 }

@@ -17,7 +17,8 @@ use crate::proc::{
 };
 
 const KILL: SigInfo = SigInfo { bytes: [0; 48], signo: 9, shared: 1, group: 0 };
-const SIGSTOP: u32 = 19;
+const SIGHUP: u32 = 1;
+pub(crate) const SIGSTOP: u32 = 19;
 pub(crate) const SIGCONT: u32 = 18;
 
 /// The `si_code` values of `kill` and `tgkill`, which `sigqueue` cannot forge.
@@ -46,6 +47,29 @@ fn is_left_over(signal: &SigInfo) -> bool {
     code == SI_TIMER || code > 0 && SIGNALS.contains(&signal.signo)
 }
 
+/// Whether a terminal has sent the signal to its foreground group.
+pub(crate) fn is_for_foreground(signal: &SigInfo) -> bool {
+    /// `SIGINT`, `SIGQUIT`, `SIGTSTP` and `SIGWINCH`.
+    const SIGNALS: [u32; 4] = [2, 3, 20, 28];
+    const SI_KERNEL: u32 = 0x80;
+    word(&signal.bytes, at::CODE) == SI_KERNEL && SIGNALS.contains(&signal.signo)
+}
+
+/// Sends `SIGHUP` to a delegated foreground group if the surrogate, which has exited, led the
+/// terminal's session.
+pub(crate) fn hang_up_foreground(surrogate: &Record) {
+    let delegation = surrogate.state.lock().delegation;
+    if let Some(it) = delegation.filter(|it| it.is_of_leader) {
+        send(
+            surrogate.process,
+            it.group,
+            surrogate.peer(),
+            &to_group(SIGHUP, 0),
+            SignalFlags::VALUE,
+        );
+    }
+}
+
 /// Forwards a signal to the body. It is lost only if the body's node is.
 pub(crate) fn forward(process: GlobalPid, slot: Slot, epoch: Epoch, signal: &SigInfo) {
     forward_to(process, 0, slot, epoch, signal);
@@ -71,7 +95,9 @@ pub(crate) fn forward_from(surrogate: &Record, signal: &SigInfo) {
     };
     let mut flags = SignalFlags::VALUE;
     flags.set(SignalFlags::NOT_LEADER, !leads);
-    send(surrogate.process, 0, surrogate.peer(), signal, flags);
+    let is_terminals = signal.group != 0 && is_for_foreground(signal);
+    let delegation = surrogate.state.lock().delegation.filter(|_| is_terminals);
+    send(surrogate.process, delegation.map_or(0, |it| it.group), surrogate.peer(), signal, flags);
 }
 
 fn send(
@@ -238,6 +264,9 @@ fn deliver(proc: &Proc, from: Slot, signal: &Signal) {
         Some(record) if record.role() == Role::Surrogate => return,
         record => record.is_none_or(|record| may_send(record, signal)),
     };
+    if signal.flags.contains(SignalFlags::GROUP) && signal.member != 0 {
+        return job.init.signal_as_terminal(signal.member, signal.signo.unsigned_abs());
+    }
     if signal.flags.contains(SignalFlags::GROUP) && signal.code >= SI_USER {
         let (record, own) = (tables.records.get(process), process.pid.0);
         let of_record = record.and_then(|it| it.state.lock().group);
@@ -314,8 +343,8 @@ fn body_continued(proc: &Proc, from: Slot, continued: &Continued) {
     let Some(record) = record else { return };
     let was_stopped = {
         let mut state = record.state.lock();
-        let was_stopped = core::mem::replace(&mut state.stopped, false) && state.stop.is_none();
-        state.stop = None;
+        let was_stopped = state.stopped && state.stop.is_none();
+        state.note_continued();
         state.swallow_continue |= was_stopped;
         was_stopped
     };

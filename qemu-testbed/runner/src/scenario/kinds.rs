@@ -14,6 +14,7 @@ const KINDS: &[&[&str]] = &[
     &["files-"],
     &["sockets-"],
     &["address-"],
+    &["terminal-"],
     &["swap-", "memory-", "threads-", "far-memory", "pressure"],
     &["trust-"],
     &["impostor", "wireguard"],

@@ -47,6 +47,7 @@ mod sockets;
 mod starved;
 mod suite;
 mod swaps;
+mod terminals;
 mod threads;
 mod traces;
 mod trees;
@@ -108,6 +109,7 @@ pub(crate) fn in_clear() -> impl Iterator<Item = &'static Scenario> {
         files::ALL,
         contents::ALL,
         sockets::ALL,
+        terminals::ALL,
         jobs::ALL,
         homes::ALL,
         balance::ALL,

@@ -35,9 +35,13 @@ fn clients(cluster: &mut Cluster) -> Result<()> {
     play(cluster, "servers.py clients")
 }
 
-/// node2 is drained and powered off under servers that are in use.
 fn drain(cluster: &mut Cluster, words: &str) -> Result<()> {
     unpack(cluster, PACKAGES)?;
+    drain_under(cluster, words)
+}
+
+/// node2 is drained and powered off under the programs of a script.
+pub(super) fn drain_under(cluster: &mut Cluster, words: &str) -> Result<()> {
     play_with(cluster, words, WAITING, |cluster| {
         let text = cluster.sh(1, "clusterctl drain node2 --timeout 5m")?;
         ensure!(text.contains("safe to power off: yes"), "drain ended with: {text}");

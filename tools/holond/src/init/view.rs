@@ -2,7 +2,7 @@
 //!
 //! On the home node the job sees the node's own root, with a `/proc` for its PID namespace,
 //! unless it is [portable](super::portable). On other nodes its root is a holonfs mount of the
-//! home's root. `/proc`, `/sys` and `/dev` are local there, except for `/dev/shm` and `/dev/tty`,
+//! home's root. `/proc`, `/sys` and `/dev` are local there, except for `/dev/shm` and terminals,
 //! which come from the home.
 
 use super::proto::{InitConfig, View};
@@ -57,11 +57,16 @@ fn by_tree(root: &Path, home: u32, job: u32) -> Result<()> {
     let flags = MsFlags::MS_NOSUID;
     mount(Some(format!("{home}:{job}").as_str()), root, Some(TREE_TYPE), flags, NONE)
         .context("cannot mount the home's files (holonfs)")?;
-    let of_home = ["dev/shm", "dev/tty"].map(|name| {
+    let of_home = ["dev/shm", "dev/tty", "dev/ptmx", "dev/pts"].map(|name| {
         let path = root.join(name);
         (open(&path, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty()), path)
     });
     own_places(root)?;
+    // A mount on this link would be hidden by the home's `/dev/pts`.
+    let ptmx = root.join("dev/ptmx");
+    fs::remove_file(&ptmx)
+        .and_then(|()| File::create(&ptmx))
+        .context("cannot replace /dev/ptmx")?;
     for (found, path) in of_home {
         let bind = |found: OwnedFd| {
             let found = format!("/proc/self/fd/{}", found.as_raw_fd());

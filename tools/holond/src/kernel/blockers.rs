@@ -241,8 +241,10 @@ mod tests {
 
     #[test]
     fn only_the_owner_sees_a_path() {
-        let found =
-            [Fact::Stopped.about(Object::Process), Fact::PathDenied.about(Object::Directory)];
+        let found = [
+            Fact::StoppedBalanced.about(Object::Process),
+            Fact::PathDenied.about(Object::Directory),
+        ];
         let why = refused(&found, b"\0/home/x\0");
         let rows = why.rows();
         assert!(rows[0].text.starts_with("The process is stopped"), "{rows:?}");

@@ -58,11 +58,37 @@ pub(super) fn fork_all(
     }
     for (index, Manifest { subject, .. }) in members.iter().enumerate() {
         let is_due = subject.parent_pid == members[own].subject.process.pid && !is_early(subject);
-        if is_due && fork_member(device, image, subject)? {
+        let is_first_of_group =
+            || members[..index].iter().all(|it| it.subject.group_pid != subject.group_pid);
+        let is_child = match () {
+            () if !is_due => false,
+            () if subject.is_group_leaderless && is_first_of_group() => {
+                fork_with_group(device, image, subject)?
+            }
+            () => fork_member(device, image, subject)?,
+        };
+        if is_child {
             own = index;
         }
     }
     Ok(own)
+}
+
+/// Like [`fork_member`], for the first member of a group whose leader has exited. A temporary child
+/// with the leader's PID creates the group.
+fn fork_with_group(device: &Device, image: u64, subject: &Subject) -> nix::Result<bool> {
+    let ForkResult::Parent { child: leader } = fork(subject.group_pid.0)? else {
+        std::process::exit(0)
+    };
+    setpgid(leader, leader)?;
+    if fork_member(device, image, subject)? {
+        return Ok(true);
+    }
+    // The member joins by itself too, and has done so if it is past its exec.
+    match setpgid(Pid::from_raw(subject.process.pid.0.cast_signed()), leader) {
+        Ok(()) | Err(Errno::EACCES) => waitpid(leader, None).map(|_| false),
+        Err(errno) => Err(errno),
+    }
 }
 
 /// Forks the helper of a child, and returns whether this is the child.
@@ -77,6 +103,8 @@ fn fork_member(device: &Device, image: u64, subject: &Subject) -> nix::Result<bo
     device.image_attach(image)?;
     if subject.group_pid == subject.process.pid {
         lead(subject)?;
+    } else if subject.is_group_leaderless {
+        setpgid(Pid::this(), Pid::from_raw(subject.group_pid.0.cast_signed()))?;
     }
     Ok(true)
 }

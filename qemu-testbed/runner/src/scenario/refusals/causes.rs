@@ -211,13 +211,13 @@ pub(in crate::scenario) fn namespaces(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(1, &format!("clusterctl job kill {job}")).map(drop)
 }
 
-/// Runs an interactive shell on a terminal. Prints the result of moving it, then that of moving
+/// Runs an interactive shell in a balanced job. Prints the result of moving it, then that of moving
 /// its foreground command, and checks that Ctrl-C still interrupts the command.
 const TERMINAL: &str = r#"
 import json, os, pty, subprocess, sys, time
 pid, master = pty.fork()
 if pid == 0:
-    os.execvp("clusterctl", ["clusterctl", "run", "--", sys.argv[1], "-i"])
+    os.execvp("clusterctl", ["clusterctl", "run", "--balance", "--", sys.argv[1], "-i"])
 def expect(word):
     seen = b""
     while word not in seen:

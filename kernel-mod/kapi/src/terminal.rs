@@ -1,0 +1,59 @@
+//! Controlling terminals and process groups. IDs are those of the task's own PID namespace.
+
+pub use crate::raw::{kpi_group_members as GroupMembers, kpi_terminal as Terminal};
+use crate::{
+    errno::{Errno, Result},
+    raw,
+    task::Task,
+};
+
+impl Task {
+    /// Its controlling terminal on this node.
+    pub fn terminal(&self) -> Option<Terminal> {
+        let mut terminal = Terminal::default();
+        // SAFETY: a live task and a writable structure.
+        unsafe { raw::kpi_terminal_get(self.as_raw(), &raw mut terminal) }.then_some(terminal)
+    }
+
+    /// Sets the foreground group of that terminal, with the errors of `tcsetpgrp`.
+    pub fn set_foreground(&self, group: u32) -> Result {
+        // SAFETY: a live task.
+        Errno::check(unsafe { raw::kpi_terminal_set_foreground(self.as_raw(), group) }).map(drop)
+    }
+
+    /// The ID of its session.
+    pub fn session(&self) -> u32 {
+        // SAFETY: a live task.
+        unsafe { raw::kpi_task_session(self.as_raw()) }
+    }
+
+    /// Where a process group has members, with regard to this task's tree and session.
+    pub fn members_of_group(&self, group: u32) -> GroupMembers {
+        // SAFETY: a live task.
+        unsafe { raw::kpi_group_members_of(self.as_raw(), group) }
+    }
+
+    /// Whether no member of its group has a parent in another group of the same session.
+    pub fn has_orphaned_group(&self) -> bool {
+        // SAFETY: a live task.
+        unsafe { raw::kpi_group_is_orphaned(self.as_raw()) }
+    }
+
+    /// Signals a process group as a terminal does, without a permission check.
+    pub fn signal_as_terminal(&self, group: u32, signal: u32) {
+        // SAFETY: a live task.
+        unsafe { raw::kpi_group_signal_as_terminal(self.as_raw(), group, signal) }
+    }
+}
+
+/// Whether the calling thread ignores or blocks a signal.
+pub fn ignores(signal: u32) -> bool {
+    // SAFETY: the shim checks the number.
+    unsafe { raw::kpi_signal_is_ignored(signal) }
+}
+
+/// Whether this ioctl raises `SIGTTOU` in a background process.
+pub fn is_change(ioctl: u32) -> bool {
+    // SAFETY: no condition.
+    unsafe { raw::kpi_ioctl_changes_terminal(ioctl) }
+}

@@ -1,0 +1,35 @@
+//! Dumps and restores the state of a process that a signal has stopped.
+
+use ckpt::object::signal::GroupStop;
+use kapi::{group_stop as raw, own::Own, task::Task};
+
+fn from_raw(raw::GroupStop { phase, signo }: raw::GroupStop) -> GroupStop {
+    match phase {
+        raw::BEGUN => GroupStop::Begun(signo),
+        raw::NOTIFIED => GroupStop::Notified(signo),
+        raw::REPORTED => GroupStop::Reported(signo),
+        raw::CONTINUED => GroupStop::Continued,
+        _ => GroupStop::None,
+    }
+}
+
+pub(crate) fn of(task: &Task) -> GroupStop {
+    from_raw(task.group_stop())
+}
+
+/// Ends the caller's suspended stop without notifying its parent.
+pub(crate) fn take(own: &Own) -> GroupStop {
+    from_raw(own.take_group_stop())
+}
+
+/// Puts the caller's process into this state, from its return to user mode on.
+pub(crate) fn restore(own: &Own, stop: GroupStop) {
+    let phase = match stop {
+        GroupStop::None => raw::NONE,
+        GroupStop::Begun(_) => raw::BEGUN,
+        GroupStop::Notified(_) => raw::NOTIFIED,
+        GroupStop::Reported(_) => raw::REPORTED,
+        GroupStop::Continued => raw::CONTINUED,
+    };
+    own.set_group_stop(raw::GroupStop { phase, signo: stop.signal().unwrap_or(0) });
+}
