@@ -107,7 +107,7 @@ int kpi_segment_write(struct kpi_file *file, u64 offset, const u8 *data, size_t 
 
 bool kpi_shm_can_lend(struct kpi_file *file);
 bool kpi_shm_is_attached(struct kpi_file *file);
-void kpi_shm_notify(struct kpi_file *file);
+void kpi_shm_prepare(struct kpi_file *file);
 u64 kpi_shm_mappings(struct kpi_file *file);
 int kpi_shm_lend(struct kpi_file *attached, struct task_struct *user, struct kpi_file **out);
 struct kpi_file *kpi_shm_attached_of(struct kpi_file *loan); /* a reference, or NULL */

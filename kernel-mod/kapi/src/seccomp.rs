@@ -12,7 +12,8 @@ use crate::{
 
 impl Task {
     /// The BPF program of a filter, and whether it logs. The newest has `age` 0. `EOPNOTSUPP` in
-    /// strict mode, for a filter with a listener, and if this kernel's filters cannot be read.
+    /// strict mode, for a filter that has a listener or may deny `restart_syscall`, and if this
+    /// kernel's filters cannot be read.
     pub fn seccomp_filter(&self, age: u32) -> Result<Option<(Vec<u8>, bool)>> {
         let mut logs = false;
         let mut read = |to: &mut [u8]| {
@@ -49,7 +50,7 @@ impl Own {
         unsafe { raw::kpi_seccomp_resume() }
     }
 
-    /// Removes the calling thread's filters.
+    /// Removes the calling thread's filters. If it had any, it stops being dumpable.
     pub fn leave_seccomp(&self) -> Result {
         // SAFETY: in a task's own context.
         Errno::check(unsafe { raw::kpi_seccomp_leave() }).map(drop)

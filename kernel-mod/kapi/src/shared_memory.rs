@@ -20,10 +20,10 @@ impl FileRef {
         unsafe { raw::kpi_shm_is_attached(self.as_raw()) }
     }
 
-    /// Makes changes through it raise fsnotify events, if it is such memory.
-    pub fn notify_of_changes(&self) {
+    /// If it is such memory, makes it behave like an ordinary open file.
+    pub fn prepare_for_lending(&self) {
         // SAFETY: a live file.
-        unsafe { raw::kpi_shm_notify(self.as_raw()) }
+        unsafe { raw::kpi_shm_prepare(self.as_raw()) }
     }
 
     /// The number of mappings of its inode on this node.

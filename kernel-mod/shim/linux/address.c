@@ -205,6 +205,9 @@ static bool address_is_handshake(const struct sock *sk)
 
 static bool address_is_unaccepted(const struct sock *sk)
 {
+	/* With TCP_DEFER_ACCEPT, an established connection remains a request until it has data. */
+	if (address_is_handshake(sk))
+		return inet_rsk(inet_reqsk(sk))->acked;
 	return sk_fullsock(sk) && !READ_ONCE(sk->sk_socket) && !sock_flag(sk, SOCK_DEAD);
 }
 

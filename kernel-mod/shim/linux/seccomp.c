@@ -34,13 +34,17 @@ struct seccomp_head {
 	void *listener;
 };
 
-/* Nothing here is trusted to be a pointer, because another kernel may have another layout. */
+/*
+ * Nothing here is trusted to be a pointer, because another kernel may have another layout. The
+ * cache has the calls that are always allowed. A sleep that the freeze interrupts needs one.
+ */
 static bool seccomp_read_filter(const void *filter, struct seccomp_head *head,
 				struct sock_fprog_kern *code)
 {
 	struct sock_fprog_kern *saved;
 
 	return !copy_from_kernel_nofault(head, filter, sizeof(*head)) && !head->listener &&
+	       test_bit(__NR_restart_syscall, head->cache) &&
 	       !get_kernel_nofault(saved, &head->program->orig_prog) &&
 	       !copy_from_kernel_nofault(code, saved, sizeof(*code)) && code->len &&
 	       code->len <= BPF_MAXINSNS;
@@ -110,6 +114,8 @@ int kpi_seccomp_leave(void)
 	heir = kthread_create(seccomp_never_runs, NULL, "holon-seccomp");
 	if (IS_ERR(heir))
 		return PTR_ERR(heir);
+	/* A process under the same filters must not escape them by tracing this one. */
+	kpi_dumpable_set(0);
 	seccomp_suspend();
 	scoped_guard(spinlock_irq, &current->sighand->siglock) {
 		heir->seccomp.filter = current->seccomp.filter;

@@ -74,13 +74,17 @@ bool kpi_shm_can_lend(struct kpi_file *f)
 	       !(READ_ONCE(SHMEM_I(inode)->seals) & (F_SEAL_WRITE | F_SEAL_FUTURE_WRITE));
 }
 
-/* holonfs learns from these events that a write or a truncation outdates the pages on a node. */
-void kpi_shm_notify(struct kpi_file *f)
+void kpi_shm_prepare(struct kpi_file *f)
 {
 	struct file *file = (struct file *)f;
 
+	if (!shm_is_internal(file))
+		return;
 	guard(spinlock)(&file->f_lock);
-	if (shm_is_internal(file) && FMODE_FSNOTIFY_NONE(file->f_mode))
+	/* The kernel never writes to the file of anonymous memory, and would stop at 2 GiB. */
+	file->f_flags |= O_LARGEFILE;
+	/* holonfs learns from these events that a write or a truncation outdates a node's pages. */
+	if (FMODE_FSNOTIFY_NONE(file->f_mode))
 		file_set_fsnotify_mode(file, FMODE_NONOTIFY_PERM);
 }
 
@@ -249,13 +253,15 @@ static int shm_note_attach(int id)
 
 	guard(mutex)(&shm_loans_mutex);
 	list_for_each_entry(loan, &shm_loans, link) {
-		if (loan->ns != current->nsproxy->ipc_ns || loan->rival ||
-		    file_inode(loan->attached)->i_ino != id)
+		if (loan->ns != current->nsproxy->ipc_ns || file_inode(loan->attached)->i_ino != id)
 			continue;
 		rival = shm_open_writer(loan->attached);
 		if (IS_ERR(rival))
 			return PTR_ERR(rival);
-		loan->rival = rival;
+		/* Each caller opens it, because only the opener waits for the pages. */
+		swap(loan->rival, rival);
+		if (rival)
+			fput(rival);
 	}
 	return 0;
 }

@@ -61,6 +61,9 @@ static int tree_open(struct inode *inode, struct file *file)
 	file->private_data = tree_take_adopted();
 	if (file->private_data)
 		return 0;
+	/* holonfs keeps shared memory coherent only for the open file that has created it. */
+	if (TREE_I(inode)->flags & KPI_ATTR_MEMORY)
+		return kapi_syscall_open_at_home(current_pt_regs()->orig_ax);
 	if (file->f_flags & __FMODE_EXEC)
 		op.args[0] = KPI_OPEN_EXEC;
 	else if (!(file->f_flags & O_ACCMODE) && tree_grant(inode, true) > 0 &&

@@ -244,6 +244,15 @@ def refusals() -> None:
 
 
 @case
+def a_deferred_connection_is_not_lost() -> None:
+    server("late = listen(7006); late.setsockopt(IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, 600)")
+    client("c = connect(SERVER, 7006)")
+    assert_refused(server, server.ask("os.getpid()"), "has not accepted")
+    client("c.sendall(b'now'); c.close()")
+    server("read_all(late.accept()[0]), late.close()", (b"now", None))
+
+
+@case
 def only_the_node_with_the_address_answers() -> None:
     server.move("node2")
     job = process(server.mark)["id"].split(".")[0]

@@ -4,7 +4,7 @@ import signal
 import sys
 
 from runner import case, main
-from stage import Stage, assert_refused, eventually, job, process
+from stage import Stage, assert_refused, eventually, job, process, sh
 
 IN_MODIFY, IN_CREATE, IN_IGNORED = 0x2, 0x100, 0x8000
 
@@ -42,6 +42,10 @@ def seccomp_filters_move(s: Stage) -> None:
     actor("forbid(317, KILL, TSYNC), filters()", (0, [b"26"] * 2))
     for node in ("node1", "node3") if s.is_spread else ():
         actor.move(node)
+    if s.is_spread:
+        # The surrogate has no filter, so its user must be unable to trace it.
+        surrogate = sh(f"pgrep -f '^python3 .*{actor.mark}'").strip()
+        s.home(f"get('/proc/{surrogate}/environ')", "EACCES")
     actor.begin("libc.ioctl(0, 0)")
     assert actor.child.wait() in (-signal.SIGSYS, 128 + signal.SIGSYS)
 
@@ -51,6 +55,7 @@ def other_filters_are_refused(s: Stage) -> None:
     if not s.is_spread:
         return
     causes = {"start_thread(lambda: forbid(83, ERRNO) or time.sleep(1000))": "different seccomp",
+              "_ = forbid(219, KILL)": "denies restart_syscall",
               "os.close(os.dup(forbid(83, 0x7fc00000, LISTENER)))": "a listener"}
     for setup, words in causes.items():
         actor = job("node2")

@@ -70,6 +70,27 @@ def large_anonymous_memory(s: Stage) -> None:
 
 
 @case
+def stores_beyond_two_gibibytes(s: Stage) -> None:
+    map_noreserve = 0x4000
+    s.far(f"m = mmap.mmap(-1, 3 << 30, mmap.MAP_SHARED | {map_noreserve})")
+    assert process(s.far.mark)["node"] == "node1"
+    s.tour("node2")
+    s.far("m[-4:] = b'last'")
+    s.tour("node3")
+    s.far("m[-4:], m.close()", (b"last", None))
+
+
+@case
+def a_memfd_is_created_and_opened_again_at_home(s: Stage) -> None:
+    s.far("fd = os.memfd_create('m'); os.ftruncate(fd, 4); m = mmap.mmap(fd, 0)")
+    s.comes_back(s.far)
+    s.far("m[:] = b'away'")
+    s.far("get(f'/proc/self/fd/{fd}')", b"away")
+    assert process(s.far.mark)["node"] == "node1"
+    s.far("m.close(); os.close(fd)")
+
+
+@case
 def memfd_with_its_descriptor(s: Stage) -> None:
     at_home(s)
     s.far("fd = os.memfd_create('pool', os.MFD_ALLOW_SEALING); os.ftruncate(fd, 1 << 20)")

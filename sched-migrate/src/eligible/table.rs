@@ -160,13 +160,13 @@ reasons! {
     R19 Seccomp "seccomp"
     "The process runs under io_uring restrictions, or has a seccomp filter that cannot move." {
         Seccomp: Exec "runs under seccomp." "Start it without the seccomp filter.";
-        SeccompKind: Move "is in strict seccomp mode, has a filter with a listener, or has given \
-            up the privilege with which it installed a filter."
+        SeccompKind: Move "is in strict seccomp mode, has a filter that has a listener or denies \
+            restart_syscall, or has given up the privilege with which it installed a filter."
             "Start it without the seccomp filter.";
         SeccompThreads: Move "has threads with different seccomp filters."
             "Have the program install its filters with SECCOMP_FILTER_FLAG_TSYNC.";
         SeccompBalanced: Move
-            "has a seccomp filter, which may forbid the restart of a system call."
+            "has a seccomp filter, and a further one could keep it from returning."
             "The balancer leaves such a process where it is. Use clusterctl migrate.";
         IoUringFilter: Both "runs under io_uring restrictions." "Start it without them.";
     }

@@ -99,7 +99,7 @@ impl JobAddress {
 
     /// Purges the address of a job for a tree that is being restored, unless another one is too,
     /// which may have its connections already.
-    pub(crate) fn prepare_arrival(job: JobId) {
+    pub(crate) fn purge_for_restore(job: JobId) {
         let is_alone = |proc: &state::Proc| {
             proc.tables.lock().incoming.iter().filter(|(_, it)| it.process.job == job).count() == 1
         };

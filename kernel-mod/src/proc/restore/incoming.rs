@@ -24,7 +24,7 @@ use sched_migrate::{effect::Arrival, Failure, Step};
 pub(crate) use self::member::Member;
 use crate::proc::{
     exec::retry,
-    object::fd::dump::Exported,
+    object::{address::JobAddress, fd::dump::Exported},
     state::{self, Done, Input},
     surrogate::{self, record::Record},
 };
@@ -290,6 +290,8 @@ impl Incoming {
         }
         // The driver learns of the exit from its watch.
         let Some(record) = self.surrogate_of(member) else { return own.exit(0) };
+        // With `SO_LINGER`, closing a connection behind the closed gate would block.
+        JobAddress::purge_for_restore(self.process.job);
         let has_lent = self.state.lock().has_lent;
         // The user can trace the surrogate, so the lent capability must be revoked first.
         let back = surrogate::wait_alone(own, record)

@@ -56,7 +56,7 @@ pub(crate) fn image(
     }
     share(own, incoming, member)?;
     if member.process() == incoming.process {
-        JobAddress::prepare_arrival(incoming.process.job);
+        JobAddress::purge_for_restore(incoming.process.job);
     }
     let exe = match memory.exe.open {
         Some(open) => handle::open(incoming, open)?,

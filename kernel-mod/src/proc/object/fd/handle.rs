@@ -69,7 +69,7 @@ pub(crate) fn export(file: &FileRef) -> Result<(HomeFile, Option<HandOver>)> {
     let (id, kept) = match tree::open_of(file) {
         Some(open) => (FileId(open.export()?), None),
         None => {
-            file.notify_of_changes();
+            file.prepare_for_lending();
             hand_over(file).map(|handed| (handed.file, Some(handed)))?
         }
     };
