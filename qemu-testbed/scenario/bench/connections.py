@@ -1,7 +1,8 @@
-"""connections.py holon|criu COUNT: interrupts a redis-server that has COUNT connections.
+"""connections.py proxy|address|criu COUNT: interrupts a redis-server that has COUNT connections.
 
-Holon moves it from this node to node2. CRIU dumps and restores it on this node, because its
-connections need the same address. One of the connections is in constant use.
+Holon moves it from its home, node2, to node3, with proxy sockets or with its own address. CRIU
+dumps and restores it on this node, because its connections need the same address. One of the
+connections is in constant use.
 
 Prints the downtime and the client's longest pause in milliseconds, and its requests per second
 before and afterwards. Fails if a connection has broken.
@@ -16,7 +17,8 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 PORT = 7821
-SERVER = f"redis-server --port {PORT} --save '' --logfile /dev/null"
+SERVER = f"redis-server --port {PORT} --save '' --logfile /dev/null --protected-mode no"
+HOSTS = {"proxy": "10.77.0.2", "address": "10.77.0.90", "criu": "127.0.0.1"}
 CRIU_OPTIONS = "-D /run/criu --tcp-established --network-lock nftables"
 RATE_SECONDS = 2
 
@@ -34,20 +36,21 @@ def ping(connection: socket.socket) -> float:
 
 
 def rate(connection: socket.socket) -> float:
-    count, seconds = 0, 0.0
-    while seconds < RATE_SECONDS:
-        count, seconds = count + 1, seconds + ping(connection)
+    """The first period lets the server's memory arrive, and is not counted."""
+    for _ in range(2):
+        count, seconds = 0, 0.0
+        while seconds < RATE_SECONDS:
+            count, seconds = count + 1, seconds + ping(connection)
     return count / seconds
 
 
-def start_for_holon() -> Callable[[], float]:
-    job = sh(f"clusterctl run -d --no-balance -- {SERVER}").strip()
+def start_for_holon(side: str) -> Callable[[], float]:
+    option = f"--addr {HOSTS[side]}/24" if side == "address" else "--no-balance"
+    job = sh(f"clusterctl run -d --on node2 {option} -- {SERVER}").strip()
 
     def move() -> float:
-        sh(f"clusterctl migrate {job} --to node2")
-        events = json.loads(sh("clusterctl events -o json"))["items"]
-        moves = [event for event in events if event["type"] == "migrate-done"]
-        return float(moves[-1]["freeze_us"]) / 1e6
+        result = json.loads(sh(f"clusterctl migrate {job} --to node3 -o json"))
+        return float(result.get("items", [result])[0]["freeze_us"]) / 1e6
 
     return move
 
@@ -64,10 +67,11 @@ def start_for_criu() -> Callable[[], float]:
     return dump_and_restore
 
 
-def main(tool: str, count: str) -> None:
-    interrupt = {"holon": start_for_holon, "criu": start_for_criu}[tool]()
-    sh(f"timeout 60 sh -c 'until redis-cli -p {PORT} ping; do sleep 0.1; done' 2>&1")
-    connections = [socket.create_connection(("127.0.0.1", PORT), 120) for _ in range(int(count))]
+def main(side: str, count: str) -> None:
+    interrupt = start_for_criu() if side == "criu" else start_for_holon(side)
+    client = f"redis-cli -h {HOSTS[side]} -p {PORT}"
+    sh(f"timeout 60 sh -c 'until {client} ping; do sleep 0.1; done' 2>&1")
+    connections = [socket.create_connection((HOSTS[side], PORT), 120) for _ in range(int(count))]
     try:
         for connection in connections:
             ping(connection)
@@ -81,7 +85,7 @@ def main(tool: str, count: str) -> None:
             ping(connection)
         print(downtime.result() * 1e3, pause * 1e3, before, rate(connections[0]))
     finally:
-        sh(f"redis-cli -p {PORT} shutdown nosave")
+        sh(f"{client} shutdown nosave")
 
 
 main(*sys.argv[1:])

@@ -2,7 +2,8 @@
 
 tour     moves each server ten times
 drain    puts all on node2, and waits while the scenario drains that node and powers it off
-killed   puts one on node2, and waits while the scenario powers that node off
+killed   puts one on node2, and waits while the scenario powers a node off; the names are the
+         outcomes that are allowed, "survives" and "ends"
 clients  moves programs that are downloading from a server
 
 With --addr before the mode, each server has its own address.
@@ -291,13 +292,22 @@ def drain(names: list[str]) -> None:
         server.end()
 
 
-def killed(_names: list[str]) -> None:
+def killed(outcomes: list[str]) -> None:
     server = Server("redis")
-    server.move("node2")
+    # With the job's namespaces on node3, a move there starts at once.
+    for node in ("node3", "node2"):
+        server.move(node)
     await_power_off()
-    server.client.join(PATIENCE_S)
-    assert isinstance(server.error, ConnectionError), f"the client got {server.error!r}"
-    await_listener(server.port, exists=False)
+    wanted = server.rounds + 2
+    eventually("replies or an error",
+               lambda: server.rounds >= wanted or not server.client.is_alive())
+    outcome = "survives" if server.client.is_alive() else "ends"
+    assert outcome in outcomes, f"the server {outcome}: {server.error!r}"
+    if outcome == "survives":
+        server.end()
+    else:
+        assert isinstance(server.error, ConnectionError), f"the client got {server.error!r}"
+        await_listener(server.port, exists=False)
 
 
 def relay(listener: socket.socket, port: int, credit: threading.Semaphore) -> None:

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 //
-// touch [--spin] MEGABYTES [THREADS PROCESSES FILES]: fills that much anonymous memory with a
+// touch [--spin] [--shared] MEGABYTES [THREADS PROCESSES FILES]: fills anonymous memory with a
 // pattern, prints "ready PID", and waits to be killed. On SIGUSR1 it checks the whole pattern and
 // prints "intact" or the first bad page. Nothing but registers and a few stack words changes after
 // "ready". The additional threads and processes sleep.
@@ -65,18 +65,19 @@ int main(int argc, char **argv)
 {
 	struct sigaction action = { .sa_handler = on_usr1 };
 	const int spins = argc > 1 && !strcmp(argv[1], "--spin");
+	const int shares = argc > 1 + spins && !strcmp(argv[1 + spins], "--shared");
 
-	argc -= spins;
-	argv += spins;
+	argc -= spins + shares;
+	argv += spins + shares;
 	if (argc != 2 && argc != 5) {
-		fprintf(stderr, "usage: touch [--spin] MEGABYTES [THREADS PROCESSES FILES]\n");
+		fprintf(stderr, "usage: touch [--spin] [--shared] MB [THREADS PROCESSES FILES]\n");
 		return 2;
 	}
 	if (argc == 5)
 		multiply(atoi(argv[2]), atoi(argv[3]), atoi(argv[4]));
 	size_t words = strtoul(argv[1], NULL, 0) * 1048576 / sizeof(uint64_t);
 	uint64_t *memory = mmap(NULL, words * sizeof(uint64_t), PROT_READ | PROT_WRITE,
-				MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+				(shares ? MAP_SHARED : MAP_PRIVATE) | MAP_ANONYMOUS, -1, 0);
 	if (memory == MAP_FAILED) {
 		perror("mmap");
 		return 1;

@@ -13,7 +13,7 @@ pub(super) type Bench = (&'static str, fn(&mut Cluster, &mut Report) -> Result<(
 const OF_TWO: &[Bench] = &[
     ("idle", idle::run),
     ("migrate", migrate::run),
-    ("migrate-connections", connections::run),
+    ("migrate-shared", migrate::shared),
     ("drain-downtime", drain::downtime),
     ("drain-node", drain::node),
     ("balance-batch-long", balance::batch::long),
@@ -29,7 +29,11 @@ const OF_TWO: &[Bench] = &[
     ("transport", transport::run),
 ];
 
-const OF_THREE: &[Bench] = &[("files-calls", files::calls), ("files-lent", files::lent)];
+const OF_THREE: &[Bench] = &[
+    ("migrate-connections", connections::run),
+    ("files-calls", files::calls),
+    ("files-lent", files::lent),
+];
 
 /// Each of these gets two new guests, so that its first build finds nothing cached.
 const BUILDS: &[Bench] = &[

@@ -21,34 +21,51 @@ struct Rounds {
 pub(super) fn run(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     let _pinned = guests::prepare(cluster)?;
     for count in CONNECTIONS {
-        let (ours, criu) = (measure(cluster, "holon", count)?, measure(cluster, "criu", count)?);
-        let what = format!("downtime with {count} connections: Holon to CRIU");
-        report.ratio(&what, &ours.downtime_ms, &criu.downtime_ms, Bar::AtMost(0.1))?;
-        let what = format!("longest pause of one of {count} clients: Holon to CRIU");
-        report.ratio(&what, &ours.pause_ms, &criu.pause_ms, Bar::AtMost(0.1))?;
-        let what = format!("requests per second of one of {count} clients: moved to at home");
-        report.ratio(&what, &ours.rate_after, &ours.rate_before, Bar::Shown)?;
+        let mut sides = ["criu", "proxy", "address"].map(|name| (name, Rounds::default()));
+        for _ in 0..ROUNDS {
+            sides
+                .iter_mut()
+                .try_for_each(|(name, rounds)| measure(cluster, name, count, rounds))?;
+        }
+        for (name, rounds) in &sides {
+            let [downtime, pause] = [&rounds.downtime_ms, &rounds.pause_ms].map(|it| median(it));
+            println!("{name:>8} {count:5}: downtime {downtime:.0} ms, longest pause {pause:.0} ms");
+        }
+        let [(_, criu), proxy, address] = sides;
+        for ((name, ours), rate_bar) in [(proxy, Bar::Shown), (address, Bar::AtLeast(0.95))] {
+            let what = |figure| format!("{name}, {count} connections: {figure}");
+            report.ratio(
+                &what("downtime to CRIU's"),
+                &ours.downtime_ms,
+                &criu.downtime_ms,
+                Bar::AtMost(0.1),
+            )?;
+            report.ratio(
+                &what("longest pause to CRIU's"),
+                &ours.pause_ms,
+                &criu.pause_ms,
+                Bar::AtMost(0.1),
+            )?;
+            report.ratio(
+                &what("throughput to before"),
+                &ours.rate_after,
+                &ours.rate_before,
+                rate_bar,
+            )?;
+        }
     }
     Ok(())
 }
 
-fn measure(cluster: &Cluster, tool: &str, count: u32) -> Result<Rounds> {
-    let mut rounds = Rounds::default();
-    for _ in 0..ROUNDS {
-        let line = format!("ulimit -n 4096; python3 -S {SCRIPTS}/connections.py {tool} {count}");
-        let text = cluster.sh(1, &line)?;
-        let values = text.split_whitespace().map(str::parse).collect::<Result<Vec<f64>, _>>()?;
-        let [downtime, pause, before, after] =
-            values.try_into().map_err(|_| anyhow!("connections.py printed {text:?}"))?;
-        rounds.downtime_ms.push(downtime);
-        rounds.pause_ms.push(pause);
-        rounds.rate_before.push(before);
-        rounds.rate_after.push(after);
-    }
-    println!(
-        "{tool:>6} {count:5} connections: downtime {:.0} ms, longest pause {:.0} ms",
-        median(&rounds.downtime_ms),
-        median(&rounds.pause_ms)
-    );
-    Ok(rounds)
+fn measure(cluster: &Cluster, side: &str, count: u32, rounds: &mut Rounds) -> Result<()> {
+    let line = format!("ulimit -n 4096; python3 -S {SCRIPTS}/connections.py {side} {count}");
+    let text = cluster.sh(1, &line)?;
+    let values = text.split_whitespace().map(str::parse).collect::<Result<Vec<f64>, _>>()?;
+    let [downtime, pause, before, after] =
+        values.try_into().map_err(|_| anyhow!("connections.py printed {text:?}"))?;
+    rounds.downtime_ms.push(downtime);
+    rounds.pause_ms.push(pause);
+    rounds.rate_before.push(before);
+    rounds.rate_after.push(after);
+    Ok(())
 }

@@ -59,6 +59,18 @@ pub(super) fn run(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     )
 }
 
+/// The downtime with shared memory. Up to 16 MB are copied, and more is fetched after the move.
+pub(super) fn shared(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+    let mut all = Vec::new();
+    for mb in ["16", "32", LARGEST] {
+        let stopped = holon(cluster, &format!("--shared {mb}"))?.stopped;
+        println!("{mb:>4} MB of shared memory: downtime {:.1} ms", median(&stopped));
+        all.push(stopped);
+    }
+    report.ratio("downtime, shared: 1 GB to 16 MB", &all[2], &all[0], Bar::AtMost(1.2))?;
+    report.ratio("downtime, shared: 1 GB to 32 MB", &all[2], &all[1], Bar::Shown)
+}
+
 fn holon(cluster: &mut Cluster, shape: &str) -> Result<Moves> {
     let (mut stopped, mut total) = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {

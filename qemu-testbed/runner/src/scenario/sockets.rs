@@ -1,11 +1,14 @@
 //! Sockets keep working when their process moves, and a job has its home's network on every node.
 
-use anyhow::{ensure, Result};
+use anyhow::{ensure, Context, Result};
 
 use super::cluster::Cluster;
+use super::counters::{self, in_time, until_changed, OFFERED};
 use super::everyday::unpack;
 use super::files::{play, play_with};
+use super::links::between;
 use super::{long, quick, Scenario};
+use crate::switch::Faults;
 
 pub(super) const ALL: &[Scenario] = &[
     quick("sockets-move", |cluster| play(cluster, QUICK)),
@@ -14,10 +17,15 @@ pub(super) const ALL: &[Scenario] = &[
     long("sockets-clients", clients),
     long("sockets-drain", |cluster| drain(cluster, "servers.py drain")),
     long("sockets-node-killed", node_killed),
+    long("sockets-source-killed", source_killed),
+    long("sockets-target-killed", target_killed),
     quick("address-move", |cluster| play(cluster, "address.py streams_continue_on_every_node")),
     long("address-cases", |cluster| play(cluster, "address.py")),
     long("address-servers", |cluster| servers(cluster, "servers.py --addr tour")),
     long("address-drain", |cluster| drain(cluster, "servers.py --addr drain")),
+    long("address-target-killed", |cluster| {
+        killed_in_move(cluster, 3, Step::Frozen, "--addr killed survives")
+    }),
 ];
 
 const QUICK: &str = "sockets.py connection_and_listener_survive_moves unix_paths_and_descriptors";
@@ -45,7 +53,7 @@ pub(super) fn drain_under(cluster: &mut Cluster, words: &str) -> Result<()> {
     play_with(cluster, words, WAITING, |cluster| {
         let text = cluster.sh(1, "clusterctl drain node2 --timeout 5m")?;
         ensure!(text.contains("safe to power off: yes"), "drain ended with: {text}");
-        power_off(cluster)
+        power_off(cluster, 2)
     })?;
     cluster.start(2)?;
     cluster.sh(1, "clusterctl undrain node2").map(drop)
@@ -53,12 +61,59 @@ pub(super) fn drain_under(cluster: &mut Cluster, words: &str) -> Result<()> {
 
 /// The clients of a server whose node fails see their connections end.
 fn node_killed(cluster: &mut Cluster) -> Result<()> {
-    play_with(cluster, "servers.py killed", WAITING, power_off)?;
+    play_with(cluster, "servers.py killed ends", WAITING, |cluster| power_off(cluster, 2))?;
     cluster.start(2)
 }
 
-fn power_off(cluster: &mut Cluster) -> Result<()> {
-    cluster.kill(2)?;
+/// How far a move has got.
+#[derive(Clone, Copy, PartialEq)]
+enum Step {
+    Preparing,
+    Frozen,
+    Fetching,
+}
+
+fn source_killed(cluster: &mut Cluster) -> Result<()> {
+    killed_in_move(cluster, 2, Step::Preparing, "killed ends")?;
+    killed_in_move(cluster, 2, Step::Frozen, "killed ends")?;
+    // It may have fetched all the pages that it uses.
+    killed_in_move(cluster, 2, Step::Fetching, "killed ends survives")
+}
+
+fn target_killed(cluster: &mut Cluster) -> Result<()> {
+    killed_in_move(cluster, 3, Step::Preparing, "killed survives")?;
+    killed_in_move(cluster, 3, Step::Frozen, "killed survives")?;
+    killed_in_move(cluster, 3, Step::Fetching, "killed ends")
+}
+
+/// A node fails while a server moves from node2 to node3. A slow link prolongs each step.
+fn killed_in_move(cluster: &mut Cluster, victim: usize, step: Step, words: &str) -> Result<()> {
+    play_with(cluster, &format!("servers.py {words}"), WAITING, |cluster| {
+        let mut all = cluster.processes(1)?.into_iter();
+        let id = all.find(|it| it.command.contains("redis-server")).context("no server")?.id;
+        cluster.fetched(1, &id)?;
+        let pid = cluster.sh(2, "pgrep -x redis-server")?;
+        let offered = until_changed(OFFERED, counters::read(cluster, 3, OFFERED)?);
+        between(cluster, 2, 3, Faults { delay_ms: 1000, ..Faults::default() })?;
+        let moving = cluster.begin(2, &format!("clusterctl migrate {id} --to node3"))?;
+        cluster.sh(3, &offered)?;
+        if step == Step::Frozen {
+            cluster.sh(
+                2,
+                &in_time(&format!("until grep -q park_run /proc/{pid}/stack; do :; done")),
+            )?;
+        }
+        if step == Step::Fetching {
+            ensure!(moving.finish()?.status.success(), "the move has failed");
+        }
+        power_off(cluster, victim)
+    })?;
+    cluster.start(victim)
+}
+
+fn power_off(cluster: &mut Cluster, node: usize) -> Result<()> {
+    cluster.kill(node)?;
+    cluster.instance().link_clear()?;
     cluster.sees_up(1, 2)?;
     cluster.sh(1, &format!("rm {WAITING}")).map(drop)
 }
