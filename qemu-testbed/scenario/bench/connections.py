@@ -50,7 +50,7 @@ def start_for_holon(side: str) -> Callable[[], float]:
 
     def move() -> float:
         result = json.loads(sh(f"clusterctl migrate {job} --to node3 -o json"))
-        return float(result.get("items", [result])[0]["freeze_us"]) / 1e6
+        return float(result["freeze_us"]) / 1e6
 
     return move
 
