@@ -208,7 +208,7 @@ static ssize_t tree_write(struct kiocb *iocb, struct iov_iter *from)
 	len = rc ?: generic_write_checks(iocb, from);
 	if (len <= 0)
 		return len;
-	rc = kpi_tree_settle(inode->i_sb) ?:
+	rc = tree_settle_for_change(inode) ?:
 	     kapi_open_write(iocb->ki_filp->private_data, &iocb->ki_pos, (struct kpi_iter *)from,
 			     flags);
 	iov_iter_revert(from, len - iov_iter_count(from) - max(rc, 0));

@@ -104,6 +104,7 @@ int tree_watch(struct inode *inode);
 void tree_writeback_init_inode(struct tree_inode *ti);
 int tree_writepages(struct address_space *mapping, struct writeback_control *control);
 int tree_write_back(struct inode *inode);
+int tree_settle_for_change(struct inode *inode);
 void tree_close_after_writeback(struct inode *inode, void *open);
 int tree_mmap(struct file *file, struct vm_area_struct *vma);
 u32 tree_locks(struct file *file, struct task_struct *task); /* KPI_LOCKS_* */

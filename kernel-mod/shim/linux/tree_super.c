@@ -144,7 +144,7 @@ s64 tree_call(struct inode *inode, struct file *file, const struct kpi_op *op)
 /* Who learns of a change finds what was stored through mappings before it. */
 s64 tree_change(struct inode *inode, struct file *file, const struct kpi_op *op)
 {
-	return kpi_tree_settle(inode->i_sb) ?: tree_call(inode, file, op);
+	return tree_settle_for_change(inode) ?: tree_call(inode, file, op);
 }
 
 int tree_refresh(struct inode *inode)

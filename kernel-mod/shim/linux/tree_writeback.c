@@ -285,6 +285,13 @@ int kpi_tree_settle(struct super_block *sb)
 	return rc;
 }
 
+/* Shared memory is left out above, but its dirty pages would undo a change to its own content. */
+int tree_settle_for_change(struct inode *inode)
+{
+	return kpi_tree_settle(inode->i_sb) ?:
+	       (TREE_I(inode)->flags & KPI_ATTR_MEMORY ? tree_write_back(inode) : 0);
+}
+
 /* An error that the program has not seen yet stays with this open file. */
 int kpi_tree_write_back(struct kpi_file *f)
 {

@@ -256,9 +256,11 @@ def a_deferred_connection_is_not_lost() -> None:
 def only_the_node_with_the_address_answers() -> None:
     server.move("node2")
     job = process(server.mark)["id"].split(".")[0]
-    line = f"{AS_USER} clusterctl job exec {job} -- bash -c 'echo >/dev/tcp/{CLIENT}/7005' 2>&1; :"
+    attempt = f"bash -c 'echo >/dev/tcp/{CLIENT}/7005' 2>&1; :"
+    line = f"cd / && {AS_USER} clusterctl job exec {job} -- {attempt}"
     client("other = socket.create_server(('', 7005))")
-    assert "refused" in sh(line)
+    said = sh(line)
+    assert "refused" in said, said
     client("select.select([other], [], [], 0)[0], other.close()", ([], None))
     pair()
     server("s.close()")

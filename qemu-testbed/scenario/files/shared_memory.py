@@ -64,7 +64,7 @@ def large_anonymous_memory(s: Stage) -> None:
     s.far(f"m = mmap.mmap(-1, {LARGE}); m[-4:] = b'last'")
     count_on_tour(s, b"/dev/zero (deleted)")
     s.far("m[-4:]", b"last")
-    s.far("m.madvise(mmap.MADV_REMOVE)")
+    s.far("m[-1] = 1; m.madvise(mmap.MADV_REMOVE)")
     s.far("m[-4:]", bytes(4))
     s.far("m.close()")
 
