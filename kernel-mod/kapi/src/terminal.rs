@@ -39,10 +39,17 @@ impl Task {
         unsafe { raw::kpi_group_is_orphaned(self.as_raw()) }
     }
 
-    /// Signals a process group as a terminal does, without a permission check.
-    pub fn signal_as_terminal(&self, group: u32, signal: u32) {
+    /// Its real user ID.
+    pub fn user(&self) -> u32 {
         // SAFETY: a live task.
-        unsafe { raw::kpi_group_signal_as_terminal(self.as_raw(), group, signal) }
+        unsafe { raw::kpi_task_user(self.as_raw()) }
+    }
+
+    /// Signals the members of a process group that `user` may signal, as a terminal does. Unrelated
+    /// trees share a session away from home, so being in the session is no permission there.
+    pub fn signal_as_terminal(&self, group: u32, signal: u32, user: u32) {
+        // SAFETY: a live task.
+        unsafe { raw::kpi_group_signal_as_terminal(self.as_raw(), group, signal, user) }
     }
 }
 

@@ -4,6 +4,7 @@
 #include <linux/module.h>
 #include <linux/rcupdate.h>
 #include <linux/sched.h>
+#include <linux/sched/jobctl.h>
 #include <linux/sched/task_stack.h>
 #include <linux/slab.h>
 #include <linux/task_work.h>
@@ -107,7 +108,9 @@ static bool is_in_vdso(u32 tries)
 		/* We may have interrupted this call, which must not return EINTR to the program. */
 		return false;
 	}
-	return tries < HANDLER_TRIES_MAX && handler_returns_to_vdso(regs->sp);
+	/* The handler of a stopped thread makes no progress. */
+	return tries < HANDLER_TRIES_MAX && !(current->jobctl & JOBCTL_STOP_PENDING) &&
+	       handler_returns_to_vdso(regs->sp);
 }
 
 static void park_missed(struct work_struct *work)

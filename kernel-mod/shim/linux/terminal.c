@@ -115,10 +115,29 @@ bool kpi_group_is_orphaned(struct task_struct *of)
 	return true;
 }
 
-void kpi_group_signal_as_terminal(struct task_struct *viewer, u32 group, u32 signo)
+u32 kpi_task_user(struct task_struct *task)
 {
+	return __kuid_val(task_uid(task));
+}
+
+void kpi_group_signal_as_terminal(struct task_struct *viewer, u32 id, u32 signo, u32 user)
+{
+	struct task_struct *task;
+	bool has_others = false;
+	struct pid *group;
+
 	guard(rcu)();
-	kill_pgrp(terminal_find_group(viewer, group), signo, 1);
+	group = terminal_find_group(viewer, id);
+	do_each_pid_task(group, PIDTYPE_PGID, task) {
+		has_others |= user && !kpi_task_is_of(task, user);
+	} while_each_pid_task(group, PIDTYPE_PGID, task);
+	/* Only kill_pgrp() also reaches a child that is being forked. */
+	if (!has_others)
+		kill_pgrp(group, signo, 1);
+	do_each_pid_task(group, PIDTYPE_PGID, task) {
+		if (has_others && kpi_task_is_of(task, user))
+			kill_pid(task_tgid(task), signo, 1);
+	} while_each_pid_task(group, PIDTYPE_PGID, task);
 	/* The caller returns ERESTARTSYS, even if another of its threads takes the signal. */
 	if (same_thread_group(viewer, current))
 		set_thread_flag(TIF_SIGPENDING);

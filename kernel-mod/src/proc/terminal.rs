@@ -13,7 +13,7 @@ use netproto::{
 };
 use sched_migrate::guard::Cause;
 
-use super::migrate::guard;
+use super::{migrate::guard, state};
 use crate::port::{file, net};
 
 const SIGTTIN: u32 = 21;
@@ -31,13 +31,21 @@ struct Link<'a> {
 impl<'a> Link<'a> {
     /// `ENOTTY` if the task is not part of a moved tree, or is in a session of a descendant.
     fn of(task: &'a Task) -> Result<Self> {
-        let record =
-            guard::root_of(task.clone()).ok().and_then(|(_, it)| it).ok_or(Errno::ENOTTY)?;
-        let (root, session) = (record.process, task.session());
+        let session = task.session();
+        let record = match session {
+            // A root that leads no session is restored into that of the job's init.
+            0 | 1 => guard::root_of(task.clone()).ok().and_then(|(_, record)| record),
+            _ => {
+                let tables = state::get()?.tables.lock();
+                let mut all = tables.records.iter().map(|(_, record)| record);
+                let is_in_job = |job| tables.jobs.get(job).is_ok_and(|it| task.pid_in(&it.ns) > 0);
+                all.find(|it| it.process.pid.0 == session && is_in_job(it.process.job)).cloned()
+            }
+        };
+        let record = record.ok_or(Errno::ENOTTY)?;
         let state = record.state.lock();
-        // A root that leads no session is restored into that of the job's init.
-        let group = state.group.filter(|_| session <= 1 || session == root.pid.0);
-        Ok(Self { task, origin: state.slot, root, group: group.ok_or(Errno::ENOTTY)? })
+        let group = state.group.ok_or(Errno::ENOTTY)?;
+        Ok(Self { task, origin: state.slot, root: record.process, group })
     }
 
     fn call(&self, op: Op, arg: u32) -> Result<Option<Terminal>> {
@@ -160,6 +168,6 @@ fn check(caller: &Task, state: Terminal, signal: u32) -> Result {
         return if signal == SIGTTIN { Err(Errno::EIO) } else { Ok(()) };
     }
     stop_rest_of_group(caller, signal)?;
-    caller.signal_as_terminal(caller.group(), signal);
+    caller.signal_as_terminal(caller.group(), signal, caller.user());
     Err(Errno::ERESTARTSYS)
 }

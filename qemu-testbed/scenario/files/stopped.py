@@ -83,6 +83,8 @@ def a_child_moves_alone(s: Stage) -> None:
     s.far("os.kill(child, signal.SIGTSTP), change()", (None, (CLD_STOPPED, signal.SIGTSTP)))
     # Even a fatal signal waits for the SIGCONT.
     s.far("os.kill(child, signal.SIGTERM)")
+    # This one stays pending, and must not keep the surrogate from becoming the helper.
+    s.far("os.kill(child, signal.SIGSTOP)")
     child_tours(s, "node1", "node2")
     s.far("change(os.WNOHANG), os.kill(child, signal.SIGCONT)", (None, None))
     s.far("os.waitpid(child, 0)[1]", signal.SIGTERM)

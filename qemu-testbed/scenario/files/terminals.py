@@ -114,8 +114,11 @@ def background() -> None:
     shell.expect("desserts")
     shell.run(CTRL_D)
     shell.run("(trap '' TTIN; cat) & wait %1", "Input/output error")
+    shell.run("mkfifo go done; ( (: <go; cat <&2; : >done) & ); : >go; : <done",
+              "Input/output error")
     shell.run("stty tostop & wait %1; echo status $?", "status 150")
-    shell.run("fg")
+    # bash restores the settings after `fg`.
+    shell.run("fg; stty tostop")
     shell.run("expr 6 '*' 707 & wait %1; echo status $?", "status 150")
     shell.run("fg; stty -tostop", "4242")
     shell.start("dash -c 'trap \"stty size\" WINCH; sleep 9104 & wait; kill $!'", "sleep 9104")
@@ -135,7 +138,7 @@ def scattered() -> None:
     shell = Shell()
     for node in ("node1", "node2"):
         move(BASH, *{node} - {"node1"})
-        shell.start("cat -u | rev", "cat -u")
+        shell.start("cat -u | sed -u s/stressed/desserts/", "cat -u")
         move("cat -u", "node3")
         shell.run(CTRL_Z, "Stopped")
         shell.run("bg; wait %1; echo status $?", "status 149")
@@ -144,6 +147,21 @@ def scattered() -> None:
         shell.expect("desserts")
         assert_on("node3", "cat -u")
         shell.interrupt()
+    shell.end()
+
+
+def hangup() -> None:
+    """The death of the session's leader hangs up the foreground job of a nested, moved shell."""
+    shell = Shell()
+    shell.run("tmux new -d 'PS1=ready: exec dash -is'")
+    shell.run("tmux send 'dash -i' Enter")
+    await_state("dash -i", "sleeping")
+    move("dash -i", "node2")
+    shell.run("tmux send 'sleep 9110' Enter")
+    await_state("sleep 9110", "sleeping")
+    shell.run("tmux set remain-on-exit on; pkill -KILL -fx 'dash -is'")
+    await_state("sleep 9110")
+    shell.run("tmux kill-server")
     shell.end()
 
 
@@ -210,7 +228,8 @@ def drain() -> None:
         shell.end()
 
 
-CASES = {it.__name__: it for it in (jobs, background, scattered, editor, multiplexer, drain)}
+CASES = {it.__name__: it
+         for it in (jobs, background, scattered, editor, multiplexer, hangup, drain)}
 sh(f"rm -rf {DIR}; install -d -o user {DIR}")
 for word in sys.argv[1:]:
     print(word, file=sys.stderr, flush=True)

@@ -3,6 +3,9 @@
 use ckpt::object::signal::GroupStop;
 use kapi::{group_stop as raw, own::Own, task::Task};
 
+/// `SIGSTOP`, `SIGTSTP`, `SIGTTIN` and `SIGTTOU`.
+pub(crate) const SIGNALS: [u32; 4] = [19, 20, 21, 22];
+
 fn from_raw(raw::GroupStop { phase, signo }: raw::GroupStop) -> GroupStop {
     match phase {
         raw::BEGUN => GroupStop::Begun(signo),

@@ -24,7 +24,7 @@ use sched_migrate::{effect::Arrival, Failure, Step};
 pub(crate) use self::member::Member;
 use crate::proc::{
     exec::retry,
-    object::{address::JobAddress, fd::dump::Exported},
+    object::{address::JobAddress, fd::dump::Exported, group_stop},
     state::{self, Done, Input},
     surrogate::{self, record::Record},
 };
@@ -257,6 +257,8 @@ impl Incoming {
             log::warn!("{}: cannot interrupt the restore helper: {errno}", self.process);
             self.state.lock().turns_back = false;
         }
+        // If this fails, a helper that `SIGSTOP` has stopped turns back when it is continued.
+        let _ = at_work.map(|record| record.task.run_work_despite_stop());
         self.tell_if_gone();
     }
 
@@ -328,7 +330,9 @@ impl Incoming {
         if retry::is_local(self.attempt) {
             let mut tables = state::get()?.tables.lock();
             tables.incoming.remove(self.attempt);
-            tables.records.remove(self.process);
+            if let Some(record) = tables.records.remove(self.process) {
+                group_stop::restore(own, record.state.lock().hidden_stop);
+            }
             if tables.at_home.try_reserve(1).is_ok() {
                 tables.at_home.push(self.process);
             }

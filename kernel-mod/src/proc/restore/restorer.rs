@@ -224,8 +224,11 @@ impl Seat {
         // Switch a descendant now, because its parent may run first. A surrogate switches after the
         // commit, because until then it must be able to turn back.
         rights.take_if(|_| incoming.surrogate_of(member).is_none()).into_iter().for_each(become_it);
+        // A `SIGCONT` that the helper has received is newer than the image's stop signals.
+        let is_continued = task.pending(true, 64)?.iter().any(|it| it.signo == signals::SIGCONT);
         let pending = thread::pending(&part.signals.pending, true)
-            .chain(thread::pending(&thread.pending, false));
+            .chain(thread::pending(&thread.pending, false))
+            .filter(|it| !is_continued || !group_stop::SIGNALS.contains(&it.signo));
         let (pending, mut sent) = (collected(pending.map(Ok))?, 0);
         let queued = pending.iter().try_for_each(|signal| task.signal(signal).map(|()| sent += 1));
         let (stop, surrogate) = (part.signals.stop, incoming.surrogate_of(member));

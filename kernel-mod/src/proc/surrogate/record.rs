@@ -2,16 +2,20 @@
 //! the body on the node where it runs.
 
 use alloc::sync::Arc;
+use core::time::Duration;
 
 use ckpt::object::signal::GroupStop;
 use kapi::{
-    alloc::shared, lock_class, module::Hold, own::Stub, task::Task, Errno, Mutex, Result, SpinLock,
-    WaitQueue,
+    alloc::shared, group_stop, lock_class, module::Hold, own::Stub, task::Task, wait::Mode, Errno,
+    Mutex, Result, SpinLock, WaitQueue,
 };
 use netproto::{msg::surrogate::Usage, AttemptId, Epoch, GlobalPid, Slot};
 
 use super::Before;
-use crate::proc::{exec::Kept, terminal::origin::Delegation};
+use crate::proc::{exec::Kept, state, terminal::origin::Delegation};
+
+const SUSPEND_TRIES: usize = 100;
+const SUSPEND_PAUSE: Duration = Duration::from_millis(10);
 
 /// Which of the two tasks of a migrated process is on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -186,10 +190,31 @@ impl Record {
     }
 
     /// Lets a stopped surrogate run if it has work. It stops again when that is done.
+    ///
+    /// It may be only about to stop, or stop again for a pending `SIGSTOP`. The kernel reports
+    /// neither to a module, so a worker repeats this until the work has been taken.
     pub(crate) fn suspend_stop_for_work(&self) {
+        let Some(proc) = state::get().ok().filter(|_| self.suspend_stop_once()) else { return };
+        let process = self.process;
+        // Without memory for that, the work waits for the `SIGCONT`.
+        let _ = proc.spawn(move || {
+            let Some(record) = proc.tables.lock().records.get(process).cloned() else { return };
+            (0..SUSPEND_TRIES).all(|_| {
+                let _ = record.wake.wait(Mode::Idle, Some(SUSPEND_PAUSE), || false);
+                record.suspend_stop_once()
+            });
+        });
+    }
+
+    /// Returns whether the surrogate is stopped and has work.
+    fn suspend_stop_once(&self) -> bool {
         let state = self.state.lock();
-        if state.has_work() && state.stub.is_some() && state.helping.is_none() {
+        let is_idle = state.stub.is_some() && state.helping.is_none() && !self.task.dead();
+        let is_due =
+            is_idle && state.has_work() && self.task.group_stop().phase != group_stop::NONE;
+        if is_due {
             self.task.suspend_stop();
         }
+        is_due
     }
 }

@@ -17,7 +17,7 @@ use crate::proc::{
 };
 
 const KILL: SigInfo = SigInfo { bytes: [0; 48], signo: 9, shared: 1, group: 0 };
-const SIGHUP: u32 = 1;
+pub(crate) const SIGHUP: u32 = 1;
 pub(crate) const SIGSTOP: u32 = 19;
 pub(crate) const SIGCONT: u32 = 18;
 
@@ -47,12 +47,15 @@ fn is_left_over(signal: &SigInfo) -> bool {
     code == SI_TIMER || code > 0 && SIGNALS.contains(&signal.signo)
 }
 
-/// Whether a terminal has sent the signal to its foreground group.
-pub(crate) fn is_for_foreground(signal: &SigInfo) -> bool {
-    /// `SIGINT`, `SIGQUIT`, `SIGTSTP` and `SIGWINCH`.
-    const SIGNALS: [u32; 4] = [2, 3, 20, 28];
+pub(crate) fn is_from_kernel(signal: &SigInfo) -> bool {
     const SI_KERNEL: u32 = 0x80;
-    word(&signal.bytes, at::CODE) == SI_KERNEL && SIGNALS.contains(&signal.signo)
+    word(&signal.bytes, at::CODE) == SI_KERNEL
+}
+
+/// Sends a signal of the surrogate's terminal to a process group of its tree.
+fn forward_to_group(surrogate: &Record, group: u32, signo: u32) {
+    let signal = to_group(signo, surrogate.task.user());
+    send(surrogate.process, group, surrogate.peer(), &signal, SignalFlags::VALUE);
 }
 
 /// Sends `SIGHUP` to a delegated foreground group if the surrogate, which has exited, led the
@@ -60,13 +63,7 @@ pub(crate) fn is_for_foreground(signal: &SigInfo) -> bool {
 pub(crate) fn hang_up_foreground(surrogate: &Record) {
     let delegation = surrogate.state.lock().delegation;
     if let Some(it) = delegation.filter(|it| it.is_of_leader) {
-        send(
-            surrogate.process,
-            it.group,
-            surrogate.peer(),
-            &to_group(SIGHUP, 0),
-            SignalFlags::VALUE,
-        );
+        forward_to_group(surrogate, it.group, SIGHUP);
     }
 }
 
@@ -88,6 +85,10 @@ pub(crate) fn forward_to(
 
 /// Forwards a signal that a surrogate has received, and says whether it leads its group.
 pub(crate) fn forward_from(surrogate: &Record, signal: &SigInfo) {
+    let delegation = surrogate.state.lock().delegation;
+    if let Some(it) = delegation.filter(|it| it.takes(signal)) {
+        return forward_to_group(surrogate, it.group, signal.signo);
+    }
     let leads = match surrogate.task.group() {
         // It may have been killed and reaped already.
         0 => surrogate.state.lock().leads_group,
@@ -95,9 +96,7 @@ pub(crate) fn forward_from(surrogate: &Record, signal: &SigInfo) {
     };
     let mut flags = SignalFlags::VALUE;
     flags.set(SignalFlags::NOT_LEADER, !leads);
-    let is_terminals = signal.group != 0 && is_for_foreground(signal);
-    let delegation = surrogate.state.lock().delegation.filter(|_| is_terminals);
-    send(surrogate.process, delegation.map_or(0, |it| it.group), surrogate.peer(), signal, flags);
+    send(surrogate.process, 0, surrogate.peer(), signal, flags);
 }
 
 fn send(
@@ -265,7 +264,11 @@ fn deliver(proc: &Proc, from: Slot, signal: &Signal) {
         record => record.is_none_or(|record| may_send(record, signal)),
     };
     if signal.flags.contains(SignalFlags::GROUP) && signal.member != 0 {
-        return job.init.signal_as_terminal(signal.member, signal.signo.unsigned_abs());
+        return job.init.signal_as_terminal(
+            signal.member,
+            signal.signo.unsigned_abs(),
+            signal.sender_uid,
+        );
     }
     if signal.flags.contains(SignalFlags::GROUP) && signal.code >= SI_USER {
         let (record, own) = (tables.records.get(process), process.pid.0);

@@ -8,7 +8,11 @@
 use alloc::sync::Arc;
 use core::time::Duration;
 
-use kapi::{own::Own, task::Task, Errno, Result};
+use kapi::{
+    own::{Own, SigInfo},
+    task::Task,
+    Errno, Result,
+};
 use netproto::{
     msg::file::{Op, Terminal},
     GlobalPid,
@@ -39,6 +43,16 @@ pub(crate) struct Delegation {
     through: u32,
     /// The surrogate leads the terminal's session, so its exit hangs the group up.
     pub(crate) is_of_leader: bool,
+}
+
+impl Delegation {
+    /// Whether the terminal has meant a signal of the surrogate for its foreground group.
+    pub(crate) fn takes(&self, signal: &SigInfo) -> bool {
+        /// `SIGINT`, `SIGQUIT`, `SIGTSTP` and `SIGWINCH`.
+        const SIGNALS: [u32; 4] = [2, 3, 20, 28];
+        let is_hangup = signal.signo == signals::SIGHUP && !self.is_of_leader;
+        signals::is_from_kernel(signal) && (is_hangup || SIGNALS.contains(&signal.signo))
+    }
 }
 
 /// The body runs before its source has created the surrogate, so a request may have to wait.
@@ -124,11 +138,15 @@ pub(crate) fn arrive(record: &Record) {
 /// Passes on the terminal's signals that the surrogate has received while it was the helper.
 #[inline(never)]
 pub(crate) fn pass_on_pending(own: &Own, record: &Record) {
-    let Some(Delegation { group, .. }) = record.state.lock().delegation else { return };
+    let Some(delegation @ Delegation { group, .. }) = record.state.lock().delegation else {
+        return;
+    };
+    let is_foreground = record.task.terminal().is_some_and(|it| it.foreground == group);
+    let user = if is_foreground { 0 } else { record.task.user() };
     let pending = record.task.pending(true, 64).unwrap_or_default();
-    for signal in pending.iter().filter(|it| signals::is_for_foreground(it)) {
+    for signal in pending.iter().filter(|it| delegation.takes(it)) {
         own.drop_pending(&[*signal]);
-        record.task.signal_as_terminal(group, signal.signo);
+        record.task.signal_as_terminal(group, signal.signo, user);
     }
 }
 

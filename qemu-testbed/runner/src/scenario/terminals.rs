@@ -18,5 +18,5 @@ pub(super) const ALL: &[Scenario] = &[
 
 fn programs(cluster: &mut Cluster) -> Result<()> {
     unpack(cluster, "vim tmux")?;
-    play(cluster, "terminals.py editor multiplexer")
+    play(cluster, "terminals.py editor multiplexer hangup")
 }
