@@ -303,6 +303,7 @@ int kpi_signal_send(struct task_struct *task, const struct kpi_siginfo *in);
 /* To the others of a process' group, or of the one that it led, that this user may signal. */
 void kpi_signal_group(struct pid_namespace *ns, s32 pid, const struct kpi_siginfo *in, u32 uid);
 void kpi_kill(struct task_struct *task);
+bool kpi_task_watches_signals(struct task_struct *task);
 
 /* --- standing in (surrogate.c) --- */
 

@@ -82,3 +82,11 @@ impl FileRef {
         unsafe { raw::kpi_file_is_open_outside(self.as_raw(), head.as_raw()) }
     }
 }
+
+impl Task {
+    /// Whether its process waits for a signalfd, or has added one to an epoll instance.
+    pub fn watches_signals(&self) -> bool {
+        // SAFETY: a live task.
+        unsafe { raw::kpi_task_watches_signals(self.as_raw()) }
+    }
+}

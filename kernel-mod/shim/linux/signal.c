@@ -321,3 +321,15 @@ void kpi_kill(struct task_struct *task)
 	guard(rcu)();
 	kill_pid(task_tgid(task), SIGKILL, 1);
 }
+
+bool kpi_task_watches_signals(struct task_struct *task)
+{
+	spinlock_t *held = holon_signals_lock(task);
+	bool watches;
+
+	if (!held)
+		return false;
+	watches = waitqueue_active(&task->sighand->signalfd_wqh);
+	spin_unlock_irq(held);
+	return watches;
+}

@@ -257,8 +257,8 @@ def two_kinds_of_terminal(s: Stage) -> None:
     """/dev/tty is the home's terminal for the shell, and a local one below `script`, which gets a
     devpts of its own for that."""
     ours, its = pty.openpty()
-    inner = ("unshare -Urm sh -ec 'mount -nt devpts -o ptmxmode=666 pts /dev/pts; "
-             "mount -nB /dev/pts/ptmx /dev/ptmx; "
+    inner = ("unshare -Urm sh -ec 'busybox mount -t devpts -o ptmxmode=666 pts /dev/pts; "
+             "busybox mount -o bind /dev/pts/ptmx /dev/ptmx; "
              "script -qec \"echo inner >/dev/tty\" /dev/null </dev/null'")
     script = (f"echo ready; read x; for n in 1 2 3; do {inner} && echo outer >/dev/tty || exit; "
               "done # nested")

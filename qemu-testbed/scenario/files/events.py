@@ -238,9 +238,13 @@ def refusals(s: Stage) -> None:
     assert_refused(s.far, pid, "file-kind", "pidfd")
     s.far("close_all(); ep, wake, watched = select.epoll(), os.eventfd(0), os.eventfd(0)")
     s.far("signals = libc.signalfd(-1, bytes(128), 0); ep.register(signals, EPOLLIN)")
-    s.far("child = os.fork() or os._exit(os.eventfd_read(wake))")
+    s.far("child = os.fork() or (os.eventfd_read(wake), ep.unregister(signals), "
+          "ep.register(signals, EPOLLIN), os.eventfd_write(watched, 1), time.sleep(1000))")
+    # A child that has only inherited the instance is no obstacle, unlike one that adds the entry.
+    s.tour("node1", "node2")
+    s.far("os.eventfd_write(wake, 1) or os.eventfd_read(watched)", 1)
     assert_refused(s.far, pid, "epoll", "watches a signalfd")
-    s.far("os.eventfd_write(wake, 1); _ = os.waitpid(child, 0); os.close(signals)")
+    s.far("os.kill(child, signal.SIGKILL); _ = os.waitpid(child, 0); os.close(signals)")
     # The parent closes its descriptor, but still gets the events of the child's.
     s.far("os.close(wake); ep.register(watched, EPOLLIN); done, tell = os.pipe()")
     s.far("child = os.fork() or (ep.close(), os.write(tell, b'.'), time.sleep(1000))")

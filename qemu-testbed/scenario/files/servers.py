@@ -8,6 +8,7 @@ clients  moves programs that are downloading from a server
 
 With --addr before the mode, each server has its own address.
 """
+import atexit
 import contextlib
 import ctypes
 import http.client
@@ -201,6 +202,8 @@ class Pgbench:
         sh(as_client(f"{POSTGRES}/pgbench -i -q -I dtGp {self.where} 2>&1"))
         line = as_client(f"{POSTGRES}/pgbench -n -c 2 -R 2 -T 9999 --exit-on-abort {self.where}")
         self.child = subprocess.Popen(line.split(), stdout=subprocess.DEVNULL)
+        # After a failure it would keep the ssh session open.
+        atexit.register(self.child.kill)
 
     def query(self, text: str) -> str:
         return sh(as_client(f"{POSTGRES}/psql -Atc '{text}' {self.where}")).strip()

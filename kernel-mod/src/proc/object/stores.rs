@@ -26,6 +26,7 @@ pub(crate) fn blocker(tree: &Members, member: &Member, file: &FileRef) -> Option
         () if tree.takes_stores && tree::open_of(file).is_some() => None,
         () if !handle::can_share(tree, member, file) => Some(Fact::SharedFile),
         () if tree.is_automatic => Some(Fact::SharedBalanced),
+        () if !can_count_users(tree) => None,
         () => (is_only_writer(tree, file) != Ok(true)).then_some(Fact::SharedWriters),
     }
 }
@@ -41,8 +42,15 @@ pub(crate) fn memory_blocker(tree: &Members, member: &Member, file: &FileRef) ->
     match () {
         () if !handle::can_share(tree, member, file) => Some(Fact::SharedFile),
         () if tree.is_automatic => Some(Fact::SharedBalanced),
+        () if !can_count_users(tree) => None,
         () => (file.mappings() > own || is_open_outside()).then_some(Fact::SharedOutside),
     }
+}
+
+/// The children of a running server come and go while they are inspected, and would be taken for
+/// outsiders. Such a tree is checked when it is frozen.
+fn can_count_users(tree: &Members) -> bool {
+    tree.is_frozen || tree.all.len() == 1 && !tree.is_partial
 }
 
 /// Whether the tree accounts for all writable open files and shared mappings of the inode.

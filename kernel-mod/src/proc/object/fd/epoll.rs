@@ -41,7 +41,8 @@ fn describe(holder: Holder<'_>, file: &FileRef) -> Result<FileKind, Refusal> {
             return Err(Refusal::Because(Fact::EpollDisabled));
         }
         // A signalfd reports the signals of the process that has added it, which is not recorded.
-        if (signalfd::KIND.is_one)(watched, &watched.info()) && is_shared(holder, file) {
+        // A child that has just inherited the instance can be ruled out, because it watches none.
+        if (signalfd::KIND.is_one)(watched, &watched.info()) && has_other_watcher(holder, file) {
             return Err(Refusal::Because(Fact::EpollSignals));
         }
         items.try_reserve(1).map_err(Errno::from)?;
@@ -51,8 +52,9 @@ fn describe(holder: Holder<'_>, file: &FileRef) -> Result<FileKind, Refusal> {
     Ok(FileKind::Epoll(Epoll { flags: file.info().flags, items }))
 }
 
-fn is_shared(Holder { member, tree }: Holder<'_>, file: &FileRef) -> bool {
-    let others = tree.all.iter().filter(|it| it.process != member.process);
+fn has_other_watcher(Holder { member, tree }: Holder<'_>, file: &FileRef) -> bool {
+    let others =
+        tree.all.iter().filter(|it| it.process != member.process && it.task.watches_signals());
     others.flat_map(|it| &it.survey.outline.fds).any(|fd| fd.file.identity() == file.identity())
 }
 
