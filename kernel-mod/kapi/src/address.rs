@@ -81,7 +81,7 @@ impl Address {
         backlog
     }
 
-    /// Aborts all TCP connections of the namespace and forgets its neighbours, if the gate is closed.
+    /// Aborts its TCP connections and forgets its neighbours, if the gate is closed.
     pub fn purge(&self) {
         // SAFETY: a live address.
         unsafe { raw::kpi_address_purge(self.0.as_ptr()) }

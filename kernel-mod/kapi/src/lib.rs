@@ -59,7 +59,7 @@ pub mod ring;
 pub mod rswap;
 pub mod rt_mutex;
 pub mod seccomp;
-pub mod shared_memory;
+mod shared_memory;
 pub mod shrinker;
 pub mod socket;
 pub mod socket_pair;

@@ -75,7 +75,8 @@ void kpi_group_stop_set(struct kpi_group_stop stop)
 	struct task_struct *thread;
 
 	guard(spinlock_irq)(&current->sighand->siglock);
-	if (stop.phase == KPI_STOP_NONE || (sig->flags & SIGNAL_GROUP_EXIT) || stop_is_in_effect(sig))
+	if (stop.phase == KPI_STOP_NONE || (sig->flags & SIGNAL_GROUP_EXIT) ||
+	    stop_is_in_effect(sig))
 		return;
 	if (stop.phase == KPI_STOP_CONTINUED || stop_has_pending(current, SIGCONT)) {
 		if (!notifies)

@@ -211,7 +211,8 @@ static void inet_dump_names(const struct sock *sk, struct kpi_inet *out)
 	const struct inet_sock *inet = inet_sk(sk);
 
 	/* A connection that has ended has given up its port, but still reports it. */
-	out->local_port = (__force u16)(inet->inet_dport ? inet->inet_sport : htons(inet->inet_num));
+	out->local_port =
+		(__force u16)(inet->inet_dport ? inet->inet_sport : htons(inet->inet_num));
 	out->peer_port = (__force u16)inet->inet_dport;
 	if (sk->sk_family == AF_INET6) {
 		memcpy(out->local, &sk->sk_v6_rcv_saddr, sizeof(out->local));
@@ -269,7 +270,8 @@ static void inet_dump_negotiated(const struct sock *sk, struct kpi_inet *out)
 	out->has_sack = !!tp->rx_opt.sack_ok;
 	out->has_timestamps = tp->rx_opt.tstamp_ok;
 	/* The lowest bit selects the unit, and must not set the clock back. */
-	out->timestamp = ((tcp_clock_ts(tp->tcp_usec_ts) + tp->tsoffset + 2) & ~1) | tp->tcp_usec_ts;
+	out->timestamp =
+		((tcp_clock_ts(tp->tcp_usec_ts) + tp->tsoffset + 2) & ~1) | tp->tcp_usec_ts;
 	out->srtt_us = tp->srtt_us;
 	out->rttvar_us = tp->rttvar_us;
 	out->rto_us = jiffies_to_usecs(tp->srtt_us ? __tcp_set_rto(tp) : TCP_TIMEOUT_INIT);

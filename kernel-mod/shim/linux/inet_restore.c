@@ -165,7 +165,7 @@ static int inet_repair_window(struct socket *sock, const struct kpi_inet *it)
 	       0 : inet_set(sock, SOL_TCP, TCP_REPAIR_WINDOW, &window, sizeof(window));
 }
 
-/* Data that is queued in repair mode counts as sent. So does a FIN, if nothing is left before it. */
+/* Data that is queued in repair mode counts as sent. So does a FIN, if no unsent data is left. */
 static int inet_repair_sending(struct socket *sock, const struct kpi_inet_parts *parts)
 {
 	const struct kpi_inet *it = &parts->state;

@@ -149,7 +149,10 @@ static int seccomp_page_mmap(struct file *file, struct vm_area_struct *vma)
 /* The file never gets a descriptor, so no program can map it. */
 s64 kpi_seccomp_page_map(void)
 {
-	static const struct file_operations ops = { .owner = THIS_MODULE, .mmap = seccomp_page_mmap };
+	static const struct file_operations ops = {
+		.owner = THIS_MODULE,
+		.mmap = seccomp_page_mmap,
+	};
 	struct file *file = anon_inode_getfile("[holon-seccomp]", &ops, NULL, O_RDONLY);
 	s64 at;
 

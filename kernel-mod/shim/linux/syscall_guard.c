@@ -2,7 +2,7 @@
 /*
  * Intercepts system calls by a probe on the sys_enter tracepoint: those of jobs that are away from
  * home, and those that concern proxy sockets or lent System V segments. A probe there puts every
- * task of the node on the slow entry path, so it is registered only while the node has any of these.
+ * task of the node on the slow entry path, so it is registered only while the node needs it.
  */
 #include <linux/compat.h>
 #include <linux/file.h>
@@ -78,7 +78,8 @@ static u32 guard_decide(struct pt_regs *regs, long number, s64 *result)
 		action = kapi_syscall_enter(&call, hook == HOLON_HOOK_GUARDED, result);
 	}
 	if (action != KPI_SYSCALL_RUN ||
-	    !(holon_socket_syscall(regs, number, result) || holon_shm_syscall(regs, number, result)))
+	    !(holon_socket_syscall(regs, number, result) ||
+	      holon_shm_syscall(regs, number, result)))
 		return action;
 	return *result == -ERESTARTSYS ? KPI_SYSCALL_RESTART : KPI_SYSCALL_RETURN;
 }

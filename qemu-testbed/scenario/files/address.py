@@ -70,7 +70,7 @@ def streams_continue_on_every_node() -> None:
         pair(host)
         look = "s.getsockname(), s.getpeername(), s.getsockopt(IPPROTO_TCP, socket.TCP_MAXSEG)"
         names = server.ask(look)
-        server("echo = in_thread(lambda: [s.sendall(it) for it in iter(lambda: s.recv(9999), b'')])")
+        server("echo = in_thread(lambda: [s.sendall(x) for x in iter(lambda: s.recv(9999), b'')])")
         client("""
 is_over = False
 def check():

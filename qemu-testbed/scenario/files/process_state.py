@@ -118,7 +118,8 @@ def report_sender():
 def ask():
     wait()
     put('answers', repr([os.getppid(), perform(f'os.kill({sibling}, 99)'),
-                         os.kill(sibling, signal.SIGUSR1), perform('os.kill(4000000, 0)')]).encode())
+                         os.kill(sibling, signal.SIGUSR1),
+                         perform('os.kill(4000000, 0)')]).encode())
     wait()
     put('orphan', str(os.getppid()).encode())
 def parent():

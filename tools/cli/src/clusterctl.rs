@@ -216,9 +216,10 @@ pub struct RunArgs {
     pub portable: bool,
     /// Give the job its own IP address, which moves with its connections (for example 192.0.2.7/24)
     ///
-    /// The job gets a network namespace with this address on the node's network. It is not balanced,
-    /// and moves only as a whole. May be given several times, for example for IPv4 and IPv6.
-    #[arg(long = "addr", value_name = "ADDRESS/PREFIX", conflicts_with_all = ["portable", "balance"])]
+    /// The job gets a network namespace with this address on the node's network. It is not
+    /// balanced, and moves only as a whole. May be given several times, for IPv4 and IPv6.
+    #[arg(long = "addr", value_name = "ADDRESS/PREFIX")]
+    #[arg(conflicts_with_all = ["portable", "balance"])]
     pub addresses: Vec<ipnet::IpNet>,
     /// Use NODE as the job's home instead of this node
     #[arg(long, value_name = "NODE")]

@@ -212,8 +212,10 @@ impl Client {
     }
 
     fn terminal(&self) -> Option<Proxy> {
-        (self.info.kind == Kind::Terminal)
-            .then_some(Proxy { holder: self.slot, device: self.info.rdev })
+        match self.info.kind {
+            Kind::Terminal => Some(Proxy { holder: self.slot, device: self.info.rdev }),
+            _ => None,
+        }
     }
 
     fn positioned(&self) -> bool {

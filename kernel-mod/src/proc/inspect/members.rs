@@ -228,15 +228,12 @@ impl Members {
         if survey.outline.facts.no_new_privs < inherited {
             self.shape = Some((Fact::ChildNoNewPrivs, task.pid_here()));
         }
-        let living = threads.iter().filter(|it| it.is.life != relatives::ENDING);
-        let mut threads = collected(living.map(|it| Ok((Pid(it.is.tid), it.task.clone()))))?;
-        netproto::sort::by_key(&mut threads, |(id, _)| *id);
         self.all.try_reserve(1)?;
         self.all.push(Member {
             process,
             parent,
             task: task.clone(),
-            threads,
+            threads: living(threads)?,
             zombies: Vec::new(),
             is_group_leaderless,
             has_foreign_group: jobs::is_foreign_group(head.job, survey.outline.facts.gid)?,
@@ -311,6 +308,14 @@ impl Members {
         let first = self.all.iter().find_map(|it| self.forbidden(it).or_else(|| own(it)));
         first.or_else(|| self.shape())
     }
+}
+
+/// The threads that are not exiting, by ascending ID.
+fn living(threads: &[Relative]) -> Result<Vec<(Pid, Task)>> {
+    let living = threads.iter().filter(|it| it.is.life != relatives::ENDING);
+    let mut threads = collected(living.map(|it| Ok((Pid(it.is.tid), it.task.clone()))))?;
+    netproto::sort::by_key(&mut threads, |(id, _)| *id);
+    Ok(threads)
 }
 
 /// Why a restore could not recreate a child's relation to its parent and its process group.
