@@ -3,4 +3,5 @@
 
 pub(crate) mod freeze;
 pub(crate) mod frozen;
+pub(crate) mod image;
 pub(crate) mod manifest;

@@ -24,6 +24,7 @@ use sched_migrate::{
 };
 
 use super::{
+    dump::image::capture,
     exec::learn,
     inspect::{
         exclusion::{unseen, Look},
@@ -37,7 +38,6 @@ use super::{
         driver::{forget_leaving, with_mover},
         leaving::{Cause, Leaving, What},
         relocation::{self, Relocation},
-        source::capture,
     },
     object::address::JobAddress,
     state::{self, Helper, Input, Proc, Tables},

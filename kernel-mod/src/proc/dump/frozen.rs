@@ -25,7 +25,11 @@ use netproto::Pid;
 use sched_migrate::{eligible::Reason, Failure, Timing};
 use vm_remote::run::{Run, RunSet};
 
-use super::{freeze::Stop, manifest};
+use super::{
+    freeze::Stop,
+    image::{self, append, capture},
+    manifest,
+};
 use crate::{
     port::net,
     postcopy::{pagemap, space},
@@ -38,7 +42,6 @@ use crate::{
         migrate::{
             leaving::{Leaving, Out},
             relocation,
-            source::{self, capture},
         },
         object::{
             address,
@@ -232,7 +235,7 @@ fn look_again(members: &Members, member: &Member, before: &Manifest) -> Result<B
         .iter()
         .filter_map(|it| Run::new(it.start, it.count))
         .try_for_each(|it| known.insert(it))?;
-    let pagemap = source::listed(&pagemap::collect_again(&member.survey.mm, &known)?)?;
+    let pagemap = image::listed(&pagemap::collect_again(&member.survey.mm, &known)?)?;
     manifest::live(members, member, subject, pagemap, Files::default())
 }
 
@@ -271,7 +274,7 @@ fn final_part(
         regions: regions(&member.survey)?,
         contents,
     };
-    source::append(image, part.encode())
+    append(image, part.encode())
 }
 
 fn pending(task: &Task, shared: bool) -> Result<Vec<SigInfo>> {

@@ -17,6 +17,7 @@ use super::{learn, Kept};
 use crate::{
     port::net,
     proc::{
+        dump::image::{capture, kernel_build},
         dump::manifest,
         events::{self, What},
         inspect::paths::Opener,
@@ -24,7 +25,6 @@ use crate::{
             driver::{forget_leaving, with_mover},
             effects,
             leaving::{self, Leaving},
-            source::{capture, kernel_build},
         },
         object::fd::dump::{self, Exported},
         restore::incoming::{Incoming, Parts},

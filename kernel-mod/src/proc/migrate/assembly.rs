@@ -19,11 +19,11 @@ use sched_migrate::{effect::Arrival, table::Table, Failure, Offer};
 use super::{
     admission,
     driver::{self, with_mover},
-    source::kernel_build,
 };
 use crate::{
     port::net,
     proc::{
+        dump::image::kernel_build,
         restore::incoming::{Incoming, Parts},
         state::Proc,
         surrogate::record::Role,

@@ -12,12 +12,12 @@ use super::{
     driver::{self, forget_leaving, with_mover},
     leaving::Leaving,
     relocation::Relocation,
-    source::{self, Plan},
-    target,
+    source, target,
 };
 use crate::{
     postcopy::space,
     proc::{
+        dump::image::{capture, Plan},
         dump::{freeze::Command, frozen},
         events::{self, What},
         exec::retry,
@@ -100,7 +100,7 @@ fn prepare(proc: &'static Proc, process: GlobalPid, plan: Plan) {
     };
     // Create the freeze here, so that a thaw finds it even if the worker has not started.
     if let Some(Err(errno)) = leaving.is_relocation().then(|| leaving.stop()) {
-        return fail(source::capture(errno));
+        return fail(capture(errno));
     }
     let work = move || {
         if let Err(failure) = source::prepare(&leaving, &plan) {
@@ -132,7 +132,7 @@ fn freeze(proc: &'static Proc, attempt: AttemptId, process: GlobalPid, has_faile
         })
     });
     if let Err(errno) = begun {
-        proc.push(Input::Source(attempt, Err(source::capture(errno))));
+        proc.push(Input::Source(attempt, Err(capture(errno))));
     }
 }
 

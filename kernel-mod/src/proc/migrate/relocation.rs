@@ -19,14 +19,12 @@ use sched_migrate::{
     Failure, Timing,
 };
 
-use super::{
-    leaving::{Leaving, Out, Verdict},
-    source::capture,
-};
+use super::leaving::{Leaving, Out, Verdict};
 use crate::{
     ioctl::{open::OpenFile, table::take},
     port::net,
     proc::{
+        dump::image::capture,
         dump::{frozen, manifest},
         events::{self, What},
         inspect::members::{Member, Members, Trouble},

@@ -1,46 +1,15 @@
-//! Takes the manifests of a migrating process tree and sends its images to the target. This runs on
-//! workers, because it can take long.
+//! Sends the images of a migrating process tree to the target. This runs on workers, because it can
+//! take long.
 
-use alloc::vec::Vec;
-use core::{sync::atomic::Ordering, time::Duration};
+use core::time::Duration;
 
-use ckpt::{
-    object::{
-        pagemap::Pagemap,
-        subject::{ImageKind as SubjectKind, Subject},
-    },
-    EncodeError,
-};
-use kapi::{
-    clock, own,
-    rswap::Process,
-    task::{Facts, Fd},
-    Errno, Result,
-};
-use netproto::{
-    msg::migrate::{self, ImageKind},
-    AttemptId, Class, Epoch, Kind, Pid, Slot, SpaceId,
-};
+use netproto::{msg::migrate, AttemptId, Class, Kind, Slot};
 use sched_migrate::Failure;
 
-use super::{
-    effects,
-    leaving::{Leaving, Out},
-    relocation,
-};
+use super::{leaving::Leaving, relocation};
 use crate::{
     port::net,
-    postcopy::{pagemap, space},
-    proc::{
-        dump::{freeze::Command, frozen, manifest},
-        inspect::{members::Members, paths::Opener},
-        object::{
-            address,
-            fd::dump::{self, Exported},
-        },
-        state,
-        surrogate::record::Role,
-    },
+    proc::dump::image::{self, Plan},
     tree,
 };
 
@@ -50,194 +19,12 @@ const PIECE_LEN: usize = 16 << 10;
 /// How long a fragment may wait for space in the send queue, times the time scale.
 const PIECE_WAIT: Duration = Duration::from_millis(2000);
 
-/// The parameters of one migration attempt.
-#[derive(Clone, Copy)]
-pub(crate) struct Plan {
-    pub(crate) attempt: AttemptId,
-    pub(crate) target: Slot,
-    pub(crate) origin: Slot,
-    pub(crate) epoch: Epoch,
-}
-
-/// Converts an error on the source into the failure of the migration.
-pub(crate) fn capture(errno: Errno) -> Failure {
-    match errno {
-        Errno::ESRCH => Failure::Killed,
-        Errno::ENOMEM => Failure::NoMemory,
-        _ => Failure::Capture { errno: u16::try_from(-errno.code()).unwrap_or(0) },
-    }
-}
-
-/// A hash of the kernel release, which is equal on nodes that run the same one.
-pub(crate) fn kernel_build() -> u64 {
-    let release = kapi::module::kernel_release();
-    u64::from(netproto::wire::checksum(&[release.as_bytes()])) | (release.len() as u64) << 32
-}
-
-fn subject(
-    leaving: &Leaving,
-    plan: &Plan,
-    kind: SubjectKind,
-    space: SpaceId,
-    facts: &Facts,
-) -> Result<Subject> {
-    let pid = |number: i32| Pid(u32::try_from(number).unwrap_or(0));
-    // The surrogate keeps its user, even if the body has changed its own.
-    let record = effects::record(state::get()?, leaving.process);
-    let body = record.filter(|record| record.role() == Role::Body);
-    // A learned program must be able to return, which takes equal instruction sets.
-    let runs_on_any_cpu = leaving.kept.as_ref().is_some_and(|kept| !kept.is_learned);
-    let parent = match leaving.task.parent() {
-        Ok(parent) => parent.pid_in(&state::get()?.tables.lock().jobs.get(leaving.process.job)?.ns),
-        Err(_) => 0,
-    };
-    Ok(Subject {
-        attempt: plan.attempt,
-        kind,
-        process: leaving.process,
-        parent_pid: if leaving.is_adopted { ckpt::tree::INIT } else { Pid(0) },
-        group_pid: pid(facts.pgid),
-        session_pid: pid(facts.sid),
-        origin: plan.origin,
-        source: net::own_slot().ok_or(Errno::ENOTCONN)?,
-        epoch: plan.epoch,
-        space,
-        kernel_build: kernel_build(),
-        xfeatures: if runs_on_any_cpu { 0 } else { own::instruction_sets() },
-        surrogate_user: body.map_or(facts.uid, |body| body.user),
-        outside_parent: pid(parent),
-        is_group_leaderless: false,
-    })
-}
-
-pub(crate) fn listed(found: &pagemap::Pagemap) -> Result<Pagemap> {
-    let mut runs = Vec::new();
-    for run in found.anon.iter().chain(found.written.iter()) {
-        runs.try_reserve(1)?;
-        runs.push((run.first(), run.pages()));
-    }
-    netproto::sort::by_key(&mut runs, |item| *item);
-    let mut pagemap = Pagemap::new();
-    for (first, pages) in runs {
-        pagemap.push(first, pages)?;
-    }
-    for run in found.huge.iter() {
-        pagemap.push_huge(run.first(), run.pages())?;
-    }
-    Ok(pagemap)
-}
-
-/// Appends the encoded part of one process to an image.
-pub(crate) fn append(
-    image: &mut Vec<u8>,
-    part: core::result::Result<Vec<u8>, EncodeError>,
-) -> Result {
-    let part = part.map_err(|error| {
-        log::warn!("cannot encode an image: {error}");
-        if error == EncodeError::NoMemory {
-            Errno::ENOMEM
-        } else {
-            Errno::E2BIG
-        }
-    })?;
-    image.try_reserve(part.len())?;
-    image.extend_from_slice(&part);
-    Ok(())
-}
-
 /// Takes the manifests and sends them.
-pub(crate) fn prepare(leaving: &Leaving, plan: &Plan) -> core::result::Result<(), Failure> {
+pub(crate) fn prepare(leaving: &Leaving, plan: &Plan) -> Result<(), Failure> {
     if leaving.is_relocation() {
         relocation::freeze_and_wait(leaving, plan.target)?;
     }
-    let out = match leaving.kind {
-        ImageKind::Live => prepare_live(leaving, plan, &look(leaving)?),
-        ImageKind::Exec => prepare_exec(leaving, plan),
-    };
-    let (out, mut bytes) = (out.map_err(capture)?, Vec::new());
-    out.manifests.iter().try_for_each(|it| append(&mut bytes, it.encode())).map_err(capture)?;
-    // Store it before sending, so that it is released however the attempt ends.
-    *leaving.out.lock() = Some(out);
-    send_manifest(leaving, plan, &bytes)
-}
-
-/// Inspects the tree, and keeps only the descriptors that go into its manifests. It is frozen
-/// briefly if that is the only way to be sure of its processes, its blockers, and the files that
-/// only it uses.
-#[inline(never)]
-fn look(leaving: &Leaving) -> core::result::Result<Members, Failure> {
-    let reduced = |mut members| {
-        frozen::note_private_files(leaving, &members).map_err(capture)?;
-        dump::keep_only_opened_ahead(&mut members);
-        Ok(members)
-    };
-    if let Some(stop) = leaving.held() {
-        address::drain(&stop, leaving.process.job, &leaving.task);
-        return frozen::look(leaving, &stop).and_then(reduced);
-    }
-    let is_sure = |it: &Members| !it.is_partial && !it.sharing.is_unsure && it.trouble().is_none();
-    if let Some(members) = leaving.members().ok().filter(is_sure) {
-        return reduced(members);
-    }
-    let began_ns = clock::now_ns();
-    let members = frozen::look(leaving, &leaving.stop().map_err(capture)?).and_then(reduced);
-    leaving.command(Command::Thaw);
-    leaving.held_ns.fetch_add(clock::now_ns() - began_ns, Ordering::Relaxed);
-    members
-}
-
-#[inline(never)]
-fn prepare_live(leaving: &Leaving, plan: &Plan, members: &Members) -> Result<Out> {
-    let Members { all, sharing, .. } = members;
-    let mut out = Out::new(plan.attempt, all.len())?;
-    for (index, member) in (0..).zip(all) {
-        let (process, request, survey) = (member.process, leaving.request, &member.survey);
-        let on_release = move |_: space::Release| super::driver::memory_released(process, request);
-        let swappable = Process::of(&member.task);
-        let space = space::create_source(survey.mm.share(), swappable, plan.target, on_release)?;
-        out.spaces.push(space);
-        out.memories.push(survey.mm.identity());
-        let of_head = subject(leaving, plan, SubjectKind::Live, space, &survey.outline.facts)?;
-        let parent_pid = if index == 0 { of_head.parent_pid } else { member.parent };
-        let is_group_leaderless = member.is_group_leaderless;
-        let subject = Subject { process, parent_pid, is_group_leaderless, ..of_head };
-        let opener = Opener::new(&member.task, process.job)?;
-        let pagemap = listed(&pagemap::collect(&survey.mm)?)?;
-        let files = dump::table(&survey.outline.fds, &mut |fd, _| {
-            let (kind, kept) = dump::export(&fd.file, sharing.is_alone(&fd.file), &opener)?;
-            out.exported.insert(fd.file.identity(), kept)?;
-            Ok(kind)
-        })?;
-        manifest::keep_mapped(members, member, &mut out.mapped)?;
-        let manifest = manifest::live(members, member, subject, pagemap, files)?;
-        tree::let_out(process.job, &manifest.creds)?;
-        out.manifests.push(manifest);
-    }
-    Ok(out)
-}
-
-#[inline(never)]
-fn prepare_exec(leaving: &Leaving, plan: &Plan) -> Result<Out> {
-    let kept = leaving.kept.as_ref().ok_or(Errno::EINVAL)?;
-    let subject = subject(leaving, plan, SubjectKind::Exec, SpaceId(0), &kept.outline.facts)?;
-    let opener = Opener::new(&leaving.task, leaving.process.job)?;
-    let mut out = Out::new(plan.attempt, 1)?;
-    let files = dump::table(&kept.outline.fds, &mut |Fd { file, .. }, _| {
-        // Our own references are those of the descriptor table and of the saved exec. At a restart,
-        // only the saved ones are left.
-        let kept_refs = kept.refs_of(file);
-        let in_table = leaving.task.fd_refs(file);
-        let (kind, keep) = dump::export(file, file.info().refs <= kept_refs + in_table, &opener)?;
-        if matches!(keep, Exported::Remote(_)) {
-            kept.streams.watch(file, &kept.outline)?;
-        }
-        out.exported.insert(file.identity(), keep)?;
-        Ok(kind)
-    })?;
-    let manifest = manifest::exec(&kept.outline, subject, kept.exec()?, files)?;
-    tree::let_out(leaving.process.job, &manifest.creds)?;
-    out.manifests.push(manifest);
-    Ok(out)
+    send_manifest(leaving, plan, &image::manifests(leaving, plan)?)
 }
 
 /// Splits an image into fragments with their offsets. An empty image has one empty fragment.
@@ -250,11 +37,7 @@ fn pieces(bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
 }
 
 #[inline(never)]
-fn send_manifest(
-    leaving: &Leaving,
-    plan: &Plan,
-    bytes: &[u8],
-) -> core::result::Result<(), Failure> {
+fn send_manifest(leaving: &Leaving, plan: &Plan, bytes: &[u8]) -> Result<(), Failure> {
     let total_len = u32::try_from(bytes.len()).map_err(|_| Failure::BadImage)?;
     for (offset, piece) in pieces(bytes) {
         let head = migrate::Prepare {
@@ -271,18 +54,13 @@ fn send_manifest(
     Ok(())
 }
 
-/// Sends the freeze image that [`frozen::compare`] has built.
+/// Sends the freeze image.
 pub(crate) fn send_final(
     leaving: &Leaving,
     attempt: AttemptId,
     target: Slot,
-) -> core::result::Result<(), Failure> {
-    let bytes = {
-        let mut out = leaving.out.lock();
-        let out = out.as_mut().filter(|out| out.attempt == attempt).ok_or(Failure::Aborted)?;
-        out.spaces.iter().copied().try_for_each(space::open_source).map_err(capture)?;
-        core::mem::take(&mut out.final_parts)
-    };
+) -> Result<(), Failure> {
+    let bytes = image::take_final(leaving, attempt)?;
     let total_len = u32::try_from(bytes.len()).map_err(|_| Failure::BadImage)?;
     for (offset, piece) in pieces(&bytes) {
         let head = migrate::Final { attempt, total_len, offset: offset as u32 };
@@ -291,7 +69,7 @@ pub(crate) fn send_final(
     Ok(())
 }
 
-fn send_piece(target: Slot, kind: Kind, parts: &[&[u8]]) -> core::result::Result<(), Failure> {
+fn send_piece(target: Slot, kind: Kind, parts: &[&[u8]]) -> Result<(), Failure> {
     let class: Class = kind.class();
     tree::send_recalls();
     net::send_waiting(target, class, kind, parts, PIECE_WAIT).map_err(|error| {
