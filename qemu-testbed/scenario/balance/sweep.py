@@ -19,6 +19,8 @@ def main() -> None:
             if WORD.unpack_from(memory, offset)[0] != expected:
                 sys.exit(f"failed: wrong data at offset {offset} in sweep {sweep}")
             WORD.pack_into(memory, offset, offset + sweep + 1)
+        if sweep == 0:
+            print("ready", flush=True)
         sweep += 1
 
 
