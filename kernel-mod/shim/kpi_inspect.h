@@ -94,6 +94,7 @@ struct kpi_facts {
 	u32 other_namespaces, other_cgroup; /* than the job's init */
 	u32 job_control; /* it is an interactive shell, if it has a controlling terminal */
 	u32 stopped_in_vdso;
+	u32 sem_undo; /* it has used SEM_UNDO or created a thread */
 	/* The objects in the job's IPC namespace, and changes to its namespaces' settings. */
 	u32 sysv_semaphores, sysv_queues, sysv_memory, posix_queues;
 	u32 hostname_changed, sysctl_changed;
@@ -147,6 +148,8 @@ struct kpi_tfile_info {
 	u64 refs; /* to the open file, all over the node */
 };
 void kpi_tfile_info(struct kpi_file *file, struct kpi_tfile_info *out);
+/* Whether its I/O signals still reach their owner once `root` is the surrogate of its tree. */
+bool kpi_file_signals_follow(struct kpi_file *file, struct task_struct *root);
 s64 kpi_file_path(struct kpi_file *file, u8 *out, size_t len); /* length */
 s64 kpi_tfile_name(struct kpi_file *file, u8 *out, size_t len); /* last component */
 const void *kpi_file_inode_id(struct kpi_file *file); /* only for comparison */

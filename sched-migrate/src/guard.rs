@@ -10,6 +10,7 @@
 mod arguments;
 mod calls;
 mod paths;
+mod sigio;
 #[cfg(test)]
 mod tests;
 mod unbalanced;
@@ -18,6 +19,7 @@ use core::time::Duration;
 
 use calls::{Call, Class};
 pub use paths::{enter, Mount, PATH_LEN_MAX};
+pub use sigio::O_ASYNC;
 pub use unbalanced::check_unbalanced;
 
 /// For how long after its creation a moved process is told the parent that it had when it left, at
@@ -133,6 +135,8 @@ pub trait Caller {
     fn pid(&self) -> u32;
     /// What one of its descriptors refers to.
     fn file(&self, fd: u32) -> FileClass;
+    /// The status flags of one of its descriptors, or 0 if that is not open.
+    fn file_flags(&self, fd: u32) -> u32;
     /// Whether the process or thread with this ID runs on this node. The job's init does not count.
     fn runs_here(&self, id: u32) -> bool;
     /// Whether its parent on this node is its real one.

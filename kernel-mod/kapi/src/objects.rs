@@ -50,6 +50,12 @@ impl FileRef {
         unsafe { raw::kpi_pidfd_process(self.as_raw(), viewer.as_raw()) }
     }
 
+    /// Whether its I/O signals still reach their owner once `root` is the surrogate of its tree.
+    pub fn signals_follow(&self, root: &Task) -> bool {
+        // SAFETY: a live file and a live task.
+        unsafe { raw::kpi_file_signals_follow(self.as_raw(), root.as_raw()) }
+    }
+
     /// Whether it is an inotify instance.
     pub fn is_inotify(&self) -> bool {
         // SAFETY: a live file.

@@ -91,6 +91,26 @@ static bool has_signal_owner(struct file *file, bool is_tty)
 	return owner->pid->level && pid_has_task(owner->pid, owner->pid_type);
 }
 
+bool kpi_file_signals_follow(struct kpi_file *file, struct task_struct *root)
+{
+	struct fown_struct *owner = file_f_owner(F(file));
+	struct task_struct *task;
+
+	if (!owner)
+		return true;
+	guard(rcu)();
+	scoped_guard(read_lock_irqsave, &owner->lock) {
+		/* A surrogate takes these for the signals of its former children and timers. */
+		if (owner->signum == SIGCHLD || owner->signum == SIGALRM ||
+		    owner->signum == SIGVTALRM || owner->signum == SIGPROF)
+			return false;
+		if (owner->pid && owner->pid_type > PIDTYPE_TGID)
+			return false;
+		task = pid_task(owner->pid, PIDTYPE_PID);
+	}
+	return !task || task == root || !kpi_task_goes_with(task, root);
+}
+
 void kpi_tfile_info(struct kpi_file *file, struct kpi_tfile_info *out)
 {
 	struct file *f = F(file);

@@ -465,6 +465,7 @@ int kpi_facts(struct task_struct *task, struct task_struct *init, struct kpi_fac
 		facts_thread(thread, out);
 		facts_controls(thread, out);
 		facts_bonds(thread, out);
+		out->sem_undo |= !!READ_ONCE(thread->sysvsem.undo_list);
 		facts_differences(thread, task, out);
 		out->other_cgroup |= task_dfl_cgroup(thread) != task_dfl_cgroup(init) &&
 				     !kpi_task_dead(thread);

@@ -97,6 +97,8 @@ int holon_proxy_socket_new(void *ctx, const struct kpi_file_info *info, u32 flag
 	__module_get(THIS_MODULE);
 	sock->ops = &proxy_ops;
 	file = sock_alloc_file(sock, flags, NULL);
+	if (!IS_ERR(file))
+		file->f_flags |= flags & FASYNC;
 	*out = (struct kpi_file *)file;
 	return PTR_ERR_OR_ZERO(file);
 }

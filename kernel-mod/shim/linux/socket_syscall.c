@@ -91,7 +91,10 @@ static int syscall_list_interfaces(void *ctx, struct ifconf __user *to)
 	return put_user(len, &to->ifc_len);
 }
 
-/* Whether the call turns O_ASYNC on. A proxy would accept that, and then never send a signal. */
+/*
+ * Whether the call turns O_ASYNC on. A proxy would accept that, and then never send a signal. The
+ * guard has taken the caller home by now, so this concerns a socket of some other node.
+ */
 static bool syscall_wants_signals(long number, const unsigned long *args)
 {
 	int on;
@@ -128,6 +131,8 @@ bool holon_socket_syscall(struct pt_regs *regs, long number, s64 *result)
 						 (char __user *)args[3], (int __user *)args[4]);
 	else if (ctx && lists_interfaces)
 		*result = syscall_list_interfaces(ctx, (struct ifconf __user *)args[2]);
+	else if (file->f_flags & FASYNC)
+		ctx = NULL;
 	else
 		*result = -EOPNOTSUPP;
 	fput(file);

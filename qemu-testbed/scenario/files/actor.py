@@ -83,7 +83,10 @@ def semaphore(name: str) -> Callable[[str], int]:
 
 def watch(path: str, mask: int) -> int:
     libc = c_library()
+    # A socket for kernel events cannot move, so the instance is created on this node.
+    anchor = libc.socket(16, 3, 15)
     fd = libc.inotify_init1(os.O_NONBLOCK)
+    os.close(anchor)
     assert libc.inotify_add_watch(fd, path.encode(), mask) > 0
     return fd
 

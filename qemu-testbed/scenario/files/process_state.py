@@ -1,5 +1,5 @@
-"""Cases for processes that move with seccomp filters or inotify instances, and for their relatives
-on other nodes. Usage as for cases.py."""
+"""Cases for processes that move with seccomp filters, inotify instances, I/O signals or System V
+objects, and for their relatives on other nodes. Usage as for cases.py."""
 import signal
 import sys
 
@@ -83,7 +83,7 @@ def next_event():
 
 @case
 def inotify_loses_no_event(s: Stage) -> None:
-    s.tour("node1")
+    # Creating the instance takes the process home.
     s.far(INOTIFY)
     mode = s.far.ask("os.fstat(fd).st_mode")
     s.far(f"libc.inotify_add_watch(fd, b'.', {IN_CREATE})", 1)
@@ -104,6 +104,80 @@ def inotify_loses_no_event(s: Stage) -> None:
     s.far("next_event(), libc.inotify_rm_watch(fd, 2)", ((2, IN_MODIFY, b""), 0))
     s.far("next_event()", (2, IN_IGNORED, b""))
     s.far("poller.close(); os.close(fd)")
+    s.tour("node2")
+
+
+IO_SIGNALS = """
+import select, socket
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGIO, signal.SIGRTMIN])
+udp = socket.socket(type=socket.SOCK_DGRAM)
+udp.bind(('127.0.0.1', 0))
+def arm(fd, number):
+    fcntl.fcntl(fd, fcntl.F_SETOWN, os.getpid())
+    fcntl.fcntl(fd, fcntl.F_SETSIG, number)
+    fcntl.fcntl(fd, fcntl.F_SETFL, os.O_ASYNC)
+def is_ready(fd):
+    return bool(select.select([fd], [], [], 0)[0])
+def signalled(fd, number):
+    info = signal.sigwaitinfo([number])
+    flags = fcntl.fcntl(fd, fcntl.F_GETFL)
+    fcntl.fcntl(fd, fcntl.F_SETFL, flags)
+    return info.si_code, is_ready(fd), os.read(fd, 9), is_ready(fd), bool(flags & os.O_ASYNC)
+"""
+
+
+@case
+def io_signals_follow_their_owner(s: Stage) -> None:
+    poll_in, si_kernel = 1, 0x80
+    s.far(IO_SIGNALS)
+    s.far("arm(udp, signal.SIGRTMIN); r, w = os.pipe(); arm(r, 0)")
+    name = s.far.ask("udp.getsockname()")
+    for node in ("node2", "node3", "node1", "node2"):
+        s.tour(node)
+        s.far.begin("signalled(udp.fileno(), signal.SIGRTMIN)")
+        s.home(f"__import__('socket').socket(type=2).sendto(b'udp', {name})", 3)
+        s.far.gave((poll_in, True, b"udp", False, True))
+        s.far("os.write(w, b'pipe') and signalled(r, signal.SIGIO)",
+              (si_kernel, True, b"pipe", False, True))
+        assert not s.is_spread or process(s.far.mark)["node"] == node
+    s.far("fcntl.fcntl(udp, fcntl.F_GETOWN) - os.getpid()", 0)
+    s.far("child = os.fork() or signal.pause(); fcntl.fcntl(udp, fcntl.F_SETOWN, child)")
+    if s.is_spread:
+        assert_refused(s.far, s.far.ask("os.getpid()"), "sends I/O signals")
+    s.far("os.kill(child, 9); os.waitpid(child, 0); udp.close(); os.close(r); os.close(w)")
+    s.tour("node2")
+
+
+SYSTEM_V = """
+libc = c_library()
+semaphore, queue = libc.semget(0, 1, 0o600), libc.msgget(0, 0o600)
+SEM_UNDO, GETVAL = 0x1000, 12
+def hold():
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+    libc.semop(semaphore, struct.pack('Hhh', 0, 1, SEM_UNDO), 1)
+    while signal.sigwait([signal.SIGUSR1]):
+        libc.msgsnd(queue, struct.pack('l2s', 1, b'hi'), 2, 0)
+def receive():
+    message = ctypes.create_string_buffer(10)
+    return libc.msgrcv(queue, message, 2, 0, 0), message.raw[8:]
+child = os.fork() or hold()
+"""
+
+
+@case
+def semaphores_and_queues_stay_at_home(s: Stage) -> None:
+    s.far(SYSTEM_V)
+    value = "libc.semctl(semaphore, 0, GETVAL)"
+    eventually("the child to hold the semaphore", lambda: s.far.ask(value) == 1)
+    for signal_number, result in ((signal.SIGUSR1, "receive() == (2, b'hi')"),
+                                  (signal.SIGTERM, "os.waitpid(child, 0)[1] == 15")):
+        if s.is_spread:
+            assert_refused(s.far, s.far.ask("os.getpid()"), "SEM_UNDO")
+            s.far.move_relative(s.far.ask("child"), "node3").check_returncode()
+        s.far(value, 1)
+        s.far(f"os.kill(child, {signal_number}) or {result}", True)
+    s.tour("node2")
+    s.far(f"{value}, libc.semctl(semaphore, 0, 0), libc.msgctl(queue, 0, None)", (0, 0, 0))
     s.tour("node2")
 
 

@@ -320,8 +320,24 @@ def options_with_pointers_are_not_forwarded(s: Stage) -> None:
     s.far(f"tcp.setsockopt(SOL_SOCKET, {attach_filter}, bytes(16))", "ENOPROTOOPT")
     s.far(f"tcp.getsockopt(SOL_SOCKET, {get_filter}, 8)", "ENOPROTOOPT")
     s.far(f"tcp.getsockopt(IPPROTO_TCP, {zerocopy_receive}, 64)", "ENOPROTOOPT")
-    s.far("fcntl.fcntl(tcp, fcntl.F_SETFL, os.O_ASYNC)", "ENOTSUP")
     s.far("close_sockets()")
+
+
+@case
+def drain_names_the_sockets_that_stay(s: Stage) -> None:
+    if not s.is_spread:
+        return
+    actor = job("node3")
+    actor("import socket")
+    actor.move("node3")
+    # A pair with an address stays on the node where it was created.
+    actor("a, b = socket.socketpair(); a.bind('')")
+    name = f"socket:[{actor.ask('os.fstat(a.fileno()).st_ino')}]"
+    actor.move("node1")
+    said = sh("clusterctl drain node3 --timeout 20s 2>&1; clusterctl undrain node3")
+    assert f"{name} is in use by node1" in said and "safe to power off: no" in said, said
+    actor.end()
+    s.third.move("node3")
 
 
 main(sys.argv[1:])

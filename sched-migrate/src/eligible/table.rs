@@ -246,11 +246,15 @@ reasons! {
         LockBalanced: Move "holds a file lock, which others may be waiting for."
             "The balancer leaves such a process where it is. Use clusterctl migrate.";
     }
-    R32 Async "async-io" "The process has io_uring workers, or uses signal-driven I/O." {
+    R32 Async "async-io"
+    "The process has io_uring workers, or gets I/O signals that cannot be forwarded." {
         FileSignals: Both "uses signal-driven I/O (O_ASYNC)."
             "Move the process when the descriptor is closed.";
         FileOwner: Both "has an owner or signal set for I/O notifications (F_SETOWN, F_SETSIG)."
             "Move the process when the descriptor is closed.";
+        SignalsStay: Move "sends I/O signals, which are forwarded only from the job's home to \
+            the root of a tree whose move was requested."
+            "Move the process that gets the signals by itself, or after it has closed the file.";
         IoUringContext: Move "has io_uring worker threads or registered rings."
             "Configure the program not to use io_uring.";
     }
@@ -269,9 +273,13 @@ reasons! {
         Ldt: Both "has a local descriptor table (modify_ldt)." "Run it on one node.";
         IoPorts: Both "has access to this machine's I/O ports." "Run it on one node.";
     }
-    R35 Ipc "sysv-ipc" "The job has System V IPC objects or POSIX message queues on this node." {
+    R35 Ipc "sysv-ipc"
+    "The job has POSIX message queues, or System V objects that cannot stay behind." {
         SysvSemaphores: Both "has System V semaphores on this node."
             "Move the process after they have been removed (ipcrm, run inside the job).";
+        SysvUndo: Move "may have adjustments of System V semaphores (SEM_UNDO), which only the \
+            root of a tree keeps."
+            "Move this process by itself, or after the semaphores have been removed.";
         SysvQueues: Both "has System V message queues on this node."
             "Move the process after they have been removed (ipcrm, run inside the job).";
         SysvMemory: Both "has System V shared memory that cannot be used from another node."

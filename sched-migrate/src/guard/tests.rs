@@ -14,6 +14,7 @@ const PIPE: u64 = 1;
 const LOG: u64 = 2;
 const FILE: u64 = 3;
 const LOCAL_PIPE: u64 = 4;
+const SIGNALLING: u64 = 55;
 
 impl Caller for Moved {
     fn pid(&self) -> u32 {
@@ -23,10 +24,18 @@ impl Caller for Moved {
     fn file(&self, fd: u32) -> FileClass {
         match u64::from(fd) {
             TERMINAL => FileClass::Terminal,
-            PIPE => FileClass::Remote,
+            PIPE | SIGNALLING => FileClass::Remote,
             LOG => FileClass::RemoteRegular,
             FILE => FileClass::Holonfs,
             _ => FileClass::Local,
+        }
+    }
+
+    fn file_flags(&self, fd: u32) -> u32 {
+        if u64::from(fd) == SIGNALLING {
+            O_ASYNC
+        } else {
+            0
         }
     }
 
@@ -198,5 +207,18 @@ fn a_job_that_is_not_balanced_goes_home_only_for_the_homes_objects() {
     ];
     for (name, args) in local {
         assert_eq!(verdict(name, args), Local, "{name}{args:?}");
+    }
+}
+
+#[test]
+fn io_signals_of_a_remote_file_are_set_up_at_home() {
+    let on = u64::from(O_ASYNC);
+    let at_home = [[PIPE, 4, on], [SIGNALLING, 4, 0], [TERMINAL, 8, 20], [SIGNALLING, 9, 0]];
+    for call in at_home.map(|args| syscall("fcntl", &args)) {
+        assert_eq!(check(&call, &MOVED), Home(Cause::FileOperation), "{call:?}");
+        assert_eq!(check_unbalanced(&call, &MOVED), Home(Cause::FileOperation), "{call:?}");
+    }
+    for args in [[PIPE, 4, 0], [SIGNALLING, 4, on], [LOCAL_PIPE, 4, on]] {
+        assert_eq!(check_unbalanced(&syscall("fcntl", &args), &MOVED), Local, "{args:?}");
     }
 }

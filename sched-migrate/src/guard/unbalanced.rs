@@ -6,7 +6,7 @@
 use super::{
     arguments,
     calls::{Call, Class},
-    int, Caller, Cause, FileClass, Syscall, Verdict,
+    int, sigio, Caller, Cause, FileClass, Syscall, Verdict,
 };
 
 const F_ADD_SEALS: u32 = 1033;
@@ -22,6 +22,7 @@ pub fn check_unbalanced(syscall: &Syscall, caller: &dyn Caller) -> Verdict {
         // The module detaches a segment of the home by itself.
         Call::shmdt => Verdict::Local,
         _ if call.class() == Class::Home(Cause::Ipc) => Verdict::Home(Cause::Ipc),
+        _ if sigio::needs_home(call, &syscall.args, caller) => Verdict::Home(Cause::FileOperation),
         Call::inotify_add_watch | Call::inotify_rm_watch => watch(caller.file(first)),
         Call::fcntl if matches!(second, F_ADD_SEALS | F_GET_SEALS) => match caller.file(first) {
             FileClass::Local => Verdict::Local,
@@ -32,8 +33,10 @@ pub fn check_unbalanced(syscall: &Syscall, caller: &dyn Caller) -> Verdict {
         {
             Verdict::Home(Cause::JobControl)
         }
-        // Only the home can serve such memory to other nodes.
-        Call::memfd_create => Verdict::PreferHome(Cause::Pins),
+        // Only the home can serve such objects to other nodes.
+        Call::memfd_create | Call::inotify_init | Call::inotify_init1 => {
+            Verdict::PreferHome(Cause::Pins)
+        }
         Call::mmap if arguments::maps_too_much_to_copy(&syscall.args) => {
             Verdict::PreferHome(Cause::Pins)
         }

@@ -18,7 +18,7 @@ use netproto::{
     msg::file::{Event, Flags, Op, Status},
     FileId, Slot,
 };
-use sched_migrate::table::Table;
+use sched_migrate::{guard::O_ASYNC, table::Table};
 
 use super::{
     calls::{self, Answer, Ask, Ends},
@@ -344,6 +344,8 @@ impl Operations for Handle {
         let seen = client.seen.lock();
         // Not ready, and we will be told: nothing to ask. What was ready may not be any more.
         let known = seen.armed & events == events && seen.mask & (events | DEAD) == 0;
+        // An I/O signal can overtake the event, and its handler must find the file ready.
+        let known = known && client.info.flags & O_ASYNC == 0;
         let lost = seen.lost;
         drop(seen);
         if !known && !lost && !client.poll_now(events) {

@@ -54,9 +54,13 @@ static REMOTE: TextFn = |out: &mut dyn Write| {
     let _ = write!(out, "{}", FILES.get().map_or(0, |files| files.clients.len()));
 };
 
+static SOCKETS: TextFn = |out: &mut dyn Write| {
+    let _ = FILES.get().map(|files| files.table.list_sockets(out));
+};
+
 /// Registers the table. `served`: files here that others hold; `remote`: files elsewhere.
 pub(super) fn table() -> Result<Table> {
-    let more = [(c"served", &SERVED), (c"remote", &REMOTE)];
+    let more = [(c"served", &SERVED), (c"remote", &REMOTE), (c"sockets", &SOCKETS)];
     let more = more.map(|(name, text)| Entry { name, value: Value::Text(text) });
     directory(c"holon/files", ALL.iter().copied(), &more)
 }

@@ -9,6 +9,7 @@ use kapi::{
     rfile, Errno, Result,
 };
 use netproto::{msg::file::Status, FileId, JobId, Slot};
+use sched_migrate::guard::O_ASYNC;
 
 use super::{
     calls,
@@ -17,8 +18,8 @@ use super::{
 };
 use crate::port::net;
 
-/// `O_ACCMODE`, `O_APPEND`, `O_NONBLOCK`, `O_LARGEFILE`: what a stand-in takes over.
-const FLAGS: u32 = 0o003 | 0o2000 | 0o4000 | 0o100_000;
+/// The flags that a proxy has too. The numbers are `O_ACCMODE`, `O_APPEND` and `O_LARGEFILE`.
+const FLAGS: u32 = 0o003 | 0o2000 | 0o100_000 | O_NONBLOCK | O_ASYNC;
 const O_NONBLOCK: u32 = 0o4000;
 /// Among the flags of a socket: `O_NONBLOCK` has been changed on a proxy, and not on the socket.
 const NONBLOCK_CHANGED: u32 = 1 << 31;

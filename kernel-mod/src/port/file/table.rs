@@ -1,8 +1,13 @@
 //! The files here that other nodes hold references to.
 
 use alloc::{sync::Arc, vec::Vec};
+use core::fmt::{self, Write};
 
-use kapi::{clock, fileref::FileRef, lock_class, Errno, Mutex, Result};
+use kapi::{
+    clock,
+    fileref::{FileRef, KIND_SOCKET},
+    lock_class, Errno, Mutex, Result,
+};
 use netproto::{FileId, Slot};
 use sched_migrate::table::Table as Map;
 
@@ -12,6 +17,8 @@ use super::object::Object;
 const REFS_MAX: u32 = 1 << 20;
 /// Files served at most.
 const FILES_MAX: usize = 1 << 16;
+/// The most sockets that a drain names.
+const LISTED_MAX: usize = 16;
 
 struct Entry {
     object: Arc<Object>,
@@ -80,6 +87,19 @@ impl Table {
     /// Files in it.
     pub(super) fn len(&self) -> u64 {
         self.inner.lock().by_id.len() as u64
+    }
+
+    /// Writes a line for each of the first sockets: its inode number, and a node that uses it.
+    pub(super) fn list_sockets(&self, out: &mut dyn Write) -> fmt::Result {
+        let inner = self.inner.lock();
+        let sockets = inner.by_id.iter().filter_map(|(_, entry)| {
+            let info = Some(entry.object.file().info()).filter(|it| it.kind == KIND_SOCKET)?;
+            Some((info.ino, entry.refs.last()?.0))
+        });
+        for (inode, slot) in sockets.take(LISTED_MAX) {
+            writeln!(out, "{inode} {}", slot.get())?;
+        }
+        Ok(())
     }
 
     /// Makes a file available, with a reference for `slot`. One file has one number.

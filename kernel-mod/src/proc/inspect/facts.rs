@@ -99,9 +99,16 @@ pub(crate) fn check_move(survey: &Survey, context: Context<'_>, trouble: &mut Tr
     check_outline(&survey.outline, context.is_stuck, &mut findings);
     let is_stopped = context.tree.is_automatic && survey.outline.facts.stopped != 0;
     findings.note(Object::Process, &[(Fact::StoppedBalanced, is_stopped)]);
-    // The home serves the segments that are attached, and every other use takes a process there.
-    let serves_segments = context.tree.is_at_home && !context.tree.is_relocation;
-    check_job(&survey.outline.facts, serves_segments, &mut findings);
+    // The home serves the segments that are attached, and every other use of a System V object
+    // takes a process there. The balancer would gain nothing by moving the users of the others.
+    let (tree, seen) = (context.tree, &survey.outline.facts);
+    let serves_segments = tree.is_at_home && !tree.is_relocation;
+    let keeps_all = serves_segments && !tree.is_automatic;
+    check_job(seen, SystemV { serves_segments, keeps_all }, &mut findings);
+    // The exit of the old task would apply the adjustments, and so release a lock that is held.
+    let keeps_task = context.member.parent.0 == 0 && tree.leaves_surrogate_at_home();
+    let may_undo = keeps_all && seen.sysv_semaphores != 0 && seen.sem_undo != 0;
+    findings.note(Object::Process, &[(Fact::SysvUndo, may_undo && !keeps_task)]);
     mappings::check(survey, context, &mut findings);
 }
 
@@ -119,7 +126,7 @@ pub(crate) fn reasons_at_exec(
     let mut findings = Findings { purpose: Purpose::Exec, trouble: &mut trouble };
     check_outline(outline, false, &mut findings);
     if !is_set_id {
-        check_job(&outline.facts, false, &mut findings);
+        check_job(&outline.facts, SystemV::default(), &mut findings);
     }
     trouble.reasons
 }
@@ -214,12 +221,19 @@ fn check_cpu(seen: &Facts, findings: &mut Findings<'_>) {
     findings.note(Object::Process, &facts);
 }
 
+/// Which of the job's System V objects may stay behind on this node.
+#[derive(Clone, Copy, Default)]
+struct SystemV {
+    serves_segments: bool,
+    keeps_all: bool,
+}
+
 /// Any process of the job may use this state later, so it blocks all of them.
-fn check_job(seen: &Facts, serves_segments: bool, findings: &mut Findings<'_>) {
+fn check_job(seen: &Facts, node: SystemV, findings: &mut Findings<'_>) {
     let facts = [
-        (Fact::SysvSemaphores, seen.sysv_semaphores != 0),
-        (Fact::SysvQueues, seen.sysv_queues != 0),
-        (Fact::SysvMemory, seen.sysv_memory != 0 && !serves_segments),
+        (Fact::SysvSemaphores, seen.sysv_semaphores != 0 && !node.keeps_all),
+        (Fact::SysvQueues, seen.sysv_queues != 0 && !node.keeps_all),
+        (Fact::SysvMemory, seen.sysv_memory != 0 && !node.serves_segments),
         (Fact::PosixQueues, seen.posix_queues != 0),
         (Fact::Hostname, seen.hostname_changed != 0),
         (Fact::NamespaceSysctl, seen.sysctl_changed != 0),

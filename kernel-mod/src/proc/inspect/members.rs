@@ -242,6 +242,12 @@ impl Members {
         Ok(())
     }
 
+    /// Whether the root's task stays on the job's home, where it keeps its PID and its System V
+    /// semaphore adjustments, and becomes the process again after a return.
+    pub(crate) fn leaves_surrogate_at_home(&self) -> bool {
+        self.is_at_home && !self.is_relocation && !self.has_surrogate
+    }
+
     fn is_group_leaderless(&self, place: &Standing, all: &[Standing]) -> bool {
         let is_within = |root: &Member| !root.task.members_of_group(place.group.0).outside_tree;
         self.former_group != Some(place.group)

@@ -17,7 +17,7 @@ use netproto::Pid;
 use sched_migrate::table::Table;
 
 use super::members::Member;
-use crate::proc::object::fd::{self, remote};
+use crate::proc::object::fd::{self, remote, sigio};
 
 /// Each descriptor and mapping accounts for two references: its own, and the one our survey holds.
 const REFS_EACH: u64 = 2;
@@ -75,7 +75,8 @@ impl Sharing {
             let (info, is_alone) = (file.info(), this.is_alone(file));
             if let Some(pipe) = file.pipe() {
                 let left = this.pipes.get(info.ino).copied().unwrap_or(pipe.open_files);
-                this.pipes.insert(info.ino, left.saturating_sub(is_alone.into()))?;
+                let can_leave = is_alone && !sigio::is_set_up(&info);
+                this.pipes.insert(info.ino, left.saturating_sub(can_leave.into()))?;
             }
             if let Some(open_files) = file.fifo() {
                 let left = this.fifos.get(file.inode_identity()).copied().unwrap_or(open_files);

@@ -7,6 +7,7 @@ use core::sync::atomic::{AtomicU64, Ordering};
 
 use kapi::{
     alloc::collected,
+    fileref::FileRef,
     own,
     syscall::{self, Action, Current, FdClass, Hook},
     task::Task,
@@ -201,6 +202,10 @@ impl Caller for Guest<'_> {
             FdClass::RemoteRegular => FileClass::RemoteRegular,
             FdClass::Terminal => FileClass::Terminal,
         }
+    }
+
+    fn file_flags(&self, fd: u32) -> u32 {
+        FileRef::of_fd(fd as i32).map_or(0, |file| file.info().flags)
     }
 
     fn runs_here(&self, id: u32) -> bool {

@@ -16,6 +16,7 @@ mod pidfd;
 mod pipe;
 pub(crate) mod remote;
 pub(crate) mod restore;
+pub(crate) mod sigio;
 mod signalfd;
 mod socket;
 mod timerfd;
@@ -104,6 +105,9 @@ pub(crate) fn check(tree: &Members, member: &Member, trouble: &mut Trouble) {
         if info.kind == fileref::KIND_SOCKET && info.flags & O_PATH == 0 {
             let fact = socket::blocker(tree, &fd.file);
             fact.into_iter().for_each(|it| trouble.add(it.about(Object::Descriptor(fd.fd))));
+        }
+        if let Some(fact) = sigio::blocker(tree, &fd.file, &info) {
+            trouble.add(fact.about(Object::Descriptor(fd.fd)));
         }
         // An inotify instance stays where it is, and a process returns there to change it.
         if fd.file.is_inotify() && (tree.is_automatic || !tree.is_at_home) {

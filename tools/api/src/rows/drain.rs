@@ -19,6 +19,9 @@ pub struct Left {
     pub spaces: u32,
     /// Open files served to bodies elsewhere.
     pub files: u32,
+    /// Up to 16 of the sockets among them, each with a node that uses it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub sockets: Vec<String>,
     /// Moves under way.
     pub attempts: u32,
     /// Clients there that wait for a job elsewhere.

@@ -119,10 +119,21 @@ pub(crate) fn left(jobs: &Jobs) -> Result<Left, ApiError> {
         surrogates: counts.surrogates,
         spaces: counts.spaces,
         files: counts.files,
+        sockets: served_sockets(jobs),
         attempts: counts.restoring.saturating_add(counts.leaving),
         held_pages: device.memory().map_err(|e| ApiError::new(Code::Failure, what, e))?.held,
         ..left
     })
+}
+
+/// Names sockets as `ss -e` and `/proc` do. The verdict of a drain does not depend on this list.
+fn served_sockets(jobs: &Jobs) -> Vec<String> {
+    let text = std::fs::read_to_string("/proc/sys/holon/files/sockets").unwrap_or_default();
+    let name = |line: &str| {
+        let (inode, slot) = line.split_once(' ')?;
+        Some(format!("socket:[{inode}] is in use by {}", jobs.node.config.name(slot.parse().ok()?)))
+    };
+    text.lines().filter_map(name).collect()
 }
 
 /// Ends the inits of other homes' jobs that have no process here.

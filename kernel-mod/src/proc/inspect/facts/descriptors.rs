@@ -4,15 +4,16 @@ use kapi::{
     fileref::{self, FileInfo, FileRef},
     locks::Locks,
 };
-use sched_migrate::eligible::{Fact, Object, Purpose};
+use sched_migrate::{
+    eligible::{Fact, Object, Purpose},
+    guard::O_ASYNC,
+};
 
 use super::Findings;
 use crate::proc::{
     inspect::survey::Outline,
-    object::fd::{self, dump, path, remote},
+    object::fd::{self, dump, path, remote, sigio},
 };
-
-const O_ASYNC: u32 = 0o20_000;
 
 pub(super) fn check(outline: &Outline, findings: &mut Findings<'_>) {
     findings.note(Object::Process, &[(Fact::TooManyFiles, outline.too_many_files)]);
@@ -34,6 +35,9 @@ pub(super) fn check(outline: &Outline, findings: &mut Findings<'_>) {
         };
         if let Some(fact) = fact {
             findings.note(object, &[(fact, true)]);
+        }
+        if findings.purpose == Purpose::Move && sigio::applies_to(&fd.file, &info) {
+            continue;
         }
         // A lease sets an owner too, and is reported as a lease.
         let is_leased = |(it, locks): &(Object, Locks)| *it == object && locks.has(Locks::LEASE);

@@ -17,8 +17,6 @@ use sched_migrate::{eligible::Fact, table::Table};
 
 use crate::proc::{inspect::members::Members, object::address};
 
-const O_ASYNC: u32 = 0o20_000;
-
 /// The ends of a pair that can be recreated, starting with `file`. While the tree runs, its system
 /// calls hold references too, so it is only checked that the tree has both ends.
 fn ends<'a>(tree: &'a Members, file: &'a FileRef) -> Option<[(&'a FileRef, socket_pair::End); 2]> {
@@ -52,19 +50,12 @@ pub(super) fn is_private_pair(tree: &Members, file: &FileRef) -> bool {
 /// Why a socket keeps its tree from moving.
 #[inline(never)]
 pub(super) fn blocker(tree: &Members, file: &FileRef) -> Option<Fact> {
-    let info = file.info();
-    let signals = match () {
-        () if !file.describe().steps => return Some(Fact::SocketFamily),
-        () if tree.is_automatic => return Some(Fact::SocketBalanced),
-        () if info.flags & O_ASYNC != 0 => Fact::FileSignals,
-        () if info.has_owner != 0 => Fact::FileOwner,
-        () => {
-            let is_of_address = tree.address.as_ref().is_some_and(|it| it.has(file));
-            return is_of_address.then(|| address::blocker(tree, file)).flatten();
-        }
-    };
-    // A proxy sends no signals.
-    (!is_private_pair(tree, file)).then_some(signals)
+    match () {
+        () if !file.describe().steps => Some(Fact::SocketFamily),
+        () if tree.is_automatic => Some(Fact::SocketBalanced),
+        () if tree.address.as_ref().is_some_and(|it| it.has(file)) => address::blocker(tree, file),
+        () => None,
+    }
 }
 
 /// For each pair that an image describes, where that is, by the identity of its second end.

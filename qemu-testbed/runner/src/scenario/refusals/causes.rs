@@ -36,9 +36,6 @@ fn migrate(process: impl std::fmt::Display, node: usize) -> String {
 /// What a program sets up, how it undoes that, and what the refusal must say meanwhile.
 const CAUSES: &[(&str, &str, &[&str])] = &[
     ("s = socket.socket(16, 3, 15)", "s.close()", &["R08 socket", "Descriptor 3 (socket:["]),
-    ("s = socket.socket(); fcntl.fcntl(s, 4, os.O_ASYNC)", "s.close()", &["R32 async-io"]),
-    ("q = libc.msgget(0, 0o600)", "libc.msgctl(q, 0, 0)", &["R35 sysv-ipc", "V message queues"]),
-    ("s = libc.semget(0, 1, 0o600)", "libc.semctl(s, 0, 0)", &["R35 sysv-ipc", "semaphores"]),
     (
         "os.close(libc.mq_open(b'/q', os.O_CREAT, 0o600, None))",
         "libc.mq_unlink(b'/q')",
@@ -50,7 +47,7 @@ const CAUSES: &[(&str, &str, &[&str])] = &[
         &["R10 file-watch", "Descriptor 3 (/usr)"],
     ),
     (
-        "r, w = os.pipe(); fcntl.fcntl(w, fcntl.F_SETOWN, os.getpid())",
+        "r, w = os.pipe(); fcntl.fcntl(w, fcntl.F_SETOWN, -os.getpgrp())",
         "fcntl.fcntl(w, fcntl.F_SETOWN, 0)",
         &["R32 async-io", "Descriptor 4 (pipe:["],
     ),

@@ -263,6 +263,7 @@ pub(crate) fn obstacles(left: &Left, stays: &[Stays], fenced: u32) -> Vec<String
         "restartable job would end for lack of a quorum",
         "restartable jobs would end for lack of a quorum",
     );
+    out.extend_from_slice(&left.sockets);
     for item in stays {
         out.push(format!("{} cannot move: {}", item.process, item.reason));
     }

@@ -1,0 +1,38 @@
+//! Signal-driven I/O. A file that sends signals stays at home and is used through a proxy. It goes
+//! on signalling its owner there, which is now a surrogate and forwards the signals.
+
+use kapi::fileref::{self, FileInfo, FileRef};
+use sched_migrate::{eligible::Fact, guard::O_ASYNC};
+
+use super::{kind_of, path, remote, socket};
+use crate::proc::inspect::members::Members;
+
+/// Whether it is set up to send signals.
+pub(crate) fn is_set_up(info: &FileInfo) -> bool {
+    info.flags & O_ASYNC != 0 || info.has_owner != 0
+}
+
+/// Whether [`blocker`] decides about its signals. Those of other files always prevent a move.
+pub(crate) fn applies_to(file: &FileRef, info: &FileInfo) -> bool {
+    !matches!(info.kind, fileref::KIND_REGULAR | fileref::KIND_DIR)
+        && !path::applies_to(file, info)
+        && kind_of(file, info).is_none()
+}
+
+/// Why the signals of a file keep its tree from moving.
+#[inline(never)]
+pub(super) fn blocker(tree: &Members, file: &FileRef, info: &FileInfo) -> Option<Fact> {
+    if !is_set_up(info) || !applies_to(file, info) {
+        return None;
+    }
+    let can_move = if remote::is_proxy(file) {
+        info.has_owner == 0
+    } else {
+        info.kind == fileref::KIND_SOCKET && socket::is_private_pair(tree, file)
+            || tree.leaves_surrogate_at_home()
+                && !tree.is_automatic
+                && !tree.address.as_ref().is_some_and(|it| it.has(file))
+                && file.signals_follow(&tree.all.first()?.task)
+    };
+    (!can_move).then_some(Fact::SignalsStay)
+}
