@@ -1,7 +1,7 @@
 """servers.py MODE [NAME...]: moves real servers while a client outside of Holon checks every reply.
 
 tour     moves each server ten times
-drain    puts all on node2, and waits while the scenario drains that node and powers it off
+drain    puts servers and clients on node2, and waits while the scenario drains it and powers it off
 killed   puts one on node2, and waits while the scenario powers a node off; the names are the
          outcomes that are allowed, "survives" and "ends"
 clients  moves programs that are downloading from a server
@@ -93,6 +93,38 @@ class Handler(http.server.SimpleHTTPRequestHandler):
 http.server.ThreadingHTTPServer(('', 7806), Handler).serve_forever()
 """
 
+# Each start method of multiprocessing has a worker, which reads a third of the page.
+POOLS = """
+import multiprocessing, socketserver
+def part(index):
+    return open('page', 'rb').read()[index * 50000:][:50000]
+class Handler(socketserver.StreamRequestHandler):
+    def handle(self):
+        for line in self.rfile:
+            if line == b'\\r\\n':
+                page = b''.join(pool.apply(part, [index]) for index, pool in enumerate(pools))
+                head = b'HTTP/1.1 200 OK\\r\\nContent-Length: %d\\r\\n\\r\\n' % len(page)
+                self.wfile.write(head + page)
+if __name__ == '__main__':
+    pools = [multiprocessing.get_context(it).Pool(1) for it in ('fork', 'spawn', 'forkserver')]
+    socketserver.TCPServer.allow_reuse_address = True
+    socketserver.ThreadingTCPServer(('', 7809), Handler).serve_forever()
+"""
+
+# The property keeps the server from closing a connection during a slow move.
+JAVA = ("/usr/lib/jvm/default-java/bin/java -Dsun.net.httpserver.idleInterval=3600 "
+        "-m jdk.httpserver -b 0.0.0.0 -p 7808 -o none")
+
+# For each client: its server, and a command that fetches got/random through a relay at a port.
+DOWNLOADS = {
+    "curl": ("python3 -m http.server {}",
+             "curl -sS --create-dirs -o got/random http://localhost:{}/random"),
+    "git": (f"git daemon --reuseaddr --port={{}} --export-all --base-path={DIR}",
+            "git clone -q git://localhost:{}/repo got"),
+    "rsync": ("rsync --daemon --no-detach --config=rsyncd.conf --port={}",
+              "rsync rsync://localhost:{}/all/random got/"),
+}
+
 Request = Callable[[], None]
 Place = tuple[str, int]
 
@@ -161,6 +193,8 @@ SERVERS: dict[str, tuple[str, int, Callable[[Place], Request]]] = {
     "node": ("node server.js", 7805, web),
     "sqlite": ("python3 wal.py", 7806, web),
     "postgres": (f"{POSTGRES}/postgres -D pg -p 7807 -h '*' -k {DIR} -c jit=off", 7807, postgres),
+    "java": (JAVA, 7808, web),
+    "pools": ("python3 pools.py", 7809, web),
 }
 
 
@@ -286,13 +320,18 @@ def tour(names: list[str]) -> None:
 
 
 def drain(names: list[str]) -> None:
-    servers = [Server(name, pause_s=0.5) for name in names]
+    servers = [Server(name, pause_s=2) for name in names]
     for server in servers:
         server.move("node2")
+    downloads = [] if HAVE_ADDRESSES else [Download(name) for name in DOWNLOADS]
+    for download in downloads:
+        download.move("node2")
     await_power_off()
     for server in servers:
         server.answers()
         server.end()
+    for download in downloads:
+        download.end()
 
 
 def killed(outcomes: list[str]) -> None:
@@ -327,29 +366,40 @@ def relay(listener: socket.socket, port: int, credit: threading.Semaphore) -> No
             client.sendall(data)
 
 
-def clients(_names: list[str]) -> None:
-    (DIR / "random").write_bytes(os.urandom(300_000))
-    sh(f"cd {DIR} && HOME={DIR} {AS_USER} sh -ec 'git init -q repo; cp random repo; cd repo; "
-       "git add .; git -c user.name=test -c user.email=test@localhost commit -qm random'")
-    servers = [start("python3 -m http.server 7811"),
-               start(f"git daemon --port=7812 --export-all --base-path={DIR}")]
-    downloads = {7811: "curl -sS --create-dirs -o got/random http://localhost:7810/random",
-                 7812: "git clone -q git://localhost:7810/repo got"}
-    for port, command in downloads.items():
+class Download:
+    """A client that gets only a few pieces of its file after each move."""
+
+    def __init__(self, name: str) -> None:
+        (server, client), port = DOWNLOADS[name], 7811 + list(DOWNLOADS).index(name)
+        if name == "git":
+            sh(f"cd {DIR} && HOME={DIR} {AS_USER} sh -ec 'git init -q repo; cp random repo; "
+               "cd repo; git add .; git -c user.name=test -c user.email=t@localhost commit -qm 1'")
+        self.server, self.dir = start(server.format(port)), DIR / f"download-{name}"
         await_listener(port)
-        with socket.create_server(("127.0.0.1", 7810)) as listener:
-            credit = threading.Semaphore(0)
-            threading.Thread(target=relay, args=(listener, port, credit), daemon=True).start()
-            job = start(f"sh -c '{command}; echo $? >status'")
-            eventually("a connection", lambda: sh("ss -Ht 'dport = :7810'"))
-            for node in ROUTE:
-                move(job, node)
-                credit.release(3)
-            credit.release(1000)
-            eventually("the download", lambda: sh(f"cat {DIR}/status 2>/dev/null; :"))
-        sh(f"cd {DIR} && grep -qx 0 status && cmp random got/random && rm -r got status")
-    for job in servers:
-        sh(f"clusterctl job kill {job}")
+        listener, self.credit = socket.create_server(("127.0.0.1", 0)), threading.Semaphore(0)
+        relay_port = listener.getsockname()[1]
+        threading.Thread(target=relay, args=(listener, port, self.credit), daemon=True).start()
+        script = f"mkdir {self.dir}; cd {self.dir}; {client.format(relay_port)}; echo $? >status"
+        self.job = start(f"sh -c '{script}'")
+        eventually("a connection", lambda: sh(f"ss -Ht 'dport = :{relay_port}'"))
+
+    def move(self, node: str) -> None:
+        move(self.job, node)
+        self.credit.release(3)
+
+    def end(self) -> None:
+        self.credit.release(1000)
+        eventually("the download", lambda: sh(f"cat {self.dir}/status 2>/dev/null; :"))
+        sh(f"cd {self.dir} && grep -qx 0 status && cmp ../random got/random")
+        sh(f"clusterctl job kill {self.server}")
+
+
+def clients(_names: list[str]) -> None:
+    for name in DOWNLOADS:
+        download = Download(name)
+        for node in ROUTE:
+            download.move(node)
+        download.end()
 
 
 def main(mode: str, *names: str) -> None:
@@ -359,6 +409,9 @@ def main(mode: str, *names: str) -> None:
     (DIR / "server.py").write_text(ASYNCIO)
     (DIR / "server.js").write_text(NODE)
     (DIR / "wal.py").write_text(SQLITE)
+    (DIR / "pools.py").write_text(POOLS)
+    (DIR / "rsyncd.conf").write_text(f"[all]\npath = {DIR}\nuse chroot = no\n")
+    (DIR / "random").write_bytes(os.urandom(300_000))
     modes = {"tour": tour, "drain": drain, "killed": killed, "clients": clients}
     if HAVE_ADDRESSES:
         sh(f"ip netns del {NETNS} 2>&1; ip netns add {NETNS} && "

@@ -14,7 +14,7 @@ pub(super) const ALL: &[Scenario] = &[
     quick("sockets-move", |cluster| play(cluster, QUICK)),
     long("sockets-cases", |cluster| play(cluster, "sockets.py")),
     long("sockets-servers", |cluster| servers(cluster, "servers.py tour")),
-    long("sockets-clients", clients),
+    long("sockets-clients", |cluster| servers(cluster, "servers.py clients")),
     long("sockets-drain", |cluster| drain(cluster, "servers.py drain")),
     long("sockets-node-killed", node_killed),
     long("sockets-source-killed", source_killed),
@@ -29,18 +29,13 @@ pub(super) const ALL: &[Scenario] = &[
 ];
 
 const QUICK: &str = "sockets.py connection_and_listener_survive_moves unix_paths_and_descriptors";
-const PACKAGES: &str = "nginx caddy nodejs curl git postgresql-17";
+const PACKAGES: &str = "nginx caddy nodejs curl git rsync postgresql-17 default-jre-headless";
 /// `servers.py` creates this file when its servers are on node2, and waits until it is gone.
 const WAITING: &str = "/var/tmp/servers-waiting";
 
 fn servers(cluster: &mut Cluster, words: &str) -> Result<()> {
     unpack(cluster, PACKAGES)?;
     play(cluster, words)
-}
-
-fn clients(cluster: &mut Cluster) -> Result<()> {
-    unpack(cluster, PACKAGES)?;
-    play(cluster, "servers.py clients")
 }
 
 fn drain(cluster: &mut Cluster, words: &str) -> Result<()> {
@@ -51,7 +46,7 @@ fn drain(cluster: &mut Cluster, words: &str) -> Result<()> {
 /// node2 is drained and powered off under the programs of a script.
 pub(super) fn drain_under(cluster: &mut Cluster, words: &str) -> Result<()> {
     play_with(cluster, words, WAITING, |cluster| {
-        let text = cluster.sh(1, "clusterctl drain node2 --timeout 5m")?;
+        let text = cluster.sh(1, "clusterctl drain node2 --timeout 9m")?;
         ensure!(text.contains("safe to power off: yes"), "drain ended with: {text}");
         power_off(cluster, 2)
     })?;
