@@ -95,6 +95,7 @@ struct kpi_facts {
 	u32 job_control; /* it is an interactive shell, if it has a controlling terminal */
 	u32 stopped_in_vdso;
 	u32 sem_undo; /* it has used SEM_UNDO or created a thread */
+	u32 thread_sem_undo; /* a thread does not share the main thread's adjustments */
 	/* The objects in the job's IPC namespace, and changes to its namespaces' settings. */
 	u32 sysv_semaphores, sysv_queues, sysv_memory, posix_queues;
 	u32 hostname_changed, sysctl_changed;

@@ -102,5 +102,6 @@ int kpi_pair_create(u32 type, struct kpi_file **ends);
 /* Sends a message from this end, regardless of its buffer size. */
 int kpi_pair_send(struct kpi_file *f, const u8 *data, size_t len);
 int kpi_pair_apply(struct kpi_file *f, const struct kpi_pair_settings *settings, u32 fd);
+void kpi_pair_silence(struct kpi_file *f); /* clears O_ASYNC */
 
 #endif

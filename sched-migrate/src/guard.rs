@@ -156,6 +156,9 @@ pub trait Caller {
 /// Decides where a call runs, when it enters the kernel.
 pub fn check(syscall: &Syscall, caller: &dyn Caller) -> Verdict {
     let Some(call) = Call::from_number(syscall.number) else { return Verdict::Home(Cause::Node) };
+    if let Some(verdict) = sigio::check(call, &syscall.args, caller) {
+        return verdict;
+    }
     match call.class() {
         Class::Local => Verdict::Local,
         Class::ByArguments => arguments::check(call, &syscall.args, caller),

@@ -47,6 +47,12 @@ impl FileRef {
         Errno::check(rc).map(drop)
     }
 
+    /// Clears `O_ASYNC` of an end of a pair.
+    pub fn pair_silence(&self) {
+        // SAFETY: a live file.
+        unsafe { raw::kpi_pair_silence(self.as_raw()) }
+    }
+
     /// Applies the settings to an end of a new pair. Its I/O signals will name the descriptor `fd`.
     pub fn pair_apply(&self, settings: &Settings, fd: u32) -> Result {
         // SAFETY: a live file and a readable structure.

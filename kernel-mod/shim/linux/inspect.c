@@ -461,11 +461,13 @@ int kpi_facts(struct task_struct *task, struct task_struct *init, struct kpi_fac
 	out->sandbox = sandbox.denied;
 	for_each_thread(task, thread) {
 		const struct cred *cred = __task_cred(thread);
+		const void *undo = READ_ONCE(thread->sysvsem.undo_list);
 
 		facts_thread(thread, out);
 		facts_controls(thread, out);
 		facts_bonds(thread, out);
-		out->sem_undo |= !!READ_ONCE(thread->sysvsem.undo_list);
+		out->sem_undo |= !!undo;
+		out->thread_sem_undo |= undo && undo != READ_ONCE(task->sysvsem.undo_list);
 		facts_differences(thread, task, out);
 		out->other_cgroup |= task_dfl_cgroup(thread) != task_dfl_cgroup(init) &&
 				     !kpi_task_dead(thread);

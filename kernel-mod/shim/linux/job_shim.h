@@ -21,4 +21,9 @@ bool holon_is_helper(const struct inode *inode); /* the restore helper's program
 /* Fills in the facts about the namespaces of the job that has this init. */
 void holon_job_facts(struct task_struct *init, struct kpi_facts *f);
 
+/* Under RCU alone, the group's own list could lead on into the group that a member joins. */
+#define holon_for_each_in_group(group, task) \
+	for_each_process(task)               \
+		if (!(group) || task_pgrp(task) != (group)) {} else
+
 #endif

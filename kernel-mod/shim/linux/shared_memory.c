@@ -241,28 +241,36 @@ struct kpi_file *kpi_shm_attached_of(struct kpi_file *f)
 	return file->f_op == &shm_loan_ops ? (struct kpi_file *)get_file(loan->attached) : NULL;
 }
 
+/* The inode number of a segment is its ID. */
+static struct file *shm_find_lent(int id)
+{
+	struct shm_loan *loan;
+
+	guard(mutex)(&shm_loans_mutex);
+	list_for_each_entry(loan, &shm_loans, link)
+		if (loan->ns == current->nsproxy->ipc_ns && file_inode(loan->attached)->i_ino == id)
+			return get_file(loan->attached);
+	return NULL;
+}
+
 /*
  * shmat(2) opens no file, so holonfs would not notice the new user of a segment that another node
  * stores to. Opening the file for writing has that node write its pages back and send its users
- * home, as for any mapped file. The inode number of a segment is its ID.
+ * home, as for any mapped file.
  */
 static int shm_note_attach(int id)
 {
+	struct file *attached __free(fput) = shm_find_lent(id);
+	/* Each caller opens it, because only the opener waits for the pages. */
+	struct file *rival __free(fput) = attached ? shm_open_writer(attached) : NULL;
 	struct shm_loan *loan;
-	struct file *rival;
 
+	if (IS_ERR_OR_NULL(rival))
+		return PTR_ERR_OR_ZERO(rival);
 	guard(mutex)(&shm_loans_mutex);
-	list_for_each_entry(loan, &shm_loans, link) {
-		if (loan->ns != current->nsproxy->ipc_ns || file_inode(loan->attached)->i_ino != id)
-			continue;
-		rival = shm_open_writer(loan->attached);
-		if (IS_ERR(rival))
-			return PTR_ERR(rival);
-		/* Each caller opens it, because only the opener waits for the pages. */
-		swap(loan->rival, rival);
-		if (rival)
-			fput(rival);
-	}
+	list_for_each_entry(loan, &shm_loans, link)
+		if (file_inode(loan->attached) == file_inode(attached) && !loan->rival)
+			loan->rival = get_file(rival);
 	return 0;
 }
 
@@ -303,12 +311,21 @@ static bool shm_detach(unsigned long base, s64 *result)
 	return file;
 }
 
+/* The numbers of these system calls for 32-bit programs. */
+#define IA32_IPC 117
+#define IA32_SHMAT 397
+
 bool holon_shm_syscall(struct pt_regs *regs, long number, s64 *result)
 {
 	if (number == __NR_shmdt && !in_compat_syscall())
 		return holon_syscall_is_away() && shm_detach(regs->di, result);
-	if (number != __NR_shmat || in_compat_syscall() || list_empty(&shm_loans))
+	if (list_empty(&shm_loans))
 		return false;
-	*result = shm_note_attach(regs->di);
+	if (number == (in_ia32_syscall() ? IA32_SHMAT : __NR_shmat))
+		*result = shm_note_attach(in_ia32_syscall() ? regs->bx : regs->di);
+	else if (in_ia32_syscall() && number == IA32_IPC && (u16)regs->bx == SHMAT)
+		*result = shm_note_attach(regs->cx);
+	else
+		return false;
 	return *result;
 }

@@ -273,7 +273,7 @@ static void pending_share(struct task_struct *thread, int signo)
 }
 
 /* What came with a signal can only be sent to a thread. */
-int kpi_signal_send(struct task_struct *task, const struct kpi_siginfo *in)
+static int signal_send(struct task_struct *task, const struct kpi_siginfo *in)
 {
 	kernel_siginfo_t info = {};
 	int rc, signo = in->signo;
@@ -295,6 +295,19 @@ int kpi_signal_send(struct task_struct *task, const struct kpi_siginfo *in)
 	if (!rc)
 		pending_share(task, signo);
 	return rc;
+}
+
+int kpi_signal_send(struct task_struct *task, const struct kpi_siginfo *in)
+{
+	const int rc = signal_send(task, in);
+	int code;
+
+	memcpy(&code, in->bytes + offsetof(kernel_siginfo_t, si_code), sizeof(code));
+	if (rc != -EAGAIN || code < POLL_IN || code > POLL_HUP)
+		return rc;
+	/* A plain SIGIO tells the program that its queue of I/O signals has overflowed. */
+	guard(rcu)();
+	return in->shared ? kill_pid(task_tgid(task), SIGIO, true) : send_sig(SIGIO, task, true);
 }
 
 /* By the list of all processes: a child that is forked meanwhile comes at its end. */

@@ -234,3 +234,11 @@ int kpi_pair_apply(struct kpi_file *f, const struct kpi_pair_settings *settings,
 		rc = file->f_op->fasync(fd, file, true);
 	return rc;
 }
+
+void kpi_pair_silence(struct kpi_file *f)
+{
+	struct file *file = (struct file *)f;
+
+	if (pair_sock(f))
+		file->f_op->fasync(-1, file, false);
+}

@@ -3,6 +3,7 @@
 #include <linux/pid_namespace.h>
 #include <linux/sched/signal.h>
 
+#include "job_shim.h"
 #include "rfile_shim.h"
 #include "signal_shim.h"
 
@@ -89,10 +90,10 @@ struct kpi_group_members kpi_group_members_of(struct task_struct *head, u32 id)
 
 	guard(rcu)();
 	group = terminal_find_group(head, id);
-	do_each_pid_task(group, PIDTYPE_PGID, task) {
+	holon_for_each_in_group(group, task) {
 		*(kpi_task_goes_with(task, head) ? &found.in_tree : &found.outside_tree) = true;
 		found.in_session |= task_session(task) == task_session(head);
-	} while_each_pid_task(group, PIDTYPE_PGID, task);
+	}
 	/* A leader that has left the group still occupies its ID. */
 	task = pid_task(group, PIDTYPE_PID);
 	found.outside_tree |= task && !kpi_task_goes_with(task, head);
@@ -106,12 +107,12 @@ bool kpi_group_is_orphaned(struct task_struct *of)
 
 	guard(rcu)();
 	group = task_pgrp(of);
-	do_each_pid_task(group, PIDTYPE_PGID, task) {
+	holon_for_each_in_group(group, task) {
 		parent = rcu_dereference(task->real_parent);
 		if (atomic_read(&task->signal->live) && task_pgrp(parent) != group &&
 		    task_session(parent) == task_session(task))
 			return false;
-	} while_each_pid_task(group, PIDTYPE_PGID, task);
+	}
 	return true;
 }
 
@@ -128,16 +129,16 @@ void kpi_group_signal_as_terminal(struct task_struct *viewer, u32 id, u32 signo,
 
 	guard(rcu)();
 	group = terminal_find_group(viewer, id);
-	do_each_pid_task(group, PIDTYPE_PGID, task) {
+	holon_for_each_in_group(group, task) {
 		has_others |= user && !kpi_task_is_of(task, user);
-	} while_each_pid_task(group, PIDTYPE_PGID, task);
+	}
 	/* Only kill_pgrp() also reaches a child that is being forked. */
 	if (!has_others)
 		kill_pgrp(group, signo, 1);
-	do_each_pid_task(group, PIDTYPE_PGID, task) {
+	holon_for_each_in_group(group, task) {
 		if (has_others && kpi_task_is_of(task, user))
 			kill_pid(task_tgid(task), signo, 1);
-	} while_each_pid_task(group, PIDTYPE_PGID, task);
+	}
 	/* The caller returns ERESTARTSYS, even if another of its threads takes the signal. */
 	if (same_thread_group(viewer, current))
 		set_thread_flag(TIF_SIGPENDING);

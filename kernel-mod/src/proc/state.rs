@@ -17,6 +17,7 @@ use super::{
     migrate::{admission::Why, homeward::Ways, leaving::Leaving, outbox::Outbox},
     restore::incoming::Incoming,
     surrogate::{
+        departures::Departures,
         record::{Record, Role},
         signals::LeftGroups,
     },
@@ -94,6 +95,7 @@ pub(crate) struct Tables {
     /// exit.
     pub(crate) stayed: Vec<GlobalPid>,
     pub(crate) left_groups: LeftGroups,
+    pub(crate) departures: Departures,
     pub(crate) helper: Option<Helper>,
     pub(crate) placement: Placement,
     pub(crate) learning: Learning,

@@ -2,6 +2,7 @@
 //! stub that loops in an ioctl. There it forwards signals, stops and exits when its body does, and
 //! executes the restore helper when the process returns.
 
+pub(crate) mod departures;
 pub(crate) mod record;
 pub(crate) mod signals;
 

@@ -148,6 +148,23 @@ def io_signals_follow_their_owner(s: Stage) -> None:
     s.tour("node2")
 
 
+@case
+def io_signals_overflow_and_do_not_appear(s: Stage) -> None:
+    actor = job("node2")
+    move = actor.move if s.is_spread else str
+    actor(IO_SIGNALS)
+    actor("pair = socket.socketpair(); _ = [arm(it, 0) for it in pair]; arm(udp, signal.SIGRTMIN)")
+    move("node2")
+    actor("udp.sendto(b'.', udp.getsockname()) and signalled(udp.fileno(), signal.SIGRTMIN)[0]", 1)
+    actor("len(signal.sigpending())", 0)
+    actor("import resource; resource.setrlimit(resource.RLIMIT_SIGPENDING, (0, 0))")
+    actor("udp.sendto(b'.', udp.getsockname()) and signalled(udp.fileno(), signal.SIGIO)[2]", b".")
+    # The second call takes the process home, where the real pipe must have the flag too.
+    actor("os.set_blocking(1, False), fcntl.fcntl(1, fcntl.F_GETOWN), os.get_blocking(1)",
+          (None, 0, False))
+    actor.end()
+
+
 SYSTEM_V = """
 libc = c_library()
 semaphore, queue = libc.semget(0, 1, 0o600), libc.msgget(0, 0o600)

@@ -2,7 +2,7 @@
 
 use super::{
     calls::Call,
-    int, sigio, unbalanced, Caller, Cause, FileClass, Membership,
+    int, unbalanced, Caller, Cause, FileClass, Membership,
     Verdict::{self, Answer, Home, HomeOrAnswer, Local, PreferHome},
     PATH_LEN_MAX,
 };
@@ -11,7 +11,6 @@ pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict
     let [first, second, third, ..] = args.map(int);
     let of_self = |pid| if pid == 0 { Local } else { process(pid, caller) };
     match call {
-        _ if sigio::needs_home(call, args, caller) => Home(Cause::FileOperation),
         Call::read | Call::readv | Call::preadv2 => read(caller.file(first)),
         // A remote pipe is not a pipe to the kernel.
         Call::splice => unless_remote(caller.file(first), unless_remote(caller.file(third), Local)),

@@ -1,6 +1,6 @@
 //! The calls that set up signal-driven I/O. A proxy sends no signals, so they need the real file.
 
-use super::{calls::Call, int, Caller, FileClass};
+use super::{calls::Call, int, Caller, Cause, FileClass, Verdict};
 
 /// The status flag that makes a file send signals.
 pub const O_ASYNC: u32 = 0o20_000;
@@ -11,14 +11,22 @@ const FCNTLS: [u32; 6] = [8, 9, 10, 11, 15, 16];
 /// `FIOASYNC`, `FIOSETOWN`, `SIOCSPGRP`, `FIOGETOWN` and `SIOCGPGRP`.
 const IOCTLS: [u32; 5] = [0x5452, 0x8901, 0x8902, 0x8903, 0x8904];
 
-/// Whether the call reads or changes how a file on another node sends signals.
-pub(super) fn needs_home(call: Call, args: &[u64; 6], caller: &dyn Caller) -> bool {
-    let [fd, command, flags, ..] = args.map(int);
-    let is_about_signals = match call {
-        Call::fcntl if command == F_SETFL => (flags ^ caller.file_flags(fd)) & O_ASYNC != 0,
-        Call::fcntl => FCNTLS.contains(&command),
-        Call::ioctl => IOCTLS.contains(&command),
-        _ => false,
+/// The verdict if the call reads or changes how a file on another node sends signals.
+pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Option<Verdict> {
+    let [first, second, flags, ..] = args.map(int);
+    let is_on = |fd| caller.file_flags(fd) & O_ASYNC != 0;
+    let required = Verdict::Home(Cause::FileOperation);
+    // A proxy is closed asynchronously, so a signal could follow the removal of its handler.
+    let preferred = Verdict::PreferHome(Cause::FileOperation);
+    let (fd, verdict) = match call {
+        Call::fcntl if second == F_SETFL && is_on(first) != (flags & O_ASYNC != 0) => {
+            (first, required)
+        }
+        Call::fcntl if FCNTLS.contains(&second) => (first, required),
+        Call::ioctl if IOCTLS.contains(&second) => (first, required),
+        Call::close if is_on(first) => (first, preferred),
+        Call::dup2 | Call::dup3 if is_on(second) => (second, preferred),
+        _ => return None,
     };
-    is_about_signals && matches!(caller.file(fd), FileClass::Remote | FileClass::Terminal)
+    matches!(caller.file(fd), FileClass::Remote | FileClass::Terminal).then_some(verdict)
 }

@@ -218,6 +218,9 @@ fn io_signals_of_a_remote_file_are_set_up_at_home() {
         assert_eq!(check(&call, &MOVED), Home(Cause::FileOperation), "{call:?}");
         assert_eq!(check_unbalanced(&call, &MOVED), Home(Cause::FileOperation), "{call:?}");
     }
+    assert_eq!(verdict("close", &[SIGNALLING]), PreferHome(Cause::FileOperation));
+    assert_eq!(verdict("dup2", &[PIPE, SIGNALLING]), PreferHome(Cause::FileOperation));
+    assert_eq!(verdict("dup2", &[SIGNALLING, PIPE]), Local);
     for args in [[PIPE, 4, 0], [SIGNALLING, 4, on], [LOCAL_PIPE, 4, on]] {
         assert_eq!(check_unbalanced(&syscall("fcntl", &args), &MOVED), Local, "{args:?}");
     }

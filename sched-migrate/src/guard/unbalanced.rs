@@ -17,12 +17,14 @@ const TERMINAL_SETUP: [u32; 5] = [0x540e, 0x5420, 0x5422, 0x5441, 0x4004_5431];
 /// Decides where a call of a job that is not balanced runs.
 pub fn check_unbalanced(syscall: &Syscall, caller: &dyn Caller) -> Verdict {
     let Some(call) = Call::from_number(syscall.number) else { return Verdict::Local };
+    if let Some(verdict) = sigio::check(call, &syscall.args, caller) {
+        return verdict;
+    }
     let [first, second, ..] = syscall.args.map(int);
     match call {
         // The module detaches a segment of the home by itself.
         Call::shmdt => Verdict::Local,
         _ if call.class() == Class::Home(Cause::Ipc) => Verdict::Home(Cause::Ipc),
-        _ if sigio::needs_home(call, &syscall.args, caller) => Verdict::Home(Cause::FileOperation),
         Call::inotify_add_watch | Call::inotify_rm_watch => watch(caller.file(first)),
         Call::fcntl if matches!(second, F_ADD_SEALS | F_GET_SEALS) => match caller.file(first) {
             FileClass::Local => Verdict::Local,

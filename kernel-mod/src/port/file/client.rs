@@ -89,6 +89,19 @@ impl Clients {
         self.for_each(wanted, |client| client.told(event.mask));
     }
 
+    /// Makes the pollers of all files with `O_ASYNC` ask their holders again.
+    pub(super) fn wake_signalling(&self) {
+        self.for_each(
+            |_, _| true,
+            |client| {
+                if client.info.flags & O_ASYNC != 0 {
+                    let armed = core::mem::take(&mut client.seen.lock().armed);
+                    wake_poll(&client.queue, armed & EVENTS);
+                }
+            },
+        );
+    }
+
     /// Gives up the sockets of a job.
     pub(super) fn revoke_sockets(&self, job: u32) {
         self.for_each(
@@ -344,8 +357,6 @@ impl Operations for Handle {
         let seen = client.seen.lock();
         // Not ready, and we will be told: nothing to ask. What was ready may not be any more.
         let known = seen.armed & events == events && seen.mask & (events | DEAD) == 0;
-        // An I/O signal can overtake the event, and its handler must find the file ready.
-        let known = known && client.info.flags & O_ASYNC == 0;
         let lost = seen.lost;
         drop(seen);
         if !known && !lost && !client.poll_now(events) {

@@ -5,7 +5,7 @@ use alloc::ffi::CString;
 use kapi::{
     alloc::shared,
     file::{Info, Kind},
-    fileref::FileRef,
+    fileref::{FileRef, KIND_REGULAR},
     rfile, Errno, Result,
 };
 use netproto::{msg::file::Status, FileId, JobId, Slot};
@@ -21,7 +21,7 @@ use crate::port::net;
 /// The flags that a proxy has too. The numbers are `O_ACCMODE`, `O_APPEND` and `O_LARGEFILE`.
 const FLAGS: u32 = 0o003 | 0o2000 | 0o100_000 | O_NONBLOCK | O_ASYNC;
 const O_NONBLOCK: u32 = 0o4000;
-/// Among the flags of a socket: `O_NONBLOCK` has been changed on a proxy, and not on the socket.
+/// Among the flags of a file: `O_NONBLOCK` has been changed on a proxy, and not on the file itself.
 const NONBLOCK_CHANGED: u32 = 1 << 31;
 /// Longest name that a stand-in shows.
 const NAME_LEN_MAX: usize = 255;
@@ -87,8 +87,8 @@ pub(crate) fn hand_over_inotify(file: &FileRef, job: JobId) -> Result<HandOver> 
 /// The flags to pass to [`take_over`]. Servers set `O_NONBLOCK` on the connections that they
 /// accept, and the socket itself must have it by the time that they get it back.
 pub(crate) fn flags_of(file: &FileRef) -> u32 {
-    let Info { kind, flags, .. } = file.describe();
-    let proxy = rfile::operations_of(file).filter(|_| kind == Kind::Socket);
+    let flags = file.describe().flags;
+    let proxy = rfile::operations_of(file).filter(|_| file.info().kind != KIND_REGULAR);
     match proxy.and_then(|it| it.stat().ok()) {
         Some(first) if (first.flags ^ flags) & (O_NONBLOCK | NONBLOCK_CHANGED) != 0 => {
             flags | NONBLOCK_CHANGED
@@ -105,7 +105,7 @@ pub(super) fn slot_of(number: u32) -> Result<Slot> {
 pub(crate) fn take_over(holder: Slot, file: FileId, flags: u32) -> Result<FileRef> {
     if net::own_slot() == Some(holder) {
         let object = files()?.table.get(file.0).ok_or(Errno::ESTALE)?;
-        if flags & NONBLOCK_CHANGED != 0 && object.file().describe().kind == Kind::Socket {
+        if flags & NONBLOCK_CHANGED != 0 {
             object.file().set_flags(flags);
         }
         return Ok(object.file().clone());
@@ -120,7 +120,7 @@ pub(super) fn make_proxy(holder: Slot, file: FileId, status: &[u8], flags: u32) 
         .and_then(|(status, name)| Ok((info_of(&status, flags & FLAGS)?, name_of(name)?)));
     match stand_in {
         Ok((mut info, name)) => {
-            info.flags |= if info.kind == Kind::Socket { flags & NONBLOCK_CHANGED } else { 0 };
+            info.flags |= flags & NONBLOCK_CHANGED;
             make(holder, file, info, &name)
         }
         Err(errno) => {
@@ -138,7 +138,7 @@ fn make(holder: Slot, file: FileId, info: Info, name: &CString) -> Result<FileRe
         // The session ended before the client was listed.
         return Err(Errno::EIO);
     }
-    rfile::create(shared(Handle(client))?, &info, name, info.flags)
+    rfile::create(shared(Handle(client))?, &info, name, info.flags & FLAGS)
 }
 
 fn name_of(bytes: &[u8]) -> Result<CString> {

@@ -98,6 +98,13 @@ pub(crate) fn opener_closed(opener: u64) {
     }
 }
 
+/// An I/O signal can overtake the event about its file, but the handler must find the file ready.
+pub(crate) fn wake_signalling() {
+    if let Some(files) = FILES.get() {
+        files.clients.wake_signalling();
+    }
+}
+
 fn peer_down(slot: Slot, _down: Down) {
     if let Some(files) = FILES.get() {
         files.clients.node_lost(slot);

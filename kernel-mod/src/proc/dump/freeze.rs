@@ -25,6 +25,7 @@ use crate::proc::{
     migrate::relocation,
     object::{
         address::JobAddress,
+        fd::sigio,
         group_stop,
         locks::{self, Detached},
         thread,
@@ -92,6 +93,7 @@ pub(crate) struct Stop {
     state: SpinLock<State>,
     /// The POSIX locks of its processes, once the freeze image is complete.
     locks: Mutex<Vec<(GlobalPid, Detached)>>,
+    pub(super) pairs: Mutex<sigio::Pairs>,
     /// The job's address, once this freeze has narrowed its gate. Changes under `seats`.
     address: SpinLock<Option<(Arc<JobAddress>, Gate)>>,
     /// Woken when `asked` or `seated` reaches zero.
@@ -105,6 +107,7 @@ impl Stop {
             head,
             seats: Mutex::new(lock_class!(c"holon-seats"), Table::new())?,
             state: SpinLock::new(lock_class!(c"holon-stop"), State::default())?,
+            pairs: Mutex::new(lock_class!(c"holon-stop-pairs"), sigio::Pairs::default())?,
             locks: Mutex::new(lock_class!(c"holon-detached-locks"), Vec::new())?,
             address: SpinLock::new(lock_class!(c"holon-stop-address"), None)?,
             counted: WaitQueue::new()?,
@@ -389,6 +392,9 @@ impl Request {
             if fatal_signal_pending() && !self.is_cleared_away() {
                 signals::pass_on_kill(stop.head, self.pid, slot, epoch);
             }
+        }
+        if leads {
+            stop.pairs.lock().silence(self.pid, &self.task);
         }
         // With `SO_LINGER`, closing a connection behind the closed gate would block.
         let address = stop.address.lock().clone().filter(|_| leads && self.is_heads());

@@ -45,7 +45,7 @@ use crate::{
         },
         object::{
             address,
-            fd::{dump, handle},
+            fd::{dump, handle, sigio},
             group_stop, timers, usage,
         },
         state::Done,
@@ -121,6 +121,7 @@ pub(crate) fn compare(
     let members = movable(leaving, members)?;
     let mappings = members.all.iter().flat_map(|it| &it.survey.mappings);
     mappings.filter_map(stored_to).try_for_each(tree::write_back).map_err(capture)?;
+    *stop.pairs.lock() = sigio::Pairs::of(&members).map_err(capture)?;
     address::close(stop, &members).map_err(|trouble| leaving.stays(&trouble))?;
     match image(leaving, stop, &members) {
         Err(Errno::ESTALE) => Ok(Done::Incompatible),

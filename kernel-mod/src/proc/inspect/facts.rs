@@ -106,7 +106,9 @@ pub(crate) fn check_move(survey: &Survey, context: Context<'_>, trouble: &mut Tr
     let keeps_all = serves_segments && !tree.is_automatic;
     check_job(seen, SystemV { serves_segments, keeps_all }, &mut findings);
     // The exit of the old task would apply the adjustments, and so release a lock that is held.
-    let keeps_task = context.member.parent.0 == 0 && tree.leaves_surrogate_at_home();
+    let keeps_task = context.member.parent.0 == 0
+        && tree.leaves_surrogate_at_home()
+        && seen.thread_sem_undo == 0;
     let may_undo = keeps_all && seen.sysv_semaphores != 0 && seen.sem_undo != 0;
     findings.note(Object::Process, &[(Fact::SysvUndo, may_undo && !keeps_task)]);
     mappings::check(survey, context, &mut findings);

@@ -258,6 +258,7 @@ fn process_ended(
         tables.forget_native(process);
         let record = tables.records.remove(process);
         record.iter().for_each(|record| tables.left_groups.note(record));
+        tables.departures.forget(process);
         (record, tables.leaving.get(process).cloned())
     };
     let mut last = None;

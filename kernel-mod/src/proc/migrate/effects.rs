@@ -246,7 +246,9 @@ fn end(proc: &Proc, process: GlobalPid, slot: Slot, epoch: Epoch) {
     {
         // The process continues elsewhere, so the exit of its task must not be reported.
         let mut tables = proc.tables.lock();
-        tables.records.remove(process);
+        if tables.records.remove(process).is_some() {
+            tables.departures.note(process, slot, epoch);
+        }
         tables.watches.remove(process);
         tables.spaces.remove(process);
         tables.forget_native(process);

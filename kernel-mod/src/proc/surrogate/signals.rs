@@ -2,6 +2,7 @@
 //! the body back to the surrogate.
 
 use alloc::collections::VecDeque;
+use core::ops::RangeInclusive;
 
 use ckpt::limits::TIME_NS_MAX;
 use kapi::{own::SigInfo, task::Task};
@@ -11,9 +12,12 @@ use netproto::{
 };
 
 use super::record::{Ended, Record, Role};
-use crate::proc::{
-    migrate::{admission, driver},
-    state::Proc,
+use crate::{
+    port::file,
+    proc::{
+        migrate::{admission, driver},
+        state::Proc,
+    },
 };
 
 const KILL: SigInfo = SigInfo { bytes: [0; 48], signo: 9, shared: 1, group: 0 };
@@ -211,7 +215,7 @@ pub(crate) fn message(proc: &'static Proc, message: &Message) {
     let bytes = &message.payload[..];
     let known = match message.kind {
         Kind::SURROGATE_SIGNAL => {
-            Signal::decode(bytes).map(|signal| deliver(proc, message.from, &signal))
+            Signal::decode(bytes).map(|signal| receive(proc, message.from, &signal))
         }
         Kind::SURROGATE_EXITED => {
             Exited::decode(bytes).map(|exited| body_exited(proc, message.from, &exited))
@@ -243,12 +247,26 @@ fn may_send(body: &Record, signal: &Signal) -> bool {
         || is_roots
 }
 
-fn deliver(proc: &Proc, from: Slot, signal: &Signal) {
-    let process = signal.process;
+fn receive(proc: &Proc, from: Slot, signal: &Signal) {
+    const SIGIO: i32 = 29;
+    /// The `si_code` values from `POLL_IN` to `POLL_HUP`.
+    const POLL_CODES: RangeInclusive<i32> = 1..=6;
     let is_for_it = {
         let mover = proc.mover.lock();
-        mover.as_ref().is_some_and(|mover| mover.takes_signal(process, from, signal.epoch))
+        mover.as_ref().is_some_and(|mover| mover.takes_signal(signal.process, from, signal.epoch))
     };
+    let next = proc.tables.lock().departures.redirect(from, signal);
+    if let Some((slot, signal)) = next.filter(|_| !is_for_it) {
+        return driver::send(slot, Signal::KIND, &signal.encode());
+    }
+    if signal.signo == SIGIO || POLL_CODES.contains(&signal.code) {
+        file::wake_signalling();
+    }
+    deliver(proc, from, signal, is_for_it);
+}
+
+fn deliver(proc: &Proc, from: Slot, signal: &Signal, is_for_it: bool) {
+    let process = signal.process;
     let tables = proc.tables.lock();
     let Ok(job) = tables.jobs.get(process.job) else { return };
     // An adopted orphan has no directory entry, but its source may still forward late signals.

@@ -1,7 +1,14 @@
 //! Signal-driven I/O. A file that sends signals stays at home and is used through a proxy. It goes
 //! on signalling its owner there, which is now a surrogate and forwards the signals.
 
-use kapi::fileref::{self, FileInfo, FileRef};
+use alloc::vec::Vec;
+
+use kapi::{
+    alloc::collected,
+    fileref::{self, FileInfo, FileRef},
+    task::Task,
+    Result,
+};
 use sched_migrate::{eligible::Fact, guard::O_ASYNC};
 
 use super::{kind_of, path, remote, socket};
@@ -35,4 +42,28 @@ pub(super) fn blocker(tree: &Members, file: &FileRef, info: &FileInfo) -> Option
                 && file.signals_follow(&tree.all.first()?.task)
     };
     (!can_move).then_some(Fact::SignalsStay)
+}
+
+/// The PIDs and descriptors of the socket pairs with `O_ASYNC` that the target recreates.
+#[derive(Default)]
+pub(crate) struct Pairs(Vec<(u32, u32)>);
+
+impl Pairs {
+    pub(crate) fn of(tree: &Members) -> Result<Self> {
+        let fds =
+            tree.all.iter().flat_map(|it| it.survey.outline.fds.iter().map(move |fd| (it, fd)));
+        let pairs = fds.filter(|(member, fd)| {
+            fd.file.info().flags & O_ASYNC != 0
+                && tree.sharing.is_first_holder(member, &fd.file)
+                && socket::is_private_pair(tree, &fd.file)
+        });
+        collected(pairs.map(|(member, fd)| Ok((member.process.pid.0, fd.fd)))).map(Self)
+    }
+
+    /// For a process that has left. Closing one of the old ends would signal a hangup through the
+    /// other, and the surrogate would forward that.
+    pub(crate) fn silence(&self, pid: u32, task: &Task) {
+        let own = self.0.iter().filter(|(holder, _)| *holder == pid);
+        own.filter_map(|(_, fd)| task.file(*fd).ok()).for_each(|file| file.pair_silence());
+    }
 }
