@@ -17,8 +17,9 @@ const POLL: Duration = Duration::from_millis(200);
 /// The time limit of a non-interactive command. It is a last resort: callers that wait for
 /// something have limits of their own.
 const LINE_MAX: Duration = Duration::from_secs(3_600);
-/// sshd greets at once when it runs.
-const BANNER_MAX: Duration = Duration::from_secs(5);
+/// The first wait for sshd's greeting. Later ones are longer: each connection starts a process in
+/// the guest, and on a slow one the abandoned processes would delay all further greetings.
+const BANNER_WAIT: Duration = Duration::from_secs(5);
 
 /// How to reach one guest.
 #[derive(Clone, Debug)]
@@ -50,7 +51,7 @@ impl Ssh {
         let mut watch = Stopwatch::start();
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.port));
         while watch.elapsed() < limit {
-            if greets(address) {
+            if greets(address, BANNER_WAIT.max(watch.elapsed() / 3)) {
                 return Ok(());
             }
             if !alive() {
@@ -162,12 +163,12 @@ fn remote_line(words: &[String]) -> String {
     }
 }
 
-fn greets(address: SocketAddr) -> bool {
-    let Ok(mut stream) = TcpStream::connect_timeout(&address, BANNER_MAX) else {
+fn greets(address: SocketAddr, wait: Duration) -> bool {
+    let Ok(mut stream) = TcpStream::connect_timeout(&address, wait) else {
         return false;
     };
     let mut banner = [0u8; 4];
-    stream.set_read_timeout(Some(BANNER_MAX)).is_ok()
+    stream.set_read_timeout(Some(wait)).is_ok()
         && stream.read_exact(&mut banner).is_ok()
         && &banner == b"SSH-"
 }
