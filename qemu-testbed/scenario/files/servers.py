@@ -14,6 +14,7 @@ import ctypes
 import http.client
 import json
 import os
+import signal
 import socket
 import struct
 import subprocess
@@ -234,7 +235,9 @@ class Pgbench:
         eventually("PostgreSQL to start", lambda: "accepting" in sh(ready))
         self.query("create table counters(id serial primary key, n int)")
         sh(as_client(f"{POSTGRES}/pgbench -i -q -I dtGp {self.where} 2>&1"))
-        line = as_client(f"{POSTGRES}/pgbench -n -c 2 -R 2 -T 9999 --exit-on-abort {self.where}")
+        # With -L it does not catch up on the transactions that it has missed in a pause.
+        options = "-n -c 2 -R 2 -L 5000 -T 9999 --exit-on-abort"
+        line = as_client(f"{POSTGRES}/pgbench {options} {self.where}")
         self.child = subprocess.Popen(line.split(), stdout=subprocess.DEVNULL)
         # After a failure it would keep the ssh session open.
         atexit.register(self.child.kill)
@@ -255,13 +258,14 @@ class Pgbench:
 class Server:
     """A server, and a client that uses one lasting connection and a series of new ones."""
 
-    def __init__(self, name: str, pause_s: float = 0.02) -> None:
+    def __init__(self, name: str) -> None:
         command, self.port, self.connect = SERVERS[name]
         self.host = f"10.77.0.{self.port - 7730}" if HAVE_ADDRESSES else "127.0.0.1"
         if name == "postgres":
             create_database()
         self.job = start(command, f"--addr {self.host}/24" if HAVE_ADDRESSES else "")
-        self.name, self.rounds, self.pause_s = name, 0, pause_s
+        self.name, self.rounds, self.pause_s = name, 0, 0.02
+        self.is_active = True
         self.stop, self.error = threading.Event(), Exception("no error")
         probe = as_client(f"bash -c ': </dev/tcp/{self.host}/{self.port}' 2>&1; :")
         eventually(f"{name} to listen", lambda: not sh(probe))
@@ -277,14 +281,21 @@ class Server:
                     assert ctypes.CDLL(None).setns(namespace.fileno(), 0) == 0
             lasting = self.connect((self.host, self.port))
             while not self.stop.wait(self.pause_s):
+                if not self.is_active:
+                    continue
                 lasting()
                 self.connect((self.host, self.port))()
                 self.rounds += 1
         except Exception as error:
             self.error = error
 
-    def answers(self) -> None:
-        wanted = self.rounds + 2
+    def set_active(self, is_active: bool) -> None:
+        self.is_active, self.pause_s = is_active, 3
+        if self.load:
+            self.load.child.send_signal(signal.SIGCONT if is_active else signal.SIGSTOP)
+
+    def answers(self, rounds: int = 2) -> None:
+        wanted = self.rounds + rounds
         eventually(f"replies from {self.name}",
                    lambda: self.rounds >= wanted or not self.client.is_alive())
         if not self.client.is_alive():
@@ -320,12 +331,20 @@ def tour(names: list[str]) -> None:
 
 
 def drain(names: list[str]) -> None:
-    servers = [Server(name, pause_s=2) for name in names]
-    for server in servers:
-        server.move("node2")
+    servers = []
+    # All the clients together would slow this preparation down threefold.
+    for name in names:
+        servers.append(Server(name))
+        servers[-1].set_active(False)
+        move(servers[-1].job, "node2")
     downloads = [] if HAVE_ADDRESSES else [Download(name) for name in DOWNLOADS]
     for download in downloads:
         download.move("node2")
+    for server in servers:
+        server.set_active(True)
+    for server in servers:
+        server.answers(1)
+        assert nodes_of(server.job) == {"node2"}, f"{server.name} has left node2"
     await_power_off()
     for server in servers:
         server.answers()

@@ -13,7 +13,11 @@ use crate::switch::Faults;
 pub(super) const ALL: &[Scenario] = &[
     quick("sockets-move", |cluster| play(cluster, QUICK)),
     long("sockets-cases", |cluster| play(cluster, "sockets.py")),
-    long("sockets-servers", |cluster| servers(cluster, "servers.py tour")),
+    long("sockets-servers", |cluster| {
+        servers(cluster, "servers.py tour redis nginx asyncio caddy node")
+    }),
+    long("sockets-databases", |cluster| servers(cluster, "servers.py tour postgres sqlite")),
+    long("sockets-runtimes", |cluster| servers(cluster, "servers.py tour java pools")),
     long("sockets-clients", |cluster| servers(cluster, "servers.py clients")),
     long("sockets-drain", |cluster| drain(cluster, "servers.py drain")),
     long("sockets-node-killed", node_killed),
@@ -21,7 +25,11 @@ pub(super) const ALL: &[Scenario] = &[
     long("sockets-target-killed", target_killed),
     quick("address-move", |cluster| play(cluster, "address.py streams_continue_on_every_node")),
     long("address-cases", |cluster| play(cluster, "address.py")),
-    long("address-servers", |cluster| servers(cluster, "servers.py --addr tour")),
+    long("address-servers", |cluster| {
+        servers(cluster, "servers.py --addr tour redis nginx asyncio caddy node")
+    }),
+    long("address-databases", |cluster| servers(cluster, "servers.py --addr tour postgres sqlite")),
+    long("address-runtimes", |cluster| servers(cluster, "servers.py --addr tour java pools")),
     long("address-drain", |cluster| drain(cluster, "servers.py --addr drain")),
     long("address-target-killed", |cluster| {
         killed_in_move(cluster, 3, Step::Frozen, "--addr killed survives")
