@@ -97,14 +97,14 @@ fn killed_in_move(cluster: &mut Cluster, victim: usize, step: Step, words: &str)
         cluster.fetched(1, &id)?;
         let pid = cluster.sh(2, "pgrep -x redis-server")?;
         let offered = until_changed(OFFERED, counters::read(cluster, 3, OFFERED)?);
-        between(cluster, 2, 3, Faults { delay_ms: 1000, ..Faults::default() })?;
+        between(cluster, 2, 3, Faults { delay_ms: 200, ..Faults::default() })?;
         let moving = cluster.begin(2, &format!("clusterctl migrate {id} --to node3"))?;
         cluster.sh(3, &offered)?;
         if step == Step::Frozen {
-            cluster.sh(
-                2,
-                &in_time(&format!("until grep -q park_run /proc/{pid}/stack; do :; done")),
-            )?;
+            let is_parked = format!("until grep -q park_run /proc/{pid}/stack; do :; done");
+            cluster.sh(2, &in_time(&is_parked))?;
+            // The freeze image takes several round trips, and must not arrive before the failure.
+            between(cluster, 2, 3, Faults { delay_ms: 3000, ..Faults::default() })?;
         }
         if step == Step::Fetching {
             ensure!(moving.finish()?.status.success(), "the move has failed");
