@@ -180,8 +180,6 @@ fn epoll_stays(cluster: &mut Cluster) -> Result<()> {
     job.finish().map(drop)
 }
 
-const SWEPT_MB: u64 = 240;
-
 /// A program that does not fit beside a large file in RAM moves to the holder of its pages.
 fn memory(cluster: &mut Cluster) -> Result<()> {
     forget_failures(cluster)?;
@@ -190,22 +188,22 @@ fn memory(cluster: &mut Cluster) -> Result<()> {
     // The ballast and the program each fit into the node's memory, but not both.
     let available: u64 =
         cluster.sh(1, "awk '/^MemAvailable/ {print $2}' /proc/meminfo")?.parse()?;
-    let mb = available / 1024 - SWEPT_MB * 2 / 3;
+    let mb = available / 1024 * 80 / 100;
     let ballast = "mkdir /run/ballast && mount -t tmpfs -o size=90% ballast /run/ballast";
     cluster.sh(1, &format!("{ballast} && fallocate -l {mb}M /run/ballast/file"))?;
     // A process whose pages are on several nodes would stay, so only node2 may lend memory.
     cluster.sh(3, "clusterctl drain node3")?;
-    let result = thrashing_program(cluster);
+    let result = thrashing_program(cluster, available / 1024 * 55 / 100);
     cluster.sh(3, "clusterctl undrain node3")?;
     cluster.sh(1, "umount /run/ballast && rmdir /run/ballast")?;
     result
 }
 
-fn thrashing_program(cluster: &Cluster) -> Result<()> {
+fn thrashing_program(cluster: &Cluster, mb: u64) -> Result<()> {
     // The first sweep only allocates, and waits for no page. On a slow kernel the page-out then
     // saturates the CPUs, and the program would leave for that reason before it has thrashed.
     cluster.sh(1, "clusterctl balance pause")?;
-    let script = format!("python3 -S /var/tmp/sweep.py {SWEPT_MB} || echo failed; echo ok");
+    let script = format!("python3 -S /var/tmp/sweep.py {mb} || echo failed; echo ok");
     let job = Resting::start_with(cluster, "--balance", &script)?;
     cluster.sh(1, "clusterctl balance resume")?;
     // `ps` shows only the name of a process whose arguments may have been swapped out.
