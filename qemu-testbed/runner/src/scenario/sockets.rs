@@ -1,9 +1,9 @@
 //! Sockets keep working when their process moves, and a job has its home's network on every node.
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{bail, ensure, Context, Result};
 
 use super::cluster::Cluster;
-use super::counters::{self, in_time, until_changed, OFFERED};
+use super::counters::{self, until_changed, OFFERED};
 use super::everyday::unpack;
 use super::files::{play, play_with};
 use super::links::between;
@@ -101,8 +101,14 @@ fn killed_in_move(cluster: &mut Cluster, victim: usize, step: Step, words: &str)
         let moving = cluster.begin(2, &format!("clusterctl migrate {id} --to node3"))?;
         cluster.sh(3, &offered)?;
         if step == Step::Frozen {
-            let is_parked = format!("until grep -q park_run /proc/{pid}/stack; do :; done");
-            cluster.sh(2, &in_time(&is_parked))?;
+            // Built-in commands only: starting a program can take longer than the freeze lasts.
+            let wait = format!(
+                "client=$(pgrep -nx clusterctl); while kill -0 $client; do \
+                 [[ $(</proc/{pid}/stack) = *park_run* ]] && exit; done; false"
+            );
+            if !cluster.capture(2, &format!("bash -c '{wait}'"))?.status.success() {
+                bail!("the move has ended before its freeze was seen: {:?}", moving.finish()?);
+            }
             // The freeze image takes several round trips, and must not arrive before the failure.
             between(cluster, 2, 3, Faults { delay_ms: 3000, ..Faults::default() })?;
         }
