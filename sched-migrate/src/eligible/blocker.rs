@@ -191,6 +191,7 @@ mod tests {
             include_str!("../../../kernel-mod/src/proc/object/fd/eventfd.rs"),
             include_str!("../../../kernel-mod/src/proc/object/fd/io_uring.rs"),
             include_str!("../../../kernel-mod/src/proc/object/fd/pidfd.rs"),
+            include_str!("../../../kernel-mod/src/proc/object/fd/sigio.rs"),
             include_str!("../../../kernel-mod/src/proc/object/fd/signalfd.rs"),
             include_str!("../../../kernel-mod/src/proc/object/fd/socket.rs"),
             include_str!("../../../kernel-mod/src/proc/object/fd/timerfd.rs"),
