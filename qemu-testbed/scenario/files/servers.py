@@ -281,9 +281,11 @@ class Server:
                     assert ctypes.CDLL(None).setns(namespace.fileno(), 0) == 0
             lasting = self.connect((self.host, self.port))
             while not self.stop.wait(self.pause_s):
+                # Caddy closes a connection that has been idle for 30 s.
+                if self.is_active or self.name == "caddy":
+                    lasting()
                 if not self.is_active:
                     continue
-                lasting()
                 self.connect((self.host, self.port))()
                 self.rounds += 1
         except Exception as error:
