@@ -14,6 +14,7 @@ import ctypes
 import http.client
 import json
 import os
+import queue
 import signal
 import socket
 import struct
@@ -381,8 +382,16 @@ def relay(listener: socket.socket, port: int, credit: threading.Semaphore) -> No
                 while data := client.recv(65536):
                     server.sendall(data)
 
-        threading.Thread(target=upstream, daemon=True).start()
-        while data := server.recv(4096):
+        def downstream() -> None:
+            # The kernel resets a closed connection whose last data stays unread for minutes.
+            while data := server.recv(4096):
+                pieces.put(data)
+            pieces.put(b"")
+
+        pieces: queue.SimpleQueue[bytes] = queue.SimpleQueue()
+        for direction in (upstream, downstream):
+            threading.Thread(target=direction, daemon=True).start()
+        while data := pieces.get():
             credit.acquire()
             client.sendall(data)
 
