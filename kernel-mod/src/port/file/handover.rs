@@ -105,7 +105,8 @@ pub(super) fn slot_of(number: u32) -> Result<Slot> {
 pub(crate) fn take_over(holder: Slot, file: FileId, flags: u32) -> Result<FileRef> {
     if net::own_slot() == Some(holder) {
         let object = files()?.table.get(file.0).ok_or(Errno::ESTALE)?;
-        if flags & NONBLOCK_CHANGED != 0 {
+        // The flags come from a peer, which must not change `O_APPEND` of a regular file.
+        if flags & NONBLOCK_CHANGED != 0 && object.file().info().kind != KIND_REGULAR {
             object.file().set_flags(flags);
         }
         return Ok(object.file().clone());
