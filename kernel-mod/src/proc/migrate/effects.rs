@@ -23,6 +23,7 @@ use crate::{
         exec::retry,
         state::{Done, Input, Proc},
         surrogate::{
+            departures::Departure,
             record::{Ended, Record, Role},
             signals,
         },
@@ -246,8 +247,8 @@ fn end(proc: &Proc, process: GlobalPid, slot: Slot, epoch: Epoch) {
     {
         // The process continues elsewhere, so the exit of its task must not be reported.
         let mut tables = proc.tables.lock();
-        if tables.records.remove(process).is_some() {
-            tables.departures.note(process, slot, epoch);
+        if let Some(origin) = tables.records.remove(process).map(|record| record.peer()) {
+            tables.departures.note(Departure { process, origin, target: (slot, epoch) });
         }
         tables.watches.remove(process);
         tables.spaces.remove(process);
