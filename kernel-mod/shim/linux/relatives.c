@@ -6,6 +6,7 @@
 #include <linux/sched/signal.h>
 #include <linux/sched/task.h>
 
+#include "job_shim.h"
 #include "kpi.h"
 
 /* More than a tree may have members. */
@@ -43,10 +44,10 @@ static bool owns_group(struct task_struct *head)
 	if (!group || pid_task(group, PIDTYPE_TGID) ||
 	    task_session(head) != task_session(rcu_dereference(head->real_parent)))
 		return false;
-	do_each_pid_task(group, PIDTYPE_PGID, other) {
+	holon_for_each_in_group(group, other) {
 		if (other->start_time < head->start_time)
 			return false;
-	} while_each_pid_task(group, PIDTYPE_PGID, other);
+	}
 	return true;
 }
 
