@@ -39,10 +39,7 @@ use crate::{
             members::{Member, Members},
             survey::Survey,
         },
-        migrate::{
-            leaving::{Leaving, Out},
-            relocation,
-        },
+        migrate::{leaving::Leaving, relocation},
         object::{
             address,
             fd::{dump, handle, sigio},
@@ -61,19 +58,28 @@ const RECOUNT_PAUSE: Duration = Duration::from_millis(10);
 
 /// Freezes and inspects the tree. Fails if it has a blocker.
 pub(crate) fn look(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<Members, Failure> {
+    movable(leaving, recounted(leaving, stop, stopped(leaving, stop)?)?)
+}
+
+/// Inspects a frozen tree again while its only blockers are references that may be about to go.
+fn recounted(
+    leaving: &Leaving,
+    stop: &Arc<Stop>,
+    mut members: Members,
+) -> core::result::Result<Members, Failure> {
     let is_counted = |reason| matches!(reason, Reason::SharedMapping | Reason::FileLock);
     for _ in 0..RECOUNTS {
-        let members = stopped(leaving, stop)?;
         if !members.trouble().is_some_and(|it| it.reasons.iter().all(is_counted)) {
-            return movable(leaving, members);
+            break;
         }
         // An earlier attempt may still hold the mappings of a process that has exited, and the
         // other node of an earlier move may still be closing files, of which this one is not told.
         drop(members);
         space::wait_for_dropped(Duration::from_nanos(stop_ns()));
         stop.pause(RECOUNT_PAUSE * net::timescale());
+        members = stopped(leaving, stop)?;
     }
-    movable(leaving, stopped(leaving, stop)?)
+    Ok(members)
 }
 
 fn stop_ns() -> u64 {
@@ -95,10 +101,12 @@ fn stopped(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<Members,
 }
 
 /// Whether these are the processes of the manifests, with the same address spaces.
-fn are_prepared(Members { all, is_partial, .. }: &Members, out: &Out) -> bool {
+fn are_prepared(leaving: &Leaving, members: &Members) -> core::result::Result<bool, Failure> {
+    let (Members { all, is_partial, .. }, out) = (members, leaving.out.lock());
+    let out = out.as_ref().ok_or(Failure::Aborted)?;
     let prepared =
         out.manifests.iter().map(|it| it.subject.process).zip(out.memories.iter().copied());
-    !is_partial && prepared.eq(all.iter().map(|it| (it.process, it.survey.mm.identity())))
+    Ok(!is_partial && prepared.eq(all.iter().map(|it| (it.process, it.survey.mm.identity()))))
 }
 
 /// Freezes the tree, compares it with its manifests, and builds the freeze image. For
@@ -112,10 +120,15 @@ pub(crate) fn compare(
     let members = stopped(leaving, stop)?;
     // Check this first. The attempt's references to the files of an exited process would otherwise
     // count as those of a process outside the tree.
-    if !are_prepared(&members, leaving.out.lock().as_ref().ok_or(Failure::Aborted)?) {
+    if !are_prepared(leaving, &members)? {
         return Ok(Done::Incompatible);
     }
     if has_failed && has_closed_a_file(leaving, &members) {
+        return Ok(Done::Incompatible);
+    }
+    let members = recounted(leaving, stop, members)?;
+    // A member may have been killed during a recount.
+    if !are_prepared(leaving, &members)? {
         return Ok(Done::Incompatible);
     }
     let members = movable(leaving, members)?;
