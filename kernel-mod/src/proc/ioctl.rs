@@ -63,6 +63,7 @@ const GATHERING: Duration = Duration::from_secs(2);
 pub(super) static RECORDS: &[Record] = &[
     Record::new(uapi::JOB_ADD, "job_add", ADMIN, job_add),
     Record::new(uapi::JOB_DEL, "job_del", ADMIN, job_del),
+    Record::new(uapi::ADDRESS_CLAIM, "address_claim", ADMIN, address_claim),
     Record::new(uapi::PLACE_SET, "place_set", ADMIN, place_set),
     Record::new(uapi::HELPER_SET, "helper_set", ADMIN, helper_set),
     Record::new(uapi::MIGRATE, "migrate", ADMIN, migrate),
@@ -146,11 +147,8 @@ fn show_execs(tables: &Tables) {
     kapi::binfmt::placement(tables.placement.is_on() || tables.jobs.any_learns());
 }
 
-fn job_del(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let del: uapi::JobDel = take(arg)?;
-    must_be_zero(&[del.reserved])?;
-    let mut tables = state::get()?.tables.lock();
-    let job = JobId(del.job);
+/// Fails if a process of the job has moved or is moving, to or from this node.
+fn check_unmoved(tables: &Tables, job: JobId) -> Result {
     let of_job = |process: GlobalPid| process.job == job;
     let used = tables.records.iter().any(|(process, _)| of_job(process))
         || tables.leaving.iter().any(|(process, _)| of_job(process))
@@ -158,8 +156,30 @@ fn job_del(_file: &OpenFile, arg: u64) -> Result<u64> {
     if used {
         return Err(Errno::EBUSY);
     }
-    tables.jobs.remove(job)?;
+    Ok(())
+}
+
+fn job_del(_file: &OpenFile, arg: u64) -> Result<u64> {
+    let del: uapi::JobDel = take(arg)?;
+    must_be_zero(&[del.reserved])?;
+    let mut tables = state::get()?.tables.lock();
+    check_unmoved(&tables, JobId(del.job))?;
+    tables.jobs.remove(JobId(del.job))?;
     show_execs(&tables);
+    Ok(0)
+}
+
+fn address_claim(_file: &OpenFile, arg: u64) -> Result<u64> {
+    let claim: uapi::JobDel = take(arg)?;
+    must_be_zero(&[claim.reserved])?;
+    let (proc, job) = (state::get()?, JobId(claim.job));
+    let address = JobAddress::of(job).ok_or(Errno::ENOENT)?;
+    // The purge takes the RTNL lock, so the tables are not locked during it.
+    check_unmoved(&proc.tables.lock(), job)?;
+    address.purge();
+    let tables = proc.tables.lock();
+    check_unmoved(&tables, job)?;
+    address.arrive();
     Ok(0)
 }
 

@@ -13,6 +13,9 @@ use crate::number::iowr;
 pub const JOB_ADD: u32 = iowr::<JobAdd>(0x40);
 /// Forgets a job; refused with EBUSY while a process record of it exists here.
 pub const JOB_DEL: u32 = iowr::<JobDel>(0x41);
+/// Makes a job's home answer for the job's addresses again. The caller must have made sure that no
+/// other node does. Refused with EBUSY like `JOB_DEL`.
+pub const ADDRESS_CLAIM: u32 = iowr::<JobDel>(0x5c);
 /// Sets exec placement of this node: names of programs, capacities of nodes.
 pub const PLACE_SET: u32 = iowr::<PlaceSet>(0x42);
 /// Registers the helper binary and a device file for surrogates that turn into a helper.
@@ -96,7 +99,7 @@ pub const JOB_ARRIVING: u32 = 4;
 /// job's home, and the namespace's interface must be down until the job has been added.
 pub const JOB_ADDRESS: u32 = 8;
 
-/// `JOB_DEL`.
+/// `JOB_DEL` and `ADDRESS_CLAIM`.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, FromBytes, IntoBytes, Immutable, KnownLayout)]
 pub struct JobDel {

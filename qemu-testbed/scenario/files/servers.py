@@ -3,7 +3,7 @@
 tour     moves each server ten times
 drain    puts servers and clients on node2, and waits while the scenario drains it and powers it off
 killed   puts one on node2, and waits while the scenario powers a node off; the names are the
-         outcomes that are allowed, "survives" and "ends"
+         outcomes that are allowed: "survives", "ends", or "restarts" with --restart exec
 clients  moves programs that are downloading from a server
 
 With --addr before the mode, each server has its own address.
@@ -11,6 +11,7 @@ With --addr before the mode, each server has its own address.
 import atexit
 import contextlib
 import ctypes
+import errno
 import http.client
 import json
 import os
@@ -133,6 +134,11 @@ Place = tuple[str, int]
 
 def redis(place: Place) -> Request:
     connection = socket.create_connection(place, PATIENCE_S)
+    if HAVE_ADDRESSES:
+        # A client that only waits for a reply sends nothing that could be answered with a reset.
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for option in (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL):
+            connection.setsockopt(socket.IPPROTO_TCP, option, 15)
     replies, key, count = connection.makefile("rb"), os.urandom(8).hex().encode(), 0
 
     def request() -> None:
@@ -259,18 +265,21 @@ class Pgbench:
 class Server:
     """A server, and a client that uses one lasting connection and a series of new ones."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, options: str = "") -> None:
         command, self.port, self.connect = SERVERS[name]
         self.host = f"10.77.0.{self.port - 7730}" if HAVE_ADDRESSES else "127.0.0.1"
         if name == "postgres":
             create_database()
-        self.job = start(command, f"--addr {self.host}/24" if HAVE_ADDRESSES else "")
+        self.job = start(command, options + (f" --addr {self.host}/24" if HAVE_ADDRESSES else ""))
         self.name, self.rounds, self.pause_s = name, 0, 0.02
         self.is_active = True
         self.stop, self.error = threading.Event(), Exception("no error")
+        self.start_client()
+
+    def start_client(self) -> None:
         probe = as_client(f"bash -c ': </dev/tcp/{self.host}/{self.port}' 2>&1; :")
-        eventually(f"{name} to listen", lambda: not sh(probe))
-        self.load = Pgbench(self.host, self.port) if name == "postgres" else None
+        eventually(f"{self.name} to listen", lambda: not sh(probe))
+        self.load = Pgbench(self.host, self.port) if self.name == "postgres" else None
         self.client = threading.Thread(target=self.use, daemon=True)
         self.client.start()
         self.answers()
@@ -357,7 +366,8 @@ def drain(names: list[str]) -> None:
 
 
 def killed(outcomes: list[str]) -> None:
-    server = Server("redis")
+    restarts = "restarts" in outcomes
+    server = Server("redis", "--restart exec" if restarts else "")
     # With the job's namespaces on node3, a move there starts at once.
     for node in ("node3", "node2"):
         server.move(node)
@@ -365,13 +375,20 @@ def killed(outcomes: list[str]) -> None:
     wanted = server.rounds + 2
     eventually("replies or an error",
                lambda: server.rounds >= wanted or not server.client.is_alive())
-    outcome = "survives" if server.client.is_alive() else "ends"
+    outcome = "survives" if server.client.is_alive() else "restarts" if restarts else "ends"
     assert outcome in outcomes, f"the server {outcome}: {server.error!r}"
-    if outcome == "survives":
-        server.end()
-    else:
-        assert isinstance(server.error, ConnectionError), f"the client got {server.error!r}"
+    if outcome != "survives":
+        # A connect() gives up as soon as ARP does.
+        is_unreachable = HAVE_ADDRESSES and getattr(server.error, "errno", 0) == errno.EHOSTUNREACH
+        assert isinstance(server.error, ConnectionError) or is_unreachable, repr(server.error)
+    if outcome == "restarts":
+        server.start_client()
+        server.move("node3")
+    if outcome == "ends":
+        sh(f"clusterctl job wait {server.job}; :")
         await_listener(server.port, exists=False)
+    else:
+        server.end()
 
 
 def relay(listener: socket.socket, port: int, credit: threading.Semaphore) -> None:

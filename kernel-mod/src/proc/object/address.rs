@@ -3,7 +3,8 @@
 //! The address belongs to the node whose gate is open. It moves with a tree that consists of all of
 //! the job's processes there. The source closes its gate before the dump and reopens it only if the
 //! tree is thawed, and the target opens its own only after the commit. Two gates are therefore
-//! never open at once, for the same reason that the tree never runs twice.
+//! never open at once, for the same reason that the tree never runs twice. After a node failure,
+//! the daemon fences the other nodes before the home claims the address.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::{
@@ -77,7 +78,7 @@ impl JobAddress {
         self.gate.set_gate(gate);
     }
 
-    /// Makes this node answer for the address, after the commit.
+    /// Makes this node answer for the address, after a commit or a claim.
     pub(crate) fn arrive(&self) {
         self.is_here.store(true, Ordering::Release);
         self.gate.set_gate(Gate::Open);

@@ -20,9 +20,9 @@ pub(super) const ALL: &[Scenario] = &[
     long("sockets-runtimes", |cluster| servers(cluster, "servers.py tour java pools")),
     long("sockets-clients", |cluster| servers(cluster, "servers.py clients")),
     long("sockets-drain", |cluster| drain(cluster, "servers.py drain")),
-    long("sockets-node-killed", node_killed),
-    long("sockets-source-killed", source_killed),
-    long("sockets-target-killed", target_killed),
+    long("sockets-node-killed", |cluster| node_killed(cluster, "killed ends")),
+    long("sockets-source-killed", |cluster| source_killed(cluster, "killed")),
+    long("sockets-target-killed", |cluster| target_killed(cluster, "killed")),
     quick("address-move", |cluster| play(cluster, "address.py streams_continue_on_every_node")),
     long("address-cases", |cluster| play(cluster, "address.py")),
     long("address-servers", |cluster| {
@@ -31,9 +31,9 @@ pub(super) const ALL: &[Scenario] = &[
     long("address-databases", |cluster| servers(cluster, "servers.py --addr tour postgres sqlite")),
     long("address-runtimes", |cluster| servers(cluster, "servers.py --addr tour java pools")),
     long("address-drain", |cluster| drain(cluster, "servers.py --addr drain")),
-    long("address-target-killed", |cluster| {
-        killed_in_move(cluster, 3, Step::Frozen, "--addr killed survives")
-    }),
+    long("address-node-killed", |cluster| node_killed(cluster, "--addr killed restarts")),
+    long("address-source-killed", |cluster| source_killed(cluster, "--addr killed")),
+    long("address-target-killed", |cluster| target_killed(cluster, "--addr killed")),
 ];
 
 const QUICK: &str = "sockets.py connection_and_listener_survive_moves unix_paths_and_descriptors";
@@ -63,8 +63,8 @@ pub(super) fn drain_under(cluster: &mut Cluster, words: &str) -> Result<()> {
 }
 
 /// The clients of a server whose node fails see their connections end.
-fn node_killed(cluster: &mut Cluster) -> Result<()> {
-    play_with(cluster, "servers.py killed ends", WAITING, |cluster| power_off(cluster, 2))?;
+fn node_killed(cluster: &mut Cluster, words: &str) -> Result<()> {
+    play_with(cluster, &format!("servers.py {words}"), WAITING, |cluster| power_off(cluster, 2))?;
     cluster.start(2)
 }
 
@@ -76,17 +76,17 @@ enum Step {
     Fetching,
 }
 
-fn source_killed(cluster: &mut Cluster) -> Result<()> {
-    killed_in_move(cluster, 2, Step::Preparing, "killed ends")?;
-    killed_in_move(cluster, 2, Step::Frozen, "killed ends")?;
+fn source_killed(cluster: &mut Cluster, mode: &str) -> Result<()> {
+    killed_in_move(cluster, 2, Step::Preparing, &format!("{mode} ends"))?;
+    killed_in_move(cluster, 2, Step::Frozen, &format!("{mode} ends"))?;
     // It may have fetched all the pages that it uses.
-    killed_in_move(cluster, 2, Step::Fetching, "killed ends survives")
+    killed_in_move(cluster, 2, Step::Fetching, &format!("{mode} ends survives"))
 }
 
-fn target_killed(cluster: &mut Cluster) -> Result<()> {
-    killed_in_move(cluster, 3, Step::Preparing, "killed survives")?;
-    killed_in_move(cluster, 3, Step::Frozen, "killed survives")?;
-    killed_in_move(cluster, 3, Step::Fetching, "killed ends")
+fn target_killed(cluster: &mut Cluster, mode: &str) -> Result<()> {
+    killed_in_move(cluster, 3, Step::Preparing, &format!("{mode} survives"))?;
+    killed_in_move(cluster, 3, Step::Frozen, &format!("{mode} survives"))?;
+    killed_in_move(cluster, 3, Step::Fetching, &format!("{mode} ends"))
 }
 
 /// A node fails while a server moves from node2 to node3. A slow link prolongs each step.

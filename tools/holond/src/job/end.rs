@@ -3,7 +3,7 @@
 
 use super::init_handle::{InitEvent, InitHandle};
 use super::requests::HasProcesses;
-use super::{exec, failure, inits, oom, Jobs};
+use super::{address_recovery, exec, failure, inits, oom, Jobs};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::ForgetJob;
 use crate::cluster::store;
@@ -66,8 +66,12 @@ pub(crate) fn on_init_event(jobs: &Arc<Jobs>, init: &InitHandle, news: InitEvent
 pub(crate) fn main_ended(jobs: &Arc<Jobs>, job: u32, pid: u32, status: i32) {
     let code = status_code(status);
     let lost = code == holon_api::EXIT_NODE_LOST && failure::was_lost(jobs, job, pid);
-    if lost && failure::restart_here(jobs, job) {
-        return;
+    if lost {
+        let noticed = Instant::now();
+        address_recovery::recover(jobs, job);
+        if failure::restart_here(jobs, job, noticed) {
+            return;
+        }
     }
     let out_of_memory = (code == SIGNAL_BASE + libc::SIGKILL).then(|| oom::collect(jobs, job));
     let mut is_over = true;
@@ -96,7 +100,7 @@ pub(crate) fn finish_if_empty(jobs: &Arc<Jobs>, job: u32) {
     };
     let is_finishing = jobs.cluster.job(job).as_ref().is_some_and(ours);
     let is_empty_here = jobs.inits.get(job).is_none_or(|init| init.is_empty());
-    if !is_finishing || !is_empty_here {
+    if !is_finishing || !is_empty_here || jobs.address_holds.contains(job) {
         return;
     }
     oom::report(jobs, job);

@@ -2,6 +2,7 @@
 //! every node replicates are in [`crate::cluster`].
 
 mod address;
+mod address_recovery;
 pub(crate) mod adopt;
 pub(crate) mod end;
 pub(crate) mod exec;
@@ -47,6 +48,7 @@ pub(crate) struct Jobs {
     pub(crate) restartables: Restartables,
     pub(crate) commands: Commands,
     mirror: mirror::Mirror,
+    address_holds: address_recovery::Holds,
     lost: Mutex<BTreeSet<(u32, u32)>>,
     trimmed: Mutex<HashMap<u32, u64>>,
     unaccepted: Mutex<BTreeSet<u32>>,
@@ -65,6 +67,7 @@ impl Jobs {
             restartables: Restartables::default(),
             commands: Commands::default(),
             mirror: mirror::Mirror::default(),
+            address_holds: address_recovery::Holds::default(),
             lost: Mutex::default(),
             trimmed: Mutex::default(),
             unaccepted: Mutex::default(),

@@ -84,6 +84,12 @@ impl Device {
         ioctl_record(self.as_fd(), holon_uapi::file::TREE_SERVE, &mut record).map(drop)
     }
 
+    /// Makes this node answer for a job's addresses. No other node may be doing so.
+    pub(crate) fn address_claim(&self, job: u32) -> Result<()> {
+        let mut record = uapi::JobDel { job, reserved: 0 };
+        ioctl_record(self.as_fd(), uapi::ADDRESS_CLAIM, &mut record).map(drop)
+    }
+
     /// Forgets a job.
     pub(crate) fn job_del(&self, job: u32) -> Result<()> {
         let mut record = uapi::JobDel { job, reserved: 0 };

@@ -1,0 +1,71 @@
+//! Takes the addresses of a job back to its home after its command was lost with another node.
+//!
+//! A restarted command needs them there. Otherwise the home keeps them for a while, so that the
+//! clients' next packets are answered with a reset.
+
+use super::requests::HasProcesses;
+use super::Jobs;
+use crate::cluster::peers::FENCE_TIME;
+use crate::cluster::record::JobRecord;
+use crate::cluster::requests::ForgetJob;
+use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
+use anyhow::{bail, ensure, Context, Result};
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+/// The addresses are silent for up to twice the fence time, because the failure has to be detected
+/// first. TCP's backoff can delay the next retransmission by as long again.
+const HOLD_TIME: Duration = FENCE_TIME.saturating_mul(3);
+
+/// Until when each job must keep its namespaces in order to reset its clients.
+#[derive(Default)]
+pub(super) struct Holds(Mutex<HashMap<u32, Instant>>);
+
+impl Holds {
+    fn current(&self) -> MutexGuard<'_, HashMap<u32, Instant>> {
+        let mut holds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        holds.retain(|_, until| *until > Instant::now());
+        holds
+    }
+
+    pub(super) fn contains(&self, job: u32) -> bool {
+        self.current().contains_key(&job)
+    }
+}
+
+/// Takes a job's addresses back, if it has any. That takes at least the fence time.
+pub(super) fn recover(jobs: &Jobs, job: u32) {
+    let Some(record) = jobs.cluster.job(job).filter(|it| !it.addresses.is_empty()) else { return };
+    match claim(jobs, &record) {
+        Ok(()) => {
+            jobs.address_holds.current().insert(job, Instant::now() + jobs.node.time(HOLD_TIME));
+        }
+        Err(error) => log::warn!("the addresses of job {job} stay where they are: {error:#}"),
+    }
+}
+
+fn claim(jobs: &Jobs, record: &JobRecord) -> Result<()> {
+    let (job, name) = (record.job, |slot| jobs.node.config.name(slot));
+    let peers: Vec<u32> = jobs.cluster.state().up.iter().copied().collect();
+    for (slot, reply) in jobs.cluster.call_each(&peers, &HasProcesses { job }, QUERY_TIME) {
+        match reply {
+            Ok(false) | Err(CallError::Down) => {}
+            Ok(true) => bail!("it still has processes on {}", name(slot)),
+            Err(error) => bail!("{}: {error}", name(slot)),
+        }
+    }
+    // A surviving node has the addresses if the command ran there and lost its memory.
+    let forget = ForgetJob { job, restarts: record.restarts };
+    for (slot, reply) in jobs.cluster.call_each(&peers, &forget, ACTION_TIME) {
+        match reply {
+            Ok(()) | Err(CallError::Down) => {}
+            Err(error) => bail!("{}: {error}", name(slot)),
+        }
+    }
+    // A node that is only cut off removes the job's namespaces within this time.
+    std::thread::sleep(jobs.node.time(FENCE_TIME));
+    ensure!(!jobs.cluster.others_may_decide(None), "this node has no quorum");
+    let device = jobs.node.device.as_ref().context("the module is not loaded")?;
+    device.address_claim(job).context("the module has refused")
+}
