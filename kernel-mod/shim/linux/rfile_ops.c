@@ -110,6 +110,12 @@ static int open_disk(struct inode *inode, struct file *file)
 	return 0;
 }
 
+/* Only the real file can send signals. Without this, F_SETFL would ignore the change. */
+static int rf_fasync(int fd, struct file *file, int on)
+{
+	return -EOPNOTSUPP;
+}
+
 const struct file_operations holon_rfile_stream_ops = {
 	.owner = THIS_MODULE,
 	.open = open_stream,
@@ -117,6 +123,7 @@ const struct file_operations holon_rfile_stream_ops = {
 	.read_iter = rf_read_iter,
 	.write_iter = rf_write_iter,
 	.poll = rf_poll,
+	.fasync = rf_fasync,
 	.unlocked_ioctl = rf_ioctl,
 	.fsync = rf_fsync,
 	.lock = rf_lock,

@@ -92,17 +92,16 @@ static int syscall_list_interfaces(void *ctx, struct ifconf __user *to)
 }
 
 /*
- * Whether the call turns O_ASYNC on. A proxy would accept that, and then never send a signal. The
- * guard has taken the caller home by now, so this concerns a socket of some other node.
+ * Whether the call sets or clears O_ASYNC, and which. A proxy would ignore the change. The guard
+ * has taken the caller home by now, so this concerns a socket of some other node.
  */
-static bool syscall_wants_signals(long number, const unsigned long *args)
+static bool syscall_sets_async(long number, const unsigned long *args, int *on)
 {
-	int on;
-
+	*on = args[2] & FASYNC;
 	if (number == __NR_fcntl)
-		return (u32)args[1] == F_SETFL && (args[2] & FASYNC);
+		return (u32)args[1] == F_SETFL;
 	return number == __NR_ioctl && (u32)args[1] == FIOASYNC &&
-	       !get_user(on, (int __user *)args[2]) && on;
+	       !get_user(*on, (int __user *)args[2]);
 }
 
 bool holon_socket_syscall(struct pt_regs *regs, long number, s64 *result)
@@ -111,6 +110,7 @@ bool holon_socket_syscall(struct pt_regs *regs, long number, s64 *result)
 	unsigned long args[6];
 	struct file *file;
 	void *ctx;
+	int on = 0;
 
 	if ((number != __NR_socket && number != __NR_getsockopt && number != __NR_ioctl &&
 	     number != __NR_fcntl) || in_compat_syscall())
@@ -120,7 +120,7 @@ bool holon_socket_syscall(struct pt_regs *regs, long number, s64 *result)
 		return syscall_socket(args[0], args[1], args[2], result);
 	gets_option = number == __NR_getsockopt && (int)args[1] == SOL_SOCKET;
 	lists_interfaces = number == __NR_ioctl && (u32)args[1] == SIOCGIFCONF;
-	if (!gets_option && !lists_interfaces && !syscall_wants_signals(number, args))
+	if (!gets_option && !lists_interfaces && !syscall_sets_async(number, args, &on))
 		return false;
 	file = fget(args[0]);
 	if (!file)
@@ -131,7 +131,7 @@ bool holon_socket_syscall(struct pt_regs *regs, long number, s64 *result)
 						 (char __user *)args[3], (int __user *)args[4]);
 	else if (ctx && lists_interfaces)
 		*result = syscall_list_interfaces(ctx, (struct ifconf __user *)args[2]);
-	else if (file->f_flags & FASYNC)
+	else if (!on == !(file->f_flags & FASYNC))
 		ctx = NULL;
 	else
 		*result = -EOPNOTSUPP;

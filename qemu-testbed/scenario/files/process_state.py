@@ -1,7 +1,10 @@
 """Cases for processes that move with seccomp filters, inotify instances, I/O signals or System V
 objects, and for their relatives on other nodes. Usage as for cases.py."""
+import errno
+import os
 import signal
 import sys
+from concurrent.futures import ThreadPoolExecutor, wait
 
 from runner import case, main
 from stage import Stage, assert_refused, eventually, job, process, sh
@@ -165,6 +168,46 @@ def io_signals_overflow_and_do_not_appear(s: Stage) -> None:
     actor.end()
 
 
+@case
+def io_signals_of_another_node_are_refused(s: Stage) -> None:
+    if not s.is_spread:
+        return
+    actor = job("node3")
+    actor("import socket")
+    actor.move("node3")
+    # Both files stay on node3, with an orphan that is not part of the tree.
+    actor("r, w = os.pipe(); a, b = socket.socketpair()")
+    actor("middle = os.fork() or os._exit(0 if os.setsid() or os.fork() else len(os.read(r, 1)))")
+    actor("os.waitpid(middle, 0)[1]", 0)
+    actor.move("node1")
+    for file in ("r", "a"):
+        actor(f"fcntl.fcntl({file}, fcntl.F_SETFL, os.O_ASYNC)", errno.errorcode[errno.EOPNOTSUPP])
+        actor(f"fcntl.fcntl({file}, fcntl.F_SETFL, os.O_NONBLOCK)", 0)
+    actor("os.write(w, b'.')", 1)
+    actor.end()
+
+
+@case
+def no_signal_is_lost_between_two_other_nodes(s: Stage) -> None:
+    actor = job("node2")
+    actor("_ = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGRTMIN])")
+    pid, sent = int(sh(f"pgrep -f '^python3 .*{actor.mark}'")), 0
+    take = "all(signal.sigtimedwait([signal.SIGRTMIN], 60) for _ in range({}))"
+    with ThreadPoolExecutor(1) as mover:
+        for node in ("node2", "node3") * 2 if s.is_spread else ():
+            move = mover.submit(actor.move, node)
+            while wait([move], 0.01).not_done:
+                os.kill(pid, signal.SIGRTMIN)
+                sent += 1
+                # Only a limited number of pending signals can move.
+                if sent % 32 == 0:
+                    actor(take.format(32), True)
+            move.result()
+    actor(take.format(sent % 32), True)
+    actor("len(signal.sigpending())", 0)
+    actor.end()
+
+
 SYSTEM_V = """
 libc = c_library()
 semaphore, queue = libc.semget(0, 1, 0o600), libc.msgget(0, 0o600)
@@ -196,6 +239,29 @@ def semaphores_and_queues_stay_at_home(s: Stage) -> None:
     s.tour("node2")
     s.far(f"{value}, libc.semctl(semaphore, 0, 0), libc.msgctl(queue, 0, None)", (0, 0, 0))
     s.tour("node2")
+
+
+OWN_UNDO_LIST = """
+import threading, time
+libc = c_library()
+semaphore = libc.semget(0, 1, 0o600)
+def hold():
+    libc.unshare(os.CLONE_SYSVSEM)
+    libc.semop(semaphore, struct.pack('Hhh', 0, 1, 0x1000), 1)
+    time.sleep(1000)
+threading.Thread(target=hold, daemon=True).start()
+"""
+
+
+@case
+def a_thread_with_its_own_undo_list_is_refused(s: Stage) -> None:
+    if not s.is_spread:
+        return
+    actor = job("node2")
+    actor(OWN_UNDO_LIST)
+    eventually("the semaphore", lambda: actor.ask("libc.semctl(semaphore, 0, 12)") == 1)
+    assert_refused(actor, actor.ask("os.getpid()"), "SEM_UNDO")
+    actor.end()
 
 
 RELATIVES = """
