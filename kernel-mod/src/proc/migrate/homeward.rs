@@ -55,6 +55,11 @@ pub(crate) trait Need: Send + Sync + 'static {
         false
     }
 
+    /// False while the need may be about to go away. The caller then only pauses and tries again.
+    fn is_certain(&self) -> bool {
+        true
+    }
+
     /// Reports that a process has started to migrate, or that it cannot.
     fn tell(&self, _process: GlobalPid, _goes: bool) {}
 }
@@ -105,7 +110,9 @@ fn go(proc: &'static Proc, need: &dyn Need) -> Result {
     let ways = &proc.ways;
     let Some(until_ns) = ways.arrive(need.key()) else { return Ok(()) };
     let Some(turn) = ways.turn(process.job, until_ns)? else { return Ok(()) };
-    if under_way().is_none() {
+    // Most of the wait is kept for the migration itself.
+    let is_overdue = left(until_ns) < WAIT * net::timescale() * 3 / 4;
+    if under_way().is_none() && (need.is_certain() || is_overdue) {
         begin(&Start { proc, job: process.job, need, until_ns })?;
     }
     drop(turn);

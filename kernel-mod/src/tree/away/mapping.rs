@@ -2,18 +2,47 @@
 //! can share neither a page nor a futex, so the processes that map the file migrate home.
 
 use alloc::{sync::Arc, vec::Vec};
+use core::{
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
 
-use kapi::{module::Hold, task::Task, Errno, Result};
+use kapi::{clock, module::Hold, own, task::Task, Errno, Result};
 use netproto::{
     msg::tree::{map, Op},
     GlobalPid, JobId,
 };
 
 use super::{calls::Ask, client, view::View};
-use crate::proc::{
-    events::What,
-    migrate::homeward::{self, Need},
+use crate::{
+    port::net,
+    proc::{
+        events::What,
+        migrate::homeward::{self, Need},
+    },
 };
+
+/// The length of a [`Grace`] period, times the time scale.
+const GRACE: Duration = Duration::from_secs(2);
+
+/// A period in which stores wait for another writer to go away, and no process is sent home.
+///
+/// After a move, the source keeps the old address space until its pages have been fetched, and with
+/// it the mapped files. If the process closes such a file here, the home takes the source's
+/// reference for a second writer. A server whose short-lived children each map the same file would
+/// then return home right after its move.
+#[derive(Default)]
+pub(super) struct Grace(AtomicU64);
+
+impl Grace {
+    pub(super) fn begin(&self) {
+        self.0.store(clock::now_ns() + own::nanos(GRACE * net::timescale()), Ordering::Release);
+    }
+
+    fn is_over(&self) -> bool {
+        clock::now_ns() >= self.0.load(Ordering::Acquire)
+    }
+}
 
 /// A mapped file with a writer on another node: a reason for its mappers to migrate home.
 pub(super) struct Contested {
@@ -28,6 +57,10 @@ impl Need for Contested {
 
     fn processes(&self) -> Result<Vec<Task>> {
         self.view.mappers(self.handle)
+    }
+
+    fn is_certain(&self) -> bool {
+        self.view.grace.is_over()
     }
 
     fn tell(&self, process: GlobalPid, goes: bool) {
@@ -68,6 +101,11 @@ fn ask_again(view: &Arc<View>, handle: u64) {
 
 /// Counts a refusal, and starts migrating the mappers home with exponential backoff.
 fn refused(view: &Arc<View>, handle: u64) {
+    if !view.grace.is_over() {
+        // With this count, `due` asks again, and the next refusal starts the migration.
+        view.count_refusals(handle, |_| 1);
+        return;
+    }
     if !view.count_refusals(handle, |count| count.saturating_add(1)).is_power_of_two() {
         return;
     }
