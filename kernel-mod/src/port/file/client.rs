@@ -357,6 +357,8 @@ impl Operations for Handle {
         let seen = client.seen.lock();
         // Not ready, and we will be told: nothing to ask. What was ready may not be any more.
         let known = seen.armed & events == events && seen.mask & (events | DEAD) == 0;
+        // The signal of a file with `O_ASYNC` can overtake the event.
+        let known = known && client.info.flags & O_ASYNC == 0;
         let lost = seen.lost;
         drop(seen);
         if !known && !lost && !client.poll_now(events) {

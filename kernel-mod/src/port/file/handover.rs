@@ -22,7 +22,7 @@ use crate::port::net;
 const FLAGS: u32 = 0o003 | 0o2000 | 0o100_000 | O_NONBLOCK | O_ASYNC;
 const O_NONBLOCK: u32 = 0o4000;
 /// Among the flags of a file: `O_NONBLOCK` has been changed on a proxy, and not on the file itself.
-const NONBLOCK_CHANGED: u32 = 1 << 31;
+pub(crate) const NONBLOCK_CHANGED: u32 = 1 << 31;
 /// Longest name that a stand-in shows.
 const NAME_LEN_MAX: usize = 255;
 

@@ -3,7 +3,7 @@
 use ckpt::object::fd::{remote::Remote, FileKind};
 use kapi::{fileref::FileRef, rfile, Result};
 
-use crate::port::file::{flags_of, take_over, HandOver};
+use crate::port::file::{flags_of, take_over, HandOver, NONBLOCK_CHANGED};
 
 /// Whether it is a proxy for a file on another node.
 pub(crate) fn is_proxy(file: &FileRef) -> bool {
@@ -19,4 +19,10 @@ pub(super) fn describe(file: &FileRef, handed: &HandOver) -> FileKind {
 /// Makes a proxy, or finds the file itself if this node has it.
 pub(super) fn open(remote: &Remote) -> Result<FileRef> {
     take_over(remote.holder, remote.file, remote.flags)
+}
+
+/// Whether [`open`] may change the flags of the file itself. That has to wait for the freeze,
+/// because a running process can change them back.
+pub(super) fn changes_flags(kind: &FileKind) -> bool {
+    matches!(kind, FileKind::Remote(it) if it.flags & NONBLOCK_CHANGED != 0)
 }

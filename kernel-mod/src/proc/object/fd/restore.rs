@@ -21,12 +21,15 @@ use crate::proc::{
 /// numbers. For a running process they are kept until the freeze image says which it still has.
 pub(crate) fn open_ahead(own: &Own, incoming: &Incoming, member: &Member) -> Result {
     let files = &member.manifest.files;
-    let opened = collected(files.descriptions.iter().map(|kind| open(incoming, kind)))?;
+    let kinds = files.descriptions.iter();
     if incoming.is_exec() {
-        files.descriptions.iter().zip(&opened).try_for_each(|(kind, file)| adjust(file, kind))?;
+        let opened = collected(kinds.clone().map(|kind| open(incoming, kind)))?;
+        kinds.zip(&opened).try_for_each(|(kind, file)| adjust(file, kind))?;
         return install(own, files, &opened);
     }
-    *member.prepared.lock() = collected(opened.into_iter().map(Some).map(Ok))?;
+    let early = |kind| (!remote::changes_flags(kind)).then(|| open(incoming, kind)).transpose();
+    let opened = collected(kinds.map(early))?;
+    *member.prepared.lock() = opened;
     Ok(())
 }
 
