@@ -25,6 +25,8 @@ struct kpi_backlog {
 int kpi_address_new(struct task_struct *init, enum kpi_gate gate, struct kpi_address **out);
 void kpi_address_free(struct kpi_address *address);
 enum kpi_gate kpi_address_gate(const struct kpi_address *address);
+/* Keeps the gate closed after that time, whatever it is set to. 0 cancels this. */
+void kpi_address_expire(struct kpi_address *address, u64 after_ns);
 void kpi_address_set_gate(struct kpi_address *address, enum kpi_gate gate);
 void kpi_address_announce(struct kpi_address *address);
 void kpi_address_backlog(const struct kpi_address *address, struct kpi_backlog *out);

@@ -67,6 +67,12 @@ impl Address {
         unsafe { raw::kpi_address_set_gate(self.0.as_ptr(), gate as u32) }
     }
 
+    /// Keeps the gate closed after that time, whatever it is set to. `None` cancels this.
+    pub fn expire(&self, after: Option<core::time::Duration>) {
+        // SAFETY: a live address.
+        unsafe { raw::kpi_address_expire(self.0.as_ptr(), after.map_or(0, crate::own::nanos)) }
+    }
+
     /// Tells the network, several times, that the address is on this node. Does not sleep.
     pub fn announce(&self) {
         // SAFETY: a live address.

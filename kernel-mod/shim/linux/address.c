@@ -34,6 +34,7 @@ struct kpi_address {
 	struct rcu_head rcu;
 	struct net *net;
 	enum kpi_gate gate;
+	u64 expiry; /* in jiffies: from then on the gate counts as closed; 0 for never */
 	struct nf_hook_ops hooks[ARRAY_SIZE(address_hook_points)];
 	struct delayed_work announce;
 	u32 announced;
@@ -103,7 +104,7 @@ static bool address_is_misused(const struct sock *sk)
 static unsigned int address_hook(void *data, struct sk_buff *skb, const struct nf_hook_state *state)
 {
 	const struct kpi_address *address = data;
-	const enum kpi_gate gate = READ_ONCE(address->gate);
+	const enum kpi_gate gate = kpi_address_gate(address);
 	const bool is_arp = state->pf == NFPROTO_ARP;
 
 	if (gate == KPI_GATE_OPEN)
@@ -120,7 +121,14 @@ static unsigned int address_hook(void *data, struct sk_buff *skb, const struct n
 
 enum kpi_gate kpi_address_gate(const struct kpi_address *address)
 {
-	return READ_ONCE(address->gate);
+	const u64 expiry = READ_ONCE(address->expiry);
+
+	return expiry && get_jiffies_64() >= expiry ? KPI_GATE_CLOSED : READ_ONCE(address->gate);
+}
+
+void kpi_address_expire(struct kpi_address *address, u64 after_ns)
+{
+	smp_store_mb(address->expiry, after_ns ? get_jiffies_64() + nsecs_to_jiffies(after_ns) : 0);
 }
 
 void kpi_address_set_gate(struct kpi_address *address, enum kpi_gate gate)

@@ -114,6 +114,12 @@ impl Jobs {
         self.0.iter_mut().find(|job| job.id == id).ok_or(Errno::ENOENT)
     }
 
+    /// Gives up the addresses of the jobs whose home has become unreachable.
+    pub(crate) fn fence_addresses(&self, home: Slot) {
+        let jobs = self.0.iter().filter(|job| job.home == home);
+        jobs.flat_map(|job| &job.address).for_each(|address| address.fence());
+    }
+
     pub(crate) fn any_learns(&self) -> bool {
         self.0.iter().any(Job::learns)
     }

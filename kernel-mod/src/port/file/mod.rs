@@ -32,7 +32,9 @@ use netproto::Slot;
 
 use crate::{areas::Area, port::net::Down};
 
-pub(crate) use handover::{flags_of, hand_over, hand_over_inotify, take_over, HandOver, NONBLOCK_CHANGED};
+pub(crate) use handover::{
+    flags_of, hand_over, hand_over_inotify, take_over, HandOver, NONBLOCK_CHANGED,
+};
 pub(crate) use object::Traffic;
 pub(crate) use process::{ask_parent, call_terminal, kill};
 pub(crate) use socket::proxy::revoke_sockets;

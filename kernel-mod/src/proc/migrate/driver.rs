@@ -150,6 +150,7 @@ fn handle(proc: &'static Proc, assemblies: &mut Assemblies, input: Input) {
         }
         Input::PeerDown(slot) => {
             assemblies.forget(slot);
+            proc.tables.lock().jobs.fence_addresses(slot);
             with_mover(proc, |mover, now| mover.handle_peer_down(now, slot));
         }
         Input::Source(attempt, outcome) => {

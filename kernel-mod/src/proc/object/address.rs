@@ -4,7 +4,7 @@
 //! the job's processes there. The source closes its gate before the dump and reopens it only if the
 //! tree is thawed, and the target opens its own only after the commit. Two gates are therefore
 //! never open at once, for the same reason that the tree never runs twice. After a node failure,
-//! the daemon fences the other nodes before the home claims the address.
+//! the home claims the address only when a node that is merely cut off has fenced itself.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::{
@@ -46,6 +46,9 @@ const _: () = assert!(inet::STATE_LEN == address::STATE_LEN);
 const DRAIN_TIME: Duration = Duration::from_millis(100);
 /// The kernel has no event for an empty backlog.
 const DRAIN_PAUSE: Duration = Duration::from_millis(1);
+/// How long a node that has lost a job's home may still close the job's connections, times the time
+/// scale. It must be less than the daemon's `KILL_TIME`, after which the home claims the address.
+const CLOSING_TIME: Duration = Duration::from_secs(1);
 
 /// The address of a job on one node.
 pub(crate) struct JobAddress {
@@ -81,6 +84,7 @@ impl JobAddress {
     /// Makes this node answer for the address, after a commit or a claim.
     pub(crate) fn arrive(&self) {
         self.is_here.store(true, Ordering::Release);
+        self.gate.expire(None);
         self.gate.set_gate(Gate::Open);
         self.gate.announce();
     }
@@ -89,6 +93,13 @@ impl JobAddress {
     pub(crate) fn leave(&self) {
         self.gate.set_gate(Gate::Closed);
         self.is_here.store(false, Ordering::Release);
+    }
+
+    /// Gives the address up because the home is unreachable. This does not depend on the daemon.
+    pub(crate) fn fence(&self) {
+        if self.is_here.swap(false, Ordering::AcqRel) {
+            self.gate.expire(Some(CLOSING_TIME * net::timescale()));
+        }
     }
 
     /// Ends the connections that an earlier stay or an aborted move has left on this node.

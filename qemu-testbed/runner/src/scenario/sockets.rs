@@ -2,7 +2,7 @@
 
 use anyhow::{bail, ensure, Context, Result};
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, SOON};
 use super::counters::{self, until_changed, OFFERED};
 use super::everyday::unpack;
 use super::files::{play, play_with};
@@ -32,6 +32,7 @@ pub(super) const ALL: &[Scenario] = &[
     long("address-runtimes", |cluster| servers(cluster, "servers.py --addr tour java pools")),
     long("address-drain", |cluster| drain(cluster, "servers.py --addr drain")),
     long("address-node-killed", |cluster| node_killed(cluster, "--addr killed restarts")),
+    long("address-cut-off", cut_off),
     long("address-source-killed", |cluster| source_killed(cluster, "--addr killed")),
     long("address-target-killed", |cluster| target_killed(cluster, "--addr killed")),
 ];
@@ -66,6 +67,25 @@ pub(super) fn drain_under(cluster: &mut Cluster, words: &str) -> Result<()> {
 fn node_killed(cluster: &mut Cluster, words: &str) -> Result<()> {
     play_with(cluster, &format!("servers.py {words}"), WAITING, |cluster| power_off(cluster, 2))?;
     cluster.start(2)
+}
+
+/// A node that is cut off from a job's home gives its address up, even without its daemon.
+fn cut_off(cluster: &mut Cluster) -> Result<()> {
+    const CONNECT: &str = "python3 -Sc \"import errno, socket; s = socket.socket(); \
+                           print(errno.errorcode[s.connect_ex(('10.77.0.69', 9))])\"";
+    let answers = || anyhow::Ok(cluster.sh(3, CONNECT)? == "ECONNREFUSED");
+    let job = cluster.run(1, "--addr 10.77.0.69/24 -- sleep 100000")?;
+    cluster.migrate(&cluster.find(1, job, "sleep")?, 2)?;
+    ensure!(answers()?, "node2 does not answer for the address");
+    cluster.sh(2, "systemctl kill --kill-whom=main -s STOP holond")?;
+    between(cluster, 1, 2, Faults { down: true, ..Faults::default() })?;
+    cluster.sh(1, &format!("! clusterctl job wait {job}"))?;
+    cluster.ended(1, job, SOON * 4)?;
+    cluster.sh(3, "ip neigh flush to 10.77.0.69")?;
+    ensure!(!answers()?, "node2 still answers for the address");
+    cluster.sh(2, "systemctl kill --kill-whom=main -s CONT holond")?;
+    cluster.instance().link_clear()?;
+    cluster.sees_up(1, 3)
 }
 
 /// How far a move has got.

@@ -3,12 +3,11 @@
 //! A restarted command needs them there. Otherwise the home keeps them for a while, so that the
 //! clients' next packets are answered with a reset.
 
-use super::requests::HasProcesses;
-use super::Jobs;
+use super::{end, Jobs};
 use crate::cluster::peers::FENCE_TIME;
-use crate::cluster::record::JobRecord;
+use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::ForgetJob;
-use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
+use crate::rpc::{CallError, ACTION_TIME};
 use anyhow::{bail, ensure, Context, Result};
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -34,27 +33,35 @@ impl Holds {
     }
 }
 
-/// Takes a job's addresses back, if it has any. That takes at least the fence time.
-pub(super) fn recover(jobs: &Jobs, job: u32) {
-    let Some(record) = jobs.cluster.job(job).filter(|it| !it.addresses.is_empty()) else { return };
+/// Takes the addresses of a job that is not restarted, unless it has processes on other nodes.
+pub(super) fn reset_clients(jobs: &Jobs, job: u32) {
+    let applies = |it: &JobRecord| !it.addresses.is_empty() && !it.state.is_over();
+    let Some(record) = jobs.cluster.job(job).filter(applies) else { return };
+    if end::may_run_elsewhere(jobs, job) {
+        return;
+    }
     match claim(jobs, &record) {
         Ok(()) => {
             jobs.address_holds.current().insert(job, Instant::now() + jobs.node.time(HOLD_TIME));
         }
-        Err(error) => log::warn!("the addresses of job {job} stay where they are: {error:#}"),
+        Err(error) => log::warn!("cannot reset the clients of job {job}: {error:#}"),
     }
+}
+
+/// Takes the addresses for a restart, which takes at least the fence time. Without them the command
+/// would run unreachable, so this tries until it succeeds, or returns `false` if the job has ended.
+pub(super) fn claim_for_restart(jobs: &Jobs, record: &JobRecord) -> bool {
+    while jobs.cluster.job(record.job).is_some_and(|it| it.state == JobState::Starting) {
+        let Err(error) = claim(jobs, record) else { return true };
+        log::warn!("the restart of job {} waits for its addresses: {error:#}", record.job);
+        std::thread::sleep(jobs.node.time(FENCE_TIME));
+    }
+    false
 }
 
 fn claim(jobs: &Jobs, record: &JobRecord) -> Result<()> {
     let (job, name) = (record.job, |slot| jobs.node.config.name(slot));
     let peers: Vec<u32> = jobs.cluster.state().up.iter().copied().collect();
-    for (slot, reply) in jobs.cluster.call_each(&peers, &HasProcesses { job }, QUERY_TIME) {
-        match reply {
-            Ok(false) | Err(CallError::Down) => {}
-            Ok(true) => bail!("it still has processes on {}", name(slot)),
-            Err(error) => bail!("{}: {error}", name(slot)),
-        }
-    }
     // A surviving node has the addresses if the command ran there and lost its memory.
     let forget = ForgetJob { job, restarts: record.restarts };
     for (slot, reply) in jobs.cluster.call_each(&peers, &forget, ACTION_TIME) {
@@ -63,7 +70,7 @@ fn claim(jobs: &Jobs, record: &JobRecord) -> Result<()> {
             Err(error) => bail!("{}: {error}", name(slot)),
         }
     }
-    // A node that is only cut off removes the job's namespaces within this time.
+    // A node that is only cut off gives the addresses up within this time.
     std::thread::sleep(jobs.node.time(FENCE_TIME));
     ensure!(!jobs.cluster.others_may_decide(None), "this node has no quorum");
     let device = jobs.node.device.as_ref().context("the module is not loaded")?;

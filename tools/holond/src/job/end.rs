@@ -67,11 +67,10 @@ pub(crate) fn main_ended(jobs: &Arc<Jobs>, job: u32, pid: u32, status: i32) {
     let code = status_code(status);
     let lost = code == holon_api::EXIT_NODE_LOST && failure::was_lost(jobs, job, pid);
     if lost {
-        let noticed = Instant::now();
-        address_recovery::recover(jobs, job);
-        if failure::restart_here(jobs, job, noticed) {
+        if failure::restart_here(jobs, job) {
             return;
         }
+        address_recovery::reset_clients(jobs, job);
     }
     let out_of_memory = (code == SIGNAL_BASE + libc::SIGKILL).then(|| oom::collect(jobs, job));
     let mut is_over = true;
@@ -104,16 +103,17 @@ pub(crate) fn finish_if_empty(jobs: &Arc<Jobs>, job: u32) {
         return;
     }
     oom::report(jobs, job);
-    let peers: Vec<u32> = jobs.cluster.state().up.iter().copied().collect();
-    let request = HasProcesses { job };
-    for (_, reply) in jobs.cluster.call_each(&peers, &request, QUERY_TIME) {
-        // A node that does not reply is asked again at the next tick. A dead one has no processes.
-        match reply {
-            Ok(false) | Err(CallError::Down) => {}
-            _ => return,
-        }
+    // A node that does not reply is asked again at the next tick.
+    if !may_run_elsewhere(jobs, job) {
+        over(jobs, job, JobState::Ended, None);
     }
-    over(jobs, job, JobState::Ended, None);
+}
+
+/// Whether another node has processes of a job, or does not reply. A dead node has none.
+pub(super) fn may_run_elsewhere(jobs: &Jobs, job: u32) -> bool {
+    let peers: Vec<u32> = jobs.cluster.state().up.iter().copied().collect();
+    let replies = jobs.cluster.call_each(&peers, &HasProcesses { job }, QUERY_TIME);
+    replies.into_iter().any(|(_, reply)| !matches!(reply, Ok(false) | Err(CallError::Down)))
 }
 
 /// Ends a job of this home: replicates its final state and cleans up on all nodes.

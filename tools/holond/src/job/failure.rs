@@ -5,7 +5,7 @@
 //! a possible majority fences its own restartable jobs ([`fence_own`]) before that majority can
 //! restart them.
 
-use super::{end, start, Jobs};
+use super::{address_recovery, end, start, Jobs};
 use crate::cluster::listener::Superseded;
 use crate::cluster::peers::FENCE_TIME;
 use crate::cluster::record::{JobRecord, JobState};
@@ -71,7 +71,7 @@ pub(crate) fn was_lost(jobs: &Arc<Jobs>, job: u32, pid: u32) -> bool {
 }
 
 /// Restarts a command that was lost with the node it ran on, if its job is restartable.
-pub(crate) fn restart_here(jobs: &Arc<Jobs>, job: u32, noticed: Instant) -> bool {
+pub(crate) fn restart_here(jobs: &Arc<Jobs>, job: u32) -> bool {
     if jobs.cluster.job(job).is_none_or(|record| record.restart != Restart::Exec) {
         return false;
     }
@@ -80,7 +80,11 @@ pub(crate) fn restart_here(jobs: &Arc<Jobs>, job: u32, noticed: Instant) -> bool
     };
     jobs.cluster.broadcast(UpdateJobs { records: vec![record.clone()] });
     // A node that is only cut off may still run the command. Give it time to notice and kill it.
-    std::thread::sleep(jobs.node.time(FENCE_TIME).saturating_sub(noticed.elapsed()));
+    if record.addresses.is_empty() {
+        std::thread::sleep(jobs.node.time(FENCE_TIME));
+    } else if !address_recovery::claim_for_restart(jobs, &record) {
+        return false;
+    }
     if !jobs.cluster.has_quorum() {
         log::warn!("no quorum: job {job} is not restarted");
         return false;
