@@ -132,8 +132,7 @@ pub(crate) fn compare(
         return Ok(Done::Incompatible);
     }
     let members = movable(leaving, members)?;
-    let mappings = members.all.iter().flat_map(|it| &it.survey.mappings);
-    mappings.filter_map(stored_to).try_for_each(tree::write_back).map_err(capture)?;
+    write_back(&members).map_err(capture)?;
     *stop.pairs.lock() = sigio::Pairs::of(&members).map_err(capture)?;
     address::close(stop, &members).map_err(|trouble| leaving.stays(&trouble))?;
     match image(leaving, stop, &members) {
@@ -143,6 +142,12 @@ pub(crate) fn compare(
             other.and_then(|()| stop.detach_locks(&members)).map(|()| Done::Frozen).map_err(capture)
         }
     }
+}
+
+/// Writes back the pages that a tree has stored to through shared mappings.
+pub(super) fn write_back(members: &Members) -> Result {
+    let mappings = members.all.iter().flat_map(|it| &it.survey.mappings);
+    mappings.filter_map(stored_to).try_for_each(tree::write_back)
 }
 
 fn has_closed_a_file(leaving: &Leaving, members: &Members) -> bool {

@@ -187,6 +187,8 @@ fn look(leaving: &Leaving) -> core::result::Result<Members, Failure> {
 #[inline(never)]
 fn prepare_live(leaving: &Leaving, plan: &Plan, members: &Members) -> Result<Out> {
     let Members { all, sharing, .. } = members;
+    // The freeze then has to write only the pages that become dirty from now on.
+    frozen::write_back(members)?;
     let mut out = Out::new(plan.attempt, all.len())?;
     for (index, member) in (0..).zip(all) {
         let (process, request, survey) = (member.process, leaving.request, &member.survey);

@@ -93,7 +93,7 @@ pub(crate) fn migrate(
     note(migrator, EventKind::MigrateStart, process, to, None);
     send_command(migrator, device, process, to);
     let (end, mut tries) = (Instant::now() + migrator.node.time(MOVE_TIME), 0);
-    let mut collector = descendants::Collector::default();
+    let (mut collector, mut straggler) = (descendants::Collector::default(), None);
     loop {
         let (why, is_noted) = match device.migrate(
             process,
@@ -114,8 +114,12 @@ pub(crate) fn migrate(
         };
         tries += u32::from(!why.is_scattered());
         let away = why.culprit.as_ref().filter(|_| why.is_scattered()).map(|it| it.id);
+        // A database can be in a long `fsync`. A thread that is late twice in a row is stuck.
+        let culprit = why.culprit.as_ref().map(|it| it.id);
+        let was_slow =
+            why.failure == Failure::NotStopped && straggler.replace(culprit) != Some(culprit);
         let pause = match away {
-            _ if !may_pass(&why) || tries == TRIES_MAX || Instant::now() > end => None,
+            _ if !(was_slow || may_pass(&why)) || tries == TRIES_MAX || Instant::now() > end => None,
             Some(pid) => {
                 collector.fetch(&migrator.cluster, device, ProcessId { pid, ..process }, requester)
             }
