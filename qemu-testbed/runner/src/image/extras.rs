@@ -44,3 +44,18 @@ pub(crate) fn ensure(packages: &str, source: Option<&str>) -> Result<PathBuf> {
     step.done();
     Ok(path)
 }
+
+/// Like [`ensure`], but compressed with zstd. An emulated guest needs minutes for Debian's xz.
+pub(crate) fn quick_to_unpack(packages: &str) -> Result<PathBuf> {
+    const REPACK: &str = r#"rm -rf "$0"; mkdir "$0"; for deb in *.deb; do
+        dpkg-deb -R "$deb" "$0/files"; dpkg-deb --nocheck -Zzstd -b "$0/files" "$0/$deb"
+        rm -r "$0/files"; done"#;
+    let fetched = ensure(packages, None)?;
+    let (path, _lock) = (fetched.with_extension("zstd"), place::lock("extras-zstd")?);
+    if !path.exists() {
+        let part = fetched.with_extension("zstd-part");
+        process::output(Command::new("sh").args(["-ec", REPACK]).arg(&part).current_dir(&fetched))?;
+        fs::rename(&part, &path)?;
+    }
+    Ok(path)
+}

@@ -125,7 +125,7 @@ fn install_clang(cluster: &Cluster) -> Result<()> {
     if cluster.capture(1, "command -v clang-19 && command -v ninja")?.status.success() {
         return Ok(());
     }
-    cluster.push(1, &extras::ensure("clang-19 ninja-build", None)?, "/var/tmp/clang")?;
+    cluster.push(1, &extras::quick_to_unpack("clang-19 ninja-build")?, "/var/tmp/clang")?;
     let unpack = "cd /var/tmp/clang && for deb in *.deb; do dpkg -x $deb /; done && rm -r $PWD";
     let output = cluster.capture_within(1, unpack, BUILD)?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

@@ -91,12 +91,12 @@ const FETCHED: &[(&str, &str)] = &[
 /// Unpacks Debian packages on node1. Jobs that start there see their files on every node.
 pub(super) fn unpack(cluster: &Cluster, packages: &str) -> Result<()> {
     const EACH: &str = "for deb in *.deb; do dpkg -x $deb /; done";
-    // This takes minutes, and several scenarios of a cluster need the same packages.
+    // Several scenarios of a cluster need the same packages.
     let done = format!("'/run/unpacked {packages}'");
     if cluster.capture(1, &format!("test -e {done}"))?.status.success() {
         return Ok(());
     }
-    cluster.push(1, &extras::ensure(packages, None)?, "/var/tmp/extras")?;
+    cluster.push(1, &extras::quick_to_unpack(packages)?, "/var/tmp/extras")?;
     cluster.sh(1, &format!("cd /var/tmp/extras && {EACH} && rm -r $PWD && :>{done}")).map(drop)
 }
 

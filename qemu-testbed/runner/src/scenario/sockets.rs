@@ -2,7 +2,7 @@
 
 use anyhow::{bail, ensure, Context, Result};
 
-use super::cluster::{Cluster, SOON};
+use super::cluster::{eventually, Cluster, SOON};
 use super::counters::{self, until_changed, OFFERED};
 use super::everyday::unpack;
 use super::files::{play, play_with};
@@ -80,9 +80,11 @@ fn cut_off(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(2, "systemctl kill --kill-whom=main -s STOP holond")?;
     between(cluster, 1, 2, Faults { down: true, ..Faults::default() })?;
     cluster.sh(1, &format!("! clusterctl job wait {job}"))?;
-    cluster.ended(1, job, SOON * 4)?;
-    cluster.sh(3, "ip neigh flush to 10.77.0.69")?;
-    ensure!(!answers()?, "node2 still answers for the address");
+    // The home answers until the job has ended.
+    eventually("silence at the address", SOON * 6, || {
+        cluster.sh(3, "ip neigh flush to 10.77.0.69")?;
+        Ok((!answers()?).then_some(()))
+    })?;
     cluster.sh(2, "systemctl kill --kill-whom=main -s CONT holond")?;
     cluster.instance().link_clear()?;
     cluster.sees_up(1, 3)

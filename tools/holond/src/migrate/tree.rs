@@ -119,7 +119,9 @@ pub(crate) fn migrate(
         let was_slow =
             why.failure == Failure::NotStopped && straggler.replace(culprit) != Some(culprit);
         let pause = match away {
-            _ if !(was_slow || may_pass(&why)) || tries == TRIES_MAX || Instant::now() > end => None,
+            _ if !(was_slow || may_pass(&why)) || tries == TRIES_MAX || Instant::now() > end => {
+                None
+            }
             Some(pid) => {
                 collector.fetch(&migrator.cluster, device, ProcessId { pid, ..process }, requester)
             }
