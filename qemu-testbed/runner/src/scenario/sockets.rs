@@ -73,17 +73,17 @@ fn node_killed(cluster: &mut Cluster, words: &str) -> Result<()> {
 fn cut_off(cluster: &mut Cluster) -> Result<()> {
     const CONNECT: &str = "python3 -Sc \"import errno, socket; s = socket.socket(); \
                            print(errno.errorcode[s.connect_ex(('10.77.0.69', 9))])\"";
-    let answers = || anyhow::Ok(cluster.sh(3, CONNECT)? == "ECONNREFUSED");
+    let answers = |cluster: &Cluster| anyhow::Ok(cluster.sh(3, CONNECT)? == "ECONNREFUSED");
     let job = cluster.run(1, "--addr 10.77.0.69/24 -- sleep 100000")?;
     cluster.migrate(&cluster.find(1, job, "sleep")?, 2)?;
-    ensure!(answers()?, "node2 does not answer for the address");
+    ensure!(answers(cluster)?, "node2 does not answer for the address");
     cluster.sh(2, "systemctl kill --kill-whom=main -s STOP holond")?;
     between(cluster, 1, 2, Faults { down: true, ..Faults::default() })?;
     cluster.sh(1, &format!("! clusterctl job wait {job}"))?;
     // The home answers until the job has ended.
     eventually("silence at the address", SOON * 6, || {
         cluster.sh(3, "ip neigh flush to 10.77.0.69")?;
-        Ok((!answers()?).then_some(()))
+        Ok((!answers(cluster)?).then_some(()))
     })?;
     cluster.sh(2, "systemctl kill --kill-whom=main -s CONT holond")?;
     cluster.instance().link_clear()?;
