@@ -285,7 +285,15 @@ static vm_fault_t tree_page_mkwrite(struct vm_fault *vmf)
 
 static void tree_close_mapping(struct vm_area_struct *vma)
 {
-	tree_write_back(file_inode(vma->vm_file));
+	struct inode *inode = file_inode(vma->vm_file);
+
+	/*
+	 * All users of shared memory are on this node, and the last one to unmap it writes it back.
+	 * A server would otherwise send its dirty pages home whenever one of its children exits.
+	 */
+	if (!(current->flags & PF_EXITING) || !(TREE_I(inode)->flags & KPI_ATTR_MEMORY) ||
+	    !mapping_writably_mapped(inode->i_mapping))
+		tree_write_back(inode);
 }
 
 static const struct vm_operations_struct tree_private_ops = {
