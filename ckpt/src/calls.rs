@@ -56,19 +56,21 @@ const ADVICE: [(VmaFlags, u64); 7] = [
 ];
 
 impl Program {
+    /// Maps this kernel's vDSO, beginning with its data pages.
+    pub fn map_vdso(&mut self, start: u64) -> Result {
+        const ARCH_MAP_VDSO_64: u64 = 0x2003;
+        self.call(ARCH_PRCTL, &[Is(ARCH_MAP_VDSO_64), Is(start)])
+    }
+
     /// What is done while the process still runs at its source. A touch of `seccomp_page` suspends
     /// the filters that have been installed.
     pub fn prepare(&mut self, manifest: &Manifest, memory: &Memory, seccomp_page: u64) -> Result {
         const PR_SET_NO_NEW_PRIVS: u64 = 38;
-        const ARCH_MAP_VDSO_64: u64 = 0x2003;
         /// `MEMBARRIER_CMD_REGISTER_*`: each takes a grace period once there are threads.
         const REGISTRATIONS: [u32; 4] = [1 << 2, 1 << 4, 1 << 6, 1 << 8];
         /// `ARCH_REQ_XCOMP_PERM` and `ARCH_REQ_XCOMP_GUEST_PERM`.
         const XSTATE_REQUESTS: [u64; 2] = [0x1023, 0x1025];
         const XFEATURE_XTILEDATA: u64 = 18;
-        if memory.mm.vdso_start != 0 {
-            self.call(ARCH_PRCTL, &[Is(ARCH_MAP_VDSO_64), Is(memory.mm.vdso_start)])?;
-        }
         for command in REGISTRATIONS.into_iter().filter(|bit| memory.belongings.barriers & bit != 0)
         {
             self.call(MEMBARRIER, &[Is(command.into())])?;

@@ -97,6 +97,8 @@ pub enum Field {
     Address,
     /// The auxiliary vector.
     Auxv,
+    /// The image of the vDSO.
+    Vdso,
     /// A mapping.
     Vma,
     /// The kind of a mapping.

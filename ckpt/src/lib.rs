@@ -29,6 +29,7 @@ pub mod limits;
 pub mod manifest;
 pub mod object;
 pub mod tree;
+pub mod vdso;
 
 pub use bytes::Bytes;
 pub use diff::{diff, Carry, Compatible, Incompatible};

@@ -24,6 +24,8 @@ pub const ARG_LEN_MAX: usize = 128 << 10;
 pub const ARGS_LEN_MAX: usize = 4 << 20;
 /// Number of argument strings, and of environment strings.
 pub const ARGS_MAX: usize = 1 << 16;
+/// Bytes of the image of a vDSO.
+pub const VDSO_LEN_MAX: usize = 64 << 10;
 /// Bytes of the saved auxiliary vector.
 pub const AUXV_LEN_MAX: usize = 1024;
 /// Bytes of the extended processor state.

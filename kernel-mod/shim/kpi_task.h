@@ -241,8 +241,16 @@ void kpi_mm_info_set(const struct kpi_mm_info *info); /* own */
 int kpi_park_request(struct task_struct *task, void *data, bool outside_vdso);
 bool kapi_parked(void *data); /* whether the thread is to end, and it alone */
 void kapi_park_missed(void *data);
+bool kpi_park_in_vdso(void); /* own: or in a signal handler that will return there */
+void kpi_park_log_late(struct task_struct *task);
 u64 kpi_park_outstanding(void); /* requests whose call has not returned yet */
 void kpi_park_quiesce(void); /* no call is on any stack any more */
+
+/* --- the vDSO (vdso.c) --- */
+
+void kpi_vdso_find(void); /* in the context that loads the module */
+const u8 *kpi_vdso_image(size_t *len); /* never NULL; empty if the vDSO is disabled */
+u64 kpi_vdso_data_len(void); /* of the pages that the kernel maps below the image */
 
 /* --- registers (regs.c) --- */
 
@@ -327,6 +335,7 @@ int kpi_unmap_special(void); /* own: vDSO and its data */
 int kpi_stub_map(struct kpi_stub *out); /* own: the stub's pages in a gap */
 void kpi_stub_enter(const struct kpi_stub *stub, u32 fd); /* own: user mode goes on in the stub */
 int kpi_unmap_all_but(const struct kpi_stub *stub); /* own */
+void kpi_unmap_named_shared(void); /* own: the writable shared mappings of files with a name */
 void kpi_surrogate_signals(void); /* own: every signal is queued, none acts */
 void kpi_thread_state_clear(void); /* own: robust list, tid address, rseq */
 /* own: the end of a tree's old tasks is told to the one that stays, and to nobody else. */

@@ -105,6 +105,15 @@ fn a_reservation_counts_until_it_is_released_or_expires() {
 }
 
 #[test]
+fn a_node_with_another_kernel_accepts_only_its_own_jobs() {
+    for home in [0, 1] {
+        let (_, mut target, _, claim) = reserving();
+        let request = Request::Reserve(Claim { home, compatibility: 2, ..claim });
+        assert_eq!(target.balancer.request(target.now, 0, &request).granted, home == 1);
+    }
+}
+
+#[test]
 fn a_unit_that_may_no_longer_move_gives_up_its_reservation() {
     let changes: [fn(&mut Node); 3] = [
         |node| node.processes.clear(),

@@ -3,7 +3,7 @@
 use crate::bytes::Bytes;
 use crate::error::{DecodeError, EncodeError, Field};
 use crate::image::{Kind, Reader, Record, Writer};
-use crate::limits::{ADDRESS_MAX, AUXV_LEN_MAX};
+use crate::limits::{ADDRESS_MAX, AUXV_LEN_MAX, VDSO_LEN_MAX};
 
 /// The fields of `mm_struct` that a process can see or that later calls depend on.
 #[derive(Debug, PartialEq, Eq)]
@@ -38,6 +38,8 @@ pub struct Mm {
     pub vdso_end: u64,
     /// The saved auxiliary vector.
     pub auxv: Bytes,
+    /// The image of the source's vDSO, for [`crate::vdso`]. Only the root of a tree has it.
+    pub vdso: Bytes,
 }
 
 impl Mm {
@@ -63,7 +65,7 @@ impl Mm {
 
 impl Record for Mm {
     const KIND: Kind = Kind::Mm;
-    const VERSION: u16 = 1;
+    const VERSION: u16 = 2;
 
     fn check(&self) -> Result<(), Field> {
         if self.auxv.len() % 16 != 0 {
@@ -85,7 +87,8 @@ impl Record for Mm {
         for address in self.addresses() {
             out.u64(address)?;
         }
-        out.string(&self.auxv, AUXV_LEN_MAX, Field::Auxv)
+        out.string(&self.auxv, AUXV_LEN_MAX, Field::Auxv)?;
+        out.string(&self.vdso, VDSO_LEN_MAX, Field::Vdso)
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -105,6 +108,7 @@ impl Record for Mm {
             vdso_start: reader.u64()?,
             vdso_end: reader.u64()?,
             auxv: reader.string(AUXV_LEN_MAX, Field::Auxv)?,
+            vdso: reader.string(VDSO_LEN_MAX, Field::Vdso)?,
         })
     }
 }

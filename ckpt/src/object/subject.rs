@@ -5,6 +5,9 @@ use crate::error::{DecodeError, EncodeError, Field};
 use crate::id::{AttemptId, Epoch, GlobalPid, JobId, Pid, Slot, SpaceId};
 use crate::image::{Kind, Reader, Record, Writer};
 
+/// As [`Subject::kernel_build`], lets the process move to a different kernel release.
+pub const ANY_KERNEL: u64 = 0;
+
 /// Whether a running process is moved or an exec is placed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ImageKind {
@@ -39,7 +42,7 @@ pub struct Subject {
     pub epoch: Epoch,
     /// The space that its pages will be fetched from.
     pub space: SpaceId,
-    /// A digest of the source's kernel build: equal digests mean equal code.
+    /// A hash of the kernel release that the target must run, or [`ANY_KERNEL`].
     pub kernel_build: u64,
     /// The instruction sets of its node's processor, a bit for each.
     pub xfeatures: u64,

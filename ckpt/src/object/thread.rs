@@ -54,6 +54,8 @@ pub struct Thread {
     pub alt_stack: AltStack,
     /// Signals that were sent to it alone, oldest first.
     pub pending: Vec<Pending>,
+    /// It is inside the vDSO, or in a signal handler that will return there.
+    pub is_in_vdso: bool,
 }
 
 impl Thread {
@@ -89,7 +91,8 @@ impl Thread {
         out.u64(self.alt_stack.address)?;
         out.u64(self.alt_stack.len)?;
         out.u32(self.alt_stack.flags)?;
-        encode_pending(&self.pending, out)
+        encode_pending(&self.pending, out)?;
+        out.u8(u8::from(self.is_in_vdso))
     }
 
     #[inline(never)]
@@ -117,6 +120,7 @@ impl Thread {
                 flags: reader.u32()?,
             },
             pending: decode_pending(reader)?,
+            is_in_vdso: flag(reader)?,
         })
     }
 }
@@ -135,7 +139,7 @@ impl Threads {
 
 impl Record for Threads {
     const KIND: Kind = Kind::Threads;
-    const VERSION: u16 = 2;
+    const VERSION: u16 = 3;
 
     fn check(&self) -> Result<(), Field> {
         if !self.0.is_sorted_by(|one, next| one.id < next.id) {

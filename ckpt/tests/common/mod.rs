@@ -224,6 +224,7 @@ fn mm(rng: &mut Rng) -> Mm {
         mmap_base: address(rng),
         vdso_start,
         vdso_end,
+        vdso: Bytes::from(vdso_end.to_le_bytes().to_vec()),
         auxv: Bytes::from((0..auxv_len).map(|_| rng.byte()).collect::<Vec<u8>>()),
     }
 }
@@ -485,6 +486,7 @@ fn pending(rng: &mut Rng) -> Pending {
 pub fn thread(rng: &mut Rng, id: u32) -> Thread {
     Thread {
         id: Pid(id),
+        is_in_vdso: id % 2 == 1,
         name: [rng.byte(); 16],
         nice: rng.pick(&[-20, 0, 19]),
         personality: rng.u32(),

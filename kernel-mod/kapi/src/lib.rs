@@ -75,6 +75,7 @@ pub mod trigger;
 pub mod uaccess;
 pub mod udp;
 pub mod usage;
+pub mod vdso;
 pub mod vm;
 pub mod wait;
 pub mod workqueue;

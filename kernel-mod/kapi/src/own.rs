@@ -153,6 +153,12 @@ impl Own {
         unsafe { raw::kpi_ties_loosen(stays) }
     }
 
+    /// Unmaps the writable shared mappings of files that have a name.
+    pub fn unmap_named_shared(&self) {
+        // SAFETY: own context.
+        unsafe { raw::kpi_unmap_named_shared() }
+    }
+
     /// Pending signals that the first thread would take, unless that is the caller.
     pub fn signals_of_first(&self) -> u64 {
         // SAFETY: own context.

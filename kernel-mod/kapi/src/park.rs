@@ -64,6 +64,12 @@ pub fn look_at(task: &Task) -> Result {
         .map(drop)
 }
 
+/// Logs the kernel stack of a task that has not parked in time, at a limited rate.
+pub fn log_late(task: &Task) {
+    // SAFETY: a live task.
+    unsafe { raw::kpi_park_log_late(task.as_raw()) }
+}
+
 /// Calls that were asked for and have not returned.
 pub fn outstanding() -> u64 {
     // SAFETY: no condition on the caller.

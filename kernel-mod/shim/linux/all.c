@@ -57,6 +57,7 @@
 #include "locks.c"
 #include "objects.c"
 #include "park.c"
+#include "vdso.c"
 #include "paths.c"
 #include "regs.c"
 #include "relatives.c"

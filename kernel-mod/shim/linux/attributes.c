@@ -15,6 +15,11 @@
 #define MM_FLAGS (MMF_DUMP_FILTER_MASK | MMF_DISABLE_THP_MASK | MMF_HAS_MDWE_MASK | \
 		  BIT(MMF_HAS_MDWE_NO_INHERIT) | MMF_VM_MERGE_ANY_MASK)
 
+/* Images carry these bits to other kernels. */
+static_assert(MMF_DUMP_FILTER_MASK == 0x7fc && MMF_DISABLE_THP_EXCEPT_ADVISED == 23 &&
+	      MMF_DISABLE_THP_COMPLETELY == 24 && MMF_HAS_MDWE == 28 &&
+	      MMF_HAS_MDWE_NO_INHERIT == 29 && MMF_VM_MERGE_ANY == 30);
+
 /* The permissions of ARCH_REQ_XCOMP_PERM, which belong to the process and end with an exec. */
 static void get_amx_permissions(struct task_struct *task, struct kpi_attributes *out)
 {

@@ -18,8 +18,10 @@ static struct notifier_block reboot_block = { .notifier_call = on_reboot };
 
 static int __init holon_init(void)
 {
-	int rc = kapi_module_event(KAPI_LOAD);
+	int rc;
 
+	kpi_vdso_find();
+	rc = kapi_module_event(KAPI_LOAD);
 	if (rc)
 		return rc;
 	rc = register_reboot_notifier(&reboot_block);

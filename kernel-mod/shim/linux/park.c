@@ -2,11 +2,13 @@
 /* Runs module code in a task's own context, just before it returns to user mode. */
 #include <linux/hrtimer.h>
 #include <linux/module.h>
+#include <linux/ratelimit.h>
 #include <linux/rcupdate.h>
 #include <linux/sched.h>
 #include <linux/sched/jobctl.h>
 #include <linux/sched/task_stack.h>
 #include <linux/slab.h>
+#include <linux/stacktrace.h>
 #include <linux/task_work.h>
 #include <linux/uaccess.h>
 #include <linux/workqueue.h>
@@ -23,10 +25,15 @@
  */
 #define VDSO_TRIES_MAX 1000
 #define VDSO_PAUSE_NS(tries) ((20 + (tries)) * NSEC_PER_USEC)
-/* A signal handler need never return, so it gets only about 90 ms. */
+/*
+ * A signal handler need never return, so it gets only about 90 ms of pauses. A try also lasts as
+ * long as the uninterruptible call that it hits, so the total time has a limit of its own.
+ */
 #define HANDLER_TRIES_MAX 400
+#define HANDLER_TIME_MAX (HZ / 2)
 /* How far above the stack pointer a signal frame is looked for. */
 #define HANDLER_STACK_MAX (2 * PAGE_SIZE)
+#define LATE_FRAMES_MAX 20
 
 struct park {
 	struct callback_head work;
@@ -36,6 +43,7 @@ struct park {
 	struct hrtimer retry;
 	struct work_struct missed;
 	u32 tries;
+	unsigned long first_try; /* in jiffies */
 };
 
 static atomic64_t outstanding = ATOMIC64_INIT(0);
@@ -54,15 +62,40 @@ static bool is_vdso_address(unsigned long ip)
 	return ip - (unsigned long)mm->context.vdso < mm->context.vdso_image->size;
 }
 
+/* After any system call but getrandom(2), the vDSO only returns the result. */
+static bool needs_vdso_data(struct pt_regs *regs)
+{
+	const int number = syscall_get_nr(current, regs);
+
+	return is_vdso_address(regs->ip) && (number == -1 || number == __NR_getrandom);
+}
+
+/* The blocked signals whose handlers could be running. */
+static unsigned long blocked_with_handler(void)
+{
+	unsigned long blocked = current->blocked.sig[0];
+	unsigned int bit;
+
+	for_each_set_bit(bit, &blocked, _NSIG) {
+		const struct sigaction *action = &current->sighand->action[bit].sa;
+
+		/* An action that a running handler has reset still has flags. */
+		if (!READ_ONCE(action->sa_handler) && !READ_ONCE(action->sa_flags))
+			__clear_bit(bit, &blocked);
+	}
+	return blocked;
+}
+
 /*
  * Whether the caller runs a signal handler that will return into the vDSO. The kernel records
  * signal frames only on the user's stack, where old ones remain too. A frame counts if a signal is
- * blocked now that was not when it was built. A wrong guess only delays the freeze.
+ * blocked now that was not when it was built. A wrong guess delays the freeze, and refuses a move
+ * to another kernel.
  */
 static bool handler_returns_to_vdso(unsigned long sp)
 {
 	/* Frames begin 8 bytes below a multiple of 16. The return has already popped those 8. */
-	const unsigned long first = round_down(sp, 16) - 8, blocked = current->blocked.sig[0];
+	const unsigned long first = round_down(sp, 16) - 8, blocked = blocked_with_handler();
 
 	if (!blocked)
 		return false;
@@ -91,26 +124,36 @@ static bool is_interrupted(long error)
 
 /*
  * The vDSO reads the node's clock and then, after its sequence check, the offset of the time
- * namespace. A thread that moved in between would combine the values of two nodes. A system call
- * made by the vDSO is a fallback that uses none of these values.
+ * namespace. A thread that moved in between would combine the values of two nodes. Under another
+ * kernel, the old code could not continue at all.
  */
-static bool is_in_vdso(u32 tries)
+static bool is_in_vdso(const struct park *park)
 {
+	const u32 tries = park->tries;
 	struct pt_regs *regs = task_pt_regs(current);
 	const struct mm_struct *mm = current->mm;
 
 	if (tries >= VDSO_TRIES_MAX || kpi_current_exiting() || !mm || !mm->context.vdso_image)
 		return false;
-	if (syscall_get_nr(current, regs) == -1) {
-		if (is_vdso_address(regs->ip))
-			return true;
-	} else if (is_interrupted(syscall_get_error(current, regs))) {
-		/* We may have interrupted this call, which must not return EINTR to the program. */
+	/* We may have interrupted this call, which must not return EINTR to the program. */
+	if (syscall_get_nr(current, regs) != -1 && is_interrupted(syscall_get_error(current, regs)))
 		return false;
-	}
+	/* In a system call it holds no clock value, which has to do for a stopped thread. */
+	if (needs_vdso_data(regs))
+		return syscall_get_nr(current, regs) == -1 ||
+		       !(current->jobctl & JOBCTL_STOP_PENDING);
+	if (tries >= HANDLER_TRIES_MAX || time_after(jiffies, park->first_try + HANDLER_TIME_MAX))
+		return false;
 	/* The handler of a stopped thread makes no progress. */
-	return tries < HANDLER_TRIES_MAX && !(current->jobctl & JOBCTL_STOP_PENDING) &&
-	       handler_returns_to_vdso(regs->sp);
+	return !(current->jobctl & JOBCTL_STOP_PENDING) && handler_returns_to_vdso(regs->sp);
+}
+
+bool kpi_park_in_vdso(void)
+{
+	struct pt_regs *regs = task_pt_regs(current);
+
+	return current->mm && current->mm->context.vdso_image &&
+	       (needs_vdso_data(regs) || handler_returns_to_vdso(regs->sp));
 }
 
 static void park_missed(struct work_struct *work)
@@ -147,7 +190,9 @@ static void park_run(struct callback_head *work)
 	 */
 	if (work->next && !task_work_add(current, work, TWA_SIGNAL))
 		return;
-	if (park->task && is_in_vdso(park->tries)) {
+	if (!park->tries)
+		park->first_try = jiffies;
+	if (park->task && is_in_vdso(park)) {
 		hrtimer_start(&park->retry, VDSO_PAUSE_NS(park->tries++), HRTIMER_MODE_REL);
 		return;
 	}
@@ -190,6 +235,23 @@ int kpi_park_request(struct task_struct *task, void *data, bool outside_vdso)
 		module_put(THIS_MODULE);
 	}
 	return rc;
+}
+
+void kpi_park_log_late(struct task_struct *task)
+{
+	static DEFINE_RATELIMIT_STATE(limit, 10 * HZ, 2);
+	unsigned long frames[LATE_FRAMES_MAX];
+	unsigned int count = 0;
+
+	if (!__ratelimit(&limit))
+		return;
+#ifdef CONFIG_STACKTRACE
+	count = stack_trace_save_tsk(task, frames, ARRAY_SIZE(frames), 0);
+#endif
+	pr_info("holon: thread %d did not stop in time, and is in state %c\n", task_pid_nr(task),
+		task_state_to_char(task));
+	for (unsigned int i = 0; i < count; i++)
+		pr_info("holon:   in %ps\n", (void *)frames[i]);
 }
 
 u64 kpi_park_outstanding(void)

@@ -8,6 +8,14 @@
 
 #include "kpi.h"
 
+/* A program keeps the offsets that io_uring_setup(2) has reported, also under another kernel. */
+#define RING_HAS(field, offset) (offsetof(struct io_rings, field) == (offset))
+static_assert(RING_HAS(sq.head, 0) && RING_HAS(sq.tail, 4) && RING_HAS(cq.head, 8) &&
+	      RING_HAS(cq.tail, 12) && RING_HAS(sq_ring_mask, 16) && RING_HAS(cq_ring_mask, 20) &&
+	      RING_HAS(sq_ring_entries, 24) && RING_HAS(cq_ring_entries, 28) &&
+	      RING_HAS(sq_dropped, 32) && RING_HAS(sq_flags, 36) && RING_HAS(cq_flags, 40) &&
+	      RING_HAS(cq_overflow, 44) && RING_HAS(cqes, 64));
+
 /* The others tie a ring to a task, a polling thread or the program's own memory. */
 #define RING_FLAGS_KNOWN                                                                        \
 	(IORING_SETUP_CQSIZE | IORING_SETUP_CLAMP | IORING_SETUP_SUBMIT_ALL |                   \

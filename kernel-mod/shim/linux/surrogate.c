@@ -5,6 +5,7 @@
 #include <linux/sched/mm.h>
 #include <linux/sched/signal.h>
 #include <linux/sched/task_stack.h>
+#include <linux/sizes.h>
 #include <linux/uaccess.h>
 
 #include "kpi.h"
@@ -116,6 +117,36 @@ int kpi_unmap_all_but(const struct kpi_stub *stub)
 			return -EINTR;
 	}
 	return failed;
+}
+
+/* Unmapping blocks the page requests of the target, so a large mapping goes in pieces. */
+#define UNMAP_PIECE SZ_16M
+
+static bool next_named_shared(unsigned long *start, unsigned long *end)
+{
+	struct vm_area_struct *vma;
+	VMA_ITERATOR(vmi, current->mm, *end);
+
+	guard(mmap_read_lock)(current->mm);
+	for_each_vma(vmi, vma)
+		if ((vma->vm_flags & VM_SHARED) && vma->vm_file &&
+		    !d_unlinked(vma->vm_file->f_path.dentry) && file_inode(vma->vm_file)->i_nlink) {
+			*start = max(vma->vm_start, *end);
+			*end = min(vma->vm_end, round_up(*start + 1, UNMAP_PIECE));
+			return true;
+		}
+	return false;
+}
+
+void kpi_unmap_named_shared(void)
+{
+	unsigned long start, end = 0;
+
+	/* After a failure, the mapping goes with the address space. */
+	while (!fatal_signal_pending(current) && next_named_shared(&start, &end)) {
+		vm_munmap(start, end - start);
+		cond_resched();
+	}
 }
 
 static bool next_special(unsigned long *start, unsigned long *end)

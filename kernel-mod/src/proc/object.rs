@@ -10,3 +10,4 @@ pub(crate) mod stores;
 pub(crate) mod thread;
 pub(crate) mod timers;
 pub(crate) mod usage;
+pub(crate) mod vdso;

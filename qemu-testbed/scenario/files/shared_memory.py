@@ -105,6 +105,39 @@ def memfd_with_its_descriptor(s: Stage) -> None:
 
 
 @case
+def stores_of_an_exited_child_move_with_the_descriptor(s: Stage) -> None:
+    at_home(s)
+    s.far("fd = os.memfd_create('m'); os.ftruncate(fd, 4)")
+    s.tour("node2")
+    s.far("if not (child := os.fork()): m = mmap.mmap(fd, 0); m[:] = b'last'; os._exit(0)")
+    s.far("os.waitpid(child, 0)[1]", 0)
+    s.tour("node3")
+    s.far("os.pread(fd, 4, 0), os.close(fd)", (b"last", None))
+
+
+@case
+def the_source_of_a_move_is_no_second_writer(s: Stage) -> None:
+    if not s.differs:
+        return
+    open_and_map = "with open('file', 'r+b') as file: m = mmap.mmap(file.fileno(), 0)"
+    set_stream = "clusterctl run --on node2 -- sysctl -q holon.postcopy.stream="
+    at_home(s)
+    s.far("put('file', b'home')", 4)
+    s.far(open_and_map)
+    # Without the background fetch, the old address space stays on the source.
+    sh(f"{set_stream}0")
+    try:
+        s.tour("node2")
+        s.far("m.close()")
+        s.far(open_and_map)
+        s.far("m[:] = b'away'; m.close()")
+        assert process(s.far.mark)["node"] == "node2"
+    finally:
+        sh(f"{set_stream}1")
+    s.home("get('file')", b"away")
+
+
+@case
 def a_removed_segment_lives_while_it_is_attached(s: Stage) -> None:
     at_home(s)
     s.far(SYSV)

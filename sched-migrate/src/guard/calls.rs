@@ -69,8 +69,8 @@ calls! {
         time = 201, alarm = 37, getitimer = 36, setitimer = 38, timer_create = 222,
         timer_settime = 223, timer_gettime = 224, timer_getoverrun = 225, timer_delete = 226,
     }
-    // The host name is the job's, and all nodes run one kernel release. Programs size themselves by
-    // the rest, for which the node that they run on is the right one to ask.
+    // The host name is the job's, and the balancer stays within one kernel release. Programs size
+    // themselves by the rest, for which the node that they run on is the right one to ask.
     Local => {
         uname = 63, sysinfo = 99, getcpu = 309,
     }

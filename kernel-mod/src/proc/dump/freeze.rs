@@ -146,6 +146,9 @@ impl Stop {
             self.counted.wait(Mode::Idle, Some(LOOK * (1 + threads / 64)), is_still)?;
             self.counted.wait(Mode::Idle, Some(LOOK), || !is_changing)?;
         }
+        if let Some(thread) = self.straggler().filter(|_| clock::now_ns() >= end_ns) {
+            park::log_late(&thread);
+        }
         Err(Errno::ETIMEDOUT)
     }
 
@@ -381,6 +384,12 @@ impl Request {
         own.set_mask(u64::MAX);
         own.loosen_ties(record.is_some());
         own.clear_thread_state();
+        // The address space stays until its pages have been fetched. The target reads these files
+        // from the home, which would take a reference that remains here for a second writer. This
+        // can take long, so it comes before the late signals are collected.
+        if leads {
+            own.unmap_named_shared();
+        }
         if let Some(seat) = stop.seats.lock().get(self.task.identity()) {
             own.drop_pending(&seat.travelled);
         }

@@ -3,7 +3,7 @@
 //! migration is prepared again.
 
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
-use core::{mem, time::Duration};
+use core::{mem, sync::atomic::Ordering, time::Duration};
 
 use ckpt::{
     diff,
@@ -36,7 +36,7 @@ use crate::{
     proc::{
         inspect::{
             facts::stored_to,
-            members::{Member, Members},
+            members::{Member, Members, Trouble},
             survey::Survey,
         },
         migrate::{leaving::Leaving, relocation},
@@ -58,20 +58,27 @@ const RECOUNT_PAUSE: Duration = Duration::from_millis(10);
 
 /// Freezes and inspects the tree. Fails if it has a blocker.
 pub(crate) fn look(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<Members, Failure> {
-    movable(leaving, recounted(leaving, stop, stopped(leaving, stop)?)?)
+    let (members, trouble) = recounted(leaving, stop, stopped(leaving, stop)?)?;
+    trouble.map_or(Ok(()), |trouble| Err(leaving.stays(&trouble)))?;
+    leaving.were_writers_counted.store(true, Ordering::Relaxed);
+    Ok(members)
 }
 
-/// Inspects a frozen tree again while its only blockers are references that may be about to go.
+/// Finds the blockers of a frozen tree, and inspects it again while these are only references that
+/// may be about to go.
 fn recounted(
     leaving: &Leaving,
     stop: &Arc<Stop>,
     mut members: Members,
-) -> core::result::Result<Members, Failure> {
+) -> core::result::Result<(Members, Option<Trouble>), Failure> {
     let is_counted = |reason| matches!(reason, Reason::SharedMapping | Reason::FileLock);
-    for _ in 0..RECOUNTS {
-        if !members.trouble().is_some_and(|it| it.reasons.iter().all(is_counted)) {
-            break;
+    let mut recounts = 0;
+    loop {
+        let trouble = members.trouble();
+        if recounts == RECOUNTS || !trouble.is_some_and(|it| it.reasons.iter().all(is_counted)) {
+            return Ok((members, trouble));
         }
+        recounts += 1;
         // An earlier attempt may still hold the mappings of a process that has exited, and the
         // other node of an earlier move may still be closing files, of which this one is not told.
         drop(members);
@@ -79,15 +86,10 @@ fn recounted(
         stop.pause(RECOUNT_PAUSE * net::timescale());
         members = stopped(leaving, stop)?;
     }
-    Ok(members)
 }
 
 fn stop_ns() -> u64 {
     Timing::standard().scaled(net::timescale()).stop.as_ns()
-}
-
-fn movable(leaving: &Leaving, members: Members) -> core::result::Result<Members, Failure> {
-    members.trouble().map_or(Ok(members), |trouble| Err(leaving.stays(&trouble)))
 }
 
 fn stopped(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<Members, Failure> {
@@ -96,6 +98,7 @@ fn stopped(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<Members,
         other => capture(other),
     })?;
     let mut members = leaving.members().map(Members::frozen).map_err(capture)?;
+    members.were_writers_counted = leaving.were_writers_counted.load(Ordering::Relaxed);
     discount_own_references(leaving, &mut members);
     Ok(members)
 }
@@ -126,12 +129,12 @@ pub(crate) fn compare(
     if has_failed && has_closed_a_file(leaving, &members) {
         return Ok(Done::Incompatible);
     }
-    let members = recounted(leaving, stop, members)?;
+    let (members, trouble) = recounted(leaving, stop, members)?;
     // A member may have been killed during a recount.
     if !are_prepared(leaving, &members)? {
         return Ok(Done::Incompatible);
     }
-    let members = movable(leaving, members)?;
+    trouble.map_or(Ok(()), |trouble| Err(leaving.stays(&trouble)))?;
     write_back(&members).map_err(capture)?;
     *stop.pairs.lock() = sigio::Pairs::of(&members).map_err(capture)?;
     address::close(stop, &members).map_err(|trouble| leaving.stays(&trouble))?;
@@ -145,9 +148,12 @@ pub(crate) fn compare(
 }
 
 /// Writes back the pages that a tree has stored to through shared mappings.
-pub(super) fn write_back(members: &Members) -> Result {
+fn write_back(members: &Members) -> Result {
     let mappings = members.all.iter().flat_map(|it| &it.survey.mappings);
-    mappings.filter_map(stored_to).try_for_each(tree::write_back)
+    // The mapping of a child that has exited may live on in an earlier attempt's address space.
+    let open = members.all.iter().flat_map(|it| &it.survey.outline.fds).map(|fd| &fd.file);
+    let memfds = open.filter(|it| tree::open_of(it).is_some() && handle::has_no_path(it));
+    mappings.filter_map(stored_to).chain(memfds).try_for_each(tree::write_back)
 }
 
 fn has_closed_a_file(leaving: &Leaving, members: &Members) -> bool {

@@ -7,7 +7,7 @@ use core::sync::atomic::Ordering;
 use ckpt::{
     object::{
         pagemap::Pagemap,
-        subject::{ImageKind as SubjectKind, Subject},
+        subject::{ImageKind as SubjectKind, Subject, ANY_KERNEL},
     },
     EncodeError,
 };
@@ -33,6 +33,7 @@ use crate::{
         object::{
             address,
             fd::dump::{self, Exported},
+            stores,
         },
         state,
         surrogate::record::Role,
@@ -188,7 +189,8 @@ fn look(leaving: &Leaving) -> core::result::Result<Members, Failure> {
 fn prepare_live(leaving: &Leaving, plan: &Plan, members: &Members) -> Result<Out> {
     let Members { all, sharing, .. } = members;
     // The freeze then has to write only the pages that become dirty from now on.
-    frozen::write_back(members)?;
+    stores::write_back_ahead(members)?;
+    let home = state::get()?.tables.lock().jobs.get(leaving.process.job)?.home;
     let mut out = Out::new(plan.attempt, all.len())?;
     for (index, member) in (0..).zip(all) {
         let (process, request, survey) = (member.process, leaving.request, &member.survey);
@@ -200,7 +202,10 @@ fn prepare_live(leaving: &Leaving, plan: &Plan, members: &Members) -> Result<Out
         let of_head = subject(leaving, plan, SubjectKind::Live, space, &survey.outline.facts)?;
         let parent_pid = if index == 0 { of_head.parent_pid } else { member.parent };
         let is_group_leaderless = member.is_group_leaderless;
-        let subject = Subject { process, parent_pid, is_group_leaderless, ..of_head };
+        // A process can notice a change of kernel, so the balancer causes none but for a return.
+        let keeps_kernel = members.is_automatic && plan.target != home;
+        let kernel_build = if keeps_kernel { of_head.kernel_build } else { ANY_KERNEL };
+        let subject = Subject { process, parent_pid, is_group_leaderless, kernel_build, ..of_head };
         let opener = Opener::new(&member.task, process.job)?;
         let pagemap = listed(&pagemap::collect(&survey.mm)?)?;
         let files = dump::table(&survey.outline.fds, &mut |fd, _| {

@@ -39,7 +39,7 @@ use crate::{
         },
         object::{
             fd::{handle, io_uring, path::inode},
-            seccomp, usage,
+            seccomp, usage, vdso,
         },
     },
 };
@@ -64,7 +64,7 @@ pub(crate) fn live(
             inode: inode(&survey.exe)?,
             open: if_unlinked(&survey.exe)?,
         },
-        mm: mm(&survey.mm_info, &survey.mappings)?,
+        mm: mm(&survey.mm_info, &survey.mappings, vdso::dump(member)?)?,
         vmas: vmas(survey, tree)?,
         pagemap,
         belongings: belongings(member, &tree.sharing)?,
@@ -171,7 +171,7 @@ pub(crate) fn creds(facts: &Facts, groups: &[u32]) -> Result<Creds> {
     })
 }
 
-fn mm(info: &MmInfo, mappings: &[Mapping]) -> Result<ImageMm> {
+fn mm(info: &MmInfo, mappings: &[Mapping], vdso: Bytes) -> Result<ImageMm> {
     let special = || mappings.iter().filter(|mapping| mapping.special);
     let used = usize::try_from(info.auxv_count).unwrap_or(0).min(info.auxv.len());
     // Copy whole pairs only, up to and including the one that ends the vector.
@@ -193,6 +193,7 @@ fn mm(info: &MmInfo, mappings: &[Mapping]) -> Result<ImageMm> {
         vdso_start: special().map(|mapping| mapping.start).min().unwrap_or(0),
         vdso_end: special().map(|mapping| mapping.end).max().unwrap_or(0),
         auxv: copy(info.auxv[..words].as_bytes())?,
+        vdso,
     })
 }
 

@@ -56,6 +56,8 @@ pub(crate) struct Members {
     pub(crate) is_partial: bool,
     /// All threads were parked, so that they held no references and changed nothing.
     pub(crate) is_frozen: bool,
+    /// An earlier freeze of this move has found no other writer of the files that the tree maps.
+    pub(crate) were_writers_counted: bool,
     /// Nobody has asked for the move, so the processes must not notice it.
     pub(crate) is_automatic: bool,
     /// The target becomes the job's home, so nothing may stay behind.

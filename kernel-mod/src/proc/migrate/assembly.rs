@@ -23,7 +23,7 @@ use super::{
 use crate::{
     port::net,
     proc::{
-        dump::image::kernel_build,
+        object::vdso,
         restore::incoming::{Incoming, Parts},
         state::Proc,
         surrogate::record::Role,
@@ -235,9 +235,7 @@ fn add_incoming(
     if !as_offered {
         return Err(Failure::BadImage);
     }
-    if subject.kernel_build != kernel_build() {
-        return Err(Failure::Kernel);
-    }
+    vdso::admit(&manifests)?;
     // A superset is refused too, because programs size their stacks by the vector state.
     let needs_same_cpu = kind == ImageKind::Live || subject.xfeatures != 0;
     if needs_same_cpu && subject.xfeatures != own::instruction_sets() {

@@ -1,7 +1,7 @@
 //! The state of a process tree, or of an exec, that is migrating away from this node.
 
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
-use core::sync::atomic::{AtomicU64, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use ckpt::Manifest;
 use kapi::{
@@ -94,6 +94,8 @@ pub(crate) struct Leaving {
     /// The identities of the locked and mapped files that only the tree was found to use. Since
     /// then, this attempt and the targets of earlier ones may have added references to them.
     pub(crate) private_files: Mutex<Table<usize, ()>>,
+    /// See [`Members::were_writers_counted`].
+    pub(crate) were_writers_counted: AtomicBool,
     stopping: SpinLock<Stopping>,
     wake: WaitQueue,
     _hold: Hold,
@@ -155,6 +157,7 @@ impl Leaving {
             trouble: SpinLock::new(lock_class!(c"holon-trouble"), Trouble::default())?,
             held_ns: AtomicU64::new(0),
             private_files: Mutex::new(lock_class!(c"holon-private-files"), Table::new())?,
+            were_writers_counted: AtomicBool::new(false),
             stopping: SpinLock::new(lock_class!(c"holon-stopping"), Stopping::default())?,
             wake: WaitQueue::new()?,
             _hold: Hold::new().ok_or(Errno::ESHUTDOWN)?,

@@ -13,7 +13,10 @@ use sched_migrate::{eligible::Fact, table::Table};
 
 use super::fd::handle;
 use crate::proc::{
-    inspect::members::{Member, Members},
+    inspect::{
+        facts::stored_to,
+        members::{Member, Members},
+    },
     restore::incoming::Incoming,
 };
 
@@ -70,11 +73,29 @@ fn is_only_writer(tree: &Members, file: &FileRef) -> Result<bool> {
         }
         writers.insert(file.identity(), ())?;
     }
+    // The count now includes the target's references to files that the tree has closed since. A
+    // new writer is handled like one that comes just after the move: it brings the tree home.
+    if tree.were_writers_counted {
+        return Ok(true);
+    }
     let count = match tree::open_of(file) {
         Some(open) => open.writers()?,
         None => file.writers(),
     };
     Ok(count <= writers.len() as u64)
+}
+
+/// Writes back the files that a running tree maps. Each is written only once, however many
+/// processes map it, because they keep making its pages dirty again.
+pub(crate) fn write_back_ahead(tree: &Members) -> Result {
+    let mut written = Table::new();
+    for file in tree.all.iter().flat_map(|it| &it.survey.mappings).filter_map(stored_to) {
+        if written.get(file.inode_identity()).is_none() {
+            written.insert(file.inode_identity(), ())?;
+            tree::write_back(file)?;
+        }
+    }
+    Ok(())
 }
 
 /// Discards the pages that the target may have cached before the source's last stores, and returns

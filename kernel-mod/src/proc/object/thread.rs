@@ -49,6 +49,7 @@ pub(crate) fn capture(own: &Own, task: &Task) -> Result<Box<Thread>> {
     boxed(Thread {
         id: Pid(own.id()),
         name: task.comm(),
+        is_in_vdso: own.is_in_vdso(),
         nice: attributes.nice,
         personality: attributes.personality,
         attributes: manifest::attributes(&attributes),

@@ -91,3 +91,10 @@ fn charged_len_max() -> u64 {
 pub(crate) fn reserve(own: &Own, start: u64, end: u64) -> Result {
     own.map(start, end - start, 0, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, None)
 }
+
+/// Maps executable private memory with this content.
+pub(crate) fn map_code(own: &Own, start: u64, code: &[u8]) -> Result {
+    let prot = (VmaFlags::READ | VmaFlags::EXEC).protection();
+    own.map(start, code.len() as u64, prot, MAP_PRIVATE | MAP_ANONYMOUS, None)?;
+    own.write_code(start, code)
+}

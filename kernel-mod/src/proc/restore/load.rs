@@ -3,6 +3,7 @@
 //! restorer. Later it applies the changes that the freeze image carries.
 
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
+use core::ops::Range;
 
 use ckpt::{
     manifest::Memory,
@@ -33,7 +34,7 @@ use crate::proc::{
     object::{
         address::JobAddress,
         fd::{handle, path},
-        stores,
+        stores, vdso,
     },
     surrogate::{self, record::Record},
 };
@@ -217,12 +218,12 @@ fn enter_restorer(
     member: &Arc<Member>,
 ) -> Result {
     let (memory, mut lists) = (member.memory()?, member.lists.lock());
-    let (start, end) = (memory.mm.vdso_start, memory.mm.vdso_end);
+    let Range { start, end } = vdso::restore(own, &incoming.head().manifest, memory)?;
     // Reserve the vDSO's range, so that the restorer is not mapped there.
     if end > start {
         layout::reserve(own, start, end)?;
     }
-    lists.prepare(own, &member.manifest, memory)?;
+    lists.prepare(own, &member.manifest, memory, start)?;
     if end > start {
         own.unmap(start, end - start)?;
     }

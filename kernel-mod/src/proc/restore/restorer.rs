@@ -30,7 +30,7 @@ use super::{
     syscalls::{self, Ending},
 };
 use crate::proc::{
-    object::{creds, fd, group_stop, stores, thread, timers, usage},
+    object::{creds, fd, group_stop, stores, thread, timers, usage, vdso},
     surrogate::signals,
     terminal,
 };
@@ -151,6 +151,10 @@ impl Seat {
         let part = &*member.part()?;
         if !part.threads.0.iter().all(|thread| own.can_be(&thread.xstate.0, &thread.affinity)) {
             incoming.tell(Err(Failure::Processor));
+            return Err(Errno::EOPNOTSUPP);
+        }
+        if !vdso::can_resume(&incoming.head().manifest, member.memory()?, part) {
+            incoming.tell(Err(Failure::Kernel));
             return Err(Errno::EOPNOTSUPP);
         }
         // A mapping that is newer than the manifest may overlap the restorer.

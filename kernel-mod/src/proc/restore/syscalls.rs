@@ -82,10 +82,19 @@ impl Ending<'_> {
 }
 
 impl Lists {
-    /// Maps the list that runs before the freeze.
-    pub(crate) fn prepare(&mut self, own: &Own, manifest: &Manifest, memory: &Memory) -> Result {
+    /// Maps the list that runs before the freeze. `vdso_start` is 0 for a process without a vDSO.
+    pub(crate) fn prepare(
+        &mut self,
+        own: &Own,
+        manifest: &Manifest,
+        memory: &Memory,
+        vdso_start: u64,
+    ) -> Result {
         let mut program = Program::default();
         let start = program.here();
+        if vdso_start != 0 {
+            program.map_vdso(vdso_start).map_err(|_| Errno::ENOMEM)?;
+        }
         let has_filters = !memory.belongings.filters.is_empty();
         self.seccomp_page = has_filters.then(|| own.map_seccomp_page()).transpose()?;
         program

@@ -75,8 +75,6 @@ pub(super) struct File {
     /// Other processes can observe that it is open at home, so its close must be synchronous.
     is_noticed: bool,
     closes_one_way: bool,
-    /// It came with a process that moved here.
-    pub(super) is_adopted: bool,
     /// The file's recall count plus one when the home last permitted stores through a mapping, or 0
     /// if it never has.
     stores_at: AtomicU64,
@@ -95,7 +93,6 @@ impl File {
             writes,
             is_noticed,
             closes_one_way,
-            is_adopted: false,
             stores_at,
             exported,
             trips,
@@ -295,6 +292,7 @@ impl Open for File {
     }
 
     fn request_stores(&self) -> Result {
+        self.entry.view.grace.begin();
         self.may_store()
     }
 }
@@ -305,10 +303,6 @@ impl Drop for File {
         let Entry { view, handle, was_locked, .. } = &*self.entry;
         if *self.stores_at.get_mut() != 0 {
             view.end_stores(*handle);
-            // If it was exported, the process is leaving this node.
-            if self.is_adopted && *self.exported.get_mut() == 0 {
-                view.grace.begin();
-            }
         }
         let was_locked = was_locked.load(Ordering::Acquire);
         let flags = if was_locked { lock::RELEASES } else { 0 };

@@ -27,10 +27,9 @@ const GRACE: Duration = Duration::from_secs(2);
 
 /// A period in which stores wait for another writer to go away, and no process is sent home.
 ///
-/// After a move, the source keeps the old address space until its pages have been fetched, and with
-/// it the mapped files. If the process closes such a file here, the home takes the source's
-/// reference for a second writer. A server whose short-lived children each map the same file would
-/// then return home right after its move.
+/// After a move, the source takes a moment to close the mapped files. If the process closes such a
+/// file here first, the home takes the source's reference for a second writer. A server whose
+/// short-lived children each map the same file would then return home right after its move.
 #[derive(Default)]
 pub(super) struct Grace(AtomicU64);
 

@@ -318,10 +318,9 @@ impl Node for Inode {
             self.view.learn_changed(&ask, &mut answer)?;
         }
         let inode = self.view.take(&mut answer)?;
-        let mut file = File::new(&inode.0, answer.take_open()?, call.flags, open::PLAIN);
+        let file = File::new(&inode.0, answer.take_open()?, call.flags, open::PLAIN);
         answer.result(&mut call)?;
         if ask.op == Op::ADOPT {
-            file.is_adopted = true;
             // The open file may come with locks.
             inode.was_locked.store(true, Ordering::Release);
         }

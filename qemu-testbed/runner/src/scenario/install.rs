@@ -89,11 +89,11 @@ pub(crate) fn and_remove(cluster: &mut Cluster) -> Result<()> {
     step.done();
     ensure!(cluster.alive(1, &id)?.node != "node4", "{id} is still shown on node4");
     // The cordon from the shutdown is lifted shortly after the boot.
-    let said = eventually("node4 to accept work again", SOON, || {
-        let said = cluster.sh(1, &format!("! clusterctl migrate {id} --to node4 2>&1"))?;
-        Ok(Some(said).filter(|said| !said.contains("(target-cordoned)")))
+    eventually("node4 to accept work again", SOON, || {
+        let said = cluster.sh(1, &format!("clusterctl migrate {id} --to node4 2>&1; :"))?;
+        Ok((!said.contains("(target-cordoned)")).then_some(()))
     })?;
-    ensure!(said.contains("(kernel-differs)"), "the refusal does not name the kernel: {said}");
+    cluster.sees_on(1, &id, 4)?;
 
     let removal = cluster.capture(1, REMOVE_NODE)?;
     ensure!(!removal.status.success(), "holond was removed from the home of a running job");

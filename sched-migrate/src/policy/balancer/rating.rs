@@ -66,7 +66,7 @@ pub(super) fn rate(claim: &Claim, node: Option<NodeId>, target: &Capacity) -> Ra
         sum([saved, scale(claim.weight, file_wait, ONE)]).saturating_sub(added);
     let pays_without_files = computing <= claim.slowdown && gain_without_files > claim.margin;
     let is_file_bound = file_wait >= FILE_BOUND && claim.cause != Cause::Memory;
-    let objection = if !is_open || target.compatibility != claim.compatibility {
+    let objection = if !is_open || !is_home && target.compatibility != claim.compatibility {
         Some(Stay::NoPeer)
     } else if !fits && claim.cause != Cause::Owner {
         Some(Stay::NoRoom)

@@ -184,12 +184,8 @@ fn of_target(it: &Relocator, job: &Candidate, to: u32) -> Result<(), Stays> {
     let is_copied = |path: &Path| CONFIGURATION.directories.iter().any(|it| path.starts_with(it.1));
     files.retain(|file| !is_copied(file.path()));
     let (record, nfs) = (job.record.clone(), job.nfs.clone());
-    it.ask_target(to, &OfferHome { record, kernel_release: kernel_release(), nfs, files }, &[])?;
+    it.ask_target(to, &OfferHome { record, nfs, files }, &[])?;
     software::check(it, to)
-}
-
-pub(super) fn kernel_release() -> String {
-    nix::sys::utsname::uname().map(|it| it.release().to_string_lossy().into()).unwrap_or_default()
 }
 
 /// The digests of the files that the job has open or mapped, and that the new home will open in its

@@ -80,7 +80,6 @@ request!(GetHomeProgress => Option<String>);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct OfferHome {
     pub(super) record: JobRecord,
-    pub(super) kernel_release: String,
     pub(super) nfs: Vec<NfsMount>,
     /// The system files that the job has open or mapped.
     pub(super) files: Vec<FileDigest>,

@@ -1,6 +1,5 @@
 //! The part of a job's new home in a move.
 
-use super::check::kernel_release;
 use super::copy::receive::Receiver;
 use super::copy::Op;
 use super::requests::OfferHome;
@@ -36,11 +35,9 @@ pub(super) struct Incoming {
 
 /// Handles [`OfferHome`].
 pub(super) fn consider(it: &Relocator, offer: &OfferHome) -> Result<()> {
-    let OfferHome { record, nfs, files, .. } = offer;
+    let OfferHome { record, nfs, files } = offer;
     ensure!(it.node.device.is_some(), "{}", it.node.module_problem);
     ensure!(!systemd::shutdown_has_begun(), "it is shutting down");
-    let (theirs, ours) = (&offer.kernel_release, kernel_release());
-    ensure!(*theirs == ours, "it runs Linux {ours} instead of {theirs} (kernel-differs)");
     if let Some(why) = record.account.stranger(&it.node.config.name(record.home), it.node.name()) {
         bail!(why);
     }
