@@ -4,6 +4,8 @@
 #include "suite.h"
 
 #include <sched.h>
+#include <sys/auxv.h>
+#include <sys/random.h>
 #include <sys/stat.h>
 #include <sys/sysinfo.h>
 #include <sys/time.h>
@@ -79,6 +81,68 @@ static void vdso(void)
 	block(SIGPROF);
 	MUST(signal(SIGPROF, linger) != SIG_ERR && !setitimer(ITIMER_PROF, &often, NULL));
 	run_beside_rest(read_clocks, 8);
+}
+
+static long by_syscall(clockid_t clock)
+{
+	struct timespec at;
+
+	MUST(!syscall(SYS_clock_gettime, clock, &at));
+	return at.tv_sec * 1000 * MS + at.tv_nsec;
+}
+
+static void *call_vdso(void *unused)
+{
+	for (long last = 0, random; !is_over; last = random) {
+		long before = by_syscall(CLOCK_MONOTONIC), between = now(CLOCK_MONOTONIC);
+		struct timespec resolution;
+		struct timeval day;
+
+		MUST(before <= between && between <= by_syscall(CLOCK_MONOTONIC));
+		MUST(!gettimeofday(&day, NULL) && labs(day.tv_sec - time(NULL)) < 600);
+		MUST(labs(day.tv_sec - by_syscall(CLOCK_REALTIME) / (1000 * MS)) < 600);
+		MUST(!clock_getres(CLOCK_MONOTONIC, &resolution) && resolution.tv_nsec);
+		MUST(getrandom(&random, sizeof(random), 0) == sizeof(random) && random != last);
+		// For this clock the vDSO makes a system call.
+		MUST(now(CLOCK_THREAD_CPUTIME_ID) > 0);
+	}
+	return unused;
+}
+
+// A parent and a child that keep calling the functions of the vDSO.
+static void vdso_calls(void)
+{
+	pid_t child = fork();
+	pthread_t thread;
+
+	if (!child) {
+		MUST(!pthread_create(&thread, NULL, call_vdso, NULL));
+		while (access("go", F_OK))
+			usleep(200000);
+		_exit(0);
+	}
+	run_beside_rest(call_vdso, 1);
+	expect_exit(child, 0);
+}
+
+static void rest_if_in_vdso(int signo, siginfo_t *info, void *context)
+{
+	const mcontext_t *interrupted = &((ucontext_t *)context)->uc_mcontext;
+
+	if (interrupted->gregs[REG_RIP] - getauxval(AT_SYSINFO_EHDR) < 2 * PAGE) {
+		rest();
+		is_over = true;
+	}
+}
+
+// A signal handler that has interrupted the vDSO, and sleeps.
+static void vdso_handler(void)
+{
+	const struct sigaction action = { .sa_sigaction = rest_if_in_vdso, .sa_flags = SA_SIGINFO };
+	const struct itimerval often = { { 0, 10000 }, { 0, 10000 } };
+
+	MUST(!sigaction(SIGPROF, &action, NULL) && !setitimer(ITIMER_PROF, &often, NULL));
+	read_clocks(NULL);
 }
 
 // Each kind of file, with each flag that open() keeps.
@@ -396,6 +460,8 @@ int main(int argc, char **argv)
 {
 	static const struct test tests[] = {
 		{ "vdso", vdso },
+		{ "vdso-calls", vdso_calls },
+		{ "vdso-handler", vdso_handler },
 		{ "flags", flags },
 		{ "nowait", nowait },
 		{ "linker", linker },

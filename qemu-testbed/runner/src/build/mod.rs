@@ -72,6 +72,14 @@ pub(crate) fn selftest_module() -> Result<PathBuf> {
     module::build(&disk::ensure()?.root, Variant::SelfTest)
 }
 
+/// The image with the previous kernel, and the module for it.
+pub(crate) fn for_previous_kernel() -> Result<(Image, PathBuf)> {
+    let _lock = lock()?;
+    let image = disk::ensure_previous()?;
+    let module = module::build(&image.root, Variant::Shipped)?;
+    Ok((image, module))
+}
+
 /// The packages of the last build, as they are.
 pub(crate) fn last() -> Result<Vec<PathBuf>> {
     let mut packages = Vec::new();

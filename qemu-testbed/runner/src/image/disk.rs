@@ -64,6 +64,11 @@ pub(crate) fn ensure() -> Result<Image> {
     ensure_of(super::chosen_root()?, index_module)
 }
 
+/// The image with the previous kernel, whichever kernel was chosen.
+pub(crate) fn ensure_previous() -> Result<Image> {
+    ensure_of(super::kernels::previous()?, index_module)
+}
+
 /// The same of a plain machine.
 pub(crate) fn ensure_plain() -> Result<Image> {
     ensure_of(root::ensure_plain()?, |_| Ok(()))

@@ -2,10 +2,10 @@
 //! (`disk`, `initramfs`, `cpio`), and a booted guest's state to start nodes from (`template`).
 
 mod cpio;
-mod debug;
 pub(crate) mod disk;
 pub(crate) mod extras;
 mod initramfs;
+mod kernels;
 mod mirror;
 pub(crate) mod root;
 pub(crate) mod template;
@@ -27,6 +27,8 @@ pub(crate) enum Kernel {
     Stock,
     /// A kernel with lockdep, KASAN and fault injection; slow, and built once in half an hour
     Debug,
+    /// The distribution's kernel of the series before the newest
+    Previous,
 }
 
 /// What this process was told to use.
@@ -46,7 +48,8 @@ pub(crate) fn kernel() -> Kernel {
 fn chosen_root() -> Result<root::Root> {
     match kernel() {
         Kernel::Stock => root::ensure(),
-        Kernel::Debug => debug::ensure(),
+        Kernel::Debug => kernels::debug(),
+        Kernel::Previous => kernels::previous(),
     }
 }
 

@@ -8,6 +8,7 @@ use anyhow::{bail, Context, Result};
 
 use super::control::{Answer, Boot, Config, NodeState, Request, Status};
 use crate::image::disk;
+use crate::image::disk::Image;
 use crate::node::ssh::Ssh;
 use crate::switch::Faults;
 
@@ -50,6 +51,11 @@ impl Instance {
     /// Starts a node's QEMU.
     pub(crate) fn start(&mut self, node: usize, boot: Boot) -> Result<()> {
         self.done(&Request::Start { node, boot })
+    }
+
+    /// Boots a node from its own disk, with the kernel of another image.
+    pub(crate) fn start_kernel(&mut self, node: usize, image: &Image) -> Result<()> {
+        self.done(&Request::StartKernel { node, image: image.clone() })
     }
 
     /// Cuts a node's power.

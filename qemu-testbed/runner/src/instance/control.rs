@@ -148,6 +148,8 @@ pub(crate) enum Request {
     Detach,
     /// Start a node's QEMU.
     Start { node: usize, boot: Boot },
+    /// Boot a node from its own disk, with the kernel of another image.
+    StartKernel { node: usize, image: Image },
     /// Cut a node's power.
     Kill { node: usize },
     /// Stop a node's clock and CPUs.

@@ -217,7 +217,7 @@ fn nodes_toml(config: &Config) -> Result<String> {
     let word = config.encryption.word();
     // Emulated guests are slow.
     let timescale = match image::kernel() {
-        Kernel::Stock => 4,
+        Kernel::Stock | Kernel::Previous => 4,
         Kernel::Debug => 16,
     };
     let mut toml =

@@ -15,6 +15,7 @@ use serde_json::json;
 use super::control::{
     Answer, Boot, Config, NodeState, Request, Status, WIDE_CPUS, WIDE_MEMORY_NODES,
 };
+use crate::image::disk::Image;
 use crate::image::template::Template;
 use crate::node::qemu::{self, Cluster, Guest, Memory};
 use crate::node::qmp::Qmp;
@@ -76,7 +77,8 @@ impl Supervisor {
     fn answer(&mut self, request: Request) -> Result<Answer> {
         match request {
             Request::Tie | Request::Detach | Request::Shutdown => {}
-            Request::Start { node, boot } => self.start(node, boot)?,
+            Request::Start { node, boot } => self.start(node, boot, self.config.image.clone())?,
+            Request::StartKernel { node, image } => self.start(node, Boot::Cold, image)?,
             Request::Kill { node } => self.kill(node)?,
             Request::Pause { node } => self.set_paused(node, "stop")?,
             Request::Resume { node } => self.set_paused(node, "cont")?,
@@ -98,7 +100,7 @@ impl Supervisor {
         Ok(node - 1)
     }
 
-    fn start(&mut self, node: usize, boot: Boot) -> Result<()> {
+    fn start(&mut self, node: usize, boot: Boot, image: Image) -> Result<()> {
         let index = self.index(node)?;
         if self.state(index) != NodeState::Off {
             bail!("node{node} is already running");
@@ -113,7 +115,7 @@ impl Supervisor {
             qemu::overlay(&template.disk(), "qcow2", &disk)?;
         }
         let guest = Guest {
-            image: self.config.image.clone(),
+            image,
             node,
             mem_mb: if is_wide { self.config.wide_mem_mb } else { self.config.mem_mb },
             cpus: if is_wide { WIDE_CPUS } else { self.config.cpus },

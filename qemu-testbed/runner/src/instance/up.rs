@@ -65,7 +65,7 @@ pub(crate) enum Payload {
 /// nodes to lend to the wide one.
 fn wide_mem_mb(mem_mb: u32) -> u32 {
     match image::kernel() {
-        Kernel::Stock => mem_mb,
+        Kernel::Stock | Kernel::Previous => mem_mb,
         Kernel::Debug => mem_mb / 2 * 3,
     }
 }

@@ -371,7 +371,7 @@ pub(crate) fn eventually<T>(
 ) -> Result<T> {
     let mut watch = Stopwatch::start();
     let limit = match image::kernel() {
-        Kernel::Stock => limit,
+        Kernel::Stock | Kernel::Previous => limit,
         Kernel::Debug => limit * DEBUG_TIMES,
     };
     loop {

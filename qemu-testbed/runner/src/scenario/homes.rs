@@ -12,7 +12,7 @@ use super::{long, quick, Scenario};
 use crate::place;
 
 pub(super) const ALL: &[Scenario] = &[
-    quick("home-move", |cluster| with_nfs(cluster, SERVER, tour)),
+    quick("home-move", move_and_return),
     long("home-refused", |cluster| with_nfs(cluster, SERVER, refusals::all)),
     long("home-files", |cluster| with_nfs(cluster, SERVER, files::all)),
     long("home-drain", |cluster| with_nfs(cluster, SERVER, drain)),
@@ -81,6 +81,10 @@ fn has_nothing_of(cluster: &Cluster, node: usize, job: u32) -> Result<()> {
     eventually(&format!("node{node} to forget job {job}"), SOON, || {
         Ok(cluster.sh(node, &list)?.is_empty().then_some(()))
     })
+}
+
+pub(super) fn move_and_return(cluster: &mut Cluster) -> Result<()> {
+    with_nfs(cluster, SERVER, tour)
 }
 
 /// A restartable job gets a new home, sends a process to its old one, and returns there.

@@ -24,6 +24,7 @@ mod homes;
 mod hostile;
 mod install;
 mod jobs;
+mod kernels;
 mod kills;
 #[cfg(test)]
 mod kinds;
@@ -112,6 +113,7 @@ pub(crate) fn in_clear() -> impl Iterator<Item = &'static Scenario> {
         terminals::ALL,
         jobs::ALL,
         homes::ALL,
+        kernels::ALL,
         balance::ALL,
         placement::ALL,
         compilers::ALL,

@@ -47,6 +47,7 @@ impl Results {
         let kernel = match kernel {
             Kernel::Stock => "stock",
             Kernel::Debug => "debug",
+            Kernel::Previous => "previous",
         };
         fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
         let path = dir.join(format!("{version}-{kernel}.jsonl"));

@@ -1,0 +1,57 @@
+//! Copies of the guest root that have another kernel.
+
+use std::fs::{self, File};
+use std::process::{Command, Stdio};
+
+use anyhow::{bail, Context, Result};
+
+use super::root::{self, Root};
+use crate::place::{self, Key};
+use crate::ui::Step;
+use crate::{host, process};
+
+/// The root whose kernel checks locks, memory and stacks, and can make allocations fail.
+pub(super) fn debug() -> Result<Root> {
+    ensure("debug", &["debug-kernel.config"], "build the debug kernel, in half an hour")
+}
+
+/// The root with the distribution's kernel of the series before the newest.
+pub(super) fn previous() -> Result<Root> {
+    ensure("previous", &[], "install the previous kernel")
+}
+
+/// Runs the recipe's `NAME-kernel.sh`, which also reads `inputs`, unless its result is cached.
+fn ensure(name: &str, inputs: &[&str], what: &str) -> Result<Root> {
+    let stock = root::ensure()?;
+    let (recipe, cache) = (place::recipe(), place::cache()?);
+    let script = recipe.join(format!("{name}-kernel.sh"));
+    let mut key = Key::default();
+    key.add(&stock.key).add_tree(&script)?;
+    for input in inputs {
+        key.add_tree(&recipe.join(input))?;
+    }
+    let key = key.finish();
+    let path = cache.join(format!("{name}-root-{key}"));
+    let _lock = place::lock(&format!("{name}-root"))?;
+    if !path.exists() {
+        host::require_root(&format!("making the {name} kernel"))?;
+        let log = cache.join(format!("{name}-root.log"));
+        let step = Step::start(format!("{what} (once; see {})", log.display()));
+        let part = path.with_extension("part");
+        if part.exists() {
+            fs::remove_dir_all(&part)?;
+        }
+        process::output(Command::new("cp").arg("-a").arg(&stock.path).arg(&part))?;
+        let file = File::create(&log).with_context(|| format!("create {}", log.display()))?;
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "--propagation", "private"]).arg(&script).arg(&part).arg(&recipe);
+        command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
+        if !command.status().context("run unshare")?.success() {
+            bail!("cannot make the {name} kernel; the output is in {}", log.display());
+        }
+        root::kernel(&part)?;
+        fs::rename(&part, &path)?;
+        step.done();
+    }
+    Ok(Root { kernel: root::kernel(&path)?, path, key })
+}

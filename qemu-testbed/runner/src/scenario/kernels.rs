@@ -1,0 +1,51 @@
+//! Processes move between nodes that run different series of Linux.
+
+use anyhow::{ensure, Context, Result};
+
+use super::cluster::{Cluster, PROGRAMS};
+use super::files::play;
+use super::suite::Resting;
+use super::{homes, long, Scenario};
+use crate::build;
+use crate::instance::control::Boot;
+use crate::instance::ready;
+
+pub(super) const ALL: &[Scenario] = &[long("kernels-mixed", mixed)];
+
+fn mixed(cluster: &mut Cluster) -> Result<()> {
+    boot_previous(cluster, 2)?;
+    let case = |name| Resting::start(cluster, &format!("exec {PROGRAMS}/restored {name}"));
+    for name in ["vdso-calls", "linker", "flags", "zombie"] {
+        let job = case(name)?;
+        job.travel("2 1 2 3 1 2").and_then(|()| job.finish()).context(name)?;
+    }
+
+    let job = case("vdso-handler")?;
+    let said = cluster.sh(1, &format!("! clusterctl migrate {} --to node2 2>&1", job.job))?;
+    ensure!(said.contains("(kernel-differs)"), "the refusal does not name the kernel: {said}");
+    job.finish()?;
+
+    play(cluster, "servers.py tour redis")?;
+    play(cluster, "address.py streams_continue_on_every_node")?;
+    homes::move_and_return(cluster)?;
+    cluster.kill(2)?;
+    cluster.start(2)
+}
+
+/// Reboots a node into the previous kernel.
+fn boot_previous(cluster: &mut Cluster, node: usize) -> Result<()> {
+    let (image, module) = build::for_previous_kernel()?;
+    let release = &image.root.kernel;
+    ensure!(cluster.sh(1, "uname -r")? != *release, "this scenario needs another --kernel");
+    let modules = format!("usr/lib/modules/{release}");
+    cluster.push(node, &image.root.path.join(&modules), "/usr/lib/modules")?;
+    cluster.sh(node, &format!("mkdir -p /{modules}/updates"))?;
+    cluster.push(node, &module, &format!("/{modules}/updates/holon.ko"))?;
+    cluster.sh(node, "sync")?;
+    cluster.kill(node)?;
+    cluster.instance().start_kernel(node, &image)?;
+    ready::one(cluster.instance(), node, Boot::Cold)?;
+    ensure!(cluster.sh(node, "uname -r")? == *release, "node{node} has not booted {release}");
+    println!("node{node} runs Linux {release}, and the others {}", cluster.sh(1, "uname -r")?);
+    (1..=cluster.len()).try_for_each(|node| cluster.sees_up(node, cluster.len()))
+}
