@@ -3,7 +3,7 @@ as for cases.py."""
 import sys
 
 from runner import case, main
-from stage import Stage, assert_refused, eventually, process
+from stage import Stage, assert_refused, eventually, process, sh
 
 ROUTE = ("node2", "node3", "node1", "node3", "node2")
 LARGE = 64 << 20
