@@ -26,7 +26,7 @@ OPTIONS = shlex.split(
 )
 TARGET = "user@127.0.0.1"
 SSH = ["ssh", *OPTIONS, TARGET]
-LIMIT = 120
+LIMIT = 30 * int(Path("/etc/holon/nodes.toml").read_text().split("timescale = ")[1].split()[0])
 PIPES: dict[str, Any] = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
 
 
