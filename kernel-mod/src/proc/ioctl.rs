@@ -39,7 +39,7 @@ use super::{
         leaving::{Cause, Leaving, What},
         relocation::{self, Relocation},
     },
-    object::address::JobAddress,
+    object::{address::JobAddress, stores::Stored},
     state::{self, Helper, Input, Proc, Tables},
     surrogate::{record::Role, signals},
 };
@@ -299,13 +299,14 @@ fn answer(caller: &uapi::Why, stays: Option<Stays>) -> Result<uapi::Why> {
     Ok(why)
 }
 
-/// Returns the process and its job's init if it runs on this node and its tree can move.
+/// Returns the process, its job's init and the files to write back first, if it runs on this node
+/// and its tree can move.
 #[inline(never)]
 fn movable(
     proc: &Proc,
     process: GlobalPid,
     cause: Cause,
-) -> core::result::Result<(Task, Task), Stays> {
+) -> core::result::Result<(Task, Task, Stored), Stays> {
     let (task, init) = {
         let tables = proc.tables.lock();
         if tables.is_surrogate(process) {
@@ -339,7 +340,8 @@ fn movable(
             return Err(Stays::with_paths(trouble, member));
         }
     }
-    members.shape().map_or(Ok((task, init)), |trouble| Err(trouble.into()))
+    let stored = Stored::of(&members).map_err(capture)?;
+    members.shape().map_or(Ok((task, init, stored)), |trouble| Err(trouble.into()))
 }
 
 pub(super) fn start_if_movable(
@@ -364,7 +366,7 @@ pub(super) fn start_if_movable(
 fn start(
     proc: &'static Proc,
     process: GlobalPid,
-    (task, init): (Task, Task),
+    (task, init, stored): (Task, Task, Stored),
     (target, cause): (Slot, Cause),
     until_ns: u64,
 ) -> core::result::Result<u64, Failure> {
@@ -390,10 +392,13 @@ fn start(
         }
         let spaces = unfetched(&tables, &task).map_err(capture)?;
         tables.watch(process, &task).map_err(capture)?;
-        tables.leaving.insert(process, leaving).map_err(|_| Failure::NoMemory)?;
+        tables.leaving.insert(process, leaving.clone()).map_err(|_| Failure::NoMemory)?;
         spaces
     };
-    let fetching = !spaces.is_empty();
+    // The first writeback can take much longer than a preparation may. That repeats it, and
+    // reports its errors.
+    let stored = Some(stored).filter(|it| matches!(cause, Cause::Asked { .. }) && !it.is_empty());
+    let fetching = !spaces.is_empty() || stored.is_some();
     let request = RequestId(id);
     let request = Request {
         request,
@@ -412,7 +417,8 @@ fn start(
         let bound = Timing::standard().scaled(net::timescale()).fetch;
         let bound = Duration::from_nanos(bound.as_ns());
         let waits = proc.fetches.push(move || {
-            if spaces.iter().all(|space| space.wait_complete(bound).is_ok()) {
+            let _ = stored.map(Stored::write_back);
+            if spaces.iter().all(|it| it.wait_complete(bound).is_ok()) && !leaving.is_over() {
                 proc.push(Input::Fetched(process));
             }
         });

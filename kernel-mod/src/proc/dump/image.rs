@@ -189,7 +189,7 @@ fn look(leaving: &Leaving) -> core::result::Result<Members, Failure> {
 fn prepare_live(leaving: &Leaving, plan: &Plan, members: &Members) -> Result<Out> {
     let Members { all, sharing, .. } = members;
     // The freeze then has to write only the pages that become dirty from now on.
-    stores::write_back_ahead(members)?;
+    stores::Stored::of(members)?.write_back()?;
     let home = state::get()?.tables.lock().jobs.get(leaving.process.job)?.home;
     let mut out = Out::new(plan.attempt, all.len())?;
     for (index, member) in (0..).zip(all) {

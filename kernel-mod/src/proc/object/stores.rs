@@ -85,17 +85,28 @@ fn is_only_writer(tree: &Members, file: &FileRef) -> Result<bool> {
     Ok(count <= writers.len() as u64)
 }
 
-/// Writes back the files that a running tree maps. Each is written only once, however many
-/// processes map it, because they keep making its pages dirty again.
-pub(crate) fn write_back_ahead(tree: &Members) -> Result {
-    let mut written = Table::new();
-    for file in tree.all.iter().flat_map(|it| &it.survey.mappings).filter_map(stored_to) {
-        if written.get(file.inode_identity()).is_none() {
-            written.insert(file.inode_identity(), ())?;
-            tree::write_back(file)?;
+/// The files of holonfs that a tree can store to. Each appears once, however many processes map it,
+/// because a running tree would make its pages dirty again after each writeback.
+pub(crate) struct Stored(Table<usize, FileRef>);
+
+impl Stored {
+    pub(crate) fn of(tree: &Members) -> Result<Self> {
+        let mut by_inode = Table::new();
+        for file in tree.all.iter().flat_map(|it| &it.survey.mappings).filter_map(stored_to) {
+            if by_inode.get(file.inode_identity()).is_none() {
+                by_inode.insert(file.inode_identity(), file.clone())?;
+            }
         }
+        Ok(Self(by_inode))
     }
-    Ok(())
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn write_back(self) -> Result {
+        self.0.iter().try_for_each(|(_, file)| tree::write_back(file))
+    }
 }
 
 /// Discards the pages that the target may have cached before the source's last stores, and returns
