@@ -10,7 +10,7 @@ use crate::build;
 use crate::instance::control::Boot;
 use crate::instance::ready;
 
-pub(super) const ALL: &[Scenario] = &[long("kernels-mixed", mixed)];
+pub(super) const ALL: &[Scenario] = &[long("move-between-kernels", mixed)];
 
 fn mixed(cluster: &mut Cluster) -> Result<()> {
     boot_previous(cluster, 2)?;
