@@ -25,12 +25,8 @@
  */
 #define VDSO_TRIES_MAX 1000
 #define VDSO_PAUSE_NS(tries) ((20 + (tries)) * NSEC_PER_USEC)
-/*
- * A signal handler need never return, so it gets only about 90 ms of pauses. A try also lasts as
- * long as the uninterruptible call that it hits, so the total time has a limit of its own.
- */
+/* A signal handler need never return, so it gets only about 90 ms. */
 #define HANDLER_TRIES_MAX 400
-#define HANDLER_TIME_MAX (HZ / 2)
 /* How far above the stack pointer a signal frame is looked for. */
 #define HANDLER_STACK_MAX (2 * PAGE_SIZE)
 #define LATE_FRAMES_MAX 20
@@ -43,7 +39,6 @@ struct park {
 	struct hrtimer retry;
 	struct work_struct missed;
 	u32 tries;
-	unsigned long first_try; /* in jiffies */
 };
 
 static atomic64_t outstanding = ATOMIC64_INIT(0);
@@ -127,9 +122,8 @@ static bool is_interrupted(long error)
  * namespace. A thread that moved in between would combine the values of two nodes. Under another
  * kernel, the old code could not continue at all.
  */
-static bool is_in_vdso(const struct park *park)
+static bool is_in_vdso(u32 tries)
 {
-	const u32 tries = park->tries;
 	struct pt_regs *regs = task_pt_regs(current);
 	const struct mm_struct *mm = current->mm;
 
@@ -142,10 +136,9 @@ static bool is_in_vdso(const struct park *park)
 	if (needs_vdso_data(regs))
 		return syscall_get_nr(current, regs) == -1 ||
 		       !(current->jobctl & JOBCTL_STOP_PENDING);
-	if (tries >= HANDLER_TRIES_MAX || time_after(jiffies, park->first_try + HANDLER_TIME_MAX))
-		return false;
 	/* The handler of a stopped thread makes no progress. */
-	return !(current->jobctl & JOBCTL_STOP_PENDING) && handler_returns_to_vdso(regs->sp);
+	return tries < HANDLER_TRIES_MAX && !(current->jobctl & JOBCTL_STOP_PENDING) &&
+	       handler_returns_to_vdso(regs->sp);
 }
 
 bool kpi_park_in_vdso(void)
@@ -190,9 +183,7 @@ static void park_run(struct callback_head *work)
 	 */
 	if (work->next && !task_work_add(current, work, TWA_SIGNAL))
 		return;
-	if (!park->tries)
-		park->first_try = jiffies;
-	if (park->task && is_in_vdso(park)) {
+	if (park->task && is_in_vdso(park->tries)) {
 		hrtimer_start(&park->retry, VDSO_PAUSE_NS(park->tries++), HRTIMER_MODE_REL);
 		return;
 	}
