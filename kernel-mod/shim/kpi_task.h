@@ -241,7 +241,7 @@ void kpi_mm_info_set(const struct kpi_mm_info *info); /* own */
 int kpi_park_request(struct task_struct *task, void *data, bool outside_vdso);
 bool kapi_parked(void *data); /* whether the thread is to end, and it alone */
 void kapi_park_missed(void *data);
-bool kpi_park_in_vdso(void); /* own: or in a signal handler that will return there */
+bool kpi_park_in_vdso(void); /* own; also true in a handler that has interrupted the vDSO */
 void kpi_park_log_late(struct task_struct *task);
 u64 kpi_park_outstanding(void); /* requests whose call has not returned yet */
 void kpi_park_quiesce(void); /* no call is on any stack any more */

@@ -132,7 +132,7 @@ static bool is_in_vdso(u32 tries)
 	/* We may have interrupted this call, which must not return EINTR to the program. */
 	if (syscall_get_nr(current, regs) != -1 && is_interrupted(syscall_get_error(current, regs)))
 		return false;
-	/* In a system call it holds no clock value, which has to do for a stopped thread. */
+	/* A stopped thread cannot run on. In getrandom(2) it holds no clock value, and parks. */
 	if (needs_vdso_data(regs))
 		return syscall_get_nr(current, regs) == -1 ||
 		       !(current->jobctl & JOBCTL_STOP_PENDING);

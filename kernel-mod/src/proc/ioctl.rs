@@ -395,8 +395,8 @@ fn start(
         tables.leaving.insert(process, leaving.clone()).map_err(|_| Failure::NoMemory)?;
         spaces
     };
-    // The first writeback can take much longer than a preparation may. That repeats it, and
-    // reports its errors.
+    // The first writeback can exceed the preparation's time limit, so it runs beforehand. Its
+    // errors are ignored here, because the preparation repeats it and reports them.
     let stored = Some(stored).filter(|it| matches!(cause, Cause::Asked { .. }) && !it.is_empty());
     let fetching = !spaces.is_empty() || stored.is_some();
     let request = RequestId(id);
