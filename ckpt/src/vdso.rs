@@ -14,8 +14,8 @@ use crate::object::vma::Vma;
 const JUMP: [u8; 6] = [0xff, 0x25, 0, 0, 0, 0];
 const JUMP_LEN: usize = JUMP.len() + size_of::<u64>();
 
-/// Prefixes of the functions that read no data pages, and so can keep their old code.
-const SELF_CONTAINED: [&[u8]; 2] = [b"__vdso_sgx_", b"__vdso_futex_robust_"];
+/// The prefix of the functions that need nothing from the kernel, and so can keep their old code.
+const SELF_CONTAINED: &[u8] = b"__vdso_sgx_";
 
 /// The identification of a 64-bit little-endian ELF file.
 const MAGIC: &[u8] = b"\x7fELF\x02\x01";
@@ -23,6 +23,7 @@ const SECTION_LEN: usize = 64;
 const SYMBOL_LEN: usize = 24;
 const SYMBOLS_MAX: usize = 128;
 const SHT_DYNSYM: usize = 11;
+const SHF_EXECINSTR: usize = 4;
 const STT_FUNC: usize = 2;
 
 /// Why there can be no forwarder.
@@ -59,10 +60,28 @@ fn number(bytes: &[u8], at: usize, len: usize) -> Result<usize, Error> {
     Ok(part(bytes, at, len)?.iter().rfold(0, |value, byte| value << 8 | usize::from(*byte)))
 }
 
+fn section_headers(image: &[u8]) -> Result<&[u8], Error> {
+    let (e_shoff, e_shnum) = (number(image, 40, 8)?, number(image, 60, 2)?);
+    part(image, e_shoff, e_shnum * SECTION_LEN)
+}
+
+/// Whether `old` differs from `new` only in its code, which a kernel patches for its CPU at boot.
+/// The build ID, symbols and unwind tables are then the same, so no forwarder is needed.
+pub fn is_same_build(old: &[u8], new: &[u8]) -> bool {
+    let has_code_at = |header: &[u8], at: usize| -> Result<bool, Error> {
+        let (sh_offset, sh_size) = (number(header, 24, 8)?, number(header, 32, 8)?);
+        let is_inside = at.checked_sub(sh_offset).is_some_and(|it| it < sh_size);
+        Ok(is_inside && number(header, 8, 8)? & SHF_EXECINSTR != 0)
+    };
+    let headers = section_headers(new).unwrap_or_default().chunks_exact(SECTION_LEN);
+    let is_code = |at| headers.clone().any(|header| has_code_at(header, at) == Ok(true));
+    old.len() == new.len()
+        && old.iter().zip(new).enumerate().all(|(at, (a, b))| a == b || is_code(at))
+}
+
 /// The dynamic symbol table and its string table.
 fn tables(image: &[u8]) -> Result<(&[u8], &[u8]), Error> {
-    let (e_shoff, e_shnum) = (number(image, 40, 8)?, number(image, 60, 2)?);
-    let sections = part(image, e_shoff, e_shnum * SECTION_LEN)?;
+    let sections = section_headers(image)?;
     let is_dynsym = |header: &&[u8]| number(header, 4, 4) == Ok(SHT_DYNSYM);
     let symbols = sections.chunks_exact(SECTION_LEN).find(is_dynsym).ok_or(Error::Malformed)?;
     let sh_link = number(symbols, 40, 4)?;
@@ -100,7 +119,7 @@ pub fn forwarder(old: &[u8], new: &[u8], new_address: u64) -> Result<Vec<u8>, Er
     copy.extend_from_slice(old);
     for &Function { name, offset } in &wanted {
         let Some(target) = offered.iter().find(|it| it.name == name) else {
-            if SELF_CONTAINED.iter().any(|prefix| name.starts_with(prefix)) {
+            if name.starts_with(SELF_CONTAINED) {
                 continue;
             }
             return Err(Error::MissingFunction);

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 
 use ckpt::object::vma::{Vma, VmaFlags, VmaKind};
-use ckpt::vdso::{forwarder, free_range, functions, Error};
+use ckpt::vdso::{forwarder, free_range, functions, is_same_build, Error};
 
 const NEW: u64 = 0x7f00_0000_0000;
 
@@ -53,6 +53,15 @@ fn a_missing_function_or_a_lack_of_room_is_refused() {
     assert_eq!(forwarder(&old, &renamed, NEW), Err(Error::MissingFunction));
     let crowded = with_time_at(&old, offset(&old, "getcpu") + 13);
     assert_eq!(forwarder(&crowded, &old, NEW), Err(Error::NoRoom));
+}
+
+#[test]
+fn patched_code_is_the_same_build_but_a_moved_function_is_not() {
+    let (new, mut patched) = (host(), host());
+    patched[offset(&new, "getcpu") + 4] ^= 0xff;
+    assert!(is_same_build(&patched, &new));
+    assert!(!is_same_build(&with_time_at(&new, 0x123), &new));
+    assert!(!is_same_build(&[], &new) && !is_same_build(&new, &[]));
 }
 
 #[test]

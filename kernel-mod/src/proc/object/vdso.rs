@@ -18,8 +18,13 @@ pub(crate) fn dump(member: &Member) -> Result<Bytes> {
 }
 
 /// The source's vDSO, if it differs from this kernel's.
-fn foreign(root: &Manifest) -> Option<&[u8]> {
+fn different(root: &Manifest) -> Option<&[u8]> {
     root.memory().map(|it| it.mm.vdso.as_slice()).filter(|it| *it != vdso::image())
+}
+
+/// The source's vDSO, if it needs a forwarder.
+fn foreign(root: &Manifest) -> Option<&[u8]> {
+    different(root).filter(|old| !ckpt::vdso::is_same_build(old, vdso::image()))
 }
 
 /// Checks that a tree can run under this kernel. The first manifest is that of its root.
@@ -29,14 +34,14 @@ pub(crate) fn admit(manifests: &[Manifest]) -> core::result::Result<(), Failure>
     if ![ANY_KERNEL, kernel_build()].contains(&root.subject.kernel_build) {
         return Err(Failure::Kernel);
     }
-    let Some(old) = foreign(root) else { return Ok(()) };
+    let users = || manifests.iter().filter_map(Manifest::memory).filter(|it| has_vdso(it));
+    let Some(old) = users().next().and(foreign(root)) else { return Ok(()) };
     ckpt::vdso::forwarder(old, vdso::image(), 0).map_err(|error| {
         log::warn!("{}: cannot run under this kernel: {error}", root.subject.process);
         Failure::Kernel
     })?;
-    let mut users = manifests.iter().filter_map(Manifest::memory).filter(|it| has_vdso(it));
     let fits = |memory| old_address(memory, old).is_some() && new_range(memory).is_some();
-    users.all(fits).then_some(()).ok_or(Failure::Kernel)
+    users().all(fits).then_some(()).ok_or(Failure::Kernel)
 }
 
 fn has_vdso(memory: &Memory) -> bool {
@@ -70,13 +75,14 @@ pub(crate) fn restore(own: &Own, root: &Manifest, memory: &Memory) -> Result<Ran
     layout::map_code(own, address, &code).map(|()| new)
 }
 
-/// Whether a frozen process can resume. A thread cannot return into the middle of a forwarder.
+/// Whether a frozen process can resume. A thread cannot return into the middle of other code.
 pub(crate) fn can_resume(root: &Manifest, memory: &Memory, part: &Final) -> bool {
-    if foreign(root).is_none() || !has_vdso(memory) {
+    if different(root).is_none() || !has_vdso(memory) {
         return true;
     }
     let is_free = |new: Range<u64>| {
         part.change.map.iter().all(|it| it.end <= new.start || new.end <= it.start)
     };
-    !part.threads.0.iter().any(|it| it.is_in_vdso) && new_range(memory).is_some_and(is_free)
+    !part.threads.0.iter().any(|it| it.is_in_vdso)
+        && (foreign(root).is_none() || new_range(memory).is_some_and(is_free))
 }
