@@ -4,6 +4,7 @@ import os
 import subprocess
 import time
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 ACTOR = f"-IS {os.path.dirname(os.path.abspath(__file__))}/actor.py"
@@ -14,7 +15,8 @@ BALANCED = "BALANCED" in os.environ
 RUN = "clusterctl run --balance --" if BALANCED else "clusterctl run --"
 REFUSED = 5
 PLACE_TRIES = 8
-PATIENCE_S = 120
+TIMESCALE = int(Path("/etc/holon/nodes.toml").read_text().split("timescale = ")[1].split()[0])
+PATIENCE_S = 30 * TIMESCALE
 
 
 def sh(line: str) -> str:
