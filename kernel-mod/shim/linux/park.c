@@ -100,8 +100,11 @@ static bool handler_returns_to_vdso(unsigned long sp)
 		unsigned long ip, mask;
 		u16 cs;
 
-		if (copy_from_user_nofault(&ip, &uc->uc_mcontext.ip, sizeof(ip)))
-			return false;
+		if (copy_from_user_nofault(&ip, &uc->uc_mcontext.ip, sizeof(ip))) {
+			/* The handler need not have touched all of its stack. Try the next page. */
+			offset += round_down(~(unsigned long)&uc->uc_mcontext.ip % PAGE_SIZE, 16);
+			continue;
+		}
 		if (is_vdso_address(ip) &&
 		    !copy_from_user_nofault(&cs, &uc->uc_mcontext.cs, sizeof(cs)) &&
 		    !copy_from_user_nofault(&mask, &uc->uc_sigmask, sizeof(mask)) &&
