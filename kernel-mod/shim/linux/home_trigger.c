@@ -137,6 +137,9 @@ static void trigger_touched(struct kpi_trigger *t, bool moved, gfp_t gfp)
 	struct kpi_worker *worker = in_task() ? home_worker() : NULL;
 	bool is_own = worker && worker->view == t->news.view, fires, is_unsettled;
 
+	/* The opener shares the page cache that holds the stores. */
+	if (is_own && t->on == KPI_ON_OPEN)
+		return;
 	if (is_own && t->inode && worker->spared == t->news.handle) {
 		WRITE_ONCE(t->changed_ns, inode_get_ctime_nsec(t->inode));
 		return;

@@ -1,6 +1,8 @@
 """Cases for processes that move with anonymous shared memory, memfds and System V segments. Usage
 as for cases.py."""
 import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 from runner import case, main
 from stage import Stage, assert_refused, eventually, process, sh
@@ -46,6 +48,10 @@ def maps(name):
 def at_home(s: Stage) -> None:
     if process(s.far.mark)["node"] != "node1":
         s.tour("node1")
+
+
+def counter(name: str) -> int:
+    return int(Path(f"/proc/sys/holon/tree/{name}").read_text())
 
 
 def count_on_tour(s: Stage, name: bytes) -> None:
@@ -135,6 +141,42 @@ def the_source_of_a_move_is_no_second_writer(s: Stage) -> None:
     finally:
         sh(f"{set_stream}1")
     s.home("get('file')", b"away")
+
+
+@case
+def opening_a_mapped_file_again_keeps_its_pages(s: Stage) -> None:
+    if not s.differs:
+        return
+    at_home(s)
+    s.tour("node2")
+    s.far("put('file', b'home')", 4)
+    s.far("with open('file', 'r+b') as file: m = mmap.mmap(file.fileno(), 0)")
+    before = counter("recalls")
+    for byte in range(20):
+        s.far(f"m[0] = {byte}")
+        s.far("get('file')[0]", byte)
+    assert counter("recalls") - before < 10
+    s.far("m.close()")
+
+
+@case
+def a_writer_that_comes_during_the_move_is_noticed_without_a_store(s: Stage) -> None:
+    if not s.differs:
+        return
+    at_home(s)
+    s.far("put('file', b'home')", 4)
+    s.far("with open('file', 'r+b') as file: m = mmap.mmap(file.fileno(), 0)")
+    s.far("child = os.fork() or signal.pause()")
+    before = counter("served")
+    with ThreadPoolExecutor() as pool:
+        moving = pool.submit(s.far.move, "node2", may_stay=True)
+        # The target's requests follow the count of the writers.
+        eventually("the preparation", lambda: counter("served") > before + 10 or moving.done())
+        s.home("fd = os.open('file', os.O_RDWR)")
+        moving.result()
+    eventually("it to be at home", lambda: process(s.far.mark)["node"] == "node1")
+    s.home("os.close(fd)")
+    s.far("os.kill(child, 9); _ = os.waitpid(child, 0); m.close()")
 
 
 @case

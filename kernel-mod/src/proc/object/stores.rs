@@ -120,8 +120,7 @@ pub(crate) fn invalidate(incoming: &Incoming, memory: &Memory) -> Result<Vec<Fil
     Ok(files)
 }
 
-/// Requests permission to store, after the commit. If a second writer has appeared, the first store
-/// asks again and takes the process home.
+/// Requests permission to store, after the commit. A refusal takes the process home.
 pub(crate) fn resume(files: Vec<FileRef>) {
     for open in files.iter().filter_map(tree::open_of) {
         let _ = open.request_stores();

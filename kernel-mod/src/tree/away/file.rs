@@ -168,8 +168,14 @@ impl File {
         }
         view.ask(&Ask { open: self.at_home()?, ..Ask::new(Op::MAP, *handle, map::OPEN) })?;
         homeward::forget(*handle);
+        self.track_stores(now)
+    }
+
+    /// Registers this file with its view, once.
+    fn track_stores(&self, stores_at: u64) -> Result {
+        let Entry { view, handle, .. } = &*self.entry;
         view.begin_stores(*handle)?;
-        if self.stores_at.swap(now, Ordering::AcqRel) != 0 {
+        if self.stores_at.swap(stores_at, Ordering::AcqRel) != 0 {
             view.end_stores(*handle);
         }
         Ok(())
@@ -292,8 +298,16 @@ impl Open for File {
     }
 
     fn request_stores(&self) -> Result {
-        self.entry.view.grace.begin();
-        self.may_store()
+        let Entry { view, handle, .. } = &*self.entry;
+        view.grace.begin();
+        let result = self.may_store();
+        if result == Err(Errno::ENODEV) {
+            // The mapping exists already. It is tracked without permission to store, so that its
+            // process goes home even if it only reads or waits on a futex.
+            self.track_stores(u64::MAX)?;
+            mapping::contest(view, *handle);
+        }
+        result
     }
 }
 

@@ -355,7 +355,7 @@ impl<'a> Serving<'a> {
 
     fn map_again(&self) -> Result {
         let handle = self.handle()?;
-        self.view.storing(handle.id()).ok_or(Errno::EBADF)?;
+        self.view.writes(handle.id()).then_some(()).ok_or(Errno::EBADF)?;
         handle.lend_for_stores(self.view.foreign_writers(handle.id())?)
     }
 

@@ -152,6 +152,11 @@ impl View {
         (id != 0).then(|| find().ok_or(Errno::EBADF)).transpose()
     }
 
+    /// Whether the view has a file open for writing.
+    pub(super) fn writes(&self, handle: u64) -> bool {
+        self.tables.lock().opens.iter().any(|(_, open)| open.writes(handle))
+    }
+
     /// An open file through which the dirty pages of a handle can be written.
     pub(super) fn storing(&self, handle: u64) -> Option<Arc<Open>> {
         let tables = self.tables.lock();
