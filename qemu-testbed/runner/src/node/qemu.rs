@@ -9,6 +9,7 @@ use std::sync::OnceLock;
 use anyhow::{Context, Result};
 
 use crate::image::disk::Image;
+use crate::image::{self, Kernel};
 use crate::node::emulator::{has_kvm, Emulator};
 use crate::node::qmp::Qmp;
 use crate::node::{console, tsc};
@@ -116,12 +117,24 @@ fn spawn(guest: &Guest) -> Result<Child> {
     command.spawn().context("start QEMU")
 }
 
+/// Whether one host thread emulates all CPUs of a guest in turn.
+///
+/// With a thread each, a CPU spins for its whole time slice while the host has preempted the holder
+/// of a lock, and the debug kernel holds its locks for long. A shared thread switches to the next
+/// CPU instead. It exposes fewer races, so it is used only if the host is short of cores.
+fn cpus_share_a_thread() -> bool {
+    const CLUSTER_CPUS: usize = 6;
+    image::kernel() == Kernel::Debug
+        && std::thread::available_parallelism().is_ok_and(|cores| cores.get() < CLUSTER_CPUS)
+}
+
 fn arguments(guest: &Guest) -> Vec<String> {
     let mut args: Vec<String> = Vec::new();
     let mut put = |option: &str, value: String| args.extend([option.to_owned(), value]);
     put("-name", format!("node{}", guest.node));
     let (accelerator, cpu) = match has_kvm() {
         true => ("kvm", "host"),
+        false if cpus_share_a_thread() => ("tcg,thread=single", CPU),
         false => ("tcg,thread=multi", CPU),
     };
     let whole = if guest.memory_nodes == 1 { ",memory-backend=ram0" } else { "" };
