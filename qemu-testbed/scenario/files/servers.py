@@ -114,9 +114,10 @@ if __name__ == '__main__':
     socketserver.ThreadingTCPServer(('', 7809), Handler).serve_forever()
 """
 
-# The property keeps the server from closing a connection during a slow move.
+# The properties keep the server from closing a connection during a slow move. By default it allows
+# 30 s between requests, and 5 s for reading one.
 JAVA = ("/usr/lib/jvm/default-java/bin/java -Dsun.net.httpserver.idleInterval=3600 "
-        "-m jdk.httpserver -b 0.0.0.0 -p 7808 -o none")
+        "-Dsun.net.httpserver.maxReqTime=3600 -m jdk.httpserver -b 0.0.0.0 -p 7808 -o none")
 
 # For each client: its server, and a command that fetches got/random through a relay at a port.
 DOWNLOADS = {
@@ -311,7 +312,7 @@ class Server:
         eventually(f"replies from {self.name}",
                    lambda: self.rounds >= wanted or not self.client.is_alive())
         if not self.client.is_alive():
-            print(sh(f"tail -n 9 /var/log/holon/*/{self.job}.* 2>&1; :"), file=sys.stderr)
+            print(sh(f"tail -n 9 /var/log/holon/job-{self.job}.out 2>&1; :"), file=sys.stderr)
             raise AssertionError(f"the client of {self.name} has failed") from self.error
 
     def move(self, node: str) -> None:
@@ -331,7 +332,7 @@ class Server:
 
 def await_power_off() -> None:
     WAITING.touch()
-    eventually("node2 to be off", lambda: not WAITING.exists(), 600)
+    eventually("node2 to be off", lambda: not WAITING.exists(), 5 * PATIENCE_S)
 
 
 def tour(names: list[str]) -> None:
