@@ -28,6 +28,7 @@ pub mod msg;
 pub mod page;
 pub mod piece;
 mod pool;
+pub mod release;
 pub mod sort;
 pub mod stats;
 pub mod time;

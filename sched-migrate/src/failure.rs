@@ -107,8 +107,8 @@ pub enum Failure {
     /// The target is cordoned.
     #[error("the target is cordoned or takes no guests")]
     Cordoned,
-    /// The target runs a different version of the module.
-    #[error("the target runs a different version of the Holon module")]
+    /// The versions of the two modules do not work together.
+    #[error("the target runs an incompatible version of the Holon module")]
     Version,
     /// The target runs a different kernel release.
     #[error("the target runs a different kernel release")]

@@ -1,10 +1,11 @@
 //! Who this node is, from load to unload.
 
 use kapi::{clock, module::Unloading, Global, Result};
-use netproto::Incarnation;
+use netproto::{release, Incarnation};
 
-/// The module's version, which peers compare before they hand processes over.
-pub(crate) const MODULE_VERSION: u32 = 7;
+/// The cluster version, which peers compare before they hand processes over. The self-test module
+/// claims the next one, so that scenarios can form a cluster of two versions.
+pub(crate) const MODULE_VERSION: u32 = release::VERSION + cfg!(feature = "selftest") as u32;
 /// What this module can do beyond its version's basics.
 pub(crate) const FEATURES: u64 = 0;
 

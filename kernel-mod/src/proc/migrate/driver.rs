@@ -191,13 +191,14 @@ fn handle(proc: &'static Proc, assemblies: &mut Assemblies, input: Input) {
 
 fn peer_up(proc: &Proc, slot: Slot) {
     let version = net::peer(slot).map(|(_, info, _)| info.module_version);
-    let same = version == Some(node::MODULE_VERSION);
-    with_mover(proc, |mover, _| match same {
+    let is_compatible =
+        version.is_some_and(|it| netproto::release::are_compatible(it, node::MODULE_VERSION));
+    with_mover(proc, |mover, _| match is_compatible {
         true => mover.handle_peer_up(slot),
         false => mover.handle_foreign_peer_up(slot),
     });
-    if !same {
-        log::warn!("node {slot} runs another module version; no process can move to or from it");
+    if !is_compatible {
+        log::warn!("node {slot} runs an incompatible module; no process can move to or from it");
     }
 }
 

@@ -131,14 +131,21 @@ fn alarms(
         }
     }
     let own = api.node.module_version();
-    let differs = |row: &&NodeRow| row.state == NodeState::Up && row.version != own;
+    let differs = |row: &&NodeRow| row.state == NodeState::Up && !is_compatible(&row.version, &own);
     for row in nodes.iter().filter(differs) {
         alarms.push(format!(
-            "{} has module version \"{}\": install the same version on all nodes",
+            "{} has module version \"{}\", which does not work with this node's \"{own}\": \
+             upgrade the older node",
             row.name, row.version
         ));
     }
     alarms
+}
+
+/// Compares two module versions. That of a node without the module is empty.
+fn is_compatible(one: &str, other: &str) -> bool {
+    let numbers = one.parse().ok().zip(other.parse().ok());
+    numbers.map_or(one == other, |(one, other)| netproto::release::are_compatible(one, other))
 }
 
 fn no_quorum(api: &Api) -> String {

@@ -238,13 +238,6 @@ fn expire_calls(cluster: &Arc<Cluster>, slot: u32) {
 
 /// Merges a peer's state into ours.
 pub(crate) fn merge_hello(cluster: &Arc<Cluster>, from: u32, hello: &Hello) {
-    if hello.version != env!("CARGO_PKG_VERSION") {
-        log::warn!(
-            "{} runs holond {}: install the same version on all nodes",
-            cluster.node.config.name(from),
-            hello.version
-        );
-    }
     cluster.state().jobs.note_number(hello.job_max);
     cluster.state().note_load(from, hello.load.clone());
     for (slot, update) in &hello.cordons {
@@ -253,6 +246,9 @@ pub(crate) fn merge_hello(cluster: &Arc<Cluster>, from: u32, hello: &Hello) {
     let old_life = cluster.state().lives.insert(from, hello.life);
     // Its previous daemon may have started a session for a client, and exited before its hello.
     if old_life != Some(hello.life) {
+        if hello.version != env!("CARGO_PKG_VERSION") {
+            log::info!("{} runs holond {}", cluster.node.config.name(from), hello.version);
+        }
         cluster.listener().peer_daemon_seen(from);
     }
     if old_life.is_some_and(|life| life != hello.life) {

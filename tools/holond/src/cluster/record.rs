@@ -119,6 +119,10 @@ pub(crate) struct JobRecord {
     /// The slot of the node that is about to become its home, and may already be running it.
     #[serde(default)]
     pub(crate) moving_to: Option<u32>,
+    /// The fields that a newer release has added. This node stores and replicates them, because a
+    /// copy without them would have the same revision, and would never be replaced.
+    #[serde(flatten)]
+    pub(crate) unknown: serde_json::Map<String, serde_json::Value>,
 }
 
 impl JobRecord {
@@ -258,7 +262,16 @@ pub(crate) mod tests {
             moves: 0,
             moved_in_run: 0,
             moving_to: None,
+            unknown: Default::default(),
         }
+    }
+
+    #[test]
+    fn fields_of_a_newer_release_are_passed_on() {
+        let mut newer = serde_json::to_value(record(3, 0)).expect("encoded");
+        newer["volumes"] = serde_json::json!([{ "name": "work" }]);
+        let known: JobRecord = serde_json::from_str(&newer.to_string()).expect("decoded");
+        assert_eq!(serde_json::to_value(known).expect("encoded"), newer);
     }
 
     #[test]

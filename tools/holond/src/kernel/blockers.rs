@@ -167,7 +167,7 @@ const fn consequence(failure: Failure) -> (Code, &'static str) {
         }
         Failure::NotHere => (Code::Refused, "find it with `clusterctl ps`, and try again"),
         Failure::TooMany => (Code::Refused, "try again when some of them have finished"),
-        Failure::Version => (Code::Refused, "install the same Holon packages on both nodes"),
+        Failure::Version => (Code::Refused, "upgrade Holon on the node with the older version"),
         Failure::Kernel => (Code::Refused, "try again, or boot the same kernel on both nodes"),
         Failure::Cordoned => (Code::Refused, "choose another node, or run `clusterctl uncordon`"),
         Failure::Rights => (Code::Refused, "leave the process where it is until it exits"),

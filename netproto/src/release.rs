@@ -1,0 +1,30 @@
+//! Which releases of Holon can form a cluster. `docs/internals/releases.md` has the rules that keep
+//! this true.
+
+/// The *cluster version* of this release, which modules exchange in their handshake. It covers all
+/// that nodes send each other, and grows by one with each release that adds to that.
+pub const VERSION: u32 = 8;
+
+/// Earlier versions worked only with themselves.
+const FIRST_ROLLING: u32 = 8;
+
+/// Whether nodes of these two cluster versions work together. The newer one has to restrict itself
+/// to what the older one understands.
+#[must_use]
+pub fn are_compatible(one: u32, other: u32) -> bool {
+    one == other || one.abs_diff(other) == 1 && one.min(other) >= FIRST_ROLLING
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_neighbours_work_together() {
+        let partners = |own| (0..20).filter(move |other| are_compatible(own, *other));
+        assert!(partners(7).eq([7]));
+        assert!(partners(8).eq([8, 9]));
+        assert!(partners(9).eq([8, 9, 10]));
+        assert!(!are_compatible(u32::MAX, 0));
+    }
+}
