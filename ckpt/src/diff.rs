@@ -84,6 +84,7 @@ pub fn diff(prepared: &Manifest, now: &Manifest, carry: Carry) -> Result<Compati
         && old.belongings.zombies == new.belongings.zombies
         && prepared.subject.group_pid == now.subject.group_pid
         && prepared.subject.is_group_leaderless == now.subject.is_group_leaderless
+        && prepared.subject.terminal == now.subject.terminal
         && prepared.subject.session_pid == now.subject.session_pid;
     if !same_process {
         return Err(Incompatible::Subject);

@@ -63,6 +63,8 @@ pub enum Field {
     Slot,
     /// The kind of image.
     ImageKind,
+    /// A process's relation to the job's terminal.
+    TerminalRole,
     /// A command name.
     Comm,
     /// A path.

@@ -17,6 +17,18 @@ pub enum ImageKind {
     Exec,
 }
 
+/// How a process is related to a terminal that moves with it, which happens only when the job's
+/// home moves. In any other move the terminal stays where it is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TerminalRole {
+    /// No such terminal is its controlling terminal.
+    None,
+    /// It is the controlling terminal, and another process group is in the foreground.
+    Background,
+    /// The process belongs to the terminal's foreground group.
+    Foreground,
+}
+
 /// The image's subject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Subject {
@@ -50,11 +62,13 @@ pub struct Subject {
     pub surrogate_user: u32,
     /// For the root of a tree, the PID of its parent on the source, which does not move with it.
     pub outside_parent: Pid,
+    /// Its relation to the job's terminal.
+    pub terminal: TerminalRole,
 }
 
 impl Record for Subject {
     const KIND: Kind = Kind::Subject;
-    const VERSION: u16 = 4;
+    const VERSION: u16 = 5;
 
     fn check(&self) -> Result<(), Field> {
         let others = [self.parent_pid, self.group_pid, self.session_pid, self.outside_parent];
@@ -84,7 +98,12 @@ impl Record for Subject {
         out.u64(self.xfeatures)?;
         out.u32(self.surrogate_user)?;
         out.u32(self.outside_parent.0)?;
-        out.u8(self.is_group_leaderless.into())
+        out.u8(self.is_group_leaderless.into())?;
+        out.u8(match self.terminal {
+            TerminalRole::None => 0,
+            TerminalRole::Background => 1,
+            TerminalRole::Foreground => 2,
+        })
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -112,6 +131,12 @@ impl Record for Subject {
             surrogate_user: reader.u32()?,
             outside_parent: Pid(reader.u32()?),
             is_group_leaderless: flag(reader)?,
+            terminal: match reader.u8()? {
+                0 => TerminalRole::None,
+                1 => TerminalRole::Background,
+                2 => TerminalRole::Foreground,
+                _ => return Err(DecodeError::Unknown(Field::TerminalRole)),
+            },
         })
     }
 }

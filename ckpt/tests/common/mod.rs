@@ -29,7 +29,7 @@ use ckpt::object::regs::{Regs, Xstate};
 use ckpt::object::restart::{Deadline, Restart};
 use ckpt::object::seccomp::Filter;
 use ckpt::object::signal::{Action, AltStack, GroupStop, Pending, Signals};
-use ckpt::object::subject::{ImageKind, Subject};
+use ckpt::object::subject::{ImageKind, Subject, TerminalRole};
 use ckpt::object::task::{Rlimit, Task};
 use ckpt::object::thread::{Thread, Threads};
 use ckpt::object::timer::{Setting, Timer, Timers};
@@ -81,6 +81,11 @@ pub fn subject(rng: &mut Rng, kind: ImageKind) -> Subject {
         surrogate_user: rng.u32(),
         outside_parent: Pid(rng.u32() >> 1),
         is_group_leaderless: false,
+        terminal: match rng.below(3) {
+            0 => TerminalRole::None,
+            1 => TerminalRole::Background,
+            _ => TerminalRole::Foreground,
+        },
     }
 }
 

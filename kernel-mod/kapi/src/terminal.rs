@@ -3,6 +3,7 @@
 pub use crate::raw::{kpi_group_members as GroupMembers, kpi_terminal as Terminal};
 use crate::{
     errno::{Errno, Result},
+    fileref::FileRef,
     raw,
     task::Task,
 };
@@ -13,6 +14,12 @@ impl Task {
         let mut terminal = Terminal::default();
         // SAFETY: a live task and a writable structure.
         unsafe { raw::kpi_terminal_get(self.as_raw(), &raw mut terminal) }.then_some(terminal)
+    }
+
+    /// Whether `file` is an open file of that terminal.
+    pub fn is_controlled_by(&self, file: &FileRef) -> bool {
+        // SAFETY: a live task and a live file.
+        unsafe { raw::kpi_terminal_is_file(self.as_raw(), file.as_raw()) }
     }
 
     /// Sets the foreground group of that terminal, with the errors of `tcsetpgrp`.

@@ -40,6 +40,22 @@ bool kpi_terminal_get(struct task_struct *task, struct kpi_terminal *out)
 	return true;
 }
 
+bool kpi_terminal_is_file(struct task_struct *task, struct kpi_file *opened)
+{
+	struct file *file = (struct file *)opened;
+	struct tty_struct *tty;
+	bool is_same;
+
+	/* An O_PATH file was never opened by the driver, and has no private data. */
+	if (holon_file_kind(file) != KPI_FILE_TTY || (file->f_mode & FMODE_PATH) ||
+	    tty_hung_up_p(file))
+		return false;
+	tty = holon_controlling_tty(task);
+	is_same = tty && tty == holon_tty_of(file);
+	tty_kref_put(tty);
+	return is_same;
+}
+
 /* The caller holds the RCU read lock. */
 static struct pid *terminal_find_group(struct task_struct *viewer, u32 group)
 {

@@ -103,7 +103,7 @@ fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
     let add: uapi::JobAdd = take(arg)?;
     let known = match add.flags & uapi::JOB_ADDRESS {
         0 => uapi::JOB_PLACE | uapi::JOB_BALANCE | uapi::JOB_ARRIVING,
-        _ => uapi::JOB_ADDRESS,
+        _ => uapi::JOB_ADDRESS | uapi::JOB_ARRIVING,
     };
     if add.job == 0 || add.flags & !known != 0 {
         return Err(Errno::EINVAL);
@@ -114,8 +114,10 @@ fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
     let init = Task::find(&ns, 1)?;
     let balance = add.flags & uapi::JOB_BALANCE != 0;
     let home = slot_of(add.home)?;
-    let address = (add.flags & uapi::JOB_ADDRESS != 0)
-        .then(|| JobAddress::new(&init, Some(home) == net::own_slot()));
+    let is_arriving = add.flags & uapi::JOB_ARRIVING != 0;
+    // A new home gets the address with the job's processes, like the target of any move.
+    let has_address = Some(home) == net::own_slot() && !is_arriving;
+    let address = (add.flags & uapi::JOB_ADDRESS != 0).then(|| JobAddress::new(&init, has_address));
     let job = Job {
         id: JobId(add.job),
         home,
@@ -128,10 +130,7 @@ fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
         place: add.flags & uapi::JOB_PLACE != 0,
         balance,
         place_from_ns: 0,
-        relocation: match add.flags & uapi::JOB_ARRIVING {
-            0 => Relocation::Idle,
-            _ => Relocation::Arriving,
-        },
+        relocation: if is_arriving { Relocation::Arriving } else { Relocation::Idle },
         first_listed_ns: None,
         history: Default::default(),
         rooms: Default::default(),

@@ -45,7 +45,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, print),
-            (9, 0x359a_8864_a2ce_1271),
+            (9, 0xa205_248c_62bc_850b),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }

@@ -96,7 +96,8 @@ pub const JOB_BALANCE: u32 = 2;
 /// This node is about to become the job's home; see [`crate::relocate`].
 pub const JOB_ARRIVING: u32 = 4;
 /// The job has its own IP address, in the network namespace of its init. The address begins at the
-/// job's home, and the namespace's interface must be down until the job has been added.
+/// job's home unless that is `JOB_ARRIVING`, and the namespace's interface must be down until the
+/// job has been added.
 pub const JOB_ADDRESS: u32 = 8;
 
 /// `JOB_DEL` and `ADDRESS_CLAIM`.

@@ -36,3 +36,6 @@ pub const END_HERE: u64 = 0;
 pub const END_UNDECIDED: u64 = 1;
 /// The migration has committed. This is reported until the job is removed from this node.
 pub const END_LEFT: u64 = 2;
+
+/// The terminal of a portable job, which is the first of the job's own devpts instance.
+pub const TERMINAL_PATH: &str = "/dev/pts/0";

@@ -383,7 +383,8 @@ reasons! {
     R51 HomeBound "home-bound"
     "The job's home cannot move, because the process uses something that would stay behind." {
         HomeSocket: Move "is a socket, which belongs to the network of the present home."
-            "Move the job when the socket is closed.";
+            "Move the job when the socket is closed. TCP and UDP sockets move if the job is \
+            started with --addr.";
         HomeFile: Move "is not a file that the new home could open, or is used outside the job."
             "Move the job when the descriptor is closed.";
         HomeDeleted: Move "was deleted or replaced, so it exists only on the present home."

@@ -381,6 +381,9 @@ pub enum Reply {
         /// Why.
         why: String,
     },
+    /// The job's terminal has moved with its home, and [`Request::Attach`] connects to it there.
+    /// Input that was not acknowledged has been discarded.
+    HomeMoved,
     /// To [`Request::Migrate`].
     Moved(Moved),
     /// To [`Request::JobMove`].

@@ -212,14 +212,13 @@ pub struct RunArgs {
     ///
     /// The job sees the NFS mounts of its home, /usr, /opt and /etc read-only, and a private /tmp,
     /// /var/tmp and /dev/shm. It does not see the rest of the home's disk.
-    #[arg(long, requires = "detach", conflicts_with = "tty")]
+    #[arg(long, requires = "detach")]
     pub portable: bool,
     /// Give the job its own IP address, which moves with its connections (for example 192.0.2.7/24)
     ///
     /// The job gets a network namespace with this address on the node's network. It is not
     /// balanced, and moves only as a whole. May be given several times, for IPv4 and IPv6.
-    #[arg(long = "addr", value_name = "ADDRESS/PREFIX")]
-    #[arg(conflicts_with_all = ["portable", "balance"])]
+    #[arg(long = "addr", value_name = "ADDRESS/PREFIX", conflicts_with = "balance")]
     pub addresses: Vec<ipnet::IpNet>,
     /// Use NODE as the job's home instead of this node
     #[arg(long, value_name = "NODE")]
@@ -425,6 +424,7 @@ mod tests {
             "drain node2 --watch",
             "drain node2 --cancel",
             "run -d --portable --name sim --memory 4G --cpus 0.5 -- sim",
+            "run -d -t --portable --addr 192.0.2.7/24 -- bash",
             "ps --job sim --user anna --node node2",
             "job list --user anna --home node1 --state running",
             "job logs -f -n 10 sim",
@@ -459,7 +459,6 @@ mod tests {
         for line in [
             "run --portable x",
             "run --addr 192.0.2.7 x",
-            "run -d -t --portable x",
             "drain n --cancel --watch",
             "drain n --cancel --force",
             "drain n --timeout 1m --deadline 1m",

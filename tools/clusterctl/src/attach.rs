@@ -7,13 +7,14 @@ use crate::link::Link;
 use crate::run::own_size;
 use crate::terminal::Raw;
 use crate::{client, job, output, signals};
+use holon_api::frame::Connection;
 use holon_api::request::{Attach, Reply, Request, RunInput, WindowSize};
 use holon_api::{ApiError, Code};
 use nix::sys::signal::Signal;
 use std::io::Read;
 use std::net::Shutdown;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::thread;
 
 /// Ctrl-].
@@ -48,13 +49,7 @@ impl Attachment {
 
 /// Connects to the job's terminal; the exit status.
 pub(crate) fn run(args: &Args, job: u32) -> Result<u8, ApiError> {
-    let (signals, connection) = (signals::block(), client::connect(args)?);
-    let terminal = Some(own_size().unwrap_or(DEFAULT_SIZE));
-    client::send(
-        &connection,
-        &Request::Attach(Attach { job, terminal, lost: false, detached: true }),
-        &[],
-    )?;
+    let (signals, connection) = (signals::block(), connect(args, job)?);
     let attachment =
         Arc::new(Attachment { link: Link::new(connection), is_detached: false.into() });
     let shared = attachment.clone();
@@ -68,7 +63,7 @@ pub(crate) fn run(args: &Args, job: u32) -> Result<u8, ApiError> {
     });
     output::note(&format!("Attaching to job {job}; type Ctrl-] to detach."));
     let raw = Raw::new().ok();
-    let end = relay(&attachment);
+    let end = relay(args, job, &attachment);
     drop(raw);
     let why = match end {
         _ if attachment.is_detached.load(Ordering::Acquire) => "it keeps running".into(),
@@ -86,18 +81,35 @@ pub(crate) fn run(args: &Args, job: u32) -> Result<u8, ApiError> {
     Ok(0)
 }
 
-/// Relays input and output, and returns the reply that ends that.
-fn relay(attachment: &Arc<Attachment>) -> Result<Reply, ApiError> {
-    let connection = attachment.link.connection();
+fn connect(args: &Args, job: u32) -> Result<Connection, ApiError> {
+    let (connection, terminal) = (client::connect(args)?, Some(own_size().unwrap_or(DEFAULT_SIZE)));
+    let request = Request::Attach(Attach { job, terminal, lost: false, detached: true });
+    client::send(&connection, &request, &[]).map(|()| connection)
+}
+
+/// Relays input and output, also across moves of the job's home, and returns the reply that ends
+/// that.
+fn relay(args: &Args, job: u32, attachment: &Arc<Attachment>) -> Result<Reply, ApiError> {
+    let (link, input) = (&attachment.link, Once::new());
     loop {
-        match client::receive(&connection)? {
+        match client::receive(&link.connection())? {
             (Reply::Started { .. }, _) => {
-                attachment.link.has_job(true);
+                link.has_job(true);
                 let attachment = attachment.clone();
-                thread::spawn(move || attachment.forward_input());
+                input.call_once(|| drop(thread::spawn(move || attachment.forward_input())));
             }
             (Reply::Stdout, bytes) => output::write(bytes)?,
-            (Reply::StdinTaken, _) => attachment.link.input_taken(),
+            (Reply::StdinTaken, _) => link.input_taken(),
+            // The terminal is in raw mode.
+            (Reply::Progress { line }, _) => output::note(&format!("Job {job}: {line}.\r")),
+            (Reply::HomeMoved, _) => {
+                link.lost();
+                link.renew_and_repeat(connect(args, job)?);
+                // The user may have detached from the old connection in the meantime.
+                if attachment.is_detached.load(Ordering::Acquire) {
+                    return Ok(Reply::HomeMoved);
+                }
+            }
             (last, _) => return Ok(last),
         }
     }

@@ -18,13 +18,21 @@ struct State {
     takes_input: bool,
     /// A piece of input is on its way.
     is_sending: bool,
+    /// That piece was discarded, and has to be sent again.
+    is_discarded: bool,
 }
 
 impl Link {
     /// A connection; the job is still to come.
     pub(crate) fn new(connection: Connection) -> Self {
         let connection = Arc::new(connection);
-        let state = State { connection, has_job: false, takes_input: false, is_sending: false };
+        let state = State {
+            connection,
+            has_job: false,
+            takes_input: false,
+            is_sending: false,
+            is_discarded: false,
+        };
         Self { state: Mutex::new(state), changed: Condvar::new() }
     }
 
@@ -51,6 +59,12 @@ impl Link {
         });
     }
 
+    /// Like [`Self::renew`], when the input that was not acknowledged is known to be discarded.
+    pub(crate) fn renew_and_repeat(&self, connection: Connection) {
+        self.change(|state| state.is_discarded = state.is_sending);
+        self.renew(connection);
+    }
+
     /// The last piece of input was taken.
     pub(crate) fn input_taken(&self) {
         self.change(|state| state.is_sending = false);
@@ -71,11 +85,11 @@ impl Link {
         loop {
             let connection = {
                 let mut state = self.wait_while(|state| !state.takes_input || state.is_sending);
-                state.is_sending = true;
+                (state.is_sending, state.is_discarded) = (true, false);
                 state.connection.clone()
             };
-            if connection.send_with(&RunInput::Stdin, piece, &[]).is_ok() {
-                drop(self.wait_while(|state| state.is_sending));
+            let is_sent = connection.send_with(&RunInput::Stdin, piece, &[]).is_ok();
+            if is_sent && !self.wait_while(|state| state.is_sending).is_discarded {
                 return;
             }
             // It goes with the next one, if there is to be one.
@@ -95,5 +109,31 @@ impl Link {
     fn wait_while(&self, is_early: impl Fn(&State) -> bool) -> MutexGuard<'_, State> {
         let waited = self.changed.wait_while(self.state(), |state| is_early(state));
         waited.unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::net::UnixStream;
+
+    #[test]
+    fn discarded_input_is_sent_to_the_next_connection() {
+        let pair = || UnixStream::pair().map(|(a, b)| (Connection::new(a), Connection::new(b)));
+        let [(first, old_home), (second, new_home)] = [(); 2].map(|()| pair().expect("sockets"));
+        let next = |it: &Connection| it.receive::<RunInput>().expect("valid").expect("input").blob;
+        let link = Link::new(first);
+        link.has_job(true);
+        std::thread::scope(|scope| {
+            scope.spawn(|| [b"a", b"b"].map(|piece| link.input(piece)));
+            assert_eq!(next(&old_home), b"a");
+            link.lost();
+            link.renew_and_repeat(second);
+            link.has_job(true);
+            for piece in [b"a", b"b"] {
+                assert_eq!(next(&new_home), piece);
+                link.input_taken();
+            }
+        });
     }
 }

@@ -42,7 +42,7 @@ use crate::{
         migrate::{leaving::Leaving, relocation},
         object::{
             address,
-            fd::{dump, handle, sigio},
+            fd::{dump, handle, sigio, terminal},
             group_stop, timers, usage,
         },
         state::Done,
@@ -251,8 +251,15 @@ fn look_again(members: &Members, member: &Member, before: &Manifest) -> Result<B
     let is_head = member.parent == Pid(0);
     let parent_pid = if is_head { before.subject.parent_pid } else { member.parent };
     let is_group_leaderless = member.is_group_leaderless;
-    let subject =
-        Subject { parent_pid, is_group_leaderless, group_pid, session_pid, ..before.subject };
+    let terminal = terminal::role(members, member);
+    let subject = Subject {
+        parent_pid,
+        is_group_leaderless,
+        group_pid,
+        session_pid,
+        terminal,
+        ..before.subject
+    };
     // The pages that the manifest lists need not be examined again.
     let mut known = RunSet::new();
     let ranges = before.memory().map(|memory| memory.pagemap.ranges()).unwrap_or_default();

@@ -7,7 +7,7 @@ use core::sync::atomic::Ordering;
 use ckpt::{
     object::{
         pagemap::Pagemap,
-        subject::{ImageKind as SubjectKind, Subject, ANY_KERNEL},
+        subject::{ImageKind as SubjectKind, Subject, TerminalRole, ANY_KERNEL},
     },
     EncodeError,
 };
@@ -32,7 +32,10 @@ use crate::{
         },
         object::{
             address,
-            fd::dump::{self, Exported},
+            fd::{
+                dump::{self, Exported},
+                terminal,
+            },
             stores,
         },
         state,
@@ -98,6 +101,7 @@ fn subject(
         surrogate_user: body.map_or(facts.uid, |body| body.user),
         outside_parent: pid(parent),
         is_group_leaderless: false,
+        terminal: TerminalRole::None,
     })
 }
 
@@ -205,7 +209,9 @@ fn prepare_live(leaving: &Leaving, plan: &Plan, members: &Members) -> Result<Out
         // A process can notice a change of kernel, so the balancer causes none but for a return.
         let keeps_kernel = members.is_automatic && plan.target != home;
         let kernel_build = if keeps_kernel { of_head.kernel_build } else { ANY_KERNEL };
-        let subject = Subject { process, parent_pid, is_group_leaderless, kernel_build, ..of_head };
+        let terminal = terminal::role(members, member);
+        let subject =
+            Subject { process, parent_pid, is_group_leaderless, kernel_build, terminal, ..of_head };
         let opener = Opener::new(&member.task, process.job)?;
         let pagemap = listed(&pagemap::collect(&survey.mm)?)?;
         let files = dump::table(&survey.outline.fds, &mut |fd, _| {

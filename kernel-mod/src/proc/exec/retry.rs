@@ -3,7 +3,7 @@
 use alloc::{sync::Arc, vec::Vec};
 use core::sync::atomic::{AtomicU64, Ordering};
 
-use ckpt::{object::subject::ImageKind as SubjectKind, object::subject::Subject};
+use ckpt::object::subject::{ImageKind as SubjectKind, Subject, TerminalRole};
 use kapi::{Errno, Result};
 use netproto::{AttemptId, Epoch, GlobalPid, Pid, RequestId, Slot, SpaceId};
 use sched_migrate::{
@@ -143,6 +143,7 @@ fn here(proc: &'static Proc, record: &Arc<Record>, epoch: Epoch) -> Result {
         surrogate_user: kept.outline.facts.uid,
         outside_parent: Pid(0),
         is_group_leaderless: false,
+        terminal: TerminalRole::None,
     };
     let opener = Opener::new(&record.task, record.process.job)?;
     let mut exported: Vec<Exported> = Vec::new();

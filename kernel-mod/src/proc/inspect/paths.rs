@@ -19,7 +19,7 @@ use super::{
 use crate::{
     port::net,
     proc::{
-        object::fd::{handle, path, remote},
+        object::fd::{handle, path, remote, terminal},
         state,
     },
 };
@@ -119,7 +119,9 @@ pub(crate) fn check(tree: &Members, member: &Member, trouble: &mut Trouble) -> R
     }
     for fd in &outline.fds {
         let info = fd.file.info();
-        let is_named = path::has_path(&info) || fd.file.fifo().is_some();
+        let is_named = path::has_path(&info)
+            || fd.file.fifo().is_some()
+            || terminal::is_carried(tree, &fd.file);
         let needs_path = path::is_required(&info) || tree.is_relocation && is_named;
         if needs_path && !remote::is_proxy(&fd.file) {
             check(Object::Descriptor(fd.fd), &fd.file, path::may(&info), Fresh::Now);

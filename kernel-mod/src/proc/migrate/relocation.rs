@@ -28,7 +28,10 @@ use crate::{
         dump::{frozen, manifest},
         events::{self, What},
         inspect::members::{Member, Members, Trouble},
-        object::fd::{self, dump::Exported, handle, io_uring, path},
+        object::{
+            address,
+            fd::{self, dump::Exported, handle, io_uring, path, terminal},
+        },
         restore::incoming::Incoming,
         state::{self, Tables},
     },
@@ -115,7 +118,12 @@ pub(super) fn freeze_and_wait(
     leaving: &Leaving,
     target: Slot,
 ) -> core::result::Result<(), Failure> {
-    let members = frozen::look(leaving, &leaving.held().ok_or(Failure::Aborted)?)?;
+    let stop = leaving.held().ok_or(Failure::Aborted)?;
+    // Only a running job can accept the connections that are waiting.
+    address::drain(&stop, leaving.process.job, &leaving.task);
+    let members = frozen::look(leaving, &stop)?;
+    // The daemon can try again only as long as it has not finished the copy.
+    address::check_backlog(&members).map_err(|trouble| leaving.stays(&trouble))?;
     // The new home is another NFS client, and sees only what has reached the server.
     let open = members.all.iter().flat_map(|it| &it.survey.outline.fds).map(|fd| &fd.file);
     let mut written = open.filter(|it| path::is_on_nfs(&it.info()) && it.describe().writable);
@@ -144,8 +152,11 @@ pub(crate) fn check(tree: &Members, member: &Member, trouble: &mut Trouble) {
     let survey = &member.survey;
     for fd in &survey.outline.fds {
         if tree.sharing.is_first_holder(member, &fd.file) {
-            // A named pipe is opened when the restored process is in its Landlock sandbox again.
-            let is_denied = survey.outline.facts.sandboxed != 0 && fd.file.fifo().is_some();
+            // These are opened when the restored process is in its Landlock sandbox again.
+            let is_opened_late =
+                || fd.file.fifo().is_some() || terminal::is_carried(tree, &fd.file);
+            let is_denied = survey.outline.facts.sandboxed != 0 && is_opened_late()
+                || terminal::is_out_of_reach(tree, member, &fd.file);
             let fact = descriptor(tree, &fd.file).or(is_denied.then_some(Fact::HomeFile));
             fact.into_iter().for_each(|it| trouble.add(it.about(Object::Descriptor(fd.fd))));
         }
@@ -178,6 +189,7 @@ fn descriptor(tree: &Members, file: &FileRef) -> Option<Fact> {
     match info.kind {
         _ if fd::is_recreated(tree, file) => None,
         _ if file.pipe().is_some() => tree.is_frozen.then_some(Fact::HomeFile),
+        fileref::KIND_SOCKET if tree.address.as_ref().is_some_and(|it| it.has(file)) => None,
         fileref::KIND_SOCKET => Some(Fact::HomeSocket),
         _ if is_deleted(file) => Some(Fact::HomeDeleted),
         _ if tree.sharing.is_pinned(file) => Some(Fact::HomeLock),

@@ -158,10 +158,16 @@ pub(crate) fn close(stop: &Stop, tree: &Members) -> core::result::Result<(), Tro
         return Ok(());
     };
     stop.narrow_gate(address, Gate::Closed);
-    let (backlog, mut trouble) = (address.gate.backlog(), Trouble::default());
-    if backlog.unaccepted | backlog.datagrams == 0 {
+    check_backlog(tree)
+}
+
+/// Fails if a tree that takes the address along has yet to accept a connection or read a datagram.
+pub(crate) fn check_backlog(tree: &Members) -> core::result::Result<(), Trouble> {
+    let backlog = tree.address.as_ref().filter(|_| tree.takes_address).map(|it| it.gate.backlog());
+    if backlog.is_none_or(|it| it.unaccepted | it.datagrams == 0) {
         return Ok(());
     }
+    let mut trouble = Trouble::default();
     trouble.add(Fact::AddressBacklog.about(Object::Job));
     Err(trouble)
 }

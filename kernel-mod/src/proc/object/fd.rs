@@ -2,8 +2,8 @@
 //!
 //! A file gets to the target in one of three ways. A file of the job's file system is opened again
 //! ([`path`], [`handle`]). A kernel object that only the tree uses is created anew with the same
-//! state ([`pipe`], [`fifo`], [`socket`] and the kinds in [`OBJECTS`]). Any other file stays on its
-//! node, and is used through a proxy ([`remote`]).
+//! state ([`pipe`], [`fifo`], [`socket`], [`terminal`] and the kinds in [`OBJECTS`]). Any other
+//! file stays on its node, and is used through a proxy ([`remote`]).
 
 pub(crate) mod dump;
 mod epoll;
@@ -19,6 +19,7 @@ pub(crate) mod restore;
 pub(crate) mod sigio;
 mod signalfd;
 mod socket;
+pub(crate) mod terminal;
 mod timerfd;
 
 use ckpt::object::fd::FileKind;
@@ -86,6 +87,7 @@ pub(crate) fn is_recreated(tree: &Members, file: &FileRef) -> bool {
     kind_of(file, &info).is_some()
         || tree.sharing.is_private_pipe(file)
         || fifo::is_carried(tree, file)
+        || terminal::is_carried(tree, file)
         || info.kind == fileref::KIND_SOCKET && socket::is_private_pair(tree, file)
 }
 

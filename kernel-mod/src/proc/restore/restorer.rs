@@ -216,6 +216,7 @@ impl Seat {
         let (_, thread) = part.threads.find(Pid(own.id())).ok_or(Errno::EINVAL)?;
         self.clean_up(own, &part)?;
         self.catch_up_with_group()?;
+        fd::terminal::restore_foreground(task, &manifest.subject)?;
         // Build the credentials before the commit, while a failure only aborts the move.
         let mut rights = Some(creds::make(own, &manifest.creds)?);
         let become_it = |rights| {

@@ -162,6 +162,8 @@ pub(crate) fn check(tree: &Members, member: &Member, trouble: &mut Trouble) {
     let is_group_split = || root.task.members_of_group(member.task.group()).outside_tree;
     let fact = match () {
         () if its.has_tty != 0 && its.sid != roots.sid => Fact::ChildTerminal,
+        // The terminal moves too, so job control stays local.
+        () if tree.is_relocation => return,
         () if !is_shell && !has_own_group => return,
         () if !tree.is_balanced && can_delegate(&root.task) && !is_group_split() => return,
         () if !is_shell => Fact::ChildJobControl,

@@ -33,10 +33,14 @@ const LOOK_TIME: Duration = Duration::from_secs(1);
 pub(crate) fn adopt(jobs: &Arc<Jobs>) {
     for (job, terminal) in fd_store::take() {
         jobs.sessions.leave(job, terminal);
-        if jobs.cluster.job(job).is_some_and(|record| record.has_terminal) {
-            // This opens the log, on which its owner may hold a lease.
-            let jobs = jobs.clone();
-            tasks::spawn(move || detach(&jobs, job));
+        let (own, record) = (jobs.node.own(), jobs.cluster.job(job));
+        if let Some(record) = record.filter(|record| record.has_terminal) {
+            // Otherwise the job's home is moving, and the end of the move takes care of it.
+            if record.home == own {
+                // This opens the log, on which its owner may hold a lease.
+                let jobs = jobs.clone();
+                tasks::spawn(move || detach(&jobs, job));
+            }
             continue;
         }
         let jobs = jobs.clone();
@@ -90,8 +94,12 @@ pub(crate) fn serve(
         return Err(ApiError::new(Code::Permission, what, why));
     }
     if let Some(size) = attach.terminal.filter(|_| !attach.lost) {
-        if had_terminal(jobs, connection, &record, size) {
-            return Ok(());
+        // A move may begin before this node has heard of it, which makes the first attempt fail.
+        for _ in 0..=u32::from(record.is_portable) {
+            let Some(record) = after_move(jobs, connection, job) else { break };
+            if had_terminal(jobs, connection, &record, size) {
+                return Ok(());
+            }
         }
     }
     if attach.detached {
@@ -111,6 +119,27 @@ pub(crate) fn serve(
     let lost = attach.lost.then(|| record.restarts.saturating_sub(1));
     follow(jobs, connection, job, lost, &kept);
     Ok(())
+}
+
+/// The record of a job when its home is not moving. `None` if that takes too long.
+fn after_move(jobs: &Jobs, connection: &Connection, job: u32) -> Option<JobRecord> {
+    let news = jobs.cluster.state().jobs.watch();
+    let end = Instant::now() + jobs.node.time(LOST_TIME);
+    let mut is_announced = false;
+    loop {
+        let record = jobs.cluster.job(job)?;
+        if record.moving_to.is_none() || record.state.is_over() {
+            return Some(record);
+        }
+        if news.recv_timeout(LOOK_TIME).is_err() && !std::mem::replace(&mut is_announced, true) {
+            connection
+                .send(&Reply::Progress { line: "waiting for its home to move".into() })
+                .ok()?;
+        }
+        if Instant::now() > end {
+            return None;
+        }
+    }
 }
 
 /// Connects the client to its job's terminal until either ends. Returns `false` if there is no
@@ -177,6 +206,9 @@ pub(crate) fn resume(
     let record =
         || jobs.cluster.job(job).ok_or_else(|| error("there is no record of the job".into()));
     let purpose = match record()? {
+        JobRecord { moving_to: Some(_), .. } if !matches!(client, Client::Nobody) => {
+            return Err(error("its home is moving".into()));
+        }
         JobRecord { has_terminal: true, account, .. } => {
             Purpose::Detached(stdio::log(job, &account, true).map_err(|e| error(format!("{e:#}")))?)
         }

@@ -145,6 +145,11 @@ impl JobRecord {
             && self.moving_to.is_none()
     }
 
+    /// Whether its home keeps a terminal for it, which is closed when the command exits.
+    pub(crate) fn has_open_terminal(&self) -> bool {
+        self.has_terminal && self.state == JobState::Running
+    }
+
     /// Whether its current run began with a move of its home, as opposed to a start or a restart.
     pub(crate) fn has_just_moved(&self) -> bool {
         self.moves != 0 && self.moved_in_run == self.restarts

@@ -14,4 +14,5 @@ pub(crate) mod sys;
 pub(crate) mod systemd;
 pub(crate) mod tasks;
 pub(crate) mod text;
+pub(crate) mod tty;
 pub(crate) mod users;

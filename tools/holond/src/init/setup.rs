@@ -27,11 +27,10 @@ pub fn run(config: &str) -> Result<()> {
         cursor::begin(config.slot, config.instance.job, &cursor::taken(), &config.strays);
     cgroup::enter(config.instance).context("cannot enter the job's cgroup")?;
     nix::unistd::setsid().context("setsid")?;
-    let mut flags = CloneFlags::CLONE_NEWNS
+    let flags = CloneFlags::CLONE_NEWNS
         | CloneFlags::CLONE_NEWIPC
         | CloneFlags::CLONE_NEWUTS
         | CloneFlags::CLONE_NEWPID;
-    flags.set(CloneFlags::CLONE_NEWNET, config.has_network);
     // Bind before the root changes, so that the socket is at the path that the daemon uses.
     let listener = UnixListener::bind(&config.socket).context("cannot create the init's socket")?;
     unshare(flags).context("cannot create the job's namespaces")?;
@@ -71,6 +70,10 @@ fn pid_one(config: &InitConfig, listener: UnixListener, first_pid: u32) -> Resul
     let device = main_loop::open_device();
     let cursor = Cursor::start(config.slot, first_pid).context("cannot set the job's PID range")?;
     view::build(config, device.as_ref())?;
+    // An NFS mount uses the network of the process that has made it, so this comes after the view.
+    if config.has_network {
+        unshare(CloneFlags::CLONE_NEWNET).context("cannot create the job's network namespace")?;
+    }
     let server = main_loop::Init::new(config, listener, wanted, device, cursor)?;
     let mut told = std::io::stdout();
     writeln!(told, "{READY}")?;

@@ -24,10 +24,10 @@ pub(super) fn check(jobs: &Jobs, spec: &RunSpec, uid: u32) -> Result<(), ApiErro
     if spec.addresses.is_empty() {
         return Ok(());
     }
-    if spec.portable || spec.balance == Some(true) || spec.addresses.len() > ADDRESSES_MAX {
+    if spec.balance == Some(true) || spec.addresses.len() > ADDRESSES_MAX {
         return Err(refused(format!(
-            "a job with its own address cannot be portable or balanced, or have more than \
-             {ADDRESSES_MAX} addresses"
+            "a job with its own address cannot be balanced, or have more than {ADDRESSES_MAX} \
+             addresses"
         )));
     }
     let config = &jobs.node.config;
@@ -102,6 +102,14 @@ fn ip(args: &[&str]) -> Result<String> {
     let said = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{} failed: {}", line(), said.trim());
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Fails if this node cannot give a job these addresses.
+pub(crate) fn check_reachable(addresses: &[IpNet]) -> Result<()> {
+    if !addresses.is_empty() {
+        parent(&interfaces()?, addresses)?;
+    }
+    Ok(())
 }
 
 /// The default gateways of the parent interface that the job can reach.

@@ -5,6 +5,7 @@
 //! a possible majority fences its own restartable jobs ([`fence_own`]) before that majority can
 //! restart them.
 
+use super::session::SessionOutput;
 use super::{address_recovery, end, start, Jobs};
 use crate::cluster::listener::Superseded;
 use crate::cluster::peers::FENCE_TIME;
@@ -163,6 +164,10 @@ pub(crate) fn on_peer_down(jobs: &Arc<Jobs>, slot: u32) {
 pub(crate) fn on_superseded(jobs: &Arc<Jobs>, run: Superseded) {
     let jobs = jobs.clone();
     tasks::spawn(move || {
+        let has_moved = |it: JobRecord| it.home != jobs.node.own() && it.has_just_moved();
+        if run.was_ours && jobs.cluster.job(run.job).is_some_and(has_moved) {
+            jobs.sessions.release_terminal(&jobs, run.job, Some(SessionOutput::HomeMoved));
+        }
         end::forget_logged(&jobs, run.job, run.upto);
         if let Some(session) = jobs.sessions.of_job(run.job).filter(|_| run.was_ours) {
             session.lose(&jobs, format!("restarted on {}", jobs.node.config.name(run.home)));

@@ -1,7 +1,7 @@
 //! The life cycle of jobs on this node: their inits, processes, streams and logs. The records that
 //! every node replicates are in [`crate::cluster`].
 
-mod address;
+pub(crate) mod address;
 mod address_recovery;
 pub(crate) mod adopt;
 pub(crate) mod end;

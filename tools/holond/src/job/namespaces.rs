@@ -153,7 +153,7 @@ pub(crate) fn register(jobs: &Arc<Jobs>, init: &Arc<InitHandle>, record: &JobRec
     let place = if jobs.node.config.place.is_empty() { 0 } else { JOB_PLACE };
     let balance = if record.balance { JOB_BALANCE } else { 0 };
     let arriving = if awaits_arrival(init.instance, record) { JOB_ARRIVING } else { 0 };
-    let flags = if record.addresses.is_empty() { place | balance | arriving } else { JOB_ADDRESS };
+    let flags = arriving | if record.addresses.is_empty() { place | balance } else { JOB_ADDRESS };
     match device.job_add(job, init.home, init.pid, flags, record.account.uid) {
         Ok(()) => Ok(()),
         Err(Errno::ENOTTY) => {

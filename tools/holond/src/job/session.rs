@@ -8,10 +8,13 @@
 //! Data is sent one chunk at a time, and the next chunk only after the previous one was accepted,
 //! so a slow reader slows the writer instead of filling a buffer.
 
+mod handover;
+
 use super::requests::DeliverOutput;
 use super::stdio::DaemonEnds;
 use super::{fd_store, Jobs};
 use crate::host::{sys, tasks};
+use handover::InputGate;
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, WindowSize};
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
@@ -63,6 +66,7 @@ pub(crate) struct Session {
     pub(crate) purpose: Purpose,
     client: Client,
     input: Mutex<Option<SyncSender<Vec<u8>>>>,
+    gate: InputGate,
     terminal: Option<OwnedFd>,
     /// Whether what was typed last ended a line.
     at_line_start: AtomicBool,
@@ -273,6 +277,7 @@ pub(crate) fn begin(
         purpose,
         client,
         input: Mutex::default(),
+        gate: InputGate::default(),
         terminal,
         at_line_start: AtomicBool::new(true),
         pumps: Mutex::default(),
@@ -305,8 +310,13 @@ impl Session {
         matches!(self.purpose, Purpose::Exec)
     }
 
+    pub(crate) fn has_client(&self) -> bool {
+        !matches!(self.client, Client::Nobody)
+    }
+
     /// Lets the threads that relay its streams exit, without waiting for them.
     fn stop_threads(&self) {
+        self.gate.abandon_if_paused();
         self.done.lock().unwrap_or_else(PoisonError::into_inner).take();
         self.input.lock().unwrap_or_else(PoisonError::into_inner).take();
     }
@@ -318,6 +328,7 @@ impl Session {
         tasks::spawn(move || {
             let mut input = File::from(input);
             for piece in pieces {
+                let Some(_writing) = session.gate.enter() else { return };
                 // If the command has closed its stdin, the data is discarded.
                 let _ = input.write_all(&piece);
                 session.emit(&jobs, &SessionOutput::StdinTaken, &[]);
@@ -434,6 +445,7 @@ impl Session {
     }
 
     fn end(&self, jobs: &Arc<Jobs>, last: &SessionOutput) {
+        self.gate.abandon_if_paused();
         self.done.lock().unwrap_or_else(PoisonError::into_inner).take();
         let pumps: Vec<_> =
             self.pumps.lock().unwrap_or_else(PoisonError::into_inner).drain(..).collect();
@@ -461,6 +473,7 @@ pub(crate) fn deliver(connection: &Connection, output: &SessionOutput, bytes: &[
         SessionOutput::Stderr => Reply::Stderr,
         SessionOutput::StdinTaken => Reply::StdinTaken,
         SessionOutput::Replaced => Reply::Done { note: "another client has attached".into() },
+        SessionOutput::HomeMoved => Reply::HomeMoved,
         SessionOutput::Exited { status, note, again } => {
             Reply::Exited { status: *status, note: note.clone(), again: *again }
         }
@@ -480,6 +493,8 @@ pub(crate) enum SessionOutput {
     StdinTaken,
     /// Another client has the terminal of a detached job now.
     Replaced,
+    /// The terminal has moved with the job's home.
+    HomeMoved,
     /// The command ended.
     Exited {
         /// Its status, or 128+n.
@@ -534,6 +549,7 @@ mod tests {
             purpose: Purpose::Foreground,
             client: Client::Peer(1, 1),
             input: Mutex::default(),
+            gate: InputGate::default(),
             terminal: Some(pty.master.try_clone().expect("another")),
             at_line_start: AtomicBool::new(true),
             pumps: Mutex::default(),

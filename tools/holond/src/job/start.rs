@@ -94,8 +94,8 @@ pub(crate) fn start(
 /// Checks what `clusterctl` has checked too, because any user can send a request.
 fn check(spec: &RunSpec) -> Result<(), ApiError> {
     spec.name.as_deref().map(holon_api::id::job_name).transpose().map_err(cant)?;
-    if spec.portable && (!spec.detach || spec.terminal.is_some()) {
-        return Err(cant("a portable job must be detached, and cannot have a terminal"));
+    if spec.portable && !spec.detach {
+        return Err(cant("a portable job must be detached"));
     }
     Ok(())
 }
@@ -157,7 +157,7 @@ pub(crate) fn start_record(
     let account = record.account.clone();
     let is_attended = client.is_some();
     let (Stdio { command, ours }, purpose) =
-        streams(record, &spec, is_attended, fds).map_err(|e| cant(format!("{e:#}")))?;
+        streams(jobs, record, &spec, is_attended, fds).map_err(|e| cant(format!("{e:#}")))?;
     let init = ensure_init(jobs, record).map_err(|e| cant(format!("{e:#}")))?;
     set_env(jobs, &mut spec, record);
     let session = purpose
@@ -238,6 +238,7 @@ pub(crate) fn respawn(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<(), ApiErr
 
 /// The streams of a job's first command, and the purpose of the session if they need one.
 fn streams(
+    jobs: &Arc<Jobs>,
     record: &JobRecord,
     spec: &RunSpec,
     has_client: bool,
@@ -249,7 +250,13 @@ fn streams(
         _ if has_client => (stdio::attended(spec, account.uid, fds)?, Some(Purpose::Foreground)),
         Some(size) => {
             let log = stdio::log(*job, account, is_again)?;
-            (stdio::terminal(size, account.uid)?, Some(Purpose::Detached(log)))
+            let terminal = if record.is_portable {
+                let pty = stdio::portable_terminal(ensure_init(jobs, record)?.pid, account.uid)?;
+                stdio::of_terminal(pty, size)?
+            } else {
+                stdio::terminal(size, account.uid)?
+            };
+            (terminal, Some(Purpose::Detached(log)))
         }
         None => (stdio::detached(*job, account, is_again)?, None),
     })

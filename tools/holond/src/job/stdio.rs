@@ -1,15 +1,15 @@
 //! Creates the standard streams of a job's command: a log file, pipes or a pseudo-terminal.
 
 use crate::cluster::record::{log_path, LOG_DIR};
-use crate::host::sys;
 use crate::host::users::Account;
+use crate::host::{sys, tty};
 use anyhow::{Context, Result};
 use holon_api::request::{RunSpec, WindowSize};
-use nix::pty::openpty;
+use nix::pty::{openpty, OpenptyResult};
 use nix::unistd::{fchown, Gid, Uid};
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
@@ -109,13 +109,42 @@ fn pipes() -> Result<Stdio> {
 /// A new pseudo-terminal, for a client that has a terminal.
 pub(crate) fn terminal(size: WindowSize, uid: u32) -> Result<Stdio> {
     let pty = openpty(None, None).context("cannot allocate a pseudo-terminal")?;
-    sys::set_window_size(pty.master.as_fd(), size.rows, size.columns).context("TIOCSWINSZ")?;
-    fchown(&pty.slave, Some(Uid::from_raw(uid)), None)
-        .context("cannot change the owner of the job's terminal")?;
+    give_to(&pty.slave, uid)?;
     for fd in [&pty.master, &pty.slave] {
         let flags = nix::fcntl::FcntlArg::F_SETFD(nix::fcntl::FdFlag::FD_CLOEXEC);
         nix::fcntl::fcntl(fd, flags).context("fcntl")?;
     }
+    of_terminal(pty, size)
+}
+
+/// The terminal of a portable job whose init has this PID. It is the first of the job's own devpts
+/// instance, so that it has the same name on every home.
+pub(crate) fn portable_terminal(init_pid: i32, uid: u32) -> Result<OpenptyResult> {
+    let open = || -> io::Result<_> {
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).custom_flags(libc::O_NOCTTY);
+        let master = OwnedFd::from(options.open(format!("/proc/{init_pid}/root/dev/pts/ptmx"))?);
+        tty::unlock(master.as_fd())?;
+        Ok(OpenptyResult { slave: tty::open_slave(master.as_fd(), 0)?, master })
+    };
+    let pty = open().context("cannot allocate a pseudo-terminal")?;
+    give_to(&pty.slave, uid).map(|()| pty)
+}
+
+/// Opens the slave of an existing terminal as the streams of a command.
+pub(crate) fn slave_streams(master: BorrowedFd<'_>) -> io::Result<[OwnedFd; 3]> {
+    let slave = tty::open_slave(master, 0)?;
+    Ok([slave.try_clone()?, slave.try_clone()?, slave])
+}
+
+fn give_to(slave: &OwnedFd, uid: u32) -> Result<()> {
+    fchown(slave, Some(Uid::from_raw(uid)), None)
+        .context("cannot change the owner of the job's terminal")
+}
+
+/// The streams of a command that runs on this terminal.
+pub(crate) fn of_terminal(pty: OpenptyResult, size: WindowSize) -> Result<Stdio> {
+    sys::set_window_size(pty.master.as_fd(), size.rows, size.columns).context("TIOCSWINSZ")?;
     let command = [pty.slave.try_clone()?, pty.slave.try_clone()?, pty.slave];
     Ok(Stdio { command, ours: DaemonEnds::of_terminal(pty.master)? })
 }

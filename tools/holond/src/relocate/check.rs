@@ -125,7 +125,8 @@ fn of_processes(it: &Relocator, job: &Candidate, requester: u32) -> Result<(), S
 
 /// Whether the module's refusal is likely to pass by itself.
 pub(super) fn may_pass(why: &Refusal) -> bool {
-    tree::may_pass(why) || why.reasons.contains(Reason::HomeBound)
+    let brief = [Reason::HomeBound, Reason::Address];
+    tree::may_pass(why) || brief.into_iter().any(|reason| why.reasons.contains(reason))
 }
 
 /// Converts a refusal of the module.

@@ -14,6 +14,7 @@ pub(crate) mod settle;
 mod software;
 mod source;
 mod target;
+mod terminal;
 
 pub(crate) use source::CONCURRENT_MAX;
 
@@ -21,6 +22,7 @@ use crate::cluster::Cluster;
 use crate::job::Jobs;
 use crate::migrate::Migrator;
 use crate::node::Node;
+use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The moves of homes in which this node takes part.
@@ -31,6 +33,8 @@ pub(crate) struct Relocator {
     migrator: Arc<Migrator>,
     outgoing: source::Outgoing,
     incoming: target::Incoming,
+    /// The arriving jobs whose client is going to attach here.
+    expected_clients: Mutex<HashSet<u32>>,
     digests: digest::Cache,
     software: software::Checked,
 }
@@ -44,6 +48,7 @@ impl Relocator {
             migrator: migrator.clone(),
             outgoing: Default::default(),
             incoming: Default::default(),
+            expected_clients: Default::default(),
             digests: Default::default(),
             software: Default::default(),
         });

@@ -3,7 +3,7 @@
 use super::copy::Op;
 use super::digest::FileDigest;
 use super::software::{self, Listed};
-use super::{check, gather, source, target, Relocator};
+use super::{check, gather, source, target, terminal, Relocator};
 use crate::cluster::record::JobRecord;
 use crate::host::mounts::NfsMount;
 use crate::rpc::request;
@@ -123,6 +123,16 @@ pub(super) struct CopyFiles {
 }
 request!(CopyFiles => ());
 
+/// The state of the job's terminal during the freeze.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct SetTerminal {
+    pub(super) job: u32,
+    pub(super) state: terminal::State,
+    /// Whether a client is attached, and will follow the job.
+    pub(super) has_client: bool,
+}
+request!(SetTerminal => ());
+
 /// Reports that the job's processes have moved to the receiver. It can be repeated. The reply is
 /// the record of the job's next run, or `None` if the job has not survived there.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -154,6 +164,9 @@ pub(super) fn register(relocator: &Arc<Relocator>) {
     });
     handlers.add(relocator, |it, CopyFiles { job, ops }, envelope| {
         target::receive(it, job, &ops, &envelope.blob).map_err(refusal)
+    });
+    handlers.add(relocator, |it, request: SetTerminal, _| {
+        terminal::receive(it, &request).map_err(refusal)
     });
     handlers.add(relocator, |it, BecomeHome(record), _| target::become_home(it, &record));
 }

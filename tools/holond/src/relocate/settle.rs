@@ -8,6 +8,7 @@ use super::requests::BecomeHome;
 use super::{target, Relocator};
 use crate::cluster::record::{log_path, JobRecord, JobState};
 use crate::cluster::{merge, store};
+use crate::job::session::SessionOutput;
 use crate::job::{end, failure, inits};
 use crate::kernel::relocation::Relocation;
 use crate::rpc::{CallError, ACTION_TIME};
@@ -58,6 +59,7 @@ pub(super) fn now(it: &Relocator, job: u32, freeze_us: u64) -> Settled {
 
 fn stay(it: &Relocator, record: &JobRecord) {
     let (job, init) = (record.job, it.jobs.inits.get(record.job));
+    it.jobs.sessions.resume_input(job);
     let mut exit = None;
     it.cluster.change_job(job, |record| {
         record.moving_to = None;
@@ -93,7 +95,10 @@ fn hand_over(it: &Relocator, record: &JobRecord, to: u32, freeze_us: u64) -> Set
         // If the new home is only cut off and has stored its record, that record wins later.
         Ok(None) | Err(CallError::Down) => {
             it.cluster.change_job(job, |record| record.status = Some(EXIT_NODE_LOST));
-            end::over(&it.jobs, job, JobState::Lost, Some(format!("its new home {name} failed")));
+            let why = Some(format!("its new home {name} failed"));
+            end::over(&it.jobs, job, JobState::Lost, why.clone());
+            let last = SessionOutput::Exited { status: EXIT_NODE_LOST, note: why, again: false };
+            it.jobs.sessions.release_terminal(&it.jobs, job, Some(last));
             Settled::Lost
         }
         Err(error) => {

@@ -4,7 +4,7 @@ use super::check::{self, Candidate, PATIENCE, PAUSE};
 use super::copy::send::Sender;
 use super::requests::{Cause, CopyFiles, PrepareHome, Stays};
 use super::settle::{self, Settled};
-use super::{gather, lock, Relocator};
+use super::{gather, lock, terminal, Relocator};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::{store, takeover};
 use crate::job::inits;
@@ -191,7 +191,9 @@ impl Attempt<'_> {
         it.jobs.unaccepted().remove(&before.job);
         let record = record?;
         // The daemon's copies would make the log look shared. A restart opens it again.
-        self.it.jobs.restartables.drop_job(before.job);
+        if !before.has_terminal {
+            self.it.jobs.restartables.drop_job(before.job);
+        }
         let begun = self.job.device.begin_relocation(before.job);
         begun.map(|()| record).map_err(|errno| Stays::new(Cause::Job, errno.desc()))
     }
@@ -274,6 +276,7 @@ impl Attempt<'_> {
         if self.root_process()? != head || !has_command {
             return Err(changed());
         }
+        terminal::send(self.it, record.job, self.to)?;
         self.job.write_back();
         sender.finish(check::system_files(self.it, self.job)?)
     }

@@ -3,7 +3,7 @@
 use super::copy::receive::Receiver;
 use super::copy::Op;
 use super::requests::OfferHome;
-use super::{lock, Relocator};
+use super::{lock, terminal, Relocator};
 use crate::cluster::record::{log_path, JobRecord};
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::{merge, store};
@@ -11,7 +11,7 @@ use crate::host::mounts::{self, NfsMount};
 use crate::host::systemd;
 use crate::init::proto::{InitReply, InitRequest};
 use crate::job::namespaces::{self, awaits_arrival};
-use crate::job::{adopt, end, failure, stdio};
+use crate::job::{address, adopt, end, failure, stdio};
 use crate::rpc::ACTION_TIME;
 use anyhow::{bail, ensure, Context, Result};
 use holon_api::time::now_rfc3339;
@@ -42,6 +42,7 @@ pub(super) fn consider(it: &Relocator, offer: &OfferHome) -> Result<()> {
         bail!(why);
     }
     own_mounts(nfs)?;
+    address::check_reachable(&record.addresses)?;
     it.digests.compare(Path::new("/"), files)
 }
 
@@ -74,6 +75,7 @@ pub(super) fn prepare(it: &Relocator, record: JobRecord, nfs: &[NfsMount]) -> Re
     store::commit(&it.cluster).context("cannot write the job table")?;
     stdio::log(job, &record.account, false)?;
     let init = namespaces::create_for_arrival(&it.jobs, &record, nfs)?;
+    terminal::create(it, &record, &init)?;
     let (root, time) = (format!("/proc/{}/root", init.pid), it.node.time(ACTION_TIME));
     let allocate = move |file: &File, offset, len| {
         let reply = init.call(&InitRequest::Allocate { offset, len }, &[file.as_raw_fd()], time)?;
@@ -115,6 +117,8 @@ pub(super) fn become_home(
     lock(&it.incoming.receivers).remove(&job);
     let init = it.jobs.inits.get(job).filter(|init| awaits_arrival(init.instance, before));
     if expected(it, before).is_some() && init.is_some() {
+        // A client may attach as soon as the record has changed.
+        terminal::serve(it, before);
         let hostname = before.hostname.clone().unwrap_or_else(|| it.node.config.name(before.home));
         it.cluster.state().jobs.merge(JobRecord {
             home: own,
@@ -160,6 +164,7 @@ pub(super) fn remove_abandoned(it: &Relocator) {
         }
         record.as_ref().is_some_and(is_coming)
     });
+    terminal::remove_stale(it);
     remove_stale_logs(it);
 }
 

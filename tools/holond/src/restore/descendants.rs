@@ -2,6 +2,7 @@
 //! group.
 
 use super::helper::Place;
+use super::terminal;
 use crate::host::sys;
 use crate::kernel::Device;
 use ckpt::object::belongings::Zombie;
@@ -49,6 +50,7 @@ pub(super) fn fork_all(
         // Otherwise the root would adopt the orphans.
         prctl::set_child_subreaper(false)?;
         place_root(root, place)?;
+        terminal::acquire(root)?;
         for (index, Manifest { subject, .. }) in members.iter().enumerate().skip(1) {
             if subject.parent_pid == ckpt::tree::INIT && fork_orphan(device, image, subject)? {
                 own = index;
@@ -71,6 +73,7 @@ pub(super) fn fork_all(
             own = index;
         }
     }
+    terminal::drop_if_given_up(root, &members[own].subject)?;
     Ok(own)
 }
 

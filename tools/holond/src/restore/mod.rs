@@ -16,6 +16,7 @@ mod helper;
 mod program;
 pub(crate) mod proxy;
 mod rights;
+mod terminal;
 
 pub use helper::run_at_home;
 pub(crate) use helper::{failed_at, run};

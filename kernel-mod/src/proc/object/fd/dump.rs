@@ -14,7 +14,7 @@ use kapi::{
 use sched_migrate::{eligible::Object, table::Table};
 
 use super::{
-    fifo, handle, has_epoll, kind_of, path, pipe, remote, socket, Holder, Refusal, O_PATH,
+    fifo, handle, has_epoll, kind_of, path, pipe, remote, socket, terminal, Holder, Refusal, O_PATH,
 };
 use crate::{
     port::file::{hand_over, hand_over_inotify, HandOver},
@@ -110,8 +110,10 @@ pub(crate) fn keep_only_opened_ahead(tree: &mut Members) {
         let mut fds = core::mem::take(&mut member.survey.outline.fds);
         fds.retain(|Fd { file, .. }| {
             let info = file.info();
+            // The only other device that a relocation admits is the job's terminal.
+            let is_terminal = || info.kind == fileref::KIND_CHAR && !path::applies_to(file, &info);
             let is_created = sharing.is_private_pipe(file)
-                || *is_relocation && file.fifo().is_some()
+                || *is_relocation && (file.fifo().is_some() || is_terminal())
                 || kind_of(file, &info).is_some();
             let may_be_polled = polls && !path::applies_to(file, &info) && sharing.is_alone(file);
             let is_late =
@@ -203,6 +205,9 @@ impl<'a> Frozen<'a> {
         }
         if let Some(fifo) = self.fifos.describe(Holder { member, tree: self.tree }, file)? {
             return Ok(Some(fifo));
+        }
+        if terminal::is_carried(self.tree, file) {
+            return terminal::describe(file).map(Some);
         }
         let Some(kind) = kind_of(file, &file.info()) else {
             return match self.pairs.describe(self.tree, file, at)? {

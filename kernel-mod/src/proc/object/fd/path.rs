@@ -21,7 +21,7 @@ use crate::proc::{inspect::facts::is_plain, migrate::relocation};
 const O_ACCMODE: u32 = 3;
 /// The flags that apply to reopening: `O_ACCMODE`, `O_APPEND`, `O_NONBLOCK`, `O_DSYNC`, `O_DIRECT`,
 /// `O_DIRECTORY`, `O_NOFOLLOW`, `O_NOATIME`, `O_SYNC` and `O_PATH`.
-const FLAGS_KEPT: u32 = O_ACCMODE | 0o16_000 | 0o640_000 | 0o5_000_000 | O_PATH;
+pub(super) const FLAGS_KEPT: u32 = O_ACCMODE | 0o16_000 | 0o640_000 | 0o5_000_000 | O_PATH;
 /// `O_TMPFILE`, which includes the bit of `O_DIRECTORY`.
 const O_TMPFILE: u32 = 0o20_200_000;
 const S_IFCHR: u32 = 0o20_000;

@@ -1,0 +1,102 @@
+//! Moves the terminal of a job with its home.
+//!
+//! The new home creates a terminal of the same name. While the job is frozen, the old home stops
+//! taking input, empties the output into the log, and sends the terminal's state. An attached
+//! client is then told to attach again, and repeats the input that was not acknowledged.
+
+mod state;
+
+pub(super) use state::State;
+
+use super::check::PATIENCE;
+use super::requests::{Cause, SetTerminal, Stays};
+use super::{lock, Relocator};
+use crate::attach::reattach;
+use crate::cluster::record::JobRecord;
+use crate::host::tasks;
+use crate::job::init_handle::InitHandle;
+use crate::job::{fd_store, stdio};
+use anyhow::{ensure, Context, Result};
+use holon_api::request::Restart;
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+/// How long the new home waits for a client that was attached, at timescale 1. A job that fills its
+/// terminal meanwhile is blocked.
+const FOLLOW_TIME: Duration = Duration::from_secs(5);
+
+/// Sends the state of a frozen job's terminal, if it has one. Its input stays paused until the move
+/// is settled. This must precede the last copy of the log.
+pub(super) fn send(it: &Relocator, job: u32, to: u32) -> Result<(), Stays> {
+    let Some(master) = it.jobs.sessions.terminal_of(job) else { return Ok(()) };
+    let take = || {
+        let (sessions, time) = (&it.jobs.sessions, it.node.time(PATIENCE));
+        ensure!(sessions.pause_input(job, time), "its input is full, or its client does not reply");
+        let state = State::of(master?.as_fd())?;
+        ensure!(sessions.wait_output_read(job, time), "its client does not read the output");
+        Ok(state)
+    };
+    let state = take().context("its terminal cannot move");
+    let state = state.map_err(|error| Stays::new(Cause::Job, error).fix("try again"))?;
+    let has_client = it.jobs.sessions.of_job(job).is_some_and(|session| session.has_client());
+    it.ask_target(to, &SetTerminal { job, state, has_client }, &[])
+}
+
+/// Creates the terminal on the new home. Nothing reads it until the job has arrived.
+pub(super) fn create(it: &Relocator, record: &JobRecord, init: &InitHandle) -> Result<()> {
+    it.jobs.sessions.release_terminal(&it.jobs, record.job, None);
+    lock(&it.expected_clients).remove(&record.job);
+    if record.has_open_terminal() {
+        let master = stdio::portable_terminal(init.pid, record.account.uid)?.master;
+        fd_store::keep(record.job, master.as_fd());
+        it.jobs.sessions.leave(record.job, master);
+    }
+    Ok(())
+}
+
+/// Handles [`SetTerminal`].
+pub(super) fn receive(it: &Relocator, request: &SetTerminal) -> Result<()> {
+    let SetTerminal { job, state, has_client } = request;
+    let master = it.jobs.sessions.terminal_of(*job).context("it has no terminal for the job")?;
+    if *has_client {
+        lock(&it.expected_clients).insert(*job);
+    }
+    state.apply(master?.as_fd()).context("cannot set up the job's terminal")
+}
+
+/// Starts to serve the terminal of a job that has arrived. A client that follows the job has to get
+/// all output since the commit, so the terminal stays unread until that client has attached.
+pub(super) fn serve(it: &Relocator, record: &JobRecord) {
+    let (jobs, job) = (it.jobs.clone(), record.job);
+    let Some(master) = jobs.sessions.terminal_of(job) else { return };
+    if record.restart == Restart::Exec {
+        match master.and_then(|master| stdio::slave_streams(master.as_fd())) {
+            Ok(streams) => drop(jobs.restartables.keep(job, record.account.uid, streams)),
+            Err(error) => log::warn!("job {job}: a restart will not get its terminal: {error}"),
+        }
+    }
+    if !lock(&it.expected_clients).remove(&job) {
+        return reattach::detach(&jobs, job);
+    }
+    tasks::spawn(move || {
+        std::thread::sleep(jobs.node.time(FOLLOW_TIME));
+        let is_ours = jobs.cluster.job(job).is_some_and(|it| it.home == jobs.node.own());
+        if is_ours && jobs.sessions.left_jobs().contains(&job) {
+            reattach::detach(&jobs, job);
+        }
+    });
+}
+
+/// Closes the terminals of jobs that have not arrived, or have left without a cleanup.
+pub(super) fn remove_stale(it: &Relocator) {
+    let own = it.node.own();
+    let is_stale = |record: JobRecord| {
+        let is_coming = record.moving_to == Some(own) && !record.state.is_over();
+        record.is_portable && record.home != own && !is_coming
+    };
+    for job in it.jobs.sessions.left_jobs() {
+        if it.cluster.job(job).is_some_and(is_stale) {
+            it.jobs.sessions.release_terminal(&it.jobs, job, None);
+        }
+    }
+}
