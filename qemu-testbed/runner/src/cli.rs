@@ -189,6 +189,9 @@ pub(crate) struct Record {
 pub(crate) struct Bench {
     /// Run the benchmarks with these names, or whose names start so [default: all but tune-*]
     pub names: Vec<String>,
+    /// Use the tools of the development profile, which `test` has built, instead of a release build
+    #[arg(long)]
+    pub dev: bool,
     /// Install missing host packages without asking
     #[arg(long, short)]
     pub yes: bool,

@@ -83,7 +83,7 @@ fn run(cli: Cli) -> Result<ExitCode> {
         Command::Record(args) => record::run(&dir, &args, consent(args.yes))?,
         Command::Bench(args) if args.list => ui::print(&bench::names().join("\n"))?,
         Command::Bench(args) => {
-            tools::choose(Profile::Shipped);
+            tools::choose(if args.dev { Profile::Tested } else { Profile::Shipped });
             return bench::run(&dir, &args.names, consent(args.yes));
         }
         Command::Supervise => supervisor::run(&dir)?,
