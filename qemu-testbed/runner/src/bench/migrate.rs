@@ -148,7 +148,8 @@ fn ready(cluster: &Cluster, out: &str) -> Result<()> {
 /// The moved program itself says that its memory is right.
 fn intact(cluster: &Cluster, out: &str) -> Result<()> {
     cluster.sh(1, "pkill -USR1 -x touch")?;
-    let said = eventually("the program's own check", SOON, || {
+    // Shared memory is fetched only when it is used, so the check may have to transfer 1 GB.
+    let said = eventually("the program's own check", 5 * SOON, || {
         let said = cluster.sh(1, &format!("cat {out}"))?;
         Ok((said.contains("intact") || said.contains("bad")).then_some(said))
     })?;

@@ -39,16 +39,24 @@ pub(crate) fn run(dir: &Path, wanted: &[String], consent: Consent) -> Result<Exi
     image::prepare(consent)?;
     let mut report = Report::default();
     for (nodes, all) in groups {
-        let mut cluster = Cluster::up(dir, Size { nodes, ..SIZE }, SEED)?;
+        let mut kept = None;
         for (name, run) in all {
+            let up = || Cluster::up(dir, Size { nodes, ..SIZE }, SEED);
+            let mut cluster = kept.take().map_or_else(up, Ok)?;
             println!("\n== {name}");
             let began = Instant::now();
-            if let Err(error) = run(&mut cluster, &mut report) {
-                report.missing(name, &error);
-            }
+            let result = run(&mut cluster, &mut report);
             println!("({name} took {:.0} s)", began.elapsed().as_secs_f64());
+            match result {
+                Ok(()) => kept = Some(cluster),
+                // What it has left running would distort the benchmarks that follow.
+                Err(error) => {
+                    report.missing(name, &error);
+                    cluster.down()?;
+                }
+            }
         }
-        cluster.down()?;
+        kept.map(Cluster::down).transpose()?;
     }
     Ok(report.finish())
 }
