@@ -471,4 +471,5 @@ def main(mode: str, *names: str) -> None:
     sh(f"rm -r {DIR}")
 
 
-main(*sys.argv[1 + HAVE_ADDRESSES:])
+if __name__ == "__main__":
+    main(*sys.argv[1 + HAVE_ADDRESSES:])

@@ -39,15 +39,19 @@ def assert_on(node: str, command: str = BASH) -> None:
 
 class Shell:
     def __init__(self, options: str = "--no-balance") -> None:
+        self.connect(f"run {options} -- {BASH}", DIR)
+        self.expect("ready:")
+
+    def connect(self, words: str, directory: Path) -> None:
+        """Runs clusterctl on a new terminal."""
         self.client, self.fd = pty.fork()
         if self.client == 0:
-            os.chdir(DIR)
+            os.chdir(directory)
             termios.tcsetwinsize(0, (31, 97))
-            line = f"{AS_USER} clusterctl run {options} -- {BASH}".split()
+            line = f"{AS_USER} clusterctl {words}".split()
             environment = {"TERM": "vt100", "PS1": "ready:", "HOME": str(DIR), "LANG": "C.UTF-8"}
             os.execvpe(line[0], line, {**os.environ, **environment})
         self.unread = b""
-        self.expect("ready:")
 
     def type(self, text: str) -> None:
         os.write(self.fd, text.encode())
@@ -230,8 +234,9 @@ def drain() -> None:
 
 CASES = {it.__name__: it
          for it in (jobs, background, scattered, editor, multiplexer, hangup, drain)}
-sh(f"rm -rf {DIR}; install -d -o user {DIR}")
-for word in sys.argv[1:]:
-    print(word, file=sys.stderr, flush=True)
-    CASES[word]()
-sh(f"rm -r {DIR}")
+if __name__ == "__main__":
+    sh(f"rm -rf {DIR}; install -d -o user {DIR}")
+    for word in sys.argv[1:]:
+        print(word, file=sys.stderr, flush=True)
+        CASES[word]()
+    sh(f"rm -r {DIR}")

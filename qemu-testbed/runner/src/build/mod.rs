@@ -72,11 +72,11 @@ pub(crate) fn selftest_module() -> Result<PathBuf> {
     module::build(&disk::ensure()?.root, Variant::SelfTest)
 }
 
-/// The image with the previous kernel, and the module for it.
+/// The image with the previous kernel, and the self-test module for it.
 pub(crate) fn for_previous_kernel() -> Result<(Image, PathBuf)> {
     let _lock = lock()?;
     let image = disk::ensure_previous()?;
-    let module = module::build(&image.root, Variant::Shipped)?;
+    let module = module::build(&image.root, Variant::SelfTest)?;
     Ok((image, module))
 }
 

@@ -41,12 +41,16 @@ pub(super) const ALL: &[Scenario] = &[
 /// A little more than a term at the testbed's time scale.
 const OUTAGE: Duration = Duration::from_secs(5);
 
-/// Where node1 gets the scripts of `qemu-testbed/scenario/files`.
+/// Where a node gets the scripts of `qemu-testbed/scenario/files`.
 const SCRIPTS: &str = "/var/tmp/files";
 
 /// Copies the scripts to node1, and returns the command that runs one of them.
 fn script(cluster: &Cluster, words: &str) -> Result<String> {
-    cluster.push(1, &place::repo().join("qemu-testbed/scenario/files"), "/var/tmp")?;
+    script_on(cluster, 1, words)
+}
+
+pub(super) fn script_on(cluster: &Cluster, node: usize, words: &str) -> Result<String> {
+    cluster.push(node, &place::repo().join("qemu-testbed/scenario/files"), "/var/tmp")?;
     Ok(format!("chmod -R a+rX {SCRIPTS} && python3 -S {SCRIPTS}/{words}"))
 }
 
@@ -76,16 +80,27 @@ pub(super) fn play_with(
     cluster: &mut Cluster,
     words: &str,
     flag: &str,
+    act: impl FnMut(&mut Cluster) -> Result<()>,
+) -> Result<()> {
+    play_on(cluster, 1, words, flag, act)
+}
+
+/// Like [`play_with`], on any node.
+pub(super) fn play_on(
+    cluster: &mut Cluster,
+    node: usize,
+    words: &str,
+    flag: &str,
     mut act: impl FnMut(&mut Cluster) -> Result<()>,
 ) -> Result<()> {
     const ENDED: &str = "/var/tmp/script-ended";
-    cluster.sh(1, &format!("rm -f {flag} {ENDED}"))?;
-    let line = format!("trap ':>{ENDED}' EXIT; {}", script(cluster, words)?);
-    let running = cluster.begin(1, &line)?;
+    cluster.sh(node, &format!("rm -f {flag} {ENDED}"))?;
+    let line = format!("trap ':>{ENDED}' EXIT; {}", script_on(cluster, node, words)?);
+    let running = cluster.begin(node, &line)?;
     // Waiting in the guest costs far less of its CPU time than an ssh session for each check.
     let wait = format!("until [ -e {ENDED} -o -e {flag} ]; do sleep 0.5; done; [ ! -e {ENDED} ]");
     let mut acts = 0;
-    while cluster.capture(1, &wait)?.status.success() {
+    while cluster.capture(node, &wait)?.status.success() {
         act(cluster)?;
         acts += 1;
     }

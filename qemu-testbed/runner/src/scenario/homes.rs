@@ -3,10 +3,12 @@
 mod failures;
 mod files;
 mod refusals;
+mod upgrade;
 
 use anyhow::{ensure, Context, Result};
 
 use super::cluster::{as_user, eventually, Cluster, PROGRAMS, SOON};
+use super::files::script_on;
 use super::shared::{with_nfs, SHARED};
 use super::{long, quick, Scenario};
 use crate::place;
@@ -15,6 +17,9 @@ pub(super) const ALL: &[Scenario] = &[
     quick("home-move", move_and_return),
     long("home-refused", |cluster| with_nfs(cluster, SERVER, refusals::all)),
     long("home-files", |cluster| with_nfs(cluster, SERVER, files::all)),
+    long("home-terminal", |cluster| play(cluster, "job_control streams output refused pager")),
+    long("home-address", |cluster| play(cluster, "address")),
+    long("home-upgrade", upgrade::each_node),
     long("home-drain", |cluster| with_nfs(cluster, SERVER, drain)),
     long("home-daemon-killed", |cluster| with_nfs(cluster, SERVER, failures::daemons)),
     long("home-node-killed", |cluster| with_nfs(cluster, SERVER, failures::nodes)),
@@ -22,6 +27,14 @@ pub(super) const ALL: &[Scenario] = &[
 
 /// The NFS server, which no scenario here switches off.
 const SERVER: usize = 3;
+
+/// Runs cases of `portable.py`.
+fn play(cluster: &mut Cluster, cases: &str) -> Result<()> {
+    with_nfs(cluster, SERVER, |cluster| {
+        let line = script_on(cluster, SERVER, &format!("portable.py {cases}"))?;
+        cluster.sh(SERVER, &line).map(|said| println!("{said}"))
+    })
+}
 
 /// A job that runs `worker.py`.
 struct Worker(u32);
@@ -109,30 +122,50 @@ fn tour(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
+/// A parallel build in a portable job.
+struct Build {
+    job: u32,
+    /// The digest of what a build outside Holon has made.
+    expected: String,
+}
+
+impl Build {
+    /// Starts it on node1.
+    fn start(cluster: &Cluster) -> Result<Self> {
+        const DIGEST: &str = "sha256sum $(sort targets) | sha256sum";
+        let prepare = format!(
+            "cd {SHARED} && {PROGRAMS}/project project 40 && cp -a project local && cd local && \
+             make -j2 $(cat targets) >/dev/null && {DIGEST}"
+        );
+        let expected = cluster.sh(2, &as_user(&prepare))?;
+        let script = format!("make -j3 $(cat targets) >/dev/null && {DIGEST}");
+        let words = format!("--portable --cwd {SHARED}/project -- sh -c '{script}'");
+        let job = cluster.run(1, &words)?;
+        cluster.find(1, job, "make").map(|_| Self { job, expected })
+    }
+
+    /// Waits for its end, and checks its result and that its home has moved.
+    fn finish(self, cluster: &Cluster) -> Result<()> {
+        let Self { job, expected } = self;
+        let line = format!("clusterctl job wait {job}; clusterctl job logs {job}");
+        let log = cluster.sh(SERVER, &line)?;
+        ensure!(Some(&*log) == expected.lines().last(), "the build has printed: {log}");
+        ensure!(field(cluster, job, "moves")? != 0, "the build had ended before the drain");
+        Ok(())
+    }
+}
+
 /// node1 is drained and powered off under a worker and a parallel build that were started there.
 fn drain(cluster: &mut Cluster) -> Result<()> {
-    const DIGEST: &str = "sha256sum $(sort targets) | sha256sum";
-    let prepare = format!(
-        "cd {SHARED} && {PROGRAMS}/project project 40 && cp -a project local && cd local && \
-         make -j2 $(cat targets) >/dev/null && {DIGEST}"
-    );
-    let expected = cluster.sh(2, &as_user(&prepare))?;
     let worker = Worker::start(cluster, "", "")?;
-    let script = format!("make -j3 $(cat targets) >/dev/null && {DIGEST}");
-    let build =
-        cluster.run(1, &format!("--portable --cwd {SHARED}/project -- sh -c '{script}'"))?;
-    cluster.find(1, build, "make")?;
-
+    let build = Build::start(cluster)?;
     let expectation = cluster.sh(2, "clusterctl drain node1 --dry-run")?;
     ensure!(expectation.contains("expected: safe to power off: yes"), "{expectation}");
     println!("{}", cluster.sh(2, "clusterctl drain node1 2>&1")?);
     cluster.kill(1)?;
     cluster.sees_up(2, 2)?;
     worker.finish(cluster)?;
-    let log =
-        cluster.sh(2, &format!("clusterctl job wait {build}; clusterctl job logs {build}"))?;
-    ensure!(Some(&*log) == expected.lines().last(), "the build has printed: {log}");
-    ensure!(field(cluster, build, "moves")? == 1, "the build had ended before the drain");
+    build.finish(cluster)?;
     cluster.start(1)?;
     cluster.sh(2, "clusterctl uncordon node1").map(drop)
 }

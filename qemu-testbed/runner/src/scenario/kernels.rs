@@ -13,7 +13,7 @@ use crate::instance::ready;
 pub(super) const ALL: &[Scenario] = &[long("move-between-kernels", mixed)];
 
 fn mixed(cluster: &mut Cluster) -> Result<()> {
-    boot_previous(cluster, 2)?;
+    boot_other_release(cluster, 2)?;
     let case = |name| Resting::start(cluster, &format!("exec {PROGRAMS}/restored {name}"));
     for name in ["vdso-calls", "linker", "flags", "zombie"] {
         let job = case(name)?;
@@ -32,11 +32,11 @@ fn mixed(cluster: &mut Cluster) -> Result<()> {
     cluster.start(2)
 }
 
-/// Reboots a node into the previous kernel.
-fn boot_previous(cluster: &mut Cluster, node: usize) -> Result<()> {
+/// Reboots a node into the previous kernel, with a module that claims the next cluster version.
+pub(super) fn boot_other_release(cluster: &mut Cluster, node: usize) -> Result<()> {
     let (image, module) = build::for_previous_kernel()?;
     let release = &image.root.kernel;
-    ensure!(cluster.sh(1, "uname -r")? != *release, "this scenario needs another --kernel");
+    ensure!(cluster.sh(node, "uname -r")? != *release, "this scenario needs another --kernel");
     let modules = format!("usr/lib/modules/{release}");
     cluster.push(node, &image.root.path.join(&modules), "/usr/lib/modules")?;
     cluster.sh(node, &format!("mkdir -p /{modules}/updates"))?;
@@ -46,6 +46,6 @@ fn boot_previous(cluster: &mut Cluster, node: usize) -> Result<()> {
     cluster.instance().start_kernel(node, &image)?;
     ready::one(cluster.instance(), node, Boot::Cold)?;
     ensure!(cluster.sh(node, "uname -r")? == *release, "node{node} has not booted {release}");
-    println!("node{node} runs Linux {release}, and the others {}", cluster.sh(1, "uname -r")?);
+    println!("node{node} runs Linux {release}");
     (1..=cluster.len()).try_for_each(|node| cluster.sees_up(node, cluster.len()))
 }

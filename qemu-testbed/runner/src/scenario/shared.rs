@@ -29,6 +29,10 @@ pub(crate) fn with_nfs<T>(
 
 /// Mounts the directory on one node.
 pub(crate) fn mount(cluster: &Cluster, node: usize, server: usize) -> Result<()> {
-    let line = format!("mkdir -p {SHARED} && mount -t nfs -o vers=4.2 10.77.0.{server}:/ {SHARED}");
+    // A reused cluster still has the mount of a scenario that has failed.
+    let line = format!(
+        "umount -lq {SHARED}; mkdir -p {SHARED} && \
+         mount -t nfs -o vers=4.2 10.77.0.{server}:/ {SHARED}"
+    );
     cluster.sh(node, &line).map(drop)
 }

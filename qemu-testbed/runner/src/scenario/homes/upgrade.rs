@@ -1,0 +1,45 @@
+//! A rolling upgrade of the kernel and of Holon, under jobs that were all started on node1.
+
+use anyhow::{ensure, Context, Result};
+
+use super::{Build, Worker, SERVER};
+use crate::scenario::cluster::Cluster;
+use crate::scenario::files::play_on;
+use crate::scenario::kernels::boot_other_release;
+use crate::scenario::shared::{mount, with_nfs};
+
+/// `portable.py` creates this file when the next node may be drained.
+const WAITING: &str = "/var/tmp/servers-waiting";
+
+/// node3 goes first and then stays cordoned, because it has the NFS server and the clients.
+pub(super) fn each_node(cluster: &mut Cluster) -> Result<()> {
+    cluster.sh(1, &format!("clusterctl drain node{SERVER}"))?;
+    boot_other_release(cluster, SERVER)?;
+    with_nfs(cluster, SERVER, under_jobs)?;
+    for node in 1..=cluster.len() {
+        cluster.kill(node)?;
+        cluster.start(node)?;
+    }
+    cluster.sh(1, &format!("clusterctl uncordon node{SERVER}")).map(drop)
+}
+
+fn under_jobs(cluster: &mut Cluster) -> Result<()> {
+    let (mut node, mut jobs) = (0, None);
+    play_on(cluster, SERVER, "portable.py upgrade", WAITING, |cluster| {
+        node += 1;
+        if jobs.is_none() {
+            jobs = Some((Worker::start(cluster, "", "")?, Build::start(cluster)?));
+        }
+        let said = cluster.sh(SERVER, &format!("clusterctl drain node{node} 2>&1"))?;
+        println!("{said}");
+        ensure!(said.ends_with("safe to power off: yes"), "node{node} is not drained");
+        boot_other_release(cluster, node)?;
+        mount(cluster, node, SERVER)?;
+        // `status` fails if it finds a problem, such as a version that does not fit.
+        let resume = format!("clusterctl uncordon node{node} && clusterctl status && rm {WAITING}");
+        cluster.sh(SERVER, &resume).map(drop)
+    })?;
+    let (worker, build) = jobs.context("no job was started")?;
+    worker.finish(cluster)?;
+    build.finish(cluster)
+}
