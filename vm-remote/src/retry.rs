@@ -88,6 +88,22 @@ impl RoundTrip {
         self.tune_above(policy, policy.first.over(4))
     }
 
+    /// The policy for requests whose replies are large, and queue behind each other on a reliable
+    /// link. Repeating such a request too early lengthens that queue, which makes the next one late
+    /// as well. The wait therefore follows the measured time upwards, with a margin.
+    #[must_use]
+    pub fn for_bulk(&self, policy: Policy) -> Policy {
+        let longest = policy.longest.times(8);
+        let usual = match self.mean_ns {
+            0 => policy.longest,
+            mean => {
+                Duration::from_ns(mean.saturating_add(self.deviation_ns.saturating_mul(4))).times(2)
+            }
+        };
+        let first = usual.max(policy.first).times(1 << self.doublings).min(longest);
+        Policy { first, longest: first.max(policy.longest), ..policy }
+    }
+
     /// As [`Self::tune`], with another lower bound.
     #[must_use]
     pub fn tune_above(&self, policy: Policy, least: Duration) -> Policy {
@@ -193,6 +209,17 @@ mod tests {
             first: Duration::from_ms(10),
             longest: Duration::from_ms(30),
             give_up: Duration::from_ms(100),
+        }
+    }
+
+    #[test]
+    fn a_bulk_request_waits_longer_than_its_replies_take() {
+        for ms in [1, 40, 900] {
+            let (mut seen, took) = (RoundTrip::new(), Duration::from_ms(ms));
+            (0..20).for_each(|_| seen.sample(took));
+            let Policy { first, longest, .. } = seen.for_bulk(Policy::default());
+            assert!(took < first && first <= longest, "{ms} ms");
+            assert!(first <= took.times(3).max(Policy::default().first), "{ms} ms");
         }
     }
 

@@ -9,10 +9,10 @@ use kapi::{
     wait::Mode,
     Result,
 };
-use netproto::{msg::page::GetFlags, RequestId, SendError};
+use netproto::{msg::page::GetFlags, Instant, RequestId, SendError};
 use vm_remote::{
     fetch::Ask,
-    retry::{Retry, Step},
+    retry::{Policy, Retry, RoundTrip, Step},
     stream::{Chunk, Pace, Scatter},
     tag::Tag,
     target::{Effect, Loss},
@@ -56,8 +56,10 @@ struct Flight {
     whole: Option<usize>,
     open: u32,
     retry: Retry,
-    // Its last sending's place among all sendings.
+    // The sequence numbers of its first and its latest transmission, among all of the worker's.
+    first_sent: u64,
     sent: u64,
+    began: Instant,
 }
 
 struct Worker {
@@ -68,6 +70,8 @@ struct Worker {
     rest: Option<Chunk>,
     gone: bool,
     sendings: u64,
+    /// How long the requests for the current space take.
+    round_trip: RoundTrip,
 }
 
 /// Starts the threads.
@@ -76,8 +80,16 @@ pub(super) fn start(postcopy: &'static Postcopy, threads: &mut Vec<KThread>) -> 
         let back = BackBatch::new()?;
         let flights = [const { None }; WINDOW];
         let wholes = Wholes::default();
-        let mut worker =
-            Worker { postcopy, back, flights, wholes, rest: None, gone: false, sendings: 0 };
+        let mut worker = Worker {
+            postcopy,
+            back,
+            flights,
+            wholes,
+            rest: None,
+            gone: false,
+            sendings: 0,
+            round_trip: RoundTrip::new(),
+        };
         threads.push(KThread::spawn(name, move || worker.run())?);
     }
     Ok(())
@@ -145,6 +157,7 @@ impl Worker {
         let calm = CALM.times(u64::from(timescale()));
         self.rest = None;
         self.gone = false;
+        self.round_trip = RoundTrip::new();
         let (mut stuck, mut moved, mut was_calm) = (false, 0, now());
         // A huge page that was begun is not fetched in vain.
         while !self.is_over(space) && !stuck && (moved < SLICE || !self.wholes.is_empty()) {
@@ -205,7 +218,8 @@ impl Worker {
                     fresh(&pages).ok()
                 }
             };
-            self.flights[at] = request(space, shard, pages, whole, &mut set);
+            let policy = self.round_trip.for_bulk(knobs::policy());
+            self.flights[at] = request(space, shard, pages, whole, &mut set, policy);
             if self.flights[at].is_none() {
                 match (whole, set) {
                     (Some(at), Some(set)) => self.wholes.take_back(at, &chunk, set),
@@ -304,12 +318,15 @@ impl Worker {
                     flags.set(GetFlags::AGAIN, is_again);
                     self.sendings += 1;
                     flight.sent = self.sendings;
+                    flight.first_sent = flight.first_sent.min(flight.sent);
                     shard.send(space.source, flight.request, flags);
                     next = next.min(knobs::policy().first);
                 }
                 Step::Wait(time) => next = next.min(time),
                 // The peer is up all the same: membership would have told. Start over.
-                Step::GiveUp => flight.retry = Retry::new(knobs::policy(), now()),
+                Step::GiveUp => {
+                    flight.retry = Retry::new(self.round_trip.for_bulk(knobs::policy()), now())
+                }
             }
         }
         let flights = &self.flights;
@@ -333,7 +350,12 @@ impl Worker {
             let Some(flight) = self.flights[at].take() else {
                 continue;
             };
-            self.hurry_before(flight.sent);
+            // The reply to a repeated request may be that to its first transmission.
+            self.hurry_before(flight.first_sent);
+            match flight.first_sent == flight.sent {
+                true => self.round_trip.sample(now().since(flight.began)),
+                false => self.round_trip.unclear(),
+            }
             let Some((fetch, set)) = shard.end(flight.request) else {
                 continue;
             };
@@ -407,10 +429,12 @@ fn request(
     pages: Scatter,
     whole: Option<usize>,
     set: &mut Option<PageSet>,
+    policy: Policy,
 ) -> Option<Flight> {
     let (first, count, skipped) = (pages.chunk.page, pages.span(), pages.skipped());
     let ask = Ask { source: space.source, space: space.id, first, count, skipped };
     let request = shard.begin(ask, set)?;
-    let retry = Retry::new(knobs::policy(), now());
-    Some(Flight { request, pages, whole, open: pages.chunk.pages as u32, retry, sent: 0 })
+    let (began, open) = (now(), pages.chunk.pages as u32);
+    let retry = Retry::new(policy, began);
+    Some(Flight { request, pages, whole, open, retry, first_sent: u64::MAX, sent: 0, began })
 }

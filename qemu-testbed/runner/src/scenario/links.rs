@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{ensure, Result};
 
-use super::cluster::{eventually, Cluster, SOON};
+use super::cluster::{eventually, Cluster, PROGRAMS, SOON};
 use super::counters::{self, until_changed, STARTED};
 use super::counting::{self, finished};
 use super::moves::Pattern;
@@ -51,6 +51,24 @@ pub(crate) fn bad(cluster: &mut Cluster) -> Result<()> {
     }
     cluster.instance().link_clear()?;
     moved.is_right(cluster)
+}
+
+/// On a link without loss, pages that only wait in a queue are not requested again.
+pub(crate) fn slow(cluster: &mut Cluster) -> Result<()> {
+    let job = cluster.run(1, &format!("-- {PROGRAMS}/touch 24"))?;
+    let id = cluster.find(1, job, "touch")?;
+    eventually("the memory to be touched", SOON, || {
+        Ok(cluster.sh(1, &format!("clusterctl job logs {job}"))?.contains("ready").then_some(()))
+    })?;
+    between(cluster, 1, 2, Faults { rate_mbit: 16, ..Faults::default() })?;
+    let before = counters::read(cluster, 1, "postcopy/served_data")?;
+    cluster.migrate(&id, 2)?;
+    cluster.fetched(3, &id)?;
+    let served_mib = (counters::read(cluster, 1, "postcopy/served_data")? - before) / 256;
+    cluster.instance().link_clear()?;
+    ensure!((24..32).contains(&served_mib), "{served_mib} MiB were served for 24 MiB of memory");
+    cluster.sh(1, &format!("clusterctl job kill {job}"))?;
+    cluster.ended(1, job, SOON)
 }
 
 /// The link is cut during a hand-off, for less than a death takes to be noticed: whatever came of

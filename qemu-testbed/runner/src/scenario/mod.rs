@@ -148,6 +148,7 @@ const GENERAL: &[Scenario] = &[
     quick("remote-files", parts::files),
     long("far-memory", parts::memory),
     quick("hand-off-bad-link", links::bad),
+    long("hand-off-slow-link", links::slow),
     long("hand-off-cut-link", links::cut),
     long("build", builds::build),
     long("build-trace", traces::timeline),
