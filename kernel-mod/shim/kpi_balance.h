@@ -10,6 +10,14 @@ struct kpi_syscall {
 	u32 number;
 };
 
+/* Why the module sees the system calls of a job on this node. */
+enum {
+	KPI_HOOK_NONE,
+	KPI_HOOK_AWAY, /* this is not its home */
+	KPI_HOOK_GUARDED, /* the same for a balanced job, whose path lookups are seen too */
+	KPI_HOOK_DISPLACED, /* this is its home, but another node has its disk */
+};
+
 /* The verdicts of kapi_syscall_enter(). */
 enum {
 	KPI_SYSCALL_RUN,
@@ -23,7 +31,7 @@ enum { KPI_FD_LOCAL, KPI_FD_HOLONFS, KPI_FD_REMOTE, KPI_FD_REMOTE_REGULAR, KPI_F
 struct kpi_caller_ids {
 	u64 age_ns; /* since the process was created, on any node */
 	u32 pid, parent, group, session;
-	bool is_vfork_child;
+	bool is_vfork_child, is_main_thread;
 };
 
 /* What decides whether the caller may send a signal. */
@@ -35,19 +43,18 @@ struct kpi_caller_rights {
 
 int kpi_syscall_guard_init(void);
 void kpi_syscall_guard_fini(void);
-/*
- * Marks the caller's job as away from its home until it is unregistered, so that the module sees
- * its system calls. With `is_guarded`, it sees its path lookups too. Sleeps.
- */
-int kpi_syscall_hook_job(bool is_guarded);
-bool kpi_syscall_guarded(void); /* whether the caller is a program of such a job */
+/* Intercepts the system calls of the caller's job until that is unregistered. Sleeps. */
+int kpi_syscall_hook_job(u32 hook);
+bool kpi_syscall_guarded(void); /* whether the caller is a program of a guarded job */
 void kpi_caller_ids_get(struct kpi_caller_ids *out);
 void kpi_caller_rights_get(struct kpi_caller_rights *out);
+bool kpi_caller_is_last(void); /* no other process but the init lives in its PID namespace */
 u32 kpi_fd_class(u32 fd);
+bool kpi_fd_is_on_root_mount(u32 fd);
 s64 kpi_user_string(u8 *out, u64 address, size_t len); /* as strncpy_from_user() */
 
 /* These run in the calling task's context, and may sleep. */
-u32 kapi_syscall_enter(const struct kpi_syscall *call, bool is_guarded, s64 *result);
+u32 kapi_syscall_enter(const struct kpi_syscall *call, u32 hook, s64 *result);
 /* The call's path lookup enters the mount on this entry of the root. Returns 0 or its error. */
 int kapi_syscall_lookup(const struct kpi_syscall *call, const u8 *name, size_t len);
 /* The call with this number opens a file that it must open at home. Returns its error. */

@@ -9,6 +9,7 @@
 
 mod arguments;
 mod calls;
+pub mod displaced;
 mod paths;
 mod sigio;
 #[cfg(test)]

@@ -41,10 +41,22 @@ pub enum FdClass {
     Terminal,
 }
 
+/// Why the hook sees the calls of a job.
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[repr(u32)]
+pub enum Hooked {
+    /// This node is not its home.
+    Away = raw::KPI_HOOK_AWAY,
+    /// The same for a balanced job, whose lookups the hook sees too.
+    Guarded = raw::KPI_HOOK_GUARDED,
+    /// This node is its home, but another one has its disk.
+    Displaced = raw::KPI_HOOK_DISPLACED,
+}
+
 /// Decides on calls. All methods run in the calling task and may sleep.
 pub trait Hook: Sync {
-    /// A call has entered the kernel. For `is_guarded`, see [`hook_current_job`].
-    fn enter(&self, current: &Current, call: &Syscall, is_guarded: bool) -> Action;
+    /// A call has entered the kernel.
+    fn enter(&self, current: &Current, call: &Syscall, why: Hooked) -> Action;
     /// A call's path lookup enters the mount on this entry of the root directory.
     fn lookup(&self, current: &Current, call: &Syscall, name: &[u8]) -> Action;
     /// The call with this number opens a file that it must open at home. Returns its error.
@@ -78,11 +90,10 @@ impl Drop for Installed {
     }
 }
 
-/// Marks the caller's job as away from its home, so that the hook sees the calls that it makes on
-/// this node from now on. With `is_guarded`, the hook sees its lookups too.
-pub fn hook_current_job(is_guarded: bool) -> Result {
+/// Has the hook see the calls that the caller's job makes on this node from now on.
+pub fn hook_current_job(why: Hooked) -> Result {
     // SAFETY: no condition on the caller.
-    Errno::check(unsafe { raw::kpi_syscall_hook_job(is_guarded) }).map(drop)
+    Errno::check(unsafe { raw::kpi_syscall_hook_job(why as u32) }).map(drop)
 }
 
 /// Whether the caller is a program of a guarded job.
@@ -128,6 +139,18 @@ impl Current {
         }
     }
 
+    /// Whether one of its descriptors refers to a file on the mount of its root directory.
+    pub fn is_on_root_mount(&self, fd: u32) -> bool {
+        // SAFETY: a task in a system call has a descriptor table and a root directory.
+        unsafe { raw::kpi_fd_is_on_root_mount(fd) }
+    }
+
+    /// Whether all other processes of its PID namespace but the init have exited.
+    pub fn is_last_process(&self) -> bool {
+        // SAFETY: no condition on the caller.
+        unsafe { raw::kpi_caller_is_last() }
+    }
+
     /// Reads a NUL-terminated string. None if it is unreadable or does not fit.
     pub fn string<'a>(&self, address: u64, buffer: &'a mut [u8]) -> Option<&'a [u8]> {
         // SAFETY: a buffer of that length; the shim checks the user address.
@@ -140,14 +163,23 @@ impl Current {
 /// # Safety
 /// Both pointers are valid, and the calling task is entering that system call.
 #[no_mangle]
-unsafe extern "C" fn kapi_syscall_enter(
-    call: *const Syscall,
-    is_guarded: bool,
-    result: *mut i64,
-) -> u32 {
-    let Some(hook) = HOOK.get().filter(|_| !poisoned()) else { return raw::KPI_SYSCALL_RUN };
+unsafe extern "C" fn kapi_syscall_enter(call: *const Syscall, why: u32, result: *mut i64) -> u32 {
+    let Some(hook) = HOOK.get().filter(|_| !poisoned()) else {
+        if why != raw::KPI_HOOK_DISPLACED {
+            return raw::KPI_SYSCALL_RUN;
+        }
+        // The call would take a placeholder for the real file.
+        // SAFETY: by the function's contract.
+        unsafe { result.write(Errno::EIO.code().into()) };
+        return raw::KPI_SYSCALL_RETURN;
+    };
+    let why = match why {
+        raw::KPI_HOOK_GUARDED => Hooked::Guarded,
+        raw::KPI_HOOK_DISPLACED => Hooked::Displaced,
+        _ => Hooked::Away,
+    };
     // SAFETY: by the function's contract.
-    match hook.enter(&Current(PhantomData), unsafe { &*call }, is_guarded) {
+    match hook.enter(&Current(PhantomData), unsafe { &*call }, why) {
         Action::Run => raw::KPI_SYSCALL_RUN,
         Action::Restart => raw::KPI_SYSCALL_RESTART,
         Action::Return(value) => {

@@ -16,15 +16,18 @@ static struct pipe_inode_info *nameless_pipe(struct kpi_file *given)
 	return is_one && !(file->f_flags & (O_PATH | O_DIRECT)) ? file->private_data : NULL;
 }
 
-static bool is_fifo_on_tmpfs(const struct inode *inode)
+static bool is_local_fifo(const struct inode *inode)
 {
-	return S_ISFIFO(inode->i_mode) && inode->i_sb->s_magic == TMPFS_MAGIC;
+	const struct super_block *sb = inode->i_sb;
+
+	return S_ISFIFO(inode->i_mode) &&
+	       (sb->s_magic == TMPFS_MAGIC || (sb->s_type->fs_flags & FS_REQUIRES_DEV));
 }
 
 static struct pipe_inode_info *named_pipe(struct kpi_file *given)
 {
 	const struct file *file = (struct file *)given;
-	bool is_one = is_fifo_on_tmpfs(file_inode(file));
+	bool is_one = is_local_fifo(file_inode(file));
 
 	return is_one && !(file->f_flags & (O_PATH | O_DIRECT)) ? file->private_data : NULL;
 }
@@ -153,7 +156,7 @@ struct kpi_file *kpi_fifo_open(struct kpi_file *place, u32 flags, const u8 *data
 	const struct path *path = &((struct file *)place)->f_path;
 	struct file *both = ERR_PTR(-EINVAL), *end = NULL;
 
-	if (is_fifo_on_tmpfs(d_inode(path->dentry)))
+	if (is_local_fifo(d_inode(path->dentry)))
 		both = dentry_open(path, O_RDWR | O_NONBLOCK, current_cred());
 	*err = PTR_ERR_OR_ZERO(both);
 	if (*err)

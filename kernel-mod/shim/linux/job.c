@@ -34,7 +34,7 @@ struct kpi_job {
 	/* Only compared. The init pins it, and no process of the job outlives the init. */
 	const struct inode *init_program;
 	u32 balanced;
-	enum holon_hook hook; /* written under job_table_lock */
+	u32 hook; /* written under job_table_lock */
 };
 
 /* Keyed by PID namespace. Readers use RCU. */
@@ -66,16 +66,16 @@ u32 holon_job_balanced(struct task_struct *task)
 	return job ? job->balanced : 0;
 }
 
-enum holon_hook holon_job_hook(void)
+u32 holon_job_hook(void)
 {
 	const struct kpi_job *job;
 
 	guard(rcu)();
 	job = job_find(task_active_pid_ns(current));
-	return job ? READ_ONCE(job->hook) : HOLON_HOOK_NONE;
+	return job ? READ_ONCE(job->hook) : KPI_HOOK_NONE;
 }
 
-bool holon_job_set_hook(enum holon_hook hook)
+bool holon_job_set_hook(u32 hook)
 {
 	struct kpi_job *job;
 

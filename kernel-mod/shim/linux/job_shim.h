@@ -9,14 +9,12 @@
 
 bool holon_in_job(struct task_struct *task); /* does not sleep */
 u32 holon_job_balanced(struct task_struct *task); /* the number of a balanced job, or 0 */
-/* Whether a job's system calls are intercepted on this node, and whether it is balanced. */
-enum holon_hook { HOLON_HOOK_NONE, HOLON_HOOK_AWAY, HOLON_HOOK_GUARDED };
 
 /* These three concern the caller's job, and do not sleep. */
-enum holon_hook holon_job_hook(void);
-bool holon_job_set_hook(enum holon_hook hook); /* false if it has one, or is not registered */
+u32 holon_job_hook(void); /* KPI_HOOK_* */
+bool holon_job_set_hook(u32 hook); /* false if it has one, or is not registered */
 bool holon_job_is_init_program(const struct inode *inode);
-bool holon_syscall_is_away(void); /* whether the caller is a program of such a job */
+bool holon_syscall_is_away(void); /* whether the caller is a program away from home */
 bool holon_is_helper(const struct inode *inode); /* the restore helper's program; in binfmt.c */
 /* Fills in the facts about the namespaces of the job that has this init. */
 void holon_job_facts(struct task_struct *init, struct kpi_facts *f);

@@ -5,25 +5,46 @@
 #include <linux/file.h>
 #include <linux/fs.h>
 #include <linux/fs_struct.h>
+#include <linux/magic.h>
 #include <linux/mount.h>
 #include <linux/namei.h>
 #include <linux/sched/task.h>
 #include <linux/slab.h>
 #include <linux/stat.h>
+#include <linux/xattr.h>
 
 #include "kpi.h"
+#include "tree_shim.h"
 
 static struct file *file_at(struct kpi_file *f)
 {
 	return (struct file *)f;
 }
 
+/*
+ * Reads the identity of the file that a placeholder represents; see IDENTITY_ATTRIBUTE in
+ * uapi/src/relocate.rs. The sticky bit spares all other files the lookup. The caller may have the
+ * credentials of a user, who cannot read trusted attributes, so permissions are not checked.
+ */
+static bool placeholder_identity(const struct file *file, struct kpi_inode *out)
+{
+	struct inode *inode = file_inode(file);
+
+	return (inode->i_mode & S_ISVTX) && !tree_is(inode->i_sb) &&
+	       inode->i_sb->s_magic != FUSE_SUPER_MAGIC &&
+	       __vfs_getxattr(file->f_path.dentry, inode, XATTR_TRUSTED_PREFIX "holon.identity",
+			      out, sizeof(*out)) == sizeof(*out);
+}
+
 int kpi_file_inode(struct kpi_file *file, struct kpi_inode *out)
 {
 	struct kstat stat;
-	int rc = vfs_getattr(&file_at(file)->f_path, &stat, STATX_INO | STATX_BTIME,
-			     AT_STATX_DONT_SYNC);
+	int rc;
 
+	if (placeholder_identity(file_at(file), out))
+		return 0;
+	rc = vfs_getattr(&file_at(file)->f_path, &stat, STATX_INO | STATX_BTIME,
+			 AT_STATX_DONT_SYNC);
 	memset(out, 0, sizeof(*out));
 	if (rc)
 		return rc;

@@ -6,6 +6,7 @@
  */
 #include <linux/compat.h>
 #include <linux/file.h>
+#include <linux/fs_struct.h>
 #include <linux/math.h>
 #include <linux/namei.h>
 #include <linux/pid_namespace.h>
@@ -48,13 +49,15 @@ static bool guard_is_helper(void)
 
 bool kpi_syscall_guarded(void)
 {
-	return atomic_read(&guard_users) && holon_job_hook() == HOLON_HOOK_GUARDED &&
+	return atomic_read(&guard_users) && holon_job_hook() == KPI_HOOK_GUARDED &&
 	       !guard_is_helper();
 }
 
 bool holon_syscall_is_away(void)
 {
-	return holon_job_hook() != HOLON_HOOK_NONE && !guard_is_helper();
+	const u32 hook = holon_job_hook();
+
+	return (hook == KPI_HOOK_AWAY || hook == KPI_HOOK_GUARDED) && !guard_is_helper();
 }
 
 static void guard_read_call(struct pt_regs *regs, struct kpi_syscall *call)
@@ -69,13 +72,13 @@ static void guard_read_call(struct pt_regs *regs, struct kpi_syscall *call)
 
 static u32 guard_decide(struct pt_regs *regs, long number, s64 *result)
 {
-	const enum holon_hook hook = holon_job_hook();
+	const u32 hook = holon_job_hook();
 	u32 action = KPI_SYSCALL_RUN;
 	struct kpi_syscall call;
 
-	if (hook != HOLON_HOOK_NONE && !guard_is_helper()) {
+	if (hook != KPI_HOOK_NONE && !guard_is_helper()) {
 		guard_read_call(regs, &call);
-		action = kapi_syscall_enter(&call, hook == HOLON_HOOK_GUARDED, result);
+		action = kapi_syscall_enter(&call, hook, result);
 	}
 	if (action != KPI_SYSCALL_RUN ||
 	    !(holon_socket_syscall(regs, number, result) ||
@@ -141,11 +144,11 @@ int holon_syscall_hook_get(void)
 	return 0;
 }
 
-int kpi_syscall_hook_job(bool is_guarded)
+int kpi_syscall_hook_job(u32 hook)
 {
 	int rc = holon_syscall_hook_get();
 
-	if (!rc && !holon_job_set_hook(is_guarded ? HOLON_HOOK_GUARDED : HOLON_HOOK_AWAY))
+	if (!rc && !holon_job_set_hook(hook))
 		holon_syscall_hook_put();
 	return rc;
 }
@@ -203,7 +206,21 @@ void kpi_caller_ids_get(struct kpi_caller_ids *out)
 		.group = task_pgrp_vnr(current),
 		.session = task_session_vnr(current),
 		.is_vfork_child = !!current->vfork_done,
+		.is_main_thread = thread_group_leader(current),
 	};
+}
+
+bool kpi_caller_is_last(void)
+{
+	struct pid_namespace *ns = task_active_pid_ns(current);
+	struct task_struct *process;
+
+	guard(rcu)();
+	for_each_process(process)
+		if (task_pid_nr_ns(process, ns) > 1 && !same_thread_group(process, current) &&
+		    atomic_read(&process->signal->live))
+			return false;
+	return true;
 }
 
 void kpi_caller_rights_get(struct kpi_caller_rights *out)
@@ -238,6 +255,19 @@ u32 kpi_fd_class(u32 number)
 		class = KPI_FD_HOLONFS;
 	fput(file);
 	return class;
+}
+
+bool kpi_fd_is_on_root_mount(u32 number)
+{
+	struct file *file = fget_raw(number);
+	bool is_so;
+
+	if (!file)
+		return false;
+	/* The pointer is only compared, so it needs no reference. */
+	is_so = file->f_path.mnt == READ_ONCE(current->fs->root.mnt);
+	fput(file);
+	return is_so;
 }
 
 s64 kpi_user_string(u8 *out, u64 address, size_t len)

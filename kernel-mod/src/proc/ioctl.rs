@@ -34,7 +34,7 @@ use super::{
     },
     jobs::Job,
     migrate::{
-        admission,
+        admission, displaced,
         driver::{forget_leaving, with_mover},
         leaving::{Cause, Leaving, What},
         relocation::{self, Relocation},
@@ -69,6 +69,7 @@ pub(super) static RECORDS: &[Record] = &[
     Record::new(uapi::MIGRATE, "migrate", ADMIN, migrate),
     Record::new(uapi::EXPLAIN, "explain", ADMIN, explain),
     Record::new(relocate::RELOCATE, "relocate", ADMIN, relocation::step),
+    Record::new(relocate::WAITING_CALL, "waiting_call", ADMIN, displaced::waiting_call),
     Record::new(uapi::PROC_LIST, "proc_list", ADMIN, list::proc_list),
     Record::new(uapi::PROC_FIND, "proc_find", ADMIN, list::proc_find),
     Record::new(load_uapi::LOAD_LIST, "load_list", ADMIN, sample::load_list),
@@ -101,11 +102,12 @@ pub(super) fn process_of(job: u32, pid: i32) -> Result<GlobalPid> {
 
 fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
     let add: uapi::JobAdd = take(arg)?;
-    let known = match add.flags & uapi::JOB_ADDRESS {
-        0 => uapi::JOB_PLACE | uapi::JOB_BALANCE | uapi::JOB_ARRIVING,
-        _ => uapi::JOB_ADDRESS | uapi::JOB_ARRIVING,
+    // The processes of these jobs have to stay together.
+    let known = match add.flags & (uapi::JOB_ADDRESS | uapi::JOB_DISPLACED) {
+        0 => uapi::JOB_PLACE | uapi::JOB_BALANCE,
+        together => together,
     };
-    if add.job == 0 || add.flags & !known != 0 {
+    if add.job == 0 || add.flags & !(known | uapi::JOB_ARRIVING | uapi::JOB_PORTABLE) != 0 {
         return Err(Errno::EINVAL);
     }
     let groups = UserSlice::new(add.groups, add.groups_count as usize * size_of::<u32>())
@@ -129,6 +131,8 @@ fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
         ns,
         place: add.flags & uapi::JOB_PLACE != 0,
         balance,
+        is_portable: add.flags & uapi::JOB_PORTABLE != 0,
+        is_displaced: add.flags & uapi::JOB_DISPLACED != 0,
         place_from_ns: 0,
         relocation: if is_arriving { Relocation::Arriving } else { Relocation::Idle },
         first_listed_ns: None,
@@ -385,7 +389,10 @@ fn start(
     let spaces = {
         let mut tables = unseen(proc, process)?;
         let needed = if is_relocation { Relocation::Outgoing } else { Relocation::Idle };
-        let may_leave = tables.jobs.get(process.job).is_ok_and(|job| job.relocation == needed);
+        let may_leave = tables
+            .jobs
+            .get(process.job)
+            .is_ok_and(|job| job.relocation == needed && (is_relocation || !job.is_displaced));
         if tables.is_moving(process) || !may_leave {
             return Err(Failure::BeingMoved);
         }

@@ -4,6 +4,7 @@ use alloc::{sync::Arc, vec::Vec};
 
 use holon_uapi::proc::PROXY_SAVED_GID;
 use kapi::{
+    syscall::Hooked,
     task::{JobNamespaces, PidNs, Task},
     Errno, Result,
 };
@@ -30,6 +31,9 @@ pub(crate) struct Job {
     pub(crate) place: bool,
     /// Its processes may be moved without a request, and must not notice.
     pub(crate) balance: bool,
+    pub(crate) is_portable: bool,
+    /// Another node has its disk, so its files here are placeholders.
+    pub(crate) is_displaced: bool,
     /// Placement is suspended until this time.
     pub(crate) place_from_ns: u64,
     pub(crate) relocation: Relocation,
@@ -55,6 +59,15 @@ impl Job {
     /// Whether the system call guard applies to its processes on this node.
     pub(crate) fn is_guarded(&self) -> bool {
         self.balance && self.is_away()
+    }
+
+    /// Why its system calls have to be intercepted on this node.
+    pub(crate) fn hooked(&self) -> Option<Hooked> {
+        match () {
+            () if self.is_displaced => Some(Hooked::Displaced),
+            () if self.is_guarded() => Some(Hooked::Guarded),
+            () => self.is_away().then_some(Hooked::Away),
+        }
     }
 
     /// Whether its programs are measured on this node, for learned placement.

@@ -3,6 +3,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod assembly;
+pub(crate) mod displaced;
 pub(crate) mod driver;
 pub(crate) mod effects;
 pub(crate) mod guard;

@@ -14,7 +14,9 @@ use super::{
     exec::{learn::Learning, place::Placement},
     inspect::exclusion::Looks,
     jobs::Jobs,
-    migrate::{admission::Why, homeward::Ways, leaving::Leaving, outbox::Outbox},
+    migrate::{
+        admission::Why, displaced::Waiters, homeward::Ways, leaving::Leaving, outbox::Outbox,
+    },
     restore::incoming::Incoming,
     surrogate::{
         departures::Departures,
@@ -135,6 +137,7 @@ pub(crate) struct Proc {
     pub(crate) tables: Mutex<Box<Tables>>,
     pub(crate) looks: Looks,
     pub(crate) ways: Ways,
+    pub(crate) waiters: Waiters,
     pub(crate) mover: Mutex<Option<Box<Mover>>>,
     pub(crate) outbox: Outbox,
     queue: Mutex<Queue>,
@@ -161,6 +164,7 @@ impl Proc {
             tables: Mutex::new(lock_class!(c"holon-proc"), boxed(Tables::default())?)?,
             looks: Looks::new()?,
             ways: Ways::new()?,
+            waiters: Waiters::new()?,
             mover: Mutex::new(lock_class!(c"holon-mover"), None)?,
             outbox: Outbox::new()?,
             queue: Mutex::new(lock_class!(c"holon-proc-queue"), queue)?,

@@ -45,7 +45,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, print),
-            (9, 0xa205_248c_62bc_850b),
+            (9, 0xddd2_1a83_b6db_8dac),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }

@@ -78,7 +78,7 @@ pub struct JobAdd {
     pub home: u32,
     /// Pid (in the caller's namespace) of the job init, which is pid 1 of the job's namespace here.
     pub init_pid: i32,
-    /// `JOB_PLACE`, `JOB_BALANCE`, `JOB_ARRIVING`, `JOB_ADDRESS`.
+    /// `JOB_*`.
     pub flags: u32,
     /// UID of the job's user. Placing an exec counts as that user's request.
     pub user: u32,
@@ -99,6 +99,11 @@ pub const JOB_ARRIVING: u32 = 4;
 /// job's home unless that is `JOB_ARRIVING`, and the namespace's interface must be down until the
 /// job has been added.
 pub const JOB_ADDRESS: u32 = 8;
+/// The job is portable, so it arrives to copies of its files, which have other inode numbers.
+pub const JOB_PORTABLE: u32 = 16;
+/// The job is displaced: this node is its home only until the node that has its disk is back. The
+/// mount of its root has only placeholders, and its processes leave only by a relocation.
+pub const JOB_DISPLACED: u32 = 32;
 
 /// `JOB_DEL` and `ADDRESS_CLAIM`.
 #[repr(C)]

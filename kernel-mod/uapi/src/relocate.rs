@@ -1,4 +1,4 @@
-//! Moving a job's home: ioctl 0x5b of the device.
+//! Moving a job's home: ioctls 0x5b and 0x5d of the device.
 //!
 //! A relocation is a migration of the job's only process tree, requested with
 //! [`crate::proc::CAUSE_RELOCATION`]. The target has registered the job with itself as the home and
@@ -7,7 +7,7 @@
 
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 
-use crate::number::iow;
+use crate::number::{iow, iowr};
 
 /// Performs one step of a relocation. Requires CAP_SYS_ADMIN.
 pub const RELOCATE: u32 = iow::<Relocate>(0x5b);
@@ -39,3 +39,26 @@ pub const END_LEFT: u64 = 2;
 
 /// The terminal of a portable job, which is the first of the job's own devpts instance.
 pub const TERMINAL_PATH: &str = "/dev/pts/0";
+
+/// A file that has the sticky bit and this extended attribute represents a file of another node,
+/// and images identify it as that file. The value has the inode number and the birth time in
+/// nanoseconds, as two `u64`.
+pub const IDENTITY_ATTRIBUTE: &str = "trusted.holon.identity";
+
+/// Describes a system call of a displaced job that waits for the job's return. Fails with `ENOENT`
+/// if no thread of the process waits. Requires CAP_SYS_ADMIN.
+pub const WAITING_CALL: u32 = iowr::<WaitingCall>(0x5d);
+
+/// `WAITING_CALL`.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, FromBytes, IntoBytes, Immutable, KnownLayout)]
+pub struct WaitingCall {
+    /// In: job number.
+    pub job: u32,
+    /// In: the PID in the job.
+    pub pid: u32,
+    /// The number of the call.
+    pub number: u32,
+    /// The start of the path that it uses, padded with zeros.
+    pub path: [u8; 256],
+}

@@ -70,7 +70,7 @@ impl Caller for Moved {
     }
 }
 
-fn syscall(name: &str, given: &[u64]) -> Syscall {
+pub(super) fn syscall(name: &str, given: &[u64]) -> Syscall {
     let number = (0..512).find(|number| call_name(*number) == Some(name)).expect(name);
     let mut args = [0; 6];
     args.iter_mut().zip(given).for_each(|(arg, value)| *arg = *value);

@@ -40,6 +40,7 @@ kinds! {
     JobStarted "job-started" "A job's command started."
     JobRestarted "job-restarted" "A job's command was restarted after a node failure."
     JobMoved "job-moved" "A job's home has moved to another node."
+    ReturnRefused "return-refused" "A displaced job cannot return yet to the node with its files."
     JobEnded "job-ended" "A job ended."
     JobLost "job-lost" "A job ended because its home failed or rebooted."
     JobFenced "job-fenced" "A restartable job was stopped so that it can safely run elsewhere."

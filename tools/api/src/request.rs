@@ -172,6 +172,9 @@ pub struct DrainSpec {
     /// End whatever has not moved.
     #[serde(default)]
     pub force: bool,
+    /// Also move the jobs that use the node's disk.
+    #[serde(default)]
+    pub allow_wait: bool,
 }
 
 /// The limits of a job's cgroup on each node.

@@ -72,6 +72,21 @@ pub struct ProcessRow {
     /// The CPU time that it has used on all nodes, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu_ms: Option<u64>,
+    /// Set if its job is displaced, and one of its threads waits for the job's return.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waits_for: Option<WaitsFor>,
+}
+
+/// A system call that waits for the node which has its job's files.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WaitsFor {
+    /// That node.
+    pub node: String,
+    /// The name of the call.
+    pub call: String,
+    /// The file that it uses. Only root and the job's owner get this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub path: Option<String>,
 }
 
 /// One node.
@@ -171,6 +186,9 @@ pub struct JobRow {
     /// The node that its home is moving to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub moving_to: Option<String>,
+    /// While it is displaced, the node that has its files.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub displaced_from: Option<String>,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {

@@ -18,6 +18,7 @@ fn process() -> ProcessRow {
         remote_bytes: 8192,
         command: "sh -c true".into(),
         cpu_ms: None,
+        waits_for: None,
     }
 }
 

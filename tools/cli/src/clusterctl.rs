@@ -310,7 +310,8 @@ impl From<RestartArg> for Restart {
 /// The arguments of `drain`.
 #[derive(ClapArgs, Debug)]
 #[command(group = ArgGroup::new("existing")
-    .conflicts_with_all(["reason", "dry_run", "timeout", "deadline", "force", "detach"]))]
+    .conflicts_with_all(["reason", "dry_run", "timeout", "deadline", "force", "detach"])
+    .conflicts_with("allow_wait"))]
 pub struct DrainArgs {
     /// The node
     pub node: String,
@@ -326,6 +327,9 @@ pub struct DrainArgs {
     /// Keep trying for this long, so that jobs which cannot move have time to finish
     #[arg(long, value_name = "TIME", value_parser = duration_ms, conflicts_with = "timeout")]
     pub deadline: Option<u64>,
+    /// Also move jobs that use the node's disk; they wait when they need it, and return at uncordon
+    #[arg(long)]
+    pub allow_wait: bool,
     /// Finally end whatever has not moved; jobs with --restart exec start again on another node
     #[arg(long)]
     pub force: bool,

@@ -22,13 +22,14 @@ struct Prediction<'a> {
 
 /// Executes the command; its exit status.
 pub(crate) fn run(args: &Args, drain: &DrainArgs) -> Result<u8, ApiError> {
-    let DrainArgs { dry_run, detach, force, .. } = *drain;
+    let DrainArgs { dry_run, detach, force, allow_wait, .. } = *drain;
     let (node, timeout_ms) = (drain.node.clone(), drain.deadline.unwrap_or(drain.timeout));
     let spec = DrainSpec {
         reason: drain.reason.clone(),
         timeout_ms,
         persist: drain.deadline.is_some(),
         force,
+        allow_wait,
     };
     let request = match (drain.watch, drain.cancel) {
         (true, _) => Request::DrainWatch { node },
@@ -61,9 +62,13 @@ pub(crate) fn run(args: &Args, drain: &DrainArgs) -> Result<u8, ApiError> {
 
 fn job_line(JobOutcome { job, user, fate }: &JobOutcome, is_prediction: bool) -> String {
     let tense = |past, future| if is_prediction { future } else { past };
+    let wait = match fate {
+        JobFate::Moved { displaced_from: Some(disk), .. } => format!("; it needs {disk} back"),
+        _ => String::new(),
+    };
     let fate = match fate {
         JobFate::Moved { to, .. } if is_prediction => format!("would move to {to}"),
-        JobFate::Moved { to, freeze_us } => {
+        JobFate::Moved { to, freeze_us, .. } => {
             format!("moved to {to}, downtime {}", text::ms(*freeze_us))
         }
         JobFate::Stays { reason } => format!("{}: {reason}", tense("stays", "would stay")),
@@ -73,7 +78,7 @@ fn job_line(JobOutcome { job, user, fate }: &JobOutcome, is_prediction: bool) ->
             format!("{} its processes on this node", tense("lost", "would lose"))
         }
     };
-    format!("  job {job} ({user}) {fate}\n")
+    format!("  job {job} ({user}) {fate}{wait}\n")
 }
 
 fn verdict(result: &DrainResult) -> String {

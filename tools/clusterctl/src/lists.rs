@@ -1,8 +1,10 @@
 //! The tables of `ps`, `node list` and `job list`.
 
 use crate::table::{left, loose, render, right, size, Column, Room};
-use holon_api::rows::{JobRow, NodeRow, ProcessRow};
+use holon_api::rows::{JobRow, NodeRow, ProcessRow, WaitsFor};
 use holon_api::NodeState;
+
+const WAITS_FOR: &str = "WAITS FOR";
 
 const PROCESSES: &[Column<ProcessRow>] = &[
     left("ID", |row| row.id.to_string()),
@@ -12,6 +14,7 @@ const PROCESSES: &[Column<ProcessRow>] = &[
     left("STATE", |row| row.state.to_string()),
     right("LOCAL", |row| size(row.local_bytes)),
     right("REMOTE", |row| size(row.remote_bytes)),
+    loose(WAITS_FOR, waits_for),
     loose("COMMAND", |row| row.command.clone()),
 ];
 
@@ -65,9 +68,18 @@ fn restart(row: &JobRow) -> String {
     }
 }
 
-/// The table of `ps`.
+fn waits_for(row: &ProcessRow) -> String {
+    match &row.waits_for {
+        Some(WaitsFor { node, call, path: Some(path) }) => format!("{node}: {call} {path}"),
+        Some(WaitsFor { node, call, path: None }) => format!("{node}: {call}"),
+        None => "-".into(),
+    }
+}
+
+/// The table of `ps`. It has a column of waits only if a process of a displaced job waits.
 pub(crate) fn processes(rows: &[ProcessRow], room: Room) -> String {
-    render(PROCESSES, rows, room)
+    let has_waits = rows.iter().any(|row| row.waits_for.is_some());
+    render(PROCESSES.iter().filter(|column| has_waits || column.head != WAITS_FOR), rows, room)
 }
 
 /// The table of `node list`.
@@ -96,6 +108,9 @@ pub(crate) fn job(row: &JobRow, processes_of: &[ProcessRow], room: Room) -> Stri
     if row.portable {
         let moving = row.moving_to.as_ref().map(|to| format!(", moving to {to}"));
         out += &format!("  portable, moves {}{}\n", row.moves, moving.unwrap_or_default());
+    }
+    if let Some(disk) = &row.displaced_from {
+        out += &format!("  displaced from {disk}; it returns when that is up and uncordoned\n");
     }
     let memory = row.resources.memory_bytes.map(|bytes| format!("{} of memory", size(bytes)));
     let cpus = row.resources.cpu_percent.map(|it| format!("{} CPUs", f64::from(it) / 100.0));

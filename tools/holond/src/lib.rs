@@ -14,7 +14,7 @@
 //! | `metrics` | | the HTTP endpoint for Prometheus |
 //! | `lifecycle` | | shutdown of the machine, removal of Holon |
 //! | `sched` | `Placement`, `Balance`, `Drains` | exec placement, load balancing, drains |
-//! | `relocate` | `Relocator` | moving the home of a portable job |
+//! | `relocate` | `Relocator` | moving the home of a job |
 //! | `migrate` | `Migrator` | finding, inspecting and migrating process trees |
 //! | `attach` | | clients of running jobs |
 //! | `swap` | `Swap` | remote memory |

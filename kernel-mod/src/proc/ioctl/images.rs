@@ -55,10 +55,10 @@ pub(crate) fn attach(_file: &OpenFile, arg: u64) -> Result<u64> {
     let mut call: uapi::ImageAttach = take(arg)?;
     let incoming = incoming_of(call.image)?;
     let (task, tables) = (Task::current()?, &state::get()?.tables);
-    let (caller, is_away, is_balanced, relocation) = {
+    let (caller, hooked, relocation) = {
         let tables = tables.lock();
         let (job, caller) = tables.jobs.current().ok_or(Errno::EPERM)?;
-        (caller, job.is_away(), job.balance, job.relocation)
+        (caller, job.hooked(), job.relocation)
     };
     // Admit only the process with the root's PID, which at the origin must be the trusted
     // surrogate, and the descendants of attached helpers.
@@ -72,9 +72,7 @@ pub(crate) fn attach(_file: &OpenFile, arg: u64) -> Result<u64> {
     if !relocation.admits(&incoming) {
         return Err(Errno::EBUSY);
     }
-    if is_away {
-        syscall::hook_current_job(is_balanced)?;
-    }
+    hooked.map_or(Ok(()), syscall::hook_current_job)?;
     let Some(member) = incoming.member(caller) else { return end_as_zombie(&incoming, caller.pid) };
     tables.lock().watch(caller, &task)?;
     incoming.attach(member, task)?;

@@ -9,14 +9,17 @@ use kapi::{
     alloc::collected,
     fileref::FileRef,
     own,
-    syscall::{self, Action, Current, FdClass, Hook},
+    syscall::{self, Action, Current, FdClass, Hook, Hooked},
     task::Task,
     uaccess, Errno, Result,
 };
 use netproto::{GlobalPid, Slot};
 use sched_migrate::guard::{self, Caller, Cause, FileClass, Membership, Mount, Syscall, Verdict};
 
-use super::homeward::{self, Need};
+use super::{
+    displaced,
+    homeward::{self, Need},
+};
 use crate::{
     port::net,
     proc::{
@@ -32,9 +35,13 @@ use crate::{
 pub(crate) struct Guard;
 
 impl Hook for Guard {
-    fn enter(&self, current: &Current, call: &syscall::Syscall, is_guarded: bool) -> Action {
+    fn enter(&self, current: &Current, call: &syscall::Syscall, why: Hooked) -> Action {
         let call = Syscall { number: call.number, args: call.args };
-        let check = if is_guarded { guard::check } else { guard::check_unbalanced };
+        let check = match why {
+            Hooked::Guarded => guard::check,
+            Hooked::Away => guard::check_unbalanced,
+            Hooked::Displaced => return displaced::enter(current, &call),
+        };
         let result = match check(&call, &Guest(current)) {
             Verdict::AskParent => relatives::own_parent().map(Ok),
             Verdict::Forward { pid, signal } => {
@@ -109,7 +116,7 @@ pub(crate) fn hold_call(cause: Cause, number: u32) -> Errno {
 
 /// The calling process and its job's home. None for a surrogate or a process that is still being
 /// restored, since their calls are Holon's own.
-fn program() -> Option<(GlobalPid, Slot)> {
+pub(super) fn program() -> Option<(GlobalPid, Slot)> {
     let tables = state::get().ok()?.tables.lock();
     let (job, process) = tables.jobs.current()?;
     let is_restoring = tables.images_of(process).any(|it| it.phase() != Phase::Release);

@@ -63,10 +63,13 @@ impl Relocation {
     }
 }
 
-/// Whether the caller's job is being relocated to this node. Locks the tables.
-pub(crate) fn is_arriving() -> bool {
+/// Whether the caller's job is portable and is being relocated to this node. Locks the tables.
+pub(crate) fn arrives_to_copies() -> bool {
     let is_so = |tables: &Tables| {
-        tables.jobs.current().is_some_and(|(job, _)| job.relocation == Relocation::Arriving)
+        tables
+            .jobs
+            .current()
+            .is_some_and(|(job, _)| job.is_portable && job.relocation == Relocation::Arriving)
     };
     state::get().is_ok_and(|proc| is_so(&proc.tables.lock()))
 }

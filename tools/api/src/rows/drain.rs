@@ -95,6 +95,9 @@ pub enum JobFate {
         to: String,
         /// The downtime, in microseconds.
         freeze_us: u64,
+        /// If it is displaced there, the node that has its files.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        displaced_from: Option<String>,
     },
     /// Its home is still the drained node.
     Stays {

@@ -65,7 +65,7 @@ pub enum JobCommand {
     /// The command runs on the job's home as the job's user, and sees the job's processes and
     /// files. Input, output, signals and the exit status are forwarded as by `clusterctl run`.
     Exec(ExecArgs),
-    /// Move the home of a portable job, with all its processes, temporary files and its log
+    /// Move the home of a portable or displaced job, with its processes, temporary files and log
     Move {
         /// The job's number or name
         job: JobRef,

@@ -49,14 +49,19 @@ pub(crate) fn filtered(
     cluster: &Cluster,
     caller: Caller,
     socket: &UnixStream,
-    reply: Reply,
+    mut reply: Reply,
 ) -> Reply {
+    let own = |job| cluster.job(job).is_some_and(|record| record.account.is_of(caller.uid));
+    // `/proc` never shows which files another user's process uses.
+    if let (Reply::Processes(list), false) = (&mut reply, caller.is_root()) {
+        let others = list.items.iter_mut().filter(|row| row.waits_for.is_some() && !own(row.job));
+        others.flat_map(|row| &mut row.waits_for).for_each(|wait| wait.path = None);
+    }
     let groups =
         || caller.credentials(socket).map(|credentials| credentials.groups).unwrap_or_default();
     if caller.is_root() || Hidden::now().is_shown_to(caller.uid, &groups()) {
         return reply;
     }
-    let own = |job| cluster.job(job).is_some_and(|record| record.account.is_of(caller.uid));
     match reply {
         Reply::Processes(mut list) => {
             list.items.retain(|row| own(row.job));

@@ -58,7 +58,14 @@ pub(super) fn move_home(
     (to, dry_run): (&str, bool),
 ) -> Result<Reply, ApiError> {
     let what = format!("cannot move job {job}");
-    let home = own_job(api, caller, job, &what)?.home;
+    let record @ JobRecord { home, .. } = own_job(api, caller, job, &what)?;
+    if record.uses_home_disk() {
+        let why = "it was not started with --portable, so it uses its home's disk";
+        return Err(ApiError::new(Code::Refused, what, why).fix(format!(
+            "`clusterctl migrate {job} --to NODE` moves only its processes, and `clusterctl drain \
+             --allow-wait` moves it for a reboot of its home"
+        )));
+    }
     let (target, requester) = (api.node.config.slot_of(to, &what)?, caller.uid);
     let unreached = |error: CallError| error.for_user(&what, &api.node.config.name(home));
     let refused = |stays: Stays| stays.error;

@@ -119,6 +119,9 @@ pub(crate) struct JobRecord {
     /// The slot of the node that is about to become its home, and may already be running it.
     #[serde(default)]
     pub(crate) moving_to: Option<u32>,
+    /// While it is displaced, the slot of the node that has its files, to which it will return.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) disk_node: Option<u32>,
     /// The fields that a newer release has added. This node stores and replicates them, because a
     /// copy without them would have the same revision, and would never be replaced.
     #[serde(flatten)]
@@ -153,6 +156,16 @@ impl JobRecord {
     /// Whether its current run began with a move of its home, as opposed to a start or a restart.
     pub(crate) fn has_just_moved(&self) -> bool {
         self.moves != 0 && self.moved_in_run == self.restarts
+    }
+
+    /// Whether it uses the disk of its present home.
+    pub(crate) fn uses_home_disk(&self) -> bool {
+        !self.is_portable && self.disk_node.is_none()
+    }
+
+    /// What `disk_node` becomes if its home moves to the node in slot `to`.
+    pub(crate) fn disk_node_at(&self, to: u32) -> Option<u32> {
+        Some(self.disk_node.unwrap_or(self.home)).filter(|disk| !self.is_portable && *disk != to)
     }
 
     /// The state that it enters when its run is lost.
@@ -219,6 +232,10 @@ impl JobRecord {
             addresses: self.addresses.clone(),
             terminal: self.has_terminal,
             moves: self.moves,
+            displaced_from: self
+                .disk_node
+                .filter(|_| !self.state.is_over())
+                .map(|it| config.name(it)),
             moving_to: self.moving_to.filter(|_| !self.state.is_over()).map(|to| config.name(to)),
         }
     }
@@ -267,6 +284,7 @@ pub(crate) mod tests {
             moves: 0,
             moved_in_run: 0,
             moving_to: None,
+            disk_node: None,
             unknown: Default::default(),
         }
     }

@@ -5,7 +5,7 @@ use super::Daemon;
 use crate::cluster::{load, peers, store, takeover, verdict, Cluster};
 use crate::host::tasks;
 use crate::job::{end, logs, mirror, oom};
-use crate::relocate::settle;
+use crate::relocate::{displace, settle};
 use crate::sched::{balance::Balance, placement};
 use crate::swap::monitor;
 use std::sync::mpsc::{channel, Receiver, TryRecvError};
@@ -86,7 +86,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
     let (mut finisher, mut keeper, mut reporter) =
         (Exclusive::default(), Exclusive::default(), Exclusive::default());
     let (mut balancer, mut mirrorer) = (Exclusive::default(), Exclusive::default());
-    let mut settler = Exclusive::default();
+    let (mut settler, mut returner) = (Exclusive::default(), Exclusive::default());
     let (mut pace, mut peer_work) = (Pace::default(), PeerWork::default());
     for count in 1u64.. {
         std::thread::sleep(TICK_TIME);
@@ -104,6 +104,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
             finisher.run(&daemon.jobs, end::finish_jobs);
             reporter.run(&daemon.jobs, oom::report_all);
             settler.run(&daemon.relocator, settle::tick);
+            returner.run(&daemon.relocator, displace::tick);
             end::end_leftovers(&daemon.jobs);
         }
         peer_work.tick(&daemon.cluster, count, due);

@@ -73,7 +73,7 @@ fn nfs_in(table: &[MountInfo]) -> Vec<NfsMount> {
 }
 
 /// Decodes the octal escapes of a mount table.
-fn unescape(text: &str) -> OsString {
+pub(crate) fn unescape(text: &str) -> OsString {
     let mut parts = text.split('\\');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
     for part in parts {

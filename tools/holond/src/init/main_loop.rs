@@ -70,6 +70,8 @@ pub(super) struct Init {
     commands: BTreeSet<i32>,
     /// Set while the job's home is moving here.
     arrival: Option<Arrival>,
+    /// Whether it arrives to its own files, and not to copies or placeholders.
+    is_return: bool,
     /// The wait status of the last child with the PID of the arriving command. Until the arrival is
     /// confirmed, that may have been a discarded helper.
     early_exit: Option<i32>,
@@ -99,10 +101,8 @@ impl Init {
             signals: SignalFd::with_flags(&wanted, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?,
             device,
             commands: BTreeSet::new(),
-            arrival: match &config.view {
-                View::Portable(portable) => portable.arrival,
-                View::Own | View::Served | View::Tree => None,
-            },
+            arrival: config.view.arrival(),
+            is_return: matches!(config.view, View::Returned(_)),
             early_exit: None,
             pending: Vec::new(),
             taken: Vec::new(),
@@ -299,7 +299,9 @@ impl Init {
             }
             Err(errno) => Some(spawn::failed(SpawnStep::Fork, errno)),
             Ok(ForkResult::Parent { child }) => Some(InitReply::Done { pid: child.as_raw() }),
-            Ok(ForkResult::Child) => restore::run(device, wanted.image, self.arrival.is_some()),
+            Ok(ForkResult::Child) => {
+                restore::run(device, wanted.image, self.arrival.is_some() && !self.is_return)
+            }
         }
     }
 

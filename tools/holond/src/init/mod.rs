@@ -7,6 +7,7 @@
 //! fork safely, and it survives a restart of the daemon.
 
 mod cursor;
+mod displaced;
 mod main_loop;
 pub(crate) mod portable;
 pub(crate) mod proto;

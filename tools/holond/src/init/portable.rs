@@ -5,6 +5,7 @@
 
 use super::proto::Portable;
 use super::view::{self, NONE};
+use crate::host::mounts::NfsMount;
 use crate::host::sys;
 use anyhow::{Context, Result};
 use nix::mount::{mount, MsFlags};
@@ -81,21 +82,8 @@ pub(super) fn build(root: &Path, portable: &Portable) -> Result<()> {
     } else {
         from_host(root, "/etc")?;
     }
-    for nfs in &portable.nfs {
-        let (path, target) = (nfs.path(), below(root, nfs.path()));
-        // This fails if the directory exists in an outer NFS mount that root cannot search.
-        let _ = fs::create_dir_all(&target);
-        let mounted = match portable.arrival {
-            Some(_) => nfs.mount_with_empty_cache(&target),
-            None => mount(Some(&path), &target, NONE, MsFlags::MS_BIND, NONE),
-        };
-        mounted.with_context(|| format!("cannot mount {} at {}", nfs.source, path.display()))?;
-    }
-    // After a move, the job's processes reopen their log by its path.
-    let log = below(root, &portable.log);
-    log.parent().map(fs::create_dir_all).transpose()?;
-    File::create_new(&log).context("the directory of the job logs must not be on NFS")?;
-    bind(&portable.log, &log)?;
+    mount_nfs(root, &portable.nfs, portable.arrival.is_some())?;
+    bind_log(root, &portable.log)?;
     view::enter(root)?;
     // After a move, `sudo` and `su` would trust a copy of `/etc` that may be out of date.
     nix::sys::prctl::set_no_new_privs()?;
@@ -104,13 +92,35 @@ pub(super) fn build(root: &Path, portable: &Portable) -> Result<()> {
     Ok(fs::write(MOUNT_TABLE, fs::read("/proc/self/mountinfo")?)?)
 }
 
+pub(super) fn mount_nfs(root: &Path, all: &[NfsMount], is_arrival: bool) -> Result<()> {
+    for nfs in all {
+        let (path, target) = (nfs.path(), below(root, nfs.path()));
+        // This fails if the directory exists in an outer NFS mount that root cannot search.
+        let _ = fs::create_dir_all(&target);
+        let mounted = match is_arrival {
+            true => nfs.mount_with_empty_cache(&target),
+            false => mount(Some(&path), &target, NONE, MsFlags::MS_BIND, NONE),
+        };
+        mounted.with_context(|| format!("cannot mount {} at {}", nfs.source, path.display()))?;
+    }
+    Ok(())
+}
+
+/// After a move, the job's processes reopen their log by its path.
+pub(super) fn bind_log(root: &Path, log: &Path) -> Result<()> {
+    let target = below(root, log);
+    target.parent().map(fs::create_dir_all).transpose()?;
+    File::create_new(&target).context("the directory of the job logs must not be on NFS")?;
+    bind(log, &target)
+}
+
 fn tmpfs(at: &Path, options: &str) -> Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     mount(Some("tmpfs"), at, Some("tmpfs"), flags, Some(options))
         .with_context(|| format!("cannot mount a tmpfs at {}", at.display()))
 }
 
-fn bind(from: &Path, to: &Path) -> Result<()> {
+pub(super) fn bind(from: &Path, to: &Path) -> Result<()> {
     mount(Some(from), to, NONE, MsFlags::MS_BIND | MsFlags::MS_REC, NONE)
         .with_context(|| format!("cannot bind-mount {}", from.display()))
 }

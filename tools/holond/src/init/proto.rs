@@ -43,6 +43,32 @@ pub(crate) enum View {
     Tree,
     /// On the present or future home of a portable job.
     Portable(Portable),
+    /// On the future home of a job whose disk is another node's.
+    Displaced(Displaced),
+    /// Like `Served`, for a displaced job that returns.
+    Returned(Arrival),
+}
+
+impl View {
+    /// Set if the job is running already, and moves here.
+    pub(crate) fn arrival(&self) -> Option<Arrival> {
+        match self {
+            Self::Portable(portable) => portable.arrival,
+            Self::Displaced(Displaced { arrival, .. }) | Self::Returned(arrival) => Some(*arrival),
+            Self::Own | Self::Served | Self::Tree => None,
+        }
+    }
+}
+
+/// The root file system of a displaced job.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Displaced {
+    /// The directory that becomes the root.
+    pub(crate) placeholders: PathBuf,
+    /// This node's mounts of the NFS directories in which the job has files open.
+    pub(crate) nfs: Vec<NfsMount>,
+    pub(crate) log: PathBuf,
+    pub(crate) arrival: Arrival,
 }
 
 /// What the root file system of a portable job has besides the usual directories.

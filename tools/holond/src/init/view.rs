@@ -30,8 +30,8 @@ pub(super) fn build(config: &InitConfig, device: Option<&Device>) -> Result<()> 
         .context("cannot make the job's mounts slaves of the host's")?;
     let (root, job) = (Path::new(STAGE), config.instance.job);
     match (&config.view, device) {
-        (View::Own, _) | (View::Served, None) => proc_at(Path::new("/proc")),
-        (View::Served, Some(device)) => {
+        (View::Own, _) | (View::Served | View::Returned(_), None) => proc_at(Path::new("/proc")),
+        (View::Served | View::Returned(_), Some(device)) => {
             proc_at(Path::new("/proc"))?;
             device.tree_serve(job).context("cannot start the holonfs server for the job")
         }
@@ -40,6 +40,7 @@ pub(super) fn build(config: &InitConfig, device: Option<&Device>) -> Result<()> 
             let served = device.map_or(Ok(()), |device| device.tree_serve(job));
             served.context("cannot start the holonfs server for the job")
         }
+        (View::Displaced(displaced), _) => super::displaced::build(root, displaced),
         (View::Tree, _) => by_tree(root, config.home, job).and_then(|()| enter(root)),
     }
 }
@@ -48,7 +49,7 @@ fn quiet() -> MsFlags {
     MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC
 }
 
-fn proc_at(path: &Path) -> Result<()> {
+pub(super) fn proc_at(path: &Path) -> Result<()> {
     mount(Some("proc"), path, Some("proc"), quiet(), NONE).context("cannot mount /proc")
 }
 
@@ -97,13 +98,7 @@ fn devices(dev: &Path) -> Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
     mount(Some("tmpfs"), dev, Some("tmpfs"), flags, Some("mode=755,size=64k"))
         .context("cannot mount /dev")?;
-    for name in ["null", "zero", "full", "random", "urandom", "tty"] {
-        let node = dev.join(name);
-        File::create(&node).with_context(|| format!("cannot create /dev/{name}"))?;
-        let own = Path::new("/dev").join(name);
-        mount(Some(&own), &node, NONE, MsFlags::MS_BIND, NONE)
-            .with_context(|| format!("cannot bind-mount /dev/{name}"))?;
-    }
+    standard_devices(dev)?;
     let links = [
         ("ptmx", "pts/ptmx"),
         ("fd", "/proc/self/fd"),
@@ -123,6 +118,18 @@ fn devices(dev: &Path) -> Result<()> {
         fs::create_dir(&at).with_context(|| format!("cannot create /dev/{name}"))?;
         mount(Some(kind), &at, Some(kind), flags, Some(data))
             .with_context(|| format!("cannot mount /dev/{name}"))?;
+    }
+    Ok(())
+}
+
+/// Bind-mounts this node's stateless devices in the directory `dev`.
+pub(super) fn standard_devices(dev: &Path) -> Result<()> {
+    for name in ["null", "zero", "full", "random", "urandom", "tty"] {
+        let node = dev.join(name);
+        File::create(&node).with_context(|| format!("cannot create /dev/{name}"))?;
+        let own = Path::new("/dev").join(name);
+        mount(Some(&own), &node, NONE, MsFlags::MS_BIND, NONE)
+            .with_context(|| format!("cannot bind-mount /dev/{name}"))?;
     }
     Ok(())
 }

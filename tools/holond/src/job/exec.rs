@@ -58,6 +58,10 @@ pub(crate) fn start(
     if record.moving_to.is_some() {
         return Err(refuse("its home is moving".into()).fix("try again"));
     }
+    if let Some(disk) = record.disk_node.map(|slot| jobs.node.config.name(slot)) {
+        return Err(refuse(format!("it is displaced from {disk}, which has its files"))
+            .fix("try again when it has returned"));
+    }
     if record.account.uid != account.uid {
         return Err(refuse(format!("the job belongs to {}", record.account.name)));
     }

@@ -4,8 +4,8 @@
 use super::{end, Jobs};
 use crate::cluster::load;
 use crate::host::{cgroup, ps};
-use holon_api::rows::{Left, ProcessRow};
-use holon_api::{ApiError, Code, ProcessId};
+use holon_api::rows::{Left, ProcessRow, WaitsFor};
+use holon_api::{ApiError, Code, ProcessId, ProcessState};
 use holon_uapi::proc::{ProcInfo, ROLE_HOME};
 use nix::errno::Errno;
 use serde::{Deserialize, Serialize};
@@ -40,6 +40,7 @@ pub(crate) fn survey(jobs: &Jobs) -> Result<Survey, ApiError> {
     };
     let mut rows: Vec<ProcessRow> = rows.into_values().filter(|row| is_ours(row.id)).collect();
     rows.sort_by_key(|row| row.id);
+    rows.iter_mut().for_each(|row| add_wait(jobs, row));
     ps::fit(rows.iter_mut().map(|row| &mut row.command), COMMANDS_LEN_MAX);
     let expected = known
         .iter()
@@ -48,6 +49,18 @@ pub(crate) fn survey(jobs: &Jobs) -> Result<Survey, ApiError> {
         .filter(|id| rows.binary_search_by_key(id, |row| row.id).is_err())
         .collect();
     Ok(Survey { rows, expected })
+}
+
+/// Adds what a process of a displaced job waits for.
+fn add_wait(jobs: &Jobs, row: &mut ProcessRow) {
+    let disk_node = jobs.cluster.state().jobs.get(row.job).and_then(|record| record.disk_node);
+    row.waits_for = disk_node.zip(jobs.node.device.as_ref()).and_then(|(slot, device)| {
+        let (call, path) = device.waiting_call(row.id)?;
+        Some(WaitsFor { node: jobs.node.config.name(slot), call, path })
+    });
+    if row.waits_for.is_some() && row.state == ProcessState::Sleeping {
+        row.state = ProcessState::Waiting;
+    }
 }
 
 /// All job processes that may run here, by host PID.

@@ -135,6 +135,7 @@ mod tests {
             remote_bytes: 0,
             command: "counter".into(),
             cpu_ms: None,
+            waits_for: None,
         };
         let rows = vec![
             row(17, "node1", ProcessState::Moving),

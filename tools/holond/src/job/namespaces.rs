@@ -3,17 +3,19 @@
 use super::init_handle::InitHandle;
 use super::requests::{ReadClocks, ReadJobClocks};
 use super::{address, end, inits, pids, Jobs};
-use crate::cluster::record::{log_path, JobRecord, JobState};
+use crate::cluster::record::{log_path, JobRecord};
 use crate::cluster::requests::GetJob;
 use crate::host::cgroup::Instance;
 use crate::host::clock::{self, Clocks};
-use crate::host::mounts::{self, NfsMount};
-use crate::init::proto::{Arrival, InitConfig, InitReply, InitRequest, Portable, View};
+use crate::host::mounts;
+use crate::init::proto::{InitConfig, InitReply, InitRequest, Portable, View};
 use crate::restore::failed_at;
 use crate::rpc::{ACTION_TIME, QUERY_TIME};
 use anyhow::{Context, Result};
 use holon_api::{ApiError, Code};
-use holon_uapi::proc::{JOB_ADDRESS, JOB_ARRIVING, JOB_BALANCE, JOB_PLACE};
+use holon_uapi::proc::{
+    JOB_ADDRESS, JOB_ARRIVING, JOB_BALANCE, JOB_DISPLACED, JOB_PLACE, JOB_PORTABLE,
+};
 use nix::errno::Errno;
 use sched_migrate::Step;
 use std::sync::Arc;
@@ -26,6 +28,13 @@ pub(crate) struct IdMismatch(String);
 /// Returns a job's init on this node. If there is none, creates and registers it.
 pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<InitHandle>> {
     let job = record.job;
+    // After a failed move of the job's home, a drain goes on at once to move its processes. The
+    // init that was prepared for that move would refuse them.
+    if let Some((init, now)) = jobs.inits.get(job).zip(jobs.cluster.job(job)) {
+        if awaits_arrival(init.instance, &now) && now.moving_to.is_none() {
+            end::forget(jobs, job, init.instance.restarts)?;
+        }
+    }
     let init = jobs.inits.get_or_make(job, || {
         // The job may have ended while this waited for the lock.
         if jobs.cluster.job(job).is_some_and(|now| now.state.is_over() || now.home != record.home) {
@@ -34,6 +43,7 @@ pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<In
         if jobs.cluster.job(job).is_some_and(|now| now.moving_to.is_some()) {
             anyhow::bail!("the home of job {job} is moving");
         }
+        anyhow::ensure!(record.disk_node.is_none(), "job {job} is displaced");
         let view = match (record.home == jobs.node.own(), &jobs.node.device) {
             (true, _) if record.is_portable => {
                 let (nfs, log) = (mounts::nfs_of("self")?, log_path(job));
@@ -53,17 +63,15 @@ pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<In
     Ok(init)
 }
 
-/// Creates the init of a portable job's next run, of which this node is to be the home.
+/// Creates the init of a job's next run, of which this node is to be the home.
 pub(crate) fn create_for_arrival(
     jobs: &Arc<Jobs>,
     record: &JobRecord,
-    nfs: Vec<NfsMount>,
+    view: View,
 ) -> Result<Arc<InitHandle>> {
-    let command = (record.state == JobState::Running).then_some(record.main_pid.cast_signed());
-    let portable = Portable { nfs, log: log_path(record.job), arrival: Some(Arrival { command }) };
     jobs.inits.with(record.job, |slot| {
         anyhow::ensure!(slot.get().is_none(), "the job still has namespaces here");
-        let init = create(jobs, record, View::Portable(portable))?;
+        let init = create(jobs, record, view)?;
         slot.set(Some(init.clone()));
         Ok(init)
     })
@@ -71,7 +79,7 @@ pub(crate) fn create_for_arrival(
 
 /// Whether an init was made by [`create_for_arrival`], and the job has not arrived yet.
 pub(crate) fn awaits_arrival(instance: Instance, record: &JobRecord) -> bool {
-    record.is_portable && instance.restarts > record.restarts
+    instance.restarts > record.restarts
 }
 
 fn create(jobs: &Arc<Jobs>, record: &JobRecord, view: View) -> Result<Arc<InitHandle>> {
@@ -84,7 +92,7 @@ fn create(jobs: &Arc<Jobs>, record: &JobRecord, view: View) -> Result<Arc<InitHa
             anyhow::bail!(IdMismatch(why));
         }
     }
-    let is_arrival = !is_home && matches!(view, View::Portable(_));
+    let is_arrival = view.arrival().is_some();
     let instance = Instance { job, restarts: record.restarts + u32::from(is_arrival) };
     let read_clocks = || match record.moves {
         0 => jobs.cluster.call(record.home, &ReadClocks, QUERY_TIME),
@@ -150,10 +158,18 @@ pub(crate) fn register(jobs: &Arc<Jobs>, init: &Arc<InitHandle>, record: &JobRec
     };
     jobs.note_activity();
     let job = init.instance.job;
-    let place = if jobs.node.config.place.is_empty() { 0 } else { JOB_PLACE };
-    let balance = if record.balance { JOB_BALANCE } else { 0 };
-    let arriving = if awaits_arrival(init.instance, record) { JOB_ARRIVING } else { 0 };
-    let flags = arriving | if record.addresses.is_empty() { place | balance } else { JOB_ADDRESS };
+    let is_arriving = awaits_arrival(init.instance, record);
+    let disk_node = if is_arriving { record.disk_node_at(init.home) } else { record.disk_node };
+    let may_spread = record.addresses.is_empty() && disk_node.is_none();
+    let flags = [
+        (JOB_PLACE, may_spread && !jobs.node.config.place.is_empty()),
+        (JOB_BALANCE, may_spread && record.balance),
+        (JOB_ARRIVING, is_arriving),
+        (JOB_ADDRESS, !record.addresses.is_empty()),
+        (JOB_PORTABLE, record.is_portable),
+        (JOB_DISPLACED, disk_node.is_some()),
+    ];
+    let flags = flags.iter().filter(|(_, is_set)| *is_set).fold(0, |all, (flag, _)| all | flag);
     match device.job_add(job, init.home, init.pid, flags, record.account.uid) {
         Ok(()) => Ok(()),
         Err(Errno::ENOTTY) => {
@@ -187,7 +203,10 @@ pub(crate) fn restore(jobs: &Arc<Jobs>, event: &holon_uapi::proc::EvRestore) {
         return failed(Errno::ESRCH, "there is no record of the job");
     };
     // The module lets nothing but the relocation itself be restored there.
-    let awaiting = jobs.inits.get(event.job).filter(|it| awaits_arrival(it.instance, &record));
+    let awaiting = jobs
+        .inits
+        .get(event.job)
+        .filter(|it| awaits_arrival(it.instance, &record) && record.moving_to.is_some());
     let init = match awaiting.map_or_else(|| ensure_init(jobs, &record), Ok) {
         Ok(init) => init,
         Err(error) => return failed(Errno::EHOSTUNREACH, &format!("{error:#}")),

@@ -129,6 +129,7 @@ fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -> JobRecord
         moved_in_run: 0,
         ended: None,
         moving_to: None,
+        disk_node: None,
         unknown: Default::default(),
     }
 }

@@ -2,10 +2,13 @@
 
 use super::Device;
 use crate::host::sys::ioctl_record;
+use holon_api::ProcessId;
 use holon_uapi::relocate as uapi;
 use nix::errno::Errno;
 use nix::Result;
+use sched_migrate::guard::call_name;
 use std::os::fd::AsFd;
+use zerocopy::FromZeros;
 
 /// Where a job's processes are at the end of a relocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +38,17 @@ impl Device {
             uapi::END_UNDECIDED => Ok(Relocation::Undecided),
             _ => Err(Errno::EPROTO),
         }
+    }
+
+    /// The name and the path of a call with which a process of a displaced job waits.
+    pub(crate) fn waiting_call(&self, process: ProcessId) -> Option<(String, Option<String>)> {
+        let ProcessId { job, pid } = process;
+        let mut call = uapi::WaitingCall { job, pid, ..FromZeros::new_zeroed() };
+        ioctl_record(self.as_fd(), uapi::WAITING_CALL, &mut call).ok()?;
+        let name =
+            call_name(call.number).map_or_else(|| format!("call {}", call.number), Into::into);
+        let path = call.path.split(|byte| *byte == 0).next().filter(|path| !path.is_empty());
+        Some((name, path.map(|path| String::from_utf8_lossy(path).into_owned())))
     }
 
     fn relocation_step(&self, job: u32, step: u32) -> Result<u64> {

@@ -13,6 +13,7 @@ use crate::host::cgroup::{self, Instance};
 use crate::host::{systemd, tasks, text};
 use crate::job::{end, failure, Jobs};
 use crate::kernel::Device;
+use crate::relocate::displace;
 use crate::sched::drain::evacuate;
 use crate::swap::monitor;
 use anyhow::{bail, ensure, Context, Result};
@@ -65,6 +66,7 @@ pub fn run() -> Result<()> {
     if far != 0 {
         log::warn!("{} MiB of this machine's memory are still on other nodes", far.div_ceil(256));
     }
+    displace::save_temporary_files();
     Ok(())
 }
 
@@ -103,7 +105,7 @@ pub(crate) fn serve(
     let moves = !time.is_zero();
     // A slow move of a home must not take the time of the guests, nor that for ending the jobs.
     let homes_moved = moves.then(|| move_homes(jobs, end));
-    give_back(jobs, |record| !(moves && record.is_portable));
+    give_back(jobs, |record| !moves || record.uses_home_disk());
     let moved = if moves { evacuate::move_guests(&jobs.cluster, connection, end) } else { Ok(()) };
     if let Some(homes_moved) = homes_moved {
         let _ = homes_moved.recv_timeout(end.saturating_duration_since(Instant::now()));
@@ -125,12 +127,12 @@ pub(crate) fn serve(
     Ok(())
 }
 
-/// Starts to move the portable jobs. The returned channel is closed when that has finished.
+/// Starts to move this node's jobs. The returned channel is closed when that has finished.
 fn move_homes(jobs: &Arc<Jobs>, end: Instant) -> Receiver<()> {
     let (jobs, (running, finished)) = (jobs.clone(), channel());
     tasks::spawn(move || {
         if let Err(error) = evacuate::move_homes(&jobs, end) {
-            log::warn!("cannot move this node's portable jobs: {error}");
+            log::warn!("cannot move this node's jobs: {error}");
         }
         drop(running);
     });

@@ -265,6 +265,10 @@ fn check_target(
     if to == migrator.node.own() {
         return refuse(format!("it is already on {name}"), Failure::SameNode);
     }
+    if migrator.cluster.job(process.job).is_some_and(|job| job.disk_node.is_some()) {
+        let why = "its job is displaced, and moves only as a whole with `clusterctl job move`";
+        return refuse(why.into(), Failure::Ineligible);
+    }
     if !migrator.cluster.is_up(to) {
         return refuse(format!("{name} is down"), Failure::TargetDown);
     }

@@ -2,7 +2,7 @@
 
 use super::digest::FileDigest;
 use super::requests::{Cause, OfferHome, Stays};
-use super::{software, Relocator};
+use super::{displace, software, Relocator};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::mounts::{self, NfsMount};
 use crate::host::{cgroup, text};
@@ -18,12 +18,12 @@ use holon_uapi::proc::ROLE_SURROGATE;
 use sched_migrate::eligible::Reason;
 use sched_migrate::Failure;
 use std::collections::BTreeSet;
-use std::fs;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 /// How long a blocker that usually passes, such as a lock, is waited for, and the pause in between.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
@@ -41,6 +41,19 @@ impl Candidate {
     /// The job's root directory.
     pub(super) fn root(&self) -> PathBuf {
         format!("/proc/{}/root", self.init.pid).into()
+    }
+
+    /// The links in `/proc` to the files and directories that the job's processes use.
+    pub(super) fn links(&self) -> Result<Vec<PathBuf>, Stays> {
+        let pids =
+            cgroup::processes(self.init.instance).map_err(|error| Stays::new(Cause::Job, error))?;
+        let of_process = |pid| {
+            let path = move |name| PathBuf::from(format!("/proc/{pid}/{name}"));
+            let entries =
+                ["map_files", "fd"].into_iter().map(path).flat_map(fs::read_dir).flatten();
+            entries.flatten().map(|entry| entry.path()).chain(["exe", "cwd"].map(path))
+        };
+        Ok(pids.into_iter().filter(|pid| *pid != self.init.pid).flat_map(of_process).collect())
     }
 
     /// Sends this node's modified pages of the job's NFS mounts to their servers. A store through a
@@ -72,25 +85,49 @@ fn of_job(it: &Relocator, job: u32) -> Result<Candidate, Stays> {
     let Some((record, init)) = record.zip(it.jobs.inits.get(job)) else {
         return Err(refuse(&format!("it is not running on {}", it.node.name())));
     };
-    if !record.is_portable {
-        return Err(refuse("it was not started with --portable, so it uses its home's disk")
-            .fix(format!("`clusterctl migrate {job} --to NODE` moves only its processes")));
+    if !record.is_portable && !record.has_log {
+        return Err(refuse("it was not started with --detach, so it depends on its client"));
+    }
+    if !record.is_portable && record.has_terminal {
+        return Err(refuse("it has a terminal, which moves only with a portable job"));
+    }
+    // A waiting server would not accept its connections, and could not return with them.
+    if !record.is_portable && !record.addresses.is_empty() {
+        return Err(refuse("it has an address, which moves only with a portable job"));
     }
     if record.moving_to.is_some() {
         return Err(refuse("its home is already moving"));
     }
     let device = it.node.device.clone().ok_or_else(|| refuse(&it.node.module_problem))?;
     let nfs = mounts::nfs_of(init.pid).map_err(|error| Stays::new(Cause::Job, error))?;
-    let candidate = Candidate { record, init, device, nfs };
+    let mut candidate = Candidate { record, init, device, nfs };
+    if candidate.record.uses_home_disk() {
+        // It sees all mounts of its home, but can open no further file while it is displaced.
+        let used: Vec<_> = candidate.links()?.iter().flat_map(fs::read_link).collect();
+        let is_used = |it: &NfsMount| used.iter().any(|path| path.starts_with(it.path()));
+        candidate.nfs.retain(|it| is_used(it) && !it.is_served_here());
+    }
     has_no_own_mount(&candidate).map_err(|error| Stays::new(Cause::Job, error))?;
     Ok(candidate)
 }
 
 fn has_no_own_mount(job: &Candidate) -> anyhow::Result<()> {
-    let first = mounts::parse(&text::read(below(&job.root(), MOUNT_TABLE))?);
+    let known = match job.record {
+        JobRecord { is_portable: true, .. } => {
+            mounts::parse(&text::read(below(&job.root(), MOUNT_TABLE))?)
+        }
+        JobRecord { disk_node: None, .. } => mounts::table_of("self")?,
+        // The `mount` of a displaced job waits.
+        _ => return Ok(()),
+    };
     // The NFS client mounts a server's other file systems by itself.
     for mount in mounts::table_of(job.init.pid)?.iter().filter(|it| !mounts::is_nfs(it)) {
-        let is_known = first.iter().any(|it| it.mnt_id == mount.mnt_id);
+        let is_known = known.iter().any(|it| match job.record.is_portable {
+            true => it.mnt_id == mount.mnt_id,
+            // The job's mounts are copies of the node's, except that it has its own `/proc`.
+            false if mount.mount_point.starts_with("/proc") => true,
+            false => (&it.mount_point, &it.majmin) == (&mount.mount_point, &mount.majmin),
+        });
         anyhow::ensure!(is_known, "it has mounted {} itself", mount.mount_point.display());
     }
     Ok(())
@@ -162,7 +199,13 @@ pub(super) fn root_process(it: &Relocator, job: &Candidate) -> Result<Option<Pro
             let why = format!(
                 "{first} and {second} are in separate process trees, and only one can move"
             );
-            Err(Stays::new(Cause::Job, why).fix("move the job when one of them has exited"))
+            Err(Stays::new(Cause::Job, why).fix(match job.record.disk_node {
+                Some(_) => format!(
+                    "neither can exit while the job is displaced; kill one on {}",
+                    it.node.name()
+                ),
+                None => "move the job when one of them has exited".into(),
+            }))
         }
     }
 }
@@ -171,7 +214,10 @@ fn of_target(it: &Relocator, job: &Candidate, to: u32) -> Result<(), Stays> {
     let name = it.node.config.name(to);
     let (cordon, refuses_guests) = {
         let state = it.cluster.state();
-        (state.cordons.why(to).cloned(), state.refuses_guests(to))
+        (
+            state.cordons.why(to).cloned(),
+            state.refuses_guests(to) && job.record.disk_node != Some(to),
+        )
     };
     let problem = match cordon {
         _ if to == it.node.own() => Some(format!("{name} is already its home")),
@@ -180,11 +226,15 @@ fn of_target(it: &Relocator, job: &Candidate, to: u32) -> Result<(), Stays> {
         None => refuses_guests.then(|| format!("{name} takes no guests")),
     };
     problem.map_or(Ok(()), |why| Err(Stays::new(Cause::Target, why)))?;
+    let (record, nfs) = (job.record.clone(), job.nfs.clone());
+    if !record.is_portable {
+        it.ask_target(to, &OfferHome { record, nfs, files: Vec::new() }, &[])?;
+        return displace::check(it, job, to);
+    }
     let mut files = system_files(it, job)?;
     // The target gets a copy of these.
     let is_copied = |path: &Path| CONFIGURATION.directories.iter().any(|it| path.starts_with(it.1));
     files.retain(|file| !is_copied(file.path()));
-    let (record, nfs) = (job.record.clone(), job.nfs.clone());
     it.ask_target(to, &OfferHome { record, nfs, files }, &[])?;
     software::check(it, to)
 }
@@ -197,36 +247,39 @@ pub(super) fn system_files(it: &Relocator, job: &Candidate) -> Result<Vec<FileDi
         tops.any(|top| path.starts_with(top))
             && !job.nfs.iter().any(|it| path.starts_with(it.path()))
     };
-    let pids =
-        cgroup::processes(job.init.instance).map_err(|error| Stays::new(Cause::Job, error))?;
     let (mut seen, mut files) = (BTreeSet::new(), Vec::new());
-    for pid in pids.into_iter().filter(|pid| *pid != job.init.pid) {
-        let entries = |name| fs::read_dir(format!("/proc/{pid}/{name}")).into_iter().flatten();
-        let links = entries("fd").chain(entries("map_files")).flatten().map(|entry| entry.path());
-        for link in links.chain([format!("/proc/{pid}/exe").into()]) {
-            // While the job runs, the process or its file may be gone.
-            if let Some((path, file)) =
-                open_regular(&link, |it| is_system(it) && !seen.contains(it))
-            {
-                let digest =
-                    it.digests.of(&file, &path).with_context(|| path.display().to_string());
-                files.extend(digest.map_err(|error| Stays::new(Cause::Job, error))?);
-                seen.insert(path);
-            }
+    for link in job.links()? {
+        // While the job runs, the process or its file may be gone.
+        let Some((path, file)) = pin(&link, |it| is_system(it) && !seen.contains(it)) else {
+            continue;
+        };
+        if let Ok(file) = open_regular(&file) {
+            let digest = it.digests.of(&file, &path).with_context(|| path.display().to_string());
+            files.extend(digest.map_err(|error| Stays::new(Cause::Job, error))?);
+            seen.insert(path);
         }
     }
     Ok(files)
 }
 
-/// Opens the file behind a link in `/proc` if it is a regular one with a wanted path. The link is
+/// Opens the file behind a link in `/proc` with `O_PATH`, if it has a wanted path. The link is
 /// resolved only once, because its process could make it refer to a FIFO between two steps.
-fn open_regular(link: &Path, is_wanted: impl Fn(&Path) -> bool) -> Option<(PathBuf, fs::File)> {
-    let open =
-        |path: &Path, flags| fs::OpenOptions::new().read(true).custom_flags(flags).open(path);
+pub(super) fn pin(link: &Path, is_wanted: impl Fn(&Path) -> bool) -> Option<(PathBuf, fs::File)> {
     fs::read_link(link).ok().filter(|path| is_wanted(path))?;
-    let pinned = open(link, libc::O_PATH).ok()?;
-    let own = PathBuf::from(format!("/proc/self/fd/{}", pinned.as_raw_fd()));
-    let path = fs::read_link(&own).ok().filter(|path| is_wanted(path))?;
-    pinned.metadata().ok().filter(fs::Metadata::is_file)?;
-    Some((path, open(&own, libc::O_NONBLOCK).ok()?))
+    let file = fs::OpenOptions::new().read(true).custom_flags(libc::O_PATH).open(link).ok()?;
+    let path = fs::read_link(link_to(&file)).ok().filter(|path| is_wanted(path))?;
+    Some((path, file))
+}
+
+/// A path that leads to an open file.
+pub(super) fn link_to(file: &fs::File) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
+}
+
+/// Opens a pinned file for reading, if it is a regular one.
+pub(super) fn open_regular(pinned: &fs::File) -> io::Result<fs::File> {
+    if !pinned.metadata()?.is_file() {
+        return Err(io::Error::other("not a regular file"));
+    }
+    fs::OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(link_to(pinned))
 }

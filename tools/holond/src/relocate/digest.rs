@@ -22,7 +22,7 @@ const CACHED_MAX: usize = 16_384;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct FileDigest {
     path: Arg,
-    hash: [u64; 2],
+    pub(super) hash: [u64; 2],
 }
 
 impl FileDigest {

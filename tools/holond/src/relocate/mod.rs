@@ -1,4 +1,4 @@
-//! Moves the home of a portable job. `docs/internals/homes.md` explains the protocol.
+//! Moves the home of a job. `docs/internals/homes.md` explains the protocol.
 //!
 //! The old home coordinates ([`source`]). It has the new one create the job's namespaces
 //! ([`target`]), sends the job's files ([`copy`]), and migrates its only process tree. The old
@@ -8,6 +8,7 @@
 mod check;
 mod copy;
 mod digest;
+pub(crate) mod displace;
 mod gather;
 pub(crate) mod requests;
 pub(crate) mod settle;
@@ -37,6 +38,7 @@ pub(crate) struct Relocator {
     expected_clients: Mutex<HashSet<u32>>,
     digests: digest::Cache,
     software: software::Checked,
+    displaced: displace::State,
 }
 
 impl Relocator {
@@ -51,8 +53,10 @@ impl Relocator {
             expected_clients: Default::default(),
             digests: Default::default(),
             software: Default::default(),
+            displaced: Default::default(),
         });
         requests::register(&relocator);
+        displace::register(&relocator);
         relocator
     }
 

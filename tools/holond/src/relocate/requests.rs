@@ -171,7 +171,7 @@ pub(super) fn register(relocator: &Arc<Relocator>) {
     handlers.add(relocator, |it, BecomeHome(record), _| target::become_home(it, &record));
 }
 
-fn refusal(error: anyhow::Error) -> ApiError {
+pub(super) fn refusal(error: anyhow::Error) -> ApiError {
     ApiError::new(Code::Refused, "", format!("{error:#}"))
 }
 

@@ -5,7 +5,7 @@
 //! again. That also completes a move whose coordinator has died.
 
 use super::requests::BecomeHome;
-use super::{target, Relocator};
+use super::{displace, target, Relocator};
 use crate::cluster::record::{log_path, JobRecord, JobState};
 use crate::cluster::{merge, store};
 use crate::job::session::SessionOutput;
@@ -75,6 +75,13 @@ fn stay(it: &Relocator, record: &JobRecord) {
 
 fn hand_over(it: &Relocator, record: &JobRecord, to: u32, freeze_us: u64) -> Settled {
     let (job, name) = (record.job, it.node.config.name(to));
+    // Until the move is confirmed, the job ends if this node fails, and so cannot miss a write.
+    if record.uses_home_disk() && it.cluster.is_up(to) {
+        if let Err(error) = displace::persist(it, record) {
+            log::warn!("job {job} has moved to {name}, but its files are not safe yet: {error:#}");
+            return Settled::Undecided;
+        }
+    }
     match it.cluster.call(to, &BecomeHome(record.clone()), ACTION_TIME) {
         Ok(Some(next)) => {
             merge::take(&it.cluster, vec![next]);

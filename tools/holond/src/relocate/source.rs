@@ -4,7 +4,7 @@ use super::check::{self, Candidate, PATIENCE, PAUSE};
 use super::copy::send::Sender;
 use super::requests::{Cause, CopyFiles, PrepareHome, Stays};
 use super::settle::{self, Settled};
-use super::{gather, lock, terminal, Relocator};
+use super::{displace, gather, lock, terminal, Relocator};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::{store, takeover};
 use crate::job::inits;
@@ -109,7 +109,7 @@ pub(super) fn relocate(
     turn.wait_for_admission();
     let mut attempts = 0;
     loop {
-        turn.report(format!("comparing the software of {}", it.node.config.name(to)));
+        turn.report(format!("checking {}", it.node.config.name(to)));
         let candidate = check::all(it, job, to, requester)?;
         let attempt = Attempt { it, turn: &turn, job: &candidate, to, requester };
         let result = attempt.run();
@@ -129,7 +129,9 @@ pub(super) fn relocate(
             (Settled::Stayed, Err(stays)) => return Err(stays),
             (Settled::Stayed, Ok(_)) => "it has ended",
             (Settled::Lost, _) => "the new home failed during the move, and the job is lost",
-            (Settled::Undecided, _) => "the new home has not confirmed the move yet",
+            (Settled::Undecided, _) => {
+                "the move is not confirmed yet; the journal of holond says why"
+            }
         };
         return Err(Stays::new(Cause::Job, why).fix(format!("see `clusterctl job show {job}`")));
     }
@@ -158,8 +160,15 @@ impl Attempt<'_> {
             turn.report(format!("copying its files to {name}: {} MiB", copied >> 20));
             it.ask_target(to, &CopyFiles { job: number, ops }, blob)
         };
-        let mut sender = Sender::new(&job.root(), number, &send)?;
-        sender.send_ahead(check::system_files(it, job)?)?;
+        let mut sender;
+        if record.is_portable {
+            sender = Sender::new(&job.root(), number, &send)?;
+            sender.send_ahead(check::system_files(it, job)?)?;
+        } else {
+            sender = Sender::of_log(&job.root(), number, &send);
+            sender.send_log()?;
+            displace::provide_files(it, job, to)?;
+        }
         // This keeps most of the writing out of the downtime.
         job.write_back();
         let end = Instant::now() + it.node.time(PATIENCE);
@@ -278,7 +287,11 @@ impl Attempt<'_> {
         }
         terminal::send(self.it, record.job, self.to)?;
         self.job.write_back();
-        sender.finish(check::system_files(self.it, self.job)?)
+        if record.is_portable {
+            return sender.finish(check::system_files(self.it, self.job)?);
+        }
+        sender.send_log()?;
+        displace::provide_files(self.it, self.job, self.to)?.then_some(()).ok_or_else(changed)
     }
 }
 

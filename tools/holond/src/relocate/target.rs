@@ -3,13 +3,13 @@
 use super::copy::receive::Receiver;
 use super::copy::Op;
 use super::requests::OfferHome;
-use super::{lock, terminal, Relocator};
-use crate::cluster::record::{log_path, JobRecord};
+use super::{displace, lock, terminal, Relocator};
+use crate::cluster::record::{log_path, JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::{merge, store};
 use crate::host::mounts::{self, NfsMount};
 use crate::host::systemd;
-use crate::init::proto::{InitReply, InitRequest};
+use crate::init::proto::{Arrival, Displaced, InitReply, InitRequest, Portable, View};
 use crate::job::namespaces::{self, awaits_arrival};
 use crate::job::{address, adopt, end, failure, stdio};
 use crate::rpc::ACTION_TIME;
@@ -38,6 +38,8 @@ pub(super) fn consider(it: &Relocator, offer: &OfferHome) -> Result<()> {
     let OfferHome { record, nfs, files } = offer;
     ensure!(it.node.device.is_some(), "{}", it.node.module_problem);
     ensure!(!systemd::shutdown_has_begun(), "it is shutting down");
+    // The sender may not have heard of the cordon yet.
+    ensure!(!it.cluster.state().cordons.has(it.node.own()), "it is cordoned");
     if let Some(why) = record.account.stranger(&it.node.config.name(record.home), it.node.name()) {
         bail!(why);
     }
@@ -74,7 +76,7 @@ pub(super) fn prepare(it: &Relocator, record: JobRecord, nfs: &[NfsMount]) -> Re
     // A restarted daemon would kill an init for which it has no record.
     store::commit(&it.cluster).context("cannot write the job table")?;
     stdio::log(job, &record.account, false)?;
-    let init = namespaces::create_for_arrival(&it.jobs, &record, nfs)?;
+    let init = namespaces::create_for_arrival(&it.jobs, &record, view(it, &record, nfs)?)?;
     terminal::create(it, &record, &init)?;
     let (root, time) = (format!("/proc/{}/root", init.pid), it.node.time(ACTION_TIME));
     let allocate = move |file: &File, offset, len| {
@@ -86,9 +88,24 @@ pub(super) fn prepare(it: &Relocator, record: JobRecord, nfs: &[NfsMount]) -> Re
             _ => Ok(()),
         }
     };
-    let receiver = Receiver::new(Path::new(&root), &log_path(job), Box::new(allocate))?;
+    let create = if record.is_portable { Receiver::new } else { Receiver::of_log };
+    let receiver = create(Path::new(&root), &log_path(job), Box::new(allocate))?;
     lock(&it.incoming.receivers).insert(job, Arc::new(Mutex::new(receiver)));
     Ok(())
+}
+
+/// The files that an arriving job will see here.
+fn view(it: &Relocator, record: &JobRecord, nfs: Vec<NfsMount>) -> Result<View> {
+    let command = (record.state == JobState::Running).then_some(record.main_pid.cast_signed());
+    let (arrival, log) = (Arrival { command }, log_path(record.job));
+    Ok(if record.is_portable {
+        View::Portable(Portable { nfs, log, arrival: Some(arrival) })
+    } else if record.disk_node == Some(it.node.own()) {
+        View::Returned(arrival)
+    } else {
+        let placeholders = displace::create_root(it, record.job)?;
+        View::Displaced(Displaced { placeholders, nfs, log, arrival })
+    })
 }
 
 /// This node's record of the same run, if it says that the job is moving here.
@@ -126,6 +143,7 @@ pub(super) fn become_home(
             moves: before.moves + 1,
             moved_in_run: before.restarts + 1,
             moving_to: None,
+            disk_node: before.disk_node_at(own),
             hostname: Some(hostname),
             taken_over: Some(now_rfc3339()),
             ..before.clone()
@@ -178,7 +196,8 @@ fn remove_stale_logs(it: &Relocator) {
             return;
         }
         let is_elsewhere = |it: &&JobRecord| it.home != own && it.moving_to != Some(own);
-        let has_one_log = |it: &&JobRecord| it.is_portable && it.restarts == it.moves;
+        let has_one_log =
+            |it: &&JobRecord| (it.is_portable || it.moves > 0) && it.restarts == it.moves;
         state.jobs.all().filter(is_elsewhere).filter(has_one_log).map(|it| it.job).collect()
     };
     stale.into_iter().for_each(|job| drop(std::fs::remove_file(log_path(job))));

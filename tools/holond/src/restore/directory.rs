@@ -12,8 +12,8 @@ use std::os::unix::fs::MetadataExt;
 use std::time::UNIX_EPOCH;
 
 /// Changes to the process's working directory, if its path still leads there.
-pub(super) fn enter(fs: &Fs, is_relocation: bool) -> nix::Result<()> {
-    if is_relocation {
+pub(super) fn enter(fs: &Fs, has_copies: bool) -> nix::Result<()> {
+    if has_copies {
         // A job's new home shares only NFS directories with the old one. The others are copies.
         let directory = open(&fs.cwd)?;
         if fstatfs(&directory)?.filesystem_type() != NFS_SUPER_MAGIC {
@@ -38,7 +38,8 @@ fn open_same(path: &[u8], inode: Inode) -> nix::Result<File> {
     inode_of(&found).is_same(inode).then_some(directory).ok_or(Errno::ESTALE)
 }
 
-fn inode_of(found: &Metadata) -> Inode {
+/// The identity of a file, as images have it.
+pub(crate) fn inode_of(found: &Metadata) -> Inode {
     let born = found.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     let born_ns = born.and_then(|time| u64::try_from(time.as_nanos()).ok()).unwrap_or(0);
     Inode { number: found.ino(), born_ns }

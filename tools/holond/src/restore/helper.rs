@@ -35,10 +35,10 @@ pub(super) enum Place {
 }
 
 /// Runs in a new child of a job's init, which either becomes the process or exits. With
-/// `is_relocation`, this node is about to become the job's home.
-pub(crate) fn run(device: &Device, image: u64, is_relocation: bool) -> ! {
+/// `has_copies`, this node is about to become the job's home, and has only copies of its files.
+pub(crate) fn run(device: &Device, image: u64, has_copies: bool) -> ! {
     let Ok(own) = device.as_fd().try_clone_to_owned() else { std::process::exit(1) };
-    restore(Device::from_fd(own), image, Place::Fresh, is_relocation)
+    restore(Device::from_fd(own), image, Place::Fresh, has_copies)
 }
 
 /// Runs in a surrogate that has executed `holon-restore`. The task either becomes the process or
@@ -48,12 +48,12 @@ pub fn run_at_home(image: u64, device_fd: i32) -> ! {
     restore(Device::from_fd(own), image, Place::Home, false)
 }
 
-fn restore(mut device: Device, image: u64, place: Place, is_relocation: bool) -> ! {
+fn restore(mut device: Device, image: u64, place: Place, has_copies: bool) -> ! {
     // This includes the signals that libc reserves, one of which its timers send.
     let _ = sys::block_signals(u64::MAX);
     let mut own = std::panic::AssertUnwindSafe(&mut device);
     let result =
-        std::panic::catch_unwind(move || become_process(&mut own, image, place, is_relocation));
+        std::panic::catch_unwind(move || become_process(&mut own, image, place, has_copies));
     let failure = match result {
         Ok(Ok(never)) => match never {},
         Ok(Err(failure)) => failure,
@@ -68,7 +68,7 @@ fn become_process(
     device: &mut Device,
     image: u64,
     place: Place,
-    is_relocation: bool,
+    has_copies: bool,
 ) -> Result<Infallible, Failure> {
     let bad_manifest = failed_at(Step::Manifest);
     let image = device.image_attach(image).map_err(&bad_manifest)?;
@@ -86,7 +86,7 @@ fn become_process(
     descendants::drop_child_signal().map_err(failed_at(Step::Fork))?;
     rights::take_on(&manifest.creds, place).map_err(failed_at(Step::Creds))?;
     device.image_files(&image).map_err(failed_at(Step::Files))?;
-    directory::enter(&manifest.fs, is_relocation).map_err(failed_at(Step::Cwd))?;
+    directory::enter(&manifest.fs, has_copies).map_err(failed_at(Step::Cwd))?;
     context::end(manifest, place).map_err(failed_at(Step::Creds))?;
     match &manifest.body {
         Body::Live(_) => exec_image(&image, manifest).map_err(failed_at(Step::Exec)),

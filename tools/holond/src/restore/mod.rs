@@ -18,5 +18,6 @@ pub(crate) mod proxy;
 mod rights;
 mod terminal;
 
+pub(crate) use directory::inode_of;
 pub use helper::run_at_home;
 pub(crate) use helper::{failed_at, run};

@@ -201,6 +201,7 @@ mod tests {
             remote_bytes: 0,
             command: "counter".into(),
             cpu_ms: None,
+            waits_for: None,
         };
         let rows = [row(17, "node1"), row(65_537, "node1"), row(18, "node2"), row(65_538, "node2")];
         let hurt = by_place(&rows, "node2");

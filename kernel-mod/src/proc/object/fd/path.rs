@@ -81,10 +81,10 @@ pub(crate) fn inode(file: &FileRef) -> Result<Inode> {
 
 /// Whether a file that the caller has opened on the target is the one that the source had.
 ///
-/// A job's new home shares only NFS files with the old one. Its other files are copies, whose
-/// content the daemons have compared while the job was frozen.
+/// A portable job's new home shares only NFS files with the old one. Its other files are copies,
+/// whose content the daemons have compared while the job was frozen.
 pub(crate) fn is_same(file: &FileRef, wanted: Inode) -> Result<bool> {
-    Ok(inode(file)?.is_same(wanted) || !is_on_nfs(&file.info()) && relocation::is_arriving())
+    Ok(inode(file)?.is_same(wanted) || !is_on_nfs(&file.info()) && relocation::arrives_to_copies())
 }
 
 /// The `MAY_*` permissions needed to reopen a file with the same flags.

@@ -34,10 +34,16 @@ pub(crate) struct Receiver {
 impl Receiver {
     /// `root` is the root directory of the job.
     pub(crate) fn new(root: &Path, log: &Path, allocate: Allocate) -> Result<Self> {
+        let this = Self::of_log(root, log, allocate)?;
+        let last = fs::metadata(below(&this.root, SCRATCH.path).join(STAGING))?.ino();
+        Ok(Self { next_number: last + 1, ..this })
+    }
+
+    /// For a job that is not portable, and so has no stores.
+    pub(crate) fn of_log(root: &Path, log: &Path, allocate: Allocate) -> Result<Self> {
         let directory = File::open(root).context("the job's root directory")?;
         let root = PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()));
-        let last = fs::metadata(below(&root, SCRATCH.path).join(STAGING))?.ino();
-        Ok(Self { _directory: directory, root, log: log.into(), next_number: last + 1, allocate })
+        Ok(Self { _directory: directory, root, log: log.into(), next_number: 0, allocate })
     }
 
     pub(in crate::relocate) fn apply(

@@ -55,19 +55,29 @@ impl<'a> Sender<'a> {
     pub(crate) fn new(root: &Path, job: u32, send: Send<'a>) -> Result<Self, Stays> {
         let staging = below(root, SCRATCH.path).join(STAGING);
         let last = std::fs::metadata(staging).map_err(|error| Stays::new(Cause::Job, error))?;
-        Ok(Self {
+        Ok(Self { next_number: last.ino() + 1, ..Self::of_log(root, job, send) })
+    }
+
+    /// For a job that is not portable. Only [`Self::send_log`] applies to it.
+    pub(crate) fn of_log(root: &Path, job: u32, send: Send<'a>) -> Self {
+        Self {
             send,
             root: root.into(),
             log: below(root, log_path(job)),
             sent: HashMap::new(),
-            next_number: last.ino() + 1,
+            next_number: 0,
             ops: Vec::new(),
             blob: Vec::new(),
             extended_len: 0,
             copied_bytes: 0,
             is_finished: false,
             refusal: None,
-        })
+        }
+    }
+
+    /// Brings the copy of the log up to date.
+    pub(crate) fn send_log(&mut self) -> Result<(), Stays> {
+        self.pass(Vec::new(), |_| Ok(()))
     }
 
     pub(crate) fn copied_bytes(&self) -> u64 {

@@ -7,11 +7,14 @@ use super::plan::{self, Item};
 use super::run::Drain;
 use super::{announce_cordon, homes, note};
 use crate::cluster::cordons::{self, CordonUpdate};
+use crate::cluster::record::JobRecord;
 use crate::cluster::Cluster;
+use crate::host::systemd;
 use crate::job::Jobs;
 use crate::migrate::executor;
 use holon_api::frame::Connection;
 use holon_api::{ApiError, EventKind};
+use std::cell::LazyCell;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -51,15 +54,19 @@ fn drain<'a>(cluster: &'a Arc<Cluster>, observer: &'a dyn Observer, end: Instant
     drain
 }
 
-/// Moves the homes of this node's portable jobs. A move that has begun can take longer than `end`.
+/// Moves the homes of this node's portable jobs, and before a reboot also of those that would
+/// otherwise be lost. A move that has begun can take longer than `end`.
 pub(crate) fn move_homes(jobs: &Jobs, end: Instant) -> Result<(), ApiError> {
-    if !jobs.cluster.state().jobs.alive_at(jobs.node.own()).iter().any(|it| it.is_portable) {
+    let will_reboot = LazyCell::new(systemd::will_reboot);
+    let may_move = |it: &JobRecord| !it.uses_home_disk() || !it.runs_again() && *will_reboot;
+    let ours = jobs.cluster.state().jobs.alive_at(jobs.node.own());
+    if !ours.iter().any(may_move) {
         return Ok(());
     }
     homes::wait_for_others(&jobs.cluster, end, &Journal)?;
     let drain = drain(&jobs.cluster, &Journal, end);
-    let mut homes = homes::plan(jobs, &drain.all_rows()?, &drain.candidates());
-    homes.retain(|home| home.record.is_portable);
+    let mut homes = homes::plan(jobs, &drain.all_rows()?, &drain.candidates(), may_move);
+    homes.retain(|home| may_move(&home.record));
     for home in &homes {
         if let Err(reason) = &home.target {
             drain.progress(format!("job {} cannot move: {reason}", home.record.job))?;

@@ -35,10 +35,16 @@ impl Home {
         outcome(
             &self.record,
             match &self.target {
-                Ok(slot) => JobFate::Moved { to: cluster.node.config.name(*slot), freeze_us: 0 },
+                Ok(slot) => self.moved(cluster, *slot, 0),
                 Err(reason) => JobFate::Stays { reason: reason.clone() },
             },
         )
+    }
+
+    fn moved(&self, cluster: &Cluster, to: u32, freeze_us: u64) -> JobFate {
+        let name = |slot| cluster.node.config.name(slot);
+        let displaced_from = self.record.disk_node_at(to).map(name);
+        JobFate::Moved { to: name(to), freeze_us, displaced_from }
     }
 
     /// Its line in the plan.
@@ -56,15 +62,26 @@ pub(super) fn outcome(record: &JobRecord, fate: JobFate) -> JobOutcome {
     JobOutcome { job: record.job, user: record.account.name.clone(), fate }
 }
 
-/// Chooses a new home for each job. `rows` are this node's processes.
-pub(super) fn plan(jobs: &Jobs, rows: &[ProcessRow], candidates: &[Candidate]) -> Vec<Home> {
+/// Chooses a new home for each job. `rows` are this node's processes. A job that uses this node's
+/// disk gets one only if it `may_wait` for that disk.
+pub(super) fn plan(
+    jobs: &Jobs,
+    rows: &[ProcessRow],
+    candidates: &[Candidate],
+    may_wait: impl Fn(&JobRecord) -> bool,
+) -> Vec<Home> {
     let mut room: Vec<_> = candidates.iter().map(|it| (it.slot, it.info.clone(), 0)).collect();
     let ours = jobs.cluster.state().jobs.alive_at(jobs.node.own());
     let choose = |record: JobRecord| {
         let own = rows.iter().filter(|row| row.job == record.job);
         let bytes = own.map(|row| row.local_bytes + row.remote_bytes).sum();
         let mut ranked = rank(room.clone(), bytes).into_iter();
-        let target = choose(jobs, &record, &mut ranked, room.is_empty());
+        let target = match record.uses_home_disk() && !may_wait(&record) {
+            true => {
+                Err("it uses this node's disk; with --allow-wait it moves and waits for it".into())
+            }
+            false => choose(jobs, &record, &mut ranked, room.is_empty()),
+        };
         if let Some((_, info, coming)) = room.iter_mut().find(|it| Ok(it.0) == target) {
             (info.mem_free, *coming) = (info.mem_free.saturating_sub(bytes), *coming + 1);
         }
@@ -90,10 +107,8 @@ fn choose(
     ranked: &mut impl Iterator<Item = u32>,
     is_alone: bool,
 ) -> Result<u32, String> {
-    if !record.is_portable {
-        return Err("it was not started with --portable, so it uses this node's disk".into());
-    }
-    let nfs = jobs.inits.get(record.job).and_then(|init| mounts::nfs_of(init.pid).ok());
+    let init = jobs.inits.get(record.job).filter(|_| !record.uses_home_disk());
+    let nfs = init.and_then(|init| mounts::nfs_of(init.pid).ok());
     if let Some(mount) = nfs.iter().flatten().find(|mount| mount.is_served_here()) {
         return Err(format!("this node is the NFS server of its {}", mount.path().display()));
     }
@@ -164,7 +179,7 @@ fn move_one(
             Ok(moved) => {
                 let (ms, mib) = (moved.freeze_us / 1000, moved.copied_bytes.div_ceil(1 << 20));
                 report(format!("moved to {}: downtime {ms} ms, {mib} MiB of files", moved.to))?;
-                let fate = JobFate::Moved { to: moved.to, freeze_us: moved.freeze_us };
+                let fate = home.moved(cluster, to, moved.freeze_us);
                 return Ok(outcome(&home.record, fate));
             }
             Err(Stays { cause, error }) => {

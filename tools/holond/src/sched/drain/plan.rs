@@ -305,6 +305,7 @@ mod tests {
             remote_bytes: 0,
             command: "counter out".into(),
             cpu_ms: None,
+            waits_for: None,
         }
     }
 

@@ -37,7 +37,7 @@ pub(super) fn perform(
     let mut record =
         |outcomes: Vec<JobOutcome>| fates.extend(outcomes.into_iter().map(|it| (it.job, it)));
     homes::wait_for_others(cluster, drain.end, observer)?;
-    let (mut homes, items) = make_plan(jobs, &mut drain)?;
+    let (mut homes, items) = make_plan(jobs, order, &mut drain)?;
     observer.say(plan_reply(jobs, order, &homes, &items, &drain.left()?))?;
     note(cluster, EventKind::DrainStart, jobs.node.name(), Some(spec.reason.clone()));
     let mut reported = Vec::new();
@@ -60,7 +60,8 @@ pub(super) fn perform(
         }
         observer.pause(RETRY_TIME.min(order.time_left()))?;
         drain.attempts.forgive();
-        homes = homes::plan(jobs, &drain.all_rows()?, &drain.candidates());
+        homes =
+            homes::plan(jobs, &drain.all_rows()?, &drain.candidates(), |_| order.spec.allow_wait);
     }
     if spec.force {
         homes::wait_for_others(
@@ -97,7 +98,7 @@ pub(super) fn perform(
 pub(super) fn predict(jobs: &Arc<Jobs>, order: &Order) -> Result<Vec<Reply>, ApiError> {
     let cluster = &jobs.cluster;
     let mut drain = Drain::new(cluster, &Nobody, Instant::now() + order.time_left());
-    let ((homes, items), now) = (make_plan(jobs, &mut drain)?, drain.left()?);
+    let ((homes, items), now) = (make_plan(jobs, order, &mut drain)?, drain.left()?);
     let moved = items.iter().filter(|it| matches!(it.fate, Fate::Moves(_)));
     let moved: HashMap<_, _> = moved.map(|it| (it.row.id, attempts::Outcome::Moved)).collect();
     let mut stays = attempts::stays(&items, &moved, "");
@@ -138,13 +139,23 @@ fn surrogates_after(jobs: &Jobs, homes: &[Home], items: &[Item]) -> usize {
     present.count() + items.iter().filter(is_new).count()
 }
 
-fn make_plan(jobs: &Jobs, drain: &mut Drain<'_>) -> Result<(Vec<Home>, Vec<Item>), ApiError> {
+fn make_plan(
+    jobs: &Jobs,
+    order: &Order,
+    drain: &mut Drain<'_>,
+) -> Result<(Vec<Home>, Vec<Item>), ApiError> {
     let has_homes = !jobs.cluster.state().jobs.alive_at(jobs.node.own()).is_empty();
     let homes = match has_homes {
-        true => homes::plan(jobs, &drain.all_rows()?, &drain.candidates()),
+        true => {
+            homes::plan(jobs, &drain.all_rows()?, &drain.candidates(), |_| order.spec.allow_wait)
+        }
         false => Vec::new(),
     };
-    Ok((homes, drain.plan()?))
+    let mut items = drain.plan()?;
+    items.retain(|it| {
+        !homes.iter().any(|home| home.record.job == it.row.job && home.target.is_ok())
+    });
+    Ok((homes, items))
 }
 
 fn plan_reply(jobs: &Jobs, order: &Order, homes: &[Home], items: &[Item], left: &Left) -> Reply {

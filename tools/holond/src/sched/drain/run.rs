@@ -74,7 +74,8 @@ impl<'a> Drain<'a> {
         self.query(&ListProcesses).map_err(|error| self.failed(what, error))
     }
 
-    /// The processes that are to move as trees. Those of a portable job move only with its home.
+    /// The processes that are to move as trees. Those of a portable or displaced job move only with
+    /// its home.
     pub(super) fn rows(&self) -> Result<Vec<ProcessRow>, ApiError> {
         let mut rows = self.all_rows()?;
         if self.only_guests {
@@ -82,7 +83,7 @@ impl<'a> Drain<'a> {
         }
         let state = self.cluster.state();
         rows.retain(|row| {
-            !state.jobs.get(row.job).is_some_and(|it| it.is_portable && it.home == self.slot)
+            !state.jobs.get(row.job).is_some_and(|it| !it.uses_home_disk() && it.home == self.slot)
         });
         Ok(rows)
     }

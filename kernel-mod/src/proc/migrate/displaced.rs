@@ -1,0 +1,133 @@
+//! Holds back the system calls of a displaced job that need its disk; the rules are in
+//! [`sched_migrate::guard::displaced`].
+//!
+//! Such a call is skipped and rewound, and its thread sleeps on the way to user mode, where it
+//! holds no lock. Only a signal or a freeze wakes it. It then makes the call again: here after a
+//! signal, or on the node with the disk after the job has returned there.
+
+use alloc::sync::Arc;
+
+use holon_uapi::relocate::WaitingCall;
+use kapi::{
+    alloc::shared,
+    fileref::{FileRef, KIND_REGULAR},
+    lock_class,
+    own::Own,
+    park::{self, Parked, Then},
+    syscall::{Action, Current},
+    task::Task,
+    uaccess::{self, UserSlice},
+    wait::Mode,
+    Errno, Mutex, Result, WaitQueue,
+};
+use netproto::GlobalPid;
+use sched_migrate::{
+    guard::{
+        displaced::{self, Thread, Wanted},
+        Syscall,
+    },
+    table::Table,
+};
+use zerocopy::FromZeros;
+
+use super::guard;
+use crate::{
+    ioctl::{open::OpenFile, table::take},
+    proc::state,
+};
+
+/// The threads on this node that wait for the return of their job.
+pub(crate) struct Waiters {
+    /// Indexed by the process and the address of the entry.
+    all: Mutex<Table<(GlobalPid, usize), Arc<Waiter>>>,
+    /// Nothing wakes this queue.
+    queue: WaitQueue,
+}
+
+impl Waiters {
+    pub(crate) fn new() -> Result<Self> {
+        let all = Mutex::new(lock_class!(c"holon-displaced"), Table::new())?;
+        Ok(Self { all, queue: WaitQueue::new()? })
+    }
+}
+
+struct Waiter(WaitingCall);
+
+impl Parked for Waiter {
+    fn parked(self: Arc<Self>, own: &Own) -> Then {
+        if let Some(proc) = state::get().ok().filter(|_| !own.exiting()) {
+            let Waiters { all, queue } = &proc.waiters;
+            let key = (GlobalPid::new(self.0.job, self.0.pid), Arc::as_ptr(&self).addr());
+            // Without memory for the entry, `clusterctl ps` only fails to show the wait.
+            let _ = all.lock().insert(key, self.clone());
+            let _ = queue.wait(Mode::Interruptible, None, || false);
+            all.lock().remove(key);
+        }
+        Then::GoOn
+    }
+}
+
+/// Decides on a call that has entered the kernel.
+pub(super) fn enter(current: &Current, call: &Syscall) -> Action {
+    let Some(wanted) = displaced::check(call, &Caller(current)) else { return Action::Run };
+    let Some((process, _)) = guard::program() else { return Action::Run };
+    // The call must not run even if this fails for lack of memory. It then comes here again.
+    let _ = request_wait(current, process, call.number, wanted);
+    Action::Restart
+}
+
+#[inline(never)]
+fn request_wait(current: &Current, process: GlobalPid, number: u32, wanted: Wanted) -> Result {
+    let (job, pid) = (process.job.0, process.pid.0);
+    let mut call = WaitingCall { job, pid, number, ..WaitingCall::new_zeroed() };
+    match wanted {
+        Wanted::File(fd) => {
+            let path = FileRef::of_fd(fd as i32).and_then(|file| file.path());
+            call.path.iter_mut().zip(path.iter().flatten()).for_each(|(to, from)| *to = *from);
+        }
+        // Of a path that is too long, the buffer keeps the start.
+        Wanted::Path(address) => _ = current.string(address, &mut call.path),
+        Wanted::Other => {}
+    }
+    park::request(&Task::current_thread()?, shared(Waiter(call))?)
+}
+
+/// [`holon_uapi::relocate::WAITING_CALL`].
+pub(crate) fn waiting_call(_file: &OpenFile, arg: u64) -> Result<u64> {
+    let WaitingCall { job, pid, .. } = take(arg)?;
+    let process = GlobalPid::new(job, pid);
+    let waiter = {
+        let all = state::get()?.waiters.all.lock();
+        let first = all.after((process, 0)).next().filter(|((of, _), _)| *of == process);
+        first.ok_or(Errno::ENOENT)?.1.clone()
+    };
+    uaccess::write(arg, &waiter.0).map(|()| 0)
+}
+
+struct Caller<'a>(&'a Current);
+
+impl Thread for Caller<'_> {
+    fn is_placeholder(&self, fd: u32) -> bool {
+        self.0.is_on_root_mount(fd)
+    }
+
+    fn is_regular(&self, fd: u32) -> bool {
+        FileRef::of_fd(fd as i32).is_ok_and(|file| file.info().kind == KIND_REGULAR)
+    }
+
+    fn pid(&self) -> u32 {
+        self.0.ids().pid
+    }
+
+    fn is_main(&self) -> bool {
+        self.0.ids().is_main_thread
+    }
+
+    fn is_last_process(&self) -> bool {
+        self.0.is_last_process()
+    }
+
+    fn read(&self, address: u64, buffer: &mut [u8]) -> bool {
+        UserSlice::new(address, buffer.len()).read_into(buffer).is_ok()
+    }
+}

@@ -1,0 +1,20 @@
+//! Lets a job that uses its home's disk outlive a reboot of that node, its *disk node*.
+//!
+//! The job's home moves to a node that has [`placeholders`] for the files in use ([`survey`]), and
+//! moves back when the disk node takes work again ([`periodic`]). That node finds the files again
+//! ([`disk`]), and restores those that the reboot has deleted ([`temporary`]). [`transfer`] has the
+//! requests for both directions. See `docs/internals/homes.md`.
+
+mod disk;
+mod identity;
+mod periodic;
+mod placeholders;
+mod survey;
+mod temporary;
+mod transfer;
+
+pub(super) use disk::persist;
+pub(super) use periodic::State;
+pub(crate) use periodic::{save_temporary_files, tick};
+pub(super) use placeholders::create_root;
+pub(super) use transfer::{check, provide_files, register};

@@ -1,0 +1,145 @@
+//! Returns displaced jobs to their disk nodes, and removes the files that none needs any more.
+
+use super::temporary::Store;
+use super::{disk, placeholders, temporary};
+use crate::cluster::record::JobRecord;
+use crate::cluster::store::STATE_DIR;
+use crate::host::tasks;
+use crate::relocate::{lock, source, Relocator};
+use holon_api::rows::EventRow;
+use holon_api::EventKind;
+use std::collections::HashMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+/// The pause after a failed return doubles from a second up to this.
+const PAUSE_MAX: Duration = Duration::from_secs(32);
+/// A node that has just booted refuses the first attempts, which is not worth an event.
+const REPORTED_FAILURE: u32 = 4;
+const ROOT: u32 = 0;
+
+/// What a node remembers about displaced jobs between two ticks.
+#[derive(Default)]
+pub(crate) struct State {
+    returns: Mutex<HashMap<u32, Return>>,
+    /// The generation of the job table at the last sweep.
+    swept: Mutex<Option<u64>>,
+    /// Held from the decision that a file is not needed until it is gone.
+    pub(super) sweeping: Mutex<()>,
+}
+
+#[derive(Default)]
+struct Return {
+    is_running: bool,
+    not_before: Option<Instant>,
+    failures: u32,
+    reason: String,
+}
+
+/// Called once a second while the node has jobs or their records change. It may block.
+pub(crate) fn tick(it: &Arc<Relocator>) {
+    start_returns(it);
+    let generation = it.cluster.state().jobs.generation();
+    let last = lock(&it.displaced.swept).replace(generation);
+    if last.is_none() {
+        // This happens early, before other programs take the names, and even if the jobs have
+        // ended, because the files may be their results. A return tries again.
+        for_each_store(&it.node.state_dir, "restore", |store| store.restore().map(drop));
+    }
+    if last != Some(generation) {
+        sweep(it);
+    }
+}
+
+fn start_returns(it: &Arc<Relocator>) {
+    let due: HashMap<u32, u32> = {
+        let state = it.cluster.state();
+        let is_open = |slot: &u32| state.up.contains(slot) && !state.cordons.has(*slot);
+        let ours = state.jobs.all().filter(|job| job.home == it.node.own() && !job.state.is_over());
+        ours.filter_map(|job| Some((job.job, job.disk_node.filter(is_open)?))).collect()
+    };
+    let mut returns = lock(&it.displaced.returns);
+    returns.retain(|job, entry| entry.is_running || due.contains_key(job));
+    for (job, to) in due {
+        let entry = returns.entry(job).or_default();
+        if !entry.is_running && entry.not_before.is_none_or(|time| time <= Instant::now()) {
+            let it = it.clone();
+            entry.is_running = tasks::spawn(move || try_return(&it, job, to));
+        }
+    }
+}
+
+fn try_return(it: &Relocator, job: u32, to: u32) {
+    let result = source::relocate(it, job, to, ROOT);
+    let mut returns = lock(&it.displaced.returns);
+    let (Some(last), Err(stays)) = (returns.remove(&job), result) else { return };
+    let (name, reason, failures) = (it.node.config.name(to), stays.error.why, last.failures + 1);
+    if reason != last.reason {
+        log::warn!("job {job} cannot return to {name} yet: {reason}");
+    }
+    if failures == REPORTED_FAILURE {
+        it.node.note(EventRow {
+            kind: EventKind::ReturnRefused.into(),
+            job: Some(job),
+            // All users can read events, and the reason may contain paths.
+            reason: Some(format!("see `clusterctl job move {job} --to {name}`")),
+            to: Some(name),
+            ..EventRow::default()
+        });
+    }
+    let pause = Duration::from_secs(2_u64.saturating_pow(last.failures)).min(PAUSE_MAX);
+    let not_before = Some(Instant::now() + pause);
+    returns.insert(job, Return { is_running: false, not_before, failures, reason });
+}
+
+/// The entries of a directory whose names are numbers.
+fn numbered(dir: &Path) -> impl Iterator<Item = (u32, PathBuf)> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.filter_map(|entry| Some((entry.file_name().to_str()?.parse().ok()?, entry.path())))
+}
+
+/// Brings the archives of temporary files up to date at a shutdown. Their users may have changed
+/// the files since the jobs left.
+pub(crate) fn save_temporary_files() {
+    for_each_store(Path::new(STATE_DIR), "save", Store::save);
+}
+
+fn for_each_store(state_dir: &Path, verb: &str, act: fn(&Store) -> anyhow::Result<()>) {
+    for (uid, dir) in numbered(&state_dir.join(temporary::DIR)) {
+        if let Err(error) = Store::at(&dir).and_then(|store| store.iter().try_for_each(act)) {
+            let dir = dir.display();
+            log::warn!("cannot {verb} the temporary files of UID {uid} ({dir}): {error:#}");
+        }
+    }
+}
+
+fn sweep(it: &Relocator) {
+    let (own, dir) = (it.node.own(), &it.node.state_dir);
+    let is_here =
+        |job: &JobRecord| !job.state.is_over() && (job.home == own || job.moving_to == Some(own));
+    // After a power failure, the stored record of a job that has left may still say that it moves.
+    let has_left = |job: &JobRecord| {
+        job.disk_node == Some(own) && !job.state.is_over()
+            || job.home == own && job.moving_to.is_some()
+    };
+    let remove_unless = |dir: &Path, is_needed_by: &dyn Fn(u32, &JobRecord) -> bool| {
+        for (number, path) in numbered(dir) {
+            let _sweeping = lock(&it.displaced.sweeping);
+            let is_needed = it.cluster.state().jobs.all().any(|job| is_needed_by(number, job));
+            let has_only_copy = || dir.ends_with(temporary::DIR) && Store::is_unrestored(&path);
+            if !is_needed && !has_only_copy() {
+                if let Err(error) = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path)) {
+                    log::warn!("cannot remove {}: {error}", path.display());
+                }
+            }
+        }
+    };
+    remove_unless(&dir.join(placeholders::DIR), &|number, job| job.job == number && is_here(job));
+    remove_unless(&dir.join(disk::MOUNTS_DIR), &|number, job| job.job == number && has_left(job));
+    remove_unless(&dir.join(temporary::DIR), &|uid, job| job.account.uid == uid && has_left(job));
+    remove_unless(Path::new(disk::REPLACED_DIR), &|number, job| {
+        job.job == number && (is_here(job) || has_left(job))
+    });
+}
