@@ -327,8 +327,17 @@ impl Cluster {
 
     /// Boots a node again with a fresh disk and waits until all see all.
     pub(crate) fn start(&mut self, node: usize) -> Result<()> {
-        self.instance.start(node, Boot::Warm)?;
-        ready::one(&mut self.instance, node, Boot::Warm)?;
+        self.rejoin(node, Boot::Warm)
+    }
+
+    /// Like [`Self::start`], but the node keeps its disk.
+    pub(crate) fn boot(&mut self, node: usize) -> Result<()> {
+        self.rejoin(node, Boot::Cold)
+    }
+
+    fn rejoin(&mut self, node: usize, boot: Boot) -> Result<()> {
+        self.instance.start(node, boot)?;
+        ready::one(&mut self.instance, node, boot)?;
         let all = self.len();
         for other in 1..=all {
             self.sees_up(other, all)?;

@@ -1,5 +1,6 @@
-//! The home of a portable job moves, and the job does not notice.
+//! The home of a job moves, and the job does not notice.
 
+mod displaced;
 mod failures;
 mod files;
 mod refusals;
@@ -15,6 +16,9 @@ use crate::place;
 
 pub(super) const ALL: &[Scenario] = &[
     quick("home-move", move_and_return),
+    quick("home-displaced-return", |cluster| with_nfs(cluster, SERVER, displaced::round_trip)),
+    long("home-displaced-limits", displaced::limits),
+    long("home-displaced-power-cut", |cluster| with_nfs(cluster, SERVER, displaced::power_cut)),
     long("home-refused", |cluster| with_nfs(cluster, SERVER, refusals::all)),
     long("home-files", |cluster| with_nfs(cluster, SERVER, files::all)),
     long("home-terminal", |cluster| play(cluster, "job_control streams output refused pager")),
@@ -122,7 +126,7 @@ fn tour(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// A parallel build in a portable job.
+/// A parallel build in a job.
 struct Build {
     job: u32,
     /// The digest of what a build outside Holon has made.
@@ -130,16 +134,20 @@ struct Build {
 }
 
 impl Build {
-    /// Starts it on node1.
+    /// Starts it on node1 as a portable job.
     fn start(cluster: &Cluster) -> Result<Self> {
+        Self::start_in(cluster, SHARED, "--portable", 40)
+    }
+
+    fn start_in(cluster: &Cluster, dir: &str, options: &str, files: u32) -> Result<Self> {
         const DIGEST: &str = "sha256sum $(sort targets) | sha256sum";
         let prepare = format!(
-            "cd {SHARED} && {PROGRAMS}/project project 40 && cp -a project local && cd local && \
-             make -j2 $(cat targets) >/dev/null && {DIGEST}"
+            "cd {dir} && {PROGRAMS}/project project {files} && cp -a project local && \
+             cd local && make -j2 $(cat targets) >/dev/null && {DIGEST}"
         );
-        let expected = cluster.sh(2, &as_user(&prepare))?;
+        let expected = cluster.sh(1, &as_user(&prepare))?;
         let script = format!("make -j3 $(cat targets) >/dev/null && {DIGEST}");
-        let words = format!("--portable --cwd {SHARED}/project -- sh -c '{script}'");
+        let words = format!("{options} --cwd {dir}/project -- sh -c '{script}'");
         let job = cluster.run(1, &words)?;
         cluster.find(1, job, "make").map(|_| Self { job, expected })
     }

@@ -18,18 +18,22 @@ const DRAIN_S: u64 = 100;
 const RESTARTS: &str = "reboot: Restarting system";
 const OUT: &str = "/home/user/reboot.out";
 const AGAIN: &str = "/home/user/again.out";
+const LOCAL: &str = "/home/user/local.out";
 const FIXED: &str = "/home/user/fixed.out";
 
 /// node2 has two guests, of which one can't move away, a process of its own that does not want to
 /// end, and a restartable job. It is down soon; one guest and the restartable job go on elsewhere,
-/// the other guest runs again at home as after a power cut, and node2 takes part again.
+/// the other guest runs again at home as after a power cut, and node2 takes part again. An
+/// ordinary job of node2 is displaced, and returns by itself.
 pub(crate) fn reboot(cluster: &mut Cluster) -> Result<()> {
     let fixed = fixed_guest(cluster)?;
     let job = cluster.run(1, &format!("-- {}", counting::command(OUT)))?;
     let id = cluster.find(1, job, "counter")?;
     cluster.migrate(&id, 2)?;
-    let stubborn = cluster.run(2, "-- sh -c 'trap \"\" TERM; exec sleep 100000'")?;
+    let stubborn = cluster.run(2, "-t -- sh -c 'trap \"\" TERM HUP; exec sleep 100000'")?;
     cluster.find(2, stubborn, "sleep")?;
+    let local = cluster.run(2, &format!("-- {}", counting::idle_command(LOCAL)))?;
+    cluster.find(2, local, "counter")?;
     let again = format!("--restart exec -- {}", counting::command(AGAIN));
     let again = cluster.run(2, &again)?;
     cluster.find(2, again, "counter")?;
@@ -68,6 +72,11 @@ pub(crate) fn reboot(cluster: &mut Cluster) -> Result<()> {
         Ok((cluster.sh(1, cordoned)? == "0" && cluster.sh(2, cordoned)? == "0").then_some(()))
     })?;
     cluster.migrate(&id, 2)?;
+    eventually("the job that uses the disk of node2 to return", SOON, || {
+        let row = cluster.json(1, &format!("job show {local}"))?;
+        Ok((row["home"] == "node2" && row["moves"] == 2).then_some(()))
+    })?;
+    counting::finished(cluster, 2, local, LOCAL)?;
     counting::finished(cluster, 1, job, OUT)?;
     counting::finished(cluster, 1, fixed, FIXED)?;
     let home = if moved.node == "node1" { 1 } else { 3 };
