@@ -72,6 +72,8 @@ struct Worker {
     sendings: u64,
     /// How long the requests for the current space take.
     round_trip: RoundTrip,
+    /// The value of `sendings` when the timeout was last doubled.
+    backed_off: u64,
 }
 
 /// Starts the threads.
@@ -89,6 +91,7 @@ pub(super) fn start(postcopy: &'static Postcopy, threads: &mut Vec<KThread>) -> 
             gone: false,
             sendings: 0,
             round_trip: RoundTrip::new(),
+            backed_off: 0,
         };
         threads.push(KThread::spawn(name, move || worker.run())?);
     }
@@ -352,10 +355,7 @@ impl Worker {
             };
             // The reply to a repeated request may be that to its first transmission.
             self.hurry_before(flight.first_sent);
-            match flight.first_sent == flight.sent {
-                true => self.round_trip.sample(now().since(flight.began)),
-                false => self.round_trip.unclear(),
-            }
+            self.measure(&flight);
             let Some((fetch, set)) = shard.end(flight.request) else {
                 continue;
             };
@@ -380,6 +380,16 @@ impl Worker {
             all_moved += self.moved(space, moved);
         }
         all_moved
+    }
+
+    /// The requests of one window time out together, which must double the timeout only once.
+    fn measure(&mut self, flight: &Flight) {
+        if flight.first_sent == flight.sent {
+            self.round_trip.sample(now().since(flight.began));
+        } else if flight.first_sent > self.backed_off {
+            self.round_trip.unclear();
+            self.backed_off = self.sendings;
+        }
     }
 
     fn moved(&self, space: &TargetSpace, pages: u64) -> u64 {
