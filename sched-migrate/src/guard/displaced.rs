@@ -39,7 +39,7 @@ pub fn check(syscall: &Syscall, thread: &dyn Thread) -> Option<Wanted> {
     use Call::*;
     let Some(call) = Call::from_number(syscall.number) else { return Some(Wanted::Other) };
     let args = &syscall.args;
-    let file = |fd: u64| thread.is_placeholder(int(fd)).then_some(Wanted::File(int(fd)));
+    let file = |fd: u64| Some(int(fd)).filter(|fd| thread.is_placeholder(*fd)).map(Wanted::File);
     let unless = |is_allowed: bool| (!is_allowed).then_some(Wanted::Other);
     match call {
         _ if is_independent(call) => None,

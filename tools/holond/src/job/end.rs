@@ -167,7 +167,28 @@ fn event_kind(over: JobState) -> EventKind {
 /// Kills and cleans up the runs of a job up to `upto` on this node; later runs are left alone. No
 /// init of the job can be created meanwhile.
 pub(crate) fn forget(jobs: &Arc<Jobs>, job: u32, upto: u32) -> anyhow::Result<()> {
+    forget_if(jobs, job, upto, |_| true)
+}
+
+/// Removes the init that was created for an abandoned move of a job's home. Another thread may
+/// already have replaced it with one of the current run, which has a lower number and must stay.
+pub(crate) fn forget_abandoned(jobs: &Arc<Jobs>, init: &InitHandle) {
+    let is_current = |slot: &inits::Slot| slot.get().is_some_and(|it| it.pid == init.pid);
+    if let Err(error) = forget_if(jobs, init.instance.job, init.instance.restarts, is_current) {
+        log::warn!("{error:#}");
+    }
+}
+
+fn forget_if(
+    jobs: &Arc<Jobs>,
+    job: u32,
+    upto: u32,
+    applies: impl FnOnce(&inits::Slot) -> bool,
+) -> anyhow::Result<()> {
     jobs.inits.with(job, |slot| {
+        if !applies(slot) {
+            return Ok(());
+        }
         let is_old = slot.get().is_some_and(|init| init.instance.restarts <= upto);
         if is_old {
             slot.set(None);

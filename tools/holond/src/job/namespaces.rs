@@ -5,6 +5,7 @@ use super::requests::{ReadClocks, ReadJobClocks};
 use super::{address, end, inits, pids, Jobs};
 use crate::cluster::record::{log_path, JobRecord};
 use crate::cluster::requests::GetJob;
+use crate::cluster::store;
 use crate::host::cgroup::Instance;
 use crate::host::clock::{self, Clocks};
 use crate::host::mounts;
@@ -32,7 +33,7 @@ pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<In
     // init that was prepared for that move would refuse them.
     if let Some((init, now)) = jobs.inits.get(job).zip(jobs.cluster.job(job)) {
         if awaits_arrival(init.instance, &now) && now.moving_to.is_none() {
-            end::forget(jobs, job, init.instance.restarts)?;
+            end::forget_abandoned(jobs, &init);
         }
     }
     let init = jobs.inits.get_or_make(job, || {
@@ -44,6 +45,10 @@ pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<In
             anyhow::bail!("the home of job {job} is moving");
         }
         anyhow::ensure!(record.disk_node.is_none(), "job {job} is displaced");
+        if record.restarts > 0 {
+            // With an older record, a restarted daemon would take this init for an arrival.
+            store::write(&jobs.cluster);
+        }
         let view = match (record.home == jobs.node.own(), &jobs.node.device) {
             (true, _) if record.is_portable => {
                 let (nfs, log) = (mounts::nfs_of("self")?, log_path(job));

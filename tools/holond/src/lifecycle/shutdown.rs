@@ -45,11 +45,7 @@ pub fn run() -> Result<()> {
     }
     let time = config::shutdown_drain(Path::new(config::PATH));
     let end = Instant::now() + time;
-    let most = time + DAEMON_TIME + 8 * END_TIME;
-    let most = NotifyState::ExtendTimeoutUsec(u32::try_from(most.as_micros()).unwrap_or(u32::MAX));
-    if let Err(error) = sd_notify::notify(&[most]) {
-        log::warn!("cannot extend systemd's stop timeout: {error}");
-    }
+    extend_timeout(time + DAEMON_TIME + 8 * END_TIME);
     if let Err(error) = ask_daemon(time) {
         log::warn!("no more processes will be moved to other nodes: {error:#}");
     }
@@ -66,8 +62,15 @@ pub fn run() -> Result<()> {
     if far != 0 {
         log::warn!("{} MiB of this machine's memory are still on other nodes", far.div_ceil(256));
     }
-    displace::save_temporary_files();
+    displace::save_temporary_files(extend_timeout);
     Ok(())
+}
+
+fn extend_timeout(time: Duration) {
+    let usec = u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
+    if let Err(error) = sd_notify::notify(&[NotifyState::ExtendTimeoutUsec(usec)]) {
+        log::warn!("cannot extend systemd's stop timeout: {error}");
+    }
 }
 
 /// Asks the daemon to drain this node, and logs its progress.

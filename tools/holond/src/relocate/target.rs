@@ -172,7 +172,7 @@ pub(super) fn remove_abandoned(it: &Relocator) {
             continue;
         };
         if awaits_arrival(init.instance, &record) && !is_coming(&record) {
-            end::forget_logged(&it.jobs, job, init.instance.restarts);
+            end::forget_abandoned(&it.jobs, &init);
         }
     }
     lock(&it.incoming.receivers).retain(|job, _| {

@@ -2,7 +2,7 @@
 
 use super::temporary::Store;
 use super::{disk, placeholders, temporary};
-use crate::cluster::record::JobRecord;
+use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::store::STATE_DIR;
 use crate::host::tasks;
 use crate::relocate::{lock, source, Relocator};
@@ -102,13 +102,16 @@ fn numbered(dir: &Path) -> impl Iterator<Item = (u32, PathBuf)> {
 
 /// Brings the archives of temporary files up to date at a shutdown. Their users may have changed
 /// the files since the jobs left.
-pub(crate) fn save_temporary_files() {
-    for_each_store(Path::new(STATE_DIR), "save", Store::save);
+pub(crate) fn save_temporary_files(extend_timeout: impl Fn(Duration)) {
+    for_each_store(Path::new(STATE_DIR), "save", |store| {
+        extend_timeout(temporary::SAVE_TIME);
+        store.save()
+    });
 }
 
-fn for_each_store(state_dir: &Path, verb: &str, act: fn(&Store) -> anyhow::Result<()>) {
+fn for_each_store(state_dir: &Path, verb: &str, act: impl Fn(&Store) -> anyhow::Result<()>) {
     for (uid, dir) in numbered(&state_dir.join(temporary::DIR)) {
-        if let Err(error) = Store::at(&dir).and_then(|store| store.iter().try_for_each(act)) {
+        if let Err(error) = Store::at(&dir).and_then(|store| store.iter().try_for_each(&act)) {
             let dir = dir.display();
             log::warn!("cannot {verb} the temporary files of UID {uid} ({dir}): {error:#}");
         }
@@ -119,20 +122,16 @@ fn sweep(it: &Relocator) {
     let (own, dir) = (it.node.own(), &it.node.state_dir);
     let is_here =
         |job: &JobRecord| !job.state.is_over() && (job.home == own || job.moving_to == Some(own));
-    // After a power failure, the stored record of a job that has left may still say that it moves.
-    let has_left = |job: &JobRecord| {
-        job.disk_node == Some(own) && !job.state.is_over()
-            || job.home == own && job.moving_to.is_some()
-    };
+    let has_left = |job: &JobRecord| may_return(job, own);
     let remove_unless = |dir: &Path, is_needed_by: &dyn Fn(u32, &JobRecord) -> bool| {
         for (number, path) in numbered(dir) {
             let _sweeping = lock(&it.displaced.sweeping);
             let is_needed = it.cluster.state().jobs.all().any(|job| is_needed_by(number, job));
-            let has_only_copy = || dir.ends_with(temporary::DIR) && Store::is_unrestored(&path);
-            if !is_needed && !has_only_copy() {
-                if let Err(error) = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path)) {
-                    log::warn!("cannot remove {}: {error}", path.display());
-                }
+            if is_needed {
+                continue;
+            }
+            if let Err(error) = discard(&path) {
+                log::warn!("cannot remove {}: {error}", path.display());
             }
         }
     };
@@ -142,4 +141,36 @@ fn sweep(it: &Relocator) {
     remove_unless(Path::new(disk::REPLACED_DIR), &|number, job| {
         job.job == number && (is_here(job) || has_left(job))
     });
+}
+
+/// Whether a job may come back to the disk of the node in slot `own`.
+fn may_return(job: &JobRecord, own: u32) -> bool {
+    // A job that counts as lost is still running if its temporary home was only cut off. After a
+    // power failure here, the stored record of a job that has left may still say that it moves.
+    let has_left = job.disk_node == Some(own) || job.home == own && job.moving_to.is_some();
+    has_left && job.state != JobState::Ended
+}
+
+/// An archive that has the only copy of some files is set aside for the administrator.
+fn discard(path: &Path) -> std::io::Result<()> {
+    if path.parent().is_some_and(|dir| dir.ends_with(temporary::DIR)) && Store::is_unrestored(path)
+    {
+        let aside = path.with_extension(holon_api::time::now_rfc3339());
+        log::warn!("temporary files that could not be restored are kept in {}", aside.display());
+        return fs::rename(path, aside);
+    }
+    fs::remove_file(path).or_else(|_| fs::remove_dir_all(path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::record::tests::record;
+
+    #[test]
+    fn the_files_of_a_job_that_counts_as_lost_are_kept() {
+        let job = |state| JobRecord { state, disk_node: Some(0), ..record(7, 1) };
+        assert!(may_return(&job(JobState::Lost), 0) && !may_return(&job(JobState::Ended), 0));
+        assert!(!may_return(&job(JobState::Running), 2));
+    }
 }

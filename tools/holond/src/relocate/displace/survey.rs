@@ -14,7 +14,7 @@ use nix::sys::statfs::{fstatfs, NFS_SUPER_MAGIC, TMPFS_MAGIC};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 pub(super) const ACL_ATTRIBUTE: &str = "system.posix_acl_access";
@@ -125,6 +125,11 @@ fn describe(
         ensure!(
             data.created().is_ok() || fs == NFS_SUPER_MAGIC,
             "that has no birth time by which it could be recognized after a reboot"
+        );
+        // Another program could open it meanwhile, and write ahead of the data that returns.
+        ensure!(
+            !data.file_type().is_fifo() || temporary::is_saved(path, data.uid()).is_some(),
+            "only a named pipe in a temporary directory can move"
         );
         Identity::of(&data)
     };

@@ -11,7 +11,7 @@ use crate::host::text;
 use crate::host::users::Account;
 use crate::relocate::digest::path_of;
 use crate::relocate::Relocator;
-use anyhow::{ensure, Context, Result};
+use anyhow::{bail, ensure, Context, Result};
 use holon_api::arg::Arg;
 use nix::fcntl::{renameat2, Flock, FlockArg, RenameFlags, AT_FDCWD};
 use nix::unistd::{setfsgid, setfsuid, Gid, Uid};
@@ -22,6 +22,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::{chown, FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 /// The directory, in the daemon's own, that has a store for each UID.
 pub(super) const DIR: &str = "temporary";
@@ -30,7 +31,9 @@ const TOPS: [&str; 2] = ["/tmp", "/dev/shm"];
 const INDEX: &str = "index.json";
 const ENTRIES_MAX: usize = 100_000;
 /// The user could stop `tar`.
-const TAR_TIME: &str = "10m";
+const TAR_SECONDS: u64 = 600;
+/// The longest that a save takes, with a margin.
+pub(super) const SAVE_TIME: Duration = Duration::from_secs(3 * TAR_SECONDS);
 
 /// Whether a file is kept for a user. `None` if it is not in a temporary directory.
 pub(super) fn is_saved(path: &Path, uid: u32) -> Option<bool> {
@@ -103,8 +106,10 @@ impl Originals {
 #[derive(Serialize, Deserialize)]
 struct Index {
     account: Account,
-    /// The last boot in which all files were in their places.
+    /// The last boot in which the files were saved or restored.
     boot: String,
+    /// The entries that could not be restored then, because their names were taken.
+    pending: Vec<Arg>,
     /// Each saved file by its absolute path, and the temporary directories themselves.
     files: Vec<(Arg, Identity)>,
     originals: Originals,
@@ -130,7 +135,9 @@ impl Store {
 
     /// Whether the store in this directory has the only copy of some files.
     pub(super) fn is_unrestored(dir: &Path) -> bool {
-        read_index(dir).map_or(true, |index| index.is_some_and(|it| it.boot != boot_id()))
+        read_index(dir).map_or(true, |index| {
+            index.is_some_and(|it| it.boot != boot_id() || !it.pending.is_empty())
+        })
     }
 
     fn new(dir: PathBuf, account: Account) -> Self {
@@ -172,15 +179,12 @@ impl Store {
     /// Checks that the files could be saved and restored.
     pub(super) fn check(&self) -> Result<()> {
         self.restore()?;
-        let (Account { uid, gid, groups, .. }, mut bytes) = (&self.account, 0);
+        let mut bytes = 0;
         for top in &self.tops {
             self.check_shared(top)?;
             for (path, data) in self.list(top)? {
-                let access = if data.is_dir() { 0o500 } else { 0o400 };
-                let is_own =
-                    data.uid() == *uid && (data.gid() == *gid || groups.contains(&data.gid()));
                 ensure!(
-                    *uid == 0 || is_own && data.mode() & access == access,
+                    self.can_keep(&data),
                     "{} cannot be kept across a reboot, because the job's user does not own it or \
                      cannot read it",
                     path.display()
@@ -189,6 +193,14 @@ impl Store {
             }
         }
         check_space(&self.dir, bytes).context("its user's temporary files cannot be saved")
+    }
+
+    /// Whether the user can read a file, and create it again with the same owner.
+    fn can_keep(&self, data: &Metadata) -> bool {
+        let Account { uid, gid, groups, .. } = &self.account;
+        let access = if data.is_dir() { 0o500 } else { 0o400 };
+        let is_own = data.uid() == *uid && (data.gid() == *gid || groups.contains(&data.gid()));
+        *uid == 0 || is_own && data.mode() & access == access
     }
 
     /// The directories of other owners are not restored, so the user must have no file in one.
@@ -217,6 +229,11 @@ impl Store {
             let (all, mut names) = (self.list(top)?, Vec::new());
             files.extend(Identity::at(top).map(|it| (top.as_os_str().into(), it)));
             for (path, data) in &all {
+                // It has appeared since the check, and would make the whole restore fail.
+                if !self.can_keep(data) {
+                    log::warn!("{path:?} cannot be kept across a reboot");
+                    continue;
+                }
                 names.extend(
                     path.strip_prefix(top)?.as_os_str().as_encoded_bytes().iter().chain(&[0]),
                 );
@@ -238,6 +255,7 @@ impl Store {
         self.write(&Index {
             account: self.account.clone(),
             boot: self.boot.clone(),
+            pending: Vec::new(),
             files,
             originals,
         })
@@ -254,19 +272,25 @@ impl Store {
 
     fn restore_locked(&self) -> Result<Originals> {
         let Some(mut index) = read_index(&self.dir)? else { return Ok(Originals::default()) };
-        if index.boot != self.boot {
-            self.tops.iter().try_for_each(|top| self.restore_in(top, &mut index))?;
+        if index.boot != self.boot || !index.pending.is_empty() {
+            let taken = self.tops.iter().map(|top| self.restore_in(top, &mut index));
+            index.pending = taken.collect::<Result<Vec<_>>>()?.concat();
             index.boot.clone_from(&self.boot);
             self.write(&index)?;
+        }
+        if let Some(path) = index.pending.first().map(Arg::to_lossy) {
+            bail!("{path} cannot be restored, because a new file has its name; move that away");
         }
         Ok(index.originals)
     }
 
-    fn restore_in(&self, top: &Path, index: &mut Index) -> Result<()> {
-        let (mut missing, mut taken) = (Vec::new(), None);
+    /// Returns the entries whose names are taken.
+    fn restore_in(&self, top: &Path, index: &mut Index) -> Result<Vec<Arg>> {
+        let (mut missing, mut taken) = (Vec::new(), Vec::new());
         for (number, (path, saved)) in index.files.iter().enumerate() {
+            let is_done = index.boot == self.boot && !index.pending.contains(path);
             let path = path_of(path);
-            if path != top && path.parent() != Some(top) {
+            if is_done || path != top && path.parent() != Some(top) {
                 continue;
             }
             let was_empty =
@@ -281,7 +305,7 @@ impl Store {
                 {
                     index.originals.add(Identity::of(&now), *saved);
                 }
-                Ok(_) => taken = Some(path.display().to_string()),
+                Ok(_) => taken.push(path.as_os_str().into()),
             }
         }
         if !missing.is_empty() {
@@ -290,11 +314,7 @@ impl Store {
             fs::remove_dir_all(staging)?;
             extracted.with_context(|| format!("cannot restore the files in {}", top.display()))?;
         }
-        taken.map_or(Ok(()), |path| {
-            anyhow::bail!(
-                "{path} cannot be restored, because a new file has its name; move that away"
-            )
-        })
+        Ok(taken)
     }
 
     /// Each entry appears under its name only when it is complete, and its identity is recorded.
@@ -336,7 +356,7 @@ impl Store {
         let Account { uid, gid, groups, .. } = &self.account;
         let groups: Vec<String> = groups.iter().chain([gid]).map(u32::to_string).collect();
         let mut command = Command::new("timeout");
-        command.current_dir(directory).args(["--signal=KILL", TAR_TIME, "setpriv"]);
+        command.current_dir(directory).args(["--signal=KILL", &TAR_SECONDS.to_string(), "setpriv"]);
         command.args([format!("--reuid={uid}"), format!("--regid={gid}")]);
         command.args(["--groups", &groups.join(",")]);
         command.args(["tar", "--file=-", "--numeric-owner", "--acls", "--xattrs"]);
@@ -345,8 +365,11 @@ impl Store {
     }
 }
 
+/// A soft reboot keeps the kernel's ID, but mounts a new `/tmp`.
 fn boot_id() -> String {
-    text::read("/proc/sys/kernel/random/boot_id").unwrap_or_default()
+    let kernel = text::read("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    let born = TOPS.map(|top| Identity::at(Path::new(top)).map_or(0, |it| it.0[1]).to_string());
+    format!("{} {}", kernel.trim(), born.join(" "))
 }
 
 fn run(tar: &mut Command) -> Result<()> {
@@ -431,9 +454,19 @@ mod tests {
         reboot(&mut store);
         sh(&store, "echo other >./-b");
         assert!(store.restore().is_err() && Store::is_unrestored(&store.dir));
-        assert_eq!(sh(&store, "cat ./-b work/a; rm ./-b"), "other\na\n");
+        assert_eq!(sh(&store, "cat ./-b work/a; rm ./-b fifo"), "other\na\n");
         store.restore().expect("restored");
-        assert_eq!(sh(&store, "cat ./-b"), "a\n");
+        assert_eq!(sh(&store, "test ! -e fifo; cat ./-b"), "a\n");
+    }
+
+    #[test]
+    fn a_file_of_another_owner_does_not_spoil_the_archive() {
+        let (_dir, mut store) = saved();
+        sh(&store, "touch work/of-root");
+        store.save().expect("saved");
+        reboot(&mut store);
+        store.restore().expect("restored");
+        assert_eq!(sh(&store, "ls work"), "a\n");
     }
 
     #[test]
