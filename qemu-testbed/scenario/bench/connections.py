@@ -15,11 +15,15 @@ import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 PORT = 7821
 SERVER = f"redis-server --port {PORT} --save '' --logfile /dev/null --protected-mode no"
 HOSTS = {"proxy": "10.77.0.2", "address": "10.77.0.90", "criu": "127.0.0.1"}
-CRIU_OPTIONS = "-D /run/criu --tcp-established --network-lock nftables"
+# With more connections, CRIU overflows an fd_set when it blocks their packets. The client then
+# sends nothing during the dump and restore, and counts that time as its pause.
+LOCKED_MAX = 500
+PRELOAD = Path(__file__).with_name("passcred.so")
 RATE_SECONDS = 2
 
 
@@ -50,25 +54,31 @@ def start_for_holon(side: str) -> Callable[[], float]:
 
     def move() -> float:
         result = json.loads(sh(f"clusterctl migrate {job} --to node3 -o json"))
-        return float(result["freeze_us"]) / 1e6
+        return float(result["items"][0]["freeze_us"]) / 1e6
 
     return move
 
 
-def start_for_criu() -> Callable[[], float]:
+def start_for_criu(is_unlocked: bool) -> Callable[[], float]:
+    lock = "skip" if is_unlocked else "nftables"
+    options = f"-D /run/criu --tcp-established --network-lock {lock}"
+    if not PRELOAD.exists():
+        sh(f"gcc -shared -fPIC -o {PRELOAD} {PRELOAD.with_suffix('.c')}")
     sh("rm -rf /run/criu/*; mkdir -p /run/criu")
     sh(f"setsid -f {SERVER} </dev/null >/dev/null 2>&1")
 
     def dump_and_restore() -> float:
         pid, began = sh("pgrep -nx redis-server").strip(), time.monotonic()
-        sh(f"criu dump -t {pid} {CRIU_OPTIONS} && criu restore -d {CRIU_OPTIONS}")
+        dump = f"LD_PRELOAD={PRELOAD} criu dump -t {pid} {options}"
+        sh(f"{dump} && criu restore -d {options}")
         return time.monotonic() - began
 
     return dump_and_restore
 
 
 def main(side: str, count: str) -> None:
-    interrupt = start_for_criu() if side == "criu" else start_for_holon(side)
+    is_unlocked = side == "criu" and int(count) > LOCKED_MAX
+    interrupt = start_for_criu(is_unlocked) if side == "criu" else start_for_holon(side)
     client = f"redis-cli -h {HOSTS[side]} -p {PORT}"
     sh(f"timeout 60 sh -c 'until {client} ping; do sleep 0.1; done' 2>&1")
     connections = [socket.create_connection((HOSTS[side], PORT), 120) for _ in range(int(count))]
@@ -78,6 +88,8 @@ def main(side: str, count: str) -> None:
         before, pause = rate(connections[0]), 0.0
         with ThreadPoolExecutor() as pool:
             downtime = pool.submit(interrupt)
+            if is_unlocked:
+                pause = downtime.result() + ping(connections[0])
             while not downtime.done():
                 pause = max(pause, ping(connections[0]))
                 time.sleep(0.005)

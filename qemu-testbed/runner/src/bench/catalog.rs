@@ -30,7 +30,8 @@ const OF_TWO: &[Bench] = &[
 ];
 
 const OF_THREE: &[Bench] = &[
-    ("migrate-connections", connections::run),
+    ("migrate-connections-few", |cluster, report| connections::run(cluster, report, &[1, 100])),
+    ("migrate-connections-many", |cluster, report| connections::run(cluster, report, &[1000])),
     ("files-calls", files::calls),
     ("files-lent", files::lent),
 ];

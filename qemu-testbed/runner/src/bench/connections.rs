@@ -6,7 +6,6 @@ use super::guests::{self, SCRIPTS};
 use super::report::{median, Bar, Report};
 use crate::scenario::cluster::Cluster;
 
-const CONNECTIONS: [u32; 3] = [1, 100, 1000];
 const ROUNDS: usize = 3;
 
 /// The columns that `connections.py` prints, with a value for each round.
@@ -18,9 +17,9 @@ struct Rounds {
     rate_after: Vec<f64>,
 }
 
-pub(super) fn run(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+pub(super) fn run(cluster: &mut Cluster, report: &mut Report, counts: &[u32]) -> Result<()> {
     let _pinned = guests::prepare(cluster)?;
-    for count in CONNECTIONS {
+    for &count in counts {
         let mut sides = ["criu", "proxy", "address"].map(|name| (name, Rounds::default()));
         for _ in 0..ROUNDS {
             sides
