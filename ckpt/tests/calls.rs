@@ -117,6 +117,7 @@ fn objects_are_created_in_order_and_connected_under_their_own_numbers() {
     ];
     let files = table(descriptions, &[(0, 0), (1, 0), (5, 1), (6, 0), (9, 2)]);
     assert_eq!(files.first_unused(), 2);
+    assert_eq!(files.watched_events(), Ok(vec![0, 0, item.events]));
 
     let list = Mapped::of(|it| files.create(it, 1, &Clocks::default()));
     assert_eq!(list.calls(290), [[290, 0, 1, 0, 0]]);

@@ -21,7 +21,7 @@ pub mod signalfd;
 pub mod socket;
 pub mod timerfd;
 
-use alloc::vec::Vec;
+use alloc::{collections::TryReserveError, vec::Vec};
 
 use super::creds::flag;
 use crate::calls::Program;
@@ -229,9 +229,29 @@ impl Files {
     /// In a manifest's table: the index of the description that was opened ahead for the descriptor
     /// `fd`, if it can stand for what that descriptor is now.
     pub fn prepared(&self, fd: u32, now: &FileKind) -> Option<usize> {
-        let index = self.fds.binary_search_by_key(&fd, |it| it.fd).ok()?;
-        let group = usize::try_from(self.fds.get(index)?.group).ok()?;
+        let group = self.group_of(fd)?;
         now.can_reuse(self.descriptions.get(group)?).then_some(group)
+    }
+
+    fn group_of(&self, fd: u32) -> Option<usize> {
+        let index = self.fds.binary_search_by_key(&fd, |it| it.fd).ok()?;
+        usize::try_from(self.fds.get(index)?.group).ok()
+    }
+
+    /// For each description, the events for which [`Self::connect`] adds it to epoll instances.
+    pub fn watched_events(&self) -> Result<Vec<u32>, TryReserveError> {
+        let mut all = Vec::new();
+        all.try_reserve_exact(self.descriptions.len())?;
+        all.resize(self.descriptions.len(), 0);
+        for kind in &self.descriptions {
+            let FileKind::Epoll(epoll) = kind else { continue };
+            for item in &epoll.items {
+                if let Some(events) = self.group_of(item.fd).and_then(|group| all.get_mut(group)) {
+                    *events |= item.events;
+                }
+            }
+        }
+        Ok(all)
     }
 
     /// Adds the calls that create the descriptions for which [`FileKind::is_created`] holds. They

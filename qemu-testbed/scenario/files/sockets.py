@@ -76,12 +76,23 @@ def connection_and_listener_survive_moves(s: Stage) -> None:
 @case
 def many_connections(s: Stage) -> None:
     begin(s)
-    s.home("server = listener(); server.listen(100)")
-    s.far(f"ends = [connected({s.home.ask('server.getsockname()')}) for _ in range(100)]")
-    s.home("ends = [server.accept()[0] for _ in range(100)]")
-    s.tour("node3", "node1", "node2")
-    s.home("{end.send(bytes([index])) for index, end in enumerate(ends)}", {1})
-    s.far("b''.join(end.recv(9) for end in ends)", bytes(range(100)))
+    s.home("server = listener(); server.listen(900)")
+    s.far(f"ends = [connected({s.home.ask('server.getsockname()')}) for _ in range(900)]")
+    s.home("ends = [server.accept()[0] for _ in range(900)]")
+    s.far("polled = select.epoll(); index = {end.fileno(): at for at, end in enumerate(ends)}")
+    s.far("for end in ends: polled.register(end, EPOLLIN)")
+    ready = "sorted(index[fd] for fd, _ in polled.poll(0))"
+    s.home("ends[7].send(b'7'), ends[800].send(b'800')", (1, 3))
+    eventually("the data", lambda: s.far.ask(ready) == [7, 800])
+    for node in ("node3", "node1", "node2"):
+        s.tour(node)
+        s.far(ready, [7, 800])
+    # What the restore has learned about a socket must not outlast the data.
+    s.far("ends[7].recv(9), ends[800].recv(9)", (b"7", b"800"))
+    s.far(ready, [])
+    s.home("{end.send(bytes([index % 251])) for index, end in enumerate(ends)}", {1})
+    eventually("an event for each", lambda: s.far.ask(ready) == list(range(900)))
+    s.far("b''.join(end.recv(9) for end in ends) == DATA[:900]", True)
     for actor in (s.far, s.home):
         actor("for end in ends: end.close()")
 

@@ -11,7 +11,7 @@ use core::{
 
 use kapi::{
     alloc::{copied_vec, shared},
-    clock, lock_class, thread,
+    clock, lock_class,
     wait::{Completion, Mode},
     Errno, Mutex, Result,
 };
@@ -60,13 +60,48 @@ pub(super) enum Ends {
     Bounded,
 }
 
+/// What has to be done with a reply, even if the caller no longer waits for it.
+enum Purpose {
+    Plain,
+    /// The client gets the result of polling for these events.
+    Poll(Weak<Client>, u32),
+    /// The reply brings a reference to this file, which must not be leaked.
+    Open(FileId),
+}
+
 struct Call {
     slot: Slot,
     done: Completion<Result<Answer>>,
-    /// Who polls, for which events.
-    polled: Option<(Weak<Client>, u32)>,
+    purpose: Purpose,
     /// The caller no longer waits. Changes only under the lock of the table.
     is_abandoned: AtomicBool,
+}
+
+/// An open or a poll that has been sent. Dropping it abandons the reply.
+pub(super) struct Pending<'a> {
+    calls: &'a Calls,
+    id: RequestId,
+    /// `None` once the reply has been taken.
+    call: Option<Arc<Call>>,
+}
+
+impl Pending<'_> {
+    /// Waits for the reply, the loss of the node, or a signal that `mode` admits.
+    pub(super) fn wait(mut self, mode: Mode) -> Result<Answer> {
+        let call = self.call.take().ok_or(Errno::EIO)?;
+        let waited = call.done.wait(mode, None);
+        waited.unwrap_or_else(|errno| self.calls.abandon(self.id, &call).unwrap_or(Err(errno)))
+    }
+}
+
+impl Drop for Pending<'_> {
+    fn drop(&mut self) {
+        let Some(call) = self.call.take() else { return };
+        let answer = self.calls.abandon(self.id, &call);
+        if let (Some(Ok(_)), Purpose::Open(file)) = (answer, &call.purpose) {
+            close(call.slot, *file);
+        }
+    }
 }
 
 /// The requests in flight.
@@ -86,13 +121,9 @@ impl Calls {
         })
     }
 
-    fn begin(
-        &self,
-        slot: Slot,
-        polled: Option<(Weak<Client>, u32)>,
-    ) -> Result<(RequestId, Arc<Call>)> {
+    fn begin(&self, slot: Slot, purpose: Purpose) -> Result<(RequestId, Arc<Call>)> {
         let done = Completion::new(lock_class!(c"holon-file-call"))?;
-        let call = shared(Call { slot, done, polled, is_abandoned: false.into() })?;
+        let call = shared(Call { slot, done, purpose, is_abandoned: false.into() })?;
         let id = self.last.fetch_add(1, Ordering::Relaxed) + 1;
         self.open.lock().insert(id, Arc::clone(&call))?;
         counters::CALLS.add(1);
@@ -129,7 +160,7 @@ impl Calls {
     /// Asks another node and waits for the answer: until it comes, the node is down, or a signal
     /// ends it. `ERESTARTSYS`: nothing has happened, the call may be made again.
     pub(super) fn call(&self, ask: Ask, data: &[u8], ends: Ends) -> Result<Answer> {
-        let (id, call) = self.begin(ask.slot, None)?;
+        let (id, call) = self.begin(ask.slot, Purpose::Plain)?;
         self.send(id, ask, data)?;
         kapi::load::charge_request();
         let mode = match ends {
@@ -145,15 +176,22 @@ impl Calls {
         }
     }
 
-    /// As `call`, for polling: the answer also goes to the client, in order with events. If a
-    /// signal interrupts the wait, the answer wakes the client's pollers instead.
-    pub(super) fn poll(&self, ask: Ask, client: &Arc<Client>, events: u32) -> Result<Answer> {
-        let (id, call) = self.begin(ask.slot, Some((Arc::downgrade(client), events)))?;
+    /// Sends a poll. The reply also goes to the client, in order with the file's events. If it has
+    /// been abandoned, it wakes the client's pollers.
+    pub(super) fn poll(&self, ask: Ask, client: &Arc<Client>, events: u32) -> Result<Pending<'_>> {
+        self.start(ask, Purpose::Poll(Arc::downgrade(client), events))
+    }
+
+    /// Requests a reference to a file. The data of the reply is the file's status and name.
+    pub(super) fn open(&self, slot: Slot, file: FileId) -> Result<Pending<'_>> {
+        let ask = Ask { slot, file, op: Op::OPEN_REF, flags: Flags::default(), arg0: 0, arg1: 0 };
+        self.start(ask, Purpose::Open(file))
+    }
+
+    fn start(&self, ask: Ask, purpose: Purpose) -> Result<Pending<'_>> {
+        let (id, call) = self.begin(ask.slot, purpose)?;
         self.send(id, ask, &[])?;
-        match call.done.wait(Mode::Interruptible, None) {
-            Ok(answer) => answer,
-            Err(errno) => self.abandon(id, &call).unwrap_or(Err(errno)),
-        }
+        Ok(Pending { calls: self, id, call: Some(call) })
     }
 
     fn send(&self, id: RequestId, ask: Ask, data: &[u8]) -> Result {
@@ -201,12 +239,13 @@ impl Calls {
             .map_err(|_| Errno::from_code(reply.result))
             .and_then(|value| Ok((value, copied_vec(data)?)));
         let is_abandoned = call.is_abandoned.load(Ordering::Relaxed);
-        match (&call.polled, u32::try_from(reply.result)) {
-            (Some((client, events)), Ok(mask)) => {
+        match (&call.purpose, u32::try_from(reply.result)) {
+            (Purpose::Poll(client, events), Ok(mask)) => {
                 let polled = Polled { mask, events: *events, is_abandoned };
                 client.upgrade().inspect(|client| client.polled(polled));
             }
-            (None, _) if is_abandoned => socket::proxy::discard(from, data),
+            (Purpose::Open(file), Ok(_)) if is_abandoned || answer.is_err() => close(from, *file),
+            (Purpose::Plain, _) if is_abandoned => socket::proxy::discard(from, data),
             _ => {}
         }
         // Answered once: it is not in the map any more.
@@ -227,18 +266,6 @@ impl Calls {
         let mut open = self.open.lock();
         let id = open.after(last).find(|(_, call)| call.slot == slot).map(|(id, _)| id)?;
         open.remove(id).map(|call| (id, call))
-    }
-
-    /// Takes a reference to a file; data: its status and name.
-    pub(super) fn open(&self, slot: Slot, file: FileId) -> Result<Vec<u8>> {
-        let (flags, arg0, arg1) = (Flags::default(), 0, 0);
-        let ask = Ask { slot, file, op: Op::OPEN_REF, flags, arg0, arg1 };
-        let answer = self.call(ask, &[], Ends::Killed);
-        if answer == Err(Errno::EINTR) && thread::fatal_signal_pending() {
-            // Sent, but we don't wait for the answer: what it gave is given back behind it.
-            close(slot, file);
-        }
-        answer.map(|(_, data)| data)
     }
 }
 

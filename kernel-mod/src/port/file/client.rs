@@ -1,7 +1,7 @@
 //! The program's side: open files that stand on another node.
 
 use alloc::sync::{Arc, Weak};
-use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use core::sync::atomic::{AtomicU32, Ordering};
 
 use kapi::{
     alloc::{shared, zeroed_vec},
@@ -11,6 +11,7 @@ use kapi::{
     rfile::{sigpipe, wake_poll, Buffers, Operations},
     socket::{Call, Outcome},
     uaccess::UserSlice,
+    wait::Mode,
     Errno, Mutex, Result, SpinLock, WaitQueue,
 };
 use netproto::{
@@ -21,7 +22,7 @@ use netproto::{
 use sched_migrate::{guard::O_ASYNC, table::Table};
 
 use super::{
-    calls::{self, Answer, Ask, Ends},
+    calls::{self, Answer, Ask, Ends, Pending},
     counters, files, socket, FILES,
 };
 use crate::proc::terminal::Proxy;
@@ -31,92 +32,73 @@ const DEAD: u32 = 0x0018;
 /// The bits of a poll mask that are events, as opposed to the flags of an epoll entry.
 const EVENTS: u32 = 0x27ff;
 
-/// All remote files that programs here have open.
-pub(super) struct Clients {
-    last: AtomicU64,
-    open: Mutex<Table<u64, Listed>>,
-}
+/// Identifies a client by its holder's slot, its file and its own address, because a file can
+/// have several proxies on one node.
+type Key = (u8, FileId, usize);
 
-struct Listed {
-    slot: Slot,
-    file: FileId,
-    client: Weak<Client>,
-}
+/// All remote files that programs here have open.
+pub(super) struct Clients(Mutex<Table<Key, Weak<Client>>>);
 
 impl Clients {
     pub(super) fn new() -> Result<Self> {
-        let open = Mutex::new(lock_class!(c"holon-file-clients"), Table::new())?;
-        Ok(Self { last: AtomicU64::new(0), open })
+        Mutex::new(lock_class!(c"holon-file-clients"), Table::new()).map(Self)
     }
 
     pub(super) fn len(&self) -> u64 {
-        self.open.lock().len() as u64
+        self.0.lock().len() as u64
     }
 
     pub(super) fn add(&self, client: &Arc<Client>) -> Result {
-        let number = self.last.fetch_add(1, Ordering::Relaxed) + 1;
-        let (slot, file) = (client.slot, client.file);
-        let entry = Listed { slot, file, client: Arc::downgrade(client) };
-        Ok(self.open.lock().insert(number, entry)?)
+        Ok(self.0.lock().insert(client.key(), Arc::downgrade(client))?)
     }
 
-    fn remove(&self, client: *const Client) {
-        self.open.lock().retain(|_, entry| entry.client.as_ptr() != client);
-    }
-
-    /// Calls for each that is wanted, without the lock: the last reference to one may go with it.
-    fn for_each(&self, wanted: impl Fn(Slot, FileId) -> bool, call: impl Fn(&Client)) {
-        let next = |last: u64| {
-            let open = self.open.lock();
-            let mut rest = open.after(last);
-            rest.find_map(|(number, entry)| {
-                let is_wanted = wanted(entry.slot, entry.file);
-                let client = if is_wanted { entry.client.upgrade() } else { None };
-                client.map(|client| (number, client))
-            })
+    /// Calls a function for each client in a range of keys. The lock is not held meanwhile, because
+    /// the function may be left with the last reference to the client.
+    fn for_range(&self, mut after: Key, is_within: impl Fn(Key) -> bool, call: impl Fn(&Client)) {
+        let next = |after| {
+            let open = self.0.lock();
+            let mut rest = open.after(after).take_while(|(key, _)| is_within(*key));
+            rest.find_map(|(key, client)| Some((key, client.upgrade()?)))
         };
-        let mut last = 0;
-        while let Some((number, client)) = next(last) {
-            last = number;
+        while let Some((key, client)) = next(after) {
+            after = key;
             call(&client);
         }
+    }
+
+    fn for_each(&self, call: impl Fn(&Client)) {
+        self.for_range((0, FileId(0), 0), |_| true, call);
     }
 
     /// A file became ready. On the driver thread.
     pub(super) fn event(&self, from: Slot, event: Event) {
         counters::EVENT_GOT.add(1);
-        let wanted = |slot, file| slot == from && file == event.file;
-        self.for_each(wanted, |client| client.told(event.mask));
+        let is_it = |(slot, file, _)| slot == from.get() && file == event.file;
+        self.for_range((from.get(), event.file, 0), is_it, |client| client.told(event.mask));
     }
 
     /// Makes the pollers of all files with `O_ASYNC` ask their holders again.
     pub(super) fn wake_signalling(&self) {
-        self.for_each(
-            |_, _| true,
-            |client| {
-                if client.info.flags & O_ASYNC != 0 {
-                    let armed = core::mem::take(&mut client.seen.lock().armed);
-                    wake_poll(&client.queue, armed & EVENTS);
-                }
-            },
-        );
+        self.for_each(|client| {
+            if client.info.flags & O_ASYNC != 0 {
+                let armed = core::mem::take(&mut client.seen.lock().armed);
+                wake_poll(&client.queue, armed & EVENTS);
+            }
+        });
     }
 
     /// Gives up the sockets of a job.
     pub(super) fn revoke_sockets(&self, job: u32) {
-        self.for_each(
-            |_, _| true,
-            |client| {
-                if client.info.kind == Kind::Socket && client.job.load(Ordering::Relaxed) == job {
-                    client.close_early();
-                }
-            },
-        );
+        self.for_each(|client| {
+            if client.info.kind == Kind::Socket && client.job.load(Ordering::Relaxed) == job {
+                client.close_early();
+            }
+        });
     }
 
     /// All files of a node are lost. On the driver thread.
     pub(super) fn node_lost(&self, lost: Slot) {
-        self.for_each(|slot, _| slot == lost, Client::lost);
+        self.for_range((lost.get(), FileId(0), 0), |(slot, ..)| slot == lost.get(), Client::lost);
     }
 }
 
@@ -134,6 +116,9 @@ struct Seen {
     mask: u32,
     /// The holder will tell when one of these becomes ready; 0: it has, or was not asked.
     armed: u32,
+    /// The next poll is that of the `epoll_ctl` in a restore, and may use `mask` even if the file
+    /// was ready. That only puts the entry on the ready list, and `epoll_wait` polls it again.
+    is_for_restore: bool,
     lost: bool,
 }
 
@@ -151,7 +136,7 @@ pub(super) struct Client {
 impl Client {
     /// Takes over a reference that this node has.
     pub(super) fn new(slot: Slot, file: FileId, info: Info) -> Result<Arc<Self>> {
-        let seen = Seen { mask: 0, armed: 0, lost: false };
+        let seen = Seen { mask: 0, armed: 0, is_for_restore: false, lost: false };
         let made = WaitQueue::new()
             .and_then(|queue| Ok((queue, SpinLock::new(lock_class!(c"holon-file-seen"), seen)?)));
         match made {
@@ -162,6 +147,10 @@ impl Client {
                 Err(errno)
             }
         }
+    }
+
+    fn key(&self) -> Key {
+        (self.slot.get(), self.file, core::ptr::from_ref(self).addr())
     }
 
     /// The holder answered a poll. On the driver thread, in order with its events.
@@ -267,10 +256,19 @@ impl Client {
         usize::try_from(len).ok().filter(|len| *len <= data.len()).ok_or(Errno::EPROTO)
     }
 
+    fn send_poll(self: &Arc<Self>, events: u32) -> Result<Pending<'static>> {
+        files()?.calls.poll(self.ask(Op::POLL, events.into(), 0), self, events)
+    }
+
+    /// Sends the poll that adding the file to a restored epoll instance will need.
+    pub(super) fn poll_ahead(self: &Arc<Self>, events: u32) -> Result<Pending<'static>> {
+        self.seen.lock().is_for_restore = true;
+        self.send_poll(events)
+    }
+
     /// Asks the holder what is ready. Returns false if a signal has ended the wait.
     fn poll_now(self: &Arc<Self>, events: u32) -> bool {
-        let ask = self.ask(Op::POLL, events.into(), 0);
-        let answer = files().and_then(|files| files.calls.poll(ask, self, events));
+        let answer = self.send_poll(events).and_then(|poll| poll.wait(Mode::Interruptible));
         if answer == Err(Errno::ESTALE) {
             self.lost();
         }
@@ -281,7 +279,7 @@ impl Client {
 impl Drop for Client {
     fn drop(&mut self) {
         if let Some(files) = FILES.get() {
-            files.clients.remove(self);
+            files.clients.0.lock().remove(self.key());
         }
         if !self.is_lost() {
             calls::close(self.slot, self.file);
@@ -354,9 +352,11 @@ impl Operations for Handle {
     fn poll(&self, table: &PollTable<'_>, events: u32) -> u32 {
         let client = &self.0;
         table.register(&client.queue);
-        let seen = client.seen.lock();
-        // Not ready, and we will be told: nothing to ask. What was ready may not be any more.
-        let known = seen.armed & events == events && seen.mask & (events | DEAD) == 0;
+        let mut seen = client.seen.lock();
+        // The holder reports when a file becomes ready, but not when it ceases to be.
+        let may_be_stale = core::mem::take(&mut seen.is_for_restore);
+        let known =
+            seen.armed & events == events && (may_be_stale || seen.mask & (events | DEAD) == 0);
         // The signal of a file with `O_ASYNC` can overtake the event.
         let known = known && client.info.flags & O_ASYNC == 0;
         let lost = seen.lost;

@@ -1,12 +1,14 @@
 //! Handing an open file to a process's next node, and taking it there.
 
-use alloc::ffi::CString;
+use alloc::{ffi::CString, sync::Arc, vec::Vec};
 
 use kapi::{
-    alloc::shared,
+    alloc::{collected, shared},
     file::{Info, Kind},
     fileref::{FileRef, KIND_REGULAR},
-    rfile, Errno, Result,
+    rfile,
+    wait::Mode,
+    Errno, Result,
 };
 use netproto::{msg::file::Status, FileId, JobId, Slot};
 use sched_migrate::guard::O_ASYNC;
@@ -101,37 +103,72 @@ pub(super) fn slot_of(number: u32) -> Result<Slot> {
     u8::try_from(number).ok().and_then(Slot::new).ok_or(Errno::EINVAL)
 }
 
-/// The file that was handed over: the very file on its own node, else a stand-in.
+/// A file that has been handed over to this node.
+#[derive(Clone, Copy)]
+pub(crate) struct Wanted {
+    pub(crate) holder: Slot,
+    pub(crate) file: FileId,
+    pub(crate) flags: u32,
+    /// The events for which the restore is going to add it to an epoll instance, or 0.
+    pub(crate) events: u32,
+}
+
+/// Gets a file that was handed over: the file itself on its own node, and otherwise a proxy.
 pub(crate) fn take_over(holder: Slot, file: FileId, flags: u32) -> Result<FileRef> {
-    if net::own_slot() == Some(holder) {
-        let object = files()?.table.get(file.0).ok_or(Errno::ESTALE)?;
-        // The flags come from a peer, which must not change `O_APPEND` of a regular file.
-        if flags & NONBLOCK_CHANGED != 0 && object.file().info().kind != KIND_REGULAR {
-            object.file().set_flags(flags);
+    take_over_all(&[Wanted { holder, file, flags, events: 0 }])?.pop().ok_or(Errno::EIO)
+}
+
+/// Like [`take_over`] for each file. All requests are in flight together, because a frozen server
+/// with a thousand connections cannot wait for two round trips for each.
+#[inline(never)]
+pub(crate) fn take_over_all(all: &[Wanted]) -> Result<Vec<FileRef>> {
+    let (files, own) = (files()?, net::own_slot());
+    let request =
+        |it: &Wanted| (Some(it.holder) != own).then(|| files.calls.open(it.holder, it.file));
+    let opens = collected(all.iter().map(|it| request(it).transpose()))?;
+    let mut polls = Vec::new();
+    polls.try_reserve_exact(all.iter().filter(|it| it.events != 0).count())?;
+    let taken = collected(all.iter().zip(opens).map(|(wanted, open)| {
+        let Some(open) = open else { return local(wanted) };
+        kapi::load::charge_request();
+        let (_, status) = open.wait(Mode::Killable)?;
+        let (proxy, client) = proxy_and_client(wanted.holder, wanted.file, &status, wanted.flags)?;
+        if wanted.events != 0 {
+            polls.push(client.poll_ahead(wanted.events)?);
         }
-        return Ok(object.file().clone());
+        Ok(proxy)
+    }))?;
+    // If one has failed, `epoll_ctl` repeats it.
+    polls.into_iter().for_each(|poll| drop(poll.wait(Mode::Killable)));
+    Ok(taken)
+}
+
+fn local(wanted: &Wanted) -> Result<FileRef> {
+    let object = files()?.table.get(wanted.file.0).ok_or(Errno::ESTALE)?;
+    // The flags come from a peer, which must not change `O_APPEND` of a regular file.
+    if wanted.flags & NONBLOCK_CHANGED != 0 && object.file().info().kind != KIND_REGULAR {
+        object.file().set_flags(wanted.flags);
     }
-    make_proxy(holder, file, &files()?.calls.open(holder, file)?, flags)
+    Ok(object.file().clone())
 }
 
 /// Makes a proxy from a file's encoded status and name. Takes over this node's reference to it.
 pub(super) fn make_proxy(holder: Slot, file: FileId, status: &[u8], flags: u32) -> Result<FileRef> {
-    let stand_in = Status::decode(status)
-        .map_err(|_| Errno::EPROTO)
-        .and_then(|(status, name)| Ok((info_of(&status, flags & FLAGS)?, name_of(name)?)));
-    match stand_in {
-        Ok((mut info, name)) => {
-            info.flags |= flags & NONBLOCK_CHANGED;
-            make(holder, file, info, &name)
-        }
-        Err(errno) => {
-            calls::close(holder, file);
-            Err(errno)
-        }
-    }
+    proxy_and_client(holder, file, status, flags).map(|(proxy, _)| proxy)
 }
 
-fn make(holder: Slot, file: FileId, info: Info, name: &CString) -> Result<FileRef> {
+#[inline(never)]
+fn proxy_and_client(
+    holder: Slot,
+    file: FileId,
+    status: &[u8],
+    flags: u32,
+) -> Result<(FileRef, Arc<Client>)> {
+    let (mut info, name) = Status::decode(status)
+        .map_err(|_| Errno::EPROTO)
+        .and_then(|(status, name)| Ok((info_of(&status, flags & FLAGS)?, name_of(name)?)))
+        .inspect_err(|_| calls::close(holder, file))?;
+    info.flags |= flags & NONBLOCK_CHANGED;
     let client = Client::new(holder, file, info)?;
     client.set_job(crate::proc::current_job().map_or(0, |(job, _)| job.0));
     files()?.clients.add(&client)?;
@@ -139,13 +176,14 @@ fn make(holder: Slot, file: FileId, info: Info, name: &CString) -> Result<FileRe
         // The session ended before the client was listed.
         return Err(Errno::EIO);
     }
-    rfile::create(shared(Handle(client))?, &info, name, info.flags & FLAGS)
+    let proxy = rfile::create(shared(Handle(client.clone()))?, &info, &name, info.flags & FLAGS)?;
+    Ok((proxy, client))
 }
 
 fn name_of(bytes: &[u8]) -> Result<CString> {
     let bytes = bytes.get(..bytes.len().min(NAME_LEN_MAX)).unwrap_or_default();
     let end = bytes.iter().position(|byte| *byte == 0).unwrap_or(bytes.len());
-    let mut name = alloc::vec::Vec::new();
+    let mut name = Vec::new();
     name.try_reserve_exact(end + 1)?;
     name.extend_from_slice(&bytes[..end]);
     CString::new(name).map_err(|_| Errno::EPROTO)

@@ -33,7 +33,8 @@ use netproto::Slot;
 use crate::{areas::Area, port::net::Down};
 
 pub(crate) use handover::{
-    flags_of, hand_over, hand_over_inotify, take_over, HandOver, NONBLOCK_CHANGED,
+    flags_of, hand_over, hand_over_inotify, take_over, take_over_all, HandOver, Wanted,
+    NONBLOCK_CHANGED,
 };
 pub(crate) use object::Traffic;
 pub(crate) use process::{ask_parent, call_terminal, kill};

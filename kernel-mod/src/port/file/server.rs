@@ -55,13 +55,19 @@ fn accept(files: &'static Files, from: Slot, head: Request, data: &[u8]) -> Resu
     object.push(Task::new(from, head, data)?)
 }
 
-/// A reference for the asking node, taken now: a later message may give it back.
+/// Takes a reference for the asking node.
 fn open(files: &'static Files, from: Slot, head: Request) -> Result {
     let object = files.table.take(head.file, from)?;
-    files.late.push(move || {
+    let queued = files.late.push(move || {
         let name = object.file().display_name().unwrap_or_default();
-        answer(from, &head, &Answer::status(object.file(), &name));
-    })
+        let status = Answer::status(object.file(), &name);
+        // The asking node gives back only what a successful reply has brought.
+        if status.result < 0 {
+            files.table.give(head.file, from, 1);
+        }
+        answer(from, &head, &status);
+    });
+    queued.inspect_err(|_| files.table.give(head.file, from, 1))
 }
 
 /// Sends a result from a context that must not wait.

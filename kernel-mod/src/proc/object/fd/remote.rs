@@ -1,9 +1,11 @@
 //! Files that stay on their node, and are used through a proxy.
 
-use ckpt::object::fd::{remote::Remote, FileKind};
-use kapi::{fileref::FileRef, rfile, Result};
+use alloc::vec::Vec;
 
-use crate::port::file::{flags_of, take_over, HandOver, NONBLOCK_CHANGED};
+use ckpt::object::fd::{remote::Remote, FileKind, Files};
+use kapi::{alloc::collected, fileref::FileRef, rfile, Result};
+
+use crate::port::file::{flags_of, take_over, take_over_all, HandOver, Wanted, NONBLOCK_CHANGED};
 
 /// Whether it is a proxy for a file on another node.
 pub(crate) fn is_proxy(file: &FileRef) -> bool {
@@ -19,6 +21,21 @@ pub(super) fn describe(file: &FileRef, handed: &HandOver) -> FileKind {
 /// Makes a proxy, or finds the file itself if this node has it.
 pub(super) fn open(remote: &Remote) -> Result<FileRef> {
     take_over(remote.holder, remote.file, remote.flags)
+}
+
+/// Opens the remote files of a freeze image that the manifest's table did not have, in their order.
+#[inline(never)]
+pub(super) fn open_late(files: &Files, manifest: &Files) -> Result<Vec<FileRef>> {
+    let wanted = files.each().zip(files.watched_events()?).filter_map(|((first, kind), events)| {
+        let FileKind::Remote(Remote { holder, file, flags }) = *kind else { return None };
+        is_late(first.fd, kind, manifest).then_some(Ok(Wanted { holder, file, flags, events }))
+    });
+    take_over_all(&collected(wanted)?)
+}
+
+/// Whether [`open_late`] opens the remote file whose first descriptor is `fd`.
+pub(super) fn is_late(fd: u32, kind: &FileKind, manifest: &Files) -> bool {
+    changes_flags(kind) || manifest.prepared(fd, kind).is_none()
 }
 
 /// Whether [`open`] may change the flags of the file itself. That has to wait for the freeze,

@@ -1,6 +1,6 @@
 //! Rebuilds the descriptor table of the calling process.
 
-use alloc::vec::Vec;
+use alloc::vec::{self, Vec};
 
 use ckpt::{
     calls::FIRST_FREE_FD,
@@ -47,6 +47,7 @@ pub(crate) fn finish(
         incoming,
         member,
         prepared: core::mem::take(&mut *member.prepared.lock()),
+        remote: remote::open_late(files, &member.manifest.files)?.into_iter(),
         next_created: FIRST_FREE_FD,
         opened: Vec::new(),
     };
@@ -74,6 +75,8 @@ struct Rebuilt<'a> {
     member: &'a Member,
     /// By their index in the manifest. Those that the process has closed since remain here.
     prepared: Vec<Option<FileRef>>,
+    /// The remote files that were not opened ahead, and have yet to be added.
+    remote: vec::IntoIter<FileRef>,
     /// The descriptor of the next object that the restorer has created.
     next_created: u32,
     opened: Vec<FileRef>,
@@ -100,6 +103,9 @@ impl Rebuilt<'_> {
                 let creator = self.finished(end.of.member)?.unwrap_or(self.member);
                 let second = creator.second_ends.lock().remove(end.of.group);
                 second.ok_or(Errno::EINVAL)?
+            }
+            FileKind::Remote(_) if remote::is_late(fd, kind, &self.member.manifest.files) => {
+                self.remote.next().ok_or(Errno::EINVAL)?
             }
             _ if kind.is_created() => self.created()?,
             _ => {
