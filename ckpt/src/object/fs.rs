@@ -1,5 +1,7 @@
 //! Working directory, umask and executable. The root is always the job's root.
 
+use alloc::{collections::TryReserveError, vec::Vec};
+
 use super::creds::flag;
 use crate::bytes::Bytes;
 use crate::error::{DecodeError, EncodeError, Field};
@@ -31,6 +33,25 @@ impl Inode {
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Ok(Self { number: reader.u64()?, born_ns: reader.u64()? })
     }
+}
+
+/// The directory of a job that has the copies of its old programs and libraries.
+pub const COPIES_DIR: &str = "/.replaced";
+/// What the kernel appends to the path of a deleted file.
+pub const DELETED_SUFFIX: &[u8] = b" (deleted)";
+
+/// Where a job's new home has its copy of the file that an image names by `path` and `inode`.
+pub fn copy_path(path: &[u8], inode: Inode) -> Result<Vec<u8>, TryReserveError> {
+    let name = path.rsplit(|byte| *byte == b'/').next().unwrap_or(path);
+    let name = name.strip_suffix(DELETED_SUFFIX).unwrap_or(name);
+    let hex = |value: u64| {
+        (0..16).rev().map(move |at| b"0123456789abcdef"[(value >> (4 * at)) as usize & 15])
+    };
+    let mut copy = Vec::new();
+    copy.try_reserve_exact(COPIES_DIR.len() + 34 + name.len())?;
+    copy.extend(COPIES_DIR.bytes().chain(*b"/").chain(hex(inode.number)).chain(hex(inode.born_ns)));
+    copy.extend(b"/".iter().chain(name));
+    Ok(copy)
 }
 
 /// Working directory and umask.
@@ -141,4 +162,19 @@ fn is_path(path: &[u8]) -> bool {
     path.first() == Some(&b'/')
         && !path.contains(&0)
         && path.split(|byte| *byte == b'/').all(|name| name != b"..")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Nodes of different releases have to agree on this path.
+    #[test]
+    fn a_file_has_the_same_copy_before_and_after_its_deletion() {
+        let inode = Inode { number: 0x1f, born_ns: 2 };
+        for path in ["/usr/lib/libc.so.6", "/usr/lib/libc.so.6 (deleted)"] {
+            let copy = copy_path(path.as_bytes(), inode).expect("memory");
+            assert_eq!(copy, b"/.replaced/000000000000001f0000000000000002/libc.so.6");
+        }
+    }
 }

@@ -5,6 +5,7 @@ pub(crate) mod creds;
 pub(crate) mod fd;
 pub(crate) mod group_stop;
 pub(crate) mod locks;
+pub(crate) mod replaced;
 pub(crate) mod seccomp;
 pub(crate) mod stores;
 pub(crate) mod thread;

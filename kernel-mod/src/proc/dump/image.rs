@@ -36,7 +36,7 @@ use crate::{
                 dump::{self, Exported},
                 terminal,
             },
-            stores,
+            replaced, stores,
         },
         state,
         surrogate::record::Role,
@@ -215,6 +215,9 @@ fn prepare_live(leaving: &Leaving, plan: &Plan, members: &Members) -> Result<Out
         let opener = Opener::new(&member.task, process.job)?;
         let pagemap = listed(&pagemap::collect(&survey.mm)?)?;
         let files = dump::table(&survey.outline.fds, &mut |fd, _| {
+            if let Some(kind) = replaced::describe(members, &fd.file)? {
+                return Ok(kind);
+            }
             let (kind, kept) = dump::export(&fd.file, sharing.is_alone(&fd.file), &opener)?;
             out.exported.insert(fd.file.identity(), kept)?;
             Ok(kind)

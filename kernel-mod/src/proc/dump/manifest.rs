@@ -39,7 +39,7 @@ use crate::{
         },
         object::{
             fd::{handle, io_uring, path::inode},
-            seccomp, usage, vdso,
+            replaced, seccomp, usage, vdso,
         },
     },
 };
@@ -62,7 +62,7 @@ pub(crate) fn live(
         exe: Exe {
             path: copy(&survey.exe.path()?)?,
             inode: inode(&survey.exe)?,
-            open: if_unlinked(&survey.exe)?,
+            open: if_unlinked(tree, &survey.exe)?,
         },
         mm: mm(&survey.mm_info, &survey.mappings, vdso::dump(member)?)?,
         vmas: vmas(survey, tree)?,
@@ -244,9 +244,9 @@ fn vmas(survey: &Survey, tree: &Members) -> Result<Vmas> {
                 }
             }
             Some(file) if mapping.flags & vm::MAYSHARE != 0 => {
-                VmaKind::FileShared(mapped(file, mapping)?)
+                VmaKind::FileShared(mapped(tree, file, mapping)?)
             }
-            Some(file) => VmaKind::FilePrivate(mapped(file, mapping)?),
+            Some(file) => VmaKind::FilePrivate(mapped(tree, file, mapping)?),
             None if mapping.flags & vm::GROWSDOWN != 0 && holds_stack => VmaKind::Stack,
             None => VmaKind::Anon,
         };
@@ -263,8 +263,9 @@ fn shared(file: &FileRef, mapping: &Mapping, tree: &Members) -> Result<VmaKind> 
     Ok(VmaKind::Held { file, is_contested: tree.takes_stores, page_offset: mapping.page_off })
 }
 
-fn if_unlinked(file: &FileRef) -> Result<Option<HomeFile>> {
-    handle::has_no_path(file).then(|| handle::export(file).map(|(file, _)| file)).transpose()
+fn if_unlinked(tree: &Members, file: &FileRef) -> Result<Option<HomeFile>> {
+    let is_by_id = handle::has_no_path(file) && !replaced::is_copied(tree, file);
+    is_by_id.then(|| handle::export(file).map(|(file, _)| file)).transpose()
 }
 
 /// Keeps the IDs valid by which the manifest of a process will name its mapped files.
@@ -281,19 +282,19 @@ pub(crate) fn keep_mapped(
     };
     let exe = Some(exe).filter(|it| handle::has_no_path(it));
     for file in mappings.iter().filter(by_id).flat_map(|it| &it.file).chain(exe) {
-        if kept.get(file.identity()).is_none() {
+        if kept.get(file.identity()).is_none() && !replaced::is_copied(tree, file) {
             kept.insert(file.identity(), handle::export_mapped(tree, file)?.1)?;
         }
     }
     Ok(())
 }
 
-fn mapped(file: &FileRef, mapping: &Mapping) -> Result<MappedFile> {
+fn mapped(tree: &Members, file: &FileRef, mapping: &Mapping) -> Result<MappedFile> {
     Ok(MappedFile {
         path: copy(&file.path()?)?,
         page_offset: mapping.page_off,
         dev: file.info().dev,
         inode: inode(file)?,
-        open: if_unlinked(file)?,
+        open: if_unlinked(tree, file)?,
     })
 }

@@ -135,7 +135,7 @@ pub(crate) fn reasons_at_exec(
 
 /// Whether another node could pass this path to `open`.
 pub(crate) fn is_plain(path: &[u8]) -> bool {
-    path.first() == Some(&b'/') && !path.ends_with(b" (deleted)")
+    path.first() == Some(&b'/') && !path.ends_with(ckpt::object::fs::DELETED_SUFFIX)
 }
 
 fn check_outline(outline: &Outline, is_stuck: bool, findings: &mut Findings<'_>) {

@@ -28,9 +28,11 @@ use crate::{
         dump::{frozen, manifest},
         events::{self, What},
         inspect::members::{Member, Members, Trouble},
+        jobs::Job,
         object::{
             address,
             fd::{self, dump::Exported, handle, io_uring, path, terminal},
+            replaced,
         },
         restore::incoming::Incoming,
         state::{self, Tables},
@@ -63,15 +65,19 @@ impl Relocation {
     }
 }
 
-/// Whether the caller's job is portable and is being relocated to this node. Locks the tables.
+/// Whether the caller's job is being relocated to this node. Locks the tables.
+pub(crate) fn is_arriving() -> bool {
+    arriving_job_is(|_| true)
+}
+
+/// Like [`is_arriving`], for a portable job.
 pub(crate) fn arrives_to_copies() -> bool {
-    let is_so = |tables: &Tables| {
-        tables
-            .jobs
-            .current()
-            .is_some_and(|(job, _)| job.is_portable && job.relocation == Relocation::Arriving)
-    };
-    state::get().is_ok_and(|proc| is_so(&proc.tables.lock()))
+    arriving_job_is(|job| job.is_portable)
+}
+
+fn arriving_job_is(is_so: impl Fn(&Job) -> bool) -> bool {
+    let is_it = |job: &Job| job.relocation == Relocation::Arriving && is_so(job);
+    state::get().is_ok_and(|proc| proc.tables.lock().jobs.current().is_some_and(|it| is_it(it.0)))
 }
 
 /// Whether a job has been relocated from this node or removed from it. Locks the tables.
@@ -164,12 +170,13 @@ pub(crate) fn check(tree: &Members, member: &Member, trouble: &mut Trouble) {
             fact.into_iter().for_each(|it| trouble.add(it.about(Object::Descriptor(fd.fd))));
         }
     }
-    if is_deleted(&survey.exe) {
+    if is_deleted(&survey.exe) && !replaced::is_copied(tree, &survey.exe) {
         trouble.add(Fact::HomeDeleted.about(Object::Executable));
     }
     for (index, mapping) in (0..).zip(&survey.mappings) {
         let is_carried = manifest::segment(mapping, &tree.sharing).is_some()
-            || io_uring::mapping(survey, mapping).is_some();
+            || io_uring::mapping(survey, mapping).is_some()
+            || mapping.file.as_ref().is_some_and(|file| replaced::is_copied(tree, file));
         let fact = match &mapping.file {
             Some(file) if !is_carried && is_deleted(file) => Fact::HomeDeleted,
             Some(_) if !is_carried && handle::is_mapped_by_id(mapping) => Fact::HomeMapping,
@@ -189,14 +196,15 @@ fn descriptor(tree: &Members, file: &FileRef) -> Option<Fact> {
     let info = file.info();
     // The system calls of a running tree hold references too, so they cannot be counted.
     let is_shared = tree.is_frozen && !tree.sharing.is_alone(file);
+    let is_copied = replaced::is_copied(tree, file);
     match info.kind {
         _ if fd::is_recreated(tree, file) => None,
         _ if file.pipe().is_some() => tree.is_frozen.then_some(Fact::HomeFile),
         fileref::KIND_SOCKET if tree.address.as_ref().is_some_and(|it| it.has(file)) => None,
         fileref::KIND_SOCKET => Some(Fact::HomeSocket),
-        _ if is_deleted(file) => Some(Fact::HomeDeleted),
+        _ if is_deleted(file) && !is_copied => Some(Fact::HomeDeleted),
         _ if tree.sharing.is_pinned(file) => Some(Fact::HomeLock),
-        _ if !path::applies_to(file, &info) => Some(Fact::HomeFile),
+        _ if !path::applies_to(file, &info) && !is_copied => Some(Fact::HomeFile),
         // A position in a directory has no meaning in a copy of it.
         fileref::KIND_DIR if info.pos != 0 && !path::is_on_nfs(&info) => Some(Fact::HomeDirectory),
         fileref::KIND_REGULAR if is_shared && !path::is_required(&info) => Some(Fact::HomeFile),

@@ -9,7 +9,7 @@ use ckpt::{
     manifest::Memory,
     object::{
         fs::Inode,
-        vma::{Vma, VmaKind},
+        vma::{MappedFile, Vma, VmaKind},
     },
     Final,
 };
@@ -34,7 +34,7 @@ use crate::proc::{
     object::{
         address::JobAddress,
         fd::{handle, path},
-        stores, vdso,
+        replaced, stores, vdso,
     },
     surrogate::{self, record::Record},
 };
@@ -154,7 +154,7 @@ fn back_to_surrogate(
 /// Opens a file with the helper's credentials, which are those of the process, and checks that it
 /// is the file that the source had.
 fn open_same(name: &[u8], inode: Inode) -> Result<FileRef> {
-    let file = FileRef::open(name, O_RDONLY | O_NONBLOCK)?;
+    let file = replaced::open(name, inode, |path| FileRef::open(path, O_RDONLY | O_NONBLOCK))?;
     if !path::is_same(&file, inode)? {
         log::warn!("cannot map {}: the path now names another file", name.escape_ascii());
         return Err(Errno::ESTALE);
@@ -165,7 +165,7 @@ fn open_same(name: &[u8], inode: Inode) -> Result<FileRef> {
 fn open_mapped(incoming: &Incoming, memory: &Memory) -> Result<Vec<Option<FileRef>>> {
     let mut files: Vec<Option<FileRef>> = Vec::new();
     files.try_reserve_exact(memory.vmas.0.len())?;
-    let mut last: Option<(&[u8], FileRef)> = None;
+    let mut last: Option<(&MappedFile, FileRef)> = None;
     for vma in &memory.vmas.0 {
         let (VmaKind::FilePrivate(mapped) | VmaKind::FileShared(mapped)) = &vma.kind else {
             files.push(without_path(incoming, vma)?);
@@ -176,10 +176,10 @@ fn open_mapped(incoming: &Incoming, memory: &Memory) -> Result<Vec<Option<FileRe
             continue;
         }
         let file = match &last {
-            Some((path, file)) if *path == mapped.path.as_slice() => file.clone(),
+            Some((it, file)) if it.path == mapped.path && it.inode == mapped.inode => file.clone(),
             _ => open_same(&mapped.path, mapped.inode)?,
         };
-        last = Some((mapped.path.as_slice(), file.clone()));
+        last = Some((mapped, file.clone()));
         files.push(Some(file));
     }
     Ok(files)

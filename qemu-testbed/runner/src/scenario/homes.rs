@@ -3,6 +3,7 @@
 mod displaced;
 mod failures;
 mod files;
+mod libraries;
 mod refusals;
 mod upgrade;
 
@@ -21,6 +22,7 @@ pub(super) const ALL: &[Scenario] = &[
     long("home-displaced-power-cut", |cluster| with_nfs(cluster, SERVER, displaced::power_cut)),
     long("home-refused", |cluster| with_nfs(cluster, SERVER, refusals::all)),
     long("home-files", |cluster| with_nfs(cluster, SERVER, files::all)),
+    long("home-libraries", |cluster| with_nfs(cluster, SERVER, libraries::all)),
     long("home-terminal", |cluster| play(cluster, "job_control streams output refused pager")),
     long("home-address", |cluster| play(cluster, "address")),
     long("home-upgrade", upgrade::each_node),

@@ -8,6 +8,7 @@ use super::view::{self, NONE};
 use crate::host::mounts::NfsMount;
 use crate::host::sys;
 use anyhow::{Context, Result};
+use ckpt::object::fs::COPIES_DIR;
 use nix::mount::{mount, MsFlags};
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{symlink, PermissionsExt};
@@ -81,6 +82,15 @@ pub(super) fn build(root: &Path, portable: &Portable) -> Result<()> {
         sys::make_read_only(&below(root, "/etc"), false).context("cannot make /etc read-only")?;
     } else {
         from_host(root, "/etc")?;
+    }
+    if let Some(copies) = &portable.copies {
+        let target = below(root, COPIES_DIR);
+        fs::create_dir(&target)?;
+        bind(copies, &target)?;
+        // This also clears `noexec`, because the job maps these files.
+        let flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
+        mount(NONE, &target, NONE, flags | MsFlags::MS_NOSUID | MsFlags::MS_NODEV, NONE)
+            .with_context(|| format!("cannot make {COPIES_DIR} read-only"))?;
     }
     mount_nfs(root, &portable.nfs, portable.arrival.is_some())?;
     bind_log(root, &portable.log)?;

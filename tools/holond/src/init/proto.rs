@@ -79,6 +79,8 @@ pub(crate) struct Portable {
     pub(crate) log: PathBuf,
     /// Set if the job is running already, and moves here.
     pub(crate) arrival: Option<Arrival>,
+    /// For such a job, this node's directory for the copies of its old programs and libraries.
+    pub(crate) copies: Option<PathBuf>,
 }
 
 /// A job whose home is moving to this node.

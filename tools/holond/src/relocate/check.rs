@@ -1,23 +1,20 @@
 //! Decides whether a job's home can move to a node, without disturbing the job.
 
-use super::digest::FileDigest;
 use super::requests::{Cause, OfferHome, Stays};
-use super::{displace, software, Relocator};
+use super::{displace, software, system_files, Relocator};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::mounts::{self, NfsMount};
 use crate::host::{cgroup, text};
-use crate::init::portable::{below, CONFIGURATION, MOUNT_TABLE, SYSTEM};
+use crate::init::portable::{below, MOUNT_TABLE};
 use crate::job::init_handle::InitHandle;
 use crate::job::inventory;
 use crate::kernel::blockers::Refusal;
 use crate::kernel::Device;
 use crate::migrate::tree;
-use anyhow::Context;
 use holon_api::{ProcessId, ProcessState};
 use holon_uapi::proc::ROLE_SURROGATE;
 use sched_migrate::eligible::Reason;
 use sched_migrate::Failure;
-use std::collections::BTreeSet;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -231,35 +228,9 @@ fn of_target(it: &Relocator, job: &Candidate, to: u32) -> Result<(), Stays> {
         it.ask_target(to, &OfferHome { record, nfs, files: Vec::new() }, &[])?;
         return displace::check(it, job, to);
     }
-    let mut files = system_files(it, job)?;
-    // The target gets a copy of these.
-    let is_copied = |path: &Path| CONFIGURATION.directories.iter().any(|it| path.starts_with(it.1));
-    files.retain(|file| !is_copied(file.path()));
+    let files = system_files::required(it, job)?;
     it.ask_target(to, &OfferHome { record, nfs, files }, &[])?;
     software::check(it, to)
-}
-
-/// The digests of the files that the job has open or mapped, and that the new home will open in its
-/// own directories or in its copy of `/etc`.
-pub(super) fn system_files(it: &Relocator, job: &Candidate) -> Result<Vec<FileDigest>, Stays> {
-    let is_system = |path: &Path| {
-        let mut tops = SYSTEM.iter().chain(&["/etc", "/run", "/var/lib"]);
-        tops.any(|top| path.starts_with(top))
-            && !job.nfs.iter().any(|it| path.starts_with(it.path()))
-    };
-    let (mut seen, mut files) = (BTreeSet::new(), Vec::new());
-    for link in job.links()? {
-        // While the job runs, the process or its file may be gone.
-        let Some((path, file)) = pin(&link, |it| is_system(it) && !seen.contains(it)) else {
-            continue;
-        };
-        if let Ok(file) = open_regular(&file) {
-            let digest = it.digests.of(&file, &path).with_context(|| path.display().to_string());
-            files.extend(digest.map_err(|error| Stays::new(Cause::Job, error))?);
-            seen.insert(path);
-        }
-    }
-    Ok(files)
 }
 
 /// Opens the file behind a link in `/proc` with `O_PATH`, if it has a wanted path. The link is

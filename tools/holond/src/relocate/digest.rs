@@ -26,6 +26,10 @@ pub(super) struct FileDigest {
 }
 
 impl FileDigest {
+    pub(super) fn new(path: Arg, hash: [u64; 2]) -> Self {
+        Self { path, hash }
+    }
+
     pub(super) fn path(&self) -> &Path {
         path_of(&self.path)
     }
@@ -43,12 +47,9 @@ type Version = (u64, u64, u64, i64, i64);
 pub(super) struct Cache(Mutex<HashMap<Version, u128>>);
 
 impl Cache {
-    /// The digest of an open file; `None` if it has been deleted, which the module reports.
-    pub(super) fn of(&self, file: &File, path: &Path) -> io::Result<Option<FileDigest>> {
+    /// The digest of an open file.
+    pub(super) fn of(&self, file: &File, path: &Path) -> io::Result<FileDigest> {
         let data = file.metadata()?;
-        if data.nlink() == 0 {
-            return Ok(None);
-        }
         let version = (data.dev(), data.ino(), data.len(), data.ctime(), data.ctime_nsec());
         let known = super::lock(&self.0).get(&version).copied();
         let hash = known.map_or_else(|| hash(file), Ok)?;
@@ -57,10 +58,7 @@ impl Cache {
             cached.clear();
         }
         cached.insert(version, hash);
-        Ok(Some(FileDigest {
-            path: path.as_os_str().into(),
-            hash: [(hash >> 64) as u64, hash as u64],
-        }))
+        Ok(FileDigest::new(path.as_os_str().into(), [(hash >> 64) as u64, hash as u64]))
     }
 
     /// The digest of the regular file at a path below `root`.
@@ -70,7 +68,7 @@ impl Cache {
         let named = || path.display().to_string();
         let file = file.with_context(named)?;
         ensure!(file.metadata()?.is_file(), "{} is not a regular file", path.display());
-        self.of(&file, path).with_context(named)?.with_context(|| named() + " was deleted")
+        self.of(&file, path).with_context(named)
     }
 
     /// Checks that the files below `root` have this content.

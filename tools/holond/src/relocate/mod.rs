@@ -14,6 +14,7 @@ pub(crate) mod requests;
 pub(crate) mod settle;
 mod software;
 mod source;
+mod system_files;
 mod target;
 mod terminal;
 
@@ -57,6 +58,7 @@ impl Relocator {
         });
         requests::register(&relocator);
         displace::register(&relocator);
+        system_files::register(&relocator);
         relocator
     }
 

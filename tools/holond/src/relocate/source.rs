@@ -4,6 +4,7 @@ use super::check::{self, Candidate, PATIENCE, PAUSE};
 use super::copy::send::Sender;
 use super::requests::{Cause, CopyFiles, PrepareHome, Stays};
 use super::settle::{self, Settled};
+use super::system_files::Provider;
 use super::{displace, gather, lock, terminal, Relocator};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::{store, takeover};
@@ -160,10 +161,11 @@ impl Attempt<'_> {
             turn.report(format!("copying its files to {name}: {} MiB", copied >> 20));
             it.ask_target(to, &CopyFiles { job: number, ops }, blob)
         };
+        let mut software = Provider::new(it, job, to);
         let mut sender;
         if record.is_portable {
             sender = Sender::new(&job.root(), number, &send)?;
-            sender.send_ahead(check::system_files(it, job)?)?;
+            sender.send_ahead(software.provide()?)?;
         } else {
             sender = Sender::of_log(&job.root(), number, &send);
             sender.send_log()?;
@@ -174,7 +176,7 @@ impl Attempt<'_> {
         let end = Instant::now() + it.node.time(PATIENCE);
         loop {
             let head = self.root_process()?;
-            match self.migrate(head, &record, &mut sender)? {
+            match self.migrate(head, &record, &mut sender, &mut software)? {
                 Ok(moved) => return Ok((moved.freeze_us, sender.copied_bytes())),
                 Err(why)
                     if check::may_pass(&why) && !sender.is_finished() && Instant::now() < end =>
@@ -239,6 +241,7 @@ impl Attempt<'_> {
         head: ProcessId,
         record: &JobRecord,
         sender: &mut Sender<'_>,
+        software: &mut Provider<'_>,
     ) -> Result<Result<Moved, Refusal>, Stays> {
         let Self { it, job, to, requester, .. } = *self;
         let (news, received) = mpsc::channel();
@@ -259,7 +262,7 @@ impl Attempt<'_> {
                         return copied
                             .and(result.map_err(|error| Stays { cause: Cause::Job, error }));
                     }
-                    News::Frozen => copied = self.finish_copy(head, record, sender),
+                    News::Frozen => copied = self.finish_copy(head, record, sender, software),
                 }
                 // If either fails, the migration has already ended, and reports why.
                 let _ = match copied {
@@ -277,6 +280,7 @@ impl Attempt<'_> {
         head: ProcessId,
         record: &JobRecord,
         sender: &mut Sender<'_>,
+        software: &mut Provider<'_>,
     ) -> Result<(), Stays> {
         // The new home expects the command that the record names, and nothing may be left behind.
         let has_exited = inits::noted_exit(self.job.init.instance, record.main_pid).is_some();
@@ -288,7 +292,7 @@ impl Attempt<'_> {
         terminal::send(self.it, record.job, self.to)?;
         self.job.write_back();
         if record.is_portable {
-            return sender.finish(check::system_files(self.it, self.job)?);
+            return sender.finish(software.provide()?);
         }
         sender.send_log()?;
         displace::provide_files(self.it, self.job, self.to)?.then_some(()).ok_or_else(changed)

@@ -2,18 +2,21 @@
 
 use super::copy::receive::Receiver;
 use super::copy::Op;
+use super::displace::placeholders::create_root;
 use super::requests::OfferHome;
-use super::{displace, lock, terminal, Relocator};
+use super::{lock, terminal, Relocator};
 use crate::cluster::record::{log_path, JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::{merge, store};
 use crate::host::mounts::{self, NfsMount};
 use crate::host::systemd;
+use crate::init::portable::below;
 use crate::init::proto::{Arrival, Displaced, InitReply, InitRequest, Portable, View};
 use crate::job::namespaces::{self, awaits_arrival};
 use crate::job::{address, adopt, end, failure, stdio};
 use crate::rpc::ACTION_TIME;
 use anyhow::{bail, ensure, Context, Result};
+use ckpt::object::fs::COPIES_DIR;
 use holon_api::time::now_rfc3339;
 use holon_api::{ApiError, Code};
 use nix::errno::Errno;
@@ -99,11 +102,13 @@ fn view(it: &Relocator, record: &JobRecord, nfs: Vec<NfsMount>) -> Result<View> 
     let command = (record.state == JobState::Running).then_some(record.main_pid.cast_signed());
     let (arrival, log) = (Arrival { command }, log_path(record.job));
     Ok(if record.is_portable {
-        View::Portable(Portable { nfs, log, arrival: Some(arrival) })
+        let copies = below(&create_root(it, record.job)?, COPIES_DIR);
+        std::fs::create_dir(&copies).with_context(|| copies.display().to_string())?;
+        View::Portable(Portable { nfs, log, arrival: Some(arrival), copies: Some(copies) })
     } else if record.disk_node == Some(it.node.own()) {
         View::Returned(arrival)
     } else {
-        let placeholders = displace::create_root(it, record.job)?;
+        let placeholders = create_root(it, record.job)?;
         View::Displaced(Displaced { placeholders, nfs, log, arrival })
     })
 }

@@ -18,9 +18,12 @@ use super::{
 };
 use crate::{
     port::file::{hand_over, hand_over_inotify, HandOver},
-    proc::inspect::{
-        members::{Member, Members},
-        paths::Opener,
+    proc::{
+        inspect::{
+            members::{Member, Members},
+            paths::Opener,
+        },
+        object::replaced,
     },
 };
 
@@ -229,6 +232,9 @@ impl<'a> Frozen<'a> {
         if self.tree.sharing.is_pinned(file) && handle::is_of_home(file, opener.is_at_home) {
             let (kind, kept) = handle::describe(file)?;
             self.exported.insert(file.identity(), Exported::ByHandle(kept))?;
+            return Ok(kind);
+        }
+        if let Some(kind) = replaced::describe(self.tree, file)? {
             return Ok(kind);
         }
         let mut is_alone = self.tree.sharing.is_alone(file);

@@ -1,5 +1,7 @@
 //! Files, directories and stateless devices that the target opens by their path.
 
+use alloc::vec::Vec;
+
 use ckpt::{
     object::{
         fd::{
@@ -16,7 +18,7 @@ use kapi::{
 };
 
 use super::{remote, O_PATH};
-use crate::proc::{inspect::facts::is_plain, migrate::relocation};
+use crate::proc::{inspect::facts::is_plain, migrate::relocation, object::replaced};
 
 const O_ACCMODE: u32 = 3;
 /// The flags that apply to reopening: `O_ACCMODE`, `O_APPEND`, `O_NONBLOCK`, `O_DSYNC`, `O_DIRECT`,
@@ -97,27 +99,34 @@ pub(crate) fn may(info: &FileInfo) -> u32 {
     }
 }
 
+fn flags_of(info: &FileInfo) -> u32 {
+    let dropped = if info.flags & O_TMPFILE == O_TMPFILE { O_TMPFILE } else { 0 };
+    info.flags & !dropped & FLAGS_KEPT
+}
+
 /// Describes the file by its path, without checking that the path still leads to it.
 pub(super) fn describe(file: &FileRef, info: &FileInfo) -> Result<Option<FileKind>> {
-    let dropped = if info.flags & O_TMPFILE == O_TMPFILE { O_TMPFILE } else { 0 };
-    let flags = info.flags & !dropped & FLAGS_KEPT;
     if let Some(path) = device(file, info) {
-        return Ok(Some(FileKind::Device(Device { path: Bytes::copy_of(path)?, flags })));
+        let (path, flags) = (Bytes::copy_of(path)?, flags_of(info));
+        return Ok(Some(FileKind::Device(Device { path, flags })));
     }
     if !has_path(info) || remote::is_proxy(file) {
         return Ok(None);
     }
     let path = file.path()?;
-    if !is_plain(&path) {
-        return Ok(None);
-    }
-    let (path, inode) = (Bytes::from(path), inode(file)?);
-    Ok(Some(FileKind::Path(Path { path, inode, flags, position: info.pos, mode: info.mode })))
+    is_plain(&path).then(|| named(file, info, path)).transpose()
+}
+
+/// Describes the file by the given path.
+pub(crate) fn named(file: &FileRef, info: &FileInfo, path: Vec<u8>) -> Result<FileKind> {
+    let (path, inode, flags) = (Bytes::from(path), inode(file)?, flags_of(info));
+    Ok(FileKind::Path(Path { path, inode, flags, position: info.pos, mode: info.mode }))
 }
 
 /// Opens the file with the caller's credentials. `ESTALE` if its path names another file by now.
 pub(super) fn open(wanted: &Path) -> Result<FileRef> {
-    let file = FileRef::open_exactly(&wanted.path, wanted.flags & FLAGS_KEPT, wanted.mode)?;
+    let open = |path: &[u8]| FileRef::open_exactly(path, wanted.flags & FLAGS_KEPT, wanted.mode);
+    let file = replaced::open(&wanted.path, wanted.inode, open)?;
     is_same(&file, wanted.inode)?.then_some(file).ok_or(Errno::ESTALE)
 }
 

@@ -28,7 +28,7 @@ fn start(cluster: &Cluster) -> Result<Worker> {
 }
 
 /// Waits until `ps` shows that a process of the job waits for node1, and returns that wait.
-fn waits(cluster: &Cluster, job: u32) -> Result<Value> {
+pub(super) fn waits(cluster: &Cluster, job: u32) -> Result<Value> {
     eventually("a process to wait for node1", SOON, || {
         let list = cluster.json(SERVER, "ps")?;
         let rows = list["items"].as_array().into_iter().flatten().filter(|row| row["job"] == job);
@@ -36,13 +36,13 @@ fn waits(cluster: &Cluster, job: u32) -> Result<Value> {
     })
 }
 
-fn returns(cluster: &Cluster, job: u32) -> Result<()> {
+pub(super) fn returns(cluster: &Cluster, job: u32) -> Result<()> {
     eventually(&format!("job {job} to return"), 2 * SOON, || {
         Ok((field(cluster, job, "home")? == "node1").then_some(()))
     })
 }
 
-fn is_cleaned_up(cluster: &Cluster) -> Result<()> {
+pub(super) fn is_cleaned_up(cluster: &Cluster) -> Result<()> {
     let list =
         "cd /var/lib/holon; find placeholders mounts temporary /var/cache/holon -mindepth 1 \
                 2>/dev/null; true";

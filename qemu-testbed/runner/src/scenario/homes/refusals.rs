@@ -45,6 +45,7 @@ fn by_job(cluster: &Cluster) -> Result<()> {
         ("-- sleep 1000".to_owned(), "not started with --portable"),
         (portable("exec 5<>/dev/udp/127.0.0.1/9"), "is a socket"),
         (portable("exec 5>/tmp/x; rm /tmp/x"), "was deleted"),
+        (portable("echo >/tmp/x; exec 5</tmp/x; rm /tmp/x"), "was deleted"),
         (portable("exec 5>nfs; rm nfs"), "was deleted"),
         (portable("exec 5>lock; flock 5"), "is locked"),
         (portable("mkfifo f; exec 5<>f"), "R51 home-bound"),
@@ -64,13 +65,15 @@ fn by_job(cluster: &Cluster) -> Result<()> {
 }
 
 fn by_target(cluster: &Cluster) -> Result<()> {
+    // The files of a node's services are not copied.
+    const CACHE: &str = "/run/systemd/holon-test";
     for (node, text) in [(1, "one"), (2, "two")] {
-        cluster.sh(node, &format!("echo {text} >/usr/share/holon-test"))?;
+        cluster.sh(node, &format!("echo {text} >{CACHE}"))?;
     }
-    let worker = Worker::start(cluster, "", "exec 5</usr/share/holon-test;")?;
+    let worker = Worker::start(cluster, "", &format!("exec 5<{CACHE};"))?;
     let job = worker.0;
-    refused(cluster, job, "/usr/share/holon-test has a different content")?;
-    cluster.sh(2, &format!("echo one >/usr/share/holon-test; umount {SHARED}"))?;
+    refused(cluster, job, &format!("{CACHE} has a different content"))?;
+    cluster.sh(2, &format!("echo one >{CACHE}; umount {SHARED}"))?;
     refused(cluster, job, &format!("at {SHARED} there"))?;
     mount(cluster, 2, SERVER)?;
     cluster.sh(1, "touch /usr/local/bin/only-here")?;
@@ -84,5 +87,5 @@ fn by_target(cluster: &Cluster) -> Result<()> {
     cluster.sh(1, "clusterctl uncordon node2")?;
     move_home(cluster, job, 1, 2)?;
     worker.finish(cluster)?;
-    (1..=2).try_for_each(|node| cluster.sh(node, "rm /usr/share/holon-test").map(drop))
+    (1..=2).try_for_each(|node| cluster.sh(node, &format!("rm {CACHE}")).map(drop))
 }

@@ -1,7 +1,9 @@
-//! A rolling upgrade of the kernel and of Holon, under jobs that were all started on node1.
+//! A rolling upgrade of the kernel, the C library and Holon, under jobs that were all started on
+//! node1.
 
 use anyhow::{ensure, Context, Result};
 
+use super::libraries::{replace, LIBC};
 use super::{Build, Worker, SERVER};
 use crate::scenario::cluster::Cluster;
 use crate::scenario::files::play_on;
@@ -15,8 +17,10 @@ const WAITING: &str = "/var/tmp/servers-waiting";
 pub(super) fn each_node(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(1, &format!("clusterctl drain node{SERVER}"))?;
     boot_other_release(cluster, SERVER)?;
+    replace(cluster, SERVER, LIBC, 1)?;
     with_nfs(cluster, SERVER, under_jobs)?;
     for node in 1..=cluster.len() {
+        replace(cluster, node, LIBC, -1)?;
         cluster.kill(node)?;
         cluster.start(node)?;
     }
@@ -33,6 +37,7 @@ fn under_jobs(cluster: &mut Cluster) -> Result<()> {
         let said = cluster.sh(SERVER, &format!("clusterctl drain node{node} 2>&1"))?;
         println!("{said}");
         ensure!(said.ends_with("safe to power off: yes"), "node{node} is not drained");
+        replace(cluster, node, LIBC, 1)?;
         boot_other_release(cluster, node)?;
         mount(cluster, node, SERVER)?;
         // `status` fails if it finds a problem, such as a version that does not fit.

@@ -1,11 +1,14 @@
 //! Identifies a file across a reboot, and marks a placeholder as representing one.
 
 use anyhow::{Context, Result};
+use ckpt::object::fs::{copy_path, Inode};
 use holon_uapi::relocate::IDENTITY_ATTRIBUTE;
 use serde::{Deserialize, Serialize};
+use std::ffi::OsString;
 use std::fs::{self, Metadata, Permissions};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use zerocopy::{FromBytes, IntoBytes};
 
 /// An inode number and a birth time. The device number can change at a boot.
@@ -16,6 +19,13 @@ impl Identity {
     pub(super) fn of(data: &Metadata) -> Self {
         let inode = crate::restore::inode_of(data);
         Self([inode.number, inode.born_ns])
+    }
+
+    /// Where the module looks for a copy of the file that has this identity and this path.
+    pub(super) fn copy_path(self, path: &Path) -> PathBuf {
+        let Self([number, born_ns]) = self;
+        let copy = copy_path(path.as_os_str().as_bytes(), Inode { number, born_ns });
+        OsString::from_vec(copy.expect("the daemon does not survive a failed allocation")).into()
     }
 
     /// That of the directory entry at a path.

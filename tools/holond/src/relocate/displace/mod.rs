@@ -8,7 +8,7 @@
 mod disk;
 mod identity;
 mod periodic;
-mod placeholders;
+pub(super) mod placeholders;
 mod survey;
 mod temporary;
 mod transfer;
@@ -16,5 +16,5 @@ mod transfer;
 pub(super) use disk::persist;
 pub(super) use periodic::State;
 pub(crate) use periodic::{save_temporary_files, tick};
-pub(super) use placeholders::create_root;
-pub(super) use transfer::{check, provide_files, register};
+pub(super) use survey::UsedFile;
+pub(super) use transfer::{arriving, check, provide_files, register, send_content};

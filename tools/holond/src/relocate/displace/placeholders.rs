@@ -1,4 +1,5 @@
-//! The files that represent those of a displaced job on its temporary home.
+//! The files that represent those of a displaced job on its temporary home, and the copies of a
+//! portable job's old libraries.
 //!
 //! They are on disk, so that the copies of mapped files can be evicted like the originals. All
 //! directories belong to root, so a user cannot redirect a path that the daemon writes to.
@@ -16,7 +17,7 @@ use std::io;
 use std::os::unix::fs::{chown, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
-/// The directory, in the daemon's own, that has the root of each displaced job.
+/// The directory, in the daemon's own, that has these files for each job.
 pub(super) const DIR: &str = "placeholders";
 
 fn root(it: &Relocator, job: u32) -> PathBuf {
@@ -37,13 +38,13 @@ pub(crate) fn create_root(it: &Relocator, job: u32) -> Result<PathBuf> {
 }
 
 /// Where the daemon finds the file that a displaced job has under `path`.
-pub(super) fn place(it: &Relocator, job: u32, path: &Path) -> Result<PathBuf> {
+pub(in crate::relocate) fn place(it: &Relocator, job: u32, path: &Path) -> Result<PathBuf> {
     ensure!(path.components().all(|part| part != Component::ParentDir), "invalid path");
     Ok(if path == log_path(job) { path.into() } else { below(&root(it, job), path) })
 }
 
 /// Creates a file at `place` that the job can open as it has opened the original.
-pub(super) fn create(place: &Path, file: &UsedFile) -> Result<()> {
+pub(in crate::relocate) fn create(place: &Path, file: &UsedFile) -> Result<()> {
     if file.kind() == libc::S_IFDIR {
         return Ok(fs::create_dir_all(place)?);
     }
@@ -68,7 +69,7 @@ pub(super) fn create(place: &Path, file: &UsedFile) -> Result<()> {
 
 /// Gives the file at `place` its content if this node has the same software. Returns false, and
 /// leaves it empty, if the content has to be sent.
-pub(super) fn fill(place: &Path, file: &UsedFile, digests: &Cache) -> Result<bool> {
+pub(in crate::relocate) fn fill(place: &Path, file: &UsedFile, digests: &Cache) -> Result<bool> {
     let Some((len, hash)) = file.content else { return Ok(true) };
     let is_complete = || digests.of_path(Path::new("/"), place).map(|found| found.hash == hash);
     if is_complete()? {
@@ -79,7 +80,7 @@ pub(super) fn fill(place: &Path, file: &UsedFile, digests: &Cache) -> Result<boo
         let pinned = OpenOptions::new().read(true).custom_flags(libc::O_PATH).open(file.path());
         let own = open_regular(&pinned.ok()?).ok()?;
         let is_same =
-            own.metadata().ok()?.len() == len && digests.of(&own, place).ok()??.hash == hash;
+            own.metadata().ok()?.len() == len && digests.of(&own, place).ok()?.hash == hash;
         is_same.then_some(own)
     };
     if let Some(mut own) = is_software(file.path()).then(own).flatten() {

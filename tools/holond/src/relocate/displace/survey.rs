@@ -5,15 +5,18 @@ use super::identity::Identity;
 use super::temporary;
 use crate::init::portable::SYSTEM;
 use crate::relocate::check::{link_to, open_regular, pin, Candidate};
-use crate::relocate::digest::path_of;
+use crate::relocate::digest::{path_of, FileDigest};
 use crate::relocate::requests::{Cause, Stays};
+use crate::relocate::system_files::{is_deleted, is_replaced};
 use crate::relocate::Relocator;
 use anyhow::{ensure, Context, Result};
+use ckpt::object::fs::COPIES_DIR;
 use holon_api::arg::Arg;
 use nix::sys::statfs::{fstatfs, NFS_SUPER_MAGIC, TMPFS_MAGIC};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self, File, Metadata};
+use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
@@ -22,8 +25,8 @@ pub(super) const ACL_ATTRIBUTE: &str = "system.posix_acl_access";
 const CONTENT_LEN_MAX: u64 = 4 << 30;
 
 /// A regular file, directory or named pipe that a job uses.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct UsedFile {
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(in crate::relocate) struct UsedFile {
     pub(super) path: Arg,
     /// The file on the disk node.
     pub(super) identity: Identity,
@@ -38,8 +41,40 @@ pub(super) struct UsedFile {
 }
 
 impl UsedFile {
-    pub(super) fn path(&self) -> &Path {
+    /// Describes a file by its own identity, and without its content.
+    fn of(file: &File, data: &Metadata, path: &Path) -> Self {
+        Self {
+            path: path.as_os_str().into(),
+            identity: Identity::of(data),
+            mode: data.mode() & (libc::S_IFMT | 0o777),
+            owner: (data.uid(), data.gid()),
+            acl: xattr::get_deref(link_to(file), ACL_ATTRIBUTE).ok().flatten(),
+            content: None,
+            is_written: false,
+        }
+    }
+
+    /// Describes a regular file that is open for reading.
+    pub(in crate::relocate) fn with_content(
+        it: &Relocator,
+        file: &File,
+        path: &Path,
+    ) -> io::Result<Self> {
+        let (data, digest) = (file.metadata()?, it.digests.of(file, path)?);
+        Ok(Self { content: Some((data.len(), digest.hash)), ..Self::of(file, &data, path) })
+    }
+
+    pub(in crate::relocate) fn path(&self) -> &Path {
         path_of(&self.path)
+    }
+
+    pub(in crate::relocate) fn digest(&self) -> Option<FileDigest> {
+        self.content.map(|(_, hash)| FileDigest::new(self.path.clone(), hash))
+    }
+
+    /// The same file at the path where the module looks for a copy of it.
+    pub(in crate::relocate) fn copy(&self) -> Self {
+        Self { path: self.identity.copy_path(self.path()).as_os_str().into(), ..self.clone() }
     }
 
     /// Whether the job can return to its copy if the file is gone. Writes to that would be lost.
@@ -54,7 +89,7 @@ impl UsedFile {
 
 /// Whether an upgrade may replace the file at this path, or has done so.
 pub(super) fn is_software(path: &Path) -> bool {
-    SYSTEM.iter().chain(&["/etc", REPLACED_DIR]).any(|top| path.starts_with(top))
+    SYSTEM.iter().chain(&["/etc", REPLACED_DIR, COPIES_DIR]).any(|top| path.starts_with(top))
 }
 
 /// How the processes of a job use one file.
@@ -75,6 +110,10 @@ pub(super) fn files(it: &Relocator, job: &Candidate) -> Result<(Vec<UsedFile>, V
             path.is_absolute() && !is_known && !nfs.iter().any(|top| path.starts_with(top))
         };
         let Some((path, file)) = pin(&link, is_wanted) else { continue };
+        let path = match file.metadata() {
+            Ok(data) if is_replaced(&path, &file) => Identity::of(&data).copy_path(&path),
+            _ => path,
+        };
         // The mode of the link shows that of the open file, and is 0 for `O_PATH`.
         let access = fs::symlink_metadata(&link).map_or(0, |it| it.mode() & 0o600);
         // A page fault cannot wait, so mapped files are copied. Open scripts and archives are too,
@@ -107,12 +146,11 @@ fn describe(
 ) -> Result<Option<UsedFile>> {
     let data = file.metadata()?;
     let kinds = [libc::S_IFREG, libc::S_IFDIR, libc::S_IFIFO];
-    let is_deleted = path.as_os_str().as_encoded_bytes().ends_with(b" (deleted)");
-    if is_deleted || !kinds.contains(&(data.mode() & libc::S_IFMT)) {
+    if is_deleted(path) || !kinds.contains(&(data.mode() & libc::S_IFMT)) {
         return Ok(None);
     }
     let content = match has_content && data.is_file() {
-        true => it.digests.of(&open_regular(file)?, path)?.map(|it| (data.len(), it.hash)),
+        true => Some((data.len(), it.digests.of(&open_regular(file)?, path)?.hash)),
         false => None,
     };
     let identity = if job.record.disk_node.is_some() {
@@ -133,13 +171,5 @@ fn describe(
         );
         Identity::of(&data)
     };
-    Ok(Some(UsedFile {
-        path: path.as_os_str().into(),
-        identity,
-        mode: data.mode() & (libc::S_IFMT | 0o777),
-        owner: (data.uid(), data.gid()),
-        acl: xattr::get_deref(link_to(file), ACL_ATTRIBUTE).ok().flatten(),
-        content,
-        is_written,
-    }))
+    Ok(Some(UsedFile { identity, content, is_written, ..UsedFile::of(file, &data, path) }))
 }

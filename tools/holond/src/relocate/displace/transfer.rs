@@ -103,7 +103,8 @@ fn failed<E: std::fmt::Display>(file: &UsedFile) -> impl Fn(E) -> Stays + '_ {
     |error| Stays::new(Cause::Job, format!("{}: {error:#}", file.path().display()))
 }
 
-fn send_content(
+/// Writes a file's content to the place that the node in slot `to` has created for it.
+pub(in crate::relocate) fn send_content(
     it: &Relocator,
     (job, to): (u32, u32),
     file: &UsedFile,
@@ -155,7 +156,7 @@ pub(crate) fn register(relocator: &Arc<Relocator>) {
 }
 
 /// The record of a job that is moving here, and whether this is its disk node.
-fn arriving(it: &Relocator, job: u32) -> Result<(JobRecord, bool)> {
+pub(in crate::relocate) fn arriving(it: &Relocator, job: u32) -> Result<(JobRecord, bool)> {
     let own = Some(it.node.own());
     let record = it.cluster.job(job).filter(|record| record.moving_to == own);
     let record = record.context("it does not expect the job")?;

@@ -1,0 +1,84 @@
+//! Jobs keep their programs and libraries while these are upgraded on either home.
+
+use anyhow::{ensure, Result};
+
+use super::displaced::{is_cleaned_up, returns, waits};
+use super::{move_home, Worker, SERVER};
+use crate::scenario::cluster::{Cluster, SOON};
+
+pub(super) const LIBC: &str = "/usr/lib/x86_64-linux-gnu/libc.so.6";
+const DATA: &str = "/usr/share/common-licenses/BSD";
+
+/// Replaces files as dpkg does, with versions that are longer by `change` bytes.
+pub(super) fn replace(cluster: &Cluster, node: usize, paths: &str, change: i32) -> Result<()> {
+    let line = format!(
+        "for f in $(realpath {paths}); do \
+         cp -a $f $f.new && truncate -s {change:+} $f.new && mv $f.new $f || exit; done; sync"
+    );
+    cluster.sh(node, &line).map(drop)
+}
+
+/// The sizes of the files that a program maps and has open as descriptor 5, which tell their
+/// versions apart.
+fn versions(cluster: &Cluster, node: usize, program: &str) -> Result<String> {
+    let line = format!("cd /proc/$(pgrep -xn {program}) && stat -Lc %s exe fd/5 map_files/*");
+    cluster.sh(node, &format!("{line} | sort -u"))
+}
+
+pub(super) fn all(cluster: &mut Cluster) -> Result<()> {
+    portable(cluster)?;
+    displaced(cluster)
+}
+
+fn portable(cluster: &Cluster) -> Result<()> {
+    const PYTHON: &str = "/usr/bin/python3";
+    let differing = format!("{LIBC} {DATA}");
+    let worker = Worker::start(cluster, "", &format!("exec 5<{DATA};"))?;
+    let (job, first) = (worker.0, versions(cluster, 1, "python3")?);
+    let has_first = |node| {
+        let now = versions(cluster, node, "python3")?;
+        ensure!(now == first, "on node{node} the job has other files: {now} instead of {first}");
+        worker.works(cluster)
+    };
+
+    replace(cluster, 2, &differing, 1)?;
+    move_home(cluster, job, 1, 2)?;
+    has_first(2)?;
+    let size = format!("stat -c %s {differing}");
+    let by_path = cluster.sh(2, &format!("clusterctl job exec --cwd / {job} -- {size}"))?;
+    ensure!(by_path == cluster.sh(2, &size)?, "the paths do not lead to the new versions");
+    // Other nodes reach the copies through holonfs.
+    cluster.migrate(&cluster.find(2, job, "cat")?, 1)?;
+    worker.works(cluster)?;
+
+    // The job now has copies, a deleted program, and files that are the same on both nodes.
+    replace(cluster, 2, PYTHON, 2)?;
+    replace(cluster, 1, PYTHON, 3)?;
+    move_home(cluster, job, 2, 1)?;
+    has_first(1)?;
+    worker.finish(cluster)?;
+    replace(cluster, 2, &differing, -1)?;
+    replace(cluster, 2, PYTHON, -2)?;
+    replace(cluster, 1, PYTHON, -3)?;
+    is_cleaned_up(cluster)
+}
+
+/// The upgrade comes before the drain, as with unattended upgrades.
+fn displaced(cluster: &Cluster) -> Result<()> {
+    let script = "sleep 1 until -e \\\"/home/user/stop\\\"; exit 7";
+    let job = cluster.run(1, &format!("-- sh -c 'exec perl -e \"{script}\" 5<{DATA}'"))?;
+    cluster.find(1, job, "perl -e sleep")?;
+    let (first, replaced) = (versions(cluster, 1, "perl")?, format!("{LIBC} {DATA} /usr/bin/perl"));
+    replace(cluster, 1, &replaced, 1)?;
+    cluster.sh(SERVER, "clusterctl drain node1 --allow-wait")?;
+    waits(cluster, job)?;
+    cluster.sh(SERVER, "clusterctl uncordon node1")?;
+    returns(cluster, job)?;
+    ensure!(versions(cluster, 1, "perl")? == first, "the job has returned to other files");
+    cluster.sh(1, "touch /home/user/stop")?;
+    cluster.ended(1, job, SOON)?;
+    ensure!(super::field(cluster, job, "status")? == 7, "the job has failed");
+    cluster.sh(1, "rm /home/user/stop")?;
+    replace(cluster, 1, &replaced, -1)?;
+    is_cleaned_up(cluster)
+}

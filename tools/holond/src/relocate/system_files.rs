@@ -1,0 +1,159 @@
+//! The files in `/usr`, `/etc` and similar directories that a portable job has open or mapped.
+//!
+//! The job must find the same content in them on its new home. During a rolling upgrade that node
+//! has other versions of some programs and libraries, so it gets copies of the job's. Their paths
+//! lead to the new versions, as they would after an upgrade on a single machine.
+
+use super::check::{open_regular, pin, Candidate};
+use super::digest::FileDigest;
+use super::displace::{self, UsedFile};
+use super::requests::{refusal, Cause, Stays};
+use super::Relocator;
+use crate::init::portable::{CONFIGURATION, SYSTEM};
+use crate::rpc::request;
+use anyhow::{Context, Result};
+use ckpt::object::fs::{COPIES_DIR, DELETED_SUFFIX};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, HashMap};
+use std::fs::File;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// Where a portable job has files that come from its home, besides [`SYSTEM`].
+const OTHER_DIRS: [&str; 4] = [COPIES_DIR, "/etc", "/run", "/var/lib"];
+
+/// Asks the next home of a job where the job will find each of these files.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct ProvideSoftware {
+    job: u32,
+    files: Vec<UsedFile>,
+}
+request!(ProvideSoftware => Vec<Provided>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Provided {
+    /// The receiver's own file has the same content.
+    Own,
+    Copy,
+    /// The sender has to write the content to the copy.
+    EmptyCopy,
+}
+
+/// Whether the path of an open file, as `/proc` shows it, is that of a deleted file.
+pub(super) fn is_deleted(path: &Path) -> bool {
+    path.as_os_str().as_encoded_bytes().ends_with(DELETED_SUFFIX)
+}
+
+/// Whether the module expects a copy of a deleted file. It refuses the move for any other.
+pub(super) fn is_replaced(path: &Path, file: &File) -> bool {
+    let is_of_root =
+        |it: std::fs::Metadata| it.is_file() && it.uid() == 0 && it.mode() & 0o022 == 0;
+    is_deleted(path) && file.metadata().is_ok_and(is_of_root)
+}
+
+/// Whether the new home can get a copy of the file. The others belong to services of the node, or
+/// are part of the job's copy of `/etc`.
+fn can_be_copied(path: &Path) -> bool {
+    is_deleted(path) || SYSTEM.iter().chain(&[COPIES_DIR]).any(|top| path.starts_with(top))
+}
+
+/// The files, each with an `O_PATH` descriptor. The list is exact only if the job is frozen.
+fn list(it: &Relocator, job: &Candidate) -> Result<Vec<(UsedFile, File)>, Stays> {
+    let nfs: Vec<PathBuf> = job.nfs.iter().map(|mount| mount.path()).collect();
+    let is_system = |path: &Path| {
+        let mut tops = SYSTEM.iter().chain(&OTHER_DIRS);
+        (is_deleted(path) || tops.any(|top| path.starts_with(top)))
+            && !nfs.iter().any(|top| path.starts_with(top))
+    };
+    // Several versions of a deleted file can have the same path.
+    let mut found = BTreeMap::new();
+    for link in job.links()? {
+        let is_new = |path: &Path| !found.contains_key(&(path.to_owned(), None));
+        // While the job runs, the process or its file may be gone.
+        let Some((path, file)) = pin(&link, |it| is_system(it) && is_new(it)) else { continue };
+        let Some(data) = file.metadata().ok().filter(|it| it.is_file()) else { continue };
+        if !is_deleted(&path) || is_replaced(&path, &file) {
+            let version = is_deleted(&path).then_some(data.ino());
+            found.insert((path, version), file);
+        }
+    }
+    let described = found.into_iter().map(|((path, _), file)| {
+        let used = open_regular(&file).and_then(|open| UsedFile::with_content(it, &open, &path));
+        let used = used.with_context(|| path.display().to_string());
+        Ok((used.map_err(|error| Stays::new(Cause::Job, error))?, file))
+    });
+    described.collect()
+}
+
+/// The digests of the files that a node must have to become the job's home.
+pub(super) fn required(it: &Relocator, job: &Candidate) -> Result<Vec<FileDigest>, Stays> {
+    let is_configuration =
+        |path: &Path| CONFIGURATION.directories.iter().any(|it| path.starts_with(it.1));
+    let files = list(it, job)?.into_iter().map(|(file, _)| file);
+    let files = files.filter(|it| !can_be_copied(it.path()) && !is_configuration(it.path()));
+    Ok(files.filter_map(|it| it.digest()).collect())
+}
+
+/// The files that the target of one move has been asked for.
+pub(super) struct Provider<'a> {
+    it: &'a Relocator,
+    job: &'a Candidate,
+    to: u32,
+    /// What the job is going to open in place of each: the same path, or that of a copy.
+    provided: HashMap<UsedFile, UsedFile>,
+}
+
+impl<'a> Provider<'a> {
+    pub(super) fn new(it: &'a Relocator, job: &'a Candidate, to: u32) -> Self {
+        Self { it, job, to, provided: HashMap::new() }
+    }
+
+    /// Sends the copies that the target lacks, and returns what it must now find in the job's root.
+    /// In the freeze this makes a request only if the job has opened further files.
+    pub(super) fn provide(&mut self) -> Result<Vec<FileDigest>, Stays> {
+        let (all, job) = (list(self.it, self.job)?, self.job.record.job);
+        let is_new =
+            |file: &UsedFile| can_be_copied(file.path()) && !self.provided.contains_key(file);
+        let new: Vec<_> = all.iter().filter(|(file, _)| is_new(file)).collect();
+        if !new.is_empty() {
+            let files = new.iter().map(|(file, _)| file.clone()).collect();
+            let replies = self.it.ask_target(self.to, &ProvideSoftware { job, files }, &[])?;
+            for ((file, pinned), provided) in new.into_iter().zip(replies) {
+                let opened = if provided == Provided::Own { file.clone() } else { file.copy() };
+                if provided == Provided::EmptyCopy {
+                    displace::send_content(self.it, (job, self.to), &opened, pinned)?;
+                }
+                self.provided.insert(file.clone(), opened);
+            }
+        }
+        Ok(all
+            .iter()
+            .filter_map(|(file, _)| self.provided.get(file).unwrap_or(file).digest())
+            .collect())
+    }
+}
+
+/// Registers the request handler of this module.
+pub(super) fn register(relocator: &Arc<Relocator>) {
+    relocator.cluster.handlers.add(relocator, |it, ProvideSoftware { job, files }, _| {
+        let provide = |file: &UsedFile| {
+            provide(it, job, file).with_context(|| format!("cannot copy {}", file.path().display()))
+        };
+        displace::arriving(it, job)
+            .and_then(|_| files.iter().map(provide).collect())
+            .map_err(refusal)
+    });
+}
+
+fn provide(it: &Relocator, job: u32, file: &UsedFile) -> Result<Provided> {
+    let (copy, digest) = (file.copy(), file.digest().context("it has no content")?);
+    let place = displace::placeholders::place(it, job, copy.path())?;
+    // The module prefers a copy, so one from an earlier request has to be brought up to date.
+    if !place.exists() && it.digests.compare(Path::new("/"), &[digest]).is_ok() {
+        return Ok(Provided::Own);
+    }
+    displace::placeholders::create(&place, &copy)?;
+    let is_complete = displace::placeholders::fill(&place, &copy, &it.digests)?;
+    Ok(if is_complete { Provided::Copy } else { Provided::EmptyCopy })
+}
