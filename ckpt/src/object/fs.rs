@@ -40,18 +40,29 @@ pub const COPIES_DIR: &str = "/.replaced";
 /// What the kernel appends to the path of a deleted file.
 pub const DELETED_SUFFIX: &[u8] = b" (deleted)";
 
+/// The length of [`COPIES_DIR`], a slash, and a file's identity in hexadecimal.
+const COPY_PREFIX_LEN: usize = COPIES_DIR.len() + 33;
+
 /// Where a job's new home has its copy of the file that an image names by `path` and `inode`.
 pub fn copy_path(path: &[u8], inode: Inode) -> Result<Vec<u8>, TryReserveError> {
-    let name = path.rsplit(|byte| *byte == b'/').next().unwrap_or(path);
-    let name = name.strip_suffix(DELETED_SUFFIX).unwrap_or(name);
+    let path = path.strip_suffix(DELETED_SUFFIX).unwrap_or(path);
+    // The path of a copy must not grow with each move.
+    let original = path.get(COPY_PREFIX_LEN..).filter(|_| path.starts_with(COPIES_DIR.as_bytes()));
+    let path = original.unwrap_or(path);
     let hex = |value: u64| {
         (0..16).rev().map(move |at| b"0123456789abcdef"[(value >> (4 * at)) as usize & 15])
     };
     let mut copy = Vec::new();
-    copy.try_reserve_exact(COPIES_DIR.len() + 34 + name.len())?;
+    copy.try_reserve_exact(COPY_PREFIX_LEN + path.len())?;
     copy.extend(COPIES_DIR.bytes().chain(*b"/").chain(hex(inode.number)).chain(hex(inode.born_ns)));
-    copy.extend(b"/".iter().chain(name));
+    copy.extend_from_slice(path);
     Ok(copy)
+}
+
+/// Whether a new home may get a copy of a file with this owner and mode. These are the permissions
+/// of packaged files: a user can neither choose the file's size nor be unable to open the copy.
+pub fn may_be_copied(uid: u32, mode: u32) -> bool {
+    uid == 0 && mode & 0o026 == 0o004
 }
 
 /// Working directory and umask.
@@ -170,11 +181,20 @@ mod tests {
 
     /// Nodes of different releases have to agree on this path.
     #[test]
-    fn a_file_has_the_same_copy_before_and_after_its_deletion() {
-        let inode = Inode { number: 0x1f, born_ns: 2 };
-        for path in ["/usr/lib/libc.so.6", "/usr/lib/libc.so.6 (deleted)"] {
-            let copy = copy_path(path.as_bytes(), inode).expect("memory");
-            assert_eq!(copy, b"/.replaced/000000000000001f0000000000000002/libc.so.6");
+    fn the_path_of_a_copy_depends_on_the_identity_and_the_first_path() {
+        const COPY: &str = "/.replaced/000000000000001f0000000000000002/lib/libc.so.6";
+        let earlier = COPY.replace("1f", "77");
+        for path in ["/lib/libc.so.6", "/lib/libc.so.6 (deleted)", &earlier] {
+            let copy = copy_path(path.as_bytes(), Inode { number: 0x1f, born_ns: 2 });
+            assert_eq!(copy.expect("memory"), COPY.as_bytes());
+        }
+    }
+
+    #[test]
+    fn only_public_files_of_root_are_copied() {
+        assert!(may_be_copied(0, 0o100_755) && may_be_copied(0, 0o100_444));
+        for (uid, mode) in [(1000, 0o644), (0, 0o664), (0, 0o646), (0, 0o640)] {
+            assert!(!may_be_copied(uid, mode), "{uid} {mode:o}");
         }
     }
 }

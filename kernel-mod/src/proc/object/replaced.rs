@@ -7,7 +7,7 @@
 
 use ckpt::object::{
     fd::FileKind,
-    fs::{copy_path, Inode},
+    fs::{copy_path, may_be_copied, Inode},
 };
 use kapi::{
     fileref::{FileRef, KIND_REGULAR},
@@ -17,17 +17,20 @@ use kapi::{
 use super::fd::path;
 use crate::proc::{inspect::members::Members, migrate::relocation};
 
-/// Whether the file has been deleted, and a copy can stand for it in this move. That holds for the
-/// files of packages: only root could write to them, and nobody has them open for writing.
+/// Whether the file has been deleted, and a copy can stand for it in this move. The daemon applies
+/// the same rule in `is_replaced`.
 #[inline(never)]
 pub(crate) fn is_copied(tree: &Members, file: &FileRef) -> bool {
-    const WRITABLE_BY_OTHERS: u32 = 0o022;
     let info = file.info();
-    let is_local = info.nameless == 0 && info.by_program == 0 && !path::is_on_nfs(&info);
+    let is_on_disk = info.nameless == 0
+        && info.by_program == 0
+        && info.magic != path::TMPFS_MAGIC
+        && !path::is_on_nfs(&info);
+    let is_deleted = info.kind == KIND_REGULAR && info.unlinked != 0 && is_on_disk;
     tree.is_relocation
-        && (info.kind == KIND_REGULAR && info.unlinked != 0 && info.nlink == 0 && is_local)
-        && (info.mode & WRITABLE_BY_OTHERS == 0 && file.writers() == 0)
-        && file.describe().uid == 0
+        && is_deleted
+        && file.writers() == 0
+        && may_be_copied(file.describe().uid, info.mode)
 }
 
 /// Describes an open file if [`is_copied`] holds for it.
@@ -45,7 +48,7 @@ pub(crate) fn open(
         return open(name);
     }
     match open(&copy_path(name, inode)?) {
-        Err(Errno::ENOENT) => open(name),
+        Err(Errno::ENOENT | Errno::ENAMETOOLONG) => open(name),
         copy => copy,
     }
 }

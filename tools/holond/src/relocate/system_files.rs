@@ -12,10 +12,11 @@ use super::Relocator;
 use crate::init::portable::{CONFIGURATION, SYSTEM};
 use crate::rpc::request;
 use anyhow::{Context, Result};
-use ckpt::object::fs::{COPIES_DIR, DELETED_SUFFIX};
+use ckpt::object::fs::{may_be_copied, COPIES_DIR, DELETED_SUFFIX};
+use nix::sys::statfs::{fstatfs, TMPFS_MAGIC};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap};
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -45,17 +46,20 @@ pub(super) fn is_deleted(path: &Path) -> bool {
     path.as_os_str().as_encoded_bytes().ends_with(DELETED_SUFFIX)
 }
 
-/// Whether the module expects a copy of a deleted file. It refuses the move for any other.
+/// Whether the file has been deleted, and the module expects a copy of it. Other deleted files are
+/// either shared memory, which is in the image, or prevent the move.
 pub(super) fn is_replaced(path: &Path, file: &File) -> bool {
-    let is_of_root =
-        |it: std::fs::Metadata| it.is_file() && it.uid() == 0 && it.mode() & 0o022 == 0;
-    is_deleted(path) && file.metadata().is_ok_and(is_of_root)
+    let is_packaged = |it: Metadata| it.is_file() && may_be_copied(it.uid(), it.mode());
+    is_deleted(path)
+        && file.metadata().is_ok_and(is_packaged)
+        && fstatfs(file).is_ok_and(|it| it.filesystem_type() != TMPFS_MAGIC)
 }
 
-/// Whether the new home can get a copy of the file. The others belong to services of the node, or
-/// are part of the job's copy of `/etc`.
-fn can_be_copied(path: &Path) -> bool {
-    is_deleted(path) || SYSTEM.iter().chain(&[COPIES_DIR]).any(|top| path.starts_with(top))
+/// Whether the new home can get a copy of a listed file. It has to have any other itself, unless
+/// that is part of the job's copy of `/etc`.
+fn can_be_copied(file: &UsedFile) -> bool {
+    let is_software = SYSTEM.iter().chain(&[COPIES_DIR]).any(|top| file.path().starts_with(top));
+    (is_software || is_deleted(file.path())) && file.may_be_copied()
 }
 
 /// The files, each with an `O_PATH` descriptor. The list is exact only if the job is frozen.
@@ -91,7 +95,7 @@ pub(super) fn required(it: &Relocator, job: &Candidate) -> Result<Vec<FileDigest
     let is_configuration =
         |path: &Path| CONFIGURATION.directories.iter().any(|it| path.starts_with(it.1));
     let files = list(it, job)?.into_iter().map(|(file, _)| file);
-    let files = files.filter(|it| !can_be_copied(it.path()) && !is_configuration(it.path()));
+    let files = files.filter(|it| !can_be_copied(it) && !is_configuration(it.path()));
     Ok(files.filter_map(|it| it.digest()).collect())
 }
 
@@ -113,8 +117,7 @@ impl<'a> Provider<'a> {
     /// In the freeze this makes a request only if the job has opened further files.
     pub(super) fn provide(&mut self) -> Result<Vec<FileDigest>, Stays> {
         let (all, job) = (list(self.it, self.job)?, self.job.record.job);
-        let is_new =
-            |file: &UsedFile| can_be_copied(file.path()) && !self.provided.contains_key(file);
+        let is_new = |file: &UsedFile| can_be_copied(file) && !self.provided.contains_key(file);
         let new: Vec<_> = all.iter().filter(|(file, _)| is_new(file)).collect();
         if !new.is_empty() {
             let files = new.iter().map(|(file, _)| file.clone()).collect();

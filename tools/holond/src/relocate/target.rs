@@ -21,8 +21,9 @@ use holon_api::time::now_rfc3339;
 use holon_api::{ApiError, Code};
 use nix::errno::Errno;
 use std::collections::HashMap;
-use std::fs::File;
+use std::fs::{DirBuilder, File};
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
@@ -103,7 +104,11 @@ fn view(it: &Relocator, record: &JobRecord, nfs: Vec<NfsMount>) -> Result<View> 
     let (arrival, log) = (Arrival { command }, log_path(record.job));
     Ok(if record.is_portable {
         let copies = below(&create_root(it, record.job)?, COPIES_DIR);
-        std::fs::create_dir(&copies).with_context(|| copies.display().to_string())?;
+        // Only a process that knows the identity of an original can find its copy.
+        DirBuilder::new()
+            .mode(0o711)
+            .create(&copies)
+            .with_context(|| copies.display().to_string())?;
         View::Portable(Portable { nfs, log, arrival: Some(arrival), copies: Some(copies) })
     } else if record.disk_node == Some(it.node.own()) {
         View::Returned(arrival)

@@ -12,13 +12,12 @@ use crate::proc::{
     dump::manifest,
     inspect::survey::Survey,
     object::{
-        fd::{handle, io_uring},
+        fd::{handle, io_uring, path::TMPFS_MAGIC},
         stores,
     },
 };
 
 const DEVICE: u64 = vm::PFNMAP | vm::IO | vm::MIXEDMAP;
-const TMPFS_MAGIC: u64 = 0x0102_1994;
 
 /// The holonfs file behind a writable shared mapping.
 pub(crate) fn stored_to(mapping: &Mapping) -> Option<&FileRef> {

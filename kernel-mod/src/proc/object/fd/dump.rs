@@ -118,7 +118,8 @@ pub(crate) fn keep_only_opened_ahead(tree: &mut Members) {
             let is_created = sharing.is_private_pipe(file)
                 || *is_relocation && (file.fifo().is_some() || is_terminal())
                 || kind_of(file, &info).is_some();
-            let may_be_polled = polls && !path::applies_to(file, &info) && sharing.is_alone(file);
+            let is_by_path = path::applies_to(file, &info) || *is_relocation && info.unlinked != 0;
+            let may_be_polled = polls && !is_by_path && sharing.is_alone(file);
             let is_late =
                 may_be_polled || info.kind == fileref::KIND_SOCKET || sharing.is_pinned(file);
             sharing.is_first_holder(member, file) && !is_created && !is_late

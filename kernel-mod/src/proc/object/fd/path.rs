@@ -27,6 +27,7 @@ pub(super) const FLAGS_KEPT: u32 = O_ACCMODE | 0o16_000 | 0o640_000 | 0o5_000_00
 /// `O_TMPFILE`, which includes the bit of `O_DIRECTORY`.
 const O_TMPFILE: u32 = 0o20_200_000;
 const S_IFCHR: u32 = 0o20_000;
+pub(crate) const TMPFS_MAGIC: u64 = 0x0102_1994;
 const NFS_MAGIC: u64 = 0x6969;
 
 /// The stateless devices that every node has, by their minor number under major 1.

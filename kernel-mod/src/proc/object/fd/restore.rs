@@ -47,13 +47,14 @@ pub(crate) fn finish(
         incoming,
         member,
         prepared: core::mem::take(&mut *member.prepared.lock()),
-        remote: remote::open_late(files, &member.manifest.files)?.into_iter(),
+        remote: vec::IntoIter::default(),
         next_created: FIRST_FREE_FD,
         opened: Vec::new(),
     };
     table.opened.try_reserve_exact(files.descriptions.len())?;
     // The exec of the image has given the helper its own credentials back.
     own.with_creds(creds::make(own, &member.manifest.creds)?, || {
+        table.remote = remote::open_late(files, &member.manifest.files)?.into_iter();
         files.each().try_for_each(|(first, kind)| table.add(first.fd, kind))
     })?;
     let (control, number) = (FileRef::of_fd(control as i32)?, files.first_unused());

@@ -27,6 +27,7 @@ fn versions(cluster: &Cluster, node: usize, program: &str) -> Result<String> {
 
 pub(super) fn all(cluster: &mut Cluster) -> Result<()> {
     portable(cluster)?;
+    shared_memory_of_root(cluster)?;
     displaced(cluster)
 }
 
@@ -47,6 +48,7 @@ fn portable(cluster: &Cluster) -> Result<()> {
     let size = format!("stat -c %s {differing}");
     let by_path = cluster.sh(2, &format!("clusterctl job exec --cwd / {job} -- {size}"))?;
     ensure!(by_path == cluster.sh(2, &size)?, "the paths do not lead to the new versions");
+    cluster.sh(2, &format!("! clusterctl job exec --cwd / {job} -- ls /.replaced"))?;
     // Other nodes reach the copies through holonfs.
     cluster.migrate(&cluster.find(2, job, "cat")?, 1)?;
     worker.works(cluster)?;
@@ -61,6 +63,20 @@ fn portable(cluster: &Cluster) -> Result<()> {
     replace(cluster, 2, PYTHON, -2)?;
     replace(cluster, 1, PYTHON, -3)?;
     is_cleaned_up(cluster)
+}
+
+/// Unlinked shared memory with the permissions of a library moves in the image, and not as a copy.
+fn shared_memory_of_root(cluster: &Cluster) -> Result<()> {
+    let script = "import ctypes, os, time\n\
+        fd = os.open('/dev/shm/x', os.O_RDWR | os.O_CREAT, 0o644); os.ftruncate(fd, 4096)\n\
+        mmap = ctypes.CDLL(None).mmap; mmap.restype = ctypes.POINTER(ctypes.c_long)\n\
+        memory = mmap(None, 4096, 3, 1, fd, None); os.close(fd); os.unlink('/dev/shm/x')\n\
+        while not time.sleep(0.2): memory[0] += 1; print(memory[0], flush=True)";
+    let job = cluster.run_as_root(1, &format!("--portable --cwd / -- python3 -Sc \"{script}\""))?;
+    Worker(job).works(cluster)?;
+    cluster.sh(1, &format!("clusterctl job move {job} --to node2"))?;
+    Worker(job).works(cluster)?;
+    cluster.sh(1, &format!("clusterctl job kill {job}; clusterctl job wait {job}; true")).map(drop)
 }
 
 /// The upgrade comes before the drain, as with unattended upgrades.

@@ -10,7 +10,7 @@ use crate::relocate::requests::{Cause, Stays};
 use crate::relocate::system_files::{is_deleted, is_replaced};
 use crate::relocate::Relocator;
 use anyhow::{ensure, Context, Result};
-use ckpt::object::fs::COPIES_DIR;
+use ckpt::object::fs::{may_be_copied, COPIES_DIR};
 use holon_api::arg::Arg;
 use nix::sys::statfs::{fstatfs, NFS_SUPER_MAGIC, TMPFS_MAGIC};
 use serde::{Deserialize, Serialize};
@@ -70,6 +70,10 @@ impl UsedFile {
 
     pub(in crate::relocate) fn digest(&self) -> Option<FileDigest> {
         self.content.map(|(_, hash)| FileDigest::new(self.path.clone(), hash))
+    }
+
+    pub(in crate::relocate) fn may_be_copied(&self) -> bool {
+        may_be_copied(self.owner.0, self.mode)
     }
 
     /// The same file at the path where the module looks for a copy of it.
