@@ -11,6 +11,7 @@ use crate::object::belongings::Belongings;
 use crate::object::creds::Creds;
 use crate::object::exec::Exec;
 use crate::object::fd::Files;
+use crate::object::file_pages::FilePages;
 use crate::object::fs::{Exe, Fs};
 use crate::object::mm::Mm;
 use crate::object::pagemap::Pagemap;
@@ -61,6 +62,8 @@ pub struct Memory {
     pub pagemap: Pagemap,
     /// Threads, zombies, shared memory.
     pub belongings: Belongings,
+    /// What to read from the mapped files before the freeze.
+    pub file_pages: FilePages,
 }
 
 impl Manifest {
@@ -97,6 +100,9 @@ impl Manifest {
                 part.put(&memory.vmas)?;
                 part.put(&memory.pagemap)?;
                 part.put(&memory.belongings)?;
+                if !memory.file_pages.0.is_empty() {
+                    part.put(&memory.file_pages)?;
+                }
                 memory.check_places().map_err(EncodeError::Bound)?;
             }
             Body::Exec(exec) => {
@@ -134,6 +140,7 @@ impl Manifest {
                     vmas: part.need()?,
                     pagemap: part.need()?,
                     belongings: part.need()?,
+                    file_pages: part.take()?.unwrap_or_default(),
                 };
                 memory.check_places().map_err(DecodeError::Bound)?;
                 (files, attributes, Body::Live(memory))

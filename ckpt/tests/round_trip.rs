@@ -57,3 +57,27 @@ fn pages_that_were_mapped_during_the_look_are_left_out() {
     memory.clip().expect("memory");
     assert_eq!(manifest, common::live(&mut Rng::new(7)));
 }
+
+#[test]
+fn file_pages_are_found_in_their_files() {
+    use ckpt::object::{pagemap::PageRange, vma::VmaKind};
+    let mut checked = 0;
+    for seed in 0..50 {
+        let mut manifest = common::live(&mut Rng::new(seed));
+        let ckpt::Body::Live(memory) = &mut manifest.body else { unreachable!() };
+        let found = memory.vmas.0.iter().enumerate().find_map(|(index, vma)| match &vma.kind {
+            VmaKind::FilePrivate(file) => Some((index, vma, file.page_offset)),
+            _ => None,
+        });
+        let Some((index, vma, offset)) = found else { continue };
+        // The range begins at the mapping's last page and extends beyond it.
+        let last = (vma.end - vma.start) / 4096 - 1;
+        memory.file_pages.0.push(PageRange { start: vma.start / 4096 + last, count: 3 });
+        let first = memory.file_pages.in_files(&memory.vmas).next();
+        assert_eq!(first, Some((index, PageRange { start: offset + last, count: 1 })));
+        let decoded = ckpt::Manifest::decode(&manifest.encode().expect("encoded"));
+        assert_eq!(decoded, Ok(manifest));
+        checked += 1;
+    }
+    assert!(checked > 0);
+}

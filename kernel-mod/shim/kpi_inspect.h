@@ -159,6 +159,7 @@ u64 kpi_file_writable_mappings(struct kpi_file *file); /* shared ones of its ino
 struct kpi_file *kpi_task_exe(struct task_struct *task); /* a reference or NULL */
 s64 kpi_task_root(struct task_struct *task, u8 *out, size_t len); /* its path's length */
 int kpi_file_seek(struct kpi_file *file, u64 pos);
+void kpi_file_read_ahead(struct kpi_file *file, u64 pos, u64 len);
 /* Those of the mask, as fcntl would: of O_APPEND, O_NONBLOCK and O_NOATIME. */
 void kpi_file_flags_set(struct kpi_file *file, u32 mask, u32 flags);
 

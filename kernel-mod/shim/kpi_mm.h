@@ -304,6 +304,8 @@ long kpi_mm_populated(struct mm_struct *mm, u64 start, u64 end,
 		      struct kpi_run *out, u64 max, u64 *next);
 /* At most KPI_MM_BATCH_MAX pages. */
 int kpi_mm_present(struct mm_struct *mm, u64 start, u64 pages, struct kpi_present *out);
+/* Likewise for the pages of files. */
+int kpi_mm_file_pages(struct mm_struct *mm, u64 start, u64 pages, struct kpi_present *out);
 /* For each page the tag of the page of the pool that stands there, or 0. */
 int kpi_mm_tags(struct mm_struct *mm, u64 start, u64 pages, u64 *tag);
 /* Nonzero if some of its pages are in swap. */

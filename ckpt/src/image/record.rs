@@ -76,6 +76,8 @@ pub enum Kind {
     Regions,
     /// What changed in shared memory.
     Contents,
+    /// The pages of mapped files that are in use.
+    FilePages,
 }
 
 impl Kind {
@@ -105,6 +107,7 @@ impl Kind {
             Self::Change => 0x0121,
             Self::Regions => 0x0122,
             Self::Contents => 0x0123,
+            Self::FilePages => OPTIONAL | 0x0024,
         }
     }
 }

@@ -8,6 +8,7 @@ pub mod contents;
 pub mod creds;
 pub mod exec;
 pub mod fd;
+pub mod file_pages;
 pub mod fs;
 pub mod mm;
 pub mod pagemap;

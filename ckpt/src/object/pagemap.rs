@@ -60,7 +60,11 @@ fn append(ranges: &mut Vec<PageRange>, start: u64, count: u64) -> Result<bool, T
 }
 
 /// What of ranges lies from `start` to before `end`.
-fn cut(ranges: &[PageRange], start: u64, end: u64) -> impl Iterator<Item = PageRange> + '_ {
+pub(super) fn cut(
+    ranges: &[PageRange],
+    start: u64,
+    end: u64,
+) -> impl Iterator<Item = PageRange> + '_ {
     let first = ranges.partition_point(|range| range.end() <= start);
     let rest = ranges.get(first..).unwrap_or_default();
     rest.iter().take_while(move |range| range.start < end).filter_map(move |range| {
@@ -170,7 +174,7 @@ impl Pagemap {
 }
 
 /// Ascending ranges that neither overlap nor touch.
-fn check(ranges: &[PageRange], end_max: u64) -> Result<(), Field> {
+pub(super) fn check(ranges: &[PageRange], end_max: u64) -> Result<(), Field> {
     let mut start_min = 0;
     for range in ranges {
         let end = range.start.checked_add(range.count).ok_or(Field::Pagemap)?;
@@ -182,7 +186,11 @@ fn check(ranges: &[PageRange], end_max: u64) -> Result<(), Field> {
     Ok(())
 }
 
-fn encode(ranges: &[PageRange], max: usize, out: &mut Writer) -> Result<(), EncodeError> {
+pub(super) fn encode(
+    ranges: &[PageRange],
+    max: usize,
+    out: &mut Writer,
+) -> Result<(), EncodeError> {
     out.count(ranges.len(), max, Field::Pagemap)?;
     for range in ranges {
         out.u64(range.start)?;
@@ -191,7 +199,7 @@ fn encode(ranges: &[PageRange], max: usize, out: &mut Writer) -> Result<(), Enco
     Ok(())
 }
 
-fn decode(reader: &mut Reader<'_>, max: usize) -> Result<Vec<PageRange>, DecodeError> {
+pub(super) fn decode(reader: &mut Reader<'_>, max: usize) -> Result<Vec<PageRange>, DecodeError> {
     reader.list(max, 16, Field::Pagemap, |reader| {
         Ok(PageRange { start: reader.u64()?, count: reader.u64()? })
     })

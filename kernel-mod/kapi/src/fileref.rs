@@ -126,6 +126,12 @@ impl FileRef {
         Errno::check(unsafe { raw::kpi_file_seek(self.as_raw(), pos) }).map(drop)
     }
 
+    /// Reads a range into the page cache. Errors are left for the first access to report.
+    pub fn read_ahead(&self, pos: u64, len: u64) {
+        // SAFETY: a live file.
+        unsafe { raw::kpi_file_read_ahead(self.as_raw(), pos, len) }
+    }
+
     /// Gives it those of the `O_*` flags that `fcntl` can change.
     pub fn set_flags(&self, flags: u32) {
         /// `O_APPEND`, `O_NONBLOCK`, `O_NOATIME`.

@@ -280,6 +280,15 @@ impl Mm {
         Ok(Present { raw })
     }
 
+    /// Which of `pages` pages from `start` on map the page cache.
+    pub fn file_pages(&self, start: u64, pages: u64) -> Result<Present> {
+        batch_len(pages)?;
+        let mut raw = raw::kpi_present { bits: [0; BATCH_MAX / 64], huge: 0 };
+        // SAFETY: a live address space; writes one such structure.
+        let rc = unsafe { raw::kpi_mm_file_pages(self.raw.as_ptr(), start, pages, &raw mut raw) };
+        Errno::check(rc).map(|_| Present { raw })
+    }
+
     /// For each of up to `N` pages from address `start` on: the tag of the page of the pool that
     /// stands there, or 0.
     pub fn tags<const N: usize>(&self, start: u64, pages: u64) -> Result<[u64; N]> {

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /* Open files of tasks. */
+#include <linux/fadvise.h>
 #include <linux/fdtable.h>
 #include <linux/file.h>
 #include <linux/fs.h>
@@ -194,6 +195,12 @@ struct kpi_file *kpi_task_exe(struct task_struct *task)
 	rcu_read_unlock();
 	mmput(mm);
 	return (struct kpi_file *)exe;
+}
+
+void kpi_file_read_ahead(struct kpi_file *file, u64 pos, u64 len)
+{
+	if (len && len <= MAX_LFS_FILESIZE && pos <= MAX_LFS_FILESIZE - len)
+		vfs_fadvise(F(file), pos, len, POSIX_FADV_WILLNEED);
 }
 
 int kpi_file_seek(struct kpi_file *file, u64 pos)

@@ -226,6 +226,33 @@ int kpi_mm_present(struct mm_struct *mm, u64 start, u64 pages, struct kpi_presen
 	return each_table(mm, start, pages, out, present_table);
 }
 
+/* Files that are mapped with a huge page table entry are left out. */
+static void file_table(struct mm_struct *mm, u64 addr, u64 end, u64 at, void *out)
+{
+	pmd_t *pmd = holon_pmd(mm, addr);
+	struct kpi_present *present = out;
+	spinlock_t *ptl;
+	pte_t *pte = pmd ? holon_pte_lock(mm, pmd, addr, &ptl) : NULL;
+
+	if (!pte)
+		return;
+	for (; addr < end; addr += PAGE_SIZE, pte++, at++) {
+		const pte_t entry = ptep_get(pte);
+
+		if (pte_present(entry) && !pte_special(entry) && !own_page(entry))
+			__set_bit(at, (unsigned long *)present->bits);
+	}
+	holon_pte_unlock(ptl);
+}
+
+int kpi_mm_file_pages(struct mm_struct *mm, u64 start, u64 pages, struct kpi_present *out)
+{
+	memset(out, 0, sizeof(*out));
+	if (pages > KPI_MM_BATCH_MAX)
+		return -EINVAL;
+	return each_table(mm, start, pages, out, file_table);
+}
+
 int kpi_mm_tags(struct mm_struct *mm, u64 start, u64 pages, u64 *tag)
 {
 	memset(tag, 0, pages * sizeof(*tag));

@@ -3,6 +3,7 @@
 pub(crate) mod address;
 pub(crate) mod creds;
 pub(crate) mod fd;
+pub(crate) mod file_pages;
 pub(crate) mod group_stop;
 pub(crate) mod locks;
 pub(crate) mod replaced;

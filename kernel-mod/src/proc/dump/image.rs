@@ -9,7 +9,7 @@ use ckpt::{
         pagemap::Pagemap,
         subject::{ImageKind as SubjectKind, Subject, TerminalRole, ANY_KERNEL},
     },
-    EncodeError,
+    Body, EncodeError,
 };
 use kapi::{
     clock, own,
@@ -36,7 +36,7 @@ use crate::{
                 dump::{self, Exported},
                 terminal,
             },
-            replaced, stores,
+            file_pages, replaced, stores,
         },
         state,
         surrogate::record::Role,
@@ -223,7 +223,10 @@ fn prepare_live(leaving: &Leaving, plan: &Plan, members: &Members) -> Result<Out
             Ok(kind)
         })?;
         manifest::keep_mapped(members, member, &mut out.mapped)?;
-        let manifest = manifest::live(members, member, subject, pagemap, files)?;
+        let mut manifest = manifest::live(members, member, subject, pagemap, files)?;
+        if let (Body::Live(memory), true) = (&mut manifest.body, leaving.may_read_ahead()) {
+            memory.file_pages = file_pages::list(survey)?;
+        }
         tree::let_out(process.job, &manifest.creds)?;
         out.manifests.push(manifest);
     }

@@ -68,6 +68,7 @@ pub(crate) fn live(
         vmas: vmas(survey, tree)?,
         pagemap,
         belongings: belongings(member, &tree.sharing)?,
+        file_pages: Default::default(),
     };
     memory.clip()?;
     whole(&survey.outline, subject, Body::Live(memory), files)

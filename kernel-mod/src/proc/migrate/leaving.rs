@@ -168,6 +168,12 @@ impl Leaving {
         matches!(self.cause, Cause::Relocation { .. })
     }
 
+    /// Whether the target may take time to read the tree's files. That must not add to a freeze,
+    /// and the balancer and a call that needs the home want the move to end soon.
+    pub(crate) fn may_read_ahead(&self) -> bool {
+        matches!(self.cause, Cause::Asked { .. }) && self.held().is_none()
+    }
+
     /// Inspects the process tree without freezing it.
     pub(crate) fn members(&self) -> Result<Members> {
         Members::of(self.process, &self.task, &self.init, self.cause)

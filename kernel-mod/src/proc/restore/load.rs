@@ -34,7 +34,7 @@ use crate::proc::{
     object::{
         address::JobAddress,
         fd::{handle, path},
-        replaced, stores, vdso,
+        file_pages, replaced, stores, vdso,
     },
     surrogate::{self, record::Record},
 };
@@ -64,6 +64,7 @@ pub(crate) fn image(
         None => open_same(&memory.exe.path, memory.exe.inode)?,
     };
     let files = open_mapped(incoming, memory)?;
+    file_pages::read_ahead(memory, &files);
     let info = mm_info(memory)?;
     let format = bprm.format_now();
     // The process must not be dumpable until it has its own credentials.
