@@ -27,10 +27,9 @@ pub(crate) fn is_copied(tree: &Members, file: &FileRef) -> bool {
         && info.magic != path::TMPFS_MAGIC
         && !path::is_on_nfs(&info);
     let is_deleted = info.kind == KIND_REGULAR && info.unlinked != 0 && is_on_disk;
-    tree.is_relocation
-        && is_deleted
-        && file.writers() == 0
-        && may_be_copied(file.describe().uid, info.mode)
+    // A file that has another name can still change.
+    let is_final = || info.nlink == 0 && file.writers() == 0;
+    tree.is_relocation && is_deleted && is_final() && may_be_copied(file.describe().uid, info.mode)
 }
 
 /// Describes an open file if [`is_copied`] holds for it.

@@ -17,7 +17,7 @@ use nix::sys::statfs::{fstatfs, TMPFS_MAGIC};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{File, Metadata};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -49,7 +49,8 @@ pub(super) fn is_deleted(path: &Path) -> bool {
 /// Whether the file has been deleted, and the module expects a copy of it. Other deleted files are
 /// either shared memory, which is in the image, or prevent the move.
 pub(super) fn is_replaced(path: &Path, file: &File) -> bool {
-    let is_packaged = |it: Metadata| it.is_file() && may_be_copied(it.uid(), it.mode());
+    let is_packaged =
+        |it: Metadata| it.is_file() && it.nlink() == 0 && may_be_copied(it.uid(), it.mode());
     is_deleted(path)
         && file.metadata().is_ok_and(is_packaged)
         && fstatfs(file).is_ok_and(|it| it.filesystem_type() != TMPFS_MAGIC)
@@ -76,8 +77,13 @@ fn list(it: &Relocator, job: &Candidate) -> Result<Vec<(UsedFile, File)>, Stays>
         let is_new = |path: &Path| !found.contains_key(&(path.to_owned(), None));
         // While the job runs, the process or its file may be gone.
         let Some((path, file)) = pin(&link, |it| is_system(it) && is_new(it)) else { continue };
-        let Some(data) = file.metadata().ok().filter(|it| it.is_file()) else { continue };
-        if !is_deleted(&path) || is_replaced(&path, &file) {
+        let Ok(data) = file.metadata() else { continue };
+        // The new home would open its own pipe of that name, which other programs may be using.
+        if data.file_type().is_fifo() && !is_deleted(&path) {
+            let why = format!("it has the named pipe {} open", path.display());
+            return Err(Stays::new(Cause::Job, why).fix("move the job when it has closed that"));
+        }
+        if data.is_file() && !is_deleted(&path) || is_replaced(&path, &file) {
             let version = is_deleted(&path).then_some(data.ino());
             found.insert((path, version), file);
         }

@@ -7,6 +7,7 @@ use super::{move_home, Worker, SERVER};
 use crate::scenario::cluster::{Cluster, SOON};
 
 pub(super) const LIBC: &str = "/usr/lib/x86_64-linux-gnu/libc.so.6";
+const PYTHON: &str = "/usr/bin/python3";
 const DATA: &str = "/usr/share/common-licenses/BSD";
 
 /// Replaces files as dpkg does, with versions that are longer by `change` bytes.
@@ -18,11 +19,10 @@ pub(super) fn replace(cluster: &Cluster, node: usize, paths: &str, change: i32) 
     cluster.sh(node, &line).map(drop)
 }
 
-/// The sizes of the files that a program maps and has open as descriptor 5, which tell their
+/// The sizes of the files that the job's Python maps and has open as descriptor 5, which tell their
 /// versions apart.
-fn versions(cluster: &Cluster, node: usize, program: &str) -> Result<String> {
-    let line = format!("cd /proc/$(pgrep -xn {program}) && stat -Lc %s exe fd/5 map_files/*");
-    cluster.sh(node, &format!("{line} | sort -u"))
+fn versions(cluster: &Cluster, node: usize) -> Result<String> {
+    cluster.sh(node, "cd /proc/$(pgrep -xn python3) && stat -Lc %s exe fd/5 map_files/* | sort -u")
 }
 
 pub(super) fn all(cluster: &mut Cluster) -> Result<()> {
@@ -32,12 +32,11 @@ pub(super) fn all(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn portable(cluster: &Cluster) -> Result<()> {
-    const PYTHON: &str = "/usr/bin/python3";
     let differing = format!("{LIBC} {DATA}");
     let worker = Worker::start(cluster, "", &format!("exec 5<{DATA};"))?;
-    let (job, first) = (worker.0, versions(cluster, 1, "python3")?);
+    let (job, first) = (worker.0, versions(cluster, 1)?);
     let has_first = |node| {
-        let now = versions(cluster, node, "python3")?;
+        let now = versions(cluster, node)?;
         ensure!(now == first, "on node{node} the job has other files: {now} instead of {first}");
         worker.works(cluster)
     };
@@ -81,20 +80,24 @@ fn shared_memory_of_root(cluster: &Cluster) -> Result<()> {
 
 /// The upgrade comes before the drain, as with unattended upgrades.
 fn displaced(cluster: &Cluster) -> Result<()> {
-    let script = "sleep 1 until -e \\\"/home/user/stop\\\"; exit 7";
-    let job = cluster.run(1, &format!("-- sh -c 'exec perl -e \"{script}\" 5<{DATA}'"))?;
-    cluster.find(1, job, "perl -e sleep")?;
-    let (first, replaced) = (versions(cluster, 1, "perl")?, format!("{LIBC} {DATA} /usr/bin/perl"));
+    let script = format!(
+        "import os, time\n\
+         os.dup2(os.open('{DATA}', os.O_RDONLY), 5); os.mkdir('/home/user/running')\n\
+         while os.path.exists('/home/user/running'): time.sleep(1)\n\
+         os._exit(7)"
+    );
+    let job = cluster.run(1, &format!("-- python3 -Sc \"{script}\""))?;
+    cluster.sh(1, "until [ -e /home/user/running ]; do sleep 0.5; done")?;
+    let (first, replaced) = (versions(cluster, 1)?, format!("{LIBC} {DATA} {PYTHON}"));
     replace(cluster, 1, &replaced, 1)?;
     cluster.sh(SERVER, "clusterctl drain node1 --allow-wait")?;
     waits(cluster, job)?;
     cluster.sh(SERVER, "clusterctl uncordon node1")?;
     returns(cluster, job)?;
-    ensure!(versions(cluster, 1, "perl")? == first, "the job has returned to other files");
-    cluster.sh(1, "touch /home/user/stop")?;
+    ensure!(versions(cluster, 1)? == first, "the job has returned to other files");
+    cluster.sh(1, "rmdir /home/user/running")?;
     cluster.ended(1, job, SOON)?;
     ensure!(super::field(cluster, job, "status")? == 7, "the job has failed");
-    cluster.sh(1, "rm /home/user/stop")?;
     replace(cluster, 1, &replaced, -1)?;
     is_cleaned_up(cluster)
 }

@@ -39,8 +39,11 @@ fn sees_no_local_disk(cluster: &Cluster) -> Result<()> {
 }
 
 fn by_job(cluster: &Cluster) -> Result<()> {
+    const PIPE: &str = "/usr/share/holon-pipe";
+    let on_both = |line: &str| (1..=2).try_for_each(|node| cluster.sh(node, line).map(drop));
+    on_both(&format!("mkfifo -m 666 {PIPE}"))?;
     let portable =
-        |setup| format!("--portable --cwd {SHARED} -- bash -c '{setup}; exec sleep 1000'");
+        |setup: &str| format!("--portable --cwd {SHARED} -- bash -c '{setup}; exec sleep 1000'");
     let cases = [
         ("-- sleep 1000".to_owned(), "not started with --portable"),
         (portable("exec 5<>/dev/udp/127.0.0.1/9"), "is a socket"),
@@ -51,6 +54,7 @@ fn by_job(cluster: &Cluster) -> Result<()> {
         (portable("mkfifo f; exec 5<>f"), "R51 home-bound"),
         (portable("mkfifo /tmp/f; exec 5<>/tmp/f 6</tmp/f 5<&-"), "R51 home-bound"),
         (portable("mkfifo /tmp/f; exec 5<>/tmp/f; chmod 0 /tmp/f"), "Descriptor 5"),
+        (portable(&format!("exec 5<>{PIPE}")), "the named pipe"),
         (portable("setsid -f sleep 2000"), "separate process trees"),
     ];
     for (words, reason) in cases {
@@ -61,7 +65,16 @@ fn by_job(cluster: &Cluster) -> Result<()> {
         cluster.migrate(&id, 2)?;
         cluster.sh(1, &format!("clusterctl job kill {job}; clusterctl job wait {job}; true"))?;
     }
-    Ok(())
+    on_both(&format!("rm {PIPE}"))?;
+
+    // A file that still has another name can change, so a copy would not do.
+    const LINK: &str = "/usr/share/holon-link";
+    cluster.sh(1, &format!("ln /usr/share/common-licenses/BSD {LINK}"))?;
+    let job = cluster.run(1, &portable(&format!("exec 5<{LINK}")))?;
+    cluster.find(1, job, "sleep 1000")?;
+    cluster.sh(1, &format!("rm {LINK}"))?;
+    refused(cluster, job, "was deleted")?;
+    cluster.sh(1, &format!("clusterctl job kill {job}; clusterctl job wait {job}; true")).map(drop)
 }
 
 fn by_target(cluster: &Cluster) -> Result<()> {
