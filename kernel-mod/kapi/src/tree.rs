@@ -156,6 +156,8 @@ pub trait Open: Send + Sync {
     fn sole_storers(&self) -> Result<Vec<Task>>;
     /// How many open files at home can write to its file.
     fn writers(&self) -> Result<u64>;
+    /// The number of this node's lease on its file, or 0 if there is none.
+    fn lease(&self) -> u64;
     /// Makes the next access discard the cached pages of its file.
     fn invalidate(&self);
     /// Whether the process `pid` holds POSIX locks through it, which it keeps from then on.

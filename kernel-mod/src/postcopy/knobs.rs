@@ -20,7 +20,8 @@ use crate::{pager::pool, port::net};
 
 /// Time, in milliseconds, before the first retransmission of a request for a page.
 static RETRY_FIRST_MS: AtomicU64 = AtomicU64::new(20);
-/// Maximum time, in milliseconds, between later retransmissions of a request for a page.
+/// Maximum time, in milliseconds, between later retransmissions of a page fault's request. The
+/// background stream waits up to eight times as long.
 static RETRY_LONGEST_MS: AtomicU64 = AtomicU64::new(250);
 /// Time, in milliseconds, after which an unanswered request for a page fails and the access raises
 /// SIGBUS.

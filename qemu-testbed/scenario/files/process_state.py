@@ -308,4 +308,33 @@ def parent_and_sibling_on_other_nodes(s: Stage) -> None:
     assert process(s.far.mark)["node"] == "node1"
 
 
+CODE = """
+libc = c_library()
+def load(name):
+    put(name, bytes(4 << 20))
+    with open(name, 'rb') as file:
+        return libc.mmap(None, 4 << 20, 5, mmap.MAP_PRIVATE, file.fileno(), None) + (2 << 20)
+def is_cached(address):
+    found = ctypes.create_string_buffer(1)
+    assert libc.mincore(ctypes.c_long(address), 4096, found) == 0
+    return bool(found.raw[0] & 1)
+"""
+
+
+@case
+def code_is_read_before_the_freeze_if_it_cannot_change(s: Stage) -> None:
+    if not s.differs:
+        return
+    actor = job("node2")
+    actor(f"os.chdir({s.dir!r})")
+    actor(CODE)
+    actor("pages = [load(name) for name in ('used', 'unused', 'written')]")
+    actor("[ctypes.string_at(pages[index], 1) for index in (0, 2)]", [b"\0"] * 2)
+    s.home("writer = os.open('written', os.O_RDWR)")
+    actor.move("node2")
+    actor("[is_cached(page) for page in pages]", [True, False, False])
+    s.home("os.close(writer)")
+    actor.end()
+
+
 main(sys.argv[1:])

@@ -4,7 +4,7 @@ use alloc::{ffi::CString, sync::Arc, vec::Vec};
 
 use kapi::{
     alloc::{collected, shared},
-    file::{Info, Kind},
+    file::Kind,
     fileref::{FileRef, KIND_REGULAR},
     rfile,
     wait::Mode,

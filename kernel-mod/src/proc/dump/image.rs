@@ -192,8 +192,11 @@ fn look(leaving: &Leaving) -> core::result::Result<Members, Failure> {
 #[inline(never)]
 fn prepare_live(leaving: &Leaving, plan: &Plan, members: &Members) -> Result<Out> {
     let Members { all, sharing, .. } = members;
-    // The freeze then has to write only the pages that become dirty from now on.
-    stores::Stored::of(members)?.write_back()?;
+    // The freeze then has to write only the pages that become dirty from now on, and a longer
+    // preparation would add to those.
+    let stored = stores::Stored::of(members)?;
+    let reads_ahead = stored.is_empty() && leaving.take_read_ahead();
+    stored.write_back()?;
     let home = state::get()?.tables.lock().jobs.get(leaving.process.job)?.home;
     let mut out = Out::new(plan.attempt, all.len())?;
     for (index, member) in (0..).zip(all) {
@@ -224,7 +227,7 @@ fn prepare_live(leaving: &Leaving, plan: &Plan, members: &Members) -> Result<Out
         })?;
         manifest::keep_mapped(members, member, &mut out.mapped)?;
         let mut manifest = manifest::live(members, member, subject, pagemap, files)?;
-        if let (Body::Live(memory), true) = (&mut manifest.body, leaving.may_read_ahead()) {
+        if let (Body::Live(memory), true) = (&mut manifest.body, reads_ahead) {
             memory.file_pages = file_pages::list(survey)?;
         }
         tree::let_out(process.job, &manifest.creds)?;

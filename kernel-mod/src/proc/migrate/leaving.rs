@@ -83,6 +83,7 @@ pub(crate) struct Leaving {
     /// home. No parent waits for it here, so it leaves no surrogate.
     pub(crate) is_adopted: bool,
     cause: Cause,
+    has_read_ahead: AtomicBool,
     pub(crate) out: Mutex<Option<Out>>,
     /// The deadline of the request in ns, or [`u64::MAX`] if it has none.
     patience_ns: AtomicU64,
@@ -152,6 +153,7 @@ impl Leaving {
             kept,
             is_adopted,
             cause,
+            has_read_ahead: AtomicBool::new(false),
             out: Mutex::new(lock_class!(c"holon-out"), None)?,
             patience_ns: AtomicU64::new(u64::MAX),
             trouble: SpinLock::new(lock_class!(c"holon-trouble"), Trouble::default())?,
@@ -168,10 +170,12 @@ impl Leaving {
         matches!(self.cause, Cause::Relocation { .. })
     }
 
-    /// Whether the target may take time to read the tree's files. That must not add to a freeze,
-    /// and the balancer and a call that needs the home want the move to end soon.
-    pub(crate) fn may_read_ahead(&self) -> bool {
-        matches!(self.cause, Cause::Asked { .. }) && self.held().is_none()
+    /// Whether the target may take time to read the tree's files, which is true at most once. That
+    /// time must not add to a freeze, or give a busy tree another chance to change. The balancer
+    /// and a call that needs the home want the move to end soon.
+    pub(crate) fn take_read_ahead(&self) -> bool {
+        let is_wanted = matches!(self.cause, Cause::Asked { .. }) && self.held().is_none();
+        is_wanted && !self.has_read_ahead.swap(true, Ordering::Relaxed)
     }
 
     /// Inspects the process tree without freezing it.

@@ -1,4 +1,5 @@
-//! Reads the code and data that a process uses into the target's page cache before the freeze.
+//! Reads the pages that a process uses of its program and libraries into the target's page cache
+//! before the freeze.
 //!
 //! The resumed process would otherwise wait for each file that it touches, and for the readahead
 //! around each fault. A server's clients would notice that far more than the downtime.
@@ -12,14 +13,22 @@ use ckpt::{
         pagemap::PageRange,
     },
 };
-use kapi::{clock, fileref::FileRef, mm::Mm, thread::fatal_signal_pending, vm, Result};
+use kapi::{
+    clock, fileref::FileRef, mm::Mm, task::Mapping, thread::fatal_signal_pending, tree, vm, Result,
+};
+use sched_migrate::table::Table;
 use vm_remote::limits::HUGE_PAGES;
 
-use crate::{port::net, proc::inspect::survey::Survey};
+use crate::{
+    port::net,
+    proc::{
+        inspect::survey::Survey,
+        restore::incoming::{Incoming, Phase},
+    },
+};
 
-/// The most address space of one mapping that is examined. A larger one holds data of which the
-/// target could read only a small part in time.
-const MAPPING_LEN_MAX: u64 = 256 << 20;
+/// The most address space that is examined for a process.
+const EXAMINED_MAX: u64 = 1 << 30;
 /// The most pages that are listed for a process: 64 MiB.
 const PAGES_MAX: u64 = 16_384;
 /// No read is started after this time, multiplied by the time scale. It must leave a slow link
@@ -28,14 +37,19 @@ const TIME_MAX: Duration = Duration::from_secs(1);
 /// The pages of one read, between which the time is checked.
 const READ_PAGES: u64 = 60;
 
-/// Lists the pages that a running process has mapped from files that it cannot store to.
+/// Lists the pages that a running process has mapped from the files whose code it executes.
 #[inline(never)]
 pub(crate) fn list(survey: &Survey) -> Result<FilePages> {
-    let (mut list, mut room) = (FilePages::default(), PAGES_MAX);
-    let of_files = survey.mappings.iter().filter(|it| {
-        it.file.is_some() && it.flags & vm::SHARED == 0 && it.end - it.start <= MAPPING_LEN_MAX
-    });
-    for mapping in of_files {
+    let inode = |it: &Mapping| it.file.as_ref().map(FileRef::inode_identity);
+    let mut code = Table::new();
+    for inode in survey.mappings.iter().filter(|it| it.flags & vm::EXEC != 0).filter_map(inode) {
+        code.insert(inode, ())?;
+    }
+    let is_code = |it: &&Mapping| inode(it).is_some_and(|inode| code.get(inode).is_some());
+    let (mut list, mut room, mut unexamined) = (FilePages::default(), PAGES_MAX, EXAMINED_MAX);
+    for mapping in survey.mappings.iter().filter(is_code) {
+        let Some(left) = unexamined.checked_sub(mapping.end - mapping.start) else { continue };
+        unexamined = left;
         let end = mapping.end / Mm::PAGE;
         for first in (mapping.start / Mm::PAGE..end).step_by(HUGE_PAGES as usize) {
             let count = HUGE_PAGES.min(end - first);
@@ -64,20 +78,33 @@ fn add(list: &mut FilePages, page: u64) -> Result {
     Ok(())
 }
 
-/// Reads the listed pages, as far as the time allows. `files` has an entry for each mapping.
+/// Reads the listed pages, as far as the time allows. `files` has an entry for each mapping, and
+/// has been mapped, which discards pages from before the last recall.
+///
+/// Only leased files are read. The home finds stores to any other file by polling, so the process
+/// could resume with older data than it had already seen on the source.
 #[inline(never)]
-pub(crate) fn read_ahead(memory: &Memory, files: &[Option<FileRef>]) {
+pub(crate) fn read_ahead(incoming: &Incoming, memory: &Memory, files: &[Option<FileRef>]) {
     let end_ns = clock::now_ns() + (TIME_MAX * net::timescale()).as_nanos() as u64;
+    let is_over =
+        || clock::now_ns() > end_ns || fatal_signal_pending() || incoming.phase() != Phase::Restore;
     let mut room = PAGES_MAX;
     for (index, range) in memory.file_pages.in_files(&memory.vmas) {
         let Some(Some(file)) = files.get(index) else { continue };
+        let Some(open) = tree::open_of(file) else { continue };
         for first in (range.start..range.end()).step_by(READ_PAGES as usize) {
-            let count = READ_PAGES.min(range.end() - first);
-            if room < count || clock::now_ns() > end_ns || fatal_signal_pending() {
+            let (count, lease) = (READ_PAGES.min(range.end() - first), open.lease());
+            if room < count || is_over() {
                 return;
+            }
+            if lease == 0 {
+                break;
             }
             room -= count;
             file.read_ahead(first.saturating_mul(Mm::PAGE), count * Mm::PAGE);
+            if open.lease() != lease {
+                open.invalidate();
+            }
         }
     }
 }

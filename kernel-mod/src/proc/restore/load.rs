@@ -64,7 +64,6 @@ pub(crate) fn image(
         None => open_same(&memory.exe.path, memory.exe.inode)?,
     };
     let files = open_mapped(incoming, memory)?;
-    file_pages::read_ahead(memory, &files);
     let info = mm_info(memory)?;
     let format = bprm.format_now();
     // The process must not be dumpable until it has its own credentials.
@@ -72,6 +71,7 @@ pub(crate) fn image(
     bprm.begin(member.manifest.task.personality)?;
     bprm.keep_format(&format);
     let made = make(own, member, memory, (&exe, &files, &info))
+        .map(|()| file_pages::read_ahead(incoming, memory, &files))
         .and_then(|()| enter_restorer(own, bprm, incoming, member));
     match (made, incoming.surrogate_of(member)) {
         (Err(errno), Some(record)) => back_to_surrogate(own, bprm, incoming, record, errno),

@@ -270,6 +270,10 @@ impl Open for File {
         Ok(view.ask(&Ask::new(Op::WRITERS, *handle, 0))?.head()?.value.get())
     }
 
+    fn lease(&self) -> u64 {
+        self.entry.grant()
+    }
+
     fn invalidate(&self) {
         self.entry.invalidate_pages();
     }

@@ -26,9 +26,12 @@ pub(super) fn open(remote: &Remote) -> Result<FileRef> {
 /// Opens the remote files of a freeze image that the manifest's table did not have, in their order.
 #[inline(never)]
 pub(super) fn open_late(files: &Files, manifest: &Files) -> Result<Vec<FileRef>> {
-    let wanted = files.each().zip(files.watched_events()?).filter_map(|((first, kind), events)| {
-        let FileKind::Remote(Remote { holder, file, flags }) = *kind else { return None };
-        is_late(first.fd, kind, manifest).then_some(Ok(Wanted { holder, file, flags, events }))
+    let all = files.each().zip(files.watched_events()?);
+    let wanted = all.filter_map(|((first, kind), events)| match *kind {
+        FileKind::Remote(Remote { holder, file, flags }) if is_late(first.fd, kind, manifest) => {
+            Some(Ok(Wanted { holder, file, flags, events }))
+        }
+        _ => None,
     });
     take_over_all(&collected(wanted)?)
 }
