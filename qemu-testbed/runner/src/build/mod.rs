@@ -33,7 +33,7 @@ pub(crate) fn all(consent: Consent) -> Result<(Image, Vec<PathBuf>)> {
     });
     let ((image, module), programs) = (guest_side?, host_side?);
     let guest = packages::of_guest(&module, &image.root.kernel, &programs);
-    packages::pack(&guest, &packages_dir().join(GUEST))?;
+    packages::pack(&guest, &guest_dir())?;
     Ok((image, last()?))
 }
 
@@ -83,16 +83,20 @@ pub(crate) fn for_previous_kernel() -> Result<(Image, PathBuf)> {
 /// The packages of the last build, as they are.
 pub(crate) fn last() -> Result<Vec<PathBuf>> {
     let mut packages = Vec::new();
-    for name in [TOOLS, GUEST] {
-        let dir = packages_dir().join(name);
+    for dir in [packages_dir().join(TOOLS), guest_dir()] {
         packages.extend(packages::in_folder(&dir).with_context(|| dir.display().to_string())?);
     }
     Ok(packages)
 }
 
-/// Folders of the packages that users get, and of the testbed's own.
+/// The directory of the packages that users get.
 const TOOLS: &str = "tools";
-const GUEST: &str = "guest";
+
+/// The directory of the module and the test programs. Each kernel has its own, so that a build for
+/// one does not delete the packages that a run on another is about to install.
+fn guest_dir() -> PathBuf {
+    packages_dir().join(format!("guest-{}", crate::image::kernel().word()))
+}
 
 fn packages_dir() -> PathBuf {
     place::repo().join("target/guest-packages")

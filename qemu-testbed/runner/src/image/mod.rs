@@ -31,6 +31,17 @@ pub(crate) enum Kernel {
     Previous,
 }
 
+impl Kernel {
+    /// Its name on the command line.
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Self::Stock => "stock",
+            Self::Debug => "debug",
+            Self::Previous => "previous",
+        }
+    }
+}
+
 /// What this process was told to use.
 static KERNEL: OnceLock<Kernel> = OnceLock::new();
 

@@ -44,11 +44,7 @@ impl Results {
 
     pub(super) fn new(repo: &Path, dir: &Path, kernel: Kernel) -> Result<Self> {
         let version = version(repo)?;
-        let kernel = match kernel {
-            Kernel::Stock => "stock",
-            Kernel::Debug => "debug",
-            Kernel::Previous => "previous",
-        };
+        let kernel = kernel.word();
         fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
         let path = dir.join(format!("{version}-{kernel}.jsonl"));
         Ok(Self { path, repo: repo.to_owned(), version })
