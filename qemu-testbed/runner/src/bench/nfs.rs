@@ -26,6 +26,6 @@ pub(super) fn with_mount<T>(
     let cleaned = clients
         .iter()
         .try_for_each(|node| cluster.sh(*node, &unmount).map(drop))
-        .and_then(|()| cluster.sh(1, "exportfs -ua && systemctl stop nfs-server"));
+        .and_then(|()| cluster.sh(1, "exportfs -ua && systemctl stop nfs-server nfsdcld"));
     result.and_then(|value| cleaned.map(|_| value))
 }

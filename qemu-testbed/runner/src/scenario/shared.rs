@@ -24,7 +24,8 @@ pub(crate) fn with_nfs<T>(
     for node in 1..=cluster.len() {
         cluster.sh(node, &format!("! mountpoint -q {SHARED} || umount -l {SHARED}"))?;
     }
-    cluster.sh(server, "exportfs -ua && systemctl stop nfs-server").map(|_| value)
+    // Without the server, nfsdcld can loop on its broken pipe and keep a CPU busy.
+    cluster.sh(server, "exportfs -ua && systemctl stop nfs-server nfsdcld").map(|_| value)
 }
 
 /// Mounts the directory on one node.
