@@ -75,7 +75,7 @@ fn file_pages_are_found_in_their_files() {
         memory.file_pages.0.push(PageRange { start: vma.start / 4096 + last, count: 3 });
         let first = memory.file_pages.in_files(&memory.vmas).next();
         assert_eq!(first, Some((index, PageRange { start: offset + last, count: 1 })));
-        let decoded = ckpt::Manifest::decode(&manifest.encode().expect("encoded"));
+        let decoded = Manifest::decode(&manifest.encode().expect("encoded"));
         assert_eq!(decoded, Ok(manifest));
         checked += 1;
     }

@@ -50,7 +50,8 @@ pub fn copy_path(path: &[u8], inode: Inode) -> Result<Vec<u8>, TryReserveError> 
     let original = path.get(COPY_PREFIX_LEN..).filter(|_| path.starts_with(COPIES_DIR.as_bytes()));
     let path = original.unwrap_or(path);
     let hex = |value: u64| {
-        (0..16).rev().map(move |at| b"0123456789abcdef"[(value >> (4 * at)) as usize & 15])
+        let digits = value.to_be_bytes().into_iter().flat_map(|byte| [byte >> 4, byte & 15]);
+        digits.map(|digit| if digit < 10 { b'0' + digit } else { b'a' + digit - 10 })
     };
     let mut copy = Vec::new();
     copy.try_reserve_exact(COPY_PREFIX_LEN + path.len())?;
