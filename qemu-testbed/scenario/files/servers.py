@@ -1,6 +1,6 @@
 """servers.py MODE [NAME...]: moves real servers while a client outside of Holon checks every reply.
 
-tour     moves each server ten times
+tour     moves each server ten times, or four times on the debug kernel
 drain    puts servers and clients on node2, and waits while the scenario drains it and powers it off
 killed   puts one on node2, and waits while the scenario powers a node off; the names are the
          outcomes that are allowed: "survives", "ends", or "restarts" with --restart exec
@@ -25,7 +25,7 @@ import threading
 from collections.abc import Callable
 from pathlib import Path
 
-from stage import AS_USER, PATIENCE_S, eventually, sh
+from stage import AS_USER, PATIENCE_S, ROUTE, eventually, sh
 
 DIR = Path("/home/user/servers")
 WAITING = Path("/var/tmp/servers-waiting")
@@ -34,7 +34,6 @@ HAVE_ADDRESSES = sys.argv[1] == "--addr"
 # A node cannot reach the addresses of its own jobs, so their clients get a namespace.
 NETNS = "holon-clients"
 POSTGRES = "/usr/lib/postgresql/17/bin"
-ROUTE = ["node2", "node3", "node1"] * 3 + ["node2"]
 
 NGINX = f"""
 daemon off; worker_processes 2; pid nginx.pid; error_log stderr;

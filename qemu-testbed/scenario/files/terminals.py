@@ -8,7 +8,7 @@ import sys
 import termios
 from pathlib import Path
 
-from stage import AS_USER, PATIENCE_S, eventually, sh
+from stage import AS_USER, PATIENCE_S, ROUTE, eventually, sh
 
 DIR = Path("/home/user/terminals")
 WAITING = Path("/var/tmp/servers-waiting")
@@ -173,7 +173,7 @@ def editor() -> None:
     shell = Shell()
     shell.type("vim.basic -u NONE -N text\n")
     shell.expect("[New]")
-    for node in ("node2", "node3", "node1") * 3 + ("node2",):
+    for node in ROUTE:
         shell.type(f"o{node}{ESCAPE}")
         move(BASH, node)
         shell.type(":w\r")
@@ -183,7 +183,7 @@ def editor() -> None:
     shell.type("fg\n")
     shell.expect("node1")
     shell.run("oend" + ESCAPE + ":wq")
-    assert (DIR / "text").read_text().split() == ["node2", "node3", "node1"] * 3 + ["node2", "end"]
+    assert (DIR / "text").read_text().split() == [*ROUTE, "end"]
     assert_on("node3")
     shell.end()
 
