@@ -9,5 +9,6 @@ mod paths;
 mod receive;
 #[cfg(feature = "selftest")]
 pub(crate) mod selftest;
+mod session;
 mod stock;
 mod urgent;

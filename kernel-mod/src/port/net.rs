@@ -34,6 +34,7 @@ use super::{
     driver::{self, News},
     paths::Paths,
     receive::{self, SPARE_LEN},
+    session::{self, Recipient},
     stock::{self, Stock},
 };
 use crate::control::stats;
@@ -372,14 +373,20 @@ pub(crate) fn send(
 
 /// As [`send`], in the order that the lane says.
 pub(crate) fn send_in(
-    slot: Slot,
+    to: impl Into<Recipient>,
     order: (Class, Lane),
     kind: Kind,
     parts: &[&[u8]],
 ) -> core::result::Result<(), SendError> {
     let net = NET.get().ok_or(SendError::UnknownPeer)?;
+    let to = to.into();
     let mut inner = net.inner.lock();
-    inner.transport.send_in(now(), slot, order, kind, parts)?;
+    // The transport accepts nothing for the next session until the driver has handled the end of
+    // this one, so the check is exact under the lock.
+    if to.has_ended() {
+        return Err(SendError::Down);
+    }
+    inner.transport.send_in(now(), to.slot(), order, kind, parts)?;
     net.transmit(inner);
     Ok(())
 }
@@ -417,17 +424,18 @@ pub(crate) fn send_waiting(
 
 /// As [`send_waiting`], in the order that the lane says.
 pub(crate) fn send_in_waiting(
-    slot: Slot,
+    to: impl Into<Recipient>,
     order: (Class, Lane),
     kind: Kind,
     parts: &[&[u8]],
     timeout: Duration,
 ) -> core::result::Result<(), SendError> {
     let net = NET.get().ok_or(SendError::UnknownPeer)?;
+    let to = to.into();
     let end = clock::now_ns() + timeout.as_nanos() as u64 * u64::from(net.own.timescale);
     loop {
         let generation = driver::room_generation();
-        let result = send_in(slot, order, kind, parts);
+        let result = send_in(to, order, kind, parts);
         let left = end.saturating_sub(clock::now_ns());
         if result != Err(SendError::Busy) || left == 0 || thread::fatal_signal_pending() {
             return result;
@@ -448,16 +456,17 @@ const MOMENT: Duration = Duration::from_millis(20);
 /// Sends what the peer can't do without: it is queued, or the session ends. Only a task that is
 /// being killed gives up, after some moments.
 pub(crate) fn send_surely(
-    slot: Slot,
+    to: impl Into<Recipient>,
     order: (Class, Lane),
     kind: Kind,
     parts: &[&[u8]],
 ) -> core::result::Result<(), SendError> {
     let net = NET.get().ok_or(SendError::UnknownPeer)?;
+    let to = to.into();
     let end = clock::now_ns() + (ROOM_WAIT * ROOM_TURNS_MAX * timescale()).as_nanos() as u64;
     let mut turns = 0;
     while clock::now_ns() < end {
-        let result = send_in_waiting(slot, order, kind, parts, ROOM_WAIT);
+        let result = send_in_waiting(to, order, kind, parts, ROOM_WAIT);
         turns += u32::from(thread::fatal_signal_pending());
         if turns == ROOM_TURNS_MAX || !matches!(result, Err(SendError::Busy | SendError::NoMemory))
         {
@@ -466,8 +475,8 @@ pub(crate) fn send_surely(
         // Nothing but the time ends it.
         let _ = net.room.wait(Mode::Idle, Some(MOMENT), || false);
     }
-    log::error!("cannot send to the node in slot {slot}: closing the session");
-    end_session(slot);
+    log::error!("cannot send to the node in slot {}: closing the session", to.slot());
+    end_session(to.slot());
     Err(SendError::Down)
 }
 
@@ -494,6 +503,7 @@ impl Net {
 
     /// Notes whether there is a session.
     pub(super) fn set_up(&self, slot: Slot, incarnation: Option<Incarnation>) {
+        session::change(slot, incarnation.is_some());
         let up = incarnation.map(|destination_incarnation| Addresses {
             source: self.own.slot,
             source_incarnation: self.own.incarnation,

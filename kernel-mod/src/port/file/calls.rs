@@ -25,7 +25,7 @@ use super::{
     client::{Client, Polled},
     counters, server, socket,
 };
-use crate::port::net;
+use crate::port::{net, session::Session};
 
 /// How long a task that is being killed stays to hear that its request is cancelled. Without that
 /// word the request may still take what others are to read: a byte of a jobserver's pipe, say.
@@ -37,7 +37,7 @@ const BOUND: Duration = Duration::from_secs(10);
 /// What a program asks for.
 #[derive(Clone, Copy)]
 pub(super) struct Ask {
-    pub(super) slot: Slot,
+    pub(super) session: Session,
     pub(super) file: FileId,
     pub(super) op: Op,
     pub(super) flags: Flags,
@@ -70,7 +70,7 @@ enum Purpose {
 }
 
 struct Call {
-    slot: Slot,
+    session: Session,
     done: Completion<Result<Answer>>,
     purpose: Purpose,
     /// The caller no longer waits. Changes only under the lock of the table.
@@ -80,6 +80,7 @@ struct Call {
 /// An open or a poll that has been sent. Dropping it abandons the reply.
 pub(super) struct Pending<'a> {
     calls: &'a Calls,
+    pub(super) session: Session,
     id: RequestId,
     /// `None` once the reply has been taken.
     call: Option<Arc<Call>>,
@@ -99,7 +100,7 @@ impl Drop for Pending<'_> {
         let Some(call) = self.call.take() else { return };
         let answer = self.calls.abandon(self.id, &call);
         if let (Some(Ok(_)), Purpose::Open(file)) = (answer, &call.purpose) {
-            close(call.slot, *file);
+            close(call.session, *file);
         }
     }
 }
@@ -121,9 +122,9 @@ impl Calls {
         })
     }
 
-    fn begin(&self, slot: Slot, purpose: Purpose) -> Result<(RequestId, Arc<Call>)> {
+    fn begin(&self, session: Session, purpose: Purpose) -> Result<(RequestId, Arc<Call>)> {
         let done = Completion::new(lock_class!(c"holon-file-call"))?;
-        let call = shared(Call { slot, done, purpose, is_abandoned: false.into() })?;
+        let call = shared(Call { session, done, purpose, is_abandoned: false.into() })?;
         let id = self.last.fetch_add(1, Ordering::Relaxed) + 1;
         self.open.lock().insert(id, Arc::clone(&call))?;
         counters::CALLS.add(1);
@@ -160,7 +161,7 @@ impl Calls {
     /// Asks another node and waits for the answer: until it comes, the node is down, or a signal
     /// ends it. `ERESTARTSYS`: nothing has happened, the call may be made again.
     pub(super) fn call(&self, ask: Ask, data: &[u8], ends: Ends) -> Result<Answer> {
-        let (id, call) = self.begin(ask.slot, Purpose::Plain)?;
+        let (id, call) = self.begin(ask.session, Purpose::Plain)?;
         self.send(id, ask, data)?;
         kapi::load::charge_request();
         let mode = match ends {
@@ -183,21 +184,22 @@ impl Calls {
     }
 
     /// Requests a reference to a file. The data of the reply is the file's status and name.
-    pub(super) fn open(&self, slot: Slot, file: FileId) -> Result<Pending<'_>> {
-        let ask = Ask { slot, file, op: Op::OPEN_REF, flags: Flags::default(), arg0: 0, arg1: 0 };
+    pub(super) fn open(&self, session: Session, file: FileId) -> Result<Pending<'_>> {
+        let (op, flags) = (Op::OPEN_REF, Flags::default());
+        let ask = Ask { session, file, op, flags, arg0: 0, arg1: 0 };
         self.start(ask, Purpose::Open(file))
     }
 
     fn start(&self, ask: Ask, purpose: Purpose) -> Result<Pending<'_>> {
-        let (id, call) = self.begin(ask.slot, purpose)?;
+        let (id, call) = self.begin(ask.session, purpose)?;
         self.send(id, ask, &[])?;
-        Ok(Pending { calls: self, id, call: Some(call) })
+        Ok(Pending { calls: self, session: ask.session, id, call: Some(call) })
     }
 
     fn send(&self, id: RequestId, ask: Ask, data: &[u8]) -> Result {
         let Ask { file, op, flags, arg0, arg1, .. } = ask;
         let head = Request { request: id, op, flags, file, arg0, arg1 }.encode();
-        server::send(ask.slot, file, Kind::FILE_REQUEST, &[&head, data]).map_err(|error| {
+        server::send(ask.session, file, Kind::FILE_REQUEST, &[&head, data]).map_err(|error| {
             self.forget(id);
             match error {
                 SendError::NoMemory => Errno::ENOMEM,
@@ -212,7 +214,7 @@ impl Calls {
     fn cancel(&self, id: RequestId, ask: Ask, call: &Call) -> Result<Answer> {
         counters::CALLS_CANCELLED.add(1);
         let cancel = Cancel { request: id, file: ask.file };
-        server::send_soon(ask.slot, ask.file, Kind::FILE_CANCEL, cancel.encode());
+        server::send_soon(ask.session, ask.file, Kind::FILE_CANCEL, cancel.encode());
         match call.done.wait(Mode::Killable, None) {
             Ok(Err(Errno::EINTR)) => Err(Errno::ERESTARTSYS),
             Ok(answer) => answer,
@@ -228,7 +230,7 @@ impl Calls {
     /// Takes an answer. On the driver thread.
     pub(super) fn reply(&self, from: Slot, reply: Reply, data: &[u8]) {
         let mut open = self.open.lock();
-        let ours = open.get(reply.request.0).is_some_and(|call| call.slot == from);
+        let ours = open.get(reply.request.0).is_some_and(|call| call.session.slot == from);
         let call = if ours { open.remove(reply.request.0) } else { None };
         drop(open);
         let Some(call) = call else {
@@ -244,8 +246,10 @@ impl Calls {
                 let polled = Polled { mask, events: *events, is_abandoned };
                 client.upgrade().inspect(|client| client.polled(polled));
             }
-            (Purpose::Open(file), Ok(_)) if is_abandoned || answer.is_err() => close(from, *file),
-            (Purpose::Plain, _) if is_abandoned => socket::proxy::discard(from, data),
+            (Purpose::Open(file), Ok(_)) if is_abandoned || answer.is_err() => {
+                close(call.session, *file)
+            }
+            (Purpose::Plain, _) if is_abandoned => socket::proxy::discard(call.session, data),
             _ => {}
         }
         // Answered once: it is not in the map any more.
@@ -264,12 +268,17 @@ impl Calls {
 
     fn take_next(&self, slot: Slot, last: u64) -> Option<(u64, Arc<Call>)> {
         let mut open = self.open.lock();
-        let id = open.after(last).find(|(_, call)| call.slot == slot).map(|(id, _)| id)?;
+        let id = open.after(last).find(|(_, call)| call.session.slot == slot).map(|(id, _)| id)?;
         open.remove(id).map(|call| (id, call))
     }
 }
 
-/// Gives a reference back.
-pub(super) fn close(slot: Slot, file: FileId) {
-    server::send_soon(slot, file, Kind::FILE_REF, Ref { file, delta: -1 }.encode());
+/// The session in which to make a request to a node.
+pub(super) fn session_with(slot: Slot) -> Result<Session> {
+    Session::with(slot).ok_or(Errno::EIO)
+}
+
+/// Returns a reference, unless it has ended with its session.
+pub(super) fn close(session: Session, file: FileId) {
+    server::send_soon(session, file, Kind::FILE_REF, Ref { file, delta: -1 }.encode());
 }

@@ -25,7 +25,7 @@ use super::{
     calls::{self, Answer, Ask, Ends, Pending},
     counters, files, socket, FILES,
 };
-use crate::proc::terminal::Proxy;
+use crate::{port::session::Session, proc::terminal::Proxy};
 
 /// `EPOLLERR` and `EPOLLHUP`.
 const DEAD: u32 = 0x0018;
@@ -124,7 +124,7 @@ struct Seen {
 
 /// A file of another node, with one reference to it there.
 pub(super) struct Client {
-    slot: Slot,
+    session: Session,
     file: FileId,
     info: Info,
     /// The job that uses it, or 0.
@@ -135,22 +135,22 @@ pub(super) struct Client {
 
 impl Client {
     /// Takes over a reference that this node has.
-    pub(super) fn new(slot: Slot, file: FileId, info: Info) -> Result<Arc<Self>> {
+    pub(super) fn new(session: Session, file: FileId, info: Info) -> Result<Arc<Self>> {
         let seen = Seen { mask: 0, armed: 0, is_for_restore: false, lost: false };
         let made = WaitQueue::new()
             .and_then(|queue| Ok((queue, SpinLock::new(lock_class!(c"holon-file-seen"), seen)?)));
         match made {
             // Without memory it is dropped, which gives the reference back.
-            Ok((queue, seen)) => shared(Self { slot, file, info, job: 0.into(), queue, seen }),
+            Ok((queue, seen)) => shared(Self { session, file, info, job: 0.into(), queue, seen }),
             Err(errno) => {
-                calls::close(slot, file);
+                calls::close(session, file);
                 Err(errno)
             }
         }
     }
 
     fn key(&self) -> Key {
-        (self.slot.get(), self.file, core::ptr::from_ref(self).addr())
+        (self.session.slot.get(), self.file, core::ptr::from_ref(self).addr())
     }
 
     /// The holder answered a poll. On the driver thread, in order with its events.
@@ -186,7 +186,7 @@ impl Client {
     fn close_early(&self) -> bool {
         let had_one = !core::mem::replace(&mut self.seen.lock().lost, true);
         if had_one {
-            calls::close(self.slot, self.file);
+            calls::close(self.session, self.file);
         }
         had_one
     }
@@ -196,7 +196,7 @@ impl Client {
     }
 
     fn ask(&self, op: Op, arg0: u64, arg1: u64) -> Ask {
-        Ask { slot: self.slot, file: self.file, op, flags: Flags::default(), arg0, arg1 }
+        Ask { session: self.session, file: self.file, op, flags: Flags::default(), arg0, arg1 }
     }
 
     fn call(&self, ask: Ask, data: &[u8], ends: Ends) -> Result<Answer> {
@@ -204,7 +204,7 @@ impl Client {
             return Err(Errno::EIO);
         }
         match files()?.calls.call(ask, data, ends) {
-            // Our reference ended with a session of which the end was told before we were listed.
+            // The holder no longer has our reference.
             Err(Errno::ESTALE) => {
                 self.lost();
                 Err(Errno::EIO)
@@ -215,7 +215,7 @@ impl Client {
 
     fn terminal(&self) -> Option<Proxy> {
         match self.info.kind {
-            Kind::Terminal => Some(Proxy { holder: self.slot, device: self.info.rdev }),
+            Kind::Terminal => Some(Proxy { holder: self.session.slot, device: self.info.rdev }),
             _ => None,
         }
     }
@@ -282,7 +282,7 @@ impl Drop for Client {
             files.clients.0.lock().remove(self.key());
         }
         if !self.is_lost() {
-            calls::close(self.slot, self.file);
+            calls::close(self.session, self.file);
         }
     }
 }
@@ -417,7 +417,8 @@ impl Operations for Handle {
     fn socket_call(&self, call: Call<'_>) -> Result<Outcome> {
         let Self(client) = self;
         let send = |ask, data: &[u8], ends| client.call(ask, data, ends);
-        socket::proxy::perform(client.slot, client.file, call, send).map_err(|errno| match errno {
+        socket::proxy::perform(client.session, client.file, call, send).map_err(|errno| match errno
+        {
             Errno::EIO if client.is_lost() => Errno::ECONNRESET,
             other => other,
         })
@@ -438,7 +439,7 @@ impl Operations for Handle {
     }
 
     fn place(&self) -> (u32, u64) {
-        (self.0.slot.get().into(), self.0.file.0)
+        (self.0.session.slot.get().into(), self.0.file.0)
     }
 }
 

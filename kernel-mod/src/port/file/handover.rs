@@ -14,11 +14,11 @@ use netproto::{msg::file::Status, FileId, JobId, Slot};
 use sched_migrate::guard::O_ASYNC;
 
 use super::{
-    calls,
+    calls::{self, session_with},
     client::{info_of, Client, Handle},
     files, Traffic, FILES,
 };
-use crate::port::net;
+use crate::port::{net, session::Session};
 
 /// The flags that a proxy has too. The numbers are `O_ACCMODE`, `O_APPEND` and `O_LARGEFILE`.
 const FLAGS: u32 = 0o003 | 0o2000 | 0o100_000 | O_NONBLOCK | O_ASYNC;
@@ -123,16 +123,18 @@ pub(crate) fn take_over(holder: Slot, file: FileId, flags: u32) -> Result<FileRe
 #[inline(never)]
 pub(crate) fn take_over_all(all: &[Wanted]) -> Result<Vec<FileRef>> {
     let (files, own) = (files()?, net::own_slot());
-    let request =
-        |it: &Wanted| (Some(it.holder) != own).then(|| files.calls.open(it.holder, it.file));
+    let request = |it: &Wanted| {
+        (Some(it.holder) != own).then(|| files.calls.open(session_with(it.holder)?, it.file))
+    };
     let opens = collected(all.iter().map(|it| request(it).transpose()))?;
     let mut polls = Vec::new();
     polls.try_reserve_exact(all.iter().filter(|it| it.events != 0).count())?;
     let taken = collected(all.iter().zip(opens).map(|(wanted, open)| {
         let Some(open) = open else { return local(wanted) };
         kapi::load::charge_request();
+        let session = open.session;
         let (_, status) = open.wait(Mode::Killable)?;
-        let (proxy, client) = proxy_and_client(wanted.holder, wanted.file, &status, wanted.flags)?;
+        let (proxy, client) = proxy_and_client(session, wanted.file, &status, wanted.flags)?;
         if wanted.events != 0 {
             polls.push(client.poll_ahead(wanted.events)?);
         }
@@ -153,13 +155,18 @@ fn local(wanted: &Wanted) -> Result<FileRef> {
 }
 
 /// Makes a proxy from a file's encoded status and name. Takes over this node's reference to it.
-pub(super) fn make_proxy(holder: Slot, file: FileId, status: &[u8], flags: u32) -> Result<FileRef> {
+pub(super) fn make_proxy(
+    holder: Session,
+    file: FileId,
+    status: &[u8],
+    flags: u32,
+) -> Result<FileRef> {
     proxy_and_client(holder, file, status, flags).map(|(proxy, _)| proxy)
 }
 
 #[inline(never)]
 fn proxy_and_client(
-    holder: Slot,
+    holder: Session,
     file: FileId,
     status: &[u8],
     flags: u32,
@@ -172,7 +179,7 @@ fn proxy_and_client(
     let client = Client::new(holder, file, info)?;
     client.set_job(crate::proc::current_job().map_or(0, |(job, _)| job.0));
     files()?.clients.add(&client)?;
-    if !net::is_up(holder) {
+    if !holder.is_current() {
         // The session ended before the client was listed.
         return Err(Errno::EIO);
     }

@@ -9,20 +9,20 @@ use netproto::{
 use zerocopy::{FromBytes, IntoBytes};
 
 use super::{
-    calls::{Ask, Ends},
+    calls::{session_with, Ask, Ends},
     files,
     request::Answer,
     server,
 };
 use crate::proc::{relatives, terminal};
 
-fn ask(slot: Slot, op: Op, process: GlobalPid, arg1: u64) -> Ask {
+fn ask(slot: Slot, op: Op, process: GlobalPid, arg1: u64) -> Result<Ask> {
     let arg0 = u64::from(process.job.0) << 32 | u64::from(process.pid.0);
-    Ask { slot, file: FileId(0), op, flags: Flags::NOWAIT, arg0, arg1 }
+    Ok(Ask { session: session_with(slot)?, file: FileId(0), op, flags: Flags::NOWAIT, arg0, arg1 })
 }
 
 fn call(slot: Slot, op: Op, process: GlobalPid, arg1: u64, data: &[u8]) -> Result<u64> {
-    files()?.calls.call(ask(slot, op, process, arg1), data, Ends::Bounded).map(|(value, _)| value)
+    files()?.calls.call(ask(slot, op, process, arg1)?, data, Ends::Bounded).map(|(value, _)| value)
 }
 
 /// Makes a request about the terminal of a surrogate on the node `slot`, for the task `user`.
@@ -34,7 +34,7 @@ pub(crate) fn call_terminal(
 ) -> Result<Option<Terminal>> {
     // A worker that passes on another node's request cannot be killed.
     let ends = if user.is_current() { Ends::Killed } else { Ends::Bounded };
-    let (_, data) = files()?.calls.call(ask(slot, op, process, arg.into()), &[], ends)?;
+    let (_, data) = files()?.calls.call(ask(slot, op, process, arg.into())?, &[], ends)?;
     Ok(Terminal::read_from_bytes(&data).ok())
 }
 

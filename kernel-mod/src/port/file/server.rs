@@ -13,7 +13,10 @@ use super::{
     request::{Answer, Task},
     socket, Files,
 };
-use crate::port::net;
+use crate::port::{
+    net,
+    session::{Recipient, Session},
+};
 
 /// Between two tries of a task that can leave it to nobody, and how many it makes.
 const MOMENT: Duration = Duration::from_millis(20);
@@ -57,13 +60,14 @@ fn accept(files: &'static Files, from: Slot, head: Request, data: &[u8]) -> Resu
 
 /// Takes a reference for the asking node.
 fn open(files: &'static Files, from: Slot, head: Request) -> Result {
+    let session = Session::with(from).ok_or(Errno::EIO)?;
     let object = files.table.take(head.file, from)?;
     let queued = files.late.push(move || {
         let name = object.file().display_name().unwrap_or_default();
         let status = Answer::status(object.file(), &name);
         // The asking node gives back only what a successful reply has brought.
         if status.result < 0 {
-            files.table.give(head.file, from, 1);
+            files.table.give(head.file, session, 1);
         }
         answer(from, &head, &status);
     });
@@ -122,7 +126,7 @@ pub(super) fn event(to: Slot, event: Event) {
 
 /// Sends a short message, from any thread: if there is no room now, a worker waits for it. What a
 /// program that is being killed has to say must arrive too.
-pub(super) fn send_soon(to: Slot, file: FileId, kind: Kind, bytes: [u8; 16]) {
+pub(super) fn send_soon(to: Session, file: FileId, kind: Kind, bytes: [u8; 16]) {
     let say = || net::send_in(to, (kind.class(), Lane::of(file.0)), kind, &[&bytes]);
     // Without a session there is nothing to tell: all that the peer had of ours is gone.
     let is_said = || !matches!(say(), Err(SendError::Busy | SendError::NoMemory));
@@ -146,7 +150,7 @@ fn pass(files: &Files) -> bool {
 /// Sends, and waits for room while the peer is up. What is about one file arrives in order; the
 /// loss of a packet that is about another one does not hold it up.
 pub(super) fn send(
-    to: Slot,
+    to: impl Into<Recipient>,
     file: FileId,
     kind: Kind,
     parts: &[&[u8]],

@@ -12,6 +12,7 @@ use netproto::{FileId, Slot};
 use sched_migrate::table::Table as Map;
 
 use super::object::Object;
+use crate::port::session::Recipient;
 
 /// References of one node to one file at most: more are a peer's fault.
 const REFS_MAX: u32 = 1 << 20;
@@ -102,9 +103,14 @@ impl Table {
         Ok(())
     }
 
-    /// Makes a file available, with a reference for `slot`. One file has one number.
-    pub(super) fn add(&self, file: &FileRef, slot: Slot) -> Result<FileId> {
-        let mut inner = self.inner.lock();
+    /// Makes a file available, with a reference for `user`. One file has one number.
+    pub(super) fn add(&self, file: &FileRef, user: impl Into<Recipient>) -> Result<FileId> {
+        let (mut inner, user) = (self.inner.lock(), user.into());
+        // The end of the session may already have been handled, and nobody would drop this one.
+        if user.has_ended() {
+            return Err(Errno::EIO);
+        }
+        let slot = user.slot();
         if let Some(id) = inner.by_file.get(file.identity()).copied() {
             let entry = inner.by_id.get_mut(id).ok_or(Errno::EIO)?;
             return entry.take(slot).map(|()| FileId(id));
@@ -133,10 +139,12 @@ impl Table {
         entry.take(slot).map(|()| Arc::clone(&entry.object))
     }
 
-    /// Gives references of `slot` back.
-    pub(super) fn give(&self, id: FileId, slot: Slot, count: u32) {
-        // Dropped without the lock.
-        let gone = self.inner.lock().give(id.0, slot, count);
+    /// Drops references of `user`. Those of a session that has ended are left to `give_next`.
+    pub(super) fn give(&self, id: FileId, user: impl Into<Recipient>, count: u32) {
+        let (mut inner, user) = (self.inner.lock(), user.into());
+        let gone = if user.has_ended() { None } else { inner.give(id.0, user.slot(), count) };
+        // Closing the file must not happen under the lock.
+        drop(inner);
         drop(gone);
     }
 

@@ -14,14 +14,17 @@ use netproto::{
         socket::{Action, Fields, Message, Passed},
         tree::{GROUPS_MAX, NO_USER},
     },
-    FileId, JobId, Slot,
+    FileId, JobId,
 };
 
 use super::{open_passed, pass};
 use crate::{
-    port::file::{
-        calls::{self, Answer, Ask, Ends},
-        files, handover,
+    port::{
+        file::{
+            calls::{self, Answer, Ask, Ends},
+            files, handover,
+        },
+        session::Session,
     },
     proc,
 };
@@ -32,13 +35,15 @@ const MSG_CTRUNC: u32 = 8;
 /// Creates a socket on the home of the caller's job.
 pub(in crate::port::file) fn create(call: Call<'_>) -> Result<Outcome> {
     let (_, home) = proc::current_job().ok_or(Errno::ESRCH)?;
-    perform(home, FileId(0), call, |ask, data, ends| files()?.calls.call(ask, data, ends))
+    perform(calls::session_with(home)?, FileId(0), call, |ask, data, ends| {
+        files()?.calls.call(ask, data, ends)
+    })
 }
 
-/// Carries out a call on a socket of the node `slot`, with `send` making the request.
+/// Carries out a call on a socket of another node, with `send` making the request.
 #[inline(never)]
 pub(in crate::port::file) fn perform(
-    slot: Slot,
+    session: Session,
     file: FileId,
     call: Call<'_>,
     send: impl FnOnce(Ask, &[u8], Ends) -> Result<Answer>,
@@ -57,13 +62,13 @@ pub(in crate::port::file) fn perform(
         }
         false => (Flags::NOWAIT, Ends::Killed),
     };
-    let ask = Ask { slot, file, op: Op::SOCKET, flags, arg0: 0, arg1: 0 };
+    let ask = Ask { session, file, op: Op::SOCKET, flags, arg0: 0, arg1: 0 };
     let (value, bytes) = send(ask, &request, ends).map_err(|errno| match errno {
         // See `serve::interrupted`.
         Errno::ETIME => Errno::EINTR,
         other => other,
     })?;
-    decode(slot, action, &bytes).map(|outcome| Outcome { value, ..outcome })
+    decode(session, action, &bytes).map(|outcome| Outcome { value, ..outcome })
 }
 
 #[inline(never)]
@@ -90,14 +95,14 @@ fn encode(call: Call<'_>, files: &[Passed]) -> Result<Vec<u8>> {
 }
 
 #[inline(never)]
-fn decode(slot: Slot, action: Action, bytes: &[u8]) -> Result<Outcome> {
+fn decode(session: Session, action: Action, bytes: &[u8]) -> Result<Outcome> {
     let reply = Message::decode(bytes).map_err(|_| Errno::EPROTO)?;
     let mut outcome = Outcome { flags: reply.fields.flags.get(), ..Outcome::default() };
     if let (Action::CREATE | Action::ACCEPT, [new]) = (action, reply.files) {
-        let socket = handover::make_proxy(slot, FileId(new.kept.get()), reply.data, O_RDWR);
+        let socket = handover::make_proxy(session, FileId(new.kept.get()), reply.data, O_RDWR);
         outcome.files = collected([socket])?;
     } else {
-        outcome.files = received_files(slot, reply.files)?;
+        outcome.files = received_files(session, reply.files)?;
         outcome.flags |= if outcome.files.len() < reply.files.len() { MSG_CTRUNC } else { 0 };
         outcome.data = copied_vec(reply.data)?;
     }
@@ -106,20 +111,20 @@ fn decode(slot: Slot, action: Action, bytes: &[u8]) -> Result<Outcome> {
 }
 
 /// Opens the files of a received message up to the first failure, as the kernel does.
-fn received_files(slot: Slot, passed: &[Passed]) -> Result<Vec<FileRef>> {
+fn received_files(session: Session, passed: &[Passed]) -> Result<Vec<FileRef>> {
     let opened = collected(passed.iter().map_while(|it| open_passed(it).ok()).map(Ok));
-    release(slot, passed);
+    release(session, passed);
     opened
 }
 
-fn release(slot: Slot, passed: &[Passed]) {
-    passed.iter().for_each(|it| calls::close(slot, FileId(it.kept.get())));
+fn release(session: Session, passed: &[Passed]) {
+    passed.iter().for_each(|it| calls::close(session, FileId(it.kept.get())));
 }
 
 /// Gives up the references that come with a reply which nobody waits for any more.
-pub(in crate::port::file) fn discard(slot: Slot, reply: &[u8]) {
+pub(in crate::port::file) fn discard(session: Session, reply: &[u8]) {
     if let Ok(reply) = Message::decode(reply) {
-        release(slot, reply.files);
+        release(session, reply.files);
     }
 }
 

@@ -36,6 +36,7 @@ use crate::{
             server,
         },
         net,
+        session::Session,
     },
     proc, tree,
 };
@@ -49,13 +50,15 @@ const CLOSE_WAIT_NS: u64 = 1_000_000_000;
 
 /// A request, with everything that an attempt needs.
 struct Operation {
-    from: Slot,
+    from: Session,
     head: Request,
     bytes: Vec<u8>,
 }
 
 impl Operation {
+    /// Runs on the driver thread, so the current session is the one that has brought the request.
     fn new(from: Slot, head: Request, bytes: &[u8]) -> Result<Arc<Self>> {
+        let from = Session::with(from).ok_or(Errno::EIO)?;
         shared(Self { from, head, bytes: copied_vec(bytes)? })
     }
 
@@ -143,10 +146,7 @@ impl Operation {
             ..Message::default()
         };
         let data = reply.encode()?;
-        // The loss of the requester may have been handled before it got these references.
-        if net::is_up(self.from) {
-            lent.files.clear();
-        }
+        lent.files.clear();
         Ok(Answer { result: outcome.value as i64, data })
     }
 
@@ -160,7 +160,7 @@ impl Operation {
 
 /// The references that a reply is about to give to the requester. Dropping takes them back.
 struct Lent {
-    to: Slot,
+    to: Session,
     files: Vec<Passed>,
 }
 
@@ -202,7 +202,8 @@ impl Parked for Creation {
         let Self(operation) = &*self;
         let outcome = operation.call(0, &[]).and_then(|call| operation.attempt(None, call));
         if let Ok(files) = files() {
-            server::reply_late(files, operation.from, &operation.head, operation.answer(outcome));
+            let answer = operation.answer(outcome);
+            server::reply_late(files, operation.from.slot, &operation.head, answer);
         }
         Then::GoOn
     }
