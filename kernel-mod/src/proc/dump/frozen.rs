@@ -159,7 +159,11 @@ fn write_back(members: &Members) -> Result {
 fn has_closed_a_file(leaving: &Leaving, members: &Members) -> bool {
     let out = leaving.out.lock();
     let manifests = out.iter().flat_map(|out| &out.manifests);
-    members.all.iter().zip(manifests).any(|(member, it)| !dump::has_same_paths(member, &it.files))
+    members
+        .all
+        .iter()
+        .zip(manifests)
+        .any(|(member, it)| !dump::has_same_paths(members, member, &it.files))
 }
 
 fn files(Member { survey, .. }: &Member) -> impl Iterator<Item = &FileRef> {

@@ -130,10 +130,13 @@ pub(crate) fn keep_only_opened_ahead(tree: &mut Members) {
 
 /// Whether a process still has all files that its manifest names by path, under the same names.
 #[inline(never)]
-pub(crate) fn has_same_paths(member: &Member, manifest: &Files) -> bool {
+pub(crate) fn has_same_paths(tree: &Members, member: &Member, manifest: &Files) -> bool {
     manifest.each().filter(|(_, kind)| matches!(kind, FileKind::Path(_))).all(|(first, _)| {
         let file = member.survey.file_of(Object::Descriptor(first.fd));
-        let now = file.and_then(|file| path::describe(file, &file.info()).ok().flatten());
+        let now = file.and_then(|file| match replaced::describe(tree, file).ok()? {
+            None => path::describe(file, &file.info()).ok()?,
+            copy => copy,
+        });
         now.is_some_and(|now| manifest.prepared(first.fd, &now).is_some())
     })
 }
