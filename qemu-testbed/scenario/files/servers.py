@@ -25,7 +25,7 @@ import threading
 from collections.abc import Callable
 from pathlib import Path
 
-from stage import AS_USER, PATIENCE_S, ROUTE, eventually, sh
+from stage import AS_USER, PATIENCE_S, ROUTE, TIMESCALE, eventually, sh
 
 DIR = Path("/home/user/servers")
 WAITING = Path("/var/tmp/servers-waiting")
@@ -133,12 +133,14 @@ Place = tuple[str, int]
 
 
 def redis(place: Place) -> Request:
-    connection = socket.create_connection(place, PATIENCE_S)
+    connection = socket.create_connection(place, 2 * PATIENCE_S)
     if HAVE_ADDRESSES:
         # A client that only waits for a reply sends nothing that could be answered with a reset.
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for option in (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL):
             connection.setsockopt(socket.IPPROTO_TCP, option, 15)
+        # The probes must outlast the address's lease, which grows with the time scale.
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3 * TIMESCALE)
     replies, key, count = connection.makefile("rb"), os.urandom(8).hex().encode(), 0
 
     def request() -> None:
