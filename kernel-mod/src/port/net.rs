@@ -475,6 +475,9 @@ pub(crate) fn send_surely(
         // Nothing but the time ends it.
         let _ = net.room.wait(Mode::Idle, Some(MOMENT), || false);
     }
+    if to.has_ended() {
+        return Err(SendError::Down);
+    }
     log::error!("cannot send to the node in slot {}: closing the session", to.slot());
     end_session(to.slot());
     Err(SendError::Down)
