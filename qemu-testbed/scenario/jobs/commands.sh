@@ -20,7 +20,16 @@ completions() {
 	HOLON_COMPLETE=fish clusterctl -- clusterctl "$@" | cut -f1 | grep -v '^-' | xargs
 }
 
-job=$(clusterctl run -d --on node2 --name talk --memory 64M --cpus 0.5 -- \
+limits=(--memory 64M --cpus 0.5)
+expected="67108864 50000 100000"
+# The debug kernel has no CPU bandwidth control, and a limit must not be ignored.
+if [ ! -e /proc/sys/kernel/sched_cfs_bandwidth_slice_us ]; then
+	said=$(clusterctl run --cpus 1 -- true 2>&1) || same $? 125
+	xargs -d '\n' <<<"$said" | tr -s ' ' | grep -q 'cannot enforce --cpus'
+	limits=(--memory 64M)
+	expected=67108864
+fi
+job=$(clusterctl run -d --on node2 --name talk "${limits[@]}" -- \
 	sh -c 'seq 3; mkfifo talk.fifo; cat talk.fifo; rm talk.fifo; exit 5')
 same "$(status clusterctl run -d --on node2 --name talk -- true)" 125
 same "$(status clusterctl job wait talk --timeout 1s)" 6
@@ -36,7 +45,7 @@ same "$(completions drain node)" "node1 node2 node3"
 # The command shares the job's cgroup, PIDs and files.
 # shellcheck disable=SC2016 # The job's shell expands it.
 inspect='cd /sys/fs/cgroup$(cut -d: -f3 /proc/self/cgroup); cat memory.max cpu.max; pgrep -cx cat'
-same "$(clusterctl job exec talk sh -c "$inspect" | xargs)" "67108864 50000 100000 1"
+same "$(clusterctl job exec talk sh -c "$inspect" | xargs)" "$expected 1"
 same "$(status clusterctl job exec talk sh -c 'exit 9')" 9
 same "$(status clusterctl job exec talk no-such-program)" 127
 clusterctl job logs -f talk >talk.log &

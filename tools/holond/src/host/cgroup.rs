@@ -101,6 +101,21 @@ pub(crate) fn enter(instance: Instance) -> io::Result<()> {
     }
 }
 
+/// Fails if the kernel cannot enforce one of the limits, which systemd would ignore silently.
+pub(crate) fn check_limits(instance: Instance, limits: Resources) -> io::Result<()> {
+    let all = [
+        (limits.memory_bytes.is_some(), "memory.max", "--memory"),
+        (limits.cpu_percent.is_some(), "cpu.max", "--cpus"),
+    ];
+    match all.iter().find(|(is_set, file, _)| *is_set && !path(instance).join(file).exists()) {
+        None => Ok(()),
+        Some((_, file, option)) => Err(io::Error::other(format!(
+            "the node cannot enforce {option}, because its cgroups have no {file}; \
+             use another node, or start the job without {option}"
+        ))),
+    }
+}
+
 /// The host PIDs in an instance's cgroup and its descendants. A removed cgroup has none.
 pub(crate) fn processes(instance: Instance) -> io::Result<Vec<i32>> {
     let mut found = Vec::new();

@@ -26,6 +26,11 @@ pub fn run(config: &str) -> Result<()> {
     let first_pid =
         cursor::begin(config.slot, config.instance.job, &cursor::taken(), &config.strays);
     cgroup::enter(config.instance).context("cannot enter the job's cgroup")?;
+    if let Err(error) = cgroup::check_limits(config.instance, config.resources) {
+        // There is no init yet, so the line for its PID stays empty.
+        let _ = writeln!(std::io::stdout(), "\n{error}");
+        exit(1);
+    }
     nix::unistd::setsid().context("setsid")?;
     let flags = CloneFlags::CLONE_NEWNS
         | CloneFlags::CLONE_NEWIPC
