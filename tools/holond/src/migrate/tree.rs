@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 
 /// How often a move is attempted while its blockers are transient, and the pause in between.
 const TRIES_MAX: u32 = 4;
+const TRIES_MAX_FOR_PROC_FILE: u32 = 20;
 pub(super) const AGAIN_TIME: Duration = Duration::from_millis(50);
 
 /// How many unclaimed results are kept. The module also starts moves by itself.
@@ -92,7 +93,7 @@ pub(crate) fn migrate(
     check_user(migrator, process, to).map_err(|error| ApiError { what: what.clone(), ..error })?;
     note(migrator, EventKind::MigrateStart, process, to, None);
     send_command(migrator, device, process, to);
-    let (end, mut tries) = (Instant::now() + migrator.node.time(MOVE_TIME), 0);
+    let (end, mut tries) = (Instant::now() + migrator.node.time(MOVE_TIME), Tries::default());
     let (mut collector, mut straggler) = (descendants::Collector::default(), None);
     loop {
         let (why, is_noted) = match device.migrate(
@@ -112,16 +113,14 @@ pub(crate) fn migrate(
                 return Err(ApiError::new(Code::Failure, what, errno.desc()).into());
             }
         };
-        tries += u32::from(!why.is_scattered());
+        let may_retry = tries.count(&why);
         let away = why.culprit.as_ref().filter(|_| why.is_scattered()).map(|it| it.id);
         // A database can be in a long `fsync`. A thread that is late twice in a row is stuck.
         let culprit = why.culprit.as_ref().map(|it| it.id);
         let was_slow =
             why.failure == Failure::NotStopped && straggler.replace(culprit) != Some(culprit);
         let pause = match away {
-            _ if !(was_slow || may_pass(&why)) || tries == TRIES_MAX || Instant::now() > end => {
-                None
-            }
+            _ if !(was_slow || may_pass(&why)) || !may_retry || Instant::now() > end => None,
             Some(pid) => {
                 collector.fetch(&migrator.cluster, device, ProcessId { pid, ..process }, requester)
             }
@@ -190,6 +189,28 @@ pub(crate) fn may_pass(why: &Refusal) -> bool {
     use eligible::Reason::{Epoll, FileLock, IoUring, OutsideView, SharedMapping, Vfork};
     let brief = [Vfork, OutsideView, Epoll, IoUring, FileLock, SharedMapping];
     why.is_about_descendant || brief.into_iter().any(|reason| why.reasons.contains(reason))
+}
+
+/// The failed attempts of one move.
+#[derive(Default)]
+struct Tries {
+    /// redis-server reads `/proc/self/stat` ten times a second, and on an overloaded node it has
+    /// that file open in most attempts. More attempts do not disturb a process that keeps such a
+    /// file open, because that is refused before the freeze.
+    with_proc_file: u32,
+    others: u32,
+}
+
+impl Tries {
+    /// Counts a failure, and returns whether another attempt is allowed.
+    fn count(&mut self, why: &Refusal) -> bool {
+        if why.reasons.iter().eq([eligible::Reason::OutsideView]) {
+            self.with_proc_file += 1;
+        } else if !why.is_scattered() {
+            self.others += 1;
+        }
+        self.with_proc_file < TRIES_MAX_FOR_PROC_FILE && self.others < TRIES_MAX
+    }
 }
 
 /// Waits for the result of an attempt that the module has started.
@@ -361,6 +382,20 @@ mod tests {
 
     fn event(attempt: u64) -> EvMigrated {
         EvMigrated { attempt, freeze_us: 5, ..EvMigrated::default() }
+    }
+
+    #[test]
+    fn an_open_proc_file_has_its_own_attempts() {
+        use eligible::Reason::{Epoll, OutsideView};
+        let mut tries = Tries::default();
+        let mut retries = |reason, limit| {
+            let reasons = eligible::Reasons::from_iter([reason]);
+            let why = Refusal::from_numbers(Failure::Ineligible.number().into(), reasons.bits());
+            let why = why.expect("a failure");
+            (0..limit).take_while(|_| tries.count(&why)).count()
+        };
+        assert_eq!(retries(OutsideView, 10), 10);
+        assert_eq!(retries(Epoll, 10), TRIES_MAX as usize - 1);
     }
 
     #[test]
