@@ -32,6 +32,7 @@ pub(super) const ALL: &[Scenario] = &[
     long("address-runtimes", |cluster| servers(cluster, "servers.py --addr tour java pools")),
     long("address-drain", |cluster| drain(cluster, "servers.py --addr drain")),
     long("address-node-killed", |cluster| node_killed(cluster, "--addr killed restarts")),
+    long("address-late-peer", late_peer),
     long("address-cut-off", cut_off),
     long("address-source-killed", |cluster| source_killed(cluster, "--addr killed")),
     long("address-target-killed", |cluster| target_killed(cluster, "--addr killed")),
@@ -66,6 +67,22 @@ pub(super) fn drain_under(cluster: &mut Cluster, words: &str) -> Result<()> {
 /// The clients of a server whose node fails see their connections end.
 fn node_killed(cluster: &mut Cluster, words: &str) -> Result<()> {
     play_with(cluster, &format!("servers.py {words}"), WAITING, |cluster| power_off(cluster, 2))?;
+    cluster.start(2)
+}
+
+/// The clients get their reset even if a third node is late to confirm that it has no process of
+/// the job.
+fn late_peer(cluster: &mut Cluster) -> Result<()> {
+    const WAITS: &str = "journalctl -u holond -n 9 | grep -q 'waiting for its processes'";
+    play_with(cluster, "servers.py --addr killed ends", WAITING, |cluster| {
+        cluster.sh(3, "systemctl kill --kill-whom=main -s STOP holond")?;
+        cluster.kill(2)?;
+        eventually("the home to wait for node3", SOON * 2, || {
+            Ok(cluster.capture(1, WAITS)?.status.success().then_some(()))
+        })?;
+        cluster.sh(3, "systemctl kill --kill-whom=main -s CONT holond")?;
+        cluster.sh(1, &format!("rm {WAITING}")).map(drop)
+    })?;
     cluster.start(2)
 }
 

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 /// The addresses are silent for up to twice the fence time, because the failure has to be detected
 /// first. TCP's backoff can delay the next retransmission by as long again.
 const HOLD_TIME: Duration = FENCE_TIME.saturating_mul(3);
+const POLL_TIME: Duration = Duration::from_millis(200);
 
 /// Until when each job must keep its namespaces in order to reset its clients.
 #[derive(Default)]
@@ -37,15 +38,35 @@ impl Holds {
 pub(super) fn reset_clients(jobs: &Jobs, job: u32) {
     let applies = |it: &JobRecord| !it.addresses.is_empty() && !it.state.is_over();
     let Some(record) = jobs.cluster.job(job).filter(applies) else { return };
-    if end::may_run_elsewhere(jobs, job) {
+    let began = Instant::now();
+    if !has_ended_elsewhere(jobs, job) {
         return;
     }
+    // The wait has prolonged the silence, and with it the clients' backoff.
+    let hold = jobs.node.time(HOLD_TIME) + began.elapsed();
     match claim(jobs, &record) {
         Ok(()) => {
-            jobs.address_holds.current().insert(job, Instant::now() + jobs.node.time(HOLD_TIME));
+            jobs.address_holds.current().insert(job, Instant::now() + hold);
         }
         Err(error) => log::warn!("cannot reset the clients of job {job}: {error:#}"),
     }
+}
+
+/// Waits briefly for the job's processes on other nodes to end. The target of an interrupted move
+/// still has some until it notices the failure too, which can be later than this node.
+fn has_ended_elsewhere(jobs: &Jobs, job: u32) -> bool {
+    if !end::may_run_elsewhere(jobs, job) {
+        return true;
+    }
+    log::info!("job {job} has lost its command; waiting for its processes on other nodes");
+    let limit = Instant::now() + jobs.node.time(FENCE_TIME);
+    while Instant::now() < limit {
+        std::thread::sleep(jobs.node.time(POLL_TIME));
+        if !end::may_run_elsewhere(jobs, job) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Takes the addresses for a restart, which takes at least the fence time. Without them the command
