@@ -451,6 +451,12 @@ def clients(_names: list[str]) -> None:
         download.end()
 
 
+def remove_client_network() -> None:
+    # A connection to a dead server keeps the namespace alive for minutes. Its interface would go on
+    # answering for the clients' address, and reset the connections of the next run.
+    sh(f"ip -n {NETNS} link del clients 2>&1; ip netns del {NETNS} 2>&1; :")
+
+
 def main(mode: str, *names: str) -> None:
     sh(f"rm -rf {DIR} && install -d -o user -g user {DIR}")
     (DIR / "page").write_bytes(PAGE)
@@ -463,12 +469,13 @@ def main(mode: str, *names: str) -> None:
     (DIR / "random").write_bytes(os.urandom(300_000))
     modes = {"tour": tour, "drain": drain, "killed": killed, "clients": clients}
     if HAVE_ADDRESSES:
-        sh(f"ip netns del {NETNS} 2>&1; ip netns add {NETNS} && "
+        remove_client_network()
+        sh(f"ip netns add {NETNS} && "
            f"ip link add link eth1 name clients netns {NETNS} type macvlan mode bridge && "
            f"ip -n {NETNS} addr add 10.77.0.60/24 dev clients && ip -n {NETNS} link set clients up")
     modes[mode](list(names or SERVERS))
     if HAVE_ADDRESSES:
-        sh(f"ip netns del {NETNS}")
+        remove_client_network()
     sh(f"rm -r {DIR}")
 
 
