@@ -31,7 +31,10 @@ impl Session {
     /// The current session, if the peer is up. From any context.
     pub(crate) fn with(slot: Slot) -> Option<Self> {
         let number = NUMBERS[slot.index()].load(Ordering::SeqCst);
-        (number & 1 == 1).then_some(Self { slot, number })
+        if number & 1 == 0 {
+            return None;
+        }
+        Some(Self { slot, number })
     }
 
     /// Whether it still lasts. This becomes false before the handlers learn of its end, so state
