@@ -260,6 +260,8 @@ void kapi_worker_run(struct kpi_worker *worker, void *data);
 int kpi_worker_become(struct kpi_worker *worker, const struct kpi_caller *caller);
 void kpi_worker_become_opener(struct kpi_worker *worker, struct kpi_file *file);
 void kpi_worker_spare(struct kpi_worker *worker, u64 handle); /* its triggers, in this view */
+/* Declares that the request closes an open file that only the worker's view has ever used. */
+void kpi_worker_close_private(struct kpi_worker *worker);
 /* The files that a request has changed and that some node may still have cached. */
 #define KPI_CHANGED_MAX 8
 struct kpi_changed {

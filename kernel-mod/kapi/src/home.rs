@@ -123,6 +123,12 @@ impl Worker {
         unsafe { raw::kpi_worker_spare(self.0.as_ptr(), handle) }
     }
 
+    /// Declares, until [`Worker::done`], that it closes an open file that only its view has used.
+    pub fn close_private(&self) {
+        // SAFETY: in the worker itself.
+        unsafe { raw::kpi_worker_close_private(self.0.as_ptr()) }
+    }
+
     /// Restores its own credentials, discards signals, and reports what the request has changed.
     pub fn done(&self) -> Changed {
         let mut changed = raw::kpi_changed::default();

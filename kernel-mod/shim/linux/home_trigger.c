@@ -24,6 +24,7 @@ struct kpi_trigger {
 	u32 events; /* those that are reported, if news.events is set */
 	unsigned int links; /* the link count at the last event */
 	atomic_t own_writers; /* at least as many as its view has opens for writing */
+	atomic_t has_ignored_close; /* since own_writers was last 0 */
 	/* The rest is under triggers_lock. */
 	struct list_head fired, polled;
 	struct kpi_trigger_news news;
@@ -206,6 +207,19 @@ static bool trigger_lost_link(struct kpi_trigger *t)
 	return S_ISREG(t->inode->i_mode) && xchg(&t->links, links) > links;
 }
 
+/*
+ * Whether a close can leave the view's pages in place. A close counts as a change because the file
+ * may have had a mapping, but the view already has the stores through its own mappings. Without
+ * this, every process that detaches from shared memory would make the others fetch it again.
+ */
+static bool trigger_ignores_close(const struct kpi_trigger *t)
+{
+	struct kpi_worker *worker = in_task() ? home_worker() : NULL;
+
+	return worker && worker->closes_private && worker->view == t->news.view &&
+	       !t->is_foreign && atomic_read(&t->own_writers) > 1;
+}
+
 static int trigger_event(struct fsnotify_group *group, u32 mask, const void *data, int data_type,
 			 struct inode *dir, const struct qstr *name, u32 cookie,
 			 struct fsnotify_iter_info *iter)
@@ -228,6 +242,10 @@ static int trigger_event(struct fsnotify_group *group, u32 mask, const void *dat
 		if ((mask & FS_OPEN) && t->on == KPI_ON_CHANGE) {
 			guard(spinlock_irqsave)(&triggers_lock);
 			trigger_start_polling(t);
+			continue;
+		}
+		if ((mask & FS_CLOSE_WRITE) && trigger_ignores_close(t)) {
+			atomic_set(&t->has_ignored_close, 1);
 			continue;
 		}
 		if (t->news.events)
@@ -320,7 +338,9 @@ void kpi_trigger_set_events(struct kpi_trigger *t, u32 mask)
 
 void kpi_trigger_count_writers(struct kpi_trigger *t, s32 change)
 {
-	atomic_add(change, &t->own_writers);
+	/* If the last two closes overlap, both are ignored, and nothing else ends the polling. */
+	if (!atomic_add_return(change, &t->own_writers) && atomic_xchg(&t->has_ignored_close, 0))
+		trigger_touched(t, false, GFP_NOFS);
 }
 
 struct kpi_trigger *kpi_trigger_new(const struct kpi_path *path, enum kpi_trigger_on on,

@@ -225,6 +225,11 @@ void kpi_worker_spare(struct kpi_worker *worker, u64 handle)
 	worker->spared = handle;
 }
 
+void kpi_worker_close_private(struct kpi_worker *worker)
+{
+	worker->closes_private = true;
+}
+
 void kpi_worker_done(struct kpi_worker *worker, struct kpi_changed *out)
 {
 	revert_creds(current_real_cred());
@@ -233,6 +238,7 @@ void kpi_worker_done(struct kpi_worker *worker, struct kpi_changed *out)
 		flush_signals(current);
 	worker->opener = NULL;
 	worker->spared = 0;
+	worker->closes_private = false;
 	*out = worker->changed;
 	worker->changed.count = 0;
 }

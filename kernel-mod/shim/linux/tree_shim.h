@@ -137,6 +137,7 @@ struct kpi_worker {
 	const struct cred *last; /* kept, for the next caller is mostly the same */
 	const struct cred *opener;
 	u64 view, spared;
+	bool closes_private; /* see kpi_worker_close_private() */
 	struct kpi_changed changed;
 };
 

@@ -160,6 +160,24 @@ def opening_a_mapped_file_again_keeps_its_pages(s: Stage) -> None:
 
 
 @case
+def unmapping_a_second_mapping_keeps_the_pages(s: Stage) -> None:
+    """Each new backend of PostgreSQL maps a segment that the others have mapped, too."""
+    if not s.differs:
+        return
+    at_home(s)
+    s.tour("node2")
+    s.far("put('file', b'home')", 4)
+    s.far("with open('file', 'r+b') as file: m = mmap.mmap(file.fileno(), 0)")
+    before = counter("recalls")
+    for byte in range(20):
+        s.far(f"with open('file', 'r+b') as f, mmap.mmap(f.fileno(), 0) as two: two[0] = {byte}")
+        s.far("m[0]", byte)
+    assert counter("recalls") - before < 10
+    s.home("get('file')", b"\x13ome")
+    s.far("m.close()")
+
+
+@case
 def a_writer_that_comes_during_the_move_is_noticed_without_a_store(s: Stage) -> None:
     if not s.differs:
         return

@@ -252,6 +252,9 @@ impl Drop for Writer {
 pub(super) struct Open {
     /// The node writes back the file's dirty pages through this open file.
     pub(super) stores: AtomicBool,
+    /// The view has opened the file itself and has never exported it, so no process outside the
+    /// view can have mapped it.
+    pub(super) is_private: AtomicBool,
     pub(super) handle: u64,
     /// It is neither a regular file nor a directory. Its I/O goes through a remote file, where it
     /// blocks no worker, so holonfs only closes it.
@@ -276,6 +279,7 @@ impl Open {
         let is_stream = !matches!(file.path().mode() & TYPE, REGULAR | DIRECTORY);
         Ok(Self {
             stores,
+            is_private: true.into(),
             handle,
             is_stream,
             job,
@@ -290,6 +294,7 @@ impl Open {
 
     /// Exports it as a remote file for as long as it is open, and returns that file's number.
     pub(super) fn export(&self) -> Result<u64> {
+        self.is_private.store(false, Ordering::Release);
         let handed = hand_over(self.file.plain())?;
         self.is_exported.store(true, Ordering::Release);
         Ok(self.exported.lock().insert(handed).file.0)

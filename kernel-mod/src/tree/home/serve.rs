@@ -167,7 +167,7 @@ impl<'a> Serving<'a> {
             }
             Op::ADOPT => return self.adopt(FileId(first)),
             Op::EXPORT => self.reply.value = self.open()?.export()?.into(),
-            Op::CLOSE => view.close(request.head.open.get()),
+            Op::CLOSE => self.close(),
             Op::READ => return self.read(first as i64, flags),
             Op::WRITE => return self.write(first as i64, flags),
             Op::LIST => return self.list(first as i64),
@@ -241,6 +241,9 @@ impl<'a> Serving<'a> {
         let handle = self.lend(file.path())?;
         let writer = Writer::of(&handle, file.plain().info().flags);
         let open = Open::new(&self.view.job, handle.id(), file, writer)?;
+        if self.request.op() == Op::ADOPT {
+            open.is_private.store(false, Ordering::Release);
+        }
         self.view.add(open).map(|id| self.reply.open = id.into())
     }
 
@@ -265,6 +268,14 @@ impl<'a> Serving<'a> {
         }
         self.reply.open = self.view.add(open)?.into();
         self.describe()
+    }
+
+    fn close(&self) {
+        // If another request still uses the file, that request closes it, as an ordinary change.
+        let open = self.view.remove(self.request.head.open.get()).and_then(Arc::into_inner);
+        if open.as_ref().is_some_and(|it| it.is_private.load(Ordering::Acquire)) {
+            self.worker.close_private();
+        }
     }
 
     /// Opens a remote file in this view. Knowing its number is proof of having been given the file.

@@ -184,9 +184,9 @@ impl View {
         Ok(id)
     }
 
-    pub(super) fn close(&self, id: u64) {
-        let gone = self.tables.lock().opens.remove(id);
-        drop(gone);
+    /// Takes an open file out of the view. Dropping the result closes it.
+    pub(super) fn remove(&self, id: u64) -> Option<Arc<Open>> {
+        self.tables.lock().opens.remove(id)
     }
 }
 
