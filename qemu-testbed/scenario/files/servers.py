@@ -25,7 +25,7 @@ import threading
 from collections.abc import Callable
 from pathlib import Path
 
-from stage import AS_USER, PATIENCE_S, ROUTE, TIMESCALE, eventually, sh
+from stage import AS_USER, IS_DEBUG, PATIENCE_S, ROUTE, TIMESCALE, eventually, sh
 
 DIR = Path("/home/user/servers")
 WAITING = Path("/var/tmp/servers-waiting")
@@ -387,6 +387,9 @@ def killed(outcomes: list[str]) -> None:
         server.start_client()
         server.move("node3")
     if outcome == "ends":
+        if IS_DEBUG:
+            # At this time scale, the home would keep the address for five more minutes.
+            sh(f"clusterctl job kill -s KILL {server.job}; :")
         sh(f"clusterctl job wait {server.job}; :")
         await_listener(server.port, exists=False)
     else:
@@ -473,6 +476,8 @@ def main(mode: str, *names: str) -> None:
         sh(f"ip netns add {NETNS} && "
            f"ip link add link eth1 name clients netns {NETNS} type macvlan mode bridge && "
            f"ip -n {NETNS} addr add 10.77.0.60/24 dev clients && ip -n {NETNS} link set clients up")
+        # By default a connect() gives up after two minutes, before a slow home sends its reset.
+        sh(as_client("sysctl -q net.ipv4.tcp_syn_retries=12"))
     modes[mode](list(names or SERVERS))
     if HAVE_ADDRESSES:
         remove_client_network()

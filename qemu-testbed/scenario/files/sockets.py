@@ -3,7 +3,7 @@ cases.py."""
 import sys
 
 from runner import case, main
-from stage import Stage, eventually, job, sh
+from stage import IS_DEBUG, Stage, eventually, job, sh
 
 HELPERS = """
 import select, threading, time
@@ -75,24 +75,26 @@ def connection_and_listener_survive_moves(s: Stage) -> None:
 
 @case
 def many_connections(s: Stage) -> None:
+    # The debug kernel cannot restore all of them before the freeze times out.
+    count, late = (200, 180) if IS_DEBUG else (900, 800)
     begin(s)
-    s.home("server = listener(); server.listen(900)")
-    s.far(f"ends = [connected({s.home.ask('server.getsockname()')}) for _ in range(900)]")
-    s.home("ends = [server.accept()[0] for _ in range(900)]")
+    s.home(f"server = listener(); server.listen({count})")
+    s.far(f"ends = [connected({s.home.ask('server.getsockname()')}) for _ in range({count})]")
+    s.home(f"ends = [server.accept()[0] for _ in range({count})]")
     s.far("polled = select.epoll(); index = {end.fileno(): at for at, end in enumerate(ends)}")
     s.far("for end in ends: polled.register(end, EPOLLIN)")
     ready = "sorted(index[fd] for fd, _ in polled.poll(0))"
-    s.home("ends[7].send(b'7'), ends[800].send(b'800')", (1, 3))
-    eventually("the data", lambda: s.far.ask(ready) == [7, 800])
+    s.home(f"ends[7].send(b'7'), ends[{late}].send(b'{late}')", (1, 3))
+    eventually("the data", lambda: s.far.ask(ready) == [7, late])
     for node in ("node3", "node1", "node2"):
         s.tour(node)
-        s.far(ready, [7, 800])
+        s.far(ready, [7, late])
     # What the restore has learned about a socket must not outlast the data.
-    s.far("ends[7].recv(9), ends[800].recv(9)", (b"7", b"800"))
+    s.far(f"ends[7].recv(9), ends[{late}].recv(9)", (b"7", b"%d" % late))
     s.far(ready, [])
     s.home("{end.send(bytes([index % 251])) for index, end in enumerate(ends)}", {1})
-    eventually("an event for each", lambda: s.far.ask(ready) == list(range(900)))
-    s.far("b''.join(end.recv(9) for end in ends) == DATA[:900]", True)
+    eventually("an event for each", lambda: s.far.ask(ready) == list(range(count)))
+    s.far(f"b''.join(end.recv(9) for end in ends) == DATA[:{count}]", True)
     for actor in (s.far, s.home):
         actor("for end in ends: end.close()")
 
