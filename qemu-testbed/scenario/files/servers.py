@@ -206,6 +206,8 @@ SERVERS: dict[str, tuple[str, int, Callable[[Place], Request]]] = {
     "java": (JAVA, 7808, web),
     "pools": ("python3 pools.py", 7809, web),
 }
+# A node with the debug kernel is too slow to run all of them at once.
+DEBUG_SERVERS = ("redis", "nginx", "sqlite")
 
 
 def start(command: str, options: str = "") -> str:
@@ -245,7 +247,7 @@ class Pgbench:
         self.query("create table counters(id serial primary key, n int)")
         sh(as_client(f"{POSTGRES}/pgbench -i -q -I dtGp {self.where} 2>&1"))
         # With -L it does not catch up on the transactions that it has missed in a pause.
-        options = "-n -c 2 -R 2 -L 5000 -T 9999 --exit-on-abort"
+        options = f"-n -c 2 -R {0.25 if IS_DEBUG else 2} -L 5000 -T 9999 --exit-on-abort"
         line = as_client(f"{POSTGRES}/pgbench {options} {self.where}")
         self.child = subprocess.Popen(line.split(), stdout=subprocess.DEVNULL)
         # After a failure it would keep the ssh session open.
@@ -273,7 +275,9 @@ class Server:
         if name == "postgres":
             create_database()
         self.job = start(command, options + (f" --addr {self.host}/24" if HAVE_ADDRESSES else ""))
-        self.name, self.rounds, self.pause_s = name, 0, 0.02
+        # PostgreSQL forks for each connection, which would saturate a node with the debug kernel.
+        self.pause_s = 10 if IS_DEBUG and name == "postgres" else 0.02
+        self.name, self.rounds = name, 0
         self.is_active = True
         self.stop, self.error = threading.Event(), Exception("no error")
         self.start_client()
@@ -478,7 +482,7 @@ def main(mode: str, *names: str) -> None:
            f"ip -n {NETNS} addr add 10.77.0.60/24 dev clients && ip -n {NETNS} link set clients up")
         # By default a connect() gives up after two minutes, before a slow home sends its reset.
         sh(as_client("sysctl -q net.ipv4.tcp_syn_retries=12"))
-    modes[mode](list(names or SERVERS))
+    modes[mode](list(names or (DEBUG_SERVERS if IS_DEBUG else SERVERS)))
     if HAVE_ADDRESSES:
         remove_client_network()
     sh(f"rm -r {DIR}")
