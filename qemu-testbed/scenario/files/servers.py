@@ -432,7 +432,8 @@ class Download:
                "cd repo; git add .; git -c user.name=test -c user.email=t@localhost commit -qm 1'")
         self.server, self.dir = start(server.format(port)), DIR / f"download-{name}"
         await_listener(port)
-        listener, self.credit = socket.create_server(("127.0.0.1", 0)), threading.Semaphore(0)
+        # The first pieces are the handshake, for which rsync's server has a time limit.
+        listener, self.credit = socket.create_server(("127.0.0.1", 0)), threading.Semaphore(10)
         relay_port = listener.getsockname()[1]
         threading.Thread(target=relay, args=(listener, port, self.credit), daemon=True).start()
         script = f"mkdir {self.dir}; cd {self.dir}; {client.format(relay_port)}; echo $? >status"
