@@ -206,7 +206,7 @@ SERVERS: dict[str, tuple[str, int, Callable[[Place], Request]]] = {
     "java": (JAVA, 7808, web),
     "pools": ("python3 pools.py", 7809, web),
 }
-# A node with the debug kernel is too slow to run all of them at once.
+# A drain on the slow debug kernel has only these. Every server still moves in a tour there.
 DEBUG_SERVERS = ("redis", "nginx", "sqlite")
 
 

@@ -54,6 +54,13 @@ def counter(name: str) -> int:
     return int(Path(f"/proc/sys/holon/tree/{name}").read_text())
 
 
+def map_a_file_on_node2(s: Stage) -> None:
+    at_home(s)
+    s.tour("node2")
+    s.far("put('file', b'home')", 4)
+    s.far("with open('file', 'r+b') as file: m = mmap.mmap(file.fileno(), 0)")
+
+
 def count_on_tour(s: Stage, name: bytes) -> None:
     s.far(COUNTER)
     for node in ROUTE:
@@ -147,10 +154,7 @@ def the_source_of_a_move_is_no_second_writer(s: Stage) -> None:
 def opening_a_mapped_file_again_keeps_its_pages(s: Stage) -> None:
     if not s.differs:
         return
-    at_home(s)
-    s.tour("node2")
-    s.far("put('file', b'home')", 4)
-    s.far("with open('file', 'r+b') as file: m = mmap.mmap(file.fileno(), 0)")
+    map_a_file_on_node2(s)
     before = counter("recalls")
     for byte in range(20):
         s.far(f"m[0] = {byte}")
@@ -164,10 +168,7 @@ def unmapping_a_second_mapping_keeps_the_pages(s: Stage) -> None:
     """Each new backend of PostgreSQL maps a segment that the others have mapped, too."""
     if not s.differs:
         return
-    at_home(s)
-    s.tour("node2")
-    s.far("put('file', b'home')", 4)
-    s.far("with open('file', 'r+b') as file: m = mmap.mmap(file.fileno(), 0)")
+    map_a_file_on_node2(s)
     before = counter("recalls")
     for byte in range(20):
         s.far(f"with open('file', 'r+b') as f, mmap.mmap(f.fileno(), 0) as two: two[0] = {byte}")

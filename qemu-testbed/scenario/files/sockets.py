@@ -75,7 +75,7 @@ def connection_and_listener_survive_moves(s: Stage) -> None:
 
 @case
 def many_connections(s: Stage) -> None:
-    # The debug kernel cannot restore all of them before the freeze times out.
+    # On a busy host, a move with 900 connections times out on the debug kernel.
     count, late = (200, 180) if IS_DEBUG else (900, 800)
     begin(s)
     s.home(f"server = listener(); server.listen({count})")
