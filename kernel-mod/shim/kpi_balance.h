@@ -49,6 +49,8 @@ bool kpi_syscall_guarded(void); /* whether the caller is a program of a guarded 
 void kpi_caller_ids_get(struct kpi_caller_ids *out);
 void kpi_caller_rights_get(struct kpi_caller_rights *out);
 bool kpi_caller_is_last(void); /* no other process but the init lives in its PID namespace */
+u64 kpi_syscall_address(void); /* of the instruction with which the caller has entered the kernel */
+void kpi_divert_to_exit(u64 address, u64 status, u64 mark);
 u32 kpi_fd_class(u32 fd);
 bool kpi_fd_is_on_root_mount(u32 fd);
 s64 kpi_user_string(u8 *out, u64 address, size_t len); /* as strncpy_from_user() */

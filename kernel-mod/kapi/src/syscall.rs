@@ -6,6 +6,7 @@ use crate::{
     errno::{to_code, Errno, Result},
     global::Global,
     module::Unloading,
+    own::Own,
     panic::poisoned,
     raw,
 };
@@ -107,6 +108,14 @@ pub fn is_vfork_child() -> bool {
     Current(PhantomData).ids().is_vfork_child
 }
 
+/// Has a thread continue with `exit_group(status)`, made by the system call instruction at
+/// `address`, and blocks all its signals but a `SIGTERM` that would kill it. The call's unused
+/// second argument is `mark`, or 0 if the thread has just returned from a `clone`.
+pub fn divert_to_exit(_own: &Own, address: u64, status: u64, mark: u64) {
+    // SAFETY: the thread's own context, on its way to user mode.
+    unsafe { raw::kpi_divert_to_exit(address, status, mark) }
+}
+
 /// The task that is making a call.
 pub struct Current(PhantomData<*const ()>);
 
@@ -117,6 +126,12 @@ impl Current {
         // SAFETY: a writable structure.
         unsafe { raw::kpi_caller_ids_get(&raw mut ids) };
         ids
+    }
+
+    /// The address of its system call instruction.
+    pub fn address(&self) -> u64 {
+        // SAFETY: a task in a system call has saved registers.
+        unsafe { raw::kpi_syscall_address() }
     }
 
     /// Its rights.

@@ -155,6 +155,7 @@ struct kpi_file *kpi_fifo_open(struct kpi_file *place, u32 flags, const u8 *data
 {
 	const struct path *path = &((struct file *)place)->f_path;
 	struct file *both = ERR_PTR(-EINVAL), *end = NULL;
+	struct pipe_inode_info *pipe;
 
 	if (is_local_fifo(d_inode(path->dentry)))
 		both = dentry_open(path, O_RDWR | O_NONBLOCK, current_cred());
@@ -162,9 +163,13 @@ struct kpi_file *kpi_fifo_open(struct kpi_file *place, u32 flags, const u8 *data
 	if (*err)
 		return NULL;
 	both->f_mode |= FMODE_NOCMTIME;
+	pipe = both->private_data;
 	/* A user who is over fs.pipe-user-pages-soft gets a smaller pipe. */
-	if (((struct pipe_inode_info *)both->private_data)->max_usage != PIPE_DEF_BUFFERS)
+	if (pipe->max_usage != PIPE_DEF_BUFFERS)
 		*err = -ENOSPC;
+	/* Another program has the pipe open, and its data would overtake the job's. */
+	else if (len && !pipe_empty(READ_ONCE(pipe->head), READ_ONCE(pipe->tail)))
+		*err = -EBUSY;
 	else if (len)
 		*err = all_or_error(kernel_write(both, data, len, NULL), len);
 	if (!*err) {

@@ -223,6 +223,30 @@ bool kpi_caller_is_last(void)
 	return true;
 }
 
+u64 kpi_syscall_address(void)
+{
+	return task_pt_regs(current)->ip - SYSCALL_INSN_LEN;
+}
+
+void kpi_divert_to_exit(u64 address, u64 status, u64 mark)
+{
+	struct pt_regs *regs = task_pt_regs(current);
+	const int number = syscall_get_nr(current, regs);
+	const bool is_term_fatal = !sigismember(&current->blocked, SIGTERM) &&
+				   !READ_ONCE(current->sighand->action[SIGTERM - 1].sa.sa_handler);
+
+	/* With this mask, handler_returns_to_vdso() would trust any old frame on the stack. */
+	regs->sp = 0;
+	regs->ip = address;
+	regs->ax = __NR_exit_group;
+	regs->di = status;
+	regs->si = number == __NR_clone || number == __NR_clone3 ? 0 : mark;
+	/* An interrupted call must neither be restarted nor bring back its signal mask. */
+	regs->orig_ax = -1;
+	clear_restore_sigmask();
+	kpi_mask_set(is_term_fatal ? ~sigmask(SIGTERM) : ~0ULL);
+}
+
 void kpi_caller_rights_get(struct kpi_caller_rights *out)
 {
 	*out = (struct kpi_caller_rights){

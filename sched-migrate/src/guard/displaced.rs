@@ -29,6 +29,8 @@ pub enum Wanted {
     File(u32),
     /// The path at this address.
     Path(u64),
+    /// The end of its process, which has to stop all other threads meanwhile.
+    Exit,
     /// Nothing that has a name.
     Other,
 }
@@ -56,6 +58,9 @@ pub fn check(syscall: &Syscall, thread: &dyn Thread) -> Option<Wanted> {
         fcntl | flock | getdents | getdents64 | fchdir | fchmod | fchown | fallocate | fstatfs
         | copy_file_range | sendfile | splice => Some(Wanted::File(int(args[0]))),
         mmap if args[3] & MAP_ANONYMOUS == 0 => Some(Wanted::File(int(args[4]))),
+        // Execute-only memory takes a protection key, with which a process cannot move.
+        mmap | mprotect if args[2] == PROT_EXEC => Some(Wanted::Other),
+        mprotect => None,
         mmap => unless(args[3] & (MAP_SHARED | MAP_HUGETLB) == 0),
         // A child could be orphaned, and that of a `vfork` could not move while its exec waits.
         clone => unless(is_thread(args[0])),
@@ -63,7 +68,7 @@ pub fn check(syscall: &Syscall, thread: &dyn Thread) -> Option<Wanted> {
         // Only a single tree can return, in which each process has its main thread, each socket
         // its peer, and each named pipe a writer.
         exit => unless(!thread.is_main()),
-        exit_group => unless(thread.is_last_process()),
+        exit_group => (!thread.is_last_process()).then_some(Wanted::Exit),
         kill | tgkill => unless(int(args[0]) == thread.pid()),
         close => unless(thread.is_regular(int(args[0]))),
         prlimit64 => unless(args[2] == 0),
@@ -88,7 +93,7 @@ fn is_independent(call: Call) -> bool {
     use Call::*;
     matches!(
         call,
-        brk | mprotect | munmap | mremap | madvise | membarrier
+        brk | munmap | mremap | madvise | membarrier
         | futex | futex_waitv | futex_wake | futex_wait | futex_requeue | set_tid_address
         | set_robust_list | rseq | sched_yield | restart_syscall | umask
         | getpid | gettid | getppid | getpgrp | getpgid | getsid | getuid | getgid | geteuid
@@ -106,6 +111,7 @@ fn is_independent(call: Call) -> bool {
 const F_GETFD: u32 = 1;
 const F_SETFD: u32 = 2;
 const F_GETFL: u32 = 3;
+const PROT_EXEC: u64 = 0x4;
 const MAP_SHARED: u64 = 0x1;
 const MAP_ANONYMOUS: u64 = 0x20;
 const MAP_HUGETLB: u64 = 0x4_0000;
@@ -203,8 +209,13 @@ mod tests {
 
     #[test]
     fn what_could_prevent_the_return_waits() {
-        for name in ["fork", "vfork", "exit", "exit_group", "socket", "setuid", "memfd_create"] {
+        for name in ["fork", "vfork", "exit", "socket", "setuid", "memfd_create"] {
             assert_eq!(wanted(name, &[]), Some(Other), "{name}");
+        }
+        assert_eq!(wanted("exit_group", &[]), Some(Exit));
+        for name in ["mmap", "mprotect"] {
+            assert_eq!(wanted(name, &[0, 4096, 4, 0x22]), Some(Other), "{name}");
+            assert_eq!(wanted(name, &[0, 4096, 5, 0x22]), None, "{name}");
         }
         for name in ["exit", "exit_group"] {
             assert_eq!(check(&syscall(name, &[]), &Fake { is_parent: false }), None);

@@ -14,13 +14,13 @@ use kapi::{
     lock_class,
     own::Own,
     park::{self, Parked, Then},
-    syscall::{Action, Current},
+    syscall::{self, Action, Current},
     task::Task,
     uaccess::{self, UserSlice},
     wait::Mode,
     Errno, Mutex, Result, WaitQueue,
 };
-use netproto::GlobalPid;
+use netproto::{GlobalPid, Slot};
 use sched_migrate::{
     guard::{
         displaced::{self, Thread, Wanted},
@@ -67,12 +67,72 @@ impl Parked for Waiter {
     }
 }
 
+/// Makes a thread call `exit_group`, because another thread of its process has done so.
+///
+/// At home that call ends all threads at once. While it waits here, the others must not produce
+/// output or crash, and no timer may change the exit status. So every thread makes the same call,
+/// with its signals blocked. This state consists of registers and masks, and therefore moves with
+/// the process.
+struct Exit {
+    address: u64,
+    status: u64,
+    /// The second argument of a call whose sibling threads have been diverted already. A thread
+    /// that has just created another does not get it, because that one may have been missed.
+    mark: u64,
+}
+
+impl Exit {
+    /// A thread can create another until it has its request. This bounds a chain of such threads.
+    const ROUNDS_MAX: u32 = 64;
+
+    /// Each home has its own mark, because a thread that is already frozen moves undiverted.
+    fn mark(home: Slot) -> u64 {
+        u64::from_be_bytes(*b"diverted") ^ u64::from(home.get())
+    }
+
+    /// Diverts the caller last, so that it tries again after a failure.
+    #[inline(never)]
+    fn request(self) -> Result {
+        let (exit, mut requested) = (shared(self)?, Table::new());
+        for _ in 0..Self::ROUNDS_MAX {
+            let (tree, before) = (Task::current()?.relatives(usize::MAX)?, requested.len());
+            for it in tree.iter().filter(|it| it.task.is_current() && !it.task.is_this_thread()) {
+                if requested.get(it.is.tid).is_none() {
+                    requested.insert(it.is.tid, ())?;
+                    // Any other error means that the thread is exiting.
+                    if park::request(&it.task, exit.clone()) == Err(Errno::ENOMEM) {
+                        return Err(Errno::ENOMEM);
+                    }
+                }
+            }
+            if requested.len() == before {
+                break;
+            }
+        }
+        park::request(&Task::current_thread()?, exit)
+    }
+}
+
+impl Parked for Exit {
+    fn parked(self: Arc<Self>, own: &Own) -> Then {
+        if !own.exiting() {
+            syscall::divert_to_exit(own, self.address, self.status, self.mark);
+        }
+        Then::GoOn
+    }
+}
+
 /// Decides on a call that has entered the kernel.
 pub(super) fn enter(current: &Current, call: &Syscall) -> Action {
     let Some(wanted) = displaced::check(call, &Caller(current)) else { return Action::Run };
-    let Some((process, _)) = guard::program() else { return Action::Run };
+    let Some((process, home)) = guard::program() else { return Action::Run };
+    let mark = Exit::mark(home);
     // The call must not run even if this fails for lack of memory. It then comes here again.
-    let _ = request_wait(current, process, call.number, wanted);
+    let _ = if wanted == Wanted::Exit && call.args[1] != mark {
+        Exit { address: current.address(), status: call.args[0], mark }.request()
+    } else {
+        request_wait(current, process, call.number, wanted)
+    };
     Action::Restart
 }
 
@@ -87,7 +147,7 @@ fn request_wait(current: &Current, process: GlobalPid, number: u32, wanted: Want
         }
         // Of a path that is too long, the buffer keeps the start.
         Wanted::Path(address) => _ = current.string(address, &mut call.path),
-        Wanted::Other => {}
+        Wanted::Exit | Wanted::Other => {}
     }
     park::request(&Task::current_thread()?, shared(Waiter(call))?)
 }

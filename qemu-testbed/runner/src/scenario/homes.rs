@@ -19,6 +19,7 @@ pub(super) const ALL: &[Scenario] = &[
     quick("home-move", move_and_return),
     quick("home-displaced-return", |cluster| with_nfs(cluster, SERVER, displaced::round_trip)),
     long("home-displaced-limits", displaced::limits),
+    long("home-displaced-interrupted", displaced::interrupted),
     long("home-displaced-power-cut", |cluster| with_nfs(cluster, SERVER, displaced::power_cut)),
     long("home-refused", |cluster| with_nfs(cluster, SERVER, refusals::all)),
     long("home-files", |cluster| with_nfs(cluster, SERVER, files::all)),

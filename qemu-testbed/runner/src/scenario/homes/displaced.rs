@@ -116,6 +116,39 @@ pub(super) fn power_cut(cluster: &mut Cluster) -> Result<()> {
     is_cleaned_up(cluster)
 }
 
+/// While a job is displaced, one of its processes exits, its program is overwritten, and another
+/// program writes to its named pipe.
+pub(super) fn interrupted(cluster: &mut Cluster) -> Result<()> {
+    in_work(cluster, 1, "rm -rf ./* /tmp/interrupted && cp /usr/bin/python3 program")?;
+    let script = place::repo().join("qemu-testbed/scenario/homes/interrupted.py");
+    cluster.push(1, &script, &format!("{WORK}/job.py"))?;
+    let worker = Worker(cluster.run(1, &format!("--cwd {WORK} -- ./program -S job.py"))?);
+    let job = worker.0;
+    worker.works(cluster)?;
+    cluster.sh(2, &format!("{DRAIN} && clusterctl job kill {job} -s USR2"))?;
+    let wait = waits(cluster, job)?;
+    ensure!(wait["call"] == "exit_group", "{wait}");
+    // Each takes more than a second, so the child's thread and timer are due afterwards.
+    (0..4).try_for_each(|_| worker.works(cluster))?;
+
+    in_work(cluster, 1, "cp /bin/sleep program")?;
+    let writer =
+        "exec 3<>/tmp/interrupted; echo other >&3; sleep 9301 >/dev/null 2>&1 </dev/null &";
+    in_work(cluster, 1, writer)?;
+    cluster.sh(2, "clusterctl uncordon node1")?;
+    eventually("the return to be refused", 2 * SOON, || {
+        let home = field(cluster, job, "home")?;
+        ensure!(home != "node1", "the job has returned behind the data of another writer");
+        let said = cluster.sh(2, &format!("clusterctl job move {job} --to node1 2>&1; true"))?;
+        println!("{said}");
+        Ok(said.to_lowercase().contains("busy").then_some(()))
+    })?;
+    cluster.sh(1, "pkill -fx 'sleep 9301'")?;
+    returns(cluster, job)?;
+    worker.finish(cluster)?;
+    is_cleaned_up(cluster)
+}
+
 /// What keeps a job from being displaced, and what can be done with one that is.
 pub(super) fn limits(cluster: &mut Cluster) -> Result<()> {
     let end = |job: u32| {

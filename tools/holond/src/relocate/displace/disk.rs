@@ -151,6 +151,7 @@ mod tests {
             acl: None,
             content: None,
             is_written: false,
+            is_executed: false,
         };
         let disk = Disk { log: PathBuf::new(), originals: Originals::default() };
         assert_eq!(disk.find(&file).expect("found"), Some((path.clone(), identity)));

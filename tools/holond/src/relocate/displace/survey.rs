@@ -38,6 +38,9 @@ pub(in crate::relocate) struct UsedFile {
     pub(super) content: Option<(u64, [u64; 2])>,
     /// Whether the job has it open for writing.
     pub(super) is_written: bool,
+    /// Whether it is the program of one of the job's processes.
+    #[serde(default)]
+    pub(super) is_executed: bool,
 }
 
 impl UsedFile {
@@ -51,6 +54,7 @@ impl UsedFile {
             acl: xattr::get_deref(link_to(file), ACL_ATTRIBUTE).ok().flatten(),
             content: None,
             is_written: false,
+            is_executed: false,
         }
     }
 
@@ -101,6 +105,7 @@ pub(super) fn is_software(path: &Path) -> bool {
 struct Usage {
     has_content: bool,
     is_written: bool,
+    is_executed: bool,
 }
 
 /// The files, and an `O_PATH` descriptor for each. The list is exact only if the job is frozen.
@@ -109,8 +114,11 @@ pub(super) fn files(it: &Relocator, job: &Candidate) -> Result<(Vec<UsedFile>, V
     let mut found: BTreeMap<PathBuf, (File, Usage)> = BTreeMap::new();
     for link in job.links()? {
         let is_descriptor = link.parent().is_some_and(|parent| parent.ends_with("fd"));
+        let is_executed = link.ends_with("exe");
         let is_wanted = |path: &Path| {
-            let is_known = !is_descriptor && found.get(path).is_some_and(|it| it.1.has_content);
+            let is_known = !is_descriptor
+                && !is_executed
+                && found.get(path).is_some_and(|it| it.1.has_content);
             path.is_absolute() && !is_known && !nfs.iter().any(|top| path.starts_with(top))
         };
         let Some((path, file)) = pin(&link, is_wanted) else { continue };
@@ -125,6 +133,7 @@ pub(super) fn files(it: &Relocator, job: &Candidate) -> Result<(Vec<UsedFile>, V
         let has_content = !is_descriptor || is_software(&path) && access == 0o400;
         let (_, usage) = found.entry(path).or_insert((file, Usage::default()));
         usage.has_content |= has_content;
+        usage.is_executed |= is_executed;
         usage.is_written |= is_descriptor && access & 0o200 != 0;
     }
     let copied = found.values().filter(|it| it.1.has_content).flat_map(|it| it.0.metadata());
@@ -146,7 +155,7 @@ fn describe(
     job: &Candidate,
     path: &Path,
     file: &File,
-    Usage { has_content, is_written }: Usage,
+    Usage { has_content, is_written, is_executed }: Usage,
 ) -> Result<Option<UsedFile>> {
     let data = file.metadata()?;
     let kinds = [libc::S_IFREG, libc::S_IFDIR, libc::S_IFIFO];
@@ -175,5 +184,11 @@ fn describe(
         );
         Identity::of(&data)
     };
-    Ok(Some(UsedFile { identity, content, is_written, ..UsedFile::of(file, &data, path) }))
+    Ok(Some(UsedFile {
+        identity,
+        content,
+        is_written,
+        is_executed,
+        ..UsedFile::of(file, &data, path)
+    }))
 }

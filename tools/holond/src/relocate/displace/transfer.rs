@@ -17,7 +17,7 @@ use anyhow::{Context, Result};
 use holon_api::arg::Arg;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File, OpenOptions};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -193,8 +193,8 @@ fn provide_original(
     file: &UsedFile,
 ) -> Result<Option<Needed>> {
     let (path, identity) = match disk.find(file)? {
-        Some(found) => found,
-        None => {
+        Some((path, identity)) if !is_overwritten(it, &path, file)? => (path, identity),
+        _ => {
             let place = disk::place_of_replaced(job, file)?;
             placeholders::create(&place, file)?;
             if !placeholders::fill(&place, file, &it.digests)? {
@@ -208,6 +208,16 @@ fn provide_original(
     };
     let is_current = path == file.path() && identity == file.identity;
     Ok((!is_current).then(|| Needed::Update(path.as_os_str().into(), identity)))
+}
+
+/// Whether the file at `path` is a program whose content has changed. Only a process on this node
+/// makes writes to its program fail with `ETXTBSY`. Other mapped files can change at home too.
+fn is_overwritten(it: &Relocator, path: &Path, file: &UsedFile) -> Result<bool> {
+    let Some((len, hash)) = file.content.filter(|_| file.is_executed) else { return Ok(false) };
+    // The user can have replaced it since, perhaps by a link to a device or to a huge file.
+    let pinned = OpenOptions::new().read(true).custom_flags(libc::O_PATH).open(path)?;
+    let found = open_regular(&pinned)?;
+    Ok(found.metadata()?.len() != len || it.digests.of(&found, path)?.hash != hash)
 }
 
 fn write(it: &Relocator, request: &WriteContent, bytes: &[u8]) -> Result<()> {
