@@ -144,6 +144,7 @@ struct kpi_tfile_info {
 	u32 nameless; /* lives on a mount without paths: pipe, socket, memfd */
 	u32 is_tty;
 	u32 has_owner; /* F_SETOWN, F_SETSIG, dnotify or a lease has set up signals for it */
+	u32 tty_has_owner; /* the same for a terminal, for which has_owner is 0 */
 	u32 by_program; /* a user's program serves its file system: it need not answer */
 	u64 pos, dev, ino, rdev, size, mtime_ns, nlink, magic;
 	u64 refs; /* to the open file, all over the node */

@@ -76,18 +76,16 @@ static u32 kind_of(const struct inode *inode)
 	}
 }
 
-/*
- * A terminal keeps its owner after O_ASYNC has been cleared, but sends it no signals, so it does
- * not count. Nor does an owner outside of any job, which a migration does not affect.
- */
+/* An owner outside of any job does not count, because a migration does not affect it. */
 static bool has_signal_owner(struct file *file, bool is_tty)
 {
 	struct fown_struct *owner = file_f_owner(file);
 
-	if (!owner || is_tty)
+	if (!owner)
 		return false;
 	guard(read_lock_irqsave)(&owner->lock);
-	if (!owner->pid)
+	/* O_ASYNC makes a terminal's foreground group the owner, and would do so again. */
+	if (!owner->pid || (is_tty && (owner->signum || owner->pid_type == PIDTYPE_PGID)))
 		return owner->signum;
 	return owner->pid->level && pid_has_task(owner->pid, owner->pid_type);
 }
@@ -131,7 +129,11 @@ void kpi_tfile_info(struct kpi_file *file, struct kpi_tfile_info *out)
 		      (MAJOR(inode->i_rdev) == 4 || MAJOR(inode->i_rdev) == 5 ||
 		       (MAJOR(inode->i_rdev) >= 136 && MAJOR(inode->i_rdev) <= 143) ||
 		       MAJOR(inode->i_rdev) == 229);
-	out->has_owner = has_signal_owner(f, out->is_tty);
+	/* A terminal keeps its owner after O_ASYNC has been cleared, but sends it no signals. */
+	if (out->is_tty)
+		out->tty_has_owner = has_signal_owner(f, true);
+	else
+		out->has_owner = has_signal_owner(f, false);
 	out->by_program = !strcmp(inode->i_sb->s_type->name, "fuse");
 	out->pos = f->f_pos;
 	out->dev = inode->i_sb->s_dev;

@@ -130,11 +130,12 @@ def streams() -> None:
 def output() -> None:
     """The client gets all that the job prints by itself, also just after the commit."""
     shell = Session("--no-balance --restart exec")
-    shell.type("i=0; until read -t 0.02; do echo out$((i += 1)); done\n")
+    # bash reports a timeout if the line arrives as the time runs out, but it stores the line.
+    shell.type('i=0; until read -t 0.02 || [ "$REPLY" ]; do echo out$((i += 1)); done\n')
     shell.expect("out1\r")
     shell.job.move()
     shell.job.move()
-    shell.type("\n")
+    shell.type("x\n")
     numbers = [int(it) for it in re.findall(r"out(\d+)", shell.expect("ready:"))]
     assert numbers == list(range(2, numbers[-1] + 1)), numbers
     shell.end()
@@ -151,6 +152,30 @@ def refused() -> None:
     sh(f"clusterctl job exec --cwd / {shell.job.number} pkill -fx 'sleep 9205' </dev/null")
     shell.type("\n")
     shell.run(CTRL_D, "26 +26 +2504")
+
+    set_signal = "python3 -Sc 'import fcntl; fcntl.fcntl(0, fcntl.F_SETSIG, {})'"
+    shell.run(set_signal.format(10))
+    said = shell.job.try_move()
+    assert "F_SETSIG" in said and shell.job.field("home") == "node1", said
+    shell.run(set_signal.format(0))
+    # The owner that O_ASYNC leaves behind is no obstacle.
+    toggle = "import fcntl as f, os; [f.fcntl(0, f.F_SETFL, it) for it in (os.O_ASYNC, 0)]"
+    shell.start(f"(python3 -Sc '{toggle}'; exec sleep 9207)", "sleep 9207")
+    for _ in range(2):
+        shell.job.move()
+    shell.interrupt()
+
+    # The group in the foreground loses its only member, and the shell still waits for the command.
+    abandon = ("import os, subprocess as s; p = s.Popen('cat', stdin=s.PIPE, process_group=0); "
+               "os.tcsetpgrp(0, p.pid); p.communicate(); os.execlp('sleep', 'sleep', '9206')")
+    shell.start(f'python3 -Sc "{abandon}"', "sleep 9206")
+    said = shell.job.try_move()
+    assert "foreground" in said and shell.job.field("home") == "node1", said
+    shell.type("echo back $((6 * 7))\n")
+    sh(f"clusterctl job exec --cwd / {shell.job.number} pkill -fx 'sleep 9206' </dev/null")
+    shell.expect("back 42")
+    shell.expect("ready:")
+
     shell.run("chmod 0 $(tty)")
     said = shell.job.try_move()
     assert "Descriptor 0" in said and shell.job.field("home") == "node1", said

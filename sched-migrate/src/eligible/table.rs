@@ -391,9 +391,16 @@ reasons! {
             "Move the job when it no longer uses the file, or restart the program.";
         HomeLock: Move "is locked, or is also mapped for writing."
             "Move the job when it has released the file.";
-        HomeMapping: Move "is a shared mapping of a file that is open for writing."
-            "Move the job when it has unmapped the file.";
+        HomeMapping: Move "is a shared mapping of a file that is open for writing, or takes the \
+            job's shared memory over the limit of 16 MiB."
+            "Move the job when it has unmapped it.";
         HomeDirectory: Move "is a directory that is being read." "Try again.";
+        HomeSplit: Move "is not the ancestor of all other processes of its job."
+            "Move the job when the other process trees have exited.";
+        HomeSignals: Move "is a terminal for which F_SETOWN or F_SETSIG has set up signals."
+            "Move the job when it has reset both to 0, or has ended.";
+        HomeForeground: Move "has a terminal whose foreground process group has no members."
+            "Move the job when a shell has taken the terminal back.";
     }
     R52 Address "address" "The job has its own IP address, which cannot move at the moment." {
         AddressSplit: Move "would be separated from the job's address, which moves only with all \

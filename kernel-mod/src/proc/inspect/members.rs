@@ -303,7 +303,9 @@ impl Members {
 
     /// Why the tree cannot move even though each process could.
     pub(crate) fn shape(&self) -> Option<Trouble> {
-        self.shape.map(|(fact, culprit)| Trouble::of(fact, culprit))
+        let of_job = || self.is_relocation.then(|| relocation::check_tree(self)).flatten();
+        let found = self.shape.or_else(|| of_job().map(|fact| (fact, 0)));
+        found.map(|(fact, culprit)| Trouble::of(fact, culprit))
     }
 
     /// The blockers of the first process that has any. Does not look up paths.

@@ -10,6 +10,7 @@ use core::time::Duration;
 
 use holon_uapi::relocate as uapi;
 use kapi::{
+    alloc::collected,
     fileref::{self, FileRef},
     tree, Errno, Result,
 };
@@ -135,9 +136,14 @@ pub(super) fn freeze_and_wait(
     address::check_backlog(&members).map_err(|trouble| leaving.stays(&trouble))?;
     // The new home is another NFS client, and sees only what has reached the server.
     let open = members.all.iter().flat_map(|it| &it.survey.outline.fds).map(|fd| &fd.file);
-    let mut written = open.filter(|it| path::is_on_nfs(&it.info()) && it.describe().writable);
-    written.try_for_each(tree::write_back).map_err(capture)?;
+    let written = open.filter(|it| path::is_on_nfs(&it.info()) && it.describe().writable);
+    let written = collected(written.map(|file| Ok(file.clone()))).map_err(capture)?;
+    // The writeback can outlast the freeze. References to the job's other files would then delay
+    // the effects of closing them, such as the end of file on a pipe.
     drop(members);
+    for file in written.into_iter().take_while(|_| !leaving.is_over()) {
+        tree::write_back(&file).map_err(capture)?;
+    }
     // The daemon would take a late report for that of its next attempt.
     if leaving.is_over() {
         return Err(Failure::Aborted);
@@ -186,6 +192,16 @@ pub(crate) fn check(tree: &Members, member: &Member, trouble: &mut Trouble) {
     }
 }
 
+/// What keeps a job from moving although each of the processes in this tree could.
+pub(crate) fn check_tree(tree: &Members) -> Option<Fact> {
+    // The daemon refuses this too, but its list is older, and lacks a process whose main thread
+    // has exited. The old home's cleanup would kill whatever has stayed behind.
+    if tree.all.first()?.task.has_others_in_job() {
+        return Some(Fact::HomeSplit);
+    }
+    (tree.is_frozen && terminal::has_empty_foreground(tree)).then_some(Fact::HomeForeground)
+}
+
 /// This includes an open file that NFS has renamed instead of deleting it.
 fn is_deleted(file: &FileRef) -> bool {
     let info = file.info();
@@ -198,6 +214,7 @@ fn descriptor(tree: &Members, file: &FileRef) -> Option<Fact> {
     let is_shared = tree.is_frozen && !tree.sharing.is_alone(file);
     let is_copied = replaced::is_copied(tree, file);
     match info.kind {
+        _ if info.tty_has_owner != 0 && terminal::is_carried(tree, file) => Some(Fact::HomeSignals),
         _ if fd::is_recreated(tree, file) => None,
         _ if file.pipe().is_some() => tree.is_frozen.then_some(Fact::HomeFile),
         fileref::KIND_SOCKET if tree.address.as_ref().is_some_and(|it| it.has(file)) => None,

@@ -47,6 +47,12 @@ pub(crate) fn role(tree: &Members, member: &Member) -> TerminalRole {
     }
 }
 
+/// Whether no process would take the foreground on the new home, so that the root would keep it.
+pub(crate) fn has_empty_foreground(tree: &Members) -> bool {
+    let has = |wanted| tree.all.iter().any(|member| role(tree, member) == wanted);
+    has(TerminalRole::Background) && !has(TerminalRole::Foreground)
+}
+
 /// Puts the group of a restored process into the foreground, if it was there. The restore helper
 /// has acquired the terminal, but the process joins its group only during the freeze.
 pub(crate) fn restore_foreground(task: &Task, subject: &Subject) -> Result {

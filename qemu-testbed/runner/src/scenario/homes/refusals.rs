@@ -40,6 +40,11 @@ fn sees_no_local_disk(cluster: &Cluster) -> Result<()> {
 
 fn by_job(cluster: &Cluster) -> Result<()> {
     const PIPE: &str = "/usr/share/holon-pipe";
+    /// Such a process looks like a zombie, although a thread of it runs.
+    const MAIN_THREAD_EXITS: &str = "setsid -f python3 -Sc \"import ctypes, threading, time; \
+        threading.Thread(target=time.sleep, args=[2000]).start(); \
+        ctypes.CDLL(None).pthread_exit(0)\"; \
+        until pgrep -r Z python3 >/dev/null; do sleep 0.2; done";
     let on_both = |line: &str| (1..=2).try_for_each(|node| cluster.sh(node, line).map(drop));
     on_both(&format!("mkfifo -m 666 {PIPE}"))?;
     let portable =
@@ -56,6 +61,7 @@ fn by_job(cluster: &Cluster) -> Result<()> {
         (portable("mkfifo /tmp/f; exec 5<>/tmp/f; chmod 0 /tmp/f"), "Descriptor 5"),
         (portable(&format!("exec 5<>{PIPE}")), "the named pipe"),
         (portable("setsid -f sleep 2000"), "separate process trees"),
+        (portable(MAIN_THREAD_EXITS), "ancestor"),
     ];
     for (words, reason) in cases {
         let job = cluster.run(1, &words)?;
