@@ -53,7 +53,21 @@ fn daemon_restarted(cluster: &mut Cluster) -> Result<()> {
         log.matches("status=6").count() == 1 && log.contains("x6"),
         "job logs -f printed: {log}"
     );
-    Ok(())
+    init_dies_unseen(cluster)
+}
+
+/// The next daemon removes the files of an init that has died while no daemon was running.
+fn init_dies_unseen(cluster: &Cluster) -> Result<()> {
+    let job = cluster.run(2, "-- sleep 1000")?;
+    let is_gone = |what: &str, find: String| {
+        eventually(what, SOON, || Ok(cluster.sh(2, &find)?.is_empty().then_some(())))
+    };
+    cluster.sh(2, &format!("systemctl stop holond; kill -9 $(cat /run/holon/jobs/{job}.0.pid)"))?;
+    let cgroup = format!("find /sys/fs/cgroup -name holon-job-{job}.0.scope 2>/dev/null; true");
+    is_gone("systemd to remove the job's cgroup", cgroup)?;
+    cluster.sh(2, "systemctl start holond")?;
+    cluster.sees_up(1, cluster.len())?;
+    is_gone("the init's files to be removed", format!("find /run/holon/jobs -name '{job}.*'"))
 }
 
 /// Debian's Prometheus scrapes all nodes, and each query of the dashboard returns data.

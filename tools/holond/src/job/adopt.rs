@@ -20,7 +20,7 @@ const HEARING_PAUSE: Duration = Duration::from_millis(100);
 
 /// Reconnects to the surviving inits, and cleans up after those that have exited.
 pub(crate) fn run(jobs: &Arc<Jobs>) {
-    for instance in inits::left_behind() {
+    for instance in inits::present() {
         match jobs.cluster.job(instance.job) {
             // The job's home has moved, and the previous daemon has not cleaned up.
             Some(record) if is_of_former_home(instance, &record) => {

@@ -194,7 +194,9 @@ fn forget_if(
             slot.set(None);
             exec::job_killed(jobs, job);
         }
-        let old = cgroup::instances_of(job, upto);
+        // systemd removes the cgroup of an init that has exited, but not its files.
+        let mut old = inits::present();
+        old.retain(|instance| instance.job == job && instance.restarts <= upto);
         let is_free = slot.get().is_none();
         if is_free {
             jobs.restartables.drop_job(job);

@@ -244,8 +244,8 @@ fn connect(
     Ok(handle)
 }
 
-/// Inits that an earlier daemon left here.
-pub(crate) fn left_behind() -> Vec<Instance> {
+/// The inits that have a socket or a cgroup on this node, whether or not they still run.
+pub(crate) fn present() -> Vec<Instance> {
     let entries = fs::read_dir(DIR).into_iter().flatten().flatten();
     let name = |e: fs::DirEntry| Instance::parse(e.file_name().to_str()?.strip_suffix(".sock")?);
     let mut found: Vec<Instance> = entries.filter_map(name).chain(cgroup::instances()).collect();
