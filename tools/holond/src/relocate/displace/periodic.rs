@@ -147,8 +147,8 @@ fn sweep(it: &Relocator) {
 fn may_return(job: &JobRecord, own: u32) -> bool {
     // A job that counts as lost is still running if its temporary home was only cut off. After a
     // power failure here, the stored record of a job that has left may still say that it moves.
-    let has_left = job.disk_node == Some(own) || job.home == own && job.moving_to.is_some();
-    has_left && job.state != JobState::Ended
+    let is_leaving = job.home == own && job.moving_to.is_some() && job.uses_home_disk();
+    (job.disk_node == Some(own) || is_leaving) && job.state != JobState::Ended
 }
 
 /// An archive that has the only copy of some files is set aside for the administrator.
@@ -172,5 +172,12 @@ mod tests {
         let job = |state| JobRecord { state, disk_node: Some(0), ..record(7, 1) };
         assert!(may_return(&job(JobState::Lost), 0) && !may_return(&job(JobState::Ended), 0));
         assert!(!may_return(&job(JobState::Running), 2));
+    }
+
+    #[test]
+    fn a_portable_job_that_was_lost_in_a_move_keeps_no_files() {
+        let job = JobRecord { state: JobState::Lost, moving_to: Some(0), ..record(7, 1) };
+        assert!(may_return(&job, 1));
+        assert!(!may_return(&JobRecord { is_portable: true, ..job }, 1));
     }
 }
