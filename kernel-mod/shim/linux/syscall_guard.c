@@ -235,7 +235,10 @@ void kpi_divert_to_exit(u64 address, u64 status, u64 mark)
 	const bool is_term_fatal = !sigismember(&current->blocked, SIGTERM) &&
 				   !READ_ONCE(current->sighand->action[SIGTERM - 1].sa.sa_handler);
 
-	/* With this mask, handler_returns_to_vdso() would trust any old frame on the stack. */
+	/*
+	 * With all signals blocked, handler_returns_to_vdso() would take a stale signal frame for
+	 * a running handler. The thread needs no stack any more, so leave none to be scanned.
+	 */
 	regs->sp = 0;
 	regs->ip = address;
 	regs->ax = __NR_exit_group;

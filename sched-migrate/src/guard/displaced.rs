@@ -29,7 +29,7 @@ pub enum Wanted {
     File(u32),
     /// The path at this address.
     Path(u64),
-    /// The end of its process, which has to stop all other threads meanwhile.
+    /// `exit_group`. The other threads of the process have to stop while it waits.
     Exit,
     /// Nothing that has a name.
     Other,

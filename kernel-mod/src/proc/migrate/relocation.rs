@@ -192,7 +192,7 @@ pub(crate) fn check(tree: &Members, member: &Member, trouble: &mut Trouble) {
     }
 }
 
-/// What keeps a job from moving although each of the processes in this tree could.
+/// Finds a blocker that concerns the whole job instead of one process.
 pub(crate) fn check_tree(tree: &Members) -> Option<Fact> {
     // The daemon refuses this too, but its list is older, and lacks a process whose main thread
     // has exited. The old home's cleanup would kill whatever has stayed behind.

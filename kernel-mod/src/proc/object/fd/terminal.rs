@@ -47,7 +47,8 @@ pub(crate) fn role(tree: &Members, member: &Member) -> TerminalRole {
     }
 }
 
-/// Whether no process would take the foreground on the new home, so that the root would keep it.
+/// Whether the terminal's foreground process group has no living member. The restore would then
+/// leave the root's group in the foreground.
 pub(crate) fn has_empty_foreground(tree: &Members) -> bool {
     let has = |wanted| tree.all.iter().any(|member| role(tree, member) == wanted);
     has(TerminalRole::Background) && !has(TerminalRole::Foreground)
