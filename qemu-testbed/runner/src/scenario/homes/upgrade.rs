@@ -34,7 +34,9 @@ fn under_jobs(cluster: &mut Cluster) -> Result<()> {
         if jobs.is_none() {
             jobs = Some((Worker::start(cluster, "", "")?, Build::start(cluster)?));
         }
-        let said = cluster.sh(SERVER, &format!("clusterctl drain node{node} 2>&1"))?;
+        // On the debug kernel, the moves can take longer than the default timeout.
+        let said =
+            cluster.sh(SERVER, &format!("clusterctl drain --timeout 60m node{node} 2>&1"))?;
         println!("{said}");
         ensure!(said.ends_with("safe to power off: yes"), "node{node} is not drained");
         replace(cluster, node, LIBC, 1)?;
