@@ -39,6 +39,7 @@ const SLOT: &str = "/proc/sys/holon/slot";
 
 /// Evacuates this node for a shutdown. Does nothing if only the unit is being stopped.
 pub fn run() -> Result<()> {
+    extend_timeout(systemd::QUERY_TIME_MAX + END_TIME);
     if !systemd::is_shutting_down() {
         log::info!("the machine is not shutting down, so jobs keep running");
         return Ok(());
