@@ -6,7 +6,7 @@ use super::cluster::{eventually, Cluster, PROGRAMS, SOON};
 use super::counters::{self, until_changed, STARTED};
 use super::counting::{self, finished};
 use super::links::between;
-use super::swaps::{blast_names, holds_nothing, lend_on, Swapped, MIB};
+use super::swaps::{blast_names, holds_nothing, lend_on, Swapped, GIVEN_UP, LOOK, MIB};
 use crate::switch::Faults;
 
 /// The target dies while a process is handed to it: the process runs on where it was.
@@ -61,6 +61,69 @@ pub(crate) fn source_killed(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(3, "sysctl -qw holon.postcopy.stream=1")?;
     cluster.start(2)?;
     holds_nothing(cluster, 1)
+}
+
+/// node2 fails with swapped pages of one restartable command and unfetched pages of two others.
+/// Two are restarted, without the child that has survived one of them. The third is not, because it
+/// is killed in between, and neither is a command that crashes without having lost anything.
+pub(crate) fn memory_lost_restart(cluster: &mut Cluster) -> Result<()> {
+    let begin = |output| Swapped::begin_with(cluster, 1, output, MIB, "--restart exec");
+    let moved = begin("/home/user/restart-moved.out")?;
+    let killed = begin("/home/user/restart-killed.out")?;
+    cluster.sh(3, "sysctl -qw holon.postcopy.stream=0")?;
+    for id in [&moved.id, &killed.id] {
+        cluster.migrate(id, 2)?;
+    }
+    for id in [&moved.id, &killed.id] {
+        cluster.fetched(1, id)?;
+        cluster.migrate(id, 3)?;
+    }
+    lend_on(cluster, &[2])?;
+    let swapped = begin("/home/user/restart-swapped.out")?;
+    swapped.evict(cluster)?;
+    // It starts after the eviction, so that it loses nothing itself.
+    let child = format!(
+        "cd / && clusterctl job exec {} -- setsid -f sh -c 'exec sleep 100000 >&- 2>&-'",
+        swapped.job
+    );
+    cluster.sh(1, &child)?;
+    cluster.find(1, swapped.job, "sleep")?;
+    cluster.kill(2)?;
+    for node in [1, 3] {
+        // The processes may have crashed already.
+        cluster.capture(node, LOOK)?;
+    }
+    eventually("a restart to begin", SOON, || {
+        Ok((cluster.json(1, &format!("job show {}", killed.job))?["state"] == "starting")
+            .then_some(()))
+    })?;
+    cluster.sh(1, &format!("clusterctl job kill {}", killed.job))?;
+    ends_without_restart(cluster, killed.job)?;
+    for victim in [&moved, &swapped] {
+        eventually(&format!("the restart of job {}", victim.job), GIVEN_UP + SOON, || {
+            let row = cluster.json(1, &format!("job show {}", victim.job))?;
+            Ok((row["restarts"] == 1 && row["state"] == "running").then_some(()))
+        })?;
+        let id = cluster.find(1, victim.job, "touch")?;
+        let mut all = cluster.processes(1)?;
+        all.retain(|process| process.job == victim.job);
+        ensure!(id != victim.id && all.len() == 1, "the old run has left processes: {all:?}");
+        victim.end(cluster)?;
+    }
+    ends_without_restart(cluster, cluster.run(1, "--restart exec -- sh -c 'kill -BUS $$'")?)?;
+    cluster.sh(3, "sysctl -qw holon.postcopy.stream=1")?;
+    cluster.start(2)
+}
+
+/// Waits until a job of node1 has ended with a crash of its first run.
+fn ends_without_restart(cluster: &Cluster, job: u32) -> Result<()> {
+    let row = eventually(&format!("the end of job {job}"), SOON, || {
+        let row = cluster.json(1, &format!("job show {job}"))?;
+        ensure!(row["restarts"] == 0, "job {job} was restarted: {row}");
+        Ok((row["state"] == "ended").then_some(row))
+    })?;
+    ensure!(row["status"] == 135 || row["status"] == 139, "job {job} did not crash: {row}");
+    Ok(())
 }
 
 /// A node with a body dies: its surrogate says so; others go on; `--restart exec` runs again.

@@ -179,6 +179,7 @@ const DEATHS: &[Scenario] = &[
     quick("attacker", hostile::attacker),
     long("hand-off-target-killed", deaths::target_killed),
     long("source-killed", deaths::source_killed),
+    long("memory-lost-restart", deaths::memory_lost_restart),
     long("node-killed", deaths::node_killed),
     long("pipe-node-killed", builds::pipe_node_killed),
     quick("build-node-killed", builds::node_killed),

@@ -51,7 +51,18 @@ impl Swapped {
         output: &'static str,
         mib: u64,
     ) -> Result<Self> {
-        let command = format!("-- sh -c 'exec {PROGRAMS}/touch {mib} >{output}'");
+        Self::begin_with(cluster, owner, output, mib, "")
+    }
+
+    /// With further options for `clusterctl run`.
+    pub(super) fn begin_with(
+        cluster: &Cluster,
+        owner: usize,
+        output: &'static str,
+        mib: u64,
+        options: &str,
+    ) -> Result<Self> {
+        let command = format!("{options} -- sh -c 'exec {PROGRAMS}/touch {mib} >{output}'");
         let job = cluster.run(owner, &command)?;
         let id = cluster.find(owner, job, "touch")?;
         let swapped = Self { owner, job, id, output, gone_min: mib << 19 };

@@ -4,7 +4,7 @@ use super::reattach;
 use super::requests::{SessionClosed, SessionInput};
 use crate::init::proto::InitRequest;
 use crate::job::session::{Purpose, Session};
-use crate::job::Jobs;
+use crate::job::{restart, Jobs};
 use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, RunInput};
@@ -105,8 +105,9 @@ fn signal_command(jobs: &Jobs, session: &Session, signal: i32) {
 
 /// Signals the process group of the job's first process.
 pub(crate) fn signal_group(jobs: &Jobs, job: u32, signal: i32) {
-    if let Some(record) = jobs.cluster.job(job).filter(|r| r.main_pid > 1) {
-        signal_group_of(jobs, job, record.main_pid, signal);
+    match jobs.cluster.job(job).filter(|r| r.main_pid > 1) {
+        Some(record) => signal_group_of(jobs, job, record.main_pid, signal),
+        None => restart::signal_without_command(jobs, job, signal),
     }
 }
 

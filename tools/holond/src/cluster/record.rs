@@ -129,6 +129,11 @@ pub(crate) struct JobRecord {
 }
 
 impl JobRecord {
+    /// Whether `pid` is the job's command, and its exit has not been handled yet.
+    pub(crate) fn awaits_exit(&self, pid: u32) -> bool {
+        self.state == JobState::Running && self.main_pid == pid
+    }
+
     /// Whether this record supersedes `other`. Different start times mean different jobs with a
     /// reused number. A later run wins over an earlier one. At equal revisions `Ended` wins,
     /// because a home that lost its last changes in a power failure reuses revisions.

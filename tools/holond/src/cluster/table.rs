@@ -128,13 +128,19 @@ impl JobTable {
         self.early_exits.keys().find(|(of, _)| *of == job).map(|(_, pid)| *pid)
     }
 
-    /// Records that a job's command is about to be started, and has no PID yet.
-    pub(crate) fn command_starts(&mut self, own: u32, job: u32) -> Option<JobRecord> {
-        self.early_exits.retain(|(of, _), _| *of != job);
-        let is_over = self.records.get(&job)?.state.is_over();
-        if is_over {
+    /// Records that a job's command is about to be restarted, and has no PID yet. Returns `None` if
+    /// the exit of the `previous` command has already been handled, or if the home is moving.
+    pub(crate) fn command_starts(
+        &mut self,
+        own: u32,
+        job: u32,
+        previous: u32,
+    ) -> Option<JobRecord> {
+        let record = self.records.get(&job)?;
+        if !record.awaits_exit(previous) || record.moving_to.is_some() {
             return None;
         }
+        self.early_exits.retain(|(of, _), _| *of != job);
         self.change_own(own, job, |r| {
             r.state = JobState::Starting;
             r.main_pid = 0;
@@ -337,14 +343,17 @@ mod tests {
         assert!(!table.command_ended(1, 3, 17, 0), "not ours");
         assert!(table.command_ended(0, 3, 17, 0));
 
-        let again = table.command_starts(0, 3).expect("not over");
+        let again = table.command_starts(0, 3, 17).expect("not over");
+        assert!(table.command_starts(0, 3, 17).is_none(), "one exit causes one restart");
         assert_eq!((again.state, again.main_pid), (JobState::Starting, 0));
         let (_, early) = table.command_started(0, 3, 17).expect("not over");
         assert_eq!(early, None, "the end of an earlier run is not this one's");
 
         table.change(3, |r| r.state = JobState::Ended);
         assert!(!table.command_ended(0, 3, 17, 0));
-        assert!(table.command_started(0, 3, 19).is_none() && table.command_starts(0, 3).is_none());
+        assert!(
+            table.command_started(0, 3, 19).is_none() && table.command_starts(0, 3, 17).is_none()
+        );
         assert_eq!(table.get(3).map(|r| r.state), Some(JobState::Ended), "stays over");
     }
 

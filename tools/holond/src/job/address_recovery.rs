@@ -3,9 +3,9 @@
 //! A restarted command needs them there. Otherwise the home keeps them for a while, so that the
 //! clients' next packets are answered with a reset.
 
-use super::{end, Jobs};
+use super::{end, restart, Jobs};
 use crate::cluster::peers::FENCE_TIME;
-use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::record::JobRecord;
 use crate::cluster::requests::ForgetJob;
 use crate::rpc::{CallError, ACTION_TIME};
 use anyhow::{bail, ensure, Context, Result};
@@ -72,7 +72,7 @@ fn has_ended_elsewhere(jobs: &Jobs, job: u32) -> bool {
 /// Takes the addresses for a restart, which takes at least the fence time. Without them the command
 /// would run unreachable, so this tries until it succeeds, or returns `false` if the job has ended.
 pub(super) fn claim_for_restart(jobs: &Jobs, record: &JobRecord) -> bool {
-    while jobs.cluster.job(record.job).is_some_and(|it| it.state == JobState::Starting) {
+    while restart::is_pending(jobs, record) {
         let Err(error) = claim(jobs, record) else { return true };
         log::warn!("the restart of job {} waits for its addresses: {error:#}", record.job);
         std::thread::sleep(jobs.node.time(FENCE_TIME));

@@ -3,7 +3,8 @@
 
 use super::init_handle::{InitEvent, InitHandle};
 use super::requests::HasProcesses;
-use super::{address_recovery, exec, failure, inits, oom, Jobs};
+use super::restart::{self, Outcome};
+use super::{address_recovery, exec, failure, inits, lost_memory, oom, Jobs};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::ForgetJob;
 use crate::cluster::store;
@@ -62,26 +63,33 @@ pub(crate) fn on_init_event(jobs: &Arc<Jobs>, init: &InitHandle, news: InitEvent
     }
 }
 
-/// Handles the exit of a job's first process.
+/// Handles the exit of a job's first process. One exit can be reported twice, by a restarted daemon
+/// or by the end of a failed move of the home, and only one of the calls then has an effect.
 pub(crate) fn main_ended(jobs: &Arc<Jobs>, job: u32, pid: u32, status: i32) {
     let code = status_code(status);
     let lost = code == holon_api::EXIT_NODE_LOST && failure::was_lost(jobs, job, pid);
+    let is_victim = lost || lost_memory::needs_restart(jobs, ProcessId { job, pid }, status);
+    let restart = if is_victim { restart::attempt(jobs, job, pid) } else { Outcome::Declined };
+    if restart == Outcome::Handled {
+        return;
+    }
     if lost {
-        if failure::restart_here(jobs, job) {
-            return;
-        }
         address_recovery::reset_clients(jobs, job);
     }
     let out_of_memory = (code == SIGNAL_BASE + libc::SIGKILL).then(|| oom::collect(jobs, job));
-    let mut is_over = true;
+    let mut applies = false;
     jobs.cluster.change_job(job, |r| {
-        is_over = r.state.is_over();
-        if !is_over {
+        applies = if restart == Outcome::Failed {
+            r.state == JobState::Starting
+        } else {
+            r.awaits_exit(pid)
+        };
+        if applies {
             r.state = JobState::Finishing;
             r.status = Some(code);
         }
     });
-    if is_over {
+    if !applies {
         return;
     }
     let note =
@@ -299,7 +307,15 @@ pub(crate) fn killed(jobs: &Arc<Jobs>, job: u32) {
     let status = SIGNAL_BASE + libc::SIGKILL;
     if record.home == jobs.node.own() && !record.state.is_over() {
         jobs.cluster.change_job(job, |r| r.status = r.status.or(Some(status)));
-        return over(jobs, job, JobState::Ended, Some("it was killed".into()));
+        over(jobs, job, JobState::Ended, Some("it was killed".into()));
+        // A client is still waiting if the command was about to be restarted. That of a finishing
+        // job is getting the rest of its output, and then the command's own status.
+        let is_waiting = record.state != JobState::Finishing;
+        if let Some(session) = jobs.sessions.of_job(job).filter(|_| is_waiting) {
+            let jobs = jobs.clone();
+            tasks::spawn(move || session.finish(&jobs, status, None));
+        }
+        return;
     }
     record.state = JobState::Ended;
     record.status = Some(status);

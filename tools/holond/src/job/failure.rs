@@ -6,14 +6,11 @@
 //! restart them.
 
 use super::session::SessionOutput;
-use super::{address_recovery, end, start, Jobs};
+use super::{end, start, Jobs};
 use crate::cluster::listener::Superseded;
-use crate::cluster::peers::FENCE_TIME;
 use crate::cluster::record::{JobRecord, JobState};
-use crate::cluster::requests::UpdateJobs;
 use crate::cluster::takeover;
 use crate::host::{cgroup, systemd, tasks};
-use holon_api::request::Restart;
 use holon_api::time::now_rfc3339;
 use holon_api::{ApiError, Code};
 use std::sync::Arc;
@@ -69,34 +66,6 @@ pub(crate) fn was_lost(jobs: &Arc<Jobs>, job: u32, pid: u32) -> bool {
         std::thread::sleep(WORD_PAUSE);
     }
     true
-}
-
-/// Restarts a command that was lost with the node it ran on, if its job is restartable.
-pub(crate) fn restart_here(jobs: &Arc<Jobs>, job: u32) -> bool {
-    if jobs.cluster.job(job).is_none_or(|record| record.restart != Restart::Exec) {
-        return false;
-    }
-    let Some(record) = jobs.cluster.state().jobs.command_starts(jobs.node.own(), job) else {
-        return false;
-    };
-    jobs.cluster.broadcast(UpdateJobs { records: vec![record.clone()] });
-    // A node that is only cut off may still run the command. Give it time to notice and kill it.
-    if record.addresses.is_empty() {
-        std::thread::sleep(jobs.node.time(FENCE_TIME));
-    } else if !address_recovery::claim_for_restart(jobs, &record) {
-        return false;
-    }
-    if !jobs.cluster.has_quorum() {
-        log::warn!("no quorum: job {job} is not restarted");
-        return false;
-    }
-    match start::respawn(jobs, &record) {
-        Ok(()) => true,
-        Err(error) => {
-            log::warn!("cannot restart job {job}: {error}");
-            false
-        }
-    }
 }
 
 /// Makes this node the new home of a job, and restarts it.

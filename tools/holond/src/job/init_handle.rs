@@ -34,6 +34,8 @@ pub(crate) struct InitHandle {
     pub(crate) pid: i32,
     /// The number of OOM kills on this node that the job's home has acknowledged.
     pub(super) oom_kills: Mutex<u64>,
+    /// Whether the job was sent a signal that asks it to end.
+    pub(super) stop_requested: AtomicBool,
     process: OwnedFd,
     socket: PathBuf,
     connection: Mutex<Arc<Connection>>,
@@ -70,6 +72,7 @@ impl InitHandle {
             home,
             pid,
             oom_kills: Mutex::default(),
+            stop_requested: AtomicBool::new(false),
             process,
             socket,
             connection: Mutex::new(connection(stream)),

@@ -14,12 +14,14 @@ pub(crate) mod inventory;
 pub(crate) mod list;
 pub(crate) mod log_reader;
 pub(crate) mod logs;
+pub(crate) mod lost_memory;
 pub(crate) mod mirror;
 pub(crate) mod namespaces;
 pub(crate) mod oom;
 pub(crate) mod pids;
 mod quota;
 pub(crate) mod requests;
+pub(crate) mod restart;
 pub(crate) mod session;
 pub(crate) mod start;
 pub(crate) mod stdio;
@@ -47,6 +49,7 @@ pub(crate) struct Jobs {
     pub(crate) execs: exec::Execs,
     pub(crate) restartables: Restartables,
     pub(crate) commands: Commands,
+    pub(crate) memory_victims: lost_memory::Victims,
     mirror: mirror::Mirror,
     address_holds: address_recovery::Holds,
     lost: Mutex<BTreeSet<(u32, u32)>>,
@@ -66,6 +69,7 @@ impl Jobs {
             execs: exec::Execs::default(),
             restartables: Restartables::default(),
             commands: Commands::default(),
+            memory_victims: lost_memory::Victims::default(),
             mirror: mirror::Mirror::default(),
             address_holds: address_recovery::Holds::default(),
             lost: Mutex::default(),

@@ -2,7 +2,7 @@
 
 use super::log_reader::{self, Chunk, Cursor};
 use super::session::{deliver, SessionOutput};
-use super::{end, failure, inventory, namespaces, oom, pids, Jobs};
+use super::{end, failure, inventory, lost_memory, namespaces, oom, pids, restart, Jobs};
 use crate::cluster::requests::{ForgetJob, TakeOver};
 use crate::host::cgroup::Instance;
 use crate::host::clock::Clocks;
@@ -94,6 +94,13 @@ pub(crate) struct HasProcesses {
 }
 request!(HasProcesses => bool);
 
+/// Asks whether a process has lost memory while it ran on the receiver.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct HasLostMemory {
+    pub(crate) process: ProcessId,
+}
+request!(HasLostMemory => bool);
+
 /// Marks a killed job without processes as ended.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct MarkKilled {
@@ -157,6 +164,7 @@ pub(crate) fn register(jobs: &Arc<Jobs>) {
     });
     handlers.add(jobs, |jobs, SignalJob { job, signal }, _| {
         let failed = |error| ApiError::new(Code::Failure, "cannot signal the job", error);
+        restart::note_signal(jobs, job, signal);
         end::signal(jobs, job, signal).map_err(failed)
     });
     handlers.add(jobs, |jobs, HasProcesses { job }, _| {
@@ -164,6 +172,8 @@ pub(crate) fn register(jobs: &Arc<Jobs>) {
         oom::report(jobs, job);
         Ok(jobs.inits.get(job).is_some_and(|init| !init.is_empty()))
     });
+    handlers
+        .add(jobs, |jobs, HasLostMemory { process }, _| Ok(lost_memory::is_victim(jobs, process)));
     handlers.add(jobs, |jobs, MarkKilled { job }, _| {
         end::killed(jobs, job);
         Ok(())

@@ -8,6 +8,7 @@ use super::requests::BecomeHome;
 use super::{displace, target, Relocator};
 use crate::cluster::record::{log_path, JobRecord, JobState};
 use crate::cluster::{merge, store};
+use crate::host::tasks;
 use crate::job::session::SessionOutput;
 use crate::job::{end, failure, inits};
 use crate::kernel::relocation::Relocation;
@@ -69,7 +70,9 @@ fn stay(it: &Relocator, record: &JobRecord) {
     // The quorum may have been lost while the job was not restartable.
     failure::fence_own(&it.jobs);
     if let Some(status) = exit {
-        end::main_ended(&it.jobs, job, record.main_pid, status);
+        // A restart of the command takes long, and the caller holds up other moves.
+        let (jobs, pid) = (it.jobs.clone(), record.main_pid);
+        tasks::spawn(move || end::main_ended(&jobs, job, pid, status));
     }
 }
 

@@ -65,8 +65,11 @@ fn tell(jobs: &Jobs, slot: u32, why: &str, hurt: HashMap<u32, (blast::Named, u64
     }
 }
 
-/// Logs the event that a process has lost memory.
+/// Records that a process has lost memory, and logs the event.
 pub(crate) fn note_lost(jobs: &Jobs, named: &blast::Named, slot: Option<u32>, reason: String) {
+    if let Some(process) = named.process {
+        jobs.memory_victims.add(process);
+    }
     jobs.node.note(EventRow {
         kind: MEMORY_LOST.into(),
         process: named.process,

@@ -2,9 +2,11 @@
 
 use super::blast::{self, Named};
 use super::{loss, scope, Swap};
+use crate::job::lost_memory;
 use crate::kernel::event::Lost;
 use crate::kernel::Device;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -20,10 +22,27 @@ struct Inner {
     /// The processes with remote pages, by host PID. The names are cached so that a process can
     /// still be named after the loss of a page has killed it.
     names: HashMap<u32, Named>,
+    /// The processes in `names` that had exited at the last refresh.
+    exited: HashSet<u32>,
     /// When `names` was last refreshed.
     named: Option<Instant>,
     /// The processes whose loss was recently reported, and when.
     told: HashMap<u32, Instant>,
+}
+
+impl Inner {
+    /// Adds the `current` names. An old name stays until the refresh after its process has exited,
+    /// because the module stops listing a process whose pages are lost, and that process may only
+    /// access them much later.
+    fn refresh_names(
+        &mut self,
+        current: impl IntoIterator<Item = (u32, Named)>,
+        exists: impl Fn(u32) -> bool,
+    ) {
+        self.names.retain(|pid, _| !self.exited.contains(pid));
+        self.names.extend(current);
+        self.exited = self.names.keys().copied().filter(|pid| !exists(*pid)).collect();
+    }
 }
 
 /// The numbers of faults, evicted pages and fetched pages since the module was loaded.
@@ -74,7 +93,8 @@ pub(crate) fn tick(swap: &Swap) {
     inner.counted = Some((now, counts));
     if let Some((named, names)) = found {
         inner.named = named;
-        inner.names = names.into_iter().map(|(pid, (named, _))| (pid, named)).collect();
+        let names = names.into_iter().map(|(pid, (named, _))| (pid, named));
+        inner.refresh_names(names, |pid| Path::new(&format!("/proc/{pid}")).exists());
     }
 }
 
@@ -100,6 +120,9 @@ const TELL_PAUSE: Duration = Duration::from_secs(10);
 /// Reports a loss of memory, with the affected process if it is known.
 pub(crate) fn on_lost(swap: &Swap, lost: &Lost) {
     let Some(pid) = lost.pid else {
+        if let Some(source) = lost.slot {
+            lost_memory::source_lost(&swap.jobs, source);
+        }
         return loss::note_lost(&swap.jobs, &Named::default(), lost.slot, lost.text().into());
     };
     {
@@ -118,4 +141,21 @@ pub(crate) fn on_lost(swap: &Swap, lost: &Lost) {
 fn name_of(swap: &Swap, pid: u32) -> Named {
     let known = swap.memory.inner().names.get(&pid).cloned();
     known.unwrap_or_else(|| blast::name(&swap.jobs, pid))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_outlives_its_process_by_one_refresh() {
+        let mut inner = Inner::default();
+        inner.refresh_names([(7, Named::default())], |_| true);
+        for exists in [true, true, false] {
+            inner.refresh_names([], |_| exists);
+            assert!(inner.names.contains_key(&7));
+        }
+        inner.refresh_names([], |_| false);
+        assert!(inner.names.is_empty() && inner.exited.is_empty());
+    }
 }
