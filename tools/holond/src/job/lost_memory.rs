@@ -1,5 +1,5 @@
-//! Tells a command that crashed because it lost memory with another node from one that crashed by
-//! itself. Only the first is restarted.
+//! Determines whether a command crashed because a node failure destroyed some of its memory. Such a
+//! command is restarted, unlike one that crashed by itself.
 //!
 //! The node that runs a process learns of the loss, but the job's home sees the exit. So each node
 //! remembers its victims, and the home asks all nodes when a restartable command has crashed.

@@ -28,7 +28,7 @@ pub(super) enum Outcome {
     Failed,
 }
 
-/// Called before a signal is sent to all of a job. A job that was told to end is not restarted.
+/// Records a signal for all processes of a job. One of [`STOP_SIGNALS`] prevents its restart.
 pub(super) fn note_signal(jobs: &Jobs, job: u32, signal: i32) {
     if let Some(init) = jobs.inits.get(job).filter(|_| STOP_SIGNALS.contains(&signal)) {
         init.stop_requested.store(true, Ordering::Release);
@@ -107,6 +107,9 @@ fn prepare(jobs: &Jobs, record: &JobRecord) -> bool {
 
 /// Kills the processes that have survived the command, so that they do not run beside their
 /// successors, and waits until no node has any. Returns `false` if the restart is cancelled first.
+///
+/// The wait has no time limit, because a connected node whose daemon does not reply is not fenced
+/// and may still run them.
 fn end_old_run(jobs: &Jobs, record: &JobRecord) -> bool {
     let job = record.job;
     let is_empty_here = || jobs.inits.get(job).is_none_or(|init| init.is_empty());
