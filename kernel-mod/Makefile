@@ -7,12 +7,15 @@
 # OBJECTS a folder of Rust parts that were built before, by padding: no Rust is needed then
 # OUT    where everything that is built goes; holon.ko lands there
 # FEATURES cargo features: selftest for tests of single areas
+# PROFILE cargo profile: release, or incremental for a quick rebuild during development
 # RUSTFLAGS_MORE further options for rustc
+# DEBUG_INFO if set, OUT/kbuild/holon.ko has debug information for the C code
 # VENDOR a directory made by `cargo vendor`; without it cargo fetches crates itself
 KDIR ?= /lib/modules/$(shell uname -r)/build
 OUT ?= $(CURDIR)/target/module
 VENDOR ?=
 FEATURES ?=
+PROFILE ?= release
 RUSTFLAGS_MORE ?=
 OBJECTS ?=
 CARGO_TARGET ?= $(OUT)/cargo
@@ -22,7 +25,7 @@ RUSTC ?= rustc
 SRC := $(CURDIR)
 KOUT := $(abspath $(OUT))/kbuild
 TRIPLE := x86_64-unknown-none
-LIB := $(CARGO_TARGET)/$(TRIPLE)/release/libholon.a
+LIB := $(CARGO_TARGET)/$(TRIPLE)/$(PROFILE)/libholon.a
 
 # The kernel's own words about itself: only CONFIG_* lines.
 -include $(KDIR)/include/config/auto.conf
@@ -62,8 +65,9 @@ KBUILD := $(MAKE) -C $(KDIR) M=$(SRC) MO=$(KOUT) HOLON_RUST_OBJ=$(RUST_OBJ)
 # On users' machines a warning of a compiler that we have not seen must not cost them the module.
 ifndef OBJECTS
 KBUILD += CONFIG_OBJTOOL_WERROR=y HOLON_WERROR=-Werror
-else
-# Nobody keeps debug information there, and it takes much of the time.
+endif
+# Debug information takes much of the time, and is stripped from holon.ko anyway.
+ifndef DEBUG_INFO
 KBUILD += KCFLAGS=-g0 CONFIG_DEBUG_INFO_BTF_MODULES=
 endif
 
@@ -81,7 +85,7 @@ object: $(RUST_OBJ)
 
 rust: $(if $(KDIR),probe)
 	RUSTC_BOOTSTRAP=1 CARGO_TARGET_X86_64_UNKNOWN_NONE_RUSTFLAGS="$(RUSTFLAGS_KERNEL)" \
-	$(CARGO) build --release --manifest-path $(SRC)/Cargo.toml --target $(TRIPLE) \
+	$(CARGO) build --profile $(PROFILE) --manifest-path $(SRC)/Cargo.toml --target $(TRIPLE) \
 		--target-dir $(CARGO_TARGET) -Zbuild-std=core,alloc --locked $(CARGO_CONFIG) \
 		$(if $(FEATURES),--features $(FEATURES))
 
@@ -93,13 +97,19 @@ $(RUST_OBJ): rust
 		$$(nm -g --defined-only $(LIB) 2>/dev/null | awk '$$3 ~ /^kapi_/ { print "-u " $$3 }')
 	objcopy --remove-section=.eh_frame --remove-section=.rela.eh_frame \
 		--remove-section=.comment --remove-section=.llvmbc --remove-section=.llvmcmd $@.tmp
+ifeq ($(PROFILE),release)
 	sh $(SRC)/shim/probe/frames.sh $@.tmp $(FRAME_LEN_MAX)
 	sh $(SRC)/shim/probe/depth.sh $@.tmp 5rswap5owner5fault $(FAULT_DEPTH_MAX)
+endif
 	cmp -s $@.tmp $@ && rm $@.tmp || mv $@.tmp $@
 endif
 
+# The symbols are checked even if Kbuild fails, so that the log ends with the explanation.
 $(abspath $(OUT))/holon.ko: $(if $(OBJECTS),probe,$(RUST_OBJ)) FORCE
-	+$(KBUILD) modules
+	+$(KBUILD) modules; status=$$?; \
+	if [ -f $(KOUT)/holon.o ]; then \
+		KDIR=$(KDIR) sh $(SRC)/shim/probe/symbols.sh $(KOUT)/holon.o || exit; \
+	fi; exit $$status
 	objcopy --strip-debug $(KOUT)/holon.ko $@
 
 clean:

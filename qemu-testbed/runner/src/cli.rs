@@ -157,6 +157,9 @@ pub(crate) struct Test {
     /// Run tests again even if they have a result; their earlier failures still count
     #[arg(long)]
     pub rerun: bool,
+    /// Boot the guests without slab debugging and KFENCE, as `up`, `demo` and `bench` do
+    #[arg(long)]
+    pub no_slab_debug: bool,
     /// Start no further test after this many minutes
     #[arg(long, value_name = "MINUTES")]
     pub budget: Option<u32>,
@@ -227,6 +230,9 @@ pub(crate) struct Up {
     /// Start the guests without Holon, for example to load a module by hand
     #[arg(long)]
     pub bare: bool,
+    /// Compile the module incrementally, as `reload` and `test --reuse` do
+    #[arg(long)]
+    pub incremental: bool,
     /// Install the packages of the last build instead of building
     #[arg(long, conflicts_with = "bare")]
     pub no_build: bool,

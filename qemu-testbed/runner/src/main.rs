@@ -17,7 +17,6 @@ mod place;
 mod process;
 mod record;
 mod scenario;
-mod switch;
 mod test;
 mod ui;
 
@@ -31,6 +30,7 @@ use clap::Parser;
 
 use build::tools::{self, Profile};
 use cli::{Cli, Command, Files, NodeName};
+use holon_switch as switch;
 use host::Consent;
 use instance::client::Instance;
 use instance::control::{Balance, Boot, NodeState, Status};
@@ -77,6 +77,12 @@ fn run(cli: Cli) -> Result<ExitCode> {
         }
         Command::Test(args) => {
             note_files(args.files);
+            if !args.no_slab_debug {
+                image::enable_slab_debug();
+            }
+            if args.reuse {
+                build::prefer_incremental();
+            }
             return test::run(&dir, &args, consent(args.yes));
         }
         Command::Demo(args) => return demo::run(&dir, consent(args.yes)),
@@ -128,6 +134,7 @@ fn note_files(files: Files) {
 
 fn reload(dir: &Path) -> Result<()> {
     let mut instance = Instance::open(dir)?;
+    build::prefer_incremental();
     let (image, packages) = build::all(Consent::Ask)?;
     reload::run(&mut instance, &image, &packages)
 }
@@ -145,6 +152,9 @@ fn up(dir: &Path, args: &cli::Up) -> Result<()> {
         (false, false) => Payload::Holon,
     };
     note_files(args.files);
+    if args.incremental {
+        build::prefer_incremental();
+    }
     let (seed, encryption) = (args.seed, args.encryption);
     up::up(dir, Spec { size, seed, payload, encryption, balance: Balance::All })?.detach()
 }

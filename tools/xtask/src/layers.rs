@@ -35,7 +35,11 @@ const EDGES: [(&str, &[&str]); 17] = [
     ("holon-simkit", &[]),
     ("holon-sim", &["holon-simkit", "netproto", "vm-remote", "ckpt", "sched-migrate"]),
     ("holon-packages", &["holon-cli"]),
-    ("holon-testbed", &["holon-api", "holon-packages", "holon-simkit", "holon-uapi"]),
+    ("holon-switch", &["holon-simkit"]),
+    (
+        "holon-testbed",
+        &["holon-api", "holon-packages", "holon-simkit", "holon-switch", "holon-uapi"],
+    ),
     ("xtask", &["holon-api", "holon-cli", "holon-packages", "sched-migrate"]),
 ];
 

@@ -12,6 +12,7 @@ use std::thread;
 
 use anyhow::{anyhow, Context, Result};
 use holon_packages::contents;
+pub(crate) use module::prefer_incremental;
 use module::Variant;
 pub(crate) use programs::compiler;
 
@@ -47,7 +48,7 @@ fn lock() -> Result<File> {
 pub(crate) fn for_users() -> Result<Vec<PathBuf>> {
     let _lock = lock()?;
     let objects = module::objects(&root::ensure()?)?;
-    let source = contents::for_users(&place::repo(), &tools::build()?, &objects);
+    let source = contents::for_users(&place::repo(), &tools::build()?.tools, &objects);
     packages::pack(&source, &packages_dir().join("users"))
 }
 
@@ -60,9 +61,10 @@ fn guest_side() -> Result<(Image, PathBuf)> {
 
 /// What the host's own compilers make: packs the tools, and gives the programs for scenarios.
 fn host_side() -> Result<Vec<(String, PathBuf)>> {
-    packages::pack(&packages::of_tools(&tools::build()?), &packages_dir().join(TOOLS))?;
+    let built = tools::build()?;
+    packages::pack(&packages::of_tools(&built.tools), &packages_dir().join(TOOLS))?;
     let mut programs = programs::build()?;
-    programs.extend(tools::build_tests()?);
+    programs.extend(built.tests);
     Ok(programs)
 }
 

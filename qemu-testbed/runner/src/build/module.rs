@@ -4,6 +4,7 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
 use anyhow::{bail, ensure, Context, Result};
@@ -30,6 +31,22 @@ const MODULE: &str = "holon.ko";
 /// The Rust part alone, named by the padding of functions in Debian's kernels.
 const OBJECTS: &str = "rust";
 const OBJECT: &str = "holon_rust-16.o";
+
+static INCREMENTAL: AtomicBool = AtomicBool::new(false);
+
+/// Makes this process compile the module's Rust code incrementally and without LTO. That is much
+/// faster after an edit, but inlining and stack frames differ from those of the shipped module.
+pub(crate) fn prefer_incremental() {
+    INCREMENTAL.store(true, Ordering::Relaxed);
+}
+
+/// The cargo profile in `kernel-mod/Cargo.toml`.
+fn profile() -> &'static str {
+    match INCREMENTAL.load(Ordering::Relaxed) {
+        true => "incremental",
+        false => "release",
+    }
+}
 
 /// Which module.
 #[derive(Clone, Copy, Debug)]
@@ -72,11 +89,11 @@ pub(crate) fn build(root: &Root, variant: Variant) -> Result<PathBuf> {
     let _lock = place::lock(&format!("making-{KEPT}{key}"))?;
     if !kept.exists() {
         prune()?;
-        let out = place::repo().join("target/module").join(&root.kernel);
+        let out = place::repo().join("target/module");
         make(root, variant, &out)?;
         ensure!(key == key_of(root, variant)?, "the module's sources changed while it was built");
         let part = kept.with_extension("part");
-        let made = out.join(variant.dir());
+        let made = out.join(&root.kernel).join(variant.dir());
         fs::create_dir_all(part.join(OBJECTS))?;
         fs::copy(made.join(MODULE), part.join(MODULE))?;
         fs::copy(made.join("holon_rust.o"), part.join(OBJECTS).join(OBJECT))?;
@@ -96,7 +113,7 @@ pub(crate) fn objects(root: &Root) -> Result<PathBuf> {
 fn key_of(root: &Root, variant: Variant) -> Result<String> {
     let mut key = Key::default();
     key.add(&root.key).add_tree(&root.path.join("var/lib/dpkg/status"))?;
-    key.add(INSIDE).add(variant.features());
+    key.add(INSIDE).add(variant.features()).add(profile());
     add_sources(&mut key, &place::repo())?;
     Ok(key.finish())
 }
@@ -128,13 +145,13 @@ fn make(root: &Root, variant: Variant, out: &Path) -> Result<()> {
     host::require_root("building the module in the guest root")?;
     let step = Step::start(variant.step());
     let vendor = vendor(root)?;
-    let dir = out.join(variant.dir());
+    let dir = out.join(&root.kernel).join(variant.dir());
     fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
     let log = dir.join("build.log");
     let mut command = Command::new("unshare");
     command.args(["--mount", "--net", "--propagation", "private", "sh", "-euc", INSIDE, "sh"]);
     command.arg(&root.path).arg(place::repo()).arg(out).arg(&vendor).arg(&root.kernel);
-    command.arg(variant.dir()).arg(variant.features());
+    command.arg(variant.dir()).arg(variant.features()).arg(profile());
     command.env_clear().env("PATH", "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin");
     let file = File::create(&log)?;
     command.stdout(file.try_clone()?).stderr(file);
@@ -149,20 +166,21 @@ fn make(root: &Root, variant: Variant, out: &Path) -> Result<()> {
     Ok(())
 }
 
-/// What runs in a mount namespace of its own: root, repository, output, crates, kernel, variant and
-/// its features. The repository is read-only, and there is no network. The variants share what
-/// cargo has built.
+/// Runs in its own mount namespace, with a read-only repository and no network. The arguments are
+/// root, repository, output, crates, kernel, variant, features and profile. The Rust code does not
+/// depend on the kernel's headers, so all kernels and variants share cargo's output.
 const INSIDE: &str = r#"
 mkdir -p "$1/src" "$1/out" "$1/vendor"
 mount -t proc proc "$1/proc"
+mount -t tmpfs tmp "$1/tmp"
 mount --rbind /dev "$1/dev"
 mount --rbind "$2" "$1/src"
 mount -o remount,bind,ro "$1/src"
 mount --bind "$3" "$1/out"
 mount --bind "$4" "$1/vendor"
 exec chroot "$1" /usr/bin/env HOME=/root CARGO_HOME=/out/cargo-home LC_ALL=C \
-    make -j"$(nproc)" -C /src/kernel-mod "KDIR=/usr/src/linux-headers-$5" "OUT=/out/$6" \
-    VENDOR=/vendor CARGO_TARGET=/out/cargo "FEATURES=$7"
+    make -j"$(nproc)" -C /src/kernel-mod "KDIR=/usr/src/linux-headers-$5" "OUT=/out/$5/$6" \
+    VENDOR=/vendor CARGO_TARGET=/out/cargo "FEATURES=$7" "PROFILE=$8"
 "#;
 
 /// All crates of the module, and of the toolchain's own library, at the versions that the root

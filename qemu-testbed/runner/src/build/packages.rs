@@ -8,6 +8,7 @@ use holon_packages::contents;
 use holon_packages::source::{Flavour, Source};
 
 use crate::place::{self, Key};
+use crate::ui::Step;
 
 /// holond and clusterctl.
 pub(super) fn of_tools(tools: &[(String, PathBuf)]) -> Source {
@@ -46,7 +47,10 @@ pub(super) fn pack(source: &Source, out: &Path) -> Result<Vec<PathBuf>> {
     if out.exists() {
         fs::remove_dir_all(out)?;
     }
+    let name = out.file_name().unwrap_or_default().to_string_lossy();
+    let step = Step::start(format!("make the packages ({name})"));
     let packages = source.pack(out)?;
+    step.done();
     fs::write(stamp, key)?;
     Ok(packages)
 }

@@ -1,16 +1,17 @@
 //! Builds the tools on the host. What is linked against an older libc runs with a newer one.
 
-use std::path::PathBuf;
 use std::sync::OnceLock;
 
 use anyhow::Result;
-use holon_packages::programs::{self, TOOLS};
+use holon_packages::programs::{self, Program};
 
 use crate::place;
 use crate::ui::Step;
 
-/// Crates whose programs test the module from inside a guest.
-const TEST_CRATES: &[&str] = &["holon-devtest"];
+/// The programs in the packages for users.
+const TOOLS: &[&str] = &["clusterctl", "holond", "holon-restore"];
+/// The programs that test the module from inside a guest.
+const TESTS: &[&str] = &["holon-attack", "holon-devtest", "holon-filetest"];
 
 /// How the tools are compiled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,23 +31,24 @@ pub(crate) fn choose(profile: Profile) {
     PROFILE.get_or_init(|| profile);
 }
 
-/// Builds the tools and gives each program's name and path.
-pub(crate) fn build() -> Result<Vec<(String, PathBuf)>> {
+/// The programs that cargo builds for the guests.
+pub(crate) struct Built {
+    /// Those in the packages for users.
+    pub tools: Vec<Program>,
+    /// Those that test the module.
+    pub tests: Vec<Program>,
+}
+
+/// Builds all of them with the features of the whole workspace, which the unit tests use too.
+pub(crate) fn build() -> Result<Built> {
     let step = Step::start("build the tools");
-    let programs = cargo(TOOLS)?;
+    let mut args = vec!["--workspace"];
+    args.extend(TOOLS.iter().chain(TESTS).flat_map(|name| ["--bin", name]));
+    if *PROFILE.get_or_init(Profile::default) == Profile::Shipped {
+        args.push("--release");
+    }
+    let all = programs::build(&place::repo(), &[], &args)?;
+    let (tests, tools) = all.into_iter().partition(|(name, _)| TESTS.contains(&name.as_str()));
     step.done();
-    Ok(programs)
-}
-
-/// Builds the programs that test the module and gives each one's name and path.
-pub(crate) fn build_tests() -> Result<Vec<(String, PathBuf)>> {
-    cargo(TEST_CRATES)
-}
-
-fn cargo(crates: &[&str]) -> Result<Vec<(String, PathBuf)>> {
-    let args: &[&str] = match PROFILE.get_or_init(Profile::default) {
-        Profile::Shipped => &["--release"],
-        Profile::Tested => &[],
-    };
-    programs::build(&place::repo(), crates, args)
+    Ok(Built { tools, tests })
 }

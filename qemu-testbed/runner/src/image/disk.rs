@@ -27,9 +27,22 @@ pub(crate) struct Image {
     pub key: String,
     /// The root that it was made of.
     pub root: root::Root,
+    /// Whether its kernel boots with slab debugging and KFENCE.
+    #[serde(default)]
+    pub slab_debug: bool,
 }
 
 impl Image {
+    /// Kernel parameters that detect memory corruption, by Rust code too, which KASAN does not
+    /// instrument. Red zones and poison catch bad writes, and KFENCE samples bad reads. The flag U
+    /// is left out because it walks the stack at every allocation.
+    pub(crate) fn debug_args(&self) -> &'static str {
+        match self.slab_debug {
+            true => " slab_debug=FZP kfence.sample_interval=10",
+            false => "",
+        }
+    }
+
     /// The disk; only ever the base of overlays.
     pub(crate) fn disk(&self) -> PathBuf {
         self.dir.join("disk.raw")
@@ -83,7 +96,7 @@ fn ensure_of(root: root::Root, prepare: fn(&root::Root) -> Result<()>) -> Result
     key.add_tree(&recipe.join(initramfs::STALE_INT3))?;
     let key = key.add_tree(&public_key)?.finish();
     let dir = place::cache()?.join(format!("image-{key}"));
-    let image = Image { dir, key, root };
+    let image = Image { dir, key, root, slab_debug: super::has_slab_debug() };
     let _lock = place::lock("image")?;
     if !image.dir.exists() {
         host::require_root("making the guest's disk")?;

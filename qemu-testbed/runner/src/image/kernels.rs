@@ -10,21 +10,29 @@ use crate::place::{self, Key};
 use crate::ui::Step;
 use crate::{host, process};
 
+const BUILD: &str = "build-kernel.sh";
+
 /// The root whose kernel checks locks, memory and stacks, and can make allocations fail.
 pub(super) fn debug() -> Result<Root> {
-    ensure("debug", &["debug-kernel.config"], "build the debug kernel, in half an hour")
+    ensure("debug", BUILD, &["debug-kernel.config"], "build the debug kernel, in about an hour")
+}
+
+/// The root with a small kernel that checks locks and page tables.
+pub(super) fn lockdep() -> Result<Root> {
+    let what = "build the lockdep kernel, in about 20 minutes";
+    ensure("lockdep", BUILD, &["lockdep-kernel.config"], what)
 }
 
 /// The root with the distribution's kernel of the series before the newest.
 pub(super) fn previous() -> Result<Root> {
-    ensure("previous", &[], "install the previous kernel")
+    ensure("previous", "previous-kernel.sh", &[], "install the previous kernel")
 }
 
-/// Runs the recipe's `NAME-kernel.sh`, which also reads `inputs`, unless its result is cached.
-fn ensure(name: &str, inputs: &[&str], what: &str) -> Result<Root> {
+/// Runs a script of the recipe, which also reads `inputs`, unless its result is cached.
+fn ensure(name: &str, script: &str, inputs: &[&str], what: &str) -> Result<Root> {
     let stock = root::ensure()?;
     let (recipe, cache) = (place::recipe(), place::cache()?);
-    let script = recipe.join(format!("{name}-kernel.sh"));
+    let script = recipe.join(script);
     let mut key = Key::default();
     key.add(&stock.key).add_tree(&script)?;
     for input in inputs {
@@ -45,6 +53,8 @@ fn ensure(name: &str, inputs: &[&str], what: &str) -> Result<Root> {
         let file = File::create(&log).with_context(|| format!("create {}", log.display()))?;
         let mut command = Command::new("unshare");
         command.args(["--mount", "--propagation", "private"]).arg(&script).arg(&part).arg(&recipe);
+        // The build tree outlives the root, so a new package or option recompiles little.
+        command.arg(name).arg(cache.join(format!("{name}-build-{}", stock.kernel)));
         command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
         if !command.status().context("run unshare")?.success() {
             bail!("cannot make the {name} kernel; the output is in {}", log.display());

@@ -10,6 +10,7 @@ mod mirror;
 pub(crate) mod root;
 pub(crate) mod template;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::OnceLock;
 
 use anyhow::Result;
@@ -25,7 +26,9 @@ pub(crate) enum Kernel {
     /// The distribution's kernel
     #[default]
     Stock,
-    /// A kernel with lockdep, KASAN and fault injection; slow, and built once in half an hour
+    /// A small kernel with lockdep, for changes to locking or paging; built once
+    Lockdep,
+    /// A kernel with lockdep, KASAN and fault injection; slow, and built once in about an hour
     Debug,
     /// The distribution's kernel of the series before the newest
     Previous,
@@ -36,9 +39,15 @@ impl Kernel {
     pub(crate) fn word(self) -> &'static str {
         match self {
             Self::Stock => "stock",
+            Self::Lockdep => "lockdep",
             Self::Debug => "debug",
             Self::Previous => "previous",
         }
+    }
+
+    /// Whether it checks locks, which makes it hold them much longer.
+    pub(crate) fn has_lockdep(self) -> bool {
+        matches!(self, Self::Lockdep | Self::Debug)
     }
 }
 
@@ -55,10 +64,23 @@ pub(crate) fn kernel() -> Kernel {
     *KERNEL.get_or_init(Kernel::default)
 }
 
+static SLAB_DEBUG: AtomicBool = AtomicBool::new(false);
+
+/// Makes the guests of this process boot the distribution's kernels with slab debugging and KFENCE.
+pub(crate) fn enable_slab_debug() {
+    SLAB_DEBUG.store(!kernel().has_lockdep(), Ordering::Relaxed);
+}
+
+/// Whether new guests boot with slab debugging and KFENCE.
+pub(crate) fn has_slab_debug() -> bool {
+    SLAB_DEBUG.load(Ordering::Relaxed)
+}
+
 /// The root with the chosen kernel, made if it is not there.
 fn chosen_root() -> Result<root::Root> {
     match kernel() {
         Kernel::Stock => root::ensure(),
+        Kernel::Lockdep => kernels::lockdep(),
         Kernel::Debug => kernels::debug(),
         Kernel::Previous => kernels::previous(),
     }

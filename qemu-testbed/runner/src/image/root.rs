@@ -88,6 +88,8 @@ fn make(own: &Path, path: &Path) -> Result<()> {
         .args(["--mount", "--propagation", "private", "mmdebstrap"])
         .args(["--quiet", "--variant=minbase", "--mode=root", "--components=main"])
         .arg("--aptopt=Acquire::Retries \"3\"")
+        // An interrupted build is discarded, so dpkg need not sync each file.
+        .arg("--dpkgopt=force-unsafe-io")
         .args(
             ["man", "doc", "locale", "info"]
                 .map(|dir| format!("--dpkgopt=path-exclude=/usr/share/{dir}/*")),

@@ -75,7 +75,7 @@ impl Template {
 /// The plain template for guests of this size, made if it is not there.
 pub(crate) fn plain(image: &Image, shape: Shape) -> Result<Template> {
     let mut key = Key::default();
-    key.add(VERSION).add(&image.key).add(qemu::fingerprint()?);
+    key.add(VERSION).add(&image.key).add(image.debug_args()).add(qemu::fingerprint()?);
     let key = key.add(shape.mem_mb.to_le_bytes()).add(shape.cpus.to_le_bytes()).finish();
     let what =
         format!("boot a template guest with {} MB and {} CPUs (once)", shape.mem_mb, shape.cpus);

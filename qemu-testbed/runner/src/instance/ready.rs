@@ -201,7 +201,7 @@ fn begin(instance: &Instance, node: usize) -> Result<()> {
         return Ok(());
     }
     let ssh = instance.ssh_unchecked(node)?;
-    if image::kernel() == Kernel::Debug {
+    if image::kernel().has_lockdep() {
         // Each mount is news to it, which costs seconds there; all devices are known by now.
         ssh.sh("systemctl stop 'systemd-udevd*.socket' systemd-udevd.service")?;
     }
@@ -218,6 +218,7 @@ fn nodes_toml(config: &Config) -> Result<String> {
     // Emulated guests are slow.
     let timescale = match image::kernel() {
         Kernel::Stock | Kernel::Previous => 4,
+        Kernel::Lockdep => 8,
         Kernel::Debug => 16,
     };
     let mut toml =

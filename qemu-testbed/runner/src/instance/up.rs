@@ -65,7 +65,7 @@ pub(crate) enum Payload {
 /// nodes to lend to the wide one.
 fn wide_mem_mb(mem_mb: u32) -> u32 {
     match image::kernel() {
-        Kernel::Stock | Kernel::Previous => mem_mb,
+        Kernel::Stock | Kernel::Previous | Kernel::Lockdep => mem_mb,
         Kernel::Debug => mem_mb / 2 * 3,
     }
 }
@@ -176,7 +176,7 @@ fn supervise(config: &Config) -> Result<Instance> {
     let log = File::create(&log_path)?;
     // By this name, for a rebuild may have replaced the file that we were started from.
     let mut command = Command::new("/proc/self/exe");
-    command.arg("--dir").arg(&config.dir).arg("supervise");
+    command.arg("--dir").arg(&config.dir).args(["--kernel", image::kernel().word(), "supervise"]);
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
     let session = || setsid().map(drop).map_err(Into::into);
     // SAFETY: between fork and exec the closure only makes one system call.

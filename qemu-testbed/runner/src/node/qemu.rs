@@ -8,8 +8,8 @@ use std::sync::OnceLock;
 
 use anyhow::{Context, Result};
 
+use crate::image;
 use crate::image::disk::Image;
-use crate::image::{self, Kernel};
 use crate::node::emulator::{has_kvm, Emulator};
 use crate::node::qmp::Qmp;
 use crate::node::{console, tsc};
@@ -120,11 +120,11 @@ fn spawn(guest: &Guest) -> Result<Child> {
 /// Whether one host thread emulates all CPUs of a guest in turn.
 ///
 /// With a thread each, a CPU spins for its whole time slice while the host has preempted the holder
-/// of a lock, and the debug kernel holds its locks for long. A shared thread switches to the next
+/// of a lock, and lockdep makes it hold locks for long. A shared thread switches to the next
 /// CPU instead. It exposes fewer races, so it is used only if the host is short of cores.
 fn cpus_share_a_thread() -> bool {
     const CLUSTER_CPUS: usize = 6;
-    image::kernel() == Kernel::Debug
+    image::kernel().has_lockdep()
         && std::thread::available_parallelism().is_ok_and(|cores| cores.get() < CLUSTER_CPUS)
 }
 
@@ -154,7 +154,8 @@ fn arguments(guest: &Guest) -> Vec<String> {
     }
     put("-kernel", guest.image.kernel().display().to_string());
     put("-initrd", guest.image.initramfs().display().to_string());
-    put("-append", format!("{KERNEL_ARGS}{} testbed.node={}", clock(), guest.node));
+    let debug = guest.image.debug_args();
+    put("-append", format!("{KERNEL_ARGS}{debug}{} testbed.node={}", clock(), guest.node));
     let disk = guest.disk.display();
     put("-drive", format!("file={disk},format=qcow2,if=none,id=disk0,cache=unsafe,discard=unmap"));
     put("-device", "virtio-blk-pci,drive=disk0".into());

@@ -11,6 +11,10 @@ use crate::node::console;
 const KERNEL_SIGNS: &[&str] = &[
     "WARNING:",
     "BUG:",
+    // Slab debugging ends each report with the repair that it has made.
+    "] FIX ",
+    "Redzone overwritten",
+    "Poison overwritten",
     "Oops",
     "Kernel panic",
     "general protection",

@@ -366,10 +366,20 @@ impl Cluster {
 
 /// A shell line as the guests' ordinary user types it after logging in: uid 1000, in `/home/user`.
 pub(crate) fn as_user(line: &str) -> String {
-    format!("runuser -l user -c {}", quote(line))
+    as_account("user", line)
 }
 
-/// How much longer things take on the debug kernel.
+/// Like [`as_user`], for any account. It opens no PAM session, for which logind would spend seconds
+/// on starting a user manager; scenarios that need one log in with ssh.
+pub(crate) fn as_account(name: &str, line: &str) -> String {
+    format!(
+        "setpriv --reuid {name} --regid {name} --init-groups --reset-env bash -lc {}",
+        quote(&format!("cd; {line}"))
+    )
+}
+
+/// How much longer things take on the lockdep and debug kernels.
+const LOCKDEP_TIMES: u32 = 3;
 const DEBUG_TIMES: u32 = 8;
 
 /// Looks until `look` finds what it looks for, or the host has given the limit's time in vain.
@@ -381,6 +391,7 @@ pub(crate) fn eventually<T>(
     let mut watch = Stopwatch::start();
     let limit = match image::kernel() {
         Kernel::Stock | Kernel::Previous => limit,
+        Kernel::Lockdep => limit * LOCKDEP_TIMES,
         Kernel::Debug => limit * DEBUG_TIMES,
     };
     loop {

@@ -2,9 +2,8 @@
 
 use anyhow::{ensure, Result};
 
-use super::cluster::{eventually, Cluster, SOON};
+use super::cluster::{as_account, eventually, Cluster, SOON};
 use super::{counting, long, quick, Scenario};
-use crate::process::quote;
 
 /// In the order in which they run.
 pub(super) const ALL: &[Scenario] = &[
@@ -37,11 +36,6 @@ for child in own:
 print(len(own))
 ";
 
-/// A line as a user types it after logging in.
-fn login(user: &str, line: &str) -> String {
-    format!("runuser -l {user} -c {}", quote(line))
-}
-
 /// The line must fail, and say why.
 fn refused(cluster: &Cluster, node: usize, line: &str, why: &str) -> Result<()> {
     let output = cluster.capture(node, line)?;
@@ -56,10 +50,10 @@ fn callers(cluster: &mut Cluster) -> Result<()> {
     let socket = cluster.sh(1, "stat -c '%a %U:%G' /run/holon/holond.sock")?;
     ensure!(socket == "660 root:holon", "the socket is {socket}");
     refused(cluster, 1, "setpriv --reuid 65534 --clear-groups clusterctl status", "")?;
-    let id = cluster.sh(1, &login(USER, "clusterctl run -- id -u"))?;
+    let id = cluster.sh(1, &as_account(USER, "clusterctl run -- id -u"))?;
     ensure!(id == "1000", "the user's job runs as {id}");
-    refused(cluster, 1, &login(USER, "clusterctl run --uid root -- id"), "only root may")?;
-    refused(cluster, 1, &login(USER, "clusterctl drain node2"), "only root may")?;
+    refused(cluster, 1, &as_account(USER, "clusterctl run --uid root -- id"), "only root may")?;
+    refused(cluster, 1, &as_account(USER, "clusterctl drain node2"), "only root may")?;
 
     let rights = "grep -e ^Groups -e ^CapBnd -e ^NoNewPrivs /proc/self/status";
     let few = "setpriv --bounding-set=-sys_chroot,-chown --reuid=1000 --regid=1000 \
@@ -69,15 +63,16 @@ fn callers(cluster: &mut Cluster) -> Result<()> {
     ensure!(own == of_job, "a caller has\n{own}\nand its job\n{of_job}");
 
     let run = "clusterctl run -- true";
-    refused(cluster, 1, &format!("unshare -m {}", login(USER, run)), "mount namespace")?;
+    refused(cluster, 1, &format!("unshare -m {}", as_account(USER, run)), "mount namespace")?;
     refused(cluster, 1, "unshare -fp clusterctl undrain node2", "pid namespace")?;
     let filtered = "systemd-run -q --pipe --wait -p SystemCallFilter=~@reboot";
     refused(cluster, 1, &format!("{filtered} {run}"), "seccomp")?;
     // From within a job its namespaces are no reason.
-    cluster.sh(1, &login(USER, &format!("clusterctl run -- {run}")))?;
+    cluster.sh(1, &as_account(USER, &format!("clusterctl run -- {run}")))?;
 
     let others: u32 = cluster.sh(1, "clusterctl run -d -- sleep 1000")?.parse()?;
-    let seen = |node: usize| cluster.sh(node, &login(USER, "clusterctl ps; clusterctl job list"));
+    let seen =
+        |node: usize| cluster.sh(node, &as_account(USER, "clusterctl ps; clusterctl job list"));
     ensure!(seen(1)?.contains("sleep 1000"), "without hidepid all see all");
     cluster.sh(1, "mount -o remount,hidepid=2 /proc")?;
     let hidden = seen(1);
@@ -86,7 +81,7 @@ fn callers(cluster: &mut Cluster) -> Result<()> {
     refused(
         cluster,
         1,
-        &login(USER, &format!("clusterctl job kill {others}")),
+        &as_account(USER, &format!("clusterctl job kill {others}")),
         "the job belongs to root",
     )?;
     cluster.sh(1, &format!("clusterctl job kill {others}"))?;
@@ -99,26 +94,31 @@ fn names(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(1, &add(1100))?;
     cluster.sh(2, &add(1101))?;
     let other = format!("user {STRANGER} has ID 1100 on node1 but 1101 on node2");
-    let line = login(STRANGER, "clusterctl run --on node2 -- id");
+    let line = as_account(STRANGER, "clusterctl run --on node2 -- id");
     refused(cluster, 1, &line, &other)?;
-    let line = login(STRANGER, "clusterctl run --on node3 -- id");
+    let line = as_account(STRANGER, "clusterctl run --on node3 -- id");
     refused(cluster, 1, &line, &format!("node3 has no user {STRANGER}"))?;
 
     let file = format!("/home/{STRANGER}/count.out");
     let count = format!("clusterctl run -d -- {}", counting::command(&file));
-    let job = cluster.sh(1, &login(STRANGER, &count))?.parse()?;
+    let job = cluster.sh(1, &as_account(STRANGER, &count))?.parse()?;
     let id = cluster.find(1, job, "counter")?;
-    refused(cluster, 1, &login(STRANGER, &format!("clusterctl migrate {id} --to node2")), &other)?;
+    refused(
+        cluster,
+        1,
+        &as_account(STRANGER, &format!("clusterctl migrate {id} --to node2")),
+        &other,
+    )?;
     cluster.sees_on(2, &id, 1)?;
     // Nor does the other one of that number own it.
     cluster.sh(3, &format!("useradd -m -u 1100 -G holon other{STRANGER}"))?;
-    let kill = login(&format!("other{STRANGER}"), &format!("clusterctl job kill {job}"));
+    let kill = as_account(&format!("other{STRANGER}"), &format!("clusterctl job kill {job}"));
     refused(cluster, 3, &kill, &format!("the job belongs to {STRANGER}"))?;
     counting::finished(cluster, 1, job, &file)?;
 
     // What may run anywhere, by its name, runs at home.
     let compile = "cp /usr/bin/sleep cc1; for i in 1 2 3 4 5 6; do ./cc1 3 & done; wait";
-    let line = login(STRANGER, &format!("clusterctl run -d -- sh -c \"{compile}\""));
+    let line = as_account(STRANGER, &format!("clusterctl run -d -- sh -c \"{compile}\""));
     let job: u32 = cluster.sh(1, &line)?.parse()?;
     cluster.ended(1, job, SOON)?;
     let placed = cluster.events(1)?.into_iter().filter(|event| event.kind == "placed");
@@ -138,9 +138,10 @@ fn limits(cluster: &mut Cluster) -> Result<()> {
         cluster.sh(node, "systemctl set-property --runtime user-1000.slice TasksMax=40")?;
     }
     cluster.sh(1, &format!("cat >/home/{USER}/forks.py <<'END'\n{FORKS}END"))?;
-    let forked: u32 = cluster.sh(1, &login(USER, "clusterctl run -- python3 forks.py"))?.parse()?;
+    let forked: u32 =
+        cluster.sh(1, &as_account(USER, "clusterctl run -- python3 forks.py"))?.parse()?;
     ensure!((10..40).contains(&forked), "of 40 tasks it had {forked}");
-    let job = cluster.sh(1, &login(USER, "clusterctl run -d -- sleep 1000"))?.parse()?;
+    let job = cluster.sh(1, &as_account(USER, "clusterctl run -d -- sleep 1000"))?.parse()?;
     let id = cluster.find(1, job, "sleep")?;
     cluster.migrate(&id, 2)?;
     let place = "cat /proc/$(pgrep -x sleep | tail -n 1)/cgroup";
@@ -151,7 +152,7 @@ fn limits(cluster: &mut Cluster) -> Result<()> {
     ensure!(!enabled.contains("cpuset"), "a job has the kernel control processors: {enabled}");
     cluster.sh(1, "systemctl restart holond")?;
     cluster.sees_up(1, cluster.len())?;
-    cluster.sh(1, &login(USER, &format!("clusterctl job kill {job}")))?;
+    cluster.sh(1, &as_account(USER, &format!("clusterctl job kill {job}")))?;
     cluster.ended(1, job, SOON)?;
     for node in 1..=2 {
         cluster.sh(node, "systemctl revert user-1000.slice")?;

@@ -31,12 +31,17 @@ pub(super) fn run(tally: &mut Tally, selected: &[&str], consent: Consent) -> Res
             "lint" => tally.note(name, None, started, lint())?,
             "lint-module" => tally.note(name, None, started, lint_module(consent))?,
             "scripts" => tally.note(name, None, started, scripts::lint(consent))?,
-            "tidy" => tally.note(name, None, started, cargo(&["xtask", "check"]))?,
+            "tidy" => tally.note(name, None, started, tidy())?,
             _ => tally.add(unit()?)?,
         }
         tally.save()?;
     }
     Ok(())
+}
+
+/// `cargo xtask check`, with the features of the whole workspace, which are compiled already.
+fn tidy() -> Result<()> {
+    cargo(&["run", "--quiet", "--bin", "xtask", "--", "check"])
 }
 
 fn lint() -> Result<()> {

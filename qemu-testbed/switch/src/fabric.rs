@@ -9,7 +9,7 @@ use std::collections::{BinaryHeap, HashMap};
 use super::fault::{self, Direction, Faults};
 
 /// A port is a node's index, from 0.
-pub(crate) type Port = usize;
+pub type Port = usize;
 
 const ETHERNET_HEADER: usize = 14;
 

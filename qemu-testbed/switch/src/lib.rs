@@ -2,9 +2,9 @@
 //! sockets, with faults by direction (`fault`), learning and delays (`fabric`), and capture files
 //! (`pcap`). One thread moves all frames, in batches.
 
-pub(crate) mod fabric;
-pub(crate) mod fault;
-pub(crate) mod pcap;
+mod fabric;
+mod fault;
+pub mod pcap;
 mod port;
 mod run;
 
@@ -17,8 +17,8 @@ use anyhow::{anyhow, Result};
 use mio::Waker;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use fabric::Port;
-pub(crate) use fault::{Counters, Faults};
+pub use fabric::Port;
+pub use fault::{Counters, Faults};
 
 /// What the supervisor asks of the switch.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ enum Command {
 
 /// One direction, as `status` shows it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct LinkReport {
+pub struct LinkReport {
     /// Sending node's index.
     pub from: Port,
     /// Receiving node's index.
@@ -44,14 +44,14 @@ pub(crate) struct LinkReport {
 
 /// A running switch; it ends with the process.
 #[derive(Debug)]
-pub(crate) struct Switch {
+pub struct Switch {
     commands: Sender<Command>,
     waker: Arc<Waker>,
 }
 
 impl Switch {
     /// Listens on one socket per node and starts to switch.
-    pub(crate) fn start(sockets: &[PathBuf], captures: &Path, seed: u64) -> Result<Self> {
+    pub fn start(sockets: &[PathBuf], captures: &Path, seed: u64) -> Result<Self> {
         let (commands, inbox) = mpsc::channel();
         let mut state = run::Loop::new(sockets, captures, seed, inbox)?;
         let waker = state.waker();
@@ -65,22 +65,22 @@ impl Switch {
     }
 
     /// Sets one direction's faults.
-    pub(crate) fn set(&self, from: Port, to: Port, faults: Faults) -> Result<()> {
+    pub fn set(&self, from: Port, to: Port, faults: Faults) -> Result<()> {
         self.send(Command::Set { from, to, faults })
     }
 
     /// Takes all faults away.
-    pub(crate) fn clear(&self) -> Result<()> {
+    pub fn clear(&self) -> Result<()> {
         self.send(Command::Clear)
     }
 
     /// Restarts the sequence of random faults from a seed.
-    pub(crate) fn reseed(&self, seed: u64) -> Result<()> {
+    pub fn reseed(&self, seed: u64) -> Result<()> {
         self.send(Command::Reseed(seed))
     }
 
     /// The state of every direction.
-    pub(crate) fn report(&self) -> Result<Vec<LinkReport>> {
+    pub fn report(&self) -> Result<Vec<LinkReport>> {
         let (reply, answer) = mpsc::channel();
         self.send(Command::Report(reply))?;
         Ok(answer.recv()?)

@@ -14,7 +14,7 @@ const REORDER_NS_MAX: u64 = 5 * MS_NS;
 
 /// Faults of one direction. The default is a link without any.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Faults {
+pub struct Faults {
     /// Nothing passes.
     pub down: bool,
     /// Probability that a frame is lost.
@@ -33,7 +33,7 @@ pub(crate) struct Faults {
 
 impl Faults {
     /// Whether frames pass untouched and at once.
-    pub(crate) fn is_none(&self) -> bool {
+    pub fn is_none(&self) -> bool {
         *self == Self::default()
     }
 }
@@ -47,7 +47,7 @@ fn chance(seed: u64, from: usize, to: usize) -> Rng {
 
 /// What a direction has done so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Counters {
+pub struct Counters {
     /// Frames that came in.
     pub frames: u64,
     /// Bytes that came in.

@@ -88,7 +88,7 @@ fn rotated(path: &Path) -> PathBuf {
 }
 
 /// The frames of a capture file; one that is being written may end in the middle of the last.
-pub(crate) fn frames(mut file: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub fn frames(mut file: &[u8]) -> impl Iterator<Item = &[u8]> {
     file = file.get(HEADER_LEN..).unwrap_or_default();
     std::iter::from_fn(move || {
         let record = file.get(..RECORD_LEN)?;
