@@ -4,13 +4,13 @@ use std::io::{self, BufRead, Write};
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{bail, ensure, Result};
+use anyhow::{bail, ensure, Context, Result};
 
 use crate::process;
 
-/// A program that the testbed runs, and Debian's package that has it.
+/// The programs that the testbed runs, and their Debian packages. QEMU is not among them: if the
+/// host has no suitable one, `node::emulator` unpacks it in the cache.
 const PROGRAMS: &[(&str, &str)] = &[
-    ("qemu-system-x86_64", "qemu-system-x86"),
     ("qemu-img", "qemu-utils"),
     ("mmdebstrap", "mmdebstrap"),
     ("mke2fs", "e2fsprogs"),
@@ -22,10 +22,8 @@ const PROGRAMS: &[(&str, &str)] = &[
 ];
 
 /// Files that are needed besides, and their packages.
-const FILES: &[(&str, &str)] = &[
-    ("/usr/share/keyrings/debian-archive-keyring.gpg", "debian-archive-keyring"),
-    ("/usr/share/seabios/bios-256k.bin", "seabios"),
-];
+const FILES: &[(&str, &str)] =
+    &[("/usr/share/keyrings/debian-archive-keyring.gpg", "debian-archive-keyring")];
 
 /// Whether the person at the terminal has to be asked before packages are installed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,13 +34,44 @@ pub(crate) enum Consent {
     Given,
 }
 
-/// How often packages are installed until nothing is missing. One may remove another one that is
-/// needed: Debian's qemu-system-data removes a qemu-utils from the backports, which is newer.
-const INSTALLS_MAX: usize = 3;
+/// The options with which apt only adds packages: it fails instead of removing one, and `-y` alone
+/// permits no downgrade.
+const INSTALL: &[&str] = &["install", "-q", "-y", "--no-install-recommends", "--no-remove"];
+/// The Debian releases that can host the testbed. The guests run programs that the host has linked,
+/// so the host's C library must not be newer than theirs.
+const DEBIAN_RELEASES: [&str; 2] = ["12", "13"];
+/// Set to any value to try another distribution.
+const ANY_HOST: &str = "HOLON_TESTBED_ANY_HOST";
 
-/// Installs what is missing.
+/// Fails at once if this host cannot build the guests, instead of minutes into the build.
+fn check() -> Result<()> {
+    require_root("building the guests and the module")?;
+    if std::env::var_os(ANY_HOST).is_some() {
+        return Ok(());
+    }
+    check_distribution(&std::fs::read_to_string("/etc/os-release").unwrap_or_default())
+}
+
+fn check_distribution(os_release: &str) -> Result<()> {
+    let field = |name: &str| {
+        let mut fields = os_release.lines().filter_map(|line| line.split_once('='));
+        fields.find(|(key, _)| *key == name).map(|(_, value)| value.trim_matches('"'))
+    };
+    let is_known = field("VERSION_ID").is_some_and(|version| DEBIAN_RELEASES.contains(&version));
+    ensure!(
+        field("ID") == Some("debian") && is_known,
+        "the testbed needs Debian {}, but this host runs {}. Use a Debian virtual machine or \
+         privileged container, or set {ANY_HOST}=1 to try it here",
+        DEBIAN_RELEASES.join(" or "),
+        field("PRETTY_NAME").unwrap_or("an unknown distribution")
+    );
+    Ok(())
+}
+
+/// Checks the host, and installs the packages that it lacks.
 pub(crate) fn prepare(consent: Consent) -> Result<()> {
-    until_none(missing, |packages| install(packages, consent))
+    check()?;
+    provide(missing, consent)
 }
 
 /// Installs a package that only one check needs, unless `is_present` finds it.
@@ -51,37 +80,36 @@ pub(crate) fn require(
     is_present: impl Fn() -> bool,
     consent: Consent,
 ) -> Result<()> {
-    let missing = || if is_present() { Vec::new() } else { vec![package] };
-    until_none(missing, |packages| install(packages, consent))
+    provide(|| if is_present() { Vec::new() } else { vec![package] }, consent)
 }
 
-fn until_none(
-    missing: impl Fn() -> Vec<&'static str>,
-    install: impl Fn(&[&str]) -> Result<()>,
-) -> Result<()> {
-    for _ in 0..INSTALLS_MAX {
-        let missing = missing();
-        if missing.is_empty() {
-            return Ok(());
-        }
-        install(&missing)?;
+fn provide(missing: impl Fn() -> Vec<&'static str>, consent: Consent) -> Result<()> {
+    let needed = missing();
+    if needed.is_empty() {
+        return Ok(());
     }
+    install(&needed, consent)?;
     let missing = missing();
     ensure!(missing.is_empty(), "still missing after apt-get install: {}", missing.join(" "));
     Ok(())
 }
 
 fn install(missing: &[&str], consent: Consent) -> Result<()> {
+    let names = missing.join(" ");
     if !Path::new("/usr/bin/apt-get").exists() {
-        bail!("install these first (this host has no apt-get): {}", missing.join(" "));
+        bail!("install these first (this host has no apt-get): {names}");
     }
-    println!("The testbed needs these packages: {}", missing.join(" "));
+    println!("The testbed needs these packages: {names}");
     if consent == Consent::Ask && !ask("Install them with apt-get?")? {
         bail!("the packages were not installed; pass --yes, or install them yourself");
     }
     apt_get(&["update", "-q"])?;
-    let install = ["install", "-q", "-y", "--no-install-recommends"];
-    apt_get(&[&install[..], missing].concat())
+    apt_get(&[INSTALL, missing].concat()).with_context(|| {
+        format!(
+            "cannot install {names}. The testbed never removes or downgrades a package; if apt \
+             reports a conflict above, resolve it and install them yourself"
+        )
+    })
 }
 
 fn missing() -> Vec<&'static str> {
@@ -109,7 +137,10 @@ pub(crate) fn has_library(prefix: &str) -> bool {
 /// Fails unless we are root, which the chroot and file ownership in the image need.
 pub(crate) fn require_root(what: &str) -> Result<()> {
     if !rustix::process::geteuid().is_root() {
-        bail!("{what} needs root: run `cargo testbed prepare` once as root");
+        bail!(
+            "{what} needs root, because it happens in a chroot. Run the command in a root shell \
+             that finds your Rust toolchain: sudo -E env \"PATH=$PATH\" bash"
+        );
     }
     Ok(())
 }
@@ -135,27 +166,39 @@ fn ask(question: &str) -> Result<bool> {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::RefCell;
+    use std::fs;
 
     use super::*;
 
     #[test]
-    fn installs_what_installing_removed() {
-        let has = RefCell::new(vec!["new"]);
-        let missing = || {
-            let has = has.borrow();
-            ["old", "new"].into_iter().filter(|package| !has.contains(package)).collect()
+    fn other_distributions_are_refused_by_name() {
+        assert!(check_distribution("ID=debian\nVERSION_ID=\"13\"\n").is_ok());
+        assert!(check_distribution("ID=debian\nVERSION_ID=\"11\"\n").is_err());
+        assert!(check_distribution("").is_err());
+        let error = check_distribution("ID=fedora\nVERSION_ID=13\nPRETTY_NAME=\"Fedora 13\"\n");
+        assert!(error.expect_err("refused").to_string().contains("runs Fedora 13"));
+    }
+
+    /// Simulates installations against a package database in a temporary directory.
+    #[test]
+    fn apt_adds_packages_but_never_removes_one() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let stanza = |name: &str, more: &str| {
+            format!("Package: {name}\nVersion: 1\nArchitecture: all\n{more}\n\n")
         };
-        // The first of them removes the other one.
-        let install = |packages: &[&str]| {
-            let mut has = has.borrow_mut();
-            *has = if packages.contains(&"old") { vec!["old"] } else { vec!["old", "new"] };
-            Ok(())
+        let (status, index) = (dir.path().join("status"), dir.path().join("Packages"));
+        fs::write(&status, stanza("present", "Status: install ok installed")).expect("written");
+        let available = stanza("harmless", "Filename: a.deb\nSize: 1")
+            + &stanza("conflicting", "Conflicts: present\nFilename: b.deb\nSize: 1");
+        fs::write(&index, available).expect("written");
+        let installs = |package: &str| {
+            let mut apt = Command::new("apt-get");
+            apt.args(INSTALL).args(["--simulate", package, "--with-source"]).arg(&index);
+            apt.arg(format!("-oDir={}", dir.path().display()));
+            apt.arg(format!("-oDir::State::status={}", status.display()));
+            apt.output().expect("apt-get runs").status.success()
         };
-        until_none(missing, install).expect("installed");
-        assert_eq!(*has.borrow(), ["old", "new"]);
-        assert!(until_none(missing, |_| Ok(())).is_ok(), "nothing to do");
-        *has.borrow_mut() = vec![];
-        assert!(until_none(missing, |_| Ok(())).is_err(), "said to be installed, and is not");
+        assert!(installs("harmless"));
+        assert!(!installs("conflicting"));
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! QEMU 7.2 translates a program again whenever address space randomization loads it elsewhere, so
 //! starting a small program takes three times as long as in QEMU 10, and scenarios start many. A
-//! host without KVM and with an older QEMU therefore uses the one of the guests' distribution. It
-//! is unpacked in the cache and runs with the libraries of the guest root, which leaves the host's
+//! host that has no QEMU, or an older one and no KVM, uses that of the guests' distribution. It is
+//! unpacked in the cache and runs with the libraries of the guest root, which leaves the host's
 //! packages alone.
 
 use std::env::join_paths;
@@ -16,7 +16,7 @@ use anyhow::{Context, Result};
 
 use crate::image::{extras, root};
 use crate::place::{self, Key};
-use crate::process;
+use crate::{host, process};
 
 const PROGRAM: &str = "qemu-system-x86_64";
 const PACKAGE: &str = "qemu-system-x86";
@@ -45,10 +45,9 @@ impl Emulator {
         if let Some(chosen) = CHOSEN.get() {
             return Ok(chosen);
         }
-        let chosen = match has_kvm() || major(&Self::Host.version()?)? >= VERSION_MIN {
-            true => Self::Host,
-            false => unpack()?,
-        };
+        let host_will_do = host::has_program(PROGRAM)
+            && (has_kvm() || major(&Self::Host.version()?)? >= VERSION_MIN);
+        let chosen = if host_will_do { Self::Host } else { unpack()? };
         Ok(CHOSEN.get_or_init(|| chosen))
     }
 
