@@ -23,3 +23,8 @@ done
 chroot "$root" systemctl enable ssh.service >/dev/null 2>&1
 chroot "$root" passwd -d root >/dev/null
 rm -f "$root"/etc/ssh/ssh_host_*_key* "$root/etc/machine-id"
+
+# Users log in as on a real machine, with a logind session. The testbed's own connections as root
+# get none: they would start a user manager on every node, and be killed early in a shutdown.
+sed -i '/pam_systemd\.so/i session [success=1 default=ignore] pam_succeed_if.so quiet uid = 0' \
+    "$root/etc/pam.d/common-session"
