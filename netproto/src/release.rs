@@ -3,7 +3,7 @@
 
 /// The *cluster version* of this release, which modules exchange in their handshake. It covers all
 /// that nodes send each other, and grows by one with each release that adds to that.
-pub const VERSION: u32 = 8;
+pub const VERSION: u32 = 9;
 
 /// Earlier versions worked only with themselves.
 const FIRST_ROLLING: u32 = 8;
