@@ -53,6 +53,7 @@ struct kpi_job;
  * is the job's number if kpi_load_list() is to report its processes, and otherwise 0.
  */
 struct kpi_job *kpi_job_register(struct task_struct *init, struct pid_namespace *ns, u32 balanced);
+void kpi_job_set_number(struct kpi_job *job, u32 number);
 void kpi_job_unregister(struct kpi_job *job);
 
 /* --- process state and descriptors (inspect.c, files.c, sandbox.c) --- */
