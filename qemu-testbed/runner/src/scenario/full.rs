@@ -3,7 +3,8 @@
 
 use anyhow::{ensure, Context, Result};
 
-use super::cluster::{eventually, Cluster, PROGRAMS, SOON};
+use super::cluster::{as_user, eventually, Cluster, PROGRAMS, SOON};
+use super::counters;
 use super::holders::ALL_MB;
 use super::swaps::{lend_much, lend_on, recall, Swapped};
 
@@ -82,6 +83,35 @@ pub(crate) fn nowhere(cluster: &mut Cluster) -> Result<()> {
     swapped.has_no_loss(cluster)?;
     swapped.end(cluster)?;
     (1..=cluster.len()).try_for_each(|node| cluster.sees_up(node, cluster.len()))
+}
+
+/// A job that needs more memory than the cluster can give it is the OOM killer's only victim.
+///
+/// The bystanders allocate all the time, so that one of them is in the OOM notifier while the job
+/// exits. Their score makes them the next victims, instead of a service of the node.
+pub(crate) fn only_victim(cluster: &mut Cluster) -> Result<()> {
+    const ROUNDS: u64 = 3;
+    lend_on(cluster, &[2])?;
+    let mb = total_mb(cluster)? / 2;
+    let script = as_user(&format!(
+        "running=$(mktemp); for i in 1 2 3; do \
+           choom -n 300 -- sh -c \"while [ -e $running ]; do /bin/true; done\" & \
+         done; \
+         clusterctl run --no-balance -- choom -n 1000 -- python3 -S -c \
+           'kept = [b\"x\" * ({mb} << 20) for _ in range(4)]'; \
+         echo $?; rm $running; wait"
+    ));
+    let kills: u64 = cluster.sh(1, KILLS)?.parse()?;
+    for round in 1..=ROUNDS {
+        let waits = counters::read(cluster, 1, "swap/last_calls")?;
+        let status = cluster.sh(1, &script)?;
+        let victims = cluster.sh(1, "dmesg | grep 'Killed process' | tail -n 4")?;
+        ensure!(status == KILLED.to_string(), "the job ended with {status}: {victims}");
+        let killed = cluster.sh(1, KILLS)?.parse::<u64>()? - kills;
+        ensure!(killed == round, "{killed} processes were killed for {round} jobs: {victims}");
+        ensure!(counters::read(cluster, 1, "swap/last_calls")? > waits, "no kill was delayed");
+    }
+    lend_on(cluster, &[2, 3])
 }
 
 /// A process moves off a node without free memory while most of its pages are on a third node.
