@@ -27,6 +27,9 @@ pub(crate) struct Account {
     /// The restrictions that the job inherits from the process that started it.
     #[serde(default)]
     pub(crate) denied: Denied,
+    /// The login UID of the process that started the command, for audit records.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) login_uid: Option<u32>,
 }
 
 /// Privileges that a process has dropped for itself and all of its descendants.
@@ -145,6 +148,7 @@ pub(crate) fn account(wanted: &str) -> Result<Account, ApiError> {
         home,
         shell,
         denied: Denied::default(),
+        login_uid: None,
     };
     if let Some(user) = found {
         let groups = CString::new(user.name.as_str())
