@@ -1,51 +1,51 @@
-//! A bit for each page of a region.
+//! A bitmap with one bit for each page of a region.
 
-/// Pages of a region at most: 2 MiB.
+/// The maximum number of pages in a region (2 MiB).
 pub const REGION_PAGES: usize = 512;
 
 const WORDS: usize = REGION_PAGES / 64;
 
-/// The set.
+/// A set of page offsets within a region.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Bits([u64; WORDS]);
 
 impl Bits {
-    /// No page.
+    /// The empty set.
     pub const NONE: Self = Self([0; WORDS]);
 
-    /// The set with these words.
+    /// Creates a set from the words of a bitmap.
     #[must_use]
     pub const fn from_words(words: [u64; WORDS]) -> Self {
         Self(words)
     }
 
-    /// Adds a page; what is outside is ignored.
+    /// Adds a page. An offset outside the region is ignored.
     pub fn insert(&mut self, page: u16) {
         if let Some(word) = self.0.get_mut(usize::from(page / 64)) {
             *word |= 1 << (page % 64);
         }
     }
 
-    /// Takes a page out.
+    /// Removes a page.
     pub fn remove(&mut self, page: u16) {
         if let Some(word) = self.0.get_mut(usize::from(page / 64)) {
             *word &= !(1 << (page % 64));
         }
     }
 
-    /// Whether a page is in it.
+    /// Whether the set contains `page`.
     #[must_use]
     pub fn contains(&self, page: u16) -> bool {
         self.0.get(usize::from(page / 64)).is_some_and(|word| word & 1 << (page % 64) != 0)
     }
 
-    /// How many.
+    /// The number of pages in the set.
     #[must_use]
     pub fn count(&self) -> u32 {
         self.0.iter().fold(0, |sum, word| sum.saturating_add(word.count_ones()))
     }
 
-    /// Whether there is none.
+    /// Whether the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.iter().all(|word| *word == 0)
@@ -59,25 +59,25 @@ impl Bits {
         Self(words)
     }
 
-    /// What is in both.
+    /// The intersection of two sets.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         self.with(other, |one, two| one & two)
     }
 
-    /// What is in either.
+    /// The union of two sets.
     #[must_use]
     pub fn or(self, other: Self) -> Self {
         self.with(other, |one, two| one | two)
     }
 
-    /// What is in this one only.
+    /// The pages of this set that are not in `other`.
     #[must_use]
     pub fn without(self, other: Self) -> Self {
         self.with(other, |one, two| one & !two)
     }
 
-    /// The pages, from the lowest on.
+    /// Iterates over the pages in ascending order.
     pub fn iter(self) -> impl Iterator<Item = u16> {
         let mut words = self.0;
         let mut at = 0_u16;

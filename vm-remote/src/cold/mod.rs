@@ -1,14 +1,13 @@
-//! Which pages are cold, and when any are to go.
+//! The eviction policy of remote swap: when to evict, and which pages.
 //!
-//! ```text
-//!  accessed bits ──> [`regions::Regions`] ──> the next region, and which of its pages
-//!  faults ─────────>        ^ came back a moment ago: not again
-//!  its cost ───────> [`rounds::Rounds`] ──> when they are looked at next
-//!  PSI, shrinker ──> [`pressure::Pressure`] ──> how many pages, until it is calm
-//!  last calls ─────> [`patience::Patience`] ──> whether a kill is put off for that
-//!  what came back ─> [`reserve::Reserve`] ──> how much memory is kept available
-//!  job's limit ────> [`shares::Shares`] ──> how many of them may be that job's
-//! ```
+//! | module | input | decision |
+//! |---|---|---|
+//! | [`regions`] | accessed bits, refaults | which pages to evict next |
+//! | [`rounds`] | the duration of the last scan | when to sample accessed bits again |
+//! | [`pressure`] | free memory, PSI, the shrinker | how many pages to evict |
+//! | [`patience`] | OOM notifications | whether to delay the OOM killer |
+//! | [`reserve`] | refaults | how much memory to keep available |
+//! | [`shares`] | a job's limit | how many of the job's pages may be evicted |
 
 pub mod bits;
 pub mod patience;

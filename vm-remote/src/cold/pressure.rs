@@ -1,89 +1,90 @@
-//! When pages are to go, and how many.
+//! Decides when to evict pages, and how many.
 //!
-//! ```text
-//!        low memory, stalls while it is lowish, the last call
-//!   Calm ───────────────────────────────────────> Evicting
-//!    ^   enough free for `calm` long                 │ those that went come back at once
-//!    ├───────────────────────────────────────────────┤
-//!    └──────────────── after `pause` ── Resting <────┘
-//! ```
-//! Between the two limits of free memory nothing changes, unless tasks stall: that is the
-//! hysteresis. Above them stalls have other reasons, such as memory in small pieces, and pages that
-//! go would not help them. `Resting` is for a node whose
-//! working set does not fit: to evict what is in use would only add to the stalls.
+//! # States
+//! - `Calm` evicts nothing. It changes to `Evicting` when memory is *short* (below the low
+//!   watermark, or requested by reclaim), or when tasks stall below the high watermark.
+//! - `Evicting` evicts up to the high watermark, and changes to `Calm` once there has been no
+//!   demand for `calm`. It changes to `Resting` if too many evicted pages refault.
+//! - `Resting` backs off because the working set does not fit, so eviction would only add stalls.
+//!   It changes to `Calm` after `pause`, or to `Evicting` as soon as memory is short.
+//!
+//! # Invariants
+//! - Between the watermarks, the amount of free memory neither starts nor ends eviction.
+//! - Stalls above the high watermark never start eviction. They have other causes, such as
+//!   fragmentation, which eviction would not cure.
+//! - The backoff never starts while memory is short.
 
 use netproto::{Duration, Instant};
 
-/// The limits.
+/// The thresholds and durations of the policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// PSI "some" of memory, in hundredths of a per cent of the last interval, at which it begins
-    /// although only `free_high` is not reached.
+    /// The [`Reading::stall`] at which eviction starts, if free memory is below `free_high`.
     pub stall_start: u32,
-    /// Free pages below which it begins.
+    /// The low watermark: eviction starts below this many free pages.
     pub free_low: u64,
-    /// And above which it may end.
+    /// The high watermark: eviction continues until this many pages are free.
     pub free_high: u64,
-    /// How long it must be calm before it ends.
+    /// How long there must be no demand before the state returns to `Calm`.
     pub calm: Duration,
-    /// How long to rest when it does not pay.
+    /// How long to back off when eviction does not help.
     pub pause: Duration,
-    /// Pages at once at most.
+    /// The maximum number of pages to evict in one step.
     pub step_max: u32,
-    /// Of a hundred that went, so many came back too soon: it does not pay.
+    /// The percentage of early refaults above which eviction backs off.
     pub returns_max: u32,
 }
 
-/// What is known of the last interval.
+/// The measurements of the last interval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Reading {
-    /// PSI "some", in hundredths of a per cent.
+    /// The memory stall time (PSI "some"), in hundredths of a per cent of the interval.
     pub stall: u32,
-    /// Free pages.
+    /// The number of free pages.
     pub free: u64,
-    /// Pages that somebody asks for: the kernel's reclaim, or who needs room.
+    /// Pages requested by kernel reclaim or by a task that needs free memory.
     pub asked: u64,
-    /// Pages that went, and that came back too soon.
+    /// The number of evicted pages.
     pub went: u64,
-    /// See `went`.
+    /// The number of pages that refaulted soon after their eviction.
     pub returned: u64,
 }
 
-/// Where it is.
+/// The state of the policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum State {
-    /// Nothing goes.
+    /// No eviction is needed.
     Calm,
-    /// Pages go; calm since then, if it is.
+    /// Eviction is active. With `Some`, there has been no demand since that time.
     Evicting(Option<Instant>),
-    /// It did not pay; until then.
+    /// Eviction did not help; back off until this time.
     Resting(Instant),
 }
 
-/// The decision.
+/// The state machine that starts and stops eviction.
 #[derive(Debug, Clone, Copy)]
 pub struct Pressure {
     limits: Limits,
     state: State,
-    /// Of the pages that went lately, how many there were and how many came back: both fade.
+    /// Recent evictions and, in `returned`, early refaults. Both are halved at each poll.
     went: u64,
     returned: u64,
 }
 
 impl Pressure {
-    /// Calm.
+    /// Starts in [`State::Calm`].
     #[must_use]
     pub const fn new(limits: Limits) -> Self {
         Self { limits, state: State::Calm, went: 0, returned: 0 }
     }
 
-    /// Where it is.
+    /// The current state.
     #[must_use]
     pub const fn state(&self) -> State {
         self.state
     }
 
-    /// Sets the free pages below which it begins and above which it may end.
+    /// Sets the low and high watermarks, in free pages.
     pub const fn set_free(&mut self, low: u64, high: u64) {
         (self.limits.free_low, self.limits.free_high) = (low, high);
     }
@@ -94,7 +95,7 @@ impl Pressure {
         is_stalled || self.is_short(reading)
     }
 
-    /// Somebody does without memory if nothing goes.
+    /// Whether allocations depend on eviction.
     const fn is_short(&self, reading: &Reading) -> bool {
         reading.free < self.limits.free_low || reading.asked > 0
     }
@@ -108,14 +109,14 @@ impl Pressure {
         self.went < u64::from(self.limits.step_max) || self.returned <= most
     }
 
-    /// How many pages are to go now.
+    /// Advances the state, and returns the number of pages to evict now.
     pub fn poll(&mut self, now: Instant, reading: &Reading) -> u32 {
         self.went = (self.went / 2).saturating_add(reading.went);
         self.returned = (self.returned / 2).saturating_add(reading.returned);
         self.state = match self.state {
             State::Calm if self.is_pressed(reading) => State::Evicting(None),
             State::Calm => State::Calm,
-            // Out of memory is worse than to thrash.
+            // Keep evicting while memory is short: running out is worse than thrashing.
             State::Evicting(_) if !self.pays() && !self.is_short(reading) => {
                 (self.went, self.returned) = (0, 0);
                 State::Resting(now.after(self.limits.pause))
@@ -136,7 +137,7 @@ impl Pressure {
         }
     }
 
-    /// What is missing, or asked for.
+    /// The shortfall from the high watermark or the requested amount, up to `step_max`.
     fn step(&self, reading: &Reading) -> u32 {
         let missing = self.limits.free_high.saturating_sub(reading.free).max(reading.asked);
         u32::try_from(missing).unwrap_or(u32::MAX).min(self.limits.step_max)

@@ -1,78 +1,80 @@
-//! How cold memory is, by the accessed bits of its pages, in regions of up to 2 MiB.
+//! Selects pages for eviction by their accessed bits, in regions of up to 2 MiB.
 //!
-//! In each *round* the driver looks which pages were touched since the last one. A page's *age* is
-//! the rounds since its last touch; the oldest go first, in generations that double (1, 2, 3, 4, 6,
-//! 8, 12… rounds), as in Linux's multi-generational LRU. Within a generation the order of regions
-//! decides, so that neighbours go together: by how long each is expected not to be touched, which
-//! is its usual *interval* between touches (inter-reference recency, as in LIRS, Jiang and Zhang,
-//! SIGMETRICS 2002) less the time that it is idle already. A region that is idle for far longer
-//! than usual is taken for left, and is the colder the longer it is idle.
+//! In each *round*, the driver reports which pages were accessed since the previous one. A page's
+//! *age* is the number of rounds since its last access. Ages are grouped into generations (1, 2, 3,
+//! 4, 6, 8, 12… rounds), and the oldest is evicted first, as in Linux's multi-generational LRU.
+//! Pages that were accessed only in the round of their arrival age faster, so that a scan does not
+//! displace the working set (as in 2Q and ARC).
 //!
-//! A page that comes back within the reach of memory should not have gone: its *refault distance*,
-//! the evictions since it went, is below the number of pages that are here (Linux's workingset
-//! detection). It stays for [`STAY_ROUNDS`], and for longer each time that happens again.
-//! A page that was touched in no other round than the one that it came in ages faster: a scan does
-//! not push out what is used again and again (as in 2Q and ARC).
+//! Within a generation, eviction proceeds region by region to keep adjacent pages together. Regions
+//! are ordered by the expected time until their next access: their average *interval* between
+//! accesses (the inter-reference recency of LIRS; Jiang and Zhang, SIGMETRICS 2002) minus their
+//! idle time. A region that has been idle for much longer than its interval counts as abandoned,
+//! and is ranked by its idle time instead.
+//!
+//! A refault is *early* if its distance, the number of evictions since the last one from its
+//! region, is less than the number of resident pages (compare Linux's workingset detection). Such a
+//! page is protected for [`STAY_ROUNDS`], and for longer if the region keeps refaulting.
 
 use alloc::collections::TryReserveError;
 use alloc::vec::Vec;
 
 use crate::cold::bits::{Bits, REGION_PAGES};
 
-/// Rounds that a page stays after it came back too soon.
+/// The initial number of rounds for which a page is protected after an early refault.
 pub const STAY_ROUNDS: u32 = 2;
 
-/// The part of memory that may stay so. Where more comes back too soon, memory is too small for
-/// what is in use, and to protect it would only push out the rest.
+/// At most one in this many resident pages is protected. More early refaults mean that the working
+/// set does not fit, and protecting them would only displace the rest of it.
 const STAY_SHARE: u64 = 8;
 
-/// Doublings of that at most.
+/// The maximum number of times that the protection period doubles.
 const STAY_DOUBLINGS_MAX: u8 = 2;
 
-/// By how much an idle round ages a page that was touched in one round only.
+/// The age added per idle round to a page that was accessed in one round only.
 const ONCE_AGES: u8 = 2;
 
-/// Intervals are kept in parts of a round.
+/// Intervals are fixed-point numbers with this many units per round.
 const PARTS: u32 = 16;
 
-/// A region that is idle for so many times its interval is taken for left.
+/// A region counts as abandoned after being idle for this multiple of its interval.
 const LEFT_AFTER: u32 = 3;
 
-/// The generations: the age that a page has at least, oldest first.
+/// The minimum age of each generation, oldest first.
 const GENERATIONS: [u8; 14] = [96, 64, 48, 32, 24, 16, 12, 8, 6, 4, 3, 2, 1, 0];
 
-/// The last of them is not for eviction: those pages were touched in the last round.
+/// The index of the youngest generation, which was just accessed and is never evicted.
 const GENERATION_END: usize = GENERATIONS.len() - 1;
 
-/// A region's place in the table.
+/// The index of a region in the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RegionId(pub u32);
 
 #[derive(Debug, Clone, Copy)]
 struct Region {
     is_used: bool,
-    /// How often in a row a page came back too soon.
+    /// The number of consecutive early refaults that led to protection.
     soon: u8,
     present: Bits,
     ages: [u8; REGION_PAGES],
-    /// Pages that were touched in no other round than the one that they came in.
+    /// Pages that have not been accessed after the round of their arrival.
     once: Bits,
-    /// Who was here at the last sample, and has not gone since.
+    /// Pages that were resident at the last sample and have not been evicted since.
     seen: Bits,
-    /// Pages that came back too soon, and until when they stay.
+    /// Pages that are protected until the round `stay_until` because of an early refault.
     stays: Bits,
-    /// Pages that were offered and are on their way.
+    /// Pages whose eviction is in progress.
     leaving: Bits,
-    /// Pages that went, and were not seen since.
+    /// Evicted pages that have not been seen resident again.
     gone: Bits,
     stay_until: u32,
     last_touch: u32,
-    /// In parts of a round.
+    /// The average time between accesses, in units of 1/`PARTS` round.
     interval: u32,
-    /// The clock of evictions when pages last went from here.
+    /// The value of the eviction counter at the last eviction from this region.
     went_at: u64,
     coldness: u32,
-    /// The turn in which it could not be looked at.
+    /// The turn in which the driver last skipped this region.
     passed: u32,
 }
 
@@ -99,7 +101,7 @@ impl Region {
         self.ages.get_mut(usize::from(page))
     }
 
-    /// Pages that are at least so old and may go.
+    /// The evictable pages whose age is at least `age`.
     fn older(&self, age: u8) -> Bits {
         let mut old = Bits::NONE;
         for page in self.present.without(self.stays).without(self.leaving).iter() {
@@ -112,7 +114,7 @@ impl Region {
 
     fn touch(&mut self, round: u32) {
         let idle = round.saturating_sub(self.last_touch).saturating_mul(PARTS);
-        // A quarter of what is new: the usual interval, not the last one.
+        // A moving average, in which the new sample has a weight of 1/4.
         let kept = self.interval.saturating_sub(self.interval / 4);
         self.interval = kept.saturating_add(idle / 4).max(1);
         self.last_touch = round;
@@ -128,17 +130,17 @@ impl Region {
     }
 }
 
-/// All regions.
+/// The page ages of all tracked regions, and a cursor over the eviction candidates.
 #[derive(Debug)]
 pub struct Regions {
     list: Vec<Region>,
-    /// Coldest first, as of the last round.
+    /// The regions with resident pages, coldest first, as of the last round.
     order: Vec<RegionId>,
     at: usize,
     generation: usize,
-    /// Changes when regions that were passed are to be offered again.
+    /// Incremented to make skipped regions eligible again.
     turn: u32,
-    /// Where the first of those was passed: place and generation.
+    /// The cursor (`at`, `generation`) at the first region that was skipped in this turn.
     passed: Option<(usize, usize)>,
     round: u32,
     evicted: u64,
@@ -147,10 +149,10 @@ pub struct Regions {
 }
 
 impl Regions {
-    /// For at most `most` regions.
+    /// Allocates a table for `most` regions.
     ///
     /// # Errors
-    /// No memory.
+    /// Allocation failed.
     pub fn new(most: u32) -> Result<Self, TryReserveError> {
         let count = usize::try_from(most).unwrap_or(usize::MAX);
         let (mut list, mut order) = (Vec::new(), Vec::new());
@@ -175,7 +177,7 @@ impl Regions {
         self.list.get_mut(usize::try_from(id.0).ok()?)
     }
 
-    /// A region is to be watched. False if there is no such place.
+    /// Starts tracking a region. Returns false if `id` is out of range.
     pub fn add(&mut self, id: RegionId) -> bool {
         let round = self.round;
         self.get_mut(id).is_some_and(|region| {
@@ -184,17 +186,17 @@ impl Regions {
         })
     }
 
-    /// A region is no more.
+    /// Stops tracking a region.
     pub fn remove(&mut self, id: RegionId) {
         if let Some(region) = self.get_mut(id) {
             *region = NEW;
         }
     }
 
-    /// What was seen of a region in this round: who is here, and who was touched since the last.
+    /// Records which pages of a region are resident, and which were accessed since the last round.
     pub fn sample(&mut self, id: RegionId, present: Bits, touched: Bits) {
         let round = self.round;
-        // What went and is here again came back: nobody has to tell.
+        // Detect the refaults that the driver has not reported.
         let back = self.get_mut(id).map_or(Bits::NONE, |region| region.gone.and(present));
         for page in back.iter() {
             self.returned(id, page);
@@ -207,7 +209,7 @@ impl Regions {
         region.present = present;
         region.seen = present;
         for page in present.iter() {
-            // What comes ahead of its first touch has a round for it.
+            // A new page may have been prefetched, so allow one round for its first access.
             let is_touched = touched.contains(page) || came.contains(page);
             let older = if region.once.contains(page) { ONCE_AGES } else { 1 };
             if let Some(age) = region.age_mut(page) {
@@ -223,7 +225,7 @@ impl Regions {
         region.measure(round);
     }
 
-    /// All regions were sampled: puts them in order.
+    /// Sorts the regions and resets the cursor. Call this after sampling all regions.
     pub fn end_round(&mut self) {
         self.round = self.round.saturating_add(1);
         self.order.clear();
@@ -233,7 +235,7 @@ impl Regions {
                 let stays = region.present.and(region.stays).count();
                 self.staying = self.staying.saturating_add(u64::from(stays));
                 self.present = self.present.saturating_add(u64::from(region.present.count()));
-                // Its room was taken when the table was made.
+                // This does not allocate: `new` reserved the capacity.
                 self.order.push(RegionId(number));
             }
         }
@@ -246,13 +248,14 @@ impl Regions {
         (self.at, self.generation, self.passed) = (0, 0, None);
     }
 
-    /// The coldest region that has something to give, and which of its pages: of the oldest
-    /// generation of all regions first; never one that was touched in the last round, nor one that
-    /// came back a moment ago. `None`: sample another round. If that has nothing either, all is in
-    /// use, and to evict it would be to thrash.
+    /// Returns the next eviction candidates: the oldest generation's pages in the coldest region
+    /// that has any. Protected pages and pages accessed in the last round are excluded.
     ///
-    /// The same pages are offered again until each was [`Self::evicted`] or [`Self::kept`], or is
-    /// [`Self::leaving`], or the region was [`Self::passed`].
+    /// After `None`, sample another round. If that finds nothing either, all memory is in use and
+    /// eviction would cause thrashing.
+    ///
+    /// The same pages are returned until each is reported to [`Self::evicted`], [`Self::kept`] or
+    /// [`Self::leaving`], or their region to [`Self::passed`].
     pub fn next_cold(&mut self) -> Option<(RegionId, Bits)> {
         let turn = self.turn;
         while self.generation < GENERATION_END {
@@ -275,8 +278,8 @@ impl Regions {
         None
     }
 
-    /// The region that was just offered can't be looked at now: it is not offered before
-    /// [`Self::again`], and its pages stay as cold as they are.
+    /// Skips a region that the driver cannot access now, until [`Self::again`] is called. Its pages
+    /// keep their ages.
     pub fn passed(&mut self, id: RegionId) {
         let turn = self.turn;
         if let Some(region) = self.get_mut(id) {
@@ -284,13 +287,13 @@ impl Regions {
         }
     }
 
-    /// Whether [`Self::next_cold`] has left out regions that were passed.
+    /// Whether [`Self::next_cold`] has skipped any region.
     #[must_use]
     pub const fn is_any_passed(&self) -> bool {
         self.passed.is_some()
     }
 
-    /// Regions that were passed may be offered again.
+    /// Makes skipped regions eligible again, and rewinds the cursor to the first of them.
     pub fn again(&mut self) {
         self.turn = self.turn.wrapping_add(1);
         if let Some(first) = self.passed.take() {
@@ -298,7 +301,7 @@ impl Regions {
         }
     }
 
-    /// A page that was offered does not go: it was touched since the last round, or can't.
+    /// Resets the age of a candidate that has been accessed meanwhile or cannot be evicted.
     pub fn kept(&mut self, id: RegionId, page: u16) {
         self.not_leaving(id, page);
         if let Some(age) = self.get_mut(id).and_then(|region| region.age_mut(page)) {
@@ -306,22 +309,22 @@ impl Regions {
         }
     }
 
-    /// A page that was offered is on its way; how it ends is not known yet.
+    /// Records that the eviction of a candidate has started.
     pub fn leaving(&mut self, id: RegionId, page: u16) {
         if let Some(region) = self.get_mut(id) {
             region.leaving.insert(page);
         }
     }
 
-    /// A page that was on its way could not go for now. It is as cold as before, and offered after
-    /// the next round that its region is not passed in, at the latest.
+    /// Records that an eviction failed for a temporary reason. The page keeps its age, and is a
+    /// candidate again after the next round at the latest, unless its region is skipped.
     pub fn not_leaving(&mut self, id: RegionId, page: u16) {
         if let Some(region) = self.get_mut(id) {
             region.leaving.remove(page);
         }
     }
 
-    /// A page went.
+    /// Records a completed eviction.
     pub fn evicted(&mut self, id: RegionId, page: u16) {
         self.evicted = self.evicted.saturating_add(1);
         self.present = self.present.saturating_sub(1);
@@ -335,8 +338,8 @@ impl Regions {
         }
     }
 
-    /// A page came back because it was touched. True if that was too soon. Without this call
-    /// [`Self::sample`] finds out when it sees the page again.
+    /// Records a refault, and returns whether it was early. The call is optional, because
+    /// [`Self::sample`] also detects refaults.
     pub fn returned(&mut self, id: RegionId, page: u16) -> bool {
         let (round, evicted, here) = (self.round, self.evicted, self.present);
         let may_stay = self.staying < here / STAY_SHARE;
@@ -362,7 +365,7 @@ impl Regions {
         is_soon
     }
 
-    /// Pages that are here, but for those that came back too soon.
+    /// The number of resident pages that are not protected.
     #[must_use]
     pub const fn present(&self) -> u64 {
         self.present.saturating_sub(self.staying)

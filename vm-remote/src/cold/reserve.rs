@@ -1,32 +1,33 @@
-//! How much memory is kept available: for files, and for what programs take before pages have gone.
+//! Sizes the *reserve*: the memory kept available for the page cache, and for the allocations that
+//! programs make before eviction catches up.
 //!
-//! What is kept so is missing for programs: where it is more than files need, pages go that come
-//! back. What is too little has the kernel throw out files that are in use, for it finds nothing
-//! else. Both are seen afterwards: by file pages that come back soon after they went (the kernel's
-//! workingset detection), and by our pages that do. Each file page says that the reserve is a page
-//! too small, each of ours that it is too large, by two if there are as many of programs' pages as
-//! of files', for it has to go again. Where there are more of them it says less: one page more or
-//! less would be one among many, and a program that goes through more than there is has its pages
-//! come back whatever it is given. So it comes to rest where a page of one is used as much as a
-//! page of the other, by what that costs. It fades, so that what files needed once is not missing
-//! for ever.
+//! If the reserve is too small, the kernel drops file pages that are in use, because it can reclaim
+//! nothing else. If it is too large, anonymous pages are evicted needlessly. Both errors show up as
+//! refaults, which the kernel's workingset detection counts for file pages.
+//!
+//! Each file refault grows the reserve by one page. Each anonymous refault shrinks it by two,
+//! because that page must also be sent out again, multiplied by the ratio of resident file pages to
+//! anonymous pages. The ratio is needed because one page matters less to a large population, and a
+//! program that cycles through more memory than exists refaults whatever it is given. The reserve
+//! thus settles where the refault cost per resident page is equal for both kinds. It also decays,
+//! so that past file activity does not withhold memory forever.
 
-/// The least reserve is this part of memory.
+/// The minimum reserve is total memory divided by this.
 const LEAST_PART: u64 = 512;
 
-/// But no more pages than this, 256 MiB: how much a program takes until pages have gone does not
-/// grow with memory.
+/// The cap on the minimum reserve, in pages (256 MiB). The amount that a program allocates before
+/// eviction catches up does not depend on total memory.
 const LEAST_MAX: u64 = 1 << 16;
 
-/// The largest is this part of memory.
+/// The maximum reserve is total memory divided by this.
 const MOST_PART: u64 = 12;
 
-/// File pages that weigh as much as one of ours, where there are as many of either.
+/// The cost of an anonymous refault relative to a file refault.
 const OURS_WEIGHS: u64 = 2;
 
-/// What is above the least fades by this part at each call: with a call each 50 to 100 ms, by half
-/// in one to two and a half minutes. Less is lost to what it keeps than to the files that go while
-/// it is found again.
+/// The divisor by which the excess over the minimum decays at each update. With updates every 50 to
+/// 100 ms, the half-life is one to two and a half minutes. The decay is slow because an oversized
+/// reserve costs less than the file refaults needed to grow it again.
 const FADES_PART: u64 = 2048;
 
 /// The reserve, in pages.
@@ -35,28 +36,30 @@ pub struct Reserve {
     pages: u64,
 }
 
-/// Pages of files, and of programs that may go.
+/// A page count for each kind of memory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Pages {
-    /// Of files.
+    /// File pages.
     pub files: u64,
-    /// Of ours.
+    /// Anonymous pages that are eligible for remote swap.
     pub ours: u64,
 }
 
-/// Limits of what is available.
+/// The watermarks of available memory, in pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Marks {
-    /// Pages go below this.
+    /// Eviction starts below this level.
     pub low: u64,
-    /// And until there are so many.
+    /// Eviction continues up to this level.
     pub high: u64,
 }
 
 impl Reserve {
-    /// Of memory with `total` pages, of which so many are `here` now and so many came `back` since
-    /// the last call. It does not grow while fewer are `available` than it is: it would be
-    /// no nearer, and too large then.
+    /// Updates the reserve from the resident pages (`here`) and the refaults since the last call
+    /// (`back`), and returns the new watermarks.
+    ///
+    /// Refaults do not grow the reserve while `available` is below it. A higher target would not
+    /// free memory any sooner, and would overshoot.
     pub fn turn(&mut self, total: u64, available: u64, here: Pages, back: Pages) -> Marks {
         let least = (total / LEAST_PART).min(LEAST_MAX);
         let most = (total / MOST_PART).max(least);
@@ -79,7 +82,7 @@ mod tests {
     const LEAST: u64 = TOTAL / LEAST_PART;
     const MOST: u64 = TOTAL / MOST_PART;
 
-    /// As many of either.
+    /// Equal numbers of file and anonymous pages.
     const EVEN: Pages = Pages { files: 20_000, ours: 20_000 };
 
     fn turn(reserve: &mut Reserve, files: u64, ours: u64) -> u64 {

@@ -1,40 +1,43 @@
-//! When accessed bits are looked at next. A *round* reads the page tables of all processes that are
-//! watched. That takes a millisecond on a small node and seconds on one with a terabyte, and no
-//! page goes meanwhile: so a long round is followed by as much time without one.
+//! Schedules the sampling of accessed bits.
+//!
+//! A *round* scans the page tables of all tracked processes. That takes a millisecond on a small
+//! node and seconds with a terabyte of memory, and nothing is evicted meanwhile. Unless the need is
+//! urgent, the pause after a round therefore lasts at least as long as the round.
 
 use netproto::{Duration, Instant};
 
-/// Between two rounds while pages go: what is used at all is touched in that time.
+/// The normal pause during eviction. It is long enough for pages in use to be accessed.
 const USUAL: Duration = Duration::from_ms(500);
-/// At least, when all that was found cold has gone, and more is to go: then ages are told apart by
-/// less time, for memory turns over in less.
+/// The minimum pause, for when the candidates run out before the demand is met. Memory is then
+/// turning over quickly, so ages need a finer resolution.
 const LEAST: Duration = Duration::from_ms(50);
-/// And so many times what a round takes, on a busy node with its waits for a processor.
+/// The pause for `Early` and `Empty` as a multiple of the last round's duration, which includes
+/// time spent waiting for a CPU.
 const PARTS: u64 = 3;
-/// After so many rounds that found nothing they are made no oftener than else: all is in use.
+/// After this many rounds without candidates, all memory is in use and the normal pause applies.
 const FRUITLESS_MAX: u32 = 4;
-/// While memory is only nearly short: so that ages are known when it is.
+/// The pause while memory is almost short. These rounds establish ages before they are needed.
 const EARLY: Duration = Duration::from_ms(2_000);
 
-/// Why a round is to be made.
+/// The reason for a round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
-    /// Memory is nearly short.
+    /// Memory is almost short.
     Early,
-    /// Pages are to go.
+    /// Eviction is active.
     Usual,
-    /// Pages are to go, and nothing that was found cold is left.
+    /// Eviction is active and has run out of candidates.
     Empty,
-    /// The same, and the kernel is about to kill for memory, or root has asked.
+    /// Like `Empty`, but an OOM kill is imminent or root requested the eviction.
     AtOnce,
 }
 
-/// What is known of the rounds so far.
+/// The timing and outcome of recent rounds.
 #[derive(Debug, Clone, Copy)]
 pub struct Rounds {
     ended: Instant,
     took: Duration,
-    /// In a row, that found nothing.
+    /// The number of consecutive rounds that found no candidates.
     fruitless: u32,
 }
 
@@ -45,13 +48,13 @@ impl Default for Rounds {
 }
 
 impl Rounds {
-    /// There was none.
+    /// Creates the state with no round recorded.
     #[must_use]
     pub const fn new() -> Self {
         Self { ended: Instant::ZERO, took: Duration::ZERO, fruitless: 0 }
     }
 
-    /// Whether one is due.
+    /// Whether the pause for `cause` has elapsed.
     #[must_use]
     pub fn is_due(&self, now: Instant, cause: Cause) -> bool {
         let usual = USUAL.max(self.took);
@@ -65,12 +68,12 @@ impl Rounds {
         now.since(self.ended) >= pause
     }
 
-    /// One was made.
+    /// Records a round that ran from `began` until `now`.
     pub const fn made(&mut self, began: Instant, now: Instant) {
         (self.ended, self.took) = (now, now.since(began));
     }
 
-    /// Whether the last one has found anything cold.
+    /// Records whether the last round found any candidates.
     pub const fn found(&mut self, any: bool) {
         self.fruitless = if any { 0 } else { self.fruitless.saturating_add(1) };
     }
@@ -84,7 +87,7 @@ mod tests {
         Instant::ZERO.after(Duration::from_ms(ms))
     }
 
-    /// After a round that took so long: how many ms until the next.
+    /// The pause in milliseconds after a round of `took` milliseconds.
     fn pause(took: u64, cause: Cause) -> Option<u64> {
         let mut rounds = Rounds::new();
         let ended = 100_000 + took;

@@ -1,11 +1,11 @@
-//! How much of each job is swapped out, so that no job has more there than it may.
+//! Counts the swapped-out pages of each job, to enforce per-job limits.
 
 use alloc::vec::Vec;
 
-/// Jobs counted at once.
+/// The maximum number of jobs that can be counted at once.
 const JOBS_MAX: usize = 255;
 
-/// Where a job is counted, from 1 on; zero is for pages of no job.
+/// The one-based index of a job's counter. Zero stands for pages that are not counted.
 pub type Place = u8;
 
 #[derive(Debug, Clone, Copy)]
@@ -14,19 +14,19 @@ struct Share {
     pages: u32,
 }
 
-/// Pages elsewhere, by job. All memory is taken at the start.
+/// A preallocated table of swapped-out page counts by job.
 #[derive(Debug)]
 pub struct Shares(Vec<Share>);
 
-/// There is no memory for it.
+/// The table could not be allocated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NoMemory;
 
 impl Shares {
-    /// Of no job yet.
+    /// Allocates an empty table.
     ///
     /// # Errors
-    /// No memory.
+    /// Allocation failed.
     pub fn new() -> Result<Self, NoMemory> {
         let mut shares = Vec::new();
         shares.try_reserve_exact(JOBS_MAX).map_err(|_| NoMemory)?;
@@ -34,8 +34,8 @@ impl Shares {
         Ok(Self(shares))
     }
 
-    /// How many pages more a job may send, that may have `limit` elsewhere (zero: no limit). A job
-    /// that can't be counted may send none.
+    /// The number of further pages that a job may evict under `limit`, where zero means unlimited.
+    /// A job with a limit may evict none if no counter is available for it.
     #[must_use]
     pub fn room(&self, job: u64, limit: u64) -> u64 {
         if job == 0 || limit == 0 {
@@ -48,8 +48,8 @@ impl Shares {
         }
     }
 
-    /// Counts pages that leave; gives what to name when they end. Job zero is none, and not
-    /// counted; nor is one for which there is no place.
+    /// Charges pages to a job, and returns the counter to pass to [`Self::end`]. Nothing is charged
+    /// if `job` is zero (no job) or the table is full.
     pub fn leave(&mut self, job: u64, pages: u32) -> Place {
         if job == 0 {
             return 0;
@@ -63,7 +63,7 @@ impl Shares {
         u8::try_from(at).map_or(0, |at| at.saturating_add(1))
     }
 
-    /// Pages stayed after all, or nobody needs them any more.
+    /// Uncharges pages whose eviction failed or whose remote copies are no longer needed.
     pub fn end(&mut self, place: Place, pages: u32) {
         let share = usize::from(place).checked_sub(1).and_then(|at| self.0.get_mut(at));
         if let Some(share) = share {
