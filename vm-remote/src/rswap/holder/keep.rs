@@ -1,4 +1,4 @@
-//! Pages: stored, read, released.
+//! Handles requests to store, fetch and release pages.
 
 use netproto::msg::rswap::{Horizon, Item, Seal, Status};
 use netproto::RequestId;
@@ -8,15 +8,15 @@ use crate::rswap::holder::table::{Frame, Key, Record, State};
 use crate::rswap::holder::Holder;
 use crate::rswap::Peer;
 
-/// Places of the table that may be looked at for each page that an owner names.
+/// The number of table buckets that may be scanned for each page that an owner stores or releases.
 const PLACES_PER_PAGE: u32 = 1024;
 
-/// What to do with a page that came with STORE.
+/// The driver's action for a page in a STORE.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Store {
-    /// Copy the content into the frame, then say [`Holder::stored`] with the seal of what is there.
+    /// Copy the data into this frame, then call [`Holder::stored`] with the seal of the copy.
     Into(Frame),
-    /// Nothing; answer this.
+    /// Copy nothing, and reply with this status.
     Answer(Status),
 }
 
@@ -26,21 +26,21 @@ impl Holder {
         Key { owner: from.slot, life, entry: item.entry }
     }
 
-    /// The owner's oldest STORE under way. Tombstones of older ones are of no use any more.
+    /// Advances an owner's horizon, which makes the tombstones up to it obsolete.
     fn advance(&mut self, from: Peer, horizon: Horizon) {
         let Some(tenant) = self.known(from) else {
             return;
         };
         tenant.named = tenant.named.saturating_add(1);
         tenant.horizon = tenant.horizon.max(horizon);
-        // Looking at the whole table is only worth it when tombstones are many.
+        // A scan of the table is worthwhile only when there are many tombstones.
         if self.tombstones > self.config.tombstones / 2 {
             self.bury(from);
         }
     }
 
-    /// Forgets an owner's tombstones that are of no use any more: not again before its horizon has
-    /// moved and it has named some pages, or it could keep this node busy with nothing else.
+    /// Scans for obsolete tombstones. An owner can start another scan only after its horizon has
+    /// advanced and it has sent enough items, so that it cannot keep this node busy with scans.
     fn bury(&mut self, from: Peer) {
         let places = self.table.places();
         let pause = places / PLACES_PER_PAGE;
@@ -59,7 +59,7 @@ impl Holder {
         }
     }
 
-    /// A page came to be kept.
+    /// Handles one page of a STORE.
     pub fn store(
         &mut self,
         from: Peer,
@@ -80,7 +80,7 @@ impl Holder {
                 _ => (),
             }
         }
-        // The same content may come to a holder again, if that was decided after its release.
+        // A released generation may be stored again, but only by a request after the RELEASE.
         let is_old = known.is_some_and(|record| match record.state {
             State::Tombstone => record.generation > item.generation || record.request >= request.0,
             State::Held(_) | State::Filling(_) => record.generation >= item.generation,
@@ -90,7 +90,7 @@ impl Holder {
             return Store::Answer(Status::Stale);
         }
         let (frame, is_new) = match known.map(|record| record.state) {
-            // A newer generation: the owner has no use for the old one, or it would not store.
+            // A newer generation supersedes the old data, so its frame can be reused.
             Some(State::Held(frame) | State::Filling(frame)) => (Some(frame), false),
             Some(State::Tombstone) | None => {
                 let has_room = tenant.held < tenant.limit;
@@ -108,7 +108,7 @@ impl Holder {
             seal: item.seal,
             state: State::Filling(frame),
         };
-        // The table has room for every frame besides all tombstones.
+        // This cannot fail: the table has room for all frames and all tombstones.
         self.table.put(record);
         if known.is_some_and(|record| record.state == State::Tombstone) {
             self.forget_tombstones(from, 1);
@@ -119,7 +119,8 @@ impl Holder {
         Store::Into(frame)
     }
 
-    /// The content is in its frame, where `seal` is what it has now: the answer.
+    /// Completes a store, and returns the status for the reply. `seal` must be computed from the
+    /// data in the frame.
     pub fn stored(&mut self, from: Peer, item: &Item, seal: Seal) -> Status {
         let key = self.key(from, item);
         let Some(record) = self.table.get_mut(key) else {
@@ -136,7 +137,7 @@ impl Holder {
             self.stats.stored = self.stats.stored.saturating_add(1);
             return Status::Done;
         }
-        // Not kept: the owner sends it again.
+        // Discard the corrupt data. The owner will retransmit it.
         self.table.remove(key);
         self.free.push(frame);
         if let Some(tenant) = self.known(from) {
@@ -146,11 +147,10 @@ impl Holder {
         Status::Damaged
     }
 
-    /// A page is asked for: the frame to send and the seal that its content came with, or the
-    /// answer.
+    /// Looks up a page, and returns its frame and the seal with which it was stored.
     ///
     /// # Errors
-    /// The answer.
+    /// The status for the reply: `Busy` while the frame is being filled, and otherwise `Gone`.
     pub fn fetch(&mut self, from: Peer, item: &Item) -> Result<(Frame, Seal), Status> {
         if self.known(from).is_none() {
             return Err(Status::Gone);
@@ -169,7 +169,7 @@ impl Holder {
         }
     }
 
-    /// A page is not needed any more, nor any older content of it: the answer.
+    /// Releases this and all older generations of an entry, and returns the status for the reply.
     pub fn release(
         &mut self,
         from: Peer,
@@ -186,9 +186,9 @@ impl Holder {
             record.generation <= item.generation && record.request <= request.0
         });
         match known.map(|record| record.state) {
-            // It is used anew, or stored again: this comes late.
+            // A late RELEASE: the entry has since been reused or stored again.
             Some(_) if !is_after => Status::Done,
-            // Released before, or it is a later use whose STORE has not come: that may come yet.
+            // A duplicate, or the release of a later use whose STORE may still arrive.
             Some(State::Tombstone) => {
                 if let Some(record) = self.table.get_mut(key) {
                     (record.generation, record.request) = (item.generation, request.0);
@@ -196,7 +196,7 @@ impl Holder {
                 Status::Done
             }
             Some(State::Held(frame) | State::Filling(frame)) => {
-                // While STOREs from before may be under way, it must be remembered.
+                // A tombstone is needed while an earlier STORE may be in flight.
                 let is_remembered = request.0 > tenant.horizon.0;
                 if is_remembered && !self.remember(from, key, item.generation, request) {
                     return Status::Busy;
@@ -239,9 +239,9 @@ impl Holder {
         is_put
     }
 
-    /// No owner has more tombstones than are free: one whose horizon stands still, for whatever
-    /// reason, leaves room for the others, however many come (dynamic thresholds, as of buffers
-    /// that the ports of a switch share).
+    /// Whether an owner may add a tombstone: it must have fewer than remain free. An owner whose
+    /// horizon is stuck thus leaves room for the others. Switches share their buffers between ports
+    /// in the same way (dynamic thresholds).
     fn has_tombstone_for(&self, owner: Peer) -> bool {
         let free = self.config.tombstones.saturating_sub(self.tombstones);
         self.tenant(owner.slot).is_some_and(|tenant| tenant.tombstones < free)

@@ -1,4 +1,4 @@
-//! How much is lent: frames, limits, pressure and drain.
+//! Manages frames and reservations, and reclaims them under memory pressure or in a drain.
 
 use netproto::msg::rswap::{HandBack, HandBackReason, Limit};
 use netproto::{Instant, Slot};
@@ -9,7 +9,7 @@ use crate::rswap::holder::Holder;
 use crate::rswap::Peer;
 
 impl Holder {
-    /// The driver gives a frame to be lent. False if there are as many as there may be.
+    /// Adds a frame to lend. Returns false at the maximum, under pressure or during a drain.
     pub fn add_frame(&mut self, frame: Frame) -> bool {
         let fits = self.frames < self.config.frames && self.target.is_none();
         if fits {
@@ -19,13 +19,13 @@ impl Holder {
         fits
     }
 
-    /// Frames that nobody was promised, and that have nothing.
+    /// The number of frames that are neither reserved nor occupied.
     #[must_use]
     pub fn idle(&self) -> u32 {
         self.frames.saturating_sub(self.walk.frames).saturating_sub(self.promised())
     }
 
-    /// Of these, what could be promised.
+    /// The number of frames available for new reservations: zero under pressure or in a drain.
     #[must_use]
     pub fn spare(&self) -> u32 {
         if self.target.is_some() {
@@ -34,8 +34,8 @@ impl Holder {
         self.idle()
     }
 
-    /// A frame that the driver may have back: none that was promised to anyone, and under pressure
-    /// or a drain none that is to stay.
+    /// Returns an unreserved frame to the driver. Under pressure, the number of frames does not
+    /// fall below the target.
     pub fn take_frame(&mut self) -> Option<Frame> {
         let floor = self.target.map_or(0, |(target, _)| target).max(self.promised());
         if self.frames.saturating_sub(self.walk.frames) <= floor {
@@ -46,15 +46,15 @@ impl Holder {
         Some(frame)
     }
 
-    /// The most that one owner may be granted.
+    /// Caps future grants to an owner. Its existing reservation is not reduced.
     pub fn set_quota(&mut self, slot: Slot, pages: u32) {
         if let Some(tenant) = self.tenants.get_mut(slot.index()) {
             tenant.quota = pages;
         }
     }
 
-    /// This node needs its memory: only `frames` are to stay lent. `None`: no longer. While it
-    /// lasts nothing more is granted, and owners are asked to take pages elsewhere.
+    /// Sets the number of frames to shrink to, or ends the pressure with `None`. Under pressure, no
+    /// reservation grows, and owners are asked to remove the excess. A drain takes precedence.
     pub fn set_pressure(&mut self, frames: Option<u32>) {
         let is_drain = matches!(self.target, Some((_, HandBackReason::Drain)));
         if !is_drain {
@@ -62,24 +62,25 @@ impl Holder {
         }
     }
 
-    /// This node is to be left by all pages.
+    /// Starts asking all owners to remove all their pages.
     pub fn drain(&mut self) {
         self.target = Some((0, HandBackReason::Drain));
     }
 
-    /// It is not to be left after all.
+    /// Cancels a drain, and clears any pressure target.
     pub fn undrain(&mut self) {
         self.target = None;
     }
 
-    /// Whether nothing is here, nor was promised.
+    /// Whether no page is held and no frame is reserved.
     #[must_use]
     pub fn is_clear(&self) -> bool {
         self.promised() == 0 && self.held() == 0
     }
 
-    /// Goes on for one that [is clear](Self::is_clear): who the owners are, and which releases must
-    /// be remembered, for STOREs from before may still be under way. False if there is no room.
+    /// Takes over the owners and tombstones of a holder that is being replaced, because old STOREs
+    /// may still be in flight. Returns false unless `old` [is clear](Self::is_clear) and its
+    /// tombstones fit.
     #[must_use]
     pub fn succeed(&mut self, old: &Self) -> bool {
         if !old.is_clear() || self.config.tombstones < old.tombstones {
@@ -88,7 +89,7 @@ impl Holder {
         self.tenants.clone_from(&old.tenants);
         let mut left = old.tenants.iter().fold(0_u32, |sum, it| sum.saturating_add(it.tombstones));
         let mut records = old.table.iter();
-        // Seldom more than a few, and nobody's pages are here to be waited for.
+        // This scan delays no fetch, because no pages are held, and tombstones are usually few.
         while left > 0 {
             let Some(record) = records.next() else { break };
             let tenant = self.tenant(record.key.owner);
@@ -103,7 +104,8 @@ impl Holder {
         true
     }
 
-    /// An owner wants another limit: the answer. What it has here, it keeps.
+    /// Handles a RESERVE, and returns the GRANT, or `None` for a stale request or an unknown peer.
+    /// The new limit is never below the number of pages held for the owner.
     pub fn reserve(&mut self, from: Peer, wish: &Limit) -> Option<Limit> {
         let spare = self.spare();
         let tenant = self.known(from)?;
@@ -119,14 +121,14 @@ impl Holder {
         Some(Limit { sequence, limit, spare })
     }
 
-    /// Frames that have to leave, and why.
+    /// The number of reserved frames above the target, and the reason for the target.
     fn excess(&self) -> Option<(u32, HandBackReason)> {
         let (target, reason) = self.target?;
         let excess = self.promised().saturating_sub(target);
         (excess > 0).then_some((excess, reason))
     }
 
-    /// The next HAND_BACK to send. Each owner is asked for its share, by what it may have here.
+    /// Returns the next HAND_BACK to send. Owners share the excess in proportion to their limits.
     pub fn poll_hand_back(&mut self, now: Instant) -> Option<(Peer, HandBack)> {
         let (excess, reason) = self.excess()?;
         let promised = u64::from(self.promised());
@@ -142,7 +144,7 @@ impl Holder {
         Some((tenant.peer, HandBack { pages, reason, limit: tenant.limit }))
     }
 
-    /// When [`Self::poll_hand_back`] has something next.
+    /// The time at which [`Self::poll_hand_back`] is next due.
     #[must_use]
     pub fn poll_timeout(&self, now: Instant) -> Option<Instant> {
         self.excess()?;
@@ -178,7 +180,7 @@ mod tests {
         let _ = old.reserve(peer(1), &limit(1, 1));
         let item =
             Item { position: 0, status: Status::Ask, entry: 7, seal: Seal::NONE, generation: 1 };
-        // The release overtakes the STORE that it is about.
+        // The RELEASE overtakes its STORE.
         let released = old.release(peer(1), (RequestId(6), Horizon(5)), &item);
         assert_eq!(released, Status::Done);
         let mut new = Holder::new(config(8)).expect("memory");

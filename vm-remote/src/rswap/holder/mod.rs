@@ -1,17 +1,25 @@
-//! The holder: other nodes' pages that are held here.
+//! The holder's side of remote swap: stores pages for other nodes.
 //!
-//! Purpose: how much each owner may have here, which frame has which page, and how all of it leaves
-//! again. Answers are given at once; nothing is repeated from here but HAND_BACK.
+//! The holder grants reservations, maps pages to frames, and asks for its memory back when needed.
+//! It answers each request immediately, and retransmits only HAND_BACK.
 //!
-//! Contract: frames are set aside before room is granted, so what was granted is always accepted,
-//! and what was accepted is kept until its owner releases it or is dead. Nothing is allocated after
-//! [`Holder::new`].
+//! # States
+//! Each record is identified by its owner and entry number, and is in one of three states:
+//!
+//! - `Filling`: a STORE was accepted, and the driver is copying the data into a frame. The record
+//!   becomes `Held` if the checksum matches, and is removed otherwise.
+//! - `Held`: the page can be fetched. It is kept until its owner releases it, stores a newer
+//!   generation or is declared dead.
+//! - `Tombstone`: the page was released, and a delayed STORE must not restore it. The record can be
+//!   removed once the owner's *horizon*, its oldest pending STORE, has reached the RELEASE.
 //!
 //! # Invariants
-//! - The sum of all limits is at most the number of frames.
-//! - What an owner has here is at most its limit.
-//! - A frame is free, or has exactly one record.
-//! - No call looks at more than a few places of the table: see [`Holder::walk`].
+//! - The sum of all limits is at most the number of frames, so a STORE within its owner's limit
+//!   always finds a frame.
+//! - The number of pages held for an owner is at most its limit.
+//! - A frame is either free or belongs to exactly one record.
+//! - Nothing is allocated after [`Holder::new`].
+//! - No request scans the whole table. [`Holder::walk`] does that in bounded steps.
 
 mod keep;
 mod lend;

@@ -1,4 +1,4 @@
-//! What a holder is made of.
+//! The holder's state, configuration and counters, and its handling of membership changes.
 
 use alloc::collections::TryReserveError;
 use alloc::vec::Vec;
@@ -11,51 +11,50 @@ use crate::rswap::holder::table::{Frame, Key, State, Table};
 use crate::rswap::holder::walk::Walk;
 use crate::rswap::Peer;
 
-/// Sizes and times.
+/// The holder's capacities and timing.
 #[derive(Debug, Clone, Copy)]
 pub struct Config {
-    /// Frames that may be lent at most: the table is made for them.
+    /// The maximum number of frames to lend, for which the table is sized.
     pub frames: u32,
-    /// Released pages that are remembered at most, until their owners can't have STOREs of them
-    /// under way any more. None of the owners gets them all.
+    /// The maximum number of tombstones, which all owners share.
     pub tombstones: u32,
-    /// Between two HAND_BACKs to one owner.
+    /// The interval between HAND_BACK messages to one owner.
     pub hand_back_pause: Duration,
-    /// Places of the table that [`Holder::walk`] looks at in one go.
+    /// The number of table buckets that one call of [`Holder::walk`] examines.
     pub step: u32,
 }
 
-/// What has happened so far.
+/// The holder's cumulative counters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[allow(missing_docs, reason = "named after what is counted, in pages unless said otherwise")]
 pub struct Stats {
     pub stored: u64,
     pub read: u64,
     pub released: u64,
-    /// Of owners that died.
+    /// Pages dropped because their owner died.
     pub dropped: u64,
     pub refused_no_room: u64,
     pub refused_stale: u64,
     pub damaged: u64,
     pub not_held: u64,
-    /// Releases that have to be repeated, for want of a place to remember them.
+    /// Releases that the owner must repeat because no tombstone was available.
     pub busy: u64,
-    /// Messages.
+    /// HAND_BACK messages sent.
     pub hand_backs: u64,
-    /// Messages of those who are no members.
+    /// Requests and events for an unknown incarnation.
     pub stray: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Tenant {
     pub(super) peer: Peer,
-    /// Counts its incarnations, for its records.
+    /// Incremented when an incarnation dies, which makes its records unreachable.
     pub(super) life: u16,
     pub(super) is_up: bool,
     pub(super) limit: u32,
     pub(super) held: u32,
     pub(super) tombstones: u32,
-    /// The horizon of the last look for tombstones that are of no use, and pages named since.
+    /// The horizon at the start of the last tombstone scan. `named` counts the items since then.
     pub(super) buried: Horizon,
     pub(super) named: u32,
     pub(super) quota: u32,
@@ -64,27 +63,27 @@ pub(super) struct Tenant {
     pub(super) hand_back_at: Instant,
 }
 
-/// All that is held here.
+/// The pages and reservations that this node holds for other nodes.
 #[derive(Debug)]
 pub struct Holder {
     pub(super) config: Config,
     pub(super) table: Table,
     pub(super) tombstones: u32,
     pub(super) free: Vec<Frame>,
-    /// Frames that the driver has given.
+    /// The number of frames supplied by the driver.
     pub(super) frames: u32,
     pub(super) tenants: Vec<Tenant>,
     pub(super) walk: Walk,
-    /// Frames that are to be left, if fewer than there are.
+    /// The number of frames to shrink to, under pressure or in a drain.
     pub(super) target: Option<(u32, HandBackReason)>,
     pub(super) stats: Stats,
 }
 
 impl Holder {
-    /// Without frames.
+    /// Allocates the tables of a holder that has no frames yet.
     ///
     /// # Errors
-    /// No memory.
+    /// Allocation failed.
     pub fn new(config: Config) -> Result<Self, TryReserveError> {
         let mut free = Vec::new();
         free.try_reserve_exact(usize::try_from(config.frames).unwrap_or(usize::MAX))?;
@@ -123,14 +122,14 @@ impl Holder {
         self.tenants.get(slot.index())
     }
 
-    /// The owner, if it is this one.
+    /// Looks up an owner by slot and incarnation. A mismatch is counted as stray.
     pub(super) fn known(&mut self, peer: Peer) -> Option<&mut Tenant> {
         let tenant = self.tenants.get_mut(peer.slot.index()).filter(|it| it.peer == peer);
         self.stats.stray = self.stats.stray.saturating_add(u64::from(tenant.is_none()));
         tenant
     }
 
-    /// An owner is reached. If it has a new incarnation, all of the former one is freed.
+    /// Marks an owner as reachable. A new incarnation implies that the previous one is dead.
     pub fn peer_up(&mut self, peer: Peer) {
         let Some(before) = self.tenant(peer.slot).map(|tenant| tenant.peer) else {
             return;
@@ -144,15 +143,15 @@ impl Holder {
         }
     }
 
-    /// An owner is not heard of: what it has stays, for it may only be cut off.
+    /// Marks an owner as unreachable. Its pages are kept, because it may only be partitioned.
     pub fn peer_silent(&mut self, peer: Peer) {
         if let Some(tenant) = self.known(peer) {
             tenant.is_up = false;
         }
     }
 
-    /// It is certain that an owner is no more, or will never be listened to again: nobody finds any
-    /// more what it has here, and [`Self::walk`] frees it.
+    /// Handles an owner that has been declared dead. Its pages become inaccessible immediately, and
+    /// [`Self::walk`] frees them later.
     pub fn peer_dead(&mut self, peer: Peer) {
         let Some(tenant) = self.known(peer).copied() else {
             return;
@@ -168,37 +167,37 @@ impl Holder {
         }
     }
 
-    /// Pages that are kept.
+    /// The number of pages held.
     #[must_use]
     pub fn held(&self) -> u32 {
         self.tenants.iter().fold(0, |sum, tenant| sum.saturating_add(tenant.held))
     }
 
-    /// Pages that were promised room.
+    /// The number of reserved frames, whether occupied or not.
     #[must_use]
     pub fn promised(&self) -> u32 {
         self.tenants.iter().fold(0, |sum, tenant| sum.saturating_add(tenant.limit))
     }
 
-    /// Frames that the driver has given.
+    /// The number of frames supplied by the driver.
     #[must_use]
     pub const fn frames(&self) -> u32 {
         self.frames
     }
 
-    /// Released pages that are still remembered.
+    /// The number of tombstones.
     #[must_use]
     pub const fn tombstones(&self) -> u32 {
         self.tombstones
     }
 
-    /// What an owner has here, and may have.
+    /// The number of pages held for an owner, and its limit.
     #[must_use]
     pub fn of(&self, slot: Slot) -> (u32, u32) {
         self.tenant(slot).map_or((0, 0), |tenant| (tenant.held, tenant.limit))
     }
 
-    /// The frames that have an owner's pages.
+    /// Iterates over the frames that hold an owner's pages.
     pub fn frames_of(&self, slot: Slot) -> impl Iterator<Item = Frame> + '_ {
         let life = self.tenant(slot).map(|tenant| tenant.life);
         let is_its = move |key: &Key| key.owner == slot && Some(key.life) == life;
@@ -208,7 +207,7 @@ impl Holder {
         })
     }
 
-    /// What has happened so far.
+    /// The cumulative counters.
     #[must_use]
     pub const fn stats(&self) -> &Stats {
         &self.stats

@@ -1,4 +1,4 @@
-//! What is kept for whom, found by owner and entry. Open addressing, sized beforehand.
+//! A preallocated hash table of page records, keyed by owner and entry, with linear probing.
 
 use alloc::collections::TryReserveError;
 use alloc::vec::Vec;
@@ -6,26 +6,26 @@ use alloc::vec::Vec;
 use netproto::msg::rswap::Seal;
 use netproto::Slot;
 
-/// Whose page, and which.
+/// Identifies a page by its owner and the owner's entry number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Key {
     pub(super) owner: Slot,
-    /// Tells the owner's incarnations apart: no request finds what a former one had.
+    /// Distinguishes the owner's incarnations, so that none finds the records of an earlier one.
     pub(super) life: u16,
     pub(super) entry: u32,
 }
 
-/// The number of a frame at the driver.
+/// The driver's index of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Frame(pub u32);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
-    /// The driver copies the content into the frame.
+    /// The driver is copying the data into the frame.
     Filling(Frame),
-    /// The frame has it.
+    /// The frame contains the verified data.
     Held(Frame),
-    /// It was released; a STORE from before must not bring it back.
+    /// The page was released, and a delayed STORE must not restore it.
     Tombstone,
 }
 
@@ -33,13 +33,13 @@ pub(super) enum State {
 pub(super) struct Record {
     pub(super) key: Key,
     pub(super) generation: u64,
-    /// The STORE that brought it, or the RELEASE that ended it: what is from before does nothing.
+    /// The ID of the STORE or RELEASE that wrote this record, for detecting stale requests.
     pub(super) request: u64,
     pub(super) seal: Seal,
     pub(super) state: State,
 }
 
-/// The table. At most half of it is used, so that a search is short.
+/// The hash table. Its load factor is at most 1/2, which keeps probe sequences short.
 #[derive(Debug)]
 pub(super) struct Table {
     places: Vec<Option<Record>>,
@@ -55,7 +55,7 @@ fn hash(key: Key) -> u64 {
 }
 
 impl Table {
-    /// For at most `room` records.
+    /// Allocates a table for `room` records.
     pub(super) fn new(room: u32) -> Result<Self, TryReserveError> {
         let len = usize::try_from(room).unwrap_or(usize::MAX / 4).saturating_mul(2);
         let len = len.max(2).checked_next_power_of_two().unwrap_or(usize::MAX);
@@ -77,7 +77,7 @@ impl Table {
         usize::try_from(hash(key)).unwrap_or(0) & self.mask()
     }
 
-    /// Where the key is, or would be.
+    /// The bucket that contains `key`, or the empty bucket in which it would be inserted.
     fn find(&self, key: Key) -> usize {
         let mut at = self.home(key);
         while let Some(Some(record)) = self.places.get(at) {
@@ -98,7 +98,7 @@ impl Table {
         self.places.get_mut(at)?.as_mut()
     }
 
-    /// Puts a record in, or another in its place. False if the table is full.
+    /// Inserts or replaces a record. Returns false if the key is new and the table is full.
     pub(super) fn put(&mut self, record: Record) -> bool {
         let at = self.find(record.key);
         let is_full = self.is_full();
@@ -121,7 +121,7 @@ impl Table {
         self.remove_at(at);
     }
 
-    /// Empties a place and moves up what was pushed past it, so that searches need no marks.
+    /// Empties a bucket by backward-shift deletion, so that lookups need no deletion markers.
     fn remove_at(&mut self, at: usize) {
         let mask = self.mask();
         if self.places.get_mut(at).and_then(Option::take).is_none() {
@@ -145,9 +145,9 @@ impl Table {
         }
     }
 
-    /// Takes out records that `is_out` says so of, in `looks` looks from a place on. Gives the
-    /// place after the last, and how many there are in between. What changes meanwhile may
-    /// move a record to where the looks have been.
+    /// Removes the records that match `is_out`, in `looks` steps starting at bucket `from`. Returns
+    /// the next bucket and the number of buckets passed. A scan can miss a record that a removal
+    /// between two calls shifts behind the cursor.
     pub(super) fn remove_some(
         &mut self,
         from: usize,
@@ -158,7 +158,7 @@ impl Table {
         for _ in 0..looks {
             let record = self.places.get(at).copied().flatten();
             if record.is_some_and(|record| is_out(&record)) {
-                // What moves up into this place is looked at next.
+                // Do not advance: another record may shift into this bucket.
                 self.remove_at(at);
             } else {
                 at = at.wrapping_add(1) & self.mask();
@@ -168,7 +168,7 @@ impl Table {
         (at, passed)
     }
 
-    /// How many places there are.
+    /// The number of buckets.
     pub(super) fn places(&self) -> u32 {
         u32::try_from(self.places.len()).unwrap_or(u32::MAX)
     }

@@ -1,28 +1,28 @@
-//! The table is cleaned in steps: what an owner had that died is freed, and releases are forgotten
-//! that need not be remembered any more. It may have millions of places, and owners wait meanwhile.
+//! Removes obsolete tombstones and the records of dead owners. The scan is incremental, because the
+//! table may have millions of buckets and requests wait while it runs.
 
 use crate::rswap::holder::table::State;
 use crate::rswap::holder::Holder;
 
-/// How far that is.
+/// The progress of the scan.
 #[derive(Debug, Default)]
 pub(super) struct Walk {
-    /// Frames with pages of owners that died, and records of their releases.
+    /// The frames of dead owners that remain to be freed. `tombstones` counts likewise.
     pub(super) frames: u32,
     tombstones: u32,
-    /// Places to be looked at still for releases to forget.
+    /// The number of buckets that remain to be checked for obsolete tombstones.
     left: u32,
     cursor: usize,
 }
 
 impl Walk {
-    /// An owner died that had so much.
+    /// Schedules the removal of a dead owner's records.
     pub(super) const fn bury(&mut self, frames: u32, tombstones: u32) {
         self.frames = self.frames.saturating_add(frames);
         self.tombstones = self.tombstones.saturating_add(tombstones);
     }
 
-    /// Releases can be forgotten: each of so many places may have one.
+    /// Schedules a scan of `places` buckets for obsolete tombstones.
     pub(super) const fn clean(&mut self, places: u32) {
         self.left = places;
     }
@@ -33,8 +33,7 @@ impl Walk {
 }
 
 impl Holder {
-    /// Cleans a part of the table, of [`Config::step`](super::Config::step) places at most. True if
-    /// there is more to be done.
+    /// Scans up to [`Config::step`](super::Config::step) buckets, and returns whether work remains.
     pub fn walk(&mut self) -> bool {
         let (walk, tenants) = (&mut self.walk, &mut self.tenants);
         if !walk.is_on() {
