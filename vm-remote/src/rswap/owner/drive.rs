@@ -1,4 +1,4 @@
-//! Time, and what goes out.
+//! Runs the owner's timers, and builds its outgoing messages.
 
 use netproto::limits::SWAP_CONTENTS_LEN_MAX;
 use netproto::msg::rswap::{Batch, BatchFlags, Horizon, Item, Seal, Status, SwapGet};
@@ -10,7 +10,7 @@ use crate::rswap::owner::state::OP_BITS;
 use crate::rswap::owner::{Link, Owner};
 use crate::rswap::{bit, Body, Items, Transmit};
 
-/// When something is to be done about a request.
+/// The time at which a request next needs attention. Polls a copy, so the timer is unchanged.
 fn due(mut retry: Retry, now: Instant) -> Instant {
     match retry.poll(now) {
         Step::Wait(span) => now.after(span),
@@ -19,7 +19,7 @@ fn due(mut retry: Retry, now: Instant) -> Instant {
 }
 
 impl Owner {
-    /// Looks whether a batch is over, and what comes next then.
+    /// Completes a batch or starts its next phase, if it has no open position left.
     pub(super) fn check_over(&mut self, now: Instant, id: OpId) {
         let Some(op) = self.op_mut(id).filter(|op| op.open() == 0) else {
             return;
@@ -46,7 +46,7 @@ impl Owner {
                     .then(|| (0..32_u8).find(|at| op.open() & bit(*at) != 0))
                     .flatten()
                     .and_then(|at| op.source(at));
-                // No answer: the other copy's turn.
+                // The holder did not reply, so try another copy.
                 if source.is_some() {
                     self.choose_sources(id, source);
                 }
@@ -64,7 +64,7 @@ impl Owner {
         self.check_over(now, id);
     }
 
-    /// Does what is due. To be called after commands and messages as well as by time.
+    /// Performs all work that is due. Call it on timeouts, and also after commands and messages.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.walk();
         self.reserve(now);
@@ -80,8 +80,7 @@ impl Owner {
         }
     }
 
-    /// Whether there is something that [`Self::handle_timeout`] would begin now: copies to be let
-    /// go or made, entries to be looked at.
+    /// Whether [`Self::handle_timeout`] has background work: releases, repairs or a table scan.
     #[must_use]
     pub fn has_chores(&self) -> bool {
         self.walk.is_on()
@@ -90,7 +89,7 @@ impl Owner {
             || self.ops.iter().flatten().any(|op| op.kind == OpKind::RepairStore)
     }
 
-    /// When [`Self::handle_timeout`] is to be called next.
+    /// The time at which [`Self::handle_timeout`] is next due.
     #[must_use]
     pub fn poll_timeout(&self, now: Instant) -> Option<Instant> {
         let wait = |retry: &Retry| due(*retry, now);
@@ -103,14 +102,14 @@ impl Owner {
         ops.chain(asked).chain(repair).chain(release).chain(walk).min()
     }
 
-    /// When [`Self::poll_transmit_of`] is to be called next for a batch that is not over.
+    /// The time at which [`Self::poll_transmit_of`] is next due for an unfinished batch.
     #[must_use]
     pub fn poll_timeout_of(&self, now: Instant, id: OpId) -> Option<Instant> {
         self.op(id).filter(|op| !op.is_over).map(|op| due(op.retry, now))
     }
 
-    /// An evicted or fetched batch that is over, each once. Until it is committed or ended it may
-    /// still be asked about.
+    /// Reports each finished eviction or fetch once. The batch can be queried until
+    /// [`Self::commit`] or [`Self::end_fetch`] removes it.
     pub fn poll_over(&mut self) -> Option<(OpId, OpKind)> {
         let is_news = |op: &&mut Op| op.is_over && !op.is_told;
         let at = self.ops.iter_mut().position(|op| op.as_mut().as_ref().is_some_and(is_news))?;
@@ -129,7 +128,7 @@ impl Owner {
         Horizon(storing.map(|op| op.request).min().unwrap_or(next).0)
     }
 
-    /// Asks for the page that a task waits for.
+    /// Builds the GET for the page that a task is waiting for.
     fn get_of(&self, id: OpId) -> Option<Transmit> {
         let op = self.op(id)?;
         let to = self.holders.get(op.source(0)?)?.peer;
@@ -175,7 +174,7 @@ impl Owner {
         };
         let (request, flags) = (op.request, op.again());
         let lane = self.op_mut(id)?.lanes.get_mut(at)?;
-        // What has no holder any more is not sent to anybody.
+        // If no page could be included, clear the mask so that the caller's loop ends.
         lane.unsent &= if taken == 0 { 0 } else { !taken };
         let slot = slot.filter(|_| taken != 0)?;
         let to = self.holders.get(slot)?.peer;
@@ -183,8 +182,8 @@ impl Owner {
         Some(Transmit { to, body: Body::Batch { kind, op: id, head, items } })
     }
 
-    /// As [`Self::handle_timeout`] and [`Self::poll_transmit`] for one batch alone: for whoever has
-    /// just begun it and can't wait for the others. To be called until there is nothing more.
+    /// Combines [`Self::handle_timeout`] and [`Self::poll_transmit`] for one batch, so that the
+    /// task that started it need not wait for other batches. Call it until it returns `None`.
     pub fn poll_transmit_of(&mut self, now: Instant, id: OpId) -> Option<Transmit> {
         self.drive(now, id);
         while self.op(id).is_some_and(|op| op.lanes.iter().any(|lane| lane.unsent != 0)) {

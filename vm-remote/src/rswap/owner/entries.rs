@@ -1,6 +1,5 @@
-//! The table of entries. It grows block by block: what is kept for a page that is swapped out is
-//! memory that programs don't have, so it is as large as what was elsewhere at one time, and not
-//! as memory is.
+//! The table of swap entries. Its memory is unavailable to programs, so it grows in blocks with the
+//! peak number of swapped-out pages instead of being sized for all of RAM.
 
 use alloc::collections::TryReserveError;
 use alloc::vec::Vec;
@@ -9,18 +8,18 @@ use netproto::Slot;
 
 use crate::rswap::owner::entry::{Entry, EntryId, Stage, NO_ENTRY};
 
-/// Entries of a block, 28 KiB.
+/// The number of entries in a block (28 KiB).
 const BLOCK_LEN: u32 = 512;
 
-/// Room for more entries, for [`Owner::grow`](super::Owner::grow).
+/// A block of unused entries for [`Owner::grow`](super::Owner::grow).
 #[derive(Debug)]
 pub struct Block(Vec<Entry>);
 
 impl Block {
-    /// Takes the memory; it may be had without the machine's lock.
+    /// Allocates a block. The owner's lock need not be held.
     ///
     /// # Errors
-    /// No memory.
+    /// Allocation failed.
     pub fn new() -> Result<Self, TryReserveError> {
         let len = usize::try_from(BLOCK_LEN).unwrap_or(0);
         let mut block = Vec::new();
@@ -32,23 +31,23 @@ impl Block {
     }
 }
 
-/// The table.
+/// The entries, with a free list.
 #[derive(Debug)]
 pub(super) struct Entries {
     /// All but the last have [`BLOCK_LEN`] entries.
     blocks: Vec<Vec<Entry>>,
     most: u32,
     made: u32,
-    /// The first that is free; each names the next.
+    /// The head of the free list, which is linked through `next_free`.
     free: EntryId,
     free_count: u32,
-    /// How often an entry was looked at.
+    /// Counts accesses, so that tests can bound the work of a call.
     #[cfg(test)]
     pub(super) looks: core::cell::Cell<u32>,
 }
 
 impl Entries {
-    /// With one block, and room for `most` entries.
+    /// Allocates the first block of a table that can grow to `most` entries.
     pub(super) fn new(most: u32) -> Result<Self, TryReserveError> {
         let mut blocks = Vec::new();
         blocks
@@ -66,7 +65,7 @@ impl Entries {
         Ok(entries)
     }
 
-    /// Adds a block, as far as there is room. Allocates nothing. Gives it back if there is none.
+    /// Adds a block without allocating. Returns the block if the table has its maximum size.
     pub(super) fn grow(&mut self, block: Block) -> Option<Block> {
         let Block(mut block) = block;
         let left = self.most.saturating_sub(self.made);
@@ -95,17 +94,17 @@ impl Entries {
         block.get_mut(usize::try_from(id.0 % BLOCK_LEN).ok()?)
     }
 
-    /// Numbers of entries are below this.
+    /// The current size of the table. All entry numbers are below it.
     pub(super) const fn made(&self) -> u32 {
         self.made
     }
 
-    /// As many as there can be.
+    /// The maximum size of the table.
     pub(super) const fn most(&self) -> u32 {
         self.most
     }
 
-    /// Entries that can be taken.
+    /// The number of free entries.
     pub(super) const fn free(&self) -> u32 {
         self.free_count
     }
@@ -118,7 +117,7 @@ impl Entries {
         Some(id)
     }
 
-    /// An entry is free from now on.
+    /// Returns an entry to the free list.
     pub(super) fn give(&mut self, id: EntryId) {
         let next_free = self.free;
         if let Some(entry) = self.get_mut(id) {

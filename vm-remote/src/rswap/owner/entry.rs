@@ -1,16 +1,25 @@
-//! What the owner knows of one page.
+//! The state of one swapped-out page and its copies.
 //!
-//! ```text
-//!            evict                commit
-//!   Free ───────────> Evicting ──────────> Swapped ──── last copy is no more ───> Lost
-//!    ^                   │ not stored,        │ installed, discarded              │ discarded
-//!    │                   v not committed      v                                   │
-//!    └──────────────── Ending <───────────────┴───────────────────────────────────┘
-//!       no holder has anything of it
-//! ```
-//! A fetch goes on beside `Swapped`: reading changes nothing at the holder. Each copy has stages of
-//! its own; an entry is free only when all of them are `None`, so nothing that a holder still has
-//! for it can be taken for its next use.
+//! # States
+//! | from | to | when |
+//! |---|---|---|
+//! | `Free` | `Evicting` | an eviction starts, with a new generation |
+//! | `Evicting` | `Swapped` | the batch is committed, and the local page was dropped |
+//! | `Evicting` | `Ending` | the batch is committed, and the local page was kept |
+//! | `Swapped` | `Lost` | no readable copy remains |
+//! | `Swapped`, `Lost` | `Ending` | the page is mapped again or no longer needed |
+//! | `Ending` | `Free` | no holder can still have a copy |
+//!
+//! An entry stays `Swapped` during a fetch, because reading changes nothing on the holder.
+//!
+//! Each copy has its own [`CopyStage`]. It normally passes from `None` through `Sending`, `Held`,
+//! `Leaving` and `Told` back to `None`. A hand-back turns `Held` into `Unwanted`, a failed store
+//! skips `Held`, and the holder's death resets any stage to `None`.
+//!
+//! # Invariants
+//! - An entry is freed only when all its copies are `None`, so an old copy cannot be mistaken for
+//!   the entry's next use.
+//! - An entry has at most one copy on each holder.
 
 use netproto::msg::rswap::Seal;
 use netproto::Slot;
@@ -18,100 +27,100 @@ use netproto::Slot;
 use crate::rswap::owner::walk::Slots;
 use crate::rswap::owner::OpId;
 
-/// The number of a page at its owner.
+/// The index of an entry in the owner's table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EntryId(pub u32);
 
-/// No table is so large.
+/// Terminates the free list. It is never a valid index.
 pub(super) const NO_ENTRY: EntryId = EntryId(u32::MAX);
 
-/// Why a page can't be had any more.
+/// The reason why a page was lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Loss {
-    /// The last holder is no more.
+    /// The last holder was declared dead.
     HolderDied(Slot),
-    /// The last holder does not have it any more: its word.
+    /// The last holder reported that it does not have the page.
     NotHeld(Slot),
-    /// The last copy does not fit the checksum.
+    /// The last copy failed its checksum.
     Damaged(Slot),
 }
 
-/// How far an entry is.
+/// The state of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
     /// Not in use.
     Free,
-    /// The page is still here; copies are on their way.
+    /// The page is still resident while its copies are being stored.
     Evicting,
-    /// The page is at its holders only.
+    /// The page exists only on its holders.
     Swapped,
-    /// It is nowhere.
+    /// No readable copy remains.
     Lost(Loss),
-    /// Nobody needs it any more; holders are told.
+    /// The entry is no longer needed, and its copies are being released.
     Ending,
 }
 
-/// How far one copy is.
+/// The state of one copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CopyStage {
-    /// There is none.
+    /// The copy does not exist.
     None,
-    /// A STORE may have been sent, and was not answered well.
+    /// A STORE may have been sent, but has not been confirmed.
     Sending,
-    /// The holder has checked and keeps it.
+    /// The holder has verified and stored the copy.
     Held,
-    /// As `Held`, but the holder wants it to leave.
+    /// Like `Held`, but selected for removal because the holder wants its memory back.
     Unwanted,
-    /// The holder is to be told that it is not needed.
+    /// The copy is waiting to be included in a RELEASE.
     Leaving,
-    /// It was told, and has not answered.
+    /// The copy is part of a RELEASE that has not been acknowledged.
     Told,
 }
 
 /// One copy of a page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PageCopy {
-    /// Its holder; of no meaning while there is none.
+    /// The holder. It is meaningless in [`CopyStage::None`].
     pub slot: Slot,
-    /// How far it is.
+    /// The state of the copy.
     pub stage: CopyStage,
-    /// How often its content did not fit the checksum.
+    /// The number of reads that failed the checksum.
     pub(super) misreads: u8,
 }
 
 impl PageCopy {
-    /// Whether it can be read.
+    /// Whether the copy can be fetched.
     #[must_use]
     pub const fn is_readable(&self) -> bool {
         matches!(self.stage, CopyStage::Held | CopyStage::Unwanted)
     }
 
-    /// Whether it counts against the owner's limit at its holder.
+    /// Whether the copy counts against the reservation on its holder.
     #[must_use]
     pub const fn counts(&self) -> bool {
         !matches!(self.stage, CopyStage::None)
     }
 }
 
-/// Copies that an entry has room for: two, and one on its way to a new holder.
+/// The maximum number of copies of an entry: two, and a replacement during a repair.
 pub(super) const COPIES_ROOM: usize = 3;
 
-/// One page.
+/// The owner's record of one page.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Entry {
     pub(super) generation: u64,
-    /// What the driver wants to find again: whose page it is.
+    /// An opaque value by which the driver identifies the page's process.
     pub(super) tag: u64,
-    /// And by what the driver finds it in the process.
+    /// An opaque value by which the driver locates the page in that process.
     pub(super) frame: u64,
     pub(super) seal: Seal,
     pub(super) stage: Stage,
     pub(super) wanted: u8,
     pub(super) copies: [PageCopy; COPIES_ROOM],
-    /// The batches that read it: for the driver, and for a repair.
+    /// The batch that is fetching this entry. `repair` is the batch that is repairing it.
     pub(super) fetch: Option<OpId>,
     pub(super) repair: Option<OpId>,
-    /// While it is free: another one.
+    /// The next entry in the free list, while this one is free.
     pub(super) next_free: EntryId,
 }
 
@@ -141,7 +150,7 @@ impl Entry {
         self.copies.iter().any(|copy| copy.slot == slot && copy.stage != CopyStage::None)
     }
 
-    /// Notes that a copy is on its way. False if there is no room for it.
+    /// Adds a copy in the `Sending` stage. Returns false if the entry has no room for it.
     pub(super) fn add_copy(&mut self, slot: Slot) -> bool {
         let place = self.copies.iter_mut().find(|copy| copy.stage == CopyStage::None);
         place.is_some_and(|place| {
@@ -158,7 +167,7 @@ impl Entry {
         self.copies.iter().any(PageCopy::is_readable)
     }
 
-    /// Forgets its copies at holders that are no more; gives one of these.
+    /// Forgets the copies on the dead holders in `past`, and returns one of the holders affected.
     pub(super) fn bury(&mut self, past: Slots) -> Option<Slot> {
         let mut buried = None;
         for copy in self.copies.iter_mut().filter(|copy| copy.counts() && past.has(copy.slot)) {
@@ -168,7 +177,7 @@ impl Entry {
         buried
     }
 
-    /// Whether it can be read, but from nowhere else. What holders had who are `past` is no more.
+    /// Whether `slot` has the only readable copy, ignoring the dead holders in `past`.
     pub(super) fn is_only_at(&self, slot: Slot, past: Slots) -> bool {
         let is_readable = |copy: &&PageCopy| copy.is_readable() && !past.has(copy.slot);
         let mut readable = self.copies.iter().filter(is_readable).peekable();
@@ -177,14 +186,15 @@ impl Entry {
             && readable.all(|copy| copy.slot == slot)
     }
 
-    /// The holder to read from: another than `not` if there is one, and one of `good` rather.
+    /// Chooses the holder to read from. In order of priority, it should satisfy `good`, differ from
+    /// `not`, and have had no checksum failure for this copy.
     pub(super) fn source(&self, not: Option<Slot>, good: impl Fn(Slot) -> bool) -> Option<Slot> {
         let readable = || self.copies.iter().filter(|copy| copy.is_readable());
         let rank = |copy: &&PageCopy| (good(copy.slot), Some(copy.slot) != not, copy.misreads == 0);
         readable().max_by_key(rank).map(|copy| copy.slot)
     }
 
-    /// Whether copies are missing, or are where they are not wanted.
+    /// Whether the page has too few copies, or one that must be handed back.
     pub(super) fn needs_repair(&self) -> bool {
         let is_short = self.count(CopyStage::Held) < usize::from(self.wanted);
         self.stage == Stage::Swapped && (is_short || self.count(CopyStage::Unwanted) > 0)
@@ -194,7 +204,7 @@ impl Entry {
         self.count(CopyStage::Leaving) > 0
     }
 
-    /// All copies are to leave.
+    /// Schedules all copies for release.
     pub(super) fn leave_all(&mut self) {
         for copy in &mut self.copies {
             if !matches!(copy.stage, CopyStage::None | CopyStage::Told) {

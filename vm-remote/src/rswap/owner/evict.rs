@@ -1,4 +1,4 @@
-//! Out: pages that are stored elsewhere before they go from here.
+//! Eviction: stores pages on their holders, after which the driver may drop them locally.
 
 use netproto::limits::SWAP_PAGES_MAX;
 use netproto::msg::rswap::{Item, Seal, Status};
@@ -12,22 +12,22 @@ use crate::rswap::{bit, positions, Peer, PAGES_MAX};
 /// A page to evict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Page {
-    /// What the driver wants to find again: whose page it is.
+    /// An opaque value by which the driver identifies the page's process.
     pub tag: u64,
-    /// Of its content as the holders are to have it.
+    /// The checksum and length of the data as the holders will store it.
     pub seal: Seal,
 }
 
-/// Why a batch can't be evicted now. Nothing has changed.
+/// The reason why an eviction could not start. The owner's state is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EvictRefused {
-    /// Too many pages, none, or an impossible number of copies.
+    /// The number of pages or copies is out of range.
     BadCount,
-    /// All entries are taken: no more pages can be swapped out.
+    /// The table has too few free entries.
     NoEntries,
-    /// As many batches are under way as may be.
+    /// The maximum number of batches is in progress.
     NoBatch,
-    /// There are not enough holders with room reserved.
+    /// Too few holders have enough reserved frames.
     NoRoom,
 }
 
@@ -42,10 +42,10 @@ impl Owner {
         Some(targets)
     }
 
-    /// Begins to store pages. Their content must not change until the batch is over.
+    /// Starts storing pages on `copies` holders. The data must not change until the batch finishes.
     ///
     /// # Errors
-    /// Why not; the pages stay.
+    /// See [`EvictRefused`]. The pages stay resident.
     pub fn evict(
         &mut self,
         now: Instant,
@@ -91,7 +91,7 @@ impl Owner {
         Ok(id)
     }
 
-    /// A holder answered a STORE.
+    /// Handles one item of the reply to a STORE.
     pub fn handle_stored(&mut self, now: Instant, from: Peer, request: RequestId, item: &Item) {
         let found = self.holders.known(from).is_some().then(|| self.op_of(request)).flatten();
         let found = found.filter(|id| self.op(*id).is_some_and(Op::is_storing));
@@ -122,10 +122,11 @@ impl Owner {
                     op.retry.progress(now);
                 }
             }
-            // Damaged on its way or in the holder's memory: once more.
+            // The holder was busy, or the data was corrupted in transit or in the frame. Leave the
+            // position open, so that it is retransmitted.
             Status::Damaged | Status::Busy => (),
             Status::NoRoom | Status::Gone | Status::Stale | Status::Ask => {
-                // It has forgotten what it lent: it is asked anew.
+                // `NoRoom` means that the holder has lost the reservation, so it must be renewed.
                 if let Some(holder) =
                     self.holders.get_mut(from.slot).filter(|_| item.status == Status::NoRoom)
                 {
@@ -139,7 +140,8 @@ impl Owner {
         self.check_over(now, id);
     }
 
-    /// Which pages of an evicted batch are with all their holders, and may go from here now.
+    /// The mask of the pages in a finished eviction that all their holders have stored. The driver
+    /// may drop these pages.
     #[must_use]
     pub fn stored(&self, id: OpId) -> u32 {
         let Some(op) = self.op(id).filter(|op| op.kind == OpKind::Evict && op.is_over) else {
@@ -159,7 +161,7 @@ impl Owner {
         self.op(id)?.entry(position)
     }
 
-    /// Nobody needs an entry's page elsewhere any more: all copies are to leave.
+    /// Moves an entry to `Ending`, and schedules its copies for release.
     pub(super) fn end(&mut self, id: EntryId) {
         let (entries, holders) = (&mut self.entries, &mut self.holders);
         if let Some(entry) = entries.get_mut(id) {
@@ -170,9 +172,11 @@ impl Owner {
         }
     }
 
-    /// Ends an evicted batch: the pages in `gone` have left this node, the others are here still.
-    /// Before the batch is over this calls it off, with nothing gone. A page that went although it
-    /// was not [`Self::stored`] is lost, and known to be.
+    /// Ends an eviction. `gone` is the mask of the pages that the driver has dropped; the copies of
+    /// the others are released. To cancel an unfinished batch, pass zero.
+    ///
+    /// `gone` should be a subset of [`Self::stored`]. A page that was dropped without any confirmed
+    /// copy is marked as lost.
     pub fn commit(&mut self, id: OpId, gone: u32) {
         if self.op(id).is_none_or(|op| op.kind != OpKind::Evict) {
             return;

@@ -1,5 +1,4 @@
-//! Pages that are read from their holders. They stay there until the driver says that it has
-//! put them in.
+//! Fetches pages from their holders, which keep them until the driver calls [`Owner::discard`].
 
 use netproto::limits::SWAP_PAGES_MAX;
 use netproto::msg::rswap::{BatchFlags, Item, Seal, Status};
@@ -11,40 +10,41 @@ use crate::rswap::owner::op::{Op, OpId, OpKind};
 use crate::rswap::owner::{Link, Owner};
 use crate::rswap::{bit, Peer, PAGES_MAX};
 
-/// Misreads after which a copy is given up: one more try, for it may have been the way.
+/// The number of checksum failures after which a copy is abandoned. The first may have been caused
+/// by the network.
 const MISREADS_MAX: u8 = 2;
 
-/// Why a page can't be fetched now.
+/// The reason why a fetch could not start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FetchRefused {
-    /// It is nowhere.
+    /// The page is lost.
     Lost(Loss),
-    /// This batch fetches it already.
+    /// The given batch is already fetching the page.
     UnderWay(OpId),
-    /// There is no page with this number elsewhere.
+    /// The entry does not refer to a swapped-out page.
     Unknown,
-    /// As many batches are under way as may be.
+    /// The maximum number of batches is in progress.
     NoBatch,
 }
 
-/// A page's content came and is right: to be copied now.
+/// A page whose data has been verified, and which the caller must copy now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Accepted {
     /// The batch.
     pub op: OpId,
-    /// Which page of it.
+    /// The page's position in the batch.
     pub position: u8,
-    /// Whom it is for: [`OpKind::Fetch`] the driver's page, [`OpKind::RepairRead`] the batch's
-    /// buffer.
+    /// Selects the destination: the driver's page for [`OpKind::Fetch`], or the batch's buffer for
+    /// [`OpKind::RepairRead`].
     pub kind: OpKind,
 }
 
 impl Owner {
-    /// Begins to fetch `first` and, along with it, those of `more` that can be. `flags` say whether
-    /// a task waits for `first`.
+    /// Starts fetching `first`, and as many eligible entries of `more` as fit in the batch. `flags`
+    /// indicates whether a task is waiting for `first`.
     ///
     /// # Errors
-    /// Why `first` can't be; nothing is fetched then.
+    /// The reason why `first` cannot be fetched. No batch is started.
     pub fn fetch(
         &mut self,
         now: Instant,
@@ -90,7 +90,7 @@ impl Owner {
         Ok(id)
     }
 
-    /// The first repeat for a task that waits is due as soon as an answer usually has come.
+    /// Adapts a fault's first retransmission timeout to the holder's round-trip time.
     fn tune(&mut self, now: Instant, id: OpId) {
         let (policy, least) = (self.config.fetch, self.config.fetch_least);
         let holder = self.op(id).and_then(|op| self.holders.get(op.source(0)?));
@@ -100,8 +100,8 @@ impl Owner {
         }
     }
 
-    /// Chooses where each open page is read from, rather not where it was read from before if that
-    /// is at `not`.
+    /// Chooses a holder for each open page, and fails those without a readable copy. If `not` is
+    /// given, only that holder's pages are reassigned, to another holder if possible.
     pub(super) fn choose_sources(&mut self, id: OpId, not: Option<Slot>) {
         for position in 0..32_u8 {
             let Some(op) = self.op(id).filter(|op| op.open() & bit(position) != 0) else {
@@ -125,7 +125,7 @@ impl Owner {
         }
     }
 
-    /// The content's generation and checksum of a swapped page, if it can be read at this holder.
+    /// The generation and checksum of a swapped-out page, if `holder` has a readable copy.
     #[must_use]
     pub fn kept_by(&self, id: EntryId, holder: Slot) -> Option<(u64, u32)> {
         let entry = self.entry(id).filter(|entry| entry.stage == Stage::Swapped)?;
@@ -133,9 +133,9 @@ impl Owner {
         self.copies(id).any(is_there).then_some((entry.generation, entry.seal.sum))
     }
 
-    /// A holder answered a FETCH. `seal` is of the content that came along, made here.
+    /// Handles one page of a reply to a fetch. `seal` must be computed from the received data.
     ///
-    /// With `Some` the caller copies the content before it does anything else with this machine.
+    /// If the result is `Some`, the caller must copy the data before its next call to the owner.
     pub fn handle_page(
         &mut self,
         now: Instant,
@@ -151,9 +151,9 @@ impl Owner {
         accepted
     }
 
-    /// A content came by a way that does not see damage to it, and does not fit the checksum that
-    /// came along. No copy is blamed for that: the page is asked for once more, as one that no task
-    /// waits for, which comes by a way that does.
+    /// Handles data from urgent datagrams that does not match the seal sent with it. The transport
+    /// does not verify such data, so the failure is not counted against the copy. The page is
+    /// requested again over the link, which does detect corruption.
     pub fn came_damaged(&mut self, now: Instant, from: Peer, request: RequestId, item: &Item) {
         let Some((id, ..)) = self.find_page(from, request, item) else {
             self.stats.stray = self.stats.stray.saturating_add(1);
@@ -167,8 +167,8 @@ impl Owner {
         }
     }
 
-    /// The batch that waits for this page from this holder, if there is one: for who has only a
-    /// part of the content.
+    /// The batch that expects this page from this holder, if any. The position stays open, so this
+    /// can be called for each fragment of a page.
     #[must_use]
     pub fn awaits(&mut self, from: Peer, request: RequestId, item: &Item) -> Option<OpId> {
         self.find_page(from, request, item).map(|(id, ..)| id)
@@ -242,7 +242,7 @@ impl Owner {
         self.read_elsewhere(now, id, position, slot);
     }
 
-    /// A copy is of no use.
+    /// Schedules the release of a missing or corrupt copy. The page is lost if it was the last.
     fn drop_copy(&mut self, id: EntryId, slot: Slot, loss: Loss) {
         let copy = self.entry_mut(id).and_then(|entry| entry.copy_at(slot));
         if let Some(copy) = copy.filter(|copy| copy.is_readable()) {
@@ -276,14 +276,14 @@ impl Owner {
         }
     }
 
-    /// Which pages of a fetched batch came, and which did not; what is in neither is open. Why one
-    /// did not: if it is lost its entry says so, else it took too long.
+    /// The masks of the received and the failed pages of a fetch. Unless its entry is marked as
+    /// lost, a failed page has timed out.
     #[must_use]
     pub fn fetched(&self, id: OpId) -> (u32, u32) {
         self.op(id).map_or((0, 0), |op| (op.done, op.failed))
     }
 
-    /// Ends a fetched batch, over or not. What was not installed stays at its holders.
+    /// Removes a fetch, finished or not. Entries that were not discarded stay on their holders.
     pub fn end_fetch(&mut self, id: OpId) {
         if self.op(id).is_none_or(|op| op.kind != OpKind::Fetch) {
             return;
@@ -300,8 +300,8 @@ impl Owner {
         }
     }
 
-    /// Nobody needs the page any more: it was installed, unmapped, or its process ended. Batches
-    /// that read it forget it; what still comes for it is refused.
+    /// Releases an entry because its page was mapped again, was unmapped, or its process exited.
+    /// The entry is removed from any fetch or repair, so that late replies are rejected.
     pub fn discard(&mut self, id: EntryId) {
         match self.stage(id) {
             Stage::Swapped | Stage::Lost(_) => (),
@@ -324,8 +324,8 @@ impl Owner {
         }
     }
 
-    /// What a task waited for came: tells of the round trip, if it is known which sending was
-    /// answered. Other batches queue behind each other, on both sides.
+    /// Updates the round-trip estimate from the reply to a fault. Other replies are not sampled,
+    /// because they include queueing delays on both nodes.
     fn sample(&mut self, now: Instant, id: OpId, (slot, position): (Slot, u8)) {
         let is_urgent = |op: &&Op| op.flags.contains(BatchFlags::FAULT) && position == 0;
         let Some(op) = self.op(id).filter(is_urgent) else {

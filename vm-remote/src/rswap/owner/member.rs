@@ -1,4 +1,4 @@
-//! Holders that come and go, and how much each of them takes.
+//! Handles membership changes, reservations and hand-back requests.
 
 use netproto::msg::rswap::{HandBack, HandBackReason, Limit};
 use netproto::{Instant, Slot};
@@ -8,7 +8,7 @@ use crate::rswap::owner::{KnownHolder, Link, Owner};
 use crate::rswap::{bit, Peer};
 
 impl Owner {
-    /// A holder is reached. One that was said to be dead stays so until it has a new incarnation.
+    /// Marks a holder as reachable. An incarnation that has been declared dead stays dead.
     pub fn peer_up(&mut self, now: Instant, peer: Peer) {
         let Some(holder) = self.holders.get(peer.slot).copied() else {
             return;
@@ -27,8 +27,8 @@ impl Owner {
         }
     }
 
-    /// A holder is not heard of. Pages on their way to it stay; pages that it has are read
-    /// elsewhere, or waited for.
+    /// Marks a holder as unreachable. Pending stores to it fail, and fetches switch to another copy
+    /// or keep waiting.
     pub fn peer_silent(&mut self, now: Instant, peer: Peer) {
         let Some(holder) = self.holders.known(peer) else {
             return;
@@ -38,8 +38,7 @@ impl Owner {
         self.read_without(now, peer.slot);
     }
 
-    /// It is certain that a holder is no more, or will never be listened to again: what it had is
-    /// lost.
+    /// Handles a holder that has been declared dead. All its copies are lost.
     pub fn peer_dead(&mut self, now: Instant, peer: Peer) {
         let Some(holder) = self.holders.known(peer) else {
             return;
@@ -53,7 +52,7 @@ impl Owner {
         holder.ask_unsent = false;
         if has_any {
             self.walk.bury(peer.slot, self.entries.made());
-            // Batches rely on what their entries say; the others are looked at in steps.
+            // Update the entries of active batches now. The incremental scan handles the rest.
             for id in self.op_ids() {
                 for position in 0..32 {
                     if let Some(entry) = self.op(id).and_then(|op| op.entry(position)) {
@@ -106,7 +105,7 @@ impl Owner {
         }
     }
 
-    /// What a holder could lend besides, as it is known otherwise.
+    /// Records how many more pages a holder offers. A nonzero offer shows that its drain has ended.
     pub fn set_spare(&mut self, slot: Slot, pages: u32) {
         if let Some(holder) = self.holders.get_mut(slot) {
             holder.spare = pages;
@@ -114,27 +113,27 @@ impl Owner {
         }
     }
 
-    /// How much room is to be kept reserved, in copies of pages. Reserve it before it is needed: a
-    /// batch for which no room is reserved is refused. True if more has to be asked for.
+    /// Sets the number of unused frames to keep reserved. Call this ahead of demand, because an
+    /// eviction without a reservation is refused. Returns whether the goal has grown or is unmet.
     pub fn set_goal(&mut self, pages: u32) -> bool {
         let has_grown = pages > self.goal;
         self.goal = pages;
         has_grown || self.unused() < pages
     }
 
-    /// Room that is reserved and not used.
+    /// The number of reserved but unused frames on all holders.
     #[must_use]
     pub fn unused(&self) -> u32 {
         self.holders.iter().fold(0, |sum, holder| sum.saturating_add(holder.unused()))
     }
 
-    /// Asks for more room where there is most, or gives back what is far too much.
+    /// Reserves frames on the holders with the most to spare, or returns a large surplus.
     pub(super) fn reserve(&mut self, now: Instant) {
         let policy = self.config.fetch;
         let goal = self.goal;
         let is_target = |holder: &&mut KnownHolder| holder.is_target(now);
         let targets = self.holders.iter_mut().filter(is_target).filter(|it| it.has_any()).count();
-        // Two copies need two holders: what one has counts for half at most, if there are more.
+        // Two copies need two holders, so if there are several, each covers at most half the goal.
         let cap = if targets > 1 { goal.div_ceil(2) } else { goal };
         loop {
             let have = self.holders.iter().filter(|it| it.is_target(now));
@@ -161,7 +160,7 @@ impl Owner {
         }
     }
 
-    /// What is missing even so, wherever it can be had.
+    /// Reserves the remaining shortfall, without the cap per holder.
     fn reserve_anywhere(&mut self, now: Instant) {
         let (policy, goal) = (self.config.fetch, self.goal);
         loop {
@@ -179,14 +178,14 @@ impl Owner {
         }
     }
 
-    /// A holder answered RESERVE.
+    /// Handles the reply to a RESERVE.
     pub fn handle_grant(&mut self, from: Peer, grant: &Limit) {
         let is_known = self.holders.known(from).is_some_and(|holder| holder.granted(grant));
         self.stats.stray = self.stats.stray.saturating_add(u64::from(!is_known));
     }
 
-    /// A holder wants pages to leave: first what is reserved and not used goes back, then pages
-    /// become unwanted there. They leave when another holder has them, or when they are back.
+    /// Handles a HAND_BACK. Unused reservations are returned first, and then copies are marked
+    /// `Unwanted`. These are released once the page is on another holder or resident again.
     pub fn handle_hand_back(&mut self, now: Instant, from: Peer, message: &HandBack) {
         let (policy, pause) = (self.config.fetch, self.config.shed_pause);
         let Some(holder) = self.holders.known(from).filter(|holder| holder.link == Link::Up) else {
@@ -196,11 +195,11 @@ impl Owner {
         holder.is_drained |= message.reason == HandBackReason::Drain;
         holder.spare = 0;
         let back = holder.unused().min(message.pages);
-        // A limit that only the holder knows of is corrected by the same.
+        // The same request corrects the holder's limit if the two sides disagree.
         if back > 0 || message.limit != holder.limit {
             holder.ask(now, holder.limit.saturating_sub(back), policy);
         }
-        // What is on its way out already counts.
+        // Copies that are already being removed count towards the request.
         let leaving = holder.used.saturating_sub(holder.held);
         let left = message.pages.saturating_sub(back).saturating_sub(leaving);
         holder.to_shed = left.min(holder.held);

@@ -1,21 +1,23 @@
-//! The owner: pages of this node that are swapped out.
+//! The owner's side of remote swap: tracks this node's swapped-out pages.
 //!
-//! Purpose: evict, fetch, release and repair, each as batches that are repeated until they are
-//! answered. Order of use: feed facts (`peer_*`, `handle_*`, commands), then drain
-//! [`Owner::poll_transmit`], [`Owner::poll_over`] and [`Owner::poll_returning`], then wait for
+//! The owner evicts, fetches, releases and repairs pages in batches, which it retransmits until
+//! they are answered or time out. Each page has a [`Stage`], each of its copies a [`CopyStage`],
+//! and each holder a [`Link`] state. `entry.rs`, `op.rs` and `peers.rs` describe the transitions.
+//!
+//! The driver passes in events and commands, and calls [`Owner::handle_timeout`]. It then drains
+//! [`Owner::poll_transmit`], [`Owner::poll_over`] and [`Owner::poll_returning`], and sleeps until
 //! [`Owner::poll_timeout`].
 //!
-//! Contract: all memory is taken in [`Owner::new`] and [`Block::new`], and [`Owner::missing`] says
-//! when to take more; nothing on the way out of a page allocates. A page goes from here only after
-//! all its holders said that they checked and keep it. A page that can't be had is an error of its
-//! fetch, never something else's content.
-//!
 //! # Invariants
-//! - For each holder: what it may have of ours is counted in `used`, and `used <= limit`, unless
-//!   the holder itself took the limit back.
-//! - An entry that is free has no copy anywhere and is in no batch.
-//! - No call looks at more than a few batches' entries: there may be millions, and the driver's
-//!   lock has interrupts off. What concerns all of them is done in steps, by [`Owner::walk`].
+//! - A page may be dropped locally only after all its holders have verified and stored it.
+//! - Fetching a lost page fails. It never returns other data.
+//! - A holder's `used` counts every copy that it may have, and `used <= limit` unless the holder
+//!   has withdrawn the reservation.
+//! - A free entry has no copies, and no batch awaits a reply for it.
+//! - Only [`Owner::new`] and [`Block::new`] allocate, so eviction never does. [`Owner::missing`]
+//!   tells the driver when to add a block.
+//! - Each call examines a bounded number of entries, because there may be millions and the driver's
+//!   lock disables interrupts. [`Owner::walk`] scans the whole table in steps.
 
 mod drive;
 mod entries;

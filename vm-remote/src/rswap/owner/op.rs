@@ -1,4 +1,11 @@
-//! A batch under way.
+//! A batch: one operation on up to 32 pages, each identified by its *position*.
+//!
+//! A batch that stores or releases has one *lane* for each destination. A batch that reads uses a
+//! single lane, with a source for each page. A position is *open* in a lane until it succeeds,
+//! fails or is discarded, and only open positions are sent or accept replies.
+//!
+//! When no position is open, an eviction or fetch waits for the driver to collect the result. A
+//! `RepairRead` becomes a `RepairStore`, and the other kinds are removed.
 
 use netproto::limits::SWAP_PAGES_MAX;
 use netproto::msg::rswap::BatchFlags;
@@ -8,29 +15,29 @@ use crate::retry::{Policy, Retry};
 use crate::rswap::owner::entry::EntryId;
 use crate::rswap::{bit, first_bits, PAGES_MAX};
 
-/// The number of a batch at its owner. Used again, but not while the batch is under way.
+/// The index of a batch. It is reused after the batch has been removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OpId(pub u16);
 
-/// What a batch is for.
+/// The operation that a batch performs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OpKind {
-    /// Stores pages that are here.
+    /// Stores resident pages.
     Evict,
     /// Reads pages for the driver.
     Fetch,
     /// Reads pages in order to store them elsewhere.
     RepairRead,
-    /// Stores what was read.
+    /// Stores the pages of a `RepairRead` on their new holder.
     RepairStore,
-    /// Tells one holder that pages are not needed.
+    /// Releases copies on one holder.
     Release,
 }
 
-/// Destinations of a batch at most.
+/// The maximum number of holders to which a batch stores.
 pub(super) const LANES: usize = 2;
 
-/// To one holder: which positions it was not answered for, and which are to be sent now.
+/// The positions that await a reply from a destination, and the subset that is due to be sent.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Lane {
     pub(super) holder: Option<Slot>,
@@ -45,7 +52,7 @@ pub(super) struct Op {
     /// Whether a task waits for the first page.
     pub(super) flags: BatchFlags,
     pub(super) entries: [Option<EntryId>; PAGES_MAX],
-    /// Where a page is read from at present.
+    /// The holder from which each page is currently being read.
     pub(super) sources: [Option<Slot>; PAGES_MAX],
     pub(super) lanes: [Lane; LANES],
     /// Positions that did not succeed.
@@ -54,7 +61,7 @@ pub(super) struct Op {
     pub(super) done: u32,
     pub(super) retry: Retry,
     pub(super) is_over: bool,
-    /// The driver was told that it is over.
+    /// Whether `poll_over` has reported the batch.
     pub(super) is_told: bool,
 }
 
@@ -85,7 +92,7 @@ impl Op {
         op
     }
 
-    /// Opens all positions towards a holder, or towards each page's own source.
+    /// Opens all positions in a lane. Without a `holder`, each page uses its own source.
     pub(super) fn open_lane(&mut self, lane: usize, holder: Option<Slot>) {
         let all = first_bits(self.entries.iter().flatten().count());
         if let Some(lane) = self.lanes.get_mut(lane) {
@@ -120,7 +127,7 @@ impl Op {
         matches!(self.kind, OpKind::Fetch | OpKind::RepairRead)
     }
 
-    /// Whether it was sent before: long datagrams may not get through.
+    /// Flags a retransmitted read, because the path may be dropping large datagrams.
     pub(super) fn again(&self) -> BatchFlags {
         if self.is_reading() && self.retry.sendings() > 1 {
             BatchFlags::AGAIN
@@ -133,7 +140,7 @@ impl Op {
         matches!(self.kind, OpKind::Evict | OpKind::RepairStore)
     }
 
-    /// The lane that an answer from `from` about `position` is for.
+    /// The lane that awaits a reply from `from` for `position`.
     pub(super) fn lane_for(&self, from: Slot, position: u8) -> Option<usize> {
         if self.is_reading() && self.source(position) != Some(from) {
             return None;
@@ -150,13 +157,13 @@ impl Op {
         }
     }
 
-    /// The position is of no interest any more.
+    /// Marks a position as failed, and closes it in all lanes.
     pub(super) fn fail(&mut self, position: u8) {
         self.failed |= bit(position);
         (0..LANES).for_each(|lane| self.close(lane, position));
     }
 
-    /// The position's entry may be used for something else.
+    /// Removes a position from the batch, so that its entry can be reused.
     pub(super) fn forget(&mut self, position: u8) {
         (0..LANES).for_each(|lane| self.close(lane, position));
         self.done &= !bit(position);
@@ -165,7 +172,7 @@ impl Op {
         }
     }
 
-    /// Everything that is open is to be sent (again).
+    /// Schedules all open positions for transmission.
     pub(super) fn send_open(&mut self) {
         for lane in &mut self.lanes {
             lane.unsent = lane.open;

@@ -1,8 +1,12 @@
-//! What an owner knows of its holders, and how much it may have there.
+//! The owner's record of each holder and of its reservation there.
 //!
-//! The owner names an absolute limit; the holder grants it or less. `used` counts every copy that
-//! may be at the holder: from before its STORE is sent until its RELEASE is answered. So the holder
-//! never has more than `used`, `used` is never above `limit`, and a STORE is never without room.
+//! A holder starts as `Dead`, and alternates between `Up` and `Silent` as its sessions begin and
+//! end. Once it is declared `Dead`, only a new incarnation brings it back.
+//!
+//! The owner requests an absolute limit, and the holder grants at most that. `used` counts a copy
+//! from before its STORE is sent until its RELEASE is acknowledged, so the holder never has more
+//! than `used` pages. A store starts only if it keeps `used` within `limit`, and therefore always
+//! has a frame reserved.
 
 use alloc::collections::TryReserveError;
 use alloc::vec::Vec;
@@ -14,31 +18,31 @@ use netproto::{Duration, Incarnation, Instant, Slot};
 use crate::retry::{Policy, Retry, RoundTrip};
 use crate::rswap::Peer;
 
-/// How a holder is reached.
+/// The reachability of a holder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Link {
-    /// It never was, or is no more.
+    /// The holder has never connected, or has been declared dead.
     Dead,
-    /// It answers.
+    /// The holder is reachable.
     Up,
-    /// It is not heard of; nobody has said that it is dead.
+    /// The holder is unreachable, but has not been declared dead.
     Silent,
 }
 
-/// One holder.
+/// The owner's record of one holder.
 #[derive(Debug, Clone, Copy)]
 pub struct KnownHolder {
     pub(super) peer: Peer,
     pub(super) link: Link,
     pub(super) limit: u32,
     pub(super) used: u32,
-    /// Of these, those that it has said to have, and that are not to leave.
+    /// The number of copies in the `Held` stage.
     pub(super) held: u32,
-    /// Of these, how many are to leave, and were not chosen yet.
+    /// The number of held copies that the scan has yet to mark `Unwanted`.
     pub(super) to_shed: u32,
-    /// Entries may still name copies of its former incarnation.
+    /// Whether entries may still refer to copies on a dead incarnation.
     pub(super) has_past: bool,
-    /// As far as is known, what it could lend besides.
+    /// The number of additional frames that the holder last offered.
     pub(super) spare: u32,
     pub(super) sequence: u64,
     pub(super) asked: Option<(Limit, Retry)>,
@@ -49,59 +53,59 @@ pub struct KnownHolder {
 }
 
 impl KnownHolder {
-    /// How it is reached.
+    /// The holder's reachability.
     #[must_use]
     pub const fn link(&self) -> Link {
         self.link
     }
 
-    /// How many pages may be held there.
+    /// The number of frames reserved on the holder.
     #[must_use]
     pub const fn limit(&self) -> u32 {
         self.limit
     }
 
-    /// How many copies are, or may be, there.
+    /// The number of copies that the holder may currently have.
     #[must_use]
     pub const fn used(&self) -> u32 {
         self.used
     }
 
-    /// How many of these it has said to have, and are not to leave.
+    /// The number of confirmed copies that are not being removed.
     #[must_use]
     pub const fn held(&self) -> u32 {
         self.held
     }
 
-    /// What it could lend besides, as far as is known.
+    /// The number of additional frames that the holder last offered.
     #[must_use]
     pub const fn spare(&self) -> u32 {
         self.spare
     }
 
-    /// How many more may be sent there.
+    /// The number of reserved frames that are still unused.
     #[must_use]
     pub const fn unused(&self) -> u32 {
         self.limit.saturating_sub(self.used)
     }
 
-    /// What may be sent there once what is being asked for is granted.
+    /// The number of unused frames if the pending RESERVE is granted in full.
     pub(super) fn expected(&self) -> u32 {
         let limit = self.asked.map_or(self.limit, |(ask, _)| ask.limit.max(self.limit));
         limit.saturating_sub(self.used)
     }
 
-    /// Whether it lends, or could.
+    /// Whether the holder has granted or offered any frames.
     pub(super) fn has_any(&self) -> bool {
         self.spare > 0 || self.limit > 0
     }
 
-    /// Whether it may get new pages now.
+    /// Whether the holder is eligible for new pages.
     pub(super) fn is_target(&self, now: Instant) -> bool {
         self.link == Link::Up && !self.has_past && !self.is_drained && now >= self.shed_until
     }
 
-    /// Asks for a limit. One question at a time.
+    /// Requests a new limit, unless a request is pending or the holder is unreachable.
     pub(super) fn ask(&mut self, now: Instant, limit: u32, policy: Policy) {
         if self.asked.is_some() || self.link != Link::Up {
             return;
@@ -109,7 +113,7 @@ impl KnownHolder {
         self.sequence = self.sequence.saturating_add(1);
         let forever = Policy { give_up: Duration::from_ns(u64::MAX), ..policy };
         let question = Limit { sequence: self.sequence, limit, spare: 0 };
-        // What is given back may not be used from now on, whenever the holder hears of it.
+        // A reduction applies immediately, because the holder may act on it at any time.
         self.limit = self.limit.min(limit);
         self.asked = Some((question, Retry::new(forever, now)));
     }
@@ -129,7 +133,7 @@ impl KnownHolder {
     }
 }
 
-/// All of them, by slot.
+/// The holders, indexed by slot.
 #[derive(Debug)]
 pub(super) struct Holders(Vec<KnownHolder>);
 
@@ -172,7 +176,7 @@ impl Holders {
         self.0.iter_mut()
     }
 
-    /// The peer if it is this one and not dead.
+    /// Looks up a holder, if its incarnation matches and it is not dead.
     pub(super) fn known(&mut self, peer: Peer) -> Option<&mut KnownHolder> {
         let holder = self.get_mut(peer.slot)?;
         (holder.peer == peer && holder.link != Link::Dead).then_some(holder)
@@ -182,7 +186,7 @@ impl Holders {
         self.get(slot).is_some_and(|holder| holder.link == Link::Up)
     }
 
-    /// Who may take `count` more pages and is none of `not`: the one with the most room.
+    /// The eligible holder with the most unused frames, at least `count`. `not` excludes holders.
     pub(super) fn best(
         &self,
         now: Instant,
@@ -201,7 +205,7 @@ impl Holders {
         }
     }
 
-    /// A copy was kept, and is to leave.
+    /// Records that a copy has left the `Held` stage.
     pub(super) fn let_go(&mut self, slot: Slot) {
         if let Some(holder) = self.get_mut(slot) {
             holder.held = holder.held.saturating_sub(1);

@@ -1,5 +1,5 @@
-//! Telling holders what they need not keep. It is repeated until they answer, for as long as they
-//! are not dead: until then what they may have counts as used.
+//! Releases copies that are no longer needed. A RELEASE is retransmitted until the holder
+//! acknowledges it or is declared dead, and its copies count as used until then.
 
 use netproto::msg::rswap::{Item, Status};
 use netproto::{Duration, Instant, RequestId, Slot};
@@ -11,14 +11,15 @@ use crate::rswap::owner::walk::Slots;
 use crate::rswap::owner::{Link, Owner};
 use crate::rswap::{Peer, PAGES_MAX};
 
-/// Entries looked at for one batch.
+/// The number of entries to examine when filling a batch.
 const VISITS_MAX: u32 = 512;
 
-/// Batches to one holder under way at most; one, when all of them have a quarter of all batches.
+/// The maximum number of concurrent releases per holder. The limit falls to one while releases
+/// occupy a quarter of the batch table.
 const BATCHES_MAX: usize = 4;
 
 impl Owner {
-    /// Whether as many releases are under way to a holder as may be.
+    /// Whether a holder has reached its limit of concurrent releases.
     fn is_releasing(&self, slot: Slot) -> bool {
         let releases = || self.ops.iter().flatten().filter(|op| op.kind == OpKind::Release);
         let to_it = |op: &&Op| op.lanes.first().is_some_and(|lane| lane.holder == Some(slot));
@@ -26,13 +27,13 @@ impl Owner {
         releases().filter(to_it).count() >= if has_room { BATCHES_MAX } else { 1 }
     }
 
-    /// Begins batches for what is to leave.
+    /// Starts batches for the copies in the `Leaving` stage.
     pub(super) fn release(&mut self, now: Instant) {
         if self.leaving.is_empty() {
             return;
         }
         let mut busy = Slots::default();
-        // A silent holder's turn comes when it is heard of; one that died before has nothing.
+        // Defer silent holders until they return. Copies on a dead incarnation need no release.
         for holder in self.holders.iter() {
             let slot = holder.peer.slot;
             if holder.link != Link::Up || holder.has_past || self.is_releasing(slot) {
@@ -82,7 +83,7 @@ impl Owner {
         }
     }
 
-    /// A holder answered a RELEASE.
+    /// Handles one item of the reply to a RELEASE.
     pub fn handle_released(&mut self, now: Instant, from: Peer, request: RequestId, item: &Item) {
         let found = self.holders.known(from).is_some().then(|| self.op_of(request)).flatten();
         let found = found.filter(|id| self.op(*id).is_some_and(|op| op.kind == OpKind::Release));

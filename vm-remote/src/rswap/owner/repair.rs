@@ -1,6 +1,7 @@
-//! Pages with too few copies, or with one where it is not wanted, get another: read from a holder
-//! that has it, checked here, stored at another. The owner carries it, so no holder has to be
-//! believed, and a page costs its way twice.
+//! Replaces copies that were lost or must be handed back.
+//!
+//! The owner reads a remaining copy, verifies it, and stores it on another holder. The page crosses
+//! the network twice, but no holder has to be trusted to copy it correctly.
 
 use netproto::{Instant, Slot};
 
@@ -9,7 +10,7 @@ use crate::rswap::owner::op::{Lane, Op, OpId, OpKind};
 use crate::rswap::owner::Owner;
 use crate::rswap::{bit, PAGES_MAX};
 
-/// Entries looked at for one batch.
+/// The number of entries to examine when filling a batch.
 const VISITS_MAX: u32 = 512;
 
 impl Owner {
@@ -18,7 +19,7 @@ impl Owner {
         self.ops.iter().flatten().filter(is_repair).count()
     }
 
-    /// Pages for one batch, and the holder that they go to.
+    /// Fills `list` with entries to repair, and returns their new holder and their number.
     fn pick(&mut self, now: Instant, list: &mut [EntryId; PAGES_MAX]) -> Option<(Slot, usize)> {
         let (entries, holders, returning) = (&self.entries, &self.holders, &mut self.returning);
         let (mut target, mut room, mut count) = (None, 0, 0_usize);
@@ -36,7 +37,7 @@ impl Owner {
                 room = target.and_then(|slot| holders.get(slot)).map_or(0, |it| it.unused());
             }
             let Some(slot) = target else {
-                // No other holder takes it: it may come back.
+                // No other holder has room, so an unwanted page should return to local memory.
                 if entry.count(CopyStage::Unwanted) > 0 {
                     returning.insert(number);
                 }
@@ -53,7 +54,7 @@ impl Owner {
         target.filter(|_| count > 0).map(|target| (target, count))
     }
 
-    /// Begins batches for pages that need it, once it is known where copies are.
+    /// Starts repair batches, unless the scan for a dead holder's copies is still running.
     pub(super) fn repair(&mut self, now: Instant) {
         if self.unrepaired.is_empty() || now < self.repair_after || !self.walk.past.is_empty() {
             return;
@@ -86,7 +87,7 @@ impl Owner {
         self.repair_after = now.after(self.config.repair_pause);
     }
 
-    /// All was read that can be: stores it, from the batch's buffer.
+    /// Ends the read phase, and starts storing the received pages from the batch's buffer.
     pub(super) fn store_repaired(&mut self, now: Instant, id: OpId) {
         let Some(op) = self.op(id) else {
             return;
@@ -117,7 +118,7 @@ impl Owner {
         }
     }
 
-    /// A copy that was to be made either is, or leaves.
+    /// Ends the repair of one entry. The new copy is released unless it was confirmed.
     fn end_repair_of(&mut self, id: EntryId, target: Slot) {
         let mut repaired = 0;
         if let Some(entry) = self.entry_mut(id) {
@@ -134,7 +135,7 @@ impl Owner {
         self.settle(id, Loss::HolderDied(target));
     }
 
-    /// A batch that is no more, because its target is no more.
+    /// Detaches the entries of a batch that was removed because its destination died.
     pub(super) fn forget_repair(&mut self, id: OpId, op: &Op) {
         for entry_id in op.entries.iter().flatten() {
             if let Some(entry) = self.entry_mut(*entry_id).filter(|it| it.repair == Some(id)) {
@@ -155,8 +156,8 @@ impl Owner {
         }
     }
 
-    /// A page whose holder wants it to leave, and that no other holder takes: the driver fetches it
-    /// if it has memory for it. If not, the holder keeps it.
+    /// Returns the entry and tag of a page that must be handed back and fits on no other holder.
+    /// The driver fetches it if there is enough local memory. Otherwise the holder keeps it.
     pub fn poll_returning(&mut self) -> Option<(EntryId, u64)> {
         let mut found = None;
         self.returning.visit(1, |number| {

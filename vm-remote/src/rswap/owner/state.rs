@@ -1,4 +1,4 @@
-//! What an owner is made of.
+//! The owner's state, configuration and counters.
 
 use alloc::collections::TryReserveError;
 use alloc::vec::Vec;
@@ -14,32 +14,32 @@ use crate::rswap::owner::peers::{Holders, KnownHolder};
 use crate::rswap::owner::walk::Walk;
 use crate::tag::swapped_word;
 
-/// Sizes and times.
+/// The owner's capacities and timing.
 #[derive(Debug, Clone, Copy)]
 pub struct Config {
-    /// Pages that may be swapped out at the same time. Half a byte is kept for each, and 56 bytes
-    /// for as many as [`Owner::grow`] has made room for.
+    /// The maximum number of swapped-out pages. Each costs about half a byte from the start, and 56
+    /// bytes once [`Owner::grow`] has added its entry.
     pub entries: u32,
-    /// Batches under way at most, below 1024.
+    /// The maximum number of concurrent batches. It is capped at 1023.
     pub ops: u16,
-    /// Of these, for repairs.
+    /// The maximum number of concurrent repair batches.
     pub repairs: u16,
-    /// When to repeat and give up a fetch.
+    /// The timeouts for fetches.
     pub fetch: Policy,
-    /// The least wait before a fetch that a task waits for is repeated; else it goes by the round
-    /// trip, up to the policy's first wait.
+    /// The minimum retransmission timeout for a fault. The timeout follows the round-trip time
+    /// between this value and `fetch.first`.
     pub fetch_least: Duration,
-    /// When to repeat and give up a store. The page stays here then.
+    /// The timeouts for stores. A page whose eviction times out stays resident.
     pub evict: Policy,
-    /// For how long a holder that hands back gets nothing new.
+    /// How long a holder receives no new pages after a HAND_BACK.
     pub shed_pause: Duration,
-    /// Between two rounds of repairs.
+    /// The interval between rounds of repairs.
     pub repair_pause: Duration,
-    /// Entries that [`Owner::walk`] looks at in one go.
+    /// The number of entries that one call of [`Owner::walk`] examines.
     pub step: u32,
 }
 
-/// What has happened so far.
+/// The owner's cumulative counters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[allow(missing_docs, reason = "named after what is counted, in pages unless said otherwise")]
 pub struct Stats {
@@ -50,20 +50,20 @@ pub struct Stats {
     pub released: u64,
     pub repaired: u64,
     pub misread: u64,
-    /// On the way, so that another way was taken.
+    /// Pages that arrived corrupted in urgent datagrams, and were requested again over the link.
     pub damaged: u64,
     pub other_copy: u64,
     pub sent_back: u64,
-    /// Messages, and answers about pages, that nobody waited for.
+    /// Replies and reply items that matched no pending request.
     pub stray: u64,
-    /// Batches, after the first time.
+    /// Retransmissions of batches.
     pub sent_again: u64,
 }
 
-/// Low bits of a request number: which batch it is.
+/// The number of low bits of a request ID that contain the batch's index.
 pub(super) const OP_BITS: u32 = 10;
 
-/// All pages of this node that are swapped out.
+/// The state machine for all swapped-out pages of this node.
 #[derive(Debug)]
 pub struct Owner {
     pub(super) config: Config,
@@ -81,10 +81,10 @@ pub struct Owner {
 }
 
 impl Owner {
-    /// With no page swapped out.
+    /// Allocates the tables of an owner that has no pages yet.
     ///
     /// # Errors
-    /// No memory.
+    /// Allocation failed.
     pub fn new(config: Config) -> Result<Self, TryReserveError> {
         let op_count = usize::from(config.ops.min((1 << OP_BITS) - 1));
         let mut ops = Vec::new();
@@ -146,15 +146,15 @@ impl Owner {
         RequestId(self.sequence << OP_BITS | u64::from(id.0))
     }
 
-    /// The batch that an answer names.
+    /// Finds the batch whose current request ID is `request`.
     pub(super) fn op_of(&self, request: RequestId) -> Option<OpId> {
         let [low, high, ..] = request.0.to_le_bytes();
         let id = OpId(u16::from_le_bytes([low, high]) & ((1 << OP_BITS) - 1));
         self.op(id).filter(|op| op.request == request).map(|_| id)
     }
 
-    /// Puts an entry into the sets that it belongs in, after its copies changed. `loss` says why it
-    /// is lost, if no copy can be read any more.
+    /// Updates an entry's stage and its membership in the work sets after its copies have changed.
+    /// `loss` is the cause to record if no readable copy remains.
     pub(super) fn settle(&mut self, id: EntryId, loss: Loss) {
         let past = self.walk.past;
         let Some(entry) = self.entry_mut(id) else {
@@ -162,8 +162,8 @@ impl Owner {
         };
         let loss = entry.bury(past).map_or(loss, Loss::HolderDied);
         if entry.stage == Stage::Swapped {
-            // What is over the wanted number goes, even if no holder wants what stays: else the
-            // copies that are to replace these might find no place.
+            // Release surplus copies even if the remaining ones are unwanted too. Otherwise the
+            // entry might have no room for their replacements.
             let readable = entry.copies.iter().filter(|copy| copy.is_readable()).count();
             let over = readable.saturating_sub(usize::from(entry.wanted));
             let is_unwanted = |copy: &&mut PageCopy| copy.stage == CopyStage::Unwanted;
@@ -194,28 +194,27 @@ impl Owner {
         }
     }
 
-    /// How far an entry is.
+    /// The state of an entry.
     #[must_use]
     pub fn stage(&self, id: EntryId) -> Stage {
         self.entry(id).map_or(Stage::Free, |entry| entry.stage)
     }
 
-    /// The driver's word of an entry.
+    /// The tag that the driver supplied at eviction.
     #[must_use]
     pub fn tag(&self, id: EntryId) -> Option<u64> {
         self.entry(id).map(|entry| entry.tag)
     }
 
-    /// The copies of an entry that there are.
+    /// Iterates over an entry's copies, except those on dead holders.
     pub fn copies(&self, id: EntryId) -> impl Iterator<Item = &PageCopy> {
         let past = self.walk.past;
         let is_there = move |copy: &&PageCopy| copy.counts() && !past.has(copy.slot);
         self.entry(id).into_iter().flat_map(|entry| &entry.copies).filter(is_there)
     }
 
-    /// What would be lost with a holder: the driver's word of each page that is nowhere else, of
-    /// `count` entries from number `first` on. Without a slot, that of each swapped
-    /// page.
+    /// The tags of the swapped-out pages among `count` entries starting at `first`. `only_at`
+    /// restricts them to the pages that would be lost with that holder.
     pub fn tags_of(
         &self,
         (first, count): (u32, u32),
@@ -232,13 +231,13 @@ impl Owner {
             .map(|entry| entry.tag)
     }
 
-    /// Entries that there are by now: their numbers are below this.
+    /// The current size of the entry table. All entry numbers are below it.
     #[must_use]
     pub const fn room(&self) -> u32 {
         self.entries.made()
     }
 
-    /// Entries that are missing until `ahead` of them are free, as far as there may be any.
+    /// The number of entries to add so that `ahead` are free, within the table's maximum size.
     #[must_use]
     pub const fn missing(&self, ahead: u32) -> u32 {
         let left = self.entries.most().saturating_sub(self.entries.made());
@@ -250,7 +249,7 @@ impl Owner {
         }
     }
 
-    /// Adds a block of entries. Allocates nothing. Gives it back if there may be no more.
+    /// Adds a block without allocating. Returns the block if the table has its maximum size.
     pub fn grow(&mut self, block: Block) -> Option<Block> {
         let before = self.entries.made();
         let left = self.entries.grow(block);
@@ -258,40 +257,40 @@ impl Owner {
         left
     }
 
-    /// The driver's word of where a swapped page was.
+    /// The value that was stored with [`Self::set_frame`].
     #[must_use]
     pub fn frame(&self, id: EntryId) -> Option<u64> {
         self.entry(id).map(|entry| entry.frame)
     }
 
-    /// Sets that word.
+    /// Stores an opaque value by which the driver locates a swapped-out page.
     pub fn set_frame(&mut self, id: EntryId, frame: u64) {
         if let Some(entry) = self.entry_mut(id) {
             entry.frame = frame;
         }
     }
 
-    /// The word that the page of the pool carries which stands for an entry: another one each time
-    /// that the entry is used.
+    /// The tag word for the device-private page that represents an entry. It changes each time the
+    /// entry is reused.
     #[must_use]
     pub fn word(&self, id: EntryId) -> u64 {
         swapped_word(id.0, self.entry(id).map_or(0, |entry| entry.generation))
     }
 
-    /// What is known of a holder.
+    /// Looks up the record of a holder.
     #[must_use]
     pub fn holder(&self, slot: Slot) -> Option<&KnownHolder> {
         self.holders.get(slot)
     }
 
-    /// Entries that are not free.
+    /// The number of entries in use.
     #[must_use]
     pub fn in_use(&self) -> usize {
         let in_use = self.entries.made().saturating_sub(self.entries.free());
         usize::try_from(in_use).unwrap_or(usize::MAX)
     }
 
-    /// The batch that fetches an entry, if one does.
+    /// The batch that is fetching an entry, if any.
     #[must_use]
     pub fn under_way(&self, id: EntryId) -> Option<OpId> {
         self.entry(id)?.fetch
@@ -303,31 +302,31 @@ impl Owner {
         self.free_op().is_some()
     }
 
-    /// What a batch is for, while it is under way.
+    /// The operation of an active batch.
     #[must_use]
     pub fn kind(&self, id: OpId) -> Option<OpKind> {
         self.op(id).map(|op| op.kind)
     }
 
-    /// The number that a batch's answers have at present.
+    /// The request ID that replies to a batch must currently carry.
     #[must_use]
     pub fn request(&self, id: OpId) -> Option<RequestId> {
         self.op(id).map(|op| op.request)
     }
 
-    /// Batches under way.
+    /// The number of active batches.
     #[must_use]
     pub fn batches(&self) -> usize {
         self.ops.iter().flatten().count()
     }
 
-    /// Pages that have fewer copies than wanted, or one where it is not wanted.
+    /// The number of pages that have too few copies, or one that must be handed back.
     #[must_use]
     pub const fn to_repair(&self) -> u32 {
         self.unrepaired.len()
     }
 
-    /// What has happened so far.
+    /// The cumulative counters.
     #[must_use]
     pub const fn stats(&self) -> &Stats {
         &self.stats

@@ -1,4 +1,4 @@
-//! What a call costs when much is swapped out: the driver's lock has interrupts off meanwhile.
+//! Checks that calls do bounded work on a large table, since the driver's lock disables interrupts.
 
 use alloc::vec::Vec;
 
@@ -13,7 +13,7 @@ use crate::rswap::{Body, Peer, Transmit};
 
 const ENTRIES: u32 = 1 << 15;
 const STEP: u32 = 64;
-/// Looks at entries that one call may take, however many there are.
+/// The maximum number of entry accesses per call, regardless of the table's size.
 const LOOKS_MAX: u32 = 4096;
 
 fn peer(slot: u8) -> Peer {
@@ -48,7 +48,7 @@ fn evict(owner: &mut Owner) -> OpId {
     op
 }
 
-/// With all entries at one holder.
+/// Creates an owner whose entries are all swapped out to one holder.
 fn full() -> Owner {
     let policy = Policy {
         first: Duration::from_ms(10),
@@ -86,7 +86,7 @@ fn full() -> Owner {
     owner
 }
 
-/// Does something, which must not take long.
+/// Runs `act`, and asserts that it stays within `LOOKS_MAX`.
 fn short<R>(owner: &mut Owner, act: impl FnOnce(&mut Owner) -> R) -> R {
     owner.entries.looks.set(0);
     let result = act(owner);
@@ -111,7 +111,7 @@ fn a_holder_of_much_dies_in_steps() {
     let last = EntryId(ENTRIES - 1);
     let refused = short(&mut owner, |owner| owner.fetch(at(1), last, &[], BatchFlags::FAULT));
     assert_eq!(refused, Err(FetchRefused::Lost(loss)), "before its turn has come");
-    // Its next incarnation gets nothing before it is known what the last one had.
+    // The new incarnation receives nothing until the scan has removed the old one's copies.
     let reborn = Peer { incarnation: Incarnation([9; 16]), ..peer(1) };
     short(&mut owner, |owner| owner.peer_up(at(1), reborn));
     owner.set_spare(reborn.slot, ENTRIES);
@@ -141,7 +141,7 @@ fn a_holder_of_much_gets_its_memory_back_in_steps() {
     let mut owner = full();
     let back = HandBack { pages: PAGES, reason: HandBackReason::Pressure, limit: ENTRIES };
     let unwanted = |owner: &Owner| count(owner, |copy| copy.stage == CopyStage::Unwanted);
-    // It says so again and again until they have left.
+    // The holder repeats HAND_BACK until the pages are gone.
     for ms in 1..100 {
         short(&mut owner, |owner| owner.handle_hand_back(at(ms), peer(1), &back));
         short(&mut owner, |owner| owner.handle_timeout(at(ms)));

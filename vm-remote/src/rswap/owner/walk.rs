@@ -1,6 +1,8 @@
-//! What concerns all entries, in steps: a holder that died had copies of some, and one that needs
-//! its memory wants some to leave. Until the walk has come to an entry, what it says of copies at a
-//! dead holder is not so; whoever uses it before that has [`Owner::refresh`] look at it first.
+//! An incremental scan of all entries, which forgets the copies on dead holders and selects copies
+//! to hand back.
+//!
+//! An entry that the scan has not reached may still list a copy on a dead holder. Call
+//! [`Owner::refresh`] before relying on its copies.
 
 use netproto::Slot;
 
@@ -25,13 +27,13 @@ impl Slots {
     }
 }
 
-/// How far the walk is.
+/// The progress of the scan.
 #[derive(Debug, Default)]
 pub(super) struct Walk {
-    /// Holders that died, and whose copies some entries may still name. Nothing new goes to these
-    /// slots until none does.
+    /// The dead holders to which entries may still refer. These slots receive no new pages until
+    /// the scan is complete.
     pub(super) past: Slots,
-    /// Entries to be looked at for them, and for holders that want pages to leave.
+    /// The entries left to scan for dead holders and, in `shed_left`, for hand-backs.
     past_left: u32,
     shed_left: u32,
     cursor: u32,
@@ -42,18 +44,18 @@ impl Walk {
         self.past_left > 0 || self.shed_left > 0
     }
 
-    /// A holder died: each of `room` entries may name it.
+    /// Schedules a scan of all `room` entries for copies on a dead holder.
     pub(super) const fn bury(&mut self, slot: Slot, room: u32) {
         self.past.insert(slot);
         self.past_left = room;
     }
 
-    /// A holder wants pages to leave: any of `room` entries may be one.
+    /// Schedules a scan of up to `room` entries for copies to hand back.
     pub(super) const fn shed(&mut self, room: u32) {
         self.shed_left = room;
     }
 
-    /// There are so many entries more, between the last and the first.
+    /// Extends the scan by `count` new entries, which the cursor passes before it wraps around.
     pub(super) const fn grew(&mut self, count: u32) {
         if self.past_left > 0 {
             self.past_left = self.past_left.saturating_add(count);
@@ -62,8 +64,8 @@ impl Walk {
 }
 
 impl Owner {
-    /// Looks at the next entries, [`Config::step`](super::Config::step) at most. True if there are
-    /// more to be looked at; [`Self::handle_timeout`] does a step as well.
+    /// Scans up to [`Config::step`](super::Config::step) entries, and returns whether work remains.
+    /// [`Self::handle_timeout`] also performs one step.
     pub fn walk(&mut self) -> bool {
         if !self.walk.is_on() {
             return false;
@@ -82,7 +84,7 @@ impl Owner {
             self.walk.past = Slots::default();
             self.holders.iter_mut().for_each(|holder| holder.has_past = false);
         }
-        // What is missing after all were looked at the holder asks for again.
+        // Drop any shortfall after a full pass. The holder will repeat its request.
         let is_over = self.walk.shed_left == 0;
         if is_over || self.holders.iter().all(|holder| holder.to_shed == 0) {
             self.walk.shed_left = 0;
@@ -91,7 +93,7 @@ impl Owner {
         self.walk.is_on()
     }
 
-    /// Sees to it that an entry names no copy of a holder that died.
+    /// Removes an entry's copies on dead holders.
     pub(super) fn refresh(&mut self, id: EntryId) {
         let past = self.walk.past;
         if past.is_empty() {
@@ -104,7 +106,7 @@ impl Owner {
         }
     }
 
-    /// A page leaves holders that want some to, as far as these have not got enough by now.
+    /// Marks an entry's copies `Unwanted` on the holders that still need frames back.
     fn shed(&mut self, id: EntryId) {
         let (entries, holders) = (&mut self.entries, &mut self.holders);
         let entry = entries.get_mut(id).filter(|entry| entry.stage == Stage::Swapped);
