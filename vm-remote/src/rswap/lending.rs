@@ -1,55 +1,55 @@
-//! How many frames a node sets aside to be lent.
+//! Decides how many frames a node allocates for lending. All amounts are in pages.
 //!
-//! ```text
-//!  frames = promised + a few ahead, as long as more than `keep` stays available
-//!  short of memory: what nobody was promised goes at once, for the rest owners are asked
-//! ```
-//! A node is short from when less than `keep` is available until a quarter more is: else pages
-//! would come and go with every program that starts. All numbers are pages.
+//! Normally the node has the frames that owners have reserved, and a few more in advance. It
+//! allocates them only from available memory above 1.25 times `keep`.
+//!
+//! The node becomes *short* when less than `keep` is available. It then frees unreserved frames
+//! immediately, and asks owners for the rest. It stays short until 1.25 times `keep` is available.
+//! Without this hysteresis, every program that starts would move pages back and forth.
 
-/// What the administrator allows.
+/// The configured limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Frames at most.
+    /// The maximum number of frames.
     pub max: u32,
-    /// Memory that stays available to the node itself.
+    /// The memory to keep available for the node's own use.
     pub keep: u64,
-    /// Frames that are set aside before anybody asks.
+    /// The number of frames to allocate ahead of demand.
     pub ahead: u32,
 }
 
-/// How it is now.
+/// The current memory usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Now {
-    /// What programs could still be given.
+    /// The memory available to programs.
     pub available: u64,
-    /// Frames that are set aside.
+    /// The frames allocated for lending.
     pub frames: u32,
-    /// Those that owners were promised.
+    /// The frames that owners have reserved.
     pub promised: u32,
 }
 
 /// Whether the node lends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Gate {
-    /// It does.
+    /// New reservations are granted.
     Open,
-    /// What is promised stays; there is no more.
+    /// Existing reservations remain, but do not grow.
     Closed,
-    /// All is to leave.
+    /// All pages must be handed back.
     Leaving,
 }
 
-/// What is to be done.
+/// The targets for the driver to apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Plan {
-    /// So many frames are to be set aside: more are taken, or those go that nobody was promised.
+    /// The number of frames to reach, by allocating more or freeing unreserved ones.
     pub frames: u32,
-    /// For [`super::holder::Holder::set_pressure`].
+    /// The argument for [`super::holder::Holder::set_pressure`].
     pub pressure: Option<u32>,
 }
 
-/// Decides; remembers whether the node is short of memory.
+/// The lending policy. Its only state is whether the node is short of memory.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Lending {
     is_short: bool,
@@ -60,13 +60,13 @@ fn pages(count: u64) -> u32 {
 }
 
 impl Lending {
-    /// Whether the node was short of memory at the last look.
+    /// Whether the node was short of memory at the last call of [`Self::plan`].
     #[must_use]
     pub const fn is_short(&self) -> bool {
         self.is_short
     }
 
-    /// What is to be done now.
+    /// Computes the targets for the current memory usage.
     pub fn plan(&mut self, limits: &Limits, now: &Now, gate: Gate) -> Plan {
         let well = limits.keep.saturating_add(limits.keep / 4);
         if now.available >= well {
@@ -78,7 +78,7 @@ impl Lending {
             return Plan { frames: 0, pressure };
         }
         if self.is_short {
-            // Half way to being well, so that it does not end at the edge.
+            // Aim halfway between the two thresholds, to leave a margin above `keep`.
             let goal = limits.keep.saturating_add(limits.keep / 8);
             let missing = pages(goal.saturating_sub(now.available));
             let frames = now.frames.saturating_sub(missing).min(limits.max);
@@ -89,7 +89,7 @@ impl Lending {
         }
         let can_grow = pages(now.available.saturating_sub(well));
         let wanted = now.promised.saturating_add(limits.ahead).min(limits.max);
-        // Between once and twice what is to be ahead nothing happens.
+        // Tolerate up to twice `ahead` unreserved frames before freeing any.
         let is_too_much =
             now.frames > wanted.saturating_add(limits.ahead) || now.frames > limits.max;
         let frames = if is_too_much {
@@ -131,7 +131,7 @@ mod tests {
     fn a_node_that_is_short_asks_for_its_memory() {
         let mut lending = Lending::default();
         assert_eq!(plan(&mut lending, &now(799, 500, 450)), (399, Some(399)));
-        // What nobody was promised went; it is still short until it is well again.
+        // The unreserved frames are freed, but the node stays short up to the upper threshold.
         assert_eq!(plan(&mut lending, &now(850, 450, 450)), (400, Some(400)));
         assert_eq!(plan(&mut lending, &now(900, 400, 400)), (400, Some(400)), "and grants nothing");
         assert!(lending.is_short());

@@ -1,13 +1,13 @@
-//! A set of entry numbers, as bits, that is gone through round and round.
+//! A bitmap of entry numbers with a round-robin cursor.
 
 use alloc::collections::TryReserveError;
 use alloc::vec::Vec;
 
-/// The set. Its size is fixed when it is made.
+/// A set of entry numbers with a fixed capacity.
 #[derive(Debug)]
 pub struct Marks {
     words: Vec<u64>,
-    /// A bit for each word that is not zero: a few numbers among millions are found at once.
+    /// One bit for each nonzero word, to find a few members among millions quickly.
     summary: Vec<u64>,
     count: u32,
     cursor: usize,
@@ -25,22 +25,22 @@ fn zeros(len: usize) -> Result<Vec<u64>, TryReserveError> {
 }
 
 impl Marks {
-    /// The empty set, for numbers below `end`.
+    /// Allocates an empty set for numbers below `end`.
     ///
     /// # Errors
-    /// No memory.
+    /// Allocation failed.
     pub fn new(end: u32) -> Result<Self, TryReserveError> {
         let len = usize::try_from(end.div_ceil(64)).unwrap_or(usize::MAX);
         Ok(Self { words: zeros(len)?, summary: zeros(len.div_ceil(64))?, count: 0, cursor: 0 })
     }
 
-    /// How many.
+    /// The number of members.
     #[must_use]
     pub const fn len(&self) -> u32 {
         self.count
     }
 
-    /// Whether there is none.
+    /// Whether the set is empty.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.count == 0
@@ -58,7 +58,7 @@ impl Marks {
         }
     }
 
-    /// Takes a number out.
+    /// Removes a number.
     pub fn remove(&mut self, number: u32) {
         let (at, bit) = place(number);
         if let Some(word) = self.words.get_mut(at).filter(|word| **word & bit != 0) {
@@ -71,14 +71,14 @@ impl Marks {
         }
     }
 
-    /// Whether a number is in it.
+    /// Whether the set contains `number`.
     #[must_use]
     pub fn contains(&self, number: u32) -> bool {
         let (at, bit) = place(number);
         self.words.get(at).is_some_and(|word| word & bit != 0)
     }
 
-    /// The first word from `from` on that is not zero.
+    /// The index of the first nonzero word at or after `from`.
     fn next_word(&self, from: usize) -> Option<usize> {
         let first = from / 64;
         for (group, named) in self.summary.iter().enumerate().skip(first) {
@@ -92,8 +92,8 @@ impl Marks {
         None
     }
 
-    /// Shows numbers to `visit`, `most` at the most and each once, going on where the last round
-    /// ended; it ends early when `visit` says so. The set is not changed meanwhile.
+    /// Calls `visit` for about `most` members, each at most once, or until it returns false. The
+    /// next call resumes at the first word that was not completed. No member is removed.
     pub fn visit(&mut self, most: u32, mut visit: impl FnMut(u32) -> bool) {
         let mut left = most.min(self.count);
         let start = self.cursor;
@@ -101,7 +101,8 @@ impl Marks {
             let mut next = from;
             while let Some(at) = self.next_word(next).filter(|at| *at < end && left > 0) {
                 let mut word = self.words.get(at).copied().unwrap_or(0);
-                // A word is never left half way: at most 63 more than `most` are shown.
+                // The cursor counts whole words, so finish this one. That exceeds `most` by up to
+                // 63.
                 while word != 0 {
                     let number = u32::try_from(at).unwrap_or(u32::MAX).saturating_mul(64);
                     left = left.saturating_sub(1);

@@ -1,23 +1,25 @@
-//! Pages of this node's processes that other nodes hold, and other nodes' pages that are held
-//! here.
+//! Remote swap: an [`owner::Owner`] evicts pages to the memory of a [`holder::Holder`].
 //!
-//! ```text
-//!  owner                                                         holder
-//!  [`owner::Owner`] ── RESERVE ─────────────────────────> [`holder::Holder`]
-//!                   <───────────────────────── GRANT ──        how much may come
-//!       evict       ── STORE (content, checksum) ───────>      into a frame that was
-//!                   <─────────────── STORED (verified) ──      set aside beforehand
-//!       fetch       ── FETCH, or a get for a fault ─────>      reads; the page stays
-//!                   <────────── PAGES, pieces (content) ──
-//!       release     ── RELEASE ─────────────────────────>      frees; until answered
-//!       repair      <───────────────────── HAND_BACK ─────      under pressure, drained
-//! ```
-//! Neither machine has a page's content: the driver copies it where it is told to, between the call
-//! that says so and the next one. All answers may be lost, doubled, late; see `msg::rswap`.
+//! | operation | request | reply | effect on the holder |
+//! |---|---|---|---|
+//! | reserve | RESERVE | GRANT | promises frames that it has already allocated |
+//! | evict | STORE | STORED | fills a frame, and verifies the checksum |
+//! | fetch | FETCH, or GET for a fault | PAGES, or pieces | reads the frame, and keeps it |
+//! | release | RELEASE | RELEASED | frees the frame |
 //!
-//! What makes old content impossible: an owner's entry has a generation that grows with each use
-//! and never falls; a holder refuses what is not newer than what it knows; an answer counts only
-//! for the request, the peer's incarnation, the generation and the owner's own checksum.
+//! Under memory pressure or in a drain, the holder sends HAND_BACK, and the owner moves pages away.
+//! Replies may be lost, duplicated or delayed. `netproto::msg::rswap` defines the messages.
+//!
+//! Neither state machine touches page data. When a call asks for a copy, the driver must make it
+//! before the next call. Data is verified by its *seal*, which is its checksum and length.
+//!
+//! # Invariants
+//! These rules prevent stale data from being returned:
+//!
+//! - The generation of an owner's entry increases with each use.
+//! - A holder rejects a STORE that is older than its record of the entry.
+//! - The owner accepts a page only if the request ID, the peer's incarnation, the generation and
+//!   the seal that it computed itself all match.
 
 pub mod holder;
 pub mod lending;
@@ -31,9 +33,9 @@ use netproto::{Incarnation, Kind, Slot};
 /// One incarnation of another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Peer {
-    /// Its slot.
+    /// The node's slot.
     pub slot: Slot,
-    /// Its incarnation.
+    /// The node's incarnation.
     pub incarnation: Incarnation,
 }
 
@@ -57,7 +59,7 @@ impl Default for Items {
 }
 
 impl Items {
-    /// None.
+    /// Creates an empty list.
     #[must_use]
     pub const fn new() -> Self {
         let (status, seal) = (Status::Ask, Seal::NONE);
@@ -65,7 +67,7 @@ impl Items {
         Self { list: [item; PAGES_MAX], count: 0 }
     }
 
-    /// Adds one; what is too much is left out.
+    /// Appends an item, or drops it if the list is full.
     pub fn push(&mut self, item: Item) {
         if let Some(place) = self.list.get_mut(usize::from(self.count)) {
             *place = item;
@@ -73,19 +75,19 @@ impl Items {
         }
     }
 
-    /// How many.
+    /// The number of items.
     #[must_use]
     pub const fn len(&self) -> u16 {
         self.count
     }
 
-    /// Whether there is none.
+    /// Whether the list is empty.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// One after the other.
+    /// Iterates over the items in order.
     pub fn iter(&self) -> impl Iterator<Item = &Item> {
         self.list.iter().take(usize::from(self.count))
     }
@@ -94,36 +96,36 @@ impl Items {
 /// A message for a peer.
 #[derive(Debug, Clone, Copy)]
 pub struct Transmit {
-    /// Whom to send it to.
+    /// The destination.
     pub to: Peer,
-    /// What.
+    /// The message.
     pub body: Body,
 }
 
-/// What a message says.
+/// The content of an outgoing message.
 #[derive(Debug, Clone, Copy)]
 #[expect(clippy::large_enum_variant, reason = "nothing may be allocated to send it")]
 pub enum Body {
-    /// RESERVE.
+    /// A RESERVE request.
     Reserve(Limit),
-    /// The one page that a task waits for: a datagram of its own, which no queue holds up. What
-    /// else its batch brings is asked for by a FETCH.
+    /// A request for the page that a task is waiting for, sent as a datagram that bypasses the
+    /// link's queues. A FETCH requests the rest of its batch.
     Get(SwapGet),
-    /// STORE, FETCH or RELEASE. With STORE the driver adds the contents of the batch's pages at the
-    /// items' positions.
+    /// A STORE, FETCH or RELEASE request. For a STORE, the driver appends the data of the batch's
+    /// pages at the items' positions.
     Batch {
-        /// Which of them.
+        /// The message kind.
         kind: Kind,
         /// The batch.
         op: owner::OpId,
-        /// The message's head.
+        /// The message header.
         head: Batch,
-        /// Its pages.
+        /// One item for each page.
         items: Items,
     },
 }
 
-/// The positions in a mask, from the lowest on.
+/// Iterates over the set bits of a mask in ascending order.
 pub fn positions(mask: u32) -> impl Iterator<Item = u8> {
     let mut rest = mask;
     core::iter::from_fn(move || {
@@ -133,7 +135,7 @@ pub fn positions(mask: u32) -> impl Iterator<Item = u8> {
     })
 }
 
-/// The mask with one position; none if it is past the last.
+/// The mask with only `position` set, or zero if that is out of range.
 #[must_use]
 pub const fn bit(position: u8) -> u32 {
     if position < 32 {
