@@ -7,7 +7,7 @@
 
 use netproto::{Duration, Instant};
 
-/// The term, for a time scale.
+/// The lease term: one second times `timescale`.
 #[must_use]
 pub fn term(timescale: u32) -> Duration {
     Duration::from_ms(1000).times(timescale.into())
@@ -20,13 +20,13 @@ pub struct Borrower {
 }
 
 impl Borrower {
-    /// Whether some of the first so many never came: then all copies have to end.
+    /// Whether a recall up to `sent` was lost. If so, all leases must be dropped.
     #[must_use]
     pub fn has_missed(&self, sent: u64) -> bool {
         self.seen < sent
     }
 
-    /// The copies that these recalls are about have ended.
+    /// Records that the leases of all recalls up to `number` have been dropped.
     pub fn obeyed(&mut self, number: u64) {
         self.seen = self.seen.max(number);
     }
@@ -48,7 +48,7 @@ impl Default for Recent {
 }
 
 impl Recent {
-    /// Notes one; handle 0 stands for all.
+    /// Records a recall. Handle 0 stands for all files.
     pub fn note(&mut self, handle: u64) {
         if let Some(place) = self.handles.get_mut(self.count % RECENT) {
             *place = handle;
@@ -56,13 +56,13 @@ impl Recent {
         self.count += 1;
     }
 
-    /// To be taken before asking.
+    /// The current position, to be saved before a request and passed to [`Self::spares`].
     #[must_use]
     pub fn mark(&self) -> usize {
         self.count
     }
 
-    /// Whether a grant that was asked for at the mark has surely not been recalled.
+    /// Whether it is certain that `handle` has not been recalled since `mark`.
     #[must_use]
     pub fn spares(&self, mark: usize, handle: u64) -> bool {
         let mut since = (mark..self.count).filter_map(|at| self.handles.get(at % RECENT));
@@ -80,7 +80,7 @@ pub struct Heat {
 impl Heat {
     const GRANTS_MAX: u32 = 8;
 
-    /// Whether there may be another one in this term.
+    /// Whether another lease may be granted in the current term.
     pub fn allows(&mut self, now: Instant, term: Duration) -> bool {
         if now.since(Instant::from_ns(self.since_ns)) >= term {
             *self = Self { since_ns: now.as_ns(), grants: 0 };
@@ -88,7 +88,7 @@ impl Heat {
         self.grants < Self::GRANTS_MAX
     }
 
-    /// There was one.
+    /// Counts a granted lease.
     pub fn granted(&mut self) {
         self.grants += 1;
     }

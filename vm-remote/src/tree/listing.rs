@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use netproto::msg::tree::DirEntry;
 use netproto::wire::checksum;
 
-/// Bytes of one at most; larger directories are asked about name by name.
+/// The maximum size of a listing in bytes. Names in larger directories are looked up one by one.
 pub const LEN_MAX: usize = 2 << 20;
 
 /// Directories with more files than this are never looked up in batches.
@@ -23,14 +23,14 @@ const FILE_KINDS: [u8; 2] = [8, 10];
 #[derive(Debug)]
 pub struct Listing {
     entries: Vec<u8>,
-    /// Sorted. Two names with one hash cost a question, no more.
+    /// The sorted name hashes. A collision only costs a lookup on the home.
     hashes: Vec<u32>,
     /// The number of regular files and symbolic links.
     files: usize,
     end: i64,
 }
 
-/// The entries in some bytes, with their names, as far as they are right.
+/// Decodes directory entries and their names, and stops at the first invalid one.
 pub fn entries(mut bytes: &[u8]) -> impl Iterator<Item = (&DirEntry, &[u8])> {
     core::iter::from_fn(move || {
         let (entry, name, rest) = DirEntry::decode(bytes).ok()?;
@@ -39,13 +39,13 @@ pub fn entries(mut bytes: &[u8]) -> impl Iterator<Item = (&DirEntry, &[u8])> {
     })
 }
 
-/// Whether all are right.
+/// Whether `bytes` consists entirely of valid entries.
 #[must_use]
 pub fn is_sound(bytes: &[u8]) -> bool {
     entries(bytes).map(|(_, name)| size_of::<DirEntry>() + name.len()).sum::<usize>() == bytes.len()
 }
 
-/// Whether a directory of this size is worth listing after so many questions in vain.
+/// Whether a directory of `size` bytes is worth listing after `misses` failed lookups.
 #[must_use]
 pub fn is_worth(size: u64, misses: u32) -> bool {
     u64::from(misses) > size >> 14
@@ -63,10 +63,10 @@ fn files(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 impl Listing {
-    /// Of all entries, and the position behind them.
+    /// Indexes the encoded entries of a whole directory. `end` is the position after the last.
     ///
     /// # Errors
-    /// No memory.
+    /// Allocation failed.
     pub fn new(all: Vec<u8>, end: i64) -> Result<Self, TryReserveError> {
         let mut hashes = Vec::new();
         hashes.try_reserve_exact(entries(&all).count())?;
@@ -92,13 +92,13 @@ impl Listing {
             && self.files <= paid_for.min(PREFETCH_FILES_MAX)
     }
 
-    /// Whether a name is surely not there.
+    /// Whether `name` is definitely absent.
     #[must_use]
     pub fn lacks(&self, name: &[u8]) -> bool {
         self.hashes.binary_search(&checksum(&[name])).is_err()
     }
 
-    /// The entries from a position on and the position behind them, if the position is known.
+    /// The entries starting at `position`, and the end position. `None` if `position` is unknown.
     #[must_use]
     pub fn from(&self, position: i64) -> Option<(&[u8], i64)> {
         if position == self.end {

@@ -19,7 +19,7 @@ use netproto::{
 
 const ADVISORY: u64 = Recall::MOVED | Recall::EVENTS;
 
-/// What a recall is about.
+/// The file and lease holder to which a recall applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Subject {
     /// The view that holds the lease.
@@ -37,9 +37,9 @@ struct Pending {
     /// The work that is not acknowledged yet: flags of [`Recall`], and [`Receipt::LEASES`].
     flags: u64,
     sent: Instant,
-    /// When it was first sent, or the view was last known to work on it.
+    /// When the recall was first sent, or last reported as overdue.
     progress: Instant,
-    /// Nobody waits for its advisory part any longer.
+    /// Whether the wait for the advisory part has timed out.
     is_late: bool,
 }
 
@@ -69,10 +69,10 @@ pub struct Lender {
 }
 
 impl Lender {
-    /// Makes room, so that [`Lender::recall`] seldom has to allocate.
+    /// Reserves capacity, so that [`Lender::recall`] seldom has to allocate.
     ///
     /// # Errors
-    /// No memory.
+    /// Allocation failed.
     pub fn reserve(&mut self, count: usize) -> Result<(), TryReserveError> {
         self.pending.try_reserve(count)
     }
@@ -149,13 +149,13 @@ impl Lender {
         });
     }
 
-    /// The session has ended, which fences all views of the node.
+    /// Drops all recalls at the end of the session, which fences all views of the node.
     pub fn lost(&mut self) {
         self.received = self.sent;
         self.pending.clear();
     }
 
-    /// A view has ended or was revoked.
+    /// Drops the recalls of a view that has ended or was revoked.
     pub fn forget(&mut self, view: u64) {
         self.pending.retain(|it| it.subject.view != view);
     }

@@ -10,18 +10,19 @@ const CAP_SETUID: u64 = 1 << 7;
 /// The credentials that a process can assume without executing a set-id program.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Ceiling {
-    /// Its users: for files, real, effective, saved.
+    /// The file system, real, effective and saved user IDs.
     pub users: [u32; 4],
-    /// Its groups, in the same order.
+    /// The group IDs, in the same order.
     pub gids: [u32; 4],
-    /// Its supplementary groups, sorted.
+    /// The supplementary groups, sorted.
     pub groups: Vec<u32>,
-    /// Its permitted capabilities; of root, what an exec would give.
+    /// The permitted capabilities or, for root, those that an exec would grant.
     pub caps: u64,
 }
 
 impl Ceiling {
-    /// To lack a group is a right too: a file may be closed to just that group.
+    /// Whether these credentials can be assumed. Without `CAP_SETGID` the supplementary groups must
+    /// match exactly: dropping one is a privilege, as a file may deny access to just that group.
     fn covers(&self, user: u32, group: u32, groups: &[u32]) -> bool {
         let has_groups = self.gids.contains(&group) && self.groups == groups;
         (self.caps & CAP_SETUID != 0 || self.users.contains(&user))
@@ -29,7 +30,7 @@ impl Ceiling {
     }
 }
 
-/// The capabilities that such a caller can have, if a process of the job can be that caller.
+/// The capabilities allowed with these credentials, or `None` if no ceiling covers them.
 #[must_use]
 pub fn admit(ceilings: &[Ceiling], user: u32, group: u32, groups: &[u32]) -> Option<u64> {
     let covering = ceilings.iter().filter(|ceiling| ceiling.covers(user, group, groups));
