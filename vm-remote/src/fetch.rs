@@ -1,11 +1,12 @@
-//! Requests under way, and which of their pages an answer is for.
+//! Tracks pending post-copy requests, and matches replies to their pages.
 //!
-//! A [`Fetch`] is one request for up to [`FETCH_PAGES_MAX`] neighbouring pages. It ends when each
-//! was answered: with content, as zeros, or as gone. Answers come in any order, more than once, or
-//! after nobody waits any more; what fits no open page is refused.
+//! A [`Fetch`] requests pages from a range of up to [`FETCH_PAGES_MAX`]. Each page is *open* until
+//! a reply delivers its data, or reports it as zero or gone. The fetch is finished when no page is
+//! open. Replies may be reordered, duplicated or late.
 //!
 //! # Invariants
-//! A request id is never used twice, so an answer can't reach a later request in the same entry.
+//! - A page is accepted at most once. Replies that match no open page are rejected.
+//! - Request IDs are not reused, so a late reply cannot match a newer request in the same entry.
 
 use alloc::collections::TryReserveError;
 use alloc::vec::Vec;
@@ -15,22 +16,22 @@ use netproto::{RequestId, Slot, SpaceId};
 
 use crate::limits::FETCH_PAGES_MAX;
 
-/// What to fetch.
+/// The pages to request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ask {
     /// The node that has the pages.
     pub source: Slot,
-    /// The memory there.
+    /// The address space on that node.
     pub space: SpaceId,
     /// The first page's number.
     pub first: u64,
-    /// How many, `1..=`[`FETCH_PAGES_MAX`].
+    /// The length of the range in pages, `1..=`[`FETCH_PAGES_MAX`].
     pub count: u16,
     /// Bit `n` is set if the page `first + n` is not wanted. At least one page must be left.
     pub skipped: u32,
 }
 
-/// One request under way.
+/// A pending request.
 #[derive(Debug, Clone, Copy)]
 pub struct Fetch {
     ask: Ask,
@@ -53,13 +54,13 @@ impl Fetch {
         Some(Self { ask, request, open, gone: 0, whole: false })
     }
 
-    /// What was asked for.
+    /// The requested pages.
     #[must_use]
     pub const fn ask(&self) -> &Ask {
         &self.ask
     }
 
-    /// Its number.
+    /// The request ID.
     #[must_use]
     pub const fn request(&self) -> RequestId {
         self.request
@@ -71,13 +72,13 @@ impl Fetch {
         self.open == 0
     }
 
-    /// Pages not answered yet.
+    /// The number of pages that still await a reply.
     #[must_use]
     pub const fn open_pages(&self) -> u32 {
         self.open.count_ones()
     }
 
-    /// Whether the source said that it does not have the page `offset` of the request.
+    /// Whether the source reported that it does not have the page at `offset`.
     #[must_use]
     pub const fn is_gone(&self, offset: u16) -> bool {
         offset < FETCH_PAGES_MAX && self.gone & (1 << offset) != 0
@@ -99,7 +100,7 @@ impl Fetch {
         }
     }
 
-    /// The open page that an answer from `from` is for.
+    /// The offset of the open page that a reply matches, if any.
     fn offset_of(&self, from: Slot, data: &PageData) -> Option<u16> {
         if from != self.ask.source || data.space != self.ask.space || data.request != self.request {
             return None;
@@ -116,25 +117,25 @@ impl Fetch {
     }
 }
 
-/// What an answer says of its page.
+/// The outcome that a reply reports for its page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum What {
-    /// Its content, to be copied now.
+    /// The reply carries data, which the caller must copy now.
     Content,
-    /// Zeros.
+    /// The page contains only zeros.
     Zeros,
-    /// It can't be had.
+    /// The source does not have the page.
     Gone,
 }
 
-/// An answer that was waited for.
+/// A reply that matched an open page.
 #[derive(Debug)]
 pub struct Accepted<'a, P> {
-    /// What the asker gave along with the request.
+    /// The caller's context for the request.
     pub payload: &'a mut P,
-    /// Which page of the request.
+    /// The page's offset within the request.
     pub offset: u16,
-    /// What is known of it.
+    /// The outcome for the page.
     pub what: What,
     /// Whether this was the last open page.
     pub finished: bool,
@@ -146,7 +147,7 @@ struct Entry<P> {
     payload: P,
 }
 
-/// The requests of one shard; `P` is what the asker wants to find again when an answer comes.
+/// The pending requests of one shard, each with a caller's context of type `P`.
 #[derive(Debug)]
 pub struct Table<P> {
     entries: Vec<Option<Entry<P>>>,
@@ -157,7 +158,7 @@ pub struct Table<P> {
 const SHARD_BITS: u32 = 8;
 const ENTRY_BITS: u32 = 8;
 
-/// The shard whose table has a request.
+/// Extracts the shard from a request ID.
 #[must_use]
 pub fn shard_of(request: RequestId) -> u8 {
     let [shard, ..] = request.0.to_le_bytes();
@@ -170,11 +171,11 @@ fn entry_of(request: RequestId) -> usize {
 }
 
 impl<P> Table<P> {
-    /// An empty table for at most `capacity` requests. `start` should be random, so that ids differ
-    /// from those of this node's former incarnations.
+    /// Allocates a table for `capacity` requests. `start` should be random, so that IDs differ from
+    /// those of this node's earlier incarnations.
     ///
     /// # Errors
-    /// No memory.
+    /// Allocation failed.
     pub fn new(shard: u8, capacity: u8, start: u64) -> Result<Self, TryReserveError> {
         let mut entries = Vec::new();
         entries.try_reserve_exact(usize::from(capacity))?;
@@ -188,10 +189,10 @@ impl<P> Table<P> {
         RequestId(self.sequence << (SHARD_BITS + ENTRY_BITS) | low)
     }
 
-    /// Takes a request on. `Err` gives the payload back: the table is full, or the ask is wrong.
+    /// Registers a request, and returns its ID.
     ///
     /// # Errors
-    /// The payload.
+    /// Returns the payload if the table is full or `ask` is invalid.
     pub fn begin(&mut self, ask: Ask, payload: P) -> Result<RequestId, P> {
         let free = self.entries.iter().position(Option::is_none);
         let Some(entry) = free.and_then(|entry| u8::try_from(entry).ok()) else {
@@ -212,25 +213,25 @@ impl<P> Table<P> {
         (entry.fetch.request == request).then_some(entry)
     }
 
-    /// A request under way.
+    /// Looks up a pending request.
     #[must_use]
     pub fn fetch(&self, request: RequestId) -> Option<&Fetch> {
         self.entry(request).map(|entry| &entry.fetch)
     }
 
-    /// A request under way, and what the asker gave along with it.
+    /// Looks up a pending request and its payload.
     pub fn get_mut(&mut self, request: RequestId) -> Option<(&Fetch, &mut P)> {
         let entry = self.entries.get_mut(entry_of(request))?.as_mut()?;
         (entry.fetch.request == request).then_some((&entry.fetch, &mut entry.payload))
     }
 
-    /// All requests under way.
+    /// Iterates over the pending requests and their payloads.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (&Fetch, &mut P)> {
         self.entries.iter_mut().flatten().map(|entry| (&entry.fetch, &mut entry.payload))
     }
 
-    /// A [`PageStatus::Held`] came, and the page could not be read here: from now on the request
-    /// asks for contents.
+    /// Makes a request ask for page data from now on. Call this if a [`PageStatus::Held`] reply
+    /// refers to a local copy that cannot be read.
     pub fn want_whole(&mut self, from: Slot, data: &PageData) {
         let entry = self.entries.get_mut(entry_of(data.request)).and_then(Option::as_mut);
         if let Some(entry) = entry.filter(|entry| entry.fetch.offset_of(from, data).is_some()) {
@@ -238,16 +239,16 @@ impl<P> Table<P> {
         }
     }
 
-    /// What the asker gave along with the request that an answer is for, if its page is open still,
-    /// and which of the request's pages it is: for who has only a part of the answer.
+    /// Returns the payload and page offset that a reply matches, but leaves the page open. This is
+    /// for replies that arrive in fragments.
     pub fn open_page(&mut self, from: Slot, data: &PageData) -> Option<(&mut P, u16)> {
         let entry = self.entries.get_mut(entry_of(data.request))?.as_mut()?;
         let offset = entry.fetch.offset_of(from, data)?;
         Some((&mut entry.payload, offset))
     }
 
-    /// An answer came: whose it is, if anybody's. The page is closed by this; with
-    /// [`What::Content`] the caller copies before it gives the table to anyone else.
+    /// Matches a reply to an open page, and closes the page. For [`What::Content`], the caller must
+    /// copy the data before it unlocks the table.
     pub fn accept(&mut self, from: Slot, data: &PageData) -> Option<Accepted<'_, P>> {
         let entry = self.entries.get_mut(entry_of(data.request))?.as_mut()?;
         let offset = entry.fetch.offset_of(from, data)?;
@@ -255,7 +256,7 @@ impl<P> Table<P> {
             PageStatus::Data => What::Content,
             PageStatus::Zero => What::Zeros,
             PageStatus::Gone => What::Gone,
-            // One that is held here is a content once it was read from there.
+            // A page that this node holds is accepted as `Data` once the caller has read it.
             PageStatus::Busy | PageStatus::Held => return None,
         };
         entry.fetch.close(offset, what == What::Gone);
@@ -263,20 +264,20 @@ impl<P> Table<P> {
         Some(Accepted { payload: &mut entry.payload, offset, what, finished })
     }
 
-    /// Ends a request, finished or not; later answers are refused.
+    /// Removes a request, finished or not. Later replies to it are rejected.
     pub fn end(&mut self, request: RequestId) -> Option<(Fetch, P)> {
         self.entry(request)?;
         let entry = self.entries.get_mut(entry_of(request))?.take()?;
         Some((entry.fetch, entry.payload))
     }
 
-    /// How many requests are under way.
+    /// The number of pending requests.
     #[must_use]
     pub fn len(&self) -> usize {
         self.entries.iter().flatten().count()
     }
 
-    /// Whether no request is under way.
+    /// Whether no request is pending.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0

@@ -1,9 +1,9 @@
-//! A page's content that comes in parts.
+//! Tracks the reassembly of a page that arrives in several datagrams.
 
 use netproto::piece::Part;
 
-/// Which parts are there. Parts of an answer that is cut differently begin anew: the asker's
-/// repeated request is answered in shorter datagrams.
+/// The fragments received so far. Reassembly restarts if the fragment count changes, which happens
+/// because a retransmitted request is answered in shorter datagrams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Gather {
     count: u8,
@@ -11,13 +11,13 @@ pub struct Gather {
 }
 
 impl Gather {
-    /// Nothing is there.
+    /// Starts with no fragments.
     #[must_use]
     pub const fn new() -> Self {
         Self { count: 0, have: 0 }
     }
 
-    /// A part is in its place now. Whether that was the last one.
+    /// Records a fragment that the caller has copied, and returns whether the page is complete.
     pub fn add(&mut self, part: Part) -> bool {
         if self.count != part.count {
             *self = Self { count: part.count, have: 0 };

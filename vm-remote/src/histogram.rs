@@ -1,15 +1,15 @@
-//! Latencies in buckets of powers of two.
+//! Power-of-two buckets for latency histograms.
 
 use crate::limits::HISTOGRAM_BUCKETS;
 
-/// The bucket of a latency: 0 for below 1 us, `n` for `[2^(n-1), 2^n)` us, the last for all above.
+/// The bucket for a latency: 0 below 1 us, and `n` for `[2^(n-1), 2^n)` us. The last is unbounded.
 #[must_use]
 pub fn bucket(latency_us: u64) -> usize {
     let bits = u64::BITS - latency_us.leading_zeros();
     usize::try_from(bits).map_or(HISTOGRAM_BUCKETS - 1, |bits| bits.min(HISTOGRAM_BUCKETS - 1))
 }
 
-/// The first latency above a bucket, in microseconds; `None` for the last.
+/// The exclusive upper bound of a bucket in microseconds, or `None` for the last bucket.
 #[must_use]
 pub fn bound_us(bucket: usize) -> Option<u64> {
     if bucket + 1 >= HISTOGRAM_BUCKETS {

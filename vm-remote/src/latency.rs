@@ -1,13 +1,14 @@
-//! Latencies by their size, and what a node tells of its remote memory.
+//! Latency histograms for the statistics of remote memory.
 //!
-//! The buckets are log-linear, as in HdrHistogram: eight in each doubling, so a value is known to
-//! an eighth. All are counters that only grow: two readings give what was between them.
+//! The buckets are log-linear, as in HdrHistogram. Each power of two has eight, so the relative
+//! error is at most 1/8. Counts only increase, so the difference between two snapshots describes
+//! the interval between them.
 
-/// Buckets in a doubling, as a power of two.
+/// The base-2 logarithm of the number of buckets per power of two.
 const STEP_BITS: u32 = 3;
 
-/// How many buckets there are: 34 doublings, from below 8 ns to 2^36 ns (69 s), and all above in
-/// the last bucket.
+/// The number of buckets. They cover latencies up to 2^36 ns (69 s), and the last one also counts
+/// all longer ones.
 pub const BUCKETS: usize = 34 << STEP_BITS;
 
 /// The bucket of a latency.
@@ -17,7 +18,7 @@ pub fn bucket(ns: u64) -> usize {
     let Some(doubling) = bits.checked_sub(STEP_BITS).filter(|doubling| *doubling > 0) else {
         return usize::try_from(ns).unwrap_or(0);
     };
-    // The bits below the highest one tell the step in the doubling.
+    // The bits after the leading one select the bucket within this power of two.
     let step = (ns >> doubling.saturating_sub(1)) & ((1 << STEP_BITS) - 1);
     let at = (u64::from(doubling) << STEP_BITS).saturating_add(step);
     usize::try_from(at).unwrap_or(BUCKETS).min(BUCKETS - 1)
@@ -34,7 +35,7 @@ pub fn floor_ns(bucket: usize) -> u64 {
     }
 }
 
-/// How often each was met. 2.1 KiB: one for each kind of latency, not for each process.
+/// Sample counts by latency. At 2.1 KiB, it is meant for each kind of latency, not each process.
 #[derive(Debug, Clone)]
 pub struct Histogram {
     counts: [u64; BUCKETS],
@@ -48,13 +49,13 @@ impl Default for Histogram {
 }
 
 impl Histogram {
-    /// Without any.
+    /// Creates an empty histogram.
     #[must_use]
     pub const fn new() -> Self {
         Self { counts: [0; BUCKETS], max_ns: 0 }
     }
 
-    /// One more.
+    /// Adds a sample.
     pub fn record(&mut self, ns: u64) {
         if let Some(count) = self.counts.get_mut(bucket(ns)) {
             *count = count.saturating_add(1);
@@ -62,26 +63,25 @@ impl Histogram {
         self.max_ns = self.max_ns.max(ns);
     }
 
-    /// How many in one bucket.
+    /// The number of samples in a bucket.
     #[must_use]
     pub fn in_bucket(&self, bucket: usize) -> u64 {
         self.counts.get(bucket).copied().unwrap_or(0)
     }
 
-    /// How many.
+    /// The total number of samples.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.counts.iter().fold(0, |sum, count| sum.saturating_add(*count))
     }
 
-    /// The longest.
+    /// The largest sample.
     #[must_use]
     pub const fn max_ns(&self) -> u64 {
         self.max_ns
     }
 
-    /// The latency that `per_mille` of all are below or at, to an eighth upwards; `None` without
-    /// any.
+    /// The `per_mille` quantile, rounded up by at most 1/8, or `None` if there are no samples.
     #[must_use]
     pub fn quantile_ns(&self, per_mille: u32) -> Option<u64> {
         let all = self.count();

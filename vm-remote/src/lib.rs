@@ -1,12 +1,13 @@
-//! Memory that lives on another node, without page tables, sockets, clocks or locks.
+//! The protocols and policies for memory that resides on another node.
 //!
-//! Purpose: when a process has moved, its pages follow: on a fault, and in the background. This
-//! crate decides what to ask for, how often, what an answer means and when all is over. It decides
-//! the same about pages that go because memory is short ([`rswap`]): also which of them go
-//! ([`cold`]), and which come back ahead of a fault ([`prefetch`]). And it has the rules for
-//! copies of another node's files ([`tree`]).
+//! - Post-copy ([`source`], [`target`], [`fetch`], [`stream`]) transfers the pages of a process
+//!   after it has moved, both on demand and in the background. The address space that the move left
+//!   behind is called a *space*.
+//! - Remote swap ([`rswap`]) evicts pages to other nodes when memory is short. [`cold`] selects the
+//!   pages to evict, and [`prefetch`] those to fetch ahead of a fault.
+//! - [`tree`] contains the caching rules of holonfs.
 //!
-//! After a move:
+//! Post-copy exchanges these messages:
 //!
 //! ```text
 //!  node where the process was                       node where it is now
@@ -16,12 +17,12 @@
 //!                <── SPACE_DONE ──  [`target::Target`]
 //! ```
 //!
-//! Contract: everything is driven from outside with facts and the time. Answers of peers are
-//! matched, never trusted: at worst they are refused. Memory is only taken when something is
-//! created, and its lack is an error.
+//! The crate is sans-IO: it uses no page tables, sockets, clocks or locks. Its caller, the
+//! *driver*, supplies events and the current time. Replies from peers are checked against pending
+//! requests, and rejected if they do not match. Allocation failures are returned as errors.
 //!
-//! Neighbours: `netproto` has ids, time and the wire formats; the module's areas `postcopy` and
-//! `rswap` own these machines, each under a lock of its own.
+//! `netproto` defines the IDs, time types and wire formats. The kernel module's `postcopy` and
+//! `rswap` subsystems own the paging state machines, and protect each with its own lock.
 #![no_std]
 #![forbid(unsafe_code)]
 #![deny(clippy::as_conversions, clippy::indexing_slicing, clippy::unwrap_used)]

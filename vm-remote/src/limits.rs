@@ -1,23 +1,23 @@
-//! Every bound of this crate, and the relations that the code relies on.
+//! Size limits, and compile-time checks of the relations between them.
 
 use netproto::limits::PAGE_COUNT_MAX;
 
-/// Pages in one request at most: one bit each in a word.
+/// The maximum number of pages in a request. Each takes one bit of a `u32` mask.
 pub const FETCH_PAGES_MAX: u16 = 32;
 
-/// Pages of a huge one: 2 MiB.
+/// The number of base pages in a 2 MiB huge page.
 pub const HUGE_PAGES: u64 = 512;
 
-/// Spaces that a node can be target of at the same time.
+/// The maximum number of spaces that a node can be fetching at once.
 pub const TARGETS_MAX: u32 = 4096;
 
-/// Bits of a page number: user addresses have at most 56 bits, 12 of them within the page.
+/// The width of a page number: a user address has at most 56 bits, of which 12 are the offset.
 pub const PAGE_NUMBER_BITS: u32 = 44;
 
-/// Doublings of the wait between two sendings at most.
+/// The maximum number of times that a retransmission timeout doubles.
 pub const RETRY_DOUBLINGS_MAX: u32 = 4;
 
-/// Buckets of a latency histogram: up to 2^23 us (8 s), and all above.
+/// The number of power-of-two latency buckets. The last one counts everything from 2^22 us (4 s).
 pub const HISTOGRAM_BUCKETS: usize = 24;
 
 const _: () = {

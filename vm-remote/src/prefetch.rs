@@ -1,21 +1,21 @@
-//! What to fetch along with a page that was faulted on.
+//! Chooses the pages to prefetch on a fault.
 //!
-//! A program's faults are told apart by where they are: each thread that scans a region of its own
-//! is a [`pattern`], of which a few are known at a time. If most of the last distances between a
-//! pattern's faults are the same (majority vote over a window that grows, Boyer and Moore; Leap,
-//! Maruf and Chowdhury, USENIX ATC 2020), that is the *stride*, and pages along it are fetched
-//! ahead; one is a sequential scan. If there is none, pages around the faulted one are. How many
-//! goes by how many of the program's last ones were touched: it doubles when they pay, halves when
-//! they don't, and at zero nothing is fetched ahead but a probe now and then, so that it can find
-//! out that it would pay again.
+//! Faults are grouped by address into a few *patterns*, so that threads which scan different
+//! regions are tracked separately. If most recent distances between a pattern's faults are equal,
+//! that distance is its *stride*, and prefetching follows it. A stride of one is a sequential scan.
+//! The stride is found by a Boyer-Moore majority vote over a growing window, as in Leap (Maruf and
+//! Chowdhury, USENIX ATC 2020). Without a stride, the block around the fault is prefetched.
 //!
-//! Along a stride pages are asked for in *chunks*, each when the program reaches the one before it:
-//! so one chunk travels while the other is used, and no page is asked for twice.
+//! The prefetch window doubles when the hit rate is high, and halves when it is low. At zero,
+//! occasional probes detect when prefetching becomes useful again.
 //!
-//! Faults that are near to no pattern are looked at together, for strides that are wide. Two of
-//! them that are near to each other begin a new pattern, which takes the place of the one that has
-//! been used least lately; one that has a stride keeps its place for a good while. A single one is
-//! taken to go on as the last scan did, as long as single ones come to a second fault.
+//! Along a stride, pages are requested in *chunks*, each when the program reaches the previous one.
+//! One chunk is thus in flight while the other is in use, and no page is requested twice.
+//!
+//! Faults far from every pattern share one history, which detects wide strides. Two such faults
+//! close together start a new pattern. It replaces the least recently used one, although patterns
+//! with a stride are retained longer. An isolated fault inherits the stride of the latest scan, as
+//! long as such faults tend to be followed by a second one.
 
 mod pattern;
 #[cfg(test)]
@@ -23,50 +23,50 @@ mod tests;
 
 use pattern::Pattern;
 
-/// Pages in a chunk at most. Two chunks may be ahead of the program.
+/// The maximum number of pages in a chunk. Up to two chunks may be ahead of the program.
 pub const AHEAD_MAX: u8 = 64;
 
-/// Around a page: at most so many.
+/// The maximum number of pages prefetched around a fault that has no stride.
 const AROUND_MAX: u8 = 7;
 
-/// Patterns that are known by their place, besides what is near to none.
+/// The number of patterns tracked by address, in addition to `far`.
 const PATTERNS: usize = 6;
 
-/// Faults near to no pattern that are remembered, to see whether another one is near to them.
+/// The number of isolated faults remembered as possible starts of a pattern.
 const SINGLES: usize = 32;
 
-/// What is so many pages from a pattern's last fault belongs to it.
+/// A fault within this many pages of a pattern's last fault belongs to that pattern.
 const NEAR: u64 = 256;
 
-/// How far new patterns are trusted to be scans: it grows when one comes to its second fault, and
-/// falls when one ends before.
+/// The maximum of `heirs`, the confidence that an isolated fault starts a scan. It rises when a
+/// second fault follows, and falls when the first is forgotten without one.
 const HEIRS_MAX: u8 = 4;
 const HEIRS_TRUSTED: u8 = 2;
 
-/// Outcomes after which the number is looked at again.
+/// The number of hits and misses between adjustments of the window.
 const TRIAL: u32 = 16;
 
-/// Of a hundred pages ahead so many must be touched, to go on and to fetch more. A page that comes
-/// along costs about a third of one that is asked for alone.
+/// The hit rates, in per cent, needed to keep the window and to grow it. A prefetched page costs
+/// about a third as much as one that is requested alone.
 const PAYS: u32 = 35;
 const PAYS_WELL: u32 = 60;
 
-/// While nothing is fetched ahead, each so many faults one is tried.
+/// While the window is zero, one in this many faults prefetches as a probe.
 const PROBE_EVERY: u32 = 32;
 
-/// Which way the pages ahead lie.
+/// The position of prefetched pages relative to the fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shape {
-    /// Along a distance.
+    /// At multiples of this distance, in pages.
     Stride(i64),
-    /// Around the page, in its block.
+    /// In the aligned block that contains the fault.
     Around,
 }
 
-/// The pages to fetch ahead of a fault.
+/// An iterator over the page numbers to prefetch.
 #[derive(Debug, Clone, Copy)]
 pub struct Plan {
-    /// They lie beyond this page.
+    /// The starting point, which is not itself prefetched.
     page: u64,
     shape: Shape,
     count: u8,
@@ -74,13 +74,13 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Which way they lie.
+    /// The position of the pages relative to the fault.
     #[must_use]
     pub const fn shape(&self) -> Shape {
         self.shape
     }
 
-    /// How many.
+    /// The number of pages planned.
     #[must_use]
     pub const fn count(&self) -> u8 {
         self.count
@@ -90,7 +90,7 @@ impl Plan {
 impl Iterator for Plan {
     type Item = u64;
 
-    /// The next page, the nearest first.
+    /// Returns the next page, in the order of expected use.
     fn next(&mut self) -> Option<u64> {
         if self.done >= self.count {
             return None;
@@ -101,7 +101,7 @@ impl Iterator for Plan {
                 self.page.checked_add_signed(stride.checked_mul(i64::from(self.done))?)
             }
             Shape::Around => {
-                // The aligned block of eight, going up from the page and round.
+                // Ascend from the fault, and wrap around within the aligned block of eight.
                 let block = u64::from(AROUND_MAX);
                 let offset = self.page.wrapping_add(u64::from(self.done)) & block;
                 Some(self.page & !block | offset)
@@ -110,17 +110,17 @@ impl Iterator for Plan {
     }
 }
 
-/// One program's faults.
+/// The prefetcher of one address space.
 #[derive(Debug, Clone, Copy)]
 pub struct Prefetch {
-    /// Those that are near to none of `near`.
+    /// The history of the faults that belong to no pattern in `near`.
     far: Pattern,
     near: [Pattern; PATTERNS],
-    /// Of those in `far`, the last that may be the first of a pattern.
+    /// Recent isolated faults, each of which may start a pattern.
     singles: [Option<u64>; SINGLES],
     next_single: usize,
     heirs: u8,
-    /// Pages ahead: along a stride, and around.
+    /// The window sizes for `Stride` and `Around`.
     ahead: [u8; 2],
     touched: [u32; 2],
     wasted: [u32; 2],
@@ -141,7 +141,7 @@ const fn kind_of(shape: Shape) -> usize {
 }
 
 impl Prefetch {
-    /// Nothing is known.
+    /// Creates a prefetcher with no history.
     #[must_use]
     pub const fn new() -> Self {
         Self {
@@ -157,7 +157,7 @@ impl Prefetch {
         }
     }
 
-    /// The pattern that a page belongs to: one that has asked for it, else the nearest.
+    /// Finds the pattern for a page: one whose prefetch run covers it, or else the nearest.
     fn pattern_of(&mut self, page: u64) -> Option<&mut Pattern> {
         if self.far.has_run_over(page) {
             return Some(&mut self.far);
@@ -171,8 +171,8 @@ impl Prefetch {
         ranked.min_by_key(|(rank, _)| *rank).map(|(_, it)| it)
     }
 
-    /// A fault that is near to no pattern: part of a wide stride, the second of a new pattern, or
-    /// perhaps the first. What is to be fetched with it.
+    /// Handles a fault that belongs to no pattern, and returns the shape to prefetch. The fault may
+    /// be part of a wide stride, or the first or second of a new pattern.
     fn elsewhere(&mut self, page: u64) -> Shape {
         self.far.step(page);
         if self.far.stride().is_some() {
@@ -200,7 +200,7 @@ impl Prefetch {
         pattern.shape()
     }
 
-    /// What a new pattern may take after: the scan that was used last.
+    /// The latest scan, whose history a new pattern inherits if the confidence is high enough.
     fn parent(&self) -> Option<Pattern> {
         let scans = self.near.iter().filter(|it| it.stride().is_some());
         let parent = scans.min_by_key(|it| it.idle()).copied();
@@ -214,7 +214,7 @@ impl Prefetch {
         self.heirs = self.heirs.saturating_sub(u8::from(before.is_some()));
     }
 
-    /// A page was faulted on that nothing brings yet: what to fetch along with it.
+    /// Records a fault on a page that has not been requested, and returns the pages to prefetch.
     pub fn fault(&mut self, page: u64) -> Plan {
         let shape = match self.pattern_of(page) {
             Some(pattern) => {
@@ -229,7 +229,7 @@ impl Prefetch {
         self.ask(page, page, shape)
     }
 
-    /// A page was faulted on that was asked for ahead: what to ask for now.
+    /// Records a fault on a prefetched page, and returns the next chunk if it is due.
     pub fn reached(&mut self, page: u64) -> Plan {
         let pattern = match self.pattern_of(page) {
             Some(pattern) => pattern,
@@ -243,7 +243,7 @@ impl Prefetch {
         }
     }
 
-    /// Of the pattern that is `at` a page: asks for what comes after another.
+    /// Plans the pages that follow `page`, for the pattern whose last fault was `at`.
     fn ask(&mut self, at: u64, page: u64, shape: Shape) -> Plan {
         let count = self.count(shape);
         if let (Shape::Stride(stride), true) = (shape, count > 0) {
@@ -254,13 +254,13 @@ impl Prefetch {
         Plan { page, shape, count, done: 0 }
     }
 
-    /// The pattern whose last fault was there.
+    /// The pattern whose last fault was on `page`.
     fn pattern_at(&mut self, page: u64) -> Option<&mut Pattern> {
         let Self { far, near, .. } = self;
         near.iter_mut().chain([far]).find(|it| it.distance_to(page) == Some(0))
     }
 
-    /// How many to ask for.
+    /// The number of pages to prefetch: the window, or an occasional probe if that is zero.
     fn count(&mut self, shape: Shape) -> u8 {
         let count = self.ahead.get(kind_of(shape)).copied().unwrap_or(0);
         if count > 0 {
@@ -274,8 +274,8 @@ impl Prefetch {
         2
     }
 
-    /// Pages were put in beside one that was faulted on; with it they reach from `low` to `high`.
-    /// The program does not fault on them: the next fault's distance counts from where it is then.
+    /// Records that a fault mapped all of `low..=high`. These pages will not fault, so the next
+    /// distance is measured from the end of the range.
     pub fn placed(&mut self, low: u64, high: u64) {
         let Self { far, near, .. } = self;
         let is_there = |it: &&mut Pattern| it.is_within(low, high);
@@ -284,8 +284,8 @@ impl Prefetch {
         }
     }
 
-    /// A page that was fetched ahead was touched. If that was seen because it was faulted on (it is
-    /// mapped lazily), this is a step of the program too: the next fault's distance counts from it.
+    /// Records a prefetch hit. `page` is given if the hit was a fault on a lazily mapped page, and
+    /// the next distance is then measured from it.
     pub fn touched(&mut self, shape: Shape, page: Option<u64>) {
         if let Some(touched) = self.touched.get_mut(kind_of(shape)) {
             *touched = touched.saturating_add(1);
@@ -296,7 +296,7 @@ impl Prefetch {
         self.judge(kind_of(shape));
     }
 
-    /// A page that was fetched ahead went again untouched, or was looked at and was not.
+    /// Records a miss: a prefetched page was dropped unused, or was found not to be accessed.
     pub fn wasted(&mut self, shape: Shape) {
         if let Some(wasted) = self.wasted.get_mut(kind_of(shape)) {
             *wasted = wasted.saturating_add(1);
@@ -324,7 +324,7 @@ impl Prefetch {
         (*touched, *wasted) = (0, 0);
     }
 
-    /// How many pages are fetched ahead at present: along a stride, and around.
+    /// The current window sizes for [`Shape::Stride`] and [`Shape::Around`].
     #[must_use]
     pub const fn ahead(&self) -> [u8; 2] {
         self.ahead

@@ -1,27 +1,30 @@
-//! When to send a request again, and when to give up.
+//! Retransmission timers with exponential backoff.
 //!
 //! ```text
 //!  poll ─> Send ─> poll ─> Wait(first) ─> Send ─> Wait(2 first) … Wait(longest) … ─> GiveUp
 //! ```
-//! An answer to a part of the request starts both over.
+//!
+//! The first poll sends the request. The timeout then doubles after each transmission, up to a
+//! limit, and no wait extends past the deadline. A partial reply resets both the backoff and the
+//! deadline.
 
 use netproto::{Duration, Instant};
 
 use crate::limits::RETRY_DOUBLINGS_MAX;
 
-/// The waits, already scaled to the machine's pace.
+/// The timeouts of a request, with the time scale already applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Policy {
-    /// Before the second sending.
+    /// The timeout before the first retransmission.
     pub first: Duration,
-    /// Between two sendings at most.
+    /// The maximum time between transmissions.
     pub longest: Duration,
-    /// Without any answer, from the first sending on.
+    /// How long a request may go without any reply before it fails.
     pub give_up: Duration,
 }
 
 impl Policy {
-    /// This policy on a machine `scale` times slower.
+    /// Multiplies all timeouts by `scale`, for a slower machine.
     #[must_use]
     pub const fn scaled(self, scale: u64) -> Self {
         Self {
@@ -33,8 +36,8 @@ impl Policy {
 }
 
 impl Default for Policy {
-    /// For a local network of real machines: a round trip takes well under a millisecond, and
-    /// membership tells of a dead peer long before the end.
+    /// Suits physical machines on a LAN, where a round trip takes well under a millisecond and a
+    /// dead peer is detected long before the deadline.
     fn default() -> Self {
         Self {
             first: Duration::from_ms(20),
@@ -44,10 +47,10 @@ impl Default for Policy {
     }
 }
 
-/// The usual round trip, as answers tell it: a mean and a mean deviation, both smoothed.
+/// A round-trip time estimator, with a smoothed mean and mean deviation.
 ///
-/// Only answers to requests that were sent once count: of another it is not known which sending
-/// was answered.
+/// Retransmitted requests are not sampled, because the reply could belong to any of their
+/// transmissions (Karn's algorithm).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RoundTrip {
     mean_ns: u64,
@@ -56,13 +59,13 @@ pub struct RoundTrip {
 }
 
 impl RoundTrip {
-    /// Nothing is known yet.
+    /// Creates an estimator with no samples.
     #[must_use]
     pub const fn new() -> Self {
         Self { mean_ns: 0, deviation_ns: 0, doublings: 0 }
     }
 
-    /// An answer took so long.
+    /// Adds a sample, and resets the backoff.
     pub fn sample(&mut self, took: Duration) {
         let took = took.as_ns();
         self.doublings = 0;
@@ -75,14 +78,14 @@ impl RoundTrip {
         self.mean_ns = smooth(self.mean_ns, took, 8);
     }
 
-    /// An answer came to a request that was sent more than once. Either one was lost, or round
-    /// trips have become longer than is waited for: until a clear one tells, the wait doubles.
+    /// Records a reply to a retransmitted request. Either a packet was lost or the round trip now
+    /// exceeds the timeout, so the timeout is doubled until the next valid sample.
     pub fn unclear(&mut self) {
         self.doublings = self.doublings.saturating_add(1).min(RETRY_DOUBLINGS_MAX);
     }
 
-    /// The policy with a first wait that fits: at least a quarter of the given one, so that one
-    /// late wake-up does not look like a loss, and never more than it.
+    /// Adapts the first timeout to the measured round trip. It never exceeds `policy.first`, and is
+    /// at least a quarter of it, so that one late wake-up is not mistaken for a loss.
     #[must_use]
     pub fn tune(&self, policy: Policy) -> Policy {
         self.tune_above(policy, policy.first.over(4))
@@ -104,7 +107,7 @@ impl RoundTrip {
         Policy { first, longest: first.max(policy.longest), ..policy }
     }
 
-    /// As [`Self::tune`], with another lower bound.
+    /// Like [`Self::tune`], but with `least` as the lower bound.
     #[must_use]
     pub fn tune_above(&self, policy: Policy, least: Duration) -> Policy {
         if self.mean_ns == 0 {
@@ -121,18 +124,18 @@ fn smooth(old: u64, new: u64, parts: u64) -> u64 {
     kept.saturating_add(new.checked_div(parts).unwrap_or(0))
 }
 
-/// What to do now.
+/// The caller's next action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// Send it (again).
+    /// Send or retransmit the request.
     Send,
-    /// Nothing for this long.
+    /// Poll again after this time.
     Wait(Duration),
-    /// It has been tried for long enough.
+    /// Fail the request, because its deadline has passed.
     GiveUp,
 }
 
-/// One request's sendings.
+/// The retransmission timer of one request.
 #[derive(Debug, Clone, Copy)]
 pub struct Retry {
     policy: Policy,
@@ -142,13 +145,13 @@ pub struct Retry {
 }
 
 impl Retry {
-    /// Starts now.
+    /// Creates a timer whose first transmission is due at `now`.
     #[must_use]
     pub const fn new(policy: Policy, now: Instant) -> Self {
         Self { policy, since: now, next: now, sendings: 0 }
     }
 
-    /// What to do at `now`. After [`Step::Send`] the caller has sent.
+    /// Returns the next action. [`Step::Send`] counts as a transmission, so the caller must send.
     pub fn poll(&mut self, now: Instant) -> Step {
         if now.since(self.since) >= self.policy.give_up {
             return Step::GiveUp;
@@ -165,31 +168,32 @@ impl Retry {
         Step::Send
     }
 
-    /// A part of the request was answered.
+    /// Resets the backoff and the deadline after a partial reply.
     pub fn progress(&mut self, now: Instant) {
         self.since = now;
         self.sendings = 1;
         self.next = now.after(self.policy.first);
     }
 
-    /// A later request was answered whole: what is open of this one is likely to be lost.
+    /// Makes a retransmission due now. This is for when a later request has completed, which
+    /// suggests that the rest of this one was lost.
     pub fn hurry(&mut self, now: Instant) {
         self.next = self.next.min(now);
     }
 
-    /// When it was first sent, or a part of it last answered.
+    /// The time of the last partial reply, or else the start of the request.
     #[must_use]
     pub const fn since(&self) -> Instant {
         self.since
     }
 
-    /// When it is given up without another answer.
+    /// The deadline, unless another partial reply extends it.
     #[must_use]
     pub const fn end(&self) -> Instant {
         self.since.after(self.policy.give_up)
     }
 
-    /// How often it was sent.
+    /// The number of transmissions. A partial reply resets it to one.
     #[must_use]
     pub const fn sendings(&self) -> u32 {
         self.sendings

@@ -3,7 +3,7 @@
 use alloc::collections::TryReserveError;
 use alloc::vec::Vec;
 
-/// Pages `first..first + pages`, never empty, never past the end of the numbers.
+/// The pages `first..first + pages`. The range is never empty, and its end does not overflow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Run {
     first: u64,
@@ -11,7 +11,7 @@ pub struct Run {
 }
 
 impl Run {
-    /// The run; `None` if it is empty or too long.
+    /// Creates a run, or returns `None` if it would be empty or overflow.
     #[must_use]
     pub const fn new(first: u64, pages: u64) -> Option<Self> {
         match first.checked_add(pages) {
@@ -30,7 +30,7 @@ impl Run {
         self.first
     }
 
-    /// How many pages.
+    /// The number of pages.
     #[must_use]
     pub const fn pages(self) -> u64 {
         self.pages
@@ -46,7 +46,7 @@ impl Run {
 /// A set of pages.
 ///
 /// # Invariants
-/// The runs are sorted, and between two of them at least one page is missing.
+/// The runs are sorted, and neither overlap nor touch.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct RunSet {
     runs: Vec<Run>,
@@ -64,19 +64,19 @@ impl RunSet {
         self.runs.iter().copied()
     }
 
-    /// How many runs.
+    /// The number of runs.
     #[must_use]
     pub fn len(&self) -> usize {
         self.runs.len()
     }
 
-    /// Whether there is no page.
+    /// Whether the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.runs.is_empty()
     }
 
-    /// How many pages.
+    /// The total number of pages.
     #[must_use]
     pub fn pages(&self) -> u64 {
         self.runs.iter().fold(0, |sum: u64, run| sum.saturating_add(run.pages))
@@ -101,7 +101,7 @@ impl RunSet {
     /// Adds the pages of `run`.
     ///
     /// # Errors
-    /// No memory; nothing has changed then.
+    /// Allocation failed. The set is unchanged.
     pub fn insert(&mut self, run: Run) -> Result<(), TryReserveError> {
         let from = self.runs.partition_point(|other| other.end() < run.first);
         let to = self.runs.partition_point(|other| other.first <= run.end());
@@ -119,7 +119,7 @@ impl RunSet {
     /// The parts of `run` that are not in the set.
     ///
     /// # Errors
-    /// No memory.
+    /// Allocation failed.
     pub fn missing_of(&self, run: Run) -> Result<Vec<Run>, TryReserveError> {
         let mut missing = Vec::new();
         let mut at = run.first;
@@ -168,7 +168,7 @@ mod tests {
         assert_eq!(set.missing_of(run(11, 3)).expect("memory"), []);
     }
 
-    /// Against a plain set of numbers, with a small generator of our own.
+    /// Compares pseudo-random operations with a `BTreeSet`.
     #[test]
     fn agrees_with_a_plain_set() {
         let mut seed = 1u64;

@@ -1,4 +1,4 @@
-//! A space at the node where its process was: who may read it, and until when.
+//! The source's side of post-copy: controls access to the address space that a move leaves behind.
 //!
 //! ```text
 //!           open         settle            done, peer down, drop
@@ -6,54 +6,62 @@
 //!     │               └── done, peer down, drop ────────────┘
 //!     └────────────────── drop, peer down ──────────────────┘
 //! ```
-//! While `Closed` the process still runs here and its pages may change: what was read now would be
-//! old content later, so the target is told to ask again. It opens when the process is frozen for
-//! good; a frozen process that is thawed again needs a new space for its next try. It is `Settled`
-//! when the process runs elsewhere: it can't be thawed any more, so no page can change while it is
-//! on its way. `Released` is final, and says once that the memory is to be let go.
+//!
+//! # States
+//! - `Closed`: the process still runs here. A page read now could become stale, so the target is
+//!   told to retry.
+//! - `Open`: the process is frozen. Pages are copied for sending, because a failed move may still
+//!   thaw it. Another attempt then needs a new space.
+//! - `Settled`: the process runs on the target and cannot be thawed here. Pages cannot change in
+//!   flight, so they are sent without copying.
+//! - `Released`: the memory is no longer kept. This state is final.
+//!
+//! # Invariants
+//! - Only the target can read the pages or declare the transfer done.
+//! - The caller is told to free the memory exactly once, on the transition to `Released`.
 
 use netproto::Slot;
 
 /// Why a space was released.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Release {
-    /// The target has all it wants.
+    /// The target needs no more pages.
     Done,
-    /// The target is no more.
+    /// The target went down or restarted.
     PeerDown,
-    /// The attempt was called off here.
+    /// This node cancelled the move.
     Dropped,
 }
 
-/// How far a space is.
+/// The state of a space on its source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
     /// The process may still change its pages.
     Closed,
-    /// The pages are final, for this attempt.
+    /// The process is frozen, but the move can still fail.
     Open,
-    /// The pages are final.
+    /// The process has moved, so the pages can never change.
     Settled,
-    /// The pages are not kept any more.
+    /// The pages are no longer kept.
     Released(Release),
 }
 
-/// What to do with a request for pages.
+/// The response to a request for pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     /// Send copies of the pages.
     Serve,
-    /// Send the pages from where they are.
+    /// Send the pages without copying them.
     ServeInPlace,
-    /// Ask again later.
+    /// Tell the target to retry later.
     Busy,
-    /// There is no such memory (any more).
+    /// Reply that the space no longer exists.
     Gone,
-    /// The asker is not whom this memory is for: no answer.
+    /// Do not reply: the requester is not the target.
     Refuse,
 }
 
-/// One space.
+/// The state machine of one space on its source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Source {
     target: Slot,
@@ -67,19 +75,19 @@ impl Source {
         Self { target, phase: Phase::Closed }
     }
 
-    /// Whom the memory is for.
+    /// The node that may read the space.
     #[must_use]
     pub const fn target(&self) -> Slot {
         self.target
     }
 
-    /// How far it is.
+    /// The current state.
     #[must_use]
     pub const fn phase(&self) -> Phase {
         self.phase
     }
 
-    /// A request came from `from`.
+    /// Decides how to respond to a request from `from`.
     #[must_use]
     pub fn check(&self, from: Slot) -> Verdict {
         if from != self.target {
@@ -93,7 +101,7 @@ impl Source {
         }
     }
 
-    /// The process is frozen for good. False if the space was released before.
+    /// Opens the space once the process is frozen. Returns false if it was already released.
     pub fn open(&mut self) -> bool {
         if self.phase == Phase::Closed {
             self.phase = Phase::Open;
@@ -105,7 +113,7 @@ impl Source {
         matches!(self.phase, Phase::Open | Phase::Settled)
     }
 
-    /// The process runs elsewhere: it goes on here no more, whatever happens.
+    /// Records that the process runs on the target and can never resume here.
     pub fn settle(&mut self) {
         if self.phase == Phase::Open {
             self.phase = Phase::Settled;
@@ -120,19 +128,19 @@ impl Source {
         held
     }
 
-    /// `from` says that it needs nothing more. True if the memory is to be let go now.
+    /// Handles a SPACE_DONE, and returns whether to free the memory now.
     ///
-    /// A closed space can't be done: nobody has run on it yet.
+    /// A closed space ignores the message, because the process cannot have run on the target yet.
     pub fn done(&mut self, from: Slot) -> bool {
         from == self.target && self.is_open() && self.release(Release::Done)
     }
 
-    /// A node went down or restarted. True if the memory is to be let go now.
+    /// Handles a node that went down or restarted, and returns whether to free the memory now.
     pub fn peer_down(&mut self, slot: Slot) -> bool {
         slot == self.target && self.release(Release::PeerDown)
     }
 
-    /// The attempt is called off. True if the memory is to be let go now.
+    /// Cancels the move, and returns whether to free the memory now.
     pub fn call_off(&mut self) -> bool {
         self.release(Release::Dropped)
     }

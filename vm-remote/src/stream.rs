@@ -1,8 +1,8 @@
-//! The order in which the background fetches a space's pages.
+//! The order and pace of the background transfer in post-copy.
 //!
-//! The list of what was put in never changes; a cursor goes round and round over it until nothing
-//! is outstanding. A fault moves the cursor to what follows the page that was touched: memory is
-//! mostly walked upwards, so the stream runs ahead of the process.
+//! Pages are never removed from the list. A cursor cycles over it until none is outstanding. A
+//! fault moves the cursor to just after the faulting page: most programs access memory in ascending
+//! order, so this keeps the stream ahead of the process.
 
 use alloc::collections::TryReserveError;
 use alloc::vec::Vec;
@@ -11,14 +11,14 @@ use netproto::Duration;
 
 use crate::limits::{FETCH_PAGES_MAX, HUGE_PAGES};
 
-/// Neighbouring pages in neighbouring frames of the pool.
+/// Consecutive pages that are represented by consecutive device-private frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Chunk {
     /// The first page's frame.
     pub frame: u64,
     /// The first page's number in the space.
     pub page: u64,
-    /// How many.
+    /// The number of pages.
     pub pages: u64,
 }
 
@@ -97,24 +97,24 @@ fn low_bits(count: u64) -> u32 {
     !high.unwrap_or(0)
 }
 
-/// How much the background may have under way.
+/// Limits the background requests in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pace {
-    /// Requests.
+    /// The maximum number of requests.
     pub requests: u16,
-    /// Pages in each.
+    /// The maximum number of pages per request.
     pub pages: u16,
 }
 
 impl Pace {
-    /// Nobody faults: half a megabyte hides a round trip of 4 ms at 1 Gbit/s.
+    /// The normal pace. Half a megabyte in flight covers a round trip of 4 ms at 1 Gbit/s.
     pub const FULL: Self = Self { requests: 4, pages: FETCH_PAGES_MAX };
-    /// Faults come: an answer to one waits behind 32 pages at most.
+    /// The pace while the process is faulting. A fault's reply queues behind at most 32 pages.
     pub const GENTLE: Self = Self { requests: 2, pages: FETCH_PAGES_MAX / 2 };
 
-    /// The pace when the last fault was so long ago, if there was any; `calm` is how long a
-    /// process must not have faulted to count as one that has what it needs. One that walks behind
-    /// the stream ([`Stream::is_followed`]) waits for just what the stream brings.
+    /// Chooses the gentle pace if the last fault was less than `calm` ago. A process that follows
+    /// the stream ([`Stream::is_followed`]) gets the full pace, since it waits for the stream
+    /// itself.
     #[must_use]
     pub fn after(since_fault: Option<Duration>, calm: Duration, is_followed: bool) -> Self {
         match since_fault {
@@ -124,15 +124,15 @@ impl Pace {
     }
 }
 
-/// A fault so many pages before the cursor at most meets the stream: more than there may be under
-/// way, which are two huge pages and [`Pace::FULL`].
+/// A fault *meets* the stream if it is at most this many pages below the cursor. This exceeds the
+/// maximum in flight, which is two huge pages plus [`Pace::FULL`].
 const MEET: u64 = 3 * HUGE_PAGES;
-/// And so many behind the cursor at most: what the stream brings next, [`Pace::FULL`].
+/// A fault also meets the stream up to this far above the cursor: one [`Pace::FULL`] of pages.
 const NEXT: u64 = 128;
-/// Faults in a row, each above the last one and meeting the stream, that make a walk.
+/// The number of consecutive ascending faults that must meet the stream to count as following it.
 const WALK: u8 = 4;
 
-/// One space's pages and the cursor over them; none by default.
+/// The pages of one space, and the cursor over them. The default is empty.
 #[derive(Debug, Default)]
 pub struct Stream {
     chunks: Vec<Chunk>,
@@ -145,23 +145,23 @@ pub struct Stream {
     fruitless: u64,
     /// The page that was last faulted on.
     fault: u64,
-    /// Faults in a row that walked behind the stream.
+    /// The number of consecutive ascending faults that met the stream.
     walked: u8,
 }
 
 impl Stream {
-    /// Makes room for that many [`Self::push`]es, which can't fail then.
+    /// Reserves capacity, so that the next `pages` calls of [`Self::push`] cannot fail.
     ///
     /// # Errors
-    /// No memory.
+    /// Allocation failed.
     pub fn reserve(&mut self, pages: usize) -> Result<(), TryReserveError> {
         self.chunks.try_reserve(pages)
     }
 
-    /// The page number `page` was put in and stands in `frame`.
+    /// Appends `page`, which is represented by `frame`.
     ///
     /// # Errors
-    /// No memory; nothing has changed then.
+    /// Allocation failed. The stream is unchanged.
     pub fn push(&mut self, frame: u64, page: u64) -> Result<(), TryReserveError> {
         match self.chunks.last_mut() {
             Some(last) if last.ends_before(frame, page) => {
@@ -180,16 +180,16 @@ impl Stream {
         Ok(())
     }
 
-    /// There was a fault on the page number `page`: goes on behind it, if it is one of the space's.
+    /// Records a fault, and moves the cursor to just after `page` if that belongs to the space.
     pub fn faulted(&mut self, page: u64) {
         let meets = |at: u64| at.saturating_sub(page) <= MEET && page.saturating_sub(at) <= NEXT;
         let here = self.chunks.get(self.at);
         let cursor = here.map(|chunk| chunk.page.saturating_add(self.offset));
-        // At a chunk's end the next one is what comes.
+        // At the end of a chunk, the stream continues with the start of the next.
         let is_through = here.is_some_and(|chunk| self.offset >= chunk.pages);
         let next = self.chunks.get(self.at.saturating_add(1)).filter(|_| is_through);
         let is_met = cursor.is_some_and(meets) || next.is_some_and(|chunk| meets(chunk.page));
-        // Several tasks may have waited for the same one.
+        // Several tasks may fault on the same page, which does not break the sequence.
         if page != self.fault || !is_met {
             let goes_on = is_met && page > self.fault;
             self.walked = if goes_on { self.walked.saturating_add(1) } else { 0 };
@@ -198,13 +198,13 @@ impl Stream {
         self.seek_behind(page);
     }
 
-    /// Whether the process walks upwards through its memory, the stream just before it.
+    /// Whether the process is scanning its memory upwards, just behind the stream.
     #[must_use]
     pub const fn is_followed(&self) -> bool {
         self.walked >= WALK
     }
 
-    /// Goes on behind the page number `page`, if it is one of the space's.
+    /// Moves the cursor to just after `page`, if that belongs to the space.
     pub fn seek_behind(&mut self, page: u64) {
         // Every fault comes here, so a linear search would be quadratic in the number of mappings.
         let (sorted, rest) = self.chunks.split_at(self.ascending);
@@ -220,7 +220,7 @@ impl Stream {
         }
     }
 
-    /// Goes on behind the page number `page`, and counts what is passed over as asked for in vain.
+    /// Like [`Self::seek_behind`], but pages skipped within a chunk count for [`Self::is_stuck`].
     pub fn skip_to_behind(&mut self, page: u64) {
         let (at, offset) = (self.at, self.offset);
         self.seek_behind(page);
@@ -230,7 +230,7 @@ impl Stream {
         }
     }
 
-    /// The next pages, `most` at the most; `None` if the space has none.
+    /// Advances over up to `most` pages and returns them, or `None` if the space is empty.
     pub fn next(&mut self, most: u64) -> Option<Chunk> {
         if self.total == 0 || most == 0 {
             return None;
@@ -248,18 +248,18 @@ impl Stream {
         Some(part)
     }
 
-    /// A page was fetched, by whatever way.
+    /// Records that a page was fetched, whether by the stream or by a fault.
     pub fn progress(&mut self) {
         self.fruitless = 0;
     }
 
-    /// Whether a whole round has fetched nothing: what is left is held by someone for now.
+    /// Whether two passes have fetched nothing, which means that the remaining pages are busy.
     #[must_use]
     pub const fn is_stuck(&self) -> bool {
         self.fruitless >= self.total.saturating_mul(2)
     }
 
-    /// Starts the count of a round again.
+    /// Resets [`Self::is_stuck`] after a pause.
     pub fn rested(&mut self) {
         self.fruitless = 0;
     }
@@ -369,7 +369,7 @@ mod tests {
         for page in 0..100_000 {
             stream.push(page, page).expect("memory");
         }
-        // Each meets what is under way, or what comes next.
+        // Each fault hits a page that is in flight or about to be requested.
         for page in [10_000, 10_001, 10_040, 10_050] {
             assert!(!stream.is_followed());
             stream.faulted(page);

@@ -1,4 +1,4 @@
-//! What a page of the pool carries: which space it belongs to, and which page of it it stands for.
+//! The tag word of a device-private page, which identifies the remote page that it represents.
 
 use crate::limits::{PAGE_NUMBER_BITS, TARGETS_MAX};
 
@@ -7,7 +7,7 @@ use crate::limits::{PAGE_NUMBER_BITS, TARGETS_MAX};
 pub struct Handle(u32);
 
 impl Handle {
-    /// The handle with this number, `1..=`[`TARGETS_MAX`].
+    /// Creates a handle, if `number` is in `1..=`[`TARGETS_MAX`].
     #[must_use]
     pub const fn new(number: u32) -> Option<Self> {
         if number == 0 || number > TARGETS_MAX {
@@ -17,14 +17,14 @@ impl Handle {
         }
     }
 
-    /// Its place in a table of [`TARGETS_MAX`] entries.
+    /// The index into a table of [`TARGETS_MAX`] entries.
     #[must_use]
     pub fn index(self) -> usize {
         usize::try_from(self.0.saturating_sub(1)).unwrap_or(usize::MAX)
     }
 }
 
-/// A handle and a page number in one word; as a word it is never zero.
+/// A handle and a page number, packed into a nonzero word.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Tag(u64);
 
@@ -37,14 +37,14 @@ impl Tag {
         (page <= Self::PAGE_MASK).then(|| Self(u64::from(handle.0) << PAGE_NUMBER_BITS | page))
     }
 
-    /// Out of the word that a page carried.
+    /// Decodes a tag word. Returns `None` if it contains no valid handle.
     #[must_use]
     pub fn from_word(word: u64) -> Option<Self> {
         let handle = u32::try_from(word >> PAGE_NUMBER_BITS).ok()?;
         Handle::new(handle).map(|_| Self(word))
     }
 
-    /// The word for a page to carry.
+    /// The word to store in the device-private page.
     #[must_use]
     pub const fn word(self) -> u64 {
         self.0
@@ -63,15 +63,14 @@ impl Tag {
     }
 }
 
-/// The handle in the tags of frames that stand for swapped pages, and for no space's. The last
-/// one, which no space has.
+/// The handle value that marks swapped-out pages. It is the highest, and no space uses it.
 const SWAPPED: u64 = (1 << (64 - PAGE_NUMBER_BITS)) - 1;
 
-/// Bits of an entry's generation that there is room for beside its number.
+/// The number of generation bits that fit beside the entry number.
 const GENERATION_BITS: u32 = PAGE_NUMBER_BITS - u32::BITS;
 
-/// The word for the page that stands for an entry of `rswap::owner` in this generation. What was
-/// fetched for an earlier one does not fit the page that has the entry now.
+/// The tag word for a swap entry. It includes the low bits of the generation, so that data fetched
+/// for an earlier use of the entry does not match the current page.
 #[must_use]
 pub const fn swapped_word(entry: u32, generation: u64) -> u64 {
     // u64::from() is not const.
@@ -81,7 +80,7 @@ pub const fn swapped_word(entry: u32, generation: u64) -> u64 {
     SWAPPED << PAGE_NUMBER_BITS | generation << u32::BITS | entry
 }
 
-/// The entry that a page with this word stands for, if it is one of these.
+/// The swap entry in a tag word, or `None` if the word is not that of a swapped-out page.
 #[must_use]
 pub fn swapped_entry(word: u64) -> Option<u32> {
     let number = u32::try_from(word & u64::from(u32::MAX)).ok()?;

@@ -1,4 +1,4 @@
-//! A space at the node where its process is now.
+//! The target's side of post-copy: the lifetime of a space whose pages are being fetched.
 //!
 //! ```text
 //!            run                 nothing outstanding
@@ -8,11 +8,23 @@
 //!     ├─────────────> Lost ──────────────────────────────┤
 //!     └──── abandon, then nothing outstanding ───────────┘
 //! ```
-//! Pages are counted where they are: *outstanding* is what went in and was not given up yet, be it
-//! fetched, unmapped or left by an exit. A lost space never fetches again: what is outstanding can
-//! only be given up. The source is told "done" once, and only by a space that ran and was not lost.
+//!
+//! A page is *outstanding* from its registration until it is fetched or unmapped, or its process
+//! exits. The driver counts these pages.
+//!
+//! # States
+//! - `Filling`: the driver is registering pages, and the process does not run yet.
+//! - `Running`: the process runs, and its pages are being fetched.
+//! - `Abandoned`: the move was cancelled before the process ran.
+//! - `Lost`: the source cannot supply the outstanding pages, so they can only be discarded.
+//! - `Over`: no page is outstanding. This state is final.
+//!
+//! # Invariants
+//! - A lost space never fetches again.
+//! - SPACE_DONE is requested once, and only for a space that ran and was not lost.
+//! - The handle is not reused while a page is outstanding.
 
-/// Why the rest of a space can't be had.
+/// The reason why the remaining pages cannot be fetched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Loss {
     /// The source went down or restarted.
@@ -21,31 +33,31 @@ pub enum Loss {
     Refused,
 }
 
-/// How far a space is.
+/// The state of a space on its target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
-    /// Pages are put in; the process does not run yet.
+    /// Pages are being registered, and the process does not run yet.
     Filling,
     /// The process runs.
     Running,
-    /// The process was called off before it ran.
+    /// The move was cancelled before the process ran.
     Abandoned,
-    /// The rest can't be had.
+    /// The remaining pages cannot be fetched.
     Lost(Loss),
     /// Nothing is outstanding.
     Over,
 }
 
-/// What the caller has to do.
+/// An action for the driver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
     /// Tell the source that nothing more is needed.
     TellDone,
-    /// Forget the space: its handle may be used again.
+    /// Remove the space. Its handle may be reused.
     Forget,
 }
 
-/// One space.
+/// The state machine of one space on its target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Target {
     phase: Phase,
@@ -66,19 +78,19 @@ impl Target {
         Self { phase: Phase::Filling, tell: false, forgotten: false }
     }
 
-    /// How far it is.
+    /// The current state.
     #[must_use]
     pub const fn phase(&self) -> Phase {
         self.phase
     }
 
-    /// Whether pages may be put in.
+    /// Whether pages may still be registered.
     #[must_use]
     pub fn accepts_pages(&self) -> bool {
         self.phase == Phase::Filling
     }
 
-    /// The process runs from now on. False if the space was lost or called off before.
+    /// Records that the process starts running. Returns false if the space was lost or has ended.
     pub fn run(&mut self) -> bool {
         if self.phase == Phase::Filling {
             self.phase = Phase::Running;
@@ -87,14 +99,14 @@ impl Target {
         self.phase == Phase::Running
     }
 
-    /// The process will not run.
+    /// Cancels a space whose process has not run yet.
     pub fn abandon(&mut self) {
         if self.phase == Phase::Filling {
             self.phase = Phase::Abandoned;
         }
     }
 
-    /// The rest can't be had. True if this is news.
+    /// Marks the remaining pages as lost, and returns whether the state changed.
     pub fn lose(&mut self, why: Loss) -> bool {
         let news = matches!(self.phase, Phase::Filling | Phase::Running);
         if news {
@@ -104,10 +116,10 @@ impl Target {
         news
     }
 
-    /// What is to be done when `outstanding` pages are left; `None` when nothing.
+    /// Returns the next action, given the number of outstanding pages.
     ///
-    /// While it is filling a space stays, however empty. A lost one stays as long as its process
-    /// has pages of it.
+    /// A space is kept while it is filling, even if it is empty. A lost space is kept for as long
+    /// as its process maps any of its pages.
     pub fn poll(&mut self, outstanding: u64) -> Option<Effect> {
         if outstanding > 0 || self.phase == Phase::Filling {
             return None;

@@ -1,14 +1,14 @@
-//! A huge page that is fetched whole: how far it is.
+//! Tracks the background transfer of a huge page.
 //!
-//! The background fetches a huge page whole if it comes to it before its process does: all
-//! parts are fetched into an ordinary huge page, which then takes its place at once. A process that
-//! touches it earlier waits for one page only: the huge page becomes single ones, and what the
-//! background has fetched of it by then is put in as such.
+//! If the stream reaches a huge page before the process does, it fetches all parts into a local
+//! huge page, which is then mapped in one step. If the process faults on it first, the huge page is
+//! split so that the fault waits for one base page only. The parts that have already arrived are
+//! then mapped as base pages.
 
 use crate::limits::HUGE_PAGES;
 use crate::stream::Chunk;
 
-/// One huge page under way.
+/// The progress of one huge page's transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Whole {
     frame: u64,
@@ -18,8 +18,8 @@ pub struct Whole {
 }
 
 impl Whole {
-    /// The huge page that a page would be of that stands in a frame; nothing is asked for yet.
-    /// `None` if the two don't lie alike.
+    /// Starts tracking the huge page that contains `page`, which `frame` represents. Returns `None`
+    /// if the two have different offsets within a huge page.
     #[must_use]
     pub fn around(frame: u64, page: u64) -> Option<Self> {
         let offset = page % HUGE_PAGES;
@@ -31,25 +31,25 @@ impl Whole {
         })
     }
 
-    /// Its first frame.
+    /// The first frame.
     #[must_use]
     pub const fn frame(&self) -> u64 {
         self.frame
     }
 
-    /// Its first page's number in the space.
+    /// The first page's number in the space.
     #[must_use]
     pub const fn page(&self) -> u64 {
         self.page
     }
 
-    /// Whether a frame is one of its.
+    /// Whether `frame` belongs to this huge page.
     #[must_use]
     pub fn has(&self, frame: u64) -> bool {
         frame.checked_sub(self.frame).is_some_and(|offset| offset < HUGE_PAGES)
     }
 
-    /// What to ask for next, `most` pages at the most; `None` if all was.
+    /// Returns up to `most` pages to request next, or `None` if all have been requested.
     pub fn next(&mut self, most: u64) -> Option<Chunk> {
         let pages = HUGE_PAGES.saturating_sub(self.asked).min(most);
         let chunk = Chunk {
@@ -61,12 +61,12 @@ impl Whole {
         (pages > 0).then_some(chunk)
     }
 
-    /// The last [`Self::next`] could not be asked for.
+    /// Undoes the last [`Self::next`], whose request could not be started.
     pub fn take_back(&mut self, chunk: &Chunk) {
         self.asked = self.asked.saturating_sub(chunk.pages);
     }
 
-    /// So many of its pages were answered. True when these were the last.
+    /// Records replies for `pages` pages, and returns whether the huge page is complete.
     pub fn came(&mut self, pages: u64) -> bool {
         self.came = self.came.saturating_add(pages);
         self.came >= HUGE_PAGES

@@ -1,27 +1,27 @@
-//! Faults that belong together: their distances, and what was asked for along them.
+//! Stride detection for one sequence of related faults.
 
 use super::{Shape, AHEAD_MAX};
 
-/// Distances that are remembered.
+/// The number of fault distances in the history.
 const HISTORY: usize = 32;
 
-/// The first window that is voted on.
+/// The smallest window of the majority vote.
 const WINDOW_MIN: usize = 4;
 
-/// So many new patterns may begin before one that has a stride gives its place up.
+/// The extra age of a pattern without a confirmed stride, which causes it to be replaced first.
 const KEPT: u32 = 256;
 
-/// What was asked for along a stride, and not reached yet.
+/// The latest chunk that was requested along a stride.
 #[derive(Debug, Clone, Copy)]
 struct Run {
     stride: i64,
-    /// The last chunk's first and last page.
+    /// The chunk's first page. `last` is inclusive.
     first: u64,
     last: u64,
 }
 
 impl Run {
-    /// Steps from one page to another; `None` if it is not reached by steps, or is far off.
+    /// The number of strides between two pages, if it is whole and within two full chunks.
     fn steps(&self, from: u64, to: u64) -> Option<i64> {
         let steps = distance(from, to).checked_div(self.stride)?;
         let is_on = steps.checked_mul(self.stride) == Some(distance(from, to));
@@ -34,35 +34,35 @@ const fn distance(from: u64, to: u64) -> i64 {
     i64::from_le_bytes(to.wrapping_sub(from).to_le_bytes())
 }
 
-/// Faults that belong together.
+/// The history of a sequence of related faults.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Pattern {
     last: Option<u64>,
     run: Option<Run>,
-    /// None is remembered that does not fit: no stride is so wide.
+    /// A ring buffer. A distance that overflows `i32` is stored as zero, which is never a stride.
     distances: [i32; HISTORY],
     at: usize,
     known: usize,
-    /// New patterns since it was last used.
+    /// The number of patterns created since this one was last used.
     passed_by: u32,
     is_single: bool,
 }
 
 impl Pattern {
-    /// Without faults.
+    /// Creates an unused pattern.
     pub(super) const fn new() -> Self {
         let distances = [0; HISTORY];
         let (at, known, passed_by) = (0, 0, 0);
         Self { last: None, run: None, distances, at, known, passed_by, is_single: false }
     }
 
-    /// With its first fault, and what is known of another.
+    /// Starts a pattern at its first fault, with the history of `parent` if one is given.
     pub(super) fn begin(page: u64, parent: Option<Self>) -> Self {
         let known = parent.unwrap_or(Self::new());
         Self { last: Some(page), run: None, passed_by: 0, is_single: true, ..known }
     }
 
-    /// Whether it has had one fault.
+    /// Whether the pattern has had only one fault.
     pub(super) fn is_single(&self) -> bool {
         self.is_single
     }
@@ -73,7 +73,7 @@ impl Pattern {
         self.distances.get(at).copied().unwrap_or(0)
     }
 
-    /// The distance that more than half of the last `window` have.
+    /// The nonzero distance shared by more than half of the last `window` faults.
     fn majority(&self, window: usize) -> Option<i64> {
         let (mut candidate, mut lead) = (0, 0_usize);
         for back in 0..window {
@@ -90,7 +90,7 @@ impl Pattern {
         (votes > window / 2 && candidate != 0).then_some(candidate.into())
     }
 
-    /// The distance that most of its faults have.
+    /// The majority distance in the smallest window that has one.
     pub(super) fn stride(&self) -> Option<i64> {
         let mut window = WINDOW_MIN;
         while window <= self.known.min(HISTORY) {
@@ -106,7 +106,7 @@ impl Pattern {
         self.stride().map_or(Shape::Around, Shape::Stride)
     }
 
-    /// The program is at this page. If it still is, that says nothing of where it goes.
+    /// Records a fault. A repeated fault on the same page shows no direction, and is ignored.
     pub(super) fn step(&mut self, page: u64) {
         if self.last == Some(page) {
             return;
@@ -121,12 +121,12 @@ impl Pattern {
         }
     }
 
-    /// Another pattern begins.
+    /// Ages this pattern when another one is created.
     pub(super) fn pass_by(&mut self) {
         self.passed_by = self.passed_by.saturating_add(1);
     }
 
-    /// For how long it was not used; one that was never used, for longest.
+    /// The age by which patterns are replaced. An unused pattern is the oldest.
     pub(super) fn idle(&self) -> u32 {
         match self.last {
             None => u32::MAX,
@@ -135,41 +135,41 @@ impl Pattern {
         }
     }
 
-    /// How far a page is from its last fault.
+    /// The distance from the last fault to `page`.
     pub(super) fn distance_to(&self, page: u64) -> Option<u64> {
         self.last.map(|last| last.abs_diff(page))
     }
 
-    /// Whether its last fault is in there.
+    /// Whether the last fault lies in `low..=high`.
     pub(super) fn is_within(&self, low: u64, high: u64) -> bool {
         self.last.is_some_and(|last| (low..=high).contains(&last))
     }
 
-    /// Its run, while it has its stride still.
+    /// The latest chunk, unless the stride has changed since it was requested.
     fn run(&self) -> Option<Run> {
         let run = self.run?;
         (self.shape() == Shape::Stride(run.stride)).then_some(run)
     }
 
-    /// Whether what was asked for has, or nearly has, this page.
+    /// Whether `page` lies on the stride, in or near the latest chunk.
     pub(super) fn has_run_over(&self, page: u64) -> bool {
         self.run().is_some_and(|run| run.steps(run.first, page).is_some())
     }
 
-    /// If the page is in the last chunk, where that ends. Before it nothing is missing.
+    /// The end of the latest chunk, if `page` has reached its start. Until then no chunk is due.
     pub(super) fn chunk_over(&self, page: u64) -> Option<u64> {
         let run = self.run()?;
         run.steps(run.first, page).filter(|past| *past >= 0).map(|_| run.last)
     }
 
-    /// Another chunk is asked for.
+    /// Records a request for `count` pages along the stride, starting after `page`.
     pub(super) fn run_on(&mut self, page: u64, stride: i64, count: u8) {
         let step = |steps: u8| page.checked_add_signed(stride.checked_mul(steps.into())?);
         let ends = step(1).zip(step(count));
         self.run = ends.map(|(first, last)| Run { stride, first, last });
     }
 
-    /// The program has gone on without faults: to that end of these pages which it goes to.
+    /// Advances past a range that is mapped without further faults, in the direction of travel.
     pub(super) fn placed(&mut self, low: u64, high: u64) {
         let goes_down = self.known > 0 && self.distance(0) < 0;
         self.last = Some(if goes_down { low } else { high });

@@ -59,8 +59,8 @@ fn ends_of_the_numbers() {
     assert_eq!(plan.collect::<Vec<_>>(), []);
 }
 
-/// Goes on from `page` by `stride`, faulting only on the first page of what was asked for at
-/// the same time. Gives what was asked for at each fault.
+/// Simulates a scan from `page`, in which each fault also maps the prefetched pages that follow.
+/// Returns the pages requested at each fault.
 fn scan(prefetch: &mut Prefetch, page: u64, stride: i64, faults: usize) -> Vec<Vec<u64>> {
     let mut asked = Vec::new();
     let mut at = page;
