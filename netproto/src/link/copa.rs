@@ -1,51 +1,60 @@
-//! Congestion control: Copa (Arun and Balakrishnan, NSDI 2018), in integers.
+//! Congestion control: Copa (Arun and Balakrishnan, NSDI 2018) in integer arithmetic.
 //!
-//! The window moves towards the rate `1 / (delta * queueing delay)` packets a second, where the
-//! queueing delay is the standing round trip less the least one. Alone on a link that keeps about
-//! `1 / delta` packets queued and empties the queue every few round trips; a queue that does not
-//! get nearly empty for five round trips is kept full by somebody else, and then `1 / delta` grows
-//! by one each round trip and is halved by a loss, so that a flow that fills queues does not starve
-//! this one. Without such company a loss alone means nothing: it may be the wire's.
+//! The window moves towards a rate of `1 / (delta * queueing delay)` packets per second. The
+//! queueing delay is the standing round-trip time (RTT) minus the minimum RTT.
 //!
-//! Where hosts or the network take packets in bunches, the bunch is what the paper calls a packet:
-//! what a rate and a queue are counted in. A bunch is what is acknowledged at one instant, beyond
-//! what an acknowledgement waits for anyway, as the average byte sees it, and not longer than what
-//! leaves a host in one piece. Without it a host that is late by `t` for what comes looks like a
-//! queue of `t`, and the window stays at the two packets in `t` that the paper allows. It is the
-//! aggregation that BBR (draft-ietf-ccwg-bbr, `extra_acked`) adds to its window, and as there
-//! (`send_quantum`) so much may leave at once.
+//! # States
+//! - *Slow start* doubles the window each round trip until the rate exceeds the target. It restarts
+//!   after a retransmission timeout.
+//! - *Default mode* keeps about `1 / delta` packets queued, and drains the queue every few round
+//!   trips. Isolated losses are ignored, because they need not indicate congestion.
+//! - *Competitive mode* starts when the queue has not been nearly empty for five round trips, which
+//!   suggests a buffer-filling flow. To avoid starvation, `1 / delta` then grows by one each round
+//!   trip, and halves on loss. The mode ends when the queue drains.
+//! - A *retreat* briefly shrinks the window in competitive mode, to test whether this flow is
+//!   filling the queue itself.
 //!
-//! Three more things are not in the paper. Delays below `slack` are taken for none, so that the
-//! noise of fast networks is not taken for a queue. A round with more than an eighth lost shrinks
-//! the window whoever is to blame. The window does not grow while it is not used.
+//! After each acknowledgement, the window is clamped between four packets and `window_max`.
+//!
+//! # Differences from the paper
+//! - Where hosts or the network aggregate packets, rates and queues are measured in aggregates
+//!   (*bunches*) instead of packets. Otherwise a host that handles packets `t` late would look like
+//!   a queue of `t`, and limit the rate to two packets per `t`. The bunch size is the byte-weighted
+//!   average of the data acknowledged at one instant, less the normal effect of delayed
+//!   acknowledgements, and at most one segmentation offload burst. A bunch may also be sent at
+//!   once. Compare `extra_acked` and `send_quantum` in BBR (draft-ietf-ccwg-bbr).
+//! - Delays below `slack` are ignored, so that jitter on a fast network does not look like a queue.
+//! - A round that loses more than an eighth of its data, and more than four packets, shrinks the
+//!   window in either mode.
+//! - The window does not grow while the sender is application-limited.
 
 use super::filter::{Best, Filter};
 use crate::config::Config;
 use crate::limits::ACK_EVERY;
 use crate::time::{Duration, Instant};
 
-/// Packets that may leave before anything is known.
+/// The initial window in packets.
 const PACKETS_INITIAL: u64 = 16;
 const PACKETS_MIN: u64 = 4;
-/// For how long the least round trip counts: the path may change.
+/// How long a minimum RTT remains valid. It expires because the path may change.
 const LEAST_WINDOW: Duration = Duration::from_ms(10_000);
-/// Packets by which a window that is in use may be unused when an acknowledgement comes.
+/// A window with up to this many unused packets still counts as fully used.
 const PACKETS_UNUSED: u64 = 8;
-/// `1 / delta` when alone.
+/// `1 / delta` in default mode.
 const INVERSE_DELTA: u64 = 2;
 const INVERSE_DELTA_MAX: u64 = 1 << 12;
 const VELOCITY_MAX: u64 = 1 << 10;
-/// Rounds without a nearly empty queue that mean company.
+/// The number of rounds without a nearly empty queue that starts competitive mode.
 const ROUNDS_FULL: u32 = 5;
-/// A retreat's rounds, and the rounds before the first and between later ones.
+/// The length of a retreat, and the initial and maximum intervals between retreats, in rounds.
 const RETREAT_ROUNDS: u32 = 3;
 const RETREAT_FIRST: u32 = 16;
 const RETREAT_EVERY_MAX: u32 = 256;
 /// Rounds in one direction before the velocity doubles.
 const ROUNDS_STEADY: u32 = 3;
-/// Longest bunch that counts: what leaves a host in one piece.
+/// The maximum bunch size: one segmentation offload burst.
 const BUNCH_MAX: u64 = 1 << 16;
-/// Windows over which bunches are averaged.
+/// The number of congestion windows over which the bunch size is averaged.
 const BUNCH_WINDOWS: u64 = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,21 +63,20 @@ enum Direction {
     Down,
 }
 
-/// What an acknowledgement told.
+/// The measurements from one acknowledgement.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Arrival {
     pub(crate) acked_bytes: u64,
     pub(crate) lost_bytes: u64,
-    /// Round trip of a packet of full length: short ones are faster, and would make the path look
-    /// shorter than it is.
+    /// The RTT of a large packet. Small packets are faster, and would understate the minimum RTT.
     pub(crate) sample: Option<Duration>,
     pub(crate) smoothed: Option<Duration>,
     pub(crate) is_round: bool,
-    /// In flight before it came.
+    /// The bytes in flight before the acknowledgement.
     pub(crate) used_bytes: u64,
 }
 
-/// The state of one session.
+/// The congestion controller of one session.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Copa {
     packet_bytes: u64,
@@ -80,25 +88,24 @@ pub(crate) struct Copa {
     most: Filter,
     is_starting: bool,
     inverse_delta: u64,
-    /// At the end of the last competition.
+    /// The value of `inverse_delta` with which competitive mode resumes.
     inverse_delta_before: u64,
     velocity: u64,
     direction: Direction,
     steady_rounds: u32,
     window_at_round: u64,
-    /// Since the queue was nearly empty.
+    /// The number of rounds since the queue was last nearly empty.
     full_rounds: u32,
     was_empty: bool,
     has_lost: bool,
     round_acked: u64,
     round_lost: u64,
-    /// Bytes that are acknowledged at one instant, as the average byte sees it, and those of the
-    /// present one so far.
+    /// The byte-weighted average bunch size. `instant` accumulates the current bunch.
     bunch: u64,
     instant: (Instant, u64),
-    /// While it is tried whether the queue empties without this flow.
+    /// The retreat in progress, if any.
     retreat: Option<Retreat>,
-    /// Rounds until the next try, and between the last and that.
+    /// The rounds until the next retreat. `retreat_every` is the current interval.
     retreat_in: u32,
     retreat_every: u32,
 }
@@ -140,34 +147,34 @@ impl Copa {
         }
     }
 
-    /// How many bytes may be in flight.
+    /// The congestion window in bytes.
     pub(crate) const fn window(&self) -> u64 {
         self.window
     }
 
-    /// Whether a flow that fills queues seems to share the link.
+    /// Whether the controller is in competitive mode.
     pub(crate) const fn is_competing(&self) -> bool {
         self.full_rounds >= ROUNDS_FULL
     }
 
-    /// How long after one packet of `bytes` the next may leave.
+    /// The pacing interval after a packet of `bytes`.
     pub(crate) fn spacing(&self, bytes: u64) -> Duration {
         let Some(standing) = self.standing.get() else {
             return Duration::ZERO;
         };
-        // Faster than the window allows in a round trip: the window holds, the pacing only spreads.
+        // Pace above one window per RTT, so that pacing smooths bursts but does not limit the rate.
         let rate =
             if self.is_starting { self.window.saturating_mul(2) } else { self.window / 4 * 5 };
         Duration::from_ns(scale(standing.as_ns(), bytes, rate))
     }
 
-    /// How much earlier than it is due a packet may leave: one bunch may leave at once, as it is
-    /// acknowledged at once (a quantum, as BBR calls it). None where packets are taken one by one.
+    /// How far ahead of the pacer a packet may be sent, so that a whole bunch can be sent at once.
+    /// It is zero without aggregation.
     pub(crate) fn ahead(&self) -> Duration {
         self.spacing(self.unit().saturating_sub(self.packet_bytes))
     }
 
-    /// Takes what an acknowledgement told.
+    /// Updates the estimates and the window from an acknowledgement.
     pub(crate) fn on_ack(&mut self, now: Instant, arrival: &Arrival) {
         self.round_acked = self.round_acked.saturating_add(arrival.acked_bytes);
         self.on_lost(arrival.lost_bytes);
@@ -189,7 +196,7 @@ impl Copa {
         self.clamp();
     }
 
-    /// Bytes were given up.
+    /// Records bytes that were declared lost.
     pub(crate) fn on_lost(&mut self, bytes: u64) {
         if bytes > 0 {
             self.has_lost = true;
@@ -197,7 +204,7 @@ impl Copa {
         }
     }
 
-    /// The retransmission timeout ran out.
+    /// Restarts slow start from the minimum window after a retransmission timeout.
     pub(crate) fn on_timeout(&mut self) {
         self.window = self.packet_bytes.saturating_mul(PACKETS_MIN);
         self.is_starting = true;
@@ -208,8 +215,7 @@ impl Copa {
         (self.round_acked, self.round_lost) = (0, 0);
     }
 
-    /// What the network and the hosts carry as one: a packet, or more where packets are taken in
-    /// bunches.
+    /// The size that stands for a packet in Copa's formulas: one packet or one bunch.
     fn unit(&self) -> u64 {
         let usual = self.packet_bytes.saturating_mul(u64::from(ACK_EVERY).saturating_sub(1));
         self.bunch.saturating_sub(usual).clamp(self.packet_bytes, BUNCH_MAX.max(self.packet_bytes))
@@ -222,7 +228,7 @@ impl Copa {
             return;
         }
         self.instant = (now, acked);
-        // As much of the average as these bytes are of some windows.
+        // Weight the finished bunch by its share of `BUNCH_WINDOWS` windows.
         let whole = self.window.saturating_mul(BUNCH_WINDOWS).max(before);
         self.bunch = if before > self.bunch {
             self.bunch.saturating_add(scale(before.saturating_sub(self.bunch), before, whole))
@@ -233,8 +239,8 @@ impl Copa {
 
     fn note_queue(&mut self, queueing: Duration, least: Duration) {
         let spread = self.most.get().unwrap_or(least).minus(least);
-        // How long the packets of ours take that we, and another flow like this, keep queued alone.
-        // A starved flow would take any queue for its own: then what counts is the path.
+        // "Nearly empty" allows for the packets that this and one similar flow keep queued. With a
+        // starved window that would excuse any queue, so the second share is capped by the RTT.
         let own = |packets: u64| {
             let kept = self.unit().saturating_mul(packets);
             Duration::from_ns(scale(kept, least.as_ns(), self.window))
@@ -264,7 +270,7 @@ impl Copa {
                 self.window = self.window.saturating_add(arrival.acked_bytes);
                 return;
             }
-            // Of what is in flight the path holds this much; the rest is the queue.
+            // Leave slow start with the bandwidth-delay product. The excess is in the queue.
             self.is_starting = false;
             self.window = scale(self.window, least.as_ns(), standing.as_ns());
             self.window_at_round = self.window;
@@ -278,8 +284,8 @@ impl Copa {
         };
     }
 
-    /// By how much the window changes: `velocity / (delta * window)` packets for each packet
-    /// acknowledged. Bunches do not make it more than doubling in a round, which would overshoot.
+    /// The window change: `velocity / (delta * window)` packets per acknowledged packet. Scaling by
+    /// the bunch size is capped at doubling the window per round, since more would overshoot.
     fn step(&self, acked: u64) -> u64 {
         let factor = self.velocity.saturating_mul(self.inverse_delta);
         let of = |unit: u64| scale(acked, factor.saturating_mul(unit), self.window);
@@ -318,7 +324,8 @@ impl Copa {
         }
     }
 
-    /// The queue has emptied. If that took no retreat, the other flow has only made a pause.
+    /// Returns to default mode. If the queue drained without a retreat, the competing flow may only
+    /// have paused, so `inverse_delta` is saved for its return.
     fn leave_competition(&mut self) {
         let was_alone = self.retreat.take().is_some();
         self.inverse_delta_before = if was_alone { INVERSE_DELTA } else { self.inverse_delta };
@@ -329,9 +336,11 @@ impl Copa {
         self.retreat_in = self.retreat_every;
     }
 
-    /// Whether there is a retreat in this round. Noise can look like company, and then this flow
-    /// would keep the queue full all by itself: so now and then it leaves only what the path holds
-    /// in flight for some rounds. If that empties the queue, nobody else fills it.
+    /// Starts, continues or ends a retreat, and returns whether one is in progress.
+    ///
+    /// Jitter can look like competition, after which this flow would keep the queue full by itself.
+    /// A retreat therefore holds the window below the bandwidth-delay product for a few rounds. If
+    /// the queue then drains, there is no competitor.
     fn retreat_in_round(&mut self) -> bool {
         if let Some(retreat) = &mut self.retreat {
             retreat.rounds = retreat.rounds.saturating_sub(1);

@@ -1,7 +1,7 @@
-//! The smallest (or largest) of the samples of a moving window of time, from three of them.
+//! An approximate minimum or maximum over a sliding time window.
 //!
-//! Keeps the best sample, the second best since it, and the third best since that, at least a
-//! quarter and a half of the window apart, so that when the best one is too old another is at hand.
+//! The filter keeps three samples: the best, and two successively later candidates that replace it
+//! when it expires. The candidates are refreshed after a quarter and a half of the window.
 
 use crate::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ struct Sample {
     value: Duration,
 }
 
-/// Which sample is the better one.
+/// Whether the filter tracks the minimum or the maximum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Best {
     Least,
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
     use alloc::vec::Vec;
 
-    /// Never better than the truth, and as good as the truth of the window's last half or so.
+    /// The estimate lies between the true minima of the window and of its last quarter.
     #[test]
     fn is_close_to_the_true_best() {
         let window = Duration::from_ms(100);

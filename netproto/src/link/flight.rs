@@ -1,13 +1,15 @@
-//! The packets in flight: what was sent, what became of it, and when to give it up.
+//! Tracks sent packets, and processes their acknowledgements. `loss` detects lost packets.
 //!
-//! Every packet has a number of its own, so an acknowledgement always names one transmission. What
-//! is told here is what has arrived; what is lost, `loss` finds out.
+//! Packet numbers are never reused, so an acknowledgement identifies exactly one transmission. A
+//! packet is `InFlight` until it becomes `Acked` or `Lost`. A `Lost` packet is remembered briefly,
+//! and still becomes `Acked` if it was only delayed.
 //!
-//! Invariants:
-//! - `packets` have the numbers `base..base + packets.len()`, `base` at least 1;
-//! - each knows its first entry in `carried`, counted since the session began;
-//! - `in_flight` is the bytes of the packets in that state, by class;
-//! - nothing grows past what was reserved at the start.
+//! # Invariants
+//! - `packets` holds the numbers `base..base + packets.len()`, and `base` is at least 1.
+//! - A packet's `first` is the index of its first frame in `carried`, counted from the start of the
+//!   session.
+//! - `in_flight` is the total size of the `InFlight` packets of each class.
+//! - No collection grows beyond its initial capacity.
 
 mod loss;
 
@@ -19,19 +21,19 @@ use crate::event::Class;
 use crate::limits::{CARRIED_MAX, CLASS_COUNT, FLIGHT_MAX};
 use crate::time::{Duration, Instant};
 
-/// Widest reordering window, in quarters of the least round trip.
+/// The maximum reordering window, in quarters of the minimum RTT.
 const REORDER_QUARTERS_MAX: u64 = 16;
-/// Entries that all packets in flight together may have.
+/// The maximum number of frames recorded for all tracked packets together.
 const CARRIED_TOTAL: usize = 2 * FLIGHT_MAX;
 
-/// What a packet carried that must arrive.
+/// A frame that must be retransmitted if its packet is lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Carried {
     Fragment {
         class: Class,
         number: u64,
         index: u8,
-        /// Which cutting of the message the index counts in.
+        /// The generation of the message's fragmentation to which `index` refers.
         cutting: u8,
     },
     Credit(Class),
@@ -54,32 +56,32 @@ struct Packet {
     state: State,
 }
 
-/// What became of a frame that must arrive.
+/// Whether a frame was acknowledged or needs retransmission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fate {
     Arrived,
     Lost,
 }
 
-/// What an acknowledgement, or the time, did.
+/// The effects of an acknowledgement or a timer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Outcome {
     /// Bytes acknowledged for the first time.
     pub(crate) acked_bytes: u64,
-    /// Bytes given up, and packets.
+    /// Bytes newly declared lost.
     pub(crate) lost_bytes: u64,
     pub(crate) lost_packets: u64,
-    /// Round trip of the packet sent last among them, and that packet.
+    /// The RTT of the largest acknowledged packet, if that is newly acknowledged.
     pub(crate) sample: Option<(Duration, Sent)>,
-    /// A packet of a later round than the last was acknowledged.
+    /// Whether a round trip has completed.
     pub(crate) is_round: bool,
-    /// The timeout ran out.
+    /// Whether the retransmission timeout expired.
     pub(crate) is_timeout: bool,
-    /// A sign of the last packet is to be asked for.
+    /// Whether a tail loss probe was scheduled.
     pub(crate) is_probe: bool,
 }
 
-/// What is known of a packet that has arrived.
+/// The send time, size and class of an acknowledged packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Sent {
     at: Instant,
@@ -87,7 +89,7 @@ pub(crate) struct Sent {
     pub(crate) class: Class,
 }
 
-/// An acknowledgement of what was never sent.
+/// The peer acknowledged a packet that was never sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BadAck;
 
@@ -99,26 +101,26 @@ pub(crate) struct Flight {
     carried_base: u64,
     in_flight: [u64; CLASS_COUNT],
     count_in_flight: usize,
-    /// The urgent packet sent last of those acknowledged, and the other one: number and round trip.
+    /// The number and RTT of the newest acknowledged urgent packet, and of the newest other packet.
     latest: [Option<(u64, Duration)>; 2],
-    /// The round ends when a packet from this number on is acknowledged.
+    /// The round ends when a packet with at least this number is acknowledged.
     round_end: u64,
     is_reordered: bool,
     reorder_quarters: u64,
     widened_at: Instant,
-    /// When time alone makes the next packet lost.
+    /// When the reordering window of the next suspect packet expires.
     reorder_at: Option<Instant>,
     timer_from: Option<Instant>,
     doublings: u32,
     is_probed: bool,
     is_probe_owed: bool,
-    /// Longest packet that has arrived, and longest that was given up.
+    /// The sizes of the largest acknowledged and the largest lost packet of the session.
     arrived_bytes_max: u16,
     lost_bytes_max: u16,
 }
 
 impl Flight {
-    /// With all the room that it will ever need; `None` when there is no memory.
+    /// Allocates the full capacity, or returns `None` if that fails.
     #[inline(never)]
     pub(crate) fn new() -> Option<Self> {
         let mut packets = VecDeque::new();
@@ -147,7 +149,7 @@ impl Flight {
         })
     }
 
-    /// Forgets everything, for a new session.
+    /// Clears the state for a new session.
     pub(crate) fn reset(&mut self) {
         self.packets.clear();
         self.carried.clear();
@@ -167,7 +169,7 @@ impl Flight {
         self.base.saturating_add(u64::try_from(self.packets.len()).unwrap_or(u64::MAX))
     }
 
-    /// Whether one more packet can be remembered.
+    /// Whether another packet can be tracked.
     pub(crate) fn has_room(&self) -> bool {
         self.packets.len() < FLIGHT_MAX
             && self.carried.len().saturating_add(CARRIED_MAX) <= CARRIED_TOTAL
@@ -183,7 +185,7 @@ impl Flight {
         }
     }
 
-    /// A packet has left, with the next number.
+    /// Records a sent packet under the next packet number.
     pub(crate) fn on_sent(&mut self, now: Instant, bytes: u16, class: Class, carried: &[Carried]) {
         debug_assert!(self.has_room() && carried.len() <= CARRIED_MAX);
         let held = u64::try_from(self.carried.len()).unwrap_or(u64::MAX);
@@ -209,7 +211,7 @@ impl Flight {
         self.count_in_flight = self.count_in_flight.saturating_sub(1);
     }
 
-    /// Takes an acknowledgement and tells the fate of what it settles.
+    /// Processes an acknowledgement, and calls `tell` for each newly acknowledged or lost frame.
     pub(crate) fn on_ack(
         &mut self,
         now: Instant,
@@ -235,7 +237,7 @@ impl Flight {
         let Some((number, sent)) = newest else {
             return Ok(outcome);
         };
-        // Only the largest's delay is told.
+        // The reported acknowledgement delay applies only to the largest packet number.
         if number == largest {
             let sample = rtt.on_sample(now, now.since(sent.at), ack.delay);
             outcome.sample = Some((sample, sent));
@@ -253,8 +255,8 @@ impl Flight {
         Ok(outcome)
     }
 
-    /// Notes the packet sent last of those acknowledged. Urgent ones may overtake the others on the
-    /// way, so they say nothing of these.
+    /// Tracks the newest acknowledged packet, and detects reordering. Urgent packets are tracked
+    /// separately, because they may overtake the others in the network.
     fn note_latest(&mut self, now: Instant, number: u64, sent: Sent) {
         let own = Some((number, now.since(sent.at)));
         let [urgent, others] = &mut self.latest;
@@ -266,7 +268,7 @@ impl Flight {
         }
     }
 
-    /// The packet whose arrival tells what else should have arrived: for the class of that.
+    /// The acknowledged packet against which losses in `class` are detected.
     fn latest_for(&self, class: Class) -> Option<(u64, Duration)> {
         let [urgent, others] = self.latest;
         match class {
@@ -275,7 +277,7 @@ impl Flight {
         }
     }
 
-    /// A packet was acknowledged; what is known of it, if that is news.
+    /// Marks a packet as acknowledged. Returns `None` if it already was, or is not tracked.
     fn settle(
         &mut self,
         now: Instant,
@@ -292,7 +294,7 @@ impl Flight {
         match before {
             State::Acked => return None,
             State::InFlight => self.leave(packet.class, packet.bytes),
-            // It was only late: be more patient.
+            // The loss was spurious, so widen the reordering window.
             State::Lost => {
                 self.is_reordered = true;
                 self.reorder_quarters =
@@ -313,8 +315,8 @@ impl Flight {
         self.carried.iter().skip(start).take(usize::from(packet.count)).copied().for_each(&mut act);
     }
 
-    /// Forgets settled packets from the front on. One that was given up is remembered for two round
-    /// trips: if it arrives after all, that is worth knowing.
+    /// Drops finished packets from the front. If space allows, a lost packet is kept until two
+    /// round trips after it was sent, so that a spurious loss can be detected.
     fn release(&mut self, now: Instant, rtt: &Rtt) {
         let patience = rtt.smoothed().unwrap_or(Duration::ZERO).times(2);
         let is_full = self.packets.len() > FLIGHT_MAX / 2;
@@ -335,7 +337,7 @@ impl Flight {
         }
     }
 
-    /// Whether a packet must leave whatever the congestion window says: to ask for a sign.
+    /// Whether a tail loss probe is due. It is sent regardless of the congestion window.
     pub(crate) const fn is_probe_owed(&self) -> bool {
         self.is_probe_owed
     }

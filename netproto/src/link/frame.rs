@@ -6,15 +6,17 @@
 //! credit:   3, class, 0, 0, messages(8), bytes(8)
 //! ping:     4, 0, 0, 0, stamp(8)          pong: 5, 0, 0, 0, stamp(8)
 //! ```
-//! A message's `number` counts those of its class. `after` says what it must not be delivered
-//! before: 0 nothing, 65535 all with lower numbers, else the one with a number so much lower.
 //!
-//! An ack names runs of packet numbers from the largest down: `below` is how many more belong to
-//! the run, `gap` how many are missing (at least one) before the next. `delay` is for how long the
-//! largest was held back, in units of 8 us.
+//! In a fragment, `number` is the message's sequence number within its class. `after` names the
+//! messages that must be delivered first: 0 means none, 65535 means all earlier ones, and any other
+//! value is the distance back to a single predecessor.
 //!
-//! A credit lets messages with numbers below `messages` be sent as far as they end, all messages of
-//! the class laid end to end, at or before `bytes`.
+//! An ack lists ranges of packet numbers in descending order. `below` is a range's length minus
+//! one, and `gap` is the number of missing packets (at least one) between two ranges. `delay` is
+//! the time since the largest packet arrived, in units of 8 us.
+//!
+//! A credit permits sending a message if its number is below `messages`, and the total length of
+//! the class's messages up to and including it is at most `bytes`.
 
 use crate::error::DecodeError;
 use crate::event::Class;
@@ -36,12 +38,12 @@ const AFTER_NOTHING: u16 = 0;
 const AFTER_ALL: u16 = u16::MAX;
 const DELAY_UNIT_US: u64 = 8;
 
-/// What a message must not be delivered before.
+/// The messages that must be delivered before this one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum After {
     Nothing,
     All,
-    /// The message with a number so much lower; never zero.
+    /// The message this many sequence numbers earlier. The distance is never zero.
     Distance(u16),
 }
 
@@ -55,7 +57,7 @@ pub(crate) struct Fragment<'a> {
     pub(crate) data: &'a [u8],
 }
 
-/// What all fragments of a message say of it.
+/// The message attributes that every fragment repeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Shape {
     pub(crate) kind: Kind,
@@ -63,22 +65,22 @@ pub(crate) struct Shape {
     pub(crate) after: After,
 }
 
-/// Runs of packet numbers, first and last each, from the largest down.
+/// Inclusive ranges of packet numbers, in descending order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Ranges {
     runs: [(u64, u64); RANGES_MAX],
     len: usize,
 }
 
-/// What was received.
+/// An acknowledgement frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Ack {
-    /// At least one.
+    /// The received packets. There is at least one range.
     pub(crate) ranges: Ranges,
     pub(crate) delay: Duration,
 }
 
-/// How far the peer may send.
+/// A flow-control frame, with absolute limits for one class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Credit {
     pub(crate) class: Class,
@@ -110,7 +112,7 @@ impl Ranges {
         self.runs.get_mut(..self.len).unwrap_or_default()
     }
 
-    /// Puts a run at a place; the lowest one is forgotten when there are too many.
+    /// Inserts a range at index `at`. If the list is full, the lowest range is dropped.
     pub(crate) fn insert(&mut self, at: usize, run: (u64, u64)) {
         self.len = self.len.saturating_add(1).min(RANGES_MAX);
         if let Some(tail) = self.runs.get_mut(at..self.len).filter(|tail| !tail.is_empty()) {
@@ -199,7 +201,7 @@ fn decode_ack(r: &mut Reader<'_>) -> Result<Ack, DecodeError> {
             }
         }
         let first = last.checked_sub(u64::from(r.u32()?)).ok_or(DecodeError::value("below"))?;
-        // Packet zero is never to be acknowledged.
+        // Packet number zero marks packets that are not acknowledged.
         if first == 0 {
             return Err(DecodeError::value("below"));
         }
@@ -209,14 +211,14 @@ fn decode_ack(r: &mut Reader<'_>) -> Result<Ack, DecodeError> {
 }
 
 impl Fragment<'_> {
-    /// Writes it whole, or nothing.
+    /// Writes the frame, or nothing if it does not fit.
     #[cfg(test)]
     pub(crate) fn encode(&self, w: &mut Writer<'_>) -> Result<(), Full> {
         self.encode_front(self.data.len(), w)?;
         w.bytes(self.data)
     }
 
-    /// Writes what comes before so many bytes of data, if there is room for both.
+    /// Writes the fragment header, if there is also room for `len` bytes of data.
     pub(crate) fn encode_front(&self, len: usize, w: &mut Writer<'_>) -> Result<(), Full> {
         if FRAGMENT_HEADER_LEN.saturating_add(len) > w.room() {
             return Err(Full);
@@ -236,15 +238,15 @@ impl Fragment<'_> {
 }
 
 impl Ack {
-    /// Bytes of an ack with one run.
+    /// The length of an acknowledgement with one range.
     pub(crate) const LEN_MIN: usize = 16;
 
-    /// Writes it with as many runs as fit, or nothing.
+    /// Writes the frame with as many ranges as fit, or nothing if the first does not.
     pub(crate) fn encode(&self, w: &mut Writer<'_>) -> Result<(), Full> {
         let room = w.room().min(ACK_LEN_MAX).checked_sub(Self::LEN_MIN).ok_or(Full)?;
         let mut runs = self.ranges.as_slice().iter();
         let (first, last) = runs.next().copied().ok_or(Full)?;
-        // A step that does not fit 32 bits ends the list: older runs are not told.
+        // A gap or length that overflows 32 bits ends the list, and older ranges are omitted.
         let mut before = first;
         let step = |&(first, last): &(u64, u64)| {
             let gap = u32::try_from(before.checked_sub(last)?.checked_sub(1)?).ok()?;
@@ -273,7 +275,7 @@ impl Ack {
 }
 
 impl Credit {
-    /// Writes it whole, or nothing.
+    /// Writes the frame, or nothing if it does not fit.
     pub(crate) fn encode(&self, w: &mut Writer<'_>) -> Result<(), Full> {
         if CREDIT_LEN > w.room() {
             return Err(Full);

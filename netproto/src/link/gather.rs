@@ -1,31 +1,32 @@
-//! A datagram on its way out: some bytes are written for it, long contents stay in their messages.
+//! Scatter-gather output. Headers and short data are written to the caller's buffer, while longer
+//! data is referenced in the send queue.
 
 use crate::event::Class;
 use crate::id::Slot;
 
-/// A shorter content is copied: to gather it would cost more.
+/// Shorter data is copied, which is cheaper than a separate segment.
 const OUTSIDE_MIN: usize = 256;
-/// Contents of one datagram that stay where they are. The longest has two pages and parts of two
-/// more.
+/// The maximum number of referenced segments per datagram. The largest datagram can span two whole
+/// pages and parts of two more.
 pub(crate) const OUTSIDE_MAX: usize = 4;
 
-/// A stretch of a queued message that lies together.
+/// A contiguous segment of a queued message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Content {
     pub(crate) class: Class,
-    /// The bytes of the datagram's head that it comes behind.
+    /// The offset in the written bytes at which this segment is inserted.
     pub(crate) at: u16,
     pub(crate) number: u64,
     pub(crate) offset: u16,
     pub(crate) len: u16,
 }
 
-/// The contents of one datagram, in their order.
+/// The referenced segments of one datagram, in order.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Contents {
     list: [Content; OUTSIDE_MAX],
     count: usize,
-    /// Some of the datagram is of a message about remote memory.
+    /// Whether the datagram carries part of a remote memory message.
     pub(crate) is_paging: bool,
 }
 
@@ -35,12 +36,12 @@ impl Contents {
         Self { list: [none; OUTSIDE_MAX], count: 0, is_paging: false }
     }
 
-    /// Whether one of so many bytes stays where it is.
+    /// Whether a segment of `len` bytes should be referenced instead of copied.
     pub(crate) const fn takes(&self, len: usize) -> bool {
         len >= OUTSIDE_MIN && self.count < OUTSIDE_MAX
     }
 
-    /// Adds one, if [`Contents::takes`] said so.
+    /// Appends a segment that [`Contents::takes`] has accepted.
     pub(crate) fn add(&mut self, content: Content) {
         let place = self.list.get_mut(self.count);
         debug_assert!(place.is_some(), "there is room");
@@ -54,14 +55,15 @@ impl Contents {
         self.list.get(..self.count).unwrap_or_default()
     }
 
-    /// Their bytes together.
+    /// The total length of the segments.
     pub(crate) fn len(&self) -> usize {
         self.as_slice().iter().fold(0, |sum, content| sum.saturating_add(content.len.into()))
     }
 }
 
-/// A datagram to be sent, as [`crate::Transport::poll_transmit`] gives it: bytes that it wrote,
-/// with contents of queued messages between them. [`crate::Transport::parts`] has both.
+/// An outgoing datagram from [`crate::Transport::poll_transmit`]. It interleaves the bytes written
+/// to the buffer with segments of queued messages. [`crate::Transport::parts`] yields them in
+/// order.
 #[derive(Debug, Clone, Copy)]
 pub struct Transmit {
     pub(crate) slot: Slot,
@@ -70,46 +72,46 @@ pub struct Transmit {
 }
 
 impl Transmit {
-    /// Parts of one datagram, at most.
+    /// The maximum number of slices in a datagram.
     pub const PARTS_MAX: usize = 2 * OUTSIDE_MAX + 1;
 
-    /// To whom.
+    /// The destination.
     #[must_use]
     pub const fn slot(&self) -> Slot {
         self.slot
     }
 
-    /// Bytes that were written for it.
+    /// The number of bytes written to the caller's buffer.
     #[must_use]
     pub const fn head_len(&self) -> usize {
         self.head_len
     }
 
-    /// Its length on the wire.
+    /// The datagram's total length.
     #[must_use]
     pub fn len(&self) -> usize {
         self.head_len.saturating_add(self.contents.len())
     }
 
-    /// Whether it may be sent with the last of the memory: paging frees some.
+    /// Whether this is paging traffic, which may use the emergency reserves since it frees memory.
     #[must_use]
     pub const fn is_paging(&self) -> bool {
         self.contents.is_paging
     }
 
-    /// Its parts at most.
+    /// An upper bound on the number of slices in this datagram.
     #[must_use]
     pub fn parts_count(&self) -> usize {
         self.contents.as_slice().len().saturating_mul(2).saturating_add(1)
     }
 
-    /// Never: there is a header.
+    /// Always false, because every datagram has a header.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.head_len == 0
     }
 
-    /// Its bytes in order: `head` is what was written, `content` finds the rest.
+    /// Iterates over the slices. `head` holds the written bytes, and `content` resolves segments.
     pub(crate) fn parts<'a>(
         &'a self,
         head: &'a [u8],

@@ -1,4 +1,4 @@
-//! Hello and bye: which datagrams begin and end a session. The rules are told in [`super`].
+//! Opens and closes sessions, and rejects datagrams from other sessions. See [`super`].
 
 use super::payload::Holdable;
 use super::state::{Candidate, Context, HelloOwed, Identity, Link};
@@ -10,7 +10,7 @@ use crate::time::Instant;
 use crate::wire::header::{tag, Header, Incarnations};
 
 impl<C: Holdable> Link<C> {
-    /// Takes a hello that is for this node's slot.
+    /// Handles a hello addressed to this node's slot.
     pub(super) fn on_hello(
         &mut self,
         now: Instant,
@@ -34,7 +34,7 @@ impl<C: Holdable> Link<C> {
                 self.hello_owed =
                     Some(HelloOwed { own_session: session.own_session, to: Some(identity) });
             } else if named == (own, session.own_session) {
-                // The peer may still wait for a sign that we are in session.
+                // The peer may still be waiting for confirmation of the session.
                 session.is_ping_owed = true;
             } else {
                 return Err(DatagramError::StaleSession);
@@ -45,8 +45,8 @@ impl<C: Holdable> Link<C> {
             self.establish(now, candidate, cx);
             return Ok(());
         }
-        // One that answers somebody else begins nothing: else an old hello, repeated to the peer,
-        // would make it answer, and that answer would end a good session here.
+        // Ignore replies to an outdated hello. Otherwise an old hello that is replayed to the peer
+        // would trigger a reply that ends a healthy session here.
         if !is_unnamed || self.is_outdated(identity) {
             return Err(DatagramError::StaleSession);
         }
@@ -65,7 +65,7 @@ impl<C: Holdable> Link<C> {
         })
     }
 
-    /// Takes the peer's farewell.
+    /// Handles the peer's goodbye.
     pub(super) fn on_bye(
         &mut self,
         now: Instant,
@@ -81,9 +81,9 @@ impl<C: Holdable> Link<C> {
         Ok(())
     }
 
-    /// Lets a datagram that names our opening number begin the session, if it is from the
-    /// candidate. If another hello has come between, asks the sender to say who it is. Our
-    /// incarnation was checked before.
+    /// Establishes the session if a link datagram from the candidate echoes our `opening` number.
+    /// If another hello has replaced the candidate, a new hello asks the sender to identify itself.
+    /// The caller has checked the destination incarnation.
     pub(super) fn on_confirmation(&mut self, now: Instant, header: &Header, cx: &mut Context<'_>) {
         if self.is_closed || header.destination_session != self.opening {
             return;
@@ -98,7 +98,8 @@ impl<C: Holdable> Link<C> {
         }
     }
 
-    /// Checks that a datagram belongs to the present session. Our incarnation was checked before.
+    /// Checks that a datagram belongs to the current session. The caller has checked the
+    /// destination incarnation.
     pub(super) fn check_session(&self, header: &Header) -> Result<(), DatagramError> {
         let Some(session) = &self.session else {
             return Err(DatagramError::StaleSession);
@@ -119,7 +120,7 @@ impl<C: Holdable> Link<C> {
     }
 }
 
-/// Who says hello, and whom it names: an incarnation and a session.
+/// The sender of a hello, and the incarnation and session to which it is addressed.
 fn names_of(header: &Header) -> Option<(Identity, (Incarnation, u64))> {
     let Incarnations::Named { source, destination } = header.incarnations else {
         return None;
@@ -128,7 +129,7 @@ fn names_of(header: &Header) -> Option<(Identity, (Incarnation, u64))> {
     Some((identity, (destination, header.destination_session)))
 }
 
-/// Whether a datagram of a session is from this peer to our present incarnation.
+/// Whether a link datagram is from `peer` and addressed to the incarnation `own`.
 fn is_from(header: &Header, peer: Identity, own: Incarnation) -> bool {
     header.incarnations == Incarnations::Tag(tag(peer.incarnation, own))
         && header.source_session == peer.session

@@ -1,12 +1,14 @@
-//! The receiving queue of one class: fragments in, whole messages out, each as soon as its lane
-//! lets it.
+//! The receive queue of one class: reassembly, ordering and flow control.
 //!
-//! Invariants:
-//! - all messages below `base` were taken by the caller;
-//! - `ring[i]` is what is known of message `base + i`; nothing is kept past the window;
-//! - `held_bytes` is the announced length of all messages in the ring that were not taken;
-//! - nothing grows past what was reserved at the start, but for buffers, which are the pool's and
-//!   have its sizes.
+//! A message's entry is `Empty` until a fragment arrives, and `Partial` until all have arrived. It
+//! is then `Waiting` for its predecessors, `Delivered` to the ready queue, and finally `Taken` by
+//! the caller. Only that last step frees space in the receive window.
+//!
+//! # Invariants
+//! - The caller has consumed all messages below `base`.
+//! - `ring[i]` is the state of message `base + i`. Nothing beyond the window is stored.
+//! - `held_bytes` is the total announced length of the unconsumed messages in the ring.
+//! - No collection grows beyond its initial capacity. Payloads use fixed-size pool buffers.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -18,7 +20,7 @@ use crate::limits::{ASSEMBLIES_MAX, WINDOW_BYTES, WINDOW_MESSAGES};
 use crate::msg::Kind;
 use crate::pool::{Pool, Purpose};
 
-/// A message of which some fragments are still to come.
+/// A partially received message.
 #[derive(Debug)]
 struct Assembly {
     shape: Shape,
@@ -29,23 +31,23 @@ struct Assembly {
 #[derive(Debug)]
 enum Place {
     Empty,
-    /// Index of the assembly.
+    /// Being reassembled, at this index of `assemblies`.
     Partial(usize),
-    /// Whole, but not its lane's turn.
+    /// Complete, but waiting for a predecessor.
     Waiting(Shape, Vec<u8>),
-    /// Its turn has come; the caller has or will have it.
+    /// In the ready queue.
     Delivered,
     Taken,
 }
 
-/// What became of a fragment.
+/// The result of receiving a fragment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Taken {
     /// Received for the first time.
     New,
-    /// Received before.
+    /// A duplicate.
     Again,
-    /// Not taken: outside the window, or no memory. The sender will send it again.
+    /// Dropped because it is outside the window or there is no room. The sender will retransmit it.
     Refused,
 }
 
@@ -72,7 +74,7 @@ fn wide(number: usize) -> u64 {
 }
 
 impl Inbox {
-    /// An empty queue with all the room that it will ever need; `None` when there is no memory.
+    /// Allocates an empty queue at full capacity, or returns `None` if that fails.
     #[inline(never)]
     pub(crate) fn new(class: Class) -> Option<Self> {
         let window = *class.of(&WINDOW_MESSAGES);
@@ -99,7 +101,7 @@ impl Inbox {
         Some(inbox)
     }
 
-    /// Forgets everything, for a new session. Gives the number of whole messages forgotten.
+    /// Clears the queue for a new session, and returns the number of complete messages dropped.
     pub(crate) fn reset(&mut self, pool: &mut Pool) -> usize {
         let forgotten = self.ready.len().saturating_add(self.waiting);
         for (_, _, payload) in self.ready.drain(..) {
@@ -119,13 +121,13 @@ impl Inbox {
         forgotten
     }
 
-    /// How far the peer may send.
+    /// The current flow-control limits, in messages and bytes.
     fn limit(&self) -> (u64, u64) {
         let messages = self.base.saturating_add(wide(*self.class.of(&WINDOW_MESSAGES)));
         (messages, self.taken_bytes.saturating_add(wide(*self.class.of(&WINDOW_BYTES))))
     }
 
-    /// Takes a fragment.
+    /// Adds a fragment to its message, and delivers any messages that become ready.
     pub(crate) fn on_fragment(
         &mut self,
         fragment: &Fragment<'_>,
@@ -164,7 +166,7 @@ impl Inbox {
         }
     }
 
-    /// Finds room for a message of which nothing was received yet.
+    /// Starts reassembling a message, and returns the assembly's index if there is room.
     fn begin(&mut self, index: usize, fragment: &Fragment<'_>, pool: &mut Pool) -> Option<usize> {
         let len = usize::try_from(fragment.shape.message_len).ok()?;
         let held_bytes = self.held_bytes.saturating_add(len);
@@ -191,8 +193,8 @@ impl Inbox {
         self.deliver(index);
     }
 
-    /// Delivers what may be, from the message that has just become whole on: a message only ever
-    /// waits for lower ones.
+    /// Moves messages whose predecessors are delivered to the ready queue. The scan starts at the
+    /// newly completed message `from`, because no earlier message can depend on it.
     fn deliver(&mut self, from: usize) {
         let is_done = |place: &Place| matches!(place, Place::Delivered | Place::Taken);
         let mut all_before = self.ring.iter().take(from).all(is_done);
@@ -231,17 +233,17 @@ impl Inbox {
         }
     }
 
-    /// Whether a whole message can be taken.
+    /// Whether a message is ready for the caller.
     pub(crate) fn is_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    /// Messages that can be taken.
+    /// The number of ready messages.
     pub(crate) fn ready_len(&self) -> usize {
         self.ready.len()
     }
 
-    /// Takes the next whole message.
+    /// Removes the next ready message. Freeing a quarter of the window makes a credit due.
     pub(crate) fn pop(&mut self) -> Option<(Kind, Vec<u8>)> {
         let (number, kind, payload) = self.ready.pop_front()?;
         self.held_bytes = self.held_bytes.saturating_sub(payload.len());
@@ -262,31 +264,31 @@ impl Inbox {
         Some((kind, payload))
     }
 
-    /// Whether the peer must be told how far it may send.
+    /// Whether a credit frame is due.
     pub(crate) const fn is_credit_owed(&self) -> bool {
         self.is_credit_owed
     }
 
-    /// What to tell it.
+    /// The flow-control credit to advertise.
     pub(crate) fn credit(&self) -> Credit {
         let (messages, bytes) = self.limit();
         Credit { class: self.class, messages, bytes }
     }
 
-    /// It was told.
+    /// Records that the current credit was sent.
     pub(crate) fn on_credit_sent(&mut self) {
         self.told = self.limit();
         self.is_credit_owed = false;
     }
 
-    /// What told it was lost.
+    /// Schedules a new credit frame to replace a lost one.
     pub(crate) fn on_credit_lost(&mut self) {
         self.is_credit_owed = true;
     }
 }
 
 impl Assembly {
-    /// Takes what is new. The payload is as long as the farthest fragment reaches.
+    /// Copies a fragment unless it is a duplicate. The payload grows to the highest offset seen.
     fn add(&mut self, fragment: &Fragment<'_>) -> Taken {
         let start = usize::from(fragment.offset);
         let end = start.saturating_add(fragment.data.len());

@@ -1,36 +1,32 @@
-//! One reliable session with one peer, driven by [`crate::Transport`].
+//! A reliable link to one peer, driven by [`crate::Transport`].
 //!
-//! ```text
-//!             hello from the peer: remember it as candidate, owe a hello in answer
-//!            ┌──┐
-//!            │  v   a datagram that names our number and incarnation
-//!  new ──> Connecting ─────────────────────────────────────────────> Up
-//!            ^  hello each heartbeat                                 │ │ same, from a candidate:
-//!            │                                                       │ └─> Up again: Down (or
-//!            └───────────────────────────────────────────────────────┘     Restarted), then Up
-//!              silence, bye, violation: Down
-//! ```
-//! Each side numbers its sessions with the peer. A session is the pair of both sides' incarnations
-//! and numbers, and every datagram names all four; nothing of another session is ever taken. A side
-//! without a session says hello once per heartbeat, naming nobody; the answer is a hello that names
-//! whom it answers, even from a side that has a session: that goes on until the new one is
-//! confirmed. A new session begins only when the peer has repeated the number that this side has
-//! just chosen, so no delayed or repeated datagram of an old one can end it, nor can a hello alone.
+//! Each side chooses its own number for each session. A session is identified by both numbers and
+//! both incarnations, and its datagrams carry the numbers and a tag of the incarnations.
 //!
-//! Only datagrams of the session itself count as a sign of life: a peer that sends but does not
-//! hear goes down at both sides.
+//! # States
+//! - *Connecting*: the link sends an unaddressed hello at each heartbeat. It records the sender of
+//!   such a hello as the *candidate*, and replies with a hello addressed to it. The link comes up
+//!   when the peer echoes this node's incarnation and next session number.
+//! - *Up*: messages flow. Silence, a goodbye or a protocol violation reports `Down`, and returns
+//!   the link to connecting. Hellos are still answered, but the session continues until a new one
+//!   is confirmed. That reports `Down` or `Restarted`, and then `Up`.
+//! - *Closed*: this node has disconnected, and accepts no further session.
 //!
-//! Within a session:
+//! # Invariants
+//! - Frames from another session are never accepted.
+//! - A session is replaced only when the peer echoes a fresh number. Neither an old, replayed
+//!   datagram nor an unaddressed hello can end it.
+//! - Only datagrams of the current session reset the silence timer, so a path that fails in one
+//!   direction takes the link down on both sides.
 //!
-//! ```text
-//! send ─> outbox (a class) ─┐ fragments               fragments ┌─> inbox (a class) ─> messages
-//!                           ├─> packet ── the network ── packet ┤
-//!      copa + pacer: when ──┘    │ flight                  seen └─> credit: how far to send
-//!                   what became of it <──────────── ack: which packets came
-//! ```
-//! Every packet has its own number, whatever it carries; what a lost one carried leaves again in a
-//! later one. The classes share the congestion window: a class may use what it and the higher ones
-//! do not, and the fault class does not wait for the pacer either.
+//! # Data path
+//! Each class has an `outbox` that fragments messages, and an `inbox` that reassembles them and
+//! grants flow-control credit. `copa` and `pacer` decide when a packet may be sent. The receiver
+//! acknowledges packets from `seen`, and the sender tracks them in `flight`. The frames of a lost
+//! packet are retransmitted under a new packet number.
+//!
+//! The classes share one congestion window, but each counts only its own bytes in flight and those
+//! of higher classes against it. The fault class also bypasses the pacer.
 
 mod copa;
 mod filter;

@@ -1,11 +1,15 @@
-//! The sending queue of one class: messages in, fragments out, until they are acknowledged.
+//! The send queue of one class: fragmentation, flow control and retransmission.
 //!
-//! Invariants:
-//! - `messages` have the numbers `base..base + messages.len()`; the front one is not acknowledged;
-//! - a message's bytes, and references, are kept until all of it is acknowledged, not longer;
-//! - `lost` counts the fragments to be sent again, all in messages from `lost_from` on;
-//! - messages below `cursor` were sent whole, those above it not at all;
-//! - nothing grows past what was reserved at the start.
+//! A message waits until the peer's credit covers it, and is fragmented when it is first sent. Each
+//! fragment is then acknowledged, or is marked lost and retransmitted ahead of new data. If the
+//! path MTU shrinks, the message is refragmented and sent again in full.
+//!
+//! # Invariants
+//! - `messages` holds the numbers `base..base + messages.len()`, and the first is unacknowledged.
+//! - A message's buffers and references are released as soon as all of it is acknowledged.
+//! - `lost` counts the fragments to retransmit. None belongs to a message below `lost_from`.
+//! - Every fragment below message `cursor` has been sent or marked lost, and none above it has.
+//! - No collection grows beyond its initial capacity.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -25,13 +29,13 @@ use crate::msg::Kind;
 use crate::pool::{Pool, Purpose};
 use crate::wire::Writer;
 
-/// What is to be sent.
+/// A message to be queued.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Outgoing<I> {
     pub(crate) kind: Kind,
     pub(crate) lane: Lane,
     pub(crate) purpose: Purpose,
-    /// If it answers a request: a number for the pair, so that a second answer is seen.
+    /// For a page reply, the request ID and first page number, which identify duplicates.
     pub(crate) answers: Option<(u64, u64)>,
     pub(crate) pieces: I,
 }
@@ -41,15 +45,15 @@ struct OutMessage<C> {
     shape: Shape,
     answers: Option<(u64, u64)>,
     payload: Payload<C>,
-    /// Where it ends when all messages are laid end to end.
+    /// The total length of the class's messages up to and including this one, for flow control.
     end: u64,
     /// Bytes in each fragment but the last; zero before it is first sent.
     cut: u16,
-    /// How often it was cut anew.
+    /// Incremented on refragmentation, so that reports about the old fragments are ignored.
     cutting: u8,
     /// Fragments sent at least once.
     sent: u8,
-    /// Bits of fragments.
+    /// The mask of acknowledged fragments. `lost` is the mask of those to retransmit.
     acked: u64,
     lost: u64,
     is_done: bool,
@@ -88,24 +92,24 @@ pub(crate) struct Outbox<C> {
     messages: VecDeque<OutMessage<C>>,
     lists: Lists<C>,
     base: u64,
-    /// The message that is sent next, or of which some fragments are still to be.
+    /// The first message that has unsent fragments.
     cursor: u64,
     lost: u64,
     lost_from: u64,
     queued_bytes: usize,
-    /// Where the last message ends.
+    /// The total length of all messages queued in this session.
     end: u64,
     credit: (u64, u64),
     /// Number of the last message of each lane, and of the last strict one.
     lanes: Vec<Option<u64>>,
     strict: Option<u64>,
-    /// Queued messages that answer a request.
+    /// The number of unacknowledged page replies.
     answers: usize,
     was_busy: bool,
 }
 
 impl<C: Holdable> Outbox<C> {
-    /// An empty queue with all the room that it will ever need; `None` when there is no memory.
+    /// Allocates an empty queue at full capacity, or returns `None` if that fails.
     #[inline(never)]
     pub(crate) fn new(class: Class) -> Option<Self> {
         let mut messages = VecDeque::new();
@@ -138,7 +142,7 @@ impl<C: Holdable> Outbox<C> {
         (wide(*self.class.of(&WINDOW_MESSAGES)), wide(*self.class.of(&WINDOW_BYTES)))
     }
 
-    /// Forgets everything, for a new session.
+    /// Clears the queue for a new session.
     pub(crate) fn reset(&mut self, pool: &mut Pool) {
         for message in self.messages.drain(..) {
             message.payload.give_back((&mut self.lists, pool));
@@ -157,8 +161,8 @@ impl<C: Holdable> Outbox<C> {
         self.queued_bytes
     }
 
-    /// Takes a message, and says what it refers to. An answer that is queued or under way already
-    /// is not taken again: it will arrive.
+    /// Queues a message, and returns its zero-copy counts. Returns `Ok(None)` for a duplicate of an
+    /// unacknowledged reply, because the link will deliver the original.
     pub(crate) fn push<'a, I>(
         &mut self,
         out: Outgoing<I>,
@@ -210,7 +214,7 @@ impl<C: Holdable> Outbox<C> {
             && self.messages.iter().any(|one| one.answers == Some(answers) && !one.is_done)
     }
 
-    /// The place in its lane of the message that is about to be queued.
+    /// Appends the next message to its lane, and returns its ordering constraint.
     fn take_place(&mut self, lane: Lane) -> After {
         let number = self.next_number();
         let before = match lane {
@@ -224,7 +228,7 @@ impl<C: Holdable> Outbox<C> {
                 place.and_then(|place| place.replace(number)).max(self.strict)
             }
         };
-        // One that is further back than the receiver's window was taken long ago.
+        // A predecessor that is a full window behind is consumed before this message can be sent.
         let distance = before.and_then(|before| number.checked_sub(before));
         match distance.and_then(|distance| u16::try_from(distance).ok()) {
             Some(distance) if usize::from(distance) < *self.class.of(&WINDOW_MESSAGES) => {
@@ -242,7 +246,7 @@ impl<C: Holdable> Outbox<C> {
         usize::try_from(number.checked_sub(self.base)?).ok()
     }
 
-    /// The peer lets more be sent.
+    /// Raises the flow-control limits. A stale credit never lowers them.
     pub(crate) fn on_credit(&mut self, credit: &Credit) {
         self.credit.0 = self.credit.0.max(credit.messages);
         self.credit.1 = self.credit.1.max(credit.bytes);
@@ -258,8 +262,8 @@ impl<C: Holdable> Outbox<C> {
         message.is_some_and(|message| self.cursor < self.credit.0 && message.end <= self.credit.1)
     }
 
-    /// Writes the lowest lost fragment, or else a new one, of at most `data_max` bytes; a long
-    /// content is only named. What it carried, and whether it was sent before.
+    /// Writes the oldest lost fragment, or else a new one, with up to `data_max` bytes. Long data
+    /// is referenced in `out`. Returns the frame's record, and whether it is a retransmission.
     pub(crate) fn write_next(
         &mut self,
         data_max: u16,
@@ -325,7 +329,7 @@ impl<C: Holdable> Outbox<C> {
         Some(carried)
     }
 
-    /// Cuts a message that was begun anew if its fragments do not fit the path any more.
+    /// Refragments a message whose fragments exceed `data_max`, and marks all of them as lost.
     fn fit(&mut self, index: usize, data_max: u16) {
         let number = self.base.saturating_add(u64::try_from(index).unwrap_or(u64::MAX));
         let Some(message) = self.messages.get_mut(index).filter(|one| one.cut > data_max) else {
@@ -374,7 +378,7 @@ impl<C: Holdable> Outbox<C> {
         Some(Carried::Fragment { class: self.class, number, index: fragment, cutting })
     }
 
-    /// What a datagram carries of a queued message.
+    /// Resolves a datagram's reference to a segment of a queued message.
     pub(crate) fn content(&self, content: &Content) -> &[u8] {
         let message = self.index(content.number).and_then(|index| self.messages.get(index));
         let start = usize::from(content.offset);
@@ -382,7 +386,7 @@ impl<C: Holdable> Outbox<C> {
         message.and_then(|message| message.payload.stretches(range).next()).unwrap_or_default()
     }
 
-    /// A fragment has arrived. Whether the queue has room again that somebody was refused.
+    /// Records an acknowledged fragment, and returns whether a `Writable` event is due.
     pub(crate) fn on_arrived(
         &mut self,
         number: u64,
@@ -417,7 +421,7 @@ impl<C: Holdable> Outbox<C> {
         self.take_writable()
     }
 
-    /// A fragment is to be sent again.
+    /// Schedules a fragment for retransmission.
     pub(crate) fn on_lost(&mut self, number: u64, fragment: u8, cutting: u8) {
         let Some(message) = self.index(number).and_then(|index| self.messages.get_mut(index))
         else {

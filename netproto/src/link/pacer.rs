@@ -1,14 +1,14 @@
-//! When the next packet may leave, so that a window does not leave in one burst.
+//! Spaces out packets, so that a congestion window is not sent in one burst.
 
 use crate::time::{Duration, Instant};
 
-/// A driver that came late may make up for so much.
+/// The longest scheduling delay for which the sender may catch up.
 const LATENESS_MAX: Duration = Duration::from_ms(10);
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Pacer {
     next_at: Instant,
-    /// Nothing but the pacer kept the next packet back when the last one left.
+    /// Whether, at the last send, the next packet was blocked only by the pacer.
     is_waited_for: bool,
 }
 
@@ -17,19 +17,18 @@ impl Pacer {
         Self { next_at: Instant::ZERO, is_waited_for: false }
     }
 
-    /// Whether a packet may leave.
+    /// Whether a packet may be sent at `now`.
     pub(crate) fn is_open(&self, now: Instant) -> bool {
         self.next_at <= now
     }
 
-    /// When the next packet may leave.
+    /// When the next packet may be sent.
     pub(crate) const fn next_at(&self) -> Instant {
         self.next_at
     }
 
-    /// A packet has left; the next one that waits may leave `spacing` after it. If packets were
-    /// waiting, what the driver was late by is made up for; time in which there was nothing to send
-    /// is not.
+    /// Schedules the next packet `spacing` after this one. If packets were waiting, the interval
+    /// starts at the scheduled time, so that a late driver catches up. Idle time earns no credit.
     pub(crate) fn on_sent(&mut self, now: Instant, spacing: Duration, is_waited_for: bool) {
         let due = if self.is_waited_for && now.since(self.next_at) <= LATENESS_MAX {
             self.next_at

@@ -1,9 +1,8 @@
-//! The content of a queued message: bytes that were copied for it, and between them contents that
-//! it refers to.
+//! The payload of a queued message: copied bytes interleaved with zero-copy buffers.
 //!
-//! Invariants:
-//! - `held` is in the order of the message, and its contents do not overlap;
-//! - `len` is the bytes of both.
+//! # Invariants
+//! - The buffers in `held` are in message order, and do not overlap.
+//! - `len` is the total length of the copied bytes and these buffers.
 
 use alloc::vec::Vec;
 use core::fmt::Debug;
@@ -12,13 +11,14 @@ use core::ops::Range;
 use crate::limits::HELD_MAX;
 use crate::pool::{Pool, Purpose};
 
-/// A shorter content is copied: to refer to it would cost more.
+/// A shorter buffer is copied, which is cheaper than holding a reference.
 const HELD_LEN_MIN: usize = 1024;
 
-/// A content that messages may refer to, for as long as any of their packets may have to leave
-/// again: a clone is one more reference to the same bytes. They are the same, and as many, as long
-/// as there is a reference. If they do change nothing wrong is taken for right, as far as the
-/// checksums go: a packet that was under way is refused and leaves again.
+/// A shared buffer that a message can reference until it is acknowledged.
+///
+/// A clone must refer to the same bytes, whose length and contents must not change while a
+/// reference exists. If they change while a packet is being sent, it fails its checksum and is
+/// retransmitted.
 pub trait Holdable: AsRef<[u8]> + Clone + Debug {}
 
 impl<T: AsRef<[u8]> + Clone + Debug> Holdable for T {}
@@ -26,9 +26,9 @@ impl<T: AsRef<[u8]> + Clone + Debug> Holdable for T {}
 /// A piece of a message that is to be queued.
 #[derive(Debug)]
 pub enum Piece<'a, C> {
-    /// Is copied.
+    /// Bytes to copy.
     Bytes(&'a [u8]),
-    /// Is referred to, if that can be.
+    /// A buffer to reference. It is copied if it is short or too many are referenced.
     Held(&'a C),
 }
 
@@ -41,7 +41,7 @@ impl<C> Clone for Piece<'_, C> {
 impl<C> Copy for Piece<'_, C> {}
 
 impl<'a, C: Holdable> Piece<'a, C> {
-    /// What is in it.
+    /// The data of the piece.
     #[must_use]
     pub fn bytes(self) -> &'a [u8] {
         match self {
@@ -50,7 +50,7 @@ impl<'a, C: Holdable> Piece<'a, C> {
         }
     }
 
-    /// The content, if it is to be referred to.
+    /// The buffer and its length, if it qualifies for zero-copy.
     fn long(self) -> Option<(&'a C, usize)> {
         match self {
             Self::Bytes(_) => None,
@@ -64,10 +64,10 @@ impl<'a, C: Holdable> Piece<'a, C> {
 #[derive(Debug)]
 struct Held<C> {
     content: C,
-    /// Where it is in the message.
+    /// The buffer's offset in the message.
     at: usize,
     len: usize,
-    /// Bytes that were copied for what is before it.
+    /// The number of copied bytes that precede the buffer.
     copied: usize,
 }
 
@@ -84,13 +84,12 @@ pub(super) struct Payload<C> {
     len: usize,
 }
 
-/// Room for references, made beforehand: each for those of one message. So it is also the bound of
-/// how many there are.
+/// Preallocated reference lists, one per message. Their number limits the zero-copy messages.
 #[derive(Debug)]
 pub(super) struct Lists<C>(Vec<Vec<Held<C>>>);
 
 impl<C: Holdable> Lists<C> {
-    /// For so many messages; `None` when there is no memory.
+    /// Allocates lists for `count` messages, or returns `None` if that fails.
     pub(super) fn new(count: usize) -> Option<Self> {
         let mut lists = Vec::new();
         lists.try_reserve_exact(count).ok()?;
@@ -103,7 +102,7 @@ impl<C: Holdable> Lists<C> {
     }
 }
 
-/// What became of the contents of a new message that could have been referred to.
+/// How many of a message's zero-copy candidates were referenced, and how many had to be copied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Taken {
     pub(crate) held: u64,
@@ -111,13 +110,13 @@ pub(crate) struct Taken {
 }
 
 impl<C: Holdable> Payload<C> {
-    /// Of no bytes.
+    /// An empty payload.
     pub(super) const fn empty() -> Self {
         Self { copied: Vec::new(), held: Vec::new(), len: 0 }
     }
 
-    /// Puts a message together. What can't be referred to since there are so many references is
-    /// copied. `None` if there is no memory; nothing is kept then.
+    /// Builds a payload, and copies the buffers that exceed the zero-copy limits. If no pool buffer
+    /// is available, it returns `None` and retains nothing.
     pub(super) fn new<'a>(
         pieces: impl Iterator<Item = Piece<'a, C>> + Clone,
         purpose: Purpose,
@@ -163,7 +162,7 @@ impl<C: Holdable> Payload<C> {
         self.len = self.len.saturating_add(len);
     }
 
-    /// Gives all back, and up what it refers to.
+    /// Drops the references, and returns the buffer and the list to their pools.
     pub(super) fn give_back(mut self, (lists, pool): (&mut Lists<C>, &mut Pool)) {
         pool.put(self.copied);
         if self.held.capacity() > 0 {
@@ -176,7 +175,7 @@ impl<C: Holdable> Payload<C> {
         self.len
     }
 
-    /// The bytes of a range, in the stretches that lie together. Those past the end are left out.
+    /// Iterates over the contiguous slices of `range`, clamped to the payload's length.
     pub(super) fn stretches(&self, range: Range<usize>) -> impl Iterator<Item = &[u8]> {
         let (mut at, end) = (range.start, range.end.min(self.len));
         let mut next = self.held.partition_point(|held| held.end() <= at);

@@ -1,4 +1,4 @@
-//! Which bytes of a message were received: a few intervals with gaps between them.
+//! The byte ranges of a message that have been received.
 //!
 //! Invariant: `runs[..len]` are ascending, not empty, and do not touch.
 
@@ -20,13 +20,13 @@ impl Pieces {
         self.runs.get(..self.len).unwrap_or_default()
     }
 
-    /// Adds the bytes from `start` up to `end`, which are some. Refused when they would make more
-    /// intervals than there is room for, which a sender's cuts never do.
+    /// Adds the nonempty range `start..end`. It is refused if there would be more than `PIECES_MAX`
+    /// ranges, which regular fragmentation never causes.
     pub(crate) fn add(&mut self, start: usize, end: usize) -> Taken {
         let (Ok(start), Ok(end)) = (u32::try_from(start), u32::try_from(end)) else {
             return Taken::Refused;
         };
-        // The runs that overlap or touch the new one become one with it.
+        // Merge all ranges that overlap or touch the new one.
         let first = self.runs().iter().take_while(|run| run.1 < start).count();
         let touching = self.runs().iter().skip(first).take_while(|run| run.0 <= end);
         let (mut low, mut high, mut count) = (start, end, 0_usize);
@@ -58,7 +58,7 @@ impl Pieces {
         Taken::New
     }
 
-    /// Whether all bytes up to `len` are there.
+    /// Whether all `len` bytes have been received.
     pub(crate) fn covers(&self, len: usize) -> bool {
         len == 0 || matches!(self.runs(), [(0, end)] if usize::try_from(*end) == Ok(len))
     }

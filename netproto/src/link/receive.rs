@@ -1,4 +1,4 @@
-//! What a datagram does to a link.
+//! The receive path of a link.
 
 use super::copa::Arrival;
 use super::flight::{Carried, Fate, Outcome, Sent};
@@ -16,7 +16,7 @@ use crate::wire::header::{is_to, Incarnations};
 use crate::wire::{DatagramKind, Header, Reader};
 
 impl<C: Holdable> Link<C> {
-    /// Takes a datagram from the peer's slot for ours.
+    /// Handles a datagram whose source and destination slots have been checked.
     pub(crate) fn on_datagram(
         &mut self,
         now: Instant,
@@ -25,7 +25,7 @@ impl<C: Holdable> Link<C> {
         cx: &mut Context<'_>,
     ) -> Result<(), DatagramError> {
         match (header.kind, header.incarnations) {
-            // One that names our former incarnation still tells that the peer wants to connect.
+            // A hello may be unaddressed, so `on_hello` checks the incarnation itself.
             (DatagramKind::Hello, _) => self.on_hello(now, header, body, cx),
             (DatagramKind::Bye, Incarnations::Named { destination, .. }) => {
                 if destination == cx.config.incarnation {
@@ -68,7 +68,7 @@ impl<C: Holdable> Link<C> {
             let frame = Frame::decode(&mut r).map_err(|_| DatagramError::Malformed)?;
             is_refused |= self.on_frame(now, &frame, cx)? == Taken::Refused;
         }
-        // What was not taken must come again.
+        // Do not acknowledge a packet with a refused fragment, so that the peer retransmits it.
         if let Some(session) = self.session.as_mut().filter(|_| header.packet > 0 && !is_refused) {
             session.seen.on_packet(now, cx.config.ack_delay, header.packet);
         }
@@ -133,7 +133,7 @@ impl<C: Holdable> Link<C> {
         let tell = |carried, fate| settle(carried, fate, send, recv, cx.pool, &mut writable);
         let outcome =
             flight.on_ack(now, ack, &mut session.rtt, tell).map_err(|_| DatagramError::BadAck)?;
-        // Short packets are faster, and urgent ones may pass by the queue that the others stand in.
+        // Exclude misleading samples: small packets are faster, and urgent ones may bypass queues.
         let long = self.mtu_payload / 4 * 3;
         let only_urgent = used == used_by_faults;
         let tells = |sent: &Sent| sent.bytes >= long && (sent.class != Class::Fault || only_urgent);
@@ -159,7 +159,7 @@ impl<C: Holdable> Link<C> {
         Ok(())
     }
 
-    /// Lets time pass for what is in flight.
+    /// Runs the loss detection timers, and passes the results to congestion control.
     pub(super) fn on_flight_time(&mut self, now: Instant, cx: &mut Context<'_>) {
         let Self { flight, session, send, recv, .. } = self;
         let Some(session) = session.as_mut() else {
@@ -185,7 +185,7 @@ impl<C: Holdable> Link<C> {
         counters.tx_probes = counters.tx_probes.saturating_add(outcome.is_probe.into());
     }
 
-    /// Remembers a ping to answer. When too many are owed the oldest is forgotten.
+    /// Schedules a pong. If too many are pending, the oldest is dropped.
     fn owe_pong(&mut self, stamp: u64) {
         if let Some(session) = &mut self.session {
             session.pongs.rotate_right(1);
@@ -206,7 +206,7 @@ impl<C: Holdable> Link<C> {
     }
 }
 
-/// Tells a queue what became of what it had sent.
+/// Reports an acknowledged or lost frame to the queue that produced it.
 fn settle<C: Holdable>(
     carried: Carried,
     fate: Fate,

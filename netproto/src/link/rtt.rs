@@ -5,10 +5,10 @@ use crate::config::Config;
 use crate::limits::RTO_DOUBLINGS_MAX;
 use crate::time::{Duration, Instant};
 
-/// For how long the least round trip counts: the path may change.
+/// How long a minimum RTT remains valid. It expires because the path may change.
 const LEAST_WINDOW: Duration = Duration::from_ms(10_000);
 
-/// The estimate of one session. All classes share it, for they share the path.
+/// The round-trip time (RTT) estimate of a session. All classes share it, as they share the path.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Rtt {
     smoothed: Option<Duration>,
@@ -17,7 +17,7 @@ pub(crate) struct Rtt {
     rto_initial: Duration,
     rto_min: Duration,
     rto_max: Duration,
-    /// The peer may hold an acknowledgement back so long.
+    /// The longest time for which the peer is expected to delay an acknowledgement.
     ack_delay: Duration,
 }
 
@@ -38,13 +38,13 @@ impl Rtt {
         self.smoothed
     }
 
-    /// The least of the last seconds.
+    /// The minimum RTT within `LEAST_WINDOW`.
     pub(crate) fn least(&self) -> Option<Duration> {
         self.least.get()
     }
 
-    /// Takes a measured round trip, of which the peer says that it held the answer back for
-    /// `held`; gives it without that. It can't make a round trip shorter than the least.
+    /// Adds a sample, and returns it less the peer's reported acknowledgement delay, `held`. This
+    /// correction never takes a sample below the minimum RTT.
     pub(crate) fn on_sample(&mut self, now: Instant, raw: Duration, held: Duration) -> Duration {
         let least = self.least.get().unwrap_or(raw);
         let sample = if raw > least { raw.minus(held).max(least) } else { raw };
@@ -64,11 +64,11 @@ impl Rtt {
         sample
     }
 
-    /// The timeout after it has run out `doublings` times without progress.
+    /// The retransmission timeout after `doublings` consecutive expiries.
     pub(crate) fn rto(&self, doublings: u32) -> Duration {
         let base = match self.smoothed {
             None => self.rto_initial,
-            // The margin has a floor, as the measured variation of a quiet path is nearly none.
+            // The margin needs a floor, because the variation on a quiet path is almost zero.
             Some(smoothed) => {
                 smoothed.plus(self.variation.times(4).max(self.rto_min)).plus(self.ack_delay)
             }
@@ -77,8 +77,7 @@ impl Rtt {
         base.times(factor).min(self.rto_max)
     }
 
-    /// How long to wait for a sign of the last packet before one is sent to ask for it (RFC 8985,
-    /// 7.2); never longer than the timeout.
+    /// The delay before a tail loss probe (RFC 8985, 7.2), capped at the retransmission timeout.
     pub(crate) fn probe_timeout(&self) -> Duration {
         let patience = match self.smoothed {
             None => self.rto_initial,

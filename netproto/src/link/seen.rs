@@ -1,10 +1,10 @@
-//! Which packets of the peer were received, and when to tell.
+//! Records received packet numbers, and schedules their acknowledgement.
 
 use super::frame::{Ack, Ranges};
 use crate::limits::ACK_EVERY;
 use crate::time::{Duration, Instant};
 
-/// When the peer is to be told what was received.
+/// When the next acknowledgement is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Due {
     Never,
@@ -12,7 +12,7 @@ enum Due {
     AtOnce,
 }
 
-/// The packets received in a session, as far as it matters.
+/// The most recent ranges of packets received in a session.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Seen {
     ranges: Ranges,
@@ -30,8 +30,8 @@ impl Seen {
         self.ranges.as_slice().first().map_or(0, |(_, last)| *last)
     }
 
-    /// Notes a packet that is to be acknowledged. One that comes out of its turn, or again, is told
-    /// at once; the others may wait for company.
+    /// Records a packet. The acknowledgement is immediate for a reordered or duplicate packet and
+    /// after `ACK_EVERY` packets, and is delayed otherwise.
     pub(crate) fn on_packet(&mut self, now: Instant, ack_delay: Duration, packet: u64) {
         let largest = self.largest();
         let is_next = packet == largest.saturating_add(1);
@@ -50,7 +50,7 @@ impl Seen {
 
     fn insert(&mut self, packet: u64) {
         let runs = self.ranges.as_mut_slice();
-        // The first run that is not wholly above the packet and apart from it.
+        // Find the first range that touches the packet, contains it or lies below it.
         let is_near = |(first, _): &(u64, u64)| *first <= packet.saturating_add(1);
         let at = runs.iter().position(is_near).unwrap_or(runs.len());
         let Some((first, last)) = runs.get_mut(at) else {
@@ -76,7 +76,7 @@ impl Seen {
         }
     }
 
-    /// Whether an acknowledgement must leave now.
+    /// Whether an acknowledgement must be sent now.
     pub(crate) fn is_due(&self, now: Instant) -> bool {
         match self.due {
             Due::Never => false,
@@ -85,7 +85,7 @@ impl Seen {
         }
     }
 
-    /// When an acknowledgement must leave, if later than at once.
+    /// The deadline of a delayed acknowledgement.
     pub(crate) const fn deadline(&self) -> Option<Instant> {
         match self.due {
             Due::At(due) => Some(due),
@@ -93,13 +93,13 @@ impl Seen {
         }
     }
 
-    /// The acknowledgement to add to a datagram that leaves: one that is due, even if later.
+    /// The pending acknowledgement, even if it is not due yet, so that it can be piggybacked.
     pub(crate) fn ack(&self, now: Instant) -> Option<Ack> {
         let is_wanted = self.due != Due::Never;
         is_wanted.then(|| Ack { ranges: self.ranges, delay: now.since(self.largest_at) })
     }
 
-    /// The acknowledgement has left.
+    /// Records that the acknowledgement was sent.
     pub(crate) fn on_ack_sent(&mut self) {
         self.due = Due::Never;
         self.unacked = 0;

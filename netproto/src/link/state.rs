@@ -1,4 +1,4 @@
-//! What a link knows, and how a session begins and ends.
+//! The state of a link, and the setup and teardown of its sessions.
 
 use alloc::collections::VecDeque;
 
@@ -21,12 +21,12 @@ use crate::stats::Counters;
 use crate::time::Instant;
 use crate::wire::header::tag;
 
-/// What a link may use of the transport that owns it.
+/// The parts of the transport that its links share.
 #[derive(Debug)]
 pub(crate) struct Context<'a> {
     pub(crate) config: &'a Config,
     pub(crate) counters: &'a mut Counters,
-    /// Has room for what one datagram or one end of a session causes.
+    /// The event queue. It has room for the events of one datagram or of a session's end.
     pub(crate) events: &'a mut VecDeque<Event>,
     pub(crate) pool: &'a mut Pool,
 }
@@ -38,32 +38,32 @@ pub(super) struct Identity {
     pub(super) session: u64,
 }
 
-/// A peer that said hello.
+/// The identity and parameters from a peer's hello.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Candidate {
     pub(super) identity: Identity,
     pub(super) hello: Hello,
 }
 
-/// A hello that must leave: our number in it, and whom it answers.
+/// A hello to send, with our session number and, for a reply, its addressee.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct HelloOwed {
     pub(super) own_session: u64,
     pub(super) to: Option<Identity>,
 }
 
-/// The present session.
+/// The state of an established session.
 #[derive(Debug)]
 pub(super) struct Session {
     pub(super) peer: Identity,
     pub(super) own_session: u64,
-    /// What stands for both incarnations in what we send, and in what we receive.
+    /// The incarnation tags of outgoing and incoming datagrams.
     pub(super) tag_out: u64,
     pub(super) tag_in: u64,
     pub(super) last_heard: Instant,
     pub(super) ping_at: Instant,
     pub(super) is_ping_owed: bool,
-    /// The time in the last ping; only its pong measures.
+    /// The timestamp of the last ping. Only the matching pong yields an RTT sample.
     pub(super) ping_stamp: Option<u64>,
     pub(super) pongs: [Option<u64>; PONGS_OWED_MAX],
     pub(super) rtt: Rtt,
@@ -72,7 +72,7 @@ pub(super) struct Session {
     pub(super) pacer: Pacer,
 }
 
-/// The last session, present or past.
+/// The peer of the current or most recent session.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Known {
     pub(super) peer: Candidate,
@@ -83,24 +83,24 @@ pub(super) struct Known {
 #[derive(Debug)]
 pub(crate) struct Link<C> {
     pub(super) slot: Slot,
-    /// The number of the next session. Only grows, so it is not in any datagram of an old one, and
-    /// can't be guessed, so whoever names it has been answered.
+    /// Our number for the next session. It only increases, so no old datagram contains it. It is
+    /// also unpredictable, so a peer that echoes it must have received our hello.
     pub(super) opening: u64,
     pub(super) hello_at: Instant,
     pub(super) hello_owed: Option<HelloOwed>,
     pub(super) hello_packet: u64,
     pub(super) candidate: Option<Candidate>,
     pub(super) session: Option<Session>,
-    /// Beginnings of sessions that the caller has not taken yet. It may still be busy with an
-    /// earlier one, so until then nothing is said or heard in the present one.
+    /// The number of `Up` events that the caller has not polled. Until it has, it may be acting on
+    /// an earlier session, so no message is accepted from it or delivered to it.
     untold: u32,
-    /// Classes with room again of which the caller has not heard yet.
+    /// The classes for which a `Writable` event is already queued.
     pub(super) is_writable_untold: [bool; CLASS_COUNT],
     pub(super) known: Option<Known>,
-    /// The session whose peer is to be told that we leave.
+    /// The session for which a goodbye must be sent.
     pub(super) bye_owed: Option<(Identity, u64)>,
     pub(super) is_closed: bool,
-    /// Longest datagram that the path takes.
+    /// The maximum datagram size on the path.
     pub(super) mtu_payload: u16,
     pub(super) flight: Flight,
     pub(super) send: [Outbox<C>; CLASS_COUNT],
@@ -108,8 +108,8 @@ pub(crate) struct Link<C> {
 }
 
 impl<C: Holdable> Link<C> {
-    /// Puts a link that begins to connect into its place; `None` when there is no memory. It is
-    /// not handed from function to function: a kernel's stack is small.
+    /// Creates a connecting link in `place`, or returns `None` if allocation fails. The link is not
+    /// returned by value, because kernel stacks are small.
     #[inline(never)]
     pub(crate) fn place(
         place: &mut Option<Self>,
@@ -144,7 +144,7 @@ impl<C: Holdable> Link<C> {
         self.slot
     }
 
-    /// Begins a session with a candidate that has named our opening number.
+    /// Starts a session with a peer that has echoed `opening`, and ends any previous session.
     pub(super) fn establish(&mut self, now: Instant, peer: Candidate, cx: &mut Context<'_>) {
         let incarnation = peer.identity.incarnation;
         if let Some(old) = &self.session {
@@ -173,7 +173,7 @@ impl<C: Holdable> Link<C> {
             copa: self.congestion(cx.config),
             pacer: Pacer::new(),
         });
-        // Room for eight million steps at least.
+        // Steps of up to 2^40 from a start below 2^63 allow at least eight million sessions.
         let step = ((cx.config.random)() >> 24).saturating_add(1);
         self.opening = self.opening.saturating_add(step);
         self.candidate = None;
@@ -186,7 +186,7 @@ impl<C: Holdable> Link<C> {
         cx.events.push_back(Event::Up { slot, incarnation });
     }
 
-    /// The caller has taken an event.
+    /// Records that the caller has polled an event.
     pub(crate) fn on_told(&mut self, event: &Event) {
         match event {
             Event::Up { .. } => self.untold = self.untold.saturating_sub(1),
@@ -195,12 +195,12 @@ impl<C: Holdable> Link<C> {
         }
     }
 
-    /// Whether there is a session that the caller knows of.
+    /// Whether a session exists and the caller has polled its `Up` event.
     fn is_up(&self) -> bool {
         self.session.is_some() && self.untold == 0
     }
 
-    /// Ends the session, if there is one, and says why.
+    /// Ends the session, if there is one, and queues a `Down` event.
     pub(super) fn end(&mut self, now: Instant, reason: DownReason, cx: &mut Context<'_>) {
         let Some(session) = &self.session else {
             return;
@@ -211,7 +211,7 @@ impl<C: Holdable> Link<C> {
         cx.events.push_back(Event::Down { slot, incarnation, reason });
     }
 
-    /// Ends the session without a word.
+    /// Ends the session and discards its messages, without an event.
     fn end_with(&mut self, now: Instant, cx: &mut Context<'_>) {
         let Some(session) = self.session.take() else {
             return;
@@ -232,7 +232,7 @@ impl<C: Holdable> Link<C> {
         self.hello_at = now;
     }
 
-    /// Leaves: no session from now on, and the peer is told.
+    /// Closes the link permanently, and schedules a goodbye if there was a session.
     pub(crate) fn close(&mut self, now: Instant, cx: &mut Context<'_>) {
         self.is_closed = true;
         if let Some(session) = &self.session {
@@ -247,7 +247,7 @@ impl<C: Holdable> Link<C> {
         self.end(now, DownReason::Silence, cx);
     }
 
-    /// Queues a message; `None` if it was queued before.
+    /// Queues a message. Returns `Ok(None)` for a duplicate reply.
     pub(crate) fn send<'a, I>(
         &mut self,
         class: Class,
@@ -264,7 +264,7 @@ impl<C: Holdable> Link<C> {
         class.of_mut(&mut self.send).push(out, cx.pool)
     }
 
-    /// The path takes datagrams of so many bytes from now on.
+    /// Sets the maximum datagram size, and restarts congestion control.
     pub(crate) fn set_mtu(&mut self, mtu_payload: u16, config: &Config) {
         self.mtu_payload = mtu_payload;
         let copa = self.congestion(config);
@@ -273,7 +273,7 @@ impl<C: Holdable> Link<C> {
         }
     }
 
-    /// Whether the path seems to drop long datagrams only: then none but the shortest are sent.
+    /// Falls back to the minimum datagram size, because the path seems to drop larger ones.
     pub(super) fn fall_back(&mut self, cx: &mut Context<'_>) {
         if self.mtu_payload > MTU_PAYLOAD_MIN {
             log::info!("peer {}: datagrams of {} bytes get lost", self.slot, self.mtu_payload);
@@ -288,26 +288,26 @@ impl<C: Holdable> Link<C> {
         Copa::new(config, packet_bytes, packet_bytes.saturating_mul(packets_max))
     }
 
-    /// Whether a whole message of the class waits.
+    /// Whether a message of `class` is ready for the caller.
     pub(crate) fn is_ready(&self, class: Class) -> bool {
         self.is_up() && class.of(&self.recv).is_ready()
     }
 
-    /// Takes the next whole message of the class, which may open the peer's window again.
+    /// Removes the next ready message of `class`, which may reopen the receive window.
     pub(crate) fn pop_message(&mut self, class: Class, cx: &mut Context<'_>) -> Option<Message> {
         let (kind, payload) = class.of_mut(&mut self.recv).pop()?;
         cx.pool.forget(&payload);
         Some(Message { from: self.slot, class, kind, payload })
     }
 
-    /// Gives the peer back the time that this node stood still.
+    /// Extends the peer's silence deadline by the time for which this node was stalled.
     pub(crate) fn forgive(&mut self, now: Instant, stood_still: crate::Duration) {
         if let Some(session) = &mut self.session {
             session.last_heard = session.last_heard.after(stood_still).min(now);
         }
     }
 
-    /// What is known about the peer.
+    /// A snapshot of the link's status.
     pub(crate) fn info(&self) -> PeerInfo {
         let state = match &self.known {
             _ if self.is_up() => PeerState::Up,

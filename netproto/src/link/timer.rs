@@ -1,4 +1,4 @@
-//! What time does to a link.
+//! The timers of a link.
 
 use super::payload::Holdable;
 use super::state::{Context, HelloOwed, Link, Session};
@@ -7,7 +7,7 @@ use crate::event::DownReason;
 use crate::time::Instant;
 
 impl<C: Holdable> Link<C> {
-    /// Lets time pass.
+    /// Runs the silence, hello, heartbeat and loss detection timers.
     pub(crate) fn on_time(&mut self, now: Instant, cx: &mut Context<'_>) {
         if self.is_closed {
             return;
@@ -30,7 +30,7 @@ impl<C: Holdable> Link<C> {
         self.on_flight_time(now, cx);
     }
 
-    /// When time will do something next.
+    /// The earliest deadline of any timer, including delayed acknowledgements and pacing.
     pub(crate) fn deadline(&self, config: &Config) -> Option<Instant> {
         if self.is_closed {
             return None;

@@ -1,4 +1,4 @@
-//! What a link sends next.
+//! The transmit path of a link: selects and encodes the next datagram.
 
 use super::flight::Carried;
 use super::frame::{encode_ping, encode_pong};
@@ -25,7 +25,7 @@ pub(crate) enum Urgency {
     Bulk,
 }
 
-/// The frames in a packet that must arrive.
+/// The frames of a packet that need an acknowledgement.
 struct Load {
     carried: [Carried; CARRIED_MAX],
     len: usize,
@@ -81,7 +81,7 @@ impl<C: Holdable> Link<C> {
         may.then_some(class)
     }
 
-    /// As above, if it may leave now.
+    /// Like [`Self::class_in_window`], but also applies pacing, which faults and probes bypass.
     fn class_to_send(&self, now: Instant) -> Option<Class> {
         let session = self.session.as_ref()?;
         let class = self.class_in_window()?;
@@ -91,7 +91,7 @@ impl<C: Holdable> Link<C> {
         may.then_some(class)
     }
 
-    /// When the pacer lets go what only it keeps back.
+    /// The send time of a packet that is blocked only by the pacer.
     pub(super) fn pacer_deadline(&self) -> Option<Instant> {
         let session = self.session.as_ref()?;
         self.class_in_window().map(|_| session.pacer.next_at())
@@ -117,7 +117,7 @@ impl<C: Holdable> Link<C> {
         self.write_frames(now, buffer, cx)
     }
 
-    /// What a datagram carries of a queued message.
+    /// Resolves a datagram's reference to a segment of a queued message.
     pub(crate) fn content(&self, content: &Content) -> &[u8] {
         content.class.of(&self.send).content(content)
     }
@@ -195,7 +195,7 @@ impl<C: Holdable> Link<C> {
             if let Some(class) = class {
                 self.write_fragments(class, &mut load, (&mut w, &mut contents), cx);
             }
-            // One that is not due yet saves a datagram later.
+            // Piggyback an acknowledgement that is not due yet, to save a datagram later.
             write_ack(now, self.session.as_mut()?, &mut w);
             w.len()
         };
@@ -225,7 +225,7 @@ impl<C: Holdable> Link<C> {
         Some(transmit)
     }
 
-    /// A packet that must arrive leaves.
+    /// Records a packet that needs an acknowledgement, for loss detection and pacing.
     fn note_sent(&mut self, now: Instant, len: usize, load: &Load) {
         let bytes = u16::try_from(len).unwrap_or(u16::MAX);
         self.flight.on_sent(now, bytes, load.class, load.as_slice());
@@ -280,11 +280,11 @@ fn write_ack(now: Instant, session: &mut Session, w: &mut Writer<'_>) {
     }
 }
 
-/// Writes the ping and the pongs that are owed.
+/// Writes the pending pongs and ping.
 fn write_signs_of_life(now: Instant, session: &mut Session, w: &mut Writer<'_>) {
     for pong in &mut session.pongs {
         if let Some(stamp) = pong.take() {
-            // Room for these is asserted with the limits.
+            // An assertion in `limits` guarantees that these frames fit.
             let written = encode_pong(stamp, w);
             debug_assert!(written.is_ok());
         }

@@ -1,4 +1,4 @@
-//! The congestion control by itself: a path of 10 ms and 1000 packets a second, in steps.
+//! Unit tests of congestion control, on a path with a minimum round trip of 10 ms.
 
 use super::*;
 use crate::id::{Incarnation, Slot};
@@ -34,7 +34,7 @@ fn starts_fast_and_stops_at_a_queue() {
     round(&mut copa, 10, 10_000, 0);
     round(&mut copa, 20, 10_000, 0);
     assert_eq!(copa.window(), 64 * PACKET);
-    // Twice as fast as the window in a round trip.
+    // Slow start paces at two windows per round trip.
     assert_eq!(copa.spacing(PACKET), Duration::from_ns(10_000_000 / 128));
     round(&mut copa, 40, 20_000, 0);
     assert!(copa.window() <= 66 * PACKET, "the queue ends the start: {}", copa.window());
@@ -87,7 +87,7 @@ fn a_retreat_finds_out_that_nobody_else_is_there() {
     let window = copa.window();
     let before = copa.retreat.map_or(0, |retreat| retreat.window_before);
     assert!(window < before / 3, "{window} of {before}");
-    // Somebody else is there: as before, and later again.
+    // The queue stays full, so the window is restored and the next retreat is scheduled.
     (1..=3).for_each(|at| round(&mut copa, now_ms + 30 * at, 30_000, 0));
     assert!(copa.retreat.is_none() && copa.retreat_in == 2 * RETREAT_FIRST);
     assert!(copa.window() > before / 2);
@@ -100,7 +100,7 @@ fn a_retreat_finds_out_that_nobody_else_is_there() {
     assert_eq!(copa.inverse_delta_before, INVERSE_DELTA);
 }
 
-/// Acknowledges so many packets of 40 at once, all of the same round trip.
+/// Acknowledges `packets` packets at one instant, with a window of 40 packets.
 fn bunch(copa: &mut Copa, now_us: u64, round_trip_us: u64, packets: u64) {
     copa.window = 40 * PACKET;
     let arrival = Arrival {
@@ -127,7 +127,7 @@ fn what_comes_in_bunches_is_counted_in_bunches() {
     let unit = copa.unit();
     assert!((8 * PACKET..10 * PACKET).contains(&unit), "{unit}");
     assert_eq!(copa.ahead(), copa.spacing(unit - PACKET));
-    // A single large one among many counts little, and two at the same instant count as one.
+    // One large bunch has little effect, and simultaneous acknowledgements form one bunch.
     bunch(&mut copa, 220_000, 10_000, 40);
     assert!(copa.unit() < 2 * unit);
     for at in 0..400 {
@@ -140,7 +140,7 @@ fn what_comes_in_bunches_is_counted_in_bunches() {
     assert_eq!(copa.unit(), BUNCH_MAX, "no longer than what leaves a host in one piece");
 }
 
-/// A delay that would be a queue of many packets is what a few bunches take.
+/// Bunches increase both the step and the tolerated queueing delay.
 #[test]
 fn a_step_of_bunches_at_most_doubles_the_window() {
     let mut copa = copa();

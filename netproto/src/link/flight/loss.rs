@@ -1,28 +1,28 @@
-//! Which packets are lost.
+//! Time-based loss detection (RACK, RFC 8985).
 //!
-//! Loss is told by time (RACK, RFC 8985): a packet is lost when one sent after it has arrived and
-//! it could have arrived as well, give or take a reordering window, which grows when it proves too
-//! short. The tail of a flight is probed once, then the retransmission timeout (RFC 6298) runs.
+//! A packet is lost if a later one has been acknowledged, and a round trip plus a reordering window
+//! has passed since it was sent. Spurious losses widen that window. If acknowledgements stop, one
+//! tail loss probe is sent, and then the retransmission timeout (RFC 6298) applies.
 
 use super::{Carried, Fate, Flight, Outcome, State};
 use crate::limits::REORDER_PACKETS_MAX;
 use crate::link::rtt::Rtt;
 use crate::time::{Duration, Instant};
 
-/// Round trips after which a reordering window that was widened is narrow again.
+/// The number of round trips after which a widened reordering window is reset.
 const REORDER_ROUNDS: u64 = 16;
-/// Timeouts in a row after which long packets are suspected.
+/// The number of consecutive timeouts after which an MTU black hole is suspected.
 const DOUBLINGS_LONG: u32 = 3;
 
 impl Flight {
-    /// How much later than it could have a packet may arrive.
+    /// The extra delay allowed for reordering before a packet is declared lost.
     fn reorder_window(&self, rtt: &Rtt) -> Duration {
         let least = rtt.least().unwrap_or(Duration::ZERO);
         let most = rtt.smoothed().unwrap_or(Duration::ZERO);
         least.times(self.reorder_quarters).over(4).min(most)
     }
 
-    /// Gives up what should have arrived by now (RFC 8985, 6.2 step 5).
+    /// Declares overdue packets lost (RFC 8985, 6.2 step 5).
     pub(super) fn detect_lost(
         &mut self,
         now: Instant,
@@ -77,7 +77,7 @@ impl Flight {
         self.each_carried(&packet, |carried| tell(carried, Fate::Lost));
     }
 
-    /// When time does something next, and how urgent waiting for it is.
+    /// The earliest of the reordering, probe and retransmission deadlines.
     pub(crate) fn deadline(&self, rtt: &Rtt) -> Option<Instant> {
         let from = self.timer_from;
         let timeout = from.map(|from| from.after(rtt.rto(self.doublings)));
@@ -86,7 +86,7 @@ impl Flight {
         [self.reorder_at, probe, timeout].into_iter().flatten().min()
     }
 
-    /// Lets time pass.
+    /// Handles the timers that have expired.
     pub(crate) fn on_time(
         &mut self,
         now: Instant,
@@ -111,14 +111,14 @@ impl Flight {
             self.is_probe_owed = true;
             outcome.is_probe = true;
             self.repeat_last(&mut tell);
-            // The timeout runs from the probe on (RFC 8985, 7.3).
+            // The retransmission timer restarts with the probe (RFC 8985, 7.3).
             self.timer_from = Some(now);
         }
         self.release(now, rtt);
         outcome
     }
 
-    /// The last packet's content is to be sent again, though nothing says that it is lost.
+    /// Requeues the last packet's frames as a probe, without declaring the packet lost.
     fn repeat_last(&self, tell: &mut impl FnMut(Carried, Fate)) {
         let last = self.packets.iter().rev().find(|packet| packet.state == State::InFlight);
         if let Some(packet) = last {
@@ -126,7 +126,7 @@ impl Flight {
         }
     }
 
-    /// Gives up all that was sent long enough ago, at least the first.
+    /// Handles a retransmission timeout: the oldest packet and all overdue ones are declared lost.
     fn time_out(
         &mut self,
         now: Instant,
@@ -155,8 +155,8 @@ impl Flight {
         outcome.is_timeout = true;
     }
 
-    /// Whether packets of `bytes` do not arrive though shorter ones may: the timeout ran out again
-    /// and again, and none so long has ever arrived.
+    /// Whether the path seems to drop packets of size `bytes`: timeouts keep occurring, such a
+    /// packet was lost, and none has been acknowledged in this session.
     pub(crate) fn has_long_losses(&self, bytes: u16) -> bool {
         self.doublings >= DOUBLINGS_LONG
             && self.arrived_bytes_max < bytes

@@ -1,4 +1,4 @@
-//! The flight by itself: which packets are lost, and when that is known.
+//! Unit tests of acknowledgement processing and loss detection.
 
 use super::*;
 use crate::config::Config;
@@ -73,7 +73,7 @@ fn time_makes_a_packet_lost_and_a_late_one_teaches_patience() {
     let mut bench = Bench::new();
     (0..3).for_each(|_| bench.send(ms(0), Class::Bulk));
     bench.ack(ms(20), &[1, 3]).expect("good");
-    // A quarter of the round trip later than it could have come.
+    // The reordering window is a quarter of the round trip.
     assert_eq!(bench.flight.deadline(&bench.rtt), Some(ms(25)));
     bench.pass(ms(24));
     assert_eq!(lost(&bench.told), []);
@@ -81,7 +81,7 @@ fn time_makes_a_packet_lost_and_a_late_one_teaches_patience() {
     assert_eq!(lost(&bench.told), [2]);
     bench.ack(ms(26), &[2]).expect("late");
     assert_eq!(bench.told.last(), Some(&(2, Fate::Arrived)));
-    // From now on packets may overtake each other, and half a round trip is waited for.
+    // The spurious loss disabled the packet threshold, and widened the window to half a round trip.
     (0..9).for_each(|_| bench.send(ms(100), Class::Bulk));
     bench.ack(ms(120), &[5, 6, 7, 8, 9, 10, 11, 12]).expect("good");
     assert_eq!(bench.flight.deadline(&bench.rtt), Some(ms(130)));
@@ -89,7 +89,7 @@ fn time_makes_a_packet_lost_and_a_late_one_teaches_patience() {
     assert_eq!(lost(&bench.told), [2, 4]);
 }
 
-/// Urgent packets may pass the others on the way: they say nothing of them.
+/// Urgent packets may overtake others in the network, so their arrival does not imply a loss.
 #[test]
 fn urgent_packets_do_not_make_others_lost() {
     let mut bench = Bench::new();

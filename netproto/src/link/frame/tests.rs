@@ -1,4 +1,4 @@
-//! The frames by themselves.
+//! Unit tests of frame encoding and decoding.
 #![expect(clippy::indexing_slicing, reason = "a test may panic")]
 
 use super::*;
@@ -147,7 +147,7 @@ fn plain_number(bytes: &[u8], at: usize, width: usize) -> Option<u64> {
     Some(digits.fold(0, |number, byte| (number << 8) | u64::from(*byte)))
 }
 
-/// A frame read by offsets alone: its length, and the numbers in it.
+/// A reference parser that uses fixed offsets. Returns the frame's length and field values.
 fn plain_frame(bytes: &[u8]) -> Option<(usize, Vec<u64>)> {
     let number = |at, width| plain_number(bytes, at, width);
     match bytes.first()? {
@@ -191,7 +191,7 @@ fn plain_frame(bytes: &[u8]) -> Option<(usize, Vec<u64>)> {
     }
 }
 
-/// The same by the decoder, and what the encoder makes of it.
+/// Like `plain_frame`, but uses the real decoder, and also returns the re-encoded frame.
 fn decoded_frame(bytes: &[u8]) -> Option<(usize, Vec<u64>, Vec<u8>)> {
     let mut r = Reader::new(bytes);
     let frame = Frame::decode(&mut r).ok()?;
@@ -265,8 +265,7 @@ fn any_frame(rng: &mut Rng) -> Vec<u8> {
     bytes
 }
 
-/// The decoder takes what a reader that shares no code with it takes, reads the same, and what it
-/// takes is what the encoder writes.
+/// The decoder agrees with the independent parser, and accepted frames re-encode to the same bytes.
 #[test]
 fn two_readers_agree() {
     let (mut taken, mut refused) = (0, 0);

@@ -1,4 +1,4 @@
-//! The receiving queue by itself.
+//! Unit tests of the receive queue.
 
 use super::*;
 use crate::pool::allocate;
@@ -22,7 +22,7 @@ fn joins_out_of_order_and_drops_duplicates() {
     assert_eq!(take(&mut inbox, 4, b"ef"), Ok(Taken::Again));
     assert_eq!(take(&mut inbox, 2, b"cd"), Ok(Taken::New));
     assert!(!inbox.is_ready());
-    // Cut anew in between: overlaps are fine.
+    // Fragments may overlap after the sender has refragmented the message.
     assert_eq!(take(&mut inbox, 0, b"abc"), Ok(Taken::New));
     assert_eq!(inbox.pop(), Some((Kind(7), b"abcdef".to_vec())));
     assert_eq!(take(&mut inbox, 0, b"abcdef"), Ok(Taken::Again));

@@ -1,4 +1,4 @@
-//! The sending queue by itself.
+//! Unit tests of the send queue.
 #![expect(clippy::indexing_slicing, reason = "a test may panic")]
 
 use super::*;
