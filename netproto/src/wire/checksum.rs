@@ -1,11 +1,11 @@
-//! XXH64, of which 32 bits travel: quick on any processor, as it needs no special instruction
-//! (`xxhash.com`, the specification of XXH64). It finds damage, not forgery.
+//! The checksum: the low 32 bits of XXH64 (specified at `xxhash.com`), which is fast without
+//! special CPU instructions. It detects corruption, but not forgery.
 
 use xxhash_rust::xxh64::{xxh64, Xxh64};
 
 const SEED: u64 = 0;
 
-/// The checksum of some bytes that lie in pieces, as if they lay in one.
+/// The checksum of the concatenation of `pieces`.
 #[must_use]
 pub fn checksum(pieces: &[&[u8]]) -> u32 {
     match pieces {

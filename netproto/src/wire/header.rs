@@ -1,4 +1,4 @@
-//! The header that every datagram starts with, and the checks that come before all others.
+//! Encodes and validates the header of every datagram.
 //!
 //! ```text
 //!  0 magic "HOLN"   4 version   5 kind   6 source slot   7 destination slot
@@ -7,8 +7,10 @@
 //! then in a session and in pieces:  40 tag (8)
 //! and outside of one: 40 source incarnation (16)   56 destination (16, zero: not known yet)
 //! ```
-//! Little endian. The checksum covers all but itself. The tag has 32 random bits of each
-//! incarnation: those and the session numbers tell a datagram of another one from one of this.
+//!
+//! All fields are little-endian. The checksum covers everything except itself and the data of a
+//! piece. The tag contains 32 bits of each incarnation, which together with the session numbers
+//! identify the session.
 
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -26,26 +28,26 @@ pub const MAGIC: [u8; 4] = *b"HOLN";
 /// The protocol's version. Datagrams of another one are refused.
 pub const VERSION: u8 = 7;
 
-/// Where in the header the checksum is.
+/// The offset of the checksum field.
 const CHECKSUM_OFFSET: usize = FRONT_LEN - 4;
 
-/// Somebody waits for it: for the driver to mark the packet, and for queues on the way.
+/// The flag that asks the driver to mark the packet for priority in network queues.
 const URGENT: u16 = 1;
 
-/// What a datagram is. Numbers are only ever added; 5 was a page's content in version 1.
+/// The type of a datagram. Numbers are never reused: 5 carried page data in version 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DatagramKind {
     /// Handshake: opens a session.
     Hello,
     /// Frames of an open session.
     Link,
-    /// The sender leaves: ends the session at once.
+    /// A goodbye, which ends the session immediately.
     Bye,
     /// Asks for pages; outside of any session.
     PageGet,
     /// Asks for a swapped page; outside of any session.
     SwapGet,
-    /// A part of a page, in answer to either; outside of any session.
+    /// A fragment of the reply to either request; outside of any session.
     Piece,
 }
 
@@ -86,12 +88,12 @@ impl DatagramKind {
         }
     }
 
-    /// Whether a tag stands for the incarnations.
+    /// Whether the header has a tag instead of the full incarnations.
     const fn is_tagged(self) -> bool {
         matches!(self, Self::Link | Self::Piece)
     }
 
-    /// Whether it goes from asker to answerer and back without a link.
+    /// Whether this kind bypasses the links.
     #[must_use]
     pub const fn is_outside(self) -> bool {
         matches!(self, Self::PageGet | Self::SwapGet | Self::Piece)
@@ -124,7 +126,7 @@ struct RawNames {
 const _: () = assert!(size_of::<RawFront>() == FRONT_LEN);
 const _: () = assert!(size_of::<RawNames>() + FRONT_LEN == HEADER_LEN);
 
-/// The two incarnations that a datagram is between.
+/// The incarnations of a datagram's sender and receiver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Incarnations {
     /// Both in full.
@@ -134,17 +136,17 @@ pub enum Incarnations {
         /// The receiver's incarnation as the sender knows it; none in a first hello.
         destination: Incarnation,
     },
-    /// What [`tag`] makes of both.
+    /// Both abbreviated by [`tag`].
     Tag(u64),
 }
 
-/// What stands for a pair of incarnations in the datagrams of their session: a part of each.
+/// Abbreviates a pair of incarnations to 32 bits of each.
 #[must_use]
 pub fn tag(source: Incarnation, destination: Incarnation) -> u64 {
     u64::from(part(source)) | u64::from(part(destination)) << 32
 }
 
-/// Whether a tag can be of a datagram to this incarnation.
+/// Whether the destination half of a tag matches `destination`.
 #[must_use]
 pub fn is_to(tag: u64, destination: Incarnation) -> bool {
     tag >> 32 == u64::from(part(destination))
@@ -158,34 +160,34 @@ fn part(incarnation: Incarnation) -> u32 {
 /// A checked header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Header {
-    /// What the body is.
+    /// The type of the datagram.
     pub kind: DatagramKind,
     /// The sender.
     pub source: Slot,
     /// The receiver.
     pub destination: Slot,
-    /// A tag in [`DatagramKind::Link`] and [`DatagramKind::Piece`], else names.
+    /// A tag for [`DatagramKind::Link`] and [`DatagramKind::Piece`], and otherwise both in full.
     pub incarnations: Incarnations,
     /// The sender's session number; zero in page datagrams.
     pub source_session: u64,
     /// The receiver's session number as the sender knows it; zero if it does not.
     pub destination_session: u64,
-    /// Grows with each datagram of a session that is to be acknowledged, and is zero in others of a
-    /// session; the request id in page datagrams.
+    /// In a link datagram, the packet number, or zero if no acknowledgement is needed. In a page
+    /// request or piece, the request ID.
     pub packet: u64,
-    /// Whether somebody waits for it.
+    /// Whether the datagram should have priority in network queues.
     pub is_urgent: bool,
 }
 
-/// Whether somebody waits for a datagram that is about to be sent: the driver marks it so that no
-/// queue on the way lets it wait behind others.
+/// Whether an encoded datagram is urgent. The driver marks such datagrams so that they can overtake
+/// other traffic in network queues.
 #[must_use]
 pub fn is_urgent(datagram: &[u8]) -> bool {
     RawFront::ref_from_prefix(datagram).is_ok_and(|(front, _)| front.flags.get() & URGENT != 0)
 }
 
 impl Header {
-    /// Checks a datagram's header and checksum and gives the header and the body.
+    /// Validates a datagram's header and checksum, and returns the header and the body.
     ///
     /// # Errors
     /// The first check that fails, in the order of [`DatagramError`].
@@ -205,7 +207,7 @@ impl Header {
             return Err(DatagramError::BadVersion);
         }
         let kind = DatagramKind::from_number(raw.kind);
-        // An unknown kind is told after the checksum: damage comes first.
+        // Report an unknown kind only after the checksum, since corruption could be its cause.
         let header_len = kind.map_or(LINK_HEADER_LEN, DatagramKind::header_len);
         let body_len = datagram.len().checked_sub(header_len).ok_or(DatagramError::TooShort)?;
         if usize::from(raw.body_len.get()) != body_len {
@@ -234,16 +236,17 @@ impl Header {
         Ok((header, body))
     }
 
-    /// Writes the header before a body that is already in its place.
+    /// Writes the header at the start of `datagram`, which must already contain the body.
     ///
     /// # Errors
-    /// [`Full`] when the datagram is shorter than the header and the body, or the body too long.
+    /// [`Full`] if the header does not fit, the body is too long, or the form of `incarnations`
+    /// does not match the kind.
     pub fn encode(&self, datagram: &mut [u8]) -> Result<(), Full> {
         self.encode_gathered(datagram, &[])
     }
 
-    /// As [`Header::encode`], when some of the body lies elsewhere: each with its place in what
-    /// lies here.
+    /// Like [`Header::encode`], for a scattered body. `outside` lists the external segments, each
+    /// with the offset in `datagram` at which it is inserted.
     pub(crate) fn encode_gathered(
         &self,
         datagram: &mut [u8],
@@ -300,8 +303,7 @@ fn decode_incarnations(
     Ok((Incarnations::Named { source, destination: Incarnation(names.destination) }, body))
 }
 
-/// The checksum that a datagram should have, parts of which may lie elsewhere; `None` when it is
-/// too short to have one.
+/// Computes the checksum of a datagram and its external segments, or `None` if it is too short.
 fn checksum_of(datagram: &[u8], outside: &[(usize, &[u8])]) -> Option<u32> {
     let mut parts: [&[u8]; 2 + 2 * OUTSIDE_MAX] = [&[]; 2 + 2 * OUTSIDE_MAX];
     let (front, more) = parts.split_first_mut()?;

@@ -1,8 +1,8 @@
-//! A cursor that reads little-endian fields and never past the end.
+//! A bounds-checked cursor for reading little-endian fields.
 
 use crate::error::DecodeError;
 
-/// Reads fields from the front of some bytes. After an error the cursor stands where it stood.
+/// Reads fields sequentially from a slice. A failed read does not advance the cursor.
 #[derive(Debug, Clone, Copy)]
 pub struct Reader<'a> {
     rest: &'a [u8],

@@ -1,4 +1,4 @@
-//! A cursor that writes little-endian fields into a fixed buffer and never past its end.
+//! A bounds-checked cursor for writing little-endian fields into a fixed buffer.
 
 /// There is no room for the field; nothing of it was written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,16 +30,16 @@ impl<'a> Writer<'a> {
         self.used == 0
     }
 
-    /// Room left.
+    /// The remaining capacity in bytes.
     #[must_use]
     pub fn room(&self) -> usize {
         self.buffer.len().saturating_sub(self.used)
     }
 
-    /// Gives up room at the end: for what belongs to the same whole but lies elsewhere.
+    /// Reduces the capacity by `len`, to account for data that is sent from another buffer.
     ///
     /// # Errors
-    /// [`Full`] when there is less.
+    /// [`Full`] if fewer than `len` bytes remain.
     pub fn give_up(&mut self, len: usize) -> Result<(), Full> {
         let left = self.room().checked_sub(len).ok_or(Full)?;
         let end = self.used.checked_add(left).ok_or(Full)?;
@@ -47,10 +47,10 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Some bytes.
+    /// Appends bytes.
     ///
     /// # Errors
-    /// [`Full`] when they do not fit.
+    /// [`Full`] if they do not fit.
     pub fn bytes(&mut self, bytes: &[u8]) -> Result<(), Full> {
         let end = self.used.checked_add(bytes.len()).ok_or(Full)?;
         let place = self.buffer.get_mut(self.used..end).ok_or(Full)?;
