@@ -1,4 +1,4 @@
-//! What a node sets before it talks.
+//! The configuration of a transport.
 
 use crate::error::ConfigError;
 use crate::id::{Incarnation, Slot};
@@ -6,53 +6,53 @@ use crate::limits::{MTU_PAYLOAD_DEFAULT, MTU_PAYLOAD_MAX, MTU_PAYLOAD_MIN, TIMES
 use crate::pool::{allocate, AllocateFn};
 use crate::time::Duration;
 
-/// How often a node says that it is there. Who counts on it multiplies it by the time scale.
+/// The default heartbeat interval, before the time scale is applied.
 pub const HEARTBEAT: Duration = Duration::from_ms(200);
 
-/// A peer not heard for so long is down. Who counts on it multiplies it by the time scale.
+/// The default silence after which a peer is marked down, before the time scale is applied.
 pub const SILENCE: Duration = Duration::from_ms(4000);
 
-/// Gives 64 random bits that nobody can foretell. Must not wait.
+/// Returns 64 unpredictable random bits. It must not block.
 pub type RandomFn = fn() -> u64;
 
-/// Message buffers of one size at most.
+/// The maximum number of pooled buffers of each size.
 const BUFFERS_MAX: usize = 1 << 16;
 
 /// Settings of a [`crate::Transport`]. Times are for real hardware; `timescale` multiplies them.
 #[derive(Debug, Clone, Copy)]
 pub struct Config {
-    /// Own slot.
+    /// This node's slot.
     pub slot: Slot,
-    /// Own incarnation; never [`Incarnation::NONE`].
+    /// This node's incarnation. It must not be [`Incarnation::NONE`].
     pub incarnation: Incarnation,
-    /// Longest datagram (UDP payload) that is sent, in bytes: the path's MTU less
-    /// [`crate::limits::IP_UDP_LEN`]. [`crate::Transport::set_mtu`] sets it for one peer.
+    /// The maximum UDP payload in bytes: the path MTU minus [`crate::limits::IP_UDP_LEN`].
+    /// [`crate::Transport::set_mtu`] overrides it for one peer.
     pub mtu_payload: u16,
-    /// A ping is sent this often; a hello too while there is no session.
+    /// The interval between pings, or between hellos while there is no session.
     pub heartbeat: Duration,
-    /// A peer not heard for so long is down. At least four heartbeats.
+    /// The silence after which a peer is marked down. It must be at least four heartbeats.
     pub silence: Duration,
     /// Retransmission timeout before the first round trip was measured.
     pub rto_initial: Duration,
-    /// By how much the retransmission timeout exceeds the round trip at least.
+    /// The minimum margin between the round-trip time and the retransmission timeout.
     pub rto_min: Duration,
     /// Longest retransmission timeout.
     pub rto_max: Duration,
-    /// Delays in the network's queues that are not worth reacting to.
+    /// The queueing delay that congestion control ignores as noise.
     pub queue_slack: Duration,
-    /// How long an acknowledgement may wait for company. Not scaled.
+    /// How long an acknowledgement may be delayed so that it can be combined. It is not scaled.
     pub ack_delay: Duration,
-    /// Multiplies all the times above but `ack_delay`: 1 on hardware, more where CPUs are emulated.
+    /// Multiplies all durations except `ack_delay`. Use 1 on hardware, and more on emulated CPUs.
     pub timescale: u32,
-    /// Version of the module, told to peers in the handshake; a difference is theirs to judge.
+    /// The module version advertised in the handshake. The transport does not interpret it.
     pub module_version: u32,
-    /// Feature bits, told to peers in the handshake.
+    /// The feature bits advertised in the handshake.
     pub features: u64,
-    /// Message buffers kept ready: short ones, pages, and long ones.
+    /// The number of preallocated buffers for each size in [`crate::limits::BUFFER_LEN`].
     pub buffers: [usize; 3],
-    /// What session numbers are made of.
+    /// The source of randomness for session numbers.
     pub random: RandomFn,
-    /// How to get a buffer when none is ready. Must not wait.
+    /// Allocates a buffer when the pool has none. It must not block.
     pub allocate: AllocateFn,
 }
 

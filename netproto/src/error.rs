@@ -1,4 +1,4 @@
-//! Errors, one narrow enum per operation. All are `Copy` and say whose fault it was.
+//! The error types, one small `Copy` enum for each kind of operation.
 
 use thiserror::Error;
 
@@ -20,15 +20,15 @@ pub enum ConfigError {
     /// The retransmission times are not ordered, or `ack_delay` is longer than the shortest.
     #[error("retransmission times are not in order")]
     Retransmission,
-    /// More message buffers than make sense.
+    /// A buffer count exceeds the maximum.
     #[error("too many buffers")]
     Buffers,
-    /// No memory.
+    /// Allocation failed.
     #[error("no memory")]
     NoMemory,
 }
 
-/// Why a peer can't be added or removed.
+/// The reason why an operation on a peer failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum PeerError {
     /// The slot is this node's own.
@@ -43,12 +43,12 @@ pub enum PeerError {
     /// The datagram length is out of its range.
     #[error("mtu_payload out of range")]
     MtuPayload,
-    /// No memory.
+    /// Allocation failed.
     #[error("no memory")]
     NoMemory,
 }
 
-/// Why a message was not taken for sending. Nothing of it was queued.
+/// The reason why a message could not be queued. No part of it was queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum SendError {
     /// There is no such peer.
@@ -63,21 +63,21 @@ pub enum SendError {
     /// Longer than [`crate::limits::MESSAGE_LEN_MAX`].
     #[error("message too long")]
     TooLong,
-    /// No memory.
+    /// No buffer was available.
     #[error("no memory")]
     NoMemory,
 }
 
-/// Why bytes are not the message that they should be.
+/// The reason why a message could not be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum DecodeError {
-    /// Ends before its fields do.
+    /// The input ends before the last field.
     #[error("truncated")]
     Truncated,
-    /// Goes on after its fields.
+    /// The input continues after the last field.
     #[error("trailing bytes")]
     Trailing,
-    /// A field has a value that it may not have.
+    /// A field has an invalid value.
     #[error("bad value in {field}")]
     BadValue {
         /// The field's name.
@@ -86,32 +86,32 @@ pub enum DecodeError {
 }
 
 impl DecodeError {
-    /// A field with a forbidden value.
+    /// Creates a [`Self::BadValue`] error for `field`.
     #[must_use]
     pub const fn value(field: &'static str) -> Self {
         Self::BadValue { field }
     }
 }
 
-/// Why a datagram was refused. The variants are in the order in which they are checked.
+/// The reason why a datagram was rejected. The variants roughly follow the order of the checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum DatagramError {
     /// Shorter than a header.
     #[error("too short")]
     TooShort,
-    /// Longer than any datagram.
+    /// Longer than [`crate::limits::DATAGRAM_LEN_MAX`].
     #[error("too long")]
     TooLong,
-    /// Not ours.
+    /// The magic number is not Holon's.
     #[error("bad magic")]
     BadMagic,
-    /// A version of the protocol that this node does not speak.
+    /// The protocol version is not supported.
     #[error("bad version")]
     BadVersion,
-    /// The header's length is not the datagram's.
+    /// The length field does not match the datagram's size.
     #[error("bad length")]
     BadLength,
-    /// Damaged.
+    /// The checksum does not match.
     #[error("bad checksum")]
     BadChecksum,
     /// An unknown kind of datagram.
@@ -126,7 +126,7 @@ pub enum DatagramError {
     /// From a slot that has no peer.
     #[error("unknown peer")]
     UnknownPeer,
-    /// A page request, which the transport does not handle.
+    /// Passed to the wrong decoder, such as a page request passed to the transport.
     #[error("page datagram on the link path")]
     WrongPath,
     /// From or to an incarnation that is not (or no longer) in session.
@@ -135,16 +135,16 @@ pub enum DatagramError {
     /// From or to a session that has ended.
     #[error("stale session")]
     StaleSession,
-    /// The header is fine, its content is not well-formed.
+    /// The header is valid, but the body is malformed.
     #[error("malformed content")]
     Malformed,
-    /// Acknowledges what was never sent.
+    /// Acknowledges a packet that was never sent.
     #[error("bad acknowledgement")]
     BadAck,
     /// A fragment that contradicts those before it; the session was ended.
     #[error("protocol violation")]
     Violation,
-    /// This node's own fault: its caller does not take the events.
+    /// The event queue is nearly full because the local caller has not drained it.
     #[error("events not taken")]
     Overrun,
 }
@@ -174,7 +174,7 @@ impl DatagramError {
         Self::Overrun,
     ];
 
-    /// The variant's place in a table of counters.
+    /// The variant's index in a table of counters.
     #[must_use]
     pub const fn index(self) -> usize {
         match self {

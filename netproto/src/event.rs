@@ -1,4 +1,4 @@
-//! What a transport tells its caller.
+//! The messages, events and peer status that a transport returns to its caller.
 
 use alloc::vec::Vec;
 
@@ -7,15 +7,15 @@ use crate::limits::CLASS_COUNT;
 use crate::msg::Kind;
 use crate::time::{Duration, Instant};
 
-/// Class of a reliable message. A higher class overtakes a lower one and never waits for it; in
-/// which order messages of one class arrive is told by their [`crate::Lane`].
+/// The priority of a reliable message. A higher class overtakes a lower one and never waits for it.
+/// The [`crate::Lane`] determines the order within a class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Class {
-    /// Somebody's page fault waits. Not paced.
+    /// Traffic for which a page fault is waiting. It bypasses the pacer.
     Fault,
     /// Hand-off, signals, remote files.
     Control,
-    /// Images and everything else that is long.
+    /// Process images and other large transfers.
     Bulk,
 }
 
@@ -44,7 +44,7 @@ impl Class {
         }
     }
 
-    /// The entry of this class.
+    /// This class's element of a per-class array.
     pub(crate) fn of<T>(self, table: &[T; CLASS_COUNT]) -> &T {
         let [fault, control, bulk] = table;
         match self {
@@ -54,7 +54,7 @@ impl Class {
         }
     }
 
-    /// The entry of this class, to change it.
+    /// Like [`Self::of`], but mutable.
     pub(crate) fn of_mut<T>(self, table: &mut [T; CLASS_COUNT]) -> &mut T {
         let [fault, control, bulk] = table;
         match self {
@@ -65,62 +65,62 @@ impl Class {
     }
 }
 
-/// A whole message from a peer.
+/// A reassembled message from a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
     /// The sender.
     pub from: Slot,
-    /// The class it came in.
+    /// The priority with which it was sent.
     pub class: Class,
-    /// What it is.
+    /// The message type.
     pub kind: Kind,
-    /// Its content, not checked yet.
+    /// The payload, which the caller must still validate.
     pub payload: Vec<u8>,
 }
 
 /// Why a session ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DownReason {
-    /// Nothing was heard for [`crate::Config::silence`].
+    /// The peer was silent for [`crate::Config::silence`], or the caller reset the session.
     Silence,
-    /// The peer had given the session up and began a new one.
+    /// The peer abandoned the session and started a new one.
     PeerReset,
-    /// The peer said that it leaves.
+    /// The peer sent a goodbye.
     Left,
     /// The peer broke the protocol.
     Violation,
 }
 
-/// Something that happened to a peer. For each peer: Up, then Down or Restarted, then Up, ...
+/// A change in the state of a peer. For each peer, `Up` alternates with `Down` or `Restarted`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Event {
     /// A session with the peer began.
     Up {
         /// The peer.
         slot: Slot,
-        /// Its present incarnation.
+        /// The peer's current incarnation.
         incarnation: Incarnation,
     },
-    /// The session with the peer ended. All that was in flight either way is gone.
+    /// The session ended. Messages in flight in either direction are discarded.
     Down {
         /// The peer.
         slot: Slot,
         /// The incarnation that the session was with.
         incarnation: Incarnation,
-        /// Why.
+        /// The cause.
         reason: DownReason,
     },
-    /// The session ended since the peer has a new incarnation: whatever it held is gone, and so is
-    /// all that was in flight. An [`Event::Up`] with the new incarnation follows.
+    /// The session ended because the peer has a new incarnation. The peer's state and all messages
+    /// in flight are lost. An [`Event::Up`] for the new incarnation follows.
     Restarted {
         /// The peer.
         slot: Slot,
-        /// The incarnation that is no more.
+        /// The previous incarnation.
         old: Incarnation,
-        /// The new one.
+        /// The new incarnation.
         new: Incarnation,
     },
-    /// A send was [`crate::SendError::Busy`] before; now at least half of the queue is free.
+    /// A send queue that returned [`crate::SendError::Busy`] is now at least half empty.
     Writable {
         /// The peer.
         slot: Slot,
@@ -130,7 +130,7 @@ pub enum Event {
 }
 
 impl Event {
-    /// The peer that it is about.
+    /// The peer to which the event refers.
     #[must_use]
     pub const fn slot(&self) -> Slot {
         match self {
@@ -145,37 +145,37 @@ impl Event {
 /// Whether there is a session with a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PeerState {
-    /// Never up since it was added.
+    /// No session has been established yet.
     Connecting,
-    /// In session.
+    /// A session is established.
     Up,
-    /// Was up; being tried again.
+    /// The session has ended, and the link is reconnecting.
     Down,
 }
 
-/// What is known about a peer.
+/// A snapshot of the link to a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerInfo {
     /// Whether there is a session.
     pub state: PeerState,
-    /// The incarnation of the present or else the last session.
+    /// The peer's incarnation in the current or most recent session.
     pub incarnation: Option<Incarnation>,
     /// The peer's module version, from the same session.
     pub module_version: u32,
     /// The peer's feature bits, from the same session.
     pub features: u64,
-    /// Smoothed round trip of the present session.
+    /// The smoothed round-trip time of the current session.
     pub rtt: Option<Duration>,
-    /// When the present or last session last heard of the peer.
+    /// When the last datagram of the current or most recent session arrived.
     pub last_heard: Option<Instant>,
     /// Bytes queued or in flight to the peer, by class.
     pub queued_bytes: [u64; CLASS_COUNT],
     /// Longest datagram that is sent to the peer.
     pub mtu_payload: u16,
-    /// Bytes that may be in flight.
+    /// The congestion window in bytes.
     pub window_bytes: u64,
     /// Bytes in flight.
     pub flight_bytes: u64,
-    /// Whether another flow that fills queues seems to share the path.
+    /// Whether congestion control has detected a competing buffer-filling flow.
     pub is_competing: bool,
 }

@@ -1,15 +1,15 @@
-//! The cluster's names: nodes, processes, memories, files, requests.
+//! Identifiers for nodes, processes, address spaces, files and requests.
 
 use core::fmt;
 
 use crate::limits::SLOT_COUNT;
 
-/// A node's place in the cluster, `0..=63`. A slot outlives its node's incarnations.
+/// A node's number in the cluster, `0..=63`. It stays the same across incarnations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Slot(u8);
 
 impl Slot {
-    /// Makes a slot, or `None` when the number is past the last slot.
+    /// Creates a slot, or returns `None` if `number` is out of range.
     #[must_use]
     pub const fn new(number: u8) -> Option<Self> {
         if number < SLOT_COUNT {
@@ -43,7 +43,7 @@ impl fmt::Display for Slot {
     }
 }
 
-/// A node from one load of its module to the next: 128 random bits.
+/// Identifies one load of a node's module by 128 random bits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(pub [u8; 16]);
 
@@ -74,7 +74,7 @@ impl fmt::Debug for Incarnation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct JobId(pub u32);
 
-/// A process's number as the process itself sees it: in its job's pid namespace.
+/// A process ID within the job's PID namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Pid(pub u32);
 
@@ -106,7 +106,7 @@ impl fmt::Display for GlobalPid {
 pub struct Epoch(pub u64);
 
 impl Epoch {
-    /// The epoch after this one, or `None` at the end of the numbers: never wraps.
+    /// The next epoch, or `None` on overflow.
     #[must_use]
     pub const fn next(self) -> Option<Self> {
         match self.0.checked_add(1) {
@@ -116,18 +116,18 @@ impl Epoch {
     }
 }
 
-/// The memory that a moved process left on a node, unique on that node's incarnation.
+/// Identifies an address space that a move left behind. Unique within the source's incarnation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SpaceId(pub u64);
 
-/// An open file that others use from afar, unique on its node's incarnation.
+/// Identifies an open file that is used remotely. Unique within its node's incarnation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FileId(pub u64);
 
-/// A request that waits for its reply, unique on the asking node's incarnation.
+/// Matches a reply to its request. Unique within the requester's incarnation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
-/// One try to hand a process off, unique on the source's incarnation.
+/// Identifies one attempt to move a process. Unique within the source's incarnation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AttemptId(pub u64);

@@ -1,17 +1,17 @@
-//! In which order messages are delivered.
+//! The delivery order of messages.
 
 use crate::limits::LANE_COUNT;
 
-/// The order that a message keeps with others of its class to the same peer.
+/// A message's ordering relative to others of the same class and peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lane {
     /// After all messages sent before it, and before all sent after it that are not
     /// [`Lane::Free`].
     Strict,
-    /// In order with the others whose key has the same lane, and with [`Lane::Strict`] ones. The
-    /// loss of a packet of another lane does not hold it up.
+    /// Ordered with messages in the same lane, and with [`Lane::Strict`] ones. A packet loss in
+    /// another lane does not delay it directly.
     Keyed(u8),
-    /// In no order: delivered as soon as it is whole.
+    /// Unordered: delivered as soon as it is complete.
     Free,
 }
 

@@ -1,16 +1,16 @@
-//! Node-to-node protocol of Holon, without sockets, clocks, threads or locks.
+//! Holon's node-to-node protocol.
 //!
-//! Purpose: the vocabulary of the cluster ([`id`], [`time`], [`limits`]), the wire formats
-//! ([`wire`], [`msg`]), one reliable session per peer (`link`), the mesh of those sessions with
-//! heartbeats ([`Transport`]), and the requests and replies of the page fault path ([`page`],
-//! [`piece`]).
+//! - [`id`], [`time`] and [`limits`] define the types and constants that all nodes share.
+//! - [`wire`] and [`msg`] define the wire formats.
+//! - [`Transport`] maintains a reliable session, with heartbeats, to each peer.
+//! - [`page`] and [`piece`] encode the page fault requests and replies that bypass these sessions.
 //!
-//! Contract: everything is driven from outside. The caller passes in datagrams and the time, and
-//! drains what comes out; nothing here reads a clock, waits, or calls back. What a peer sends can
-//! at worst be refused with a typed error: no panic, no allocation beyond [`limits`].
+//! The crate is sans-IO: it uses no sockets, clocks, threads or locks, and never blocks. The caller
+//! passes in datagrams and the current time, and polls for output. Invalid input from a peer is
+//! rejected with a typed error, and cannot cause a panic or allocations beyond [`limits`].
 //!
-//! Neighbours: `vm-remote`, `ckpt` and `sched-migrate` use the ids, cursors and messages; the
-//! module's driver owns one [`Transport`] and the UDP socket.
+//! `vm-remote`, `ckpt` and `sched-migrate` use the IDs, cursors and messages. The kernel module
+//! owns one [`Transport`] and the UDP sockets.
 #![no_std]
 #![forbid(unsafe_code)]
 #![deny(clippy::as_conversions, clippy::indexing_slicing, clippy::unwrap_used)]

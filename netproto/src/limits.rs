@@ -1,139 +1,139 @@
-//! Every bound of the protocol, and the relations between them that the code relies on.
+//! The protocol's sizes and limits, and compile-time checks of the relations between them.
 
 /// Slots in a cluster: one bit each in a 64-bit set of nodes.
 pub const SLOT_COUNT: u8 = 64;
 
-/// What every datagram begins with.
+/// The length of the header fields that all datagrams share.
 pub const FRONT_LEN: usize = 40;
 
-/// The header of a datagram outside of a session: the front and both incarnations.
+/// The header length outside a session: the common fields and both incarnations.
 pub const HEADER_LEN: usize = FRONT_LEN + 32;
 
-/// The header of a datagram of a session: the front and the session's tag.
+/// The header length within a session: the common fields and the incarnation tag.
 pub const LINK_HEADER_LEN: usize = FRONT_LEN + 8;
 
-/// Header of one message fragment inside a link datagram.
+/// The length of a fragment frame without its data.
 pub const FRAGMENT_HEADER_LEN: usize = 22;
 
-/// Longest acknowledgement inside a link datagram.
+/// The maximum length of an acknowledgement frame.
 pub const ACK_LEN_MAX: usize = 16 + (RANGES_MAX - 1) * 8;
 
-/// One credit inside a link datagram.
+/// The length of a credit frame.
 pub const CREDIT_LEN: usize = 20;
 
-/// One ping or pong inside a link datagram.
+/// The length of a ping or pong frame.
 pub const PING_LEN: usize = 12;
 
-/// Classes of reliable messages.
+/// The number of priority classes.
 pub const CLASS_COUNT: usize = 3;
 
-/// A reliable message's payload at most.
+/// The maximum payload of a reliable message.
 pub const MESSAGE_LEN_MAX: usize = 64 * 1024;
 
-/// Suggested size of a chunk of a longer stream (an image): leaves room for any message head.
+/// The suggested chunk size for a stream such as an image. It leaves room for any message header.
 pub const CHUNK_LEN_MAX: usize = 60 * 1024;
 
-/// What IP and UDP put before a datagram; the larger of both IP versions.
+/// The combined length of the IP and UDP headers for IPv6, which exceeds that for IPv4.
 pub const IP_UDP_LEN: u16 = 48;
 
-/// Smallest datagram that a link may be configured to: a path of 1280 bytes, which every IPv6 path
-/// has.
+/// The smallest configurable datagram size. It fits the minimum IPv6 MTU of 1280 bytes.
 pub const MTU_PAYLOAD_MIN: u16 = 1280 - IP_UDP_LEN;
 
-/// A datagram that fits an Ethernet frame with room for a tunnel's header.
+/// The default datagram size. It fits an Ethernet frame, with room for a tunnel header.
 pub const MTU_PAYLOAD_DEFAULT: u16 = 1392;
 
-/// Largest datagram that a link may be configured to: a jumbo frame's.
+/// The largest configurable datagram size. It fits a jumbo frame.
 pub const MTU_PAYLOAD_MAX: u16 = 9000 - IP_UDP_LEN;
 
 /// Bytes in a page. The cluster has one page size.
 pub const PAGE_LEN: usize = 4096;
 
-/// The head of a page request or reply.
+/// The length of the header of a page request or reply.
 pub const PAGE_HEAD_LEN: usize = 32;
 
-/// Pages in one reply that is a message.
+/// The maximum number of pages in a reply that is sent over a link.
 pub const REPLY_PAGES_MAX: usize = 15;
 
 const _: () = assert!(REPLY_PAGES_MAX * (PAGE_HEAD_LEN + PAGE_LEN) <= MESSAGE_LEN_MAX);
 
-/// Datagrams that a page's content is cut into at most, when a task waits for it.
+/// The maximum number of datagrams into which the reply to a fault is split.
 pub const PARTS_MAX: usize = 4;
 
-/// Pages that one page request may ask for: one fault's readahead window (128 KiB).
+/// The maximum number of pages in a request: one fault's readahead window (128 KiB).
 pub const PAGE_COUNT_MAX: u16 = 32;
 
-/// Pages in one batch between an owner and a holder: one bit each in a word.
+/// The maximum number of pages in a remote swap batch. Each takes one bit of a `u32` mask.
 pub const SWAP_PAGES_MAX: u16 = 32;
 
-/// Bytes of all contents in one message of such a batch: what fits a message.
+/// The maximum number of bytes of page data in one remote swap message.
 pub const SWAP_CONTENTS_LEN_MAX: usize = 15 * PAGE_LEN;
 
 /// Longest datagram of any kind.
 pub const DATAGRAM_LEN_MAX: usize = 9000 - 48;
 
-/// Messages of each class (fault, control, bulk) between the oldest that the receiver's caller has
-/// not taken and the newest that may be sent. Both sides know it.
+/// The receive window of each class (fault, control, bulk) in messages, counted from the oldest
+/// that the receiver's caller has not consumed. Both sides must use the same values.
 pub const WINDOW_MESSAGES: [usize; CLASS_COUNT] = [256, 256, 1024];
 
-/// Bytes of such messages, per class. Both sides know it.
+/// The receive window of each class in bytes. Both sides must use the same values.
 pub const WINDOW_BYTES: [usize; CLASS_COUNT] = [MIB, MIB, 4 * MIB];
 
-/// Messages of each class of which only some fragments were received.
+/// The maximum number of partially received messages in each class.
 pub const ASSEMBLIES_MAX: [usize; CLASS_COUNT] = [64, 64, 128];
 
-/// Pieces with gaps between them of one incomplete message.
+/// The maximum number of disjoint byte ranges in a partially received message.
 pub const PIECES_MAX: usize = 32;
 
-/// Messages waiting to be sent or acknowledged, per class.
+/// The capacity of each class's send queue in messages, including unacknowledged ones.
 pub const SEND_QUEUE_MESSAGES: [usize; CLASS_COUNT] = [256, 256, 1024];
 
-/// Bytes of such messages, per class.
+/// The capacity of each class's send queue in bytes.
 pub const SEND_QUEUE_BYTES: [usize; CLASS_COUNT] = [MIB, MIB, 4 * MIB];
 
 const MIB: usize = 1 << 20;
 
-/// Contents that one message refers to instead of having copies of them.
+/// The maximum number of zero-copy buffers in one message.
 pub const HELD_MAX: usize = REPLY_PAGES_MAX;
 
-/// Messages of each class that may do so at a time: a queue full of pages.
+/// The maximum number of queued zero-copy messages per class: about a send queue full of pages.
 pub const HELD_MESSAGES_MAX: [usize; CLASS_COUNT] = [0, 0, 64];
 
-/// Lanes of messages that stay in order among themselves, per class. A sender's matter.
+/// The number of keyed lanes per class. Only the sender depends on it.
 pub const LANE_COUNT: usize = 64;
 
-/// Datagrams in flight to one peer.
+/// The maximum number of sent packets that are tracked for one peer.
 pub const FLIGHT_MAX: usize = 2048;
 
-/// Frames that one datagram is remembered to have carried.
+/// The maximum number of fragment and credit frames in a packet.
 pub const CARRIED_MAX: usize = 8;
 
-/// Runs of received packet numbers that are kept and told.
+/// The maximum number of packet ranges that a receiver records and acknowledges.
 pub const RANGES_MAX: usize = 32;
 
-/// Datagrams that may wait for one acknowledgement.
+/// The number of received packets that triggers an immediate acknowledgement.
 pub const ACK_EVERY: u32 = 2;
 
-/// Pongs owed to one peer. More pings than that without a transmission between are a flood.
+/// The maximum number of pending pongs per peer. In a flood of pings, the oldest go unanswered.
 pub const PONGS_OWED_MAX: usize = 2;
 
-/// Events that the caller has not taken yet.
+/// The capacity of the event queue.
 pub const EVENTS_MAX: usize = 1024;
 
-/// Free places for events without which no datagram is taken: one end of a session for each peer,
-/// and what a single datagram can cause.
+/// The free space that the event queue needs for a datagram to be accepted. It covers the end of
+/// every peer's session, and the events that one datagram can cause.
 pub const EVENTS_SPARE: usize = 128;
 
-/// Packets acknowledged after one that make it lost, while no reordering was seen (RFC 8985).
+/// A packet is lost once a packet this many numbers later is acknowledged, unless reordering has
+/// been observed (RFC 8985).
 pub const REORDER_PACKETS_MAX: u64 = 3;
 
-/// Doublings of the retransmission timeout at most.
+/// The maximum number of times that the retransmission timeout doubles.
 pub const RTO_DOUBLINGS_MAX: u32 = 6;
 
 /// Largest time scale: a simulated machine 1000 times slower than a real one.
 pub const TIMESCALE_MAX: u32 = 1000;
 
-/// Buffers for message content, by size; a node keeps some of each ready.
+/// The size classes of the buffer pool.
 pub const BUFFER_LEN: [usize; 3] = [512, PAGE_LEN + 256, MESSAGE_LEN_MAX];
 
 const _: () = {
@@ -146,7 +146,7 @@ const _: () = {
         MTU_PAYLOAD_MIN <= MTU_PAYLOAD_DEFAULT && MTU_PAYLOAD_DEFAULT <= MTU_PAYLOAD_MAX,
         "the default must be a legal setting"
     );
-    // All that a session may owe at once fits in the smallest datagram, without any fragment.
+    // All control frames that can be pending at once fit in the smallest datagram.
     assert!(
         1232 >= LINK_HEADER_LEN
             + ACK_LEN_MAX
@@ -154,8 +154,8 @@ const _: () = {
             + (1 + PONGS_OWED_MAX) * PING_LEN
             && MTU_PAYLOAD_MIN == 1232
     );
-    // A message's fragments are bits of a u64; the pieces of one that lacks every other fragment
-    // can be told apart.
+    // A message's fragments fit a u64 mask, and its byte ranges can be tracked even if every second
+    // fragment is missing.
     assert!(MESSAGE_LEN_MAX.div_ceil(1232 - LINK_HEADER_LEN - FRAGMENT_HEADER_LEN) <= 64);
     assert!(PIECES_MAX * 2 >= 64);
     // A distance between messages fits the fragment's field and leaves its special values free.
@@ -169,7 +169,7 @@ const _: () = {
     let one = MESSAGE_LEN_MAX;
     assert!(fault >= one && control >= one && bulk >= one, "the longest message can be queued");
     assert!(DATAGRAM_LEN_MAX == 8952 && MTU_PAYLOAD_MAX == 8952);
-    // Contents, items and the head of the fullest batch.
+    // The page data, items and header of the largest batch fit in one message.
     assert!(SWAP_CONTENTS_LEN_MAX + 32 * 24 + 24 <= MESSAGE_LEN_MAX && SWAP_PAGES_MAX == 32);
     assert!(EVENTS_SPARE > 64 + 8 && EVENTS_MAX > EVENTS_SPARE);
     assert!(RTO_DOUBLINGS_MAX < 32, "doubling is a shift");

@@ -1,11 +1,12 @@
-//! Pages on the wire: a request is a datagram of its own.
+//! Page requests, which are sent as single datagrams outside the links.
 //!
-//! A fault must not wait for the transport's lock. So a request needs no [`crate::Transport`]: the
-//! caller keeps the [`Addresses`] of each peer that is up (from [`crate::Event::Up`]), sends
-//! [`encode_get`]'s datagram itself, and repeats it by request id. What a task waits for is
-//! answered the same way ([`crate::piece`]). Other replies are messages of kind
-//! [`Kind::PAGE_DATA`] ([`crate::Transport::send_pages`]): fragmented to the path, paced, repeated
-//! when lost, and in no order with any other.
+//! A fault must not wait for the transport's lock, so requests need no [`crate::Transport`]. The
+//! caller saves each peer's [`Addresses`] at [`crate::Event::Up`], sends the datagram from
+//! [`encode_get`] itself, and retransmits it with the same request ID.
+//!
+//! The page that a task is waiting for also bypasses the links ([`crate::piece`]). Other post-copy
+//! pages arrive as [`Kind::PAGE_DATA`] messages ([`crate::Transport::send_pages`]), which are
+//! fragmented, paced and reliable, but unordered.
 
 use crate::error::{DatagramError, DecodeError};
 use crate::id::{Incarnation, RequestId, Slot};
@@ -20,12 +21,12 @@ use crate::wire::header::{tag, DatagramKind, Header, Incarnations, MAGIC, VERSIO
 /// Length of a request's datagram.
 pub const GET_DATAGRAM_LEN: usize = HEADER_LEN + PAGE_HEAD_LEN;
 
-/// From whom to whom, for sending.
+/// The source and destination of an outgoing datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Addresses {
-    /// Own slot.
+    /// This node's slot.
     pub source: Slot,
-    /// Own incarnation.
+    /// This node's incarnation.
     pub source_incarnation: Incarnation,
     /// The peer.
     pub destination: Slot,
@@ -33,7 +34,7 @@ pub struct Addresses {
     pub destination_incarnation: Incarnation,
 }
 
-/// Which path a datagram belongs on, by its first bytes only.
+/// The decoder to which a received datagram belongs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Path {
     /// For [`decode_get`].
@@ -42,11 +43,11 @@ pub enum Path {
     Piece,
     /// For [`crate::Transport::handle_datagram`].
     Link,
-    /// For nobody; the transport counts it when given to it.
+    /// Invalid. The transport counts the error if it is given the datagram.
     Bad,
 }
 
-/// Looks which path a datagram belongs on. Checks nothing but the magic, version and kind.
+/// Selects the decoder for a datagram. Checks only the magic, version, kind and minimum length.
 #[must_use]
 pub fn classify(datagram: &[u8]) -> Path {
     let Some(([m0, m1, m2, m3, version, kind], _)) = datagram.split_first_chunk::<6>() else {
@@ -67,7 +68,7 @@ pub fn classify(datagram: &[u8]) -> Path {
 /// A request for pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Get {
-    /// For pages of a space.
+    /// A post-copy request.
     Page(PageGet),
     /// For a swapped page that a task waits for.
     Swap(SwapGet),
@@ -82,7 +83,7 @@ impl Get {
     }
 }
 
-/// A whole request datagram.
+/// Encodes a complete request datagram.
 #[must_use]
 pub fn encode_get(addresses: &Addresses, get: &Get) -> [u8; GET_DATAGRAM_LEN] {
     let mut datagram = [0; GET_DATAGRAM_LEN];
@@ -106,19 +107,18 @@ pub fn encode_get(addresses: &Addresses, get: &Get) -> [u8; GET_DATAGRAM_LEN] {
         packet: get.request().0,
         is_urgent: true,
     };
-    // Can't fail: the buffer holds header and head, and the lengths are constants.
+    // This cannot fail: the buffer has a constant size that fits both headers.
     let encoded = header.encode(&mut datagram);
     debug_assert!(encoded.is_ok());
     datagram
 }
 
-/// Checks a request's datagram completely: form, checksum and values.
+/// Decodes a request, and validates its format, checksum and fields.
 ///
-/// Who it is from and for is in the header: the caller compares slots and incarnations with its
-/// own and its peers' by [`check_addresses`].
+/// The caller must still verify the sender and recipient with [`check_addresses`].
 ///
 /// # Errors
-/// The first check that fails; [`DatagramError::WrongPath`] for any other datagram.
+/// The first check that fails, or [`DatagramError::WrongPath`] if the datagram is not a request.
 pub fn decode_get(datagram: &[u8]) -> Result<(Header, Get), DatagramError> {
     let (header, body) = Header::decode(datagram)?;
     let get = match header.kind {
@@ -165,12 +165,12 @@ pub fn check_addresses(header: &Header, ours: &Addresses) -> Result<(), Datagram
     Ok(())
 }
 
-/// Checks the first page of a [`Kind::PAGE_DATA`] message's payload: form, values and the content's
-/// own checksum. The content is a whole page with [`PageStatus::Data`], a [`HeldPage`] with
-/// [`PageStatus::Held`], else nothing. Gives what follows it: nothing after the last page.
+/// Decodes and verifies the first page of a [`Kind::PAGE_DATA`] payload, and also returns the rest
+/// of the payload. The content is a full page for [`PageStatus::Data`], a [`HeldPage`] for
+/// [`PageStatus::Held`], and otherwise empty.
 ///
 /// # Errors
-/// The first check that fails.
+/// The first check of the format, the fields or the page checksum that fails.
 pub fn decode_data(payload: &[u8]) -> Result<Taken<'_>, DecodeError> {
     let (data, content, rest) = PageData::decode_first(payload)?;
     let is_whole = data.status != PageStatus::Data || checksum(&[content]) == data.page_sum;
@@ -180,5 +180,5 @@ pub fn decode_data(payload: &[u8]) -> Result<Taken<'_>, DecodeError> {
     Ok((data, content, rest))
 }
 
-/// A page's head and content, and the pages behind it.
+/// A page's header and content, and the rest of the payload.
 pub type Taken<'a> = (PageData, &'a [u8], &'a [u8]);

@@ -1,9 +1,9 @@
-//! A page that a task waits for: in datagrams of its own, outside of the links.
+//! Replies to page faults, which are sent as datagrams outside the links.
 //!
-//! Whoever asks repeats its request until it is answered, so an answer needs no acknowledgement, no
-//! order and no queue. It is cut into [`Part`]s of one length that fit the path, each of which says
-//! what it belongs to. A head has the datagram's checksum; the content behind it has the page's own
-//! ([`Piece::seal`]), which whoever gathers the parts compares when all are there.
+//! The requester retransmits until it has the page, so replies need no acknowledgement, ordering or
+//! queue. The data is split into [`Part`]s that fit the path MTU, each with a header that
+//! identifies it. The datagram checksum covers only the headers. The data has its own checksum
+//! ([`Piece::seal`]), which the receiver verifies after reassembly.
 
 use core::ops::Range;
 
@@ -19,41 +19,40 @@ use crate::msg::{check_zero, exact};
 use crate::page::Addresses;
 use crate::wire::header::{tag, DatagramKind, Header, Incarnations};
 
-/// The head, behind the header.
+/// The length of the piece header, which follows the datagram header.
 const HEAD_LEN: usize = 32;
 
-/// What comes before the content.
+/// The length of both headers, which precede the data.
 pub const FRONT_LEN: usize = LINK_HEADER_LEN + HEAD_LEN;
 
-// On the narrowest path, less what IP and UDP put before it.
+// A part must fit the minimum MTU, less the IP and UDP headers.
 const _: () = assert!(FRONT_LEN + PAGE_LEN.div_ceil(PARTS_MAX) <= 1280 - 48);
 
-/// One of the parts that a content is cut into: all of one length, but for the last.
+/// One fragment of a page's data. All fragments except the last have the same length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Part {
-    /// Which, `0..count`; zero without content.
+    /// The index in `0..count`, or zero if there is no data.
     pub number: u8,
-    /// How many there are; zero without content.
+    /// The number of parts, or zero if there is no data.
     pub count: u8,
 }
 
 impl Part {
-    /// Of an answer without content.
+    /// The value for a reply without data.
     pub const NONE: Self = Self { number: 0, count: 0 };
 
-    /// The parts of a content of `len` bytes on a path that takes datagrams of at most
-    /// `payload_max` bytes. A short content has fewer parts, never an empty one.
+    /// Splits `len` bytes into nonempty parts for datagrams of at most `payload_max` bytes.
     pub fn all(len: usize, payload_max: usize) -> impl Iterator<Item = Self> {
         let most = PARTS_MAX.min(len);
         let fits = |count: &usize| FRONT_LEN.saturating_add(len.div_ceil(*count)) <= payload_max;
         let count = (1..=most).find(fits).unwrap_or(most);
-        // As many as that makes, for rounding up may leave nothing for the last.
+        // Recompute the count, because rounding the part length up may leave the last part empty.
         let count = len.div_ceil(len.div_ceil(count.max(1)).max(1));
         let count = u8::try_from(count).unwrap_or(u8::MAX);
         (0..count).map(move |number| Self { number, count })
     }
 
-    /// Where in a content of `len` bytes it is; empty without content.
+    /// This part's byte range within data of `len` bytes. It is empty for [`Self::NONE`].
     #[must_use]
     pub fn range(self, len: usize) -> Range<usize> {
         let part_len = match usize::from(self.count) {
@@ -64,7 +63,7 @@ impl Part {
         start..start.saturating_add(part_len).min(len)
     }
 
-    /// This part alone in a mask of parts.
+    /// This part's bit in a mask of received parts.
     #[must_use]
     pub const fn bit(self) -> u8 {
         if self.number < 8 {
@@ -75,25 +74,25 @@ impl Part {
     }
 }
 
-/// Which page it is, and what is said of it.
+/// The page to which a reply refers, and its status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Subject {
     /// A page of a space, in answer to a [`crate::msg::page::PageGet`].
     Space {
-        /// The memory.
+        /// The address space.
         space: SpaceId,
         /// The page's number.
         index: u64,
-        /// A content follows with [`PageStatus::Data`].
+        /// The result. Data follows only for [`PageStatus::Data`].
         status: PageStatus,
     },
     /// A swapped page, in answer to a [`crate::msg::rswap::SwapGet`].
     Swapped {
-        /// The owner's number of the page.
+        /// The owner's entry number.
         entry: u32,
-        /// The content's generation; never zero.
+        /// The entry's generation, which is never zero.
         generation: u64,
-        /// A content follows with [`Status::Done`].
+        /// The result. Data follows only for [`Status::Done`].
         status: Status,
     },
 }
@@ -107,21 +106,21 @@ impl Subject {
     }
 }
 
-/// What a part's head says.
+/// The header of one reply datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Piece {
     /// The request that is answered.
     pub request: RequestId,
     /// The page.
     pub subject: Subject,
-    /// Of the whole content; [`Seal::NONE`] if none follows.
+    /// The checksum and length of the complete data, or [`Seal::NONE`] if there is none.
     pub seal: Seal,
-    /// Which part of it follows.
+    /// The part that this datagram carries.
     pub part: Part,
 }
 
 impl Piece {
-    /// Where in the content the part is.
+    /// The byte range of this part within the complete data.
     #[must_use]
     pub fn range(&self) -> Range<usize> {
         self.part.range(self.seal.len.into())
@@ -147,7 +146,7 @@ const _: () = assert!(size_of::<Wire>() == HEAD_LEN);
 const SPACE: u8 = 1;
 const SWAPPED: u8 = 2;
 
-/// What comes before a part's content.
+/// Encodes the headers that precede a part's data.
 #[must_use]
 pub fn encode(addresses: &Addresses, piece: &Piece) -> [u8; FRONT_LEN] {
     let (name, number, sort, status) = match piece.subject {
@@ -184,17 +183,17 @@ pub fn encode(addresses: &Addresses, piece: &Piece) -> [u8; FRONT_LEN] {
         packet: piece.request.0,
         is_urgent: true,
     };
-    // Can't fail: the buffer holds header and head, and the lengths are constants.
+    // This cannot fail: the buffer has a constant size that fits both headers.
     let encoded = header.encode(&mut front);
     debug_assert!(encoded.is_ok());
     front
 }
 
-/// Checks what comes before a part's content: form, checksum and values. `content_len` is the
-/// length of what follows, which is compared with what the head says.
+/// Decodes the headers of a part, and validates their format, checksum and fields. `content_len` is
+/// the length of the data that follows, which must match the header.
 ///
 /// # Errors
-/// The first check that fails; [`DatagramError::WrongPath`] if it is no piece.
+/// The first check that fails, or [`DatagramError::WrongPath`] if the datagram is not a piece.
 pub fn decode(
     front: &[u8; FRONT_LEN],
     content_len: usize,
@@ -246,7 +245,7 @@ fn decode_head(request: RequestId, body: &[u8]) -> Result<Piece, DecodeError> {
             _ => Err(DecodeError::value("part")),
         };
     }
-    // Only a swapped page may be shorter than a page.
+    // Only the data of a swapped-out page, if compressed, may be shorter than a page.
     let is_whole = usize::from(seal.len) == PAGE_LEN;
     if !is_whole && (wire.sort == SPACE || !seal.is_some()) {
         return Err(DecodeError::value("len"));
@@ -283,7 +282,7 @@ mod tests {
 
     #[test]
     fn parts_cover_the_page_once_and_fit() {
-        // The last is narrower than any path may be.
+        // The last size is below the minimum MTU.
         let paths =
             [(8952, 1), (4176, 1), (4175, 2), (1472, 3), (1392, 4), (1232, 4), (0, PARTS_MAX)];
         for (payload, count) in paths {
@@ -348,7 +347,7 @@ mod tests {
         }
     }
 
-    /// A field changed by whoever can make a good checksum.
+    /// Invalid fields are rejected even if the checksum is correct.
     #[test]
     fn wrong_values_are_refused() {
         let is_good = |piece: Piece| {

@@ -1,19 +1,18 @@
-//! Buffers for the content of messages, kept ready so that sending and receiving pages needs no
-//! memory from outside.
+//! Preallocated message buffers, so that pages can be sent and received without allocating.
 //!
-//! There are three sizes; a message gets the smallest that it fits in, whatever length a peer
-//! announces. A quarter of the page-sized ones is for pages alone. When a shelf is empty, memory is
-//! asked for by the caller's own means, which may refuse and must not wait. What the caller keeps
-//! of them is made good by what [`Pool::shortage`] tells it to bring.
+//! There are three size classes. A message gets the smallest that fits, so a peer cannot choose an
+//! allocation size. A quarter of each class is reserved for [`Purpose::Page`]. When a class is
+//! exhausted, the pool uses the caller's allocator, which may fail but must not block.
+//! [`Pool::shortage`] tells the caller to replace the buffers that it has kept.
 
 use alloc::vec::Vec;
 
 use crate::limits::BUFFER_LEN;
 
-/// Gives an empty buffer with room for so many bytes, if there is memory.
+/// Allocates an empty buffer with the given capacity, or returns `None`.
 pub type AllocateFn = fn(usize) -> Option<Vec<u8>>;
 
-/// [`AllocateFn`] from the program's own memory.
+/// An [`AllocateFn`] that uses the global allocator.
 #[must_use]
 pub fn allocate(len: usize) -> Option<Vec<u8>> {
     let mut buffer = Vec::new();
@@ -26,16 +25,16 @@ struct Shelf {
     buffer_len: usize,
     target: usize,
     buffers: Vec<Vec<u8>>,
-    /// Taken and not yet put back.
+    /// The number of buffers that the links are using.
     out: usize,
 }
 
-/// What a buffer is for.
+/// Determines whether a message may use the reserved buffers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// A page, or what decides about one.
+    /// A `PAGE_DATA` message, which may use them.
     Page,
-    /// Anything else.
+    /// Any other message.
     Other,
 }
 
@@ -47,7 +46,7 @@ pub(crate) struct Pool {
 }
 
 impl Pool {
-    /// A pool with the given numbers of buffers, filled; `None` when there is no memory.
+    /// Allocates `targets` buffers for each size class, or returns `None` if that fails.
     pub(crate) fn new(targets: [usize; BUFFER_LEN.len()], later: AllocateFn) -> Option<Self> {
         let [small, page, large] = BUFFER_LEN;
         let [small_count, page_count, large_count] = targets;
@@ -64,7 +63,7 @@ impl Pool {
         Some(Self { shelves, allocate: later, misses: 0 })
     }
 
-    /// The length of a buffer that was kept by the caller and is missing since.
+    /// The buffer size of a class that is below its target because the caller has kept buffers.
     pub(crate) fn shortage(&self) -> Option<usize> {
         let is_short =
             |shelf: &&Shelf| shelf.buffers.len().saturating_add(shelf.out) < shelf.target;
@@ -91,20 +90,20 @@ impl Pool {
         taken
     }
 
-    /// Takes back a buffer that was taken.
+    /// Returns a buffer from [`Self::take`] to the pool.
     pub(crate) fn put(&mut self, buffer: Vec<u8>) {
         self.forget(&buffer);
         self.give(buffer);
     }
 
-    /// A buffer that was taken is the caller's now.
+    /// Records that a buffer from [`Self::take`] now belongs to the caller.
     pub(crate) fn forget(&mut self, buffer: &Vec<u8>) {
         if let Some(shelf) = self.shelf_of(buffer) {
             shelf.out = shelf.out.saturating_sub(1);
         }
     }
 
-    /// Takes a buffer of the caller's, if one of its length is missing.
+    /// Adds a buffer if its capacity matches a class that has room, and otherwise frees it.
     pub(crate) fn give(&mut self, mut buffer: Vec<u8>) {
         buffer.clear();
         let shelf = self.shelf_of(&buffer);
@@ -117,7 +116,7 @@ impl Pool {
         self.shelves.iter_mut().find(|shelf| shelf.buffer_len == buffer.capacity())
     }
 
-    /// How often memory had to be asked for.
+    /// The number of calls to the fallback allocator.
     pub(crate) const fn misses(&self) -> u64 {
         self.misses
     }

@@ -2,52 +2,52 @@
 
 use crate::error::DatagramError;
 
-/// What a [`crate::Transport`] has done since it was made.
+/// The cumulative counters of a [`crate::Transport`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counters {
     /// Datagrams handed out for sending.
     pub tx_datagrams: u64,
-    /// Their bytes.
+    /// Bytes in those datagrams.
     pub tx_bytes: u64,
-    /// Messages taken for sending.
+    /// Messages queued for sending.
     pub tx_messages: u64,
-    /// Messages that were not queued since the same answer was under way already.
+    /// Replies that were not queued because the same reply was still unacknowledged.
     pub tx_answers_spared: u64,
-    /// Contents that messages referred to, so that they were not copied.
+    /// Buffers queued without copying.
     pub tx_contents_held: u64,
-    /// Contents that were copied since too many were referred to.
+    /// Buffers copied because a zero-copy limit was reached.
     pub tx_contents_copied: u64,
-    /// Packets given up for lost.
+    /// Packets declared lost.
     pub tx_packets_lost: u64,
-    /// Times that a sign of the last packet had to be asked for.
+    /// Tail loss probes.
     pub tx_probes: u64,
-    /// Times that the retransmission timeout ran out.
+    /// Retransmission timeouts.
     pub tx_timeouts: u64,
-    /// Peers to which only short datagrams are sent since long ones got lost.
+    /// Fallbacks to the minimum datagram size after larger datagrams were lost.
     pub mtu_fallbacks: u64,
-    /// Message buffers that had to be allocated since none was ready.
+    /// Buffer requests that the pool passed to the fallback allocator.
     pub buffer_misses: u64,
-    /// Fragments sent again.
+    /// Retransmitted fragments.
     pub tx_fragments_again: u64,
     /// Sends refused because a queue was full.
     pub tx_busy: u64,
-    /// Good datagrams.
+    /// Accepted datagrams.
     pub rx_datagrams: u64,
-    /// Their bytes.
+    /// Bytes in those datagrams.
     pub rx_bytes: u64,
-    /// Whole messages received.
+    /// Complete messages received.
     pub rx_messages: u64,
-    /// Fragments that had been received before.
+    /// Duplicate fragments.
     pub rx_fragments_again: u64,
-    /// Fragments not taken because they were past the window or there was no memory.
+    /// Fragments dropped because they were outside the window or there was no room.
     pub rx_fragments_refused: u64,
-    /// Whole messages dropped because their session ended before they were taken.
+    /// Complete messages dropped because their session ended before they were polled.
     pub rx_messages_dropped: u64,
     /// Times that a peer came up.
     pub peer_up: u64,
     /// Times that a peer went down, restarts included.
     pub peer_down: u64,
-    /// Times that this node itself had stood still and gave its peers the time back.
+    /// Stalls of this node, after which it extended its peers' silence deadlines.
     pub stalls: u64,
     /// Refused datagrams by [`DatagramError::index`].
     pub rx_bad: [u64; DatagramError::COUNT],

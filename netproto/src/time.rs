@@ -1,7 +1,7 @@
-//! Time as numbers: this crate never reads a clock.
+//! Time types. The caller supplies all values, because this crate never reads a clock.
 //!
-//! All arithmetic saturates: a far future deadline is as good as none, and a clock that stepped
-//! back reads as "no time has passed".
+//! All arithmetic saturates. A deadline that overflows never expires, and a clock that steps back
+//! yields an elapsed time of zero.
 
 /// A point in time: nanoseconds of a monotonic clock of the caller's choice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -41,7 +41,7 @@ impl Instant {
 pub struct Duration(u64);
 
 impl Duration {
-    /// No time.
+    /// A duration of zero.
     pub const ZERO: Self = Self(0);
 
     /// From nanoseconds.
@@ -80,13 +80,13 @@ impl Duration {
         self.0 / 1_000_000
     }
 
-    /// This span `factor` times.
+    /// Multiplies by `factor`.
     #[must_use]
     pub const fn times(self, factor: u64) -> Self {
         Self(self.0.saturating_mul(factor))
     }
 
-    /// This span cut into `parts`; the whole span when `parts` is zero.
+    /// Divides by `parts`. Division by zero returns the duration unchanged.
     #[must_use]
     pub const fn over(self, parts: u64) -> Self {
         match self.0.checked_div(parts) {
@@ -95,13 +95,13 @@ impl Duration {
         }
     }
 
-    /// Both spans, one after the other.
+    /// Adds `other`.
     #[must_use]
     pub const fn plus(self, other: Self) -> Self {
         Self(self.0.saturating_add(other.0))
     }
 
-    /// What is left of this span after `other`.
+    /// Subtracts `other`, saturating at zero.
     #[must_use]
     pub const fn minus(self, other: Self) -> Self {
         Self(self.0.saturating_sub(other.0))

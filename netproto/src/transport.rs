@@ -1,4 +1,4 @@
-//! The mesh: one link per peer, driven by datagrams and time.
+//! The transport: one link per peer, driven by datagrams and timers.
 //!
 //! ```text
 //! handle_datagram ─┐                      ┌─> poll_event     (first)
@@ -6,13 +6,15 @@
 //! send ────────────┘                      ├─> poll_transmit  (until None)
 //!                                         └─> poll_timeout   (last: when to call handle_timeout)
 //! ```
-//! After every input drain all four in that order. `now` must never go back. What a session had
-//! received but the caller had not taken is dropped when the session ends: once `poll_event` gave
-//! Down or Restarted, `poll_message` gives nothing of that session any more. In the next one
-//! nothing is given or taken to be sent before `poll_event` gave its Up.
 //!
-//! Who takes events and messages need not be who drives the rest: [`Transport::has_news`] tells
-//! when there are any.
+//! After each input, drain the four outputs in this order. `now` must never decrease. Events and
+//! messages may also be consumed by a separate thread; [`Transport::has_news`] indicates when to
+//! wake it. The `link` module describes the states of a session.
+//!
+//! # Invariants
+//! - Unconsumed messages are dropped when their session ends, so none is returned after its `Down`
+//!   or `Restarted` event.
+//! - A new session neither accepts nor delivers messages until its `Up` event has been polled.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -37,29 +39,29 @@ pub use crate::link::Transmit;
 
 pub use crate::event::{Class, DownReason, Event, Message, PeerInfo, PeerState};
 
-/// A node's end of all its links. `C` is what messages may refer to.
+/// A node's links to all its peers. `C` is the type of buffer that can be sent without copying.
 #[derive(Debug)]
 pub struct Transport<C = &'static [u8]> {
     config: Config,
     counters: Counters,
-    /// By slot.
+    /// The links, indexed by slot.
     links: Vec<Option<Link<C>>>,
     /// A bit for each slot that has a link.
     present: u64,
     events: VecDeque<Event>,
     pool: Pool,
-    /// The slot that transmits, or whose message is taken, next among equals.
+    /// The round-robin positions for transmitting and for delivering messages.
     transmit_turn: u8,
     message_turn: u8,
-    /// Latest time heard of.
+    /// The latest time passed to a `handle_*` method.
     now: Instant,
 }
 
 impl<C: Holdable> Transport<C> {
-    /// A node without peers.
+    /// Creates a transport without peers.
     ///
     /// # Errors
-    /// Names the setting that is out of its range.
+    /// A setting is out of range, or allocation failed.
     #[inline(never)]
     pub fn new(config: Config) -> Result<Self, ConfigError> {
         let config = config.scaled()?;
@@ -99,8 +101,8 @@ impl<C: Holdable> Transport<C> {
         Ok(())
     }
 
-    /// Forgets the peer in a slot, without an event: all in flight is gone. The peer is not told;
-    /// [`Transport::disconnect`] and a drain of `poll_transmit` before it do that.
+    /// Removes a peer and discards its messages, without an event. To notify the peer, first call
+    /// [`Transport::disconnect`] and drain `poll_transmit`.
     ///
     /// # Errors
     /// There is no such peer.
@@ -112,8 +114,7 @@ impl<C: Holdable> Transport<C> {
         Ok(())
     }
 
-    /// Says goodbye to a peer and connects to it no more, without an event; the next drain of
-    /// `poll_transmit` tells it.
+    /// Closes a link permanently, without an event. Drain `poll_transmit` to send the goodbye.
     ///
     /// # Errors
     /// There is no such peer.
@@ -121,7 +122,7 @@ impl<C: Holdable> Transport<C> {
         self.with_link(slot, |link, cx| link.close(now, cx)).ok_or(PeerError::Unknown)
     }
 
-    /// Gives up the session with a peer that keeps up with nothing; the next one begins by itself.
+    /// Ends the session with a peer that cannot keep up. The link reconnects automatically.
     ///
     /// # Errors
     /// There is no such peer.
@@ -129,17 +130,17 @@ impl<C: Holdable> Transport<C> {
         self.with_link(slot, |link, cx| link.give_up(now, cx)).ok_or(PeerError::Unknown)
     }
 
-    /// Says goodbye to all peers; drain `poll_transmit` after it. For unloading.
+    /// Closes all links before the module is unloaded. Drain `poll_transmit` to send the goodbyes.
     pub fn shutdown(&mut self, now: Instant) {
         for slot in self.peers_from(0) {
             self.with_link(slot, |link, cx| link.close(now, cx));
         }
     }
 
-    /// Takes a datagram from the network.
+    /// Handles a received datagram.
     ///
     /// # Errors
-    /// Why the datagram was refused. It is counted; nothing is left to do for the caller.
+    /// The reason for rejecting it. The error has been counted, and the caller may ignore it.
     pub fn handle_datagram(&mut self, now: Instant, datagram: &[u8]) -> Result<(), DatagramError> {
         self.observe(now);
         let outcome = self.dispatch(now, datagram);
@@ -169,7 +170,7 @@ impl<C: Holdable> Transport<C> {
             .unwrap_or(Err(DatagramError::UnknownPeer))
     }
 
-    /// Lets time pass: call at or after [`Transport::poll_timeout`]'s time; early is harmless.
+    /// Runs the timers. Call it at or after [`Transport::poll_timeout`]; an early call is harmless.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.observe(now);
         for slot in self.peers_from(0) {
@@ -177,8 +178,8 @@ impl<C: Holdable> Transport<C> {
         }
     }
 
-    /// Notes the time. A node that itself stood still (stopped guest, starved driver) must not take
-    /// its own silence for its peers': every heartbeat should have brought it here.
+    /// Detects stalls of this node, such as a paused VM or a starved driver, so that they are not
+    /// mistaken for its peers' silence. Without a stall, this runs at least once per heartbeat.
     fn observe(&mut self, now: Instant) {
         let gap = now.since(self.now);
         if self.now > Instant::ZERO && gap > self.config.heartbeat.times(2) {
@@ -191,8 +192,8 @@ impl<C: Holdable> Transport<C> {
         self.now = self.now.max(now);
     }
 
-    /// Queues a message to a peer: the pieces one after the other. It leaves by `poll_transmit`
-    /// and is delivered in order with all others of its class ([`Lane::Strict`]).
+    /// Queues the concatenation of `pieces` as a message for `poll_transmit`. It is delivered in
+    /// order within its class ([`Lane::Strict`]).
     ///
     /// # Errors
     /// Nothing was queued; see [`SendError`].
@@ -207,7 +208,7 @@ impl<C: Holdable> Transport<C> {
         self.send_in(now, slot, (class, Lane::Strict), kind, pieces)
     }
 
-    /// As [`Transport::send`], in the order that the lane says.
+    /// Like [`Transport::send`], but with the ordering of the given lane.
     ///
     /// # Errors
     /// Nothing was queued; see [`SendError`].
@@ -224,7 +225,7 @@ impl<C: Holdable> Transport<C> {
         self.queue(slot, class, out)
     }
 
-    /// As [`Transport::send_in`], of pieces that need not all be copied.
+    /// Like [`Transport::send_in`], but pieces may be sent without copying.
     ///
     /// # Errors
     /// Nothing was queued; see [`SendError`].
@@ -240,10 +241,11 @@ impl<C: Holdable> Transport<C> {
         self.queue(slot, class, out)
     }
 
-    /// Queues pages of one request for who asked for them, at most [`REPLY_PAGES_MAX`], in no order
-    /// with other messages. While an answer that begins with the same page is under way it is not
-    /// queued again: a repeated request needs no second one. Memory is the pool's, and what is
-    /// referred to is let go when it has arrived or the session ends, whatever becomes of it.
+    /// Queues an unordered reply with up to [`REPLY_PAGES_MAX`] pages of one request.
+    ///
+    /// The reply is skipped if one with the same request ID and first page is unacknowledged, so a
+    /// retransmitted request adds no traffic. Copied data uses the buffer pool. Zero-copy buffers
+    /// are released when the reply is acknowledged or the session ends.
     ///
     /// # Errors
     /// Nothing was queued; see [`SendError`].
@@ -299,20 +301,20 @@ impl<C: Holdable> Transport<C> {
         outcome.map(drop)
     }
 
-    /// Gives a message's payload back, or any empty buffer that [`Transport::shortage`] asked for,
-    /// so that the next message needs no memory.
+    /// Refills the pool with a consumed payload, or with a buffer that [`Transport::shortage`]
+    /// requested, so that a later message needs no allocation.
     pub fn recycle(&mut self, payload: Vec<u8>) {
         self.pool.give(payload);
     }
 
-    /// The capacity of a buffer that is missing, since the caller did not give back all payloads.
-    /// Bring one to [`Transport::recycle`], made where allocating does no harm.
+    /// The capacity of a buffer that the pool lacks because a payload was not recycled. Allocate
+    /// one in a context where that is safe, and pass it to [`Transport::recycle`].
     #[must_use]
     pub fn shortage(&self) -> Option<usize> {
         self.pool.shortage()
     }
 
-    /// Sets the longest datagram (UDP payload) to one peer: what the path there takes.
+    /// Sets the maximum UDP payload for the path to one peer.
     ///
     /// # Errors
     /// The length is out of range, or there is no such peer.
@@ -324,9 +326,10 @@ impl<C: Holdable> Transport<C> {
         self.with_link(slot, set).ok_or(PeerError::Unknown)
     }
 
-    /// Writes what the next datagram to be sent has of its own into `buffer` (at least as long as
-    /// the peer's datagrams may be). Long contents stay in their messages: see
-    /// [`Transport::parts`]. The most urgent first, peers in turn.
+    /// Produces the next datagram, by urgency and then round-robin among peers.
+    ///
+    /// `buffer` must fit the peer's maximum datagram. Long data is not copied into it, so use
+    /// [`Transport::parts`] to obtain the complete datagram.
     pub fn poll_transmit(&mut self, now: Instant, buffer: &mut [u8]) -> Option<Transmit> {
         let urgency_of = |link: &Link<C>| link.urgency(now).map(|urgency| (urgency, link.slot()));
         let in_turn = self.peers_from(self.transmit_turn).filter_map(|slot| self.link(slot));
@@ -339,9 +342,9 @@ impl<C: Holdable> Transport<C> {
         Some(transmit)
     }
 
-    /// A datagram's bytes in order, at most [`Transmit::PARTS_MAX`] pieces; `head` is what
-    /// [`Transport::poll_transmit`] wrote for it. To be called before the transport is given
-    /// anything: other datagrams may be polled before it.
+    /// Iterates over a datagram's slices, at most [`Transmit::PARTS_MAX`]. `head` is the buffer
+    /// that [`Transport::poll_transmit`] filled. Call this before any further input, which could
+    /// free the data. Polling more datagrams in between is allowed.
     pub fn parts<'a>(
         &'a self,
         transmit: &'a Transmit,
@@ -351,7 +354,7 @@ impl<C: Holdable> Transport<C> {
         transmit.parts(head, move |content| link.map_or(&[], |link| link.content(content)))
     }
 
-    /// The next message: the highest class first, peers in turn.
+    /// Returns the next message, by class and then round-robin among peers.
     pub fn poll_message(&mut self) -> Option<Message> {
         let first_class = |link: &Link<C>| {
             let class = Class::ALL.into_iter().find(|class| link.is_ready(*class))?;
@@ -370,7 +373,7 @@ impl<C: Holdable> Transport<C> {
         Some(event)
     }
 
-    /// Whether `poll_event` or `poll_message` would give something.
+    /// Whether an event or a message is ready to be polled.
     #[must_use]
     pub fn has_news(&self) -> bool {
         let is_ready = |link: &Link<C>| Class::ALL.into_iter().any(|class| link.is_ready(class));
@@ -385,13 +388,13 @@ impl<C: Holdable> Transport<C> {
         links.filter_map(|link| link.deadline(&self.config)).min()
     }
 
-    /// What is known about the peer in a slot.
+    /// The status of the link to a peer.
     #[must_use]
     pub fn peer(&self, slot: Slot) -> Option<PeerInfo> {
         self.link(slot).map(Link::info)
     }
 
-    /// What happened so far.
+    /// The cumulative counters.
     #[must_use]
     pub const fn counters(&self) -> &Counters {
         &self.counters
@@ -401,7 +404,7 @@ impl<C: Holdable> Transport<C> {
         self.links.get(slot.index())?.as_ref()
     }
 
-    /// The slots that have a link, from one on and around.
+    /// Iterates over the slots that have a link, starting at `turn` and wrapping around.
     fn peers_from(&self, turn: u8) -> impl Iterator<Item = Slot> {
         let mut left = self.present.rotate_right(u32::from(turn));
         core::iter::from_fn(move || {
