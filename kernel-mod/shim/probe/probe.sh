@@ -1,13 +1,14 @@
 #!/bin/sh
 # Asks the kernel headers in KDIR what they offer. Refuses as requirements.sh does; writes
-# KOUT/shim/probed.h with one HAVE_* per API whose probe (have_*.c beside this) compiles.
+# KOUT/shim/probed.h with one HAVE_* per API whose probe (have_*.c beside this) compiles, and one
+# per optional export.
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
 conf=$KDIR/include/config/auto.conf
 sh "$here/requirements.sh"
 
 out=$KOUT/shim/probed.h
-stamp=$(cat "$conf" "$here"/*.c "$0" | sha256sum | cut -d' ' -f1)
+stamp=$(cat "$conf" "$KDIR/Module.symvers" "$here"/*.c "$0" | sha256sum | cut -d' ' -f1)
 [ -f "$out" ] && grep -q "$stamp" "$out" && exit 0
 work=$KOUT/probe
 rm -rf "$work"
@@ -19,6 +20,9 @@ objs=$(cd "$work" && for f in have_*.c; do echo "${f%.c}.o"; done)
 make -k -C "$KDIR" M="$work" $objs > "$work/log" 2>&1 || true
 {
 	echo "/* $stamp: made by shim/probe/probe.sh */"
+	# An export in a namespace (the fifth column) is reserved for other modules.
+	awk '$2 == "task_work_add" && $5 == "" { print "#define HAVE_TASK_WORK_ADD 1" }' \
+		"$KDIR/Module.symvers"
 	cd "$work"
 	for f in have_*.c; do
 		name=$(echo "${f%.c}" | tr a-z A-Z)
