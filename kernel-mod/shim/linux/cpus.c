@@ -13,10 +13,10 @@
 #include <linux/pid_namespace.h>
 #include <linux/sched.h>
 #include <linux/slab.h>
-#include <linux/task_work.h>
 #include <linux/topology.h>
 
 #include "cpus_shim.h"
+#include "task_work_shim.h"
 
 /* Whether the program has restricted itself. Needs pi_lock. */
 static bool has_own_affinity(void)
@@ -153,6 +153,6 @@ void holon_cpu_bounds_lift_after_exec(void)
 	init_task_work(&end->work, exec_ended);
 	/* The exec holds a reference to the module while it calls our binary format. */
 	__module_get(THIS_MODULE);
-	if (task_work_add(current, &end->work, TWA_RESUME))
+	if (holon_task_work_add(current, &end->work, TWA_RESUME))
 		exec_ended(&end->work);
 }

@@ -6,11 +6,11 @@
 #include <linux/sched/cputime.h>
 #include <linux/sched/signal.h>
 #include <linux/slab.h>
-#include <linux/task_work.h>
 #include <linux/tracepoint.h>
 #include <linux/wait.h>
 
 #include "sandbox_shim.h"
+#include "task_work_shim.h"
 #include "tree_shim.h"
 
 #define THREADS_END_MAX (600 * HZ)
@@ -121,7 +121,7 @@ static bool put_off_exit(struct task_struct *p)
 	if (late) {
 		late->root = root;
 		init_task_work(&late->work, report_exit_late);
-		if (!task_work_add(p, &late->work, TWA_NONE))
+		if (!holon_task_work_add(p, &late->work, TWA_NONE))
 			return true;
 	}
 	kfree(late);

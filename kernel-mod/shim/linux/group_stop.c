@@ -11,9 +11,9 @@
 #include <linux/sched/signal.h>
 #include <linux/sched/task_stack.h>
 #include <linux/slab.h>
-#include <linux/task_work.h>
 
 #include "signal_shim.h"
+#include "task_work_shim.h"
 
 /* What a stopped thread changes between its wake-up and its task work. */
 struct stop_saved {
@@ -190,7 +190,7 @@ int kpi_group_stop_run_work(struct task_struct *task)
 	/* A stopped thread takes this lock before it does anything else. */
 	held = holon_signals_lock(task);
 	if (held && task_is_stopped(task) && !task->ptrace &&
-	    !task_work_add(task, &saved->work, TWA_SIGNAL)) {
+	    !holon_task_work_add(task, &saved->work, TWA_SIGNAL)) {
 		__module_get(THIS_MODULE);
 		saved->ax = task_pt_regs(task)->ax;
 		saved->ip = task_pt_regs(task)->ip;

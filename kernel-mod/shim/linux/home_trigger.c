@@ -12,8 +12,8 @@
 #include <linux/fsnotify_backend.h>
 #include <linux/magic.h>
 #include <linux/nsproxy.h>
-#include <linux/task_work.h>
 
+#include "task_work_shim.h"
 #include "tree_shim.h"
 
 struct kpi_trigger {
@@ -78,7 +78,7 @@ static void trigger_hold_up(u64 file, gfp_t gfp)
 	if (wait) {
 		wait->file = file;
 		init_task_work(&wait->work, trigger_wait);
-		if (!task_work_add(current, &wait->work, TWA_RESUME))
+		if (!holon_task_work_add(current, &wait->work, TWA_RESUME))
 			return;
 	}
 	kfree(wait);

@@ -7,6 +7,7 @@
 #include <linux/utsname.h>
 
 #include "kpi.h"
+#include "task_work_shim.h"
 
 static int on_reboot(struct notifier_block *nb, unsigned long action, void *data)
 {
@@ -20,6 +21,9 @@ static int __init holon_init(void)
 {
 	int rc;
 
+	rc = holon_task_work_init();
+	if (rc)
+		return rc;
 	kpi_vdso_find();
 	rc = kapi_module_event(KAPI_LOAD);
 	if (rc)

@@ -9,7 +9,6 @@
 #include <linux/sched/task_stack.h>
 #include <linux/slab.h>
 #include <linux/stacktrace.h>
-#include <linux/task_work.h>
 #include <linux/uaccess.h>
 #include <linux/workqueue.h>
 #include <asm/sigframe.h>
@@ -17,6 +16,7 @@
 #include <asm/vdso.h>
 
 #include "kpi.h"
+#include "task_work_shim.h"
 
 /*
  * How often a task is interrupted again to find it outside the vDSO. The pause grows with each try,
@@ -169,7 +169,7 @@ static enum hrtimer_restart park_retry(struct hrtimer *timer)
 
 	/* As soon as the work is added, the task may run it, free the request and exit. */
 	guard(rcu)();
-	if (task_work_add(park->task, &park->work, TWA_SIGNAL))
+	if (holon_task_work_add(park->task, &park->work, TWA_SIGNAL))
 		schedule_work(&park->missed);
 	return HRTIMER_NORESTART;
 }
@@ -184,7 +184,7 @@ static void park_run(struct callback_head *work)
 	 * While we wait, what is behind us in the list that was taken off would not run, and be
 	 * lost if the task dies here: go to the end. Alone, we are not put off again.
 	 */
-	if (work->next && !task_work_add(current, work, TWA_SIGNAL))
+	if (work->next && !holon_task_work_add(current, work, TWA_SIGNAL))
 		return;
 	if (park->task && is_in_vdso(park->tries)) {
 		hrtimer_start(&park->retry, VDSO_PAUSE_NS(park->tries++), HRTIMER_MODE_REL);
@@ -222,7 +222,7 @@ int kpi_park_request(struct task_struct *task, void *data, bool outside_vdso)
 		INIT_WORK(&park->missed, park_missed);
 	}
 	atomic64_inc(&outstanding);
-	rc = task_work_add(task, &park->work, TWA_SIGNAL);
+	rc = holon_task_work_add(task, &park->work, TWA_SIGNAL);
 	if (rc) {
 		atomic64_dec(&outstanding);
 		park_free(park);

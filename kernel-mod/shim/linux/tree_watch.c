@@ -8,8 +8,8 @@
  */
 #include <asm/syscall.h>
 #include <linux/fsnotify.h>
-#include <linux/task_work.h>
 
+#include "task_work_shim.h"
 #include "tree_shim.h"
 
 struct tree_watching {
@@ -50,7 +50,7 @@ int tree_watch(struct inode *inode)
 	watching->inode = inode;
 	atomic_inc(&TREE_I(inode)->watching);
 	init_task_work(&watching->work, tree_watch_added);
-	if (task_work_add(current, &watching->work, TWA_RESUME)) {
+	if (holon_task_work_add(current, &watching->work, TWA_RESUME)) {
 		tree_watch_added(&watching->work);
 		return -EINTR;
 	}

@@ -23,23 +23,54 @@ impl Kernel {
         let mut conf: String = options.map(|name| format!("{name}=m\n")).collect();
         conf += &format!("CONFIG_CALL_PADDING=y\nCONFIG_FUNCTION_PADDING_BYTES={padding}\n");
         fs::write(config.join("auto.conf"), conf).expect("written");
-        Self { dir }
+        let kernel = Self { dir };
+        kernel.export(&[("kfree", "")]);
+        kernel
+    }
+
+    /// Replaces the exports with these pairs of a symbol and its namespace.
+    fn export(&self, symbols: &[(&str, &str)]) {
+        let line =
+            |(name, namespace)| format!("0x0\t{name}\tvmlinux\tEXPORT_SYMBOL\t{namespace}\n");
+        let lines: String = symbols.iter().copied().map(line).collect();
+        fs::write(self.headers().join("Module.symvers"), lines).expect("written");
     }
 
     fn headers(&self) -> PathBuf {
         self.dir.path().join("headers")
     }
 
-    /// Reads dkms.conf as DKMS does, and gives which kernels it restricts the module to.
-    fn read_by_dkms(&self) -> Output {
+    /// Installs the package's files, and returns their directory.
+    fn unpack(&self) -> PathBuf {
         let source = self.dir.path().join("source");
         fs::create_dir_all(source.join("rust")).expect("a folder");
         fs::write(source.join("rust/holon_rust-16.o"), "").expect("written");
         let mut copy = Command::new("cp");
-        copy.arg("-R").arg(probe().join("..")).arg(source.join("shim"));
+        copy.arg("-R")
+            .args(["../../shim", "../../Makefile"].map(|it| probe().join(it)))
+            .arg(&source);
         assert!(copy.status().expect("cp runs").success());
         let conf = Path::new(env!("CARGO_MANIFEST_DIR")).join("debian/holon-dkms.dkms");
         fs::copy(conf, source.join("dkms.conf")).expect("copied");
+        source
+    }
+
+    /// Runs the build command of dkms.conf. A mock Kbuild produces a module that refers to the
+    /// comma-separated symbols, and exits with `status`.
+    fn build(&self, symbols: &str, status: u8) -> Output {
+        let kbuild = format!(
+            "modules:\n\techo '.quad __this_module, {symbols}' | as -o $(MO)/holon.o\n\
+             \tcp $(MO)/holon.o $(MO)/holon.ko; exit {status}\n"
+        );
+        fs::write(self.headers().join("Makefile"), kbuild).expect("written");
+        let mut bash = Command::new("bash");
+        bash.args(["-c", ". ./dkms.conf && $MAKE"]).current_dir(self.unpack());
+        bash.env("kernel_source_dir", self.headers()).output().expect("bash runs")
+    }
+
+    /// Reads dkms.conf as DKMS does, and gives which kernels it restricts the module to.
+    fn read_by_dkms(&self) -> Output {
+        let source = self.unpack();
         let mut bash = Command::new("bash");
         let own = "readonly source_dir=/ build_dir=/ base_dir=/ kernelver_dir=/ build_log=/";
         let read = ". \"$1/dkms.conf\" >/dev/null; printf %s \"$BUILD_EXCLUSIVE_KERNEL\"";
@@ -93,4 +124,41 @@ fn without_headers_nothing_is_said() {
     fs::remove_dir_all(kernel.headers()).expect("removed");
     let output = kernel.read_by_dkms();
     assert_eq!((output.stdout, output.stderr), (Vec::new(), Vec::new()));
+}
+
+#[test]
+fn a_kernel_without_a_list_of_exports_is_skipped() {
+    let kernel = Kernel::new("7.3.0", "", 16);
+    fs::remove_file(kernel.headers().join("Module.symvers")).expect("removed");
+    kernel.assert_skipped("Module.symvers (");
+}
+
+#[test]
+fn the_build_names_every_missing_export() {
+    let kernel = Kernel::new("7.3.0", "", 16);
+    kernel.export(&[("kfree", ""), ("reserved", "module:kvm")]);
+    for status in [0, 1] {
+        assert_eq!(kernel.build("kfree", status).status.success(), status == 0);
+        let output = kernel.build("free, kfree, reserved", status);
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success());
+        assert!(said.contains("the module needs:\n  free\n  reserved\nUse another"), "{said}");
+    }
+}
+
+/// The configuration stays the same, so this also checks that an old result is not reused.
+#[test]
+fn task_work_add_is_used_only_where_it_is_exported() {
+    let kernel = Kernel::new("7.3.0", "", 16);
+    for (export, is_used) in [
+        (("task_work_add", ""), true),
+        (("task_work_add_other", ""), false),
+        (("task_work_add", "module:binder"), false),
+    ] {
+        kernel.export(&[("kfree", ""), export]);
+        assert!(kernel.build("kfree", 0).status.success());
+        let probed =
+            fs::read_to_string(kernel.dir.path().join("source/built/kbuild/shim/probed.h"));
+        assert_eq!(probed.expect("read").contains("#define HAVE_TASK_WORK_ADD"), is_used);
+    }
 }

@@ -1,16 +1,37 @@
-//! Processes move between nodes that run different series of Linux.
+//! Processes move between nodes that run different series of Linux, or lack optional exports.
 
 use anyhow::{ensure, Context, Result};
 
 use super::cluster::{Cluster, PROGRAMS};
 use super::files::play;
+use super::parts::reload;
 use super::suite::Resting;
 use super::{homes, long, Scenario};
 use crate::build;
 use crate::instance::control::Boot;
 use crate::instance::ready;
 
-pub(super) const ALL: &[Scenario] = &[long("move-between-kernels", mixed)];
+pub(super) const ALL: &[Scenario] =
+    &[long("move-between-kernels", mixed), long("move-task-work-fallback", task_work_fallback)];
+
+/// Runs the users of task work as on a mainline kernel, which does not export `task_work_add`.
+fn task_work_fallback(cluster: &mut Cluster) -> Result<()> {
+    for node in [1, 2] {
+        reload(cluster, node, "modprobe holon task_work_fallback=1")?;
+        // The kernel ignores a parameter that the module does not have.
+        cluster.sh(node, "grep -x Y /sys/module/holon/parameters/task_work_fallback")?;
+    }
+    // Running threads are interrupted, and again from a timer if they are in the vDSO.
+    let job = Resting::start(cluster, &format!("exec {PROGRAMS}/restored vdso"))?;
+    job.travel("2 1")?;
+    job.finish()?;
+    // Sleeping and stopped threads are woken.
+    play(cluster, "stopped.py a_parent_that_waits_late_learns_of_the_stop")?;
+    // Tasks add work for themselves: at exit, for a new watch, and to wait for a recall.
+    play(cluster, "coherence.py killed_mapper_loses_no_store unwanted_events_cost_nothing")?;
+    // Work that was queued and never ran would keep the module in use.
+    [1, 2].into_iter().try_for_each(|node| reload(cluster, node, "modprobe holon"))
+}
 
 fn mixed(cluster: &mut Cluster) -> Result<()> {
     boot_other_release(cluster, 2)?;

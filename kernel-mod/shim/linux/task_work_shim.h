@@ -1,0 +1,18 @@
+/* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
+/* What task_work.c offers to other shims. */
+#ifndef HOLON_TASK_WORK_SHIM_H
+#define HOLON_TASK_WORK_SHIM_H
+
+#include <linux/task_work.h>
+
+/* Must succeed before any work is added. It needs no cleanup. */
+int holon_task_work_init(void);
+
+/*
+ * Use this instead of task_work_add(), which mainline does not export. The mode is TWA_NONE,
+ * TWA_RESUME or TWA_SIGNAL. Returns -ESRCH if the task has exited. Usable in any context but NMI.
+ */
+int holon_task_work_add(struct task_struct *task, struct callback_head *work,
+			enum task_work_notify_mode mode);
+
+#endif
