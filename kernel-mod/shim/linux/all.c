@@ -20,6 +20,7 @@
 #include "rtmutex.c"
 #include "shrink.c"
 #include "sysctl.c"
+#include "task_work.c"
 #include "thread.c"
 #include "uaccess.c"
 #include "wait.c"
