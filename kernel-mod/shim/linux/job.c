@@ -33,6 +33,7 @@ struct kpi_job {
 	struct job_settings initial;
 	/* Only compared. The init pins it, and no process of the job outlives the init. */
 	const struct inode *init_program;
+	u32 number;
 	u32 balanced;
 	u32 hook; /* written under job_table_lock */
 };
@@ -66,6 +67,20 @@ u32 holon_job_balanced(struct task_struct *task)
 	return job ? job->balanced : 0;
 }
 
+void kpi_job_set_number(struct kpi_job *job, u32 number)
+{
+	WRITE_ONCE(job->number, number);
+}
+
+u32 holon_job_number(const struct pid_namespace *ns)
+{
+	const struct kpi_job *job;
+
+	guard(rcu)();
+	job = job_find(ns);
+	return job ? READ_ONCE(job->number) : 0;
+}
+
 u32 holon_job_hook(void)
 {
 	const struct kpi_job *job;
@@ -86,6 +101,30 @@ bool holon_job_set_hook(u32 hook)
 		return false;
 	WRITE_ONCE(job->hook, hook);
 	return true;
+}
+
+/*
+ * A process arrives only through a restore helper, which has its PID before it sets the hook. The
+ * lock therefore ensures that either the helper is counted here, or it finds the hook cleared.
+ */
+bool holon_job_unhook_empty(void)
+{
+	bool has_guests = false;
+	struct kpi_job *job;
+	int bucket;
+
+	guard(spinlock)(&job_table_lock);
+	hash_for_each(job_table, bucket, job, node) {
+		if (job->hook != KPI_HOOK_AWAY && job->hook != KPI_HOOK_GUARDED)
+			continue;
+		if ((READ_ONCE(job->ns->pid_allocated) & ~PIDNS_ADDING) > 1) {
+			has_guests = true;
+			continue;
+		}
+		WRITE_ONCE(job->hook, KPI_HOOK_NONE);
+		holon_syscall_hook_put();
+	}
+	return has_guests;
 }
 
 bool holon_job_is_init_program(const struct inode *inode)
