@@ -35,6 +35,37 @@ def in_thread(function, *arguments):
     return lambda: thread.join() or results[0]
 """
 SYN_SENT, FIN_WAIT2, CLOSE, CLOSE_WAIT = 2, 5, 7, 8
+HAS_ECN = 8
+
+EVERY_OPTION = """
+# Timestamping, zero-copy, reserved memory, interfaces and UDP encapsulation are refused.
+REFUSED = {(1, 37), (1, 65), (1, 60), (1, 73), (0, 32), (0, 50), (41, 17), (41, 76), (17, 100)}
+# TCP has no use for multicast options, and the kernel resets TCP_QUICKACK by itself.
+UNUSED_BY_TCP = {(0, 25), (0, 34), (0, 49), (41, 19), (41, 29), (6, 12)}
+def read(sock, key):
+    try:
+        return sock.getsockopt(*key, 40)
+    except OSError:
+        return None
+def changes(sock, key):
+    if (default := read(sock, key)) is not None:
+        for value in (1, 0, 2, 20000):
+            try:
+                sock.setsockopt(*key, value)
+            except OSError:
+                continue
+            if read(sock, key) != default:
+                return True
+changed = []
+for kind, protocol, unused in ((socket.SOCK_STREAM, 6, UNUSED_BY_TCP), (SOCK_DGRAM, 17, set())):
+    # From 64 on, the numbers of IPv4 belong to netfilter.
+    for level, count in ((SOL_SOCKET, 128), (0, 64), (41, 128), (protocol, 128)):
+        for key in {(level, name) for name in range(count)} - REFUSED - unused:
+            if changes(sock := socket.socket(AF_INET6, kind), key):
+                changed.append((sock, key, read(sock, key)))
+            else:
+                sock.close()
+"""
 
 CASES: dict[str, Callable[[], None]] = {}
 
@@ -199,6 +230,57 @@ def look():
         client("u.recvfrom(9)[1], u.sendto(b'in', (SERVER, 7002))", (before[6][1], 2))
         server("u.recv(9)", b"in")
     server("for it in (u, v, t): it.close()")
+
+
+@case
+def every_option_moves() -> None:
+    """Tries all option numbers, so that it also finds those which a new kernel adds."""
+    server(EVERY_OPTION)
+    server("len(changed) > 100", True)
+    server.move("node2")
+    server("[(it.type.value, *key) for it, key, value in changed if read(it, key) != value]", [])
+    server("for it, _, _ in changed: it.close()")
+    server.move("node1")
+
+
+@case
+def a_connection_keeps_ecn_and_its_window_clamp() -> None:
+    set_ecn = f"nsenter -n -t $(pgrep -f '^python3.*{client.mark}') sysctl -q net.ipv4.tcp_ecn"
+    sh(f"{set_ecn}=1")
+    pair()
+    sh(f"{set_ecn}=2")
+    server("s.setsockopt(IPPROTO_TCP, socket.TCP_WINDOW_CLAMP, 5000)")
+    for node in ("node2", "node1"):
+        server.move(node)
+        server("s.getsockopt(IPPROTO_TCP, socket.TCP_WINDOW_CLAMP)", 5000)
+        server(f"s.getsockopt(IPPROTO_TCP, socket.TCP_INFO, 8)[5] & {HAS_ECN}", HAS_ECN)
+    server("s.sendall(b'marked'); s.close()")
+    client("read_all(c)", b"marked")
+
+
+@case
+def a_passed_socket_is_not_left_behind() -> None:
+    pid = server.ask("os.getpid()")
+    pair()
+    client("c.sendall(b'queued')")
+    server("a, b = socket.socketpair(); t = listen(7007)")
+    server("u = socket.socket(type=SOCK_DGRAM); u.bind(('', 7007))")
+    for it in "stu":
+        server(f"socket.send_fds(a, [b'.'], [{it}.fileno()]); {it}.close()")
+        assert_refused(server, pid, "still in a message")
+        server(f"{it} = socket.socket(fileno=socket.recv_fds(b, 1, 1)[1][0])")
+    server.move("node2")
+    server("s.recv(9)", b"queued")
+    server("for it in (a, b, s, t, u): it.close()")
+    server.move("node1")
+
+
+@case
+def netlink_sees_the_sockets_of_the_job() -> None:
+    server.move("node2")
+    server("os.system('ss -Hltn | grep -q :7000')", 0)
+    assert process(server.mark)["node"] == "node2"
+    server.move("node1")
 
 
 @case

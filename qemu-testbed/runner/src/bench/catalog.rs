@@ -12,6 +12,7 @@ pub(super) type Bench = (&'static str, fn(&mut Cluster, &mut Report) -> Result<(
 
 const OF_TWO: &[Bench] = &[
     ("idle", idle::run),
+    ("idle-guest", idle::with_guest),
     ("migrate", migrate::run),
     ("migrate-shared", migrate::shared),
     ("drain-downtime", drain::downtime),

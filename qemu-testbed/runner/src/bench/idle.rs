@@ -1,10 +1,10 @@
 //! What a machine without a job pays for having the module loaded and the daemon running: the same
-//! loops with and without them, in turns.
+//! loops with and without them, in turns. Also what programs outside jobs pay for a guest.
 
 use anyhow::{ensure, Context, Result};
 
 use super::report::{median, Bar, Report};
-use crate::scenario::cluster::{Cluster, PROGRAMS};
+use crate::scenario::cluster::{Cluster, PROGRAMS, SOON};
 
 /// Of each turn's loops.
 const SECONDS: u32 = 3;
@@ -30,13 +30,31 @@ pub(super) fn run(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
         without.push(bare?);
         cluster.sees_up(1, cluster.len())?;
     }
+    compare(report, [&with, &without], "module loaded and no job, to no module", Bar::AtMost(1.01))
+}
+
+/// The cost of the system call probe, which a sleeping process of another node's job turns on.
+pub(super) fn with_guest(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+    let (mut with, mut without) = (Vec::new(), Vec::new());
+    for _ in 0..TURNS {
+        cluster.sh(1, "until grep -q 0 /proc/sys/holon/syscall_probe; do sleep 1; done")?;
+        without.push(turn(cluster)?);
+        let job = cluster.run(2, "--no-balance -- sleep 100000")?;
+        cluster.migrate(&cluster.find(2, job, "sleep")?, 1)?;
+        with.push(turn(cluster)?);
+        cluster.sh(2, &format!("clusterctl job kill {job}"))?;
+        cluster.ended(2, job, SOON)?;
+    }
+    compare(report, [&with, &without], "with a sleeping guest, to without", Bar::Shown)
+}
+
+fn compare(report: &mut Report, turns: [&[Vec<f64>]; 2], what: &str, bar: Bar) -> Result<()> {
     println!("{:>8} {:>12} {:>12}", "loop", "with, ns", "without, ns");
     for (place, name) in LOOPS.into_iter().enumerate() {
         let of = |turns: &[Vec<f64>]| turns.iter().map(|turn| turn[place]).collect::<Vec<_>>();
-        let (with, without) = (of(&with), of(&without));
+        let [with, without] = turns.map(of);
         println!("{name:>8} {:12.0} {:12.0}", median(&with), median(&without));
-        let what = format!("{name}: module loaded and no job, to no module");
-        report.ratio(&what, &with, &without, Bar::AtMost(1.01))?;
+        report.ratio(&format!("{name}: {what}"), &with, &without, bar)?;
     }
     Ok(())
 }
