@@ -6,6 +6,7 @@ use crate::error::{DecodeError, EncodeError, Field};
 use crate::id::{AttemptId, Epoch, GlobalPid, JobId, Pid};
 use crate::image::record::{PartReader, PartWriter};
 use crate::image::{Kind, Part, Reader, Record, Writer};
+use crate::object::audit;
 use crate::object::change::Change;
 use crate::object::contents::Contents;
 use crate::object::fd::Files;
@@ -113,6 +114,7 @@ impl Final {
         part.put(&self.change)?;
         part.put(&self.regions)?;
         part.put(&self.contents)?;
+        audit::put(&mut part, self.threads.0.iter().map(|it| &it.attributes))?;
         part.finish()
     }
 
@@ -121,7 +123,7 @@ impl Final {
     pub fn decode(image: &[u8]) -> Result<Self, DecodeError> {
         let mut part = PartReader::new(image, Part::Final)?;
         let (files, pagemap) = (part.need()?, part.need()?);
-        let this = Self {
+        let mut this = Self {
             freeze: part.need()?,
             pagemap,
             signals: part.need()?,
@@ -132,6 +134,7 @@ impl Final {
             regions: part.need()?,
             contents: part.need()?,
         };
+        audit::take(&mut part, this.threads.0.iter_mut().map(|it| &mut it.attributes))?;
         part.finish()?;
         Ok(this)
     }

@@ -2,11 +2,13 @@
 
 use alloc::collections::TryReserveError;
 use alloc::vec::Vec;
+use core::iter::once;
 
 use crate::error::{DecodeError, EncodeError, Field};
 use crate::image::record::{PartReader, PartWriter};
 use crate::image::Part;
 use crate::object::attributes::Attributes;
+use crate::object::audit;
 use crate::object::belongings::Belongings;
 use crate::object::creds::Creds;
 use crate::object::exec::Exec;
@@ -112,6 +114,7 @@ impl Manifest {
                 part.put(exec)?;
             }
         }
+        audit::put(&mut part, once(&self.attributes))?;
         part.finish()
     }
 
@@ -130,7 +133,7 @@ impl Manifest {
         let task = part.need()?;
         let creds = part.need()?;
         let fs = part.need()?;
-        let (files, attributes, body) = match subject.kind {
+        let (files, mut attributes, body) = match subject.kind {
             ImageKind::Live => {
                 let exe = part.need()?;
                 let (files, attributes) = (part.need()?, part.need()?);
@@ -147,6 +150,7 @@ impl Manifest {
             }
             ImageKind::Exec => (part.need()?, part.need()?, Body::Exec(part.need()?)),
         };
+        audit::take(&mut part, once(&mut attributes))?;
         part.finish()?;
         Ok(Self { subject, task, creds, fs, files, attributes, body })
     }

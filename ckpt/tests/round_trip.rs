@@ -81,3 +81,18 @@ fn file_pages_are_found_in_their_files() {
     }
     assert!(checked > 0);
 }
+
+#[test]
+fn audit_ids_come_back_for_each_thread() {
+    let ids = |session| Some(ckpt::object::audit::AuditIds { login_uid: 1000, session });
+    for seed in 0..50 {
+        let rng = &mut Rng::new(seed);
+        for mut manifest in [common::live(rng), common::exec(rng)] {
+            manifest.attributes.audit = ids(7);
+            assert_eq!(Manifest::decode(&manifest.encode().expect("encodes")), Ok(manifest));
+        }
+        let mut last = common::last(rng);
+        last.threads.0.iter_mut().for_each(|it| it.attributes.audit = ids(it.id.0));
+        assert_eq!(Final::decode(&last.encode().expect("encodes")), Ok(last));
+    }
+}

@@ -65,6 +65,7 @@ struct kpi_timerfd {
 s64 kpi_file_fdinfo(struct kpi_file *file, u8 *out, size_t len);
 void kpi_file_mark(struct kpi_file *file, u64 position);
 int kpi_timerfd_state(struct kpi_file *file, struct kpi_timerfd *out);
+bool kpi_timerfd_swap_flags(struct kpi_file *file, u32 clock, u32 from, u32 to);
 u32 kpi_pidfd_process(struct kpi_file *file, struct task_struct *viewer);
 bool kpi_file_is_polled(struct kpi_file *file); /* by any epoll instance */
 bool kpi_file_is_open_outside(struct kpi_file *file, struct task_struct *head);
@@ -126,6 +127,7 @@ struct kpi_attributes {
 	u32 policy, reset_on_fork, io_priority, parent_death_signal, subreaper, personality;
 	u32 is_fork;
 	u32 may_use_amx, guests_may_use_amx, chooses_timer_ids;
+	u32 has_audit_ids, login_uid, audit_session;
 	u64 slice_ns, timer_slack_ns, timer_slack_default_ns;
 	u64 mm_flags;
 };

@@ -78,6 +78,8 @@ pub enum Kind {
     Contents,
     /// The pages of mapped files that are in use.
     FilePages,
+    /// Login UIDs and audit sessions.
+    Audit,
 }
 
 impl Kind {
@@ -108,6 +110,7 @@ impl Kind {
             Self::Regions => 0x0122,
             Self::Contents => 0x0123,
             Self::FilePages => OPTIONAL | 0x0024,
+            Self::Audit => OPTIONAL | 0x0025,
         }
     }
 }
@@ -245,7 +248,7 @@ impl<'a> PartReader<'a> {
                 self.advance()?;
                 return Ok(Some(record));
             }
-            if raw.kind & OPTIONAL == 0 {
+            if raw.kind & OPTIONAL == 0 || raw.kind > R::KIND.number() {
                 return Ok(None);
             }
             self.advance()?;

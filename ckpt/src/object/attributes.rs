@@ -1,5 +1,6 @@
 //! What else a program may have set about its thread and its address space, and can ask for.
 
+use super::audit::AuditIds;
 use super::creds::flag;
 use crate::error::{DecodeError, EncodeError, Field};
 use crate::image::{Kind, Reader, Record, Writer};
@@ -33,6 +34,9 @@ pub struct Attributes {
     pub may_use_amx: [bool; 2],
     /// `PR_TIMER_CREATE_RESTORE_IDS`.
     pub chooses_timer_ids: bool,
+    /// `None` if the source has no audit support, or is of an older release. It is encoded
+    /// [separately](super::audit).
+    pub audit: Option<AuditIds>,
 }
 
 /// `SCHED_OTHER`, `SCHED_BATCH`, `SCHED_IDLE`.
@@ -85,6 +89,7 @@ impl Record for Attributes {
             is_fork: flag(reader)?,
             may_use_amx: [flag(reader)?, flag(reader)?],
             chooses_timer_ids: flag(reader)?,
+            audit: None,
         })
     }
 }

@@ -2,6 +2,7 @@
 
 pub mod addresses;
 pub mod attributes;
+pub mod audit;
 pub mod belongings;
 pub mod change;
 pub mod contents;

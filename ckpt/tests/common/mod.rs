@@ -134,6 +134,7 @@ fn attributes(rng: &mut Rng) -> Attributes {
         mm_flags: rng.draw(),
         may_use_amx: [rng.coin(), rng.coin()],
         chooses_timer_ids: rng.coin(),
+        audit: None,
     }
 }
 

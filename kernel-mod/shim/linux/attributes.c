@@ -49,6 +49,11 @@ void kpi_attributes_get(struct task_struct *task, struct kpi_attributes *out)
 	out->timer_slack_default_ns = task->default_timer_slack_ns;
 	out->subreaper = task->signal->is_child_subreaper;
 	out->chooses_timer_ids = task->signal->timer_create_restore_ids;
+#ifdef CONFIG_AUDIT
+	out->has_audit_ids = true;
+	out->login_uid = __kuid_val(task->loginuid);
+	out->audit_session = task->sessionid;
+#endif
 	get_amx_permissions(task, out);
 	task_lock(task);
 	out->io_priority = task->io_context ? task->io_context->ioprio : IOPRIO_DEFAULT;
@@ -83,5 +88,12 @@ void kpi_attributes_set(const struct kpi_attributes *in)
 	current->default_timer_slack_ns = in->timer_slack_default_ns;
 	current->signal->is_child_subreaper = in->subreaper;
 	current->signal->timer_create_restore_ids = !!in->chooses_timer_ids;
+#ifdef CONFIG_AUDIT
+	/* A write to /proc/self/loginuid would start a new session, and log it as a login. */
+	if (in->has_audit_ids) {
+		current->loginuid = KUIDT_INIT(in->login_uid);
+		current->sessionid = in->audit_session;
+	}
+#endif
 	__mm_flags_set_mask_bits_word(current->mm, MM_FLAGS, in->mm_flags & MM_FLAGS);
 }

@@ -6,6 +6,7 @@ use ckpt::{
     manifest::{Body, Memory},
     object::{
         attributes::Attributes,
+        audit::AuditIds,
         belongings::{Belongings, Sandbox},
         creds::{Caps, Creds, Ids},
         exec::Exec,
@@ -130,6 +131,8 @@ pub(crate) fn attributes(seen: &RawAttributes) -> Attributes {
         mm_flags: seen.mm_flags,
         may_use_amx: [seen.may_use_amx != 0, seen.guests_may_use_amx != 0],
         chooses_timer_ids: seen.chooses_timer_ids != 0,
+        audit: (seen.has_audit_ids != 0)
+            .then_some(AuditIds { login_uid: seen.login_uid, session: seen.audit_session }),
     }
 }
 

@@ -71,6 +71,9 @@ fn attributes(manifest: &Manifest, had: &Had) -> Attributes {
         timer_slack_default_ns: had.timer_slack_default_ns,
         mm_flags: had.mm_flags,
         chooses_timer_ids: u32::from(had.chooses_timer_ids),
+        has_audit_ids: u32::from(had.audit.is_some()),
+        login_uid: had.audit.map_or(u32::MAX, |it| it.login_uid),
+        audit_session: had.audit.map_or(u32::MAX, |it| it.session),
         // Only a system call can grant these: see `ckpt::calls`.
         may_use_amx: 0,
         guests_may_use_amx: 0,
