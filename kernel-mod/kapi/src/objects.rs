@@ -44,6 +44,13 @@ impl FileRef {
         Ok(state)
     }
 
+    /// Replaces the `settime flags` in a timerfd's `fdinfo`, which do not affect the timer. Returns
+    /// false unless `clock` and `from` are found where the kernel is expected to keep them.
+    pub fn swap_timer_flags(&self, clock: u32, from: u32, to: u32) -> bool {
+        // SAFETY: a live file, whose kind and layout the shim checks.
+        unsafe { raw::kpi_timerfd_swap_flags(self.as_raw(), clock, from, to) }
+    }
+
     /// The PID that `viewer` knows a pidfd's process by. 0 if it has none, or has been reaped.
     pub fn pidfd_process(&self, viewer: &Task) -> u32 {
         // SAFETY: a live file and a live task.

@@ -5,6 +5,7 @@
 #include <linux/hrtimer.h>
 #include <linux/magic.h>
 #include <linux/pid_namespace.h>
+#include <linux/poll.h>
 #include <linux/sched/signal.h>
 #include <linux/seq_file.h>
 #include <linux/uaccess.h>
@@ -36,6 +37,12 @@ void kpi_file_mark(struct kpi_file *given, u64 position)
 		WRITE_ONCE(file->f_pos, position);
 }
 
+static bool is_timerfd(const struct file *file)
+{
+	return file_inode(file)->i_sb->s_magic == ANON_INODE_FS_MAGIC && file->private_data &&
+	       !strcmp(file->f_path.dentry->d_name.name, "[timerfd]");
+}
+
 /*
  * fdinfo shows no expiry for a timer that has fired, although the phase of a periodic timer and its
  * unread expirations follow from it. The timerfd's private structure begins with its hrtimer. That
@@ -52,8 +59,7 @@ int kpi_timerfd_state(struct kpi_file *given, struct kpi_timerfd *out)
 	struct hrtimer_clock_base *base;
 	unsigned int index;
 
-	if (file_inode(file)->i_sb->s_magic != ANON_INODE_FS_MAGIC || !timer ||
-	    strcmp(file->f_path.dentry->d_name.name, "[timerfd]"))
+	if (!is_timerfd(file))
 		return -EINVAL;
 	base = READ_ONCE(timer->base);
 	if (get_kernel_nofault(cpu, &base->cpu_base) || get_kernel_nofault(index, &base->index))
@@ -68,6 +74,44 @@ int kpi_timerfd_state(struct kpi_file *given, struct kpi_timerfd *out)
 		return -EAGAIN;
 	out->expiry_ns = max_t(s64, hrtimer_get_softexpires(timer), 0);
 	return 0;
+}
+
+/* The expected layout of a timerfd's private state from its wait queue on, which poll reveals. */
+struct timerfd_view {
+	wait_queue_head_t queue;
+	u64 count;
+	u32 clock;
+	u16 has_fired, flags;
+};
+
+struct timerfd_finder {
+	poll_table table;
+	struct timerfd_view *view;
+};
+
+static void timerfd_found(struct file *file, wait_queue_head_t *queue, poll_table *table)
+{
+	container_of(table, struct timerfd_finder, table)->view = (struct timerfd_view *)queue;
+}
+
+bool kpi_timerfd_swap_flags(struct kpi_file *given, u32 clock, u32 from, u32 to)
+{
+	struct file *file = (struct file *)given;
+	struct timerfd_finder finder = {};
+	struct timerfd_view seen;
+
+	if (!is_timerfd(file))
+		return false;
+	init_poll_funcptr(&finder.table, timerfd_found);
+	vfs_poll(file, &finder.table);
+	if (!finder.view)
+		return false;
+	guard(spinlock_irq)(&finder.view->queue.lock);
+	if (get_kernel_nofault(seen, finder.view) || seen.clock != clock || seen.has_fired > 1 ||
+	    seen.flags != from)
+		return false;
+	finder.view->flags = to;
+	return true;
 }
 
 u32 kpi_pidfd_process(struct kpi_file *given, struct task_struct *viewer)

@@ -9,10 +9,13 @@
 #include <linux/fs.h>
 #include <linux/fs_context.h>
 #include <linux/kdev_t.h>
+#include <linux/magic.h>
+#include <linux/major.h>
 #include <linux/module.h>
 #include <linux/mount.h>
 #include <linux/pseudo_fs.h>
 #include <linux/slab.h>
+#include <linux/statfs.h>
 
 #include "rfile_shim.h"
 #include "socket_shim.h"
@@ -35,8 +38,28 @@ static void evict(struct inode *inode)
 	simple_release_fs(&mount, &mount_users);
 }
 
+/* The file systems of kernel objects have no sizes, so the holder need not be asked. */
+static int rfile_statfs(struct dentry *dentry, struct kstatfs *out)
+{
+	const struct holon_rfile *r = d_inode(dentry)->i_private;
+
+	simple_statfs(dentry, out);
+	if (!r)
+		return 0;
+	out->f_fsid = u64_to_fsid(r->info.dev);
+	if (r->info.kind == KPI_FILE_PIPE)
+		out->f_type = PIPEFS_MAGIC;
+	else if (r->info.kind == KPI_FILE_ANON)
+		out->f_type = ANON_INODE_FS_MAGIC;
+	else if (r->info.kind == KPI_FILE_TTY && imajor(d_inode(dentry)) == UNIX98_PTY_SLAVE_MAJOR)
+		out->f_type = DEVPTS_SUPER_MAGIC;
+	else if (r->info.kind == KPI_FILE_DELETED && strstarts(r->name, "/memfd:"))
+		out->f_type = TMPFS_MAGIC;
+	return 0;
+}
+
 static const struct super_operations super_ops = {
-	.statfs = simple_statfs,
+	.statfs = rfile_statfs,
 	.drop_inode = inode_just_drop,
 	.evict_inode = evict,
 };

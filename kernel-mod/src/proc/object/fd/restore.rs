@@ -11,7 +11,7 @@ use ckpt::{
 };
 use kapi::{alloc::collected, fileref::FileRef, own::Own, Errno, Result};
 
-use super::{fifo, handle, io_uring, path, pipe, remote, socket, O_PATH};
+use super::{fifo, handle, io_uring, path, pipe, remote, socket, timerfd, O_PATH};
 use crate::proc::{
     object::{address::JobAddress, creds, locks},
     restore::incoming::{Incoming, Member},
@@ -95,6 +95,7 @@ impl Rebuilt<'_> {
                 JobAddress::of(self.incoming.process.job).ok_or(Errno::EINVAL)?.restore(it)?
             }
             FileKind::IoUring(it) => io_uring::fill(self.created()?, it)?,
+            FileKind::TimerFd(it) => timerfd::restore_flags(self.created()?, it)?,
             FileKind::SocketPair(pair) => {
                 let [first, second] = socket::create(pair)?;
                 self.member.second_ends.lock().insert(self.opened.len() as u32, second)?;

@@ -1,6 +1,9 @@
 //! timerfd_create(2).
 
-use ckpt::object::fd::{timerfd::Status, FileKind};
+use ckpt::object::fd::{
+    timerfd::{Status, TimerFd},
+    FileKind,
+};
 use kapi::{fileref::FileRef, Errno};
 use sched_migrate::eligible::Fact;
 
@@ -26,6 +29,19 @@ fn describe(holder: Holder<'_>, file: &FileRef) -> Result<FileKind, Refusal> {
     let offset = holder.member.task.clock_offset(status.expiry_clock() as i32);
     let timer = status.with_expiry(expiry_ns.saturating_add_signed(offset), file.info().flags);
     timer.map(FileKind::TimerFd).ok_or(Refusal::Because(Fact::OddTimerFd))
+}
+
+/// Corrects the flags that a restored timer shows. The restorer has armed even a relative timer with
+/// an absolute time, so that the duration of the restore does not delay it.
+#[inline(never)]
+pub(super) fn restore_flags(file: FileRef, timer: &TimerFd) -> kapi::Result<FileRef> {
+    let shown = || Status::parse(&file.fdinfo()?).map(|it| it.set_flags).ok_or(Errno::EINVAL);
+    let (armed, wanted) = (shown()?, timer.set_flags);
+    if armed != wanted && file.swap_timer_flags(timer.clock, armed, wanted) && shown()? != wanted {
+        // This kernel has another field in that place.
+        file.swap_timer_flags(timer.clock, wanted, armed);
+    }
+    Ok(file)
 }
 
 fn status(file: &FileRef) -> Result<Status, Refusal> {
