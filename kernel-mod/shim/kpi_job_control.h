@@ -50,5 +50,6 @@ void kpi_group_signal_as_terminal(struct task_struct *viewer, u32 group, u32 sig
 u32 kpi_task_user(struct task_struct *task);
 bool kpi_signal_is_ignored(u32 signo);
 bool kpi_ioctl_changes_terminal(u32 cmd); /* in rfile_tty.c */
+void kpi_terminal_await_closes(void); /* in rfile_watch.c */
 
 #endif

@@ -71,3 +71,9 @@ pub fn is_change(ioctl: u32) -> bool {
     // SAFETY: no condition.
     unsafe { raw::kpi_ioctl_changes_terminal(ioctl) }
 }
+
+/// Waits, for at most a second, until the masters that other nodes have released are closed.
+pub fn await_closes() {
+    // SAFETY: no condition.
+    unsafe { raw::kpi_terminal_await_closes() }
+}

@@ -1,12 +1,14 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /* Being told that a file's state changed: entries on the wait queues that its poll names. */
 #include <linux/file.h>
+#include <linux/major.h>
 #include <linux/poll.h>
 #include <linux/slab.h>
 #include <linux/string.h>
 #include <linux/wait.h>
 #include <linux/workqueue.h>
 
+#include "rfile_shim.h"
 #include "socket_shim.h"
 
 /* Pipes, terminals and sockets have two at most. */
@@ -91,6 +93,29 @@ static void run_later(struct work_struct *work)
 	kpi_watch_kick(container_of(to_delayed_work(work), struct kpi_watch, later));
 }
 
+/* Masters of pseudo-terminals that other nodes have released, and a worker has yet to close. */
+static atomic_t masters_closing = ATOMIC_INIT(0);
+static DECLARE_WAIT_QUEUE_HEAD(masters_closed);
+
+static bool watch_is_of_master(const struct kpi_watch *w)
+{
+	return holon_file_kind(w->file) == KPI_FILE_TTY &&
+	       file_inode(w->file)->i_rdev == MKDEV(TTYAUX_MAJOR, 2);
+}
+
+/* In a kernel thread, fput() would put the hangup off until an unknown time. */
+static void watch_close_master(struct file *file)
+{
+	__fput_sync(file);
+	if (atomic_dec_and_test(&masters_closing))
+		wake_up_all(&masters_closed);
+}
+
+void kpi_terminal_await_closes(void)
+{
+	wait_event_idle_timeout(masters_closed, !atomic_read(&masters_closing), HZ);
+}
+
 static void end(struct work_struct *work)
 {
 	struct kpi_watch *w = container_of(work, struct kpi_watch, end);
@@ -102,6 +127,8 @@ static void end(struct work_struct *work)
 	cancel_work_sync(&w->work);
 	if (holon_real_socket(w->file))
 		holon_socket_close_finish(w->file);
+	else if (watch_is_of_master(w))
+		watch_close_master(w->file);
 	else
 		fput(w->file);
 	kfree(w);
@@ -148,5 +175,7 @@ void kpi_watch_free(struct kpi_watch *w)
 {
 	if (holon_real_socket(w->file))
 		holon_socket_close_begin();
+	else if (watch_is_of_master(w))
+		atomic_inc(&masters_closing);
 	queue_work(w->workers, &w->end);
 }

@@ -4,6 +4,7 @@
 //! one. This module asks the surrogate's node for the foreground group, and applies the rules of
 //! the terminal layer. That node may have to ask another in turn. [`origin`] is the other side.
 
+mod hangup;
 pub(crate) mod origin;
 
 use kapi::{syscall, task::Task, terminal, uaccess, Errno, Result};

@@ -67,6 +67,9 @@ pub struct Terminal {
 }
 
 impl Terminal {
+    /// As `arg1` of [`Op::TERMINAL`]: reply only after the masters that were released earlier have
+    /// been closed. Cluster version 8 ignores it.
+    pub const AFTER_CLOSES: u32 = 1;
     /// Stands for the process group of the surrogate, which may have another ID on the body's node.
     pub const SURROGATES_GROUP: u32 = u32::MAX;
 }

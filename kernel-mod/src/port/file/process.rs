@@ -64,6 +64,9 @@ pub(super) fn serve(from: Slot, head: Request, data: &[u8]) -> Result {
             }
             (None, Op::PARENT) => Answer::number(relatives::parent_here(process).map(u64::from)),
             (None, Op::TERMINAL) => {
+                if head.arg1 == u64::from(Terminal::AFTER_CLOSES) {
+                    kapi::terminal::await_closes();
+                }
                 match terminal::origin::state(process).and_then(|it| copied_vec(it.as_bytes())) {
                     Ok(data) => Answer { result: 0, data },
                     Err(errno) => Answer::number(Err(errno)),

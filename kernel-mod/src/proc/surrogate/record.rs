@@ -70,6 +70,8 @@ pub(crate) struct State {
     pub(crate) group: Option<u32>,
     /// Body: its parent, group and session at home, if it came directly from there.
     pub(crate) home_ids: Option<HomeIds>,
+    /// Body: how many hangups it has got all signals of.
+    pub(crate) hangups: u64,
     /// Surrogate: whether it led its process group when it became one.
     pub(crate) leads_group: bool,
     /// Surrogate: the status and usage with which it has to exit.
@@ -140,6 +142,7 @@ impl Record {
             epoch,
             group: None,
             home_ids: None,
+            hangups: 0,
             leads_group: false,
             ended: None,
             stop: None,

@@ -316,6 +316,11 @@ fn deliver(proc: &Proc, from: Slot, signal: &Signal, is_for_it: bool) {
     let id = if signal.member == 0 { process.pid.0 } else { signal.member };
     // If the task has just exited, its exit is about to be reported.
     let _ = Task::find_thread(&job.ns, id).and_then(|task| task.signal(&to_info(signal)));
+    let ends_hangup = signal.signo.unsigned_abs() == SIGCONT && is_from_kernel(&to_info(signal));
+    if let Some(body) = tables.records.get(process).filter(|_| ends_hangup) {
+        body.state.lock().hangups += 1;
+        body.wake.wake_all();
+    }
 }
 
 /// Whether `from` runs the body in this epoch, and so may report on it.
