@@ -10,12 +10,14 @@ use anyhow::{ensure, Context, Result};
 pub(super) use self::restored::more_cpus;
 use super::builds::FILL_HOME;
 use super::cluster::{eventually, Cluster, PROGRAMS, SOON};
+use super::files::play;
 use super::{long, quick, Scenario};
 
 /// In the order in which they run.
 pub(super) const ALL: &[Scenario] = &[
     quick("same-about-itself", about_itself),
     long("same-report", report::all_fields),
+    long("same-self-view", |cluster| play(cluster, "self_view.py")),
     long("same-clock", restored::clock),
     long("same-descriptors", restored::descriptors),
     long("same-mappings", restored::mappings),
