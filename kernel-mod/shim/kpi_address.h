@@ -32,6 +32,8 @@ void kpi_address_announce(struct kpi_address *address);
 void kpi_address_backlog(const struct kpi_address *address, struct kpi_backlog *out);
 void kpi_address_purge(const struct kpi_address *address);
 bool kpi_address_has(const struct kpi_address *address, struct kpi_file *file);
+/* In address_strays.c. */
+bool kpi_address_has_strays(const struct kpi_address *address, struct task_struct *head);
 bool kpi_job_has_others(struct task_struct *head); /* in job.c */
 
 /* --- sockets (inet_dump.c, inet_restore.c) --- */
@@ -43,8 +45,12 @@ struct kpi_inet {
 	u16 family, protocol;
 	u32 user, group;
 	u32 state, socket_state; /* TCP_*, SS_* */
-	u32 shutdown, error, reuse, locks;
-	u32 send_buffer, receive_buffer, backlog;
+	u8 shutdown;
+	/* Cluster version 8 sends zeros for these three, and ignores them. */
+	u8 ecn_flags, has_window_clamp, unused;
+	u32 error, reuse, locks;
+	u32 send_buffer, receive_buffer;
+	u32 limit; /* the backlog of a listener, or the window clamp of a connection */
 	/* The rest is for TCP. The sequence numbers are those of the first queued bytes. */
 	u32 send_seq, receive_seq;
 	u32 in_flight; /* bytes of the send queue that have been sent */

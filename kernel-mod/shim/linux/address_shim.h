@@ -11,6 +11,11 @@
 /* The longest value of an option that moves. */
 #define HOLON_INET_VALUE_MAX 40
 
+/* The state of classic ECN. The values are part of the image format. */
+#define HOLON_INET_ECN_FLAGS 0xf
+static_assert(TCP_ECN_MODE_RFC3168 == 1 && TCP_ECN_QUEUE_CWR == 2 && TCP_ECN_DEMAND_CWR == 4 &&
+	      TCP_ECN_SEEN == 8);
+
 /* In the list of a socket's options, each value follows this. */
 struct holon_inet_option {
 	u16 level;

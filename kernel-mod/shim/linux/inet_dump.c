@@ -8,11 +8,17 @@
 
 #define INET_OPTION(level, name) { level, name, 0 }
 #define INET_UDP_OPTION(level, name) { level, name, IPPROTO_UDP }
+/* Once a socket has a peer, the kernel changes such an option by itself or no longer uses it. */
+#define INET_UNCONNECTED_OPTION(level, name) { level, name, 0, true }
 
-/* Options that can be read and set again, in the order in which they must be set. */
+/*
+ * Options that can be read and set again, in the order in which they must be set. Any other must be
+ * part of struct kpi_inet or be refused by inet_is_plain(). A scenario tries every option number.
+ */
 static const struct {
 	u16 level;
 	u8 name, only_for;
+	bool only_unconnected;
 } inet_options[] = {
 	INET_OPTION(SOL_IP, IP_TOS), /* it changes SO_PRIORITY too */
 	INET_OPTION(SOL_SOCKET, SO_DEBUG), INET_OPTION(SOL_SOCKET, SO_REUSEPORT),
@@ -26,6 +32,12 @@ static const struct {
 	INET_OPTION(SOL_SOCKET, SO_TIMESTAMP_NEW), INET_OPTION(SOL_SOCKET, SO_TIMESTAMPNS_NEW),
 	INET_OPTION(SOL_SOCKET, SO_RXQ_OVFL), INET_OPTION(SOL_SOCKET, SO_PEEK_OFF),
 	INET_OPTION(SOL_SOCKET, SO_MAX_PACING_RATE),
+	INET_OPTION(SOL_SOCKET, SO_BUSY_POLL), INET_OPTION(SOL_SOCKET, SO_PREFER_BUSY_POLL),
+	INET_OPTION(SOL_SOCKET, SO_LOCK_FILTER), INET_OPTION(SOL_SOCKET, SO_NOFCS),
+	INET_OPTION(SOL_SOCKET, SO_RCVMARK), INET_OPTION(SOL_SOCKET, SO_RCVPRIORITY),
+	INET_OPTION(SOL_SOCKET, SO_SELECT_ERR_QUEUE), INET_OPTION(SOL_SOCKET, SO_TXREHASH),
+	INET_OPTION(SOL_SOCKET, SO_WIFI_STATUS),
+	INET_UNCONNECTED_OPTION(SOL_SOCKET, SO_INCOMING_CPU),
 	INET_OPTION(SOL_IP, IP_TTL), INET_OPTION(SOL_IP, IP_OPTIONS),
 	INET_OPTION(SOL_IP, IP_RECVOPTS), INET_OPTION(SOL_IP, IP_RETOPTS),
 	INET_OPTION(SOL_IP, IP_PKTINFO), INET_OPTION(SOL_IP, IP_MTU_DISCOVER),
@@ -36,6 +48,8 @@ static const struct {
 	INET_OPTION(SOL_IP, IP_LOCAL_PORT_RANGE), INET_UDP_OPTION(SOL_IP, IP_MULTICAST_TTL),
 	INET_UDP_OPTION(SOL_IP, IP_MULTICAST_LOOP), INET_UDP_OPTION(SOL_IP, IP_MULTICAST_ALL),
 	INET_UDP_OPTION(SOL_IP, IP_RECVFRAGSIZE),
+	INET_OPTION(SOL_IP, IP_CHECKSUM), INET_OPTION(SOL_IP, IP_PASSSEC),
+	INET_OPTION(SOL_IP, IP_RECVERR_RFC4884),
 	INET_OPTION(SOL_IPV6, IPV6_V6ONLY), INET_OPTION(SOL_IPV6, IPV6_UNICAST_HOPS),
 	INET_OPTION(SOL_IPV6, IPV6_MTU_DISCOVER), INET_OPTION(SOL_IPV6, IPV6_DONTFRAG),
 	INET_OPTION(SOL_IPV6, IPV6_RECVERR), INET_OPTION(SOL_IPV6, IPV6_RECVPKTINFO),
@@ -45,6 +59,14 @@ static const struct {
 	INET_UDP_OPTION(SOL_IPV6, IPV6_MULTICAST_HOPS),
 	INET_UDP_OPTION(SOL_IPV6, IPV6_MULTICAST_LOOP),
 	INET_UDP_OPTION(SOL_IPV6, IPV6_MULTICAST_ALL),
+	INET_OPTION(SOL_IPV6, IPV6_2292DSTOPTS), INET_OPTION(SOL_IPV6, IPV6_2292HOPLIMIT),
+	INET_OPTION(SOL_IPV6, IPV6_2292HOPOPTS), INET_OPTION(SOL_IPV6, IPV6_2292PKTINFO),
+	INET_OPTION(SOL_IPV6, IPV6_2292RTHDR), INET_OPTION(SOL_IPV6, IPV6_ADDR_PREFERENCES),
+	INET_OPTION(SOL_IPV6, IPV6_AUTOFLOWLABEL), INET_OPTION(SOL_IPV6, IPV6_FLOWINFO),
+	INET_OPTION(SOL_IPV6, IPV6_FLOWINFO_SEND), INET_OPTION(SOL_IPV6, IPV6_RECVDSTOPTS),
+	INET_OPTION(SOL_IPV6, IPV6_RECVHOPOPTS), INET_OPTION(SOL_IPV6, IPV6_RECVRTHDR),
+	INET_OPTION(SOL_IPV6, IPV6_RECVERR_RFC4884), INET_OPTION(SOL_IPV6, IPV6_RECVFRAGSIZE),
+	INET_OPTION(SOL_IPV6, IPV6_ROUTER_ALERT_ISOLATE), INET_OPTION(SOL_IPV6, IPV6_MTU),
 	INET_OPTION(SOL_TCP, TCP_NODELAY), INET_OPTION(SOL_TCP, TCP_CORK),
 	INET_OPTION(SOL_TCP, TCP_KEEPIDLE), INET_OPTION(SOL_TCP, TCP_KEEPINTVL),
 	INET_OPTION(SOL_TCP, TCP_KEEPCNT), INET_OPTION(SOL_TCP, TCP_SYNCNT),
@@ -54,8 +76,14 @@ static const struct {
 	INET_OPTION(SOL_TCP, TCP_NOTSENT_LOWAT), INET_OPTION(SOL_TCP, TCP_INQ),
 	INET_OPTION(SOL_TCP, TCP_SAVE_SYN), INET_OPTION(SOL_TCP, TCP_RTO_MAX_MS),
 	INET_OPTION(SOL_TCP, TCP_RTO_MIN_US),
+	INET_OPTION(SOL_TCP, TCP_DELACK_MAX_US), INET_OPTION(SOL_TCP, TCP_TX_DELAY),
+	INET_OPTION(SOL_TCP, TCP_FASTOPEN_NO_COOKIE),
+	INET_UNCONNECTED_OPTION(SOL_TCP, TCP_FASTOPEN_CONNECT),
+	INET_UNCONNECTED_OPTION(SOL_TCP, TCP_FASTOPEN_KEY),
+	INET_UNCONNECTED_OPTION(SOL_TCP, TCP_WINDOW_CLAMP),
 	INET_OPTION(SOL_UDP, UDP_CORK), INET_OPTION(SOL_UDP, UDP_SEGMENT),
 	INET_OPTION(SOL_UDP, UDP_GRO),
+	INET_OPTION(SOL_UDP, UDP_NO_CHECK6_RX), INET_OPTION(SOL_UDP, UDP_NO_CHECK6_TX),
 };
 
 struct inet_value {
@@ -94,6 +122,8 @@ static bool inet_tcp_is_plain(struct sock *sk)
 	if (rcu_access_pointer(tp->ao_info))
 		return false;
 #endif
+	if (tp->saved_syn || tcp_ecn_mode_accecn(tp))
+		return false;
 	/* The last three concern urgent data and TCP Fast Open, and pass by themselves. */
 	return !inet_csk(sk)->icsk_ulp_ops && !tp->repair && !tp->urg_data &&
 	       !after(tp->snd_up, tp->snd_una) && !inet_test_bit(DEFER_CONNECT, sk) &&
@@ -114,11 +144,22 @@ static bool inet_is_plain(struct sock *sk)
 	}
 	if (six && (rcu_access_pointer(six->ipv6_mc_list) || six->ipv6_ac_list ||
 		    six->ucast_oif || rcu_access_pointer(six->opt) ||
-		    six->sticky_pktinfo.ipi6_ifindex))
+		    six->sticky_pktinfo.ipi6_ifindex ||
+		    !ipv6_addr_any(&six->sticky_pktinfo.ipi6_addr) ||
+		    (six->flow_label & IPV6_FLOWLABEL_MASK) ||
+		    rcu_access_pointer(inet->ipv6_fl_list)))
 		return false;
+#ifdef CONFIG_XFRM
+	if (rcu_access_pointer(sk->sk_policy[0]) || rcu_access_pointer(sk->sk_policy[1]))
+		return false;
+#endif
+#ifdef CONFIG_NET_RX_BUSY_POLL
+	if (sk->sk_busy_poll_budget)
+		return false;
+#endif
 	if (rcu_access_pointer(sk->sk_filter) || sock_flag(sk, SOCK_ZEROCOPY) || sk->sk_tsflags ||
 	    sock_flag(sk, SOCK_TXTIME) || !skb_queue_empty_lockless(&sk->sk_error_queue) ||
-	    rcu_access_pointer(inet->mc_list) || inet->uc_index)
+	    rcu_access_pointer(inet->mc_list) || inet->uc_index || sk->sk_reserved_mem)
 		return false;
 	if (sk_is_tcp(sk))
 		return inet_tcp_is_plain(sk);
@@ -152,6 +193,12 @@ static void inet_get_option(struct kpi_inet_dumper *dumper, struct socket *sock,
 	    (level == SOL_IPV6 && sk->sk_family != AF_INET6) ||
 	    (level == SOL_TCP && !sk_is_tcp(sk)) || (level == SOL_UDP && !sk_is_udp(sk)))
 		return;
+	/* Reading this option yields the MTU of the path, not the value that was set. */
+	if (level == SOL_IPV6 && inet_options[index].name == IPV6_MTU) {
+		out->len = sizeof(u32);
+		memcpy(out->bytes, &inet6_sk(sk)->frag_size, sizeof(u32));
+		return;
+	}
 	if (put_user(HOLON_INET_VALUE_MAX, (int __user *)len) ||
 	    do_sock_getsockopt(sock, false, level, inet_options[index].name, USER_SOCKPTR(value),
 			       USER_SOCKPTR(len)) ||
@@ -188,6 +235,8 @@ static int inet_dump_options(struct kpi_inet_dumper *dumper, struct socket *sock
 	if (!defaults)
 		return -ENOMEM;
 	for (size_t i = 0; i < ARRAY_SIZE(inet_options); i++) {
+		if (inet_options[i].only_unconnected && inet_sk(sock->sk)->inet_dport)
+			continue;
 		inet_get_option(dumper, sock, i, &value);
 		if (value.len < 0 && defaults[i].len >= 0)
 			return -ENOMEM;
@@ -267,6 +316,7 @@ static void inet_dump_negotiated(const struct sock *sk, struct kpi_inet *out)
 	out->has_scale = tp->rx_opt.wscale_ok;
 	out->send_scale = tp->rx_opt.snd_wscale;
 	out->receive_scale = tp->rx_opt.rcv_wscale;
+	out->ecn_flags = tp->ecn_flags & HOLON_INET_ECN_FLAGS;
 	out->has_sack = !!tp->rx_opt.sack_ok;
 	out->has_timestamps = tp->rx_opt.tstamp_ok;
 	/* The lowest bit selects the unit, and must not set the clock back. */
@@ -294,7 +344,8 @@ static int inet_dump_tcp(struct sock *sk, struct kpi_inet_parts *out)
 	u32 unread, unsent = 0;
 
 	it->user_mss = tp->rx_opt.user_mss;
-	it->backlog = sk->sk_max_ack_backlog;
+	it->has_window_clamp = it->peer_port && !(state & TCPF_LISTEN);
+	it->limit = it->has_window_clamp ? tp->window_clamp : sk->sk_max_ack_backlog;
 	it->send_seq = tp->snd_una;
 	it->has_fin = sock_flag(sk, SOCK_DONE);
 	if (state & (TCPF_LISTEN | TCPF_SYN_SENT))

@@ -74,6 +74,13 @@ static int inet_set_tcp(struct socket *sock, int name, u32 value)
 	return inet_set(sock, SOL_TCP, name, &value, sizeof(value));
 }
 
+static int inet_restore_window_clamp(struct socket *sock, const struct kpi_inet *it)
+{
+	if (!it->has_window_clamp || !it->limit)
+		return 0;
+	return inet_set_tcp(sock, TCP_WINDOW_CLAMP, it->limit);
+}
+
 static int inet_restore_options(struct socket *sock, struct kpi_bytes list)
 {
 	struct holon_inet_option head;
@@ -132,6 +139,7 @@ static void inet_repair_rest(struct sock *sk, const struct kpi_inet *it)
 	lock_sock(sk);
 	if (!it->has_scale)
 		tp->rx_opt.rcv_wscale = 0;
+	tp->ecn_flags = it->ecn_flags & HOLON_INET_ECN_FLAGS;
 	tp->tcp_header_len = sizeof(struct tcphdr) +
 			     (it->has_timestamps ? TCPOLEN_TSTAMP_ALIGNED : 0);
 	/* The connect has derived both from defaults. A stale prediction takes options for data. */
@@ -207,7 +215,8 @@ static int inet_restore_connection(struct socket *sock, const struct kpi_inet_pa
 	/* TCP_NOTSENT_LOWAT would keep the queue from being filled. */
 	const u32 low_water = xchg(&tcp_sk(sk)->notsent_lowat, UINT_MAX);
 
-	rc = inet_repair_window(sock, it) ?: inet_repair_sending(sock, parts);
+	rc = inet_repair_window(sock, it) ?: inet_restore_window_clamp(sock, it) ?:
+	     inet_repair_sending(sock, parts);
 	WRITE_ONCE(tcp_sk(sk)->notsent_lowat, low_water);
 	if (!rc && it->state == TCP_CLOSE) {
 		tcp_abort(sk, 0);
@@ -225,7 +234,7 @@ static int inet_restore_connection(struct socket *sock, const struct kpi_inet_pa
 /* The SYN is sent again with its sequence number, so the peer takes it for a retransmission. */
 static int inet_restore_handshake(struct socket *sock, const struct kpi_inet *it)
 {
-	int rc = inet_restore_bind(sock, it);
+	int rc = inet_restore_window_clamp(sock, it) ?: inet_restore_bind(sock, it);
 
 	WRITE_ONCE(tcp_sk(sock->sk)->write_seq, it->send_seq);
 	rc = rc ?: inet_restore_connect(sock, it);
@@ -242,7 +251,7 @@ static int inet_restore_tcp(struct socket *sock, const struct kpi_inet_parts *pa
 	if (rc)
 		return rc;
 	if (it->state == TCP_LISTEN)
-		return inet_restore_bind(sock, it) ?: kernel_listen(sock, it->backlog & INT_MAX);
+		return inet_restore_bind(sock, it) ?: kernel_listen(sock, it->limit & INT_MAX);
 	if (it->state == TCP_SYN_SENT)
 		return inet_restore_handshake(sock, it);
 	return it->peer_port ? inet_restore_connection(sock, parts) : inet_restore_bind(sock, it);

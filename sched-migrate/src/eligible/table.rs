@@ -87,7 +87,7 @@ reasons! {
             closed or reused."
             "Have the program remove a descriptor with EPOLL_CTL_DEL before it closes it.";
         EpollDisabled: Move "is an epoll instance with a one-shot entry that has fired, for a \
-            pipe, terminal or pidfd."
+            socket, pipe, terminal, pidfd or inotify instance."
             "Move the process when it has rearmed or removed that entry.";
         EpollSignals: Move "is an epoll instance that watches a signalfd, and that several \
             processes have open."
@@ -407,12 +407,13 @@ reasons! {
             of the job's processes."
             "Move the job when it is a single process tree. Run servers in the foreground.";
         AddressSocket: Move "is a socket with state that does not move: raw or multicast, with a \
-            filter, TLS or timestamping, or with urgent data or errors queued."
+            filter, TLS, IPsec or timestamping, or with urgent data or errors queued."
             "Move the job when the descriptor is closed.";
         AddressSocketShared: Move
             "is a socket that is also in use outside the job, or in a message."
             "Move the job when the others have closed it.";
-        AddressBacklog: Move "has connections that it has not accepted, or unread datagrams."
-            "Try again.";
+        AddressBacklog: Move "has connections that it has not accepted, unread datagrams, or \
+            sockets that it has passed on and that are still in a message or outside the job."
+            "Try again. A process outside the job has to close such a socket first.";
     }
 }

@@ -139,13 +139,15 @@ pub(crate) fn blocker(tree: &Members, file: &FileRef) -> Option<Fact> {
     }
 }
 
-/// Holds new connections back, and waits until the running job has accepted those that it has.
+/// Holds new connections back, and waits until the running job has accepted those that it has,
+/// and has received those that its processes are passing to each other.
 pub(crate) fn drain(stop: &Stop, job: JobId, head: &Task) {
     let address = JobAddress::of(job).filter(|it| it.is_here() && !head.has_others_in_job());
     let Some(address) = address.filter(|it| stop.narrow_gate(it, Gate::Draining)) else { return };
     let until_ns = clock::now_ns() + own::nanos(DRAIN_TIME * net::timescale());
     let is_empty = |it: address::Backlog| it.handshakes | it.unaccepted | it.datagrams == 0;
-    while !is_empty(address.gate.backlog()) && clock::now_ns() < until_ns {
+    let is_drained = || is_empty(address.gate.backlog()) && !address.gate.has_strays(head);
+    while !is_drained() && clock::now_ns() < until_ns {
         stop.pause(DRAIN_PAUSE);
     }
 }
@@ -161,10 +163,13 @@ pub(crate) fn close(stop: &Stop, tree: &Members) -> core::result::Result<(), Tro
     check_backlog(tree)
 }
 
-/// Fails if a tree that takes the address along has yet to accept a connection or read a datagram.
+/// Fails if a tree that takes the address along has yet to accept a connection or read a datagram,
+/// or would leave one of the address's sockets behind.
 pub(crate) fn check_backlog(tree: &Members) -> core::result::Result<(), Trouble> {
-    let backlog = tree.address.as_ref().filter(|_| tree.takes_address).map(|it| it.gate.backlog());
-    if backlog.is_none_or(|it| it.unaccepted | it.datagrams == 0) {
+    let address = tree.address.as_ref().filter(|_| tree.takes_address);
+    let Some((address, head)) = address.zip(tree.all.first()) else { return Ok(()) };
+    let backlog = address.gate.backlog();
+    if backlog.unaccepted | backlog.datagrams == 0 && !address.gate.has_strays(&head.task) {
         return Ok(());
     }
     let mut trouble = Trouble::default();
