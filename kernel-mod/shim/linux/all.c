@@ -81,6 +81,7 @@
 
 /* Files. */
 #include "address.c"
+#include "address_strays.c"
 #include "inet_dump.c"
 #include "inet_restore.c"
 #include "rfile_fs.c"
