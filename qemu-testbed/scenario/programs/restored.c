@@ -456,6 +456,43 @@ static void interleaved(void)
 	many_mappings(file_of("file", PAGE));
 }
 
+// One-page mappings of a file, too far apart in it for readahead, with anonymous pages in between.
+// A private page that is discarded must show the file's data again.
+static void windows(int kind)
+{
+	const long count = atol(getenv("MAPPINGS") ?: "1"), mark = -1;
+	const int fd = file_of("file", count * MIB);
+	char *at = pages(2 * count * PAGE, MAP_PRIVATE);
+
+	MUST(pwrite(fd, &mark, sizeof(mark), 0) == sizeof(mark));
+	for (long i = 0; i < count; i++) {
+		char *page = at + 2 * i * PAGE;
+
+		MUST(mmap(page, PAGE, READ_WRITE, kind | MAP_FIXED, fd, i * MIB) == page);
+		MUST(!madvise(page, PAGE, MADV_RANDOM));
+		*(long *)(page + PAGE) = i + 1;
+		if (kind == MAP_PRIVATE)
+			*(long *)page = i + 1;
+	}
+	rest();
+	for (long i = 0; i < 2 * count; i++)
+		if (i % 2 || kind == MAP_PRIVATE)
+			MUST(*(long *)(at + i * PAGE) == i / 2 + 1);
+	MUST(!madvise(at, PAGE, MADV_DONTNEED));
+	at[PAGE - 1] = 1;
+	MUST(*(long *)at == mark);
+}
+
+static void private_windows(void)
+{
+	windows(MAP_PRIVATE);
+}
+
+static void shared_windows(void)
+{
+	windows(MAP_SHARED);
+}
+
 int main(int argc, char **argv)
 {
 	static const struct test tests[] = {
@@ -476,6 +513,8 @@ int main(int argc, char **argv)
 		{ "cpus", cpus },
 		{ "scattered", scattered },
 		{ "interleaved", interleaved },
+		{ "private-windows", private_windows },
+		{ "shared-windows", shared_windows },
 	};
 
 	return suite(tests, COUNT(tests), argv);

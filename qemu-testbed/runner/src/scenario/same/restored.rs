@@ -138,3 +138,20 @@ pub(super) fn many_mappings(cluster: &mut Cluster) -> Result<()> {
     play(cluster, "scattered", "2 1")?;
     play(cluster, "interleaved", "2 1")
 }
+
+/// The requests to the home that a move causes do not grow with the number of a file's mappings.
+pub(super) fn mapping_requests(cluster: &mut Cluster) -> Result<()> {
+    const MAPPINGS: u64 = 2000;
+    let mut counts = Vec::new();
+    for case in ["private-windows", "shared-windows"] {
+        let script = format!("MAPPINGS={MAPPINGS} exec {PROGRAMS}/restored {case}");
+        let job = Resting::start(cluster, &script)?;
+        let before = counters::read(cluster, 2, "tree/calls")?;
+        job.travel("2 1 2")?;
+        counts.push((case, counters::read(cluster, 2, "tree/calls")? - before));
+        job.finish().with_context(|| format!("case {case}"))?;
+    }
+    let are_few = counts.iter().all(|(_, requests)| *requests < MAPPINGS / 2);
+    ensure!(are_few, "too many requests for {MAPPINGS} mappings: {counts:?}");
+    Ok(())
+}
