@@ -246,6 +246,9 @@ impl Ack {
         let room = w.room().min(ACK_LEN_MAX).checked_sub(Self::LEN_MIN).ok_or(Full)?;
         let mut runs = self.ranges.as_slice().iter();
         let (first, last) = runs.next().copied().ok_or(Full)?;
+        // After 2^32 packets without a loss, only the newest part of the range can be encoded.
+        // Its older packets were acknowledged long ago.
+        let first = first.max(last.saturating_sub(u32::MAX.into()));
         // A gap or length that overflows 32 bits ends the list, and older ranges are omitted.
         let mut before = first;
         let step = |&(first, last): &(u64, u64)| {

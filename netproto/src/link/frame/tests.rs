@@ -286,3 +286,13 @@ fn two_readers_agree() {
     }
     assert!(taken > refused / 4 && refused > taken / 20, "{taken} taken, {refused} refused");
 }
+
+#[test]
+fn a_range_too_long_to_encode_is_acknowledged_in_part() {
+    let (last, delay) = (1 << 33, Duration::from_us(0));
+    let mut buffer = [0; Ack::LEN_MIN];
+    let ack = Ack { ranges: ranges(&[(1, last)]), delay };
+    ack.encode(&mut Writer::new(&mut buffer)).expect("fits");
+    let newest = Ack { ranges: ranges(&[(last - u64::from(u32::MAX), last)]), delay };
+    assert_eq!(Frame::decode(&mut Reader::new(&buffer)), Ok(Frame::Ack(newest)));
+}
