@@ -1,24 +1,43 @@
-//! How long pages that go may put off a kill for want of memory.
+//! Decides whether the OOM killer waits for pages to be evicted.
 //!
-//! Before the kernel kills it asks whether there is another way. Each page that goes is one, but a
-//! machine that lives from the few that trickle away stands still for all its users, and a kill
-//! would help them. So after a while pages must go at a pace.
+//! The page allocator checks its free lists, calls the OOM notifiers, and kills a process unless
+//! one of them reports progress. It does not check the lists again in between. If a notifier has
+//! slept, an earlier victim may have exited and freed all its memory, and the kill would hit a
+//! bystander. So a call that has waited always reports progress, which makes the allocator start
+//! over. If the wait was useless, the following calls return at once and let the kernel decide.
+//!
+//! A machine that lives on a trickle of evicted pages stands still for all its users, so after a
+//! grace period a wait also counts as useless if eviction is too slow.
 
 use netproto::{Duration, Instant};
 
-/// A call that comes later than this after the last one begins a new shortage.
+/// A wait that ends this long after the previous one belongs to a new shortage.
 const CALM: Duration = Duration::from_ms(2_000);
-/// So long any page will do.
+/// For this long, a single evicted page makes a wait useful.
 const GRACE: Duration = Duration::from_ms(5_000);
-/// Then so many must have gone per second, all in all.
+/// The pages per second that must be evicted after the grace period.
 const PACE: u64 = 256;
+/// How long no call waits after a useless wait. It must cover the allocator's next round of
+/// reclaim, or every call would wait and nothing would ever be killed.
+const PAUSE: Duration = Duration::from_ms(10_000);
 
-/// What is known of the present shortage.
+/// The state of eviction at one moment.
+#[derive(Debug, Clone, Copy)]
+pub struct Progress {
+    /// The moment.
+    pub at: Instant,
+    /// The total number of pages evicted until then.
+    pub evicted: u64,
+}
+
+/// The history of the current memory shortage. All times are multiplied by a `scale`.
 #[derive(Debug, Clone, Copy)]
 pub struct Patience {
     began: Instant,
     last: Instant,
-    gone: u64,
+    evicted: u64,
+    /// The end of the last wait, if it was useless.
+    given_up: Option<Progress>,
 }
 
 impl Default for Patience {
@@ -28,23 +47,34 @@ impl Default for Patience {
 }
 
 impl Patience {
-    /// There was none.
+    /// No shortage has occurred yet.
     #[must_use]
     pub const fn new() -> Self {
-        Self { began: Instant::ZERO, last: Instant::ZERO, gone: 0 }
+        Self { began: Instant::ZERO, last: Instant::ZERO, evicted: 0, given_up: None }
     }
 
-    /// The kernel was about to kill, and `gone` pages went because of that. Whether it may try once
-    /// more. On a machine that is slower by `scale` all takes longer.
-    pub fn may_wait(&mut self, now: Instant, scale: u64, gone: u64) -> bool {
-        if now.since(self.last) > CALM.times(scale) {
-            (self.began, self.gone) = (now, 0);
+    /// Whether the notifier should wait. If not, it must report no progress, without sleeping.
+    #[must_use]
+    pub fn should_wait(&self, now: Progress, scale: u64) -> bool {
+        self.given_up.is_none_or(|then| {
+            let has_recovered = now.evicted.saturating_sub(then.evicted) >= PACE;
+            has_recovered || now.at.since(then.at) > PAUSE.times(scale)
+        })
+    }
+
+    /// Records a wait, and returns the number of pages to report as freed, which is never zero.
+    pub fn waited(&mut self, before: Progress, now: Progress, scale: u64) -> u64 {
+        if now.at.since(self.last) > CALM.times(scale) {
+            (self.began, self.evicted) = (now.at, 0);
         }
-        self.last = now;
-        self.gone = self.gone.saturating_add(gone);
-        let late = now.since(self.began).as_ns().saturating_sub(GRACE.times(scale).as_ns());
+        let evicted = now.evicted.saturating_sub(before.evicted);
+        self.last = now.at;
+        self.evicted = self.evicted.saturating_add(evicted);
+        let late = now.at.since(self.began).as_ns().saturating_sub(GRACE.times(scale).as_ns());
         let seconds = late / 1_000_000_000 / scale.max(1);
-        gone > 0 && self.gone >= seconds.saturating_mul(PACE)
+        let was_useful = evicted > 0 && self.evicted >= seconds.saturating_mul(PACE);
+        self.given_up = (!was_useful).then_some(now);
+        evicted.max(1)
     }
 }
 
@@ -52,37 +82,99 @@ impl Patience {
 mod tests {
     use super::*;
 
-    fn at(ms: u64) -> Instant {
-        Instant::ZERO.after(Duration::from_ms(ms))
+    /// A model of the allocator's slow path.
+    struct Machine {
+        patience: Patience,
+        scale: u64,
+        ms: u64,
+        evicted: u64,
     }
 
-    /// Calls one after the other, each after `ms` and with so many pages: when one kills.
-    fn killed_after(scale: u64, ms: u64, gone: u64) -> Option<u64> {
-        let mut patience = Patience::new();
-        let calls = (0..600_000 / ms).map(|call| 1_000_000 + call * ms);
-        let mut calls = calls.skip_while(|now| patience.may_wait(at(*now), scale, gone));
-        calls.next().map(|now| now - 1_000_000)
+    impl Machine {
+        fn new(scale: u64) -> Self {
+            Self { patience: Patience::new(), scale, ms: 0, evicted: 0 }
+        }
+
+        fn now(&self) -> Progress {
+            let at = Instant::ZERO.after(Duration::from_ms(1_000_000 + self.ms));
+            Progress { at, evicted: self.evicted }
+        }
+
+        /// One call of the notifier, whose wait would take `ms` and evict `pages`.
+        fn kills(&mut self, ms: u64, pages: u64) -> bool {
+            let before = self.now();
+            if !self.patience.should_wait(before, self.scale) {
+                return true;
+            }
+            self.ms += ms;
+            self.evicted += pages;
+            self.patience.waited(before, self.now(), self.scale) == 0
+        }
+
+        /// Retries an allocation until memory becomes free. Returns the time of a kill.
+        fn allocate(&mut self, free_at_ms: u64, ms: u64, pages: u64) -> Option<u64> {
+            while self.ms < free_at_ms {
+                if self.kills(ms, pages) {
+                    return Some(self.ms);
+                }
+            }
+            None
+        }
+    }
+
+    fn killed_after(scale: u64, ms: u64, pages: u64) -> Option<u64> {
+        Machine::new(scale).allocate(600_000, ms, pages)
     }
 
     #[test]
-    fn a_trickle_puts_a_kill_off_for_seconds_only() {
-        assert_eq!(killed_after(1, 1_000, 1), Some(6_000));
-        assert_eq!(killed_after(4, 1_000, 1), Some(24_000), "on a slow machine");
-        assert_eq!(killed_after(1, 100, 0), Some(0), "nothing went");
+    fn nothing_is_killed_once_memory_has_become_free() {
+        for pages in [0, 1, 100] {
+            for free_at_ms in (1..20_000).step_by(250) {
+                let killed = Machine::new(1).allocate(free_at_ms, 1_000, pages);
+                assert!(killed.is_none_or(|at| at < free_at_ms), "{killed:?}, {free_at_ms}");
+            }
+        }
     }
 
     #[test]
-    fn a_program_may_grow_into_others_memory() {
+    fn no_call_sleeps_while_the_victim_exits() {
+        let mut machine = Machine::new(1);
+        assert_eq!(machine.allocate(u64::MAX, 1_000, 0), Some(1_000));
+        assert!((0..100).all(|_| machine.kills(1_000, 0)));
+        assert_eq!(machine.ms, 1_000);
+    }
+
+    #[test]
+    fn slow_reclaim_between_calls_does_not_prevent_the_kill() {
+        let mut machine = Machine::new(1);
+        assert!(!machine.kills(1_000, 0));
+        machine.ms += 8_000;
+        machine.evicted += 10;
+        assert!(machine.kills(1_000, 0));
+    }
+
+    #[test]
+    fn a_trickle_delays_a_kill_for_seconds_only() {
+        assert_eq!(killed_after(1, 1_000, 1), Some(7_000));
+        assert_eq!(killed_after(4, 1_000, 1), Some(25_000), "on a slow machine");
+    }
+
+    #[test]
+    fn a_program_may_grow_into_remote_memory() {
         assert_eq!(killed_after(1, 100, 64), None);
         assert_eq!(killed_after(4, 1_000, 100), None);
     }
 
     #[test]
-    fn each_shortage_has_its_own_time() {
+    fn each_shortage_has_its_own_grace_period() {
         assert_eq!(killed_after(1, 2_001, 1), None, "they are far apart");
-        let mut patience = Patience::new();
-        assert!((0..6).all(|call| patience.may_wait(at(1_000 * call), 1, 1)));
-        assert!(!patience.may_wait(at(6_000), 1, 1));
-        assert!(patience.may_wait(at(9_000), 1, 1), "after the kill");
+        for (ms, pages) in [(10_001, 0), (3_000, PACE)] {
+            let mut machine = Machine::new(1);
+            assert!(machine.allocate(600_000, 1_000, 1).is_some());
+            machine.ms += ms;
+            machine.evicted += pages;
+            let began = machine.ms;
+            assert_eq!(machine.allocate(600_000, 1_000, 1), Some(began + 7_000));
+        }
     }
 }

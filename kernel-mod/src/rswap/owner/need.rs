@@ -8,6 +8,7 @@ use core::{
 use kapi::{alloc::Memory, page::PAGE_LEN, wait::Mode};
 use netproto::{Duration as Span, Instant};
 use vm_remote::cold::{
+    patience::Progress,
     pressure::{Limits, Pressure, Reading, State},
     reserve::{Pages, Reserve},
     rounds::{Cause, Rounds},
@@ -176,7 +177,8 @@ pub(super) fn made_free() {
     }
 }
 
-/// The kernel would kill a process for memory now. In any task that allocates; one after the other.
+/// The OOM notifier. Unless it returns zero, the allocator retries instead of killing a process.
+/// It runs in any task that allocates, under the kernel's `oom_lock`.
 ///
 /// The kernel does not say which memory nodes the task may use: but these have hardly a page free.
 pub(super) fn out_of_memory() -> u64 {
@@ -185,21 +187,19 @@ pub(super) fn out_of_memory() -> u64 {
     if knobs::scope() == knobs::Scope::None || nodes == Nodes::NONE {
         return 0;
     }
-    let before = GONE.sum(nodes);
+    let progress = || Progress { at: now(), evicted: GONE.sum(nodes) };
+    let (before, scale) = (progress(), timescale().min(LAST_CALL_SCALE_MAX));
+    if !base.patience.lock().should_wait(before, scale.into()) {
+        return 0;
+    }
     WANTED_OF.add(nodes);
     ASKED.fetch_max(LAST_CALL_PAGES, Ordering::AcqRel);
     base.evict.wake_all();
-    let has_gone = || GONE.sum(nodes) != before;
-    let scale = timescale().min(LAST_CALL_SCALE_MAX);
-    // If none went in that time, the kernel does what it has to. Nobody else gets any meanwhile.
-    let _ = base.freed.wait(Mode::Awake, Some(LAST_CALL * scale), has_gone);
-    let gone = GONE.sum(nodes) - before;
+    let has_evicted = || GONE.sum(nodes) != before.evicted;
+    // A timeout shows in the count.
+    let _ = base.freed.wait(Mode::Awake, Some(LAST_CALL * scale), has_evicted);
     stats::LAST_CALLS.add(1);
-    if base.patience.lock().may_wait(now(), u64::from(scale), gone) {
-        gone
-    } else {
-        0
-    }
+    base.patience.lock().waited(before, progress(), scale.into())
 }
 
 /// Reclaim, or who needs room, wants so many pages of these memory nodes to go.
