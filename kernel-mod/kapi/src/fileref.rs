@@ -105,7 +105,16 @@ impl FileRef {
 
     /// Its path as the caller's root shows it; that of an unlinked one ends in " (deleted)".
     pub fn path(&self) -> Result<Vec<u8>> {
-        let mut path = zeroed_vec(raw::KPI_FILE_NAME_LEN_MAX as usize)?;
+        // A move asks for the path of every mapping, also during the freeze.
+        const USUAL_LEN_MAX: usize = 256;
+        self.path_within(USUAL_LEN_MAX).or_else(|errno| match errno {
+            Errno::ENAMETOOLONG => self.path_within(raw::KPI_FILE_NAME_LEN_MAX as usize),
+            other => Err(other),
+        })
+    }
+
+    fn path_within(&self, len: usize) -> Result<Vec<u8>> {
+        let mut path = zeroed_vec(len)?;
         // SAFETY: a live file, a buffer of that length.
         let n = unsafe { raw::kpi_file_path(self.as_raw(), path.as_mut_ptr(), path.len()) };
         path.truncate(Errno::check_len(n)?);

@@ -6,7 +6,7 @@ use rust_alloc::vec::Vec;
 
 use crate::{
     errno::{Errno, Result},
-    page::{words, PeekedPage, BATCH_MAX, PAGE_LEN},
+    page::{PeekedPage, BATCH_MAX, PAGE_LEN},
     raw,
 };
 
@@ -110,9 +110,17 @@ pub struct InsertBatch {
 }
 
 impl InsertBatch {
-    /// With its memory, or `ENOMEM`.
-    pub fn new() -> Result<Self> {
-        Ok(Self { src: words()?, dst: words()?, frames: words()? })
+    /// Allocates room for `pages` pages, but at most for [`BATCH_MAX`].
+    pub fn new(pages: u64) -> Result<Self> {
+        if crate::fail::is_due() {
+            return Err(Errno::ENOMEM);
+        }
+        let array = || crate::alloc::default_vec(batch_len(pages).unwrap_or(BATCH_MAX));
+        Ok(Self { src: array()?, dst: array()?, frames: array()? })
+    }
+
+    fn checked_len(&self, pages: u64) -> Result<usize> {
+        usize::try_from(pages).ok().filter(|len| *len <= self.src.len()).ok_or(Errno::EINVAL)
     }
 
     /// Of the last batch: the pool's frame that is in place of each page, or 0.
@@ -172,7 +180,7 @@ impl Mm {
         tag: u64,
         how: How,
     ) -> Result<Inserted> {
-        batch_len(pages)?;
+        batch.checked_len(pages)?;
         let mut insert = raw::kpi_insert {
             mm: self.raw.as_ptr(),
             start,
@@ -186,7 +194,7 @@ impl Mm {
             pfn: batch.frames.as_mut_ptr(),
             taken: 0,
         };
-        // SAFETY: a live address space; the arrays have BATCH_MAX entries.
+        // SAFETY: a live address space; the arrays have at least `pages` entries.
         let looked_at = Errno::check_len(unsafe { raw::kpi_mm_insert(&raw mut insert) })? as u64;
         Ok(Inserted { looked_at, taken: insert.taken, dry: insert.dry != 0 })
     }
@@ -197,7 +205,7 @@ impl Mm {
         unsafe { raw::kpi_mm_prepare_huge(self.raw.as_ptr()) }
     }
 
-    /// Gives private file memory pages of its own, so that they can be replaced.
+    /// Gives private file memory pages of its own. They may be blank, and must be replaced.
     pub fn unshare(&self, start: u64, pages: u64) -> Result {
         // SAFETY: a live address space.
         Errno::check_len(unsafe { raw::kpi_mm_unshare(self.raw.as_ptr(), start, pages) }).map(drop)
@@ -310,8 +318,8 @@ impl Mm {
         start: u64,
         pages: u64,
     ) -> Result<&'a [u64]> {
-        let len = batch_len(pages)?;
-        // SAFETY: a live address space; the array has BATCH_MAX entries.
+        let len = batch.checked_len(pages)?;
+        // SAFETY: a live address space; the array has at least `pages` entries.
         Errno::check(unsafe {
             raw::kpi_mm_tags(self.raw.as_ptr(), start, pages, batch.src.as_mut_ptr())
         })?;

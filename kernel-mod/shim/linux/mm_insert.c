@@ -144,6 +144,18 @@ bool kpi_mm_prepare_huge(struct mm_struct *mm)
 	return is_huge;
 }
 
+/*
+ * Names the task for whose write faults holonfs need not read the file. Each read could take a
+ * round trip to the home, for a page that is replaced at once.
+ */
+static void unshare_mark(struct mm_struct *mm, u64 addr, struct task_struct *task)
+{
+	struct vm_area_struct *vma = vma_lookup(mm, addr);
+
+	if (vma && vma->vm_file && kpi_tree_open_of((struct kpi_file *)vma->vm_file))
+		WRITE_ONCE(vma->vm_private_data, task);
+}
+
 long kpi_mm_unshare(struct mm_struct *mm, u64 start, u64 pages)
 {
 	struct page *page;
@@ -153,6 +165,7 @@ long kpi_mm_unshare(struct mm_struct *mm, u64 start, u64 pages)
 
 	if (mmap_read_lock_killable(mm))
 		return -EINTR;
+	unshare_mark(mm, start, current);
 	for (done = 0; done < pages && rc >= 0; done++) {
 		rc = get_user_pages_remote(mm, start + done * PAGE_SIZE, 1,
 					   FOLL_WRITE | FOLL_FORCE, &page, &locked);
@@ -162,6 +175,7 @@ long kpi_mm_unshare(struct mm_struct *mm, u64 start, u64 pages)
 			return -EINTR;
 		locked = 1;
 	}
+	unshare_mark(mm, start, NULL);
 	mmap_read_unlock(mm);
 	return rc < 0 ? rc : (long)done;
 }

@@ -237,6 +237,12 @@ static vm_fault_t tree_fault(struct vm_fault *vmf)
 	struct inode *inode = file_inode(vmf->vma->vm_file);
 	vm_fault_t result;
 
+	/* kpi_mm_unshare() needs a private page, but not the file's data in it. */
+	if (vmf->cow_page && READ_ONCE(vmf->vma->vm_private_data) == current &&
+	    tree_has_page(inode, vmf->pgoff)) {
+		vmf->page = alloc_page(GFP_KERNEL | __GFP_ZERO);
+		return vmf->page ? 0 : VM_FAULT_OOM;
+	}
 	if (tree_drop_old_pages(inode))
 		return VM_FAULT_SIGBUS;
 	result = filemap_fault(vmf);

@@ -61,7 +61,7 @@ pub(super) fn insert(
         log::warn!("address space {:#x} exceeds the memory limit of its cgroup", space.id.0);
         return Err(Errno::ENOMEM);
     }
-    let mut batch = InsertBatch::new()?;
+    let mut batch = InsertBatch::new(pages)?;
     let (mut at, mut placed, mut tries) = (first, 0, 0);
     while at < last {
         let wanted = Run::new(at, (last - at).min(BATCH_MAX as u64)).ok_or(Errno::EINVAL)?;

@@ -260,7 +260,12 @@ impl Members {
     /// Whether a process that stays behind would lose write access to a file that both map.
     fn stores_beside_others(&self) -> Result<bool> {
         let mappings = self.all.iter().flat_map(|it| &it.survey.mappings);
+        let mut seen = sched_migrate::table::Table::new();
         for file in mappings.filter_map(facts::stored_to) {
+            if seen.get(file.inode_identity()).is_some() {
+                continue;
+            }
+            seen.insert(file.inode_identity(), ())?;
             if self.has_outside_storer(file)? {
                 return Ok(true);
             }

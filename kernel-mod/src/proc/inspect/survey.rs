@@ -62,7 +62,14 @@ fn locks<'a>(
     task: &'a Task,
     files: impl Iterator<Item = (Object, &'a FileRef)> + 'a,
 ) -> impl Iterator<Item = Result<(Object, Locks)>> + 'a {
-    files.map(|(object, file)| (object, task.locks(file))).filter(|it| !it.1.is_empty()).map(Ok)
+    // A query may go to the home, and one file can have thousands of mappings in a row.
+    let all = files.scan((0, Locks(0)), |(identity, locks), (object, file)| {
+        if *identity != file.identity() {
+            (*identity, *locks) = (file.identity(), task.locks(file));
+        }
+        Some((object, *locks))
+    });
+    all.filter(|it| !it.1.is_empty()).map(Ok)
 }
 
 /// Inspects a process that is about to execute a program; `init` has its job's namespaces.

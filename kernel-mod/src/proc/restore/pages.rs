@@ -106,8 +106,16 @@ impl Inserter<'_> {
             Err(Errno::EFAULT) => {}
             other => return other.map(drop),
         }
-        let end = (self.own.mapped_file_end(start)? / Mm::PAGE).clamp(range.start, range.end());
+        let mut end = (self.own.mapped_file_end(start)? / Mm::PAGE).clamp(range.start, range.end());
         self.space.replace(&self.mm, start, end - range.start)?;
+        // If the file has only just shrunk, the first attempt has left blank pages beyond its end.
+        while end < range.end() {
+            match self.space.replace(&self.mm, end * Mm::PAGE, 1) {
+                Ok(_) => end += 1,
+                Err(Errno::EFAULT) => break,
+                Err(errno) => return Err(errno),
+            }
+        }
         self.beyond_end.try_reserve(1)?;
         self.beyond_end.push(PageRange { start: end, count: range.end() - end });
         Ok(())

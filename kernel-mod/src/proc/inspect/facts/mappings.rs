@@ -5,7 +5,10 @@ use kapi::{
     task::Mapping,
     tree, vm,
 };
-use sched_migrate::eligible::{Fact, Object};
+use sched_migrate::{
+    eligible::{Fact, Object},
+    table::Table,
+};
 
 use super::{Context, Findings};
 use crate::proc::{
@@ -35,6 +38,7 @@ pub(super) fn check(survey: &Survey, context: Context<'_>, findings: &mut Findin
     let (exe, tree) = (&survey.exe, context.tree);
     let is_lost = exe.info().unlinked != 0 && !handle::is_of_home(exe, tree.is_at_home);
     findings.note(Object::Executable, &[(Fact::PathDeleted, is_lost)]);
+    let mut verdicts = Verdicts::default();
     for (index, mapping) in (0..).zip(&survey.mappings).filter(|(_, it)| !it.special) {
         let is_ring = io_uring::mapping(survey, mapping).is_some();
         let has = |bits: u64| mapping.flags & bits != 0;
@@ -52,11 +56,31 @@ pub(super) fn check(survey: &Survey, context: Context<'_>, findings: &mut Findin
         let is_carried = is_ring || manifest::segment(mapping, &tree.sharing).is_some();
         // The file behind these two kinds adds nothing to what was just reported.
         let file = mapping.file.as_ref().filter(|_| !is_carried && !has(DEVICE | vm::HUGETLB));
-        match file.and_then(|file| backing(mapping, file, context)) {
+        match file.and_then(|file| verdicts.of(mapping, file, context)) {
             Some(fact @ Fact::SysvMemory) => findings.note(Object::Job, &[(fact, true)]),
             Some(fact) => findings.note(Object::Mapping(index), &[(fact, true)]),
             None => {}
         }
+    }
+}
+
+/// Caches [`backing`] by open file and [`is_writable_shared`]. For shared memory and shared files
+/// it searches all mappings of the tree, and may send a request to the home.
+#[derive(Default)]
+struct Verdicts(Table<(usize, bool), Option<Fact>>);
+
+impl Verdicts {
+    fn of(&mut self, mapping: &Mapping, file: &FileRef, context: Context<'_>) -> Option<Fact> {
+        let key = (file.identity(), is_writable_shared(mapping));
+        if let Some(known) = self.0.get(key) {
+            return *known;
+        }
+        let verdict = backing(mapping, file, context);
+        if handle::is_mapped_by_id(mapping) {
+            // Without memory for the entry, the check is merely repeated.
+            let _ = self.0.insert(key, verdict);
+        }
+        verdict
     }
 }
 
