@@ -22,6 +22,8 @@ enum kpi_socket_action {
 	KPI_SOCKET_IOCTL = 10,
 	KPI_SOCKET_SEND = 11,
 	KPI_SOCKET_RECEIVE = 12,
+	KPI_SOCKET_FLUSH = 13,
+	KPI_SOCKET_SET_ATTRIBUTES = 14,
 };
 
 #define KPI_SOCKET_NAME_MAX 128
@@ -48,10 +50,15 @@ struct kpi_socket_call {
 	u32 action;
 	s32 args[3];
 	bool may_wait;
+	bool has_sender; /* the call is made as this user and group */
+	u32 sender_uid, sender_gid;
 	u32 result_flags; /* MSG_* of a received message */
-	struct kpi_bytes cwd; /* only if the name is a relative path */
+	struct kpi_bytes cwd; /* where a relative path starts, or where a resolved one leads */
 	struct kpi_socket_parts input, output;
 };
+
+/* Whether a proxy can stand for the socket that socket(2) creates. `type` has no flags. */
+bool kpi_socket_is_forwarded(u32 family, u32 type, u32 protocol);
 
 /* --- on the node that has the socket (socket_step.c) --- */
 /*
@@ -59,6 +66,8 @@ struct kpi_socket_call {
  * The job's init process must then make it, and otherwise a kernel thread may.
  */
 bool kpi_socket_needs_process(struct kpi_file *f, const struct kpi_socket_call *call);
+/* Whether the receiver may learn the sender's PID, which should not be a kernel thread's. */
+bool kpi_socket_reveals_pid(struct kpi_file *f, const struct kpi_socket_call *call);
 /*
  * One attempt with the credentials of `caller`. It never waits for the socket's peer, and returns
  * -EAGAIN if the operation would. `f` is NULL for KPI_SOCKET_CREATE.

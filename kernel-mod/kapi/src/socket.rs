@@ -19,10 +19,17 @@ use crate::{
 pub mod numbers {
     pub use crate::raw::{
         KPI_SOCKET_ACCEPT, KPI_SOCKET_BIND, KPI_SOCKET_CONNECT, KPI_SOCKET_CONTROL_MAX,
-        KPI_SOCKET_CREATE, KPI_SOCKET_DATA_MAX, KPI_SOCKET_FILES_MAX, KPI_SOCKET_GET_OPTION,
-        KPI_SOCKET_IOCTL, KPI_SOCKET_LISTEN, KPI_SOCKET_NAME, KPI_SOCKET_NAME_MAX,
-        KPI_SOCKET_RECEIVE, KPI_SOCKET_SEND, KPI_SOCKET_SET_OPTION, KPI_SOCKET_SHUTDOWN,
+        KPI_SOCKET_CREATE, KPI_SOCKET_DATA_MAX, KPI_SOCKET_FILES_MAX, KPI_SOCKET_FLUSH,
+        KPI_SOCKET_GET_OPTION, KPI_SOCKET_IOCTL, KPI_SOCKET_LISTEN, KPI_SOCKET_NAME,
+        KPI_SOCKET_NAME_MAX, KPI_SOCKET_RECEIVE, KPI_SOCKET_SEND, KPI_SOCKET_SET_ATTRIBUTES,
+        KPI_SOCKET_SET_OPTION, KPI_SOCKET_SHUTDOWN,
     };
+}
+
+/// Whether a proxy can stand for a socket with these arguments of `socket`. The type has no flags.
+pub fn is_forwarded(family: u32, socket_type: u32, protocol: u32) -> bool {
+    // SAFETY: the shim only compares the numbers.
+    unsafe { raw::kpi_socket_is_forwarded(family, socket_type, protocol) }
 }
 
 /// One operation on a socket.
@@ -34,9 +41,11 @@ pub struct Call<'a> {
     pub args: [i32; 3],
     /// The program waits until the operation is possible.
     pub may_wait: bool,
+    /// The user and group that a proxy's call is made as, instead of the file system IDs.
+    pub sender: Option<(u32, u32)>,
     /// A socket address.
     pub name: &'a [u8],
-    /// The program's working directory, if the name is a relative path.
+    /// Where a relative path in the name starts, or where a resolved one leads.
     pub cwd: &'a [u8],
     /// Control messages other than `SCM_RIGHTS`.
     pub control: &'a [u8],
@@ -107,6 +116,13 @@ impl Call<'_> {
         let call = self.to_raw();
         // SAFETY: a live file or null. The shim reads only the numbers in the call.
         unsafe { raw::kpi_socket_needs_process(raw_or_null(socket), &raw const call) }
+    }
+
+    /// Whether the socket's peer may learn the PID of the task that makes the attempt.
+    pub fn reveals_pid(self, socket: &FileRef) -> bool {
+        let call = self.to_raw();
+        // SAFETY: a live file. The shim reads only the numbers in the call.
+        unsafe { raw::kpi_socket_reveals_pid(socket.as_raw(), &raw const call) }
     }
 
     /// Makes one attempt with the credentials of `caller`. `EAGAIN` if it would have to wait. Only
@@ -206,6 +222,7 @@ unsafe fn serve(
             action: call.action,
             args: call.args,
             may_wait: call.may_wait,
+            sender: call.has_sender.then_some((call.sender_uid, call.sender_gid)),
             name: values(input.name.at, input.name.len),
             cwd: values(call.cwd.at, call.cwd.len),
             control: values(input.control.at, input.control.len),

@@ -21,55 +21,48 @@
 
 static_assert(sizeof(struct termios2) == sizeof(struct ktermios));
 
+/* Each entry needs a probe in the testbed's forwarded_probes.py. */
+static const struct {
+	u32 cmd, dir, len;
+} forwarded_file_ioctls[] = {
+	{ TCSBRK, KPI_IOCTL_NUMBER },
+	{ TCSBRKP, KPI_IOCTL_NUMBER },
+	{ TIOCSBRK, KPI_IOCTL_NUMBER },
+	{ TIOCCBRK, KPI_IOCTL_NUMBER },
+	{ TCXONC, KPI_IOCTL_NUMBER },
+	{ TCFLSH, KPI_IOCTL_NUMBER },
+	{ TIOCEXCL, KPI_IOCTL_NUMBER },
+	{ TIOCNXCL, KPI_IOCTL_NUMBER },
+	{ TCGETS, KPI_IOCTL_OUT, sizeof(struct termios) },
+	{ TCSETS, KPI_IOCTL_IN, sizeof(struct termios) },
+	{ TCSETSW, KPI_IOCTL_IN, sizeof(struct termios) },
+	{ TCSETSF, KPI_IOCTL_IN, sizeof(struct termios) },
+	{ TCGETS2, KPI_IOCTL_OUT, sizeof(struct termios2) },
+	{ TCSETS2, KPI_IOCTL_IN, sizeof(struct termios2) },
+	{ TCSETSW2, KPI_IOCTL_IN, sizeof(struct termios2) },
+	{ TCSETSF2, KPI_IOCTL_IN, sizeof(struct termios2) },
+	{ TIOCGWINSZ, KPI_IOCTL_OUT, sizeof(struct winsize) },
+	{ TIOCSWINSZ, KPI_IOCTL_IN, sizeof(struct winsize) },
+	{ TIOCSPGRP, KPI_IOCTL_IN, sizeof(int) },
+	{ FIONREAD, KPI_IOCTL_OUT, sizeof(int) },
+	{ TIOCOUTQ, KPI_IOCTL_OUT, sizeof(int) },
+	{ TIOCGPGRP, KPI_IOCTL_OUT, sizeof(int) },
+	{ TIOCGSID, KPI_IOCTL_OUT, sizeof(int) },
+	{ TIOCGETD, KPI_IOCTL_OUT, sizeof(int) },
+	{ TIOCGPTN, KPI_IOCTL_OUT, sizeof(int) },
+	{ TIOCGEXCL, KPI_IOCTL_OUT, sizeof(int) },
+};
+
 u32 kpi_ioctl_dir(u32 cmd, size_t *len)
 {
-	*len = sizeof(int);
-	switch (cmd) {
-	case TCSBRK:
-	case TCSBRKP:
-	case TIOCSBRK:
-	case TIOCCBRK:
-	case TCXONC:
-	case TCFLSH:
-	case TIOCEXCL:
-	case TIOCNXCL:
-		*len = 0;
-		return KPI_IOCTL_NUMBER;
-	case TCGETS:
-		*len = sizeof(struct termios);
-		return KPI_IOCTL_OUT;
-	case TCGETS2:
-		*len = sizeof(struct termios2);
-		return KPI_IOCTL_OUT;
-	case TIOCGWINSZ:
-		*len = sizeof(struct winsize);
-		return KPI_IOCTL_OUT;
-	case TCSETS:
-	case TCSETSW:
-	case TCSETSF:
-		*len = sizeof(struct termios);
-		return KPI_IOCTL_IN;
-	case TCSETS2:
-	case TCSETSW2:
-	case TCSETSF2:
-		*len = sizeof(struct termios2);
-		return KPI_IOCTL_IN;
-	case TIOCSWINSZ:
-		*len = sizeof(struct winsize);
-		return KPI_IOCTL_IN;
-	case TIOCSPGRP:
-		return KPI_IOCTL_IN;
-	case FIONREAD:
-	case TIOCOUTQ:
-	case TIOCGPGRP:
-	case TIOCGSID:
-	case TIOCGETD:
-	case TIOCGPTN:
-	case TIOCGEXCL:
-		return KPI_IOCTL_OUT;
-	default:
-		return KPI_IOCTL_UNKNOWN;
+	for (size_t i = 0; i < ARRAY_SIZE(forwarded_file_ioctls); i++) {
+		if (forwarded_file_ioctls[i].cmd == cmd) {
+			*len = forwarded_file_ioctls[i].len;
+			return forwarded_file_ioctls[i].dir;
+		}
 	}
+	*len = 0;
+	return KPI_IOCTL_UNKNOWN;
 }
 
 bool kpi_ioctl_changes_terminal(u32 cmd)
@@ -94,6 +87,15 @@ static void get_termios(struct tty_struct *tty, u8 *buf, size_t len)
 	up_read(&tty->termios_rwsem);
 }
 
+/* It is encoded like the output speed, in higher bits. Without any, the two are equal. */
+static speed_t input_speed(const struct ktermios *t)
+{
+	const struct ktermios input = { .c_cflag = (t->c_cflag & CIBAUD) >> IBSHIFT,
+					.c_ospeed = t->c_ispeed };
+
+	return tty_termios_baud_rate(input.c_cflag ? &input : t);
+}
+
 static s64 set_termios(struct tty_struct *tty, const u8 *buf, size_t len, bool drain, bool flush)
 {
 	struct ktermios t;
@@ -101,7 +103,7 @@ static s64 set_termios(struct tty_struct *tty, const u8 *buf, size_t len, bool d
 	get_termios(tty, (u8 *)&t, sizeof(t));
 	memcpy(&t, buf, len);
 	t.c_ospeed = tty_termios_baud_rate(&t);
-	t.c_ispeed = t.c_ospeed;
+	t.c_ispeed = input_speed(&t);
 	if (drain)
 		tty_wait_until_sent(tty, DRAIN_TICKS_MAX);
 	if (flush)
@@ -211,7 +213,8 @@ static s64 tty_request(struct file *file, u32 cmd, u64 arg, u8 *buf, size_t len)
 	case TIOCSWINSZ:
 		return set_winsize(tty, (struct winsize *)buf);
 	case TIOCGPGRP:
-		return put_pid_number(tty_get_pgrp(real), buf);
+		/* A master reports 0 if there is no foreground group. */
+		return put_pid_number(tty_get_pgrp(real), buf) && !is_master(tty) ? -ENOTTY : 0;
 	case TIOCGSID:
 		return put_pid_number(session_of(real), buf);
 	case TIOCSPGRP:

@@ -117,7 +117,10 @@ int kpi_pair_end_of(struct kpi_file *f, struct task_struct *viewer, struct kpi_p
 	    !pair_get_owner(file, ns, &out->settings))
 		return -EOPNOTSUPP;
 	guard(spinlock)(&sk->sk_peer_lock);
-	if (!sk->sk_peer_cred)
+	/* A new pair would not have the results of fchmod(2) and fchown(2). */
+	if (!sk->sk_peer_cred || file_inode(file)->i_mode != (S_IFSOCK | S_IRWXUGO) ||
+	    !uid_eq(file_inode(file)->i_uid, sk->sk_peer_cred->fsuid) ||
+	    !gid_eq(file_inode(file)->i_gid, sk->sk_peer_cred->fsgid))
 		return -EOPNOTSUPP;
 	out->creator = pid_nr_ns(sk->sk_peer_pid, ns);
 	out->creator_uid = __kuid_val(sk->sk_peer_cred->euid);

@@ -7,12 +7,13 @@
  * of Unix sockets cast a socket to a larger structure by its family.
  */
 #include <linux/file.h>
-#include <linux/fs_struct.h>
 #include <linux/netdevice.h>
 #include <linux/sched/signal.h>
 #include <linux/seq_file.h>
-#include <linux/un.h>
+#include <linux/splice.h>
+#include <net/scm.h>
 
+#include "job_shim.h"
 #include "socket_shim.h"
 #include "syscall_guard_shim.h"
 
@@ -20,6 +21,7 @@ struct proxy_sock {
 	struct sock sk;
 	void *ctx;
 	int family;
+	const struct inode_operations *sockfs_ops;
 	/* Its address cannot be bound again until the other node has closed it. */
 	bool may_be_bound;
 	/* The peer's address, for accept(2). */
@@ -47,10 +49,34 @@ void *holon_proxy_socket_ctx(struct file *file)
 	return sock && READ_ONCE(sock->ops) == &proxy_ops && sock->sk ? proxy_of(sock)->ctx : NULL;
 }
 
+int holon_proxy_socket_family(struct file *file)
+{
+	return holon_proxy_socket_ctx(file) ? proxy_of(sock_from_file(file))->family : AF_UNSPEC;
+}
+
 static s64 proxy_call(struct socket *sock, struct kpi_socket_call *call)
 {
 	return kapi_socket_call(proxy_of(sock)->ctx, call);
 }
+
+/* The real inode decides the mode of a bound path, and the owner that routing rules see. */
+static int proxy_setattr(struct mnt_idmap *idmap, struct dentry *dentry, struct iattr *attr)
+{
+	struct socket *sock = SOCKET_I(d_inode(dentry));
+	struct kpi_socket_call call = {
+		.action = KPI_SOCKET_SET_ATTRIBUTES,
+		.args = { attr->ia_valid & ATTR_MODE ? attr->ia_mode & S_IALLUGO : -1,
+			  attr->ia_valid & ATTR_UID ? __kuid_val(attr->ia_uid) : -1,
+			  attr->ia_valid & ATTR_GID ? __kgid_val(attr->ia_gid) : -1 },
+	};
+	int rc = setattr_prepare(idmap, dentry, attr);
+
+	if (!rc && (attr->ia_valid & (ATTR_MODE | ATTR_UID | ATTR_GID)))
+		rc = proxy_call(sock, &call);
+	return rc < 0 ? rc : proxy_of(sock)->sockfs_ops->setattr(idmap, dentry, attr);
+}
+
+static struct inode_operations proxy_inode_ops = { .setattr = proxy_setattr };
 
 /* Takes `ctx` over on success. */
 static int proxy_attach(struct socket *sock, void *ctx, int family, u64 ino)
@@ -71,6 +97,9 @@ static int proxy_attach(struct socket *sock, void *ctx, int family, u64 ino)
 	set_bit(SOCK_CUSTOM_SOCKOPT, &sock->flags);
 	proxy_of(sock)->ctx = ctx;
 	proxy_of(sock)->family = family;
+	proxy_of(sock)->sockfs_ops = SOCK_INODE(sock)->i_op;
+	WRITE_ONCE(proxy_inode_ops.listxattr, SOCK_INODE(sock)->i_op->listxattr);
+	SOCK_INODE(sock)->i_op = &proxy_inode_ops;
 	return 0;
 }
 
@@ -85,6 +114,7 @@ int holon_proxy_socket_new(void *ctx, const struct kpi_file_info *info, u32 flag
 		kapi_rfile_release(ctx);
 		return rc;
 	}
+	SOCK_INODE(sock)->i_mode = S_IFSOCK | (info->mode & S_IALLUGO);
 	SOCK_INODE(sock)->i_uid = make_kuid(&init_user_ns, info->uid);
 	SOCK_INODE(sock)->i_gid = make_kgid(&init_user_ns, info->gid);
 	rc = proxy_attach(sock, ctx, HOLON_SOCKET_FAMILY(info->rdev), info->ino);
@@ -110,6 +140,8 @@ static int proxy_release(struct socket *sock)
 	if (!sock->sk)
 		return 0;
 	proxy = proxy_of(sock);
+	/* An O_PATH descriptor can keep the inode. Its lock is held, as in proxy_setattr(). */
+	WRITE_ONCE(SOCK_INODE(sock)->i_op, proxy->sockfs_ops);
 	/* A kernel thread could not be killed while it waits, and no program waits for it. */
 	if (proxy->ctx && proxy->may_be_bound && !(current->flags & PF_KTHREAD))
 		kapi_socket_close(proxy->ctx);
@@ -124,28 +156,14 @@ static int proxy_release(struct socket *sock)
 /* Makes a call that names an address. */
 static s64 proxy_call_to(struct socket *sock, struct kpi_socket_call *call, void *name, int len)
 {
-	const struct sockaddr_un *address = name;
-	char *buffer __free(kfree) = NULL, *cwd;
-	struct path pwd;
-
 	if (len < 0 || len > KPI_SOCKET_NAME_MAX)
 		return -EINVAL;
 	/* The other node knows nothing of the caller's sandbox, so it must not become a way out. */
 	if (!holon_socket_caller_is_plain(proxy_of(sock)->family))
 		return -EACCES;
 	call->input.name = (struct kpi_bytes){ name, len };
-	if (proxy_of(sock)->family != AF_UNIX || len <= offsetof(struct sockaddr_un, sun_path) ||
-	    !address->sun_path[0] || address->sun_path[0] == '/')
-		return proxy_call(sock, call);
-	buffer = kmalloc(PATH_MAX, GFP_KERNEL);
-	if (!buffer)
-		return -ENOMEM;
-	get_fs_pwd(current->fs, &pwd);
-	cwd = d_unlinked(pwd.dentry) ? ERR_PTR(-ENOENT) : d_path(&pwd, buffer, PATH_MAX);
-	path_put(&pwd);
-	if (IS_ERR(cwd))
-		return PTR_ERR(cwd);
-	call->cwd = (struct kpi_bytes){ cwd, strlen(cwd) };
+	if (proxy_of(sock)->family == AF_UNIX && holon_socket_path_len(&call->input.name))
+		return holon_socket_path_call(proxy_of(sock)->ctx, call);
 	return proxy_call(sock, call);
 }
 
@@ -257,8 +275,10 @@ static int proxy_setsockopt(struct socket *sock, int level, int name, sockptr_t 
 	struct kpi_socket_call call = { .action = KPI_SOCKET_SET_OPTION, .args = { level, name } };
 	u8 *copy __free(kfree) = NULL;
 
-	if (len > HOLON_SOCKET_VALUE_MAX)
-		return -EINVAL;
+	if (proxy_of(sock)->family == AF_UNIX && level != SOL_SOCKET)
+		return -EOPNOTSUPP;
+	/* No listed option reads that far. */
+	len = min(len, HOLON_SOCKET_VALUE_MAX);
 	copy = kmalloc(len, GFP_KERNEL);
 	if (!copy)
 		return -ENOMEM;
@@ -273,12 +293,15 @@ int holon_proxy_getsockopt(struct socket *sock, int level, int name, char __user
 {
 	struct kpi_socket_call call = { .action = KPI_SOCKET_GET_OPTION, .args = { level, name } };
 	u8 *copy __free(kfree) = NULL;
-	int room, rc;
+	int room, invalid, rc;
 
-	if (get_user(room, len))
-		return -EFAULT;
-	if (room < 0)
-		return -EINVAL;
+	invalid = get_user(room, len) ?: room < 0 ? -EINVAL : 0;
+	if (invalid) {
+		/* The protocol may reject the level before it reads the length. */
+		call.args[2] = true;
+		rc = proxy_call(sock, &call);
+		return rc < 0 && rc != -EFAULT ? rc : invalid;
+	}
 	room = min(room, HOLON_SOCKET_VALUE_MAX);
 	copy = kmalloc(room, GFP_KERNEL);
 	if (!copy)
@@ -324,21 +347,53 @@ static void proxy_put_files(struct kpi_socket_parts *parts)
 		fput((struct file *)parts->files[--parts->files_len]);
 }
 
-/*
- * Collects the files of SCM_RIGHTS. SCM_CREDENTIALS is dropped: the other node attaches the
- * caller's own user and group whenever the receiver has asked for credentials.
- */
-static int proxy_take_rights(struct msghdr *msg, struct kpi_socket_parts *input)
+/* Only this node knows the caller's PID and all of its IDs, so it checks SCM_CREDENTIALS. */
+static int proxy_take_credentials(struct socket *sock, struct cmsghdr *header,
+				  struct proxy_message *message)
 {
+	struct msghdr alone = { .msg_control = header, .msg_controllen = header->cmsg_len };
+	struct holon_socket_credentials *out = (void *)message->control;
+	struct scm_cookie checked = {};
+	int rc = __scm_send(sock, &alone, &checked);
+
+	if (rc)
+		return rc;
+	memset(out, 0, sizeof(*out));
+	out->header = *header;
+	if (checked.pid != task_tgid(current) && holon_in_job(current))
+		out->ids.pid = pid_vnr(checked.pid);
+	out->ids.uid = message->call.sender_uid = __kuid_val(checked.creds.uid);
+	out->ids.gid = message->call.sender_gid = __kgid_val(checked.creds.gid);
+	message->call.input.control = (struct kpi_bytes){ message->control, sizeof(*out) };
+	scm_destroy(&checked);
+	return 0;
+}
+
+/* Collects the sender and the files of a message on a Unix socket. */
+static int proxy_take_control(struct socket *sock, struct msghdr *msg,
+			      struct proxy_message *message)
+{
+	struct kpi_socket_parts *input = &message->call.input;
 	struct cmsghdr *header;
 
+	/* A receiver sees the real IDs, but an address has to be looked up with the usual ones. */
+	message->call.has_sender = !msg->msg_namelen;
+	message->call.sender_uid = __kuid_val(current_uid());
+	message->call.sender_gid = __kgid_val(current_gid());
 	for_each_cmsghdr(header, msg) {
 		const int *fds = CMSG_DATA(header);
 
 		if (!CMSG_OK(msg, header))
 			return -EINVAL;
-		if (header->cmsg_level != SOL_SOCKET || header->cmsg_type == SCM_CREDENTIALS)
+		if (header->cmsg_level != SOL_SOCKET)
 			continue;
+		if (header->cmsg_type == SCM_CREDENTIALS) {
+			int rc = proxy_take_credentials(sock, header, message);
+
+			if (rc)
+				return rc;
+			continue;
+		}
 		if (header->cmsg_type != SCM_RIGHTS)
 			return -EINVAL;
 		for (size_t i = 0; CMSG_LEN((i + 1) * sizeof(int)) <= header->cmsg_len; i++) {
@@ -355,7 +410,7 @@ static int proxy_take_rights(struct msghdr *msg, struct kpi_socket_parts *input)
 	return 0;
 }
 
-/* The address and the control data go with the first part of a stream's data. */
+/* The address and the files go with the first part of a stream's data. */
 static int proxy_send_parts(struct socket *sock, struct msghdr *msg, struct proxy_message *message)
 {
 	struct kpi_socket_call *call = &message->call;
@@ -375,8 +430,7 @@ static int proxy_send_parts(struct socket *sock, struct msghdr *msg, struct prox
 			return done ?: rc;
 		done += rc;
 		proxy_put_files(&call->input);
-		call->input = (struct kpi_socket_parts){};
-		call->cwd = (struct kpi_bytes){};
+		call->input.name = (struct kpi_bytes){};
 		call->args[0] &= ~MSG_FASTOPEN;
 		call->args[1] = true;
 	} while (rc == part && msg_data_left(msg));
@@ -400,7 +454,7 @@ static int proxy_sendmsg(struct socket *sock, struct msghdr *msg, size_t len)
 						  .input.files = message->files };
 	input = &message->call.input;
 	if (proxy_of(sock)->family == AF_UNIX)
-		rc = proxy_take_rights(msg, input);
+		rc = proxy_take_control(sock, msg, message);
 	else if (msg->msg_controllen > KPI_SOCKET_CONTROL_MAX)
 		rc = -ENOBUFS;
 	else if (msg->msg_controllen)
@@ -495,8 +549,8 @@ static int proxy_receive_part(struct socket *sock, struct msghdr *msg, size_t wa
 static int proxy_recvmsg(struct socket *sock, struct msghdr *msg, size_t len, int flags)
 {
 	struct proxy_message *message __free(kvfree) = proxy_message_new(len);
-	const bool is_single = sock->type != SOCK_STREAM ||
-			       (flags & (MSG_PEEK | MSG_OOB | MSG_ERRQUEUE));
+	const bool is_single = sock->type != SOCK_STREAM || (flags & (MSG_OOB | MSG_ERRQUEUE));
+	const bool waits_once = proxy_of(sock)->family == AF_UNIX && (flags & MSG_PEEK);
 	bool is_last;
 	int done = 0, rc;
 
@@ -504,7 +558,7 @@ static int proxy_recvmsg(struct socket *sock, struct msghdr *msg, size_t len, in
 		return -ENOMEM;
 	message->call = (struct kpi_socket_call){
 		.action = KPI_SOCKET_RECEIVE,
-		.args = { flags },
+		.args = { flags, 0, true },
 		.may_wait = !(flags & (MSG_DONTWAIT | MSG_ERRQUEUE)) &&
 			    !(sock->type == SOCK_STREAM && (flags & MSG_OOB)),
 	};
@@ -517,12 +571,43 @@ static int proxy_recvmsg(struct socket *sock, struct msghdr *msg, size_t len, in
 		if (rc <= 0 || is_single)
 			return done ?: rc;
 		done += rc;
-		message->call.args[1] = true;
-		message->call.may_wait &= !!(flags & MSG_WAITALL);
+		message->call.args[1] = done;
+		/* The result has this flag while SO_RCVLOWAT has not been reached. */
+		if (waits_once || !((flags | message->call.result_flags) & MSG_WAITALL))
+			message->call.may_wait = false;
 	} while (done < len && !is_last && (rc == KPI_SOCKET_DATA_MAX || message->call.may_wait));
 	return done;
 }
 
+/* Only Unix streams apply SPLICE_F_NONBLOCK to the socket as well as to the pipe. */
+static ssize_t proxy_splice_read(struct socket *sock, loff_t *pos, struct pipe_inode_info *pipe,
+				 size_t len, unsigned int flags)
+{
+	poll_table table = { ._key = EPOLLIN };
+
+	if ((flags & SPLICE_F_NONBLOCK) && proxy_of(sock)->family == AF_UNIX &&
+	    sock->type == SOCK_STREAM &&
+	    !(proxy_poll(sock->file, sock, &table) & (EPOLLIN | EPOLLERR | EPOLLHUP)))
+		return signal_pending(current) ? -ERESTARTSYS : -EAGAIN;
+	return copy_splice_read(sock->file, pos, pipe, len, flags);
+}
+
+/* sendfile(2) has reached the end of its file after a part with MSG_MORE. */
+static void proxy_splice_eof(struct socket *sock)
+{
+	struct kpi_socket_call call = { .action = KPI_SOCKET_FLUSH };
+
+	if (proxy_of(sock)->family != AF_UNIX)
+		proxy_call(sock, &call);
+}
+
+/*
+ * The members that are left out:
+ * - set_peek_off, set_rcvlowat, set_rcvbuf and getsockopt_iter serve options, which are forwarded.
+ * - peek_len, read_sock, read_skb and sendmsg_locked serve kernel users of particular protocols.
+ * - Without gettstamp, SIOCGSTAMP fails like any ioctl that is not listed.
+ * - Without compat_ioctl, the kernel passes the common requests of 32-bit programs to ioctl.
+ */
 static const struct proto_ops proxy_ops = {
 	.family = AF_UNSPEC,
 	.owner = THIS_MODULE,
@@ -542,4 +627,6 @@ static const struct proto_ops proxy_ops = {
 	.sendmsg = proxy_sendmsg,
 	.recvmsg = proxy_recvmsg,
 	.mmap = sock_no_mmap,
+	.splice_read = proxy_splice_read,
+	.splice_eof = proxy_splice_eof,
 };

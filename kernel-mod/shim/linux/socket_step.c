@@ -2,12 +2,10 @@
 /* Single attempts at an operation on a socket, on behalf of a process on another node. */
 #include <linux/fdtable.h>
 #include <linux/file.h>
-#include <linux/fs_struct.h>
 #include <linux/hash.h>
 #include <linux/mman.h>
-#include <linux/namei.h>
 #include <linux/poll.h>
-#include <linux/un.h>
+#include <net/af_unix.h>
 
 #include "socket_shim.h"
 #include "tree_shim.h"
@@ -19,6 +17,8 @@
 /* User memory for the kernel interfaces that accept nothing else: a header page and a value. */
 #define SOCKET_SCRATCH_LEN (PAGE_SIZE + HOLON_SOCKET_VALUE_MAX)
 #define SOCKET_CREDS_BITS 4
+/* Each part of a peek reads all the earlier ones again, so a peek ends after this many bytes. */
+#define SOCKET_PEEK_MAX (32 << 20)
 
 struct socket *holon_real_socket(struct file *file)
 {
@@ -26,7 +26,7 @@ struct socket *holon_real_socket(struct file *file)
 
 	/* A proxy has the family AF_UNSPEC. */
 	if (!sock || !sock->sk ||
-	    !holon_socket_family_allowed(sock->sk->sk_family, sock->type, sock->sk->sk_protocol))
+	    !kpi_socket_is_forwarded(sock->sk->sk_family, sock->type, sock->sk->sk_protocol))
 		return NULL;
 	return sock;
 }
@@ -105,7 +105,7 @@ bool kpi_socket_needs_process(struct kpi_file *f, const struct kpi_socket_call *
 	case KPI_SOCKET_LISTEN:
 		return is_unix;
 	case KPI_SOCKET_SEND:
-		return is_unix && (sock->type != SOCK_STREAM || call->input.files_len);
+		return is_unix && (call->input.name.len || call->input.files_len);
 	case KPI_SOCKET_RECEIVE:
 		return is_unix && call->output.control.len;
 	default:
@@ -113,25 +113,39 @@ bool kpi_socket_needs_process(struct kpi_file *f, const struct kpi_socket_call *
 	}
 }
 
-/* Hands a new socket to the caller of the step, or releases it. */
-static int socket_give(struct socket *sock, struct kpi_socket_parts *output)
+static bool socket_wants_credentials(const struct sock *sk)
 {
-	struct file *file = sock_alloc_file(sock, 0, NULL);
+	/* A connection that has not been accepted yet may still ask for them. */
+	return sk && (sk->sk_scm_credentials || sk->sk_scm_pidfd || !READ_ONCE(sk->sk_socket));
+}
 
-	if (IS_ERR(file))
-		return PTR_ERR(file);
-	output->files[output->files_len++] = (struct kpi_file *)file;
-	return 0;
+bool kpi_socket_reveals_pid(struct kpi_file *f, const struct kpi_socket_call *call)
+{
+	struct socket *sock = holon_real_socket((struct file *)f);
+
+	if (!sock || sock->sk->sk_family != AF_UNIX || call->action != KPI_SOCKET_SEND)
+		return false;
+	if (sock->type != SOCK_STREAM || call->input.control.len)
+		return true;
+	guard(spinlock)(&unix_sk(sock->sk)->lock);
+	return socket_wants_credentials(sock->sk) ||
+	       socket_wants_credentials(unix_sk(sock->sk)->peer);
 }
 
 static int socket_create(const struct kpi_socket_call *call, struct kpi_socket_parts *output)
 {
 	struct socket *sock;
+	struct file *file;
+	int rc;
 
-	if (!holon_socket_family_allowed(call->args[0], call->args[1], call->args[2]))
-		return -EAFNOSUPPORT;
-	return sock_create(call->args[0], call->args[1], call->args[2], &sock) ?:
-	       socket_give(sock, output);
+	if (!kpi_socket_is_forwarded(call->args[0], call->args[1], call->args[2]))
+		return -EPROTONOSUPPORT;
+	rc = sock_create(call->args[0], call->args[1], call->args[2], &sock);
+	file = rc ? ERR_PTR(rc) : sock_alloc_file(sock, 0, NULL);
+	if (IS_ERR(file))
+		return PTR_ERR(file);
+	output->files[output->files_len++] = (struct kpi_file *)file;
+	return 0;
 }
 
 static int socket_name(struct socket *sock, int peer, struct kpi_bytes *name)
@@ -154,23 +168,41 @@ static bool socket_error_is_later(struct socket *sock, const struct kpi_socket_c
 	return call->args[1] && READ_ONCE(sock->sk->sk_err);
 }
 
+/*
+ * Not kernel_accept(), which sets the new socket's operations last. Multipath TCP replaces them
+ * when its client turns out to use plain TCP, and its own would then misread the socket.
+ */
 static int socket_accept(struct socket *sock, const struct kpi_socket_call *call,
 			 struct kpi_socket_parts *output)
 {
+	struct proto_accept_arg arg = { .flags = O_NONBLOCK };
+	const struct proto_ops *ops = READ_ONCE(sock->ops);
 	struct socket *new;
-	int rc = kernel_accept(sock, &new, O_NONBLOCK);
+	struct file *file;
+	int rc = sock_create_lite(sock->sk->sk_family, sock->type, sock->sk->sk_protocol, &new);
 
 	if (rc)
+		return rc;
+	__module_get(ops->owner);
+	new->ops = ops;
+	file = sock_alloc_file(new, 0, sock->sk->sk_prot_creator->name);
+	if (IS_ERR(file))
+		return PTR_ERR(file);
+	rc = ops->accept(sock, new, &arg);
+	if (rc < 0) {
+		fput(file);
 		return socket_wait_is_over(sock, call, rc) ? -EINVAL : rc;
+	}
 	/* With 2, this works even if the peer has reset the connection, as in accept(2). */
 	socket_name(new, 2, &output->name);
-	return socket_give(new, output);
+	output->files[output->files_len++] = (struct kpi_file *)file;
+	return 0;
 }
 
-static int socket_bind(struct socket *sock, const struct kpi_bytes *name)
+static int socket_bind(struct socket *sock, const struct kpi_socket_call *call)
 {
 	const bool is_closing = atomic_read(&socket_closing);
-	int rc = kernel_bind(sock, (void *)name->at, name->len);
+	int rc = kernel_bind(sock, (void *)call->input.name.at, call->input.name.len);
 
 	/* The program may have closed a socket with this address a moment ago. */
 	return rc == -EADDRINUSE && is_closing ? -EAGAIN : rc;
@@ -185,17 +217,22 @@ static int socket_connect(struct socket *sock, const struct kpi_socket_call *cal
 	return call->may_wait && (rc == -EINPROGRESS || rc == -EALREADY) ? -EAGAIN : rc;
 }
 
+/* An option that is not listed becomes one that no protocol has, so that it fails in that way. */
+static int socket_option_name(const struct kpi_socket_call *call)
+{
+	return holon_socket_option_allowed(call->args[0], call->args[1]) ? call->args[1] : -1;
+}
+
 static int socket_get_option(struct socket *sock, const struct kpi_socket_call *call,
 			     u8 __user *scratch, struct kpi_bytes *value)
 {
 	int room = min(call->output.data.len, HOLON_SOCKET_VALUE_MAX), len, rc;
 
-	if (!holon_socket_option_allowed(call->args[0], call->args[1]))
-		return -ENOPROTOOPT;
 	if (put_user(room, (int __user *)scratch))
 		return -ENOMEM;
-	rc = do_sock_getsockopt(sock, false, call->args[0], call->args[1],
-				USER_SOCKPTR(scratch + PAGE_SIZE), USER_SOCKPTR(scratch));
+	rc = do_sock_getsockopt(sock, false, call->args[0], socket_option_name(call),
+				USER_SOCKPTR(scratch + PAGE_SIZE),
+				USER_SOCKPTR(call->args[2] ? NULL : scratch));
 	if (rc && rc != -ERANGE)
 		return rc;
 	if (get_user(len, (int __user *)scratch) || len < 0)
@@ -244,23 +281,42 @@ static int socket_ioctl(struct file *file, const struct kpi_socket_call *call, u
 	return copy_from_user(result->at, scratch, len) ? -ENOMEM : 0;
 }
 
-/* The kernel takes the files of SCM_RIGHTS only from the caller's descriptor table. */
-static int socket_send_files(struct socket *sock, struct msghdr *msg,
-			     const struct kpi_socket_parts *input)
+/* The kernel checks these against the credentials of the attempt. */
+static void socket_put_credentials(struct holon_socket_credentials *to, const u8 *from)
+{
+	memcpy(to, from, sizeof(*to));
+	to->header = (struct cmsghdr){ CMSG_LEN(sizeof(to->ids)), SOL_SOCKET, SCM_CREDENTIALS };
+	if (!to->ids.pid || (current->flags & PF_KTHREAD))
+		to->ids.pid = task_tgid_vnr(current);
+}
+
+/*
+ * The control data is built here, because the peer's could name our descriptors. The kernel takes
+ * the files of SCM_RIGHTS only from the caller's descriptor table.
+ */
+static int socket_send_unix(struct socket *sock, struct msghdr *msg,
+			    const struct kpi_socket_parts *input)
 {
 	const size_t len = input->files_len * sizeof(int);
-	struct cmsghdr *header __free(kfree) = kzalloc(CMSG_SPACE(len), GFP_KERNEL);
+	struct cmsghdr *header __free(kfree) = NULL;
 	int *fds, rc = 0;
 	u32 count;
 
+	if (!len && !input->control.len)
+		return sock_sendmsg(sock, msg);
+	if (input->control.len && input->control.len != sizeof(struct holon_socket_credentials))
+		return -EINVAL;
+	msg->msg_controllen = CMSG_SPACE(len) + input->control.len;
+	header = kzalloc(msg->msg_controllen, GFP_KERNEL);
 	if (!header)
 		return -ENOMEM;
+	if (input->control.len)
+		socket_put_credentials((void *)header + CMSG_SPACE(len), input->control.at);
 	*header = (struct cmsghdr){ CMSG_LEN(len), SOL_SOCKET, SCM_RIGHTS };
 	fds = CMSG_DATA(header);
 	for (count = 0; count < input->files_len && rc >= 0; count++)
 		rc = fds[count] = kpi_file_install(input->files[count], O_CLOEXEC);
 	msg->msg_control = header;
-	msg->msg_controllen = CMSG_SPACE(len);
 	rc = rc < 0 ? -ETOOMANYREFS : sock_sendmsg(sock, msg);
 	while (count--)
 		if (fds[count] >= 0)
@@ -289,10 +345,8 @@ static int socket_send(struct socket *sock, const struct kpi_socket_call *call)
 	if ((call->args[0] & MSG_ZEROCOPY) && sock_flag(sock->sk, SOCK_ZEROCOPY))
 		return -ENOBUFS;
 	iov_iter_kvec(&msg.msg_iter, ITER_SOURCE, &vec, 1, vec.iov_len);
-	/* A Unix socket never gets the peer's control data, which could name our descriptors. */
 	if (sock->sk->sk_family == AF_UNIX)
-		return input->files_len ? socket_send_files(sock, &msg, input) :
-					  sock_sendmsg(sock, &msg);
+		return socket_send_unix(sock, &msg, input);
 	if (input->control.len) {
 		control = kmemdup(input->control.at, input->control.len, GFP_KERNEL);
 		if (!control)
@@ -351,26 +405,57 @@ static bool socket_split_control(struct kpi_socket_parts *output)
 	return has_all;
 }
 
-/* Whether a receive has to wait, although the socket may have some data. */
-static bool socket_receive_waits(struct socket *sock, const struct kpi_socket_call *call)
+/* A proxy of cluster version 8 leaves the wait for SO_RCVLOWAT or a full peek to this node. */
+static bool socket_waits_for_proxy(struct socket *sock, const struct kpi_socket_call *call)
 {
-	return call->may_wait && sock->type == SOCK_STREAM &&
-	       READ_ONCE(sock->sk->sk_rcvlowat) > 1 &&
-	       !(vfs_poll(sock->file, NULL) & (EPOLLIN | EPOLLERR | EPOLLHUP));
+	return call->may_wait && sock->type == SOCK_STREAM && !call->args[2];
+}
+
+/*
+ * Receives into `to` after passing over `skip` bytes, and sets its length to what was stored. Not
+ * every protocol has SO_PEEK_OFF, so those bytes are read into a spare buffer.
+ */
+static int socket_receive_after(struct socket *sock, struct msghdr *msg, int flags, u32 skip,
+				struct kvec *to)
+{
+	const u32 count = DIV_ROUND_UP(skip, KPI_SOCKET_DATA_MAX);
+	struct kvec *parts __free(kvfree) = NULL;
+	int len;
+
+	if (skip) {
+		parts = kvmalloc((count + 1) * sizeof(*parts) + KPI_SOCKET_DATA_MAX, GFP_KERNEL);
+		if (!parts)
+			return -ENOMEM;
+		for (u32 i = 0, left = skip; i < count; left -= parts[i++].iov_len)
+			parts[i] = (struct kvec){ parts + count + 1,
+						  min(left, KPI_SOCKET_DATA_MAX) };
+		parts[count] = *to;
+	}
+	iov_iter_kvec(&msg->msg_iter, ITER_DEST, parts ?: to, count + 1, skip + to->iov_len);
+	len = sock_recvmsg(sock, msg, flags);
+	to->iov_len -= min(to->iov_len, iov_iter_count(&msg->msg_iter));
+	return len < 0 ? len : max_t(int, len - skip, 0);
 }
 
 static int socket_receive(struct socket *sock, struct kpi_socket_call *call, u8 __user *scratch,
 			  struct kpi_socket_parts *output)
 {
 	const bool is_stream = sock->type == SOCK_STREAM, is_unix = sock->sk->sk_family == AF_UNIX;
-	const u32 room = call->output.control.len;
+	const u32 room = call->output.control.len, done = call->args[1];
+	const u32 low_water = READ_ONCE(sock->sk->sk_rcvlowat);
 	struct kvec vec = { output->data.at, call->output.data.len };
 	struct msghdr msg = { .msg_name = output->name.at, .msg_controllen = room };
 	int flags = (call->args[0] & SOCKET_RECEIVE_FLAGS) | MSG_DONTWAIT, len;
+	/* With SO_PEEK_OFF, the socket itself keeps the position. */
+	const bool rereads = is_stream && (flags & MSG_PEEK) &&
+			     READ_ONCE(sock->sk->sk_peek_off) < 0;
+	const bool may_grow = rereads && call->may_wait &&
+			      !(vfs_poll(sock->file, NULL) & (EPOLLRDHUP | EPOLLERR | EPOLLPRI));
 
-	if (socket_error_is_later(sock, call))
+	if (rereads ? done > SOCKET_PEEK_MAX : socket_error_is_later(sock, call))
 		return 0;
-	if (socket_receive_waits(sock, call))
+	if (socket_waits_for_proxy(sock, call) && low_water > 1 &&
+	    !(vfs_poll(sock->file, NULL) & (EPOLLIN | EPOLLERR | EPOLLHUP)))
 		return -EAGAIN;
 	if (scratch) {
 		msg.msg_control_user = scratch;
@@ -379,25 +464,52 @@ static int socket_receive(struct socket *sock, struct kpi_socket_call *call, u8 
 	} else if (room) {
 		msg.msg_control = output->control.at;
 	}
-	iov_iter_kvec(&msg.msg_iter, ITER_DEST, &vec, 1, vec.iov_len);
 	/* The proxy needs the full length of a datagram, to tell whose buffer was too short. */
-	len = sock_recvmsg(sock, &msg, is_stream ? flags : flags | MSG_TRUNC);
+	len = socket_receive_after(sock, &msg, is_stream ? flags : flags | MSG_TRUNC,
+				   rereads ? done : 0, &vec);
 	if (len < 0)
 		return socket_wait_is_over(sock, call, len) ? 0 : len;
 	call->result_flags = msg.msg_flags & ~MSG_CMSG_CLOEXEC;
+	if (is_stream && done + len < low_water)
+		call->result_flags |= MSG_WAITALL;
 	output->name.len = msg.msg_namelen;
-	output->data.len = vec.iov_len - iov_iter_count(&msg.msg_iter);
+	output->data.len = vec.iov_len;
 	output->control.len = room - msg.msg_controllen;
 	if (scratch && copy_from_user(output->control.at, scratch, output->control.len))
 		return -ENOMEM;
 	if (is_unix && !socket_split_control(output))
 		call->result_flags |= MSG_CTRUNC;
-	/* A peek consumes nothing, so it can be repeated until MSG_WAITALL is satisfied. */
-	if (is_stream && call->may_wait && (flags & MSG_PEEK) && (call->args[0] & MSG_WAITALL) &&
-	    len < vec.iov_len && !output->files_len && !READ_ONCE(sock->sk->sk_err) &&
-	    !(READ_ONCE(sock->sk->sk_shutdown) & RCV_SHUTDOWN))
+	/* A peek consumes nothing, so it can be repeated until there is more. */
+	if (may_grow && !is_unix && len < call->output.data.len &&
+	    (socket_waits_for_proxy(sock, call) ? call->args[0] & MSG_WAITALL : done && !len))
 		return -EAGAIN;
 	return len;
+}
+
+static int socket_flush(struct socket *sock)
+{
+	const struct proto_ops *ops = READ_ONCE(sock->ops);
+
+	if (ops->splice_eof)
+		ops->splice_eof(sock);
+	return 0;
+}
+
+static int socket_set_attributes(struct file *file, const s32 *args)
+{
+	struct iattr attr = {
+		.ia_valid = ATTR_CTIME | (args[0] == -1 ? 0 : ATTR_MODE) |
+			    (args[1] == -1 ? 0 : ATTR_UID) | (args[2] == -1 ? 0 : ATTR_GID),
+		.ia_mode = S_IFSOCK | (args[0] & S_IALLUGO),
+		.ia_uid = KUIDT_INIT(args[1]),
+		.ia_gid = KGIDT_INIT(args[2]),
+	};
+	int rc;
+
+	inode_lock(file_inode(file));
+	rc = notify_change(file_mnt_idmap(file), file->f_path.dentry, &attr, NULL);
+	inode_unlock(file_inode(file));
+	return rc;
 }
 
 static s64 socket_dispatch(struct socket *sock, struct kpi_socket_call *call, u8 __user *scratch,
@@ -409,7 +521,7 @@ static s64 socket_dispatch(struct socket *sock, struct kpi_socket_call *call, u8
 	case KPI_SOCKET_CREATE:
 		return socket_create(call, output);
 	case KPI_SOCKET_BIND:
-		return socket_bind(sock, &call->input.name);
+		return socket_bind(sock, call);
 	case KPI_SOCKET_CONNECT:
 		return socket_connect(sock, call);
 	case KPI_SOCKET_LISTEN:
@@ -422,9 +534,7 @@ static s64 socket_dispatch(struct socket *sock, struct kpi_socket_call *call, u8
 	case KPI_SOCKET_SHUTDOWN:
 		return kernel_sock_shutdown(sock, call->args[0]);
 	case KPI_SOCKET_SET_OPTION:
-		if (!holon_socket_option_allowed(call->args[0], call->args[1]))
-			return -ENOPROTOOPT;
-		return do_sock_setsockopt(sock, false, call->args[0], call->args[1],
+		return do_sock_setsockopt(sock, false, call->args[0], socket_option_name(call),
 					  KERNEL_SOCKPTR(data->at), data->len);
 	case KPI_SOCKET_GET_OPTION:
 		return socket_get_option(sock, call, scratch, &output->data);
@@ -434,6 +544,10 @@ static s64 socket_dispatch(struct socket *sock, struct kpi_socket_call *call, u8
 		return socket_send(sock, call);
 	case KPI_SOCKET_RECEIVE:
 		return socket_receive(sock, call, scratch, output);
+	case KPI_SOCKET_FLUSH:
+		return socket_flush(sock);
+	case KPI_SOCKET_SET_ATTRIBUTES:
+		return socket_set_attributes(sock->file, call->args);
 	default:
 		return -EINVAL;
 	}
@@ -453,36 +567,22 @@ static s64 socket_with_scratch(struct socket *sock, struct kpi_socket_call *call
 	return rc;
 }
 
-static void socket_swap_pwd(struct path *path)
+/* The function for a call in which the protocol looks up a path, and otherwise NULL. */
+static holon_socket_attempt *socket_path_user(struct socket *sock,
+					      const struct kpi_socket_call *call)
 {
-	write_seqlock(&current->fs->seq);
-	swap(current->fs->pwd, *path);
-	write_sequnlock(&current->fs->seq);
-}
-
-/* The job's init has one thread and shares its fs_struct with nobody, so that can be borrowed. */
-static s64 socket_with_path(struct socket *sock, struct kpi_socket_call *call, int umask,
-			    struct kpi_socket_parts *output)
-{
-	struct path pwd;
-	s64 rc;
-
-	if (call->cwd.len) {
-		char *name __free(kfree) = kmemdup_nul(call->cwd.at, call->cwd.len, GFP_KERNEL);
-
-		rc = name ? kern_path(name, LOOKUP_DIRECTORY, &pwd) : -ENOMEM;
-		if (rc)
-			return rc;
-	} else {
-		get_fs_root(current->fs, &pwd);
+	if (!sock || sock->sk->sk_family != AF_UNIX || !holon_socket_path_len(&call->input.name))
+		return NULL;
+	switch (call->action) {
+	case KPI_SOCKET_BIND:
+		return socket_bind;
+	case KPI_SOCKET_CONNECT:
+		return socket_connect;
+	case KPI_SOCKET_SEND:
+		return sock->type == SOCK_DGRAM ? socket_send : NULL;
+	default:
+		return NULL;
 	}
-	socket_swap_pwd(&pwd);
-	swap(current->fs->umask, umask);
-	rc = socket_dispatch(sock, call, NULL, output);
-	current->fs->umask = umask;
-	socket_swap_pwd(&pwd);
-	path_put(&pwd);
-	return rc;
 }
 
 static bool socket_call_is_valid(const struct kpi_socket_call *call)
@@ -499,6 +599,7 @@ s64 kpi_socket_step(struct kpi_file *f, const struct kpi_caller *caller,
 {
 	const bool in_process = kpi_socket_needs_process(f, call);
 	struct socket *sock = f ? holon_real_socket((struct file *)f) : NULL;
+	holon_socket_attempt *path_user = socket_path_user(sock, call);
 	struct kpi_socket_parts output = call->output;
 	const struct cred *cred, *own;
 	s64 rc;
@@ -515,8 +616,8 @@ s64 kpi_socket_step(struct kpi_file *f, const struct kpi_caller *caller,
 	if (call->action == KPI_SOCKET_GET_OPTION || call->action == KPI_SOCKET_IOCTL ||
 	    (call->action == KPI_SOCKET_RECEIVE && in_process))
 		rc = socket_with_scratch(sock, call, &output);
-	else if (in_process && call->input.name.len)
-		rc = socket_with_path(sock, call, caller->umask & S_IRWXUGO, &output);
+	else if (path_user)
+		rc = holon_socket_path_serve(sock, call, caller->umask & S_IRWXUGO, path_user);
 	else
 		rc = socket_dispatch(sock, call, NULL, &output);
 	put_cred(revert_creds(own));

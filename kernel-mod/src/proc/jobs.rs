@@ -8,7 +8,7 @@ use kapi::{
     task::{JobNamespaces, PidNs, Task},
     Errno, Result,
 };
-use netproto::{GlobalPid, JobId, Slot};
+use netproto::{msg::tree::NO_USER, GlobalPid, JobId, Slot};
 use sched_migrate::policy::{learned::History, rooms::Rooms};
 
 use super::{migrate::relocation::Relocation, object::address::JobAddress};
@@ -89,6 +89,17 @@ pub(super) fn is_foreign_group(job: JobId, gid: u32) -> Result<bool> {
     let tables = super::state::get()?.tables.lock();
     let groups = &tables.jobs.get(job)?.groups;
     Ok(!groups.is_empty() && !groups.chunks(size_of::<u32>()).any(|it| it == gid.to_ne_bytes()))
+}
+
+/// Whether a process of a job whose home is another node can have these IDs. Locks the tables.
+pub(crate) fn guest_may_be(job: JobId, uid: u32, gid: u32) -> bool {
+    let user = super::state::get().ok().and_then(|state| {
+        state.tables.lock().jobs.get(job).ok().filter(|it| it.is_away()).map(|it| it.user)
+    });
+    match user {
+        Some(0) => uid != NO_USER,
+        _ => user == Some(uid) && is_foreign_group(job, gid) == Ok(false),
+    }
 }
 
 /// The caller's job and that job's home. Locks the tables.

@@ -37,4 +37,4 @@ mod surrogate;
 pub(crate) mod terminal;
 
 pub(crate) use area::{has_jobs, put_job_spaces, AREA};
-pub(crate) use jobs::{current_job, init_of};
+pub(crate) use jobs::{current_job, guest_may_be, init_of};

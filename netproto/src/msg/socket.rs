@@ -55,16 +55,35 @@ impl Action {
     pub const SHUTDOWN: Self = Self(7);
     /// Arguments: level and option. The data is the value.
     pub const SET_OPTION: Self = Self(8);
-    /// Arguments: level and option. The reply has the value. A positive result is the room that the
-    /// value would have needed.
+    /// Arguments: level, option, and whether the caller's length is invalid. The reply has the
+    /// value. A positive result is the room that the value would have needed.
     pub const GET_OPTION: Self = Self(9);
     /// Argument: the command. Request and reply have the structure that it points to.
     pub const IOCTL: Self = Self(10);
     /// Arguments: `MSG_*`, and whether this continues a send. Returns the number of bytes sent.
     pub const SEND: Self = Self(11);
-    /// Arguments: `MSG_*`, and whether this continues a receive that has returned data. The result
-    /// is the length of the message, which may exceed that of the reply's data.
+    /// Arguments: `MSG_*`, the bytes that the call has received so far, and whether the proxy asks
+    /// again if it needs more. The result is the length of the message, which may exceed that of
+    /// the reply's data. The reply has `MSG_WAITALL` if the total is below `SO_RCVLOWAT`.
     pub const RECEIVE: Self = Self(12);
+    /// Sends the data that `MSG_MORE` has held back.
+    pub const FLUSH: Self = Self(13);
+    /// Arguments: the mode, owner and group of its inode. -1 leaves one unchanged.
+    pub const SET_ATTRIBUTES: Self = Self(14);
+
+    /// The cluster version that a node needs for this request, unless any will do. An older node
+    /// would reject it, or ignore an argument and do something else.
+    #[must_use]
+    pub fn version_needed(self, [first, second, third]: [i32; 3]) -> Option<u32> {
+        const MSG_PEEK: i32 = 2;
+        let is_new = match self {
+            Self::FLUSH | Self::SET_ATTRIBUTES => true,
+            Self::BIND | Self::CONNECT | Self::SEND => third != 0,
+            Self::RECEIVE => first & MSG_PEEK != 0 && second != 0,
+            _ => false,
+        };
+        is_new.then_some(9)
+    }
 }
 
 /// The fixed part of a request or reply. A reply uses only `flags`.
@@ -141,7 +160,8 @@ pub struct Message<'a> {
     pub files: &'a [Passed],
     /// A socket address.
     pub name: &'a [u8],
-    /// The caller's working directory, if the name is a relative path.
+    /// The caller's working directory, if the name is a relative path. If the third argument is
+    /// set, it is the path that the name resolves to instead, or that of its directory for a bind.
     pub cwd: &'a [u8],
     /// Control messages other than `SCM_RIGHTS`.
     pub control: &'a [u8],
@@ -222,6 +242,22 @@ mod tests {
     fn is_accepted(message: &Message<'_>) -> bool {
         let bytes = message.encode().expect("memory");
         Message::decode(&bytes).inspect(|decoded| assert_eq!(decoded, message)).is_ok()
+    }
+
+    #[test]
+    fn version_8_gets_only_the_requests_that_it_understands() {
+        for (action, args, needed) in [
+            (Action::FLUSH, [0; 3], Some(9)),
+            (Action::SET_ATTRIBUTES, [0o600, -1, -1], Some(9)),
+            (Action::BIND, [0, 0, 1], Some(9)),
+            (Action::RECEIVE, [2, 100, 1], Some(9)),
+            (Action::RECEIVE, [2, 0, 1], None),
+            (Action::RECEIVE, [0, 100, 1], None),
+            (Action::SEND, [0, 1, 0], None),
+            (Action::CREATE, [2, 1, 6], None),
+        ] {
+            assert_eq!(action.version_needed(args), needed, "{action:?} with {args:?}");
+        }
     }
 
     #[test]

@@ -17,7 +17,7 @@ use kapi::{
 use netproto::{
     limits::CHUNK_LEN_MAX,
     msg::file::{Event, Flags, Op, Status},
-    FileId, Slot,
+    FileId, JobId, Slot,
 };
 use sched_migrate::{guard::O_ASYNC, table::Table};
 
@@ -299,6 +299,14 @@ fn so_far(done: usize, errno: Errno) -> Result<usize> {
 /// What an open file keeps.
 pub(super) struct Handle(pub(super) Arc<Client>);
 
+impl Drop for Handle {
+    fn drop(&mut self) {
+        if let Some(terminal) = self.0.terminal() {
+            terminal.release(|| self.close_and_wait());
+        }
+    }
+}
+
 impl Operations for Handle {
     fn read(&self, to: &mut Buffers<'_>, at: At, blocking: Blocking) -> Result<usize> {
         self.0.terminal().map_or(Ok(()), Proxy::check_read)?;
@@ -417,10 +425,12 @@ impl Operations for Handle {
     fn socket_call(&self, call: Call<'_>) -> Result<Outcome> {
         let Self(client) = self;
         let send = |ask, data: &[u8], ends| client.call(ask, data, ends);
-        socket::proxy::perform(client.session, client.file, call, send).map_err(|errno| match errno
-        {
-            Errno::EIO if client.is_lost() => Errno::ECONNRESET,
-            other => other,
+        let job = JobId(client.job.load(Ordering::Relaxed));
+        socket::proxy::perform(client.session, client.file, job, call, send).map_err(|errno| {
+            match errno {
+                Errno::EIO if client.is_lost() => Errno::ECONNRESET,
+                other => other,
+            }
         })
     }
 

@@ -4,13 +4,14 @@
 pub(super) mod proxy;
 pub(super) mod serve;
 
-use kapi::{fileref::FileRef, socket::numbers::*, Errno, Result};
+use kapi::{fileref::FileRef, rfile, socket::numbers::*, Errno, Result};
 use netproto::{
     msg::socket::{self as wire, Action, Passed},
-    FileId,
+    FileId, JobId,
 };
 
 use super::handover::{flags_of, hand_over, slot_of, take_over, HandOver};
+use crate::{port::net, proc};
 
 // Actions and buffers pass between the wire and the shims unchanged.
 const _: () = {
@@ -27,6 +28,8 @@ const _: () = {
         (Action::IOCTL.0 as usize, KPI_SOCKET_IOCTL),
         (Action::SEND.0 as usize, KPI_SOCKET_SEND),
         (Action::RECEIVE.0 as usize, KPI_SOCKET_RECEIVE),
+        (Action::FLUSH.0 as usize, KPI_SOCKET_FLUSH),
+        (Action::SET_ATTRIBUTES.0 as usize, KPI_SOCKET_SET_ATTRIBUTES),
         (wire::NAME_LEN_MAX, KPI_SOCKET_NAME_MAX),
         (wire::CONTROL_LEN_MAX, KPI_SOCKET_CONTROL_MAX),
         (wire::DATA_LEN_MAX, KPI_SOCKET_DATA_MAX),
@@ -55,7 +58,17 @@ fn pass(file: &FileRef) -> Result<(Passed, HandOver)> {
     Ok((passed, handed))
 }
 
-/// The file itself if this node has it, and otherwise a proxy.
-fn open_passed(passed: &Passed) -> Result<FileRef> {
-    take_over(slot_of(passed.holder.get())?, FileId(passed.file.get()), passed.flags.get())
+/// The file itself if this node has it, and otherwise a proxy. `job` is that of the request.
+fn open_passed(passed: &Passed, job: JobId) -> Result<FileRef> {
+    let holder = slot_of(passed.holder.get())?;
+    let file = take_over(holder, FileId(passed.file.get()), passed.flags.get())?;
+    Ok(if net::own_slot() == Some(holder) { file } else { with_job(file, job) })
+}
+
+/// Assigns a new proxy to `job`, unless it belongs to the caller's.
+fn with_job(proxy: FileRef, job: JobId) -> FileRef {
+    if proc::current_job().is_none() {
+        rfile::operations_of(&proxy).inspect(|it| it.set_job(job.0));
+    }
+    proxy
 }

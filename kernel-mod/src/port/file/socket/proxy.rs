@@ -17,13 +17,14 @@ use netproto::{
     FileId, JobId,
 };
 
-use super::{open_passed, pass};
+use super::{open_passed, pass, with_job};
 use crate::{
     port::{
         file::{
             calls::{self, Answer, Ask, Ends},
             files, handover,
         },
+        net,
         session::Session,
     },
     proc,
@@ -34,8 +35,8 @@ const MSG_CTRUNC: u32 = 8;
 
 /// Creates a socket on the home of the caller's job.
 pub(in crate::port::file) fn create(call: Call<'_>) -> Result<Outcome> {
-    let (_, home) = proc::current_job().ok_or(Errno::ESRCH)?;
-    perform(calls::session_with(home)?, FileId(0), call, |ask, data, ends| {
+    let (job, home) = proc::current_job().ok_or(Errno::ESRCH)?;
+    perform(calls::session_with(home)?, FileId(0), job, call, |ask, data, ends| {
         files()?.calls.call(ask, data, ends)
     })
 }
@@ -45,16 +46,21 @@ pub(in crate::port::file) fn create(call: Call<'_>) -> Result<Outcome> {
 pub(in crate::port::file) fn perform(
     session: Session,
     file: FileId,
+    proxy_job: JobId,
     call: Call<'_>,
     send: impl FnOnce(Ask, &[u8], Ends) -> Result<Answer>,
 ) -> Result<Outcome> {
     let action = Action(call.action as u16);
+    if action.version_needed(call.args).is_some_and(|it| is_older(session, it)) {
+        return Err(Errno::EOPNOTSUPP);
+    }
+    let job = acting_job(session, proxy_job, call);
     if matches!(action, Action::SEND | Action::CONNECT | Action::SHUTDOWN) {
         // The peer may read a file next, and must find what the caller has written to it.
         tree::settle()?;
     }
     let handed = collected(call.files.iter().map(pass))?;
-    let request = encode(call, &collected(handed.iter().map(|(passed, _)| Ok(*passed)))?)?;
+    let request = encode(call, job, &collected(handed.iter().map(|(passed, _)| Ok(*passed)))?)?;
     let (flags, ends) = match call.may_wait {
         true => (Flags::default(), Ends::Cancelled),
         false if matches!(action, Action::CREATE | Action::GET_OPTION | Action::IOCTL) => {
@@ -68,14 +74,31 @@ pub(in crate::port::file) fn perform(
         Errno::ETIME => Errno::EINTR,
         other => other,
     })?;
-    decode(session, action, &bytes).map(|outcome| Outcome { value, ..outcome })
+    decode(session, job, action, &bytes).map(|outcome| Outcome { value, ..outcome })
 }
 
 #[inline(never)]
-fn encode(call: Call<'_>, files: &[Passed]) -> Result<Vec<u8>> {
+fn is_older(session: Session, version: u32) -> bool {
+    net::peer(session.slot).is_some_and(|(_, info, _)| info.module_version < version)
+}
+
+/// The job whose init acts for the caller. A proxy can reach a process of no job, or of one that
+/// the holder does not know, and then its own job is used. That must not look up an address for
+/// such a process, which may have another root directory or a sandbox.
+fn acting_job(holder: Session, proxy_job: JobId, call: Call<'_>) -> JobId {
+    let may_borrow = call.name.is_empty() && proxy_job.0 != 0;
+    match proc::current_job() {
+        Some((job, home)) if home == holder.slot || !may_borrow => job,
+        _ if may_borrow => proxy_job,
+        _ => JobId(0),
+    }
+}
+
+#[inline(never)]
+fn encode(call: Call<'_>, job: JobId, files: &[Passed]) -> Result<Vec<u8>> {
     let mut fields = Fields {
         action: (call.action as u16).into(),
-        job: proc::current_job().map_or(0, |(job, _)| job.0).into(),
+        job: job.0.into(),
         uid: NO_USER.into(),
         args: call.args.map(Into::into),
         data_room: (call.data_room as u16).into(),
@@ -86,7 +109,8 @@ fn encode(call: Call<'_>, files: &[Passed]) -> Result<Vec<u8>> {
         let Some(caller) = caller.filter(|it| it.groups.len() <= GROUPS_MAX) else {
             return Ok(Vec::new());
         };
-        (fields.uid, fields.gid) = (caller.uid.into(), caller.gid.into());
+        let (uid, gid) = call.sender.unwrap_or((caller.uid, caller.gid));
+        (fields.uid, fields.gid) = (uid.into(), gid.into());
         (fields.caps, fields.umask) = (caller.caps.into(), caller.umask.into());
         collected(caller.groups.iter().map(|group| Ok((*group).into())))
     })?;
@@ -95,14 +119,14 @@ fn encode(call: Call<'_>, files: &[Passed]) -> Result<Vec<u8>> {
 }
 
 #[inline(never)]
-fn decode(session: Session, action: Action, bytes: &[u8]) -> Result<Outcome> {
+fn decode(session: Session, job: JobId, action: Action, bytes: &[u8]) -> Result<Outcome> {
     let reply = Message::decode(bytes).map_err(|_| Errno::EPROTO)?;
     let mut outcome = Outcome { flags: reply.fields.flags.get(), ..Outcome::default() };
     if let (Action::CREATE | Action::ACCEPT, [new]) = (action, reply.files) {
         let socket = handover::make_proxy(session, FileId(new.kept.get()), reply.data, O_RDWR);
-        outcome.files = collected([socket])?;
+        outcome.files = collected([socket.map(|it| with_job(it, job))])?;
     } else {
-        outcome.files = received_files(session, reply.files)?;
+        outcome.files = received_files(session, job, reply.files)?;
         outcome.flags |= if outcome.files.len() < reply.files.len() { MSG_CTRUNC } else { 0 };
         outcome.data = copied_vec(reply.data)?;
     }
@@ -111,8 +135,8 @@ fn decode(session: Session, action: Action, bytes: &[u8]) -> Result<Outcome> {
 }
 
 /// Opens the files of a received message up to the first failure, as the kernel does.
-fn received_files(session: Session, passed: &[Passed]) -> Result<Vec<FileRef>> {
-    let opened = collected(passed.iter().map_while(|it| open_passed(it).ok()).map(Ok));
+fn received_files(session: Session, job: JobId, passed: &[Passed]) -> Result<Vec<FileRef>> {
+    let opened = collected(passed.iter().map_while(|it| open_passed(it, job).ok()).map(Ok));
     release(session, passed);
     opened
 }

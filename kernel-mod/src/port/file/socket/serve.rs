@@ -13,8 +13,8 @@ use kapi::{
     lock_class,
     own::Own,
     park::{self, Parked, Then},
-    rfile,
     socket::{Call, Outcome},
+    task::Task,
     tree::Caller,
     wait::Completion,
     Errno, Result,
@@ -35,7 +35,6 @@ use crate::{
             request::{Answer, Step, Want},
             server,
         },
-        net,
         session::Session,
     },
     proc, tree,
@@ -77,6 +76,7 @@ impl Operation {
             action: fields.action.get().into(),
             args: fields.args.map(|it| it.get()),
             may_wait: self.may_wait(),
+            sender: None,
             name,
             cwd,
             control,
@@ -85,12 +85,12 @@ impl Operation {
             data_room: fields.data_room.get().into(),
             control_room: fields.control_room.get().into(),
         };
-        let rest = Call { args: [call.args[0], 1, 0], name: &[], control: &[], files: &[], ..call };
+        let rest = Call { args: [call.args[0], 1, 0], name: &[], files: &[], ..call };
         Ok(if sent == 0 { call } else { rest })
     }
 
     /// Makes the call with the requester's credentials, if its job may have them. A node other than
-    /// the job's home cannot check that, and lets the socket be used only without privileges.
+    /// the job's home knows only the job's user, and grants no groups or capabilities.
     #[inline(never)]
     fn attempt(&self, socket: Option<&FileRef>, call: Call<'_>) -> Result<Outcome> {
         let message @ Message { fields, .. } = self.message()?;
@@ -102,28 +102,28 @@ impl Operation {
             caps: fields.caps.get(),
             umask: fields.umask.get(),
         };
-        match tree::admit(JobId(fields.job.get()), claimed) {
+        let job = JobId(fields.job.get());
+        match tree::admit(job, claimed) {
             Some(caller) => call.attempt(socket, caller),
             None if matches!(message.action(), Action::CREATE | Action::BIND) => Err(Errno::EACCES),
+            None if call.name.is_empty() && proc::guest_may_be(job, claimed.uid, claimed.gid) => {
+                call.attempt(socket, Caller { groups: &[], caps: 0, ..claimed })
+            }
             None => call.attempt(socket, tree::NOBODY),
         }
     }
 
     fn open_files(&self) -> Result<Vec<FileRef>> {
         let Message { fields, files, .. } = self.message()?;
-        let files = collected(files.iter().map(open_passed))?;
-        for (file, passed) in files.iter().zip(self.message()?.files) {
-            let is_new = net::own_slot().is_some_and(|it| passed.holder != u32::from(it.get()));
-            rfile::operations_of(file)
-                .filter(|_| is_new)
-                .inspect(|it| it.set_job(fields.job.get()));
-        }
-        Ok(files)
+        collected(files.iter().map(|it| open_passed(it, JobId(fields.job.get()))))
     }
 
-    fn in_init(&self, work: Arc<dyn Parked>) -> Result {
-        let init = proc::init_of(JobId(self.message()?.fields.job.get()));
-        park::request(&init.ok_or(Errno::ESRCH)?, work)
+    fn init(&self) -> Result<Task> {
+        match self.message()?.fields.job.get() {
+            // The caller is outside all jobs; see `proxy::acting_job`.
+            0 => Err(Errno::EACCES),
+            job => proc::init_of(JobId(job)).filter(|it| !it.dead()).ok_or(Errno::ESRCH),
+        }
     }
 
     /// Encodes the reply. The requester gets a reference to each of its files.
@@ -191,7 +191,7 @@ pub(in crate::port::file) fn create(from: Slot, head: Request, bytes: &[u8]) -> 
     let operation = Operation::new(from, head, bytes)?;
     files()?.late.push(move || {
         let creation = shared(Creation(operation.clone()));
-        if let Err(errno) = creation.and_then(|it| operation.in_init(it)) {
+        if let Err(errno) = creation.and_then(|it| park::request(&operation.init()?, it)) {
             server::answer(from, &head, &Answer::number(Err(errno)));
         }
     })
@@ -350,9 +350,16 @@ impl Progress {
             none => none.insert(operation.open_files()?),
         };
         let call = operation.call(self.sent, files)?;
-        if !call.needs_process(Some(socket)) {
-            return operation.attempt(Some(socket), call).map(Some);
-        }
+        let needs_process = call.needs_process(Some(socket));
+        let init = match (needs_process || call.reveals_pid(socket)).then(|| operation.init()) {
+            Some(Ok(init)) => init,
+            // A socket can outlive its job. Its data can still be read, without control messages.
+            Some(Err(_)) if self.action == Action::RECEIVE => {
+                return operation.attempt(Some(socket), Call { control_room: 0, ..call }).map(Some)
+            }
+            Some(Err(errno)) if needs_process => return Err(errno),
+            _ => return operation.attempt(Some(socket), call).map(Some),
+        };
         let in_init = shared(InInit {
             operation: operation.clone(),
             socket: socket.clone(),
@@ -360,7 +367,7 @@ impl Progress {
             files: collected(files.iter().cloned().map(Ok))?,
             outcome: Completion::new(lock_class!(c"holon-socket-init"))?,
         })?;
-        operation.in_init(in_init.clone())?;
+        park::request(&init, in_init.clone())?;
         self.in_init = Some(in_init);
         Ok(None)
     }
