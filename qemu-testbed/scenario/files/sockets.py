@@ -28,6 +28,10 @@ def in_thread(function, *arguments):
     return lambda: thread.join() or results[0]
 def seconds(value):
     return struct.pack('qq', int(value), int(value % 1 * 10**6))
+def claiming(*ids):
+    return [(SOL_SOCKET, SCM_CREDENTIALS, struct.pack('3i', *ids))]
+def sender(end):
+    return struct.unpack('3i', end.recvmsg(1, 99)[1][0][2])
 def close_sockets():
     for value in list(globals().values()):
         if isinstance(value, (socket, select.epoll)):
@@ -71,6 +75,162 @@ def connection_and_listener_survive_moves(s: Stage) -> None:
     s.far("tcp.getsockopt(IPPROTO_TCP, TCP_INFO, 200)[0]", 1)
     s.far("tcp.shutdown(SHUT_WR); second.close()")
     s.home("tcp.recv(1), second.recv(1)", (b"", b""))
+
+
+def connect_unix(s: Stage) -> None:
+    """Gives both actors an end `unix` of a connection, in addition to their other sockets."""
+    s.home("server = listener('sock', AF_UNIX)")
+    s.far("unix = connected('sock', AF_UNIX)")
+    s.home("unix, _ = server.accept()")
+
+
+@case
+def multipath_listener_accepts_plain_tcp(s: Stage) -> None:
+    begin(s)
+    s.far("server = socket(proto=IPPROTO_MPTCP); server.bind(('127.0.0.1', 0)); server.listen()")
+    s.home(f"tcp = connected({s.far.ask('server.getsockname()')})")
+    s.far("tcp, _ = server.accept()")
+    s.far("is_proxy(tcp), len(select.select([tcp], [], [], 0)[0])", (s.is_spread, 0))
+    s.far("tcp.setsockopt(SOL_SOCKET, SO_RCVLOWAT, 2)")
+    s.home("tcp.send(b'data')", 4)
+    s.tour("node1")
+    s.far("source, sink = os.pipe()")
+    s.far("os.splice(tcp.fileno(), sink, 9), os.read(source, 9)", (4, b"data"))
+    s.far("os.close(source); os.close(sink)")
+    s.tour("node2")
+
+
+@case
+def mode_and_owner_reach_the_socket(s: Stage) -> None:
+    begin(s)
+    group = s.far.ask("min(set(os.getgroups()) - {os.getgid()})")
+    s.far("now, later, (left, right) = socket(AF_UNIX), socket(AF_UNIX), socketpair()")
+    s.far("for end in (now, later): os.fchmod(end.fileno(), 0o600)")
+    s.far("now.bind('now') or oct(os.stat('now').st_mode)", "0o140600")
+    s.far("os.fchown(later.fileno(), 0, -1)", "EPERM")
+    s.far(f"os.fchown(later.fileno(), -1, {group}); os.fchmod(left.fileno(), 0o600)")
+    s.tour("node1")
+    s.far("later.bind('later') or oct(os.stat('later').st_mode)", "0o140600")
+    s.tour("node2")
+    s.far("[oct(os.fstat(it.fileno()).st_mode) for it in (later, left)]", ["0o140600"] * 2)
+    s.far("os.fstat(later.fileno()).st_gid", group)
+
+
+@case
+def paths_through_own_descriptors(s: Stage) -> None:
+    begin(s)
+    s.far("deep = 'd' * 200; os.mkdir(deep); at = os.open(deep, os.O_PATH)")
+    s.far("name = f'/proc/self/fd/{at}/s'; server = listener(name, AF_UNIX); server.listen(9)")
+    s.far("is_proxy(server), server.getsockname() == name, os.listdir(deep)",
+          (s.is_spread, True, ["s"]))
+    s.far("os.symlink(name, 'link'); itself = os.open(name, os.O_PATH)")
+    for path in ("name", "'link'", "f'/dev/fd/{itself}'", "'/proc/self/cwd/link'"):
+        s.far(f"connected({path}, AF_UNIX).getpeername() == name", True)
+    s.far("gram = socket(AF_UNIX, SOCK_DGRAM); gram.bind(name + '2')")
+    s.far("gram.sendto(b'.', name + '2'), gram.recvfrom(1)[1] == name + '2'", (1, True))
+    s.far("listener(name, AF_UNIX)", "EADDRINUSE")
+    s.far("connected(name + '3', AF_UNIX)", "ENOENT")
+    s.far("connected(f'/dev/fd/{gram.fileno()}', AF_UNIX)", "ECONNREFUSED")
+    s.far("os.symlink('loop', 'loop') or connected('loop', AF_UNIX)", "ELOOP")
+    s.far("os.close(at); os.close(itself)")
+
+
+@case
+def messages_name_their_sender(s: Stage) -> None:
+    begin(s)
+    s.far("server = listener('sock', AF_UNIX); a = connected('sock', AF_UNIX)")
+    s.far("a.send(b'.'); b, _ = server.accept()")
+    s.far("a.sendmsg([DATA[:60000]], claiming(os.getpid(), 1000, 1000))", 60000)
+    s.far("b.setsockopt(SOL_SOCKET, SO_PASSCRED, 1); a.send(b'.')")
+    ids = (1 if s.is_spread else s.far.ask("os.getpid()"), 1000, 1000)
+    s.far("sender(b), sender(b), len(b.recv(59998)), sender(b), sender(b)",
+          (ids, ids, 59998, ids, ids))
+    for wrong in ("os.getpid(), 0, 1000", "os.getpid(), 1000, 0", "1, 1000, 1000"):
+        s.far(f"a.sendmsg([b'.'], claiming({wrong}))", "EPERM")
+    # This pair stays on a node that is not the home.
+    s.far("a, b = socketpair(); b.setsockopt(SOL_SOCKET, SO_PASSCRED, 1)")
+    s.tour("node1")
+    s.far("is_proxy(a), a.send(b'.'), sender(b)", (s.is_spread, 1, ids))
+    s.tour("node2")
+
+
+@case
+def proxy_works_outside_its_job(s: Stage) -> None:
+    begin(s)
+    connect_unix(s)
+    s.far("a, b = socketpair(type=SOCK_DGRAM); c, d = socketpair()")
+    s.far("send_fds(unix, [b'.'], [b.fileno()]), send_fds(a, [b'abc'], [d.fileno()])", (1, 3))
+    s.home("b = socket(AF_UNIX, SOCK_DGRAM, 0, *recv_fds(unix, 1, 1)[1])")
+    s.home("is_proxy(b), b.getsockopt(SOL_SOCKET, SO_TYPE), fcntl.ioctl(b, 0x541B, bytes(4))[0]",
+           (s.is_spread, 2, 3))
+    s.home("d = socket(fileno=recv_fds(b, 9, 1)[1][0])")
+    s.home("d.getsockopt(SOL_SOCKET, SO_TYPE), b.send(b'back')", (1, 4))
+    s.far("a.recv(9)", b"back")
+    s.home("b.sendto(b'.', 'missing')", "EACCES" if s.is_spread else "ENOENT")
+    s.far("""if not (child := os.fork()):
+ os.unshare(os.CLONE_NEWUSER | os.CLONE_NEWPID)
+ os._exit(os.wait()[1] >> 8 if os.fork() else perform('unix.getsockopt(1, SO_TYPE)') == 1)""")
+    s.far("os.waitpid(child, 0)[1] >> 8", 1)
+
+
+@case
+def splices_neither_cork_nor_block(s: Stage) -> None:
+    begin(s)
+    s.home("udp = socket(type=SOCK_DGRAM); udp.bind(('127.0.0.1', 0)); put('data', b'file')")
+    s.far(f"udp = socket(type=SOCK_DGRAM); udp.connect({s.home.ask('udp.getsockname()')})")
+    s.far("with open('data') as file: os.sendfile(udp.fileno(), file.fileno(), 0, 999)")
+    s.far("udp.send(b'next')", 4)
+    s.home("udp.recv(99)", b"file")
+    connect_unix(s)
+    s.far("source, sink = os.pipe()")
+    splice = "os.splice(unix.fileno(), sink, 9, flags=os.SPLICE_F_NONBLOCK)"
+    s.far(splice, "EAGAIN")
+    s.home("unix.send(b'data')", 4)
+    eventually("the data", lambda: s.far.ask(splice) == 4)
+    s.far("os.close(source); os.close(sink)")
+
+
+@case
+def long_peeks(s: Stage) -> None:
+    connect(s)
+    connect_unix(s)
+    s.home("tcp.sendall(DATA[:50000]); unix.sendall(DATA[:120000])")
+    s.far("tcp.recv(50000, MSG_PEEK | MSG_WAITALL) == DATA[:50000]", True)
+    s.far("peeked = in_thread(tcp.recv, 60000, MSG_PEEK | MSG_WAITALL)")
+    s.home("tcp.sendall(DATA[50000:60000]); tcp.close()")
+    s.far("peeked() == tcp.recv(99999, MSG_PEEK | MSG_WAITALL) == tcp.recv(99999) == DATA[:60000]",
+          True)
+    # A Unix socket does not wait for the rest of a peek.
+    s.far("unix.recv(len(DATA), MSG_PEEK | MSG_WAITALL) == DATA[:120000]", True)
+    peek_offset = 42
+    s.far(f"unix.setsockopt(SOL_SOCKET, {peek_offset}, 5)")
+    s.far("unix.recv(99999, MSG_PEEK) + unix.recv(99999, MSG_PEEK) == DATA[5:120000]", True)
+
+
+@case
+def low_water_mark(s: Stage) -> None:
+    connect(s)
+    connect_unix(s)
+    for end in ("tcp", "unix"):
+        s.home(f"{end}.send(b'abc')", 3)
+        s.far(f"end = {end}")
+        s.far("select.select([end], [], []); end.setsockopt(SOL_SOCKET, SO_RCVLOWAT, 5)")
+        s.far("end.recv(2)", b"ab")
+        s.far("received = in_thread(end.recv, 99)")
+        eventually("the read", lambda: s.far.ask("fcntl.ioctl(end, 0x541B, bytes(4))") == bytes(4))
+        s.home(f"{end}.send(b'defgh')", 5)
+        s.far("received()", b"cdefgh")
+
+
+@case
+def invalid_options_fail_as_at_home(s: Stage) -> None:
+    begin(s)
+    errors = """[getattr(libc, call)(end.fileno(), level, 200, *rest) and ctypes.get_errno()
+        for libc in [c_library()] for end in map(socket, (AF_UNIX, AF_INET, AF_INET6))
+        for level in (0, SOL_SOCKET, SOL_TCP, 999) for call, *rest in (
+            ('getsockopt', None, None), ('getsockopt', None, ctypes.byref(ctypes.c_int(-1))),
+            ('getsockopt', None, ctypes.byref(ctypes.c_int(4))), ('setsockopt', bytes(4), 4))]"""
+    s.far(errors, s.home.ask(errors))
 
 
 @case

@@ -13,6 +13,7 @@ use crate::switch::Faults;
 pub(super) const ALL: &[Scenario] = &[
     quick("sockets-move", |cluster| play(cluster, QUICK)),
     long("sockets-cases", |cluster| play(cluster, "sockets.py")),
+    long("sockets-forwarded", |cluster| play(cluster, "forwarded.py")),
     long("sockets-servers", |cluster| {
         servers(cluster, "servers.py tour redis nginx asyncio caddy node")
     }),
@@ -26,10 +27,12 @@ pub(super) const ALL: &[Scenario] = &[
     quick("address-move", |cluster| play(cluster, "address.py streams_continue_on_every_node")),
     long("address-cases", |cluster| play(cluster, "address.py")),
     long("address-servers", |cluster| {
-        servers(cluster, "servers.py --addr tour redis nginx asyncio caddy node")
+        servers(cluster, "servers.py --addr tour redis nginx postgres")
     }),
-    long("address-databases", |cluster| servers(cluster, "servers.py --addr tour postgres sqlite")),
-    long("address-runtimes", |cluster| servers(cluster, "servers.py --addr tour java pools")),
+    long("address-all-servers", |cluster| {
+        servers(cluster, "servers.py --addr tour asyncio caddy node sqlite")
+    }),
+    long("address-all-runtimes", |cluster| servers(cluster, "servers.py --addr tour java pools")),
     long("address-drain", |cluster| drain(cluster, "servers.py --addr drain")),
     long("address-node-killed", |cluster| node_killed(cluster, "--addr killed restarts")),
     long("address-late-peer", late_peer),
@@ -38,7 +41,9 @@ pub(super) const ALL: &[Scenario] = &[
     long("address-target-killed", |cluster| target_killed(cluster, "--addr killed")),
 ];
 
-const QUICK: &str = "sockets.py connection_and_listener_survive_moves unix_paths_and_descriptors";
+const QUICK: &str = "sockets.py connection_and_listener_survive_moves unix_paths_and_descriptors \
+                     multipath_listener_accepts_plain_tcp mode_and_owner_reach_the_socket \
+                     paths_through_own_descriptors";
 const PACKAGES: &str = "nginx caddy nodejs curl git rsync postgresql-17 default-jre-headless";
 /// `servers.py` creates this file when its servers are on node2, and waits until it is gone.
 const WAITING: &str = "/var/tmp/servers-waiting";

@@ -1,5 +1,6 @@
 //! Checks that need only the text of the files: sizes, leftovers, licences and links.
 
+mod forwarded;
 mod kernel;
 mod leftovers;
 mod licence;
@@ -30,6 +31,7 @@ pub fn check_files(files: &[File]) -> Vec<Offence> {
         licence::check(file, &mut offences);
         kernel::check(file, &mut offences);
     }
+    forwarded::check(files, &mut offences);
     links::check(files, &mut offences);
     modules::check(files, &mut offences);
     shims::check(files, &mut offences);
