@@ -76,6 +76,7 @@ struct kpi_attr {
 /* The data of answers to KPI_OP_STATFS and KPI_LOCK_TEST. */
 struct kpi_statfs {
 	u64 bsize, frsize, blocks, bfree, bavail, files, ffree, fsid, namelen;
+	u64 type; /* cluster version 8 neither sends it nor has room for it */
 };
 
 struct kpi_lock_found {

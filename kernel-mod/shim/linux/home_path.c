@@ -445,11 +445,11 @@ static s64 home_statfs(const struct path *path, const struct kpi_op *op)
 	struct kpi_statfs out = {
 		.bsize = got.f_bsize, .frsize = got.f_frsize, .blocks = got.f_blocks,
 		.bfree = got.f_bfree, .bavail = got.f_bavail, .files = got.f_files,
-		.ffree = got.f_ffree, .namelen = got.f_namelen,
+		.ffree = got.f_ffree, .namelen = got.f_namelen, .type = got.f_type,
 		.fsid = (u32)got.f_fsid.val[0] | (u64)got.f_fsid.val[1] << 32,
 	};
 
-	return rc ?: home_give(op, &out, sizeof(out));
+	return rc ?: home_give(op, &out, min(sizeof(out), op->out_len));
 }
 
 static int home_sync(struct super_block *sb)

@@ -85,6 +85,7 @@ void tree_take_attr(struct inode *inode);
 s64 tree_grant(struct inode *inode, bool may_wait);
 s64 tree_rights(struct inode *inode, bool may_wait);
 s64 tree_call(struct inode *inode, struct file *file, const struct kpi_op *op);
+u64 tree_home_fs_type(struct inode *inode); /* its magic number, or 0 if that is unknown */
 s64 tree_change(struct inode *inode, struct file *file, const struct kpi_op *op);
 int tree_refresh(struct inode *inode);
 int tree_finish_open(struct file *file, struct dentry *dentry, void *open);

@@ -6,6 +6,7 @@
 #include <linux/file.h>
 #include <linux/fs_context.h>
 #include <linux/fs_struct.h>
+#include <linux/magic.h>
 #include <linux/module.h>
 #include <linux/pagemap.h>
 #include <linux/slab.h>
@@ -227,7 +228,7 @@ static int tree_statfs(struct dentry *dentry, struct kstatfs *out)
 	struct kpi_op op = { .code = KPI_OP_STATFS, .out = (u8 *)&got, .out_len = sizeof(got) };
 	s64 rc = tree_call(d_inode(dentry), NULL, &op);
 
-	out->f_type = TREE_MAGIC;
+	out->f_type = TREE_I(d_inode(dentry))->flags & KPI_ATTR_MEMORY ? TMPFS_MAGIC : TREE_MAGIC;
 	out->f_bsize = got.bsize;
 	out->f_frsize = got.frsize;
 	out->f_blocks = got.blocks;
@@ -238,6 +239,14 @@ static int tree_statfs(struct dentry *dentry, struct kstatfs *out)
 	out->f_fsid = u64_to_fsid(got.fsid);
 	out->f_namelen = got.namelen;
 	return min(rc, 0);
+}
+
+u64 tree_home_fs_type(struct inode *inode)
+{
+	struct kpi_statfs got = {};
+	struct kpi_op op = { .code = KPI_OP_STATFS, .out = (u8 *)&got, .out_len = sizeof(got) };
+
+	return tree_call(inode, NULL, &op) < 0 ? 0 : got.type;
 }
 
 /* syncfs() names one of the home's file systems by a descriptor, which ->sync_fs is not given. */
