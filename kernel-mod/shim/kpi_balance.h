@@ -41,10 +41,19 @@ struct kpi_caller_rights {
 	bool is_plain; /* it is in no sandbox and has no namespaces of its own */
 };
 
+/* Some fields of an io_uring submission queue entry. */
+struct kpi_ring_request {
+	u64 off, addr;
+	u32 fd, len;
+	u8 opcode;
+	bool is_fixed_file;
+};
+
 int kpi_syscall_guard_init(void);
 void kpi_syscall_guard_fini(void);
-/* Intercepts the system calls of the caller's job until that is unregistered. Sleeps. */
+/* Intercepts the system calls of the caller's job while it has processes here. Sleeps. */
 int kpi_syscall_hook_job(u32 hook);
+bool kpi_syscall_is_probing(void);
 bool kpi_syscall_guarded(void); /* whether the caller is a program of a guarded job */
 void kpi_caller_ids_get(struct kpi_caller_ids *out);
 void kpi_caller_rights_get(struct kpi_caller_rights *out);
@@ -52,6 +61,11 @@ bool kpi_caller_is_last(void); /* no other process but the init lives in its PID
 u64 kpi_syscall_address(void); /* of the instruction with which the caller has entered the kernel */
 void kpi_divert_to_exit(u64 address, u64 status, u64 mark);
 u32 kpi_fd_class(u32 fd);
+bool kpi_fd_is_netlink_proxy(u32 fd);
+u64 kpi_fd_home_fs_type(u32 fd);
+bool kpi_caller_has_own_network(u32 family); /* in socket_syscall.c */
+/* In ring.c. */
+bool kpi_ring_queued(u32 fd, bool is_registered, u32 index, struct kpi_ring_request *out);
 bool kpi_fd_is_on_root_mount(u32 fd);
 s64 kpi_user_string(u8 *out, u64 address, size_t len); /* as strncpy_from_user() */
 

@@ -11,7 +11,9 @@ mod arguments;
 mod calls;
 pub mod displaced;
 mod paths;
+mod ring;
 mod sigio;
+mod sockets;
 #[cfg(test)]
 mod tests;
 mod unbalanced;
@@ -20,6 +22,7 @@ use core::time::Duration;
 
 use calls::{Call, Class};
 pub use paths::{enter, Mount, PATH_LEN_MAX};
+pub use ring::{RingRequest, MOVABLE_RING_FLAGS};
 pub use sigio::O_ASYNC;
 pub use unbalanced::check_unbalanced;
 
@@ -148,8 +151,25 @@ pub trait Caller {
     fn is_starting(&self) -> bool;
     /// The ID that its group or session has at home, if this node knows it.
     fn home_id(&self, of: Membership) -> Option<u32>;
+    /// Whether one of its descriptors is a proxy for a netlink socket.
+    fn is_netlink_proxy(&self, fd: u32) -> bool;
+    /// The magic number of the home's file system that has a file of holonfs, if the home tells it.
+    fn home_fs_type(&self, fd: u32) -> Option<u64>;
+    /// Whether its sockets of this family belong to an address of its job, and so to this node.
+    fn has_own_network(&self, family: u32) -> bool;
+    /// Whether a proxy can stand for a socket of this family, type and protocol.
+    fn can_forward_socket(&self, family: u32, kind: u32, protocol: u32) -> bool;
+    /// Whether it is confined or has namespaces of its own, so that it gets no new proxies.
+    fn is_sandboxed(&self) -> bool;
+    /// A request that one of its io_uring instances has queued, counted from the queue's head.
+    fn queued(&self, ring: u32, is_registered: bool, index: u32) -> Option<RingRequest>;
+    /// Fills a buffer from its memory. Returns false if that is not readable.
+    fn read(&self, address: u64, buffer: &mut [u8]) -> bool;
     /// Reads a word of its memory.
-    fn word(&self, address: u64) -> Option<u64>;
+    fn word(&self, address: u64) -> Option<u64> {
+        let mut bytes = [0; 8];
+        self.read(address, &mut bytes).then(|| u64::from_le_bytes(bytes))
+    }
     /// Reads a NUL-terminated string of its memory. None if it does not fit.
     fn string<'a>(&self, address: u64, buffer: &'a mut [u8]) -> Option<&'a [u8]>;
 }
@@ -157,7 +177,7 @@ pub trait Caller {
 /// Decides where a call runs, when it enters the kernel.
 pub fn check(syscall: &Syscall, caller: &dyn Caller) -> Verdict {
     let Some(call) = Call::from_number(syscall.number) else { return Verdict::Home(Cause::Node) };
-    if let Some(verdict) = sigio::check(call, &syscall.args, caller) {
+    if let Some(verdict) = check_proxies(call, &syscall.args, caller) {
         return verdict;
     }
     match call.class() {
@@ -166,6 +186,11 @@ pub fn check(syscall: &Syscall, caller: &dyn Caller) -> Verdict {
         Class::PreferHome(cause) => Verdict::PreferHome(cause),
         Class::Home(cause) => Verdict::Home(cause),
     }
+}
+
+/// The verdict, in every job, on a call that a proxy cannot carry out.
+fn check_proxies(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Option<Verdict> {
+    sigio::check(call, args, caller).or_else(|| sockets::check(call, args, caller))
 }
 
 /// The name of a system call, if the guard knows it.

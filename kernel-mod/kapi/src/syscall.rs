@@ -15,6 +15,8 @@ use crate::{
 pub use crate::raw::kpi_caller_ids as CallerIds;
 /// What decides whether the caller may send a signal.
 pub use crate::raw::kpi_caller_rights as CallerRights;
+/// An entry of an io_uring submission queue.
+pub use crate::raw::kpi_ring_request as RingRequest;
 /// A call's number and arguments.
 pub use crate::raw::kpi_syscall as Syscall;
 
@@ -91,10 +93,16 @@ impl Drop for Installed {
     }
 }
 
-/// Has the hook see the calls that the caller's job makes on this node from now on.
+/// Has the hook see the calls that the caller's job makes on this node, until it has left.
 pub fn hook_current_job(why: Hooked) -> Result {
     // SAFETY: no condition on the caller.
     Errno::check(unsafe { raw::kpi_syscall_hook_job(why as u32) }).map(drop)
+}
+
+/// Whether the probe that calls the hook is registered, which slows all system calls of the node.
+pub fn is_probing() -> bool {
+    // SAFETY: no condition on the caller.
+    unsafe { raw::kpi_syscall_is_probing() }
 }
 
 /// Whether the caller is a program of a guarded job.
@@ -152,6 +160,32 @@ impl Current {
             raw::KPI_FD_TERMINAL => FdClass::Terminal,
             _ => FdClass::Local,
         }
+    }
+
+    /// Whether one of its descriptors is a proxy for a netlink socket.
+    pub fn is_netlink_proxy(&self, fd: u32) -> bool {
+        // SAFETY: a task in a system call has a descriptor table.
+        unsafe { raw::kpi_fd_is_netlink_proxy(fd) }
+    }
+
+    /// Asks the home for the magic number of the file system that has a file of holonfs.
+    pub fn home_fs_type(&self, fd: u32) -> Option<u64> {
+        // SAFETY: a task in a system call has a descriptor table.
+        Some(unsafe { raw::kpi_fd_home_fs_type(fd) }).filter(|magic| *magic != 0)
+    }
+
+    /// Whether its sockets of this family belong to an address of its job.
+    pub fn has_own_network(&self, family: u32) -> bool {
+        // SAFETY: a task in a system call has namespaces.
+        unsafe { raw::kpi_caller_has_own_network(family) }
+    }
+
+    /// A request that one of its io_uring instances has queued but not submitted.
+    pub fn queued(&self, ring: u32, is_registered: bool, index: u32) -> Option<RingRequest> {
+        let mut request = RingRequest::default();
+        // SAFETY: a writable structure; the shim checks the numbers.
+        unsafe { raw::kpi_ring_queued(ring, is_registered, index, &raw mut request) }
+            .then_some(request)
     }
 
     /// Whether one of its descriptors refers to a file on the mount of its root directory.

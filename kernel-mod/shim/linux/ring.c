@@ -1,9 +1,14 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Reads and restores io_uring instances that have no requests in flight and nothing registered. */
+/*
+ * Reads and restores io_uring instances that have no requests in flight and nothing registered, and
+ * shows the system call guard the requests that are about to be submitted.
+ */
+#include <linux/file.h>
 #include <linux/fs.h>
 #include <linux/io_uring_types.h>
 #include <linux/magic.h>
 #include <linux/mman.h>
+#include <linux/nospec.h>
 #include <linux/sched/user.h>
 
 #include "kpi.h"
@@ -162,4 +167,57 @@ bool kpi_ring_caller_is_busy(void)
 	    (regs->orig_ax == __NR_io_uring_enter || regs->orig_ax == __NR_io_uring_register))
 		return true;
 	return context && percpu_counter_sum(&context->inflight) > context->cached_refs;
+}
+
+static struct file *ring_file_get(u32 fd, bool is_registered)
+{
+	const struct io_uring_task *context = current->io_uring;
+	struct file *file;
+
+	if (!is_registered)
+		return fget(fd);
+	if (!context || fd >= IO_RINGFD_REG_MAX)
+		return NULL;
+	file = context->registered_rings[array_index_nospec(fd, IO_RINGFD_REG_MAX)];
+	return file ? get_file(file) : NULL;
+}
+
+/* The slot of the entry at this distance from the head of the submission queue, or U32_MAX. */
+static u32 ring_queued_slot(const struct io_ring_ctx *ctx, u32 index)
+{
+	const u32 head = READ_ONCE(ctx->cached_sq_head);
+	const u32 position = (head + index) & (ctx->sq_entries - 1);
+
+	if (ctx->flags & IORING_SETUP_SQ_REWIND)
+		return index;
+	if (index >= min(smp_load_acquire(&ctx->rings->sq.tail) - head, ctx->sq_entries))
+		return U32_MAX;
+	return ctx->flags & IORING_SETUP_NO_SQARRAY ? position : READ_ONCE(ctx->sq_array[position]);
+}
+
+bool kpi_ring_queued(u32 fd, bool is_registered, u32 index, struct kpi_ring_request *out)
+{
+	struct file *file __free(fput) = ring_file_get(fd, is_registered);
+	struct io_ring_ctx *ctx = file ? ring_of((struct kpi_file *)file) : NULL;
+	const struct io_uring_sqe *entry;
+	u32 slot;
+
+	if (!ctx)
+		return false;
+	/* This excludes a resize of the queues. Unlike uring_lock, it is not held during I/O. */
+	guard(mutex)(&ctx->mmap_lock);
+	slot = ring_queued_slot(ctx, index);
+	if (slot >= ctx->sq_entries)
+		return false;
+	slot = array_index_nospec(slot, ctx->sq_entries);
+	entry = &ctx->sq_sqes[ctx->flags & IORING_SETUP_SQE128 ? 2 * slot : slot];
+	*out = (struct kpi_ring_request){
+		.off = READ_ONCE(entry->off),
+		.addr = READ_ONCE(entry->addr),
+		.fd = READ_ONCE(entry->fd),
+		.len = READ_ONCE(entry->len),
+		.opcode = READ_ONCE(entry->opcode),
+		.is_fixed_file = READ_ONCE(entry->flags) & IOSQE_FIXED_FILE,
+	};
+	return true;
 }

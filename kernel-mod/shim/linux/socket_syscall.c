@@ -38,6 +38,13 @@ bool holon_socket_caller_is_plain(int family)
 	return is_plain;
 }
 
+/* A job's own address is in use where the job runs. The home's copy of the namespace is idle. */
+bool kpi_caller_has_own_network(u32 family)
+{
+	return (family == AF_INET || family == AF_INET6 || family == AF_NETLINK) &&
+	       holon_net_has_address(current->nsproxy->net_ns);
+}
+
 static bool syscall_socket(int family, int type, int protocol, s64 *result)
 {
 	const int flags = type & ~SOCK_TYPE_MASK;
@@ -52,8 +59,7 @@ static bool syscall_socket(int family, int type, int protocol, s64 *result)
 	    !holon_socket_family_allowed(family, call.args[1], protocol) ||
 	    !holon_syscall_is_away() || !holon_socket_caller_is_plain(family))
 		return false;
-	if ((family == AF_INET || family == AF_INET6) &&
-	    holon_net_has_address(current->nsproxy->net_ns))
+	if (kpi_caller_has_own_network(family))
 		return false;
 	*result = kapi_socket_create(&call);
 	if (*result < 0)

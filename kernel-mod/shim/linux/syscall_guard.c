@@ -25,6 +25,8 @@
 
 /* Registering patches kernel text on all CPUs, which a series of short jobs should do only once. */
 #define GUARD_LINGER (60 * HZ)
+/* How often jobs are checked for having left. Their init stays on the node until they end. */
+#define GUARD_SWEEP_PERIOD (5 * HZ)
 #define SYSCALL_INSN_LEN 2
 
 static struct tracepoint *guard_point;
@@ -144,13 +146,30 @@ int holon_syscall_hook_get(void)
 	return 0;
 }
 
+static void guard_sweep_jobs(struct work_struct *work)
+{
+	if (holon_job_unhook_empty())
+		schedule_delayed_work(to_delayed_work(work), GUARD_SWEEP_PERIOD);
+}
+
+static DECLARE_DELAYED_WORK(guard_sweep, guard_sweep_jobs);
+
 int kpi_syscall_hook_job(u32 hook)
 {
 	int rc = holon_syscall_hook_get();
 
-	if (!rc && !holon_job_set_hook(hook))
+	if (rc)
+		return rc;
+	if (holon_job_set_hook(hook))
+		schedule_delayed_work(&guard_sweep, GUARD_SWEEP_PERIOD);
+	else
 		holon_syscall_hook_put();
-	return rc;
+	return 0;
+}
+
+bool kpi_syscall_is_probing(void)
+{
+	return READ_ONCE(guard_probing);
 }
 
 static void guard_stop_if_unused(struct work_struct *work)
@@ -185,6 +204,7 @@ int kpi_syscall_guard_init(void)
 /* Jobs that are unregistered after this call no longer schedule the work. */
 void kpi_syscall_guard_fini(void)
 {
+	disable_delayed_work_sync(&guard_sweep);
 	disable_delayed_work_sync(&guard_stop);
 	if (guard_probing)
 		tracepoint_probe_unregister(guard_point, guard_on_enter, NULL);
@@ -282,6 +302,20 @@ u32 kpi_fd_class(u32 number)
 		class = KPI_FD_HOLONFS;
 	fput(file);
 	return class;
+}
+
+bool kpi_fd_is_netlink_proxy(u32 number)
+{
+	CLASS(fd, open)(number);
+
+	return !fd_empty(open) && holon_proxy_socket_family(fd_file(open)) == AF_NETLINK;
+}
+
+u64 kpi_fd_home_fs_type(u32 number)
+{
+	struct file *file __free(fput) = fget(number);
+
+	return file && tree_is(file_inode(file)->i_sb) ? tree_home_fs_type(file_inode(file)) : 0;
 }
 
 bool kpi_fd_is_on_root_mount(u32 number)

@@ -20,6 +20,10 @@ static SLOT: TextFn = |out| {
         None => out.write_str("none"),
     };
 };
+/// 1 while the module intercepts system calls on this node, and otherwise 0.
+static SYSCALL_PROBE: TextFn = |out| {
+    let _ = write!(out, "{}", u8::from(kapi::syscall::is_probing()));
+};
 static WIRE: TextFn = |out| {
     let _ = match net::wire() {
         Some(wire) => write!(out, "{wire}"),
@@ -38,6 +42,7 @@ pub(crate) fn table() -> Result<Table> {
             Entry { name: c"held", value: Value::Text(&HELD) },
             Entry { name: c"incarnation", value: Value::Secret(&INCARNATION) },
             Entry { name: c"slot", value: Value::Text(&SLOT) },
+            Entry { name: c"syscall_probe", value: Value::Text(&SYSCALL_PROBE) },
             Entry { name: c"wire", value: Value::Text(&WIRE) },
             Entry { name: c"log_level", value: Value::Knob(&LOG_LEVEL, 0, 5) },
             #[cfg(feature = "selftest")]

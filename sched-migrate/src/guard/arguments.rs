@@ -2,7 +2,7 @@
 
 use super::{
     calls::Call,
-    int, unbalanced, Caller, Cause, FileClass, Membership,
+    int, sockets, unbalanced, Caller, Cause, FileClass, Membership,
     Verdict::{self, Answer, Home, HomeOrAnswer, Local, PreferHome},
     PATH_LEN_MAX,
 };
@@ -16,11 +16,13 @@ pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict
         Call::splice => unless_remote(caller.file(first), unless_remote(caller.file(third), Local)),
         Call::tee => unless_remote(caller.file(first), unless_remote(caller.file(second), Local)),
         Call::sendfile => read(caller.file(second)),
-        Call::ioctl => ioctl(caller.file(first), second),
+        Call::ioctl => ioctl(first, second, caller),
         Call::fcntl => fcntl(second, || caller.file(first)),
         Call::inotify_add_watch | Call::inotify_rm_watch => unbalanced::watch(caller.file(first)),
         Call::flock => lock(caller.file(first)),
-        Call::socket => socket(first, third),
+        // The process gets a proxy if it cannot return, but a real socket is faster.
+        Call::socket if sockets::is_forwarded(args, caller) => PreferHome(Cause::Network),
+        Call::socket => Home(Cause::Network),
         Call::connect | Call::bind | Call::listen | Call::accept | Call::accept4 => {
             // A proxy forwards these to the home. A socket of this node would use its network.
             match caller.file(first) {
@@ -56,6 +58,11 @@ pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict
         Call::pidfd_open if caller.runs_here(first) => PreferHome(Cause::Pins),
         Call::getpriority | Call::setpriority if first == PRIO_PROCESS => of_self(second),
         Call::ioprio_get | Call::ioprio_set if first == IOPRIO_WHO_PROCESS => of_self(second),
+        // The PID follows the version in the header.
+        Call::capget => caller.word(args[0]).map_or(Local, |header| of_self(int(header >> 32))),
+        Call::clock_gettime | Call::clock_getres | Call::clock_nanosleep | Call::timer_create => {
+            cpu_clock_owner(first).map_or(Local, of_self)
+        }
         Call::prlimit64
         | Call::get_robust_list
         | Call::sched_getaffinity
@@ -70,20 +77,11 @@ pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict
 const PRIO_PROCESS: u32 = 0;
 const IOPRIO_WHO_PROCESS: u32 = 1;
 
-/// The process gets a proxy for these families if it cannot return, but a real socket is faster.
-fn socket(family: u32, protocol: u32) -> Verdict {
-    const AF_UNIX: u32 = 1;
-    const AF_INET: u32 = 2;
-    const AF_INET6: u32 = 10;
-    const AF_NETLINK: u32 = 16;
-    const NETLINK_ROUTE: u32 = 0;
-    const NETLINK_SOCK_DIAG: u32 = 4;
-    match (family, protocol) {
-        (AF_UNIX | AF_INET | AF_INET6, _) | (AF_NETLINK, NETLINK_ROUTE | NETLINK_SOCK_DIAG) => {
-            PreferHome(Cause::Network)
-        }
-        _ => Home(Cause::Network),
-    }
+/// The process or thread whose CPU time a clock measures. A negative clock ID consists of the
+/// complement of a PID or a descriptor, and three bits for its kind.
+fn cpu_clock_owner(clock: u32) -> Option<u32> {
+    const OF_DESCRIPTOR: u32 = 3;
+    (i32::try_from(clock).is_err() && clock & 7 != OF_DESCRIPTOR).then_some(!clock >> 3)
 }
 
 fn process(id: u32, caller: &dyn Caller) -> Verdict {
@@ -141,7 +139,7 @@ fn lock(file: FileClass) -> Verdict {
     unless_remote(file, PreferHome(Cause::Pins))
 }
 
-fn ioctl(file: FileClass, request: u32) -> Verdict {
+fn ioctl(fd: u32, request: u32, caller: &dyn Caller) -> Verdict {
     const TCGETS: u32 = 0x5401;
     const TIOCGPGRP: u32 = 0x540f;
     const TIOCGWINSZ: u32 = 0x5413;
@@ -150,13 +148,24 @@ fn ioctl(file: FileClass, request: u32) -> Verdict {
     const FIOCLEX: u32 = 0x5451;
     const FICLONE: u32 = 0x4004_9409;
     const TCGETS2: u32 = 0x802c_542a;
-    match (file, request) {
+    match (caller.file(fd), request) {
         (FileClass::Local, _) => Local,
         (_, TCGETS | TCGETS2 | TIOCGPGRP | TIOCGWINSZ | FIONCLEX | FIOCLEX) => Local,
-        // `cp` tries a reflink for every file, and copies the data if that fails.
-        (FileClass::Holonfs, FICLONE | FIONBIO) => Local,
+        (FileClass::Holonfs, FIONBIO) => Local,
+        (FileClass::Holonfs, FICLONE) => reflink(caller.home_fs_type(fd)),
         (FileClass::Terminal, _) => PreferHome(Cause::JobControl),
         _ => Home(Cause::FileOperation),
+    }
+}
+
+/// `cp` tries a reflink for every file, so it stays if the attempt would fail at home too.
+fn reflink(fs_type: Option<u64>) -> Verdict {
+    const EXT4: u64 = 0xef53;
+    const TMPFS: u64 = 0x0102_1994;
+    const F2FS: u64 = 0xf2f5_2010;
+    match fs_type {
+        Some(EXT4 | TMPFS | F2FS) => Local,
+        _ => PreferHome(Cause::FileOperation),
     }
 }
 

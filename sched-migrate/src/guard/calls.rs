@@ -59,14 +59,13 @@ calls! {
         getuid = 102, getgid = 104, geteuid = 107, getegid = 108, getgroups = 115, getresuid = 118,
         getresgid = 120, setuid = 105, setgid = 106, setreuid = 113, setregid = 114,
         setgroups = 116, setresuid = 117, setresgid = 119, setfsuid = 122, setfsgid = 123,
-        capget = 125, capset = 126,
+        capset = 126,
     }
     // Signals, clocks and timers. A job has its home's clocks on every node.
     Local => {
         rt_sigaction = 13, rt_sigprocmask = 14, rt_sigreturn = 15, rt_sigpending = 127,
         rt_sigtimedwait = 128, rt_sigsuspend = 130, sigaltstack = 131, pause = 34, nanosleep = 35,
-        clock_nanosleep = 230, clock_gettime = 228, clock_getres = 229, gettimeofday = 96,
-        time = 201, alarm = 37, getitimer = 36, setitimer = 38, timer_create = 222,
+        gettimeofday = 96, time = 201, alarm = 37, getitimer = 36, setitimer = 38,
         timer_settime = 223, timer_gettime = 224, timer_getoverrun = 225, timer_delete = 226,
     }
     // The host name is the job's, and the balancer stays within one kernel release. Programs size
@@ -115,6 +114,8 @@ calls! {
         sched_getscheduler = 145, sched_getattr = 315, sched_rr_get_interval = 148,
         socket = 41, connect = 42, bind = 49, listen = 50,
         accept = 43, accept4 = 288, inotify_add_watch = 254, inotify_rm_watch = 255,
+        capget = 125, clock_nanosleep = 230, clock_gettime = 228, clock_getres = 229,
+        timer_create = 222,
     }
     // These work on any node, but the process could not leave it afterwards.
     PreferHome(Cause::Pins) => {
@@ -143,6 +144,6 @@ calls! {
         settimeofday = 164, clock_settime = 227, adjtimex = 159, keyctl = 250, add_key = 248,
         request_key = 249, io_uring_setup = 425, perf_event_open = 298, bpf = 321,
         fanotify_init = 300, name_to_handle_at = 303, sched_setaffinity = 203,
-        sched_setscheduler = 144, sched_setparam = 142, sched_setattr = 314,
+        sched_setscheduler = 144, sched_setparam = 142, sched_setattr = 314, io_uring_enter = 426,
     }
 }

@@ -1,22 +1,36 @@
 use super::{Verdict::*, *};
 
 /// Process 20, which has moved here alone. Its child 21 runs here too.
-struct Moved {
+struct Moved<'a> {
     path: &'static str,
     home_parent: Option<u32>,
     is_starting: bool,
+    /// Starts at address 0.
+    memory: &'a [u8],
+    queue: &'a [RingRequest],
+    fs_type: Option<u64>,
+    has_address: bool,
 }
 
-const MOVED: Moved = Moved { path: "/home", home_parent: Some(5), is_starting: false };
+const MOVED: Moved<'_> = Moved {
+    path: "/home",
+    home_parent: Some(5),
+    is_starting: false,
+    memory: &[],
+    queue: &[],
+    fs_type: None,
+    has_address: false,
+};
 
 const TERMINAL: u64 = 0;
 const PIPE: u64 = 1;
 const LOG: u64 = 2;
 const FILE: u64 = 3;
 const LOCAL_PIPE: u64 = 4;
+const NETLINK: u64 = 5;
 const SIGNALLING: u64 = 55;
 
-impl Caller for Moved {
+impl Caller for Moved<'_> {
     fn pid(&self) -> u32 {
         20
     }
@@ -24,7 +38,7 @@ impl Caller for Moved {
     fn file(&self, fd: u32) -> FileClass {
         match u64::from(fd) {
             TERMINAL => FileClass::Terminal,
-            PIPE | SIGNALLING => FileClass::Remote,
+            PIPE | NETLINK | SIGNALLING => FileClass::Remote,
             LOG => FileClass::RemoteRegular,
             FILE => FileClass::Holonfs,
             _ => FileClass::Local,
@@ -59,8 +73,33 @@ impl Caller for Moved {
         (of == Membership::Group).then_some(7)
     }
 
-    fn word(&self, address: u64) -> Option<u64> {
-        Some(address)
+    fn is_netlink_proxy(&self, fd: u32) -> bool {
+        u64::from(fd) == NETLINK
+    }
+
+    fn home_fs_type(&self, _fd: u32) -> Option<u64> {
+        self.fs_type
+    }
+
+    fn has_own_network(&self, _family: u32) -> bool {
+        self.has_address
+    }
+
+    fn can_forward_socket(&self, family: u32, kind: u32, protocol: u32) -> bool {
+        family == 2 && kind <= 2 && protocol == 0
+    }
+
+    fn is_sandboxed(&self) -> bool {
+        false
+    }
+
+    fn queued(&self, _ring: u32, _is_registered: bool, index: u32) -> Option<RingRequest> {
+        self.queue.get(usize::try_from(index).ok()?).copied()
+    }
+
+    fn read(&self, address: u64, buffer: &mut [u8]) -> bool {
+        let rest = usize::try_from(address).ok().and_then(|at| self.memory.get(at..));
+        rest.and_then(|it| it.get(..buffer.len())).map(|it| buffer.copy_from_slice(it)).is_some()
     }
 
     fn string<'a>(&self, _address: u64, buffer: &'a mut [u8]) -> Option<&'a [u8]> {
@@ -79,6 +118,18 @@ pub(super) fn syscall(name: &str, given: &[u64]) -> Syscall {
 
 fn verdict(name: &str, args: &[u64]) -> Verdict {
     check(&syscall(name, args), &MOVED)
+}
+
+/// The verdict on a call whose first argument points to this word.
+fn with_word(name: &str, word: u64) -> Verdict {
+    check(&syscall(name, &[]), &Moved { memory: &word.to_le_bytes(), ..MOVED })
+}
+
+/// A verdict that must not depend on whether the job is balanced.
+fn in_any_job(name: &str, args: &[u64], memory: &[u8]) -> Verdict {
+    let (call, caller) = (syscall(name, args), Moved { memory, ..MOVED });
+    assert_eq!(check(&call, &caller), check_unbalanced(&call, &caller));
+    check(&call, &caller)
 }
 
 fn stays(name: &str, args: &[u64], mount: Mount, path: &'static str) -> bool {
@@ -148,10 +199,10 @@ fn the_kind_of_file_decides() {
 fn threads_and_children_start_here_but_containers_do_not() {
     for flags in [0x3d_0f00, 0x120_0000, 0x4100] {
         assert_eq!(verdict("clone", &[flags | 17]), Local, "{flags:#x}");
-        assert_eq!(verdict("clone3", &[flags]), Local, "{flags:#x}");
+        assert_eq!(with_word("clone3", flags), Local, "{flags:#x}");
     }
-    assert_eq!(verdict("clone3", &[0x1000_0000]), Home(Cause::Node));
-    assert_eq!(verdict("clone3", &[1 << 37]), Home(Cause::Node));
+    assert_eq!(with_word("clone3", 0x1000_0000), Home(Cause::Node));
+    assert_eq!(with_word("clone3", 1 << 37), Home(Cause::Node));
     assert_eq!(verdict("clone", &[0x400]), PreferHome(Cause::Pins));
 }
 
@@ -224,4 +275,94 @@ fn io_signals_of_a_remote_file_are_set_up_at_home() {
     for args in [[PIPE, 4, 0], [SIGNALLING, 4, on], [LOCAL_PIPE, 4, on]] {
         assert_eq!(check_unbalanced(&syscall("fcntl", &args), &MOVED), Local, "{args:?}");
     }
+}
+
+#[test]
+fn clocks_and_capabilities_of_other_processes_are_read_at_home() {
+    for (pid, wanted) in [(0u64, Local), (21, Local), (5, Home(Cause::OtherProcess))] {
+        assert_eq!(with_word("capget", pid << 32 | 0x2008_0522), wanted);
+        for name in ["clock_gettime", "clock_getres", "clock_nanosleep", "timer_create"] {
+            assert_eq!(verdict(name, &[!pid << 3 | 2]), wanted, "{name}");
+            assert_eq!(verdict(name, &[!pid << 3 | 3]), Local, "{name}");
+            assert_eq!(verdict(name, &[1]), Local, "{name}");
+        }
+    }
+}
+
+#[test]
+fn a_reflink_is_tried_at_home_unless_it_would_fail_there() {
+    let on = |fs_type| check(&syscall("ioctl", &[FILE, 0x4004_9409]), &Moved { fs_type, ..MOVED });
+    assert_eq!(on(Some(0xef53)), Local);
+    assert_eq!(on(Some(0x9123_683e)), PreferHome(Cause::FileOperation));
+    assert_eq!(on(None), PreferHome(Cause::FileOperation));
+}
+
+#[test]
+fn a_client_of_the_daemon_connects_at_home() {
+    let connect = |name: &[u8]| in_any_job("connect", &[PIPE, 0, name.len() as u64], name);
+    assert_eq!(connect(b"\x01\0/run/holon/holond.sock"), Home(Cause::Network));
+    assert_eq!(connect(b"\x01\0holond.sock\0/garbage"), Home(Cause::Network));
+    assert_eq!(connect(b"\x01\0/dev/log\0/holond.sock"), Local);
+    assert_eq!(connect(b"\x02\0holond.sock"), Local);
+    assert_eq!(connect(&[1; 200]), Local);
+}
+
+#[test]
+fn only_netlink_queries_are_forwarded() {
+    let header = |kind: u64, len: u64| kind << 32 | len;
+    let (get_link, set_link, home) = (header(18, 16), header(19, 16), Home(Cause::Network));
+    // A `msghdr`, its two buffers, and 32 bytes of messages at address 64.
+    let send = |name, args: &[u64], first, second| {
+        let words = [0, 0, 32, 2, 64, 16, 80, 16, first, 0, second, 0];
+        in_any_job(name, args, words.map(u64::to_le_bytes).as_flattened())
+    };
+    for name in ["write", "sendto"] {
+        assert_eq!(send(name, &[NETLINK, 64, 32], get_link, 0), Local);
+        assert_eq!(send(name, &[NETLINK, 64, 32], get_link, set_link), home);
+        assert_eq!(send(name, &[NETLINK, 64, 16], get_link, set_link), Local);
+        assert_eq!(send(name, &[NETLINK, 64, 16], header(90, 16), 0), home);
+        assert_eq!(send(name, &[PIPE, 64, 16], set_link, 0), Local);
+    }
+    for (name, args) in [("sendmsg", [NETLINK, 0, 0]), ("writev", [NETLINK, 32, 2])] {
+        assert_eq!(send(name, &args, header(20, 32), set_link), Local);
+        assert_eq!(send(name, &args, header(19, 32), 0), home);
+        assert_eq!(send(name, &args, get_link, set_link), home);
+    }
+}
+
+#[test]
+fn ring_requests_are_decided_like_their_system_calls() {
+    let request = |opcode, fd, off| RingRequest { opcode, fd: int(fd), off, ..Default::default() };
+    let enter = |count, queue: &[RingRequest], has_address| {
+        let caller = Moved { queue, has_address, memory: b"\x01\0holond.sock", ..MOVED };
+        check_unbalanced(&syscall("io_uring_enter", &[9, count]), &caller)
+    };
+    let (nop, socket, close) = (request(0, 0, 0), request(45, 2, 1), request(19, SIGNALLING, 0));
+    assert_eq!(enter(1, &[nop, socket], false), Local);
+    assert_eq!(enter(9, &[nop, socket, close], false), Home(Cause::Network));
+    assert_eq!(enter(9, &[socket, close], true), PreferHome(Cause::FileOperation));
+    assert_eq!(enter(1, &[request(46, PIPE, 2)], false), Home(Cause::Network));
+    assert_eq!(enter(1, &[request(46, LOCAL_PIPE, 2)], false), Local);
+    assert_eq!(enter(1, &[request(16, PIPE, 13)], false), Home(Cause::Network));
+}
+
+#[test]
+fn rings_that_cannot_move_are_created_at_home() {
+    let setup = |flags: u128| {
+        let memory = &(flags << 64).to_le_bytes();
+        check_unbalanced(&syscall("io_uring_setup", &[4, 0]), &Moved { memory, ..MOVED })
+    };
+    assert_eq!(setup(1 << 16), Local);
+    assert_eq!(setup(1 << 12), PreferHome(Cause::Pins));
+    assert_eq!(setup(2), Home(Cause::Node));
+}
+
+#[test]
+fn sockets_without_a_proxy_are_created_at_home() {
+    assert_eq!(in_any_job("socket", &[17, 3], &[]), Home(Cause::Network));
+    assert_eq!(in_any_job("socket", &[2, 1, 132], &[]), Home(Cause::Network));
+    let verdict = |name, args: &[u64]| check_unbalanced(&syscall(name, args), &MOVED);
+    assert_eq!(verdict("socket", &[2, 0x8_0001]), Local);
+    assert_eq!(verdict("socket", &[16, 3, 15]), Local);
+    assert_eq!(verdict("ioctl", &[PIPE, 0x89a0]), Home(Cause::Network));
 }

@@ -6,7 +6,7 @@
 use super::{
     arguments,
     calls::{Call, Class},
-    int, sigio, Caller, Cause, FileClass, Syscall, Verdict,
+    check_proxies, int, ring, sockets, Caller, Cause, FileClass, Syscall, Verdict,
 };
 
 const F_ADD_SEALS: u32 = 1033;
@@ -17,7 +17,7 @@ const TERMINAL_SETUP: [u32; 5] = [0x540e, 0x5420, 0x5422, 0x5441, 0x4004_5431];
 /// Decides where a call of a job that is not balanced runs.
 pub fn check_unbalanced(syscall: &Syscall, caller: &dyn Caller) -> Verdict {
     let Some(call) = Call::from_number(syscall.number) else { return Verdict::Local };
-    if let Some(verdict) = sigio::check(call, &syscall.args, caller) {
+    if let Some(verdict) = check_proxies(call, &syscall.args, caller) {
         return verdict;
     }
     let [first, second, ..] = syscall.args.map(int);
@@ -42,6 +42,14 @@ pub fn check_unbalanced(syscall: &Syscall, caller: &dyn Caller) -> Verdict {
         Call::mmap if arguments::maps_too_much_to_copy(&syscall.args) => {
             Verdict::PreferHome(Cause::Pins)
         }
+        Call::socket if sockets::needs_home(&syscall.args, caller) => Verdict::Home(Cause::Network),
+        Call::ioctl
+            if sockets::bypasses_proxy(second) && caller.file(first) == FileClass::Remote =>
+        {
+            Verdict::Home(Cause::Network)
+        }
+        Call::io_uring_setup => ring::setup(syscall.args[1], caller),
+        Call::io_uring_enter => ring::enter(&syscall.args, caller),
         Call::getppid if !caller.has_parent_here() => Verdict::AskParent,
         // Zero and negative numbers address groups, and 1 is the init of every node.
         Call::kill if i32::try_from(first).is_ok_and(|pid| pid > 1) && !caller.runs_here(first) => {

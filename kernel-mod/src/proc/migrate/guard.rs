@@ -14,7 +14,9 @@ use kapi::{
     uaccess, Errno, Result,
 };
 use netproto::{GlobalPid, Slot};
-use sched_migrate::guard::{self, Caller, Cause, FileClass, Membership, Mount, Syscall, Verdict};
+use sched_migrate::guard::{
+    self, Caller, Cause, FileClass, Membership, Mount, RingRequest, Syscall, Verdict,
+};
 
 use super::{
     displaced,
@@ -30,6 +32,8 @@ use crate::{
         surrogate::record::{Record, Role},
     },
 };
+
+const _: () = assert!(guard::MOVABLE_RING_FLAGS == ckpt::object::fd::io_uring::SETUP_FLAGS);
 
 /// The hook that the module installs.
 pub(crate) struct Guard;
@@ -255,8 +259,34 @@ impl Caller for Guest<'_> {
         }
     }
 
-    fn word(&self, address: u64) -> Option<u64> {
-        uaccess::read(address).ok()
+    fn is_netlink_proxy(&self, fd: u32) -> bool {
+        self.0.is_netlink_proxy(fd)
+    }
+
+    fn home_fs_type(&self, fd: u32) -> Option<u64> {
+        self.0.home_fs_type(fd)
+    }
+
+    fn has_own_network(&self, family: u32) -> bool {
+        self.0.has_own_network(family)
+    }
+
+    fn can_forward_socket(&self, family: u32, kind: u32, protocol: u32) -> bool {
+        kapi::socket::is_forwarded(family, kind, protocol)
+    }
+
+    fn is_sandboxed(&self) -> bool {
+        !self.0.rights().is_plain
+    }
+
+    fn queued(&self, ring: u32, is_registered: bool, index: u32) -> Option<RingRequest> {
+        let syscall::RingRequest { off, addr, fd, len, opcode, is_fixed_file } =
+            self.0.queued(ring, is_registered, index)?;
+        Some(RingRequest { opcode, fd, is_fixed_file, off, addr, len })
+    }
+
+    fn read(&self, address: u64, buffer: &mut [u8]) -> bool {
+        uaccess::UserSlice::new(address, buffer.len()).read_into(buffer).is_ok()
     }
 
     fn string<'b>(&self, address: u64, buffer: &'b mut [u8]) -> Option<&'b [u8]> {
