@@ -93,6 +93,7 @@
 #include "rfile_watch.c"
 #include "socket_allowed.c"
 #include "socket_pair.c"
+#include "socket_path.c"
 #include "socket_proxy.c"
 #include "socket_step.c"
 #include "socket_syscall.c"
