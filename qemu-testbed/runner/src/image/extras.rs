@@ -1,7 +1,7 @@
 //! Packages that one benchmark or scenario alone needs: fetched then, to keep the image small.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Result;
@@ -36,10 +36,7 @@ pub(crate) fn ensure(packages: &str, source: Option<&str>) -> Result<PathBuf> {
          {apt} install -d --no-install-recommends {packages}; {source}; \
          mv cache/archives/*.deb .; rm -r lists cache"
     );
-    let enter = r#"mount --bind "$1" "$0/mnt"; chroot "$0" sh -ec "$2""#;
-    let mut command = Command::new("unshare");
-    command.args(["--mount", "--propagation", "private", "sh", "-ec", enter]);
-    process::output(command.arg(&root.path).arg(&part).arg(fetch))?;
+    run_in(&root.path, &part, &fetch)?;
     fs::rename(&part, &path)?;
     step.done();
     Ok(path)
@@ -58,4 +55,35 @@ pub(crate) fn quick_to_unpack(packages: &str) -> Result<PathBuf> {
         fs::rename(&part, &path)?;
     }
     Ok(path)
+}
+
+/// A tar archive with the bytecode of some of a package's Python modules, to unpack in `directory`,
+/// where they are installed. Unpacking a package compiles nothing, and a guest is slow to do it.
+pub(crate) fn bytecode(package: &str, directory: &str, modules: &str) -> Result<PathBuf> {
+    let (root, fetched) = (root::ensure()?, quick_to_unpack(package)?);
+    let key = Key::default().add(directory).add(modules).finish();
+    let path = fetched.with_extension(format!("{key}.tar"));
+    let _lock = place::lock("extras-bytecode")?;
+    if !path.exists() {
+        let part = path.with_extension("part");
+        let extract = format!(r#"dpkg-deb -x {package}_*.deb "$0""#);
+        process::output(Command::new("sh").args(["-c", &extract]).arg(&part).current_dir(fetched))?;
+        // Bytecode is specific to the version of the guests' interpreter.
+        let compile = format!(
+            "cd /mnt{directory}; python3 -B -m py_compile $(printf '%s.py ' {modules}); \
+             tar -cf /mnt/bytecode.tar __pycache__"
+        );
+        run_in(&root.path, &part, &compile)?;
+        fs::rename(part.join("bytecode.tar"), &path)?;
+        fs::remove_dir_all(part)?;
+    }
+    Ok(path)
+}
+
+/// Runs a shell script on the host, in a guest root that has `directory` mounted on `/mnt`.
+fn run_in(root: &Path, directory: &Path, script: &str) -> Result<()> {
+    let enter = r#"mount --bind "$1" "$0/mnt"; chroot "$0" sh -ec "$2""#;
+    let mut command = Command::new("unshare");
+    command.args(["--mount", "--propagation", "private", "sh", "-ec", enter]);
+    process::output(command.arg(root).arg(directory).arg(script)).map(drop)
 }

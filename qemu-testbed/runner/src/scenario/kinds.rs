@@ -1,4 +1,4 @@
-//! Checks that the quick set, which CI runs, has a scenario of every kind.
+//! Checks that the quick set, which CI runs, has a scenario of every kind that fits into it.
 
 use super::{in_clear, Scenario, PLAIN, SEALED, WIDE};
 
@@ -26,7 +26,11 @@ const KINDS: &[&[&str]] = &[
     &["balance-"],
     &["drain", "reboot"],
     &["build", "place-", "node-killed", "pipe-node-killed", "busy-node-is-heard"],
+    COMPARISONS,
 ];
+
+/// These run other projects' test suites several times over, which takes too long for CI.
+const COMPARISONS: &[&str] = &["compare-"];
 
 /// All scenarios except those on plain machines, where DKMS compiles the module under emulation.
 /// That alone takes longer than all of CI may.
@@ -48,13 +52,18 @@ fn every_scenario_is_of_exactly_one_kind() {
 
 #[test]
 fn the_quick_set_has_a_scenario_of_every_kind() {
-    for kind in KINDS {
+    for kind in KINDS.iter().filter(|kind| **kind != COMPARISONS) {
         let is_covered = candidates().any(|scenario| scenario.quick && is_of(kind, scenario));
         assert!(is_covered, "no quick scenario starts with one of {kind:?}");
     }
 }
 
 #[test]
-fn install_is_the_only_exception() {
+fn no_comparison_is_in_the_quick_set() {
+    assert!(!candidates().any(|scenario| scenario.quick && is_of(COMPARISONS, scenario)));
+}
+
+#[test]
+fn only_install_needs_plain_machines() {
     assert_eq!(PLAIN.iter().map(|scenario| scenario.name).collect::<Vec<_>>(), ["install"]);
 }

@@ -18,6 +18,10 @@ These pages are generated from the source code, and `cargo xtask check` verifies
 up to date. The manual pages `clusterctl`, `holond` and `nodes.toml` describe every option.
 ";
 
+const INDEX_END: &str = "\
+The [differences found by other test suites](differences.md) are checked by the testbed instead.
+";
+
 const COMMANDS: &str = "\
 ## clusterctl
 
@@ -71,7 +75,7 @@ pub(super) fn all(root: &Path) -> Result<Vec<(String, String)>, String> {
     ];
     let list: Vec<_> =
         pages.iter().map(|(name, title, _)| format!("- [{title}]({name}.md)\n")).collect();
-    let index = ("README", "Reference", format!("{INDEX}\n{}", list.concat()));
+    let index = ("README", "Reference", format!("{INDEX}\n{}\n{INDEX_END}", list.concat()));
     let page = |(name, title, body)| {
         (format!("docs/reference/{name}.md"), format!("{GENERATED}\n\n# {title}\n\n{body}"))
     };

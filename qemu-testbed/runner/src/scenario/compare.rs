@@ -1,0 +1,79 @@
+//! CPython's tests and stress-ng give the same results in a job as outside one.
+//!
+//! The scripts in `qemu-testbed/scenario/compare` run and compare them. They read the permitted
+//! differences from the manual.
+
+use anyhow::{ensure, Result};
+
+use super::cluster::Cluster;
+use super::everyday::unpack;
+use super::{long, Scenario};
+use crate::image::extras;
+use crate::{place, ui};
+
+pub(super) const ALL: &[Scenario] = &[
+    long("compare-terminals", |cluster| cpython(cluster, TERMINALS, "1/1")),
+    long("compare-files", |cluster| cpython(cluster, FILES, "1/1")),
+    long("compare-directories", |cluster| cpython(cluster, DIRECTORIES, "1/1")),
+    long("compare-os", |cluster| cpython(cluster, "test_os", "1/1")),
+    long("compare-posix", |cluster| cpython(cluster, "test_posix test_resource", "1/1")),
+    long("compare-signals", |cluster| cpython(cluster, "test_signal", "1/1")),
+    long("compare-interrupts", |cluster| cpython(cluster, "_test_eintr", "1/1")),
+    long("compare-subprocess-1", |cluster| cpython(cluster, SUBPROCESS, "1/3")),
+    long("compare-subprocess-2", |cluster| cpython(cluster, SUBPROCESS, "2/3")),
+    long("compare-subprocess-3", |cluster| cpython(cluster, SUBPROCESS, "3/3")),
+    long("compare-polling", |cluster| cpython(cluster, POLLING, "1/1")),
+    long("compare-sockets", |cluster| cpython(cluster, "test_socket", "1/1")),
+    long("compare-stress-data", |cluster| stressors(cluster, "data")),
+    long("compare-stress-names", |cluster| stressors(cluster, "names")),
+    long("compare-stress-pipes", |cluster| stressors(cluster, "pipes")),
+    long("compare-stress-memory", |cluster| stressors(cluster, "memory")),
+    long("compare-stress-sockets", |cluster| stressors(cluster, "sockets")),
+];
+
+const TERMINALS: &str = "test_pty test_tty test_termios test_ioctl test_openpty";
+const FILES: &str = "test_fileio test_file test_stat test_fcntl test_mmap test_unicode_file";
+const DIRECTORIES: &str = "test_shutil test_tempfile test_glob test_posixpath";
+const SUBPROCESS: &str = "test_subprocess test_popen";
+const POLLING: &str = "test_select test_poll test_epoll test_selectors";
+
+const SCRIPTS: &str = "qemu-testbed/scenario/compare";
+const DIFFERENCES: &str = "docs/reference/differences.md";
+
+fn cpython(cluster: &Cluster, modules: &str, part: &str) -> Result<()> {
+    const PACKAGE: &str = "libpython3.13-testsuite";
+    const TESTS: &str = "/usr/lib/python3.13/test";
+    unpack(cluster, PACKAGE)?;
+    cluster.push(1, &extras::bytecode(PACKAGE, TESTS, modules)?, "/var/tmp/bytecode.tar")?;
+    cluster.sh(1, &format!("tar -xf /var/tmp/bytecode.tar -C {TESTS}"))?;
+    drive(cluster, &format!("cpython {modules} --part {part}"))
+}
+
+fn stressors(cluster: &Cluster, group: &str) -> Result<()> {
+    unpack(cluster, "stress-ng")?;
+    drive(cluster, &format!("stressors {group}"))
+}
+
+fn drive(cluster: &Cluster, arguments: &str) -> Result<()> {
+    cluster.push(1, &place::repo().join(SCRIPTS), "/var/tmp")?;
+    cluster.push(1, &place::repo().join(DIFFERENCES), "/var/tmp/compare/differences.md")?;
+    let command =
+        format!("python3 /var/tmp/compare/driver.py {arguments} --seed {}", cluster.seed());
+    let output = cluster.capture(1, &format!("chmod -R a+rX /var/tmp/compare && {command}"))?;
+    String::from_utf8_lossy(&output.stdout).lines().for_each(ui::note);
+    ensure!(output.status.success(), "{command}:\n{}", String::from_utf8_lossy(&output.stderr));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn only_the_differences_in_the_manual_are_accepted() -> Result<()> {
+        let script = place::repo().join(SCRIPTS).join("test_verdict.py");
+        crate::process::output(Command::new("python3").arg("-B").arg(script)).map(drop)
+    }
+}

@@ -1,0 +1,169 @@
+"""Runs a suite outside a job and in jobs, and fails if an outcome differs. Run it as root on node1.
+
+docs/reference/differences.md describes the runs. The counts go to standard output and the problems
+to standard error. Each result is also appended to /var/tmp/compare.log as soon as it is known.
+"""
+
+import argparse
+import random
+import re
+import sys
+import threading
+import time
+import tomllib
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
+
+import verdict
+from session import JobWorker, MoveError, Worker
+from verdict import Result
+
+HOME, OTHERS = "node1", ["node2", "node3"]
+TIMESCALE = tomllib.loads(Path("/etc/holon/nodes.toml").read_text())["holon"]["timescale"]
+TEST_LIMIT_S = 30 * TIMESCALE
+# A run with moves repeats its tests until this many moves have succeeded, or gives up.
+MOVES_MIN, ATTEMPTS_MAX = 4, 60
+BALANCED_SAMPLE = 1 / 3
+
+
+class Run:
+    """The results of one pass over the tests. A worker that hangs or crashes is replaced."""
+
+    def __init__(self, name: str, args: argparse.Namespace) -> None:
+        self.name, self.args = name, args
+        self.random = random.Random(f"{name} {args.seed}")
+        self.results: list[Result] = []
+        self.problems: list[str] = []
+        self.moves = 0
+        self.refusals: Counter[str] = Counter()
+
+    def select(self, tests: list[str]) -> list[str]:
+        part, parts = map(int, self.args.part.split("/"))
+        tests = [it for it in tests[part - 1::parts] if re.search(self.args.only, it)]
+        if self.name == "balanced" and not self.args.only:
+            sample = set(self.random.sample(tests, round(len(tests) * BALANCED_SAMPLE)))
+            tests = [it for it in tests if it in sample]
+        assert tests, "no test is selected"
+        return tests
+
+    def start(self) -> Worker:
+        if self.name == "outside":
+            return Worker(self.args.suite, TEST_LIMIT_S)
+        return JobWorker(self.args.suite, TEST_LIMIT_S, self.name == "balanced")
+
+    def execute(self) -> None:
+        tests: list[str] = []
+        while not tests or len(self.results) < len(tests):
+            with closing(self.start()) as worker:
+                tests = tests or self.select(worker.tests)
+                if not isinstance(worker, JobWorker):
+                    all(self.test(worker, it) for it in tests[len(self.results):])
+                elif self.name == "away":
+                    self.away(worker, tests[len(self.results):])
+                else:
+                    self.under_moves(worker, tests)
+
+    def test(self, worker: Worker, test: str) -> bool:
+        """Returns whether the worker is still usable."""
+        began_away, began = worker.is_away(), time.monotonic()
+        outcome, details = worker.run(test)
+        result = Result(test, outcome, details[-1500:], began_away, worker.is_away())
+        self.results.append(result)
+        print(self.name, f"{time.monotonic() - began:.2f}", tuple(result), file=self.args.log)
+        return outcome not in ("hang", "crash")
+
+    def move(self, worker: JobWorker, node: str) -> bool:
+        try:
+            refusal = worker.move(node)
+        except MoveError as error:
+            refusal = str(error)
+            self.problems.append(refusal)
+        print(self.name, "move", node, repr(refusal), file=self.args.log)
+        if refusal is None:
+            self.moves += 1
+        else:
+            names = re.findall(r"\((?:R\d+ )?([a-z-]+)\)", refusal)
+            self.refusals[names[-1] if names else "other"] += 1
+        return refusal is None
+
+    def away(self, worker: JobWorker, tests: list[str]) -> None:
+        for index, test in enumerate(tests):
+            # If an earlier test has left something behind that cannot move, a new worker goes on.
+            if not worker.is_away() and not self.move(worker, OTHERS[0]) and index > 0:
+                return
+            if not self.test(worker, test):
+                return
+
+    def under_moves(self, worker: JobWorker, tests: list[str]) -> None:
+        stop = threading.Event()
+        with ThreadPoolExecutor(1) as pool:
+            mover = pool.submit(self.keep_moving, worker, stop)
+            try:
+                while not mover.done() and (len(self.results) < len(tests) or self.needs_moves()):
+                    if not self.test(worker, tests[len(self.results) % len(tests)]):
+                        break
+            finally:
+                stop.set()
+            mover.result()
+
+    def needs_moves(self) -> bool:
+        return self.moves < MOVES_MIN and self.refusals.total() < ATTEMPTS_MAX
+
+    def keep_moving(self, worker: JobWorker, stop: threading.Event) -> None:
+        node, took = HOME, 0.5
+        # A balanced job returns home often enough by itself.
+        nodes = OTHERS if self.name == "balanced" else [HOME, *OTHERS]
+        # Pauses in proportion to the moves leave the tests time to run on a host of any speed.
+        while not stop.wait(self.random.uniform(0, 3 * took)):
+            node = node if worker.is_away() else HOME
+            target, began = self.random.choice([it for it in nodes if it != node]), time.monotonic()
+            if self.move(worker, target):
+                node = target
+            took = time.monotonic() - began
+
+    def check(self, outside: dict[str, str], differences: list[verdict.Difference]) -> list[str]:
+        if self.name == "outside":
+            return verdict.check_outside(self.results)
+        problems = self.problems + verdict.compare(self.name, self.results, outside, differences)
+        if self.name == "away":
+            problems += verdict.check_away(self.results)
+        elif self.moves < MOVES_MIN:
+            problems.append(f"only {self.moves} moves have succeeded: {dict(self.refusals)}")
+        return problems
+
+    def summary(self) -> str:
+        counts = Counter(it.outcome for it in self.results)
+        counts["began away"] = sum(it.began_away for it in self.results)
+        counts["ended away"] = sum(it.ended_away for it in self.results)
+        counts["moves"] = self.moves
+        counts.update({f"refused ({why})": count for why, count in self.refusals.items()})
+        return ", ".join(f"{count} {what}" for what, count in counts.items() if count)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("suite", nargs="+", help="cpython MODULE..., or stressors GROUP...")
+    parser.add_argument("--seed", default="1")
+    parser.add_argument("--part", default="1/1", metavar="K/N", help="run every Nth test")
+    parser.add_argument("--only", default="", metavar="REGEX", help="run the matching tests")
+    parser.add_argument("--runs", nargs="*", choices=verdict.RUNS, default=verdict.RUNS)
+    args = parser.parse_args()
+    args.log = open("/var/tmp/compare.log", "a", buffering=1)
+    differences = verdict.parse(Path(__file__).with_name("differences.md").read_text())
+    outside: dict[str, str] = {}
+    has_failed = False
+    for name in ["outside", *args.runs]:
+        run, began = Run(name, args), time.monotonic()
+        run.execute()
+        outside = outside or {it.test: it.outcome for it in run.results}
+        print(f"{name}: {run.summary()} in {time.monotonic() - began:.0f} s", flush=True)
+        for problem in run.check(outside, differences):
+            print(f"{name}: {problem}", file=sys.stderr)
+            has_failed = True
+    sys.exit(has_failed)
+
+
+if __name__ == "__main__":
+    main()

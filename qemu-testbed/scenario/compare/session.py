@@ -1,0 +1,97 @@
+"""Starts a worker as the ordinary user, inside or outside a job, and controls it from the home."""
+
+import contextlib
+import json
+import os
+import select
+import shutil
+import signal
+import subprocess
+import tempfile
+from pathlib import Path
+
+AS_USER = "setpriv --reuid user --regid user --init-groups --reset-env".split()
+WORKER = Path(__file__).with_name("worker.py")
+REFUSED, TIMED_OUT = 5, 6
+# A move that fails like this has met state that Holon should have either moved or refused.
+DEFECTS = ("(restore-failed)", "(capture-failed)", "(bad-image)")
+
+
+class Worker:
+    """A worker outside a job."""
+
+    def __init__(self, suite: list[str], limit_s: float, launcher: str = "") -> None:
+        self.limit_s = limit_s
+        self.directory = tempfile.mkdtemp(prefix="compare-", dir="/var/tmp")
+        shutil.chown(self.directory, "user", "user")
+        self.child = subprocess.Popen(
+            [*AS_USER, *launcher.split(), "python3", WORKER, self.directory, *suite],
+            cwd="/", stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True)
+        assert self.child.stdin and self.child.stdout
+        self.requests, self.replies = self.child.stdin, self.child.stdout
+        line = self.replies.readline()
+        assert line, f"the worker could not load {suite}: {self.output()}"
+        self.tests: list[str] = json.loads(line)
+
+    def output(self) -> str:
+        return Path(self.directory, "output").read_text(errors="replace")[-2000:]
+
+    def run(self, test: str) -> list[str]:
+        """Returns the outcome and details. After "hang" or "crash", the worker is unusable."""
+        with contextlib.suppress(BrokenPipeError):
+            os.write(self.requests.fileno(), f"{test}\n".encode())
+        if not select.select([self.replies], [], [], self.limit_s)[0]:
+            return ["hang", self.output()]
+        line = self.replies.readline()
+        return json.loads(line) if line else ["crash", self.output()]
+
+    def is_away(self) -> bool:
+        return False
+
+    def kill(self) -> None:
+        os.killpg(self.child.pid, signal.SIGKILL)
+
+    def close(self) -> None:
+        self.kill()
+        self.child.communicate(timeout=self.limit_s)
+        shutil.rmtree(self.directory, ignore_errors=True)
+
+
+class JobWorker(Worker):
+    """A worker that is the command of a job."""
+
+    def __init__(self, suite: list[str], limit_s: float, is_balanced: bool) -> None:
+        flag = "--balance" if is_balanced else "--no-balance"
+        super().__init__(suite, limit_s, f"clusterctl run {flag} --")
+        rows = json.loads(subprocess.check_output(["clusterctl", "ps", "-o", "json"]))["items"]
+        self.row = next(row for row in rows if self.directory in row["command"])
+        self.pid = int(subprocess.check_output(["pgrep", "-of", f"^python3 .*{self.directory}"]))
+        assert self.is_away() == (self.row["node"] != self.row["home"])
+
+    def is_away(self) -> bool:
+        """Looks for a surrogate, which maps no libraries. `clusterctl ps` would cost more than
+        most tests do, and a worker that asked its own kernel could be taken home for that."""
+        try:
+            maps = Path(f"/proc/{self.pid}/maps").read_bytes()
+        except (FileNotFoundError, ProcessLookupError):
+            return False
+        return bool(maps) and b"/libc.so" not in maps
+
+    def move(self, node: str) -> str | None:
+        """Returns the error message if the move was refused or has timed out."""
+        done = subprocess.run([*AS_USER, "clusterctl", "migrate", self.row["id"], "--to", node],
+                              capture_output=True, text=True, check=False)
+        if done.returncode == 0:
+            return None
+        if done.returncode in (REFUSED, TIMED_OUT) and not any(it in done.stderr for it in DEFECTS):
+            return done.stderr
+        raise MoveError(f"a move to {node} ended with {done.returncode}: {done.stderr}")
+
+    def kill(self) -> None:
+        # This fails if the worker has crashed, and the job has ended with it.
+        subprocess.run(["clusterctl", "job", "kill", "-s", "KILL", str(self.row["job"])],
+                       capture_output=True, check=False)
+
+
+class MoveError(Exception):
+    """A move has failed in a way that no state of the process justifies."""
