@@ -18,6 +18,8 @@ pub struct Offer {
     pub origin: Slot,
     /// Its epoch at the source.
     pub epoch: Epoch,
+    /// Whether the receiver is the home of its job. The receiver determines this itself.
+    pub is_of_own_job: bool,
 }
 
 /// The messages that are no pieces of images.

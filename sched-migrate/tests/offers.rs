@@ -41,6 +41,7 @@ fn offer(count: u64, pid: u32) -> Offer {
         kind: ImageKind::Live,
         origin: slot(2),
         epoch: Epoch(5),
+        is_of_own_job: false,
     }
 }
 
@@ -97,6 +98,14 @@ fn a_source_kills_the_head_alone_that_its_origin_has_forgotten() {
     let kill = Effect::KillBody { process, slot: slot(0), epoch };
     assert_eq!(effects(&mut node)[..2], [kill, Effect::Thaw { process, epoch }]);
     assert!(node.takes_signal(process, slot(0), epoch));
+}
+
+#[test]
+fn a_cordoned_home_admits_a_process_that_was_created_elsewhere() {
+    let mut node = mover();
+    node.set_gate(Gate { cordoned: true, bodies_max: 10 });
+    assert_eq!(refusal(&mut node, Offer { is_of_own_job: true, ..offer(1, 10) }), None);
+    assert_eq!(refusal(&mut node, offer(2, 11)), Some(Failure::Cordoned));
 }
 
 #[test]

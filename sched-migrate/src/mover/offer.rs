@@ -24,8 +24,8 @@ impl Mover {
         if self.peers_foreign & mask(from) != 0 {
             return Some(Failure::Version);
         }
-        // What comes home is no new work.
-        if self.gate.cordoned && offer.origin != own {
+        // A process that returns to its origin or to its job's home is not new work.
+        if self.gate.cordoned && offer.origin != own && !offer.is_of_own_job {
             return Some(Failure::Cordoned);
         }
         if offer.origin != own && self.peers_up & mask(offer.origin) == 0 {

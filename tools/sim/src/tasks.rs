@@ -63,6 +63,7 @@ impl Cluster {
             kind: head.kind,
             origin: head.origin,
             epoch: head.epoch,
+            is_of_own_job: false,
         };
         let life = self.life(node);
         let key = (from, head.attempt);
@@ -159,7 +160,7 @@ impl Cluster {
     fn work(&mut self, node: usize, effect: Effect) {
         match effect {
             Effect::Prepare { attempt, process, kind, target, origin, epoch } => {
-                let offer = Offer { attempt, process, kind, origin, epoch };
+                let offer = Offer { attempt, process, kind, origin, epoch, is_of_own_job: false };
                 let local = if self.rng.chance(self.options.failure_ppm) {
                     Local::CaptureFailed(attempt)
                 } else {

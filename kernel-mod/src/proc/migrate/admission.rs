@@ -11,7 +11,7 @@ use netproto::{GlobalPid, Slot};
 use sched_migrate::{Failure, Gate};
 use vm_remote::rswap::lending::Gate as Lends;
 
-use super::driver::with_mover;
+use super::{driver::with_mover, relocation::Relocation};
 use crate::{
     ioctl::{open::OpenFile, table::take},
     port::net,
@@ -120,6 +120,14 @@ pub(crate) fn get(_file: &OpenFile, arg: u64) -> Result<u64> {
         why: proc.tables.lock().why.0,
     };
     uaccess::write(arg, &record).map(|()| 0)
+}
+
+/// Whether this node is the home of a process's job. A job whose home is only moving here is new
+/// work, which a cordon has to keep out.
+pub(crate) fn is_of_own_job(proc: &Proc, process: GlobalPid) -> bool {
+    let tables = proc.tables.lock();
+    let job = tables.jobs.get(process.job);
+    job.is_ok_and(|job| !job.is_away() && job.relocation != Relocation::Arriving)
 }
 
 /// Decides from its manifests whether a tree may move to this node.

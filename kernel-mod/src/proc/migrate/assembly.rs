@@ -143,6 +143,7 @@ impl Assemblies {
             kind: head.kind,
             origin: head.origin,
             epoch: head.epoch,
+            is_of_own_job: admission::is_of_own_job(proc, head.process),
         };
         if head.offset == 0 {
             let refusal = with_mover(proc, |mover, _| mover.screen(from, &offer)).flatten();

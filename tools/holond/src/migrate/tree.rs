@@ -299,7 +299,7 @@ fn check_target(
     let state = migrator.cluster.state();
     // A returning process is not new work. The target's module makes the final decision.
     match state.cordons.why(to) {
-        Some(reason) if !comes_home => {
+        Some(reason) if is_guest && !comes_home => {
             refuse(format!("{name} is cordoned: {reason}"), Failure::Cordoned)
         }
         None if is_guest && !comes_home && state.refuses_guests(to) => {
@@ -396,6 +396,21 @@ mod tests {
         };
         assert_eq!(retries(OutsideView, 10), 10);
         assert_eq!(retries(Epoll, 10), TRIES_MAX as usize - 1);
+    }
+
+    #[test]
+    fn a_cordoned_node_is_a_target_only_for_its_own_jobs() {
+        let daemon = crate::daemon::tests::daemon();
+        let mut state = daemon.cluster.state();
+        state.jobs.merge(crate::cluster::record::tests::record(7, 1));
+        for slot in [1, 2] {
+            let update = state.cordons.next(slot, Some("drain".into()));
+            state.cordons.hear(slot, update);
+            state.up.insert(slot);
+        }
+        drop(state);
+        let check = |to| check_target(&daemon.migrator, ProcessId { job: 7, pid: 9 }, to, "");
+        assert!(check(1).is_ok() && check(2).is_err());
     }
 
     #[test]
