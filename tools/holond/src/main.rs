@@ -19,6 +19,9 @@ enum Command {
     /// Move or end the jobs on this node. Run by systemd during a shutdown.
     #[command(hide = true)]
     Shutdown,
+    /// End the jobs that `shutdown` has left behind. Run by systemd after that command.
+    #[command(hide = true)]
+    FinishShutdown,
     /// Stop Holon on this node, unless jobs are running. Run when the package is removed.
     #[command(hide = true)]
     Leave,
@@ -93,6 +96,7 @@ fn main() -> ExitCode {
         Some(Command::TakeDown) => holond::wireguard::take_down(),
         Some(Command::Ended) => holond::lifecycle::teardown::ended(),
         Some(Command::Shutdown) => holond::lifecycle::shutdown::run(),
+        Some(Command::FinishShutdown) => holond::lifecycle::shutdown::finish(),
         Some(Command::Leave) => holond::lifecycle::teardown::leave(),
         Some(Command::JobInit { config }) => holond::init::run(config),
         Some(Command::SleepIn { kind }) => holond::sleep_in(*kind),

@@ -83,6 +83,27 @@ pub(crate) fn reboot(cluster: &mut Cluster) -> Result<()> {
     counting::finished(cluster, home, again, AGAIN)
 }
 
+/// systemd kills the shutdown command of node2 at its timeout. The guest that is left there counts
+/// as lost, and is restarted.
+pub(crate) fn out_of_time(cluster: &mut Cluster) -> Result<()> {
+    const DROP_IN: &str = "/run/systemd/system/holond-shutdown.service.d";
+    const HANGS: &str = r"[Service]\nExecStop=\nExecStop=/bin/sleep 1000\nTimeoutStopSec=15\n";
+    let job = cluster.run(1, "--restart exec -- sleep 1000")?;
+    cluster.migrate(&cluster.find(1, job, "sleep")?, 2)?;
+    cluster.sh(2, &format!("mkdir -p {DROP_IN} && printf '{HANGS}' >{DROP_IN}/hangs.conf"))?;
+    // The connection may close before the status arrives.
+    cluster.capture(2, "systemctl daemon-reload && systemctl halt")?;
+    eventually("the guest to run again at home", DOWN, || {
+        let row = cluster.json(1, &format!("job show {job}"))?;
+        ensure!(row["status"].is_null(), "the job has ended: {row}");
+        Ok(cluster.processes(1)?.into_iter().find(|it| it.job == job && it.node == "node1"))
+    })?;
+    cluster.sh(1, &format!("clusterctl job kill {job}"))?;
+    cluster.ended(1, job, SOON)?;
+    cluster.kill(2)?;
+    cluster.start(2)
+}
+
 /// A restartable job of node1 whose process is on node2 and has to stay there.
 fn fixed_guest(cluster: &Cluster) -> Result<u32> {
     let job = cluster.run(1, &format!("--restart exec -- {}", counting::command(FIXED)))?;

@@ -3,7 +3,7 @@
 //!
 //! systemd stops `holond-shutdown.service` before the daemon and the network, which calls [`run`].
 //! That asks the daemon to drain the node ([`serve`]). If the daemon is not running or takes too
-//! long, [`run`] ends the jobs itself.
+//! long, [`run`] ends the jobs itself. If [`run`] does not get that far, [`finish`] does.
 
 use super::teardown::Left;
 use crate::cluster::record::JobRecord;
@@ -50,13 +50,34 @@ pub fn run() -> Result<()> {
     if let Err(error) = ask_daemon(time) {
         log::warn!("no more processes will be moved to other nodes: {error:#}");
     }
+    clear_node(end);
+    Ok(())
+}
+
+/// Runs after [`run`], even if systemd has killed that. systemd would next send `SIGTERM` to the
+/// remaining guests, and their homes would take that for an ordinary end and restart nothing.
+pub fn finish() -> Result<()> {
+    extend_timeout(systemd::QUERY_TIME_MAX + END_TIME);
+    let has_succeeded = std::env::var_os("SERVICE_RESULT").is_some_and(|it| it == "success");
+    // `run` also succeeds if systemd has been too slow to confirm the shutdown.
+    let is_done = has_succeeded && cgroup::instances().is_empty();
+    if !is_done && systemd::is_shutting_down() {
+        extend_timeout(8 * END_TIME);
+        clear_node(Instant::now());
+    }
+    Ok(())
+}
+
+/// Ends all job processes on this node without the daemon's help, and fetches its remote memory
+/// until `end`.
+fn clear_node(end: Instant) {
     let say = |line| log::info!("{line}");
     let device = Device::open().ok();
     let own = text::read(SLOT).ok().and_then(|slot| slot.trim().parse().ok());
     let homes: HashMap<u32, u32> = store::read().iter().map(|r| (r.job, r.home)).collect();
     let (guests, ours) = left_here(|job| is_guest(own, homes.get(&job).copied()));
-    end_jobs(&ours, say);
     lose(device.as_ref(), &guests, say);
+    end_jobs(&ours, say);
     // Once the network is down, an access to a remote page could never complete.
     let end = end.max(Instant::now() + END_TIME);
     let far = device.map_or(0, |device| monitor::bring_home(&device, end));
@@ -64,7 +85,6 @@ pub fn run() -> Result<()> {
         log::warn!("{} MiB of this machine's memory are still on other nodes", far.div_ceil(256));
     }
     displace::save_temporary_files(extend_timeout);
-    Ok(())
 }
 
 fn extend_timeout(time: Duration) {
@@ -108,13 +128,21 @@ pub(crate) fn serve(
     let end = Instant::now() + time;
     let moves = !time.is_zero();
     // A slow move of a home must not take the time of the guests, nor that for ending the jobs.
-    let homes_moved = moves.then(|| move_homes(jobs, end));
+    let homes_moved = moves.then(|| in_background(jobs, move |jobs| move_homes(jobs, end)));
     give_back(jobs, |record| !moves || record.uses_home_disk());
+    let given_back = homes_moved.map(|homes_moved| {
+        // This must not wait for the guests. If they take too long, `run` terminates the jobs of
+        // this home, which would then count as finished.
+        in_background(jobs, move |jobs| {
+            let _ = homes_moved.recv_timeout(end.saturating_duration_since(Instant::now()));
+            give_back(jobs, |_| true);
+        })
+    });
     let moved = if moves { evacuate::move_guests(&jobs.cluster, connection, end) } else { Ok(()) };
-    if let Some(homes_moved) = homes_moved {
-        let _ = homes_moved.recv_timeout(end.saturating_duration_since(Instant::now()));
+    if let Some(given_back) = given_back {
+        let _ = given_back.recv();
     }
-    // This includes a job that was still starting during the first call.
+    // This includes a job that was still starting during the earlier calls.
     give_back(jobs, |_| true);
     let say = |line| drop(connection.send(&Reply::Progress { line }));
     let home = |job| jobs.cluster.job(job).map(|record| record.home);
@@ -131,13 +159,17 @@ pub(crate) fn serve(
     Ok(())
 }
 
-/// Starts to move this node's jobs. The returned channel is closed when that has finished.
-fn move_homes(jobs: &Arc<Jobs>, end: Instant) -> Receiver<()> {
+fn move_homes(jobs: &Jobs, end: Instant) {
+    if let Err(error) = evacuate::move_homes(jobs, end) {
+        log::warn!("cannot move this node's jobs: {error}");
+    }
+}
+
+/// Runs `work` on another thread. The returned channel is closed when that has finished.
+fn in_background(jobs: &Arc<Jobs>, work: impl FnOnce(&Arc<Jobs>) + Send + 'static) -> Receiver<()> {
     let (jobs, (running, finished)) = (jobs.clone(), channel());
     tasks::spawn(move || {
-        if let Err(error) = evacuate::move_homes(&jobs, end) {
-            log::warn!("cannot move this node's jobs: {error}");
-        }
+        work(&jobs);
         drop(running);
     });
     finished
