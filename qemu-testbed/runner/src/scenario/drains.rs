@@ -2,7 +2,7 @@
 
 use anyhow::{ensure, Result};
 
-use super::cluster::{eventually, Cluster, PROGRAMS, SOON};
+use super::cluster::{as_user, eventually, Cluster, PROGRAMS, SOON};
 use super::counting;
 
 /// node2 has a body and keeps another's unfetched memory; after the drain it is powered off.
@@ -89,4 +89,48 @@ pub(crate) fn operation(cluster: &mut Cluster) -> Result<()> {
     says(cluster, "uncordon node2", 0, "accepts work again")?;
     cluster.sh(1, &format!("clusterctl job kill {restartable}"))?;
     cluster.ended(1, restartable, SOON)
+}
+
+/// The drains of two nodes must not together take the quorum from a job on the third.
+pub(crate) fn quorum(cluster: &mut Cluster) -> Result<()> {
+    let job = cluster.run(1, "--restart exec -- sleep 1000")?;
+    let result = cluster.sh(
+        1,
+        &format!(
+            "for node in node2 node3; do clusterctl drain $node >&2; echo $?; done; \
+             {{ clusterctl uncordon node2; clusterctl drain node3; }} >&2; echo $?; \
+             {{ clusterctl uncordon node3 && clusterctl job kill {job}; }} >&2"
+        ),
+    )?;
+    ensure!(result.lines().eq(["0", "4", "0"]), "the drains have exited with {result:?}");
+    cluster.ended(1, job, SOON)
+}
+
+/// A drain displaces two jobs, of which one is only an orphan on another node, and saves the files
+/// that their user has in a directory of root.
+pub(crate) fn orphan(cluster: &mut Cluster) -> Result<()> {
+    const OWN: &str = "/tmp/of-root/own";
+    cluster.sh(1, &format!("mkdir -m 711 /tmp/of-root && install -d -o user -g user {OWN}"))?;
+    let plain = cluster.run(1, &format!("--cwd {OWN} -- sleep 1000"))?;
+    let script = format!("sleep 1 until -e \"{OWN}/go\"; fork or exec \"sleep\", 999 + 1");
+    let job = cluster.run(1, &format!("-- perl -e '{script}'"))?;
+    let parent = cluster.find(1, job, "perl")?;
+    cluster.migrate(&parent, 2)?;
+    cluster.sh(1, &as_user(&format!("touch {OWN}/go")))?;
+    cluster.find(1, job, "sleep 1000")?;
+    eventually("the parent to exit", SOON, || {
+        Ok(cluster.process(1, &parent)?.is_none().then_some(()))
+    })?;
+    println!("{}", cluster.sh(1, "clusterctl drain node1 --allow-wait 2>&1")?);
+    cluster.sh(1, "tar -tf /var/lib/holon/temporary/$(id -u user)/tmp.tar of-root/own/go")?;
+    cluster.sh(1, "clusterctl uncordon node1")?;
+    for job in [plain, job] {
+        eventually(&format!("job {job} to return"), SOON, || {
+            let row = cluster.json(1, &format!("job show {job}"))?;
+            Ok((row["home"] == "node1" && row["moves"] == 2).then_some(()))
+        })?;
+        cluster.sh(1, &format!("clusterctl job kill {job}"))?;
+        cluster.ended(1, job, SOON)?;
+    }
+    cluster.sh(1, "rm -r /tmp/of-root").map(drop)
 }

@@ -60,6 +60,19 @@ pub(crate) struct MoveHome {
 }
 request!(MoveHome => Result<JobMoved, Stays>);
 
+/// Like [`MoveHome`], but replies before the files that the job leaves behind are saved. A node
+/// sends this and [`ConfirmHome`] only to itself.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct LeaveHome(pub(crate) MoveHome);
+request!(LeaveHome => Result<JobMoved, Stays>);
+
+/// Waits for the end of a move for which [`LeaveHome`] has succeeded.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ConfirmHome {
+    pub(crate) job: u32,
+}
+request!(ConfirmHome => Result<(), Stays>);
+
 /// Makes the checks of [`MoveHome`] without disturbing the job.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct CheckHome {
@@ -145,6 +158,10 @@ pub(super) fn register(relocator: &Arc<Relocator>) {
     handlers.add(relocator, |it, MoveHome { job, to, requester }, _| {
         Ok(source::relocate(it, job, to, requester).map_err(|stays| stays.of(job)))
     });
+    handlers.add(relocator, |it, LeaveHome(MoveHome { job, to, requester }), _| {
+        Ok(source::leave(it, job, to, requester))
+    });
+    handlers.add(relocator, |it, ConfirmHome { job }, _| Ok(source::confirm(it, job)));
     handlers.add(relocator, |it, CheckHome { job, to, requester }, _| {
         Ok(check::all(it, job, to, requester).map(drop).map_err(|stays| stays.of(job)))
     });

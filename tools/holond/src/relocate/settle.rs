@@ -4,8 +4,9 @@
 //! daemon does not answer, the record keeps saying that the home is moving, and [`tick`] asks
 //! again. That also completes a move whose coordinator has died.
 
+use super::displace::Uptime;
 use super::requests::BecomeHome;
-use super::{displace, target, Relocator};
+use super::{displace, lock, target, Relocator};
 use crate::cluster::record::{log_path, JobRecord, JobState};
 use crate::cluster::{merge, store};
 use crate::host::tasks;
@@ -25,6 +26,22 @@ pub(super) enum Settled {
     /// The processes have left, and have not survived on the new home.
     Lost,
     Undecided,
+}
+
+/// A migration that has committed.
+#[derive(Clone, Copy)]
+pub(super) struct Departure {
+    /// How often the job's home had moved before.
+    pub(super) moves: u32,
+    /// The job has changed no file of this node since then.
+    at: Uptime,
+    freeze_us: u64,
+}
+
+impl Departure {
+    pub(super) fn now(record: &JobRecord, freeze_us: u64) -> Self {
+        Self { moves: record.moves, at: Uptime::now(), freeze_us }
+    }
 }
 
 /// Settles the moves that no thread attends to, and removes what abandoned ones have left here.
@@ -78,9 +95,12 @@ fn stay(it: &Relocator, record: &JobRecord) {
 
 fn hand_over(it: &Relocator, record: &JobRecord, to: u32, freeze_us: u64) -> Settled {
     let (job, name) = (record.job, it.node.config.name(to));
+    let known = lock(&it.outgoing.departed).get(&job).copied();
+    let Departure { at, freeze_us, .. } =
+        known.unwrap_or_else(|| Departure::now(record, freeze_us));
     // Until the move is confirmed, the job ends if this node fails, and so cannot miss a write.
     if record.uses_home_disk() && it.cluster.is_up(to) {
-        if let Err(error) = displace::persist(it, record) {
+        if let Err(error) = displace::persist(it, record, at) {
             log::warn!("job {job} has moved to {name}, but its files are not safe yet: {error:#}");
             return Settled::Undecided;
         }

@@ -3,7 +3,7 @@
 use super::check::{self, Candidate, PATIENCE, PAUSE};
 use super::copy::send::Sender;
 use super::requests::{Cause, CopyFiles, PrepareHome, Stays};
-use super::settle::{self, Settled};
+use super::settle::{self, Departure, Settled};
 use super::system_files::Provider;
 use super::{displace, gather, lock, terminal, Relocator};
 use crate::cluster::record::{JobRecord, JobState};
@@ -40,6 +40,8 @@ struct Entry {
 pub(super) struct Outgoing {
     entries: Mutex<HashMap<u32, Entry>>,
     finished: Condvar,
+    /// The jobs that [`leave`] has moved, until [`confirm`] is called.
+    pub(super) departed: Mutex<HashMap<u32, Departure>>,
 }
 
 /// The exclusive right to move one job's home.
@@ -57,6 +59,15 @@ impl Outgoing {
         entries
             .insert(job, Entry { progress: "waiting for other moves".into(), ..Entry::default() });
         Some(Turn { outgoing: self, job })
+    }
+
+    fn wait_for_turn(&self, job: u32) -> Turn<'_> {
+        loop {
+            if let Some(turn) = self.take_turn(job) {
+                return turn;
+            }
+            drop(self.finished.wait_while(lock(&self.entries), |all| all.contains_key(&job)));
+        }
     }
 
     pub(super) fn progress(&self, job: u32) -> Option<String> {
@@ -80,7 +91,7 @@ impl Turn<'_> {
     }
 
     fn wait_for_admission(&self) {
-        let Outgoing { entries, finished } = self.outgoing;
+        let Outgoing { entries, finished, .. } = self.outgoing;
         let is_full = |all: &mut HashMap<u32, Entry>| {
             all.values().filter(|entry| entry.is_admitted).count() >= CONCURRENT_MAX
         };
@@ -104,6 +115,16 @@ pub(super) fn relocate(
     to: u32,
     requester: u32,
 ) -> Result<JobMoved, Stays> {
+    let moved = leave(it, job, to, requester)?;
+    let began = Instant::now();
+    confirm(it, job)?;
+    Ok(JobMoved { total_us: moved.total_us.saturating_add(micros_since(began)), ..moved })
+}
+
+/// The first half of [`relocate`], which does not wait until the files that a displaced job leaves
+/// behind are saved. One save can then serve many jobs. [`settle::tick`] or [`confirm`] ends the
+/// move, whichever comes first.
+pub(super) fn leave(it: &Relocator, job: u32, to: u32, requester: u32) -> Result<JobMoved, Stays> {
     let began = Instant::now();
     let turn = it.outgoing.take_turn(job);
     let turn = turn.ok_or_else(|| Stays::new(Cause::Job, "its home is already moving"))?;
@@ -112,30 +133,63 @@ pub(super) fn relocate(
     loop {
         turn.report(format!("checking {}", it.node.config.name(to)));
         let candidate = check::all(it, job, to, requester)?;
+        // A cancelled drain may have left this from an earlier move.
+        lock(&it.outgoing.departed).remove(&job);
         let attempt = Attempt { it, turn: &turn, job: &candidate, to, requester };
         let result = attempt.run();
         attempts += 1;
         let (freeze_us, copied_bytes) = *result.as_ref().unwrap_or(&(0, 0));
-        let why = match (settle::now(it, job, freeze_us), result) {
-            (Settled::Moved, _) => {
-                let (from, to) = (it.node.name().into(), it.node.config.name(to));
-                let total_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
-                return Ok(JobMoved { job, from, to, freeze_us, total_us, copied_bytes });
+        if result.is_ok() && candidate.record.uses_home_disk() {
+            lock(&it.outgoing.departed).insert(job, Departure::now(&candidate.record, freeze_us));
+        } else {
+            match (settle::now(it, job, freeze_us), result) {
+                (Settled::Stayed, Err(stays))
+                    if stays.cause == Cause::Change && attempts < ATTEMPTS_MAX =>
+                {
+                    continue
+                }
+                (Settled::Stayed, Err(stays)) => return Err(stays),
+                (settled, _) => require_moved(&settled, job)?,
             }
-            (Settled::Stayed, Err(stays))
-                if stays.cause == Cause::Change && attempts < ATTEMPTS_MAX =>
-            {
-                continue
-            }
-            (Settled::Stayed, Err(stays)) => return Err(stays),
-            (Settled::Stayed, Ok(_)) => "it has ended",
-            (Settled::Lost, _) => "the new home failed during the move, and the job is lost",
-            (Settled::Undecided, _) => {
-                "the move is not confirmed yet; the journal of holond says why"
-            }
-        };
-        return Err(Stays::new(Cause::Job, why).fix(format!("see `clusterctl job show {job}`")));
+        }
+        let (from, to) = (it.node.name().into(), it.node.config.name(to));
+        return Ok(JobMoved {
+            job,
+            from,
+            to,
+            freeze_us,
+            total_us: micros_since(began),
+            copied_bytes,
+        });
     }
+}
+
+/// Waits for the end of a move for which [`leave`] has succeeded.
+pub(super) fn confirm(it: &Relocator, job: u32) -> Result<(), Stays> {
+    let turn = it.outgoing.wait_for_turn(job);
+    turn.report("saving its temporary files");
+    let Some(departure) = lock(&it.outgoing.departed).get(&job).copied() else { return Ok(()) };
+    let settled = match it.cluster.job(job) {
+        Some(record) if record.moves > departure.moves => Settled::Moved,
+        Some(record) if record.state == JobState::Lost => Settled::Lost,
+        _ => settle::now(it, job, 0),
+    };
+    lock(&it.outgoing.departed).remove(&job);
+    require_moved(&settled, job)
+}
+
+fn require_moved(settled: &Settled, job: u32) -> Result<(), Stays> {
+    let why = match settled {
+        Settled::Moved => return Ok(()),
+        Settled::Stayed => "it has ended",
+        Settled::Lost => "the new home failed during the move, and the job is lost",
+        Settled::Undecided => "the move is not confirmed yet; the journal of holond says why",
+    };
+    Err(Stays::new(Cause::Job, why).fix(format!("see `clusterctl job show {job}`")))
+}
+
+fn micros_since(began: Instant) -> u64 {
+    u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX)
 }
 
 struct Attempt<'a> {

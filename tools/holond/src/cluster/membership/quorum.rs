@@ -39,9 +39,9 @@ impl Cluster {
 
     /// Whether the unreachable nodes, counting `absent` among them, could form a quorum. Nodes that
     /// have announced their departure do not count.
-    pub(crate) fn others_may_decide(&self, absent: Option<u32>) -> bool {
+    pub(crate) fn others_may_decide(&self, absent: impl IntoIterator<Item = u32>) -> bool {
         let mut up = self.all_up();
-        up.retain(|slot| Some(*slot) != absent);
+        absent.into_iter().for_each(|absent| up.retain(|slot| *slot != absent));
         let state = self.state();
         let left: Vec<u32> = state.left.iter().copied().collect();
         state.membership.others_may_decide(&up, &left)

@@ -2,7 +2,7 @@
 
 use super::identity::Identity;
 use super::survey::UsedFile;
-use super::temporary::{Originals, Store};
+use super::temporary::{Originals, Store, Uptime};
 use crate::cluster::record::{log_path, JobRecord};
 use crate::cluster::store;
 use crate::host::{mounts, text};
@@ -19,11 +19,11 @@ pub(super) const MOUNTS_DIR: &str = "mounts";
 /// the daemon's own directory, the job's processes can reach it.
 pub(super) const REPLACED_DIR: &str = "/var/cache/holon";
 
-/// Makes everything durable that a job which has just left will need after a power failure.
-pub(crate) fn persist(it: &Relocator, record: &JobRecord) -> Result<()> {
+/// Makes everything durable that a job which has `left` will need after a power failure.
+pub(in crate::relocate) fn persist(it: &Relocator, record: &JobRecord, left: Uptime) -> Result<()> {
     // A sweep that began before the job's move may still be removing the same directories.
     drop(lock(&it.displaced.sweeping));
-    Store::of(it, &record.account).save().context("cannot save its temporary files")?;
+    Store::of(it, &record.account).save_since(left).context("cannot save its temporary files")?;
     let dir = it.node.state_dir.join(MOUNTS_DIR);
     let lines: String = file_systems()?.into_iter().map(|line| line + "\n").collect();
     fs::create_dir_all(&dir)

@@ -15,6 +15,7 @@ mod transfer;
 
 pub(super) use disk::persist;
 pub(super) use periodic::State;
-pub(crate) use periodic::{save_temporary_files, tick};
+pub(crate) use periodic::{save_temporary_files, tick, unsaved_temporary_files};
 pub(super) use survey::UsedFile;
+pub(super) use temporary::Uptime;
 pub(super) use transfer::{arriving, check, provide_files, register, send_content};

@@ -95,7 +95,7 @@ fn try_return(it: &Relocator, job: u32, to: u32) {
 }
 
 /// The entries of a directory whose names are numbers.
-fn numbered(dir: &Path) -> impl Iterator<Item = (u32, PathBuf)> {
+pub(super) fn numbered(dir: &Path) -> impl Iterator<Item = (u32, PathBuf)> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries.filter_map(|entry| Some((entry.file_name().to_str()?.parse().ok()?, entry.path())))
 }
@@ -107,6 +107,14 @@ pub(crate) fn save_temporary_files(extend_timeout: impl Fn(Duration)) {
         extend_timeout(temporary::SAVE_TIME);
         store.save()
     });
+}
+
+/// For each user with displaced jobs who would lose a temporary file in a reboot, the reason.
+pub(crate) fn unsaved_temporary_files(state_dir: &Path) -> Vec<String> {
+    let complete = |dir: &Path| Store::at(dir)?.iter().try_for_each(Store::complete);
+    numbered(&state_dir.join(temporary::DIR))
+        .filter_map(|(_, dir)| complete(&dir).err().map(|error| format!("{error:#}")))
+        .collect()
 }
 
 fn for_each_store(state_dir: &Path, verb: &str, act: impl Fn(&Store) -> anyhow::Result<()>) {

@@ -1,8 +1,11 @@
 //! Keeps the temporary files of a displaced job's user across a reboot of the disk node.
 //!
 //! Nobody knows which of them a job will open again, so all entries of that user are archived on
-//! the node's disk. A user's jobs share one archive, which is replaced as each of them leaves.
+//! the node's disk. A user's jobs share one archive, which is replaced after they have left.
 //! `tar` runs as the user, and so cannot be led to read or write anything else.
+
+mod listing;
+mod restore;
 
 use super::identity::Identity;
 use super::placeholders::check_space;
@@ -11,15 +14,17 @@ use crate::host::text;
 use crate::host::users::Account;
 use crate::relocate::digest::path_of;
 use crate::relocate::Relocator;
-use anyhow::{bail, ensure, Context, Result};
+use anyhow::{anyhow, bail, ensure, Context, Result};
 use holon_api::arg::Arg;
-use nix::fcntl::{renameat2, Flock, FlockArg, RenameFlags, AT_FDCWD};
-use nix::unistd::{setfsgid, setfsuid, Gid, Uid};
+use listing::Listing;
+use nix::fcntl::{Flock, FlockArg};
+use nix::time::ClockId;
+use restore::Parent;
 use serde::{Deserialize, Serialize};
-use std::collections::HashMap;
-use std::fs::{self, File, Metadata, Permissions};
+use std::collections::{HashMap, HashSet};
+use std::fs::{self, File};
 use std::io::ErrorKind;
-use std::os::unix::fs::{chown, FileTypeExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -29,7 +34,8 @@ pub(super) const DIR: &str = "temporary";
 /// The directories that a boot empties.
 const TOPS: [&str; 2] = ["/tmp", "/dev/shm"];
 const INDEX: &str = "index.json";
-const ENTRIES_MAX: usize = 100_000;
+/// How many paths are passed to one command.
+const ARGUMENTS_MAX: usize = 256;
 /// The user could stop `tar`.
 const TAR_SECONDS: u64 = 600;
 /// The longest that a save takes, with a margin.
@@ -38,36 +44,21 @@ pub(super) const SAVE_TIME: Duration = Duration::from_secs(3 * TAR_SECONDS);
 /// Whether a file is kept for a user. `None` if it is not in a temporary directory.
 pub(super) fn is_saved(path: &Path, uid: u32) -> Option<bool> {
     let top = TOPS.iter().map(Path::new).find(|top| path.starts_with(top))?;
-    let entry = path.ancestors().find(|it| it.parent() == Some(top));
-    Some(entry.is_none_or(|entry| is_of_user(entry, uid)))
+    let entries = path.ancestors().take_while(|it| *it != top);
+    let entries: Vec<_> =
+        entries.filter_map(|it| Some((it, it.symlink_metadata().ok()?))).collect();
+    let is_of_system = entries.last().is_some_and(|(path, data)| listing::is_of_system(path, data));
+    // `Store::check` refuses the files of the user that cannot be kept.
+    Some(path == top || !is_of_system && entries.iter().any(|(_, data)| data.uid() == uid))
 }
 
-/// The system creates some entries at each boot, such as `.X11-unix` and `systemd-private-*`.
-fn is_of_user(entry: &Path, uid: u32) -> bool {
-    let name = entry.file_name().unwrap_or_default().to_string_lossy();
-    let is_of_system = uid == 0
-        && (name.starts_with(".X") || name.ends_with("-unix") || name.contains("-private-"));
-    !is_of_system && fs::symlink_metadata(entry).is_ok_and(|data| data.uid() == uid)
-}
+/// A moment in the present boot. Unlike an `Instant`, it can be stored.
+#[derive(Clone, Copy, PartialEq, PartialOrd, Serialize, Deserialize)]
+pub(in crate::relocate) struct Uptime(Duration);
 
-fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> {
-    fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
-}
-
-/// While this exists, the thread has only a user's access to files. That user can replace a
-/// directory with a symbolic link at any time.
-struct AsUser(Uid, Gid);
-
-impl AsUser {
-    fn new(account: &Account) -> Self {
-        Self(setfsuid(account.uid.into()), setfsgid(account.gid.into()))
-    }
-}
-
-impl Drop for AsUser {
-    fn drop(&mut self) {
-        setfsuid(self.0);
-        setfsgid(self.1);
+impl Uptime {
+    pub(in crate::relocate) fn now() -> Self {
+        Self(ClockId::CLOCK_MONOTONIC.now().expect("every kernel has this clock").into())
     }
 }
 
@@ -113,6 +104,17 @@ struct Index {
     /// Each saved file by its absolute path, and the temporary directories themselves.
     files: Vec<(Arg, Identity)>,
     originals: Originals,
+    #[serde(default)]
+    parents: Vec<Parent>,
+    /// The files that are directly in one of `parents`, with the type bits of their modes.
+    #[serde(default)]
+    nested: Vec<(Arg, u32)>,
+    /// When the save began, if that was in `boot`.
+    #[serde(default)]
+    began: Option<Uptime>,
+    /// Whether that save has left out a file.
+    #[serde(default)]
+    is_partial: bool,
 }
 
 /// The saved files of one user.
@@ -154,103 +156,102 @@ impl Store {
         self.dir.join(top.file_name().unwrap_or_default()).with_extension("tar")
     }
 
-    /// The user's files below a temporary directory, each directory followed by its contents.
-    fn list(&self, top: &Path) -> Result<Vec<(PathBuf, Metadata)>> {
-        let _user = AsUser::new(&self.account);
-        let mut todo: Vec<_> = entries(top).filter(|it| is_of_user(it, self.account.uid)).collect();
-        let mut all = Vec::new();
-        while let Some(path) = todo.pop() {
-            // A socket is of no use without its listener.
-            let data = fs::symlink_metadata(&path).ok().filter(|it| !it.file_type().is_socket());
-            let Some(data) = data else { continue };
-            ensure!(
-                all.len() < ENTRIES_MAX,
-                "its user has over {ENTRIES_MAX} files in {}",
-                top.display()
-            );
-            if data.is_dir() {
-                todo.extend(entries(&path));
+    /// Where an archive is until it is complete.
+    fn fresh_archive(&self, top: &Path) -> PathBuf {
+        self.archive(top).with_extension("new")
+    }
+
+    /// A listing for each temporary directory.
+    fn list(&self) -> Result<Vec<Listing>> {
+        let list = |top: &PathBuf| {
+            let mut listing = Listing::of(top, &self.account)?;
+            // Only the kernel can tell what the user's groups and the ACLs allow.
+            for parents in listing.parents.chunks(ARGUMENTS_MAX) {
+                let inside = parents.iter().map(|it| path_of(&it.path).join("."));
+                let output = self.as_user("stat").arg("--printf=").args(inside).output();
+                let output = output.context("cannot run stat")?;
+                if !output.status.success() {
+                    let errors = String::from_utf8_lossy(&output.stderr);
+                    listing.problem.get_or_insert(format!(
+                        "files of the job's user cannot be kept across a reboot, because that user \
+                         cannot enter their directory ({})",
+                        errors.lines().next().unwrap_or_default()
+                    ));
+                }
             }
-            all.push((path, data));
-        }
-        Ok(all)
-    }
-
-    /// Checks that the files could be saved and restored.
-    pub(super) fn check(&self) -> Result<()> {
-        self.restore()?;
-        let mut bytes = 0;
-        for top in &self.tops {
-            self.check_shared(top)?;
-            for (path, data) in self.list(top)? {
-                ensure!(
-                    self.can_keep(&data),
-                    "{} cannot be kept across a reboot, because the job's user does not own it or \
-                     cannot read it",
-                    path.display()
-                );
-                bytes += data.blocks() * 512;
-            }
-        }
-        check_space(&self.dir, bytes).context("its user's temporary files cannot be saved")
-    }
-
-    /// Whether the user can read a file, and create it again with the same owner.
-    fn can_keep(&self, data: &Metadata) -> bool {
-        let Account { uid, gid, groups, .. } = &self.account;
-        let access = if data.is_dir() { 0o500 } else { 0o400 };
-        let is_own = data.uid() == *uid && (data.gid() == *gid || groups.contains(&data.gid()));
-        *uid == 0 || is_own && data.mode() & access == access
-    }
-
-    /// The directories of other owners are not restored, so the user must have no file in one.
-    fn check_shared(&self, top: &Path) -> Result<()> {
-        let (uid, _user) = (self.account.uid, AsUser::new(&self.account));
-        let has = |path: &Path, test: &dyn Fn(Metadata) -> bool| {
-            fs::symlink_metadata(path).is_ok_and(test)
+            Ok(listing)
         };
-        let shared = entries(top)
-            .filter(|dir| has(dir, &|it| it.is_dir() && it.uid() != uid && it.mode() & 0o022 != 0));
-        for path in shared.flat_map(|dir| entries(&dir)) {
-            ensure!(
-                !has(&path, &|it| it.uid() == uid && !it.file_type().is_socket()),
-                "{} cannot be kept across a reboot, because its directory is another user's",
-                path.display()
-            );
+        self.tops.iter().map(list).collect()
+    }
+
+    /// Checks that the files could be saved and restored, perhaps `beside_root`'s files.
+    pub(super) fn check(&self, beside_root: bool) -> Result<()> {
+        self.restore()?;
+        let listings = self.list()?;
+        for listing in &listings {
+            if let Some(problem) = &listing.problem {
+                bail!("{problem}");
+            }
+            // Both archives would have these files, and neither is sure to have the later content.
+            if let Some(parent) = listing.parents.first().filter(|_| beside_root) {
+                bail!(
+                    "its user's files in {} cannot be kept across a reboot while the owner of that \
+                     directory, root, has a detached job here too",
+                    parent.path.to_lossy()
+                );
+            }
         }
-        Ok(())
+        let stores = self.dir.parent().into_iter().flat_map(super::periodic::numbered);
+        let others = stores.filter(|it| it.1 != self.dir).map(|it| stored_len(&it.1));
+        let len = listings.iter().map(Listing::archive_len).sum();
+        check_space(&self.dir, space_needed(len, stored_len(&self.dir), others.max().unwrap_or(0)))
+            .context("its user's temporary files cannot be saved, which takes twice their size")
     }
 
     /// Archives the files as they are now.
     pub(super) fn save(&self) -> Result<()> {
+        self.save_since(Uptime::now())
+    }
+
+    /// Archives the files, unless the last save began after `moment`.
+    pub(super) fn save_since(&self, moment: Uptime) -> Result<()> {
         let _lock = self.lock()?;
-        let (originals, mut files) = (self.restore_locked()?, Vec::new());
-        for top in &self.tops {
-            let (all, mut names) = (self.list(top)?, Vec::new());
+        let is_recent = |index: Index| index.boot == self.boot && index.began > Some(moment);
+        if !read_index(&self.dir)?.is_some_and(is_recent) {
+            // The file has appeared since the check. The job has left, and is better off with the
+            // other files than with none.
+            self.save_locked()?.inspect(|problem| log::warn!("{problem}"));
+        }
+        Ok(())
+    }
+
+    /// Repeats a save that has left out a file, and fails if one still cannot be kept.
+    pub(super) fn complete(&self) -> Result<()> {
+        let _lock = self.lock()?;
+        if !read_index(&self.dir)?.is_some_and(|index| index.is_partial) {
+            return Ok(());
+        }
+        self.save_locked()?.map_or(Ok(()), |problem| Err(anyhow!(problem)))
+    }
+
+    /// Returns why a file was left out, if one was.
+    fn save_locked(&self) -> Result<Option<String>> {
+        let (originals, began) = (self.restore_locked()?, Some(Uptime::now()));
+        let listings = self.list()?;
+        let problem = listings.iter().find_map(|it| it.problem.clone());
+        self.remove_unfinished();
+        self.replace_archives(&listings).inspect_err(|_| self.remove_unfinished())?;
+        let (mut files, mut parents, mut nested) = (Vec::new(), Vec::new(), Vec::new());
+        for (top, listing) in self.tops.iter().zip(listings) {
+            let of_root: HashSet<_> = listing.parents.iter().map(|it| path_of(&it.path)).collect();
             files.extend(Identity::at(top).map(|it| (top.as_os_str().into(), it)));
-            for (path, data) in &all {
-                // It has appeared since the check, and would make the whole restore fail.
-                if !self.can_keep(data) {
-                    log::warn!("{path:?} cannot be kept across a reboot");
-                    continue;
-                }
-                names.extend(
-                    path.strip_prefix(top)?.as_os_str().as_encoded_bytes().iter().chain(&[0]),
-                );
+            for (path, data) in &listing.files {
                 files.push((path.as_os_str().into(), Identity::of(data)));
+                if path.parent().is_some_and(|it| of_root.contains(it)) {
+                    nested.push((path.as_os_str().into(), data.mode() & libc::S_IFMT));
+                }
             }
-            if all.is_empty() {
-                continue;
-            }
-            let (list, fresh) = (self.dir.join("names"), self.dir.join("new.tar"));
-            fs::write(&list, names)?;
-            let archive = File::create(&fresh)?;
-            // The user's other processes may be changing and deleting their own files.
-            let options = "--create --format=posix --sparse --ignore-failed-read --no-recursion \
-                           --null --files-from=-";
-            run(self.tar(top, options).stdin(File::open(list)?).stdout(archive.try_clone()?))?;
-            archive.sync_all()?;
-            fs::rename(fresh, self.archive(top))?;
+            parents.extend(listing.parents);
         }
         self.write(&Index {
             account: self.account.clone(),
@@ -258,7 +259,39 @@ impl Store {
             pending: Vec::new(),
             files,
             originals,
-        })
+            parents,
+            nested,
+            began,
+            is_partial: problem.is_some(),
+        })?;
+        Ok(problem)
+    }
+
+    fn remove_unfinished(&self) {
+        self.tops.iter().for_each(|top| drop(fs::remove_file(self.fresh_archive(top))));
+    }
+
+    /// Replaces none until all are written, so that they match the index after a failure too.
+    fn replace_archives(&self, listings: &[Listing]) -> Result<()> {
+        check_space(&self.dir, listings.iter().map(Listing::archive_len).sum())?;
+        let mut used = self.tops.iter().zip(listings).filter(|(_, it)| !it.files.is_empty());
+        for (top, listing) in used.clone() {
+            let (list, mut names) = (self.dir.join("names"), Vec::new());
+            for (path, _) in &listing.files {
+                names.extend(path.strip_prefix(top)?.as_os_str().as_encoded_bytes());
+                names.push(0);
+            }
+            fs::write(&list, names)?;
+            let archive = File::create(self.fresh_archive(top))?;
+            // The user's other processes may be changing and deleting their own files.
+            let options = "--create --format=posix --sparse --ignore-failed-read --no-recursion \
+                           --null --files-from=-";
+            run(self.tar(top, options).stdin(File::open(list)?).stdout(archive.try_clone()?))?;
+            // `setpriv` can fail with the status that `tar` uses for a changed file.
+            ensure!(archive.metadata()?.len() != 0, "tar could not be run as the user");
+            archive.sync_all()?;
+        }
+        Ok(used.try_for_each(|(top, _)| fs::rename(self.fresh_archive(top), self.archive(top)))?)
     }
 
     /// Puts the files back, if the machine has booted since they were last there.
@@ -270,99 +303,37 @@ impl Store {
         self.restore_locked()
     }
 
-    fn restore_locked(&self) -> Result<Originals> {
-        let Some(mut index) = read_index(&self.dir)? else { return Ok(Originals::default()) };
-        if index.boot != self.boot || !index.pending.is_empty() {
-            let taken = self.tops.iter().map(|top| self.restore_in(top, &mut index));
-            index.pending = taken.collect::<Result<Vec<_>>>()?.concat();
-            index.boot.clone_from(&self.boot);
-            self.write(&index)?;
-        }
-        if let Some(path) = index.pending.first().map(Arg::to_lossy) {
-            bail!("{path} cannot be restored, because a new file has its name; move that away");
-        }
-        Ok(index.originals)
-    }
-
-    /// Returns the entries whose names are taken.
-    fn restore_in(&self, top: &Path, index: &mut Index) -> Result<Vec<Arg>> {
-        let (mut missing, mut taken) = (Vec::new(), Vec::new());
-        for (number, (path, saved)) in index.files.iter().enumerate() {
-            let is_done = index.boot == self.boot && !index.pending.contains(path);
-            let path = path_of(path);
-            if is_done || path != top && path.parent() != Some(top) {
-                continue;
-            }
-            let was_empty =
-                index.files.get(number + 1).is_none_or(|it| !path_of(&it.0).starts_with(path));
-            match fs::symlink_metadata(path) {
-                Err(_) => missing.push(path.strip_prefix(top)?.to_owned()),
-                Ok(now) if index.originals.is_same(Identity::of(&now), *saved) => {}
-                // Programs such as `tmux` create the directories of their sockets again.
-                Ok(now)
-                    if path == top
-                        || was_empty && now.is_dir() && now.uid() == self.account.uid =>
-                {
-                    index.originals.add(Identity::of(&now), *saved);
-                }
-                Ok(_) => taken.push(path.as_os_str().into()),
-            }
-        }
-        if !missing.is_empty() {
-            let staging = nix::unistd::mkdtemp(&top.join(".holon-XXXXXX"))?;
-            let extracted = self.extract(top, &staging, &missing, index);
-            fs::remove_dir_all(staging)?;
-            extracted.with_context(|| format!("cannot restore the files in {}", top.display()))?;
-        }
-        Ok(taken)
-    }
-
-    /// Each entry appears under its name only when it is complete, and its identity is recorded.
-    fn extract(
-        &self,
-        top: &Path,
-        staging: &Path,
-        names: &[PathBuf],
-        index: &mut Index,
-    ) -> Result<()> {
-        // The outer directory stays root's, so that the user cannot replace this one with a link.
-        let inner = staging.join("files");
-        fs::create_dir(&inner)?;
-        chown(&inner, Some(self.account.uid), None)?;
-        fs::set_permissions(&inner, Permissions::from_mode(0o700))?;
-        fs::set_permissions(staging, Permissions::from_mode(0o711))?;
-        let options = "--extract --same-permissions --same-owner";
-        run(self.tar(&inner, options).stdin(File::open(self.archive(top))?))?;
-        for (path, saved) in &index.files {
-            let name = path_of(path).strip_prefix(top).ok();
-            if let Some(restored) = name.and_then(|name| Identity::at(&inner.join(name))) {
-                index.originals.add(restored, *saved);
-            }
-        }
-        self.write(index)?;
-        // An entry may have been deleted between the listing and `tar`.
-        for name in names.iter().filter(|name| Identity::at(&inner.join(name)).is_some()) {
-            let (from, to) = (inner.join(name), top.join(name));
-            renameat2(AT_FDCWD, &from, AT_FDCWD, &to, RenameFlags::RENAME_NOREPLACE)?;
-        }
-        Ok(())
-    }
-
     fn write(&self, index: &Index) -> Result<()> {
         Ok(store::put(&self.dir, INDEX, &serde_json::to_vec(index)?)?)
     }
 
-    fn tar(&self, directory: &Path, options: &str) -> Command {
+    fn as_user(&self, program: &str) -> Command {
         let Account { uid, gid, groups, .. } = &self.account;
         let groups: Vec<String> = groups.iter().chain([gid]).map(u32::to_string).collect();
         let mut command = Command::new("timeout");
-        command.current_dir(directory).args(["--signal=KILL", &TAR_SECONDS.to_string(), "setpriv"]);
+        command.args(["--signal=KILL", &TAR_SECONDS.to_string(), "setpriv"]);
         command.args([format!("--reuid={uid}"), format!("--regid={gid}")]);
-        command.args(["--groups", &groups.join(",")]);
-        command.args(["tar", "--file=-", "--numeric-owner", "--acls", "--xattrs"]);
+        command.args(["--groups", &groups.join(","), program]);
+        command
+    }
+
+    fn tar(&self, directory: &Path, options: &str) -> Command {
+        let mut command = self.as_user("tar");
+        command.current_dir(directory).args(["--file=-", "--numeric-owner", "--acls", "--xattrs"]);
         command.args(options.split(' '));
         command
     }
+}
+
+fn stored_len(store: &Path) -> u64 {
+    let entries = fs::read_dir(store).into_iter().flatten().flatten();
+    entries.flat_map(|entry| entry.metadata()).map(|data| data.len()).sum()
+}
+
+/// The free space for replacing archives of `old` bytes with `new` ones, and for the saves at the
+/// shutdown. Those write each user's archives beside the previous ones, one user at a time.
+fn space_needed(new: u64, old: u64, largest_other: u64) -> u64 {
+    new.saturating_sub(old) + new.max(largest_other)
 }
 
 /// A soft reboot keeps the kernel's ID, but mounts a new `/tmp`.
@@ -394,89 +365,4 @@ fn read_index(dir: &Path) -> Result<Option<Index>> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A store for `nobody`, after a save of some files.
-    fn saved() -> (tempfile::TempDir, Store) {
-        let dir = tempfile::tempdir().expect("a directory");
-        let account = crate::host::users::account("nobody").expect("a user");
-        let tops = vec![dir.path().join("tmp")];
-        let store = Store { dir: dir.path().join("store"), account, tops, boot: "0".into() };
-        fs::create_dir(&store.tops[0]).expect("created");
-        sh(
-            &store,
-            "chmod 755 ..; mkdir work; echo a >work/a; ln work/a ./-b; ln -s x link; mkfifo fifo
-             chmod 500 work; chown -hR nobody: ./*; echo c >of-root",
-        );
-        store.check().and_then(|()| store.save()).expect("saved");
-        (dir, store)
-    }
-
-    fn sh(store: &Store, line: &str) -> String {
-        let output = Command::new("sh").args(["-ec", line]).current_dir(&store.tops[0]).output();
-        let output = output.expect("a shell");
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8_lossy(&output.stdout).into_owned()
-    }
-
-    fn reboot(store: &mut Store) {
-        sh(store, "mv ./* $(mktemp -d -p ..)");
-        store.boot.push('+');
-    }
-
-    #[test]
-    fn a_users_files_survive_reboots() {
-        let (_dir, mut store) = saved();
-        let list = "find . -mindepth 1 -printf '%p %n %y %m %U %G %T@ %l\\n' | sort; cat ./-b";
-        let file = store.tops[0].join("work/a");
-        let (before, first) = (sh(&store, &format!("rm of-root; {list}")), Identity::at(&file));
-        for is_saved_again in [false, true, false] {
-            reboot(&mut store);
-            let originals = store.restore().expect("restored");
-            assert_eq!(sh(&store, list), before);
-            let (now, first) = Identity::at(&file).zip(first).expect("there");
-            assert!(now != first && originals.is_same(now, first));
-            if is_saved_again {
-                store.save().expect("saved");
-            }
-        }
-        fs::remove_file(&file).expect("removed");
-        assert!(
-            store.restore().is_ok() && !file.exists(),
-            "it is restored only once for each boot"
-        );
-    }
-
-    #[test]
-    fn a_name_that_is_taken_is_reported_and_not_overwritten() {
-        let (_dir, mut store) = saved();
-        reboot(&mut store);
-        sh(&store, "echo other >./-b");
-        assert!(store.restore().is_err() && Store::is_unrestored(&store.dir));
-        assert_eq!(sh(&store, "cat ./-b work/a; rm ./-b fifo"), "other\na\n");
-        store.restore().expect("restored");
-        assert_eq!(sh(&store, "test ! -e fifo; cat ./-b"), "a\n");
-    }
-
-    #[test]
-    fn a_file_of_another_owner_does_not_spoil_the_archive() {
-        let (_dir, mut store) = saved();
-        sh(&store, "touch work/of-root");
-        store.save().expect("saved");
-        reboot(&mut store);
-        store.restore().expect("restored");
-        assert_eq!(sh(&store, "ls work"), "a\n");
-    }
-
-    #[test]
-    fn a_file_that_would_be_lost_is_refused_in_advance() {
-        let (_dir, store) = saved();
-        sh(&store, "mkdir -m 1777 shared; cp -p work/a shared");
-        assert!(store.check().is_err());
-        sh(&store, "rm shared/a");
-        store.check().expect("nothing would be lost");
-        sh(&store, "chmod 0 work/a");
-        assert!(store.check().is_err());
-    }
-}
+mod tests;

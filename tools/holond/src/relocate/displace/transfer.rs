@@ -60,9 +60,15 @@ request!(WriteContent => ());
 /// Checks the files of a job that is not portable, without disturbing it.
 pub(in crate::relocate) fn check(it: &Relocator, job: &Candidate, to: u32) -> Result<(), Stays> {
     let (record, (files, _)) = (job.record.clone(), survey::files(it, job)?);
+    let is_saved_for_root = |other: &JobRecord| {
+        let may_leave = other.uses_home_disk() && other.has_log && !other.has_terminal;
+        let disk = other.disk_node.or(may_leave.then_some(other.home));
+        other.account.uid == 0 && !other.state.is_over() && disk == Some(it.node.own())
+    };
+    let beside_root = it.cluster.state().jobs.all().any(is_saved_for_root);
     match record.disk_node {
         None => temporary::Store::of(it, &record.account)
-            .check()
+            .check(beside_root)
             .map_err(|error| Stays::new(Cause::Job, error)),
         Some(disk) if disk == to => it.ask_target(to, &CheckDisk { record, files }, &[]),
         Some(_) => Ok(()),

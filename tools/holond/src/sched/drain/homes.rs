@@ -6,7 +6,9 @@ use crate::cluster::record::JobRecord;
 use crate::cluster::{load, Cluster};
 use crate::host::mounts;
 use crate::job::Jobs;
-use crate::relocate::requests::{Cause, CheckHome, MoveHome, Stays, MOVE_TIME};
+use crate::relocate::requests::{
+    Cause, CheckHome, ConfirmHome, LeaveHome, MoveHome, Stays, MOVE_TIME,
+};
 use crate::relocate::CONCURRENT_MAX;
 use crate::rpc::CallError;
 use holon_api::rows::{JobFate, JobOutcome, ProcessRow};
@@ -159,6 +161,17 @@ pub(super) fn move_all(
             outcomes
                 .extend(helper.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?);
         }
+        // This comes last, so that the temporary files of a user are not saved once for each job.
+        for JobOutcome { job, fate, .. } in &mut outcomes {
+            if !matches!(fate, JobFate::Moved { .. }) {
+                continue;
+            }
+            let request = ConfirmHome { job: *job };
+            if let Err(stays) = flatten(cluster.call(cluster.node.own(), &request, MOVE_TIME)) {
+                observer.progress(format!("job {job}: {}", stays.error.why))?;
+                *fate = JobFate::Stays { reason: stays.error.why };
+            }
+        }
         Ok(outcomes)
     })
 }
@@ -174,7 +187,7 @@ fn move_one(
     let targets = std::iter::once(first).chain(home.others.iter().copied());
     for to in targets.take_while(|_| Instant::now() <= end) {
         report(format!("-> {}", cluster.node.config.name(to)))?;
-        let request = MoveHome { job: home.record.job, to, requester: ROOT };
+        let request = LeaveHome(MoveHome { job: home.record.job, to, requester: ROOT });
         match flatten(cluster.call(cluster.node.own(), &request, MOVE_TIME)) {
             Ok(moved) => {
                 let (ms, mib) = (moved.freeze_us / 1000, moved.copied_bytes.div_ceil(1 << 20));

@@ -9,6 +9,7 @@ mod observer;
 pub(crate) mod operation;
 pub(crate) mod plan;
 mod procedure;
+mod quorum;
 mod run;
 
 use crate::cluster::cordons::{self, CordonUpdate};

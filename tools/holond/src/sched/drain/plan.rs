@@ -223,9 +223,8 @@ pub(crate) fn short(command: &str) -> String {
     format!("{begin}…")
 }
 
-/// The reasons why a node must not be switched off yet. `fenced` is the number of jobs on other
-/// nodes that would end for lack of a quorum.
-pub(crate) fn obstacles(left: &Left, stays: &[Stays], fenced: u32) -> Vec<String> {
+/// What is left on a node, as reasons why it must not be switched off yet.
+pub(crate) fn obstacles(left: &Left, stays: &[Stays]) -> Vec<String> {
     let mut out = Vec::new();
     let mut say = |count: u32, one: &str, many: &str| {
         if count > 0 {
@@ -258,11 +257,6 @@ pub(crate) fn obstacles(left: &Left, stays: &[Stays], fenced: u32) -> Vec<String
     );
     let held_pages = u32::try_from(left.held_pages).unwrap_or(u32::MAX);
     say(held_pages, "page of another node is stored here", "pages of other nodes are stored here");
-    say(
-        fenced,
-        "restartable job would end for lack of a quorum",
-        "restartable jobs would end for lack of a quorum",
-    );
     out.extend_from_slice(&left.sockets);
     for item in stays {
         out.push(format!("{} cannot move: {}", item.process, item.reason));
@@ -440,20 +434,16 @@ mod tests {
 
     #[test]
     fn safe_only_if_nothing_is_left() {
-        assert!(obstacles(&Left::default(), &[], 0).is_empty());
+        assert!(obstacles(&Left::default(), &[]).is_empty());
         let left = Left { jobs: 1, surrogates: 2, ..Left::default() };
         assert_eq!(
-            obstacles(&left, &[], 0),
+            obstacles(&left, &[]),
             ["1 job has its home here", "2 processes on other nodes have their surrogates here"]
         );
         let left = Left { bodies: 1, ..Left::default() };
-        assert_eq!(obstacles(&left, &[], 0), ["1 process runs here"], "not seen, and yet there");
+        assert_eq!(obstacles(&left, &[]), ["1 process runs here"], "not seen, and yet there");
         let left = Left { held_pages: 7, ..Left::default() };
-        assert_eq!(obstacles(&left, &[], 0), ["7 pages of other nodes are stored here"]);
-        assert_eq!(
-            obstacles(&Left::default(), &[], 1),
-            ["1 restartable job would end for lack of a quorum"]
-        );
+        assert_eq!(obstacles(&left, &[]), ["7 pages of other nodes are stored here"]);
     }
 
     const HEAD: ProcessId = ProcessId { job: 3, pid: 2 };

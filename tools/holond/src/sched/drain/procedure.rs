@@ -6,10 +6,11 @@ use super::observer::{Nobody, Observer};
 use super::operation::Order;
 use super::plan::{self, Fate, Item};
 use super::run::Drain;
-use super::{force, note};
+use super::{force, note, quorum};
 use crate::cluster::record::JobRecord;
 use crate::cluster::Cluster;
 use crate::job::Jobs;
+use crate::relocate::displace;
 use holon_api::request::Reply;
 use holon_api::rows::{DrainResult, JobFate, JobOutcome, Left, Stays};
 use holon_api::{ApiError, EventKind, API_VERSION};
@@ -48,7 +49,7 @@ pub(super) fn perform(
         drain.move_off(items)?;
         drain.wait_for_fetches()?;
         drain.tidy();
-        let because = plan::obstacles(&drain.left()?, &drain.stays, 0);
+        let because = plan::obstacles(&drain.left()?, &drain.stays);
         if because.is_empty() || !spec.persist || order.time_left().is_zero() {
             break;
         }
@@ -86,12 +87,24 @@ pub(super) fn perform(
         (drain.left()?, drain.stays),
         fates.into_values().collect(),
     );
+    Ok(conclude(jobs, result))
+}
+
+/// Adds what the saves of temporary files have left out to the verdict, and logs it as an event.
+fn conclude(jobs: &Jobs, mut result: DrainResult) -> Reply {
     // All users can read events, and a reason may contain paths.
     let named = result.stays.iter().map(|one| Stays { reason: EXPLAIN.into(), ..one.clone() });
-    let told =
-        plan::obstacles(&result.left, &named.collect::<Vec<_>>(), fenced_without_us(cluster));
-    note(cluster, EventKind::DrainDone, jobs.node.name(), (!result.safe).then(|| told.join("; ")));
-    Ok(Reply::Drained(Box::new(result)))
+    let mut told = plan::obstacles(&result.left, &named.collect::<Vec<_>>());
+    told.extend(quorum::obstacle(&jobs.cluster, &result.jobs));
+    let unsaved = displace::unsaved_temporary_files(&jobs.node.state_dir);
+    if !unsaved.is_empty() {
+        told.push("temporary files of displaced jobs would be lost".into());
+        result.because.extend(unsaved);
+        result.safe = false;
+    }
+    let reason = (!result.safe).then(|| told.join("; "));
+    note(&jobs.cluster, EventKind::DrainDone, jobs.node.name(), reason);
+    Reply::Drained(Box::new(result))
 }
 
 /// The plan of a drain, and the result that it would have if all its moves succeeded.
@@ -173,7 +186,8 @@ fn result(
     (left, stays): (Left, Vec<Stays>),
     jobs: Vec<JobOutcome>,
 ) -> DrainResult {
-    let because = plan::obstacles(&left, &stays, fenced_without_us(cluster));
+    let mut because = plan::obstacles(&left, &stays);
+    because.extend(quorum::obstacle(cluster, &jobs));
     DrainResult {
         api_version: API_VERSION.into(),
         kind: "DrainResult".into(),
@@ -187,16 +201,4 @@ fn result(
         jobs,
         dry_run: false,
     }
-}
-
-/// The number of restartable jobs that other nodes would fence if this one were switched off.
-fn fenced_without_us(cluster: &Cluster) -> u32 {
-    let own = cluster.node.own();
-    if !cluster.others_may_decide(Some(own)) {
-        return 0;
-    }
-    let state = cluster.state();
-    let would_end =
-        |r: &&JobRecord| r.runs_again() && !r.state.is_over() && state.up.contains(&r.home);
-    u32::try_from(state.jobs.all().filter(would_end).count()).unwrap_or(u32::MAX)
 }
