@@ -247,10 +247,15 @@ fn a_jobs_move_goes_on_past_a_refusal() {
 /// Scripts parse this output, so the same state must still print exactly as it was released.
 #[test]
 fn released_json_is_printed_unchanged() {
+    assert_printed_unchanged("format-2", "4");
+    assert_printed_unchanged("format-3", "8");
+}
+
+fn assert_printed_unchanged(format: &str, module: &str) {
     fn parse<T: serde::de::DeserializeOwned>(text: &str) -> T {
         serde_json::from_str(text).expect("a sample parses")
     }
-    let samples = concat!(env!("CARGO_MANIFEST_DIR"), "/../holond/tests/released/format-2/json");
+    let samples = format!("{}/../holond/tests/released/{format}/json", env!("CARGO_MANIFEST_DIR"));
     let daemon = StandIn::new("released");
     let mut count = 0;
     for entry in std::fs::read_dir(samples).expect("the samples") {
@@ -263,7 +268,7 @@ fn released_json_is_printed_unchanged() {
             "node-list" => Reply::Nodes(parse(&sample)),
             "ps" => Reply::Processes(parse(&sample)),
             "status" => Reply::Status(parse(&sample)),
-            "version" => Reply::Version { daemon: "0.1.0".into(), module: "4".into() },
+            "version" => Reply::Version { daemon: "0.1.0".into(), module: module.into() },
             other => panic!("no test for the sample {other}"),
         };
         let words: Vec<&str> = name.split('-').chain(["-o", "json"]).collect();
@@ -272,7 +277,7 @@ fn released_json_is_printed_unchanged() {
         let printed = child.wait_with_output().expect("ended").stdout;
         let own_version = concat!(r#""clusterctl":""#, env!("CARGO_PKG_VERSION"));
         let expected = sample.replace(r#""clusterctl":"0.1.0"#, own_version);
-        assert_eq!(String::from_utf8_lossy(&printed), expected, "{name}");
+        assert_eq!(String::from_utf8_lossy(&printed), expected, "{format}: {name}");
         count += 1;
     }
     assert_eq!(count, 6);

@@ -39,7 +39,10 @@ impl StateDir {
 
     /// Loads it as the daemon does when it starts.
     fn start(&self) -> Arc<Daemon> {
-        let text = fs::read_to_string(samples().join("format-2/nodes.toml")).expect("read");
+        // The first sample has no configuration of its own.
+        let text = fs::read_to_string(self.0.join("nodes.toml"))
+            .or_else(|_| fs::read_to_string(samples().join("format-2/nodes.toml")))
+            .expect("read");
         let config = Config::parse(&text, "node1").expect("a valid file");
         let daemon =
             Daemon::new(Node::new(config, Err("no module".into()), &self.0), Tunnel::default());
@@ -75,7 +78,7 @@ fn assert_jobs(dir: &StateDir, expected: &Value, next_number: u32) {
 
 #[test]
 fn every_sample_has_a_test() {
-    assert_eq!(file_names(&samples()), ["README.md", "format-1", "format-2"]);
+    assert_eq!(file_names(&samples()), ["README.md", "format-1", "format-2", "format-3"]);
 }
 
 #[test]
@@ -120,9 +123,60 @@ fn format_2() {
     assert_eq!(account.groups, [787, 1000]);
     assert!(account.group_names.expect("stored").contains(&(787, "holon".into())));
 
+    assert_events(&daemon, "format-2", 6);
+}
+
+#[test]
+fn format_3() {
+    let job = |job: u32, pid: u32, command: &str, time: &str, status: i32, more: Value| {
+        let mut row = json!({"job": job, "home": "node1", "user": "user", "uid": 1000,
+            "restart": "never", "balance": true, "state": "ended", "processes": 0,
+            "main": format!("{job}.{pid}"), "restarts": 0, "command": command,
+            "started": format!("2026-12-30T03:{time}Z"), "status": status,
+            "output": format!("/var/log/holon/job-{job}.out")});
+        let fields = row.as_object_mut().expect("an object");
+        fields.extend(more.as_object().expect("an object").clone());
+        fields.retain(|_, value| !value.is_null());
+        row
+    };
+    let script = "sh -c 'f=$(mktemp); for i in $(seq 90); do echo $i >>$f; sleep 1; done; \
+                  seq 90 | cmp - $f && echo whole'";
+    let killed = json!({"output": null, "oom_kills": 1});
+    let limited = json!({"name": "nightly",
+                         "resources": {"memory_bytes": 64 << 20, "cpu_percent": 100}});
+    let server = json!({"home": "node3", "balance": null, "name": "web", "portable": true,
+                        "moves": 1, "addresses": ["10.77.0.110/24"]});
+    let expected = json!([
+        job(1, 90112, script, "40:41.494", 0, json!({"portable": true, "moves": 1})),
+        job(2, 12290, "./big", "43:42.250", 137, killed.clone()),
+        job(3, 36866, "./big", "44:50.327", 137, killed),
+        job(4, 6146, "sh -c 'exit 3'", "46:16.438", 3, limited),
+        job(5, 30722, "true", "46:18.127", 0, json!({"restart": "exec", "portable": true})),
+        job(6, 18434, "sleep 100", "46:19.156", 137, server),
+        job(7, 43010, "sleep 60", "46:28.910", 143, json!({"user": "root", "uid": 0})),
+    ]);
+    let dir = StateDir::copy_of("format-3");
+    assert_jobs(&dir, &expected, 8);
+
+    let daemon = dir.start();
+    let config = &daemon.node.config;
+    assert!(config.mistakes.is_empty() && config.balance.applies(None));
+    assert_eq!(config.job_addresses.len(), 2);
+    let state = daemon.cluster.state();
+    assert_eq!(state.jobs_whole_since.as_deref(), Some("2026-12-30T03:40:35.662Z"));
+    assert_eq!(state.membership.ours.sets, [(65536, config.members())].into());
+    assert!(state.jobs.all().all(|job| job.unknown.is_empty()), "every field is still understood");
+    assert_eq!(state.jobs.get(1).and_then(|job| job.hostname.as_deref()), Some("node2"));
+    drop(state);
+    assert_events(&daemon, "format-3", 21);
+}
+
+/// Checks that the sample's `count` events are read unchanged.
+fn assert_events(daemon: &Daemon, sample: &str, count: u64) {
     let line = |event: &EventRow| serde_json::to_string(event).expect("JSON") + "\n";
     let events: String = daemon.node.events.after(0).0.iter().map(line).collect();
-    assert_eq!(events, fs::read_to_string(samples().join("format-2/events.jsonl")).expect("read"));
+    let stored = samples().join(sample).join("events.jsonl");
+    assert_eq!(events, fs::read_to_string(stored).expect("read"));
     daemon.node.note(EventRow::default());
-    assert_eq!(daemon.node.events.after(0).1, 7, "the numbering continues");
+    assert_eq!(daemon.node.events.after(0).1, count + 1, "the numbering continues");
 }
