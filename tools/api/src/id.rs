@@ -72,17 +72,24 @@ impl FromStr for JobOrProcess {
 /// The longest name of a job, in bytes.
 pub const JOB_NAME_LEN_MAX: usize = 63;
 
-/// Checks the name of a job. It starts with a letter, so that it cannot be taken for a number.
+/// Checks the name of a job, which must not look like a job number, a process ID or an option.
 pub fn job_name(text: &str) -> Result<String, String> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-    let starts_well = text.starts_with(|c: char| c.is_ascii_alphabetic());
-    if starts_well && text.len() <= JOB_NAME_LEN_MAX && text.chars().all(is_allowed) {
-        return Ok(text.into());
+    let is_sized = (1..=JOB_NAME_LEN_MAX).contains(&text.len());
+    if !is_sized || text.starts_with('-') || !text.chars().all(is_allowed) {
+        return Err(format!(
+            "a job's name has 1 to {JOB_NAME_LEN_MAX} ASCII letters, digits, dots, hyphens and \
+             underscores, and does not start with a hyphen"
+        ));
     }
-    Err(format!(
-        "a job's name starts with a letter, and has up to {JOB_NAME_LEN_MAX} ASCII letters, \
-         digits, dots, hyphens and underscores"
-    ))
+    if text.splitn(2, '.').all(is_number) {
+        return Err("this name looks like a job number or a process ID; add a letter".into());
+    }
+    Ok(text.into())
+}
+
+fn is_number(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit())
 }
 
 /// A job, as a user refers to it.
@@ -118,8 +125,7 @@ impl FromStr for ProcessId {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let bad = || BadProcessId(text.to_owned());
         let (job, pid) = text.split_once('.').ok_or_else(bad)?;
-        let digits = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit());
-        if !digits(job) || !digits(pid) {
+        if !is_number(job) || !is_number(pid) {
             return Err(bad());
         }
         let job = job.parse().map_err(|_| bad())?;
@@ -165,8 +171,11 @@ mod tests {
     #[test]
     fn a_name_is_never_a_number_or_a_process() {
         assert_eq!("17".parse(), Ok(JobRef::Number(17)));
-        assert_eq!("run-2.b".parse(), Ok(JobRef::Name("run-2.b".into())));
-        for text in ["", "3.17", "2nd", "-x", "a b", "a\x1b", "é", &"a".repeat(64)] {
+        assert!(job_name("17").is_err());
+        for name in ["run-2.b", "2026-01-05_run", "2026-01-05", "2nd", "1.2.3", "_x"] {
+            assert_eq!(name.parse(), Ok(JobRef::Name(name.into())));
+        }
+        for text in ["", "3.17", "99999999999", "-x", "a b", "a\x1b", "é", &"a".repeat(64)] {
             assert!(text.parse::<JobRef>().is_err(), "{text}");
         }
     }

@@ -94,6 +94,11 @@ fn named(all: &[JobRow], name: &str, caller: u32) -> Result<u32, ApiError> {
             Err(ApiError::new(Code::Usage, what, "several users have a job with this name")
                 .fix(format!("use its number; see `clusterctl job list --all --name {name}`")))
         }
+        // Nodes that cannot reach each other can both accept a name.
+        Some(_) if found.iter().filter(|row| is_live(row)).count() > 1 => {
+            Err(ApiError::new(Code::Usage, what, "several running jobs have this name")
+                .fix(format!("use its number; see `clusterctl job list --name {name}`")))
+        }
         Some(latest) => Ok(latest.job),
     }
 }
@@ -218,5 +223,7 @@ mod tests {
         assert_eq!(find(&all[2..], "sim", 0), Ok(3));
         assert_eq!(find(&all, "sim", 0), Err(Code::Usage));
         assert_eq!(find(&all, "other", 1000), Err(Code::NotFound));
+        let twins = [row(5, 1000, "running"), row(6, 1000, "running")];
+        assert_eq!(find(&twins, "sim", 1000), Err(Code::Usage));
     }
 }

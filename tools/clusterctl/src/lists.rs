@@ -143,6 +143,14 @@ mod tests {
     use holon_api::ProcessId;
 
     #[test]
+    fn a_job_shows_that_its_limits_are_per_node() {
+        let mut row = JobRow::default();
+        (row.resources.memory_bytes, row.resources.cpu_percent) = (Some(1 << 30), Some(40));
+        let text = job(&row, &[], None);
+        assert!(text.contains("of memory and 0.4 CPUs on each node"), "{text}");
+    }
+
+    #[test]
     fn a_job_shows_its_log_and_what_was_lost() {
         let quiet = JobRow { home: "node2".into(), ..JobRow::default() };
         assert_eq!(job(&quiet, &[], None).lines().count(), 3);
