@@ -6,7 +6,8 @@ use holon_api::arg;
 use holon_api::id::SLOTS_MAX;
 use std::collections::BTreeMap;
 
-/// The most ended jobs whose records are kept.
+/// The most ended jobs whose records are kept. Jobs with and without a log are counted
+/// separately, so that frequent logins do not push out the results of detached jobs.
 const ENDED_MAX: usize = 256;
 /// Numbers from here on are allocated without a quorum, a million for each slot. The ordinary
 /// numbers below wrap around.
@@ -77,7 +78,8 @@ impl JobTable {
         // A record from an earlier version may have a whole script as its command.
         record.command = arg::shortened(record.command);
         self.records.insert(record.job, record);
-        self.forget_old();
+        self.forget_old(true);
+        self.forget_old(false);
         self.tell();
         true
     }
@@ -223,9 +225,10 @@ impl JobTable {
         self.records.values().filter(alive).cloned().collect()
     }
 
-    fn forget_old(&mut self) {
+    fn forget_old(&mut self, has_log: bool) {
         let over = |r: &&JobRecord| matches!(r.state, JobState::Ended | JobState::Lost);
-        let mut ended: Vec<&JobRecord> = self.records.values().filter(over).collect();
+        let mut ended: Vec<&JobRecord> =
+            self.records.values().filter(over).filter(|r| r.has_log == has_log).collect();
         let too_many = ended.len().saturating_sub(ENDED_MAX);
         ended.sort_by_key(|r| (r.ended.as_ref().unwrap_or(&r.started), r.job));
         let oldest: Vec<u32> = ended[..too_many].iter().map(|r| r.job).collect();
@@ -249,6 +252,19 @@ mod tests {
             table.merge(JobRecord { state: JobState::Ended, ..started(job, "2002") });
         }
         assert!(table.get(1).is_some() && table.get(2).is_none());
+    }
+
+    #[test]
+    fn logins_and_detached_jobs_do_not_push_each_other_out() {
+        for first in [true, false] {
+            let mut table = JobTable::default();
+            for job in 1..600 {
+                let has_log = (job == 1) == first;
+                table.merge(JobRecord { state: JobState::Ended, has_log, ..record(job, 0) });
+            }
+            assert!(table.get(1).is_some());
+            assert_eq!(table.all().count(), ENDED_MAX + 1);
+        }
     }
 
     #[test]
