@@ -59,7 +59,7 @@ def eventually(what, look):
 
 @contextlib.contextmanager
 def account():
-    """Lets the user log in with a new key. Without PAM, sshd refuses a locked password."""
+    """Lets the user log in with a new key."""
     assert SHELL in Path("/etc/shells").read_text().split(), f"{SHELL} is not in /etc/shells"
     password = shlex.quote(sh("getent shadow user").split(":")[1])
     try:
@@ -241,7 +241,64 @@ def no_daemon():
         sh("systemctl start holond")
 
 
+def sessions():
+    """The PAM services of the user's logind sessions, apart from that of the user manager."""
+    rows = json.loads(sh("loginctl list-sessions --json=short"))
+    ids = " ".join(row["session"] for row in rows if row["user"] == "user")
+    # A session may end in between.
+    services = sh(f"for id in {ids}; do loginctl show-session -P Service $id || true; done")
+    return set(services.split()) - {"systemd-user"}
+
+
+@contextlib.contextmanager
+def prompt_cleanup():
+    """Makes logind clean up at the last logout, instead of ten seconds later."""
+    config = Path("/run/systemd/logind.conf.d/login-test.conf")
+    config.parent.mkdir(exist_ok=True)
+    config.write_text("[Login]\nUserStopDelaySec=0\n")
+    try:
+        sh("systemctl restart systemd-logind")
+        yield
+    finally:
+        config.unlink()
+        sh("systemctl restart systemd-logind")
+
+
+def logout():
+    """A logout leaves the user's runtime files alone until the user's last job has ended."""
+    shared, runtime = Path("/dev/shm/login-test"), Path("/run/user/1000/login-test")
+
+    def check_kept():
+        eventually("the logout", lambda: "sshd" not in sessions())
+        same((sessions(), shared.exists(), runtime.exists()), ({"holon-session"}, True, True))
+        same(sh("loginctl show-user -P Linger user"), "no")
+
+    def end_job():
+        sh(f"clusterctl job kill {processes('sleep 9003')[0]['job']}")
+        eventually("the cleanup", lambda: not shared.exists() and not runtime.parent.exists())
+
+    eventually("earlier sessions to end", lambda: not runtime.parent.exists())
+    with prompt_cleanup():
+        # The job starts before the login, which takes place without the daemon.
+        sh("clusterctl run -d --uid user --cwd / -- sleep 9003")
+        same(sessions(), set())
+        sh("systemctl stop holond")
+        try:
+            same(login(f"touch {shared} {runtime}")[0], 0)
+        finally:
+            sh("systemctl start holond")
+        check_kept()
+        end_job()
+
+        # The login starts the job.
+        line = f"touch {shared} {runtime}; sleep 9003 </dev/null >/dev/null 2>&1 &"
+        same(login(line), (0, b"", b""))
+        sh("systemctl restart holond")
+        check_kept()
+        end_job()
+
+
 if __name__ == "__main__":
-    cases = {case.__name__: case for case in (batch, streams, terminal, no_daemon)}
+    cases = {case.__name__: case for case in (batch, streams, terminal, no_daemon, logout)}
     with account():
         cases[sys.argv[1]]()

@@ -12,6 +12,9 @@ use crate::process::quote;
 pub(super) const ALL: &[Scenario] = &[
     quick("job-commands", commands),
     long("job-daemon-restarted", daemon_restarted),
+    long("job-callers", |cluster| play(cluster, "restricted_away through_init")),
+    long("job-exec", |cluster| play(cluster, "reopen other_user portable_terminal")),
+    long("job-names", |cluster| play(cluster, "same_name")),
     long("job-metrics", metrics),
 ];
 
@@ -21,6 +24,11 @@ fn push(cluster: &Cluster, name: &str) -> Result<String> {
     let (from, to) =
         (place::repo().join("qemu-testbed/scenario/jobs").join(name), format!("/var/tmp/{name}"));
     cluster.push(1, &from, &to).map(|()| to)
+}
+
+/// Runs cases of `clients.py` on node1.
+fn play(cluster: &mut Cluster, cases: &str) -> Result<()> {
+    cluster.sh(1, &format!("python3 -S {} {cases}", push(cluster, "clients.py")?)).map(drop)
 }
 
 fn commands(cluster: &mut Cluster) -> Result<()> {

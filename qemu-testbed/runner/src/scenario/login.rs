@@ -13,6 +13,7 @@ pub(super) const ALL: &[Scenario] = &[
     long("balance-login-streams", |cluster| play(cluster, "streams")),
     long("balance-login-terminal", |cluster| play(cluster, "terminal")),
     long("balance-login-no-daemon", |cluster| play(cluster, "no_daemon")),
+    long("job-logout", |cluster| play(cluster, "logout")),
 ];
 
 /// Runs a case of `login.py` on node1. The script restores what it changes.

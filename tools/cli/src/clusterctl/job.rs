@@ -64,6 +64,9 @@ pub enum JobCommand {
     ///
     /// The command runs on the job's home as the job's user, and sees the job's processes and
     /// files. Input, output, signals and the exit status are forwarded as by `clusterctl run`.
+    ///
+    /// In another user's job, the command does not get root's environment; use `env` to set
+    /// variables.
     Exec(ExecArgs),
     /// Move the home of a portable or displaced job, with its processes, temporary files and log
     Move {

@@ -2,7 +2,7 @@
 
 use super::jobs::{self, own_job, owned};
 use super::{balance, drain, events, follow, hidepid, status, Api};
-use crate::attach::{reattach, run};
+use crate::attach::{reattach, run, stand_in};
 use crate::host::caller::{permission, stray, Caller, OF_A_USER};
 use crate::job::list;
 use crate::job::log_reader::Cursor;
@@ -88,7 +88,7 @@ fn answer(
         }
         Request::Run(mut spec) => {
             let account = run::account_of(&api.jobs, connection, caller, &mut spec)?;
-            return run::serve(&api.jobs, connection, *spec, account, fds);
+            return run::serve(&api.jobs, connection, *spec, (caller, account), fds);
         }
         Request::Attach(back) => return reattach::serve(&api.jobs, connection, caller, back, fds),
         Request::Migrate { process, to } => {
@@ -155,6 +155,7 @@ fn check_caller(
     request: &Request,
 ) -> Result<(), ApiError> {
     if needs_trusted_caller(request) {
+        stand_in::refuse(&api.jobs, caller, "request refused")?;
         caller
             .at_home(&api.jobs.inits.pids(), connection.socket(), OF_A_USER)
             .map_err(|why| stray("request refused", why))?;
@@ -178,6 +179,7 @@ fn needs_trusted_caller(request: &Request) -> bool {
             | Request::JobMove { .. }
             | Request::Shutdown { .. }
             | Request::JobKill { .. }
+            | Request::Trace(_)
     )
 }
 
@@ -187,8 +189,6 @@ fn serve_trace(
     caller: Caller,
     spec: TraceSpec,
 ) -> Result<(), ApiError> {
-    let at_home = caller.at_home(&api.jobs.inits.pids(), connection.socket(), OF_A_USER);
-    at_home.map_err(|why| stray("request refused", why))?;
     // A trace without a job accepts only one of the caller's own jobs, which each node checks.
     if let Some(job) = spec.job {
         own_job(api, caller, job, &format!("cannot trace job {job}"))?;

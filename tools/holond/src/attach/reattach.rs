@@ -12,7 +12,7 @@ use crate::host::tasks;
 use crate::job::requests::MarkKilled;
 use crate::job::session::{self, Client, Purpose};
 use crate::job::start::Started;
-use crate::job::{fd_store, stdio, Jobs};
+use crate::job::{fd_store, other_user, stdio, Jobs};
 use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
 use crossbeam_channel::{bounded, select, Receiver};
 use holon_api::frame::Connection;
@@ -76,7 +76,7 @@ pub(crate) fn serve(
     connection: &Arc<Connection>,
     caller: Caller,
     attach: Attach,
-    fds: Vec<OwnedFd>,
+    mut fds: Vec<OwnedFd>,
 ) -> Result<(), ApiError> {
     let job = attach.job;
     let what = format!("cannot reattach to job {job}");
@@ -111,6 +111,9 @@ pub(crate) fn serve(
     let keeps = is_ours && record.restart == Restart::Exec && !attach.lost;
     let uid = record.account.uid;
     let keeps = keeps && jobs.restartables.admits(uid);
+    if caller.uid != uid {
+        other_user::withhold_terminal(&mut fds);
+    }
     let streams = <[OwnedFd; 3]>::try_from(fds).ok().filter(|_| keeps);
     let kept = streams.map_or_else(Weak::new, |streams| jobs.restartables.keep(job, uid, streams));
     let process = ProcessId { job, pid: record.main_pid };

@@ -1,14 +1,14 @@
 //! `clusterctl run`: determines the job's credentials, starts it on its home, and relays its
 //! streams.
 
-use super::input;
 use super::requests::{ExecInJob, StartJob};
+use super::{input, stand_in};
 use crate::cluster::record::JobRecord;
 use crate::host::caller::{permission, stray, Caller, Credentials, OF_A_JOB};
 use crate::host::users::{account, Account};
 use crate::job::session::Client;
 use crate::job::start::{self, Started};
-use crate::job::{exec, namespaces, Jobs};
+use crate::job::{exec, namespaces, other_user, Jobs};
 use crate::rpc::{CallError, ACTION_TIME};
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, RunSpec};
@@ -26,9 +26,12 @@ pub(crate) fn credentials_of(
 ) -> Result<Credentials, ApiError> {
     let socket = connection.socket();
     let stray = |why| stray(what, why).with_code(Code::RunFailed);
+    stand_in::refuse(jobs, caller, what).map_err(|it| it.with_code(Code::RunFailed))?;
     caller.at_home(&jobs.inits.pids(), socket, OF_A_JOB).map_err(stray)?;
     let unknown = |e: anyhow::Error| ApiError::new(Code::RunFailed, what, format!("{e:#}"));
     let credentials = caller.credentials(socket).map_err(unknown)?;
+    // It may have moved away in the meantime.
+    stand_in::refuse_now(jobs, caller, what).map_err(|it| it.with_code(Code::RunFailed))?;
     if credentials.is_filtered {
         let why = "the caller has a seccomp filter, which the job would escape";
         return Err(
@@ -59,6 +62,7 @@ pub(crate) fn account_of(
         account = account.in_groups(credentials.gid, credentials.groups);
     }
     account.denied = credentials.denied;
+    account.login_uid = caller.login_uid(connection.socket()).map_err(cant)?;
     Ok(account)
 }
 
@@ -67,9 +71,12 @@ pub(crate) fn serve(
     jobs: &Arc<Jobs>,
     connection: &Arc<Connection>,
     spec: RunSpec,
-    account: Account,
-    fds: Vec<OwnedFd>,
+    (caller, account): (Caller, Account),
+    mut fds: Vec<OwnedFd>,
 ) -> Result<(), ApiError> {
+    if caller.uid != account.uid {
+        other_user::withhold_terminal(&mut fds);
+    }
     let home = match &spec.on {
         None => jobs.node.own(),
         Some(name) => home_named(jobs, name)?,
@@ -102,6 +109,11 @@ fn warn_unbalanced(connection: &Connection, home: &str) {
     let _ = connection.send(&Reply::Progress { line });
 }
 
+/// Whether the streams of a command on this node pass through the client's connection.
+fn is_relayed(spec: &RunSpec, fds: &[OwnedFd]) -> bool {
+    spec.terminal.is_some() || (!spec.detach && fds.is_empty())
+}
+
 fn here(
     jobs: &Arc<Jobs>,
     connection: &Arc<Connection>,
@@ -110,7 +122,7 @@ fn here(
     fds: Vec<OwnedFd>,
 ) -> Result<(), ApiError> {
     let client = (!spec.detach).then(|| Client::Local(connection.clone()));
-    let streamed = spec.terminal.is_some();
+    let streamed = is_relayed(&spec, &fds);
     if spec.balance == Some(true) && !jobs.node.config.balance.applies(spec.balance) {
         warn_unbalanced(connection, jobs.node.name());
     }
@@ -169,16 +181,21 @@ pub(crate) fn serve_exec(
     connection: &Arc<Connection>,
     (caller, record): (Caller, &JobRecord),
     mut spec: RunSpec,
-    fds: Vec<OwnedFd>,
+    mut fds: Vec<OwnedFd>,
 ) -> Result<(), ApiError> {
     let JobRecord { job, home, .. } = *record;
     spec.uid = (caller.uid != record.account.uid).then(|| record.account.uid.to_string());
+    if spec.uid.is_some() {
+        // Root enters a job that another user controls.
+        fds.clear();
+        other_user::clean_env(&mut spec.env);
+    }
     spec.portable = record.is_portable;
     let account = account_of(jobs, connection, caller, &mut spec)?;
     let announce =
         |process, streamed| drop(connection.send(&Reply::Started { job, process, streamed }));
     if home == jobs.node.own() {
-        let (streamed, client) = (spec.terminal.is_some(), Client::Local(connection.clone()));
+        let (streamed, client) = (is_relayed(&spec, &fds), Client::Local(connection.clone()));
         let started = exec::start(jobs, job, (spec, account), client, fds)?;
         announce(started.process, streamed);
         input::pass_here(jobs, connection, started.session);

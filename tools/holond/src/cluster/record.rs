@@ -122,6 +122,10 @@ pub(crate) struct JobRecord {
     /// While it is displaced, the slot of the node that has its files, to which it will return.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) disk_node: Option<u32>,
+    /// The login UID of its command. It is kept outside `account`, whose new fields an older node
+    /// would drop.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) login_uid: Option<u32>,
     /// The fields that a newer release has added. This node stores and replicates them, because a
     /// copy without them would have the same revision, and would never be replaced.
     #[serde(flatten)]
@@ -129,6 +133,11 @@ pub(crate) struct JobRecord {
 }
 
 impl JobRecord {
+    /// The account with which its command is started or restarted.
+    pub(crate) fn command_account(&self) -> Account {
+        Account { login_uid: self.login_uid, ..self.account.clone() }
+    }
+
     /// Whether `pid` is the job's command, and its exit has not been handled yet.
     pub(crate) fn awaits_exit(&self, pid: u32) -> bool {
         self.state == JobState::Running && self.main_pid == pid
@@ -290,6 +299,7 @@ pub(crate) mod tests {
             moved_in_run: 0,
             moving_to: None,
             disk_node: None,
+            login_uid: None,
             unknown: Default::default(),
         }
     }

@@ -4,7 +4,7 @@ use super::pace::{Due, Pace, SLOW_TICKS};
 use super::Daemon;
 use crate::cluster::{load, peers, store, takeover, verdict, Cluster};
 use crate::host::tasks;
-use crate::job::{end, logs, lost_memory, mirror, oom};
+use crate::job::{end, logout, logs, mirror, oom};
 use crate::relocate::{displace, settle};
 use crate::sched::{balance::Balance, placement};
 use crate::swap::monitor;
@@ -87,7 +87,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
         (Exclusive::default(), Exclusive::default(), Exclusive::default());
     let (mut balancer, mut mirrorer) = (Exclusive::default(), Exclusive::default());
     let (mut settler, mut returner) = (Exclusive::default(), Exclusive::default());
-    let mut sampler = Exclusive::default();
+    let mut sessions = Exclusive::default();
     let (mut pace, mut peer_work) = (Pace::default(), PeerWork::default());
     for count in 1u64.. {
         std::thread::sleep(TICK_TIME);
@@ -104,10 +104,12 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
             // Ending a job's processes can take long.
             finisher.run(&daemon.jobs, end::finish_jobs);
             reporter.run(&daemon.jobs, oom::report_all);
-            sampler.run(&daemon.jobs, lost_memory::tick);
             settler.run(&daemon.relocator, settle::tick);
             returner.run(&daemon.relocator, displace::tick);
             end::end_leftovers(&daemon.jobs);
+        }
+        if count == 1 || count.is_multiple_of(SLOW_TICKS) {
+            sessions.run(&daemon.jobs, |jobs| logout::reconcile(jobs));
         }
         peer_work.tick(&daemon.cluster, count, due);
         if due.weights {

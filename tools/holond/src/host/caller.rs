@@ -11,7 +11,6 @@ use holon_api::{ApiError, Code};
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::{PeerCredentials, PeerPidfd};
-use procfs::process::Status;
 use std::collections::HashMap;
 use std::fs;
 use std::os::fd::AsFd;
@@ -38,7 +37,8 @@ pub(crate) struct Caller {
     pub(crate) uid: u32,
     /// The GID at the time it connected.
     gid: u32,
-    pid: i32,
+    /// Its PID as the daemon sees it.
+    pub(crate) pid: i32,
 }
 
 /// The credentials and restrictions of a caller.
@@ -58,7 +58,8 @@ pub(crate) struct Credentials {
 
 impl Credentials {
     /// Returns `None` if the kernel does not report one of the restrictions.
-    fn from_status(status: Status) -> Option<Self> {
+    fn from_status(text: &[u8]) -> Option<Self> {
+        let status = proc_status::parse(text).ok()?;
         Some(Self {
             gid: status.egid,
             uids: vec![status.ruid, status.euid, status.suid, status.fuid],
@@ -66,10 +67,17 @@ impl Credentials {
                 new_privileges: status.nonewprivs? != 0,
                 capabilities: !status.capbnd? & sys::known_capabilities(),
             },
-            is_filtered: status.seccomp? != 0,
+            // The mode is 0 while the module suspends the filters during a restore.
+            is_filtered: status.seccomp? != 0 || is_nonzero(text, "Seccomp_filters:"),
             groups: status.groups,
         })
     }
+}
+
+/// Whether a status file has this field, which `procfs` does not parse, with a value other than 0.
+fn is_nonzero(status: &[u8], field: &str) -> bool {
+    let status = String::from_utf8_lossy(status);
+    status.lines().filter_map(|line| line.strip_prefix(field)).any(|value| value.trim() != "0")
 }
 
 impl Caller {
@@ -82,6 +90,15 @@ impl Caller {
     /// Whether it is root.
     pub(crate) fn is_root(self) -> bool {
         self.uid == 0
+    }
+
+    /// Whether the kernel has connected from one of its own threads.
+    pub(crate) fn is_kernel_thread(self) -> bool {
+        self.status().is_ok_and(|status| is_nonzero(&status, "Kthread:"))
+    }
+
+    fn status(self) -> std::io::Result<Vec<u8>> {
+        fs::read(format!("/proc/{}/status", self.pid))
     }
 
     /// Its resource limits, read from the kernel. Limits in its request cannot be trusted, because
@@ -97,11 +114,21 @@ impl Caller {
 
     /// Its current credentials and restrictions.
     pub(crate) fn credentials(self, socket: &UnixStream) -> Result<Credentials> {
-        let status = proc_status::read(self.pid);
-        let status = status.context("cannot read the caller's credentials")?;
+        let status = self.status().context("cannot read the caller's credentials")?;
         self.ensure_alive(socket)?;
-        let credentials = Credentials::from_status(status);
+        let credentials = Credentials::from_status(&status);
         self.as_connected(credentials.context("cannot parse the caller's /proc/PID/status")?)
+    }
+
+    /// Its login UID. `None` outside a login, and on a kernel without audit support.
+    pub(crate) fn login_uid(self, socket: &UnixStream) -> Result<Option<u32>> {
+        let text = fs::read_to_string(format!("/proc/{}/loginuid", self.pid));
+        self.ensure_alive(socket)?;
+        if text.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound) {
+            return Ok(None);
+        }
+        let uid: u32 = text.context("cannot read the caller's login UID")?.parse()?;
+        Ok((uid != u32::MAX).then_some(uid))
     }
 
     /// Rejects or discards the IDs that it has gained from a set-ID program since it connected.
@@ -252,17 +279,16 @@ mod tests {
                  Seccomp_filters:\t0\n"
             )
         };
-        let parse = |lines: String| {
-            Credentials::from_status(
-                proc_status::parse(&proc_status::tests::sample(lines.as_bytes())).ok()?,
-            )
-        };
+        let parse =
+            |lines: String| Credentials::from_status(&proc_status::tests::sample(lines.as_bytes()));
         let free = parse(status(all, 0, 0)).expect("all there");
         assert_eq!((free.gid, &free.groups[..], free.is_filtered), (2, &[5, 6][..], false));
         assert_eq!(free.denied, Denied::default());
         let bound = parse(status(all & !0b110, 1, 2)).expect("all there");
         assert_eq!(bound.denied, Denied { new_privileges: true, capabilities: 0b110 });
         assert!(bound.is_filtered);
+        let suspended = parse(status(all, 1, 0) + "Seccomp_filters:\t1\n").expect("all there");
+        assert!(suspended.is_filtered);
         assert_eq!(parse("Seccomp:\tx\n".into()), None);
     }
 

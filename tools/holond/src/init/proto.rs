@@ -166,6 +166,9 @@ pub(crate) struct SpawnSpec {
     /// The privileges that it must not have.
     #[serde(default)]
     pub(crate) denied: Denied,
+    /// Its login UID, if it was started from a login.
+    #[serde(default)]
+    pub(crate) login_uid: Option<u32>,
 }
 
 /// A reply or notification from the job init.

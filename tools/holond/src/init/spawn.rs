@@ -97,6 +97,7 @@ fn become_command(
         sys::set_controlling_terminal(0).map_err(at(SpawnStep::Terminal))?;
     }
     sys::reset_signals().map_err(at(SpawnStep::Request))?;
+    spec.login_uid.map_or(Ok(()), set_login_uid).map_err(at(SpawnStep::User))?;
     for limit in &spec.run.limits {
         sys::set_limit(limit.resource, limit.soft, limit.hard).map_err(at(SpawnStep::Limits))?;
     }
@@ -117,6 +118,14 @@ fn become_command(
     let cwd: OsString = spec.run.cwd.clone().into();
     nix::unistd::chdir(cwd.as_os_str()).map_err(at(SpawnStep::Directory))?;
     exec(&spec.run.argv, &spec.run.env).map_err(at(SpawnStep::Exec))
+}
+
+/// Also starts a new audit session. A kernel without audit support lacks the file.
+fn set_login_uid(uid: u32) -> Result<(), Errno> {
+    match std::fs::write("/proc/self/loginuid", uid.to_string()) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        other => other.map_err(|error| Errno::try_from(error).unwrap_or(Errno::EIO)),
+    }
 }
 
 fn c_strings(args: &[Arg]) -> Result<Vec<CString>, Errno> {

@@ -3,7 +3,7 @@
 use super::session::{self, Client, Purpose, Session};
 use super::start::{self, Started};
 use super::stdio::{self, Stdio};
-use super::{end, Jobs};
+use super::{end, other_user, Jobs};
 use crate::cluster::record::JobState;
 use crate::host::tasks;
 use crate::host::users::Account;
@@ -65,8 +65,14 @@ pub(crate) fn start(
     if record.account.uid != account.uid {
         return Err(refuse(format!("the job belongs to {}", record.account.name)));
     }
-    let Stdio { command, ours } =
-        stdio::attended(&spec, account.uid, fds).map_err(|error| refuse(format!("{error:#}")))?;
+    if spec.uid.is_some() {
+        spec.limits = other_user::job_limits(init.instance, &record).unwrap_or(spec.limits);
+    }
+    let streams = match spec.terminal.filter(|_| record.is_portable) {
+        Some(size) => stdio::extra_portable_terminal(init.pid, account.uid, size),
+        None => stdio::attended(&spec, account.uid, fds),
+    };
+    let Stdio { command, ours } = streams.map_err(|error| refuse(format!("{error:#}")))?;
     let session = session::begin(jobs, job, client, ours, Purpose::Exec)
         .map_err(|error| refuse(format!("cannot set up its standard streams: {error}")))?;
     start::set_env(jobs, &mut spec, &record);

@@ -13,15 +13,18 @@ pub(crate) mod inits;
 pub(crate) mod inventory;
 pub(crate) mod list;
 pub(crate) mod log_reader;
+pub(crate) mod logout;
 pub(crate) mod logs;
 pub(crate) mod lost_memory;
 pub(crate) mod mirror;
 pub(crate) mod namespaces;
 pub(crate) mod oom;
+pub(crate) mod other_user;
 pub(crate) mod pids;
 mod quota;
 pub(crate) mod requests;
 pub(crate) mod restart;
+mod rivals;
 pub(crate) mod session;
 pub(crate) mod start;
 pub(crate) mod stdio;
@@ -79,6 +82,7 @@ impl Jobs {
         });
         requests::register(&jobs);
         mirror::register(&jobs);
+        rivals::register(&jobs);
         jobs
     }
 

@@ -5,7 +5,7 @@ use super::namespaces::ensure_init;
 use super::requests::BindTrace;
 use super::session::{self, Client, Purpose};
 use super::stdio::{self, Stdio};
-use super::{address, end, quota, Jobs};
+use super::{address, end, logout, quota, rivals, Jobs};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::{load, number, store};
@@ -78,7 +78,7 @@ pub(crate) fn start(
             Err(cant("no quorum: other nodes could restart the job while it is still running here")
                 .fix("see `clusterctl status`, or run it without --restart exec"))
         }
-        false => address::check_unused(jobs, job, &record.addresses)
+        false => check_unique(jobs, &record)
             .and_then(|()| start_record(jobs, &record, spec, client, fds)),
     };
     if let Err(error) = &result {
@@ -89,6 +89,16 @@ pub(crate) fn start(
         end::forget_logged(jobs, job, record.restarts);
     }
     result
+}
+
+/// Fails if another job has the name or an address of this new one.
+fn check_unique(jobs: &Jobs, record: &JobRecord) -> Result<(), ApiError> {
+    if let Some(why) = rivals::problem(jobs, record) {
+        // The name must still refer to the other job when that has ended too.
+        jobs.cluster.state().jobs.change_own(jobs.node.own(), record.job, |r| r.name = None);
+        return Err(cant(why).fix("end that job, or choose another name or address"));
+    }
+    address::check_unused(jobs, record.job, &record.addresses)
 }
 
 /// Checks what `clusterctl` has checked too, because any user can send a request.
@@ -104,7 +114,8 @@ fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -> JobRecord
     JobRecord {
         job,
         home: jobs.node.own(),
-        account: account.clone(),
+        account: Account { login_uid: None, ..account.clone() },
+        login_uid: account.login_uid,
         restart: spec.restart,
         balance: jobs.node.config.balance.applies(spec.balance) && spec.addresses.is_empty(),
         command: command_line(&spec.argv),
@@ -155,8 +166,9 @@ pub(crate) fn start_record(
     fds: Vec<OwnedFd>,
 ) -> Result<Started, ApiError> {
     let job = record.job;
-    let account = record.account.clone();
+    let account = record.command_account();
     let is_attended = client.is_some();
+    logout::protect(jobs, record);
     let (Stdio { command, ours }, purpose) =
         streams(jobs, record, &spec, is_attended, fds).map_err(|e| cant(format!("{e:#}")))?;
     let init = ensure_init(jobs, record).map_err(|e| cant(format!("{e:#}")))?;
@@ -230,7 +242,7 @@ pub(crate) fn respawn(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<(), ApiErr
         jobs.restartables.streams(job).ok_or_else(|| cant("it was ended while it was starting"))?;
     let raw = [0, 1, 2].map(|i: usize| streams[i].as_raw_fd());
     jobs.cluster.state().jobs.change_own(jobs.node.own(), job, |r| r.restarts += 1);
-    let pid = spawn(jobs, &init, &spec, &record.account, &raw)?;
+    let pid = spawn(jobs, &init, &spec, &record.command_account(), &raw)?;
     match note_started(jobs, job, pid) {
         true => Ok(()),
         false => Err(cant("it was ended while it was starting")),
@@ -313,6 +325,7 @@ pub(super) fn spawn(
         gid: account.gid,
         groups: account.groups.clone(),
         denied: account.denied,
+        login_uid: account.login_uid,
     }));
     let reply = init
         .call(&request, streams, jobs.node.time(ACTION_TIME))

@@ -12,6 +12,7 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
+use std::sync::{Mutex, PoisonError};
 
 /// Both ends of a command's standard streams.
 pub(crate) struct Stdio {
@@ -86,15 +87,17 @@ pub(crate) fn attended(spec: &RunSpec, uid: u32, fds: Vec<OwnedFd>) -> Result<St
     match (spec.terminal, <[OwnedFd; 3]>::try_from(fds)) {
         (Some(size), _) => terminal(size, uid),
         (None, Ok(command)) => Ok(Stdio { command, ours: DaemonEnds::default() }),
-        (None, Err(_)) => pipes(),
+        (None, Err(_)) => pipes(uid),
     }
 }
 
-/// Pipes, for a client on another node that has no terminal.
-fn pipes() -> Result<Stdio> {
-    let (stdin, input) = io::pipe().context("pipe")?;
-    let (output, stdout) = io::pipe().context("pipe")?;
-    let (errors, stderr) = io::pipe().context("pipe")?;
+/// Pipes, for a client without a terminal whose own streams the command cannot have.
+fn pipes(uid: u32) -> Result<Stdio> {
+    let pipe = || {
+        let ends = io::pipe().context("pipe")?;
+        give_to(&ends.0, uid).map(|()| ends)
+    };
+    let ((stdin, input), (output, stdout), (errors, stderr)) = (pipe()?, pipe()?, pipe()?);
     Ok(Stdio {
         command: [stdin.into(), stdout.into(), stderr.into()],
         ours: DaemonEnds {
@@ -131,15 +134,25 @@ pub(crate) fn portable_terminal(init_pid: i32, uid: u32) -> Result<OpenptyResult
     give_to(&pty.slave, uid).map(|()| pty)
 }
 
+/// A terminal for another command in a portable job. It never gets the first number, because a move
+/// of the home would then take it for the job's own terminal.
+pub(crate) fn extra_portable_terminal(init_pid: i32, uid: u32, size: WindowSize) -> Result<Stdio> {
+    static ALLOCATING: Mutex<()> = Mutex::new(());
+    let _allocating = ALLOCATING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _lowest = portable_terminal(init_pid, uid)?;
+    of_terminal(portable_terminal(init_pid, uid)?, size)
+}
+
 /// Opens the slave of an existing terminal as the streams of a command.
 pub(crate) fn slave_streams(master: BorrowedFd<'_>) -> io::Result<[OwnedFd; 3]> {
     let slave = tty::open_slave(master, 0)?;
     Ok([slave.try_clone()?, slave.try_clone()?, slave])
 }
 
-fn give_to(slave: &OwnedFd, uid: u32) -> Result<()> {
-    fchown(slave, Some(Uid::from_raw(uid)), None)
-        .context("cannot change the owner of the job's terminal")
+/// Opening `/dev/stdout` and the like checks the owner of the pipe or terminal behind it.
+fn give_to(stream: impl AsFd, uid: u32) -> Result<()> {
+    fchown(stream, Some(Uid::from_raw(uid)), None)
+        .context("cannot change the owner of the job's standard streams")
 }
 
 /// The streams of a command that runs on this terminal.

@@ -6,6 +6,7 @@ use crate::cluster::store;
 use crate::config::{self, Config};
 use crate::host::cgroup::{self, Instance};
 use crate::host::{nfs_cleanup, systemd};
+use crate::job::logout;
 use crate::kernel::module;
 use crate::wireguard;
 use anyhow::{ensure, Context, Result};
@@ -113,6 +114,7 @@ pub fn leave() -> Result<()> {
         );
         let _ = cgroup::remove(instance);
     }
+    logout::release_all();
     unload()?;
     wireguard::take_down()
 }
