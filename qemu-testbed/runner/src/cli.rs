@@ -128,11 +128,26 @@ pub(crate) struct Build {
                         some have not run yet."
 )]
 pub(crate) struct Test {
-    /// Run the tests whose names start with one of these [default: the quick set that CI runs]
+    /// Run the tests whose names start with one of these [default: the quick set that CI runs, or
+    /// the lockdep set on that kernel]
     pub names: Vec<String>,
-    /// Run all tests; implies --resume
+    /// Run the full set, which is all but the slowest scenarios; implies --resume
     #[arg(long, conflicts_with = "names")]
     pub all: bool,
+    /// Run the host checks, and the scenarios for the files that differ from a commit [default:
+    /// HEAD]
+    #[arg(long, value_name = "COMMIT", num_args = 0..=1, default_missing_value = "HEAD")]
+    #[arg(conflicts_with_all = ["names", "all"])]
+    pub changed: Option<String>,
+    /// Run part N of the full set's scenarios, in at most 30 minutes; implies --resume
+    #[arg(long, value_name = "N", conflicts_with_all = ["names", "all", "changed", "soak"])]
+    pub shard: Option<usize>,
+    /// Include the slowest scenarios, and repeat moves more often; alone, it selects all tests
+    #[arg(long)]
+    pub soak: bool,
+    /// Write the scenarios' durations to qemu-testbed/durations.txt, which --shard uses
+    #[arg(long, conflicts_with = "soak")]
+    pub save_durations: bool,
     /// Leave out the tests whose names start with NAME; may be given more than once
     #[arg(long, value_name = "NAME")]
     pub skip: Vec<String>,
@@ -148,7 +163,7 @@ pub(crate) struct Test {
     pub keep: bool,
     /// Use the running cluster, and reload it if the build has changed; implies --keep. Results
     /// are not recorded
-    #[arg(long, conflicts_with_all = ["all", "resume", "rerun"])]
+    #[arg(long, conflicts_with_all = ["all", "shard", "resume", "rerun"])]
     pub reuse: bool,
     /// Skip the tests that already have a result for this commit, kernel and seed, and count their
     /// results
@@ -172,6 +187,13 @@ pub(crate) struct Test {
     /// Print the names of all tests, or of the selected ones, and exit
     #[arg(long)]
     pub list: bool,
+}
+
+impl Test {
+    /// Whether the run continues from the recorded results.
+    pub(crate) fn resumes(&self) -> bool {
+        self.all || self.resume || self.shard.is_some()
+    }
 }
 
 /// Arguments of `record`.

@@ -73,7 +73,7 @@ fn run(cli: Cli) -> Result<ExitCode> {
         Command::Resume { node } => Instance::open(&dir)?.resume(node.0)?,
         Command::Link(args) => link(&dir, &args)?,
         Command::Test(args) if args.list => {
-            ui::print(&test::select(true, &args.names, &args.skip)?.join("\n"))?;
+            ui::print(&test::select(&args, cli.kernel)?.join("\n"))?;
         }
         Command::Test(args) => {
             note_files(args.files);

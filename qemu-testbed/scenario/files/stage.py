@@ -17,10 +17,10 @@ REFUSED = 5
 PLACE_TRIES = 8
 TIMESCALE = int(Path("/etc/holon/nodes.toml").read_text().split("timescale = ")[1].split()[0])
 PATIENCE_S = 30 * TIMESCALE
-IS_DEBUG = os.uname().release.endswith("-holon-debug")
-# The moves of a real program. The slow debug kernel checks the code that a move runs, so it gets
-# each kind of move once: from the home, between other nodes, back home, and to a known node.
-ROUNDS = 1 if IS_DEBUG else 3
+IS_DEBUG = os.uname().release.endswith(("-holon-debug", "-holon-lockdep"))
+# The moves of a real program. One round has each kind of move once: from the home, between other
+# nodes, back home, and to a known node.
+ROUNDS = 3 if "SOAK" in os.environ else 1
 ROUTE = ["node2", "node3", "node1"] * ROUNDS + ["node2"]
 
 

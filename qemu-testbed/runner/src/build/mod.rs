@@ -19,20 +19,31 @@ pub(crate) use programs::compiler;
 use crate::host::{self, Consent};
 use crate::image::disk::{self, Image};
 use crate::image::root;
+use crate::image::template::{self, Shape};
 use crate::place::{self, Key};
 
-/// The guests' image, made if it is not there, and the packages to install in them.
+/// Builds the guests' image and the packages to install in them, as far as they are not cached.
 pub(crate) fn all(consent: Consent) -> Result<(Image, Vec<PathBuf>)> {
+    with_template(consent, None)
+}
+
+/// Like [`all`], and meanwhile boots the template for guests of this shape. Most steps of a first
+/// build can use only one CPU, so the three independent chains of them run side by side.
+pub(crate) fn with_template(
+    consent: Consent,
+    shape: Option<Shape>,
+) -> Result<(Image, Vec<PathBuf>)> {
     host::prepare(consent)?;
     let _lock = lock()?;
-    // Unpacking the image and linking the module each keep one processor busy.
-    let (guest_side, host_side) = thread::scope(|scope| {
-        let host_side = scope.spawn(host_side);
-        let guest_side = guest_side();
-        let host_side = host_side.join().unwrap_or_else(|_| Err(anyhow!("a thread panicked")));
-        (guest_side, host_side)
-    });
-    let ((image, module), programs) = (guest_side?, host_side?);
+    let (image, module, programs) = thread::scope(|scope| {
+        let programs = scope.spawn(host_side);
+        let image = disk::ensure()?;
+        let booted = image.clone();
+        let boot = shape.map(|shape| scope.spawn(move || template::plain(&booted, shape)));
+        let module = module::build(&image.root, Variant::Shipped)?;
+        boot.map(join).transpose()?;
+        anyhow::Ok((image, module, join(programs)?))
+    })?;
     let guest = packages::of_guest(&module, &image.root.kernel, &programs);
     packages::pack(&guest, &guest_dir())?;
     Ok((image, last()?))
@@ -52,11 +63,8 @@ pub(crate) fn for_users() -> Result<Vec<PathBuf>> {
     packages::pack(&source, &packages_dir().join("users"))
 }
 
-/// What needs the guests' root.
-fn guest_side() -> Result<(Image, PathBuf)> {
-    let image = disk::ensure()?;
-    let module = module::build(&image.root, Variant::Shipped)?;
-    Ok((image, module))
+fn join<T>(thread: thread::ScopedJoinHandle<'_, Result<T>>) -> Result<T> {
+    thread.join().unwrap_or_else(|_| Err(anyhow!("a build thread panicked")))
 }
 
 /// What the host's own compilers make: packs the tools, and gives the programs for scenarios.

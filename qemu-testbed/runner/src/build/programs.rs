@@ -1,5 +1,4 @@
-//! Builds the small C programs that scenarios run in the guests, each against shared libraries and
-//! once more as `NAME-static`, and the C program that tests the module's memory from inside.
+//! Builds the C programs that scenarios run in the guests, including the memory tests.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,6 +8,9 @@ use anyhow::{Context, Result};
 
 use crate::place;
 use crate::process;
+
+/// The programs that are also linked statically, as `NAME-static`.
+const STATIC: &[&str] = &["tight"];
 
 /// Builds what has changed, and gives each program's name and path.
 pub(crate) fn build() -> Result<Vec<(String, PathBuf)>> {
@@ -22,11 +24,15 @@ pub(crate) fn build() -> Result<Vec<(String, PathBuf)>> {
             continue;
         }
         let name = source.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        for (name, flag) in [(name.clone(), "-pthread"), (format!("{name}-static"), "-static")] {
+        let mut variants = vec![(name.clone(), "-pthread")];
+        if STATIC.contains(&name.as_str()) {
+            variants.push((format!("{name}-static"), "-static"));
+        }
+        for (name, flag) in variants {
             let program = out.join(&name);
             if is_older(&program, &source) {
                 let mut command = compiler()?;
-                command.args([flag, "-o"]).arg(&program).arg(&source);
+                command.args([flag, "-s", "-o"]).arg(&program).arg(&source);
                 process::output(command.arg("-lm"))?;
             }
             programs.push((name, program));

@@ -38,7 +38,7 @@ const USES: &[Use] = &[
 /// Runs all use cases and prints a summary.
 pub(crate) fn run(dir: &Path, consent: Consent) -> Result<ExitCode> {
     let started = Instant::now();
-    build::all(consent)?;
+    build::with_template(consent, Some(SIZE.shape()))?;
     let (payload, encryption) = (Payload::LastBuild, Encryption::Plain);
     let spec = Spec { size: SIZE, seed: SEED, payload, encryption, balance: Balance::All };
     let cluster = Cluster::up_with(dir, spec)?;

@@ -94,6 +94,11 @@ fn make(own: &Path, path: &Path) -> Result<()> {
             ["man", "doc", "locale", "info"]
                 .map(|dir| format!("--dpkgopt=path-exclude=/usr/share/{dir}/*")),
         )
+        // Half of all files. The module needs only the source of the standard library.
+        .args(
+            ["src", "compiler"]
+                .map(|dir| format!("--dpkgopt=path-exclude=/usr/src/rustc-*.[0-9]/{dir}/*")),
+        )
         .arg(format!("--include={}", packages.join(",")))
         .arg(format!(
             "--customize-hook={} \"$1\" {}",

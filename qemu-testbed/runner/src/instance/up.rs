@@ -33,6 +33,13 @@ pub(crate) struct Size {
     pub wide: Option<usize>,
 }
 
+impl Size {
+    /// The size of the template from which its nodes start.
+    pub(crate) fn shape(self) -> template::Shape {
+        template::Shape { mem_mb: self.mem_mb, cpus: self.cpus }
+    }
+}
+
 /// Everything that can be chosen about a cluster.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Spec {
@@ -95,13 +102,12 @@ pub(crate) fn up(dir: &Path, spec: Spec) -> Result<Instance> {
         );
     }
     let (image, packages) = match payload {
-        Payload::Holon => build::all(Consent::Ask)?,
+        Payload::Holon => build::with_template(Consent::Ask, Some(size.shape()))?,
         Payload::LastBuild => (image::prepare(Consent::Ask)?, build::last()?),
         Payload::Bare => (image::prepare(Consent::Ask)?, Vec::new()),
         Payload::Plain => (image::disk::ensure_plain()?, Vec::new()),
     };
-    let shape = template::Shape { mem_mb: size.mem_mb, cpus: size.cpus };
-    let template = template::with_packages(&image, shape, &packages)?;
+    let template = template::with_packages(&image, size.shape(), &packages)?;
 
     let step = Step::start(format!("start {} nodes (seed {seed})", size.nodes));
     let ssh_ports = (0..size.nodes).map(|_| qemu::free_port()).collect::<Result<_>>()?;

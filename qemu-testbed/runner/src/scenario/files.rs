@@ -9,7 +9,7 @@ use holon_simkit::Rng;
 use super::builds::FILL_HOME;
 use super::cluster::{as_user, eventually, Cluster, SOON};
 use super::parts::{reload, SELFTEST};
-use super::{counters, long, quick, Scenario};
+use super::{counters, long, quick, soak, Scenario};
 use crate::process::quote;
 use crate::switch::Faults;
 use crate::{build, place};
@@ -51,7 +51,8 @@ fn script(cluster: &Cluster, words: &str) -> Result<String> {
 
 pub(super) fn script_on(cluster: &Cluster, node: usize, words: &str) -> Result<String> {
     cluster.push(node, &place::repo().join("qemu-testbed/scenario/files"), "/var/tmp")?;
-    Ok(format!("chmod -R a+rX {SCRIPTS} && python3 -S {SCRIPTS}/{words}"))
+    let soak = if soak::is_on() { "SOAK=1 " } else { "" };
+    Ok(format!("chmod -R a+rX {SCRIPTS} && {soak}python3 -S {SCRIPTS}/{words}"))
 }
 
 pub(super) fn play(cluster: &Cluster, words: &str) -> Result<()> {

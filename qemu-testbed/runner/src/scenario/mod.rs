@@ -9,6 +9,7 @@ mod balance;
 pub(crate) mod builds;
 pub(crate) mod checks;
 pub(crate) mod cluster;
+mod compare;
 mod compilers;
 mod contents;
 mod counters;
@@ -19,6 +20,7 @@ mod drains;
 mod everyday;
 mod files;
 mod full;
+mod guard;
 mod holders;
 mod homes;
 mod hostile;
@@ -44,6 +46,7 @@ mod rights;
 mod same;
 mod sealed;
 pub(crate) mod shared;
+pub(crate) mod soak;
 mod sockets;
 mod starved;
 mod suite;
@@ -115,11 +118,13 @@ pub(crate) fn in_clear() -> impl Iterator<Item = &'static Scenario> {
         homes::ALL,
         kernels::ALL,
         balance::ALL,
+        guard::ALL,
         placement::ALL,
         compilers::ALL,
         desktops::ALL,
         proxies::ALL,
         login::ALL,
+        compare::ALL,
         DEATHS,
     ]
     .into_iter()
@@ -154,7 +159,10 @@ const GENERAL: &[Scenario] = &[
     long("build-trace", traces::timeline),
     quick("drain", drains::drain),
     long("drain-operation", drains::operation),
+    long("drain-quorum", drains::quorum),
+    long("drain-orphan", drains::orphan),
     long("reboot", reboots::reboot),
+    long("reboot-out-of-time", reboots::out_of_time),
     quick("swap-round-trip", swaps::round_trip),
     long("swap-job-limit", swaps::job_limit),
     long("swap-moved", afar::moved),
@@ -167,6 +175,7 @@ const GENERAL: &[Scenario] = &[
     long("memory-full", full::memory),
     long("memory-exhausted", full::exhausted),
     long("memory-nowhere", full::nowhere),
+    long("memory-only-victim", full::only_victim),
     long("memory-moved-off", full::moved_off),
     long("swap-memory", parts::swapped),
     long("memory-refused", starved::objects),

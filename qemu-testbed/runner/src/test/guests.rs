@@ -23,7 +23,7 @@ use crate::ui;
 
 /// A scenario that takes longer is considered hung, and its guests are powered off to end it.
 const SCENARIO_MAX: Duration = Duration::from_secs(20 * 60);
-/// The same for the debug kernel, and for guests that compile the module.
+/// The same for the debug kernel, for `--soak`, and for guests that compile the module.
 const SCENARIO_MAX_SLOW: Duration = Duration::from_secs(90 * 60);
 /// How often the watchdog reads its clock.
 const POLL: Duration = Duration::from_secs(1);
@@ -32,7 +32,7 @@ const POLL: Duration = Duration::from_secs(1);
 const CHECKPOINT: Duration = Duration::from_secs(15 * 60);
 /// A node that does not deliver its journal in this time probably hangs.
 const JOURNAL_MAX: Duration = Duration::from_secs(60);
-const SIZE: Size = Size { nodes: 3, mem_mb: 768, cpus: 2, wide: None };
+pub(super) const SIZE: Size = Size { nodes: 3, mem_mb: 768, cpus: 2, wide: None };
 const UP: &str = "cluster-up";
 const CLEAN: &str = "guests-clean";
 /// The first and the last test on every cluster.
@@ -100,7 +100,7 @@ impl Plan {
             groups: pending.collect(),
             reuse: args.reuse,
             keep: args.keep || args.reuse,
-            is_resumable: args.all || args.resume,
+            is_resumable: args.resumes(),
         }
     }
 
@@ -209,7 +209,8 @@ fn watched(dir: &Path, cluster: &mut Cluster, scenario: &Scenario, payload: Payl
     cluster.instance().reseed(seed)?;
     let (end, ended) = mpsc::channel::<()>();
     let dir = dir.to_owned();
-    let is_slow = image::kernel() == Kernel::Debug || payload == Payload::Plain;
+    let is_slow =
+        image::kernel() == Kernel::Debug || payload == Payload::Plain || scenario::soak::is_on();
     let limit = if is_slow { SCENARIO_MAX_SLOW } else { SCENARIO_MAX };
     let watchdog = thread::spawn(move || {
         let mut watch = Stopwatch::start();

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::image::{self, Kernel};
 use crate::place::{self, Key};
 use crate::process;
+use crate::scenario::soak;
 
 /// The outcome of one run of one test.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -46,7 +47,10 @@ impl Results {
         let version = version(repo)?;
         let kernel = kernel.word();
         fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
-        let path = dir.join(format!("{version}-{kernel}.jsonl"));
+        // A pass with fewer rounds or fewer checks must not count for a run with more.
+        let slab = if image::has_slab_debug() { "-slab" } else { "" };
+        let soak = if soak::is_on() { "-soak" } else { "" };
+        let path = dir.join(format!("{version}-{kernel}{slab}{soak}.jsonl"));
         Ok(Self { path, repo: repo.to_owned(), version })
     }
 

@@ -142,6 +142,11 @@ impl Tally {
         })
     }
 
+    /// The results of this run.
+    pub(super) fn records(&self) -> &[Record] {
+        &self.records
+    }
+
     pub(super) fn verdict(&self) -> Verdict {
         match (self.totals().1, self.not_run) {
             (0, 0) => Verdict::Passed,
@@ -153,7 +158,9 @@ impl Tally {
     /// Prints durations, failures and, as the last line, the totals.
     pub(super) fn print(&self, total: Duration) {
         println!("\n{:>8}  part", "seconds");
-        for record in &self.records {
+        let mut slowest_first = Vec::from_iter(&self.records);
+        slowest_first.sort_by(|a, b| b.seconds.total_cmp(&a.seconds));
+        for record in slowest_first {
             println!("{:8.1}  {}", record.seconds, record.name);
         }
         println!("{:8.1}  total, which includes:", total.as_secs_f64());

@@ -12,10 +12,10 @@ use holon_simkit::Rng;
 
 use super::try_move;
 use crate::scenario::cluster::Cluster;
+use crate::scenario::soak;
 use crate::scenario::suite::Resting;
 use crate::ui;
 
-const MOMENTS: usize = 50;
 const PAUSE_MS_MAX: u64 = 700;
 /// The programs are spread over this many scenarios, so that each ends in time.
 const PARTS: usize = 5;
@@ -24,15 +24,24 @@ const PARTS: usize = 5;
 const PRELUDE: &str = "seconds=2; feed() { seq 40000; seq 10000; }; sip() { cat; }; \
     must() { \"$@\" || echo failed: $1 ended with $? >&2; }";
 
+/// How many moves are tried per program.
+fn moments() -> usize {
+    if soak::is_on() {
+        50
+    } else {
+        10
+    }
+}
+
 pub(super) fn part(cluster: &Cluster, programs: &[(&str, &str)], number: usize) -> Result<()> {
     let mut rng = Rng::new(cluster.seed());
     let mut moved = 0;
     for (what, line) in programs.iter().skip(number).step_by(PARTS) {
         let count = one(cluster, line, &mut rng).with_context(|| format!("moving {what}"))?;
-        ui::note(format!("{what}: moved at {count} of {MOMENTS} moments"));
+        ui::note(format!("{what}: moved at {count} of {} moments", moments()));
         moved += count;
     }
-    ensure!(moved > MOMENTS, "only {moved} moves succeeded");
+    ensure!(moved > moments(), "only {moved} moves succeeded");
     Ok(())
 }
 
@@ -45,7 +54,7 @@ fn one(cluster: &Cluster, line: &str, rng: &mut Rng) -> Result<usize> {
     );
     let job = Resting::start(cluster, &script)?;
     let (mut moved, mut node) = (0, 1);
-    for _ in 0..MOMENTS {
+    for _ in 0..moments() {
         // The target is never the node that the job is on, so each moment is a real attempt.
         let target = (node + rng.below(2)) % 3 + 1;
         thread::sleep(Duration::from_millis(rng.below(PAUSE_MS_MAX)));

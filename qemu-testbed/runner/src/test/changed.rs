@@ -1,0 +1,169 @@
+//! `test --changed`: selects tests by the files that differ from a Git revision.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::process::Command;
+
+use anyhow::{ensure, Result};
+
+use super::{checks, guests};
+use crate::{place, process};
+
+const MOVES: &[&str] = &["move-", "hand-off-", "kill-", "failed-", "tree-", "source-"];
+const STATE: &[&str] = &["move-", "suite-", "same-", "rights-", "refused-"];
+const SWAP: &[&str] = &["swap-", "memory-", "threads-", "far-memory"];
+const FILES: &[&str] = &["files-", "places-"];
+const TRANSPORT: &[&str] = &["hand-off-", "impostor", "attacker", "bad-input", "busy-node"];
+const REMOTE_FILES: &[&str] = &["remote-files", "terminal-", "move-pipeline", "sockets-move"];
+const BALANCE: &[&str] = &["balance-", "place-"];
+const JOBS: &[&str] = &["job-", "limits-", "trust-"];
+
+/// Path prefixes, and the name prefixes of the scenarios that test them. The longest match applies,
+/// and a file that matches nothing selects the quick set.
+const AREAS: &[(&str, &[&str])] = &[
+    ("ckpt/src/", STATE),
+    ("kernel-mod/shim/linux/address", &["address-"]),
+    ("kernel-mod/shim/linux/home_", FILES),
+    ("kernel-mod/shim/linux/inet_", &["address-"]),
+    ("kernel-mod/shim/linux/mm_", SWAP),
+    ("kernel-mod/shim/linux/net", TRANSPORT),
+    ("kernel-mod/shim/linux/rfile_", REMOTE_FILES),
+    ("kernel-mod/shim/linux/socket_", &["sockets-"]),
+    ("kernel-mod/shim/linux/syscall_guard", &["balance-guard", "sockets-cases"]),
+    ("kernel-mod/shim/linux/tree_", FILES),
+    ("kernel-mod/src/pager/", SWAP),
+    ("kernel-mod/src/port/", TRANSPORT),
+    ("kernel-mod/src/port/file/", REMOTE_FILES),
+    ("kernel-mod/src/port/file/socket", &["sockets-"]),
+    ("kernel-mod/src/postcopy/", &["move-", "far-memory", "source-"]),
+    ("kernel-mod/src/proc/", STATE),
+    ("kernel-mod/src/proc/exec", &["build", "place-", "balance-learned"]),
+    ("kernel-mod/src/proc/migrate", MOVES),
+    ("kernel-mod/src/proc/object/address", &["address-"]),
+    ("kernel-mod/src/proc/terminal", &["terminal-"]),
+    ("kernel-mod/src/rswap/", SWAP),
+    ("kernel-mod/src/tree/", FILES),
+    ("kernel-mod/tests/memory/", &["far-memory", "swap-memory"]),
+    ("netproto/src/link/", TRANSPORT),
+    ("sched-migrate/src/", MOVES),
+    ("sched-migrate/src/eligible", &["refused-", "suite-"]),
+    ("sched-migrate/src/guard", &["balance-", "sockets-cases"]),
+    ("sched-migrate/src/policy/", BALANCE),
+    ("tools/clusterctl/src/", &["job-", "drain"]),
+    ("tools/clusterctl/src/login", &["balance-login-"]),
+    ("tools/holond/src/attach/", JOBS),
+    ("tools/holond/src/job/", JOBS),
+    ("tools/holond/src/lifecycle/", &["drain", "reboot", "node-killed", "limits-"]),
+    ("tools/holond/src/metrics/", &["job-metrics"]),
+    ("tools/holond/src/migrate/", MOVES),
+    ("tools/holond/src/relocate/", &["home-"]),
+    ("tools/holond/src/sched/", BALANCE),
+    ("tools/holond/src/swap/", &["swap-"]),
+    ("tools/holond/src/trace/", &["build-trace"]),
+    ("tools/holond/src/wireguard/", &["wireguard", "impostor-sealed"]),
+    ("tools/sim/", &[]),
+    ("tools/xtask/", &[]),
+    ("vm-remote/src/", SWAP),
+    ("vm-remote/src/tree/", FILES),
+];
+
+const SCENARIOS: &str = "qemu-testbed/runner/src/scenario/";
+const GUEST_FILES: &str = "qemu-testbed/scenario/";
+
+/// The host checks, and the scenarios for the files that differ from `revision` or are untracked.
+pub(super) fn tests_since(revision: &str) -> Result<Vec<&'static str>> {
+    let git =
+        |args: &[&str]| process::output(Command::new("git").current_dir(place::repo()).args(args));
+    let files = git(&["diff", "-z", "--name-only", "--no-renames", revision, "--"])?
+        + &git(&["ls-files", "-z", "--others", "--exclude-standard"])?;
+    ensure!(
+        !files.is_empty(),
+        "no file differs from {revision}; name an earlier commit, as in --changed=HEAD~1"
+    );
+    let scenarios: BTreeSet<_> = files.split_terminator('\0').flat_map(scenarios_for).collect();
+    Ok(checks::NAMES.iter().copied().chain(scenarios).collect())
+}
+
+fn scenarios_for(path: &str) -> Vec<&'static str> {
+    let is_host_test = path.ends_with("tests.rs")
+        || (path.contains("/tests/") && !path.starts_with("kernel-mod/tests/"));
+    if is_host_test || path.starts_with("docs/") || path.ends_with(".md") {
+        return Vec::new();
+    }
+    let areas = AREAS.iter().filter(|(prefix, _)| path.starts_with(prefix));
+    if let Some((_, prefixes)) = areas.max_by_key(|(prefix, _)| prefix.len()) {
+        let matches = |name: &&str| prefixes.iter().any(|prefix| name.starts_with(prefix));
+        return guests::names().filter(matches).collect();
+    }
+    let own = match path.starts_with(GUEST_FILES) {
+        true => users_of(path).iter().flat_map(|source| defined_in(source)).collect(),
+        false => defined_in(path),
+    };
+    if own.is_empty() {
+        return guests::quick().collect();
+    }
+    own
+}
+
+/// The scenarios of the module that a source file belongs to, listed there or in `mod.rs`.
+fn defined_in(path: &str) -> Vec<&'static str> {
+    let module = path.strip_prefix(SCENARIOS).and_then(|rest| rest.split(['/', '.']).next());
+    let Some(module) = module.filter(|module| *module != "mod") else { return Vec::new() };
+    let read = |name: &str| {
+        fs::read_to_string(place::repo().join(format!("{SCENARIOS}{name}.rs"))).unwrap_or_default()
+    };
+    let (own, general) = (read(module), read("mod"));
+    let is_defined = |name: &&str| {
+        own.contains(&format!("(\"{name}\","))
+            || general.contains(&format!("(\"{name}\", {module}::"))
+    };
+    guests::names().filter(is_defined).collect()
+}
+
+/// The scenario sources that name a script or a program of the guests.
+fn users_of(path: &str) -> Vec<String> {
+    let file = path.rsplit('/').next().unwrap_or(path);
+    let name = file.strip_suffix(".c").map_or(file.to_owned(), |program| format!("}}/{program}"));
+    let mut grep = Command::new("grep");
+    grep.current_dir(place::repo()).args(["-rlF", "-e", &name, SCENARIOS]);
+    process::output(&mut grep).unwrap_or_default().lines().map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_area_still_has_files_and_scenarios() {
+        for (path, prefixes) in AREAS {
+            let (dir, start) = path.rsplit_once('/').expect("a directory");
+            let mut files = fs::read_dir(place::repo().join(dir)).expect(path).flatten();
+            assert!(files.any(|it| it.file_name().to_string_lossy().starts_with(start)), "{path}");
+            for prefix in *prefixes {
+                assert!(guests::names().any(|name| name.starts_with(prefix)), "{prefix}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_most_specific_area_decides() {
+        let selected = scenarios_for("vm-remote/src/tree/grant.rs");
+        assert!(selected.contains(&"files-cases") && !selected.contains(&"swap-moved"));
+    }
+
+    #[test]
+    fn docs_and_host_tests_need_no_guest_and_unknown_files_get_the_quick_set() {
+        for path in ["README.md", "docs/drain.svg", "ckpt/tests/a.rs", "ckpt/src/tests.rs"] {
+            assert!(scenarios_for(path).is_empty(), "{path}");
+        }
+        assert_eq!(scenarios_for("Cargo.lock"), guests::quick().collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn a_changed_scenario_or_script_selects_its_scenarios() {
+        assert_eq!(scenarios_for(&format!("{SCENARIOS}loads.rs")), ["load-killed"]);
+        assert!(scenarios_for(&format!("{SCENARIOS}homes/files.rs")).contains(&"home-files"));
+        assert!(scenarios_for(&format!("{GUEST_FILES}files/quota.py")).contains(&"files-quota"));
+        assert!(scenarios_for(&format!("{GUEST_FILES}programs/vector.c")).contains(&"move-vector"));
+    }
+}

@@ -1,0 +1,145 @@
+//! Turns the options of `cargo testbed test` into a list of tests.
+
+use anyhow::{ensure, Result};
+
+use super::{changed, checks, guests, shards};
+use crate::cli;
+use crate::image::Kernel;
+
+/// The scenarios that are not in the full set: they take more than ten minutes, or repeat another
+/// one with more programs or rounds. They run with `--soak`, or by their exact name.
+const SOAK: &[&str] = &[
+    "address-all-servers",
+    "address-all-runtimes",
+    "files-long-twins",
+    "home-upgrade",
+    "install",
+    "pressure",
+];
+
+/// The default on the lockdep kernel: short scenarios that take the locks of each subsystem.
+const LOCKDEP: &[&str] = &[
+    "move-signals",
+    "move-pattern",
+    "kill-mid-move",
+    "swap-round-trip",
+    "threads-discard",
+    "files-twins",
+    "sockets-move",
+    "address-move",
+    "terminal-jobs",
+    "balance-guard",
+];
+
+/// All names, in the order in which the tests run.
+pub(super) fn all_names() -> Vec<&'static str> {
+    checks::NAMES.iter().copied().chain(guests::names()).collect()
+}
+
+/// The scenarios of the full set.
+pub(super) fn full_set() -> Vec<&'static str> {
+    guests::names().filter(|name| !SOAK.contains(name)).collect()
+}
+
+/// The names of the selected tests, in the order in which they run.
+pub(crate) fn select(args: &cli::Test, kernel: Kernel) -> Result<Vec<&'static str>> {
+    let mut selected = all_names();
+    for prefix in args.names.iter().chain(&args.skip) {
+        ensure!(
+            selected.iter().any(|name| name.starts_with(prefix.as_str())),
+            "no test name starts with `{prefix}`; `cargo testbed test --list` prints all names"
+        );
+    }
+    let set = set(args, kernel)?;
+    selected.retain(|name| set.contains(name) && !has_prefix(name, &args.skip));
+    ensure!(!selected.is_empty(), "no test is selected; check --skip, or add --soak");
+    Ok(selected)
+}
+
+fn set(args: &cli::Test, kernel: Kernel) -> Result<Vec<&'static str>> {
+    let mut set = if let Some(number) = args.shard {
+        shards::shard(number, &full_set())?
+    } else if let Some(revision) = &args.changed {
+        changed::tests_since(revision)?
+    } else if !args.names.is_empty() {
+        all_names().into_iter().filter(|name| has_prefix(name, &args.names)).collect()
+    } else if args.all || args.soak {
+        all_names()
+    } else if args.list {
+        return Ok(all_names());
+    } else if kernel == Kernel::Lockdep {
+        LOCKDEP.to_vec()
+    } else {
+        checks::NAMES.iter().copied().chain(guests::quick()).collect()
+    };
+    set.retain(|name| args.soak || !SOAK.contains(name) || args.names.iter().any(|it| it == name));
+    Ok(set)
+}
+
+fn has_prefix(name: &str, prefixes: &[String]) -> bool {
+    prefixes.iter().any(|prefix| name.starts_with(prefix.as_str()))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::cli::{Cli, Command};
+
+    fn on(kernel: Kernel, line: &str) -> Result<Vec<&'static str>> {
+        let cli = Cli::try_parse_from(format!("testbed test {line}").split_whitespace())?;
+        let Command::Test(args) = cli.command else { panic!("{cli:?}") };
+        select(&args, kernel)
+    }
+
+    fn named(line: &str) -> Vec<&'static str> {
+        on(Kernel::Stock, line).expect("a valid selection")
+    }
+
+    #[test]
+    fn names_and_skips_are_prefixes() {
+        assert_eq!(named("swap-cut"), ["swap-cut-heals", "swap-cut-stays"]);
+        assert_eq!(named("swap-cut --skip swap-cut-h"), ["swap-cut-stays"]);
+        assert!(!named("--skip unit").contains(&"unit"));
+    }
+
+    #[test]
+    fn unknown_names_and_empty_selections_are_errors() {
+        for line in
+            ["no-such", "--skip no-such", "swap-cut --skip swap-", "--shard 0", "--shard 999"]
+        {
+            assert!(on(Kernel::Stock, line).is_err(), "{line}");
+        }
+    }
+
+    #[test]
+    fn the_quick_set_has_all_host_checks_and_some_scenarios() {
+        let (quick, all) = (named(""), named("--all"));
+        assert!(checks::NAMES.iter().all(|name| quick.contains(name)));
+        assert!(quick.contains(&"build-node-killed"));
+        assert!(quick.len() < all.len() && quick.iter().all(|name| all.contains(name)));
+    }
+
+    #[test]
+    fn a_soak_scenario_needs_the_option_or_its_exact_name() {
+        for line in ["--soak", "--soak home-", "home-upgrade", "--list"] {
+            assert!(named(line).contains(&"home-upgrade"), "{line}");
+        }
+        assert!(!named("home-").contains(&"home-upgrade"));
+        assert_eq!(named("--all").len() + SOAK.len(), all_names().len());
+    }
+
+    #[test]
+    fn the_lockdep_kernel_has_its_own_default() {
+        assert_eq!(on(Kernel::Lockdep, "").expect("selected").len(), LOCKDEP.len());
+    }
+
+    #[test]
+    fn names_are_unique() {
+        let mut names = all_names();
+        names.sort_unstable();
+        names.dedup();
+        assert_eq!(names.len(), all_names().len());
+    }
+}

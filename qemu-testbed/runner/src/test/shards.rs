@@ -1,0 +1,121 @@
+//! Splits the full set into shards, by the durations in `qemu-testbed/durations.txt`.
+//!
+//! The durations are in the repository, so that a shard is the same on every host. A shard is a
+//! run of consecutive scenarios: these share the packages that they unpack, and a new scenario
+//! shifts the later shards only a little, which keeps a rotation through them meaningful.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+
+use super::results::Record;
+use crate::{place, ui};
+
+/// A shard starts no scenario after this many minutes.
+pub(super) const BUDGET_MINUTES: u32 = 30;
+/// What is planned for a shard. The rest is for starting and checking its clusters.
+const PLANNED_S: u32 = 25 * 60;
+
+const HEADER: &str = "\
+# Seconds per scenario on two cores without KVM, from which `test --shard` forms its parts.
+# `test --save-durations` records them. A name that ends in * is an estimate for the scenarios
+# with that prefix that have not been measured.
+";
+
+/// Seconds by the name of a scenario, or by a prefix followed by `*`.
+struct Durations(BTreeMap<String, u32>);
+
+fn path() -> PathBuf {
+    place::repo().join("qemu-testbed/durations.txt")
+}
+
+impl Durations {
+    fn load() -> Result<Self> {
+        let read = || Self::parse(&fs::read_to_string(path())?);
+        read().with_context(|| format!("read {}", path().display()))
+    }
+
+    fn parse(text: &str) -> Result<Self> {
+        let entry = |line: &str| {
+            let (name, seconds) = line.split_once(char::is_whitespace)?;
+            Some((name.to_owned(), seconds.trim().parse().ok()?))
+        };
+        let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let entries =
+            lines.map(|line| entry(line).with_context(|| format!("{line:?} is not NAME SECONDS")));
+        entries.collect::<Result<_>>().map(Self)
+    }
+
+    /// The measured duration, or else the estimate with the longest prefix.
+    fn of(&self, name: &str) -> u32 {
+        let estimate = |length| self.0.get(&format!("{}*", &name[..length]));
+        let known = self.0.get(name).or_else(|| (0..=name.len()).rev().find_map(estimate));
+        known.copied().unwrap_or(PLANNED_S)
+    }
+
+    fn split<'a>(&self, names: &[&'a str]) -> Vec<Vec<&'a str>> {
+        let (mut shards, mut planned) = (Vec::<Vec<_>>::new(), 0);
+        for &name in names {
+            planned += self.of(name);
+            match shards.last_mut() {
+                Some(last) if planned <= PLANNED_S => last.push(name),
+                _ => {
+                    shards.push(vec![name]);
+                    planned = self.of(name);
+                }
+            }
+        }
+        shards
+    }
+}
+
+/// The scenarios of one shard, counted from 1.
+pub(super) fn shard<'a>(number: usize, names: &[&'a str]) -> Result<Vec<&'a str>> {
+    let shards = Durations::load()?.split(names);
+    let count = shards.len();
+    let shard = number.checked_sub(1).and_then(|index| shards.into_iter().nth(index));
+    let shard = shard.with_context(|| format!("there is no shard {number}; use 1 to {count}"))?;
+    ui::note(format!("shard {number} of {count}"));
+    Ok(shard)
+}
+
+/// Records how long those of `names` took that have passed.
+pub(super) fn save_durations(records: &[Record], names: &[&str]) -> Result<()> {
+    let Durations(mut known) = Durations::load()?;
+    for record in records {
+        if record.failures.is_empty() && names.contains(&record.name.as_str()) {
+            known.insert(record.name.clone(), record.seconds.ceil() as u32);
+        }
+    }
+    let lines: String = known.iter().map(|(name, seconds)| format!("{name} {seconds}\n")).collect();
+    fs::write(path(), HEADER.to_owned() + &lines)
+        .with_context(|| format!("write {}", path().display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test::select::full_set;
+
+    #[test]
+    fn a_measurement_wins_over_the_most_specific_estimate() {
+        let durations = Durations::parse("# comment\n* 1\na-* 2\na-b 3\n").expect("valid");
+        assert_eq!(["b", "a-bc", "a-b"].map(|name| durations.of(name)), [1, 2, 3]);
+        assert!(Durations::parse("a-b soon").is_err());
+    }
+
+    #[test]
+    fn the_shards_cover_the_full_set_once_and_fit_their_time() {
+        let (durations, names) = (Durations::load().expect("valid"), full_set());
+        let shards = durations.split(&names);
+        assert_eq!(shards.concat(), names);
+        for shard in shards {
+            assert!(shard.iter().map(|name| durations.of(name)).sum::<u32>() <= PLANNED_S);
+        }
+        for name in durations.0.keys().filter(|name| !name.ends_with('*')) {
+            assert!(names.contains(&name.as_str()), "remove {name} from durations.txt");
+        }
+    }
+}
