@@ -167,7 +167,10 @@ u32 kpi_frame_huge(u64 pfn);
 long kpi_mm_insert(struct kpi_insert *in);
 /* Whether huge pages may be inserted: into the caller's own, if the kernel gives it one. */
 bool kpi_mm_prepare_huge(struct mm_struct *mm);
-/* Gives [start, start + pages) of private file memory pages of its own. */
+/*
+ * Gives a range of a private file mapping its own pages, in a process that is being restored. They
+ * may be zero-filled, so the caller must replace them, even if only some could be created.
+ */
 long kpi_mm_unshare(struct mm_struct *mm, u64 start, u64 pages);
 
 /* --- bringing pages back (mm_bring_back.c) --- */
@@ -215,11 +218,17 @@ bool kpi_page_unpack(const u8 *packed, size_t len, u8 *page);
  * the end.  -EAGAIN as above.
  */
 long kpi_mm_regions(struct mm_struct *mm, u64 start, struct kpi_region *out, u64 max, u64 *next);
-/*
- * The process whose address space has this number, in the first pid namespace; 0
- * if there is none.  Looks at all tasks.
- */
-u32 kpi_process_of(u64 mm);
+
+struct kpi_mm_owner {
+	u32 pid; /* in the initial PID namespace */
+	u32 job, job_pid; /* both 0 outside jobs */
+	bool is_current;
+	bool is_child_of_init; /* of its job's init */
+	u8 comm[16];
+};
+
+/* Describes the process that has this address space, or leaves `out` as it is if none has. */
+void kpi_mm_find_owner(u64 mm, struct kpi_mm_owner *out);
 /* Fills `out` and returns true if the pages of the task's process may be swapped out. */
 bool kpi_process_get(struct task_struct *task, struct kpi_process *out);
 /* The processes of this machine, `max` at most: how many. */

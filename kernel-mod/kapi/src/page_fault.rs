@@ -6,6 +6,9 @@ use crate::{
     raw,
 };
 
+/// The identity of the process that has an address space.
+pub use crate::raw::kpi_mm_owner as Owner;
+
 /// Most pages that are looked at, or put in, in one call.
 pub const AROUND_MAX: usize = raw::KPI_SWAP_MAX as usize;
 
@@ -56,11 +59,13 @@ impl<'a> PageFault<'a> {
         self.raw.mm
     }
 
-    /// The process whose address space it is, in the first pid namespace: not always the one that
-    /// touches it. 0 if it has just ended. Looks at all tasks.
-    pub fn process(&self) -> u32 {
-        // SAFETY: no condition on the caller.
-        unsafe { raw::kpi_process_of(self.raw.mm) }
+    /// The process that has the address space, or zeros if it has exited. If it is not the faulting
+    /// process, this searches all tasks.
+    pub fn owner(&self) -> Owner {
+        let mut owner = Owner::default();
+        // SAFETY: a writable structure.
+        unsafe { raw::kpi_mm_find_owner(self.raw.mm, &raw mut owner) };
+        owner
     }
 
     /// Whether the task may wait for the page. If not, `EAGAIN` has it try again later.

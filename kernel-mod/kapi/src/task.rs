@@ -86,13 +86,16 @@ unsafe impl Send for JobNamespaces {}
 unsafe impl Sync for JobNamespaces {}
 
 impl JobNamespaces {
-    /// Registers the namespaces of `init`, which is process 1 of `ns`. A balanced job gives its
-    /// number, under which [`crate::load::sample`] reports its processes.
-    pub fn register(init: &Task, ns: &PidNs, balanced: Option<u32>) -> Result<Self> {
-        let balanced = balanced.unwrap_or(0);
+    /// Registers the namespaces of `init`, which is process 1 of `ns`, as job `number`.
+    /// [`crate::load::sample`] reports the processes of balanced jobs.
+    pub fn register(init: &Task, ns: &PidNs, number: u32, is_balanced: bool) -> Result<Self> {
+        let balanced = if is_balanced { number } else { 0 };
         // SAFETY: a live task and a live namespace.
         let job = unsafe { raw::kpi_job_register(init.as_raw(), ns.0.as_ptr(), balanced) };
-        NonNull::new(job).map(Self).ok_or(Errno::ENOMEM)
+        let job = NonNull::new(job).ok_or(Errno::ENOMEM)?;
+        // SAFETY: a registered job.
+        unsafe { raw::kpi_job_set_number(job.as_ptr(), number) };
+        Ok(Self(job))
     }
 }
 

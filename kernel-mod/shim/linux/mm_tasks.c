@@ -7,6 +7,7 @@
 #include <linux/sched/signal.h>
 #include <linux/sched/task.h>
 
+#include "job_shim.h"
 #include "mm_shim.h"
 
 /*
@@ -21,23 +22,40 @@ static bool may_be_asked(struct task_struct *task)
 	       task->signal->oom_score_adj != OOM_SCORE_ADJ_MIN;
 }
 
-/* The address space is not looked into: it may be gone. */
-u32 kpi_process_of(u64 mm)
+/* The caller is in an RCU read section. The address space is only compared: it may be gone. */
+static struct task_struct *mm_user_of(u64 mm)
 {
 	struct task_struct *process, *task;
-	u32 found = 0;
 
-	if ((unsigned long)current->mm == mm)
-		return task_tgid_nr(current);
-	rcu_read_lock();
-	for_each_process_thread(process, task) {
-		if (!(task->flags & PF_KTHREAD) && (unsigned long)READ_ONCE(task->mm) == mm) {
-			found = task_tgid_nr(task);
-			break;
+	if (!(current->flags & PF_KTHREAD) && (unsigned long)current->mm == mm)
+		return current;
+	for_each_process_thread(process, task)
+		if (!(task->flags & PF_KTHREAD) && (unsigned long)READ_ONCE(task->mm) == mm)
+			return task;
+	return NULL;
+}
+
+void kpi_mm_find_owner(u64 mm, struct kpi_mm_owner *out)
+{
+	struct pid_namespace *ns;
+	struct task_struct *task;
+
+	guard(rcu)();
+	task = mm_user_of(mm);
+	if (!task || !pid_alive(task))
+		return;
+	out->pid = task_tgid_nr(task);
+	out->is_current = task == current;
+	kpi_task_comm(READ_ONCE(task->group_leader), out->comm);
+	/* A program may have created PID namespaces within its job's. */
+	for (ns = task_active_pid_ns(task); ns; ns = ns->parent) {
+		out->job = holon_job_number(ns);
+		if (out->job) {
+			out->job_pid = task_tgid_nr_ns(task, ns);
+			out->is_child_of_init = task_ppid_nr_ns(task, ns) == 1;
+			return;
 		}
 	}
-	rcu_read_unlock();
-	return found;
 }
 
 bool kpi_process_get(struct task_struct *task, struct kpi_process *out)

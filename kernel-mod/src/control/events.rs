@@ -95,31 +95,37 @@ pub(crate) fn emit(kind: u16, slot: u32, payload: &[u8]) {
     events.readable.wake_all();
 }
 
-/// So many words a second of what programs can cause without end.
+/// The most events per second that one [`Limit`] admits.
 const CAUSED_MAX: u64 = 64;
+const RECENT_LEN: usize = 256;
 
-/// Whether something that a program can cause without end may be told of now: once a second of each
-/// address space, so that one that goes on and on hides no other's only loss.
-pub(crate) fn may_tell_caused(space: u64) -> bool {
-    const SLOTS: usize = 256;
-    const LOW_BITS: u32 = 32;
-    static TOLD: [AtomicU64; SLOTS] = [const { AtomicU64::new(0) }; SLOTS];
-    static COUNT: AtomicU64 = AtomicU64::new(0);
+/// A rate limit for events that a program can cause at will. Each word has the current second in
+/// its upper half.
+pub(crate) struct Limit {
+    /// The keys that were seen, as a hash table without chaining.
+    recent: [AtomicU64; RECENT_LEN],
+    count: AtomicU64,
+}
 
-    let second = clock::now_ns() / 1_000_000_000;
-    let low = |number: u64| number & u64::from(u32::MAX);
-    // Structures are aligned.
-    let space = low(space >> 6);
-    let Some(told) = TOLD.get(space as usize % SLOTS) else { return false };
-    let this = second << LOW_BITS | space;
-    if told.swap(this, Ordering::Relaxed) == this {
-        return false;
+impl Limit {
+    pub(crate) const fn new() -> Self {
+        Self { recent: [const { AtomicU64::new(0) }; RECENT_LEN], count: AtomicU64::new(0) }
     }
-    let next = |count: u64| {
-        let so_far = if count >> LOW_BITS == second { low(count) } else { 0 };
-        (so_far < CAUSED_MAX).then_some(second << LOW_BITS | (so_far + 1))
-    };
-    COUNT.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
+
+    /// Admits each key once a second, so that one process cannot use up the limit.
+    pub(crate) fn admits(&self, key: u32) -> bool {
+        let second = (clock::now_ns() / 1_000_000_000) << u32::BITS;
+        let entry = second | u64::from(key);
+        let next = |count: u64| Some(count.max(second) + 1).filter(|n| *n <= second + CAUSED_MAX);
+        self.recent[key as usize % RECENT_LEN].swap(entry, Ordering::Relaxed) != entry
+            && self.count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
+    }
+}
+
+/// Applies the general [`Limit`]. The lowest six bits of `key` are ignored, as suits an address.
+pub(crate) fn may_tell_caused(key: u64) -> bool {
+    static LIMIT: Limit = Limit::new();
+    LIMIT.admits((key >> 6) as u32)
 }
 
 /// A peer came up.

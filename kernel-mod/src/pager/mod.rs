@@ -12,6 +12,7 @@
 //! The pool's lock is held while memory is allocated, which may wait for pages to go.
 
 mod fault;
+pub(crate) mod lost;
 pub(crate) mod pool;
 
 use kapi::page;

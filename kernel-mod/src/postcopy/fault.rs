@@ -9,15 +9,23 @@ use kapi::{
     Errno, Result,
 };
 use netproto::{msg::page::GetFlags, RequestId};
-use vm_remote::{fetch::Ask, retry::Step, tag::Tag, target::Loss};
+use vm_remote::{
+    fetch::Ask,
+    retry::Step,
+    tag::Tag,
+    target::{Loss, Phase},
+};
 
 use super::{
     fetch::{span, Found, Shard},
     get, knobs, stats,
-    target::{tell_lost, TargetSpace},
+    target::TargetSpace,
     Postcopy,
 };
-use crate::{control::events, pager::page_for};
+use crate::pager::{
+    lost::{self, Cause},
+    page_for,
+};
 
 /// Puts the page in, or has it come: then the access is to be tried again.
 pub(crate) fn page_fault(fault: PageFault<'_>, tag: Tag) -> Result {
@@ -44,14 +52,15 @@ fn answer(postcopy: &Postcopy, space: &TargetSpace, number: u64, fault: PageFaul
         Found::Here(request, page) => {
             return put_in(postcopy, space, (shard, request, page), fault)
         }
-        Found::Gone => {
-            if events::may_tell_caused(fault.space()) {
-                tell_lost(space, 1, Loss::Refused);
-            }
-            return Err(Errno::EIO);
+        Found::Gone => return fail(&fault, Cause::Refused(space.source)),
+        Found::TooLong => return fail(&fault, Cause::TimedOut),
+        _ if space.is_lost() => {
+            let cause = match space.state(|state| state.phase()) {
+                Phase::Lost(Loss::Refused) => Cause::Refused(space.source),
+                _ => Cause::PeerDown(space.source),
+            };
+            return fail(&fault, cause);
         }
-        Found::TooLong => return Err(Errno::EIO),
-        _ if space.is_lost() => return Err(Errno::EIO),
         Found::Coming(request) => request,
         Found::Nowhere => {
             let (fault, page) = match page_for(fault) {
@@ -65,6 +74,11 @@ fn answer(postcopy: &Postcopy, space: &TargetSpace, number: u64, fault: PageFaul
         }
     };
     wait(postcopy, space, (shard, request), fault)
+}
+
+fn fail(fault: &PageFault<'_>, cause: Cause) -> Result {
+    lost::report(fault, cause);
+    Err(Errno::EIO)
 }
 
 /// Waits for room in the table of requests. All threads of a process fault at once when it resumes.

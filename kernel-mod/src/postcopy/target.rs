@@ -327,7 +327,7 @@ impl Targets {
 }
 
 /// Tells the daemon that pages of a space can't be had.
-pub(super) fn tell_lost(space: &TargetSpace, pages: u64, why: Loss) {
+fn tell_lost(space: &TargetSpace, pages: u64, why: Loss) {
     let cause = match why {
         Loss::PeerDown => "is down",
         Loss::Refused => "no longer has them",

@@ -124,7 +124,7 @@ fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
         id: JobId(add.job),
         home,
         address: address.transpose()?,
-        _namespaces: JobNamespaces::register(&init, &ns, balance.then_some(add.job))?,
+        _namespaces: JobNamespaces::register(&init, &ns, add.job, balance)?,
         user: add.user,
         groups,
         init,

@@ -45,7 +45,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, print),
-            (9, 0xddd2_1a83_b6db_8dac),
+            (10, 0x1943_0cda_4c80_dcef),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }

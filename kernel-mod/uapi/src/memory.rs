@@ -24,10 +24,18 @@ pub const PAGE_LOST: u16 = 33;
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
 pub struct PageLost {
-    /// The process, in the first pid namespace: who touched the page.
+    /// The process that owns the page, in the initial PID namespace. Zero if it has exited.
     pub pid: U32,
     /// `LOST_*`.
     pub reason: U32,
+    /// Its job, or zero.
+    pub job: U32,
+    /// Its PID in that job.
+    pub job_pid: U32,
+    /// One if the running process made the access; zero for another process or a core dump.
+    pub is_own_access: U32,
+    /// Its name, terminated by a zero byte.
+    pub comm: [u8; 16],
 }
 
 /// Payload of [`MEMORY_LOST`].

@@ -9,7 +9,6 @@
 //! A page that was taken out of its batch is put in, or comes back: whoever waits for it meanwhile
 //! sleeps, and is woken by that.
 
-use holon_uapi::memory as uapi;
 use kapi::{
     page::Page,
     page_fault::{give_way, PageFault, Put},
@@ -21,7 +20,6 @@ use vm_remote::{
     gather::Gather,
     rswap::owner::{EntryId, FetchRefused, Loss, OpId, Stage},
 };
-use zerocopy::IntoBytes;
 
 use super::{
     ahead::{Ahead, Left},
@@ -30,7 +28,11 @@ use super::{
     state::{Batch, Fetch, OwnerDriver, State, PAGES},
     stats,
 };
-use crate::{control::events, pager::page_for, port::net::now, rswap::content};
+use crate::{
+    pager::{lost, page_for},
+    port::net::now,
+    rswap::content,
+};
 
 /// Where a page is on its way.
 #[derive(Clone, Copy)]
@@ -101,33 +103,16 @@ pub(crate) fn page_freed(entry: u32) {
     }
 }
 
-/// Tells the daemon that a process can't have a page of its own. Another one may have asked for it.
-#[inline(never)]
+/// Counts and reports an access that fails.
 fn tell_lost(fault: &PageFault<'_>, failed: &Failed) {
-    let (slot, reason) = match failed {
-        Failed::Lost(Loss::HolderDied(slot)) => (slot.get().into(), uapi::LOST_PEER_DOWN),
-        Failed::Lost(Loss::NotHeld(slot)) => (slot.get().into(), uapi::LOST_REFUSED),
-        Failed::Lost(Loss::Damaged(slot)) => (slot.get().into(), uapi::LOST_DAMAGED),
-        Failed::TooLong => (u32::MAX, uapi::LOST_TOO_LONG),
+    let cause = match *failed {
+        Failed::Lost(Loss::HolderDied(slot)) => lost::Cause::PeerDown(slot),
+        Failed::Lost(Loss::NotHeld(slot)) => lost::Cause::Refused(slot),
+        Failed::Lost(Loss::Damaged(slot)) => lost::Cause::Damaged(slot),
+        Failed::TooLong => lost::Cause::TimedOut,
     };
     stats::LOST.add(1);
-    // A program that handles the signal may try again without end.
-    if !events::may_tell_caused(fault.space()) {
-        return;
-    }
-    let pid = fault.process();
-    let cause = match failed {
-        Failed::Lost(Loss::HolderDied(_)) => "the node that held it is dead",
-        Failed::Lost(Loss::NotHeld(_)) => "the node that held it no longer has it",
-        Failed::Lost(Loss::Damaged(_)) => "the node that held it returned corrupt data",
-        Failed::TooLong => "no reply within swap/give_up_ms",
-    };
-    match slot {
-        u32::MAX => log::error!("process {pid} lost a swapped-out page: {cause}"),
-        _ => log::error!("process {pid} lost a swapped-out page: {cause} (slot {slot})"),
-    }
-    let lost = uapi::PageLost { pid: pid.into(), reason: reason.into() };
-    events::emit(uapi::PAGE_LOST, slot, lost.as_bytes());
+    lost::report(fault, cause);
 }
 
 fn span_until(end: Instant) -> core::time::Duration {

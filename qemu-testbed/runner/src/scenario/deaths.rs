@@ -9,6 +9,10 @@ use super::links::between;
 use super::swaps::{blast_names, holds_nothing, lend_on, Swapped, GIVEN_UP, LOOK, MIB};
 use crate::switch::Faults;
 
+/// The statuses of a job after `SIGABRT`, and after `SIGBUS` or `SIGSEGV`.
+const ABORTED: i32 = 134;
+const FAULTED: &[i32] = &[135, 139];
+
 /// The target dies while a process is handed to it: the process runs on where it was.
 pub(crate) fn target_killed(cluster: &mut Cluster) -> Result<()> {
     let job = cluster.run(1, &format!("-- {}", counting::command("/home/user/target.out")))?;
@@ -63,18 +67,20 @@ pub(crate) fn source_killed(cluster: &mut Cluster) -> Result<()> {
     holds_nothing(cluster, 1)
 }
 
-/// node2 fails with swapped pages of one restartable command and unfetched pages of two others.
+/// node2 fails with swapped pages of one restartable command and unfetched pages of three others.
 /// Two are restarted, without the child that has survived one of them. The third is not, because it
-/// is killed in between, and neither is a command that crashes without having lost anything.
+/// is killed in between, and the fourth aborts without having accessed a lost page. Nor is a
+/// command restarted that crashes without having lost anything.
 pub(crate) fn memory_lost_restart(cluster: &mut Cluster) -> Result<()> {
     let begin = |output| Swapped::begin_with(cluster, 1, output, MIB, "--restart exec");
     let moved = begin("/home/user/restart-moved.out")?;
     let killed = begin("/home/user/restart-killed.out")?;
+    let aborted = begin("/home/user/restart-aborted.out")?;
     cluster.sh(3, "sysctl -qw holon.postcopy.stream=0")?;
-    for id in [&moved.id, &killed.id] {
+    for id in [&moved.id, &killed.id, &aborted.id] {
         cluster.migrate(id, 2)?;
     }
-    for id in [&moved.id, &killed.id] {
+    for id in [&moved.id, &killed.id, &aborted.id] {
         cluster.fetched(1, id)?;
         cluster.migrate(id, 3)?;
     }
@@ -89,6 +95,9 @@ pub(crate) fn memory_lost_restart(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(1, &child)?;
     cluster.find(1, swapped.job, "sleep")?;
     cluster.kill(2)?;
+    cluster.sees_up(3, 2)?;
+    cluster.sh(3, "pkill -ABRT --newest -x touch")?;
+    ends_without_restart(cluster, aborted.job, &[ABORTED])?;
     for node in [1, 3] {
         // The processes may have crashed already.
         cluster.capture(node, LOOK)?;
@@ -98,7 +107,8 @@ pub(crate) fn memory_lost_restart(cluster: &mut Cluster) -> Result<()> {
             .then_some(()))
     })?;
     cluster.sh(1, &format!("clusterctl job kill {}", killed.job))?;
-    ends_without_restart(cluster, killed.job)?;
+    ends_without_restart(cluster, killed.job, FAULTED)?;
+    cluster.event(3, "memory-lost", &moved.id)?.context("no event names the moved process")?;
     for victim in [&moved, &swapped] {
         eventually(&format!("the restart of job {}", victim.job), GIVEN_UP + SOON, || {
             let row = cluster.json(1, &format!("job show {}", victim.job))?;
@@ -110,19 +120,20 @@ pub(crate) fn memory_lost_restart(cluster: &mut Cluster) -> Result<()> {
         ensure!(id != victim.id && all.len() == 1, "the old run has left processes: {all:?}");
         victim.end(cluster)?;
     }
-    ends_without_restart(cluster, cluster.run(1, "--restart exec -- sh -c 'kill -BUS $$'")?)?;
+    let unharmed = cluster.run(1, "--restart exec -- sh -c 'kill -BUS $$'")?;
+    ends_without_restart(cluster, unharmed, FAULTED)?;
     cluster.sh(3, "sysctl -qw holon.postcopy.stream=1")?;
     cluster.start(2)
 }
 
 /// Waits until a job of node1 has ended with a crash of its first run.
-fn ends_without_restart(cluster: &Cluster, job: u32) -> Result<()> {
+fn ends_without_restart(cluster: &Cluster, job: u32, statuses: &[i32]) -> Result<()> {
     let row = eventually(&format!("the end of job {job}"), SOON, || {
         let row = cluster.json(1, &format!("job show {job}"))?;
         ensure!(row["restarts"] == 0, "job {job} was restarted: {row}");
         Ok((row["state"] == "ended").then_some(row))
     })?;
-    ensure!(row["status"] == 135 || row["status"] == 139, "job {job} did not crash: {row}");
+    ensure!(statuses.iter().any(|it| row["status"] == *it), "job {job} did not crash: {row}");
     Ok(())
 }
 

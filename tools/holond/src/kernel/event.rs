@@ -1,5 +1,6 @@
 //! Decodes the events that the daemon reads from `/dev/holon`.
 
+use holon_api::ProcessId;
 use holon_uapi::event::{self as uapi, Head, PeerDown};
 use holon_uapi::memory;
 use holon_uapi::proc::{self, EvMigrated, EvProcess, EvRestore};
@@ -26,12 +27,37 @@ pub(crate) enum Event {
     Lost,
 }
 
+/// A failed access to a remote page.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Access {
+    /// The host PID of the process that owns the page.
+    pub(crate) pid: u32,
+    /// Its cluster-wide ID, if it belongs to a job.
+    pub(crate) process: Option<ProcessId>,
+    /// Its name, as in `/proc/PID/comm`.
+    pub(crate) name: String,
+    /// The process itself made the access, and may crash as a result.
+    pub(crate) is_own: bool,
+}
+
+impl From<&memory::PageLost> for Access {
+    fn from(lost: &memory::PageLost) -> Self {
+        let process = ProcessId { job: lost.job.get(), pid: lost.job_pid.get() };
+        let name = lost.comm.split(|byte| *byte == 0).next().unwrap_or_default();
+        Self {
+            pid: lost.pid.get(),
+            process: (process.job != 0).then_some(process),
+            name: name.escape_ascii().to_string(),
+            is_own: lost.is_own_access.get() != 0,
+        }
+    }
+}
+
 /// Remote memory that cannot be recovered.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Lost {
-    /// The host PID of the process that accessed it. `None` if it is all the memory that a
-    /// migration had yet to fetch.
-    pub(crate) pid: Option<u32>,
+    /// `None` if it is all the memory that a migration had yet to fetch.
+    pub(crate) access: Option<Access>,
     /// The node that had it, or `None` if it may still exist there.
     pub(crate) slot: Option<u32>,
     /// `LOST_*`.
@@ -84,13 +110,13 @@ fn one(head: &Head, payload: &[u8]) -> Option<Event> {
         uapi::MESSAGE => return Some(Event::Message(slot, payload.to_vec())),
         memory::PAGE_LOST => {
             let (lost, _) = memory::PageLost::read_from_prefix(payload).ok()?;
-            let (pid, reason) = (lost.pid.get(), lost.reason.get());
+            let (access, reason) = (Some(Access::from(&lost)), lost.reason.get());
             let slot = Some(slot).filter(|slot| *slot != u32::MAX);
-            return Some(Event::PageLost(Lost { pid: Some(pid), slot, reason }));
+            return Some(Event::PageLost(Lost { access, slot, reason }));
         }
         memory::MEMORY_LOST => {
             let (lost, _) = memory::MemoryLost::read_from_prefix(payload).ok()?;
-            let lost = Lost { pid: None, slot: Some(slot), reason: lost.reason.get() };
+            let lost = Lost { access: None, slot: Some(slot), reason: lost.reason.get() };
             return Some(Event::PageLost(lost));
         }
         _ => {}
@@ -180,11 +206,14 @@ mod tests {
     }
 
     #[test]
-    fn lost_memory_has_a_reason() {
-        let payload = [7, memory::LOST_DAMAGED].map(U32::new);
-        let (events, _) = decode(&record(memory::PAGE_LOST, 0, payload.as_bytes()));
+    fn a_lost_page_has_a_process_and_a_reason() {
+        let numbers = [7, memory::LOST_DAMAGED, 3, 65_540, 1].map(U32::new);
+        let payload = [numbers.as_bytes(), b"make\0an old name"].concat();
+        let (events, _) = decode(&record(memory::PAGE_LOST, 0, &payload));
         let Some(Event::PageLost(lost)) = events.first() else { panic!("{events:?}") };
-        assert_eq!((lost.pid, lost.slot), (Some(7), Some(2)));
+        let process = Some(ProcessId { job: 3, pid: 65_540 });
+        let access = Access { pid: 7, process, name: "make".into(), is_own: true };
+        assert_eq!((&lost.access, lost.slot), (&Some(access), Some(2)));
         assert_eq!(lost.text(), "its remote memory came back corrupted");
     }
 

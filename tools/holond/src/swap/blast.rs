@@ -32,12 +32,6 @@ impl Named {
     }
 }
 
-/// Looks up a process by its host PID.
-pub(crate) fn name(jobs: &Jobs, pid: u32) -> Named {
-    let row = inventory::numbered_rows(jobs).remove(&pid);
-    of_row(row.as_ref(), pid)
-}
-
 fn of_row(row: Option<&ProcessRow>, pid: u32) -> Named {
     match row {
         Some(row) => Named { process: Some(row.id), command: row.command.clone() },

@@ -65,11 +65,8 @@ fn tell(jobs: &Jobs, slot: u32, why: &str, hurt: HashMap<u32, (blast::Named, u64
     }
 }
 
-/// Records that a process has lost memory, and logs the event.
+/// Logs that a process has lost memory.
 pub(crate) fn note_lost(jobs: &Jobs, named: &blast::Named, slot: Option<u32>, reason: String) {
-    if let Some(process) = named.process {
-        jobs.memory_victims.add(process);
-    }
     jobs.node.note(EventRow {
         kind: MEMORY_LOST.into(),
         process: named.process,
