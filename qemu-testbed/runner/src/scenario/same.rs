@@ -25,6 +25,7 @@ pub(super) const ALL: &[Scenario] = &[
     long("same-groups", restored::groups),
     long("move-stopped", restored::stopped_on_return),
     long("move-many-mappings", restored::many_mappings),
+    long("move-mapping-requests", restored::mapping_requests),
 ];
 
 const DIR: &str = "/srv/same";
