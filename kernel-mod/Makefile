@@ -100,6 +100,11 @@ $(RUST_OBJ): rust
 ifeq ($(PROFILE),release)
 	sh $(SRC)/shim/probe/frames.sh $@.tmp $(FRAME_LEN_MAX)
 	sh $(SRC)/shim/probe/depth.sh $@.tmp 5rswap5owner5fault $(FAULT_DEPTH_MAX)
+else
+# Without LTO, generic functions remain whose names are too long for objtool and kallsyms.
+	nm $@.tmp | awk 'length($$3) > 400 && !seen[$$3]++ { print $$3, substr($$3, 1, 380) "_" NR }' \
+		>$@.names
+	objcopy --redefine-syms=$@.names $@.tmp
 endif
 	cmp -s $@.tmp $@ && rm $@.tmp || mv $@.tmp $@
 endif
