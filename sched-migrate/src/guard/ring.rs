@@ -64,7 +64,7 @@ pub(super) fn enter(args: &[u64; 6], caller: &dyn Caller) -> Verdict {
 
 fn check(request: &RingRequest, caller: &dyn Caller) -> Option<Verdict> {
     let RingRequest { opcode, fd, is_fixed_file, off, addr, len } = *request;
-    let home_if = |is_so: bool| is_so.then_some(Verdict::Home(Cause::Network));
+    let home_if = |is_so: bool| if is_so { Some(Verdict::Home(Cause::Network)) } else { None };
     let like = |call, third| check_proxies(call, &[fd.into(), addr, third, 0, 0, 0], caller);
     match opcode {
         SOCKET => home_if(!caller.has_own_network(fd)),

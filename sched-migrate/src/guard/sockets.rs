@@ -16,16 +16,23 @@ pub(super) fn is_forwarded(args: &[u64; 6], caller: &dyn Caller) -> bool {
     caller.can_forward_socket(family, kind & TYPE_MASK, protocol)
 }
 
-/// Whether `socket` needs the home in a job that is not balanced. Such a job sees the devices of
-/// the node that it runs on, and so gets that node's device events.
-pub(super) fn needs_home(args: &[u64; 6], caller: &dyn Caller) -> bool {
+/// Decides on `socket` in a job that is not balanced.
+pub(super) fn create_unbalanced(args: &[u64; 6], caller: &dyn Caller) -> Verdict {
     const AF_NETLINK: u32 = 16;
+    const AF_ALG: u32 = 38;
+    const NETLINK_AUDIT: u32 = 9;
     const NETLINK_KOBJECT_UEVENT: u32 = 15;
     let [family, _, protocol, ..] = args.map(int);
-    (family, protocol) != (AF_NETLINK, NETLINK_KOBJECT_UEVENT)
-        && !is_forwarded(args, caller)
-        && !caller.has_own_network(family)
-        && !caller.is_sandboxed()
+    if is_forwarded(args, caller) || caller.has_own_network(family) || caller.is_sandboxed() {
+        return Verdict::Local;
+    }
+    match (family, protocol) {
+        // Such a job sees the devices of the node that it runs on.
+        (AF_NETLINK, NETLINK_KOBJECT_UEVENT) => Verdict::Local,
+        // These work on any node, but keep the process there.
+        (AF_NETLINK, NETLINK_AUDIT) | (AF_ALG, _) => Verdict::PreferHome(Cause::Pins),
+        _ => Verdict::Home(Cause::Network),
+    }
 }
 
 /// Whether the kernel would apply a socket ioctl to this node without asking the proxy: those for
@@ -64,7 +71,9 @@ fn is_daemon(address: u64, len: u32, caller: &dyn Caller) -> Option<bool> {
     const SOCKADDR_UN_LEN: usize = 110;
     let mut buffer = [0; SOCKADDR_UN_LEN];
     let name = buffer.get_mut(..usize::try_from(len).ok()?)?;
-    caller.read(address, name).then_some(())?;
+    if !caller.read(address, name) {
+        return None;
+    }
     let (family, rest) = name.split_first_chunk()?;
     let path = rest.split(|byte| *byte == 0).next()?;
     let file = path.rsplit(|byte| *byte == b'/').next()?;
@@ -113,10 +122,13 @@ fn has_only_queries(address: u64, len: u64, total: u64, caller: &dyn Caller) -> 
 
 /// Other messages can contain PIDs and descriptors.
 fn is_query(kind: u64, flags: u64) -> bool {
+    const NLMSG_MIN_TYPE: u64 = 16;
     const SOCK_DIAG_BY_FAMILY: u64 = 20;
     const RTM_GETNSID: u64 = 90;
     const NLM_F_CREATE: u64 = 0x400;
     match kind {
+        // Control messages reach no handler.
+        ..NLMSG_MIN_TYPE => true,
         // `RTM_NEWADDR` has the same number. It names no process, so a mistake does no harm.
         SOCK_DIAG_BY_FAMILY => flags & NLM_F_CREATE == 0,
         RTM_GETNSID => false,

@@ -321,6 +321,7 @@ fn only_netlink_queries_are_forwarded() {
         assert_eq!(send(name, &[NETLINK, 64, 32], get_link, set_link), home);
         assert_eq!(send(name, &[NETLINK, 64, 16], get_link, set_link), Local);
         assert_eq!(send(name, &[NETLINK, 64, 16], header(90, 16), 0), home);
+        assert_eq!(send(name, &[NETLINK, 64, 16], header(1, 16), 0), Local);
         assert_eq!(send(name, &[PIPE, 64, 16], set_link, 0), Local);
     }
     for (name, args) in [("sendmsg", [NETLINK, 0, 0]), ("writev", [NETLINK, 32, 2])] {
@@ -364,5 +365,6 @@ fn sockets_without_a_proxy_are_created_at_home() {
     let verdict = |name, args: &[u64]| check_unbalanced(&syscall(name, args), &MOVED);
     assert_eq!(verdict("socket", &[2, 0x8_0001]), Local);
     assert_eq!(verdict("socket", &[16, 3, 15]), Local);
+    assert_eq!(verdict("socket", &[16, 3, 9]), PreferHome(Cause::Pins));
     assert_eq!(verdict("ioctl", &[PIPE, 0x89a0]), Home(Cause::Network));
 }

@@ -42,7 +42,7 @@ pub fn check_unbalanced(syscall: &Syscall, caller: &dyn Caller) -> Verdict {
         Call::mmap if arguments::maps_too_much_to_copy(&syscall.args) => {
             Verdict::PreferHome(Cause::Pins)
         }
-        Call::socket if sockets::needs_home(&syscall.args, caller) => Verdict::Home(Cause::Network),
+        Call::socket => sockets::create_unbalanced(&syscall.args, caller),
         Call::ioctl
             if sockets::bypasses_proxy(second) && caller.file(first) == FileClass::Remote =>
         {
