@@ -47,7 +47,7 @@ int holon_task_work_init(void)
 	put_task_struct(thread);
 	if (task_work_closed)
 		return 0;
-	pr_err("holon: this kernel's task work is not supported; use one that exports task_work_add\n");
+	pr_err("holon: unknown form of task work; use a kernel that exports task_work_add\n");
 	return -EOPNOTSUPP;
 }
 

@@ -131,8 +131,10 @@ pub(crate) fn attributes(seen: &RawAttributes) -> Attributes {
         mm_flags: seen.mm_flags,
         may_use_amx: [seen.may_use_amx != 0, seen.guests_may_use_amx != 0],
         chooses_timer_ids: seen.chooses_timer_ids != 0,
-        audit: (seen.has_audit_ids != 0)
-            .then_some(AuditIds { login_uid: seen.login_uid, session: seen.audit_session }),
+        audit: match seen.has_audit_ids {
+            0 => None,
+            _ => Some(AuditIds { login_uid: seen.login_uid, session: seen.audit_session }),
+        },
     }
 }
 

@@ -31,7 +31,7 @@ fn describe(holder: Holder<'_>, file: &FileRef) -> Result<FileKind, Refusal> {
     timer.map(FileKind::TimerFd).ok_or(Refusal::Because(Fact::OddTimerFd))
 }
 
-/// Corrects the flags that a restored timer shows. The restorer has armed even a relative timer with
+/// Corrects the flags that a restored timer shows. The restorer arms even a relative timer with
 /// an absolute time, so that the duration of the restore does not delay it.
 #[inline(never)]
 pub(super) fn restore_flags(file: FileRef, timer: &TimerFd) -> kapi::Result<FileRef> {
