@@ -64,7 +64,9 @@ CARGO_CONFIG := $(if $(VENDOR),--offline --config 'source.crates-io.replace-with
 KBUILD := $(MAKE) -C $(KDIR) M=$(SRC) MO=$(KOUT) HOLON_RUST_OBJ=$(RUST_OBJ)
 # On users' machines a warning of a compiler that we have not seen must not cost them the module.
 ifndef OBJECTS
-KBUILD += CONFIG_OBJTOOL_WERROR=y HOLON_WERROR=-Werror
+KBUILD += HOLON_WERROR=-Werror
+# Without LTO, objtool cannot see that Rust's allocation error handler does not return.
+KBUILD += CONFIG_OBJTOOL_WERROR=$(if $(filter release,$(PROFILE)),y)
 endif
 # Debug information takes much of the time, and is stripped from holon.ko anyway.
 ifndef DEBUG_INFO
