@@ -281,13 +281,18 @@ static int socket_ioctl(struct file *file, const struct kpi_socket_call *call, u
 	return copy_from_user(result->at, scratch, len) ? -ENOMEM : 0;
 }
 
-/* The kernel checks these against the credentials of the attempt. */
+/* The caller's node has rejected false IDs. Those that the attempt may not claim become its own. */
 static void socket_put_credentials(struct holon_socket_credentials *to, const u8 *from)
 {
 	memcpy(to, from, sizeof(*to));
 	to->header = (struct cmsghdr){ CMSG_LEN(sizeof(to->ids)), SOL_SOCKET, SCM_CREDENTIALS };
-	if (!to->ids.pid || (current->flags & PF_KTHREAD))
+	if (!to->ids.pid || (current->flags & PF_KTHREAD) ||
+	    !cap_raised(current_cap(), CAP_SYS_ADMIN))
 		to->ids.pid = task_tgid_vnr(current);
+	if (!cap_raised(current_cap(), CAP_SETUID))
+		to->ids.uid = __kuid_val(current_uid());
+	if (!cap_raised(current_cap(), CAP_SETGID))
+		to->ids.gid = __kgid_val(current_gid());
 }
 
 /*

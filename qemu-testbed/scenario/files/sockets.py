@@ -225,7 +225,7 @@ def low_water_mark(s: Stage) -> None:
 @case
 def invalid_options_fail_as_at_home(s: Stage) -> None:
     begin(s)
-    errors = """[getattr(libc, call)(end.fileno(), level, 200, *rest) and ctypes.get_errno()
+    errors = """[getattr(libc, call)(end.fileno(), level, 250, *rest) and ctypes.get_errno()
         for libc in [c_library()] for end in map(socket, (AF_UNIX, AF_INET, AF_INET6))
         for level in (0, SOL_SOCKET, SOL_TCP, 999) for call, *rest in (
             ('getsockopt', None, None), ('getsockopt', None, ctypes.byref(ctypes.c_int(-1))),
