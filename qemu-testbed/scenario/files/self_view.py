@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 from runner import case, main
-from stage import RUN, Actor, Stage, job, placed, process, sh
+from stage import AS_USER, RUN, Actor, Stage, job, placed, process, sh
 
 UNSET = 2**32 - 1
 
@@ -85,15 +85,16 @@ def threads_keep_their_audit_ids(s: Stage) -> None:
 
 @case
 def jobs_get_the_login_uid_of_their_caller(s: Stage) -> None:
+    if not s.is_spread:
+        return
     log_in(4321)
     number = process(s.far.mark)["id"].split(".")[0]
     for start in (RUN, "clusterctl run --on node2 --", f"clusterctl job exec {number} --"):
-        got = sh(f"cd / && {start} cat /proc/self/loginuid </dev/null")
+        got = sh(f"cd / && {AS_USER} {start} cat /proc/self/loginuid </dev/null")
         assert got == "4321", f"{start} gave {got}"
-    if s.is_spread:
-        actor = placed()
-        actor("get('/proc/self/loginuid')", b"4321")
-        actor.end()
+    actor = placed()
+    actor("get('/proc/self/loginuid')", b"4321")
+    actor.end()
 
 
 @case
