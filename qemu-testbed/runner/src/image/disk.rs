@@ -34,11 +34,16 @@ pub(crate) struct Image {
 
 impl Image {
     /// Kernel parameters that detect memory corruption, by Rust code too, which KASAN does not
-    /// instrument. Red zones and poison catch bad writes, and KFENCE samples bad reads. The flag U
-    /// is left out because it walks the stack at every allocation.
+    /// instrument. Red zones and poison catch bad writes, and KFENCE samples bad reads.
+    ///
+    /// A debugged cache has no fast path, so only those are listed from which the module allocates
+    /// or whose objects it keeps. The flag U is left out because it walks the stack each time.
     pub(crate) fn debug_args(&self) -> &'static str {
         match self.slab_debug {
-            true => " slab_debug=FZP kfence.sample_interval=10",
+            true => {
+                " slab_debug=FZP,kmalloc-*,holon*,cred,pid*,task_struct,mm_struct,TCP*,UNIX* \
+                 kfence.sample_interval=50"
+            }
             false => "",
         }
     }
