@@ -26,7 +26,9 @@ const PAUSE: Duration = Duration::from_ms(10_000);
 pub struct Progress {
     /// The moment.
     pub at: Instant,
-    /// The total number of pages evicted until then.
+    /// The NUMA nodes that are short of memory, one bit each.
+    pub nodes: u64,
+    /// The total number of pages evicted from these nodes until then.
     pub evicted: u64,
 }
 
@@ -38,6 +40,8 @@ pub struct Patience {
     evicted: u64,
     /// The end of the last wait, if it was useless.
     given_up: Option<Progress>,
+    /// The NUMA nodes of the latest useless waits in a row.
+    exhausted: u64,
 }
 
 impl Default for Patience {
@@ -50,15 +54,17 @@ impl Patience {
     /// No shortage has occurred yet.
     #[must_use]
     pub const fn new() -> Self {
-        Self { began: Instant::ZERO, last: Instant::ZERO, evicted: 0, given_up: None }
+        Self { began: Instant::ZERO, last: Instant::ZERO, evicted: 0, given_up: None, exhausted: 0 }
     }
 
     /// Whether the notifier should wait. If not, it must report no progress, without sleeping.
     #[must_use]
     pub fn should_wait(&self, now: Progress, scale: u64) -> bool {
         self.given_up.is_none_or(|then| {
-            let has_recovered = now.evicted.saturating_sub(then.evicted) >= PACE;
-            has_recovered || now.at.since(then.at) > PAUSE.times(scale)
+            let has_recovered =
+                now.nodes == then.nodes && now.evicted.saturating_sub(then.evicted) >= PACE;
+            let is_untried = now.nodes & !self.exhausted != 0;
+            has_recovered || is_untried || now.at.since(then.at) > PAUSE.times(scale)
         })
     }
 
@@ -73,6 +79,10 @@ impl Patience {
         let late = now.at.since(self.began).as_ns().saturating_sub(GRACE.times(scale).as_ns());
         let seconds = late / 1_000_000_000 / scale.max(1);
         let was_useful = evicted > 0 && self.evicted >= seconds.saturating_mul(PACE);
+        if self.given_up.is_none_or(|then| before.at.since(then.at) > PAUSE.times(scale)) {
+            self.exhausted = 0;
+        }
+        self.exhausted |= now.nodes;
         self.given_up = (!was_useful).then_some(now);
         evicted.max(1)
     }
@@ -87,17 +97,18 @@ mod tests {
         patience: Patience,
         scale: u64,
         ms: u64,
+        nodes: u64,
         evicted: u64,
     }
 
     impl Machine {
         fn new(scale: u64) -> Self {
-            Self { patience: Patience::new(), scale, ms: 0, evicted: 0 }
+            Self { patience: Patience::new(), scale, ms: 0, nodes: 1, evicted: 0 }
         }
 
         fn now(&self) -> Progress {
             let at = Instant::ZERO.after(Duration::from_ms(1_000_000 + self.ms));
-            Progress { at, evicted: self.evicted }
+            Progress { at, nodes: self.nodes, evicted: self.evicted }
         }
 
         /// One call of the notifier, whose wait would take `ms` and evict `pages`.
@@ -151,6 +162,16 @@ mod tests {
         machine.ms += 8_000;
         machine.evicted += 10;
         assert!(machine.kills(1_000, 0));
+    }
+
+    #[test]
+    fn each_numa_node_gets_one_wait() {
+        let mut machine = Machine::new(1);
+        let kills = [(1, 9_000), (2, 0), (1, 9_000), (2, 0)].map(|state| {
+            (machine.nodes, machine.evicted) = state;
+            machine.kills(1_000, 0)
+        });
+        assert_eq!(kills, [false, false, true, true]);
     }
 
     #[test]

@@ -187,7 +187,7 @@ pub(super) fn out_of_memory() -> u64 {
     if knobs::scope() == knobs::Scope::None || nodes == Nodes::NONE {
         return 0;
     }
-    let progress = || Progress { at: now(), evicted: GONE.sum(nodes) };
+    let progress = || Progress { at: now(), nodes: nodes.bits(), evicted: GONE.sum(nodes) };
     let (before, scale) = (progress(), timescale().min(LAST_CALL_SCALE_MAX));
     if !base.patience.lock().should_wait(before, scale.into()) {
         return 0;

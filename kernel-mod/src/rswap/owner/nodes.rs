@@ -35,6 +35,10 @@ impl Nodes {
         Self(nodes_short())
     }
 
+    pub(super) fn bits(self) -> u64 {
+        self.0
+    }
+
     /// The lowest of them.
     pub(super) fn first(self) -> Option<u32> {
         (self.0 != 0).then_some(self.0.trailing_zeros())
