@@ -19,7 +19,7 @@ use holon_api::arg::Arg;
 use listing::Listing;
 use nix::fcntl::{Flock, FlockArg};
 use nix::time::ClockId;
-use restore::Parent;
+use restore::{Kind, Parent};
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, File};
@@ -106,9 +106,9 @@ struct Index {
     originals: Originals,
     #[serde(default)]
     parents: Vec<Parent>,
-    /// The files that are directly in one of `parents`, with the type bits of their modes.
+    /// The files that are directly in one of `parents`.
     #[serde(default)]
-    nested: Vec<(Arg, u32)>,
+    nested: Vec<(Arg, Kind)>,
     /// When the save began, if that was in `boot`.
     #[serde(default)]
     began: Option<Uptime>,
@@ -202,9 +202,11 @@ impl Store {
             }
         }
         let stores = self.dir.parent().into_iter().flat_map(super::periodic::numbered);
-        let others = stores.filter(|it| it.1 != self.dir).map(|it| stored_len(&it.1));
+        let others = stores.filter(|it| it.1 != self.dir).map(|it| stored_len(&it.1, "tar"));
         let len = listings.iter().map(Listing::archive_len).sum();
-        check_space(&self.dir, space_needed(len, stored_len(&self.dir), others.max().unwrap_or(0)))
+        let needed = space_needed(len, stored_len(&self.dir, "tar"), others.max().unwrap_or(0));
+        // A save in progress has taken some of that already.
+        check_space(&self.dir, needed.saturating_sub(stored_len(&self.dir, "new")))
             .context("its user's temporary files cannot be saved, which takes twice their size")
     }
 
@@ -248,7 +250,7 @@ impl Store {
             for (path, data) in &listing.files {
                 files.push((path.as_os_str().into(), Identity::of(data)));
                 if path.parent().is_some_and(|it| of_root.contains(it)) {
-                    nested.push((path.as_os_str().into(), data.mode() & libc::S_IFMT));
+                    nested.push((path.as_os_str().into(), Kind::of(path, data)));
                 }
             }
             parents.extend(listing.parents);
@@ -296,8 +298,10 @@ impl Store {
 
     /// Puts the files back, if the machine has booted since they were last there.
     pub(super) fn restore(&self) -> Result<Originals> {
-        if !self.dir.exists() {
-            return Ok(Originals::default());
+        // The usual case takes no lock, so that jobs can leave while a save is running.
+        let Some(index) = read_index(&self.dir)? else { return Ok(Originals::default()) };
+        if index.boot == self.boot && index.pending.is_empty() {
+            return Ok(index.originals);
         }
         let _lock = self.lock()?;
         self.restore_locked()
@@ -325,8 +329,10 @@ impl Store {
     }
 }
 
-fn stored_len(store: &Path) -> u64 {
+fn stored_len(store: &Path, extension: &str) -> u64 {
     let entries = fs::read_dir(store).into_iter().flatten().flatten();
+    let entries =
+        entries.filter(|entry| entry.path().extension().is_some_and(|it| it == extension));
     entries.flat_map(|entry| entry.metadata()).map(|data| data.len()).sum()
 }
 

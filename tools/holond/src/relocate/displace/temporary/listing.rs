@@ -20,6 +20,8 @@ const ENTRIES_MAX: usize = 100_000;
 /// How deep the directories of other users are searched. Each level takes a descriptor, and they
 /// must not be able to make the walk fail.
 const FOREIGN_DEPTH_MAX: usize = 256;
+/// `tar` cannot read a file with a longer path. This also limits the memory for a deep tree.
+const PATH_LEN_MAX: usize = 4095;
 /// The size of an entry's headers in an archive, without its path and extended attributes.
 const HEADER_LEN: u64 = 2048;
 
@@ -84,10 +86,13 @@ impl Listing {
             if data.file_type().is_socket() || levels.len() == 1 && is_of_system(&path, &data) {
                 continue;
             }
+            let is_too_long = path.as_os_str().len() > PATH_LEN_MAX;
             let role = if above == Role::Kept || data.uid() == account.uid {
-                if let Some(why) = obstacle(above, &data, account) {
+                let why = is_too_long.then_some("its path is too long");
+                if let Some(why) = why.or(obstacle(above, &data, account)) {
                     listing.problem.get_or_insert_with(|| {
-                        format!("{} cannot be kept across a reboot, because {why}", path.display())
+                        let path = path.to_string_lossy();
+                        format!("{path:.512} cannot be kept across a reboot, because {why}")
                     });
                     continue;
                 }
@@ -98,7 +103,8 @@ impl Listing {
             } else {
                 Role::Foreign
             };
-            if data.is_dir() && (role != Role::Foreign || levels.len() < FOREIGN_DEPTH_MAX) {
+            let is_too_deep = role == Role::Foreign && levels.len() >= FOREIGN_DEPTH_MAX;
+            if data.is_dir() && !is_too_long && !is_too_deep {
                 levels.push(Level::new(path, file, role)?);
             }
         }

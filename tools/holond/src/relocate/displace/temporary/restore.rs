@@ -7,13 +7,13 @@ use super::{read_index, run, Index, Originals, Store};
 use crate::relocate::check::link_to;
 use crate::relocate::digest::path_of;
 use crate::relocate::displace::identity::Identity;
-use anyhow::{bail, ensure, Context, Result};
+use anyhow::{bail, Context, Result};
 use holon_api::arg::Arg;
 use nix::errno::Errno;
 use nix::fcntl::{openat2, renameat2, OFlag, OpenHow, RenameFlags, ResolveFlag, AT_FDCWD};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File, Metadata, Permissions};
 use std::os::unix::fs::{chown, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -49,6 +49,21 @@ impl Parent {
             Err(Errno::EEXIST) => Ok(()),
             renamed => Ok(renamed?),
         }
+    }
+}
+
+/// What the owner of a file cannot change without write access to its directory.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Kind {
+    file_type: u32,
+    uid: u32,
+    link: Option<Arg>,
+}
+
+impl Kind {
+    pub(super) fn of(path: &Path, data: &Metadata) -> Self {
+        let link = fs::read_link(path).ok().map(|target| target.as_os_str().into());
+        Self { file_type: data.mode() & libc::S_IFMT, uid: data.uid(), link }
     }
 }
 
@@ -90,8 +105,8 @@ fn rename_new(from: &Path, to: &Path) -> nix::Result<()> {
     renameat2(AT_FDCWD, from, AT_FDCWD, to, RenameFlags::RENAME_NOREPLACE)
 }
 
-/// An entry to restore with its contents, and its file type if it is in a [`Parent`].
-type Missing = (PathBuf, Option<u32>);
+/// An entry to restore with its contents, and its kind if it is in a [`Parent`].
+type Missing = (PathBuf, Option<Kind>);
 
 impl Store {
     pub(super) fn restore_locked(&self) -> Result<Originals> {
@@ -115,11 +130,11 @@ impl Store {
     /// Returns the entries whose names are taken.
     fn restore_in(&self, top: &Path, index: &mut Index) -> Result<Vec<Arg>> {
         let (mut missing, mut taken) = (Vec::new(), Vec::new());
-        let nested: HashMap<_, _> = index.nested.iter().map(|it| (path_of(&it.0), it.1)).collect();
+        let nested: HashMap<_, _> = index.nested.iter().map(|it| (path_of(&it.0), &it.1)).collect();
         for (number, (path, saved)) in index.files.iter().enumerate() {
             let is_done = index.boot == self.boot && !index.pending.contains(path);
             let path = path_of(path);
-            let kind = nested.get(path).copied().filter(|_| path.starts_with(top));
+            let kind = nested.get(path).copied().filter(|_| path.starts_with(top)).cloned();
             if is_done || path != top && path.parent() != Some(top) && kind.is_none() {
                 continue;
             }
@@ -165,7 +180,7 @@ impl Store {
         index: &mut Index,
     ) -> Result<Vec<Arg>> {
         // The outer directory stays root's, so that the user cannot replace what is directly in it.
-        let (inner, held, uid) = (staging.join("files"), staging.join("entry"), self.account.uid);
+        let (inner, uid) = (staging.join("files"), self.account.uid);
         fs::create_dir(&inner)?;
         chown(&inner, Some(uid), None)?;
         fs::set_permissions(&inner, Permissions::from_mode(0o700))?;
@@ -183,7 +198,7 @@ impl Store {
             parent.create(top, staging)?;
         }
         let mut taken = Vec::new();
-        for (path, kind) in missing {
+        for (number, (path, kind)) in missing.iter().enumerate() {
             let from = Place::below(&inner, path.strip_prefix(top)?, uid)?;
             // It may have been deleted between the listing and `tar`.
             let Some(from) = from.filter(|it| Identity::at(&it.path).is_some()) else { continue };
@@ -191,14 +206,14 @@ impl Store {
                 taken.push(path.as_os_str().into());
                 continue;
             };
+            let held = staging.join(number.to_string());
             rename_new(&from.path, &held)?;
             // The user must not get, say, a link into a directory that only root can write to.
-            let data = fs::symlink_metadata(&held)?;
-            ensure!(
-                kind.is_none_or(|kind| (kind, uid) == (data.mode() & libc::S_IFMT, data.uid())),
-                "the archive has another kind of file for {}",
-                path.display()
-            );
+            let found = Kind::of(&held, &fs::symlink_metadata(&held)?);
+            if kind.as_ref().is_some_and(|kind| *kind != found) {
+                log::warn!("{path:?} is not restored, because it was replaced while it was copied");
+                continue;
+            }
             rename_new(&held, &to.path)?;
         }
         Ok(taken)

@@ -137,7 +137,34 @@ fn a_file_in_a_directory_of_root_does_not_come_back_as_a_link() {
     let (_dir, mut store) = saved_below_root();
     sh(&store, "ln -sf x a/b/d; chown -h nobody: a/b/d; tar -cf ../store/tmp.tar a/b/d");
     reboot(&mut store);
-    assert!(store.restore().is_err() && !store.tops[0].join("a/b/d").is_symlink());
+    store.restore().expect("restored");
+    sh(&store, "test -d a/b; test ! -L a/b/d");
+}
+
+#[test]
+fn a_link_in_a_directory_of_root_does_not_get_another_target() {
+    let (_dir, mut store) = saved();
+    sh(&store, "mkdir d; cp -a link d/same; cp -a link d/other");
+    store.save().expect("saved");
+    sh(&store, "ln -sf y d/other; chown -h nobody: d/other; tar -cf ../store/tmp.tar d/*");
+    reboot(&mut store);
+    store.restore().expect("restored");
+    assert_eq!(sh(&store, "readlink d/*"), "x\n");
+}
+
+#[test]
+fn a_path_that_is_too_long_for_tar_is_refused() {
+    let (_dir, store) = saved();
+    let path = format!("/{}", "n".repeat(255)).repeat(20);
+    sh(&store, &format!("mkdir -p deep{path}; chown -R nobody: deep"));
+    assert!(refusal(&store).ends_with("too long"));
+}
+
+#[test]
+fn a_check_does_not_wait_for_a_save() {
+    let (_dir, store) = saved();
+    let _saving = store.lock().expect("locked");
+    store.check(false).expect("checked");
 }
 
 #[test]
