@@ -101,6 +101,8 @@ def other_user():
 
     with idle_job() as job:
         same(seen(f"job exec {job}"), "hi fifo user unset")
+        # The surrogate that this leaves has other limits.
+        sh(f"clusterctl migrate {job} --to node2")
         same(sh(f"clusterctl job exec {job} sh -c 'ulimit -Sn; ulimit -Hn'"), "321\n654")
     same(seen("run --uid user --"), "hi fifo user set")
     same(seen("run --"), "hi character special file root set")

@@ -272,6 +272,12 @@ def logout():
         eventually("the logout", lambda: "sshd" not in sessions())
         same((sessions(), shared.exists(), runtime.exists()), ({"holon-session"}, True, True))
         same(sh("loginctl show-user -P Linger user"), "no")
+        # A shutdown stops the session only after it has saved the files.
+        leader = sh("systemctl show -P MainPID holon-session@1000")
+        scope = Path(sh(f"cat /proc/{leader}/cgroup")).name
+        link = f"holon-order-{scope}.service"
+        eventually(link, lambda: link in sh("systemctl show -P After holond-shutdown"))
+        assert scope in sh(f"systemctl is-active {link} && systemctl show -P After {link}").split()
 
     def end_job():
         sh(f"clusterctl job kill {processes('sleep 9003')[0]['job']}")

@@ -142,8 +142,7 @@ fn format_3() {
     let script = "sh -c 'f=$(mktemp); for i in $(seq 90); do echo $i >>$f; sleep 1; done; \
                   seq 90 | cmp - $f && echo whole'";
     let killed = json!({"output": null, "oom_kills": 1});
-    let limited = json!({"name": "nightly",
-                         "resources": {"memory_bytes": 64 << 20, "cpu_percent": 100}});
+    let limited = json!({"name": "nightly", "memory_bytes": 64 << 20, "cpu_percent": 100});
     let server = json!({"home": "node3", "balance": null, "name": "web", "portable": true,
                         "moves": 1, "addresses": ["10.77.0.110/24"]});
     let expected = json!([

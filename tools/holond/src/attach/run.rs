@@ -63,6 +63,9 @@ pub(crate) fn account_of(
     }
     account.denied = credentials.denied;
     account.login_uid = caller.login_uid(connection.socket()).map_err(cant)?;
+    // The limits and the login UID must not be those of a surrogate either.
+    stand_in::refuse_now(jobs, caller, "cannot start the job")
+        .map_err(|it| it.with_code(Code::RunFailed))?;
     Ok(account)
 }
 

@@ -26,7 +26,9 @@ pub(crate) fn refuse(jobs: &Jobs, caller: Caller, what: &str) -> Result<(), ApiE
 
 /// Fails if `/proc` describes a stand-in, and not the caller itself.
 pub(super) fn refuse_now(jobs: &Jobs, caller: Caller, what: &str) -> Result<(), ApiError> {
-    let moved = jobs.node.device.as_ref().map(|device| device.processes()).transpose();
+    // Callers outside of jobs must be served even if the module has failed.
+    let device = jobs.node.device.as_ref().filter(|_| caller.may_be_in_job());
+    let moved = device.map(|device| device.processes()).transpose();
     let moved = moved.map_err(|error| {
         ApiError::new(Code::Failure, what, format!("cannot identify the caller: {error}"))
     })?;

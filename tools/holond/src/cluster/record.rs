@@ -2,7 +2,7 @@
 
 use crate::config::Config;
 use crate::host::users::Account;
-use holon_api::request::{Resources, Restart, RunSpec};
+use holon_api::request::{Limit, Resources, Restart, RunSpec};
 use holon_api::rows::JobRow;
 use holon_api::ProcessId;
 use serde::{Deserialize, Serialize};
@@ -98,6 +98,9 @@ pub(crate) struct JobRecord {
     /// The limits of its cgroup on each node.
     #[serde(default)]
     pub(crate) resources: Resources,
+    /// The resource limits that its command started with. Empty if an older release started it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) limits: Vec<Limit>,
     /// Whether it is detached, and its home keeps a terminal for it.
     #[serde(default)]
     pub(crate) has_terminal: bool,
@@ -213,10 +216,11 @@ impl JobRecord {
         }
     }
 
-    /// Drops the command and environment once the job can no longer be restarted.
+    /// Drops the command, environment and limits once the job can no longer be restarted.
     pub(crate) fn drop_unneeded(&mut self) {
         if matches!(self.state, JobState::Ended | JobState::Lost) {
             self.spec = None;
+            self.limits = Vec::new();
         }
     }
 
@@ -291,6 +295,7 @@ pub(crate) mod tests {
             oom_kills: Vec::new(),
             name: None,
             resources: Resources::default(),
+            limits: Vec::new(),
             has_terminal: false,
             is_portable: false,
             addresses: Vec::new(),

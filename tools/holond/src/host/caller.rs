@@ -97,6 +97,11 @@ impl Caller {
         self.status().is_ok_and(|status| is_nonzero(&status, "Kthread:"))
     }
 
+    /// False if it is known to be in the daemon's own PID namespace.
+    pub(crate) fn may_be_in_job(self) -> bool {
+        proc_status::read(self.pid).ok().and_then(|it| it.nspid).is_none_or(|ids| ids.len() > 1)
+    }
+
     fn status(self) -> std::io::Result<Vec<u8>> {
         fs::read(format!("/proc/{}/status", self.pid))
     }

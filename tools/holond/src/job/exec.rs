@@ -3,7 +3,7 @@
 use super::session::{self, Client, Purpose, Session};
 use super::start::{self, Started};
 use super::stdio::{self, Stdio};
-use super::{end, other_user, Jobs};
+use super::{end, Jobs};
 use crate::cluster::record::JobState;
 use crate::host::tasks;
 use crate::host::users::Account;
@@ -65,8 +65,9 @@ pub(crate) fn start(
     if record.account.uid != account.uid {
         return Err(refuse(format!("the job belongs to {}", record.account.name)));
     }
-    if spec.uid.is_some() {
-        spec.limits = other_user::job_limits(init.instance, &record).unwrap_or(spec.limits);
+    if spec.uid.is_some() && !record.limits.is_empty() {
+        // The job's user controls the command, and must not gain root's limits through it.
+        spec.limits.clone_from(&record.limits);
     }
     let streams = match spec.terminal.filter(|_| record.is_portable) {
         Some(size) => stdio::extra_portable_terminal(init.pid, account.uid, size),

@@ -80,7 +80,8 @@ fn marked() -> impl Iterator<Item = u32> {
 fn hold(uid: u32) -> bool {
     let mark = || {
         fs::create_dir_all(MARKERS).and_then(|()| fs::write(marker(uid), "")).context(MARKERS)?;
-        queue("start", uid)
+        // Without the marker, the next reconciliation tries again.
+        queue("start", uid).inspect_err(|_| drop(fs::remove_file(marker(uid))))
     };
     let warn = |error: &anyhow::Error| {
         log::warn!("a logout of UID {uid} may delete its jobs' files in /dev/shm: {error:#}");

@@ -1,11 +1,7 @@
 //! Limits what a command inherits when root starts it as another user. That user can trace the
-//! command, and so gets its descriptors, its environment and its resource limits.
+//! command, and so gets its descriptors and its environment.
 
-use crate::cluster::record::JobRecord;
-use crate::host::cgroup::{self, Instance};
-use crate::host::{proc_status, sys};
 use holon_api::arg::Arg;
-use holon_api::request::Limit;
 use std::io::IsTerminal;
 use std::os::fd::OwnedFd;
 
@@ -25,23 +21,6 @@ pub(crate) fn withhold_terminal(streams: &mut Vec<OwnedFd>) {
 pub(crate) fn clean_env(env: &mut Vec<Arg>) {
     env.retain(|entry| HARMLESS.iter().any(|it| entry.as_bytes().starts_with(it.as_bytes())));
     env.push(PATH.into());
-}
-
-/// The resource limits of a job's first process or, if that has exited, of another of its user's
-/// processes. `None` if none of them has a task on this node.
-pub(super) fn job_limits(instance: Instance, record: &JobRecord) -> Option<Vec<Limit>> {
-    let rank = |pid| {
-        let status = proc_status::read(pid).ok()?;
-        let inner = proc_status::in_job(status.nspid.as_deref())?;
-        // A proxy has the limits of the init.
-        let is_proxy = status.sgid == holon_uapi::proc::PROXY_SAVED_GID;
-        (status.ruid == record.account.uid && !is_proxy).then_some((inner != record.main_pid, pid))
-    };
-    let mut ranked: Vec<_> =
-        cgroup::processes(instance).ok()?.into_iter().filter_map(rank).collect();
-    ranked.sort_unstable();
-    let limits = ranked.into_iter().find_map(|(_, pid)| sys::limits_of(pid).ok())?;
-    Some(limits.into_iter().map(|(resource, soft, hard)| Limit { resource, soft, hard }).collect())
 }
 
 #[cfg(test)]

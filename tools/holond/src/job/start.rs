@@ -132,6 +132,7 @@ fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -> JobRecord
         oom_kills: Vec::new(),
         name: spec.name.clone(),
         resources: spec.resources,
+        limits: spec.limits.clone(),
         has_terminal: spec.detach && spec.terminal.is_some(),
         is_portable: spec.portable,
         addresses: spec.addresses.clone(),
