@@ -238,6 +238,9 @@ long kpi_processes(struct kpi_process *out, u64 max);
 /* From here to the end kapi_mm_oom() is called before a process is killed for memory. */
 int kpi_oom_begin(void);
 void kpi_oom_end(void);
+/* Whether an exited process still has its memory, because of a pin by kpi_mm_try_get(). */
+bool kpi_oom_is_exit_pending(void);
+void kpi_oom_forget_pins(void); /* at unload */
 
 /* --- reading the memory of a process that has left (mm_serve.c) --- */
 /*

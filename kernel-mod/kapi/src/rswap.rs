@@ -338,6 +338,14 @@ impl OutOfMemory {
     /// Forgets whom to call.
     pub fn clear(token: &Unloading) {
         LAST_CALL.clear(token);
+        // SAFETY: no condition on the caller.
+        unsafe { raw::kpi_oom_forget_pins() }
+    }
+
+    /// Whether a process has exited during an [`MmUse`], and its memory is yet to be freed.
+    pub fn is_exit_pending() -> bool {
+        // SAFETY: no condition on the caller.
+        unsafe { raw::kpi_oom_is_exit_pending() }
     }
 }
 

@@ -42,6 +42,8 @@ pub struct Patience {
     given_up: Option<Progress>,
     /// The NUMA nodes of the latest useless waits in a row.
     exhausted: u64,
+    /// Since when the memory of an exited process has been awaited.
+    exit_seen: Option<Instant>,
 }
 
 impl Default for Patience {
@@ -54,7 +56,23 @@ impl Patience {
     /// No shortage has occurred yet.
     #[must_use]
     pub const fn new() -> Self {
-        Self { began: Instant::ZERO, last: Instant::ZERO, evicted: 0, given_up: None, exhausted: 0 }
+        Self {
+            began: Instant::ZERO,
+            last: Instant::ZERO,
+            evicted: 0,
+            given_up: None,
+            exhausted: 0,
+            exit_seen: None,
+        }
+    }
+
+    /// Whether the notifier should report progress because the memory of an exited process is about
+    /// to be freed, which the kernel cannot see if the evictor was its last user. Freeing it may
+    /// itself need memory, so this holds only for the grace period.
+    pub fn awaits_exit(&mut self, now: Instant, is_pending: bool, scale: u64) -> bool {
+        let seen = self.exit_seen.filter(|at| now.since(*at) <= PAUSE.times(scale)).unwrap_or(now);
+        self.exit_seen = is_pending.then_some(seen);
+        is_pending && now.since(seen) < GRACE.times(scale)
     }
 
     /// Whether the notifier should wait. If not, it must report no progress, without sleeping.
@@ -172,6 +190,17 @@ mod tests {
             machine.kills(1_000, 0)
         });
         assert_eq!(kills, [false, false, true, true]);
+    }
+
+    #[test]
+    fn the_memory_of_an_exited_process_is_awaited_for_a_limited_time() {
+        let mut patience = Patience::new();
+        let mut awaits = |ms, is_pending| {
+            patience.awaits_exit(Instant::ZERO.after(Duration::from_ms(ms)), is_pending, 1)
+        };
+        assert!(awaits(0, true) && awaits(4_999, true) && !awaits(5_000, true));
+        assert!(!awaits(5_001, false) && awaits(5_002, true), "the next victim");
+        assert!(awaits(60_000, true), "the next shortage");
     }
 
     #[test]

@@ -5,7 +5,7 @@ use core::{
     time::Duration,
 };
 
-use kapi::{alloc::Memory, page::PAGE_LEN, wait::Mode};
+use kapi::{alloc::Memory, page::PAGE_LEN, page_fault::pause, rswap::OutOfMemory, wait::Mode};
 use netproto::{Duration as Span, Instant};
 use vm_remote::cold::{
     patience::Progress,
@@ -182,13 +182,19 @@ pub(super) fn made_free() {
 ///
 /// The kernel does not say which memory nodes the task may use: but these have hardly a page free.
 pub(super) fn out_of_memory() -> u64 {
-    let (Some(base), Some(_)) = (BASE.get(), driver()) else { return 0 };
-    let nodes = Nodes::short();
-    if knobs::scope() == knobs::Scope::None || nodes == Nodes::NONE {
+    let Some(base) = BASE.get() else { return 0 };
+    let (nodes, scale) = (Nodes::short(), timescale().min(LAST_CALL_SCALE_MAX));
+    let is_exit_pending = OutOfMemory::is_exit_pending();
+    if base.patience.lock().awaits_exit(now(), is_exit_pending, scale.into()) {
+        stats::EXITS_AWAITED.add(1);
+        pause();
+        return 1;
+    }
+    if driver().is_none() || knobs::scope() == knobs::Scope::None || nodes == Nodes::NONE {
         return 0;
     }
     let progress = || Progress { at: now(), nodes: nodes.bits(), evicted: GONE.sum(nodes) };
-    let (before, scale) = (progress(), timescale().min(LAST_CALL_SCALE_MAX));
+    let before = progress();
     if !base.patience.lock().should_wait(before, scale.into()) {
         return 0;
     }

@@ -42,6 +42,8 @@ counters! {
     pub(super) static ROUNDS: c"sample_rounds";
     /// The kernel was about to kill a process for memory.
     pub(super) static LAST_CALLS: c"last_calls";
+    /// Calls of the OOM notifier that waited for the memory of an exited process.
+    pub(super) static EXITS_AWAITED: c"exits_awaited";
     /// Pages that the kernel's reclaim asked for.
     pub(super) static RECLAIM_ASKED: c"reclaim_asked";
     /// Pages that went while a task waited for room for those that come.
