@@ -90,9 +90,12 @@ class Run:
 
     def away(self, worker: JobWorker, tests: list[str]) -> None:
         for index, test in enumerate(tests):
-            # If an earlier test has left something behind that cannot move, a new worker goes on.
-            if not worker.is_away() and not self.move(worker, OTHERS[0]) and index > 0:
-                return
+            if not worker.is_away():
+                if not self.move(worker, OTHERS[0]):
+                    assert index > 0, f"a new worker cannot move: {self.refusals} {self.problems}"
+                    # An earlier test has left state that cannot move, so a new worker continues.
+                    return
+                worker.wait_until_away()
             if not self.test(worker, test):
                 return
 

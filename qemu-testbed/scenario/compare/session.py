@@ -8,6 +8,7 @@ import shutil
 import signal
 import subprocess
 import tempfile
+import time
 from pathlib import Path
 
 AS_USER = "setpriv --reuid user --regid user --init-groups --reset-env".split()
@@ -76,6 +77,13 @@ class JobWorker(Worker):
         except (FileNotFoundError, ProcessLookupError):
             return False
         return bool(maps) and b"/libc.so" not in maps
+
+    def wait_until_away(self) -> None:
+        """The task at home becomes a surrogate only after `clusterctl migrate` has returned."""
+        deadline = time.monotonic() + self.limit_s
+        while not self.is_away():
+            assert time.monotonic() < deadline, "the worker has left no surrogate after its move"
+            time.sleep(0.1)
 
     def move(self, node: str) -> str | None:
         """Returns the error message if the move was refused or has timed out."""

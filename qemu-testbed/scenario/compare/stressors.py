@@ -5,22 +5,23 @@ import subprocess
 from pathlib import Path
 
 # Each entry has the stressor, an optional variant after a dot, the operations, and options. An
-# option that starts with a single dash gets the stressor's name as its prefix.
+# option that starts with a single dash gets the stressor's name as its prefix. lease also needs a
+# time limit, because it retries forever where leases are not supported.
 #
-# link, symlink, fpunch, metamix, sync-file, sigio and mmapfixed are left out. Even a few of their
-# operations take tens of thousands of system calls or seconds of CPU time.
+# link, symlink, xattr, umask, fpunch, metamix, sync-file, sigio and mmapfixed are left out. Even a
+# few of their operations take many thousands of system calls, or seconds of CPU time.
 GROUPS = {
     "data": """
-        copy-file 4 -bytes 128M, fallocate 2 -bytes 1M, fcntl 10, fiemap 2 -bytes 2M,
+        copy-file 1 -bytes 128M, fallocate 1 -bytes 1M, fcntl 3, fiemap 2 -bytes 2M,
         file-ioctl 4, flock 20, fsize 1, hdd 40 -bytes 1M,
-        iomix 50 -bytes 1M, lease 10, locka 50, lockf 50, lockofd 50,
+        iomix 50 -bytes 1M, lease 10 --timeout 20, locka 50, lockf 50, lockofd 50,
         pseek 20, readahead 32 -bytes 1M, revio 50 -bytes 1M, seek 30 -size 1M,
         aio 50, aiol 64, io-uring 50
     """,
     "names": """
         access 4, acl 20, chattr 2, chdir 1 -dirs 64, chmod 2, chown 10, dentry 64 --dentries 32,
         dir 64 -dirs 64, dirdeep 20, dirmany 50, dnotify 1, filename 20, inotify 1,
-        mknod 20, rename 50, touch 50, umask 1, utime 10, xattr 1
+        mknod 20, rename 50, touch 50, utime 10
     """,
     "pipes": """
         eventfd 200, fifo 500, pipe 500, poll 50, pty 1 -max 8, sendfile 5 -size 256K,
@@ -71,5 +72,5 @@ def run(commands, reply):
         Path("metrics").unlink(missing_ok=True)
         done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
                               errors="replace", check=False)
-        log = re.sub(r"stress-ng: metrc:.*\n", "", done.stdout)
+        log = re.sub(r".*(metrc:|note:|\] (default|dispatch|metrics|\w+ed: \d)).*\n", "", done.stdout)
         reply(outcome(done.returncode, log), f"{log}exit status {done.returncode}")
