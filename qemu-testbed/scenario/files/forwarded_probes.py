@@ -186,6 +186,9 @@ class Prober:
         self.unused = os.openpty()
         self.pipe = os.pipe()
         os.write(self.pipe[1], b"unread")
+        # A pipe that only this process has would move with it.
+        self.carrier = socket.socketpair()
+        socket.send_fds(self.carrier[0], [b"."], self.pipe)
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
         set_controlling = 0x540e
         fcntl.ioctl(self.terminal, set_controlling, 0)
