@@ -47,7 +47,9 @@ pub(crate) fn build() -> Result<Built> {
     if *PROFILE.get_or_init(Profile::default) == Profile::Shipped {
         args.push("--release");
     }
-    let all = programs::build(&place::repo(), &[], &args)?;
+    let mut all = programs::build(&place::repo(), &[], &args)?;
+    // Cargo reports them in any order, and the order is part of the key of their packages.
+    all.sort();
     let (tests, tools) = all.into_iter().partition(|(name, _)| TESTS.contains(&name.as_str()));
     step.done();
     Ok(Built { tools, tests })
