@@ -3,6 +3,7 @@
 import fnmatch
 import gc
 import importlib
+import os
 import re
 import unittest
 
@@ -41,6 +42,13 @@ def flatten(suite):
         yield from flatten(test) if isinstance(test, unittest.TestSuite) else [test]
 
 
+def open_terminals_early(count):
+    """Creating a terminal takes a process home, so no test would use one from another node."""
+    create = os.openpty
+    terminals = [create() for _ in range(count)]
+    os.openpty = lambda: terminals.pop() if terminals else create()
+
+
 def load(modules):
     # The default enables all optional resources, among them the network.
     vars(importlib.import_module("test.support"))["use_resources"] = []
@@ -52,6 +60,8 @@ def load(modules):
         for test in flatten(unittest.defaultTestLoader.loadTestsFromModule(module)):
             if not left_out.match(test.id()):
                 tests[test.id().removeprefix("test.")] = test
+    if count := sum(it.startswith(("test_tty.", "test_termios.", "test_ioctl.")) for it in tests):
+        open_terminals_early(count)
     # Many tests force a collection, which would otherwise scan all the imported modules.
     gc.freeze()
     return tests

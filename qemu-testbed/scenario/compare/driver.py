@@ -24,7 +24,8 @@ HOME, OTHERS = "node1", ["node2", "node3"]
 TIMESCALE = tomllib.loads(Path("/etc/holon/nodes.toml").read_text())["holon"]["timescale"]
 TEST_LIMIT_S = 30 * TIMESCALE
 # A run with moves repeats its tests until this many moves have succeeded, or gives up.
-MOVES_MIN, ATTEMPTS_MAX = 4, 60
+MOVES_MIN, REFUSALS_MAX = 4, 60
+HOME_SHARE_PER_MOVE = 1 / 10
 BALANCED_SAMPLE = 1 / 3
 
 
@@ -36,7 +37,7 @@ class Run:
         self.random = random.Random(f"{name} {args.seed}")
         self.results: list[Result] = []
         self.problems: list[str] = []
-        self.moves = 0
+        self.moves, self.node = 0, HOME
         self.refusals: Counter[str] = Counter()
 
     def select(self, tests: list[str]) -> list[str]:
@@ -100,31 +101,41 @@ class Run:
                 return
 
     def under_moves(self, worker: JobWorker, tests: list[str]) -> None:
-        stop = threading.Event()
+        hurry, at_home = threading.Event(), 0
         with ThreadPoolExecutor(1) as pool:
-            mover = pool.submit(self.keep_moving, worker, stop)
+            moving = pool.submit(self.move_later, worker, hurry, 0.5)
             try:
-                while not mover.done() and (len(self.results) < len(tests) or self.needs_moves()):
+                while len(self.results) < len(tests) or self.needs_moves():
+                    # Tests are so much faster at home that most would run there between two moves.
+                    if moving.done() or at_home > len(tests) * HOME_SHARE_PER_MOVE:
+                        hurry.set()
+                        took = moving.result()
+                        hurry, at_home = threading.Event(), 0
+                        moving = pool.submit(self.move_later, worker, hurry, took)
                     if not self.test(worker, tests[len(self.results) % len(tests)]):
                         break
+                    at_home += not self.results[-1].ended_away
             finally:
-                stop.set()
-            mover.result()
+                worker.is_finished = True
+                hurry.set()
+            moving.result()
 
     def needs_moves(self) -> bool:
-        return self.moves < MOVES_MIN and self.refusals.total() < ATTEMPTS_MAX
+        return self.moves < MOVES_MIN and self.refusals.total() < REFUSALS_MAX
 
-    def keep_moving(self, worker: JobWorker, stop: threading.Event) -> None:
-        node, took = HOME, 0.5
+    def move_later(self, worker: JobWorker, hurry: threading.Event, last_took: float) -> float:
+        """Moves the worker to a random node after a random pause, and returns the move's duration.
+
+        Pauses in proportion to the moves leave the tests time to run on a host of any speed.
+        """
+        hurry.wait(self.random.uniform(0, 2 * last_took))
         # A balanced job returns home often enough by itself.
-        nodes = OTHERS if self.name == "balanced" else [HOME, *OTHERS]
-        # Pauses in proportion to the moves leave the tests time to run on a host of any speed.
-        while not stop.wait(self.random.uniform(0, 3 * took)):
-            node = node if worker.is_away() else HOME
-            target, began = self.random.choice([it for it in nodes if it != node]), time.monotonic()
-            if self.move(worker, target):
-                node = target
-            took = time.monotonic() - began
+        nodes = [HOME, *OTHERS] if self.name == "moves" and worker.is_away() else OTHERS
+        target = self.random.choice([it for it in nodes if it != self.node])
+        began = time.monotonic()
+        if not worker.is_finished and self.move(worker, target):
+            self.node = target
+        return time.monotonic() - began
 
     def check(self, outside: dict[str, str], differences: list[verdict.Difference]) -> list[str]:
         if self.name == "outside":

@@ -22,7 +22,7 @@ class Worker:
     """A worker outside a job."""
 
     def __init__(self, suite: list[str], limit_s: float, launcher: str = "") -> None:
-        self.limit_s = limit_s
+        self.limit_s, self.is_finished = limit_s, False
         self.directory = tempfile.mkdtemp(prefix="compare-", dir="/var/tmp")
         shutil.chown(self.directory, "user", "user")
         self.child = subprocess.Popen(
@@ -35,7 +35,8 @@ class Worker:
         self.tests: list[str] = json.loads(line)
 
     def output(self) -> str:
-        return Path(self.directory, "output").read_text(errors="replace")[-2000:]
+        path = Path(self.directory, "output")
+        return path.read_text(errors="replace")[-2000:] if path.exists() else ""
 
     def run(self, test: str) -> list[str]:
         """Returns the outcome and details. After "hang" or "crash", the worker is unusable."""
