@@ -45,6 +45,7 @@ GROUPS = {
 # shared buffer as large as the CPU's cache, which takes longer than most of these runs.
 COMMAND = """prlimit --nofile=128
     stress-ng --verify --seed 1 --cache-size 64K --metrics-brief --yaml metrics"""
+ROUTINE_LINE = re.compile(r".*(metrc:|info:.*\] (note|default|dispatch|metrics|\w+ed: \d)).*\n")
 NO_RESOURCE, NOT_IMPLEMENTED = 3, 4
 
 
@@ -72,5 +73,5 @@ def run(commands, reply):
         Path("metrics").unlink(missing_ok=True)
         done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
                               errors="replace", check=False)
-        log = re.sub(r".*(metrc:|note:|\] (default|dispatch|metrics|\w+ed: \d)).*\n", "", done.stdout)
+        log = ROUTINE_LINE.sub("", done.stdout)
         reply(outcome(done.returncode, log), f"{log}exit status {done.returncode}")
