@@ -62,7 +62,10 @@ pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Option<
         Call::sendmmsg => !is_netlink(),
         _ => true,
     };
-    (!can_forward).then_some(Verdict::Home(Cause::Network))
+    if can_forward {
+        return None;
+    }
+    Some(Verdict::Home(Cause::Network))
 }
 
 /// None for an argument that the kernel will reject, as in the functions below.
