@@ -17,7 +17,9 @@ static DEFINE_SPINLOCK(oom_pins_lock);
 
 static bool oom_is_freed(struct mm_struct *mm)
 {
-	return mm_flags_test(MMF_OOM_SKIP, mm);
+	/* exit_mmap() does not set the flag if nothing was mapped. */
+	return mm_flags_test(MMF_OOM_SKIP, mm) ||
+	       (!atomic_read(&mm->mm_users) && !READ_ONCE(mm->map_count));
 }
 
 /* Replaces one entry of `old`. If that is NULL, an entry whose memory is free will do too. */
