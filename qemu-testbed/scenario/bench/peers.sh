@@ -29,7 +29,7 @@ END
 ssh-allow) # PUBLIC-KEY
     install -d -m 700 -o user -g user /home/user/.ssh
     echo "$2" >/home/user/.ssh/authorized_keys
-    # Without PAM, sshd refuses an account whose password is locked.
+    # sshd may refuse an account whose password is locked.
     usermod -p '*' user
     ;;
 slurm-start) # MUNGE-KEY

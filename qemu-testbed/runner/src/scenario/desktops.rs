@@ -17,7 +17,7 @@ const BATCH: &str = "echo ready; seq 4 | xargs -P 4 -n 1 dash -c \
     'until [ -e go ]; do i=0; while [ $i -lt 9999 ]; do i=$((i+1)); done; done; \
     echo task $0' | sort; echo ok";
 
-/// The testbed's logins create no sessions, so logind is idle unless an inhibitor says otherwise.
+/// Root's logins create no sessions, so logind is idle unless an inhibitor says otherwise.
 const OWNER_RETURNS: &str =
     "systemd-run --collect -u desktop-owner systemd-inhibit --what=idle sleep infinity";
 
