@@ -299,9 +299,8 @@ fn a_reflink_is_tried_at_home_unless_it_would_fail_there() {
 
 #[test]
 fn a_client_of_the_daemon_connects_at_home() {
-    let connect = |name: &[u8]| {
-        in_any_job("connect", &[PIPE, 0, name.len().try_into().expect("fits")], name)
-    };
+    let connect =
+        |name: &[u8]| in_any_job("connect", &[PIPE, 0, name.len().try_into().expect("fits")], name);
     assert_eq!(connect(b"\x01\0/run/holon/holond.sock"), Home(Cause::Network));
     assert_eq!(connect(b"\x01\0holond.sock\0/garbage"), Home(Cause::Network));
     assert_eq!(connect(b"\x01\0/dev/log\0/holond.sock"), Local);
