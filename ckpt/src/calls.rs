@@ -12,7 +12,7 @@ use crate::freeze::Clocks;
 use crate::id::Pid;
 use crate::limits::AFFINITY_LEN_MAX;
 use crate::manifest::{Manifest, Memory};
-use crate::object::belongings::{Belongings, Sandbox};
+use crate::object::process_state::{Belongings, Sandbox};
 use crate::object::regions::Regions;
 use crate::object::regs::Regs;
 use crate::object::thread::Thread;

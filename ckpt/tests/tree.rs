@@ -4,7 +4,7 @@ mod common;
 
 use ckpt::error::Field;
 use ckpt::id::{GlobalPid, Pid};
-use ckpt::object::belongings::Zombie;
+use ckpt::object::process_state::Zombie;
 use ckpt::object::vma::{Vma, VmaFlags, VmaKind};
 use ckpt::tree::{self, Standing};
 use ckpt::{diff, Body, Carry, EncodeError, Manifest};

@@ -252,7 +252,7 @@ void kpi_guard_free(struct kpi_guard *guard);
 /* --- file --- */
 
 #include "kpi_file.h"
-#include "kpi_tree.h"
+#include "kpi_fs.h"
 #include "kpi_socket.h"
 #include "kpi_address.h"
 #include "kpi_job_control.h"

@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
 /*
  * Jobs with an IP address of their own: the gate of their network namespace, and the state of their
- * TCP and UDP sockets. Included by kpi.h. The functions are described in kapi/src/address.rs.
+ * TCP and UDP sockets. Included by kpi.h. The functions are described in kapi/src/net/address.rs.
  */
 #ifndef HOLON_KPI_ADDRESS_H
 #define HOLON_KPI_ADDRESS_H
 
-/* --- the gate (address.c) --- */
+/* --- the gate (net/address.c) --- */
 
 struct kpi_address;
 
@@ -32,11 +32,11 @@ void kpi_address_announce(struct kpi_address *address);
 void kpi_address_backlog(const struct kpi_address *address, struct kpi_backlog *out);
 void kpi_address_purge(const struct kpi_address *address);
 bool kpi_address_has(const struct kpi_address *address, struct kpi_file *file);
-/* In address_strays.c. */
+/* In net/address_strays.c. */
 bool kpi_address_has_strays(const struct kpi_address *address, struct task_struct *head);
-bool kpi_job_has_others(struct task_struct *head); /* in job.c */
+bool kpi_job_has_others(struct task_struct *head); /* in task/job_namespaces.c */
 
-/* --- sockets (inet_dump.c, inet_restore.c) --- */
+/* --- sockets (net/inet_dump.c, net/inet_restore.c) --- */
 
 /* The layout is part of the image format: see ckpt::object::fd::inet. Ports are big-endian. */
 struct kpi_inet {

@@ -3,7 +3,7 @@
 #ifndef HOLON_KPI_BALANCE_H
 #define HOLON_KPI_BALANCE_H
 
-/* --- the system call guard (syscall_guard.c) --- */
+/* --- the system call guard (task/syscall_guard.c) --- */
 
 struct kpi_syscall {
 	u64 args[6];
@@ -63,8 +63,8 @@ void kpi_divert_to_exit(u64 address, u64 status, u64 mark);
 u32 kpi_fd_class(u32 fd);
 bool kpi_fd_is_netlink_proxy(u32 fd);
 u64 kpi_fd_home_fs_type(u32 fd);
-bool kpi_caller_has_own_network(u32 family); /* in socket_syscall.c */
-/* In ring.c. */
+bool kpi_caller_has_own_network(u32 family); /* in net/socket_syscall.c */
+/* In fd/io_uring.c. */
 bool kpi_ring_queued(u32 fd, bool is_registered, u32 index, struct kpi_ring_request *out);
 bool kpi_fd_is_on_root_mount(u32 fd);
 s64 kpi_user_string(u8 *out, u64 address, size_t len); /* as strncpy_from_user() */
@@ -76,7 +76,7 @@ int kapi_syscall_lookup(const struct kpi_syscall *call, const u8 *name, size_t l
 /* The call with this number opens a file that it must open at home. Returns its error. */
 int kapi_syscall_open_at_home(u32 number);
 
-/* --- load (load.c); the fields are described in uapi/src/load.rs --- */
+/* --- load (task/load.c); the fields are described in uapi/src/load.rs --- */
 
 struct kpi_node_load {
 	u64 busy_ns;

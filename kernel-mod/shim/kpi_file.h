@@ -46,7 +46,7 @@ struct kpi_file_info {
 
 #define KPI_FILE_NAME_LEN_MAX 4096
 
-/* --- any open file (rfile_info.c) --- */
+/* --- any open file (fd/file_info.c) --- */
 void kpi_file_get(struct kpi_file *f);
 void kpi_file_put(struct kpi_file *f);
 /* A new reference to the file behind a descriptor of the calling task, or NULL. */
@@ -57,7 +57,7 @@ void kpi_file_info(struct kpi_file *f, struct kpi_file_info *out);
 /* Its path as the caller's root shows it, or "pipe:[1]" and such. Length without NUL, or -errno. */
 s64 kpi_file_name(struct kpi_file *f, u8 *out, size_t len);
 
-/* --- single steps (rfile_step.c) --- */
+/* --- single steps (fd/serve_io.c) --- */
 /*
  * One attempt that never waits for the other side: bytes done, 0 at the end of
  * the file, -EAGAIN when it would wait. pos -1: the file's own position. Disk
@@ -87,7 +87,7 @@ enum kpi_ioctl_dir {
 #define KPI_IOCTL_LEN_MAX 64
 u32 kpi_ioctl_dir(u32 cmd, size_t *len);
 
-/* --- being told (rfile_watch.c) --- */
+/* --- being told (fd/serve_poll.c) --- */
 struct kpi_watch;
 int kpi_watch_init(void);
 void kpi_watch_exit(void); /* runs what is queued to its end */
@@ -101,7 +101,7 @@ bool kpi_watch_arm(struct kpi_watch *w);
 void kpi_watch_free(struct kpi_watch *w); /* may be called from kapi_watch_run */
 void kapi_watch_run(u64 id);
 
-/* --- files of ours (rfile_fs.c, rfile_ops.c) --- */
+/* --- files of ours (fd/proxy_inode.c, fd/proxy_ops.c) --- */
 /* `ctx` is given to the callbacks; kapi_rfile_release ends its life, also when this fails. */
 int kpi_rfile_new(void *ctx, const struct kpi_file_info *info, const char *name, u32 flags,
 		  struct kpi_file **out);

@@ -8,7 +8,7 @@
 #ifndef HOLON_KPI_INSPECT_H
 #define HOLON_KPI_INSPECT_H
 
-/* --- process trees (relatives.c) --- */
+/* --- process trees (task/relatives.c) --- */
 
 #define KPI_LIFE_RUNS 0
 #define KPI_LIFE_VFORKED 1 /* its parent waits for its exec */
@@ -45,7 +45,7 @@ struct kpi_leftovers {
 };
 void kpi_leftovers(struct kpi_leftovers *out); /* own */
 
-/* --- jobs (job.c) --- */
+/* --- jobs (task/job_namespaces.c) --- */
 
 struct kpi_job;
 /*
@@ -56,7 +56,7 @@ struct kpi_job *kpi_job_register(struct task_struct *init, struct pid_namespace 
 void kpi_job_set_number(struct kpi_job *job, u32 number);
 void kpi_job_unregister(struct kpi_job *job);
 
-/* --- process state and descriptors (inspect.c, files.c, sandbox.c) --- */
+/* --- process state and descriptors (task/inspect.c, fd/file_ref.c, task/landlock.c) --- */
 
 /* What Landlock denies without exception: LANDLOCK_ACCESS_FS_*, _NET_*, LANDLOCK_SCOPE_*. */
 struct kpi_sandbox {
@@ -165,7 +165,7 @@ void kpi_file_read_ahead(struct kpi_file *file, u64 pos, u64 len);
 /* Those of the mask, as fcntl would: of O_APPEND, O_NONBLOCK and O_NOATIME. */
 void kpi_file_flags_set(struct kpi_file *file, u32 mask, u32 flags);
 
-/* --- locks (locks.c); the functions are described in kapi/src/locks.rs --- */
+/* --- locks (fd/file_locks.c); the functions are described in kapi/src/fd/file_locks.rs --- */
 #define KPI_LOCKS_OF_FILE 1
 #define KPI_LOCKS_POSIX 2
 #define KPI_LOCKS_LEASE 4
@@ -177,7 +177,7 @@ void kpi_locks_detach(struct kpi_file *file, struct task_struct *task, u64 owner
 void kpi_locks_attach(struct kpi_file *file, u64 owner);
 void kpi_locks_release(struct kpi_file *file, u64 owner);
 
-/* --- paths (paths.c) --- */
+/* --- paths (fd/paths.c) --- */
 
 #define KPI_MAY_EXEC 1
 #define KPI_MAY_WRITE 2

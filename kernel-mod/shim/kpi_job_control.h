@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
 /*
  * Job control: group stops, process groups and controlling terminals. Included by kpi.h. The
- * functions are described in kapi/src/group_stop.rs and kapi/src/terminal.rs.
+ * functions are described in kapi/src/task/group_stop.rs and kapi/src/task/terminal.rs.
  */
 #ifndef HOLON_KPI_JOB_CONTROL_H
 #define HOLON_KPI_JOB_CONTROL_H
 
-/* --- group_stop.c --- */
+/* --- task/group_stop.c --- */
 
 enum kpi_stop_phase {
 	KPI_STOP_NONE,
@@ -28,7 +28,7 @@ bool kpi_group_stop_rejoin(void); /* own */
 void kpi_group_stop_suspend(struct task_struct *task);
 int kpi_group_stop_run_work(struct task_struct *task);
 
-/* --- terminal.c --- */
+/* --- task/terminal.c --- */
 
 struct kpi_terminal {
 	u32 device, session, foreground;
@@ -49,7 +49,7 @@ bool kpi_group_is_orphaned(struct task_struct *task);
 void kpi_group_signal_as_terminal(struct task_struct *viewer, u32 group, u32 signo, u32 user);
 u32 kpi_task_user(struct task_struct *task);
 bool kpi_signal_is_ignored(u32 signo);
-bool kpi_ioctl_changes_terminal(u32 cmd); /* in rfile_tty.c */
-void kpi_terminal_await_closes(void); /* in rfile_watch.c */
+bool kpi_ioctl_changes_terminal(u32 cmd); /* in fd/serve_tty.c */
+void kpi_terminal_await_closes(void); /* in fd/serve_poll.c */
 
 #endif

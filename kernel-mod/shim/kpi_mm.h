@@ -147,7 +147,7 @@ struct kpi_run {
 	u64 pages;
 };
 
-/* --- pool (mm_pool.c, mm_chunk.c) --- */
+/* --- pool (mm/pool.c, mm/pool_chunk.c) --- */
 /* Adds a chunk of `bytes` (a multiple of 2 MiB).  May sleep. */
 int kpi_pool_grow(u64 bytes);
 void kpi_pool_stat(struct kpi_pool_stat *out);
@@ -158,7 +158,7 @@ u64 kpi_frame_tag(u64 pfn);
 /* KPI_FRAME_...: as it seems now. */
 u32 kpi_frame_huge(u64 pfn);
 
-/* --- putting pages in (mm_insert.c) --- */
+/* --- putting pages in (mm/insert.c) --- */
 /*
  * Works on the mapping at in->start and stops at its end.  Returns how many
  * pages it looked at (pfn[] says which went in), or -errno: -EINVAL where no
@@ -173,7 +173,7 @@ bool kpi_mm_prepare_huge(struct mm_struct *mm);
  */
 long kpi_mm_unshare(struct mm_struct *mm, u64 start, u64 pages);
 
-/* --- bringing pages back (mm_bring_back.c) --- */
+/* --- bringing pages back (mm/swap_in.c) --- */
 /* Returns how many pages were replaced, or -errno. */
 long kpi_mm_bring_back(struct kpi_bring_back *back);
 /*
@@ -188,7 +188,7 @@ int kpi_mm_bring_back_huge(struct kpi_huge *huge);
  */
 int kpi_mm_split(struct mm_struct *mm, struct kpi_huge *huge);
 
-/* --- pages that go out (mm_rswap.c, mm_region.c) --- */
+/* --- pages that go out (mm/evict.c, mm/evict_scan.c) --- */
 /*
  * Copies pages as they are now, while their process runs.  One bit for each
  * that was copied: an anonymous page of the process's own that nobody holds.
@@ -234,7 +234,7 @@ bool kpi_process_get(struct task_struct *task, struct kpi_process *out);
 /* The processes of this machine, `max` at most: how many. */
 long kpi_processes(struct kpi_process *out, u64 max);
 
-/* --- out of memory (mm_oom.c) --- */
+/* --- out of memory (mm/oom.c) --- */
 /* From here to the end kapi_mm_oom() is called before a process is killed for memory. */
 int kpi_oom_begin(void);
 void kpi_oom_end(void);
@@ -242,7 +242,7 @@ void kpi_oom_end(void);
 bool kpi_oom_is_exit_pending(void);
 void kpi_oom_forget_pins(void); /* at unload */
 
-/* --- reading the memory of a process that has left (mm_serve.c) --- */
+/* --- reading the memory of a process that has left (mm/read_pages.c) --- */
 /*
  * Takes a reference on each page found: page[i] with KPI_PEEK_DATA or _STILL in what[i].
  * Waits for none.  Returns 0, or -errno if none could be looked at.
@@ -258,7 +258,7 @@ void kpi_mm_drop(struct mm_struct *mm);
 bool kpi_mm_try_get(struct mm_struct *mm);
 struct mm_struct *kpi_mm_current(void);
 
-/* --- faults (mm_fault.c) --- */
+/* --- faults (mm/page_fault.c) --- */
 /* A page for the content: at the access's first try NULL unless there is one at once. */
 struct page *kpi_fault_page(const struct kpi_fault *fault);
 /* Has a filled page take the place of the pool's: KPI_PUT_... */
@@ -275,7 +275,7 @@ void kpi_fault_give_way(void);
 /* Whether the calling task ends, and must not wait for memory. */
 bool kpi_fault_ends(void);
 
-/* --- fault-around: pages beside one that was faulted on (mm_fault_around.c) --- */
+/* --- fault-around: pages beside one that was faulted on (mm/fault_around.c) --- */
 /* What the pages of the pool at other addresses of the same mapping carry; 0: there is none. */
 void kpi_fault_tags(const struct kpi_fault *fault, const u64 *addr, u64 *tag, u64 count);
 /*
@@ -290,7 +290,7 @@ void kpi_fault_touched(const struct kpi_fault *fault, const u64 *addr, u64 count
  */
 long kpi_fault_place(const struct kpi_fault *fault, struct kpi_place *place);
 
-/* --- pages (mm_page.c) --- */
+/* --- pages (mm/page.c) --- */
 /* NULL unless there is memory at once. */
 struct page *kpi_page_alloc_easily(void);
 struct page *kpi_page_alloc(void);
@@ -305,7 +305,7 @@ void kpi_page_put(struct page *page);
 void *kpi_page_addr(struct page *page);
 void kpi_page_zero(struct page *page);
 
-/* --- where a process has pages (mm_pagemap.c) --- */
+/* --- where a process has pages (mm/pagemap.c) --- */
 /* The first mapping that ends above addr: 1, or 0 if there is none. */
 int kpi_mm_area(struct mm_struct *mm, u64 addr, struct kpi_area *out);
 /*
@@ -323,7 +323,7 @@ int kpi_mm_tags(struct mm_struct *mm, u64 start, u64 pages, u64 *tag);
 /* Nonzero if some of its pages are in swap. */
 int kpi_mm_swapped(struct mm_struct *mm);
 
-/* --- called by the shim (kapi/src/page.rs, rswap.rs) --- */
+/* --- called by the shim (kapi/src/mm/page.rs, rswap.rs) --- */
 /*
  * A process needs this page now: puts it in, or lets go and has it come.  0: the
  * access is to be tried again.  Else -errno: the page is lost (-EIO), the task is to

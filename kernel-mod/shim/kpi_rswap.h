@@ -6,7 +6,7 @@
 #ifndef HOLON_KPI_RSWAP_H
 #define HOLON_KPI_RSWAP_H
 
-/* --- who looks for memory (shrink.c) --- */
+/* --- who looks for memory (mm/shrinker.c) --- */
 
 /* Memory that the kernel may ask back; free() waits until no call is under way. */
 struct kpi_shrinker;
@@ -25,12 +25,12 @@ bool kpi_is_kswapd(void);
 /* It may wait for programs' pages to go, and would get what they leave. */
 bool kpi_may_make_room(void);
 
-/* --- control groups (group.c) --- */
+/* --- control groups (mm/memcg.c) --- */
 
 /* Pages that the calling task's group may have at most, by its limit and those above it. */
 u64 kpi_group_pages_max(void);
 
-/* --- memory nodes (mm_node.c) --- */
+/* --- memory nodes (mm/numa.c) --- */
 
 /*
  * A bit for each node that has hardly a page free, those from 63 on sharing one; all

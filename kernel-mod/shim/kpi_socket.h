@@ -3,7 +3,7 @@
  * Sockets: proxies for those of another node, single attempts at an operation on a real one, and
  * the state of Unix socket pairs.
  *
- * Included by kpi.h, after kpi_file.h and kpi_tree.h.
+ * Included by kpi.h, after kpi_file.h and kpi_fs.h.
  */
 #ifndef HOLON_KPI_SOCKET_H
 #define HOLON_KPI_SOCKET_H
@@ -60,7 +60,7 @@ struct kpi_socket_call {
 /* Whether a proxy can stand for the socket that socket(2) creates. `type` has no flags. */
 bool kpi_socket_is_forwarded(u32 family, u32 type, u32 protocol);
 
-/* --- on the node that has the socket (socket_step.c) --- */
+/* --- on the node that has the socket (net/socket_serve.c) --- */
 /*
  * Whether the call needs user memory, a descriptor table, or the job's root directory or cgroup.
  * The job's init process must then make it, and otherwise a kernel thread may.
@@ -78,14 +78,14 @@ s64 kpi_socket_step(struct kpi_file *f, const struct kpi_caller *caller,
 s64 kpi_socket_timeout_ms(struct kpi_file *f, bool of_send);
 void kpi_socket_step_fini(void);
 
-/* --- proxies (socket_proxy.c, socket_syscall.c); they are created by kpi_rfile_new() --- */
+/* --- proxies (net/socket_proxy.c, net/socket_syscall.c); they are created by kpi_rfile_new() --- */
 s64 kapi_socket_call(void *ctx, struct kpi_socket_call *call);
 /* Gives the socket up, and returns once its node knows that. */
 void kapi_socket_close(void *ctx);
 /* Creates a socket on the home of the caller's job, and returns a proxy in the call's output. */
 s64 kapi_socket_create(struct kpi_socket_call *call);
 
-/* --- Unix socket pairs (socket_pair.c) --- */
+/* --- Unix socket pairs (net/socket_pair.c) --- */
 struct kpi_pair_settings {
 	u32 type, flags; /* SOCK_*, O_* */
 	u32 shutdown, buffer_locks, send_buffer, receive_buffer;

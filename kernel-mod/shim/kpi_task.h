@@ -16,7 +16,7 @@ struct mm_struct;
 struct linux_binprm;
 struct kpi_file; /* struct file */
 
-/* --- finding tasks (task.c) --- */
+/* --- finding tasks (task/lookup.c) --- */
 
 /* The namespace whose init is that process of the caller's namespace; a reference, or NULL. */
 struct pid_namespace *kpi_ns_of_init(s32 pid);
@@ -38,7 +38,7 @@ u32 kpi_task_group(struct task_struct *task); /* in its own namespace; 0 if it i
 bool kpi_task_dead(struct task_struct *task);
 bool kpi_current_exiting(void);
 
-/* --- timers (timers.c) --- */
+/* --- timers (task/timers.c) --- */
 
 struct kpi_setting {
 	u64 value_ns, interval_ns;
@@ -56,7 +56,7 @@ void kpi_interval_timers(struct task_struct *task, struct kpi_setting *out3);
 void kpi_timers_finish(const struct kpi_timer *all, size_t count);
 s64 kpi_clock_offset(struct task_struct *task, s32 clock); /* of its time namespace */
 
-/* --- epoll, eventfd, timerfd, signalfd and pidfd (objects.c) --- */
+/* --- epoll, eventfd, timerfd, signalfd and pidfd (fd/anon_files.c) --- */
 
 struct kpi_timerfd {
 	u64 expiry_ns; /* outside of any time namespace */
@@ -70,7 +70,7 @@ u32 kpi_pidfd_process(struct kpi_file *file, struct task_struct *viewer);
 bool kpi_file_is_polled(struct kpi_file *file); /* by any epoll instance */
 bool kpi_file_is_open_outside(struct kpi_file *file, struct task_struct *head);
 
-/* --- io_uring (ring.c); the functions are described in kapi/src/ring.rs --- */
+/* --- io_uring (fd/io_uring.c); the functions are described in kapi/src/fd/io_uring.rs --- */
 
 struct kpi_ring {
 	u32 flags, sq_entries, cq_entries, sq_head, cq_tail;
@@ -81,7 +81,7 @@ int kpi_ring_set(struct kpi_file *file, u32 sq_head, u32 cq_tail, const u8 *memo
 int kpi_ring_map(struct kpi_file *file, u64 start, u64 len, u64 prot, u64 page_off);
 bool kpi_ring_caller_is_busy(void);
 
-/* --- pipes and shared memory (contents.c) --- */
+/* --- pipes and shared memory (fd/contents.c) --- */
 
 struct kpi_pipe {
 	u32 size, open_files, user, group;
@@ -104,7 +104,7 @@ struct kpi_file *kpi_segment_make(u64 len); /* own; a reference, or NULL */
 int kpi_segment_read(struct kpi_file *file, u8 *out, size_t len);
 int kpi_segment_write(struct kpi_file *file, u64 offset, const u8 *data, size_t len);
 
-/* --- the functions of shared_memory.c and seccomp.c are described in their kapi modules --- */
+/* --- the functions of mm/shared_memory.c and task/seccomp.c are described in their kapi modules --- */
 
 bool kpi_shm_can_lend(struct kpi_file *file);
 bool kpi_shm_is_attached(struct kpi_file *file);
@@ -119,7 +119,7 @@ s64 kpi_seccomp_page_map(void); /* own */
 void kpi_seccomp_resume(void); /* own */
 int kpi_seccomp_leave(void); /* own */
 
-/* --- attributes and CPU times (attributes.c, times.c) --- */
+/* --- attributes and CPU times (task/attributes.c, task/usage.c) --- */
 
 /* What a program may set about itself. */
 struct kpi_attributes {
@@ -135,7 +135,7 @@ void kpi_attributes_get(struct task_struct *task, struct kpi_attributes *out);
 void kpi_attributes_set(const struct kpi_attributes *in); /* own */
 
 #define KPI_COUNTERS 14
-/* What getrusage() and /proc/PID/io report. Only times.c knows the meaning of each counter. */
+/* What getrusage() and /proc/PID/io report. Only task/usage.c knows the meaning of each counter. */
 struct kpi_usage {
 	u64 user_ns, system_ns;
 	u64 counters[KPI_COUNTERS];
@@ -158,7 +158,7 @@ void kpi_total_usage_set(const struct kpi_usage *in); /* own, for a task that is
 u64 kpi_started_get(struct task_struct *thread); /* as kpi_times.started_ns */
 void kpi_started_set(u64 started_ns); /* own */
 
-/* --- CPUs (cpus.c, regs.c) --- */
+/* --- CPUs (task/affinity.c, task/regs.c) --- */
 
 /* own: bytes of the set of CPUs that it has bound itself to, 0 if none; copied if they fit */
 u32 kpi_affinity_get(u8 *out, u32 len);
@@ -171,7 +171,7 @@ void kpi_cpu_bounds_get(struct kpi_cpu_bounds *out); /* own */
 int kpi_cpu_bounds_set(const struct kpi_cpu_bounds *in); /* own; -EOPNOTSUPP: no CPU is within */
 u64 kpi_instruction_sets(void);
 
-/* --- mappings (vma.c) --- */
+/* --- mappings (mm/vma.c) --- */
 
 struct kpi_vma {
 	u64 start, end, flags, page_off;
@@ -184,7 +184,7 @@ u64 kpi_vma_count(struct mm_struct *mm);
 /* Narrows a part of the address space to its first run of guard pages; empty if it has none. */
 int kpi_mm_guard(struct mm_struct *mm, u64 *start, u64 *end);
 
-/* Bits of kpi_vma.flags: the kernel's VM_*, which vma.c compares. */
+/* Bits of kpi_vma.flags: the kernel's VM_*, which mm/vma.c compares. */
 #define KPI_VMA_READ_BIT 0
 #define KPI_VMA_WRITE_BIT 1
 #define KPI_VMA_EXEC_BIT 2
@@ -233,7 +233,7 @@ struct kpi_mm_info {
 void kpi_mm_info(struct mm_struct *mm, struct kpi_mm_info *out);
 void kpi_mm_info_set(const struct kpi_mm_info *info); /* own */
 
-/* --- parking (park.c) --- */
+/* --- parking (task/park.c) --- */
 
 /*
  * Makes the task call kapi_parked(data) on its next return to user mode. With outside_vdso, a task
@@ -248,13 +248,13 @@ void kpi_park_log_late(struct task_struct *task);
 u64 kpi_park_outstanding(void); /* requests whose call has not returned yet */
 void kpi_park_quiesce(void); /* no call is on any stack any more */
 
-/* --- the vDSO (vdso.c) --- */
+/* --- the vDSO (mm/vdso.c) --- */
 
 void kpi_vdso_find(void); /* in the context that loads the module */
 const u8 *kpi_vdso_image(size_t *len); /* never NULL; empty if the vDSO is disabled */
 u64 kpi_vdso_data_len(void); /* of the pages that the kernel maps below the image */
 
-/* --- registers (regs.c) --- */
+/* --- registers (task/regs.c) --- */
 
 #define KPI_REGS 27
 void kpi_syscall_restart(void); /* own: an EINTR that only our wake-up made becomes a restart */
@@ -282,7 +282,7 @@ void kpi_restart_get(struct kpi_restart *out); /* own */
 int kpi_restart_set(const struct kpi_restart *in); /* own; -ENOENT: this kernel has no such one */
 u64 kpi_clock_of(s32 clock); /* now of CLOCK_REALTIME, MONOTONIC, BOOTTIME, TAI; else 0 */
 
-/* --- signals (signal.c) --- */
+/* --- signals (task/signal.c) --- */
 
 struct kpi_action {
 	u64 handler, flags, restorer, mask;
@@ -315,7 +315,7 @@ void kpi_signal_group(struct pid_namespace *ns, s32 pid, const struct kpi_siginf
 void kpi_kill(struct task_struct *task);
 bool kpi_task_watches_signals(struct task_struct *task);
 
-/* --- standing in (surrogate.c) --- */
+/* --- standing in (task/surrogate.c) --- */
 
 struct kpi_stub {
 	u64 code, data; /* addresses of the two pages */
@@ -351,7 +351,7 @@ void kpi_exit_self(s32 status); /* own: with this wait status */
 /* An fd of the stub's task to exec from: writes the argument page for fds. */
 int kpi_fd_install(struct kpi_file *file, u32 flags); /* own; fd or -errno; keeps no reference */
 
-/* --- the control file of a surrogate or a restore (ctlfile.c) --- */
+/* --- the control file of a surrogate or a restore (task/control_file.c) --- */
 
 int kpi_ctl_open(void *data, u32 flags); /* own; the fd; data goes to kapi_ctl_release */
 int kpi_fd_close(u32 fd); /* own */
@@ -362,7 +362,7 @@ void kapi_ctl_release(void *data);
 #define KPI_CTL_WAIT 0x4880 /* 'H' 0x80: the stub's loop */
 #define KPI_CTL_DONE 0x4881 /* the restorer has ended a list */
 
-/* --- end of tasks (exit.c) --- */
+/* --- end of tasks (task/exits.c) --- */
 
 struct kpi_exit_watch;
 struct kpi_exit {
@@ -386,7 +386,7 @@ void kpi_group_signal_note(struct task_struct *task, u32 signo, u32 sender);
 s64 kpi_group_signal_sender(struct task_struct *task, u32 signo); /* -1 without a note */
 void kpi_group_signals_forget(struct task_struct *task, u64 signals);
 
-/* --- loaders (binfmt.c, restore.c) --- */
+/* --- loaders (task/binfmt.c, mm/restore_layout.c) --- */
 
 int kpi_binfmt_register(void);
 void kpi_binfmt_unregister(void);

@@ -7,15 +7,16 @@
 
 extern crate alloc;
 
-mod areas;
+mod base;
 mod control;
-mod event;
-mod ioctl;
+mod fs;
+mod lifecycle;
+mod net;
 mod pager;
-mod port;
 mod postcopy;
 mod proc;
+mod remote_fd;
 mod rswap;
-mod tree;
+mod subsystems;
 
-kapi::declare_module!(event::HOLON);
+kapi::declare_module!(lifecycle::HOLON);

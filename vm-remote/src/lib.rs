@@ -31,6 +31,7 @@ extern crate alloc;
 
 pub mod cold;
 pub mod fetch;
+pub mod fs;
 pub mod gather;
 pub mod histogram;
 pub mod latency;
@@ -43,5 +44,4 @@ pub mod source;
 pub mod stream;
 pub mod tag;
 pub mod target;
-pub mod tree;
 pub mod whole;

@@ -5,10 +5,10 @@
 use std::collections::VecDeque;
 
 use holon_simkit::Rng;
-use netproto::msg::tree::{Recall, Receipt};
+use netproto::msg::fs::{Recall, Receipt};
 use netproto::Instant;
-use vm_remote::tree::grant::{term, Borrower, Heat, Recent};
-use vm_remote::tree::recall::{Lender, Subject};
+use vm_remote::fs::lease::{term, Borrower, Heat, Recent};
+use vm_remote::fs::recall::{Lender, Subject};
 
 const FILES: usize = 3;
 const VIEW: u64 = 7;

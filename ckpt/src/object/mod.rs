@@ -3,7 +3,6 @@
 pub mod addresses;
 pub mod attributes;
 pub mod audit;
-pub mod belongings;
 pub mod change;
 pub mod contents;
 pub mod creds;
@@ -13,6 +12,7 @@ pub mod file_pages;
 pub mod fs;
 pub mod mm;
 pub mod pagemap;
+pub mod process_state;
 pub mod regions;
 pub mod regs;
 pub mod restart;

@@ -7,7 +7,6 @@ use ckpt::id::{AttemptId, Epoch, FileId, GlobalPid, Pid, Slot, SpaceId};
 use ckpt::manifest::{Body, Manifest, Memory};
 use ckpt::object::addresses::Addresses;
 use ckpt::object::attributes::Attributes;
-use ckpt::object::belongings::{Belongings, Sandbox, Zombie};
 use ckpt::object::change::{Change, Span};
 use ckpt::object::contents::{Content, Contents};
 use ckpt::object::creds::{Caps, Creds, Ids};
@@ -24,6 +23,7 @@ use ckpt::object::fd::{signalfd::SignalFd, timerfd::TimerFd, Earlier, Fd, FileKi
 use ckpt::object::fs::{Exe, Fs, HomeFile, Inode};
 use ckpt::object::mm::Mm;
 use ckpt::object::pagemap::Pagemap;
+use ckpt::object::process_state::{Belongings, Sandbox, Zombie};
 use ckpt::object::regions::Regions;
 use ckpt::object::regs::{Regs, Xstate};
 use ckpt::object::restart::{Deadline, Restart};

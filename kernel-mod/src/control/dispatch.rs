@@ -2,13 +2,12 @@
 
 use netproto::{Class, Message, Slot};
 
-use super::stats;
-use crate::{areas::AREAS, port::net::Down};
+use crate::{base::stats, net::Down, subsystems::SUBSYSTEMS};
 
 /// Hands a message to its area.
 pub(crate) fn message(message: Message) {
     let [class, _] = message.kind.0.to_be_bytes();
-    match AREAS.iter().find(|area| area.kind_classes.contains(&class)) {
+    match SUBSYSTEMS.iter().find(|area| area.kind_classes.contains(&class)) {
         Some(area) => (area.message)(message),
         None => stats::RX_UNKNOWN_KIND.add(1),
     }
@@ -16,15 +15,15 @@ pub(crate) fn message(message: Message) {
 
 /// Tells all areas of a session.
 pub(crate) fn peer_up(slot: Slot) {
-    AREAS.iter().for_each(|area| (area.peer_up)(slot));
+    SUBSYSTEMS.iter().for_each(|area| (area.peer_up)(slot));
 }
 
 /// Tells all areas of a session's end.
 pub(crate) fn peer_down(slot: Slot, down: Down) {
-    AREAS.iter().for_each(|area| (area.peer_down)(slot, down));
+    SUBSYSTEMS.iter().for_each(|area| (area.peer_down)(slot, down));
 }
 
 /// Tells all areas that there is room to send again.
 pub(crate) fn writable(slot: Slot, class: Class) {
-    AREAS.iter().for_each(|area| (area.writable)(slot, class));
+    SUBSYSTEMS.iter().for_each(|area| (area.writable)(slot, class));
 }

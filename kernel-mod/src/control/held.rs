@@ -4,10 +4,10 @@ use core::fmt::Write;
 
 use holon_uapi::base::{Held, Quiesce, HELD_COUNT_MAX};
 
-use crate::areas::{Area, AREAS};
+use crate::{base::subsystem::Subsystem, subsystems::SUBSYSTEMS};
 
-fn holders() -> impl Iterator<Item = &'static &'static Area> {
-    AREAS.iter().filter(|area| !area.name.is_empty())
+fn holders() -> impl Iterator<Item = &'static &'static Subsystem> {
+    SUBSYSTEMS.iter().filter(|area| !area.name.is_empty())
 }
 
 /// All that is held.

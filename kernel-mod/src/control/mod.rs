@@ -1,33 +1,31 @@
 //! What a node is, what it holds, and whom it tells what.
 
-pub(crate) mod daemon;
+pub(crate) mod device;
 pub(crate) mod dispatch;
-pub(crate) mod events;
 pub(crate) mod held;
-pub(crate) mod knobs;
-pub(crate) mod node;
+pub(crate) mod ioctl;
 #[cfg(feature = "selftest")]
 mod selftest;
-pub(crate) mod stats;
+pub(crate) mod sysctls;
 
-use crate::{areas::Area, ioctl::base};
+use crate::base::subsystem::Subsystem;
 
 /// The base: the node itself, its daemon, the messages between daemons.
-pub(crate) static AREA: Area = Area {
+pub(crate) static SUBSYSTEM: Subsystem = Subsystem {
     name: "",
     load: || {
-        node::load()?;
-        events::load()
+        crate::base::node::load()?;
+        crate::base::events::load()
     },
     unload: |token| {
-        events::unload(token);
-        node::unload(token);
+        crate::base::events::unload(token);
+        crate::base::node::unload(token);
     },
     kind_classes: &[0x01],
-    message: daemon::message,
-    peer_up: events::peer_up,
-    peer_down: events::peer_down,
-    opener_closed: daemon::closed,
-    ioctls: base::RECORDS,
-    ..Area::NONE
+    message: crate::base::daemon::message,
+    peer_up: crate::base::events::peer_up,
+    peer_down: crate::base::events::peer_down,
+    opener_closed: crate::base::daemon::closed,
+    ioctls: ioctl::RECORDS,
+    ..Subsystem::NONE
 };

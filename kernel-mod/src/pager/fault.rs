@@ -1,14 +1,16 @@
 //! From a frame's tag to the area that answers for its page, and what such areas share.
 
 use kapi::{
-    page::{pool_stat, Page, Pager, PAGE_LEN},
-    page_fault::{pause, PageFault},
+    mm::{
+        page::{pool_stat, Page, Pager, PAGE_LEN},
+        page_fault::{pause, PageFault},
+    },
     Errno, Result,
 };
 use netproto::{msg::page::HeldPage, Slot};
 use vm_remote::tag::{swapped_entry, Tag};
 
-use crate::areas::PAGERS;
+use crate::subsystems::PAGERS;
 
 /// Is shown a page's content. Must not sleep.
 pub(crate) type ShowPage<'a> = &'a mut dyn FnMut(&[u8; PAGE_LEN]);

@@ -2,11 +2,11 @@
 //! process completely, because that has usually died by the time the daemon reads it.
 
 use holon_uapi::memory as uapi;
-use kapi::page_fault::PageFault;
+use kapi::mm::page_fault::PageFault;
 use netproto::Slot;
 use zerocopy::IntoBytes;
 
-use crate::control::events::{self, Limit};
+use crate::base::events::{self, Limit};
 
 /// The restart of a job depends on the report about its command, which therefore does not compete
 /// with those about its many workers, or with a reader of `/proc/PID/mem`.

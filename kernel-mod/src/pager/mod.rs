@@ -15,14 +15,13 @@ mod fault;
 pub(crate) mod lost;
 pub(crate) mod pool;
 
-use kapi::page;
-
-use crate::areas::Area;
-
 pub(crate) use fault::{kept_by, page_for, space_frames, with_held, Pagers, ShowPage};
+use kapi::mm::page;
+
+use crate::base::subsystem::Subsystem;
 
 /// The area: the first that is loaded of those with pages elsewhere, and the last that goes.
-pub(crate) static AREA: Area = Area {
+pub(crate) static SUBSYSTEM: Subsystem = Subsystem {
     load: || {
         pool::load()?;
         page::set_pager(&fault::FAULTS)
@@ -31,5 +30,5 @@ pub(crate) static AREA: Area = Area {
         pool::unload(token);
         page::clear_pager(token);
     },
-    ..Area::NONE
+    ..Subsystem::NONE
 };

@@ -4,8 +4,8 @@ use core::sync::atomic::{AtomicU64, Ordering};
 
 use kapi::{
     lock_class,
+    mm::page::{pool_grow, pool_release, pool_stat, PoolStat},
     module::Unloading,
-    page::{pool_grow, pool_release, pool_stat, PoolStat},
     Errno, Global, Mutex, Result,
 };
 

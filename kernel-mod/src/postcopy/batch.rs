@@ -1,6 +1,6 @@
 //! Fetched pages that are to be put in place.
 
-use kapi::page::{BackBatch, Page};
+use kapi::mm::page::{BackBatch, Page};
 use vm_remote::{limits::FETCH_PAGES_MAX, stream::Chunk, tag::Tag};
 
 use super::{fetch::PageSet, stats, target::TargetSpace};

@@ -3,8 +3,10 @@
 use core::sync::atomic::Ordering;
 
 use kapi::{
-    page::Page,
-    page_fault::{give_way, PageFault, Put},
+    mm::{
+        page::Page,
+        page_fault::{give_way, PageFault, Put},
+    },
     wait::Mode,
     Errno, Result,
 };
@@ -18,7 +20,7 @@ use vm_remote::{
 
 use super::{
     fetch::{span, Found, Shard},
-    get, knobs, stats,
+    get, stats, sysctls,
     target::TargetSpace,
     Postcopy,
 };
@@ -87,7 +89,7 @@ fn wait_for_room(shard: &Shard, fault: PageFault<'_>) -> Result {
         return Err(Errno::EAGAIN);
     }
     let _apart = fault.let_go();
-    let time = span(knobs::policy().longest);
+    let time = span(sysctls::policy().longest);
     shard.queue.wait_in_turn(&shard.room_turn, time, || shard.has_room()).map(drop).map_err(killed)
 }
 

@@ -5,7 +5,7 @@ use core::sync::atomic::{AtomicUsize, Ordering};
 
 use kapi::{
     clock, lock_class,
-    page::{Page, PAGE_LEN},
+    mm::page::{Page, PAGE_LEN},
     wait::Turn,
     Result, SpinLock, WaitQueue,
 };
@@ -22,7 +22,7 @@ use vm_remote::{
 };
 
 use super::{stats, wire};
-use crate::port::net::{now, page_checksum, timescale, Content};
+use crate::net::{now, page_checksum, timescale, Content};
 
 /// Tables, so that requests of several processes do not share a lock.
 const SHARDS: u8 = 8;

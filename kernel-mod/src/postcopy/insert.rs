@@ -3,10 +3,7 @@
 use core::sync::atomic::Ordering;
 
 use kapi::{
-    mm::{How, InsertBatch, Mm},
-    page::BATCH_MAX,
-    rswap::MmName,
-    shrinker::group_pages_max,
+    mm::{evict::MmName, page::BATCH_MAX, shrinker::group_pages_max, How, InsertBatch, Mm},
     thread::cond_resched,
     Errno, Result,
 };

@@ -9,12 +9,10 @@
 //!
 //! Locks, outermost first: `Sources` mutex; `TargetSpace::places`; spin locks (each alone).
 
-mod area;
 mod batch;
 mod fault;
 mod fetch;
 mod insert;
-mod knobs;
 pub(crate) mod pagemap;
 mod reply;
 #[cfg(feature = "selftest")]
@@ -24,10 +22,12 @@ mod source;
 pub(crate) mod space;
 mod stats;
 mod stream;
+mod subsystem;
+mod sysctls;
 mod target;
 mod whole;
 mod wire;
 
-use area::{get, Postcopy};
-pub(crate) use area::{page_get, space_piece, AREA};
 pub(crate) use fault::{page_fault, pages_freed};
+use subsystem::{get, Postcopy};
+pub(crate) use subsystem::{page_get, space_piece, SUBSYSTEM};

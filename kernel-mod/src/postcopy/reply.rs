@@ -4,9 +4,11 @@ use alloc::vec::Vec;
 
 use kapi::{
     alloc::zeroed_vec,
-    page::{PeekedPage, PAGE_LEN},
-    stable::StablePage,
-    udp::Scratch,
+    mm::{
+        page::{PeekedPage, PAGE_LEN},
+        stable_page::StablePage,
+    },
+    net::udp::Scratch,
     Result,
 };
 use netproto::{
@@ -16,7 +18,7 @@ use netproto::{
 };
 
 use super::{serve::Request, stats, wire};
-use crate::port::net::{page_checksum, Piece};
+use crate::net::{page_checksum, Piece};
 
 /// What a thread answers with. Whatever can't be sent is asked for again.
 pub(super) struct Reply {

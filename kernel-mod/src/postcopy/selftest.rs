@@ -10,8 +10,10 @@ use core::{
 
 use holon_uapi::memory as uapi;
 use kapi::{
-    clock, lock_class, mm::Mm, page::pool_stat, thread::CAP_SYS_ADMIN, uaccess, Errno, Global,
-    Mutex, Result,
+    clock, lock_class,
+    mm::{page::pool_stat, Mm},
+    thread::CAP_SYS_ADMIN,
+    uaccess, Errno, Global, Mutex, Result,
 };
 use netproto::{
     msg::page::{PageData, PageGet},
@@ -21,7 +23,7 @@ use uapi::SelfTest;
 use vm_remote::target::Loss;
 
 use super::{get, pagemap, space, wire};
-use crate::ioctl::{open::OpenFile, table::Record};
+use crate::base::ioctl::{OpenFile, Record};
 
 pub(super) static RECORDS: &[Record] =
     &[Record::new(uapi::SELF_TEST, "SELF_TEST", Some(CAP_SYS_ADMIN), call)];

@@ -17,7 +17,7 @@ use netproto::{
 use vm_remote::{limits::FETCH_PAGES_MAX, source::Verdict};
 
 use super::{fetch::span, reply::Reply, source::SourceSpace, stats, Postcopy};
-use crate::{pager::kept_by, port::net::now};
+use crate::{net::now, pager::kept_by};
 
 /// One thread for faults only, one for all.
 pub(super) const THREADS: usize = 2;

@@ -7,8 +7,13 @@ use core::{
 };
 
 use kapi::{
-    alloc::shared, clock, lock_class, mm::Mm, module::Hold, rswap::Process, wait::Mode,
-    workqueue::WorkQueue, Errno, Mutex, Result, SpinLock, WaitQueue,
+    alloc::shared,
+    clock, lock_class,
+    mm::{evict::Process, Mm},
+    module::Hold,
+    wait::Mode,
+    workqueue::WorkQueue,
+    Errno, Mutex, Result, SpinLock, WaitQueue,
 };
 use netproto::{Slot, SpaceId};
 use sched_migrate::table::Table;

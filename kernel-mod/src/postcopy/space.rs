@@ -13,8 +13,7 @@ use core::{sync::atomic::Ordering, time::Duration};
 
 use kapi::{
     alloc::boxed,
-    mm::Mm,
-    rswap::Process,
+    mm::{evict::Process, Mm},
     wait::{Mode, Waited},
     Errno, Result,
 };

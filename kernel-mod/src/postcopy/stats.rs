@@ -10,7 +10,7 @@ use vm_remote::{
     limits::HISTOGRAM_BUCKETS,
 };
 
-use crate::control::stats::counters;
+use crate::base::stats::counters;
 
 counters! {
     /// Pages put into processes as far ones.

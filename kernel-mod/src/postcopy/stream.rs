@@ -4,7 +4,7 @@ use alloc::{sync::Arc, vec::Vec};
 use core::{sync::atomic::Ordering, time::Duration};
 
 use kapi::{
-    page::{frame_kind, frame_tag, BackBatch, FrameKind, Page},
+    mm::page::{frame_kind, frame_tag, BackBatch, FrameKind, Page},
     thread::{self, KThread},
     wait::Mode,
     Result,
@@ -22,12 +22,12 @@ use vm_remote::{
 use super::{
     batch::Batch,
     fetch::{span, Fetches, PageSet, Shard},
-    knobs, stats,
+    stats, sysctls,
     target::{Placed, TargetSpace},
     whole::{Way, Wholes},
     wire, Postcopy,
 };
-use crate::port::net::{now, timescale};
+use crate::net::{now, timescale};
 
 /// Spaces that are streamed at the same time.
 pub(super) const THREADS: usize = 2;
@@ -124,7 +124,7 @@ impl Worker {
                 Effect::Forget => self.postcopy.fetches.forget(space.source, space.id),
             }
         }
-        if targets.wants_stream(space) && knobs::streams() {
+        if targets.wants_stream(space) && sysctls::streams() {
             again = !self.stream(space);
         }
         space.busy.store(false, Ordering::Release);
@@ -197,7 +197,7 @@ impl Worker {
     fn is_over(&self, space: &TargetSpace) -> bool {
         thread::should_stop()
             || space.is_lost()
-            || !knobs::streams()
+            || !sysctls::streams()
             || self.postcopy.targets.outstanding(space.handle) == 0
     }
 
@@ -221,7 +221,7 @@ impl Worker {
                     fresh(&pages).ok()
                 }
             };
-            let policy = self.round_trip.for_bulk(knobs::policy());
+            let policy = self.round_trip.for_bulk(sysctls::policy());
             self.flights[at] = request(space, shard, pages, whole, &mut set, policy);
             if self.flights[at].is_none() {
                 match (whole, set) {
@@ -323,12 +323,12 @@ impl Worker {
                     flight.sent = self.sendings;
                     flight.first_sent = flight.first_sent.min(flight.sent);
                     shard.send(space.source, flight.request, flags);
-                    next = next.min(knobs::policy().first);
+                    next = next.min(sysctls::policy().first);
                 }
                 Step::Wait(time) => next = next.min(time),
                 // The peer is up all the same: membership would have told. Start over.
                 Step::GiveUp => {
-                    flight.retry = Retry::new(self.round_trip.for_bulk(knobs::policy()), now())
+                    flight.retry = Retry::new(self.round_trip.for_bulk(sysctls::policy()), now())
                 }
             }
         }

@@ -5,7 +5,7 @@ use core::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering
 
 use holon_uapi::memory as uapi;
 use kapi::{
-    alloc::shared, lock_class, module::Hold, rswap::MmName, Errno, Mutex, Result, SpinLock,
+    alloc::shared, lock_class, mm::evict::MmName, module::Hold, Errno, Mutex, Result, SpinLock,
     WaitQueue,
 };
 use netproto::{Duration, Instant, Slot, SpaceId};
@@ -19,8 +19,8 @@ use vm_remote::{
 };
 use zerocopy::IntoBytes;
 
-use super::{fetch::Fetches, knobs, stats, wire};
-use crate::{control::events, port::net::now};
+use super::{fetch::Fetches, stats, sysctls, wire};
+use crate::{base::events, net::now};
 
 const NO_HINT: u64 = u64::MAX;
 
@@ -130,7 +130,7 @@ impl TargetSpace {
 
     /// How requests of faults are repeated at present.
     pub(super) fn fault_policy(&self) -> Policy {
-        self.trip.lock().tune(knobs::policy())
+        self.trip.lock().tune(sysctls::policy())
     }
 
     /// A request that was sent once was answered after so long.
@@ -317,7 +317,7 @@ impl Targets {
     pub(super) fn wants_attention(&self, space: &TargetSpace) -> bool {
         let outstanding = self.outstanding(space.handle);
         let mut state = space.state(|state| *state);
-        state.poll(outstanding).is_some() || knobs::streams() && self.wants_stream(space)
+        state.poll(outstanding).is_some() || sysctls::streams() && self.wants_stream(space)
     }
 
     /// Whether a space is to be streamed.

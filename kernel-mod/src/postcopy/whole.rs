@@ -2,9 +2,9 @@
 
 use alloc::vec::Vec;
 
-use kapi::{
+use kapi::mm::{
+    evict::MmName,
     page::{frame_kind, BackBatch, FrameKind, HugePage, Page},
-    rswap::MmName,
 };
 use vm_remote::{fetch::Fetch, limits::HUGE_PAGES, stream::Chunk, tag::Tag, whole::Whole};
 

@@ -1,6 +1,6 @@
 //! Page requests and replies out. For the self-test there is a peer that is this node itself.
 
-use kapi::{udp::Scratch, Result};
+use kapi::{net::udp::Scratch, Result};
 use netproto::{
     msg::{
         page::{PageData, PageGet},
@@ -13,7 +13,7 @@ use netproto::{
 };
 
 use super::target::TargetSpace;
-use crate::port::net::{self, Answer, Piece};
+use crate::net::{self, Answer, Piece};
 
 /// The slot that stands for this node in the self-test: the last one.
 #[cfg(feature = "selftest")]

@@ -3,7 +3,7 @@
 use kapi::{sysctl::Table, Result};
 use sched_migrate::mover::Stats;
 
-use crate::control::stats::{counters_of, directory};
+use crate::base::stats::{counters_of, directory};
 
 counters_of! {
     static ALL;

@@ -8,7 +8,7 @@ use sched_migrate::effect::Report;
 use zerocopy::IntoBytes;
 
 use super::{migrate::leaving::Leaving, restore::incoming::Incoming};
-use crate::{control::events::emit, port::net};
+use crate::{base::events::emit, net};
 
 /// The kind of a process event.
 #[derive(Clone, Copy)]

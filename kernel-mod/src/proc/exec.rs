@@ -16,13 +16,13 @@ use core::{fmt::Display, time::Duration};
 use ckpt::{limits::ARGS_LEN_MAX, object::exec::Exec, Bytes};
 use kapi::{
     alloc::shared,
-    binfmt::{Bprm, Strings},
     clock,
-    fileref::FileRef,
-    load,
-    own::{self, Own},
-    syscall,
-    task::Task,
+    fd::file_ref::FileRef,
+    task::{
+        binfmt::{Bprm, Strings},
+        current::{self, Own},
+        load, syscall_guard, Task,
+    },
     Errno, Result,
 };
 use netproto::{GlobalPid, RequestId, Slot};
@@ -55,7 +55,7 @@ use super::{
         record::{Record, Role},
     },
 };
-use crate::port::net;
+use crate::net;
 
 /// The saved state of a placed exec, from which it can be restarted if its node dies.
 pub(crate) struct Kept {
@@ -136,10 +136,10 @@ pub(crate) fn exec(own: &Own, bprm: &Bprm<'_>) -> Result {
     }
     let path = bprm.file()?.path().map_err(|_| Errno::ENOEXEC)?;
     // In a balanced job, file capabilities must work too, and a 32-bit program could never return.
-    let is_guarded = syscall::is_guarded();
+    let is_guarded = syscall_guard::is_guarded();
     let needs_home =
         bprm.gives_rights() || is_guarded && (bprm.is_compat() || bprm.has_capabilities());
-    if needs_home && is_guarded && !syscall::is_vfork_child() {
+    if needs_home && is_guarded && !syscall_guard::is_vfork_child() {
         return Err(guard::hold_exec());
     }
     let chosen = if needs_home {
@@ -251,7 +251,7 @@ fn choose_listed(proc: &Proc, process: GlobalPid, may_leave: bool) -> Option<Cho
     }
     let first_ns = note_leaving(&mut tables, process, own)?;
     let chosen = begin(&mut tables, process, init, target);
-    let prepared_ns = first_ns.saturating_add(own::nanos(chosen.wait * FIRST_WAITS));
+    let prepared_ns = first_ns.saturating_add(current::nanos(chosen.wait * FIRST_WAITS));
     let wait = chosen.wait.max(Duration::from_nanos(prepared_ns.saturating_sub(clock::now_ns())));
     Some(Chosen { requester, wait, ..chosen })
 }

@@ -11,9 +11,8 @@ use holon_uapi::{gate as gate_uapi, load as load_uapi, proc as uapi, relocate};
 use kapi::{
     alloc::collected,
     clock,
-    fileref::FileRef,
-    own, park,
-    task::{JobNamespaces, PidNs, Task},
+    fd::file_ref::FileRef,
+    task::{current, park, JobNamespaces, PidNs, Task},
     thread::CAP_SYS_ADMIN,
     uaccess::{self, UserSlice},
     Errno, Result,
@@ -44,13 +43,11 @@ use super::{
     surrogate::{record::Role, signals},
 };
 use crate::{
-    areas::Area,
-    ioctl::{
-        open::OpenFile,
-        table::{must_be_zero, take, Record},
+    base::{
+        ioctl::{must_be_zero, take, OpenFile, Record},
+        subsystem::Subsystem,
     },
-    port::{file, net},
-    postcopy,
+    net, postcopy, remote_fd,
 };
 
 const ADMIN: Option<u32> = Some(CAP_SYS_ADMIN);
@@ -147,7 +144,7 @@ fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
 
 /// Has the binary format handler see every exec only while one may be placed or measured.
 fn show_execs(tables: &Tables) {
-    kapi::binfmt::placement(tables.placement.is_on() || tables.jobs.any_learns());
+    kapi::task::binfmt::placement(tables.placement.is_on() || tables.jobs.any_learns());
 }
 
 /// Fails if a process of the job has moved or is moving, to or from this node.
@@ -208,7 +205,7 @@ fn helper_set(_file: &OpenFile, arg: u64) -> Result<u64> {
         return Err(Errno::EINVAL);
     }
     let helper = Helper { exec: FileRef::of_fd(set.exec_fd)?, device: FileRef::of_fd(set.dev_fd)? };
-    kapi::binfmt::set_helper(&helper.exec);
+    kapi::task::binfmt::set_helper(&helper.exec);
     let before = state::get()?.tables.lock().helper.replace(helper);
     drop(before);
     Ok(0)
@@ -358,7 +355,7 @@ pub(super) fn start_if_movable(
     }
     let found = movable(proc, process, cause).inspect_err(|stays| {
         if stays.trouble.reasons.contains(Reason::DescendantAway) {
-            let end_ns = clock::now_ns() + own::nanos(GATHERING * net::timescale());
+            let end_ns = clock::now_ns() + current::nanos(GATHERING * net::timescale());
             proc.tables.lock().jobs.gather(process.job, end_ns);
         }
     })?;
@@ -466,17 +463,17 @@ fn restart_learn(_file: &OpenFile, arg: u64) -> Result<u64> {
     if learn.pid > 0 {
         park::look_at(&Task::find_here(learn.pid)?)?;
     }
-    learn.known = own::restarts_known();
+    learn.known = current::restarts_known();
     uaccess::write(arg, &learn)?;
     Ok(0)
 }
 
-fn held_by(area: &Area) -> u32 {
+fn held_by(area: &Subsystem) -> u32 {
     u32::try_from((area.held)()).unwrap_or(u32::MAX)
 }
 
 fn proc_counts(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let (spaces, files) = (held_by(&postcopy::AREA), held_by(&file::AREA));
+    let (spaces, files) = (held_by(&postcopy::SUBSYSTEM), held_by(&remote_fd::SUBSYSTEM));
     let mut tables = state::get()?.tables.lock();
     tables.jobs.forget_ended();
     let of = |role: Role| {

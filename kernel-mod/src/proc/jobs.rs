@@ -4,11 +4,10 @@ use alloc::{sync::Arc, vec::Vec};
 
 use holon_uapi::proc::PROXY_SAVED_GID;
 use kapi::{
-    syscall::Hooked,
-    task::{JobNamespaces, PidNs, Task},
+    task::{syscall_guard::Hooked, JobNamespaces, PidNs, Task},
     Errno, Result,
 };
-use netproto::{msg::tree::NO_USER, GlobalPid, JobId, Slot};
+use netproto::{msg::fs::NO_USER, GlobalPid, JobId, Slot};
 use sched_migrate::policy::{learned::History, rooms::Rooms};
 
 use super::{migrate::relocation::Relocation, object::address::JobAddress};
@@ -48,7 +47,7 @@ pub(crate) struct Job {
 impl Job {
     /// Whether this node is not its home.
     pub(crate) fn is_away(&self) -> bool {
-        crate::port::net::own_slot() != Some(self.home)
+        crate::net::own_slot() != Some(self.home)
     }
 
     /// Whether its home is moving, so that its processes have to stay together.
@@ -79,7 +78,7 @@ impl Job {
 impl Drop for Job {
     fn drop(&mut self) {
         if self.is_away() && self.init.dead() {
-            crate::port::file::revoke_sockets(self.id);
+            crate::remote_fd::revoke_sockets(self.id);
         }
     }
 }

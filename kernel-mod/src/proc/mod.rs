@@ -20,7 +20,6 @@
 //!
 //! Lock order, outermost first: the mover, the tables, an object's mutex, an object's spin lock.
 
-mod area;
 mod counters;
 mod dump;
 pub(crate) mod events;
@@ -33,8 +32,9 @@ mod object;
 pub(crate) mod relatives;
 mod restore;
 mod state;
+mod subsystem;
 mod surrogate;
 pub(crate) mod terminal;
 
-pub(crate) use area::{has_jobs, put_job_spaces, AREA};
 pub(crate) use jobs::{current_job, guest_may_be, init_of};
+pub(crate) use subsystem::{has_jobs, put_job_spaces, SUBSYSTEM};

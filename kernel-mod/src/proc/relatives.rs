@@ -1,6 +1,9 @@
 //! `getppid` and `kill` for a process whose relatives run on other nodes.
 
-use kapi::{syscall::Current, task::Task, Errno, Result};
+use kapi::{
+    task::{syscall_guard::Current, Task},
+    Errno, Result,
+};
 use netproto::{msg::file::Sender, GlobalPid, Slot};
 
 use super::{
@@ -8,7 +11,7 @@ use super::{
     state,
     surrogate::{record::Role, signals},
 };
-use crate::port::{file, net};
+use crate::{net, remote_fd};
 
 const SIGNAL_MAX: u64 = 64;
 
@@ -19,7 +22,7 @@ pub(super) fn own_parent() -> Option<u32> {
         tables.records.get(tables.jobs.current()?.1).cloned()?
     };
     let origin = Some(record.peer().0).filter(|_| record.role() == Role::Body)?;
-    file::ask_parent(origin, record.process).ok()
+    remote_fd::ask_parent(origin, record.process).ok()
 }
 
 /// Signals a process of the caller's job on whichever node has it or its surrogate. `None` leaves
@@ -43,7 +46,7 @@ pub(super) fn kill(current: &Current, pid: u32, signal: u32) -> Option<Result> {
     let mut results = [home]
         .into_iter()
         .chain(others.filter(|it| net::is_up(*it)))
-        .map(|slot| file::kill(slot, GlobalPid::new(caller.job.0, pid), signal, &sender));
+        .map(|slot| remote_fd::kill(slot, GlobalPid::new(caller.job.0, pid), signal, &sender));
     // The processes of a node that has just been lost are gone too.
     results.find(|result| !matches!(*result, Err(Errno::ESRCH | Errno::EIO)))
 }

@@ -4,7 +4,11 @@ use alloc::{boxed::Box, collections::VecDeque, sync::Arc, vec::Vec};
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use kapi::{
-    alloc::boxed, exits::Watch, fileref::FileRef, lock_class, task::Task, workqueue::WorkQueue,
+    alloc::boxed,
+    fd::file_ref::FileRef,
+    lock_class,
+    task::{exits::Watch, Task},
+    workqueue::WorkQueue,
     Errno, Global, Mutex, Result, WaitQueue,
 };
 use netproto::{limits::SLOT_COUNT, AttemptId, Epoch, GlobalPid, JobId, Message, Slot};
@@ -24,7 +28,7 @@ use super::{
         signals::LeftGroups,
     },
 };
-use crate::{port::net, postcopy::space};
+use crate::{net, postcopy::space};
 
 /// The most bytes that one peer's queued messages may occupy, including their overhead. This is
 /// enough for several images of the maximum size. A peer that exceeds it loses its session.

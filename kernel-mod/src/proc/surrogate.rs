@@ -12,11 +12,13 @@ use core::time::Duration;
 use ckpt::object::signal::GroupStop;
 use kapi::{
     alloc::{copied_vec, shared},
-    binfmt::Bprm,
-    ctl::{self, Ctl},
     mm::Mm,
-    own::{ForSurrogate, Limits, Own, Stub, OOM_NEVER, STUB_ARGS_AT, STUB_ARGS_LEN_MAX},
-    park::{self, Parked, Then},
+    task::{
+        binfmt::Bprm,
+        control_file::{self, Ctl},
+        current::{ForSurrogate, Limits, Own, Stub, OOM_NEVER, STUB_ARGS_AT, STUB_ARGS_LEN_MAX},
+        park::{self, Parked, Then},
+    },
     uaccess,
     wait::Mode,
     Errno, Result,
@@ -31,7 +33,7 @@ use super::{
     object::{group_stop, usage},
     state::{self, Proc},
 };
-use crate::port::net;
+use crate::net;
 
 /// Turns the calling task into the surrogate of `record`. After an error the task is unusable, and
 /// the caller must make it exit.
@@ -73,7 +75,7 @@ pub(crate) fn prepare(own: &Own, record: &Arc<Record>, args: &[u8]) -> Result<u3
         // At the limit on mappings, unmap the vDSO to make room. The body never fetches its pages.
         let stub = own.map_stub().or_else(|_| own.unmap_special().and_then(|()| own.map_stub()))?;
         resemble(own, record, &stub, args)?;
-        let fd = ctl::open(own, shared(Control(record.clone()))?, 0)?;
+        let fd = control_file::open(own, shared(Control(record.clone()))?, 0)?;
         Ok((stub, fd))
     })?;
     end_help(own, record);
@@ -135,7 +137,7 @@ struct Control(Arc<Record>);
 
 impl Ctl for Control {
     fn ioctl(&self, own: &Own, cmd: u32, arg: u64) -> Result<u64> {
-        if cmd != ctl::WAIT || !self.0.task.is_current() {
+        if cmd != control_file::WAIT || !self.0.task.is_current() {
             return Err(Errno::ENOTTY);
         }
         wait(own, &self.0, arg)
@@ -183,7 +185,7 @@ fn wait(own: &Own, record: &Record, arg: u64) -> Result<u64> {
     forward(own, record)?;
     if let Some(call) = chore {
         uaccess::UserSlice::new(arg, size_of_val(&call)).write(call.as_bytes())?;
-        return Ok(u64::from(ctl::STUB_CALL));
+        return Ok(u64::from(control_file::STUB_CALL));
     }
     loop {
         match next(own, record) {
@@ -209,7 +211,7 @@ fn wait(own: &Own, record: &Record, arg: u64) -> Result<u64> {
                     return Err(Errno::ERESTARTNOINTR);
                 }
                 match exec_helper(own, record, attempt, arg) {
-                    Ok(()) => return Ok(u64::from(ctl::STUB_CALL)),
+                    Ok(()) => return Ok(u64::from(control_file::STUB_CALL)),
                     Err(errno) => helper_failed(record, attempt, errno),
                 }
             }

@@ -7,7 +7,10 @@
 mod hangup;
 pub(crate) mod origin;
 
-use kapi::{syscall, task::Task, terminal, uaccess, Errno, Result};
+use kapi::{
+    task::{syscall_guard, terminal, Task},
+    uaccess, Errno, Result,
+};
 use netproto::{
     msg::file::{Op, Terminal},
     GlobalPid, Slot,
@@ -15,7 +18,7 @@ use netproto::{
 use sched_migrate::guard::Cause;
 
 use super::{migrate::guard, state};
-use crate::port::{file, net};
+use crate::{net, remote_fd};
 
 const SIGTTIN: u32 = 21;
 const SIGTTOU: u32 = 22;
@@ -50,7 +53,7 @@ impl<'a> Link<'a> {
     }
 
     fn call(&self, op: Op, arg: u32) -> Result<Option<Terminal>> {
-        file::call_terminal(self.origin, self.root, self.task, (op, arg))
+        remote_fd::call_terminal(self.origin, self.root, self.task, (op, arg))
     }
 }
 
@@ -139,7 +142,7 @@ impl Proxy {
         const TIOCSPGRP: u32 = 0x5410;
         const SYS_IOCTL: u32 = 16;
         // In a balanced job, `getpgrp` returns the group's ID at home, as the terminal itself does.
-        if !terminal::is_change(cmd) && (cmd != TIOCGPGRP || syscall::is_guarded()) {
+        if !terminal::is_change(cmd) && (cmd != TIOCGPGRP || syscall_guard::is_guarded()) {
             return Ok(false);
         }
         let caller = Task::current()?;

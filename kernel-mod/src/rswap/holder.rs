@@ -5,8 +5,8 @@
 //! as may be lent then; they are made anew for more once nobody has anything here.
 
 mod frames;
-mod knobs;
 mod serve;
+mod sysctls;
 mod tend;
 mod urgent;
 
@@ -16,11 +16,13 @@ use core::sync::atomic::{AtomicBool, AtomicU64, AtomicU8, Ordering};
 use kapi::{
     alloc::Memory,
     clock, lock_class,
+    mm::{
+        page::{Page, PAGE_LEN},
+        shrinker::{node_of, Reclaim, Shrinker},
+    },
     module::{Hold, Unloading},
-    page::{Page, PAGE_LEN},
-    shrinker::{node_of, Reclaim, Shrinker},
+    net::udp::Scratch,
     thread::KThread,
-    udp::Scratch,
     Global, Mutex, Result, WaitQueue,
 };
 use netproto::{
@@ -38,9 +40,9 @@ use vm_remote::rswap::{
 };
 
 use self::frames::Frames;
-pub(super) use self::{knobs::entries, urgent::asked};
-use super::{area, content, stats};
-use crate::{pager::ShowPage, port::net};
+pub(super) use self::{sysctls::entries, urgent::asked};
+use super::{content, stats, subsystem};
+use crate::{net, pager::ShowPage};
 
 /// Between two HAND_BACKs to one owner.
 const HAND_BACK_PAUSE: Duration = Duration::from_ms(200);
@@ -105,7 +107,7 @@ pub(super) struct Seen {
 
 /// Begins to lend.
 pub(super) fn load() -> Result {
-    knobs::load();
+    sysctls::load();
     let driver = DRIVER.set(HolderDriver {
         state: Mutex::new(lock_class!(c"holon-lend"), None)?,
         wake: WaitQueue::new()?,
@@ -151,7 +153,7 @@ pub(super) fn held() -> u64 {
 pub(super) fn look() -> Seen {
     let Some(driver) = DRIVER.get() else { return Seen::default() };
     let seen = driver.with(|state| Seen {
-        most: knobs::limits(state.frames.room()).max,
+        most: sysctls::limits(state.frames.room()).max,
         frames: state.machine.frames(),
         promised: state.machine.promised(),
         held: state.machine.held(),
@@ -159,7 +161,7 @@ pub(super) fn look() -> Seen {
         is_short: state.lending.is_short(),
         is_leaving: state.gate == Gate::Leaving,
     });
-    seen.unwrap_or(Seen { most: knobs::lend_max(), ..Seen::default() })
+    seen.unwrap_or(Seen { most: sysctls::lend_max(), ..Seen::default() })
 }
 
 /// What an owner has here, and may have.
@@ -272,11 +274,12 @@ impl HolderDriver {
 
     /// Makes the tables, if there is somebody to lend to, or larger ones, if nobody has anything.
     fn make_room(&self) {
-        let wanted = knobs::lend_max();
+        let wanted = sysctls::lend_max();
         let is_needed = self
             .with(|state| wanted > state.frames.room() && state.machine.is_clear())
             .unwrap_or(wanted > 0);
-        let Some(swap) = area::get().ok().filter(|swap| is_needed && swap.peers.any_up()) else {
+        let Some(swap) = subsystem::get().ok().filter(|swap| is_needed && swap.peers.any_up())
+        else {
             return;
         };
         match State::new(wanted) {
@@ -413,7 +416,7 @@ impl Reclaim for SpareFrames {
         }
         driver.shrunk_ns.store(clock::now_ns() + SHRUNK_PAUSE_NS, Ordering::Relaxed);
         driver.free.fetch_sub(freed.min(driver.free.load(Ordering::Relaxed)), Ordering::Relaxed);
-        knobs::FRAMES_SHRUNK.add(freed);
+        sysctls::FRAMES_SHRUNK.add(freed);
         Some(of_node)
     }
 }

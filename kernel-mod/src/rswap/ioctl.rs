@@ -5,11 +5,8 @@ use kapi::{thread::CAP_SYS_ADMIN, Errno, Result};
 use netproto::{Incarnation, Slot};
 use vm_remote::rswap::Peer;
 
-use super::{area, report, stall};
-use crate::ioctl::{
-    open::OpenFile,
-    table::{must_be_zero, take, Record},
-};
+use super::{report, stall, subsystem};
+use crate::base::ioctl::{must_be_zero, take, OpenFile, Record};
 
 const ADMIN: Option<u32> = Some(CAP_SYS_ADMIN);
 
@@ -27,7 +24,7 @@ fn peer_dead(_file: &OpenFile, arg: u64) -> Result<u64> {
     must_be_zero(&[verdict.reserved])?;
     let slot = u8::try_from(verdict.slot).ok().and_then(Slot::new).ok_or(Errno::EINVAL)?;
     let peer = Peer { slot, incarnation: Incarnation(verdict.incarnation) };
-    let swap = area::get()?;
+    let swap = subsystem::get()?;
     if !swap.peers.give_up(peer) {
         return Err(Errno::ESRCH);
     }

@@ -10,18 +10,18 @@
 //! ```
 //! Locks, outermost first: `Peers`; the holder's or the owner's; the transport's.
 
-mod area;
 mod content;
 mod holder;
 mod ioctl;
-mod knobs;
 mod owner;
 mod peers;
 mod report;
 mod stall;
 mod stats;
+mod subsystem;
+mod sysctls;
 mod wire;
 
-pub(crate) use area::{swap_get, swap_piece, AREA};
 pub(crate) use holder::{gate, set_gate, with_held};
 pub(crate) use owner::{held as frames, kept_by, make_room, page_fault, page_freed};
+pub(crate) use subsystem::{swap_get, swap_piece, SUBSYSTEM};

@@ -20,7 +20,6 @@ mod bring_back;
 mod evict;
 mod fault;
 mod freed;
-mod knobs;
 mod make;
 mod need;
 mod nodes;
@@ -29,6 +28,7 @@ mod sample;
 mod send;
 mod state;
 mod stats;
+mod sysctls;
 mod thread;
 mod urgent;
 mod watch;
@@ -36,11 +36,19 @@ mod watch;
 use alloc::vec::Vec;
 use core::sync::atomic::Ordering;
 
+pub(crate) use fault::{make_room, page_fault, page_freed};
 use kapi::{
-    lock_class, module::Unloading, rswap::OutOfMemory, shrinker::Shrinker, sysctl::Entry,
-    thread::KThread, Errno, Global, Mutex, Result, SpinLock, WaitQueue,
+    lock_class,
+    mm::{evict::OutOfMemory, shrinker::Shrinker},
+    module::Unloading,
+    sysctl::Entry,
+    thread::KThread,
+    Errno, Global, Mutex, Result, SpinLock, WaitQueue,
 };
 use netproto::{Class, Message, Slot};
+pub(super) use state::pid_of;
+use state::OwnerDriver;
+pub(super) use urgent::piece_came;
 use vm_remote::{
     cold::patience::Patience,
     latency::Histogram,
@@ -49,11 +57,6 @@ use vm_remote::{
         Peer,
     },
 };
-
-pub(crate) use fault::{make_room, page_fault, page_freed};
-pub(super) use state::pid_of;
-use state::OwnerDriver;
-pub(super) use urgent::piece_came;
 
 /// What exists from the load on: the thread that chooses, and what is known before there is a
 /// machine.
@@ -195,5 +198,5 @@ pub(super) fn writable(_slot: Slot, class: Class) {
 
 /// Counters and knobs.
 pub(super) fn entries(entries: &mut Vec<Entry>) -> Result {
-    knobs::entries(entries).map_err(|_| Errno::ENOMEM)
+    sysctls::entries(entries).map_err(|_| Errno::ENOMEM)
 }

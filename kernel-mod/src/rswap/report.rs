@@ -16,11 +16,8 @@ use vm_remote::{
 };
 use zerocopy::{FromZeros, Immutable, IntoBytes};
 
-use super::{area, holder, owner};
-use crate::ioctl::{
-    open::OpenFile,
-    table::{must_be_zero, take},
-};
+use super::{holder, owner, subsystem};
+use crate::base::ioctl::{must_be_zero, take, OpenFile};
 
 /// Entries that are looked at before others get at the machine.
 const STEP: u32 = 2048;
@@ -90,7 +87,7 @@ fn peer(slot: Slot) -> Option<uapi::MemPeer> {
     let (lent_held, lent_limit) = holder::of(slot);
     let holder = owner::peek(|owner, _| owner.holder(slot).copied()).flatten();
     let link = holder.map_or(Link::Dead, |holder| holder.link());
-    let given_up = area::get().ok().and_then(|swap| swap.peers.given_up(slot));
+    let given_up = subsystem::get().ok().and_then(|swap| swap.peers.given_up(slot));
     if link == Link::Dead && lent_limit == 0 && given_up.is_none() {
         return None;
     }

@@ -12,10 +12,7 @@ use kapi::{
     Errno, Result,
 };
 
-use crate::ioctl::{
-    open::OpenFile,
-    table::{must_be_zero, take},
-};
+use crate::base::ioctl::{must_be_zero, take, OpenFile};
 
 const WHOLE: u32 = 10_000;
 

@@ -1,6 +1,6 @@
 //! What the area counts besides what the machines do.
 
-use crate::control::stats::counters;
+use crate::base::stats::counters;
 
 counters! {
     /// Messages that were not what their kind says, or of a kind that nobody takes.

@@ -4,7 +4,7 @@ use netproto::{Class, Kind, SendError};
 use vm_remote::rswap::Peer;
 
 use super::stats;
-use crate::port::net;
+use crate::net;
 
 /// Sends, if that incarnation is up now; else `Down`. Nothing is repeated from here: what an owner
 /// asks for it asks for again, and what a holder answers is asked for again.

@@ -3,7 +3,7 @@
 use core::fmt;
 
 #[cfg(doc)]
-use super::{file, migrate, page, rswap, space, surrogate, tree};
+use super::{file, fs, migrate, page, rswap, space, surrogate};
 use crate::event::Class;
 
 /// What a reliable message is. A number that this node does not know is delivered all the same, and
@@ -113,13 +113,13 @@ kinds! {
     /// somebody waits; see [`crate::page`].
     0x0701 PAGE_DATA: Bulk,
 
-    /// A call for a job's home: [`tree::Request`].
+    /// A call for a job's home: [`fs::Request`].
     0x0801 TREE_REQUEST: Control,
-    /// Its result: [`tree::Reply`]. Pages go in class `Bulk` while no recall is under way.
+    /// Its result: [`fs::Reply`]. Pages go in class `Bulk` while no recall is under way.
     0x0802 TREE_REPLY: Control,
-    /// Copies end: [`tree::Recall`].
+    /// Copies end: [`fs::Recall`].
     0x0803 TREE_RECALL: Control,
-    /// They have ended: [`tree::Receipt`].
+    /// They have ended: [`fs::Receipt`].
     0x0804 TREE_RECEIPT: Control,
 }
 

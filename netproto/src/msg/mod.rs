@@ -7,6 +7,7 @@
 
 mod check;
 pub mod file;
+pub mod fs;
 mod image;
 mod kind;
 pub mod member;
@@ -17,7 +18,6 @@ pub mod rswap;
 pub mod socket;
 pub mod space;
 pub mod surrogate;
-pub mod tree;
 
 pub use kind::Kind;
 

@@ -6,7 +6,7 @@ use alloc::{collections::TryReserveError, vec::Vec};
 use zerocopy::little_endian::{I32, U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-use super::{split, tree::GROUPS_MAX};
+use super::{fs::GROUPS_MAX, split};
 use crate::error::DecodeError;
 use crate::limits::CHUNK_LEN_MAX;
 

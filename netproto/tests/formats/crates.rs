@@ -2,6 +2,7 @@
 //! and the message as the crate writes it.
 
 use netproto::msg::file::{Cancel, Event, Ref, Reply, Request, Status};
+use netproto::msg::fs;
 use netproto::msg::member::Hello;
 use netproto::msg::migrate::{
     Abort, Cas, CasOutcome, CasResult, Committed, Final, Prepare, Prepared, Refused,
@@ -10,7 +11,6 @@ use netproto::msg::page::{HeldPage, PageData, PageGet, PageStatus};
 use netproto::msg::rswap::{self, Batch, HandBack, HandBackReason, Limit, Offer, SwapGet};
 use netproto::msg::space::Done;
 use netproto::msg::surrogate::{Continued, Exited, ExitedAck, Signal, Stopped};
-use netproto::msg::tree;
 use netproto::page::Addresses;
 use netproto::piece::{self, Part, Piece, Subject};
 use netproto::{GlobalPid, Incarnation, Kind, RequestId, Slot};
@@ -47,8 +47,7 @@ pub(crate) fn read(kind: u16, bytes: &[u8]) -> Read {
 fn tree(kind: Kind, bytes: &[u8]) -> Read {
     match kind {
         Kind::TREE_REQUEST => {
-            let tree::Request { head: it, groups, name, data } =
-                tree::Request::decode(bytes).ok()?;
+            let fs::Request { head: it, groups, name, data } = fs::Request::decode(bytes).ok()?;
             let mut values =
                 [it.request, it.view, it.handle, it.open, it.caps].map(u64::from).to_vec();
             values.extend([it.uid, it.room].map(u64::from));
@@ -56,19 +55,19 @@ fn tree(kind: Kind, bytes: &[u8]) -> Read {
             Some((values, [it.as_bytes(), groups.as_bytes(), name, data].concat()))
         }
         Kind::TREE_REPLY => {
-            let (it, data) = tree::Reply::decode(bytes).ok()?;
+            let (it, data) = fs::Reply::decode(bytes).ok()?;
             let mut values = vec![it.request.get(), it.recalls.get(), long(it.result.get())];
             values.extend([it.handle, it.attr.size].map(u64::from));
             values.extend([it.attr.mode, it.attr.flags].map(u64::from));
             Some((values, [it.as_bytes(), data].concat()))
         }
         Kind::TREE_RECALL => {
-            let it = tree::Recall::decode(bytes).ok()?;
+            let it = fs::Recall::decode(bytes).ok()?;
             let values = [it.number, it.view, it.handle, it.flags].map(u64::from);
             Some((values.to_vec(), it.as_bytes().to_vec()))
         }
         _ => {
-            let it = tree::Receipt::decode(bytes).ok()?;
+            let it = fs::Receipt::decode(bytes).ok()?;
             let values = [it.number, it.view, it.handle, it.flags].map(u64::from);
             Some((values.to_vec(), it.as_bytes().to_vec()))
         }

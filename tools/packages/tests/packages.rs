@@ -109,7 +109,7 @@ fn each_package_has_its_files() {
     );
     let source = format!("/usr/src/holon-{VERSION}");
     let wanted =
-        ["dkms.conf", "Makefile", "Kbuild", "rust/holon_rust-16.o", "shim/linux/mm_fault.c"];
+        ["dkms.conf", "Makefile", "Kbuild", "rust/holon_rust-16.o", "shim/linux/mm/page_fault.c"];
     let wanted = wanted.map(|name| format!("{source}/{name}"));
     assert_has("holon-dkms", &wanted.each_ref().map(String::as_str));
 }

@@ -6,13 +6,15 @@ use core::time::Duration;
 
 use ckpt::{limits::THREADS_MAX, object::thread::Thread};
 use kapi::{
-    address::Gate,
     alloc::shared,
     clock, lock_class,
-    own::{Own, SigInfo},
-    park::{self, Parked, Then},
-    relatives::{self, Relative},
-    task::Task,
+    net::address::Gate,
+    task::{
+        current::{Own, SigInfo},
+        park::{self, Parked, Then},
+        relatives::{self, Relative},
+        Task,
+    },
     thread::fatal_signal_pending,
     wait::Mode,
     Errno, Mutex, Result, SpinLock, WaitQueue,

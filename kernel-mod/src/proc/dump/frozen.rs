@@ -20,7 +20,14 @@ use ckpt::{
     },
     Carry, Compatible, Final, Incompatible, Manifest,
 };
-use kapi::{alloc::collected, fileref::FileRef, own::SigInfo, task::Task, tree, vm, Errno, Result};
+use kapi::{
+    alloc::collected,
+    fd::file_ref::FileRef,
+    fs::client,
+    mm::vm_flags,
+    task::{current::SigInfo, Task},
+    Errno, Result,
+};
 use netproto::Pid;
 use sched_migrate::{eligible::Reason, Failure, Timing};
 use vm_remote::run::{Run, RunSet};
@@ -31,7 +38,7 @@ use super::{
     manifest,
 };
 use crate::{
-    port::net,
+    net,
     postcopy::{pagemap, space},
     proc::{
         inspect::{
@@ -152,8 +159,8 @@ fn write_back(members: &Members) -> Result {
     let mappings = members.all.iter().flat_map(|it| &it.survey.mappings);
     // The mapping of a child that has exited may live on in an earlier attempt's address space.
     let open = members.all.iter().flat_map(|it| &it.survey.outline.fds).map(|fd| &fd.file);
-    let memfds = open.filter(|it| tree::open_of(it).is_some() && handle::has_no_path(it));
-    mappings.filter_map(stored_to).chain(memfds).try_for_each(tree::write_back)
+    let memfds = open.filter(|it| client::open_of(it).is_some() && handle::has_no_path(it));
+    mappings.filter_map(stored_to).chain(memfds).try_for_each(client::write_back)
 }
 
 fn has_closed_a_file(leaving: &Leaving, members: &Members) -> bool {
@@ -167,7 +174,7 @@ fn has_closed_a_file(leaving: &Leaving, members: &Members) -> bool {
 }
 
 fn files(Member { survey, .. }: &Member) -> impl Iterator<Item = &FileRef> {
-    let shared = survey.mappings.iter().filter(|it| it.flags & vm::SHARED != 0);
+    let shared = survey.mappings.iter().filter(|it| it.flags & vm_flags::SHARED != 0);
     survey.outline.fds.iter().map(|fd| &fd.file).chain(shared.flat_map(|it| &it.file))
 }
 
@@ -349,7 +356,7 @@ fn regions(survey: &Survey) -> Result<Regions> {
     const MCL_ONFAULT: u8 = 4;
     let with = |flag| survey.mappings.iter().filter(move |mapping| mapping.flags & flag != 0);
     let mut guards = Vec::new();
-    for mapping in with(vm::MAYBE_GUARD) {
+    for mapping in with(vm_flags::MAYBE_GUARD) {
         let mut at = mapping.start;
         while let Some((start, end)) = survey.mm.guard(at, mapping.end)? {
             guards.try_reserve(1)?;
@@ -359,7 +366,7 @@ fn regions(survey: &Survey) -> Result<Regions> {
     }
     // Neighbours are joined, because the target's kernel may merge them.
     let mut fully_locked: Vec<Span> = Vec::new();
-    for mapping in with(vm::LOCKED).filter(|it| it.flags & vm::LOCKONFAULT == 0) {
+    for mapping in with(vm_flags::LOCKED).filter(|it| it.flags & vm_flags::LOCKONFAULT == 0) {
         fully_locked.try_reserve(1)?;
         let start = fully_locked.last().filter(|last| last.end == mapping.start).map(|it| it.start);
         if start.is_some() {
@@ -369,9 +376,12 @@ fn regions(survey: &Survey) -> Result<Regions> {
     }
     let future = |flag, value| if survey.mm_info.def_flags & flag != 0 { value } else { 0 };
     Ok(Regions {
-        locked: collected(with(vm::LOCKED).map(|it| Ok(Span { start: it.start, end: it.end })))?,
+        locked: collected(
+            with(vm_flags::LOCKED).map(|it| Ok(Span { start: it.start, end: it.end })),
+        )?,
         fully_locked,
         guards,
-        lock_future: future(vm::LOCKED, MCL_FUTURE) | future(vm::LOCKONFAULT, MCL_ONFAULT),
+        lock_future: future(vm_flags::LOCKED, MCL_FUTURE)
+            | future(vm_flags::LOCKONFAULT, MCL_ONFAULT),
     })
 }

@@ -12,9 +12,9 @@ use ckpt::{
     Body, EncodeError,
 };
 use kapi::{
-    clock, own,
-    rswap::Process,
-    task::{Facts, Fd},
+    clock,
+    mm::evict::Process,
+    task::{current, Facts, Fd},
     Errno, Result,
 };
 use netproto::{msg::migrate::ImageKind, AttemptId, Epoch, Pid, Slot, SpaceId};
@@ -22,7 +22,7 @@ use sched_migrate::Failure;
 
 use super::{freeze::Command, frozen, manifest};
 use crate::{
-    port::net,
+    fs, net,
     postcopy::{pagemap, space},
     proc::{
         inspect::{members::Members, paths::Opener},
@@ -41,7 +41,6 @@ use crate::{
         state,
         surrogate::record::Role,
     },
-    tree,
 };
 
 /// The parameters of one migration attempt.
@@ -97,7 +96,7 @@ fn subject(
         epoch: plan.epoch,
         space,
         kernel_build: kernel_build(),
-        xfeatures: if runs_on_any_cpu { 0 } else { own::instruction_sets() },
+        xfeatures: if runs_on_any_cpu { 0 } else { current::instruction_sets() },
         surrogate_user: body.map_or(facts.uid, |body| body.user),
         outside_parent: pid(parent),
         is_group_leaderless: false,
@@ -230,7 +229,7 @@ fn prepare_live(leaving: &Leaving, plan: &Plan, members: &Members) -> Result<Out
         if let (Body::Live(memory), true) = (&mut manifest.body, reads_ahead) {
             memory.file_pages = file_pages::list(survey)?;
         }
-        tree::let_out(process.job, &manifest.creds)?;
+        fs::let_out(process.job, &manifest.creds)?;
         out.manifests.push(manifest);
     }
     Ok(out)
@@ -255,7 +254,7 @@ fn prepare_exec(leaving: &Leaving, plan: &Plan) -> Result<Out> {
         Ok(kind)
     })?;
     let manifest = manifest::exec(&kept.outline, subject, kept.exec()?, files)?;
-    tree::let_out(leaving.process.job, &manifest.creds)?;
+    fs::let_out(leaving.process.job, &manifest.creds)?;
     out.manifests.push(manifest);
     Ok(out)
 }

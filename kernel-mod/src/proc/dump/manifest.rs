@@ -7,13 +7,13 @@ use ckpt::{
     object::{
         attributes::Attributes,
         audit::AuditIds,
-        belongings::{Belongings, Sandbox},
         creds::{Caps, Creds, Ids},
         exec::Exec,
         fd::Files,
         fs::{Exe, Fs, HomeFile},
         mm::Mm as ImageMm,
         pagemap::Pagemap,
+        process_state::{Belongings, Sandbox},
         subject::Subject,
         task::{Rlimit, Task as ImageTask},
         vma::{MappedFile, Vma, VmaFlags, VmaKind, Vmas},
@@ -22,16 +22,15 @@ use ckpt::{
 };
 use kapi::{
     alloc::{boxed, collected},
-    creds::Attributes as RawAttributes,
-    fileref::FileRef,
-    task::{Facts, Mapping, MmInfo},
-    vm, Result,
+    fd::file_ref::FileRef,
+    mm::vm_flags,
+    task::{creds::Attributes as RawAttributes, Facts, Mapping, MmInfo},
+    Result,
 };
 use sched_migrate::table::Table;
 use zerocopy::IntoBytes;
 
 use crate::{
-    port::file::HandOver,
     proc::{
         inspect::{
             members::{Member, Members},
@@ -43,6 +42,7 @@ use crate::{
             replaced, seccomp, usage, vdso,
         },
     },
+    remote_fd::HandOver,
 };
 
 fn copy(bytes: &[u8]) -> Result<Bytes> {
@@ -204,34 +204,35 @@ fn mm(info: &MmInfo, mappings: &[Mapping], vdso: Bytes) -> Result<ImageMm> {
 }
 
 const FLAGS: [(u64, VmaFlags); 14] = [
-    (vm::READ, VmaFlags::READ),
-    (vm::WRITE, VmaFlags::WRITE),
-    (vm::EXEC, VmaFlags::EXEC),
-    (vm::GROWSDOWN, VmaFlags::GROWSDOWN),
-    (vm::NORESERVE, VmaFlags::NORESERVE),
-    (vm::HUGEPAGE, VmaFlags::HUGEPAGE),
-    (vm::NOHUGEPAGE, VmaFlags::NOHUGEPAGE),
-    (vm::DONTCOPY, VmaFlags::DONTFORK),
-    (vm::DONTDUMP, VmaFlags::DONTDUMP),
-    (vm::WIPEONFORK, VmaFlags::WIPEONFORK),
-    (vm::SEQ_READ, VmaFlags::SEQUENTIAL),
-    (vm::RAND_READ, VmaFlags::RANDOM),
-    (vm::MERGEABLE, VmaFlags::MERGEABLE),
-    (vm::DROPPABLE, VmaFlags::DROPPABLE),
+    (vm_flags::READ, VmaFlags::READ),
+    (vm_flags::WRITE, VmaFlags::WRITE),
+    (vm_flags::EXEC, VmaFlags::EXEC),
+    (vm_flags::GROWSDOWN, VmaFlags::GROWSDOWN),
+    (vm_flags::NORESERVE, VmaFlags::NORESERVE),
+    (vm_flags::HUGEPAGE, VmaFlags::HUGEPAGE),
+    (vm_flags::NOHUGEPAGE, VmaFlags::NOHUGEPAGE),
+    (vm_flags::DONTCOPY, VmaFlags::DONTFORK),
+    (vm_flags::DONTDUMP, VmaFlags::DONTDUMP),
+    (vm_flags::WIPEONFORK, VmaFlags::WIPEONFORK),
+    (vm_flags::SEQ_READ, VmaFlags::SEQUENTIAL),
+    (vm_flags::RAND_READ, VmaFlags::RANDOM),
+    (vm_flags::MERGEABLE, VmaFlags::MERGEABLE),
+    (vm_flags::DROPPABLE, VmaFlags::DROPPABLE),
 ];
 
 fn flags(mapping: &Mapping) -> VmaFlags {
     let set = FLAGS.iter().filter(|(bit, _)| mapping.flags & bit != 0);
     let mut flags = set.fold(VmaFlags::empty(), |all, (_, flag)| all | *flag);
     // Not for code: a process under `PR_SET_MDWE` could not make that executable again.
-    let kind = mapping.flags & (vm::ACCOUNT | vm::WRITE | vm::EXEC | vm::MAYSHARE);
-    flags.set(VmaFlags::WAS_WRITABLE, kind == vm::ACCOUNT);
+    let kind =
+        mapping.flags & (vm_flags::ACCOUNT | vm_flags::WRITE | vm_flags::EXEC | vm_flags::MAYSHARE);
+    flags.set(VmaFlags::WAS_WRITABLE, kind == vm_flags::ACCOUNT);
     flags
 }
 
 /// The kind of a mapping, if it is shared memory that moves with the tree.
 pub(crate) fn segment(mapping: &Mapping, sharing: &Sharing) -> Option<VmaKind> {
-    let file = mapping.file.as_ref().filter(|_| mapping.flags & vm::SHARED != 0)?;
+    let file = mapping.file.as_ref().filter(|_| mapping.flags & vm_flags::SHARED != 0)?;
     Some(VmaKind::Segment { segment: sharing.segment(file)?, page_offset: mapping.page_off })
 }
 
@@ -243,17 +244,17 @@ fn vmas(survey: &Survey, tree: &Members) -> Result<Vmas> {
         let holds_stack = mapping.start <= start_stack && start_stack < mapping.end;
         let kind = match &mapping.file {
             _ if mapping.special => VmaKind::Special,
-            Some(file) if mapping.flags & vm::SHARED != 0 => {
+            Some(file) if mapping.flags & vm_flags::SHARED != 0 => {
                 match io_uring::mapping(survey, mapping) {
                     Some(ring) => ring,
                     None => shared(file, mapping, tree)?,
                 }
             }
-            Some(file) if mapping.flags & vm::MAYSHARE != 0 => {
+            Some(file) if mapping.flags & vm_flags::MAYSHARE != 0 => {
                 VmaKind::FileShared(mapped(tree, file, mapping)?)
             }
             Some(file) => VmaKind::FilePrivate(mapped(tree, file, mapping)?),
-            None if mapping.flags & vm::GROWSDOWN != 0 && holds_stack => VmaKind::Stack,
+            None if mapping.flags & vm_flags::GROWSDOWN != 0 && holds_stack => VmaKind::Stack,
             None => VmaKind::Anon,
         };
         vmas.push(Vma { start: mapping.start, end: mapping.end, flags: flags(mapping), kind });

@@ -10,8 +10,13 @@ use holon_uapi::{
     load::{Hold, HoldSet, RoomEntry, RoomSet, HOLDS_MAX},
     proc::{EXIT_NODE_LOST, SLOTS},
 };
-use kapi::{alloc::collected, binfmt::Bprm, fileref::FileRef, task::Task, uaccess::UserSlice};
-use kapi::{load, Errno, Result};
+use kapi::{
+    alloc::collected,
+    fd::file_ref::FileRef,
+    task::{binfmt::Bprm, load, Task},
+    uaccess::UserSlice,
+    Errno, Result,
+};
 use netproto::{msg::surrogate, time::Duration, GlobalPid, JobId, Slot};
 use sched_migrate::{
     policy::{
@@ -23,11 +28,8 @@ use sched_migrate::{
 use zerocopy::{FromBytes, IntoBytes};
 
 use crate::{
-    ioctl::{
-        open::OpenFile,
-        table::{must_be_zero, take},
-    },
-    port::net,
+    base::ioctl::{must_be_zero, take, OpenFile},
+    net,
     proc::{
         events::{self, What},
         ioctl::slot_of,
@@ -74,7 +76,8 @@ impl Learning {
 }
 
 fn measured(usage: &surrogate::Usage) -> Usage {
-    // The indexes are those of `shim/linux/times.c`, which ends with `struct task_io_accounting`.
+    // The indexes are those of `shim/linux/task/usage.c`, which ends with `struct
+    // task_io_accounting`.
     let [pages, _, _, sleeps, _, _, _, _, _, reads, writes, ..] = usage.counters;
     let cpu_ns = usage.user_ns.saturating_add(usage.system_ns);
     Usage { cpu_ns, io_calls: reads.saturating_add(writes), sleeps, pages }

@@ -8,11 +8,11 @@ use holon_uapi::proc::PlaceNode;
 use kapi::{alloc::collected, Errno, Result};
 use netproto::{limits::SLOT_COUNT, Slot};
 use sched_migrate::policy::{
-    balance::{self, Candidate},
+    exec_placement::{self, Candidate},
     names::{self, Listing},
 };
 
-use crate::port::net;
+use crate::net;
 
 const SLOTS: usize = SLOT_COUNT as usize;
 
@@ -102,7 +102,7 @@ impl Placement {
         let all = Slot::all().zip(self.nodes.iter().zip(&self.outstanding));
         let all = all.map(|(slot, (node, &running))| {
             let others = match runnable.filter(|_| slot == own) {
-                Some(runnable) => balance::others_at_home(node.others, runnable, running),
+                Some(runnable) => exec_placement::others_at_home(node.others, runnable, running),
                 None => node.others,
             };
             Candidate { slot, cpus: node.cpus, speed: node.speed, running, others }
@@ -110,7 +110,7 @@ impl Placement {
         let usable = |it: &Candidate| {
             it.cpus > 0 && Some(it.slot) != not_at && (it.slot == own || net::is_up(it.slot))
         };
-        balance::choose(all.filter(usable), own)
+        exec_placement::choose(all.filter(usable), own)
     }
 
     /// Counts a program on a node, which may be this one.

@@ -15,10 +15,12 @@ use sched_migrate::{
 
 use super::{learn, Kept};
 use crate::{
-    port::net,
+    net,
     proc::{
-        dump::image::{capture, kernel_build},
-        dump::manifest,
+        dump::{
+            image::{capture, kernel_build},
+            manifest,
+        },
         events::{self, What},
         inspect::paths::Opener,
         migrate::{

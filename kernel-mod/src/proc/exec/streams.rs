@@ -4,15 +4,15 @@
 
 use alloc::vec::Vec;
 
-use kapi::{binfmt::Strings, fileref::FileRef, lock_class, Mutex, Result};
+use kapi::{fd::file_ref::FileRef, lock_class, task::binfmt::Strings, Mutex, Result};
 use sched_migrate::policy::{
     compilers::{self, Words},
     names,
 };
 
 use crate::{
-    port::file::{hand_over, HandOver, Traffic},
     proc::inspect::survey::Outline,
+    remote_fd::{hand_over, HandOver, Traffic},
 };
 
 const STDERR: u32 = 2;

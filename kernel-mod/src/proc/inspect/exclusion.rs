@@ -20,7 +20,7 @@ use netproto::GlobalPid;
 use sched_migrate::Failure;
 
 use crate::{
-    port::net,
+    net,
     proc::state::{Proc, Tables},
 };
 
@@ -79,7 +79,8 @@ pub(crate) fn unseen(
     process: GlobalPid,
 ) -> core::result::Result<MutexGuard<'_, Box<Tables>>, Failure> {
     let Looks { over, wake } = &proc.looks;
-    let end_ns = clock::now_ns().saturating_add(kapi::own::nanos(WAIT * net::timescale()));
+    let end_ns =
+        clock::now_ns().saturating_add(kapi::task::current::nanos(WAIT * net::timescale()));
     loop {
         let before = over.load(Ordering::Acquire);
         let tables = proc.tables.lock();

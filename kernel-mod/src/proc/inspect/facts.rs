@@ -5,13 +5,13 @@ mod descriptors;
 mod mappings;
 
 use kapi::task::{control, Facts};
+pub(crate) use mappings::{is_writable_shared, stored_to};
 use sched_migrate::eligible::{Blocker, Blockers, Fact, Object, Purpose, Reasons};
 
 use super::{
     members::{Member, Members},
     survey::{Outline, Survey},
 };
-pub(crate) use mappings::{is_writable_shared, stored_to};
 
 /// The UID that may move any process.
 pub(crate) const ROOT: u32 = 0;
@@ -197,7 +197,7 @@ fn check_confinement(seen: &Facts, findings: &mut Findings<'_>) {
         (Fact::Confined, seen.confined != 0),
         (Fact::SandboxShared, seen.sandbox_shared != 0),
         (Fact::Sandbox, seen.sandboxed != 0),
-        (Fact::ManyGroups, seen.groups_count as usize > netproto::msg::tree::GROUPS_MAX),
+        (Fact::ManyGroups, seen.groups_count as usize > netproto::msg::fs::GROUPS_MAX),
     ];
     findings.note(Object::Process, &facts);
 }

@@ -4,15 +4,18 @@ use alloc::{sync::Arc, vec::Vec};
 
 use ckpt::{
     limits::{MEMBERS_MAX, THREADS_MAX},
-    object::belongings::Zombie,
+    object::process_state::Zombie,
     tree::{Standing, INIT},
 };
 use kapi::{
     alloc::collected,
-    fileref::FileRef,
-    relatives::{self, Relative},
-    task::{Shared, Task},
-    tree, Errno, Result,
+    fd::file_ref::FileRef,
+    fs::client,
+    task::{
+        relatives::{self, Relative},
+        Shared, Task,
+    },
+    Errno, Result,
 };
 use netproto::{GlobalPid, Pid};
 use sched_migrate::eligible::Fact;
@@ -275,7 +278,7 @@ impl Members {
 
     /// Whether this node alone may store to a file of holonfs, and a process outside the tree does.
     pub(crate) fn has_outside_storer(&self, file: &FileRef) -> Result<bool> {
-        let (Some(open), Some(head)) = (tree::open_of(file), self.all.first()) else {
+        let (Some(open), Some(head)) = (client::open_of(file), self.all.first()) else {
             return Ok(false);
         };
         Ok(open.sole_storers()?.iter().any(|other| !other.goes_with(&head.task)))

@@ -5,7 +5,7 @@
 //! the migration, unless a mapped file has merely been deleted.
 
 use kapi::{
-    fileref::{FileInfo, FileRef, Fresh, MAY_EXEC, MAY_READ},
+    fd::file_ref::{FileInfo, FileRef, Fresh, MAY_EXEC, MAY_READ},
     task::Task,
     Errno, Result,
 };
@@ -17,7 +17,7 @@ use super::{
     members::{Member, Members},
 };
 use crate::{
-    port::net,
+    net,
     proc::{
         object::fd::{handle, path, remote, terminal},
         state,

@@ -9,9 +9,12 @@ use alloc::vec::Vec;
 use ckpt::{limits::SHARED_LEN_MAX, Bytes};
 use kapi::{
     alloc::collected,
-    fileref::{self, FileRef},
-    locks::Locks,
-    vm, Result,
+    fd::{
+        file_locks::Locks,
+        file_ref::{self, FileRef},
+    },
+    mm::vm_flags,
+    Result,
 };
 use netproto::Pid;
 use sched_migrate::table::Table;
@@ -55,7 +58,8 @@ impl Sharing {
         let mut this = Self::default();
         let open = || members.iter().flat_map(|it| &it.survey.outline.fds).map(|fd| &fd.file);
         let mappings = || members.iter().flat_map(|it| &it.survey.mappings);
-        let shared = mappings().filter(|it| it.flags & vm::SHARED != 0).flat_map(|it| &it.file);
+        let shared =
+            mappings().filter(|it| it.flags & vm_flags::SHARED != 0).flat_map(|it| &it.file);
         let (files, unopened) = (this.note(open())?, this.note(shared)?);
         for file in open().chain(mappings().flat_map(|it| &it.file)) {
             if let Some(refs) = this.others.get_mut(file.identity()) {
@@ -86,7 +90,7 @@ impl Sharing {
                 this.unlinked.insert((info.dev, info.ino), ())?;
             }
             this.ring_bytes += file.ring(&mut []).map_or(0, |ring| ring.len as usize);
-            let could_go = file.pipe().is_some() || info.kind == fileref::KIND_REGULAR;
+            let could_go = file.pipe().is_some() || info.kind == file_ref::KIND_REGULAR;
             this.is_unsure |= !is_alone && could_go && !remote::is_proxy(file);
         }
         this.is_unsure |= this.pipes.iter().any(|(_, others)| *others != 0);
@@ -114,7 +118,7 @@ impl Sharing {
                 let Some(file) = survey.file_of(*object) else { continue };
                 self.locked.insert(file.identity(), locks.has(Locks::OF_FILE))?;
             }
-            let shared = survey.mappings.iter().filter(|it| it.flags & vm::SHARED != 0);
+            let shared = survey.mappings.iter().filter(|it| it.flags & vm_flags::SHARED != 0);
             for file in shared.flat_map(|it| &it.file) {
                 self.stored.insert(file.inode_identity(), ())?;
                 // Only a frozen tree's references to the file can be counted.

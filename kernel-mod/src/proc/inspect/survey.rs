@@ -6,8 +6,7 @@ use alloc::{boxed::Box, vec::Vec};
 use ckpt::limits::{FDS_MAX, VMAS_MAX};
 use kapi::{
     alloc::collected,
-    fileref::FileRef,
-    locks::Locks,
+    fd::{file_locks::Locks, file_ref::FileRef},
     mm::Mm,
     task::{Facts, Fd, Mapping, MmInfo, Shared, Task},
     Errno, Result,

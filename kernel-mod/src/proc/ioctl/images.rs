@@ -5,8 +5,7 @@ use alloc::sync::Arc;
 
 use holon_uapi::proc as uapi;
 use kapi::{
-    syscall,
-    task::Task,
+    task::{syscall_guard, Task},
     thread::{capable, CAP_SYS_ADMIN},
     uaccess::{self, UserSlice},
     Errno, Result,
@@ -15,15 +14,12 @@ use netproto::{AttemptId, Pid};
 use sched_migrate::Failure;
 
 use crate::{
-    ioctl::{
-        open::OpenFile,
-        table::{must_be_zero, take},
-    },
+    base::ioctl::{must_be_zero, take, OpenFile},
     proc::{
-        area::with_own,
         object::{creds, fd, usage},
         restore::incoming::{Incoming, Member},
         state,
+        subsystem::with_own,
     },
 };
 
@@ -72,7 +68,7 @@ pub(crate) fn attach(_file: &OpenFile, arg: u64) -> Result<u64> {
     if !relocation.admits(&incoming) {
         return Err(Errno::EBUSY);
     }
-    hooked.map_or(Ok(()), syscall::hook_current_job)?;
+    hooked.map_or(Ok(()), syscall_guard::hook_current_job)?;
     let Some(member) = incoming.member(caller) else { return end_as_zombie(&incoming, caller.pid) };
     tables.lock().watch(caller, &task)?;
     incoming.attach(member, task)?;

@@ -13,7 +13,7 @@ use zerocopy::IntoBytes;
 
 use super::process_of;
 use crate::{
-    ioctl::{open::OpenFile, table::take},
+    base::ioctl::{take, OpenFile},
     proc::{
         state::{self, Tables},
         surrogate::record::{Record, Role},

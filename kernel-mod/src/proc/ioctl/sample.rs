@@ -6,7 +6,7 @@ use holon_uapi::{
 };
 use kapi::{
     alloc::collected,
-    load,
+    task::load,
     uaccess::{self, UserSlice},
     Result,
 };
@@ -14,7 +14,7 @@ use netproto::GlobalPid;
 use zerocopy::IntoBytes;
 
 use crate::{
-    ioctl::{open::OpenFile, table::take},
+    base::ioctl::{take, OpenFile},
     proc::state::{self, Tables},
 };
 

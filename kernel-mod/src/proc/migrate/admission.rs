@@ -13,8 +13,8 @@ use vm_remote::rswap::lending::Gate as Lends;
 
 use super::{driver::with_mover, relocation::Relocation};
 use crate::{
-    ioctl::{open::OpenFile, table::take},
-    port::net,
+    base::ioctl::{take, OpenFile},
+    net,
     proc::{
         dump::manifest,
         state::{self, Proc, Tables},

@@ -9,7 +9,7 @@ use ckpt::{
     object::subject::ImageKind as SubjectKind,
     tree, Final, Manifest,
 };
-use kapi::{alloc::shared, clock, own, Result};
+use kapi::{alloc::shared, clock, task::current, Result};
 use netproto::{
     msg::migrate::{self, ImageKind},
     AttemptId, Slot,
@@ -21,7 +21,7 @@ use super::{
     driver::{self, with_mover},
 };
 use crate::{
-    port::net,
+    net,
     proc::{
         object::vdso,
         restore::incoming::{Incoming, Parts},
@@ -108,7 +108,7 @@ fn grow(
 
 /// Drops the images that have received no fragment for `IDLE_MAX`.
 fn drop_idle(table: &mut Table<AttemptId, Assembly>) {
-    let idle_ns = own::nanos(IDLE_MAX).saturating_mul(u64::from(net::timescale()));
+    let idle_ns = current::nanos(IDLE_MAX).saturating_mul(u64::from(net::timescale()));
     let now_ns = clock::now_ns();
     table.retain(|_, assembly| now_ns.saturating_sub(assembly.touched_ns) < idle_ns);
 }
@@ -239,7 +239,7 @@ fn add_incoming(
     vdso::admit(&manifests)?;
     // A superset is refused too, because programs size their stacks by the vector state.
     let needs_same_cpu = kind == ImageKind::Live || subject.xfeatures != 0;
-    if needs_same_cpu && subject.xfeatures != own::instruction_sets() {
+    if needs_same_cpu && subject.xfeatures != current::instruction_sets() {
         return Err(Failure::Processor);
     }
     let into = match driver::configured() {

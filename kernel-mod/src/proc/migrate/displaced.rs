@@ -10,12 +10,14 @@ use alloc::sync::Arc;
 use holon_uapi::relocate::WaitingCall;
 use kapi::{
     alloc::shared,
-    fileref::{FileRef, KIND_REGULAR},
+    fd::file_ref::{FileRef, KIND_REGULAR},
     lock_class,
-    own::Own,
-    park::{self, Parked, Then},
-    syscall::{self, Action, Current},
-    task::Task,
+    task::{
+        current::Own,
+        park::{self, Parked, Then},
+        syscall_guard::{self, Action, Current},
+        Task,
+    },
     uaccess::{self, UserSlice},
     wait::Mode,
     Errno, Mutex, Result, WaitQueue,
@@ -32,7 +34,7 @@ use zerocopy::FromZeros;
 
 use super::guard;
 use crate::{
-    ioctl::{open::OpenFile, table::take},
+    base::ioctl::{take, OpenFile},
     proc::state,
 };
 
@@ -116,7 +118,7 @@ impl Exit {
 impl Parked for Exit {
     fn parked(self: Arc<Self>, own: &Own) -> Then {
         if !own.exiting() {
-            syscall::divert_to_exit(own, self.address, self.status, self.mark);
+            syscall_guard::divert_to_exit(own, self.address, self.status, self.mark);
         }
         Then::GoOn
     }

@@ -6,7 +6,9 @@ use core::{sync::atomic::Ordering, time::Duration};
 
 use kapi::{
     alloc::{boxed, copied_vec},
-    clock, exits, thread,
+    clock,
+    task::exits,
+    thread,
     wait::Mode,
     Result,
 };
@@ -15,8 +17,8 @@ use sched_migrate::{mover, Failure, Mover, Timing};
 
 use super::{assembly::Assemblies, effects, leaving::Leaving};
 use crate::{
-    control::node,
-    port::net,
+    base::node,
+    net,
     proc::{
         counters,
         object::usage,
@@ -205,7 +207,7 @@ fn peer_up(proc: &Proc, slot: Slot) {
 #[inline(never)]
 fn take_message(proc: &'static Proc, assemblies: &mut Assemblies, message: Message) {
     let [class, _] = message.kind.0.to_be_bytes();
-    if class == crate::proc::area::SURROGATE {
+    if class == crate::proc::subsystem::SURROGATE {
         signals::message(proc, &message);
         return;
     }

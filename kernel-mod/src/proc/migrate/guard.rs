@@ -7,10 +7,12 @@ use core::sync::atomic::{AtomicU64, Ordering};
 
 use kapi::{
     alloc::collected,
-    fileref::FileRef,
-    own,
-    syscall::{self, Action, Current, FdClass, Hook, Hooked},
-    task::Task,
+    fd::file_ref::FileRef,
+    task::{
+        current,
+        syscall_guard::{self, Action, Current, FdClass, Hook, Hooked},
+        Task,
+    },
     uaccess, Errno, Result,
 };
 use netproto::{GlobalPid, Slot};
@@ -23,7 +25,7 @@ use super::{
     homeward::{self, Need},
 };
 use crate::{
-    port::net,
+    net,
     proc::{
         events::{self, What},
         relatives,
@@ -39,7 +41,7 @@ const _: () = assert!(guard::MOVABLE_RING_FLAGS == ckpt::object::fd::io_uring::S
 pub(crate) struct Guard;
 
 impl Hook for Guard {
-    fn enter(&self, current: &Current, call: &syscall::Syscall, why: Hooked) -> Action {
+    fn enter(&self, current: &Current, call: &syscall_guard::Syscall, why: Hooked) -> Action {
         let call = Syscall { number: call.number, args: call.args };
         let check = match why {
             Hooked::Guarded => guard::check,
@@ -56,7 +58,7 @@ impl Hook for Guard {
         result.map_or(Action::Run, Action::Return)
     }
 
-    fn lookup(&self, current: &Current, call: &syscall::Syscall, name: &[u8]) -> Action {
+    fn lookup(&self, current: &Current, call: &syscall_guard::Syscall, name: &[u8]) -> Action {
         let Some(mount) = Mount::named(name) else { return Action::Run };
         let call = Syscall { number: call.number, args: call.args };
         apply(guard::enter(mount, &call, &Guest(current)), call.number)
@@ -93,7 +95,7 @@ fn hold(number: u32, cause: Cause, key: u64) -> core::result::Result<Action, Hom
     let Some((process, home)) = program() else { return Ok(Action::Run) };
     let need = HomeCall { process, home, number, cause, key };
     // The child of a `vfork` cannot move before its exec, so waiting would only delay the failure.
-    if !syscall::is_vfork_child() && homeward::restarts(need) {
+    if !syscall_guard::is_vfork_child() && homeward::restarts(need) {
         Ok(Action::Restart)
     } else {
         Err(need)
@@ -241,7 +243,7 @@ impl Caller for Guest<'_> {
     }
 
     fn is_starting(&self) -> bool {
-        self.0.ids().age_ns < own::nanos(guard::STARTUP_TIME * net::timescale())
+        self.0.ids().age_ns < current::nanos(guard::STARTUP_TIME * net::timescale())
     }
 
     fn home_id(&self, of: Membership) -> Option<u32> {
@@ -272,7 +274,7 @@ impl Caller for Guest<'_> {
     }
 
     fn can_forward_socket(&self, family: u32, kind: u32, protocol: u32) -> bool {
-        kapi::socket::is_forwarded(family, kind, protocol)
+        kapi::net::socket::is_forwarded(family, kind, protocol)
     }
 
     fn is_sandboxed(&self) -> bool {
@@ -280,7 +282,7 @@ impl Caller for Guest<'_> {
     }
 
     fn queued(&self, ring: u32, is_registered: bool, index: u32) -> Option<RingRequest> {
-        let syscall::RingRequest { off, addr, fd, len, opcode, is_fixed_file } =
+        let syscall_guard::RingRequest { off, addr, fd, len, opcode, is_fixed_file } =
             self.0.queued(ring, is_registered, index)?;
         Some(RingRequest { opcode, fd, is_fixed_file, off, addr, len })
     }

@@ -11,19 +11,21 @@ use core::time::Duration;
 use kapi::{
     alloc::shared,
     clock,
-    own::{self, Own},
-    park::{self, Parked, Then},
-    task::Task,
+    task::{
+        current::{self, Own},
+        park::{self, Parked, Then},
+        Task,
+    },
     Errno, Result,
 };
 use netproto::{GlobalPid, JobId};
-
-use crate::{
-    port::net,
-    proc::state::{self, Proc},
-};
 use start::{Outcome, Start};
 pub(crate) use ways::Ways;
+
+use crate::{
+    net,
+    proc::state::{self, Proc},
+};
 
 /// How long a process waits, times the time scale.
 const WAIT: Duration = Duration::from_secs(10);
@@ -65,7 +67,7 @@ pub(crate) trait Need: Send + Sync + 'static {
 }
 
 fn wait_ns() -> u64 {
-    own::nanos(WAIT * net::timescale())
+    current::nanos(WAIT * net::timescale())
 }
 
 fn left(until_ns: u64) -> Duration {

@@ -12,7 +12,6 @@ use netproto::{msg::migrate::ImageKind, AttemptId, GlobalPid, SpaceId};
 use sched_migrate::{table::Table, Failure};
 
 use crate::{
-    port::file::HandOver,
     postcopy::space,
     proc::{
         dump::freeze::{Command, Stop},
@@ -23,6 +22,7 @@ use crate::{
         },
         object::fd::dump::Exported,
     },
+    remote_fd::HandOver,
 };
 
 /// What one migration attempt has dumped, and the references that it holds for the target.

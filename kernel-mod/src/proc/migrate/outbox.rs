@@ -6,7 +6,7 @@ use alloc::{collections::VecDeque, vec::Vec};
 use kapi::{lock_class, Errno, Mutex, Result};
 use netproto::{limits::SLOT_COUNT, Class, Kind, SendError, Slot};
 
-use crate::port::net;
+use crate::net;
 
 /// The most messages that may be queued for one peer. If a link falls further behind, its session
 /// is ended, from which both nodes can recover.
@@ -45,7 +45,7 @@ impl Outbox {
         let Some(queue) = queues.get_mut(to.index()) else { return };
         queue.drain(to);
         if queue.messages.is_empty() {
-            crate::tree::send_recalls();
+            crate::fs::send_recalls();
             match net::send(to, class, kind, &[payload]) {
                 Err(SendError::Busy | SendError::NoMemory) => {}
                 Ok(()) => return,

@@ -11,8 +11,9 @@ use core::time::Duration;
 use holon_uapi::relocate as uapi;
 use kapi::{
     alloc::collected,
-    fileref::{self, FileRef},
-    tree, Errno, Result,
+    fd::file_ref::{self, FileRef},
+    fs::client,
+    Errno, Result,
 };
 use netproto::{JobId, Slot};
 use sched_migrate::{
@@ -22,11 +23,10 @@ use sched_migrate::{
 
 use super::leaving::{Leaving, Out, Verdict};
 use crate::{
-    ioctl::{open::OpenFile, table::take},
-    port::net,
+    base::ioctl::{take, OpenFile},
+    net,
     proc::{
-        dump::image::capture,
-        dump::{frozen, manifest},
+        dump::{frozen, image::capture, manifest},
         events::{self, What},
         inspect::members::{Member, Members, Trouble},
         jobs::Job,
@@ -142,7 +142,7 @@ pub(super) fn freeze_and_wait(
     // the effects of closing them, such as the end of file on a pipe.
     drop(members);
     for file in written.into_iter().take_while(|_| !leaving.is_over()) {
-        tree::write_back(&file).map_err(capture)?;
+        client::write_back(&file).map_err(capture)?;
     }
     // The daemon would take a late report for that of its next attempt.
     if leaving.is_over() {
@@ -217,14 +217,14 @@ fn descriptor(tree: &Members, file: &FileRef) -> Option<Fact> {
         _ if info.tty_has_owner != 0 && terminal::is_carried(tree, file) => Some(Fact::HomeSignals),
         _ if fd::is_recreated(tree, file) => None,
         _ if file.pipe().is_some() => tree.is_frozen.then_some(Fact::HomeFile),
-        fileref::KIND_SOCKET if tree.address.as_ref().is_some_and(|it| it.has(file)) => None,
-        fileref::KIND_SOCKET => Some(Fact::HomeSocket),
+        file_ref::KIND_SOCKET if tree.address.as_ref().is_some_and(|it| it.has(file)) => None,
+        file_ref::KIND_SOCKET => Some(Fact::HomeSocket),
         _ if is_deleted(file) && !is_copied => Some(Fact::HomeDeleted),
         _ if tree.sharing.is_pinned(file) => Some(Fact::HomeLock),
         _ if !path::applies_to(file, &info) && !is_copied => Some(Fact::HomeFile),
         // A position in a directory has no meaning in a copy of it.
-        fileref::KIND_DIR if info.pos != 0 && !path::is_on_nfs(&info) => Some(Fact::HomeDirectory),
-        fileref::KIND_REGULAR if is_shared && !path::is_required(&info) => Some(Fact::HomeFile),
+        file_ref::KIND_DIR if info.pos != 0 && !path::is_on_nfs(&info) => Some(Fact::HomeDirectory),
+        file_ref::KIND_REGULAR if is_shared && !path::is_required(&info) => Some(Fact::HomeFile),
         _ => None,
     }
 }

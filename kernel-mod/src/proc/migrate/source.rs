@@ -8,9 +8,8 @@ use sched_migrate::Failure;
 
 use super::{leaving::Leaving, relocation};
 use crate::{
-    port::net,
+    fs, net,
     proc::dump::image::{self, Plan},
-    tree,
 };
 
 /// The size of an image fragment. It is a quarter of the largest message, so that other traffic is
@@ -71,7 +70,7 @@ pub(crate) fn send_final(
 
 fn send_piece(target: Slot, kind: Kind, parts: &[&[u8]]) -> Result<(), Failure> {
     let class: Class = kind.class();
-    tree::send_recalls();
+    fs::send_recalls();
     net::send_waiting(target, class, kind, parts, PIECE_WAIT).map_err(|error| {
         log::debug!("cannot send an image to node {target}: {error:?}");
         Failure::TargetDown

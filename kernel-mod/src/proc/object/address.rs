@@ -17,12 +17,11 @@ use ckpt::{
     Bytes,
 };
 use kapi::{
-    address::{self, Address, Dumper, Gate, Socket},
     alloc::{collected, shared},
     clock,
-    fileref::FileRef,
-    own,
-    task::Task,
+    fd::file_ref::FileRef,
+    net::address::{self, Address, Dumper, Gate, Socket},
+    task::{current, Task},
     Errno, Result,
 };
 use netproto::JobId;
@@ -32,7 +31,7 @@ use sched_migrate::{
 };
 
 use crate::{
-    port::net,
+    net,
     proc::{
         dump::freeze::Stop,
         inspect::members::{Members, Trouble},
@@ -144,7 +143,7 @@ pub(crate) fn blocker(tree: &Members, file: &FileRef) -> Option<Fact> {
 pub(crate) fn drain(stop: &Stop, job: JobId, head: &Task) {
     let address = JobAddress::of(job).filter(|it| it.is_here() && !head.has_others_in_job());
     let Some(address) = address.filter(|it| stop.narrow_gate(it, Gate::Draining)) else { return };
-    let until_ns = clock::now_ns() + own::nanos(DRAIN_TIME * net::timescale());
+    let until_ns = clock::now_ns() + current::nanos(DRAIN_TIME * net::timescale());
     let is_empty = |it: address::Backlog| it.handshakes | it.unaccepted | it.datagrams == 0;
     let is_drained = || is_empty(address.gate.backlog()) && !address.gate.has_strays(head);
     while !is_drained() && clock::now_ns() < until_ns {

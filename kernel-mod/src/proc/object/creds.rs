@@ -7,8 +7,10 @@ use ckpt::{
     Manifest,
 };
 use kapi::{
-    creds::{Attributes, Creds as Raw, NewCreds},
-    own::{Limits, Own},
+    task::{
+        creds::{Attributes, Creds as Raw, NewCreds},
+        current::{Limits, Own},
+    },
     Result,
 };
 

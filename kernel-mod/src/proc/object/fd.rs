@@ -24,7 +24,7 @@ mod timerfd;
 
 use ckpt::object::fd::FileKind;
 use kapi::{
-    fileref::{self, FileInfo, FileRef},
+    fd::file_ref::{self, FileInfo, FileRef},
     Errno,
 };
 use sched_migrate::eligible::{Fact, Object};
@@ -73,7 +73,7 @@ fn kind_of(file: &FileRef, info: &FileInfo) -> Option<&'static ObjectKind> {
 
 /// Whether it is an anonymous inode of this name.
 fn is_named(file: &FileRef, info: &FileInfo, name: &[u8]) -> bool {
-    info.kind == fileref::KIND_ANON && file.name().starts_with(name)
+    info.kind == file_ref::KIND_ANON && file.name().starts_with(name)
 }
 
 /// If the file is an object that moves only with all of its users, the blocker for sharing it.
@@ -88,7 +88,7 @@ pub(crate) fn is_recreated(tree: &Members, file: &FileRef) -> bool {
         || tree.sharing.is_private_pipe(file)
         || fifo::is_carried(tree, file)
         || terminal::is_carried(tree, file)
-        || info.kind == fileref::KIND_SOCKET && socket::is_private_pair(tree, file)
+        || info.kind == file_ref::KIND_SOCKET && socket::is_private_pair(tree, file)
 }
 
 /// Whether the process has an epoll instance.
@@ -104,7 +104,7 @@ pub(crate) fn check(tree: &Members, member: &Member, trouble: &mut Trouble) {
             continue;
         }
         let info = fd.file.info();
-        if info.kind == fileref::KIND_SOCKET && info.flags & O_PATH == 0 {
+        if info.kind == file_ref::KIND_SOCKET && info.flags & O_PATH == 0 {
             let fact = socket::blocker(tree, &fd.file);
             fact.into_iter().for_each(|it| trouble.add(it.about(Object::Descriptor(fd.fd))));
         }

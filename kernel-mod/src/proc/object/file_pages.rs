@@ -14,13 +14,19 @@ use ckpt::{
     },
 };
 use kapi::{
-    clock, fileref::FileRef, mm::Mm, task::Mapping, thread::fatal_signal_pending, tree, vm, Result,
+    clock,
+    fd::file_ref::FileRef,
+    fs::client,
+    mm::{vm_flags, Mm},
+    task::Mapping,
+    thread::fatal_signal_pending,
+    Result,
 };
 use sched_migrate::table::Table;
 use vm_remote::limits::HUGE_PAGES;
 
 use crate::{
-    port::net,
+    net,
     proc::{
         inspect::survey::Survey,
         restore::incoming::{Incoming, Phase},
@@ -42,7 +48,9 @@ const READ_PAGES: u64 = 60;
 pub(crate) fn list(survey: &Survey) -> Result<FilePages> {
     let inode = |it: &Mapping| it.file.as_ref().map(FileRef::inode_identity);
     let mut code = Table::new();
-    for inode in survey.mappings.iter().filter(|it| it.flags & vm::EXEC != 0).filter_map(inode) {
+    for inode in
+        survey.mappings.iter().filter(|it| it.flags & vm_flags::EXEC != 0).filter_map(inode)
+    {
         code.insert(inode, ())?;
     }
     let is_code = |it: &&Mapping| inode(it).is_some_and(|inode| code.get(inode).is_some());
@@ -91,7 +99,7 @@ pub(crate) fn read_ahead(incoming: &Incoming, memory: &Memory, files: &[Option<F
     let mut room = PAGES_MAX;
     for (index, range) in memory.file_pages.in_files(&memory.vmas) {
         let Some(Some(file)) = files.get(index) else { continue };
-        let Some(open) = tree::open_of(file) else { continue };
+        let Some(open) = client::open_of(file) else { continue };
         for first in (range.start..range.end()).step_by(READ_PAGES as usize) {
             let (count, lease) = (READ_PAGES.min(range.end() - first), open.lease());
             if room < count || is_over() {

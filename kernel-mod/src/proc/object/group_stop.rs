@@ -1,7 +1,7 @@
 //! Dumps and restores the state of a process that a signal has stopped.
 
 use ckpt::object::signal::GroupStop;
-use kapi::{group_stop as raw, own::Own, task::Task};
+use kapi::task::{current::Own, group_stop as raw, Task};
 
 /// `SIGSTOP`, `SIGTSTP`, `SIGTTIN` and `SIGTTOU`.
 pub(crate) const SIGNALS: [u32; 4] = [19, 20, 21, 22];

@@ -8,19 +8,21 @@
 use alloc::vec::Vec;
 
 use kapi::{
-    fileref::{self, FileRef},
-    locks::Locks,
-    own::Own,
-    task::Fd,
-    tree, Result,
+    fd::{
+        file_locks::Locks,
+        file_ref::{self, FileRef},
+    },
+    fs::client,
+    task::{current::Own, Fd},
+    Result,
 };
 use netproto::GlobalPid;
 use sched_migrate::eligible::{Fact, Object};
 
 use super::fd::handle;
 use crate::{
+    fs::{lock_owner, LockRef},
     proc::inspect::members::{Member, Members, Trouble},
-    tree::{lock_owner, LockRef},
 };
 
 /// Adds a blocker for each lock of a process that cannot move.
@@ -41,7 +43,7 @@ pub(crate) fn check(tree: &Members, member: &Member, trouble: &mut Trouble) {
 }
 
 fn blocker(tree: &Members, member: &Member, file: &FileRef, locks: Locks) -> Option<Fact> {
-    let is_regular = file.info().kind == fileref::KIND_REGULAR;
+    let is_regular = file.info().kind == file_ref::KIND_REGULAR;
     Some(match () {
         () if locks.has(Locks::LEASE) => Fact::FileLease,
         () if tree.is_automatic => Fact::LockBalanced,
@@ -71,7 +73,8 @@ pub(crate) fn detach(member: &Member, all: &mut Vec<(GlobalPid, Detached)>) -> R
     // on this node has closed the file.
     for Fd { file, .. } in &survey.outline.fds {
         all.try_reserve(1)?;
-        if tree::open_of(file).is_some_and(|it| it.detach_locks(task.lock_owner(), process.pid.0)) {
+        if client::open_of(file).is_some_and(|it| it.detach_locks(task.lock_owner(), process.pid.0))
+        {
             all.push((*process, Detached::Away(file.clone())));
         }
     }
@@ -90,7 +93,7 @@ pub(crate) fn detach(member: &Member, all: &mut Vec<(GlobalPid, Detached)>) -> R
 pub(crate) fn claim(own: &Own, process: GlobalPid, files: &[FileRef]) -> Result<Vec<Detached>> {
     let (owner, mut all) = (lock_owner(process), Vec::new());
     for file in files {
-        let detached = match (tree::open_of(file), owner) {
+        let detached = match (client::open_of(file), owner) {
             (Some(open), _) if open.claim_locks(own.id())? => Detached::Away(file.clone()),
             (None, Some(owner)) if file.locks_of(owner).has(Locks::POSIX) => {
                 Detached::AtHome(LockRef::of_job(process.job, file, owner)?)
@@ -107,7 +110,7 @@ impl Detached {
     /// Releases the locks of a process that was killed while they were detached.
     pub(crate) fn release(self, process: GlobalPid) {
         if let Self::Away(file) = &self {
-            tree::open_of(file).into_iter().for_each(|open| open.release_locks(process.pid.0));
+            client::open_of(file).into_iter().for_each(|open| open.release_locks(process.pid.0));
         }
     }
 
@@ -117,7 +120,7 @@ impl Detached {
             Self::AtHome(locks) => locks.file().attach_locks(own, locks.owner()),
             Self::Away(file) => {
                 let attached = own.thread().and_then(|task| {
-                    let open = tree::open_of(file).ok_or(kapi::Errno::EINVAL)?;
+                    let open = client::open_of(file).ok_or(kapi::Errno::EINVAL)?;
                     open.attach_locks(task.lock_owner(), process.pid.0)
                 });
                 if let Err(errno) = attached {

@@ -10,7 +10,7 @@ use ckpt::object::{
     fs::{copy_path, may_be_copied, Inode},
 };
 use kapi::{
-    fileref::{FileRef, KIND_REGULAR},
+    fd::file_ref::{FileRef, KIND_REGULAR},
     Errno, Result,
 };
 

@@ -8,7 +8,7 @@
 use alloc::vec::Vec;
 
 use ckpt::{manifest::Memory, object::vma::VmaKind};
-use kapi::{alloc::collected, fileref::FileRef, tree, vm, Result};
+use kapi::{alloc::collected, fd::file_ref::FileRef, fs::client, mm::vm_flags, Result};
 use sched_migrate::{eligible::Fact, table::Table};
 
 use super::fd::handle;
@@ -26,7 +26,7 @@ const O_ACCMODE: u32 = 3;
 #[inline(never)]
 pub(crate) fn blocker(tree: &Members, member: &Member, file: &FileRef) -> Option<Fact> {
     match () {
-        () if tree.takes_stores && tree::open_of(file).is_some() => None,
+        () if tree.takes_stores && client::open_of(file).is_some() => None,
         () if !handle::can_share(tree, member, file) => Some(Fact::SharedFile),
         () if tree.is_automatic => Some(Fact::SharedBalanced),
         () if !can_count_users(tree) => None,
@@ -60,7 +60,7 @@ fn can_count_users(tree: &Members) -> bool {
 fn is_only_writer(tree: &Members, file: &FileRef) -> Result<bool> {
     let inode = file.inode_identity();
     let mappings = || tree.all.iter().flat_map(|it| &it.survey.mappings);
-    let shared = mappings().filter(|it| it.flags & vm::SHARED != 0).flat_map(|it| &it.file);
+    let shared = mappings().filter(|it| it.flags & vm_flags::SHARED != 0).flat_map(|it| &it.file);
     if file.writable_mappings() > shared.filter(|it| it.inode_identity() == inode).count() as u64 {
         return Ok(false);
     }
@@ -78,7 +78,7 @@ fn is_only_writer(tree: &Members, file: &FileRef) -> Result<bool> {
     if tree.were_writers_counted {
         return Ok(true);
     }
-    let count = match tree::open_of(file) {
+    let count = match client::open_of(file) {
         Some(open) => open.writers()?,
         None => file.writers(),
     };
@@ -105,7 +105,7 @@ impl Stored {
     }
 
     pub(crate) fn write_back(self) -> Result {
-        self.0.iter().try_for_each(|(_, file)| tree::write_back(file))
+        self.0.iter().try_for_each(|(_, file)| client::write_back(file))
     }
 }
 
@@ -116,13 +116,13 @@ pub(crate) fn invalidate(incoming: &Incoming, memory: &Memory) -> Result<Vec<Fil
         VmaKind::Held { file, .. } => incoming.adopted.lock().get(file.id.0).cloned().map(Ok),
         _ => None,
     }))?;
-    files.iter().filter_map(tree::open_of).for_each(|open| open.invalidate());
+    files.iter().filter_map(client::open_of).for_each(|open| open.invalidate());
     Ok(files)
 }
 
 /// Requests permission to store, after the commit. A refusal takes the process home.
 pub(crate) fn resume(files: Vec<FileRef>) {
-    for open in files.iter().filter_map(tree::open_of) {
+    for open in files.iter().filter_map(client::open_of) {
         let _ = open.request_stores();
     }
 }

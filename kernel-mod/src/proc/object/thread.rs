@@ -16,8 +16,10 @@ use ckpt::{
 };
 use kapi::{
     alloc::boxed,
-    own::{self, Own, SigInfo, ThreadState},
-    task::Task,
+    task::{
+        current::{self, Own, SigInfo, ThreadState},
+        Task,
+    },
     wait::Mode,
     Result, WaitQueue,
 };
@@ -81,27 +83,27 @@ pub(crate) fn capture(own: &Own, task: &Task) -> Result<Box<Thread>> {
     })
 }
 
-fn clock_of(raw: &own::Restart) -> i32 {
+fn clock_of(raw: &current::Restart) -> i32 {
     match raw.kind {
-        own::RESTART_NANOSLEEP => raw.clock,
-        own::RESTART_FUTEX if raw.flags & FUTEX_CLOCKRT != 0 => CLOCK_REALTIME,
+        current::RESTART_NANOSLEEP => raw.clock,
+        current::RESTART_FUTEX if raw.flags & FUTEX_CLOCKRT != 0 => CLOCK_REALTIME,
         _ => CLOCK_MONOTONIC,
     }
 }
 
-fn restart_out(raw: &own::Restart) -> Restart {
+fn restart_out(raw: &current::Restart) -> Restart {
     match raw.kind {
-        own::RESTART_NANOSLEEP => Restart::Nanosleep {
+        current::RESTART_NANOSLEEP => Restart::Nanosleep {
             deadline: Deadline { clock: raw.clock, at_ns: raw.expires_ns },
             remaining_address: raw.rmtp,
             remaining_kind: u8::from(raw.rmtp_kind == 1),
         },
-        own::RESTART_POLL => Restart::Poll {
+        current::RESTART_POLL => Restart::Poll {
             fds_address: raw.ufds,
             fds_len: raw.nfds,
             deadline_ns: (raw.has_timeout != 0).then_some(raw.expires_ns),
         },
-        own::RESTART_FUTEX => Restart::Futex {
+        current::RESTART_FUTEX => Restart::Futex {
             address: raw.uaddr,
             value: raw.val,
             flags: raw.flags,
@@ -115,31 +117,31 @@ fn restart_out(raw: &own::Restart) -> Restart {
 }
 
 /// Converts the deadline from the node's clock to the job's if `way` is 1, and back if it is -1.
-fn shifted(raw: own::Restart, task: &Task, way: i64) -> own::Restart {
+fn shifted(raw: current::Restart, task: &Task, way: i64) -> current::Restart {
     let at = (raw.expires_ns as i64).saturating_add(way * task.clock_offset(clock_of(&raw)));
-    own::Restart { expires_ns: at.max(0) as u64, ..raw }
+    current::Restart { expires_ns: at.max(0) as u64, ..raw }
 }
 
-fn restart_in(restart: &Restart) -> own::Restart {
-    let mut raw = own::Restart::default();
+fn restart_in(restart: &Restart) -> current::Restart {
+    let mut raw = current::Restart::default();
     match *restart {
-        Restart::None => raw.kind = own::RESTART_NONE,
+        Restart::None => raw.kind = current::RESTART_NONE,
         Restart::Nanosleep { deadline, remaining_address, remaining_kind } => {
-            raw.kind = own::RESTART_NANOSLEEP;
+            raw.kind = current::RESTART_NANOSLEEP;
             raw.clock = deadline.clock;
             raw.rmtp = remaining_address;
             raw.rmtp_kind = u32::from(remaining_kind);
             raw.expires_ns = deadline.at_ns;
         }
         Restart::Poll { fds_address, fds_len, deadline_ns } => {
-            raw.kind = own::RESTART_POLL;
+            raw.kind = current::RESTART_POLL;
             raw.ufds = fds_address;
             raw.nfds = fds_len;
             raw.has_timeout = u32::from(deadline_ns.is_some());
             raw.expires_ns = deadline_ns.unwrap_or(0);
         }
         Restart::Futex { address, value, flags, bitset, deadline } => {
-            raw.kind = own::RESTART_FUTEX;
+            raw.kind = current::RESTART_FUTEX;
             raw.uaddr = address;
             raw.val = value;
             raw.flags = flags;

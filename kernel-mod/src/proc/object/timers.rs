@@ -8,13 +8,15 @@ use ckpt::{
 };
 use kapi::{
     alloc::collected,
-    own::{clock_now, Own},
-    task::Task,
+    task::{
+        current::{clock_now, Own},
+        Task,
+    },
     wait::Mode,
     Errno, Result, WaitQueue,
 };
 
-use crate::port::net;
+use crate::net;
 
 pub(crate) const CLOCK_REALTIME: i32 = 0;
 pub(crate) const CLOCK_MONOTONIC: i32 = 1;
@@ -53,7 +55,7 @@ pub(crate) fn catch_up(task: &Task, then: &Clocks) -> Result<Clocks> {
 
 /// Dumps the timers of a frozen process.
 pub(crate) fn of(task: &Task) -> Result<Timers> {
-    let setting = |raw: kapi::timers::Setting| Setting {
+    let setting = |raw: kapi::task::timers::Setting| Setting {
         value_ns: raw.value_ns,
         interval_ns: raw.interval_ns,
     };
@@ -77,11 +79,14 @@ pub(crate) fn of(task: &Task) -> Result<Timers> {
 pub(crate) fn finish(own: &Own, timers: &Timers) -> Result {
     let wanting = timers.posix.iter().filter(|timer| timer.overruns != 0 || timer.is_relative);
     let mut all = collected(wanting.map(|timer| {
-        Ok(kapi::timers::Timer {
+        Ok(kapi::task::timers::Timer {
             id: timer.id,
             overruns: timer.overruns,
             is_relative: timer.is_relative.into(),
-            setting: kapi::timers::Setting { value_ns: timer.setting.value_ns, interval_ns: 0 },
+            setting: kapi::task::timers::Setting {
+                value_ns: timer.setting.value_ns,
+                interval_ns: 0,
+            },
             ..Default::default()
         })
     }))?;

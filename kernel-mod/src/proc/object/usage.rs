@@ -4,21 +4,19 @@
 use ckpt::{
     limits::TIME_NS_MAX,
     object::{
-        belongings::Zombie,
+        process_state::Zombie,
         thread::Thread,
         usage::{Times, Usage},
     },
 };
 use holon_uapi::proc::ShowCpuTime;
 use kapi::{
-    own::Own,
-    relatives::Relative,
-    task::{Facts, Task},
-    usage as raw, Result,
+    task::{current::Own, relatives::Relative, usage as raw, Facts, Task},
+    Result,
 };
 use netproto::{JobId, Pid};
 
-use crate::ioctl::{open::OpenFile, table::take};
+use crate::base::ioctl::{take, OpenFile};
 
 pub(crate) fn from_raw(usage: &raw::Usage) -> Usage {
     Usage { user_ns: usage.user_ns, system_ns: usage.system_ns, counters: usage.counters }

@@ -7,7 +7,7 @@ use ckpt::{
     object::{subject::ANY_KERNEL, vma::VmaKind},
     Bytes, Final, Manifest,
 };
-use kapi::{own::Own, vdso, Errno, Result};
+use kapi::{mm::vdso, task::current::Own, Errno, Result};
 use sched_migrate::Failure;
 
 use crate::proc::{dump::image::kernel_build, inspect::members::Member, restore::layout};

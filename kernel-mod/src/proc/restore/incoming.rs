@@ -9,12 +9,14 @@ use alloc::{sync::Arc, vec::Vec};
 use ckpt::Manifest;
 use kapi::{
     alloc::{collected, shared},
-    fileref::FileRef,
+    fd::file_ref::FileRef,
     lock_class,
     module::Hold,
-    own::Own,
-    park::{self, Parked, Then},
-    task::Task,
+    task::{
+        current::Own,
+        park::{self, Parked, Then},
+        Task,
+    },
     wait::Mode,
     Errno, Mutex, Result, SpinLock, WaitQueue,
 };

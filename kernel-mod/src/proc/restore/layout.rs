@@ -4,7 +4,12 @@ use ckpt::{
     manifest::Memory,
     object::vma::{Vma, VmaFlags, VmaKind},
 };
-use kapi::{fileref::FileRef, mm::Mm, own::Own, vm, Result};
+use kapi::{
+    fd::file_ref::FileRef,
+    mm::{vm_flags, Mm},
+    task::current::Own,
+    Result,
+};
 
 const PROT_WRITE: u64 = 2;
 const MAP_SHARED: u64 = 1;
@@ -34,13 +39,13 @@ pub(crate) fn map_all(own: &Own, memory: &Memory, files: &[Option<FileRef>]) -> 
 /// The `VM_*` flags that the program has set with `madvise` and that the module can set directly.
 pub(crate) fn hints(vma: &Vma) -> u64 {
     let bits = [
-        (VmaFlags::DONTFORK, vm::DONTCOPY),
-        (VmaFlags::DONTDUMP, vm::DONTDUMP),
-        (VmaFlags::WIPEONFORK, vm::WIPEONFORK),
-        (VmaFlags::SEQUENTIAL, vm::SEQ_READ),
-        (VmaFlags::RANDOM, vm::RAND_READ),
-        (VmaFlags::HUGEPAGE, vm::HUGEPAGE),
-        (VmaFlags::NOHUGEPAGE, vm::NOHUGEPAGE),
+        (VmaFlags::DONTFORK, vm_flags::DONTCOPY),
+        (VmaFlags::DONTDUMP, vm_flags::DONTDUMP),
+        (VmaFlags::WIPEONFORK, vm_flags::WIPEONFORK),
+        (VmaFlags::SEQUENTIAL, vm_flags::SEQ_READ),
+        (VmaFlags::RANDOM, vm_flags::RAND_READ),
+        (VmaFlags::HUGEPAGE, vm_flags::HUGEPAGE),
+        (VmaFlags::NOHUGEPAGE, vm_flags::NOHUGEPAGE),
     ];
     let mut flags = vma.flags;
     if flags.contains(VmaFlags::DROPPABLE) {

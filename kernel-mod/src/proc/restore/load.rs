@@ -15,13 +15,11 @@ use ckpt::{
 };
 use kapi::{
     alloc::{boxed, collected, shared},
-    binfmt::Bprm,
-    ctl,
-    fileref::FileRef,
-    own::Own,
-    shrinker::group_pages_max,
-    task::MmInfo,
-    tree, Errno, Result,
+    fd::file_ref::FileRef,
+    fs::client,
+    mm::shrinker::group_pages_max,
+    task::{binfmt::Bprm, control_file, current::Own, MmInfo},
+    Errno, Result,
 };
 use sched_migrate::Step;
 
@@ -104,7 +102,7 @@ fn without_path(incoming: &Incoming, vma: &Vma) -> Result<Option<FileRef>> {
         VmaKind::Held { file, is_contested, .. } => {
             let file = handle::open(incoming, file)?;
             // A lock that belongs to the open file would not be on the new one.
-            let is_local = tree::open_of(&file).is_none() && file.info().nameless == 0;
+            let is_local = client::open_of(&file).is_none() && file.info().nameless == 0;
             let reopens = is_contested && is_local && file.locks_of(1).is_empty();
             if reopens {
                 file.open_again().map(Some)
@@ -230,7 +228,7 @@ fn enter_restorer(
     }
     // The lists rely on this being the only descriptor: see `ckpt::calls::FIRST_FREE_FD`.
     own.close_all();
-    lists.fd = ctl::open(own, shared(Control(incoming.clone(), member.clone()))?, 0)?;
+    lists.fd = control_file::open(own, shared(Control(incoming.clone(), member.clone()))?, 0)?;
     let entry = lists.entry(0)?;
     incoming.lend(own)?;
     bprm.start(entry.code, u64::from(lists.fd), entry.data)

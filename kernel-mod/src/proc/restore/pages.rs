@@ -11,7 +11,7 @@ use ckpt::{
     },
     Final,
 };
-use kapi::{mm::Mm, own::Own, Errno, Result};
+use kapi::{mm::Mm, task::current::Own, Errno, Result};
 
 use super::incoming::Member;
 use crate::postcopy::space::Target;

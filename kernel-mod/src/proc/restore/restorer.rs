@@ -15,10 +15,12 @@ use ckpt::{
 };
 use kapi::{
     alloc::{collected, shared},
-    ctl::{self, Ctl},
-    own::{self, CpuBounds, Own},
-    park::{self, Parked, Then},
-    task::Task,
+    task::{
+        control_file::{self, Ctl},
+        current::{self, CpuBounds, Own},
+        park::{self, Parked, Then},
+        Task,
+    },
     Errno, Result,
 };
 use netproto::Pid;
@@ -41,7 +43,7 @@ pub(crate) struct Control(pub(crate) Arc<Incoming>, pub(crate) Arc<Member>);
 impl Ctl for Control {
     fn ioctl(&self, own: &Own, cmd: u32, said: u64) -> Result<u64> {
         let (incoming, member, task) = (self.0.clone(), self.1.clone(), own.thread()?);
-        if cmd != ctl::DONE || !member.task()?.is_current() {
+        if cmd != control_file::DONE || !member.task()?.is_current() {
             return Err(Errno::ENOTTY);
         }
         let parked = shared(Seat { incoming, member, task: task.clone(), said });
@@ -293,7 +295,7 @@ impl Seat {
         part.regions.fully_locked.iter().for_each(|span| own.lock_fully(span.start, span.end));
         timers::finish(own, &part.timers)?;
         own.set_actions(part.signals.actions.iter().map(
-            |&Action { handler, flags, restorer, mask }| own::Action {
+            |&Action { handler, flags, restorer, mask }| current::Action {
                 handler,
                 flags,
                 restorer,

@@ -11,7 +11,7 @@ use ckpt::{
 use kapi::{
     alloc::collected,
     mm::Mm,
-    own::{Own, Stub},
+    task::current::{Own, Stub},
     uaccess::UserSlice,
     Errno, Result,
 };

@@ -6,8 +6,12 @@ use core::time::Duration;
 
 use ckpt::object::signal::GroupStop;
 use kapi::{
-    alloc::shared, group_stop, lock_class, module::Hold, own::Stub, task::Task, wait::Mode, Errno,
-    Mutex, Result, SpinLock, WaitQueue,
+    alloc::shared,
+    lock_class,
+    module::Hold,
+    task::{current::Stub, group_stop, Task},
+    wait::Mode,
+    Errno, Mutex, Result, SpinLock, WaitQueue,
 };
 use netproto::{msg::surrogate::Usage, AttemptId, Epoch, GlobalPid, Slot};
 

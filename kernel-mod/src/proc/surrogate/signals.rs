@@ -5,7 +5,7 @@ use alloc::collections::VecDeque;
 use core::ops::RangeInclusive;
 
 use ckpt::limits::TIME_NS_MAX;
-use kapi::{own::SigInfo, task::Task};
+use kapi::task::{current::SigInfo, Task};
 use netproto::{
     msg::surrogate::{Continued, Exited, ExitedAck, Signal, SignalFlags, Stopped, Usage},
     Epoch, GlobalPid, Kind, Message, Slot,
@@ -13,11 +13,11 @@ use netproto::{
 
 use super::record::{Ended, Record, Role};
 use crate::{
-    port::file,
     proc::{
         migrate::{admission, driver},
         state::Proc,
     },
+    remote_fd,
 };
 
 const KILL: SigInfo = SigInfo { bytes: [0; 48], signo: 9, shared: 1, group: 0 };
@@ -260,7 +260,7 @@ fn receive(proc: &Proc, from: Slot, signal: &Signal) {
         return driver::send(slot, Signal::KIND, &signal.encode());
     }
     if signal.signo == SIGIO || POLL_CODES.contains(&signal.code) {
-        file::wake_signalling();
+        remote_fd::wake_signalling();
     }
     deliver(proc, from, signal, is_for_it);
 }

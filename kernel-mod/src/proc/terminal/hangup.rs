@@ -12,7 +12,7 @@ use netproto::msg::file::{Op, Terminal};
 
 use super::{Link, Proxy};
 use crate::{
-    port::net,
+    net,
     proc::{state, surrogate::record::Record},
 };
 

@@ -9,8 +9,10 @@ use alloc::sync::Arc;
 use core::time::Duration;
 
 use kapi::{
-    own::{Own, SigInfo},
-    task::Task,
+    task::{
+        current::{Own, SigInfo},
+        Task,
+    },
     Errno, Result,
 };
 use netproto::{
@@ -21,7 +23,7 @@ use sched_migrate::eligible::{Fact, Object};
 
 use super::{SIGTTIN, SIGTTOU};
 use crate::{
-    port::net,
+    net,
     proc::{
         inspect::members::{Member, Members, Trouble},
         state,

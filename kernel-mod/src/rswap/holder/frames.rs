@@ -2,7 +2,10 @@
 
 use alloc::vec::Vec;
 
-use kapi::{page::Page, page::PAGE_LEN, Result};
+use kapi::{
+    mm::page::{Page, PAGE_LEN},
+    Result,
+};
 use netproto::msg::rswap::Seal;
 use vm_remote::rswap::holder::Frame;
 

@@ -3,7 +3,7 @@
 
 use core::{sync::atomic::Ordering, time::Duration};
 
-use kapi::{clock, page::Page, thread, wait::Mode};
+use kapi::{clock, mm::page::Page, thread, wait::Mode};
 use netproto::{
     msg::rswap::{HandBack, Offer},
     Class, Slot,
@@ -13,8 +13,8 @@ use vm_remote::rswap::{
     Peer,
 };
 
-use super::{knobs, HolderDriver, State};
-use crate::{port::net, rswap::wire};
+use super::{sysctls, HolderDriver, State};
+use crate::{net, rswap::wire};
 
 /// How often the node's memory is looked at when nothing happens.
 const TURN_TIME: Duration = Duration::from_millis(500);
@@ -48,7 +48,7 @@ fn turn(driver: &HolderDriver) -> Duration {
 fn plan(driver: &HolderDriver) -> Option<Plan> {
     let mut place = driver.state.lock();
     let state = place.as_mut()?;
-    let limits = knobs::limits(state.frames.room());
+    let limits = sysctls::limits(state.frames.room());
     let (frames, promised) = (state.machine.frames(), state.machine.promised());
     let now = Now { available: super::available(), frames, promised };
     let gate = driver.gate();
@@ -57,9 +57,9 @@ fn plan(driver: &HolderDriver) -> Option<Plan> {
         plan.frames = plan.frames.min(frames);
     }
     state.set(gate, plan.pressure);
-    let quota = knobs::owner_max();
+    let quota = sysctls::owner_max();
     Slot::all().for_each(|slot| state.machine.set_quota(slot, quota));
-    knobs::publish(state.machine.stats());
+    sysctls::publish(state.machine.stats());
     Some(plan)
 }
 
@@ -85,7 +85,7 @@ fn fit(driver: &HolderDriver, plan: &Plan) {
 fn take_some(driver: &HolderDriver, most: usize) -> usize {
     let mut pages: [Option<Page>; BATCH] = [const { None }; BATCH];
     for place in pages.iter_mut().take(most) {
-        *place = Page::spare().inspect_err(|_| knobs::FRAMES_FAILED.add(1)).ok();
+        *place = Page::spare().inspect_err(|_| sysctls::FRAMES_FAILED.add(1)).ok();
         if place.is_none() {
             break;
         }
@@ -124,7 +124,7 @@ fn offer(driver: &HolderDriver) {
         let news = driver.with(|state| {
             let owner = state.up[slot.index()]?;
             let (_, limit) = state.machine.of(slot);
-            let spare = state.machine.spare().min(knobs::owner_max().saturating_sub(limit));
+            let spare = state.machine.spare().min(sysctls::owner_max().saturating_sub(limit));
             is_news(state.told[slot.index()], spare).then_some((owner, spare))
         });
         if let Some((owner, spare)) = news.flatten() {
@@ -137,7 +137,7 @@ fn send_offer(driver: &HolderDriver, owner: Peer, spare: u32) {
     let offer = Offer { spare }.encode();
     // What could not be sent is tried again at the next turn.
     if wire::send(owner, Class::Control, Offer::KIND, &[&offer]).is_ok() {
-        knobs::count_offer();
+        sysctls::count_offer();
         driver.with(|state| state.told[owner.slot.index()] = Some(spare));
     }
 }

@@ -3,7 +3,7 @@
 
 use alloc::collections::VecDeque;
 
-use kapi::{lock_class, thread, udp::Scratch, wait::Mode, Result, SpinLock, WaitQueue};
+use kapi::{lock_class, net::udp::Scratch, thread, wait::Mode, Result, SpinLock, WaitQueue};
 use netproto::{
     msg::rswap::{BatchFlags, Item, Seal, Status, SwapGet},
     piece::Subject,
@@ -12,8 +12,8 @@ use vm_remote::rswap::Peer;
 
 use super::{HolderDriver, DRIVER};
 use crate::{
-    port::net::{self, Answer},
-    rswap::{area, stats},
+    net::{self, Answer},
+    rswap::{stats, subsystem},
 };
 
 /// Requests that wait. What is dropped is asked for again.
@@ -102,5 +102,5 @@ fn answer(driver: &HolderDriver, from: Peer, get: &SwapGet, scratch: &mut Scratc
 
 /// Whether what an owner had here is no more, and never will be.
 fn is_dead(peer: Peer) -> bool {
-    area::get().is_ok_and(|swap| swap.peers.is_dead(peer))
+    subsystem::get().is_ok_and(|swap| swap.peers.is_dead(peer))
 }

@@ -7,8 +7,10 @@ use alloc::vec::Vec;
 
 use kapi::{
     lock_class,
-    page::{Page, PAGE_LEN},
-    page_fault::{FaultAround, PageFault},
+    mm::{
+        page::{Page, PAGE_LEN},
+        page_fault::{FaultAround, PageFault},
+    },
     Result, SpinLock,
 };
 use netproto::{msg::rswap::BatchFlags, Duration, Instant};
@@ -20,12 +22,12 @@ use vm_remote::{
 
 use super::{
     fault::Place,
-    knobs, reclaim,
+    reclaim,
     send::Full,
     state::{OwnerDriver, State, PAGES},
-    stats,
+    stats, sysctls,
 };
-use crate::port::net::{self, now};
+use crate::net::{self, now};
 
 /// Programs whose faults are remembered.
 const PROGRAMS: usize = 64;
@@ -82,7 +84,7 @@ impl Ahead {
     /// give up.
     pub(super) fn wait(&mut self) -> Option<Instant> {
         let since = *self.waited.get_or_insert_with(now);
-        let end = since.after(knobs::fetch_policy().give_up);
+        let end = since.after(sysctls::fetch_policy().give_up);
         (now() < end).then_some(end)
     }
 
@@ -95,7 +97,7 @@ impl Ahead {
     /// waits anew.
     pub(super) fn is_late(&mut self) -> bool {
         let Some(since) = self.waited else { return false };
-        let end = since.after(knobs::fetch_policy().give_up);
+        let end = since.after(sysctls::fetch_policy().give_up);
         if now() >= end.after(wait_of_pages()) {
             self.waited = None;
         }
@@ -259,7 +261,7 @@ impl OwnerDriver {
     /// likely to be wanted next. Gives what there is no room for now.
     #[inline(never)]
     pub(super) fn fetch_ahead(&self, fault: &PageFault<'_>, is_new: bool) -> Option<Left> {
-        if !knobs::prefetches() {
+        if !sysctls::prefetches() {
             return None;
         }
         let (space, page) = (fault.space(), fault.address() / PAGE_LEN as u64);

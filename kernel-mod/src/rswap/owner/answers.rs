@@ -1,6 +1,6 @@
 //! What holders say. On the net's thread: nothing here waits or allocates.
 
-use kapi::page::PAGE_LEN;
+use kapi::mm::page::PAGE_LEN;
 use netproto::{
     msg::rswap::{Batch as Head, HandBack, Item, Limit, Offer, Seal},
     Kind, Message, RequestId,
@@ -15,7 +15,7 @@ use super::{
     state::{Batch, OwnerDriver},
     stats,
 };
-use crate::{port::net::now, rswap::content};
+use crate::{net::now, rswap::content};
 
 /// One message for the owner.
 pub(super) fn message(from: Peer, message: &Message) {

@@ -3,7 +3,7 @@
 
 use kapi::{
     alloc::Memory,
-    page::{BackBatch, Page, PAGE_LEN},
+    mm::page::{BackBatch, Page, PAGE_LEN},
     Result,
 };
 use netproto::msg::rswap::BatchFlags;
@@ -11,13 +11,12 @@ use vm_remote::rswap::owner::{EntryId, OpId, Stage};
 
 use super::{
     ahead::Ahead,
-    knobs,
     make::OPS,
     send::Full,
     state::{Batch, OwnerDriver, PAGES},
-    stats,
+    stats, sysctls,
 };
-use crate::port::net::now;
+use crate::net::now;
 
 /// Batches of this kind under way at most.
 const BATCHES: usize = 4;
@@ -61,7 +60,7 @@ impl BringBack {
                 *place = entry;
                 count += 1;
             }
-            if count == 0 && knobs::recalls() {
+            if count == 0 && sysctls::recalls() {
                 count = self.recall(driver, &mut list);
             }
             if count == 0 || !begin(driver, &list[..count]) {
@@ -69,7 +68,7 @@ impl BringBack {
             }
             under_way += 1;
         }
-        under_way != 0 || knobs::recalls()
+        under_way != 0 || sysctls::recalls()
     }
 
     /// Swapped pages from the cursor on.
@@ -81,7 +80,7 @@ impl BringBack {
         for _ in 0..LOOK {
             if self.cursor >= end {
                 if !self.found {
-                    knobs::end_recall();
+                    sysctls::end_recall();
                 }
                 (self.cursor, self.found) = (0, false);
                 break;

@@ -9,8 +9,8 @@ use core::{
 
 use kapi::{
     alloc::{boxed, NoReclaim},
+    mm::compress::Packer,
     module::Hold,
-    pack::Packer,
     thread::{cond_resched, should_stop},
     wait::Mode,
     Errno,
@@ -25,17 +25,17 @@ use vm_remote::{
 };
 
 use super::{
-    driver,
-    knobs::{self, Scope},
-    make,
+    driver, make,
     need::{self, Need},
     nodes,
     sample::Sampler,
     send::Full,
     state::{share_of, tag_of, Batch, OwnerDriver, State, Store, PAGES},
-    stats, Base, BASE,
+    stats,
+    sysctls::{self, Scope},
+    Base, BASE,
 };
-use crate::{pager::pool, port::net::now};
+use crate::{net::now, pager::pool};
 
 /// Between two looks at what is wanted.
 const TICK: Duration = Duration::from_millis(100);
@@ -79,7 +79,7 @@ pub(super) fn poke() {
 pub(super) fn run(base: &'static Base) {
     let mut evictor = None;
     while !should_stop() {
-        let wanted = knobs::take_force();
+        let wanted = sysctls::take_force();
         if evictor.is_none() && (wanted != 0 || is_anybody_watched()) {
             evictor = begin(base);
         }
@@ -101,7 +101,7 @@ pub(super) fn run(base: &'static Base) {
 }
 
 fn is_anybody_watched() -> bool {
-    match knobs::scope() {
+    match sysctls::scope() {
         Scope::None => false,
         Scope::Jobs => crate::proc::has_jobs(),
         Scope::All => true,
@@ -184,7 +184,7 @@ impl Evictor {
 
     /// Sends away what is to go, as far as it can be done now.
     fn send_away(&mut self, driver: &'static OwnerDriver) {
-        let reserve = u64::from(knobs::reserve_pages());
+        let reserve = u64::from(sysctls::reserve_pages());
         let goal = u32::try_from(self.left.max(reserve)).unwrap_or(u32::MAX);
         if driver.state.lock().owner.set_goal(goal) {
             driver.make_due();
@@ -223,7 +223,7 @@ impl Evictor {
         });
         let Some((at, mut store)) = free else { return false };
         // What no holder has promised room for is not even looked at.
-        let room = driver.state.lock().owner.unused() / u32::from(knobs::copies());
+        let room = driver.state.lock().owner.unused() / u32::from(sysctls::copies());
         if room == 0 || !self.fill(driver, &mut store, self.left.min(u64::from(room))) {
             return false;
         }
@@ -231,7 +231,7 @@ impl Evictor {
         let count = store.pages.len();
         let (pid, job) = store.whose.as_ref().map_or((0, 0), |whose| (whose.pid, whose.job));
         for (position, page) in pages.iter_mut().take(count).enumerate() {
-            store.pack(position, knobs::packs().then_some(&mut self.packer));
+            store.pack(position, sysctls::packs().then_some(&mut self.packer));
             page.seal = Seal::of(store.content(position));
         }
         stats::COPIED.add(count as u64);
@@ -258,7 +258,7 @@ impl Evictor {
         let mut is_fresh = false;
         loop {
             store.pages.clear();
-            let limit = knobs::job_max_pages();
+            let limit = sysctls::job_max_pages();
             let room = |job| driver.state.lock().shares.room(job, limit);
             let Some(whose) = self.sampler.choose(&mut store.pages, most, room) else {
                 let is_busy = self.sampler.is_any_busy();
@@ -372,7 +372,7 @@ impl OwnerDriver {
         let hold = Hold::new()?;
         let mut state = self.state.lock();
         let State { owner, batches, hold: kept, shares, .. } = &mut *state;
-        let copies = knobs::copies();
+        let copies = sysctls::copies();
         let (pid, job) = whose;
         let place = shares.leave(job, pages.len() as u32);
         pages.iter_mut().for_each(|page| page.tag = tag_of(pid, place));

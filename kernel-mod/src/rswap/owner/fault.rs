@@ -10,8 +10,10 @@
 //! sleeps, and is woken by that.
 
 use kapi::{
-    page::Page,
-    page_fault::{give_way, PageFault, Put},
+    mm::{
+        page::Page,
+        page_fault::{give_way, PageFault, Put},
+    },
     wait::{Mode, Waited},
     Errno, Mutex, Result,
 };
@@ -23,14 +25,14 @@ use vm_remote::{
 
 use super::{
     ahead::{Ahead, Left},
-    driver, knobs, reclaim,
+    driver, reclaim,
     send::Full,
     state::{Batch, Fetch, OwnerDriver, State, PAGES},
-    stats,
+    stats, sysctls,
 };
 use crate::{
+    net::now,
     pager::{lost, page_for},
-    port::net::now,
     rswap::content,
 };
 
@@ -233,7 +235,7 @@ impl OwnerDriver {
                     return Err(Errno::EAGAIN);
                 }
                 let _apart = fault.let_go();
-                let span = span_until(now().after(knobs::fetch_policy().give_up));
+                let span = span_until(now().after(sysctls::fetch_policy().give_up));
                 let is_room = || self.state.lock().owner.has_room();
                 let waited = self.room.wait_in_turn(&self.room_turn, span, is_room);
                 waited.map(drop).map_err(|_| Errno::EINTR)
@@ -287,7 +289,7 @@ impl OwnerDriver {
     fn next_look(&self, place: Place) -> Option<core::time::Duration> {
         let mut state = self.state.lock();
         let next = state.owner.poll_timeout_of(now(), place.op);
-        let give_up = now().after(knobs::fetch_policy().give_up);
+        let give_up = now().after(sysctls::fetch_policy().give_up);
         let fetch = state.fetch(place.op, place.serial)?;
         let end = fetch.ahead.as_mut().map_or(Some(give_up), Ahead::wait)?;
         Some(span_until(next.map_or(end, |next| next.min(end))))
@@ -336,7 +338,7 @@ impl OwnerDriver {
         let waited = fetch.and_then(|fetch| fetch.ahead.as_mut()?.end_wait());
         let took = now().since(waited.unwrap_or(began));
         state.latency.record(took.as_ns());
-        kapi::load::charge_swap_wait(took.as_ns());
+        kapi::task::load::charge_swap_wait(took.as_ns());
     }
 
     /// Whether others have had the pool's page for long, while this one was to take its place: they

@@ -6,8 +6,7 @@ use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use kapi::{
     alloc::{boxed, zeroed_vec, Memory},
     lock_class,
-    pack::PACKED_MAX,
-    page::PAGE_LEN,
+    mm::{compress::PACKED_MAX, page::PAGE_LEN},
     thread::KThread,
     wait::Turn,
     Errno, Mutex, Result, SpinLock, WaitQueue,
@@ -23,11 +22,10 @@ use super::{
     ahead::Programs,
     bring_back::BringBack,
     freed::Freed,
-    knobs,
     state::{Batch, OwnerDriver, Repair, State, Store, PAGES},
-    thread, Base, DRIVER,
+    sysctls, thread, Base, DRIVER,
 };
-use crate::{port::net, rswap::area};
+use crate::{net, rswap::subsystem};
 
 /// Batches under way.
 pub(super) const OPS: u16 = 128;
@@ -59,14 +57,14 @@ pub(super) fn make(base: &'static Base) -> Result<&'static OwnerDriver> {
         return Ok(driver);
     }
     let entries = u32::try_from(Memory::now().total / PAGE_LEN as u64)
-        .map_or(knobs::ENTRIES_MAX, |pages| pages.min(knobs::ENTRIES_MAX));
+        .map_or(sysctls::ENTRIES_MAX, |pages| pages.min(sysctls::ENTRIES_MAX));
     let owner = Owner::new(Config {
         entries,
         ops: OPS,
         repairs: REPAIRS,
-        fetch: knobs::fetch_policy(),
-        fetch_least: knobs::fetch_least(),
-        evict: knobs::evict_policy(),
+        fetch: sysctls::fetch_policy(),
+        fetch_least: sysctls::fetch_least(),
+        evict: sysctls::evict_policy(),
         shed_pause: Duration::from_ms(2_000).times(u64::from(net::timescale())),
         repair_pause: Duration::from_ms(20),
         step: STEP,
@@ -74,7 +72,7 @@ pub(super) fn make(base: &'static Base) -> Result<&'static OwnerDriver> {
     .map_err(|_| Errno::ENOMEM)?;
     let driver = parts(owner, entries)?;
     let back = BringBack::new()?;
-    let swap = area::get()?;
+    let swap = subsystem::get()?;
     // What comes from here on is told to it; what was before it is told now, in the same order.
     let driver = swap.peers.each_up(|peers| -> Result<&'static OwnerDriver> {
         let driver = DRIVER.set(driver)?;

@@ -5,7 +5,11 @@ use core::{
     time::Duration,
 };
 
-use kapi::{alloc::Memory, page::PAGE_LEN, page_fault::pause, rswap::OutOfMemory, wait::Mode};
+use kapi::{
+    alloc::Memory,
+    mm::{evict::OutOfMemory, page::PAGE_LEN, page_fault::pause},
+    wait::Mode,
+};
 use netproto::{Duration as Span, Instant};
 use vm_remote::cold::{
     patience::Progress,
@@ -15,12 +19,12 @@ use vm_remote::cold::{
 };
 
 use super::{
-    driver, knobs,
+    driver,
     nodes::{Asked, Nodes, GONE},
-    reclaim, stats, BASE,
+    reclaim, stats, sysctls, BASE,
 };
 use crate::{
-    port::net::{now, timescale},
+    net::{now, timescale},
     rswap::stall,
 };
 
@@ -190,7 +194,7 @@ pub(super) fn out_of_memory() -> u64 {
         pause();
         return 1;
     }
-    if driver().is_none() || knobs::scope() == knobs::Scope::None || nodes == Nodes::NONE {
+    if driver().is_none() || sysctls::scope() == sysctls::Scope::None || nodes == Nodes::NONE {
         return 0;
     }
     let progress = || Progress { at: now(), nodes: nodes.bits(), evicted: GONE.sum(nodes) };

@@ -3,7 +3,7 @@
 
 use core::sync::atomic::{AtomicU64, Ordering};
 
-use kapi::shrinker::nodes_short;
+use kapi::mm::shrinker::nodes_short;
 
 /// Nodes that are told apart; those from the last on are taken for one.
 const COUNT: usize = 64;

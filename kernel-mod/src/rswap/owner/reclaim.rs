@@ -9,18 +9,18 @@ use core::{
 
 use kapi::{
     clock,
-    shrinker::{is_kswapd, is_reclaim_done, may_make_room, Reclaim},
+    mm::shrinker::{is_kswapd, is_reclaim_done, may_make_room, Reclaim},
     thread::is_reclaiming,
     wait::Mode,
 };
 
 use super::{
-    driver,
-    knobs::{self, Scope},
-    need,
+    driver, need,
     nodes::{ByNode, Nodes, GONE},
     state::PAGES,
-    stats, BASE,
+    stats,
+    sysctls::{self, Scope},
+    BASE,
 };
 
 /// How long a task that looks for memory waits for pages to go, once or until it has what it looks
@@ -72,7 +72,7 @@ pub(super) static COLD_PAGES: ColdPages = ColdPages;
 // them to go; and who drops the kernel's caches by hand does not mean programs' pages.
 impl Reclaim for ColdPages {
     fn count(&self, node: u32) -> u64 {
-        let may_go = is_reclaiming() && driver().is_some() && knobs::scope() != Scope::None;
+        let may_go = is_reclaiming() && driver().is_some() && sysctls::scope() != Scope::None;
         if may_go {
             HERE_BY_NODE.of(node).load(Ordering::Relaxed)
         } else {
@@ -97,7 +97,7 @@ impl Reclaim for ColdPages {
 /// A task needs so many pages for what comes, and finds none free. Pages go for those that are
 /// fetched ahead as well: they would be taken from files.
 pub(super) fn make_room(pages: u64) {
-    if may_make_room() && driver().is_some() && knobs::scope() != Scope::None {
+    if may_make_room() && driver().is_some() && sysctls::scope() != Scope::None {
         stats::ROOM_MADE.add(have_go(Nodes::short(), pages, Mode::Killable));
     }
 }

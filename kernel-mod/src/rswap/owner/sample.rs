@@ -7,8 +7,10 @@ use alloc::vec::Vec;
 
 use kapi::{
     alloc::Memory,
-    page::PAGE_LEN,
-    rswap::{MmName, Process, Region, SwapBatch, NO_REGION},
+    mm::{
+        evict::{MmName, Process, Region, SwapBatch, NO_REGION},
+        page::PAGE_LEN,
+    },
     thread::{cond_resched, should_stop},
     Errno, Result,
 };
@@ -25,7 +27,7 @@ use super::{
     stats,
     watch::{self, Watch},
 };
-use crate::port::net::now;
+use crate::net::now;
 
 /// Bytes of a region.
 const REGION_LEN: u64 = (REGION_PAGES * PAGE_LEN) as u64;

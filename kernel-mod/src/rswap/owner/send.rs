@@ -2,7 +2,10 @@
 
 use core::time::Duration;
 
-use kapi::{page::PAGE_LEN, rswap::SWAP_MAX, wait::Mode};
+use kapi::{
+    mm::{evict::SWAP_MAX, page::PAGE_LEN},
+    wait::Mode,
+};
 use netproto::{
     msg::rswap::{Batch as Head, ITEM_LEN},
     Kind, SendError,
@@ -16,7 +19,7 @@ use super::{
     state::{OwnerDriver, PAGES},
     stats, urgent,
 };
-use crate::{port::net, rswap::wire};
+use crate::{net, rswap::wire};
 
 /// Head, items, and a content for each page of a STORE.
 const PARTS_MAX: usize = 2 + PAGES;

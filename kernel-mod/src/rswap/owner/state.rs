@@ -5,17 +5,21 @@ use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use kapi::{
     alloc::zeroed_vec,
+    mm::{
+        compress::{Packer, PACKED_MAX},
+        evict::{MmName, SwapBatch},
+        page::Page,
+    },
     module::Hold,
-    pack::{Packer, PACKED_MAX},
-    page::Page,
-    rswap::{MmName, SwapBatch},
     wait::Turn,
     Mutex, Result, SpinLock, WaitQueue,
 };
 use netproto::{Instant, RequestId};
 use vm_remote::{
-    cold::regions::RegionId,
-    cold::shares::{Place, Shares},
+    cold::{
+        regions::RegionId,
+        shares::{Place, Shares},
+    },
     gather::Gather,
     latency::Histogram,
     rswap::owner::{OpId, OpKind, Owner},
@@ -26,7 +30,7 @@ use super::{
     freed::Freed,
     BASE,
 };
-use crate::port::net::now;
+use crate::net::now;
 
 /// Pages in a batch at most.
 pub(super) const PAGES: usize = 32;

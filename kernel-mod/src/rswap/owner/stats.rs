@@ -3,7 +3,7 @@
 use core::fmt::Write;
 
 use super::driver;
-use crate::control::stats::counters;
+use crate::base::stats::counters;
 
 counters! {
     /// Parts of a page that nobody waited for (any more).

@@ -16,7 +16,7 @@ use super::{
     send::Full,
     state::{share_of, Batch, OwnerDriver},
 };
-use crate::{pager::pool, port::net::now};
+use crate::{net::now, pager::pool};
 
 /// Given-up pages are looked at by so many: no fault wakes the thread for its own page.
 const FREED_MANY: u32 = 128;

@@ -1,7 +1,7 @@
 //! The page that a task waits for, outside of the links: asked for by a datagram of its own, and
 //! put together where its parts are received.
 
-use kapi::page::PAGE_LEN;
+use kapi::mm::page::PAGE_LEN;
 use netproto::{
     msg::rswap::{Item, Seal, Status, SwapGet},
     page::Get,
@@ -14,7 +14,7 @@ use super::{
     state::{Batch, State},
     stats,
 };
-use crate::port::net::{self, now, Content};
+use crate::net::{self, now, Content};
 
 /// Asks for a page.
 pub(super) fn ask(to: Peer, get: &SwapGet) {

@@ -3,11 +3,11 @@
 use alloc::vec::Vec;
 
 use kapi::{
-    rswap::{MmName, Process, Processes},
+    mm::evict::{MmName, Process, Processes},
     Result,
 };
 
-use super::knobs::{self, Scope};
+use super::sysctls::{self, Scope};
 
 /// Processes looked at, at most.
 const PROCESSES_MAX: usize = 4096;
@@ -30,11 +30,11 @@ impl Watch {
     /// Passes each process whose pages may be evicted to `take`, with its job (zero for none). This
     /// includes the memory that migrated processes have left here. A process may be passed twice.
     pub(super) fn each(&mut self, mut take: impl FnMut(Process, u64)) -> Result {
-        let scope = knobs::scope();
+        let scope = sysctls::scope();
         if scope == Scope::None {
             return Ok(());
         }
-        let own = crate::control::daemon::pid();
+        let own = crate::base::daemon::pid();
         let Self { processes, jobs } = self;
         crate::proc::put_job_spaces(jobs);
         let mut offer = |process: Process| {

@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn the_most_specific_area_decides() {
-        let selected = scenarios_for("vm-remote/src/tree/grant.rs");
+        let selected = scenarios_for("vm-remote/src/fs/lease.rs");
         assert!(selected.contains(&"files-cases") && !selected.contains(&"swap-moved"));
     }
 

@@ -83,7 +83,7 @@ impl Account {
 
     /// Why holonfs requests cannot carry this user's credentials to the home, if they cannot.
     pub(crate) fn unknown_to_server(&self) -> Option<String> {
-        let (count, most) = (self.groups.len(), netproto::msg::tree::GROUPS_MAX);
+        let (count, most) = (self.groups.len(), netproto::msg::fs::GROUPS_MAX);
         (count > most).then(|| {
             format!("{} is in {count} groups, but holonfs supports at most {most}", self.name)
         })

@@ -5,7 +5,7 @@ use super::helper::Place;
 use super::terminal;
 use crate::host::sys;
 use crate::kernel::Device;
-use ckpt::object::belongings::Zombie;
+use ckpt::object::process_state::Zombie;
 use ckpt::object::subject::Subject;
 use ckpt::Manifest;
 use nix::errno::Errno;

@@ -1,7 +1,7 @@
 //! Finds the writable sysctls in `/proc/sys/holon`.
 //!
-//! The module cannot be linked into a program, so this reads its source. Each `knobs.rs` names the
-//! sysctl files, and the doc comment of the variable behind a file is its description.
+//! The module cannot be linked into a program, so this reads its source. Each `sysctls.rs` names
+//! the sysctl files, and the doc comment of the variable behind a file is its description.
 
 use crate::tree::File;
 
@@ -15,7 +15,7 @@ pub(super) fn find(files: &[File]) -> Result<Vec<Knob>, String> {
         .filter(|file| file.path.starts_with("kernel-mod/src/") && file.extension() == "rs")
         .collect();
     let mut knobs = Vec::new();
-    for file in module.iter().filter(|file| file.name() == "knobs.rs") {
+    for file in module.iter().filter(|file| file.name() == "sysctls.rs") {
         let text = file.text().unwrap_or_default();
         let dir = table_of(&module, file)?;
         for (name, behind) in names(text) {
@@ -39,7 +39,7 @@ fn table_of(module: &[&File], file: &File) -> Result<String, String> {
     let mut dir = file.path.as_str();
     while let Some((above, _)) = dir.rsplit_once('/') {
         dir = above;
-        let path = format!("{above}/knobs.rs");
+        let path = format!("{above}/sysctls.rs");
         let text = module.iter().find(|file| file.path == path).and_then(|file| file.text());
         let table = text.and_then(|text| literals(text).find(|name| is_table(name)));
         if let Some(table) = table {
@@ -127,8 +127,8 @@ Table::new(c\"holon/swap\", &[
         let pool = "/// Largest pool.\npub(crate) static MAX: AtomicU64 = AtomicU64::new(1);\n";
         let below = "/// Taken back.\nstatic RECALL: AtomicU64 = AtomicU64::new(0);\nc\"recall\"";
         let mut files = vec![
-            File::new("kernel-mod/src/rswap/knobs.rs", TABLE),
-            File::new("kernel-mod/src/rswap/owner/knobs.rs", below),
+            File::new("kernel-mod/src/rswap/sysctls.rs", TABLE),
+            File::new("kernel-mod/src/rswap/owner/sysctls.rs", below),
             File::new("kernel-mod/src/pager/pool.rs", pool),
         ];
         let knob = |path: &str, text: &str| (path.to_string(), text.to_string());

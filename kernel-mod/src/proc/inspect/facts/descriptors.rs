@@ -1,8 +1,8 @@
 //! The eligibility rules for open file descriptors.
 
-use kapi::{
-    fileref::{self, FileInfo, FileRef},
-    locks::Locks,
+use kapi::fd::{
+    file_locks::Locks,
+    file_ref::{self, FileInfo, FileRef},
 };
 use sched_migrate::{
     eligible::{Fact, Object, Purpose},
@@ -23,7 +23,7 @@ pub(super) fn check(outline: &Outline, findings: &mut Findings<'_>) {
     }
     for fd in &outline.fds {
         let (object, info) = (Object::Descriptor(fd.fd), fd.file.info());
-        if info.kind == fileref::KIND_SOCKET && info.flags & fd::O_PATH == 0 {
+        if info.kind == file_ref::KIND_SOCKET && info.flags & fd::O_PATH == 0 {
             // For a tree, see `fd::check`.
             findings.note(object, &[(Fact::Socket, true)]);
             continue;
@@ -42,7 +42,7 @@ pub(super) fn check(outline: &Outline, findings: &mut Findings<'_>) {
         // A lease sets an owner too, and is reported as a lease.
         let is_leased = |(it, locks): &(Object, Locks)| *it == object && locks.has(Locks::LEASE);
         let has_owner = info.has_owner != 0 && !outline.locks.iter().any(is_leased);
-        let is_directory = info.kind == fileref::KIND_DIR;
+        let is_directory = info.kind == file_ref::KIND_DIR;
         let signals = [
             (Fact::FileSignals, info.flags & O_ASYNC != 0),
             (Fact::Dnotify, has_owner && is_directory),
@@ -56,7 +56,7 @@ pub(super) fn check(outline: &Outline, findings: &mut Findings<'_>) {
 fn unsupported(file: &FileRef, info: &FileInfo) -> Option<Fact> {
     match info.kind {
         _ if remote::is_proxy(file) => None,
-        fileref::KIND_ANON => Some(anonymous(&file.name())),
+        file_ref::KIND_ANON => Some(anonymous(&file.name())),
         _ if dump::can_export(file, info) => None,
         _ if info.by_program != 0 => Some(Fact::FuseFile),
         _ if path::is_node_local(info) => Some(Fact::NodeLocalFile),

@@ -1,9 +1,10 @@
 //! The eligibility rules for the address space.
 
 use kapi::{
-    fileref::{self, FileRef},
+    fd::file_ref::{self, FileRef},
+    fs::client,
+    mm::vm_flags,
     task::Mapping,
-    tree, vm,
 };
 use sched_migrate::{
     eligible::{Fact, Object},
@@ -20,17 +21,18 @@ use crate::proc::{
     },
 };
 
-const DEVICE: u64 = vm::PFNMAP | vm::IO | vm::MIXEDMAP;
+const DEVICE: u64 = vm_flags::PFNMAP | vm_flags::IO | vm_flags::MIXEDMAP;
 
 /// The holonfs file behind a writable shared mapping.
 pub(crate) fn stored_to(mapping: &Mapping) -> Option<&FileRef> {
-    let is_shared = mapping.flags & vm::SHARED != 0;
-    mapping.file.as_ref().filter(|file| is_shared && tree::open_of(file).is_some())
+    let is_shared = mapping.flags & vm_flags::SHARED != 0;
+    mapping.file.as_ref().filter(|file| is_shared && client::open_of(file).is_some())
 }
 
 /// Whether the process can store to memory that others see, now or after an `mprotect`.
 pub(crate) fn is_writable_shared(mapping: &Mapping) -> bool {
-    mapping.flags & vm::SHARED != 0 && mapping.flags & (vm::WRITE | vm::MAYWRITE) != 0
+    mapping.flags & vm_flags::SHARED != 0
+        && mapping.flags & (vm_flags::WRITE | vm_flags::MAYWRITE) != 0
 }
 
 pub(super) fn check(survey: &Survey, context: Context<'_>, findings: &mut Findings<'_>) {
@@ -43,19 +45,20 @@ pub(super) fn check(survey: &Survey, context: Context<'_>, findings: &mut Findin
         let is_ring = io_uring::mapping(survey, mapping).is_some();
         let has = |bits: u64| mapping.flags & bits != 0;
         let facts = [
-            (Fact::MappingSealed, has(vm::SEALED)),
-            (Fact::ShadowStack, has(vm::SHADOW_STACK)),
-            (Fact::ProtectionKey, has(vm::PKEY)),
+            (Fact::MappingSealed, has(vm_flags::SEALED)),
+            (Fact::ShadowStack, has(vm_flags::SHADOW_STACK)),
+            (Fact::ProtectionKey, has(vm_flags::PKEY)),
             (Fact::MappingKind, mapping.file.is_none() && !mapping.anon),
-            (Fact::BoundMapping, has(vm::POLICY)),
-            (Fact::HugePages, has(vm::HUGETLB)),
-            (Fact::UserFaultMapping, has(vm::UFFD)),
+            (Fact::BoundMapping, has(vm_flags::POLICY)),
+            (Fact::HugePages, has(vm_flags::HUGETLB)),
+            (Fact::UserFaultMapping, has(vm_flags::UFFD)),
             (Fact::DeviceMapping, has(DEVICE) && !is_ring),
         ];
         findings.note(Object::Mapping(index), &facts);
         let is_carried = is_ring || manifest::segment(mapping, &tree.sharing).is_some();
         // The file behind these two kinds adds nothing to what was just reported.
-        let file = mapping.file.as_ref().filter(|_| !is_carried && !has(DEVICE | vm::HUGETLB));
+        let file =
+            mapping.file.as_ref().filter(|_| !is_carried && !has(DEVICE | vm_flags::HUGETLB));
         match file.and_then(|file| verdicts.of(mapping, file, context)) {
             Some(fact @ Fact::SysvMemory) => findings.note(Object::Job, &[(fact, true)]),
             Some(fact) => findings.note(Object::Mapping(index), &[(fact, true)]),
@@ -88,7 +91,7 @@ impl Verdicts {
 fn backing(mapping: &Mapping, file: &FileRef, context: Context<'_>) -> Option<Fact> {
     let info = file.info();
     let has_path = info.nameless == 0 && info.unlinked == 0;
-    if info.kind != fileref::KIND_REGULAR {
+    if info.kind != file_ref::KIND_REGULAR {
         return Some(Fact::DeviceMapping);
     }
     let Context { tree, member, .. } = context;

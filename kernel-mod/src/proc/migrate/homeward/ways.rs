@@ -8,8 +8,7 @@ use core::{
 
 use kapi::{
     clock, lock_class,
-    mm::Mm,
-    rswap::MmName,
+    mm::{evict::MmName, Mm},
     task::Task,
     wait::{Mode, Waited},
     Errno, Mutex, Result, WaitQueue,

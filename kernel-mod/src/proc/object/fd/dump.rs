@@ -7,7 +7,7 @@ use ckpt::{
     Manifest,
 };
 use kapi::{
-    fileref::{self, FileInfo, FileRef},
+    fd::file_ref::{self, FileInfo, FileRef},
     task::Fd,
     Errno, Result,
 };
@@ -17,7 +17,6 @@ use super::{
     fifo, handle, has_epoll, kind_of, path, pipe, remote, socket, terminal, Holder, Refusal, O_PATH,
 };
 use crate::{
-    port::file::{hand_over, hand_over_inotify, HandOver},
     proc::{
         inspect::{
             members::{Member, Members},
@@ -25,6 +24,7 @@ use crate::{
         },
         object::replaced,
     },
+    remote_fd::{hand_over, hand_over_inotify, HandOver},
 };
 
 /// How the target gets a described file, with the reference that keeps it available until then.
@@ -114,14 +114,14 @@ pub(crate) fn keep_only_opened_ahead(tree: &mut Members) {
         fds.retain(|Fd { file, .. }| {
             let info = file.info();
             // The only other device that a relocation admits is the job's terminal.
-            let is_terminal = || info.kind == fileref::KIND_CHAR && !path::applies_to(file, &info);
+            let is_terminal = || info.kind == file_ref::KIND_CHAR && !path::applies_to(file, &info);
             let is_created = sharing.is_private_pipe(file)
                 || *is_relocation && (file.fifo().is_some() || is_terminal())
                 || kind_of(file, &info).is_some();
             let is_by_path = path::applies_to(file, &info) || *is_relocation && info.unlinked != 0;
             let may_be_polled = polls && !is_by_path && sharing.is_alone(file);
             let is_late =
-                may_be_polled || info.kind == fileref::KIND_SOCKET || sharing.is_pinned(file);
+                may_be_polled || info.kind == file_ref::KIND_SOCKET || sharing.is_pinned(file);
             sharing.is_first_holder(member, file) && !is_created && !is_late
         });
         member.survey.outline.fds = fds;
@@ -268,5 +268,5 @@ impl<'a> Frozen<'a> {
 }
 
 fn has_position(info: &FileInfo) -> bool {
-    info.kind == fileref::KIND_REGULAR && !path::is_required(info)
+    info.kind == file_ref::KIND_REGULAR && !path::is_required(info)
 }

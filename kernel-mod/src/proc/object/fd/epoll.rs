@@ -10,7 +10,7 @@ use ckpt::object::fd::{
     epoll::{Epoll, Listed},
     FileKind,
 };
-use kapi::{fileref::FileRef, Errno};
+use kapi::{fd::file_ref::FileRef, Errno};
 use sched_migrate::eligible::Fact;
 
 use super::{eventfd, is_named, kind_of, signalfd, timerfd, Holder, ObjectKind, Refusal};

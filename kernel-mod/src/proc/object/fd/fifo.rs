@@ -6,7 +6,7 @@ use ckpt::{
     object::fd::{fifo::Fifo, FileKind},
     Bytes,
 };
-use kapi::{fileref::FileRef, Errno, Result};
+use kapi::{fd::file_ref::FileRef, Errno, Result};
 use sched_migrate::table::Table;
 
 use super::{Holder, O_PATH};

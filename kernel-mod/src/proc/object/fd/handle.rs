@@ -7,23 +7,23 @@ use ckpt::object::{
     fs::HomeFile,
 };
 use kapi::{
-    fileref::{self, FileRef},
+    fd::file_ref::{self, FileRef},
+    fs::client,
+    mm::vm_flags,
     task::Mapping,
-    tree, vm, Errno, Result,
+    Errno, Result,
 };
 use netproto::FileId;
 
 use super::{path, remote, O_PATH};
 use crate::{
-    port::{
-        file::{hand_over, take_over, HandOver},
-        net,
-    },
+    net,
     proc::{
         inspect::members::{Member, Members},
         restore::incoming::Incoming,
         state,
     },
+    remote_fd::{hand_over, take_over, HandOver},
 };
 
 const O_DIRECTORY: u32 = 0o200_000;
@@ -38,7 +38,7 @@ pub(crate) fn is_of_home(file: &FileRef, is_at_home: bool) -> bool {
     if info.nameless != 0 {
         return is_at_home && file.is_lendable_memory();
     }
-    is_open_regular(file) && (tree::open_of(file).is_some() || is_at_home && is_served())
+    is_open_regular(file) && (client::open_of(file).is_some() || is_at_home && is_served())
 }
 
 /// Whether no path leads to a regular file.
@@ -49,7 +49,7 @@ pub(crate) fn has_no_path(file: &FileRef) -> bool {
 
 fn is_open_regular(file: &FileRef) -> bool {
     let info = file.info();
-    info.kind == fileref::KIND_REGULAR && info.flags & O_PATH == 0 && !remote::is_proxy(file)
+    info.kind == file_ref::KIND_REGULAR && info.flags & O_PATH == 0 && !remote::is_proxy(file)
 }
 
 /// Whether a process can get this open file on any node during the freeze. It cannot if it is in
@@ -60,13 +60,13 @@ pub(crate) fn can_share(tree: &Members, member: &Member, file: &FileRef) -> bool
 
 /// Whether the image names the file of a mapping by its ID, unless the mapping is a segment.
 pub(crate) fn is_mapped_by_id(mapping: &Mapping) -> bool {
-    let is_shared = mapping.flags & vm::SHARED != 0;
+    let is_shared = mapping.flags & vm_flags::SHARED != 0;
     mapping.file.as_ref().is_some_and(|file| is_shared || has_no_path(file))
 }
 
 /// The ID of a file for which [`is_of_home`] holds. At home, it is valid while a hand-over exists.
 pub(crate) fn export(file: &FileRef) -> Result<(HomeFile, Option<HandOver>)> {
-    let (id, kept) = match tree::open_of(file) {
+    let (id, kept) = match client::open_of(file) {
         Some(open) => (FileId(open.export()?), None),
         None => {
             file.prepare_for_lending();
@@ -108,7 +108,7 @@ pub(crate) fn open(incoming: &Incoming, wanted: HomeFile) -> Result<FileRef> {
     }
     // The lock is not held during the request, so another process may have been faster.
     let root = FileRef::open(b"/", O_PATH | O_DIRECTORY)?;
-    let file = tree::adopt(&root, wanted.id.0, wanted.flags & FLAGS_KEPT)?;
+    let file = client::adopt(&root, wanted.id.0, wanted.flags & FLAGS_KEPT)?;
     let mut adopted = incoming.adopted.lock();
     if let Some(first) = adopted.get(wanted.id.0) {
         return Ok(first.clone());

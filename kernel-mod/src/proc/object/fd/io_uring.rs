@@ -11,10 +11,10 @@ use ckpt::{
 };
 use kapi::{
     alloc::zeroed_vec,
-    fileref::FileRef,
-    own::Own,
-    task::{Fd, Mapping},
-    vm, Errno, Result,
+    fd::file_ref::FileRef,
+    mm::vm_flags,
+    task::{current::Own, Fd, Mapping},
+    Errno, Result,
 };
 use sched_migrate::{eligible::Fact, table::Table};
 
@@ -62,7 +62,8 @@ fn describe(holder: Holder<'_>, file: &FileRef) -> core::result::Result<FileKind
 pub(crate) fn descriptors(outline: &Outline, mappings: &[Mapping]) -> Result<Table<u64, u32>> {
     let mut found = Table::new();
     // io_uring maps a region from its beginning, so the rest of a split mapping cannot be restored.
-    let is_whole = |it: &&Mapping| it.flags & vm::SHARED != 0 && REGIONS.contains(&it.page_off);
+    let is_whole =
+        |it: &&Mapping| it.flags & vm_flags::SHARED != 0 && REGIONS.contains(&it.page_off);
     for mapping in mappings.iter().filter(is_whole) {
         let file = mapping.file.as_ref().filter(|file| (KIND.is_one)(file, &file.info()));
         let is_its = |fd: &&Fd| file.is_some_and(|file| file.identity() == fd.file.identity());

@@ -13,7 +13,7 @@ use ckpt::{
     Bytes,
 };
 use kapi::{
-    fileref::{self, FileInfo, FileRef},
+    fd::file_ref::{self, FileInfo, FileRef},
     Errno, Result,
 };
 
@@ -47,7 +47,7 @@ const MINOR_BITS: u32 = 20;
 fn device(file: &FileRef, info: &FileInfo) -> Option<&'static [u8]> {
     let (major, minor) = (info.rdev >> MINOR_BITS, info.rdev & ((1 << MINOR_BITS) - 1));
     let (_, path) = DEVICES.iter().find(|(number, _)| major == 1 && *number == minor)?;
-    let is_standard = info.kind == fileref::KIND_CHAR && info.mode & 0o7777 == 0o666;
+    let is_standard = info.kind == file_ref::KIND_CHAR && info.mode & 0o7777 == 0o666;
     (is_standard && file.path().is_ok_and(|own| own == *path)).then_some(*path)
 }
 
@@ -63,7 +63,7 @@ pub(crate) fn is_on_nfs(info: &FileInfo) -> bool {
 /// Whether it is a regular file or a directory that has a name on every node.
 pub(crate) fn has_path(info: &FileInfo) -> bool {
     let named = info.nameless == 0 && info.unlinked == 0 && !is_node_local(info);
-    named && matches!(info.kind, fileref::KIND_REGULAR | fileref::KIND_DIR)
+    named && matches!(info.kind, file_ref::KIND_REGULAR | file_ref::KIND_DIR)
 }
 
 /// Whether it is a kind of file that the target can open by its path.
@@ -73,7 +73,8 @@ pub(crate) fn applies_to(file: &FileRef, info: &FileInfo) -> bool {
 
 /// Whether the file cannot be used remotely, so that it is reopened even if it is shared.
 pub(crate) fn is_required(info: &FileInfo) -> bool {
-    info.kind == fileref::KIND_DIR || info.kind == fileref::KIND_REGULAR && info.flags & O_PATH != 0
+    info.kind == file_ref::KIND_DIR
+        || info.kind == file_ref::KIND_REGULAR && info.flags & O_PATH != 0
 }
 
 /// The identity of a file, by which the target checks that it has opened the same one.
@@ -94,9 +95,9 @@ pub(crate) fn is_same(file: &FileRef, wanted: Inode) -> Result<bool> {
 pub(crate) fn may(info: &FileInfo) -> u32 {
     match info.flags & O_ACCMODE {
         _ if info.flags & O_PATH != 0 => 0,
-        0 => fileref::MAY_READ,
-        1 => fileref::MAY_WRITE,
-        _ => fileref::MAY_READ | fileref::MAY_WRITE,
+        0 => file_ref::MAY_READ,
+        1 => file_ref::MAY_WRITE,
+        _ => file_ref::MAY_READ | file_ref::MAY_WRITE,
     }
 }
 

@@ -1,7 +1,7 @@
 //! Descriptors that refer to a process. Only the processes of the tree exist on the target.
 
 use ckpt::object::fd::{pidfd::PidFd, FileKind};
-use kapi::{fileref::FileRef, Errno};
+use kapi::{fd::file_ref::FileRef, Errno};
 use netproto::Pid;
 use sched_migrate::eligible::Fact;
 

@@ -7,7 +7,7 @@ use ckpt::{
     },
     Bytes,
 };
-use kapi::{fileref::FileRef, Result};
+use kapi::{fd::file_ref::FileRef, Result};
 use sched_migrate::table::Table;
 
 use crate::proc::inspect::sharing::Sharing;

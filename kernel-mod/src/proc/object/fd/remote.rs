@@ -3,13 +3,17 @@
 use alloc::vec::Vec;
 
 use ckpt::object::fd::{remote::Remote, FileKind, Files};
-use kapi::{alloc::collected, fileref::FileRef, rfile, Result};
+use kapi::{
+    alloc::collected,
+    fd::{file_ref::FileRef, proxy},
+    Result,
+};
 
-use crate::port::file::{flags_of, take_over, take_over_all, HandOver, Wanted, NONBLOCK_CHANGED};
+use crate::remote_fd::{flags_of, take_over, take_over_all, HandOver, Wanted, NONBLOCK_CHANGED};
 
 /// Whether it is a proxy for a file on another node.
 pub(crate) fn is_proxy(file: &FileRef) -> bool {
-    rfile::operations_of(file).is_some()
+    proxy::operations_of(file).is_some()
 }
 
 /// Describes a file that has been handed over. Its flags may have changed since then.

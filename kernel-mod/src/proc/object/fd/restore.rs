@@ -9,7 +9,7 @@ use ckpt::{
         fs::HomeFile,
     },
 };
-use kapi::{alloc::collected, fileref::FileRef, own::Own, Errno, Result};
+use kapi::{alloc::collected, fd::file_ref::FileRef, task::current::Own, Errno, Result};
 
 use super::{fifo, handle, io_uring, path, pipe, remote, socket, timerfd, O_PATH};
 use crate::proc::{

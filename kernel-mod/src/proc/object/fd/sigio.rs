@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use kapi::{
     alloc::collected,
-    fileref::{self, FileInfo, FileRef},
+    fd::file_ref::{self, FileInfo, FileRef},
     task::Task,
     Result,
 };
@@ -21,7 +21,7 @@ pub(crate) fn is_set_up(info: &FileInfo) -> bool {
 
 /// Whether [`blocker`] decides about its signals. Those of other files always prevent a move.
 pub(crate) fn applies_to(file: &FileRef, info: &FileInfo) -> bool {
-    !matches!(info.kind, fileref::KIND_REGULAR | fileref::KIND_DIR)
+    !matches!(info.kind, file_ref::KIND_REGULAR | file_ref::KIND_DIR)
         && !path::applies_to(file, info)
         && kind_of(file, info).is_none()
 }
@@ -35,7 +35,7 @@ pub(super) fn blocker(tree: &Members, file: &FileRef, info: &FileInfo) -> Option
     let can_move = if remote::is_proxy(file) {
         info.has_owner == 0
     } else {
-        info.kind == fileref::KIND_SOCKET && socket::is_private_pair(tree, file)
+        info.kind == file_ref::KIND_SOCKET && socket::is_private_pair(tree, file)
             || tree.leaves_surrogate_at_home()
                 && !tree.is_automatic
                 && !tree.address.as_ref().is_some_and(|it| it.has(file))

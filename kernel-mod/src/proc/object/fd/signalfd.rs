@@ -1,7 +1,7 @@
 //! signalfd(2).
 
 use ckpt::object::fd::{signalfd::SignalFd, FileKind};
-use kapi::{fileref::FileRef, Errno};
+use kapi::{fd::file_ref::FileRef, Errno};
 use sched_migrate::eligible::Fact;
 
 use super::{is_named, Holder, ObjectKind, Refusal};

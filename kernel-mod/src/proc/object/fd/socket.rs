@@ -9,8 +9,8 @@ use ckpt::{
     Bytes,
 };
 use kapi::{
-    fileref::{self, FileRef},
-    socket_pair::{self, Settings},
+    fd::file_ref::{self, FileRef},
+    net::socket_pair::{self, Settings},
     Errno, Result,
 };
 use sched_migrate::{eligible::Fact, table::Table};
@@ -74,7 +74,7 @@ impl Described {
         if let Some(of) = self.0.get(file.identity()) {
             return Ok(Some(FileKind::SocketPairEnd(PairEnd { of: *of })));
         }
-        let is_socket = file.info().kind == fileref::KIND_SOCKET;
+        let is_socket = file.info().kind == file_ref::KIND_SOCKET;
         let Some([own, other]) = is_socket.then(|| ends(tree, file)).flatten() else {
             return Ok(None);
         };

@@ -10,7 +10,7 @@ use ckpt::{
     Bytes,
 };
 use holon_uapi::relocate::TERMINAL_PATH;
-use kapi::{fileref::FileRef, task::Task, Result};
+use kapi::{fd::file_ref::FileRef, task::Task, Result};
 
 use crate::proc::inspect::members::{Member, Members};
 

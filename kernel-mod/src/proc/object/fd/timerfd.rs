@@ -4,7 +4,7 @@ use ckpt::object::fd::{
     timerfd::{Status, TimerFd},
     FileKind,
 };
-use kapi::{fileref::FileRef, Errno};
+use kapi::{fd::file_ref::FileRef, Errno};
 use sched_migrate::eligible::Fact;
 
 use super::{is_named, Holder, ObjectKind, Refusal};

@@ -3,7 +3,9 @@
 use alloc::{sync::Arc, vec::Vec};
 
 use ckpt::{manifest::Memory, object::pagemap::PageRange, Final, Manifest};
-use kapi::{fileref::FileRef, lock_class, task::Task, Errno, Mutex, Result, SpinLock, WaitQueue};
+use kapi::{
+    fd::file_ref::FileRef, lock_class, task::Task, Errno, Mutex, Result, SpinLock, WaitQueue,
+};
 use netproto::GlobalPid;
 use sched_migrate::table::Table;
 

@@ -1,0 +1,75 @@
+//! File locks, and the change of a POSIX lock's owner when its process moves.
+
+use crate::{
+    fd::file_ref::FileRef,
+    raw,
+    task::{current::Own, Task},
+};
+
+/// The kinds of locks that are held through one open file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Locks(pub u32);
+
+impl Locks {
+    /// A `flock` or OFD lock, which belongs to the open file.
+    pub const OF_FILE: Self = Self(raw::KPI_LOCKS_OF_FILE);
+    /// A POSIX lock of the owner in question.
+    pub const POSIX: Self = Self(raw::KPI_LOCKS_POSIX);
+    /// A lease.
+    pub const LEASE: Self = Self(raw::KPI_LOCKS_LEASE);
+    /// The owner of the POSIX lock cannot be changed.
+    pub const FIXED_OWNER: Self = Self(raw::KPI_LOCKS_FIXED_OWNER);
+
+    /// Whether it includes that kind.
+    pub fn has(self, kind: Self) -> bool {
+        self.0 & kind.0 != 0
+    }
+
+    /// Whether there are none.
+    pub fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+}
+
+impl Task {
+    /// The locks that it holds through this open file. For a file of holonfs this may ask the home,
+    /// and reports every kind if that fails.
+    pub fn locks(&self, file: &FileRef) -> Locks {
+        // SAFETY: a live file and a live task.
+        Locks(unsafe { raw::kpi_task_locks(file.as_raw(), self.as_raw()) })
+    }
+
+    /// The number by which this kernel knows it as an owner of POSIX locks. 0 once it has exited.
+    pub fn lock_owner(&self) -> u64 {
+        // SAFETY: a live task.
+        unsafe { raw::kpi_lock_owner(self.as_raw()) }
+    }
+}
+
+/// In these methods, `owner` is an odd number, which no descriptor table has as its address. Before
+/// the file is closed, the locks of such an owner have to be attached or released.
+impl FileRef {
+    /// The locks of the open file, and those that `owner` holds through it.
+    pub fn locks_of(&self, owner: u64) -> Locks {
+        // SAFETY: a live file. The owner is only compared.
+        Locks(unsafe { raw::kpi_owner_locks(self.as_raw(), owner) })
+    }
+
+    /// Gives the POSIX locks that a frozen task holds through this file to `owner`.
+    pub fn detach_locks(&self, task: &Task, owner: u64) {
+        // SAFETY: a live file and a live task.
+        unsafe { raw::kpi_locks_detach(self.as_raw(), task.as_raw(), owner) }
+    }
+
+    /// Gives those of `owner` to the calling process, which must have a descriptor for the file.
+    pub fn attach_locks(&self, _own: &Own, owner: u64) {
+        // SAFETY: a live file, in a task's own context.
+        unsafe { raw::kpi_locks_attach(self.as_raw(), owner) }
+    }
+
+    /// If `owner` holds a POSIX lock through this file, releases all its locks on the inode.
+    pub fn release_locks(&self, owner: u64) {
+        // SAFETY: a live file.
+        unsafe { raw::kpi_locks_release(self.as_raw(), owner) }
+    }
+}

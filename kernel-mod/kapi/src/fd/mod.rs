@@ -1,0 +1,9 @@
+//! Open files: their state, I/O on behalf of other nodes, and proxies for remote files.
+
+mod anon_files;
+pub mod contents;
+pub mod file_locks;
+pub mod file_ref;
+pub mod io;
+pub mod io_uring;
+pub mod proxy;

@@ -1,0 +1,376 @@
+//! The safe interface to the VFS side of holonfs. The module implements [`Node`] and [`Open`].
+
+pub mod content;
+pub(crate) mod entry;
+
+use core::{marker::PhantomData, ptr::NonNull};
+
+use rust_alloc::{boxed::Box, vec::Vec};
+use spin::Once;
+
+/// What `statx` says, and flags.
+pub use crate::raw::kpi_attr as Attr;
+/// Consecutive dirty pages that travel in one message.
+pub use crate::raw::kpi_page_run as PageRun;
+use crate::{
+    errno::{Errno, Result},
+    fd::{file_ref::FileRef, proxy::Buffers},
+    lock_class, raw,
+    task::Task,
+    Mutex,
+};
+
+/// The most runs that [`Node::write_pages`] is given at once.
+pub const PAGE_RUNS_MAX: usize = raw::KPI_PAGE_RUNS_MAX as usize;
+
+/// The shims' numbers of operations and flags.
+pub mod numbers {
+    pub use crate::raw::{
+        KPI_ATTR_ACL, KPI_ATTR_FOREIGN, KPI_ATTR_MEMORY, KPI_ATTR_NOEXEC, KPI_ATTR_NOSYMFOLLOW,
+        KPI_ATTR_READABLE, KPI_LOCK_OF_OPEN, KPI_LOCK_TEST, KPI_LOCK_TYPE, KPI_LOCK_WAIT,
+        KPI_LOCK_WHOLE, KPI_MAP_RESTARTS, KPI_OPEN_EXEC, KPI_OPEN_LATE, KPI_OPEN_PLAIN,
+        KPI_OPEN_STREAM, KPI_OP_ACCESS, KPI_OP_ADOPT, KPI_OP_ALLOCATE, KPI_OP_CHMOD, KPI_OP_CHOWN,
+        KPI_OP_CREATE, KPI_OP_FLUSH, KPI_OP_GET_XATTR, KPI_OP_HAS_LOCK, KPI_OP_LINK, KPI_OP_LOCK,
+        KPI_OP_MAKE, KPI_OP_MAP, KPI_OP_OPEN, KPI_OP_PROTECTED, KPI_OP_READLINK, KPI_OP_REMOVE,
+        KPI_OP_REMOVE_XATTR, KPI_OP_RENAME, KPI_OP_SEEK, KPI_OP_SET_XATTR, KPI_OP_STATFS,
+        KPI_OP_SYMLINK, KPI_OP_SYNC, KPI_OP_SYNC_ALL, KPI_OP_TRUNCATE, KPI_OP_UTIMES, KPI_OP_WATCH,
+        KPI_PROTECTED_FIFOS, KPI_PROTECTED_REGULAR, KPI_PROTECTED_SYMLINKS, KPI_SYNC_DATA,
+        KPI_SYNC_FS, KPI_TRANSFER_APPEND, KPI_TRANSFER_PAGES, KPI_TRANSFER_SYNC, KPI_WATCH_ADD,
+        KPI_WATCH_NARROW,
+    };
+}
+
+/// An operation and its arguments, whose meaning `netproto::msg::fs` defines.
+#[derive(Default)]
+pub struct Call<'a> {
+    /// The operation.
+    pub code: u16,
+    /// Its flags.
+    pub flags: u32,
+    /// Its numbers.
+    pub args: [u64; 4],
+    /// A second handle.
+    pub other: u64,
+    /// A name.
+    pub name: &'a [u8],
+    /// What goes with it.
+    pub data: &'a [u8],
+    /// Where the answer's data go; the result is their length.
+    pub out: &'a mut [u8],
+}
+
+/// The credentials that a file operation is checked against.
+#[derive(Clone, Copy)]
+pub struct Caller<'a> {
+    /// User for files.
+    pub uid: u32,
+    /// Group for files.
+    pub gid: u32,
+    /// Sorted.
+    pub groups: &'a [u32],
+    /// Effective capabilities.
+    pub caps: u64,
+    /// Of new files.
+    pub umask: u16,
+}
+
+impl Caller<'_> {
+    /// The result points to the groups.
+    pub(crate) fn to_raw(self) -> Result<raw::kpi_caller> {
+        let Self { uid, gid, groups, caps, umask } = self;
+        let groups_count = u32::try_from(groups.len()).map_err(|_| Errno::EINVAL)?;
+        let (groups, umask) = (groups.as_ptr(), umask.into());
+        Ok(raw::kpi_caller { caps, uid, gid, umask, groups_count, groups })
+    }
+}
+
+/// Shows the calling task's rights; none for a thread of the kernel.
+pub fn with_caller<T>(look: impl FnOnce(Option<Caller<'_>>) -> T) -> T {
+    let mut found = raw::kpi_caller::default();
+    // SAFETY: a writable structure.
+    if !unsafe { raw::kpi_tree_caller(&raw mut found) } {
+        return look(None);
+    }
+    // SAFETY: they are part of the task's credentials, which only an `Own` could change.
+    let groups = unsafe { core::slice::from_raw_parts(found.groups, found.groups_count as usize) };
+    let raw::kpi_caller { uid, gid, caps, umask, .. } = found;
+    look(Some(Caller { uid, gid, groups, caps, umask: umask as u16 }))
+}
+
+/// The implementation of an inode. Its drop and the first seven methods may run in any context.
+pub trait Node: Send + Sync {
+    /// Tells it from all others of its tree; not 0.
+    fn handle(&self) -> u64;
+    /// A number that no other grant has; 0: there is none.
+    fn grant(&self) -> u64;
+    /// The same, or one under which only its mode, owners and flags are as at home.
+    fn rights(&self) -> u64;
+    /// Pages from before this last changed are old.
+    fn recalls(&self) -> u64;
+    /// Whether grants of its tree may be used now.
+    fn is_in_term(&self) -> bool;
+    /// The last that is known.
+    fn attr(&self) -> Attr;
+    /// After how long without progress a killed process stops waiting for writeback.
+    fn stall_ns(&self) -> u64;
+    /// Learns of all recalls until now.
+    fn renew(&self) -> Result;
+    /// Waits for the closes that its mount has sent one-way. Fails only if the caller is killed.
+    fn await_closes(&self) -> Result;
+    /// Where its tree's superblock is to be noted.
+    fn mounted(&self) -> &Mounted;
+    /// The next handle of its tree that may have dirty pages, or 0.
+    fn next_stored(&self, after: u64) -> u64;
+    /// Asks the home.
+    fn call(&self, call: Call<'_>) -> Result<u64>;
+    /// What a name in this directory leads to.
+    fn lookup(&self, name: &[u8], automount: bool) -> Result<Box<dyn Node>>;
+    /// A regular file, and an open of it.
+    fn create(&self, call: Call<'_>) -> Result<(Box<dyn Node>, Box<dyn Open>)>;
+    /// Opens a file or directory.
+    fn open(&self, call: Call<'_>) -> Result<Box<dyn Open>>;
+    /// Opens a named pipe or device: a file of [`crate::fd::proxy`].
+    fn stream(&self, call: Call<'_>) -> Result<FileRef>;
+    /// How often its handle was got: the caller has the home forget it.
+    fn give_up(&self) -> u64;
+    /// Sends dirty pages home, and sets the error of each run.
+    fn write_pages(&self, runs: &mut [PageRun], from: &mut Buffers<'_>);
+}
+
+/// The implementation of an open file.
+pub trait Open: Send + Sync {
+    /// Asks the home.
+    fn call(&self, call: Call<'_>) -> Result<u64>;
+    /// Makes its drop send the close without waiting for the reply.
+    fn close_one_way(&mut self);
+    /// Reads at home.
+    fn read(&self, offset: u64, to: &mut Buffers<'_>, flags: u32) -> Result<u64>;
+    /// Writes at home, and moves the offset behind that.
+    fn write(&self, offset: &mut u64, from: &mut Buffers<'_>, flags: u32) -> Result<u64>;
+    /// Gives entries from a position on, and the position of the first that it did not give.
+    fn list(&self, position: i64, to: &mut Entries<'_>) -> Result<i64>;
+    /// A number by which the home or another node takes it over.
+    fn export(&self) -> Result<u64>;
+    /// The processes that have its file mapped to store, unless it is written elsewhere too.
+    fn sole_storers(&self) -> Result<Vec<Task>>;
+    /// How many open files at home can write to its file.
+    fn writers(&self) -> Result<u64>;
+    /// The number of this node's lease on its file, or 0 if there is none.
+    fn lease(&self) -> u64;
+    /// Makes the next access discard the cached pages of its file.
+    fn invalidate(&self);
+    /// Whether the process `pid` holds POSIX locks through it, which it keeps from then on.
+    fn claim_locks(&self, pid: u32) -> Result<bool>;
+    /// Makes a close by this [`Task::lock_owner`] release the POSIX locks of the process `pid`.
+    fn attach_locks(&self, owner: u64, pid: u32) -> Result;
+    /// Undoes that. Returns whether the owner stood for the process `pid`.
+    fn detach_locks(&self, owner: u64, pid: u32) -> bool;
+    /// Releases the POSIX locks of the process `pid`, which no owner stands for.
+    fn release_locks(&self, pid: u32);
+    /// Requests permission to store through mappings of it.
+    fn request_stores(&self) -> Result;
+}
+
+/// An entry of a directory.
+pub struct DirEntry<'a> {
+    /// Its name.
+    pub name: &'a [u8],
+    /// Its inode's number.
+    pub ino: u64,
+    /// Where it stands.
+    pub position: i64,
+    /// `DT_*`.
+    pub kind: u8,
+}
+
+/// The buffer of a `getdents` call.
+pub struct Entries<'a>(NonNull<raw::dir_context>, PhantomData<&'a mut ()>);
+
+impl Entries<'_> {
+    /// Whether it had room for one more.
+    pub fn put(&mut self, entry: &DirEntry<'_>) -> bool {
+        let DirEntry { name, ino, position, kind } = *entry;
+        let to = self.0.as_ptr();
+        // SAFETY: the context of the running call; the name is readable for its length.
+        unsafe { raw::kpi_tree_emit(to, name.as_ptr(), name.len(), ino, position, kind.into()) }
+    }
+}
+
+/// An inotify event.
+pub struct Event<'a> {
+    /// That file.
+    pub handle: u64,
+    /// `IN_*`.
+    pub mask: u32,
+    /// Joins the halves of a rename.
+    pub cookie: u32,
+    /// In that directory; or empty.
+    pub name: &'a [u8],
+}
+
+/// A superblock with its root.
+pub struct Super(NonNull<raw::super_block>);
+
+// SAFETY: it has locks of its own, and is only reached through the `Mounted` that keeps it alive.
+unsafe impl Send for Super {}
+
+impl Super {
+    /// Drops a file's old pages, and names of it that nobody uses.
+    pub fn recalled(&self, handle: u64) {
+        // SAFETY: a live superblock.
+        unsafe { raw::kpi_tree_recalled(self.0.as_ptr(), handle) }
+    }
+
+    /// Whether pages of a file are being read, which [`Super::recalled`] would wait for.
+    pub fn is_being_read(&self, handle: u64) -> bool {
+        // SAFETY: a live superblock.
+        unsafe { raw::kpi_tree_is_being_read(self.0.as_ptr(), handle) }
+    }
+
+    /// Whether a file is open, or a directory or anything below it is in use.
+    pub fn is_used(&self, handle: u64) -> bool {
+        // SAFETY: a live superblock.
+        unsafe { raw::kpi_tree_is_used(self.0.as_ptr(), handle) }
+    }
+
+    /// Moves a file or directory to the path that it has at home now, with the directories above.
+    /// `is_only_name` says that this mount has never found it by another of its hard links.
+    pub fn walk(&self, handle: u64, path: &[u8], is_only_name: bool) {
+        let block = self.0.as_ptr();
+        // SAFETY: a live superblock; the path is readable for its length.
+        unsafe { raw::kpi_tree_walk(block, handle, path.as_ptr(), path.len(), is_only_name) }
+    }
+
+    /// Unhashes the name of a file or directory that the home has removed.
+    pub fn removed(&self, handle: u64) {
+        // SAFETY: a live superblock.
+        unsafe { raw::kpi_tree_removed(self.0.as_ptr(), handle) }
+    }
+
+    /// The processes that have a shared writable mapping of a file.
+    pub fn mappers(&self, handle: u64) -> Result<Vec<Task>> {
+        let mut all: Vec<Task> = Vec::new();
+        loop {
+            all.try_reserve(1)?;
+            let after = all.last().map_or(0, Task::identity);
+            // SAFETY: a live superblock; the result is a reference.
+            let next = unsafe { raw::kpi_tree_next_mapper(self.0.as_ptr(), handle, after) };
+            let Some(next) = NonNull::new(next) else { return Ok(all) };
+            all.push(Task(next));
+        }
+    }
+
+    /// Tells who watches.
+    pub fn raise(&self, Event { handle, mask, cookie, name }: Event<'_>) {
+        let block = self.0.as_ptr();
+        // SAFETY: a live superblock; the name is readable for its length.
+        unsafe { raw::kpi_tree_raise(block, handle, mask, cookie, name.as_ptr(), name.len()) }
+    }
+
+    /// If no inotify watch here wants this event, asks the home to send only the wanted ones.
+    pub fn narrow_watch(&self, handle: u64, mask: u32) {
+        // SAFETY: a live superblock.
+        unsafe { raw::kpi_tree_narrow_watch(self.0.as_ptr(), handle, mask) }
+    }
+
+    /// Writes a path of a file within the mount, and returns its length.
+    pub fn path(&self, handle: u64, out: &mut [u8]) -> Result<usize> {
+        let block = self.0.as_ptr();
+        // SAFETY: a live superblock; `out` is writable for its length.
+        Errno::check_len(unsafe { raw::kpi_tree_path(block, handle, out.as_mut_ptr(), out.len()) })
+    }
+
+    /// Drops all that nobody uses.
+    pub fn shrink(&self) {
+        // SAFETY: a live superblock.
+        unsafe { raw::kpi_tree_shrink(self.0.as_ptr()) }
+    }
+
+    /// Starts the writeback of all dirty pages, and does not wait for it.
+    pub fn start_writeback(&self) {
+        // SAFETY: a live superblock.
+        unsafe { raw::kpi_tree_start_writeback(self.0.as_ptr()) }
+    }
+}
+
+/// A tree's superblock, while it has one.
+///
+/// # Invariants
+/// It is taken out under the lock before its end begins.
+pub struct Mounted(Mutex<Option<Super>>);
+
+impl Mounted {
+    /// Without one yet.
+    pub fn new() -> Result<Self> {
+        Ok(Self(Mutex::new(lock_class!(c"holon-tree-mounted"), None)?))
+    }
+
+    /// Calls `act` with the superblock, which stays active meanwhile. Callers run concurrently.
+    pub fn with(&self, act: impl FnOnce(&Super)) {
+        let guard = self.0.lock();
+        // SAFETY: by the invariant it is not freed while we hold the lock.
+        let pinned = guard.as_ref().filter(|block| unsafe { raw::kpi_tree_pin(block.0.as_ptr()) });
+        let Some(block) = pinned.map(|block| Super(block.0)) else { return };
+        drop(guard);
+        act(&block);
+        // SAFETY: the reference from above.
+        unsafe { raw::kpi_tree_unpin(block.0.as_ptr()) }
+    }
+}
+
+/// From what is mounted to its root directory.
+pub type Mount = fn(&[u8]) -> Result<Box<dyn Node>>;
+
+static MOUNT: Once<Mount> = Once::new();
+
+/// The file system, known to the kernel. Each mount pins the module.
+pub struct Registered(());
+
+impl Registered {
+    /// Once in the module's life.
+    pub fn new(mount: Mount) -> Result<Self> {
+        if MOUNT.is_completed() {
+            return Err(Errno::EEXIST);
+        }
+        MOUNT.call_once(|| mount);
+        // SAFETY: for the first time.
+        Errno::check(unsafe { raw::kpi_tree_register() }).map(|_| Self(()))
+    }
+}
+
+impl Drop for Registered {
+    fn drop(&mut self) {
+        // SAFETY: it was registered, and the module goes: nothing is mounted.
+        unsafe { raw::kpi_tree_unregister() }
+    }
+}
+
+/// If the caller's root is on holonfs, writes back its dirty pages and waits for its closes. Fails
+/// with `EINTR` if the caller is killed.
+pub fn settle() -> Result {
+    // SAFETY: no condition on the caller.
+    Errno::check(unsafe { raw::kpi_tree_settle(core::ptr::null_mut()) }).map(drop)
+}
+
+/// Sends home what was stored to one file.
+pub fn write_back(file: &FileRef) -> Result {
+    // SAFETY: a live file.
+    Errno::check(unsafe { raw::kpi_tree_write_back(file.as_raw()) }).map(drop)
+}
+
+/// What stands behind a file of a tree; `None` for any other file.
+pub fn open_of(file: &FileRef) -> Option<&dyn Open> {
+    // SAFETY: a live file.
+    let open = unsafe { raw::kpi_tree_open_of(file.as_raw()) };
+    // SAFETY: what it was opened with, alive as long as the file.
+    (!open.is_null()).then(|| unsafe { entry::open(open) })
+}
+
+/// Opens in the tree with this root what [`Open::export`] has named.
+pub fn adopt(root: &FileRef, id: u64, flags: u32) -> Result<FileRef> {
+    let mut out = core::ptr::null_mut();
+    // SAFETY: a live file, a writable pointer.
+    Errno::check(unsafe { raw::kpi_tree_adopt(root.as_raw(), id, flags, &raw mut out) })?;
+    // SAFETY: a new file, whose one reference is ours.
+    unsafe { FileRef::from_raw(out) }.ok_or(Errno::EIO)
+}

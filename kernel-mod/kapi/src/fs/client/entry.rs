@@ -1,0 +1,244 @@
+//! The entry points that the holonfs shims call. The shims keep a boxed node or open file as an
+//! opaque pointer, and pass it by value when they release it.
+
+use core::{ffi::c_void, marker::PhantomData, mem::MaybeUninit, ptr::NonNull, slice};
+
+use rust_alloc::boxed::Box;
+
+use super::{Attr, Call, Entries, Node, Open, PageRun, Super, MOUNT};
+use crate::{
+    alloc::boxed,
+    errno::{to_code, Errno, Result},
+    fd::proxy::{operations_of, to_value, Buffers},
+    raw,
+};
+
+type AnyNode = Box<dyn Node>;
+type AnyOpen = Box<dyn Open>;
+type Out<'a, T> = &'a mut MaybeUninit<Box<T>>;
+
+/// # Safety
+/// It is what an `Out<AnyOpen>` got, and lives for `'a`.
+pub(super) unsafe fn open<'a>(open: *mut c_void) -> &'a dyn Open {
+    // SAFETY: by the function's contract.
+    unsafe { (*open.cast::<AnyOpen>()).as_ref() }
+}
+
+/// # Safety
+/// So many bytes are readable for `'a`, or there are none.
+pub(crate) unsafe fn bytes<'a>(start: *const u8, len: usize) -> &'a [u8] {
+    match len {
+        0 => &[],
+        // SAFETY: by the function's contract.
+        _ => unsafe { slice::from_raw_parts(start, len) },
+    }
+}
+
+/// A call as a shim has made it.
+///
+/// # Invariants
+/// Its texts are readable, and its `out` is writable and nobody else's, for their lengths.
+#[repr(transparent)]
+struct Made<'a>(&'a raw::kpi_op);
+
+impl<'a> Made<'a> {
+    fn call(self) -> Call<'a> {
+        let raw::kpi_op { code, flags, args, other, .. } = *self.0;
+        let op = self.0;
+        // SAFETY: by the invariant.
+        let (name, data) = unsafe { (bytes(op.name, op.name_len), bytes(op.data, op.data_len)) };
+        let out = match op.out_len {
+            0 => &mut [],
+            // SAFETY: by the invariant.
+            len => unsafe { slice::from_raw_parts_mut(op.out, len) },
+        };
+        Call { code: code as u16, flags, args, other, name, data, out }
+    }
+}
+
+fn give<T>(made: Result<T>, out: Out<'_, T>) -> i32 {
+    to_code(made.and_then(boxed).map(|made| {
+        out.write(made);
+    }))
+}
+
+/// # Safety
+/// `source` is readable for its length.
+#[no_mangle]
+unsafe extern "C" fn kapi_tree_mount(source: *const u8, len: usize, root: Out<'_, AnyNode>) -> i32 {
+    // SAFETY: by the function's contract.
+    let source = unsafe { bytes(source, len) };
+    give(MOUNT.get().ok_or(Errno::ENODEV).and_then(|mount| mount(source)), root)
+}
+
+/// # Safety
+/// The superblock lives until this is called without one.
+#[no_mangle]
+unsafe extern "C" fn kapi_tree_mounted(root: &AnyNode, block: Option<NonNull<raw::super_block>>) {
+    *root.mounted().0.lock() = block.map(Super);
+}
+
+#[no_mangle]
+extern "C" fn kapi_node_drop(_node: Box<AnyNode>) {}
+
+#[no_mangle]
+extern "C" fn kapi_node_handle(node: &AnyNode) -> u64 {
+    node.handle()
+}
+
+#[no_mangle]
+extern "C" fn kapi_node_grant(node: &AnyNode) -> u64 {
+    node.grant()
+}
+
+#[no_mangle]
+extern "C" fn kapi_node_rights(node: &AnyNode) -> u64 {
+    node.rights()
+}
+
+#[no_mangle]
+extern "C" fn kapi_node_recalls(node: &AnyNode) -> u64 {
+    node.recalls()
+}
+
+#[no_mangle]
+extern "C" fn kapi_node_in_term(node: &AnyNode) -> bool {
+    node.is_in_term()
+}
+
+#[no_mangle]
+extern "C" fn kapi_node_attr(node: &AnyNode, out: &mut MaybeUninit<Attr>) {
+    out.write(node.attr());
+}
+
+#[no_mangle]
+extern "C" fn kapi_node_renew(node: &AnyNode) -> i32 {
+    to_code(node.renew())
+}
+
+#[no_mangle]
+extern "C" fn kapi_node_await_closes(node: &AnyNode) -> i32 {
+    to_code(node.await_closes())
+}
+
+#[no_mangle]
+extern "C" fn kapi_node_next_stored(node: &AnyNode, after: u64) -> u64 {
+    node.next_stored(after)
+}
+
+#[no_mangle]
+extern "C" fn kapi_node_call(node: &AnyNode, op: Made<'_>) -> i64 {
+    let room = op.0.out_len as u64;
+    // The shims take the result for a length.
+    let fits = |len| if room == 0 || len <= room { Ok(len) } else { Err(Errno::EIO) };
+    to_value(node.call(op.call()).and_then(fits))
+}
+
+/// # Safety
+/// `name` is readable for its length.
+#[no_mangle]
+unsafe extern "C" fn kapi_node_lookup(
+    node: &AnyNode,
+    name: *const u8,
+    len: usize,
+    automount: bool,
+    found: Out<'_, AnyNode>,
+) -> i32 {
+    // SAFETY: by the function's contract.
+    give(node.lookup(unsafe { bytes(name, len) }, automount), found)
+}
+
+#[no_mangle]
+extern "C" fn kapi_node_create(
+    node: &AnyNode,
+    op: Made<'_>,
+    made: Out<'_, AnyNode>,
+    open: Out<'_, AnyOpen>,
+) -> i32 {
+    to_code(node.create(op.call()).and_then(|both| {
+        let both = (boxed(both.0)?, boxed(both.1)?);
+        made.write(both.0);
+        open.write(both.1);
+        Ok(())
+    }))
+}
+
+#[no_mangle]
+extern "C" fn kapi_node_open(node: &AnyNode, op: Made<'_>, open: Out<'_, AnyOpen>) -> i32 {
+    give(node.open(op.call()), open)
+}
+
+#[no_mangle]
+extern "C" fn kapi_node_stream(
+    node: &AnyNode,
+    op: Made<'_>,
+    out: &mut MaybeUninit<*mut raw::kpi_file>,
+) -> i32 {
+    to_code(node.stream(op.call()).and_then(|file| {
+        operations_of(&file).ok_or(Errno::EIO)?;
+        out.write(core::mem::ManuallyDrop::new(file).as_raw());
+        Ok(())
+    }))
+}
+
+#[no_mangle]
+extern "C" fn kapi_node_give_up(node: &AnyNode) -> u64 {
+    node.give_up()
+}
+
+#[no_mangle]
+extern "C" fn kapi_node_stall_ns(node: &AnyNode) -> u64 {
+    node.stall_ns()
+}
+
+/// # Safety
+/// `runs` points to `count` runs that nobody else uses.
+#[no_mangle]
+unsafe extern "C" fn kapi_node_write_pages(
+    node: &AnyNode,
+    runs: *mut PageRun,
+    count: usize,
+    mut from: Buffers<'_>,
+) {
+    // SAFETY: by the function's contract.
+    node.write_pages(unsafe { slice::from_raw_parts_mut(runs, count) }, &mut from);
+}
+
+#[no_mangle]
+extern "C" fn kapi_open_drop(_open: Box<AnyOpen>) {}
+
+#[no_mangle]
+extern "C" fn kapi_open_drop_one_way(mut open: Box<AnyOpen>) {
+    open.close_one_way();
+}
+
+#[no_mangle]
+extern "C" fn kapi_open_call(open: &AnyOpen, op: Made<'_>) -> i64 {
+    to_value(open.call(op.call()))
+}
+
+#[no_mangle]
+extern "C" fn kapi_open_read(open: &AnyOpen, offset: u64, mut to: Buffers<'_>, flags: u32) -> i64 {
+    to_value(open.read(offset, &mut to, flags))
+}
+
+#[no_mangle]
+extern "C" fn kapi_open_write(
+    open: &AnyOpen,
+    offset: &mut u64,
+    mut from: Buffers<'_>,
+    flags: u32,
+) -> i64 {
+    to_value(open.write(offset, &mut from, flags))
+}
+
+/// # Safety
+/// `to` is the context of a running call.
+#[no_mangle]
+unsafe extern "C" fn kapi_open_list(
+    open: &AnyOpen,
+    position: i64,
+    to: NonNull<raw::dir_context>,
+) -> i64 {
+    open.list(position, &mut Entries(to, PhantomData)).unwrap_or_else(|errno| errno.code().into())
+}

@@ -1,0 +1,5 @@
+//! The VFS interfaces of the holonfs client and server.
+
+pub mod client;
+pub mod server;
+pub mod trigger;

@@ -1,0 +1,345 @@
+//! The safe interface for executing holonfs requests at home: paths, open files, and worker threads
+//! that assume a caller's credentials. Every operation is checked against the credentials of the
+//! calling thread.
+
+use core::{
+    ffi::c_void,
+    mem::ManuallyDrop,
+    ptr::{null, null_mut, NonNull},
+};
+
+use rust_alloc::boxed::Box;
+
+use crate::{
+    alloc::{boxed, collected},
+    errno::{Errno, Result},
+    fd::file_ref::FileRef,
+    fs::client::{Attr, Call, Caller, DirEntry},
+    raw,
+};
+
+fn to_raw(call: &mut Call<'_>) -> raw::kpi_op {
+    raw::kpi_op {
+        code: call.code.into(),
+        flags: call.flags,
+        args: call.args,
+        other: call.other,
+        name: call.name.as_ptr(),
+        data: call.data.as_ptr(),
+        out: call.out.as_mut_ptr(),
+        name_len: call.name.len(),
+        data_len: call.data.len(),
+        out_len: call.out.len(),
+    }
+}
+
+/// Root, pid namespace and memory cgroup of a job.
+pub struct Home(NonNull<raw::kpi_home>);
+
+// SAFETY: counted references to objects with their own locks.
+unsafe impl Send for Home {}
+// SAFETY: as above.
+unsafe impl Sync for Home {}
+
+type Body = Box<dyn FnOnce(&Worker) + Send>;
+
+impl Home {
+    /// Those of the calling process.
+    pub fn of_caller() -> Result<Self> {
+        // SAFETY: no condition on the caller.
+        NonNull::new(unsafe { raw::kpi_home_new() }).map(Self).ok_or(Errno::ENOMEM)
+    }
+
+    /// Its root.
+    pub fn root(&self) -> Path {
+        let mut path = raw::kpi_path::default();
+        // SAFETY: a live home; the path comes with its references.
+        unsafe { raw::kpi_home_root(self.0.as_ptr(), &raw mut path) };
+        Path(path)
+    }
+
+    /// Starts a worker for a view; it pins the module until its body returns.
+    pub fn spawn(&self, view: u64, body: impl FnOnce(&Worker) + Send + 'static) -> Result {
+        let body: Body = boxed(body)?;
+        let body = Box::into_raw(boxed(body)?);
+        // SAFETY: a live home; `kapi_worker_run` takes the box over.
+        let rc = unsafe { raw::kpi_worker_spawn(self.0.as_ptr(), view, body.cast()) };
+        // SAFETY: it was not run.
+        Errno::check(rc).map(drop).inspect_err(|_| drop(unsafe { Box::from_raw(body) }))
+    }
+
+    /// Opens or makes a file.
+    pub fn open(&self, path: &Path, mut call: Call<'_>) -> Result<File> {
+        let (op, mut out) = (to_raw(&mut call), null_mut());
+        // SAFETY: live objects, and a call whose texts outlive it.
+        Errno::check(unsafe { raw::kpi_home_open(self.0.as_ptr(), &path.0, &op, &raw mut out) })?;
+        // SAFETY: a new file, whose one reference is ours.
+        let file = unsafe { FileRef::from_raw(out) }.ok_or(Errno::EIO)?;
+        let is_program = op.code != raw::KPI_OP_CREATE && op.args[0] == raw::KPI_OPEN_EXEC.into();
+        Ok(File { file: ManuallyDrop::new(file), is_program })
+    }
+
+    /// A call on an open file.
+    pub fn call(&self, file: &File, mut call: Call<'_>) -> Result<usize> {
+        let op = to_raw(&mut call);
+        // SAFETY: live objects, and a call whose texts outlive it.
+        Errno::check_len(unsafe { raw::kpi_home_call(self.0.as_ptr(), file.file.as_raw(), &op) })
+    }
+}
+
+impl Drop for Home {
+    fn drop(&mut self) {
+        // SAFETY: ours alone.
+        unsafe { raw::kpi_home_free(self.0.as_ptr()) }
+    }
+}
+
+#[no_mangle]
+extern "C" fn kapi_worker_run(worker: Worker, body: Box<Body>) {
+    body(&worker);
+}
+
+/// The calling thread, which [`Home::spawn`] has made. SIGKILL ends its present wait, no more.
+#[repr(transparent)]
+pub struct Worker(NonNull<raw::kpi_worker>);
+
+impl Worker {
+    /// Takes on a caller's rights, until [`Worker::done`].
+    pub fn act_as(&self, caller: Caller<'_>) -> Result {
+        let caller = caller.to_raw()?;
+        // SAFETY: in the worker itself; a whole structure that points to that many groups.
+        Errno::check(unsafe { raw::kpi_worker_become(self.0.as_ptr(), &caller) }).map(drop)
+    }
+
+    /// The same with those that a file was opened with.
+    pub fn act_as_opener(&self, file: &File) {
+        // SAFETY: in the worker itself; a live file.
+        unsafe { raw::kpi_worker_become_opener(self.0.as_ptr(), file.file.as_raw()) }
+    }
+
+    /// Until [`Worker::done`] it fires no trigger of this handle of its view.
+    pub fn spare(&self, handle: u64) {
+        // SAFETY: in the worker itself.
+        unsafe { raw::kpi_worker_spare(self.0.as_ptr(), handle) }
+    }
+
+    /// Declares, until [`Worker::done`], that it closes an open file that only its view has used.
+    pub fn close_private(&self) {
+        // SAFETY: in the worker itself.
+        unsafe { raw::kpi_worker_close_private(self.0.as_ptr()) }
+    }
+
+    /// Restores its own credentials, discards signals, and reports what the request has changed.
+    pub fn done(&self) -> Changed {
+        let mut changed = raw::kpi_changed::default();
+        // SAFETY: in the worker itself; a writable structure.
+        unsafe { raw::kpi_worker_done(self.0.as_ptr(), &raw mut changed) };
+        Changed(changed)
+    }
+}
+
+/// The files that a request has changed and that some node may still have cached.
+pub struct Changed(raw::kpi_changed);
+
+impl Changed {
+    /// Whether there are none.
+    pub fn is_empty(&self) -> bool {
+        self.0.count == 0
+    }
+
+    /// Whether the file with this [`crate::fs::trigger::News::file`] may be one of them.
+    pub fn contains(&self, file: u64) -> bool {
+        self.0.files.get(..self.0.count as usize).is_none_or(|files| files.contains(&file))
+    }
+}
+
+/// A file in a mount, whatever becomes of its name.
+pub struct Path(pub(crate) raw::kpi_path);
+
+// SAFETY: counted references to objects with their own locks.
+unsafe impl Send for Path {}
+// SAFETY: as above.
+unsafe impl Sync for Path {}
+
+impl Path {
+    /// The root directory of this machine's init process.
+    pub fn machine_root() -> Self {
+        let mut path = raw::kpi_path::default();
+        // SAFETY: a writable structure; the path comes with its references.
+        unsafe { raw::kpi_machine_root(&raw mut path) };
+        Self(path)
+    }
+
+    /// Opens it for reading, without a permission check and without fsnotify events.
+    pub fn open_unseen(&self) -> Result<File> {
+        let mut out = null_mut();
+        // SAFETY: a live path, a writable pointer.
+        Errno::check(unsafe { raw::kpi_home_open_unseen(&self.0, &raw mut out) })?;
+        // SAFETY: a new file, whose one reference is ours.
+        unsafe { FileRef::from_raw(out) }.map(File::new).ok_or(Errno::EIO)
+    }
+
+    /// What tells its mount and its file from all that live beside them.
+    pub fn key(&self) -> (usize, usize) {
+        let mut key = (0, 0);
+        // SAFETY: a live path, writable numbers.
+        unsafe { raw::kpi_path_key(&self.0, &raw mut key.0, &raw mut key.1) };
+        key
+    }
+
+    /// Whether both are the same directory entry, and not just links to the same file.
+    pub fn is_same_name(&self, other: &Self) -> bool {
+        self.0.opaque == other.0.opaque
+    }
+
+    /// Type and permissions.
+    pub fn mode(&self) -> u32 {
+        // SAFETY: a live path.
+        unsafe { raw::kpi_path_mode(&self.0) }
+    }
+
+    /// How often it is open for writing.
+    pub fn writers(&self) -> u32 {
+        // SAFETY: a live path.
+        u32::try_from(unsafe { raw::kpi_path_writers(&self.0) }).unwrap_or(0)
+    }
+
+    /// Whether it can change without a word to this kernel.
+    pub fn is_foreign(&self) -> bool {
+        // SAFETY: a live path.
+        unsafe { raw::kpi_path_is_foreign(&self.0) }
+    }
+
+    /// As `statx`.
+    pub fn attr(&self) -> Result<Attr> {
+        let mut attr = Attr::default();
+        // SAFETY: a live path, a writable structure.
+        Errno::check(unsafe { raw::kpi_path_attr(&self.0, &raw mut attr) }).map(|_| attr)
+    }
+
+    /// As `access`.
+    pub fn access(&self, may: u32) -> Result {
+        // SAFETY: a live path.
+        Errno::check(unsafe { raw::kpi_path_access(&self.0, may) }).map(drop)
+    }
+
+    /// Writes it as text, and gives the length.
+    pub fn name(&self, out: &mut [u8]) -> Result<usize> {
+        // SAFETY: a live path; `out` is writable for its length.
+        Errno::check_len(unsafe { raw::kpi_path_name(&self.0, out.as_mut_ptr(), out.len()) })
+    }
+
+    /// What a name in this directory is, or what is mounted on it. Follows no link.
+    pub fn lookup(&self, name: &[u8], automount: bool) -> Result<Self> {
+        let mut out = raw::kpi_path::default();
+        // SAFETY: a live path, a readable name; what is found comes with its references.
+        let rc = unsafe {
+            raw::kpi_path_lookup(&self.0, name.as_ptr(), name.len(), automount, &raw mut out)
+        };
+        Errno::check(rc).map(|_| Self(out))
+    }
+
+    /// A call that needs no open file.
+    pub fn call(&self, other: Option<&Self>, mut call: Call<'_>) -> Result<usize> {
+        let (other, op) = (other.map_or(null(), |other| &other.0), to_raw(&mut call));
+        // SAFETY: live paths, and a call whose texts outlive it.
+        Errno::check_len(unsafe { raw::kpi_path_call(&self.0, other, &op) })
+    }
+}
+
+impl Clone for Path {
+    fn clone(&self) -> Self {
+        // SAFETY: a live path.
+        unsafe { raw::kpi_path_get(&self.0) };
+        Self(self.0)
+    }
+}
+
+impl Drop for Path {
+    fn drop(&mut self) {
+        // SAFETY: our references.
+        unsafe { raw::kpi_path_put(&self.0) }
+    }
+}
+
+/// An open file that is closed when its drop returns; a thread's [`FileRef`] closes later.
+pub struct File {
+    file: ManuallyDrop<FileRef>,
+    /// It keeps writers away.
+    is_program: bool,
+}
+
+type Take<'a> = &'a mut dyn FnMut(DirEntry<'_>) -> bool;
+
+/// # Safety
+/// `take` points to a [`Take`] that nobody else uses; `name` is readable for its length.
+unsafe extern "C" fn take_entry(
+    take: *mut c_void,
+    name: *const u8,
+    len: usize,
+    ino: u64,
+    position: i64,
+    kind: u32,
+) -> bool {
+    // SAFETY: by the function's contract.
+    let (take, name) =
+        unsafe { (&mut *take.cast::<Take<'_>>(), core::slice::from_raw_parts(name, len)) };
+    take(DirEntry { name, ino, position, kind: kind as u8 })
+}
+
+impl File {
+    /// Of one that is open already.
+    pub fn new(file: FileRef) -> Self {
+        Self { file: ManuallyDrop::new(file), is_program: false }
+    }
+
+    /// As any other.
+    pub fn plain(&self) -> &FileRef {
+        &self.file
+    }
+
+    /// Where it is.
+    pub fn path(&self) -> Path {
+        let mut path = raw::kpi_path::default();
+        // SAFETY: a live file; the path comes with its references.
+        unsafe { raw::kpi_path_of(self.file.as_raw(), &raw mut path) };
+        Path(path)
+    }
+
+    /// As `pread`.
+    pub fn read(&self, out: &mut [u8], offset: i64) -> Result<usize> {
+        let file = self.file.as_raw();
+        // SAFETY: a live file; `out` is writable for its length.
+        Errno::check_len(unsafe { raw::kpi_home_read(file, out.as_mut_ptr(), out.len(), offset) })
+    }
+
+    /// Writes the pieces as one, and moves the offset behind that.
+    pub fn write<'a>(
+        &self,
+        pieces: impl Iterator<Item = &'a [u8]>,
+        offset: &mut i64,
+        flags: u32,
+    ) -> Result<usize> {
+        let piece = |data: &[u8]| Ok(raw::kpi_piece { data: data.as_ptr(), len: data.len() });
+        let (file, all) = (self.file.as_raw(), collected(pieces.map(piece))?);
+        // SAFETY: a live file; so many pieces, each readable for its length.
+        Errno::check_len(unsafe {
+            raw::kpi_home_write(file, all.as_ptr(), all.len(), offset, flags)
+        })
+    }
+
+    /// Gives entries until one is not taken, and moves the position there. Whether all were.
+    pub fn list(&self, position: &mut i64, mut take: Take<'_>) -> Result<bool> {
+        let (file, take) = (self.file.as_raw(), (&raw mut take).cast());
+        // SAFETY: a live file; `take` is what `take_entry` wants, and outlives the call.
+        let rc = unsafe { raw::kpi_home_list(file, position, take, Some(take_entry)) };
+        Errno::check(rc).map(|ended| ended != 0)
+    }
+}
+
+impl Drop for File {
+    fn drop(&mut self) {
+        // SAFETY: our reference, which is not dropped otherwise.
+        unsafe { raw::kpi_home_close(self.file.as_raw(), self.is_program) }
+    }
+}

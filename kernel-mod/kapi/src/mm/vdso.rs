@@ -1,0 +1,34 @@
+//! This kernel's vDSO.
+
+use crate::{
+    errno::{Errno, Result},
+    raw,
+    task::current::Own,
+};
+
+/// Its ELF image, which is empty if the vDSO is disabled.
+pub fn image() -> &'static [u8] {
+    let mut len = 0;
+    // SAFETY: the image is kernel data of this length, which does not change after boot.
+    unsafe { core::slice::from_raw_parts(raw::kpi_vdso_image(&mut len), len) }
+}
+
+/// The size of the data pages that are mapped below the image.
+pub fn data_len() -> u64 {
+    // SAFETY: no condition on the caller.
+    unsafe { raw::kpi_vdso_data_len() }
+}
+
+impl Own {
+    /// Whether the caller is inside the vDSO, or in a signal handler that will return there.
+    pub fn is_in_vdso(&self) -> bool {
+        // SAFETY: own context.
+        unsafe { raw::kpi_park_in_vdso() }
+    }
+
+    /// Writes to a private mapping of the caller, which need not be writable.
+    pub fn write_code(&self, address: u64, code: &[u8]) -> Result {
+        // SAFETY: own context; the slice is only read.
+        Errno::check(unsafe { raw::kpi_poke(address, code.as_ptr(), code.len()) }).map(drop)
+    }
+}

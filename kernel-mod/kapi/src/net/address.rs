@@ -1,0 +1,217 @@
+//! The network namespace of a job that has its own IP address, and the sockets in it.
+
+use core::{marker::PhantomData, mem, ptr::NonNull};
+
+use rust_alloc::vec::Vec;
+
+pub use crate::raw::kpi_backlog as Backlog;
+use crate::{
+    alloc::{copied_vec, zeroed_vec},
+    errno::{Errno, Result},
+    fd::file_ref::FileRef,
+    raw,
+    task::Task,
+};
+
+/// The length of [`Socket::state`].
+pub const STATE_LEN: usize = size_of::<raw::kpi_inet>();
+/// How often the queues of a socket are measured. Only a late packet can lengthen one.
+const DUMP_TRIES: usize = 4;
+
+/// Which packets pass between the namespace and the network.
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[repr(u32)]
+pub enum Gate {
+    /// None, not even within the namespace.
+    Closed = raw::KPI_GATE_CLOSED,
+    /// All but new connections and datagrams from outside.
+    Draining = raw::KPI_GATE_DRAINING,
+    /// All.
+    Open = raw::KPI_GATE_OPEN,
+}
+
+/// A TCP or UDP socket, with owned or borrowed buffers.
+pub struct Socket<B> {
+    /// Its addresses, its state and its sequence numbers.
+    pub state: B,
+    /// The options that differ from those of a new socket.
+    pub options: B,
+    /// What it has received and the program has not read.
+    pub unread: B,
+    /// What the program has written and the peer has not acknowledged.
+    pub unsent: B,
+}
+
+/// The gate of one namespace. It is removed when this is dropped.
+pub struct Address(NonNull<raw::kpi_address>);
+
+// SAFETY: the shim synchronizes all access.
+unsafe impl Send for Address {}
+// SAFETY: as above.
+unsafe impl Sync for Address {}
+
+impl Address {
+    /// Puts a gate on the network namespace of a job's init, which must not be the caller's.
+    pub fn new(init: &Task, gate: Gate) -> Result<Self> {
+        let mut address = core::ptr::null_mut();
+        // SAFETY: a live task and a writable pointer.
+        Errno::check(unsafe {
+            raw::kpi_address_new(init.as_raw(), gate as u32, &raw mut address)
+        })?;
+        NonNull::new(address).map(Self).ok_or(Errno::EIO)
+    }
+
+    /// Takes effect at once, and does not sleep.
+    pub fn set_gate(&self, gate: Gate) {
+        // SAFETY: a live address.
+        unsafe { raw::kpi_address_set_gate(self.0.as_ptr(), gate as u32) }
+    }
+
+    /// Keeps the gate closed after that time, whatever it is set to. `None` cancels this.
+    pub fn expire(&self, after: Option<core::time::Duration>) {
+        // SAFETY: a live address.
+        unsafe {
+            raw::kpi_address_expire(self.0.as_ptr(), after.map_or(0, crate::task::current::nanos))
+        }
+    }
+
+    /// Tells the network, several times, that the address is on this node. Does not sleep.
+    pub fn announce(&self) {
+        // SAFETY: a live address.
+        unsafe { raw::kpi_address_announce(self.0.as_ptr()) }
+    }
+
+    /// What has arrived for the job and cannot be dumped.
+    pub fn backlog(&self) -> Backlog {
+        let mut backlog = Backlog::default();
+        // SAFETY: a live address and a writable structure.
+        unsafe { raw::kpi_address_backlog(self.0.as_ptr(), &raw mut backlog) };
+        backlog
+    }
+
+    /// Whether it may have an open socket for which the tree of `head` has no descriptor.
+    pub fn has_strays(&self, head: &Task) -> bool {
+        // SAFETY: a live address and a live task.
+        unsafe { raw::kpi_address_has_strays(self.0.as_ptr(), head.as_raw()) }
+    }
+
+    /// Aborts its TCP connections and forgets its neighbours, if the gate is closed.
+    pub fn purge(&self) {
+        // SAFETY: a live address.
+        unsafe { raw::kpi_address_purge(self.0.as_ptr()) }
+    }
+
+    /// Whether the file is an IPv4 or IPv6 socket of the namespace.
+    pub fn has(&self, file: &FileRef) -> bool {
+        // SAFETY: a live address and a live file.
+        unsafe { raw::kpi_address_has(self.0.as_ptr(), file.as_raw()) }
+    }
+
+    /// Recreates a socket. The gate must be closed.
+    pub fn restore(&self, socket: Socket<&[u8]>) -> Result<FileRef> {
+        let state: [u8; STATE_LEN] = socket.state.try_into().map_err(|_| Errno::EINVAL)?;
+        let parts = raw::kpi_inet_parts {
+            // SAFETY: the structure has only integers.
+            state: unsafe { mem::transmute::<[u8; STATE_LEN], raw::kpi_inet>(state) },
+            options: bytes(socket.options.as_ptr().cast_mut(), socket.options.len())?,
+            unread: bytes(socket.unread.as_ptr().cast_mut(), socket.unread.len())?,
+            unsent: bytes(socket.unsent.as_ptr().cast_mut(), socket.unsent.len())?,
+        };
+        let mut file = core::ptr::null_mut();
+        // SAFETY: a live address, buffers that the shim only reads, and a writable pointer.
+        Errno::check(unsafe {
+            raw::kpi_inet_restore(self.0.as_ptr(), &raw const parts, &raw mut file)
+        })?;
+        // SAFETY: it comes with a reference.
+        unsafe { FileRef::from_raw(file) }.ok_or(Errno::EIO)
+    }
+}
+
+impl Drop for Address {
+    fn drop(&mut self) {
+        // SAFETY: it is not used again.
+        unsafe { raw::kpi_address_free(self.0.as_ptr()) }
+    }
+}
+
+fn bytes(at: *mut u8, len: usize) -> Result<raw::kpi_bytes> {
+    Ok(raw::kpi_bytes { at, len: u32::try_from(len).map_err(|_| Errno::E2BIG)? })
+}
+
+/// Dumps the sockets of a frozen job. It works only in a kernel thread, which uses the address
+/// space of the job's init until this is dropped.
+pub struct Dumper<'a>(NonNull<raw::kpi_inet_dumper>, PhantomData<&'a Address>);
+
+impl<'a> Dumper<'a> {
+    /// Finds the connections that have been closed, and have more to send.
+    pub fn new(address: &'a Address, init: &'a Task) -> Result<Self> {
+        let mut dumper = core::ptr::null_mut();
+        // SAFETY: the address and the task outlive it.
+        Errno::check(unsafe {
+            raw::kpi_inet_dumper_new(address.0.as_ptr(), init.as_raw(), &raw mut dumper)
+        })?;
+        NonNull::new(dumper).map(|it| Self(it, PhantomData)).ok_or(Errno::EIO)
+    }
+
+    /// Dumps an open socket. `ESTALE` unless [`FileRef::is_movable_socket`] holds.
+    pub fn socket(&mut self, file: &FileRef) -> Result<Socket<Vec<u8>>> {
+        // SAFETY: a live dumper and a live file; `dump` passes valid buffers.
+        dump(|parts| unsafe { raw::kpi_inet_dump(self.0.as_ptr(), file.as_raw(), parts) })
+    }
+
+    /// Dumps the connections that have been closed.
+    pub fn orphans(&mut self) -> impl Iterator<Item = Result<Socket<Vec<u8>>>> + '_ {
+        let dumper = self.0.as_ptr();
+        // SAFETY: a live dumper.
+        let count = unsafe { raw::kpi_inet_orphans(dumper) };
+        // SAFETY: a live dumper; `dump` passes valid buffers.
+        (0..count).map(move |at| dump(|out| unsafe { raw::kpi_inet_dump_orphan(dumper, at, out) }))
+    }
+}
+
+impl Drop for Dumper<'_> {
+    fn drop(&mut self) {
+        // SAFETY: it is not used again, and cannot have left the thread that made it.
+        unsafe { raw::kpi_inet_dumper_free(self.0.as_ptr()) }
+    }
+}
+
+#[inline(never)]
+fn dump(mut fill: impl FnMut(&mut raw::kpi_inet_parts) -> i32) -> Result<Socket<Vec<u8>>> {
+    let mut options = zeroed_vec(raw::KPI_INET_OPTIONS_MAX as usize)?;
+    let mut parts = raw::kpi_inet_parts::default();
+    for _ in 0..DUMP_TRIES {
+        let mut unread = zeroed_vec(parts.unread.len as usize)?;
+        let mut unsent = zeroed_vec(parts.unsent.len as usize)?;
+        parts.options = bytes(options.as_mut_ptr(), options.len())?;
+        (parts.unread.at, parts.unsent.at) = (unread.as_mut_ptr(), unsent.as_mut_ptr());
+        match Errno::check(fill(&mut parts)) {
+            Err(Errno::ENOSPC) => continue,
+            other => other?,
+        };
+        unread.truncate(parts.unread.len as usize);
+        unsent.truncate(parts.unsent.len as usize);
+        options.truncate(parts.options.len as usize);
+        // SAFETY: the structure has only integers, and no padding.
+        let state = unsafe { mem::transmute::<raw::kpi_inet, [u8; STATE_LEN]>(parts.state) };
+        let (state, options) = (copied_vec(&state)?, copied_vec(&options)?);
+        return Ok(Socket { state, options, unread, unsent });
+    }
+    Err(Errno::EBUSY)
+}
+
+impl FileRef {
+    /// Whether it is a TCP or UDP socket all of whose state a [`Dumper`] gets.
+    pub fn is_movable_socket(&self) -> bool {
+        // SAFETY: a live file.
+        unsafe { raw::kpi_inet_can_move(self.as_raw()) }
+    }
+}
+
+impl Task {
+    /// Whether its job has a process on this node that is not part of its tree.
+    pub fn has_others_in_job(&self) -> bool {
+        // SAFETY: a live task.
+        unsafe { raw::kpi_job_has_others(self.as_raw()) }
+    }
+}

@@ -1,0 +1,7 @@
+//! The transport's UDP socket, proxy sockets, and the addresses of jobs.
+
+pub mod address;
+pub mod interface_filter;
+pub mod socket;
+pub mod socket_pair;
+pub mod udp;

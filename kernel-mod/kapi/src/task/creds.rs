@@ -1,0 +1,97 @@
+//! Identities and rights.
+
+use core::{marker::PhantomData, ptr::NonNull};
+
+use crate::{
+    errno::{Errno, Result},
+    raw,
+    task::current::Own,
+};
+
+/// All of them but the groups, in the numbers of the first user namespace.
+pub use crate::raw::kpi_creds as Creds;
+
+/// What a program may set about itself.
+pub use crate::raw::kpi_attributes as Attributes;
+
+/// Made for the calling task, and not taken on yet.
+///
+/// # Invariants
+/// The pointer owns credentials that nobody else has seen. Only their maker takes them on: they are
+/// a copy of its own where `Creds` says nothing.
+pub struct NewCreds {
+    raw: NonNull<raw::cred>,
+    dumpable: u32,
+    no_new_privs: bool,
+    _of_this_task: PhantomData<*mut ()>,
+}
+
+impl Own {
+    /// Makes credentials. `EPERM` if they are another real user's, `EINVAL` if no task can have
+    /// them.
+    pub fn make_creds(&self, creds: Creds, groups: &[u32]) -> Result<NewCreds> {
+        let groups_count = u32::try_from(groups.len()).map_err(|_| Errno::EINVAL)?;
+        let whole = Creds { groups_count, groups: groups.as_ptr(), ..creds };
+        let mut err = 0;
+        // SAFETY: own context; a whole structure that points to that many groups.
+        let raw = unsafe { raw::kpi_creds_make(&raw const whole, &raw mut err) };
+        match NonNull::new(raw) {
+            Some(raw) => Ok(NewCreds {
+                raw,
+                dumpable: creds.dumpable,
+                no_new_privs: creds.no_new_privs != 0,
+                _of_this_task: PhantomData,
+            }),
+            None => Err(Errno::check(err).err().unwrap_or(Errno::ENOMEM)),
+        }
+    }
+
+    /// Takes them on.
+    pub fn take_on(&self, creds: NewCreds) {
+        let made = core::mem::ManuallyDrop::new(creds);
+        // SAFETY: own context; the value gives its credentials away and is not dropped.
+        unsafe { raw::kpi_creds_commit(made.raw.as_ptr(), made.dumpable, made.no_new_privs) }
+    }
+
+    /// Calls something that accesses files with these credentials. Other tasks do not see them.
+    pub fn with_creds<T>(&self, creds: NewCreds, call: impl FnOnce() -> T) -> T {
+        // SAFETY: own context; `creds` keeps its reference until they have been replaced again.
+        let before = unsafe { raw::kpi_creds_override(creds.raw.as_ptr()) };
+        let result = call();
+        // SAFETY: own context; the task still has its reference to the previous credentials.
+        unsafe { raw::kpi_creds_override(before) };
+        result
+    }
+
+    /// Says whether others with the same rights may look at the task, as `PR_SET_DUMPABLE` has it;
+    /// what it was.
+    pub fn set_dumpable(&self, dumpable: u32) -> u32 {
+        // SAFETY: own context.
+        unsafe { raw::kpi_dumpable_set(dumpable) }
+    }
+
+    /// Gives or takes the right to choose PIDs. Whether that is a change.
+    pub fn may_choose_pids(&self, may: bool) -> Result<bool> {
+        // SAFETY: own context.
+        Errno::check(unsafe { raw::kpi_may_choose_pids(may) }).map(|changed| changed != 0)
+    }
+
+    /// Leaves the sandbox that the process has made for itself, as far as memory allows.
+    pub fn leave_sandbox(&self) {
+        // SAFETY: own context.
+        unsafe { raw::kpi_sandbox_leave() }
+    }
+
+    /// Sets what a program may set about itself.
+    pub fn set_attributes(&self, attributes: &Attributes) {
+        // SAFETY: own context; a whole structure.
+        unsafe { raw::kpi_attributes_set(attributes) }
+    }
+}
+
+impl Drop for NewCreds {
+    fn drop(&mut self) {
+        // SAFETY: the value has a reference.
+        unsafe { raw::kpi_creds_drop(self.raw.as_ptr()) }
+    }
+}

@@ -1,0 +1,101 @@
+//! Being called by a task at its next edge to user mode.
+
+use core::ffi::c_void;
+
+use rust_alloc::{boxed::Box, sync::Arc};
+
+use crate::{
+    alloc::boxed,
+    errno::{Errno, Result},
+    fault_injection, raw,
+    task::{current::Own, Task},
+};
+
+/// What is called in the task's own context. It may wait, killably. The task may be ending.
+pub trait Parked: Send + Sync {
+    /// The call.
+    fn parked(self: Arc<Self>, own: &Own) -> Then;
+
+    /// Called on a worker instead, if the task exits while [`request_outside_vdso`] waits for it.
+    fn missed(self: Arc<Self>) {}
+}
+
+/// What a thread does after the call.
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[must_use]
+pub enum Then {
+    /// It goes to user mode.
+    GoOn,
+    /// It ends, and it alone.
+    End,
+}
+
+type Stored = Arc<dyn Parked>;
+
+/// Has the task call `target` once, at its next edge to user mode; wakes it if it sleeps.
+pub fn request(task: &Task, target: Arc<dyn Parked>) -> Result {
+    add(task, target, false)
+}
+
+/// Like [`request`], but a task that is interrupted in the vDSO first runs on until it has left it.
+pub fn request_outside_vdso(task: &Task, target: Arc<dyn Parked>) -> Result {
+    add(task, target, true)
+}
+
+fn add(task: &Task, target: Arc<dyn Parked>, outside_vdso: bool) -> Result {
+    fault_injection::object()?;
+    let stored: *mut Stored = Box::into_raw(boxed(target)?);
+    // SAFETY: a live task; the box is taken over by `kapi_parked` if this succeeds.
+    let rc = unsafe { raw::kpi_park_request(task.as_raw(), stored.cast(), outside_vdso) };
+    if rc != 0 {
+        // SAFETY: nobody took it over.
+        drop(unsafe { Box::from_raw(stored) });
+    }
+    Errno::check(rc).map(drop)
+}
+
+/// Has a task that sleeps in a call go through our hands once, so that the restart function of that
+/// call becomes known ([`crate::task::current::restarts_known`]). The call goes on undisturbed.
+pub fn look_at(task: &Task) -> Result {
+    // SAFETY: a live task; without data nothing of ours is called.
+    Errno::check(unsafe { raw::kpi_park_request(task.as_raw(), core::ptr::null_mut(), false) })
+        .map(drop)
+}
+
+/// Logs the kernel stack of a task that has not parked in time, at a limited rate.
+pub fn log_late(task: &Task) {
+    // SAFETY: a live task.
+    unsafe { raw::kpi_park_log_late(task.as_raw()) }
+}
+
+/// Calls that were asked for and have not returned.
+pub fn outstanding() -> u64 {
+    // SAFETY: no condition on the caller.
+    unsafe { raw::kpi_park_outstanding() }
+}
+
+/// Waits until no task is inside a call's last instructions; at unload.
+pub fn quiesce() {
+    // SAFETY: no condition on the caller.
+    unsafe { raw::kpi_park_quiesce() }
+}
+
+/// # Safety
+/// `data` is from `request`; the context is the task's own.
+#[no_mangle]
+unsafe extern "C" fn kapi_parked(data: *mut c_void) -> bool {
+    // SAFETY: by the function's contract.
+    let target = unsafe { Box::from_raw(data.cast::<Stored>()) };
+    // SAFETY: by the function's contract.
+    let own = unsafe { Own::new() };
+    target.parked(&own) == Then::End
+}
+
+/// # Safety
+/// `data` is from `request_outside_vdso`, and `kapi_parked` is not called with it.
+#[no_mangle]
+unsafe extern "C" fn kapi_park_missed(data: *mut c_void) {
+    // SAFETY: by the function's contract.
+    let target = unsafe { Box::from_raw(data.cast::<Stored>()) };
+    target.missed();
+}

@@ -1,0 +1,132 @@
+//! Listing the threads and descendants of a process.
+
+use core::ptr::NonNull;
+
+use rust_alloc::vec::Vec;
+
+use crate::{
+    alloc::{collected, default_vec},
+    errno::{Errno, Result},
+    raw,
+    task::{current::Own, PidNs, Task},
+};
+
+/// The other threads, the children and the timers of the calling process.
+pub use crate::raw::kpi_leftovers as Leftovers;
+pub use crate::raw::{
+    KPI_LIFE_ENDING as ENDING, KPI_LIFE_OUTLIVED as OUTLIVED, KPI_LIFE_RUNS as RUNS,
+    KPI_LIFE_VFORKED as VFORKED, KPI_LIFE_ZOMBIE as ZOMBIE,
+};
+
+/// A thread of a process tree.
+pub struct Relative {
+    /// A reference to the thread.
+    pub task: Task,
+    /// Its IDs and its stage of life.
+    pub is: raw::kpi_relative,
+}
+
+impl Task {
+    /// Its threads and those of all that go with it: process by process, parents and first threads
+    /// first. `E2BIG` if they are more than so many.
+    pub fn relatives(&self, count_max: usize) -> Result<Vec<Relative>> {
+        let mut room = 80;
+        loop {
+            let (mut tasks, mut all) = (default_vec::<Option<Self>>(room)?, default_vec(room)?);
+            // SAFETY: a live task; room for that many. An `Option<Task>` is a pointer, and takes
+            // the reference that comes with it.
+            let n = unsafe {
+                raw::kpi_relatives(
+                    self.as_raw(),
+                    tasks.as_mut_ptr().cast(),
+                    all.as_mut_ptr(),
+                    room as u32,
+                )
+            } as usize;
+            if n > count_max {
+                return Err(Errno::E2BIG);
+            }
+            if n <= room {
+                return collected(
+                    tasks
+                        .into_iter()
+                        .flatten()
+                        .zip(all)
+                        .map(|(task, is)| Ok(Relative { task, is })),
+                );
+            }
+            room = 2 * n;
+        }
+    }
+
+    /// A number that is this thread's as long as it is referred to.
+    pub fn identity(&self) -> usize {
+        self.as_raw() as usize
+    }
+
+    /// Whether it is a thread of a process or of one of its descendants.
+    pub fn is_within(&self, head: &Self) -> bool {
+        // SAFETY: live tasks.
+        unsafe { raw::kpi_task_is_within(self.as_raw(), head.as_raw()) }
+    }
+
+    /// Whether it is in a process' tree: below it, or below an orphan that it takes along.
+    pub fn goes_with(&self, head: &Self) -> bool {
+        // SAFETY: live tasks.
+        unsafe { raw::kpi_task_goes_with(self.as_raw(), head.as_raw()) }
+    }
+
+    /// The process that has made it, or has taken it over.
+    pub fn parent(&self) -> Result<Self> {
+        // SAFETY: a live task; the result is a reference.
+        NonNull::new(unsafe { raw::kpi_task_parent(self.as_raw()) }).map(Self).ok_or(Errno::ESRCH)
+    }
+
+    /// Whether its parent is an init.
+    pub fn is_orphan(&self) -> bool {
+        // SAFETY: a live task.
+        unsafe { raw::kpi_task_is_orphan(self.as_raw()) }
+    }
+
+    /// The thread with this number in a namespace.
+    pub fn find_thread(ns: &PidNs, id: u32) -> Result<Self> {
+        // SAFETY: a live namespace; the result is a reference.
+        let found = unsafe { raw::kpi_thread_find(ns.0.as_ptr(), id as i32) };
+        NonNull::new(found).map(Self).ok_or(Errno::ESRCH)
+    }
+
+    /// The thread's own number in the caller's namespace.
+    pub fn id_here(&self) -> i32 {
+        // SAFETY: a live task.
+        unsafe { raw::kpi_thread_id_here(self.as_raw()) }
+    }
+}
+
+impl Own {
+    /// The calling thread.
+    pub fn thread(&self) -> Result<Task> {
+        // SAFETY: own context, so its namespace lives; the result is a reference.
+        let found = unsafe { raw::kpi_thread_find(raw::kpi_ns_current(), self.id() as i32) };
+        NonNull::new(found).map(Task).ok_or(Errno::ESRCH)
+    }
+
+    /// The calling thread's number.
+    pub fn id(&self) -> u32 {
+        // SAFETY: own context.
+        unsafe { raw::kpi_thread_id() }
+    }
+
+    /// When its parent ends, the init gets it, and no subreaper.
+    pub fn pass_subreapers(&self) {
+        // SAFETY: own context.
+        unsafe { raw::kpi_parent_leaves_to_init() }
+    }
+
+    /// What else its process has.
+    pub fn leftovers(&self) -> Leftovers {
+        let mut out = Leftovers::default();
+        // SAFETY: own context; a writable structure.
+        unsafe { raw::kpi_leftovers(&raw mut out) };
+        out
+    }
+}

@@ -1,0 +1,313 @@
+/* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
+/*
+ * The interface between Rust and the C parts of holonfs: the VFS operations on a node (client_*.c),
+ * and their execution at home (server_*.c). Included by kpi.h. The numbers are those of the wire
+ * format, which netproto::msg::tree defines.
+ */
+#ifndef HOLON_KPI_TREE_H
+#define HOLON_KPI_TREE_H
+
+enum kpi_op_code {
+	KPI_OP_ACCESS = 7,
+	KPI_OP_OPEN = 8,
+	KPI_OP_CREATE = 9,
+	KPI_OP_ADOPT = 10,
+	KPI_OP_MAP = 16,
+	KPI_OP_MAKE = 18,
+	KPI_OP_SYMLINK = 19,
+	KPI_OP_LINK = 20,
+	KPI_OP_REMOVE = 21,
+	KPI_OP_RENAME = 22,
+	KPI_OP_TRUNCATE = 23,
+	KPI_OP_CHMOD = 24,
+	KPI_OP_CHOWN = 25,
+	KPI_OP_UTIMES = 26,
+	KPI_OP_READLINK = 27,
+	KPI_OP_GET_XATTR = 28,
+	KPI_OP_SET_XATTR = 29,
+	KPI_OP_REMOVE_XATTR = 30,
+	KPI_OP_STATFS = 31,
+	KPI_OP_SYNC = 32,
+	KPI_OP_ALLOCATE = 33,
+	KPI_OP_SEEK = 34,
+	KPI_OP_LOCK = 35,
+	KPI_OP_FLUSH = 36,
+	KPI_OP_HAS_LOCK = 37,
+	KPI_OP_SYNC_ALL = 38,
+	KPI_OP_WATCH = 39,
+	KPI_OP_PROTECTED = 42,
+};
+
+enum kpi_open_how { KPI_OPEN_PLAIN, KPI_OPEN_EXEC, KPI_OPEN_LATE, KPI_OPEN_STREAM };
+enum kpi_transfer { KPI_TRANSFER_PAGES = 1, KPI_TRANSFER_APPEND = 2, KPI_TRANSFER_SYNC = 4 };
+enum kpi_sync_what { KPI_SYNC_FILE, KPI_SYNC_DATA, KPI_SYNC_FS };
+enum kpi_watch_how { KPI_WATCH_ADD, KPI_WATCH_NARROW };
+enum kpi_protected {
+	KPI_PROTECTED_SYMLINKS,
+	KPI_PROTECTED_REGULAR,
+	KPI_PROTECTED_FIFOS,
+};
+enum kpi_map_when { KPI_MAP_STORE, KPI_MAP_RESTARTS /* the call or store can begin again */ };
+
+enum kpi_lock_flags {
+	KPI_LOCK_TYPE = 3,
+	KPI_LOCK_WHOLE = 4,
+	KPI_LOCK_OF_OPEN = 8,
+	KPI_LOCK_WAIT = 16,
+	KPI_LOCK_TEST = 32,
+};
+
+enum kpi_attr_flags {
+	KPI_ATTR_ACL = 1,
+	KPI_ATTR_NOEXEC = 2,
+	KPI_ATTR_FOREIGN = 4,
+	KPI_ATTR_READABLE = 8,
+	KPI_ATTR_NOSYMFOLLOW = 64,
+	KPI_ATTR_MEMORY = 128,
+};
+
+struct kpi_attr {
+	u64 ino, size, blocks, attributes, attributes_mask, version;
+	s64 seconds[4];
+	u32 nanos[4];
+	u32 mode, nlink, uid, gid, dev, rdev, blksize, mask, flags;
+};
+
+/* The data of answers to KPI_OP_STATFS and KPI_LOCK_TEST. */
+struct kpi_statfs {
+	u64 bsize, frsize, blocks, bfree, bavail, files, ffree, fsid, namelen;
+	u64 type; /* cluster version 8 neither sends it nor has room for it */
+};
+
+struct kpi_lock_found {
+	u64 type, first, last, pid;
+};
+
+/* A call. Texts have no NUL at their ends. One with `out` gives the length of its data. */
+struct kpi_op {
+	u32 code, flags;
+	u64 args[4];
+	u64 other;
+	const u8 *name, *data;
+	u8 *out;
+	size_t name_len, data_len, out_len;
+};
+
+/* Whose rights files are reached with, in the numbers of the first user namespace. */
+struct kpi_caller {
+	u64 caps;
+	u32 uid, gid, umask, groups_count;
+	const u32 *groups;
+};
+
+/* As kpi_alloc(), charged to the caller's memory cgroup (base/alloc.c). */
+void *kpi_alloc_charged(size_t size);
+
+/* Returns false if the kernel was built without SHA-256. */
+#define KPI_DIGEST_LEN 32
+bool kpi_digest(const u8 *data, size_t len, u8 *out);
+
+/* --- away from home --- */
+
+/* A page of the content cache, counted as reclaimable. The allocation does not wait for memory. */
+u8 *kpi_cache_page_new(void);
+void kpi_cache_page_free(u8 *page);
+
+struct super_block;
+struct dir_context;
+
+/* Consecutive dirty pages that travel in one message, and how many are in flight at once. */
+#define KPI_PAGE_RUNS_MAX 16
+struct kpi_page_run {
+	u64 pos;
+	u32 len;
+	s32 error;
+};
+
+int kpi_tree_register(void);
+void kpi_tree_unregister(void);
+/* False for threads of the kernel. The groups last while the task keeps its credentials. */
+bool kpi_tree_caller(struct kpi_caller *out);
+/* These do nothing about a handle that has no inode. */
+void kpi_tree_recalled(struct super_block *sb, u64 handle); /* drops pages, and unused names */
+bool kpi_tree_is_being_read(struct super_block *sb, u64 handle); /* if so, that would wait */
+bool kpi_tree_is_used(struct super_block *sb, u64 handle); /* it, or anything below it */
+void kpi_tree_removed(struct super_block *sb, u64 handle); /* it loses its name */
+/* A reference to the next process, by its address, that has a shared writable mapping; or NULL. */
+struct task_struct *kpi_tree_next_mapper(struct super_block *sb, u64 handle, size_t after);
+void kpi_tree_raise(struct super_block *sb, u64 handle, u32 mask, u32 cookie, const u8 *name,
+		    size_t len);
+/* If no inotify watch here wants this event, asks the home to send only the wanted ones. */
+void kpi_tree_narrow_watch(struct super_block *sb, u64 handle, u32 mask);
+/*
+ * Moves the dentry of a file or directory to the path that it has at home now. `is_only_name` says
+ * that this mount has never found the file by another of its hard links.
+ */
+void kpi_tree_walk(struct super_block *sb, u64 handle, const u8 *path, size_t len,
+		   bool is_only_name);
+void kpi_tree_shrink(struct super_block *sb);
+/* Writes a path of the file within its mount, and returns the length. */
+s64 kpi_tree_path(struct super_block *sb, u64 handle, u8 *out, size_t len);
+/*
+ * Writes back all dirty pages of a mount. NULL stands for the caller's root, before it sends a
+ * message by other means, and also waits for the closes in flight. -EINTR if killed.
+ */
+int kpi_tree_settle(struct super_block *sb);
+void kpi_tree_start_writeback(struct super_block *sb); /* the same, without waiting */
+int kpi_tree_write_back(struct kpi_file *file); /* for one file */
+/* Keeps a superblock active. Fails once its shutdown has begun. Neither sleeps. */
+bool kpi_tree_pin(struct super_block *sb);
+void kpi_tree_unpin(struct super_block *sb);
+void *kpi_tree_open_of(struct kpi_file *file); /* NULL if it is no file of a tree */
+int kpi_tree_adopt(struct kpi_file *root, u64 id, u32 flags, struct kpi_file **out);
+bool kpi_tree_emit(struct dir_context *to, const u8 *name, size_t len, u64 ino, s64 pos, u32 kind);
+
+/* A `node` is what stands behind an inode, an `open` behind an open file. */
+int kapi_tree_mount(const u8 *source, size_t len, void **root);
+void kapi_tree_mounted(void *root, struct super_block *sb); /* NULL: no more */
+/* From any context: */
+void kapi_node_drop(void *node);
+u64 kapi_node_handle(void *node);
+u64 kapi_node_grant(void *node); /* a number that no other grant has; 0: none */
+u64 kapi_node_rights(void *node); /* the same, or one for its mode and owners alone */
+u64 kapi_node_recalls(void *node); /* pages from before it last changed are old */
+bool kapi_node_in_term(void *node);
+u64 kapi_node_stall_ns(void *node); /* writeback without progress for so long is stalled */
+void kapi_node_attr(void *node, struct kpi_attr *out);
+/* May sleep: */
+int kapi_node_renew(void *node);
+int kapi_node_await_closes(void *node); /* of its whole mount */
+u64 kapi_node_next_stored(void *node, u64 after); /* handles of its tree with such mappings */
+s64 kapi_node_call(void *node, const struct kpi_op *op);
+int kapi_node_lookup(void *node, const u8 *name, size_t len, bool automount, void **found);
+int kapi_node_create(void *node, const struct kpi_op *op, void **made, void **open);
+int kapi_node_open(void *node, const struct kpi_op *op, void **open);
+int kapi_node_stream(void *node, const struct kpi_op *op, struct kpi_file **out);
+u64 kapi_node_give_up(void *node); /* how often its handle was got: the caller forgets it */
+/* The runs lie one after the other in `from`. Sets the error of each. */
+void kapi_node_write_pages(void *node, struct kpi_page_run *runs, size_t count,
+			   struct kpi_iter *from);
+void kapi_open_drop(void *open);
+void kapi_open_drop_one_way(void *open); /* does not wait for the home */
+s64 kapi_open_call(void *open, const struct kpi_op *op);
+s64 kapi_open_read(void *open, s64 pos, struct kpi_iter *to, u32 flags);
+s64 kapi_open_write(void *open, s64 *pos, struct kpi_iter *from, u32 flags);
+s64 kapi_open_list(void *open, s64 pos, struct dir_context *to); /* the position to go on at */
+
+/* --- at home --- */
+
+/* A struct path with its references. */
+struct kpi_path {
+	void *opaque[2];
+};
+
+/* A struct kvec. */
+struct kpi_piece {
+	const u8 *data;
+	size_t len;
+};
+
+/* What a job's init has: root, pid namespace, memory cgroup. */
+struct kpi_home;
+struct kpi_home *kpi_home_new(void); /* of the calling task */
+void kpi_home_free(struct kpi_home *home);
+void kpi_home_root(struct kpi_home *home, struct kpi_path *out);
+
+void kpi_machine_root(struct kpi_path *out); /* that of this machine's init process */
+
+void kpi_path_get(const struct kpi_path *path);
+void kpi_path_put(const struct kpi_path *path);
+void kpi_path_of(struct kpi_file *file, struct kpi_path *out);
+/* What tells its mount and its file from all that live beside them. */
+void kpi_path_key(const struct kpi_path *path, size_t *mount_key, size_t *inode_key);
+u32 kpi_path_mode(const struct kpi_path *path);
+s32 kpi_path_writers(const struct kpi_path *path);
+bool kpi_path_is_foreign(const struct kpi_path *path);
+int kpi_path_attr(const struct kpi_path *path, struct kpi_attr *out);
+int kpi_path_access(const struct kpi_path *path, u32 may);
+s64 kpi_path_name(const struct kpi_path *path, u8 *out, size_t len);
+int kpi_path_lookup(const struct kpi_path *dir, const u8 *name, size_t len, bool automount,
+		    struct kpi_path *out);
+/*
+ * KPI_OP_MAKE to KPI_OP_STATFS, KPI_OP_PROTECTED, and KPI_OP_SYNC_ALL for its file system. `other`
+ * may be NULL.
+ */
+s64 kpi_path_call(const struct kpi_path *path, const struct kpi_path *other,
+		  const struct kpi_op *op);
+/* KPI_OP_OPEN and KPI_OP_CREATE. */
+int kpi_home_open(struct kpi_home *home, const struct kpi_path *path, const struct kpi_op *op,
+		  struct kpi_file **out);
+/* For reading, with no look at rights, and unseen by who watches the file. */
+int kpi_home_open_unseen(const struct kpi_path *path, struct kpi_file **out);
+void kpi_home_close(struct kpi_file *file, bool is_program); /* at once, unlike kpi_file_put */
+/* KPI_OP_TRUNCATE, and KPI_OP_SYNC to KPI_OP_HAS_LOCK. */
+s64 kpi_home_call(struct kpi_home *home, struct kpi_file *file, const struct kpi_op *op);
+s64 kpi_home_read(struct kpi_file *file, u8 *out, size_t len, s64 pos);
+s64 kpi_home_write(struct kpi_file *file, const struct kpi_piece *pieces, size_t count, s64 *pos,
+		   u32 flags);
+/* 1 if the directory ended before `take` said false. */
+int kpi_home_list(struct kpi_file *file, s64 *pos, void *arg,
+		  bool (*take)(void *arg, const u8 *name, size_t len, u64 ino, s64 pos, u32 kind));
+
+int kpi_versions_init(void);
+void kpi_versions_exit(void);
+/* The content version of a regular file on which the caller holds a lease; 0 without memory. */
+u64 kpi_path_version(const struct kpi_path *path);
+
+/* A thread with a umask of its own, which SIGKILL interrupts and does not end. */
+struct kpi_worker;
+int kpi_worker_spawn(struct kpi_home *home, u64 view, void *data); /* pins the module */
+void kapi_worker_run(struct kpi_worker *worker, void *data);
+int kpi_worker_become(struct kpi_worker *worker, const struct kpi_caller *caller);
+void kpi_worker_become_opener(struct kpi_worker *worker, struct kpi_file *file);
+void kpi_worker_spare(struct kpi_worker *worker, u64 handle); /* its triggers, in this view */
+/* Declares that the request closes an open file that only the worker's view has ever used. */
+void kpi_worker_close_private(struct kpi_worker *worker);
+/* The files that a request has changed and that some node may still have cached. */
+#define KPI_CHANGED_MAX 8
+struct kpi_changed {
+	u64 files[KPI_CHANGED_MAX]; /* as in struct kpi_trigger_news */
+	u32 count; /* if it exceeds KPI_CHANGED_MAX, any file may have changed */
+};
+/* Restores the worker's own credentials and discards its signals. */
+void kpi_worker_done(struct kpi_worker *worker, struct kpi_changed *out);
+
+/* Fires once when a file changes while it is armed; who changed it calls kapi_trigger_wait. */
+struct kpi_trigger;
+
+/* What is a change to it. One of rights lets a directory's names come and go. */
+enum kpi_trigger_on { KPI_ON_CHANGE, KPI_ON_OPEN, KPI_ON_RIGHTS };
+
+struct kpi_trigger_news {
+	u64 view, handle;
+	u64 file; /* identifies the inode in all views; 0 for mounts */
+	u32 slot;
+	bool pages, moved, events;
+};
+
+int kpi_triggers_init(struct kpi_waitq *fired);
+void kpi_triggers_exit(void);
+/*
+ * With news of `events` it is always armed, and calls kapi_trigger_event for what others change.
+ * Without a path: for the mounts of the caller's namespace, and always armed.
+ */
+struct kpi_trigger *kpi_trigger_new(const struct kpi_path *path, enum kpi_trigger_on on,
+				    const struct kpi_trigger_news *news);
+void kpi_trigger_free(struct kpi_trigger *t); /* after the file of its lease was closed */
+/* Takes a lease, by which it fires before a change. Not while anybody has the file to write. */
+bool kpi_trigger_lease(struct kpi_trigger *t, struct kpi_file *file);
+bool kpi_trigger_arm_if_leased(struct kpi_trigger *t);
+void kpi_trigger_arm(struct kpi_trigger *t, bool pages);
+void kpi_trigger_set_events(struct kpi_trigger *t, u32 mask); /* those that it reports */
+void kpi_trigger_count_writers(struct kpi_trigger *t, s32 change); /* those of its own view */
+bool kpi_triggers_any(void);
+bool kpi_triggers_next(struct kpi_trigger_news *out);
+void kpi_triggers_settled(void); /* nobody need wait for those that were taken so far */
+/* Stores through mappings tell nobody: fires for files that have such, if any is to be polled. */
+bool kpi_triggers_need_poll(void);
+void kpi_triggers_poll(void);
+void kapi_trigger_event(u32 slot, u64 view, u64 handle, u32 mask, u32 cookie, const u8 *name,
+			size_t len);
+void kapi_trigger_wait(u64 file);
+
+#endif

@@ -1,0 +1,66 @@
+// SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
+/* Support for the two sources of pages other than the home: the content cache and local copies. */
+#include <crypto/sha2.h>
+#include <linux/fs_struct.h>
+#include <linux/mm.h>
+#include <linux/pid_namespace.h>
+#include <linux/sched/task.h>
+#include <linux/vmstat.h>
+
+#include "internal.h"
+
+static_assert(KPI_DIGEST_LEN == SHA256_DIGEST_SIZE);
+
+u8 *kpi_cache_page_new(void)
+{
+	struct page *page = alloc_page(GFP_NOWAIT | __GFP_NOMEMALLOC);
+
+	if (!page)
+		return NULL;
+	/* MemAvailable includes this counter, so the cache does not make the node look full. */
+	mod_node_page_state(page_pgdat(page), NR_KERNEL_MISC_RECLAIMABLE, 1);
+	return page_address(page);
+}
+
+void kpi_cache_page_free(u8 *address)
+{
+	struct page *page = virt_to_page(address);
+
+	mod_node_page_state(page_pgdat(page), NR_KERNEL_MISC_RECLAIMABLE, -1);
+	__free_page(page);
+}
+
+bool kpi_digest(const u8 *data, size_t len, u8 *out)
+{
+	if (!IS_ENABLED(CONFIG_CRYPTO_LIB_SHA256))
+		return false;
+	sha256(data, len, out);
+	return true;
+}
+
+/* A kernel thread's own root need not be the machine's. */
+void kpi_machine_root(struct kpi_path *out)
+{
+	struct task_struct *init;
+
+	guard(rcu)();
+	init = READ_ONCE(init_pid_ns.child_reaper);
+	task_lock(init);
+	get_fs_root(init->fs ?: current->fs, (struct path *)out);
+	task_unlock(init);
+}
+
+s64 kpi_tree_path(struct super_block *sb, u64 handle, u8 *out, size_t len)
+{
+	struct inode *inode = tree_ifind(sb, handle);
+	struct dentry *dentry = inode ? d_find_alias(inode) : NULL;
+	char *path = dentry ? dentry_path_raw(dentry, out, len) : ERR_PTR(-ENOENT);
+
+	dput(dentry);
+	iput(inode);
+	if (IS_ERR(path))
+		return PTR_ERR(path);
+	len = strlen(path);
+	memmove(out, path, len);
+	return len;
+}

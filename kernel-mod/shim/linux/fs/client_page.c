@@ -1,0 +1,351 @@
+// SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
+/* The page cache of holonfs: reading pages, invalidating them, and mapping them. */
+#include <asm/syscall.h>
+#include <linux/bvec.h>
+#include <linux/compat.h>
+#include <linux/mm.h>
+#include <linux/mman.h>
+#include <linux/pagemap.h>
+#include <linux/wait_bit.h>
+
+#include "internal.h"
+
+/*
+ * How long an invalidation lets reads in flight finish, so that a busy writer starves no reader.
+ * On a slow link that is not enough, so the time doubles whenever a read has to be repeated.
+ */
+#define TREE_READ_GRACE (HZ / 10)
+#define TREE_GRACE_DOUBLINGS_MAX 4u
+
+/*
+ * Fills and unlocks consecutive pages. A page beyond the end of the file does not become uptodate.
+ *
+ * An invalidation skips pages that are being read, since the read may hang. If one has run
+ * meanwhile, the data may predate the change. A single page is then read again, and
+ * readahead fails.
+ */
+static int tree_fill(struct file *file, struct bio_vec *pages, unsigned int count)
+{
+	struct folio *first = page_folio(pages->bv_page);
+	struct tree_inode *ti = TREE_I(first->mapping->host);
+	struct iov_iter to;
+	u64 invalidations;
+	s64 got = -EIO;
+	bool is_old;
+
+	atomic_inc(&ti->reads);
+	spin_lock(&ti->inode.i_lock);
+	do {
+		invalidations = ti->invalidations;
+		spin_unlock(&ti->inode.i_lock);
+		iov_iter_bvec(&to, ITER_DEST, pages, count, count * PAGE_SIZE);
+		if (file)
+			got = kapi_open_read(file->private_data, folio_pos(first),
+					     (struct kpi_iter *)&to, KPI_TRANSFER_PAGES);
+		iov_iter_zero(iov_iter_count(&to), &to);
+		spin_lock(&ti->inode.i_lock);
+		is_old = got >= 0 && invalidations != ti->invalidations;
+		ti->rereads = is_old ? min(ti->rereads + 1, TREE_GRACE_DOUBLINGS_MAX) : 0;
+	} while (is_old && count == 1);
+	if (is_old)
+		got = -EAGAIN;
+	for (unsigned int i = 0; i < count; i++)
+		folio_end_read(page_folio(pages[i].bv_page), got > (s64)(i * PAGE_SIZE));
+	if (atomic_dec_and_test(&ti->reads))
+		wake_up_var(&ti->reads);
+	spin_unlock(&ti->inode.i_lock);
+	return min(got, 0);
+}
+
+static int tree_read_folio(struct file *file, struct folio *folio)
+{
+	struct bio_vec page;
+
+	bvec_set_folio(&page, folio, PAGE_SIZE, 0);
+	return tree_fill(file, &page, 1);
+}
+
+static void tree_readahead(struct readahead_control *ahead)
+{
+	unsigned int count = readahead_count(ahead);
+	struct bio_vec *pages __free(kfree) =
+		kmalloc_array(count, sizeof(*pages), GFP_KERNEL | __GFP_NOWARN);
+
+	if (!pages || !count)
+		return;
+	for (unsigned int i = 0; i < count; i++)
+		bvec_set_folio(&pages[i], readahead_folio(ahead), PAGE_SIZE, 0);
+	tree_fill(ahead->file, pages, count);
+}
+
+/*
+ * Migration puts the new folio into the cache before it copies the flags. An invalidation would
+ * take it for one that is being read, and skip it.
+ */
+static int tree_migrate_folio(struct address_space *mapping, struct folio *to, struct folio *from,
+			      enum migrate_mode mode)
+{
+	int rc;
+
+	if (folio_test_uptodate(from))
+		folio_mark_uptodate(to);
+	rc = filemap_migrate_folio(mapping, to, from, mode);
+	if (rc)
+		folio_clear_uptodate(to);
+	return rc;
+}
+
+const struct address_space_operations tree_aops = {
+	.read_folio = tree_read_folio,
+	.readahead = tree_readahead,
+	.writepages = tree_writepages,
+	.dirty_folio = filemap_dirty_folio,
+	.migrate_folio = tree_migrate_folio,
+};
+
+static bool tree_has_old_pages(struct inode *inode)
+{
+	return smp_load_acquire(&TREE_I(inode)->recalls) < kapi_node_recalls(tree_node(inode));
+}
+
+/*
+ * Removes the clean, uptodate pages, and returns whether no uptodate page is left. Unlike
+ * invalidate_inode_pages2() it never waits for the home: no uptodate folio is locked that long.
+ */
+static bool tree_drop_clean_pages(struct address_space *mapping)
+{
+	struct folio_batch found;
+	bool is_complete = true;
+	struct folio *folio;
+	pgoff_t index = 0;
+
+	if (mapping_mapped(mapping))
+		unmap_mapping_range(mapping, 0, 0, false);
+	folio_batch_init(&found);
+	while (filemap_get_folios(mapping, &index, ULONG_MAX, &found)) {
+		while ((folio = folio_batch_next(&found))) {
+			if (!folio_test_uptodate(folio))
+				continue;
+			folio_lock(folio);
+			/* A folio without the mapping may have been replaced by migration. */
+			if (folio->mapping != mapping || folio_test_writeback(folio) ||
+			    folio_test_dirty(folio))
+				is_complete = false;
+			else
+				generic_error_remove_folio(mapping, folio);
+			folio_unlock(folio);
+		}
+		folio_batch_release(&found);
+		cond_resched();
+	}
+	return is_complete;
+}
+
+/*
+ * Writes back and drops all pages from before the last recall. Every path into the page cache calls
+ * this first, so no page becomes dirty or is newly read while it runs. Fails only with -EINTR.
+ */
+int tree_drop_old_pages(struct inode *inode)
+{
+	struct tree_inode *ti = TREE_I(inode);
+	u64 recalls = kapi_node_recalls(ti->node);
+	int rc;
+
+	if (smp_load_acquire(&ti->recalls) >= recalls)
+		return 0;
+	wait_var_event_timeout(&ti->reads, !atomic_read(&ti->reads),
+			       TREE_READ_GRACE << READ_ONCE(ti->rereads));
+	scoped_guard(spinlock, &inode->i_lock)
+		ti->invalidations++;
+	/* Once another thread has finished the same job, pages may be dirtied again. */
+	while (smp_load_acquire(&ti->recalls) < recalls &&
+	       !tree_drop_clean_pages(inode->i_mapping)) {
+		rc = tree_write_back(inode);
+		if (rc)
+			return rc;
+	}
+	scoped_guard(spinlock, &inode->i_lock)
+		smp_store_release(&ti->recalls, max(ti->recalls, recalls));
+	return 0;
+}
+
+bool kpi_tree_is_being_read(struct super_block *sb, u64 handle)
+{
+	struct inode *inode = tree_ifind(sb, handle);
+	bool is_being_read = inode && atomic_read(&TREE_I(inode)->reads);
+
+	iput(inode);
+	return is_being_read;
+}
+
+void kpi_tree_recalled(struct super_block *sb, u64 handle)
+{
+	struct inode *inode = tree_ifind(sb, handle);
+
+	if (!inode)
+		return;
+	tree_drop_old_pages(inode);
+	d_prune_aliases(inode);
+	iput(inode);
+}
+
+struct task_struct *kpi_tree_next_mapper(struct super_block *sb, u64 handle, size_t after)
+{
+	struct inode *inode = tree_ifind(sb, handle);
+	struct task_struct *next = NULL;
+	struct rb_node *at;
+
+	if (!inode)
+		return NULL;
+	i_mmap_lock_read(inode->i_mapping);
+	rcu_read_lock();
+	for (at = rb_first_cached(&inode->i_mapping->i_mmap); at; at = rb_next(at)) {
+		struct vm_area_struct *vma = rb_entry(at, struct vm_area_struct, shared.rb);
+		struct task_struct *task = rcu_dereference(vma->vm_mm->owner);
+
+		if (!task || (~vma->vm_flags & (VM_SHARED | VM_WRITE)))
+			continue;
+		/* A child has mappings before its number, and is freed if the fork fails. */
+		if (pid_task(READ_ONCE(task->thread_pid), PIDTYPE_PID) != task)
+			continue;
+		task = READ_ONCE(task->group_leader);
+		if ((size_t)task > after && (!next || task < next))
+			next = task;
+	}
+	if (next)
+		get_task_struct(next);
+	rcu_read_unlock();
+	i_mmap_unlock_read(inode->i_mapping);
+	iput(inode);
+	return next;
+}
+
+static int tree_may_store(struct file *file, enum kpi_map_when when)
+{
+	struct kpi_op op = { .code = KPI_OP_MAP, .flags = when };
+
+	return kapi_open_call(file->private_data, &op);
+}
+
+static bool tree_has_page(struct inode *inode, pgoff_t index)
+{
+	return index < DIV_ROUND_UP_ULL(i_size_read(inode), PAGE_SIZE);
+}
+
+static vm_fault_t tree_fault(struct vm_fault *vmf)
+{
+	struct inode *inode = file_inode(vmf->vma->vm_file);
+	vm_fault_t result;
+
+	/* kpi_mm_unshare() needs a private page, but not the file's data in it. */
+	if (vmf->cow_page && READ_ONCE(vmf->vma->vm_private_data) == current &&
+	    tree_has_page(inode, vmf->pgoff)) {
+		vmf->page = alloc_page(GFP_KERNEL | __GFP_ZERO);
+		return vmf->page ? 0 : VM_FAULT_OOM;
+	}
+	if (tree_drop_old_pages(inode))
+		return VM_FAULT_SIGBUS;
+	result = filemap_fault(vmf);
+	/* The size may have been old. */
+	if (result == VM_FAULT_SIGBUS && !tree_refresh(inode) && tree_has_page(inode, vmf->pgoff))
+		return filemap_fault(vmf);
+	return result;
+}
+
+/* This must not sleep, so old pages are left to tree_fault(). */
+static vm_fault_t tree_map_pages(struct vm_fault *vmf, pgoff_t first, pgoff_t last)
+{
+	if (tree_has_old_pages(file_inode(vmf->vma->vm_file)))
+		return 0;
+	return filemap_map_pages(vmf, first, last);
+}
+
+/* No system call stores for it. The fault's flags would tell, but page_mkwrite gets others. */
+static bool tree_is_own_store(void)
+{
+	return !(current->flags & (PF_KTHREAD | PF_USER_WORKER | PF_EXITING)) &&
+	       syscall_get_nr(current, current_pt_regs()) == -1;
+}
+
+static vm_fault_t tree_page_mkwrite(struct vm_fault *vmf)
+{
+	struct file *file = vmf->vma->vm_file;
+	struct inode *inode = file_inode(file);
+	vm_fault_t result = VM_FAULT_SIGBUS;
+	int rc;
+
+	/* A write may need the address space, which we hold: the store is tried again. */
+	if (!inode_trylock_shared(inode)) {
+		schedule_timeout_killable(1);
+		return VM_FAULT_NOPAGE;
+	}
+	rc = tree_may_store(file, tree_is_own_store() ? KPI_MAP_RESTARTS : KPI_MAP_STORE);
+	/* An old page would go home whole, over what was written there. */
+	if (!rc && !tree_drop_old_pages(inode))
+		result = filemap_page_mkwrite(vmf);
+	else if (rc == -ERESTARTNOINTR)
+		result = VM_FAULT_NOPAGE;
+	inode_unlock_shared(inode);
+	return result;
+}
+
+static void tree_close_mapping(struct vm_area_struct *vma)
+{
+	struct inode *inode = file_inode(vma->vm_file);
+
+	/*
+	 * All users of shared memory are on this node, and the last one to unmap it writes it back.
+	 * A server would otherwise send its dirty pages home whenever one of its children exits.
+	 */
+	if (!(current->flags & PF_EXITING) || !(TREE_I(inode)->flags & KPI_ATTR_MEMORY) ||
+	    !mapping_writably_mapped(inode->i_mapping))
+		tree_write_back(inode);
+}
+
+static const struct vm_operations_struct tree_private_ops = {
+	.fault = tree_fault,
+	.map_pages = tree_map_pages,
+};
+
+static const struct vm_operations_struct tree_shared_ops = {
+	.fault = tree_fault,
+	.map_pages = tree_map_pages,
+	.page_mkwrite = tree_page_mkwrite,
+	.close = tree_close_mapping,
+};
+
+/* MAP_FIXED has unmapped its range by now, and another thread could get it before the restart. */
+static bool tree_can_restart(void)
+{
+	struct pt_regs *regs = current_pt_regs();
+	unsigned long args[6];
+
+	if ((current->flags & (PF_KTHREAD | PF_USER_WORKER)) || in_compat_syscall() ||
+	    syscall_get_nr(current, regs) != __NR_mmap)
+		return false;
+	syscall_get_arguments(current, regs, args);
+	return !(args[3] & MAP_FIXED);
+}
+
+int tree_mmap(struct file *file, struct vm_area_struct *vma)
+{
+	struct inode *inode = file_inode(file);
+	bool is_shared = vma->vm_flags & VM_SHARED;
+	struct kpi_attr attr;
+	int rc = 0;
+
+	/* do_mmap() checks this on the inode, which does not carry the flag here. */
+	kapi_node_attr(tree_node(inode), &attr);
+	if (is_shared && (attr.attributes & STATX_ATTR_APPEND))
+		return -EACCES;
+	if (TREE_I(inode)->flags & KPI_ATTR_NOEXEC) {
+		if (vma->vm_flags & VM_EXEC)
+			return -EPERM;
+		vm_flags_clear(vma, VM_MAYEXEC);
+	}
+	/* A restore maps its files in exec, while the source may still store. It asks later. */
+	if (is_shared && (vma->vm_flags & VM_WRITE) && !current->in_execve)
+		rc = tree_may_store(file, tree_can_restart() ? KPI_MAP_RESTARTS : KPI_MAP_STORE);
+	vma->vm_ops = is_shared ? &tree_shared_ops : &tree_private_ops;
+	return rc ?: tree_drop_old_pages(inode);
+}

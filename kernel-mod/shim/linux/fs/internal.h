@@ -1,0 +1,159 @@
+/* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
+/* What the client_*.c and server_*.c files of this directory share. */
+#ifndef HOLON_TREE_SHIM_H
+#define HOLON_TREE_SHIM_H
+
+#include <linux/fs.h>
+#include <linux/major.h>
+#include <linux/sched/signal.h>
+#include <linux/workqueue.h>
+
+#include "kpi.h"
+
+#define TREE_MAGIC 0x484f4c54
+#define TREE_OWN_TTY MKDEV(TTYAUX_MAJOR, 0)
+#define TREE_PTMX MKDEV(TTYAUX_MAJOR, 2)
+#define TREE_CHANGES \
+	(FS_MODIFY | FS_ATTRIB | FS_CLOSE_WRITE | FS_CREATE | FS_DELETE | FS_MOVE | FS_MOVE_SELF)
+/* Pages in a message, and how many are asked for at once. */
+#define TREE_PIECE_PAGES 15
+#define TREE_AHEAD_PAGES (4 * TREE_PIECE_PAGES)
+
+struct tree_super {
+	struct super_block *sb;
+	struct workqueue_struct *writers; /* its own, so that a hung disk blocks no other job */
+	struct work_struct last_unpin;
+};
+
+struct tree_inode {
+	struct inode inode;
+	void *node;
+	u64 grant; /* under which the inode last got its attributes */
+	u64 recalls; /* the count of recalls when its pages were last invalidated */
+	u64 named_at; /* the count of recalls when its name was last confirmed */
+	u32 flags; /* KPI_ATTR_* */
+	bool is_new; /* this mount has created it */
+	atomic_t watching; /* inotify_add_watch() calls in progress */
+	struct task_struct *mover; /* is looking up its new name, in kpi_tree_walk() */
+	atomic_t reads; /* requests for pages that are in flight */
+	u64 invalidations; /* under i_lock */
+	unsigned int rereads; /* in a row, because of invalidations; under i_lock */
+	/* Writeback, under i_lock. A pass writes all pages that were dirty when it began. */
+	struct work_struct writeback;
+	u64 passes_wanted, passes_done;
+	unsigned long progress_at; /* in jiffies */
+	struct list_head closing; /* opens to drop after the next pass */
+};
+
+static inline struct tree_inode *TREE_I(const struct inode *inode)
+{
+	return container_of(inode, struct tree_inode, inode);
+}
+
+static inline void *tree_node(const struct inode *inode)
+{
+	return TREE_I(inode)->node;
+}
+
+static inline bool tree_is(const struct super_block *sb)
+{
+	return sb->s_magic == TREE_MAGIC;
+}
+
+static inline struct tree_super *TREE_SB(const struct super_block *sb)
+{
+	return sb->s_fs_info;
+}
+
+/* An exiting task has dequeued its SIGKILL and cannot be sent another, so no wait would notice. */
+static inline bool tree_is_killed(void)
+{
+	if (current->flags & PF_EXITING)
+		return current->signal->group_exit_code & 0x7f;
+	return fatal_signal_pending(current);
+}
+
+extern const struct dentry_operations tree_dentry_ops;
+extern const struct inode_operations tree_dir_iops, tree_file_iops, tree_link_iops;
+extern const struct file_operations tree_dir_fops, tree_file_fops, tree_stream_fops;
+extern const struct address_space_operations tree_aops;
+extern const struct xattr_handler *const tree_xattr_handlers[];
+
+struct inode *tree_iget(struct super_block *sb, void *node);
+struct inode *tree_ifind(struct super_block *sb, u64 handle);
+void tree_take_attr(struct inode *inode);
+s64 tree_grant(struct inode *inode, bool may_wait);
+s64 tree_rights(struct inode *inode, bool may_wait);
+s64 tree_call(struct inode *inode, struct file *file, const struct kpi_op *op);
+u64 tree_home_fs_type(struct inode *inode); /* its magic number, or 0 if that is unknown */
+s64 tree_change(struct inode *inode, struct file *file, const struct kpi_op *op);
+int tree_refresh(struct inode *inode);
+int tree_finish_open(struct file *file, struct dentry *dentry, void *open);
+int tree_drop_old_pages(struct inode *inode);
+bool tree_pin_inode(struct inode *inode);
+void tree_unpin_inode(struct inode *inode);
+bool tree_is_renaming(void);
+bool tree_skips_target(const struct dentry *dentry, unsigned int flags);
+bool tree_drops_target(const struct dentry *dentry, unsigned int flags);
+void tree_confirm_name(struct inode *inode);
+bool tree_expects_rename(struct inode *inode);
+bool tree_assume_valid(struct inode *dir, struct dentry *dentry, unsigned int flags);
+u64 tree_assumed(const struct dentry *dentry);
+int tree_await_closes(struct super_block *sb);
+bool tree_is_watching(int mask);
+int tree_watch(struct inode *inode);
+void tree_writeback_init_inode(struct tree_inode *ti);
+int tree_writepages(struct address_space *mapping, struct writeback_control *control);
+int tree_write_back(struct inode *inode);
+int tree_settle_for_change(struct inode *inode);
+void tree_close_after_writeback(struct inode *inode, void *open);
+int tree_mmap(struct file *file, struct vm_area_struct *vma);
+u32 tree_locks(struct file *file, struct task_struct *task); /* KPI_LOCKS_* */
+u32 holon_lock_process(struct task_struct *task); /* its PID in its job, or 0 outside of jobs */
+
+int tree_permission(struct mnt_idmap *idmap, struct inode *inode, int mask);
+int tree_getattr(struct mnt_idmap *idmap, const struct path *path, struct kstat *stat, u32 mask,
+		 unsigned int flags);
+int tree_setattr(struct mnt_idmap *idmap, struct dentry *dentry, struct iattr *attr);
+ssize_t tree_listxattr(struct dentry *dentry, char *out, size_t len);
+struct posix_acl *tree_no_acl(struct inode *inode, int type, bool rcu);
+struct posix_acl *tree_get_acl(struct mnt_idmap *idmap, struct dentry *dentry, int type);
+int tree_set_acl(struct mnt_idmap *idmap, struct dentry *dentry, struct posix_acl *acl, int type);
+
+struct kpi_home {
+	struct path root;
+	struct pid_namespace *pids;
+	struct mem_cgroup *memcg;
+	struct cgroup_subsys_state *io; /* NULL without the I/O controller */
+};
+
+struct kpi_worker {
+	void *data;
+	const struct path *root; /* the job's, valid during kapi_worker_run() */
+	struct mem_cgroup *memcg;
+	struct cgroup_subsys_state *io;
+	struct user_struct *user; /* of the last caller other than root */
+	struct completion *begun;
+	int *error;
+	const struct cred *last; /* kept, for the next caller is mostly the same */
+	const struct cred *opener;
+	u64 view, spared;
+	bool closes_private; /* see kpi_worker_close_private() */
+	struct kpi_changed changed;
+};
+
+/* Credentials for a remote caller. `*user` caches a reference that the caller has to free. */
+const struct cred *holon_creds_for(const struct kpi_caller *caller, struct user_struct **user);
+bool holon_creds_are_of(const struct cred *cred, const struct kpi_caller *caller);
+
+struct kpi_worker *home_worker(void); /* NULL if the calling task is none */
+
+struct fsnotify_group;
+void home_put_group(struct fsnotify_group *group);
+
+static inline const struct path *home_path(const struct kpi_path *path)
+{
+	return (const struct path *)path;
+}
+
+#endif

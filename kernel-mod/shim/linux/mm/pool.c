@@ -1,0 +1,291 @@
+// SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
+/*
+ * The pool of device-private pages.  Chunks are added and never given back
+ * before the module goes.  A frame's tag is kept beside the chunk's map and is
+ * written before the page gets its first reference, so that whoever got hold
+ * of a page by its frame number can tell whether it is still the one meant.  A
+ * huge page's frames have a tag each from the start: a split changes none.
+ */
+#include <linux/bitmap.h>
+#include <linux/swap.h>
+#include <linux/xarray.h>
+/* Not before swap.h: it uses what that defines. */
+#include <linux/leafops.h>
+
+#include "pool.h"
+#include "internal.h"
+
+/* What a chunk has free: a whole huge page, as far as is known, or single pages, or none. */
+enum { WHOLE, SOME, NONE };
+
+static struct list_head chunks[] = {
+	LIST_HEAD_INIT(chunks[WHOLE]),
+	LIST_HEAD_INIT(chunks[SOME]),
+	LIST_HEAD_INIT(chunks[NONE]),
+};
+static struct kpi_pool_stat pool;
+static DEFINE_SPINLOCK(pool_lock);	/* all of that, and the chunks' maps */
+static DEFINE_XARRAY(sections);		/* of memory: the chunk that has each */
+static int owner;
+
+void *holon_pool_owner(void)
+{
+	return &owner;
+}
+
+static u64 *tag_of(struct holon_chunk *chunk, unsigned long pfn)
+{
+	return &chunk->tags[pfn - chunk->first];
+}
+
+static struct holon_chunk *chunk_of(const struct page *page)
+{
+	return container_of(page_pgmap(page), struct holon_chunk, pgmap);
+}
+
+u64 holon_pool_tag(const struct page *page)
+{
+	return READ_ONCE(*tag_of(chunk_of(page), page_to_pfn(page)));
+}
+
+static u64 leaf_tag(softleaf_t entry)
+{
+	if (!softleaf_is_device_private(entry) ||
+	    page_pgmap(softleaf_to_page(entry))->owner != holon_pool_owner())
+		return 0;
+	return holon_pool_tag(softleaf_to_page(entry));
+}
+
+u64 holon_pte_tag(pte_t pte)
+{
+	return pte_none(pte) || pte_present(pte) ? 0 : leaf_tag(softleaf_from_pte(pte));
+}
+
+u64 holon_pmd_tag(pmd_t pmd)
+{
+	return pmd_is_device_private_entry(pmd) ? leaf_tag(softleaf_from_pmd(pmd)) : 0;
+}
+
+/* Under pool_lock. */
+static void chunk_has(struct holon_chunk *chunk, u32 free)
+{
+	if (chunk->free == free)
+		return;
+	chunk->free = free;
+	list_move_tail(&chunk->link, &chunks[free]);
+}
+
+/* Under pool_lock: is the huge page free that this page would be of? */
+static bool is_whole(const struct holon_chunk *chunk, unsigned long bit)
+{
+	unsigned long first = round_down(bit, HOLON_HUGE);
+
+	return find_next_bit(chunk->map, first + HOLON_HUGE, first) == first + HOLON_HUGE;
+}
+
+static void pool_free(struct folio *folio)
+{
+	struct holon_chunk *chunk = chunk_of(&folio->page);
+	unsigned long bit = folio_pfn(folio) - chunk->first;
+	unsigned long pages = folio_nr_pages(folio);
+	u64 tag = holon_pool_tag(&folio->page);
+	unsigned long flags, i;
+
+	for (i = 0; i < pages; i++)
+		WRITE_ONCE(chunk->tags[bit + i], 0);
+	spin_lock_irqsave(&pool_lock, flags);
+	bitmap_clear(chunk->map, bit, pages);
+	chunk->hint = min(chunk->hint, bit);
+	chunk->used -= pages;
+	pool.used -= pages;
+	if (is_whole(chunk, bit))
+		chunk_has(chunk, WHOLE);
+	else if (chunk->free == NONE)
+		chunk_has(chunk, SOME);
+	spin_unlock_irqrestore(&pool_lock, flags);
+	kapi_mm_pages_freed(tag, pages);
+}
+
+const struct dev_pagemap_ops holon_pool_ops = {
+	.folio_free = pool_free,
+	.migrate_to_ram = holon_mm_fault,
+};
+
+/* Under pool_lock: `pages` from `bit` on are in use now.  Their first frame. */
+static unsigned long chunk_use(struct holon_chunk *chunk, unsigned long bit, unsigned long pages)
+{
+	bitmap_set(chunk->map, bit, pages);
+	chunk->used += pages;
+	pool.used += pages;
+	if (chunk->used == chunk->pages)
+		chunk_has(chunk, NONE);
+	return chunk->first + bit;
+}
+
+/*
+ * Under pool_lock: the first free frame of a chunk that has one.  Chunks that have no huge
+ * page free go first.
+ */
+static unsigned long take_one(struct holon_chunk **chunk)
+{
+	struct holon_chunk *from;
+	unsigned long bit;
+
+	from = list_first_entry_or_null(&chunks[SOME], struct holon_chunk, link) ?:
+	       list_first_entry_or_null(&chunks[WHOLE], struct holon_chunk, link);
+	*chunk = from;
+	if (!from)
+		return 0;
+	bit = find_next_zero_bit(from->map, from->pages, from->hint);
+	from->hint = bit + 1;
+	return chunk_use(from, bit, 1);
+}
+
+/*
+ * As that, the first of a huge page's.  From the end, so that single pages, which
+ * come from the start, leave whole ones for long.
+ */
+static unsigned long take_huge(struct holon_chunk **chunk)
+{
+	struct holon_chunk *from;
+	unsigned long bit;
+
+	while ((from = list_first_entry_or_null(&chunks[WHOLE], struct holon_chunk, link))) {
+		*chunk = from;
+		for (bit = from->pages; bit >= HOLON_HUGE;) {
+			bit -= HOLON_HUGE;
+			if (is_whole(from, bit))
+				return chunk_use(from, bit, HOLON_HUGE);
+		}
+		/* Single pages were taken of all.  It has one again when that is given back. */
+		chunk_has(from, SOME);
+	}
+	return 0;
+}
+
+static struct holon_chunk *pool_take(unsigned long (*take)(struct holon_chunk **),
+				     unsigned long *pfn)
+{
+	struct holon_chunk *chunk = NULL;
+	unsigned long flags;
+
+	spin_lock_irqsave(&pool_lock, flags);
+	*pfn = take(&chunk);
+	spin_unlock_irqrestore(&pool_lock, flags);
+	return *pfn ? chunk : NULL;
+}
+
+struct page *holon_pool_take(u64 tag)
+{
+	struct holon_chunk *chunk;
+	struct page *page;
+	unsigned long pfn;
+
+	chunk = pool_take(take_one, &pfn);
+	if (!chunk)
+		return NULL;
+	page = pfn_to_page(pfn);
+	WRITE_ONCE(*tag_of(chunk, pfn), tag);
+	zone_device_page_init(page, &chunk->pgmap, 0);
+	return page;
+}
+
+struct page *holon_pool_take_huge(u64 tag)
+{
+	struct holon_chunk *chunk;
+	unsigned long pfn, i;
+
+	if (!thp_migration_supported())
+		return NULL;
+	chunk = pool_take(take_huge, &pfn);
+	if (!chunk)
+		return NULL;
+	for (i = 0; i < HOLON_HUGE; i++)
+		WRITE_ONCE(*tag_of(chunk, pfn + i), tag + i);
+	zone_device_folio_init(page_folio(pfn_to_page(pfn)), &chunk->pgmap, HOLON_HUGE_ORDER);
+	return pfn_to_page(pfn);
+}
+
+void holon_pool_forget(struct page *page)
+{
+	WRITE_ONCE(*tag_of(chunk_of(page), page_to_pfn(page)), 0);
+}
+
+/* The chunk of a frame, NULL if the pool has no such frame. */
+static struct holon_chunk *chunk_at(unsigned long pfn)
+{
+	struct holon_chunk *chunk = xa_load(&sections, pfn_to_section_nr(pfn));
+
+	return chunk && pfn - chunk->first < chunk->pages ? chunk : NULL;
+}
+
+int holon_pool_add(struct holon_chunk *chunk)
+{
+	unsigned long first = pfn_to_section_nr(chunk->first), flags;
+	unsigned long last = pfn_to_section_nr(chunk->first + chunk->pages - 1), at;
+
+	for (at = first; at <= last; at++) {
+		if (!xa_err(xa_store(&sections, at, chunk, GFP_KERNEL)))
+			continue;
+		while (at-- > first)
+			xa_erase(&sections, at);
+		return -ENOMEM;
+	}
+	spin_lock_irqsave(&pool_lock, flags);
+	list_add_tail(&chunk->link, &chunks[WHOLE]);
+	pool.chunks++;
+	pool.pages += chunk->pages;
+	spin_unlock_irqrestore(&pool_lock, flags);
+	return 0;
+}
+
+struct holon_chunk *holon_pool_remove(void)
+{
+	struct holon_chunk *chunk;
+	int i;
+
+	for (i = 0; i < ARRAY_SIZE(chunks); i++) {
+		chunk = list_first_entry_or_null(&chunks[i], struct holon_chunk, link);
+		if (!chunk)
+			continue;
+		list_del(&chunk->link);
+		return chunk;
+	}
+	xa_destroy(&sections);
+	return NULL;
+}
+
+bool holon_pool_has(unsigned long pfn)
+{
+	return chunk_at(pfn) != NULL;
+}
+
+u64 kpi_frame_tag(u64 pfn)
+{
+	struct holon_chunk *chunk = chunk_at(pfn);
+
+	return chunk ? READ_ONCE(*tag_of(chunk, pfn)) : 0;
+}
+
+u32 kpi_frame_huge(u64 pfn)
+{
+	struct folio *folio;
+
+	if (!IS_ALIGNED(pfn, HOLON_HUGE) || !holon_pool_has(pfn))
+		return KPI_FRAME_SINGLE;
+	/* Nobody keeps the page: who acts on the answer looks again. */
+	folio = (struct folio *)pfn_to_page(pfn);
+	if (!folio_test_large(folio) || !folio_ref_count(folio))
+		return KPI_FRAME_SINGLE;
+	return folio_mapcount(folio) == folio_entire_mapcount(folio) ? KPI_FRAME_HUGE
+								      : KPI_FRAME_PARTS;
+}
+
+void kpi_pool_stat(struct kpi_pool_stat *out)
+{
+	unsigned long flags;
+
+	spin_lock_irqsave(&pool_lock, flags);
+	*out = pool;
+	spin_unlock_irqrestore(&pool_lock, flags);
+}

@@ -1,0 +1,112 @@
+// SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
+/* Laying out the address space of a process that is made from an image. */
+#include <linux/file.h>
+#include <linux/fs.h>
+#include <linux/mm.h>
+#include <linux/mman.h>
+#include <linux/sched/mm.h>
+
+#include "kpi.h"
+
+/*
+ * The restorer, in user mode, for what only a system call can do, and to load the vector state as
+ * any program may. It works through a list (ckpt::calls) at r12 and tells the control fd in ebx how
+ * that ended. Uses no stack. That last call does not return here.
+ */
+extern const u8 holon_restorer_start[], holon_restorer_end[];
+asm(".pushsection .rodata\n"
+    "holon_restorer_start:\n"
+    "1:	mov	(%r12), %rax\n"
+    "	mov	8(%r12), %rdi\n"
+    "	mov	16(%r12), %rsi\n"
+    "	mov	24(%r12), %rdx\n"
+    "	mov	32(%r12), %r10\n"
+    "	xor	%r8d, %r8d\n"
+    "	add	$40, %r12\n"
+    "	cmp	$-2, %rax\n"
+    "	ja	3f\n" /* END */
+    "	je	2f\n" /* LOAD_VECTORS */
+    "	cmp	$-3, %rax\n"
+    "	je	5f\n" /* TOUCH */
+    "	syscall\n"
+    "	mov	%rax, %rdi\n"
+    "	test	%rax, %rax\n"
+    "	js	3f\n"
+    "	jnz	1b\n"
+    "	cmpq	$435, -40(%r12)\n" /* 0 from clone3: a new thread */
+    "	jne	1b\n"
+    "	jmp	3f\n"
+    "2:	mov	$-1, %eax\n" /* all that the processor has */
+    "	mov	$-1, %edx\n"
+    "	xrstor64 (%rdi)\n"
+    "	jmp	1b\n"
+    "3:	mov	%rdi, %rdx\n"
+    "4:	mov	$16, %eax\n" /* ioctl(fd, KPI_CTL_DONE, result) */
+    "	mov	%ebx, %edi\n"
+    "	mov	$0x4881, %esi\n"
+    "	syscall\n"
+    "	cmp	$-12, %rax\n" /* ENOMEM */
+    "	je	4b\n"
+    "	ud2\n"
+    "5:	mov	(%rdi), %eax\n" /* the fault handler in task/seccomp.c skips these two bytes */
+    "	jmp	1b\n"
+    "holon_restorer_end:\n"
+    ".popsection\n");
+
+int kpi_poke(u64 addr, const u8 *data, size_t len)
+{
+	int n = access_process_vm(current, addr, (void *)data, len, FOLL_WRITE | FOLL_FORCE);
+
+	return n == (int)len ? 0 : -EFAULT;
+}
+
+int kpi_map(u64 start, u64 len, u64 prot, u64 flags, struct kpi_file *file, u64 page_off)
+{
+	unsigned long rc = vm_mmap((struct file *)file, start, len, prot,
+				   flags | MAP_FIXED_NOREPLACE, page_off << PAGE_SHIFT);
+
+	if (IS_ERR_VALUE(rc))
+		return rc;
+	return rc == start ? 0 : -EEXIST;
+}
+
+int kpi_unmap(u64 start, u64 len)
+{
+	return vm_munmap(start, len);
+}
+
+int kpi_restorer_map(u64 data_len, struct kpi_stub *out)
+{
+	const unsigned long flags = MAP_PRIVATE | MAP_ANONYMOUS;
+	unsigned long at = vm_mmap(NULL, 0, PAGE_SIZE, PROT_READ | PROT_EXEC, flags, 0);
+
+	if (IS_ERR_VALUE(at))
+		return at;
+	out->code = at;
+	at = vm_mmap(NULL, 0, data_len, PROT_READ | PROT_WRITE, flags, 0);
+	if (IS_ERR_VALUE(at))
+		return at;
+	out->data = at;
+	return kpi_poke(out->code, holon_restorer_start, holon_restorer_end - holon_restorer_start);
+}
+
+/* As exec does it, for the file that the image names instead of the image's own. */
+int kpi_exe_set(struct kpi_file *exe)
+{
+	struct mm_struct *mm = current->mm;
+	struct file *new = (struct file *)exe, *old;
+	int rc = exe_file_deny_write_access(new);
+
+	if (rc)
+		return rc;
+	get_file(new);
+	mmap_write_lock(mm);
+	old = rcu_dereference_protected(mm->exe_file, true);
+	rcu_assign_pointer(mm->exe_file, new);
+	mmap_write_unlock(mm);
+	if (old) {
+		exe_file_allow_write_access(old);
+		fput(old);
+	}
+	return 0;
+}

@@ -1,0 +1,376 @@
+// SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
+/*
+ * The gate of a job that has its own address. Every node gives such a job a network namespace with
+ * that address, and netfilter hooks keep all of them but one silent.
+ *
+ * Closing the gate needs no grace period. A packet that has just come in may still change a socket
+ * after its dump, but the acknowledgement cannot leave, so the peer sends it again.
+ */
+#include <linux/netfilter.h>
+#include <linux/netfilter_arp.h>
+#include <linux/nsproxy.h>
+#include <linux/rtnetlink.h>
+#include <net/ipv6.h>
+
+#include "address.h"
+
+/* A lost announcement would leave clients with the old node's MAC address for many seconds. */
+static const unsigned long address_announce_pauses[] = { HZ / 10, HZ, 2 * HZ };
+
+#define ADDRESS_PURGE_BATCH 32
+/* How long the connections of a job that has ended may go on sending. */
+#define ADDRESS_LINGER (2 * HZ)
+
+static const struct {
+	u8 family, hook;
+} address_hook_points[] = {
+	{ NFPROTO_IPV4, NF_INET_LOCAL_IN }, { NFPROTO_IPV4, NF_INET_LOCAL_OUT },
+	{ NFPROTO_IPV6, NF_INET_LOCAL_IN }, { NFPROTO_IPV6, NF_INET_LOCAL_OUT },
+	{ NFPROTO_ARP, NF_ARP_IN },	    { NFPROTO_ARP, NF_ARP_OUT },
+};
+
+struct kpi_address {
+	struct list_head link;
+	struct rcu_head rcu;
+	struct net *net;
+	enum kpi_gate gate;
+	u64 expiry; /* in jiffies: from then on the gate counts as closed; 0 for never */
+	struct nf_hook_ops hooks[ARRAY_SIZE(address_hook_points)];
+	struct delayed_work announce;
+	u32 announced;
+	struct work_struct release;
+};
+
+/* Readers use RCU. */
+static LIST_HEAD(address_list);
+static DEFINE_SPINLOCK(address_list_lock);
+
+bool holon_net_has_address(const struct net *net)
+{
+	const struct kpi_address *address;
+
+	guard(rcu)();
+	list_for_each_entry_rcu(address, &address_list, link)
+		if (address->net == net)
+			return true;
+	return false;
+}
+
+struct net *holon_address_net(const struct kpi_address *address)
+{
+	return address->net;
+}
+
+bool kpi_address_has(const struct kpi_address *address, struct kpi_file *f)
+{
+	const struct socket *sock = holon_real_socket((struct file *)f);
+
+	return sock && sk_is_inet(sock->sk) && sock_net(sock->sk) == address->net;
+}
+
+/* Whether an incoming packet would add to the backlog. Its headers up to the transport are read. */
+static bool address_is_new_work(const struct sk_buff *skb, u8 family)
+{
+	const struct tcphdr *tcp;
+	struct tcphdr buffer;
+	__be16 fragment;
+	u8 protocol;
+	int at;
+
+	if (family == NFPROTO_IPV4) {
+		protocol = ip_hdr(skb)->protocol;
+		at = skb_network_offset(skb) + ip_hdrlen(skb);
+	} else {
+		protocol = ipv6_hdr(skb)->nexthdr;
+		at = ipv6_skip_exthdr(skb, skb_network_offset(skb) + sizeof(struct ipv6hdr),
+				      &protocol, &fragment);
+	}
+	if (protocol != IPPROTO_TCP || at < 0)
+		return protocol == IPPROTO_UDP;
+	tcp = skb_header_pointer(skb, at, sizeof(buffer), &buffer);
+	return tcp && tcp->syn && !tcp->ack;
+}
+
+/*
+ * Whether a program is sending although the address is elsewhere. It gets an error, where a
+ * connection that is being moved must see only a lost packet. The restore forces address reuse.
+ */
+static bool address_is_misused(const struct sock *sk)
+{
+	return sk && sk_fullsock(sk) && !sk->sk_kern_sock && sk->sk_reuse != SK_FORCE_REUSE &&
+	       (sk->sk_type != SOCK_STREAM || sk->sk_state == TCP_SYN_SENT);
+}
+
+static unsigned int address_hook(void *data, struct sk_buff *skb, const struct nf_hook_state *state)
+{
+	const struct kpi_address *address = data;
+	const enum kpi_gate gate = kpi_address_gate(address);
+	const bool is_arp = state->pf == NFPROTO_ARP;
+
+	if (gate == KPI_GATE_OPEN)
+		return NF_ACCEPT;
+	if (gate == KPI_GATE_DRAINING)
+		return !is_arp && state->hook == NF_INET_LOCAL_IN &&
+		       !(state->in->flags & IFF_LOOPBACK) && address_is_new_work(skb, state->pf) ?
+		       NF_DROP : NF_ACCEPT;
+	if (!is_arp && state->hook == NF_INET_LOCAL_OUT && address_is_misused(state->sk))
+		return NF_DROP_ERR(-ECONNREFUSED);
+	consume_skb(skb);
+	return NF_STOLEN;
+}
+
+enum kpi_gate kpi_address_gate(const struct kpi_address *address)
+{
+	const u64 expiry = READ_ONCE(address->expiry);
+
+	return expiry && get_jiffies_64() >= expiry ? KPI_GATE_CLOSED : READ_ONCE(address->gate);
+}
+
+void kpi_address_expire(struct kpi_address *address, u64 after_ns)
+{
+	smp_store_mb(address->expiry, after_ns ? get_jiffies_64() + nsecs_to_jiffies(after_ns) : 0);
+}
+
+void kpi_address_set_gate(struct kpi_address *address, enum kpi_gate gate)
+{
+	smp_store_mb(address->gate, gate);
+}
+
+/* The namespace has one interface besides the loopback. Returns a reference to it, or NULL. */
+static struct net_device *address_interface(struct net *net)
+{
+	struct net_device *dev;
+
+	guard(rcu)();
+	for_each_netdev_rcu(net, dev)
+		if (dev->type == ARPHRD_ETHER && (READ_ONCE(dev->flags) & IFF_UP)) {
+			dev_hold(dev);
+			return dev;
+		}
+	return NULL;
+}
+
+static void address_announce(struct work_struct *work)
+{
+	struct kpi_address *address = container_of(work, struct kpi_address, announce.work);
+	struct net_device *dev = address_interface(address->net);
+	const u32 count = READ_ONCE(address->announced);
+
+	if (!dev)
+		return;
+	netdev_notify_peers(dev);
+	dev_put(dev);
+	if (count < ARRAY_SIZE(address_announce_pauses)) {
+		WRITE_ONCE(address->announced, count + 1);
+		queue_delayed_work(system_highpri_wq, &address->announce,
+				   address_announce_pauses[count]);
+	}
+}
+
+void kpi_address_announce(struct kpi_address *address)
+{
+	WRITE_ONCE(address->announced, 0);
+	mod_delayed_work(system_highpri_wq, &address->announce, 0);
+}
+
+u32 holon_tcp_collect(struct net *net, bool (*wanted)(const struct sock *), struct sock **out,
+		      u32 room)
+{
+	struct inet_hashinfo *table = net->ipv4.tcp_death_row.hashinfo;
+	const struct hlist_nulls_node *node;
+	struct sock *sk;
+	u32 count = 0;
+
+	for (u32 i = 0; i <= table->ehash_mask; i++) {
+		if (hlist_nulls_empty(&table->ehash[i].chain))
+			continue;
+		scoped_guard(spinlock_bh, inet_ehash_lockp(table, i))
+			sk_nulls_for_each(sk, node, &table->ehash[i].chain) {
+				if (!net_eq(sock_net(sk), net) || !wanted(sk))
+					continue;
+				if (count >= room)
+					count++;
+				else if (refcount_inc_not_zero(&sk->sk_refcnt))
+					out[count++] = sk;
+			}
+		cond_resched();
+	}
+	return count;
+}
+
+/* Once the peer has acknowledged the FIN, nothing is lost if the connection is forgotten. */
+bool holon_tcp_is_sending_orphan(const struct sock *sk)
+{
+	const u32 states = TCPF_FIN_WAIT1 | TCPF_CLOSING | TCPF_LAST_ACK;
+
+	return ((1 << READ_ONCE(sk->sk_state)) & states) && sock_flag(sk, SOCK_DEAD);
+}
+
+static bool address_is_handshake(const struct sock *sk)
+{
+	return READ_ONCE(sk->sk_state) == TCP_NEW_SYN_RECV;
+}
+
+static bool address_is_unaccepted(const struct sock *sk)
+{
+	/* With TCP_DEFER_ACCEPT, an established connection remains a request until it has data. */
+	if (address_is_handshake(sk))
+		return inet_rsk(inet_reqsk(sk))->acked;
+	return sk_fullsock(sk) && !READ_ONCE(sk->sk_socket) && !sock_flag(sk, SOCK_DEAD);
+}
+
+static u32 address_count_unread(struct net *net)
+{
+	const struct udp_table *table = net->ipv4.udp_table;
+	struct sock *sk;
+	u32 count = 0;
+
+	guard(rcu)();
+	for (u32 i = 0; i <= table->mask; i++)
+		sk_for_each_rcu(sk, &table->hash[i].head)
+			count += net_eq(sock_net(sk), net) &&
+				 (!skb_queue_empty_lockless(&sk->sk_receive_queue) ||
+				  !skb_queue_empty_lockless(&udp_sk(sk)->reader_queue));
+	return count;
+}
+
+/* A connection goes from the first count to the second, so they are taken in that order. */
+void kpi_address_backlog(const struct kpi_address *address, struct kpi_backlog *out)
+{
+	out->handshakes = holon_tcp_collect(address->net, address_is_handshake, NULL, 0);
+	out->unaccepted = holon_tcp_collect(address->net, address_is_unaccepted, NULL, 0);
+	out->datagrams = address_count_unread(address->net);
+}
+
+static bool address_is_any(const struct sock *sk)
+{
+	return true;
+}
+
+static void address_abort_all(const struct kpi_address *address)
+{
+	struct sock *found[ADDRESS_PURGE_BATCH];
+	u32 count = U32_MAX, before;
+
+	/* Each round removes what it finds. The count bounds the rounds if a program adds more. */
+	do {
+		before = count;
+		count = holon_tcp_collect(address->net, address_is_any, found, ARRAY_SIZE(found));
+		for (u32 i = 0; i < min_t(u32, count, ARRAY_SIZE(found)); i++) {
+			tcp_abort(found[i], ECONNABORTED);
+			sock_gen_put(found[i]);
+		}
+	} while (count > ARRAY_SIZE(found) && count < before);
+}
+
+/* Behind the closed gate, the namespace misses the announcements of other addresses that move. */
+static void address_forget_neighbours(struct net_device *dev)
+{
+	call_netdevice_notifiers(NETDEV_CHANGEADDR, dev);
+}
+
+static void address_with_interface(struct net *net, void (*act)(struct net_device *))
+{
+	struct net_device *dev = address_interface(net);
+
+	if (!dev)
+		return;
+	rtnl_lock();
+	if (dev->reg_state == NETREG_REGISTERED)
+		act(dev);
+	rtnl_unlock();
+	dev_put(dev);
+}
+
+void kpi_address_purge(const struct kpi_address *address)
+{
+	if (kpi_address_gate(address) != KPI_GATE_CLOSED)
+		return;
+	address_abort_all(address);
+	address_with_interface(address->net, address_forget_neighbours);
+}
+
+/*
+ * The namespace outlives its hooks, and must stay silent: another job may get the address.
+ * kpi_park_quiesce() covers what runs after the module_put().
+ */
+static void address_release(struct work_struct *work)
+{
+	struct kpi_address *address = container_of(work, struct kpi_address, release);
+	const unsigned long end = jiffies + ADDRESS_LINGER;
+
+	disable_delayed_work_sync(&address->announce);
+	while (kpi_address_gate(address) != KPI_GATE_CLOSED && time_before(jiffies, end) &&
+	       holon_tcp_collect(address->net, holon_tcp_is_sending_orphan, NULL, 0))
+		schedule_timeout_idle(HZ / 50);
+	/* If the gate is open, the peers get a reset. */
+	address_abort_all(address);
+	address_with_interface(address->net, dev_close);
+	nf_unregister_net_hooks(address->net, address->hooks, ARRAY_SIZE(address->hooks));
+	scoped_guard(spinlock, &address_list_lock)
+		list_del_rcu(&address->link);
+	put_net(address->net);
+	kfree_rcu(address, rcu);
+	module_put(THIS_MODULE);
+}
+
+void kpi_address_free(struct kpi_address *address)
+{
+	queue_work(system_long_wq, &address->release);
+}
+
+static struct net *address_net_of(struct task_struct *init)
+{
+	struct net *net = NULL;
+
+	task_lock(init);
+	if (init->nsproxy)
+		net = get_net(init->nsproxy->net_ns);
+	task_unlock(init);
+	return net;
+}
+
+static int address_hook_all(struct kpi_address *address)
+{
+	/* A closed gate on the node's own namespace would cut the node off. */
+	if (address->net == current->nsproxy->net_ns || address->net == &init_net)
+		return -EINVAL;
+	if (!IS_ENABLED(CONFIG_NETFILTER_FAMILY_ARP))
+		return -EOPNOTSUPP;
+	if (holon_net_has_address(address->net))
+		return -EEXIST;
+	for (size_t i = 0; i < ARRAY_SIZE(address->hooks); i++)
+		address->hooks[i] = (struct nf_hook_ops){
+			.hook = address_hook,
+			.priv = address,
+			.pf = address_hook_points[i].family,
+			.hooknum = address_hook_points[i].hook,
+			.priority = INT_MIN,
+		};
+	return nf_register_net_hooks(address->net, address->hooks, ARRAY_SIZE(address->hooks));
+}
+
+int kpi_address_new(struct task_struct *init, enum kpi_gate gate, struct kpi_address **out)
+{
+	struct kpi_address *address = kzalloc(sizeof(*address), GFP_KERNEL);
+	int rc;
+
+	if (!address)
+		return -ENOMEM;
+	address->gate = gate;
+	INIT_DELAYED_WORK(&address->announce, address_announce);
+	INIT_WORK(&address->release, address_release);
+	address->net = address_net_of(init);
+	rc = address->net ? address_hook_all(address) : -ESRCH;
+	if (rc) {
+		if (address->net)
+			put_net(address->net);
+		kfree_rcu(address, rcu);
+		return rc;
+	}
+	__module_get(THIS_MODULE);
+	scoped_guard(spinlock, &address_list_lock)
+		list_add_rcu(&address->link, &address_list);
+	*out = address;
+	return 0;
+}

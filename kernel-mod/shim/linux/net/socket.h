@@ -1,0 +1,57 @@
+/* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
+/* What the socket_*.c files share with each other and with the shims of remote files. */
+#ifndef HOLON_SOCKET_SHIM_H
+#define HOLON_SOCKET_SHIM_H
+
+#include <linux/net.h>
+#include <net/sock.h>
+
+#include "kpi.h"
+
+/* The longest value of a socket option, and the most bytes of an ioctl's result. */
+#define HOLON_SOCKET_VALUE_MAX 4096
+
+/* For a socket, kpi_file_info.rdev holds its family and its type. */
+#define HOLON_SOCKET_RDEV(family, type) ((family) << 16 | (type))
+#define HOLON_SOCKET_FAMILY(rdev) ((rdev) >> 16)
+#define HOLON_SOCKET_TYPE(rdev) ((rdev) & SOCK_TYPE_MASK)
+
+/* The only control data in a request for a Unix socket. A PID of 0 is the sender's own. */
+struct holon_socket_credentials {
+	struct cmsghdr header;
+	struct ucred ids;
+};
+
+/* socket_allowed.c */
+bool holon_socket_family_allowed(int family, int type, int protocol);
+bool holon_socket_option_allowed(int level, int name);
+size_t holon_socket_ioctl_len(unsigned int cmd); /* of its argument; 0 unless a listed value */
+
+/* socket_path.c */
+typedef int holon_socket_attempt(struct socket *sock, const struct kpi_socket_call *call);
+size_t holon_socket_path_len(const struct kpi_bytes *name); /* 0 unless it is a Unix path */
+/* Makes a proxy's call whose name is a path. */
+s64 holon_socket_path_call(void *ctx, struct kpi_socket_call *call);
+/* Serves such a call in the job's init. `attempt` gets it with a name that is safe to look up. */
+s64 holon_socket_path_serve(struct socket *sock, const struct kpi_socket_call *call, int umask,
+			    holon_socket_attempt *attempt);
+
+/* socket_serve.c */
+struct socket *holon_real_socket(struct file *file); /* NULL unless other nodes may use it */
+void holon_socket_close_begin(void);
+void holon_socket_close_finish(struct file *file); /* drops the caller's reference */
+
+/* socket_proxy.c */
+int holon_proxy_socket_new(void *ctx, const struct kpi_file_info *info, u32 flags,
+			   struct kpi_file **out);
+void *holon_proxy_socket_ctx(struct file *file); /* NULL if it is no proxy socket */
+int holon_proxy_socket_family(struct file *file); /* AF_UNSPEC if it is no proxy socket */
+int holon_proxy_getsockopt(struct socket *sock, int level, int name, char __user *value,
+			   int __user *len);
+
+/* socket_syscall.c */
+bool holon_socket_caller_is_plain(int family);
+/* Carries out the caller's system call if it concerns a proxy, and returns whether it has. */
+bool holon_socket_syscall(struct pt_regs *regs, long number, s64 *result);
+
+#endif

@@ -1,0 +1,196 @@
+// SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
+/* Threads and descendants. Lists of children need a lock that modules don't have. */
+#include <linux/mm.h>
+#include <linux/pid_namespace.h>
+#include <linux/posix-timers.h>
+#include <linux/sched/signal.h>
+#include <linux/sched/task.h>
+
+#include "job_namespaces.h"
+#include "kpi.h"
+
+/* More than a tree may have members. */
+#define GENERATIONS_MAX 1100
+
+bool kpi_task_is_within(struct task_struct *task, struct task_struct *head)
+{
+	guard(rcu)();
+	for (int i = 0; i < GENERATIONS_MAX && task->pid && pid_alive(task); i++) {
+		if (same_thread_group(task, head))
+			return true;
+		task = rcu_dereference(task->real_parent);
+	}
+	return false;
+}
+
+static bool is_orphan(struct task_struct *task)
+{
+	struct pid *parent = task_tgid(rcu_dereference(task->real_parent));
+
+	return parent && is_child_reaper(parent);
+}
+
+/*
+ * Whether the process leads its group, or is the oldest member of a group that a restore has
+ * created for it. Such a group has no leader and lies in the session of the job's init.
+ */
+static bool owns_group(struct task_struct *head)
+{
+	struct pid *group = task_pgrp(head);
+	struct task_struct *other;
+
+	if (group == task_tgid(head))
+		return true;
+	if (!group || pid_task(group, PIDTYPE_TGID) ||
+	    task_session(head) != task_session(rcu_dereference(head->real_parent)))
+		return false;
+	holon_for_each_in_group(group, other) {
+		if (other->start_time < head->start_time)
+			return false;
+	}
+	return true;
+}
+
+/* A tree whose root is a child of the init includes the orphans of the root's process group. */
+bool kpi_task_goes_with(struct task_struct *task, struct task_struct *head)
+{
+	guard(rcu)();
+	for (int i = 0; i < GENERATIONS_MAX && task->pid && pid_alive(task); i++) {
+		struct task_struct *parent = rcu_dereference(task->real_parent);
+
+		if (same_thread_group(task, head))
+			return true;
+		if (parent == rcu_access_pointer(head->real_parent))
+			return is_orphan(task) && task_pgrp(task) == task_pgrp(head) &&
+			       task->group_leader->start_time > head->start_time &&
+			       owns_group(head);
+		task = parent;
+	}
+	return false;
+}
+
+bool kpi_task_is_orphan(struct task_struct *task)
+{
+	guard(rcu)();
+	return pid_alive(task) && is_orphan(task);
+}
+
+/* Without an exec since its fork, any of its pages may be its parent's too. */
+u64 kpi_task_own_pages(struct task_struct *task)
+{
+	u64 pages = 0;
+
+	task_lock(task);
+	if (task->mm && !(task->flags & PF_FORKNOEXEC))
+		pages = get_mm_counter(task->mm, MM_ANONPAGES);
+	task_unlock(task);
+	return pages;
+}
+
+struct task_struct *kpi_task_parent(struct task_struct *task)
+{
+	guard(rcu)();
+	if (!pid_alive(task))
+		return NULL;
+	return get_task_struct(READ_ONCE(rcu_dereference(task->real_parent)->group_leader));
+}
+
+void kpi_parent_leaves_to_init(void)
+{
+	guard(rcu)();
+	rcu_dereference(current->real_parent)->signal->has_child_subreaper = 0;
+}
+
+static u32 life_of(struct task_struct *thread)
+{
+	const struct signal_struct *sig = thread->signal;
+	bool all_end = (READ_ONCE(sig->flags) & SIGNAL_GROUP_EXIT) ||
+		       READ_ONCE(sig->group_exec_task) || !atomic_read(&sig->live);
+
+	/* It is on the list before it is known to be such a child. */
+	if (smp_load_acquire(&thread->__state) == TASK_NEW)
+		return KPI_LIFE_VFORKED;
+	if (!kpi_task_dead(thread) && !all_end)
+		return READ_ONCE(thread->vfork_done) ? KPI_LIFE_VFORKED : KPI_LIFE_RUNS;
+	/* Only then has its parent been told for sure. */
+	if (READ_ONCE(thread->exit_state) != EXIT_ZOMBIE || READ_ONCE(thread->__state) != TASK_DEAD)
+		return KPI_LIFE_ENDING;
+	if (thread_group_empty(thread))
+		return is_orphan(thread) ? KPI_LIFE_ENDING : KPI_LIFE_ZOMBIE;
+	return all_end ? KPI_LIFE_ENDING : KPI_LIFE_OUTLIVED;
+}
+
+static struct kpi_relative relative_of(struct task_struct *thread, struct pid_namespace *ns)
+{
+	struct task_struct *parent = rcu_dereference(thread->real_parent);
+	const struct signal_struct *sig = thread->signal;
+
+	return (struct kpi_relative){
+		.tid = task_pid_nr_ns(thread, ns),
+		.pid = task_tgid_nr_ns(thread, ns),
+		.parent = task_tgid_nr_ns(parent, ns),
+		.group = task_pgrp_nr_ns(thread, ns),
+		.session = task_session_nr_ns(thread, ns),
+		.life = life_of(thread),
+		.status = sig->flags & SIGNAL_GROUP_EXIT ? sig->group_exit_code : thread->exit_code,
+		.odd_exit_signal = thread->group_leader->exit_signal != SIGCHLD,
+		.odd_death_signal = thread->pdeath_signal && !thread_group_leader(parent),
+	};
+}
+
+/* The list of all processes is in the order of their births. */
+u32 kpi_relatives(struct task_struct *head, struct task_struct **tasks, struct kpi_relative *out,
+		  u32 count_max)
+{
+	struct task_struct *process, *thread;
+	struct pid_namespace *ns;
+	u32 n = 0;
+
+	guard(rcu)();
+	ns = ns_of_pid(READ_ONCE(head->signal->pids[PIDTYPE_TGID]));
+	for_each_process(process) {
+		if (!ns || !task_pid_nr_ns(process, ns) || !kpi_task_goes_with(process, head))
+			continue;
+		for_each_thread(process, thread) {
+			if (n < count_max) {
+				tasks[n] = get_task_struct(thread);
+				out[n] = relative_of(thread, ns);
+			}
+			n++;
+		}
+	}
+	return n;
+}
+
+struct task_struct *kpi_thread_find(struct pid_namespace *ns, s32 tid)
+{
+	guard(rcu)();
+	return get_pid_task(find_pid_ns(tid, ns), PIDTYPE_PID);
+}
+
+s32 kpi_thread_id_here(struct task_struct *thread)
+{
+	return task_pid_vnr(thread);
+}
+
+u32 kpi_thread_id(void)
+{
+	return task_pid_vnr(current);
+}
+
+void kpi_leftovers(struct kpi_leftovers *out)
+{
+	struct signal_struct *sig = current->signal;
+	struct k_itimer *timer;
+
+	guard(spinlock_irq)(&current->sighand->siglock);
+	timer = hlist_entry_safe(sig->posix_timers.first, struct k_itimer, list);
+	*out = (struct kpi_leftovers){
+		.threads = get_nr_threads(current) - 1,
+		.children = !list_empty(&current->children),
+		.interval_timers = (hrtimer_active(&sig->real_timer) || sig->it_real_incr) |
+				   !!sig->it[CPUCLOCK_VIRT].expires << ITIMER_VIRTUAL |
+				   !!sig->it[CPUCLOCK_PROF].expires << ITIMER_PROF,
+		.posix_timer = timer ? timer->it_id : -1,
+	};
+}

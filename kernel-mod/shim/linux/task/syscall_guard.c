@@ -1,0 +1,337 @@
+// SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
+/*
+ * Intercepts system calls by a probe on the sys_enter tracepoint: those of jobs that are away from
+ * home, and those that concern proxy sockets or lent System V segments. A probe there puts every
+ * task of the node on the slow entry path, so it is registered only while the node needs it.
+ */
+#include <linux/compat.h>
+#include <linux/file.h>
+#include <linux/fs_struct.h>
+#include <linux/math.h>
+#include <linux/namei.h>
+#include <linux/pid_namespace.h>
+#include <linux/sched/task_stack.h>
+#include <linux/timekeeping.h>
+#include <linux/tracepoint.h>
+#include <linux/uaccess.h>
+#include <linux/workqueue.h>
+#include <asm/syscall.h>
+
+#include "job_namespaces.h"
+#include "../fd/remote.h"
+#include "../net/socket.h"
+#include "syscall_guard.h"
+#include "../fs/internal.h"
+
+/* Registering patches kernel text on all CPUs, which a series of short jobs should do only once. */
+#define GUARD_LINGER (60 * HZ)
+/* How often jobs are checked for having left. Their init stays on the node until they end. */
+#define GUARD_SWEEP_PERIOD (5 * HZ)
+#define SYSCALL_INSN_LEN 2
+
+static struct tracepoint *guard_point;
+/* Protects guard_probing, and orders increments of guard_users against the unregistration. */
+static DEFINE_MUTEX(guard_mutex);
+static bool guard_probing;
+static atomic_t guard_users = ATOMIC_INIT(0);
+
+/* Whether the caller is the job's init, a fork of it or a restore helper. */
+static bool guard_is_helper(void)
+{
+	struct file *exe;
+
+	if (!current->mm)
+		return true;
+	guard(rcu)();
+	/* The caller's address space pins its executable. */
+	exe = rcu_dereference(current->mm->exe_file);
+	return !exe || holon_is_helper(file_inode(exe)) ||
+	       holon_job_is_init_program(file_inode(exe));
+}
+
+bool kpi_syscall_guarded(void)
+{
+	return atomic_read(&guard_users) && holon_job_hook() == KPI_HOOK_GUARDED &&
+	       !guard_is_helper();
+}
+
+bool holon_syscall_is_away(void)
+{
+	const u32 hook = holon_job_hook();
+
+	return (hook == KPI_HOOK_AWAY || hook == KPI_HOOK_GUARDED) && !guard_is_helper();
+}
+
+static void guard_read_call(struct pt_regs *regs, struct kpi_syscall *call)
+{
+	unsigned long args[6];
+
+	syscall_get_arguments(current, regs, args);
+	memcpy(call->args, args, sizeof(args));
+	/* The 32-bit calls have other numbers. They count as unknown. */
+	call->number = in_compat_syscall() ? U32_MAX : syscall_get_nr(current, regs);
+}
+
+static u32 guard_decide(struct pt_regs *regs, long number, s64 *result)
+{
+	const u32 hook = holon_job_hook();
+	u32 action = KPI_SYSCALL_RUN;
+	struct kpi_syscall call;
+
+	if (hook != KPI_HOOK_NONE && !guard_is_helper()) {
+		guard_read_call(regs, &call);
+		action = kapi_syscall_enter(&call, hook, result);
+	}
+	if (action != KPI_SYSCALL_RUN ||
+	    !(holon_socket_syscall(regs, number, result) ||
+	      holon_shm_syscall(regs, number, result)))
+		return action;
+	return *result == -ERESTARTSYS ? KPI_SYSCALL_RESTART : KPI_SYSCALL_RETURN;
+}
+
+static void guard_on_enter(void *data, struct pt_regs *regs, long number)
+{
+	s64 result;
+
+	if (number == -1)
+		return;
+	switch (guard_decide(regs, number, &result)) {
+	case KPI_SYSCALL_RETURN:
+		regs->ax = result;
+		break;
+	case KPI_SYSCALL_RESTART:
+		/* The kernel ignores -ERESTARTNOINTR for a skipped call, so rewind by hand. */
+		regs->ax = regs->orig_ax;
+		regs->ip -= SYSCALL_INSN_LEN;
+		break;
+	default:
+		return;
+	}
+	/* The entry code reads the number again, and leaves the registers alone for this one. */
+	regs->orig_ax = -1;
+}
+
+int holon_syscall_guard_lookup(const struct dentry *dentry, const struct qstr *name,
+			       unsigned int flags)
+{
+	struct pt_regs *regs;
+	struct kpi_syscall call;
+
+	if (!d_mountpoint(dentry) || !IS_ROOT(READ_ONCE(dentry->d_parent)) ||
+	    !kpi_syscall_guarded())
+		return 0;
+	/* Only a call in progress still has the preset result. Task work can look up paths too. */
+	regs = task_pt_regs(current);
+	if (syscall_get_nr(current, regs) == -1 || regs->ax != -ENOSYS)
+		return 0;
+	if (flags & LOOKUP_RCU)
+		return -ECHILD;
+	guard_read_call(regs, &call);
+	return kapi_syscall_lookup(&call, name->name, name->len);
+}
+
+int holon_syscall_hook_get(void)
+{
+	if (atomic_inc_not_zero(&guard_users))
+		return 0;
+	guard(mutex)(&guard_mutex);
+	if (!guard_probing) {
+		int rc = tracepoint_probe_register(guard_point, guard_on_enter, NULL);
+
+		if (rc)
+			return rc;
+		guard_probing = true;
+	}
+	atomic_inc(&guard_users);
+	return 0;
+}
+
+static void guard_sweep_jobs(struct work_struct *work)
+{
+	if (holon_job_unhook_empty())
+		schedule_delayed_work(to_delayed_work(work), GUARD_SWEEP_PERIOD);
+}
+
+static DECLARE_DELAYED_WORK(guard_sweep, guard_sweep_jobs);
+
+int kpi_syscall_hook_job(u32 hook)
+{
+	int rc = holon_syscall_hook_get();
+
+	if (rc)
+		return rc;
+	if (holon_job_set_hook(hook))
+		schedule_delayed_work(&guard_sweep, GUARD_SWEEP_PERIOD);
+	else
+		holon_syscall_hook_put();
+	return 0;
+}
+
+bool kpi_syscall_is_probing(void)
+{
+	return READ_ONCE(guard_probing);
+}
+
+static void guard_stop_if_unused(struct work_struct *work)
+{
+	guard(mutex)(&guard_mutex);
+	if (guard_probing && !atomic_read(&guard_users)) {
+		tracepoint_probe_unregister(guard_point, guard_on_enter, NULL);
+		guard_probing = false;
+	}
+}
+
+static DECLARE_DELAYED_WORK(guard_stop, guard_stop_if_unused);
+
+void holon_syscall_hook_put(void)
+{
+	if (atomic_dec_and_test(&guard_users))
+		schedule_delayed_work(&guard_stop, GUARD_LINGER);
+}
+
+static void guard_match(struct tracepoint *tp, void *unused)
+{
+	if (!strcmp(tp->name, "sys_enter"))
+		guard_point = tp;
+}
+
+int kpi_syscall_guard_init(void)
+{
+	for_each_kernel_tracepoint(guard_match, NULL);
+	return guard_point ? 0 : -ENOENT;
+}
+
+/* Jobs that are unregistered after this call no longer schedule the work. */
+void kpi_syscall_guard_fini(void)
+{
+	disable_delayed_work_sync(&guard_sweep);
+	disable_delayed_work_sync(&guard_stop);
+	if (guard_probing)
+		tracepoint_probe_unregister(guard_point, guard_on_enter, NULL);
+	guard_probing = false;
+	tracepoint_synchronize_unregister();
+}
+
+void kpi_caller_ids_get(struct kpi_caller_ids *out)
+{
+	s64 age_ns;
+
+	guard(rcu)();
+	/* A restored start time is only as exact as the job's clock, and may be ahead. */
+	age_ns = ktime_get_boottime_ns() - current->group_leader->start_boottime;
+	*out = (struct kpi_caller_ids){
+		.age_ns = abs(age_ns),
+		.pid = task_tgid_vnr(current),
+		.parent = task_tgid_vnr(rcu_dereference(current->real_parent)),
+		.group = task_pgrp_vnr(current),
+		.session = task_session_vnr(current),
+		.is_vfork_child = !!current->vfork_done,
+		.is_main_thread = thread_group_leader(current),
+	};
+}
+
+bool kpi_caller_is_last(void)
+{
+	struct pid_namespace *ns = task_active_pid_ns(current);
+	struct task_struct *process;
+
+	guard(rcu)();
+	for_each_process(process)
+		if (task_pid_nr_ns(process, ns) > 1 && !same_thread_group(process, current) &&
+		    atomic_read(&process->signal->live))
+			return false;
+	return true;
+}
+
+u64 kpi_syscall_address(void)
+{
+	return task_pt_regs(current)->ip - SYSCALL_INSN_LEN;
+}
+
+void kpi_divert_to_exit(u64 address, u64 status, u64 mark)
+{
+	struct pt_regs *regs = task_pt_regs(current);
+	const int number = syscall_get_nr(current, regs);
+	const bool is_term_fatal = !sigismember(&current->blocked, SIGTERM) &&
+				   !READ_ONCE(current->sighand->action[SIGTERM - 1].sa.sa_handler);
+
+	/*
+	 * With all signals blocked, handler_returns_to_vdso() would take a stale signal frame for
+	 * a running handler. The thread needs no stack any more, so leave none to be scanned.
+	 */
+	regs->sp = 0;
+	regs->ip = address;
+	regs->ax = __NR_exit_group;
+	regs->di = status;
+	regs->si = number == __NR_clone || number == __NR_clone3 ? 0 : mark;
+	/* An interrupted call must neither be restarted nor bring back its signal mask. */
+	regs->orig_ax = -1;
+	clear_restore_sigmask();
+	kpi_mask_set(is_term_fatal ? ~sigmask(SIGTERM) : ~0ULL);
+}
+
+void kpi_caller_rights_get(struct kpi_caller_rights *out)
+{
+	*out = (struct kpi_caller_rights){
+		.uid = __kuid_val(current_uid()),
+		.euid = __kuid_val(current_euid()),
+		.may_signal_all = ns_capable_noaudit(&init_user_ns, CAP_KILL),
+		.is_plain = holon_socket_caller_is_plain(AF_UNSPEC),
+	};
+}
+
+static u32 guard_remote_class(const struct kpi_file_info *info)
+{
+	if (info->kind == KPI_FILE_TTY)
+		return KPI_FD_TERMINAL;
+	return S_ISREG(info->mode) ? KPI_FD_REMOTE_REGULAR : KPI_FD_REMOTE;
+}
+
+u32 kpi_fd_class(u32 number)
+{
+	struct file *file = fget(number);
+	u32 class = KPI_FD_LOCAL;
+
+	if (!file)
+		return class;
+	if (holon_rfile_is(file))
+		class = guard_remote_class(&holon_rfile_of(file)->info);
+	else if (holon_proxy_socket_ctx(file))
+		class = KPI_FD_REMOTE;
+	else if (tree_is(file_inode(file)->i_sb))
+		class = KPI_FD_HOLONFS;
+	fput(file);
+	return class;
+}
+
+bool kpi_fd_is_netlink_proxy(u32 number)
+{
+	CLASS(fd, open)(number);
+
+	return !fd_empty(open) && holon_proxy_socket_family(fd_file(open)) == AF_NETLINK;
+}
+
+u64 kpi_fd_home_fs_type(u32 number)
+{
+	struct file *file __free(fput) = fget(number);
+
+	return file && tree_is(file_inode(file)->i_sb) ? tree_home_fs_type(file_inode(file)) : 0;
+}
+
+bool kpi_fd_is_on_root_mount(u32 number)
+{
+	struct file *file = fget_raw(number);
+	bool is_so;
+
+	if (!file)
+		return false;
+	/* The pointer is only compared, so it needs no reference. */
+	is_so = file->f_path.mnt == READ_ONCE(current->fs->root.mnt);
+	fput(file);
+	return is_so;
+}
+
+s64 kpi_user_string(u8 *out, u64 address, size_t len)
+{
+	return strncpy_from_user(out, u64_to_user_ptr(address), len);
+}

@@ -1,0 +1,20 @@
+/* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
+/* What syscall_guard.c offers to other shims. */
+#ifndef HOLON_SYSCALL_GUARD_SHIM_H
+#define HOLON_SYSCALL_GUARD_SHIM_H
+
+#include <linux/dcache.h>
+
+#include "kpi.h"
+
+/* The probe is registered while anything has a reference. Only the first of these may sleep. */
+int holon_syscall_hook_get(void);
+void holon_syscall_hook_put(void);
+/* For ->d_revalidate() of holonfs. Returns 0, or the error that ends the lookup. */
+int holon_syscall_guard_lookup(const struct dentry *dentry, const struct qstr *name,
+			       unsigned int flags);
+
+/* In mm/shared_memory.c. Carries out or fails the caller's system call, and returns whether it has. */
+bool holon_shm_syscall(struct pt_regs *regs, long number, s64 *result);
+
+#endif

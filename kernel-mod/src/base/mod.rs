@@ -1,0 +1,8 @@
+//! Services that every subsystem uses: counters, events, ioctl dispatch and the node's identity.
+
+pub(crate) mod daemon;
+pub(crate) mod events;
+pub(crate) mod ioctl;
+pub(crate) mod node;
+pub(crate) mod stats;
+pub(crate) mod subsystem;

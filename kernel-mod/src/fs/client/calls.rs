@@ -1,0 +1,305 @@
+//! RPCs to the home: sending a request, waiting for its reply, and cancelling it on a signal.
+
+use alloc::{sync::Arc, vec::Vec};
+use core::{
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
+
+use kapi::{
+    alloc::shared,
+    clock,
+    fs::client::{with_caller, Call},
+    lock_class,
+    wait::{Completion, Mode},
+    Errno, Mutex, Result,
+};
+use netproto::{
+    limits::CHUNK_LEN_MAX,
+    msg::fs::{
+        Attr, Forget, Found, Head, Op, Reply, Request, GROUPS_MAX, LOOKUPS_MAX, NAME_LEN_MAX,
+        NO_USER,
+    },
+    DecodeError, Instant, Kind, Lane, SendError, Slot,
+};
+use sched_migrate::table::Table;
+use zerocopy::{FromBytes, IntoBytes};
+
+use super::{client, mount::View, recall_thread};
+use crate::{fs::counters, net};
+
+/// How long a killed task still waits for its reply, times the time scale. Its request should be
+/// complete by the time its exit is reported.
+const LAST_WORD: Duration = Duration::from_millis(200);
+
+/// A request that has not been sent yet.
+#[derive(Clone, Copy)]
+pub(super) struct Ask<'a> {
+    pub(super) op: Op,
+    pub(super) handle: u64,
+    pub(super) other: u64,
+    pub(super) open: u64,
+    pub(super) flags: u32,
+    pub(super) args: [u64; 4],
+    pub(super) room: usize,
+    pub(super) name: &'a [u8],
+    pub(super) data: &'a [u8],
+    /// It is sent without credentials, because permissions were checked when the file was opened.
+    pub(super) is_anonymous: bool,
+}
+
+impl<'a> Ask<'a> {
+    pub(super) fn new(op: Op, handle: u64, first: u64) -> Self {
+        let call = Call { code: op.0, args: [first, 0, 0, 0], ..Call::default() };
+        Self::of(&call, handle)
+    }
+
+    pub(super) fn of(call: &Call<'a>, handle: u64) -> Self {
+        let Call { code, flags, args, other, name, data, .. } = *call;
+        let op = Op(code);
+        let room = if op.changes_names() { 2 * size_of::<Attr>() } else { call.out.len() };
+        let room = room.min(CHUNK_LEN_MAX);
+        let is_anonymous = matches!(op, Op::READ | Op::LIST | Op::FLUSH | Op::CLOSE | Op::MAP);
+        Self { op, handle, other, open: 0, flags, args, room, name, data, is_anonymous }
+    }
+
+    fn head(&self, view: u64, request: u64) -> Head {
+        Head {
+            request: request.into(),
+            view: view.into(),
+            handle: self.handle.into(),
+            other: self.other.into(),
+            open: self.open.into(),
+            args: self.args.map(Into::into),
+            uid: NO_USER.into(),
+            flags: self.flags.into(),
+            room: (self.room as u32).into(),
+            op: self.op.0.into(),
+            name_len: (self.name.len() as u16).into(),
+            ..Head::default()
+        }
+    }
+
+    /// Sends a request that has no reply. If the session is down, the home has already released
+    /// whatever the request refers to.
+    pub(super) fn tell(&self, home: Slot, view: u64) {
+        let _ = send(home, view, &[self.head(view, 0).as_bytes(), self.data]);
+    }
+}
+
+/// Sends a request on the view's lane, so that the requests of a view arrive in order.
+fn send(home: Slot, view: u64, parts: &[&[u8]]) -> Result {
+    let order = (Kind::TREE_REQUEST.class(), Lane::of(view));
+    net::send_surely(home, order, Kind::TREE_REQUEST, parts).map_err(|error| match error {
+        SendError::NoMemory => Errno::ENOMEM,
+        SendError::Busy => Errno::EINTR,
+        SendError::TooLong | SendError::Down | SendError::UnknownPeer => Errno::EIO,
+    })
+}
+
+/// A reply. Dropping it releases any handle or open file in it that the caller has not taken.
+pub(super) struct Answer {
+    home: Slot,
+    /// Begins with a [`Reply`].
+    payload: Vec<u8>,
+    /// The result of [`View::mark`] when the request was sent.
+    pub(super) mark: usize,
+}
+
+impl Answer {
+    pub(super) fn head(&mut self) -> Result<&mut Reply> {
+        Reply::mut_from_prefix(&mut self.payload).map(|(head, _)| head).map_err(|_| Errno::EIO)
+    }
+
+    pub(super) fn data(&self) -> &[u8] {
+        self.payload.get(size_of::<Reply>()..).unwrap_or_default()
+    }
+
+    /// The files of a batched lookup. The caller takes one over by setting its handle to 0.
+    pub(super) fn found(&mut self) -> Option<&mut [Found]> {
+        let (head, data) = Reply::mut_from_prefix(&mut self.payload).ok()?;
+        <[Found]>::mut_from_prefix_with_elems(data, head.found.into()).ok().map(|(all, _)| all)
+    }
+
+    pub(super) fn take_open(&mut self) -> Result<u64> {
+        Some(core::mem::take(&mut self.head()?.open).get()).filter(|id| *id != 0).ok_or(Errno::EIO)
+    }
+
+    /// Copies the reply's data to the call's buffer, and returns the call's result.
+    pub(super) fn result(&mut self, call: &mut Call<'_>) -> Result<u64> {
+        if Op(call.code).changes_names() {
+            return Ok(0);
+        }
+        let data = self.data();
+        call.out.get_mut(..data.len()).ok_or(Errno::EIO)?.copy_from_slice(data);
+        match Op(call.code) {
+            _ if !call.out.is_empty() => Ok(data.len() as u64),
+            Op::GET_XATTR | Op::SEEK | Op::HAS_LOCK => Ok(self.head()?.result.get() as u64),
+            _ => Ok(0),
+        }
+    }
+}
+
+impl Drop for Answer {
+    fn drop(&mut self) {
+        let home = self.home;
+        if let Ok(&mut Reply { view, handle, open, .. }) = self.head() {
+            // This may run on the driver thread, which cannot wait for queue space. If a message is
+            // dropped, the home releases the object when the view ends.
+            let tell = |ask: Ask<'_>| {
+                let (kind, head) = (Kind::TREE_REQUEST, ask.head(view.get(), 0));
+                let _ = net::send(home, kind.class(), kind, &[head.as_bytes(), ask.data]);
+            };
+            if open != 0 {
+                tell(Ask { open: open.get(), ..Ask::new(Op::CLOSE, 0, 0) });
+            }
+            let found = self.found().unwrap_or_default().iter().take(LOOKUPS_MAX);
+            for handle in found.map(|it| it.handle).chain([handle]).filter(|it| *it != 0) {
+                let item = Forget { handle, count: 1.into() };
+                tell(Ask { data: item.as_bytes(), ..Ask::new(Op::FORGET, 0, 0) });
+            }
+        }
+        net::recycle(core::mem::take(&mut self.payload));
+    }
+}
+
+type Done = Arc<Completion<Result<Answer>>>;
+
+/// The requests that are waiting for a reply.
+pub(super) struct Calls {
+    last: AtomicU64,
+    open: Mutex<Table<(Slot, u64), Done>>,
+}
+
+impl Calls {
+    pub(super) fn new() -> Result<Self> {
+        // Start at a random ID, so that no reply to an earlier incarnation of this node matches.
+        let last = AtomicU64::new(u64::from_ne_bytes(clock::random()) >> 1);
+        Ok(Self { last, open: Mutex::new(lock_class!(c"holon-tree-calls"), Table::new())? })
+    }
+
+    pub(super) fn home_lost(&self, home: Slot) {
+        let open = self.open.lock();
+        let its = open.iter().filter(|((slot, _), _)| *slot == home);
+        its.for_each(|(_, done)| drop(done.complete(Err(Errno::EIO))));
+    }
+}
+
+/// Passes a reply to the task that waits for it. Runs on the driver thread.
+pub(crate) fn reply(home: Slot, payload: Vec<u8>) -> core::result::Result<(), DecodeError> {
+    let Reply { request, recalls, .. } = *Reply::decode(&payload)?.0;
+    let Ok(client) = client() else { return Ok(()) };
+    recall_thread::expect(client, home, recalls.get());
+    let answer = Answer { home, payload, mark: 0 };
+    let done = client.calls.open.lock().remove((home, request.get()));
+    drop(done.map(|done| done.complete(Ok(answer))));
+    Ok(())
+}
+
+/// A request in flight.
+pub(super) struct Pending<'a> {
+    view: &'a View,
+    id: u64,
+    done: Done,
+    asked: Instant,
+    mark: usize,
+    waits: bool,
+    can_be_cancelled: bool,
+}
+
+impl View {
+    /// Sends a request, and waits for its reply, the loss of the home, or a signal.
+    pub(super) fn ask(&self, ask: &Ask<'_>) -> Result<Answer> {
+        self.begin(ask)?.finish()
+    }
+
+    /// Sends a request without waiting for its reply.
+    #[inline(never)]
+    pub(super) fn begin(&self, ask: &Ask<'_>) -> Result<Pending<'_>> {
+        if ask.name.len() > NAME_LEN_MAX {
+            return Err(Errno::ENAMETOOLONG);
+        }
+        if ask.data.len() > CHUNK_LEN_MAX {
+            return Err(Errno::E2BIG);
+        }
+        let calls = &client()?.calls;
+        let id = calls.last.fetch_add(1, Ordering::Relaxed) + 1;
+        let mut head = ask.head(self.id, id);
+        let request = Request { head: &head, groups: &[], name: &[], data: &[] };
+        let (waits, can_be_cancelled) = (request.waits(), request.can_be_cancelled());
+        let done = shared(Completion::new(lock_class!(c"holon-tree-call"))?)?;
+        calls.open.lock().insert((self.home, id), done.clone())?;
+        let pending = Pending {
+            view: self,
+            id,
+            done,
+            asked: net::now(),
+            mark: self.mark()?,
+            waits,
+            can_be_cancelled,
+        };
+        counters::CALLS.add(1);
+        kapi::task::load::charge_request();
+        with_caller(|caller| {
+            let caller = caller.filter(|_| !ask.is_anonymous);
+            let groups = caller.map_or(&[][..], |caller| caller.groups);
+            if groups.len() > GROUPS_MAX {
+                return Err(Errno::EOVERFLOW);
+            }
+            if let Some(caller) = caller {
+                (head.uid, head.gid) = (caller.uid.into(), caller.gid.into());
+                (head.caps, head.umask) = (caller.caps.into(), caller.umask.into());
+                head.groups = (groups.len() as u16).into();
+            }
+            send(self.home, self.id, &[head.as_bytes(), groups.as_bytes(), ask.name, ask.data])
+        })?;
+        Ok(pending)
+    }
+}
+
+impl Pending<'_> {
+    fn cancel(&self) {
+        if self.can_be_cancelled {
+            Ask::new(Op::CANCEL, 0, self.id).tell(self.view.home, self.view.id);
+        }
+    }
+
+    /// Waits for the reply. Any signal cancels a request that waits for another program, such as
+    /// for a lock. The reply then shows whether the cancellation came in time.
+    #[inline(never)]
+    pub(super) fn finish(self) -> Result<Answer> {
+        let mut came = Err(Errno::EINTR);
+        if self.waits {
+            came = self.done.wait(Mode::Interruptible, None);
+            if came.is_err() {
+                self.cancel();
+            }
+        }
+        let is_cancelled = self.waits && came.is_err();
+        let mut answer = came
+            .or_else(|_| self.done.wait(Mode::Killable, None))
+            .or_else(|_| self.done.wait(Mode::Idle, Some(LAST_WORD * net::timescale())))
+            .inspect_err(|_| self.cancel())
+            .map_err(|_| Errno::EINTR)??;
+        let result = answer.head()?.result.get();
+        if result < 0 {
+            let errno = Errno::from_code(result);
+            return Err(if is_cancelled && errno == Errno::EINTR {
+                Errno::ERESTARTSYS
+            } else {
+                errno
+            });
+        }
+        answer.mark = self.mark;
+        self.view.renewed(self.asked);
+        Ok(answer)
+    }
+}
+
+impl Drop for Pending<'_> {
+    fn drop(&mut self) {
+        if let Ok(client) = client() {
+            client.calls.open.lock().remove((self.view.home, self.id));
+        }
+    }
+}

@@ -1,0 +1,336 @@
+//! The client's state of an open file.
+
+use alloc::{sync::Arc, vec::Vec};
+use core::sync::atomic::{AtomicU64, Ordering};
+
+use kapi::{
+    fd::{file_locks::Locks, proxy::Buffers},
+    fs::client::{numbers::KPI_MAP_RESTARTS, settle, Call, Entries, Open},
+    task::Task,
+    Errno, Result,
+};
+use netproto::msg::fs::{close, lock, map, open, transfer, Attr, Op};
+
+use super::{
+    calls::Ask,
+    mapping::{self, Contested},
+    mount::View,
+    node::Entry,
+    read::Read,
+    write::Write,
+};
+use crate::{
+    fs::wire,
+    proc::{events::What, migrate::homeward},
+};
+
+/// The number of reads and writes that go to the home before the file is reported as slow.
+const TRIPS_MANY: u64 = 1000;
+
+/// The most closes of a view that may be unconfirmed, so that they cannot fill the home's queue.
+const CLOSES_AHEAD_MAX: u64 = 64;
+
+/// The closes that a view has sent without waiting. The home orders the view's later requests after
+/// them. Pipe data and exit statuses take other paths, so their senders call [`Closes::wait`].
+#[derive(Default)]
+pub(super) struct Closes {
+    sent: AtomicU64,
+    done: AtomicU64,
+}
+
+impl Closes {
+    /// Sends a close, and waits only if too many are unconfirmed.
+    fn send(&self, view: &View, close: Ask<'_>) {
+        Ask { flags: close::ORDERED, ..close }.tell(view.home, view.id);
+        let sent = self.sent.fetch_add(1, Ordering::AcqRel) + 1;
+        if sent.saturating_sub(self.done.load(Ordering::Acquire)) >= CLOSES_AHEAD_MAX {
+            // The close has been sent, whether or not the caller is killed.
+            let _ = self.wait(view);
+        }
+    }
+
+    /// Waits until all closes so far are complete. Fails only if the caller is killed: if the view
+    /// is lost, the home has closed its files anyway.
+    pub(super) fn wait(&self, view: &View) -> Result {
+        let sent = self.sent.load(Ordering::Acquire);
+        if self.done.load(Ordering::Acquire) >= sent {
+            return Ok(());
+        }
+        match view.ask(&Ask::new(Op::BARRIER, 0, 0)) {
+            Ok(_) => drop(self.done.fetch_max(sent, Ordering::AcqRel)),
+            Err(Errno::EINTR) => return Err(Errno::EINTR),
+            Err(_) => {}
+        }
+        Ok(())
+    }
+}
+
+/// An open file. One that was opened read-only under a lease is opened at home only when needed.
+pub(super) struct File {
+    entry: Arc<Entry>,
+    /// The ID of the open file at home, or 0 until one is needed.
+    open: AtomicU64,
+    writes: bool,
+    /// Other processes can observe that it is open at home, so its close must be synchronous.
+    is_noticed: bool,
+    closes_one_way: bool,
+    /// The file's recall count plus one when the home last permitted stores through a mapping, or 0
+    /// if it never has.
+    stores_at: AtomicU64,
+    exported: AtomicU64,
+    trips: AtomicU64,
+}
+
+impl File {
+    pub(super) fn new(entry: &Arc<Entry>, open: u64, flags: u32, how: u64) -> Self {
+        let (entry, writes) = (entry.clone(), wire::writes(flags));
+        let is_noticed = writes || matches!(how, open::EXEC | open::STREAM);
+        let (closes_one_way, stores_at, exported, trips) = Default::default();
+        Self {
+            entry,
+            open: open.into(),
+            writes,
+            is_noticed,
+            closes_one_way,
+            stores_at,
+            exported,
+            trips,
+        }
+    }
+
+    /// Returns the ID of the open file at home, and opens it there first if necessary.
+    fn at_home(&self) -> Result<u64> {
+        if self.open.load(Ordering::Acquire) == 0 {
+            let mut answer = self.entry.ask(&Ask::new(Op::OPEN, self.entry.handle, open::LATE))?;
+            let new = answer.head()?.open.get();
+            if self.open.compare_exchange(0, new, Ordering::AcqRel, Ordering::Acquire).is_ok() {
+                answer.take_open()?;
+            }
+        }
+        Ok(self.open.load(Ordering::Acquire))
+    }
+
+    fn forward(&self, mut call: Call<'_>) -> Result<u64> {
+        let entry = &self.entry;
+        entry.ask(&Ask { open: self.at_home()?, ..Ask::of(&call, entry.handle) })?.result(&mut call)
+    }
+
+    fn lock(&self, mut call: Call<'_>) -> Result<u64> {
+        let (Entry { view, handle, was_locked, .. }, [table, .., pid]) = (&*self.entry, call.args);
+        was_locked.store(true, Ordering::Release);
+        if call.flags & (lock::WHOLE | lock::OF_OPEN) != 0 {
+            return self.forward(call);
+        }
+        let name = view.lockers.name(*handle, table, pid);
+        call.args[0] = name;
+        view.lockers.add(*handle, table, name)?;
+        let result = self.forward(call)?;
+        // Another thread may have closed a descriptor of the file during the wait.
+        view.lockers.add(*handle, table, name).map(|()| result)
+    }
+
+    /// The locks of a task, as `KPI_LOCKS_*`. Only those under its own PID can move with it.
+    fn locks(&self, mut call: Call<'_>) -> Result<u64> {
+        let [table, .., pid] = call.args;
+        call.args[0] = self.entry.view.lockers.name(self.entry.handle, table, pid);
+        let is_own = call.args[0] == pid;
+        let locks = Locks(self.forward(call)? as u32);
+        let fixed = if !is_own && locks.has(Locks::POSIX) { Locks::FIXED_OWNER.0 } else { 0 };
+        Ok((locks.0 | fixed).into())
+    }
+
+    fn count_trip(&self) {
+        if self.trips.fetch_add(1, Ordering::Relaxed) + 1 == TRIPS_MANY {
+            self.entry.view.tell_of_caller(What::FileSlow);
+        }
+    }
+
+    /// Requests permission to store through a mapping. If the file has another writer, the process
+    /// migrates home if it can, and restarts its call there.
+    fn may_store_or_restart(&self) -> Result {
+        let (Entry { view, handle, .. }, result) = (&*self.entry, self.may_store());
+        if result != Err(Errno::ENODEV) {
+            return result;
+        }
+        mapping::contest(view, *handle);
+        match homeward::restarts(Contested { view: view.clone(), handle: *handle }) {
+            true => Err(Errno::ERESTARTNOINTR),
+            false => result,
+        }
+    }
+
+    fn may_store(&self) -> Result {
+        let Entry { view, handle, .. } = &*self.entry;
+        let now = self.entry.recalls() + 1;
+        if self.stores_at.load(Ordering::Acquire) == now {
+            return Ok(());
+        }
+        view.ask(&Ask { open: self.at_home()?, ..Ask::new(Op::MAP, *handle, map::OPEN) })?;
+        homeward::forget(*handle);
+        self.track_stores(now)
+    }
+
+    /// Registers this file with its view, once.
+    fn track_stores(&self, stores_at: u64) -> Result {
+        let Entry { view, handle, .. } = &*self.entry;
+        view.begin_stores(*handle)?;
+        if self.stores_at.swap(stores_at, Ordering::AcqRel) != 0 {
+            view.end_stores(*handle);
+        }
+        Ok(())
+    }
+
+    /// Whether the close of a written file can do without a reply. The file must not be a program,
+    /// which another node could be told to execute at once, and the close must not have to report
+    /// or finish anything.
+    fn can_close_ordered(&mut self) -> bool {
+        let entry = &*self.entry;
+        let attr = entry.known.lock().attr;
+        self.writes
+            && entry.kind == wire::REGULAR
+            && attr.mode & 0o111 == 0
+            && attr.flags & Attr::FOREIGN == 0
+            && !entry.was_chmoded.load(Ordering::Acquire)
+            && *self.stores_at.get_mut() == 0
+            && *self.exported.get_mut() == 0
+    }
+}
+
+impl Open for File {
+    fn call(&self, mut call: Call<'_>) -> Result<u64> {
+        let (entry, was_locked) = (&self.entry, self.entry.was_locked.load(Ordering::Acquire));
+        match Op(call.code) {
+            Op::MAP => {
+                let result = match call.flags {
+                    KPI_MAP_RESTARTS => self.may_store_or_restart(),
+                    _ => self.may_store(),
+                };
+                if result == Err(Errno::ENODEV) {
+                    entry.view.tell_of_caller(What::MappingRefused);
+                }
+                return result.map(|()| 0);
+            }
+            Op::LOCK => return self.lock(call),
+            Op::HAS_LOCK if was_locked => return self.locks(call),
+            // If the home has the file from a file server, a write error may show only at close.
+            Op::FLUSH if !was_locked && self.writes && entry.has(Attr::FOREIGN) => {}
+            Op::FLUSH | Op::HAS_LOCK if !was_locked => return Ok(0),
+            // Write back dirty pages first, so that the next holder of the lock sees the stores.
+            Op::FLUSH => {
+                call.flags = lock::RELEASES;
+                call.args[0] = entry.view.lockers.remove(entry.handle, call.args[0]);
+                // A killed process still has to release its locks.
+                let _ = settle();
+            }
+            _ => {}
+        }
+        self.forward(call)
+    }
+
+    fn close_one_way(&mut self) {
+        self.closes_one_way = true;
+    }
+
+    fn read(&self, start: u64, to: &mut Buffers<'_>, flags: u32) -> Result<u64> {
+        if flags != transfer::PAGES {
+            self.count_trip();
+        }
+        let open = self.open.load(Ordering::Acquire);
+        Read { entry: &self.entry, open, offset: start, flags }.all(to)
+    }
+
+    fn write(&self, offset: &mut u64, from: &mut Buffers<'_>, flags: u32) -> Result<u64> {
+        self.count_trip();
+        Write { entry: &self.entry, open: self.at_home()?, offset, flags }.all(from)
+    }
+
+    fn list(&self, position: i64, to: &mut Entries<'_>) -> Result<i64> {
+        self.entry.list(self.open.load(Ordering::Acquire), position, to)
+    }
+
+    fn export(&self) -> Result<u64> {
+        if self.exported.load(Ordering::Acquire) == 0 {
+            let ask = Ask { open: self.at_home()?, ..Ask::new(Op::EXPORT, self.entry.handle, 0) };
+            self.exported.store(self.entry.ask(&ask)?.head()?.value.get(), Ordering::Release);
+        }
+        Ok(self.exported.load(Ordering::Acquire))
+    }
+
+    fn sole_storers(&self) -> Result<Vec<Task>> {
+        let Entry { view, handle, .. } = &*self.entry;
+        match view.stores_alone(*handle) {
+            true => view.mappers(*handle),
+            false => Ok(Vec::new()),
+        }
+    }
+
+    fn writers(&self) -> Result<u64> {
+        let Entry { view, handle, .. } = &*self.entry;
+        Ok(view.ask(&Ask::new(Op::WRITERS, *handle, 0))?.head()?.value.get())
+    }
+
+    fn lease(&self) -> u64 {
+        self.entry.grant()
+    }
+
+    fn invalidate(&self) {
+        self.entry.invalidate_pages();
+    }
+
+    fn claim_locks(&self, pid: u32) -> Result<bool> {
+        if !self.entry.was_locked.load(Ordering::Acquire) || self.open.load(Ordering::Acquire) == 0
+        {
+            return Ok(false);
+        }
+        let call = Call { code: Op::HAS_LOCK.0, args: [pid.into(), 0, 0, 0], ..Call::default() };
+        Ok(Locks(self.forward(call)? as u32).has(Locks::POSIX))
+    }
+
+    fn attach_locks(&self, owner: u64, pid: u32) -> Result {
+        self.entry.view.lockers.add(self.entry.handle, owner, pid.into())
+    }
+
+    fn detach_locks(&self, owner: u64, pid: u32) -> bool {
+        self.entry.view.lockers.remove(self.entry.handle, owner) == u64::from(pid)
+    }
+
+    fn release_locks(&self, pid: u32) {
+        let call = Call { code: Op::FLUSH.0, args: [pid.into(), 0, 0, 0], ..Call::default() };
+        // If this fails, the locks last until the open file is closed.
+        let _ = self.call(call);
+    }
+
+    fn request_stores(&self) -> Result {
+        let Entry { view, handle, .. } = &*self.entry;
+        view.grace.begin();
+        let result = self.may_store();
+        if result == Err(Errno::ENODEV) {
+            // The mapping exists already. It is tracked without permission to store, so that its
+            // process goes home even if it only reads or waits on a futex.
+            self.track_stores(u64::MAX)?;
+            mapping::contest(view, *handle);
+        }
+        result
+    }
+}
+
+impl Drop for File {
+    fn drop(&mut self) {
+        let can_close_ordered = self.can_close_ordered();
+        let Entry { view, handle, was_locked, .. } = &*self.entry;
+        if *self.stores_at.get_mut() != 0 {
+            view.end_stores(*handle);
+        }
+        let was_locked = was_locked.load(Ordering::Acquire);
+        let flags = if was_locked { lock::RELEASES } else { 0 };
+        let close = Ask { open: *self.open.get_mut(), flags, ..Ask::new(Op::CLOSE, 0, 0) };
+        let waits = (self.is_noticed || was_locked) && !self.closes_one_way;
+        if close.open != 0 && can_close_ordered && !was_locked {
+            return view.closes.send(view, close);
+        }
+        // If the synchronous CLOSE fails, for example with ENOMEM, send it one-way.
+        if close.open != 0 && (!waits || view.ask(&close).is_err()) {
+            close.tell(view.home, view.id);
+        }
+    }
+}

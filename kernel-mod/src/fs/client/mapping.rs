@@ -1,0 +1,123 @@
+//! Handles a shared writable mapping of a file that also has a writer on another node. Two kernels
+//! can share neither a page nor a futex, so the processes that map the file migrate home.
+
+use alloc::{sync::Arc, vec::Vec};
+use core::{
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
+
+use kapi::{
+    clock,
+    module::Hold,
+    task::{current, Task},
+    Errno, Result,
+};
+use netproto::{
+    msg::fs::{map, Op},
+    GlobalPid, JobId,
+};
+
+use super::{calls::Ask, client, mount::View};
+use crate::{
+    net,
+    proc::{
+        events::What,
+        migrate::homeward::{self, Need},
+    },
+};
+
+/// The length of a [`Grace`] period, times the time scale.
+const GRACE: Duration = Duration::from_secs(2);
+
+/// A period in which stores wait for another writer to go away, and no process is sent home.
+///
+/// After a move, the source takes a moment to close the mapped files. If the process closes such a
+/// file here first, the home takes the source's reference for a second writer. A server whose
+/// short-lived children each map the same file would then return home right after its move.
+#[derive(Default)]
+pub(super) struct Grace(AtomicU64);
+
+impl Grace {
+    pub(super) fn begin(&self) {
+        self.0.store(clock::now_ns() + current::nanos(GRACE * net::timescale()), Ordering::Release);
+    }
+
+    fn is_over(&self) -> bool {
+        clock::now_ns() >= self.0.load(Ordering::Acquire)
+    }
+}
+
+/// A mapped file with a writer on another node: a reason for its mappers to migrate home.
+pub(super) struct Contested {
+    pub(super) view: Arc<View>,
+    pub(super) handle: u64,
+}
+
+impl Need for Contested {
+    fn key(&self) -> u64 {
+        self.handle
+    }
+
+    fn processes(&self) -> Result<Vec<Task>> {
+        self.view.mappers(self.handle)
+    }
+
+    fn is_certain(&self) -> bool {
+        self.view.grace.is_over()
+    }
+
+    fn tell(&self, process: GlobalPid, goes: bool) {
+        let what = if goes { What::MappingAtHome } else { What::MappingRefused };
+        self.view.tell_of(process.pid.0, what);
+    }
+}
+
+/// Checks for a new writer after a recall and before its receipt. A process that only reads the
+/// mapping, or waits on a futex in it, would never notice one by itself.
+pub(super) fn recalled(view: &Arc<View>, handle: u64) {
+    if view.stores_alone(handle) {
+        ask_again(view, handle);
+    }
+}
+
+/// Checks the contested files again, once a second. The other writer may have closed the file, or a
+/// blocked process may have become movable.
+pub(super) fn due(view: &Arc<View>) {
+    let all = core::iter::successors(view.next_stored(0), |last| view.next_stored(*last));
+    all.filter(|handle| !view.stores_alone(*handle)).for_each(|handle| ask_again(view, handle));
+}
+
+/// Handles the home's refusal of a store.
+pub(super) fn contest(view: &Arc<View>, handle: u64) {
+    if view.stores_alone(handle) {
+        refused(view, handle);
+    }
+}
+
+fn ask_again(view: &Arc<View>, handle: u64) {
+    match view.ask(&Ask::new(Op::MAP, handle, map::AGAIN)) {
+        Ok(_) => drop(view.count_refusals(handle, |_| 0)),
+        Err(Errno::ENODEV) => refused(view, handle),
+        Err(_) => {}
+    }
+}
+
+/// Counts a refusal, and starts migrating the mappers home with exponential backoff.
+fn refused(view: &Arc<View>, handle: u64) {
+    if !view.grace.is_over() {
+        // With this count, `due` asks again, and the next refusal starts the migration.
+        view.count_refusals(handle, |_| 1);
+        return;
+    }
+    if !view.count_refusals(handle, |count| count.saturating_add(1)).is_power_of_two() {
+        return;
+    }
+    let (Ok(client), Some(hold)) = (client(), Hold::new()) else { return };
+    let need = Contested { view: view.clone(), handle };
+    // Use a separate work item, so that recalls do not wait. A failure is retried later.
+    let _ = client.keeper.tenders.push(move || {
+        let _ = homeward::send(JobId(need.view.job), &need);
+        drop(hold);
+    });
+}

@@ -1,0 +1,94 @@
+//! The holonfs client. A mount is a `view`, with its inodes (`node`, `names`, `prefetch`) and open
+//! files (`file`, `read`, `write`, `mapping`). `calls` sends their requests to the home, and
+//! `keeper` handles the home's recalls. Pages can also come from the node's content `cache`, and
+//! from its `local` files.
+
+mod cache;
+mod calls;
+mod file;
+mod local;
+mod lockers;
+mod mapping;
+mod mount;
+mod names;
+mod node;
+mod prefetch;
+mod read;
+mod recall_thread;
+#[cfg(feature = "selftest")]
+pub(super) mod selftest;
+mod write;
+
+use alloc::sync::Arc;
+
+pub(super) use cache::trim as trim_cache;
+pub(super) use calls::reply;
+use kapi::{fs::client::Registered, lock_class, module::Unloading, Errno, Global, Mutex, Result};
+use mount::View;
+use netproto::Slot;
+pub(super) use recall_thread::recall;
+use sched_migrate::table::Table;
+
+struct Client {
+    views: Mutex<Table<(Slot, u64), Arc<View>>>,
+    calls: calls::Calls,
+    keeper: recall_thread::Keeper,
+    local: local::Readers,
+    _registered: Registered,
+}
+
+static CLIENT: Global<Client> = Global::new();
+
+fn client() -> Result<&'static Client> {
+    CLIENT.get().filter(|_| !kapi::poisoned()).ok_or(Errno::EIO)
+}
+
+impl Client {
+    /// Iterates over the views of a home, without holding a lock between them.
+    fn views_of(&self, home: Slot) -> impl Iterator<Item = Arc<View>> + '_ {
+        let after = move |id| {
+            let views = self.views.lock();
+            let next = views.after((home, id)).next();
+            next.filter(|((slot, _), _)| *slot == home).map(|(_, view)| view.clone())
+        };
+        core::iter::successors(after(0), move |view| after(view.id))
+    }
+}
+
+pub(super) fn load() -> Result {
+    cache::load()?;
+    recall_thread::start(CLIENT.set(Client {
+        views: Mutex::new(lock_class!(c"holon-tree-views"), Table::new())?,
+        calls: calls::Calls::new()?,
+        keeper: recall_thread::Keeper::new()?,
+        local: local::Readers::new()?,
+        _registered: Registered::new(mount::mount)?,
+    })?)
+}
+
+pub(super) fn unload(token: &Unloading) {
+    if let Some(client) = CLIENT.get() {
+        client.keeper.stop();
+        client.views.lock().iter().for_each(|(_, view)| view.clear());
+    }
+    CLIENT.clear(token);
+    cache::unload(token);
+}
+
+/// The number of mounted views.
+pub(super) fn views() -> u64 {
+    let Some(client) = CLIENT.get() else { return 0 };
+    Slot::all().flat_map(|home| client.views_of(home)).fold(0, |mut count, view| {
+        view.mounted.with(|_| count += 1);
+        count
+    })
+}
+
+/// Ends all views of a home whose session has ended. A new session does not revive them.
+pub(super) fn home_lost(home: Slot) {
+    if let Some(client) = CLIENT.get() {
+        client.views_of(home).for_each(|view| view.lost());
+        client.calls.home_lost(home);
+        client.keeper.home_lost(home);
+    }
+}

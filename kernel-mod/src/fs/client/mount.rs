@@ -1,0 +1,475 @@
+//! A view is one job's mount of holonfs on this node. It holds the table of known files, their
+//! leases, and the recalls that still need work.
+
+use alloc::{boxed::Box, sync::Arc, vec::Vec};
+use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use kapi::{
+    alloc::{boxed, shared, shared_charged},
+    clock,
+    fs::client::{Mounted, Node},
+    lock_class,
+    task::Task,
+    Errno, Mutex, Result,
+};
+use netproto::{
+    limits::CHUNK_LEN_MAX,
+    msg::fs::{Attr, Forget, Found, Op, Recall},
+    GlobalPid, Instant, Slot,
+};
+use sched_migrate::table::Table;
+use vm_remote::fs::lease::Recent;
+use zerocopy::{FromBytes, IntoBytes};
+
+use super::{
+    calls::{Answer, Ask},
+    client,
+    file::Closes,
+    node::{Entry, Inode},
+    recall_thread::{Bell, Duty, Progress},
+    write::LongWrites,
+};
+use crate::{
+    base::events::may_tell_caused,
+    fs::wire::{self, DIRECTORY, REGULAR, TYPE},
+    proc::events::{self, What},
+};
+
+/// Each time the view has grown by this many files, it releases the unused ones, because each takes
+/// memory at home.
+const ENTRIES_MANY: usize = 1 << 17;
+/// A larger table is scanned for unused files only periodically, because a scan blocks all calls.
+const ENTRIES_FEW: usize = 4096;
+/// The work items for single files that one view may take from the workqueue that all share.
+const INVALIDATING_MAX: usize = 32;
+
+/// The client's state of one mount. The last reference may be dropped in any context.
+pub(super) struct View {
+    pub(super) home: Slot,
+    pub(super) id: u64,
+    pub(super) job: u32,
+    pub(super) long_writes: LongWrites,
+    pub(super) closes: Closes,
+    pub(super) lockers: super::lockers::Lockers,
+    pub(super) grace: super::mapping::Grace,
+    pub(super) mounted: Mounted,
+    pub(super) progress: Progress,
+    bell: Arc<Bell>,
+    /// The end of the current term, until which the view may trust its leases.
+    until_ns: AtomicU64,
+    /// The highest number of a recall that has arrived for this view, or may have been lost.
+    last_recall: AtomicU64,
+    is_lost: AtomicBool,
+    has_unused: AtomicBool,
+    has_stored: AtomicBool,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    entries: Table<u64, Arc<Entry>>,
+    recent: Recent,
+    last_grant: u64,
+    /// Files whose pages have to be invalidated, with the recall to acknowledge or 0. The driver
+    /// must not fail to add one, so this has room for all entries.
+    stale: Table<u64, u64>,
+    /// Files that a work item of their own is invalidating. Later recalls wait for that one.
+    invalidating: Table<u64, ()>,
+    /// Files that were renamed or removed, kept like `stale`.
+    moved: Table<u64, u64>,
+    /// Files that may have dirty pages.
+    stored: Table<u64, Stored>,
+    is_crowded: bool,
+    /// If there are events to fetch, the recall to acknowledge or 0.
+    events: Option<u64>,
+}
+
+struct Stored {
+    /// The number of open files through which pages may become dirty.
+    opens: u32,
+    /// The number of consecutive times that the home has reported another writer.
+    refusals: u32,
+}
+
+/// A file whose cached pages have to be invalidated.
+#[derive(Clone, Copy)]
+pub(super) struct Stale {
+    pub(super) handle: u64,
+    /// The recall to acknowledge, or 0.
+    pub(super) number: u64,
+    pub(super) may_be_dirty: bool,
+}
+
+impl State {
+    /// Caches attributes. Their lease is accepted only if `is_current`.
+    fn learn(&mut self, entry: &Entry, attr: &Attr, request: u64, is_current: bool) -> Result {
+        if !attr.is_sound() || attr.mode.get() & TYPE != entry.kind {
+            return Err(Errno::EIO);
+        }
+        let is_granted = attr.flags.get() & (Attr::GRANTED | Attr::RIGHTS) != 0 && is_current;
+        self.last_grant += 1;
+        entry.learn(&wire::attr_in(attr), request, is_granted.then_some(self.last_grant));
+        Ok(())
+    }
+
+    fn is_invalidating(&self, handle: u64) -> bool {
+        self.invalidating.get(handle).is_some()
+    }
+
+    fn may_forget(&self, is_due: bool) -> bool {
+        is_due || self.entries.len() <= ENTRIES_FEW
+    }
+}
+
+/// Mounts `SLOT:JOB`.
+pub(super) fn mount(source: &[u8]) -> Result<Box<dyn Node>> {
+    let parse = || {
+        let (slot, job) = core::str::from_utf8(source).ok()?.split_once(':')?;
+        Some((Slot::new(slot.parse().ok()?)?, job.parse::<u32>().ok()?))
+    };
+    let (client, (home, job)) = (client()?, parse().ok_or(Errno::EINVAL)?);
+    let view = View::new(home, job, client.keeper.bell.clone())?;
+    client.views.lock().insert((home, view.id), view.clone())?;
+    let root = view.ask(&Ask::new(Op::MOUNT, 0, job.into())).and_then(|mut it| view.take(&mut it));
+    // A view is removed when it has no files left, so have the keeper check it.
+    let root = root.inspect_err(|_| view.note_unused())?;
+    if root.kind != DIRECTORY {
+        return Err(Errno::EIO);
+    }
+    Ok(boxed(root)?)
+}
+
+impl View {
+    #[inline(never)]
+    fn new(home: Slot, job: u32, bell: Arc<Bell>) -> Result<Arc<Self>> {
+        shared(Self {
+            home,
+            id: u64::from_ne_bytes(clock::random()) | 1,
+            job,
+            long_writes: LongWrites::new()?,
+            closes: Closes::default(),
+            lockers: super::lockers::Lockers::new()?,
+            grace: Default::default(),
+            mounted: Mounted::new()?,
+            progress: Progress::default(),
+            bell,
+            until_ns: 0.into(),
+            last_recall: 0.into(),
+            is_lost: false.into(),
+            has_unused: false.into(),
+            has_stored: false.into(),
+            state: Mutex::new(lock_class!(c"holon-tree-entries"), State::default())?,
+        })
+    }
+
+    /// Sends the daemon an event about the calling process.
+    pub(super) fn tell_of_caller(&self, what: What) {
+        self.tell_of(Task::current().map_or(0, |task| task.pid_here()) as u32, what);
+    }
+
+    pub(super) fn tell_of(&self, pid: u32, what: What) {
+        if may_tell_caused(self.id ^ ((u64::from(pid) << 4 | what as u64) << 6)) {
+            events::process(GlobalPid::new(self.job, pid), what, self.home, 0);
+        }
+    }
+
+    pub(super) fn is_in_term(&self) -> bool {
+        clock::now_ns() < self.until_ns.load(Ordering::Acquire) && !self.is_lost()
+    }
+
+    pub(super) fn renewed(&self, asked: Instant) {
+        self.until_ns.fetch_max(asked.after(wire::term()).as_ns(), Ordering::AcqRel);
+    }
+
+    /// The position in the log of recent recalls. It must be read before a request is sent.
+    pub(super) fn mark(&self) -> Result<usize> {
+        match self.is_lost() {
+            true => Err(Errno::EIO),
+            false => Ok(self.state.lock().recent.mark()),
+        }
+    }
+
+    /// Enters the file from a reply in the table, and returns a reference to it.
+    pub(super) fn take(self: &Arc<Self>, answer: &mut Answer) -> Result<Inode> {
+        let head = answer.head()?;
+        let inode = self.enter(head.handle.get(), &head.attr)?;
+        head.handle = 0.into();
+        self.learn(&inode, answer).map(|()| inode)
+    }
+
+    /// The same for one file of a batched lookup.
+    pub(super) fn take_found(
+        self: &Arc<Self>,
+        found: &mut Found,
+        request: u64,
+        mark: usize,
+    ) -> Result<Inode> {
+        let inode = self.enter(found.handle.get(), &found.attr)?;
+        found.handle = 0.into();
+        self.learn_unless_recalled(&inode, &found.attr, request, mark).map(|()| inode)
+    }
+
+    fn enter(self: &Arc<Self>, handle: u64, attr: &Attr) -> Result<Inode> {
+        let kind = attr.mode.get() & TYPE;
+        if handle == 0 || !attr.is_sound() {
+            return Err(Errno::EIO);
+        }
+        let mut state = self.state.lock();
+        if state.entries.get(handle).is_none() {
+            // The driver needs the lock, and a cgroup at its limit makes the allocation wait.
+            drop(state);
+            let new = shared_charged(Entry::new(self.clone(), handle, kind)?)?;
+            state = self.state.lock();
+            let count = state.entries.len() + 1;
+            state.stale.reserve(count)?;
+            state.moved.reserve(count)?;
+            if state.entries.get(handle).is_none() {
+                state.entries.insert(handle, new)?;
+            }
+            if count % ENTRIES_MANY == 0 {
+                state.is_crowded = true;
+                self.bell.ring(self.home);
+            }
+        }
+        Ok(Inode::once_more(state.entries.get(handle).ok_or(Errno::EIO)?))
+    }
+
+    /// The number of files in the table.
+    pub(super) fn files(&self) -> usize {
+        self.state.lock().entries.len()
+    }
+
+    /// Caches the attributes from a reply, and accepts its lease unless a recall has overtaken it.
+    pub(super) fn learn(&self, entry: &Entry, answer: &mut Answer) -> Result {
+        let (mark, head) = (answer.mark, answer.head()?);
+        if head.attr.mode == 0 {
+            return Ok(());
+        }
+        self.learn_unless_recalled(entry, &head.attr, head.request.get(), mark)
+    }
+
+    fn learn_unless_recalled(
+        &self,
+        entry: &Entry,
+        attr: &Attr,
+        request: u64,
+        mark: usize,
+    ) -> Result {
+        let mut state = self.state.lock();
+        let is_current = state.recent.spares(mark, entry.handle);
+        state.learn(entry, attr, request, is_current)
+    }
+
+    /// Caches the attributes of the directories whose names a request has changed. The change
+    /// itself has usually recalled them, so the test for an overtaking recall goes by its number.
+    pub(super) fn learn_changed(&self, ask: &Ask<'_>, answer: &mut Answer) -> Result {
+        let (request, granted_after) =
+            answer.head().map(|it| (it.request.get(), it.value.get()))?;
+        let attrs = <[Attr]>::ref_from_bytes(answer.data()).map_err(|_| Errno::EIO)?;
+        let mut state = self.state.lock();
+        let is_current = self.last_recall.load(Ordering::SeqCst) <= granted_after;
+        for (handle, attr) in [ask.handle, ask.other].into_iter().zip(attrs) {
+            if let Some(dir) = state.entries.get(handle).filter(|_| attr.mode != 0).cloned() {
+                state.learn(&dir, attr, request, is_current)?;
+                dir.has_own_change.store(true, Ordering::Relaxed);
+            }
+        }
+        Ok(())
+    }
+
+    /// To be called before [`View::recall`], with the number of the recall.
+    pub(super) fn note_recall(&self, number: u64) {
+        self.last_recall.fetch_max(number, Ordering::SeqCst);
+    }
+
+    /// Ends a lease now, and leaves pages, names and events to the keeper. Returns the flags that
+    /// the keeper will acknowledge with `number`. Handle 0 stands for all directories, and with
+    /// [`Recall::PAGES`] for all files.
+    pub(super) fn recall(&self, handle: u64, flags: u64, number: u64) -> u64 {
+        let State { entries, recent, stale, moved, events, .. } = &mut *self.state.lock();
+        let mut deferred = flags & Recall::EVENTS;
+        if deferred != 0 {
+            *events = (*events).max(Some(number));
+            self.bell.ring(self.home);
+        }
+        if flags == Recall::EVENTS {
+            return deferred;
+        }
+        recent.note(handle);
+        let mut end = |entry: &Arc<Entry>| {
+            let mut defer = |table: &mut Table<u64, u64>, flag: u64| {
+                let is_awaited = flags & flag != 0 && handle != 0;
+                let before = table.get(entry.handle).copied().unwrap_or(0);
+                // This cannot fail, because the table has room for all entries.
+                let _ = table
+                    .insert(entry.handle, if is_awaited { number.max(before) } else { before });
+                deferred |= if is_awaited { flag } else { 0 };
+                self.bell.ring(self.home);
+            };
+            entry.recalled();
+            if entry.kind == REGULAR {
+                defer(stale, Recall::PAGES);
+            }
+            if flags & Recall::MOVED != 0 {
+                defer(moved, Recall::MOVED);
+            }
+        };
+        if handle == 0 {
+            let all = entries.iter().map(|(_, entry)| entry);
+            all.filter(|entry| entry.kind == DIRECTORY || flags & Recall::PAGES != 0).for_each(end);
+        } else if let Some(entry) = entries.get(handle) {
+            end(entry);
+        }
+        deferred
+    }
+
+    /// Takes the next file whose pages have to be invalidated, among the handles less than `below`.
+    pub(super) fn next_stale(&self, below: u64) -> Option<Stale> {
+        let state = &mut *self.state.lock();
+        let mut handle = state.stale.before(below)?;
+        while state.is_invalidating(handle) {
+            handle = state.stale.before(handle)?;
+        }
+        let may_be_dirty = state.stored.get(handle).is_some();
+        Some(Stale { handle, number: state.stale.remove(handle)?, may_be_dirty })
+    }
+
+    /// Whether the file may have a work item of its own, until [`View::end_invalidation`].
+    pub(super) fn begin_invalidation(&self, handle: u64) -> bool {
+        let invalidating = &mut self.state.lock().invalidating;
+        invalidating.len() < INVALIDATING_MAX && invalidating.insert(handle, ()).is_ok()
+    }
+
+    pub(super) fn end_invalidation(&self, handle: u64) {
+        self.state.lock().invalidating.remove(handle);
+        self.bell.ring(self.home);
+    }
+
+    /// Takes the next renamed file with a handle less than `below`, and the recall to acknowledge.
+    pub(super) fn next_moved(&self, below: u64) -> Option<(u64, u64)> {
+        let moved = &mut self.state.lock().moved;
+        let handle = moved.before(below)?;
+        Some((handle, moved.remove(handle)?))
+    }
+
+    pub(super) fn take_events(&self) -> Option<u64> {
+        self.state.lock().events.take()
+    }
+
+    /// Whether the keeper has to start a work item. `is_due` includes the periodic work.
+    pub(super) fn has_work(&self, duty: Duty, is_due: bool) -> bool {
+        let state = self.state.lock();
+        let stores_are_due = is_due && !state.stored.is_empty();
+        match duty {
+            Duty::Pages => {
+                stores_are_due || state.stale.iter().any(|(it, _)| !state.is_invalidating(it))
+            }
+            Duty::Events => state.events.is_some(),
+            Duty::Names => {
+                stores_are_due
+                    || !state.moved.is_empty()
+                    || state.is_crowded
+                    || state.may_forget(is_due) && self.has_unused.load(Ordering::Acquire)
+            }
+        }
+    }
+
+    pub(super) fn is_lost(&self) -> bool {
+        self.is_lost.load(Ordering::Acquire)
+    }
+
+    pub(super) fn take_crowded(&self) -> bool {
+        core::mem::take(&mut self.state.lock().is_crowded)
+    }
+
+    pub(super) fn lost(&self) {
+        self.is_lost.store(true, Ordering::Release);
+        self.recall(0, Recall::PAGES, 0);
+    }
+
+    /// Counts an open file through which pages of `handle` may become dirty.
+    pub(super) fn begin_stores(&self, handle: u64) -> Result {
+        let stored = &mut self.state.lock().stored;
+        let opens = stored.get(handle).map_or(1, |it| it.opens + 1);
+        stored.insert(handle, Stored { opens, refusals: 0 })?;
+        self.has_stored.store(true, Ordering::Release);
+        self.bell.ring(self.home);
+        Ok(())
+    }
+
+    pub(super) fn end_stores(&self, handle: u64) {
+        let stored = &mut self.state.lock().stored;
+        stored.get_mut(handle).into_iter().for_each(|it| it.opens -= 1);
+        stored.retain(|_, it| it.opens != 0);
+        self.has_stored.store(!stored.is_empty(), Ordering::Release);
+    }
+
+    /// Whether the view may have dirty pages of a file, and knows of no other writer.
+    pub(super) fn stores_alone(&self, handle: u64) -> bool {
+        self.state.lock().stored.get(handle).is_some_and(|it| it.refusals == 0)
+    }
+
+    /// Updates a file's count of refusals and returns it, or 0 if the file cannot have dirty pages.
+    pub(super) fn count_refusals(&self, handle: u64, count: fn(u32) -> u32) -> u32 {
+        self.state.lock().stored.get_mut(handle).map_or(0, |it| {
+            it.refusals = count(it.refusals);
+            it.refusals
+        })
+    }
+
+    /// The processes that have a shared writable mapping of a file.
+    pub(super) fn mappers(&self, handle: u64) -> Result<Vec<Task>> {
+        let mut found = Ok(Vec::new());
+        self.mounted.with(|block| found = block.mappers(handle));
+        found
+    }
+
+    pub(super) fn next_stored(&self, after: u64) -> Option<u64> {
+        if !self.has_stored.load(Ordering::Acquire) {
+            return None;
+        }
+        self.state.lock().stored.after(after).next().map(|(handle, _)| handle)
+    }
+
+    /// Notes that a file has lost its last inode. This does not take the view's lock, because
+    /// reclaim calls it.
+    pub(super) fn note_unused(&self) {
+        if !self.has_unused.swap(true, Ordering::AcqRel) {
+            self.bell.ring(self.home);
+        }
+    }
+
+    /// Releases the handles of unused files. Returns whether no file is left, not even the root.
+    pub(super) fn forget_unused(&self, is_due: bool) -> bool {
+        let (mut state, mut items) = (self.state.lock(), Vec::new());
+        if !state.may_forget(is_due) || !self.has_unused.swap(false, Ordering::AcqRel) {
+            return false;
+        }
+        state.entries.retain(|handle, entry| {
+            if entry.is_used() {
+                return true;
+            }
+            // If there is no memory, the home releases the handle when the view ends.
+            if items.try_reserve(1).is_ok() {
+                items.push(Forget { handle: handle.into(), count: entry.give_up().into() });
+            }
+            false
+        });
+        if state.entries.is_empty() {
+            return true;
+        }
+        drop(state);
+        items.retain(|item| item.count != 0);
+        // Removal in descending order shifts the fewest entries in the home's table.
+        items.reverse();
+        for data in items.as_bytes().chunks(CHUNK_LEN_MAX) {
+            Ask { data, ..Ask::new(Op::FORGET, 0, 0) }.tell(self.home, self.id);
+        }
+        false
+    }
+
+    /// Drops all entries, which breaks their reference cycle with the view.
+    pub(super) fn clear(&self) {
+        self.state.lock().entries = Table::new();
+    }
+}

@@ -1,0 +1,352 @@
+//! The client's state of an inode: its handle, cached attributes and lease.
+
+use alloc::{boxed::Box, sync::Arc};
+use core::{
+    ops::Deref,
+    sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
+};
+
+use kapi::{
+    alloc::boxed,
+    fd::{file_ref::FileRef, proxy::Buffers},
+    fs::client::{Attr, Call, Mounted, Node, Open, PageRun},
+    lock_class, Errno, Result, SpinLock,
+};
+use netproto::{
+    msg::fs::{self, open, Op},
+    FileId,
+};
+
+use super::{
+    cache::Content,
+    calls::{Answer, Ask},
+    file::File,
+    mount::View,
+    names::Names,
+    write,
+};
+use crate::{
+    fs::{
+        counters,
+        wire::{self, DIRECTORY, REGULAR},
+    },
+    net,
+    remote_fd::take_over,
+};
+
+/// Longer than the silence that ends a session, so a network fault alone never counts as a stall.
+const STALL_TERMS: u64 = 5;
+
+/// A file of the home that the view has a handle for.
+pub(super) struct Entry {
+    pub(super) view: Arc<View>,
+    pub(super) handle: u64,
+    /// The file type bits of its mode.
+    pub(super) kind: u32,
+    /// A process on this node has requested a lock on it, so each close must reach the home.
+    pub(super) was_locked: AtomicBool,
+    /// A process on this node has changed its mode, so it may have become executable.
+    pub(super) was_chmoded: AtomicBool,
+    /// This node has no file with the same path and content.
+    pub(super) lacks_local_copy: AtomicBool,
+    /// The lease on the directory's mode and owner came with this view's own change.
+    pub(super) has_own_change: AtomicBool,
+    /// The number of times that the home has returned this handle.
+    lookups: AtomicU64,
+    inodes: AtomicU32,
+    /// The number of the current lease, or 0. It is changed under the view's lock.
+    grant: AtomicU64,
+    /// The number of a lease on only the mode and owner of a directory, or 0.
+    rights: AtomicU64,
+    /// That lease is used for only one term, so that the next request can obtain a full one.
+    rights_until_ns: AtomicU64,
+    recalls: AtomicU64,
+    pub(super) known: SpinLock<Known>,
+}
+
+/// The cached attributes and directory listing of a file.
+#[derive(Default)]
+pub(super) struct Known {
+    pub(super) attr: Attr,
+    /// The ID of the latest request that has updated the attributes.
+    request: u64,
+    pub(super) names: Names,
+}
+
+impl Entry {
+    pub(super) fn new(view: Arc<View>, handle: u64, kind: u32) -> Result<Self> {
+        let known = SpinLock::new(lock_class!(c"holon-tree-known"), Known::default())?;
+        let (was_locked, lookups, inodes, grant, recalls) = Default::default();
+        let (rights, rights_until_ns) = Default::default();
+        let (was_chmoded, lacks_local_copy, has_own_change) = Default::default();
+        Ok(Self {
+            view,
+            handle,
+            kind,
+            was_locked,
+            was_chmoded,
+            lacks_local_copy,
+            has_own_change,
+            lookups,
+            inodes,
+            grant,
+            rights,
+            rights_until_ns,
+            recalls,
+            known,
+        })
+    }
+
+    /// The number of the current lease, or 0 if there is none.
+    pub(super) fn grant(&self) -> u64 {
+        self.grant.load(Ordering::Acquire)
+    }
+
+    pub(super) fn recalls(&self) -> u64 {
+        self.recalls.load(Ordering::Acquire)
+    }
+
+    pub(super) fn has(&self, flag: u32) -> bool {
+        self.known.lock().attr.flags & flag != 0
+    }
+
+    /// The number of the file's lease and the content that it covers, if the home has named one.
+    pub(super) fn content(&self) -> Result<Option<(u64, Content)>> {
+        if self.grant() != 0 && !self.view.is_in_term() {
+            self.renew_term()?;
+        }
+        // A lease begins only under this lock, so the attributes are those that came with it.
+        let known = self.known.lock();
+        let (grant, Attr { version, size, .. }) = (self.grant(), known.attr);
+        let content = Content { home: self.view.home, version, size };
+        Ok((grant != 0 && version != 0).then_some((grant, content)))
+    }
+
+    fn renew_term(&self) -> Result {
+        self.view.ask(&Ask::new(Op::RENEW, 0, 0)).map(drop)
+    }
+
+    /// Caches attributes. Replies can arrive out of order, so attributes without a lease replace
+    /// neither newer nor leased ones.
+    pub(super) fn learn(&self, attr: &Attr, request: u64, grant: Option<u64>) {
+        let (mut known, had) = (self.known.lock(), self.grant() != 0);
+        let (grant, rights) = match attr.flags & fs::Attr::GRANTED {
+            0 => (None, grant),
+            _ => (grant, None),
+        };
+        if grant.is_none() && (had || request < known.request) {
+            return;
+        }
+        let Attr { mode, uid, gid, flags, .. } = known.attr;
+        let keeps_rights = grant.or(rights).is_none() && self.rights.load(Ordering::Acquire) != 0;
+        let attr = &if keeps_rights { Attr { mode, uid, gid, flags, ..*attr } } else { *attr };
+        let version = |attr: &Attr| (attr.size, attr.seconds[2], attr.nanos[2]);
+        let others_may_write =
+            attr.flags & (fs::Attr::FOREIGN | fs::Attr::MEMORY) == fs::Attr::FOREIGN;
+        if others_may_write && version(attr) != version(&known.attr) {
+            self.recalls.fetch_add(1, Ordering::AcqRel);
+        }
+        (known.attr, known.request) = (*attr, request.max(known.request));
+        if let Some(grant) = grant.filter(|_| !had) {
+            self.grant.store(grant, Ordering::Release);
+        }
+        if let Some(rights) = rights {
+            self.rights.store(rights, Ordering::Release);
+            self.rights_until_ns.store(net::now().after(wire::term()).as_ns(), Ordering::Release);
+        }
+    }
+
+    pub(super) fn recalled(&self) {
+        self.rights.store(0, Ordering::Release);
+        self.grant.store(0, Ordering::Release);
+        self.recalls.fetch_add(1, Ordering::AcqRel);
+        let names = core::mem::take(&mut self.known.lock().names);
+        drop(names);
+    }
+
+    /// Makes the cached pages count as old.
+    pub(super) fn invalidate_pages(&self) {
+        self.recalls.fetch_add(1, Ordering::AcqRel);
+    }
+
+    pub(super) fn is_used(&self) -> bool {
+        self.inodes.load(Ordering::Acquire) != 0
+    }
+
+    pub(super) fn give_up(&self) -> u64 {
+        self.recalled();
+        self.lookups.swap(0, Ordering::AcqRel)
+    }
+
+    /// Sends a request about this file, and caches the attributes from the reply.
+    pub(super) fn ask(&self, ask: &Ask<'_>) -> Result<Answer> {
+        let mut answer = self.view.ask(ask)?;
+        if ask.op.changes_names() {
+            self.view.learn_changed(ask, &mut answer)?;
+        }
+        self.view.learn(self, &mut answer).map(|()| answer)
+    }
+}
+
+/// A VFS inode's reference to an [`Entry`]. The handle is returned to the home after the last one.
+pub(super) struct Inode(Arc<Entry>);
+
+impl Inode {
+    /// Counts a lookup that has returned this handle. The caller holds the view's lock.
+    pub(super) fn once_more(entry: &Arc<Entry>) -> Self {
+        entry.lookups.fetch_add(1, Ordering::AcqRel);
+        entry.inodes.fetch_add(1, Ordering::AcqRel);
+        Self(entry.clone())
+    }
+
+    fn opening<'a>(&self, call: &Call<'a>) -> Ask<'a> {
+        Ask { flags: call.flags & open::FLAGS, ..Ask::of(call, self.handle) }
+    }
+}
+
+impl Clone for Inode {
+    fn clone(&self) -> Self {
+        self.inodes.fetch_add(1, Ordering::AcqRel);
+        Self(self.0.clone())
+    }
+}
+
+impl Deref for Inode {
+    type Target = Entry;
+
+    fn deref(&self) -> &Entry {
+        &self.0
+    }
+}
+
+impl Drop for Inode {
+    fn drop(&mut self) {
+        if self.inodes.fetch_sub(1, Ordering::AcqRel) == 1 {
+            self.view.note_unused();
+        }
+    }
+}
+
+impl Node for Inode {
+    fn handle(&self) -> u64 {
+        self.handle
+    }
+
+    fn grant(&self) -> u64 {
+        self.0.grant()
+    }
+
+    fn rights(&self) -> u64 {
+        match self.0.grant() {
+            0 if net::now().as_ns() < self.rights_until_ns.load(Ordering::Acquire) => {
+                self.rights.load(Ordering::Acquire)
+            }
+            grant => grant,
+        }
+    }
+
+    fn recalls(&self) -> u64 {
+        self.0.recalls()
+    }
+
+    fn is_in_term(&self) -> bool {
+        self.view.is_in_term()
+    }
+
+    fn attr(&self) -> Attr {
+        self.known.lock().attr
+    }
+
+    fn stall_ns(&self) -> u64 {
+        wire::term().times(STALL_TERMS).as_ns()
+    }
+
+    fn renew(&self) -> Result {
+        self.renew_term()
+    }
+
+    fn await_closes(&self) -> Result {
+        self.view.closes.wait(&self.view)
+    }
+
+    fn mounted(&self) -> &Mounted {
+        &self.view.mounted
+    }
+
+    fn next_stored(&self, after: u64) -> u64 {
+        self.view.next_stored(after).unwrap_or(0)
+    }
+
+    fn call(&self, mut call: Call<'_>) -> Result<u64> {
+        if matches!(Op(call.code), Op::CHMOD | Op::SET_XATTR) {
+            self.was_chmoded.store(true, Ordering::Release);
+        }
+        self.ask(&Ask::of(&call, self.handle))?.result(&mut call)
+    }
+
+    fn lookup(&self, name: &[u8], automount: bool) -> Result<Box<dyn Node>> {
+        if self.lacks(name) {
+            counters::MISSING_KNOWN.add(1);
+            return Err(Errno::ENOENT);
+        }
+        if let Some(inode) = self.prefetched(name) {
+            return Ok(boxed(inode)?);
+        }
+        // The directory is being read as well as changed, so have the next path lookup ask for a
+        // full lease.
+        if self.has_own_change.swap(false, Ordering::Relaxed) {
+            self.rights_until_ns.store(0, Ordering::Release);
+        }
+        counters::LOOKUPS.add(1);
+        let flags = automount.into();
+        let answer = self.view.ask(&Ask { name, flags, ..Ask::new(Op::LOOKUP, self.handle, 0) });
+        if matches!(answer, Err(Errno::ENOENT)) {
+            self.missed();
+        }
+        let inode = self.view.take(&mut answer?)?;
+        if inode.kind != DIRECTORY {
+            self.count_lookup();
+        }
+        Ok(boxed(inode)?)
+    }
+
+    fn create(&self, mut call: Call<'_>) -> Result<(Box<dyn Node>, Box<dyn Open>)> {
+        let ask = self.opening(&call);
+        let mut answer = self.view.ask(&ask)?;
+        if ask.op.changes_names() {
+            self.view.learn_changed(&ask, &mut answer)?;
+        }
+        let inode = self.view.take(&mut answer)?;
+        let file = File::new(&inode.0, answer.take_open()?, call.flags, open::PLAIN);
+        answer.result(&mut call)?;
+        if ask.op == Op::ADOPT {
+            // The open file may come with locks.
+            inode.was_locked.store(true, Ordering::Release);
+        }
+        if inode.kind != REGULAR {
+            return Err(Errno::EIO);
+        }
+        Ok((boxed(inode)?, boxed(file)?))
+    }
+
+    fn open(&self, call: Call<'_>) -> Result<Box<dyn Open>> {
+        let [how, ..] = call.args;
+        let id = if how == open::LATE { 0 } else { self.ask(&self.opening(&call))?.take_open()? };
+        Ok(boxed(File::new(&self.0, id, call.flags, how))?)
+    }
+
+    fn stream(&self, call: Call<'_>) -> Result<FileRef> {
+        let mut answer = self.ask(&self.opening(&call))?;
+        // This keeps the remote file open at home until we have our own reference.
+        let _open = File::new(&self.0, answer.take_open()?, call.flags, open::STREAM);
+        take_over(self.view.home, FileId(answer.head()?.value.get()), call.flags)
+    }
+
+    fn give_up(&self) -> u64 {
+        self.0.give_up()
+    }
+
+    fn write_pages(&self, runs: &mut [PageRun], from: &mut Buffers<'_>) {
+        write::pages(self, runs, from);
+    }
+}

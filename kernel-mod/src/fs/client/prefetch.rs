@@ -1,0 +1,111 @@
+//! Batched lookups. Once programs have used enough files of a leased directory, as a compiler does
+//! with headers, the remaining ones are looked up together.
+
+use alloc::{sync::Arc, vec::Vec};
+
+use kapi::{
+    alloc::{copied_vec_charged, shared},
+    Errno, Result,
+};
+use netproto::{
+    msg::fs::{Found, Op, LOOKUPS_MAX},
+    wire::checksum,
+};
+use sched_migrate::table::Table;
+use vm_remote::fs::listing::{self, Listing};
+
+use super::{
+    calls::Ask,
+    node::{Entry, Inode},
+};
+use crate::fs::counters;
+
+/// A view with more files than this prefetches nothing, to leave the handles to real lookups.
+const VIEW_FILES_MAX: usize = 1 << 16;
+
+/// The files of a directory, by the checksums of their names. Of two names with the same checksum,
+/// one is left out.
+type Files = Table<u32, (Vec<u8>, Inode)>;
+
+/// The batched lookups of a directory. They are dropped when its lease ends.
+#[derive(Default)]
+pub(super) struct Prefetch {
+    /// The successful single lookups under this lease.
+    lookups: u32,
+    has_begun: bool,
+    /// The number of the lease, and the files.
+    files: Option<(u64, Arc<Files>)>,
+}
+
+impl Entry {
+    /// Finds a file that was looked up ahead. The directory's lease covers the name, and the file's
+    /// own covers its attributes.
+    pub(super) fn prefetched(&self, name: &[u8]) -> Option<Inode> {
+        let (grant, files) = self.known.lock().names.prefetch.files.clone()?;
+        let (found, inode) = files.get(checksum(&[name]))?;
+        let is_valid = found == name && self.grant() == grant && inode.grant() != 0;
+        is_valid.then(|| {
+            counters::PREFETCH_HITS.add(1);
+            inode.clone()
+        })
+    }
+
+    /// Counts a successful lookup that has gone to the home, and prefetches if that is due.
+    #[inline(never)]
+    pub(super) fn count_lookup(&self) {
+        let (grant, mut known) = (self.grant(), self.known.lock());
+        let (size, state) = (known.attr.size, &mut known.names.prefetch);
+        if grant == 0 || state.has_begun {
+            return;
+        }
+        state.lookups = state.lookups.saturating_add(1);
+        let lookups = state.lookups;
+        drop(known);
+        let is_worth = listing::is_worth_listing_ahead(size, lookups);
+        let is_due = |all: &Arc<Listing>| all.is_worth_prefetching(lookups);
+        let Some(all) = self.listing(is_worth).filter(is_due) else { return };
+        if core::mem::replace(&mut self.known.lock().names.prefetch.has_begun, true)
+            || self.view.files() > VIEW_FILES_MAX
+        {
+            return;
+        }
+        // If this fails, the names are looked up one by one.
+        let Ok(files) = self.lookup_all(&all).and_then(shared) else { return };
+        let mut files = Some((grant, files));
+        let mut known = self.known.lock();
+        if self.grant() == grant {
+            core::mem::swap(&mut known.names.prefetch.files, &mut files);
+        }
+    }
+
+    fn lookup_all(&self, all: &Listing) -> Result<Files> {
+        let (mut files, mut names, mut batch) = (Files::new(), all.files().peekable(), Vec::new());
+        while names.peek().is_some() {
+            batch.clear();
+            for name in names.by_ref().take(LOOKUPS_MAX) {
+                batch.try_reserve(name.len() + 1)?;
+                batch.extend_from_slice(name);
+                batch.push(b'/');
+            }
+            batch.pop();
+            self.lookup_batch(&batch, &mut files)?;
+        }
+        Ok(files)
+    }
+
+    fn lookup_batch(&self, data: &[u8], files: &mut Files) -> Result {
+        let room = LOOKUPS_MAX * size_of::<Found>();
+        let ask = Ask { data, room, ..Ask::new(Op::LOOKUP_MANY, self.handle, 0) };
+        let mut answer = self.view.ask(&ask)?;
+        let (mark, request) = (answer.mark, answer.head()?.request.get());
+        let items = answer.found().ok_or(Errno::EIO)?;
+        for (name, found) in data.split(|byte| *byte == b'/').zip(items) {
+            if found.handle != 0 {
+                let inode = self.view.take_found(found, request, mark)?;
+                files.insert(checksum(&[name]), (copied_vec_charged(name)?, inode))?;
+                counters::PREFETCHED.add(1);
+            }
+        }
+        Ok(())
+    }
+}

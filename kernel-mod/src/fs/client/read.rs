@@ -1,0 +1,140 @@
+//! Reads. The pages of a leased file come from the content cache if possible, then from the node's
+//! own copy of the file, and only then over the network.
+
+use core::sync::atomic::Ordering;
+
+use kapi::{fd::proxy::Buffers, Errno, Result};
+use netproto::{
+    limits::CHUNK_LEN_MAX,
+    msg::fs::{transfer, Op},
+};
+
+use super::{
+    cache::Content,
+    calls::{Ask, Pending},
+    local::{self, Chunk},
+    node::Entry,
+};
+use crate::fs::counters;
+
+/// The most read requests that one read has in flight.
+const AHEAD: usize = 4;
+
+/// One read in progress.
+pub(super) struct Read<'a> {
+    pub(super) entry: &'a Entry,
+    pub(super) open: u64,
+    pub(super) offset: u64,
+    pub(super) flags: u32,
+}
+
+impl Read<'_> {
+    /// Fills the buffers as far as the file goes, and returns the number of bytes.
+    pub(super) fn all(mut self, to: &mut Buffers<'_>) -> Result<u64> {
+        let (start, is_pages) = (self.offset, self.flags == transfer::PAGES);
+        while !to.is_empty() {
+            let leased = if is_pages { self.entry.content()? } else { None };
+            let more = match leased {
+                Some((grant, content)) => self.leased_pages(grant, content, to),
+                None => self.fetch(to.len(), &[], to, |_, _| {}),
+            };
+            match more {
+                Ok(true) => {}
+                // A short read of pages would be taken for the end of the file.
+                Err(errno) if self.offset == start || is_pages => return Err(errno),
+                Ok(false) | Err(_) => break,
+            }
+        }
+        Ok(self.offset - start)
+    }
+
+    /// Reads the cached pages at the offset, and one batch of the missing ones after them. Returns
+    /// whether the file may continue.
+    ///
+    /// Fetched data enters the cache only if the lease is still held when it has arrived. The home
+    /// sends a recall before any reply that was read after the change began, so such data has the
+    /// version that came with the lease.
+    #[inline(never)]
+    fn leased_pages(&mut self, grant: u64, content: Content, to: &mut Buffers<'_>) -> Result<bool> {
+        let (entry, end) = (self.entry, content.size.min(self.offset + to.len() as u64));
+        if self.offset < end {
+            self.offset = content.read(self.offset..end, to);
+        }
+        if self.offset >= end {
+            return Ok(false);
+        }
+        let batch_end = end.min(self.offset + (AHEAD * CHUNK_LEN_MAX) as u64);
+        let missing = match content.cached_from(self.offset..batch_end) {
+            // Another reader has just cached the first page.
+            from if from == self.offset => self.offset..batch_end,
+            from => self.offset..from,
+        };
+        let len = (missing.end - missing.start) as usize;
+        let own = local::read(entry, content.size, missing);
+        let more = self.fetch(len, &own, to, |offset, data| {
+            if entry.grant() == grant {
+                content.store(offset, data);
+            }
+        })?;
+        // If the file has grown meanwhile, its recall drops these pages.
+        Ok(more && self.offset < end)
+    }
+
+    /// Requests up to `len` bytes in up to [`AHEAD`] chunks at once, and passes each to `keep` with
+    /// its offset. `own` has the local copy of each chunk, or is empty. Returns whether the file
+    /// may continue.
+    fn fetch(
+        &mut self,
+        len: usize,
+        own: &[Chunk],
+        to: &mut Buffers<'_>,
+        keep: impl Fn(u64, &[u8]),
+    ) -> Result<bool> {
+        let Self { entry, open, offset, flags } = *self;
+        let mut sent: [Option<(Pending<'_>, usize)>; AHEAD] = Default::default();
+        // Buffers are often far larger than the file, so request nothing beyond its known size.
+        let size = entry.known.lock().attr.size;
+        let starts = (0..len).step_by(CHUNK_LEN_MAX);
+        let starts = starts.take_while(|start| *start == 0 || offset + (*start as u64) < size);
+        for (place, start) in sent.iter_mut().zip(starts) {
+            let room = (len - start).min(CHUNK_LEN_MAX);
+            let data = own.get(start / CHUNK_LEN_MAX).map_or(&[][..], |chunk| &chunk.digest);
+            let ask = Ask::new(Op::READ, entry.handle, offset + start as u64);
+            *place = Some((entry.view.begin(&Ask { open, flags, room, data, ..ask })?, room));
+            counters::READS.add(1);
+        }
+        for (number, (pending, room)) in sent.iter_mut().filter_map(Option::take).enumerate() {
+            let mut answer = pending.finish()?;
+            entry.view.learn(entry, &mut answer)?;
+            let is_equal = answer.head()?.value != 0;
+            let data = choose(entry, own.get(number), is_equal, answer.data());
+            let data = data.filter(|data| data.len() <= room).ok_or(Errno::EIO)?;
+            keep(self.offset, data);
+            let put = to.put(data);
+            self.offset += put as u64;
+            if put < room {
+                return if put < data.len() { Err(Errno::EFAULT) } else { Ok(false) };
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// Returns the local chunk if the home has confirmed it, and otherwise the data that it has sent.
+fn choose<'a>(
+    entry: &Entry,
+    own: Option<&'a Chunk>,
+    is_equal: bool,
+    sent: &'a [u8],
+) -> Option<&'a [u8]> {
+    if is_equal {
+        let data = &own?.data;
+        counters::LOCAL_BYTES.add(data.len() as u64);
+        return Some(data);
+    }
+    if own.is_some() && !entry.lacks_local_copy.swap(true, Ordering::Relaxed) {
+        counters::LOCAL_DIFFERS.add(1);
+    }
+    counters::READ_BYTES.add(sent.len() as u64);
+    Some(sent)
+}

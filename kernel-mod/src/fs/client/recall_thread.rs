@@ -1,0 +1,311 @@
+//! Handles recalls on the client. A recall ends a lease and invalidates what was cached under it,
+//! and a *receipt* acknowledges it to the home.
+//!
+//! The driver thread ends a lease at once. Everything that can block runs in work items, which the
+//! `holon-keeper` thread starts: each view has one for each [`Duty`], and a file with dirty pages
+//! or reads in flight gets its own. Every work item sends its own receipts, so a slow file or view
+//! delays no other. A receipt that cannot be queued is dropped: the home repeats its recall.
+
+use alloc::{sync::Arc, vec::Vec};
+use core::{
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    time::Duration,
+};
+
+use kapi::{
+    alloc::shared,
+    clock,
+    fs::client::{self, Super},
+    lock_class,
+    thread::{self, KThread},
+    wait::Mode,
+    workqueue::WorkQueue,
+    Errno, Mutex, Result, SpinLock, WaitQueue,
+};
+use netproto::{
+    limits::CHUNK_LEN_MAX,
+    msg::fs::{Event, Op, Recall, Receipt},
+    Kind, Slot,
+};
+use vm_remote::fs::lease::Borrower;
+use zerocopy::IntoBytes;
+
+use super::{
+    calls::Ask,
+    client, mapping,
+    mount::{Stale, View},
+    Client,
+};
+use crate::net;
+
+/// The interval at which stores through mappings are written back to the home.
+const STORES_LATE: Duration = Duration::from_secs(1);
+/// Work items that run at once: the most that a workqueue allows.
+const TENDED_MAX: u32 = 2048;
+/// Enough requests to fetch all events that a home can queue. Later events have their own recall.
+const EVENT_FETCHES_MAX: usize = 128;
+const PATH_LEN_MAX: usize = 4096;
+
+/// Wakes the `holon-keeper` thread from any context.
+pub(super) struct Bell {
+    /// A bit for each home whose views may have work.
+    homes: AtomicU64,
+    queue: WaitQueue,
+}
+
+impl Bell {
+    pub(super) fn ring(&self, home: Slot) {
+        if self.homes.fetch_or(1 << home.get(), Ordering::AcqRel) == 0 {
+            self.queue.wake_all();
+        }
+    }
+}
+
+/// The kinds of background work of a view. They run concurrently, so that a receipt for pages
+/// never waits for a directory lock or for an unrelated request.
+#[derive(Clone, Copy)]
+pub(super) enum Duty {
+    /// Invalidates recalled pages, and starts the periodic writeback.
+    Pages,
+    /// Raises inotify events.
+    Events,
+    /// Follows renames, and returns unused handles.
+    Names,
+}
+
+const DUTIES: [Duty; 3] = [Duty::Pages, Duty::Events, Duty::Names];
+
+/// For each [`Duty`] of a view, whether its work item is queued or running.
+#[derive(Default)]
+pub(super) struct Progress([AtomicBool; DUTIES.len()]);
+
+/// The `holon-keeper` thread, its workqueue, and the last recall seen from each home.
+pub(super) struct Keeper {
+    pub(super) tenders: WorkQueue,
+    pub(super) bell: Arc<Bell>,
+    /// The recall state of each home, indexed by slot.
+    homes: SpinLock<Vec<Borrower>>,
+    thread: Mutex<Option<KThread>>,
+}
+
+impl Keeper {
+    pub(super) fn new() -> Result<Self> {
+        let homes = net::by_slot(Borrower::default())?;
+        Ok(Self {
+            tenders: WorkQueue::new(c"holon_tend", TENDED_MAX)?,
+            bell: shared(Bell { homes: 0.into(), queue: WaitQueue::new()? })?,
+            homes: SpinLock::new(lock_class!(c"holon-tree-homes"), homes)?,
+            thread: Mutex::new(lock_class!(c"holon-tree-keeper"), None)?,
+        })
+    }
+
+    pub(super) fn stop(&self) {
+        drop(self.thread.lock().take());
+        self.tenders.flush();
+    }
+
+    fn with<T>(&self, home: Slot, act: impl FnOnce(&mut Borrower) -> T) -> T {
+        act(&mut self.homes.lock()[home.index()])
+    }
+
+    pub(super) fn home_lost(&self, home: Slot) {
+        self.with(home, |borrower| *borrower = Borrower::default());
+    }
+}
+
+pub(super) fn start(client: &'static Client) -> Result {
+    let thread = KThread::spawn(c"holon-keeper", move || run(client))?;
+    // Writers on other nodes wait for the receipts that this thread's work sends.
+    thread.set_nice(-15);
+    *client.keeper.thread.lock() = Some(thread);
+    Ok(())
+}
+
+/// Ends all leases from a home if fewer than `count` of its recalls have arrived. Runs on the
+/// driver thread.
+pub(super) fn expect(client: &Client, home: Slot, count: u64) {
+    if client.keeper.with(home, |borrower| borrower.has_missed(count)) {
+        for view in client.views_of(home) {
+            view.note_recall(count);
+            view.recall(0, Recall::PAGES | Recall::MOVED | Recall::EVENTS, 0);
+        }
+        client.keeper.with(home, |borrower| borrower.obeyed(count));
+    }
+}
+
+/// Handles a recall. On the driver thread.
+pub(crate) fn recall(home: Slot, recall: &Recall) {
+    let Ok(client) = client() else { return };
+    let (number, flags) = (recall.number.get(), recall.flags.get());
+    expect(client, home, number.saturating_sub(1));
+    let view = client.views.lock().get((home, recall.view.get())).cloned();
+    if flags & Recall::REVOKED != 0 {
+        view.iter().for_each(|view| view.lost());
+        return;
+    }
+    view.iter().for_each(|view| view.note_recall(number));
+    let deferred = view.map_or(0, |view| view.recall(recall.handle.get(), flags, number));
+    client.keeper.with(home, |borrower| borrower.obeyed(number));
+    // The receipt for the pages will cover the lease too.
+    if deferred & Recall::PAGES == 0 {
+        let Recall { number, view, handle, .. } = *recall;
+        let flags = (flags & !deferred | Receipt::LEASES).into();
+        send_receipt(home, &Receipt { number, view, handle, flags });
+    }
+}
+
+fn send_receipt(home: Slot, receipt: &Receipt) {
+    let kind = Kind::TREE_RECEIPT;
+    let _ = net::send(home, kind.class(), kind, &[receipt.as_bytes()]);
+}
+
+/// Reports deferred work as complete. Number 0 means that the home does not wait for it.
+fn acknowledge(view: &View, handle: u64, flags: u64, number: u64) {
+    if number != 0 && !view.is_lost() {
+        let [number, id, handle, flags] = [number, view.id, handle, flags].map(Into::into);
+        send_receipt(view.home, &Receipt { number, view: id, handle, flags });
+    }
+}
+
+fn run(client: &'static Client) {
+    let bell = &client.keeper.bell;
+    // `later` has a bit for each home whose views have periodic work, which is due at `due_ns`.
+    let (mut later, mut due_ns) = (0u64, 0u64);
+    while !thread::should_stop() {
+        let left = Duration::from_nanos(due_ns.saturating_sub(clock::now_ns()));
+        let ready = || thread::should_stop() || bell.homes.load(Ordering::Acquire) != 0;
+        // The loop checks for all kinds of work, however the wait ends.
+        let _ = bell.queue.wait(Mode::Idle, (later != 0).then_some(left), ready);
+        let mut homes = bell.homes.swap(0, Ordering::AcqRel);
+        let is_due = clock::now_ns() >= due_ns;
+        if is_due {
+            due_ns = clock::now_ns() + STORES_LATE.as_nanos() as u64;
+            homes |= core::mem::take(&mut later);
+        }
+        for home in Slot::all().filter(|home| homes & (1 << home.get()) != 0) {
+            later |= u64::from(start_work(client, home, is_due)) << home.get();
+        }
+    }
+}
+
+/// Starts the work of a home's views. Returns whether any has to be checked again periodically.
+fn start_work(client: &'static Client, home: Slot, is_due: bool) -> bool {
+    let mut again = false;
+    for view in client.views_of(home) {
+        for (duty, is_busy) in DUTIES.into_iter().zip(&view.progress.0) {
+            if !is_busy.load(Ordering::Acquire) && view.has_work(duty, is_due) {
+                is_busy.store(true, Ordering::Release);
+                let view = view.clone();
+                if client.keeper.tenders.push(move || work(client, &view, duty, is_due)).is_err() {
+                    is_busy.store(false, Ordering::Release);
+                }
+            }
+            again |= view.has_work(duty, true);
+        }
+    }
+    again
+}
+
+fn work(client: &'static Client, view: &Arc<View>, duty: Duty, is_due: bool) {
+    match duty {
+        Duty::Pages => invalidate_all(client, view, is_due),
+        Duty::Events => {
+            if let Some(number) = view.take_events() {
+                (0..EVENT_FETCHES_MAX).any(|_| raise_events(view) == Ok(false) || view.is_lost());
+                acknowledge(view, 0, Recall::EVENTS, number);
+            }
+        }
+        Duty::Names => {
+            let mut below = u64::MAX;
+            while let Some((handle, number)) = view.next_moved(below) {
+                below = handle;
+                view.mounted.with(|block| follow(view, block, handle));
+                acknowledge(view, handle, Recall::MOVED, number);
+                thread::cond_resched();
+            }
+            tidy(client, view, is_due);
+        }
+    }
+    view.progress.0[duty as usize].store(false, Ordering::Release);
+    client.keeper.bell.ring(view.home);
+}
+
+fn invalidate_all(client: &'static Client, view: &Arc<View>, is_due: bool) {
+    let mut below = u64::MAX;
+    while let Some(stale) = view.next_stale(below) {
+        below = stale.handle;
+        let mut may_wait = stale.may_be_dirty;
+        view.mounted.with(|block| may_wait |= block.is_being_read(stale.handle));
+        if !may_wait || !invalidate_later(client, view, stale) {
+            invalidate(view, stale);
+        }
+        thread::cond_resched();
+    }
+    if is_due {
+        view.mounted.with(Super::start_writeback);
+    }
+}
+
+/// Queues a separate work item to invalidate a file. Returns whether that has succeeded.
+fn invalidate_later(client: &Client, view: &Arc<View>, stale: Stale) -> bool {
+    let its = view.clone();
+    let work = move || {
+        invalidate(&its, stale);
+        its.end_invalidation(stale.handle);
+    };
+    let undo = |_: &Errno| view.end_invalidation(stale.handle);
+    view.begin_invalidation(stale.handle)
+        && client.keeper.tenders.push(work).inspect_err(undo).is_ok()
+}
+
+fn invalidate(view: &Arc<View>, stale: Stale) {
+    view.mounted.with(|block| block.recalled(stale.handle));
+    mapping::recalled(view, stale.handle);
+    acknowledge(view, stale.handle, Recall::PAGES, stale.number);
+}
+
+/// Fetches a batch of inotify events and raises them. Returns whether the home has more.
+fn raise_events(view: &View) -> Result<bool> {
+    let mut answer = view.ask(&Ask { room: CHUNK_LEN_MAX, ..Ask::new(Op::EVENTS, 0, 0) })?;
+    let (mut rest, mut last) = (answer.data(), None);
+    while let Ok((event, name, behind)) = Event::decode(rest) {
+        let (handle, mask, cookie) = (event.handle.get(), event.mask.get(), event.cookie.get());
+        view.mounted.with(|block| {
+            block.raise(client::Event { handle, mask, cookie, name });
+            if last.replace((handle, mask)) != Some((handle, mask)) {
+                block.narrow_watch(handle, mask);
+            }
+        });
+        rest = behind;
+    }
+    Ok(answer.head()?.value != 0)
+}
+
+/// `getcwd`, `..` and `/proc/self/fd` use the dentry without asking the file system. So a file or
+/// directory that is in use has to be renamed or unhashed here too.
+fn follow(view: &View, block: &Super, handle: u64) {
+    if block.is_used(handle) {
+        let ask = Ask { room: PATH_LEN_MAX, ..Ask::new(Op::PATH, handle, 0) };
+        match view.ask(&ask) {
+            Ok(mut path) => {
+                let is_only_name = path.head().is_ok_and(|head| head.value != 0);
+                block.walk(handle, path.data(), is_only_name);
+            }
+            Err(Errno::ENOENT) => block.removed(handle),
+            Err(_) => {}
+        }
+    }
+}
+
+fn tidy(client: &Client, view: &Arc<View>, is_due: bool) {
+    if is_due {
+        mapping::due(view);
+    }
+    if view.take_crowded() {
+        view.mounted.with(Super::shrink);
+    }
+    if view.forget_unused(is_due) {
+        client.views.lock().remove((view.home, view.id));
+        Ask::new(Op::UNMOUNT, 0, 0).tell(view.home, view.id);
+    }
+}

@@ -1,0 +1,45 @@
+//! The counters in `/proc/sys/holon/tree`.
+
+use crate::base::stats::counters;
+
+counters! {
+    /// Requests that this node sent to homes.
+    pub(super) static CALLS: c"calls";
+    /// The lookups, reads and writes among them.
+    pub(super) static LOOKUPS: c"lookups";
+    pub(super) static READS: c"reads";
+    pub(super) static WRITES: c"writes";
+    /// Bytes that these reads returned.
+    pub(super) static READ_BYTES: c"read_bytes";
+    /// Bytes of pages that came from the content cache.
+    pub(super) static CACHED_BYTES: c"cached_bytes";
+    /// Bytes of pages that came from this node's own files, after the home confirmed their digest.
+    pub(super) static LOCAL_BYTES: c"local_bytes";
+    /// Files whose local copy has the same size as the home's, but other content.
+    pub(super) static LOCAL_DIFFERS: c"local_differs";
+    /// Names that were looked up in batches, ahead of their use.
+    pub(super) static PREFETCHED: c"prefetched";
+    /// Lookups that were answered from such a batch.
+    pub(super) static PREFETCH_HITS: c"prefetch_hits";
+    /// Failed lookups that were answered from a cached directory listing.
+    pub(super) static MISSING_KNOWN: c"missing_known";
+    /// Requests of other nodes that were executed.
+    pub(super) static SERVED: c"served";
+    /// Requests that were refused: unknown view or handle, invalid arguments, or queue full.
+    pub(super) static REFUSED: c"refused";
+    /// Requests with credentials that their job does not have.
+    pub(super) static SQUASHED: c"squashed";
+    /// Shared mappings that were refused, because the file has a writer on another node.
+    pub(super) static MAPPINGS_REFUSED: c"mappings_refused";
+    /// Leases that were granted, and recalls that were sent.
+    pub(super) static GRANTS: c"grants";
+    pub(super) static RECALLS: c"recalls";
+    /// Renames and inotify events that a node did not acknowledge within a term.
+    pub(super) static RECEIPTS_LATE: c"receipts_late";
+    /// Views that were fenced because they did not acknowledge a recall.
+    pub(super) static VIEWS_REVOKED: c"views_revoked";
+    /// inotify events for other nodes that were dropped because the queue was full.
+    pub(super) static EVENTS_LOST: c"events_lost";
+    /// Messages that could not be decoded.
+    pub(super) static MALFORMED: c"malformed";
+}

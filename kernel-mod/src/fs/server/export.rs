@@ -1,0 +1,205 @@
+//! The server's state of one job's mount on one node: its handles, open files and workers.
+
+use alloc::sync::Arc;
+use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+
+use kapi::{
+    alloc::{collected, shared, shared_charged},
+    clock,
+    fs::{server::Path, trigger::News},
+    lock_class, Errno, Mutex, Result,
+};
+use netproto::{Duration, Instant, Slot};
+use sched_migrate::table::Table;
+
+use super::{
+    events::Events,
+    handle::{Handle, Open},
+    jobs::Job,
+    pool::Pool,
+    Server,
+};
+
+const HANDLES_MAX: usize = 1 << 18;
+const OPENS_MAX: usize = 1 << 16;
+
+/// One mount, as the home sees it.
+pub(super) struct View {
+    pub(super) slot: Slot,
+    pub(super) id: u64,
+    pub(super) job: Arc<Job>,
+    pub(super) pool: Pool,
+    pub(super) events: Events,
+    /// The number of writes that have staged chunks.
+    pub(super) long_writes: Arc<AtomicU32>,
+    /// Makes this view's lock owners differ from those of other views.
+    salt: u64,
+    last: AtomicU64,
+    // The driver thread takes this lock, so no file may be opened or closed under it.
+    tables: Mutex<Tables>,
+}
+
+#[derive(Default)]
+struct Tables {
+    /// Each handle, with the number of times that it was returned to the node.
+    handles: Table<u64, (Arc<Handle>, u64)>,
+    by_key: Table<(usize, usize), u64>,
+    opens: Table<u64, Arc<Open>>,
+}
+
+impl Tables {
+    fn once_more(&mut self, key: (usize, usize)) -> Option<Arc<Handle>> {
+        let (handle, count) = self.handles.get_mut(*self.by_key.get(key)?)?;
+        *count += 1;
+        Some(handle.clone())
+    }
+}
+
+impl View {
+    pub(super) fn new(slot: Slot, id: u64, job: &Arc<Job>) -> Result<Arc<Self>> {
+        let tables = Mutex::new(lock_class!(c"holon-tree-view"), Tables::default())?;
+        let (job, salt) = (job.clone(), u64::from_ne_bytes(clock::random()));
+        let (pool, events, long_writes) = (Pool::new()?, Events::new()?, shared(0.into())?);
+        shared(Self { slot, id, job, pool, events, long_writes, salt, last: 0.into(), tables })
+    }
+
+    fn next_id(&self) -> u64 {
+        self.last.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Maps a node's lock owner, which is a PID of the job or an address, to a local one.
+    pub(super) fn owner(&self, at_node: u64) -> u64 {
+        u32::try_from(at_node).map_or((at_node ^ self.salt) | 1, |pid| self.job.lock_owner(pid))
+    }
+
+    /// How many of the view's writable opens of a handle do not count as writers of its own.
+    ///
+    /// Two opens of one adopted file are one writer. An open that has been exported may be in use
+    /// on the node that its process has moved to, so it is a rival of those that have not.
+    pub(super) fn foreign_writers(&self, handle: u64) -> Result<u32> {
+        let (mut files, tables) = (Table::new(), self.tables.lock());
+        let opens = tables.opens.iter().filter(|(_, it)| it.writes(handle));
+        let opens = collected(opens.map(|(_, it)| Ok(it.clone())))?;
+        drop(tables);
+        for open in &opens {
+            let file = open.file.plain().identity();
+            let is_used_here = !open.is_exported() || files.get(file) == Some(&true);
+            files.insert(file, is_used_here)?;
+        }
+        let own = match files.iter().filter(|(_, is_used_here)| **is_used_here).count() {
+            0 => files.len(),
+            used_here => used_here,
+        };
+        Ok((opens.len() - own) as u32)
+    }
+
+    /// Finds or creates the handle of a file, and counts one more reference by the node.
+    pub(super) fn lend(&self, path: Path) -> Result<Arc<Handle>> {
+        let known = self.tables.lock().once_more(path.key());
+        if let Some(handle) = known {
+            handle.found_as(path);
+            return Ok(handle);
+        }
+        let (id, slot) = (self.next_id(), self.slot.get().into());
+        let news = News { view: self.id, handle: id, slot, ..News::default() };
+        let new = shared_charged(Handle::new(path, news)?)?;
+        let mut tables = self.tables.lock();
+        if let Some(quicker) = tables.once_more(new.key) {
+            drop(tables);
+            quicker.found_as(new.path());
+            return Ok(quicker);
+        }
+        if tables.handles.len() == HANDLES_MAX {
+            return Err(Errno::ENFILE);
+        }
+        tables.handles.reserve(1)?;
+        tables.by_key.insert(new.key, id)?;
+        tables.handles.insert(id, (new.clone(), 1))?;
+        Ok(new)
+    }
+
+    pub(super) fn forget(&self, id: u64, times: u64) {
+        let mut tables = self.tables.lock();
+        let Some((handle, count)) = tables.handles.get_mut(id) else { return };
+        *count = count.saturating_sub(times);
+        if *count == 0 {
+            let key = handle.key;
+            tables.by_key.remove(key);
+            let gone = tables.handles.remove(id);
+            drop(tables);
+            drop(gone);
+        }
+    }
+
+    /// Looks up a handle. ID 0 yields `None`.
+    pub(super) fn handle(&self, id: u64) -> Result<Option<Arc<Handle>>> {
+        let find = || self.tables.lock().handles.get(id).map(|(handle, _)| handle.clone());
+        (id != 0).then(|| find().ok_or(Errno::ESTALE)).transpose()
+    }
+
+    /// Whether the view's pages are being written to the file's mount now, or were within `span`.
+    /// The file's own pages may be queued behind those.
+    pub(super) fn is_writing_back(&self, id: u64, now: Instant, span: Duration) -> bool {
+        let mount = self.tables.lock().handles.get(id).map(|(handle, _)| handle.key.0);
+        mount.is_some_and(|mount| self.pool.is_writing_back(mount, now, span))
+    }
+
+    /// Looks up an open file of a handle. ID 0 yields `None`.
+    pub(super) fn open(&self, id: u64, handle: u64) -> Result<Option<Arc<Open>>> {
+        let find = || self.tables.lock().opens.get(id).filter(|it| it.handle == handle).cloned();
+        (id != 0).then(|| find().ok_or(Errno::EBADF)).transpose()
+    }
+
+    /// Whether the view has a file open for writing.
+    pub(super) fn writes(&self, handle: u64) -> bool {
+        self.tables.lock().opens.iter().any(|(_, open)| open.writes(handle))
+    }
+
+    /// An open file through which the dirty pages of a handle can be written.
+    pub(super) fn storing(&self, handle: u64) -> Option<Arc<Open>> {
+        let tables = self.tables.lock();
+        let mut opens = tables.opens.iter().map(|(_, open)| open);
+        opens.find(|open| open.handle == handle && open.stores.load(Ordering::Relaxed)).cloned()
+    }
+
+    /// One file from each mount in which the view has a handle.
+    pub(super) fn mounts(&self) -> impl Iterator<Item = Path> + '_ {
+        let after = |mount: usize| {
+            let tables = self.tables.lock();
+            let (_, id) = tables.by_key.after((mount, usize::MAX)).next()?;
+            tables.handles.get(*id).map(|(handle, _)| handle.clone())
+        };
+        core::iter::successors(after(0), move |last| after(last.key.0)).map(|it| it.path())
+    }
+
+    pub(super) fn add(&self, open: Open) -> Result<u64> {
+        let (id, open) = (self.next_id(), shared_charged(open)?);
+        let mut tables = self.tables.lock();
+        if tables.opens.len() == OPENS_MAX {
+            return Err(Errno::ENFILE);
+        }
+        tables.opens.insert(id, open.clone())?;
+        Ok(id)
+    }
+
+    /// Takes an open file out of the view. Dropping the result closes it.
+    pub(super) fn remove(&self, id: u64) -> Option<Arc<Open>> {
+        self.tables.lock().opens.remove(id)
+    }
+}
+
+/// Ends views, which fences them: later requests fail, and so do queued writes of cached pages.
+/// Their other requests are still carried out, and then their files are closed.
+pub(super) fn end_all(server: &Server, ends: impl Fn(&View) -> bool) {
+    let next = || {
+        let mut views = server.views.lock();
+        let key = views.iter().find(|(_, view)| ends(view))?.0;
+        views.remove(key)
+    };
+    while let Some(view) = next() {
+        view.pool.close();
+        server.recalls.change(view.slot, |lender| lender.forget(view.id));
+        // If the work item cannot be allocated, the view is dropped here instead.
+        let _ = server.closers.push(move || drop(view));
+    }
+}

@@ -1,0 +1,96 @@
+//! The holonfs server. `jobs` has the jobs whose files are served, `view` and `handle` the state of
+//! each mount, `accept`, `pool` and `serve` execute requests, and `recalls` invalidates the
+//! clients' caches.
+
+mod accept;
+mod events;
+mod export;
+mod handle;
+mod jobs;
+mod locks;
+mod names;
+mod pool;
+mod recalls;
+mod serve;
+mod staged;
+
+use alloc::{sync::Arc, vec::Vec};
+
+pub(super) use accept::request;
+pub(crate) use jobs::{admit, let_out, NOBODY};
+pub(super) use jobs::{opener_closed, serve};
+use kapi::{
+    fs::client::content::Versions, lock_class, module::Unloading, sysctl, workqueue::WorkQueue,
+    Errno, Global, Mutex, Result,
+};
+pub(crate) use locks::{lock_owner, LockRef};
+use netproto::{msg::fs::Receipt, Slot};
+use sched_migrate::table::Table;
+use vm_remote::fs::recall::Lender;
+
+struct Server {
+    jobs: Mutex<Vec<Arc<jobs::Job>>>,
+    views: Mutex<Table<(Slot, u64), Arc<export::View>>>,
+    /// Runs work that would block the driver thread.
+    late: WorkQueue,
+    /// Closes the files of views that have ended, which can block on a disk.
+    closers: WorkQueue,
+    _counters: sysctl::Table,
+    versions: Versions,
+    // This comes last, so that it is dropped after all triggers.
+    recalls: recalls::Recalls,
+}
+
+static SERVER: Global<Server> = Global::new();
+
+fn server() -> Result<&'static Server> {
+    SERVER.get().ok_or(Errno::ENODEV)
+}
+
+pub(super) fn load() -> Result {
+    let server = SERVER.set(Server {
+        jobs: Mutex::new(lock_class!(c"holon-tree-jobs"), Vec::new())?,
+        views: Mutex::new(lock_class!(c"holon-tree-served"), Table::new())?,
+        late: WorkQueue::new(c"holon_tree", 16)?,
+        closers: WorkQueue::new(c"holon_tree_close", 256)?,
+        _counters: super::sysctls::table()?,
+        versions: Versions::new()?,
+        recalls: recalls::Recalls::new()?,
+    })?;
+    server.recalls.start()
+}
+
+pub(super) fn unload(token: &Unloading) {
+    if let Some(server) = SERVER.get() {
+        server.late.flush();
+        server.closers.flush();
+        server.recalls.stop();
+    }
+    SERVER.clear(token);
+}
+
+pub(super) fn views() -> u64 {
+    SERVER.get().map_or(0, |server| server.views.lock().len() as u64)
+}
+
+/// Sends all pending recalls, without waiting for a peer. Call this before sending another node
+/// anything that comes from a process, so that the node sees every change that the process has
+/// seen.
+pub(crate) fn send_recalls() {
+    if let Some(server) = SERVER.get() {
+        server.recalls.send_if_any();
+    }
+}
+
+pub(super) fn receipt(from: Slot, receipt: &Receipt) {
+    if let Some(server) = SERVER.get() {
+        server.recalls.change(from, |lender| lender.receipt(receipt));
+    }
+}
+
+pub(super) fn node_lost(slot: Slot) {
+    if let Some(server) = SERVER.get() {
+        export::end_all(server, |view| view.slot == slot);
+        server.recalls.change(slot, Lender::lost);
+    }
+}

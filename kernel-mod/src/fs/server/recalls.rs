@@ -1,0 +1,277 @@
+//! Turns fired triggers into recalls, and makes the process that changed a file wait for their
+//! receipts. The `holon-recall` thread repeats recalls and revokes views that do not answer.
+//! `vm_remote::fs::recall` has the rules.
+
+use alloc::{sync::Arc, vec::Vec};
+use core::{
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    time::Duration,
+};
+
+use kapi::{
+    alloc::{default_vec, shared},
+    fs::trigger::{Hooks, News, Triggers},
+    lock_class,
+    thread::{self, KThread},
+    wait::Mode,
+    Mutex, Result, RtMutex, RtMutexGuard, WaitQueue,
+};
+use netproto::{
+    msg::fs::{Recall, Reply},
+    Kind, Lane, Slot,
+};
+use vm_remote::fs::recall::{Lender, Subject};
+use zerocopy::IntoBytes;
+
+use super::{events, export, server, Server};
+use crate::{
+    fs::{counters, sysctls, wire},
+    net,
+};
+
+/// How late a mapping on another node sees stores through a mapping here.
+const POLL: Duration = Duration::from_millis(100);
+/// Recalls per node that can be recorded without allocating, even by a task that is out of memory.
+const SPARE_RECALLS: usize = 256;
+
+/// The state of recalls to all nodes.
+pub(super) struct Recalls {
+    /// By slot. Held from taking a trigger until its recall is sent, so that recalls leave in the
+    /// order of their numbers. Any program may hold it and the driver needs it, hence the rt_mutex.
+    lenders: RtMutex<Vec<Lender>>,
+    /// A bit for each node that has to be told that a recall could not be queued.
+    gaps: AtomicU64,
+    is_sending: AtomicBool,
+    has_pending: AtomicBool,
+    /// Counts the events that may end a wait on `received`.
+    changes: AtomicU64,
+    received: WaitQueue,
+    fired: Arc<WaitQueue>,
+    thread: Mutex<Option<KThread>>,
+    pub(super) triggers: Triggers,
+}
+
+impl Recalls {
+    pub(super) fn new() -> Result<Self> {
+        let fired = shared(WaitQueue::new()?)?;
+        let lenders = default_vec(Slot::all().count())?;
+        let wait = |file| {
+            server().iter().for_each(|server| server.recalls.settle(None, |it| it.file == file));
+        };
+        Ok(Self {
+            gaps: AtomicU64::new(0),
+            is_sending: AtomicBool::new(false),
+            lenders: RtMutex::new(lock_class!(c"holon-tree-lenders"), lenders)?,
+            has_pending: AtomicBool::new(false),
+            changes: AtomicU64::new(0),
+            received: WaitQueue::new()?,
+            thread: Mutex::new(lock_class!(c"holon-tree-recaller"), None)?,
+            triggers: Triggers::new(fired.clone(), Hooks { wait, event: events::note })?,
+            fired,
+        })
+    }
+
+    pub(super) fn start(&'static self) -> Result {
+        *self.thread.lock() = Some(KThread::spawn(c"holon-recall", || self.run())?);
+        Ok(())
+    }
+
+    pub(super) fn stop(&self) {
+        drop(self.thread.lock().take());
+    }
+
+    /// Sends the recalls of changes that kernel threads or long system calls make, polls for stores
+    /// through mappings, and handles timeouts.
+    fn run(&self) {
+        let mut polled = net::now();
+        while !thread::should_stop() {
+            let polls = self.needs_poll();
+            let ready =
+                || thread::should_stop() || self.triggers.any() || !polls && self.needs_poll();
+            // The loop checks for all kinds of work, however the wait ends.
+            let _ = self.fired.wait(Mode::Idle, polls.then_some(POLL), ready);
+            if polls && Duration::from_nanos(net::now().since(polled).as_ns()) >= POLL {
+                polled = net::now();
+                self.triggers.poll();
+                if let Some(server) = server().ok().filter(|_| self.has_pending()) {
+                    Slot::all().for_each(|slot| self.check_timeouts(server, slot));
+                }
+            }
+            self.send_if_any();
+        }
+    }
+
+    fn needs_poll(&self) -> bool {
+        self.triggers.need_poll() || self.has_gaps() || self.has_pending()
+    }
+
+    fn has_pending(&self) -> bool {
+        self.has_pending.load(Ordering::SeqCst)
+    }
+
+    fn has_gaps(&self) -> bool {
+        self.gaps.load(Ordering::SeqCst) != 0
+    }
+
+    pub(super) fn send_if_any(&self) {
+        if self.has_gaps() || self.triggers.any() || self.is_sending.load(Ordering::SeqCst) {
+            drop(self.send());
+        }
+    }
+
+    /// Makes room for the recalls of a new view.
+    pub(super) fn reserve(&self, slot: Slot) -> Result {
+        Ok(self.lenders.lock()[slot.index()].reserve(SPARE_RECALLS)?)
+    }
+
+    fn send(&self) -> RtMutexGuard<'_, Vec<Lender>> {
+        let mut lenders = self.lenders.lock();
+        let Some(server) = server().ok().filter(|_| self.triggers.any() || self.has_gaps()) else {
+            return lenders;
+        };
+        self.is_sending.store(true, Ordering::SeqCst);
+        let gaps = self.gaps.swap(0, Ordering::SeqCst);
+        for to in Slot::all().filter(|to| gaps & (1 << to.get()) != 0) {
+            // A reply to no request still carries the number of the last recall.
+            let recalls = lenders[to.index()].sent().into();
+            self.transmit(to, Kind::TREE_REPLY, Reply { recalls, ..Reply::default() }.as_bytes());
+        }
+        while let Some(news) = self.triggers.take() {
+            let views = server.views.lock();
+            if news.handle == 0 {
+                for ((slot, view), _) in views.iter().filter(|(_, it)| it.job.opener == news.view) {
+                    self.recall(&mut lenders[slot.index()], slot, News { view, ..news });
+                }
+            } else if let Some(slot) = Slot::new(news.slot as u8) {
+                // The triggers of a view that has ended last until its files are closed.
+                let is_served = views.get((slot, news.view)).is_some();
+                drop(views);
+                if is_served {
+                    self.recall(&mut lenders[slot.index()], slot, news);
+                }
+            }
+        }
+        self.is_sending.store(false, Ordering::SeqCst);
+        if !self.has_pending.swap(true, Ordering::SeqCst) {
+            self.fired.wake_all();
+        }
+        lenders
+    }
+
+    fn recall(&self, lender: &mut Lender, to: Slot, news: News) {
+        let flags = (u64::from(news.pages) * Recall::PAGES)
+            | (u64::from(news.moved) * Recall::MOVED)
+            | (u64::from(news.events) * Recall::EVENTS);
+        let subject = Subject { view: news.view, handle: news.handle, file: news.file };
+        counters::RECALLS.add(1);
+        match lender.recall(net::now(), subject, flags) {
+            Ok(recall) => self.transmit(to, Kind::TREE_RECALL, recall.as_bytes()),
+            Err(_) => {
+                log::error!("no memory to invalidate the file cache of node {to}: fencing it");
+                net::end_session(to);
+            }
+        }
+    }
+
+    /// If the session is down, `node_lost` ends the waits for this node.
+    fn transmit(&self, to: Slot, kind: Kind, message: &[u8]) {
+        if net::send(to, kind.class(), kind, &[message]).is_err() && net::is_up(to) {
+            self.gaps.fetch_or(1 << to.get(), Ordering::SeqCst);
+            self.fired.wake_all();
+        }
+    }
+
+    fn check_timeouts(&self, server: &Server, slot: Slot) {
+        let (now, limit) = (net::now(), sysctls::recall_timeout());
+        // A repeated recall that cannot be queued leaves no gap, and is repeated again.
+        let send = |recall: Recall| {
+            let kind = Kind::TREE_RECALL;
+            let _ = net::send(slot, kind.class(), kind, &[recall.as_bytes()]);
+        };
+        let mut lenders = self.lenders.lock();
+        let late = lenders[slot.index()].repeat(now, wire::term(), send);
+        let overdue = lenders[slot.index()].overdue(now, limit);
+        self.note_if_settled(&lenders);
+        drop(lenders);
+        if late != 0 {
+            counters::RECEIPTS_LATE.add(late);
+            self.wake_waiters();
+        }
+        let Some(Subject { view: id, handle, .. }) = overdue else { return };
+        let views = server.views.lock();
+        let Some(view) = views.get((slot, id)) else { return };
+        let (job, is_working) = (view.job.id, view.is_writing_back(handle, now, limit));
+        drop(views);
+        if !is_working {
+            log::warn!(
+                "node {slot} did not release a cached file of job {} within {} ms: \
+                 the job's file access on that node now fails with EIO",
+                job.0,
+                limit.as_ms()
+            );
+            counters::VIEWS_REVOKED.add(1);
+            announce_revocation(server, slot, id);
+            export::end_all(server, |view| (view.slot, view.id) == (slot, id));
+        }
+    }
+
+    /// To be called before a reply is sent. Returns the number of the last recall, and whether all
+    /// recalls have arrived.
+    pub(super) fn answer(&self, to: Slot) -> (u64, bool) {
+        let lender = &self.send()[to.index()];
+        (lender.sent(), lender.have_arrived())
+    }
+
+    /// Changes the recall state of a node, and wakes the writers that wait for receipts.
+    pub(super) fn change(&self, slot: Slot, change: impl FnOnce(&mut Lender)) {
+        let mut lenders = self.lenders.lock();
+        change(&mut lenders[slot.index()]);
+        self.note_if_settled(&lenders);
+        drop(lenders);
+        self.wake_waiters();
+    }
+
+    fn note_if_settled(&self, lenders: &[Lender]) {
+        if lenders.iter().all(Lender::is_settled) {
+            self.has_pending.store(false, Ordering::SeqCst);
+            self.triggers.settled();
+        }
+    }
+
+    fn wake_waiters(&self) {
+        self.changes.fetch_add(1, Ordering::SeqCst);
+        self.received.wake_all();
+    }
+
+    /// Waits until every node has invalidated its cache of the files that `is_meant` selects. Only
+    /// a fatal signal ends the wait early. The recall timeout bounds it, by fencing the view.
+    pub(super) fn settle(&self, asker: Option<Slot>, is_meant: impl Fn(Subject) -> bool) {
+        let mut lenders = self.send();
+        for slot in Slot::all() {
+            let last = lenders[slot.index()].sent();
+            while lenders[slot.index()].blocks(last, Some(slot) == asker, &is_meant) {
+                let seen = self.changes.load(Ordering::SeqCst);
+                drop(lenders);
+                let has_changed = || self.changes.load(Ordering::SeqCst) != seen;
+                if self.received.wait(Mode::Killable, None, has_changed).is_err() {
+                    return;
+                }
+                lenders = self.lenders.lock();
+            }
+        }
+    }
+}
+
+/// Tells a node that its view is revoked. The node keeps its mapped pages until then, so this
+/// message must not be dropped.
+fn announce_revocation(server: &Server, to: Slot, view: u64) {
+    let recall = Recall { view: view.into(), flags: Recall::REVOKED.into(), ..Recall::default() };
+    let (kind, order) = (Kind::TREE_RECALL, (Kind::TREE_RECALL.class(), Lane::Strict));
+    let send = move || {
+        // If it fails, the session has ended.
+        let _ = net::send_surely(to, order, kind, &[recall.as_bytes()]);
+    };
+    if server.late.push(send).is_err() {
+        net::end_session(to);
+    }
+}

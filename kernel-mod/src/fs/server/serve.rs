@@ -1,0 +1,389 @@
+//! Executes one request on a worker thread.
+
+use alloc::{sync::Arc, vec::Vec};
+use core::sync::atomic::Ordering;
+
+use kapi::{
+    fd::file_locks::Locks,
+    fs::{
+        client::{content, Call},
+        server::{File, Path, Worker},
+    },
+    thread, Errno, Result,
+};
+use netproto::{
+    msg::fs::{
+        lock, map, open, transfer, watch, DirEntry, Forget, Found, Op, Reply, Request, NO_USER,
+    },
+    FileId,
+};
+use zerocopy::{FromBytes, IntoBytes};
+
+use super::{
+    accept,
+    export::View,
+    handle::{Handle, Open, Writer},
+    names,
+    pool::Class,
+    server,
+    staged::Staged,
+};
+use crate::{
+    fs::{
+        counters,
+        wire::{self, REGULAR, TYPE},
+    },
+    net,
+    remote_fd::take_over,
+};
+
+/// The suffix that the kernel appends to the path of an unlinked file.
+const DELETED: &[u8] = b" (deleted)";
+
+/// A validated request, with references to the handles and the open file that it names.
+pub(super) struct Work {
+    pub(super) id: u64,
+    pub(super) class: Class,
+    pub(super) can_be_cancelled: bool,
+    pub(super) releases_lock: bool,
+    pub(super) is_ordered_close: bool,
+    pub(super) follows_closes: bool,
+    pub(super) is_cancelled: bool,
+    pub(super) handle: Option<Arc<Handle>>,
+    pub(super) other: Option<Arc<Handle>>,
+    pub(super) open: Option<Arc<Open>>,
+    pub(super) staged: Option<Staged>,
+    pub(super) payload: Vec<u8>,
+}
+
+pub(super) fn run(worker: &Worker, view: &View, mut work: Work, buffer: &mut Vec<u8>) {
+    let payload = core::mem::take(&mut work.payload);
+    let (Ok(request), Ok(server)) = (Request::decode(&payload), server()) else { return };
+    let head = request.head;
+    let mut reply = Reply { request: head.request, view: head.view, ..Reply::default() };
+    let room = head.room.get() as usize;
+    let is_pages = request.is_pages();
+    let result = grow(buffer, room).and_then(|out| {
+        Serving { worker, view, work: &work, request, reply: &mut reply, out }.carry_out()
+    });
+    view.pool.done(&work);
+    // Drop our references first, so that a close that follows the reply is the final one.
+    drop(work);
+    let changed = worker.done();
+    if !changed.is_empty() {
+        // A page write must not wait for its own view's receipt, which waits for that write.
+        server.recalls.settle(Some(view.slot), |recall| {
+            changed.contains(recall.file) && !(is_pages && recall.view == view.id)
+        });
+    }
+    counters::SERVED.add(1);
+    reply.result = match result {
+        Ok(value) => value as i64,
+        Err(Errno::ERESTARTSYS) => Errno::EINTR.code().into(),
+        Err(errno) if errno.code() < Errno::ERESTARTSYS.code() => Errno::EIO.code().into(),
+        Err(errno) => errno.code().into(),
+    }
+    .into();
+    if head.request.get() != 0 {
+        let data = &buffer[..result.map_or(0, |len| len.min(room))];
+        accept::answer(view.slot, reply, data, is_pages && request.op() == Op::READ);
+    }
+    net::recycle(payload);
+}
+
+fn grow(buffer: &mut Vec<u8>, len: usize) -> Result<&mut [u8]> {
+    if buffer.len() < len {
+        *buffer = kapi::alloc::zeroed_vec(len)?;
+    }
+    Ok(&mut buffer[..len])
+}
+
+/// The context of a request that is being executed. The node must release any handle or open file
+/// in the reply, even after an error.
+struct Serving<'a> {
+    worker: &'a Worker,
+    view: &'a View,
+    work: &'a Work,
+    request: Request<'a>,
+    reply: &'a mut Reply,
+    out: &'a mut [u8],
+}
+
+impl<'a> Serving<'a> {
+    fn handle(&self) -> Result<&'a Arc<Handle>> {
+        self.work.handle.as_ref().ok_or(Errno::EINVAL)
+    }
+
+    fn open(&self) -> Result<&'a Open> {
+        self.work.open.as_deref().filter(|open| !open.is_stream).ok_or(Errno::EBADF)
+    }
+
+    fn readable(&self) -> Result<&'a File> {
+        self.open().map(|open| &open.file).or_else(|_| self.handle()?.reader())
+    }
+
+    fn call(&mut self) -> Call<'_> {
+        let Request { head, name, data, .. } = self.request;
+        let (code, flags, args) = (head.op.get(), head.flags.get(), self.request.args());
+        Call { code, flags, args, other: 0, name, data, out: self.out }
+    }
+
+    fn carry_out(&mut self) -> Result<usize> {
+        let (request, view) = (self.request, self.view);
+        let (op, [first, second, ..]) = (request.op(), request.args());
+        if matches!(op, Op::REMOVE | Op::RENAME) {
+            view.forget(first, second);
+        }
+        if self.work.is_cancelled {
+            return Err(Errno::EINTR);
+        }
+        match (op, self.open()) {
+            (Op::RENEW | Op::BARRIER | Op::FORGET | Op::CLOSE | Op::EXPORT | Op::HAS_LOCK, _) => {}
+            (Op::WRITERS, _) => {}
+            (Op::READ | Op::WRITE | Op::FLUSH, Ok(open)) if request.head.uid == NO_USER => {
+                self.worker.act_as_opener(&open.file);
+            }
+            _ => view.job.empower(self.worker, &request)?,
+        }
+        let len = self.dispatch()?;
+        Ok(if op.changes_names() { self.describe_changed() } else { len })
+    }
+
+    fn dispatch(&mut self) -> Result<usize> {
+        let (request, view) = (self.request, self.view);
+        let (op, flags, [first, second, ..]) =
+            (request.op(), request.head.flags.get(), request.args());
+        match op {
+            Op::RENEW | Op::BARRIER => {}
+            Op::LOOKUP_MANY => return self.lookup_many(),
+            Op::RENAME => return self.rename(),
+            Op::MOUNT => drop(self.lend(view.job.home.root())?),
+            Op::LOOKUP => drop(self.lend(self.handle()?.path().lookup(request.name, flags != 0)?)?),
+            Op::FORGET => self.forget()?,
+            Op::ACCESS if flags == 0 => self.describe()?,
+            Op::ACCESS => self.handle()?.path().access(flags).and_then(|()| self.describe())?,
+            Op::OPEN => self.open_handle(first, flags)?,
+            Op::CREATE => {
+                let file = view.job.home.open(&self.handle()?.path(), self.call())?;
+                self.lend_open(file)?;
+            }
+            Op::ADOPT => return self.adopt(FileId(first)),
+            Op::EXPORT => self.reply.value = self.open()?.export()?.into(),
+            Op::CLOSE => self.close(),
+            Op::READ => return self.read(first as i64, flags),
+            Op::WRITE => return self.write(first as i64, flags),
+            Op::LIST => return self.list(first as i64),
+            Op::MAP if first == map::AGAIN => self.map_again()?,
+            Op::MAP => self.map()?,
+            Op::SYNC_ALL => {
+                view.mounts().try_for_each(|it| it.call(None, self.call()).map(drop))?
+            }
+            Op::WATCH if flags == watch::ADD => self.handle()?.watch(first)?,
+            Op::WATCH => {
+                self.work.other.iter().for_each(|it| it.narrow_watch(first, second as u32))
+            }
+            Op::EVENTS => {
+                let (len, has_more) = view.events.take(self.out);
+                self.reply.value = u64::from(has_more).into();
+                return Ok(len);
+            }
+            Op::WRITERS => self.reply.value = u64::from(self.handle()?.path().writers()).into(),
+            Op::PATH => return self.path(),
+            Op::FLUSH => return self.open()?.flush(view.owner(first)),
+            Op::LOCK | Op::HAS_LOCK => return self.lock(flags),
+            Op::TRUNCATE | Op::ALLOCATE => self.pass_on().and_then(|_| self.describe())?,
+            _ => return self.pass_on(),
+        }
+        Ok(0)
+    }
+
+    fn pass_on(&mut self) -> Result<usize> {
+        let (home, other) = (&self.view.job.home, self.work.other.as_ref().map(|it| it.path()));
+        match self.open() {
+            Ok(open) => home.call(&open.file, self.call()),
+            Err(_) => self.handle()?.path().call(other.as_ref(), self.call()),
+        }
+    }
+
+    fn rename(&mut self) -> Result<usize> {
+        let (from, to) = (self.handle()?.path(), self.work.other.as_ref().map(|it| it.path()));
+        let source = self.view.handle(self.request.args()[2])?;
+        let mut call = self.call();
+        call.args[2] = source.as_ref().map_or(0, |it| it.key.1 as u64);
+        from.call(to.as_ref(), call)
+    }
+
+    fn describe_changed(&mut self) -> usize {
+        let Ok(server) = server() else { return 0 };
+        // This sends the change's own recalls, so that the node can tell them from later ones.
+        self.reply.value = server.recalls.answer(self.view.slot).0.into();
+        let other = self.work.other.as_deref().filter(|_| self.request.op() == Op::RENAME);
+        names::describe_changed(self.work.handle.as_deref().into_iter().chain(other), self.out)
+    }
+
+    fn lookup_many(&mut self) -> Result<usize> {
+        let dir = self.handle()?.path();
+        let count = names::lookup_many(self.view, &dir, self.request.names(), self.out);
+        self.reply.found = (count as u16).into();
+        Ok(count * size_of::<Found>())
+    }
+
+    fn describe(&mut self) -> Result {
+        self.handle()?.describe().map(|attr| self.reply.attr = attr)
+    }
+
+    fn lend(&mut self, path: Path) -> Result<Arc<Handle>> {
+        let handle = self.view.lend(path)?;
+        self.reply.handle = handle.id().into();
+        self.reply.attr = handle.describe()?;
+        Ok(handle)
+    }
+
+    fn lend_open(&mut self, file: File) -> Result {
+        let handle = self.lend(file.path())?;
+        let writer = Writer::of(&handle, file.plain().info().flags);
+        let open = Open::new(&self.view.job, handle.id(), file, writer)?;
+        if self.request.op() == Op::ADOPT {
+            open.is_private.store(false, Ordering::Release);
+        }
+        self.view.add(open).map(|id| self.reply.open = id.into())
+    }
+
+    fn forget(&self) -> Result {
+        for item in <[Forget]>::ref_from_bytes(self.request.data).map_err(|_| Errno::EINVAL)? {
+            self.view.forget(item.handle.get(), item.count.get());
+            thread::cond_resched();
+        }
+        Ok(())
+    }
+
+    fn open_handle(&mut self, how: u64, flags: u32) -> Result {
+        let (handle, job) = (self.handle()?, &self.view.job);
+        if how == open::LATE {
+            handle.reader()?;
+        }
+        let writer = Writer::of(handle, if how == open::PLAIN { flags } else { 0 });
+        let file = job.home.open(&handle.path(), self.call())?;
+        let open = Open::new(job, handle.id(), file, writer)?;
+        if how == open::STREAM {
+            self.reply.value = open.export()?.into();
+        }
+        self.reply.open = self.view.add(open)?.into();
+        self.describe()
+    }
+
+    fn close(&self) {
+        // If another request still uses the file, that request closes it, as an ordinary change.
+        let open = self.view.remove(self.request.head.open.get()).and_then(Arc::into_inner);
+        if open.as_ref().is_some_and(|it| it.is_private.load(Ordering::Acquire)) {
+            self.worker.close_private();
+        }
+    }
+
+    /// Opens a remote file in this view. Knowing its number is proof of having been given the file.
+    fn adopt(&mut self, id: FileId) -> Result<usize> {
+        let file = File::new(take_over(net::own_slot().ok_or(Errno::ENOTCONN)?, id, 0)?);
+        let path = file.path();
+        if path.mode() & TYPE != REGULAR {
+            return Err(Errno::EINVAL);
+        }
+        self.lend_open(file)?;
+        // The name is only for display, and the node appends " (deleted)" itself.
+        let len = path.name(self.out).unwrap_or(0);
+        Ok(self.out[..len].strip_suffix(DELETED).map_or(len, <[u8]>::len))
+    }
+
+    /// Returns a file's path, or `ENOENT` if it is unlinked. That takes both the suffix and the
+    /// link count, because some file systems count no links, and a real name may end in the suffix.
+    fn path(&mut self) -> Result<usize> {
+        let path = self.handle()?.path();
+        self.reply.value = u64::from(self.handle()?.has_one_name()).into();
+        let len = path.name(self.out)?;
+        match self.out[..len].ends_with(DELETED) && path.attr()?.nlink == 0 {
+            true => Err(Errno::ENOENT),
+            false => Ok(len),
+        }
+    }
+
+    fn read(&mut self, offset: i64, flags: u32) -> Result<usize> {
+        let (handle, file) = (self.handle()?, self.readable()?);
+        if flags == transfer::PAGES {
+            handle.lend_pages();
+        } else if !handle.path().is_foreign() {
+            self.describe()?;
+        }
+        let (len, theirs) = (file.read(self.out, offset)?, self.request.data);
+        if !theirs.is_empty() && content::digest(&self.out[..len]).is_some_and(|it| it == theirs) {
+            self.reply.value = 1.into();
+            return Ok(0);
+        }
+        Ok(len)
+    }
+
+    fn write(&mut self, mut offset: i64, flags: u32) -> Result<usize> {
+        if flags == transfer::PAGES {
+            self.worker.spare(self.handle()?.id());
+        }
+        let staged = self.work.staged.iter().flat_map(Staged::pieces);
+        let len = self.open()?.file.write(staged.chain([self.request.data]), &mut offset, flags)?;
+        self.reply.value = (offset as u64).into();
+        Ok(len)
+    }
+
+    fn list(&mut self, mut position: i64) -> Result<usize> {
+        let (mut len, mut is_too_long) = (0, false);
+        let has_ended = self.readable()?.list(&mut position, &mut |entry| {
+            let Ok(name_len) = u8::try_from(entry.name.len()) else {
+                is_too_long = true;
+                return false;
+            };
+            let (ino, position) = (entry.ino.into(), entry.position.into());
+            let head = DirEntry { ino, position, kind: entry.kind, name_len };
+            let end = len + size_of::<DirEntry>() + entry.name.len();
+            let Some(room) = self.out.get_mut(len..end) else { return false };
+            let (for_head, for_name) = room.split_at_mut(size_of::<DirEntry>());
+            for_head.copy_from_slice(head.as_bytes());
+            for_name.copy_from_slice(entry.name);
+            len = end;
+            true
+        })?;
+        if is_too_long || position < 0 {
+            return Err(Errno::EOVERFLOW);
+        }
+        self.reply.value = (position as u64 | if has_ended { DirEntry::END } else { 0 }).into();
+        Ok(len)
+    }
+
+    fn map(&self) -> Result {
+        let open = self.open()?;
+        if !wire::writes(open.file.plain().info().flags) {
+            return Err(Errno::EACCES);
+        }
+        let handle = self.handle()?;
+        handle.lend_pages();
+        handle.lend_for_stores(self.view.foreign_writers(handle.id())?)?;
+        open.stores.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn map_again(&self) -> Result {
+        let handle = self.handle()?;
+        self.view.writes(handle.id()).then_some(()).ok_or(Errno::EBADF)?;
+        handle.lend_for_stores(self.view.foreign_writers(handle.id())?)
+    }
+
+    fn lock(&mut self, flags: u32) -> Result<usize> {
+        let (view, open, op) = (self.view, self.open()?, self.request.op());
+        let mut call = self.call();
+        let owner = view.owner(call.args[0]);
+        call.args[0] = owner;
+        let result = view.job.home.call(&open.file, call)?;
+        if op == Op::LOCK && flags & (lock::WHOLE | lock::OF_OPEN | lock::TEST) == 0 {
+            // Nothing would release the lock if the node were lost.
+            open.locked(owner).or_else(|errno| open.flush(owner).and(Err(errno)))?;
+        } else if op == Op::HAS_LOCK && Locks(result as u32).has(Locks::POSIX) {
+            open.locked(owner)?;
+        }
+        Ok(result)
+    }
+}

@@ -1,0 +1,53 @@
+//! Holds the leading chunks of a long write until its last chunk arrives.
+
+use alloc::{sync::Arc, vec::Vec};
+use core::sync::atomic::{AtomicU32, Ordering};
+
+use kapi::{Errno, Result};
+use netproto::{limits::CHUNK_LEN_MAX, msg::fs::LONG_WRITES_MAX};
+
+/// The most staged writes in one view. This leaves room for those that killed writers have left.
+const WRITES_MAX: u32 = 4 * LONG_WRITES_MAX;
+
+/// The chunks of one write that have arrived so far.
+pub(super) struct Staged {
+    /// The request messages, each of which ends with one chunk.
+    payloads: Vec<Vec<u8>>,
+    of_view: Arc<AtomicU32>,
+}
+
+impl Staged {
+    fn new(of_view: &Arc<AtomicU32>) -> Result<Self> {
+        let more = |count: u32| (count < WRITES_MAX).then_some(count + 1);
+        of_view.fetch_update(Ordering::AcqRel, Ordering::Acquire, more).or(Err(Errno::ENOBUFS))?;
+        Ok(Self { payloads: Vec::new(), of_view: of_view.clone() })
+    }
+
+    /// Returns the staged chunks for a request that expects `count` of them, or fails with
+    /// `ENOBUFS`.
+    pub(super) fn checked(had: Option<Self>, count: u64) -> Result<Option<Self>> {
+        match had {
+            _ if count == 0 => Ok(None),
+            Some(had) if had.payloads.len() as u64 == count => Ok(Some(had)),
+            _ => Err(Errno::ENOBUFS),
+        }
+    }
+
+    /// Appends a chunk, and starts a new write if `had` is `None`.
+    pub(super) fn with(had: Option<Self>, piece: Vec<u8>, of: &Arc<AtomicU32>) -> Result<Self> {
+        let mut this = had.map_or_else(|| Self::new(of), Ok)?;
+        this.payloads.try_reserve(1)?;
+        this.payloads.push(piece);
+        Ok(this)
+    }
+
+    pub(super) fn pieces(&self) -> impl Iterator<Item = &[u8]> {
+        self.payloads.iter().map(|it| &it[it.len().saturating_sub(CHUNK_LEN_MAX)..])
+    }
+}
+
+impl Drop for Staged {
+    fn drop(&mut self) {
+        self.of_view.fetch_sub(1, Ordering::AcqRel);
+    }
+}

@@ -1,0 +1,104 @@
+//! The module's event handler.
+
+use alloc::boxed::Box;
+
+use kapi::{
+    alloc::boxed,
+    chardev::{self, Handle},
+    lock_class,
+    module::{Event, Module, Unloading},
+    sysctl::Table,
+    Global, Mutex, Result,
+};
+
+use crate::{
+    base::ioctl::OpenFile,
+    control::{held, sysctls},
+    net,
+    subsystems::SUBSYSTEMS,
+};
+
+pub(crate) struct Holon;
+
+pub(crate) static HOLON: Holon = Holon;
+
+/// What the outside can call as long as it exists.
+struct Doors {
+    _device: chardev::Registration,
+    _tables: [Table; 2],
+}
+
+static DOORS: Global<Mutex<Option<Doors>>> = Global::new();
+
+impl Module for Holon {
+    fn event(&self, event: Event<'_>) -> Result {
+        match event {
+            Event::Load => load(),
+            Event::Shutdown => {
+                SUBSYSTEMS.iter().for_each(|area| (area.shutdown)());
+                net::leave();
+                Ok(())
+            }
+            Event::Unload(token) => {
+                unload(token);
+                Ok(())
+            }
+        }
+    }
+
+    fn open(&self) -> Result<Box<dyn Handle>> {
+        sysctls::apply();
+        Ok(boxed(OpenFile::new())?)
+    }
+}
+
+fn load() -> Result {
+    let doors = DOORS.set(Mutex::new(lock_class!(c"holon-doors"), None)?)?;
+    // One that fails may have begun something: it is unloaded as well.
+    let mut begun = 0;
+    let result = SUBSYSTEMS
+        .iter()
+        .inspect(|_| begun += 1)
+        .try_for_each(|area| (area.load)())
+        .and_then(|()| net::open_inlet())
+        .and_then(|()| open_doors());
+    match result {
+        Ok(open) => {
+            *doors.lock() = Some(open);
+            log::info!("loaded, kernel {}", kapi::module::kernel_release());
+            Ok(())
+        }
+        Err(errno) => {
+            log::error!("cannot load: {errno}");
+            kapi::module::abandon(|token| unload_areas(begun, token));
+            Err(errno)
+        }
+    }
+}
+
+fn open_doors() -> Result<Doors> {
+    Ok(Doors {
+        _tables: [sysctls::table()?, crate::base::stats::table()?],
+        _device: chardev::Registration::new()?,
+    })
+}
+
+fn unload(token: &Unloading) {
+    if let Some(doors) = DOORS.get() {
+        drop(doors.lock().take());
+    }
+    let held = held::total();
+    if held != 0 {
+        log::error!("unloading while {held} objects are still in use");
+    }
+    unload_areas(SUBSYSTEMS.len(), token);
+    log::info!("unloaded");
+}
+
+/// First the driver ends, so that no message comes any more; then the areas, last first.
+fn unload_areas(begun: usize, token: &Unloading) {
+    net::stop();
+    SUBSYSTEMS.iter().take(begun).rev().for_each(|area| (area.unload)(token));
+    net::clear(token);
+    DOORS.clear(token);
+}

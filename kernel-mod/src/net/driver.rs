@@ -1,0 +1,103 @@
+//! The driver's thread: hands to the areas what came for them. They may wait for locks that
+//! programs hold; the link to the peers lives on meanwhile, on a thread of its own ([`receive`]).
+//!
+//! [`receive`]: super::receive
+
+use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use kapi::{thread, wait::Mode, Result, WaitQueue};
+use netproto::{Event, Message};
+
+use super::{Down, Net, Why};
+use crate::control::dispatch;
+
+/// What the driver waits for.
+pub(super) struct News {
+    wake: WaitQueue,
+    is_there: AtomicBool,
+}
+
+impl News {
+    pub(super) fn new() -> Result<Self> {
+        Ok(Self { wake: WaitQueue::new()?, is_there: AtomicBool::new(false) })
+    }
+
+    /// There are events or messages. Never waits.
+    pub(super) fn announce(&self) {
+        if !self.is_there.swap(true, Ordering::AcqRel) {
+            self.wake.wake_all();
+        }
+    }
+}
+
+/// Counts the times that a send queue got room or a session ended.
+static ROOM_GENERATION: AtomicU64 = AtomicU64::new(0);
+
+pub(super) fn room_generation() -> u64 {
+    ROOM_GENERATION.load(Ordering::Acquire)
+}
+
+/// Runs until the thread is stopped.
+pub(super) fn run(net: &'static Net) {
+    while !thread::should_stop() {
+        let ready = || thread::should_stop() || net.news.is_there.load(Ordering::Acquire);
+        // Nothing but its condition ends this wait.
+        let _ = net.news.wake.wait(Mode::Idle, None, ready);
+        // Before it looks: what comes later is announced again.
+        net.news.is_there.store(false, Ordering::Release);
+        while let Some(news) = next(net) {
+            match news {
+                Next::Event(event) => tell(net, event),
+                Next::Message(message) => dispatch::message(message),
+            }
+        }
+        // The peers may send more now.
+        net.transmit(net.inner.lock());
+        thread::cond_resched();
+    }
+}
+
+enum Next {
+    Event(Event),
+    Message(Message),
+}
+
+/// Events first: a session's messages come after its beginning. A handler may send, so it must run
+/// without the lock.
+fn next(net: &Net) -> Option<Next> {
+    let mut inner = net.inner.lock();
+    let transport = &mut inner.transport;
+    let event = transport.poll_event().map(Next::Event);
+    event.or_else(|| transport.poll_message().map(Next::Message))
+}
+
+fn tell(net: &Net, event: Event) {
+    match event {
+        Event::Up { slot, incarnation } => {
+            net.set_up(slot, Some(incarnation));
+            log::info!("node in slot {slot} is up");
+            dispatch::peer_up(slot);
+        }
+        Event::Down { slot, incarnation, reason } => {
+            net.set_up(slot, None);
+            log::info!("node in slot {slot} is down: {reason:?}");
+            made_room(net);
+            dispatch::peer_down(slot, Down { why: Why::from(reason), incarnation });
+        }
+        Event::Restarted { slot, old, .. } => {
+            net.set_up(slot, None);
+            log::info!("node in slot {slot} has restarted");
+            made_room(net);
+            dispatch::peer_down(slot, Down { why: Why::Restarted, incarnation: old });
+        }
+        Event::Writable { slot, class } => {
+            made_room(net);
+            dispatch::writable(slot, class);
+        }
+    }
+}
+
+fn made_room(net: &Net) {
+    ROOM_GENERATION.fetch_add(1, Ordering::AcqRel);
+    net.room.wake_all();
+}

@@ -1,0 +1,155 @@
+//! The area's record and state.
+
+use alloc::vec::Vec;
+
+use kapi::{
+    lock_class, mm::page::PAGE_LEN, module::Unloading, sysctl::Table, thread::KThread, Global,
+    Mutex, Result,
+};
+use netproto::{
+    msg::{
+        page::{HeldPage, PageData, PageGet, PageStatus},
+        space::Done,
+    },
+    piece::Piece,
+    Kind, Message, Slot,
+};
+use vm_remote::target::Loss;
+
+#[cfg(feature = "selftest")]
+use super::selftest;
+use super::{fetch, serve, source, stats, stream, sysctls, target};
+use crate::{
+    base::subsystem::Subsystem,
+    net::{self, Content, Down},
+    pager,
+};
+
+/// The area's state.
+pub(super) struct Postcopy {
+    pub(super) fetches: fetch::Fetches,
+    pub(super) targets: target::Targets,
+    pub(super) sources: source::Sources,
+    pub(super) server: serve::Server,
+    pub(super) threads: Mutex<Vec<KThread>>,
+    pub(super) table: Mutex<Option<Table>>,
+}
+
+static POSTCOPY: Global<Postcopy> = Global::new();
+
+pub(super) fn get() -> Result<&'static Postcopy> {
+    POSTCOPY.get().ok_or(kapi::Errno::ENODEV)
+}
+
+/// The area's record.
+pub(crate) static SUBSYSTEM: Subsystem = Subsystem {
+    name: "spaces",
+    load,
+    unload,
+    held,
+    // Of spaces, and of pages.
+    kind_classes: &[0x04, 0x07],
+    message,
+    peer_down,
+    #[cfg(feature = "selftest")]
+    ioctls: selftest::RECORDS,
+    ..Subsystem::NONE
+};
+
+fn load() -> Result {
+    let postcopy = POSTCOPY.set(Postcopy {
+        fetches: fetch::Fetches::new()?,
+        targets: target::Targets::new()?,
+        sources: source::Sources::new()?,
+        server: serve::Server::new()?,
+        threads: Mutex::new(lock_class!(c"holon-postcopy-threads"), Vec::new())?,
+        table: Mutex::new(lock_class!(c"holon-postcopy-table"), None)?,
+    })?;
+    *postcopy.table.lock() = Some(sysctls::table()?);
+    #[cfg(feature = "selftest")]
+    selftest::load()?;
+    let mut threads = postcopy.threads.lock();
+    threads.try_reserve(serve::THREADS + stream::THREADS)?;
+    serve::start(postcopy, &mut threads)?;
+    stream::start(postcopy, &mut threads)
+}
+
+fn unload(token: &Unloading) {
+    if let Some(postcopy) = POSTCOPY.get() {
+        drop(postcopy.table.lock().take());
+        let threads = core::mem::take(&mut *postcopy.threads.lock());
+        drop(threads);
+        postcopy.sources.finish();
+    }
+    #[cfg(feature = "selftest")]
+    selftest::unload(token);
+    pager::pool::release(token);
+    POSTCOPY.clear(token);
+}
+
+/// Spaces of both kinds; pages of the pool keep a space each.
+fn held() -> u64 {
+    let Some(postcopy) = POSTCOPY.get() else { return 0 };
+    let spaces = postcopy.targets.count() + postcopy.sources.count();
+    if spaces == 0 {
+        // None should be left: but if one is, the module's code is still needed.
+        return pager::space_frames();
+    }
+    spaces
+}
+
+fn page_came(postcopy: &Postcopy, from: Slot, data: &PageData, content: &[u8]) {
+    if data.status != PageStatus::Held {
+        postcopy.fetches.answered(from, data, content);
+        return;
+    }
+    let Ok(held) = HeldPage::decode(content) else { return stats::ANSWERS_STRAY.add(1) };
+    let mut take = |page: &[u8; PAGE_LEN]| {
+        // Its content was compared with the checksum where it lay.
+        let data = PageData { status: PageStatus::Data, ..*data };
+        if postcopy.fetches.answered(from, &data, page) {
+            stats::PAGES_HELD.add(1);
+        }
+    };
+    if !pager::with_held(from, (&held, data.page_sum), &mut take) {
+        postcopy.fetches.not_held(from, data);
+    }
+}
+
+/// In softirq context.
+pub(crate) fn page_get(from: Slot, get: PageGet) {
+    if let Some(postcopy) = POSTCOPY.get() {
+        postcopy.server.push(from, get);
+    }
+}
+
+/// In softirq context.
+pub(crate) fn space_piece(from: Slot, piece: &Piece, content: &Content<'_>) {
+    if let Some(postcopy) = POSTCOPY.get() {
+        postcopy.fetches.piece_came(from, piece, content);
+    }
+}
+
+fn message(message: Message) {
+    let Some(postcopy) = POSTCOPY.get() else { return };
+    match message.kind {
+        Kind::PAGE_DATA => {
+            let from = message.from;
+            net::each_page(&message, |data, content| page_came(postcopy, from, data, content));
+            net::recycle(message.payload);
+        }
+        Kind::SPACE_DONE => match Done::decode(&message.payload) {
+            Ok(done) => postcopy.sources.done(message.from, done.space),
+            Err(error) => {
+                log::warn!("invalid SPACE_DONE message from node {}: {error}", message.from)
+            }
+        },
+        other => log::warn!("unknown post-copy message {other:?} from node {}", message.from),
+    }
+}
+
+fn peer_down(slot: Slot, _down: Down) {
+    let Some(postcopy) = POSTCOPY.get() else { return };
+    postcopy.targets.lose_all(slot, Loss::PeerDown, &postcopy.fetches);
+    postcopy.sources.peer_down(slot);
+}

@@ -1,0 +1,75 @@
+//! `/proc/sys/holon/postcopy`: counters, and what root may set. All of it is in
+//! `/proc/sys/holon/memory` too, the name that earlier versions gave it.
+
+use alloc::vec::Vec;
+use core::{
+    fmt::Write,
+    sync::atomic::{AtomicU64, Ordering},
+};
+
+use kapi::{
+    mm::page::{pool_stat, PoolStat},
+    sysctl::{Entry, Table, TextFn, Value},
+    Result,
+};
+use netproto::Duration;
+use vm_remote::retry::Policy;
+
+use super::{get, stats};
+use crate::{net, pager::pool};
+
+/// Time, in milliseconds, before the first retransmission of a request for a page.
+static RETRY_FIRST_MS: AtomicU64 = AtomicU64::new(20);
+/// Maximum time, in milliseconds, between later retransmissions of a page fault's request. The
+/// background stream waits up to eight times as long.
+static RETRY_LONGEST_MS: AtomicU64 = AtomicU64::new(250);
+/// Time, in milliseconds, after which an unanswered request for a page fails and the access raises
+/// SIGBUS.
+static GIVE_UP_MS: AtomicU64 = AtomicU64::new(30_000);
+/// If 1, a moved process's memory is fetched in the background. If 0, only page faults fetch it.
+static STREAM: AtomicU64 = AtomicU64::new(1);
+
+static LATENCY: TextFn = stats::latency_text;
+static POOL: TextFn = |out| {
+    let PoolStat { chunks, pages, used } = pool_stat();
+    let _ = write!(out, "chunks {chunks} pages {pages} used {used}");
+};
+static SPACES: TextFn = |out: &mut dyn Write| {
+    if let Ok(postcopy) = get() {
+        let (targets, sources) = (postcopy.targets.count(), postcopy.sources.count());
+        let far = postcopy.targets.outstanding_total();
+        let _ = write!(out, "targets {targets} sources {sources} pages_outstanding {far}");
+    }
+};
+
+/// Registers the table.
+pub(super) fn table() -> Result<Table> {
+    let mut entries = Vec::new();
+    entries.try_reserve(stats::ALL.len() + 8)?;
+    entries.extend(stats::ALL.iter().map(|counter| counter.entry()));
+    let texts = [(c"fault_latency", &LATENCY), (c"pool", &POOL), (c"spaces", &SPACES)];
+    entries.extend(texts.map(|(name, text)| Entry { name, value: Value::Text(text) }));
+    let knobs = [
+        (c"pool_max_mb", &pool::MAX_MB, 0, 1 << 24),
+        (c"retry_first_ms", &RETRY_FIRST_MS, 1, 10_000),
+        (c"retry_longest_ms", &RETRY_LONGEST_MS, 1, 60_000),
+        (c"give_up_ms", &GIVE_UP_MS, 100, 3_600_000),
+        (c"stream", &STREAM, 0, 1),
+    ];
+    entries.extend(
+        knobs.map(|(name, knob, min, max)| Entry { name, value: Value::Knob(knob, min, max) }),
+    );
+    Table::with_alias(c"holon/postcopy", c"holon/memory", &entries)
+}
+
+/// How requests are repeated at present.
+pub(super) fn policy() -> Policy {
+    let ms = |knob: &AtomicU64| Duration::from_ms(knob.load(Ordering::Relaxed));
+    Policy { first: ms(&RETRY_FIRST_MS), longest: ms(&RETRY_LONGEST_MS), give_up: ms(&GIVE_UP_MS) }
+        .scaled(u64::from(net::timescale()))
+}
+
+/// Whether the background runs.
+pub(super) fn streams() -> bool {
+    STREAM.load(Ordering::Relaxed) != 0
+}

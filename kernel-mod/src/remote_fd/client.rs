@@ -1,0 +1,485 @@
+//! The program's side: open files that stand on another node.
+
+use alloc::sync::{Arc, Weak};
+use core::sync::atomic::{AtomicU32, Ordering};
+
+use kapi::{
+    alloc::{shared, zeroed_vec},
+    chardev::{Blocking, PollTable},
+    fd::{
+        io::{ioctl_arg, At, Info, IoctlArg, Kind},
+        proxy::{sigpipe, wake_poll, Buffers, Operations},
+    },
+    lock_class,
+    net::socket::{Call, Outcome},
+    uaccess::UserSlice,
+    wait::Mode,
+    Errno, Mutex, Result, SpinLock, WaitQueue,
+};
+use netproto::{
+    limits::CHUNK_LEN_MAX,
+    msg::file::{Event, Flags, Op, Status},
+    FileId, JobId, Slot,
+};
+use sched_migrate::{guard::O_ASYNC, table::Table};
+
+use super::{
+    calls::{self, Answer, Ask, Ends, Pending},
+    counters, files, socket, FILES,
+};
+use crate::{net::session::Session, proc::terminal::Proxy};
+
+/// `EPOLLERR` and `EPOLLHUP`.
+const DEAD: u32 = 0x0018;
+/// The bits of a poll mask that are events, as opposed to the flags of an epoll entry.
+const EVENTS: u32 = 0x27ff;
+
+/// Identifies a client by its holder's slot, its file and its own address, because a file can
+/// have several proxies on one node.
+type Key = (u8, FileId, usize);
+
+/// All remote files that programs here have open.
+pub(super) struct Clients(Mutex<Table<Key, Weak<Client>>>);
+
+impl Clients {
+    pub(super) fn new() -> Result<Self> {
+        Mutex::new(lock_class!(c"holon-file-clients"), Table::new()).map(Self)
+    }
+
+    pub(super) fn len(&self) -> u64 {
+        self.0.lock().len() as u64
+    }
+
+    pub(super) fn add(&self, client: &Arc<Client>) -> Result {
+        Ok(self.0.lock().insert(client.key(), Arc::downgrade(client))?)
+    }
+
+    /// Calls a function for each client in a range of keys. The lock is not held meanwhile, because
+    /// the function may be left with the last reference to the client.
+    fn for_range(&self, mut after: Key, is_within: impl Fn(Key) -> bool, call: impl Fn(&Client)) {
+        let next = |after| {
+            let open = self.0.lock();
+            let mut rest = open.after(after).take_while(|(key, _)| is_within(*key));
+            rest.find_map(|(key, client)| Some((key, client.upgrade()?)))
+        };
+        while let Some((key, client)) = next(after) {
+            after = key;
+            call(&client);
+        }
+    }
+
+    fn for_each(&self, call: impl Fn(&Client)) {
+        self.for_range((0, FileId(0), 0), |_| true, call);
+    }
+
+    /// A file became ready. On the driver thread.
+    pub(super) fn event(&self, from: Slot, event: Event) {
+        counters::EVENT_GOT.add(1);
+        let is_it = |(slot, file, _)| slot == from.get() && file == event.file;
+        self.for_range((from.get(), event.file, 0), is_it, |client| client.told(event.mask));
+    }
+
+    /// Makes the pollers of all files with `O_ASYNC` ask their holders again.
+    pub(super) fn wake_signalling(&self) {
+        self.for_each(|client| {
+            if client.info.flags & O_ASYNC != 0 {
+                let armed = core::mem::take(&mut client.seen.lock().armed);
+                wake_poll(&client.queue, armed & EVENTS);
+            }
+        });
+    }
+
+    /// Gives up the sockets of a job.
+    pub(super) fn revoke_sockets(&self, job: u32) {
+        self.for_each(|client| {
+            if client.info.kind == Kind::Socket && client.job.load(Ordering::Relaxed) == job {
+                client.close_early();
+            }
+        });
+    }
+
+    /// All files of a node are lost. On the driver thread.
+    pub(super) fn node_lost(&self, lost: Slot) {
+        self.for_range((lost.get(), FileId(0), 0), |(slot, ..)| slot == lost.get(), Client::lost);
+    }
+}
+
+/// What the holder said to a poll.
+#[derive(Clone, Copy)]
+pub(super) struct Polled {
+    pub(super) mask: u32,
+    pub(super) events: u32,
+    /// A signal has ended the poll before this answer.
+    pub(super) is_abandoned: bool,
+}
+
+struct Seen {
+    /// What the last answer or event said.
+    mask: u32,
+    /// The holder will tell when one of these becomes ready; 0: it has, or was not asked.
+    armed: u32,
+    /// The next poll is that of the `epoll_ctl` in a restore, and may use `mask` even if the file
+    /// was ready. That only puts the entry on the ready list, and `epoll_wait` polls it again.
+    is_for_restore: bool,
+    lost: bool,
+}
+
+/// A file of another node, with one reference to it there.
+pub(super) struct Client {
+    session: Session,
+    file: FileId,
+    info: Info,
+    /// The job that uses it, or 0.
+    job: AtomicU32,
+    queue: WaitQueue,
+    seen: SpinLock<Seen>,
+}
+
+impl Client {
+    /// Takes over a reference that this node has.
+    pub(super) fn new(session: Session, file: FileId, info: Info) -> Result<Arc<Self>> {
+        let seen = Seen { mask: 0, armed: 0, is_for_restore: false, lost: false };
+        let made = WaitQueue::new()
+            .and_then(|queue| Ok((queue, SpinLock::new(lock_class!(c"holon-file-seen"), seen)?)));
+        match made {
+            // Without memory it is dropped, which gives the reference back.
+            Ok((queue, seen)) => shared(Self { session, file, info, job: 0.into(), queue, seen }),
+            Err(errno) => {
+                calls::close(session, file);
+                Err(errno)
+            }
+        }
+    }
+
+    fn key(&self) -> Key {
+        (self.session.slot.get(), self.file, core::ptr::from_ref(self).addr())
+    }
+
+    /// The holder answered a poll. On the driver thread, in order with its events.
+    pub(super) fn polled(&self, polled: Polled) {
+        let mut seen = self.seen.lock();
+        seen.mask = polled.mask;
+        seen.armed |= polled.events;
+        drop(seen);
+        if polled.is_abandoned && polled.mask != 0 {
+            wake_poll(&self.queue, polled.mask);
+        }
+    }
+
+    fn told(&self, mask: u32) {
+        let mut seen = self.seen.lock();
+        seen.mask = mask;
+        let armed = core::mem::take(&mut seen.armed);
+        drop(seen);
+        // The holder has forgotten all that this node waits for, so every poller must ask again.
+        wake_poll(&self.queue, mask | armed & EVENTS);
+    }
+
+    fn lost(&self) {
+        self.seen.lock().lost = true;
+        wake_poll(&self.queue, DEAD);
+    }
+
+    pub(super) fn set_job(&self, job: u32) {
+        self.job.store(job, Ordering::Relaxed);
+    }
+
+    /// Gives the reference back before the drop. Returns whether it still had one.
+    fn close_early(&self) -> bool {
+        let had_one = !core::mem::replace(&mut self.seen.lock().lost, true);
+        if had_one {
+            calls::close(self.session, self.file);
+        }
+        had_one
+    }
+
+    fn is_lost(&self) -> bool {
+        self.seen.lock().lost
+    }
+
+    fn ask(&self, op: Op, arg0: u64, arg1: u64) -> Ask {
+        Ask { session: self.session, file: self.file, op, flags: Flags::default(), arg0, arg1 }
+    }
+
+    fn call(&self, ask: Ask, data: &[u8], ends: Ends) -> Result<Answer> {
+        if self.is_lost() {
+            return Err(Errno::EIO);
+        }
+        match files()?.calls.call(ask, data, ends) {
+            // The holder no longer has our reference.
+            Err(Errno::ESTALE) => {
+                self.lost();
+                Err(Errno::EIO)
+            }
+            result => result,
+        }
+    }
+
+    fn terminal(&self) -> Option<Proxy> {
+        match self.info.kind {
+            Kind::Terminal => Some(Proxy { holder: self.session.slot, device: self.info.rdev }),
+            _ => None,
+        }
+    }
+
+    fn positioned(&self) -> bool {
+        matches!(self.info.kind, Kind::Regular | Kind::Deleted)
+    }
+
+    /// One request of a longer read or write.
+    fn piece(&self, op: Op, len: usize, at: At, done: usize, blocking: Blocking) -> Ask {
+        let offset = match at {
+            At::Position => u64::MAX,
+            At::Offset(offset) => offset.wrapping_add(done as u64),
+        };
+        let mut ask = self.ask(op, len as u64, offset);
+        if blocking == Blocking::DontWait {
+            ask.flags = Flags::NOWAIT;
+        }
+        ask
+    }
+
+    fn read_piece(&self, to: &mut Buffers<'_>, at: At, done: usize, b: Blocking) -> Result<usize> {
+        let len = to.len().min(CHUNK_LEN_MAX);
+        let (_, data) = self.call(self.piece(Op::READ, len, at, done, b), &[], Ends::Cancelled)?;
+        if data.len() > len {
+            return Err(Errno::EPROTO);
+        }
+        if to.put(&data) == data.len() {
+            Ok(data.len())
+        } else {
+            Err(Errno::EFAULT)
+        }
+    }
+
+    fn write_piece(&self, data: &[u8], at: At, done: usize, b: Blocking) -> Result<usize> {
+        let ask = self.piece(Op::WRITE, data.len(), at, done, b);
+        let (len, _) = self.call(ask, data, Ends::Cancelled)?;
+        usize::try_from(len).ok().filter(|len| *len <= data.len()).ok_or(Errno::EPROTO)
+    }
+
+    fn send_poll(self: &Arc<Self>, events: u32) -> Result<Pending<'static>> {
+        files()?.calls.poll(self.ask(Op::POLL, events.into(), 0), self, events)
+    }
+
+    /// Sends the poll that adding the file to a restored epoll instance will need.
+    pub(super) fn poll_ahead(self: &Arc<Self>, events: u32) -> Result<Pending<'static>> {
+        self.seen.lock().is_for_restore = true;
+        self.send_poll(events)
+    }
+
+    /// Asks the holder what is ready. Returns false if a signal has ended the wait.
+    fn poll_now(self: &Arc<Self>, events: u32) -> bool {
+        let answer = self.send_poll(events).and_then(|poll| poll.wait(Mode::Interruptible));
+        if answer == Err(Errno::ESTALE) {
+            self.lost();
+        }
+        answer != Err(Errno::ERESTARTSYS)
+    }
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        if let Some(files) = FILES.get() {
+            files.clients.0.lock().remove(self.key());
+        }
+        if !self.is_lost() {
+            calls::close(self.session, self.file);
+        }
+    }
+}
+
+/// Something done counts more than how the last piece ended.
+fn so_far(done: usize, errno: Errno) -> Result<usize> {
+    if done == 0 {
+        Err(errno)
+    } else {
+        Ok(done)
+    }
+}
+
+/// What an open file keeps.
+pub(super) struct Handle(pub(super) Arc<Client>);
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        if let Some(terminal) = self.0.terminal() {
+            terminal.release(|| self.close_and_wait());
+        }
+    }
+}
+
+impl Operations for Handle {
+    fn read(&self, to: &mut Buffers<'_>, at: At, blocking: Blocking) -> Result<usize> {
+        self.0.terminal().map_or(Ok(()), Proxy::check_read)?;
+        let mut done = 0;
+        while !to.is_empty() {
+            let wanted = to.len().min(CHUNK_LEN_MAX);
+            match self.0.read_piece(to, at, done, blocking) {
+                Ok(len) => {
+                    done += len;
+                    if len < wanted || !self.0.positioned() {
+                        break;
+                    }
+                }
+                Err(errno) => return so_far(done, errno),
+            }
+        }
+        Ok(done)
+    }
+
+    fn write(&self, from: &mut Buffers<'_>, at: At, blocking: Blocking) -> Result<usize> {
+        self.0.terminal().map_or(Ok(()), Proxy::check_write)?;
+        // Who reads this finds what the writer has stored through mappings.
+        kapi::fs::client::settle()?;
+        let mut done = 0;
+        let mut buffer = zeroed_vec(from.len().min(CHUNK_LEN_MAX))?;
+        while !from.is_empty() {
+            let len = from.len().min(CHUNK_LEN_MAX);
+            let piece = &mut buffer[..len];
+            if from.take(piece) != len {
+                return so_far(done, Errno::EFAULT);
+            }
+            match self.0.write_piece(piece, at, done, blocking) {
+                Ok(written) => {
+                    done += written;
+                    if written < len {
+                        break;
+                    }
+                }
+                Err(errno) => {
+                    if errno == Errno::EPIPE && matches!(self.0.info.kind, Kind::Pipe | Kind::Fifo)
+                    {
+                        sigpipe();
+                    }
+                    return so_far(done, errno);
+                }
+            }
+        }
+        Ok(done)
+    }
+
+    fn poll(&self, table: &PollTable<'_>, events: u32) -> u32 {
+        let client = &self.0;
+        table.register(&client.queue);
+        let mut seen = client.seen.lock();
+        // The holder reports when a file becomes ready, but not when it ceases to be.
+        let may_be_stale = core::mem::take(&mut seen.is_for_restore);
+        let known =
+            seen.armed & events == events && (may_be_stale || seen.mask & (events | DEAD) == 0);
+        // The signal of a file with `O_ASYNC` can overtake the event.
+        let known = known && client.info.flags & O_ASYNC == 0;
+        let lost = seen.lost;
+        drop(seen);
+        if !known && !lost && !client.poll_now(events) {
+            return 0;
+        }
+        let seen = client.seen.lock();
+        if seen.lost {
+            DEAD
+        } else {
+            seen.mask
+        }
+    }
+
+    fn ioctl(&self, cmd: u32, arg: u64) -> Result<u64> {
+        if self.0.terminal().map_or(Ok(false), |it| it.ioctl(cmd, arg))? {
+            return Ok(0);
+        }
+        let ask = self.0.ask(Op::IOCTL, cmd.into(), 0);
+        match ioctl_arg(cmd).ok_or(Errno::ENOTTY)? {
+            IoctlArg::Number => {
+                self.0.call(Ask { arg1: arg, ..ask }, &[], Ends::Killed).map(|(value, _)| value)
+            }
+            IoctlArg::In(len) => {
+                let data = UserSlice::new(arg, len).read_all(len)?;
+                self.0.call(ask, &data, Ends::Killed).map(|(value, _)| value)
+            }
+            IoctlArg::Out(len) => {
+                let (value, data) = self.0.call(ask, &[], Ends::Killed)?;
+                if data.len() != len {
+                    return Err(Errno::EPROTO);
+                }
+                UserSlice::new(arg, len).write(&data).map(|()| value)
+            }
+        }
+    }
+
+    fn llseek(&self, offset: i64, whence: u32) -> Result<u64> {
+        let ask = self.0.ask(Op::LSEEK, offset as u64, whence.into());
+        self.0.call(ask, &[], Ends::Killed).map(|(pos, _)| pos)
+    }
+
+    fn fsync(&self, data_only: bool) -> Result {
+        let ask = self.0.ask(Op::FSYNC, data_only.into(), 0);
+        self.0.call(ask, &[], Ends::Killed).map(drop)
+    }
+
+    fn stat(&self) -> Result<Info> {
+        if !self.0.positioned() {
+            return Ok(self.0.info);
+        }
+        let (_, data) = self.0.call(self.0.ask(Op::FSTAT, 0, 0), &[], Ends::Killed)?;
+        let (status, _) = Status::decode(&data).map_err(|_| Errno::EPROTO)?;
+        info_of(&status, self.0.info.flags)
+    }
+
+    fn socket_call(&self, call: Call<'_>) -> Result<Outcome> {
+        let Self(client) = self;
+        let send = |ask, data: &[u8], ends| client.call(ask, data, ends);
+        let job = JobId(client.job.load(Ordering::Relaxed));
+        socket::proxy::perform(client.session, client.file, job, call, send).map_err(|errno| {
+            match errno {
+                Errno::EIO if client.is_lost() => Errno::ECONNRESET,
+                other => other,
+            }
+        })
+    }
+
+    fn close_and_wait(&self) {
+        let Self(client) = self;
+        if !client.close_early() {
+            return;
+        }
+        // Messages about one file arrive in order, so any reply to this confirms the close.
+        let _ =
+            files().and_then(|it| it.calls.call(client.ask(Op::FSTAT, 0, 0), &[], Ends::Killed));
+    }
+
+    fn set_job(&self, job: u32) {
+        self.0.set_job(job);
+    }
+
+    fn place(&self) -> (u32, u64) {
+        (self.0.session.slot.get().into(), self.0.file.0)
+    }
+}
+
+/// What a holder says about a file, checked.
+pub(super) fn info_of(status: &Status, flags: u32) -> Result<Info> {
+    const TYPE: u32 = 0o170_000;
+    const TYPES: [u32; 3] = [0o010_000, 0o020_000, 0o100_000];
+    let kind = Kind::from_number(status.kind).ok_or(Errno::EPROTO)?;
+    // The kernel takes any inode with the mode of a socket for one of its socket file system.
+    let types = if kind == Kind::Socket { &[0o140_000] } else { &TYPES[..] };
+    if !types.contains(&(status.mode & TYPE)) || status.mode & !0o177_777 != 0 {
+        return Err(Errno::EPROTO);
+    }
+    Ok(Info {
+        kind,
+        flags,
+        readable: flags & 3 != 1,
+        writable: flags & 3 != 0,
+        steps: false,
+        mode: status.mode,
+        uid: status.uid,
+        gid: status.gid,
+        rdev: status.rdev,
+        dev: status.dev,
+        nlink: status.nlink,
+        blksize: status.blksize,
+        ino: status.ino,
+        size: status.size,
+        pos: 0,
+    })
+}

@@ -1,0 +1,66 @@
+//! What is counted: `/proc/sys/holon/files`.
+
+use core::fmt::Write;
+
+use kapi::{
+    sysctl::{Entry, Table, TextFn, Value},
+    Result,
+};
+
+use super::FILES;
+use crate::base::stats::{counters, directory};
+
+counters! {
+    /// Requests of other nodes by what they ask for.
+    pub(super) static SERVED_READ: c"served_read";
+    pub(super) static SERVED_WRITE: c"served_write";
+    pub(super) static SERVED_POLL: c"served_poll";
+    pub(super) static SERVED_IOCTL: c"served_ioctl";
+    pub(super) static SERVED_SOCKET: c"served_socket";
+    pub(super) static SERVED_OTHER: c"served_other";
+    /// Bytes read and written for other nodes.
+    pub(super) static SERVED_READ_BYTES: c"served_read_bytes";
+    pub(super) static SERVED_WRITE_BYTES: c"served_write_bytes";
+    /// Requests that had to wait.
+    pub(super) static PARKED: c"parked";
+    /// Requests that ended by a cancel.
+    pub(super) static CANCELLED: c"cancelled";
+    /// Requests refused: unknown file, too many, unknown operation.
+    pub(super) static REFUSED: c"refused";
+    /// Requests that ended with their node.
+    pub(super) static ORPHANED: c"orphaned";
+    /// Results that could not be sent any more.
+    pub(super) static REPLY_LOST: c"reply_lost";
+    /// Messages that are not what they should be.
+    pub(super) static MALFORMED: c"malformed";
+    /// Tellings that a polled file became ready.
+    pub(super) static EVENT_SENT: c"event_sent";
+    pub(super) static EVENT_GOT: c"event_got";
+    /// Requests of this node's programs.
+    pub(super) static CALLS: c"calls";
+    /// Those of them that a signal interrupted.
+    pub(super) static CALLS_CANCELLED: c"calls_cancelled";
+    /// Those of them that ended with the other node.
+    pub(super) static CALLS_LOST: c"calls_lost";
+    /// Answers to no request of ours.
+    pub(super) static REPLY_UNKNOWN: c"reply_unknown";
+}
+
+static SERVED: TextFn = |out: &mut dyn Write| {
+    let _ = write!(out, "{}", FILES.get().map_or(0, |files| files.table.len()));
+};
+
+static REMOTE: TextFn = |out: &mut dyn Write| {
+    let _ = write!(out, "{}", FILES.get().map_or(0, |files| files.clients.len()));
+};
+
+static SOCKETS: TextFn = |out: &mut dyn Write| {
+    let _ = FILES.get().map(|files| files.table.list_sockets(out));
+};
+
+/// Registers the table. `served`: files here that others hold; `remote`: files elsewhere.
+pub(super) fn table() -> Result<Table> {
+    let more = [(c"served", &SERVED), (c"remote", &REMOTE), (c"sockets", &SOCKETS)];
+    let more = more.map(|(name, text)| Entry { name, value: Value::Text(text) });
+    directory(c"holon/files", ALL.iter().copied(), &more)
+}

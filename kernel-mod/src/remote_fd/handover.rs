@@ -1,0 +1,199 @@
+//! Handing an open file to a process's next node, and taking it there.
+
+use alloc::{ffi::CString, sync::Arc, vec::Vec};
+
+use kapi::{
+    alloc::{collected, shared},
+    fd::{
+        file_ref::{FileRef, KIND_REGULAR},
+        io::Kind,
+        proxy,
+    },
+    wait::Mode,
+    Errno, Result,
+};
+use netproto::{msg::file::Status, FileId, JobId, Slot};
+use sched_migrate::guard::O_ASYNC;
+
+use super::{
+    calls::{self, session_with},
+    client::{info_of, Client, Handle},
+    files, Traffic, FILES,
+};
+use crate::net::{self, session::Session};
+
+/// The flags that a proxy has too. The numbers are `O_ACCMODE`, `O_APPEND` and `O_LARGEFILE`.
+const FLAGS: u32 = 0o003 | 0o2000 | 0o100_000 | O_NONBLOCK | O_ASYNC;
+const O_NONBLOCK: u32 = 0o4000;
+/// Among the flags of a file: `O_NONBLOCK` has been changed on a proxy, and not on the file itself.
+pub(crate) const NONBLOCK_CHANGED: u32 = 1 << 31;
+/// Longest name that a stand-in shows.
+const NAME_LEN_MAX: usize = 255;
+
+/// What keeps the file available until the other node has a reference of its own.
+enum Keep {
+    /// A file of this node, with a reference of our own slot.
+    Served,
+    /// A file of another node: the stand-in keeps its reference.
+    Remote { _file: FileRef },
+}
+
+/// A file on its way to another node. Drop it when the other node has it, or will never have it.
+pub(crate) struct HandOver {
+    /// The node where it stands.
+    pub(crate) holder: Slot,
+    /// Its number there.
+    pub(crate) file: FileId,
+    keep: Keep,
+}
+
+impl HandOver {
+    /// Known of a file of this node.
+    pub(crate) fn traffic(&self) -> Option<Traffic> {
+        let Keep::Served = self.keep else { return None };
+        Some(FILES.get()?.table.get(self.file.0)?.traffic())
+    }
+}
+
+impl Drop for HandOver {
+    fn drop(&mut self) {
+        if let (Keep::Served, Some(files)) = (&self.keep, FILES.get()) {
+            files.table.give(self.file, self.holder, 1);
+        }
+    }
+}
+
+/// Makes an open file available to other nodes. The same open file always gets the same number.
+/// `EOPNOTSUPP` if its kind can't be served.
+pub(crate) fn hand_over(file: &FileRef) -> Result<HandOver> {
+    let info = file.describe();
+    if let Some(stand_in) = proxy::operations_of(file) {
+        let (slot, id) = stand_in.place();
+        let keep = Keep::Remote { _file: file.clone() };
+        return Ok(HandOver { holder: slot_of(slot)?, file: FileId(id), keep });
+    }
+    if !info.steps || info.kind == Kind::Remote {
+        return Err(Errno::EOPNOTSUPP);
+    }
+    let holder = net::own_slot().ok_or(Errno::ENOTCONN)?;
+    let id = files()?.table.add(file, holder)?;
+    Ok(HandOver { holder, file: id, keep: Keep::Served })
+}
+
+/// Like [`hand_over`], for an inotify instance of a job whose home is this node.
+pub(crate) fn hand_over_inotify(file: &FileRef, job: JobId) -> Result<HandOver> {
+    let (holder, table) = (net::own_slot().ok_or(Errno::ENOTCONN)?, &files()?.table);
+    let handed = HandOver { holder, file: table.add(file, holder)?, keep: Keep::Served };
+    table.get(handed.file.0).ok_or(Errno::EIO)?.set_watching_job(job);
+    Ok(handed)
+}
+
+/// The flags to pass to [`take_over`]. Servers set `O_NONBLOCK` on the connections that they
+/// accept, and the socket itself must have it by the time that they get it back.
+pub(crate) fn flags_of(file: &FileRef) -> u32 {
+    let flags = file.describe().flags;
+    let proxy = proxy::operations_of(file).filter(|_| file.info().kind != KIND_REGULAR);
+    match proxy.and_then(|it| it.stat().ok()) {
+        Some(first) if (first.flags ^ flags) & (O_NONBLOCK | NONBLOCK_CHANGED) != 0 => {
+            flags | NONBLOCK_CHANGED
+        }
+        _ => flags,
+    }
+}
+
+pub(super) fn slot_of(number: u32) -> Result<Slot> {
+    u8::try_from(number).ok().and_then(Slot::new).ok_or(Errno::EINVAL)
+}
+
+/// A file that has been handed over to this node.
+#[derive(Clone, Copy)]
+pub(crate) struct Wanted {
+    pub(crate) holder: Slot,
+    pub(crate) file: FileId,
+    pub(crate) flags: u32,
+    /// The events for which the restore is going to add it to an epoll instance, or 0.
+    pub(crate) events: u32,
+}
+
+/// Gets a file that was handed over: the file itself on its own node, and otherwise a proxy.
+pub(crate) fn take_over(holder: Slot, file: FileId, flags: u32) -> Result<FileRef> {
+    take_over_all(&[Wanted { holder, file, flags, events: 0 }])?.pop().ok_or(Errno::EIO)
+}
+
+/// Like [`take_over`] for each file. All requests are in flight together, because a frozen server
+/// with a thousand connections cannot wait for two round trips for each.
+#[inline(never)]
+pub(crate) fn take_over_all(all: &[Wanted]) -> Result<Vec<FileRef>> {
+    let (files, own) = (files()?, net::own_slot());
+    let request = |it: &Wanted| {
+        (Some(it.holder) != own).then(|| files.calls.open(session_with(it.holder)?, it.file))
+    };
+    let opens = collected(all.iter().map(|it| request(it).transpose()))?;
+    let mut polls = Vec::new();
+    polls.try_reserve_exact(all.iter().filter(|it| it.events != 0).count())?;
+    let taken = collected(all.iter().zip(opens).map(|(wanted, open)| {
+        let Some(open) = open else { return local(wanted) };
+        kapi::task::load::charge_request();
+        let session = open.session;
+        let (_, status) = open.wait(Mode::Killable)?;
+        let (proxy, client) = proxy_and_client(session, wanted.file, &status, wanted.flags)?;
+        if wanted.events != 0 {
+            polls.push(client.poll_ahead(wanted.events)?);
+        }
+        Ok(proxy)
+    }))?;
+    // If one has failed, `epoll_ctl` repeats it.
+    polls.into_iter().for_each(|poll| drop(poll.wait(Mode::Killable)));
+    Ok(taken)
+}
+
+fn local(wanted: &Wanted) -> Result<FileRef> {
+    let object = files()?.table.get(wanted.file.0).ok_or(Errno::ESTALE)?;
+    // The flags come from a peer, which must not change `O_APPEND` of a regular file.
+    if wanted.flags & NONBLOCK_CHANGED != 0 && object.file().info().kind != KIND_REGULAR {
+        object.file().set_flags(wanted.flags);
+    }
+    Ok(object.file().clone())
+}
+
+/// Makes a proxy from a file's encoded status and name. Takes over this node's reference to it.
+pub(super) fn make_proxy(
+    holder: Session,
+    file: FileId,
+    status: &[u8],
+    flags: u32,
+) -> Result<FileRef> {
+    proxy_and_client(holder, file, status, flags).map(|(proxy, _)| proxy)
+}
+
+#[inline(never)]
+fn proxy_and_client(
+    holder: Session,
+    file: FileId,
+    status: &[u8],
+    flags: u32,
+) -> Result<(FileRef, Arc<Client>)> {
+    let (mut info, name) = Status::decode(status)
+        .map_err(|_| Errno::EPROTO)
+        .and_then(|(status, name)| Ok((info_of(&status, flags & FLAGS)?, name_of(name)?)))
+        .inspect_err(|_| calls::close(holder, file))?;
+    info.flags |= flags & NONBLOCK_CHANGED;
+    let client = Client::new(holder, file, info)?;
+    client.set_job(crate::proc::current_job().map_or(0, |(job, _)| job.0));
+    files()?.clients.add(&client)?;
+    if !holder.is_current() {
+        // The session ended before the client was listed.
+        return Err(Errno::EIO);
+    }
+    let proxy = proxy::create(shared(Handle(client.clone()))?, &info, &name, info.flags & FLAGS)?;
+    Ok((proxy, client))
+}
+
+fn name_of(bytes: &[u8]) -> Result<CString> {
+    let bytes = bytes.get(..bytes.len().min(NAME_LEN_MAX)).unwrap_or_default();
+    let end = bytes.iter().position(|byte| *byte == 0).unwrap_or(bytes.len());
+    let mut name = Vec::new();
+    name.try_reserve_exact(end + 1)?;
+    name.extend_from_slice(&bytes[..end]);
+    CString::new(name).map_err(|_| Errno::EPROTO)
+}

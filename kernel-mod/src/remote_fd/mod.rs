@@ -1,0 +1,121 @@
+//! Remote files: open files whose real description stays on another node.
+//!
+//! ```text
+//! program -> client -> calls -FILE_REQUEST-> server -> object -> worker: steps
+//!               ^        ^                                         |
+//!               |        +-----------FILE_REPLY--------------------+
+//!               +-----------------FILE_EVENT (poll)----------------+
+//! ```
+//! On the *holder*, an [`object`] is a reference to the real file and its requests. It stays in
+//! the [`table`] while any node has a reference. `docs/internals/remote-files.md` explains how
+//! requests are parked instead of blocking a thread, and how references are passed on.
+
+mod calls;
+mod client;
+mod counters;
+mod dispatch;
+mod handover;
+mod ioctl;
+mod object;
+mod process;
+mod request;
+mod server;
+mod socket;
+mod table;
+
+use alloc::sync::Arc;
+
+pub(crate) use handover::{
+    flags_of, hand_over, hand_over_inotify, take_over, take_over_all, HandOver, Wanted,
+    NONBLOCK_CHANGED,
+};
+use kapi::{
+    fd::io::Watching, module::Unloading, workqueue::WorkQueue, Errno, Global, Result, WaitQueue,
+};
+use netproto::Slot;
+pub(crate) use object::Traffic;
+pub(crate) use process::{ask_parent, call_terminal, kill};
+pub(crate) use socket::proxy::revoke_sockets;
+
+use crate::{base::subsystem::Subsystem, net::Down};
+
+/// All that the area has.
+struct Files {
+    table: table::Table,
+    calls: calls::Calls,
+    clients: client::Clients,
+    exports: ioctl::Exports,
+    _counters: kapi::sysctl::Table,
+    /// Nobody wakes who waits here: for a moment to pass.
+    moment: WaitQueue,
+    // After all that may use them: dropped last, in this order.
+    late: WorkQueue,
+    _watching: Watching,
+}
+
+static FILES: Global<Files> = Global::new();
+
+fn files() -> Result<&'static Files> {
+    FILES.get().ok_or(Errno::ENODEV)
+}
+
+/// Remote files.
+pub(crate) static SUBSYSTEM: Subsystem = Subsystem {
+    name: "files",
+    load,
+    unload,
+    held: || FILES.get().map_or(0, |files| files.table.len() + files.clients.len()),
+    kind_classes: &[0x05],
+    message: dispatch::message,
+    peer_down,
+    opener_closed,
+    ioctls: ioctl::RECORDS,
+    ..Subsystem::NONE
+};
+
+fn load() -> Result {
+    FILES
+        .set(Files {
+            table: table::Table::new()?,
+            calls: calls::Calls::new()?,
+            clients: client::Clients::new()?,
+            exports: ioctl::Exports::new()?,
+            _counters: counters::table()?,
+            moment: WaitQueue::new()?,
+            late: WorkQueue::new(c"holon_file_late", 16)?,
+            _watching: Watching::start(object::run)?,
+        })
+        .and_then(|_| kapi::net::socket::set_creator(socket::proxy::create))
+}
+
+fn unload(token: &Unloading) {
+    kapi::net::socket::clear_creator(token);
+    FILES.clear(token);
+}
+
+/// The file of the device that made them available was closed.
+pub(crate) fn opener_closed(opener: u64) {
+    if let Some(files) = FILES.get() {
+        files.exports.closed(opener);
+    }
+}
+
+/// An I/O signal can overtake the event about its file, but the handler must find the file ready.
+pub(crate) fn wake_signalling() {
+    if let Some(files) = FILES.get() {
+        files.clients.wake_signalling();
+    }
+}
+
+fn peer_down(slot: Slot, _down: Down) {
+    if let Some(files) = FILES.get() {
+        files.clients.node_lost(slot);
+        files.calls.node_lost(slot);
+        server::node_lost(files, slot);
+    }
+}
+
+/// A file by its number, for the worker.
+fn object_of(id: u64) -> Option<Arc<object::Object>> {
+    FILES.get()?.table.get(id)
+}

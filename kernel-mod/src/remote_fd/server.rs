@@ -1,0 +1,160 @@
+//! The holder's side: requests of other nodes, and what goes back to them.
+
+use core::time::Duration;
+
+use kapi::{wait::Mode, Errno, Result};
+use netproto::{
+    msg::file::{Cancel, Event, Flags, Op, Ref, Reply, Request},
+    FileId, Kind, Lane, SendError, Slot,
+};
+
+use super::{
+    counters, files, process,
+    request::{Answer, Task},
+    socket, Files,
+};
+use crate::net::{
+    self,
+    session::{Recipient, Session},
+};
+
+/// Between two tries of a task that can leave it to nobody, and how many it makes.
+const MOMENT: Duration = Duration::from_millis(20);
+const MOMENTS_MAX: u32 = 25;
+
+/// Takes a request. On the driver thread.
+pub(super) fn request(files: &'static Files, from: Slot, request: Request, data: &[u8]) {
+    if let Err(errno) = accept(files, from, request, data) {
+        counters::REFUSED.add(1);
+        reply_late(files, from, &request, Answer::number(Err(errno)));
+    }
+}
+
+fn accept(files: &'static Files, from: Slot, head: Request, data: &[u8]) -> Result {
+    if head.flags != Flags::default() && head.flags != Flags::NOWAIT {
+        return Err(Errno::EINVAL);
+    }
+    if head.op == Op::OPEN_REF {
+        return open(files, from, head);
+    }
+    if head.op == Op::SOCKET && head.file == FileId(0) {
+        return socket::serve::create(from, head, data);
+    }
+    if process::serves(head.op) && head.file == FileId(0) {
+        return process::serve(from, head, data);
+    }
+    match head.op {
+        Op::SOCKET => counters::SERVED_SOCKET.add(1),
+        Op::READ => counters::SERVED_READ.add(1),
+        Op::WRITE => counters::SERVED_WRITE.add(1),
+        Op::POLL => counters::SERVED_POLL.add(1),
+        Op::IOCTL => counters::SERVED_IOCTL.add(1),
+        _ => counters::SERVED_OTHER.add(1),
+    }
+    let object = files.table.held_by(head.file, from).ok_or(Errno::ESTALE)?;
+    if !object.supports(head.op) {
+        return Err(Errno::EOPNOTSUPP);
+    }
+    object.push(Task::new(from, head, data)?)
+}
+
+/// Takes a reference for the asking node.
+fn open(files: &'static Files, from: Slot, head: Request) -> Result {
+    let session = Session::with(from).ok_or(Errno::EIO)?;
+    let object = files.table.take(head.file, from)?;
+    let queued = files.late.push(move || {
+        let name = object.file().display_name().unwrap_or_default();
+        let status = Answer::status(object.file(), &name);
+        // The asking node gives back only what a successful reply has brought.
+        if status.result < 0 {
+            files.table.give(head.file, session, 1);
+        }
+        answer(from, &head, &status);
+    });
+    queued.inspect_err(|_| files.table.give(head.file, from, 1))
+}
+
+/// Sends a result from a context that must not wait.
+pub(super) fn reply_late(files: &'static Files, to: Slot, head: &Request, result: Answer) {
+    let head = *head;
+    if files.late.push(move || answer(to, &head, &result)).is_err() {
+        counters::REPLY_LOST.add(1);
+    }
+}
+
+/// Ends a request early. On the driver thread.
+pub(super) fn cancel(files: &'static Files, from: Slot, cancel: Cancel) {
+    if let Some(object) = files.table.held_by(cancel.file, from) {
+        if object.cancel(from, cancel.request).is_err() {
+            counters::REFUSED.add(1);
+        }
+    }
+}
+
+/// Gives references of a node back; they are taken by opening. On the driver thread.
+pub(super) fn change(files: &'static Files, from: Slot, change: Ref) {
+    if change.delta < 0 {
+        files.table.give(change.file, from, change.delta.unsigned_abs());
+    } else {
+        counters::REFUSED.add(1);
+    }
+}
+
+/// A node's session ended: so do its references and requests.
+pub(super) fn node_lost(files: &'static Files, slot: Slot) {
+    let mut last = 0;
+    while let Some((id, object)) = files.table.give_next(slot, last) {
+        last = id;
+        object.forget(slot);
+    }
+}
+
+/// Sends a result. On a worker: waits for room in the queue to the peer.
+pub(super) fn answer(to: Slot, request: &Request, answer: &Answer) {
+    let head = Reply { request: request.request, result: answer.result }.encode();
+    if send(to, request.file, Kind::FILE_REPLY, &[&head, &answer.data]).is_err() {
+        counters::REPLY_LOST.add(1);
+    }
+}
+
+/// Tells that a polled file is ready. On a worker.
+pub(super) fn event(to: Slot, event: Event) {
+    if send(to, event.file, Kind::FILE_EVENT, &[&event.encode()]).is_err() {
+        counters::REPLY_LOST.add(1);
+    }
+}
+
+/// Sends a short message, from any thread: if there is no room now, a worker waits for it. What a
+/// program that is being killed has to say must arrive too.
+pub(super) fn send_soon(to: Session, file: FileId, kind: Kind, bytes: [u8; 16]) {
+    let say = || net::send_in(to, (kind.class(), Lane::of(file.0)), kind, &[&bytes]);
+    // Without a session there is nothing to tell: all that the peer had of ours is gone.
+    let is_said = || !matches!(say(), Err(SendError::Busy | SendError::NoMemory));
+    if is_said() {
+        return;
+    }
+    let Ok(files) = files() else { return };
+    let later = files.late.push(move || {
+        let _ = send(to, file, kind, &[&bytes]);
+    });
+    if later.is_err() && !(0..MOMENTS_MAX).any(|_| pass(files) && is_said()) {
+        counters::REPLY_LOST.add(1);
+    }
+}
+
+/// A task that is killed for want of memory gets none for a worker either, and tries itself.
+fn pass(files: &Files) -> bool {
+    files.moment.wait(Mode::Idle, Some(MOMENT), || false).is_ok()
+}
+
+/// Sends, and waits for room while the peer is up. What is about one file arrives in order; the
+/// loss of a packet that is about another one does not hold it up.
+pub(super) fn send(
+    to: impl Into<Recipient>,
+    file: FileId,
+    kind: Kind,
+    parts: &[&[u8]],
+) -> core::result::Result<(), SendError> {
+    crate::fs::send_recalls();
+    net::send_surely(to, (kind.class(), Lane::of(file.0)), kind, parts)
+}

@@ -1,0 +1,162 @@
+//! Sends the operations on a proxy socket to the node that has the socket.
+
+use alloc::vec::Vec;
+
+use kapi::{
+    alloc::{collected, copied_vec},
+    fd::file_ref::FileRef,
+    fs::client,
+    net::socket::{Call, Outcome},
+    Errno, Result,
+};
+use netproto::{
+    msg::{
+        file::{Flags, Op},
+        fs::{GROUPS_MAX, NO_USER},
+        socket::{Action, Fields, Message, Passed},
+    },
+    FileId, JobId,
+};
+
+use super::{open_passed, pass, with_job};
+use crate::{
+    net::{self, session::Session},
+    proc,
+    remote_fd::{
+        calls::{self, Answer, Ask, Ends},
+        files, handover,
+    },
+};
+
+const O_RDWR: u32 = 2;
+const MSG_CTRUNC: u32 = 8;
+
+/// Creates a socket on the home of the caller's job.
+pub(in crate::remote_fd) fn create(call: Call<'_>) -> Result<Outcome> {
+    let (job, home) = proc::current_job().ok_or(Errno::ESRCH)?;
+    perform(calls::session_with(home)?, FileId(0), job, call, |ask, data, ends| {
+        files()?.calls.call(ask, data, ends)
+    })
+}
+
+/// Carries out a call on a socket of another node, with `send` making the request.
+#[inline(never)]
+pub(in crate::remote_fd) fn perform(
+    session: Session,
+    file: FileId,
+    proxy_job: JobId,
+    call: Call<'_>,
+    send: impl FnOnce(Ask, &[u8], Ends) -> Result<Answer>,
+) -> Result<Outcome> {
+    let action = Action(call.action as u16);
+    if action.version_needed(call.args).is_some_and(|it| is_older(session, it)) {
+        return Err(Errno::EOPNOTSUPP);
+    }
+    let job = acting_job(session, proxy_job, call);
+    if matches!(action, Action::SEND | Action::CONNECT | Action::SHUTDOWN) {
+        // The peer may read a file next, and must find what the caller has written to it.
+        client::settle()?;
+    }
+    let handed = collected(call.files.iter().map(pass))?;
+    let request = encode(call, job, &collected(handed.iter().map(|(passed, _)| Ok(*passed)))?)?;
+    let (flags, ends) = match call.may_wait {
+        true => (Flags::default(), Ends::Cancelled),
+        false if matches!(action, Action::CREATE | Action::GET_OPTION | Action::IOCTL) => {
+            (Flags::NOWAIT, Ends::Bounded)
+        }
+        false => (Flags::NOWAIT, Ends::Killed),
+    };
+    let ask = Ask { session, file, op: Op::SOCKET, flags, arg0: 0, arg1: 0 };
+    let (value, bytes) = send(ask, &request, ends).map_err(|errno| match errno {
+        // See `serve::interrupted`.
+        Errno::ETIME => Errno::EINTR,
+        other => other,
+    })?;
+    decode(session, job, action, &bytes).map(|outcome| Outcome { value, ..outcome })
+}
+
+#[inline(never)]
+fn is_older(session: Session, version: u32) -> bool {
+    net::peer(session.slot).is_some_and(|(_, info, _)| info.module_version < version)
+}
+
+/// The job whose init acts for the caller. A proxy can reach a process of no job, or of one that
+/// the holder does not know, and then its own job is used. That must not look up an address for
+/// such a process, which may have another root directory or a sandbox.
+fn acting_job(holder: Session, proxy_job: JobId, call: Call<'_>) -> JobId {
+    let may_borrow = call.name.is_empty() && proxy_job.0 != 0;
+    match proc::current_job() {
+        Some((job, home)) if home == holder.slot || !may_borrow => job,
+        _ if may_borrow => proxy_job,
+        _ => JobId(0),
+    }
+}
+
+#[inline(never)]
+fn encode(call: Call<'_>, job: JobId, files: &[Passed]) -> Result<Vec<u8>> {
+    let mut fields = Fields {
+        action: (call.action as u16).into(),
+        job: job.0.into(),
+        uid: NO_USER.into(),
+        args: call.args.map(Into::into),
+        data_room: (call.data_room as u16).into(),
+        control_room: (call.control_room as u16).into(),
+        ..Fields::default()
+    };
+    let groups = client::with_caller(|caller| {
+        let Some(caller) = caller.filter(|it| it.groups.len() <= GROUPS_MAX) else {
+            return Ok(Vec::new());
+        };
+        let (uid, gid) = call.sender.unwrap_or((caller.uid, caller.gid));
+        (fields.uid, fields.gid) = (uid.into(), gid.into());
+        (fields.caps, fields.umask) = (caller.caps.into(), caller.umask.into());
+        collected(caller.groups.iter().map(|group| Ok((*group).into())))
+    })?;
+    let Call { name, cwd, control, data, .. } = call;
+    Ok(Message { fields, groups: &groups, files, name, cwd, control, data }.encode()?)
+}
+
+#[inline(never)]
+fn decode(session: Session, job: JobId, action: Action, bytes: &[u8]) -> Result<Outcome> {
+    let reply = Message::decode(bytes).map_err(|_| Errno::EPROTO)?;
+    let mut outcome = Outcome { flags: reply.fields.flags.get(), ..Outcome::default() };
+    if let (Action::CREATE | Action::ACCEPT, [new]) = (action, reply.files) {
+        let socket = handover::make_proxy(session, FileId(new.kept.get()), reply.data, O_RDWR);
+        outcome.files = collected([socket.map(|it| with_job(it, job))])?;
+    } else {
+        outcome.files = received_files(session, job, reply.files)?;
+        outcome.flags |= if outcome.files.len() < reply.files.len() { MSG_CTRUNC } else { 0 };
+        outcome.data = copied_vec(reply.data)?;
+    }
+    (outcome.name, outcome.control) = (copied_vec(reply.name)?, copied_vec(reply.control)?);
+    Ok(outcome)
+}
+
+/// Opens the files of a received message up to the first failure, as the kernel does.
+fn received_files(session: Session, job: JobId, passed: &[Passed]) -> Result<Vec<FileRef>> {
+    let opened = collected(passed.iter().map_while(|it| open_passed(it, job).ok()).map(Ok));
+    release(session, passed);
+    opened
+}
+
+fn release(session: Session, passed: &[Passed]) {
+    passed.iter().for_each(|it| calls::close(session, FileId(it.kept.get())));
+}
+
+/// Gives up the references that come with a reply which nobody waits for any more.
+pub(in crate::remote_fd) fn discard(session: Session, reply: &[u8]) {
+    if let Ok(reply) = Message::decode(reply) {
+        release(session, reply.files);
+    }
+}
+
+/// Gives up the proxy sockets of a job that has ended on this node.
+///
+/// Any that are left are in flight in Unix sockets. Two sockets on different nodes can each hold a
+/// proxy for the other in that way, and neither kernel's garbage collector would see the cycle.
+pub(crate) fn revoke_sockets(job: JobId) {
+    if let Ok(files) = files() {
+        // Without memory, they last until the session with their node ends.
+        let _ = files.late.push(move || files.clients.revoke_sockets(job.0));
+    }
+}

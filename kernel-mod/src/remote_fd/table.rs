@@ -1,0 +1,178 @@
+//! The files here that other nodes hold references to.
+
+use alloc::{sync::Arc, vec::Vec};
+use core::fmt::{self, Write};
+
+use kapi::{
+    clock,
+    fd::file_ref::{FileRef, KIND_SOCKET},
+    lock_class, Errno, Mutex, Result,
+};
+use netproto::{FileId, Slot};
+use sched_migrate::table::Table as Map;
+
+use super::object::Object;
+use crate::net::session::Recipient;
+
+/// References of one node to one file at most: more are a peer's fault.
+const REFS_MAX: u32 = 1 << 20;
+/// Files served at most.
+const FILES_MAX: usize = 1 << 16;
+/// The most sockets that a drain names.
+const LISTED_MAX: usize = 16;
+
+struct Entry {
+    object: Arc<Object>,
+    /// Sorted by nothing, never with a zero; few nodes share a file.
+    refs: Vec<(Slot, u32)>,
+}
+
+impl Entry {
+    fn count(&mut self, slot: Slot) -> Option<&mut u32> {
+        self.refs.iter_mut().find(|(holder, _)| *holder == slot).map(|(_, count)| count)
+    }
+
+    fn take(&mut self, slot: Slot) -> Result {
+        if let Some(count) = self.count(slot) {
+            if *count == REFS_MAX {
+                return Err(Errno::EOVERFLOW);
+            }
+            *count += 1;
+            return Ok(());
+        }
+        self.refs.try_reserve(1)?;
+        self.object.expect(self.refs.len() + 1)?;
+        self.refs.push((slot, 1));
+        Ok(())
+    }
+
+    fn give(&mut self, slot: Slot, count: u32) {
+        if let Some(held) = self.count(slot) {
+            *held = held.saturating_sub(count);
+        }
+        self.refs.retain(|(_, count)| *count != 0);
+    }
+}
+
+/// # Invariants
+/// `by_file` has one entry for each in `by_id`, by its file; each in `by_id` has references.
+#[derive(Default)]
+struct Inner {
+    by_id: Map<u64, Entry>,
+    by_file: Map<usize, u64>,
+}
+
+impl Inner {
+    /// Gives references back, and takes the entry out if it was the last.
+    fn give(&mut self, id: u64, slot: Slot, count: u32) -> Option<Entry> {
+        let entry = self.by_id.get_mut(id)?;
+        entry.give(slot, count);
+        if !entry.refs.is_empty() {
+            return None;
+        }
+        self.by_file.remove(entry.object.file().identity());
+        self.by_id.remove(id)
+    }
+}
+
+/// Numbers to files.
+pub(super) struct Table {
+    inner: Mutex<Inner>,
+}
+
+impl Table {
+    pub(super) fn new() -> Result<Self> {
+        Ok(Self { inner: Mutex::new(lock_class!(c"holon-files"), Inner::default())? })
+    }
+
+    /// Files in it.
+    pub(super) fn len(&self) -> u64 {
+        self.inner.lock().by_id.len() as u64
+    }
+
+    /// Writes a line for each of the first sockets: its inode number, and a node that uses it.
+    pub(super) fn list_sockets(&self, out: &mut dyn Write) -> fmt::Result {
+        let inner = self.inner.lock();
+        let sockets = inner.by_id.iter().filter_map(|(_, entry)| {
+            let info = Some(entry.object.file().info()).filter(|it| it.kind == KIND_SOCKET)?;
+            Some((info.ino, entry.refs.last()?.0))
+        });
+        for (inode, slot) in sockets.take(LISTED_MAX) {
+            writeln!(out, "{inode} {}", slot.get())?;
+        }
+        Ok(())
+    }
+
+    /// Makes a file available, with a reference for `user`. One file has one number.
+    pub(super) fn add(&self, file: &FileRef, user: impl Into<Recipient>) -> Result<FileId> {
+        let (mut inner, user) = (self.inner.lock(), user.into());
+        // The end of the session may already have been handled, and nobody would drop this one.
+        if user.has_ended() {
+            return Err(Errno::EIO);
+        }
+        let slot = user.slot();
+        if let Some(id) = inner.by_file.get(file.identity()).copied() {
+            let entry = inner.by_id.get_mut(id).ok_or(Errno::EIO)?;
+            return entry.take(slot).map(|()| FileId(id));
+        }
+        if inner.by_id.len() >= FILES_MAX {
+            return Err(Errno::ENOSPC);
+        }
+        let id = loop {
+            let id = u64::from_ne_bytes(clock::random());
+            if id != 0 && inner.by_id.get(id).is_none() {
+                break id;
+            }
+        };
+        let mut entry = Entry { object: Object::new(file, FileId(id))?, refs: Vec::new() };
+        entry.take(slot)?;
+        inner.by_id.reserve(1)?;
+        inner.by_file.insert(file.identity(), id)?;
+        inner.by_id.insert(id, entry)?;
+        Ok(FileId(id))
+    }
+
+    /// Takes one more reference for `slot`.
+    pub(super) fn take(&self, id: FileId, slot: Slot) -> Result<Arc<Object>> {
+        let mut inner = self.inner.lock();
+        let entry = inner.by_id.get_mut(id.0).ok_or(Errno::ESTALE)?;
+        entry.take(slot).map(|()| Arc::clone(&entry.object))
+    }
+
+    /// Drops references of `user`. Those of a session that has ended are left to `give_next`.
+    pub(super) fn give(&self, id: FileId, user: impl Into<Recipient>, count: u32) {
+        let (mut inner, user) = (self.inner.lock(), user.into());
+        let gone = if user.has_ended() { None } else { inner.give(id.0, user.slot(), count) };
+        // Closing the file must not happen under the lock.
+        drop(inner);
+        drop(gone);
+    }
+
+    /// The file, if `slot` has a reference to it.
+    pub(super) fn held_by(&self, id: FileId, slot: Slot) -> Option<Arc<Object>> {
+        let mut inner = self.inner.lock();
+        let entry = inner.by_id.get_mut(id.0)?;
+        entry.count(slot)?;
+        Some(Arc::clone(&entry.object))
+    }
+
+    /// The file with a number.
+    pub(super) fn get(&self, id: u64) -> Option<Arc<Object>> {
+        self.inner.lock().by_id.get(id).map(|entry| Arc::clone(&entry.object))
+    }
+
+    /// Ends all references of a node to the next file that it has, and gives that with its number.
+    pub(super) fn give_next(&self, slot: Slot, last: u64) -> Option<(u64, Arc<Object>)> {
+        let mut inner = self.inner.lock();
+        let of_node = |entry: &Entry| entry.refs.iter().any(|(holder, _)| *holder == slot);
+        let (id, object) = inner
+            .by_id
+            .after(last)
+            .find(|(_, entry)| of_node(entry))
+            .map(|(id, entry)| (id, Arc::clone(&entry.object)))?;
+        let gone = inner.give(id, slot, u32::MAX);
+        drop(inner);
+        drop(gone);
+        Some((id, object))
+    }
+}

@@ -1,0 +1,122 @@
+//! Sysctls and counters for lending memory to other nodes.
+
+use alloc::vec::Vec;
+use core::{
+    fmt::Write,
+    sync::atomic::{AtomicU64, Ordering},
+};
+
+use kapi::{
+    alloc::Memory,
+    sysctl::{Entry, TextFn, Value},
+    Result,
+};
+use vm_remote::rswap::{holder::Stats, lending::Limits};
+
+use crate::base::stats::{counters, counters_of, Counter};
+
+/// Pages of a megabyte.
+const MB: u64 = 256;
+/// Until it is set: of all memory, what is lent at most, and what is kept free.
+const LEND_PART: u64 = 4;
+const KEEP_PART: u64 = 8;
+const KEEP_MAX_MB: u64 = 4096;
+/// Set aside before anybody asks: enough for the round trips of asking at full speed.
+const AHEAD_PART: u64 = 8;
+const AHEAD_MIN: u64 = 4 * MB;
+const AHEAD_MAX: u64 = 64 * MB;
+
+/// Maximum memory, in MiB, that this node lends to other nodes in total.
+static LEND_MAX_MB: AtomicU64 = AtomicU64::new(0);
+/// Memory, in MiB, that must stay available on this node. Below it, the node stops lending and asks
+/// other nodes to take their pages back.
+static LEND_KEEP_MB: AtomicU64 = AtomicU64::new(0);
+/// Maximum memory, in MiB, that this node lends to any one other node.
+static LEND_OWNER_MAX_MB: AtomicU64 = AtomicU64::new(1 << 24);
+
+counters_of! {
+    static MACHINE;
+    /// Shows what the machine counted.
+    pub(super) fn publish(Stats) {
+        stored => c"lend_stored",
+        read => c"lend_read",
+        released => c"lend_released",
+        dropped => c"lend_dropped",
+        refused_no_room => c"lend_refused_no_room",
+        refused_stale => c"lend_refused_stale",
+        damaged => c"lend_damaged",
+        not_held => c"lend_not_held",
+        busy => c"lend_busy",
+        hand_backs => c"lend_hand_backs",
+        stray => c"lend_stray",
+    }
+}
+
+counters! {
+    /// Offers that were sent.
+    pub(super) static OFFERS: c"lend_offers";
+    /// Frames that could not be taken for want of memory.
+    pub(super) static FRAMES_FAILED: c"lend_frames_failed";
+    /// Frames that the kernel's own search for memory took back.
+    pub(super) static FRAMES_SHRUNK: c"lend_frames_shrunk";
+}
+
+static FRAMES: TextFn = |out: &mut dyn Write| {
+    let seen = super::look();
+    let _ = write!(
+        out,
+        "frames {} promised {} held {} tombs {}",
+        seen.frames, seen.promised, seen.held, seen.tombstones
+    );
+};
+
+/// Sets what depends on the machine's memory.
+pub(super) fn load() {
+    let total_mb = Memory::now().total >> 20;
+    LEND_MAX_MB.store(total_mb / LEND_PART, Ordering::Relaxed);
+    LEND_KEEP_MB.store((total_mb / KEEP_PART).min(KEEP_MAX_MB), Ordering::Relaxed);
+}
+
+/// Adds the entries to the area's table.
+pub(in crate::rswap) fn entries(entries: &mut Vec<Entry>) -> Result {
+    entries.try_reserve(MACHINE.len() + ALL.len() + 4)?;
+    entries.extend(MACHINE.iter().chain(ALL.iter().copied()).map(Counter::entry));
+    let knobs = [
+        (c"lend_max_mb", &LEND_MAX_MB),
+        (c"lend_keep_mb", &LEND_KEEP_MB),
+        (c"lend_owner_max_mb", &LEND_OWNER_MAX_MB),
+    ];
+    entries.extend(knobs.map(|(name, knob)| Entry { name, value: Value::Knob(knob, 0, 1 << 24) }));
+    entries.push(Entry { name: c"lend_frames", value: Value::Text(&FRAMES) });
+    Ok(())
+}
+
+fn pages(mb: &AtomicU64) -> u32 {
+    u32::try_from(mb.load(Ordering::Relaxed).saturating_mul(MB)).unwrap_or(u32::MAX)
+}
+
+/// What is allowed at present; no more than there is a place for.
+pub(super) fn limits(room: u32) -> Limits {
+    let max = lend_max().min(room);
+    let ahead = (u64::from(max) / AHEAD_PART).clamp(AHEAD_MIN, AHEAD_MAX);
+    Limits {
+        max,
+        keep: u64::from(pages(&LEND_KEEP_MB)),
+        ahead: u32::try_from(ahead).unwrap_or(max),
+    }
+}
+
+/// Frames that may be lent at most.
+pub(super) fn lend_max() -> u32 {
+    pages(&LEND_MAX_MB)
+}
+
+/// Frames that one owner may be granted at most.
+pub(super) fn owner_max() -> u32 {
+    pages(&LEND_OWNER_MAX_MB)
+}
+
+/// An offer was sent.
+pub(super) fn count_offer() {
+    OFFERS.add(1);
+}

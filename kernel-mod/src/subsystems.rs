@@ -1,0 +1,40 @@
+//! The module's areas: what each brings along, the one list of them, and the tables for what comes
+//! as no message: datagrams that tasks wait for, and faults.
+
+use crate::{base::subsystem::Subsystem, net::Takers, pager::Pagers};
+
+/// Who takes what a task waits for.
+pub(crate) static TAKERS: Takers = Takers {
+    page_get: crate::postcopy::page_get,
+    space_piece: crate::postcopy::space_piece,
+    swap_get: crate::rswap::swap_get,
+    swap_piece: crate::rswap::swap_piece,
+};
+
+/// Who answers for pages that are elsewhere.
+pub(crate) static PAGERS: Pagers = Pagers {
+    space_fault: crate::postcopy::page_fault,
+    space_freed: crate::postcopy::pages_freed,
+    swap_fault: crate::rswap::page_fault,
+    swap_freed: crate::rswap::page_freed,
+    swap_frames: crate::rswap::frames,
+    make_room: crate::rswap::make_room,
+    kept_by: crate::rswap::kept_by,
+    with_held: crate::rswap::with_held,
+};
+
+/// All areas, in the order in which they are loaded.
+pub(crate) static SUBSYSTEMS: &[&Subsystem] = &[
+    &crate::control::SUBSYSTEM,
+    // Memory.
+    &crate::pager::SUBSYSTEM,
+    &crate::postcopy::SUBSYSTEM,
+    &crate::rswap::SUBSYSTEM,
+    // Processes.
+    &crate::proc::SUBSYSTEM,
+    // Files.
+    &crate::remote_fd::SUBSYSTEM,
+    &crate::fs::SUBSYSTEM,
+    #[cfg(feature = "selftest")]
+    &crate::net::selftest::SUBSYSTEM,
+];

@@ -1,8 +1,0 @@
-//! The rules of holonfs: how long a node may use its cache ([`grant`]), how the home invalidates it
-//! ([`recall`]), which credentials a node may use ([`rights`]), and cached directories
-//! ([`listing`]).
-
-pub mod grant;
-pub mod listing;
-pub mod recall;
-pub mod rights;
