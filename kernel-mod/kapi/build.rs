@@ -1,15 +1,14 @@
-//! Makes `raw` out of `shim/kpi.h`, the seam between Rust and the shims.
+//! Generates the `raw` module from `shim/kpi.h`, the interface between Rust and the shims.
 
 use std::{env, path::PathBuf};
 
 fn main() {
     let header = PathBuf::from("../shim/kpi.h");
-    // It includes its neighbours.
-    println!("cargo::rerun-if-changed=../shim");
-    println!("cargo::rerun-if-changed=../shim/kpi_mm.h");
     let bindings = bindgen::Builder::default()
         .header(header.display().to_string())
         .clang_arg("-D__BINDGEN__")
+        // Only a change to an included header reruns this script, and not one to a C file.
+        .parse_callbacks(Box::new(bindgen::CargoCallbacks::new()))
         .use_core()
         .layout_tests(false)
         .derive_default(true)
