@@ -5,12 +5,10 @@ use kapi::{
         page::{pool_stat, Page, Pager, PAGE_LEN},
         page_fault::{pause, PageFault},
     },
-    Errno, Result,
+    Errno, Global, Result,
 };
 use netproto::{msg::page::HeldPage, Slot};
 use vm_remote::tag::{swapped_entry, Tag};
-
-use crate::subsystems::PAGERS;
 
 /// Is shown a page's content. Must not sleep.
 pub(crate) type ShowPage<'a> = &'a mut dyn FnMut(&[u8; PAGE_LEN]);
@@ -36,25 +34,22 @@ pub(crate) struct Pagers {
     pub(crate) with_held: fn(Slot, (&HeldPage, u32), ShowPage<'_>) -> bool,
 }
 
-/// The pager of the module.
-pub(super) struct Faults;
+pub(super) static PAGERS: Global<&Pagers> = Global::new();
 
-pub(super) static FAULTS: Faults = Faults;
-
-impl Pager for Faults {
+impl Pager for Pagers {
     fn page_fault(&self, fault: PageFault<'_>) -> Result {
         if let Some(entry) = swapped_entry(fault.tag()) {
-            return (PAGERS.swap_fault)(fault, entry);
+            return (self.swap_fault)(fault, entry);
         }
         let tag = Tag::from_word(fault.tag()).ok_or(Errno::EIO)?;
-        (PAGERS.space_fault)(fault, tag)
+        (self.space_fault)(fault, tag)
     }
 
     fn pages_freed(&self, tag: u64, pages: u64) {
         if let Some(entry) = swapped_entry(tag) {
-            (PAGERS.swap_freed)(entry);
+            (self.swap_freed)(entry);
         } else if let Some(tag) = Tag::from_word(tag) {
-            (PAGERS.space_freed)(tag, pages);
+            (self.space_freed)(tag, pages);
         }
     }
 }
@@ -78,7 +73,9 @@ pub(crate) fn page_for(
         };
     }
     let _apart = fault.let_go();
-    (PAGERS.make_room)();
+    if let Some(pagers) = PAGERS.get() {
+        (pagers.make_room)();
+    }
     // It is given up at once, and found free by the next try.
     if Page::new().is_err() {
         pause();
@@ -88,18 +85,18 @@ pub(crate) fn page_for(
 
 /// Frames that stand for pages of spaces, whether there still is such a space or not.
 pub(crate) fn space_frames() -> u64 {
-    pool_stat().used.saturating_sub((PAGERS.swap_frames)())
+    pool_stat().used.saturating_sub(PAGERS.get().map_or(0, |pagers| (pagers.swap_frames)()))
 }
 
 /// What a node has the content of a frame's page by, and its checksum, if that node keeps it.
 pub(crate) fn kept_by(tag: u64, node: Slot) -> Option<(HeldPage, u32)> {
     let entry = swapped_entry(tag)?;
-    let (generation, sum) = (PAGERS.kept_by)(entry, node)?;
+    let (generation, sum) = (PAGERS.get()?.kept_by)(entry, node)?;
     Some((HeldPage { entry, generation }, sum))
 }
 
 /// Shows a page that this node keeps for another, with this checksum of its content; false if it is
 /// not here.
 pub(crate) fn with_held(owner: Slot, page: (&HeldPage, u32), show: ShowPage<'_>) -> bool {
-    (PAGERS.with_held)(owner, page, show)
+    PAGERS.get().is_some_and(|pagers| (pagers.with_held)(owner, page, show))
 }

@@ -16,19 +16,24 @@ pub(crate) mod lost;
 pub(crate) mod pool;
 
 pub(crate) use fault::{kept_by, page_for, space_frames, with_held, Pagers, ShowPage};
-use kapi::mm::page;
+use kapi::{mm::page, module::Unloading, Result};
 
-use crate::base::subsystem::Subsystem;
+/// Registers the callbacks. Must run before post-copy and remote swap are loaded.
+pub(crate) fn load(pagers: &'static Pagers) -> Result {
+    pool::load()?;
+    fault::PAGERS.set(pagers)?;
+    page::set_pager(pagers)
+}
 
-/// The area: the first that is loaded of those with pages elsewhere, and the last that goes.
-pub(crate) static SUBSYSTEM: Subsystem = Subsystem {
-    load: || {
-        pool::load()?;
-        page::set_pager(&fault::FAULTS)
-    },
-    unload: |token| {
-        pool::unload(token);
-        page::clear_pager(token);
-    },
-    ..Subsystem::NONE
+/// Must run after post-copy and remote swap have been unloaded.
+pub(crate) fn unload(token: &Unloading) {
+    pool::unload(token);
+    page::clear_pager(token);
+    fault::PAGERS.clear(token);
+}
+
+pub(crate) static SUBSYSTEM: crate::base::subsystem::Subsystem = crate::base::subsystem::Subsystem {
+    load: || load(&crate::subsystems::PAGERS),
+    unload,
+    ..crate::base::subsystem::Subsystem::NONE
 };
