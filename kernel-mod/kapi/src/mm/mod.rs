@@ -11,4 +11,4 @@ pub mod stable_page;
 pub mod vdso;
 pub mod vm_flags;
 
-pub use address_space::*;
+pub use address_space::{Area, AreaKind, How, InsertBatch, Inserted, Mm, Peeked, Present, Run};
