@@ -17,9 +17,9 @@ use crate::{build, place};
 pub(super) const ALL: &[Scenario] = &[
     quick("files-twins", short_twins),
     long("files-cases", |cluster| play(cluster, "cases.py")),
-    quick("files-coherence", |cluster| unprotected(cluster, || play(cluster, "coherence.py"))),
-    quick("files-shortcuts", |cluster| play(cluster, "shortcuts.py")),
-    quick("files-events", |cluster| play(cluster, "events.py")),
+    long("files-coherence", |cluster| unprotected(cluster, || play(cluster, "coherence.py"))),
+    long("files-shortcuts", |cluster| play(cluster, "shortcuts.py")),
+    long("files-events", |cluster| play(cluster, "events.py")),
     long("files-locks", |cluster| play(cluster, "locks.py")),
     long("files-shared-memory", |cluster| play(cluster, "shared_memory.py")),
     long("files-process-state", |cluster| play(cluster, "process_state.py")),
