@@ -75,6 +75,10 @@ def account():
             if "--supervise-login" in job["command"]:
                 # It fails if the job has just ended.
                 sh(f"clusterctl job kill {job['job']} -s KILL || true")
+    # Some time after the last session, logind removes the user's files in /dev/shm, which must not
+    # hit a later scenario. It does so between removing the first and the second of these paths.
+    left = ("/run/user/1000", "/run/systemd/users/1000")
+    eventually("logind to clean up", lambda: not any(map(os.path.exists, left)))
 
 
 def batch():
