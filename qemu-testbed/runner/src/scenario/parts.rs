@@ -91,9 +91,35 @@ fn swaptest(cluster: &Cluster, what: &str) -> Result<()> {
     Ok(())
 }
 
-/// A node's module goes and comes, this way.
-pub(super) fn reload(cluster: &Cluster, node: usize, how: &str) -> Result<()> {
-    let line = format!("systemctl stop holond && rmmod holon && {how} && systemctl start holond");
-    cluster.sh(node, &line)?;
+/// Unloads a node's module, loads one with the command `load`, and waits until all nodes are up.
+pub(super) fn reload(cluster: &Cluster, node: usize, load: &str) -> Result<()> {
+    cluster.sh(node, &reload_command(load))?;
     (1..=cluster.len()).try_for_each(|node| cluster.sees_up(node, cluster.len()))
+}
+
+/// The daemon is started even after a failure, so that the node can be cleaned up and inspected.
+fn reload_command(load: &str) -> String {
+    format!(
+        "systemctl stop holond && rmmod holon && {load}; status=$?; \
+         systemctl start holond && exit $status"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn a_reload_starts_the_daemon_and_reports_a_failure() -> Result<()> {
+        for (rmmod, load, is_ok) in [(":", ":", true), ("false", ":", false), (":", "false", false)]
+        {
+            let mocks = format!("systemctl() {{ echo $1; }}; rmmod() {{ {rmmod}; }}; ");
+            let output = Command::new("sh").arg("-c").arg(mocks + &reload_command(load)).output()?;
+            assert_eq!(output.stdout, b"stop\nstart\n");
+            assert_eq!(output.status.success(), is_ok);
+        }
+        Ok(())
+    }
 }
