@@ -6,7 +6,6 @@ use std::time::Duration;
 use anyhow::{ensure, Result};
 use holon_simkit::Rng;
 
-use super::builds::FILL_HOME;
 use super::cluster::{as_user, eventually, Cluster, SOON};
 use super::parts::{reload, SELFTEST};
 use super::{counters, long, quick, soak, Scenario};
@@ -25,7 +24,6 @@ pub(super) const ALL: &[Scenario] = &[
     long("files-process-state", |cluster| play(cluster, "process_state.py")),
     long("files-long-twins", |cluster| play(cluster, &twins(cluster, 1000, 2..8))),
     long("files-twins-faults", twins_with_faults),
-    long("files-compilers", compilers),
     quick("files-strangers", strangers),
     long("files-walkers", |cluster| play(cluster, "walkers.py")),
     long("files-quota", |cluster| play(cluster, "quota.py")),
@@ -159,22 +157,6 @@ fn frozen(cluster: &mut Cluster) -> Result<()> {
         cluster.sh(2, "sync")?;
         cluster.sh(1, &format!("rm {STALLED}")).map(drop)
     })
-}
-
-/// Compilers whose files are all in `/dev/shm` run on other nodes.
-fn compilers(cluster: &mut Cluster) -> Result<()> {
-    let placed =
-        || Ok::<_, anyhow::Error>(cluster.events(1)?.iter().filter(|e| e.kind == "placed").count());
-    let before = placed()?;
-    let line = format!(
-        "mkdir /dev/shm/c && cd /dev/shm/c && export TMPDIR=$PWD && \
-         echo 'int f(void) {{ return 1; }}' >a.c && gcc -c a.c && clusterctl run -- \
-         sh -c '{FILL_HOME}; seq 4 | xargs -P4 -I@ gcc -c a.c -o @.o; :>go; wait' && \
-         for n in 1 2 3 4; do cmp a.o $n.o || exit; done && rm -r /dev/shm/c"
-    );
-    cluster.sh(1, &as_user(&line))?;
-    ensure!(placed()? > before, "no compiler was placed");
-    Ok(())
 }
 
 /// A job of the user's with a process on node2, and a path there to the user's directory in its

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{ensure, Result};
 
+use super::builds::FILL_HOME;
 use super::cluster::{self, eventually, Cluster, PROGRAMS, SOON};
 use super::{counters, long, quick, Scenario};
 use crate::process::quote;
@@ -177,27 +178,30 @@ fn pids(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// The steps of this build leave files in memory.
-const MAKEFILE: &str = "all: a.o b.o c.o d.o /dev/shm/places.s\n\
+/// The objects have all their files on tmpfs. The other two targets cross to and from the disk.
+const MAKEFILE: &str = "all: a.o b.o c.o d.o disk/a.s e.s\n\
     %.o: %.c\n\tgcc -O1 -MMD -c -o $@ $<\n\
-    /dev/shm/places.s: a.c\n\tgcc -O1 -S -o $@ $<\n";
+    disk/a.s: a.c\n\tgcc -O1 -S -o $@ $<\n\
+    e.s: disk/e.c\n\tgcc -O1 -S -o $@ $<\n";
 
-/// Every process of a job sees the home's tmpfs mounts, wherever it runs.
+/// Placed compilers and moved processes see the home's tmpfs mounts.
 fn memory(cluster: &mut Cluster) -> Result<()> {
+    const DIR: &str = "/dev/shm/places-build";
     settle(cluster, "memory")?;
-    let sources = "for n in a b c d; do echo \"int $n(int x) { return x * 7; }\" >$n.c; done";
-    as_user(cluster, "memory", sources)?;
-    cluster.sh(1, &format!("cat >{HOME}/memory/Makefile <<'END'\n{MAKEFILE}END"))?;
+    let sources = "for n in a b c d e; do echo \"int $n(int x) { return x * 7; }\" >$n.c; done";
+    as_user(cluster, DIR, &format!("{sources}; ln -s {HOME}/memory disk && mv e.c disk/"))?;
+    cluster.sh(1, &format!("cat >{DIR}/Makefile <<'END'\n{MAKEFILE}END"))?;
     let build = |make: &str| {
-        let clean = "rm -f *.o *.d /dev/shm/places.s";
-        let digest = "sha256sum *.o *.d /dev/shm/places.s";
-        let line = format!("{clean}; export TMPDIR=/dev/shm; {make} >log 2>&1 && {digest}");
-        as_user(cluster, "memory", &line)
+        let made = "[a-d].o [a-d].d disk/a.s e.s";
+        let line = format!("rm -f {made}; export TMPDIR=$PWD; {make} >&2 && sha256sum {made}");
+        as_user(cluster, DIR, &line)
     };
-    let wanted = build("make -j4")?;
-    let got = build("clusterctl run -- make -j4")?;
+    let (wanted, before) = (build("make -j4")?, placed(cluster)?);
+    let script = format!("{FILL_HOME}; make -j4; status=$?; :>go; wait; exit $status");
+    let got = build(&format!("clusterctl run -- sh -c '{script}'"))?;
     ensure!(got == wanted, "with TMPDIR in memory a job builds {got}, and make alone {wanted}");
-    cluster.sh(1, "rm /dev/shm/places.s")?;
+    ensure!(!placed(cluster)?.is_subset(&before), "no compiler was placed");
+    cluster.sh(1, &format!("rm -r {DIR}"))?;
     mounts(cluster)
 }
 
