@@ -192,7 +192,7 @@ impl<P> Table<P> {
     /// Registers a request, and returns its ID.
     ///
     /// # Errors
-    /// Returns the payload if the table is full or `ask` is invalid.
+    /// Returns the payload if the table is full or `range` is invalid.
     pub fn begin(&mut self, ask: Ask, payload: P) -> Result<RequestId, P> {
         let free = self.entries.iter().position(Option::is_none);
         let Some(entry) = free.and_then(|entry| u8::try_from(entry).ok()) else {
@@ -247,8 +247,8 @@ impl<P> Table<P> {
         Some((&mut entry.payload, offset))
     }
 
-    /// Matches a reply to an open page, and closes the page. For [`What::Content`], the caller must
-    /// copy the data before it unlocks the table.
+    /// Matches a reply to an open page, and closes the page. For [`PageOutcome::Data`], the caller
+    /// must copy the data before it unlocks the table.
     pub fn accept(&mut self, from: Slot, data: &PageData) -> Option<Accepted<'_, P>> {
         let entry = self.entries.get_mut(entry_of(data.request))?.as_mut()?;
         let offset = entry.fetch.offset_of(from, data)?;

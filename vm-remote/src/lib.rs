@@ -1,11 +1,10 @@
 //! The protocols and policies for memory that resides on another node.
 //!
 //! - Post-copy ([`source`], [`target`], [`fetch`], [`stream`]) transfers the pages of a process
-//!   after it has moved, both on demand and in the background. The address space that the move left
-//!   behind is called a *space*.
+//!   after it has moved, both on demand and in the background.
 //! - Remote swap ([`rswap`]) evicts pages to other nodes when memory is short. [`cold`] selects the
 //!   pages to evict, and [`prefetch`] those to fetch ahead of a fault.
-//! - [`tree`] contains the caching rules of holonfs.
+//! - [`fs`] contains the caching rules of holonfs.
 //!
 //! Post-copy exchanges these messages:
 //!

@@ -8,7 +8,7 @@ pub const FETCH_PAGES_MAX: u16 = 32;
 /// The number of base pages in a 2 MiB huge page.
 pub const HUGE_PAGES: u64 = 512;
 
-/// The maximum number of spaces that a node can be fetching at once.
+/// The maximum number of address spaces that a node can be fetching at once.
 pub const TARGETS_MAX: u32 = 4096;
 
 /// The width of a page number: a user address has at most 56 bits, of which 12 are the offset.

@@ -38,8 +38,8 @@ const SINGLES: usize = 32;
 /// A fault within this many pages of a pattern's last fault belongs to that pattern.
 const NEAR: u64 = 256;
 
-/// The maximum of `heirs`, the confidence that an isolated fault starts a scan. It rises when a
-/// second fault follows, and falls when the first is forgotten without one.
+/// The maximum confidence that an isolated fault starts a scan. The confidence rises when a second
+/// fault follows, and falls when the first is forgotten without one.
 const HEIRS_MAX: u8 = 4;
 const HEIRS_TRUSTED: u8 = 2;
 

@@ -107,7 +107,7 @@ impl RoundTrip {
         Policy { first, longest: first.max(policy.longest), ..policy }
     }
 
-    /// Like [`Self::tune`], but with `least` as the lower bound.
+    /// Like [`Self::tune`], but with `min` as the lower bound.
     #[must_use]
     pub fn tune_above(&self, policy: Policy, least: Duration) -> Policy {
         if self.mean_ns == 0 {

@@ -11,7 +11,7 @@
 //! - `Closed`: the process still runs here. A page read now could become stale, so the target is
 //!   told to retry.
 //! - `Open`: the process is frozen. Pages are copied for sending, because a failed move may still
-//!   thaw it. Another attempt then needs a new space.
+//!   thaw it. Another attempt then needs a new address space.
 //! - `Settled`: the process runs on the target and cannot be thawed here. Pages cannot change in
 //!   flight, so they are sent without copying.
 //! - `Released`: the memory is no longer kept. This state is final.
@@ -22,7 +22,7 @@
 
 use netproto::Slot;
 
-/// Why a space was released.
+/// Why an address space was released.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Release {
     /// The target needs no more pages.
@@ -33,7 +33,7 @@ pub enum Release {
     Dropped,
 }
 
-/// The state of a space on its source.
+/// The state of an address space on its source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
     /// The process may still change its pages.
@@ -55,13 +55,13 @@ pub enum Verdict {
     ServeInPlace,
     /// Tell the target to retry later.
     Busy,
-    /// Reply that the space no longer exists.
+    /// Reply that the address space no longer exists.
     Gone,
     /// Do not reply: the requester is not the target.
     Refuse,
 }
 
-/// The state machine of one space on its source.
+/// The state machine of one address space on its source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Source {
     target: Slot,
@@ -69,13 +69,13 @@ pub struct Source {
 }
 
 impl Source {
-    /// A closed space for `target`.
+    /// A closed address space for `target`.
     #[must_use]
     pub const fn new(target: Slot) -> Self {
         Self { target, phase: Phase::Closed }
     }
 
-    /// The node that may read the space.
+    /// The node that may read the address space.
     #[must_use]
     pub const fn target(&self) -> Slot {
         self.target
@@ -101,7 +101,8 @@ impl Source {
         }
     }
 
-    /// Opens the space once the process is frozen. Returns false if it was already released.
+    /// Opens the address space once the process is frozen. Returns false if it was already
+    /// released.
     pub fn open(&mut self) -> bool {
         if self.phase == Phase::Closed {
             self.phase = Phase::Open;
@@ -130,7 +131,8 @@ impl Source {
 
     /// Handles a SPACE_DONE, and returns whether to free the memory now.
     ///
-    /// A closed space ignores the message, because the process cannot have run on the target yet.
+    /// A closed address space ignores the message, because the process cannot have run on the
+    /// target yet.
     pub fn done(&mut self, from: Slot) -> bool {
         from == self.target && self.is_open() && self.release(Release::Done)
     }

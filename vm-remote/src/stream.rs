@@ -16,7 +16,7 @@ use crate::limits::{FETCH_PAGES_MAX, HUGE_PAGES};
 pub struct Chunk {
     /// The first page's frame.
     pub frame: u64,
-    /// The first page's number in the space.
+    /// The first page's number in the address space.
     pub page: u64,
     /// The number of pages.
     pub pages: u64,
@@ -37,9 +37,9 @@ impl Chunk {
     }
 }
 
-/// The pages of one request. They lie within [`FETCH_PAGES_MAX`] page numbers of each other and
-/// stand in consecutive frames, but there may be gaps between their page numbers. So an address
-/// space of many small mappings needs few more requests than one large mapping does.
+/// The pages of one request. Their frames are consecutive, but their page numbers may have gaps
+/// within a range of [`FETCH_PAGES_MAX`]. Many small mappings therefore need few more requests than
+/// one large mapping.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Scatter {
     /// The first frame, the first page and the number of pages.
@@ -55,8 +55,8 @@ impl Scatter {
         Self { chunk, wanted: low_bits(chunk.pages) }
     }
 
-    /// Adds as many of the first pages of `next` as can follow, up to `most` pages in all. Returns
-    /// how many those are.
+    /// Appends as many leading pages of `next` as fit, up to a total of `max`, and returns their
+    /// number.
     pub fn extend(&mut self, next: &Chunk, most: u64) -> u64 {
         let follows = self.chunk.frame.checked_add(self.chunk.pages) == Some(next.frame);
         let offset = next.page.checked_sub(self.chunk.page);
@@ -77,7 +77,7 @@ impl Scatter {
         u16::try_from(u32::BITS.saturating_sub(self.wanted.leading_zeros())).unwrap_or(0)
     }
 
-    /// The gaps, with the bits of [`crate::fetch::Ask::skipped`].
+    /// The gaps, as a mask for [`crate::fetch::PageRequest::skipped`].
     #[must_use]
     pub fn skipped(&self) -> u32 {
         !self.wanted & low_bits(self.span().into())
@@ -112,7 +112,7 @@ impl Pace {
     /// The pace while the process is faulting. A fault's reply queues behind at most 32 pages.
     pub const GENTLE: Self = Self { requests: 2, pages: FETCH_PAGES_MAX / 2 };
 
-    /// Chooses the gentle pace if the last fault was less than `calm` ago. A process that follows
+    /// Chooses the gentle pace if the last fault was less than `quiet` ago. A process that follows
     /// the stream ([`Stream::is_followed`]) gets the full pace, since it waits for the stream
     /// itself.
     #[must_use]
@@ -132,7 +132,7 @@ const NEXT: u64 = 128;
 /// The number of consecutive ascending faults that must meet the stream to count as following it.
 const WALK: u8 = 4;
 
-/// The pages of one space, and the cursor over them. The default is empty.
+/// The pages of one address space, and the cursor over them. The default is empty.
 #[derive(Debug, Default)]
 pub struct Stream {
     chunks: Vec<Chunk>,
@@ -180,7 +180,8 @@ impl Stream {
         Ok(())
     }
 
-    /// Records a fault, and moves the cursor to just after `page` if that belongs to the space.
+    /// Records a fault, and moves the cursor to just after `page` if that belongs to the address
+    /// space.
     pub fn faulted(&mut self, page: u64) {
         let meets = |at: u64| at.saturating_sub(page) <= MEET && page.saturating_sub(at) <= NEXT;
         let here = self.chunks.get(self.at);
@@ -204,7 +205,7 @@ impl Stream {
         self.walked >= WALK
     }
 
-    /// Moves the cursor to just after `page`, if that belongs to the space.
+    /// Moves the cursor to just after `page`, if that belongs to the address space.
     pub fn seek_behind(&mut self, page: u64) {
         // Every fault comes here, so a linear search would be quadratic in the number of mappings.
         let (sorted, rest) = self.chunks.split_at(self.ascending);
@@ -220,7 +221,7 @@ impl Stream {
         }
     }
 
-    /// Like [`Self::seek_behind`], but pages skipped within a chunk count for [`Self::is_stuck`].
+    /// Like [`Self::seek_after`], but pages skipped within a chunk count for [`Self::is_stuck`].
     pub fn skip_to_behind(&mut self, page: u64) {
         let (at, offset) = (self.at, self.offset);
         self.seek_behind(page);
@@ -230,7 +231,7 @@ impl Stream {
         }
     }
 
-    /// Advances over up to `most` pages and returns them, or `None` if the space is empty.
+    /// Advances over up to `max` pages and returns them, or `None` if the address space is empty.
     pub fn next(&mut self, most: u64) -> Option<Chunk> {
         if self.total == 0 || most == 0 {
             return None;

@@ -2,7 +2,7 @@
 
 use crate::limits::{PAGE_NUMBER_BITS, TARGETS_MAX};
 
-/// A target space's number on this node; never zero.
+/// A target address space's number on this node; never zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Handle(u32);
 
@@ -31,7 +31,8 @@ pub struct Tag(u64);
 impl Tag {
     const PAGE_MASK: u64 = (1 << PAGE_NUMBER_BITS) - 1;
 
-    /// The tag of page number `page` in the space `handle`; `None` if the number is too big.
+    /// The tag of page number `page` in the address space `handle`; `None` if the number is too
+    /// big.
     #[must_use]
     pub fn new(handle: Handle, page: u64) -> Option<Self> {
         (page <= Self::PAGE_MASK).then(|| Self(u64::from(handle.0) << PAGE_NUMBER_BITS | page))
@@ -50,20 +51,20 @@ impl Tag {
         self.0
     }
 
-    /// The page's number in its space.
+    /// The page's number in its address space.
     #[must_use]
     pub const fn page(self) -> u64 {
         self.0 & Self::PAGE_MASK
     }
 
-    /// The space's handle.
+    /// The address space's handle.
     #[must_use]
     pub fn handle(self) -> Handle {
         Handle(u32::try_from(self.0 >> PAGE_NUMBER_BITS).unwrap_or(u32::MAX))
     }
 }
 
-/// The handle value that marks swapped-out pages. It is the highest, and no space uses it.
+/// The handle value that marks swapped-out pages. It is the highest, and no address space uses it.
 const SWAPPED: u64 = (1 << (64 - PAGE_NUMBER_BITS)) - 1;
 
 /// The number of generation bits that fit beside the entry number.

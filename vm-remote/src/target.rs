@@ -1,8 +1,8 @@
-//! The target's side of post-copy: the lifetime of a space whose pages are being fetched.
+//! The target's side of post-copy: the lifetime of an address space whose pages are being fetched.
 //!
 //! ```text
 //!            run                 nothing outstanding
-//!  Filling ───────> Running ──────────────────────────> Over
+//!  Filling ───────> Running ──────────────────────────> Finished
 //!     │                │ lose                            ^
 //!     │ lose           v          nothing outstanding    │
 //!     ├─────────────> Lost ──────────────────────────────┤
@@ -17,11 +17,11 @@
 //! - `Running`: the process runs, and its pages are being fetched.
 //! - `Abandoned`: the move was cancelled before the process ran.
 //! - `Lost`: the source cannot supply the outstanding pages, so they can only be discarded.
-//! - `Over`: no page is outstanding. This state is final.
+//! - `Finished`: no page is outstanding. This state is final.
 //!
 //! # Invariants
-//! - A lost space never fetches again.
-//! - SPACE_DONE is requested once, and only for a space that ran and was not lost.
+//! - A lost address space never fetches again.
+//! - SPACE_DONE is requested once, and only for an address space that ran and was not lost.
 //! - The handle is not reused while a page is outstanding.
 
 /// The reason why the remaining pages cannot be fetched.
@@ -29,11 +29,11 @@
 pub enum Loss {
     /// The source went down or restarted.
     PeerDown,
-    /// The source says that it does not have the space.
+    /// The source says that it does not have the address space.
     Refused,
 }
 
-/// The state of a space on its target.
+/// The state of an address space on its target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
     /// Pages are being registered, and the process does not run yet.
@@ -53,11 +53,11 @@ pub enum Phase {
 pub enum Effect {
     /// Tell the source that nothing more is needed.
     TellDone,
-    /// Remove the space. Its handle may be reused.
+    /// Remove the address space. Its handle may be reused.
     Forget,
 }
 
-/// The state machine of one space on its target.
+/// The state machine of one address space on its target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Target {
     phase: Phase,
@@ -72,7 +72,7 @@ impl Default for Target {
 }
 
 impl Target {
-    /// An empty space.
+    /// An empty address space.
     #[must_use]
     pub const fn new() -> Self {
         Self { phase: Phase::Filling, tell: false, forgotten: false }
@@ -90,7 +90,8 @@ impl Target {
         self.phase == Phase::Filling
     }
 
-    /// Records that the process starts running. Returns false if the space was lost or has ended.
+    /// Records that the process starts running. Returns false if the address space was lost or has
+    /// ended.
     pub fn run(&mut self) -> bool {
         if self.phase == Phase::Filling {
             self.phase = Phase::Running;
@@ -99,7 +100,7 @@ impl Target {
         self.phase == Phase::Running
     }
 
-    /// Cancels a space whose process has not run yet.
+    /// Cancels an address space whose process has not run yet.
     pub fn abandon(&mut self) {
         if self.phase == Phase::Filling {
             self.phase = Phase::Abandoned;
@@ -118,8 +119,8 @@ impl Target {
 
     /// Returns the next action, given the number of outstanding pages.
     ///
-    /// A space is kept while it is filling, even if it is empty. A lost space is kept for as long
-    /// as its process maps any of its pages.
+    /// An address space is kept while it is filling, even if it is empty. A lost address space is
+    /// kept for as long as its process maps any of its pages.
     pub fn poll(&mut self, outstanding: u64) -> Option<Effect> {
         if outstanding > 0 || self.phase == Phase::Filling {
             return None;

@@ -37,7 +37,7 @@ impl Whole {
         self.frame
     }
 
-    /// The first page's number in the space.
+    /// The first page's number in the address space.
     #[must_use]
     pub const fn page(&self) -> u64 {
         self.page
@@ -49,7 +49,7 @@ impl Whole {
         frame.checked_sub(self.frame).is_some_and(|offset| offset < HUGE_PAGES)
     }
 
-    /// Returns up to `most` pages to request next, or `None` if all have been requested.
+    /// Returns up to `max` pages to request next, or `None` if all have been requested.
     pub fn next(&mut self, most: u64) -> Option<Chunk> {
         let pages = HUGE_PAGES.saturating_sub(self.asked).min(most);
         let chunk = Chunk {

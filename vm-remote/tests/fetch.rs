@@ -1,4 +1,4 @@
-//! Requests against a source that answers in every wrong way.
+//! Tests the request table with reordered, duplicate, late and mismatched replies.
 
 use netproto::msg::page::{GetFlags, PageData, PageStatus};
 use netproto::{RequestId, Slot, SpaceId};

@@ -1,11 +1,11 @@
-//! Faults of several threads at once: each is foreseen as if it were alone.
+//! Tests that the prefetcher predicts each thread's accesses when their faults are interleaved.
 
 use std::collections::BTreeSet;
 
 use vm_remote::prefetch::{Prefetch, Shape};
 
-/// Several threads: each scans its own region, and the faults of all come in any order. Gives the
-/// faults that nothing had been asked for.
+/// Simulates threads that each scan their own region, interleaved at random. Returns the number of
+/// faults on pages that were not prefetched.
 fn scans(prefetch: &mut Prefetch, starts: &[u64], stride: i64, steps: u64) -> u64 {
     let mut asked = BTreeSet::new();
     let (mut word, mut faults) = (1_u64, 0);
@@ -50,7 +50,7 @@ fn a_scan_beside_random_faults_goes_on() {
     let (mut word, mut at, mut faults) = (1_u64, 500_u64, 0);
     let mut asked = BTreeSet::new();
     for turn in 0..20_000_u32 {
-        // One step in eight is the scan's.
+        // One access in eight belongs to the scan.
         if turn % 8 == 0 {
             let plan = if asked.contains(&at) {
                 prefetch.touched(Shape::Stride(1), None);
@@ -93,7 +93,7 @@ fn who_faults_twice_on_a_page_is_still_there() {
     let mut prefetch = Prefetch::new();
     for step in 0..8 {
         prefetch.fault(1_000 + step);
-        // It waited for the page, and comes back for it.
+        // The access faults again once the page has arrived.
         prefetch.reached(1_000 + step);
     }
     assert_eq!(prefetch.fault(1_008).shape(), Shape::Stride(1));

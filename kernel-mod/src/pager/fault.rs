@@ -1,4 +1,4 @@
-//! From a frame's tag to the area that answers for its page, and what such areas share.
+//! Dispatches faults and freed frames to post-copy or remote swap, according to the frame's tag.
 
 use kapi::{
     mm::{
@@ -10,27 +10,26 @@ use kapi::{
 use netproto::{msg::page::HeldPage, Slot};
 use vm_remote::tag::{swapped_entry, Tag};
 
-/// Is shown a page's content. Must not sleep.
+/// A callback that reads the data of a page. It must not sleep.
 pub(crate) type ShowPage<'a> = &'a mut dyn FnMut(&[u8; PAGE_LEN]);
 
-/// Who answers for pages that are elsewhere: for those of spaces, which a move left behind, and for
-/// those of remote swap, which have an entry each.
+/// The upcalls into post-copy and remote swap.
 pub(crate) struct Pagers {
-    /// As [`Pager::page_fault`].
+    /// [`Pager::page_fault`] for a page that a move left behind.
     pub(crate) space_fault: fn(PageFault<'_>, Tag) -> Result,
-    /// As [`Pager::pages_freed`].
+    /// [`Pager::pages_freed`] for pages that a move left behind.
     pub(crate) space_freed: fn(Tag, u64),
-    /// As [`Pager::page_fault`].
+    /// [`Pager::page_fault`] for a swap entry.
     pub(crate) swap_fault: fn(PageFault<'_>, u32) -> Result,
-    /// As [`Pager::pages_freed`]: such a page is never part of a huge one.
+    /// [`Pager::pages_freed`] for a swap entry, which is always a single base page.
     pub(crate) swap_freed: fn(u32),
-    /// Frames that stand for pages of remote swap.
+    /// Counts the frames that represent swapped-out pages.
     pub(crate) swap_frames: fn() -> u64,
-    /// Has a page go, for a task that finds none free. Waits for a moment.
+    /// Requests an eviction on behalf of a task that found no free page, and waits briefly for it.
     pub(crate) make_room: fn(),
-    /// The generation and checksum of an entry's content, if it can be read at this node.
+    /// Returns the generation and checksum of a swap entry, if the given node holds a usable copy.
     pub(crate) kept_by: fn(u32, Slot) -> Option<(u64, u32)>,
-    /// As [`with_held`].
+    /// Implements [`with_held`].
     pub(crate) with_held: fn(Slot, (&HeldPage, u32), ShowPage<'_>) -> bool,
 }
 
@@ -54,9 +53,13 @@ impl Pager for Pagers {
     }
 }
 
-/// A page for the content that a task needs. Without one at once, others' pages go first: the
-/// kernel's reclaim asks for these only beside files, and without swap takes files alone meanwhile.
-/// The locks are let go for that, so the access is tried again: `Err` has what to answer.
+/// Allocates the page into which a fault's data will be fetched.
+///
+/// If no page is free, this asks remote swap to evict before it enters the kernel's reclaim, which
+/// without a swap device would mostly drop file pages. Waiting requires releasing the fault's
+/// locks, so the access has to be retried. An exiting task does not wait for an eviction.
+///
+/// `Err` contains the value that the fault handler must return.
 pub(crate) fn page_for(
     fault: PageFault<'_>,
 ) -> core::result::Result<(PageFault<'_>, Page), Result> {
@@ -76,27 +79,28 @@ pub(crate) fn page_for(
     if let Some(pagers) = PAGERS.get() {
         (pagers.make_room)();
     }
-    // It is given up at once, and found free by the next try.
+    // This allocation only drives reclaim. The page is freed at once, for the retry to use.
     if Page::new().is_err() {
         pause();
     }
     Err(Ok(()))
 }
 
-/// Frames that stand for pages of spaces, whether there still is such a space or not.
+/// Counts the frames in use by post-copy, including any that have outlived their address space.
 pub(crate) fn space_frames() -> u64 {
     pool_stat().used.saturating_sub(PAGERS.get().map_or(0, |pagers| (pagers.swap_frames)()))
 }
 
-/// What a node has the content of a frame's page by, and its checksum, if that node keeps it.
+/// If `tag` refers to a page that is swapped out to `node`, returns the key under which that node
+/// holds it, and its checksum.
 pub(crate) fn kept_by(tag: u64, node: Slot) -> Option<(HeldPage, u32)> {
     let entry = swapped_entry(tag)?;
     let (generation, sum) = (PAGERS.get()?.kept_by)(entry, node)?;
     Some((HeldPage { entry, generation }, sum))
 }
 
-/// Shows a page that this node keeps for another, with this checksum of its content; false if it is
-/// not here.
+/// Passes to `visit` a page that this node holds for `owner`, given its key and checksum. Returns
+/// false if there is no matching copy.
 pub(crate) fn with_held(owner: Slot, page: (&HeldPage, u32), show: ShowPage<'_>) -> bool {
     PAGERS.get().is_some_and(|pagers| (pagers.with_held)(owner, page, show))
 }

@@ -1,15 +1,15 @@
-//! Pages of this node's processes that are elsewhere: the pool of frames that stand for them, and
-//! who answers for which.
+//! The support for remote pages that post-copy and remote swap share.
+//!
+//! A page that is on another node is represented in the page table by a *frame*, a device-private
+//! page from the [`pool`]. A frame has no data, only a *tag* that identifies the remote page. The
+//! kernel calls the module when a task faults on a frame, and when a frame is freed.
 //!
 //! ```text
-//!  fault, frame given up ── kapi ──> fault ── by the frame's tag ──┬─> postcopy
-//!                                                                  └─> rswap: remote swap
-//!  postcopy, rswap ── frames for pages that go or arrive ──> pool
+//!  fault, frame freed ── kapi ──> fault ── by tag ──┬─> postcopy
+//!                                                   └─> rswap
 //! ```
-//! Both stand on this area, and neither on the other: what one needs of the other it asks for here,
-//! and `areas` says who that is.
 //!
-//! The pool's lock is held while memory is allocated, which may wait for pages to go.
+//! Both subsystems are in higher layers, so their callbacks are passed to [`load`].
 
 mod fault;
 pub(crate) mod lost;

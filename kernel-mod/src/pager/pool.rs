@@ -1,4 +1,7 @@
-//! The pool's size. It grows by chunks, and is given back when the module goes.
+//! Sizes the pool of frames, which grows in chunks and is freed only when the module is unloaded.
+//!
+//! Growing allocates memory under [`GROW_LOCK`], and that allocation may wait for the evictor. The
+//! evictor must therefore never grow the pool: another thread calls [`refill`] ahead of demand.
 
 use core::sync::atomic::{AtomicU64, Ordering};
 
@@ -9,10 +12,10 @@ use kapi::{
     Errno, Global, Mutex, Result,
 };
 
-/// A chunk of the pool: its page descriptors are 2 MiB.
+/// The remote memory that one chunk represents. Its page descriptors take 2 MiB.
 const CHUNK_MB: u64 = 128;
-/// Frames that are kept free for pages that go out, where nothing may be allocated: half a chunk,
-/// so that there is time to make another although memory is gone.
+/// The number of frames to keep free for the eviction path, which must not allocate. Half a chunk
+/// lets eviction continue while the next chunk is allocated under memory pressure.
 pub(crate) const AHEAD: u64 = CHUNK_MB << 20 >> 13;
 
 /// Maximum memory, in MiB, that this node's processes may have on other nodes in total, whether
@@ -20,7 +23,7 @@ pub(crate) const AHEAD: u64 = CHUNK_MB << 20 >> 13;
 /// in local memory.
 pub(crate) static MAX_MB: AtomicU64 = AtomicU64::new(16 * 1024);
 
-/// Whoever grows the pool has it.
+/// Prevents tasks that see the same shortage from adding a chunk each.
 static GROWING: Global<Mutex<()>> = Global::new();
 
 pub(super) fn load() -> Result {
@@ -31,14 +34,15 @@ pub(super) fn unload(token: &Unloading) {
     GROWING.clear(token);
 }
 
-/// Gives the pool back. Waits for those who are giving up a frame: whom they tell must outlast it.
+/// Frees the pool. This waits for running `pages_freed` callbacks, so the state that they use must
+/// be dropped only afterwards.
 pub(crate) fn release(token: &Unloading) {
     if let Err(errno) = pool_release(token) {
         log::error!("cannot release the device page pool: {errno}");
     }
 }
 
-/// Bytes of the next chunk; `ENOMEM` at the pool's limit.
+/// Returns the size of the next chunk in bytes, or `ENOMEM` if it would exceed [`MAX_MB`].
 fn next_chunk(stat: PoolStat) -> Result<u64> {
     let max = MAX_MB.load(Ordering::Relaxed);
     let have = stat.pages >> 8;
@@ -49,13 +53,12 @@ fn free(stat: PoolStat) -> u64 {
     stat.pages.saturating_sub(stat.used)
 }
 
-/// Whether the pool is to grow before it is empty.
+/// Whether the pool needs a [`refill`].
 pub(crate) fn is_short() -> bool {
     free(pool_stat()) < AHEAD
 }
 
-/// Has the pool grow before it is empty. May sleep and allocate, so it may wait for pages to go:
-/// not for the thread that has them go.
+/// Adds a chunk if fewer than [`LOW_WATERMARK`] frames are free. The evictor must not call this.
 pub(crate) fn grow_ahead() -> Result {
     let _one_at_a_time = GROWING.get().ok_or(Errno::ENODEV)?.lock();
     let stat = pool_stat();
@@ -65,7 +68,7 @@ pub(crate) fn grow_ahead() -> Result {
     pool_grow(next_chunk(stat)?)
 }
 
-/// Adds a chunk, unless there are so many free frames by now.
+/// Adds one chunk, unless at least `frames` frames are free once the lock has been taken.
 pub(crate) fn grow(frames: u64) -> Result {
     let _one_at_a_time = GROWING.get().ok_or(Errno::ENODEV)?.lock_killable()?;
     let stat = pool_stat();

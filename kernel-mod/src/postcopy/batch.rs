@@ -1,11 +1,12 @@
-//! Fetched pages that are to be put in place.
+//! Installs the pages that the stream has fetched, in batches.
 
 use kapi::mm::page::{BackBatch, Page};
 use vm_remote::{limits::FETCH_PAGES_MAX, stream::Chunk, tag::Tag};
 
 use super::{fetch::PageSet, stats, target::TargetSpace};
 
-/// What came with one answer.
+/// Fetched pages, each with the frame that it replaces and the tag that the frame must still have.
+/// The tag guards against a frame that was freed and reused while the request was in flight.
 pub(super) struct Batch {
     frames: [u64; FETCH_PAGES_MAX as usize],
     tags: [u64; FETCH_PAGES_MAX as usize],
@@ -21,12 +22,11 @@ impl Default for Batch {
 }
 
 impl Batch {
-    /// Whether there is no room for one more.
     pub(super) fn is_full(&self) -> bool {
         self.len == self.frames.len()
     }
 
-    /// Adds the page at an offset of a chunk.
+    /// Adds the page at `offset` in `chunk`. The page is dropped if the batch is full.
     pub(super) fn push(&mut self, space: &TargetSpace, chunk: &Chunk, offset: u64, page: Page) {
         let Some(tag) = Tag::new(space.handle, chunk.page + offset) else {
             return;
@@ -39,7 +39,7 @@ impl Batch {
         }
     }
 
-    /// Puts all where they belong; gives how many.
+    /// Replaces the frames with their pages, and returns how many were installed.
     pub(super) fn bring_back(&mut self, back: &mut BackBatch) -> u64 {
         let (frames, tags) = (&self.frames[..self.len], &self.tags[..self.len]);
         let moved = match back.run(frames, tags, &mut self.pages.pages[..self.len]) {

@@ -1,4 +1,12 @@
-//! A process needs a far page now. Runs in the process.
+//! Handles a fault on a remote page, in the context of the faulting task.
+//!
+//! An access normally faults twice. The first fault registers a request, releases the fault's locks
+//! and waits for the reply. The kernel then retries the access, and the second fault finds the page
+//! in the request table and installs it. All state between the two is kept in that table, so tasks
+//! that fault on the same page share a request, and any of them can be killed at any time.
+//!
+//! The waiting tasks retransmit the request themselves. A wait ends with the reply, the loss of the
+//! address space, the request's deadline or a fatal signal.
 
 use core::sync::atomic::Ordering;
 
@@ -29,7 +37,8 @@ use crate::pager::{
     page_for,
 };
 
-/// Puts the page in, or has it come: then the access is to be tried again.
+/// Installs the page if it has arrived, and otherwise fetches it for the retry of the access. `EIO`
+/// raises `SIGBUS`.
 pub(crate) fn page_fault(fault: PageFault<'_>, tag: Tag) -> Result {
     let postcopy = get()?;
     let space = postcopy.targets.get(tag.handle()).ok_or(Errno::EIO)?;
@@ -38,14 +47,13 @@ pub(crate) fn page_fault(fault: PageFault<'_>, tag: Tag) -> Result {
     result
 }
 
-/// Frames were given up, the first with this tag. From any context.
+/// Accounts for `pages` freed frames, of which the first had `tag`. May be called in any context.
 pub(crate) fn pages_freed(tag: Tag, pages: u64) {
     if let Ok(postcopy) = get() {
         postcopy.targets.pages_freed(tag.handle(), pages);
     }
 }
 
-/// Puts the page in if it has come; else has it come, and waits for it without the locks.
 #[inline(never)]
 fn answer(postcopy: &Postcopy, space: &TargetSpace, number: u64, fault: PageFault<'_>) -> Result {
     let ask = Ask { source: space.source, space: space.id, first: number, count: 1, skipped: 0 };
@@ -83,7 +91,8 @@ fn fail(fault: &PageFault<'_>, cause: Cause) -> Result {
     Err(Errno::EIO)
 }
 
-/// Waits for room in the table of requests. All threads of a process fault at once when it resumes.
+/// Waits for a free entry in the request table. It can fill up because all threads of a process
+/// fault at once when it resumes.
 fn wait_for_room(shard: &Shard, fault: PageFault<'_>) -> Result {
     if !fault.may_wait() {
         return Err(Errno::EAGAIN);
@@ -115,7 +124,7 @@ fn put_in(
                 postcopy.targets.enqueue(space.handle);
             }
         }
-        // It may stand elsewhere, in a child.
+        // The frame is no longer mapped here, but a forked child may still need the data.
         Put::Gone(page) => drop(shard.give_back(request, page)),
         Put::Held(page) => {
             if shard.give_back(request, page) {
@@ -126,7 +135,8 @@ fn put_in(
     Ok(())
 }
 
-/// Sends the request until it is answered or there is no hope. The access finds out which.
+/// Releases the fault's locks and waits for the request. `Ok` does not mean that the page has
+/// arrived: the retried access looks up the outcome.
 #[inline(never)]
 fn wait(
     postcopy: &Postcopy,
@@ -135,7 +145,7 @@ fn wait(
     fault: PageFault<'_>,
 ) -> Result {
     if !fault.may_wait() {
-        // Its first sending: who asked comes back.
+        // Start the transfer anyway, since the caller will retry.
         if shard.step(request) == Some(Step::Send) {
             shard.send(space.source, request, GetFlags::FAULT);
         }

@@ -1,4 +1,23 @@
-//! Requests under way, and the answers to them.
+//! The target's table of pending requests, and the handling of replies.
+//!
+//! A request owns its destination pages, which are allocated before it is sent. Replies are copied
+//! into them under the shard's spinlock. Receiving therefore neither sleeps nor allocates, and a
+//! late reply cannot write to a page whose request has been removed.
+//!
+//! # States
+//! The stream removes its own requests. The request of a fault has no such owner, because it must
+//! survive until the access is retried, possibly by another task. [`Shard::find`] reports its
+//! state:
+//!
+//! ```text
+//!          begin_fault           data              end_fault
+//!  Absent ────────────> Pending ──────> Ready ───────────────────> Absent
+//!                          ├──────────> Gone ───── reported ─────> Absent
+//!                          └──────────> TimedOut ─ grace period ─> Absent
+//! ```
+//!
+//! If all its tasks are killed, such a request stays in the table until another task faults on the
+//! page, a full shard reclaims the entry, or the address space is removed.
 
 use alloc::vec::Vec;
 use core::sync::atomic::{AtomicUsize, Ordering};
@@ -24,45 +43,46 @@ use vm_remote::{
 use super::{stats, wire};
 use crate::net::{now, page_checksum, timescale, Content};
 
-/// Tables, so that requests of several processes do not share a lock.
+/// The table is sharded so that concurrent faults rarely contend for a lock.
 const SHARDS: u8 = 8;
-/// Requests in each.
+/// The maximum number of requests in a shard.
 const SHARD_LEN: u8 = 64;
 
-/// So long all who wait for a page are told that it took too long, times the time scale.
+/// How long a timed-out request keeps failing faults, so that all its waiters see the timeout
+/// instead of starting a new request. It is multiplied by the time scale.
 const TOLD: Duration = Duration::from_ms(1_000);
-/// After a page could not be put in so often, its task waits for a moment: others who have waited
-/// for it need a processor to leave.
+/// After this many failures to install a page, the task sleeps briefly. Other tasks that faulted on
+/// the frame still have references to it, and need a CPU to drop them.
 const REFUSED_OFTEN: u8 = 8;
 
-/// The pages that a request is to fill.
+/// The destination pages of a request, indexed by their offset in its range.
 pub(super) struct PageSet {
     pub(super) pages: [Option<Page>; FETCH_PAGES_MAX as usize],
-    /// What of the first one is there, if a task waits for it.
+    /// The fragments of `pages[0]` that have arrived. Only replies to faults are fragmented here.
     gather: Gather,
-    /// A task has faulted on the first one.
+    /// Set if this is the request of a fault, which uses only `pages[0]`.
     faulted: Option<Faulted>,
 }
 
-/// Of a page that tasks wait for. It stays in its request until one of them puts it in.
+/// The state that the tasks which fault on one page share.
 struct Faulted {
     retry: Retry,
-    /// A task has waited until it was too long.
+    /// Whether a task was still waiting at the deadline.
     gave_up: bool,
-    /// How often it could not be put in.
     refused: u8,
 }
 
-/// How it is with a page that is faulted on.
+/// The state of the request for a faulting page.
 pub(super) enum Found {
-    /// It is here, and the caller's until it gives it back or ends the request.
+    /// The page has arrived. The caller must pass it to [`Shard::put_back`], or install it and call
+    /// [`Shard::end_fault`].
     Here(RequestId, Page),
     Coming(RequestId),
-    /// Nobody has asked for it.
+    /// There is no request, so the caller must start one.
     Nowhere,
-    /// The source does not have it.
+    /// The source replied that it does not have the page.
     Gone,
-    /// It did not come in time. All who waited hear of it; who comes later asks anew.
+    /// No reply arrived before the deadline.
     TooLong,
 }
 
@@ -73,20 +93,20 @@ impl PageSet {
     }
 }
 
-/// Some of the requests under way, and who waits for them.
+/// One part of the request table, with its own lock and wait queue.
 pub(super) struct Shard {
     table: SpinLock<Table<PageSet>>,
-    /// Woken when one of the requests is finished.
+    /// Woken when a request finishes, [`Self::end`] makes room, or an address space is lost.
     pub(super) queue: WaitQueue,
     /// Orders the faults that have found the table full.
     pub(super) room_turn: Turn,
 }
 
-/// All requests under way.
+/// All pending post-copy requests of this node.
 pub(super) struct Fetches {
     shards: Vec<Shard>,
     next: AtomicUsize,
-    // Faults that wait; the background holds back for them.
+    /// The stream yields while this is not zero.
     urgent: AtomicUsize,
     quiet: WaitQueue,
 }
@@ -102,10 +122,11 @@ impl Shard {
         })
     }
 
-    /// Takes a request on, and the pages for it; leaves them there if there is no room.
+    /// Registers a request, which takes the pages out of `set`. If the shard is full, returns
+    /// `None` and leaves them there.
     pub(super) fn begin(&self, ask: Ask, set: &mut Option<PageSet>) -> Option<RequestId> {
         let mut table = self.table.lock();
-        // Room that nobody may come back for.
+        // Requests whose tasks were killed must not fill the shard forever.
         let left =
             if table.len() == usize::from(SHARD_LEN) { end_oldest(&mut table) } else { None };
         let begun = match table.begin(ask, set.take()?) {
@@ -120,7 +141,7 @@ impl Shard {
         begun
     }
 
-    /// Takes a request of a fault on.
+    /// Registers the request of a fault, without sending it. Returns `None` if the shard is full.
     pub(super) fn begin_fault(&self, ask: Ask, page: Page, policy: Policy) -> Option<RequestId> {
         let mut set = PageSet::empty();
         set.pages[0] = Some(page);
@@ -129,7 +150,7 @@ impl Shard {
         self.begin(ask, &mut Some(set))
     }
 
-    /// Looks for a page that is faulted on.
+    /// Looks up the request for a faulting page, and removes it if it is of no further use.
     #[inline(never)]
     pub(super) fn find(&self, ask: &Ask) -> Found {
         let mut table = self.table.lock();
@@ -143,7 +164,8 @@ impl Shard {
         if !is_finished && now() < end {
             return Found::Coming(request);
         }
-        // Who waited may have been killed, and nobody has asked since then.
+        // If the waiters were killed, retransmission stopped early. Passing the deadline then says
+        // nothing about the source, and the page is requested again.
         if !is_finished && gave_up && now() < end.after(TOLD.times(u64::from(timescale()))) {
             return Found::TooLong;
         }
@@ -162,7 +184,8 @@ impl Shard {
         }
     }
 
-    /// A page that was found here could not be put in. Whether that happens often.
+    /// Returns a page that could not be installed to its request. The result is true if this has
+    /// happened so often that the caller should sleep before it retries.
     pub(super) fn give_back(&self, request: RequestId, page: Page) -> bool {
         let mut page = Some(page);
         let mut table = self.table.lock();
@@ -175,13 +198,13 @@ impl Shard {
         faulted.refused > REFUSED_OFTEN
     }
 
-    /// Ends the request of a page that was put in: how long it took.
+    /// Removes the request of an installed page, and returns the latency of the fault.
     pub(super) fn end_fault(&self, request: RequestId) -> Option<Duration> {
         let (_, set) = self.end(request)?;
         set.faulted.map(|faulted| now().since(faulted.retry.since()))
     }
 
-    /// What is to be done now for a page that a task waits for; nothing if it was answered.
+    /// Polls the timer of a fault's request. Returns `None` if it has finished or been removed.
     pub(super) fn step(&self, request: RequestId) -> Option<Step> {
         let mut table = self.table.lock();
         let (fetch, set) = table.get_mut(request)?;
@@ -191,14 +214,15 @@ impl Shard {
         Some(step)
     }
 
-    /// How often a page was asked for that a task waits for.
+    /// How often the request of a fault has been sent.
     pub(super) fn sendings(&self, request: RequestId) -> u32 {
         let mut table = self.table.lock();
         let set = table.get_mut(request).map(|(_, set)| set);
         set.and_then(|set| set.faulted.as_ref()).map_or(0, |faulted| faulted.retry.sendings())
     }
 
-    /// How long an answer took, just when it came; `None` if it is not clear to which sending.
+    /// The round-trip time of a fault's request that has just finished. Returns `None` if it was
+    /// retransmitted, because the reply could belong to any transmission.
     pub(super) fn took(&self, request: RequestId) -> Option<Duration> {
         let mut table = self.table.lock();
         let (_, set) = table.get_mut(request)?;
@@ -206,7 +230,8 @@ impl Shard {
         (retry.sendings() == 1).then(|| now().since(retry.since()))
     }
 
-    /// Pages of a space that nobody will come for any more.
+    /// Removes the faults' requests for an address space, one at a time so that their pages are
+    /// freed outside the lock.
     fn forget(&self, source: Slot, space: SpaceId) {
         loop {
             let mut table = self.table.lock();
@@ -222,32 +247,31 @@ impl Shard {
         }
     }
 
-    /// Sends what is still open of a request.
+    /// Sends a request for those of its pages that have had no reply yet.
     pub(super) fn send(&self, to: Slot, request: RequestId, flags: GetFlags) {
         let get = self.table.lock().fetch(request).map(|fetch| fetch.get(flags));
         if let Some(get) = get {
-            // If the peer went down, its spaces are told so; else the request is as good as lost
-            // on the way.
+            // An error is treated as packet loss. If the peer is down, `peer_down` ends the wait.
             let _ = wire::send_get(to, &get);
         }
     }
 
-    /// Whether each page was answered. For wait conditions.
+    /// Whether the request is complete or has been removed. May be used in a wait condition.
     pub(super) fn is_finished(&self, request: RequestId) -> bool {
         self.table.lock().fetch(request).is_none_or(Fetch::is_finished)
     }
 
-    /// Pages not answered yet.
+    /// The number of pages that still await a reply.
     pub(super) fn open_pages(&self, request: RequestId) -> u32 {
         self.table.lock().fetch(request).map_or(0, Fetch::open_pages)
     }
 
-    /// Whether there is room for one more request. For wait conditions.
+    /// Whether another request fits. May be used in a wait condition.
     pub(super) fn has_room(&self) -> bool {
         self.table.lock().len() < usize::from(SHARD_LEN)
     }
 
-    /// Ends a request, finished or not; after this nobody else touches its pages.
+    /// Removes a request, finished or not, and gives the caller sole ownership of its pages.
     pub(super) fn end(&self, request: RequestId) -> Option<(Fetch, PageSet)> {
         let mut table = self.table.lock();
         let was_full = table.len() == usize::from(SHARD_LEN);
@@ -260,7 +284,8 @@ impl Shard {
     }
 }
 
-/// Ends the request that was answered first, or given up, and whose page nobody has come for yet.
+/// Removes the oldest request of a fault that has finished or passed its deadline. A task that
+/// still needs the page will request it again.
 fn end_oldest(table: &mut Table<PageSet>) -> Option<(Fetch, PageSet)> {
     let since = |(fetch, set): (&Fetch, &mut PageSet)| {
         let retry = set.faulted.as_ref()?.retry;
@@ -271,13 +296,12 @@ fn end_oldest(table: &mut Table<PageSet>) -> Option<(Fetch, PageSet)> {
     table.end(request)
 }
 
-/// A span of time as the kernel side has it.
+/// Converts a protocol duration to the type that `kapi` uses.
 pub(super) fn span(span: Duration) -> core::time::Duration {
     core::time::Duration::from_nanos(span.as_ns())
 }
 
 impl Fetches {
-    /// Without requests.
     pub(super) fn new() -> Result<Self> {
         let mut shards = Vec::new();
         shards.try_reserve_exact(usize::from(SHARDS))?;
@@ -292,56 +316,54 @@ impl Fetches {
         })
     }
 
-    /// The shard for the next asker.
+    /// Picks a shard for the stream, round-robin.
     pub(super) fn shard(&self) -> &Shard {
         let next = self.next.fetch_add(1, Ordering::Relaxed);
         &self.shards[next % self.shards.len()]
     }
 
-    /// The shard for a page that is faulted on: all who do find the same request.
+    /// The shard for a fault. It depends only on the page, so all tasks find the same request.
     pub(super) fn shard_of(&self, ask: &Ask) -> &Shard {
         let at = ask.first.wrapping_add(ask.space.0) % self.shards.len() as u64;
         &self.shards[at as usize]
     }
 
-    /// A space is over.
+    /// Drops the requests that faults have left behind for an address space.
     pub(super) fn forget(&self, source: Slot, space: SpaceId) {
         self.shards.iter().for_each(|shard| shard.forget(source, space));
     }
 
-    /// A fault begins to wait.
     pub(super) fn urgent_begin(&self) {
         self.urgent.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// It has ended.
     pub(super) fn urgent_end(&self) {
         if self.urgent.fetch_sub(1, Ordering::Release) == 1 {
             self.quiet.wake_all();
         }
     }
 
-    /// Faults that wait.
+    /// The number of faults that wait for a reply, in all address spaces.
     pub(super) fn urgent(&self) -> usize {
         self.urgent.load(Ordering::Relaxed)
     }
 
-    /// Whether no fault waits.
+    /// Whether no fault is waiting for a reply.
     pub(super) fn is_quiet(&self) -> bool {
         self.urgent.load(Ordering::Acquire) == 0
     }
 
-    /// Woken when no fault waits any more.
+    /// The queue that is woken when [`Self::is_quiet`] becomes true.
     pub(super) fn quiet(&self) -> &WaitQueue {
         &self.quiet
     }
 
-    /// All who wait look again: a space is lost.
+    /// Wakes the waiters of all shards, so that they notice the loss of an address space.
     pub(super) fn wake_all(&self) {
         self.shards.iter().for_each(|shard| shard.queue.wake_all());
     }
 
-    /// A part of the page that a task waits for came, or word of it. In softirq context.
+    /// Handles a fragment of a faulting page, or a status without data. Runs in softirq context.
     pub(super) fn piece_came(&self, from: Slot, piece: &Piece, content: &Content<'_>) {
         let Subject::Space { space, index, status } = piece.subject else { return };
         let &Piece { request, seal, part, .. } = piece;
@@ -364,14 +386,14 @@ impl Fetches {
         }
     }
 
-    /// A page that should be held here can't be had here.
+    /// Handles a `Held` reply whose local copy is unusable: the retransmission will ask for data.
     pub(super) fn not_held(&self, from: Slot, data: &PageData) {
         if let Some(shard) = self.shards.get(usize::from(shard_of(data.request))) {
             shard.table.lock().want_whole(from, data);
         }
     }
 
-    /// An answer came: whether it was waited for. Never blocks: copies under the shard's lock.
+    /// Handles an unfragmented reply, and returns whether it matched an open page. Does not sleep.
     pub(super) fn answered(&self, from: Slot, data: &PageData, content: &[u8]) -> bool {
         let Some(shard) = self.shards.get(usize::from(shard_of(data.request))) else {
             stats::ANSWERS_STRAY.add(1);
@@ -393,7 +415,8 @@ impl Fetches {
     }
 }
 
-/// Puts a part into the page that it is for. Whether the page is whole now, and right.
+/// Copies a fragment into its page, and returns whether the page is complete and has the right
+/// checksum. A corrupt page stays open, so it is requested again.
 fn put(
     table: &mut Table<PageSet>,
     from: Slot,
@@ -426,7 +449,7 @@ fn fill(page: Option<&mut Page>, what: What, content: &[u8]) {
             stats::PAGES_ZERO.add(1);
             page.zero();
         }
-        // The decoder gives content only as whole pages.
+        // Data of another length cannot occur, because the decoder rejects it.
         (What::Content, Err(_)) | (What::Gone, _) => (),
     }
 }

@@ -1,4 +1,7 @@
-//! Puts far pages into an address space.
+//! Maps frames for remote pages into the address space of a process that is being restored.
+//!
+//! Insertion skips pages that are already remote. Ranges may therefore overlap those of earlier
+//! calls, and a batch that succeeded only in part can simply be repeated.
 
 use core::sync::atomic::Ordering;
 
@@ -20,24 +23,25 @@ use super::{
 };
 use crate::pager::pool;
 
-/// What may stand where a far page is put.
+/// The kind of range into which frames are inserted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Over {
-    /// Nothing.
+    /// Unpopulated anonymous memory.
     Holes,
-    /// Nothing; huge pages are to be put in as far as that can be.
+    /// Unpopulated anonymous memory, which gets huge frames where possible.
     HugeHoles,
-    /// A private page of file memory, which is made first if need be.
+    /// A private file mapping. Each page is first copied on write, and the copy is then replaced.
     Private,
 }
 
-/// Another task may hold a page for a moment; it is tried again so often.
+/// The attempts per batch. A transient reference from another task can make one fail.
 const TRIES: u32 = 8;
 
-/// Pages `[start, start + pages * 4096)`, each with its own number. Gives the number of those that
-/// went in. Those that are far already are passed over; `EBUSY` if any other can't be replaced,
-/// `ENOMEM` if the control group's limit does not fit them.
-/// With `Ok` each page of the range is far.
+/// Makes `pages` pages from the address `start` remote, and returns how many were not remote
+/// before. Each frame is tagged with its virtual page number.
+///
+/// Fails with `EBUSY` if a local page cannot be replaced, and with `ENOMEM` if the pages exceed the
+/// limit of the cgroup or the pool. Frames that were inserted before an error stay mapped.
 pub(super) fn insert(
     postcopy: &Postcopy,
     space: &TargetSpace,
@@ -52,8 +56,8 @@ pub(super) fn insert(
     let first = start / Mm::PAGE;
     let last = first.checked_add(pages).ok_or(Errno::EINVAL)?;
     Tag::new(space.handle, last).ok_or(Errno::EINVAL)?;
-    // Far pages count for the control group of who puts them in. Past its limit the kernel would
-    // kill for each, maybe another process.
+    // Frames are charged to the caller's cgroup. Beyond its limit, each charge would invoke the OOM
+    // killer, whose victim might be another process.
     if space.inserted.load(Ordering::Relaxed).saturating_add(pages) > group_pages_max() {
         log::warn!("address space {:#x} exceeds the memory limit of its cgroup", space.id.0);
         return Err(Errno::ENOMEM);
@@ -96,7 +100,8 @@ fn is_huge(run: Run) -> bool {
     run.first() % HUGE_PAGES == 0 && run.pages() == HUGE_PAGES
 }
 
-/// One huge page. False if it can't be one: something is there, or the pool has no whole one.
+/// Inserts one huge frame. Returns false if the caller must fall back to base pages, for example
+/// because the range is partly populated or the pool has no free huge frame.
 fn step_huge(
     postcopy: &Postcopy,
     space: &TargetSpace,
@@ -107,24 +112,24 @@ fn step_huge(
     if !*space.places.lock().takes_huge.get_or_insert_with(|| mm.prepare_huge()) {
         return Ok(false);
     }
-    // If it can't grow, single pages may find room, or say so.
+    // If the pool cannot grow, the fallback either finds single frames or reports the error.
     let _ = pool::grow(wanted.pages());
     let done = match step(postcopy, space, mm, batch, wanted, How::Huge, RunSet::new()) {
-        Err(Errno::EINVAL) => return Ok(false), // the mapping ends within
+        Err(Errno::EINVAL) => return Ok(false), // The mapping ends inside the huge page.
         done => done?,
     };
     stats::HUGE_INSERTED.add(u64::from(done.placed == wanted.pages()));
     Ok(done.placed == wanted.pages())
 }
 
-/// Those pages of the run that are the space's now: put in, and neither fetched nor unmapped since.
+/// Returns the pages of `run` that were inserted earlier, and not fetched or unmapped since.
 fn far_of(space: &TargetSpace, mm: &Mm, batch: &mut InsertBatch, run: Run) -> Result<RunSet> {
     let mut far = RunSet::new();
     let untouched = space.places.lock().set.missing_of(run)?;
     if untouched.first() == Some(&run) {
         return Ok(far);
     }
-    // What a frame carries does not tell: of a huge page it carries it until the last part goes.
+    // Consult the page table, because a huge frame keeps its tag until its last part is unmapped.
     let tags = mm.tags_of(batch, run.first() * Mm::PAGE, run.pages())?;
     for (tag, page) in tags.iter().zip(run.first()..) {
         let ours = Tag::new(space.handle, page).map_or(0, Tag::word);
@@ -139,9 +144,11 @@ struct Done {
     looked_at: u64,
     placed: u64,
     dry: bool,
+    /// Whether any of the scanned pages is still not remote.
     refused: bool,
 }
 
+/// Makes one attempt to insert `wanted`, of which the pages in `remote` are already inserted.
 fn step(
     postcopy: &Postcopy,
     space: &TargetSpace,
@@ -155,9 +162,10 @@ fn step(
     places.stream.reserve(BATCH_MAX)?;
     places.mm.get_or_insert_with(|| MmName::of(mm));
     let tag = Tag::new(space.handle, wanted.first()).ok_or(Errno::EINVAL)?;
-    // A page may be given up as soon as it is in: it is counted before.
+    // Count the frames first, because one can be freed as soon as it is mapped.
     postcopy.targets.expect(space.handle, wanted.pages());
-    // Given up meanwhile, its handle may be another space's: from here on it can't be.
+    // If the address space was lost or abandoned meanwhile, its handle may have been reused. After
+    // this check, the nonzero count prevents that.
     if !space.state(|state| state.accepts_pages()) {
         postcopy.targets.unexpect(space.handle, wanted.pages());
         return Err(Errno::EINVAL);
@@ -180,7 +188,7 @@ fn step(
     })
 }
 
-/// Notes which pages went in; gives how many.
+/// Records the inserted frames, and returns their number. A zero in `frames` is a skipped page.
 fn note(places: &mut Placed, frames: &[u64], first: u64, far: &mut RunSet) -> Result<u64> {
     let (mut at, mut placed) = (0, 0);
     while let Some(from) = (at..frames.len()).find(|at| frames[*at] != 0) {

@@ -1,13 +1,29 @@
-//! Post-copy: the pages that a process left behind when it moved, fetched while it runs.
+//! Post-copy: fetches the memory of a moved process while it already runs on the target.
+//!
+//! The source keeps the old address space alive. The target fills the new one with frames of the
+//! [`pager`](crate::pager), each of which represents one *remote page*. Page faults and a
+//! background stream then replace the frames with the real pages.
 //!
 //! ```text
-//!  fault ──> fetch ──PAGE_GET──> (peer) serve ──> source: the address space that was left
-//!  stream ─────┘ <── pieces (to a fault), PAGE_DATA (to the stream) ── (peer)
-//!  insert: fills a new address space with pages of the pool, each tagged with its place
+//!  target node                                   source node
+//!  fault ──┬─> fetch ─────── PAGE_GET ─────────> serve ── reads ──> source
+//!  stream ─┘     ^                                 │
+//!                ├── fragments (to a fault) ───── reply
+//!                └── PAGE_DATA (to the stream) ────┘
 //! ```
-//! [`space`] is what the rest of the module uses, [`pagemap`] tells where a process has pages.
 //!
-//! Locks, outermost first: `Sources` mutex; `TargetSpace::places`; spin locks (each alone).
+//! Other subsystems use [`address_space`] and [`pagemap`]. The state machines are in `vm_remote`.
+//!
+//! # Invariants
+//! - The source serves pages only after the process has been frozen, and only to its target.
+//! - A page that cannot be fetched raises `SIGBUS`. It never reads as zeros.
+//! - Data is fetched before the page table is changed. No task therefore waits for the network on a
+//!   migration entry, where it could not be killed.
+//!
+//! # Locks
+//! The order is `Sources::spaces`, then `TargetSpace::pages`, then the spinlocks, which never nest.
+//! Requests and replies to faults arrive in softirq context, and frames are freed in any context,
+//! so those paths use only spinlocks and preallocated tables.
 
 mod batch;
 mod fault;

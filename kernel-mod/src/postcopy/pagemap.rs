@@ -1,4 +1,7 @@
-//! Where a process has pages of its own: what its image lists instead of their content.
+//! Builds the pagemap: the list of private pages that a process image has in place of their data.
+//!
+//! Listing too many pages is harmless, because the source replies with whatever the process would
+//! have read there. Omitting a populated page would lose its data.
 
 use kapi::{
     mm::{Area, AreaKind, Mm, Run as RawRun},
@@ -10,34 +13,31 @@ use vm_remote::{
     run::{Run, RunSet},
 };
 
-/// Page numbers, by the kind of memory.
+/// The virtual page numbers of a process's private pages.
 #[derive(Debug, Default)]
 pub(crate) struct Pagemap {
-    /// In anonymous memory.
+    /// Anonymous pages.
     pub(crate) anon: RunSet,
-    /// Written pages of private file memory.
+    /// Modified pages of private file mappings.
     pub(crate) written: RunSet,
-    /// Of the anonymous ones, which are huge: numbers of huge pages.
+    /// The huge pages within `anon`, numbered in units of the huge page size.
     pub(crate) huge: RunSet,
 }
 
-/// Runs of populated page tables looked at per call.
+/// The maximum number of runs that one call of `Mm::populated` returns.
 const RUNS: usize = 32;
 
-/// Looks through an address space. It may run meanwhile; then the answer is as of some moment in
-/// between for each page.
+/// Scans an address space. If the process is running, the result is not an atomic snapshot.
 pub(crate) fn collect(mm: &Mm) -> Result<Pagemap> {
     collect_again(mm, &RunSet::new())
 }
 
-/// As [`collect`], but pages of `known` are not looked at: they count as there, wherever memory is
-/// mapped that could have them. Costs next to nothing where page tables hold only known pages; made
-/// for a process that is stopped meanwhile. If a known page is gone, the source will answer with
-/// what its process would read there.
+/// Like [`collect`], but assumes that the pages in `known` are still populated wherever a suitable
+/// mapping covers them. This keeps the scan during the freeze short.
 pub(crate) fn collect_again(mm: &Mm, known: &RunSet) -> Result<Pagemap> {
     let mut pagemap = Pagemap::default();
-    // A page in swap can't be told from a hole without reading it: then all that may be there
-    // counts, and the source says later what is zero.
+    // A page on a swap device cannot be told from a hole without reading it. If there are any, list
+    // all that the populated page tables cover, and let the source report the holes later.
     let exact = !mm.has_swapped();
     let mut at = 0;
     while let Some(area) = mm.area(at)? {
@@ -60,7 +60,7 @@ pub(crate) fn collect_again(mm: &Mm, known: &RunSet) -> Result<Pagemap> {
     Ok(pagemap)
 }
 
-/// Where what is found goes.
+/// The sets to which the pages of one mapping are added.
 struct To<'a> {
     pages: &'a mut RunSet,
     huge: &'a mut RunSet,
@@ -90,11 +90,11 @@ fn add(mm: &Mm, area: &Area, exact: bool, known: &RunSet, mut to: To<'_>) -> Res
     Ok(())
 }
 
-/// Adds those pages of a run that are there; all, if that can't be told exactly.
+/// Adds the present pages of `run`, or all its pages if `exact` is false.
 fn add_present(mm: &Mm, run: Run, exact: bool, to: &mut To<'_>) -> Result {
     let mut first = run.first();
     while first < run.end() {
-        // Never parts of two huge pages.
+        // Stop at each huge page boundary, so that a huge page is examined in one call.
         let pages = (run.end() - first).min(HUGE_PAGES - first % HUGE_PAGES);
         let present = mm.present(first * Mm::PAGE, pages)?;
         let is_there = |at: &u64| !exact || present.has(*at);

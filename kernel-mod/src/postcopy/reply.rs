@@ -1,4 +1,8 @@
-//! Answers on their way out: gathered into messages, or at once if a task waits.
+//! Builds and sends the source's replies.
+//!
+//! The reply to a fault is sent at once, in datagrams that bypass the reliable link. Replies to the
+//! stream, and `Held` replies, are batched into PAGE_DATA messages. Send errors are ignored,
+//! because the target retransmits its request.
 
 use alloc::vec::Vec;
 
@@ -20,13 +24,13 @@ use netproto::{
 use super::{serve::Request, stats, wire};
 use crate::net::{page_checksum, Piece};
 
-/// What a thread answers with. Whatever can't be sent is asked for again.
+/// The reply buffer of one server thread. It must be flushed before it is used for another request.
 pub(super) struct Reply {
     heads: [PageData; REPLY_PAGES_MAX],
     count: usize,
-    /// For each head: where its content is, if it is not in `contents`.
+    /// For each header, the page itself if it is sent without copying.
     in_place: [Option<StablePage>; REPLY_PAGES_MAX],
-    /// A page for each head.
+    /// For each header, a page-sized buffer for copied data.
     contents: Vec<u8>,
     scratch: Scratch,
 }
@@ -40,7 +44,7 @@ const NO_HEAD: PageData = PageData {
 };
 
 impl Reply {
-    /// With all the memory that it will need.
+    /// Allocates all buffers in advance.
     pub(super) fn new() -> Result<Self> {
         let contents = zeroed_vec(REPLY_PAGES_MAX * PAGE_LEN)?;
         let heads = [NO_HEAD; REPLY_PAGES_MAX];
@@ -48,7 +52,7 @@ impl Reply {
         Ok(Self { heads, count: 0, in_place, contents, scratch: Scratch::new()? })
     }
 
-    /// A page with a content: sent from where it is, or copied.
+    /// Adds a page with data. A stable page (`Ok`) is sent in place, and any other is copied.
     pub(super) fn content(
         &mut self,
         request: &Request,
@@ -74,7 +78,7 @@ impl Reply {
         self.add(request, offset, PageStatus::Data, page_sum);
     }
 
-    /// A page that the asker keeps itself.
+    /// Adds a reference to a page that is swapped out to the requester.
     pub(super) fn held(&mut self, request: &Request, offset: u64, page_sum: u32, page: &HeldPage) {
         if let Some(place) = self.place().and_then(|place| place.first_chunk_mut()) {
             *place = page.encode();
@@ -82,12 +86,12 @@ impl Reply {
         self.add(request, offset, PageStatus::Held, page_sum);
     }
 
-    /// A page without a content.
+    /// Adds a status without data.
     pub(super) fn status(&mut self, request: &Request, offset: u64, status: PageStatus) {
         self.add(request, offset, status, 0);
     }
 
-    /// The same status for each requested page.
+    /// Adds the same status for every requested page.
     pub(super) fn all(&mut self, request: &Request, status: PageStatus) {
         let skipped = u64::from(request.get.skipped);
         for offset in (0..u64::from(request.get.count)).filter(|at| skipped >> at & 1 == 0) {
@@ -95,7 +99,6 @@ impl Reply {
         }
     }
 
-    /// Where the next content goes.
     fn place(&mut self) -> Option<&mut [u8]> {
         self.contents.chunks_exact_mut(PAGE_LEN).nth(self.count)
     }
@@ -116,7 +119,7 @@ impl Reply {
         }
     }
 
-    /// Sends the last page at once.
+    /// Removes the last page from the batch, and sends it as the reply to a fault.
     fn send_now(&mut self, request: &Request) {
         let Some(last) = self.count.checked_sub(1) else { return };
         self.count = last;
@@ -132,7 +135,7 @@ impl Reply {
         let _ = wire::send_now(request.from, again, head, content, &mut self.scratch);
     }
 
-    /// Sends what was gathered, all of it for this request.
+    /// Sends the batched pages, which must all belong to `request`.
     pub(super) fn flush(&mut self, request: &Request) {
         let mut pages = [(NO_HEAD, Piece::Bytes(&[])); REPLY_PAGES_MAX];
         let count = core::mem::take(&mut self.count);
@@ -151,7 +154,7 @@ impl Reply {
         if count > 0 {
             let _ = wire::send_data(request.from, class, &pages[..count]);
         }
-        // The messages have references of their own.
+        // The transport has taken its own references to the pages.
         self.in_place.fill_with(|| None);
     }
 }

@@ -1,6 +1,7 @@
-//! Control calls that move memory between two processes without the rest of Holon. Only in modules
-//! built with the feature `selftest`, never in one that is shipped. The last slot is this node
-//! itself: what is sent to it comes back at once.
+//! An ioctl that tests post-copy between two processes, without a migration.
+//!
+//! It exists only with the `selftest` feature, which release builds do not have. The last slot acts
+//! as a loopback peer, so one node can be both the source and the target.
 
 use alloc::vec::Vec;
 use core::{
@@ -30,23 +31,24 @@ pub(super) static RECORDS: &[Record] =
 
 static TARGETS: Global<Mutex<Vec<Option<space::Target>>>> = Global::new();
 static RELEASED: AtomicU64 = AtomicU64::new(0);
+/// If not zero, the loopback drops one in this many replies.
 static LOSS: AtomicU64 = AtomicU64::new(0);
 static NO_HUGE: AtomicBool = AtomicBool::new(false);
 static SENT: AtomicU64 = AtomicU64::new(0);
 
-/// As if there were no huge page to be had.
+/// False while a test simulates the failure of huge page allocations.
 pub(super) fn has_huge() -> bool {
     !NO_HUGE.load(Ordering::Relaxed)
 }
 
-/// As if the request had come from the last slot.
+/// Delivers a PAGE_GET from the loopback peer.
 pub(super) fn looped_get(request: &PageGet) {
     if let (Ok(postcopy), Some(slot)) = (get(), wire::loop_slot()) {
         postcopy.server.push(slot, *request);
     }
 }
 
-/// As if the answer had come from the last slot.
+/// Delivers a reply from the loopback peer, subject to the simulated loss.
 pub(super) fn looped_data(data: &PageData, content: &[u8]) {
     let loss = LOSS.load(Ordering::Relaxed);
     if loss != 0 && SENT.fetch_add(1, Ordering::Relaxed) % loss == 0 {
@@ -57,19 +59,17 @@ pub(super) fn looped_data(data: &PageData, content: &[u8]) {
     }
 }
 
-/// As if the last slot had said so.
+/// Delivers a SPACE_DONE from the loopback peer.
 pub(super) fn looped_done(id: SpaceId) {
     if let (Ok(postcopy), Some(slot)) = (get(), wire::loop_slot()) {
         postcopy.sources.done(slot, id);
     }
 }
 
-/// Makes room for the targets.
 pub(super) fn load() -> Result {
     TARGETS.set(Mutex::new(lock_class!(c"holon-selftest"), Vec::new())?).map(|_| ())
 }
 
-/// Drops them.
 pub(super) fn unload(token: &kapi::module::Unloading) {
     TARGETS.clear(token);
 }

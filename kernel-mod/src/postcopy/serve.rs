@@ -1,4 +1,13 @@
-//! Answers requests for pages, on threads of its own: faults first.
+//! The source's server threads, which reply to PAGE_GET requests.
+//!
+//! Requests arrive in softirq context, but reading an address space may sleep, so they are queued.
+//! The *fault thread* has a high priority and serves only faults. The *general thread* serves the
+//! stream, but also takes faults first.
+//!
+//! A thread never waits for a page that is not resident, such as one that is swapped out, since
+//! that would delay the requests of other processes. It defers that part of the request, and
+//! retries it with exponential backoff. All queues are bounded, and any request may be dropped,
+//! because the target retransmits it.
 
 use alloc::{collections::VecDeque, vec::Vec};
 use core::sync::atomic::Ordering;
@@ -19,16 +28,16 @@ use vm_remote::{limits::FETCH_PAGES_MAX, source::Verdict};
 use super::{fetch::span, reply::Reply, source::SourceSpace, stats, Postcopy};
 use crate::{net::now, pager::kept_by};
 
-/// One thread for faults only, one for all.
+/// The fault thread and the general thread.
 pub(super) const THREADS: usize = 2;
 
-/// Requests that wait, of each sort. What is dropped is asked for again.
+/// The capacity of each request queue.
 const QUEUE_LEN: usize = 512;
 
-/// Requests with pages that are not here, by thread; and how often these are looked for, first
-/// after this time, then after twice that and so on. Then it is up to the asker.
+/// The maximum number of deferred requests per thread.
 const LATER_LEN: usize = 128;
 const LATER_TRIES: u32 = 8;
+/// The delay before the first retry of a deferred request. It doubles with each further one.
 const LATER: Duration = Duration::from_us(500);
 
 pub(super) struct Request {
@@ -36,9 +45,10 @@ pub(super) struct Request {
     pub(super) get: PageGet,
 }
 
-/// A request, and which of its pages are to be answered.
+/// A request that is being served or has been deferred.
 struct Part {
     request: Request,
+    /// Bit `n` is set if the page at offset `n` still needs a reply.
     pages: u32,
     tries: u32,
     due: Instant,
@@ -49,8 +59,7 @@ struct Queues {
     others: VecDeque<Request>,
 }
 
-/// The requests that wait. The second thread is only woken for what the first does not do, or is
-/// not likely to do at once.
+/// The request queues. A fault wakes the general thread only if another fault is already queued.
 pub(super) struct Server {
     queues: SpinLock<Queues>,
     wake_first: WaitQueue,
@@ -69,7 +78,7 @@ impl Server {
         })
     }
 
-    /// Queues a request. Never blocks or allocates.
+    /// Queues a request, or drops it if the queue is full. Neither sleeps nor allocates.
     pub(super) fn push(&self, from: Slot, get: PageGet) {
         let mut queues = self.queues.lock();
         let fault = get.flags.contains(GetFlags::FAULT);
@@ -109,7 +118,7 @@ impl Server {
     }
 }
 
-/// Starts the threads.
+/// Starts the server threads. `threads` must have spare capacity for [`THREADS`] more.
 pub(super) fn start(postcopy: &'static Postcopy, threads: &mut Vec<KThread>) -> Result {
     for faults_only in [true, false] {
         let tools = Reply::new()?;
@@ -118,7 +127,7 @@ pub(super) fn start(postcopy: &'static Postcopy, threads: &mut Vec<KThread>) -> 
         let name = if faults_only { c"holon-serve-0" } else { c"holon-serve-1" };
         let thread = KThread::spawn(name, move || run(postcopy, faults_only, tools, later))?;
         if faults_only {
-            // A task of another node must not wait for this node's own work.
+            // A faulting task on the target must not wait behind this node's own workload.
             thread.make_urgent();
         }
         threads.push(thread);
@@ -126,7 +135,6 @@ pub(super) fn start(postcopy: &'static Postcopy, threads: &mut Vec<KThread>) -> 
     Ok(())
 }
 
-/// Never waits for a page: another process's may be here.
 fn run(postcopy: &Postcopy, faults_only: bool, mut reply: Reply, mut later: Vec<Part>) {
     let server = &postcopy.server;
     while !thread::should_stop() {
@@ -143,12 +151,12 @@ fn run(postcopy: &Postcopy, faults_only: bool, mut reply: Reply, mut later: Vec<
         let next = later.iter().map(|part| part.due).min();
         let time = next.map(|next| span(next.since(now())));
         let ready = || thread::should_stop() || server.waiting(faults_only);
-        // Whatever ends it, all is looked at again.
+        // The loop checks all conditions again, so the reason for the wake-up does not matter.
         let _ = server.wake(faults_only).wait(Mode::Idle, time, ready);
     }
 }
 
-/// Answers what can be had now, and keeps the rest for later.
+/// Replies with the resident pages of a request, and defers the others.
 fn tend(postcopy: &Postcopy, mut part: Part, reply: &mut Reply, later: &mut Vec<Part>) {
     part.pages = answer(postcopy, &part, reply);
     reply.flush(&part.request);
@@ -161,7 +169,7 @@ fn tend(postcopy: &Postcopy, mut part: Part, reply: &mut Reply, later: &mut Vec<
     later.push(part);
 }
 
-/// Gives the pages that are on their way here.
+/// Replies as the state of the address space allows, and returns the mask of pages to defer.
 fn answer(postcopy: &Postcopy, part: &Part, reply: &mut Reply) -> u32 {
     let request = &part.request;
     let space = postcopy.sources.get(request.get.space);
@@ -184,15 +192,16 @@ fn answer(postcopy: &Postcopy, part: &Part, reply: &mut Reply) -> u32 {
 
 const MOST: usize = FETCH_PAGES_MAX as usize;
 
-/// How content is given to the network.
+/// How page data is passed to the transport.
 #[derive(Clone, Copy)]
 enum How {
-    /// A copy: the page may change.
+    /// As a copy, because the process may still be thawed and change the page.
     Copied,
-    /// Where it is, if nothing else speaks against it.
+    /// By reference, if the page is stable.
     InPlace,
 }
 
+/// Adds the wanted pages to `reply`, and returns the mask of those that are not resident.
 fn read(space: &SourceSpace, part: &Part, how: How, reply: &mut Reply) -> u32 {
     let request = &part.request;
     let wanted = part.pages & !name_held(space, part, reply);
@@ -213,8 +222,9 @@ fn read(space: &SourceSpace, part: &Part, how: How, reply: &mut Reply) -> u32 {
     later
 }
 
-/// Tells the asker which of the pages it holds itself: their content need not travel. Gives these
-/// as bits. What it can't find there it asks for again.
+/// Replies `Held` for the pages that are swapped out to the requester, which saves transferring
+/// them here and back, and returns their mask. A requester that cannot use its copy repeats the
+/// request with a flag that turns this off.
 fn name_held(space: &SourceSpace, part: &Part, reply: &mut Reply) -> u32 {
     let request = &part.request;
     let get = &request.get;
@@ -235,7 +245,7 @@ fn name_held(space: &SourceSpace, part: &Part, reply: &mut Reply) -> u32 {
     held
 }
 
-/// Reads the pages of a request from `first` to `end`. Gives those that are on their way here.
+/// Like [`read`], for the consecutive offsets `first..end`.
 fn read_run(
     space: &SourceSpace,
     request: &Request,

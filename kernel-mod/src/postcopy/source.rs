@@ -1,4 +1,12 @@
 //! The address spaces that migrating processes leave on this node until their pages are fetched.
+//!
+//! Each one follows the state machine of [`vm_remote::source`]: closed while the process runs here,
+//! open once it is frozen, and settled once it runs on the target. It is released when the target
+//! needs no more pages, the target goes down, or the move is cancelled.
+//!
+//! The state machine grants the release once, under the `state` spinlock, so these events may race.
+//! A release removes the address space from the table at once, but drops it on a workqueue: the
+//! teardown can block, and the caller may be the transport's driver thread.
 
 use alloc::{boxed::Box, sync::Arc};
 use core::{
@@ -19,22 +27,22 @@ use netproto::{Slot, SpaceId};
 use sched_migrate::table::Table;
 use vm_remote::source::{Phase, Release, Source, Verdict};
 
-/// Called once when the memory is to be let go; may sleep.
+/// Called on the workqueue when an address space has been released. It may sleep.
 pub(crate) type OnRelease = Box<dyn FnOnce(Release) + Send>;
 
-/// One space. Its memory lives as long as somebody reads it.
+/// An address space on its source. A server thread's reference keeps it alive beyond its release.
 pub(super) struct SourceSpace {
     mm: Mm,
     /// The process that it belonged to, if remote swap may evict that process's pages.
     swappable: Option<Process>,
     state: SpinLock<Source>,
     on_release: Mutex<Option<OnRelease>>,
-    /// Bytes sent of it.
+    /// The bytes of page data that have been served.
     pub(super) served: AtomicU64,
     _hold: Hold,
 }
 
-/// All spaces left here, by number.
+/// All source address spaces of this node, by ID.
 pub(super) struct Sources {
     spaces: Mutex<Table<u64, Arc<SourceSpace>>>,
     next: AtomicU64,
@@ -42,7 +50,7 @@ pub(super) struct Sources {
     released: Arc<Released>,
 }
 
-/// Spaces that were released and are not let go yet.
+/// Counts the releases that the workqueue has not completed yet.
 struct Released {
     count: AtomicU64,
     fewer: WaitQueue,
@@ -56,12 +64,11 @@ impl Released {
 }
 
 impl SourceSpace {
-    /// What to do with a request.
+    /// Decides how to respond to a request from `from`.
     pub(super) fn check(&self, from: Slot) -> Verdict {
         self.state.lock().check(from)
     }
 
-    /// Its memory.
     pub(super) fn mm(&self) -> &Mm {
         &self.mm
     }
@@ -69,7 +76,7 @@ impl SourceSpace {
 
 impl Sources {
     pub(super) fn new() -> Result<Self> {
-        // Numbers of a former incarnation of this node must not fit: they begin anywhere.
+        // Start at random, so that IDs from an earlier incarnation of this node do not match.
         let start = u64::from_le_bytes(clock::random()) >> 8;
         Ok(Self {
             spaces: Mutex::new(lock_class!(c"holon-sources"), Table::new())?,
@@ -79,12 +86,11 @@ impl Sources {
         })
     }
 
-    /// How many.
     pub(super) fn count(&self) -> u64 {
         self.spaces.lock().len() as u64
     }
 
-    /// Keeps an address space for `target`, closed.
+    /// Registers a closed address space, which only `target` may read.
     pub(super) fn add(
         &self,
         mm: Mm,
@@ -105,44 +111,44 @@ impl Sources {
         Ok(SpaceId(id))
     }
 
-    /// Passes the swappable spaces to `take`. The evictor calls this, and the holder of the lock
-    /// may be waiting for the evictor in an allocation, so a contended call fails with `EAGAIN`.
+    /// Passes the swappable address spaces to `take`. The evictor calls this, and the holder of the
+    /// lock may be waiting for the evictor in an allocation, so a contended call fails with
+    /// `EAGAIN`.
     pub(super) fn each_swappable(&self, take: impl FnMut(Process)) -> Result {
         let spaces = self.spaces.try_lock().ok_or(Errno::EAGAIN)?;
         spaces.iter().filter_map(|(_, space)| space.swappable.clone()).for_each(take);
         Ok(())
     }
 
-    /// A space that is kept.
     pub(super) fn get(&self, id: SpaceId) -> Option<Arc<SourceSpace>> {
         self.spaces.lock().get(id.0).cloned()
     }
 
-    /// Its pages are final from now on. `ESTALE` if it was released before.
+    /// Starts serving pages. Fails with `ESTALE` if the address space has been released.
     pub(super) fn open(&self, id: SpaceId) -> Result {
         let space = self.get(id).ok_or(Errno::ESTALE)?;
         let opened = space.state.lock().open();
         opened.then_some(()).ok_or(Errno::ESTALE)
     }
 
-    /// Its process runs elsewhere, and goes on here no more.
+    /// Records that the process can never resume here, so that pages can be sent without copying.
     pub(super) fn settle(&self, id: SpaceId) {
         if let Some(space) = self.get(id) {
             space.state.lock().settle();
         }
     }
 
-    /// Its target has all it needs.
+    /// Handles a SPACE_DONE.
     pub(super) fn done(&self, from: Slot, id: SpaceId) {
         self.release(id, |state| state.done(from));
     }
 
-    /// The attempt is called off.
+    /// Releases the address space of a cancelled move.
     pub(super) fn call_off(&self, id: SpaceId) {
         self.release(id, Source::call_off);
     }
 
-    /// A target is no more.
+    /// Releases all address spaces whose target is `slot`.
     pub(super) fn peer_down(&self, slot: Slot) {
         let next = |last: u64| {
             let spaces = self.spaces.lock();
@@ -156,6 +162,7 @@ impl Sources {
         }
     }
 
+    /// Applies `decide` to the state machine, and performs the release if it returns true.
     fn release(&self, id: SpaceId, decide: impl FnOnce(&mut Source) -> bool) {
         let Some(space) = self.get(id) else { return };
         let why = {
@@ -182,15 +189,15 @@ impl Sources {
         }
     }
 
-    /// Waits so long at most until all that was released is let go: a mapped file's last close may
-    /// wait for its server.
+    /// Waits up to `limit` for pending releases. The limit is needed because the last close of a
+    /// mapped file may wait for its file server.
     pub(super) fn wait_for_released(&self, limit: Duration) {
         let Released { count, fewer } = &*self.released;
-        // Whatever ended the wait, the caller looks again.
+        // The wait is best effort, so a timeout is not an error.
         let _ = fewer.wait(Mode::Idle, Some(limit), || count.load(Ordering::Acquire) == 0);
     }
 
-    /// Waits until all that was released is let go.
+    /// Waits for all pending releases, without a time limit.
     pub(super) fn finish(&self) {
         self.work.flush();
     }

@@ -1,12 +1,15 @@
-//! What the rest of the module does with memory of moved processes.
+//! The interface through which a migration transfers an address space.
 //!
-//! At the node that a process leaves: [`create_source`], then [`open_source`] when it is frozen for
-//! good, and [`settle_source`] when it runs elsewhere; or [`drop_source`]. One space per attempt:
-//! pages that a target fetched after the freeze are old as soon as the process is thawed.
+//! ```text
+//!                        source           target
+//!  before the freeze     create_source    create_target, Target::insert
+//!  process frozen        open_source      Target::insert
+//!  process resumed       settle_source    Target::start
+//!  move cancelled        drop_source      drop the Target
+//! ```
 //!
-//! At the node where it goes: [`create_target`], [`Target::insert`] while the process is laid out,
-//! [`Target::start`] when it runs. A [`Target`] that is dropped before that is forgotten with its
-//! last page.
+//! Every attempt to move needs a new source and target, because pages that were fetched during a
+//! freeze become stale as soon as the process is thawed.
 
 use alloc::sync::Arc;
 use core::{sync::atomic::Ordering, time::Duration};
@@ -26,9 +29,9 @@ use super::{
     target::TargetSpace,
 };
 
-/// Keeps an address space for the node `target`. Until it is opened, requests are answered as
-/// busy. `on_release` runs once, on a worker, when the memory is to be let go; the reference to it
-/// is dropped after that. With `swappable`, remote swap may evict its pages in the meantime.
+/// Keeps an address space for the node `target`, whose requests get the reply "busy" until
+/// [`open_source`]. `on_release` runs once, on a workqueue, just before the reference to `mm` is
+/// dropped. With `swappable`, remote swap may evict its pages in the meantime.
 pub(crate) fn create_source(
     mm: Mm,
     swappable: Option<Process>,
@@ -38,7 +41,7 @@ pub(crate) fn create_source(
     let sources = &get()?.sources;
     let id = sources.add(mm, swappable, target, boxed(on_release)?)?;
     if !super::wire::is_up(target) {
-        // It went down before it could be told of the space.
+        // The peer-down event may have come before the registration, and missed this entry.
         sources.peer_down(target);
         return Err(Errno::EHOSTDOWN);
     }
@@ -56,72 +59,72 @@ pub(crate) fn each_swappable_source(take: impl FnMut(Process)) -> Result {
     get().map_or(Ok(()), |postcopy| postcopy.sources.each_swappable(take))
 }
 
-/// The process is frozen for good, as far as this space is concerned: its pages are final.
+/// Starts serving pages. The process must be frozen, and may be thawed only if the move fails.
 pub(crate) fn open_source(id: SpaceId) -> Result {
     get()?.sources.open(id)
 }
 
-/// The process runs at the target, and will not go on here with this memory, whatever happens.
+/// Records that the process runs on the target, and can never resume with this address space.
 pub(crate) fn settle_source(id: SpaceId) {
     if let Ok(postcopy) = get() {
         postcopy.sources.settle(id);
     }
 }
 
-/// The attempt is called off: the target gets nothing more.
+/// Releases the address space of a cancelled move. Further requests get the reply "gone".
 pub(crate) fn drop_source(id: SpaceId) {
     if let Ok(postcopy) = get() {
         postcopy.sources.call_off(id);
     }
 }
 
-/// Waits so long at most until the memory of all attempts that were called off is let go.
+/// Waits up to `limit` until the address spaces that were released have been dropped.
 pub(crate) fn wait_for_dropped(limit: Duration) {
     if let Ok(postcopy) = get() {
         postcopy.sources.wait_for_released(limit);
     }
 }
 
-/// Where a process's pages are.
+/// The progress of a transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stat {
-    /// Put in so far.
+    /// The number of remote pages that have been inserted.
     pub(crate) inserted: u64,
-    /// Of these: neither fetched nor given up.
+    /// How many of them have been neither fetched nor unmapped.
     pub(crate) outstanding: u64,
-    /// The rest can't be had.
+    /// Whether the outstanding pages can no longer be fetched.
     pub(crate) lost: bool,
 }
 
-/// The memory of a process that comes, or has come, here.
+/// The address space of an incoming process. Dropping this before [`Self::start`] abandons the
+/// transfer; dropping it later does not affect it.
 pub(crate) struct Target {
     space: Arc<TargetSpace>,
 }
 
-/// Makes a space for pages of the space `id` of `source`.
+/// Prepares to fetch the address space `id` from `source`.
 pub(crate) fn create_target(source: Slot, id: SpaceId) -> Result<Target> {
     Ok(Target { space: get()?.targets.add(source, id)? })
 }
 
 impl Target {
-    /// Puts far pages in the holes of anonymous memory, each with the number of its address. Gives
-    /// how many went in; those of an earlier call are passed over. `EBUSY` where another page is.
+    /// Inserts remote pages into unpopulated anonymous memory, and returns how many were new. Fails
+    /// with `EBUSY` if the range contains a local page.
     pub(crate) fn insert(&self, mm: &Mm, start: u64, pages: u64) -> Result<u64> {
         insert(get()?, &self.space, mm, start, pages, Over::Holes)
     }
 
-    /// The same, of huge pages: as such where that can be. Those of an earlier call stay as they
-    /// are.
+    /// Like [`Self::insert`], but uses huge pages where no part has been inserted yet, if possible.
     pub(crate) fn insert_huge(&self, mm: &Mm, start: u64, pages: u64) -> Result<u64> {
         insert(get()?, &self.space, mm, start, pages, Over::HugeHoles)
     }
 
-    /// Puts far pages in private file memory.
+    /// Like [`Self::insert`], but replaces pages of a private file mapping.
     pub(crate) fn replace(&self, mm: &Mm, start: u64, pages: u64) -> Result<u64> {
         insert(get()?, &self.space, mm, start, pages, Over::Private)
     }
 
-    /// The process runs from now on: the background begins. `EIO` if the memory was lost before.
+    /// Starts the stream when the process resumes. Fails with `EIO` if the memory is already lost.
     pub(crate) fn start(&self) -> Result {
         if !self.space.state(|state| state.run()) {
             return Err(Errno::EIO);
@@ -130,12 +133,11 @@ impl Target {
         Ok(())
     }
 
-    /// The node that has the pages which are not here.
+    /// The node that has the outstanding pages.
     pub(crate) fn source(&self) -> Slot {
         self.space.source
     }
 
-    /// Where its pages are.
     pub(crate) fn stat(&self) -> Stat {
         let outstanding = get().map_or(0, |postcopy| self.outstanding(postcopy));
         Stat {
@@ -145,7 +147,7 @@ impl Target {
         }
     }
 
-    // A handle is used again once its space is over.
+    // After the transfer has finished, the handle's counter may belong to another address space.
     fn outstanding(&self, postcopy: &super::Postcopy) -> u64 {
         if self.is_over() {
             return 0;
@@ -157,7 +159,8 @@ impl Target {
         self.space.state(|state| state.phase()) == vm_remote::target::Phase::Over
     }
 
-    /// Waits until all is fetched or given up: `ETIMEDOUT`, `EIO` if some is lost, `ERESTARTSYS`.
+    /// Waits until no page is outstanding. Fails with `ETIMEDOUT`, with `EIO` if pages were lost,
+    /// or with `ERESTARTSYS` on a fatal signal.
     pub(crate) fn wait_complete(&self, timeout: Duration) -> Result {
         let postcopy = get()?;
         let ready = || self.is_over() || self.space.is_lost();

@@ -1,4 +1,4 @@
-//! What the area counts.
+//! The counters and the fault latency histogram in `/proc/sys/holon/postcopy`.
 
 use core::{
     fmt::Write,
@@ -13,58 +13,58 @@ use vm_remote::{
 use crate::base::stats::counters;
 
 counters! {
-    /// Pages put into processes as far ones.
+    /// Remote pages that were inserted into page tables.
     pub(super) static PAGES_INSERTED: c"pages_inserted";
-    /// Huge pages put in as such.
+    /// Remote huge pages that were inserted.
     pub(super) static HUGE_INSERTED: c"huge_inserted";
-    /// Huge pages that were fetched whole.
+    /// Huge pages that were fetched and installed without being split.
     pub(super) static HUGE_HOME: c"huge_home";
-    /// Far pages that a fault fetched.
+    /// Pages that faults fetched and installed.
     pub(super) static PAGES_FETCHED_FAULT: c"pages_fetched_fault";
-    /// Far pages that the background fetched.
+    /// Pages that the stream fetched and installed.
     pub(super) static PAGES_FETCHED_STREAM: c"pages_fetched_stream";
-    /// Of both: those that were zeros.
+    /// Fetched pages that the source reported as zero-filled.
     pub(super) static PAGES_ZERO: c"pages_zero";
-    /// Accesses that got SIGBUS since the page can't be had.
+    /// Accesses that failed because their page could not be fetched.
     pub(super) static PAGES_LOST: c"pages_lost";
-    /// Spaces whose rest can't be had.
+    /// Address spaces whose outstanding pages were lost.
     pub(super) static SPACES_LOST: c"spaces_lost";
-    /// Pages that the background fetched in vain: a fault was faster, or the page was given up.
+    /// Pages that the stream fetched but did not install, usually because a fault was faster or the
+    /// page had been unmapped.
     pub(super) static PAGES_NOT_NEEDED: c"pages_not_needed";
-    /// Requests sent again.
+    /// Retransmitted requests.
     pub(super) static REQUESTS_AGAIN: c"requests_again";
-    /// Answers that nobody waited for (any more).
+    /// Replies that were ignored, such as duplicates and late replies.
     pub(super) static ANSWERS_STRAY: c"answers_stray";
-    /// Answers whose content did not fit its checksum.
+    /// Reassembled pages with a wrong checksum.
     pub(super) static ANSWERS_DAMAGED: c"answers_damaged";
-    /// Pages sent.
+    /// Pages that were served with data.
     pub(super) static SERVED_DATA: c"served_data";
-    /// Of these: those that were not copied but by the network.
+    /// Pages that were served without being copied into the reply buffer.
     pub(super) static SERVED_IN_PLACE: c"served_in_place";
-    /// Pages that the asker was told it keeps itself.
+    /// Pages that were not sent because they are swapped out to the requester.
     pub(super) static SERVED_HELD: c"served_held";
-    /// Of the fetched: those that were held here, and did not travel.
+    /// Pages that needed no transfer because the source had swapped them out to this node.
     pub(super) static PAGES_HELD: c"pages_held";
-    /// Pages answered as zeros.
+    /// Pages that were reported as zero-filled.
     pub(super) static SERVED_ZERO: c"served_zero";
-    /// Pages answered as gone.
+    /// Pages that were reported as gone.
     pub(super) static SERVED_GONE: c"served_gone";
-    /// Requests answered as busy: the space is not open yet.
+    /// Requests that came before the freeze, or were dropped because pages were not resident.
     pub(super) static SERVED_BUSY: c"served_busy";
-    /// Requests by others than the space's target.
+    /// Requests from a node other than the target of the address space.
     pub(super) static SERVE_REFUSED: c"serve_refused";
-    /// Requests that found the queue full.
+    /// Requests that were dropped because the queue was full.
     pub(super) static SERVE_DROPPED: c"serve_dropped";
 }
 
 static LATENCY: [AtomicU64; HISTOGRAM_BUCKETS] = [const { AtomicU64::new(0) }; HISTOGRAM_BUCKETS];
 
-/// A fault was answered after so long.
 pub(super) fn fault_took(us: u64) {
     LATENCY[bucket(us)].fetch_add(1, Ordering::Relaxed);
 }
 
-/// The histogram: `<64us 17 <128us 3 …`, empty buckets left out.
+/// Formats the histogram as `<64us 17 <128us 3 …`, omitting empty buckets.
 pub(super) fn latency_text(out: &mut dyn Write) {
     for (at, count) in LATENCY.iter().enumerate() {
         let count = count.load(Ordering::Relaxed);

@@ -1,4 +1,19 @@
-//! The background: fetches far pages while their process runs.
+//! The background stream, which fetches remote pages before the process faults on them.
+//!
+//! A worker takes an address space from the run queue, performs the effects of its state machine,
+//! and fetches one [`SLICE`] of it. It repeats three steps: fill the window of requests, wait for a
+//! reply, and install the pages. [`vm_remote::stream`] decides the order and the pace.
+//!
+//! Replies to the stream delay replies to faults, so the stream slows down while the process is
+//! faulting, unless the process is in effect waiting for the stream itself.
+//!
+//! # Invariants
+//! - At most one worker processes an address space at a time (`TargetSpace::busy`).
+//! - The cursor cycles over all pages that were ever inserted, and a frame's tag shows whether its
+//!   page is still remote. Any page can therefore be skipped or dropped: the next pass finds it.
+//! - No request outlives its slice.
+//! - A timeout never loses an address space. The stream declares it lost only if the source has
+//!   reported a page as gone and no further progress is possible.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::{sync::atomic::Ordering, time::Duration};
@@ -29,34 +44,37 @@ use super::{
 };
 use crate::net::{now, timescale};
 
-/// Spaces that are streamed at the same time.
+/// The number of workers, and thus of address spaces that are streamed at the same time.
 pub(super) const THREADS: usize = 2;
 
-/// Requests under way per thread at most.
+/// The maximum number of requests that a worker has in flight.
 const WINDOW: usize = Pace::FULL.requests as usize;
 
-/// A process that has not faulted for so long has what it needs for now.
+/// The stream returns to its full pace when the process has not faulted for this long.
 const CALM: netproto::Duration = netproto::Duration::from_ms(20);
 
 /// A process that has been faulting for this long needs more than a few pages. Single faults would
 /// take many times longer than the stream does at full pace, so the stream stops yielding to them.
 const STALLED: netproto::Duration = netproto::Duration::from_ms(100);
 
-/// Pages after which it is another space's turn: 64 MiB.
+/// The number of pages (64 MiB) after which a worker turns to the next address space.
 const SLICE: u64 = 16_384;
 
-/// How long the background holds back for faults at most, and rests when nothing could be moved.
+/// The longest time for which waiting faults delay the stream's next requests.
 const HOLD_BACK: Duration = Duration::from_millis(2);
+/// The pause after the stream got stuck, or a SPACE_DONE could not be sent.
 const REST: Duration = Duration::from_millis(20);
 
+/// A request in a worker's window.
 struct Flight {
     request: RequestId,
     pages: Scatter,
-    // Of a huge page: which.
+    /// The index in `HugeFetches`, if the pages are part of a huge page.
     whole: Option<usize>,
+    /// The number of open pages at the last check, which reveals partial replies.
     open: u32,
     retry: Retry,
-    // The sequence numbers of its first and its latest transmission, among all of the worker's.
+    /// The sequence numbers of its first and its latest transmission, among all of the worker's.
     first_sent: u64,
     sent: u64,
     began: Instant,
@@ -67,16 +85,18 @@ struct Worker {
     back: BackBatch,
     flights: [Option<Flight>; WINDOW],
     wholes: Wholes,
+    /// Pages that the cursor has passed, but that have not been requested yet.
     rest: Option<Chunk>,
+    /// Whether the source has reported a page as gone during this slice.
     gone: bool,
     sendings: u64,
-    /// How long the requests for the current space take.
+    /// The round-trip time of the requests in this slice.
     round_trip: RoundTrip,
-    /// The value of `sendings` when the timeout was last doubled.
+    /// The value of `transmissions` when the timeout was last doubled.
     backed_off: u64,
 }
 
-/// Starts the threads.
+/// Starts the workers. `threads` must have spare capacity for [`THREADS`] more.
 pub(super) fn start(postcopy: &'static Postcopy, threads: &mut Vec<KThread>) -> Result {
     for name in [c"holon-stream-0", c"holon-stream-1"] {
         let back = BackBatch::new()?;
@@ -103,7 +123,7 @@ impl Worker {
         let targets = &self.postcopy.targets;
         while !thread::should_stop() {
             let ready = || thread::should_stop() || targets.has_runnable();
-            // Nothing but its condition ends this wait.
+            // This wait has no timeout and cannot be interrupted.
             let _ = targets.wake.wait(Mode::Idle, None, ready);
             if let Some(space) = targets.next_runnable() {
                 self.tend(&space);
@@ -111,10 +131,10 @@ impl Worker {
         }
     }
 
-    /// Looks at a space until nothing is to be done about it now.
+    /// Gives an address space one turn, and queues it again if work remains.
     fn tend(&mut self, space: &Arc<TargetSpace>) {
         if space.busy.swap(true, Ordering::AcqRel) {
-            return; // the other thread has it, and looks at it again when it ends
+            return; // The other worker checks for more work at the end of its turn.
         }
         let targets = &self.postcopy.targets;
         let mut again = false;
@@ -138,11 +158,12 @@ impl Worker {
 
     fn pause(&self, time: Duration) {
         let targets = &self.postcopy.targets;
-        // Its end is all that is wanted.
+        // Timing out is the normal result.
         let _ = targets.changed.wait(Mode::Idle, Some(time), thread::should_stop);
     }
 
-    /// Tells the source that it may let go. If it is down it does so by itself.
+    /// Sends SPACE_DONE, retrying on transient errors. If the session has ended, the source
+    /// releases the address space without being told.
     fn tell_done(&self, space: &TargetSpace) {
         while let Err(SendError::Busy | SendError::NoMemory) = wire::send_done(space) {
             self.pause(REST);
@@ -152,8 +173,8 @@ impl Worker {
         }
     }
 
-    /// Fetches a slice of a space's pages. False if it got stuck: pages are held by someone for
-    /// now.
+    /// Fetches one slice. Returns false if it got stuck because nothing could be requested, for
+    /// example while the remaining frames are busy or memory is short.
     fn stream(&mut self, space: &TargetSpace) -> bool {
         let fetches = &self.postcopy.fetches;
         let shard = fetches.shard();
@@ -162,14 +183,15 @@ impl Worker {
         self.gone = false;
         self.round_trip = RoundTrip::new();
         let (mut stuck, mut moved, mut was_calm) = (false, 0, now());
-        // A huge page that was begun is not fetched in vain.
+        // Run past the end of the slice rather than discard a partly fetched huge page.
         while !self.is_over(space) && !stuck && (moved < SLICE || !self.wholes.is_empty()) {
             if space.since_fault().is_none_or(|since| since >= calm) {
                 was_calm = now();
             }
             let is_stalled = now().since(was_calm) >= STALLED.times(u64::from(timescale()));
             let is_followed = is_stalled || space.places.lock().stream.is_followed();
-            // Who walks behind the stream waits for just this; others' faults go first.
+            // A process that follows the stream gains nothing from delaying it, so in that case
+            // yield only to the faults of other processes.
             if !is_followed || fetches.urgent() > space.urgent() {
                 hold_back(fetches);
             }
@@ -201,7 +223,8 @@ impl Worker {
             || self.postcopy.targets.outstanding(space.handle) == 0
     }
 
-    /// Asks for more, as long as the window has room; without `begin` only for what was begun.
+    /// Registers requests until the window is full; [`Self::wait`] sends them. If `begin` is false,
+    /// only huge pages that are already in progress are continued.
     fn fill(&mut self, space: &TargetSpace, shard: &Shard, pace: Pace, begin: bool) {
         for at in 0..usize::from(pace.requests) {
             if self.flights[at].is_some() {
@@ -233,14 +256,12 @@ impl Worker {
         }
     }
 
-    /// Fills a request up with the pages of the following chunks, as far as they are near.
-    ///
-    /// Whatever is taken from the stream here and then not requested is found in its next round.
+    /// Extends a request with pages of the following chunks, as far as its range allows.
     fn add_following(&mut self, space: &TargetSpace, pages: &mut Scatter, most: u64) {
         let mut places = space.places.lock();
         while pages.chunk.pages < most && self.rest.is_none() && !places.stream.is_stuck() {
             let Some(chunk) = places.stream.next(most) else { return };
-            // Huge pages are fetched as a whole.
+            // Huge pages get requests of their own.
             let is_single = |offset: &u64| {
                 let frame = chunk.frame + offset;
                 self.is_far(space, &chunk, *offset)
@@ -253,7 +274,8 @@ impl Worker {
         }
     }
 
-    /// The next run of pages that are still far and not asked for; and of which huge page.
+    /// Returns the next run of pages to request, with its index in `HugeFetches` if it is part of a
+    /// huge page. A recent fault first moves the cursor.
     fn next_chunk(&mut self, space: &TargetSpace, most: u64) -> Option<(Chunk, Option<usize>)> {
         let mut places = space.places.lock();
         let Placed { stream, mm, .. } = &mut *places;
@@ -292,6 +314,7 @@ impl Worker {
         None
     }
 
+    /// Whether a page is still remote, and this worker is not already fetching it.
     fn is_far(&self, space: &TargetSpace, chunk: &Chunk, offset: u64) -> bool {
         let (frame, page) = (chunk.frame + offset, chunk.page + offset);
         let asked = |flight: &Flight| {
@@ -304,7 +327,7 @@ impl Worker {
             && !self.flights.iter().flatten().any(asked)
     }
 
-    /// Waits until an answer is complete; repeats what is overdue.
+    /// Sends the requests that are new or overdue, and waits until one finishes or a timer is due.
     fn wait(&mut self, space: &TargetSpace, shard: &Shard) {
         let mut next = netproto::Duration::from_ms(1000);
         for flight in self.flights.iter_mut().flatten() {
@@ -326,7 +349,7 @@ impl Worker {
                     next = next.min(sysctls::policy().first);
                 }
                 Step::Wait(time) => next = next.min(time),
-                // The peer is up all the same: membership would have told. Start over.
+                // Keep trying. If the source has failed, `peer_down` ends the stream.
                 Step::GiveUp => {
                     flight.retry = Retry::new(self.round_trip.for_bulk(sysctls::policy()), now())
                 }
@@ -338,11 +361,11 @@ impl Worker {
             all.any(|flight| shard.is_finished(flight.request))
         };
         let ready = || thread::should_stop() || space.is_lost() || finished();
-        // Whatever ended the wait, the caller looks again.
+        // The caller checks all conditions again, so the reason for the wake-up does not matter.
         let _ = shard.queue.wait(Mode::Idle, Some(span(next)), ready);
     }
 
-    /// Puts what has come where it belongs; gives how many pages.
+    /// Removes the finished requests, and returns the number of pages that were installed.
     fn collect(&mut self, space: &TargetSpace, shard: &Shard) -> u64 {
         let mut all_moved = 0;
         for at in 0..WINDOW {
@@ -353,7 +376,7 @@ impl Worker {
             let Some(flight) = self.flights[at].take() else {
                 continue;
             };
-            // The reply to a repeated request may be that to its first transmission.
+            // The reply to a retransmitted request may belong to its first transmission.
             self.hurry_before(flight.first_sent);
             self.measure(&flight);
             let Some((fetch, set)) = shard.end(flight.request) else {
@@ -401,8 +424,8 @@ impl Worker {
 }
 
 impl Worker {
-    /// The source answers the background's requests in order: what was sent before one that is
-    /// complete, and is not complete itself, has lost something.
+    /// Makes the requests that were last sent before transmission number `sent` due at once. The
+    /// source serves the stream in order, so one that was overtaken has been lost or deferred.
     fn hurry_before(&mut self, sent: u64) {
         for flight in self.flights.iter_mut().flatten().filter(|flight| flight.sent < sent) {
             flight.retry.hurry(now());
@@ -415,15 +438,15 @@ fn part(chunk: &Chunk, from: u64, to: u64) -> Option<Chunk> {
     Some(Chunk { frame: chunk.frame + from, page: chunk.page + from, pages })
 }
 
-/// Lets faults go first.
+/// Waits until no fault is waiting for a reply, but no longer than [`YIELD_MAX`].
 pub(super) fn hold_back(fetches: &Fetches) {
     if !fetches.is_quiet() {
-        // Held back for long enough in any case: faults may come without end.
+        // Continue after a timeout, or a steady flow of faults would starve the stream.
         let _ = fetches.quiet().wait(Mode::Idle, Some(HOLD_BACK), || fetches.is_quiet());
     }
 }
 
-/// Allocates the pages that a request is to fill.
+/// Allocates the destination pages of a request.
 fn fresh(pages: &Scatter) -> Result<PageSet> {
     let mut set = PageSet::empty();
     for (offset, _) in pages.pages() {
@@ -432,7 +455,7 @@ fn fresh(pages: &Scatter) -> Result<PageSet> {
     Ok(set)
 }
 
-/// Begins a request that fills these pages; leaves them there if there is no room for it.
+/// Registers a request. If the shard is full, returns `None` and leaves the pages in `set`.
 fn request(
     space: &TargetSpace,
     shard: &Shard,

@@ -1,4 +1,4 @@
-//! The area's record and state.
+//! The global state of post-copy, its loading and unloading, and its message handlers.
 
 use alloc::vec::Vec;
 
@@ -25,7 +25,6 @@ use crate::{
     pager,
 };
 
-/// The area's state.
 pub(super) struct Postcopy {
     pub(super) fetches: fetch::Fetches,
     pub(super) targets: target::Targets,
@@ -41,13 +40,12 @@ pub(super) fn get() -> Result<&'static Postcopy> {
     POSTCOPY.get().ok_or(kapi::Errno::ENODEV)
 }
 
-/// The area's record.
 pub(crate) static SUBSYSTEM: Subsystem = Subsystem {
     name: "spaces",
     load,
     unload,
     held,
-    // Of spaces, and of pages.
+    // The SPACE_* and PAGE_* messages.
     kind_classes: &[0x04, 0x07],
     message,
     peer_down,
@@ -87,17 +85,19 @@ fn unload(token: &Unloading) {
     POSTCOPY.clear(token);
 }
 
-/// Spaces of both kinds; pages of the pool keep a space each.
+/// Counts the source and target address spaces, which keep the module in use.
 fn held() -> u64 {
     let Some(postcopy) = POSTCOPY.get() else { return 0 };
     let spaces = postcopy.targets.count() + postcopy.sources.count();
     if spaces == 0 {
-        // None should be left: but if one is, the module's code is still needed.
+        // No frame should outlive its address space, but one that did would still call the module.
         return pager::space_frames();
     }
     spaces
 }
 
+/// Handles one page of a PAGE_DATA message. A `Held` reply has no data: the source had swapped the
+/// page out to this node, so it is read from the local copy.
 fn page_came(postcopy: &Postcopy, from: Slot, data: &PageData, content: &[u8]) {
     if data.status != PageStatus::Held {
         postcopy.fetches.answered(from, data, content);
@@ -105,7 +105,7 @@ fn page_came(postcopy: &Postcopy, from: Slot, data: &PageData, content: &[u8]) {
     }
     let Ok(held) = HeldPage::decode(content) else { return stats::ANSWERS_STRAY.add(1) };
     let mut take = |page: &[u8; PAGE_LEN]| {
-        // Its content was compared with the checksum where it lay.
+        // `with_held` has already verified the checksum.
         let data = PageData { status: PageStatus::Data, ..*data };
         if postcopy.fetches.answered(from, &data, page) {
             stats::PAGES_HELD.add(1);
@@ -116,14 +116,14 @@ fn page_came(postcopy: &Postcopy, from: Slot, data: &PageData, content: &[u8]) {
     }
 }
 
-/// In softirq context.
+/// Queues a PAGE_GET for the server threads. Runs in softirq context.
 pub(crate) fn page_get(from: Slot, get: PageGet) {
     if let Some(postcopy) = POSTCOPY.get() {
         postcopy.server.push(from, get);
     }
 }
 
-/// In softirq context.
+/// Handles one datagram of the reply to a fault. Runs in softirq context.
 pub(crate) fn space_piece(from: Slot, piece: &Piece, content: &Content<'_>) {
     if let Some(postcopy) = POSTCOPY.get() {
         postcopy.fetches.piece_came(from, piece, content);

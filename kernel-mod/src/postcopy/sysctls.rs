@@ -1,5 +1,5 @@
-//! `/proc/sys/holon/postcopy`: counters, and what root may set. All of it is in
-//! `/proc/sys/holon/memory` too, the name that earlier versions gave it.
+//! The sysctls in `/proc/sys/holon/postcopy`. The alias `/proc/sys/holon/memory` exists for
+//! compatibility with earlier releases.
 
 use alloc::vec::Vec;
 use core::{
@@ -42,7 +42,7 @@ static SPACES: TextFn = |out: &mut dyn Write| {
     }
 };
 
-/// Registers the table.
+/// Registers the sysctls, which exist until the table is dropped.
 pub(super) fn table() -> Result<Table> {
     let mut entries = Vec::new();
     entries.try_reserve(stats::ALL.len() + 8)?;
@@ -62,14 +62,13 @@ pub(super) fn table() -> Result<Table> {
     Table::with_alias(c"holon/postcopy", c"holon/memory", &entries)
 }
 
-/// How requests are repeated at present.
+/// The configured retransmission timeouts, multiplied by the time scale.
 pub(super) fn policy() -> Policy {
     let ms = |knob: &AtomicU64| Duration::from_ms(knob.load(Ordering::Relaxed));
     Policy { first: ms(&RETRY_FIRST_MS), longest: ms(&RETRY_LONGEST_MS), give_up: ms(&GIVE_UP_MS) }
         .scaled(u64::from(net::timescale()))
 }
 
-/// Whether the background runs.
 pub(super) fn streams() -> bool {
     STREAM.load(Ordering::Relaxed) != 0
 }

@@ -1,4 +1,20 @@
-//! Spaces of processes that are here now.
+//! The address spaces whose pages this node is fetching, and the run queue of the stream.
+//!
+//! Each one follows the state machine of [`vm_remote::target`]: it is filled with frames, runs, and
+//! finishes when no page is *outstanding*. A page is outstanding until its frame is freed, whether
+//! by a fetch, an unmap or an exit. A lost address space thus stays for as long as any of its
+//! frames, and faults on them can report the cause.
+//!
+//! # Invariants
+//! - A frame is counted before it is mapped, and a handle is freed only when its count is zero. The
+//!   tag of a mapped frame therefore never refers to the wrong address space.
+//! - Frames are freed in any context, so that path only updates the count and the run queue. A
+//!   stream worker then notifies the source and removes the address space.
+//! - A handle is in the run queue at most once, so queueing never allocates.
+//!
+//! # Locks
+//! The mutex `TargetSpace::pages` is held while frames are inserted or split, which takes the
+//! `mmap_lock`. The fault handler must not take it, and passes its hint to the stream in an atomic.
 
 use alloc::{boxed::Box, collections::VecDeque, sync::Arc, vec::Vec};
 use core::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
@@ -24,35 +40,35 @@ use crate::{base::events, net::now};
 
 const NO_HINT: u64 = u64::MAX;
 
-/// What was put into an address space.
+/// All pages that were inserted into an address space, including those fetched since.
 #[derive(Default)]
 pub(super) struct Placed {
-    /// The pages, and how far the background is with them.
+    /// The pages in the order of insertion, with their frames and the stream's cursor.
     pub(super) stream: Stream,
-    /// The same, without an order.
+    /// The same pages, for lookup by page number.
     pub(super) set: RunSet,
-    /// Where.
+    /// A weak reference to the address space, which is needed to split huge frames.
     pub(super) mm: Option<MmName>,
-    /// Whether huge pages may go there, once that was asked.
+    /// The cached result of `Mm::prepare_huge`.
     pub(super) takes_huge: Option<bool>,
 }
 
-/// One space.
+/// An address space on its target.
 pub(super) struct TargetSpace {
-    /// Its number here.
+    /// Identifies the address space in the tags of its frames.
     pub(super) handle: Handle,
-    /// The node that has the pages.
     pub(super) source: Slot,
-    /// Its name there.
+    /// Identifies the address space in messages to the source.
     pub(super) id: SpaceId,
-    /// What was put in.
     pub(super) places: Mutex<Placed>,
-    /// Pages put in so far.
+    /// The number of pages that have been inserted.
     pub(super) inserted: AtomicU64,
-    /// Somebody streams it at present.
+    /// Set while a stream worker is processing the address space.
     pub(super) busy: AtomicBool,
     state: SpinLock<Target>,
+    /// Unlike the phase in `state`, this stays set after the last frame has been freed.
     lost: AtomicBool,
+    /// The page that a fault installed last, or [`NO_HINT`] once the stream has taken it.
     hint: AtomicU64,
     urgent: AtomicUsize,
     fault_ns: AtomicU64,
@@ -60,15 +76,15 @@ pub(super) struct TargetSpace {
     _hold: Hold,
 }
 
-/// All of them. A page's tag has the handle, which is a place in these tables.
+/// All target address spaces of this node. The tables are indexed by handle.
 pub(super) struct Targets {
     spaces: SpinLock<Vec<Option<Arc<TargetSpace>>>>,
     outstanding: Box<[AtomicI64]>,
     queued: Box<[AtomicBool]>,
     runnable: SpinLock<VecDeque<Handle>>,
-    /// Woken when a space is to be looked at.
+    /// Woken when a handle is added to the run queue.
     pub(super) wake: WaitQueue,
-    /// Woken when a space is over or lost.
+    /// Woken when an address space is lost or removed.
     pub(super) changed: WaitQueue,
 }
 
@@ -91,54 +107,52 @@ impl TargetSpace {
         })
     }
 
-    /// What was decided about it.
+    /// Calls `f` with the state machine, under its spinlock.
     pub(super) fn state<R>(&self, look: impl FnOnce(&mut Target) -> R) -> R {
         look(&mut self.state.lock())
     }
 
-    /// Whether its pages can't be had any more. For wait conditions.
+    /// Whether the remaining pages can no longer be fetched. May be used in a wait condition.
     pub(super) fn is_lost(&self) -> bool {
         self.lost.load(Ordering::Acquire)
     }
 
-    /// A fault has fetched this page: what follows is likely to be wanted next.
+    /// Records that a fault has installed `page`, so that the stream continues after it.
     pub(super) fn fetched_behind(&self, page: u64) {
         self.hint.store(page, Ordering::Relaxed);
         self.fault_ns.store(now().as_ns(), Ordering::Relaxed);
     }
 
-    /// A fault begins to wait for one of its pages.
     pub(super) fn urgent_begin(&self) {
         self.urgent.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// It has ended.
     pub(super) fn urgent_end(&self) {
         self.urgent.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// Faults that wait for its pages.
+    /// The number of faults in this address space that wait for a reply.
     pub(super) fn urgent(&self) -> usize {
         self.urgent.load(Ordering::Relaxed)
     }
 
-    /// How long ago the last fault was, if there was any.
+    /// The time since a fault last installed a page, if any has.
     pub(super) fn since_fault(&self) -> Option<Duration> {
         let at = self.fault_ns.load(Ordering::Relaxed);
         (at != 0).then(|| now().since(Instant::from_ns(at)))
     }
 
-    /// How requests of faults are repeated at present.
+    /// The retransmission timeouts for a fault, adapted to the measured round-trip time.
     pub(super) fn fault_policy(&self) -> Policy {
         self.trip.lock().tune(sysctls::policy())
     }
 
-    /// A request that was sent once was answered after so long.
+    /// Records the round-trip time of a fault's request that was sent only once.
     pub(super) fn answered_after(&self, took: Duration) {
         self.trip.lock().sample(took);
     }
 
-    /// The page that a fault fetched since the last call.
+    /// Returns the page of the latest fault, if there has been one since the last call.
     pub(super) fn take_hint(&self) -> Option<u64> {
         let hint = self.hint.swap(NO_HINT, Ordering::Relaxed);
         (hint != NO_HINT).then_some(hint)
@@ -167,12 +181,12 @@ impl Targets {
         })
     }
 
-    /// How many.
     pub(super) fn count(&self) -> u64 {
         self.spaces.lock().iter().flatten().count() as u64
     }
 
-    /// Makes a space for pages that are at `source`.
+    /// Registers an empty address space. Fails with `ENOSPC` if all handles are in use, and with
+    /// `EHOSTDOWN` if `source` is down.
     pub(super) fn add(&self, source: Slot, id: SpaceId) -> Result<Arc<TargetSpace>> {
         let space = loop {
             if let Some(space) = self.try_add(source, id)? {
@@ -180,14 +194,14 @@ impl Targets {
             }
         };
         if !wire::is_up(source) {
-            // It went down before it could be told of the space.
+            // The peer-down event may have come before the registration, and missed this entry.
             self.forget(space.handle);
             return Err(Errno::EHOSTDOWN);
         }
         Ok(space)
     }
 
-    /// `None` if somebody else was faster and took the place.
+    /// Returns `None` if another task took the free handle while the lock was dropped to allocate.
     fn try_add(&self, source: Slot, id: SpaceId) -> Result<Option<Arc<TargetSpace>>> {
         let free = self.spaces.lock().iter().position(Option::is_none).ok_or(Errno::ENOSPC)?;
         let handle = u32::try_from(free + 1).ok().and_then(Handle::new).ok_or(Errno::ENOSPC)?;
@@ -202,44 +216,43 @@ impl Targets {
         Ok((!taken).then_some(space))
     }
 
-    /// The space with that handle.
     pub(super) fn get(&self, handle: Handle) -> Option<Arc<TargetSpace>> {
         self.spaces.lock().get(handle.index())?.clone()
     }
 
     fn forget(&self, handle: Handle) {
         let space = self.spaces.lock().get_mut(handle.index()).and_then(Option::take);
-        // Not under the lock: this frees memory.
+        // This may free memory, so it is done outside the spinlock.
         drop(space);
         self.changed.wake_all();
     }
 
-    /// Pages of a space that are neither fetched nor given up.
+    /// The number of pages whose frames have not been freed yet.
     pub(super) fn outstanding(&self, handle: Handle) -> u64 {
         let count = self.outstanding.get(handle.index());
         let count = count.map_or(0, |count| count.load(Ordering::Acquire));
         u64::try_from(count).unwrap_or(0)
     }
 
-    /// Of all spaces.
     pub(super) fn outstanding_total(&self) -> u64 {
         let all = self.outstanding.iter().map(|count| count.load(Ordering::Relaxed));
         u64::try_from(all.sum::<i64>()).unwrap_or(0)
     }
 
-    /// Up to that many pages are about to be put in.
+    /// Counts `pages` pages as outstanding, before their frames are inserted.
     pub(super) fn expect(&self, handle: Handle, pages: u64) {
         if let Some(count) = self.outstanding.get(handle.index()) {
             count.fetch_add(pages as i64, Ordering::AcqRel);
         }
     }
 
-    /// So many of them were not even tried.
+    /// Undoes [`Self::charge`] for pages that got no frame. Any frame that was taken from the pool
+    /// is reported to [`Self::pages_freed`] instead, even if it was never mapped.
     pub(super) fn unexpect(&self, handle: Handle, pages: u64) {
         self.take(handle, pages as i64);
     }
 
-    /// Pages were given up. From any context.
+    /// Accounts for freed frames. May be called in any context.
     pub(super) fn pages_freed(&self, handle: Handle, pages: u64) {
         self.take(handle, pages as i64);
     }
@@ -253,24 +266,24 @@ impl Targets {
         }
     }
 
-    /// Has a space looked at by the background. From any context.
+    /// Queues an address space for a stream worker. May be called in any context.
     pub(super) fn enqueue(&self, handle: Handle) {
         let Some(queued) = self.queued.get(handle.index()) else {
             return;
         };
         if !queued.swap(true, Ordering::AcqRel) {
-            // Never more than one entry per handle: the room was made at load.
+            // This does not allocate: capacity for every handle was reserved at load.
             self.runnable.lock().push_back(handle);
             self.wake.wake_one();
         }
     }
 
-    /// Whether a space is to be looked at. For wait conditions.
+    /// Whether the run queue has an entry. May be used in a wait condition.
     pub(super) fn has_runnable(&self) -> bool {
         !self.runnable.lock().is_empty()
     }
 
-    /// The next space to look at.
+    /// Pops the run queue. Also returns `None` if that address space has been removed meanwhile.
     pub(super) fn next_runnable(&self) -> Option<Arc<TargetSpace>> {
         let handle = self.runnable.lock().pop_front()?;
         if let Some(queued) = self.queued.get(handle.index()) {
@@ -279,7 +292,7 @@ impl Targets {
         self.get(handle)
     }
 
-    /// What is to be done about a space now.
+    /// Returns the next effect of the state machine, and frees the handle if it is `Remove`.
     pub(super) fn poll(&self, space: &TargetSpace) -> Option<Effect> {
         let outstanding = self.outstanding(space.handle);
         let effect = space.state(|state| state.poll(outstanding));
@@ -289,7 +302,7 @@ impl Targets {
         effect
     }
 
-    /// A source is no more.
+    /// Marks all address spaces that depend on `source` as lost.
     pub(super) fn lose_all(&self, source: Slot, why: Loss, fetches: &Fetches) {
         for at in 0..TARGETS_MAX as usize {
             let space = self.spaces.lock().get(at).cloned().flatten();
@@ -299,7 +312,7 @@ impl Targets {
         }
     }
 
-    /// The rest of a space can't be had: those who wait for it are told.
+    /// Marks the outstanding pages as lost, reports that once, and wakes all waiters.
     pub(super) fn lose(&self, space: &TargetSpace, why: Loss, fetches: &Fetches) {
         if !space.state(|state| state.lose(why)) {
             return;
@@ -313,20 +326,21 @@ impl Targets {
         self.enqueue(space.handle);
     }
 
-    /// Whether something is to be done about a space.
+    /// Whether a stream worker has anything to do. This polls a copy of the state machine, so that
+    /// no effect is consumed.
     pub(super) fn wants_attention(&self, space: &TargetSpace) -> bool {
         let outstanding = self.outstanding(space.handle);
         let mut state = space.state(|state| *state);
         state.poll(outstanding).is_some() || sysctls::streams() && self.wants_stream(space)
     }
 
-    /// Whether a space is to be streamed.
+    /// Whether the process runs and has pages left to fetch.
     pub(super) fn wants_stream(&self, space: &TargetSpace) -> bool {
         space.state(|state| state.phase() == Phase::Running) && self.outstanding(space.handle) > 0
     }
 }
 
-/// Tells the daemon that pages of a space can't be had.
+/// Reports the loss to the kernel log and the daemon.
 fn tell_lost(space: &TargetSpace, pages: u64, why: Loss) {
     let cause = match why {
         Loss::PeerDown => "is down",

@@ -1,4 +1,11 @@
-//! Huge pages that the background fetches whole.
+//! Fetches huge pages for the stream without splitting them.
+//!
+//! A transfer allocates a local huge page, and lends its base pages to a series of ordinary
+//! requests. When all have finished, the huge page replaces the huge frame in one step.
+//!
+//! The frame is not locked in between, so a fault may split it or the process may unmap a part. In
+//! that case, or if the source reports a part as gone, the data that has arrived is copied into
+//! base pages and installed that way.
 
 use alloc::vec::Vec;
 
@@ -16,40 +23,42 @@ use super::{
     target::TargetSpace,
 };
 
-/// Under way at once: the next begins while the last answers of the one before come.
+/// Two transfers overlap, so that the window stays full while the last replies of one arrive.
 const MOST: usize = 2;
 
-/// A fault in the page keeps it for as long as a page takes to come; it is tried again so often.
+/// The attempts to install a huge page. A concurrent fault can keep the frame busy for a moment.
 const TRIES: u32 = 4;
 
 struct Filling {
     whole: Whole,
     huge: HugePage,
+    /// The base pages of `huge`. An entry is `None` while a request has it, or if it is gone.
     parts: Vec<Option<Page>>,
 }
 
-/// Those under way, of one space.
+/// A worker's huge page transfers, which all belong to one address space.
 #[derive(Default)]
 pub(super) struct Wholes([Option<Filling>; MOST]);
 
-/// How a page is to be fetched that was found far.
+/// How to fetch a remote page.
 pub(super) enum Way {
-    /// By itself.
+    /// As a base page.
     Single,
-    /// With the huge page that it is part of, which ends at this page.
+    /// As part of a huge page, whose transfer has begun. The value is its last page number.
     Whole(u64),
-    /// When another huge page is complete.
+    /// After one of the current transfers has finished.
     Full,
-    /// It can't be had now: nothing up to this page can.
+    /// In a later pass, because its huge page can be neither allocated nor split now. The value is
+    /// the last page number to skip.
     Later(u64),
 }
 
-/// What came of an answer.
+/// The outcome of a finished request.
 #[derive(Default)]
 pub(super) struct Came {
-    /// Pages that are in place now.
+    /// The number of pages installed, which is zero until the huge page is complete.
     pub(super) moved: u64,
-    /// Some are gone at the source.
+    /// Whether the source reported a page as gone.
     pub(super) gone: bool,
 }
 
@@ -73,23 +82,22 @@ impl Filling {
 }
 
 impl Wholes {
-    /// Whether nothing is under way.
     pub(super) fn is_empty(&self) -> bool {
         self.0.iter().all(Option::is_none)
     }
 
-    /// Whether a frame is part of one.
+    /// Whether `frame` belongs to one of the transfers.
     pub(super) fn has(&self, frame: u64) -> bool {
         self.0.iter().flatten().any(|filling| filling.whole.has(frame))
     }
 
-    /// What is to be asked for next, and for which.
+    /// Returns the next chunk to request, and the index of its transfer.
     pub(super) fn next(&mut self, most: u64) -> Option<(Chunk, usize)> {
         let mut all = self.0.iter_mut().enumerate();
         all.find_map(|(at, filling)| Some((filling.as_mut()?.whole.next(most)?, at)))
     }
 
-    /// The pages that this is to fill.
+    /// Takes the destination pages for `chunk` out of a transfer.
     pub(super) fn pages(&mut self, at: usize, chunk: &Chunk) -> PageSet {
         let mut set = PageSet::empty();
         if let Some(filling) = &mut self.0[at] {
@@ -108,7 +116,7 @@ impl Wholes {
         }
     }
 
-    /// It could not be asked for.
+    /// Undoes [`Self::next`] and [`Self::take_pages`] for a request that could not be registered.
     pub(super) fn take_back(&mut self, at: usize, chunk: &Chunk, set: PageSet) {
         self.give_back(at, chunk, set);
         if let Some(filling) = &mut self.0[at] {
@@ -116,7 +124,7 @@ impl Wholes {
         }
     }
 
-    /// Decides how the page is fetched that stands in a frame, and begins if it is with a huge one.
+    /// Decides how to fetch `page`, and begins a transfer if `frame` is part of a huge frame.
     #[inline(never)]
     pub(super) fn begin(
         &mut self,
@@ -134,8 +142,8 @@ impl Wholes {
         let Some(free) = self.0.iter_mut().find(|filling| filling.is_none()) else {
             return Way::Full;
         };
-        // Of one that is not whole any more nobody needs all. Without memory for a whole one, or if
-        // it can't be split from here, the other has to do.
+        // Prefer to split a frame that is only partly mapped, and to fetch any other as a huge
+        // page. Each method is the fallback for the other.
         let is_split = kind == FrameKind::Parts && split(back, space, mm, &whole);
         if !is_split {
             *free = Filling::new(whole);
@@ -149,7 +157,7 @@ impl Wholes {
         }
     }
 
-    /// An answer is complete.
+    /// Takes back the pages of a finished request, and installs the huge page if it is complete.
     #[inline(never)]
     pub(super) fn came(
         &mut self,
@@ -181,8 +189,8 @@ fn split(back: &mut BackBatch, space: &TargetSpace, mm: Option<&MmName>, whole: 
     tag.zip(mm).is_some_and(|(tag, mm)| back.split(&mm, whole.frame(), tag.word()).is_ok())
 }
 
-/// Puts it where it belongs: whole, or page by page if it was taken apart meanwhile. Gives how many
-/// pages are in place.
+/// Installs a fetched huge page, as base pages if necessary. Returns the number of base pages that
+/// became local.
 #[inline(never)]
 fn finish(filling: Filling, back: &mut BackBatch, space: &TargetSpace, fetches: &Fetches) -> u64 {
     let Filling { whole, mut huge, parts } = filling;
@@ -207,7 +215,7 @@ fn finish(filling: Filling, back: &mut BackBatch, space: &TargetSpace, fetches: 
     }
     if frame_kind(whole.frame()) != FrameKind::Single {
         let mm = space.places.lock().mm.clone();
-        // If this fails too, all of it is fetched again later.
+        // If the split fails too, a later pass fetches the pages again.
         split(back, space, mm.as_ref(), &whole);
     }
     by_page(huge, &whole, &there, back, space)

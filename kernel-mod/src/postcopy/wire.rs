@@ -1,4 +1,4 @@
-//! Page requests and replies out. For the self-test there is a peer that is this node itself.
+//! Passes post-copy messages to the transport, or to the loopback peer of the self-test.
 
 use kapi::{net::udp::Scratch, Result};
 use netproto::{
@@ -15,13 +15,13 @@ use netproto::{
 use super::target::TargetSpace;
 use crate::net::{self, Answer, Piece};
 
-/// The slot that stands for this node in the self-test: the last one.
+/// The slot of the self-test's loopback peer.
 #[cfg(feature = "selftest")]
 pub(super) fn loop_slot() -> Option<Slot> {
     Slot::new(netproto::limits::SLOT_COUNT - 1)
 }
 
-/// Asks for pages.
+/// Sends a PAGE_GET.
 pub(super) fn send_get(to: Slot, get: &PageGet) -> Result {
     #[cfg(feature = "selftest")]
     if Some(to) == loop_slot() {
@@ -31,7 +31,7 @@ pub(super) fn send_get(to: Slot, get: &PageGet) -> Result {
     net::send_get(to, &Get::Page(*get))
 }
 
-/// Answers by a message.
+/// Sends a PAGE_DATA message over the reliable link.
 pub(super) fn send_data(to: Slot, class: Class, pages: &[(PageData, Piece<'_>)]) -> Result {
     #[cfg(feature = "selftest")]
     if Some(to) == loop_slot() {
@@ -43,7 +43,7 @@ pub(super) fn send_data(to: Slot, class: Class, pages: &[(PageData, Piece<'_>)])
     net::send_page_data(to, class, pages)
 }
 
-/// Answers what a task waits for; `again` if it had to ask once more.
+/// Sends the reply to a fault, bypassing the link. `again` is set if the request was retransmitted.
 pub(super) fn send_now(
     to: Slot,
     again: bool,
@@ -65,7 +65,7 @@ pub(super) fn send_now(
     net::send_answer(to, &Answer { request, subject, seal, again, content }, scratch)
 }
 
-/// Tells a source that its space is not needed any more.
+/// Tells the source that it can release the address space.
 pub(super) fn send_done(space: &TargetSpace) -> core::result::Result<(), SendError> {
     #[cfg(feature = "selftest")]
     if Some(space.source) == loop_slot() {
@@ -76,7 +76,7 @@ pub(super) fn send_done(space: &TargetSpace) -> core::result::Result<(), SendErr
     net::send(space.source, Class::Control, Kind::SPACE_DONE, &[&done])
 }
 
-/// Whether the node can be asked at all.
+/// Whether a peer is up. The loopback peer always is.
 pub(super) fn is_up(slot: Slot) -> bool {
     #[cfg(feature = "selftest")]
     if Some(slot) == loop_slot() {

@@ -1,4 +1,4 @@
-//! Pages of a moved process: answers that were not asked for.
+//! A hostile post-copy source sends replies that were not requested.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use vm_remote::fetch::{Ask, Table, What};
 
 use crate::{slot, ATTACKER, HONEST};
 
-/// What each request still waits for, in a plain map.
+/// The reference model of a request: the pages that still await a reply.
 #[derive(Debug)]
 struct Wanted {
     from: u8,
@@ -23,8 +23,8 @@ fn answer(request: RequestId, space: u64, index: u64, rng: &mut Rng) -> PageData
     PageData { request, space: SpaceId(space), index, status, page_sum: 0 }
 }
 
-/// Requests to both nodes are open. Of all that the hostile one says the table takes exactly what
-/// it was asked for, and nothing of what the other one was asked for.
+/// With requests pending to two nodes, the table accepts a reply from the attacker only for an open
+/// page that was requested from the attacker.
 #[test]
 fn answers_reach_no_request_of_others() {
     let (mut taken, mut refused) = (0_u64, 0_u64);
@@ -67,7 +67,7 @@ fn answers_reach_no_request_of_others() {
                 of.pages.retain(|page| *page != data.index);
                 assert_eq!(accepted.finished, of.pages.is_empty());
             }
-            // The others' requests stand as they stood.
+            // No request has changed, except by the accepted reply.
             for (request, of) in &wanted {
                 let open = table.fetch(*request).expect("under way").open_pages();
                 assert_eq!(usize::try_from(open), Ok(of.pages.len()));

@@ -1,7 +1,8 @@
-//! A member turns hostile: as owner towards a holder, as holder towards an owner, as source of a
-//! moved process. Its messages decode, for what does not never gets here; any field may lie.
-//! Nothing panics, what is kept is bounded, others have what they had, and what was refused is
-//! counted.
+//! Tests the state machines against a hostile peer: a swap owner, a holder or a post-copy source.
+//!
+//! Its messages are well-formed, since the decoder rejects all others, but any field may be false.
+//! The tests check that nothing panics, memory use is bounded, the state of other peers is
+//! unaffected, and rejections are counted.
 
 mod fetches;
 mod holder;
@@ -28,12 +29,12 @@ fn at(ms: u64) -> Instant {
     Instant::ZERO.after(Duration::from_ms(ms))
 }
 
-/// A seal that differs from others' in its checksum and its length.
+/// Derives both the checksum and the length from `number`.
 fn seal(number: u32) -> Seal {
     Seal { sum: number, len: u16::try_from(1 + number % 4096).expect("short") }
 }
 
-/// A batch as it is on the wire; contents are zeros.
+/// Encodes a batch with zero-filled page data.
 fn wire(head: &Batch, items: &[Item]) -> Vec<u8> {
     let count = u16::try_from(items.len()).expect("few");
     let mut bytes = Batch { count, ..*head }.encode().to_vec();
@@ -43,7 +44,7 @@ fn wire(head: &Batch, items: &[Item]) -> Vec<u8> {
     bytes
 }
 
-/// The message with some change, if it still is one.
+/// Applies up to two random mutations to a message. Returns `None` if it no longer decodes.
 fn changed(kind: Kind, bytes: &[u8], rng: &mut Rng) -> Option<(Batch, Vec<Item>)> {
     let mut bytes = bytes.to_vec();
     for _ in 0..rng.below(3) {
