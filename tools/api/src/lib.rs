@@ -19,7 +19,6 @@ pub mod request;
 pub mod rows;
 mod state;
 mod sys;
-pub mod time;
 pub mod trace;
 
 pub use error::{ApiError, Code};

@@ -2,7 +2,8 @@
 
 use holon_api::frame::Connection;
 use holon_api::request::RunInput;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use parking_lot::{Condvar, Mutex, MutexGuard};
+use std::sync::Arc;
 
 /// Shared by those who send: signals from one thread, input from another.
 pub(crate) struct Link {
@@ -98,7 +99,7 @@ impl Link {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn change(&self, change: impl FnOnce(&mut State)) {
@@ -107,8 +108,9 @@ impl Link {
     }
 
     fn wait_while(&self, is_early: impl Fn(&State) -> bool) -> MutexGuard<'_, State> {
-        let waited = self.changed.wait_while(self.state(), |state| is_early(state));
-        waited.unwrap_or_else(PoisonError::into_inner)
+        let mut state = self.state();
+        self.changed.wait_while(&mut state, |state| is_early(state));
+        state
     }
 }
 

@@ -11,7 +11,7 @@ use holon_api::EventKind;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
@@ -154,7 +154,7 @@ pub(crate) fn apply(cluster: &Arc<Cluster>, slot: u32, update: CordonUpdate) {
 /// gate, the module admits only processes that return, and hands lent memory back.
 pub(super) fn update_module(cluster: &Cluster) {
     let Some(device) = &cluster.node.device else { return };
-    let _turn = cluster.admitting.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = cluster.admitting.lock();
     let (why, takes_guests) = {
         let state = cluster.state();
         (state.cordons.why(cluster.node.own()).cloned(), state.refusal.is_none())

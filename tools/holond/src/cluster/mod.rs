@@ -25,8 +25,9 @@ pub(crate) mod verdict;
 use crate::node::Node;
 use crate::rpc::{Handlers, Transport};
 use listener::Listener;
+use parking_lot::Mutex;
 use state::State;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use store::Written;
 
 /// This node's view of the cluster, and its means to call other nodes.

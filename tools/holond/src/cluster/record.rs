@@ -212,7 +212,7 @@ impl JobRecord {
     /// so that all nodes agree on which records are the oldest.
     pub(crate) fn note_end(&mut self) {
         if matches!(self.state, JobState::Ended | JobState::Lost) {
-            self.ended.get_or_insert_with(holon_api::time::now_rfc3339);
+            self.ended.get_or_insert_with(crate::host::time::now_rfc3339);
         }
     }
 

@@ -10,8 +10,9 @@ use super::table::JobTable;
 use super::Cluster;
 use crate::config::{Config, Shared};
 use crate::host::cgroup::Instance;
+use parking_lot::MutexGuard;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The replicated state, and what is known about each peer. One mutex protects all of it, because
@@ -131,7 +132,7 @@ impl State {
 impl Cluster {
     /// Locks the state.
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Whether a node is up as far as the transport knows.

@@ -3,13 +3,12 @@
 use super::membership::Member;
 use super::record::JobRecord;
 use super::Cluster;
+use crate::host::time::now_rfc3339;
 use anyhow::Context;
-use holon_api::time::now_rfc3339;
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
-use std::sync::PoisonError;
 
 /// The daemon's own directory.
 pub(crate) const STATE_DIR: &str = "/var/lib/holon";
@@ -28,7 +27,7 @@ pub(crate) struct Written {
 
 /// Whether the table on disk is up to date. Never waits for a write in progress.
 pub(crate) fn is_current(cluster: &Cluster) -> bool {
-    let Ok(written) = cluster.written.try_lock() else { return false };
+    let Some(written) = cluster.written.try_lock() else { return false };
     let jobs = &cluster.state().jobs;
     written.generation == Some(jobs.generation()) && written.last_number == Some(jobs.last_number())
 }
@@ -41,7 +40,7 @@ pub(crate) fn write(cluster: &Cluster) {
 /// Like [`write`], for a caller that must not continue unless the table is on disk.
 pub(crate) fn commit(cluster: &Cluster) -> std::io::Result<()> {
     // Held during the write, so that an older table never replaces a newer one.
-    let mut written = cluster.written.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut written = cluster.written.lock();
     let (records, generation, last_number) = {
         let state = cluster.state();
         let generation = Some(state.jobs.generation());

@@ -3,7 +3,7 @@
 use super::*;
 use crate::cluster::load::NodeInfo;
 use crate::rpc::CallError;
-use std::sync::Mutex;
+use parking_lot::Mutex;
 
 /// A node whose peers are all connected and synchronized.
 struct Fixture {
@@ -32,8 +32,8 @@ impl Fixture {
         let (cluster, sent, stopped) =
             (&this.daemon.cluster, this.sent.clone(), this.stopped.clone());
         let peers = move |slot: u32, request: &[u8]| {
-            sent.lock().expect("not poisoned").push(slot);
-            let is_stopped = stopped.lock().expect("not poisoned").contains(&slot);
+            sent.lock().push(slot);
+            let is_stopped = stopped.lock().contains(&slot);
             (!is_stopped).then(|| answer(request)).ok_or(CallError::TimedOut)
         };
         assert!(cluster.fake_peers.set(Box::new(peers)).is_ok());
@@ -50,7 +50,7 @@ impl Fixture {
 
     /// Runs some ticks, each to its end, and returns the targets of their requests.
     fn run(&self, ticks: u64) -> Vec<u32> {
-        self.sent.lock().expect("not poisoned").clear();
+        self.sent.lock().clear();
         let (mut pace, mut work) = (Pace::default(), PeerWork::default());
         for count in 1..=ticks {
             work.tick(&self.daemon.cluster, count, pace.due(&self.daemon.jobs, count));
@@ -58,7 +58,7 @@ impl Fixture {
                 assert!(task.0.as_ref().is_none_or(|ended| ended.recv().is_err()));
             }
         }
-        self.sent.lock().expect("not poisoned").clone()
+        self.sent.lock().clone()
     }
 }
 
@@ -81,10 +81,10 @@ fn a_node_that_places_programs_polls_all_peers() {
 #[test]
 fn a_node_notices_that_all_daemons_before_it_have_stopped_and_that_they_are_back() {
     let node = Fixture::new(64, 2);
-    node.stopped.lock().expect("not poisoned").extend([0, 1]);
+    node.stopped.lock().extend([0, 1]);
     assert_eq!(node.run(SLOW_TICKS), [1, 0]);
     assert_eq!(load::silent(&node.daemon.cluster), [0, 1]);
-    node.stopped.lock().expect("not poisoned").clear();
+    node.stopped.lock().clear();
     assert_eq!(node.run(3), [0, 1]);
     assert_eq!(load::silent(&node.daemon.cluster), [0; 0]);
 }

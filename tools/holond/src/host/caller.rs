@@ -11,12 +11,13 @@ use holon_api::{ApiError, Code};
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::{PeerCredentials, PeerPidfd};
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::fs;
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// The PID of a process that is in the machine's initial namespaces.
 const MACHINE: i32 = 1;
@@ -209,7 +210,7 @@ pub(crate) struct Seat {
 impl Clients {
     /// Admits a client of this user, if the limits allow it.
     pub(crate) fn admit(self: &Arc<Self>, uid: u32) -> Option<Seat> {
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.0.lock();
         let all: usize = counts.values().sum();
         let own = counts.entry(uid).or_default();
         let is_free = match uid {
@@ -223,7 +224,7 @@ impl Clients {
 
 impl Drop for Seat {
     fn drop(&mut self) {
-        let mut counts = self.clients.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.clients.0.lock();
         if let Some(count) = counts.get_mut(&self.uid) {
             *count -= 1;
         }
@@ -259,7 +260,7 @@ mod tests {
         let root: Vec<_> = (0..200).map_while(|_| clients.admit(0)).collect();
         assert_eq!(root.len(), FOR_ROOT);
         drop((seats, root));
-        assert!(clients.0.lock().expect("free").is_empty());
+        assert!(clients.0.lock().is_empty());
     }
 
     #[test]

@@ -2,14 +2,14 @@
 //! watchers.
 
 use super::event_totals::EventTotals;
+use crate::host::time::now_rfc3339;
 use holon_api::arg;
 use holon_api::rows::EventRow;
-use holon_api::time::now_rfc3339;
+use parking_lot::{Condvar, Mutex};
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
 use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
-use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 const KEPT_MAX: usize = 2000;
@@ -63,7 +63,7 @@ impl EventLog {
 
     /// Logs an event, and fills in its time, node and sequence number.
     pub(crate) fn note(&self, mut event: EventRow) {
-        let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.inner.lock();
         event.time = now_rfc3339();
         event.node = self.node.clone();
         event.seq = inner.next_seq;
@@ -97,16 +97,15 @@ impl EventLog {
 
     /// The events after a sequence number, oldest first, and the latest sequence number.
     pub(crate) fn after(&self, seq: u64) -> (Vec<EventRow>, u64) {
-        let inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let inner = self.inner.lock();
         let events = inner.kept.iter().filter(|event| event.seq > seq).cloned().collect();
         (events, inner.next_seq - 1)
     }
 
     /// The events after a sequence number. Waits for up to `time` if there are none yet.
     pub(crate) fn wait_after(&self, seq: u64, time: Duration) -> Vec<EventRow> {
-        let inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
-        let waited = self.news.wait_timeout_while(inner, time, |inner| inner.next_seq <= seq + 1);
-        let (inner, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.inner.lock();
+        self.news.wait_while_for(&mut inner, |inner| inner.next_seq <= seq + 1, time);
         inner.kept.iter().filter(|event| event.seq > seq).cloned().collect()
     }
 }

@@ -14,5 +14,6 @@ pub(crate) mod sys;
 pub(crate) mod systemd;
 pub(crate) mod tasks;
 pub(crate) mod text;
+pub(crate) mod time;
 pub(crate) mod tty;
 pub(crate) mod users;

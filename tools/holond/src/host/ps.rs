@@ -6,11 +6,11 @@ use super::users::user_name;
 use holon_api::rows::ProcessRow;
 use holon_api::{arg, ProcessId, ProcessState};
 use holon_uapi::proc::{ProcInfo, PSTATE_MOVING, ROLE_BODY, ROLE_RESTORING, ROLE_SURROGATE};
+use parking_lot::Mutex;
 use procfs::process::Status;
 use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 const PAGE_BYTES: u64 = 4096;
@@ -142,7 +142,7 @@ pub(crate) struct Commands(Mutex<HashMap<ProcessId, (String, Instant)>>);
 impl Commands {
     /// Notes the command line of a process that is here or comes soon.
     pub(crate) fn note(&self, id: ProcessId, command: String) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         known.retain(|_, (_, at)| at.elapsed() < COMMAND_TIME);
         known.insert(id, (command, Instant::now()));
     }
@@ -153,7 +153,7 @@ impl Commands {
             self.note(id, command.clone());
             return command;
         }
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         let Some((command, at)) = known.get_mut(&id) else {
             return format!("[{name}]");
         };

@@ -2,7 +2,8 @@
 //! delays another, and idle threads exit after a few seconds.
 
 use crossbeam_channel::{bounded, Receiver, Sender};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use parking_lot::Mutex;
+use std::sync::{Arc, LazyLock};
 use std::thread::Builder;
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ pub(crate) fn spawn(work: impl FnOnce() + Send + 'static) -> bool {
     for _ in 0..TRIES_MAX {
         let work = work.clone();
         let once = move || {
-            let work = work.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let work = work.lock().take();
             if let Some(work) = work {
                 work();
             }

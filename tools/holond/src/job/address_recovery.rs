@@ -9,8 +9,8 @@ use crate::cluster::record::JobRecord;
 use crate::cluster::requests::ForgetJob;
 use crate::rpc::{CallError, ACTION_TIME};
 use anyhow::{bail, ensure, Context, Result};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The addresses are silent for up to twice the fence time, because the failure has to be detected
@@ -24,7 +24,7 @@ pub(super) struct Holds(Mutex<HashMap<u32, Instant>>);
 
 impl Holds {
     fn current(&self) -> MutexGuard<'_, HashMap<u32, Instant>> {
-        let mut holds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut holds = self.0.lock();
         holds.retain(|_, until| *until > Instant::now());
         holds
     }

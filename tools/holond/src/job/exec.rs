@@ -9,9 +9,10 @@ use crate::host::tasks;
 use crate::host::users::Account;
 use holon_api::request::RunSpec;
 use holon_api::{ApiError, Code, ProcessId};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// Matches the exits that job inits report with the sessions of these commands.
 #[derive(Default)]
@@ -30,7 +31,7 @@ struct Table {
 
 impl Execs {
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The command of a session, while it runs.

@@ -9,6 +9,7 @@ use crate::init::proto::{InitReply, InitRequest, Numbered};
 use anyhow::{bail, Context, Result};
 use holon_api::frame::Connection;
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
 use std::io::ErrorKind;
 use std::os::fd::{AsFd, OwnedFd, RawFd};
@@ -16,7 +17,7 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{sync_channel, RecvTimeoutError, SyncSender};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The pause between attempts to reconnect to an init.
@@ -166,11 +167,11 @@ impl InitHandle {
     }
 
     fn connection(&self) -> MutexGuard<'_, Arc<Connection>> {
-        self.connection.lock().unwrap_or_else(PoisonError::into_inner)
+        self.connection.lock()
     }
 
     fn waiting(&self) -> MutexGuard<'_, HashMap<u64, SyncSender<InitReply>>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 }
 

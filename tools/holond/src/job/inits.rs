@@ -8,13 +8,14 @@ use crate::init::proto::InitConfig;
 use anyhow::{bail, Context, Result};
 use nix::errno::Errno;
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::fs;
 use std::io::Read;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const DIR: &str = "/run/holon/jobs";
@@ -60,12 +61,12 @@ pub(crate) struct Slot {
 impl Slot {
     /// The current init.
     pub(crate) fn get(&self) -> Option<Arc<InitHandle>> {
-        self.init.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.init.lock().clone()
     }
 
     /// Replaces the init. The caller must be inside [`Inits::with`].
     pub(crate) fn set(&self, init: Option<Arc<InitHandle>>) {
-        *self.init.lock().unwrap_or_else(PoisonError::into_inner) = init;
+        *self.init.lock() = init;
     }
 }
 
@@ -79,7 +80,7 @@ impl Inits {
     /// The job's init on this node. This does not wait for one that is being created, which can
     /// block in the mount of a home that has died.
     pub(crate) fn get(&self, job: u32) -> Option<Arc<InitHandle>> {
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner).get(&job)?.get()
+        self.slots.lock().get(&job)?.get()
     }
 
     /// Returns the job's init, and calls `make` to create it if there is none.
@@ -101,13 +102,13 @@ impl Inits {
     /// Calls `act` while no other thread can create or remove the job's init.
     pub(crate) fn with<T>(&self, job: u32, act: impl FnOnce(&Slot) -> T) -> T {
         let slot = {
-            let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut slots = self.slots.lock();
             slots.entry(job).or_default().clone()
         };
-        let turn = slot.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let turn = slot.turn.lock();
         let result = act(&slot);
         drop(turn);
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.slots.lock();
         // Only the table and we hold references, and a new one would need the table's lock.
         if Arc::strong_count(&slot) == 2 && slot.get().is_none() {
             slots.remove(&job);
@@ -122,7 +123,7 @@ impl Inits {
 
     /// Jobs that have an init here.
     pub(crate) fn jobs(&self) -> Vec<u32> {
-        let slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let slots = self.slots.lock();
         slots.keys().copied().collect()
     }
 }
@@ -301,7 +302,7 @@ mod tests {
             let other = inits.clone();
             let waiter = std::thread::spawn(move || other.with(7, |_| other.jobs()));
             // The waiter has its share of the slot when the count says so.
-            while Arc::strong_count(&inits.slots.lock().expect("free")[&7]) < 3 {
+            while Arc::strong_count(&inits.slots.lock()[&7]) < 3 {
                 std::thread::yield_now();
             }
             assert!(inits.get(7).is_none(), "not waited for");

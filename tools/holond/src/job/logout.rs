@@ -11,11 +11,11 @@
 use super::Jobs;
 use crate::cluster::record::{JobRecord, JobState};
 use anyhow::{ensure, Context, Result};
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 const MARKERS: &str = "/run/holon/users";
@@ -32,7 +32,7 @@ pub(super) fn protect(jobs: &Jobs, record: &JobRecord) {
         return;
     }
     let uid = record.account.uid;
-    let changing = CHANGING.lock().unwrap_or_else(PoisonError::into_inner);
+    let changing = CHANGING.lock();
     let is_opening = hold(uid);
     drop(changing);
     // The user may log out as soon as the job has started.
@@ -43,7 +43,7 @@ pub(super) fn protect(jobs: &Jobs, record: &JobRecord) {
 
 /// Matches the sessions to the job table. This runs rarely, so a series of short jobs shares one.
 pub(crate) fn reconcile(jobs: &Jobs) {
-    let _changing = CHANGING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _changing = CHANGING.lock();
     let is_here = |record: &&JobRecord| uses_files_of(record, jobs.node.own());
     let users: BTreeSet<u32> =
         jobs.cluster.state().jobs.all().filter(is_here).map(|it| it.account.uid).collect();

@@ -9,8 +9,8 @@ use super::{restart, Jobs};
 use crate::host::cgroup::Instance;
 use crate::rpc::QUERY_TIME;
 use holon_api::ProcessId;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// How long the module's event about a loss may lag behind the victim's exit.
@@ -32,7 +32,7 @@ pub(crate) struct Victims {
 
 impl Victims {
     fn by_run(&self) -> MutexGuard<'_, ByRun> {
-        self.by_run.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_run.lock()
     }
 
     /// Adds a victim, and forgets those of the runs that are no longer on this node.
@@ -46,8 +46,9 @@ impl Victims {
     /// Whether a process is a victim, or becomes known as one within `time`.
     fn contains(&self, run: Instance, pid: u32, time: Duration) -> bool {
         let is_known = |by_run: &ByRun| by_run.get(&run).is_some_and(|pids| pids.contains(&pid));
-        let waited = self.added.wait_timeout_while(self.by_run(), time, |it| !is_known(it));
-        is_known(&waited.unwrap_or_else(PoisonError::into_inner).0)
+        let mut by_run = self.by_run();
+        self.added.wait_while_for(&mut by_run, |it| !is_known(it), time);
+        is_known(&by_run)
     }
 }
 

@@ -13,9 +13,10 @@ use crate::init::proto::{InitRequest, Proxied};
 use crate::rpc::{request, QUERY_TIME};
 use holon_api::{arg, ProcessState};
 use holon_uapi::proc::{ProcInfo, ROLE_SURROGATE};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The most processes of one job that a node describes.
 const PROCESSES_MAX: usize = 512;
@@ -55,10 +56,6 @@ pub(super) struct Mirror {
     signals: signals::Queues,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Adds the handlers of this file.
 pub(super) fn register(jobs: &Arc<Jobs>) {
     let handlers = &jobs.cluster.handlers;
@@ -74,7 +71,7 @@ pub(super) fn register(jobs: &Arc<Jobs>) {
 /// leads to a node on which a job has only orphans, and the daemon that knew of them is gone.
 pub(crate) fn search_after_restart(jobs: &Jobs, adopted: &[u32]) {
     let peers = jobs.cluster.state().up.iter().copied().collect::<BTreeSet<u32>>();
-    *lock(&jobs.mirror.unsearched) = adopted.iter().map(|job| (*job, peers.clone())).collect();
+    *jobs.mirror.unsearched.lock() = adopted.iter().map(|job| (*job, peers.clone())).collect();
 }
 
 /// For each surrogate of a job, the slot of the node to which its process has moved.
@@ -111,9 +108,9 @@ pub(crate) fn tick(jobs: &Arc<Jobs>) {
         jobs.cluster.job(*job).is_some_and(|it| it.balance && it.home == jobs.node.own())
     };
     let present = jobs.inits.jobs();
-    lock(&jobs.mirror.unsearched).retain(|job, _| present.contains(job));
+    jobs.mirror.unsearched.lock().retain(|job, _| present.contains(job));
     let ours: Vec<u32> = present.into_iter().filter(is_ours).collect();
-    lock(&jobs.mirror.seen).retain(|job, _| ours.contains(job));
+    jobs.mirror.seen.lock().retain(|job, _| ours.contains(job));
     let Some(device) = jobs.node.device.as_ref().filter(|_| !ours.is_empty()) else { return };
     let Ok(known) = device.processes() else { return };
     for job in ours {
@@ -123,7 +120,7 @@ pub(crate) fn tick(jobs: &Arc<Jobs>) {
 
 fn update(jobs: &Arc<Jobs>, job: u32, surrogates: &BTreeMap<i32, u32>) {
     let (Some(init), Some(device)) = (jobs.inits.get(job), &jobs.node.device) else { return };
-    let before = lock(&jobs.mirror.seen).get(&job).cloned();
+    let before = jobs.mirror.seen.lock().get(&job).cloned();
     let Some(all) = poll(jobs, job, surrogates) else { return };
     let processes = to_proxy(&all, before.as_ref(), surrogates);
     let request = InitRequest::SetProxies { processes };
@@ -139,8 +136,8 @@ fn update(jobs: &Arc<Jobs>, job: u32, surrogates: &BTreeMap<i32, u32>) {
 /// Asks the nodes for the remote processes of a job, and records where they are. None if the
 /// proxies are to stay as they are.
 fn poll(jobs: &Jobs, job: u32, surrogates: &BTreeMap<i32, u32>) -> Option<Vec<Described>> {
-    let before = lock(&jobs.mirror.seen).get(&job).cloned();
-    let unsearched = lock(&jobs.mirror.unsearched).get(&job).cloned().unwrap_or_default();
+    let before = jobs.mirror.seen.lock().get(&job).cloned();
+    let unsearched = jobs.mirror.unsearched.lock().get(&job).cloned().unwrap_or_default();
     // Orphans stay on a node after the surrogate of their tree has exited.
     let last_seen = before.iter().flat_map(BTreeMap::values);
     let mut used: BTreeSet<u32> = surrogates.values().chain(last_seen).copied().collect();
@@ -168,8 +165,8 @@ fn poll(jobs: &Jobs, job: u32, surrogates: &BTreeMap<i32, u32>) -> Option<Vec<De
     if !silent.is_disjoint(&used) {
         return None;
     }
-    lock(&jobs.mirror.unsearched).insert(job, silent);
-    lock(&jobs.mirror.seen).insert(job, seen);
+    jobs.mirror.unsearched.lock().insert(job, silent);
+    jobs.mirror.seen.lock().insert(job, seen);
     Some(all)
 }
 

@@ -34,10 +34,11 @@ use crate::cluster::Cluster;
 use crate::host::ps::Commands;
 use crate::node::Node;
 use inits::Inits;
+use parking_lot::{Mutex, MutexGuard};
 use session::Sessions;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use streams::Restartables;
 
 /// How long loads are polled on every tick after a job has started or a program was placed.
@@ -88,19 +89,19 @@ impl Jobs {
 
     /// The job and PID of each process whose body was lost with its node.
     pub(crate) fn lost(&self) -> MutexGuard<'_, BTreeSet<(u32, u32)>> {
-        self.lost.lock().unwrap_or_else(PoisonError::into_inner)
+        self.lost.lock()
     }
 
     /// The restartable jobs whose home is to move, while no majority has stored that. Other nodes
     /// may still restart them, so they have to be fenced like the rest.
     pub(crate) fn unaccepted(&self) -> MutexGuard<'_, BTreeSet<u32>> {
-        self.unaccepted.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unaccepted.lock()
     }
 
     /// By job, how many bytes this daemon has cut from the start of its log. The lock is held
     /// while a log is trimmed or read.
     fn trimmed(&self) -> MutexGuard<'_, HashMap<u32, u64>> {
-        self.trimmed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.trimmed.lock()
     }
 
     /// Records that programs may be placed from this node soon.

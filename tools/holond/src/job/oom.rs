@@ -11,7 +11,7 @@ use crate::host::cgroup;
 use crate::rpc::QUERY_TIME;
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 /// Reports new kills of all jobs that have an init on this node.
 pub(crate) fn report_all(jobs: &Arc<Jobs>) {
@@ -23,7 +23,7 @@ pub(crate) fn report_all(jobs: &Arc<Jobs>) {
 /// Reports new kills of one job on this node, and returns when the home has recorded them.
 pub(crate) fn report(jobs: &Arc<Jobs>, job: u32) {
     let Some(init) = jobs.inits.get(job) else { return };
-    let mut reported = init.oom_kills.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut reported = init.oom_kills.lock();
     let count = cgroup::oom_kills(init.instance);
     if count > *reported {
         let request = OomKilled { job, count };

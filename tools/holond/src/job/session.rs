@@ -18,6 +18,7 @@ use handover::InputGate;
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, WindowSize};
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::fs::File;
@@ -25,7 +26,7 @@ use std::io::{PipeReader, PipeWriter, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{sync_channel, SyncSender};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -246,15 +247,15 @@ impl Sessions {
     }
 
     fn left(&self) -> MutexGuard<'_, HashMap<u32, OwnedFd>> {
-        self.left.lock().unwrap_or_else(PoisonError::into_inner)
+        self.left.lock()
     }
 
     fn homes(&self) -> MutexGuard<'_, HashMap<u64, Arc<Session>>> {
-        self.homes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.homes.lock()
     }
 
     fn remotes(&self) -> MutexGuard<'_, HashMap<u64, Remote>> {
-        self.remotes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.remotes.lock()
     }
 }
 
@@ -299,7 +300,7 @@ pub(crate) fn begin(
             let (jobs, worker) = (jobs.clone(), session.clone());
             let done = done_seen.try_clone()?;
             let pump = std::thread::spawn(move || worker.pump(&jobs, from.into(), &output, &done));
-            session.pumps.lock().unwrap_or_else(PoisonError::into_inner).push(pump);
+            session.pumps.lock().push(pump);
         }
     }
     Ok(session)
@@ -317,13 +318,13 @@ impl Session {
     /// Lets the threads that relay its streams exit, without waiting for them.
     fn stop_threads(&self) {
         self.gate.abandon_if_paused();
-        self.done.lock().unwrap_or_else(PoisonError::into_inner).take();
-        self.input.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.done.lock().take();
+        self.input.lock().take();
     }
 
     fn start_input(self: &Arc<Self>, jobs: &Arc<Jobs>, input: OwnedFd) {
         let (sender, pieces) = sync_channel::<Vec<u8>>(PIECES_MAX);
-        *self.input.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
+        *self.input.lock() = Some(sender);
         let (jobs, session) = (jobs.clone(), self.clone());
         tasks::spawn(move || {
             let mut input = File::from(input);
@@ -338,7 +339,7 @@ impl Session {
 
     /// Queues input for the command. An empty buffer means end of file.
     pub(crate) fn input(&self, bytes: Vec<u8>) {
-        let mut input = self.input.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut input = self.input.lock();
         if let Some(last) = bytes.last() {
             self.at_line_start.store(matches!(last, b'\n' | b'\r'), Ordering::Relaxed);
         }
@@ -418,7 +419,7 @@ impl Session {
     }
 
     fn unsent(&self) -> MutexGuard<'_, Vec<u8>> {
-        self.unsent.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unsent.lock()
     }
 
     /// Sends a message to the client, and returns `false` if that fails.
@@ -446,14 +447,13 @@ impl Session {
 
     fn end(&self, jobs: &Arc<Jobs>, last: &SessionOutput) {
         self.gate.abandon_if_paused();
-        self.done.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let pumps: Vec<_> =
-            self.pumps.lock().unwrap_or_else(PoisonError::into_inner).drain(..).collect();
+        self.done.lock().take();
+        let pumps: Vec<_> = self.pumps.lock().drain(..).collect();
         for pump in pumps {
             let _ = pump.join();
         }
         self.emit(jobs, last, &[]);
-        self.input.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.input.lock().take();
         jobs.sessions.remove(self.id);
     }
 }

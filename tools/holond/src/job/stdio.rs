@@ -7,12 +7,12 @@ use anyhow::{Context, Result};
 use holon_api::request::{RunSpec, WindowSize};
 use nix::pty::{openpty, OpenptyResult};
 use nix::unistd::{fchown, Gid, Uid};
+use parking_lot::Mutex;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 
 /// Both ends of a command's standard streams.
 pub(crate) struct Stdio {
@@ -138,7 +138,7 @@ pub(crate) fn portable_terminal(init_pid: i32, uid: u32) -> Result<OpenptyResult
 /// of the home would then take it for the job's own terminal.
 pub(crate) fn extra_portable_terminal(init_pid: i32, uid: u32, size: WindowSize) -> Result<Stdio> {
     static ALLOCATING: Mutex<()> = Mutex::new(());
-    let _allocating = ALLOCATING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _allocating = ALLOCATING.lock();
     let _lowest = portable_terminal(init_pid, uid)?;
     of_terminal(portable_terminal(init_pid, uid)?, size)
 }

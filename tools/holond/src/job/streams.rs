@@ -5,9 +5,10 @@
 //! user with too many unfinished closes cannot hand in more descriptors.
 
 use crate::host::tasks;
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 /// The number of unfinished closes at which a user's further streams are refused.
 const CLOSING_MAX: usize = 64;
@@ -27,32 +28,32 @@ pub(crate) struct Restartables {
 impl Restartables {
     /// Whether this user may hand in more streams. Callers check this before [`Self::keep`].
     pub(crate) fn admits(&self, uid: u32) -> bool {
-        lock(&self.closing).get(&uid).map_or(0, Weak::strong_count) < CLOSING_MAX
+        self.closing.lock().get(&uid).map_or(0, Weak::strong_count) < CLOSING_MAX
     }
 
     /// Replaces a job's streams. The result is alive for as long as they are kept.
     pub(crate) fn keep(&self, job: u32, uid: u32, streams: [OwnedFd; 3]) -> Weak<[OwnedFd; 3]> {
         let streams = Arc::new(streams);
         let kept = Arc::downgrade(&streams);
-        let before = lock(&self.kept).insert(job, (uid, streams));
+        let before = self.kept.lock().insert(job, (uid, streams));
         self.close(before);
         kept
     }
 
     /// Closes a job's streams.
     pub(crate) fn drop_job(&self, job: u32) {
-        let kept = lock(&self.kept).remove(&job);
+        let kept = self.kept.lock().remove(&job);
         self.close(kept);
     }
 
     pub(super) fn streams(&self, job: u32) -> Option<Streams> {
-        lock(&self.kept).get(&job).map(|(_, streams)| streams.clone())
+        self.kept.lock().get(&job).map(|(_, streams)| streams.clone())
     }
 
     fn close(&self, kept: Option<(u32, Streams)>) {
         let Some((uid, streams)) = kept else { return };
         let reference = {
-            let mut closing = lock(&self.closing);
+            let mut closing = self.closing.lock();
             closing.retain(|_, entry| entry.strong_count() > 0);
             let reference = closing.get(&uid).and_then(Weak::upgrade).unwrap_or_default();
             closing.insert(uid, Arc::downgrade(&reference));
@@ -63,10 +64,6 @@ impl Restartables {
             drop(reference);
         });
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -8,12 +8,12 @@ use anyhow::{bail, Context, Result};
 use holon_api::id::SLOTS_MAX;
 use holon_uapi::base as uapi;
 use nix::errno::Errno;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::Read;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd};
-use std::sync::Mutex;
 use zerocopy::FromZeros;
 
 const PATH: &str = "/dev/holon";
@@ -178,7 +178,7 @@ impl Device {
                 other => break other?,
             }
         };
-        let mut unread = self.unread.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut unread = self.unread.lock();
         unread.extend_from_slice(&buffer[..got]);
         let (events, used) = event::decode(&unread);
         unread.drain(..used);

@@ -12,10 +12,11 @@ use crate::rpc::{CallError, QUERY_TIME};
 use holon_api::rows::{EventRow, Explanation, Moved, Reason};
 use holon_api::{ApiError, Code, EventKind, ProcessId};
 use holon_uapi::proc::{EvMigrated, CAUSE_ASKED, CAUSE_BALANCING, CAUSE_RELOCATION, ROLE_BODY};
+use parking_lot::{Mutex, MutexGuard};
 use sched_migrate::{eligible, Failure};
 use std::collections::BTreeMap;
 use std::sync::mpsc::{sync_channel, Receiver, SyncSender};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How often a move is attempted while its blockers are transient, and the pause in between.
@@ -40,7 +41,7 @@ enum Attempt {
 
 impl Completions {
     fn all(&self) -> MutexGuard<'_, BTreeMap<u64, Attempt>> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     fn wait_for(&self, attempt: u64) -> Receiver<EvMigrated> {

@@ -5,6 +5,7 @@
 use crate::init::portable::below;
 use anyhow::{ensure, Context, Result};
 use holon_api::arg::Arg;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -13,7 +14,6 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
-use std::sync::Mutex;
 use xxhash_rust::xxh3::Xxh3;
 
 const CACHED_MAX: usize = 16_384;
@@ -51,9 +51,9 @@ impl Cache {
     pub(super) fn of(&self, file: &File, path: &Path) -> io::Result<FileDigest> {
         let data = file.metadata()?;
         let version = (data.dev(), data.ino(), data.len(), data.ctime(), data.ctime_nsec());
-        let known = super::lock(&self.0).get(&version).copied();
+        let known = self.0.lock().get(&version).copied();
         let hash = known.map_or_else(|| hash(file), Ok)?;
-        let mut cached = super::lock(&self.0);
+        let mut cached = self.0.lock();
         if cached.len() >= CACHED_MAX {
             cached.clear();
         }

@@ -24,8 +24,9 @@ use crate::cluster::Cluster;
 use crate::job::Jobs;
 use crate::migrate::Migrator;
 use crate::node::Node;
+use parking_lot::Mutex;
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The moves of homes in which this node takes part.
 pub(crate) struct Relocator {
@@ -66,8 +67,4 @@ impl Relocator {
     pub(crate) fn on_frozen(&self, job: u32) {
         self.outgoing.frozen(job);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

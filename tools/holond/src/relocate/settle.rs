@@ -6,7 +6,7 @@
 
 use super::displace::Uptime;
 use super::requests::BecomeHome;
-use super::{displace, lock, target, Relocator};
+use super::{displace, target, Relocator};
 use crate::cluster::record::{log_path, JobRecord, JobState};
 use crate::cluster::{merge, store};
 use crate::host::tasks;
@@ -95,7 +95,7 @@ fn stay(it: &Relocator, record: &JobRecord) {
 
 fn hand_over(it: &Relocator, record: &JobRecord, to: u32, freeze_us: u64) -> Settled {
     let (job, name) = (record.job, it.node.config.name(to));
-    let known = lock(&it.outgoing.departed).get(&job).copied();
+    let known = it.outgoing.departed.lock().get(&job).copied();
     let Departure { at, freeze_us, .. } =
         known.unwrap_or_else(|| Departure::now(record, freeze_us));
     // Until the move is confirmed, the job ends if this node fails, and so cannot miss a write.

@@ -6,16 +6,17 @@
 
 use super::digest::path_of;
 use super::requests::{Cause, CompareContents, CompareListing, ComparePackages, Stays};
-use super::{lock, Relocator};
+use super::Relocator;
 use crate::host::{mounts, text};
 use anyhow::{bail, ensure, Context, Result};
 use holon_api::arg::Arg;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const PACKAGES: &str = "/var/lib/dpkg/status";
@@ -56,8 +57,8 @@ enum Content {
 /// Checks the node in slot `to`.
 pub(super) fn check(it: &Relocator, to: u32) -> Result<(), Stays> {
     // Moves to one node share a check, and do not wait for that of another.
-    let of_node = lock(&it.software.0).entry(to).or_default().clone();
-    let mut checked = lock(&of_node);
+    let of_node = it.software.0.lock().entry(to).or_default().clone();
+    let mut checked = of_node.lock();
     if checked.is_some_and(|time| time.elapsed() < it.node.time(VALID_TIME)) {
         return Ok(());
     }

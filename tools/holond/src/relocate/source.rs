@@ -5,7 +5,7 @@ use super::copy::send::Sender;
 use super::requests::{Cause, CopyFiles, PrepareHome, Stays};
 use super::settle::{self, Departure, Settled};
 use super::system_files::Provider;
-use super::{displace, gather, lock, terminal, Relocator};
+use super::{displace, gather, terminal, Relocator};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::{store, takeover};
 use crate::job::inits;
@@ -13,8 +13,9 @@ use crate::kernel::blockers::Refusal;
 use crate::migrate::tree;
 use holon_api::rows::{JobMoved, Moved};
 use holon_api::ProcessId;
+use parking_lot::{Condvar, Mutex};
 use std::collections::HashMap;
-use std::sync::{mpsc, Condvar, Mutex, PoisonError};
+use std::sync::mpsc;
 use std::time::Instant;
 
 /// The most moves at a time. Each occupies one of the module's eight workers while it is frozen.
@@ -52,7 +53,7 @@ pub(super) struct Turn<'a> {
 
 impl Outgoing {
     pub(super) fn take_turn(&self, job: u32) -> Option<Turn<'_>> {
-        let mut entries = lock(&self.entries);
+        let mut entries = self.entries.lock();
         if entries.contains_key(&job) {
             return None;
         }
@@ -66,16 +67,16 @@ impl Outgoing {
             if let Some(turn) = self.take_turn(job) {
                 return turn;
             }
-            drop(self.finished.wait_while(lock(&self.entries), |all| all.contains_key(&job)));
+            self.finished.wait_while(&mut self.entries.lock(), |all| all.contains_key(&job));
         }
     }
 
     pub(super) fn progress(&self, job: u32) -> Option<String> {
-        lock(&self.entries).get(&job).map(|entry| entry.progress.clone())
+        self.entries.lock().get(&job).map(|entry| entry.progress.clone())
     }
 
     pub(super) fn frozen(&self, job: u32) {
-        if let Some(news) = lock(&self.entries).get(&job).and_then(|entry| entry.news.as_ref()) {
+        if let Some(news) = self.entries.lock().get(&job).and_then(|entry| entry.news.as_ref()) {
             let _ = news.send(News::Frozen);
         }
     }
@@ -83,7 +84,7 @@ impl Outgoing {
 
 impl Turn<'_> {
     fn change(&self, change: impl FnOnce(&mut Entry)) {
-        lock(&self.outgoing.entries).get_mut(&self.job).map(change);
+        self.outgoing.entries.lock().get_mut(&self.job).map(change);
     }
 
     fn report(&self, progress: impl Into<String>) {
@@ -95,15 +96,15 @@ impl Turn<'_> {
         let is_full = |all: &mut HashMap<u32, Entry>| {
             all.values().filter(|entry| entry.is_admitted).count() >= CONCURRENT_MAX
         };
-        let mut all =
-            finished.wait_while(lock(entries), is_full).unwrap_or_else(PoisonError::into_inner);
+        let mut all = entries.lock();
+        finished.wait_while(&mut all, is_full);
         all.entry(self.job).or_default().is_admitted = true;
     }
 }
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        lock(&self.outgoing.entries).remove(&self.job);
+        self.outgoing.entries.lock().remove(&self.job);
         self.outgoing.finished.notify_all();
     }
 }
@@ -134,13 +135,13 @@ pub(super) fn leave(it: &Relocator, job: u32, to: u32, requester: u32) -> Result
         turn.report(format!("checking {}", it.node.config.name(to)));
         let candidate = check::all(it, job, to, requester)?;
         // A cancelled drain may have left this from an earlier move.
-        lock(&it.outgoing.departed).remove(&job);
+        it.outgoing.departed.lock().remove(&job);
         let attempt = Attempt { it, turn: &turn, job: &candidate, to, requester };
         let result = attempt.run();
         attempts += 1;
         let (freeze_us, copied_bytes) = *result.as_ref().unwrap_or(&(0, 0));
         if result.is_ok() && candidate.record.uses_home_disk() {
-            lock(&it.outgoing.departed).insert(job, Departure::now(&candidate.record, freeze_us));
+            it.outgoing.departed.lock().insert(job, Departure::now(&candidate.record, freeze_us));
         } else {
             match (settle::now(it, job, freeze_us), result) {
                 (Settled::Stayed, Err(stays))
@@ -168,13 +169,13 @@ pub(super) fn leave(it: &Relocator, job: u32, to: u32, requester: u32) -> Result
 pub(super) fn confirm(it: &Relocator, job: u32) -> Result<(), Stays> {
     let turn = it.outgoing.wait_for_turn(job);
     turn.report("saving its temporary files");
-    let Some(departure) = lock(&it.outgoing.departed).get(&job).copied() else { return Ok(()) };
+    let Some(departure) = it.outgoing.departed.lock().get(&job).copied() else { return Ok(()) };
     let settled = match it.cluster.job(job) {
         Some(record) if record.moves > departure.moves => Settled::Moved,
         Some(record) if record.state == JobState::Lost => Settled::Lost,
         _ => settle::now(it, job, 0),
     };
-    lock(&it.outgoing.departed).remove(&job);
+    it.outgoing.departed.lock().remove(&job);
     require_moved(&settled, job)
 }
 

@@ -4,12 +4,13 @@ use super::copy::receive::Receiver;
 use super::copy::Op;
 use super::displace::placeholders::create_root;
 use super::requests::OfferHome;
-use super::{lock, terminal, Relocator};
+use super::{terminal, Relocator};
 use crate::cluster::record::{log_path, JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::{merge, store};
 use crate::host::mounts::{self, NfsMount};
 use crate::host::systemd;
+use crate::host::time::now_rfc3339;
 use crate::init::portable::below;
 use crate::init::proto::{Arrival, Displaced, InitReply, InitRequest, Portable, View};
 use crate::job::namespaces::{self, awaits_arrival};
@@ -17,15 +18,15 @@ use crate::job::{address, adopt, end, failure, stdio};
 use crate::rpc::ACTION_TIME;
 use anyhow::{bail, ensure, Context, Result};
 use ckpt::object::fs::COPIES_DIR;
-use holon_api::time::now_rfc3339;
 use holon_api::{ApiError, Code};
 use nix::errno::Errno;
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::fs::{DirBuilder, File};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 /// The jobs whose home this node is about to become.
 #[derive(Default)]
@@ -72,7 +73,7 @@ fn own_mounts(wanted: &[NfsMount]) -> Result<Vec<NfsMount>> {
 pub(super) fn prepare(it: &Relocator, record: JobRecord, nfs: &[NfsMount]) -> Result<()> {
     let (job, nfs) = (record.job, own_mounts(nfs)?);
     {
-        let _deciding = lock(&it.incoming.deciding);
+        let _deciding = it.incoming.deciding.lock();
         merge::take(&it.cluster, vec![record.clone()]);
         ensure!(expected(it, &record).is_some(), "it has a newer record of the job");
         end::forget(&it.jobs, job, record.restarts + 1)?;
@@ -94,7 +95,7 @@ pub(super) fn prepare(it: &Relocator, record: JobRecord, nfs: &[NfsMount]) -> Re
     };
     let create = if record.is_portable { Receiver::new } else { Receiver::of_log };
     let receiver = create(Path::new(&root), &log_path(job), Box::new(allocate))?;
-    lock(&it.incoming.receivers).insert(job, Arc::new(Mutex::new(receiver)));
+    it.incoming.receivers.lock().insert(job, Arc::new(Mutex::new(receiver)));
     Ok(())
 }
 
@@ -128,9 +129,9 @@ fn expected(it: &Relocator, record: &JobRecord) -> Option<JobRecord> {
 
 /// Applies a batch of the copy.
 pub(super) fn receive(it: &Relocator, job: u32, ops: &[Op], blob: &[u8]) -> Result<()> {
-    let receiver = lock(&it.incoming.receivers).get(&job).cloned();
+    let receiver = it.incoming.receivers.lock().get(&job).cloned();
     let receiver = receiver.context("its holond was restarted during the move")?;
-    let applied = lock(&receiver).apply(ops, blob, &it.digests);
+    let applied = receiver.lock().apply(ops, blob, &it.digests);
     applied
 }
 
@@ -140,8 +141,8 @@ pub(super) fn become_home(
     before: &JobRecord,
 ) -> Result<Option<JobRecord>, ApiError> {
     let (job, own) = (before.job, it.node.own());
-    let _deciding = lock(&it.incoming.deciding);
-    lock(&it.incoming.receivers).remove(&job);
+    let _deciding = it.incoming.deciding.lock();
+    it.incoming.receivers.lock().remove(&job);
     let init = it.jobs.inits.get(job).filter(|init| awaits_arrival(init.instance, before));
     if expected(it, before).is_some() && init.is_some() {
         // A client may attach as soon as the record has changed.
@@ -174,7 +175,7 @@ pub(super) fn become_home(
 
 /// Removes the namespaces and logs of moves that the old home has given up.
 pub(super) fn remove_abandoned(it: &Relocator) {
-    let _deciding = lock(&it.incoming.deciding);
+    let _deciding = it.incoming.deciding.lock();
     let is_coming =
         |record: &JobRecord| record.moving_to == Some(it.node.own()) && !record.state.is_over();
     for job in it.jobs.inits.jobs() {
@@ -185,7 +186,7 @@ pub(super) fn remove_abandoned(it: &Relocator) {
             end::forget_abandoned(&it.jobs, &init);
         }
     }
-    lock(&it.incoming.receivers).retain(|job, _| {
+    it.incoming.receivers.lock().retain(|job, _| {
         let record = it.cluster.job(*job);
         if record.as_ref().is_some_and(|it_is| !is_coming(it_is) && it_is.home != it.node.own()) {
             let _ = std::fs::remove_file(log_path(*job));
@@ -199,7 +200,7 @@ pub(super) fn remove_abandoned(it: &Relocator) {
 /// Removes this node's copies of the logs that other homes have, which remain if this daemon was
 /// restarted during a move. The log of a run that ended in a restart is not a copy, and is kept.
 fn remove_stale_logs(it: &Relocator) {
-    let (own, mut swept) = (it.node.own(), lock(&it.incoming.swept));
+    let (own, mut swept) = (it.node.own(), it.incoming.swept.lock());
     let stale: Vec<u32> = {
         let state = it.cluster.state();
         if swept.replace(state.jobs.generation()) == Some(state.jobs.generation()) {

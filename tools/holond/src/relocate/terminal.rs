@@ -10,7 +10,7 @@ pub(super) use state::State;
 
 use super::check::PATIENCE;
 use super::requests::{Cause, SetTerminal, Stays};
-use super::{lock, Relocator};
+use super::Relocator;
 use crate::attach::reattach;
 use crate::cluster::record::JobRecord;
 use crate::host::tasks;
@@ -45,7 +45,7 @@ pub(super) fn send(it: &Relocator, job: u32, to: u32) -> Result<(), Stays> {
 /// Creates the terminal on the new home. Nothing reads it until the job has arrived.
 pub(super) fn create(it: &Relocator, record: &JobRecord, init: &InitHandle) -> Result<()> {
     it.jobs.sessions.release_terminal(&it.jobs, record.job, None);
-    lock(&it.expected_clients).remove(&record.job);
+    it.expected_clients.lock().remove(&record.job);
     if record.has_open_terminal() {
         let master = stdio::portable_terminal(init.pid, record.account.uid)?.master;
         fd_store::keep(record.job, master.as_fd());
@@ -59,7 +59,7 @@ pub(super) fn receive(it: &Relocator, request: &SetTerminal) -> Result<()> {
     let SetTerminal { job, state, has_client } = request;
     let master = it.jobs.sessions.terminal_of(*job).context("it has no terminal for the job")?;
     if *has_client {
-        lock(&it.expected_clients).insert(*job);
+        it.expected_clients.lock().insert(*job);
     }
     state.apply(master?.as_fd()).context("cannot set up the job's terminal")
 }
@@ -75,7 +75,7 @@ pub(super) fn serve(it: &Relocator, record: &JobRecord) {
             Err(error) => log::warn!("job {job}: a restart will not get its terminal: {error}"),
         }
     }
-    if !lock(&it.expected_clients).remove(&job) {
+    if !it.expected_clients.lock().remove(&job) {
         return reattach::detach(&jobs, job);
     }
     tasks::spawn(move || {

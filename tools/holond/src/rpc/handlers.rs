@@ -3,9 +3,10 @@
 use super::codec::{encode_error, encode_reply, split_request, CallError, Request};
 use crate::host::tasks;
 use holon_api::ApiError;
+use parking_lot::RwLock;
 use std::collections::HashMap;
 use std::sync::mpsc::channel;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 const INVALID: &str = "invalid request from a peer";
@@ -41,7 +42,7 @@ impl Handlers {
             Ok(request) => encode_reply(&handler(&context, request, envelope)),
             Err(error) => encode_error(INVALID, error),
         };
-        self.0.write().unwrap_or_else(PoisonError::into_inner).insert(R::NAME, Arc::new(handler));
+        self.0.write().insert(R::NAME, Arc::new(handler));
     }
 
     /// Runs the handler of an encoded request on this thread, and returns the encoded reply.
@@ -68,12 +69,12 @@ impl Handlers {
     }
 
     fn get(&self, name: &str) -> Option<Handler> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
+        self.0.read().get(name).cloned()
     }
 
     #[cfg(test)]
     pub(crate) fn names(&self) -> Vec<&'static str> {
-        self.0.read().expect("not poisoned").keys().copied().collect()
+        self.0.read().keys().copied().collect()
     }
 }
 

@@ -6,10 +6,10 @@
 use super::codec::{encode_error, CallError};
 use super::fragment::{self, Kind, Message, Reassembler};
 use crate::kernel::Device;
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{sync_channel, SyncSender};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Sends fragments to peers. Tests replace the module with their own.
@@ -101,7 +101,7 @@ impl Transport {
     /// Takes a fragment from the module. Returns the request that it completes, if any.
     pub(crate) fn take(&self, slot: u32, part: &[u8]) -> Option<Incoming> {
         let message = {
-            let mut reassemblers = self.reassemblers.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut reassemblers = self.reassemblers.lock();
             reassemblers.entry(slot).or_default().take(part)?
         };
         let Message { id, kind, json, blob } = message;
@@ -122,7 +122,7 @@ impl Transport {
 
     /// Fails all pending calls to a peer that has disconnected.
     pub(crate) fn peer_down(&self, slot: u32) {
-        self.reassemblers.lock().unwrap_or_else(PoisonError::into_inner).remove(&slot);
+        self.reassemblers.lock().remove(&slot);
         self.waiting().retain(|_, w| {
             if w.slot == slot {
                 let _ = w.answer.try_send(Err(CallError::Down));
@@ -143,8 +143,8 @@ impl Transport {
         }
     }
 
-    fn waiting(&self) -> std::sync::MutexGuard<'_, HashMap<u64, Waiting>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    fn waiting(&self) -> parking_lot::MutexGuard<'_, HashMap<u64, Waiting>> {
+        self.waiting.lock()
     }
 }
 
@@ -177,7 +177,7 @@ mod tests {
                 9 => return Err(std::io::Error::from_raw_os_error(libc::ENOTCONN)),
                 _ => {}
             }
-            self.0.lock().expect("not poisoned").push((slot, part.to_vec()));
+            self.0.lock().push((slot, part.to_vec()));
             Ok(())
         }
     }
@@ -194,7 +194,7 @@ mod tests {
             move || asker.call(&*wire, 1, b"request".to_vec(), b"blob", LONG)
         });
         let part = loop {
-            if let Some((slot, part)) = wire.0.lock().expect("not poisoned").pop() {
+            if let Some((slot, part)) = wire.0.lock().pop() {
                 assert_eq!(slot, 1);
                 break part;
             }
@@ -204,7 +204,7 @@ mod tests {
         assert_eq!(incoming.request, b"request");
         assert_eq!(incoming.blob, b"blob");
         server.reply(&*wire, 0, incoming.id, b"reply".to_vec());
-        let (_, part) = wire.0.lock().expect("not poisoned").pop().expect("an answer");
+        let (_, part) = wire.0.lock().pop().expect("an answer");
         assert!(asker.take(2, &part).is_none(), "an answer of somebody else is no answer");
         assert!(asker.take(1, &part).is_none());
         let answer = call.join().expect("no panic");

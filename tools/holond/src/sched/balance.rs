@@ -19,12 +19,13 @@ use holds::Holds;
 use holon_api::rows::EventRow;
 use holon_api::{EventKind, ProcessId};
 use netproto::time;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use requests::{AskBalancer, ForcedHome};
 use sample::Sampler;
 use sched_migrate::policy::balancer::{self, Action, Balancer, Config, Move, Outcome};
 use sched_migrate::policy::balancer::{Cause, Decision, Verdict, ONE};
 use sched_migrate::Reason;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The sampling interval while balanced jobs run here and the balancer asks for no shorter one.
@@ -88,7 +89,7 @@ impl Balance {
     pub(crate) fn tick(self: &Arc<Self>) {
         let is_balanced = |job| self.cluster.job(job).is_some_and(|record| record.balance);
         if self.jobs.inits.jobs().into_iter().any(is_balanced) {
-            let is_asleep = self.state.try_lock().is_ok_and(|state| state.watching.is_none());
+            let is_asleep = self.state.try_lock().is_some_and(|state| state.watching.is_none());
             if is_asleep {
                 self.refreshed(|_, _| ());
             }
@@ -119,7 +120,7 @@ impl Balance {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn now(&self) -> time::Instant {
@@ -132,21 +133,19 @@ impl Balance {
             let wanted = state.balancer.next_sample();
             let wanted = wanted.map(|at| self.started + Duration::from_nanos(at.as_ns()));
             let due = wanted.into_iter().chain(state.watching.map(|at| at + WATCH_TIME)).min();
-            state = match due.map(|at| at.saturating_duration_since(Instant::now())) {
-                None => self.changed.wait(state).unwrap_or_else(PoisonError::into_inner),
+            match due.map(|at| at.saturating_duration_since(Instant::now())) {
+                None => self.changed.wait(&mut state),
                 Some(Duration::ZERO) => {
                     let is_sampled = self.sample(&mut state);
                     self.act(&mut state);
                     // A sample that is due stays due if it has failed or came too early.
                     let pause = if is_sampled { SAMPLE_GAP } else { 2 * WATCH_TIME };
-                    drop(state);
-                    std::thread::sleep(pause);
-                    self.lock()
+                    MutexGuard::unlocked(&mut state, || std::thread::sleep(pause));
                 }
                 Some(left) => {
-                    self.changed.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0
+                    self.changed.wait_for(&mut state, left);
                 }
-            };
+            }
         }
     }
 

@@ -13,10 +13,11 @@ use holon_api::id::SLOTS_MAX;
 use holon_uapi::proc::PlaceNode;
 use netproto::time;
 use nix::errno::Errno;
+use parking_lot::{Mutex, MutexGuard};
 use rooms::Searches;
 pub(crate) use rooms::{node_lost, room_wanted};
 use sched_migrate::policy::learned::Thresholds;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long an exec may wait for the chosen node, at timescale 1.
@@ -40,7 +41,7 @@ impl Placement {
     }
 
     fn searches(&self) -> MutexGuard<'_, Searches> {
-        self.searches.lock().unwrap_or_else(PoisonError::into_inner)
+        self.searches.lock()
     }
 
     /// The other nodes that are up and not cordoned.
@@ -86,7 +87,7 @@ fn busy(info: &load::NodeInfo) -> u16 {
 pub(crate) fn refresh_placement(placement: &Arc<Placement>) {
     let Some(device) = &placement.node.device else { return };
     // Hold the lock throughout, so that an older table never replaces a newer one.
-    let mut problem = placement.placing.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut problem = placement.placing.lock();
     let (node, mut nodes) = (&placement.node, [PlaceNode::default(); SLOTS_MAX as usize]);
     // The table of loads is polled only while programs leave, and they leave by this node's load.
     let own = load::measure();

@@ -5,8 +5,8 @@ use super::{loss, scope, Swap};
 use crate::job::lost_memory;
 use crate::kernel::event::Lost;
 use crate::kernel::Device;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The paging rates, which each tick updates, and the recent reports of lost pages.
@@ -39,7 +39,7 @@ impl Memory {
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -8,9 +8,10 @@ use crate::job::Jobs;
 use crate::rpc::{request, QUERY_TIME};
 use holon_api::trace::{Batch, Totals};
 use holon_api::{ApiError, Code};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 /// The most traces that one user can record at a time.
@@ -62,7 +63,7 @@ struct Traces {
 
 impl Traces {
     fn recordings(&self) -> MutexGuard<'_, HashMap<u64, Recording>> {
-        self.recordings.lock().unwrap_or_else(PoisonError::into_inner)
+        self.recordings.lock()
     }
 
     fn start(self: &Arc<Self>, request: StartTrace, from: u32) -> Result<(), ApiError> {
@@ -91,7 +92,7 @@ impl Traces {
 
     /// Counts a sampling thread of a user, until the result is dropped.
     fn count_thread(&self, uid: u32) -> Result<Arc<u32>, ApiError> {
-        let mut threads = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut threads = self.threads.lock();
         threads.retain(|it| it.strong_count() != 0);
         let own = threads.iter().filter_map(Weak::upgrade).filter(|it| **it == uid);
         if own.count() >= THREADS_PER_USER_MAX {

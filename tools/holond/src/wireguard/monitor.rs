@@ -4,8 +4,8 @@ use super::{query, Handshake, Problem, INTERFACE};
 use crate::config::{Config, Encryption};
 use crate::host::event_log::EventLog;
 use holon_api::rows::{EncryptionRow, EventRow};
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
 
 /// The result of the tunnel's setup, and the peers already reported as lacking a handshake.
 #[derive(Default)]
@@ -58,10 +58,10 @@ impl Tunnel {
         // Looking means running `wg`, which is not worth it while every peer is up.
         let all_up = config.nodes.iter().all(|peer| is_up(peer.slot));
         if all_up {
-            return self.told.lock().unwrap_or_else(PoisonError::into_inner).clear();
+            return self.told.lock().clear();
         }
         let Ok(handshakes) = self.look(config) else { return };
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut told = self.told.lock();
         for (slot, handshake) in handshakes {
             let Some(peer) = config.node(slot) else { continue };
             let complaint = handshake.complaint(peer).filter(|_| !is_up(slot));

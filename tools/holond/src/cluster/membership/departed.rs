@@ -7,11 +7,11 @@
 use crate::cluster::{store, Cluster};
 use crate::kernel::Device;
 use anyhow::Result;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 
 const DIR: &str = "/run/holon";
 const FILE: &str = "left.json";
@@ -44,7 +44,7 @@ pub(crate) fn keep(cluster: &Cluster) {
     // Held during the write, so that an older list never replaces a newer one.
     static TURN: Mutex<()> = Mutex::new(());
     let Some(device) = &cluster.node.device else { return };
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = TURN.lock();
     let kept = Absent::of(device).and_then(|mut absent| {
         let state = cluster.state();
         absent.peers.retain(|slot, _| state.left.contains(slot));

@@ -7,7 +7,7 @@ use crate::cluster::{store, Cluster};
 use crate::config::{Config, PATH};
 use anyhow::Result;
 use std::path::Path;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 /// A forced membership skips this many sequence numbers, so that it supersedes any that this node
@@ -54,7 +54,7 @@ pub(crate) fn heard(cluster: &Arc<Cluster>, from: u32, word: MembershipReport) {
 /// Advances the membership according to the peers' reports. Returns true if it changed.
 fn look(cluster: &Cluster) -> bool {
     // This is a separate lock, because users of the state must not wait for the disk.
-    let _turn = cluster.recording.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = cluster.recording.lock();
     let now = cluster.state().membership.clone();
     let mut next = now.clone();
     next.ours.sets = now.next();

@@ -4,15 +4,15 @@
 //! slow. The process is therefore first located with a request that can be repeated freely, and the
 //! signal goes only to the node that has it.
 
-use super::lock;
 use crate::host::tasks;
 use crate::init::proto::{InitReply, InitRequest};
 use crate::job::{inventory, Jobs};
 use crate::rpc::{request, CallError, QUERY_TIME};
 use holon_api::{ApiError, Code, ProcessId};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The most signals of one job that wait to be forwarded.
@@ -65,7 +65,7 @@ fn is_here(jobs: &Jobs, process: ProcessId) -> bool {
 
 /// Forwards a signal that a proxy has received. This does not wait for other nodes.
 pub(in crate::job) fn forward(jobs: &Arc<Jobs>, process: ProcessId, signal: i32) {
-    let (job, mut queues) = (process.job, lock(&jobs.mirror.signals.0));
+    let (job, mut queues) = (process.job, jobs.mirror.signals.0.lock());
     let queue = queues.entry(job).or_default();
     if queue.len() == SIGNALS_MAX {
         return log::warn!("dropped signal {signal} for {process}: too many signals are waiting");
@@ -78,16 +78,16 @@ pub(in crate::job) fn forward(jobs: &Arc<Jobs>, process: ProcessId, signal: i32)
     let sender = jobs.clone();
     if !tasks::spawn(move || send_queued(&sender, job)) {
         // A queue without a thread would hold back all later signals.
-        lock(&jobs.mirror.signals.0).remove(&job);
+        jobs.mirror.signals.0.lock().remove(&job);
     }
 }
 
 fn send_queued(jobs: &Jobs, job: u32) {
-    let mut queues = lock(&jobs.mirror.signals.0);
+    let mut queues = jobs.mirror.signals.0.lock();
     while let Some(request) = queues.get(&job).and_then(VecDeque::front).cloned() {
         drop(queues);
         send(jobs, &request);
-        queues = lock(&jobs.mirror.signals.0);
+        queues = jobs.mirror.signals.0.lock();
         queues.get_mut(&job).and_then(VecDeque::pop_front);
     }
     queues.remove(&job);
@@ -105,7 +105,7 @@ enum Location {
 /// Asks the node on which the process was last seen, and then all nodes at once.
 fn locate(jobs: &Jobs, process: ProcessId) -> Location {
     let (request, pid) = (HasProcess { process }, process.pid.cast_signed());
-    let last = lock(&jobs.mirror.seen).get(&process.job).and_then(|seen| seen.get(&pid).copied());
+    let last = jobs.mirror.seen.lock().get(&process.job).and_then(|seen| seen.get(&pid).copied());
     let has_it = |slot: &u32| jobs.cluster.call(*slot, &request, QUERY_TIME) == Ok(true);
     if let Some(slot) = last.filter(has_it) {
         return Location::At(slot);
@@ -200,7 +200,7 @@ mod tests {
     #[test]
     fn sigkill_is_repeated_until_it_arrives() {
         let replies = Mutex::new(vec![Ok(true), Err(CallError::TimedOut)]);
-        let (jobs, sent) = home(move |_| lock(&replies).pop().expect("only two requests"));
+        let (jobs, sent) = home(move |_| replies.lock().pop().expect("only two requests"));
         send(&jobs, &SignalProcess { process: process_of(7), signal: libc::SIGKILL });
         assert_eq!(sent.try_iter().collect::<Vec<_>>(), [(2, 7, libc::SIGKILL); 2]);
     }
@@ -210,7 +210,7 @@ mod tests {
         let replies = Mutex::new(vec![true, false]);
         let timescale = crate::daemon::tests::daemon_of(3).jobs.node.config.timescale;
         let (jobs, sent) = home(move |_| {
-            let has_it = lock(&replies).pop().expect("only two requests");
+            let has_it = replies.lock().pop().expect("only two requests");
             if !has_it {
                 std::thread::sleep(MOVE_TIME * timescale + RETRY_PAUSE);
             }

@@ -4,8 +4,9 @@ use super::{SessionOutput, Sessions};
 use crate::host::tasks;
 use crate::job::{fd_store, Jobs};
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The kernel has no event for an output queue that has become empty.
@@ -32,8 +33,8 @@ pub(super) struct Writing<'a>(&'a InputGate);
 impl InputGate {
     /// Waits while the input is paused. Returns `None` if the session has ended meanwhile.
     pub(super) fn enter(&self) -> Option<Writing<'_>> {
-        let waited = self.changed.wait_while(self.state(), |it| it.is_paused && !it.is_abandoned);
-        let mut state = waited.unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state();
+        self.changed.wait_while(&mut state, |it| it.is_paused && !it.is_abandoned);
         state.is_writing = !state.is_abandoned;
         state.is_writing.then(|| Writing(self))
     }
@@ -46,8 +47,9 @@ impl InputGate {
     /// Returns whether the chunk that was being written has been finished in time.
     fn pause(&self, time: Duration) -> bool {
         self.change(|state| state.is_paused = true);
-        let waited = self.changed.wait_timeout_while(self.state(), time, |it| it.is_writing);
-        !waited.unwrap_or_else(PoisonError::into_inner).0.is_writing
+        let mut state = self.state();
+        self.changed.wait_while_for(&mut state, |it| it.is_writing, time);
+        !state.is_writing
     }
 
     fn change(&self, change: impl FnOnce(&mut GateState)) {
@@ -56,7 +58,7 @@ impl InputGate {
     }
 
     fn state(&self) -> MutexGuard<'_, GateState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -6,7 +6,7 @@ use super::temporary::{Originals, Store, Uptime};
 use crate::cluster::record::{log_path, JobRecord};
 use crate::cluster::store;
 use crate::host::{mounts, text};
-use crate::relocate::{lock, Relocator};
+use crate::relocate::Relocator;
 use anyhow::{ensure, Context, Result};
 use procfs::process::MountInfo;
 use std::fs::{self, DirBuilder};
@@ -22,7 +22,7 @@ pub(super) const REPLACED_DIR: &str = "/var/cache/holon";
 /// Makes everything durable that a job which has `left` will need after a power failure.
 pub(in crate::relocate) fn persist(it: &Relocator, record: &JobRecord, left: Uptime) -> Result<()> {
     // A sweep that began before the job's move may still be removing the same directories.
-    drop(lock(&it.displaced.sweeping));
+    drop(it.displaced.sweeping.lock());
     Store::of(it, &record.account).save_since(left).context("cannot save its temporary files")?;
     let dir = it.node.state_dir.join(MOUNTS_DIR);
     let lines: String = file_systems()?.into_iter().map(|line| line + "\n").collect();

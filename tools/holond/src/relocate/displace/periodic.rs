@@ -5,13 +5,14 @@ use super::{disk, placeholders, temporary};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::store::STATE_DIR;
 use crate::host::tasks;
-use crate::relocate::{lock, source, Relocator};
+use crate::relocate::{source, Relocator};
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The pause after a failed return doubles from a second up to this.
@@ -42,7 +43,7 @@ struct Return {
 pub(crate) fn tick(it: &Arc<Relocator>) {
     start_returns(it);
     let generation = it.cluster.state().jobs.generation();
-    let last = lock(&it.displaced.swept).replace(generation);
+    let last = it.displaced.swept.lock().replace(generation);
     if last.is_none() {
         // This happens early, before other programs take the names, and even if the jobs have
         // ended, because the files may be their results. A return tries again.
@@ -60,7 +61,7 @@ fn start_returns(it: &Arc<Relocator>) {
         let ours = state.jobs.all().filter(|job| job.home == it.node.own() && !job.state.is_over());
         ours.filter_map(|job| Some((job.job, job.disk_node.filter(is_open)?))).collect()
     };
-    let mut returns = lock(&it.displaced.returns);
+    let mut returns = it.displaced.returns.lock();
     returns.retain(|job, entry| entry.is_running || due.contains_key(job));
     for (job, to) in due {
         let entry = returns.entry(job).or_default();
@@ -73,7 +74,7 @@ fn start_returns(it: &Arc<Relocator>) {
 
 fn try_return(it: &Relocator, job: u32, to: u32) {
     let result = source::relocate(it, job, to, ROOT);
-    let mut returns = lock(&it.displaced.returns);
+    let mut returns = it.displaced.returns.lock();
     let (Some(last), Err(stays)) = (returns.remove(&job), result) else { return };
     let (name, reason, failures) = (it.node.config.name(to), stays.error.why, last.failures + 1);
     if reason != last.reason {
@@ -133,7 +134,7 @@ fn sweep(it: &Relocator) {
     let has_left = |job: &JobRecord| may_return(job, own);
     let remove_unless = |dir: &Path, is_needed_by: &dyn Fn(u32, &JobRecord) -> bool| {
         for (number, path) in numbered(dir) {
-            let _sweeping = lock(&it.displaced.sweeping);
+            let _sweeping = it.displaced.sweeping.lock();
             let is_needed = it.cluster.state().jobs.all().any(|job| is_needed_by(number, job));
             if is_needed {
                 continue;
@@ -163,7 +164,7 @@ fn may_return(job: &JobRecord, own: u32) -> bool {
 fn discard(path: &Path) -> std::io::Result<()> {
     if path.parent().is_some_and(|dir| dir.ends_with(temporary::DIR)) && Store::is_unrestored(path)
     {
-        let aside = path.with_extension(holon_api::time::now_rfc3339());
+        let aside = path.with_extension(crate::host::time::now_rfc3339());
         log::warn!("temporary files that could not be restored are kept in {}", aside.display());
         return fs::rename(path, aside);
     }

@@ -9,7 +9,7 @@ use crate::cluster::record::log_path;
 use crate::init::portable::below;
 use crate::relocate::check::open_regular;
 use crate::relocate::digest::Cache;
-use crate::relocate::{lock, Relocator};
+use crate::relocate::Relocator;
 use anyhow::{ensure, Context, Result};
 use nix::sys::stat::{mknod, Mode, SFlag};
 use std::fs::{self, File, OpenOptions, Permissions};
@@ -26,7 +26,7 @@ fn root(it: &Relocator, job: u32) -> PathBuf {
 
 /// Creates an empty root directory for a job, in place of that of an earlier visit.
 pub(crate) fn create_root(it: &Relocator, job: u32) -> Result<PathBuf> {
-    let (root, _no_sweep) = (root(it, job), lock(&it.displaced.sweeping));
+    let (root, _no_sweep) = (root(it, job), it.displaced.sweeping.lock());
     let create = || {
         if root.exists() {
             fs::remove_dir_all(&root)?;

@@ -13,7 +13,7 @@ use crate::relocate::CONCURRENT_MAX;
 use crate::rpc::CallError;
 use holon_api::rows::{JobFate, JobOutcome, ProcessRow};
 use holon_api::ApiError;
-use std::sync::{Mutex, PoisonError};
+use parking_lot::Mutex;
 use std::time::{Duration, Instant};
 
 /// The most nodes that one job is offered to.
@@ -144,7 +144,7 @@ pub(super) fn move_all(
     let work = || {
         let mut outcomes = Vec::new();
         // A function call, so that the lock is not held during the move.
-        let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
+        let next = || queue.lock().next();
         while let Some((index, home)) = next() {
             let prefix = format!("[job {}/{}] job {}", index + 1, homes.len(), home.record.job);
             outcomes.push(move_one(cluster, home, end, &|text| {

@@ -9,9 +9,10 @@ use crate::job::Jobs;
 use crate::rpc::request;
 use holon_api::request::{DrainSpec, Reply};
 use holon_api::{ApiError, Code, EventKind};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 /// A drain in progress is stored here for the next daemon. A reboot ends it, but not the cordon.
@@ -126,17 +127,15 @@ impl Drains {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn start(self: &Arc<Self>, order: Order, is_resumed: bool) -> Result<bool, ApiError> {
         let (cluster, own) = (&self.jobs.cluster, self.jobs.node.own());
         let what = format!("cannot drain {}", self.jobs.node.name());
         let is_ending = |state: &mut State| state.order.is_some() && state.is_cancelled;
-        let mut state = self
-            .changed
-            .wait_while(self.state(), is_ending)
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state();
+        self.changed.wait_while(&mut state, is_ending);
         if let Some(Order { spec, .. }) = &state.order {
             if (spec.force, spec.persist) == (order.spec.force, order.spec.persist) {
                 return Ok(false);
@@ -183,8 +182,8 @@ impl Drains {
 
     fn watch(&self, WatchDrain { id, seen }: WatchDrain) -> Result<Update, ApiError> {
         let is_old = |state: &mut State| state.id == id && state.replies.len() <= seen;
-        let waited = self.changed.wait_timeout_while(self.state(), WATCH_TIME, is_old);
-        let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state();
+        self.changed.wait_while_for(&mut state, is_old, WATCH_TIME);
         if state.id == 0 {
             let name = self.jobs.node.name();
             let why = "it has not been drained since its holond was started";
@@ -223,9 +222,10 @@ impl Observer for Drains {
     }
 
     fn pause(&self, time: Duration) -> Result<(), ApiError> {
-        let waited =
-            self.changed.wait_timeout_while(self.state(), time, |state| !state.is_cancelled);
-        let is_cancelled = waited.unwrap_or_else(PoisonError::into_inner).0.is_cancelled;
+        let mut state = self.state();
+        self.changed.wait_while_for(&mut state, |state| !state.is_cancelled, time);
+        let is_cancelled = state.is_cancelled;
+        drop(state);
         let node = &self.jobs.node;
         // The node may have been uncordoned through another one, whose request to cancel was lost.
         let why = match self.jobs.cluster.state().cordons.is_drained(node.own()) {

@@ -1,0 +1,24 @@
+//! Wall-clock times as RFC 3339 text in UTC, such as `2026-11-21T03:08:29.120Z`.
+
+use jiff::Timestamp;
+
+pub(crate) fn now_rfc3339() -> String {
+    rfc3339(Timestamp::now())
+}
+
+/// The fraction always has three digits, so that the texts sort by time.
+fn rfc3339(time: Timestamp) -> String {
+    format!("{time:.3}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_fraction_is_padded_or_truncated_to_milliseconds() {
+        let at = |seconds, ns| rfc3339(Timestamp::constant(seconds, ns));
+        assert_eq!(at(951_782_400, 0), "2000-02-29T00:00:00.000Z");
+        assert_eq!(at(1_795_230_509, 999_999_999), "2026-11-21T03:08:29.999Z");
+    }
+}
