@@ -41,7 +41,7 @@ use vm_remote::rswap::{
 
 use self::frames::Frames;
 pub(super) use self::{sysctls::entries, urgent::asked};
-use super::{content, stats, subsystem};
+use super::{content, peers, stats};
 use crate::{net, pager::ShowPage};
 
 /// Between two HAND_BACKs to one owner.
@@ -278,12 +278,11 @@ impl HolderDriver {
         let is_needed = self
             .with(|state| wanted > state.frames.room() && state.machine.is_clear())
             .unwrap_or(wanted > 0);
-        let Some(swap) = subsystem::get().ok().filter(|swap| is_needed && swap.peers.any_up())
-        else {
+        let Some(peers) = peers::get().ok().filter(|peers| is_needed && peers.any_up()) else {
             return;
         };
         match State::new(wanted) {
-            Ok(state) => swap.peers.each_up(|up| self.install(state, up)),
+            Ok(state) => peers.with_up(|up| self.install(state, up)),
             Err(errno) => log::warn!("cannot allocate the tables for lending memory: {errno}"),
         }
     }

@@ -5,7 +5,7 @@ use kapi::{thread::CAP_SYS_ADMIN, Errno, Result};
 use netproto::{Incarnation, Slot};
 use vm_remote::rswap::Peer;
 
-use super::{report, stall, subsystem};
+use super::{membership, peers, report, stall};
 use crate::base::ioctl::{must_be_zero, take, OpenFile, Record};
 
 const ADMIN: Option<u32> = Some(CAP_SYS_ADMIN);
@@ -24,8 +24,7 @@ fn peer_dead(_file: &OpenFile, arg: u64) -> Result<u64> {
     must_be_zero(&[verdict.reserved])?;
     let slot = u8::try_from(verdict.slot).ok().and_then(Slot::new).ok_or(Errno::EINVAL)?;
     let peer = Peer { slot, incarnation: Incarnation(verdict.incarnation) };
-    let swap = subsystem::get()?;
-    if !swap.peers.give_up(peer) {
+    if !membership::declare_dead(peers::get()?, peer) {
         return Err(Errno::ESRCH);
     }
     log::info!("slot {slot} declared dead: freed its pages; pages swapped only to it are lost");

@@ -13,6 +13,7 @@
 mod content;
 mod holder;
 mod ioctl;
+mod membership;
 mod owner;
 mod peers;
 mod report;

@@ -1,129 +1,89 @@
-//! What is known of the other nodes: facts in one order, for the holder and the owner alike.
+//! The state of each peer, as remote swap sees it.
 //!
-//! ```text
-//!  (nothing) ── up ──> Up <── up ── Silent        dead: of one incarnation, and final for it
-//!                       └─ silent ──> ┘
-//!        Up, Silent ── dead ──> Dead ── up, of another incarnation ──> Up
-//! ```
-//! `GivenUp` is a `Dead` that somebody said, and that may be heard of.
+//! | from | to | when |
+//! |---|---|---|
+//! | unknown, `Silent` | `Up` | a session begins |
+//! | `Up` | `Silent` | the session ends, but the peer may still have its pages |
+//! | `Up`, `Silent` | `Dead` | the peer says goodbye or restarts |
+//! | `Up`, `Silent` | `DeclaredDead` | `holond` reports the cluster's decision |
+//! | any | `Up` | a session begins with a new incarnation |
 //!
-//! A peer that was said to be dead and is heard of again was only cut off. Its pages are gone from
-//! here and ours from it, as far as we are concerned: it stays dead to both until it restarts.
+//! Both dead states are final for an incarnation. A peer that was declared dead may only have been
+//! partitioned, but by the time it reconnects, this node has freed its pages and has written off
+//! the copies stored there. The transitions are in `membership.rs`.
 
 use alloc::vec::Vec;
 
-use kapi::{lock_class, Mutex, Result};
+use kapi::{lock_class, module::Unloading, Errno, Global, Mutex, Result};
 use netproto::{limits::SLOT_COUNT, Slot};
 use vm_remote::rswap::Peer;
 
-use super::{holder, owner};
-
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
+pub(super) enum State {
     Up,
     Silent,
     Dead,
-    GivenUp,
+    DeclaredDead,
 }
 
 impl State {
-    fn is_over(self) -> bool {
-        matches!(self, Self::Dead | Self::GivenUp)
+    pub(super) fn is_dead(self) -> bool {
+        matches!(self, Self::Dead | Self::DeclaredDead)
     }
 }
 
-/// All of them, by slot.
-pub(super) struct Peers(Mutex<Vec<Option<(Peer, State)>>>);
+/// The latest incarnation of a node and its state, or `None` if it has never connected.
+type Record = Option<(Peer, State)>;
+
+/// The records, indexed by slot.
+pub(super) struct Peers(Mutex<Vec<Record>>);
+
+static PEERS: Global<Peers> = Global::new();
+
+pub(super) fn load() -> Result {
+    let mut list = Vec::new();
+    list.try_reserve_exact(usize::from(SLOT_COUNT))?;
+    list.resize(usize::from(SLOT_COUNT), None);
+    PEERS.set(Peers(Mutex::new(lock_class!(c"holon-swap-peers"), list)?))?;
+    Ok(())
+}
+
+pub(super) fn unload(token: &Unloading) {
+    PEERS.clear(token);
+}
+
+pub(super) fn get() -> Result<&'static Peers> {
+    PEERS.get().ok_or(Errno::ENODEV)
+}
 
 impl Peers {
-    pub(super) fn new() -> Result<Self> {
-        let mut list = Vec::new();
-        list.try_reserve_exact(usize::from(SLOT_COUNT))?;
-        list.resize(usize::from(SLOT_COUNT), None);
-        Ok(Self(Mutex::new(lock_class!(c"holon-swap-peers"), list)?))
+    /// Runs `change` on a slot's record with the table locked.
+    pub(super) fn update<R>(&self, slot: Slot, change: impl FnOnce(&mut Record) -> R) -> R {
+        change(&mut self.0.lock()[slot.index()])
     }
 
-    /// A session began.
-    pub(super) fn up(&self, peer: Peer) {
-        let mut list = self.0.lock();
-        let place = &mut list[peer.slot.index()];
-        if let Some((known, state)) = *place {
-            if known == peer && state.is_over() {
-                log::warn!(
-                    "slot {} is back after being declared dead: reload holon.ko there to share \
-                     memory with it again",
-                    peer.slot
-                );
-                return;
-            }
-            if known != peer && !state.is_over() {
-                tell_dead(known);
-            }
-        }
-        *place = Some((peer, State::Up));
-        holder::peer_up(peer);
-        owner::peer_up(peer);
-    }
-
-    /// A session ended, for now.
-    pub(super) fn silent(&self, peer: Peer) {
-        let mut list = self.0.lock();
-        let place = &mut list[peer.slot.index()];
-        if *place == Some((peer, State::Up)) {
-            *place = Some((peer, State::Silent));
-            holder::peer_silent(peer);
-            owner::peer_silent(peer);
-        }
-    }
-
-    /// It is certain that a peer is no more.
-    pub(super) fn dead(&self, peer: Peer) {
-        self.end(peer, State::Dead);
-    }
-
-    /// A peer will never be listened to again. False if it was over before, or is not known.
-    pub(super) fn give_up(&self, peer: Peer) -> bool {
-        self.end(peer, State::GivenUp)
-    }
-
-    fn end(&self, peer: Peer, how: State) -> bool {
-        let mut list = self.0.lock();
-        let place = &mut list[peer.slot.index()];
-        let is_known = place.is_some_and(|(known, state)| known == peer && !state.is_over());
-        if is_known {
-            *place = Some((peer, how));
-            tell_dead(peer);
-        }
-        is_known
-    }
-
-    /// Whether this incarnation of a node is over for good.
+    /// Whether `peer` is the latest incarnation of its node, and is dead.
     pub(super) fn is_dead(&self, peer: Peer) -> bool {
-        let state = self.0.lock()[peer.slot.index()];
-        state.is_some_and(|(known, state)| known == peer && state.is_over())
+        let record = self.0.lock()[peer.slot.index()];
+        record.is_some_and(|(known, state)| known == peer && state.is_dead())
     }
 
-    /// The last incarnation of a node, if that was given up.
-    pub(super) fn given_up(&self, slot: Slot) -> Option<Peer> {
+    /// The latest incarnation of a node, if it was declared dead.
+    pub(super) fn declared_dead(&self, slot: Slot) -> Option<Peer> {
         self.0.lock()[slot.index()]
-            .filter(|(_, state)| *state == State::GivenUp)
+            .filter(|(_, state)| *state == State::DeclaredDead)
             .map(|(peer, _)| peer)
     }
 
-    /// Whether anybody is reached.
     pub(super) fn any_up(&self) -> bool {
         self.0.lock().iter().flatten().any(|(_, state)| *state == State::Up)
     }
 
-    /// Shows those that are reached to `begin`, in whose time no fact is told to anybody.
-    pub(super) fn each_up<R>(&self, begin: impl FnOnce(&mut dyn Iterator<Item = Peer>) -> R) -> R {
+    /// Passes the reachable peers to `init` with the table locked, so that a state machine which
+    /// `init` publishes cannot miss a transition.
+    pub(super) fn with_up<R>(&self, init: impl FnOnce(&mut dyn Iterator<Item = Peer>) -> R) -> R {
         let list = self.0.lock();
         let mut up = list.iter().flatten().filter(|(_, state)| *state == State::Up).map(|it| it.0);
-        begin(&mut up)
+        init(&mut up)
     }
-}
-
-fn tell_dead(peer: Peer) {
-    holder::peer_dead(peer);
-    owner::peer_dead(peer);
 }

@@ -16,7 +16,7 @@ use vm_remote::{
 };
 use zerocopy::{FromZeros, Immutable, IntoBytes};
 
-use super::{holder, owner, subsystem};
+use super::{holder, owner, peers};
 use crate::base::ioctl::{must_be_zero, take, OpenFile};
 
 /// Entries that are looked at before others get at the machine.
@@ -87,7 +87,7 @@ fn peer(slot: Slot) -> Option<uapi::MemPeer> {
     let (lent_held, lent_limit) = holder::of(slot);
     let holder = owner::peek(|owner, _| owner.holder(slot).copied()).flatten();
     let link = holder.map_or(Link::Dead, |holder| holder.link());
-    let given_up = subsystem::get().ok().and_then(|swap| swap.peers.given_up(slot));
+    let given_up = peers::get().ok().and_then(|peers| peers.declared_dead(slot));
     if link == Link::Dead && lent_limit == 0 && given_up.is_none() {
         return None;
     }

@@ -1,26 +1,16 @@
 //! The area's record and state, and whom a message is for.
 
-use kapi::{lock_class, module::Unloading, sysctl::Table, Errno, Global, Mutex, Result};
+use kapi::{lock_class, module::Unloading, sysctl::Table, Global, Mutex, Result};
 use netproto::{msg::rswap::SwapGet, piece::Piece, Class, Incarnation, Kind, Message, Slot};
 use vm_remote::rswap::Peer;
 
-use super::{holder, ioctl, owner, peers::Peers, stats, sysctls};
+use super::{holder, ioctl, membership, owner, peers, stats, sysctls};
 use crate::{
     base::subsystem::Subsystem,
     net::{self, Content, Down, Why},
 };
 
-/// The area's state.
-pub(super) struct Swap {
-    pub(super) peers: Peers,
-    table: Mutex<Option<Table>>,
-}
-
-static SWAP: Global<Swap> = Global::new();
-
-pub(super) fn get() -> Result<&'static Swap> {
-    SWAP.get().ok_or(Errno::ENODEV)
-}
+static SYSCTLS: Global<Mutex<Option<Table>>> = Global::new();
 
 /// The area's record.
 pub(crate) static SUBSYSTEM: Subsystem = Subsystem {
@@ -38,23 +28,22 @@ pub(crate) static SUBSYSTEM: Subsystem = Subsystem {
 };
 
 fn load() -> Result {
-    let swap = SWAP.set(Swap {
-        peers: Peers::new()?,
-        table: Mutex::new(lock_class!(c"holon-swap-table"), None)?,
-    })?;
+    peers::load()?;
+    let table = SYSCTLS.set(Mutex::new(lock_class!(c"holon-swap-table"), None)?)?;
     holder::load()?;
     owner::load()?;
-    *swap.table.lock() = Some(sysctls::table()?);
+    *table.lock() = Some(sysctls::table()?);
     Ok(())
 }
 
 fn unload(token: &Unloading) {
-    if let Some(swap) = SWAP.get() {
-        drop(swap.table.lock().take());
+    if let Some(table) = SYSCTLS.get() {
+        drop(table.lock().take());
     }
     owner::unload(token);
     holder::unload(token);
-    SWAP.clear(token);
+    SYSCTLS.clear(token);
+    peers::unload(token);
 }
 
 /// Pages held here, and pages of ours that are swapped out.
@@ -104,19 +93,19 @@ pub(crate) fn swap_piece(
 }
 
 fn peer_up(slot: Slot) {
-    if let (Ok(swap), Some(peer)) = (get(), sender(slot)) {
-        swap.peers.up(peer);
+    if let (Ok(peers), Some(peer)) = (peers::get(), sender(slot)) {
+        membership::peer_up(peers, peer);
     }
 }
 
 /// Silence and a reset say only that the peer can't be reached now: what it has stays counted. A
 /// peer that says goodbye or has a new incarnation is no more.
 fn peer_down(slot: Slot, down: Down) {
-    let Ok(swap) = get() else { return };
+    let Ok(peers) = peers::get() else { return };
     let peer = Peer { slot, incarnation: down.incarnation };
     match down.why {
-        Why::Silence | Why::PeerReset | Why::Violation => swap.peers.silent(peer),
-        Why::Left | Why::Restarted => swap.peers.dead(peer),
+        Why::Silence | Why::PeerReset | Why::Violation => membership::peer_silent(peers, peer),
+        Why::Left | Why::Restarted => membership::peer_dead(peers, peer),
     }
 }
 

@@ -78,7 +78,7 @@ pub(super) fn load() {
 }
 
 /// Adds the entries to the area's table.
-pub(in crate::rswap) fn entries(entries: &mut Vec<Entry>) -> Result {
+pub(crate) fn entries(entries: &mut Vec<Entry>) -> Result {
     entries.try_reserve(MACHINE.len() + ALL.len() + 4)?;
     entries.extend(MACHINE.iter().chain(ALL.iter().copied()).map(Counter::entry));
     let knobs = [

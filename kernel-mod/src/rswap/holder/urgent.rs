@@ -13,7 +13,7 @@ use vm_remote::rswap::Peer;
 use super::{HolderDriver, DRIVER};
 use crate::{
     net::{self, Answer},
-    rswap::{stats, subsystem},
+    rswap::{peers, stats},
 };
 
 /// Requests that wait. What is dropped is asked for again.
@@ -53,7 +53,7 @@ impl Asked {
 }
 
 /// A page is wanted. In softirq context.
-pub(in crate::rswap) fn asked(from: Peer, get: SwapGet) {
+pub(crate) fn asked(from: Peer, get: SwapGet) {
     if let Some(driver) = DRIVER.get() {
         driver.asked.push(from, get);
     }
@@ -102,5 +102,5 @@ fn answer(driver: &HolderDriver, from: Peer, get: &SwapGet, scratch: &mut Scratc
 
 /// Whether what an owner had here is no more, and never will be.
 fn is_dead(peer: Peer) -> bool {
-    subsystem::get().is_ok_and(|swap| swap.peers.is_dead(peer))
+    peers::get().is_ok_and(|peers| peers.is_dead(peer))
 }

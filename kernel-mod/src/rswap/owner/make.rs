@@ -25,7 +25,7 @@ use super::{
     state::{Batch, OwnerDriver, Repair, State, Store, PAGES},
     sysctls, thread, Base, DRIVER,
 };
-use crate::{net, rswap::subsystem};
+use crate::{net, rswap::peers};
 
 /// Batches under way.
 pub(super) const OPS: u16 = 128;
@@ -72,9 +72,8 @@ pub(super) fn make(base: &'static Base) -> Result<&'static OwnerDriver> {
     .map_err(|_| Errno::ENOMEM)?;
     let driver = parts(owner, entries)?;
     let back = BringBack::new()?;
-    let swap = subsystem::get()?;
     // What comes from here on is told to it; what was before it is told now, in the same order.
-    let driver = swap.peers.each_up(|peers| -> Result<&'static OwnerDriver> {
+    let driver = peers::get()?.with_up(|peers| -> Result<&'static OwnerDriver> {
         let driver = DRIVER.set(driver)?;
         for peer in peers {
             driver.with(|owner, now| {

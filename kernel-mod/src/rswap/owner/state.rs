@@ -100,7 +100,7 @@ pub(super) fn tag_of(pid: u32, share: Place) -> u64 {
 }
 
 /// The process of a tag.
-pub(in crate::rswap) fn pid_of(tag: u64) -> u32 {
+pub(crate) fn pid_of(tag: u64) -> u32 {
     tag as u32
 }
 

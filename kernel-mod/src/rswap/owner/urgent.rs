@@ -25,7 +25,7 @@ pub(super) fn ask(to: Peer, get: &SwapGet) {
 }
 
 /// A part of a page came, or word of it. In softirq context.
-pub(in crate::rswap) fn piece_came(from: Peer, piece: &Piece, content: &Content<'_>) {
+pub(crate) fn piece_came(from: Peer, piece: &Piece, content: &Content<'_>) {
     let Subject::Swapped { entry, generation, status } = piece.subject else { return };
     let Some(driver) = driver() else { return };
     let item = Item { position: 0, status, entry, seal: piece.seal, generation };
