@@ -64,7 +64,7 @@ pub enum Peeked {
 
 /// What is in a part of an address space.
 pub struct Present {
-    raw: raw::kpi_present,
+    raw: raw::kpi_page_bitmap,
 }
 
 impl Present {
@@ -124,8 +124,8 @@ impl InsertBatch {
     }
 
     /// Of the last batch: the pool's frame that is in place of each page, or 0.
-    pub fn frames(&self, looked_at: u64) -> &[u64] {
-        let len = usize::try_from(looked_at).map_or(BATCH_MAX, |len| len.min(BATCH_MAX));
+    pub fn frames(&self, scanned: u64) -> &[u64] {
+        let len = usize::try_from(scanned).map_or(BATCH_MAX, |len| len.min(BATCH_MAX));
         self.frames.get(..len).unwrap_or_default()
     }
 }
@@ -178,7 +178,7 @@ impl Mm {
         start: u64,
         pages: u64,
         tag: u64,
-        how: How,
+        mode: How,
     ) -> Result<Inserted> {
         batch.checked_len(pages)?;
         let mut insert = raw::kpi_insert {
@@ -186,17 +186,17 @@ impl Mm {
             start,
             pages,
             tag_first: tag,
-            replace: u32::from(how == How::Replace),
-            huge: u32::from(how == How::Huge),
-            dry: 0,
+            replace: u32::from(mode == How::Replace),
+            huge: u32::from(mode == How::Huge),
+            pool_empty: 0,
             src: batch.src.as_mut_ptr(),
             dst: batch.dst.as_mut_ptr(),
             pfn: batch.frames.as_mut_ptr(),
-            taken: 0,
+            allocated: 0,
         };
         // SAFETY: a live address space; the arrays have at least `pages` entries.
-        let looked_at = Errno::check_len(unsafe { raw::kpi_mm_insert(&raw mut insert) })? as u64;
-        Ok(Inserted { looked_at, taken: insert.taken, dry: insert.dry != 0 })
+        let scanned = Errno::check_len(unsafe { raw::kpi_mm_insert(&raw mut insert) })? as u64;
+        Ok(Inserted { looked_at: scanned, taken: insert.allocated, dry: insert.pool_empty != 0 })
     }
 
     /// Whether huge pages may be inserted. Only its own process can make that so.
@@ -216,48 +216,48 @@ impl Mm {
         &self,
         start: u64,
         pages: u64,
-        mut each: impl FnMut(u64, Peeked),
+        mut visit: impl FnMut(u64, Peeked),
     ) -> Result {
         let mut found = [core::ptr::null_mut(); N];
-        let mut what = [0; N];
+        let mut kind = [0; N];
         if usize::try_from(pages).map_or(true, |pages| pages > N) {
             return Err(Errno::EINVAL);
         }
         // SAFETY: a live address space; the arrays have `pages` entries at least.
         Errno::check(unsafe {
-            raw::kpi_mm_peek(self.raw.as_ptr(), start, pages, found.as_mut_ptr(), what.as_mut_ptr())
+            raw::kpi_mm_peek(self.raw.as_ptr(), start, pages, found.as_mut_ptr(), kind.as_mut_ptr())
         })?;
-        for ((offset, page), what) in (0..pages).zip(found).zip(what) {
-            let what = u32::from(what);
-            let is_stable = what == raw::KPI_PEEK_STABLE;
-            let peeked = match what {
+        for ((offset, page), kind) in (0..pages).zip(found).zip(kind) {
+            let kind = u32::from(kind);
+            let is_stable = kind == raw::KPI_PEEK_STABLE;
+            let peeked = match kind {
                 raw::KPI_PEEK_DATA | raw::KPI_PEEK_STABLE => {
                     // SAFETY: with these the reference is ours now, and the shim vouches for STILL.
                     let page = unsafe { PeekedPage::from_raw(page, is_stable) };
                     page.map_or(Peeked::Gone, Peeked::Data)
                 }
                 raw::KPI_PEEK_ZERO => Peeked::Zero,
-                raw::KPI_PEEK_LATER => Peeked::Later,
+                raw::KPI_PEEK_PENDING => Peeked::Later,
                 _ => Peeked::Gone,
             };
-            each(offset, peeked);
+            visit(offset, peeked);
         }
         Ok(())
     }
 
     /// The first mapping that ends above `addr`.
     pub fn area(&self, addr: u64) -> Result<Option<Area>> {
-        let mut area = raw::kpi_area { start: 0, end: 0, anon: 0, cow: 0, special: 0, pad: 0 };
+        let mut vma = raw::kpi_vma_range { start: 0, end: 0, anon: 0, cow: 0, special: 0, pad: 0 };
         // SAFETY: a live address space; writes one such structure.
-        let rc = unsafe { raw::kpi_mm_area(self.raw.as_ptr(), addr, &raw mut area) };
+        let rc = unsafe { raw::kpi_mm_find_vma(self.raw.as_ptr(), addr, &raw mut vma) };
         let found = Errno::check(rc)?;
-        let kind = match (area.special, area.anon, area.cow) {
+        let kind = match (vma.special, vma.anon, vma.cow) {
             (0, 0, 0) => AreaKind::Clean,
             (0, 0, _) => AreaKind::Written,
             (0, _, _) => AreaKind::Anon,
             (_, _, _) => AreaKind::Special,
         };
-        Ok((found != 0).then(|| Area { start: area.start, end: area.end, kind }))
+        Ok((found != 0).then(|| Area { start: vma.start, end: vma.end, kind }))
     }
 
     /// Runs of pages within `[start, end)` that have page tables, into `out`: their number, and
@@ -281,9 +281,9 @@ impl Mm {
     /// What `pages` pages from `start` on are.
     pub fn present(&self, start: u64, pages: u64) -> Result<Present> {
         batch_len(pages)?;
-        let mut raw = raw::kpi_present { bits: [0; BATCH_MAX / 64], huge: 0 };
+        let mut raw = raw::kpi_page_bitmap { bits: [0; BATCH_MAX / 64], huge: 0 };
         // SAFETY: a live address space; writes one such structure.
-        let rc = unsafe { raw::kpi_mm_present(self.raw.as_ptr(), start, pages, &raw mut raw) };
+        let rc = unsafe { raw::kpi_mm_anon_pages(self.raw.as_ptr(), start, pages, &raw mut raw) };
         Errno::check(rc)?;
         Ok(Present { raw })
     }
@@ -291,7 +291,7 @@ impl Mm {
     /// Which of `pages` pages from `start` on map the page cache.
     pub fn file_pages(&self, start: u64, pages: u64) -> Result<Present> {
         batch_len(pages)?;
-        let mut raw = raw::kpi_present { bits: [0; BATCH_MAX / 64], huge: 0 };
+        let mut raw = raw::kpi_page_bitmap { bits: [0; BATCH_MAX / 64], huge: 0 };
         // SAFETY: a live address space; writes one such structure.
         let rc = unsafe { raw::kpi_mm_file_pages(self.raw.as_ptr(), start, pages, &raw mut raw) };
         Errno::check(rc).map(|_| Present { raw })

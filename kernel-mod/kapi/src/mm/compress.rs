@@ -16,7 +16,7 @@ pub struct Packer {
 impl Packer {
     /// With all the memory that it needs.
     pub fn new() -> Result<Self> {
-        let words = (raw::KPI_PACK_WORK_LEN as usize).div_ceil(size_of::<u64>());
+        let words = (raw::KPI_LZ4_WORKSPACE_LEN as usize).div_ceil(size_of::<u64>());
         let mut work = Vec::new();
         work.try_reserve_exact(words)?;
         work.resize(words, 0);
@@ -29,19 +29,20 @@ impl Packer {
         let work = self.work.as_mut_ptr().cast();
         // SAFETY: a page is readable, `out` is writable for its length, and the room for the work
         // has what the header asks for.
-        let len = unsafe { raw::kpi_page_pack(page.as_ptr(), out.as_mut_ptr(), PACKED_MAX, work) };
+        let len =
+            unsafe { raw::kpi_page_compress(page.as_ptr(), out.as_mut_ptr(), PACKED_MAX, work) };
         (1..=PACKED_MAX).contains(&len).then_some(len)
     }
 }
 
 /// Makes a page of what [`Packer::pack`] made of it. Whatever the bytes are, nothing else is
 /// written; false if they are not what a page was packed to.
-pub fn unpack(packed: &[u8], page: &mut [u8; PAGE_LEN]) -> bool {
+pub fn unpack(compressed: &[u8], page: &mut [u8; PAGE_LEN]) -> bool {
     // A length that can't be a packed page's is not the kernel's to see.
-    if packed.len() > PACKED_MAX {
+    if compressed.len() > PACKED_MAX {
         return false;
     }
     // SAFETY: so many bytes are readable, a page is writable, and LZ4's safe decoder leaves the
     // bounds of neither.
-    unsafe { raw::kpi_page_unpack(packed.as_ptr(), packed.len(), page.as_mut_ptr()) }
+    unsafe { raw::kpi_page_decompress(compressed.as_ptr(), compressed.len(), page.as_mut_ptr()) }
 }

@@ -22,7 +22,7 @@ pub const SWAP_MAX: usize = raw::KPI_SWAP_MAX as usize;
 pub type Region = raw::kpi_region;
 
 /// A region without pages.
-pub const NO_REGION: Region = Region { start: 0, here: [0; 8], touched: [0; 8] };
+pub const NO_REGION: Region = Region { start: 0, evictable: [0; 8], accessed: [0; 8] };
 
 /// An address space that may end meanwhile: only its name is kept.
 ///
@@ -50,8 +50,8 @@ impl MmName {
     /// The address space, unless it has ended.
     pub fn get(&self) -> Option<MmUse> {
         // SAFETY: by the invariant.
-        let got = unsafe { raw::kpi_mm_try_get(self.raw.as_ptr()) };
-        let mm = if got {
+        let is_alive = unsafe { raw::kpi_mm_try_get(self.raw.as_ptr()) };
+        let mm = if is_alive {
             // SAFETY: with `true` we have a user's reference.
             unsafe { Mm::from_raw(self.raw.as_ptr()) }
         } else {
@@ -95,7 +95,7 @@ impl core::ops::Deref for MmUse {
 impl Drop for MmUse {
     fn drop(&mut self) {
         // SAFETY: the user's reference of the value, which is never dropped itself, is given up.
-        unsafe { raw::kpi_mm_put_later(self.0.as_raw()) }
+        unsafe { raw::kpi_mm_put_async(self.0.as_raw()) }
     }
 }
 
@@ -103,7 +103,7 @@ impl Mm {
     /// The memory node of the page at an address, if it can be told now.
     pub fn node_at(&self, addr: u64) -> Option<u32> {
         // SAFETY: a live address space.
-        u32::try_from(unsafe { raw::kpi_mm_node(self.as_raw(), addr) }).ok()
+        u32::try_from(unsafe { raw::kpi_mm_page_nid(self.as_raw(), addr) }).ok()
     }
 
     /// Looks at the regions from `start` on that have pages, and forgets who was touched. How
@@ -112,7 +112,7 @@ impl Mm {
         let mut next = u64::MAX;
         // SAFETY: a live address space; `out` has that many entries.
         let count = Errno::check_len(unsafe {
-            raw::kpi_mm_regions(
+            raw::kpi_mm_scan_regions(
                 self.as_raw(),
                 start,
                 out.as_mut_ptr(),
@@ -129,7 +129,7 @@ impl Mm {
 /// # Invariants
 /// Each of `raw.copy` points to a page of `_contents` of its own.
 pub struct SwapBatch {
-    raw: Box<raw::kpi_swap>,
+    raw: Box<raw::kpi_evict>,
     _contents: Vec<u8>,
     nodes: [u32; SWAP_MAX],
 }
@@ -152,21 +152,21 @@ impl SwapBatch {
         let mut contents = zeroed_vec(SWAP_MAX * PAGE_LEN)?;
         let mut raw = Vec::new();
         raw.try_reserve_exact(1)?;
-        raw.push(raw::kpi_swap {
+        raw.push(raw::kpi_evict {
             mm: core::ptr::null_mut(),
             pages: 0,
             addr: [0; SWAP_MAX],
             copy: [core::ptr::null_mut(); SWAP_MAX],
             tag: [0; SWAP_MAX],
             drain: 0,
-            gone: 0,
+            evicted: 0,
             pfn: [0; SWAP_MAX],
             src: [0; SWAP_MAX],
             dst: [0; SWAP_MAX],
         });
-        let raw: Box<[raw::kpi_swap; 1]> =
+        let raw: Box<[raw::kpi_evict; 1]> =
             raw.into_boxed_slice().try_into().map_err(|_| Errno::EINVAL)?;
-        let raw = Box::into_raw(raw).cast::<raw::kpi_swap>();
+        let raw = Box::into_raw(raw).cast::<raw::kpi_evict>();
         // SAFETY: an array of one is laid out as its element.
         let mut raw = unsafe { Box::from_raw(raw) };
         for (copy, page) in raw.copy.iter_mut().zip(contents.chunks_exact_mut(PAGE_LEN)) {
@@ -187,10 +187,10 @@ impl SwapBatch {
 
     /// Adds a page; addresses must ascend. False if it does not fit.
     pub fn push(&mut self, addr: u64) -> bool {
-        let at = self.len();
-        let fits = at < SWAP_MAX && (at == 0 || self.raw.addr[at - 1] < addr);
+        let index = self.len();
+        let fits = index < SWAP_MAX && (index == 0 || self.raw.addr[index - 1] < addr);
         if fits {
-            (self.raw.addr[at], self.raw.tag[at]) = (addr, 0);
+            (self.raw.addr[index], self.raw.tag[index]) = (addr, 0);
             self.raw.pages += 1;
         }
         fits
@@ -244,19 +244,24 @@ impl SwapBatch {
     /// since. With `drain` those go as well that each processor has to let go of first, while who
     /// touches others of the batch waits. Before anybody can see it `note` is told which; it must
     /// not sleep for long. `EAGAIN` as above: nothing has gone, and `note` was not called.
-    pub fn take_away(&mut self, mm: &Mm, drain: bool, note: impl FnOnce(Gone<'_>)) -> Result<u32> {
+    pub fn take_away(
+        &mut self,
+        mm: &Mm,
+        drain: bool,
+        on_evicted: impl FnOnce(Gone<'_>),
+    ) -> Result<u32> {
         self.raw.mm = mm.as_raw();
         self.raw.drain = u32::from(drain);
         // SAFETY: as for `copy_out`.
-        Errno::check(unsafe { raw::kpi_mm_swap_begin(&raw mut *self.raw) })?;
-        for (at, node) in self.nodes.iter_mut().enumerate().take(self.raw.pages as usize) {
+        Errno::check(unsafe { raw::kpi_mm_evict_begin(&raw mut *self.raw) })?;
+        for (index, node) in self.nodes.iter_mut().enumerate().take(self.raw.pages as usize) {
             // SAFETY: begun above, and not ended.
-            *node = unsafe { raw::kpi_swap_node(&raw const *self.raw, at as u64) };
+            *node = unsafe { raw::kpi_evict_nid(&raw const *self.raw, index as u64) };
         }
-        note(Gone { mask: self.raw.gone, frames: &self.raw.pfn });
+        on_evicted(Gone { mask: self.raw.evicted, frames: &self.raw.pfn });
         // SAFETY: begun above.
-        unsafe { raw::kpi_mm_swap_end(&raw mut *self.raw) };
-        Ok(self.raw.gone)
+        unsafe { raw::kpi_mm_evict_end(&raw mut *self.raw) };
+        Ok(self.raw.evicted)
     }
 }
 
@@ -295,22 +300,22 @@ const NO_PROCESS: raw::kpi_process =
 
 impl Processes {
     /// For `most` processes.
-    pub fn new(most: usize) -> Result<Self> {
-        let mut room = Vec::new();
-        room.try_reserve_exact(most)?;
-        room.resize(most, NO_PROCESS);
-        Ok(Self(room))
+    pub fn new(capacity: usize) -> Result<Self> {
+        let mut entries = Vec::new();
+        entries.try_reserve_exact(capacity)?;
+        entries.resize(capacity, NO_PROCESS);
+        Ok(Self(entries))
     }
 
     /// Gives each to `take`, but for the kernel's, inits, and those that must not be killed for
     /// memory; as many as there is room for. Allocates nothing.
-    pub fn each(&mut self, mut take: impl FnMut(Process)) -> Result {
-        let most = self.0.len() as u64;
+    pub fn each(&mut self, mut visit: impl FnMut(Process)) -> Result {
+        let capacity = self.0.len() as u64;
         // SAFETY: there are that many entries.
-        let count = Errno::check_len(unsafe { raw::kpi_processes(self.0.as_mut_ptr(), most) })?;
+        let count = Errno::check_len(unsafe { raw::kpi_processes(self.0.as_mut_ptr(), capacity) })?;
         for process in self.0.iter_mut().take(count) {
             if let Some(process) = Process::adopt(core::mem::replace(process, NO_PROCESS)) {
-                take(process);
+                visit(process);
             }
         }
         Ok(())
@@ -328,17 +333,17 @@ pub struct OutOfMemory(());
 
 impl OutOfMemory {
     /// Begins; once in the module's life.
-    pub fn begin(call: LastCall) -> Result<Self> {
-        LAST_CALL.set(call)?;
+    pub fn begin(handler: LastCall) -> Result<Self> {
+        LAST_CALL.set(handler)?;
         // SAFETY: ended when this is dropped.
-        Errno::check(unsafe { raw::kpi_oom_begin() }).map(|_| Self(()))
+        Errno::check(unsafe { raw::kpi_oom_register() }).map(|_| Self(()))
     }
 
     /// Forgets whom to call.
     pub fn clear(token: &Unloading) {
         LAST_CALL.clear(token);
         // SAFETY: no condition on the caller.
-        unsafe { raw::kpi_oom_forget_pins() }
+        unsafe { raw::kpi_oom_clear_pins() }
     }
 
     /// Whether a process has exited during an [`MmUse`], and its memory is yet to be freed.
@@ -351,11 +356,11 @@ impl OutOfMemory {
 impl Drop for OutOfMemory {
     fn drop(&mut self) {
         // SAFETY: begun; waits until nobody calls.
-        unsafe { raw::kpi_oom_end() }
+        unsafe { raw::kpi_oom_unregister() }
     }
 }
 
 #[no_mangle]
 extern "C" fn kapi_mm_oom() -> u64 {
-    LAST_CALL.get().map_or(0, |call| call())
+    LAST_CALL.get().map_or(0, |handler| handler())
 }

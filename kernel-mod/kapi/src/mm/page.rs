@@ -41,13 +41,13 @@ impl Page {
     /// A page that can be done without: `ENOMEM` before others are pressed hard.
     pub fn spare() -> Result<Self> {
         // SAFETY: no condition on the caller.
-        Self::got(|| unsafe { raw::kpi_page_alloc_spare() }).ok_or(Errno::ENOMEM)
+        Self::got(|| unsafe { raw::kpi_page_alloc_noretry() }).ok_or(Errno::ENOMEM)
     }
 
     /// A page, but only if there is one at once.
     pub fn new_easily() -> Option<Self> {
         // SAFETY: no condition on the caller.
-        Self::got(|| unsafe { raw::kpi_page_alloc_easily() })
+        Self::got(|| unsafe { raw::kpi_page_alloc_nowait() })
     }
 
     /// What `alloc` gives: null, or a page with a reference that nobody else uses.
@@ -120,8 +120,9 @@ impl HugePage {
     pub fn parts(&mut self) -> impl Iterator<Item = Page> + '_ {
         let pages = if core::mem::replace(&mut self.given, true) { 0 } else { BATCH_MAX as u64 };
         // SAFETY: by the invariant it has so many pages, and each is given once.
-        let part = |at| NonNull::new(unsafe { raw::kpi_page_part(self.raw.as_ptr(), at) });
-        (0..pages).filter_map(part).map(|raw| Page { raw })
+        let subpage =
+            |index| NonNull::new(unsafe { raw::kpi_page_get_subpage(self.raw.as_ptr(), index) });
+        (0..pages).filter_map(subpage).map(|raw| Page { raw })
     }
 }
 
@@ -197,9 +198,9 @@ pub enum FrameKind {
 /// What a frame of the pool seems to be the first of now.
 pub fn frame_kind(frame: u64) -> FrameKind {
     // SAFETY: the frame is checked.
-    match unsafe { raw::kpi_frame_huge(frame) } {
+    match unsafe { raw::kpi_frame_kind(frame) } {
         raw::KPI_FRAME_HUGE => FrameKind::Huge,
-        raw::KPI_FRAME_PARTS => FrameKind::Parts,
+        raw::KPI_FRAME_PTE_MAPPED => FrameKind::Parts,
         _ => FrameKind::Single,
     }
 }
@@ -225,12 +226,12 @@ impl BackBatch {
         pages: &mut [Option<Page>],
     ) -> Result<usize> {
         let count = frames.len();
-        let whole =
+        let is_complete =
             tags.len() == count && pages.len() == count && pages.iter().all(Option::is_some);
-        if count > BATCH_MAX || !whole {
+        if count > BATCH_MAX || !is_complete {
             return Err(Errno::EINVAL);
         }
-        let mut back = raw::kpi_bring_back {
+        let mut args = raw::kpi_swap_in {
             pages: count as u64,
             pfn: frames.as_ptr(),
             tag: tags.as_ptr(),
@@ -241,12 +242,12 @@ impl BackBatch {
         };
         // SAFETY: all arrays have `pages` entries at least, and all pages are there; a reference
         // that is used up is replaced by null, which is None.
-        Errno::check_len(unsafe { raw::kpi_mm_bring_back(&raw mut back) })
+        Errno::check_len(unsafe { raw::kpi_mm_swap_in(&raw mut args) })
     }
 
-    fn huge(&mut self, frame: u64, tag: u64, page: *mut raw::page) -> raw::kpi_huge {
+    fn huge(&mut self, frame: u64, tag: u64, page: *mut raw::page) -> raw::kpi_huge_args {
         let (src, dst) = (self.src.as_mut_ptr(), self.dst.as_mut_ptr());
-        raw::kpi_huge { pfn: frame, tag, page, src, dst }
+        raw::kpi_huge_args { pfn: frame, tag, page, src, dst }
     }
 
     /// Puts a filled huge page, all of whose parts were given up, where the one of `frame` is, if
@@ -258,16 +259,16 @@ impl BackBatch {
         page: HugePage,
     ) -> core::result::Result<(), HugePage> {
         let page = core::mem::ManuallyDrop::new(page);
-        let mut back = self.huge(frame, tag, page.raw.as_ptr());
+        let mut args = self.huge(frame, tag, page.raw.as_ptr());
         // SAFETY: the frame is checked; the arrays have BATCH_MAX entries; that nobody has a part
         // of the page is checked by its references.
-        let moved = unsafe { raw::kpi_mm_bring_back_huge(&raw mut back) };
-        if moved == 1 {
+        let rc = unsafe { raw::kpi_mm_swap_in_huge(&raw mut args) };
+        if rc == 1 {
             return Ok(()); // the reference was used up
         }
         let mut page = core::mem::ManuallyDrop::into_inner(page);
         // Only then there might be parts still.
-        page.given = moved == 2;
+        page.given = rc == 2;
         Err(page)
     }
 

@@ -70,20 +70,20 @@ impl<'a> PageFault<'a> {
 
     /// Whether the task may wait for the page. If not, `EAGAIN` has it try again later.
     pub fn may_wait(&self) -> bool {
-        self.raw.hurried == 0
+        self.raw.nowait == 0
     }
 
     /// Whether the task ends: it must not wait for memory, perhaps for its own.
     pub fn is_ending(&self) -> bool {
         // SAFETY: no condition on the caller.
-        unsafe { raw::kpi_fault_ends() }
+        unsafe { raw::kpi_fault_is_dying() }
     }
 
     /// A page for the content, near to where the mapping wants it. At the access's first try only
     /// if there is one at once.
     pub fn page(&self) -> Option<Page> {
         // SAFETY: by the invariant the mapping is there.
-        Page::got(|| unsafe { raw::kpi_fault_page(self.raw()) })
+        Page::got(|| unsafe { raw::kpi_fault_alloc_page(self.raw()) })
     }
 
     /// Has a filled page take the place of the pool's.
@@ -91,13 +91,13 @@ impl<'a> PageFault<'a> {
         let raw = page.into_raw();
         // SAFETY: by the invariant both locks are held; a filled page of ours, whose reference is
         // used up only if it is in place.
-        let put = unsafe { raw::kpi_fault_put(self.raw(), raw) } as u32;
-        if put == raw::KPI_PUT_DONE {
+        let result = unsafe { raw::kpi_fault_install(self.raw(), raw) } as u32;
+        if result == raw::KPI_INSTALL_DONE {
             return Put::Done;
         }
         // SAFETY: from `into_raw`, and not used up.
         match unsafe { Page::from_raw(raw) } {
-            Some(page) if put == raw::KPI_PUT_HELD => Put::Held(page),
+            Some(page) if result == raw::KPI_INSTALL_BUSY => Put::Held(page),
             Some(page) => Put::Gone(page),
             None => Put::Done,
         }
@@ -107,7 +107,7 @@ impl<'a> PageFault<'a> {
     /// space's only where the access can be tried again with a new one.
     pub fn let_go(self) -> Apart {
         // SAFETY: by the invariant both locks are held, and nobody uses this value again.
-        unsafe { raw::kpi_fault_let_go(self.raw) }
+        unsafe { raw::kpi_fault_unlock(self.raw) }
         Apart(())
     }
 
@@ -124,39 +124,39 @@ impl<'a> PageFault<'a> {
     /// Which pages of this address space are here, and which of these were touched since they were
     /// put in: a bit each.
     pub fn touched(&self, addresses: &[u64]) -> (u32, u32) {
-        let (mut here, mut touched) = (0, 0);
+        let (mut present, mut accessed) = (0, 0);
         let count = addresses.len().min(AROUND_MAX) as u64;
         // SAFETY: as above.
         unsafe {
-            raw::kpi_fault_touched(
+            raw::kpi_fault_accessed(
                 self.raw(),
                 addresses.as_ptr(),
                 count,
-                &raw mut here,
-                &raw mut touched,
+                &raw mut present,
+                &raw mut accessed,
             );
         }
-        (here, touched)
+        (present, accessed)
     }
 
     /// Puts pages in where the pool's are. Gives how many; the others are left in `around`.
     pub fn place(&self, around: &mut FaultAround) -> Result<usize> {
         // SAFETY: by the invariant of `FaultAround` each entry is a filled page with our reference;
         // where it is used up it is replaced by null, which `FaultAround` heeds.
-        Errno::check_len(unsafe { raw::kpi_fault_place(self.raw(), &raw mut around.raw) })
+        Errno::check_len(unsafe { raw::kpi_fault_install_around(self.raw(), &raw mut around.raw) })
     }
 }
 
 /// Sleeps for a moment, but for who is to die: there is no memory now.
 pub fn pause() {
     // SAFETY: no condition on the caller but to be allowed to sleep.
-    unsafe { raw::kpi_fault_pause() }
+    unsafe { raw::kpi_fault_sleep_tick() }
 }
 
 /// Sleeps for some microseconds: others who have waited for the page are to let go of it.
 pub fn give_way() {
     // SAFETY: as above.
-    unsafe { raw::kpi_fault_give_way() }
+    unsafe { raw::kpi_fault_backoff() }
 }
 
 /// Fault-around: pages that are put in beside one that was faulted on.
@@ -165,7 +165,7 @@ pub fn give_way() {
 /// Each of the first `raw.pages` pages is null, or a page that we have the reference of a [`Page`]
 /// to. There are at most [`AROUND_MAX`].
 pub struct FaultAround {
-    raw: raw::kpi_place,
+    raw: raw::kpi_fault_around,
 }
 
 impl Default for FaultAround {
@@ -177,25 +177,25 @@ impl Default for FaultAround {
 impl FaultAround {
     /// None.
     pub fn new() -> Self {
-        Self { raw: raw::kpi_place::default() }
+        Self { raw: raw::kpi_fault_around::default() }
     }
 
     /// Adds one; it comes back if there are too many, or one with a higher address.
     pub fn push(&mut self, address: u64, tag: u64, page: Page) -> Option<Page> {
-        let at = self.raw.pages as usize;
-        if at >= AROUND_MAX || self.addresses().last().is_some_and(|last| *last >= address) {
+        let index = self.raw.pages as usize;
+        if index >= AROUND_MAX || self.addresses().last().is_some_and(|last| *last >= address) {
             return Some(page);
         }
-        (self.raw.addr[at], self.raw.tag[at]) = (address, tag);
-        self.raw.page[at] = page.into_raw();
+        (self.raw.addr[index], self.raw.tag[index]) = (address, tag);
+        self.raw.page[index] = page.into_raw();
         self.raw.pages += 1;
         None
     }
 
     /// Takes one out again, by the order in which they were added; none if it was put in.
-    pub fn take(&mut self, at: usize) -> Option<Page> {
-        let places = self.raw.page.get_mut(..self.raw.pages as usize)?;
-        let raw = core::mem::replace(places.get_mut(at)?, core::ptr::null_mut());
+    pub fn take(&mut self, index: usize) -> Option<Page> {
+        let pages = self.raw.page.get_mut(..self.raw.pages as usize)?;
+        let raw = core::mem::replace(pages.get_mut(index)?, core::ptr::null_mut());
         // SAFETY: by the invariant.
         unsafe { Page::from_raw(raw) }
     }

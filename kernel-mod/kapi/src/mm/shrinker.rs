@@ -60,7 +60,7 @@ impl Shrinker {
 /// Whether the calling task may wait for programs' pages to go, and would get what they leave.
 pub fn may_make_room() -> bool {
     // SAFETY: no condition on the caller.
-    unsafe { raw::kpi_may_make_room() }
+    unsafe { raw::kpi_may_wait_for_eviction() }
 }
 
 /// Whether the calling task has got as many pages by now as it looks for at a time.
@@ -79,20 +79,20 @@ pub fn is_kswapd() -> bool {
 /// Pages that the calling task's control group may have at most: what is elsewhere counts as well.
 pub fn group_pages_max() -> u64 {
     // SAFETY: no condition on the caller.
-    unsafe { raw::kpi_group_pages_max() }
+    unsafe { raw::kpi_memcg_max_pages() }
 }
 
 /// The memory nodes that have hardly a page free: a bit each, those from 63 on sharing the last.
 /// All bits where there is only one.
 pub fn nodes_short() -> u64 {
     // SAFETY: no condition on the caller.
-    unsafe { raw::kpi_nodes_short() }
+    unsafe { raw::kpi_numa_low_nodes() }
 }
 
 /// The memory node that a page lies on.
 pub fn node_of(page: &Page) -> u32 {
     // SAFETY: memory of the kernel's own mapping, as all pages are.
-    unsafe { raw::kpi_node_of(page.bytes().as_ptr().cast()) }
+    unsafe { raw::kpi_virt_to_nid(page.bytes().as_ptr().cast()) }
 }
 
 impl Drop for Shrinker {

@@ -6,28 +6,28 @@
 
 #include "kpi.h"
 
-static_assert(KPI_PACK_WORK_LEN >= LZ4_MEM_COMPRESS);
+static_assert(KPI_LZ4_WORKSPACE_LEN >= LZ4_MEM_COMPRESS);
 
 /* Without both halves nothing is packed: only who packed a page makes it whole. */
 #if IS_REACHABLE(CONFIG_LZ4_COMPRESS) && IS_REACHABLE(CONFIG_LZ4_DECOMPRESS)
-size_t kpi_page_pack(const u8 *page, u8 *out, size_t len, void *work)
+size_t kpi_page_compress(const u8 *page, u8 *out, size_t len, void *workspace)
 {
-	int packed = LZ4_compress_default(page, out, PAGE_SIZE, len, work);
+	int compressed = LZ4_compress_default(page, out, PAGE_SIZE, len, workspace);
 
-	return packed > 0 ? packed : 0;
+	return compressed > 0 ? compressed : 0;
 }
 
-bool kpi_page_unpack(const u8 *packed, size_t len, u8 *page)
+bool kpi_page_decompress(const u8 *compressed, size_t len, u8 *page)
 {
-	return LZ4_decompress_safe(packed, page, len, PAGE_SIZE) == PAGE_SIZE;
+	return LZ4_decompress_safe(compressed, page, len, PAGE_SIZE) == PAGE_SIZE;
 }
 #else
-size_t kpi_page_pack(const u8 *page, u8 *out, size_t len, void *work)
+size_t kpi_page_compress(const u8 *page, u8 *out, size_t len, void *workspace)
 {
 	return 0;
 }
 
-bool kpi_page_unpack(const u8 *packed, size_t len, u8 *page)
+bool kpi_page_decompress(const u8 *compressed, size_t len, u8 *page)
 {
 	return false;
 }

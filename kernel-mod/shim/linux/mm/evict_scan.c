@@ -10,7 +10,7 @@
 #include "internal.h"
 
 /* Memory that is not the process's alone, or must be here. */
-#define STAYS (VM_SPECIAL | VM_SHARED | VM_LOCKED | VM_DROPPABLE)
+#define UNEVICTABLE_VM_FLAGS (VM_SPECIAL | VM_SHARED | VM_LOCKED | VM_DROPPABLE)
 
 /*
  * What is marked for merging stays too.  ksmd maps a merged page first and enters
@@ -18,26 +18,26 @@
  * between, the place is not found when it is to be mapped again, and whoever
  * touches it faults for ever.
  */
-bool holon_may_swap(struct vm_area_struct *vma)
+bool holon_vma_evictable(struct vm_area_struct *vma)
 {
 	return vma && vma_is_anonymous(vma) && !is_vm_hugetlb_page(vma) && !vma_is_dax(vma) &&
-	       !(vma->vm_flags & (STAYS | VM_MERGEABLE)) &&
+	       !(vma->vm_flags & (UNEVICTABLE_VM_FLAGS | VM_MERGEABLE)) &&
 	       !userfaultfd_armed(vma) && !mm_has_notifiers(vma->vm_mm);
 }
 
-static bool has_page(unsigned long start, unsigned long end, unsigned long addr)
+static bool range_overlaps_page(unsigned long start, unsigned long end, unsigned long addr)
 {
 	return start < end && addr >= (start & PAGE_MASK) && addr < PAGE_ALIGN(end);
 }
 
 /* Arguments and environment. */
-bool holon_stays(struct mm_struct *mm, unsigned long addr)
+bool holon_is_arg_page(struct mm_struct *mm, unsigned long addr)
 {
-	return has_page(READ_ONCE(mm->arg_start), READ_ONCE(mm->arg_end), addr) ||
-	       has_page(READ_ONCE(mm->env_start), READ_ONCE(mm->env_end), addr);
+	return range_overlaps_page(READ_ONCE(mm->arg_start), READ_ONCE(mm->arg_end), addr) ||
+	       range_overlaps_page(READ_ONCE(mm->env_start), READ_ONCE(mm->env_end), addr);
 }
 
-pmd_t *holon_pmd(struct mm_struct *mm, unsigned long addr)
+pmd_t *holon_find_pmd(struct mm_struct *mm, unsigned long addr)
 {
 	pgd_t *pgd = pgd_offset(mm, addr);
 	p4d_t *p4d;
@@ -85,25 +85,25 @@ void holon_pte_unlock(spinlock_t *ptl)
 }
 
 /* Pages that others use too, or that a device may write to, stay. */
-static bool holon_folio_may_swap(struct folio *folio)
+static bool scan_folio_evictable(struct folio *folio)
 {
 	return folio_test_anon(folio) && !folio_test_ksm(folio) &&
 	       !folio_is_zone_device(folio) && !folio_maybe_mapped_shared(folio) &&
 	       !folio_maybe_dma_pinned(folio);
 }
 
-struct page *holon_pte_page(pte_t pte)
+struct page *holon_evictable_page(pte_t pte)
 {
 	struct page *page;
 
 	if (!pte_present(pte) || pte_special(pte) || !pfn_valid(pte_pfn(pte)))
 		return NULL;
 	page = pte_page(pte);
-	return holon_folio_may_swap(page_folio(page)) ? page : NULL;
+	return scan_folio_evictable(page_folio(page)) ? page : NULL;
 }
 
 /* Reads and clears the accessed bit; the kernel's own ageing is told of it. */
-static bool touched(unsigned long *entry, struct folio *folio)
+static bool scan_clear_accessed(unsigned long *entry, struct folio *folio)
 {
 	if (!test_and_clear_bit(_PAGE_BIT_ACCESSED, entry))
 		return false;
@@ -111,28 +111,28 @@ static bool touched(unsigned long *entry, struct folio *folio)
 	return true;
 }
 
-static void region_huge(pmd_t *pmd, struct mm_struct *mm, unsigned long first,
-			unsigned long pages, struct kpi_region *out)
+static void scan_huge_pmd(pmd_t *pmd, struct mm_struct *mm, unsigned long first,
+			  unsigned long pages, struct kpi_region *out)
 {
 	spinlock_t *ptl = pmd_lock(mm, pmd);
 	struct folio *folio;
 
 	if (pmd_present(*pmd) && pmd_trans_huge(*pmd)) {
 		folio = page_folio(pmd_page(*pmd));
-		if (holon_folio_may_swap(folio)) {
-			bitmap_set((unsigned long *)out->here, first, pages);
-			if (touched((unsigned long *)pmd, folio))
-				bitmap_set((unsigned long *)out->touched, first, pages);
+		if (scan_folio_evictable(folio)) {
+			bitmap_set((unsigned long *)out->evictable, first, pages);
+			if (scan_clear_accessed((unsigned long *)pmd, folio))
+				bitmap_set((unsigned long *)out->accessed, first, pages);
 		}
 	}
 	spin_unlock(ptl);
 }
 
-static void region_part(struct mm_struct *mm, unsigned long addr, unsigned long end,
-			struct kpi_region *out)
+static void scan_pmd_range(struct mm_struct *mm, unsigned long addr, unsigned long end,
+			   struct kpi_region *out)
 {
-	unsigned long at = (addr & ~PMD_MASK) >> PAGE_SHIFT;
-	pmd_t *pmd = holon_pmd(mm, addr);
+	unsigned long bit = (addr & ~PMD_MASK) >> PAGE_SHIFT;
+	pmd_t *pmd = holon_find_pmd(mm, addr);
 	struct page *page;
 	spinlock_t *ptl;
 	pte_t *pte;
@@ -141,22 +141,22 @@ static void region_part(struct mm_struct *mm, unsigned long addr, unsigned long 
 		return;
 	pte = holon_pte_lock(mm, pmd, addr, &ptl);
 	if (!pte) {
-		region_huge(pmd, mm, at, (end - addr) >> PAGE_SHIFT, out);
+		scan_huge_pmd(pmd, mm, bit, (end - addr) >> PAGE_SHIFT, out);
 		return;
 	}
-	for (; addr < end; addr += PAGE_SIZE, pte++, at++) {
-		page = holon_pte_page(ptep_get(pte));
-		if (!page || holon_stays(mm, addr))
+	for (; addr < end; addr += PAGE_SIZE, pte++, bit++) {
+		page = holon_evictable_page(ptep_get(pte));
+		if (!page || holon_is_arg_page(mm, addr))
 			continue;
-		__set_bit(at, (unsigned long *)out->here);
-		if (touched(&pte->pte, page_folio(page)))
-			__set_bit(at, (unsigned long *)out->touched);
+		__set_bit(bit, (unsigned long *)out->evictable);
+		if (scan_clear_accessed(&pte->pte, page_folio(page)))
+			__set_bit(bit, (unsigned long *)out->accessed);
 	}
 	holon_pte_unlock(ptl);
 }
 
 /* One piece; false if it has nothing that may go out. */
-static bool region_look(struct mm_struct *mm, u64 start, struct kpi_region *out)
+static bool scan_region(struct mm_struct *mm, u64 start, struct kpi_region *out)
 {
 	struct vm_area_struct *vma;
 	VMA_ITERATOR(vmi, mm, start);
@@ -164,13 +164,14 @@ static bool region_look(struct mm_struct *mm, u64 start, struct kpi_region *out)
 	memset(out, 0, sizeof(*out));
 	out->start = start;
 	for_each_vma_range(vmi, vma, start + PMD_SIZE)
-		if (holon_may_swap(vma))
-			region_part(mm, max_t(u64, vma->vm_start, start),
-				    min_t(u64, vma->vm_end, start + PMD_SIZE), out);
-	return !bitmap_empty((unsigned long *)out->here, PTRS_PER_PTE);
+		if (holon_vma_evictable(vma))
+			scan_pmd_range(mm, max_t(u64, vma->vm_start, start),
+				       min_t(u64, vma->vm_end, start + PMD_SIZE), out);
+	return !bitmap_empty((unsigned long *)out->evictable, PTRS_PER_PTE);
 }
 
-long kpi_mm_regions(struct mm_struct *mm, u64 start, struct kpi_region *out, u64 max, u64 *next)
+long kpi_mm_scan_regions(struct mm_struct *mm, u64 start, struct kpi_region *out, u64 max,
+			 u64 *next)
 {
 	struct vm_area_struct *vma;
 	long n = 0;
@@ -180,7 +181,7 @@ long kpi_mm_regions(struct mm_struct *mm, u64 start, struct kpi_region *out, u64
 	if (!mmap_read_trylock(mm))
 		return -EAGAIN;
 	while ((vma = find_vma(mm, start))) {
-		if (!holon_may_swap(vma)) {
+		if (!holon_vma_evictable(vma)) {
 			start = vma->vm_end;
 			continue;
 		}
@@ -190,8 +191,8 @@ long kpi_mm_regions(struct mm_struct *mm, u64 start, struct kpi_region *out, u64
 			break;
 		}
 		/* Programs reserve terabytes that they never touch. */
-		if (holon_populated(mm, start, &step))
-			n += region_look(mm, start, &out[n]);
+		if (holon_pmd_populated(mm, start, &step))
+			n += scan_region(mm, start, &out[n]);
 		start = (start & ~(step - 1)) + step;
 	}
 	mmap_read_unlock(mm);

@@ -14,7 +14,7 @@
  * Not the kernel's own, and none that must not be killed for memory.  No init
  * either, of the machine or of a job: all of its processes would go with it.
  */
-static bool may_be_asked(struct task_struct *task)
+static bool task_is_evictable(struct task_struct *task)
 {
 	struct pid *pid = task_tgid(task);
 
@@ -23,7 +23,7 @@ static bool may_be_asked(struct task_struct *task)
 }
 
 /* The caller is in an RCU read section. The address space is only compared: it may be gone. */
-static struct task_struct *mm_user_of(u64 mm)
+static struct task_struct *find_task_of_mm(u64 mm)
 {
 	struct task_struct *process, *task;
 
@@ -41,7 +41,7 @@ void kpi_mm_find_owner(u64 mm, struct kpi_mm_owner *out)
 	struct task_struct *task;
 
 	guard(rcu)();
-	task = mm_user_of(mm);
+	task = find_task_of_mm(mm);
 	if (!task || !pid_alive(task))
 		return;
 	out->pid = task_tgid_nr(task);
@@ -63,7 +63,7 @@ bool kpi_process_get(struct task_struct *task, struct kpi_process *out)
 	struct mm_struct *mm;
 
 	guard(rcu)();
-	if (!pid_alive(task) || !may_be_asked(task))
+	if (!pid_alive(task) || !task_is_evictable(task))
 		return false;
 	task_lock(task);
 	mm = task->mm;

@@ -12,10 +12,10 @@
 #include "internal.h"
 
 /* The entries of all addresses from i on that one page table has.  Gives the next. */
-static u64 read_table(struct mm_struct *mm, const u64 *addr, u64 i, u64 count, pte_t *out)
+static u64 around_read_ptes(struct mm_struct *mm, const u64 *addr, u64 i, u64 count, pte_t *out)
 {
 	u64 first = addr[i], table = first & PMD_MASK;
-	pmd_t *pmd = holon_pmd(mm, first);
+	pmd_t *pmd = holon_find_pmd(mm, first);
 	spinlock_t *ptl;
 	pte_t *pte;
 
@@ -38,48 +38,49 @@ void kpi_fault_tags(const struct kpi_fault *fault, const u64 *addr, u64 *tag, u6
 	if (count > KPI_SWAP_MAX)
 		return;
 	for (i = 0; i < count;)
-		i = read_table(vma->vm_mm, addr, i, count, pte);
+		i = around_read_ptes(vma->vm_mm, addr, i, count, pte);
 	for (i = 0; i < count; i++)
 		if (addr[i] >= vma->vm_start && addr[i] < vma->vm_end)
 			tag[i] = holon_pte_tag(pte[i]);
 }
 
-void kpi_fault_touched(const struct kpi_fault *fault, const u64 *addr, u64 count, u32 *here,
-		       u32 *touched)
+void kpi_fault_accessed(const struct kpi_fault *fault, const u64 *addr, u64 count, u32 *present,
+			u32 *accessed)
 {
 	const struct vm_fault *vmf = fault->vmf;
 	pte_t pte[KPI_SWAP_MAX];
 	u64 i;
 
-	*here = *touched = 0;
+	*present = *accessed = 0;
 	if (count > KPI_SWAP_MAX)
 		return;
 	for (i = 0; i < count;)
-		i = read_table(vmf->vma->vm_mm, addr, i, count, pte);
+		i = around_read_ptes(vmf->vma->vm_mm, addr, i, count, pte);
 	for (i = 0; i < count; i++) {
 		if (!pte_present(pte[i]))
 			continue;
-		*here |= 1U << i;
+		*present |= 1U << i;
 		if (pte_young(pte[i]))
-			*touched |= 1U << i;
+			*accessed |= 1U << i;
 	}
 }
 
 /* Pages from i on that lie side by side.  Gives the next position. */
-static u64 place_run(struct vm_fault *vmf, struct kpi_place *place, u64 i, long *placed)
+static u64 around_install_run(struct vm_fault *vmf, struct kpi_fault_around *around, u64 i,
+			      long *installed)
 {
 	unsigned long src[KPI_SWAP_MAX], dst[KPI_SWAP_MAX];
 	struct migrate_vma args = {
 		.vma = vmf->vma,
 		.src = src,
 		.dst = dst,
-		.start = place->addr[i],
+		.start = around->addr[i],
 		.pgmap_owner = holon_pool_owner(),
 		.flags = MIGRATE_VMA_SELECT_DEVICE_PRIVATE,
 	};
 	u64 first = i, count, n;
 
-	while (i < place->pages && place->addr[i] == args.start + (i - first) * PAGE_SIZE)
+	while (i < around->pages && around->addr[i] == args.start + (i - first) * PAGE_SIZE)
 		i++;
 	count = i - first;
 	args.end = args.start + count * PAGE_SIZE;
@@ -87,12 +88,12 @@ static u64 place_run(struct vm_fault *vmf, struct kpi_place *place, u64 i, long 
 	    migrate_vma_setup(&args))
 		return i;
 	for (n = 0; n < count; n++) {
-		struct page *far = migrate_pfn_to_page(src[n]), *page = place->page[first + n];
+		struct page *dpage = migrate_pfn_to_page(src[n]), *page = around->page[first + n];
 
 		dst[n] = 0;
 		/* Holes are not ours to fill. */
-		if (!far || !(src[n] & MIGRATE_PFN_MIGRATE) ||
-		    holon_pool_tag(far) != place->tag[first + n])
+		if (!dpage || !(src[n] & MIGRATE_PFN_MIGRATE) ||
+		    holon_pool_tag(dpage) != around->tag[first + n])
 			continue;
 		get_page(page);
 		lock_page(page);
@@ -103,22 +104,22 @@ static u64 place_run(struct vm_fault *vmf, struct kpi_place *place, u64 i, long 
 		if (!dst[n] || !(src[n] & MIGRATE_PFN_MIGRATE))
 			continue;
 		/* Ours; the page table has its own. */
-		put_page(place->page[first + n]);
-		place->page[first + n] = NULL;
-		++*placed;
+		put_page(around->page[first + n]);
+		around->page[first + n] = NULL;
+		++*installed;
 	}
 	migrate_vma_finalize(&args);
 	return i;
 }
 
-long kpi_fault_place(const struct kpi_fault *fault, struct kpi_place *place)
+long kpi_fault_install_around(const struct kpi_fault *fault, struct kpi_fault_around *around)
 {
-	long placed = 0;
+	long installed = 0;
 	u64 i;
 
-	if (place->pages > KPI_SWAP_MAX)
+	if (around->pages > KPI_SWAP_MAX)
 		return -EINVAL;
-	for (i = 0; i < place->pages;)
-		i = place_run(fault->vmf, place, i, &placed);
-	return placed;
+	for (i = 0; i < around->pages;)
+		i = around_install_run(fault->vmf, around, i, &installed);
+	return installed;
 }

@@ -15,7 +15,7 @@ static bool insert_wanted(const struct kpi_insert *in, u64 i)
 	return in->replace || !(in->src[i] & MIGRATE_PFN_VALID);
 }
 
-static void insert_fill(struct kpi_insert *in, u64 pages)
+static void insert_alloc_dst(struct kpi_insert *in, u64 pages)
 {
 	struct page *page;
 	u64 i;
@@ -25,20 +25,20 @@ static void insert_fill(struct kpi_insert *in, u64 pages)
 		in->pfn[i] = 0;
 		if (!insert_wanted(in, i))
 			continue;
-		page = holon_pool_take(in->tag_first + i);
+		page = holon_pool_alloc(in->tag_first + i);
 		if (!page) {
-			in->dry = 1;
+			in->pool_empty = 1;
 			break;
 		}
 		in->dst[i] = migrate_pfn(page_to_pfn(page));
-		in->taken++;
+		in->allocated++;
 	}
 	for (; i < pages; i++)
 		in->dst[i] = in->pfn[i] = 0;
 }
 
 /* Only where there is nothing, not even a page table. */
-static void insert_fill_huge(struct kpi_insert *in)
+static void insert_alloc_dst_huge(struct kpi_insert *in)
 {
 	struct page *page;
 
@@ -46,15 +46,15 @@ static void insert_fill_huge(struct kpi_insert *in)
 	memset(in->pfn, 0, in->pages * sizeof(*in->pfn));
 	if (!insert_wanted(in, 0) || !(in->src[0] & MIGRATE_PFN_COMPOUND))
 		return;
-	page = holon_pool_take_huge(in->tag_first);
+	page = holon_pool_alloc_huge(in->tag_first);
 	if (!page)
 		return;
 	in->dst[0] = migrate_pfn(page_to_pfn(page)) | MIGRATE_PFN_COMPOUND;
-	in->taken = in->pages;
+	in->allocated = in->pages;
 }
 
 /* After the kernel has decided: which pages are in place now. */
-static void insert_note(struct kpi_insert *in, u64 pages)
+static void insert_record_results(struct kpi_insert *in, u64 pages)
 {
 	u64 i;
 
@@ -88,11 +88,11 @@ static long insert_batch(struct kpi_insert *in, struct vm_area_struct *vma)
 	if (rc)
 		return rc;
 	if (in->huge)
-		insert_fill_huge(in);
+		insert_alloc_dst_huge(in);
 	else
-		insert_fill(in, args.npages);
+		insert_alloc_dst(in, args.npages);
 	migrate_vma_pages(&args);
-	insert_note(in, args.npages);
+	insert_record_results(in, args.npages);
 	migrate_vma_finalize(&args);
 	return args.npages;
 }
@@ -102,11 +102,11 @@ long kpi_mm_insert(struct kpi_insert *in)
 	struct vm_area_struct *vma;
 	long rc = -EINVAL;
 
-	in->taken = 0;
-	in->dry = 0;
+	in->allocated = 0;
+	in->pool_empty = 0;
 	if (!in->pages || in->pages > KPI_MM_BATCH_MAX)
 		return -EINVAL;
-	if (in->huge && (in->pages != HOLON_HUGE || !IS_ALIGNED(in->start, PMD_SIZE)))
+	if (in->huge && (in->pages != HOLON_HUGE_NR || !IS_ALIGNED(in->start, PMD_SIZE)))
 		return -EINVAL;
 	if (mmap_read_lock_killable(in->mm))
 		return -EINTR;
@@ -127,20 +127,20 @@ bool kpi_mm_prepare_huge(struct mm_struct *mm)
 	const unsigned long len = 2 * PMD_SIZE;
 	bool is_huge = false;
 	struct page *page;
-	unsigned long at;
+	unsigned long addr;
 
 	if (mm != current->mm)
 		return false;
 	/* Not readable, so that it joins no neighbour. */
-	at = vm_mmap(NULL, 0, len, PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, 0);
-	if (IS_ERR_VALUE(at))
+	addr = vm_mmap(NULL, 0, len, PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, 0);
+	if (IS_ERR_VALUE(addr))
 		return false;
-	if (!kpi_vma_hint(at, at + len, VM_HUGEPAGE) &&
-	    get_user_pages_fast(ALIGN(at, PMD_SIZE), 1, FOLL_WRITE, &page) == 1) {
+	if (!kpi_vma_hint(addr, addr + len, VM_HUGEPAGE) &&
+	    get_user_pages_fast(ALIGN(addr, PMD_SIZE), 1, FOLL_WRITE, &page) == 1) {
 		is_huge = folio_test_pmd_mappable(page_folio(page));
 		put_page(page);
 	}
-	vm_munmap(at, len);
+	vm_munmap(addr, len);
 	return is_huge;
 }
 

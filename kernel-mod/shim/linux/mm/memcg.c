@@ -6,7 +6,7 @@
 
 #include "kpi.h"
 
-u64 kpi_group_pages_max(void)
+u64 kpi_memcg_max_pages(void)
 {
 	unsigned long max = PAGE_COUNTER_MAX;
 #ifdef CONFIG_MEMCG

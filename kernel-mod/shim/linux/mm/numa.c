@@ -9,30 +9,30 @@
 #include "internal.h"
 
 /* Has the zone more free than it keeps for others, and for itself? */
-static bool has_free(struct zone *zone)
+static bool zone_above_high_wmark(struct zone *zone)
 {
-	long kept = 0;
+	long reserve = 0;
 	int i;
 
 	for (i = zone_idx(zone); i < MAX_NR_ZONES; i++)
-		kept = max(kept, zone->lowmem_reserve[i]);
-	return zone_page_state(zone, NR_FREE_PAGES) > kept + high_wmark_pages(zone);
+		reserve = max(reserve, zone->lowmem_reserve[i]);
+	return zone_page_state(zone, NR_FREE_PAGES) > reserve + high_wmark_pages(zone);
 }
 
-static bool is_short(int nid)
+static bool numa_node_is_low(int nid)
 {
 	int i;
 
 	for (i = 0; i < MAX_NR_ZONES; i++) {
 		struct zone *zone = &NODE_DATA(nid)->node_zones[i];
 
-		if (populated_zone(zone) && has_free(zone))
+		if (populated_zone(zone) && zone_above_high_wmark(zone))
 			return false;
 	}
 	return true;
 }
 
-u64 kpi_nodes_short(void)
+u64 kpi_numa_low_nodes(void)
 {
 	u64 nodes = 0;
 	int nid;
@@ -40,58 +40,58 @@ u64 kpi_nodes_short(void)
 	if (num_node_state(N_MEMORY) == 1)
 		return ~0ULL;
 	for_each_node_state(nid, N_MEMORY)
-		if (is_short(nid))
+		if (numa_node_is_low(nid))
 			nodes |= 1ULL << min(nid, 63);
 	return nodes;
 }
 
-u32 kpi_node_of(const void *addr)
+u32 kpi_virt_to_nid(const void *addr)
 {
 	return page_to_nid(virt_to_page(addr));
 }
 
-u32 kpi_swap_node(const struct kpi_swap *swap, u64 i)
+u32 kpi_evict_nid(const struct kpi_evict *batch, u64 i)
 {
-	struct page *page = migrate_pfn_to_page(swap->src[i]);
+	struct page *page = migrate_pfn_to_page(batch->src[i]);
 
 	return page ? page_to_nid(page) : 0;
 }
 
 /* With the address space locked. */
-static int node_at(struct mm_struct *mm, unsigned long addr)
+static int user_page_nid(struct mm_struct *mm, unsigned long addr)
 {
-	pmd_t *pmd = holon_pmd(mm, addr);
-	int node = -ENOENT;
+	pmd_t *pmd = holon_find_pmd(mm, addr);
+	int nid = -ENOENT;
 	spinlock_t *ptl;
 	pte_t *pte;
 
 	if (!pmd)
-		return node;
+		return nid;
 	pte = holon_pte_lock(mm, pmd, addr, &ptl);
 	if (pte) {
-		struct page *page = holon_pte_page(ptep_get(pte));
+		struct page *page = holon_evictable_page(ptep_get(pte));
 
 		if (page)
-			node = page_to_nid(page);
+			nid = page_to_nid(page);
 		holon_pte_unlock(ptl);
-		return node;
+		return nid;
 	}
 	ptl = pmd_lock(mm, pmd);
 	if (pmd_present(*pmd) && pmd_trans_huge(*pmd))
-		node = page_to_nid(pmd_page(*pmd));
+		nid = page_to_nid(pmd_page(*pmd));
 	spin_unlock(ptl);
-	return node;
+	return nid;
 }
 
-int kpi_mm_node(struct mm_struct *mm, u64 addr)
+int kpi_mm_page_nid(struct mm_struct *mm, u64 addr)
 {
-	int node;
+	int nid;
 
 	if (num_node_state(N_MEMORY) == 1)
 		return first_memory_node;
 	if (!mmap_read_trylock(mm))
 		return -EAGAIN;
-	node = node_at(mm, addr);
+	nid = user_page_nid(mm, addr);
 	mmap_read_unlock(mm);
-	return node;
+	return nid;
 }

@@ -48,7 +48,7 @@ bool kpi_mm_try_get(struct mm_struct *mm)
 	return true;
 }
 
-void kpi_mm_put_later(struct mm_struct *mm)
+void kpi_mm_put_async(struct mm_struct *mm)
 {
 	if (mm != current->mm && atomic_add_unless(&mm->mm_users, -1, 1))
 		oom_pin_replace(mm, NULL);
@@ -73,26 +73,26 @@ bool kpi_oom_is_exit_pending(void)
 	return false;
 }
 
-void kpi_oom_forget_pins(void)
+void kpi_oom_clear_pins(void)
 {
 	for (int i = 0; i < ARRAY_SIZE(oom_pins); i++)
 		oom_pin_replace(READ_ONCE(oom_pins[i]), NULL);
 }
 
-static int oom_call(struct notifier_block *block, unsigned long unused, void *freed)
+static int holon_oom_notify(struct notifier_block *block, unsigned long unused, void *freed)
 {
 	*(unsigned long *)freed += kapi_mm_oom();
 	return NOTIFY_OK;
 }
 
-static struct notifier_block oom_block = { .notifier_call = oom_call };
+static struct notifier_block holon_oom_nb = { .notifier_call = holon_oom_notify };
 
-int kpi_oom_begin(void)
+int kpi_oom_register(void)
 {
-	return register_oom_notifier(&oom_block);
+	return register_oom_notifier(&holon_oom_nb);
 }
 
-void kpi_oom_end(void)
+void kpi_oom_unregister(void)
 {
-	unregister_oom_notifier(&oom_block);
+	unregister_oom_notifier(&holon_oom_nb);
 }

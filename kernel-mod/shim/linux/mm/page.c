@@ -10,12 +10,12 @@ struct page *kpi_page_alloc(void)
 	return alloc_page(GFP_HIGHUSER_MOVABLE);
 }
 
-struct page *kpi_page_alloc_spare(void)
+struct page *kpi_page_alloc_noretry(void)
 {
 	return alloc_page(GFP_HIGHUSER | __GFP_NORETRY | __GFP_NOWARN);
 }
 
-struct page *kpi_page_alloc_easily(void)
+struct page *kpi_page_alloc_nowait(void)
 {
 	return alloc_page((GFP_HIGHUSER_MOVABLE | __GFP_NOWARN | __GFP_NORETRY) &
 			  ~__GFP_DIRECT_RECLAIM);
@@ -25,17 +25,17 @@ struct page *kpi_page_alloc_huge(void)
 {
 	struct folio *folio;
 
-	BUILD_BUG_ON(HOLON_HUGE != KPI_MM_BATCH_MAX);
+	BUILD_BUG_ON(HOLON_HUGE_NR != KPI_MM_BATCH_MAX);
 	if (!thp_migration_supported())
 		return NULL;
 	folio = folio_alloc(GFP_TRANSHUGE | __GFP_NORETRY, HOLON_HUGE_ORDER);
 	return folio ? &folio->page : NULL;
 }
 
-struct page *kpi_page_part(struct page *page, u64 at)
+struct page *kpi_page_get_subpage(struct page *page, u64 index)
 {
-	get_page(page + at);
-	return page + at;
+	get_page(page + index);
+	return page + index;
 }
 
 void kpi_page_get(struct page *page)

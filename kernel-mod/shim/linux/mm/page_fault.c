@@ -18,12 +18,12 @@
 /* What there is to replace the one page that was touched. */
 static struct migrate_vma fault_args(struct vm_fault *vmf, unsigned long *src, unsigned long *dst)
 {
-	unsigned long at = vmf->address & PAGE_MASK;
+	unsigned long addr = vmf->address & PAGE_MASK;
 
 	return (struct migrate_vma){
 		.vma = vmf->vma,
-		.start = at,
-		.end = at + PAGE_SIZE,
+		.start = addr,
+		.end = addr + PAGE_SIZE,
 		.src = src,
 		.dst = dst,
 		.pgmap_owner = holon_pool_owner(),
@@ -39,30 +39,30 @@ static struct migrate_vma fault_args(struct vm_fault *vmf, unsigned long *src, u
  * reference; ours makes sure of that, for `any`, which is offered for the first page,
  * must not go in.
  */
-static void fault_unfold(struct vm_fault *vmf, struct page *any, unsigned long *pfns)
+static void fault_force_pmd_split(struct vm_fault *vmf, struct page *dummy, unsigned long *pfns)
 {
-	unsigned long at = vmf->address & PMD_MASK;
+	unsigned long addr = vmf->address & PMD_MASK;
 	struct migrate_vma args = {
 		.vma = vmf->vma,
-		.start = at,
-		.end = at + PMD_SIZE,
+		.start = addr,
+		.end = addr + PMD_SIZE,
 		.src = pfns,
-		.dst = pfns + HOLON_HUGE,
+		.dst = pfns + HOLON_HUGE_NR,
 		.pgmap_owner = holon_pool_owner(),
 		.flags = MIGRATE_VMA_SELECT_DEVICE_PRIVATE | MIGRATE_VMA_SELECT_COMPOUND,
 		.fault_page = vmf->page,
 	};
 
-	if (at < vmf->vma->vm_start || at + PMD_SIZE > vmf->vma->vm_end)
+	if (addr < vmf->vma->vm_start || addr + PMD_SIZE > vmf->vma->vm_end)
 		return;
 	get_page(vmf->page);
 	if (!migrate_vma_setup(&args)) {
 		/* Without a page it is an empty entry: who discarded it all was faster. */
 		if ((args.src[0] & MIGRATE_PFN_COMPOUND) &&
 		    migrate_pfn_to_page(args.src[0]) == vmf->page) {
-			get_page(any);
-			lock_page(any);
-			args.dst[0] = migrate_pfn(page_to_pfn(any));
+			get_page(dummy);
+			lock_page(dummy);
+			args.dst[0] = migrate_pfn(page_to_pfn(dummy));
 		}
 		migrate_vma_pages(&args);
 		migrate_vma_finalize(&args);
@@ -71,20 +71,20 @@ static void fault_unfold(struct vm_fault *vmf, struct page *any, unsigned long *
 }
 
 /* False if there is no memory for it. */
-static bool fault_unfold_whole(struct vm_fault *vmf)
+static bool fault_split_pmd(struct vm_fault *vmf)
 {
-	unsigned long *pfns = kvmalloc_array(2 * HOLON_HUGE, sizeof(*pfns), GFP_KERNEL);
-	struct page *any = alloc_page(GFP_HIGHUSER_MOVABLE);
+	unsigned long *pfns = kvmalloc_array(2 * HOLON_HUGE_NR, sizeof(*pfns), GFP_KERNEL);
+	struct page *dummy = alloc_page(GFP_HIGHUSER_MOVABLE);
 
-	if (pfns && any)
-		fault_unfold(vmf, any, pfns);
-	if (any)
-		put_page(any);
+	if (pfns && dummy)
+		fault_force_pmd_split(vmf, dummy, pfns);
+	if (dummy)
+		put_page(dummy);
 	kvfree(pfns);
-	return pfns && any;
+	return pfns && dummy;
 }
 
-void kpi_fault_pause(void)
+void kpi_fault_sleep_tick(void)
 {
 	schedule_timeout_killable(1);
 }
@@ -93,12 +93,12 @@ void kpi_fault_pause(void)
  * Who refers to the page needs its lock to leave, and gets that after a few of our tries at
  * the latest: a tick for each of these would add up.
  */
-void kpi_fault_give_way(void)
+void kpi_fault_backoff(void)
 {
 	usleep_range(50, 100);
 }
 
-bool kpi_fault_ends(void)
+bool kpi_fault_is_dying(void)
 {
 	return fatal_signal_pending(current) || current->flags & (PF_EXITING | PF_DUMPCORE);
 }
@@ -108,13 +108,13 @@ bool kpi_fault_ends(void)
  * access faults again.  Where the kernel itself touches the page (rseq, a signal's
  * frame), VM_FAULT_OOM would end the process: only one that ends anyway gets that.
  */
-static vm_fault_t fault_take_apart(struct vm_fault *vmf)
+static vm_fault_t fault_split_folio(struct vm_fault *vmf)
 {
 	unsigned long src = 0, dst = 0;
 	struct migrate_vma args = fault_args(vmf, &src, &dst);
 
 	/* Without an entry it is mapped whole. */
-	if (!vmf->pte && !fault_unfold_whole(vmf) && kpi_fault_ends())
+	if (!vmf->pte && !fault_split_pmd(vmf) && kpi_fault_is_dying())
 		return VM_FAULT_OOM;
 	if (!migrate_vma_setup(&args)) {
 		migrate_vma_pages(&args);
@@ -122,46 +122,46 @@ static vm_fault_t fault_take_apart(struct vm_fault *vmf)
 	}
 	/* Somebody refers to it, for a moment. */
 	if (folio_test_large(page_folio(vmf->page)))
-		kpi_fault_give_way();
+		kpi_fault_backoff();
 	return 0;
 }
 
-struct page *kpi_fault_page(const struct kpi_fault *fault)
+struct page *kpi_fault_alloc_page(const struct kpi_fault *fault)
 {
 	const struct vm_fault *vmf = fault->vmf;
 	gfp_t gfp = GFP_HIGHUSER_MOVABLE | __GFP_NOWARN;
 
 	/* What was made free for the last try may lie where the mapping's policy wants no page. */
-	if (fault->hurried || !(vmf->flags & FAULT_FLAG_TRIED))
+	if (fault->nowait || !(vmf->flags & FAULT_FLAG_TRIED))
 		gfp &= ~__GFP_DIRECT_RECLAIM;
 	return alloc_page_vma(gfp, vmf->vma, vmf->address);
 }
 
-int kpi_fault_put(const struct kpi_fault *fault, struct page *page)
+int kpi_fault_install(const struct kpi_fault *fault, struct page *page)
 {
 	struct vm_fault *vmf = fault->vmf;
 	unsigned long src = 0, dst = 0;
 	struct migrate_vma args = fault_args(vmf, &src, &dst);
-	int put = KPI_PUT_HELD;
+	int result = KPI_INSTALL_BUSY;
 
 	if (migrate_vma_setup(&args))
-		return KPI_PUT_GONE;
+		return KPI_INSTALL_STALE;
 	/* Holes are not ours to fill. */
 	if ((src & MIGRATE_PFN_MIGRATE) && migrate_pfn_to_page(src) != vmf->page)
-		put = KPI_PUT_GONE;
-	if ((src & MIGRATE_PFN_MIGRATE) && put != KPI_PUT_GONE) {
+		result = KPI_INSTALL_STALE;
+	if ((src & MIGRATE_PFN_MIGRATE) && result != KPI_INSTALL_STALE) {
 		get_page(page);
 		lock_page(page);
 		dst = migrate_pfn(page_to_pfn(page));
 	}
 	migrate_vma_pages(&args);
 	if (dst && (src & MIGRATE_PFN_MIGRATE)) {
-		put = KPI_PUT_DONE;
+		result = KPI_INSTALL_DONE;
 		/* Ours; the page table has its own. */
 		put_page(page);
 	}
 	migrate_vma_finalize(&args);
-	return put;
+	return result;
 }
 
 /* Does the kernel lock the address space anew for another try? */
@@ -170,28 +170,28 @@ static bool fault_may_unlock(const struct vm_fault *vmf)
 	return vmf->flags & FAULT_FLAG_ALLOW_RETRY;
 }
 
-void kpi_fault_let_go(struct kpi_fault *fault)
+void kpi_fault_unlock(struct kpi_fault *fault)
 {
 	struct vm_fault *vmf = fault->vmf;
 
-	fault->apart = 1;
+	fault->unlocked = 1;
 	unlock_page(vmf->page);
 	if (fault_may_unlock(vmf))
 		mmap_read_unlock(vmf->vma->vm_mm);
 }
 
-static vm_fault_t fault_answer(struct vm_fault *vmf)
+static vm_fault_t fault_call_pager(struct vm_fault *vmf)
 {
 	struct kpi_fault fault = {
 		.tag = holon_pool_tag(vmf->page),
 		.addr = vmf->address & PAGE_MASK,
 		.mm = (unsigned long)vmf->vma->vm_mm,
 		.vmf = vmf,
-		.hurried = !!(vmf->flags & FAULT_FLAG_RETRY_NOWAIT),
+		.nowait = !!(vmf->flags & FAULT_FLAG_RETRY_NOWAIT),
 	};
 	int rc = kapi_mm_page_fault(&fault);
 
-	if (fault.apart) {
+	if (fault.unlocked) {
 		/* Who called us unlocks it. */
 		lock_page(vmf->page);
 		if (fault_may_unlock(vmf))
@@ -219,6 +219,6 @@ vm_fault_t holon_mm_fault(struct vm_fault *vmf)
 	if (fault_is_collapse(vmf))
 		return VM_FAULT_SIGBUS;
 	if (folio_test_large(page_folio(vmf->page)))
-		return fault_take_apart(vmf);
-	return fault_answer(vmf);
+		return fault_split_folio(vmf);
+	return fault_call_pager(vmf);
 }

@@ -9,7 +9,7 @@
 
 #include "internal.h"
 
-static void area_fill(struct vm_area_struct *vma, struct kpi_area *out)
+static void pagemap_describe_vma(struct vm_area_struct *vma, struct kpi_vma_range *out)
 {
 	out->start = vma->vm_start;
 	out->end = vma->vm_end;
@@ -20,7 +20,7 @@ static void area_fill(struct vm_area_struct *vma, struct kpi_area *out)
 	out->cow = !out->special && vma->vm_file && vma->anon_vma;
 }
 
-int kpi_mm_area(struct mm_struct *mm, u64 addr, struct kpi_area *out)
+int kpi_mm_find_vma(struct mm_struct *mm, u64 addr, struct kpi_vma_range *out)
 {
 	struct vm_area_struct *vma;
 
@@ -29,12 +29,12 @@ int kpi_mm_area(struct mm_struct *mm, u64 addr, struct kpi_area *out)
 		return -EINTR;
 	vma = find_vma(mm, addr);
 	if (vma)
-		area_fill(vma, out);
+		pagemap_describe_vma(vma, out);
 	mmap_read_unlock(mm);
 	return vma != NULL;
 }
 
-bool holon_populated(struct mm_struct *mm, u64 addr, u64 *step)
+bool holon_pmd_populated(struct mm_struct *mm, u64 addr, u64 *step)
 {
 	pgd_t *pgd = pgd_offset(mm, addr);
 	p4d_t *p4d;
@@ -88,10 +88,10 @@ long kpi_mm_populated(struct mm_struct *mm, u64 start, u64 end,
 	}
 	end = min_t(u64, end, vma->vm_end);
 	while (addr < end) {
-		bool any = holon_populated(mm, addr, &step);
+		bool populated = holon_pmd_populated(mm, addr, &step);
 
 		to = min_t(u64, end, (addr & ~(step - 1)) + step);
-		if (any && !run_add(out, max, &n, addr, to))
+		if (populated && !run_add(out, max, &n, addr, to))
 			break;
 		addr = to;
 	}
@@ -104,7 +104,7 @@ long kpi_mm_populated(struct mm_struct *mm, u64 start, u64 end,
  * Is the process's own page behind this entry, wherever its content is: in
  * memory, in swap, on another node?
  */
-static bool own_page(pte_t pte)
+static bool pte_maps_anon(pte_t pte)
 {
 	softleaf_t entry;
 
@@ -119,31 +119,31 @@ static bool own_page(pte_t pte)
 }
 
 /* As own_page(), of a huge page; -EAGAIN if it is a page table by now. */
-static int own_huge(struct mm_struct *mm, pmd_t *pmd)
+static int pmd_maps_anon(struct mm_struct *mm, pmd_t *pmd)
 {
 	spinlock_t *ptl = pmd_lock(mm, pmd);
 	pmd_t val = *pmd;
-	int own;
+	int anon;
 
 	if (pmd_none(val))
-		own = 0;
+		anon = 0;
 	else if (!pmd_present(val))
-		own = folio_test_anon(softleaf_to_folio(softleaf_from_pmd(val)));
+		anon = folio_test_anon(softleaf_to_folio(softleaf_from_pmd(val)));
 	else if (pmd_trans_huge(val))
-		own = PageAnon(pmd_page(val));
+		anon = PageAnon(pmd_page(val));
 	else
-		own = -EAGAIN;
+		anon = -EAGAIN;
 	spin_unlock(ptl);
-	return own;
+	return anon;
 }
 
 /* The part of one page table from addr on; bit 0 of it is bit `at`. */
-static void present_table(struct mm_struct *mm, u64 addr, u64 end, u64 at, void *out)
+static void pagemap_anon_range(struct mm_struct *mm, u64 addr, u64 end, u64 pos, void *out)
 {
-	pmd_t *pmd = holon_pmd(mm, addr);
-	struct kpi_present *present = out;
+	pmd_t *pmd = holon_find_pmd(mm, addr);
+	struct kpi_page_bitmap *bitmap = out;
 	spinlock_t *ptl;
-	int own = 0;
+	int anon = 0;
 	pte_t *pte;
 
 	if (!pmd)
@@ -151,23 +151,23 @@ static void present_table(struct mm_struct *mm, u64 addr, u64 end, u64 at, void 
 	do {
 		pte = holon_pte_lock(mm, pmd, addr, &ptl);
 		if (!pte)
-			own = own_huge(mm, pmd);
-	} while (!pte && own == -EAGAIN);
+			anon = pmd_maps_anon(mm, pmd);
+	} while (!pte && anon == -EAGAIN);
 	if (!pte) {
-		if (!own)
+		if (!anon)
 			return;
-		bitmap_set((unsigned long *)present->bits, at, (end - addr) >> PAGE_SHIFT);
-		present->huge += (end - addr) >> PAGE_SHIFT;
+		bitmap_set((unsigned long *)bitmap->bits, pos, (end - addr) >> PAGE_SHIFT);
+		bitmap->huge += (end - addr) >> PAGE_SHIFT;
 		return;
 	}
-	for (; addr < end; addr += PAGE_SIZE, pte++, at++)
-		if (own_page(ptep_get(pte)))
-			__set_bit(at, (unsigned long *)present->bits);
+	for (; addr < end; addr += PAGE_SIZE, pte++, pos++)
+		if (pte_maps_anon(ptep_get(pte)))
+			__set_bit(pos, (unsigned long *)bitmap->bits);
 	holon_pte_unlock(ptl);
 }
 
 /* The tags of a huge page's part. */
-static void tags_huge(struct mm_struct *mm, pmd_t *pmd, u64 addr, u64 end, u64 *tag)
+static void pagemap_huge_tags(struct mm_struct *mm, pmd_t *pmd, u64 addr, u64 end, u64 *tag)
 {
 	spinlock_t *ptl = pmd_lock(mm, pmd);
 	u64 first = holon_pmd_tag(*pmd), i;
@@ -178,26 +178,26 @@ static void tags_huge(struct mm_struct *mm, pmd_t *pmd, u64 addr, u64 end, u64 *
 }
 
 /* The part of one page table from addr on; what page `at` of the answer is. */
-static void tags_table(struct mm_struct *mm, u64 addr, u64 end, u64 at, void *out)
+static void pagemap_tags_range(struct mm_struct *mm, u64 addr, u64 end, u64 pos, void *out)
 {
-	pmd_t *pmd = holon_pmd(mm, addr);
+	pmd_t *pmd = holon_find_pmd(mm, addr);
 	u64 *tag = out;
 	spinlock_t *ptl;
 	pte_t *pte = pmd ? holon_pte_lock(mm, pmd, addr, &ptl) : NULL;
 
 	if (!pte) {
 		if (pmd)
-			tags_huge(mm, pmd, addr, end, tag + at);
+			pagemap_huge_tags(mm, pmd, addr, end, tag + pos);
 		return;
 	}
-	for (; addr < end; addr += PAGE_SIZE, pte++, at++)
-		tag[at] = holon_pte_tag(ptep_get(pte));
+	for (; addr < end; addr += PAGE_SIZE, pte++, pos++)
+		tag[pos] = holon_pte_tag(ptep_get(pte));
 	holon_pte_unlock(ptl);
 }
 
 /* Shows all that is mapped to `table`, one page table at most at a time. */
-static int each_table(struct mm_struct *mm, u64 start, u64 pages, void *out,
-		      void (*table)(struct mm_struct *, u64 addr, u64 end, u64 at, void *out))
+static int pagemap_walk(struct mm_struct *mm, u64 start, u64 pages, void *out,
+			void (*visit)(struct mm_struct *, u64 addr, u64 end, u64 pos, void *out))
 {
 	u64 addr = start, end = start + pages * PAGE_SIZE, to;
 	struct vm_area_struct *vma;
@@ -211,57 +211,57 @@ static int each_table(struct mm_struct *mm, u64 start, u64 pages, void *out,
 			break;
 		addr = max_t(u64, addr, vma->vm_start);
 		to = min3((u64)vma->vm_end, end, (addr & PMD_MASK) + PMD_SIZE);
-		table(mm, addr, to, (addr - start) >> PAGE_SHIFT, out);
+		visit(mm, addr, to, (addr - start) >> PAGE_SHIFT, out);
 		addr = to;
 	}
 	mmap_read_unlock(mm);
 	return 0;
 }
 
-int kpi_mm_present(struct mm_struct *mm, u64 start, u64 pages, struct kpi_present *out)
+int kpi_mm_anon_pages(struct mm_struct *mm, u64 start, u64 pages, struct kpi_page_bitmap *out)
 {
 	memset(out, 0, sizeof(*out));
 	if (pages > KPI_MM_BATCH_MAX)
 		return -EINVAL;
-	return each_table(mm, start, pages, out, present_table);
+	return pagemap_walk(mm, start, pages, out, pagemap_anon_range);
 }
 
 /* Files that are mapped with a huge page table entry are left out. */
-static void file_table(struct mm_struct *mm, u64 addr, u64 end, u64 at, void *out)
+static void pagemap_file_range(struct mm_struct *mm, u64 addr, u64 end, u64 pos, void *out)
 {
-	pmd_t *pmd = holon_pmd(mm, addr);
-	struct kpi_present *present = out;
+	pmd_t *pmd = holon_find_pmd(mm, addr);
+	struct kpi_page_bitmap *bitmap = out;
 	spinlock_t *ptl;
 	pte_t *pte = pmd ? holon_pte_lock(mm, pmd, addr, &ptl) : NULL;
 
 	if (!pte)
 		return;
-	for (; addr < end; addr += PAGE_SIZE, pte++, at++) {
+	for (; addr < end; addr += PAGE_SIZE, pte++, pos++) {
 		const pte_t entry = ptep_get(pte);
 
-		if (pte_present(entry) && !pte_special(entry) && !own_page(entry))
-			__set_bit(at, (unsigned long *)present->bits);
+		if (pte_present(entry) && !pte_special(entry) && !pte_maps_anon(entry))
+			__set_bit(pos, (unsigned long *)bitmap->bits);
 	}
 	holon_pte_unlock(ptl);
 }
 
-int kpi_mm_file_pages(struct mm_struct *mm, u64 start, u64 pages, struct kpi_present *out)
+int kpi_mm_file_pages(struct mm_struct *mm, u64 start, u64 pages, struct kpi_page_bitmap *out)
 {
 	memset(out, 0, sizeof(*out));
 	if (pages > KPI_MM_BATCH_MAX)
 		return -EINVAL;
-	return each_table(mm, start, pages, out, file_table);
+	return pagemap_walk(mm, start, pages, out, pagemap_file_range);
 }
 
 int kpi_mm_tags(struct mm_struct *mm, u64 start, u64 pages, u64 *tag)
 {
 	memset(tag, 0, pages * sizeof(*tag));
-	return each_table(mm, start, pages, tag, tags_table);
+	return pagemap_walk(mm, start, pages, tag, pagemap_tags_range);
 }
 
-static void guard_table(struct mm_struct *mm, u64 addr, u64 end, u64 at, void *out)
+static void pagemap_guard_range(struct mm_struct *mm, u64 addr, u64 end, u64 pos, void *out)
 {
-	pmd_t *pmd = holon_pmd(mm, addr);
+	pmd_t *pmd = holon_find_pmd(mm, addr);
 	struct kpi_run *run = out;
 	long n = !!run->pages;
 	spinlock_t *ptl;
@@ -278,13 +278,13 @@ static void guard_table(struct mm_struct *mm, u64 addr, u64 end, u64 at, void *o
 int kpi_mm_guard(struct mm_struct *mm, u64 *start, u64 *end)
 {
 	struct kpi_run run = {};
-	u64 at = *start, to;
+	u64 pos = *start, to;
 	int rc = 0;
 
-	while (!rc && at < *end && (!run.pages || run.start + run.pages * PAGE_SIZE == at)) {
-		to = pmd_addr_end(at, *end);
-		rc = each_table(mm, at, (to - at) >> PAGE_SHIFT, &run, guard_table);
-		at = to;
+	while (!rc && pos < *end && (!run.pages || run.start + run.pages * PAGE_SIZE == pos)) {
+		to = pmd_addr_end(pos, *end);
+		rc = pagemap_walk(mm, pos, (to - pos) >> PAGE_SHIFT, &run, pagemap_guard_range);
+		pos = to;
 		cond_resched();
 	}
 	*start = run.start;

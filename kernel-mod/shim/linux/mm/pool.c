@@ -16,12 +16,12 @@
 #include "internal.h"
 
 /* What a chunk has free: a whole huge page, as far as is known, or single pages, or none. */
-enum { WHOLE, SOME, NONE };
+enum { CHUNK_HUGE, CHUNK_PARTIAL, CHUNK_FULL };
 
 static struct list_head chunks[] = {
-	LIST_HEAD_INIT(chunks[WHOLE]),
-	LIST_HEAD_INIT(chunks[SOME]),
-	LIST_HEAD_INIT(chunks[NONE]),
+	LIST_HEAD_INIT(chunks[CHUNK_HUGE]),
+	LIST_HEAD_INIT(chunks[CHUNK_PARTIAL]),
+	LIST_HEAD_INIT(chunks[CHUNK_FULL]),
 };
 static struct kpi_pool_stat pool;
 static DEFINE_SPINLOCK(pool_lock);	/* all of that, and the chunks' maps */
@@ -67,20 +67,20 @@ u64 holon_pmd_tag(pmd_t pmd)
 }
 
 /* Under pool_lock. */
-static void chunk_has(struct holon_chunk *chunk, u32 free)
+static void chunk_set_state(struct holon_chunk *chunk, u32 state)
 {
-	if (chunk->free == free)
+	if (chunk->state == state)
 		return;
-	chunk->free = free;
-	list_move_tail(&chunk->link, &chunks[free]);
+	chunk->state = state;
+	list_move_tail(&chunk->link, &chunks[state]);
 }
 
 /* Under pool_lock: is the huge page free that this page would be of? */
-static bool is_whole(const struct holon_chunk *chunk, unsigned long bit)
+static bool chunk_block_is_free(const struct holon_chunk *chunk, unsigned long bit)
 {
-	unsigned long first = round_down(bit, HOLON_HUGE);
+	unsigned long first = round_down(bit, HOLON_HUGE_NR);
 
-	return find_next_bit(chunk->map, first + HOLON_HUGE, first) == first + HOLON_HUGE;
+	return find_next_bit(chunk->map, first + HOLON_HUGE_NR, first) == first + HOLON_HUGE_NR;
 }
 
 static void pool_free(struct folio *folio)
@@ -98,10 +98,10 @@ static void pool_free(struct folio *folio)
 	chunk->hint = min(chunk->hint, bit);
 	chunk->used -= pages;
 	pool.used -= pages;
-	if (is_whole(chunk, bit))
-		chunk_has(chunk, WHOLE);
-	else if (chunk->free == NONE)
-		chunk_has(chunk, SOME);
+	if (chunk_block_is_free(chunk, bit))
+		chunk_set_state(chunk, CHUNK_HUGE);
+	else if (chunk->state == CHUNK_FULL)
+		chunk_set_state(chunk, CHUNK_PARTIAL);
 	spin_unlock_irqrestore(&pool_lock, flags);
 	kapi_mm_pages_freed(tag, pages);
 }
@@ -112,13 +112,14 @@ const struct dev_pagemap_ops holon_pool_ops = {
 };
 
 /* Under pool_lock: `pages` from `bit` on are in use now.  Their first frame. */
-static unsigned long chunk_use(struct holon_chunk *chunk, unsigned long bit, unsigned long pages)
+static unsigned long chunk_mark_used(struct holon_chunk *chunk, unsigned long bit,
+				     unsigned long pages)
 {
 	bitmap_set(chunk->map, bit, pages);
 	chunk->used += pages;
 	pool.used += pages;
 	if (chunk->used == chunk->pages)
-		chunk_has(chunk, NONE);
+		chunk_set_state(chunk, CHUNK_FULL);
 	return chunk->first + bit;
 }
 
@@ -126,62 +127,62 @@ static unsigned long chunk_use(struct holon_chunk *chunk, unsigned long bit, uns
  * Under pool_lock: the first free frame of a chunk that has one.  Chunks that have no huge
  * page free go first.
  */
-static unsigned long take_one(struct holon_chunk **chunk)
+static unsigned long pool_claim_page(struct holon_chunk **chunk)
 {
 	struct holon_chunk *from;
 	unsigned long bit;
 
-	from = list_first_entry_or_null(&chunks[SOME], struct holon_chunk, link) ?:
-	       list_first_entry_or_null(&chunks[WHOLE], struct holon_chunk, link);
+	from = list_first_entry_or_null(&chunks[CHUNK_PARTIAL], struct holon_chunk, link) ?:
+	       list_first_entry_or_null(&chunks[CHUNK_HUGE], struct holon_chunk, link);
 	*chunk = from;
 	if (!from)
 		return 0;
 	bit = find_next_zero_bit(from->map, from->pages, from->hint);
 	from->hint = bit + 1;
-	return chunk_use(from, bit, 1);
+	return chunk_mark_used(from, bit, 1);
 }
 
 /*
  * As that, the first of a huge page's.  From the end, so that single pages, which
  * come from the start, leave whole ones for long.
  */
-static unsigned long take_huge(struct holon_chunk **chunk)
+static unsigned long pool_claim_huge(struct holon_chunk **chunk)
 {
 	struct holon_chunk *from;
 	unsigned long bit;
 
-	while ((from = list_first_entry_or_null(&chunks[WHOLE], struct holon_chunk, link))) {
+	while ((from = list_first_entry_or_null(&chunks[CHUNK_HUGE], struct holon_chunk, link))) {
 		*chunk = from;
-		for (bit = from->pages; bit >= HOLON_HUGE;) {
-			bit -= HOLON_HUGE;
-			if (is_whole(from, bit))
-				return chunk_use(from, bit, HOLON_HUGE);
+		for (bit = from->pages; bit >= HOLON_HUGE_NR;) {
+			bit -= HOLON_HUGE_NR;
+			if (chunk_block_is_free(from, bit))
+				return chunk_mark_used(from, bit, HOLON_HUGE_NR);
 		}
 		/* Single pages were taken of all.  It has one again when that is given back. */
-		chunk_has(from, SOME);
+		chunk_set_state(from, CHUNK_PARTIAL);
 	}
 	return 0;
 }
 
-static struct holon_chunk *pool_take(unsigned long (*take)(struct holon_chunk **),
-				     unsigned long *pfn)
+static struct holon_chunk *pool_claim(unsigned long (*claim)(struct holon_chunk **),
+				      unsigned long *pfn)
 {
 	struct holon_chunk *chunk = NULL;
 	unsigned long flags;
 
 	spin_lock_irqsave(&pool_lock, flags);
-	*pfn = take(&chunk);
+	*pfn = claim(&chunk);
 	spin_unlock_irqrestore(&pool_lock, flags);
 	return *pfn ? chunk : NULL;
 }
 
-struct page *holon_pool_take(u64 tag)
+struct page *holon_pool_alloc(u64 tag)
 {
 	struct holon_chunk *chunk;
 	struct page *page;
 	unsigned long pfn;
 
-	chunk = pool_take(take_one, &pfn);
+	chunk = pool_claim(pool_claim_page, &pfn);
 	if (!chunk)
 		return NULL;
 	page = pfn_to_page(pfn);
@@ -190,29 +191,29 @@ struct page *holon_pool_take(u64 tag)
 	return page;
 }
 
-struct page *holon_pool_take_huge(u64 tag)
+struct page *holon_pool_alloc_huge(u64 tag)
 {
 	struct holon_chunk *chunk;
 	unsigned long pfn, i;
 
 	if (!thp_migration_supported())
 		return NULL;
-	chunk = pool_take(take_huge, &pfn);
+	chunk = pool_claim(pool_claim_huge, &pfn);
 	if (!chunk)
 		return NULL;
-	for (i = 0; i < HOLON_HUGE; i++)
+	for (i = 0; i < HOLON_HUGE_NR; i++)
 		WRITE_ONCE(*tag_of(chunk, pfn + i), tag + i);
 	zone_device_folio_init(page_folio(pfn_to_page(pfn)), &chunk->pgmap, HOLON_HUGE_ORDER);
 	return pfn_to_page(pfn);
 }
 
-void holon_pool_forget(struct page *page)
+void holon_pool_clear_tag(struct page *page)
 {
 	WRITE_ONCE(*tag_of(chunk_of(page), page_to_pfn(page)), 0);
 }
 
 /* The chunk of a frame, NULL if the pool has no such frame. */
-static struct holon_chunk *chunk_at(unsigned long pfn)
+static struct holon_chunk *pfn_to_chunk(unsigned long pfn)
 {
 	struct holon_chunk *chunk = xa_load(&sections, pfn_to_section_nr(pfn));
 
@@ -222,17 +223,17 @@ static struct holon_chunk *chunk_at(unsigned long pfn)
 int holon_pool_add(struct holon_chunk *chunk)
 {
 	unsigned long first = pfn_to_section_nr(chunk->first), flags;
-	unsigned long last = pfn_to_section_nr(chunk->first + chunk->pages - 1), at;
+	unsigned long last = pfn_to_section_nr(chunk->first + chunk->pages - 1), section;
 
-	for (at = first; at <= last; at++) {
-		if (!xa_err(xa_store(&sections, at, chunk, GFP_KERNEL)))
+	for (section = first; section <= last; section++) {
+		if (!xa_err(xa_store(&sections, section, chunk, GFP_KERNEL)))
 			continue;
-		while (at-- > first)
-			xa_erase(&sections, at);
+		while (section-- > first)
+			xa_erase(&sections, section);
 		return -ENOMEM;
 	}
 	spin_lock_irqsave(&pool_lock, flags);
-	list_add_tail(&chunk->link, &chunks[WHOLE]);
+	list_add_tail(&chunk->link, &chunks[CHUNK_HUGE]);
 	pool.chunks++;
 	pool.pages += chunk->pages;
 	spin_unlock_irqrestore(&pool_lock, flags);
@@ -255,30 +256,30 @@ struct holon_chunk *holon_pool_remove(void)
 	return NULL;
 }
 
-bool holon_pool_has(unsigned long pfn)
+bool holon_pool_contains(unsigned long pfn)
 {
-	return chunk_at(pfn) != NULL;
+	return pfn_to_chunk(pfn) != NULL;
 }
 
 u64 kpi_frame_tag(u64 pfn)
 {
-	struct holon_chunk *chunk = chunk_at(pfn);
+	struct holon_chunk *chunk = pfn_to_chunk(pfn);
 
 	return chunk ? READ_ONCE(*tag_of(chunk, pfn)) : 0;
 }
 
-u32 kpi_frame_huge(u64 pfn)
+u32 kpi_frame_kind(u64 pfn)
 {
 	struct folio *folio;
 
-	if (!IS_ALIGNED(pfn, HOLON_HUGE) || !holon_pool_has(pfn))
+	if (!IS_ALIGNED(pfn, HOLON_HUGE_NR) || !holon_pool_contains(pfn))
 		return KPI_FRAME_SINGLE;
 	/* Nobody keeps the page: who acts on the answer looks again. */
 	folio = (struct folio *)pfn_to_page(pfn);
 	if (!folio_test_large(folio) || !folio_ref_count(folio))
 		return KPI_FRAME_SINGLE;
 	return folio_mapcount(folio) == folio_entire_mapcount(folio) ? KPI_FRAME_HUGE
-								      : KPI_FRAME_PARTS;
+								      : KPI_FRAME_PTE_MAPPED;
 }
 
 void kpi_pool_stat(struct kpi_pool_stat *out)

@@ -10,7 +10,7 @@ struct holon_chunk {
 	struct dev_pagemap pgmap;
 	struct resource *res;
 	struct list_head link;	/* with others that have as much free */
-	u32 free;		/* how much that is */
+	u32 state;		/* how much that is */
 	unsigned long first;	/* frame number */
 	unsigned long pages;
 	unsigned long hint;	/* where to look for a free page */

@@ -22,12 +22,12 @@ static void chunk_free(struct holon_chunk *chunk)
  */
 #define CHUNK_GFP (GFP_KERNEL | __GFP_HIGH | __GFP_RETRY_MAYFAIL | __GFP_NOWARN)
 /* For page tables, and for what the kernel notes of a range besides. */
-#define CHUNK_MORE 16
+#define CHUNK_EXTRA_PAGES 16
 
 static struct holon_chunk *chunk_alloc(u64 bytes)
 {
 	struct holon_chunk *chunk = kzalloc(sizeof(*chunk), CHUNK_GFP);
-	unsigned int scope;
+	unsigned int noreclaim_flags;
 
 	if (!chunk)
 		return NULL;
@@ -35,9 +35,9 @@ static struct holon_chunk *chunk_alloc(u64 bytes)
 	chunk->map = kvzalloc(BITS_TO_LONGS(chunk->pages) * sizeof(long), CHUNK_GFP);
 	chunk->tags = kvcalloc(chunk->pages, sizeof(*chunk->tags), CHUNK_GFP);
 	/* The little that this takes is not to be had by a kill either. */
-	scope = memalloc_noreclaim_save();
+	noreclaim_flags = memalloc_noreclaim_save();
 	chunk->res = request_free_mem_region(&iomem_resource, bytes, "holon");
-	memalloc_noreclaim_restore(scope);
+	memalloc_noreclaim_restore(noreclaim_flags);
 	if (IS_ERR(chunk->res))
 		chunk->res = NULL;
 	if (chunk->map && chunk->tags && chunk->res)
@@ -51,21 +51,21 @@ static struct holon_chunk *chunk_alloc(u64 bytes)
  * there is none: so it is allocated here first, and let go for it.  It wants them in one
  * piece, and complains once if it can't have that.
  */
-static bool chunk_fits(const struct holon_chunk *chunk)
+static bool chunk_probe_memory(const struct holon_chunk *chunk)
 {
-	u64 count = PFN_UP(chunk->pages * sizeof(struct page)) + CHUNK_MORE;
+	u64 count = PFN_UP(chunk->pages * sizeof(struct page)) + CHUNK_EXTRA_PAGES;
 	struct page *huge, *page, *next;
-	LIST_HEAD(taken);
+	LIST_HEAD(allocated);
 
 	huge = alloc_pages(GFP_KERNEL | __GFP_NORETRY | __GFP_NOWARN, HOLON_HUGE_ORDER);
-	for (count -= huge ? min(count, HOLON_HUGE) : 0; count; count--) {
+	for (count -= huge ? min(count, HOLON_HUGE_NR) : 0; count; count--) {
 		page = alloc_page(CHUNK_GFP);
 		if (!page)
 			break;
-		list_add(&page->lru, &taken);
+		list_add(&page->lru, &allocated);
 		cond_resched();
 	}
-	list_for_each_entry_safe(page, next, &taken, lru)
+	list_for_each_entry_safe(page, next, &allocated, lru)
 		__free_page(page);
 	if (huge)
 		__free_pages(huge, HOLON_HUGE_ORDER);
@@ -75,7 +75,7 @@ static bool chunk_fits(const struct holon_chunk *chunk)
 static int chunk_map(struct holon_chunk *chunk)
 {
 	struct dev_pagemap *pgmap = &chunk->pgmap;
-	void *at;
+	void *addr;
 
 	pgmap->type = MEMORY_DEVICE_PRIVATE;
 	pgmap->range.start = chunk->res->start;
@@ -84,27 +84,27 @@ static int chunk_map(struct holon_chunk *chunk)
 	pgmap->ops = &holon_pool_ops;
 	pgmap->owner = holon_pool_owner();
 	chunk->first = chunk->res->start >> PAGE_SHIFT;
-	at = memremap_pages(pgmap, numa_node_id());
-	return PTR_ERR_OR_ZERO(at);
+	addr = memremap_pages(pgmap, numa_node_id());
+	return PTR_ERR_OR_ZERO(addr);
 }
 
 int kpi_pool_grow(u64 bytes)
 {
 	struct holon_chunk *chunk = chunk_alloc(bytes);
-	unsigned int scope;
+	unsigned int noreclaim_flags;
 	int err = -ENOMEM;
 
 	if (!chunk)
 		return err;
-	if (chunk_fits(chunk)) {
+	if (chunk_probe_memory(chunk)) {
 		/* If others took it meanwhile, it comes from the reserves, which kswapd fills. */
-		scope = memalloc_noreclaim_save();
+		noreclaim_flags = memalloc_noreclaim_save();
 		err = chunk_map(chunk);
 		if (!err && holon_pool_add(chunk)) {
 			memunmap_pages(&chunk->pgmap);
 			err = -ENOMEM;
 		}
-		memalloc_noreclaim_restore(scope);
+		memalloc_noreclaim_restore(noreclaim_flags);
 	}
 	if (err)
 		chunk_free(chunk);

@@ -37,52 +37,52 @@ static u8 peek_kind(struct vm_area_struct *vma, struct page *page)
 	return KPI_PEEK_ZERO;
 }
 
-static u8 peek_one(struct mm_struct *mm, u64 at, struct page **page)
+static u8 peek_one(struct mm_struct *mm, u64 addr, struct page **page)
 {
-	struct vm_area_struct *vma = vma_lookup(mm, at);
+	struct vm_area_struct *vma = vma_lookup(mm, addr);
 	long rc;
 
 	if (!peek_allowed(vma))
-		return KPI_PEEK_GONE;
+		return KPI_PEEK_UNAVAILABLE;
 	/*
 	 * Without FOLL_DUMP: that one says the same of a hole and of a page
 	 * that could not be read back, and the latter must not become zeros.
 	 */
-	rc = get_user_pages_remote(mm, at, 1, FOLL_FORCE | FOLL_NOWAIT, page, NULL);
+	rc = get_user_pages_remote(mm, addr, 1, FOLL_FORCE | FOLL_NOWAIT, page, NULL);
 	if (rc == 1)
 		return peek_kind(vma, *page);
 	/* Too little memory to read it back, or a signal, says nothing of the page. */
-	return !rc || rc == -ENOMEM || rc == -EINTR ? KPI_PEEK_LATER : KPI_PEEK_GONE;
+	return !rc || rc == -ENOMEM || rc == -EINTR ? KPI_PEEK_PENDING : KPI_PEEK_UNAVAILABLE;
 }
 
 /* The out-of-memory killer takes pages away and leaves holes. */
-static bool peek_torn(struct mm_struct *mm)
+static bool peek_mm_is_unstable(struct mm_struct *mm)
 {
 	return check_stable_address_space(mm) != 0;
 }
 
-static void peek_forget(struct page **page, u8 *what, u64 pages)
+static void peek_discard(struct page **page, u8 *kind, u64 pages)
 {
 	u64 i;
 
 	for (i = 0; i < pages; i++) {
-		if (what[i] == KPI_PEEK_DATA || what[i] == KPI_PEEK_STABLE)
+		if (kind[i] == KPI_PEEK_DATA || kind[i] == KPI_PEEK_STABLE)
 			put_page(page[i]);
-		what[i] = KPI_PEEK_GONE;
+		kind[i] = KPI_PEEK_UNAVAILABLE;
 	}
 }
 
-int kpi_mm_peek(struct mm_struct *mm, u64 start, u64 pages, struct page **page, u8 *what)
+int kpi_mm_peek(struct mm_struct *mm, u64 start, u64 pages, struct page **page, u8 *kind)
 {
 	u64 i;
 
 	if (mmap_read_lock_killable(mm))
 		return -EINTR;
 	for (i = 0; i < pages; i++)
-		what[i] = peek_one(mm, start + i * PAGE_SIZE, &page[i]);
+		kind[i] = peek_one(mm, start + i * PAGE_SIZE, &page[i]);
 	mmap_read_unlock(mm);
-	if (peek_torn(mm))
-		peek_forget(page, what, pages);
+	if (peek_mm_is_unstable(mm))
+		peek_discard(page, kind, pages);
 	return 0;
 }
 

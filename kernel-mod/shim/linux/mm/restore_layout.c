@@ -78,15 +78,15 @@ int kpi_unmap(u64 start, u64 len)
 int kpi_restorer_map(u64 data_len, struct kpi_stub *out)
 {
 	const unsigned long flags = MAP_PRIVATE | MAP_ANONYMOUS;
-	unsigned long at = vm_mmap(NULL, 0, PAGE_SIZE, PROT_READ | PROT_EXEC, flags, 0);
+	unsigned long addr = vm_mmap(NULL, 0, PAGE_SIZE, PROT_READ | PROT_EXEC, flags, 0);
 
-	if (IS_ERR_VALUE(at))
-		return at;
-	out->code = at;
-	at = vm_mmap(NULL, 0, data_len, PROT_READ | PROT_WRITE, flags, 0);
-	if (IS_ERR_VALUE(at))
-		return at;
-	out->data = at;
+	if (IS_ERR_VALUE(addr))
+		return addr;
+	out->code = addr;
+	addr = vm_mmap(NULL, 0, data_len, PROT_READ | PROT_WRITE, flags, 0);
+	if (IS_ERR_VALUE(addr))
+		return addr;
+	out->data = addr;
 	return kpi_poke(out->code, holon_restorer_start, holon_restorer_end - holon_restorer_start);
 }
 

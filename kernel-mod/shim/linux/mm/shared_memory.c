@@ -22,7 +22,7 @@ struct shm_loan {
 	struct list_head link;
 	struct file *file; /* the loan itself, without a reference */
 	struct file *attached; /* as shmat(2) has mapped it */
-	struct file *rival; /* see shm_note_attach() */
+	struct file *local_writer; /* see shm_note_attach() */
 	const struct vm_operations_struct *ops;
 	const struct ipc_namespace *ns; /* pinned by `attached` */
 };
@@ -41,12 +41,12 @@ static bool shm_is_internal(const struct file *file)
 static bool shm_has_segment_name(const struct file *file)
 {
 	struct name_snapshot name;
-	bool has;
+	bool matches;
 
 	take_dentry_name_snapshot(&name, file->f_path.dentry);
-	has = name.name.len == strlen("SYSV00000000") && strstarts(name.name.name, "SYSV");
+	matches = name.name.len == strlen("SYSV00000000") && strstarts(name.name.name, "SYSV");
 	release_dentry_name_snapshot(&name);
-	return has;
+	return matches;
 }
 
 bool kpi_shm_is_attached(struct kpi_file *f)
@@ -88,8 +88,8 @@ void kpi_shm_prepare(struct kpi_file *f)
 		file_set_fsnotify_mode(file, FMODE_NONOTIFY_PERM);
 }
 
-#define shm_for_each_mapping(mapping, at) \
-	for (struct rb_node *at = rb_first_cached(&(mapping)->i_mmap); at; at = rb_next(at))
+#define shm_for_each_mapping(mapping, node) \
+	for (struct rb_node *node = rb_first_cached(&(mapping)->i_mmap); node; node = rb_next(node))
 
 u64 kpi_shm_mappings(struct kpi_file *f)
 {
@@ -97,7 +97,7 @@ u64 kpi_shm_mappings(struct kpi_file *f)
 	u64 count = 0;
 
 	i_mmap_lock_read(mapping);
-	shm_for_each_mapping(mapping, at)
+	shm_for_each_mapping(mapping, node)
 		count++;
 	i_mmap_unlock_read(mapping);
 	return count;
@@ -117,8 +117,8 @@ static bool shm_attach(struct shm_loan *loan)
 	struct address_space *mapping = loan->attached->f_mapping;
 
 	i_mmap_lock_read(mapping);
-	shm_for_each_mapping(mapping, at) {
-		const struct vm_area_struct *vma = rb_entry(at, struct vm_area_struct, shared.rb);
+	shm_for_each_mapping(mapping, node) {
+		const struct vm_area_struct *vma = rb_entry(node, struct vm_area_struct, shared.rb);
 
 		if (vma->vm_file == loan->attached && vma->vm_ops->open && vma->vm_ops->close) {
 			loan->ops = vma->vm_ops;
@@ -138,8 +138,8 @@ static int shm_loan_release(struct inode *inode, struct file *file)
 		list_del(&loan->link);
 	holon_syscall_hook_put();
 	shm_count_attachment(loan, loan->ops->close);
-	if (loan->rival)
-		fput(loan->rival);
+	if (loan->local_writer)
+		fput(loan->local_writer);
 	fput(loan->attached);
 	kfree(loan);
 	return 0;
@@ -192,7 +192,7 @@ static struct file *shm_loan_find_or_add(struct file *attached, struct task_stru
 
 	guard(mutex)(&shm_loans_mutex);
 	list_for_each_entry(loan, &shm_loans, link)
-		if (file_inode(loan->attached) == file_inode(attached) && !loan->rival &&
+		if (file_inode(loan->attached) == file_inode(attached) && !loan->local_writer &&
 		    (file = get_file_active(&loan->file)))
 			return file;
 	loan = kzalloc(sizeof(*loan), GFP_KERNEL);
@@ -262,35 +262,35 @@ static int shm_note_attach(int id)
 {
 	struct file *attached __free(fput) = shm_find_lent(id);
 	/* Each caller opens it, because only the opener waits for the pages. */
-	struct file *rival __free(fput) = attached ? shm_open_writer(attached) : NULL;
+	struct file *local_writer __free(fput) = attached ? shm_open_writer(attached) : NULL;
 	struct shm_loan *loan;
 
-	if (IS_ERR_OR_NULL(rival))
-		return PTR_ERR_OR_ZERO(rival);
+	if (IS_ERR_OR_NULL(local_writer))
+		return PTR_ERR_OR_ZERO(local_writer);
 	guard(mutex)(&shm_loans_mutex);
 	list_for_each_entry(loan, &shm_loans, link)
-		if (file_inode(loan->attached) == file_inode(attached) && !loan->rival)
-			loan->rival = get_file(rival);
+		if (file_inode(loan->attached) == file_inode(attached) && !loan->local_writer)
+			loan->local_writer = get_file(local_writer);
 	return 0;
 }
 
 /* The next part of the attachment that begins at `base`. The first call finds its file. */
-static bool shm_next_part(unsigned long base, struct file **file, unsigned long *start,
-			  unsigned long *end)
+static bool shm_next_vma(unsigned long base, struct file **file, unsigned long *start,
+			 unsigned long *end)
 {
 	struct vm_area_struct *vma;
 	VMA_ITERATOR(vmi, current->mm, *end);
 
 	guard(mmap_read_lock)(current->mm);
 	for_each_vma(vmi, vma) {
-		struct file *its = vma->vm_file;
+		struct file *vm_file = vma->vm_file;
 
-		if (!its || vma->vm_start != base + (vma->vm_pgoff << PAGE_SHIFT))
+		if (!vm_file || vma->vm_start != base + (vma->vm_pgoff << PAGE_SHIFT))
 			continue;
-		if (!*file && tree_is(file_inode(its)->i_sb) && d_unlinked(its->f_path.dentry) &&
-		    shm_has_segment_name(its))
-			*file = its;
-		if (its == *file) {
+		if (!*file && tree_is(file_inode(vm_file)->i_sb) &&
+		    d_unlinked(vm_file->f_path.dentry) && shm_has_segment_name(vm_file))
+			*file = vm_file;
+		if (vm_file == *file) {
 			*start = vma->vm_start;
 			*end = vma->vm_end;
 			return true;
@@ -306,7 +306,7 @@ static bool shm_detach(unsigned long base, s64 *result)
 	struct file *file = NULL; /* only compared */
 
 	*result = 0;
-	while (!*result && shm_next_part(base, &file, &start, &end))
+	while (!*result && shm_next_vma(base, &file, &start, &end))
 		*result = vm_munmap(start, end - start);
 	return file;
 }

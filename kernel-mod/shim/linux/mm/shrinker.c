@@ -6,7 +6,7 @@
 #include "kpi.h"
 
 /* Pages that kswapd gets from shrinkers before it looks whether that is enough. */
-#define KSWAPD_MANY 512
+#define KSWAPD_RECLAIM_TARGET 512
 
 static unsigned long shrink_count(struct shrinker *shrinker, struct shrink_control *sc)
 {
@@ -29,7 +29,8 @@ bool kpi_reclaim_is_done(void)
 {
 	const struct reclaim_state *state = current->reclaim_state;
 
-	return state && state->reclaimed >= (current_is_kswapd() ? KSWAPD_MANY : SWAP_CLUSTER_MAX);
+	return state &&
+	       state->reclaimed >= (current_is_kswapd() ? KSWAPD_RECLAIM_TARGET : SWAP_CLUSTER_MAX);
 }
 
 bool kpi_is_kswapd(void)
@@ -37,7 +38,7 @@ bool kpi_is_kswapd(void)
 	return current_is_kswapd();
 }
 
-bool kpi_may_make_room(void)
+bool kpi_may_wait_for_eviction(void)
 {
 	/* A thread of the kernel may be needed for pages to go. */
 	return !(current->flags & (PF_KTHREAD | PF_MEMALLOC));

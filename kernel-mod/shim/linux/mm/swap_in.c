@@ -9,121 +9,121 @@
 
 #include "internal.h"
 
-static void back_choose(struct kpi_bring_back *back)
+static void swap_in_set_dst(struct kpi_swap_in *batch)
 {
 	u64 i;
 
-	for (i = 0; i < back->pages; i++) {
-		struct page *old = migrate_pfn_to_page(back->src[i]);
+	for (i = 0; i < batch->pages; i++) {
+		struct page *old = migrate_pfn_to_page(batch->src[i]);
 
-		back->dst[i] = 0;
-		if (!old || !(back->src[i] & MIGRATE_PFN_MIGRATE))
+		batch->dst[i] = 0;
+		if (!old || !(batch->src[i] & MIGRATE_PFN_MIGRATE))
 			continue;
-		if (holon_pool_tag(old) != back->tag[i])
+		if (holon_pool_tag(old) != batch->tag[i])
 			continue;
-		get_page(back->page[i]);
-		lock_page(back->page[i]);
-		back->dst[i] = migrate_pfn(page_to_pfn(back->page[i]));
+		get_page(batch->page[i]);
+		lock_page(batch->page[i]);
+		batch->dst[i] = migrate_pfn(page_to_pfn(batch->page[i]));
 	}
 }
 
 /* Drops our own reference to each page that is in use now. */
-static long back_note(struct kpi_bring_back *back)
+static long swap_in_consume_pages(struct kpi_swap_in *batch)
 {
-	long moved = 0;
+	long migrated = 0;
 	u64 i;
 
-	for (i = 0; i < back->pages; i++) {
-		if (!back->dst[i] || !(back->src[i] & MIGRATE_PFN_MIGRATE))
+	for (i = 0; i < batch->pages; i++) {
+		if (!batch->dst[i] || !(batch->src[i] & MIGRATE_PFN_MIGRATE))
 			continue;
-		put_page(back->page[i]);
-		back->page[i] = NULL;
-		moved++;
+		put_page(batch->page[i]);
+		batch->page[i] = NULL;
+		migrated++;
 	}
-	return moved;
+	return migrated;
 }
 
-long kpi_mm_bring_back(struct kpi_bring_back *back)
+long kpi_mm_swap_in(struct kpi_swap_in *batch)
 {
-	unsigned long *src = (unsigned long *)back->src;
-	unsigned long *dst = (unsigned long *)back->dst;
-	long moved;
+	unsigned long *src = (unsigned long *)batch->src;
+	unsigned long *dst = (unsigned long *)batch->dst;
+	long migrated;
 	u64 i;
 	int rc;
 
-	if (back->pages > KPI_MM_BATCH_MAX)
+	if (batch->pages > KPI_MM_BATCH_MAX)
 		return -EINVAL;
-	for (i = 0; i < back->pages; i++)
-		if (!holon_pool_has(back->pfn[i]))
+	for (i = 0; i < batch->pages; i++)
+		if (!holon_pool_contains(batch->pfn[i]))
 			return -EINVAL;
-	memcpy(back->src, back->pfn, back->pages * sizeof(*back->src));
-	rc = migrate_device_pfns(src, back->pages);
+	memcpy(batch->src, batch->pfn, batch->pages * sizeof(*batch->src));
+	rc = migrate_device_pfns(src, batch->pages);
 	if (rc)
 		return rc;
-	back_choose(back);
-	migrate_device_pages(src, dst, back->pages);
-	moved = back_note(back);
-	migrate_device_finalize(src, dst, back->pages);
-	return moved;
+	swap_in_set_dst(batch);
+	migrate_device_pages(src, dst, batch->pages);
+	migrated = swap_in_consume_pages(batch);
+	migrate_device_finalize(src, dst, batch->pages);
+	return migrated;
 }
 
 /* Still the one meant, and huge?  Locked. */
-static bool huge_is(const struct kpi_huge *huge, struct page *old)
+static bool huge_matches(const struct kpi_huge_args *huge, struct page *old)
 {
-	return old && folio_nr_pages(page_folio(old)) == HOLON_HUGE &&
+	return old && folio_nr_pages(page_folio(old)) == HOLON_HUGE_NR &&
 	       holon_pool_tag(old) == huge->tag;
 }
 
-int kpi_mm_bring_back_huge(struct kpi_huge *huge)
+int kpi_mm_swap_in_huge(struct kpi_huge_args *huge)
 {
 	unsigned long *src = (unsigned long *)huge->src;
 	unsigned long *dst = (unsigned long *)huge->dst;
-	int moved, rc;
+	int migrated, rc;
 
-	if (!IS_ALIGNED(huge->pfn, HOLON_HUGE) || !holon_pool_has(huge->pfn))
+	if (!IS_ALIGNED(huge->pfn, HOLON_HUGE_NR) || !holon_pool_contains(huge->pfn))
 		return -EINVAL;
 	if (page_ref_count(huge->page) != 1)
 		return 2;
-	memset(src, 0, HOLON_HUGE * sizeof(*src));
-	memset(dst, 0, HOLON_HUGE * sizeof(*dst));
-	rc = migrate_device_range(src, huge->pfn, HOLON_HUGE);
+	memset(src, 0, HOLON_HUGE_NR * sizeof(*src));
+	memset(dst, 0, HOLON_HUGE_NR * sizeof(*dst));
+	rc = migrate_device_range(src, huge->pfn, HOLON_HUGE_NR);
 	if (rc)
 		return rc;
-	if ((src[0] & MIGRATE_PFN_MIGRATE) && huge_is(huge, migrate_pfn_to_page(src[0]))) {
+	if ((src[0] & MIGRATE_PFN_MIGRATE) && huge_matches(huge, migrate_pfn_to_page(src[0]))) {
 		get_page(huge->page);
 		lock_page(huge->page);
 		dst[0] = migrate_pfn(page_to_pfn(huge->page)) | MIGRATE_PFN_COMPOUND;
 	}
-	migrate_device_pages(src, dst, HOLON_HUGE);
-	moved = dst[0] && (src[0] & MIGRATE_PFN_MIGRATE);
-	if (moved) {
+	migrate_device_pages(src, dst, HOLON_HUGE_NR);
+	migrated = dst[0] && (src[0] & MIGRATE_PFN_MIGRATE);
+	if (migrated) {
 		/* Ours; the page tables have their own. */
 		put_page(huge->page);
 		huge->page = NULL;
 	}
-	migrate_device_finalize(src, dst, HOLON_HUGE);
-	return moved;
+	migrate_device_finalize(src, dst, HOLON_HUGE_NR);
+	return migrated;
 }
 
 /* The number of a huge page in its mappings, if it is the one meant. */
-static bool huge_index(const struct kpi_huge *huge, pgoff_t *index)
+static bool huge_index(const struct kpi_huge_args *huge, pgoff_t *index)
 {
 	struct folio *folio = (struct folio *)pfn_to_page(huge->pfn);
 	bool found;
 
 	if (!folio_try_get(folio))
 		return false;
-	found = huge_is(huge, &folio->page);
+	found = huge_matches(huge, &folio->page);
 	*index = folio->index;
 	folio_put(folio);
 	return found;
 }
 
 /* Asks for the part of the huge page that this mapping could have, and leaves it. */
-static void split_in(struct vm_area_struct *vma, pgoff_t index, struct kpi_huge *huge)
+static void huge_split_in_vma(struct vm_area_struct *vma, pgoff_t index, struct kpi_huge_args *huge)
 {
 	pgoff_t first = max(index, vma->vm_pgoff);
-	pgoff_t end = min(index + HOLON_HUGE, vma->vm_pgoff + vma_pages(vma));
+	pgoff_t end = min(index + HOLON_HUGE_NR, vma->vm_pgoff + vma_pages(vma));
 	struct migrate_vma args = {
 		.vma = vma,
 		.start = vma->vm_start + (first - vma->vm_pgoff) * PAGE_SIZE,
@@ -140,13 +140,13 @@ static void split_in(struct vm_area_struct *vma, pgoff_t index, struct kpi_huge 
 	migrate_vma_finalize(&args);
 }
 
-int kpi_mm_split(struct mm_struct *mm, struct kpi_huge *huge)
+int kpi_mm_split(struct mm_struct *mm, struct kpi_huge_args *huge)
 {
 	struct vm_area_struct *vma;
 	VMA_ITERATOR(vmi, mm, 0);
 	pgoff_t index;
 
-	if (!IS_ALIGNED(huge->pfn, HOLON_HUGE) || !holon_pool_has(huge->pfn))
+	if (!IS_ALIGNED(huge->pfn, HOLON_HUGE_NR) || !holon_pool_contains(huge->pfn))
 		return -EINVAL;
 	if (!huge_index(huge, &index))
 		return -ENOENT;
@@ -155,7 +155,7 @@ int kpi_mm_split(struct mm_struct *mm, struct kpi_huge *huge)
 	/* Wherever a mapping was moved to, it has kept its pages' numbers. */
 	for_each_vma(vmi, vma)
 		if (vma_is_anonymous(vma))
-			split_in(vma, index, huge);
+			huge_split_in_vma(vma, index, huge);
 	mmap_read_unlock(mm);
 	return huge_index(huge, &index) ? -ENOENT : 0;
 }

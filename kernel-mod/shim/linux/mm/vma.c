@@ -7,48 +7,48 @@
 #include "kpi.h"
 
 /* A kernel without the feature has no such flag. */
-#define SAME(name) static_assert(!VM_##name || VM_##name == BIT_ULL(KPI_VMA_##name##_BIT))
-SAME(READ);
-SAME(WRITE);
-SAME(EXEC);
-SAME(SHARED);
-SAME(MAYWRITE);
-SAME(MAYSHARE);
-SAME(GROWSDOWN);
-SAME(UFFD_MISSING);
-SAME(PFNMAP);
-SAME(MAYBE_GUARD);
-SAME(UFFD_WP);
-SAME(LOCKED);
-SAME(IO);
-SAME(SEQ_READ);
-SAME(RAND_READ);
-SAME(DONTCOPY);
-SAME(LOCKONFAULT);
-SAME(ACCOUNT);
-SAME(NORESERVE);
-SAME(HUGETLB);
-SAME(WIPEONFORK);
-SAME(DONTDUMP);
-SAME(MIXEDMAP);
-SAME(HUGEPAGE);
-SAME(NOHUGEPAGE);
-SAME(MERGEABLE);
-SAME(PKEY_BIT0);
-SAME(PKEY_BIT1);
-SAME(PKEY_BIT2);
-SAME(PKEY_BIT3);
-SAME(PKEY_BIT4);
-SAME(SHADOW_STACK);
-SAME(DROPPABLE);
-SAME(UFFD_MINOR);
-SAME(SEALED);
+#define ASSERT_VM_FLAG(name) static_assert(!VM_##name || VM_##name == BIT_ULL(KPI_VMA_##name##_BIT))
+ASSERT_VM_FLAG(READ);
+ASSERT_VM_FLAG(WRITE);
+ASSERT_VM_FLAG(EXEC);
+ASSERT_VM_FLAG(SHARED);
+ASSERT_VM_FLAG(MAYWRITE);
+ASSERT_VM_FLAG(MAYSHARE);
+ASSERT_VM_FLAG(GROWSDOWN);
+ASSERT_VM_FLAG(UFFD_MISSING);
+ASSERT_VM_FLAG(PFNMAP);
+ASSERT_VM_FLAG(MAYBE_GUARD);
+ASSERT_VM_FLAG(UFFD_WP);
+ASSERT_VM_FLAG(LOCKED);
+ASSERT_VM_FLAG(IO);
+ASSERT_VM_FLAG(SEQ_READ);
+ASSERT_VM_FLAG(RAND_READ);
+ASSERT_VM_FLAG(DONTCOPY);
+ASSERT_VM_FLAG(LOCKONFAULT);
+ASSERT_VM_FLAG(ACCOUNT);
+ASSERT_VM_FLAG(NORESERVE);
+ASSERT_VM_FLAG(HUGETLB);
+ASSERT_VM_FLAG(WIPEONFORK);
+ASSERT_VM_FLAG(DONTDUMP);
+ASSERT_VM_FLAG(MIXEDMAP);
+ASSERT_VM_FLAG(HUGEPAGE);
+ASSERT_VM_FLAG(NOHUGEPAGE);
+ASSERT_VM_FLAG(MERGEABLE);
+ASSERT_VM_FLAG(PKEY_BIT0);
+ASSERT_VM_FLAG(PKEY_BIT1);
+ASSERT_VM_FLAG(PKEY_BIT2);
+ASSERT_VM_FLAG(PKEY_BIT3);
+ASSERT_VM_FLAG(PKEY_BIT4);
+ASSERT_VM_FLAG(SHADOW_STACK);
+ASSERT_VM_FLAG(DROPPABLE);
+ASSERT_VM_FLAG(UFFD_MINOR);
+ASSERT_VM_FLAG(SEALED);
 #ifdef VM_UFFD_RWP
-SAME(UFFD_RWP);
+ASSERT_VM_FLAG(UFFD_RWP);
 #endif
 
-#define HINTS (VM_DONTCOPY | VM_DONTDUMP | VM_WIPEONFORK | VM_SEQ_READ | VM_RAND_READ | \
-	       VM_HUGEPAGE | VM_NOHUGEPAGE)
+#define MADVISE_VM_FLAGS (VM_DONTCOPY | VM_DONTDUMP | VM_WIPEONFORK | VM_SEQ_READ | VM_RAND_READ | \
+			  VM_HUGEPAGE | VM_NOHUGEPAGE)
 
 static bool vma_is_within(const struct vm_area_struct *vma, u64 start, u64 end)
 {
@@ -69,7 +69,7 @@ int kpi_vma_hint(u64 start, u64 end, u64 flags)
 		    ((flags & VM_WIPEONFORK) && !vma_is_anonymous(vma)))
 			rc = -EINVAL;
 		else
-			vm_flags_set(vma, flags & HINTS);
+			vm_flags_set(vma, flags & MADVISE_VM_FLAGS);
 	}
 	mmap_write_unlock(mm);
 	return rc;
@@ -124,7 +124,7 @@ u64 kpi_vma_count(struct mm_struct *mm)
 	return READ_ONCE(mm->map_count);
 }
 
-static void describe(struct vm_area_struct *vma, struct kpi_vma *out)
+static void vma_describe(struct vm_area_struct *vma, struct kpi_vma *out)
 {
 	out->start = vma->vm_start;
 	out->end = vma->vm_end;
@@ -153,7 +153,7 @@ s64 kpi_vmas(struct mm_struct *mm, struct kpi_vma *out, u64 count_max)
 			rc = -E2BIG;
 			break;
 		}
-		describe(vma, &out[n++]);
+		vma_describe(vma, &out[n++]);
 	}
 	mmap_read_unlock(mm);
 	while (rc && n-- > 0)
