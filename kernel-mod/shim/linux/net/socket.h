@@ -41,6 +41,19 @@ struct socket *holon_real_socket(struct file *file); /* NULL unless other nodes 
 void holon_socket_close_begin(void);
 void holon_socket_close_finish(struct file *file); /* drops the caller's reference */
 
+/* socket_serve_options.c. `scratch` is user memory: a page for a header, followed by a value. */
+int holon_socket_set_option(struct socket *sock, const struct kpi_socket_call *call);
+int holon_socket_get_option(struct socket *sock, const struct kpi_socket_call *call,
+			    u8 __user *scratch, struct kpi_bytes *value);
+int holon_socket_ioctl(struct file *file, const struct kpi_socket_call *call, u8 __user *scratch,
+		       struct kpi_bytes *result);
+
+/* socket_serve_msg.c */
+bool holon_socket_wait_is_over(struct socket *sock, const struct kpi_socket_call *call, int rc);
+int holon_socket_send(struct socket *sock, const struct kpi_socket_call *call);
+int holon_socket_receive(struct socket *sock, struct kpi_socket_call *call, u8 __user *scratch,
+			 struct kpi_socket_parts *output);
+
 /* socket_proxy.c */
 int holon_proxy_socket_new(void *ctx, const struct kpi_file_info *info, u32 flags,
 			   struct kpi_file **out);

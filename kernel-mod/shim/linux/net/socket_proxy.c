@@ -11,23 +11,9 @@
 #include <linux/sched/signal.h>
 #include <linux/seq_file.h>
 #include <linux/splice.h>
-#include <net/scm.h>
 
-#include "../task/job_namespaces.h"
-#include "socket.h"
+#include "socket_proxy.h"
 #include "../task/syscall_guard.h"
-
-struct proxy_sock {
-	struct sock sk;
-	void *ctx;
-	int family;
-	const struct inode_operations *sockfs_ops;
-	/* Its address cannot be bound again until the other node has closed it. */
-	bool may_be_bound;
-	/* The peer's address, for accept(2). */
-	u32 accepted_len;
-	u8 accepted[KPI_SOCKET_NAME_MAX];
-};
 
 static struct proto proxy_proto = {
 	.name = "HOLON",
@@ -36,11 +22,6 @@ static struct proto proxy_proto = {
 };
 
 static const struct proto_ops proxy_ops;
-
-static struct proxy_sock *proxy_of(const struct socket *sock)
-{
-	return container_of(sock->sk, struct proxy_sock, sk);
-}
 
 void *holon_proxy_socket_ctx(struct file *file)
 {
@@ -52,11 +33,6 @@ void *holon_proxy_socket_ctx(struct file *file)
 int holon_proxy_socket_family(struct file *file)
 {
 	return holon_proxy_socket_ctx(file) ? proxy_of(sock_from_file(file))->family : AF_UNSPEC;
-}
-
-static s64 proxy_call(struct socket *sock, struct kpi_socket_call *call)
-{
-	return kapi_socket_call(proxy_of(sock)->ctx, call);
 }
 
 /* The real inode decides the mode of a bound path, and the owner that routing rules see. */
@@ -154,7 +130,7 @@ static int proxy_release(struct socket *sock)
 }
 
 /* Makes a call that names an address. */
-static s64 proxy_call_to(struct socket *sock, struct kpi_socket_call *call, void *name, int len)
+s64 holon_proxy_call_to(struct socket *sock, struct kpi_socket_call *call, void *name, int len)
 {
 	if (len < 0 || len > KPI_SOCKET_NAME_MAX)
 		return -EINVAL;
@@ -172,7 +148,7 @@ static int proxy_bind(struct socket *sock, struct sockaddr_unsized *name, int le
 	struct kpi_socket_call call = { .action = KPI_SOCKET_BIND };
 
 	proxy_of(sock)->may_be_bound = true;
-	return proxy_call_to(sock, &call, name, len);
+	return holon_proxy_call_to(sock, &call, name, len);
 }
 
 static int proxy_connect(struct socket *sock, struct sockaddr_unsized *name, int len, int flags)
@@ -180,7 +156,7 @@ static int proxy_connect(struct socket *sock, struct sockaddr_unsized *name, int
 	struct kpi_socket_call call = { .action = KPI_SOCKET_CONNECT,
 					.may_wait = !(flags & O_NONBLOCK) };
 
-	return proxy_call_to(sock, &call, name, len);
+	return holon_proxy_call_to(sock, &call, name, len);
 }
 
 static int proxy_listen(struct socket *sock, int backlog)
@@ -325,260 +301,6 @@ static void proxy_show_fdinfo(struct seq_file *m, struct socket *sock)
 	seq_printf(m, "holon-holder:\t%u\nholon-file:\t%016llx\n", slot, id);
 }
 
-/* The buffers of one sendmsg(2) or recvmsg(2). */
-struct proxy_message {
-	struct kpi_socket_call call;
-	u32 control_room;
-	struct kpi_file *files[KPI_SOCKET_FILES_MAX];
-	u8 control[KPI_SOCKET_CONTROL_MAX] __aligned(sizeof(long));
-	u8 data[];
-};
-
-static struct proxy_message *proxy_message_new(size_t len)
-{
-	struct proxy_message *message;
-
-	return kvmalloc(sizeof(*message) + min(len, KPI_SOCKET_DATA_MAX), GFP_KERNEL);
-}
-
-static void proxy_put_files(struct kpi_socket_parts *parts)
-{
-	while (parts->files_len)
-		fput((struct file *)parts->files[--parts->files_len]);
-}
-
-/* Only this node knows the caller's PID and all of its IDs, so it checks SCM_CREDENTIALS. */
-static int proxy_take_credentials(struct socket *sock, struct cmsghdr *header,
-				  struct proxy_message *message)
-{
-	struct msghdr alone = { .msg_control = header, .msg_controllen = header->cmsg_len };
-	struct holon_socket_credentials *out = (void *)message->control;
-	struct scm_cookie checked = {};
-	int rc = __scm_send(sock, &alone, &checked);
-
-	if (rc)
-		return rc;
-	memset(out, 0, sizeof(*out));
-	out->header = *header;
-	if (checked.pid != task_tgid(current) && holon_in_job(current))
-		out->ids.pid = pid_vnr(checked.pid);
-	out->ids.uid = message->call.sender_uid = __kuid_val(checked.creds.uid);
-	out->ids.gid = message->call.sender_gid = __kgid_val(checked.creds.gid);
-	message->call.input.control = (struct kpi_bytes){ message->control, sizeof(*out) };
-	scm_destroy(&checked);
-	return 0;
-}
-
-/* Collects the sender and the files of a message on a Unix socket. */
-static int proxy_take_control(struct socket *sock, struct msghdr *msg,
-			      struct proxy_message *message)
-{
-	struct kpi_socket_parts *input = &message->call.input;
-	struct cmsghdr *header;
-
-	/* A receiver sees the real IDs, but an address has to be looked up with the usual ones. */
-	message->call.has_sender = !msg->msg_namelen;
-	message->call.sender_uid = __kuid_val(current_uid());
-	message->call.sender_gid = __kgid_val(current_gid());
-	for_each_cmsghdr(header, msg) {
-		const int *fds = CMSG_DATA(header);
-
-		if (!CMSG_OK(msg, header))
-			return -EINVAL;
-		if (header->cmsg_level != SOL_SOCKET)
-			continue;
-		if (header->cmsg_type == SCM_CREDENTIALS) {
-			int rc = proxy_take_credentials(sock, header, message);
-
-			if (rc)
-				return rc;
-			continue;
-		}
-		if (header->cmsg_type != SCM_RIGHTS)
-			return -EINVAL;
-		for (size_t i = 0; CMSG_LEN((i + 1) * sizeof(int)) <= header->cmsg_len; i++) {
-			struct file *file;
-
-			if (input->files_len == KPI_SOCKET_FILES_MAX)
-				return -ETOOMANYREFS;
-			file = fget_raw(fds[i]);
-			if (!file)
-				return -EBADF;
-			input->files[input->files_len++] = (struct kpi_file *)file;
-		}
-	}
-	return 0;
-}
-
-/* The address and the files go with the first part of a stream's data. */
-static int proxy_send_parts(struct socket *sock, struct msghdr *msg, struct proxy_message *message)
-{
-	struct kpi_socket_call *call = &message->call;
-	int done = 0, part, rc;
-
-	do {
-		part = min(msg_data_left(msg), KPI_SOCKET_DATA_MAX);
-		if (!copy_from_iter_full(message->data, part, &msg->msg_iter))
-			return done ?: -EFAULT;
-		call->input.data = (struct kpi_bytes){ message->data, part };
-		rc = msg->msg_name && msg->msg_namelen && !done ?
-			     proxy_call_to(sock, call, msg->msg_name, msg->msg_namelen) :
-			     proxy_call(sock, call);
-		rc = min(rc, part);
-		iov_iter_revert(&msg->msg_iter, part - max(rc, 0));
-		if (rc < 0)
-			return done ?: rc;
-		done += rc;
-		proxy_put_files(&call->input);
-		call->input.name = (struct kpi_bytes){};
-		call->args[0] &= ~MSG_FASTOPEN;
-		call->args[1] = true;
-	} while (rc == part && msg_data_left(msg));
-	return done;
-}
-
-static int proxy_sendmsg(struct socket *sock, struct msghdr *msg, size_t len)
-{
-	struct proxy_message *message __free(kvfree) = NULL;
-	struct kpi_socket_parts *input;
-	int rc = 0;
-
-	if (sock->type != SOCK_STREAM && len > KPI_SOCKET_DATA_MAX)
-		return -EMSGSIZE;
-	message = proxy_message_new(len);
-	if (!message)
-		return -ENOMEM;
-	message->call = (struct kpi_socket_call){ .action = KPI_SOCKET_SEND,
-						  .args = { msg->msg_flags },
-						  .may_wait = !(msg->msg_flags & MSG_DONTWAIT),
-						  .input.files = message->files };
-	input = &message->call.input;
-	if (proxy_of(sock)->family == AF_UNIX)
-		rc = proxy_take_control(sock, msg, message);
-	else if (msg->msg_controllen > KPI_SOCKET_CONTROL_MAX)
-		rc = -ENOBUFS;
-	else if (msg->msg_controllen)
-		input->control = (struct kpi_bytes){ msg->msg_control, msg->msg_controllen };
-	rc = rc ?: proxy_send_parts(sock, msg, message);
-	proxy_put_files(input);
-	if (rc == -EPIPE && sock->type == SOCK_STREAM && !(msg->msg_flags & MSG_NOSIGNAL))
-		send_sig(SIGPIPE, current, 0);
-	return rc;
-}
-
-/* As scm_detach_fds(), whose arguments differ between kernel versions. */
-static void proxy_put_rights(struct msghdr *msg, const struct kpi_socket_parts *output)
-{
-	const unsigned int flags = msg->msg_flags & MSG_CMSG_CLOEXEC ? O_CLOEXEC : 0;
-	struct cmsghdr __user *to = msg->msg_control_user;
-	struct cmsghdr header = { .cmsg_level = SOL_SOCKET, .cmsg_type = SCM_RIGHTS };
-	int __user *fds = CMSG_USER_DATA(to);
-	size_t count = 0, len;
-
-	while (count < output->files_len &&
-	       CMSG_LEN((count + 1) * sizeof(int)) <= msg->msg_controllen &&
-	       receive_fd((struct file *)output->files[count], fds + count, flags) >= 0)
-		count++;
-	if (count < output->files_len)
-		msg->msg_flags |= MSG_CTRUNC;
-	header.cmsg_len = CMSG_LEN(count * sizeof(int));
-	if (!count || copy_to_user(to, &header, sizeof(header)))
-		return;
-	len = min(CMSG_SPACE(count * sizeof(int)), msg->msg_controllen);
-	msg->msg_control_user += len;
-	msg->msg_controllen -= len;
-}
-
-static void proxy_put_control(struct msghdr *msg, const struct kpi_socket_parts *output)
-{
-	struct msghdr got = { .msg_control = output->control.at,
-			      .msg_controllen = output->control.len };
-	struct cmsghdr *header;
-
-	for_each_cmsghdr(header, &got) {
-		if (!CMSG_OK(&got, header))
-			break;
-		put_cmsg(msg, header->cmsg_level, header->cmsg_type,
-			 header->cmsg_len - sizeof(*header), CMSG_DATA(header));
-	}
-	if (output->files_len)
-		proxy_put_rights(msg, output);
-}
-
-/* Receives one message or one part of a stream. `is_last` is set if it has passed files. */
-static int proxy_receive_part(struct socket *sock, struct msghdr *msg, size_t wanted,
-			      struct proxy_message *message, bool *is_last)
-{
-	struct kpi_socket_call *call = &message->call;
-	struct kpi_socket_parts *output = &call->output;
-	int rc;
-
-	*output = (struct kpi_socket_parts){
-		.name = { msg->msg_name, msg->msg_name ? KPI_SOCKET_NAME_MAX : 0 },
-		.control = { message->control, message->control_room },
-		.data = { message->data, min(wanted, KPI_SOCKET_DATA_MAX) },
-		.files = message->files,
-		.files_len = message->control_room ? KPI_SOCKET_FILES_MAX : 0,
-	};
-	rc = proxy_call(sock, call);
-	if (rc < 0)
-		return rc;
-	*is_last = output->files_len;
-	/* Credentials and timestamps are reported once for each call. */
-	if (call->args[1])
-		output->control.len = 0;
-	msg->msg_flags |= call->result_flags & (MSG_OOB | MSG_EOR | MSG_TRUNC | MSG_CTRUNC |
-						MSG_ERRQUEUE);
-	msg->msg_namelen = output->name.len;
-	proxy_put_control(msg, output);
-	proxy_put_files(output);
-	if (copy_to_iter(output->data.at, output->data.len, &msg->msg_iter) != output->data.len)
-		return -EFAULT;
-	if (sock->type == SOCK_STREAM)
-		return min_t(size_t, rc, wanted);
-	/* The program's buffer would have held more of the datagram than one reply can. */
-	if (rc > KPI_SOCKET_DATA_MAX && wanted > KPI_SOCKET_DATA_MAX)
-		return -EMSGSIZE;
-	return call->args[0] & MSG_TRUNC ? rc : output->data.len;
-}
-
-/*
- * A stream is read until the buffer is full or the socket is empty, even if that takes several
- * requests. Programs with edge-triggered epoll take a short read to mean that nothing is left.
- */
-static int proxy_recvmsg(struct socket *sock, struct msghdr *msg, size_t len, int flags)
-{
-	struct proxy_message *message __free(kvfree) = proxy_message_new(len);
-	const bool is_single = sock->type != SOCK_STREAM || (flags & (MSG_OOB | MSG_ERRQUEUE));
-	const bool waits_once = proxy_of(sock)->family == AF_UNIX && (flags & MSG_PEEK);
-	bool is_last;
-	int done = 0, rc;
-
-	if (!message)
-		return -ENOMEM;
-	message->call = (struct kpi_socket_call){
-		.action = KPI_SOCKET_RECEIVE,
-		.args = { flags, 0, true },
-		.may_wait = !(flags & (MSG_DONTWAIT | MSG_ERRQUEUE)) &&
-			    !(sock->type == SOCK_STREAM && (flags & MSG_OOB)),
-	};
-	message->control_room = 0;
-	if (msg->msg_control_is_user && msg->msg_control_user &&
-	    !(msg->msg_flags & MSG_CMSG_COMPAT))
-		message->control_room = min(msg->msg_controllen, KPI_SOCKET_CONTROL_MAX);
-	do {
-		rc = proxy_receive_part(sock, msg, len - done, message, &is_last);
-		if (rc <= 0 || is_single)
-			return done ?: rc;
-		done += rc;
-		message->call.args[1] = done;
-		/* The result has this flag while SO_RCVLOWAT has not been reached. */
-		if (waits_once || !((flags | message->call.result_flags) & MSG_WAITALL))
-			message->call.may_wait = false;
-	} while (done < len && !is_last && (rc == KPI_SOCKET_DATA_MAX || message->call.may_wait));
-	return done;
-}
-
 /* Only Unix streams apply SPLICE_F_NONBLOCK to the socket as well as to the pipe. */
 static ssize_t proxy_splice_read(struct socket *sock, loff_t *pos, struct pipe_inode_info *pipe,
 				 size_t len, unsigned int flags)
@@ -624,8 +346,8 @@ static const struct proto_ops proxy_ops = {
 	.setsockopt = proxy_setsockopt,
 	.getsockopt = holon_proxy_getsockopt,
 	.show_fdinfo = proxy_show_fdinfo,
-	.sendmsg = proxy_sendmsg,
-	.recvmsg = proxy_recvmsg,
+	.sendmsg = holon_proxy_sendmsg,
+	.recvmsg = holon_proxy_recvmsg,
 	.mmap = sock_no_mmap,
 	.splice_read = proxy_splice_read,
 	.splice_eof = proxy_splice_eof,
