@@ -74,6 +74,12 @@ pub struct Caller<'a> {
     pub umask: u16,
 }
 
+impl Caller<'static> {
+    /// The credentials for callers that the job does not have, such as its init on another node,
+    /// which has to look up its mount points.
+    pub const NOBODY: Self = Self { uid: 65534, gid: 65534, groups: &[], caps: 0, umask: 0 };
+}
+
 impl Caller<'_> {
     /// The result points to the groups.
     pub(crate) fn to_raw(self) -> Result<raw::kpi_caller> {
