@@ -42,16 +42,16 @@ pub struct Fetch {
 }
 
 impl Fetch {
-    fn new(ask: Ask, request: RequestId) -> Option<Self> {
-        if ask.count == 0 || ask.count > FETCH_PAGES_MAX {
+    fn new(range: Ask, request: RequestId) -> Option<Self> {
+        if range.count == 0 || range.count > FETCH_PAGES_MAX {
             return None;
         }
-        ask.first.checked_add(u64::from(ask.count))?;
-        let open = (u32::MAX >> (FETCH_PAGES_MAX - ask.count)) & !ask.skipped;
+        range.first.checked_add(u64::from(range.count))?;
+        let open = (u32::MAX >> (FETCH_PAGES_MAX - range.count)) & !range.skipped;
         if open == 0 {
             return None;
         }
-        Some(Self { ask, request, open, gone: 0, whole: false })
+        Some(Self { ask: range, request, open, gone: 0, whole: false })
     }
 
     /// The requested pages.
@@ -193,18 +193,18 @@ impl<P> Table<P> {
     ///
     /// # Errors
     /// Returns the payload if the table is full or `range` is invalid.
-    pub fn begin(&mut self, ask: Ask, payload: P) -> Result<RequestId, P> {
+    pub fn begin(&mut self, range: Ask, payload: P) -> Result<RequestId, P> {
         let free = self.entries.iter().position(Option::is_none);
         let Some(entry) = free.and_then(|entry| u8::try_from(entry).ok()) else {
             return Err(payload);
         };
         let request = self.request(entry);
-        let (Some(fetch), Some(place)) =
-            (Fetch::new(ask, request), self.entries.get_mut(usize::from(entry)))
+        let (Some(fetch), Some(vacant)) =
+            (Fetch::new(range, request), self.entries.get_mut(usize::from(entry)))
         else {
             return Err(payload);
         };
-        *place = Some(Entry { fetch, payload });
+        *vacant = Some(Entry { fetch, payload });
         Ok(request)
     }
 
@@ -252,16 +252,16 @@ impl<P> Table<P> {
     pub fn accept(&mut self, from: Slot, data: &PageData) -> Option<Accepted<'_, P>> {
         let entry = self.entries.get_mut(entry_of(data.request))?.as_mut()?;
         let offset = entry.fetch.offset_of(from, data)?;
-        let what = match data.status {
+        let outcome = match data.status {
             PageStatus::Data => What::Content,
             PageStatus::Zero => What::Zeros,
             PageStatus::Gone => What::Gone,
             // A page that this node holds is accepted as `Data` once the caller has read it.
             PageStatus::Busy | PageStatus::Held => return None,
         };
-        entry.fetch.close(offset, what == What::Gone);
+        entry.fetch.close(offset, outcome == What::Gone);
         let finished = entry.fetch.is_finished();
-        Some(Accepted { payload: &mut entry.payload, offset, what, finished })
+        Some(Accepted { payload: &mut entry.payload, offset, what: outcome, finished })
     }
 
     /// Removes a request, finished or not. Later replies to it are rejected.

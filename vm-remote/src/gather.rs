@@ -18,11 +18,11 @@ impl Gather {
     }
 
     /// Records a fragment that the caller has copied, and returns whether the page is complete.
-    pub fn add(&mut self, part: Part) -> bool {
-        if self.count != part.count {
-            *self = Self { count: part.count, have: 0 };
+    pub fn add(&mut self, fragment: Part) -> bool {
+        if self.count != fragment.count {
+            *self = Self { count: fragment.count, have: 0 };
         }
-        self.have |= part.bit();
+        self.have |= fragment.bit();
         self.have.count_ones() >= u32::from(self.count)
     }
 }
@@ -36,23 +36,23 @@ mod tests {
     }
 
     #[test]
-    fn is_whole_when_each_came_once() {
-        let mut gather = Gather::new();
-        assert!(!gather.add(part(2, 3)));
-        assert!(!gather.add(part(2, 3)), "a duplicate");
-        assert!(!gather.add(part(0, 3)));
-        assert!(gather.add(part(1, 3)));
+    fn completes_when_every_fragment_has_arrived() {
+        let mut reassembly = Gather::new();
+        assert!(!reassembly.add(part(2, 3)));
+        assert!(!reassembly.add(part(2, 3)), "a duplicate");
+        assert!(!reassembly.add(part(0, 3)));
+        assert!(reassembly.add(part(1, 3)));
         assert!(Gather::new().add(part(0, 1)));
     }
 
     #[test]
-    fn parts_of_different_cuts_are_not_counted_together() {
-        let mut gather = Gather::new();
-        assert!(!gather.add(part(0, 3)));
-        assert!(!gather.add(part(1, 3)));
-        assert!(!gather.add(part(2, 4)));
-        assert!(!gather.add(part(0, 4)));
-        assert!(!gather.add(part(1, 4)));
-        assert!(gather.add(part(3, 4)));
+    fn restarts_when_the_fragment_count_changes() {
+        let mut reassembly = Gather::new();
+        assert!(!reassembly.add(part(0, 3)));
+        assert!(!reassembly.add(part(1, 3)));
+        assert!(!reassembly.add(part(2, 4)));
+        assert!(!reassembly.add(part(0, 4)));
+        assert!(!reassembly.add(part(1, 4)));
+        assert!(reassembly.add(part(3, 4)));
     }
 }

@@ -164,8 +164,8 @@ impl Prefetch {
         }
         let rank = |pattern: &Pattern| {
             let distance = pattern.distance_to(page)?;
-            let is_on = pattern.has_run_over(page);
-            (is_on || distance <= NEAR).then_some((!is_on, distance))
+            let is_covered = pattern.has_run_over(page);
+            (is_covered || distance <= NEAR).then_some((!is_covered, distance))
         };
         let ranked = self.near.iter_mut().filter_map(|it| Some((rank(it)?, it)));
         ranked.min_by_key(|(rank, _)| *rank).map(|(_, it)| it)
@@ -210,7 +210,7 @@ impl Prefetch {
     fn add_single(&mut self, page: u64) {
         let at = self.next_single % SINGLES;
         self.next_single = at.saturating_add(1);
-        let before = self.singles.get_mut(at).and_then(|place| place.replace(page));
+        let before = self.singles.get_mut(at).and_then(|entry| entry.replace(page));
         self.heirs = self.heirs.saturating_sub(u8::from(before.is_some()));
     }
 
@@ -278,8 +278,8 @@ impl Prefetch {
     /// distance is measured from the end of the range.
     pub fn placed(&mut self, low: u64, high: u64) {
         let Self { far, near, .. } = self;
-        let is_there = |it: &&mut Pattern| it.is_within(low, high);
-        if let Some(pattern) = near.iter_mut().chain([far]).find(is_there) {
+        let is_inside = |it: &&mut Pattern| it.is_within(low, high);
+        if let Some(pattern) = near.iter_mut().chain([far]).find(is_inside) {
             pattern.placed(low, high);
         }
     }
@@ -287,8 +287,8 @@ impl Prefetch {
     /// Records a prefetch hit. `page` is given if the hit was a fault on a lazily mapped page, and
     /// the next distance is then measured from it.
     pub fn touched(&mut self, shape: Shape, page: Option<u64>) {
-        if let Some(touched) = self.touched.get_mut(kind_of(shape)) {
-            *touched = touched.saturating_add(1);
+        if let Some(hits) = self.touched.get_mut(kind_of(shape)) {
+            *hits = hits.saturating_add(1);
         }
         if let Some((page, pattern)) = page.and_then(|page| Some((page, self.pattern_of(page)?))) {
             pattern.placed(page, page);
@@ -298,30 +298,30 @@ impl Prefetch {
 
     /// Records a miss: a prefetched page was dropped unused, or was found not to be accessed.
     pub fn wasted(&mut self, shape: Shape) {
-        if let Some(wasted) = self.wasted.get_mut(kind_of(shape)) {
-            *wasted = wasted.saturating_add(1);
+        if let Some(misses) = self.wasted.get_mut(kind_of(shape)) {
+            *misses = misses.saturating_add(1);
         }
         self.judge(kind_of(shape));
     }
 
     fn judge(&mut self, kind: usize) {
-        let (Some(touched), Some(wasted), Some(ahead)) =
+        let (Some(hits), Some(misses), Some(window)) =
             (self.touched.get_mut(kind), self.wasted.get_mut(kind), self.ahead.get_mut(kind))
         else {
             return;
         };
-        let all = touched.saturating_add(*wasted);
+        let all = hits.saturating_add(*misses);
         if all < TRIAL {
             return;
         }
-        let share = touched.saturating_mul(100) / all;
-        let most = if kind == 0 { AHEAD_MAX } else { AROUND_MAX };
-        if share >= PAYS_WELL {
-            *ahead = ahead.saturating_mul(2).max(2).min(most);
-        } else if share < PAYS {
-            *ahead /= 2;
+        let hit_rate = hits.saturating_mul(100) / all;
+        let max = if kind == 0 { AHEAD_MAX } else { AROUND_MAX };
+        if hit_rate >= PAYS_WELL {
+            *window = window.saturating_mul(2).max(2).min(max);
+        } else if hit_rate < PAYS {
+            *window /= 2;
         }
-        (*touched, *wasted) = (0, 0);
+        (*hits, *misses) = (0, 0);
     }
 
     /// The current window sizes for [`Shape::Stride`] and [`Shape::Around`].

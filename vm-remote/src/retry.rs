@@ -66,16 +66,16 @@ impl RoundTrip {
     }
 
     /// Adds a sample, and resets the backoff.
-    pub fn sample(&mut self, took: Duration) {
-        let took = took.as_ns();
+    pub fn sample(&mut self, rtt: Duration) {
+        let rtt = rtt.as_ns();
         self.doublings = 0;
         if self.mean_ns == 0 {
-            (self.mean_ns, self.deviation_ns) = (took, took / 2);
+            (self.mean_ns, self.deviation_ns) = (rtt, rtt / 2);
             return;
         }
-        let off = took.abs_diff(self.mean_ns);
-        self.deviation_ns = smooth(self.deviation_ns, off, 4);
-        self.mean_ns = smooth(self.mean_ns, took, 8);
+        let error = rtt.abs_diff(self.mean_ns);
+        self.deviation_ns = smooth(self.deviation_ns, error, 4);
+        self.mean_ns = smooth(self.mean_ns, rtt, 8);
     }
 
     /// Records a reply to a retransmitted request. Either a packet was lost or the round trip now
@@ -97,24 +97,24 @@ impl RoundTrip {
     #[must_use]
     pub fn for_bulk(&self, policy: Policy) -> Policy {
         let longest = policy.longest.times(8);
-        let usual = match self.mean_ns {
+        let estimate = match self.mean_ns {
             0 => policy.longest,
             mean => {
                 Duration::from_ns(mean.saturating_add(self.deviation_ns.saturating_mul(4))).times(2)
             }
         };
-        let first = usual.max(policy.first).times(1 << self.doublings).min(longest);
+        let first = estimate.max(policy.first).times(1 << self.doublings).min(longest);
         Policy { first, longest: first.max(policy.longest), ..policy }
     }
 
     /// Like [`Self::tune`], but with `min` as the lower bound.
     #[must_use]
-    pub fn tune_above(&self, policy: Policy, least: Duration) -> Policy {
+    pub fn tune_above(&self, policy: Policy, min: Duration) -> Policy {
         if self.mean_ns == 0 {
             return policy;
         }
-        let usual = self.mean_ns.saturating_add(self.deviation_ns.saturating_mul(4));
-        let first = Duration::from_ns(usual).max(least).times(1 << self.doublings);
+        let estimate = self.mean_ns.saturating_add(self.deviation_ns.saturating_mul(4));
+        let first = Duration::from_ns(estimate).max(min).times(1 << self.doublings);
         Policy { first: first.min(policy.first), ..policy }
     }
 }
@@ -219,16 +219,16 @@ mod tests {
     #[test]
     fn a_bulk_request_waits_longer_than_its_replies_take() {
         for ms in [1, 40, 900] {
-            let (mut seen, took) = (RoundTrip::new(), Duration::from_ms(ms));
-            (0..20).for_each(|_| seen.sample(took));
-            let Policy { first, longest, .. } = seen.for_bulk(Policy::default());
-            assert!(took < first && first <= longest, "{ms} ms");
-            assert!(first <= took.times(3).max(Policy::default().first), "{ms} ms");
+            let (mut estimator, rtt) = (RoundTrip::new(), Duration::from_ms(ms));
+            (0..20).for_each(|_| estimator.sample(rtt));
+            let Policy { first, longest, .. } = estimator.for_bulk(Policy::default());
+            assert!(rtt < first && first <= longest, "{ms} ms");
+            assert!(first <= rtt.times(3).max(Policy::default().first), "{ms} ms");
         }
     }
 
     #[test]
-    fn waits_double_up_to_the_longest_and_end() {
+    fn the_timeout_doubles_up_to_its_limit_until_the_deadline() {
         let mut retry = Retry::new(policy(), ms(0));
         assert_eq!(retry.end(), ms(100));
         assert_eq!(retry.poll(ms(0)), Step::Send);
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn progress_starts_over() {
+    fn a_partial_reply_resets_the_timer() {
         let mut retry = Retry::new(policy(), ms(0));
         assert_eq!(retry.poll(ms(0)), Step::Send);
         assert_eq!(retry.poll(ms(95)), Step::Send);
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_likely_loss_is_repeated_at_once() {
+    fn a_likely_loss_is_retransmitted_at_once() {
         let mut retry = Retry::new(policy(), ms(0));
         assert_eq!(retry.poll(ms(0)), Step::Send);
         retry.hurry(ms(1));
@@ -264,41 +264,45 @@ mod tests {
 
     #[test]
     fn the_first_wait_follows_the_round_trip() {
-        let mut trip = RoundTrip::new();
-        assert_eq!(trip.tune(policy()), policy(), "nothing known");
+        let mut estimator = RoundTrip::new();
+        assert_eq!(estimator.tune(policy()), policy(), "no samples");
         for _ in 0..100 {
-            trip.sample(Duration::from_us(4000));
+            estimator.sample(Duration::from_us(4000));
         }
-        let first = trip.tune(policy()).first;
+        let first = estimator.tune(policy()).first;
         assert!(first >= Duration::from_us(4000) && first < Duration::from_us(5000), "{first:?}");
         for _ in 0..100 {
-            trip.sample(Duration::from_us(10));
+            estimator.sample(Duration::from_us(10));
         }
-        assert_eq!(trip.tune(policy()).first, Duration::from_us(2500), "not below the floor");
-        trip.sample(Duration::from_ms(10_000));
-        assert_eq!(trip.tune(policy()).first, policy().first, "not above the given one");
+        assert_eq!(estimator.tune(policy()).first, Duration::from_us(2500), "not below the floor");
+        estimator.sample(Duration::from_ms(10_000));
+        assert_eq!(estimator.tune(policy()).first, policy().first, "capped by the policy");
     }
 
     #[test]
-    fn unclear_answers_double_the_first_wait_until_a_clear_one() {
-        let mut trip = RoundTrip::new();
-        trip.unclear();
-        assert_eq!(trip.tune(policy()), policy(), "nothing known");
-        let least = Duration::from_us(500);
+    fn backoff_lasts_until_the_next_valid_sample() {
+        let mut estimator = RoundTrip::new();
+        estimator.unclear();
+        assert_eq!(estimator.tune(policy()), policy(), "no samples");
+        let min = Duration::from_us(500);
         for _ in 0..100 {
-            trip.sample(Duration::from_us(10));
+            estimator.sample(Duration::from_us(10));
         }
-        assert_eq!(trip.tune_above(policy(), least).first, least);
-        trip.unclear();
-        trip.unclear();
-        assert_eq!(trip.tune_above(policy(), least).first, Duration::from_ms(2));
-        (0..2).for_each(|_| trip.unclear());
-        assert_eq!(trip.tune_above(policy(), least).first, Duration::from_ms(8));
-        (0..40).for_each(|_| trip.unclear());
-        let twice = least.times(2);
-        assert_eq!(trip.tune_above(policy(), twice).first, policy().first, "not above the given");
-        trip.sample(Duration::from_us(10));
-        assert_eq!(trip.tune_above(policy(), least).first, least);
+        assert_eq!(estimator.tune_above(policy(), min).first, min);
+        estimator.unclear();
+        estimator.unclear();
+        assert_eq!(estimator.tune_above(policy(), min).first, Duration::from_ms(2));
+        (0..2).for_each(|_| estimator.unclear());
+        assert_eq!(estimator.tune_above(policy(), min).first, Duration::from_ms(8));
+        (0..40).for_each(|_| estimator.unclear());
+        let twice = min.times(2);
+        assert_eq!(
+            estimator.tune_above(policy(), twice).first,
+            policy().first,
+            "capped by the policy"
+        );
+        estimator.sample(Duration::from_us(10));
+        assert_eq!(estimator.tune_above(policy(), min).first, min);
     }
 
     #[test]
@@ -309,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn scaling_stretches_all() {
+    fn scaling_multiplies_the_timeouts() {
         let slow = policy().scaled(3);
         assert_eq!(slow.first, Duration::from_ms(30));
         assert_eq!(slow.give_up, Duration::from_ms(300));

@@ -150,14 +150,14 @@ mod tests {
     }
 
     #[test]
-    fn wrong_runs_are_refused() {
+    fn invalid_runs_are_rejected() {
         assert_eq!(Run::new(5, 0), None);
         assert_eq!(Run::new(u64::MAX, 1), None);
         assert_eq!(run(5, 2).end(), 7);
     }
 
     #[test]
-    fn neighbours_join() {
+    fn adjacent_runs_merge() {
         let mut set = RunSet::new();
         for first in [10, 14, 12, 2] {
             set.insert(run(first, 2)).expect("memory");

@@ -121,10 +121,10 @@ impl Source {
         }
     }
 
-    fn release(&mut self, why: Release) -> bool {
+    fn release(&mut self, reason: Release) -> bool {
         let held = !matches!(self.phase, Phase::Released(_));
         if held {
-            self.phase = Phase::Released(why);
+            self.phase = Phase::Released(reason);
         }
         held
     }
@@ -164,13 +164,13 @@ mod tests {
         assert!(source.open());
         assert_eq!(source.check(slot(2)), Verdict::Serve);
         assert_eq!(source.check(slot(3)), Verdict::Refuse);
-        assert!(!source.done(slot(3)), "not for it to say");
+        assert!(!source.done(slot(3)), "not the target");
         assert!(source.done(slot(2)));
         assert_eq!(source.check(slot(2)), Verdict::Gone);
     }
 
     #[test]
-    fn sends_in_place_what_no_thaw_can_change() {
+    fn serves_in_place_only_once_settled() {
         let mut source = Source::new(slot(2));
         source.settle();
         assert_eq!(source.check(slot(2)), Verdict::Busy, "it may still run here");
@@ -179,7 +179,7 @@ mod tests {
         source.settle();
         assert_eq!(source.check(slot(2)), Verdict::ServeInPlace);
         assert_eq!(source.check(slot(3)), Verdict::Refuse);
-        assert!(source.open(), "it stays so");
+        assert!(source.open(), "opening is idempotent");
         assert_eq!(source.check(slot(2)), Verdict::ServeInPlace);
         assert!(source.done(slot(2)));
         source.settle();

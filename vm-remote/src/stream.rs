@@ -23,11 +23,11 @@ pub struct Chunk {
 }
 
 impl Chunk {
-    fn part(&self, offset: u64, most: u64) -> Self {
+    fn part(&self, offset: u64, max: u64) -> Self {
         Self {
             frame: self.frame.saturating_add(offset),
             page: self.page.saturating_add(offset),
-            pages: self.pages.saturating_sub(offset).min(most),
+            pages: self.pages.saturating_sub(offset).min(max),
         }
     }
 
@@ -57,14 +57,14 @@ impl Scatter {
 
     /// Appends as many leading pages of `next` as fit, up to a total of `max`, and returns their
     /// number.
-    pub fn extend(&mut self, next: &Chunk, most: u64) -> u64 {
+    pub fn extend(&mut self, next: &Chunk, max: u64) -> u64 {
         let follows = self.chunk.frame.checked_add(self.chunk.pages) == Some(next.frame);
         let offset = next.page.checked_sub(self.chunk.page);
         let Some(offset) = offset.filter(|offset| follows && *offset >= self.span().into()) else {
             return 0;
         };
         let room = u64::from(FETCH_PAGES_MAX).saturating_sub(offset);
-        let taken = next.pages.min(room).min(most.saturating_sub(self.chunk.pages));
+        let taken = next.pages.min(room).min(max.saturating_sub(self.chunk.pages));
         let shifted = u32::try_from(offset).ok().and_then(|by| low_bits(taken).checked_shl(by));
         self.wanted |= shifted.unwrap_or(0);
         self.chunk.pages = self.chunk.pages.saturating_add(taken);
@@ -116,9 +116,9 @@ impl Pace {
     /// the stream ([`Stream::is_followed`]) gets the full pace, since it waits for the stream
     /// itself.
     #[must_use]
-    pub fn after(since_fault: Option<Duration>, calm: Duration, is_followed: bool) -> Self {
+    pub fn after(since_fault: Option<Duration>, quiet: Duration, is_followed: bool) -> Self {
         match since_fault {
-            Some(since) if since < calm && !is_followed => Self::GENTLE,
+            Some(since) if since < quiet && !is_followed => Self::GENTLE,
             Some(_) | None => Self::FULL,
         }
     }
@@ -187,13 +187,13 @@ impl Stream {
         let here = self.chunks.get(self.at);
         let cursor = here.map(|chunk| chunk.page.saturating_add(self.offset));
         // At the end of a chunk, the stream continues with the start of the next.
-        let is_through = here.is_some_and(|chunk| self.offset >= chunk.pages);
-        let next = self.chunks.get(self.at.saturating_add(1)).filter(|_| is_through);
+        let is_at_end = here.is_some_and(|chunk| self.offset >= chunk.pages);
+        let next = self.chunks.get(self.at.saturating_add(1)).filter(|_| is_at_end);
         let is_met = cursor.is_some_and(meets) || next.is_some_and(|chunk| meets(chunk.page));
         // Several tasks may fault on the same page, which does not break the sequence.
         if page != self.fault || !is_met {
-            let goes_on = is_met && page > self.fault;
-            self.walked = if goes_on { self.walked.saturating_add(1) } else { 0 };
+            let continues = is_met && page > self.fault;
+            self.walked = if continues { self.walked.saturating_add(1) } else { 0 };
         }
         self.fault = page;
         self.seek_behind(page);
@@ -232,8 +232,8 @@ impl Stream {
     }
 
     /// Advances over up to `max` pages and returns them, or `None` if the address space is empty.
-    pub fn next(&mut self, most: u64) -> Option<Chunk> {
-        if self.total == 0 || most == 0 {
+    pub fn next(&mut self, max: u64) -> Option<Chunk> {
+        if self.total == 0 || max == 0 {
             return None;
         }
         if self.chunks.get(self.at).is_none_or(|chunk| self.offset >= chunk.pages) {
@@ -243,7 +243,7 @@ impl Stream {
         if self.at >= self.chunks.len() {
             self.at = 0;
         }
-        let part = self.chunks.get(self.at)?.part(self.offset, most);
+        let part = self.chunks.get(self.at)?.part(self.offset, max);
         self.offset = self.offset.saturating_add(part.pages);
         self.fruitless = self.fruitless.saturating_add(part.pages);
         Some(part)
@@ -282,13 +282,13 @@ mod tests {
     }
 
     #[test]
-    fn goes_round_in_pieces() {
+    fn cycles_over_the_pages_in_chunks() {
         let mut stream = stream();
-        let pieces: Vec<_> = core::iter::from_fn(|| stream.next(8)).take(4).collect();
+        let chunks: Vec<_> = core::iter::from_fn(|| stream.next(8)).take(4).collect();
         let expected = [(100, 50, 8), (108, 58, 2), (300, 90, 5), (100, 50, 8)];
-        assert_eq!(pieces.len(), expected.len());
-        for (piece, (frame, page, pages)) in pieces.iter().zip(expected) {
-            assert_eq!(*piece, Chunk { frame, page, pages });
+        assert_eq!(chunks.len(), expected.len());
+        for (chunk, (frame, page, pages)) in chunks.iter().zip(expected) {
+            assert_eq!(*chunk, Chunk { frame, page, pages });
         }
     }
 
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn notices_when_nothing_moves() {
+    fn gets_stuck_without_progress() {
         let mut stream = stream();
         while !stream.is_stuck() {
             assert!(stream.next(4).is_some());
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_skipped_counts_as_in_vain() {
+    fn skipped_pages_count_towards_being_stuck() {
         let mut stream = stream();
         for _ in 0..100 {
             if stream.is_stuck() {
@@ -351,20 +351,20 @@ mod tests {
             let chunk = stream.next(1).expect("pages");
             stream.skip_to_behind(if chunk.page < 60 { 59 } else { 94 });
         }
-        panic!("goes round without end");
+        panic!("the stream never gets stuck");
     }
 
     #[test]
-    fn holds_back_while_faults_come() {
-        let calm = Duration::from_ms(20);
-        assert_eq!(Pace::after(None, calm, false), Pace::FULL);
-        assert_eq!(Pace::after(Some(Duration::from_ms(19)), calm, false), Pace::GENTLE);
-        assert_eq!(Pace::after(Some(Duration::from_ms(19)), calm, true), Pace::FULL);
-        assert_eq!(Pace::after(Some(Duration::from_ms(20)), calm, false), Pace::FULL);
+    fn slows_down_after_a_fault() {
+        let quiet = Duration::from_ms(20);
+        assert_eq!(Pace::after(None, quiet, false), Pace::FULL);
+        assert_eq!(Pace::after(Some(Duration::from_ms(19)), quiet, false), Pace::GENTLE);
+        assert_eq!(Pace::after(Some(Duration::from_ms(19)), quiet, true), Pace::FULL);
+        assert_eq!(Pace::after(Some(Duration::from_ms(20)), quiet, false), Pace::FULL);
     }
 
     #[test]
-    fn knows_who_walks_behind_it() {
+    fn detects_a_scan_that_follows_the_stream() {
         assert_eq!(NEXT, u64::from(Pace::FULL.requests) * u64::from(Pace::FULL.pages));
         let mut stream = Stream::default();
         for page in 0..100_000 {
@@ -388,23 +388,23 @@ mod tests {
         for stride in [NEXT + 2, 512, 1_000, 5_000] {
             for step in 0..20 {
                 stream.faulted(20_000 + step * stride);
-                assert!(!stream.is_followed(), "nothing brings what it jumps to, by {stride}");
+                assert!(!stream.is_followed(), "jumps past the stream, stride {stride}");
             }
         }
         for page in (49_000..50_000).rev() {
             stream.faulted(page);
-            assert!(!stream.is_followed(), "downwards nothing that is brought is met");
+            assert!(!stream.is_followed(), "a descending scan");
         }
-        let mut drawn = 1_u64;
+        let mut seed = 1_u64;
         for _ in 0..1000 {
-            drawn = drawn.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            stream.faulted((drawn >> 33) % 100_000);
+            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            stream.faulted((seed >> 33) % 100_000);
             assert!(!stream.is_followed(), "at random");
         }
     }
 
     #[test]
-    fn a_walk_goes_on_over_a_hole() {
+    fn a_scan_continues_across_a_hole() {
         let mut stream = Stream::default();
         for page in (0..100).chain(9_000..9_100) {
             stream.push(page, page).expect("memory");
@@ -416,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_space_has_nothing() {
+    fn an_empty_stream_yields_no_chunk() {
         let mut stream = Stream::default();
         assert_eq!(stream.next(4), None);
         stream.seek_behind(0);

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_swapped_page_is_no_spaces() {
+    fn swap_tags_and_postcopy_tags_are_distinct() {
         for (entry, generation) in [(0, 0), (1, 4095), (u32::MAX, 77), (5, u64::MAX)] {
             let word = swapped_word(entry, generation);
             assert_eq!(swapped_entry(word), Some(entry));
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_parts_are_refused() {
+    fn invalid_handles_and_page_numbers_are_rejected() {
         assert_eq!(Handle::new(0), None);
         assert_eq!(Handle::new(TARGETS_MAX + 1), None);
         assert_eq!(Tag::from_word(12), None, "no handle");

@@ -108,13 +108,13 @@ impl Target {
     }
 
     /// Marks the remaining pages as lost, and returns whether the state changed.
-    pub fn lose(&mut self, why: Loss) -> bool {
-        let news = matches!(self.phase, Phase::Filling | Phase::Running);
-        if news {
-            self.phase = Phase::Lost(why);
+    pub fn lose(&mut self, reason: Loss) -> bool {
+        let changed = matches!(self.phase, Phase::Filling | Phase::Running);
+        if changed {
+            self.phase = Phase::Lost(reason);
             self.tell = false;
         }
-        news
+        changed
     }
 
     /// Returns the next action, given the number of outstanding pages.
@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_space_that_ran_tells_once() {
+    fn a_completed_transfer_sends_done_once() {
         let mut target = Target::new();
         assert_eq!(target.poll(0), None, "filling");
         assert!(target.run());
@@ -147,11 +147,11 @@ mod tests {
         assert_eq!(target.poll(0), Some(Effect::TellDone));
         assert_eq!(target.poll(0), Some(Effect::Forget));
         assert_eq!(target.poll(0), None);
-        assert!(!target.lose(Loss::PeerDown), "all is here");
+        assert!(!target.lose(Loss::PeerDown), "already finished");
     }
 
     #[test]
-    fn a_lost_space_stays_lost_and_tells_nobody() {
+    fn a_loss_is_permanent_and_sends_no_done() {
         let mut target = Target::new();
         assert!(target.run());
         assert!(target.lose(Loss::PeerDown));
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_never_ran_is_forgotten() {
+    fn an_abandoned_target_is_removed() {
         let mut target = Target::new();
         target.abandon();
         assert!(!target.run());

@@ -50,8 +50,8 @@ impl Whole {
     }
 
     /// Returns up to `max` pages to request next, or `None` if all have been requested.
-    pub fn next(&mut self, most: u64) -> Option<Chunk> {
-        let pages = HUGE_PAGES.saturating_sub(self.asked).min(most);
+    pub fn next(&mut self, max: u64) -> Option<Chunk> {
+        let pages = HUGE_PAGES.saturating_sub(self.asked).min(max);
         let chunk = Chunk {
             frame: self.frame.saturating_add(self.asked),
             page: self.page.saturating_add(self.asked),
@@ -79,35 +79,35 @@ mod tests {
 
     #[test]
     fn is_found_from_any_of_its_pages() {
-        let whole = Whole::around(1024 + 7, 512 * 9 + 7).expect("they lie alike");
-        assert_eq!((whole.frame(), whole.page()), (1024, 512 * 9));
-        assert!(whole.has(1024) && whole.has(1535) && !whole.has(1023) && !whole.has(1536));
+        let huge = Whole::around(1024 + 7, 512 * 9 + 7).expect("equal offsets");
+        assert_eq!((huge.frame(), huge.page()), (1024, 512 * 9));
+        assert!(huge.has(1024) && huge.has(1535) && !huge.has(1023) && !huge.has(1536));
         assert_eq!(Whole::around(1024, 7), None);
     }
 
     #[test]
-    fn is_asked_for_once_from_end_to_end() {
-        let mut whole = Whole::around(512, 2048).expect("they lie alike");
+    fn requests_each_page_once_in_order() {
+        let mut huge = Whole::around(512, 2048).expect("equal offsets");
         let mut next = 0;
-        for most in [32, 16, 32, 500] {
-            let chunk = whole.next(most).expect("more");
+        for max in [32, 16, 32, 500] {
+            let chunk = huge.next(max).expect("more");
             let expected =
-                Chunk { frame: 512 + next, page: 2048 + next, pages: most.min(512 - next) };
+                Chunk { frame: 512 + next, page: 2048 + next, pages: max.min(512 - next) };
             assert_eq!(chunk, expected);
             next += chunk.pages;
         }
         assert_eq!(next, 512);
-        assert_eq!(whole.next(32), None);
+        assert_eq!(huge.next(32), None);
     }
 
     #[test]
-    fn is_complete_when_all_came() {
-        let mut whole = Whole::around(0, 0).expect("they lie alike");
-        let chunk = whole.next(32).expect("more");
-        whole.take_back(&chunk);
-        assert_eq!(whole.next(32), Some(chunk));
-        assert!(!whole.came(480));
-        assert!(!whole.came(31));
-        assert!(whole.came(1));
+    fn completes_when_every_page_has_arrived() {
+        let mut huge = Whole::around(0, 0).expect("equal offsets");
+        let chunk = huge.next(32).expect("more");
+        huge.take_back(&chunk);
+        assert_eq!(huge.next(32), Some(chunk));
+        assert!(!huge.came(480));
+        assert!(!huge.came(31));
+        assert!(huge.came(1));
     }
 }

@@ -21,7 +21,7 @@ fn table() -> Table<Vec<u64>> {
 }
 
 #[test]
-fn each_page_is_taken_once() {
+fn each_page_is_accepted_once() {
     let mut table = table();
     let request = table.begin(ask(10, 3), Vec::new()).expect("room");
     assert_eq!(shard_of(request), 3);
@@ -32,14 +32,14 @@ fn each_page_is_taken_once() {
         accepted.payload.push(index);
         assert!(table.accept(slot(1), &data(request, index, PageStatus::Data)).is_none());
     }
-    let (fetch, payload) = table.end(request).expect("ours");
+    let (fetch, payload) = table.end(request).expect("pending");
     assert!(fetch.is_finished());
     assert_eq!(payload, [12, 10, 11]);
     assert!(table.end(request).is_none());
 }
 
 #[test]
-fn strangers_are_refused() {
+fn mismatched_replies_are_rejected() {
     let mut table = table();
     let request = table.begin(ask(10, 3), Vec::new()).expect("room");
     let good = data(request, 10, PageStatus::Data);
@@ -56,10 +56,10 @@ fn strangers_are_refused() {
 }
 
 #[test]
-fn late_answers_do_not_reach_the_next_request() {
+fn late_replies_do_not_match_the_next_request() {
     let mut table = table();
     let first = table.begin(ask(10, 1), Vec::new()).expect("room");
-    table.end(first).expect("ours");
+    table.end(first).expect("pending");
     let second = table.begin(ask(10, 1), Vec::new()).expect("room");
     assert_ne!(first, second);
     assert!(table.accept(slot(1), &data(first, 10, PageStatus::Data)).is_none());
@@ -67,15 +67,15 @@ fn late_answers_do_not_reach_the_next_request() {
 }
 
 #[test]
-fn repeats_ask_for_what_is_open_only() {
+fn retransmissions_cover_only_open_pages() {
     let mut table = table();
     let request = table.begin(ask(100, 32), Vec::new()).expect("room");
-    let get = table.fetch(request).expect("ours").get(GetFlags::STREAM);
+    let get = table.fetch(request).expect("pending").get(GetFlags::STREAM);
     assert_eq!((get.index, get.count), (100, 32));
     for index in (100..110).chain(120..132) {
         assert!(table.accept(slot(1), &data(request, index, PageStatus::Zero)).is_some());
     }
-    let fetch = *table.fetch(request).expect("ours");
+    let fetch = *table.fetch(request).expect("pending");
     let get = fetch.get(GetFlags::STREAM);
     assert_eq!((get.request, get.index, get.count), (request, 110, 10));
     assert_eq!(fetch.open_pages(), 10);
@@ -89,12 +89,12 @@ fn gone_pages_end_a_request_too() {
     assert_eq!((accepted.what, accepted.offset, accepted.finished), (What::Gone, 1, false));
     let accepted = table.accept(slot(1), &data(request, 5, PageStatus::Zero)).expect("open");
     assert_eq!((accepted.what, accepted.finished), (What::Zeros, true));
-    let (fetch, _) = table.end(request).expect("ours");
+    let (fetch, _) = table.end(request).expect("pending");
     assert!(fetch.is_gone(1) && !fetch.is_gone(0) && !fetch.is_gone(40));
 }
 
 #[test]
-fn full_tables_and_wrong_asks_give_the_payload_back() {
+fn a_full_table_or_invalid_range_returns_the_payload() {
     let mut table = table();
     assert_eq!(table.begin(ask(1, 0), vec![1]), Err(vec![1]));
     assert_eq!(table.begin(ask(1, 33), vec![2]), Err(vec![2]));
@@ -106,17 +106,17 @@ fn full_tables_and_wrong_asks_give_the_payload_back() {
 }
 
 #[test]
-fn a_page_that_is_not_held_here_is_asked_for_whole() {
+fn an_unusable_local_copy_makes_the_request_require_data() {
     let mut table = table();
     let request = table.begin(ask(10, 3), Vec::new()).expect("room");
     let held = data(request, 11, PageStatus::Held);
     assert!(table.accept(slot(1), &held).is_none(), "no content yet");
     assert!(matches!(table.open_page(slot(1), &held), Some((_, 1))));
     let flags = |table: &Table<Vec<u64>>| {
-        table.fetch(request).expect("under way").get(GetFlags::STREAM).flags
+        table.fetch(request).expect("pending").get(GetFlags::STREAM).flags
     };
     table.want_whole(slot(2), &held);
-    assert_eq!(flags(&table), GetFlags::STREAM, "a stranger's word");
+    assert_eq!(flags(&table), GetFlags::STREAM, "not from the source");
     table.want_whole(slot(1), &held);
     assert_eq!(flags(&table), GetFlags::STREAM | GetFlags::WHOLE);
     let content = PageData { status: PageStatus::Data, ..held };
@@ -125,17 +125,17 @@ fn a_page_that_is_not_held_here_is_asked_for_whole() {
 }
 
 #[test]
-fn a_request_is_found_by_what_it_asks_for() {
+fn a_request_is_found_by_its_range() {
     let mut table = table();
     let wanted = ask(10, 1);
     table.begin(ask(11, 1), Vec::new()).expect("room");
     let request = table.begin(wanted, Vec::new()).expect("room");
     let found = table.iter_mut().find(|(fetch, _)| *fetch.ask() == wanted);
     assert_eq!(found.map(|(fetch, _)| fetch.request()), Some(request));
-    let (fetch, payload) = table.get_mut(request).expect("under way");
+    let (fetch, payload) = table.get_mut(request).expect("pending");
     assert!(!fetch.is_finished());
     payload.push(1);
-    assert_eq!(table.end(request).expect("ours").1, [1]);
+    assert_eq!(table.end(request).expect("pending").1, [1]);
     assert!(table.get_mut(request).is_none() && table.iter_mut().count() == 1);
 }
 
@@ -143,7 +143,7 @@ fn a_request_is_found_by_what_it_asks_for() {
 fn skipped_pages_are_neither_requested_nor_waited_for() {
     let mut table = Table::new(0, 4, 0).expect("memory");
     let request = table.begin(Ask { skipped: 0b0_1010, ..ask(100, 5) }, ()).expect("room");
-    let fetch = table.fetch(request).expect("under way");
+    let fetch = table.fetch(request).expect("pending");
     let get = fetch.get(GetFlags::STREAM);
     assert_eq!((get.index, get.count, get.skipped, fetch.open_pages()), (100, 5, 0b0_1010, 3));
     assert!(table.begin(Ask { skipped: 0b11, ..ask(100, 2) }, ()).is_err(), "nothing is wanted");

@@ -7,26 +7,26 @@ use vm_remote::prefetch::{Prefetch, Shape};
 /// Simulates threads that each scan their own region, interleaved at random. Returns the number of
 /// faults on pages that were not prefetched.
 fn scans(prefetch: &mut Prefetch, starts: &[u64], stride: i64, steps: u64) -> u64 {
-    let mut asked = BTreeSet::new();
-    let (mut word, mut faults) = (1_u64, 0);
+    let mut requested = BTreeSet::new();
+    let (mut seed, mut faults) = (1_u64, 0);
     let mut done: Vec<u64> = starts.iter().map(|_| 0).collect();
     while done.iter().any(|done| *done < steps) {
-        word = word.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        let who = usize::try_from(word >> 33).expect("small") % starts.len();
-        if done[who] == steps {
+        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        let thread = usize::try_from(seed >> 33).expect("small") % starts.len();
+        if done[thread] == steps {
             continue;
         }
-        let way = stride * i64::try_from(done[who]).expect("small");
-        let page = starts[who].saturating_add_signed(way);
-        done[who] += 1;
-        let plan = if asked.contains(&page) {
+        let offset = stride * i64::try_from(done[thread]).expect("small");
+        let page = starts[thread].saturating_add_signed(offset);
+        done[thread] += 1;
+        let plan = if requested.contains(&page) {
             prefetch.touched(Shape::Stride(stride), None);
             prefetch.reached(page)
         } else {
             faults += 1;
             prefetch.fault(page)
         };
-        asked.extend(plan);
+        requested.extend(plan);
     }
     faults
 }
@@ -38,43 +38,43 @@ fn interleaved_scans_are_told_apart() {
             let starts = (1..=count).map(|at| 1_000_000 * u64::try_from(at).expect("small"));
             let starts: Vec<u64> = starts.collect();
             let faults = scans(&mut Prefetch::new(), &starts, stride, 2_000);
-            let most = 6 * u64::try_from(count).expect("small");
-            assert!(faults <= most, "{count} scans by {stride}: {faults} faults");
+            let max = 6 * u64::try_from(count).expect("small");
+            assert!(faults <= max, "{count} scans by {stride}: {faults} faults");
         }
     }
 }
 
 #[test]
-fn a_scan_beside_random_faults_goes_on() {
+fn a_scan_survives_random_faults() {
     let mut prefetch = Prefetch::new();
-    let (mut word, mut at, mut faults) = (1_u64, 500_u64, 0);
-    let mut asked = BTreeSet::new();
+    let (mut seed, mut at, mut faults) = (1_u64, 500_u64, 0);
+    let mut requested = BTreeSet::new();
     for turn in 0..20_000_u32 {
         // One access in eight belongs to the scan.
         if turn % 8 == 0 {
-            let plan = if asked.contains(&at) {
+            let plan = if requested.contains(&at) {
                 prefetch.touched(Shape::Stride(1), None);
                 prefetch.reached(at)
             } else {
                 faults += 1;
                 prefetch.fault(at)
             };
-            asked.extend(plan);
+            requested.extend(plan);
             at += 1;
             continue;
         }
-        word = word.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        let plan = prefetch.fault(10_000_000 + (word >> 33) % 50_000_000);
+        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        let plan = prefetch.fault(10_000_000 + (seed >> 33) % 50_000_000);
         let shape = plan.shape();
         (0..plan.count()).for_each(|_| prefetch.wasted(shape));
     }
-    assert!(faults <= 10, "{faults} of 2500 steps were not seen coming");
+    assert!(faults <= 10, "{faults} of 2500 steps were not prefetched");
     let [stride, around] = prefetch.ahead();
     assert!(stride >= 8 && around == 0, "{stride} along, {around} around");
 }
 
 #[test]
-fn a_scan_goes_on_after_its_pages_were_put_in() {
+fn a_scan_continues_after_fault_around() {
     let mut prefetch = Prefetch::new();
     for step in 0..8 {
         prefetch.fault(1_000 + step);
@@ -89,7 +89,7 @@ fn a_scan_goes_on_after_its_pages_were_put_in() {
 }
 
 #[test]
-fn who_faults_twice_on_a_page_is_still_there() {
+fn a_repeated_fault_keeps_the_stride() {
     let mut prefetch = Prefetch::new();
     for step in 0..8 {
         prefetch.fault(1_000 + step);

@@ -75,7 +75,7 @@ pub(crate) fn page_for(
             Err(errno) => Err(Err(errno)),
         };
     }
-    let _apart = fault.let_go();
+    let _unlocked = fault.let_go();
     if let Some(pagers) = PAGERS.get() {
         (pagers.make_room)();
     }
@@ -101,6 +101,6 @@ pub(crate) fn kept_by(tag: u64, node: Slot) -> Option<(HeldPage, u32)> {
 
 /// Passes to `visit` a page that this node holds for `owner`, given its key and checksum. Returns
 /// false if there is no matching copy.
-pub(crate) fn with_held(owner: Slot, page: (&HeldPage, u32), show: ShowPage<'_>) -> bool {
-    PAGERS.get().is_some_and(|pagers| (pagers.with_held)(owner, page, show))
+pub(crate) fn with_held(owner: Slot, page: (&HeldPage, u32), visit: ShowPage<'_>) -> bool {
+    PAGERS.get().is_some_and(|pagers| (pagers.with_held)(owner, page, visit))
 }

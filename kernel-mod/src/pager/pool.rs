@@ -45,8 +45,8 @@ pub(crate) fn release(token: &Unloading) {
 /// Returns the size of the next chunk in bytes, or `ENOMEM` if it would exceed [`MAX_MB`].
 fn next_chunk(stat: PoolStat) -> Result<u64> {
     let max = MAX_MB.load(Ordering::Relaxed);
-    let have = stat.pages >> 8;
-    (have + CHUNK_MB <= max).then_some(CHUNK_MB << 20).ok_or(Errno::ENOMEM)
+    let size_mb = stat.pages >> 8;
+    (size_mb + CHUNK_MB <= max).then_some(CHUNK_MB << 20).ok_or(Errno::ENOMEM)
 }
 
 fn free(stat: PoolStat) -> u64 {
@@ -60,7 +60,7 @@ pub(crate) fn is_short() -> bool {
 
 /// Adds a chunk if fewer than [`LOW_WATERMARK`] frames are free. The evictor must not call this.
 pub(crate) fn grow_ahead() -> Result {
-    let _one_at_a_time = GROWING.get().ok_or(Errno::ENODEV)?.lock();
+    let _guard = GROWING.get().ok_or(Errno::ENODEV)?.lock();
     let stat = pool_stat();
     if free(stat) >= AHEAD {
         return Ok(());
@@ -70,7 +70,7 @@ pub(crate) fn grow_ahead() -> Result {
 
 /// Adds one chunk, unless at least `frames` frames are free once the lock has been taken.
 pub(crate) fn grow(frames: u64) -> Result {
-    let _one_at_a_time = GROWING.get().ok_or(Errno::ENODEV)?.lock_killable()?;
+    let _guard = GROWING.get().ok_or(Errno::ENODEV)?.lock_killable()?;
     let stat = pool_stat();
     if free(stat) >= frames {
         return Ok(());

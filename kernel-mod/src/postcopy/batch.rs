@@ -40,17 +40,17 @@ impl Batch {
     }
 
     /// Replaces the frames with their pages, and returns how many were installed.
-    pub(super) fn bring_back(&mut self, back: &mut BackBatch) -> u64 {
+    pub(super) fn bring_back(&mut self, installer: &mut BackBatch) -> u64 {
         let (frames, tags) = (&self.frames[..self.len], &self.tags[..self.len]);
-        let moved = match back.run(frames, tags, &mut self.pages.pages[..self.len]) {
-            Ok(moved) => moved,
+        let installed = match installer.run(frames, tags, &mut self.pages.pages[..self.len]) {
+            Ok(installed) => installed,
             Err(errno) => {
                 log::error!("cannot install fetched pages: {errno}");
                 0
             }
         };
-        stats::PAGES_FETCHED_STREAM.add(moved as u64);
-        stats::PAGES_NOT_NEEDED.add((self.len - moved) as u64);
-        moved as u64
+        stats::PAGES_FETCHED_STREAM.add(installed as u64);
+        stats::PAGES_NOT_NEEDED.add((self.len - installed) as u64);
+        installed as u64
     }
 }

@@ -56,9 +56,9 @@ pub(crate) fn pages_freed(tag: Tag, pages: u64) {
 
 #[inline(never)]
 fn answer(postcopy: &Postcopy, space: &TargetSpace, number: u64, fault: PageFault<'_>) -> Result {
-    let ask = Ask { source: space.source, space: space.id, first: number, count: 1, skipped: 0 };
-    let shard = postcopy.fetches.shard_of(&ask);
-    let request = match shard.find(&ask) {
+    let range = Ask { source: space.source, space: space.id, first: number, count: 1, skipped: 0 };
+    let shard = postcopy.fetches.shard_of(&range);
+    let request = match shard.find(&range) {
         Found::Here(request, page) => {
             return put_in(postcopy, space, (shard, request, page), fault)
         }
@@ -77,7 +77,7 @@ fn answer(postcopy: &Postcopy, space: &TargetSpace, number: u64, fault: PageFaul
                 Ok(found) => found,
                 Err(result) => return result,
             };
-            let Some(request) = shard.begin_fault(ask, page, space.fault_policy()) else {
+            let Some(request) = shard.begin_fault(range, page, space.fault_policy()) else {
                 return wait_for_room(shard, fault);
             };
             return wait(postcopy, space, (shard, request), fault);
@@ -97,9 +97,13 @@ fn wait_for_room(shard: &Shard, fault: PageFault<'_>) -> Result {
     if !fault.may_wait() {
         return Err(Errno::EAGAIN);
     }
-    let _apart = fault.let_go();
-    let time = span(sysctls::policy().longest);
-    shard.queue.wait_in_turn(&shard.room_turn, time, || shard.has_room()).map(drop).map_err(killed)
+    let _unlocked = fault.let_go();
+    let timeout = span(sysctls::policy().longest);
+    shard
+        .queue
+        .wait_in_turn(&shard.room_turn, timeout, || shard.has_room())
+        .map(drop)
+        .map_err(killed)
 }
 
 fn killed(_: Errno) -> Errno {
@@ -114,8 +118,8 @@ fn put_in(
 ) -> Result {
     match fault.put(page) {
         Put::Done => {
-            if let Some(took) = shard.end_fault(request) {
-                stats::fault_took(took.as_ns() / 1000);
+            if let Some(elapsed) = shard.end_fault(request) {
+                stats::fault_took(elapsed.as_ns() / 1000);
             }
             stats::PAGES_FETCHED_FAULT.add(1);
             let tag = Tag::from_word(fault.tag()).ok_or(Errno::EIO)?;
@@ -151,7 +155,7 @@ fn wait(
         }
         return Err(Errno::EAGAIN);
     }
-    let _apart = fault.let_go();
+    let _unlocked = fault.let_go();
     postcopy.fetches.urgent_begin();
     space.urgent_begin();
     let result = wait_apart(space, shard, request);
@@ -164,20 +168,20 @@ fn wait_apart(space: &TargetSpace, shard: &Shard, request: RequestId) -> Result 
     while !space.is_lost() {
         match shard.step(request) {
             Some(Step::Send) => {
-                let is_again = shard.sendings(request) > 1;
-                stats::REQUESTS_AGAIN.add(u64::from(is_again));
+                let is_retransmission = shard.sendings(request) > 1;
+                stats::REQUESTS_AGAIN.add(u64::from(is_retransmission));
                 let mut flags = GetFlags::FAULT;
-                flags.set(GetFlags::AGAIN, is_again);
+                flags.set(GetFlags::AGAIN, is_retransmission);
                 shard.send(space.source, request, flags);
             }
-            Some(Step::Wait(time)) => {
+            Some(Step::Wait(timeout)) => {
                 let ready = || shard.is_finished(request) || space.is_lost();
-                shard.queue.wait(Mode::Killable, Some(span(time)), ready).map_err(killed)?;
+                shard.queue.wait(Mode::Killable, Some(span(timeout)), ready).map_err(killed)?;
             }
             Some(Step::GiveUp) => break,
             None => {
-                if let Some(took) = shard.took(request) {
-                    space.answered_after(took);
+                if let Some(elapsed) = shard.took(request) {
+                    space.answered_after(elapsed);
                 }
                 break;
             }

@@ -124,49 +124,50 @@ impl Shard {
 
     /// Registers a request, which takes the pages out of `set`. If the shard is full, returns
     /// `None` and leaves them there.
-    pub(super) fn begin(&self, ask: Ask, set: &mut Option<PageSet>) -> Option<RequestId> {
+    pub(super) fn begin(&self, range: Ask, set: &mut Option<PageSet>) -> Option<RequestId> {
         let mut table = self.table.lock();
         // Requests whose tasks were killed must not fill the shard forever.
-        let left =
+        let reclaimed =
             if table.len() == usize::from(SHARD_LEN) { end_oldest(&mut table) } else { None };
-        let begun = match table.begin(ask, set.take()?) {
+        let begun = match table.begin(range, set.take()?) {
             Ok(request) => Some(request),
-            Err(back) => {
-                *set = Some(back);
+            Err(rejected) => {
+                *set = Some(rejected);
                 None
             }
         };
         drop(table);
-        drop(left);
+        drop(reclaimed);
         begun
     }
 
     /// Registers the request of a fault, without sending it. Returns `None` if the shard is full.
-    pub(super) fn begin_fault(&self, ask: Ask, page: Page, policy: Policy) -> Option<RequestId> {
+    pub(super) fn begin_fault(&self, range: Ask, page: Page, policy: Policy) -> Option<RequestId> {
         let mut set = PageSet::empty();
         set.pages[0] = Some(page);
         let retry = Retry::new(policy, now());
         set.faulted = Some(Faulted { retry, gave_up: false, refused: 0 });
-        self.begin(ask, &mut Some(set))
+        self.begin(range, &mut Some(set))
     }
 
     /// Looks up the request for a faulting page, and removes it if it is of no further use.
     #[inline(never)]
-    pub(super) fn find(&self, ask: &Ask) -> Found {
+    pub(super) fn find(&self, range: &Ask) -> Found {
         let mut table = self.table.lock();
-        let is_it = |of: &(&Fetch, &mut PageSet)| of.0.ask() == ask && of.1.faulted.is_some();
-        let found = table.iter_mut().find(is_it);
+        let matches =
+            |entry: &(&Fetch, &mut PageSet)| entry.0.ask() == range && entry.1.faulted.is_some();
+        let found = table.iter_mut().find(matches);
         let Some((fetch, set)) = found else { return Found::Nowhere };
         let (request, is_finished, is_gone) =
             (fetch.request(), fetch.is_finished(), fetch.is_gone(0));
-        let (end, gave_up) =
+        let (deadline, timed_out) =
             set.faulted.as_ref().map_or((Instant::ZERO, false), |it| (it.retry.end(), it.gave_up));
-        if !is_finished && now() < end {
+        if !is_finished && now() < deadline {
             return Found::Coming(request);
         }
         // If the waiters were killed, retransmission stopped early. Passing the deadline then says
         // nothing about the source, and the page is requested again.
-        if !is_finished && gave_up && now() < end.after(TOLD.times(u64::from(timescale()))) {
+        if !is_finished && timed_out && now() < deadline.after(TOLD.times(u64::from(timescale()))) {
             return Found::TooLong;
         }
         if is_finished && !is_gone {
@@ -190,8 +191,8 @@ impl Shard {
         let mut page = Some(page);
         let mut table = self.table.lock();
         let Some((_, set)) = table.get_mut(request) else { return false };
-        if let Some(place) = set.pages.first_mut() {
-            core::mem::swap(place, &mut page);
+        if let Some(dest) = set.pages.first_mut() {
+            core::mem::swap(dest, &mut page);
         }
         let Some(faulted) = &mut set.faulted else { return false };
         faulted.refused = faulted.refused.saturating_add(1);
@@ -235,11 +236,11 @@ impl Shard {
     fn forget(&self, source: Slot, space: SpaceId) {
         loop {
             let mut table = self.table.lock();
-            let is_its = |of: &(&Fetch, &mut PageSet)| {
-                let ask = of.0.ask();
-                ask.source == source && ask.space == space && of.1.faulted.is_some()
+            let matches = |entry: &(&Fetch, &mut PageSet)| {
+                let range = entry.0.ask();
+                range.source == source && range.space == space && entry.1.faulted.is_some()
             };
-            let found = table.iter_mut().find(is_its);
+            let found = table.iter_mut().find(matches);
             let Some(request) = found.map(|(fetch, _)| fetch.request()) else { return };
             let ended = table.end(request);
             drop(table);
@@ -297,8 +298,8 @@ fn end_oldest(table: &mut Table<PageSet>) -> Option<(Fetch, PageSet)> {
 }
 
 /// Converts a protocol duration to the type that `kapi` uses.
-pub(super) fn span(span: Duration) -> core::time::Duration {
-    core::time::Duration::from_nanos(span.as_ns())
+pub(super) fn span(duration: Duration) -> core::time::Duration {
+    core::time::Duration::from_nanos(duration.as_ns())
 }
 
 impl Fetches {
@@ -323,8 +324,8 @@ impl Fetches {
     }
 
     /// The shard for a fault. It depends only on the page, so all tasks find the same request.
-    pub(super) fn shard_of(&self, ask: &Ask) -> &Shard {
-        let at = ask.first.wrapping_add(ask.space.0) % self.shards.len() as u64;
+    pub(super) fn shard_of(&self, range: &Ask) -> &Shard {
+        let at = range.first.wrapping_add(range.space.0) % self.shards.len() as u64;
         &self.shards[at as usize]
     }
 
@@ -364,10 +365,10 @@ impl Fetches {
     }
 
     /// Handles a fragment of a faulting page, or a status without data. Runs in softirq context.
-    pub(super) fn piece_came(&self, from: Slot, piece: &Piece, content: &Content<'_>) {
-        let Subject::Space { space, index, status } = piece.subject else { return };
-        let &Piece { request, seal, part, .. } = piece;
-        let data = PageData { request, space, index, status, page_sum: seal.sum };
+    pub(super) fn piece_came(&self, from: Slot, reply: &Piece, content: &Content<'_>) {
+        let Subject::Space { space, index, status } = reply.subject else { return };
+        let &Piece { request, seal: check, part: fragment, .. } = reply;
+        let data = PageData { request, space, index, status, page_sum: check.sum };
         if status != PageStatus::Data {
             self.answered(from, &data, &[]);
             return;
@@ -376,7 +377,7 @@ impl Fetches {
             return stats::ANSWERS_STRAY.add(1);
         };
         let mut table = shard.table.lock();
-        if !put(&mut table, from, (&data, part), content) {
+        if !put(&mut table, from, (&data, fragment), content) {
             return;
         }
         let finished = table.accept(from, &data).is_some_and(|accepted| accepted.finished);
@@ -420,7 +421,7 @@ impl Fetches {
 fn put(
     table: &mut Table<PageSet>,
     from: Slot,
-    (data, part): (&PageData, Part),
+    (data, fragment): (&PageData, Part),
     content: &Content<'_>,
 ) -> bool {
     let Some((set, 0)) = table.open_page(from, data) else {
@@ -428,22 +429,22 @@ fn put(
         return false;
     };
     let Some(page) = set.pages.first_mut().and_then(Option::as_mut) else { return false };
-    let is_there =
-        page.bytes_mut().get_mut(part.range(PAGE_LEN)).is_some_and(|place| content.copy(place));
-    if !is_there || !set.gather.add(part) {
+    let is_copied =
+        page.bytes_mut().get_mut(fragment.range(PAGE_LEN)).is_some_and(|dest| content.copy(dest));
+    if !is_copied || !set.gather.add(fragment) {
         return false;
     }
     set.gather = Gather::new();
-    let is_right = page_checksum(page.bytes_mut()) == data.page_sum;
-    if !is_right {
+    let is_valid = page_checksum(page.bytes_mut()) == data.page_sum;
+    if !is_valid {
         stats::ANSWERS_DAMAGED.add(1);
     }
-    is_right
+    is_valid
 }
 
-fn fill(page: Option<&mut Page>, what: What, content: &[u8]) {
+fn fill(page: Option<&mut Page>, outcome: What, content: &[u8]) {
     let Some(page) = page else { return };
-    match (what, <&[u8; PAGE_LEN]>::try_from(content)) {
+    match (outcome, <&[u8; PAGE_LEN]>::try_from(content)) {
         (What::Content, Ok(content)) => page.bytes_mut().copy_from_slice(content),
         (What::Zeros, _) => {
             stats::PAGES_ZERO.add(1);

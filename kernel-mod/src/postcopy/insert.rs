@@ -48,7 +48,7 @@ pub(super) fn insert(
     mm: &Mm,
     start: u64,
     pages: u64,
-    over: Over,
+    kind: Over,
 ) -> Result<u64> {
     if start % Mm::PAGE != 0 || !space.state(|state| state.accepts_pages()) {
         return Err(Errno::EINVAL);
@@ -63,37 +63,37 @@ pub(super) fn insert(
         return Err(Errno::ENOMEM);
     }
     let mut batch = InsertBatch::new(pages)?;
-    let (mut at, mut placed, mut tries) = (first, 0, 0);
+    let (mut at, mut added, mut tries) = (first, 0, 0);
     while at < last {
         let wanted = Run::new(at, (last - at).min(BATCH_MAX as u64)).ok_or(Errno::EINVAL)?;
-        let far = far_of(space, mm, &mut batch, wanted)?;
-        let may_be_huge = over == Over::HugeHoles && far.is_empty() && is_huge(wanted);
+        let remote = far_of(space, mm, &mut batch, wanted)?;
+        let may_be_huge = kind == Over::HugeHoles && remote.is_empty() && is_huge(wanted);
         if may_be_huge && step_huge(postcopy, space, mm, &mut batch, wanted)? {
-            placed += wanted.pages();
+            added += wanted.pages();
             (at, tries) = (wanted.end(), 0);
             continue;
         }
-        if over == Over::Private {
-            let near = far.missing_of(wanted)?;
-            near.iter().try_for_each(|run| mm.unshare(run.first() * Mm::PAGE, run.pages()))?;
+        if kind == Over::Private {
+            let local = remote.missing_of(wanted)?;
+            local.iter().try_for_each(|run| mm.unshare(run.first() * Mm::PAGE, run.pages()))?;
         }
-        let how = if over == Over::Private { How::Replace } else { How::Holes };
-        let done = step(postcopy, space, mm, &mut batch, wanted, how, far)?;
-        placed += done.placed;
-        if done.dry {
+        let mode = if kind == Over::Private { How::Replace } else { How::Holes };
+        let attempt = step(postcopy, space, mm, &mut batch, wanted, mode, remote)?;
+        added += attempt.placed;
+        if attempt.dry {
             pool::grow(1)?;
-        } else if done.refused {
+        } else if attempt.refused {
             tries += 1;
             if tries == TRIES {
                 return Err(Errno::EBUSY);
             }
             cond_resched();
         } else {
-            at += done.looked_at;
+            at += attempt.looked_at;
             tries = 0;
         }
     }
-    Ok(placed)
+    Ok(added)
 }
 
 fn is_huge(run: Run) -> bool {
@@ -114,30 +114,30 @@ fn step_huge(
     }
     // If the pool cannot grow, the fallback either finds single frames or reports the error.
     let _ = pool::grow(wanted.pages());
-    let done = match step(postcopy, space, mm, batch, wanted, How::Huge, RunSet::new()) {
+    let attempt = match step(postcopy, space, mm, batch, wanted, How::Huge, RunSet::new()) {
         Err(Errno::EINVAL) => return Ok(false), // The mapping ends inside the huge page.
-        done => done?,
+        attempt => attempt?,
     };
-    stats::HUGE_INSERTED.add(u64::from(done.placed == wanted.pages()));
-    Ok(done.placed == wanted.pages())
+    stats::HUGE_INSERTED.add(u64::from(attempt.placed == wanted.pages()));
+    Ok(attempt.placed == wanted.pages())
 }
 
 /// Returns the pages of `run` that were inserted earlier, and not fetched or unmapped since.
 fn far_of(space: &TargetSpace, mm: &Mm, batch: &mut InsertBatch, run: Run) -> Result<RunSet> {
-    let mut far = RunSet::new();
+    let mut remote = RunSet::new();
     let untouched = space.places.lock().set.missing_of(run)?;
     if untouched.first() == Some(&run) {
-        return Ok(far);
+        return Ok(remote);
     }
     // Consult the page table, because a huge frame keeps its tag until its last part is unmapped.
     let tags = mm.tags_of(batch, run.first() * Mm::PAGE, run.pages())?;
     for (tag, page) in tags.iter().zip(run.first()..) {
-        let ours = Tag::new(space.handle, page).map_or(0, Tag::word);
-        if let (true, Some(run)) = (*tag == ours, Run::new(page, 1)) {
-            far.insert(run)?;
+        let expected = Tag::new(space.handle, page).map_or(0, Tag::word);
+        if let (true, Some(run)) = (*tag == expected, Run::new(page, 1)) {
+            remote.insert(run)?;
         }
     }
-    Ok(far)
+    Ok(remote)
 }
 
 struct Done {
@@ -155,12 +155,12 @@ fn step(
     mm: &Mm,
     batch: &mut InsertBatch,
     wanted: Run,
-    how: How,
-    mut far: RunSet,
+    mode: How,
+    mut remote: RunSet,
 ) -> Result<Done> {
-    let mut places = space.places.lock();
-    places.stream.reserve(BATCH_MAX)?;
-    places.mm.get_or_insert_with(|| MmName::of(mm));
+    let mut pages = space.places.lock();
+    pages.stream.reserve(BATCH_MAX)?;
+    pages.mm.get_or_insert_with(|| MmName::of(mm));
     let tag = Tag::new(space.handle, wanted.first()).ok_or(Errno::EINVAL)?;
     // Count the frames first, because one can be freed as soon as it is mapped.
     postcopy.targets.expect(space.handle, wanted.pages());
@@ -171,37 +171,37 @@ fn step(
         return Err(Errno::EINVAL);
     }
     let start = wanted.first() * Mm::PAGE;
-    let result = mm.insert(batch, start, wanted.pages(), tag.word(), how);
+    let result = mm.insert(batch, start, wanted.pages(), tag.word(), mode);
     let taken = result.map_or(0, |inserted| inserted.taken);
     postcopy.targets.unexpect(space.handle, wanted.pages() - taken);
     let inserted = result?;
-    let looked_at = Run::new(wanted.first(), inserted.looked_at).ok_or(Errno::EINVAL)?;
+    let scanned = Run::new(wanted.first(), inserted.looked_at).ok_or(Errno::EINVAL)?;
     let frames = batch.frames(inserted.looked_at);
-    let placed = note(&mut places, frames, looked_at.first(), &mut far)?;
-    stats::PAGES_INSERTED.add(placed);
-    space.inserted.fetch_add(placed, Ordering::Relaxed);
+    let added = note(&mut pages, frames, scanned.first(), &mut remote)?;
+    stats::PAGES_INSERTED.add(added);
+    space.inserted.fetch_add(added, Ordering::Relaxed);
     Ok(Done {
         looked_at: inserted.looked_at,
-        placed,
+        placed: added,
         dry: inserted.dry,
-        refused: !far.missing_of(looked_at)?.is_empty(),
+        refused: !remote.missing_of(scanned)?.is_empty(),
     })
 }
 
 /// Records the inserted frames, and returns their number. A zero in `frames` is a skipped page.
-fn note(places: &mut Placed, frames: &[u64], first: u64, far: &mut RunSet) -> Result<u64> {
-    let (mut at, mut placed) = (0, 0);
+fn note(pages: &mut Placed, frames: &[u64], first: u64, remote: &mut RunSet) -> Result<u64> {
+    let (mut at, mut added) = (0, 0);
     while let Some(from) = (at..frames.len()).find(|at| frames[*at] != 0) {
         let count = frames[from..].iter().take_while(|frame| **frame != 0).count();
         at = from + count;
         for (frame, page) in frames[from..at].iter().zip(first + from as u64..) {
-            places.stream.push(*frame, page)?;
+            pages.stream.push(*frame, page)?;
         }
         if let Some(run) = Run::new(first + from as u64, count as u64) {
-            places.set.insert(run)?;
-            far.insert(run)?;
+            pages.set.insert(run)?;
+            remote.insert(run)?;
         }
-        placed += count as u64;
+        added += count as u64;
     }
-    Ok(placed)
+    Ok(added)
 }

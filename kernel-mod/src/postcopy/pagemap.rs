@@ -40,19 +40,19 @@ pub(crate) fn collect_again(mm: &Mm, known: &RunSet) -> Result<Pagemap> {
     // all that the populated page tables cover, and let the source report the holes later.
     let exact = !mm.has_swapped();
     let mut at = 0;
-    while let Some(area) = mm.area(at)? {
-        match area.kind {
+    while let Some(vma) = mm.area(at)? {
+        match vma.kind {
             AreaKind::Anon => {
-                let to = To { pages: &mut pagemap.anon, huge: &mut pagemap.huge };
-                add(mm, &area, exact, known, to)?;
+                let sets = To { pages: &mut pagemap.anon, huge: &mut pagemap.huge };
+                add(mm, &vma, exact, known, sets)?;
             }
             AreaKind::Written => {
-                let to = To { pages: &mut pagemap.written, huge: &mut pagemap.huge };
-                add(mm, &area, true, known, to)?;
+                let sets = To { pages: &mut pagemap.written, huge: &mut pagemap.huge };
+                add(mm, &vma, true, known, sets)?;
             }
             AreaKind::Clean | AreaKind::Special => (),
         }
-        at = area.end;
+        at = vma.end;
         if fatal_signal_pending() {
             return Err(Errno::EINTR);
         }
@@ -66,20 +66,20 @@ struct To<'a> {
     huge: &'a mut RunSet,
 }
 
-fn add(mm: &Mm, area: &Area, exact: bool, known: &RunSet, mut to: To<'_>) -> Result {
+fn add(mm: &Mm, vma: &Area, exact: bool, known: &RunSet, mut sets: To<'_>) -> Result {
     let mut runs = [RawRun { start: 0, pages: 0 }; RUNS];
-    if let Some(all) = Run::new(area.start / Mm::PAGE, (area.end - area.start) / Mm::PAGE) {
-        known.within(all).try_for_each(|part| to.pages.insert(part))?;
+    if let Some(all) = Run::new(vma.start / Mm::PAGE, (vma.end - vma.start) / Mm::PAGE) {
+        known.within(all).try_for_each(|part| sets.pages.insert(part))?;
     }
-    let mut at = area.start;
-    while at < area.end {
-        let (count, next) = mm.populated(at, area.end, &mut runs)?;
+    let mut at = vma.start;
+    while at < vma.end {
+        let (count, next) = mm.populated(at, vma.end, &mut runs)?;
         for run in runs.iter().take(count) {
             let Some(run) = Run::new(run.start / Mm::PAGE, run.pages) else {
                 continue;
             };
             for part in known.missing_of(run)? {
-                add_present(mm, part, exact, &mut to)?;
+                add_present(mm, part, exact, &mut sets)?;
             }
         }
         if next <= at {
@@ -91,23 +91,23 @@ fn add(mm: &Mm, area: &Area, exact: bool, known: &RunSet, mut to: To<'_>) -> Res
 }
 
 /// Adds the present pages of `run`, or all its pages if `exact` is false.
-fn add_present(mm: &Mm, run: Run, exact: bool, to: &mut To<'_>) -> Result {
+fn add_present(mm: &Mm, run: Run, exact: bool, sets: &mut To<'_>) -> Result {
     let mut first = run.first();
     while first < run.end() {
         // Stop at each huge page boundary, so that a huge page is examined in one call.
         let pages = (run.end() - first).min(HUGE_PAGES - first % HUGE_PAGES);
         let present = mm.present(first * Mm::PAGE, pages)?;
-        let is_there = |at: &u64| !exact || present.has(*at);
+        let is_listed = |at: &u64| !exact || present.has(*at);
         let mut at = 0;
-        while let Some(from) = (at..pages).find(is_there) {
-            let count = (from..pages).take_while(is_there).count() as u64;
+        while let Some(from) = (at..pages).find(is_listed) {
+            let count = (from..pages).take_while(is_listed).count() as u64;
             if let Some(part) = Run::new(first + from, count) {
-                to.pages.insert(part)?;
+                sets.pages.insert(part)?;
             }
             at = from + count;
         }
         if let (HUGE_PAGES, Some(huge)) = (present.huge(), Run::new(first / HUGE_PAGES, 1)) {
-            to.huge.insert(huge)?;
+            sets.huge.insert(huge)?;
         }
         first += pages;
     }

@@ -47,9 +47,9 @@ impl Reply {
     /// Allocates all buffers in advance.
     pub(super) fn new() -> Result<Self> {
         let contents = zeroed_vec(REPLY_PAGES_MAX * PAGE_LEN)?;
-        let heads = [NO_HEAD; REPLY_PAGES_MAX];
+        let headers = [NO_HEAD; REPLY_PAGES_MAX];
         let in_place = [const { None }; REPLY_PAGES_MAX];
-        Ok(Self { heads, count: 0, in_place, contents, scratch: Scratch::new()? })
+        Ok(Self { heads: headers, count: 0, in_place, contents, scratch: Scratch::new()? })
     }
 
     /// Adds a page with data. A stable page (`Ok`) is sent in place, and any other is copied.
@@ -61,17 +61,17 @@ impl Reply {
     ) {
         let mut page_sum = 0;
         match page {
-            Ok(still) => {
+            Ok(stable) => {
                 stats::SERVED_IN_PLACE.add(1);
-                page_sum = page_checksum(still.bytes());
-                if let Some(place) = self.in_place.get_mut(self.count) {
-                    *place = Some(still);
+                page_sum = page_checksum(stable.bytes());
+                if let Some(dest) = self.in_place.get_mut(self.count) {
+                    *dest = Some(stable);
                 }
             }
             Err(page) => {
-                if let Some(place) = self.place().and_then(|place| place.first_chunk_mut()) {
-                    page.copy_to(place);
-                    page_sum = page_checksum(place);
+                if let Some(dest) = self.place().and_then(|dest| dest.first_chunk_mut()) {
+                    page.copy_to(dest);
+                    page_sum = page_checksum(dest);
                 }
             }
         }
@@ -80,8 +80,8 @@ impl Reply {
 
     /// Adds a reference to a page that is swapped out to the requester.
     pub(super) fn held(&mut self, request: &Request, offset: u64, page_sum: u32, page: &HeldPage) {
-        if let Some(place) = self.place().and_then(|place| place.first_chunk_mut()) {
-            *place = page.encode();
+        if let Some(dest) = self.place().and_then(|dest| dest.first_chunk_mut()) {
+            *dest = page.encode();
         }
         self.add(request, offset, PageStatus::Held, page_sum);
     }
@@ -106,13 +106,13 @@ impl Reply {
     fn add(&mut self, request: &Request, offset: u64, status: PageStatus, page_sum: u32) {
         let get = &request.get;
         let index = get.index + offset;
-        let head = PageData { request: get.request, space: get.space, index, status, page_sum };
-        if let Some(place) = self.heads.get_mut(self.count) {
-            *place = head;
+        let header = PageData { request: get.request, space: get.space, index, status, page_sum };
+        if let Some(dest) = self.heads.get_mut(self.count) {
+            *dest = header;
             self.count += 1;
         }
-        let is_now = get.flags.contains(GetFlags::FAULT) && status != PageStatus::Held;
-        if is_now {
+        let is_urgent = get.flags.contains(GetFlags::FAULT) && status != PageStatus::Held;
+        if is_urgent {
             self.send_now(request);
         } else if self.count == REPLY_PAGES_MAX {
             self.flush(request);
@@ -123,16 +123,16 @@ impl Reply {
     fn send_now(&mut self, request: &Request) {
         let Some(last) = self.count.checked_sub(1) else { return };
         self.count = last;
-        let still = self.in_place.get_mut(last).and_then(Option::take);
-        let (Some(head), Some(copied)) =
+        let stable = self.in_place.get_mut(last).and_then(Option::take);
+        let (Some(header), Some(copied)) =
             (self.heads.get(last), self.contents.chunks_exact(PAGE_LEN).nth(last))
         else {
             return;
         };
-        let content = still.as_ref().map_or(copied, |still| still.bytes().as_slice());
-        let content = content.get(..head.status.content_len()).unwrap_or_default();
+        let content = stable.as_ref().map_or(copied, |stable| stable.bytes().as_slice());
+        let content = content.get(..header.status.content_len()).unwrap_or_default();
         let again = request.get.flags.contains(GetFlags::AGAIN);
-        let _ = wire::send_now(request.from, again, head, content, &mut self.scratch);
+        let _ = wire::send_now(request.from, again, header, content, &mut self.scratch);
     }
 
     /// Sends the batched pages, which must all belong to `request`.
@@ -140,14 +140,14 @@ impl Reply {
         let mut pages = [(NO_HEAD, Piece::Bytes(&[])); REPLY_PAGES_MAX];
         let count = core::mem::take(&mut self.count);
         let contents = self.in_place.iter().zip(self.contents.chunks_exact(PAGE_LEN));
-        for ((page, head), content) in pages.iter_mut().zip(&self.heads[..count]).zip(contents) {
-            let piece = match content {
-                (Some(still), _) => Piece::Held(still),
+        for ((page, header), content) in pages.iter_mut().zip(&self.heads[..count]).zip(contents) {
+            let payload = match content {
+                (Some(stable), _) => Piece::Held(stable),
                 (None, copied) => {
-                    Piece::Bytes(copied.get(..head.status.content_len()).unwrap_or_default())
+                    Piece::Bytes(copied.get(..header.status.content_len()).unwrap_or_default())
                 }
             };
-            *page = (*head, piece);
+            *page = (*header, payload);
         }
         let is_fault = request.get.flags.contains(GetFlags::FAULT);
         let class = if is_fault { Class::Fault } else { Class::Bulk };

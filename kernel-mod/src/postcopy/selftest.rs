@@ -78,10 +78,10 @@ fn slot(number: u64) -> Result<Slot> {
     u8::try_from(number).ok().and_then(Slot::new).ok_or(Errno::EINVAL)
 }
 
-fn with<R>(number: u64, use_it: impl FnOnce(&space::Target) -> Result<R>) -> Result<R> {
+fn with<R>(number: u64, f: impl FnOnce(&space::Target) -> Result<R>) -> Result<R> {
     let targets = TARGETS.get().ok_or(Errno::ENODEV)?.lock();
     let target = usize::try_from(number).ok().and_then(|at| targets.get(at)?.as_ref());
-    use_it(target.ok_or(Errno::ENOENT)?)
+    f(target.ok_or(Errno::ENOENT)?)
 }
 
 fn call(_file: &OpenFile, address: u64) -> Result<u64> {
@@ -142,14 +142,14 @@ fn step(op: u64, arg: &mut [u64; 5]) -> Result {
 
 fn insert(arg: &mut [u64; 5]) -> Result {
     let mm = Mm::current().ok_or(Errno::ESRCH)?;
-    let began = clock::now_ns();
-    let (start, pages, over) = (arg[1], arg[2], arg[3]);
-    arg[3] = with(arg[0], |target| match over {
+    let started = clock::now_ns();
+    let (start, pages, kind) = (arg[1], arg[2], arg[3]);
+    arg[3] = with(arg[0], |target| match kind {
         0 => target.insert(&mm, start, pages),
         1 => target.replace(&mm, start, pages),
         _ => target.insert_huge(&mm, start, pages),
     })?;
-    arg[4] = clock::now_ns() - began;
+    arg[4] = clock::now_ns() - started;
     Ok(())
 }
 
@@ -163,19 +163,19 @@ fn more(op: u64, arg: &mut [u64; 5]) -> Result {
         }
         uapi::TEST_PLACES => {
             let mm = Mm::current().ok_or(Errno::ESRCH)?;
-            let began = clock::now_ns();
+            let started = clock::now_ns();
             let found = pagemap::collect(&mm)?;
             let runs = found.anon.len() + found.written.len();
-            let ns = clock::now_ns() - began;
+            let ns = clock::now_ns() - started;
             let mut known = found.anon;
             let pages = (known.pages(), found.written.pages());
             found.written.iter().try_for_each(|run| known.insert(run))?;
-            let began = clock::now_ns();
+            let started = clock::now_ns();
             let again = pagemap::collect_again(&mm, &known)?;
             if (again.anon.pages(), again.written.pages()) != pages {
                 return Err(Errno::EIO);
             }
-            *arg = [pages.0, pages.1, runs as u64, clock::now_ns() - began, ns];
+            *arg = [pages.0, pages.1, runs as u64, clock::now_ns() - started, ns];
         }
         uapi::TEST_COUNT => {
             arg[0] = postcopy.targets.count();

@@ -121,11 +121,11 @@ impl Server {
 /// Starts the server threads. `threads` must have spare capacity for [`THREADS`] more.
 pub(super) fn start(postcopy: &'static Postcopy, threads: &mut Vec<KThread>) -> Result {
     for faults_only in [true, false] {
-        let tools = Reply::new()?;
-        let mut later = Vec::new();
-        later.try_reserve_exact(LATER_LEN)?;
+        let reply = Reply::new()?;
+        let mut deferred = Vec::new();
+        deferred.try_reserve_exact(LATER_LEN)?;
         let name = if faults_only { c"holon-serve-0" } else { c"holon-serve-1" };
-        let thread = KThread::spawn(name, move || run(postcopy, faults_only, tools, later))?;
+        let thread = KThread::spawn(name, move || run(postcopy, faults_only, reply, deferred))?;
         if faults_only {
             // A faulting task on the target must not wait behind this node's own workload.
             thread.make_urgent();
@@ -135,48 +135,48 @@ pub(super) fn start(postcopy: &'static Postcopy, threads: &mut Vec<KThread>) -> 
     Ok(())
 }
 
-fn run(postcopy: &Postcopy, faults_only: bool, mut reply: Reply, mut later: Vec<Part>) {
+fn run(postcopy: &Postcopy, faults_only: bool, mut reply: Reply, mut deferred: Vec<Part>) {
     let server = &postcopy.server;
     while !thread::should_stop() {
         while let Some(request) = server.pop(faults_only) {
-            let part = Part { pages: !request.get.skipped, request, tries: 0, due: now() };
-            tend(postcopy, part, &mut reply, &mut later);
+            let pending = Part { pages: !request.get.skipped, request, tries: 0, due: now() };
+            tend(postcopy, pending, &mut reply, &mut deferred);
             thread::cond_resched();
         }
-        for _ in 0..later.len() {
-            let Some(at) = later.iter().position(|part| part.due <= now()) else { break };
-            let part = later.swap_remove(at);
-            tend(postcopy, part, &mut reply, &mut later);
+        for _ in 0..deferred.len() {
+            let Some(at) = deferred.iter().position(|pending| pending.due <= now()) else { break };
+            let pending = deferred.swap_remove(at);
+            tend(postcopy, pending, &mut reply, &mut deferred);
         }
-        let next = later.iter().map(|part| part.due).min();
-        let time = next.map(|next| span(next.since(now())));
+        let next = deferred.iter().map(|pending| pending.due).min();
+        let timeout = next.map(|next| span(next.since(now())));
         let ready = || thread::should_stop() || server.waiting(faults_only);
         // The loop checks all conditions again, so the reason for the wake-up does not matter.
-        let _ = server.wake(faults_only).wait(Mode::Idle, time, ready);
+        let _ = server.wake(faults_only).wait(Mode::Idle, timeout, ready);
     }
 }
 
 /// Replies with the resident pages of a request, and defers the others.
-fn tend(postcopy: &Postcopy, mut part: Part, reply: &mut Reply, later: &mut Vec<Part>) {
-    part.pages = answer(postcopy, &part, reply);
-    reply.flush(&part.request);
-    if part.pages == 0 || part.tries == LATER_TRIES || later.len() == LATER_LEN {
-        stats::SERVED_BUSY.add(u64::from(part.pages != 0));
+fn tend(postcopy: &Postcopy, mut pending: Part, reply: &mut Reply, deferred: &mut Vec<Part>) {
+    pending.pages = answer(postcopy, &pending, reply);
+    reply.flush(&pending.request);
+    if pending.pages == 0 || pending.tries == LATER_TRIES || deferred.len() == LATER_LEN {
+        stats::SERVED_BUSY.add(u64::from(pending.pages != 0));
         return;
     }
-    part.due = now().after(LATER.times(1 << part.tries));
-    part.tries += 1;
-    later.push(part);
+    pending.due = now().after(LATER.times(1 << pending.tries));
+    pending.tries += 1;
+    deferred.push(pending);
 }
 
 /// Replies as the state of the address space allows, and returns the mask of pages to defer.
-fn answer(postcopy: &Postcopy, part: &Part, reply: &mut Reply) -> u32 {
-    let request = &part.request;
+fn answer(postcopy: &Postcopy, pending: &Part, reply: &mut Reply) -> u32 {
+    let request = &pending.request;
     let space = postcopy.sources.get(request.get.space);
     let verdict = space.as_ref().map_or(Verdict::Gone, |space| space.check(request.from));
     match (verdict, space) {
-        (Verdict::Serve, Some(space)) => return read(&space, part, How::Copied, reply),
-        (Verdict::ServeInPlace, Some(space)) => return read(&space, part, How::InPlace, reply),
+        (Verdict::Serve, Some(space)) => return read(&space, pending, How::Copied, reply),
+        (Verdict::ServeInPlace, Some(space)) => return read(&space, pending, How::InPlace, reply),
         (Verdict::Busy, _) => {
             stats::SERVED_BUSY.add(1);
             reply.all(request, PageStatus::Busy);
@@ -202,11 +202,11 @@ enum How {
 }
 
 /// Adds the wanted pages to `reply`, and returns the mask of those that are not resident.
-fn read(space: &SourceSpace, part: &Part, how: How, reply: &mut Reply) -> u32 {
-    let request = &part.request;
-    let wanted = part.pages & !name_held(space, part, reply);
+fn read(space: &SourceSpace, pending: &Part, mode: How, reply: &mut Reply) -> u32 {
+    let request = &pending.request;
+    let wanted = pending.pages & !name_held(space, pending, reply);
     let count = request.get.count.min(FETCH_PAGES_MAX);
-    let (mut at, mut later) = (0, 0);
+    let (mut at, mut deferred) = (0, 0);
     while at < count {
         if wanted & 1 << at == 0 {
             at += 1;
@@ -216,17 +216,17 @@ fn read(space: &SourceSpace, part: &Part, how: How, reply: &mut Reply) -> u32 {
         while end < count && wanted & 1 << end != 0 {
             end += 1;
         }
-        later |= read_run(space, request, (at.into(), end.into()), how, reply);
+        deferred |= read_run(space, request, (at.into(), end.into()), mode, reply);
         at = end;
     }
-    later
+    deferred
 }
 
 /// Replies `Held` for the pages that are swapped out to the requester, which saves transferring
 /// them here and back, and returns their mask. A requester that cannot use its copy repeats the
 /// request with a flag that turns this off.
-fn name_held(space: &SourceSpace, part: &Part, reply: &mut Reply) -> u32 {
-    let request = &part.request;
+fn name_held(space: &SourceSpace, pending: &Part, reply: &mut Reply) -> u32 {
+    let request = &pending.request;
     let get = &request.get;
     let pages = get.count.min(FETCH_PAGES_MAX);
     let tags = if get.flags.contains(GetFlags::WHOLE) {
@@ -235,7 +235,7 @@ fn name_held(space: &SourceSpace, part: &Part, reply: &mut Reply) -> u32 {
         space.mm().tags::<MOST>(get.index.saturating_mul(Mm::PAGE), pages.into())
     };
     let mut held = 0;
-    let is_wanted = |of: &(u16, u64)| part.pages >> of.0 & 1 != 0;
+    let is_wanted = |page: &(u16, u64)| pending.pages >> page.0 & 1 != 0;
     for (offset, tag) in (0..pages).zip(tags.unwrap_or([0; MOST])).filter(is_wanted) {
         let Some((page, page_sum)) = kept_by(tag, request.from) else { continue };
         stats::SERVED_HELD.add(1);
@@ -250,16 +250,16 @@ fn read_run(
     space: &SourceSpace,
     request: &Request,
     (first, end): (u64, u64),
-    how: How,
+    mode: How,
     reply: &mut Reply,
 ) -> u32 {
-    let mut later = 0;
+    let mut deferred = 0;
     let start = request.get.index.saturating_add(first).saturating_mul(Mm::PAGE);
     let peeked = space.mm().peek::<MOST>(start, end - first, |offset, page| match page {
         Peeked::Data(page) => {
             stats::SERVED_DATA.add(1);
             space.served.fetch_add(Mm::PAGE, Ordering::Relaxed);
-            let page = match how {
+            let page = match mode {
                 How::Copied => Err(page),
                 How::InPlace => page.into_stable(),
             };
@@ -269,7 +269,7 @@ fn read_run(
             stats::SERVED_ZERO.add(1);
             reply.status(request, first + offset, PageStatus::Zero);
         }
-        Peeked::Later => later |= 1 << (first + offset),
+        Peeked::Later => deferred |= 1 << (first + offset),
         Peeked::Gone => {
             stats::SERVED_GONE.add(1);
             reply.status(request, first + offset, PageStatus::Gone);
@@ -278,5 +278,5 @@ fn read_run(
     if let Err(errno) = peeked {
         log::warn!("cannot read address space {:#x} for post-copy: {errno}", request.get.space.0);
     }
-    later
+    deferred
 }

@@ -165,10 +165,10 @@ impl Sources {
     /// Applies `decide` to the state machine, and performs the release if it returns true.
     fn release(&self, id: SpaceId, decide: impl FnOnce(&mut Source) -> bool) {
         let Some(space) = self.get(id) else { return };
-        let why = {
+        let reason = {
             let mut state = space.state.lock();
             match (decide(&mut state), state.phase()) {
-                (true, Phase::Released(why)) => why,
+                (true, Phase::Released(reason)) => reason,
                 (_, Phase::Closed | Phase::Open | Phase::Settled | Phase::Released(_)) => return,
             }
         };
@@ -176,14 +176,14 @@ impl Sources {
         let on_release = space.on_release.lock().take();
         let released = self.released.clone();
         released.count.fetch_add(1, Ordering::AcqRel);
-        let let_go = move || {
+        let teardown = move || {
             if let Some(on_release) = on_release {
-                on_release(why);
+                on_release(reason);
             }
             drop(space);
             released.one_less();
         };
-        if self.work.push(let_go).is_err() {
+        if self.work.push(teardown).is_err() {
             log::error!("out of memory: cannot queue the release of address space {:#x}", id.0);
             self.released.one_less();
         }

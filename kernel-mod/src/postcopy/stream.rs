@@ -99,14 +99,14 @@ struct Worker {
 /// Starts the workers. `threads` must have spare capacity for [`THREADS`] more.
 pub(super) fn start(postcopy: &'static Postcopy, threads: &mut Vec<KThread>) -> Result {
     for name in [c"holon-stream-0", c"holon-stream-1"] {
-        let back = BackBatch::new()?;
+        let installer = BackBatch::new()?;
         let flights = [const { None }; WINDOW];
-        let wholes = Wholes::default();
+        let huge_fetches = Wholes::default();
         let mut worker = Worker {
             postcopy,
-            back,
+            back: installer,
             flights,
-            wholes,
+            wholes: huge_fetches,
             rest: None,
             gone: false,
             sendings: 0,
@@ -137,7 +137,7 @@ impl Worker {
             return; // The other worker checks for more work at the end of its turn.
         }
         let targets = &self.postcopy.targets;
-        let mut again = false;
+        let mut stuck = false;
         while let Some(effect) = targets.poll(space) {
             match effect {
                 Effect::TellDone => self.tell_done(space),
@@ -145,10 +145,10 @@ impl Worker {
             }
         }
         if targets.wants_stream(space) && sysctls::streams() {
-            again = !self.stream(space);
+            stuck = !self.stream(space);
         }
         space.busy.store(false, Ordering::Release);
-        if again {
+        if stuck {
             self.pause(REST);
         }
         if targets.wants_attention(space) && !thread::should_stop() {
@@ -178,29 +178,29 @@ impl Worker {
     fn stream(&mut self, space: &TargetSpace) -> bool {
         let fetches = &self.postcopy.fetches;
         let shard = fetches.shard();
-        let calm = CALM.times(u64::from(timescale()));
+        let quiet = CALM.times(u64::from(timescale()));
         self.rest = None;
         self.gone = false;
         self.round_trip = RoundTrip::new();
-        let (mut stuck, mut moved, mut was_calm) = (false, 0, now());
+        let (mut stuck, mut installed, mut last_quiet) = (false, 0, now());
         // Run past the end of the slice rather than discard a partly fetched huge page.
-        while !self.is_over(space) && !stuck && (moved < SLICE || !self.wholes.is_empty()) {
-            if space.since_fault().is_none_or(|since| since >= calm) {
-                was_calm = now();
+        while !self.is_over(space) && !stuck && (installed < SLICE || !self.wholes.is_empty()) {
+            if space.since_fault().is_none_or(|since| since >= quiet) {
+                last_quiet = now();
             }
-            let is_stalled = now().since(was_calm) >= STALLED.times(u64::from(timescale()));
+            let is_stalled = now().since(last_quiet) >= STALLED.times(u64::from(timescale()));
             let is_followed = is_stalled || space.places.lock().stream.is_followed();
             // A process that follows the stream gains nothing from delaying it, so in that case
             // yield only to the faults of other processes.
             if !is_followed || fetches.urgent() > space.urgent() {
                 hold_back(fetches);
             }
-            let pace = Pace::after(space.since_fault(), calm, is_followed);
-            self.fill(space, shard, pace, moved < SLICE);
+            let pace = Pace::after(space.since_fault(), quiet, is_followed);
+            self.fill(space, shard, pace, installed < SLICE);
             stuck = self.flights.iter().all(Option::is_none);
             if !stuck {
                 self.wait(space, shard);
-                moved += self.collect(space, shard);
+                installed += self.collect(space, shard);
             }
         }
         for flight in self.flights.iter_mut().filter_map(Option::take) {
@@ -235,9 +235,9 @@ impl Worker {
                 None if begin => self.next_chunk(space, pace.pages.into()),
                 None => None,
             };
-            let Some((chunk, whole)) = next else { return };
+            let Some((chunk, huge)) = next else { return };
             let mut pages = Scatter::of(chunk);
-            let mut set = match whole {
+            let mut set = match huge {
                 Some(at) => Some(self.wholes.pages(at, &chunk)),
                 None => {
                     self.add_following(space, &mut pages, pace.pages.into());
@@ -245,9 +245,9 @@ impl Worker {
                 }
             };
             let policy = self.round_trip.for_bulk(sysctls::policy());
-            self.flights[at] = request(space, shard, pages, whole, &mut set, policy);
+            self.flights[at] = request(space, shard, pages, huge, &mut set, policy);
             if self.flights[at].is_none() {
-                match (whole, set) {
+                match (huge, set) {
                     (Some(at), Some(set)) => self.wholes.take_back(at, &chunk, set),
                     _ => self.rest = Some(chunk),
                 }
@@ -257,36 +257,36 @@ impl Worker {
     }
 
     /// Extends a request with pages of the following chunks, as far as its range allows.
-    fn add_following(&mut self, space: &TargetSpace, pages: &mut Scatter, most: u64) {
-        let mut places = space.places.lock();
-        while pages.chunk.pages < most && self.rest.is_none() && !places.stream.is_stuck() {
-            let Some(chunk) = places.stream.next(most) else { return };
+    fn add_following(&mut self, space: &TargetSpace, pages: &mut Scatter, max: u64) {
+        let mut inserted = space.places.lock();
+        while pages.chunk.pages < max && self.rest.is_none() && !inserted.stream.is_stuck() {
+            let Some(chunk) = inserted.stream.next(max) else { return };
             // Huge pages get requests of their own.
             let is_single = |offset: &u64| {
                 let frame = chunk.frame + offset;
                 self.is_far(space, &chunk, *offset)
                     && Whole::around(frame, chunk.page + offset)
-                        .is_none_or(|whole| frame_kind(whole.frame()) == FrameKind::Single)
+                        .is_none_or(|huge| frame_kind(huge.frame()) == FrameKind::Single)
             };
-            let far = (0..chunk.pages).take_while(is_single).count() as u64;
-            let taken = part(&chunk, 0, far).map_or(0, |next| pages.extend(&next, most));
+            let remote = (0..chunk.pages).take_while(is_single).count() as u64;
+            let taken = part(&chunk, 0, remote).map_or(0, |next| pages.extend(&next, max));
             self.rest = part(&chunk, taken, chunk.pages);
         }
     }
 
     /// Returns the next run of pages to request, with its index in `HugeFetches` if it is part of a
     /// huge page. A recent fault first moves the cursor.
-    fn next_chunk(&mut self, space: &TargetSpace, most: u64) -> Option<(Chunk, Option<usize>)> {
-        let mut places = space.places.lock();
-        let Placed { stream, mm, .. } = &mut *places;
+    fn next_chunk(&mut self, space: &TargetSpace, max: u64) -> Option<(Chunk, Option<usize>)> {
+        let mut inserted = space.places.lock();
+        let Placed { stream, mm, .. } = &mut *inserted;
         if let Some(page) = space.take_hint() {
             stream.faulted(page);
             self.rest = None;
         }
         while !stream.is_stuck() {
-            let chunk = self.rest.take().or_else(|| stream.next(most))?;
-            let far = |offset: &u64| self.is_far(space, &chunk, *offset);
-            let Some(first) = (0..chunk.pages).find(far) else {
+            let chunk = self.rest.take().or_else(|| stream.next(max))?;
+            let remote = |offset: &u64| self.is_far(space, &chunk, *offset);
+            let Some(first) = (0..chunk.pages).find(remote) else {
                 continue;
             };
             let at = (chunk.frame + first, chunk.page + first);
@@ -294,7 +294,7 @@ impl Worker {
                 Way::Single => (),
                 Way::Whole(last) => {
                     stream.seek_behind(last);
-                    return self.wholes.next(most).map(|(chunk, at)| (chunk, Some(at)));
+                    return self.wholes.next(max).map(|(chunk, at)| (chunk, Some(at)));
                 }
                 Way::Full => {
                     self.rest = part(&chunk, first, chunk.pages);
@@ -305,9 +305,9 @@ impl Worker {
                     continue;
                 }
             }
-            let far = |offset: &u64| self.is_far(space, &chunk, *offset);
-            let last = chunk.pages.min(first + most);
-            let pages = (first..last).take_while(far).count() as u64;
+            let remote = |offset: &u64| self.is_far(space, &chunk, *offset);
+            let last = chunk.pages.min(first + max);
+            let pages = (first..last).take_while(remote).count() as u64;
             self.rest = part(&chunk, first + pages, chunk.pages);
             return part(&chunk, first, first + pages).map(|chunk| (chunk, None));
         }
@@ -317,14 +317,14 @@ impl Worker {
     /// Whether a page is still remote, and this worker is not already fetching it.
     fn is_far(&self, space: &TargetSpace, chunk: &Chunk, offset: u64) -> bool {
         let (frame, page) = (chunk.frame + offset, chunk.page + offset);
-        let asked = |flight: &Flight| {
+        let is_requested = |flight: &Flight| {
             let Chunk { frame: first, pages, .. } = flight.pages.chunk;
             frame.checked_sub(first).is_some_and(|at| at < pages)
         };
         let tag = Tag::new(space.handle, page).map_or(0, Tag::word);
         frame_tag(frame) == tag
             && !self.wholes.has(frame)
-            && !self.flights.iter().flatten().any(asked)
+            && !self.flights.iter().flatten().any(is_requested)
     }
 
     /// Sends the requests that are new or overdue, and waits until one finishes or a timer is due.
@@ -338,10 +338,10 @@ impl Worker {
             }
             match flight.retry.poll(now()) {
                 Step::Send => {
-                    let is_again = flight.retry.sendings() > 1;
-                    stats::REQUESTS_AGAIN.add(u64::from(is_again));
+                    let is_retransmission = flight.retry.sendings() > 1;
+                    stats::REQUESTS_AGAIN.add(u64::from(is_retransmission));
                     let mut flags = GetFlags::STREAM;
-                    flags.set(GetFlags::AGAIN, is_again);
+                    flags.set(GetFlags::AGAIN, is_retransmission);
                     self.sendings += 1;
                     flight.sent = self.sendings;
                     flight.first_sent = flight.first_sent.min(flight.sent);
@@ -367,7 +367,7 @@ impl Worker {
 
     /// Removes the finished requests, and returns the number of pages that were installed.
     fn collect(&mut self, space: &TargetSpace, shard: &Shard) -> u64 {
-        let mut all_moved = 0;
+        let mut total = 0;
         for at in 0..WINDOW {
             let done = self.flights[at].as_ref();
             if !done.is_some_and(|flight| shard.is_finished(flight.request)) {
@@ -383,26 +383,26 @@ impl Worker {
                 continue;
             };
             if let Some(at) = flight.whole {
-                let (back, fetches) = (&mut self.back, &self.postcopy.fetches);
-                let answer = (&flight.pages.chunk, &fetch, set);
-                let came = self.wholes.came(at, answer, (back, space, fetches));
-                self.gone |= came.gone;
-                all_moved += self.moved(space, came.moved);
+                let (installer, fetches) = (&mut self.back, &self.postcopy.fetches);
+                let reply = (&flight.pages.chunk, &fetch, set);
+                let outcome = self.wholes.came(at, reply, (installer, space, fetches));
+                self.gone |= outcome.gone;
+                total += self.moved(space, outcome.moved);
                 continue;
             }
             let mut batch = Batch::default();
-            for (page, (offset, place)) in set.pages.into_iter().flatten().zip(flight.pages.pages())
+            for (page, (offset, chunk)) in set.pages.into_iter().flatten().zip(flight.pages.pages())
             {
                 if fetch.is_gone(offset) {
                     self.gone = true;
                 } else {
-                    batch.push(space, &place, 0, page);
+                    batch.push(space, &chunk, 0, page);
                 }
             }
-            let moved = batch.bring_back(&mut self.back);
-            all_moved += self.moved(space, moved);
+            let installed = batch.bring_back(&mut self.back);
+            total += self.moved(space, installed);
         }
-        all_moved
+        total
     }
 
     /// The requests of one window time out together, which must double the timeout only once.
@@ -460,14 +460,23 @@ fn request(
     space: &TargetSpace,
     shard: &Shard,
     pages: Scatter,
-    whole: Option<usize>,
+    huge: Option<usize>,
     set: &mut Option<PageSet>,
     policy: Policy,
 ) -> Option<Flight> {
     let (first, count, skipped) = (pages.chunk.page, pages.span(), pages.skipped());
     let ask = Ask { source: space.source, space: space.id, first, count, skipped };
     let request = shard.begin(ask, set)?;
-    let (began, open) = (now(), pages.chunk.pages as u32);
-    let retry = Retry::new(policy, began);
-    Some(Flight { request, pages, whole, open, retry, first_sent: u64::MAX, sent: 0, began })
+    let (started, open) = (now(), pages.chunk.pages as u32);
+    let retry = Retry::new(policy, started);
+    Some(Flight {
+        request,
+        pages,
+        whole: huge,
+        open,
+        retry,
+        first_sent: u64::MAX,
+        sent: 0,
+        began: started,
+    })
 }

@@ -37,8 +37,8 @@ static POOL: TextFn = |out| {
 static SPACES: TextFn = |out: &mut dyn Write| {
     if let Ok(postcopy) = get() {
         let (targets, sources) = (postcopy.targets.count(), postcopy.sources.count());
-        let far = postcopy.targets.outstanding_total();
-        let _ = write!(out, "targets {targets} sources {sources} pages_outstanding {far}");
+        let remote = postcopy.targets.outstanding_total();
+        let _ = write!(out, "targets {targets} sources {sources} pages_outstanding {remote}");
     }
 };
 
@@ -49,7 +49,7 @@ pub(super) fn table() -> Result<Table> {
     entries.extend(stats::ALL.iter().map(|counter| counter.entry()));
     let texts = [(c"fault_latency", &LATENCY), (c"pool", &POOL), (c"spaces", &SPACES)];
     entries.extend(texts.map(|(name, text)| Entry { name, value: Value::Text(text) }));
-    let knobs = [
+    let tunables = [
         (c"pool_max_mb", &pool::MAX_MB, 0, 1 << 24),
         (c"retry_first_ms", &RETRY_FIRST_MS, 1, 10_000),
         (c"retry_longest_ms", &RETRY_LONGEST_MS, 1, 60_000),
@@ -57,14 +57,14 @@ pub(super) fn table() -> Result<Table> {
         (c"stream", &STREAM, 0, 1),
     ];
     entries.extend(
-        knobs.map(|(name, knob, min, max)| Entry { name, value: Value::Knob(knob, min, max) }),
+        tunables.map(|(name, value, min, max)| Entry { name, value: Value::Knob(value, min, max) }),
     );
     Table::with_alias(c"holon/postcopy", c"holon/memory", &entries)
 }
 
 /// The configured retransmission timeouts, multiplied by the time scale.
 pub(super) fn policy() -> Policy {
-    let ms = |knob: &AtomicU64| Duration::from_ms(knob.load(Ordering::Relaxed));
+    let ms = |value: &AtomicU64| Duration::from_ms(value.load(Ordering::Relaxed));
     Policy { first: ms(&RETRY_FIRST_MS), longest: ms(&RETRY_LONGEST_MS), give_up: ms(&GIVE_UP_MS) }
         .scaled(u64::from(net::timescale()))
 }

@@ -108,8 +108,8 @@ impl TargetSpace {
     }
 
     /// Calls `f` with the state machine, under its spinlock.
-    pub(super) fn state<R>(&self, look: impl FnOnce(&mut Target) -> R) -> R {
-        look(&mut self.state.lock())
+    pub(super) fn state<R>(&self, f: impl FnOnce(&mut Target) -> R) -> R {
+        f(&mut self.state.lock())
     }
 
     /// Whether the remaining pages can no longer be fetched. May be used in a wait condition.
@@ -148,8 +148,8 @@ impl TargetSpace {
     }
 
     /// Records the round-trip time of a fault's request that was sent only once.
-    pub(super) fn answered_after(&self, took: Duration) {
-        self.trip.lock().sample(took);
+    pub(super) fn answered_after(&self, rtt: Duration) {
+        self.trip.lock().sample(rtt);
     }
 
     /// Returns the page of the latest fault, if there has been one since the last call.
@@ -207,10 +207,10 @@ impl Targets {
         let handle = u32::try_from(free + 1).ok().and_then(Handle::new).ok_or(Errno::ENOSPC)?;
         let space = shared(TargetSpace::new(handle, source, id)?)?;
         let mut spaces = self.spaces.lock();
-        let place = spaces.get_mut(free).filter(|place| place.is_none());
-        let taken = place.is_none();
-        if let Some(place) = place {
-            *place = Some(space.clone());
+        let entry = spaces.get_mut(free).filter(|entry| entry.is_none());
+        let taken = entry.is_none();
+        if let Some(entry) = entry {
+            *entry = Some(space.clone());
         }
         drop(spaces);
         Ok((!taken).then_some(space))
@@ -303,24 +303,24 @@ impl Targets {
     }
 
     /// Marks all address spaces that depend on `source` as lost.
-    pub(super) fn lose_all(&self, source: Slot, why: Loss, fetches: &Fetches) {
+    pub(super) fn lose_all(&self, source: Slot, reason: Loss, fetches: &Fetches) {
         for at in 0..TARGETS_MAX as usize {
             let space = self.spaces.lock().get(at).cloned().flatten();
             if let Some(space) = space.filter(|space| space.source == source) {
-                self.lose(&space, why, fetches);
+                self.lose(&space, reason, fetches);
             }
         }
     }
 
     /// Marks the outstanding pages as lost, reports that once, and wakes all waiters.
-    pub(super) fn lose(&self, space: &TargetSpace, why: Loss, fetches: &Fetches) {
-        if !space.state(|state| state.lose(why)) {
+    pub(super) fn lose(&self, space: &TargetSpace, reason: Loss, fetches: &Fetches) {
+        if !space.state(|state| state.lose(reason)) {
             return;
         }
         space.lost.store(true, Ordering::Release);
         let pages = self.outstanding(space.handle);
         stats::SPACES_LOST.add(1);
-        tell_lost(space, pages, why);
+        tell_lost(space, pages, reason);
         fetches.wake_all();
         self.changed.wake_all();
         self.enqueue(space.handle);
@@ -341,8 +341,8 @@ impl Targets {
 }
 
 /// Reports the loss to the kernel log and the daemon.
-fn tell_lost(space: &TargetSpace, pages: u64, why: Loss) {
-    let cause = match why {
+fn tell_lost(space: &TargetSpace, pages: u64, reason: Loss) {
+    let cause = match reason {
         Loss::PeerDown => "is down",
         Loss::Refused => "no longer has them",
     };
@@ -351,7 +351,7 @@ fn tell_lost(space: &TargetSpace, pages: u64, why: Loss) {
     let lost = uapi::MemoryLost {
         space: space.id.0.into(),
         pages: pages.into(),
-        reason: match why {
+        reason: match reason {
             Loss::PeerDown => uapi::LOST_PEER_DOWN,
             Loss::Refused => uapi::LOST_REFUSED,
         }

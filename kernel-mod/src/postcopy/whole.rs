@@ -63,7 +63,7 @@ pub(super) struct Came {
 }
 
 impl Filling {
-    fn new(whole: Whole) -> Option<Self> {
+    fn new(progress: Whole) -> Option<Self> {
         #[cfg(feature = "selftest")]
         if !super::selftest::has_huge() {
             return None;
@@ -72,7 +72,7 @@ impl Filling {
         parts.try_reserve_exact(HUGE_PAGES as usize).ok()?;
         let mut huge = HugePage::new()?;
         parts.extend(huge.parts().map(Some));
-        Some(Self { whole, huge, parts })
+        Some(Self { whole: progress, huge, parts })
     }
 
     fn places(&mut self, chunk: &Chunk) -> impl Iterator<Item = &mut Option<Page>> {
@@ -88,30 +88,30 @@ impl Wholes {
 
     /// Whether `frame` belongs to one of the transfers.
     pub(super) fn has(&self, frame: u64) -> bool {
-        self.0.iter().flatten().any(|filling| filling.whole.has(frame))
+        self.0.iter().flatten().any(|transfer| transfer.whole.has(frame))
     }
 
     /// Returns the next chunk to request, and the index of its transfer.
-    pub(super) fn next(&mut self, most: u64) -> Option<(Chunk, usize)> {
+    pub(super) fn next(&mut self, max: u64) -> Option<(Chunk, usize)> {
         let mut all = self.0.iter_mut().enumerate();
-        all.find_map(|(at, filling)| Some((filling.as_mut()?.whole.next(most)?, at)))
+        all.find_map(|(at, transfer)| Some((transfer.as_mut()?.whole.next(max)?, at)))
     }
 
     /// Takes the destination pages for `chunk` out of a transfer.
     pub(super) fn pages(&mut self, at: usize, chunk: &Chunk) -> PageSet {
         let mut set = PageSet::empty();
-        if let Some(filling) = &mut self.0[at] {
-            for (place, part) in set.pages.iter_mut().zip(filling.places(chunk)) {
-                *place = part.take();
+        if let Some(transfer) = &mut self.0[at] {
+            for (entry, part) in set.pages.iter_mut().zip(transfer.places(chunk)) {
+                *entry = part.take();
             }
         }
         set
     }
 
     fn give_back(&mut self, at: usize, chunk: &Chunk, set: PageSet) {
-        if let Some(filling) = &mut self.0[at] {
-            for (place, part) in set.pages.into_iter().zip(filling.places(chunk)) {
-                *part = place;
+        if let Some(transfer) = &mut self.0[at] {
+            for (entry, part) in set.pages.into_iter().zip(transfer.places(chunk)) {
+                *part = entry;
             }
         }
     }
@@ -119,8 +119,8 @@ impl Wholes {
     /// Undoes [`Self::next`] and [`Self::take_pages`] for a request that could not be registered.
     pub(super) fn take_back(&mut self, at: usize, chunk: &Chunk, set: PageSet) {
         self.give_back(at, chunk, set);
-        if let Some(filling) = &mut self.0[at] {
-            filling.whole.take_back(chunk);
+        if let Some(transfer) = &mut self.0[at] {
+            transfer.whole.take_back(chunk);
         }
     }
 
@@ -128,29 +128,29 @@ impl Wholes {
     #[inline(never)]
     pub(super) fn begin(
         &mut self,
-        back: &mut BackBatch,
+        installer: &mut BackBatch,
         space: &TargetSpace,
         mm: Option<&MmName>,
         (frame, page): (u64, u64),
     ) -> Way {
-        let Some(whole) = Whole::around(frame, page) else { return Way::Single };
-        let last = whole.page() + (HUGE_PAGES - 1);
-        let kind = frame_kind(whole.frame());
+        let Some(progress) = Whole::around(frame, page) else { return Way::Single };
+        let last = progress.page() + (HUGE_PAGES - 1);
+        let kind = frame_kind(progress.frame());
         if kind == FrameKind::Single {
             return Way::Single;
         }
-        let Some(free) = self.0.iter_mut().find(|filling| filling.is_none()) else {
+        let Some(free) = self.0.iter_mut().find(|transfer| transfer.is_none()) else {
             return Way::Full;
         };
         // Prefer to split a frame that is only partly mapped, and to fetch any other as a huge
         // page. Each method is the fallback for the other.
-        let is_split = kind == FrameKind::Parts && split(back, space, mm, &whole);
+        let is_split = kind == FrameKind::Parts && split(installer, space, mm, &progress);
         if !is_split {
-            *free = Filling::new(whole);
+            *free = Filling::new(progress);
         }
         if free.is_some() {
             Way::Whole(last)
-        } else if is_split || split(back, space, mm, &whole) {
+        } else if is_split || split(installer, space, mm, &progress) {
             Way::Single
         } else {
             Way::Later(last)
@@ -163,81 +163,91 @@ impl Wholes {
         &mut self,
         at: usize,
         (chunk, fetch, set): (&Chunk, &Fetch, PageSet),
-        (back, space, fetches): (&mut BackBatch, &TargetSpace, &Fetches),
+        (installer, space, fetches): (&mut BackBatch, &TargetSpace, &Fetches),
     ) -> Came {
-        let mut came = Came::default();
+        let mut outcome = Came::default();
         let mut set = set;
-        for (place, offset) in set.pages.iter_mut().zip(0u16..) {
-            if place.is_some() && fetch.is_gone(offset) {
-                *place = None;
-                came.gone = true;
+        for (entry, offset) in set.pages.iter_mut().zip(0u16..) {
+            if entry.is_some() && fetch.is_gone(offset) {
+                *entry = None;
+                outcome.gone = true;
             }
         }
         self.give_back(at, chunk, set);
         let is_complete =
-            self.0[at].as_mut().is_some_and(|filling| filling.whole.came(chunk.pages));
-        if let Some(filling) = self.0[at].take_if(|_| is_complete) {
-            came.moved = finish(filling, back, space, fetches);
+            self.0[at].as_mut().is_some_and(|transfer| transfer.whole.came(chunk.pages));
+        if let Some(transfer) = self.0[at].take_if(|_| is_complete) {
+            outcome.moved = finish(transfer, installer, space, fetches);
         }
-        came
+        outcome
     }
 }
 
-fn split(back: &mut BackBatch, space: &TargetSpace, mm: Option<&MmName>, whole: &Whole) -> bool {
-    let tag = Tag::new(space.handle, whole.page());
+fn split(
+    installer: &mut BackBatch,
+    space: &TargetSpace,
+    mm: Option<&MmName>,
+    progress: &Whole,
+) -> bool {
+    let tag = Tag::new(space.handle, progress.page());
     let mm = mm.and_then(MmName::get);
-    tag.zip(mm).is_some_and(|(tag, mm)| back.split(&mm, whole.frame(), tag.word()).is_ok())
+    tag.zip(mm).is_some_and(|(tag, mm)| installer.split(&mm, progress.frame(), tag.word()).is_ok())
 }
 
 /// Installs a fetched huge page, as base pages if necessary. Returns the number of base pages that
 /// became local.
 #[inline(never)]
-fn finish(filling: Filling, back: &mut BackBatch, space: &TargetSpace, fetches: &Fetches) -> u64 {
-    let Filling { whole, mut huge, parts } = filling;
-    let Some(tag) = Tag::new(space.handle, whole.page()) else { return 0 };
-    let mut there = [false; HUGE_PAGES as usize];
-    for (there, part) in there.iter_mut().zip(parts) {
-        *there = part.is_some();
+fn finish(
+    transfer: Filling,
+    installer: &mut BackBatch,
+    space: &TargetSpace,
+    fetches: &Fetches,
+) -> u64 {
+    let Filling { whole: progress, mut huge, parts } = transfer;
+    let Some(tag) = Tag::new(space.handle, progress.page()) else { return 0 };
+    let mut fetched = [false; HUGE_PAGES as usize];
+    for (fetched, part) in fetched.iter_mut().zip(parts) {
+        *fetched = part.is_some();
     }
     for _ in 0..TRIES {
-        if there.contains(&false) || frame_kind(whole.frame()) != FrameKind::Huge {
+        if fetched.contains(&false) || frame_kind(progress.frame()) != FrameKind::Huge {
             break;
         }
-        huge = match back.run_huge(whole.frame(), tag.word(), huge) {
+        huge = match installer.run_huge(progress.frame(), tag.word(), huge) {
             Ok(()) => {
                 stats::PAGES_FETCHED_STREAM.add(HUGE_PAGES);
                 stats::HUGE_HOME.add(1);
                 return HUGE_PAGES;
             }
-            Err(back) => back,
+            Err(huge) => huge,
         };
         hold_back(fetches);
     }
-    if frame_kind(whole.frame()) != FrameKind::Single {
+    if frame_kind(progress.frame()) != FrameKind::Single {
         let mm = space.places.lock().mm.clone();
         // If the split fails too, a later pass fetches the pages again.
-        split(back, space, mm.as_ref(), &whole);
+        split(installer, space, mm.as_ref(), &progress);
     }
-    by_page(huge, &whole, &there, back, space)
+    by_page(huge, &progress, &fetched, installer, space)
 }
 
 #[inline(never)]
 fn by_page(
     mut huge: HugePage,
-    whole: &Whole,
-    there: &[bool],
-    back: &mut BackBatch,
+    progress: &Whole,
+    fetched: &[bool],
+    installer: &mut BackBatch,
     space: &TargetSpace,
 ) -> u64 {
-    let chunk = Chunk { frame: whole.frame(), page: whole.page(), pages: HUGE_PAGES };
-    let (mut batch, mut moved) = (Batch::default(), 0);
-    for ((part, there), offset) in huge.parts().zip(there).zip(0..) {
-        let Some(mut page) = there.then(Page::new).and_then(Result::ok) else { continue };
+    let chunk = Chunk { frame: progress.frame(), page: progress.page(), pages: HUGE_PAGES };
+    let (mut batch, mut installed) = (Batch::default(), 0);
+    for ((part, fetched), offset) in huge.parts().zip(fetched).zip(0..) {
+        let Some(mut page) = fetched.then(Page::new).and_then(Result::ok) else { continue };
         page.bytes_mut().copy_from_slice(part.bytes());
         if batch.is_full() {
-            moved += core::mem::take(&mut batch).bring_back(back);
+            installed += core::mem::take(&mut batch).bring_back(installer);
         }
         batch.push(space, &chunk, offset, page);
     }
-    moved + batch.bring_back(back)
+    installed + batch.bring_back(installer)
 }

@@ -58,11 +58,11 @@ pub(super) fn send_now(
     }
     let &PageData { request, space, index, status, page_sum } = data;
     let subject = Subject::Space { space, index, status };
-    let seal = match u16::try_from(content.len()) {
+    let check = match u16::try_from(content.len()) {
         Ok(len) if len != 0 => Seal { sum: page_sum, len },
         _ => Seal::NONE,
     };
-    net::send_answer(to, &Answer { request, subject, seal, again, content }, scratch)
+    net::send_answer(to, &Answer { request, subject, seal: check, again, content }, scratch)
 }
 
 /// Tells the source that it can release the address space.

@@ -24,9 +24,9 @@ impl Run {
     /// The number of strides between two pages, if it is whole and within two full chunks.
     fn steps(&self, from: u64, to: u64) -> Option<i64> {
         let steps = distance(from, to).checked_div(self.stride)?;
-        let is_on = steps.checked_mul(self.stride) == Some(distance(from, to));
+        let is_on_stride = steps.checked_mul(self.stride) == Some(distance(from, to));
         let reach = 2 * i64::from(AHEAD_MAX);
-        (is_on && (-reach..=reach).contains(&steps)).then_some(steps)
+        (is_on_stride && (-reach..=reach).contains(&steps)).then_some(steps)
     }
 }
 
@@ -52,8 +52,8 @@ impl Pattern {
     /// Creates an unused pattern.
     pub(super) const fn new() -> Self {
         let distances = [0; HISTORY];
-        let (at, known, passed_by) = (0, 0, 0);
-        Self { last: None, run: None, distances, at, known, passed_by, is_single: false }
+        let (at, known, age) = (0, 0, 0);
+        Self { last: None, run: None, distances, at, known, passed_by: age, is_single: false }
     }
 
     /// Starts a pattern at its first fault, with the history of `parent` if one is given.
@@ -113,8 +113,8 @@ impl Pattern {
         }
         (self.passed_by, self.is_single) = (0, false);
         if let Some(last) = self.last.replace(page) {
-            if let Some(place) = self.distances.get_mut(self.at) {
-                *place = i32::try_from(distance(last, page)).unwrap_or(0);
+            if let Some(entry) = self.distances.get_mut(self.at) {
+                *entry = i32::try_from(distance(last, page)).unwrap_or(0);
             }
             self.at = self.at.wrapping_add(1) % HISTORY;
             self.known = self.known.saturating_add(1).min(HISTORY);

@@ -30,14 +30,14 @@ fn a_majority_survives_noise() {
 }
 
 #[test]
-fn without_a_stride_it_is_the_block() {
+fn prefetches_the_block_if_there_is_no_stride() {
     let (_, plan) = after([77, 3, 900, 41, 500, 13]);
     assert_eq!(plan.shape(), Shape::Around);
     assert_eq!(plan.collect::<Vec<_>>(), [14, 15, 8, 9, 10, 11, 12]);
 }
 
 #[test]
-fn grows_while_it_pays_and_ends_when_it_does_not() {
+fn the_window_follows_the_hit_rate() {
     let mut prefetch = Prefetch::new();
     let stride = Shape::Stride(1);
     (0..200).for_each(|_| prefetch.touched(stride, None));
@@ -46,13 +46,13 @@ fn grows_while_it_pays_and_ends_when_it_does_not() {
     (0..200).for_each(|_| prefetch.wasted(Shape::Around));
     assert_eq!(prefetch.ahead(), [0, 0]);
     let probes = (0..320).filter(|page| prefetch.fault(page * 7919 % 1000).count() > 0).count();
-    assert_eq!(probes, 10, "one in a while");
+    assert_eq!(probes, 10, "occasional probes");
     (0..16).for_each(|_| prefetch.touched(stride, None));
-    assert_eq!(prefetch.ahead(), [2, 0], "and it is on again");
+    assert_eq!(prefetch.ahead(), [2, 0], "hits reopen the window");
 }
 
 #[test]
-fn ends_of_the_numbers() {
+fn page_numbers_do_not_wrap() {
     let (_, plan) = after((0..9).map(|step| u64::MAX - 8 + step));
     assert_eq!(plan.collect::<Vec<_>>(), [], "nothing past the last page");
     let (_, plan) = after((0..9).map(|step| 8 - step));
@@ -62,11 +62,11 @@ fn ends_of_the_numbers() {
 /// Simulates a scan from `page`, in which each fault also maps the prefetched pages that follow.
 /// Returns the pages requested at each fault.
 fn scan(prefetch: &mut Prefetch, page: u64, stride: i64, faults: usize) -> Vec<Vec<u64>> {
-    let mut asked = Vec::new();
+    let mut requested = Vec::new();
     let mut at = page;
     for _ in 0..faults {
-        let waiting: Vec<u64> = asked.iter().flatten().copied().collect();
-        let plan = if asked.is_empty() { prefetch.fault(at) } else { prefetch.reached(at) };
+        let waiting: Vec<u64> = requested.iter().flatten().copied().collect();
+        let plan = if requested.is_empty() { prefetch.fault(at) } else { prefetch.reached(at) };
         let plan: Vec<u64> = plan.collect();
         let mut end = at;
         while waiting.contains(&end.saturating_add_signed(stride)) && end.abs_diff(at) < 7 {
@@ -74,21 +74,21 @@ fn scan(prefetch: &mut Prefetch, page: u64, stride: i64, faults: usize) -> Vec<V
         }
         prefetch.placed(at.min(end), at.max(end));
         at = end.saturating_add_signed(stride);
-        asked.push(plan);
+        requested.push(plan);
     }
-    asked
+    requested
 }
 
 #[test]
-fn a_chunk_is_asked_for_when_the_one_before_it_is_reached() {
+fn a_chunk_is_requested_when_the_previous_one_is_reached() {
     for stride in [1, -1] {
         let faults = (0..=3).map(|step| 5_000_u64.saturating_add_signed(stride * step));
         let (mut prefetch, plan) = after(faults);
         assert_eq!(plan.shape(), Shape::Around, "too early to tell");
         let from = 5_000_u64.saturating_add_signed(stride * 4);
-        let asked = scan(&mut prefetch, from, stride, 40);
-        assert_eq!(asked.iter().take(2).map(Vec::len).collect::<Vec<_>>(), [8, 8]);
-        let mut all: Vec<u64> = asked.into_iter().flatten().collect();
+        let requested = scan(&mut prefetch, from, stride, 40);
+        assert_eq!(requested.iter().take(2).map(Vec::len).collect::<Vec<_>>(), [8, 8]);
+        let mut all: Vec<u64> = requested.into_iter().flatten().collect();
         let count = all.len();
         assert!(count >= 40, "{count}");
         all.sort_unstable();
@@ -100,16 +100,16 @@ fn a_chunk_is_asked_for_when_the_one_before_it_is_reached() {
 }
 
 #[test]
-fn a_program_that_goes_elsewhere_begins_anew() {
+fn a_jump_starts_a_pattern_with_the_same_stride() {
     let (mut prefetch, _) = after((0..10).map(|step| 500 + step));
     let plan = prefetch.fault(90_000);
     assert_eq!((plan.shape(), plan.clone().next()), (Shape::Stride(1), Some(90_001)));
     assert_eq!(prefetch.reached(90_001).next(), Some(90_009));
-    assert_eq!(prefetch.reached(90_002).count(), 0, "both chunks were asked for");
+    assert_eq!(prefetch.reached(90_002).count(), 0, "both chunks were requested");
 }
 
 #[test]
-fn a_wide_stride_is_found_among_faults_that_are_near_to_nothing() {
+fn finds_a_wide_stride_among_isolated_faults() {
     let (_, plan) = after((1..12).map(|step| 500 + 5_000 * step));
     assert_eq!((plan.shape(), plan.clone().next()), (Shape::Stride(5_000), Some(500 + 60_000)));
 }

@@ -26,7 +26,7 @@ fn answer(request: RequestId, space: u64, index: u64, rng: &mut Rng) -> PageData
 /// With requests pending to two nodes, the table accepts a reply from the attacker only for an open
 /// page that was requested from the attacker.
 #[test]
-fn answers_reach_no_request_of_others() {
+fn replies_cannot_match_requests_to_other_nodes() {
     let (mut taken, mut refused) = (0_u64, 0_u64);
     for seed in 0..rounds(200) {
         let mut rng = Rng::new(seed);
@@ -37,25 +37,27 @@ fn answers_reach_no_request_of_others() {
                 let (from, space) = (rng.pick(&[ATTACKER, HONEST]), rng.below(3));
                 let (first, count) = (rng.below(200), 1 + rng.below(32));
                 let count = u16::try_from(count).expect("small");
-                let ask =
+                let range =
                     Ask { source: slot(from), space: SpaceId(space), first, count, skipped: 0 };
-                let request = table.begin(ask, ()).expect("room");
+                let request = table.begin(range, ()).expect("room");
                 let pages = (first..first + u64::from(count)).collect();
                 wanted.insert(request, Wanted { from, space, pages });
             }
-            let Some((request, of)) = wanted.iter().nth(rng.index(wanted.len().max(1))) else {
+            let Some((request, model)) = wanted.iter().nth(rng.index(wanted.len().max(1))) else {
                 continue;
             };
             let index = rng.below(240);
-            let mut bytes = answer(*request, of.space, index, &mut rng).encode().to_vec();
+            let mut bytes = answer(*request, model.space, index, &mut rng).encode().to_vec();
             if rng.coin() {
                 mutate(&mut bytes, &mut rng);
             }
             let Ok((data, _)) = PageData::decode(&bytes) else {
                 continue;
             };
-            let is_open = wanted.get(&data.request).is_some_and(|of| {
-                of.from == ATTACKER && of.space == data.space.0 && of.pages.contains(&data.index)
+            let is_open = wanted.get(&data.request).is_some_and(|model| {
+                model.from == ATTACKER
+                    && model.space == data.space.0
+                    && model.pages.contains(&data.index)
             });
             let accepted = table.accept(slot(ATTACKER), &data);
             let is_taken = accepted.is_some();
@@ -63,14 +65,14 @@ fn answers_reach_no_request_of_others() {
             *(if is_taken { &mut taken } else { &mut refused }) += 1;
             if let Some(accepted) = accepted {
                 assert_eq!(accepted.what == What::Gone, data.status == PageStatus::Gone);
-                let of = wanted.get_mut(&data.request).expect("known");
-                of.pages.retain(|page| *page != data.index);
-                assert_eq!(accepted.finished, of.pages.is_empty());
+                let model = wanted.get_mut(&data.request).expect("known");
+                model.pages.retain(|page| *page != data.index);
+                assert_eq!(accepted.finished, model.pages.is_empty());
             }
             // No request has changed, except by the accepted reply.
-            for (request, of) in &wanted {
-                let open = table.fetch(*request).expect("under way").open_pages();
-                assert_eq!(usize::try_from(open), Ok(of.pages.len()));
+            for (request, model) in &wanted {
+                let open = table.fetch(*request).expect("pending").open_pages();
+                assert_eq!(usize::try_from(open), Ok(model.pages.len()));
             }
             if let Some(request) = wanted.keys().copied().find(|_| rng.one_in(40)) {
                 assert!(table.end(request).is_some());

@@ -35,9 +35,9 @@ fn seal(number: u32) -> Seal {
 }
 
 /// Encodes a batch with zero-filled page data.
-fn wire(head: &Batch, items: &[Item]) -> Vec<u8> {
+fn wire(header: &Batch, items: &[Item]) -> Vec<u8> {
     let count = u16::try_from(items.len()).expect("few");
-    let mut bytes = Batch { count, ..*head }.encode().to_vec();
+    let mut bytes = Batch { count, ..*header }.encode().to_vec();
     items.iter().for_each(|item| bytes.extend(item.encode()));
     let contents: usize = items.iter().map(|item| usize::from(item.seal.len)).sum();
     bytes.resize(bytes.len() + contents, 0);
@@ -50,6 +50,6 @@ fn changed(kind: Kind, bytes: &[u8], rng: &mut Rng) -> Option<(Batch, Vec<Item>)
     for _ in 0..rng.below(3) {
         mutate(&mut bytes, rng);
     }
-    let (head, parts) = Batch::decode(kind, &bytes).ok()?;
-    Some((head, parts.iter().map(|(item, _)| item).collect()))
+    let (header, parts) = Batch::decode(kind, &bytes).ok()?;
+    Some((header, parts.iter().map(|(item, _)| item).collect()))
 }
