@@ -1,4 +1,4 @@
-//! What goes first, and what does not.
+//! Tests the order in which pages are selected for eviction.
 
 use vm_remote::cold::bits::Bits;
 use vm_remote::cold::regions::{RegionId, Regions};
@@ -9,7 +9,7 @@ fn bits(pages: impl IntoIterator<Item = u16>) -> Bits {
     bits
 }
 
-/// Rounds in which region `n` is touched as `touched[n]` says.
+/// Runs `count` rounds in which the pages `touched[n]` of region `n` are accessed.
 fn rounds(regions: &mut Regions, count: u32, touched: &[Bits]) {
     for _ in 0..count {
         for (id, touched) in (0..).zip(touched) {
@@ -93,7 +93,7 @@ fn a_page_that_came_back_stays() {
     let (id, _) = regions.next_cold().expect("region 0");
     (0..8).for_each(|page| regions.evicted(id, page));
     assert!(regions.returned(id, 3), "too soon");
-    // It is not touched again, and yet it does not go at once.
+    // The page is protected although it is not accessed again.
     regions.sample(RegionId(0), bits(8..64).or(bits([3])), bits([3]));
     regions.sample(RegionId(1), bits(0..64), bits(0..64));
     regions.end_round();
@@ -132,12 +132,12 @@ fn one_that_comes_back_after_long_was_rightly_evicted() {
 #[test]
 fn a_region_that_is_left_goes_before_one_with_its_usual_pause() {
     let mut regions = regions(2);
-    // Region 0 is touched in each eighth round, region 1 in each.
+    // Region 0 is accessed in every eighth round, and region 1 in every round.
     for round in 0..64 {
         let now = if round % 8 == 0 { bits(0..64) } else { Bits::NONE };
         rounds(&mut regions, 1, &[now, bits(0..64)]);
     }
-    // From now on 1 is not touched any more: by age alone 0 would go first.
+    // Region 1 is now abandoned, while region 0 is accessed once more.
     for round in 0..7 {
         let now = if round == 1 { bits(0..64) } else { Bits::NONE };
         rounds(&mut regions, 1, &[now, Bits::NONE]);

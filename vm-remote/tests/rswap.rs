@@ -1,5 +1,5 @@
-//! One owner and its holders, hand to hand: the rules one by one. What happens to them together, on
-//! a bad network, is in `tools/sim`.
+//! Tests each rule of remote swap with an owner that is connected directly to its holders.
+//! `tools/sim` tests their interaction on an unreliable network.
 
 use netproto::msg::rswap::{
     Batch, BatchFlags, HandBack, HandBackReason, Item, Seal, Status, SwapGet,
@@ -52,22 +52,22 @@ fn holder(frames: u32) -> Holder {
     holder.expect("memory")
 }
 
-/// The seal of a page that differs from others' in its checksum and its length.
+/// A distinct checksum and length for each page number.
 fn seal(number: u32) -> Seal {
     Seal { sum: 100 + number, len: u16::try_from(1 + number * 997 % 4096).expect("short") }
 }
 
-/// What a holder looks for.
+/// The item that a holder looks up for a GET.
 fn asked(get: &SwapGet) -> Item {
     let &SwapGet { entry, generation, .. } = get;
     Item { position: 0, status: Status::Ask, entry, seal: Seal::NONE, generation }
 }
 
-/// Seals stand for contents: a holder keeps them by frame.
+/// An owner and its holders. Each frame stores a checksum in place of page data.
 struct World {
     owner: Owner,
     holders: Vec<(Holder, Vec<Seal>)>,
-    /// STOREs that went by, to come again late.
+    /// The STOREs delivered so far, for replaying them later.
     stores: Vec<(usize, Batch, Item)>,
     releases: Vec<(usize, Batch, Item)>,
 }
@@ -99,7 +99,7 @@ impl World {
         }
     }
 
-    /// All messages arrive; fetched pages are counted.
+    /// Delivers messages until none is left, and returns the number of pages fetched.
     fn run(&mut self, now: Instant) -> u32 {
         let mut came = 0;
         loop {
@@ -203,8 +203,8 @@ fn out_and_back() {
     assert_eq!(world.owner.batches(), 0);
 }
 
-/// A task that was preempted with a page's content in its hands puts it in by that word: not in the
-/// place of what went out since.
+/// A task may be preempted just before it maps a fetched page. The tag word must keep it from
+/// mapping that data over a later use of the same entry.
 #[test]
 fn a_page_that_went_again_is_told_from_what_it_was() {
     let mut world = World::new(&[64]);
@@ -240,7 +240,7 @@ fn late_stores_and_releases_change_nothing() {
         assert_eq!(world.store(to, &head, &item), Status::Stale);
     }
     assert_eq!(world.holders[0].0.held(), 0);
-    // The same entries are used anew; releases of the former use come late.
+    // Reuse the entries, and replay the releases of their previous generation.
     let entries = world.evict(4, 1);
     for (to, head, item) in world.releases.clone() {
         let request = (head.request, head.horizon);
@@ -322,7 +322,7 @@ fn under_pressure_pages_move_on_or_come_back() {
     }
     assert!(world.holders[first].0.is_clear(), "drained");
     assert_eq!(world.holders[1 - first].0.held(), 10, "moved on");
-    // Now the other, too: nobody takes them.
+    // Drain the second holder too, so that the pages have nowhere to go.
     world.holders[1 - first].0.drain();
     let other = peer(u8::try_from(2 - first).expect("small"));
     let (_, message) = world.holders[1 - first].0.poll_hand_back(at(3_000)).expect("asks");
@@ -360,8 +360,8 @@ fn a_new_incarnation_frees_what_the_old_one_had() {
     );
 }
 
-/// Both holders want their copies to leave, and one new copy was made meanwhile: the place for the
-/// other one is taken by copies that nobody wants.
+/// Both holders hand their copies back. After the first replacement, the entry is full, so an
+/// unwanted copy must be released before the second replacement can be stored.
 #[test]
 fn copies_that_leave_make_room_for_those_that_replace_them() {
     let mut world = World::new(&[64, 64, 64, 64]);
@@ -393,8 +393,7 @@ fn copies_that_leave_make_room_for_those_that_replace_them() {
     assert_eq!(world.fetch_all(&entries), 1);
 }
 
-/// The page that a task waits for is asked for by itself, and the others of its batch behind it;
-/// and so they are again.
+/// The faulting page is requested by a GET and the others by a FETCH, also in retransmissions.
 #[test]
 fn a_task_waits_for_one_page_of_its_batch() {
     let mut world = World::new(&[64]);
@@ -416,8 +415,8 @@ fn a_task_waits_for_one_page_of_its_batch() {
     assert_eq!(world.fetch_all(&entries), 3);
 }
 
-/// Damage on a way that does not see it is not the holder's: however often it comes, the page is
-/// not lost, and is asked for by another way.
+/// Corruption of unverified datagrams never makes a page lost, however often it happens. The page
+/// is requested again over the link.
 #[test]
 fn damage_on_the_way_is_not_the_holders() {
     let mut world = World::new(&[64]);
@@ -439,8 +438,8 @@ fn damage_on_the_way_is_not_the_holders() {
 }
 
 impl World {
-    /// A task waits for a page, which comes `after_ms` later if it comes. Gives how long the first
-    /// repeat waits, in ms.
+    /// Simulates a fault that is answered after `after_ms` and the given number of transmissions.
+    /// Returns its first retransmission timeout in milliseconds.
     fn fault(&mut self, begin_ms: u64, entry: EntryId, after_ms: u64, sendings: u32) -> u64 {
         let now = at(begin_ms);
         let op = self.owner.fetch(now, entry, &[], BatchFlags::FAULT).expect("fetches");
@@ -465,8 +464,8 @@ impl World {
     }
 }
 
-/// What a task waits for is asked for again when an answer usually has come, not when the slowest
-/// would have; and later, as long as answers leave open whether one was lost.
+/// The timeout follows the measured round-trip time. It backs off after a reply to a retransmitted
+/// request, which yields no valid sample.
 #[test]
 fn a_fault_is_repeated_by_the_round_trip() {
     let mut world = World::new(&[64]);
@@ -479,7 +478,7 @@ fn a_fault_is_repeated_by_the_round_trip() {
     assert_eq!(world.fault(1_100, entries[1], 3, 2), 2, "an answer to one of two");
     assert_eq!(world.fault(1_200, entries[1], 2, 1), 4, "it is not clear how long they take");
     assert_eq!(world.fault(1_300, entries[1], 2, 1), 2);
-    // Batches that nobody waits for, slow as they are, tell nothing of it.
+    // Background fetches neither use nor change the estimate.
     for entry in &entries {
         let op = world.owner.fetch(at(2_000), *entry, &[], BatchFlags::empty()).expect("fetches");
         let first = world.owner.poll_timeout_of(at(2_000), op);

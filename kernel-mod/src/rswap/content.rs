@@ -1,9 +1,11 @@
-//! What travels and lies at holders for a page: the page, or what LZ4 made of it if that is
-//! shorter. Its length says which; the holder never looks (docs/internals/decisions.md).
+//! The stored form of a swapped-out page: either the page itself or its LZ4 compression.
+//!
+//! Data of exactly one page is uncompressed, and shorter data is compressed, so no flag is needed.
 
 use kapi::mm::{compress, page::PAGE_LEN};
 
-/// Makes the page again. False if it can't be: then `page` has anything.
+/// Restores a page from its stored form. Returns false if the data does not decompress, in which
+/// case `page` contains garbage.
 pub(super) fn take(content: &[u8], page: &mut [u8; PAGE_LEN]) -> bool {
     match <&[u8; PAGE_LEN]>::try_from(content) {
         Ok(content) => {

@@ -1,8 +1,27 @@
-//! The holder: other nodes' pages in this node's memory.
+//! The holder: stores other nodes' pages in this node's memory.
 //!
-//! [`serve`] answers owners on the net's thread, [`tend`] does everything else on a thread of its
-//! own. The machine and its frames are made when the first other node is there, for as many frames
-//! as may be lent then; they are made anew for more once nobody has anything here.
+//! | context | file | work |
+//! |---|---|---|
+//! | transport thread | [`serve`] | replies to RESERVE, STORE, FETCH and RELEASE |
+//! | `holon-lend-now` | [`urgent`] | replies to GET, for which a remote task is waiting |
+//! | `holon-lend` | [`worker`] | allocates and frees frames, sends OFFER and HAND_BACK |
+//! | reclaim | this one | frees unreserved frames |
+//!
+//! # States
+//! The [`State`] is allocated when the first peer connects, with tables sized for `lend_max_mb`. If
+//! that limit is raised, the state is replaced once no frame is reserved or occupied. The new state
+//! inherits the tombstones, because old STOREs may still be in flight.
+//!
+//! # Locking
+//! One mutex protects the state machine and the frames. It stays locked while a reply is copied out
+//! of a frame, so the frame cannot be reused meanwhile. A task may enter reclaim with the mutex
+//! held, so the shrinker only tries to lock it. Softirq context takes only the GET queue's
+//! spinlock.
+//!
+//! # Invariants
+//! - Every frame that the state machine knows has a page in [`Frames`].
+//! - A reserved frame is never returned to the kernel, so a STORE needs no new frame.
+//! - A module reference is held while any page is stored here.
 
 mod frames;
 mod serve;
@@ -44,33 +63,32 @@ pub(super) use self::{sysctls::entries, urgent::asked};
 use super::{content, peers, stats};
 use crate::{net, pager::ShowPage};
 
-/// Between two HAND_BACKs to one owner.
+/// The interval between HAND_BACK messages to one owner, before `timescale` is applied.
 const HAND_BACK_PAUSE: Duration = Duration::from_ms(200);
-/// Releases that are remembered, for each frame: see `vm_remote`.
+/// The table has room for one tombstone per this many frames.
 const TOMBSTONES_PART: u32 = 8;
 const TOMBSTONES_MIN: u32 = 4096;
-/// Places of the machine's table that are looked at before owners get their answers.
+/// The number of buckets to scan before the lock is dropped to let requests through.
 const STEP: u32 = 1024;
-/// After the kernel took frames back none are taken for so long.
+/// How long no frames are allocated after the shrinker has run, so as not to undo its work.
 const SHRUNK_PAUSE_NS: u64 = 2_000_000_000;
-/// The kernel's search for memory makes the thread look at it no more often than this.
+/// Reclaim wakes the worker only if its last pass is older than this.
 const HINT_PAUSE_NS: u64 = 100_000_000;
-/// Most frames that one call of the kernel's gets.
+/// The maximum number of frames that one call of the shrinker frees.
 const SCAN_MAX: u64 = 256;
 
-/// What the lock guards, once there is somebody to lend to.
 struct State {
     machine: Holder,
     frames: Frames,
-    /// For a page that is made whole here, where it lies.
+    /// The buffer into which [`with_held`] decompresses a page.
     whole: Page,
     lending: Lending,
     gate: Gate,
-    /// By slot: what it was told that it could have, in this session.
+    /// The number of spare frames last offered to each slot in its current session.
     told: Vec<Option<u32>>,
-    /// By slot: who is reached.
+    /// The reachable incarnation of each slot.
     up: Vec<Option<Peer>>,
-    /// While pages of others are here.
+    /// The module reference that prevents an unload while pages are stored here.
     hold: Option<Hold>,
 }
 
@@ -79,7 +97,7 @@ struct HolderDriver {
     wake: WaitQueue,
     poked: AtomicBool,
     gate: AtomicU8,
-    /// Frames that the kernel may have at once; frames that somebody was promised.
+    /// The numbers of unreserved and reserved frames, which the shrinker reads without the lock.
     free: AtomicU64,
     promised: AtomicU64,
     turn_ns: AtomicU64,
@@ -90,22 +108,22 @@ struct HolderDriver {
 
 static DRIVER: Global<HolderDriver> = Global::new();
 
-/// How much is lent.
+/// A snapshot of the lent memory, in frames.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Seen {
-    /// Frames that there may be at present.
+    /// The current limit on the number of frames.
     pub(super) most: u32,
     pub(super) frames: u32,
     pub(super) promised: u32,
     pub(super) held: u32,
     pub(super) tombstones: u32,
-    /// The node needs its memory itself.
+    /// Whether the node is short of memory.
     pub(super) is_short: bool,
-    /// All pages are to leave.
+    /// Whether all pages are being handed back.
     pub(super) is_leaving: bool,
 }
 
-/// Begins to lend.
+/// Registers the shrinker and starts the holder's threads.
 pub(super) fn load() -> Result {
     sysctls::load();
     let driver = DRIVER.set(HolderDriver {
@@ -124,13 +142,13 @@ pub(super) fn load() -> Result {
     let scratch = Scratch::new()?;
     let tender = KThread::spawn(c"holon-lend", move || tend::run(driver))?;
     let server = KThread::spawn(c"holon-lend-now", move || urgent::run(driver, scratch))?;
-    // A task of another node must not wait for this node's own work.
+    // A remote page fault must not wait behind this node's own workload.
     server.make_urgent();
     *driver.doors.lock() = Some(([tender, server], shrinker));
     Ok(())
 }
 
-/// Ends what runs by itself.
+/// Stops the threads and unregisters the shrinker.
 pub(super) fn stop() {
     if let Some(driver) = DRIVER.get() {
         let doors = driver.doors.lock().take();
@@ -138,18 +156,16 @@ pub(super) fn stop() {
     }
 }
 
-/// Gives all back.
 pub(super) fn unload(token: &Unloading) {
     stop();
     DRIVER.clear(token);
 }
 
-/// Pages of others that are here.
+/// The number of pages stored here for other nodes.
 pub(super) fn held() -> u64 {
     u64::from(look().held)
 }
 
-/// How much is lent now.
 pub(super) fn look() -> Seen {
     let Some(driver) = DRIVER.get() else { return Seen::default() };
     let seen = driver.with(|state| Seen {
@@ -164,12 +180,12 @@ pub(super) fn look() -> Seen {
     seen.unwrap_or(Seen { most: sysctls::lend_max(), ..Seen::default() })
 }
 
-/// What an owner has here, and may have.
+/// The number of pages held for an owner, and its reservation.
 pub(super) fn of(slot: Slot) -> (u32, u32) {
     DRIVER.get().and_then(|driver| driver.with(|state| state.machine.of(slot))).unwrap_or((0, 0))
 }
 
-/// Whether this node lends, from now on.
+/// Sets whether this node lends memory. The worker applies the change asynchronously.
 pub(crate) fn set_gate(gate: Gate) {
     if let Some(driver) = DRIVER.get() {
         let number = match gate {
@@ -182,22 +198,23 @@ pub(crate) fn set_gate(gate: Gate) {
     }
 }
 
-/// What was set last.
+/// The mode that was last requested.
 pub(crate) fn gate() -> Gate {
     DRIVER.get().map_or(Gate::Open, HolderDriver::gate)
 }
 
-/// Shows a page that an owner has here, with this checksum of its content; false if it is not here.
+/// Passes a page that is held for `owner` to `visit`, so that a process which has moved here gets
+/// it without a transfer. Returns false if the page is absent or fails the given checksum.
 pub(crate) fn with_held(owner: Slot, page: (&HeldPage, u32), show: ShowPage<'_>) -> bool {
     let peer = net::incarnation_of(owner).map(|incarnation| Peer { slot: owner, incarnation });
     let (Some(driver), Some(peer)) = (DRIVER.get(), peer) else { return false };
     driver.with(|state| state.show(peer, page, show)).unwrap_or(false)
 }
 
-/// RESERVE, STORE, FETCH or RELEASE.
+/// Handles a RESERVE, STORE, FETCH or RELEASE on the transport thread.
 pub(super) fn message(from: Peer, message: &Message) {
     let Some(driver) = DRIVER.get() else { return };
-    // Before anything was offered nobody has a reason to ask; it is asked again.
+    // Without a state, nothing has been offered yet. The request is dropped, and the owner retries.
     let good = driver.with(|state| serve::message(state, from, message));
     if good == Some(false) {
         stats::REFUSED_MESSAGES.add(1);
@@ -207,7 +224,7 @@ pub(super) fn message(from: Peer, message: &Message) {
     }
 }
 
-/// As if the memory that is lent were damaged.
+/// Fault injection: corrupts every frame.
 #[cfg(feature = "selftest")]
 pub(super) fn rot() {
     if let Some(driver) = DRIVER.get() {
@@ -241,11 +258,12 @@ pub(super) fn peer_dead(peer: Peer) {
     }
 }
 
-/// Whatever could not be sent is asked for again, or told at the thread's next turn.
+/// The holder queues no output: owners repeat their requests, and the worker repeats its offers.
 pub(super) fn writable(_slot: Slot, _class: Class) {}
 
 impl HolderDriver {
-    /// Works on the state, if there is one yet.
+    /// Runs `act` on the state, if it exists. Then updates the shrinker's counts, and drops the
+    /// module reference if no page is left.
     fn with<T>(&self, act: impl FnOnce(&mut State) -> T) -> Option<T> {
         let mut place = self.state.lock();
         let state = place.as_mut()?;
@@ -272,7 +290,7 @@ impl HolderDriver {
         }
     }
 
-    /// Makes the tables, if there is somebody to lend to, or larger ones, if nobody has anything.
+    /// Allocates the state once a peer is up, or replaces an unused state that is too small.
     fn make_room(&self) {
         let wanted = sysctls::lend_max();
         let is_needed = self
@@ -309,7 +327,7 @@ impl State {
         told.resize(usize::from(SLOT_COUNT), None);
         up.resize(usize::from(SLOT_COUNT), None);
         let (frames, lending) = (Frames::new(frames)?, Lending::default());
-        // It stays for good, so it must not be where memory is to be unplugged.
+        // The page lives as long as the state, so it must not be in memory that can be unplugged.
         let whole = Page::spare()?;
         Ok(Self { machine, frames, whole, lending, gate: Gate::Open, told, up, hold: None })
     }
@@ -320,7 +338,7 @@ impl State {
         self.told[peer.slot.index()] = None;
     }
 
-    /// Sets what the machine is to make of the node's needs.
+    /// Applies the lending mode and the pressure target to the state machine.
     fn set(&mut self, gate: Gate, pressure: Option<u32>) {
         match gate {
             Gate::Leaving => self.machine.drain(),
@@ -334,7 +352,7 @@ impl State {
         self.gate = gate;
     }
 
-    /// Sees to it that the module stays while pages are here. False if it is about to go.
+    /// Takes the module reference if necessary. Returns false if the module is being unloaded.
     fn keeps_module(&mut self) -> bool {
         if self.hold.is_none() {
             self.hold = Hold::new();
@@ -342,7 +360,7 @@ impl State {
         self.hold.is_some()
     }
 
-    /// Copies a content into its frame: what is in there now.
+    /// Copies `content` into a frame, and returns the copy.
     fn fill(&mut self, frame: Frame, content: Option<&[u8]>) -> Option<&[u8]> {
         let content = content?;
         let bytes = self.frames.bytes_mut(frame)?.get_mut(..content.len())?;
@@ -357,7 +375,7 @@ impl State {
             self.machine.fetch(from, &Item { position: 0, status, entry, seal, generation });
         let Some((frame, seal)) = found.ok() else { return false };
         let Some(content) = self.frames.content(frame, seal) else { return false };
-        // What damaged memory would show is worse than to have it sent.
+        // The owner cannot verify this page, so do it here. On a mismatch, it is fetched normally.
         let is_right = page_sum == seal.sum && Seal::of(content) == seal;
         let page = self.whole.bytes_mut();
         let is_whole = is_right && content::take(content, page);
@@ -367,7 +385,7 @@ impl State {
         is_whole
     }
 
-    /// Lends one page more. False if it can't be.
+    /// Turns a page into a frame. If no more are accepted, frees the page and returns false.
     fn add_frame(&mut self, page: Page) -> bool {
         let Ok(frame) = self.frames.put(page) else { return false };
         let is_added = self.machine.add_frame(frame);
@@ -377,19 +395,20 @@ impl State {
         is_added
     }
 
-    /// A page that is not lent any more.
+    /// Removes an unreserved frame, and returns its page.
     fn take_frame(&mut self) -> Option<Page> {
         let frame = self.machine.take_frame()?;
         self.frames.take(frame)
     }
 }
 
-/// Frames that nobody was promised, as the kernel's search for memory sees them.
+/// The shrinker for unreserved frames. Reserved frames can only be requested back from their
+/// owners, so for those it wakes the worker.
 struct SpareFrames;
 
 static SPARE_FRAMES: SpareFrames = SpareFrames;
 
-/// The kernel's own number.
+/// The kernel's default shrinker batch.
 const ASK_MOST: u32 = 128;
 
 impl Reclaim for SpareFrames {
@@ -404,7 +423,7 @@ impl Reclaim for SpareFrames {
 
     fn scan(&self, node: u32, pages: u64) -> Option<u64> {
         let driver = DRIVER.get()?;
-        // Who holds the lock may itself be looking for memory.
+        // The lock's holder may be the task that is reclaiming, or may be waiting for it.
         let mut place = driver.state.try_lock()?;
         let Some(state) = place.as_mut() else { return Some(0) };
         let (mut freed, mut of_node) = (0, 0);
@@ -420,7 +439,7 @@ impl Reclaim for SpareFrames {
     }
 }
 
-/// What the node has free, in pages.
+/// The available memory, in pages.
 fn available() -> u64 {
     Memory::now().available / PAGE_LEN as u64
 }

@@ -1,4 +1,4 @@
-//! Control calls of the area.
+//! The ioctls of remote swap.
 
 use holon_uapi::memory as uapi;
 use kapi::{thread::CAP_SYS_ADMIN, Errno, Result};
@@ -10,7 +10,6 @@ use crate::base::ioctl::{must_be_zero, take, OpenFile, Record};
 
 const ADMIN: Option<u32> = Some(CAP_SYS_ADMIN);
 
-/// The area's calls.
 pub(super) static RECORDS: &[Record] = &[
     Record::new(uapi::MEM_PEER_DEAD, "mem_peer_dead", ADMIN, peer_dead),
     Record::new(uapi::MEM_STATUS, "mem_status", ADMIN, report::status),

@@ -1,14 +1,18 @@
-//! Pages of this node's processes that other nodes hold, and other nodes' pages that are held
-//! here: drives the machines of `vm_remote::rswap`.
+//! Remote swap: evicts cold pages to other nodes, and stores their pages here.
 //!
-//! ```text
-//!  net's thread ── message ──> area ──RESERVE, STORE, FETCH, RELEASE──────────> holder
-//!                                └────GRANT, STORED, PAGES, RELEASED, ...─────> owner
-//!  net's softirq ── swap_get ──> holder, swap_piece ──> owner: what a task waits for
-//!  session, verdict ─> peers (one order of facts for both) ─> holder, owner
-//!                                                             both ── wire ──> the peer
-//! ```
-//! Locks, outermost first: `Peers`; the holder's or the owner's; the transport's.
+//! Each node is both the [`owner`] of its own pages and a [`holder`] for its peers. Both halves
+//! drive a state machine of `vm_remote::rswap`, and neither uses the other. The protocol is
+//! described in `docs/internals/remote-memory.md`.
+//!
+//! | context | to the holder | to the owner |
+//! |---|---|---|
+//! | transport thread | RESERVE, STORE, FETCH, RELEASE | their replies, OFFER, HAND_BACK |
+//! | softirq | GET, for a page fault | the fragments of its reply |
+//! | transport thread, ioctl | [`membership`] changes | the same changes, in the same order |
+//!
+//! # Locking
+//! The lock of the [`peers`] table comes first, then the locks of the holder or of the owner, and
+//! then those of the transport.
 
 mod content;
 mod holder;

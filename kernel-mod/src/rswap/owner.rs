@@ -1,18 +1,35 @@
-//! The owner: this node's pages in other nodes' memory.
+//! The owner: swaps this node's pages out to other nodes, and fetches them back.
 //!
-//! ```text
-//!  evict (thread) ── copy, checksum ──> Owner::evict ── STORE ──────────> holder
-//!    ^ over <────────── answers (net's thread) <────── STORED ──
-//!    └─ what is still the same goes; its place is taken by a page of the pool
-//!  fault (the task) ──> Owner::fetch ── get ──> holder ── pieces ──> urgent ─> the task
-//!                                   └─ FETCH ──> holder ── PAGES ──> answers
-//!  thread: what time demands, releases, pages to come back; another: the pool's growth
-//! ```
-//! The machine is under one spin lock, which is never held while something is sent or copied. It
-//! is made when this node first has a page to swap out, with all the memory that it needs.
+//! An evicted page is replaced in the page table by a *device page*: a device-private page from the
+//! pager's pool, tagged with the swap entry and its generation. An access to it faults. The entry
+//! lives until the kernel frees the device page, whether because the data was mapped again or
+//! because its last mapping went away.
 //!
-//! All functions but [`load`], [`unload`] and [`entries`] are called in process context and must
-//! not block; those about peers are called one after the other.
+//! | context | file | work |
+//! |---|---|---|
+//! | `holon-evict` | [`evict`] | selects, copies, sends and unmaps cold pages |
+//! | faulting task | [`fault`], [`prefetch`] | requests pages, waits for them and maps them |
+//! | softirq | [`urgent`] | reassembles the page that a task is waiting for |
+//! | transport thread | [`replies`] | handles all other messages from holders |
+//! | `holon-swap` | [`worker`], [`recall`] | timeouts, releases, repairs and recalls |
+//! | `holon-pool` | [`worker`] | grows the pool and the entry table |
+//! | allocating task | [`reclaim`], [`demand`] | asks the evictor for memory |
+//!
+//! Only [`Base`] and the evictor thread exist from the start. The evictor creates the
+//! [`OwnerDriver`] and the other two threads on first use, and they remain until the unload.
+//!
+//! # Locking
+//! One spinlock, `OwnerDriver::state`, protects the state machine and the batches. Softirq context
+//! takes it too. It is never held while sending, compressing or changing page tables. The mutex of
+//! an eviction or repair buffer is taken before it. Device pages are freed in any context, so
+//! [`freed`] records them without a lock.
+//!
+//! # Invariants
+//! - A page is unmapped only if all its holders have stored it and it still equals their copy.
+//! - An entry is `Swapped` before any task can fault on its device page.
+//! - A fault maps verified data or fails. It never substitutes zeros.
+//! - A task waits for a holder only killably, and without the locks of its fault.
+//! - Eviction uses preallocated buffers, and never enters reclaim, which may be waiting for it.
 
 mod ahead;
 mod answers;
@@ -58,35 +75,33 @@ use vm_remote::{
     },
 };
 
-/// What exists from the load on: the thread that chooses, and what is known before there is a
-/// machine.
+/// The part of the owner that exists as soon as the module is loaded.
 struct Base {
-    /// Woken when a batch is over, or something is to be done at once.
+    /// The evictor sleeps here until a batch finishes or memory is requested.
     evict: WaitQueue,
     threads: Mutex<Vec<KThread>>,
-    /// Woken when pages have gone.
+    /// Woken when pages have been evicted.
     freed: WaitQueue,
-    /// Whether pages that go may put off a kill for memory still.
+    /// Decides whether the OOM killer waits for the evictor.
     patience: SpinLock<Patience>,
-    /// So long the kernel asks for pages, and before it kills.
+    /// The registrations of the shrinker and the OOM notifier.
     calls: Mutex<Option<(Shrinker, OutOfMemory)>>,
 }
 
 static BASE: Global<Base> = Global::new();
 static DRIVER: Global<OwnerDriver> = Global::new();
 
-/// The generation and checksum of a swapped page of which `holder` has a copy that can be read.
+/// The generation and checksum of a swapped-out page, if `holder` has a readable copy.
 pub(crate) fn kept_by(entry: u32, holder: Slot) -> Option<(u64, u32)> {
     driver()?.state.lock().owner.kept_by(EntryId(entry), holder)
 }
 
-/// The machine and what belongs to it, once there is one.
 fn driver() -> Option<&'static OwnerDriver> {
     DRIVER.get()
 }
 
-/// Whoever needs memory waits for it; and when all are busy with fetching what was thrown out, it
-/// is the one that can end that.
+/// The evictor has a raised priority because allocating tasks wait for it. On a thrashing node, it
+/// must not be starved by the tasks that are busy refaulting.
 const EVICTOR_NICE: i32 = -10;
 
 pub(super) fn load() -> Result {
@@ -118,7 +133,7 @@ pub(super) fn load() -> Result {
 fn end(base: &Base) {
     let calls = base.calls.lock().take();
     drop(calls);
-    // One by one: until the first has ended it may begin the others.
+    // Stop the threads in order, without the lock: until the evictor exits, it may add the others.
     loop {
         let mut threads = base.threads.lock();
         if threads.is_empty() {
@@ -130,7 +145,7 @@ fn end(base: &Base) {
     }
 }
 
-/// Ends what runs by itself.
+/// Unregisters the shrinker and the OOM notifier, and stops the threads.
 pub(super) fn stop() {
     if let Some(base) = BASE.get() {
         end(base);
@@ -144,59 +159,56 @@ pub(super) fn unload(token: &Unloading) {
     BASE.clear(token);
 }
 
-/// Pages of ours that are elsewhere.
+/// The number of this node's pages that are swapped out.
 pub(crate) fn held() -> u64 {
     driver().map_or(0, |driver| driver.far.load(Ordering::Relaxed))
 }
 
-/// GRANT, STORED, PAGES, RELEASED, HAND_BACK or OFFER, on the net's thread.
+/// Handles a GRANT, STORED, PAGES, RELEASED, HAND_BACK or OFFER on the transport thread.
 pub(super) fn message(from: Peer, message: &Message) {
     answers::message(from, message);
 }
 
-/// Looks at the machine and the latencies of faults, if there is a machine. `look` is short and
-/// does not sleep.
+/// Passes the state machine and the fault latencies to `read`, if the driver exists. `read` runs
+/// under the spinlock, so it must be short and must not sleep.
 pub(super) fn peek<R>(look: impl FnOnce(&Owner, &Histogram) -> R) -> Option<R> {
     let driver = driver()?;
     let state = driver.state.lock();
     Some(look(&state.owner, &state.latency))
 }
 
-/// Pages that were faulted on, and that came back without that.
+/// The numbers of pages fetched by faults, and by prefetches and recalls.
 pub(super) fn fetched() -> (u64, u64) {
     let others = stats::FETCHED_AHEAD.get() + stats::FETCHED_HOME.get();
     (stats::FETCHED_FAULT.get(), others)
 }
 
-/// A holder is reached.
 pub(super) fn peer_up(peer: Peer) {
     if let Some(driver) = driver() {
         driver.with(|owner, now| owner.peer_up(now, peer));
     }
 }
 
-/// A holder is not heard of.
 pub(super) fn peer_silent(peer: Peer) {
     if let Some(driver) = driver() {
         driver.with(|owner, now| owner.peer_silent(now, peer));
     }
 }
 
-/// A holder is no more.
 pub(super) fn peer_dead(peer: Peer) {
     if let Some(driver) = driver() {
         driver.with(|owner, now| owner.peer_dead(now, peer));
     }
 }
 
-/// After a send was refused as busy there is room again.
+/// Called when a link's send queue has room again after refusing a message.
 pub(super) fn writable(_slot: Slot, class: Class) {
     if let (Class::Bulk, Some(driver)) = (class, driver()) {
         driver.made_room();
     }
 }
 
-/// Counters and knobs.
+/// Appends the owner's sysctls and counters.
 pub(super) fn entries(entries: &mut Vec<Entry>) -> Result {
     sysctls::entries(entries).map_err(|_| Errno::ENOMEM)
 }

@@ -1,4 +1,4 @@
-//! What is told of remote memory: this node as a holder and as an owner.
+//! The ioctls that report this node's state as a holder and as an owner.
 
 use alloc::{boxed::Box, vec::Vec};
 
@@ -19,9 +19,9 @@ use zerocopy::{FromZeros, Immutable, IntoBytes};
 use super::{holder, owner, peers};
 use crate::base::ioctl::{must_be_zero, take, OpenFile};
 
-/// Entries that are looked at before others get at the machine.
+/// The number of entries to scan before the owner's spinlock is dropped.
 const STEP: u32 = 2048;
-/// Processes that are told of at most.
+/// The maximum number of processes in an impact report.
 const PROCESSES_MAX: usize = 4096;
 
 /// Fills a `MemStatus`.
@@ -68,7 +68,7 @@ fn latencies(status: &mut uapi::MemStatus, latency: &Histogram) {
     }
 }
 
-/// Writes a list of the nodes with which memory is shared.
+/// Lists the nodes that share memory with this one or were declared dead.
 pub(super) fn peers(_file: &OpenFile, arg: u64) -> Result<u64> {
     let mut list: List = take(arg)?;
     must_be_zero(&[list.flags])?;
@@ -108,7 +108,7 @@ fn peer(slot: Slot) -> Option<uapi::MemPeer> {
     })
 }
 
-/// Writes as many entries as fit. Gives how many there are.
+/// Copies up to `capacity` entries to user space, and returns the total number of entries.
 fn write_some<T: IntoBytes + Immutable>(ptr: u64, room: u32, entries: &[T]) -> Result<u32> {
     let room = usize::try_from(room).map_err(|_| Errno::EINVAL)?;
     let bytes = entries.get(..room.min(entries.len())).unwrap_or_default().as_bytes();
@@ -116,7 +116,7 @@ fn write_some<T: IntoBytes + Immutable>(ptr: u64, room: u32, entries: &[T]) -> R
     u32::try_from(entries.len()).map_err(|_| Errno::EOVERFLOW)
 }
 
-/// Writes a list of the processes with pages that are only on one node.
+/// Lists the processes that would lose pages with a given node, or that have any swapped out.
 pub(super) fn blast(_file: &OpenFile, arg: u64) -> Result<u64> {
     let mut call: uapi::MemBlast = take(arg)?;
     let slot = match call.slot {
@@ -128,8 +128,8 @@ pub(super) fn blast(_file: &OpenFile, arg: u64) -> Result<u64> {
     uaccess::write(arg, &call).map(|()| 0)
 }
 
-/// Pages by process. The machine is only held for short: what comes and goes meanwhile may be
-/// missed or counted twice.
+/// Counts the affected pages of each process. The result is approximate, because the lock is
+/// dropped between steps: a page that moves meanwhile may be missed or counted twice.
 fn hurt(slot: Option<Slot>) -> Result<Vec<uapi::MemProcess>> {
     let (mut found, mut some) = (Vec::new(), Vec::new());
     found.try_reserve_exact(PROCESSES_MAX)?;
@@ -146,9 +146,9 @@ fn hurt(slot: Option<Slot>) -> Result<Vec<uapi::MemProcess>> {
     Ok(found)
 }
 
-/// One page more of a process. There is room for [`PROCESSES_MAX`] of them.
+/// Counts one page of a process. Processes beyond [`PROCESSES_MAX`] are ignored.
 fn count(found: &mut Vec<uapi::MemProcess>, pid: u32) {
-    // Pages of a process lie together: it is mostly the last one.
+    // The entries of a process tend to be adjacent, so search from the end.
     if let Some(entry) = found.iter_mut().rev().find(|entry| entry.pid == pid) {
         entry.pages += 1;
     } else if found.len() < PROCESSES_MAX {

@@ -1,4 +1,4 @@
-//! How long programs of this node wait for memory, as the daemon measures it.
+//! The memory stall time (PSI), which `holond` measures and reports to the evictor.
 
 use core::{
     fmt::Write,
@@ -23,12 +23,12 @@ static TEXT: TextFn = |out: &mut dyn Write| {
     let _ = write!(out, "{}", share());
 };
 
-/// For the area's table.
+/// The read-only sysctl `swap/stall`.
 pub(super) fn entry() -> Entry {
     Entry { name: c"stall", value: Value::Text(&TEXT) }
 }
 
-/// Takes a `MemStall`.
+/// Records a `MemStall`.
 pub(super) fn set(_file: &OpenFile, arg: u64) -> Result<u64> {
     let stall: uapi::MemStall = take(arg)?;
     must_be_zero(&[stall.reserved])?;
@@ -40,7 +40,8 @@ pub(super) fn set(_file: &OpenFile, arg: u64) -> Result<u64> {
     Ok(0)
 }
 
-/// Of the last interval, in hundredths of a per cent; none if nobody has measured it lately.
+/// The stall time in hundredths of a per cent. A stale report counts as zero, so that eviction does
+/// not continue on the last value of a daemon that has stopped.
 pub(super) fn share() -> u32 {
     let age_ns = clock::now_ns().saturating_sub(TOLD_NS.load(Ordering::Relaxed));
     if age_ns > uapi::STALL_FRESH_MS * 1_000_000 {

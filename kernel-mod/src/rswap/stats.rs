@@ -1,14 +1,14 @@
-//! What the area counts besides what the machines do.
+//! Counters for the messages of remote swap.
 
 use crate::base::stats::counters;
 
 counters! {
-    /// Messages that were not what their kind says, or of a kind that nobody takes.
+    /// Messages that were malformed or of an unknown kind.
     pub(super) static REFUSED_MESSAGES: c"refused_messages";
     /// Messages that found the link's queue full.
     pub(super) static SEND_BUSY: c"send_busy";
     /// Messages that could not be sent: the peer was down, or has a new incarnation.
     pub(super) static SEND_FAILED: c"send_failed";
-    /// Requests for one page that found the queue full.
+    /// GET requests dropped because the holder's queue was full.
     pub(super) static GETS_DROPPED: c"gets_dropped";
 }

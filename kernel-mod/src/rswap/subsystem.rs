@@ -1,4 +1,4 @@
-//! The area's record and state, and whom a message is for.
+//! Registers remote swap as a subsystem, and routes events to the holder and the owner.
 
 use kapi::{lock_class, module::Unloading, sysctl::Table, Global, Mutex, Result};
 use netproto::{msg::rswap::SwapGet, piece::Piece, Class, Incarnation, Kind, Message, Slot};
@@ -12,7 +12,6 @@ use crate::{
 
 static SYSCTLS: Global<Mutex<Option<Table>>> = Global::new();
 
-/// The area's record.
 pub(crate) static SUBSYSTEM: Subsystem = Subsystem {
     name: "held pages",
     load,
@@ -46,12 +45,13 @@ fn unload(token: &Unloading) {
     peers::unload(token);
 }
 
-/// Pages held here, and pages of ours that are swapped out.
+/// The pages that keep the module in use: those held for peers, and those swapped out to them.
 fn held() -> u64 {
     holder::held() + owner::held()
 }
 
-/// Who sent a message that the transport has just given out: no session ended in between.
+/// The current incarnation of a slot. It is the sender of the message being delivered, because the
+/// transport does not end a session during a delivery.
 fn sender(slot: Slot) -> Option<Peer> {
     net::incarnation_of(slot).map(|incarnation| Peer { slot, incarnation })
 }
@@ -78,12 +78,12 @@ fn hand_on(from: Peer, message: &Message) {
     }
 }
 
-/// In softirq context.
+/// Handles a GET, in softirq context.
 pub(crate) fn swap_get((slot, incarnation): (Slot, Incarnation), get: SwapGet) {
     holder::asked(Peer { slot, incarnation }, get);
 }
 
-/// In softirq context.
+/// Handles a fragment of the reply to a GET, in softirq context.
 pub(crate) fn swap_piece(
     (slot, incarnation): (Slot, Incarnation),
     piece: &Piece,
@@ -98,8 +98,8 @@ fn peer_up(slot: Slot) {
     }
 }
 
-/// Silence and a reset say only that the peer can't be reached now: what it has stays counted. A
-/// peer that says goodbye or has a new incarnation is no more.
+/// Only a goodbye or a new incarnation proves that a peer's pages are gone. After any other end of
+/// a session the peer may return, so its pages and reservations are kept.
 fn peer_down(slot: Slot, down: Down) {
     let Ok(peers) = peers::get() else { return };
     let peer = Peer { slot, incarnation: down.incarnation };

@@ -1,5 +1,5 @@
-//! `/proc/sys/holon/swap`: counters, and what root may set. The holder and the owner add theirs.
-//! All of it is in `/proc/sys/holon/lodge` too, the name that earlier versions gave it.
+//! Assembles `/proc/sys/holon/swap` from the entries of the holder and the owner. The directory is
+//! also registered under its former name, `lodge`.
 
 use alloc::vec::Vec;
 #[cfg(feature = "selftest")]
@@ -11,7 +11,7 @@ use kapi::{sysctl::Table, Result};
 
 use super::{holder, owner, stall, stats};
 
-/// To be written: what is lent is damaged where it lies.
+/// Fault injection: a write corrupts every lent frame.
 #[cfg(feature = "selftest")]
 static ROT: AtomicU64 = AtomicU64::new(0);
 #[cfg(feature = "selftest")]

@@ -1,4 +1,4 @@
-//! Messages out: only to the incarnation of a node that they are for.
+//! Sends messages to one incarnation of a peer, and counts the failures.
 
 use netproto::{Class, Kind, SendError};
 use vm_remote::rswap::Peer;
@@ -6,8 +6,8 @@ use vm_remote::rswap::Peer;
 use super::stats;
 use crate::net;
 
-/// Sends, if that incarnation is up now; else `Down`. Nothing is repeated from here: what an owner
-/// asks for it asks for again, and what a holder answers is asked for again.
+/// Queues a message, or fails with `Down` if that incarnation is not up. Callers may treat a
+/// failure as packet loss, because the owner repeats every request that gets no reply.
 pub(super) fn send(to: Peer, class: Class, kind: Kind, parts: &[&[u8]]) -> Result<(), SendError> {
     let sent = net::send_to(to.slot, to.incarnation, class, kind, parts);
     match sent {

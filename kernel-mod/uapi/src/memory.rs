@@ -1,23 +1,24 @@
-//! Memory that lives on other nodes: what the daemon hears of it.
+//! The ioctls and events of remote swap and post-copy memory.
 
 use zerocopy::native_endian::{U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-/// Pages of a process can't be had any more: [`MemoryLost`]. The head's slot is where they were.
+/// Event: memory that a move left behind is lost. The payload is a [`MemoryLost`], and the header's
+/// slot is the node that had the pages.
 pub const MEMORY_LOST: u16 = 32;
 
-/// The node that had them is down.
+/// The node that had the pages is down.
 pub const LOST_PEER_DOWN: u32 = 1;
-/// That node says that it does not have them.
+/// The node reported that it does not have the pages.
 pub const LOST_REFUSED: u32 = 2;
 
-/// It came back with another content than it had.
+/// The page failed its checksum.
 pub const LOST_DAMAGED: u32 = 3;
-/// It did not come in time.
+/// The page did not arrive in time.
 pub const LOST_TOO_LONG: u32 = 4;
 
-/// A process can't have a page of its own back: [`PageLost`]. The head's slot is where it
-/// was, `u32::MAX` if it may still be there.
+/// Event: an access to a remote page failed. The payload is a [`PageLost`]. The header's slot is
+/// the node that had the page, or `u32::MAX` after a timeout.
 pub const PAGE_LOST: u16 = 33;
 
 /// Payload of [`PAGE_LOST`].
@@ -42,9 +43,9 @@ pub struct PageLost {
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
 pub struct MemoryLost {
-    /// The space, as named by the node that had it.
+    /// The ID of the address space on its source node.
     pub space: U64,
-    /// Pages that were still there.
+    /// The number of pages that had not been fetched.
     pub pages: U64,
     /// `LOST_*`.
     pub reason: U32,
@@ -52,20 +53,20 @@ pub struct MemoryLost {
     pub reserved: U32,
 }
 
-/// Takes a [`PeerDead`]; `ESRCH` if it is not the node's present or last incarnation.
+/// Takes a [`PeerDead`]. Fails with `ESRCH` if the incarnation is not the node's latest, or is
+/// already dead.
 pub const MEM_PEER_DEAD: u32 = crate::number::iow::<PeerDead>(0x21);
 
-/// The cluster has decided that an incarnation of a node is over: pages held there are lost, and
-/// its own that are held here are freed. It can't be taken back: remote swap takes messages of
-/// that node again when it has restarted.
+/// Declares an incarnation of a node dead. The copies stored there are lost, and the pages held for
+/// it are freed. This cannot be undone: only a new incarnation can share memory again.
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
 pub struct PeerDead {
-    /// The node.
+    /// The node's slot.
     pub slot: u32,
     /// Zero.
     pub reserved: u32,
-    /// Which incarnation.
+    /// The incarnation to declare dead.
     pub incarnation: [u8; 16],
 }
 
@@ -73,137 +74,137 @@ const _: () = assert!(size_of::<PeerDead>() == 24);
 
 /// Fills a [`MemStatus`].
 pub const MEM_STATUS: u32 = crate::number::ior::<MemStatus>(0x22);
-/// Takes and fills a [`crate::base::List`] of [`MemPeer`]: nodes with which memory is shared.
+/// Fills a [`crate::base::List`] with a [`MemPeer`] for each node that shares memory with this one.
 pub const MEM_PEERS: u32 = crate::number::iowr::<crate::base::List>(0x23);
-/// Takes and fills a [`MemBlast`].
+/// Takes and fills a [`MemImpact`].
 pub const MEM_BLAST: u32 = crate::number::iowr::<MemBlast>(0x24);
 
-/// Takes a [`MemStall`]; to be told again within [`STALL_FRESH_MS`], or it counts as none.
+/// Takes a [`MemStall`]. The value counts as zero unless it is renewed within [`STALL_FRESH_MS`].
 pub const MEM_STALL: u32 = crate::number::iow::<MemStall>(0x25);
 
-/// How long a [`MemStall`] counts.
+/// How long a [`MemStall`] stays valid.
 pub const STALL_FRESH_MS: u64 = 3000;
 
-/// How long programs of this node waited for memory.
+/// The time for which this node's tasks were stalled on memory.
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
 pub struct MemStall {
-    /// Of the last interval, in hundredths of a per cent (PSI "some" of memory).
+    /// The memory PSI "some" value, in hundredths of a per cent of the last interval.
     pub share: u32,
     /// Zero.
     pub reserved: u32,
 }
 
-/// The node is short of memory and wants back what it lends.
+/// The node is short of memory, and is reclaiming the frames that it has lent.
 pub const MEM_SHORT: u32 = 1;
-/// Pages that the node holds are to leave.
+/// The node is handing back all pages that it holds.
 pub const MEM_LEAVING: u32 = 2;
 
-/// Doublings of latencies that [`MemStatus`] tells of: the n-th counts what took less than 2^n ns.
+/// The number of latency buckets in [`MemStatus`]. Bucket n counts latencies from 2^(n-1) ns to
+/// below 2^n ns, and the last one also counts all longer ones.
 pub const MEM_LATENCIES: usize = 36;
 
-/// Remote memory of this node, in pages.
+/// The state of remote swap on this node. Amounts are in pages, and totals count from module load.
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
 pub struct MemStatus {
-    /// `MEM_*`.
+    /// [`MEM_SHORT`] and [`MEM_DRAINING`].
     pub flags: u32,
     /// Zero.
     pub reserved: u32,
-    /// What it may lend; what is set aside for it; what was promised; what is here of others.
+    /// The maximum number of frames to lend.
     pub lend_max: u64,
-    /// See `lend_max`.
+    /// The frames allocated for lending.
     pub frames: u64,
-    /// See `lend_max`.
+    /// The frames that other nodes have reserved, whether occupied or not.
     pub promised: u64,
-    /// See `lend_max`.
+    /// The pages stored here for other nodes.
     pub held: u64,
-    /// Of this node's processes: pages that are swapped out.
+    /// The swap entries in use for this node's processes.
     pub swapped: u64,
-    /// Of these, those with fewer copies than wanted, or with one where it is not.
+    /// The swapped-out pages that have too few copies, or one that must be handed back.
     pub to_repair: u64,
-    /// Since the module was loaded: pages that went.
+    /// The total of pages swapped out.
     pub evicted: u64,
-    /// Pages that came back.
+    /// The total of pages fetched and mapped again.
     pub fetched: u64,
-    /// Pages that no holder has any more.
+    /// The total of pages whose last copy was lost.
     pub lost: u64,
-    /// Copies that were made again.
+    /// The total of copies replaced by repairs.
     pub repaired: u64,
-    /// Answers whose content was wrong.
+    /// The total of reads that failed the checksum.
     pub misread: u64,
-    /// Faults that waited for a page.
+    /// The part of `fetched` that was mapped by a fault on the page.
     pub faults: u64,
-    /// Pages that came back before anybody touched them.
+    /// The part of `fetched` that was prefetched or recalled.
     pub ahead: u64,
-    /// Latencies of faults, in ns: median, 99 %, 99.9 %, the longest.
+    /// The median fault latency.
     pub median_ns: u64,
-    /// See `median_ns`.
+    /// The 99th percentile of the fault latency.
     pub p99_ns: u64,
-    /// See `median_ns`.
+    /// The 99.9th percentile of the fault latency.
     pub p999_ns: u64,
-    /// See `median_ns`.
+    /// The maximum fault latency.
     pub max_ns: u64,
-    /// How many there were of each.
+    /// The histogram of fault latencies.
     pub latencies: [u64; MEM_LATENCIES],
 }
 
-/// Never heard of, or no more.
+/// The holder is unknown or dead.
 pub const MEM_DEAD: u32 = 0;
-/// Answers.
+/// The holder is reachable.
 pub const MEM_UP: u32 = 1;
-/// Is not heard of; what it has stays counted.
+/// The holder is unreachable, but its copies still count.
 pub const MEM_SILENT: u32 = 2;
 
 /// Memory that this node shares with another, in pages.
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
 pub struct MemPeer {
-    /// The other.
+    /// The peer's slot.
     pub slot: u32,
-    /// `MEM_*` of it as a holder of ours.
+    /// The peer's state as a holder: [`MEM_DEAD`], [`MEM_UP`] or [`MEM_SILENT`].
     pub link: u32,
-    /// What it may have here, and has.
+    /// The frames that the peer has reserved here.
     pub lent_limit: u32,
-    /// See `lent_limit`.
+    /// The pages stored here for the peer.
     pub lent_held: u32,
-    /// What may be there of ours, what is or may be, and what it could lend besides.
+    /// The frames that this node has reserved on the peer.
     pub limit: u32,
-    /// See `limit`.
+    /// The copies that the peer may currently have for this node.
     pub used: u32,
-    /// See `limit`.
+    /// The additional frames that the peer offers.
     pub spare: u32,
     /// Zero.
     pub reserved: u32,
-    /// Its last known incarnation, if that was given up: its messages don't count, even if they
-    /// come. Else zero.
+    /// The peer's latest incarnation if that was declared dead, and otherwise zero.
     pub given_up: [u8; 16],
 }
 
-/// For [`MemBlast::slot`]: pages on any other node.
+/// For [`MemImpact::slot`]: counts all swapped-out pages, wherever they are.
 pub const MEM_ANYWHERE: u32 = u32::MAX;
 
-/// This node's processes with pages that are nowhere but on one node.
+/// Lists the local processes that have the only copy of a page on a given node.
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
 pub struct MemBlast {
-    /// Where the [`MemProcess`]es go.
+    /// The address of the [`MemProcess`] array to fill.
     pub ptr: u64,
-    /// Entries that there is room for; after the call, entries that there are.
+    /// On entry, the capacity of the array. On return, the number of processes found.
     pub count: u32,
     /// The node, or [`MEM_ANYWHERE`].
     pub slot: u32,
 }
 
-/// A process with pages elsewhere.
+/// A process with swapped-out pages.
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
 pub struct MemProcess {
-    /// Its number in the first pid namespace, when its pages went.
+    /// The PID in the initial namespace at the time of the eviction.
     pub pid: u32,
     /// Zero.
     pub reserved: u32,
-    /// How many pages.
+    /// The number of affected pages.
     pub pages: u64,
 }
 
@@ -214,32 +215,33 @@ const _: () = {
     assert!(size_of::<MemProcess>() == 16);
 };
 
-/// A step of the self-test; only in modules built with it.
+/// One step of the post-copy self-test. Requires a module built with the `selftest` feature.
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
 pub struct SelfTest {
     /// `TEST_*`.
     pub op: u64,
-    /// Arguments in, results out; what they are depends on `op`.
+    /// The arguments and results, whose meaning depends on `op`.
     pub arg: [u64; 5],
 }
 
-/// [`SelfTest`].
+/// Takes and fills a [`SelfTest`].
 pub const SELF_TEST: u32 = crate::number::iowr::<SelfTest>(0x20);
 
-/// The caller's memory becomes a source for slot `arg[0]`, opened if `arg[1]`; its id in `arg[0]`.
+/// Makes the caller's address space a source for slot `arg[0]`, and opens it if `arg[1]` is
+/// nonzero. Returns its ID in `arg[0]`.
 pub const TEST_SOURCE: u64 = 1;
-/// Makes a target of the space `arg[0]` of slot `arg[1]`; its number in `arg[0]`.
+/// Creates a target for address space `arg[0]` on slot `arg[1]`. Returns its ID in `arg[0]`.
 pub const TEST_TARGET: u64 = 2;
-/// Target `arg[0]`: `arg[2]` pages at address `arg[1]`; over private pages if `arg[3]`. Gives those
-/// that went in in `arg[3]` and ns in `arg[4]`.
+/// Inserts `arg[2]` remote pages of target `arg[0]` at address `arg[1]`, replacing private pages if
+/// `arg[3]` is nonzero. Returns the number inserted in `arg[3]`, and the time in ns in `arg[4]`.
 pub const TEST_INSERT: u64 = 3;
 /// Starts target `arg[0]`.
 pub const TEST_START: u64 = 4;
-/// Target `arg[0]`: inserted, outstanding, lost into `arg[1..4]`, used pages of the pool in
-/// `arg[4]`.
+/// Returns the inserted, outstanding and lost pages of target `arg[0]` in `arg[1..4]`, and the
+/// number of device pages in use in `arg[4]`.
 pub const TEST_STAT: u64 = 5;
-/// Waits `arg[1]` ms until target `arg[0]` is complete.
+/// Waits up to `arg[1]` ms for target `arg[0]` to complete.
 pub const TEST_WAIT: u64 = 6;
 /// Drops target `arg[0]`.
 pub const TEST_DROP: u64 = 7;
@@ -247,14 +249,14 @@ pub const TEST_DROP: u64 = 7;
 pub const TEST_OPEN: u64 = 8;
 /// Drops source `arg[0]`.
 pub const TEST_DROP_SOURCE: u64 = 9;
-/// Slot `arg[0]` goes down, as far as memory is concerned.
+/// Simulates the loss of slot `arg[0]` for post-copy.
 pub const TEST_PEER_DOWN: u64 = 10;
-/// Where the caller has pages: anonymous, written, runs of both, into `arg[0..3]`, ns in `arg[4]`,
-/// ns of looking again, when these are known, in `arg[3]`.
+/// Collects the caller's pagemap. Returns the numbers of anonymous pages, written pages and runs in
+/// `arg[0..3]`, the time in ns in `arg[4]`, and that of an incremental second scan in `arg[3]`.
 pub const TEST_PLACES: u64 = 11;
-/// How many targets, sources, and releases so far, into `arg[0..3]`.
+/// Returns the numbers of targets, sources and releases in `arg[0..3]`.
 pub const TEST_COUNT: u64 = 12;
-/// Of the looped answers, one in `arg[0]` is lost; 0: none.
+/// Drops one in `arg[0]` loopback replies, or none if it is zero.
 pub const TEST_LOSS: u64 = 13;
-/// With `arg[0]`, there seem to be no huge pages to be had.
+/// Makes huge page allocations fail if `arg[0]` is nonzero.
 pub const TEST_NO_HUGE: u64 = 14;

@@ -1,4 +1,4 @@
-//! A holder whose other owner is hostile.
+//! Checks that a hostile owner cannot affect the pages that a holder stores for an honest one.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +12,10 @@ use crate::{changed, peer, seal, slot, wire, ATTACKER, HONEST};
 
 const FRAMES: u32 = 48;
 const TOMBSTONES: u32 = 16;
-/// What the honest owner has reserved.
+/// The honest owner's reservation.
 const OURS: u32 = 12;
 
-/// The holder, its frames (a seal stands for a content), and what the honest owner knows.
+/// The holder, its frames with checksums in place of data, and the honest owner's expected pages.
 struct World {
     holder: Holder,
     frames: Vec<Seal>,
@@ -60,8 +60,8 @@ impl World {
         Item { position: 0, status: Status::Ask, entry, seal, generation }
     }
 
-    /// The honest owner stores, reads and releases: all of it succeeds, always. A STORE of its is
-    /// under way all the time, so that its releases must be remembered.
+    /// Stores or releases a page for the honest owner, which must always succeed. Its horizon lags
+    /// behind, so every release needs a tombstone.
     fn honest(&mut self) {
         let entry = self.rng.below_u32(20);
         self.request += 1;
@@ -94,7 +94,7 @@ impl World {
         assert_eq!(self.holder.of(slot(HONEST)), (held, OURS));
     }
 
-    /// Something that the attacker says: whatever decodes.
+    /// Mutates a random request from the attacker, and delivers it if it still decodes.
     fn hostile(&mut self) {
         let rng = &mut self.rng;
         let kind = rng.pick(&[Kind::SWAP_STORE, Kind::SWAP_FETCH, Kind::SWAP_RELEASE]);
@@ -120,7 +120,7 @@ impl World {
         }
         let head = Batch {
             request: RequestId(rng.below(1_000)),
-            // Mostly one that never moves on: what it releases must be remembered.
+            // The horizon rarely advances, so the attacker's tombstones accumulate.
             horizon: Horizon(if rng.one_in(200) { rng.draw() } else { 0 }),
             count: 0,
             flags: BatchFlags::empty(),
@@ -140,7 +140,7 @@ impl World {
         } else if kind == Kind::SWAP_RELEASE {
             self.holder.release(peer(ATTACKER), head, item);
         } else if let Ok((frame, sum)) = self.holder.fetch(peer(ATTACKER), item) {
-            // It reads what it stored itself, and nothing else.
+            // The attacker can read only its own frames.
             assert_eq!(self.frames[usize::try_from(frame.0).expect("small")], sum);
             assert!(self.holder.frames_of(slot(ATTACKER)).any(|own| own == frame));
             assert!(self.holder.frames_of(slot(HONEST)).all(|other| other != frame));
@@ -175,7 +175,7 @@ fn a_hostile_owner_hurts_no_other() {
         stale += stats.refused_stale;
         not_held += stats.not_held;
         busy += stats.busy;
-        // It is thrown out: nothing of its stays.
+        // Declaring the attacker dead removes all its pages.
         world.holder.peer_dead(peer(ATTACKER));
         assert_eq!(world.holder.of(slot(ATTACKER)), (0, 0));
         assert_eq!(world.holder.frames_of(slot(ATTACKER)).count(), 0);

@@ -1,4 +1,4 @@
-//! An owner one of whose holders is hostile.
+//! Checks that a hostile holder can cause the loss only of pages that no other holder has.
 
 use std::collections::BTreeMap;
 
@@ -14,23 +14,23 @@ use vm_remote::rswap::{Body, Transmit};
 use crate::{at, changed, peer, seal, slot, wire, ATTACKER, HONEST};
 
 const ENTRIES: u32 = 64;
-/// What each honest holder lends: not enough, so that the hostile one is used.
+/// The frames that each honest holder lends. They are few, so that the hostile one is used too.
 const LENT: u32 = 14;
-/// A third node, so that two copies can be without the hostile one.
+/// A second honest holder, so that both copies of a page can avoid the hostile one.
 const HONEST_TOO: u8 = 3;
 
-/// The owner, what honest holders have (a seal stands for a content), and what it wrote.
+/// The owner and the honest holders' pages, with checksums in place of data.
 struct World {
     owner: Owner,
     rng: Rng,
     now_ms: u64,
     held: BTreeMap<(u8, u32), (u64, Seal)>,
-    /// What is swapped out, by entry.
+    /// The expected checksum of each swapped-out entry.
     away: BTreeMap<u32, Seal>,
     fetching: BTreeMap<OpId, Vec<Option<u32>>>,
     came: u64,
     lost: u64,
-    /// The attacker's answers that are on their way, to be changed.
+    /// The attacker's pending replies, before mutation.
     said: Vec<(Kind, Vec<u8>)>,
 }
 
@@ -102,7 +102,7 @@ impl World {
         }
     }
 
-    /// All that is due; messages to honest holders are answered at once.
+    /// Runs the owner until it is idle. Honest holders reply immediately.
     fn pump(&mut self) {
         let now = self.now();
         self.owner.handle_timeout(now);
@@ -145,7 +145,7 @@ impl World {
                 let grant = Limit { limit, spare: LENT - limit, ..*wish };
                 self.owner.handle_grant(transmit.to, &grant);
             }
-            // The machine takes an answer to one as it takes one to the other.
+            // The owner handles the replies to GET and FETCH alike.
             Body::Get(get) => {
                 let &SwapGet { request, entry, generation, flags } = get;
                 let head = Batch { request, horizon: Horizon(0), count: 1, flags };
@@ -168,7 +168,7 @@ impl World {
         }
     }
 
-    /// A true answer, to be spoiled later.
+    /// Queues a correct reply from the attacker, which `hostile` mutates later.
     fn answer_badly(&mut self, kind: Kind, head: &Batch, items: &[Item]) {
         let kind = Kind(kind.0 + 1);
         let is_read = kind == Kind::SWAP_PAGES;
@@ -206,7 +206,7 @@ impl World {
         }
     }
 
-    /// A page comes, with a content that has this seal.
+    /// Delivers a page whose data has the given checksum.
     fn page(&mut self, from: u8, head: &Batch, item: &Item, seal: Seal) {
         let now = self.now();
         let content = (item.status == Status::Done).then_some(seal);
@@ -225,7 +225,7 @@ impl World {
         }
     }
 
-    /// What the attacker says: answers of its, changed, again, and much too late.
+    /// Delivers a message from the attacker, which may be mutated, duplicated or delayed.
     fn hostile(&mut self) {
         let now = self.now();
         if self.rng.one_in(30) {
@@ -243,7 +243,7 @@ impl World {
         if self.said.is_empty() {
             return;
         }
-        // Mostly one of the last, for the others come too late.
+        // Prefer recent replies, because old ones no longer match a request.
         let span = if self.rng.below(4) > 0 { 4 } else { self.said.len() };
         let at = self.said.len() - 1 - self.rng.index(span.min(self.said.len()));
         let (kind, bytes) = self.said[at].clone();
@@ -280,7 +280,7 @@ impl World {
         }
     }
 
-    /// Who loses a page loses it by the attacker.
+    /// Checks that only the attacker causes losses, and that reservations are respected.
     fn check(&mut self) {
         let lost = |entry: &u32| match self.owner.stage(EntryId(*entry)) {
             Stage::Lost(loss) => Some((*entry, loss)),
@@ -318,7 +318,7 @@ fn a_hostile_holder_hurts_what_it_has_alone() {
             world.pump();
             world.check();
         }
-        // It is thrown out: all that is left is with the others, or known to be lost.
+        // Once the attacker is dead, every page must be either fetchable or marked as lost.
         let now = world.now();
         world.owner.peer_dead(now, peer(ATTACKER));
         world.check();

@@ -1,4 +1,4 @@
-//! The frames: ordinary pages by the numbers that the machine knows them by.
+//! Maps the state machine's frame numbers to pages.
 
 use alloc::vec::Vec;
 
@@ -9,14 +9,14 @@ use kapi::{
 use netproto::msg::rswap::Seal;
 use vm_remote::rswap::holder::Frame;
 
-/// All frames. Nothing is allocated after [`Frames::new`].
+/// The pages that this node lends. The table does not allocate after [`Frames::new`].
 pub(super) struct Frames {
     pages: Vec<Option<Page>>,
     unused: Vec<u32>,
 }
 
 impl Frames {
-    /// For at most `count` frames.
+    /// Allocates an empty table for `count` frames.
     pub(super) fn new(count: u32) -> Result<Self> {
         let (mut pages, mut unused) = (Vec::new(), Vec::new());
         pages.try_reserve_exact(count as usize)?;
@@ -26,31 +26,30 @@ impl Frames {
         Ok(Self { pages, unused })
     }
 
-    /// How many there may be.
     pub(super) fn room(&self) -> u32 {
         self.pages.len() as u32
     }
 
-    /// Takes a page in; hands it back if there is no place for it.
+    /// Assigns a frame number to a page. Returns the page if the table is full.
     pub(super) fn put(&mut self, page: Page) -> core::result::Result<Frame, Page> {
         let Some(number) = self.unused.pop() else { return Err(page) };
         self.pages[number as usize] = Some(page);
         Ok(Frame(number))
     }
 
-    /// Gives a page up.
+    /// Removes a frame, and returns its page.
     pub(super) fn take(&mut self, frame: Frame) -> Option<Page> {
         let page = self.pages.get_mut(frame.0 as usize)?.take()?;
         self.unused.push(frame.0);
         Some(page)
     }
 
-    /// The content that a frame was filled with.
+    /// The data stored in a frame. Only the length of `check` is used; nothing is verified.
     pub(super) fn content(&self, frame: Frame, seal: Seal) -> Option<&[u8]> {
         self.pages.get(frame.0 as usize)?.as_ref()?.bytes().get(..seal.len.into())
     }
 
-    /// Changes the content of all.
+    /// Flips one bit in every frame.
     #[cfg(feature = "selftest")]
     pub(super) fn rot(&mut self) {
         for page in self.pages.iter_mut().flatten() {

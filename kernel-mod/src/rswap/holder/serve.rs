@@ -1,5 +1,7 @@
-//! Messages of owners, answered at once on the net's thread: no other thread is waited for, and at
-//! most the contents of one message are copied. What can't be sent is asked for again.
+//! Replies to the requests that arrive over the reliable links.
+//!
+//! This runs on the transport thread with the holder's mutex held, so it copies at most one batch
+//! and never waits for a send queue. If a reply cannot be sent, the owner repeats its request.
 
 use netproto::{
     limits::SWAP_CONTENTS_LEN_MAX,
@@ -17,7 +19,7 @@ use crate::rswap::wire;
 const ITEMS_MAX: usize = 32;
 const ITEMS_LEN: usize = ITEMS_MAX * ITEM_LEN;
 
-/// Answers. False if the message is not what its kind says.
+/// Replies to a request. Returns false if it is malformed.
 pub(super) fn message(state: &mut State, from: Peer, message: &Message) -> bool {
     if message.kind == Kind::SWAP_RESERVE {
         return Limit::decode(&message.payload).map(|wish| reserve(state, from, &wish)).is_ok();
@@ -36,17 +38,17 @@ pub(super) fn message(state: &mut State, from: Peer, message: &Message) -> bool 
 fn reserve(state: &mut State, from: Peer, wish: &Limit) {
     if let Some(grant) = state.machine.reserve(from, wish) {
         state.told[from.slot.index()] = Some(grant.spare);
-        // If it gets lost, the owner asks again.
+        // The owner retries if this fails.
         let _ = wire::send(from, Class::Control, Kind::SWAP_GRANT, &[&grant.encode()]);
     }
 }
 
-/// Sends an answer about pages, without contents.
+/// Sends a reply that has a status for each page, but no data.
 fn answer(to: Peer, kind: Kind, request: RequestId, items: &Items) {
     let mut bytes = [0; ITEMS_LEN];
     let list = encode(items.iter().map(|item| Item { seal: Seal::NONE, ..*item }), &mut bytes);
     let head = head(request, items.len()).encode();
-    // If it gets lost, the owner asks again.
+    // The owner retries if this fails.
     let _ = wire::send(to, kind.class(), kind, &[&head, list]);
 }
 
@@ -54,7 +56,6 @@ fn head(request: RequestId, count: u16) -> Batch {
     Batch { request, horizon: Horizon(0), count, flags: BatchFlags::empty() }
 }
 
-/// Writes items one after the other.
 fn encode(items: impl Iterator<Item = Item>, bytes: &mut [u8; ITEMS_LEN]) -> &[u8] {
     let mut len = 0;
     for (place, item) in bytes.chunks_exact_mut(ITEM_LEN).zip(items) {
@@ -72,7 +73,7 @@ fn store(state: &mut State, from: Peer, head: &Batch, parts: &Parts<'_>) {
     for (item, content) in parts.iter() {
         let status = match state.machine.store(from, (head.request, head.horizon), &item) {
             Store::Into(frame) => {
-                // The seal is that of what is in the frame now, whatever came in the message.
+                // Checksum the frame rather than the message, so that a bad copy is detected too.
                 let seal = state.fill(frame, content).map_or(Seal::NONE, Seal::of);
                 state.machine.stored(from, &item, seal)
             }
@@ -105,12 +106,12 @@ fn fetch(state: &mut State, from: Peer, head: &Batch, parts: &Parts<'_>) {
     list.send(state, from, head.request);
 }
 
-/// The items of a PAGES, and the frames of those that have a content.
+/// A PAGES reply under construction: its items, and the frames of the pages that were found.
 struct PageList {
     items: Items,
     frames: [(Frame, Seal); ITEMS_MAX],
     count: usize,
-    /// Bytes that there is room for.
+    /// The number of data bytes that still fit in the message.
     room: usize,
 }
 
@@ -132,7 +133,7 @@ impl PageList {
         }
     }
 
-    /// Sends what there is; the transport copies out of the frames.
+    /// Sends the reply and starts a new one. The transport copies directly from the frames.
     fn send(&mut self, state: &State, to: Peer, request: RequestId) {
         if self.items.is_empty() {
             return;
@@ -145,7 +146,7 @@ impl PageList {
         for (part, (frame, seal)) in parts[2..].iter_mut().zip(&self.frames[..self.count]) {
             *part = state.frames.content(*frame, *seal).unwrap_or_default();
         }
-        // If it gets lost, the owner asks again.
+        // The owner retries if this fails.
         let _ = wire::send(to, Class::Bulk, Kind::SWAP_PAGES, &parts[..self.count + 2]);
         *self = Self::new();
     }

@@ -15,13 +15,13 @@ use vm_remote::rswap::{holder::Stats, lending::Limits};
 
 use crate::base::stats::{counters, counters_of, Counter};
 
-/// Pages of a megabyte.
 const MB: u64 = 256;
-/// Until it is set: of all memory, what is lent at most, and what is kept free.
+/// The defaults of `lend_max_mb` and `lend_keep_mb` are total memory divided by these.
 const LEND_PART: u64 = 4;
 const KEEP_PART: u64 = 8;
 const KEEP_MAX_MB: u64 = 4096;
-/// Set aside before anybody asks: enough for the round trips of asking at full speed.
+/// The lending limit divided by this is allocated ahead of demand, so that an owner which evicts at
+/// full speed is not held up by its reservations.
 const AHEAD_PART: u64 = 8;
 const AHEAD_MIN: u64 = 4 * MB;
 const AHEAD_MAX: u64 = 64 * MB;
@@ -36,7 +36,7 @@ static LEND_OWNER_MAX_MB: AtomicU64 = AtomicU64::new(1 << 24);
 
 counters_of! {
     static MACHINE;
-    /// Shows what the machine counted.
+    /// Copies the state machine's counters to their sysctls.
     pub(super) fn publish(Stats) {
         stored => c"lend_stored",
         read => c"lend_read",
@@ -53,11 +53,11 @@ counters_of! {
 }
 
 counters! {
-    /// Offers that were sent.
+    /// OFFER messages sent.
     pub(super) static OFFERS: c"lend_offers";
-    /// Frames that could not be taken for want of memory.
+    /// Failed frame allocations.
     pub(super) static FRAMES_FAILED: c"lend_frames_failed";
-    /// Frames that the kernel's own search for memory took back.
+    /// Frames freed by the shrinker.
     pub(super) static FRAMES_SHRUNK: c"lend_frames_shrunk";
 }
 
@@ -70,14 +70,14 @@ static FRAMES: TextFn = |out: &mut dyn Write| {
     );
 };
 
-/// Sets what depends on the machine's memory.
+/// Derives the defaults from the size of this node's memory.
 pub(super) fn load() {
     let total_mb = Memory::now().total >> 20;
     LEND_MAX_MB.store(total_mb / LEND_PART, Ordering::Relaxed);
     LEND_KEEP_MB.store((total_mb / KEEP_PART).min(KEEP_MAX_MB), Ordering::Relaxed);
 }
 
-/// Adds the entries to the area's table.
+/// Appends the holder's sysctls and counters.
 pub(crate) fn entries(entries: &mut Vec<Entry>) -> Result {
     entries.try_reserve(MACHINE.len() + ALL.len() + 4)?;
     entries.extend(MACHINE.iter().chain(ALL.iter().copied()).map(Counter::entry));
@@ -95,7 +95,7 @@ fn pages(mb: &AtomicU64) -> u32 {
     u32::try_from(mb.load(Ordering::Relaxed).saturating_mul(MB)).unwrap_or(u32::MAX)
 }
 
-/// What is allowed at present; no more than there is a place for.
+/// The configured limits, capped at the `capacity` of the frame table.
 pub(super) fn limits(room: u32) -> Limits {
     let max = lend_max().min(room);
     let ahead = (u64::from(max) / AHEAD_PART).clamp(AHEAD_MIN, AHEAD_MAX);
@@ -106,17 +106,16 @@ pub(super) fn limits(room: u32) -> Limits {
     }
 }
 
-/// Frames that may be lent at most.
+/// The maximum number of frames to lend in total.
 pub(super) fn lend_max() -> u32 {
     pages(&LEND_MAX_MB)
 }
 
-/// Frames that one owner may be granted at most.
+/// The maximum number of frames to grant to one owner.
 pub(super) fn owner_max() -> u32 {
     pages(&LEND_OWNER_MAX_MB)
 }
 
-/// An offer was sent.
 pub(super) fn count_offer() {
     OFFERS.add(1);
 }

@@ -1,5 +1,7 @@
-//! What the holder does in the background: sets frames aside and gives them back, tells owners what
-//! they could have, and asks them for what the node needs itself.
+//! The holder's background thread, `holon-lend`.
+//!
+//! Each pass removes obsolete records, asks the lending policy for a target, and allocates or frees
+//! frames to reach it. It then offers spare frames to owners, or asks them to take pages back.
 
 use core::{sync::atomic::Ordering, time::Duration};
 
@@ -16,23 +18,22 @@ use vm_remote::rswap::{
 use super::{sysctls, HolderDriver, State};
 use crate::{net, rswap::wire};
 
-/// How often the node's memory is looked at when nothing happens.
+/// The maximum interval between passes.
 const TURN_TIME: Duration = Duration::from_millis(500);
-/// Frames that are taken or given back before others get at the machine.
+/// The number of frames to add or remove per acquisition of the lock.
 const BATCH: usize = 32;
 
-/// The thread.
 pub(super) fn run(driver: &HolderDriver) {
     while !thread::should_stop() {
         driver.poked.store(false, Ordering::Release);
         let pause = turn(driver);
         let ready = || thread::should_stop() || driver.poked.load(Ordering::Acquire);
-        // Nothing but its condition and its time end this wait.
+        // An idle wait cannot be interrupted, and a timeout starts the next pass too.
         let _ = driver.wake.wait(Mode::Idle, Some(pause), ready);
     }
 }
 
-/// All that is due. Gives when to come again.
+/// Runs one pass, and returns the time until the next.
 fn turn(driver: &HolderDriver) -> Duration {
     driver.turn_ns.store(clock::now_ns(), Ordering::Relaxed);
     driver.make_room();
@@ -63,7 +64,7 @@ fn plan(driver: &HolderDriver) -> Option<Plan> {
     Some(plan)
 }
 
-/// Takes or gives frames until there are as many as planned, or as can be.
+/// Allocates or frees frames until the plan is met or no progress is possible.
 fn fit(driver: &HolderDriver, plan: &Plan) {
     while !thread::should_stop() {
         let have = driver.with(|state| state.machine.frames()).unwrap_or(plan.frames);
@@ -81,7 +82,7 @@ fn fit(driver: &HolderDriver, plan: &Plan) {
     }
 }
 
-/// Sets some frames aside; they are allocated before anything is locked.
+/// Adds up to `max` frames, and returns their number. They are allocated before the lock is taken.
 fn take_some(driver: &HolderDriver, most: usize) -> usize {
     let mut pages: [Option<Page>; BATCH] = [const { None }; BATCH];
     for place in pages.iter_mut().take(most) {
@@ -97,7 +98,7 @@ fn take_some(driver: &HolderDriver, most: usize) -> usize {
     taken.unwrap_or(0)
 }
 
-/// Gives some frames back to the kernel.
+/// Returns up to `max` unreserved frames to the kernel, and returns their number.
 fn give_some(driver: &HolderDriver, most: usize) -> usize {
     let mut pages: [Option<Page>; BATCH] = [const { None }; BATCH];
     let given = driver.with(|state| {
@@ -106,11 +107,12 @@ fn give_some(driver: &HolderDriver, most: usize) -> usize {
         }
         pages.iter().flatten().count()
     });
-    // The pages go here, with nothing locked.
+    // `pages` is freed here, outside the lock.
     given.unwrap_or(0)
 }
 
-/// Whether an owner should hear of it.
+/// Whether a new OFFER is worthwhile: it is the first, the amount has changed to or from zero, or
+/// it has changed by more than a quarter and at least 64 frames.
 fn is_news(told: Option<u32>, spare: u32) -> bool {
     told.is_none_or(|told| {
         let change = told.abs_diff(spare);
@@ -118,7 +120,7 @@ fn is_news(told: Option<u32>, spare: u32) -> bool {
     })
 }
 
-/// Tells owners what they could have, where that has changed much.
+/// Sends an OFFER to each owner whose available amount has changed significantly.
 fn offer(driver: &HolderDriver) {
     for slot in Slot::all() {
         let news = driver.with(|state| {
@@ -135,20 +137,20 @@ fn offer(driver: &HolderDriver) {
 
 fn send_offer(driver: &HolderDriver, owner: Peer, spare: u32) {
     let offer = Offer { spare }.encode();
-    // What could not be sent is tried again at the next turn.
+    // An offer that fails is not recorded, so the next pass repeats it.
     if wire::send(owner, Class::Control, Offer::KIND, &[&offer]).is_ok() {
         sysctls::count_offer();
         driver.with(|state| state.told[owner.slot.index()] = Some(spare));
     }
 }
 
-/// Asks owners to take pages away, as far as that is due. Gives when to come again.
+/// Sends the HAND_BACK messages that are due, and returns the time until the next pass.
 fn hand_back(driver: &HolderDriver) -> Duration {
     let now = net::now();
     while let Some((owner, message)) =
         driver.with(|state| state.machine.poll_hand_back(now)).flatten()
     {
-        // It is repeated anyway.
+        // HAND_BACK is repeated for as long as there is an excess.
         let _ = wire::send(owner, Class::Control, HandBack::KIND, &[&message.encode()]);
     }
     let next = driver.with(|state: &mut State| state.machine.poll_timeout(now)).flatten();

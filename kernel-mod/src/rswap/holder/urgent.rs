@@ -1,5 +1,7 @@
-//! Pages that a task of their owner waits for, on a thread of its own: between the softirq of the
-//! network and the answer no other thread is woken.
+//! Replies to GET requests, for which a task on the owner is waiting in a page fault.
+//!
+//! The softirq cannot take the holder's mutex, so it queues each request for the high-priority
+//! thread `holon-lend-now`. A GET thus costs one wakeup, and bypasses the transport thread.
 
 use alloc::collections::VecDeque;
 
@@ -16,10 +18,10 @@ use crate::{
     rswap::{peers, stats},
 };
 
-/// Requests that wait. What is dropped is asked for again.
+/// The capacity of the queue. Further requests are dropped, and their owners repeat them.
 const QUEUE_LEN: usize = 512;
 
-/// The requests that wait.
+/// The pending requests. The queue is preallocated, because it is filled in softirq context.
 pub(super) struct Asked {
     queue: SpinLock<VecDeque<(Peer, SwapGet)>>,
     wake: WaitQueue,
@@ -52,25 +54,23 @@ impl Asked {
     }
 }
 
-/// A page is wanted. In softirq context.
+/// Queues a GET, in softirq context.
 pub(crate) fn asked(from: Peer, get: SwapGet) {
     if let Some(driver) = DRIVER.get() {
         driver.asked.push(from, get);
     }
 }
 
-/// The thread.
 pub(super) fn run(driver: &HolderDriver, mut scratch: Scratch) {
     let asked = &driver.asked;
     while !thread::should_stop() {
         while let Some((from, get)) = asked.pop() {
-            // A request of an incarnation that is over, or not known yet, has no answer; nor has
-            // one that the way did not take: it is asked for again.
+            // The owner repeats its request if the reply cannot be sent.
             let _ = answer(driver, from, &get, &mut scratch);
             thread::cond_resched();
         }
         let ready = || thread::should_stop() || !asked.is_empty();
-        // Nothing but its condition ends this wait.
+        // An idle wait without a timeout cannot fail.
         let _ = asked.wake.wait(Mode::Idle, None, ready);
     }
 }
@@ -83,7 +83,8 @@ fn answer(driver: &HolderDriver, from: Peer, get: &SwapGet, scratch: &mut Scratc
         net::send_answer(from.slot, &Answer { request, subject, seal, again, content }, scratch)
     };
     let mut place = driver.state.lock();
-    // One that is not reached is not told that its page is gone, for that may be wrong soon.
+    // `Gone` makes the owner abandon its copy, so of the peers that are not up, only a dead one
+    // gets a reply. The lock order requires dropping the state before consulting the peer table.
     let known = place.as_mut().filter(|state| state.up[from.slot.index()] == Some(from));
     let Some(state) = known else {
         drop(place);
@@ -92,7 +93,7 @@ fn answer(driver: &HolderDriver, from: Peer, get: &SwapGet, scratch: &mut Scratc
     let item = Item { position: 0, status: Status::Ask, entry, seal: Seal::NONE, generation };
     match state.machine.fetch(from, &item) {
         Ok((frame, seal)) => match state.frames.content(frame, seal) {
-            // The frame is what it is for as long as the lock is held.
+            // The lock keeps the frame from being reused during the send.
             Some(content) => send(Status::Done, seal, content),
             None => send(Status::Gone, Seal::NONE, &[]),
         },
@@ -100,7 +101,6 @@ fn answer(driver: &HolderDriver, from: Peer, get: &SwapGet, scratch: &mut Scratc
     }
 }
 
-/// Whether what an owner had here is no more, and never will be.
 fn is_dead(peer: Peer) -> bool {
     peers::get().is_ok_and(|peers| peers.is_dead(peer))
 }

@@ -1,7 +1,12 @@
-//! Pages that are fetched before they are faulted on, in batches of their own. They wait in the
-//! batch. The first fault on one of them puts in all that have come by then, and asks for what
-//! comes next; so a scan faults once for a batch, and its pages travel while it uses others.
-//! What nobody touches is dropped, and is at its holder still.
+//! Prefetches the pages that a process is likely to access next.
+//!
+//! Prefetched pages have batches of their own, and stay there unmapped after they arrive. The first
+//! fault on any of them maps all that have arrived, and requests the next window. A sequential scan
+//! thus takes one fault per batch, while the following batch is already in flight.
+//!
+//! If no fault claims the pages within [`RETENTION`], the worker frees them. Nothing is lost,
+//! because their holders still have them. The accessed bits of the pages that were mapped tell the
+//! predictor whether to grow or shrink its window.
 
 use alloc::vec::Vec;
 
@@ -29,31 +34,31 @@ use super::{
 };
 use crate::net::{self, now};
 
-/// Programs whose faults are remembered.
+/// The size of the predictor table. The hash in `Predictors::with` yields six bits to match.
 const PROGRAMS: usize = 64;
 
-/// Pages that came ahead wait so long to be touched, times the time scale.
+/// How long unclaimed pages stay in a finished batch, before `timescale` is applied.
 const WAIT: Duration = Duration::from_ms(500);
 
-/// While so many batches are under way nothing is fetched ahead.
+/// Prefetching pauses at this many active batches, to leave the rest for faults and evictions.
 const AHEAD_BATCHES: usize = 64;
 
-/// So often a page finds others at its place before its task waits for a moment: each time that
-/// task lets one go.
+/// The number of attempts to replace a busy device page after which the task sleeps briefly between
+/// attempts, so that the other tasks can drop their references.
 const REFUSED_OFTEN: u8 = 8;
 
-/// What is known of a batch whose pages tasks fault on.
+/// The state of a batch whose pages are mapped by faulting tasks: a demand fetch or a prefetch.
 #[derive(Clone, Copy)]
 pub(super) struct Ahead {
-    /// The program that it was fetched ahead for; zero if a fault has begun it.
+    /// The address space for which the pages were prefetched, or zero for a demand fetch.
     space: u64,
-    /// Which way the pages lie.
+    /// The access pattern that predicted the pages.
     shape: Shape,
-    /// Their user addresses, by position.
+    /// The user address of each position.
     addresses: [u64; PAGES],
-    /// Since then a task waits for one of them.
+    /// When a task began to wait for one of the pages.
     waited: Option<Instant>,
-    /// Since then nothing more comes.
+    /// When the worker first saw the batch finished.
     over: Option<Instant>,
     refused: u8,
 }
@@ -63,7 +68,7 @@ fn wait_of_pages() -> Duration {
 }
 
 impl Ahead {
-    /// Of a batch that a fault has begun.
+    /// The state for a demand fetch.
     pub(super) fn of_fault() -> Self {
         Self::of(0, Shape::Around, [0; PAGES])
     }
@@ -72,7 +77,7 @@ impl Ahead {
         Self { space, shape, addresses, waited: None, over: None, refused: 0 }
     }
 
-    /// Positions by address.
+    /// The positions, sorted by address.
     fn order(&self) -> [u8; PAGES] {
         let mut order = [0_u8; PAGES];
         (0..PAGES as u8).zip(&mut order).for_each(|(at, place)| *place = at);
@@ -80,21 +85,20 @@ impl Ahead {
         order
     }
 
-    /// A task waits for one of its pages: until when. `None` if that was so long ago that it has to
-    /// give up.
+    /// Starts or joins a wait for the batch. Returns the deadline, or `None` if it has passed.
     pub(super) fn wait(&mut self) -> Option<Instant> {
         let since = *self.waited.get_or_insert_with(now);
         let end = since.after(sysctls::fetch_policy().give_up);
         (now() < end).then_some(end)
     }
 
-    /// Since when it did, if it did.
+    /// Ends the wait, if there was one, and returns its start.
     pub(super) fn end_wait(&mut self) -> Option<Instant> {
         self.waited.take()
     }
 
-    /// Whether who waits for its pages has to give up. All who did hear of it; who comes later
-    /// waits anew.
+    /// Whether the wait has timed out. The timeout stays in effect for [`RETENTION`], so that all
+    /// current waiters see it. A later fault starts a new wait.
     pub(super) fn is_late(&mut self) -> bool {
         let Some(since) = self.waited else { return false };
         let end = since.after(sysctls::fetch_policy().give_up);
@@ -104,19 +108,19 @@ impl Ahead {
         self.waited.is_some() && now() >= end
     }
 
-    /// Whether its pages are to wait longer for a task to touch them, as nothing more comes.
+    /// Whether a finished batch should still be kept for a fault. The first call starts the timer.
     pub(super) fn is_kept(&mut self) -> bool {
         now().since(*self.over.get_or_insert_with(now)) < wait_of_pages()
     }
 
-    /// One of its pages could not be put in.
+    /// Counts an attempt that found the device page busy, and returns whether to back off.
     pub(super) fn is_refused_often(&mut self) -> bool {
         self.refused = self.refused.saturating_add(1);
         self.refused > REFUSED_OFTEN
     }
 }
 
-/// Pages that were put in, and of which it is not known whether they pay.
+/// The pages mapped by the last fault-around, whose accessed bits have not been checked yet.
 #[derive(Clone, Copy)]
 struct Placed {
     shape: Shape,
@@ -138,7 +142,7 @@ impl Program {
     }
 }
 
-/// Programs and what is known of their faults. One that is not seen for long loses its place.
+/// A direct-mapped cache of fault histories by address space. A collision discards the old history.
 pub(super) struct Programs(SpinLock<Vec<Program>>);
 
 impl Programs {
@@ -151,7 +155,7 @@ impl Programs {
 
     fn with<R>(&self, space: u64, use_it: impl FnOnce(&mut Program) -> R) -> R {
         let mut list = self.0.lock();
-        // Addresses of structures: their low bits tell nothing.
+        // The key is a kernel pointer, whose low bits are zero because of alignment.
         let at = (space >> 6).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 58;
         let program = &mut list[at as usize];
         if program.space != space {
@@ -160,13 +164,13 @@ impl Programs {
         use_it(program)
     }
 
-    /// Pages that came ahead were not touched.
+    /// Reports that `count` prefetched pages expired unused.
     pub(super) fn wasted(&self, ahead: &Ahead, count: u32) {
         self.with(ahead.space, |it| (0..count).for_each(|_| it.prefetch.wasted(ahead.shape)));
     }
 
-    /// What is put in now, with the page that is faulted on. It is time to see what the last ones
-    /// were good for.
+    /// Records the pages of this fault-around, and reports those of the previous one as hits or
+    /// misses according to their accessed bits.
     #[inline(never)]
     fn note_placed(&self, fault: &PageFault<'_>, shape: Shape, around: &FaultAround) {
         let before = self.with(fault.space(), |it| {
@@ -186,7 +190,7 @@ impl Programs {
         });
         let (here, touched) = fault.touched(&before.addresses[..before.count]);
         self.with(fault.space(), |it| {
-            // The one that is faulted on paid.
+            // The faulting page was prefetched too, and is a hit.
             it.prefetch.touched(shape, None);
             for bit in (0..PAGES).map(|at| 1 << at).filter(|bit| here & bit != 0) {
                 if touched & bit != 0 {
@@ -199,14 +203,14 @@ impl Programs {
     }
 }
 
-/// Pages that are to be fetched ahead, and for which there was no room at once.
+/// The part of a prefetch that has not started, because no memory was free for it.
 pub(super) struct Left {
     space: u64,
     shape: Shape,
     list: List,
 }
 
-/// Pages that a batch is to bring.
+/// The candidates for one batch.
 struct List {
     entries: [EntryId; PAGES],
     addresses: [u64; PAGES],
@@ -216,7 +220,7 @@ struct List {
 impl List {
     const EMPTY: Self = Self { entries: [EntryId(0); PAGES], addresses: [0; PAGES], count: 0 };
 
-    /// Takes up the next of a plan, a batch at most, that are elsewhere.
+    /// Takes up to one batch of pages from `plan`, and keeps those that are swapped out.
     #[inline(never)]
     fn fill(&mut self, fault: &PageFault<'_>, plan: &mut Plan) {
         let mut count = 0;
@@ -235,7 +239,7 @@ impl List {
         }
     }
 
-    /// Without those that some batch brings already.
+    /// Removes the entries that are already being fetched.
     fn retain_free(&mut self, state: &State) {
         let mut kept = 0;
         for at in 0..self.count {
@@ -248,7 +252,7 @@ impl List {
         self.count = kept;
     }
 
-    /// Without the first ones.
+    /// Removes the first `count` entries.
     fn skip(&mut self, count: usize) {
         self.entries.copy_within(count..self.count, 0);
         self.addresses.copy_within(count..self.count, 0);
@@ -257,8 +261,8 @@ impl List {
 }
 
 impl OwnerDriver {
-    /// A page is faulted on, which some batch brings or none (then `is_new`): asks for what is
-    /// likely to be wanted next. Gives what there is no room for now.
+    /// Reports a fault to the predictor, and starts the prefetches that it suggests. `is_new` means
+    /// that no batch contained the page. Returns the pages for which no memory was free.
     #[inline(never)]
     pub(super) fn fetch_ahead(&self, fault: &PageFault<'_>, is_new: bool) -> Option<Left> {
         if !sysctls::prefetches() {
@@ -288,23 +292,23 @@ impl OwnerDriver {
         }
     }
 
-    /// Asks for what there was no room for: others' pages go first, for a moment. Without the locks
-    /// of a fault.
+    /// Waits briefly for the evictor to free memory, and retries a deferred prefetch once. The
+    /// caller must have dropped the locks of its fault.
     #[inline(never)]
     pub(super) fn fetch_left(&self, left: &mut Left) {
         reclaim::make_room(left.list.count as u64);
         self.begin_ahead(left);
     }
 
-    /// Begins a batch of as many pages as there is room for at once; the others stay in the list.
-    /// False if no more should be begun.
+    /// Starts a batch with as many pages as can be allocated without waiting, and leaves the rest
+    /// in the list. Returns whether the caller may start another batch.
     fn begin_ahead(&self, left: &mut Left) -> bool {
         let Some(op) = self.begin_batch(left) else { return false };
         self.send_all_of(op, Full::Leave);
         left.list.count == 0
     }
 
-    /// Apart from its sending, for both need much of the stack.
+    /// Creates the batch. This is separate from sending because each needs a large stack frame.
     #[inline(never)]
     fn begin_batch(&self, left: &mut Left) -> Option<OpId> {
         let list = &mut left.list;
@@ -331,7 +335,8 @@ impl OwnerDriver {
             return None;
         };
         let mut addresses = [0; PAGES];
-        // What went meanwhile is left out of the batch.
+        // The state machine omits entries that were discarded or requested while the lock was
+        // dropped, but keeps the order. Match its positions to the addresses.
         let mut from = 0;
         for (at, address) in addresses.iter_mut().enumerate() {
             let Some(entry) = state.owner.entry_at(op, at as u8) else { break };
@@ -347,8 +352,8 @@ impl OwnerDriver {
         Some(op)
     }
 
-    /// The page at a place was put in: so is what has come beside it, if it was fetched ahead for
-    /// this program.
+    /// Completes a fault whose page has been mapped. If the batch was prefetched for this address
+    /// space, also maps its other pages that have arrived.
     #[inline(never)]
     pub(super) fn fault_around(&self, fault: &PageFault<'_>, place: Place) {
         let mut around = FaultAround::new();

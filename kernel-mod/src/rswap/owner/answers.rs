@@ -1,4 +1,7 @@
-//! What holders say. On the net's thread: nothing here waits or allocates.
+//! Handles the messages that holders send over the reliable links.
+//!
+//! This runs on the transport thread, on which eviction depends, so it neither allocates nor waits
+//! for a peer. The destination pages of a fetch were allocated when its batch started.
 
 use kapi::mm::page::PAGE_LEN;
 use netproto::{
@@ -17,7 +20,7 @@ use super::{
 };
 use crate::{net::now, rswap::content};
 
-/// One message for the owner.
+/// Handles one message. An OFFER is recorded even if the driver does not exist yet.
 pub(super) fn message(from: Peer, message: &Message) {
     let known = match message.kind {
         Kind::SWAP_OFFER => Offer::decode(&message.payload).map(|offer| {
@@ -45,7 +48,8 @@ pub(super) fn message(from: Peer, message: &Message) {
                 (driver.look(&mut state), state.owner.has_chores())
             };
             driver.wake(woken);
-            // Once for all of a message, and not before it is known whether the batch is over.
+            // Wake the waiters once per message, and only after the batch may have been marked as
+            // finished, so that the task which maps its last page also removes it.
             if let Some(wait) = came.and_then(|op| driver.waits.get(usize::from(op.0))) {
                 wait.wake_all();
             }
@@ -79,7 +83,7 @@ fn one(
     None
 }
 
-/// A page came, or word of it. Gives the batch that has it now.
+/// Handles one item of a PAGES reply. Returns the batch whose waiters must be woken, if any.
 #[inline(never)]
 fn page(
     driver: &OwnerDriver,
@@ -102,12 +106,13 @@ fn page(
         Some(Batch::In(fetch)) => fetch,
         _ => return None,
     };
-    // Whoever waits for it may give up meanwhile: then the page is ours alone.
+    // Take the page out, to fill it without the lock. The batch may be removed and its index reused
+    // meanwhile, which the serial number detects.
     let (serial, page) = (fetch.serial, fetch.pages.get_mut(at).and_then(Option::take));
     drop(state);
     let mut page = page?;
-    // It fits its seal, so it is what was made of the page here. Should that not make a page, then
-    // memory was damaged: the page does not come, and its fault says so in time.
+    // The checksum matched, so this is the data that this node compressed. A failure means that
+    // local memory was corrupted. The page is then never marked as arrived.
     if !content::take(content, page.bytes_mut()) {
         stats::NOT_UNPACKED.add(1);
         return None;
@@ -123,7 +128,8 @@ fn page(
     Some(accepted.op)
 }
 
-/// A page that is moved on: into the batch's buffer.
+/// Copies a page into the buffer of its repair batch. The worker may send the STORE before the last
+/// copy is complete; the holder then rejects the checksum, and the page is sent again.
 #[inline(never)]
 fn keep(driver: &OwnerDriver, accepted: Accepted, content: &[u8]) {
     let Some(repair) = driver.repair_of(accepted.op) else {

@@ -1,5 +1,8 @@
-//! Brings pages back without a fault: their holder wants them to leave and no other
-//! takes them, or root calls all back.
+//! Fetches and maps pages without a fault. Runs on the worker thread.
+//!
+//! A page is recalled when its holder hands it back and no other holder has room, or when root
+//! writes to `swap/recall`. Recalls pause while local memory is low. The same pass removes the
+//! demand fetches and prefetches that no task has claimed.
 
 use kapi::{
     alloc::Memory,
@@ -18,22 +21,23 @@ use super::{
 };
 use crate::net::now;
 
-/// Batches of this kind under way at most.
+/// The maximum number of concurrent recall batches.
 const BATCHES: usize = 4;
-/// Entries that a call looks at.
+/// The number of entries to scan per acquisition of the spinlock.
 const LOOK: u32 = 4096;
-/// The part of memory that must be available for a page to come back by itself.
+/// Pages are recalled only while more than total memory divided by this is available.
 const SPARE_PART: u64 = 16;
 
-/// What is brought back at present.
+/// The progress of recalls.
 pub(super) struct BringBack {
     batch: BackBatch,
-    /// How far it is with calling all back, and whether it has found any in this pass.
+    /// The next entry to scan for `swap/recall`. `found` is set if this scan has seen a swapped
+    /// page.
     cursor: u32,
     found: bool,
 }
 
-/// Pages that came, and where they belong.
+/// Pages to map, each with the PFN and the tag of the device page that it replaces.
 struct Came {
     frames: [u64; PAGES],
     tags: [u64; PAGES],
@@ -46,7 +50,7 @@ impl BringBack {
         Ok(Self { batch: BackBatch::new()?, cursor: 0, found: false })
     }
 
-    /// Brings some back. True if it has to be called again soon.
+    /// Completes finished batches and starts new ones. Returns whether a recall is in progress.
     pub(super) fn turn(&mut self, driver: &OwnerDriver) -> bool {
         let mut under_way = 0;
         for at in 0..OPS {
@@ -71,7 +75,8 @@ impl BringBack {
         under_way != 0 || sysctls::recalls()
     }
 
-    /// Swapped pages from the cursor on.
+    /// Fills `list` with the next swapped-out entries, and returns their number. Clears
+    /// `swap/recall` after a full scan that found none.
     #[inline(never)]
     fn recall(&mut self, driver: &OwnerDriver, list: &mut [EntryId; PAGES]) -> usize {
         let mut count = 0;
@@ -99,14 +104,15 @@ impl BringBack {
         count
     }
 
-    /// Puts in what a batch has brought, if it is over. True if it is one of these and is not.
+    /// Removes a finished fetch, mapping the pages of a recall and freeing expired ones otherwise.
+    /// Returns whether the batch is a recall that is still in progress.
     #[inline(never)]
     fn put_in(&mut self, driver: &OwnerDriver, op: OpId) -> bool {
         let mut state = driver.state.lock();
         let (done, _) = state.owner.fetched(op);
         match state.batches.get_mut(usize::from(op.0)) {
             Some(Batch::In(fetch)) => {
-                // A page that is being copied, or put in, is not here.
+                // A page that is done but not marked as arrived is being filled or mapped.
                 let is_open = !fetch.over || done & !fetch.came != 0;
                 if is_open || fetch.ahead.as_mut().is_some_and(Ahead::is_kept) {
                     return fetch.ahead.is_none();
@@ -162,12 +168,12 @@ fn has_memory() -> bool {
     memory.available > memory.total / SPARE_PART + (PAGES * PAGE_LEN) as u64
 }
 
-/// Begins to fetch pages that nobody waits for.
+/// Starts a recall batch. Returns false if that is not possible now.
 #[inline(never)]
 fn begin(driver: &OwnerDriver, list: &[EntryId]) -> bool {
     let mut pages = [const { None }; PAGES];
     let mut count = 0;
-    // What there is no page for would never come: it is for another time.
+    // Request only the entries that have a destination page. Others could never complete.
     for place in pages.iter_mut().take(list.len()) {
         let Ok(page) = Page::new() else { break };
         *place = Some(page);
@@ -178,7 +184,7 @@ fn begin(driver: &OwnerDriver, list: &[EntryId]) -> bool {
     let begun = state.owner.fetch(now(), *first, more, BatchFlags::empty());
     let Ok(op) = begun else {
         drop(state);
-        // The machine offers those again that it wants back.
+        // The state machine reports handed-back pages again, and the scan wraps around.
         return false;
     };
     state.begin_fetch(op, &mut pages, false, None);

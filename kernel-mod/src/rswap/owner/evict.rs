@@ -1,5 +1,25 @@
-//! The thread that sends pages away, in two looks: it copies them while their process runs on, and
-//! when the holders have them it takes away those that are still the same.
+//! The evictor thread, `holon-evict`, which swaps pages out while their process keeps running.
+//!
+//! # States
+//! A batch has up to 32 pages from one region of one process, and takes three steps:
+//!
+//! 1. `start_batch` copies the pages into a free buffer, compresses them and sends the STOREs. The
+//!    pages stay mapped and writable.
+//! 2. The batch waits until every page is acknowledged or has failed. The worker retransmits from
+//!    the same buffer.
+//! 3. `finish` replaces with device pages those that all holders have stored, that were not
+//!    accessed, and that still equal the copy. The other pages stay, and their copies are released.
+//!
+//! A process therefore never waits for a STORE, and a failure before step 3 loses nothing.
+//!
+//! # Invariants
+//! - Only this thread fills buffers and commits evictions. A buffer's data does not change while
+//!   its batch exists.
+//! - The commit happens inside the page table update, before a task can fault on the device pages.
+//! - The thread never enters reclaim during a pass, and skips an address space that is locked: the
+//!   task that holds the lock may be waiting for memory.
+//! - A page is charged to its job in step 1. It is uncharged in step 3 if it stays, and otherwise
+//!   when its entry is discarded.
 
 use alloc::boxed::Box;
 use core::{
@@ -37,37 +57,36 @@ use super::{
 };
 use crate::{net::now, pager::pool};
 
-/// Between two looks at what is wanted.
+/// The interval between passes while there is no demand.
 const TICK: Duration = Duration::from_millis(100);
-/// The same while pages are to go.
+/// The interval between passes while pages remain to be evicted.
 const SHORT_TICK: Duration = Duration::from_millis(20);
 
-/// What is being done.
 struct Evictor {
     sampler: Sampler,
     packer: Packer,
     need: Need,
-    /// Pages that are to go still.
+    /// The number of pages that remain to be evicted.
     left: u64,
-    /// They go at once: rounds of sampling that may be made for them without a wait.
+    /// The sampling rounds that an urgent request may still run without the usual pause.
     rounds: u32,
-    /// They are wanted by root or before a kill: when those rounds are used up, that is all.
+    /// Whether the request came from root or the OOM notifier. It ends when `rounds` are used up.
     is_forced: bool,
-    /// When all processors were last asked to let go of pages.
+    /// When a batch was last allowed to drain the per-CPU LRU caches.
     drained: Instant,
 }
 
-/// Pages that a processor has just made or moved can't go before it has put them on the kernel's
-/// lists. All are asked to do so no oftener than this: they have other work, and are waited for.
+/// The minimum interval between drains of the per-CPU LRU caches. A page in such a cache cannot be
+/// evicted, but a drain disturbs every CPU and waits for it.
 const DRAIN_PAUSE: Span = Span::from_ms(200);
 
-/// Rounds of sampling for pages that are to go now: two tell who is idle.
+/// The sampling rounds allowed for an urgent request. It takes two to identify idle pages.
 const FORCE_ROUNDS: u32 = 4;
 
-/// There is more room with a holder, or root wants pages to go.
+/// Set when a holder has granted frames or root has requested an eviction.
 static POKED: AtomicBool = AtomicBool::new(false);
 
-/// Has the thread go on.
+/// Makes the evictor start a pass now.
 pub(super) fn poke() {
     POKED.store(true, Ordering::Release);
     if let Some(base) = BASE.get() {
@@ -91,7 +110,7 @@ pub(super) fn run(base: &'static Base) {
             let is_over = driver().is_some_and(|driver| driver.has_over());
             should_stop() || is_over || need::is_asked() || POKED.swap(false, Ordering::AcqRel)
         };
-        // Its condition or its time ends this wait.
+        // An idle wait cannot be interrupted, and a timeout starts the next pass too.
         let rest = evictor.as_ref().map_or(TICK, |evictor| evictor.rest());
         let _ = base.evict.wait(Mode::Idle, Some(rest), is_over);
     }
@@ -125,7 +144,8 @@ fn begin(base: &'static Base) -> Option<Box<Evictor>> {
 }
 
 impl OwnerDriver {
-    /// Whether a batch on its way out is over. For wait conditions.
+    /// Whether an eviction is ready to be committed. Does not sleep, so wait conditions may call
+    /// it.
     fn has_over(&self) -> bool {
         let state = self.state.lock();
         state.batches.iter().any(|batch| matches!(batch, Batch::Out { over: true, .. }))
@@ -144,7 +164,7 @@ impl OwnerDriver {
 impl Evictor {
     #[inline(never)]
     fn turn(&mut self, driver: &'static OwnerDriver, forced: u64) {
-        // Memory may be all gone: nothing here allocates, or waits for who does.
+        // Reclaim may be waiting for this thread, so the thread must not enter reclaim itself.
         let _reserves = NoReclaim::enter();
         self.sampler.begin_turn();
         if pool::is_short() || driver.entries_missing() != 0 {
@@ -173,7 +193,7 @@ impl Evictor {
         self.need.sampled(began);
     }
 
-    /// Until it is to be looked again at what is wanted.
+    /// The time until the next pass.
     fn rest(&self) -> Duration {
         if self.left == 0 {
             TICK
@@ -182,7 +202,7 @@ impl Evictor {
         }
     }
 
-    /// Sends away what is to go, as far as it can be done now.
+    /// Commits finished batches, and starts new ones until the demand is met or none can start.
     fn send_away(&mut self, driver: &'static OwnerDriver) {
         let reserve = u64::from(sysctls::reserve_pages());
         let goal = u32::try_from(self.left.max(reserve)).unwrap_or(u32::MAX);
@@ -203,7 +223,7 @@ impl Evictor {
         }
     }
 
-    /// Calls all off.
+    /// Cancels all evictions in progress. Their pages stay resident.
     fn end(&mut self, driver: &OwnerDriver) {
         while let Some((op, _)) = driver.next_over(true) {
             let mut state = driver.state.lock();
@@ -214,7 +234,7 @@ impl Evictor {
         }
     }
 
-    /// Begins one batch. False if there is nothing to begin now.
+    /// Starts one batch. Returns false if buffers, reservations or cold pages have run out.
     #[inline(never)]
     fn launch(&mut self, driver: &'static OwnerDriver) -> bool {
         let free = driver.stores.iter().enumerate().find_map(|(at, store)| {
@@ -222,7 +242,7 @@ impl Evictor {
             store.op.is_none().then_some((at, store))
         });
         let Some((at, mut store)) = free else { return false };
-        // What no holder has promised room for is not even looked at.
+        // Do not spend time copying pages for which no frames are reserved.
         let room = driver.state.lock().owner.unused() / u32::from(sysctls::copies());
         if room == 0 || !self.fill(driver, &mut store, self.left.min(u64::from(room))) {
             return false;
@@ -252,7 +272,8 @@ impl Evictor {
         }
     }
 
-    /// Puts the coldest pages of one process into the buffer, copied.
+    /// Copies up to `max` of the coldest pages into the buffer, sampling again if the candidates
+    /// run out and a round is allowed. Returns false if it found none.
     #[inline(never)]
     fn fill(&mut self, driver: &OwnerDriver, store: &mut Store, most: u64) -> bool {
         let mut is_fresh = false;
@@ -264,7 +285,7 @@ impl Evictor {
                 let is_busy = self.sampler.is_any_busy();
                 let is_due = |cause| self.need.is_round_due(cause);
                 match self.rounds.checked_sub(1) {
-                    // The next turn, which is soon, tries the busy ones again.
+                    // Busy address spaces are retried soon, so do not use up the rounds meanwhile.
                     Some(left) if !is_busy || is_due(Cause::AtOnce) => self.rounds = left,
                     None if !is_fresh && !self.is_forced && is_due(Cause::Empty) => (),
                     _ => {
@@ -298,7 +319,7 @@ impl Evictor {
         }
     }
 
-    /// The holders have a batch, or won't: takes the pages away, and ends it.
+    /// Unmaps the stored pages of a finished batch, commits it and frees its buffer.
     #[inline(never)]
     fn finish(&mut self, driver: &OwnerDriver, op: OpId, at: usize) {
         let mut store = driver.stores[at].lock();
@@ -341,12 +362,12 @@ impl Evictor {
         drop(store);
         drop(mm);
         if !is_all {
-            // Copies of what stayed are to be let go.
+            // Have the worker release the copies of the pages that stayed.
             driver.make_due();
         }
     }
 
-    /// Whether all processors may be asked to let go of pages again.
+    /// Rate-limits drains of the per-CPU LRU caches.
     fn may_drain(&mut self) -> bool {
         let may_drain = now().since(self.drained) >= DRAIN_PAUSE;
         if may_drain {
@@ -355,7 +376,8 @@ impl Evictor {
         may_drain
     }
 
-    /// Frees a buffer; those pages that are not `gone` stay, as cold as they were with `None`.
+    /// Frees a buffer, and reports the mask of evicted pages to the sampler. `None` means that the
+    /// address space was busy, so the pages keep their ages.
     fn kept(&mut self, store: &mut Store, gone: Option<u32>) {
         if let Some(whose) = store.whose.take() {
             self.sampler.went(&whose, &store.pages, gone);
@@ -366,7 +388,8 @@ impl Evictor {
 }
 
 impl OwnerDriver {
-    /// Begins to store pages, from the buffer.
+    /// Registers an eviction from buffer `buffer`, charges its job and pins the module. `process`
+    /// is the PID and the job.
     #[inline(never)]
     fn begin_out(&self, pages: &mut [Page], store: usize, whose: (u32, u64)) -> Option<OpId> {
         let hold = Hold::new()?;
@@ -396,7 +419,8 @@ impl OwnerDriver {
         Some(op)
     }
 
-    /// Before anybody can touch the pages: those in `gone` are elsewhere from now on.
+    /// Marks the pages in the mask `evicted` as swapped out, and removes the batch. This must
+    /// happen before a task can reach their device pages, whose PFNs are in `frames`.
     #[inline(never)]
     fn commit(&self, op: OpId, gone: u32, frames: &[u64; PAGES]) {
         let mut state = self.state.lock();

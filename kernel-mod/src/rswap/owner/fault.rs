@@ -1,13 +1,26 @@
-//! A process needs a page that is elsewhere. Runs in the process.
+//! Handles a fault on a swapped-out page, in the context of the faulting task.
 //!
-//! ```text
-//!  access ── no batch brings it ─> one is begun ─┐
-//!    ^   └── a batch brings it ──────────────────┴─> let go of all locks, wait ─┐
-//!    └──────────────────────────────────────────────────────────────────────────┘
-//!        └── it is here ─> put in, with what has come beside it
-//! ```
-//! A page that was taken out of its batch is put in, or comes back: whoever waits for it meanwhile
-//! sleeps, and is woken by that.
+//! A task cannot wait for a peer with the locks of its fault held. It drops them, waits, and
+//! returns so that the access faults again. Each attempt starts by looking up the entry:
+//!
+//! | [`Lookup`] | action |
+//! |---|---|
+//! | `NotRequested` | allocate a page, send a GET, prefetch, and wait |
+//! | `InFlight` | prefetch, and wait for the existing batch |
+//! | `Arrived` | map the page, and its prefetched neighbours |
+//! | `Failed` | report the loss, and raise `SIGBUS` |
+//!
+//! # Invariants
+//! - All state between attempts is in the batch. Any task may complete a fetch, and the worker
+//!   removes the batch of a task that was killed.
+//! - A task that takes a page out of a batch must call `settle`, whether or not it maps the page.
+//!   Other tasks that need the page sleep until then.
+//! - A batch's index may be reused whenever the lock is dropped, so a [`PageRef`] also carries the
+//!   batch's serial number.
+//!
+//! A fault can occur deep in a system call, and the network stack runs below it. `#[inline(never)]`
+//! keeps large stack frames from being merged. The Makefile checks the stack depth below this
+//! module, which it finds by name.
 
 use kapi::{
     mm::{
@@ -36,45 +49,47 @@ use crate::{
     rswap::content,
 };
 
-/// Where a page is on its way.
+/// Identifies a page in a fetch batch.
 #[derive(Clone, Copy)]
 pub(super) struct Place {
     pub(super) op: OpId,
-    /// Tells the batch from others that had its number.
+    /// Distinguishes the batch from others that use the same index before or after it.
     pub(super) serial: u64,
     pub(super) position: u8,
 }
 
-/// Why a page can't be had.
+/// The reason why a fault fails.
 enum Failed {
-    /// It is nowhere.
+    /// No readable copy remains.
     Lost(Loss),
-    /// It is somewhere, but did not come in time.
+    /// A copy may exist, but it did not arrive in time.
     TooLong,
 }
 
-/// A page that is here, and was taken out of its batch.
+/// A page that has arrived and has been taken out of its batch.
 struct Here {
     place: Place,
     page: Page,
-    /// It came packed in so many bytes; zero if it is whole.
+    /// The length of the compressed data in `page`, or zero if it is ready to map.
     packed_len: usize,
-    /// It came before anybody had faulted on it.
+    /// Whether the page was requested by a prefetch or a recall rather than by a fault.
     is_ahead: bool,
 }
 
-/// How it is with a page that is faulted on.
+/// The state of the page that a fault needs.
 enum Found {
     Here(Here),
-    /// A batch brings it.
+    /// A batch is fetching the page, or another task is mapping it.
     Coming(Place),
-    /// No batch does.
+    /// No batch contains the page.
     Nowhere,
     Failed(Failed),
 }
 
-/// Puts the page in, or has it come: then the access is to be tried again. `EIO` if it can't be
-/// had, `EINTR` if the task is to die.
+/// Maps a swapped-out page, or requests it and waits. After `Ok`, the access is retried.
+///
+/// Fails with `EIO` if the page is lost or has timed out, `EINTR` if the task was killed, and
+/// `EAGAIN` if the fault would have to wait but is not allowed to.
 pub(crate) fn page_fault(fault: PageFault<'_>, entry: u32) -> Result {
     let driver = driver().ok_or(Errno::EIO)?;
     let entry = EntryId(entry);
@@ -93,19 +108,19 @@ pub(crate) fn page_fault(fault: PageFault<'_>, entry: u32) -> Result {
     }
 }
 
-/// No frame is free for a fetched page.
+/// Waits briefly for an eviction, because no memory is free for a fetched page.
 pub(crate) fn make_room() {
     reclaim::make_room(1);
 }
 
-/// A page of the pool was given up. From any context.
+/// Called in any context when the kernel frees the device page of an entry.
 pub(crate) fn page_freed(entry: u32) {
     if let Some(driver) = driver() {
         driver.gave_up(EntryId(entry));
     }
 }
 
-/// Counts and reports an access that fails.
+/// Counts and reports a failed access.
 fn tell_lost(fault: &PageFault<'_>, failed: &Failed) {
     let cause = match *failed {
         Failed::Lost(Loss::HolderDied(slot)) => lost::Cause::PeerDown(slot),
@@ -122,7 +137,7 @@ fn span_until(end: Instant) -> core::time::Duration {
 }
 
 impl Fetch {
-    /// Takes a page out that has come: it is to be put in, or comes back.
+    /// Takes out a page that has arrived. The caller must follow up with [`Self::put_back`].
     pub(super) fn take(&mut self, position: u8) -> Option<Page> {
         let is_here = self.came >> position & 1 != 0;
         let page = self.pages.get_mut(usize::from(position)).filter(|_| is_here)?.take()?;
@@ -130,7 +145,7 @@ impl Fetch {
         Some(page)
     }
 
-    /// It was put in, or comes back.
+    /// Returns a page that could not be mapped, or records with `None` that it was consumed.
     pub(super) fn give_back(&mut self, position: u8, page: Option<Page>) {
         self.came |= 1 << position;
         if let Some(place) = self.pages.get_mut(usize::from(position)) {
@@ -140,7 +155,8 @@ impl Fetch {
 }
 
 impl State {
-    /// Notes a batch on its way back. With `lead` a task waits for its first page.
+    /// Records a new fetch, takes its destination pages, and returns its serial number. `is_demand`
+    /// means that a task is waiting for the first page.
     #[inline(never)]
     pub(super) fn begin_fetch(
         &mut self,
@@ -161,7 +177,7 @@ impl State {
         serial
     }
 
-    /// Where an entry is on its way.
+    /// Finds an entry in the batch that is fetching it.
     fn place_of(&self, entry: EntryId) -> Option<Place> {
         let op = self.owner.under_way(entry)?;
         let Some(Batch::In(fetch)) = self.batches.get(usize::from(op.0)) else { return None };
@@ -171,7 +187,7 @@ impl State {
 }
 
 impl OwnerDriver {
-    /// Looks for a page, and takes it out of its batch if it is there.
+    /// Looks up an entry, and takes its page out of the batch if it has arrived.
     #[inline(never)]
     fn find(&self, entry: EntryId) -> Found {
         let mut state = self.state.lock();
@@ -204,11 +220,12 @@ impl OwnerDriver {
             }
             None => return Found::Coming(place),
         }
-        // It has not brought the page, and will not: the page is asked for by itself.
+        // The batch cannot supply the page: it failed, or another task has consumed the page, as
+        // can happen after a fork. Remove the batch, so that the page can be requested again.
         let ended = self.end_fetch(&mut state, place.op);
         drop(state);
         drop(ended);
-        // Others may wait for pages that it was to bring beside this one.
+        // Tasks that wait for the batch's other pages must request them again too.
         if let Some(queue) = self.waits.get(usize::from(place.op.0)) {
             queue.wake_all();
         }
@@ -216,7 +233,8 @@ impl OwnerDriver {
         Found::Nowhere
     }
 
-    /// Asks for a page that no batch brings.
+    /// Requests a page and waits for it. If the batch table is full, waits for a free index
+    /// instead.
     #[inline(never)]
     fn ask(&self, fault: PageFault<'_>, entry: EntryId) -> Result {
         let (fault, page) = match page_for(fault) {
@@ -225,7 +243,7 @@ impl OwnerDriver {
         };
         match self.begin_fault(entry, page) {
             Ok(place) => {
-                // What comes next is asked for before the wait.
+                // Prefetch before waiting, so that the round trips overlap.
                 let left = self.fetch_ahead(&fault, true);
                 self.wait_for(fault, place, left)
             }
@@ -240,14 +258,14 @@ impl OwnerDriver {
                 let waited = self.room.wait_in_turn(&self.room_turn, span, is_room);
                 waited.map(drop).map_err(|_| Errno::EINTR)
             }
-            // It has changed just now: the access finds out how.
+            // The entry has changed since the lookup. The next attempt sees its new state.
             Err(FetchRefused::UnderWay(_) | FetchRefused::Lost(_) | FetchRefused::Unknown) => {
                 Ok(())
             }
         }
     }
 
-    /// Begins a batch for a page that is waited for, and asks for it.
+    /// Starts a demand fetch into `page`, and sends its GET.
     #[inline(never)]
     fn begin_fault(&self, entry: EntryId, page: Page) -> core::result::Result<Place, FetchRefused> {
         let mut pages = [const { None }; PAGES];
@@ -260,8 +278,8 @@ impl OwnerDriver {
         Ok(Place { op, serial, position: 0 })
     }
 
-    /// Waits for a page without the locks of the fault, until it is here, or will not come, or it
-    /// has taken too long. Then the access is to be tried again.
+    /// Drops the locks of the fault, and waits until the page has arrived, has failed or has timed
+    /// out. The next attempt finds out which.
     #[inline(never)]
     fn wait_for(&self, fault: PageFault<'_>, place: Place, mut left: Option<Left>) -> Result {
         if !fault.may_wait() {
@@ -279,13 +297,14 @@ impl OwnerDriver {
             if waited.map_err(|_| Errno::EINTR)? == Waited::Ready {
                 break;
             }
-            // Who waits repeats the request: the thread is not woken for it.
+            // The waiting task retransmits, which saves waking the worker.
             self.send_all_of(op, Full::Leave);
         }
         Ok(())
     }
 
-    /// How long to wait for a page before the next look at it; `None` if it has taken too long.
+    /// The time until the next retransmission or the deadline. Returns `None` if the deadline has
+    /// passed or the batch has been removed.
     fn next_look(&self, place: Place) -> Option<core::time::Duration> {
         let mut state = self.state.lock();
         let next = state.owner.poll_timeout_of(now(), place.op);
@@ -295,19 +314,19 @@ impl OwnerDriver {
         Some(span_until(next.map_or(end, |next| next.min(end))))
     }
 
-    /// Puts a page in, and what has come beside it.
+    /// Maps the faulting page and its prefetched neighbours.
     #[inline(never)]
     fn put_in(&self, fault: PageFault<'_>, here: Here) -> Result {
         let Here { place, mut page, packed_len, is_ahead } = here;
         let began = now();
         if packed_len != 0 && !self.unpack(&mut page, packed_len) {
-            // Damaged memory. It does not come, unless it is asked for anew.
+            // The checksum matched, so local memory is corrupt. A later access fetches again.
             drop(page);
             self.settle(place, core::iter::once((place.position, None)));
             tell_lost(&fault, &Failed::TooLong);
             return Err(Errno::EIO);
         }
-        // What comes next is asked for before this one's neighbours are put in.
+        // Request the next window first, so that it is in flight while these pages are mapped.
         let mut left = if is_ahead { self.fetch_ahead(&fault, false) } else { None };
         match fault.put(page) {
             Put::Done => {
@@ -315,7 +334,7 @@ impl OwnerDriver {
                 self.note_wait(place, began);
                 self.fault_around(&fault, place);
             }
-            // It may stand elsewhere, in a child.
+            // The mapping has changed, but a forked process may still need the page.
             Put::Gone(page) => self.settle(place, core::iter::once((place.position, Some(page)))),
             Put::Held(page) => {
                 self.settle(place, core::iter::once((place.position, Some(page))));
@@ -331,7 +350,7 @@ impl OwnerDriver {
         Ok(())
     }
 
-    /// How long the task has waited for the page that it has now.
+    /// Records the latency of a completed fault, and charges it to the task.
     fn note_wait(&self, place: Place, began: Instant) {
         let mut state = self.state.lock();
         let fetch = state.fetch(place.op, place.serial);
@@ -341,16 +360,16 @@ impl OwnerDriver {
         kapi::task::load::charge_swap_wait(took.as_ns());
     }
 
-    /// Whether others have had the pool's page for long, while this one was to take its place: they
-    /// have waited for it too, and need a processor to leave.
+    /// Whether the device page has repeatedly been busy. Other tasks that faulted on it hold
+    /// references, and need CPU time to drop them.
     fn is_refused_often(&self, place: Place) -> bool {
         let mut state = self.state.lock();
         let fetch = state.fetch(place.op, place.serial);
         fetch.and_then(|fetch| fetch.ahead.as_mut()).is_some_and(Ahead::is_refused_often)
     }
 
-    /// Pages that were taken out of a batch, by position: they were put in, or come back. Ends the
-    /// batch if that was all of it.
+    /// Accounts for pages that were taken out of a batch: `None` if a position was consumed, or
+    /// else the page to put back. Removes the batch if it is finished and empty.
     #[inline(never)]
     pub(super) fn settle(&self, of: Place, pages: impl Iterator<Item = (u8, Option<Page>)>) {
         let mut state = self.state.lock();
@@ -360,7 +379,7 @@ impl OwnerDriver {
         let is_whole = fetch.over && done & !fetch.came == 0 && !fetch.has_left();
         let ended = is_whole.then(|| self.end_fetch(&mut state, of.op));
         drop(state);
-        // Somebody may have faulted on one of them meanwhile.
+        // Another task may have faulted on one of the pages while it was taken out.
         if let Some(queue) = self.waits.get(usize::from(of.op.0)) {
             queue.wake_all();
         }
@@ -370,7 +389,8 @@ impl OwnerDriver {
         }
     }
 
-    /// Makes a page whole that came packed. Who needs it does that, not who receives it.
+    /// Decompresses the first `len` bytes of `page` in place. The faulting task does this, to keep
+    /// the work out of softirq context.
     #[inline(never)]
     fn unpack(&self, page: &mut Page, len: usize) -> bool {
         let free = self.unpacking.iter().find_map(Mutex::try_lock);
@@ -388,7 +408,7 @@ impl OwnerDriver {
         is_made
     }
 
-    /// Ends a batch. The caller drops what it had without the lock.
+    /// Removes a fetch. The caller should unlock before dropping the result, which frees its pages.
     #[inline(never)]
     pub(super) fn end_fetch(&self, state: &mut State, op: OpId) -> Batch {
         state.owner.end_fetch(op);

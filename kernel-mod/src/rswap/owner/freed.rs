@@ -1,11 +1,15 @@
-//! Entries whose page of the pool was given up. Noted in any context, looked at by the thread.
+//! A lock-free set of the entries whose device page has been freed.
+//!
+//! Entries are added in any context, and only the worker takes them. `add` sets an entry's bit
+//! before its summary bit, and `take` clears them in the opposite order, so an entry that one
+//! `take` misses is found by the next.
 
 use alloc::vec::Vec;
 use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use kapi::Result;
 
-/// A set of numbers, as bits, and a bit for each word of these that is not zero.
+/// A bitmap of entry numbers, with a summary bit for each word that may be nonzero.
 pub(super) struct Freed {
     words: Vec<AtomicU64>,
     summary: Vec<AtomicU64>,
@@ -20,14 +24,14 @@ fn zeros(len: usize) -> Result<Vec<AtomicU64>> {
 }
 
 impl Freed {
-    /// The empty set, for numbers below `end`.
+    /// Allocates an empty set for numbers below `end`.
     pub(super) fn new(end: u32) -> Result<Self> {
         let len = end.div_ceil(64) as usize;
         let words = zeros(len)?;
         Ok(Self { words, summary: zeros(len.div_ceil(64))?, count: AtomicU32::new(0) })
     }
 
-    /// Adds a number. Gives how many there were.
+    /// Adds a number, and returns how many others were added since the last `take` began.
     pub(super) fn add(&self, number: u32) -> u32 {
         let at = number as usize / 64;
         if let (Some(word), Some(summary)) = (self.words.get(at), self.summary.get(at / 64)) {
@@ -37,16 +41,15 @@ impl Freed {
         self.count.fetch_add(1, Ordering::AcqRel)
     }
 
-    /// Whether there is any.
     pub(super) fn is_empty(&self) -> bool {
         self.count.load(Ordering::Acquire) == 0
     }
 
-    /// Takes all out; `each` gets them by words, as the first number and a bit for each.
+    /// Empties the set. Calls `each` with the first number and the bits of every nonzero word.
     pub(super) fn take(&self, mut each: impl FnMut(u32, u64)) {
         self.count.store(0, Ordering::Release);
         for (group, summary) in self.summary.iter().enumerate() {
-            // Most are zero, and to look costs others nothing.
+            // Most words are zero, and a load does not take the cache line from other CPUs.
             if summary.load(Ordering::Acquire) == 0 {
                 continue;
             }

@@ -1,4 +1,5 @@
-//! Makes the machine when it is first needed, and knows what was said of holders before that.
+//! Creates the owner's driver on first use, and remembers the offers that arrive before then. All
+//! buffers are allocated here, because eviction runs when no memory is left.
 
 use alloc::{boxed::Box, vec::Vec};
 use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -27,30 +28,30 @@ use super::{
 };
 use crate::{net, rswap::peers};
 
-/// Batches under way.
+/// The maximum number of concurrent batches.
 pub(super) const OPS: u16 = 128;
-/// Of these, on their way out: as much as a link's queue takes.
+/// The maximum number of concurrent evictions, which is enough to fill a link's send queue.
 pub(super) const STORES: usize = 8;
-/// And moved from holder to holder.
+/// The maximum number of concurrent repairs.
 const REPAIRS: u16 = 3;
-/// Pages that are unpacked at the same time.
+/// The number of faults that can decompress at the same time.
 const UNPACKING: usize = 16;
 
-/// Entries that are looked at before others, and interrupts, have their turn: 56 KiB of them.
+/// The number of entries (56 KiB) to scan before the lock is dropped and interrupts can run.
 const STEP: u32 = 1024;
 
 static SPARE: [AtomicU32; SLOT_COUNT as usize] = [const { AtomicU32::new(0) }; SLOT_COUNT as usize];
-/// A holder could lend so many pages besides.
+/// Records the number of additional frames that a holder offers.
 pub(super) fn note_spare(slot: Slot, pages: u32) {
     SPARE[slot.index()].store(pages, Ordering::Relaxed);
 }
 
-/// What it said last.
+/// A holder's latest offer.
 pub(super) fn spare(slot: Slot) -> u32 {
     SPARE[slot.index()].load(Ordering::Relaxed)
 }
 
-/// Makes the machine, and starts its thread. May sleep long.
+/// Creates the driver and starts its threads, unless it exists. May sleep in reclaim.
 #[inline(never)]
 pub(super) fn make(base: &'static Base) -> Result<&'static OwnerDriver> {
     if let Some(driver) = super::driver() {
@@ -72,7 +73,7 @@ pub(super) fn make(base: &'static Base) -> Result<&'static OwnerDriver> {
     .map_err(|_| Errno::ENOMEM)?;
     let driver = parts(owner, entries)?;
     let back = BringBack::new()?;
-    // What comes from here on is told to it; what was before it is told now, in the same order.
+    // Publish the driver and add the current peers under one lock, so that no change is missed.
     let driver = peers::get()?.with_up(|peers| -> Result<&'static OwnerDriver> {
         let driver = DRIVER.set(driver)?;
         for peer in peers {
@@ -93,7 +94,7 @@ pub(super) fn make(base: &'static Base) -> Result<&'static OwnerDriver> {
     Ok(driver)
 }
 
-/// Not on the stack of its caller.
+/// Not inlined, to keep the large temporary out of the caller's stack frame.
 #[inline(never)]
 fn histogram() -> Result<Box<Histogram>> {
     boxed(Histogram::new())
@@ -108,7 +109,7 @@ fn list<T>(count: usize, make: impl Fn() -> Result<T>) -> Result<Vec<T>> {
     Ok(list)
 }
 
-/// As above.
+/// Not inlined, for the same reason as [`histogram`].
 #[inline(never)]
 fn state(owner: Owner) -> Result<SpinLock<State>> {
     let batches = list(usize::from(OPS), || Ok(Batch::None))?;

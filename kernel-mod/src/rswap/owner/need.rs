@@ -1,4 +1,8 @@
-//! How many pages are to go, and when: by what is known of this node's memory.
+//! Determines how many pages to evict, and implements the OOM notifier.
+//!
+//! Reclaim, faults and the OOM notifier post requests in atomic variables and wake the evictor.
+//! Concurrent requests combine to their maximum, not their sum. On each pass, the evictor takes the
+//! requests and feeds them, with the memory statistics, to the policies in `vm_remote::cold`.
 
 use core::{
     sync::atomic::{AtomicU64, Ordering},
@@ -28,44 +32,44 @@ use crate::{
     rswap::stall,
 };
 
-/// Pages at once at most.
+/// The maximum number of pages that the pressure policy requests at once.
 const STEP_MAX: u32 = 2048;
 
-/// Between two looks at memory.
+/// The minimum interval between readings of the memory statistics, unless a request is pending.
 const LOOK: Span = Span::from_ms(50);
 
-/// For pages to go before the kernel kills, times the time scale up to a limit: nobody else who
-/// needs memory can be helped meanwhile.
+/// How long the OOM notifier waits for an eviction. `timescale` applies only up to a limit, because
+/// the wait holds `oom_lock` and so stalls every other task that is out of memory.
 const LAST_CALL: Duration = Duration::from_millis(1_000);
 const LAST_CALL_SCALE_MAX: u32 = 8;
-/// Pages that are asked for then.
+/// The number of pages that the OOM notifier requests.
 const LAST_CALL_PAGES: u64 = 1024;
 
-/// Pages that are wanted before a process is killed.
+/// The pending request of the OOM notifier, in pages.
 static ASKED: AtomicU64 = AtomicU64::new(0);
 
-/// Pages that the kernel's reclaim wants, or who needs room for what comes.
+/// The pending request of reclaim and of faults, in pages.
 static WANTED: AtomicU64 = AtomicU64::new(0);
 
-/// The memory nodes of which they are wanted, and those of `ASKED`.
+/// The NUMA nodes to which the pending requests apply.
 static WANTED_OF: Asked = Asked::new();
 
-/// Available pages below which some are to go.
+/// The low watermark: eviction starts when fewer pages are available.
 pub(super) static KEPT: AtomicU64 = AtomicU64::new(0);
 
-/// What is wanted now.
+/// The work for one pass of the evictor.
 pub(super) struct Demand {
-    /// Pages that are to go.
+    /// The number of pages that the pressure policy wants evicted.
     pub(super) pages: u64,
-    /// Pages that are to go without a wait for better knowledge.
+    /// The number of pages to evict without waiting for regular sampling rounds.
     pub(super) at_once: u64,
-    /// Where they lie: others would be of no use.
+    /// The NUMA nodes to evict from.
     pub(super) of: Nodes,
-    /// A round of sampling is due.
+    /// Whether a sampling round is due because memory is getting low.
     pub(super) sample: bool,
 }
 
-/// What is known.
+/// The eviction policies, and the counter values from their last update.
 pub(super) struct Need {
     pressure: Pressure,
     reserve: Reserve,
@@ -74,17 +78,16 @@ pub(super) struct Need {
     went: u64,
     returned: u64,
     files_back: u64,
-    // What had come back when the reserve was last reckoned.
+    // The value of `refaults()` at the last update of the reserve.
     reckoned: u64,
 }
 
-/// Pages of ours, so far.
+/// The total number of swapped-out pages that faults and prefetches have mapped again.
 fn came_back() -> u64 {
     stats::FETCHED_FAULT.get() + stats::FETCHED_AHEAD.get()
 }
 
 impl Need {
-    /// Nothing yet.
     pub(super) fn new() -> Self {
         let pressure = Pressure::new(Limits {
             stall_start: 1_000,
@@ -107,7 +110,8 @@ impl Need {
         }
     }
 
-    /// Looks at everything, if it is time for it. `forced` pages are wanted by root.
+    /// Takes the pending requests and computes the demand. `forced` is the number of pages that
+    /// root requested. Returns `None` if there is no request and the last reading is recent.
     pub(super) fn look(&mut self, forced: u64) -> Option<Demand> {
         let asked = ASKED.swap(0, Ordering::AcqRel);
         let wanted = WANTED.swap(0, Ordering::AcqRel).max(asked);
@@ -117,9 +121,9 @@ impl Need {
         }
         let memory = Memory::now();
         let free = memory.available / PAGE_LEN as u64;
-        // A balloon or an unplugged bank makes the machine another one.
+        // Reread total RAM: ballooning and hotplug change it.
         let total = memory.total / PAGE_LEN as u64;
-        // The kernel may ask far more often than the reserve is to fade.
+        // The reserve decays with each update, so frequent requests must not cause more updates.
         if now().since(self.looked) >= LOOK {
             self.looked = now();
             self.reckon(&memory, total);
@@ -138,13 +142,14 @@ impl Need {
         let is_near = free < total / 6 || self.pressure.state() != State::Calm;
         let sample = is_near && self.is_round_due(Cause::Early);
         let is_short = free < KEPT.load(Ordering::Relaxed);
-        // Who asks names its nodes first: these may have been taken along with others' before.
+        // A requester posts its nodes before its count, so an earlier poll may have taken the
+        // nodes.
         let is_for_all = is_short || wanted == 0 || forced != 0 || of == Nodes::NONE;
         let of = if is_for_all { Nodes::ALL } else { of };
         Some(Demand { pages: u64::from(pages), at_once: asked.max(forced), of, sample })
     }
 
-    /// How much is to be kept available.
+    /// Adapts the watermarks to the refaults since the last update.
     fn reckon(&mut self, memory: &Memory, total: u64) {
         let came_back = came_back();
         let back = Pages {
@@ -163,28 +168,29 @@ impl Need {
         self.rounds.is_due(now(), cause)
     }
 
-    /// Whether the last round found anything.
+    /// Records whether the last round found any candidates.
     pub(super) fn found(&mut self, any: bool) {
         self.rounds.found(any);
     }
 
-    /// A round was made, begun then.
+    /// Records a sampling round that has just ended.
     pub(super) fn sampled(&mut self, began: Instant) {
         self.rounds.made(began, now());
     }
 }
 
-/// Pages have gone.
+/// Wakes the tasks that are waiting for an eviction.
 pub(super) fn made_free() {
     if let Some(base) = BASE.get() {
         base.freed.wake_all();
     }
 }
 
-/// The OOM notifier. Unless it returns zero, the allocator retries instead of killing a process.
-/// It runs in any task that allocates, under the kernel's `oom_lock`.
+/// The OOM notifier. Unless it returns zero, the allocator retries instead of killing a process. It
+/// runs in any task that allocates, under the kernel's `oom_lock`.
 ///
-/// The kernel does not say which memory nodes the task may use: but these have hardly a page free.
+/// The kernel does not pass the allocation's node mask, so this evicts from the NUMA nodes that
+/// have almost no free pages.
 pub(super) fn out_of_memory() -> u64 {
     let Some(base) = BASE.get() else { return 0 };
     let (nodes, scale) = (Nodes::short(), timescale().min(LAST_CALL_SCALE_MAX));
@@ -206,25 +212,25 @@ pub(super) fn out_of_memory() -> u64 {
     ASKED.fetch_max(LAST_CALL_PAGES, Ordering::AcqRel);
     base.evict.wake_all();
     let has_evicted = || GONE.sum(nodes) != before.evicted;
-    // A timeout shows in the count.
+    // A timeout needs no handling: the eviction count shows whether the wait helped.
     let _ = base.freed.wait(Mode::Awake, Some(LAST_CALL * scale), has_evicted);
     stats::LAST_CALLS.add(1);
     base.patience.lock().waited(before, progress(), scale.into())
 }
 
-/// Reclaim, or who needs room, wants so many pages of these memory nodes to go.
+/// Requests the eviction of pages from the given NUMA nodes. The caller wakes the evictor.
 pub(super) fn want(of: Nodes, pages: u64) {
     WANTED_OF.add(of);
     WANTED.fetch_max(pages, Ordering::AcqRel);
 }
 
-/// Nothing can be done about what was asked for.
+/// Drops the pending requests, which would otherwise keep waking an evictor that has no driver.
 pub(super) fn forget() {
     WANTED.store(0, Ordering::Release);
     ASKED.store(0, Ordering::Release);
 }
 
-/// Whether somebody asked. For wait conditions.
+/// Whether a request is pending. Does not sleep, so wait conditions may call it.
 pub(super) fn is_asked() -> bool {
     ASKED.load(Ordering::Acquire) != 0 || WANTED.load(Ordering::Acquire) != 0
 }

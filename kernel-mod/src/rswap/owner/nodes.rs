@@ -1,21 +1,21 @@
-//! Memory nodes: on which of them pages lie that may go, and from which some went. Who looks for
-//! memory on one is not helped by a page that leaves another.
+//! Masks and counters for NUMA nodes. Eviction is tracked per node, because an allocation that is
+//! bound to one node gains nothing from a page freed on another.
 
 use core::sync::atomic::{AtomicU64, Ordering};
 
 use kapi::mm::shrinker::nodes_short;
 
-/// Nodes that are told apart; those from the last on are taken for one.
+/// The number of nodes that are distinguished. All higher nodes share the last index.
 const COUNT: usize = 64;
 
-/// A set of memory nodes.
+/// A set of NUMA nodes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Nodes(u64);
 
-/// Numbers by node.
+/// One value for each NUMA node.
 pub(super) struct ByNode([AtomicU64; COUNT]);
 
-/// Pages that have gone.
+/// The total number of pages evicted from each node.
 pub(super) static GONE: ByNode = ByNode::new();
 
 fn place(node: u32) -> usize {
@@ -30,7 +30,7 @@ impl Nodes {
         Self(1 << place(node))
     }
 
-    /// Those that have hardly a page free.
+    /// The nodes that have almost no free pages, or all of them on a machine without NUMA.
     pub(super) fn short() -> Self {
         Self(nodes_short())
     }
@@ -39,7 +39,7 @@ impl Nodes {
         self.0
     }
 
-    /// The lowest of them.
+    /// The lowest node in the set.
     pub(super) fn first(self) -> Option<u32> {
         (self.0 != 0).then_some(self.0.trailing_zeros())
     }
@@ -49,7 +49,7 @@ impl Nodes {
     }
 }
 
-/// A set that tasks add to, and one thread takes.
+/// A set to which any task may add, and which the evictor takes.
 pub(super) struct Asked(AtomicU64);
 
 impl Asked {

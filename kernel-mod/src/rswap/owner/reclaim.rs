@@ -1,6 +1,10 @@
-//! The kernel's own reclaim asks for pages, as it asks all who have some: by how many there are,
-//! and the more of them the harder memory is to find. So pages go beside files, and not only after
-//! all files that are in use.
+//! The shrinker through which kernel reclaim requests evictions.
+//!
+//! The kernel scans a shrinker in proportion to its size and to the memory pressure. Cold anonymous
+//! pages are thus evicted along with the page cache, rather than after all of it is gone.
+//!
+//! The shrinker evicts nothing itself, because its caller may hold arbitrary locks. It posts a
+//! request for the evictor. A task in direct reclaim then waits briefly, and kswapd does not wait.
 
 use core::{
     sync::atomic::{AtomicU64, Ordering},
@@ -23,33 +27,34 @@ use super::{
     BASE,
 };
 
-/// How long a task that looks for memory waits for pages to go, once or until it has what it looks
-/// for: else it would take files meanwhile. It may have locks, so it is short.
+/// How long a task waits for evictions. Without a wait it would reclaim file pages instead, but it
+/// may hold locks, so the wait is short.
 const WAIT: Duration = Duration::from_millis(20);
-/// The kernel asks for so many at a time, and not before there are as many to ask for: with larger
-/// numbers it asks rarely, and takes files meanwhile.
+/// The shrinker's batch size. The kernel defers scans until a whole batch is due, so with a large
+/// value it would call rarely, and reclaim file pages in between.
 pub(super) const ASK_MOST: u32 = 16;
-/// But no fewer go then: as many as two batches, for the next ones will be asked for soon.
+/// The minimum request is two batches, because further requests usually follow.
 const GO_LEAST: u64 = 2 * PAGES as u64;
-/// Most that kswapd is told at once: it looks for no more before it looks what is free.
+/// The cap on the pages requested for kswapd, or reported to it, in one call.
 const KSWAPD_MOST: u64 = 512;
-/// The part of all pages that the kernel asks for when it begins to look.
+/// At its initial priority, reclaim scans a shrinker's size divided by this.
 const FIRST_LOOK_PART: u64 = 2048;
-/// After none went, it does not wait for so long.
+/// How long no task waits after a wait during which nothing was evicted.
 const NO_WAIT_NS: u64 = 50_000_000;
 
-/// Pages here that may go, as of the last round of sampling; and by memory node.
+/// The evictable pages found by the last sampling round, in total and per NUMA node.
 static HERE: AtomicU64 = AtomicU64::new(0);
 static HERE_BY_NODE: ByNode = ByNode::new();
-/// Until then it is of no use to wait for pages of a memory node.
+/// The end of the backoff for each NUMA node.
 static NO_WAIT_UNTIL_NS: ByNode = ByNode::new();
-/// Pages that had gone when kswapd was last told.
+/// The eviction count of each NUMA node at the last report to kswapd.
 static TOLD: ByNode = ByNode::new();
 
-/// A round of sampling has found so many, which lie on memory nodes as `by_node` says.
+/// Publishes the number of evictable pages, split between NUMA nodes in the ratio of `by_node`.
 pub(super) fn set_here(pages: u64, by_node: &ByNode) {
     HERE.store(pages, Ordering::Relaxed);
-    // Spaces that were busy, and pages that are to stay, are taken to lie as the others do.
+    // The totals differ because of busy address spaces and protected pages. Assume that those are
+    // distributed like the rest.
     let all = by_node.sum(Nodes::ALL).max(1);
     for (at, node) in (0..).zip(by_node.all()) {
         let share = pages.saturating_mul(node.load(Ordering::Relaxed)) / all;
@@ -57,19 +62,18 @@ pub(super) fn set_here(pages: u64, by_node: &ByNode) {
     }
 }
 
-/// So many did the last one find.
+/// The number of evictable pages found by the last sampling round.
 pub(super) fn here() -> u64 {
     HERE.load(Ordering::Relaxed)
 }
 
-/// Pages of programs that may go.
+/// The shrinker for evictable anonymous pages.
 pub(super) struct ColdPages;
 
-/// For the shrinker.
 pub(super) static COLD_PAGES: ColdPages = ColdPages;
 
-// kswapd and programs' tasks are answered. Not the kernel's own threads, for pages may need one of
-// them to go; and who drops the kernel's caches by hand does not mean programs' pages.
+// Only kswapd and user tasks in reclaim are served. Other kernel threads must not wait, because
+// eviction may depend on them, and a write to `drop_caches` is not meant to swap anything out.
 impl Reclaim for ColdPages {
     fn count(&self, node: u32) -> u64 {
         let may_go = is_reclaiming() && driver().is_some() && sysctls::scope() != Scope::None;
@@ -94,16 +98,16 @@ impl Reclaim for ColdPages {
     }
 }
 
-/// A task needs so many pages for what comes, and finds none free. Pages go for those that are
-/// fetched ahead as well: they would be taken from files.
+/// Waits briefly for evictions because a fetch found no free memory. Prefetches do this too, or
+/// their pages would come out of the page cache.
 pub(super) fn make_room(pages: u64) {
     if may_make_room() && driver().is_some() && sysctls::scope() != Scope::None {
         stats::ROOM_MADE.add(have_go(Nodes::short(), pages, Mode::Killable));
     }
 }
 
-/// Has pages of a memory node go, for kswapd, which does not wait: as many as the kernel asks for
-/// in its first look, whatever this one is. How many did since it last asked.
+/// Posts a request for kswapd, sized for the initial reclaim priority whatever the current one is.
+/// Does not wait, and returns the number of pages evicted since kswapd's previous call.
 fn have_some_go(node: u32) -> u64 {
     let here = HERE_BY_NODE.of(node).load(Ordering::Relaxed);
     ask(Nodes::one(node), (here / FIRST_LOOK_PART).min(KSWAPD_MOST));
@@ -119,7 +123,7 @@ fn ask(nodes: Nodes, pages: u64) {
     }
 }
 
-/// Has pages of some memory nodes go, and waits for a moment until so many have gone. How many did.
+/// Posts a request and waits up to [`WAIT`] for it. Returns the number of pages evicted meanwhile.
 fn have_go(nodes: Nodes, pages: u64, mode: Mode) -> u64 {
     let (Some(base), Some(first)) = (BASE.get(), nodes.first()) else { return 0 };
     let before = GONE.sum(nodes);
@@ -128,9 +132,9 @@ fn have_go(nodes: Nodes, pages: u64, mode: Mode) -> u64 {
     if clock::now_ns() < NO_WAIT_UNTIL_NS.of(first).load(Ordering::Relaxed) {
         return 0;
     }
-    // Whatever ends it, what went by then counts.
+    // After a timeout or a fatal signal, the pages evicted so far still count.
     let _ = base.freed.wait(mode, Some(WAIT), || gone() >= pages);
-    // Others who wait count the same pages.
+    // Concurrent waiters see the same evictions, so claim no more than was requested.
     let gone = gone().min(pages.max(GO_LEAST));
     if gone == 0 {
         stats::WAITED_IN_VAIN.add(1);

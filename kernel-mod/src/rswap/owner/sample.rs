@@ -1,7 +1,14 @@
-//! Which pages are cold: drives `vm_remote::cold` with what page tables say.
+//! Samples accessed bits, and selects cold pages with the policy in `vm_remote::cold`.
 //!
-//! All room is made at the start, for this runs when memory is gone: what there is no room for is
-//! not watched.
+//! Each *round* refreshes the list of eligible processes, and scans their page tables in regions of
+//! 2 MiB. Only the evictor thread uses the sampler, so it has no lock.
+//!
+//! # Invariants
+//! - All tables are preallocated. Processes and regions that do not fit are not tracked.
+//! - A region is either free or in the list of exactly one process, which is sorted by address.
+//! - Tracking a process does not keep its memory alive. The address space is pinned only while it
+//!   is in use.
+//! - A page whose eviction is in progress is not selected again until `record_result` reports it.
 
 use alloc::vec::Vec;
 
@@ -29,69 +36,69 @@ use super::{
 };
 use crate::net::now;
 
-/// Bytes of a region.
+/// The size of a region in bytes.
 const REGION_LEN: u64 = (REGION_PAGES * PAGE_LEN) as u64;
 
-/// Regions that page tables are asked for at once.
+/// The number of regions to scan per page table walk.
 const LOOK: usize = 32;
 
-/// Until an address space that was being changed is looked at again. Twice as long each time until
-/// the next round, for with each look the search begins anew.
+/// How long a busy address space is skipped at first. The time doubles with each retry until the
+/// next round, because a retry rewinds the search for candidates.
 const BUSY: Duration = Duration::from_ms(20);
 
-/// Processes watched at most.
+/// The maximum number of tracked processes.
 const WATCHED_MAX: usize = 2048;
 
-/// A process that is watched.
+/// A tracked process.
 struct Watched {
     mm: MmName,
     pid: u32,
-    /// Its job; zero if it is of none.
+    /// The job's PID namespace, or zero outside a job.
     job: u64,
-    /// Its first region; the others follow by address.
+    /// The head of the process's list of regions.
     first: Option<RegionId>,
-    /// It was there in the last round.
+    /// Whether the latest enumeration of processes included this one.
     is_seen: bool,
-    /// Its address space is being changed: nothing of it can go for now.
+    /// Whether the address space is being skipped because it could not be locked.
     is_busy: bool,
 }
 
-/// Where a region is.
+/// The location of a region.
 #[derive(Clone, Copy)]
 struct Place {
-    /// The address space's number; zero for a place that is not used.
+    /// The ID of the address space, or zero if the region is free.
     mm: u64,
     start: u64,
     /// The next region of the same process.
     next: Option<RegionId>,
-    /// The memory node of its first page, as it was when the region was new.
+    /// The NUMA node of the first resident page when the region was added.
     node: u32,
 }
 
 const NO_PLACE: Place = Place { mm: 0, start: 0, next: None, node: 0 };
 
-/// The regions that there may be.
+/// The page ages and locations of all regions, indexed by `RegionId`.
 struct Known {
     regions: Regions,
     places: Vec<Place>,
     free: Vec<RegionId>,
 }
 
-/// Everything that is watched.
+/// The tracked processes and their regions.
 pub(super) struct Sampler {
     watch: Watch,
     watched: Vec<Watched>,
     known: Known,
     look: Vec<Region>,
-    /// When the first of those was found that are busy.
+    /// When the first of the currently skipped address spaces was found busy.
     busy_since: Option<Instant>,
-    /// Until those are looked at again.
+    /// How long after `busy_since` they are retried.
     busy_for: Duration,
-    /// What was chosen last: the regions of the pages.
+    /// The region and offset of each page in the last selection.
     last: [Option<(RegionId, u16)>; 32],
-    /// Only pages of these memory nodes are chosen.
+    /// The NUMA nodes from which pages are selected.
     of: Nodes,
-    /// Pages that this round has found, by memory node.
+    /// The resident pages that this round has found on each NUMA node.
     found: ByNode,
 }
 
@@ -106,18 +113,18 @@ impl Known {
         }
     }
 
-    /// Says which region comes after one.
+    /// Sets the successor of a region.
     fn link(&mut self, id: RegionId, next: Option<RegionId>) {
         let place = self.place(id);
         self.set_place(id, Place { next, ..place });
     }
 
-    /// Forgets a region; gives the one after it.
+    /// Frees a region, and returns its successor.
     fn forget(&mut self, id: RegionId) -> Option<RegionId> {
         let next = self.place(id).next;
         self.regions.remove(id);
         self.set_place(id, NO_PLACE);
-        // Its room was made at the start.
+        // This does not allocate: the list has the capacity for all regions.
         self.free.push(id);
         next
     }
@@ -133,7 +140,7 @@ impl Known {
 impl Sampler {
     #[inline(never)]
     pub(super) fn new() -> Result<Self> {
-        // Twice what memory has, for not all regions are full.
+        // Allow for twice the size of memory, because regions may be sparsely populated.
         let count = 1024 + 2 * Memory::now().total / REGION_LEN;
         let count = u32::try_from(count).map_err(|_| Errno::ENOMEM)?;
         let (mut places, mut free, mut look) = (Vec::new(), Vec::new(), Vec::new());
@@ -152,7 +159,7 @@ impl Sampler {
         Ok(Self { watch, watched, known, look, busy_since: None, busy_for: BUSY, last, of, found })
     }
 
-    /// Looks at all processes once.
+    /// Samples all eligible processes once.
     #[inline(never)]
     pub(super) fn round(&mut self) {
         match self.watch() {
@@ -173,7 +180,7 @@ impl Sampler {
         stats::ROUNDS.add(1);
     }
 
-    /// Brings the list of processes up to date.
+    /// Adds new processes, and drops those that have exited or are no longer eligible.
     #[inline(never)]
     fn watch(&mut self) -> Result {
         let Self { watch, watched, known, .. } = self;
@@ -206,7 +213,7 @@ impl Sampler {
         Ok(())
     }
 
-    /// Samples one process.
+    /// Samples one process, merging the regions found with its list from the previous round.
     #[inline(never)]
     fn look_at(&mut self, at: usize) {
         let Some(watched) = self.watched.get_mut(at) else { return };
@@ -218,7 +225,7 @@ impl Sampler {
                 Ok(found) => found,
                 Err(errno) => {
                     stats::BUSY_SPACES.add(u64::from(errno == Errno::EAGAIN));
-                    // What was known of the rest stays.
+                    // Keep the old regions for the part that could not be scanned.
                     match last {
                         Some(last) => known.link(last, old),
                         None => watched.first = old,
@@ -258,7 +265,7 @@ impl Sampler {
         known.forget_all(old);
     }
 
-    /// Only pages of these memory nodes are chosen from now on.
+    /// Restricts the selection to these NUMA nodes.
     pub(super) fn choose_of(&mut self, nodes: Nodes) {
         if self.of != nodes {
             self.of = nodes;
@@ -266,8 +273,8 @@ impl Sampler {
         }
     }
 
-    /// Puts the addresses of the coldest pages, all of one process, into the batch: as many as fit,
-    /// and no more than `most` and than `room` says of its job. `None`: sample another round.
+    /// Adds the addresses of the coldest pages of one region to `batch`, limited by `max` and by
+    /// the job's remaining `quota`. Returns `None` if this round has no candidates left.
     #[inline(never)]
     pub(super) fn choose(
         &mut self,
@@ -279,7 +286,7 @@ impl Sampler {
         let (id, cold, place, whose, most) = loop {
             let (id, cold) = self.known.regions.next_cold()?;
             let place = self.known.place(id);
-            // Without one its process is no more.
+            // There is no match if the process has exited.
             let watched = self.watched.iter().find(|it| it.mm.number() == place.mm);
             if !self.of.has(place.node) || watched.is_some_and(|watched| watched.is_busy) {
                 self.known.regions.passed(id);
@@ -310,7 +317,7 @@ impl Sampler {
         Some(whose)
     }
 
-    /// A new turn: address spaces may be looked at again that could not be, after a while.
+    /// Makes busy address spaces eligible again once their backoff has expired.
     pub(super) fn begin_turn(&mut self) {
         if self.busy_since.is_some_and(|since| now().since(since) >= self.busy_for) {
             self.busy_since = None;
@@ -320,8 +327,8 @@ impl Sampler {
         }
     }
 
-    /// An address space is being changed, which may take long. What was chosen of it is as cold as
-    /// before, but nothing of it is chosen for a while.
+    /// Skips an address space for a while, because its lock may stay held for long. The pages that
+    /// were selected from it keep their ages.
     pub(super) fn found_busy(&mut self, whose: &Whose) {
         stats::BUSY_SPACES.add(1);
         let same = |it: &&mut Watched| watch::is_same(&it.mm, &whose.mm);
@@ -331,19 +338,20 @@ impl Sampler {
         }
     }
 
-    /// Whether cold pages may have been left out for that.
+    /// Whether candidates may have been skipped because their address space was busy.
     pub(super) fn is_any_busy(&self) -> bool {
         self.busy_since.is_some() && self.known.regions.is_any_passed()
     }
 
-    /// Which of the pages last chosen were copied; the others can't go.
+    /// Records which pages of the last selection were copied. The others cannot be evicted, so
+    /// their ages are reset.
     pub(super) fn chosen(&mut self, batch: &SwapBatch, any: bool) {
         for (id, page) in self.last.into_iter().flatten() {
             let start = self.known.place(id).start;
             let addr = start + u64::from(page) * PAGE_LEN as u64;
             let is_copied = any && (0..batch.len()).any(|at| batch.address(at) == addr);
             if is_copied {
-                // On its way: not to be offered again before it is known how it ends.
+                // Do not select the page again while its batch is in progress.
                 self.known.regions.leaving(id, page);
             } else {
                 self.known.regions.kept(id, page);
@@ -351,12 +359,13 @@ impl Sampler {
         }
     }
 
-    /// How a batch ended: those in `gone` went, the others stay; `None` if none could be looked at.
+    /// Records the mask of the pages that a batch evicted, and resets the ages of the others. With
+    /// `None`, the address space was busy, and all pages keep their ages.
     pub(super) fn went(&mut self, whose: &Whose, batch: &SwapBatch, gone: Option<u32>) {
         let (id, place) = (whose.region, self.known.place(whose.region));
         for at in 0..batch.len() {
             let addr = batch.address(at);
-            // It may stand for something else by now.
+            // A round may have freed and reused the region since the batch started.
             if place.mm != whose.mm.number() || place.start != addr & !(REGION_LEN - 1) {
                 continue;
             }

@@ -1,4 +1,8 @@
-//! Messages to holders.
+//! Encodes and sends the owner's requests.
+//!
+//! A request is built under the spinlock and sent without it, so its batch may have ended in
+//! between. That matters only for a STORE, whose data is read from the batch's buffer. A failed
+//! send is treated as packet loss.
 
 use core::time::Duration;
 
@@ -21,7 +25,7 @@ use super::{
 };
 use crate::{net, rswap::wire};
 
-/// Head, items, and a content for each page of a STORE.
+/// The parts of a STORE: the header, the items, and the data of each page.
 const PARTS_MAX: usize = 2 + PAGES;
 
 const _: () = assert!(PAGES == SWAP_MAX, "a batch has room for what the machine may put in");
@@ -29,22 +33,22 @@ const _: () = assert!(PAGES == SWAP_MAX, "a batch has room for what the machine 
 /// What to do when the link's queue is full.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Full {
-    /// Nothing: the batch is repeated by time.
+    /// Drop the message. The batch's timer retransmits it.
     Leave,
-    /// Wait for room, but not for long.
+    /// Wait for room, and drop the message if the queue makes no progress.
     Wait,
 }
 
-/// For room in a link's queue, times the time scale.
+/// How long to wait for room in a link's queue, before `timescale` is applied.
 const ROOM_WAIT: Duration = Duration::from_millis(500);
 
 impl OwnerDriver {
-    /// Sends all that a batch which was just begun has to say.
+    /// Sends the messages that are due for one batch.
     #[inline(never)]
     pub(super) fn send_all_of(&self, op: OpId, full: Full) {
         loop {
             let transmit = self.state.lock().owner.poll_transmit_of(net::now(), op);
-            // Not moved: it is large, and a fault may come deep in a system call.
+            // Borrow it: a move would put a second large copy on the stack of a fault.
             let Some(transmit) = &transmit else { return };
             self.send(transmit, full);
         }
@@ -89,7 +93,7 @@ impl OwnerDriver {
         }
     }
 
-    /// Gives a STORE's parts to `send`, unless its batch is over.
+    /// Passes the parts of a STORE to `send`, unless its batch has ended.
     #[inline(never)]
     fn with_contents(
         &self,
@@ -104,7 +108,8 @@ impl OwnerDriver {
         let mut parts: [&[u8]; PARTS_MAX] = [&[]; PARTS_MAX];
         (parts[0], parts[1]) = (&head_bytes, list);
         let mut count = 2;
-        // Under the buffer's lock nobody fills it anew: if the batch is the same, so is this.
+        // A buffer cannot be refilled while it is locked. If the request is still current after the
+        // lock has been taken, the buffer therefore contains its data.
         if kind == Some(OpKind::Evict) {
             let Some(store) = self.store_of(op) else { return Ok(()) };
             let store = self.stores[store].lock();
@@ -130,7 +135,7 @@ impl OwnerDriver {
         send(&parts[..count])
     }
 
-    /// The buffer of a batch that is moved from holder to holder. There are as many as batches.
+    /// Finds or assigns the buffer of a repair batch. There is one for each possible repair.
     #[inline(never)]
     pub(super) fn repair_of(&self, op: OpId) -> Option<usize> {
         let mut free = None;
@@ -153,8 +158,7 @@ impl OwnerDriver {
     }
 }
 
-/// Sends a batch without contents. Apart, for its list is large, and a fault that waits for one
-/// page needs none.
+/// Sends a FETCH or RELEASE. Not inlined, so that a GET does not pay for the large stack frame.
 #[inline(never)]
 fn send_list((to, kind): (Peer, Kind), head: &Head, items: &Items) -> Result<(), SendError> {
     let mut bytes = [0; PAGES * ITEM_LEN];
@@ -162,7 +166,6 @@ fn send_list((to, kind): (Peer, Kind), head: &Head, items: &Items) -> Result<(),
     wire::send(to, kind.class(), kind, &[&head.encode(), list])
 }
 
-/// Writes the items one after the other.
 fn encode<'a>(items: &Items, bytes: &'a mut [u8; PAGES * ITEM_LEN]) -> &'a [u8] {
     let mut len = 0;
     for (item, place) in items.iter().zip(bytes.chunks_exact_mut(ITEM_LEN)) {

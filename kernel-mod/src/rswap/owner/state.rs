@@ -1,4 +1,25 @@
-//! The machine, and what the driver knows of its batches.
+//! The owner's shared state: the state machine, and the pages and buffers of its batches.
+//!
+//! `State::batches` has the same indices as the state machine's batch table. An eviction or fetch
+//! is added to both, and removed from both, in one critical section.
+//!
+//! # Kinds of fetch
+//! | kind | `is_demand` | `fault_state` | mapped by |
+//! |---|---|---|---|
+//! | demand fetch | true | `Some` | a faulting task |
+//! | prefetch | false | `Some` | a faulting task, with its neighbours |
+//! | recall | false | `None` | the worker, unless a fault comes first |
+//!
+//! # States of a page in a fetch
+//! | state | done in the state machine | `arrived` | `pages` |
+//! |---|---|---|---|
+//! | requested | no | clear | `Some` |
+//! | taken out, to be filled or mapped without the lock | yes | clear | `None` |
+//! | ready to map | yes | set | `Some` |
+//! | consumed | yes, until it is discarded | set | `None` |
+//!
+//! A page that is taken out belongs to the thread that took it. If the batch is removed meanwhile,
+//! that thread finds no batch with its serial number, and frees the page instead of returning it.
 
 use alloc::{boxed::Box, vec::Vec};
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -32,91 +53,88 @@ use super::{
 };
 use crate::net::now;
 
-/// Pages in a batch at most.
+/// The maximum number of pages in a batch.
 pub(super) const PAGES: usize = 32;
 
-/// A batch on its way back.
+/// The destination pages and the progress of a fetch.
 pub(super) struct Fetch {
-    /// Tells this batch from others that had its number.
+    /// Distinguishes this batch from others that use the same index before or after it.
     pub(super) serial: u64,
-    /// The pages to fill. One that is being filled is not here.
+    /// The destination page of each position.
     pub(super) pages: [Option<Page>; PAGES],
-    /// A bit for each page that is filled.
+    /// The mask of the positions that are ready to map or consumed.
     pub(super) came: u32,
-    /// What of the first page is there.
+    /// The fragments of the first page that have been received.
     pub(super) gather: Gather,
-    /// The first page is here, but packed in so many bytes; zero if it is whole.
+    /// The length of the first page's data if it is still compressed, and otherwise zero.
     pub(super) packed_len: usize,
-    /// Nothing more comes.
+    /// Whether the state machine expects no more replies.
     pub(super) over: bool,
-    /// A task waits for the first page and ends the batch; else the thread does.
+    /// Whether a fault started the batch for its first page.
     pub(super) lead: bool,
-    /// Nobody has asked for its pages yet.
+    /// `None` for a recall.
     pub(super) ahead: Option<Ahead>,
 }
 
 impl Fetch {
-    /// Whether there are pages in it that came and nobody took.
+    /// Whether any page is ready to map.
     pub(super) fn has_left(&self) -> bool {
         self.left() != 0
     }
 
-    /// How many there are.
+    /// The number of pages that are ready to map.
     pub(super) fn left(&self) -> u32 {
         let is_here = |at: &(usize, &Option<Page>)| at.1.is_some() && self.came >> at.0 & 1 != 0;
         self.pages.iter().enumerate().filter(is_here).count() as u32
     }
 }
 
-/// What the driver knows of a batch.
+/// The driver's part of a batch.
 #[expect(
     clippy::large_enum_variant,
     reason = "the table is made once, and nothing may be made later"
 )]
 pub(super) enum Batch {
-    /// It has none of the driver's.
+    /// The index is free, or is used by a release or a repair.
     None,
-    /// Pages on their way out, from this buffer.
+    /// An eviction, with the index of its buffer.
     Out { store: usize, over: bool },
-    /// On their way back.
+    /// A demand fetch, prefetch or recall.
     In(Fetch),
 }
 
-/// What the lock guards.
+/// The state under the owner's spinlock.
 pub(super) struct State {
     pub(super) owner: Owner,
     pub(super) batches: Vec<Batch>,
     pub(super) serial: u64,
-    /// Keeps the module while pages are elsewhere.
+    /// The module reference that prevents an unload while pages are swapped out.
     pub(super) hold: Option<Hold>,
     pub(super) latency: Box<Histogram>,
-    /// What each job has elsewhere.
+    /// The number of swapped-out pages of each job.
     pub(super) shares: Shares,
 }
 
-/// What the machine keeps of a page: whose it is, and where its job is counted.
+/// Builds an entry's tag from the PID and the index of the job's counter.
 pub(super) fn tag_of(pid: u32, share: Place) -> u64 {
     u64::from(share) << 32 | u64::from(pid)
 }
 
-/// The process of a tag.
 pub(crate) fn pid_of(tag: u64) -> u32 {
     tag as u32
 }
 
-/// Where the job of a tag is counted.
 pub(super) fn share_of(tag: u64) -> Place {
     (tag >> 32) as Place
 }
 
-/// A buffer of pages on their way out.
+/// The copies of the pages in one eviction.
 pub(super) struct Store {
-    /// The batch that uses it.
+    /// The batch that uses the buffer, or `None` if it is free.
     pub(super) op: Option<OpId>,
     pub(super) pages: SwapBatch,
-    /// Whose pages they are.
     pub(super) whose: Option<Whose>,
-    /// By position: what is sent for the page, if that is not the page itself.
+    /// The compressed data of each position. A length of zero means that the page is sent as is.
     pub(super) packed: Vec<u8>,
     pub(super) packed_len: [usize; PAGES],
 }
@@ -127,7 +145,7 @@ impl Store {
         Ok(Self { op: None, pages, whose: None, packed, packed_len: [0; PAGES] })
     }
 
-    /// Makes what is to be sent for a page.
+    /// Compresses a page, if a compressor is given and the result is small enough.
     pub(super) fn pack(&mut self, position: usize, packer: Option<&mut Packer>) {
         let rest = self.packed.get_mut(position * PACKED_MAX..).unwrap_or_default();
         let places = (rest.first_chunk_mut(), self.packed_len.get_mut(position));
@@ -136,7 +154,7 @@ impl Store {
         *len = packed.unwrap_or(0);
     }
 
-    /// What is sent for a page.
+    /// The data to send for a page.
     pub(super) fn content(&self, position: usize) -> &[u8] {
         let len = self.packed_len.get(position).copied().unwrap_or(0);
         let at = position * PACKED_MAX;
@@ -147,56 +165,56 @@ impl Store {
     }
 }
 
-/// A process whose pages go.
+/// The process from which a batch evicts.
 #[derive(Clone)]
 pub(super) struct Whose {
     pub(super) mm: MmName,
     pub(super) pid: u32,
-    /// Its job; zero if it is of none.
+    /// The job's PID namespace, or zero outside a job.
     pub(super) job: u64,
-    /// The region that all of them are in.
+    /// The region that contains all pages of the batch.
     pub(super) region: RegionId,
 }
 
-/// A buffer of pages that are moved from holder to holder.
+/// Holds the pages of a repair between reading them from one holder and storing them on another.
 pub(super) struct Repair {
     pub(super) op: Option<OpId>,
     pub(super) contents: Vec<u8>,
 }
 
-/// The owner of this node's pages elsewhere.
+/// The state, buffers and wait queues that all of the owner's contexts share.
 pub(super) struct OwnerDriver {
     pub(super) state: SpinLock<State>,
-    /// By batch: woken when pages came, or it is over.
+    /// One queue per batch, woken when a page becomes ready or the batch finishes.
     pub(super) waits: Vec<WaitQueue>,
-    /// Woken when there is room for one more batch.
+    /// Woken when a batch index may have become free.
     pub(super) room: WaitQueue,
-    /// Orders the faults that wait on `room`.
+    /// Orders the faults that wait on `batch_freed`.
     pub(super) room_turn: Turn,
     pub(super) stores: Vec<Mutex<Store>>,
     pub(super) repairs: Vec<Mutex<Repair>>,
-    /// Where a packed page lies while the page that a task waits for is made of it. There are
-    /// several, for who has one may be interrupted, and have to wait for a processor.
+    /// Scratch buffers for decompression in faults. There are several, so that a task which is
+    /// preempted while it holds one does not block all other faults.
     pub(super) unpacking: Vec<Mutex<Vec<u8>>>,
-    /// What is known of programs' faults.
     pub(super) programs: Programs,
-    /// Entries whose page was given up.
+    /// The entries that the worker has yet to discard.
     pub(super) freed: Freed,
-    /// Frames of the pool that stand for pages elsewhere.
+    /// The number of device pages that represent swapped-out pages.
     pub(super) far: AtomicU64,
-    /// For the thread: something is to be done now.
+    /// Set to make the worker, which sleeps on `work`, run a pass.
     pub(super) due: AtomicBool,
     pub(super) work: WaitQueue,
-    /// For the pool and the table to grow, on a thread that may wait for memory.
+    /// Set to make `holon-pool`, which sleeps on `pool`, grow the pool and the entry table.
     pub(super) is_pool_wanted: AtomicBool,
     pub(super) pool: WaitQueue,
-    /// For who sends long messages: grows when a link's queue has room again.
+    /// Incremented when a link's queue has room again. A sender reads it before trying to send, so
+    /// that it cannot miss a wakeup on `sending`.
     pub(super) sendable: AtomicU64,
     pub(super) sending: WaitQueue,
 }
 
 impl OwnerDriver {
-    /// Tells the machine something, and does what follows from it at once.
+    /// Applies an event to the state machine, and wakes the worker and the affected waiters.
     pub(super) fn with<R>(&self, tell: impl FnOnce(&mut Owner, Instant) -> R) -> R {
         let mut state = self.state.lock();
         let result = tell(&mut state.owner, now());
@@ -207,7 +225,7 @@ impl OwnerDriver {
         result
     }
 
-    /// Notes which batches are over. Gives whom to wake then.
+    /// Marks the batches that have finished. Pass the result to [`Self::wake`] after unlocking.
     pub(super) fn look(&self, state: &mut State) -> Woken {
         let mut woken = Woken::default();
         while let Some((op, kind)) = state.owner.poll_over() {
@@ -230,7 +248,6 @@ impl OwnerDriver {
         woken
     }
 
-    /// Wakes them, without the lock.
     pub(super) fn wake(&self, woken: Woken) {
         if woken.evict {
             if let Some(base) = BASE.get() {
@@ -246,27 +263,26 @@ impl OwnerDriver {
         }
     }
 
-    /// Has the thread look at everything.
     pub(super) fn make_due(&self) {
         if !self.due.swap(true, Ordering::AcqRel) {
             self.work.wake_one();
         }
     }
 
-    /// Has the pool and the table grow.
+    /// Asks `holon-pool` to grow the pool and the entry table.
     pub(super) fn want_pool(&self) {
         if !self.is_pool_wanted.swap(true, Ordering::AcqRel) {
             self.pool.wake_one();
         }
     }
 
-    /// A link's queue has room again.
+    /// Wakes the senders that are waiting for room in a link's queue.
     pub(super) fn made_room(&self) {
         self.sendable.fetch_add(1, Ordering::AcqRel);
         self.sending.wake_all();
     }
 
-    /// The buffer that a STORE of this batch is sent from.
+    /// The index of an eviction's buffer.
     pub(super) fn store_of(&self, op: OpId) -> Option<usize> {
         match self.state.lock().batches.get(usize::from(op.0)) {
             Some(Batch::Out { store, .. }) => Some(*store),
@@ -275,17 +291,17 @@ impl OwnerDriver {
     }
 }
 
-/// Whom to wake.
+/// Wakeups that are collected under the spinlock and delivered after it is dropped.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Woken {
     pub(super) evict: bool,
     pub(super) thread: bool,
-    /// Waiters of batches with these numbers, as far as 64 bits tell.
+    /// One bit per batch index, modulo 64. A collision only causes a spurious wakeup.
     pub(super) waits: u64,
 }
 
 impl State {
-    /// The batch on its way back with this number and serial.
+    /// Looks up a fetch, unless it has been removed since `serial` was read.
     pub(super) fn fetch(&mut self, op: OpId, serial: u64) -> Option<&mut Fetch> {
         match self.batches.get_mut(usize::from(op.0)) {
             Some(Batch::In(fetch)) if fetch.serial == serial => Some(fetch),
@@ -293,8 +309,8 @@ impl State {
         }
     }
 
-    /// Whether a page of a batch on its way back is here, or will not come; `None` while it is not
-    /// known. A page that has come and is being copied is not known yet.
+    /// Whether a page has arrived (`true`) or will not arrive in this batch (`false`). Returns
+    /// `None` while it is in flight or taken out.
     pub(super) fn settled(&mut self, op: OpId, serial: u64, position: u8) -> Option<bool> {
         let (done, failed) = self.owner.fetched(op);
         let Some(fetch) = self.fetch(op, serial) else { return Some(false) };
@@ -305,7 +321,7 @@ impl State {
         (is_it(failed) || fetch.over && !is_it(done)).then_some(false)
     }
 
-    /// Whether a message of this batch still means it.
+    /// Whether `request` is still the current request of the batch at this index.
     pub(super) fn is_now(&self, op: OpId, request: RequestId) -> bool {
         self.owner.request(op) == Some(request)
     }

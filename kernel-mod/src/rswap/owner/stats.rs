@@ -1,4 +1,4 @@
-//! What the owner counts besides what the machine does.
+//! The owner's counters and status texts in `/proc/sys/holon/swap`.
 
 use core::fmt::Write;
 
@@ -6,53 +6,53 @@ use super::driver;
 use crate::base::stats::counters;
 
 counters! {
-    /// Parts of a page that nobody waited for (any more).
+    /// Page fragments that matched no pending request.
     pub(super) static PIECES_STRAY: c"pieces_stray";
-    /// Pages that a fault brought back.
+    /// Pages mapped by a fault on them.
     pub(super) static FETCHED_FAULT: c"fetched_fault";
-    /// Pages that came along, since they were likely to be wanted next.
+    /// Prefetched pages mapped along with a faulting page.
     pub(super) static FETCHED_AHEAD: c"fetched_ahead";
-    /// Pages that were called back.
+    /// Pages mapped by a recall.
     pub(super) static FETCHED_HOME: c"fetched_home";
-    /// Faults that waited for a page which was on its way already.
+    /// Faults on a page that was already in flight.
     pub(super) static JOINED: c"faults_joined";
-    /// Faults that waited for room among the batches.
+    /// Faults that found the batch table full.
     pub(super) static NO_BATCH: c"faults_waited_for_batch";
-    /// Accesses that got SIGBUS since the page can't be had.
+    /// Accesses that raised SIGBUS because the page was lost or timed out.
     pub(super) static LOST: c"pages_lost";
-    /// Pages copied and sent.
+    /// Pages copied for eviction.
     pub(super) static COPIED: c"pages_copied";
-    /// Bytes that were sent for them.
+    /// The size of those copies after compression.
     pub(super) static PACKED_BYTES: c"packed_bytes";
-    /// Pages that went.
+    /// Pages swapped out.
     pub(super) static EVICTED: c"pages_evicted";
-    /// Pages that were stored, and stayed since they were used meanwhile.
+    /// Pages that were stored but stayed resident, usually because they were accessed meanwhile.
     pub(super) static STAYED: c"pages_stayed";
-    /// Batches that no holder took.
+    /// Evictions that could not start for lack of reservations, entries or batches.
     pub(super) static REFUSED: c"batches_refused";
-    /// Times that pages stayed since their job has as many elsewhere as it may.
+    /// Selections skipped because the job had reached `job_max_mb`.
     pub(super) static JOB_FULL: c"job_limit_met";
-    /// Address spaces that were being changed when they were to be looked at.
+    /// Attempts to sample or evict that found the address space busy.
     pub(super) static BUSY_SPACES: c"spaces_busy";
-    /// Contents that fit their seal, but make no page.
+    /// Pages that had the right checksum but did not decompress.
     pub(super) static NOT_UNPACKED: c"pages_not_unpacked";
-    /// Pages to be moved on for which there was no buffer.
+    /// Failures to find a buffer for a repair.
     pub(super) static REPAIRS_WITHOUT_BUFFER: c"mends_without_buffer";
-    /// Rounds of sampling.
+    /// Sampling rounds.
     pub(super) static ROUNDS: c"sample_rounds";
-    /// The kernel was about to kill a process for memory.
+    /// Calls of the OOM notifier that waited for an eviction.
     pub(super) static LAST_CALLS: c"last_calls";
     /// Calls of the OOM notifier that waited for the memory of an exited process.
     pub(super) static EXITS_AWAITED: c"exits_awaited";
-    /// Pages that the kernel's reclaim asked for.
+    /// Pages requested through the shrinker.
     pub(super) static RECLAIM_ASKED: c"reclaim_asked";
-    /// Pages that went while a task waited for room for those that come.
+    /// Pages evicted while a fetch waited for memory.
     pub(super) static ROOM_MADE: c"room_made";
-    /// Times that none went in such a wait, or that of reclaim.
+    /// Waits by fetches or direct reclaim during which nothing was evicted.
     pub(super) static WAITED_IN_VAIN: c"waited_in_vain";
 }
 
-/// Latencies of faults.
+/// Formats `swap/fault_latency`.
 pub(super) fn latency_text(out: &mut dyn Write) {
     let Some(driver) = driver() else { return };
     let (mut count, mut max, mut quantiles) = (0, 0, [0; 4]);
@@ -71,7 +71,7 @@ pub(super) fn latency_text(out: &mut dyn Write) {
     );
 }
 
-/// What is where.
+/// Formats `swap/owner`.
 pub(super) fn owner_text(out: &mut dyn Write) {
     let Some(driver) = driver() else { return };
     let far = driver.far.load(core::sync::atomic::Ordering::Relaxed);

@@ -13,7 +13,7 @@ use vm_remote::retry::Policy;
 use super::{evict, need, stats};
 use crate::net;
 
-/// Pages elsewhere at most: 56 bytes are kept for each.
+/// The maximum number of swapped-out pages. Each needs an entry of 56 bytes.
 pub(super) const ENTRIES_MAX: u32 = 1 << 24;
 
 /// Whose pages may be swapped out to other nodes: 0 no process, 1 processes in jobs, 2 all
@@ -43,7 +43,7 @@ static FETCH_LEAST_MS: AtomicU64 = AtomicU64::new(5);
 /// access raises SIGBUS.
 static GIVE_UP_MS: AtomicU64 = AtomicU64::new(30_000);
 
-/// It needs no wait until the next look.
+/// A write to `force_pages` wakes the evictor.
 static FORCED: ToldFn = evict::poke;
 
 static LATENCY: TextFn = stats::latency_text;
@@ -52,11 +52,8 @@ static OWNER: TextFn = stats::owner_text;
 /// Which processes' pages may be swapped out.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scope {
-    /// None.
     None,
-    /// Those of jobs.
     Jobs,
-    /// All processes' of this node.
     All,
 }
 
@@ -68,7 +65,7 @@ pub(super) fn scope() -> Scope {
     }
 }
 
-/// Pages that one job may have elsewhere; zero: no limit.
+/// The maximum number of swapped-out pages per job, or zero for no limit.
 pub(super) fn job_max_pages() -> u64 {
     JOB_MAX_MB.load(Ordering::Relaxed) * ((1 << 20) / PAGE_LEN as u64)
 }
@@ -85,27 +82,24 @@ pub(super) fn reserve_pages() -> u32 {
     u32::try_from(RESERVE_PAGES.load(Ordering::Relaxed)).unwrap_or(u32::MAX)
 }
 
-/// Whether pages are fetched ahead.
 pub(super) fn prefetches() -> bool {
     PREFETCH.load(Ordering::Relaxed) != 0
 }
 
-/// Whether pages are packed.
 pub(super) fn packs() -> bool {
     PACK.load(Ordering::Relaxed) != 0
 }
 
-/// Whether all pages are to come back.
+/// Whether root has requested that all pages be fetched back.
 pub(super) fn recalls() -> bool {
     RECALL.load(Ordering::Relaxed) != 0
 }
 
-/// They have.
 pub(super) fn end_recall() {
     RECALL.store(0, Ordering::Relaxed);
 }
 
-/// Takes what is to be evicted by force.
+/// Reads and clears `force_pages`.
 pub(super) fn take_force() -> u64 {
     FORCE_PAGES.swap(0, Ordering::Relaxed)
 }
@@ -116,26 +110,25 @@ fn scaled(first: u64, longest: u64, give_up: u64) -> Policy {
     policy.scaled(u64::from(net::timescale()))
 }
 
-/// How fetches are repeated. The link repeats what is lost by itself; this is for what a peer
-/// could not take, or has forgotten.
+/// The timeouts for fetches. Links retransmit lost packets themselves, so these cover GETs,
+/// messages that could not be queued, and those lost at the end of a session.
 pub(super) fn fetch_policy() -> Policy {
     let first = FETCH_FIRST_MS.load(Ordering::Relaxed);
     scaled(first, 10 * first, GIVE_UP_MS.load(Ordering::Relaxed))
 }
 
-/// How soon at least a page that a task waits for is asked for again; the measured round trip says
-/// when, up to what the policy says.
+/// The lower bound of a fault's retransmission timeout, which follows the round-trip time.
 pub(super) fn fetch_least() -> Duration {
     let least = Duration::from_ms(FETCH_LEAST_MS.load(Ordering::Relaxed));
     least.times(u64::from(net::timescale()))
 }
 
-/// How stores are: they queue behind each other.
+/// The timeouts for STOREs. They are long, because STOREs queue behind each other on the link.
 pub(super) fn evict_policy() -> Policy {
     scaled(1_000, 2_000, 10_000)
 }
 
-/// Adds the files.
+/// Appends the owner's sysctls and counters.
 pub(super) fn entries(entries: &mut Vec<Entry>) -> Result<(), TryReserveError> {
     let knobs = [
         (c"scope", &SCOPE, 0, 2),
@@ -157,7 +150,7 @@ pub(super) fn entries(entries: &mut Vec<Entry>) -> Result<(), TryReserveError> {
     let value = Value::Told(&FORCE_PAGES, 0, 1 << 32, &FORCED);
     entries.push(Entry { name: c"force_pages", value });
     entries.push(Entry { name: c"kept_pages", value: Value::Counter(&need::KEPT) });
-    // The second name is that of earlier versions.
+    // `lodged_latency` is the former name of `fault_latency`.
     let texts = [(c"fault_latency", &LATENCY), (c"lodged_latency", &LATENCY), (c"owner", &OWNER)];
     entries.extend(texts.map(|(name, text)| Entry { name, value: Value::Text(text) }));
     Ok(())

@@ -1,4 +1,10 @@
-//! The thread that does what time demands: repeats, releases, repairs, and brings pages back.
+//! The owner's two background threads.
+//!
+//! The worker, `holon-swap`, discards freed entries, runs the state machine's timers, sends
+//! reservations, releases, repairs and retransmissions, and recalls pages.
+//!
+//! `holon-pool` grows the device page pool and the entry table ahead of demand. That may have to
+//! wait for reclaim, which in turn waits for evictions, so the evictor cannot do it.
 
 use core::{sync::atomic::Ordering, time::Duration};
 
@@ -18,20 +24,20 @@ use super::{
 };
 use crate::{net::now, pager::pool};
 
-/// Given-up pages are looked at by so many: no fault wakes the thread for its own page.
+/// The backlog of freed entries that wakes the worker. Batching saves a wakeup per fault.
 const FREED_MANY: u32 = 128;
 
-/// Between two turns while pages come back.
+/// The maximum interval between passes during a recall.
 const BUSY: Duration = Duration::from_millis(20);
-/// While pages are elsewhere: so long a few that were given up stay with their holders.
+/// The maximum interval while pages are swapped out. It bounds the delay of a release.
 const FAR: Duration = Duration::from_millis(200);
-/// Else.
+/// The maximum interval otherwise.
 const IDLE: Duration = Duration::from_secs(1);
 
-/// After there was no memory to grow, until it is tried again: to try takes it from others.
+/// The pause after a failure to grow, because each attempt adds to the memory pressure.
 const GROW_PAUSE: Duration = Duration::from_millis(200);
 
-/// Runs until the thread is stopped.
+/// The worker's main loop.
 pub(super) fn run(driver: &OwnerDriver, mut back: BringBack) {
     while !should_stop() {
         driver.due.store(false, Ordering::Release);
@@ -49,31 +55,30 @@ pub(super) fn run(driver: &OwnerDriver, mut back: BringBack) {
         let wait = Duration::from_nanos(left).min(longest);
         if !wait.is_zero() {
             let due = || driver.due.load(Ordering::Acquire) || should_stop();
-            // Its condition or its time ends this wait.
+            // An idle wait cannot be interrupted, and a timeout starts the next pass too.
             let _ = driver.work.wait(Mode::Idle, Some(wait), due);
         }
         cond_resched();
     }
 }
 
-/// Entries that are kept free for pages that go out, where nothing may be allocated: as many as
-/// the pool keeps free.
+/// The number of entries to keep free for the evictor. Each evicted page needs one entry and one
+/// device page, so this matches the pool.
 const ENTRIES_AHEAD: u32 = pool::AHEAD as u32;
 
-/// Grows the pool and the table when it is wanted, until the thread is stopped. Growing takes
-/// memory: it may have to wait until pages have gone, so it is not for the thread that has them go.
+/// The main loop of `holon-pool`.
 pub(super) fn grow_pool(driver: &OwnerDriver) {
     while !should_stop() {
         let is_wanted = || driver.is_pool_wanted.load(Ordering::Acquire) || should_stop();
-        // Its condition ends this wait.
+        // An idle wait without a timeout cannot fail.
         let _ = driver.pool.wait(Mode::Idle, None, is_wanted);
         if driver.is_pool_wanted.swap(false, Ordering::AcqRel) {
-            // The table takes less than a megabyte, and never waits; the pool may have to.
+            // Grow the table first: it needs less than a megabyte and never waits, unlike the pool.
             let table = driver.grow_table();
             let pool = pool::grow_ahead();
             if let Err(errno) = table.and(pool) {
                 log::debug!("cannot grow the remote swap tables: {errno}");
-                // Its time ends this wait.
+                // A timeout is the expected result.
                 let _ = driver.pool.wait(Mode::Idle, Some(GROW_PAUSE), should_stop);
             }
         }
@@ -81,11 +86,11 @@ pub(super) fn grow_pool(driver: &OwnerDriver) {
 }
 
 impl OwnerDriver {
-    /// Does all that is due. Gives when the next turn is.
+    /// Runs one pass of the worker, and returns the state machine's next deadline.
     #[inline(never)]
     fn turn(&self) -> Option<Instant> {
-        // Releases are part of getting pages out: they may use the reserves, and never wait for
-        // memory.
+        // Eviction depends on reservations and releases, so they may use the emergency reserves and
+        // must not enter reclaim.
         let _reserves = NoReclaim::enter();
         self.discard_freed();
         while self.state.lock().owner.walk() && !should_stop() {
@@ -109,14 +114,13 @@ impl OwnerDriver {
         state.owner.poll_timeout(now())
     }
 
-    /// Entries that are missing until enough are free.
+    /// The number of entries to add so that [`FREE_ENTRIES_MIN`] are free.
     pub(super) fn entries_missing(&self) -> u32 {
         self.state.lock().owner.missing(ENTRIES_AHEAD)
     }
 
-    /// Makes them, as far as there is memory. An entry is a small part of the page that goes with
-    /// it, and none goes without: so they may be made of the reserves, and nobody is killed for
-    /// them.
+    /// Adds the missing entries. They may come from the emergency reserves, and never trigger the
+    /// OOM killer: no page can be evicted without an entry, and each frees far more than it costs.
     #[inline(never)]
     fn grow_table(&self) -> Result {
         let _reserves = NoReclaim::enter();
@@ -128,18 +132,18 @@ impl OwnerDriver {
         Ok(())
     }
 
-    /// A page of the pool was given up. From any context.
+    /// Queues an entry whose device page was freed. May be called in any context.
     pub(super) fn gave_up(&self, entry: EntryId) {
         let is_last = self.far.load(Ordering::Acquire) == 1;
         let before = self.freed.add(entry.0);
         if is_last || before == FREED_MANY {
             self.make_due();
         }
-        // With the last one the module may go, and all of this with it: nothing comes after.
+        // This must be the last access to `self`: at zero, the module may be unloaded.
         self.far.fetch_sub(1, Ordering::AcqRel);
     }
 
-    /// Pages that were given up need not be kept any more.
+    /// Uncharges the freed entries, and schedules their copies for release.
     fn discard_freed(&self) {
         self.freed.take(|first, mut bits| {
             let mut state = self.state.lock();
@@ -153,7 +157,7 @@ impl OwnerDriver {
         });
     }
 
-    /// The module may be unloaded when nothing of ours is elsewhere.
+    /// Drops the module reference if no page is swapped out or being evicted.
     fn let_module_go(&self) {
         if self.far.load(Ordering::Acquire) != 0 {
             return;

@@ -1,5 +1,11 @@
-//! The page that a task waits for, outside of the links: asked for by a datagram of its own, and
-//! put together where its parts are received.
+//! The fast path for the page that a task is waiting for.
+//!
+//! The GET and its reply bypass the reliable links, so they do not queue behind bulk traffic. The
+//! softirq copies each fragment directly into the destination page, under the owner's spinlock, and
+//! wakes the task after the last one.
+//!
+//! The transport does not verify the data of fragments. A page that fails the checksum sent with it
+//! is therefore requested again over the link, and is not counted against the holder's copy.
 
 use kapi::mm::page::PAGE_LEN;
 use netproto::{
@@ -16,15 +22,15 @@ use super::{
 };
 use crate::net::{self, now, Content};
 
-/// Asks for a page.
+/// Sends a GET.
 pub(super) fn ask(to: Peer, get: &SwapGet) {
-    // Only to this incarnation of it; what is not sent is as good as lost on the way.
+    // A GET that cannot be sent to this incarnation is retransmitted like a lost one.
     if net::incarnation_of(to.slot) == Some(to.incarnation) {
         let _ = net::send_get(to.slot, &Get::Swap(*get));
     }
 }
 
-/// A part of a page came, or word of it. In softirq context.
+/// Handles a fragment of a page, or an error reply, in softirq context.
 pub(crate) fn piece_came(from: Peer, piece: &Piece, content: &Content<'_>) {
     let Subject::Swapped { entry, generation, status } = piece.subject else { return };
     let Some(driver) = driver() else { return };
@@ -54,14 +60,14 @@ pub(crate) fn piece_came(from: Peer, piece: &Piece, content: &Content<'_>) {
     driver.wake(woken);
     match op.and_then(|op| driver.waits.get(usize::from(op.0))) {
         Some(wait) => wait.wake_all(),
-        // It is to be read again, or elsewhere.
+        // The reply was not accepted. The worker retries, from another holder if possible.
         None => driver.make_due(),
     }
 }
 
 impl State {
-    /// Puts a part into the first page of the batch that waits for it. The whole content's seal
-    /// when all parts are there.
+    /// Copies a fragment into the first page of its batch. Once all fragments have arrived, returns
+    /// the checksum and length of the reassembled data.
     fn put(
         &mut self,
         from: Peer,

@@ -1,4 +1,4 @@
-//! Which processes' pages may be swapped out.
+//! Enumerates the processes whose pages may be swapped out, according to `swap/scope`.
 
 use alloc::vec::Vec;
 
@@ -9,12 +9,12 @@ use kapi::{
 
 use super::sysctls::{self, Scope};
 
-/// Processes looked at, at most.
+/// The maximum number of processes to enumerate.
 const PROCESSES_MAX: usize = 4096;
-/// Jobs that there is room for from the start.
+/// The maximum number of jobs to recognize.
 const JOBS: usize = 256;
 
-/// Tells whose. Its room is made once: memory may be all gone when it is used.
+/// The buffers for the enumeration, which are preallocated because it runs under memory pressure.
 pub(super) struct Watch {
     processes: Processes,
     jobs: Vec<u64>,
@@ -53,7 +53,6 @@ impl Watch {
     }
 }
 
-/// The same address space?
 pub(super) fn is_same(one: &MmName, other: &MmName) -> bool {
     one.number() == other.number()
 }
