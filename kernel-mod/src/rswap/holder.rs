@@ -26,8 +26,8 @@
 mod frames;
 mod serve;
 mod sysctls;
-mod tend;
 mod urgent;
+mod worker;
 
 use alloc::vec::Vec;
 use core::sync::atomic::{AtomicBool, AtomicU64, AtomicU8, Ordering};
@@ -140,7 +140,7 @@ pub(super) fn load() -> Result {
     })?;
     let shrinker = Shrinker::new(c"holon-lend", &SPARE_FRAMES, ASK_MOST)?;
     let scratch = Scratch::new()?;
-    let tender = KThread::spawn(c"holon-lend", move || tend::run(driver))?;
+    let tender = KThread::spawn(c"holon-lend", move || worker::run(driver))?;
     let server = KThread::spawn(c"holon-lend-now", move || urgent::run(driver, scratch))?;
     // A remote page fault must not wait behind this node's own workload.
     server.make_urgent();

@@ -31,24 +31,24 @@
 //! - A task waits for a holder only killably, and without the locks of its fault.
 //! - Eviction uses preallocated buffers, and never enters reclaim, which may be waiting for it.
 
-mod ahead;
-mod answers;
-mod bring_back;
+mod demand;
+mod eligible;
 mod evict;
 mod fault;
 mod freed;
-mod make;
-mod need;
-mod nodes;
+mod init;
+mod numa;
+mod prefetch;
+mod recall;
 mod reclaim;
+mod replies;
 mod sample;
 mod send;
 mod state;
 mod stats;
 mod sysctls;
-mod thread;
 mod urgent;
-mod watch;
+mod worker;
 
 use alloc::vec::Vec;
 use core::sync::atomic::Ordering;
@@ -67,7 +67,7 @@ pub(super) use state::pid_of;
 use state::OwnerDriver;
 pub(super) use urgent::piece_came;
 use vm_remote::{
-    cold::patience::Patience,
+    cold::oom::Patience,
     latency::Histogram,
     rswap::{
         owner::{EntryId, Owner},
@@ -119,7 +119,7 @@ pub(super) fn load() -> Result {
     threads.push(evictor);
     drop(threads);
     let shrinker = Shrinker::new(c"holon-swap", &reclaim::COLD_PAGES, reclaim::ASK_MOST);
-    let calls = shrinker.and_then(|it| Ok((it, OutOfMemory::begin(need::out_of_memory)?)));
+    let calls = shrinker.and_then(|it| Ok((it, OutOfMemory::begin(demand::out_of_memory)?)));
     match calls {
         Ok(calls) => *base.calls.lock() = Some(calls),
         Err(errno) => {
@@ -166,7 +166,7 @@ pub(crate) fn held() -> u64 {
 
 /// Handles a GRANT, STORED, PAGES, RELEASED, HAND_BACK or OFFER on the transport thread.
 pub(super) fn message(from: Peer, message: &Message) {
-    answers::message(from, message);
+    replies::message(from, message);
 }
 
 /// Passes the state machine and the fault latencies to `read`, if the driver exists. `read` runs

@@ -5,14 +5,14 @@
 //! | [`regions`] | accessed bits, refaults | which pages to evict next |
 //! | [`rounds`] | the duration of the last scan | when to sample accessed bits again |
 //! | [`pressure`] | free memory, PSI, the shrinker | how many pages to evict |
-//! | [`patience`] | OOM notifications | whether to delay the OOM killer |
+//! | [`oom`] | OOM notifications | whether to delay the OOM killer |
 //! | [`reserve`] | refaults | how much memory to keep available |
-//! | [`shares`] | a job's limit | how many of the job's pages may be evicted |
+//! | [`job_usage`] | a job's limit | how many of the job's pages may be evicted |
 
 pub mod bits;
-pub mod patience;
+pub mod job_usage;
+pub mod oom;
 pub mod pressure;
 pub mod regions;
 pub mod reserve;
 pub mod rounds;
-pub mod shares;

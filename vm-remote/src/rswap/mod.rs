@@ -21,9 +21,9 @@
 //! - The owner accepts a page only if the request ID, the peer's incarnation, the generation and
 //!   the seal that it computed itself all match.
 
+pub mod entry_set;
 pub mod holder;
 pub mod lending;
-pub mod marks;
 pub mod owner;
 
 use netproto::limits::SWAP_PAGES_MAX;

@@ -45,9 +45,8 @@ use vm_remote::{
 };
 
 use super::{
-    driver, make,
-    need::{self, Need},
-    nodes,
+    demand::{self, Need},
+    driver, init, numa,
     sample::Sampler,
     send::Full,
     state::{share_of, tag_of, Batch, OwnerDriver, State, Store, PAGES},
@@ -104,11 +103,11 @@ pub(super) fn run(base: &'static Base) {
         }
         match (&mut evictor, driver()) {
             (Some(evictor), Some(driver)) => evictor.turn(driver, wanted),
-            _ => need::forget(),
+            _ => demand::forget(),
         }
         let is_over = || {
             let is_over = driver().is_some_and(|driver| driver.has_over());
-            should_stop() || is_over || need::is_asked() || POKED.swap(false, Ordering::AcqRel)
+            should_stop() || is_over || demand::is_asked() || POKED.swap(false, Ordering::AcqRel)
         };
         // An idle wait cannot be interrupted, and a timeout starts the next pass too.
         let rest = evictor.as_ref().map_or(TICK, |evictor| evictor.rest());
@@ -129,7 +128,7 @@ fn is_anybody_watched() -> bool {
 
 #[inline(never)]
 fn begin(base: &'static Base) -> Option<Box<Evictor>> {
-    let made = make::make(base).and_then(|_| Ok((Sampler::new()?, Packer::new()?)));
+    let made = init::make(base).and_then(|_| Ok((Sampler::new()?, Packer::new()?)));
     match made {
         Ok((sampler, packer)) => {
             let need = Need::new();
@@ -351,10 +350,10 @@ impl Evictor {
         }
         stats::EVICTED.add(u64::from(gone.count_ones()));
         for position in (0..store.pages.len()).filter(|at| gone >> at & 1 != 0) {
-            nodes::GONE.add(store.pages.node(position), 1);
+            numa::GONE.add(store.pages.node(position), 1);
         }
         if gone != 0 {
-            need::made_free();
+            demand::made_free();
         }
         stats::STAYED.add(u64::from((stored & !gone).count_ones()));
         let is_all = gone.count_ones() as usize == store.pages.len();

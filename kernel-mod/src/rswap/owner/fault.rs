@@ -37,8 +37,9 @@ use vm_remote::{
 };
 
 use super::{
-    ahead::{Ahead, Left},
-    driver, reclaim,
+    driver,
+    prefetch::{Ahead, Left},
+    reclaim,
     send::Full,
     state::{Batch, Fetch, OwnerDriver, State, PAGES},
     stats, sysctls,

@@ -19,8 +19,8 @@ use kapi::{
 };
 
 use super::{
-    driver, need,
-    nodes::{ByNode, Nodes, GONE},
+    demand, driver,
+    numa::{ByNode, Nodes, GONE},
     state::PAGES,
     stats,
     sysctls::{self, Scope},
@@ -117,7 +117,7 @@ fn have_some_go(node: u32) -> u64 {
 }
 
 fn ask(nodes: Nodes, pages: u64) {
-    need::want(nodes, pages.max(GO_LEAST));
+    demand::want(nodes, pages.max(GO_LEAST));
     if let Some(base) = BASE.get() {
         base.evict.wake_all();
     }

@@ -28,11 +28,11 @@ use vm_remote::cold::{
 };
 
 use super::{
-    nodes::{ByNode, Nodes},
+    eligible::{self, Watch},
+    numa::{ByNode, Nodes},
     reclaim,
     state::Whose,
     stats,
-    watch::{self, Watch},
 };
 use crate::net::now;
 
@@ -187,7 +187,7 @@ impl Sampler {
         watched.iter_mut().for_each(|watched| watched.is_seen = false);
         watch.each(|Process { mm, pid, .. }, job| {
             let has_room = watched.len() < WATCHED_MAX;
-            match watched.iter_mut().find(|it| watch::is_same(&it.mm, &mm)) {
+            match watched.iter_mut().find(|it| eligible::is_same(&it.mm, &mm)) {
                 Some(watched) => {
                     (watched.is_seen, watched.pid, watched.job) = (true, pid, job);
                 }
@@ -331,7 +331,7 @@ impl Sampler {
     /// were selected from it keep their ages.
     pub(super) fn found_busy(&mut self, whose: &Whose) {
         stats::BUSY_SPACES.add(1);
-        let same = |it: &&mut Watched| watch::is_same(&it.mm, &whose.mm);
+        let same = |it: &&mut Watched| eligible::is_same(&it.mm, &whose.mm);
         if let Some(watched) = self.watched.iter_mut().find(same) {
             watched.is_busy = true;
             self.busy_since.get_or_insert_with(now);

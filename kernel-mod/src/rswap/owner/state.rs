@@ -38,8 +38,8 @@ use kapi::{
 use netproto::{Instant, RequestId};
 use vm_remote::{
     cold::{
+        job_usage::{Place, Shares},
         regions::RegionId,
-        shares::{Place, Shares},
     },
     gather::Gather,
     latency::Histogram,
@@ -47,8 +47,8 @@ use vm_remote::{
 };
 
 use super::{
-    ahead::{Ahead, Programs},
     freed::Freed,
+    prefetch::{Ahead, Programs},
     BASE,
 };
 use crate::net::now;

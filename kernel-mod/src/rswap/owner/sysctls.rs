@@ -10,7 +10,7 @@ use kapi::{
 use netproto::Duration;
 use vm_remote::retry::Policy;
 
-use super::{evict, need, stats};
+use super::{demand, evict, stats};
 use crate::net;
 
 /// The maximum number of swapped-out pages. Each needs an entry of 56 bytes.
@@ -149,7 +149,7 @@ pub(super) fn entries(entries: &mut Vec<Entry>) -> Result<(), TryReserveError> {
     );
     let value = Value::Told(&FORCE_PAGES, 0, 1 << 32, &FORCED);
     entries.push(Entry { name: c"force_pages", value });
-    entries.push(Entry { name: c"kept_pages", value: Value::Counter(&need::KEPT) });
+    entries.push(Entry { name: c"kept_pages", value: Value::Counter(&demand::KEPT) });
     // `lodged_latency` is the former name of `fault_latency`.
     let texts = [(c"fault_latency", &LATENCY), (c"lodged_latency", &LATENCY), (c"owner", &OWNER)];
     entries.extend(texts.map(|(name, text)| Entry { name, value: Value::Text(text) }));

@@ -21,12 +21,12 @@
 //! - Nothing is allocated after [`Holder::new`].
 //! - No request scans the whole table. [`Holder::walk`] does that in bounded steps.
 
-mod keep;
 mod lend;
+mod pages;
 mod state;
 mod table;
 mod walk;
 
-pub use keep::Store;
+pub use pages::Store;
 pub use state::{Config, Holder, Stats};
 pub use table::Frame;

@@ -20,24 +20,24 @@
 //!   lock disables interrupts. [`Owner::walk`] scans the whole table in steps.
 
 mod drive;
-mod entries;
 mod entry;
 mod evict;
 mod fetch;
-mod member;
+mod membership;
 mod op;
 mod peers;
 mod release;
 mod repair;
 mod state;
+mod table;
 #[cfg(test)]
 mod tests;
 mod walk;
 
-pub use entries::Block;
 pub use entry::{CopyStage, EntryId, Loss, PageCopy, Stage};
 pub use evict::{EvictRefused, Page};
 pub use fetch::{Accepted, FetchRefused};
 pub use op::{OpId, OpKind};
 pub use peers::{KnownHolder, Link};
 pub use state::{Config, Owner, Stats};
+pub use table::Block;

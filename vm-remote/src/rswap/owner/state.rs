@@ -6,11 +6,11 @@ use alloc::vec::Vec;
 use netproto::{Duration, Instant, RequestId, Slot};
 
 use crate::retry::Policy;
-use crate::rswap::marks::Marks;
-use crate::rswap::owner::entries::{Block, Entries};
+use crate::rswap::entry_set::Marks;
 use crate::rswap::owner::entry::{CopyStage, Entry, EntryId, Loss, PageCopy, Stage};
 use crate::rswap::owner::op::{Op, OpId, OpKind};
 use crate::rswap::owner::peers::{Holders, KnownHolder};
+use crate::rswap::owner::table::{Block, Entries};
 use crate::rswap::owner::walk::Walk;
 use crate::tag::swapped_word;
 

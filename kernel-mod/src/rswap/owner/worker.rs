@@ -18,7 +18,7 @@ use netproto::Instant;
 use vm_remote::rswap::owner::{Block, EntryId};
 
 use super::{
-    bring_back::BringBack,
+    recall::BringBack,
     send::Full,
     state::{share_of, Batch, OwnerDriver},
 };

@@ -14,7 +14,7 @@ use vm_remote::rswap::{
 };
 
 use super::{
-    driver, make,
+    driver, init,
     state::{Batch, OwnerDriver},
     stats,
 };
@@ -24,14 +24,14 @@ use crate::{net::now, rswap::content};
 pub(super) fn message(from: Peer, message: &Message) {
     let known = match message.kind {
         Kind::SWAP_OFFER => Offer::decode(&message.payload).map(|offer| {
-            make::note_spare(from.slot, offer.spare);
+            init::note_spare(from.slot, offer.spare);
         }),
         _ => Ok(()),
     };
     let Some(driver) = driver() else { return };
     let done = match message.kind {
         Kind::SWAP_OFFER => known.map(|()| {
-            driver.with(|owner, _| owner.set_spare(from.slot, make::spare(from.slot)));
+            driver.with(|owner, _| owner.set_spare(from.slot, init::spare(from.slot)));
         }),
         Kind::SWAP_GRANT => Limit::decode(&message.payload)
             .map(|grant| driver.with(|owner, _| owner.handle_grant(from, &grant)))

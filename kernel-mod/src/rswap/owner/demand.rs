@@ -16,7 +16,7 @@ use kapi::{
 };
 use netproto::{Duration as Span, Instant};
 use vm_remote::cold::{
-    patience::Progress,
+    oom::Progress,
     pressure::{Limits, Pressure, Reading, State},
     reserve::{Pages, Reserve},
     rounds::{Cause, Rounds},
@@ -24,7 +24,7 @@ use vm_remote::cold::{
 
 use super::{
     driver,
-    nodes::{Asked, Nodes, GONE},
+    numa::{Asked, Nodes, GONE},
     reclaim, stats, sysctls, BASE,
 };
 use crate::{

@@ -13,8 +13,8 @@ use netproto::msg::rswap::BatchFlags;
 use vm_remote::rswap::owner::{EntryId, OpId, Stage};
 
 use super::{
-    ahead::Ahead,
-    make::OPS,
+    init::OPS,
+    prefetch::Ahead,
     send::Full,
     state::{Batch, OwnerDriver, PAGES},
     stats, sysctls,

@@ -14,17 +14,17 @@ use kapi::{
 };
 use netproto::{limits::SLOT_COUNT, Duration, Slot};
 use vm_remote::{
-    cold::shares::Shares,
+    cold::job_usage::Shares,
     latency::Histogram,
     rswap::owner::{Config, Owner},
 };
 
 use super::{
-    ahead::Programs,
-    bring_back::BringBack,
     freed::Freed,
+    prefetch::Programs,
+    recall::BringBack,
     state::{Batch, OwnerDriver, Repair, State, Store, PAGES},
-    sysctls, thread, Base, DRIVER,
+    sysctls, worker, Base, DRIVER,
 };
 use crate::{net, rswap::peers};
 
@@ -85,8 +85,8 @@ pub(super) fn make(base: &'static Base) -> Result<&'static OwnerDriver> {
         Ok(driver)
     })?;
     for thread in [
-        KThread::spawn(c"holon-swap", move || thread::run(driver, back)),
-        KThread::spawn(c"holon-pool", move || thread::grow_pool(driver)),
+        KThread::spawn(c"holon-swap", move || worker::run(driver, back)),
+        KThread::spawn(c"holon-pool", move || worker::grow_pool(driver)),
     ] {
         base.threads.lock().push(thread?);
     }
