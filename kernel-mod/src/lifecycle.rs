@@ -12,10 +12,10 @@ use kapi::{
 };
 
 use crate::{
-    base::ioctl::OpenFile,
+    base::{ioctl::OpenFile, log_level},
     control::{held, sysctls},
     net,
-    subsystems::SUBSYSTEMS,
+    subsystems::{SUBSYSTEMS, TAKERS},
 };
 
 pub(crate) struct Holon;
@@ -47,7 +47,7 @@ impl Module for Holon {
     }
 
     fn open(&self) -> Result<Box<dyn Handle>> {
-        sysctls::apply();
+        log_level::apply();
         Ok(boxed(OpenFile::new())?)
     }
 }
@@ -60,7 +60,7 @@ fn load() -> Result {
         .iter()
         .inspect(|_| begun += 1)
         .try_for_each(|area| (area.load)())
-        .and_then(|()| net::open_inlet())
+        .and_then(|()| net::open_inlet(&TAKERS))
         .and_then(|()| open_doors());
     match result {
         Ok(open) => {

@@ -1,7 +1,11 @@
 //! The module's areas: what each brings along, the one list of them, and the tables for what comes
 //! as no message: datagrams that tasks wait for, and faults.
 
-use crate::{base::subsystem::Subsystem, net::Takers, pager::Pagers};
+use crate::{
+    base::subsystem::Subsystem,
+    net::Takers,
+    pager::{self, Pagers},
+};
 
 /// Who takes what a task waits for.
 pub(crate) static TAKERS: Takers = Takers {
@@ -27,7 +31,7 @@ pub(crate) static PAGERS: Pagers = Pagers {
 pub(crate) static SUBSYSTEMS: &[&Subsystem] = &[
     &crate::control::SUBSYSTEM,
     // Memory.
-    &crate::pager::SUBSYSTEM,
+    &Subsystem { load: || pager::load(&PAGERS), unload: pager::unload, ..Subsystem::NONE },
     &crate::postcopy::SUBSYSTEM,
     &crate::rswap::SUBSYSTEM,
     // Processes.

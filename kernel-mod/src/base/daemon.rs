@@ -2,12 +2,7 @@
 
 use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-use holon_uapi::event::MESSAGE;
 use kapi::{thread::current_process, Errno, Result};
-use netproto::{Kind, Message};
-
-use super::{events, stats};
-use crate::subsystems::SUBSYSTEMS;
 
 /// No opener's number.
 const NOBODY: u64 = 0;
@@ -44,25 +39,9 @@ pub(crate) fn attach(opener: u64) -> Result {
         },
     )?;
     PID.store(current_process(), Ordering::Relaxed);
-    events::tell_present_peers();
     Ok(())
 }
 
-/// An opener closed the device. If it was the daemon, all areas hear of its death.
-pub(crate) fn closed(opener: u64) {
-    if !is(opener) {
-        return;
-    }
-    events::drop_all();
+pub(crate) fn detach() {
     DAEMON.store(NOBODY, Ordering::Release);
-    SUBSYSTEMS.iter().for_each(|area| (area.daemon_died)());
-}
-
-/// A message of the daemons' class.
-pub(crate) fn message(message: Message) {
-    if message.kind == Kind::DAEMON {
-        events::emit(MESSAGE, u32::from(message.from.get()), &message.payload);
-    } else {
-        stats::RX_UNKNOWN_KIND.add(1);
-    }
 }

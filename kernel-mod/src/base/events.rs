@@ -12,11 +12,9 @@ use kapi::{
     wait::Mode,
     Errno, Global, Mutex, Result, WaitQueue,
 };
-use netproto::Slot;
 use zerocopy::IntoBytes;
 
 use super::{daemon, stats};
-use crate::net::{self, Down};
 
 /// Events that wait at most: a daemon that reads has tens of them at worst.
 const RECORDS_MAX: usize = 4096;
@@ -126,31 +124,6 @@ impl Limit {
 pub(crate) fn may_tell_caused(key: u64) -> bool {
     static LIMIT: Limit = Limit::new();
     LIMIT.admits((key >> 6) as u32)
-}
-
-/// A peer came up.
-pub(crate) fn peer_up(slot: Slot) {
-    let incarnation = net::incarnation_of(slot).map_or([0; 16], |incarnation| incarnation.0);
-    let up = event::PeerUp { incarnation };
-    emit(event::PEER_UP, u32::from(slot.get()), up.as_bytes());
-}
-
-/// A peer's session ended.
-pub(crate) fn peer_down(slot: Slot, down: Down) {
-    let reason = match down.why {
-        net::Why::Silence => event::DOWN_SILENCE,
-        net::Why::PeerReset => event::DOWN_RESET,
-        net::Why::Left => event::DOWN_LEFT,
-        net::Why::Violation => event::DOWN_VIOLATION,
-        net::Why::Restarted => event::DOWN_RESTARTED,
-    };
-    let down = event::PeerDown { reason: reason.into(), incarnation: down.incarnation.0 };
-    emit(event::PEER_DOWN, u32::from(slot.get()), down.as_bytes());
-}
-
-/// Tells a daemon that has just come which peers are up.
-pub(crate) fn tell_present_peers() {
-    Slot::all().filter(|slot| net::is_up(*slot)).for_each(peer_up);
 }
 
 /// Forgets what no daemon reads any more.

@@ -3,10 +3,8 @@
 use core::sync::atomic::{AtomicU64, Ordering};
 
 use holon_uapi::number::size_of_number;
-use kapi::{thread::capable, uaccess, Errno, Result};
+use kapi::{uaccess, Errno, Result};
 use zerocopy::{FromBytes, IntoBytes};
-
-use crate::subsystems::SUBSYSTEMS;
 
 static OPENED: AtomicU64 = AtomicU64::new(0);
 
@@ -51,22 +49,6 @@ impl Record {
     ) -> Self {
         Self { number, name, capability, size: size_of_number(number) as u32, handler }
     }
-}
-
-/// Finds the record of a call, checks what it asks for and runs its handler.
-pub(crate) fn call(file: &OpenFile, number: u32, arg: u64) -> Result<u64> {
-    let record = SUBSYSTEMS
-        .iter()
-        .flat_map(|area| area.ioctls)
-        .find(|record| record.number == number)
-        .ok_or(Errno::ENOTTY)?;
-    if record.capability.is_some_and(|capability| !capable(capability)) {
-        return Err(Errno::EPERM);
-    }
-    if record.size != 0 && arg == 0 {
-        return Err(Errno::EFAULT);
-    }
-    (record.handler)(file, arg).inspect_err(|errno| log::debug!("{}: {errno}", record.name))
 }
 
 /// Reads the structure of a call.

@@ -3,8 +3,13 @@
 use kapi::{module::Unloading, Result};
 use netproto::{Class, Message, Slot};
 
-use super::ioctl::Record;
-use crate::net::Down;
+use super::{ioctl::Record, peer::Down};
+use crate::subsystems::SUBSYSTEMS;
+
+/// All subsystems, in load order. This is the only access to the registry from a lower layer.
+pub(crate) fn all() -> impl Iterator<Item = &'static Subsystem> {
+    SUBSYSTEMS.iter().copied()
+}
 
 /// What an area of the module offers to the rest. All functions are called in process context.
 pub(crate) struct Subsystem {

@@ -2,22 +2,31 @@
 
 use kapi::{
     chardev::{Blocking, Handle, PollTable, Ready},
+    thread::capable,
     uaccess::UserSlice,
     Errno, Result,
 };
 
-use crate::{
-    base::{
-        daemon, events,
-        ioctl::{self, OpenFile},
-        stats,
-    },
-    subsystems::SUBSYSTEMS,
-};
+use crate::base::{daemon, events, ioctl::OpenFile, stats, subsystem};
+
+/// Finds the record of a call, checks what it asks for and runs its handler.
+fn call(file: &OpenFile, number: u32, arg: u64) -> Result<u64> {
+    let record = subsystem::all()
+        .flat_map(|area| area.ioctls)
+        .find(|record| record.number == number)
+        .ok_or(Errno::ENOTTY)?;
+    if record.capability.is_some_and(|capability| !capable(capability)) {
+        return Err(Errno::EPERM);
+    }
+    if record.size != 0 && arg == 0 {
+        return Err(Errno::EFAULT);
+    }
+    (record.handler)(file, arg).inspect_err(|errno| log::debug!("{}: {errno}", record.name))
+}
 
 impl Handle for OpenFile {
     fn ioctl(&self, cmd: u32, arg: u64) -> Result<u64> {
-        ioctl::call(self, cmd, arg).inspect_err(|_| stats::IOCTL_REFUSED.add(1))
+        call(self, cmd, arg).inspect_err(|_| stats::IOCTL_REFUSED.add(1))
     }
 
     fn read(&self, to: UserSlice, blocking: Blocking) -> Result<usize> {
@@ -38,6 +47,6 @@ impl Handle for OpenFile {
 
 impl Drop for OpenFile {
     fn drop(&mut self) {
-        SUBSYSTEMS.iter().for_each(|area| (area.opener_closed)(self.id()));
+        subsystem::all().for_each(|area| (area.opener_closed)(self.id()));
     }
 }

@@ -4,10 +4,10 @@ use core::fmt::Write;
 
 use holon_uapi::base::{Held, Quiesce, HELD_COUNT_MAX};
 
-use crate::{base::subsystem::Subsystem, subsystems::SUBSYSTEMS};
+use crate::base::subsystem::{self, Subsystem};
 
-fn holders() -> impl Iterator<Item = &'static &'static Subsystem> {
-    SUBSYSTEMS.iter().filter(|area| !area.name.is_empty())
+fn holders() -> impl Iterator<Item = &'static Subsystem> {
+    subsystem::all().filter(|area| !area.name.is_empty())
 }
 
 /// All that is held.

@@ -13,17 +13,16 @@ use kapi::{
     uaccess::{self, UserSlice},
     Errno, Result,
 };
-use netproto::{Kind, PeerInfo, PeerState, SendError, Slot};
+use netproto::{Kind, PeerInfo, PeerState, Slot};
 use zerocopy::IntoBytes;
 
 use crate::{
     base::{
-        daemon,
         ioctl::{must_be_zero, take, OpenFile, Record},
         node, stats,
     },
-    control::held,
-    net,
+    control::{daemon, held},
+    net::{self, errno_of},
 };
 
 const ADMIN: Option<u32> = Some(CAP_SYS_ADMIN);
@@ -136,17 +135,6 @@ fn send(_file: &OpenFile, arg: u64) -> Result<u64> {
     let len = usize::try_from(message.len).map_err(|_| Errno::EINVAL)?;
     let bytes = UserSlice::new(message.ptr, len).read_all(uapi::MESSAGE_LEN_MAX)?;
     net::send(slot, Kind::DAEMON.class(), Kind::DAEMON, &[&bytes]).map(|()| 0).map_err(errno_of)
-}
-
-/// What a program is told of a send that failed.
-pub(crate) fn errno_of(error: SendError) -> Errno {
-    match error {
-        SendError::UnknownPeer => Errno::ENOENT,
-        SendError::Down => Errno::EHOSTDOWN,
-        SendError::Busy => Errno::EAGAIN,
-        SendError::TooLong => Errno::EMSGSIZE,
-        SendError::NoMemory => Errno::ENOMEM,
-    }
 }
 
 fn quiesce(_file: &OpenFile, arg: u64) -> Result<u64> {

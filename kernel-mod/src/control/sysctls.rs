@@ -1,14 +1,15 @@
 //! `/proc/sys/holon`: what root may set, and what the node says of itself.
 
-use core::sync::atomic::{AtomicU64, Ordering};
-
 use kapi::{
     sysctl::{Entry, Table, TextFn, Value},
     Result,
 };
 
 use super::held;
-use crate::{base::node, net};
+use crate::{
+    base::{log_level::LOG_LEVEL, node},
+    net,
+};
 
 static HELD: TextFn = held::text;
 static INCARNATION: TextFn = |out| {
@@ -30,9 +31,6 @@ static WIRE: TextFn = |out| {
         None => out.write_str("none"),
     };
 };
-/// How much the module writes to the kernel log: 0 nothing, 1 errors, 2 warnings, 3 information,
-/// 4 debugging, 5 tracing.
-static LOG_LEVEL: AtomicU64 = AtomicU64::new(3);
 
 /// Registers the table.
 pub(crate) fn table() -> Result<Table> {
@@ -59,9 +57,4 @@ pub(crate) fn table() -> Result<Table> {
             },
         ],
     )
-}
-
-/// Carries out what was set since the last call.
-pub(crate) fn apply() {
-    kapi::logger::set_level(LOG_LEVEL.load(Ordering::Relaxed));
 }

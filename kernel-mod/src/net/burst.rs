@@ -13,7 +13,7 @@ use kapi::{
 };
 use netproto::{limits::DATAGRAM_LEN_MAX, transport::Transmit, wire::header::is_urgent, Slot};
 
-use super::{now, Net, Transport};
+use super::transport::{now, Net, Transport};
 use crate::base::stats;
 
 /// What IP lets one burst have.

@@ -3,48 +3,19 @@
 //!
 //! [`receive`]: super::receive
 
-use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-
-use kapi::{thread, wait::Mode, Result, WaitQueue};
+use kapi::thread;
 use netproto::{Event, Message};
 
-use super::{Down, Net, Why};
-use crate::control::dispatch;
-
-/// What the driver waits for.
-pub(super) struct News {
-    wake: WaitQueue,
-    is_there: AtomicBool,
-}
-
-impl News {
-    pub(super) fn new() -> Result<Self> {
-        Ok(Self { wake: WaitQueue::new()?, is_there: AtomicBool::new(false) })
-    }
-
-    /// There are events or messages. Never waits.
-    pub(super) fn announce(&self) {
-        if !self.is_there.swap(true, Ordering::AcqRel) {
-            self.wake.wake_all();
-        }
-    }
-}
-
-/// Counts the times that a send queue got room or a session ended.
-static ROOM_GENERATION: AtomicU64 = AtomicU64::new(0);
-
-pub(super) fn room_generation() -> u64 {
-    ROOM_GENERATION.load(Ordering::Acquire)
-}
+use super::{send::made_room, transport::Net};
+use crate::base::{
+    dispatch,
+    peer::{Down, Why},
+};
 
 /// Runs until the thread is stopped.
 pub(super) fn run(net: &'static Net) {
     while !thread::should_stop() {
-        let ready = || thread::should_stop() || net.news.is_there.load(Ordering::Acquire);
-        // Nothing but its condition ends this wait.
-        let _ = net.news.wake.wait(Mode::Idle, None, ready);
-        // Before it looks: what comes later is announced again.
-        net.news.is_there.store(false, Ordering::Release);
+        net.news.wait();
         while let Some(news) = next(net) {
             match news {
                 Next::Event(event) => tell(net, event),
@@ -95,9 +66,4 @@ fn tell(net: &Net, event: Event) {
             dispatch::writable(slot, class);
         }
     }
-}
-
-fn made_room(net: &Net) {
-    ROOM_GENERATION.fetch_add(1, Ordering::AcqRel);
-    net.room.wake_all();
 }

@@ -1,10 +1,13 @@
 //! Pages as messages.
 
 use kapi::{Errno, Result};
-use netproto::{msg::page::PageData, page, wire::checksum, Class, Message, SendError, Slot};
+use netproto::{msg::page::PageData, page, wire::checksum, Class, Message, Slot};
 
-use super::Piece;
-use crate::{base::stats, net};
+use super::{
+    send::errno_of,
+    transport::{Piece, NET},
+};
+use crate::base::stats;
 
 /// The checksum of a page's content: made where the page is read, checked where it is installed.
 pub(crate) fn page_checksum(content: &[u8]) -> u32 {
@@ -21,16 +24,9 @@ pub(crate) fn send_page_data(slot: Slot, class: Class, pages: &[(PageData, Piece
     if pages.iter().any(|(data, content)| content.bytes().len() != data.status.content_len()) {
         return Err(Errno::EINVAL);
     }
-    let net = net::get().ok_or(Errno::ENOTCONN)?;
+    let net = NET.get().ok_or(Errno::ENOTCONN)?;
     let mut inner = net.inner.lock();
-    let sent = inner.transport.send_pages(slot, class, pages);
-    sent.map_err(|error| match error {
-        SendError::UnknownPeer => Errno::ENOENT,
-        SendError::Down => Errno::EHOSTDOWN,
-        SendError::Busy => Errno::EAGAIN,
-        SendError::TooLong => Errno::EMSGSIZE,
-        SendError::NoMemory => Errno::ENOMEM,
-    })?;
+    inner.transport.send_pages(slot, class, pages).map_err(errno_of)?;
     stats::TX_PAGE.add(1);
     net.transmit(inner);
     Ok(())

@@ -1,6 +1,5 @@
 //! How long a datagram to each peer may be: what the route takes, looked at again now and then.
 
-use alloc::vec::Vec;
 use core::{net::Ipv4Addr, time::Duration};
 
 use netproto::{
@@ -8,7 +7,7 @@ use netproto::{
     Slot,
 };
 
-use super::{Inner, Net};
+use super::transport::{Inner, Net};
 
 /// How often the routes are looked at: the kernel learns of narrower ones from the routers' answers
 /// at any time.
@@ -16,9 +15,6 @@ pub(super) const LOOK: Duration = Duration::from_secs(2);
 
 /// What IP (version 4) and UDP put before a datagram.
 const HEADERS_LEN: usize = 28;
-
-/// By slot: the longest datagram by the route as it was last seen; 0: never looked.
-pub(super) type Paths = Vec<u16>;
 
 impl Net {
     /// Looks at the routes to all peers.

@@ -7,8 +7,12 @@ use core::{net::SocketAddrV4, sync::atomic::Ordering, time::Duration};
 use kapi::{clock, net::udp::Received, thread, wait::Mode};
 use netproto::{limits::DATAGRAM_LEN_MAX, DatagramError, Instant, Slot};
 
-use super::{now, paths, urgent_of, Inner, Line, Net};
-use crate::{base::stats, control::sysctls};
+use super::{
+    endpoint::urgent_of,
+    paths, stock,
+    transport::{now, Inner, Line, Net},
+};
+use crate::base::{log_level, stats};
 
 /// Datagrams taken before the transport is drained: bounds how long a timer can be late.
 const BATCH_LEN: usize = 32;
@@ -27,7 +31,7 @@ pub(super) fn run(net: &'static Net, mut spare: Vec<u8>) {
             look_at_ns = clock::now_ns() + paths::LOOK.as_nanos() as u64;
         }
         turn(net);
-        sysctls::apply();
+        log_level::apply();
         wait(net);
         thread::cond_resched();
     }
@@ -107,7 +111,7 @@ fn turn(net: &Net) {
     let mut inner = net.inner.lock();
     inner.transport.handle_timeout(now());
     net.drain(&mut inner);
-    net.stock.check(&inner);
+    stock::check(net, &inner);
     stats::publish(inner.transport.counters());
     let deadline = inner.transport.poll_timeout().map_or(u64::MAX, Instant::as_ns);
     net.deadline_ns.store(deadline, Ordering::Release);
@@ -115,7 +119,7 @@ fn turn(net: &Net) {
     let has_news = inner.transport.has_news();
     drop(inner);
     if has_news {
-        net.news.announce();
+        net.news.notify();
     }
 }
 

@@ -18,13 +18,13 @@ use kapi::{
 };
 use netproto::{limits::MESSAGE_LEN_MAX, Class, Kind, Lane, Message, Slot};
 
-use crate::{
-    base::{
-        ioctl::{OpenFile, Record},
-        subsystem::Subsystem,
-    },
-    control::ioctl::errno_of,
-    net,
+use super::{
+    send::{errno_of, send_in, send_in_waiting},
+    transport::recycle,
+};
+use crate::base::{
+    ioctl::{OpenFile, Record},
+    subsystem::Subsystem,
 };
 
 /// Content; nobody looks at it.
@@ -69,7 +69,7 @@ fn message(message: Message) {
         }
         _ => (),
     }
-    net::recycle(message.payload);
+    recycle(message.payload);
 }
 
 fn last(number: u64) -> &'static AtomicU64 {
@@ -88,7 +88,7 @@ fn answer(message: &Message) {
     let rest = ZEROS.get(..len.saturating_sub(8)).unwrap_or(&ZEROS);
     let order = (Class::Fault, Lane::Free);
     // One that is lost is a question without an answer, which the asker notices.
-    let _ = net::send_in(message.from, order, ANSWER, &[number, rest]);
+    let _ = send_in(message.from, order, ANSWER, &[number, rest]);
 }
 
 fn call(_file: &OpenFile, address: u64) -> Result<u64> {
@@ -119,7 +119,7 @@ fn flow(slot: Slot, count: u64, len: u64) -> Result<u64> {
     let began = clock::now_ns();
     for _ in 0..count {
         let order = (Class::Bulk, Lane::Free);
-        let sent = net::send_in_waiting(slot, order, DATA, &parts, PATIENCE);
+        let sent = send_in_waiting(slot, order, DATA, &parts, PATIENCE);
         sent.map_err(errno_of)?;
         if thread::fatal_signal_pending() {
             return Err(Errno::EINTR);
@@ -151,7 +151,7 @@ fn question(slot: Slot, order: (Class, Lane), rest: &[u8], reply: u64) -> Result
     let is_asked = u64::from(order.0 == Class::Fault);
     let number = ASKED.fetch_add(2, Ordering::Relaxed) + 2 + is_asked;
     let parts = [&number.to_le_bytes()[..], &reply.to_le_bytes()[..], rest];
-    net::send_in_waiting(slot, order, ASK, &parts, PATIENCE).map_err(errno_of)?;
+    send_in_waiting(slot, order, ASK, &parts, PATIENCE).map_err(errno_of)?;
     let queue = ANSWERED.get().ok_or(Errno::ENODEV)?;
     let is_answered = || last(number).load(Ordering::Acquire) == number;
     match queue.wait(Mode::Killable, Some(PATIENCE), is_answered)? {

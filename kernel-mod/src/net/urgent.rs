@@ -3,8 +3,9 @@
 //! other thread has to be woken.
 
 use kapi::{
+    module::Unloading,
     net::udp::{self, Packet, Scratch},
-    Errno, Result,
+    Errno, Global, Result,
 };
 use netproto::{
     limits::PAGE_LEN,
@@ -18,8 +19,11 @@ use netproto::{
     DatagramError, Incarnation, RequestId, Slot,
 };
 
-use super::{urgent_of, Line, Net};
-use crate::{base::stats, net, subsystems::TAKERS};
+use super::{
+    endpoint::urgent_of,
+    transport::{Line, Net, NET},
+};
+use crate::base::stats;
 
 /// A part of a page, where it was received.
 pub(crate) struct Content<'a>(&'a Packet<'a>);
@@ -43,9 +47,17 @@ pub(crate) struct Takers {
     pub(crate) swap_piece: fn((Slot, Incarnation), &Piece, &Content<'_>),
 }
 
+static HANDLERS: Global<&Takers> = Global::new();
+
 /// Lets them take what comes; once, when all areas are loaded.
-pub(crate) fn open_inlet() -> Result {
+pub(crate) fn open_inlet(handlers: &'static Takers) -> Result {
+    HANDLERS.set(handlers)?;
     udp::set_inlet(take)
+}
+
+pub(super) fn clear_rx_hook(token: &Unloading) {
+    udp::clear_inlet(token);
+    HANDLERS.clear(token);
 }
 
 /// What somebody waits for, to be sent.
@@ -63,7 +75,7 @@ pub(crate) struct Answer<'a> {
 }
 
 fn up(slot: Slot) -> Result<(&'static Net, Line, Addresses)> {
-    let net = net::get().ok_or(Errno::ENOTCONN)?;
+    let net = NET.get().ok_or(Errno::ENOTCONN)?;
     let line = net.line(slot).ok_or(Errno::ENOENT)?;
     let addresses = line.up.ok_or(Errno::EHOSTDOWN)?;
     Ok((net, line, addresses))
@@ -132,15 +144,15 @@ fn send_parts(net: &Net, line: &Line, parts: &[&[u8]], scratch: &mut Scratch) {
 
 /// The inlet: true for what is ours here, good or not.
 fn take(packet: &Packet<'_>) -> bool {
-    let Some(net) = net::get() else { return false };
+    let (Some(net), Some(handlers)) = (NET.get(), HANDLERS.get()) else { return false };
     let mut bytes = [0; GET_DATAGRAM_LEN];
     let bytes = &mut bytes[..packet.len().min(GET_DATAGRAM_LEN)];
     if !packet.copy(0, bytes) {
         return false;
     }
     let taken = match page::classify(bytes) {
-        Path::Get => take_get(net, packet, bytes),
-        Path::Piece => take_piece(net, packet, bytes),
+        Path::Get => take_get(net, handlers, packet, bytes),
+        Path::Piece => take_piece(net, handlers, packet, bytes),
         Path::Link | Path::Bad => return false,
     };
     match taken {
@@ -155,27 +167,27 @@ fn take(packet: &Packet<'_>) -> bool {
 
 type Taken = core::result::Result<(), DatagramError>;
 
-fn take_get(net: &Net, packet: &Packet<'_>, bytes: &[u8]) -> Taken {
+fn take_get(net: &Net, handlers: &Takers, packet: &Packet<'_>, bytes: &[u8]) -> Taken {
     if packet.len() != bytes.len() {
         return Err(DatagramError::TooLong);
     }
     let (header, get) = page::decode_get(bytes)?;
     let from = sender(net, packet, &header)?;
     match get {
-        Get::Page(get) => (TAKERS.page_get)(from.0, get),
-        Get::Swap(get) => (TAKERS.swap_get)(from, get),
+        Get::Page(get) => (handlers.page_get)(from.0, get),
+        Get::Swap(get) => (handlers.swap_get)(from, get),
     }
     Ok(())
 }
 
-fn take_piece(net: &Net, packet: &Packet<'_>, bytes: &[u8]) -> Taken {
+fn take_piece(net: &Net, handlers: &Takers, packet: &Packet<'_>, bytes: &[u8]) -> Taken {
     let front = bytes.first_chunk().ok_or(DatagramError::TooShort)?;
     let content_len = packet.len().saturating_sub(FRONT_LEN);
     let (header, piece) = piece::decode(front, content_len)?;
     let from = sender(net, packet, &header)?;
     match piece.subject {
-        Subject::Space { .. } => (TAKERS.space_piece)(from.0, &piece, &Content(packet)),
-        Subject::Swapped { .. } => (TAKERS.swap_piece)(from, &piece, &Content(packet)),
+        Subject::Space { .. } => (handlers.space_piece)(from.0, &piece, &Content(packet)),
+        Subject::Swapped { .. } => (handlers.swap_piece)(from, &piece, &Content(packet)),
     }
     Ok(())
 }

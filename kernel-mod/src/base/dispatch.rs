@@ -2,12 +2,12 @@
 
 use netproto::{Class, Message, Slot};
 
-use crate::{base::stats, net::Down, subsystems::SUBSYSTEMS};
+use super::{peer::Down, stats, subsystem};
 
 /// Hands a message to its area.
 pub(crate) fn message(message: Message) {
     let [class, _] = message.kind.0.to_be_bytes();
-    match SUBSYSTEMS.iter().find(|area| area.kind_classes.contains(&class)) {
+    match subsystem::all().find(|area| area.kind_classes.contains(&class)) {
         Some(area) => (area.message)(message),
         None => stats::RX_UNKNOWN_KIND.add(1),
     }
@@ -15,15 +15,15 @@ pub(crate) fn message(message: Message) {
 
 /// Tells all areas of a session.
 pub(crate) fn peer_up(slot: Slot) {
-    SUBSYSTEMS.iter().for_each(|area| (area.peer_up)(slot));
+    subsystem::all().for_each(|area| (area.peer_up)(slot));
 }
 
 /// Tells all areas of a session's end.
 pub(crate) fn peer_down(slot: Slot, down: Down) {
-    SUBSYSTEMS.iter().for_each(|area| (area.peer_down)(slot, down));
+    subsystem::all().for_each(|area| (area.peer_down)(slot, down));
 }
 
 /// Tells all areas that there is room to send again.
 pub(crate) fn writable(slot: Slot, class: Class) {
-    SUBSYSTEMS.iter().for_each(|area| (area.writable)(slot, class));
+    subsystem::all().for_each(|area| (area.writable)(slot, class));
 }

@@ -1,0 +1,61 @@
+//! Attaches and detaches holond, and forwards peer events and other daemons' messages to it.
+
+use holon_uapi::event;
+use kapi::Result;
+use netproto::{Kind, Message, Slot};
+use zerocopy::IntoBytes;
+
+use crate::{
+    base::{
+        daemon,
+        events::{self, emit},
+        stats, subsystem,
+    },
+    net::{self, Down},
+};
+
+/// Attaches the daemon and reports the peers that are already up.
+pub(super) fn attach(opener: u64) -> Result {
+    daemon::attach(opener)?;
+    Slot::all().filter(|slot| net::is_up(*slot)).for_each(peer_up);
+    Ok(())
+}
+
+/// If the closed file was the daemon's, discards its events and notifies all subsystems.
+pub(super) fn closed(opener: u64) {
+    if !daemon::is(opener) {
+        return;
+    }
+    events::drop_all();
+    daemon::detach();
+    subsystem::all().for_each(|area| (area.daemon_died)());
+}
+
+/// A message of the daemons' class.
+pub(super) fn message(message: Message) {
+    if message.kind == Kind::DAEMON {
+        emit(event::MESSAGE, u32::from(message.from.get()), &message.payload);
+    } else {
+        stats::RX_UNKNOWN_KIND.add(1);
+    }
+}
+
+/// A peer came up.
+pub(super) fn peer_up(slot: Slot) {
+    let incarnation = net::incarnation_of(slot).map_or([0; 16], |incarnation| incarnation.0);
+    let up = event::PeerUp { incarnation };
+    emit(event::PEER_UP, u32::from(slot.get()), up.as_bytes());
+}
+
+/// A peer's session ended.
+pub(super) fn peer_down(slot: Slot, down: Down) {
+    let reason = match down.why {
+        net::Why::Silence => event::DOWN_SILENCE,
+        net::Why::PeerReset => event::DOWN_RESET,
+        net::Why::Left => event::DOWN_LEFT,
+        net::Why::Violation => event::DOWN_VIOLATION,
+        net::Why::Restarted => event::DOWN_RESTARTED,
+    };
+    let down = event::PeerDown { reason: reason.into(), incarnation: down.incarnation.0 };
+    emit(event::PEER_DOWN, u32::from(slot.get()), down.as_bytes());
+}

@@ -1,0 +1,79 @@
+//! Adds peers, reports their state and resets their sessions.
+
+use alloc::vec::Vec;
+use core::net::{Ipv4Addr, SocketAddrV4};
+
+use holon_uapi::base::NAME_LEN;
+use kapi::{Errno, Result};
+use netproto::{
+    limits::{MTU_PAYLOAD_MIN, SLOT_COUNT},
+    Incarnation, PeerError, PeerInfo, Slot,
+};
+
+use super::{
+    endpoint::is_privileged,
+    transport::{now, Line, NET},
+};
+
+/// A value for each slot.
+pub(crate) fn by_slot<T: Copy>(value: T) -> Result<Vec<T>> {
+    let mut list = Vec::new();
+    list.try_reserve_exact(usize::from(SLOT_COUNT))?;
+    list.resize(usize::from(SLOT_COUNT), value);
+    Ok(list)
+}
+
+/// Makes a node known: it will be talked to from now on.
+pub(crate) fn add_peer(slot: Slot, ip: Ipv4Addr, port: u16, name: [u8; NAME_LEN]) -> Result {
+    let net = NET.get().ok_or(Errno::ENOTCONN)?;
+    let port = if port == 0 { net.socket.port() } else { port };
+    if !is_privileged(port) {
+        return Err(Errno::EINVAL);
+    }
+    let address = SocketAddrV4::new(ip, port);
+    if ip.is_unspecified() || ip.is_broadcast() || ip.is_multicast() {
+        return Err(Errno::EINVAL);
+    }
+    let mut inner = net.inner.lock();
+    inner.transport.add_peer(now(), slot).map_err(|error| match error {
+        PeerError::OwnSlot => Errno::EINVAL,
+        PeerError::Exists => Errno::EEXIST,
+        PeerError::Unknown => Errno::ENOENT,
+        PeerError::MtuPayload => Errno::EMSGSIZE,
+        PeerError::NoMemory => Errno::ENOMEM,
+    })?;
+    inner.names[slot.index()] = name;
+    net.lines.lock()[slot.index()] = Some(Line { address, up: None, payload: MTU_PAYLOAD_MIN });
+    net.look_at_path(&mut inner, slot, ip);
+    net.transmit(inner);
+    Ok(())
+}
+
+/// Ends the session with a peer; the next one begins by itself.
+pub(crate) fn end_session(slot: Slot) {
+    let Some(net) = NET.get() else { return };
+    let mut inner = net.inner.lock();
+    // One that is not known has no session.
+    let _ = inner.transport.give_up(now(), slot);
+    net.transmit(inner);
+    net.poke();
+}
+
+/// What is known of a peer, and its name.
+pub(crate) fn peer(slot: Slot) -> Option<(Line, PeerInfo, [u8; NAME_LEN])> {
+    let net = NET.get()?;
+    let inner = net.inner.lock();
+    let info = inner.transport.peer(slot)?;
+    Some((net.line(slot)?, info, inner.names[slot.index()]))
+}
+
+/// Whether there is a session with a peer. From any context.
+pub(crate) fn is_up(slot: Slot) -> bool {
+    incarnation_of(slot).is_some()
+}
+
+/// The incarnation of a peer that is up. From any context.
+pub(crate) fn incarnation_of(slot: Slot) -> Option<Incarnation> {
+    let up = NET.get()?.line(slot)?.up?;
+    Some(up.destination_incarnation)
+}

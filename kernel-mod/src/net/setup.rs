@@ -1,0 +1,126 @@
+//! Starts the transport when holond configures the node, and stops it at shutdown or unload.
+
+use alloc::{boxed::Box, vec::Vec};
+use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use holon_uapi::base::NAME_LEN;
+use kapi::{
+    alloc::{boxed, shared, vec_now, zeroed_vec},
+    lock_class,
+    mm::stable_page,
+    module::Unloading,
+    net::{interface_filter::Guard, udp::UdpSocket},
+    thread::KThread,
+    Errno, Mutex, Result, RtMutex, SpinLock, WaitQueue,
+};
+use netproto::Config;
+
+use super::{
+    burst::Burst,
+    driver,
+    endpoint::{is_privileged, urgent_of, Wire, PRIVILEGED_END},
+    peers::by_slot,
+    receive::{self, SPARE_LEN},
+    stock,
+    transport::{now, Inner, Net, Transport, NET},
+    urgent,
+    wakeup::Wakeup,
+};
+
+/// The transport under its lock. Apart from [`start`], so that neither needs much of the stack.
+#[inline(never)]
+fn make_inner(own: Config) -> Result<Box<RtMutex<Inner>>> {
+    let transport = boxed(Transport::new(own).map_err(|_| Errno::EINVAL)?)?;
+    let names = by_slot([0; NAME_LEN])?;
+    let paths = by_slot(0)?;
+    let burst = boxed(Burst::new()?)?;
+    let inner = Inner { transport, burst, paths, names, foreign: 0, left: false };
+    boxed(RtMutex::new(lock_class!(c"holon-transport"), inner)?)
+}
+
+/// Begins to talk: once in the module's life. Without a longest datagram, the routes say it.
+#[inline(never)]
+pub(crate) fn start(mut own: Config, wire: Wire, name: [u8; NAME_LEN]) -> Result {
+    if NET.get().is_some() {
+        return Err(Errno::EEXIST);
+    }
+    if !is_privileged(wire.local.port()) {
+        return Err(Errno::EINVAL);
+    }
+    own.allocate = vec_now;
+    let wake = shared(WaitQueue::new()?)?;
+    let spare = zeroed_vec(SPARE_LEN)?;
+    let net = NET.set(Net {
+        inner: make_inner(own)?,
+        socket: UdpSocket::bind(wire.local, wire.device, wake.clone())?,
+        urgent: UdpSocket::bind(urgent_of(wire.local), wire.device, wake.clone())?,
+        wake,
+        news: Wakeup::new()?,
+        lines: SpinLock::new(lock_class!(c"holon-lines"), by_slot(None)?)?,
+        own,
+        wire,
+        deadline_ns: AtomicU64::new(0),
+        poked: AtomicBool::new(false),
+        in_turn: AtomicBool::new(false),
+        room: WaitQueue::new()?,
+        stock: Wakeup::new()?,
+        threads: Mutex::new(lock_class!(c"holon-driver"), [None, None, None])?,
+        _guard: wire.device.map(Guard::new).transpose()?,
+    })?;
+    if !net.urgent.is_roots() && wire.device.is_none() {
+        log::warn!(
+            "any local user can impersonate this node while holon.ko is not loaded: set \
+             net.ipv4.ip_unprivileged_port_start to {PRIVILEGED_END}, or use WireGuard"
+        );
+    }
+    net.urgent.mark_urgent();
+    net.urgent.offer_to_inlet(true)?;
+    start_threads(net, spare)?;
+    let text = name.split(|byte| *byte == 0).next().unwrap_or_default();
+    let text = core::str::from_utf8(text).unwrap_or("?");
+    log::info!("node {text} in slot {}, {wire}, timescale {}", own.slot, own.timescale);
+    Ok(())
+}
+
+/// Apart from [`start`], which needs much of the stack.
+#[inline(never)]
+fn start_threads(net: &'static Net, spare: Vec<u8>) -> Result {
+    let stock = stock::start(net)?;
+    let driver = KThread::spawn(c"holon-driver", move || driver::run(net))?;
+    let receiver = KThread::spawn(c"holon-net", move || receive::run(net, spare))?;
+    // Heartbeats and other nodes' faults must not wait for this node's own work.
+    [&driver, &receiver].into_iter().for_each(KThread::make_urgent);
+    *net.threads.lock() = [Some(receiver), Some(driver), Some(stock)];
+    Ok(())
+}
+
+/// Says goodbye to all peers. Nothing is sent after it.
+pub(crate) fn leave() {
+    let Some(net) = NET.get() else { return };
+    let mut inner = net.inner.lock();
+    if !inner.left {
+        inner.left = true;
+        inner.transport.shutdown(now());
+        net.transmit(inner);
+    }
+}
+
+/// Leaves and ends all threads. Messages and events stop.
+pub(crate) fn stop() {
+    let Some(net) = NET.get() else { return };
+    leave();
+    // Switching it off can't fail.
+    let _ = net.urgent.offer_to_inlet(false);
+    let threads = core::mem::take(&mut *net.threads.lock());
+    drop(threads);
+}
+
+/// Closes the socket.
+pub(crate) fn clear(token: &Unloading) {
+    NET.clear(token);
+    let left = stable_page::count().load(Ordering::Relaxed);
+    if left != 0 {
+        log::error!("{left} process pages are still referenced by messages at unload");
+    }
+    urgent::clear_rx_hook(token);
+}
