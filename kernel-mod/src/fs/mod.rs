@@ -15,26 +15,35 @@ mod server;
 mod sysctls;
 mod wire;
 
+pub(crate) use client::{Contested, MigrationHooks};
 use holon_uapi::file as uapi;
-use kapi::{thread::CAP_SYS_ADMIN, Result};
+use kapi::{
+    sysctl::{self, ToldFn},
+    thread::CAP_SYS_ADMIN,
+    Global, Result,
+};
 use netproto::{
     msg::fs::{Recall, Receipt},
     JobId, Kind, Message,
 };
-pub(crate) use server::{admit, let_out, lock_owner, send_recalls, LockRef, NOBODY};
+pub(crate) use server::{let_out, lock_owner, send_recalls, LockRef};
 
-use crate::base::{
-    ioctl::{must_be_zero, take, OpenFile, Record},
-    subsystem::Subsystem,
+use crate::{
+    base::{
+        ioctl::{must_be_zero, take, OpenFile, Record},
+        subsystem::Subsystem,
+    },
+    remote_fd::FsHooks,
 };
 
 /// The callbacks and ioctls of holonfs.
 pub(crate) static SUBSYSTEM: Subsystem = Subsystem {
     name: "trees",
-    load: || server::load().and_then(|()| client::load()),
+    load,
     unload: |token| {
         client::unload(token);
         server::unload(token);
+        SYSCTLS.clear(token);
     },
     held: || server::views() + client::views(),
     kind_classes: &[0x08],
@@ -48,6 +57,20 @@ pub(crate) static SUBSYSTEM: Subsystem = Subsystem {
     ioctls: &[Record::new(uapi::TREE_SERVE, "tree_serve", Some(CAP_SYS_ADMIN), serve)],
     ..Subsystem::NONE
 };
+
+static SYSCTLS: Global<sysctl::Table> = Global::new();
+
+fn load() -> Result {
+    static TRIM_CACHE: ToldFn = client::trim_cache;
+    FsHooks { before_send: send_recalls, authorize: server::admit }.register()?;
+    SYSCTLS.set(sysctls::table(
+        &TRIM_CACHE,
+        #[cfg(feature = "selftest")]
+        &client::selftest::FORGED,
+    )?)?;
+    server::load()?;
+    client::load()
+}
 
 fn serve(opener: &OpenFile, arg: u64) -> Result<u64> {
     let wanted: uapi::TreeServe = take(arg)?;

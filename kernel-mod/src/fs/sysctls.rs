@@ -41,19 +41,21 @@ pub(super) fn recall_timeout() -> Duration {
     Duration::from_ms(RECALL_TIMEOUT_MS.load(Ordering::Relaxed)).times(net::timescale().into())
 }
 
-/// Registers the settings and the counters.
-pub(super) fn table() -> Result<Table> {
+/// Registers the settings and the counters. `trim` is called when `cache_max_mb` is written.
+pub(super) fn table(
+    trim: &'static ToldFn,
+    #[cfg(feature = "selftest")] forged: &'static kapi::sysctl::TextFn,
+) -> Result<Table> {
     let timeout = Value::Knob(&RECALL_TIMEOUT_MS, RECALL_TIMEOUT_MS_MIN, 3_600_000);
-    static TRIM: ToldFn = super::client::trim_cache;
     let eighth_mb = (Memory::now().total / 8) >> 20;
     CACHE_MAX_MB.store(eighth_mb.min(CACHE_DEFAULT_MB_MAX), Ordering::Relaxed);
     let more = [
-        Entry { name: c"cache_max_mb", value: Value::Told(&CACHE_MAX_MB, 0, 1 << 20, &TRIM) },
+        Entry { name: c"cache_max_mb", value: Value::Told(&CACHE_MAX_MB, 0, 1 << 20, trim) },
         Entry { name: c"cache_pages", value: Value::Counter(&CACHE_PAGES) },
         Entry { name: c"local_copies", value: Value::Knob(&LOCAL_COPIES, 0, 1) },
         Entry { name: c"recall_timeout_ms", value: timeout },
         #[cfg(feature = "selftest")]
-        Entry { name: c"forged", value: Value::Text(&super::client::selftest::FORGED) },
+        Entry { name: c"forged", value: Value::Text(forged) },
     ];
     directory(c"holon/tree", counters::ALL.iter().copied(), &more)
 }

@@ -25,9 +25,11 @@ use sched_migrate::{guard::O_ASYNC, table::Table};
 
 use super::{
     calls::{self, Answer, Ask, Ends, Pending},
-    counters, files, socket, FILES,
+    counters,
+    hooks::{self, TerminalId},
+    state::{files, FILES},
 };
-use crate::{net::session::Session, proc::terminal::Proxy};
+use crate::net::session::Session;
 
 /// `EPOLLERR` and `EPOLLHUP`.
 const DEAD: u32 = 0x0018;
@@ -126,8 +128,8 @@ struct Seen {
 
 /// A file of another node, with one reference to it there.
 pub(super) struct Client {
-    session: Session,
-    file: FileId,
+    pub(super) session: Session,
+    pub(super) file: FileId,
     info: Info,
     /// The job that uses it, or 0.
     job: AtomicU32,
@@ -180,6 +182,10 @@ impl Client {
         wake_poll(&self.queue, DEAD);
     }
 
+    pub(super) fn job(&self) -> JobId {
+        JobId(self.job.load(Ordering::Relaxed))
+    }
+
     pub(super) fn set_job(&self, job: u32) {
         self.job.store(job, Ordering::Relaxed);
     }
@@ -201,7 +207,7 @@ impl Client {
         Ask { session: self.session, file: self.file, op, flags: Flags::default(), arg0, arg1 }
     }
 
-    fn call(&self, ask: Ask, data: &[u8], ends: Ends) -> Result<Answer> {
+    pub(super) fn call(&self, ask: Ask, data: &[u8], ends: Ends) -> Result<Answer> {
         if self.is_lost() {
             return Err(Errno::EIO);
         }
@@ -215,11 +221,8 @@ impl Client {
         }
     }
 
-    fn terminal(&self) -> Option<Proxy> {
-        match self.info.kind {
-            Kind::Terminal => Some(Proxy { holder: self.session.slot, device: self.info.rdev }),
-            _ => None,
-        }
+    fn terminal(&self) -> Option<TerminalId> {
+        (self.info.kind == Kind::Terminal).then_some((self.session.slot, self.info.rdev))
     }
 
     fn positioned(&self) -> bool {
@@ -303,15 +306,15 @@ pub(super) struct Handle(pub(super) Arc<Client>);
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        if let Some(terminal) = self.0.terminal() {
-            terminal.release(|| self.close_and_wait());
+        if let (Some(terminal), Ok(hooks)) = (self.0.terminal(), hooks::process()) {
+            (hooks.terminal_release)(terminal, &|| self.close_and_wait());
         }
     }
 }
 
 impl Operations for Handle {
     fn read(&self, to: &mut Buffers<'_>, at: At, blocking: Blocking) -> Result<usize> {
-        self.0.terminal().map_or(Ok(()), Proxy::check_read)?;
+        self.0.terminal().map_or(Ok(()), |it| (hooks::process()?.terminal_read)(it))?;
         let mut done = 0;
         while !to.is_empty() {
             let wanted = to.len().min(CHUNK_LEN_MAX);
@@ -329,7 +332,7 @@ impl Operations for Handle {
     }
 
     fn write(&self, from: &mut Buffers<'_>, at: At, blocking: Blocking) -> Result<usize> {
-        self.0.terminal().map_or(Ok(()), Proxy::check_write)?;
+        self.0.terminal().map_or(Ok(()), |it| (hooks::process()?.terminal_write)(it))?;
         // Who reads this finds what the writer has stored through mappings.
         kapi::fs::client::settle()?;
         let mut done = 0;
@@ -383,7 +386,11 @@ impl Operations for Handle {
     }
 
     fn ioctl(&self, cmd: u32, arg: u64) -> Result<u64> {
-        if self.0.terminal().map_or(Ok(false), |it| it.ioctl(cmd, arg))? {
+        if self
+            .0
+            .terminal()
+            .map_or(Ok(false), |it| (hooks::process()?.terminal_ioctl)(it, cmd, arg))?
+        {
             return Ok(0);
         }
         let ask = self.0.ask(Op::IOCTL, cmd.into(), 0);
@@ -425,14 +432,9 @@ impl Operations for Handle {
     }
 
     fn socket_call(&self, call: Call<'_>) -> Result<Outcome> {
-        let Self(client) = self;
-        let send = |ask, data: &[u8], ends| client.call(ask, data, ends);
-        let job = JobId(client.job.load(Ordering::Relaxed));
-        socket::proxy::perform(client.session, client.file, job, call, send).map_err(|errno| {
-            match errno {
-                Errno::EIO if client.is_lost() => Errno::ECONNRESET,
-                other => other,
-            }
+        (files()?.sockets.call)(&self.0, call).map_err(|errno| match errno {
+            Errno::EIO if self.0.is_lost() => Errno::ECONNRESET,
+            other => other,
         })
     }
 

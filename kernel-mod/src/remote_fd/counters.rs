@@ -7,7 +7,7 @@ use kapi::{
     Result,
 };
 
-use super::FILES;
+use super::state::FILES;
 use crate::base::stats::{counters, directory};
 
 counters! {

@@ -2,7 +2,7 @@
 
 use netproto::{msg::file as wire, Kind, Message};
 
-use super::{counters, server, FILES};
+use super::{counters, server, state::FILES};
 
 pub(super) fn message(message: Message) {
     let Some(files) = FILES.get() else { return };

@@ -18,7 +18,8 @@ use sched_migrate::guard::O_ASYNC;
 use super::{
     calls::{self, session_with},
     client::{info_of, Client, Handle},
-    files, Traffic, FILES,
+    object::Traffic,
+    state::{files, FILES},
 };
 use crate::net::{self, session::Session};
 
@@ -179,7 +180,7 @@ fn proxy_and_client(
         .inspect_err(|_| calls::close(holder, file))?;
     info.flags |= flags & NONBLOCK_CHANGED;
     let client = Client::new(holder, file, info)?;
-    client.set_job(crate::proc::current_job().map_or(0, |(job, _)| job.0));
+    client.set_job(crate::job::current_job().map_or(0, |(job, _)| job.0));
     files()?.clients.add(&client)?;
     if !holder.is_current() {
         // The session ended before the client was listed.

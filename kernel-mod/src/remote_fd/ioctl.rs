@@ -9,8 +9,8 @@ use kapi::{
 use netproto::FileId;
 
 use super::{
-    files,
     handover::{hand_over, slot_of, take_over, HandOver},
+    state::files,
 };
 use crate::base::ioctl::{must_be_zero, take, OpenFile, Record};
 

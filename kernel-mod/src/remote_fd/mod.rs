@@ -15,49 +15,29 @@ mod client;
 mod counters;
 mod dispatch;
 mod handover;
+mod hooks;
 mod ioctl;
 mod object;
-mod process;
 mod request;
 mod server;
 mod socket;
+mod state;
 mod table;
 
-use alloc::sync::Arc;
-
+pub(crate) use calls::{call_node, Ends};
 pub(crate) use handover::{
     flags_of, hand_over, hand_over_inotify, take_over, take_over_all, HandOver, Wanted,
     NONBLOCK_CHANGED,
 };
-use kapi::{
-    fd::io::Watching, module::Unloading, workqueue::WorkQueue, Errno, Global, Result, WaitQueue,
-};
+pub(crate) use hooks::{FsHooks, ProcessHooks, TerminalId};
+use kapi::{fd::io::Watching, module::Unloading, workqueue::WorkQueue, Result, WaitQueue};
 use netproto::Slot;
 pub(crate) use object::Traffic;
-pub(crate) use process::{ask_parent, call_terminal, kill};
+pub(crate) use server::reply_from_worker;
 pub(crate) use socket::proxy::revoke_sockets;
+use state::{Files, FILES};
 
 use crate::{base::subsystem::Subsystem, net::Down};
-
-/// All that the area has.
-struct Files {
-    table: table::Table,
-    calls: calls::Calls,
-    clients: client::Clients,
-    exports: ioctl::Exports,
-    _counters: kapi::sysctl::Table,
-    /// Nobody wakes who waits here: for a moment to pass.
-    moment: WaitQueue,
-    // After all that may use them: dropped last, in this order.
-    late: WorkQueue,
-    _watching: Watching,
-}
-
-static FILES: Global<Files> = Global::new();
-
-fn files() -> Result<&'static Files> {
-    FILES.get().ok_or(Errno::ENODEV)
-}
 
 /// Remote files.
 pub(crate) static SUBSYSTEM: Subsystem = Subsystem {
@@ -80,6 +60,7 @@ fn load() -> Result {
             calls: calls::Calls::new()?,
             clients: client::Clients::new()?,
             exports: ioctl::Exports::new()?,
+            sockets: &socket::OPS,
             _counters: counters::table()?,
             moment: WaitQueue::new()?,
             late: WorkQueue::new(c"holon_file_late", 16)?,
@@ -113,9 +94,4 @@ fn peer_down(slot: Slot, _down: Down) {
         files.calls.node_lost(slot);
         server::node_lost(files, slot);
     }
-}
-
-/// A file by its number, for the worker.
-fn object_of(id: u64) -> Option<Arc<object::Object>> {
-    FILES.get()?.table.get(id)
 }

@@ -30,9 +30,10 @@ use netproto::{
 };
 
 use super::{
-    counters, object_of,
+    counters,
     request::{Answer, Step, Task, Waits, Want},
     server,
+    state::{files, object_of},
 };
 
 /// `EPOLLIN`, `EPOLLRDHUP`, `EPOLLERR`, `EPOLLHUP`: a read would not wait.
@@ -102,7 +103,7 @@ pub(super) fn run(id: u64) {
 /// each until it is answered.
 impl Drop for Object {
     fn drop(&mut self) {
-        let Ok(files) = super::files() else { return };
+        let Ok(files) = files() else { return };
         let queued = take(&mut self.inbox.lock().tasks);
         let parked = take(&mut self.desk.lock().tasks);
         for task in queued.iter().chain(&parked) {

@@ -1,6 +1,6 @@
 //! A request at the holder: what it asks for and how far it has come; one attempt at it.
 
-use alloc::vec::Vec;
+use alloc::{boxed::Box, vec::Vec};
 
 use kapi::{
     alloc::{copied_vec, zeroed_vec},
@@ -17,8 +17,8 @@ use netproto::{
     JobId, Slot,
 };
 
-use super::{counters, socket::serve::Progress};
-use crate::proc::init_of;
+use super::{counters, hooks::SocketRequest, state::files};
+use crate::job::init_of;
 
 /// What a parked request waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,7 +116,7 @@ pub(super) struct Task {
     /// When a read gives up, in ns.
     until_ns: Option<u64>,
     /// The state of an operation on a socket, which has its own data and timeout.
-    socket: Option<Progress>,
+    socket: Option<Box<dyn SocketRequest>>,
     pub(super) cancelled: bool,
     waited: bool,
     /// Counts a file's requests.
@@ -126,7 +126,7 @@ pub(super) struct Task {
 impl Task {
     pub(super) fn new(from: Slot, head: Request, data: &[u8]) -> Result<Self> {
         let (data, socket) = match head.op {
-            Op::SOCKET => (Vec::new(), Some(Progress::new(from, head, data)?)),
+            Op::SOCKET => (Vec::new(), Some((files()?.sockets.begin)(from, head, data)?)),
             _ => (copied_vec(data)?, None),
         };
         Ok(Self {
@@ -144,12 +144,12 @@ impl Task {
 
     /// Bytes that it keeps.
     pub(super) fn len(&self) -> usize {
-        self.socket.as_ref().map_or(self.data.len(), Progress::len)
+        self.socket.as_ref().map_or(self.data.len(), |it| it.len())
     }
 
     /// When a timeout ends its wait.
     pub(super) fn until_ns(&self) -> Option<u64> {
-        self.socket.as_ref().map_or(self.until_ns, Progress::until_ns)
+        self.socket.as_ref().map_or(self.until_ns, |it| it.deadline_ns())
     }
 
     fn at(&self) -> At {
@@ -168,7 +168,7 @@ impl Task {
         match self.head.op {
             Op::READ => Some(Want::Input),
             Op::WRITE => Some(Want::Output),
-            _ => self.socket.as_ref()?.want(),
+            _ => self.socket.as_ref()?.interest(),
         }
     }
 

@@ -1,5 +1,6 @@
 //! The holder's side: requests of other nodes, and what goes back to them.
 
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use kapi::{wait::Mode, Errno, Result};
@@ -9,9 +10,9 @@ use netproto::{
 };
 
 use super::{
-    counters, files, process,
+    counters, hooks,
     request::{Answer, Task},
-    socket, Files,
+    state::{files, Files},
 };
 use crate::net::{
     self,
@@ -38,10 +39,12 @@ fn accept(files: &'static Files, from: Slot, head: Request, data: &[u8]) -> Resu
         return open(files, from, head);
     }
     if head.op == Op::SOCKET && head.file == FileId(0) {
-        return socket::serve::create(from, head, data);
+        return (files.sockets.create)(from, head, data);
     }
-    if process::serves(head.op) && head.file == FileId(0) {
-        return process::serve(from, head, data);
+    if head.file == FileId(0) {
+        if let Some(result) = (hooks::process()?.serve)(from, head, data) {
+            return result;
+        }
     }
     match head.op {
         Op::SOCKET => counters::SERVED_SOCKET.add(1),
@@ -80,6 +83,21 @@ pub(super) fn reply_late(files: &'static Files, to: Slot, head: &Request, result
     if files.late.push(move || answer(to, &head, &result)).is_err() {
         counters::REPLY_LOST.add(1);
     }
+}
+
+/// Runs `handler` on a worker, and replies to a request with the value and data that it returns.
+pub(crate) fn reply_from_worker(
+    to: Slot,
+    head: Request,
+    handler: impl FnOnce() -> Result<(u32, Vec<u8>)> + Send + 'static,
+) -> Result {
+    files()?.late.push(move || {
+        let response = match handler() {
+            Ok((value, data)) => Answer { result: value.into(), data },
+            Err(errno) => Answer::number(Err(errno)),
+        };
+        answer(to, &head, &response);
+    })
 }
 
 /// Ends a request early. On the driver thread.
@@ -155,6 +173,8 @@ pub(super) fn send(
     kind: Kind,
     parts: &[&[u8]],
 ) -> core::result::Result<(), SendError> {
-    crate::fs::send_recalls();
+    if let Ok(fs) = hooks::fs() {
+        (fs.before_send)();
+    }
     net::send_surely(to, (kind.class(), Lane::of(file.0)), kind, parts)
 }

@@ -1,18 +1,10 @@
 //! RPCs to the home: sending a request, waiting for its reply, and cancelling it on a signal.
 
 use alloc::{sync::Arc, vec::Vec};
-use core::{
-    sync::atomic::{AtomicU64, Ordering},
-    time::Duration,
-};
 
 use kapi::{
-    alloc::shared,
-    clock,
     fs::client::{with_caller, Call},
-    lock_class,
-    wait::{Completion, Mode},
-    Errno, Mutex, Result,
+    Errno, Result,
 };
 use netproto::{
     limits::CHUNK_LEN_MAX,
@@ -22,15 +14,13 @@ use netproto::{
     },
     DecodeError, Instant, Kind, Lane, SendError, Slot,
 };
-use sched_migrate::table::Table;
 use zerocopy::{FromBytes, IntoBytes};
 
 use super::{client, mount::View, recall_thread};
-use crate::{fs::counters, net};
-
-/// How long a killed task still waits for its reply, times the time scale. Its request should be
-/// complete by the time its exit is reported.
-const LAST_WORD: Duration = Duration::from_millis(200);
+use crate::{
+    fs::counters,
+    net::{self, rpc::Rpc},
+};
 
 /// A request that has not been sent yet.
 #[derive(Clone, Copy)]
@@ -163,44 +153,22 @@ impl Drop for Answer {
     }
 }
 
-type Done = Arc<Completion<Result<Answer>>>;
-
-/// The requests that are waiting for a reply.
-pub(super) struct Calls {
-    last: AtomicU64,
-    open: Mutex<Table<(Slot, u64), Done>>,
-}
-
-impl Calls {
-    pub(super) fn new() -> Result<Self> {
-        // Start at a random ID, so that no reply to an earlier incarnation of this node matches.
-        let last = AtomicU64::new(u64::from_ne_bytes(clock::random()) >> 1);
-        Ok(Self { last, open: Mutex::new(lock_class!(c"holon-tree-calls"), Table::new())? })
-    }
-
-    pub(super) fn home_lost(&self, home: Slot) {
-        let open = self.open.lock();
-        let its = open.iter().filter(|((slot, _), _)| *slot == home);
-        its.for_each(|(_, done)| drop(done.complete(Err(Errno::EIO))));
-    }
-}
-
 /// Passes a reply to the task that waits for it. Runs on the driver thread.
 pub(crate) fn reply(home: Slot, payload: Vec<u8>) -> core::result::Result<(), DecodeError> {
     let Reply { request, recalls, .. } = *Reply::decode(&payload)?.0;
     let Ok(client) = client() else { return Ok(()) };
     recall_thread::expect(client, home, recalls.get());
     let answer = Answer { home, payload, mark: 0 };
-    let done = client.calls.open.lock().remove((home, request.get()));
-    drop(done.map(|done| done.complete(Ok(answer))));
+    if let Some(rpc) = client.rpcs.take(home, request.get()) {
+        rpc.complete(Ok(answer));
+    }
     Ok(())
 }
 
 /// A request in flight.
 pub(super) struct Pending<'a> {
     view: &'a View,
-    id: u64,
-    done: Done,
+    rpc: Arc<Rpc<Answer>>,
     asked: Instant,
     mark: usize,
     waits: bool,
@@ -222,22 +190,14 @@ impl View {
         if ask.data.len() > CHUNK_LEN_MAX {
             return Err(Errno::E2BIG);
         }
-        let calls = &client()?.calls;
-        let id = calls.last.fetch_add(1, Ordering::Relaxed) + 1;
-        let mut head = ask.head(self.id, id);
+        let rpc = client()?.rpcs.begin(self.home, ())?;
+        let mut head = ask.head(self.id, rpc.id);
         let request = Request { head: &head, groups: &[], name: &[], data: &[] };
         let (waits, can_be_cancelled) = (request.waits(), request.can_be_cancelled());
-        let done = shared(Completion::new(lock_class!(c"holon-tree-call"))?)?;
-        calls.open.lock().insert((self.home, id), done.clone())?;
-        let pending = Pending {
-            view: self,
-            id,
-            done,
-            asked: net::now(),
-            mark: self.mark()?,
-            waits,
-            can_be_cancelled,
-        };
+        let mut pending =
+            Pending { view: self, rpc, asked: net::now(), mark: 0, waits, can_be_cancelled };
+        // If the mount is lost, dropping `pending` removes the RPC from the table.
+        pending.mark = self.mark()?;
         counters::CALLS.add(1);
         kapi::task::load::charge_request();
         with_caller(|caller| {
@@ -260,7 +220,7 @@ impl View {
 impl Pending<'_> {
     fn cancel(&self) {
         if self.can_be_cancelled {
-            Ask::new(Op::CANCEL, 0, self.id).tell(self.view.home, self.view.id);
+            Ask::new(Op::CANCEL, 0, self.rpc.id).tell(self.view.home, self.view.id);
         }
     }
 
@@ -268,19 +228,11 @@ impl Pending<'_> {
     /// for a lock. The reply then shows whether the cancellation came in time.
     #[inline(never)]
     pub(super) fn finish(self) -> Result<Answer> {
-        let mut came = Err(Errno::EINTR);
-        if self.waits {
-            came = self.done.wait(Mode::Interruptible, None);
-            if came.is_err() {
-                self.cancel();
-            }
-        }
-        let is_cancelled = self.waits && came.is_err();
-        let mut answer = came
-            .or_else(|_| self.done.wait(Mode::Killable, None))
-            .or_else(|_| self.done.wait(Mode::Idle, Some(LAST_WORD * net::timescale())))
-            .inspect_err(|_| self.cancel())
-            .map_err(|_| Errno::EINTR)??;
+        let (outcome, is_cancelled) = match self.waits {
+            true => self.rpc.wait_or_cancel(|| self.cancel()),
+            false => (self.rpc.wait_with_grace(), false),
+        };
+        let mut answer = outcome.ok_or(Errno::EINTR).inspect_err(|_| self.cancel())??;
         let result = answer.head()?.result.get();
         if result < 0 {
             let errno = Errno::from_code(result);
@@ -299,7 +251,7 @@ impl Pending<'_> {
 impl Drop for Pending<'_> {
     fn drop(&mut self) {
         if let Ok(client) = client() {
-            client.calls.open.lock().remove((self.view.home, self.id));
+            client.rpcs.remove(&self.rpc);
         }
     }
 }

@@ -19,10 +19,7 @@ use super::{
     read::Read,
     write::Write,
 };
-use crate::{
-    fs::wire,
-    proc::{events::What, migrate::homeward},
-};
+use crate::{fs::wire, job::events::What};
 
 /// The number of reads and writes that go to the home before the file is reported as slow.
 const TRIPS_MANY: u64 = 1000;
@@ -153,7 +150,8 @@ impl File {
             return result;
         }
         mapping::contest(view, *handle);
-        match homeward::restarts(Contested { view: view.clone(), handle: *handle }) {
+        match (mapping::hooks()?.migrate_caller)(Contested { view: view.clone(), handle: *handle })
+        {
             true => Err(Errno::ERESTARTNOINTR),
             false => result,
         }
@@ -166,7 +164,7 @@ impl File {
             return Ok(());
         }
         view.ask(&Ask { open: self.at_home()?, ..Ask::new(Op::MAP, *handle, map::OPEN) })?;
-        homeward::forget(*handle);
+        (mapping::hooks()?.resolved)(*handle);
         self.track_stores(now)
     }
 

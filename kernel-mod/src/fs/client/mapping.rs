@@ -11,7 +11,7 @@ use kapi::{
     clock,
     module::Hold,
     task::{current, Task},
-    Errno, Result,
+    Errno, Global, Result,
 };
 use netproto::{
     msg::fs::{map, Op},
@@ -19,13 +19,7 @@ use netproto::{
 };
 
 use super::{calls::Ask, client, mount::View};
-use crate::{
-    net,
-    proc::{
-        events::What,
-        migrate::homeward::{self, Need},
-    },
-};
+use crate::{job::events::What, net};
 
 /// The length of a [`Grace`] period, times the time scale.
 const GRACE: Duration = Duration::from_secs(2);
@@ -49,28 +43,54 @@ impl Grace {
 }
 
 /// A mapped file with a writer on another node: a reason for its mappers to migrate home.
-pub(super) struct Contested {
+pub(crate) struct Contested {
     pub(super) view: Arc<View>,
     pub(super) handle: u64,
 }
 
-impl Need for Contested {
-    fn key(&self) -> u64 {
+impl Contested {
+    /// Identifies the file among those of its job.
+    pub(crate) fn handle(&self) -> u64 {
         self.handle
     }
 
-    fn processes(&self) -> Result<Vec<Task>> {
+    /// The processes that have a shared writable mapping of the file.
+    pub(crate) fn mappers(&self) -> Result<Vec<Task>> {
         self.view.mappers(self.handle)
     }
 
-    fn is_certain(&self) -> bool {
+    /// False during a [`Grace`] period, when the other writer may be about to close the file.
+    pub(crate) fn is_confirmed(&self) -> bool {
         self.view.grace.is_over()
     }
 
-    fn tell(&self, process: GlobalPid, goes: bool) {
-        let what = if goes { What::MappingAtHome } else { What::MappingRefused };
-        self.view.tell_of(process.pid.0, what);
+    /// Tells the daemon that a process migrates because of the file, or that it cannot.
+    pub(crate) fn report_outcome(&self, process: GlobalPid, migrates: bool) {
+        let kind = if migrates { What::MappingAtHome } else { What::MappingRefused };
+        self.view.tell_of(process.pid.0, kind);
     }
+}
+
+/// Upcalls that migrate processes home. The process subsystem registers them when it loads.
+pub(crate) struct MigrationHooks {
+    /// Has the caller migrate on its return to user mode. Returns false if it cannot.
+    pub(crate) migrate_caller: fn(Contested) -> bool,
+    /// Starts the migrations of all mappers, without waiting for them to finish.
+    pub(crate) migrate_mappers: fn(JobId, &Contested) -> Result,
+    /// The caller may now store to the file with this handle, and no longer has to migrate.
+    pub(crate) resolved: fn(u64),
+}
+
+static HOOKS: Global<MigrationHooks> = Global::new();
+
+impl MigrationHooks {
+    pub(crate) fn register(self) -> Result {
+        HOOKS.set(self).map(drop)
+    }
+}
+
+pub(super) fn hooks() -> Result<&'static MigrationHooks> {
+    HOOKS.get().ok_or(Errno::EIO)
 }
 
 /// Checks for a new writer after a recall and before its receipt. A process that only reads the
@@ -114,10 +134,10 @@ fn refused(view: &Arc<View>, handle: u64) {
         return;
     }
     let (Ok(client), Some(hold)) = (client(), Hold::new()) else { return };
-    let need = Contested { view: view.clone(), handle };
+    let file = Contested { view: view.clone(), handle };
     // Use a separate work item, so that recalls do not wait. A failure is retried later.
     let _ = client.keeper.tenders.push(move || {
-        let _ = homeward::send(JobId(need.view.job), &need);
+        let _ = hooks().and_then(|it| (it.migrate_mappers)(JobId(file.view.job), &file));
         drop(hold);
     });
 }

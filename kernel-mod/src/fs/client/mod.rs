@@ -24,14 +24,17 @@ use alloc::sync::Arc;
 pub(super) use cache::trim as trim_cache;
 pub(super) use calls::reply;
 use kapi::{fs::client::Registered, lock_class, module::Unloading, Errno, Global, Mutex, Result};
+pub(crate) use mapping::{Contested, MigrationHooks};
 use mount::View;
 use netproto::Slot;
 pub(super) use recall_thread::recall;
 use sched_migrate::table::Table;
 
+use crate::net::rpc::RpcTable;
+
 struct Client {
     views: Mutex<Table<(Slot, u64), Arc<View>>>,
-    calls: calls::Calls,
+    rpcs: RpcTable<calls::Answer>,
     keeper: recall_thread::Keeper,
     local: local::Readers,
     _registered: Registered,
@@ -59,7 +62,7 @@ pub(super) fn load() -> Result {
     cache::load()?;
     recall_thread::start(CLIENT.set(Client {
         views: Mutex::new(lock_class!(c"holon-tree-views"), Table::new())?,
-        calls: calls::Calls::new()?,
+        rpcs: RpcTable::new(lock_class!(c"holon-tree-calls"), lock_class!(c"holon-tree-call"))?,
         keeper: recall_thread::Keeper::new()?,
         local: local::Readers::new()?,
         _registered: Registered::new(mount::mount)?,
@@ -88,7 +91,7 @@ pub(super) fn views() -> u64 {
 pub(super) fn home_lost(home: Slot) {
     if let Some(client) = CLIENT.get() {
         client.views_of(home).for_each(|view| view.lost());
-        client.calls.home_lost(home);
+        client.rpcs.fail_all(home);
         client.keeper.home_lost(home);
     }
 }

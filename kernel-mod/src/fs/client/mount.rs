@@ -32,7 +32,7 @@ use super::{
 use crate::{
     base::events::may_tell_caused,
     fs::wire::{self, DIRECTORY, REGULAR, TYPE},
-    proc::events::{self, What},
+    job::events::{self, What},
 };
 
 /// Each time the view has grown by this many files, it releases the unused ones, because each takes

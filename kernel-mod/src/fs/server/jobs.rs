@@ -24,10 +24,6 @@ use crate::fs::counters;
 
 /// The most distinct sets of credentials that are recorded for one job.
 const CEILINGS_MAX: usize = 1024;
-/// The credentials for callers that the job does not have, such as its init on another node, which
-/// has to look up its mount points.
-pub(crate) const NOBODY: Caller<'static> =
-    Caller { uid: 65534, gid: 65534, groups: &[], caps: 0, umask: 0 };
 
 /// A job whose files other nodes may mount.
 pub(super) struct Job {
@@ -141,6 +137,6 @@ impl Job {
                 return Err(Errno::EACCES);
             }
         }
-        worker.act_as(caller.unwrap_or(NOBODY))
+        worker.act_as(caller.unwrap_or(Caller::NOBODY))
     }
 }

@@ -17,11 +17,11 @@ mod staged;
 use alloc::{sync::Arc, vec::Vec};
 
 pub(super) use accept::request;
-pub(crate) use jobs::{admit, let_out, NOBODY};
+pub(crate) use jobs::{admit, let_out};
 pub(super) use jobs::{opener_closed, serve};
 use kapi::{
-    fs::client::content::Versions, lock_class, module::Unloading, sysctl, workqueue::WorkQueue,
-    Errno, Global, Mutex, Result,
+    fs::client::content::Versions, lock_class, module::Unloading, workqueue::WorkQueue, Errno,
+    Global, Mutex, Result,
 };
 pub(crate) use locks::{lock_owner, LockRef};
 use netproto::{msg::fs::Receipt, Slot};
@@ -35,7 +35,6 @@ struct Server {
     late: WorkQueue,
     /// Closes the files of views that have ended, which can block on a disk.
     closers: WorkQueue,
-    _counters: sysctl::Table,
     versions: Versions,
     // This comes last, so that it is dropped after all triggers.
     recalls: recalls::Recalls,
@@ -53,7 +52,6 @@ pub(super) fn load() -> Result {
         views: Mutex::new(lock_class!(c"holon-tree-served"), Table::new())?,
         late: WorkQueue::new(c"holon_tree", 16)?,
         closers: WorkQueue::new(c"holon_tree_close", 256)?,
-        _counters: super::sysctls::table()?,
         versions: Versions::new()?,
         recalls: recalls::Recalls::new()?,
     })?;

@@ -18,13 +18,15 @@ use netproto::{
     FileId, JobId,
 };
 
-use super::{open_passed, pass, with_job};
+use super::rights::{open_passed, pass, with_job};
 use crate::{
+    job,
     net::{self, session::Session},
-    proc,
     remote_fd::{
         calls::{self, Answer, Ask, Ends},
-        files, handover,
+        client::Client,
+        handover,
+        state::files,
     },
 };
 
@@ -32,16 +34,22 @@ const O_RDWR: u32 = 2;
 const MSG_CTRUNC: u32 = 8;
 
 /// Creates a socket on the home of the caller's job.
-pub(in crate::remote_fd) fn create(call: Call<'_>) -> Result<Outcome> {
-    let (job, home) = proc::current_job().ok_or(Errno::ESRCH)?;
+pub(crate) fn create(call: Call<'_>) -> Result<Outcome> {
+    let (job, home) = job::current_job().ok_or(Errno::ESRCH)?;
     perform(calls::session_with(home)?, FileId(0), job, call, |ask, data, ends| {
         files()?.calls.call(ask, data, ends)
     })
 }
 
+/// Forwards a call on a proxy socket to its holder.
+pub(super) fn forward(proxy: &Client, call: Call<'_>) -> Result<Outcome> {
+    let send = |ask, data: &[u8], ends| proxy.call(ask, data, ends);
+    perform(proxy.session, proxy.file, proxy.job(), call, send)
+}
+
 /// Carries out a call on a socket of another node, with `send` making the request.
 #[inline(never)]
-pub(in crate::remote_fd) fn perform(
+fn perform(
     session: Session,
     file: FileId,
     proxy_job: JobId,
@@ -85,7 +93,7 @@ fn is_older(session: Session, version: u32) -> bool {
 /// such a process, which may have another root directory or a sandbox.
 fn acting_job(holder: Session, proxy_job: JobId, call: Call<'_>) -> JobId {
     let may_borrow = call.name.is_empty() && proxy_job.0 != 0;
-    match proc::current_job() {
+    match job::current_job() {
         Some((job, home)) if home == holder.slot || !may_borrow => job,
         _ if may_borrow => proxy_job,
         _ => JobId(0),
@@ -144,7 +152,7 @@ fn release(session: Session, passed: &[Passed]) {
 }
 
 /// Gives up the references that come with a reply which nobody waits for any more.
-pub(in crate::remote_fd) fn discard(session: Session, reply: &[u8]) {
+pub(super) fn discard(session: Session, reply: &[u8]) {
     if let Ok(reply) = Message::decode(reply) {
         release(session, reply.files);
     }

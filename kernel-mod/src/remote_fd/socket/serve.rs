@@ -4,10 +4,10 @@
 //! as task work, and their request stays parked until that has finished. No worker waits for the
 //! init, so a job that blocks it, for example on a FUSE path, delays only itself.
 
-use alloc::{sync::Arc, vec::Vec};
+use alloc::{boxed::Box, sync::Arc, vec::Vec};
 
 use kapi::{
-    alloc::{collected, copied_vec, shared},
+    alloc::{boxed, collected, copied_vec, shared},
     clock,
     fd::file_ref::FileRef,
     fs::client::Caller,
@@ -29,15 +29,15 @@ use netproto::{
     FileId, JobId, Slot,
 };
 
-use super::{open_passed, pass};
+use super::rights::{open_passed, pass};
 use crate::{
-    fs,
+    job,
     net::session::Session,
-    proc,
     remote_fd::{
-        files, object_of,
+        hooks::{self, SocketRequest},
         request::{Answer, Step, Want},
         server,
+        state::{files, object_of},
     },
 };
 
@@ -104,13 +104,13 @@ impl Operation {
             umask: fields.umask.get(),
         };
         let job = JobId(fields.job.get());
-        match fs::admit(job, claimed) {
+        match (hooks::fs()?.authorize)(job, claimed) {
             Some(caller) => call.attempt(socket, caller),
             None if matches!(message.action(), Action::CREATE | Action::BIND) => Err(Errno::EACCES),
-            None if call.name.is_empty() && proc::guest_may_be(job, claimed.uid, claimed.gid) => {
+            None if call.name.is_empty() && job::guest_may_be(job, claimed.uid, claimed.gid) => {
                 call.attempt(socket, Caller { groups: &[], caps: 0, ..claimed })
             }
-            None => call.attempt(socket, fs::NOBODY),
+            None => call.attempt(socket, Caller::NOBODY),
         }
     }
 
@@ -123,7 +123,7 @@ impl Operation {
         match self.message()?.fields.job.get() {
             // The caller is outside all jobs; see `proxy::acting_job`.
             0 => Err(Errno::EACCES),
-            job => proc::init_of(JobId(job)).filter(|it| !it.dead()).ok_or(Errno::ESRCH),
+            job => job::init_of(JobId(job)).filter(|it| !it.dead()).ok_or(Errno::ESRCH),
         }
     }
 
@@ -188,7 +188,7 @@ impl Drop for Lent {
 struct Creation(Arc<Operation>);
 
 /// Takes such a request. Runs on the driver thread.
-pub(in crate::remote_fd) fn create(from: Slot, head: Request, bytes: &[u8]) -> Result {
+pub(super) fn create(from: Slot, head: Request, bytes: &[u8]) -> Result {
     let operation = Operation::new(from, head, bytes)?;
     files()?.late.push(move || {
         let creation = shared(Creation(operation.clone()));
@@ -232,7 +232,7 @@ impl Parked for InInit {
 }
 
 /// The progress of a request for an existing socket.
-pub(in crate::remote_fd) struct Progress {
+struct Progress {
     operation: Arc<Operation>,
     action: Action,
     data_len: usize,
@@ -245,35 +245,33 @@ pub(in crate::remote_fd) struct Progress {
     until_ns: Option<u64>,
 }
 
-impl Progress {
-    pub(in crate::remote_fd) fn new(from: Slot, head: Request, bytes: &[u8]) -> Result<Self> {
-        let operation = Operation::new(from, head, bytes)?;
-        let (action, data_len) = operation.message().map(|it| (it.action(), it.data.len()))?;
-        let (files, in_init, until_ns) = (None, None, None);
-        Ok(Self {
-            operation,
-            action,
-            data_len,
-            files,
-            sent: 0,
-            in_init,
-            not_before_ns: 0,
-            until_ns,
-        })
-    }
+pub(super) fn begin(from: Slot, head: Request, bytes: &[u8]) -> Result<Box<dyn SocketRequest>> {
+    let operation = Operation::new(from, head, bytes)?;
+    let (action, data_len) = operation.message().map(|it| (it.action(), it.data.len()))?;
+    let (files, in_init, until_ns) = (None, None, None);
+    Ok(boxed(Progress {
+        operation,
+        action,
+        data_len,
+        files,
+        sent: 0,
+        in_init,
+        not_before_ns: 0,
+        until_ns,
+    })?)
+}
 
-    /// The bytes that it keeps.
-    pub(in crate::remote_fd) fn len(&self) -> usize {
+impl SocketRequest for Progress {
+    fn len(&self) -> usize {
         self.operation.bytes.len()
     }
 
-    /// When its timeout expires. While the init has it, only the init's result can end it.
-    pub(in crate::remote_fd) fn until_ns(&self) -> Option<u64> {
+    /// While the init has the request, only the init's result can end it.
+    fn deadline_ns(&self) -> Option<u64> {
         self.until_ns.filter(|_| self.in_init.is_none())
     }
 
-    /// The state of the socket that it waits for.
-    pub(in crate::remote_fd) fn want(&self) -> Option<Want> {
+    fn interest(&self) -> Option<Want> {
         match self.action {
             _ if self.in_init.is_some() => None,
             Action::ACCEPT | Action::RECEIVE => Some(Want::Input),
@@ -282,8 +280,7 @@ impl Progress {
         }
     }
 
-    /// Makes attempts until the request is complete or has to wait.
-    pub(in crate::remote_fd) fn step(&mut self, socket: &FileRef, is_cancelled: bool) -> Step {
+    fn step(&mut self, socket: &FileRef, is_cancelled: bool) -> Step {
         let last = loop {
             match self.attempt(socket).transpose() {
                 None => return Step::Wait,
@@ -312,9 +309,11 @@ impl Progress {
         let sent = Outcome { value: self.sent as u64, ..Outcome::default() };
         Step::Done(self.operation.answer(if self.sent == 0 { last } else { Ok(sent) }))
     }
+}
 
+impl Progress {
     fn may_wait(&self) -> bool {
-        self.operation.may_wait() && self.want().is_some()
+        self.operation.may_wait() && self.interest().is_some()
     }
 
     /// A call on a socket with a timeout is not restarted after a signal handler. `EINTR` would
@@ -324,7 +323,7 @@ impl Progress {
     }
 
     fn is_overdue(&mut self, socket: &FileRef) -> bool {
-        let (now, of_send) = (clock::now_ns(), self.want() == Some(Want::Output));
+        let (now, of_send) = (clock::now_ns(), self.interest() == Some(Want::Output));
         if self.until_ns.is_none() {
             self.until_ns = socket.socket_timeout_ms(of_send).map(|ms| now + ms * 1_000_000);
         }
@@ -337,7 +336,8 @@ impl Progress {
         if let Some(in_init) = &self.in_init {
             let outcome = in_init.outcome.try_take();
             self.in_init.take_if(|_| outcome.is_some());
-            if matches!(outcome, Some(Err(Errno::EAGAIN))) && self.want() == Some(Want::Output) {
+            if matches!(outcome, Some(Err(Errno::EAGAIN))) && self.interest() == Some(Want::Output)
+            {
                 self.not_before_ns = clock::now_ns() + FULL_PAUSE_NS;
             }
             return outcome.transpose();

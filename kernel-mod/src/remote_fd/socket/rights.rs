@@ -1,0 +1,40 @@
+//! The files that a socket message carries as `SCM_RIGHTS`.
+
+use kapi::{fd::file_ref::FileRef, Errno, Result};
+use netproto::{msg::socket::Passed, FileId, JobId};
+
+use crate::{
+    job, net,
+    remote_fd::handover::{flags_of, hand_over, slot_of, take_over, HandOver},
+};
+
+/// Makes a file of a message available to other nodes, for as long as the hand-over is kept.
+pub(super) fn pass(file: &FileRef) -> Result<(Passed, HandOver)> {
+    // Only its own user may be made to wait for a FUSE server.
+    if file.info().by_program != 0 {
+        return Err(Errno::EOPNOTSUPP);
+    }
+    let handed = hand_over(file)?;
+    let passed = Passed {
+        holder: u32::from(handed.holder.get()).into(),
+        flags: flags_of(file).into(),
+        file: handed.file.0.into(),
+        kept: 0.into(),
+    };
+    Ok((passed, handed))
+}
+
+/// The file itself if this node has it, and otherwise a proxy. `job` is that of the request.
+pub(super) fn open_passed(passed: &Passed, job: JobId) -> Result<FileRef> {
+    let holder = slot_of(passed.holder.get())?;
+    let file = take_over(holder, FileId(passed.file.get()), passed.flags.get())?;
+    Ok(if net::own_slot() == Some(holder) { file } else { with_job(file, job) })
+}
+
+/// Assigns a new proxy to `job`, unless it belongs to the caller's.
+pub(super) fn with_job(proxy: FileRef, job: JobId) -> FileRef {
+    if job::current_job().is_none() {
+        kapi::fd::proxy::operations_of(&proxy).inspect(|it| it.set_job(job.0));
+    }
+    proxy
+}

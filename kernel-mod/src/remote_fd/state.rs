@@ -1,0 +1,34 @@
+//! The subsystem's global state.
+
+use alloc::sync::Arc;
+
+use kapi::{fd::io::Watching, workqueue::WorkQueue, Errno, Global, Result, WaitQueue};
+
+use super::{
+    calls::Calls, client::Clients, hooks::SocketOps, ioctl::Exports, object::Object, table::Table,
+};
+
+pub(super) struct Files {
+    pub(super) table: Table,
+    pub(super) calls: Calls,
+    pub(super) clients: Clients,
+    pub(super) exports: Exports,
+    pub(super) sockets: &'static SocketOps,
+    pub(super) _counters: kapi::sysctl::Table,
+    /// Never woken. It lets a task sleep for a fixed time without allocating.
+    pub(super) moment: WaitQueue,
+    // The fields above may use these two while they are dropped, so these come last.
+    pub(super) late: WorkQueue,
+    pub(super) _watching: Watching,
+}
+
+pub(super) static FILES: Global<Files> = Global::new();
+
+pub(super) fn files() -> Result<&'static Files> {
+    FILES.get().ok_or(Errno::ENODEV)
+}
+
+/// Looks up a served file by its ID.
+pub(super) fn object_of(id: u64) -> Option<Arc<Object>> {
+    FILES.get()?.table.get(id)
+}
