@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
 /*
- * The whole seam between Holon and an operating system's kernel.
+ * The interface between Holon's Rust code and the kernel.
  *
- * kpi_*  functions that a shim directory (linux/) implements: they forward and decide nothing.
- * kapi_* functions that the Rust side (kapi) implements and the shims call.
+ * - kpi_* functions are implemented by the shims in linux/, and called from Rust.
+ * - kapi_* functions are implemented by the crate kapi, and called by the shims.
  *
- * Functions return 0 or a negative errno unless said otherwise. Handles are opaque. The file is
- * read by C (inside the kernel's own headers) and by bindgen (alone: __BINDGEN__).
+ * Functions return 0 or a negative errno unless stated otherwise. Handles are opaque. bindgen reads
+ * this file without the kernel's headers, and defines __BINDGEN__.
  */
 #ifndef HOLON_KPI_H
 #define HOLON_KPI_H
@@ -28,8 +28,8 @@ typedef _Bool bool;
 
 enum kapi_event {
 	KAPI_LOAD = 0,
-	KAPI_SHUTDOWN = 1, /* the machine goes down */
-	KAPI_UNLOAD = 2, /* nothing is held, no file is open */
+	KAPI_SHUTDOWN = 1, /* reboot or power-off */
+	KAPI_UNLOAD = 2, /* the module is not pinned, and no file is open */
 };
 
 int kapi_module_event(u32 event);
@@ -46,15 +46,15 @@ void kpi_log(u32 level, const u8 *text, size_t len); /* level: 3 err, 4 warn, 6 
 /* --- alloc --- */
 
 void *kpi_alloc(size_t size, bool zeroed); /* may sleep; aligned to size's lowest set bit */
-void *kpi_alloc_now(size_t size); /* neither sleeps nor touches reserves; kpi_free takes it too */
+void *kpi_alloc_now(size_t size); /* never sleeps or uses the reserves; free with kpi_free */
 void *kpi_realloc(void *old, size_t size);
 void kpi_free(const void *p);
-u32 kpi_noreclaim_enter(void); /* until the exit, allocations may use the reserves */
+u32 kpi_noreclaim_enter(void); /* sets PF_MEMALLOC, so allocations may use the reserves */
 void kpi_noreclaim_exit(u32 cookie);
-/* Bytes that programs could still be given without paging out; all that the machine has. */
+/* The bytes available to programs without swapping, and total RAM. */
 u64 kpi_memory_available(void);
 u64 kpi_memory_total(void);
-/* Pages of files; those that came back soon after the kernel threw them out, ever. */
+/* The pages on the file LRU lists, and the file page refaults since boot. */
 u64 kpi_memory_files(void);
 u64 kpi_memory_files_back(void);
 
@@ -73,10 +73,10 @@ void kpi_mutex_unlock(struct kpi_mutex *m);
 
 struct kpi_spinlock *kpi_spin_new(const char *name, void *key);
 void kpi_spin_free(struct kpi_spinlock *l);
-u64 kpi_spin_lock(struct kpi_spinlock *l); /* interrupts off; returns what to restore */
+u64 kpi_spin_lock(struct kpi_spinlock *l); /* disables interrupts; returns the saved flags */
 void kpi_spin_unlock(struct kpi_spinlock *l, u64 flags);
 
-/* Its holder has the priority of the most urgent waiter. */
+/* A mutex with priority inheritance. */
 struct kpi_rt_mutex;
 struct kpi_rt_mutex *kpi_rt_mutex_new(const char *name, void *key);
 void kpi_rt_mutex_free(struct kpi_rt_mutex *m);
@@ -89,15 +89,15 @@ struct kpi_waitq;
 enum kpi_wait_mode {
 	KPI_WAIT_KILLABLE = 0,
 	KPI_WAIT_INTERRUPTIBLE = 1,
-	KPI_WAIT_IDLE = 2, /* kernel threads: no signal, no load */
-	KPI_WAIT_AWAKE = 3, /* as KILLABLE, and never frozen: others would be held up */
+	KPI_WAIT_IDLE = 2, /* ignores signals, and does not count as load */
+	KPI_WAIT_AWAKE = 3, /* killable, but cannot be frozen */
 };
 
 struct kpi_waitq *kpi_waitq_new(void);
 void kpi_waitq_free(struct kpi_waitq *q);
 void kpi_waitq_wake_all(struct kpi_waitq *q);
 void kpi_waitq_wake_one(struct kpi_waitq *q);
-/* 1: cond became true, 0: the time is over, -ERESTARTSYS: a signal. timeout_ns ~0: none. */
+/* Returns 1 if cond holds, 0 on timeout, or -ERESTARTSYS. A timeout_ns of ~0 waits forever. */
 int kpi_waitq_wait(struct kpi_waitq *q, u32 mode, u64 timeout_ns, bool (*cond)(void *), void *arg);
 /* Killable. kpi_waitq_wake_one() wakes only one of these waiters. */
 int kpi_waitq_wait_exclusive(struct kpi_waitq *q, bool (*cond)(void *), void *arg);
@@ -106,20 +106,20 @@ int kpi_waitq_wait_exclusive(struct kpi_waitq *q, bool (*cond)(void *), void *ar
 
 struct kpi_thread;
 int kpi_thread_run(const char *name, int (*fn)(void *), void *arg, struct kpi_thread **out);
-int kpi_thread_stop(struct kpi_thread *t); /* asks, waits for the end, gives its result */
-void kpi_thread_urgent(struct kpi_thread *t); /* goes before all ordinary tasks */
+int kpi_thread_stop(struct kpi_thread *t); /* waits for it to exit, and returns its result */
+void kpi_thread_urgent(struct kpi_thread *t); /* the lowest SCHED_FIFO priority */
 void kpi_thread_set_nice(struct kpi_thread *t, s32 nice); /* -20 .. 19 */
 bool kpi_thread_should_stop(void);
 bool kpi_fatal_signal_pending(void);
 bool kpi_signal_pending(void);
-bool kpi_is_reclaiming(void); /* kswapd, or a task of a program that looks for memory itself */
+bool kpi_is_reclaiming(void); /* kswapd, or a user task in direct reclaim */
 u32 kpi_current_process(void);
 bool kpi_capable(u32 cap);
 void kpi_cond_resched(void);
 
 struct kpi_workqueue;
 struct kpi_workqueue *kpi_workqueue_new(const char *name, u32 active_max);
-void kpi_workqueue_free(struct kpi_workqueue *q); /* runs what is queued to its end */
+void kpi_workqueue_free(struct kpi_workqueue *q); /* waits for all queued items */
 void kpi_workqueue_flush(struct kpi_workqueue *q);
 int kpi_workqueue_push(struct kpi_workqueue *q, void *data);
 void kapi_work_run(void *data);
@@ -155,7 +155,7 @@ enum kpi_sysctl_kind {
 	KPI_SYSCTL_COUNTER = 0, /* data: a u64, read only */
 	KPI_SYSCTL_KNOB = 1, /* data: a u64 within min and max, writable by root */
 	KPI_SYSCTL_TEXT = 2, /* data: passed to kapi_sysctl_text, read only */
-	KPI_SYSCTL_SECRET = 3, /* the same, for root alone */
+	KPI_SYSCTL_SECRET = 3, /* like TEXT, but readable only by root */
 };
 
 struct kpi_sysctl {
@@ -164,7 +164,7 @@ struct kpi_sysctl {
 	u64 min;
 	u64 max;
 	u32 kind;
-	void *told; /* if not NULL: passed to kapi_sysctl_set when a knob was written */
+	void *told; /* if not NULL: passed to kapi_sysctl_set after each write */
 };
 
 struct kpi_sysctl_table;
@@ -184,20 +184,23 @@ struct kpi_iovec {
 };
 
 /*
- * All of these neither wait for memory nor for room (-EAGAIN), and may use the kernel's reserves.
- * Bound to addr:port (network order in addr, host order in port) in the first net namespace, and
- * to the interface with number ifindex: all comes and goes by it alone. 0: any.
+ * Binds a socket in the initial network namespace, and to the interface ifindex unless that is 0.
+ * The port is in host byte order. Sending and receiving fail instead of sleeping, and may use the
+ * emergency memory reserves.
  */
 int kpi_udp_open(u32 addr_be, u16 port, int ifindex, struct kpi_waitq *readable,
 		 struct kpi_udp **out);
-/* Queues on the way let what it sends pass before others. */
+/* Sets the DSCP and the socket priority, so that packets can overtake bulk traffic. */
 void kpi_udp_mark_urgent(struct kpi_udp *u);
-/* Whether what it sends from now on may use the kernel's reserves; at first it may. */
+/* Sets whether sends may use the emergency reserves. Initially they may. */
 void kpi_udp_use_reserves(struct kpi_udp *u, bool on);
 void kpi_udp_close(struct kpi_udp *u);
-bool kpi_port_is_roots(u16 port); /* by this machine's present settings */
+bool kpi_port_is_roots(u16 port); /* under the current sysctl settings */
 int kpi_udp_send(struct kpi_udp *u, u32 addr_be, u16 port, const struct kpi_iovec *iov, size_t n);
-/* Datagrams of segment_len bytes, the last one perhaps shorter. The scratch is one caller's. */
+/*
+ * A burst consists of datagrams of segment_len bytes, of which the last may be shorter. A scratch
+ * buffer serves one send at a time.
+ */
 struct kpi_udp_scratch;
 struct kpi_udp_scratch *kpi_udp_scratch_new(void);
 void kpi_udp_scratch_free(struct kpi_udp_scratch *scratch);
@@ -209,30 +212,32 @@ struct kpi_received {
 	size_t len;
 	u32 addr_be;
 	u16 port;
-	u16 segment_len; /* of each datagram but the last; 0: it is one only */
+	u16 segment_len; /* of each datagram but the last; 0 for a single datagram */
 };
-/* The next datagrams of one sender that came together, where the network left them. -EBADMSG: they
- * were damaged. */
+/* Dequeues one datagram or GRO burst without copying. Returns -EBADMSG for a bad checksum. */
 int kpi_udp_recv(struct kpi_udp *u, struct kpi_received *received);
 void kpi_burst_free(struct kpi_burst *burst);
-/* Some of its bytes where they lie, or copied to buf if they lie in pieces; NULL: it has not so
- * many. */
+/*
+ * Points into the skb if the range is contiguous, or else copies it to buf. NULL if out of range.
+ */
 const u8 *kpi_burst_bytes(const struct kpi_burst *burst, size_t offset, u8 *buf, size_t len);
 bool kpi_udp_readable(struct kpi_udp *u);
 /*
- * From now on each datagram is offered to kapi_udp_packet where it is received, before it is
- * queued, and comes alone; when this returns from switching it off, none is offered any more.
+ * Enables or disables the hook that passes each datagram to kapi_udp_packet() before it is queued.
+ * Enabling turns GRO off. Disabling waits for running calls.
  */
 int kpi_udp_inlet(struct kpi_udp *u, bool on);
 struct kpi_packet;
-/* In softirq context: must not sleep. True: it is done with, and not queued. */
+/* Runs in softirq context. Returns true to consume the datagram, or false to queue it. */
 bool kapi_udp_packet(const struct kpi_packet *packet, size_t len, u32 addr_be, u16 port);
-/* Bytes of the datagram from offset on; false if it has not so many. */
+/* Copies part of the UDP payload. Returns false if it is out of range. */
 bool kpi_packet_copy(const struct kpi_packet *packet, size_t offset, u8 *out, size_t len);
-/* Longest IP packet that the route takes. */
+/* Returns the MTU of the route, or a negative errno. */
 int kpi_udp_route_mtu(struct kpi_udp *u, u32 addr_be);
-/* Only root's sockets and the kernel may send through the interface, and nothing is forwarded to
- * it. It goes down with its guard. */
+/*
+ * Lets only root and the kernel send through an interface, and blocks forwarding to it. Freeing the
+ * filter takes the interface down.
+ */
 struct kpi_guard;
 int kpi_guard_new(int ifindex, struct kpi_guard **out);
 void kpi_guard_free(struct kpi_guard *guard);

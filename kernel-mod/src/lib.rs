@@ -1,7 +1,24 @@
-//! Holon's kernel module: wires areas together, holds no logic itself.
+//! Holon's kernel module. It feeds kernel events to the sans-IO protocol crates, and performs their
+//! effects through `kapi`, which contains all the `unsafe` code.
 //!
-//! `event` answers the module's life, `ioctl` the device, `control` keeps what a node is and whom
-//! to tell, `port` drives the pure machines with what the kernel offers.
+//! # Layers
+//! Each module may use only those listed after it. `cargo xtask check` enforces this.
+//!
+//! - [`lifecycle`] loads and unloads the module.
+//! - [`subsystems`] lists the subsystems and connects their callbacks.
+//! - [`control`] implements `/dev/holon`, and the ioctls and sysctls of the node as a whole.
+//! - [`proc`] dumps, restores and migrates processes, and runs their surrogates.
+//! - [`remote_fd`] forwards operations on pipes, terminals and sockets.
+//! - [`fs`] is the client and the server of holonfs.
+//! - [`rswap`] swaps cold pages to other nodes.
+//! - [`postcopy`] fetches the memory that a moved process left behind.
+//! - [`pager`] dispatches faults on remote pages to the previous two.
+//! - [`job`] is the table of this node's jobs.
+//! - [`net`] is the transport between nodes.
+//! - [`base`] has the counters, the event queue and the types that all subsystems share.
+//!
+//! Messages, ioctls and peer events travel upwards through [`base::subsystem`], which is allowed to
+//! read the list in [`subsystems`].
 #![no_std]
 #![deny(unsafe_code)]
 
@@ -10,6 +27,7 @@ extern crate alloc;
 mod base;
 mod control;
 mod fs;
+mod job;
 mod lifecycle;
 mod net;
 mod pager;

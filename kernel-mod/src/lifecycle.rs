@@ -1,4 +1,4 @@
-//! The module's event handler.
+//! Handles module load, unload and system shutdown.
 
 use alloc::boxed::Box;
 
@@ -22,7 +22,7 @@ pub(crate) struct Holon;
 
 pub(crate) static HOLON: Holon = Holon;
 
-/// What the outside can call as long as it exists.
+/// The entry points from user space. They are registered last and removed first.
 struct Doors {
     _device: chardev::Registration,
     _tables: [Table; 2],
@@ -54,7 +54,7 @@ impl Module for Holon {
 
 fn load() -> Result {
     let doors = DOORS.set(Mutex::new(lock_class!(c"holon-doors"), None)?)?;
-    // One that fails may have begun something: it is unloaded as well.
+    // A subsystem that fails may be partly initialized, so it is unloaded too.
     let mut begun = 0;
     let result = SUBSYSTEMS
         .iter()
@@ -95,7 +95,7 @@ fn unload(token: &Unloading) {
     log::info!("unloaded");
 }
 
-/// First the driver ends, so that no message comes any more; then the areas, last first.
+/// Stops the transport first, so that no message reaches a subsystem that is already unloaded.
 fn unload_areas(begun: usize, token: &Unloading) {
     net::stop();
     SUBSYSTEMS.iter().take(begun).rev().for_each(|area| (area.unload)(token));

@@ -1,5 +1,4 @@
-//! The module's areas: what each brings along, the one list of them, and the tables for what comes
-//! as no message: datagrams that tasks wait for, and faults.
+//! The registry of subsystems, and the callbacks that the transport and the pager receive at load.
 
 use crate::{
     base::subsystem::Subsystem,
@@ -7,7 +6,7 @@ use crate::{
     pager::{self, Pagers},
 };
 
-/// Who takes what a task waits for.
+/// The handlers of page requests and replies that bypass the links.
 pub(crate) static TAKERS: Takers = Takers {
     page_get: crate::postcopy::page_get,
     space_piece: crate::postcopy::space_piece,
@@ -15,7 +14,7 @@ pub(crate) static TAKERS: Takers = Takers {
     swap_piece: crate::rswap::swap_piece,
 };
 
-/// Who answers for pages that are elsewhere.
+/// The handlers of faults on remote pages.
 pub(crate) static PAGERS: Pagers = Pagers {
     space_fault: crate::postcopy::page_fault,
     space_freed: crate::postcopy::pages_freed,
@@ -27,7 +26,7 @@ pub(crate) static PAGERS: Pagers = Pagers {
     with_held: crate::rswap::with_held,
 };
 
-/// All areas, in the order in which they are loaded.
+/// All subsystems, in load order.
 pub(crate) static SUBSYSTEMS: &[&Subsystem] = &[
     &crate::control::SUBSYSTEM,
     // Memory.

@@ -1,11 +1,10 @@
-//! Which releases of Holon can form a cluster. `docs/internals/releases.md` has the rules that keep
-//! this true.
+//! Compatibility between releases. `docs/internals/releases.md` has the rules that preserve it.
 
 /// The *cluster version* of this release, which modules exchange in their handshake. It covers all
-/// that nodes send each other, and grows by one with each release that adds to that.
+/// formats that nodes exchange, and increases by one with each release that extends them.
 pub const VERSION: u32 = 9;
 
-/// Earlier versions worked only with themselves.
+/// The first version that supports rolling upgrades.
 const FIRST_ROLLING: u32 = 8;
 
 /// Whether nodes of these two cluster versions work together. The newer one has to restrict itself

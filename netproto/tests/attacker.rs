@@ -1,6 +1,6 @@
-//! A node of the cluster turns hostile: it has a session, its checksums are right, and it says what
-//! no correct node says. Whatever that is: nothing panics, memory is bounded, each refusal is
-//! counted under its reason, and between the others all goes on as if it were not there.
+//! A simulated peer with a valid session and correct checksums sends invalid frames. The victim
+//! must not panic, must bound its memory and count each rejection, and must keep serving its other
+//! peer.
 
 mod sim;
 
@@ -18,7 +18,7 @@ const ATTACKER: usize = 0;
 const VICTIM: usize = 1;
 const OTHER: usize = 2;
 
-/// Counts what is allocated at present.
+/// An allocator that tracks the number of live bytes.
 struct Counting;
 
 static LIVE: AtomicI64 = AtomicI64::new(0);
@@ -27,7 +27,7 @@ fn size(layout: Layout) -> i64 {
     i64::try_from(layout.size()).unwrap_or(i64::MAX)
 }
 
-// SAFETY: all is passed on to the system's allocator as it came.
+// SAFETY: every call is forwarded unchanged to the system allocator.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         LIVE.fetch_add(size(layout), Ordering::Relaxed);
@@ -45,7 +45,7 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// The victim, and what the attacker has to say to it.
+/// A cluster of three nodes, and the results of the forged datagrams so far.
 struct Attack {
     sim: Sim,
     rng: Rng,
@@ -68,7 +68,7 @@ impl Attack {
         attack
     }
 
-    /// A datagram of the session that is now.
+    /// Captures a datagram of the current session as the template for forgeries.
     fn learn(&mut self) {
         self.sim.net.record = Some(Vec::new());
         let is_session = |(from, to, bytes): &(usize, usize, Vec<u8>)| {
@@ -81,7 +81,7 @@ impl Attack {
         self.good = record.into_iter().rev().find(is_session).expect("one").2;
     }
 
-    /// What a correct node could say: some frames.
+    /// Generates up to two plausible frames.
     fn frames(&mut self) -> Vec<u8> {
         let rng = &mut self.rng;
         let mut bytes = Vec::new();
@@ -128,7 +128,7 @@ impl Attack {
         bytes
     }
 
-    /// A datagram of the session with something changed in its frames or in its header.
+    /// Forges a datagram of the session, usually with a mutation in its frames or header.
     fn datagram(&mut self) -> Vec<u8> {
         let mut frames = self.frames();
         let what = self.rng.below(8);
@@ -149,7 +149,7 @@ impl Attack {
             _ => (),
         }
         bytes.extend(frames);
-        // The frames begin where the kind of datagram says.
+        // The header's length depends on the kind.
         let header_len = if bytes[5] == 2 { 48 } else { 72 };
         let body_len = bytes.len().saturating_sub(header_len);
         put(&mut bytes, 32, 2, u64::try_from(body_len).expect("small"));
@@ -160,7 +160,7 @@ impl Attack {
 
     fn say(&mut self, bytes: &[u8]) {
         let now = self.sim.now();
-        // Its source is where it comes from: the driver knows a peer by its address.
+        // A datagram whose source slot was mutated must never be accepted.
         let is_its_own = bytes[6] == u8::try_from(ATTACKER).expect("small");
         match self.sim.transport(VICTIM).handle_datagram(now, bytes) {
             Ok(()) if is_its_own => self.taken += 1,
@@ -173,7 +173,7 @@ impl Attack {
             let now_ns = self.sim.now_ns;
             self.sim.oracle.on_event(now_ns, VICTIM, &event);
         }
-        // The victim's areas may be slow: messages wait, mostly.
+        // Simulate slow subsystems by leaving most messages queued.
         while self.rng.one_in(3) {
             let Some(message) = self.sim.transport(VICTIM).poll_message() else {
                 break;
@@ -190,7 +190,7 @@ impl Attack {
         }
     }
 
-    /// The others talk, and all of it arrives at once.
+    /// Checks that the victim and the third node still exchange messages promptly.
     fn others_are_well(&mut self) {
         let events = self.sim.events.len();
         self.take_all();
@@ -241,7 +241,7 @@ fn an_attacker_in_session_hurts_nobody_else() {
         }
         (taken, ended) = (taken + attack.taken, ended + attack.ended);
     }
-    // All of these are reachable by a member, and were reached.
+    // The run must have covered each of these errors.
     for error in [
         DatagramError::TooShort,
         DatagramError::BadKind,

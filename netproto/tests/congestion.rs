@@ -1,6 +1,6 @@
-//! How the transport shares a link, and what it makes of one: beside TCP cubic, in figures.
+//! Compares the transport's throughput, fairness and queueing delay with a simulated TCP CUBIC.
 //!
-//! The bars are the project's; `-- --nocapture` prints what was measured.
+//! Run with `-- --nocapture` to see the measurements.
 
 mod dumbbell;
 mod sim;
@@ -16,10 +16,10 @@ const LINK: Bottleneck = Bottleneck {
     late_ns: 0,
 };
 
-/// Rates and round trips of the links that are tried.
+/// The links under test, as Mbit/s and round-trip milliseconds.
 const LINKS: [(u64, u64); 4] = [(10, 20), (100, 20), (1000, 1), (100, 1)];
 
-/// A link whose queue holds `paths` times what is under way when it is just full.
+/// A link whose queue holds `bdps` times its bandwidth-delay product.
 fn link(rate_mbit: u64, round_trip_ms: u64, paths: f64) -> Bottleneck {
     let mut link = Bottleneck { rate_mbit, round_trip_ns: round_trip_ms * MS, ..LINK };
     link.queue_bytes = (link.path_bytes() as f64 * paths) as u64;
@@ -30,7 +30,7 @@ fn mbit(bytes: u64, span_ns: u64) -> f64 {
     bytes as f64 * 8000.0 / span_ns as f64
 }
 
-/// Goodputs of one flow of each sort by itself on the same link, in Mbit/s: ours and TCP's.
+/// The goodputs of the transport and of TCP in Mbit/s, when each has the link to itself.
 fn alone(seed: u64, link: Bottleneck, span_ns: u64) -> (f64, f64) {
     let mut ours = World::new(seed, link);
     ours.add_pair(true);
@@ -62,9 +62,9 @@ fn a_clean_link_is_filled() {
     }
 }
 
-/// Hosts that come late, and then do much at once: what waits for them is not the link's queue, and
-/// the round trip of a few packets is shorter than that of many. TCP is given hosts that do not.
-/// The queue stays within some times of what they are late by.
+/// Hosts with scheduling latency handle packets in batches, which must not be mistaken for
+/// congestion. The TCP baseline has no such latency. The queueing delay must stay within a fixed
+/// multiple of the latency.
 #[test]
 fn late_hosts_fill_a_link() {
     for (rate_mbit, round_trip_us, late_us) in
@@ -98,7 +98,7 @@ fn random_loss_is_not_congestion() {
     }
 }
 
-/// Goodputs of one flow of each sort that share a link.
+/// The goodputs of the transport and of TCP when they compete for the link.
 fn together(seed: u64, link: Bottleneck, is_tcp_first: bool) -> (f64, f64) {
     let span_ns = 40 * SECOND;
     let mut world = World::new(seed, link);
@@ -139,8 +139,8 @@ fn late_hosts_share_with_cubic() {
     }
 }
 
-/// Few losses in 40 seconds: each counts, and a byte more in a packet moves them. So three queues
-/// of nearly one length are looked at together.
+/// Such a link has few losses in 40 seconds, so their timing dominates the result. The test
+/// therefore takes the geometric mean over three similar queue sizes.
 #[test]
 fn a_long_fast_link_is_shared_with_cubic() {
     for (paths, is_tcp_first) in [(0.5, false), (1.0, false), (1.0, true), (2.0, true)] {
@@ -154,7 +154,7 @@ fn assert_shared(ratio: f64) {
     assert!((0.5..=2.0).contains(&ratio), "{ratio:.2}");
 }
 
-/// Our goodput as a part of CUBIC's.
+/// The ratio of the transport's goodput to CUBIC's.
 fn share(link: Bottleneck, is_tcp_first: bool) -> f64 {
     let (ours, tcp) = together(1, link, is_tcp_first);
     let ratio = ours / tcp;
@@ -170,7 +170,7 @@ fn share(link: Bottleneck, is_tcp_first: bool) -> f64 {
     ratio
 }
 
-/// Packets' times in the queue, on average, and the most bytes in it as packets.
+/// The mean and maximum queue length, in packets.
 fn queue_of(link: Bottleneck, start: impl Fn(&mut World)) -> (f64, f64) {
     let mut world = World::new(1, link);
     start(&mut world);
@@ -220,7 +220,7 @@ fn two_of_ours_share_and_keep_it_short() {
     }
 }
 
-/// Latencies of pages that somebody waits for, sorted, in ns.
+/// The sorted latencies of fault-class pages, in nanoseconds.
 fn faults(link: Bottleneck, is_greedy: bool) -> Vec<u64> {
     let mut world = World::new(1, link);
     world.add_pair(is_greedy);
@@ -236,8 +236,8 @@ fn faults(link: Bottleneck, is_greedy: bool) -> Vec<u64> {
     all
 }
 
-/// A page leaves at once whatever is queued. What is in the link's own queue is before it, unless
-/// the link serves urgent packets first: then it waits for one packet's rest at most.
+/// A fault-class page bypasses queued bulk messages. It still waits in the bottleneck's queue,
+/// unless that has priority bands, in which case it waits only for the packet being transmitted.
 #[test]
 fn a_fault_does_not_wait_for_bulk() {
     for has_bands in [false, true] {

@@ -1,4 +1,4 @@
-//! Whatever bytes arrive: no panic, a typed and counted refusal, and the session lives on.
+//! Invalid datagrams are rejected and counted, and never cause a panic.
 
 mod sim;
 
@@ -36,14 +36,13 @@ fn header_len(bytes: &[u8]) -> usize {
     }
 }
 
-/// Makes the length and the checksum right again after a change.
+/// Recomputes the length field and the checksum.
 fn reseal(bytes: &mut [u8]) {
     let body_len = u16::try_from(bytes.len().saturating_sub(header_len(bytes))).expect("small");
     bytes[32..34].copy_from_slice(&body_len.to_le_bytes());
     reseal_sum(bytes);
 }
 
-/// The checksum alone.
 fn reseal_sum(bytes: &mut [u8]) {
     let sum = checksum(&[&bytes[..36], &bytes[40..]]);
     bytes[36..40].copy_from_slice(&sum.to_le_bytes());
@@ -109,7 +108,7 @@ fn every_flipped_bit_and_every_cut_of_a_good_datagram() {
     assert_alive(&mut sim);
 }
 
-/// Datagrams that are right but for one field: the checksum vouches for them.
+/// Mutations with a recomputed checksum reach the checks behind it.
 #[test]
 fn one_wrong_field_under_a_good_checksum() {
     let mut rng = Rng::new(3);
@@ -142,8 +141,8 @@ fn one_wrong_field_under_a_good_checksum() {
             let now = sim.now();
             let _ = sim.transport(*to).handle_datagram(now, &bytes);
         }
-        // Forged fragments may have ended the session or stand among its messages, for nothing but
-        // the checksum vouched for them. What remains: no panic, bounds, and a way back.
+        // A forgery with a valid checksum can end the session or inject a message. So check only
+        // that the queues are bounded and that the nodes can reconnect.
         for node in 0..2 {
             let transport = sim.transport(node);
             while transport.poll_event().is_some() {}
@@ -203,7 +202,7 @@ fn each_header_field_has_its_refusal() {
     expect(&mut sim, &good, DatagramError::Malformed, |b| b.push(1));
     expect(&mut sim, &good, DatagramError::Malformed, |b| b[5] = 1);
     expect(&mut sim, &good, DatagramError::WrongPath, |b| b[5] = 4);
-    // A farewell that names the wrong incarnations, which lie where the frames were.
+    // As a goodbye, the datagram's tag and frames are read as incarnations.
     expect(&mut sim, &good, DatagramError::StaleIncarnation, |b| b[5] = 3);
     let mut magic = good.clone();
     magic[0] = b'X';
@@ -212,7 +211,7 @@ fn each_header_field_has_its_refusal() {
     assert_alive(&mut sim);
 }
 
-/// Every length that the header and its field may have.
+/// Tries the boundary values of the datagram's size and of its length field.
 #[test]
 fn every_length_is_checked() {
     let (mut sim, record) = session(7);
@@ -237,13 +236,13 @@ fn every_length_is_checked() {
         let outcome = sim.transport(1).handle_datagram(now, &bytes);
         assert_eq!(outcome, Err(DatagramError::BadLength), "body length {told}");
     }
-    // Padding behind a frame of the wire's least length is not ours.
+    // Trailing zeros, such as Ethernet padding, are not valid frames.
     let mut padded = good[..48].to_vec();
     padded.extend([0; 6]);
     reseal(&mut padded);
     let outcome = sim.transport(1).handle_datagram(now, &padded);
     assert_eq!(outcome, Err(DatagramError::Malformed));
-    // An empty body says only that the peer lives.
+    // An empty body is a valid keepalive.
     let mut empty = good[..48].to_vec();
     empty[24..32].fill(0);
     reseal(&mut empty);
@@ -265,7 +264,7 @@ impl Forger {
         Self { sim, good }
     }
 
-    /// Node 1 gets these frames in a packet of the session.
+    /// Delivers these frames to node 1 in a packet of the current session.
     fn give(&mut self, packet: u64, frames: &[u8]) -> Result<(), DatagramError> {
         let mut bytes = self.good[..48].to_vec();
         bytes[24..32].copy_from_slice(&packet.to_le_bytes());
@@ -295,20 +294,20 @@ fn fragment(number: u64, len: u32, offset: u16, after: u16, data: &[u8]) -> Vec<
     frame
 }
 
-/// Frames that only somebody in session could send, and no correct peer does.
+/// Invalid frames within a valid session.
 #[test]
 fn frames_that_lie() {
     let mut forger = Forger::new(5);
-    // What was never sent is not to be acknowledged.
+    // Acknowledgements of packets that were never sent.
     for (largest, below) in [(u64::MAX, 0), (u64::MAX, u32::MAX), (1 << 63, 0), (1_000, 999)] {
         assert_eq!(forger.give(0, &ack(largest, below)), Err(DatagramError::BadAck));
     }
     for (largest, below) in [(0, 0), (1, 1), (5, u32::MAX)] {
         assert_eq!(forger.give(0, &ack(largest, below)), Err(DatagramError::Malformed));
     }
-    // What was acknowledged long ago may be again.
+    // A duplicate acknowledgement is valid.
     assert_eq!(forger.give(0, &ack(1, 0)), Ok(()));
-    // Credit that goes back, or is without bounds, or for no class.
+    // Credit that decreases, is unlimited, or has an invalid class.
     let credit = |class: u8, number: u64| {
         let mut frame = vec![3, class, 0, 0];
         (0..2).for_each(|_| frame.extend_from_slice(&number.to_le_bytes()));
@@ -317,7 +316,7 @@ fn frames_that_lie() {
     assert_eq!(forger.give(0, &credit(1, 0)), Ok(()));
     assert_eq!(forger.give(0, &credit(2, u64::MAX)), Ok(()));
     assert_eq!(forger.give(0, &credit(3, 1)), Err(DatagramError::Malformed));
-    // Far past the window: not taken, not fatal, and not acknowledged.
+    // Fragments beyond the window are dropped without ending the session.
     for number in [u64::MAX, 1 << 63, 5_000, 1_024 + 3] {
         assert_eq!(forger.give(0, &fragment(number, 2, 0, 0, b"ab")), Ok(()));
     }
@@ -337,7 +336,7 @@ fn frames_that_lie() {
     assert_alive(&mut forger.sim);
 }
 
-/// Two fragments that say different things of one message: the session ends, a new one begins.
+/// Two fragments that disagree about their message end the session, and the link reconnects.
 #[test]
 fn contradictions_end_the_session() {
     let first = fragment(4, 8, 0, 0, b"ab");
@@ -362,7 +361,7 @@ fn contradictions_end_the_session() {
     }
 }
 
-/// A peer can announce what it likes: what is kept for it stays within bounds.
+/// Memory use is bounded regardless of the message lengths that a peer announces.
 #[test]
 fn announcements_take_no_memory_past_the_bounds() {
     let mut forger = Forger::new(8);
@@ -371,19 +370,19 @@ fn announcements_take_no_memory_past_the_bounds() {
         assert_eq!(forger.give(0, &fragment(number, 65_536, 9, 0, b"x")), Ok(()));
     }
     let after = *forger.sim.transport(1).counters();
-    // 4 MiB of announced messages of 64 KiB are 64; the pool has 48 such for others than pages.
+    // The 4 MiB window holds 64 such messages, and the pool has 48 unreserved buffers of that size.
     assert_eq!(after.rx_fragments_refused - before.rx_fragments_refused, 997 - 64);
     assert_eq!(after.buffer_misses - before.buffer_misses, 64 - 48);
 }
 
-/// As the kernel's: nobody can foretell it.
+/// Replaces the simulator's constant, so that session numbers are not consecutive.
 fn random() -> u64 {
     static DRAWN: AtomicU64 = AtomicU64::new(0);
     Rng::new(DRAWN.fetch_add(1, Ordering::Relaxed)).draw()
 }
 
-/// An attacker that can send from a peer's address, and knows both incarnations and all numbers
-/// that there were, but hears nothing.
+/// A sender that knows both incarnations and all past session numbers, but cannot see the replies,
+/// cannot open a session.
 #[test]
 fn who_was_not_answered_begins_no_session() {
     let mut sim = Sim::with(9, 2, |config| config.random = random);

@@ -1,5 +1,5 @@
-//! Messages that refer to their content: what leaves is what would leave if all were copied, and
-//! nothing is referred to for longer than it may be needed.
+//! Zero-copy messages produce the same datagrams as copied ones, and release their buffers as soon
+//! as they cannot be retransmitted.
 
 mod sim;
 
@@ -23,7 +23,7 @@ fn node<C: Holdable>(own: usize) -> netproto::Transport<C> {
     transport
 }
 
-/// All that a node wants to send now.
+/// Collects all datagrams that are due.
 fn datagrams<C: Holdable>(node: &mut netproto::Transport<C>, now: Instant) -> Vec<Vec<u8>> {
     let mut buffer = [0; 9000];
     let mut all = Vec::new();
@@ -38,13 +38,12 @@ fn draw_content(rng: &mut Rng) -> Shared {
     (0..len).map(|_| rng.byte()).collect()
 }
 
-/// One that copies and one that refers say the same, whatever is in the messages, gets lost and
-/// becomes of the path.
+/// A copying and a zero-copy sender agree under random payloads, losses and MTU changes.
 #[test]
 fn referring_changes_no_byte_on_the_wire() {
     for seed in 0..rounds(40) {
         let mut rng = Rng::new(seed);
-        // Two that send, each with a twin of the one receiver.
+        // Each sender has its own receiver.
         let (mut copies, mut refers) = ([node(0), node(1)], [node::<Shared>(0), node(1)]);
         let mut now_ns = 1;
         for round in 0..400 {
@@ -87,7 +86,7 @@ fn referring_changes_no_byte_on_the_wire() {
     }
 }
 
-/// Gives both the same message.
+/// Queues the same random message on both senders.
 fn say(rng: &mut Rng, copies: &mut Transport, refers: &mut Transport) {
     let contents: Vec<Shared> = (0..rng.between(1, 18)).map(|_| draw_content(rng)).collect();
     let held: Vec<bool> = contents.iter().map(|_| rng.coin()).collect();
@@ -109,7 +108,7 @@ fn pair(seed: u64) -> Sim {
     sim
 }
 
-/// Queues a message of so many pages.
+/// Queues a zero-copy reply of `count` pages.
 fn send_pages(sim: &mut Sim, first: u64, count: u64) -> Result<(), SendError> {
     let data = |index: u64, content: &Shared| PageData {
         request: RequestId(first),
@@ -133,7 +132,7 @@ fn send_pages(sim: &mut Sim, first: u64, count: u64) -> Result<(), SendError> {
 fn a_page_is_let_go_when_it_has_arrived_and_not_before() {
     let mut sim = pair(1);
     sim.net.path(1, 0).is_cut = true;
-    // No more than may leave without a sign of the peer.
+    // Few enough pages to fit in the initial congestion window.
     assert_eq!(send_pages(&mut sim, 0, 2), Ok(()));
     sim.run_for(100 * MS);
     let message = sim.transport(1).poll_message().expect("it came");
@@ -149,10 +148,9 @@ fn a_page_is_let_go_when_it_has_arrived_and_not_before() {
     assert_eq!(sim.held(), 0);
 }
 
-/// Something that ends the session between both nodes.
+/// A named way to end the session.
 type End = (&'static str, fn(&mut Sim));
 
-/// Whatever ends the session ends the references.
 #[test]
 fn every_end_lets_all_go() {
     let ends: [End; 7] = [
@@ -183,7 +181,7 @@ fn every_end_lets_all_go() {
     }
 }
 
-/// A peer that acknowledges nothing has so much held and no more; what is past that is copied.
+/// If a peer acknowledges nothing, messages beyond the zero-copy limit are copied.
 #[test]
 fn what_is_held_for_a_peer_is_bounded() {
     let mut sim = pair(3);
@@ -211,7 +209,7 @@ fn what_is_held_for_a_peer_is_bounded() {
     assert_eq!((taken, sim.held()), (0, 0));
 }
 
-/// A content that breaks its promise: it is another one all of a sudden.
+/// A buffer that violates the contract of `SharedBuffer` by changing its contents.
 #[derive(Debug, Clone)]
 struct Fickle(Arc<(AtomicBool, [[u8; 4096]; 2])>);
 
@@ -226,8 +224,8 @@ impl AsRef<[u8]> for Fickle {
     }
 }
 
-/// Then the datagram under way is refused, the message arrives all the same, and the page does not
-/// fit the checksum that was made of it before.
+/// The datagram being sent fails its checksum. The retransmission arrives, but the page then fails
+/// its end-to-end checksum.
 #[test]
 fn a_content_that_changes_is_not_taken_for_what_it_was() {
     let mut nodes = [node::<Fickle>(0), node::<Fickle>(1)];

@@ -1,4 +1,4 @@
-//! In which order messages arrive: each lane's promise, with the losses that could break it.
+//! The ordering guarantees of each lane under packet loss.
 
 mod sim;
 
@@ -37,7 +37,7 @@ fn numbers(sim: &mut Sim) -> Vec<u16> {
     taken(sim).iter().map(|message| message.kind.0).collect()
 }
 
-/// The first message's packet is lost; what arrives before it is sent again?
+/// Loses the first of four messages, and returns those delivered before its retransmission.
 fn after_a_loss(lanes: [Lane; 4]) -> Vec<u16> {
     let mut sim = pair(1);
     sim.net.path(0, 1).is_cut = true;
@@ -47,7 +47,7 @@ fn after_a_loss(lanes: [Lane; 4]) -> Vec<u16> {
     for (number, lane) in (1..).zip(&lanes[1..]) {
         send(&mut sim, *lane, number, 100);
     }
-    // Half a round trip and a bit: nobody knows of the loss yet.
+    // Just over half a round trip, so the sender has not detected the loss yet.
     sim.run_for(150_000);
     let early = numbers(&mut sim);
     sim.run_for(SECOND);

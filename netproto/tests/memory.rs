@@ -1,4 +1,4 @@
-//! Pages go out and come in without memory from outside: the pools were filled beforehand.
+//! Sending and receiving pages uses only preallocated buffers.
 
 mod sim;
 
@@ -9,15 +9,15 @@ use netproto::msg::page::{PageData, PageStatus};
 use netproto::{Class, Config, Instant, Piece, RequestId, SendError, SpaceId};
 use sim::{incarnation, slot, Shared, Transport, MS};
 
-/// Counts what is allocated while it is told to.
+/// An allocator that counts allocations while `IS_COUNTING` is set.
 struct Counting;
 
 static IS_COUNTING: AtomicBool = AtomicBool::new(false);
 static COUNT: AtomicU64 = AtomicU64::new(0);
-/// Datagrams.
+/// The number of datagrams sent.
 static SENT: AtomicU64 = AtomicU64::new(0);
 
-// SAFETY: all is passed on to the system's allocator as it came.
+// SAFETY: every call is forwarded unchanged to the system allocator.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         if IS_COUNTING.load(Ordering::Relaxed) {
@@ -43,7 +43,7 @@ fn node(own: usize) -> Transport {
     transport
 }
 
-/// Lets both talk for a while over a wire that loses each `loss`th datagram. Takes all messages.
+/// Runs both nodes, drops every `loss`th datagram, and returns the number of messages delivered.
 fn talk(nodes: &mut [Transport; 2], now_ns: &mut u64, span_ns: u64, loss: u64) -> u64 {
     let (mut buffer, mut datagram) = ([0; 2_000], [0; 2_000]);
     let mut taken = 0;

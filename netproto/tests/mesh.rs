@@ -1,4 +1,4 @@
-//! Several nodes under faults drawn by seed, twice each: the promises hold, and the runs agree.
+//! Runs several nodes under random faults. Each seed runs twice, to check determinism too.
 
 mod sim;
 
@@ -6,7 +6,7 @@ use holon_simkit::{Path, Rng};
 use netproto::Class;
 use sim::{Sim, MS, SECOND};
 
-/// What a run draws for itself; some runs have no fault of a kind at all.
+/// The random parameters of a run. Most fault types are disabled in some runs.
 #[derive(Debug)]
 struct Knobs {
     nodes: usize,
@@ -56,7 +56,7 @@ fn draw(rng: &mut Rng) -> Knobs {
     }
 }
 
-/// One thing that goes wrong, or right again, this millisecond.
+/// Applies one millisecond's random faults, repairs and sends.
 fn disturb(sim: &mut Sim, knobs: &Knobs, rng: &mut Rng) {
     let count = knobs.nodes as u64;
     let node = rng.index(knobs.nodes);
@@ -89,7 +89,7 @@ fn disturb(sim: &mut Sim, knobs: &Knobs, rng: &mut Rng) {
     }
 }
 
-/// All faults end but loss: everybody must be in session soon, and all queued messages arrive.
+/// Removes all faults except loss, and checks that all nodes reconnect and all messages arrive.
 fn heal(sim: &mut Sim, seed: u64) {
     sim.net.heal(50_000);
     for node in 0..sim.nodes.len() {
@@ -100,7 +100,7 @@ fn heal(sim: &mut Sim, seed: u64) {
         }
         sim.drain(node);
     }
-    // Sessions that only one side still believes in end after its silence timeout.
+    // Half-open sessions end after the silence timeout.
     sim.run_for(10 * SECOND);
     assert!(sim.all_up(), "seed {seed}: not all up after the faults ended");
     for from in 0..sim.nodes.len() {
@@ -112,12 +112,12 @@ fn heal(sim: &mut Sim, seed: u64) {
     }
     let what = format!("seed {seed}: all arrived after the faults ended");
     sim.run_until(120 * SECOND, &what, |sim| sim.oracle.outstanding() == 0);
-    // What has arrived, or ended with its session or its node, is referred to no more.
+    // Every message has now been delivered or discarded, so its buffers must be released.
     sim.run_for(10 * SECOND);
     assert_eq!(sim.held(), 0, "seed {seed}: references that nobody needs");
 }
 
-/// How often the rare cases have come up.
+/// Counts the rare events, to check the runs' coverage.
 fn rare_cases(sim: &Sim) -> [u64; 9] {
     let mut sums = [0; 9];
     for transport in sim.nodes.iter().filter_map(|node| node.transport.as_ref()) {
@@ -174,7 +174,7 @@ fn run_seeds(first: u64, count: u64) {
         "lost, probes, timeouts, fragments sent again, busy, fragments got again, messages \
          dropped, downs, referred to: {rare:?}"
     );
-    // A full queue and a message dropped with its session are not in every batch.
+    // Full queues and dropped messages are too rare to require in every batch.
     let [lost, probes, timeouts, again, _, got_again, _, downs, held] = rare;
     let usual = [lost, probes, timeouts, again, got_again, downs, held];
     assert!(usual.iter().all(|count| *count > 0), "a case that never came up: {rare:?}");
@@ -220,7 +220,7 @@ fn one_dead_node_does_not_disturb_the_others() {
     assert!(sim.oracle.downs.iter().all(|down| down.2 == 4));
 }
 
-/// All that was ever sent, of old lives and sessions, is sent again in any order.
+/// Replays datagrams of earlier incarnations and sessions in random order.
 #[test]
 fn old_datagrams_change_nothing() {
     let mut sim = Sim::new(79, 2);

@@ -1,4 +1,4 @@
-//! Payloads: bytes as they were agreed, and everything else refused.
+//! Golden encodings of message payloads, and the rejection of invalid ones.
 
 use netproto::error::DecodeError;
 use netproto::msg::file::{Cancel, Event, Flags, Op, Ref, Reply, Request};
@@ -117,7 +117,7 @@ fn golden_payloads() {
     }
 }
 
-/// Reads back as written; refuses every shorter length, and a longer one where nothing may follow.
+/// Checks that `bytes` decodes to `value`, and that truncated or extended input is rejected.
 fn check_exact<T: PartialEq + std::fmt::Debug>(
     value: T,
     bytes: &[u8],
@@ -237,7 +237,7 @@ fn requests_carry_their_data() {
     assert_eq!(Request::decode(&bytes[..Request::LEN - 1]), Err(DecodeError::Truncated));
 }
 
-/// Every decoder, on bytes of every length up to some, random and nearly right.
+/// Feeds the decoders short inputs that are random or mostly zero.
 #[test]
 fn decoders_never_panic() {
     let mut state = 1_u64;

@@ -1,4 +1,4 @@
-//! The datagrams of the fault path: bytes as they were agreed, and everything else refused.
+//! Golden encodings of page requests, and the rejection of invalid requests and replies.
 
 use netproto::msg::page::{GetFlags, PageData, PageGet, PageStatus};
 use netproto::msg::rswap::{BatchFlags, SwapGet};
@@ -135,7 +135,7 @@ fn a_page_arrives_whole_or_not_at_all() {
     let good = reply(PageStatus::Data, &content);
     let (head, data, rest) = page::decode_data(&good).expect("good");
     assert!(head.index == 3 && data == content && rest.is_empty());
-    // The head is guarded by its datagram's checksum, the content by its own.
+    // Skip the header, which only the datagram's checksum protects.
     for bit in 32 * 8..good.len() * 8 {
         let mut bytes = good.clone();
         bytes[bit / 8] ^= 1 << (bit % 8);

@@ -1,4 +1,4 @@
-//! Two nodes: one promise a test.
+//! The transport's guarantees, tested one at a time between two nodes.
 
 mod sim;
 
@@ -114,8 +114,8 @@ fn a_restart_ends_what_was_in_flight() {
     ];
     assert_eq!(about, expected);
     sim.run_for(SECOND);
-    // The message of node 1's first incarnation was on the wire before it died, and may count or
-    // not; the one to its first incarnation may not reach the second.
+    // The old incarnation's message was already in flight, so it may be delivered. The message
+    // addressed to that incarnation must not reach the new one.
     assert!(sim.oracle.delivered <= 1);
     assert_eq!(sim.send(0, 1, Class::Control, 10), Ok(()));
     sim.run_until(SECOND, "new message", |sim| sim.oracle.outstanding() == 0);
@@ -181,14 +181,14 @@ fn the_highest_class_is_first_in_the_datagram() {
     assert_eq!(classes.collect::<Vec<_>>(), [(1, 0), (1, 1), (1, 2)]);
 }
 
-/// What tells a waiting sender that there is room is lost: it must ask.
+/// A blocked sender makes progress even if the packet with new credit is lost.
 #[test]
 fn a_lost_acknowledgement_is_asked_for() {
     let mut sim = pair(17);
     sim.nodes[1].is_lazy = true;
     while sim.send(0, 1, Class::Control, 900).is_ok() {}
     sim.run_for(20 * SECOND);
-    // The receiver takes all at once; what tells so is lost.
+    // The receiver consumes all messages while its packets are being dropped.
     sim.net.path(1, 0).is_cut = true;
     sim.nodes[1].is_lazy = false;
     sim.drain(1);
@@ -206,7 +206,7 @@ fn a_slow_taker_is_waited_for() {
         taken += u64::from(sim.send(0, 1, Class::Control, 900).is_ok());
         sim.run_for(MS);
     }
-    // What the sender queues and what the receiver lets it send are all that is kept.
+    // Only the send queue and the receive window buffer messages.
     assert!((256..=256 + 256 + 8).contains(&taken), "{taken}");
     assert_eq!(sim.send(0, 1, Class::Control, 900), Err(SendError::Busy));
     assert_eq!(sim.send(0, 1, Class::Fault, 900), Ok(()), "the classes are apart");
@@ -247,7 +247,7 @@ fn a_session_that_is_given_up_begins_again() {
     assert_eq!(reasons, [(0, Some(DownReason::Silence)), (1, Some(DownReason::PeerReset))]);
 }
 
-/// Who still works on the end of a session must not speak in the next one as if nothing had been.
+/// A caller that is still handling the end of one session must not use the next one unknowingly.
 #[test]
 fn a_session_counts_from_when_its_beginning_was_taken() {
     let mut sim = pair(18);
@@ -281,7 +281,7 @@ fn a_session_counts_from_when_its_beginning_was_taken() {
     sim.run_until(SECOND, "its answer", |sim| sim.oracle.outstanding() == 0);
 }
 
-/// Only what frees memory may be sent with the last of it.
+/// Only traffic that frees memory may use the emergency reserves.
 #[test]
 fn datagrams_about_paging_say_so() {
     let mut sim = pair(19);
@@ -302,7 +302,7 @@ fn datagrams_about_paging_say_so() {
 #[test]
 fn a_stopped_host_blames_nobody() {
     let mut sim = pair(13);
-    // Between two heartbeats, so that nothing is under way.
+    // Pause between two heartbeats, when no packet is in flight.
     sim.run_for(SECOND + 50 * MS);
     sim.pause(0, 60 * SECOND);
     sim.pause(1, 60 * SECOND);
@@ -327,7 +327,7 @@ fn an_idle_pair_is_nearly_silent() {
     let mut sim = pair(15);
     let before = sim.net.sent;
     sim.run_for(60 * SECOND);
-    // A ping and a pong each per heartbeat, and the handshake's last words.
+    // Each node sends a ping and a pong per heartbeat, plus the end of the handshake.
     assert!(sim.net.sent - before <= 4 * 300 + 8, "{}", sim.net.sent - before);
     let rtt = sim.transport(0).peer(sim::slot(1)).and_then(|info| info.rtt).expect("measured");
     assert!((200..=260).contains(&rtt.as_us()), "{rtt:?}");

@@ -1,4 +1,4 @@
-//! Paths that take only so much, and pages over them.
+//! Path MTU handling, and page replies over a link.
 
 mod sim;
 
@@ -47,7 +47,7 @@ fn a_path_out_of_range_is_refused() {
     assert_eq!(sim.transport(0).set_mtu(slot(2), 1_400), Err(PeerError::Unknown));
 }
 
-/// Messages that are cut for a longer path already are cut anew.
+/// Messages that were fragmented for a larger MTU are refragmented.
 #[test]
 fn a_path_that_shrinks_loses_nothing() {
     let mut sim = Sim::with(3, 2, |config| config.mtu_payload = 8_952);
@@ -64,7 +64,7 @@ fn a_path_that_shrinks_loses_nothing() {
     assert_eq!(sim.oracle.downs.len(), 0);
 }
 
-/// Nobody says that the path is short: long datagrams just vanish.
+/// The path drops large datagrams without reporting its MTU.
 #[test]
 fn a_black_hole_is_noticed() {
     let mut sim = Sim::new(4, 2);
@@ -112,7 +112,7 @@ fn pages(sim: &mut Sim) -> Vec<u64> {
     indexes
 }
 
-/// A request that is repeated while its answer is under way gets that answer, once.
+/// A retransmitted request adds no traffic while its reply is unacknowledged.
 #[test]
 fn a_repeated_request_is_answered_once() {
     let mut sim = pair(5);
@@ -130,7 +130,7 @@ fn a_repeated_request_is_answered_once() {
     let mut all = pages(&mut sim);
     all.sort_unstable();
     assert_eq!(all, [40, 40, 41]);
-    // It was acknowledged: if it is asked for again, the asker has lost it.
+    // After the acknowledgement, the same request gets a new reply.
     send_page(&mut sim, Class::Fault, 7, 40);
     sim.run_for(MS);
     assert_eq!(pages(&mut sim), [40]);
@@ -150,7 +150,7 @@ fn pages_arrive_once_each_whatever_the_network_does() {
     for index in 0..2_000 {
         let class = if index % 3 == 0 { Class::Fault } else { Class::Bulk };
         send_page(&mut sim, class, index, index);
-        // As fast as such a path carries them, whatever the seed.
+        // Slow enough for this lossy path, so that the send queue never fills.
         sim.run_for(2 * MS);
         all.extend(pages(&mut sim));
     }

@@ -1,4 +1,4 @@
-//! The formats of pages that are swapped out: to the byte, and whatever a peer may send.
+//! Golden encodings of remote swap messages, and the rejection of invalid ones.
 
 use netproto::limits::{PAGE_LEN, SWAP_CONTENTS_LEN_MAX};
 use netproto::msg::rswap::{
@@ -6,7 +6,7 @@ use netproto::msg::rswap::{
 };
 use netproto::{DecodeError, Kind, RequestId};
 
-/// Without a content.
+/// An item without data.
 fn item(position: u8, status: Status) -> Item {
     Item { position, status, entry: 0x0102_0304, seal: Seal::NONE, generation: 5 }
 }
@@ -16,7 +16,7 @@ fn with(position: u8, status: Status, len: usize) -> Item {
     Item { seal, ..item(position, status) }
 }
 
-/// With contents that are filled with their number.
+/// Encodes a batch, with data blocks of the given lengths. Each is filled with its index.
 fn batch(items: &[Item], contents: &[usize]) -> Vec<u8> {
     let count = u16::try_from(items.len()).expect("few");
     let head = Batch {

@@ -1,16 +1,15 @@
-//! Safe wrappers of what the kernel offers, over the C shims of `shim/` (the seam is `kpi.h`).
+//! Safe wrappers for kernel services, on top of the C shims that `shim/kpi.h` declares.
 //!
-//! This crate holds all the module's `unsafe` code. It offers primitives named as in the kernel and
-//! takes no decision of Holon's; `kernel-mod/src` drives them. Entry points that the shims call
-//! (`kapi_*`) do three things: turn raw arguments into safe values, call a safe function, turn the
-//! result into what C expects.
+//! This crate contains all of the module's `unsafe` code. It provides mechanisms and leaves the
+//! decisions to `kernel-mod/src`. The callbacks from C (`kapi_*`) only convert their arguments,
+//! call a safe function and convert its result.
 #![no_std]
-// Boxes and references whose making can fail.
+// For fallible `Box` and `Arc` allocation.
 #![feature(allocator_api)]
 
 extern crate alloc as rust_alloc;
 
-/// What `kpi.h` declares, by bindgen.
+/// The bindings that bindgen generates from `kpi.h`.
 #[allow(
     dead_code,
     missing_docs,

@@ -1,4 +1,4 @@
-//! Events for the daemon: a bounded queue behind `read`.
+//! The bounded queue of events that holond reads from `/dev/holon`.
 
 use alloc::{collections::VecDeque, vec::Vec};
 use core::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -16,9 +16,9 @@ use zerocopy::IntoBytes;
 
 use super::{daemon, stats};
 
-/// Events that wait at most: a daemon that reads has tens of them at worst.
+/// The capacity in events. A daemon that keeps reading falls behind by a few dozen at most.
 const RECORDS_MAX: usize = 4096;
-/// Their bytes at most: 64 of the longest messages.
+/// The capacity in bytes: about 64 messages of the maximum size.
 const BYTES_MAX: usize = 4 << 20;
 
 #[derive(Default)]
@@ -30,21 +30,19 @@ struct Queue {
 
 struct Events {
     queue: Mutex<Queue>,
-    // Records in the queue, for wait conditions, which must not sleep.
+    // The length of the queue, for wait conditions, which cannot take the mutex.
     waiting: AtomicUsize,
     readable: WaitQueue,
 }
 
 static EVENTS: Global<Events> = Global::new();
 
-/// Makes the queue.
 pub(crate) fn load() -> Result {
     let queue = Mutex::new(lock_class!(c"holon-events"), Queue::default())?;
     let events = Events { queue, waiting: AtomicUsize::new(0), readable: WaitQueue::new()? };
     EVENTS.set(events).map(|_| ())
 }
 
-/// Drops the queue.
 pub(crate) fn unload(token: &Unloading) {
     EVENTS.clear(token);
 }
@@ -74,8 +72,8 @@ impl Queue {
     }
 }
 
-/// Tells the daemon. In process context; never waits for it. Without a daemon, or if it does not
-/// read, the event is dropped, counted, and the next one says so.
+/// Queues an event if a daemon is attached. Needs process context, but never waits for the daemon.
+/// If there is no room, the event is counted as lost and the next one has `FLAG_LOST` set.
 pub(crate) fn emit(kind: u16, slot: u32, payload: &[u8]) {
     let Some(events) = EVENTS.get() else { return };
     if !daemon::attached() {
@@ -93,7 +91,7 @@ pub(crate) fn emit(kind: u16, slot: u32, payload: &[u8]) {
     events.readable.wake_all();
 }
 
-/// The most events per second that one [`Limit`] admits.
+/// The most events per second that one [`RateLimit`] admits.
 const CAUSED_MAX: u64 = 64;
 const RECENT_LEN: usize = 256;
 
@@ -120,13 +118,13 @@ impl Limit {
     }
 }
 
-/// Applies the general [`Limit`]. The lowest six bits of `key` are ignored, as suits an address.
+/// Applies a shared [`RateLimit`]. The low six bits of `key` are ignored, as suits an address.
 pub(crate) fn may_tell_caused(key: u64) -> bool {
     static LIMIT: Limit = Limit::new();
     LIMIT.admits((key >> 6) as u32)
 }
 
-/// Forgets what no daemon reads any more.
+/// Discards all queued events.
 pub(crate) fn drop_all() {
     let Some(events) = EVENTS.get() else { return };
     let mut queue = events.queue.lock();
@@ -134,7 +132,7 @@ pub(crate) fn drop_all() {
     events.waiting.store(0, Ordering::Release);
 }
 
-/// Whole records, as many as fit; waits for the first. `EMSGSIZE` if that one does not fit.
+/// Waits for an event, and copies as many whole events as fit. Fails with `EMSGSIZE` if none fits.
 pub(crate) fn read(to: UserSlice, blocking: Blocking) -> Result<usize> {
     let events = EVENTS.get().ok_or(Errno::ENODEV)?;
     loop {
@@ -150,8 +148,8 @@ pub(crate) fn read(to: UserSlice, blocking: Blocking) -> Result<usize> {
     }
 }
 
-/// Not under the lock, which the network's thread takes too: the reader's memory may be a file that
-/// is served by nobody, or a page on another node.
+/// Copies without holding the queue's lock, which `holon-driver` needs too. A fault on the reader's
+/// buffer can block on an unresponsive file server or on another node.
 fn copy_out(events: &Events, to: UserSlice) -> Result<usize> {
     let mut copied = 0;
     while let Some(bytes) = take_first(events, to.len() - copied, copied == 0)? {
@@ -164,7 +162,7 @@ fn copy_out(events: &Events, to: UserSlice) -> Result<usize> {
     Ok(copied)
 }
 
-/// The first event, if there is one and it fits; `EMSGSIZE` if one that must fit does not.
+/// Removes the first event if it has at most `room` bytes.
 fn take_first(events: &Events, room: usize, must_fit: bool) -> Result<Option<Vec<u8>>> {
     let mut queue = events.queue.lock();
     match queue.records.front() {
@@ -180,7 +178,7 @@ fn take_first(events: &Events, room: usize, must_fit: bool) -> Result<Option<Vec
     Ok(first)
 }
 
-/// What could not be given to the reader. The queue may be longer by it than its bound.
+/// Requeues an event that could not be copied, even if the queue then exceeds its capacity.
 fn put_back(events: &Events, bytes: Vec<u8>) {
     let mut queue = events.queue.lock();
     if queue.records.try_reserve(1).is_err() {
@@ -193,7 +191,6 @@ fn put_back(events: &Events, bytes: Vec<u8>) {
     events.waiting.store(queue.records.len(), Ordering::Release);
 }
 
-/// Readable while an event waits.
 pub(crate) fn poll(table: &PollTable<'_>) -> Ready {
     let Some(events) = EVENTS.get() else {
         return Ready { readable: false, hangup: true };

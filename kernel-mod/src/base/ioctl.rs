@@ -1,4 +1,4 @@
-//! Control calls as records: what is checked before a handler runs.
+//! Declares ioctls and reads their arguments.
 
 use core::sync::atomic::{AtomicU64, Ordering};
 
@@ -8,39 +8,37 @@ use zerocopy::{FromBytes, IntoBytes};
 
 static OPENED: AtomicU64 = AtomicU64::new(0);
 
-/// One opener of the device.
+/// An open file of `/dev/holon`.
 pub(crate) struct OpenFile {
     id: u64,
 }
 
 impl OpenFile {
-    /// With a number of its own.
     pub(crate) fn new() -> Self {
         Self { id: OPENED.fetch_add(1, Ordering::Relaxed) + 1 }
     }
 
-    /// Its number, never 0.
+    /// A unique ID, which is never 0.
     pub(crate) fn id(&self) -> u64 {
         self.id
     }
 }
 
-/// One control call.
+/// An entry in a subsystem's ioctl table.
 pub(crate) struct Record {
-    /// The whole number, with direction and size.
+    /// The command, including its direction and size bits.
     pub(crate) number: u32,
-    /// For messages.
+    /// The name in log messages.
     pub(crate) name: &'static str,
-    /// What the caller must be capable of.
+    /// The capability that the caller needs.
     pub(crate) capability: Option<u32>,
-    /// Length of its structure.
+    /// The size of the argument.
     pub(crate) size: u32,
-    /// Gets the address of the structure.
+    /// Receives the user address of the argument.
     pub(crate) handler: fn(&OpenFile, u64) -> Result<u64>,
 }
 
 impl Record {
-    /// A record; its structure's length is the number's.
     pub(crate) const fn new(
         number: u32,
         name: &'static str,
@@ -51,12 +49,12 @@ impl Record {
     }
 }
 
-/// Reads the structure of a call.
+/// Copies the argument from user space.
 pub(crate) fn take<T: FromBytes + IntoBytes>(arg: u64) -> Result<T> {
     uaccess::read(arg)
 }
 
-/// Refuses bits and fields that are not defined yet.
+/// Rejects nonzero reserved fields, so that they can be given a meaning later.
 pub(crate) fn must_be_zero(fields: &[u32]) -> Result {
     if fields.iter().all(|field| *field == 0) {
         Ok(())

@@ -6,7 +6,7 @@ use core::sync::atomic::{AtomicU64, Ordering};
 /// 4 debugging, 5 tracing.
 pub(crate) static LOG_LEVEL: AtomicU64 = AtomicU64::new(3);
 
-/// Carries out what was set since the last call.
+/// Passes the current value to the logger.
 pub(crate) fn apply() {
     kapi::logger::set_level(LOG_LEVEL.load(Ordering::Relaxed));
 }

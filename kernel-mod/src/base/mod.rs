@@ -1,4 +1,4 @@
-//! Services that every subsystem uses: counters, events, ioctl dispatch and the node's identity.
+//! Services that every subsystem uses: counters, events, ioctl helpers and the node's identity.
 
 pub(crate) mod daemon;
 pub(crate) mod dispatch;

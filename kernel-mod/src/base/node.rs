@@ -1,4 +1,4 @@
-//! Who this node is, from load to unload.
+//! This node's version and incarnation.
 
 use kapi::{clock, module::Unloading, Global, Result};
 use netproto::{release, Incarnation};
@@ -6,25 +6,23 @@ use netproto::{release, Incarnation};
 /// The cluster version, which peers compare before they hand processes over. The self-test module
 /// claims the next one, so that scenarios can form a cluster of two versions.
 pub(crate) const MODULE_VERSION: u32 = release::VERSION + cfg!(feature = "selftest") as u32;
-/// What this module can do beyond its version's basics.
+/// The optional features that the handshake advertises.
 pub(crate) const FEATURES: u64 = 0;
 
 static INCARNATION: Global<Incarnation> = Global::new();
 
-/// Draws the incarnation.
+/// Chooses a random incarnation.
 pub(crate) fn load() -> Result {
     let mut bytes = clock::random::<16>();
-    // All zero means "not known"; one chance in 2^128.
+    // Zero is reserved for an unknown incarnation.
     bytes[0] |= u8::from(bytes == [0; 16]);
     INCARNATION.set(Incarnation(bytes)).map(|_| ())
 }
 
-/// Forgets it.
 pub(crate) fn unload(token: &Unloading) {
     INCARNATION.clear(token);
 }
 
-/// This node's incarnation.
 pub(crate) fn incarnation() -> Incarnation {
     INCARNATION.get().copied().unwrap_or(Incarnation::NONE)
 }

@@ -5,11 +5,11 @@ use netproto::{DownReason, Incarnation};
 /// Why a session with a peer ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Why {
-    /// Nothing was heard for too long.
+    /// The peer was silent for too long, or this node reset the session.
     Silence,
-    /// The peer had given it up.
+    /// The peer abandoned the session and started a new one.
     PeerReset,
-    /// The peer said that it leaves.
+    /// The peer sent a goodbye.
     Left,
     /// The peer broke the protocol.
     Violation,
@@ -31,8 +31,7 @@ impl From<DownReason> for Why {
 /// The end of a session.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Down {
-    /// Why it ended.
     pub(crate) why: Why,
-    /// The incarnation that it was with.
+    /// The peer's incarnation during the session.
     pub(crate) incarnation: Incarnation,
 }

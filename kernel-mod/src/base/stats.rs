@@ -1,4 +1,4 @@
-//! Counters: under `/proc/sys/holon/stats` and by the control call.
+//! The counters that `/proc/sys/holon/stats` and the `STATS` ioctl report.
 
 use alloc::vec::Vec;
 use core::{
@@ -14,24 +14,22 @@ use kapi::{
 };
 use netproto::{stats::Counters, DatagramError};
 
-/// A number that grows.
+/// A named counter.
 pub(crate) struct Counter {
     name: &'static CStr,
     value: AtomicU64,
 }
 
 impl Counter {
-    /// Zero. For [`counters`] and [`counters_of`], which list it too.
+    /// Use [`counters`] or [`counters_of`] instead, which also add the counter to a list.
     pub(crate) const fn new(name: &'static CStr) -> Self {
         Self { name, value: AtomicU64::new(0) }
     }
 
-    /// Counts.
     pub(crate) fn add(&self, count: u64) {
         self.value.fetch_add(count, Ordering::Relaxed);
     }
 
-    /// Now.
     pub(crate) fn get(&self) -> u64 {
         self.value.load(Ordering::Relaxed)
     }
@@ -40,14 +38,13 @@ impl Counter {
         self.value.store(value, Ordering::Relaxed);
     }
 
-    /// The file that shows it.
+    /// The counter's sysctl.
     pub(crate) const fn entry(&'static self) -> Entry {
         Entry { name: self.name, value: Value::Counter(&self.value) }
     }
 }
 
-/// Declares counters: a line has the static, its file's name and, by where it stands, its place in
-/// the listing `ALL`.
+/// Declares a static for each counter, with its sysctl name, and lists them in `ALL`.
 macro_rules! counters {
     ($($(#[$doc:meta])* $vis:vis static $counter:ident: $name:literal;)*) => {
         $(
@@ -55,13 +52,14 @@ macro_rules! counters {
             $vis static $counter: $crate::base::stats::Counter =
                 $crate::base::stats::Counter::new($name);
         )*
-        /// All, in the order of the listing.
+        /// All counters, in the order of their declaration.
         pub(crate) static ALL: &[&$crate::base::stats::Counter] = &[$(&$counter),*];
     };
 }
 
-/// Declares the files of what a machine counts by itself: a line has the field, the number to show
-/// if that is another, and the file's name. A field without a line does not compile.
+/// Declares counters that mirror a state machine's statistics, and a function that updates them.
+/// Each line has a field, optionally an expression to report instead, and the sysctl name. Omitting
+/// a field is a compile error.
 macro_rules! counters_of {
     (
         static $all:ident;
@@ -89,7 +87,7 @@ macro_rules! counters_of {
 pub(crate) use counters;
 pub(crate) use counters_of;
 
-/// Makes a directory of counters and `more` files.
+/// Registers a sysctl directory with the counters and the entries in `more`.
 pub(crate) fn directory(
     path: &'static CStr,
     counters: impl Iterator<Item = &'static Counter> + Clone,
@@ -103,27 +101,27 @@ pub(crate) fn directory(
 }
 
 counters! {
-    /// Control calls that failed, for whatever reason.
+    /// Failed ioctls.
     pub(crate) static IOCTL_REFUSED: c"ioctl_refused";
-    /// Events that no daemon read.
+    /// Events dropped because the queue was full or allocation failed.
     pub(crate) static EVENTS_LOST: c"events_lost";
     /// Messages of a kind that this module does not know.
     pub(crate) static RX_UNKNOWN_KIND: c"rx_unknown_kind";
-    /// Datagrams whose sender's address is not that of the slot they name.
+    /// Datagrams whose source address does not match their source slot.
     pub(crate) static RX_WRONG_ADDRESS: c"rx_wrong_address";
-    /// Page datagrams that were good.
+    /// Valid page requests, reply fragments and pages received.
     pub(crate) static RX_PAGE: c"rx_page";
-    /// Page datagrams that were refused.
+    /// Page requests and replies rejected as invalid.
     pub(crate) static RX_PAGE_BAD: c"rx_page_bad";
-    /// Page datagrams sent.
+    /// Page requests and replies sent.
     pub(crate) static TX_PAGE: c"tx_page";
-    /// Datagrams that the socket did not take.
+    /// Sends that the socket rejected.
     pub(crate) static TX_FAILED: c"tx_failed";
-    /// Bursts of datagrams that the socket took in one piece.
+    /// Bursts sent with UDP segmentation offload.
     pub(crate) static TX_BURSTS: c"tx_bursts";
-    /// Receptions of several datagrams in one piece.
+    /// Bursts received through GRO.
     pub(crate) static RX_BURSTS: c"rx_bursts";
-    /// Turns of the driver.
+    /// Iterations of the main loop of `holon-net`.
     pub(crate) static DRIVER_TURNS: c"driver_turns";
 }
 
@@ -156,7 +154,6 @@ counters_of! {
     }
 }
 
-/// The file that counts the datagrams refused for this reason.
 const fn refused_name(error: DatagramError) -> &'static CStr {
     match error {
         DatagramError::TooShort => c"rx_bad_too_short",
@@ -179,7 +176,7 @@ const fn refused_name(error: DatagramError) -> &'static CStr {
     }
 }
 
-/// Refused datagrams by [`DatagramError::index`].
+/// Rejected datagrams, indexed by [`DatagramError::index`].
 static REFUSED: [Counter; DatagramError::COUNT] = {
     let mut counters = [const { Counter::new(c"") }; DatagramError::COUNT];
     let mut at = 0;
@@ -191,7 +188,7 @@ static REFUSED: [Counter; DatagramError::COUNT] = {
     counters
 };
 
-/// Shows what the transport counted.
+/// Updates the sysctls from the transport's counters.
 pub(crate) fn publish(counters: &Counters) {
     publish_transport(counters);
     for (counter, value) in REFUSED.iter().zip(counters.rx_bad) {
@@ -203,13 +200,13 @@ fn all() -> impl Iterator<Item = &'static Counter> + Clone {
     ALL.iter().copied().chain(&TRANSPORT).chain(&REFUSED)
 }
 
-/// Registers the table.
+/// Registers `/proc/sys/holon/stats`.
 pub(crate) fn table() -> Result<Table> {
     let value = Value::Counter(stable_page::count());
     directory(c"holon/stats", all(), &[Entry { name: c"pages_referred_to", value }])
 }
 
-/// For a program.
+/// The result of the `STATS` ioctl.
 pub(crate) fn list() -> Result<Vec<base::Counter>> {
     let mut list = Vec::new();
     list.try_reserve(all().count())?;

@@ -11,39 +11,39 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Subsystem> {
     SUBSYSTEMS.iter().copied()
 }
 
-/// What an area of the module offers to the rest. All functions are called in process context.
+/// A subsystem's callbacks. All run in process context. `message`, `peer_up`, `peer_down` and
+/// `writable` run on `holon-driver`, which serves all peers, so they must not block.
 pub(crate) struct Subsystem {
-    /// What it holds, in the plural: "bodies", "files".
+    /// The name of the objects that `held` counts, such as "files". If empty, they are not
+    /// reported.
     pub(crate) name: &'static str,
     /// Called at load, in list order; if one fails, it and those before it are unloaded.
     pub(crate) load: fn() -> Result,
-    /// The machine goes down.
+    /// Called before a reboot or power-off.
     pub(crate) shutdown: fn(),
-    /// Called at unload, in reverse order, and after a load that failed half-way. No message, event
-    /// or ioctl comes any more.
+    /// Called in reverse order at unload, or after a failed load. Messages, events and ioctls have
+    /// stopped by then.
     pub(crate) unload: fn(&Unloading),
-    /// How many things of this area keep the module. Each must keep a `kapi::module::Hold` too.
+    /// Counts the objects that keep the module in use. Each must also pin the module.
     pub(crate) held: fn() -> u64,
-    /// The high bytes of its messages' kinds.
+    /// The high bytes of the message kinds that `message` handles.
     pub(crate) kind_classes: &'static [u8],
-    /// A message of one of these classes. On the driver thread: must not block.
     pub(crate) message: fn(Message),
-    /// A session with a peer began. On the driver thread: must not block.
+    /// A session has started.
     pub(crate) peer_up: fn(Slot),
-    /// A session with a peer ended, all in flight is gone. On the driver thread: must not block.
+    /// A session has ended, and its messages in flight were discarded.
     pub(crate) peer_down: fn(Slot, Down),
-    /// After a send was refused as busy there is room again. On the driver thread: must not block.
+    /// A send queue that was full has room again.
     pub(crate) writable: fn(Slot, Class),
     /// The daemon closed the device.
     pub(crate) daemon_died: fn(),
-    /// Somebody closed the device, by the opener's number.
+    /// The open file of `/dev/holon` with this ID was closed.
     pub(crate) opener_closed: fn(u64),
-    /// Its control calls.
     pub(crate) ioctls: &'static [Record],
 }
 
 impl Subsystem {
-    /// An area that does nothing; name what differs with `..Subsystem::NONE`.
+    /// Callbacks that do nothing, for use as `..Subsystem::NONE`.
     pub(crate) const NONE: Self = Self {
         name: "",
         load: || Ok(()),

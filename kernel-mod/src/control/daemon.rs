@@ -31,7 +31,6 @@ pub(super) fn closed(opener: u64) {
     subsystem::all().for_each(|area| (area.daemon_died)());
 }
 
-/// A message of the daemons' class.
 pub(super) fn message(message: Message) {
     if message.kind == Kind::DAEMON {
         emit(event::MESSAGE, u32::from(message.from.get()), &message.payload);
@@ -40,14 +39,12 @@ pub(super) fn message(message: Message) {
     }
 }
 
-/// A peer came up.
 pub(super) fn peer_up(slot: Slot) {
     let incarnation = net::incarnation_of(slot).map_or([0; 16], |incarnation| incarnation.0);
     let up = event::PeerUp { incarnation };
     emit(event::PEER_UP, u32::from(slot.get()), up.as_bytes());
 }
 
-/// A peer's session ended.
 pub(super) fn peer_down(slot: Slot, down: Down) {
     let reason = match down.why {
         net::Why::Silence => event::DOWN_SILENCE,

@@ -1,4 +1,4 @@
-//! An open `/dev/holon`.
+//! The file operations of `/dev/holon`.
 
 use kapi::{
     chardev::{Blocking, Handle, PollTable, Ready},
@@ -9,7 +9,7 @@ use kapi::{
 
 use crate::base::{daemon, events, ioctl::OpenFile, stats, subsystem};
 
-/// Finds the record of a call, checks what it asks for and runs its handler.
+/// Looks up an ioctl, checks the caller's capability and runs the handler.
 fn call(file: &OpenFile, number: u32, arg: u64) -> Result<u64> {
     let record = subsystem::all()
         .flat_map(|area| area.ioctls)

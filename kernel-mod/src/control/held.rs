@@ -1,4 +1,4 @@
-//! What keeps the module loaded, by area.
+//! Reports the objects that keep the module in use, by subsystem.
 
 use core::fmt::Write;
 
@@ -10,12 +10,11 @@ fn holders() -> impl Iterator<Item = &'static Subsystem> {
     subsystem::all().filter(|area| !area.name.is_empty())
 }
 
-/// All that is held.
 pub(crate) fn total() -> u64 {
     holders().map(|area| (area.held)()).sum()
 }
 
-/// For a program.
+/// The result of the `QUIESCE` ioctl.
 pub(crate) fn report() -> Quiesce {
     let mut report = Quiesce {
         total: total(),
@@ -33,13 +32,13 @@ pub(crate) fn report() -> Quiesce {
     report
 }
 
-/// For a reader of the sysctl: "bodies 1, files 3", or "nothing".
+/// Formats the sysctl `held`: "bodies 1, files 3", or "nothing".
 pub(super) fn text(out: &mut dyn Write) {
     let mut separator = "";
     for area in holders() {
         let count = (area.held)();
         if count != 0 {
-            // The buffer cuts; it does not fail.
+            // The buffer truncates instead of failing.
             let _ = write!(out, "{separator}{} {count}", area.name);
             separator = ", ";
         }

@@ -1,4 +1,4 @@
-//! Handlers of the base control calls.
+//! The ioctls that configure the node, report its state and send messages between daemons.
 
 use alloc::vec::Vec;
 use core::{
@@ -27,7 +27,6 @@ use crate::{
 
 const ADMIN: Option<u32> = Some(CAP_SYS_ADMIN);
 
-/// The base calls.
 pub(crate) static RECORDS: &[Record] = &[
     Record::new(uapi::VERSION, "version", None, version),
     Record::new(uapi::CONFIG, "config", ADMIN, config),
@@ -54,7 +53,7 @@ fn config(_file: &OpenFile, arg: u64) -> Result<u64> {
     let config: uapi::Config = take(arg)?;
     must_be_zero(&[config.flags])?;
     let slot = slot_of(config.slot)?;
-    // The next port is for what is urgent.
+    // The urgent socket uses the next port.
     if config.port == 0 || config.port == u16::MAX {
         return Err(Errno::EINVAL);
     }
@@ -77,7 +76,7 @@ fn peer_add(_file: &OpenFile, arg: u64) -> Result<u64> {
     net::add_peer(slot, Ipv4Addr::from(peer.ipv4), peer.port, peer.name).map(|()| 0)
 }
 
-/// Writes as many entries as fit, and how many there are.
+/// Copies as many entries as fit to user space, and reports their total number.
 fn write_list<T: IntoBytes + zerocopy::Immutable>(arg: u64, entries: &[T]) -> Result<u64> {
     let mut list: uapi::List = take(arg)?;
     must_be_zero(&[list.flags])?;

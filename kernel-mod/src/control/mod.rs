@@ -1,4 +1,4 @@
-//! What a node is, what it holds, and whom it tells what.
+//! The interface to user space: `/dev/holon`, and the ioctls and sysctls of the node as a whole.
 
 mod daemon;
 mod device;
@@ -10,7 +10,7 @@ pub(crate) mod sysctls;
 
 use crate::base::{events, node, subsystem::Subsystem};
 
-/// The base: the node itself, its daemon, the messages between daemons.
+/// Loaded first, because it creates the incarnation and the event queue.
 pub(crate) static SUBSYSTEM: Subsystem = Subsystem {
     name: "",
     load: || {

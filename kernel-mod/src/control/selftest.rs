@@ -1,4 +1,4 @@
-//! Checks of the base from inside: only in modules built with the feature `selftest`.
+//! Tests `Mutex::try_lock` in the kernel. Built only with the feature `selftest`.
 
 use core::sync::atomic::{AtomicBool, Ordering};
 
@@ -7,7 +7,7 @@ use kapi::{
     WaitQueue,
 };
 
-/// "ok" if a lock that another task has is not taken, however often that is tried.
+/// Reads "ok" if repeated attempts fail to take a mutex that another thread holds.
 pub(super) static TRY_LOCK: TextFn = |out| {
     let _ = match stays_taken() {
         Ok(true) => out.write_str("ok"),
@@ -30,7 +30,7 @@ impl Contended {
     }
 
     fn wait(&self, what: &AtomicBool) {
-        // A wait of this mode ends in no other way.
+        // An idle wait cannot fail.
         let _ = self.changed.wait(Mode::Idle, None, || what.load(Ordering::Acquire));
     }
 }

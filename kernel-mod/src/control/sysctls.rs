@@ -1,4 +1,4 @@
-//! `/proc/sys/holon`: what root may set, and what the node says of itself.
+//! The sysctls directly under `/proc/sys/holon`.
 
 use kapi::{
     sysctl::{Entry, Table, TextFn, Value},
@@ -32,7 +32,6 @@ static WIRE: TextFn = |out| {
     };
 };
 
-/// Registers the table.
 pub(crate) fn table() -> Result<Table> {
     Table::new(
         c"holon",

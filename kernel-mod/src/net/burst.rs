@@ -1,7 +1,8 @@
-//! Datagrams on their way out. Those of one length to one peer leave in one piece, so that the
-//! kernel's network code is gone through once for all of them. What messages carry is copied once,
-//! into the socket's buffer: until then it stays in the transport, or in the page that a message
-//! refers to.
+//! Batches outgoing datagrams for UDP segmentation offload.
+//!
+//! Consecutive datagrams of equal length to one peer pass through the network stack as one *burst*.
+//! Long data stays in the send queue, or in the page that a message references, until it is copied
+//! into the socket buffer.
 
 use alloc::vec::Vec;
 use core::net::SocketAddrV4;
@@ -16,16 +17,17 @@ use netproto::{limits::DATAGRAM_LEN_MAX, transport::Transmit, wire::header::is_u
 use super::transport::{now, Net, Transport};
 use crate::base::stats;
 
-/// What IP lets one burst have.
+/// A burst must fit in one IP packet.
 const BURST_LEN_MAX: usize = 65_000;
-/// Datagrams in a burst; older kernels take no more.
+/// The segment limit of older kernels.
 const BURST_COUNT_MAX: usize = 64;
-/// Where their heads are written: as a rule short ones, but any may be as long as a datagram.
+/// The size of the header buffer. Short data is copied there too, so one datagram can need up to
+/// `DATAGRAM_LEN_MAX` bytes of it.
 const HEADS_LEN: usize = 4 * DATAGRAM_LEN_MAX;
 
 const _: () = assert!(Transmit::PARTS_MAX <= GATHERED_MAX);
 
-/// To whom, through which of both sockets, with which memory, and of which length.
+/// The properties that all datagrams of a burst share.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Kind {
     slot: Slot,
@@ -34,21 +36,21 @@ struct Kind {
     segment_len: usize,
 }
 
-/// Datagrams that are gathered.
+/// The burst that is being assembled.
 pub(super) struct Burst {
-    /// What was written for each, one behind the other.
+    /// The bytes that `poll_transmit` wrote for each datagram, concatenated.
     heads: Vec<u8>,
     heads_len: usize,
     datagrams: Vec<Transmit>,
     scratch: Scratch,
     kind: Option<Kind>,
-    /// Bytes and parts of all.
+    /// The total length in bytes. `parts` is an upper bound on the number of slices.
     len: usize,
     parts: usize,
 }
 
 impl Burst {
-    /// An empty one with all the memory that it will need but the kernel's own.
+    /// Preallocates all buffers, so that only the network stack allocates during a send.
     pub(super) fn new() -> Result<Self> {
         let mut datagrams = Vec::new();
         datagrams.try_reserve_exact(BURST_COUNT_MAX)?;
@@ -63,9 +65,9 @@ impl Burst {
         })
     }
 
-    /// Sends all that the transport wants sent.
+    /// Sends every datagram that is due.
     pub(super) fn drain(&mut self, net: &Net, transport: &mut Transport) {
-        // Once for all: a clock may be as slow as a device.
+        // Read the clock only once: some clock sources need a slow device access.
         let now = now();
         loop {
             if self.heads.len() - self.heads_len < DATAGRAM_LEN_MAX {
@@ -103,7 +105,7 @@ impl Burst {
         })
     }
 
-    /// Adds the datagram that was written behind the others.
+    /// Appends the datagram whose header was just written at `headers_len`.
     fn add(&mut self, kind: Kind, datagram: Transmit) {
         self.kind.get_or_insert(kind);
         self.len += kind.segment_len;
@@ -114,7 +116,7 @@ impl Burst {
 
     fn is_full(&self) -> bool {
         let count = self.datagrams.len();
-        // Only the last may be shorter.
+        // Only the last segment of a burst may be shorter.
         let is_last = self.kind.is_some_and(|kind| self.len < count * kind.segment_len);
         is_last || count == BURST_COUNT_MAX
     }
@@ -131,7 +133,7 @@ impl Burst {
         let Some(line) = net.line(kind.slot) else { return };
         let (socket, to) = net.way(kind.is_urgent, line.address);
         if !kind.is_urgent {
-            // Only we send through this one, with the transport's lock held.
+            // All sends on this socket hold the transport's lock, so the setting cannot race.
             socket.use_reserves(kind.is_paging);
         }
         let Self { heads, datagrams, scratch, .. } = self;
@@ -140,7 +142,7 @@ impl Burst {
                 .flat_map(|(datagram, head)| transport.parts(datagram, head));
             match burst((socket, to), scratch, parts, kind.segment_len) {
                 Ok(()) => return stats::TX_BURSTS.add(1),
-                // There is no room: alone they would not find any either.
+                // The socket buffer is full, so single datagrams would fail too.
                 Err(Errno::EAGAIN) => return stats::TX_FAILED.add(1),
                 Err(_) => (),
             }
@@ -153,7 +155,7 @@ impl Burst {
     }
 }
 
-/// Each datagram with what was written for it.
+/// Pairs each datagram with its part of the header buffer.
 fn with_heads<'a>(
     mut heads: &'a [u8],
     datagrams: &'a [Transmit],

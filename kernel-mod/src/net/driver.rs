@@ -1,7 +1,7 @@
-//! The driver's thread: hands to the areas what came for them. They may wait for locks that
-//! programs hold; the link to the peers lives on meanwhile, on a thread of its own ([`receive`]).
+//! The thread `holon-driver`, which delivers events and messages to the subsystems.
 //!
-//! [`receive`]: super::receive
+//! Their handlers may wait for locks that user tasks hold. Heartbeats continue meanwhile, because
+//! they have their own thread ([`super::receive`]).
 
 use kapi::thread;
 use netproto::{Event, Message};
@@ -22,7 +22,7 @@ pub(super) fn run(net: &'static Net) {
                 Next::Message(message) => dispatch::message(message),
             }
         }
-        // The peers may send more now.
+        // Consuming messages has opened the receive windows, so send the new credit.
         net.transmit(net.inner.lock());
         thread::cond_resched();
     }
@@ -33,8 +33,8 @@ enum Next {
     Message(Message),
 }
 
-/// Events first: a session's messages come after its beginning. A handler may send, so it must run
-/// without the lock.
+/// Polls events first, so that a session's start is delivered before its messages. The lock is
+/// released before the handler runs, because handlers may send.
 fn next(net: &Net) -> Option<Next> {
     let mut inner = net.inner.lock();
     let transport = &mut inner.transport;

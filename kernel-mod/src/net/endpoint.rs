@@ -6,14 +6,13 @@ use core::{
     num::NonZeroU32,
 };
 
-/// Where the node itself is reached.
+/// This node's network settings.
 #[derive(Clone, Copy)]
 pub(crate) struct Wire {
-    /// Its address.
     pub(crate) local: SocketAddrV4,
-    /// The one interface that it talks through; none: whichever leads there.
+    /// The interface to which the sockets are bound, if any.
     pub(crate) device: Option<NonZeroU32>,
-    /// Longest datagram, whatever the routes take.
+    /// An upper limit on the datagram size, in addition to the route's MTU.
     pub(crate) payload_max: Option<u16>,
 }
 
@@ -23,16 +22,16 @@ impl Display for Wire {
     }
 }
 
-/// Only root may have a port below it: whoever else sends from a node is not heard as that node.
+/// Only root can bind a port below this, so other users cannot impersonate their node.
 pub(super) const PRIVILEGED_END: u16 = 1024;
 
-/// Whether a port and the next are root's alone.
+/// Whether both `port` and the urgent port after it are privileged.
 pub(super) fn is_privileged(port: u16) -> bool {
     (1..PRIVILEGED_END - 1).contains(&port)
 }
 
-/// Where a node sends what somebody waits for, and from where: the port after its own. Queues on
-/// the way see another flow in it than in the rest, and so does the driver.
+/// The address of a node's urgent socket. A separate port makes urgent datagrams a separate flow
+/// for network queues, and gives them their own receive queue.
 pub(super) fn urgent_of(address: SocketAddrV4) -> SocketAddrV4 {
     SocketAddrV4::new(*address.ip(), address.port().wrapping_add(1))
 }

@@ -1,4 +1,11 @@
-//! The UDP transport between nodes.
+//! The UDP transport between nodes, which drives `netproto` with two kernel sockets.
+//!
+//! Reliable messages use the *links* of [`netproto::Transport`], under one lock. A sender transmits
+//! in its own context as far as congestion control allows. Page faults bypass the links and the
+//! lock ([`urgent`]).
+//!
+//! Three threads do the remaining work, so that heartbeats never wait for a subsystem or for
+//! memory: `holon-net` ([`receive`]), `holon-driver` ([`driver`]) and `holon-stock` ([`refill`]).
 
 mod burst;
 mod driver;

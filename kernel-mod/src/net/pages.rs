@@ -1,4 +1,4 @@
-//! Pages as messages.
+//! Sends and receives pages as reliable messages.
 
 use kapi::{Errno, Result};
 use netproto::{msg::page::PageData, page, wire::checksum, Class, Message, Slot};
@@ -9,17 +9,16 @@ use super::{
 };
 use crate::base::stats;
 
-/// The checksum of a page's content: made where the page is read, checked where it is installed.
+/// The end-to-end checksum of a page, computed by its source and verified before it is mapped.
 pub(crate) fn page_checksum(content: &[u8]) -> u32 {
     checksum(&[content])
 }
 
-/// Answers a request by a message of at most [`REPLY_PAGES_MAX`] pages; a page that a task waits
-/// for has a faster way. May sleep for the transport's lock, never for the peer: `EAGAIN` if the
-/// queue is full, and then the peer will ask again. Each content has the length that its status
-/// says.
+/// Sends a reply of up to [`netproto::limits::REPLY_PAGES_MAX`] pages. The page that a task is
+/// waiting for uses [`super::send_reply`] instead.
 ///
-/// [`REPLY_PAGES_MAX`]: netproto::limits::REPLY_PAGES_MAX
+/// May sleep on the transport's lock, but never waits for the peer. Fails with `EAGAIN` if the
+/// queue is full, in which case the peer will retransmit its request.
 pub(crate) fn send_page_data(slot: Slot, class: Class, pages: &[(PageData, Piece<'_>)]) -> Result {
     if pages.iter().any(|(data, content)| content.bytes().len() != data.status.content_len()) {
         return Err(Errno::EINVAL);
@@ -32,8 +31,8 @@ pub(crate) fn send_page_data(slot: Slot, class: Class, pages: &[(PageData, Piece
     Ok(())
 }
 
-/// Checks a PAGE_DATA and gives each of its pages that is right. The content has the length that
-/// the status says.
+/// Visits the pages of a `PAGE_DATA` message, and stops at the first invalid one. The length of
+/// each page's data matches its status.
 pub(crate) fn each_page(message: &Message, mut take: impl FnMut(&PageData, &[u8])) {
     let mut left = message.payload.as_slice();
     while !left.is_empty() {

@@ -1,4 +1,4 @@
-//! How long a datagram to each peer may be: what the route takes, looked at again now and then.
+//! Adapts each peer's datagram size to the MTU of its route.
 
 use core::{net::Ipv4Addr, time::Duration};
 
@@ -9,15 +9,13 @@ use netproto::{
 
 use super::transport::{Inner, Net};
 
-/// How often the routes are looked at: the kernel learns of narrower ones from the routers' answers
-/// at any time.
+/// Routes are polled, because path MTU discovery can lower an MTU at any time.
 pub(super) const LOOK: Duration = Duration::from_secs(2);
 
-/// What IP (version 4) and UDP put before a datagram.
+/// The length of the IPv4 and UDP headers.
 const HEADERS_LEN: usize = 28;
 
 impl Net {
-    /// Looks at the routes to all peers.
     pub(super) fn look_at_paths(&self, inner: &mut Inner) {
         for slot in Slot::all() {
             if let Some(line) = self.line(slot) {
@@ -26,13 +24,13 @@ impl Net {
         }
     }
 
-    /// Looks at the route to a peer. What the transport found out by itself is left alone for as
-    /// long as the route stays what it was.
+    /// Updates the transport only if the route's MTU has changed, so that a link that has fallen
+    /// back to small datagrams keeps using them.
     pub(super) fn look_at_path(&self, inner: &mut Inner, slot: Slot, to: Ipv4Addr) {
         let Ok(route_mtu) = self.socket.route_mtu(to) else { return };
         let payload = u16::try_from(route_mtu.saturating_sub(HEADERS_LEN)).unwrap_or(u16::MAX);
         let payload_max = self.wire.payload_max.unwrap_or(u16::MAX);
-        // On a path that is narrower than any may be, IP cuts what we send.
+        // If the path's MTU is below the protocol's minimum, IP fragments the datagrams.
         let payload = payload.min(payload_max).clamp(MTU_PAYLOAD_MIN, MTU_PAYLOAD_MAX);
         let known = &mut inner.paths[slot.index()];
         if *known != payload && inner.transport.set_mtu(slot, payload).is_ok() {

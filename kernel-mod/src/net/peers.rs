@@ -15,7 +15,7 @@ use super::{
     transport::{now, Line, NET},
 };
 
-/// A value for each slot.
+/// Allocates a table with a copy of `value` for each slot.
 pub(crate) fn by_slot<T: Copy>(value: T) -> Result<Vec<T>> {
     let mut list = Vec::new();
     list.try_reserve_exact(usize::from(SLOT_COUNT))?;
@@ -23,7 +23,7 @@ pub(crate) fn by_slot<T: Copy>(value: T) -> Result<Vec<T>> {
     Ok(list)
 }
 
-/// Makes a node known: it will be talked to from now on.
+/// Adds a peer and starts connecting to it. Port 0 means this node's own port.
 pub(crate) fn add_peer(slot: Slot, ip: Ipv4Addr, port: u16, name: [u8; NAME_LEN]) -> Result {
     let net = NET.get().ok_or(Errno::ENOTCONN)?;
     let port = if port == 0 { net.socket.port() } else { port };
@@ -49,17 +49,17 @@ pub(crate) fn add_peer(slot: Slot, ip: Ipv4Addr, port: u16, name: [u8; NAME_LEN]
     Ok(())
 }
 
-/// Ends the session with a peer; the next one begins by itself.
+/// Ends the session with a peer. The link reconnects automatically.
 pub(crate) fn end_session(slot: Slot) {
     let Some(net) = NET.get() else { return };
     let mut inner = net.inner.lock();
-    // One that is not known has no session.
+    // This fails only for an unknown peer, which has no session.
     let _ = inner.transport.give_up(now(), slot);
     net.transmit(inner);
     net.poke();
 }
 
-/// What is known of a peer, and its name.
+/// A peer's address, link status and name.
 pub(crate) fn peer(slot: Slot) -> Option<(Line, PeerInfo, [u8; NAME_LEN])> {
     let net = NET.get()?;
     let inner = net.inner.lock();
@@ -67,12 +67,12 @@ pub(crate) fn peer(slot: Slot) -> Option<(Line, PeerInfo, [u8; NAME_LEN])> {
     Some((net.line(slot)?, info, inner.names[slot.index()]))
 }
 
-/// Whether there is a session with a peer. From any context.
+/// Whether there is a session with a peer. Never sleeps.
 pub(crate) fn is_up(slot: Slot) -> bool {
     incarnation_of(slot).is_some()
 }
 
-/// The incarnation of a peer that is up. From any context.
+/// The incarnation of a peer that is up. Never sleeps.
 pub(crate) fn incarnation_of(slot: Slot) -> Option<Incarnation> {
     let up = NET.get()?.line(slot)?.up?;
     Some(up.destination_incarnation)

@@ -1,5 +1,7 @@
-//! The thread `holon-net`: takes datagrams, lets time pass, and with it says that this node lives.
-//! It waits for nothing that a program or an area can hold for long.
+//! The thread `holon-net`, which receives datagrams, runs timers and sends heartbeats.
+//!
+//! It must never wait for anything that a user task or a subsystem can hold for long, or the peers
+//! would mark this node as down.
 
 use alloc::vec::Vec;
 use core::{net::SocketAddrV4, sync::atomic::Ordering, time::Duration};
@@ -14,10 +16,11 @@ use super::{
 };
 use crate::base::{log_level, stats};
 
-/// Datagrams taken before the transport is drained: bounds how long a timer can be late.
+/// The number of datagrams after which the timers run, even if more are queued.
 const BATCH_LEN: usize = 32;
 
-/// For a datagram that lies in pieces. One byte too many, so that a longer one is seen to be that.
+/// The size of the bounce buffer for noncontiguous datagrams. The extra byte keeps an oversized
+/// datagram from being truncated to a valid length.
 pub(super) const SPARE_LEN: usize = DATAGRAM_LEN_MAX + 1;
 
 /// Runs until the thread is stopped.
@@ -37,7 +40,7 @@ pub(super) fn run(net: &'static Net, mut spare: Vec<u8>) {
     }
 }
 
-/// What somebody waits for is taken first, and again after each reception of the rest.
+/// Checks the urgent socket before each read of the other one.
 fn receive_batch(net: &Net, spare: &mut [u8]) {
     let mut taken = 0;
     while taken < BATCH_LEN {
@@ -48,19 +51,18 @@ fn receive_batch(net: &Net, spare: &mut [u8]) {
         };
         match socket.recv() {
             Ok(received) => taken += receive(net, &received, spare),
-            // Damage, or the error of a datagram that we sent (a peer's port is closed): go on with
-            // the next.
+            // Skip a bad checksum, or an ICMP error that an earlier send caused.
             Err(_) => taken += 1,
         }
     }
 }
 
-/// Takes what came together; how many datagrams it was.
+/// Handles one GRO burst, and returns the number of datagrams in it.
 fn receive(net: &Net, received: &Received, spare: &mut [u8]) -> usize {
     let (count, now) = (received.count(), now());
     let mut inner = net.inner.lock();
     for index in 0..count {
-        // Its bytes are read where they lie until they are copied into their message.
+        // Contiguous data is copied only once, from the skb into its message.
         if let Some(datagram) = received.datagram(index, spare) {
             receive_one(net, &mut inner, now, datagram, received.from());
         }
@@ -78,7 +80,7 @@ fn receive_one(net: &Net, inner: &mut Inner, now: Instant, datagram: &[u8], from
         stats::RX_WRONG_ADDRESS.add(1);
         return;
     }
-    // The transport counts what it refuses.
+    // The transport counts rejected datagrams itself.
     let outcome = inner.transport.handle_datagram(now, datagram);
     if let (Err(DatagramError::BadVersion), Some(slot)) = (outcome, source_slot(datagram)) {
         if known.is_some() {
@@ -87,7 +89,7 @@ fn receive_one(net: &Net, inner: &mut Inner, now: Instant, datagram: &[u8], from
     }
 }
 
-/// Says once of each peer why it is not heard.
+/// Logs a protocol version mismatch, once per peer.
 fn tell_version(inner: &mut Inner, slot: Slot) {
     let bit = 1 << slot.index();
     if inner.foreign & bit == 0 {
@@ -105,7 +107,7 @@ fn source_slot(datagram: &[u8]) -> Option<Slot> {
     datagram.get(SOURCE_AT).copied().and_then(Slot::new)
 }
 
-/// Lets time pass, sends what is due, and tells the driver if there is something for it.
+/// Runs the timers, sends the datagrams that are due, and wakes `holon-driver` if it has work.
 fn turn(net: &Net) {
     stats::DRIVER_TURNS.add(1);
     let mut inner = net.inner.lock();
@@ -123,7 +125,7 @@ fn turn(net: &Net) {
     }
 }
 
-/// Waits for a datagram, the transport's next time, or a poke.
+/// Waits for a datagram, the next timer or [`Net::wake_receiver`].
 fn wait(net: &Net) {
     let deadline_ns = net.deadline_ns.load(Ordering::Acquire);
     let left = deadline_ns.saturating_sub(clock::now_ns());
@@ -135,7 +137,7 @@ fn wait(net: &Net) {
                 || net.poked.load(Ordering::Acquire)
                 || thread::should_stop()
         };
-        // An idle wait ends by its condition or its time.
+        // An idle wait cannot fail.
         let _ = net.wake.wait(Mode::Idle, timeout, something);
     }
     net.poked.store(false, Ordering::Release);

@@ -1,5 +1,4 @@
-//! Measures the transport from inside: a stream to a peer, and questions that it answers. Only in
-//! modules built with the feature `selftest`, never in one that is shipped.
+//! Measures the transport's throughput and latency. Built only with the feature `selftest`.
 
 use alloc::vec::Vec;
 use core::{
@@ -27,25 +26,23 @@ use crate::base::{
     subsystem::Subsystem,
 };
 
-/// Content; nobody looks at it.
+/// Bulk data, which the receiver discards.
 const DATA: Kind = Kind(0x7f01);
-/// Asks for an [`ANSWER`] of a length.
+/// Contains a request ID and the length of the [`REPLY`].
 const ASK: Kind = Kind(0x7f02);
-/// Begins with the number of the question.
+/// Starts with the request ID.
 const ANSWER: Kind = Kind(0x7f03);
 
-/// What a patient caller waits for a peer.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Questions in one measurement.
+/// The maximum number of round trips in one measurement.
 const COUNT_MAX: u64 = 1 << 20;
 
 static ZEROS: [u8; 4096] = [0; 4096];
 static ANSWERED: Global<WaitQueue> = Global::new();
 static ASKED: AtomicU64 = AtomicU64::new(0);
-/// The number of the last answer to a stream, and to a question.
+/// The ID of the last reply for the throughput test, and for the latency test.
 static LAST: [AtomicU64; 2] = [const { AtomicU64::new(0) }; 2];
 
-/// The area.
 pub(crate) static SUBSYSTEM: Subsystem = Subsystem {
     name: "measurements",
     load: || ANSWERED.set(WaitQueue::new()?).map(|_| ()),
@@ -87,7 +84,7 @@ fn answer(message: &Message) {
     let len = usize::try_from(u64::from_le_bytes(*len)).unwrap_or(0);
     let rest = ZEROS.get(..len.saturating_sub(8)).unwrap_or(&ZEROS);
     let order = (Class::Fault, Lane::Free);
-    // One that is lost is a question without an answer, which the asker notices.
+    // If this fails, the requester times out.
     let _ = send_in(message.from, order, ANSWER, &[number, rest]);
 }
 
@@ -125,7 +122,7 @@ fn flow(slot: Slot, count: u64, len: u64) -> Result<u64> {
             return Err(Errno::EINTR);
         }
     }
-    // It is taken after all before it.
+    // A strictly ordered request is delivered only after all the data.
     question(slot, (Class::Bulk, Lane::Strict), &[], 16)?;
     Ok(clock::now_ns() - began)
 }
@@ -145,8 +142,8 @@ fn ask(slot: Slot, count: u64, request: u64, reply: u64) -> Result<[u64; 2]> {
     Ok([at(count / 2), at(count * 99 / 100)])
 }
 
-/// Asks and waits for the answer. One stream and one questioner at a time may wait: their numbers
-/// are even and odd.
+/// Sends a request and waits for its reply. One test of each type can run at a time: the throughput
+/// test uses even IDs, and the latency test odd ones.
 fn question(slot: Slot, order: (Class, Lane), rest: &[u8], reply: u64) -> Result {
     let is_asked = u64::from(order.0 == Class::Fault);
     let number = ASKED.fetch_add(2, Ordering::Relaxed) + 2 + is_asked;

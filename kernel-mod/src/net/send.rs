@@ -17,7 +17,7 @@ use super::{
     transport::{now, timescale, Net, NET},
 };
 
-/// Counts the times that a send queue got room or a session ended.
+/// Incremented whenever a full send queue becomes writable or a session ends.
 static ROOM_GENERATION: AtomicU64 = AtomicU64::new(0);
 
 fn room_generation() -> u64 {
@@ -29,14 +29,14 @@ pub(super) fn made_room(net: &Net) {
     net.room.wake_all();
 }
 
-/// Queues a reliable message and sends what may be sent at once. May sleep for the transport's
-/// lock, never for the peer: `Busy` if the queue is full. It arrives in order with all others of
-/// its class.
+/// Queues a message, in order with the others of its class, and transmits as much as is allowed
+/// now. May sleep on the transport's lock, but never waits for the peer: a full queue returns
+/// `Busy`.
 pub(crate) fn send(slot: Slot, class: Class, kind: Kind, parts: &[&[u8]]) -> Result<(), SendError> {
     send_in(slot, (class, Lane::Strict), kind, parts)
 }
 
-/// As [`send`], in the order that the lane says.
+/// Like [`send`], but with the ordering of the given lane.
 pub(crate) fn send_in(
     to: impl Into<Recipient>,
     order: (Class, Lane),
@@ -56,7 +56,7 @@ pub(crate) fn send_in(
     Ok(())
 }
 
-/// As [`send`], but only to this incarnation of the peer: `Down` if another one is up.
+/// Like [`send`], but returns `Down` unless this incarnation of the peer is up.
 pub(crate) fn send_to(
     slot: Slot,
     incarnation: Incarnation,
@@ -75,8 +75,8 @@ pub(crate) fn send_to(
     Ok(())
 }
 
-/// As [`send`], but waits while the queue is full, at most for `timeout` (it is multiplied by the
-/// time scale) and until a fatal signal. For long streams, on a worker of one's own.
+/// Like [`send`], but waits killably while the queue is full, for up to `timeout` times the time
+/// scale. It must not run on `holon-driver`, which delivers the wakeup.
 pub(crate) fn send_waiting(
     slot: Slot,
     class: Class,
@@ -87,7 +87,7 @@ pub(crate) fn send_waiting(
     send_in_waiting(slot, (class, Lane::Strict), kind, parts, timeout)
 }
 
-/// As [`send_waiting`], in the order that the lane says.
+/// Like [`send_waiting`], but with the ordering of the given lane.
 pub(crate) fn send_in_waiting(
     to: impl Into<Recipient>,
     order: (Class, Lane),
@@ -106,20 +106,20 @@ pub(crate) fn send_in_waiting(
             return result;
         }
         let moved = || room_generation() != generation;
-        // Whatever ended the wait, the loop looks again.
+        // The loop checks for signals and the timeout itself.
         let _ = net.room.wait(Mode::Killable, Some(Duration::from_nanos(left)), moved);
     }
 }
 
-/// How long one turn of waiting for room lasts, times the time scale.
+/// How long one attempt waits for queue space, before the time scale is applied.
 const ROOM_WAIT: Duration = Duration::from_secs(1);
-/// After so many turns a peer that is up but takes nothing loses its session: others wait behind.
+/// A peer that accepts nothing for this many timeouts loses its session, as it blocks other work.
 const ROOM_TURNS_MAX: u32 = 30;
-/// A turn of waiting for memory, and one of a task that is being killed.
+/// The pause between attempts. Without it, a failed allocation or a fatal signal would spin.
 const MOMENT: Duration = Duration::from_millis(20);
 
-/// Sends what the peer can't do without: it is queued, or the session ends. Only a task that is
-/// being killed gives up, after some moments.
+/// Sends a message that must not be dropped: either it is queued or the session ends. The exception
+/// is a task that is being killed, which returns the error after `ATTEMPTS_MAX` short pauses.
 pub(crate) fn send_surely(
     to: impl Into<Recipient>,
     order: (Class, Lane),
@@ -137,7 +137,7 @@ pub(crate) fn send_surely(
         {
             return result;
         }
-        // Nothing but the time ends it.
+        // Sleep even if a signal is pending.
         let _ = net.room.wait(Mode::Idle, Some(MOMENT), || false);
     }
     if to.has_ended() {
@@ -148,7 +148,6 @@ pub(crate) fn send_surely(
     Err(SendError::Down)
 }
 
-/// What a program is told of a send that failed.
 pub(crate) fn errno_of(error: SendError) -> Errno {
     match error {
         SendError::UnknownPeer => Errno::ENOENT,

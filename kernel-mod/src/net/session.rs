@@ -13,7 +13,7 @@ const SLOTS: usize = SLOT_COUNT as usize;
 /// For each slot, a number that grows with every change and is odd while a session lasts.
 static NUMBERS: [AtomicU64; SLOTS] = [const { AtomicU64::new(0) }; SLOTS];
 
-/// Notes that a session has begun or ended. Only the driver thread calls this.
+/// Records the start or end of a session. Only `holon-driver` calls this.
 pub(super) fn change(slot: Slot, is_up: bool) {
     let number = &NUMBERS[slot.index()];
     let next_even = (number.load(Ordering::Relaxed) | 1) + 1;
@@ -28,7 +28,7 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// The current session, if the peer is up. From any context.
+    /// The current session, if the peer is up. Never sleeps.
     pub(crate) fn with(slot: Slot) -> Option<Self> {
         let number = NUMBERS[slot.index()].load(Ordering::SeqCst);
         if number & 1 == 0 {
@@ -37,8 +37,8 @@ impl Session {
         Some(Self { slot, number })
     }
 
-    /// Whether it still lasts. This becomes false before the handlers learn of its end, so state
-    /// that is listed before a successful check is seen by them.
+    /// Whether the session is still up. This becomes false before the `peer_down` handlers run, so
+    /// they see any state that was registered before a successful check.
     pub(crate) fn is_current(self) -> bool {
         Self::with(self.slot) == Some(self)
     }

@@ -27,7 +27,7 @@ use super::{
     wakeup::Wakeup,
 };
 
-/// The transport under its lock. Apart from [`start`], so that neither needs much of the stack.
+/// Not inlined into [`start`], to keep both stack frames small.
 #[inline(never)]
 fn make_inner(own: Config) -> Result<Box<RtMutex<Inner>>> {
     let transport = boxed(Transport::new(own).map_err(|_| Errno::EINVAL)?)?;
@@ -38,7 +38,7 @@ fn make_inner(own: Config) -> Result<Box<RtMutex<Inner>>> {
     boxed(RtMutex::new(lock_class!(c"holon-transport"), inner)?)
 }
 
-/// Begins to talk: once in the module's life. Without a longest datagram, the routes say it.
+/// Binds the sockets and starts the threads. This is possible only once per load of the module.
 #[inline(never)]
 pub(crate) fn start(mut own: Config, wire: Wire, name: [u8; NAME_LEN]) -> Result {
     if NET.get().is_some() {
@@ -82,7 +82,7 @@ pub(crate) fn start(mut own: Config, wire: Wire, name: [u8; NAME_LEN]) -> Result
     Ok(())
 }
 
-/// Apart from [`start`], which needs much of the stack.
+/// Not inlined into [`start`], whose stack frame is already large.
 #[inline(never)]
 fn start_threads(net: &'static Net, spare: Vec<u8>) -> Result {
     let stock = stock::start(net)?;
@@ -94,7 +94,7 @@ fn start_threads(net: &'static Net, spare: Vec<u8>) -> Result {
     Ok(())
 }
 
-/// Says goodbye to all peers. Nothing is sent after it.
+/// Sends a goodbye to all peers, and closes the links permanently.
 pub(crate) fn leave() {
     let Some(net) = NET.get() else { return };
     let mut inner = net.inner.lock();
@@ -105,17 +105,17 @@ pub(crate) fn leave() {
     }
 }
 
-/// Leaves and ends all threads. Messages and events stop.
+/// Closes the links and stops the threads. No message or event is delivered afterwards.
 pub(crate) fn stop() {
     let Some(net) = NET.get() else { return };
     leave();
-    // Switching it off can't fail.
+    // Disabling the hook cannot fail.
     let _ = net.urgent.offer_to_inlet(false);
     let threads = core::mem::take(&mut *net.threads.lock());
     drop(threads);
 }
 
-/// Closes the socket.
+/// Closes the sockets and frees the transport.
 pub(crate) fn clear(token: &Unloading) {
     NET.clear(token);
     let left = stable_page::count().load(Ordering::Relaxed);

@@ -1,5 +1,5 @@
-//! Keeps the transport's buffers in stock, on a thread of its own: it may wait for memory, which
-//! those who send and receive must not.
+//! The thread `holon-stock`, which refills the transport's buffer pool. Unlike the send and receive
+//! paths, it may wait for memory.
 
 use kapi::{
     thread::{self, KThread},
@@ -15,7 +15,6 @@ pub(super) fn check(net: &Net, inner: &Inner) {
     }
 }
 
-/// Starts the thread.
 pub(super) fn start(net: &'static Net) -> Result<KThread> {
     KThread::spawn(c"holon-stock", move || {
         while !thread::should_stop() {
@@ -28,7 +27,7 @@ pub(super) fn start(net: &'static Net) -> Result<KThread> {
 fn fill(net: &Net) {
     while !thread::should_stop() {
         let missing = net.inner.lock().transport.shortage();
-        // Without memory the next who finds too few asks again.
+        // If allocation fails, the next `check` wakes this thread again.
         let Some(buffer) = missing.and_then(netproto::allocate) else { return };
         net.inner.lock().transport.recycle(buffer);
         thread::cond_resched();

@@ -1,5 +1,5 @@
-//! The transport that all areas send with, and the node's two UDP sockets: one for the reliable
-//! links, and one for the urgent datagrams of page faults.
+//! The state that senders and the transport's threads share: the links, the peers' addresses and
+//! the two UDP sockets.
 
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use core::{
@@ -25,24 +25,23 @@ use super::{
 };
 use crate::base::stats;
 
-/// The node's end of all links. Messages may refer to pages of processes that run here no more.
+/// The links to all peers. The pages of a process that has moved away are sent without copying.
 pub(super) type Transport = netproto::Transport<StablePage>;
 
-/// A piece of a message.
+/// Part of an outgoing message: bytes to copy, or a page to reference.
 pub(crate) type Piece<'a> = netproto::Piece<'a, StablePage>;
 
-/// A peer as the driver and the page path see it.
+/// The state needed to address a peer without taking the transport's lock.
 #[derive(Clone, Copy)]
 pub(crate) struct Line {
-    /// Where it is.
     pub(crate) address: SocketAddrV4,
-    /// Set while a session lasts.
+    /// The slots and incarnations of the current session, if there is one.
     pub(crate) up: Option<Addresses>,
-    /// The longest datagram that the way there takes, as far as is known.
+    /// The maximum datagram size that the route allows.
     pub(crate) payload: u16,
 }
 
-/// What the transport's lock guards.
+/// The state under the transport's lock.
 pub(super) struct Inner {
     /// The large fields are boxed, because this value is copied on the stack while it is created.
     pub(super) transport: Box<Transport>,
@@ -50,64 +49,65 @@ pub(super) struct Inner {
     /// For each slot, the datagram size that its route last allowed, or 0 before the first lookup.
     pub(super) paths: Vec<u16>,
     pub(super) names: Vec<[u8; NAME_LEN]>,
-    /// A bit for each peer that was said to speak another version.
+    /// A bit for each peer whose protocol version mismatch has been logged.
     pub(super) foreign: u64,
     pub(super) left: bool,
 }
 
-/// The node's end of the network.
+/// Exists from the `CONFIG` ioctl until unload.
 pub(super) struct Net {
     pub(super) socket: UdpSocket,
-    // For what somebody waits for.
+    // The socket for datagrams that a blocked task is waiting for.
     pub(super) urgent: UdpSocket,
-    // Woken when a datagram comes, and by `poke`.
+    // `holon-net` sleeps here until a datagram arrives or `wake_receiver` is called.
     pub(super) wake: Arc<WaitQueue>,
-    // Programs take it in their page faults, and heartbeats need it: so it lends its holder the
-    // priority of `holon-net`. Who holds it must not wait for anything.
+    // Both user tasks and heartbeats need this lock, so its holder inherits the priority of
+    // `holon-net`. The holder must not sleep.
     pub(super) inner: Box<RtMutex<Inner>>,
     pub(super) news: Wakeup,
-    // By slot.
+    // Indexed by slot. This is a spinlock because the receive hook reads it in softirq context.
     pub(super) lines: SpinLock<Vec<Option<Line>>>,
     pub(super) own: Config,
     pub(super) wire: Wire,
-    // When `holon-net` will next look at the transport by itself, in ns.
+    // When `holon-net` next wakes up for a timer.
     pub(super) deadline_ns: AtomicU64,
     pub(super) poked: AtomicBool,
-    // It is about to look at all, at the time too. Cleared with the lock held.
+    // Set while `holon-net` is about to recompute its deadline, and so needs no wakeup. It is
+    // cleared under the transport's lock.
     pub(super) in_turn: AtomicBool,
-    // Woken whenever a queue has room again or a session ended; for `send_waiting`.
+    // `send_waiting` sleeps here until a queue becomes writable or a session ends.
     pub(super) room: WaitQueue,
     pub(super) stock: Wakeup,
-    // In the order in which they are to stop.
+    // In the order in which they must stop.
     pub(super) threads: Mutex<[Option<KThread>; 3]>,
-    // After the sockets: while they are there, the interface is up.
+    // Dropped after the sockets, because dropping it takes the interface down.
     pub(super) _guard: Option<Guard>,
 }
 
 pub(super) static NET: Global<Net> = Global::new();
 
-/// The time for the transport.
+/// The monotonic clock, in the form that the protocol crates use.
 pub(crate) fn now() -> Instant {
     Instant::from_ns(clock::now_ns())
 }
 
-/// Own slot, once configured.
+/// This node's slot, once it is configured.
 pub(crate) fn own_slot() -> Option<Slot> {
     NET.get().map(|net| net.own.slot)
 }
 
-/// Where this node is reached, once configured.
+/// This node's network settings, once it is configured.
 pub(crate) fn wire() -> Option<Wire> {
     NET.get().map(|net| net.wire)
 }
 
-/// What all timeouts are multiplied by; 1 before it is configured.
+/// The factor for all timeouts, or 1 until the node is configured.
 pub(crate) fn timescale() -> u32 {
     NET.get().map_or(1, |net| net.own.timescale)
 }
 
-/// Gives back a message's payload, so that the next one needs no memory. Optional: what is kept is
-/// made good, but later.
+/// Returns a received payload to the buffer pool. This is optional: `holon-stock` eventually
+/// replaces a buffer that is not returned.
 pub(crate) fn recycle(payload: Vec<u8>) {
     if let Some(net) = NET.get() {
         net.inner.lock().transport.recycle(payload);
@@ -115,19 +115,18 @@ pub(crate) fn recycle(payload: Vec<u8>) {
 }
 
 impl Net {
-    /// The peer in a slot. From any context.
+    /// Never sleeps.
     pub(super) fn line(&self, slot: Slot) -> Option<Line> {
         self.lines.lock()[slot.index()]
     }
 
-    /// Notes how long a datagram to a peer may be.
     pub(super) fn set_payload(&self, slot: Slot, payload: u16) {
         if let Some(line) = &mut self.lines.lock()[slot.index()] {
             line.payload = payload;
         }
     }
 
-    /// Notes whether there is a session.
+    /// Records the start of a session with `incarnation`, or its end for `None`.
     pub(super) fn set_up(&self, slot: Slot, incarnation: Option<Incarnation>) {
         session::change(slot, incarnation.is_some());
         let up = incarnation.map(|destination_incarnation| Addresses {
@@ -141,8 +140,8 @@ impl Net {
         }
     }
 
-    /// Sends all that the transport wants sent, and sees to it that `holon-net` wakes in time. It
-    /// goes before all ordinary tasks, so it is woken when the lock is free: it would wait for it.
+    /// Sends every datagram that is due, and wakes `holon-net` if the next timer has moved earlier.
+    /// The lock is released first, because that thread would preempt the caller and block on it.
     pub(super) fn transmit(&self, mut inner: RtMutexGuard<'_, Inner>) {
         self.drain(&mut inner);
         let wanted = inner.transport.poll_timeout().map_or(u64::MAX, Instant::as_ns);
@@ -154,13 +153,13 @@ impl Net {
         }
     }
 
-    /// Sends all that the transport wants sent.
+    /// Sends every datagram that is due.
     pub(super) fn drain(&self, inner: &mut Inner) {
         let Inner { transport, burst, .. } = inner;
         burst.drain(self, transport);
     }
 
-    /// The socket for datagrams that somebody waits for, or for the others, and where they go.
+    /// Selects the socket and the destination port.
     pub(super) fn way(&self, is_urgent: bool, to: SocketAddrV4) -> (&UdpSocket, SocketAddrV4) {
         if is_urgent {
             (&self.urgent, urgent_of(to))
@@ -169,7 +168,7 @@ impl Net {
         }
     }
 
-    /// Sends one datagram; one that the socket does not take is as good as lost on the way.
+    /// Sends one datagram. A failure is treated like a loss in the network.
     pub(super) fn send_datagram(&self, is_urgent: bool, to: SocketAddrV4, parts: &[&[u8]]) {
         let (socket, to) = self.way(is_urgent, to);
         if socket.send(to, parts).is_err() {
@@ -177,7 +176,7 @@ impl Net {
         }
     }
 
-    /// Makes `holon-net` look at the transport.
+    /// Makes `holon-net` poll the transport.
     pub(super) fn poke(&self) {
         if !self.poked.swap(true, Ordering::AcqRel) {
             self.wake.wake_all();

@@ -1,6 +1,7 @@
-//! What a task waits for: requests and answers as datagrams of their own, outside of the links, and
-//! taken where they are received. So between the faulting task and whoever reads the page for it no
-//! other thread has to be woken.
+//! The fast path of page faults: requests and replies that bypass the links.
+//!
+//! They are unreliable datagrams, which the socket's receive hook handles in softirq context. A
+//! fault therefore waits neither for the transport's lock nor for its threads.
 
 use kapi::{
     module::Unloading,
@@ -25,31 +26,31 @@ use super::{
 };
 use crate::base::stats;
 
-/// A part of a page, where it was received.
+/// The data of one reply fragment, still in its skb.
 pub(crate) struct Content<'a>(&'a Packet<'a>);
 
 impl Content<'_> {
-    /// Copies it: `out` is as long as the part. False if that failed.
+    /// Copies the data to `out`, which must have the fragment's length. Returns false on failure.
     pub(crate) fn copy(&self, out: &mut [u8]) -> bool {
         self.0.copy(FRONT_LEN, out)
     }
 }
 
-/// Who takes good requests and answers. In softirq context: must not sleep.
+/// The handlers of validated requests and replies. They run in softirq context and must not sleep.
 pub(crate) struct Takers {
-    /// Pages of a space are wanted.
+    /// A post-copy request.
     pub(crate) page_get: fn(Slot, PageGet),
-    /// A part of a page of a space came, or word of it.
+    /// A fragment of a post-copy reply, or a status without data.
     pub(crate) space_piece: fn(Slot, &Piece, &Content<'_>),
-    /// A swapped page is wanted, by this incarnation of its owner.
+    /// A remote swap request from this incarnation of the owner.
     pub(crate) swap_get: fn((Slot, Incarnation), SwapGet),
-    /// A part of a swapped page came from this incarnation of its holder, or word of it.
+    /// A fragment or status from this incarnation of the holder.
     pub(crate) swap_piece: fn((Slot, Incarnation), &Piece, &Content<'_>),
 }
 
 static HANDLERS: Global<&Takers> = Global::new();
 
-/// Lets them take what comes; once, when all areas are loaded.
+/// Installs the receive hook. Called once, after all subsystems are loaded.
 pub(crate) fn open_inlet(handlers: &'static Takers) -> Result {
     HANDLERS.set(handlers)?;
     udp::set_inlet(take)
@@ -60,17 +61,16 @@ pub(super) fn clear_rx_hook(token: &Unloading) {
     HANDLERS.clear(token);
 }
 
-/// What somebody waits for, to be sent.
+/// An outgoing reply to a page fault.
 pub(crate) struct Answer<'a> {
-    /// The request.
     pub(crate) request: RequestId,
-    /// The page, and what is said of it.
+    /// The page and its status.
     pub(crate) subject: Subject,
-    /// Of the content; none if there is none.
+    /// The checksum and length of `content`, or [`PageCheck::NONE`] if that is empty.
     pub(crate) seal: Seal,
-    /// The request was repeated: short datagrams are more likely to get through.
+    /// The request was retransmitted, so use small datagrams in case the path drops large ones.
     pub(crate) again: bool,
-    /// What the seal is of, or nothing.
+    /// The page's data, which may be compressed or empty.
     pub(crate) content: &'a [u8],
 }
 
@@ -81,8 +81,8 @@ fn up(slot: Slot) -> Result<(&'static Net, Line, Addresses)> {
     Ok((net, line, addresses))
 }
 
-/// Asks a peer for pages. Takes no lock that can be held long, allocates nothing of ours, never
-/// waits. The request may be lost: repeat it, under the same number.
+/// Sends a page request without sleeping. Only the network stack allocates. The request may be
+/// lost, so the caller must retransmit it with the same ID.
 pub(crate) fn send_get(slot: Slot, get: &Get) -> Result {
     let (net, line, addresses) = up(slot)?;
     let datagram = page::encode_get(&addresses, get);
@@ -91,8 +91,8 @@ pub(crate) fn send_get(slot: Slot, get: &Get) -> Result {
     Ok(())
 }
 
-/// Answers. Takes no lock that can be held long, allocates nothing of ours, never waits. The answer
-/// may be lost: then it is asked for again.
+/// Sends a reply without sleeping. Only the network stack allocates. If the reply is lost, the peer
+/// retransmits its request.
 pub(crate) fn send_answer(slot: Slot, answer: &Answer<'_>, scratch: &mut Scratch) -> Result {
     let (net, line, addresses) = up(slot)?;
     let front = |part| {
@@ -126,7 +126,7 @@ const PARTS_MAX: usize = netproto::limits::PARTS_MAX;
 
 const _: () = assert!(2 * PARTS_MAX <= udp::PARTS_MAX);
 
-/// In one piece if the way takes that: the kernel's network code is gone through once.
+/// Sends pairs of header and data, as one burst if the route supports that.
 fn send_parts(net: &Net, line: &Line, parts: &[&[u8]], scratch: &mut Scratch) {
     let segment_len: usize = parts.iter().take(2).map(|part| part.len()).sum();
     if let Ok(segment_len) = u16::try_from(segment_len) {
@@ -142,7 +142,7 @@ fn send_parts(net: &Net, line: &Line, parts: &[&[u8]], scratch: &mut Scratch) {
     }
 }
 
-/// The inlet: true for what is ours here, good or not.
+/// The receive hook. It consumes all page requests and fault replies, even invalid ones.
 fn take(packet: &Packet<'_>) -> bool {
     let (Some(net), Some(handlers)) = (NET.get(), HANDLERS.get()) else { return false };
     let mut bytes = [0; GET_DATAGRAM_LEN];
@@ -192,7 +192,7 @@ fn take_piece(net: &Net, handlers: &Takers, packet: &Packet<'_>, bytes: &[u8]) -
     Ok(())
 }
 
-/// Who sent it, in a session that lasts.
+/// Checks that the packet comes from the address and incarnation of a peer that is up.
 fn sender(
     net: &Net,
     packet: &Packet<'_>,

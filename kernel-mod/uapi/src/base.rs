@@ -1,21 +1,21 @@
-//! The node itself, its peers, messages between daemons. Numbers 0x00 to 0x1f.
+//! Ioctls 0x00 to 0x1f: the node's configuration, its peers, and messages between daemons.
 
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 
 use crate::number::{io, ior, iow, iowr};
 
-/// Version of this interface. A daemon of another one must not go on.
+/// The version of this interface. A daemon must refuse to run with a different one.
 pub const ABI: u32 = 10;
-/// Bytes in a node's name, the rest zero.
+/// The size of a node's name, which is padded with zeros.
 pub const NAME_LEN: usize = 64;
-/// The payload of one message between daemons, at most.
+/// The maximum length of a message between daemons.
 pub const MESSAGE_LEN_MAX: usize = 64 * 1024;
-/// Areas that [`Quiesce`] has room for.
+/// The maximum number of subsystems in a [`Quiesce`].
 pub const HELD_COUNT_MAX: usize = 8;
 
 /// Fills a [`Version`].
 pub const VERSION: u32 = ior::<Version>(0x00);
-/// Takes a [`Config`], once in the module's life: from then on the node talks.
+/// Takes a [`Config`] and starts the transport. Allowed once per load of the module.
 pub const CONFIG: u32 = iow::<Config>(0x01);
 /// Takes a [`PeerAdd`].
 pub const PEER_ADD: u32 = iow::<PeerAdd>(0x02);
@@ -23,11 +23,11 @@ pub const PEER_ADD: u32 = iow::<PeerAdd>(0x02);
 pub const PEER_LIST: u32 = iowr::<List>(0x03);
 /// Takes a [`Send`]: a message for the daemon of another node.
 pub const SEND: u32 = iow::<Send>(0x04);
-/// Fills a [`Quiesce`]; `EBUSY` while anything is held.
+/// Fills a [`Quiesce`], and fails with `EBUSY` if the module is in use.
 pub const QUIESCE: u32 = ior::<Quiesce>(0x05);
 /// Takes and fills a [`List`] of [`Counter`].
 pub const STATS: u32 = iowr::<List>(0x06);
-/// Makes this opener the daemon: events are for it alone, its close is the daemon's death.
+/// Makes this open file the only receiver of events. Closing it counts as the daemon's exit.
 pub const ATTACH_DAEMON: u32 = io(0x07);
 
 /// A measurement of the transport; only in modules built with the self-tests.
@@ -36,27 +36,27 @@ pub const ATTACH_DAEMON: u32 = io(0x07);
 pub struct NetTest {
     /// `NET_*`.
     pub op: u64,
-    /// Arguments in, results out; what they are depends on `op`.
+    /// The arguments and results, which depend on `op`.
     pub arg: [u64; 6],
 }
 
-/// [`NetTest`].
+/// Takes and fills a [`NetTest`].
 pub const NET_TEST: u32 = iowr::<NetTest>(0x1f);
 
-/// Sends `arg[1]` messages of `arg[2]` bytes to slot `arg[0]`, and waits until all were taken; ns
-/// in `arg[3]`.
+/// Sends `arg[1]` messages of `arg[2]` bytes to slot `arg[0]`, and waits for their delivery.
+/// Returns the elapsed nanoseconds in `arg[3]`.
 pub const NET_FLOW: u64 = 1;
-/// Asks slot `arg[0]` `arg[1]` times, with `arg[2]` bytes for `arg[3]`; median and 99th percentile
-/// in `arg[4..6]`, in ns.
+/// Sends `arg[1]` requests of `arg[2]` bytes to slot `arg[0]`, each for a reply of `arg[3]` bytes.
+/// Returns the median and 99th percentile of the round trips in `arg[4..6]`, in nanoseconds.
 pub const NET_ASK: u64 = 2;
 
-/// Who the module is.
+/// The module's versions and incarnation.
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
 pub struct Version {
     /// [`ABI`].
     pub abi: u32,
-    /// The module's own version, which peers compare.
+    /// The cluster version, which peers compare.
     pub module_version: u32,
     /// Feature bits.
     pub features: u64,
@@ -64,29 +64,29 @@ pub struct Version {
     pub incarnation: [u8; 16],
 }
 
-/// What a node must know before it talks.
+/// The settings of this node's transport.
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
 pub struct Config {
-    /// Own slot, 0 to 63.
+    /// This node's slot, 0 to 63.
     pub slot: u32,
     /// Multiplies all timeouts; 1 on real hardware.
     pub timescale: u32,
-    /// UDP port; the next one is used too, to send from.
+    /// The UDP port. The next port is used for urgent datagrams.
     pub port: u16,
-    /// Longest datagram; 0 for the default.
+    /// An upper limit on the datagram size, or 0 to follow the route's MTU.
     pub mtu_payload: u16,
     /// Zero.
     pub flags: u32,
     /// Address to bind, in network order; zero for all.
     pub ipv4: [u8; 4],
-    /// Number of the one interface to take from and send by; 0 for any.
+    /// The index of the interface to bind to, or 0 for any.
     pub ifindex: u32,
-    /// Own name.
+    /// This node's name.
     pub name: [u8; NAME_LEN],
 }
 
-/// A node to talk to.
+/// A peer to connect to.
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
 pub struct PeerAdd {
@@ -104,27 +104,26 @@ pub struct PeerAdd {
     pub name: [u8; NAME_LEN],
 }
 
-/// An array in the program's memory.
+/// An output array in user memory.
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
 pub struct List {
-    /// Where it is.
+    /// The array's address.
     pub ptr: u64,
-    /// Entries that it has room for; after the call, entries that there are (as many as fit were
-    /// written).
+    /// On entry, the capacity. On return, the number of entries available, which may exceed it.
     pub count: u32,
     /// Zero.
     pub flags: u32,
 }
 
-/// Never up since it was added.
+/// No session has been established yet.
 pub const PEER_CONNECTING: u32 = 0;
-/// In session.
+/// A session is established.
 pub const PEER_UP: u32 = 1;
-/// Was up; being tried again.
+/// The session has ended, and the link is reconnecting.
 pub const PEER_DOWN: u32 = 2;
 
-/// What is known of a peer.
+/// The status of a peer.
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
 pub struct Peer {
@@ -146,9 +145,9 @@ pub struct Peer {
     pub reserved2: u32,
     /// Its feature bits, from the same session.
     pub features: u64,
-    /// Smoothed round trip; 0 if unknown.
+    /// The smoothed round-trip time, or 0 if it is unknown.
     pub rtt_us: u64,
-    /// Since it was last heard; all ones if never.
+    /// The time since its last datagram, or `u64::MAX` if there was none.
     pub silence_ms: u64,
     /// Bytes queued or in flight to it: fault, control, bulk.
     pub queued_bytes: [u64; 3],
@@ -160,11 +159,11 @@ pub struct Peer {
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
 pub struct Send {
-    /// To whom.
+    /// The destination.
     pub slot: u32,
-    /// Its length, at most [`MESSAGE_LEN_MAX`].
+    /// The payload's length, at most [`MESSAGE_LEN_MAX`].
     pub len: u32,
-    /// Where it is.
+    /// The payload's address.
     pub ptr: u64,
     /// Zero.
     pub flags: u32,
@@ -172,27 +171,27 @@ pub struct Send {
     pub reserved: u32,
 }
 
-/// What an area of the module holds.
+/// The objects of one subsystem that keep the module in use.
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
 pub struct Held {
-    /// The area's name, the rest zero.
+    /// Their name, padded with zeros.
     pub name: [u8; 24],
-    /// How many of them.
+    /// Their number.
     pub count: u64,
 }
 
-/// What keeps the module from being unloaded.
+/// The objects that prevent the module from being unloaded.
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
 pub struct Quiesce {
-    /// All of them.
+    /// The sum over all subsystems.
     pub total: u64,
     /// Entries of `held` that are used.
     pub count: u32,
     /// Zero.
     pub reserved: u32,
-    /// By area.
+    /// The counts by subsystem.
     pub held: [Held; HELD_COUNT_MAX],
 }
 
@@ -200,7 +199,7 @@ pub struct Quiesce {
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
 pub struct Counter {
-    /// Its name, the rest zero.
+    /// Its name, padded with zeros.
     pub name: [u8; 32],
     /// Its value.
     pub value: u64,

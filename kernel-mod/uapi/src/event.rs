@@ -1,5 +1,5 @@
-//! What `read` on `/dev/holon` gives the daemon: whole records, one after the other, each a
-//! [`Head`] and its payload, without padding between them.
+//! The events that the daemon reads from `/dev/holon`. A read returns whole records without
+//! padding, each a [`Header`] followed by its payload.
 
 use zerocopy::{native_endian::U16, native_endian::U32};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -8,23 +8,23 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 pub const PEER_UP: u16 = 1;
 /// A peer's session ended: [`PeerDown`].
 pub const PEER_DOWN: u16 = 2;
-/// A message from the daemon of the node in `slot`: its bytes.
+/// The payload is a message from the daemon of the node in `slot`.
 pub const MESSAGE: u16 = 3;
 
-/// In [`Head::flags`]: events before this one were dropped, the queue was full.
+/// Set in [`Header::flags`] if events before this one were dropped.
 pub const FLAG_LOST: u16 = 1;
 
-/// Begins each record.
+/// The header of an event.
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
 pub struct Head {
     /// Length of the payload that follows.
     pub len: U32,
-    /// What happened.
+    /// The event type.
     pub kind: U16,
     /// `FLAG_*`.
     pub flags: U16,
-    /// The node that it is about.
+    /// The node to which the event refers.
     pub slot: U32,
 }
 
@@ -36,15 +36,15 @@ pub struct PeerUp {
     pub incarnation: [u8; 16],
 }
 
-/// Nothing was heard of it for too long.
+/// The peer was silent for too long, or this node reset the session.
 pub const DOWN_SILENCE: u32 = 1;
-/// It had given the session up and began a new one.
+/// The peer abandoned the session and started a new one.
 pub const DOWN_RESET: u32 = 2;
-/// It said that it leaves.
+/// The peer sent a goodbye.
 pub const DOWN_LEFT: u32 = 3;
-/// It broke the protocol.
+/// The peer violated the protocol.
 pub const DOWN_VIOLATION: u32 = 4;
-/// It has restarted: a [`PEER_UP`] with its new incarnation follows.
+/// The peer restarted. A [`PEER_UP`] with its new incarnation follows.
 pub const DOWN_RESTARTED: u32 = 5;
 
 /// Payload of [`PEER_DOWN`].

@@ -1,7 +1,8 @@
-//! The interface of `/dev/holon`: control numbers, their structures, the events that `read` gives.
+//! The interface of `/dev/holon`: ioctl numbers, their arguments, and events.
 //!
-//! Shared by the module, the daemon and the tools; [`base::ABI`] counts its versions. All integers
-//! are the machine's; every `flags` and `reserved` must be zero unless said otherwise.
+//! The module, the daemon and the tools share this crate, and [`base::ABI`] is its version.
+//! Integers are in native byte order. `flags` and `reserved` fields must be zero unless stated
+//! otherwise.
 #![no_std]
 #![forbid(unsafe_code)]
 
@@ -19,7 +20,7 @@ pub mod relocate;
 mod tests {
     use crate::base::ABI;
 
-    /// All that the interface consists of, but for comments and white space.
+    /// The source of the interface, without comments and white space.
     fn code() -> impl Iterator<Item = u8> {
         let files = [
             include_str!("base.rs"),

@@ -1,10 +1,10 @@
-//! Control numbers, put together as Linux does it.
+//! Encodes ioctl numbers like Linux's `_IO` macros.
 
 const WRITE: u32 = 1;
 const READ: u32 = 2;
-/// The letter that all of ours share.
+/// The type byte of all Holon ioctls.
 const LETTER: u32 = b'H' as u32;
-/// Structures are at most so long.
+/// The size field has 14 bits.
 const SIZE_MAX: usize = 1 << 14;
 
 const fn number(direction: u32, nr: u8, size: usize) -> u32 {
@@ -12,27 +12,27 @@ const fn number(direction: u32, nr: u8, size: usize) -> u32 {
     direction << 30 | (size as u32) << 16 | LETTER << 8 | nr as u32
 }
 
-/// Takes no structure.
+/// An ioctl without an argument.
 pub const fn io(nr: u8) -> u32 {
     number(0, nr, 0)
 }
 
-/// The program gives a `T`.
+/// An ioctl that passes a `T` to the kernel.
 pub const fn iow<T>(nr: u8) -> u32 {
     number(WRITE, nr, size_of::<T>())
 }
 
-/// The program gets a `T`.
+/// An ioctl that returns a `T`.
 pub const fn ior<T>(nr: u8) -> u32 {
     number(READ, nr, size_of::<T>())
 }
 
-/// The program gives a `T` and gets it back, changed.
+/// An ioctl that passes a `T` in both directions.
 pub const fn iowr<T>(nr: u8) -> u32 {
     number(READ | WRITE, nr, size_of::<T>())
 }
 
-/// The length of the structure that goes with a number.
+/// The argument size that an ioctl number encodes.
 pub const fn size_of_number(number: u32) -> usize {
     (number >> 16) as usize & (SIZE_MAX - 1)
 }

@@ -2,7 +2,7 @@
 
 use crate::error::DecodeError;
 
-/// Splits a payload into its head of type `W` and the rest.
+/// Splits a payload into a header of type `W` and the remaining bytes.
 pub(super) fn split<W>(bytes: &[u8]) -> Result<(&W, &[u8]), DecodeError>
 where
     W: zerocopy::FromBytes + zerocopy::KnownLayout + zerocopy::Immutable + zerocopy::Unaligned,
@@ -10,7 +10,7 @@ where
     W::ref_from_prefix(bytes).map_err(|_| DecodeError::Truncated)
 }
 
-/// Takes a payload that is a `W` and nothing else.
+/// Decodes a payload that consists of exactly one `W`.
 pub(crate) fn exact<W>(bytes: &[u8]) -> Result<&W, DecodeError>
 where
     W: zerocopy::FromBytes + zerocopy::KnownLayout + zerocopy::Immutable + zerocopy::Unaligned,
@@ -23,7 +23,7 @@ where
     }
 }
 
-/// Checks that the piece at `offset` lies inside a whole of `total` bytes.
+/// Checks that a chunk lies within an image of `total` bytes, and is empty only if the image is.
 pub(super) fn check_piece(total: u32, offset: u32, piece: &[u8]) -> Result<(), DecodeError> {
     let len = u32::try_from(piece.len()).map_err(|_| DecodeError::value("chunk"))?;
     if len == 0 && total != 0 {

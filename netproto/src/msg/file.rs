@@ -1,4 +1,4 @@
-//! Operations on remote files: files whose real description stays on another node.
+//! The messages that forward operations from a proxy file to the node that holds the open file.
 
 use zerocopy::little_endian::{I32, I64, U16, U32, U64};
 use zerocopy::{transmute, FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -8,29 +8,28 @@ use crate::error::DecodeError;
 use crate::id::{FileId, RequestId};
 use crate::limits::CHUNK_LEN_MAX;
 
-/// What to do with a file. Numbers are only ever added.
+/// A file operation. Numbers are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Op(pub u16);
 
 impl Op {
-    /// Take a reference for the asking node. Data: a [`Status`], then the file's name.
+    /// Takes a reference for the client. The reply has a [`Status`], followed by the file's name.
     pub const OPEN_REF: Self = Self(1);
-    /// Read: `arg0` = length, `arg1` = offset or `u64::MAX` for the file's own. Result: bytes,
-    /// data. With [`Flags::NOWAIT`] the result is `-EAGAIN` instead of waiting.
+    /// Reads `arg0` bytes at offset `arg1`, or at the file position for `u64::MAX`. Returns the
+    /// count and the data. With [`Flags::NOWAIT`], it returns `-EAGAIN` instead of blocking.
     pub const READ: Self = Self(2);
-    /// Write the data: `arg1` = offset or `u64::MAX`. Result: bytes taken.
+    /// Writes the data at offset `arg1`, as for [`Self::READ`]. Returns the count.
     pub const WRITE: Self = Self(3);
-    /// Poll: `arg0` = events asked for. Result: those ready; an [`Event`] follows when others
-    /// become.
+    /// Returns the ready events among `arg0`. An [`Event`] follows when others become ready.
     pub const POLL: Self = Self(4);
-    /// Ioctl: `arg0` = request number, `arg1` = argument if it is a number, data = argument if it
-    /// is a structure. Data of the reply: the structure that came back.
+    /// Runs the ioctl `arg0`. An integer argument is in `arg1`. A structure is passed as the data
+    /// of the request and the reply.
     pub const IOCTL: Self = Self(5);
-    /// Seek: `arg0` = offset as two's complement, `arg1` = whence. Result: new offset.
+    /// Seeks by the signed offset `arg0` with whence `arg1`. Returns the new position.
     pub const LSEEK: Self = Self(6);
-    /// Flush: `arg0` = 1 for data only.
+    /// `fsync`, or `fdatasync` if `arg0` is 1.
     pub const FSYNC: Self = Self(7);
-    /// Status. Data: a [`Status`].
+    /// The reply has a [`Status`].
     pub const FSTAT: Self = Self(8);
     /// An operation on a socket. The data of request and reply is a [`super::socket::Message`].
     pub const SOCKET: Self = Self(9);
@@ -86,12 +85,12 @@ pub struct Sender {
     pub may_signal_all: U32,
 }
 
-/// How to do it.
+/// The flags of a [`Request`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Flags(pub u16);
 
 impl Flags {
-    /// The program wants no waiting.
+    /// The operation must not block.
     pub const NOWAIT: Self = Self(1);
 
     /// Whether all flags of `other` are set.
@@ -101,14 +100,14 @@ impl Flags {
     }
 }
 
-/// An operation; its data follow the head. Client to server.
+/// The header of a request, which its data follows. Client to server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Request {
-    /// Names the request for the reply and for cancelling.
+    /// The ID that the reply and a [`Cancel`] refer to.
     pub request: RequestId,
-    /// What to do.
+    /// The operation.
     pub op: Op,
-    /// How; a flag that the server does not know makes it refuse.
+    /// The server rejects unknown flags.
     pub flags: Flags,
     /// The file.
     pub file: FileId,
@@ -131,12 +130,12 @@ struct RequestWire {
 }
 
 impl Request {
-    /// The message's number.
+    /// The message kind.
     pub const KIND: Kind = Kind::FILE_REQUEST;
-    /// Length of the head on the wire.
+    /// The encoded length of the header.
     pub const LEN: usize = 40;
 
-    /// The head's bytes on the wire.
+    /// Encodes the header.
     #[must_use]
     pub fn encode(&self) -> [u8; Self::LEN] {
         transmute!(RequestWire {
@@ -150,10 +149,10 @@ impl Request {
         })
     }
 
-    /// Reads and checks the head, and gives the data.
+    /// Decodes and validates the header, and returns the data too.
     ///
     /// # Errors
-    /// The first field that is wrong.
+    /// The length or a field is invalid.
     pub fn decode(bytes: &[u8]) -> Result<(Self, &[u8]), DecodeError> {
         let (wire, data): (&RequestWire, _) = split(bytes)?;
         check_zero(&wire.zero)?;
@@ -172,12 +171,12 @@ impl Request {
     }
 }
 
-/// The result of a [`Request`]; its data follow the head. Server to client.
+/// The header of a reply, which its data follows. Server to client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Reply {
     /// The request.
     pub request: RequestId,
-    /// What the operation returned: not negative, or a negative errno.
+    /// The return value, or a negative errno.
     pub result: i64,
 }
 
@@ -189,21 +188,21 @@ struct ReplyWire {
 }
 
 impl Reply {
-    /// The message's number.
+    /// The message kind.
     pub const KIND: Kind = Kind::FILE_REPLY;
-    /// Length of the head on the wire.
+    /// The encoded length of the header.
     pub const LEN: usize = 16;
 
-    /// The head's bytes on the wire.
+    /// Encodes the header.
     #[must_use]
     pub fn encode(&self) -> [u8; Self::LEN] {
         transmute!(ReplyWire { request: U64::new(self.request.0), result: I64::new(self.result) })
     }
 
-    /// Reads and checks the head, and gives the data.
+    /// Decodes and validates the header, and returns the data too.
     ///
     /// # Errors
-    /// The first field that is wrong: a result below every errno is.
+    /// The length is wrong, or the result is negative but not an errno.
     pub fn decode(bytes: &[u8]) -> Result<(Self, &[u8]), DecodeError> {
         let (wire, data): (&ReplyWire, _) = split(bytes)?;
         if data.len() > CHUNK_LEN_MAX {
@@ -220,10 +219,10 @@ impl Reply {
 /// Largest errno of Linux.
 const ERRNO_MAX: i64 = 4095;
 
-/// What a file is at its holder, as far as its stand-in must look like it.
+/// The attributes that a proxy file copies from the real file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Status {
-    /// Number of its kind: only ever added, see the module's file table.
+    /// The file type, as the module numbers it. Numbers are never reused.
     pub kind: u32,
     /// `st_mode`.
     pub mode: u32,
@@ -231,17 +230,17 @@ pub struct Status {
     pub uid: u32,
     /// Group.
     pub gid: u32,
-    /// Device that it is. For a socket, its family in the upper half and its type in the lower.
+    /// `st_rdev`. For a socket, its family in the upper half and its type in the lower.
     pub rdev: u32,
-    /// Device that it is on.
+    /// `st_dev`.
     pub dev: u32,
-    /// Names that it has.
+    /// The number of hard links.
     pub nlink: u32,
-    /// Preferred size of requests.
+    /// The preferred I/O size.
     pub blksize: u32,
     /// Inode number.
     pub ino: u64,
-    /// Bytes in it. For a socket, 1 if it may have an address that others cannot bind.
+    /// The size in bytes. For a socket, 1 if it may have an address that others cannot bind.
     pub size: i64,
 }
 
@@ -254,10 +253,10 @@ struct StatusWire {
 }
 
 impl Status {
-    /// Length on the wire.
+    /// The encoded length.
     pub const LEN: usize = 48;
 
-    /// The bytes on the wire.
+    /// Encodes the payload.
     #[must_use]
     pub fn encode(&self) -> [u8; Self::LEN] {
         let words = [
@@ -277,7 +276,7 @@ impl Status {
         })
     }
 
-    /// Reads it, and gives what follows.
+    /// Decodes the status, and returns the remaining bytes too.
     ///
     /// # Errors
     /// Too short, or a negative size.
@@ -303,12 +302,12 @@ impl Status {
     }
 }
 
-/// Stop the request if it still waits; it is answered all the same. Client to server.
+/// Interrupts a blocked request, which still gets a reply. Client to server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cancel {
     /// The request.
     pub request: RequestId,
-    /// The file that it is about.
+    /// The request's file.
     pub file: FileId,
 }
 
@@ -320,18 +319,18 @@ struct CancelWire {
 }
 
 impl Cancel {
-    /// The message's number.
+    /// The message kind.
     pub const KIND: Kind = Kind::FILE_CANCEL;
-    /// Length on the wire.
+    /// The encoded length.
     pub const LEN: usize = 16;
 
-    /// The bytes on the wire.
+    /// Encodes the payload.
     #[must_use]
     pub fn encode(&self) -> [u8; Self::LEN] {
         transmute!(CancelWire { request: U64::new(self.request.0), file: U64::new(self.file.0) })
     }
 
-    /// Reads and checks the payload.
+    /// Decodes and validates the payload.
     ///
     /// # Errors
     /// Wrong length.
@@ -346,7 +345,7 @@ impl Cancel {
 pub struct Ref {
     /// The file.
     pub file: FileId,
-    /// More or fewer, never zero.
+    /// The change, which is never zero.
     pub delta: i32,
 }
 
@@ -359,12 +358,12 @@ struct RefWire {
 }
 
 impl Ref {
-    /// The message's number.
+    /// The message kind.
     pub const KIND: Kind = Kind::FILE_REF;
-    /// Length on the wire.
+    /// The encoded length.
     pub const LEN: usize = 16;
 
-    /// The bytes on the wire.
+    /// Encodes the payload.
     #[must_use]
     pub fn encode(&self) -> [u8; Self::LEN] {
         transmute!(RefWire {
@@ -374,7 +373,7 @@ impl Ref {
         })
     }
 
-    /// Reads and checks the payload.
+    /// Decodes and validates the payload.
     ///
     /// # Errors
     /// Wrong length or padding, or a delta of zero.
@@ -393,7 +392,7 @@ impl Ref {
 pub struct Event {
     /// The file.
     pub file: FileId,
-    /// What is ready, as `poll` says it.
+    /// The ready events, as a `poll` mask.
     pub mask: u32,
 }
 
@@ -406,12 +405,12 @@ struct EventWire {
 }
 
 impl Event {
-    /// The message's number.
+    /// The message kind.
     pub const KIND: Kind = Kind::FILE_EVENT;
-    /// Length on the wire.
+    /// The encoded length.
     pub const LEN: usize = 16;
 
-    /// The bytes on the wire.
+    /// Encodes the payload.
     #[must_use]
     pub fn encode(&self) -> [u8; Self::LEN] {
         transmute!(EventWire {
@@ -421,7 +420,7 @@ impl Event {
         })
     }
 
-    /// Reads and checks the payload.
+    /// Decodes and validates the payload.
     ///
     /// # Errors
     /// Wrong length or padding.

@@ -1,7 +1,7 @@
-//! The messages of holonfs: requests that a job's home executes, and recalls of cached data.
+//! The messages of holonfs: requests that a job's home executes, and recalls of leases.
 //!
-//! A *view* is one job's mount on one node. Its *handles* name files of the home, and its *opens*
-//! name open files there. Both are meaningless in any other view.
+//! A job has one *mount* on each client, with a matching export on the home. *Handles* identify the
+//! home's files, and *open IDs* its open files. Both are valid only within their mount.
 
 mod op;
 
@@ -14,19 +14,19 @@ use super::{exact, split};
 use crate::error::DecodeError;
 use crate::limits::CHUNK_LEN_MAX;
 
-/// Supplementary groups that a request can name.
+/// The maximum number of supplementary groups in a request.
 pub const GROUPS_MAX: usize = 512;
-/// Bytes of a name in a directory, or of an extended attribute.
+/// The maximum length of a file name or an extended attribute's name.
 pub const NAME_LEN_MAX: usize = 255;
-/// Pieces that one write has before its last.
+/// The maximum number of chunks that [`Op::STAGE`] buffers for one write.
 pub const STAGED_MAX: usize = 17;
-/// Writes with such pieces that a view has under way.
+/// The maximum number of staged writes in progress per mount.
 pub const LONG_WRITES_MAX: u32 = 16;
 /// The most names in one [`Op::LOOKUP_MANY`].
 pub const LOOKUPS_MAX: usize = 128;
 /// The length of the SHA-256 digest that an [`Op::READ`] may carry.
 pub const DIGEST_LEN: usize = 32;
-/// In place of a user: the node's kernel asks, for the job or for who opened the file.
+/// The UID of a request that the client's kernel makes on behalf of the job or the file's opener.
 pub const NO_USER: u32 = u32::MAX;
 
 macro_rules! wire {
@@ -39,62 +39,62 @@ macro_rules! wire {
 }
 
 wire! {
-    /// The head of a [`Request`].
+    /// The header of a [`Request`].
     pub struct Head {
-        /// Names it for the reply; 0 if none is wanted.
+        /// The request ID, or 0 if no reply is needed.
         pub request: U64,
-        /// The view, as the node has named it.
+        /// The mount ID, which the client chooses.
         pub view: U64,
         /// The file or directory.
         pub handle: U64,
-        /// A second one, or 0.
+        /// A second handle, or 0.
         pub other: U64,
-        /// An open of `handle`, or 0.
+        /// An open ID for `handle`, or 0.
         pub open: U64,
-        /// As the [`Op`] says.
+        /// The arguments of the [`Op`].
         pub args: [U64; 4],
         /// The caller's effective capabilities.
         pub caps: U64,
-        /// Its user for files, or [`NO_USER`].
+        /// The caller's fsuid, or [`NO_USER`].
         pub uid: U32,
-        /// Its group for files.
+        /// The caller's fsgid.
         pub gid: U32,
-        /// As the [`Op`] says.
+        /// The flags of the [`Op`].
         pub flags: U32,
-        /// Bytes of data that the reply may have.
+        /// The maximum length of the reply's data.
         pub room: U32,
         /// The [`Op`].
         pub op: U16,
-        /// The caller's.
+        /// The caller's umask.
         pub umask: U16,
-        /// How many groups follow.
+        /// The number of supplementary groups after the header.
         pub groups: U16,
-        /// Bytes of the name behind them.
+        /// The length of the name, which follows the groups.
         pub name_len: U16,
     }
 
-    /// What `statx` says at home.
+    /// A file's attributes, as `statx` reports them on the home.
     pub struct Attr {
         /// Inode number.
         pub ino: U64,
-        /// In bytes.
+        /// The size in bytes.
         pub size: U64,
-        /// Of 512 bytes.
+        /// The number of 512-byte blocks allocated.
         pub blocks: U64,
         /// `STATX_ATTR_*`.
         pub attributes: U64,
-        /// Which of these the file system knows.
+        /// The `attributes` that the file system supports.
         pub attributes_mask: U64,
-        /// Identifies the content of a regular file among all files of this home, in every view.
+        /// Identifies the content of a regular file among all files of this home, in every mount.
         /// It is valid only with the lease that the same reply grants. 0 if there is none.
         pub version: U64,
         /// Times of access, modification, change and birth.
         pub seconds: [I64; 4],
         /// Their nanoseconds.
         pub nanos: [U32; 4],
-        /// Type and permissions; 0: there are no attributes.
+        /// The type and permissions, or 0 if the reply has no attributes.
         pub mode: U32,
-        /// Links.
+        /// The number of hard links.
         pub nlink: U32,
         /// Owner.
         pub uid: U32,
@@ -102,35 +102,35 @@ wire! {
         pub gid: U32,
         /// The file system's device.
         pub dev: U32,
-        /// The device that it is.
+        /// The device number of a device file.
         pub rdev: U32,
-        /// The best length of a write.
+        /// The preferred I/O size.
         pub blksize: U32,
         /// `STATX_*`.
         pub mask: U32,
-        /// [`Attr::GRANTED`] and the others.
+        /// [`Attr::LEASED`] and the other flags.
         pub flags: U32,
     }
 
-    /// The head of an answer; data follow.
+    /// The header of a reply, which its data follows.
     pub struct Reply {
-        /// What it answers.
+        /// The request ID.
         pub request: U64,
-        /// Of that request.
+        /// The request's mount.
         pub view: U64,
         /// The number of the last [`Recall`] that was sent before it.
         pub recalls: U64,
-        /// Negative: an errno.
+        /// The return value, or a negative errno.
         pub result: I64,
-        /// A second result, as the [`Op`] says.
+        /// A second result, which depends on the [`Op`].
         pub value: U64,
-        /// A handle that the node has once more and has to forget, or 0.
+        /// A new reference to a handle, which the client must release with [`Op::FORGET`], or 0.
         pub handle: U64,
-        /// An open that it has to close, or 0.
+        /// A new open ID, which the client must close, or 0.
         pub open: U64,
-        /// The number of [`Found`] items in the data, whose handles the node has to forget too.
+        /// The number of [`LookupEntry`] items in the data. Their handles must be released too.
         pub found: U16,
-        /// Of `handle`, or else of the request's.
+        /// The attributes of `handle`, or of the request's file if that is 0.
         pub attr: Attr,
     }
 
@@ -142,51 +142,51 @@ wire! {
         pub attr: Attr,
     }
 
-    /// Ends a view's lease on a file. Home to node; repeated until it is acknowledged.
+    /// Ends a mount's lease on a file. Home to client; repeated until it is acknowledged.
     pub struct Recall {
         /// Counts all recalls from this home to this node. A repeated recall keeps its number.
         pub number: U64,
-        /// The view that holds the lease.
+        /// The mount that holds the lease.
         pub view: U64,
         /// The file; 0 stands for all directories, after a mount or unmount.
         pub handle: U64,
-        /// What else the node has to do: [`Recall::PAGES`] and the other flags.
+        /// Further work for the client: [`Recall::PAGES`] and the other flags.
         pub flags: U64,
     }
 
-    /// Acknowledges recalls. Node to home.
+    /// Acknowledges recalls. Client to home.
     pub struct Receipt {
         /// The last recall that it covers.
         pub number: U64,
-        /// The view of that recall.
+        /// The mount of that recall.
         pub view: U64,
-        /// The file of that recall. [`Recall::EVENTS`] is acknowledged for all files of the view.
+        /// The file of that recall. [`Recall::EVENTS`] is acknowledged for the whole mount.
         pub handle: U64,
-        /// The flags of [`Recall`] whose work is complete, and [`Receipt::LEASES`].
+        /// The flags of [`Recall`] whose work is complete, and [`RecallAck::LEASES`].
         pub flags: U64,
     }
 
     /// An item of [`Op::FORGET`].
     pub struct Forget {
-        /// Which.
+        /// The handle to release.
         pub handle: U64,
-        /// How often the node had got it.
+        /// The number of references to drop.
         pub count: U64,
     }
 
-    /// An item of the answer to [`Op::EVENTS`]; a name follows, if it is about one in a directory.
+    /// An inotify event in the reply to [`Op::EVENTS`]. For a directory entry, the name follows.
     pub struct Event {
-        /// What is watched.
+        /// The watched file or directory.
         pub handle: U64,
         /// `IN_*`.
         pub mask: U32,
         /// Joins the halves of a rename.
         pub cookie: U32,
-        /// Bytes of the name.
+        /// The length of the name.
         pub name_len: u8,
     }
 
-    /// An item of the answer to [`Op::LIST`]; its name follows.
+    /// An item of the reply to [`Op::READDIR`]. Its name follows.
     pub struct DirEntry {
         /// Inode number.
         pub ino: U64,
@@ -194,21 +194,21 @@ wire! {
         pub position: I64,
         /// `DT_*`.
         pub kind: u8,
-        /// Bytes of the name.
+        /// The length of the name.
         pub name_len: u8,
     }
 }
 
-/// A call. Node to home.
+/// A decoded request. Client to home.
 #[derive(Debug, Clone, Copy)]
 pub struct Request<'a> {
-    /// Its numbers.
+    /// The fixed fields.
     pub head: &'a Head,
     /// The caller's supplementary groups.
     pub groups: &'a [U32],
-    /// As the [`Op`] says.
+    /// The name of a file or extended attribute, if the [`Op`] takes one.
     pub name: &'a [u8],
-    /// As the [`Op`] says.
+    /// The data, if the [`Op`] takes any.
     pub data: &'a [u8],
 }
 
@@ -221,10 +221,10 @@ fn require(is_right: bool, field: &'static str) -> Result<(), DecodeError> {
 }
 
 impl<'a> Request<'a> {
-    /// Finds its parts. Whether they fit the operation, [`Request::is_sound`] says.
+    /// Splits a request into its parts. [`Request::is_valid`] checks them against the operation.
     ///
     /// # Errors
-    /// A part is cut off or too long.
+    /// A part is truncated or too long.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let (head, rest): (&Head, _) = split(bytes)?;
         let (groups, rest) = <[U32]>::ref_from_prefix_with_elems(rest, head.groups.into())
@@ -240,7 +240,7 @@ impl<'a> Request<'a> {
 }
 
 impl Reply {
-    /// Reads head and data.
+    /// Decodes the header, and returns the data too.
     ///
     /// # Errors
     /// Wrong length, or an errno that only the kernel may see.
@@ -253,24 +253,24 @@ impl Reply {
 }
 
 impl Attr {
-    /// The mode does not tell who may do what.
+    /// The mode bits alone do not determine access.
     pub const ACL: u32 = 1;
-    /// Its mount runs no programs.
+    /// The file is on a `noexec` mount.
     pub const NOEXEC: u32 = 2;
-    /// Its file system may change without a word to the home's kernel.
+    /// The file can change without the home's kernel noticing, as on NFS.
     pub const FOREIGN: u32 = 4;
-    /// The view may read it without an open.
+    /// The client may read the file without opening it on the home.
     pub const READABLE: u32 = 8;
-    /// The view may keep these attributes, and the file's pages or names, until a [`Recall`].
+    /// The client may cache the attributes, and the pages or entries, until a [`Recall`].
     pub const GRANTED: u32 = 16;
-    /// Of a directory it may keep mode, owners and flags alone, until a [`Recall`].
+    /// The client may cache only this directory's mode, owners and flags, until a [`Recall`].
     pub const RIGHTS: u32 = 32;
     /// Symbolic links on its mount must not be followed.
     pub const NOSYMFOLLOW: u32 = 64;
-    /// It is shared memory without a name, which nobody outside the view uses.
+    /// The file is anonymous shared memory that is used only through this mount.
     pub const MEMORY: u32 = 128;
 
-    /// Whether a file can have them.
+    /// Whether the file type, size and timestamps are in range.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         matches!(self.mode.get() >> 12, 0o1 | 0o2 | 0o4 | 0o6 | 0o10 | 0o12 | 0o14)
@@ -284,16 +284,16 @@ impl Recall {
     pub const PAGES: u64 = 1;
     /// The file or directory was renamed or removed.
     pub const MOVED: u64 = 2;
-    /// No lease ends. The view has to fetch its inotify events.
+    /// No lease ends. The client must fetch its inotify events.
     pub const EVENTS: u64 = 4;
-    /// The home has fenced the whole view, and fails its requests. This is not acknowledged.
+    /// The home has fenced the whole mount, and fails its requests. This is not acknowledged.
     pub const REVOKED: u64 = 8;
     const KNOWN: u64 = Self::PAGES | Self::MOVED | Self::EVENTS | Self::REVOKED;
 
-    /// Reads it.
+    /// Decodes and validates the payload.
     ///
     /// # Errors
-    /// Wrong length, an unknown flag.
+    /// The length is wrong, or a flag is unknown.
     pub fn decode(bytes: &[u8]) -> Result<&Self, DecodeError> {
         let recall: &Self = exact(bytes)?;
         require(recall.flags.get() & !Self::KNOWN == 0, "flags")?;
@@ -302,14 +302,14 @@ impl Recall {
 }
 
 impl Receipt {
-    /// The leases of all recalls up to the number have ended, in every view of the node.
+    /// The leases of all recalls up to the number have ended, in every mount of the client.
     pub const LEASES: u64 = 8;
     const KNOWN: u64 = Recall::PAGES | Recall::MOVED | Recall::EVENTS | Self::LEASES;
 
-    /// Reads it.
+    /// Decodes and validates the payload.
     ///
     /// # Errors
-    /// Wrong length, an unknown flag.
+    /// The length is wrong, or a flag is unknown.
     pub fn decode(bytes: &[u8]) -> Result<&Self, DecodeError> {
         let receipt: &Self = exact(bytes)?;
         require(receipt.flags.get() & !Self::KNOWN == 0, "flags")?;
@@ -318,10 +318,10 @@ impl Receipt {
 }
 
 impl Event {
-    /// The first of a list, its name, and the rest.
+    /// Decodes the first event, and returns it with its name and the remaining bytes.
     ///
     /// # Errors
-    /// It is cut off, or no file has such a name.
+    /// The event is truncated, or its name is invalid.
     pub fn decode(bytes: &[u8]) -> Result<(&Self, &[u8], &[u8]), DecodeError> {
         let (event, rest): (&Self, _) = split(bytes)?;
         let (name, rest) =
@@ -332,13 +332,13 @@ impl Event {
 }
 
 impl DirEntry {
-    /// With the position behind the entries of an answer: the directory ends there.
+    /// Set in the next position that [`Op::READDIR`] returns if the directory has no more entries.
     pub const END: u64 = 1 << 63;
 
-    /// The first of a list, its name, and the rest.
+    /// Decodes the first entry, and returns it with its name and the remaining bytes.
     ///
     /// # Errors
-    /// It is cut off, or no directory can have it.
+    /// The entry is truncated, or its name, position or type is invalid.
     pub fn decode(bytes: &[u8]) -> Result<(&Self, &[u8], &[u8]), DecodeError> {
         let (entry, rest): (&Self, _) = split(bytes)?;
         let (name, rest) =

@@ -1,4 +1,4 @@
-//! The pieces of an image on its way from source to target.
+//! The messages that carry a process image from source to target.
 
 use zerocopy::little_endian::{U32, U64};
 use zerocopy::{transmute, FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -7,7 +7,7 @@ use super::{check_piece, check_zero, split, Kind, ProcessWire};
 use crate::error::DecodeError;
 use crate::id::{AttemptId, Epoch, GlobalPid, Slot};
 
-/// What the image of an attempt describes.
+/// The type of a process image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ImageKind {
     /// A running process.
@@ -39,23 +39,23 @@ impl ImageKind {
     }
 }
 
-/// A piece of the image, source to target. Pieces come in order; the piece follows the head. An
-/// image of no bytes is one empty piece.
+/// The header of one chunk of the manifest. Source to target. Chunks arrive in order, and an empty
+/// image is sent as one empty chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Prepare {
     /// The attempt.
     pub attempt: AttemptId,
     /// The process.
     pub process: GlobalPid,
-    /// Where the process's directory entry is.
+    /// The node that has the process's directory entry.
     pub origin: Slot,
-    /// What the image describes.
+    /// The type of the image.
     pub kind: ImageKind,
     /// The epoch at which the process runs on the source.
     pub epoch: Epoch,
     /// The image's length in bytes.
     pub total_len: u32,
-    /// Where the piece begins in it.
+    /// The chunk's offset in the image.
     pub offset: u32,
 }
 
@@ -73,12 +73,12 @@ struct PrepareWire {
 }
 
 impl Prepare {
-    /// The message's number.
+    /// The message kind.
     pub const KIND: Kind = Kind::MIGRATE_PREPARE;
-    /// Length of the head on the wire.
+    /// The encoded length of the header.
     pub const LEN: usize = 40;
 
-    /// The head's bytes on the wire.
+    /// Encodes the header.
     #[must_use]
     pub fn encode(&self) -> [u8; Self::LEN] {
         transmute!(PrepareWire {
@@ -93,10 +93,10 @@ impl Prepare {
         })
     }
 
-    /// Reads and checks the head, and gives the piece.
+    /// Decodes and validates the header, and returns the chunk too.
     ///
     /// # Errors
-    /// The first field that is wrong.
+    /// The length or a field is invalid.
     pub fn decode(bytes: &[u8]) -> Result<(Self, &[u8]), DecodeError> {
         let (wire, piece): (&PrepareWire, _) = split(bytes)?;
         check_zero(&wire.zero)?;
@@ -114,14 +114,14 @@ impl Prepare {
     }
 }
 
-/// A piece of what was captured at the freeze, source to target; the piece follows the head.
+/// The header of one chunk of the freeze image. Source to target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Final {
     /// The attempt.
     pub attempt: AttemptId,
-    /// The length of the whole in bytes.
+    /// The image's length in bytes.
     pub total_len: u32,
-    /// Where the piece begins in it.
+    /// The chunk's offset in the image.
     pub offset: u32,
 }
 
@@ -134,12 +134,12 @@ struct FinalWire {
 }
 
 impl Final {
-    /// The message's number.
+    /// The message kind.
     pub const KIND: Kind = Kind::MIGRATE_FINAL;
-    /// Length of the head on the wire.
+    /// The encoded length of the header.
     pub const LEN: usize = 16;
 
-    /// The head's bytes on the wire.
+    /// Encodes the header.
     #[must_use]
     pub fn encode(&self) -> [u8; Self::LEN] {
         transmute!(FinalWire {
@@ -149,10 +149,10 @@ impl Final {
         })
     }
 
-    /// Reads and checks the head, and gives the piece.
+    /// Decodes and validates the header, and returns the chunk too.
     ///
     /// # Errors
-    /// The first field that is wrong.
+    /// The length or a field is invalid.
     pub fn decode(bytes: &[u8]) -> Result<(Self, &[u8]), DecodeError> {
         let (wire, piece): (&FinalWire, _) = split(bytes)?;
         check_piece(wire.total_len.get(), wire.offset.get(), piece)?;

@@ -1,4 +1,4 @@
-//! The one table of message numbers.
+//! The table of message kinds.
 
 use core::fmt;
 
@@ -6,20 +6,19 @@ use core::fmt;
 use super::{file, fs, migrate, page, rswap, space, surrogate};
 use crate::event::Class;
 
-/// What a reliable message is. A number that this node does not know is delivered all the same, and
-/// the receiver's last match arm counts it.
+/// The type of a reliable message. The transport also delivers kinds that it does not know, and
+/// leaves it to the receiver to count them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Kind(pub u16);
 
-/// Declares the kinds: number, name, and the class that they belong in. Messages of different
-/// classes may overtake each other: a sequence that must stay in order (PREPARE, then ABORT) is
-/// kept by its attempt number.
+/// Declares each kind's number, name and class. Messages of different classes may overtake each
+/// other, so sequences such as PREPARE and ABORT rely on the attempt ID instead of their order.
 macro_rules! kinds {
     ($($(#[$doc:meta])* $number:literal $kind:ident: $class:ident,)*) => {
         impl Kind {
             $($(#[$doc])* pub const $kind: Self = Self($number);)*
 
-            /// All, by their numbers.
+            /// All kinds, in numerical order.
             pub const ALL: &'static [Self] = &[$(Self::$kind),*];
 
             /// The class that messages of this kind are sent in.
@@ -27,7 +26,7 @@ macro_rules! kinds {
             pub const fn class(self) -> Class {
                 match self {
                     $(Self::$kind => Class::$class,)*
-                    // Not of this table: only tests send it.
+                    // Only tests send other kinds.
                     _ => Class::Control,
                 }
             }
@@ -43,88 +42,88 @@ macro_rules! kinds {
 }
 
 kinds! {
-    /// Between the daemons: bytes that the module passes on to the readers of `/dev/holon`.
+    /// An opaque message between daemons.
     0x0101 DAEMON: Bulk,
 
-    /// A piece of the image that the target prepares from: [`migrate::Prepare`].
+    /// A chunk of the manifest: [`migrate::Prepare`].
     0x0201 MIGRATE_PREPARE: Bulk,
     /// The target is ready: [`migrate::Prepared`].
     0x0202 MIGRATE_PREPARED: Control,
     /// The target refuses: [`migrate::Refused`].
     0x0203 MIGRATE_REFUSED: Control,
-    /// A piece of what was captured at the freeze: [`migrate::Final`].
+    /// A chunk of the freeze image: [`migrate::FreezeChunk`].
     0x0204 MIGRATE_FINAL: Control,
-    /// Asks the origin to swap the process's place: [`migrate::Cas`].
+    /// Asks the origin to update the directory entry: [`migrate::Cas`].
     0x0205 MIGRATE_CAS: Control,
-    /// The origin's answer: [`migrate::CasResult`].
+    /// The origin's reply: [`migrate::CasResult`].
     0x0206 MIGRATE_CAS_RESULT: Control,
     /// The process runs at the target: [`migrate::Committed`].
     0x0207 MIGRATE_COMMITTED: Control,
-    /// The attempt is over, the process stays: [`migrate::Abort`].
+    /// The attempt is aborted: [`migrate::Abort`].
     0x0208 MIGRATE_ABORT: Control,
 
     /// A signal for a body, or for a relative from a body: [`surrogate::Signal`].
     0x0301 SURROGATE_SIGNAL: Control,
-    /// The body has ended: [`surrogate::Exited`].
+    /// The body has exited: [`surrogate::Exited`].
     0x0302 SURROGATE_EXITED: Control,
     /// The body has stopped: [`surrogate::Stopped`].
     0x0303 SURROGATE_STOPPED: Control,
-    /// The body goes on: [`surrogate::Continued`].
+    /// The body has continued: [`surrogate::Continued`].
     0x0304 SURROGATE_CONTINUED: Control,
-    /// The end of the body was noted: [`surrogate::ExitedAck`].
+    /// Acknowledges the exit: [`surrogate::ExitedAck`].
     0x0306 SURROGATE_EXITED_ACK: Control,
 
-    /// All of a space was fetched or is not needed: [`space::Done`].
+    /// The source may free an address space: [`space::Done`].
     0x0401 SPACE_DONE: Control,
 
     /// An operation on a remote file: [`file::Request`].
     0x0501 FILE_REQUEST: Control,
     /// Its result: [`file::Reply`].
     0x0502 FILE_REPLY: Control,
-    /// Stop an operation that still waits: [`file::Cancel`].
+    /// Interrupts a blocked operation: [`file::Cancel`].
     0x0503 FILE_CANCEL: Control,
-    /// More or fewer references to a file: [`file::Ref`].
+    /// Changes a file's reference count: [`file::Ref`].
     0x0504 FILE_REF: Control,
     /// A polled file became ready: [`file::Event`].
     0x0505 FILE_EVENT: Control,
 
-    /// An owner wants to swap out so many pages: [`rswap::Limit`].
+    /// An owner requests a page limit: [`rswap::Limit`].
     0x0601 SWAP_RESERVE: Control,
-    /// It may have so many there: [`rswap::Limit`].
+    /// The holder grants a limit: [`rswap::Limit`].
     0x0602 SWAP_GRANT: Control,
-    /// Pages to keep: [`rswap::Batch`].
+    /// Pages to store: [`rswap::Batch`].
     0x0603 SWAP_STORE: Bulk,
-    /// They were checked and are kept, or why not: [`rswap::Batch`].
+    /// The result of storing each page: [`rswap::Batch`].
     0x0604 SWAP_STORED: Control,
-    /// Asks for pages, which stay: [`rswap::Batch`].
+    /// Requests pages without releasing them: [`rswap::Batch`].
     0x0605 SWAP_FETCH: Fault,
-    /// Their contents, or why there is none: [`rswap::Batch`].
+    /// The data or an error for each page: [`rswap::Batch`].
     0x0606 SWAP_PAGES: Bulk,
-    /// Pages need not be kept any more: [`rswap::Batch`].
+    /// Releases stored pages: [`rswap::Batch`].
     0x0607 SWAP_RELEASE: Control,
-    /// They are not kept any more: [`rswap::Batch`].
+    /// Acknowledges the release: [`rswap::Batch`].
     0x0608 SWAP_RELEASED: Control,
-    /// A holder wants pages to leave: [`rswap::HandBack`].
+    /// A holder asks for its memory back: [`rswap::HandBack`].
     0x0609 SWAP_HAND_BACK: Control,
-    /// A holder could lend so much besides: [`rswap::Offer`].
+    /// A holder advertises its spare capacity: [`rswap::Offer`].
     0x060a SWAP_OFFER: Control,
 
-    /// A page, or why there is none: [`page::PageData`] and the page's content. In class `Fault` if
-    /// somebody waits; see [`crate::page`].
+    /// Post-copy pages, each a [`page::PageData`] and its data. Sent in class `Fault` if a task is
+    /// waiting; see [`crate::page`].
     0x0701 PAGE_DATA: Bulk,
 
-    /// A call for a job's home: [`fs::Request`].
+    /// A holonfs request to a job's home: [`fs::Request`].
     0x0801 TREE_REQUEST: Control,
     /// Its result: [`fs::Reply`]. Pages go in class `Bulk` while no recall is under way.
     0x0802 TREE_REPLY: Control,
-    /// Copies end: [`fs::Recall`].
+    /// Recalls a lease: [`fs::Recall`].
     0x0803 TREE_RECALL: Control,
-    /// They have ended: [`fs::Receipt`].
+    /// Acknowledges recalls: [`fs::RecallAck`].
     0x0804 TREE_RECEIPT: Control,
 }
 
 impl Kind {
-    /// Whether it is about remote memory: a node that is short of its own gets none free without.
+    /// Whether this is remote swap traffic, which a node needs in order to free memory.
     #[must_use]
     pub const fn is_paging(self) -> bool {
         matches!(self.0.to_be_bytes(), [0x06, _])

@@ -1,4 +1,4 @@
-//! What nodes tell each other in the handshake.
+//! The payload of the handshake.
 
 use zerocopy::little_endian::{U32, U64};
 use zerocopy::{transmute, FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -25,10 +25,10 @@ struct Wire {
 }
 
 impl Hello {
-    /// Length on the wire.
+    /// The encoded length.
     pub const LEN: usize = 16;
 
-    /// The bytes on the wire.
+    /// Encodes the payload.
     #[must_use]
     pub fn encode(&self) -> [u8; Self::LEN] {
         transmute!(Wire {
@@ -38,7 +38,7 @@ impl Hello {
         })
     }
 
-    /// Reads and checks a hello's body.
+    /// Decodes and validates a hello's body.
     ///
     /// # Errors
     /// Wrong length, or a node with another page size.

@@ -1,4 +1,4 @@
-//! The hand-off of a process: source, target and origin.
+//! The messages of a migration, between its source, its target and the process's origin.
 
 use zerocopy::little_endian::{U16, U64};
 use zerocopy::{transmute, FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -8,7 +8,7 @@ use super::{check_zero, exact, Kind, ProcessWire};
 use crate::error::DecodeError;
 use crate::id::{AttemptId, Epoch, GlobalPid, Slot};
 
-/// The target holds all that it can before the freeze; target to source.
+/// The target has restored all that it can before the freeze. Target to source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Prepared {
     /// The attempt.
@@ -16,18 +16,18 @@ pub struct Prepared {
 }
 
 impl Prepared {
-    /// The message's number.
+    /// The message kind.
     pub const KIND: Kind = Kind::MIGRATE_PREPARED;
-    /// Length on the wire.
+    /// The encoded length.
     pub const LEN: usize = 8;
 
-    /// The bytes on the wire.
+    /// Encodes the payload.
     #[must_use]
     pub fn encode(&self) -> [u8; Self::LEN] {
         self.attempt.0.to_le_bytes()
     }
 
-    /// Reads and checks the payload.
+    /// Decodes and validates the payload.
     ///
     /// # Errors
     /// Wrong length.
@@ -47,28 +47,28 @@ struct ReasonWire {
 
 const REASON_LEN: usize = 16;
 
-/// An attempt that comes to nothing, and why: [`Refused`] or [`Abort`], by the message's number.
+/// The payload of [`Refused`] and [`Abort`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ended<const KIND: u16> {
     /// The attempt.
     pub attempt: AttemptId,
-    /// Why: a number of `sched-migrate`'s table of reasons.
+    /// A reason code defined by `sched-migrate`.
     pub reason: u16,
 }
 
-/// The target does not take the process; it holds nothing of it. Target to source.
+/// The target rejects the process, and keeps no state for it. Target to source.
 pub type Refused = Ended<{ Kind::MIGRATE_REFUSED.0 }>;
 
-/// The attempt is given up; who sent it holds nothing of it any more. Either way.
+/// The sender has abandoned the attempt and released its state. Either side may send it.
 pub type Abort = Ended<{ Kind::MIGRATE_ABORT.0 }>;
 
 impl<const KIND: u16> Ended<KIND> {
-    /// The message's number.
+    /// The message kind.
     pub const KIND: Kind = Kind(KIND);
-    /// Length on the wire.
+    /// The encoded length.
     pub const LEN: usize = REASON_LEN;
 
-    /// The bytes on the wire.
+    /// Encodes the payload.
     #[must_use]
     pub fn encode(&self) -> [u8; REASON_LEN] {
         transmute!(ReasonWire {
@@ -78,7 +78,7 @@ impl<const KIND: u16> Ended<KIND> {
         })
     }
 
-    /// Reads and checks the payload.
+    /// Decodes and validates the payload.
     ///
     /// # Errors
     /// Wrong length or padding.
@@ -89,8 +89,8 @@ impl<const KIND: u16> Ended<KIND> {
     }
 }
 
-/// Swap the process's place in the directory if its epoch is as expected; target (or source, to
-/// take it back) to origin.
+/// A compare-and-swap on the process's directory entry. The target sends it to the origin to commit
+/// a move, and the source to take the process back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cas {
     /// The attempt.
@@ -99,7 +99,7 @@ pub struct Cas {
     pub process: GlobalPid,
     /// The epoch that the entry must have.
     pub expect_epoch: Epoch,
-    /// Where the process is to be, at the epoch after that.
+    /// The node on which the process runs in the next epoch.
     pub new_slot: Slot,
 }
 
@@ -114,12 +114,12 @@ struct CasWire {
 }
 
 impl Cas {
-    /// The message's number.
+    /// The message kind.
     pub const KIND: Kind = Kind::MIGRATE_CAS;
-    /// Length on the wire.
+    /// The encoded length.
     pub const LEN: usize = 32;
 
-    /// The bytes on the wire.
+    /// Encodes the payload.
     #[must_use]
     pub fn encode(&self) -> [u8; Self::LEN] {
         transmute!(CasWire {
@@ -131,10 +131,10 @@ impl Cas {
         })
     }
 
-    /// Reads and checks the payload.
+    /// Decodes and validates the payload.
     ///
     /// # Errors
-    /// The first field that is wrong.
+    /// The length or a field is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let wire: &CasWire = exact(bytes)?;
         check_zero(&wire.zero)?;
@@ -150,7 +150,7 @@ impl Cas {
 /// How a compare-and-swap ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CasOutcome {
-    /// The entry was changed by this request, or had been by the same one before.
+    /// This request, or an earlier copy of it, changed the entry.
     Won,
     /// The entry was not as expected.
     Lost,
@@ -158,16 +158,16 @@ pub enum CasOutcome {
     Unknown,
 }
 
-/// The origin's answer: the entry as it is after the request.
+/// The origin's reply, with the directory entry after the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CasResult {
     /// The attempt.
     pub attempt: AttemptId,
-    /// How it ended.
+    /// Whether the swap succeeded.
     pub outcome: CasOutcome,
-    /// Where the process is.
+    /// The node on which the process runs.
     pub slot: Slot,
-    /// At which epoch.
+    /// The entry's epoch.
     pub epoch: Epoch,
 }
 
@@ -182,12 +182,12 @@ struct CasResultWire {
 }
 
 impl CasResult {
-    /// The message's number.
+    /// The message kind.
     pub const KIND: Kind = Kind::MIGRATE_CAS_RESULT;
-    /// Length on the wire.
+    /// The encoded length.
     pub const LEN: usize = 24;
 
-    /// The bytes on the wire.
+    /// Encodes the payload.
     #[must_use]
     pub fn encode(&self) -> [u8; Self::LEN] {
         transmute!(CasResultWire {
@@ -203,10 +203,10 @@ impl CasResult {
         })
     }
 
-    /// Reads and checks the payload.
+    /// Decodes and validates the payload.
     ///
     /// # Errors
-    /// The first field that is wrong.
+    /// The length or a field is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let wire: &CasResultWire = exact(bytes)?;
         check_zero(&wire.zero)?;
@@ -244,12 +244,12 @@ struct CommittedWire {
 }
 
 impl Committed {
-    /// The message's number.
+    /// The message kind.
     pub const KIND: Kind = Kind::MIGRATE_COMMITTED;
-    /// Length on the wire.
+    /// The encoded length.
     pub const LEN: usize = 24;
 
-    /// The bytes on the wire.
+    /// Encodes the payload.
     #[must_use]
     pub fn encode(&self) -> [u8; Self::LEN] {
         transmute!(CommittedWire {
@@ -259,7 +259,7 @@ impl Committed {
         })
     }
 
-    /// Reads and checks the payload.
+    /// Decodes and validates the payload.
     ///
     /// # Errors
     /// Wrong length.

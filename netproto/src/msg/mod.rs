@@ -1,9 +1,8 @@
-//! The one table of message numbers, and the payload of each message.
+//! The message kinds and their payloads.
 //!
-//! Each payload is a typed struct with `KIND`, `LEN`, `encode() -> [u8; LEN]` and `decode`. A kind
-//! whose payload goes on after its head has `decode(bytes) -> (Self, rest)`; the others refuse
-//! trailing bytes. Send as
-//! `transport.send(now, slot, P::KIND.class(), P::KIND, &[&payload.encode(), rest])`.
+//! Most payloads are structs with `KIND`, `LEN`, `encode() -> [u8; LEN]` and `decode`. If data
+//! follows the header, `decode` returns it too. Otherwise it rejects trailing bytes. To send one:
+//! `transport.send(now, slot, P::KIND.class(), P::KIND, &[&payload.encode(), data])`.
 
 mod check;
 pub mod file;

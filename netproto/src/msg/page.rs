@@ -1,4 +1,4 @@
-//! The heads of page requests and replies, which travel outside of the links.
+//! The headers of post-copy page requests and replies.
 
 use bitflags::bitflags;
 use zerocopy::little_endian::{U16, U32, U64};
@@ -10,32 +10,32 @@ use crate::id::{RequestId, SpaceId};
 use crate::limits::{PAGE_COUNT_MAX, PAGE_HEAD_LEN, PAGE_LEN};
 
 bitflags! {
-    /// Why pages are asked for.
+    /// The flags of a [`PageGet`].
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub struct GetFlags: u16 {
-        /// A task waits for the first of them.
+        /// A task is waiting for the first page.
         const FAULT = 1;
-        /// The background stream.
+        /// The request belongs to the background stream.
         const STREAM = 2;
-        /// It was sent before: long datagrams may not get through.
+        /// A retransmission. The path may be dropping large datagrams.
         const AGAIN = 4;
-        /// A [`PageStatus::Held`] was of no use.
+        /// The data is required, because a [`PageStatus::Held`] reply could not be used.
         const WHOLE = 8;
     }
 }
 
-/// Asks for `count` pages from `index` on; each is answered by a [`PageData`] of its own.
+/// Requests `count` pages starting at `index`. Each page gets its own [`PageData`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PageGet {
-    /// Names the request in the replies; the same again when it is repeated.
+    /// The request ID, which a retransmission keeps.
     pub request: RequestId,
-    /// The memory.
+    /// The address space.
     pub space: SpaceId,
     /// First page, as a page number (address / 4096).
     pub index: u64,
-    /// How many, `1..=`[`PAGE_COUNT_MAX`].
+    /// The number of pages, `1..=`[`PAGE_COUNT_MAX`].
     pub count: u16,
-    /// Why.
+    /// The purpose of the request.
     pub flags: GetFlags,
     /// Bit `n` is set if the page `index + n` is not wanted and must not be answered.
     pub skipped: u32,
@@ -52,14 +52,14 @@ struct GetWire {
     skipped: U32,
 }
 
-/// Page numbers of a 64-bit address space: an address has at most 64 - 12 bits above the page's.
+/// The number of pages in a 64-bit address space.
 pub(crate) const INDEX_END: u64 = 1 << 52;
 
 impl PageGet {
-    /// Length on the wire.
+    /// The encoded length.
     pub const LEN: usize = PAGE_HEAD_LEN;
 
-    /// The bytes on the wire.
+    /// Encodes the payload.
     #[must_use]
     pub fn encode(&self) -> [u8; Self::LEN] {
         transmute!(GetWire {
@@ -72,10 +72,10 @@ impl PageGet {
         })
     }
 
-    /// Reads and checks a request.
+    /// Decodes and validates a request.
     ///
     /// # Errors
-    /// The first field that is wrong.
+    /// The length or a field is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let wire: &GetWire = exact(bytes)?;
         let count = wire.count.get();
@@ -97,24 +97,24 @@ impl PageGet {
     }
 }
 
-/// What the holder has for a page.
+/// The result of a request for one page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PageStatus {
-    /// The page's content, which follows.
+    /// The page's data follows.
     Data,
     /// The page was never written; it is zero.
     Zero,
-    /// The holder does not have it: the space is unknown or the page not mapped.
+    /// The address space is unknown, or the page is not mapped.
     Gone,
-    /// Not now; ask again.
+    /// A temporary failure. The requester should retry.
     Busy,
-    /// The asker itself keeps it for the answerer: a [`HeldPage`] follows. Never in answer to a
-    /// request that says so ([`GetFlags::WHOLE`]).
+    /// The source has swapped the page out to the requester, and a [`HeldPage`] follows. Never sent
+    /// for a request with [`GetFlags::DATA_REQUIRED`].
     Held,
 }
 
 impl PageStatus {
-    /// What follows the head.
+    /// The number of bytes that follow the header.
     #[must_use]
     pub const fn content_len(self) -> usize {
         match self {
@@ -146,16 +146,16 @@ impl PageStatus {
     }
 }
 
-/// One page, or why there is none. With [`PageStatus::Data`] the page follows the head.
+/// The header of one page in a reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PageData {
     /// The request that is answered.
     pub request: RequestId,
-    /// The memory.
+    /// The address space.
     pub space: SpaceId,
-    /// The page.
+    /// The page number.
     pub index: u64,
-    /// What follows.
+    /// The result, which determines the data that follows.
     pub status: PageStatus,
     /// Checksum of the page's content; zero when there is none.
     pub page_sum: u32,
@@ -173,10 +173,10 @@ struct DataWire {
 }
 
 impl PageData {
-    /// Length of the head on the wire.
+    /// The encoded length of the header.
     pub const LEN: usize = PAGE_HEAD_LEN;
 
-    /// The head's bytes on the wire.
+    /// Encodes the header.
     #[must_use]
     pub fn encode(&self) -> [u8; Self::LEN] {
         transmute!(DataWire {
@@ -189,11 +189,11 @@ impl PageData {
         })
     }
 
-    /// Reads and checks a page that is alone, and gives its content, which is not compared with its
-    /// checksum here. The content has the length that the status says.
+    /// Decodes a payload of exactly one page, and returns its header and data. The data's length
+    /// matches the status, but its checksum is not verified here.
     ///
     /// # Errors
-    /// The first field that is wrong.
+    /// The length or a field is invalid.
     pub fn decode(bytes: &[u8]) -> Result<(Self, &[u8]), DecodeError> {
         let (head, content, rest) = Self::decode_first(bytes)?;
         if rest.is_empty() {
@@ -203,10 +203,10 @@ impl PageData {
         }
     }
 
-    /// As [`Self::decode`], of the first page, and gives what follows it.
+    /// Like [`Self::decode`], but decodes the first of several pages and also returns the rest.
     ///
     /// # Errors
-    /// The first field that is wrong.
+    /// The length or a field is invalid.
     pub fn decode_first(bytes: &[u8]) -> Result<(Self, &[u8], &[u8]), DecodeError> {
         let (wire, rest): (&DataWire, _) = split(bytes)?;
         check_zero(&wire.zero)?;
@@ -230,12 +230,12 @@ impl PageData {
     }
 }
 
-/// A page that the asking node holds itself: what follows a head with [`PageStatus::Held`].
+/// Identifies a swapped page that the requester itself holds. See [`PageStatus::Held`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HeldPage {
-    /// The answerer's number of the page.
+    /// The page's swap entry on the replying node.
     pub entry: u32,
-    /// The content's generation; never zero.
+    /// The entry's generation, which is never zero.
     pub generation: u64,
 }
 
@@ -248,10 +248,10 @@ struct HeldWire {
 }
 
 impl HeldPage {
-    /// Length on the wire.
+    /// The encoded length.
     pub const LEN: usize = 16;
 
-    /// The bytes on the wire.
+    /// Encodes the payload.
     #[must_use]
     pub fn encode(&self) -> [u8; Self::LEN] {
         transmute!(HeldWire {
@@ -261,10 +261,10 @@ impl HeldPage {
         })
     }
 
-    /// Reads and checks it.
+    /// Decodes and validates the reference.
     ///
     /// # Errors
-    /// The first field that is wrong.
+    /// The length or a field is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let wire: &HeldWire = exact(bytes)?;
         check_zero(&wire.zero)?;

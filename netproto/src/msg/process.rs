@@ -1,11 +1,10 @@
-//! How payloads name a process.
+//! The wire format of a [`GlobalPid`].
 
 use zerocopy::little_endian::U32;
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use crate::id::GlobalPid;
 
-/// A process on the wire.
 #[derive(Clone, Copy, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
 #[repr(C)]
 pub(super) struct ProcessWire {

@@ -1,8 +1,9 @@
-//! Remote swap: between an owner of pages and the holder that keeps them.
+//! The messages of remote swap, between the owner of pages and their holder.
 //!
-//! All of these may be lost, doubled and late: each is repeated by its request number until it is
-//! answered, and whoever gets it twice answers twice. A page is named by the owner's entry number
-//! and a generation that grows with each use of the entry. [`Horizon`] ends the life of duplicates.
+//! The protocol tolerates lost, duplicated and delayed messages. A request is retransmitted with
+//! the same ID until it gets a reply, and each duplicate gets a reply too. A page is identified by
+//! the owner's entry number and a generation, which increases whenever the entry is reused. The
+//! [`Horizon`] limits how long a holder must guard against duplicates.
 
 use bitflags::bitflags;
 use zerocopy::little_endian::{U16, U32, U64};
@@ -21,51 +22,50 @@ pub use get::SwapGet;
 pub use limit::{HandBack, HandBackReason, Limit, Offer};
 
 bitflags! {
-    /// More about a batch.
+    /// The flags of a fetch.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub struct BatchFlags: u16 {
-        /// A task waits for the first page. It is asked for by a [`SwapGet`].
+        /// A task is waiting for the first page, which is requested with a [`SwapGet`].
         const FAULT = 1;
-        /// It was sent before: long datagrams may not get through.
+        /// A retransmission. The path may be dropping large datagrams.
         const AGAIN = 2;
     }
 }
 
-/// No STORE with a request number below this is under way any more: one that still arrives is a
-/// late duplicate.
+/// All STORE requests with a lower ID have finished, so any that still arrives is a duplicate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Horizon(pub u64);
 
 /// One page of a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Item {
-    /// Which page of the batch, `0..`[`SWAP_PAGES_MAX`].
+    /// The page's index in the batch, `0..`[`SWAP_PAGES_MAX`].
     pub position: u8,
-    /// What is said of it; see each message.
+    /// The result for this page, or [`Status::Request`].
     pub status: Status,
-    /// The owner's number of the page.
+    /// The owner's entry number.
     pub entry: u32,
-    /// Of its content; [`Seal::NONE`] where none belongs to it.
+    /// Describes the item's data, or is [`PageCheck::NONE`] if it has none.
     pub seal: Seal,
-    /// The content's generation; never zero.
+    /// The entry's generation, which is never zero.
     pub generation: u64,
 }
 
-/// What an owner knows a content by. Its holders keep what it made of the page, packed or not, and
-/// never look into it.
+/// The checksum and length of a page as it is stored. The owner may have compressed the page, and
+/// holders never interpret the data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Seal {
-    /// Checksum of the content, made by the owner.
+    /// The checksum, which the owner computes.
     pub sum: u32,
-    /// Its length in bytes, `1..=`[`PAGE_LEN`]. Only the page as it is has [`PAGE_LEN`] bytes.
+    /// The length, `1..=`[`PAGE_LEN`]. Only an uncompressed page has [`PAGE_LEN`] bytes.
     pub len: u16,
 }
 
 impl Seal {
-    /// Of no content.
+    /// The value for an item without data.
     pub const NONE: Self = Self { sum: 0, len: 0 };
 
-    /// Made of a content. One that is longer than a page gets [`Seal::NONE`].
+    /// Computes the check. Returns [`Self::NONE`] if `content` is empty or longer than a page.
     #[must_use]
     pub fn of(content: &[u8]) -> Self {
         match u16::try_from(content.len()) {
@@ -76,28 +76,28 @@ impl Seal {
         }
     }
 
-    /// Whether it can be a content's.
+    /// Whether the length is valid for a stored page.
     pub(crate) fn is_some(self) -> bool {
         (1..=PAGE_LEN).contains(&usize::from(self.len))
     }
 }
 
-/// What is said of a page.
+/// The result for one page of a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Status {
-    /// Nothing: it is a request.
+    /// The item is part of a request.
     Ask,
-    /// It was done; with PAGES the content follows.
+    /// Success. In a PAGES message, the data follows.
     Done,
     /// There is no room within the owner's limit.
     NoRoom,
-    /// The content did not fit its checksum.
+    /// The data did not match its checksum.
     Damaged,
-    /// The holder does not have this generation of it.
+    /// The holder does not have this generation of the page.
     Gone,
     /// A newer generation is known, or the request is from before the horizon.
     Stale,
-    /// Not now; ask again.
+    /// A temporary failure. The owner should retry.
     Busy,
 }
 
@@ -140,11 +140,11 @@ struct ItemWire {
     generation: U64,
 }
 
-/// Bytes of one [`Item`].
+/// The encoded length of an [`Item`].
 pub const ITEM_LEN: usize = 24;
 
 impl Item {
-    /// The bytes on the wire.
+    /// Encodes the payload.
     #[must_use]
     pub fn encode(&self) -> [u8; ITEM_LEN] {
         transmute!(ItemWire {
@@ -178,18 +178,17 @@ impl Item {
     }
 }
 
-/// The head of all messages about pages: STORE and STORED, FETCH and PAGES, RELEASE and RELEASED.
-/// `count` items follow it, in ascending positions; behind them the contents of those items that
-/// have one, in the same order, each as long as its item says.
+/// The header of STORE, FETCH and RELEASE, and of their replies STORED, PAGES and RELEASED. It is
+/// followed by `count` items in ascending position, and then by their data in the same order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Batch {
-    /// Names the batch; its answer has the same.
+    /// The request ID, which the reply repeats.
     pub request: RequestId,
-    /// In requests of the owner; zero in answers.
+    /// The owner's horizon in a request, and zero in a reply.
     pub horizon: Horizon,
-    /// How many items, `1..=`[`SWAP_PAGES_MAX`].
+    /// The number of items, `1..=`[`SWAP_PAGES_MAX`].
     pub count: u16,
-    /// More about it; none but in FETCH.
+    /// Empty except in FETCH.
     pub flags: BatchFlags,
 }
 
@@ -203,7 +202,7 @@ struct BatchWire {
     zero: [u8; 4],
 }
 
-/// The parts of a batch that was checked.
+/// The items and data of a validated batch.
 #[derive(Debug, Clone, Copy)]
 pub struct Parts<'a> {
     items: &'a [ItemWire],
@@ -211,11 +210,11 @@ pub struct Parts<'a> {
 }
 
 impl<'a> Parts<'a> {
-    /// The items, each with its content where it has one.
+    /// Iterates over the items, each with its data if it has any.
     pub fn iter(&self) -> impl Iterator<Item = (Item, Option<&'a [u8]>)> + 'a {
         let mut contents = self.contents;
         let has_contents = !self.contents.is_empty();
-        // Checked before: each decodes, and the contents are as many as are taken here.
+        // `Batch::decode` has validated each item and the total length of the data.
         self.items.iter().filter_map(|wire| Item::decode(wire).ok()).map(move |item| {
             let has_one = has_contents && matches!(item.status, Status::Ask | Status::Done);
             let split = contents.split_at_checked(item.seal.len.into()).filter(|_| has_one);
@@ -229,10 +228,10 @@ impl<'a> Parts<'a> {
 }
 
 impl Batch {
-    /// Length of the head on the wire.
+    /// The encoded length of the header.
     pub const LEN: usize = 24;
 
-    /// The head's bytes on the wire.
+    /// Encodes the header.
     #[must_use]
     pub fn encode(&self) -> [u8; Self::LEN] {
         transmute!(BatchWire {
@@ -244,11 +243,11 @@ impl Batch {
         })
     }
 
-    /// Reads and checks a message of this form whole; which items must have a content, and which
-    /// statuses are legal, goes by its kind.
+    /// Decodes and validates a whole message. `kind` determines which statuses are allowed, and
+    /// which items must have data.
     ///
     /// # Errors
-    /// The first field that is wrong.
+    /// The length or a field is invalid.
     pub fn decode(kind: Kind, bytes: &[u8]) -> Result<(Self, Parts<'_>), DecodeError> {
         let (wire, rest): (&BatchWire, _) = split(bytes)?;
         check_zero(&wire.zero)?;
@@ -266,7 +265,7 @@ impl Batch {
             }
             last = Some(item.position);
             check(kind, &item)?;
-            // Of no content it is zero.
+            // The length is zero for an item without data.
             expected = expected.saturating_add(item.seal.len.into());
         }
         if expected > SWAP_CONTENTS_LEN_MAX {
@@ -298,7 +297,7 @@ fn is_request(kind: Kind) -> bool {
     matches!(kind, Kind::SWAP_STORE | Kind::SWAP_FETCH | Kind::SWAP_RELEASE)
 }
 
-/// Whether an item may be in a message of this kind: its status, and a content if that has one.
+/// Checks that an item's status and data length are valid for this kind of message.
 fn check(kind: Kind, item: &Item) -> Result<(), DecodeError> {
     let (is_legal, has_content) = match kind {
         Kind::SWAP_STORE => (item.status == Status::Ask, true),

@@ -14,7 +14,7 @@ use crate::limits::CHUNK_LEN_MAX;
 pub const NAME_LEN_MAX: usize = 128;
 /// The longest path of a working directory.
 pub const CWD_LEN_MAX: usize = 4096;
-/// The most control data of a message.
+/// The maximum length of a message's control data.
 pub const CONTROL_LEN_MAX: usize = 1024;
 /// The most data in one request or reply, and so the size of the largest datagram.
 pub const DATA_LEN_MAX: usize = 48 << 10;
@@ -32,7 +32,7 @@ const _: () = assert!(
         <= CHUNK_LEN_MAX
 );
 
-/// What to do with a socket. Numbers are only ever added.
+/// A socket operation. Numbers are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Action(pub u16);
 
@@ -176,10 +176,10 @@ impl<'a> Message<'a> {
         Action(self.fields.action.get())
     }
 
-    /// The bytes on the wire. If a part exceeds its limit, the receiver rejects them.
+    /// Encodes the payload. If a part exceeds its limit, the receiver rejects them.
     ///
     /// # Errors
-    /// There is no memory.
+    /// Allocation failed.
     pub fn encode(&self) -> Result<Vec<u8>, TryReserveError> {
         let sized =
             [self.groups.as_bytes(), self.files.as_bytes(), self.name, self.cwd, self.control];
@@ -195,7 +195,7 @@ impl<'a> Message<'a> {
     /// Reads a message, and checks all sizes in it.
     ///
     /// # Errors
-    /// The first field that is wrong.
+    /// The length or a field is invalid.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let (Head { fields, lens }, mut rest) = split(bytes)?;
         let mut next = |len: U16, max: usize, field: &'static str| {

@@ -1,4 +1,4 @@
-//! The end of a space: the memory that a moved process left at its source.
+//! Releases the address space that a moved process left on its source.
 
 use zerocopy::little_endian::U64;
 
@@ -6,26 +6,26 @@ use super::{exact, Kind};
 use crate::error::DecodeError;
 use crate::id::SpaceId;
 
-/// All pages were fetched, or the body has ended: the source may free the space. Owner to source.
+/// All pages were fetched or the body has exited, so the source may free them. Target to source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Done {
-    /// The space, as named by the source.
+    /// The source's ID for the address space.
     pub space: SpaceId,
 }
 
 impl Done {
-    /// The message's number.
+    /// The message kind.
     pub const KIND: Kind = Kind::SPACE_DONE;
-    /// Length on the wire.
+    /// The encoded length.
     pub const LEN: usize = 8;
 
-    /// The bytes on the wire.
+    /// Encodes the payload.
     #[must_use]
     pub fn encode(&self) -> [u8; Self::LEN] {
         self.space.0.to_le_bytes()
     }
 
-    /// Reads and checks the payload.
+    /// Decodes and validates the payload.
     ///
     /// # Errors
     /// Wrong length.

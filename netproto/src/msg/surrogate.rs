@@ -1,6 +1,6 @@
-//! Between a body and the surrogate that stands for it at its origin.
+//! The messages between a body and its surrogate on the origin.
 //!
-//! Every message names the process and the epoch; the receiver ignores another epoch than its own.
+//! Each identifies the process and its epoch. The receiver ignores messages from another epoch.
 
 use bitflags::bitflags;
 use zerocopy::little_endian::{I32, U16, U32, U64};
@@ -27,7 +27,7 @@ bitflags! {
     pub struct SignalFlags: u32 {
         /// For the process as a whole, not for one thread.
         const PROCESS = 1;
-        /// `value` holds what came with the signal (`sigqueue`).
+        /// `value` holds the signal's `sigqueue` value.
         const VALUE = 2;
         /// For its whole process group.
         const GROUP = 4;
@@ -36,7 +36,7 @@ bitflags! {
     }
 }
 
-/// A signal that reached the one and is for the other.
+/// A forwarded signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Signal {
     /// The process.
@@ -47,13 +47,13 @@ pub struct Signal {
     pub signo: i32,
     /// Its `si_code`.
     pub code: i32,
-    /// The sender as the process is to see it, 0 if from the kernel.
+    /// The sender's PID as the recipient sees it, or 0 for the kernel.
     pub sender_pid: u32,
-    /// The sender's user.
+    /// The sender's UID.
     pub sender_uid: u32,
     /// How to deliver it.
     pub flags: SignalFlags,
-    /// The descendant or thread that it is for, which left with the process; else 0. With
+    /// The recipient, if it is a descendant or thread that moved with the process, or else 0. With
     /// [`SignalFlags::GROUP`], the process group of the tree that a terminal has signalled.
     pub member: u32,
     /// The value of a queued signal.
@@ -75,12 +75,12 @@ struct SignalWire {
 }
 
 impl Signal {
-    /// The message's number.
+    /// The message kind.
     pub const KIND: Kind = Kind::SURROGATE_SIGNAL;
-    /// Length on the wire.
+    /// The encoded length.
     pub const LEN: usize = 48;
 
-    /// The bytes on the wire.
+    /// Encodes the payload.
     #[must_use]
     pub fn encode(&self) -> [u8; Self::LEN] {
         transmute!(SignalWire {
@@ -96,10 +96,10 @@ impl Signal {
         })
     }
 
-    /// Reads and checks the payload.
+    /// Decodes and validates the payload.
     ///
     /// # Errors
-    /// The first field that is wrong.
+    /// The length or a field is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let wire: &SignalWire = exact(bytes)?;
         let flags = SignalFlags::from_bits(wire.flags.get()).ok_or(DecodeError::value("flags"))?;
@@ -131,14 +131,14 @@ pub struct Usage {
     pub counters: [u64; COUNTERS],
 }
 
-/// The body has ended; sent again until [`ExitedAck`] or the peer is down. Body to surrogate.
+/// The body has exited. Body to surrogate; repeated until [`ExitedAck`] or until the peer is down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Exited {
     /// The process.
     pub process: GlobalPid,
     /// Its epoch.
     pub epoch: Epoch,
-    /// The status as `wait` gives it.
+    /// The wait status.
     pub status: u32,
     /// The usage of the process on all nodes, and of the children that it has waited for.
     pub usage: Usage,
@@ -157,12 +157,12 @@ struct ExitedWire {
 }
 
 impl Exited {
-    /// The message's number.
+    /// The message kind.
     pub const KIND: Kind = Kind::SURROGATE_EXITED;
-    /// Length on the wire.
+    /// The encoded length.
     pub const LEN: usize = 40 + 8 * COUNTERS;
 
-    /// The bytes on the wire.
+    /// Encodes the payload.
     #[must_use]
     pub fn encode(&self) -> [u8; Self::LEN] {
         transmute!(ExitedWire {
@@ -176,7 +176,7 @@ impl Exited {
         })
     }
 
-    /// Reads and checks the payload.
+    /// Decodes and validates the payload.
     ///
     /// # Errors
     /// Wrong length or padding, or a status that no process can end with.
@@ -243,18 +243,18 @@ pub struct Stopped {
 }
 
 impl Stopped {
-    /// The message's number.
+    /// The message kind.
     pub const KIND: Kind = Kind::SURROGATE_STOPPED;
-    /// Length on the wire.
+    /// The encoded length.
     pub const LEN: usize = STATE_LEN;
 
-    /// The bytes on the wire.
+    /// Encodes the payload.
     #[must_use]
     pub fn encode(&self) -> [u8; Self::LEN] {
         encode_state(self.process, self.epoch, self.signo)
     }
 
-    /// Reads and checks the payload.
+    /// Decodes and validates the payload.
     ///
     /// # Errors
     /// Wrong length, padding or signal.
@@ -265,8 +265,7 @@ impl Stopped {
     }
 }
 
-/// Something that needs no more than its name: [`Continued`] or [`ExitedAck`], by the message's
-/// number.
+/// The payload of [`Continued`] and [`ExitedAck`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Note<const KIND: u16> {
     /// The process.
@@ -275,26 +274,25 @@ pub struct Note<const KIND: u16> {
     pub epoch: Epoch,
 }
 
-/// The body goes on after a stop. Body to surrogate.
+/// The body has continued after a stop. Body to surrogate.
 pub type Continued = Note<{ Kind::SURROGATE_CONTINUED.0 }>;
 
-/// The end of the body, which was of this epoch, was noted; the body's node may forget it.
-/// Surrogate to body.
+/// Acknowledges [`Exited`], so the body's node may forget the process. Surrogate to body.
 pub type ExitedAck = Note<{ Kind::SURROGATE_EXITED_ACK.0 }>;
 
 impl<const KIND: u16> Note<KIND> {
-    /// The message's number.
+    /// The message kind.
     pub const KIND: Kind = Kind(KIND);
-    /// Length on the wire.
+    /// The encoded length.
     pub const LEN: usize = STATE_LEN;
 
-    /// The bytes on the wire.
+    /// Encodes the payload.
     #[must_use]
     pub fn encode(&self) -> [u8; STATE_LEN] {
         encode_state(self.process, self.epoch, 0)
     }
 
-    /// Reads and checks the payload.
+    /// Decodes and validates the payload.
     ///
     /// # Errors
     /// Wrong length or padding.

@@ -1,9 +1,9 @@
-//! A TCP sender and receiver with CUBIC (RFC 9438) and ideal selective acknowledgement, to compare
-//! with: no handshake, always data to send, 1448 bytes in a segment, an ack for every second one.
+//! A model of TCP with CUBIC (RFC 9438) and ideal SACK, as a baseline. It has no handshake, always
+//! has data to send, and acknowledges every second segment.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Payload of a segment, and what it takes on an Ethernet wire.
+/// A segment's payload length. `SEGMENT_WIRE` includes all overhead on Ethernet.
 pub(crate) const SEGMENT_LEN: u64 = 1448;
 pub(crate) const SEGMENT_WIRE: u64 = 1538;
 
@@ -13,7 +13,7 @@ const RTO_MIN_NS: u64 = 200_000_000;
 
 #[derive(Debug, Clone, Copy)]
 struct Sent {
-    /// Which transmission carried it last.
+    /// The number of the segment's latest transmission.
     transmission: u64,
     at_ns: u64,
 }
@@ -68,12 +68,12 @@ impl Cubic {
         }
     }
 
-    /// Bytes that the receiving program has got, in order.
+    /// The bytes delivered in order to the application.
     pub(crate) fn delivered(&self) -> u64 {
         self.expected * SEGMENT_LEN
     }
 
-    /// The next segment to send: its number and its transmission's.
+    /// The segment number and transmission number to send next, if the window allows.
     pub(crate) fn poll(&mut self, now_ns: u64) -> Option<(u64, u64)> {
         if self.in_flight.len() as f64 >= self.window.floor() {
             return None;
@@ -92,7 +92,7 @@ impl Cubic {
         Some((segment, self.transmissions))
     }
 
-    /// A segment arrives at the receiver: the ack that it sends, if any.
+    /// Receives a segment, and returns the segments to acknowledge now.
     pub(crate) fn receive(&mut self, segment: u64, transmission: u64) -> Vec<(u64, u64)> {
         let in_order = segment == self.expected;
         if segment >= self.expected {
@@ -109,7 +109,7 @@ impl Cubic {
         }
     }
 
-    /// The ack arrives at the sender.
+    /// Handles an acknowledgement at the sender.
     pub(crate) fn acked(&mut self, now_ns: u64, segments: &[(u64, u64)]) {
         let mut count = 0.0;
         for (segment, transmission) in segments {
@@ -199,7 +199,7 @@ impl Cubic {
         }
     }
 
-    /// When the retransmission timer runs out.
+    /// When the retransmission timer expires.
     pub(crate) fn deadline_ns(&self) -> Option<u64> {
         let rto = (self.smoothed_ns * 2.0) as u64;
         (!self.in_flight.is_empty()).then_some(self.progress_ns + rto.max(RTO_MIN_NS))

@@ -1,5 +1,5 @@
-//! Flows that share one bottleneck link: transports of ours and TCP flows. Data go through a
-//! drop-tail queue of limited rate; acknowledgements come back over a link that is never full.
+//! Simulates transports and TCP flows that share a bottleneck. Data passes through a rate-limited
+//! drop-tail queue, and acknowledgements return over an uncongested link.
 
 pub(crate) mod cubic;
 
@@ -19,26 +19,26 @@ use holon_simkit::Rng;
 pub(crate) const MS: u64 = 1_000_000;
 pub(crate) const SECOND: u64 = 1000 * MS;
 
-/// What IPv4, UDP and Ethernet add to a datagram, preamble and gap between frames included.
+/// The overhead of IPv4, UDP and Ethernet, including the preamble and the interframe gap.
 const DATAGRAM_WIRE: u64 = 28 + 38;
 const MESSAGE_LEN: usize = 60 * 1024;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Bottleneck {
     pub(crate) rate_mbit: u64,
-    /// Round trip of the empty path.
+    /// The round-trip time without queueing.
     pub(crate) round_trip_ns: u64,
     pub(crate) queue_bytes: u64,
     pub(crate) loss_ppm: u64,
     /// Urgent datagrams have a queue of their own, which is served first.
     pub(crate) has_bands: bool,
-    /// How late the hosts of ours are for a datagram or a timer, at most; what comes meanwhile they
-    /// take together.
+    /// The maximum scheduling latency of the transports' hosts. Datagrams that arrive during the
+    /// delay are handled as a batch.
     pub(crate) late_ns: u64,
 }
 
 impl Bottleneck {
-    /// Bytes under way when the link is just full.
+    /// The bandwidth-delay product.
     pub(crate) fn path_bytes(&self) -> u64 {
         self.rate_mbit * self.round_trip_ns / 8000
     }
@@ -47,7 +47,7 @@ impl Bottleneck {
         wire_bytes * 8000 / self.rate_mbit
     }
 
-    /// The time of one full packet on the link.
+    /// The transmission time of a full packet.
     pub(crate) fn packet_ns(&self) -> u64 {
         self.transmission_ns(SEGMENT_WIRE)
     }
@@ -65,10 +65,10 @@ enum Parcel {
 pub(crate) struct Pair {
     ends: [Transport; 2],
     timers: [Option<u64>; 2],
-    /// What has come to each while it is not awake, and when it will be.
+    /// The datagrams that wait for each host to run. `wakes` has the time at which it will.
     inboxes: [Vec<Vec<u8>>; 2],
     wakes: [Option<u64>; 2],
-    /// Always has bulk to send.
+    /// Whether the sender keeps its bulk queue full.
     is_greedy: bool,
     pub(crate) bulk_bytes: u64,
     pages: Vec<u64>,
@@ -156,7 +156,7 @@ impl World {
         self.pump_tcp(self.flows.len() - 1);
     }
 
-    /// A page that somebody waits for.
+    /// Sends a fault-class page, and records the time.
     pub(crate) fn send_page(&mut self, pair: usize) {
         let one = &mut self.pairs[pair];
         let request = RequestId(one.pages.len() as u64);
@@ -259,7 +259,7 @@ impl World {
     }
 
     fn next_ns(&self) -> Option<u64> {
-        // Who is about to wake has heard of its timer.
+        // A host that is already scheduled handles its timer when it runs.
         let timer =
             |pair: &Pair, end: usize| pair.timers[end].filter(|_| pair.wakes[end].is_none());
         let timers = self.pairs.iter().flat_map(|pair| [timer(pair, 0), timer(pair, 1)]).flatten();
@@ -323,7 +323,7 @@ impl World {
         assert!(timer_ns > self.now_ns, "a timer that stands still");
     }
 
-    /// A host is to look at what has come, or at the time: at once, or late.
+    /// Schedules a host to run after a random latency, unless it is already scheduled.
     fn wake(&mut self, pair: usize, end: usize) {
         let late_ns = if self.link.late_ns == 0 { 0 } else { self.rng.below(self.link.late_ns) };
         self.pairs[pair].wakes[end].get_or_insert(self.now_ns + late_ns);
@@ -334,7 +334,7 @@ impl World {
             Parcel::Datagram { pair, to, bytes } => {
                 self.pairs[pair].inboxes[to].push(bytes);
                 self.wake(pair, to);
-                // One that is not late takes each by itself.
+                // A host without latency handles each datagram separately.
                 self.step_host(pair, to);
             }
             Parcel::Segment { flow, segment, transmission } => {
@@ -350,7 +350,7 @@ impl World {
         }
     }
 
-    /// Mean time that a packet found before it in the queue since the last call.
+    /// The mean queueing delay since the last call.
     pub(crate) fn queue_mean_ns(&mut self) -> u64 {
         self.note_queue();
         let span = u128::from(self.now_ns - self.queue_since_ns).max(1);

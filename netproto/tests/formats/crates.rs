@@ -1,5 +1,5 @@
-//! The crate's decoders: the numbers that they read, in the order in which they lie in the message,
-//! and the message as the crate writes it.
+//! Adapters for the crate's decoders. Each returns the field values in wire order, and the
+//! re-encoded message.
 
 use netproto::msg::file::{Cancel, Event, Ref, Reply, Request, Status};
 use netproto::msg::fs;
@@ -32,7 +32,7 @@ fn signed(value: i32) -> u64 {
     u32::from_le_bytes(value.to_le_bytes()).into()
 }
 
-/// A message of this number.
+/// Decodes a message of the given kind.
 pub(crate) fn read(kind: u16, bytes: &[u8]) -> Read {
     match kind >> 8 {
         2 => migrate(Kind(kind), bytes),
@@ -214,7 +214,7 @@ fn swap(kind: Kind, bytes: &[u8]) -> Read {
         kind => {
             let (it, parts) = Batch::decode(kind, bytes).ok()?;
             let mut values = vec![it.request.0];
-            // Reserved in answers, as the flags are in all but one.
+            // The horizon is reserved in replies, and the flags are reserved except in FETCH.
             values.extend((kind.0 % 2 == 1).then_some(it.horizon.0));
             values.push(it.count.into());
             values.extend((kind == Kind::SWAP_FETCH).then_some(u64::from(it.flags.bits())));
@@ -275,7 +275,7 @@ fn other(kind: u16, bytes: &[u8]) -> Read {
     }
 }
 
-/// A head in a good front, with a content as long as it says.
+/// Decodes a fault reply header by wrapping it in a valid datagram with a matching data length.
 fn piece(head: &[u8]) -> Read {
     let subject = Subject::Swapped { entry: 0, generation: 1, status: rswap::Status::Gone };
     let seal = rswap::Seal::NONE;

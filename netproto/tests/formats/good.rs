@@ -1,4 +1,4 @@
-//! Messages that are right, made from the plain formats.
+//! Generates random valid messages from the reference formats.
 
 use holon_simkit::mutate::put;
 use holon_simkit::Rng;
@@ -21,7 +21,6 @@ fn noise(len: usize, rng: &mut Rng) -> Vec<u8> {
     (0..len).map(|_| rng.byte()).collect()
 }
 
-/// A message of a format.
 pub(crate) fn message(kind: u16, format: &Format, rng: &mut Rng) -> Vec<u8> {
     let mut head = vec![0; format.len];
     for field in format.fields {
@@ -38,7 +37,7 @@ pub(crate) fn message(kind: u16, format: &Format, rng: &mut Rng) -> Vec<u8> {
         "piece" => {
             let (sort, status) = [(1, 1), (1, 3), (2, 1), (2, 4)][rng.index(4)];
             let count = if status == 1 { 1 + rng.below(4) } else { 0 };
-            // Of this length on no part is empty.
+            // With at least 16 bytes, no fragment is empty.
             let len = [4096, 16 + rng.below(4000)][if sort == 1 { 0 } else { rng.index(2) }];
             put(&mut head, 24, 2, if count == 0 { 0 } else { len });
             put(&mut head, 0, 8, rng.below(1 << 32));
@@ -92,7 +91,7 @@ fn items(kind: u16, head: &mut [u8], rng: &mut Rng) -> Vec<u8> {
         0x0606 => Some(1),
         _ => None,
     };
-    // Not too many contents, and often only a few bytes in all.
+    // At most 14 items, so that their data fits in one message.
     let mut positions: Vec<u8> = (0..32).filter(|_| rng.below(3) == 0).take(14).collect();
     if positions.is_empty() {
         positions.push(7);
@@ -141,7 +140,7 @@ pub(crate) fn datagram(rng: &mut Rng) -> Vec<u8> {
     bytes
 }
 
-/// Makes the checksum right again, and the length too if asked to.
+/// Recomputes the checksum, and optionally the length field.
 pub(crate) fn reseal(bytes: &mut [u8], and_length: bool) {
     if bytes.len() < 48 {
         return;

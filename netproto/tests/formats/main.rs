@@ -1,6 +1,6 @@
-//! Every wire format, by two readers that share no code: the crate's decoders and [`plain`]. They
-//! must take the same bytes and read the same numbers, whatever is changed in a good message; and
-//! what the crate takes is what the crate itself would have written.
+//! Differential tests of every wire format: the crate's decoders against [`reference`], which
+//! shares no code with them. Both must accept the same inputs and read the same values, and an
+//! accepted message must re-encode to the same bytes.
 
 mod crates;
 mod good;
@@ -14,7 +14,7 @@ use netproto::wire::{checksum, Header};
 use netproto::Kind;
 use plain::{Format, Rule, MESSAGES};
 
-/// Both readers' word on some bytes; they must agree. Whether they take them.
+/// Asserts that both decoders agree, and returns whether they accept the input.
 fn compare(kind: u16, format: &Format, bytes: &[u8]) -> bool {
     let ours = crates::read(kind, bytes);
     let name = format.name;
@@ -32,7 +32,7 @@ fn start(bytes: &[u8]) -> &[u8] {
 
 #[test]
 fn every_message_has_a_format() {
-    // A daemon's bytes are its own matter.
+    // Messages between daemons are opaque.
     let kinds = Kind::ALL.iter().filter(|kind| **kind != Kind::DAEMON);
     for kind in kinds.clone() {
         let format = MESSAGES.iter().find(|(number, _)| *number == kind.0);
@@ -73,8 +73,7 @@ fn every_length() {
     }
 }
 
-/// Counts, lengths, enumerations, reserved bytes: each field with each number at the edge of
-/// something, and each single bit.
+/// Sets each field to boundary values, to each single bit, and to the neighbours of a valid value.
 #[test]
 fn every_field_at_every_edge() {
     let mut rng = Rng::new(3);
@@ -114,12 +113,12 @@ fn mutated_messages_are_read_the_same() {
             }
         }
     }
-    // Both must be frequent, or nothing was tested.
+    // The test is only meaningful if both acceptance and rejection are common.
     let share = taken * 100 / (all * 8 * MESSAGES.len() as u64);
     assert!((5..60).contains(&share), "{share} % taken");
 }
 
-/// A message of one kind as if it were of another.
+/// Decodes a message of each kind as every other kind.
 #[test]
 fn mistaken_messages_are_read_the_same() {
     let mut rng = Rng::new(4);

@@ -1,4 +1,4 @@
-//! The header of datagrams.
+//! The reference decoder for datagram headers.
 
 use super::number;
 
@@ -15,7 +15,7 @@ fn round(lane: u64, word: u64) -> u64 {
     sum.rotate_left(31).wrapping_mul(PRIMES[0])
 }
 
-/// The low half of XXH64 with seed 0 over these pieces, by its specification's steps.
+/// The low 32 bits of XXH64 with seed 0, implemented from the specification.
 pub(crate) fn sum(pieces: &[&[u8]]) -> u32 {
     let bytes = pieces.concat();
     let stripes = bytes.chunks_exact(32);
@@ -54,7 +54,6 @@ pub(crate) fn sum(pieces: &[&[u8]]) -> u32 {
     u32::try_from((hash ^ hash >> 32) & 0xffff_ffff).expect("32 bits")
 }
 
-/// What a header says.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct HeaderFields {
     pub(crate) kind: u64,
@@ -67,7 +66,7 @@ pub(crate) struct HeaderFields {
     pub(crate) body: Vec<u8>,
 }
 
-/// A datagram's header and body, if all is right.
+/// Decodes a datagram, or returns `None` if it is invalid.
 pub(crate) fn header(bytes: &[u8]) -> Option<HeaderFields> {
     if bytes.len() < 48 || bytes.len() > 8952 || bytes[..5] != *b"HOLN\x07" {
         return None;

@@ -1,4 +1,4 @@
-//! Payloads of messages, by their numbers.
+//! The reference formats of message payloads.
 
 use super::Rule::{Any, Bits, From, NotZero, Signed, Zero};
 use super::{field, number, Field, Format};
@@ -18,7 +18,7 @@ fn anything(_: &[u8], _: &[u8]) -> bool {
     true
 }
 
-/// A piece of a whole: its length and the piece's offset lie at these places.
+/// Validates an image chunk. The image's length is at `total_at`, followed by the chunk's offset.
 fn piece(head: &[u8], rest: &[u8], total_at: usize) -> bool {
     let (total, offset) = (number(head, total_at, 4), number(head, total_at + 4, 4));
     let len = u64::try_from(rest.len()).expect("small");
@@ -33,7 +33,7 @@ fn last(head: &[u8], rest: &[u8]) -> bool {
     piece(head, rest, 8)
 }
 
-/// An exit's code, or a signal and whether there was a core.
+/// A wait status is either an exit code, or a signal with an optional core dump flag.
 fn exited(head: &[u8], rest: &[u8]) -> bool {
     let (low, high) = (head[32], number(head, 33, 3));
     let is_exit = low == 0 && high <= 0xff;
@@ -54,7 +54,7 @@ fn page_data(head: &[u8], rest: &[u8]) -> bool {
     }
 }
 
-/// What a batch's items may be: their statuses, and which of these has a content.
+/// Validates a batch. Its items must have one of `statuses`, and have data only for `data_status`.
 fn items(
     head: &[u8],
     rest: &[u8],
@@ -100,7 +100,7 @@ fn pages(head: &[u8], rest: &[u8]) -> bool {
     items(head, rest, 1..=6, Some(1))
 }
 
-/// Groups and a name, as the head counts them, and then data.
+/// The header gives the lengths of the groups and the name. The rest is data.
 fn tree_request(head: &[u8], rest: &[u8]) -> bool {
     let before = usize::try_from(4 * number(head, 100, 2) + number(head, 102, 2)).expect("small");
     rest.get(before..).is_some_and(|data| some_data(head, data))
@@ -133,7 +133,7 @@ const fn message(
     (kind, Format { name, len, fields, rest })
 }
 
-/// All of them: number, name, length of the head, fields, and what follows.
+/// Each format's kind, name, header length, fields and validator.
 pub(crate) const MESSAGES: &[(u16, Format)] = &[
     message(
         0x0201,
@@ -349,7 +349,7 @@ pub(crate) const MESSAGES: &[(u16, Format)] = &[
         ],
         page_data,
     ),
-    // Without a number: bodies of datagrams, and a part of a reply.
+    // Formats that are not messages of their own.
     message(HELLO, "hello", 16, &[field(0, 4, From(4096, 4096)), field(4, 4, Any), EPOCH], nothing),
     message(
         PAGE_GET,
@@ -406,7 +406,7 @@ pub(crate) const MESSAGES: &[(u16, Format)] = &[
     message(STATUS, "file status", 48, FILE_STATUS, anything),
 ];
 
-/// Stand for what has no message number.
+/// Placeholder kinds for the formats that have none.
 pub(crate) const HELLO: u16 = 1;
 pub(crate) const PAGE_GET: u16 = 2;
 pub(crate) const STATUS: u16 = 3;
@@ -414,7 +414,7 @@ pub(crate) const SWAP_GET: u16 = 4;
 pub(crate) const PIECE: u16 = 5;
 pub(crate) const HELD: u16 = 6;
 
-/// Status 1 says of either sort of page that its content follows.
+/// Validates a fault reply. Status 1 means that data follows, for both post-copy and swap.
 fn part(head: &[u8], rest: &[u8]) -> bool {
     let (name, index) = (number(head, 0, 8), number(head, 8, 8));
     let is_page = match number(head, 20, 1) {
@@ -425,14 +425,14 @@ fn part(head: &[u8], rest: &[u8]) -> bool {
     let len = number(head, 24, 2);
     let is_part = match (number(head, 21, 1), number(head, 20, 1)) {
         (1, 1) => part < count && len == 4096,
-        // No part is empty.
+        // No fragment is empty.
         (1, _) => part < count && part * len.div_ceil(count) < len,
         _ => part == 0 && count == 0 && len == 0 && number(head, 16, 4) == 0,
     };
     is_page && is_part && rest.is_empty()
 }
 
-/// What a file is: the beginning of some replies' data.
+/// The file attributes at the start of some replies.
 const FILE_STATUS: &[Field] = &[
     field(0, 4, Any),
     field(4, 4, Any),

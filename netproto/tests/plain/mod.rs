@@ -1,5 +1,5 @@
-//! The formats once more, by offsets and rules, with no code of the crate: what [`super`] compares
-//! the crate's decoders with. Whoever changes a format changes it here by hand, too.
+//! An independent description of the wire formats as offsets and rules, against which the crate's
+//! decoders are tested. A change to a format must be repeated here.
 
 mod header;
 mod messages;
@@ -7,18 +7,18 @@ mod messages;
 pub(crate) use header::{header, sum, HeaderFields};
 pub(crate) use messages::{HELD, HELLO, MESSAGES, PAGE_GET, PIECE, STATUS, SWAP_GET};
 
-/// What a field may be.
+/// The valid values of a field.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Rule {
     Any,
     /// Reserved.
     Zero,
     NotZero,
-    /// From the one to the other, both included.
+    /// An inclusive range.
     From(u64, u64),
-    /// The same, signed.
+    /// An inclusive range of signed values.
     Signed(i64, i64),
-    /// None but these bits.
+    /// Any subset of these bits.
     Bits(u64),
 }
 
@@ -34,10 +34,10 @@ pub(crate) struct Field {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Format {
     pub(crate) name: &'static str,
-    /// Length of the head.
+    /// The length of the header.
     pub(crate) len: usize,
     pub(crate) fields: &'static [Field],
-    /// Whether what follows the head, and what fields say of each other, is right.
+    /// Validates the data after the header, and the constraints between fields.
     pub(crate) rest: fn(&[u8], &[u8]) -> bool,
 }
 
@@ -67,7 +67,7 @@ impl Field {
 }
 
 impl Format {
-    /// Whether a payload is right.
+    /// Whether a payload is valid.
     pub(crate) fn accepts(&self, bytes: &[u8]) -> bool {
         bytes.len() >= self.len
             && self.fields.iter().all(|field| field.fits(bytes))

@@ -1,5 +1,4 @@
-//! Several transports, a simulated network and a stepping clock in one thread. Nothing here waits:
-//! the clock jumps to the next thing that happens.
+//! A single-threaded discrete-event simulation of several transports and their network.
 #![allow(dead_code, reason = "each test file uses its part of the harness")]
 
 pub(crate) mod oracle;
@@ -14,7 +13,7 @@ use netproto::{
 
 use oracle::Oracle;
 
-/// What messages refer to.
+/// A zero-copy buffer.
 pub(crate) type Shared = Arc<[u8]>;
 pub(crate) type Transport = netproto::Transport<Shared>;
 
@@ -25,11 +24,11 @@ pub(crate) const SECOND: u64 = 1000 * MS;
 pub(crate) struct Node {
     pub(crate) transport: Option<Transport>,
     pub(crate) life: u64,
-    /// Stands still until then: nothing is received, no timer runs; datagrams wait.
+    /// Until this time, the node runs no timers and its incoming datagrams are queued.
     pub(crate) paused_until_ns: u64,
-    /// Does not take its messages.
+    /// The node does not poll messages.
     pub(crate) is_lazy: bool,
-    /// Takes neither messages nor events.
+    /// The node polls neither messages nor events.
     pub(crate) is_busy: bool,
     waiting: Vec<Vec<u8>>,
     timer_ns: Option<u64>,
@@ -46,7 +45,7 @@ pub(crate) struct Sim {
     pub(crate) tweak: fn(&mut Config),
     /// All events in order: time, node, event.
     pub(crate) events: Vec<(u64, usize, Event)>,
-    /// All that a message ever referred to.
+    /// Every zero-copy buffer created so far, to detect leaks.
     held: Vec<Weak<[u8]>>,
 }
 
@@ -66,7 +65,7 @@ impl Sim {
         Self::with(seed, count, |_| ())
     }
 
-    /// A cluster whose nodes have changed settings.
+    /// Creates a cluster whose configuration `tweak` adjusts.
     pub(crate) fn with(seed: u64, count: usize, tweak: fn(&mut Config)) -> Self {
         let node = || Node {
             transport: None,
@@ -96,7 +95,7 @@ impl Sim {
         Instant::from_ns(self.now_ns)
     }
 
-    /// Begins a node's next life.
+    /// Starts or restarts a node with a new incarnation.
     pub(crate) fn start(&mut self, node: usize) {
         self.crash(node);
         let life = self.nodes[node].life + 1;
@@ -111,7 +110,7 @@ impl Sim {
         self.drain(node);
     }
 
-    /// Ends a node without a word.
+    /// Stops a node without a goodbye.
     pub(crate) fn crash(&mut self, node: usize) {
         self.oracle.on_crash(node);
         self.nodes[node].transport = None;
@@ -132,7 +131,7 @@ impl Sim {
         self.nodes[node].paused_until_ns > self.now_ns
     }
 
-    /// Sends a message of `len` bytes (and 24 that the judge adds).
+    /// Sends a message of `len` bytes, plus the oracle's header of 24.
     pub(crate) fn send(
         &mut self,
         from: usize,
@@ -158,19 +157,19 @@ impl Sim {
         outcome
     }
 
-    /// Something to refer to, that is watched.
+    /// Creates a zero-copy buffer whose lifetime is tracked.
     pub(crate) fn share(&mut self, bytes: &[u8]) -> Shared {
         let shared = Shared::from(bytes);
         self.held.push(Arc::downgrade(&shared));
         shared
     }
 
-    /// How much is still referred to of all that ever was.
+    /// The number of tracked buffers that are still referenced.
     pub(crate) fn held(&self) -> usize {
         self.held.iter().filter(|one| one.strong_count() > 0).count()
     }
 
-    /// Takes all outputs of a node.
+    /// Polls all outputs of a node.
     pub(crate) fn drain(&mut self, node: usize) {
         let now = self.now();
         let is_busy = self.nodes[node].is_busy;
@@ -196,7 +195,7 @@ impl Sim {
             burst.push((transmit, head));
             assert!(burst.len() < 100_000, "a node that sends for ever");
         }
-        // Put together only here: that is what lets a driver send all in one piece.
+        // Resolve the slices only after polling all datagrams, as the module does for a burst.
         for (transmit, head) in &burst {
             let to = transmit.slot();
             let path_max = transport.peer(to).map(|info| usize::from(info.mtu_payload));
@@ -227,7 +226,7 @@ impl Sim {
         self.net.next_at_ns().into_iter().chain(timers).min()
     }
 
-    /// Lets the next thing happen, at or before `end_ns`; false when there is none.
+    /// Advances to the next event. Returns false if there is none up to `end_ns`.
     pub(crate) fn step(&mut self, end_ns: u64) -> bool {
         let Some(at_ns) = self.next_ns().filter(|at_ns| *at_ns <= end_ns) else {
             self.now_ns = self.now_ns.max(end_ns);
@@ -256,7 +255,7 @@ impl Sim {
         true
     }
 
-    /// After a pause a node first sees what has waited in its socket.
+    /// Delivers the datagrams that were queued during a pause.
     fn wake(&mut self, node: usize) {
         for bytes in std::mem::take(&mut self.nodes[node].waiting) {
             self.deliver(node, &bytes);

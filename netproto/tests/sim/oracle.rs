@@ -1,7 +1,7 @@
-//! The judge: knows what was sent, and stops the run when a promise is broken.
+//! Records the messages sent, and panics if the transport violates a guarantee.
 //!
-//! Promises: a message arrives as it was sent, in order within its class, once, without a gap, and
-//! only between the Up and the end of a session; for each peer events alternate.
+//! Messages must arrive intact, once, in order within their class, without gaps, and only while a
+//! session is up. Each peer's events must alternate between up and down.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -17,7 +17,7 @@ pub(crate) struct Oracle {
     sent: HashMap<Lane, VecDeque<(u64, u64)>>,
     numbers: HashMap<Lane, u64>,
     received: HashMap<Lane, (u64, u64)>,
-    /// Sessions that a node has seen begin with a peer, over all its lives; never reset.
+    /// The number of sessions that a node has had with a peer, over all its incarnations.
     sessions: HashMap<(usize, usize), u64>,
     up: HashMap<(usize, usize), bool>,
     pub(crate) delivered: u64,
@@ -59,7 +59,7 @@ impl Oracle {
         pattern(lane, self.session(lane.0, lane.1), number, len)
     }
 
-    /// The composed message was taken by the transport.
+    /// Records that the transport accepted the message from `compose`.
     pub(crate) fn on_sent(&mut self, lane: Lane) {
         let session = self.session(lane.0, lane.1);
         let number = self.numbers.entry(lane).or_default();
@@ -67,7 +67,7 @@ impl Oracle {
         *number += 1;
     }
 
-    /// What must still arrive in all lanes between nodes that stay up.
+    /// The number of undelivered messages in sessions that are still up.
     pub(crate) fn outstanding(&self) -> usize {
         let is_live = |lane: &Lane, session: u64| {
             self.is_up(lane.0, lane.1) && self.session(lane.0, lane.1) == session
@@ -87,7 +87,7 @@ impl Oracle {
         let len = usize::try_from(word(16)).expect("small");
         assert!(message.payload == pattern(lane, session, number, len), "content of {lane:?}");
         assert_eq!(message.kind.0, 0x0100 | u16::from(message.class.number()));
-        // What was sent in an earlier session may be missing; within one, nothing may.
+        // Only messages of earlier sessions may be missing.
         let sent = self.sent.entry(lane).or_default();
         while sent.front().is_some_and(|front| front.0 < session) {
             sent.pop_front();
@@ -131,7 +131,7 @@ impl Oracle {
         }
     }
 
-    /// A node died or was started anew: it knows nobody.
+    /// Marks all of a node's peers as down, after it has crashed or restarted.
     pub(crate) fn on_crash(&mut self, node: usize) {
         for ((who, _), up) in &mut self.up {
             if *who == node {

@@ -1,8 +1,8 @@
-//! The module's memory: `kvmalloc` behind Rust's allocator.
+//! The global allocator, based on `kvmalloc`, and helpers for fallible allocation.
 //!
-//! May sleep: never allocate with a spin lock held. Any allocation can fail, however small, in a
-//! task that the OOM killer has chosen; one that can't say so ends in the panic handler. So use
-//! what is here, and `try_reserve` before a list grows.
+//! Allocation may sleep, so it is forbidden under a spinlock. Even a small allocation can fail in
+//! an OOM victim, and an infallible one such as `Box::new` then panics. Use these helpers instead,
+//! and call `try_reserve` before growing a collection.
 
 use core::{
     alloc::{AllocError, Allocator, GlobalAlloc, Layout},
@@ -28,14 +28,14 @@ fn padded(layout: Layout) -> usize {
     layout.pad_to_align().size()
 }
 
-// SAFETY: kvmalloc gives null or an unused block of at least the size asked for, aligned as
-// `padded` says; kvfree takes what kvmalloc gave.
+// SAFETY: kvmalloc returns null or an unused block of at least the requested size, aligned as
+// `padded` describes. kvfree accepts any such block.
 unsafe impl GlobalAlloc for KernelAlloc {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         if fault_injection::is_due_in_program() {
             return ptr::null_mut();
         }
-        // SAFETY: no condition on the caller.
+        // SAFETY: the function has no preconditions.
         unsafe { raw::kpi_alloc(padded(layout), false) }.cast()
     }
 
@@ -48,7 +48,7 @@ unsafe impl GlobalAlloc for KernelAlloc {
     }
 
     unsafe fn dealloc(&self, p: *mut u8, _layout: Layout) {
-        // SAFETY: the caller got `p` from us and gives it up.
+        // SAFETY: `p` came from this allocator, and the caller no longer uses it.
         unsafe { raw::kpi_free(p.cast()) }
     }
 
@@ -59,17 +59,18 @@ unsafe impl GlobalAlloc for KernelAlloc {
         if size > layout.size() && fault_injection::is_due_in_program() {
             return ptr::null_mut();
         }
-        // SAFETY: the caller got `p` from us; kvrealloc keeps its content and, if it fails, it.
+        // SAFETY: `p` came from this allocator. kvrealloc preserves the contents, and leaves the
+        // block valid if it fails.
         unsafe { raw::kpi_realloc(p.cast(), padded(wanted)) }.cast()
     }
 }
 
-/// A value in a box, or `ENOMEM`.
+/// A fallible `Box::new`.
 pub fn boxed<T>(value: T) -> Result<Box<T>> {
     Box::try_new(value).map_err(|_| Errno::ENOMEM)
 }
 
-/// A value that can be shared, or `ENOMEM`.
+/// A fallible `Arc::new`.
 pub fn shared<T>(value: T) -> Result<Arc<T>> {
     Arc::try_new(value).map_err(|_| Errno::ENOMEM)
 }
@@ -83,26 +84,27 @@ unsafe impl Allocator for Charged {
         if fault_injection::is_due_in_program() {
             return Err(AllocError);
         }
-        // SAFETY: no condition on the caller.
+        // SAFETY: the function has no preconditions.
         let block = unsafe { raw::kpi_alloc_charged(padded(layout).max(layout.align())) };
         let block = NonNull::new(block.cast()).ok_or(AllocError)?;
         Ok(NonNull::slice_from_raw_parts(block, layout.size()))
     }
 
     unsafe fn deallocate(&self, block: NonNull<u8>, _layout: Layout) {
-        // SAFETY: the caller got the block from us and gives it up.
+        // SAFETY: the block came from this allocator, and the caller no longer uses it.
         unsafe { raw::kpi_free(block.as_ptr().cast()) }
     }
 }
 
-/// As [`shared`], charged to the caller's memory cgroup: for objects that a program can pile up.
+/// Like [`shared`], but charged to the caller's memory cgroup. Use it for objects that a program
+/// can create in large numbers.
 pub fn shared_charged<T>(value: T) -> Result<Arc<T>> {
     let charged = Arc::try_new_in(value, Charged).map_err(|_| Errno::ENOMEM)?;
     // SAFETY: an `Arc`'s own pointer. The global allocator frees with the same function.
     Ok(unsafe { Arc::from_raw(Arc::into_raw_with_allocator(charged).0) })
 }
 
-/// As [`copied_vec`], charged to the caller's memory cgroup.
+/// Like [`copied_vec`], but charged to the caller's memory cgroup.
 pub fn copied_vec_charged(bytes: &[u8]) -> Result<Vec<u8>> {
     let mut copy = Vec::new_in(Charged);
     copy.try_reserve_exact(bytes.len())?;
@@ -112,12 +114,12 @@ pub fn copied_vec_charged(bytes: &[u8]) -> Result<Vec<u8>> {
     Ok(unsafe { Vec::from_raw_parts(copy.as_mut_ptr(), copy.len(), copy.capacity()) })
 }
 
-/// Text that is written piece by piece; without memory for more, writing fails.
+/// A growable text buffer. A write returns an error if allocation fails.
 #[derive(Default)]
 pub struct Text(Vec<u8>);
 
 impl Text {
-    /// What was written.
+    /// The text written so far.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -139,18 +141,17 @@ pub fn zeroed_vec(len: usize) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// An empty vector with room for `len` bytes, if there is memory: without waiting for it, and
-/// leaving the reserves alone.
+/// Allocates an empty vector of capacity `len`, without sleeping or using the emergency reserves.
 pub fn vec_now(len: usize) -> Option<Vec<u8>> {
     if len == 0 {
         return Some(Vec::new());
     }
-    // SAFETY: no condition on the caller.
+    // SAFETY: the function has no preconditions.
     let block = unsafe { raw::kpi_alloc_now(len) }.cast::<u8>();
     if block.is_null() {
         return None;
     }
-    // SAFETY: a block of `len` bytes that is ours, which this module's allocator can free.
+    // SAFETY: we own this block of `len` bytes, and the global allocator can free it.
     Some(unsafe { Vec::from_raw_parts(block, 0, len) })
 }
 
@@ -162,23 +163,23 @@ pub fn copied_vec(bytes: &[u8]) -> Result<Vec<u8>> {
     Ok(copy)
 }
 
-/// The machine's memory, in bytes.
+/// A snapshot of this node's memory statistics.
 #[derive(Clone, Copy, Debug)]
 pub struct Memory {
-    /// What programs could still be given without paging out.
+    /// The bytes available to programs without swapping.
     pub available: u64,
-    /// All of it.
+    /// Total RAM in bytes.
     pub total: u64,
-    /// Pages of files.
+    /// The number of pages on the file LRU lists.
     pub files: u64,
-    /// Pages of files that came back soon after the kernel threw them out: a counter.
+    /// The number of file page refaults since boot.
     pub files_back: u64,
 }
 
 impl Memory {
-    /// As it is now.
+    /// Reads the current values.
     pub fn now() -> Self {
-        // SAFETY: no condition on the caller.
+        // SAFETY: the function has no preconditions.
         unsafe {
             Self {
                 available: raw::kpi_memory_available(),
@@ -190,17 +191,17 @@ impl Memory {
     }
 }
 
-/// While it lives, the calling task's allocations may use the kernel's reserves: for page-out only.
+/// A `PF_MEMALLOC` scope, in which allocations may use the emergency reserves. Only for page-out.
 pub struct NoReclaim {
     cookie: u32,
-    // Not to be sent: it belongs to the calling task.
+    // Not `Send`, because the flag belongs to the current task.
     _task: core::marker::PhantomData<*mut ()>,
 }
 
 impl NoReclaim {
     /// Begins the scope.
     pub fn enter() -> Self {
-        // SAFETY: no condition on the caller.
+        // SAFETY: the function has no preconditions.
         let cookie = unsafe { raw::kpi_noreclaim_enter() };
         Self { cookie, _task: core::marker::PhantomData }
     }
@@ -208,17 +209,17 @@ impl NoReclaim {
 
 impl Drop for NoReclaim {
     fn drop(&mut self) {
-        // SAFETY: the cookie is from this task's enter.
+        // SAFETY: this task obtained the cookie in `enter`.
         unsafe { raw::kpi_noreclaim_exit(self.cookie) }
     }
 }
 
-/// A list of so many default values, or `ENOMEM`.
+/// A vector of `len` default values, or `ENOMEM`.
 pub fn default_vec<T: Default>(len: usize) -> Result<Vec<T>> {
     collected((0..len).map(|_| Ok(T::default())))
 }
 
-/// A list of all, or the first error, or `ENOMEM`.
+/// Collects the items into a vector. Fails with the first error, or with `ENOMEM`.
 pub fn collected<T>(items: impl IntoIterator<Item = Result<T>>) -> Result<Vec<T>> {
     let (items, mut list) = (items.into_iter(), Vec::new());
     list.try_reserve_exact(items.size_hint().0)?;

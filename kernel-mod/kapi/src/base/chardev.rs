@@ -1,4 +1,4 @@
-//! `/dev/holon`: what an open file of it can do.
+//! The character device `/dev/holon`.
 
 use core::{ffi::c_void, ptr::NonNull};
 
@@ -14,31 +14,31 @@ use crate::{
     wait::WaitQueue,
 };
 
-/// What an open `/dev/holon` does. Dropped when its last descriptor is closed.
+/// The operations of an open `/dev/holon`. It is dropped when the file is released.
 pub trait Handle: Send + Sync {
-    /// A control call; `arg` is what the program gave, mostly an address in it.
+    /// Handles an ioctl. `arg` is usually a user address.
     fn ioctl(&self, cmd: u32, arg: u64) -> Result<u64>;
-    /// Fills the program's buffer; waits for data if `blocking` says so.
+    /// Reads into a user buffer.
     fn read(&self, to: UserSlice, blocking: Blocking) -> Result<usize>;
-    /// Registers with the queues that tell of changes, and says what is ready now.
+    /// Registers the file's wait queues, and returns its current readiness.
     fn poll(&self, table: &PollTable<'_>) -> Ready;
 }
 
 /// Whether a call may wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Blocking {
-    /// It may.
+    /// Block until the call can proceed.
     Wait,
-    /// It answers `EAGAIN` instead.
+    /// Fail with `EAGAIN` instead of blocking.
     DontWait,
 }
 
-/// What poll reports.
+/// The result of `poll`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Ready {
-    /// There is something to read.
+    /// `EPOLLIN`: data is available.
     pub readable: bool,
-    /// Nothing will come any more.
+    /// `EPOLLHUP`: no more data will arrive.
     pub hangup: bool,
 }
 
@@ -52,7 +52,7 @@ impl Ready {
     }
 }
 
-/// Where a poll call registers the queues that it wants to be woken by.
+/// The kernel's `poll_table` during one call of `poll`.
 pub struct PollTable<'a> {
     file: *mut raw::kpi_file,
     raw: *mut raw::kpi_poll,
@@ -68,16 +68,16 @@ impl PollTable<'_> {
 
     /// Wakes the poller when `queue` is woken. The queue must live as long as the open file.
     pub fn register(&self, queue: &WaitQueue) {
-        // SAFETY: file and table are those of the poll call that lent us this value.
+        // SAFETY: the file and the table are valid for the poll call in progress.
         unsafe { raw::kpi_poll_wait(self.file, self.raw, queue.as_raw()) }
     }
 }
 
-/// The registered device; dropping it takes `/dev/holon` away.
+/// The device's registration. Dropping it removes `/dev/holon`.
 pub struct Registration(());
 
 impl Registration {
-    /// Makes `/dev/holon` appear. Opens are answered by [`Module::open`](crate::module::Module).
+    /// Creates `/dev/holon`. Each open calls [`Module::open`](crate::module::Module).
     pub fn new() -> Result<Self> {
         // SAFETY: the shim's device is static; a second registration is refused by the kernel.
         Errno::check(unsafe { raw::kpi_chardev_register() }).map(|_| Self(()))
@@ -94,7 +94,7 @@ impl Drop for Registration {
 type Stored = Box<dyn Handle>;
 
 /// # Safety
-/// `handle` is what `kapi_chardev_open` gave for a file that is still open.
+/// `handle` came from `kapi_chardev_open`, for a file that is still open.
 unsafe fn stored<'a>(handle: *mut c_void) -> Result<&'a dyn Handle> {
     if poisoned() {
         return Err(Errno::EIO);
@@ -117,7 +117,7 @@ unsafe extern "C" fn kapi_chardev_open(out: *mut *mut c_void) -> i32 {
 }
 
 /// # Safety
-/// `handle` is from `kapi_chardev_open` and is given up.
+/// `handle` came from `kapi_chardev_open`, and is not used again.
 #[no_mangle]
 unsafe extern "C" fn kapi_chardev_release(handle: *mut c_void) {
     // SAFETY: by the function's contract.

@@ -4,11 +4,11 @@ use crate::raw;
 
 /// Nanoseconds of the monotonic clock.
 pub fn now_ns() -> u64 {
-    // SAFETY: no condition on the caller.
+    // SAFETY: the function has no preconditions.
     unsafe { raw::kpi_clock_ns() }
 }
 
-/// Random bytes, fit for identities.
+/// Cryptographically secure random bytes.
 pub fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     // SAFETY: the array is writable for its length.

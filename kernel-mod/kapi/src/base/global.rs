@@ -9,17 +9,17 @@ use crate::{
     module::Unloading,
 };
 
-/// A value that is set once, at load, and taken away at unload.
+/// A value that is set once, and dropped at unload.
 ///
 /// # Invariants
-/// Only [`Global::clear`] has the cell to itself.
+/// Only [`Global::clear`] takes a mutable reference to the cell.
 pub struct Global<T>(UnsafeCell<Once<T>>);
 
-// SAFETY: the cell is shared as what is in it may be.
+// SAFETY: `Once<T>` is `Sync` under these bounds, and `clear` never runs concurrently.
 unsafe impl<T: Send + Sync> Sync for Global<T> {}
 
 impl<T> Global<T> {
-    /// Without a value.
+    /// Creates an empty cell.
     pub const fn new() -> Self {
         Self(UnsafeCell::new(Once::new()))
     }
@@ -44,12 +44,11 @@ impl<T> Global<T> {
         self.cell().get()
     }
 
-    /// Takes the value away.
+    /// Drops the value.
     pub fn clear(&self, _token: &Unloading) {
-        // SAFETY: the token says that no other context of the module runs, so nobody has a
-        // reference.
+        // SAFETY: the token proves that no other module code is running, so no reference is in use.
         let value = take(unsafe { &mut *self.0.get() });
-        // What it does at its end finds none any more.
+        // The cell is already empty when the destructor runs.
         drop(value);
     }
 }

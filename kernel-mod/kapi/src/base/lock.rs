@@ -13,26 +13,25 @@ use crate::{
     fault_injection, raw,
 };
 
-/// All locks made at one place in the code, for lockdep. Made by
-/// [`lock_class!`](crate::lock_class).
+/// A lockdep class. Create one with [`lock_class!`](crate::lock_class).
 #[repr(C, align(8))]
 pub struct LockClass {
     pub(crate) key: UnsafeCell<[u8; raw::KPI_LOCK_KEY_LEN as usize]>,
     pub(crate) name: &'static CStr,
 }
 
-// SAFETY: Rust never looks at the key; lockdep guards it itself.
+// SAFETY: only lockdep accesses the key, under its own locking.
 unsafe impl Sync for LockClass {}
 
 impl LockClass {
-    /// For the macro: a class has to be in the module's static memory.
+    /// Only for the macro, because lockdep requires keys to be static.
     #[doc(hidden)]
     pub const fn new(name: &'static CStr) -> Self {
         Self { key: UnsafeCell::new([0; raw::KPI_LOCK_KEY_LEN as usize]), name }
     }
 }
 
-/// A lock class named by a C string literal, one for each place where it is written.
+/// Declares a lockdep class with the given name. Each use of the macro is a separate class.
 #[macro_export]
 macro_rules! lock_class {
     ($name:literal) => {{
@@ -44,13 +43,13 @@ macro_rules! lock_class {
 /// A kernel mutex around a value. Locking may sleep.
 ///
 /// # Invariants
-/// `raw` is a live mutex that only this value knows.
+/// `raw` is a live mutex that this value owns.
 pub struct Mutex<T: ?Sized> {
     raw: NonNull<raw::kpi_mutex>,
     data: UnsafeCell<T>,
 }
 
-// SAFETY: the mutex lets one task at a time to the data.
+// SAFETY: the mutex serializes access to the data.
 unsafe impl<T: ?Sized + Send> Send for Mutex<T> {}
 // SAFETY: as above.
 unsafe impl<T: ?Sized + Send> Sync for Mutex<T> {}
@@ -69,14 +68,14 @@ impl<T> Mutex<T> {
 impl<T: ?Sized> Mutex<T> {
     /// Waits for the lock. Holders never wait for a peer, so this is bounded.
     pub fn lock(&self) -> MutexGuard<'_, T> {
-        // SAFETY: a live mutex.
+        // SAFETY: the mutex is live.
         unsafe { raw::kpi_mutex_lock(self.raw.as_ptr()) };
         MutexGuard { mutex: self, _task: PhantomData }
     }
 
-    /// Takes the lock if nobody has it.
+    /// Takes the lock if it is free.
     pub fn try_lock(&self) -> Option<MutexGuard<'_, T>> {
-        // SAFETY: a live mutex.
+        // SAFETY: the mutex is live.
         if unsafe { raw::kpi_mutex_trylock(self.raw.as_ptr()) } {
             Some(MutexGuard { mutex: self, _task: PhantomData })
         } else {
@@ -86,7 +85,7 @@ impl<T: ?Sized> Mutex<T> {
 
     /// Waits for the lock; `EINTR` if the task is being killed.
     pub fn lock_killable(&self) -> Result<MutexGuard<'_, T>> {
-        // SAFETY: a live mutex.
+        // SAFETY: the mutex is live.
         Errno::check(unsafe { raw::kpi_mutex_lock_killable(self.raw.as_ptr()) })?;
         Ok(MutexGuard { mutex: self, _task: PhantomData })
     }
@@ -99,10 +98,10 @@ impl<T: ?Sized> Drop for Mutex<T> {
     }
 }
 
-/// The right to use a mutex's value.
+/// Gives access to the value, and unlocks the mutex when dropped.
 pub struct MutexGuard<'a, T: ?Sized> {
     mutex: &'a Mutex<T>,
-    // The kernel wants the locking task to unlock.
+    // Not `Send`, because the task that locked a mutex must unlock it.
     _task: PhantomData<*mut ()>,
 }
 
@@ -129,16 +128,17 @@ impl<T: ?Sized> Drop for MutexGuard<'_, T> {
     }
 }
 
-/// A kernel spin lock around a value, with interrupts off while held: never sleep or allocate then.
+/// A kernel spinlock around a value. It disables interrupts, so its holder must not sleep or
+/// allocate.
 ///
 /// # Invariants
-/// `raw` is a live spin lock that only this value knows.
+/// `raw` is a live spin lock that this value owns.
 pub struct SpinLock<T: ?Sized> {
     raw: NonNull<raw::kpi_spinlock>,
     data: UnsafeCell<T>,
 }
 
-// SAFETY: the lock lets one context at a time to the data.
+// SAFETY: the lock serializes access to the data.
 unsafe impl<T: ?Sized + Send> Send for SpinLock<T> {}
 // SAFETY: as above.
 unsafe impl<T: ?Sized + Send> Sync for SpinLock<T> {}
@@ -157,7 +157,7 @@ impl<T> SpinLock<T> {
 impl<T: ?Sized> SpinLock<T> {
     /// Takes the lock, from any context.
     pub fn lock(&self) -> SpinGuard<'_, T> {
-        // SAFETY: a live spin lock.
+        // SAFETY: the spin lock is live.
         let flags = unsafe { raw::kpi_spin_lock(self.raw.as_ptr()) };
         SpinGuard { lock: self, flags, _cpu: PhantomData }
     }
@@ -170,7 +170,7 @@ impl<T: ?Sized> Drop for SpinLock<T> {
     }
 }
 
-/// The right to use a spin lock's value.
+/// Gives access to the value, and releases the spinlock when dropped.
 pub struct SpinGuard<'a, T: ?Sized> {
     lock: &'a SpinLock<T>,
     flags: u64,

@@ -1,4 +1,4 @@
-//! `log` records to the kernel's log.
+//! A backend for the `log` crate that writes to the kernel log.
 
 use core::fmt::{self, Write};
 
@@ -6,22 +6,22 @@ use log::{Level, LevelFilter, Log, Metadata, Record};
 
 use crate::raw;
 
-/// A line that is longer is cut.
+/// Longer lines are truncated.
 const LINE_LEN_MAX: usize = 240;
 
-/// Text of a bounded length, cut at the end of a character.
+/// A text buffer of `N` bytes that truncates at a character boundary.
 pub struct Line<const N: usize> {
     bytes: [u8; N],
     len: usize,
 }
 
 impl<const N: usize> Line<N> {
-    /// Empty.
+    /// Creates an empty buffer.
     pub const fn new() -> Self {
         Self { bytes: [0; N], len: 0 }
     }
 
-    /// What was written.
+    /// The text written so far.
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes[..self.len]
     }
@@ -61,7 +61,7 @@ fn kernel_level(level: Level) -> u32 {
 /// Writes one line at a kernel log level (3 error to 7 debug).
 pub(crate) fn print(level: u32, text: fmt::Arguments<'_>) {
     let mut line = Line::<LINE_LEN_MAX>::new();
-    // Cannot fail: `Line` cuts.
+    // `Line` truncates instead of failing.
     let _ = line.write_fmt(text);
     let bytes = line.as_bytes();
     // SAFETY: the bytes are readable for their length.
@@ -82,14 +82,13 @@ impl Log for KernelLog {
     fn flush(&self) {}
 }
 
-/// Sends `log`'s records to the kernel's log from now on.
 pub(crate) fn install() {
     // A second call fails and changes nothing.
     let _ = log::set_logger(&LOG);
     log::set_max_level(LevelFilter::Info);
 }
 
-/// Chooses what is logged: 0 nothing to 5 everything.
+/// Sets the log level, from 0 (off) to 5 (trace).
 pub fn set_level(level: u64) {
     log::set_max_level(match level {
         0 => LevelFilter::Off,

@@ -1,4 +1,4 @@
-//! The module's life: one event handler, and what keeps it loaded.
+//! The module's lifecycle events and its reference count.
 
 use rust_alloc::boxed::Box;
 
@@ -8,29 +8,29 @@ use crate::{
     logger, raw,
 };
 
-/// What happens to the module.
+/// A lifecycle event.
 pub enum Event<'a> {
-    /// It is loaded. On an error nothing may remain, and it is not.
+    /// The module is being loaded. A handler that fails must undo all its work.
     Load,
-    /// The machine goes down: other nodes should hear of it.
+    /// The system is about to reboot or power off.
     Shutdown,
-    /// It is unloaded: no file is open and no [`Hold`] exists. Cannot be refused.
+    /// The module is being unloaded. No file is open and no [`ModuleRef`] exists. This cannot fail.
     Unload(&'a Unloading),
 }
 
-/// Says that nothing outside of the event handler runs code of the module: only the module's exit
-/// makes one. The handler must stop its threads and registrations before it uses it.
+/// Proof that only the event handler is running module code. The handler must stop its threads and
+/// remove its registrations before it uses this token.
 pub struct Unloading(());
 
-/// For a load that fails half-way: nothing of the module can be reached from outside yet, and the
-/// caller has ended what it had begun.
+/// Provides the token for undoing a failed load. User space must not be able to reach the module
+/// yet.
 pub fn abandon(undo: impl FnOnce(&Unloading)) {
     undo(&Unloading(()));
 }
 
-/// What the crate with the module's logic offers.
+/// The entry points that the main crate implements.
 pub trait Module: Sync {
-    /// The module's one event handler.
+    /// Handles a lifecycle event.
     fn event(&self, event: Event<'_>) -> Result;
     /// A program opened `/dev/holon`.
     fn open(&self) -> Result<Box<dyn Handle>>;
@@ -41,7 +41,7 @@ extern "Rust" {
     fn kapi_the_module() -> &'static dyn Module;
 }
 
-/// Names the one static that is the module.
+/// Declares the static that implements [`Module`].
 #[macro_export]
 macro_rules! declare_module {
     ($module:path) => {
@@ -53,7 +53,7 @@ macro_rules! declare_module {
 }
 
 pub(crate) fn module() -> &'static dyn Module {
-    // SAFETY: the macro defines it with this very type.
+    // SAFETY: the macro defines the function with this signature.
     unsafe { kapi_the_module() }
 }
 
@@ -61,9 +61,9 @@ pub(crate) fn module() -> &'static dyn Module {
 pub struct Hold(());
 
 impl Hold {
-    /// Holds the module, unless it is being unloaded.
+    /// Takes a reference to the module, unless it is being unloaded.
     pub fn new() -> Option<Self> {
-        // SAFETY: no condition on the caller.
+        // SAFETY: the function has no preconditions.
         if unsafe { raw::kpi_module_get() } {
             Some(Self(()))
         } else {
@@ -74,12 +74,12 @@ impl Hold {
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        // SAFETY: got in `new`.
+        // SAFETY: `new` took this reference.
         unsafe { raw::kpi_module_put() }
     }
 }
 
-/// The kernel's release, as `uname -r` tells it.
+/// The kernel's release, as in `uname -r`.
 pub fn kernel_release() -> &'static str {
     // SAFETY: a static C string.
     let text = unsafe { core::ffi::CStr::from_ptr(raw::kpi_kernel_release()) };

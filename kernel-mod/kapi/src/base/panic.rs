@@ -1,4 +1,4 @@
-//! What happens when the module's own assertions fail.
+//! The panic handler.
 
 use core::{
     panic::PanicInfo,
@@ -9,8 +9,8 @@ use crate::{logger, raw};
 
 static POISONED: AtomicBool = AtomicBool::new(false);
 
-/// Whether an assertion of ours failed: from then on control calls and remote files answer `EIO`,
-/// and execs are left to the kernel. The rest promises nothing.
+/// Whether the module has panicked. Ioctls and remote file operations then fail with `EIO`, and
+/// `execve` is no longer intercepted. Nothing else is guaranteed.
 pub fn poisoned() -> bool {
     POISONED.load(Ordering::Relaxed)
 }
@@ -19,6 +19,6 @@ pub fn poisoned() -> bool {
 fn panic(info: &PanicInfo<'_>) -> ! {
     POISONED.store(true, Ordering::Relaxed);
     logger::print(3, format_args!("assertion failed, module is poisoned: {info}"));
-    // SAFETY: ends the calling task; Rust code cannot go on from here.
+    // SAFETY: `BUG()` kills the current task and never returns.
     unsafe { raw::kpi_bug() }
 }

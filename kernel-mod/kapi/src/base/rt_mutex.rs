@@ -1,5 +1,4 @@
-//! A mutex with priority inheritance: whoever holds it runs with the priority of the most urgent
-//! task that waits for it. For what a thread that must never be late shares with ordinary tasks.
+//! A mutex with priority inheritance, for state that a real-time thread shares with ordinary tasks.
 
 use core::{
     cell::UnsafeCell,
@@ -14,17 +13,17 @@ use crate::{
     raw,
 };
 
-/// The kernel's `rt_mutex` around a value. Locking may sleep, but no longer than holders use a
-/// processor: they must not wait for anything themselves.
+/// The kernel's `rt_mutex` around a value. Holders must not sleep, so that a waiter is delayed only
+/// by their CPU time.
 ///
 /// # Invariants
-/// `raw` is a live mutex that only this value knows.
+/// `raw` is a live mutex that this value owns.
 pub struct RtMutex<T> {
     raw: NonNull<raw::kpi_rt_mutex>,
     data: UnsafeCell<T>,
 }
 
-// SAFETY: the mutex lets one task at a time to the data.
+// SAFETY: the mutex serializes access to the data.
 unsafe impl<T: Send> Send for RtMutex<T> {}
 // SAFETY: as above.
 unsafe impl<T: Send> Sync for RtMutex<T> {}
@@ -40,7 +39,7 @@ impl<T> RtMutex<T> {
 
     /// Waits for the lock.
     pub fn lock(&self) -> RtMutexGuard<'_, T> {
-        // SAFETY: a live mutex.
+        // SAFETY: the mutex is live.
         unsafe { raw::kpi_rt_mutex_lock(self.raw.as_ptr()) };
         RtMutexGuard { mutex: self, _task: PhantomData }
     }
@@ -53,10 +52,10 @@ impl<T> Drop for RtMutex<T> {
     }
 }
 
-/// The right to use the value.
+/// Gives access to the value, and unlocks the mutex when dropped.
 pub struct RtMutexGuard<'a, T> {
     mutex: &'a RtMutex<T>,
-    // The kernel wants the locking task to unlock.
+    // Not `Send`, because the task that locked a mutex must unlock it.
     _task: PhantomData<*mut ()>,
 }
 

@@ -1,4 +1,4 @@
-//! Knobs and counters under `/proc/sys/holon`.
+//! Sysctls under `/proc/sys/holon`.
 
 use core::{
     ffi::{c_char, c_void, CStr},
@@ -17,21 +17,21 @@ use crate::{
 /// Writes the text of an entry.
 pub type TextFn = fn(&mut dyn Write);
 
-/// Hears that a knob was set. In the task that did.
+/// Called in the writer's context after a sysctl has been set.
 pub type ToldFn = fn();
 
-/// What an entry shows.
+/// The type and storage of a sysctl.
 #[derive(Clone, Copy)]
 pub enum Value {
-    /// A number that only Holon changes.
+    /// A read-only number.
     Counter(&'static AtomicU64),
-    /// A number that root may set, from the second to the third.
+    /// A number that root may set, with its minimum and maximum.
     Knob(&'static AtomicU64, u64, u64),
-    /// The same, and then it is told that it was set.
+    /// Like `Tunable`, with a callback after each write.
     Told(&'static AtomicU64, u64, u64, &'static ToldFn),
-    /// A text made when it is read.
+    /// Text that is generated on each read.
     Text(&'static TextFn),
-    /// The same, that only root may read.
+    /// Like `Text`, but readable only by root.
     Secret(&'static TextFn),
 }
 
@@ -40,24 +40,24 @@ pub enum Value {
 pub struct Entry {
     /// The file's name.
     pub name: &'static CStr,
-    /// What it shows.
+    /// The file's contents.
     pub value: Value,
 }
 
-/// A directory of entries; dropping it takes them away.
+/// A registered directory of sysctls. Dropping it unregisters them.
 pub struct Table {
-    // In this order: the kernel points to the bounds in `_entries` until both are gone.
+    // The directories must be dropped first, because they point to the bounds in `_entries`.
     _directory: Directory,
     _alias: Option<Directory>,
     _entries: Box<[raw::kpi_sysctl]>,
 }
 
-// SAFETY: only used to be dropped.
+// SAFETY: the only operation is dropping it, which any task may do.
 unsafe impl Send for Table {}
 // SAFETY: as above.
 unsafe impl Sync for Table {}
 
-/// Entries as they are registered below one path.
+/// The registration of the entries under one path.
 struct Directory(NonNull<raw::kpi_sysctl_table>);
 
 fn number(data: &'static AtomicU64) -> *mut c_void {
@@ -85,12 +85,12 @@ fn raw_entry(entry: &Entry) -> raw::kpi_sysctl {
 }
 
 impl Table {
-    /// Makes the entries appear under `/proc/sys/<path>`, such as `holon/stats`.
+    /// Registers the entries under `/proc/sys/<path>`, such as `holon/stats`.
     pub fn new(path: &'static CStr, entries: &[Entry]) -> Result<Self> {
         Self::register(path, None, entries)
     }
 
-    /// The same, and they appear under the directory's former path too.
+    /// Like [`Self::new`], but also registers them under the directory's former path.
     pub fn with_alias(
         path: &'static CStr,
         alias: &'static CStr,
@@ -118,7 +118,7 @@ impl Table {
 
 impl Drop for Directory {
     fn drop(&mut self) {
-        // SAFETY: a live table, given up; waits for readers.
+        // SAFETY: the table is registered and is not used again. The call waits for readers.
         unsafe { raw::kpi_sysctl_unregister(self.0.as_ptr()) }
     }
 }
@@ -149,7 +149,7 @@ unsafe extern "C" fn kapi_sysctl_text(data: *mut c_void, out: *mut u8, len: usiz
 }
 
 /// # Safety
-/// `told` is the function of a registered entry.
+/// `on_write` is the callback of a registered entry.
 #[no_mangle]
 unsafe extern "C" fn kapi_sysctl_set(told: *mut c_void) {
     // SAFETY: by the function's contract.

@@ -1,4 +1,4 @@
-//! Kernel threads, and questions about the calling task.
+//! Kernel threads, and queries about the current task.
 
 use core::{
     ffi::{c_int, c_void, CStr},
@@ -15,7 +15,7 @@ use crate::{
 
 type Body = Box<dyn FnOnce() + Send>;
 
-/// A running kernel thread; dropping it asks it to stop and waits for its end.
+/// A kernel thread. Dropping it stops the thread and waits for it to exit.
 ///
 /// # Invariants
 /// `raw` is a thread that runs `entry` on `body` and is kept alive by a reference of ours.
@@ -30,12 +30,12 @@ unsafe impl Send for KThread {}
 unsafe impl Sync for KThread {}
 
 /// # Safety
-/// `arg` is a `Box<Body>` that is given up.
+/// `arg` is a `Box<Body>` whose ownership passes to this function.
 unsafe extern "C" fn entry(arg: *mut c_void) -> c_int {
     // SAFETY: by the function's contract.
     let body = unsafe { Box::from_raw(arg.cast::<Body>()) };
     body();
-    // kthread_stop() wants the thread still to be there.
+    // Stay alive until kthread_stop() is called.
     while !should_stop() {
         park();
     }
@@ -43,19 +43,19 @@ unsafe extern "C" fn entry(arg: *mut c_void) -> c_int {
 }
 
 fn park() {
-    // Nobody else knows this queue: only kthread_stop() or its time wakes the thread.
+    // The queue is private, so only kthread_stop() ends the wait.
     if let Ok(queue) = crate::WaitQueue::new() {
         let _ = queue.wait(crate::wait::Mode::Idle, None, should_stop);
     }
 }
 
 impl KThread {
-    /// Starts a thread with `body`, which must end soon after [`should_stop`] says so.
+    /// Starts a thread. `body` must return soon after [`should_stop`] becomes true.
     pub fn spawn(name: &'static CStr, body: impl FnOnce() + Send + 'static) -> Result<Self> {
         let body: Body = boxed(body)?;
         let body: *mut Body = Box::into_raw(boxed(body)?);
         let mut thread = core::ptr::null_mut();
-        // SAFETY: `entry` takes the box over; the name is copied.
+        // SAFETY: `entry` takes ownership of the box, and the name is copied.
         let rc = unsafe {
             raw::kpi_thread_run(name.as_ptr(), Some(entry), body.cast(), &raw mut thread)
         };
@@ -63,29 +63,29 @@ impl KThread {
             (Ok(_), Some(raw)) => Ok(Self { raw, body }),
             (Ok(_), None) => Err(Errno::EIO),
             (Err(errno), _) => {
-                // SAFETY: no thread took it over.
+                // SAFETY: no thread was started, so we still own the box.
                 drop(unsafe { Box::from_raw(body) });
                 Err(errno)
             }
         }
     }
 
-    /// Lets the thread go before all ordinary tasks. It must never run for long.
+    /// Gives the thread the lowest `SCHED_FIFO` priority. It must never run for long.
     pub fn make_urgent(&self) {
         // SAFETY: kept alive by our reference.
         unsafe { raw::kpi_thread_urgent(self.raw.as_ptr()) }
     }
 
-    /// Gives it its share beside ordinary tasks, as nice(2) counts it: -20 (most) to 19.
+    /// Sets the thread's nice value, from -20 to 19.
     pub fn set_nice(&self, nice: i32) {
-        // SAFETY: the thread is there until `self` is dropped.
+        // SAFETY: our reference keeps the task alive.
         unsafe { raw::kpi_thread_set_nice(self.raw.as_ptr(), nice) }
     }
 }
 
 impl Drop for KThread {
     fn drop(&mut self) {
-        // SAFETY: kept alive by our reference, which this gives up.
+        // SAFETY: our reference keeps the task alive, and this call releases it.
         let rc = unsafe { raw::kpi_thread_stop(self.raw.as_ptr()) };
         if rc == Errno::EINTR.code() {
             // SAFETY: `entry` returns 0, so this says that the thread was stopped before it ran.
@@ -94,7 +94,7 @@ impl Drop for KThread {
     }
 }
 
-/// In a kernel thread: whether its owner wants it to end.
+/// Whether the current kernel thread has been asked to stop.
 pub fn should_stop() -> bool {
     // SAFETY: only called on kernel threads of ours (`KThread`'s contract).
     unsafe { raw::kpi_thread_should_stop() }
@@ -102,40 +102,39 @@ pub fn should_stop() -> bool {
 
 /// Whether the calling task is being killed.
 pub fn fatal_signal_pending() -> bool {
-    // SAFETY: no condition on the caller.
+    // SAFETY: the function has no preconditions.
     unsafe { raw::kpi_fatal_signal_pending() }
 }
 
-/// Whether the calling task is the one that finds memory for all others, or a program's that looks
-/// for memory itself.
+/// Whether the current task is kswapd, or a user task in direct reclaim.
 pub fn is_reclaiming() -> bool {
-    // SAFETY: no condition on the caller.
+    // SAFETY: the function has no preconditions.
     unsafe { raw::kpi_is_reclaiming() }
 }
 
-/// Whether a signal waits for the calling task.
+/// Whether the current task has a signal pending.
 pub fn signal_pending() -> bool {
-    // SAFETY: no condition on the caller.
+    // SAFETY: the function has no preconditions.
     unsafe { raw::kpi_signal_pending() }
 }
 
-/// The number of the calling task's process in the first pid namespace.
+/// The PID of the current process in the initial PID namespace.
 pub fn current_process() -> u32 {
-    // SAFETY: no condition on the caller.
+    // SAFETY: the function has no preconditions.
     unsafe { raw::kpi_current_process() }
 }
 
 /// `CAP_SYS_ADMIN`.
 pub const CAP_SYS_ADMIN: u32 = 21;
 
-/// Whether the calling task has a capability in the first user namespace.
+/// Whether the current task has a capability in the initial user namespace.
 pub fn capable(capability: u32) -> bool {
-    // SAFETY: no condition on the caller.
+    // SAFETY: the function has no preconditions.
     unsafe { raw::kpi_capable(capability) }
 }
 
-/// Lets others run, in long loops.
+/// Yields the CPU if another task needs it. Call this in long loops.
 pub fn cond_resched() {
-    // SAFETY: called where sleeping is allowed, as all of Rust's code outside of spin locks.
+    // SAFETY: callers are in a context that may sleep.
     unsafe { raw::kpi_cond_resched() }
 }

@@ -1,4 +1,4 @@
-//! Wait queues and one-shot completions. Every wait has a bound or heeds a fatal signal.
+//! Wait queues and one-shot completions.
 
 use core::{
     ffi::c_void,
@@ -14,16 +14,16 @@ use crate::{
     raw,
 };
 
-/// What may end a wait early.
+/// The signals that interrupt a wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// A signal that kills.
+    /// Fatal signals.
     Killable,
     /// Any signal.
     Interruptible,
-    /// Nothing: kernel threads, which are woken to stop.
+    /// None. The wait does not count towards the load average, which suits kernel threads.
     Idle,
-    /// A signal that kills. The task is never frozen, for it has what all others may need.
+    /// Fatal signals. The task cannot be frozen, because it holds a resource that others may need.
     Awake,
 }
 
@@ -32,14 +32,14 @@ pub enum Mode {
 pub enum Waited {
     /// The condition holds.
     Ready,
-    /// It still did not when the time was over.
+    /// The timeout expired first.
     TimedOut,
 }
 
 /// Tasks that wait for a condition.
 ///
 /// # Invariants
-/// `raw` is a live queue that only this value knows.
+/// `raw` is a live queue that this value owns.
 pub struct WaitQueue {
     raw: NonNull<raw::kpi_waitq>,
 }
@@ -52,7 +52,7 @@ unsafe impl Sync for WaitQueue {}
 /// Calls the condition that `arg` points to.
 ///
 /// # Safety
-/// `arg` points to an `F` that nobody else uses.
+/// `arg` points to an `F` to which the caller has exclusive access.
 unsafe extern "C" fn condition<F: FnMut() -> bool>(arg: *mut c_void) -> bool {
     // SAFETY: by the function's contract.
     let cond = unsafe { &mut *arg.cast::<F>() };
@@ -63,20 +63,20 @@ impl WaitQueue {
     /// A queue without waiters, or `ENOMEM`.
     pub fn new() -> Result<Self> {
         fault_injection::object()?;
-        // SAFETY: no condition on the caller.
+        // SAFETY: the function has no preconditions.
         let raw = NonNull::new(unsafe { raw::kpi_waitq_new() }).ok_or(Errno::ENOMEM)?;
         Ok(Self { raw })
     }
 
-    /// Lets all waiters look at their condition again; from any context.
+    /// Wakes all waiters. Never sleeps.
     pub fn wake_all(&self) {
-        // SAFETY: a live queue.
+        // SAFETY: the queue is live.
         unsafe { raw::kpi_waitq_wake_all(self.raw.as_ptr()) }
     }
 
-    /// Lets one waiter look at its condition again; from any context.
+    /// Wakes one exclusive waiter and all nonexclusive ones. Never sleeps.
     pub fn wake_one(&self) {
-        // SAFETY: a live queue.
+        // SAFETY: the queue is live.
         unsafe { raw::kpi_waitq_wake_one(self.raw.as_ptr()) }
     }
 
@@ -112,7 +112,7 @@ impl WaitQueue {
 
     fn wait_exclusive<F: FnMut() -> bool>(&self, mut cond: F) -> Result {
         let (queue, arg) = (self.raw.as_ptr(), (&raw mut cond).cast::<c_void>());
-        // SAFETY: a live queue; `arg` is the F of `condition` and outlives the call.
+        // SAFETY: the queue is live; `arg` is the F of `condition` and outlives the call.
         Errno::check(unsafe { raw::kpi_waitq_wait_exclusive(queue, Some(condition::<F>), arg) })
             .map(drop)
     }
@@ -125,7 +125,7 @@ impl WaitQueue {
             Mode::Awake => raw::KPI_WAIT_AWAKE,
         };
         let arg = (&raw mut cond).cast::<c_void>();
-        // SAFETY: a live queue; `arg` is the F of `condition` and outlives the call.
+        // SAFETY: the queue is live; `arg` is the F of `condition` and outlives the call.
         let rc =
             unsafe { raw::kpi_waitq_wait(self.raw.as_ptr(), mode, ns, Some(condition::<F>), arg) };
         Ok(if Errno::check(rc)? == 0 { Waited::TimedOut } else { Waited::Ready })
@@ -138,7 +138,7 @@ impl WaitQueue {
 
 impl Drop for WaitQueue {
     fn drop(&mut self) {
-        // SAFETY: nobody can wait any more: a wait borrows the queue.
+        // SAFETY: there are no waiters, because each borrows the queue.
         unsafe { raw::kpi_waitq_free(self.raw.as_ptr()) }
     }
 }
@@ -151,25 +151,25 @@ pub struct Turn {
 }
 
 impl Turn {
-    /// A turn that nobody holds, or `ENOMEM`.
+    /// A free turn, or `ENOMEM`.
     pub fn new() -> Result<Self> {
         Ok(Self { is_taken: false.into(), queue: WaitQueue::new()? })
     }
 }
 
-/// A value that one side gives once and another waits for.
+/// Passes one value to a waiting task.
 pub struct Completion<T> {
     value: SpinLock<Option<T>>,
     queue: WaitQueue,
 }
 
 impl<T> Completion<T> {
-    /// Without a value yet, or `ENOMEM`.
+    /// An empty completion, or `ENOMEM`.
     pub fn new(class: &'static LockClass) -> Result<Self> {
         Ok(Self { value: SpinLock::new(class, None)?, queue: WaitQueue::new()? })
     }
 
-    /// Gives the value, from any context; a second one is handed back.
+    /// Stores the value and wakes the waiter, or returns it if one is already stored. Never sleeps.
     pub fn complete(&self, value: T) -> core::result::Result<(), T> {
         let mut slot = self.value.lock();
         if slot.is_some() {
@@ -181,7 +181,7 @@ impl<T> Completion<T> {
         Ok(())
     }
 
-    /// Takes the value if it is there.
+    /// Takes the value without waiting.
     pub fn try_take(&self) -> Option<T> {
         self.value.lock().take()
     }

@@ -15,10 +15,10 @@ use crate::{
 
 type Body = Box<dyn FnOnce() + Send>;
 
-/// A queue; dropping it runs what is queued to its end.
+/// A workqueue. Dropping it waits for all queued items to finish.
 ///
 /// # Invariants
-/// `raw` is a live queue that only this value knows.
+/// `raw` is a live queue that this value owns.
 pub struct WorkQueue {
     raw: NonNull<raw::kpi_workqueue>,
 }
@@ -36,35 +36,35 @@ impl WorkQueue {
         NonNull::new(raw).map(|raw| Self { raw }).ok_or(Errno::ENOMEM)
     }
 
-    /// Adds an item. It may sleep, but never for a peer without a bound.
+    /// Queues an item. The item may sleep, but needs a timeout if it waits for a peer.
     pub fn push(&self, body: impl FnOnce() + Send + 'static) -> Result {
         fault_injection::object()?;
         let body: Body = boxed(body)?;
         let body: *mut Body = Box::into_raw(boxed(body)?);
-        // SAFETY: a live queue; `kapi_work_run` takes the box over.
+        // SAFETY: the queue is live; `kapi_work_run` takes ownership of the box.
         let rc = unsafe { raw::kpi_workqueue_push(self.raw.as_ptr(), body.cast()) };
         Errno::check(rc).map(drop).inspect_err(|_| {
-            // SAFETY: it was not queued.
+            // SAFETY: the item was not queued, so we still own the box.
             drop(unsafe { Box::from_raw(body) });
         })
     }
 
     /// Waits until all items that are in the queue now have run.
     pub fn flush(&self) {
-        // SAFETY: a live queue.
+        // SAFETY: the queue is live.
         unsafe { raw::kpi_workqueue_flush(self.raw.as_ptr()) }
     }
 }
 
 impl Drop for WorkQueue {
     fn drop(&mut self) {
-        // SAFETY: nobody can push any more: a push borrows the queue.
+        // SAFETY: no `push` is in progress, because it borrows the queue.
         unsafe { raw::kpi_workqueue_free(self.raw.as_ptr()) }
     }
 }
 
 /// # Safety
-/// `data` is a `Box<Body>` that is given up.
+/// `data` is a `Box<Body>` whose ownership passes to this function.
 #[no_mangle]
 unsafe extern "C" fn kapi_work_run(data: *mut c_void) {
     // SAFETY: by the function's contract.

@@ -1,4 +1,4 @@
-//! An interface that only root's programs and the kernel itself may send through.
+//! Restricts a network interface to traffic from root and the kernel.
 
 use core::{num::NonZeroU32, ptr::NonNull};
 
@@ -7,22 +7,22 @@ use crate::{
     raw,
 };
 
-/// Drops what others send through an interface, and what is forwarded to it. When this value is
-/// dropped, the interface goes down: it is never up without a guard again.
+/// A netfilter hook that drops forwarded packets and those of other users. Dropping it takes the
+/// interface down, so that it is not left unprotected.
 ///
 /// # Invariants
-/// `raw` is a live guard that only this value knows.
+/// `raw` is a registered filter that this value owns.
 pub struct Guard {
     raw: NonNull<raw::kpi_guard>,
 }
 
-// SAFETY: it is only made and dropped, which any task may do.
+// SAFETY: the only operation is dropping it, which any task may do.
 unsafe impl Send for Guard {}
 // SAFETY: as above.
 unsafe impl Sync for Guard {}
 
 impl Guard {
-    /// Guards the interface with this number, of the first network namespace.
+    /// Filters the interface with this index in the initial network namespace.
     pub fn new(device: NonZeroU32) -> Result<Self> {
         let ifindex = i32::try_from(device.get()).map_err(|_| Errno::EINVAL)?;
         let mut raw = core::ptr::null_mut();
@@ -34,7 +34,7 @@ impl Guard {
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        // SAFETY: a live guard, given up; nothing asks it any more when this returns.
+        // SAFETY: we own the filter. The call waits for running hooks before it frees it.
         unsafe { raw::kpi_guard_free(self.raw.as_ptr()) }
     }
 }

@@ -1,4 +1,4 @@
-//! A UDP socket of the kernel's own, in the first network namespace.
+//! Kernel UDP sockets in the initial network namespace.
 
 use core::{
     marker::PhantomData,
@@ -17,15 +17,15 @@ use crate::{
     wait::WaitQueue,
 };
 
-/// Parts that [`UdpSocket::send`] gathers a datagram from, at most.
+/// The maximum number of slices for [`UdpSocket::send`].
 pub const PARTS_MAX: usize = 8;
-/// Parts that a [`Scratch`] has room for.
+/// The maximum number of slices for a send that uses a [`Scratch`].
 pub const GATHERED_MAX: usize = 256;
 
-/// A bound socket; nothing on it ever waits, neither for the network nor for memory.
+/// A bound socket. Sending and receiving never wait for the network or for memory.
 ///
 /// # Invariants
-/// `raw` is a live socket that only this value knows, and that wakes `_readable`.
+/// `raw` is a live socket that this value owns, and that wakes `_readable`.
 pub struct UdpSocket {
     raw: NonNull<raw::kpi_udp>,
     _readable: Arc<WaitQueue>,
@@ -46,8 +46,8 @@ fn address_be(address: Ipv4Addr) -> u32 {
 }
 
 impl UdpSocket {
-    /// Bound to `local`, and to one interface if `device` names one: then nothing is taken from any
-    /// other, nor sent by it. `readable` is woken when a datagram comes.
+    /// Binds a socket to `local`, and restricts it to the interface `device` if one is given.
+    /// `readable` is woken when a datagram arrives.
     pub fn bind(
         local: SocketAddrV4,
         device: Option<NonZeroU32>,
@@ -57,7 +57,7 @@ impl UdpSocket {
         let ifindex = ifindex.map_err(|_| Errno::EINVAL)?;
         let mut raw = core::ptr::null_mut();
         let addr = address_be(*local.ip());
-        // SAFETY: the queue outlives the socket: we keep it beside it.
+        // SAFETY: the queue outlives the socket, because `Self` keeps a reference to it.
         let rc = unsafe {
             raw::kpi_udp_open(addr, local.port(), ifindex, readable.as_raw(), &raw mut raw)
         };
@@ -66,40 +66,38 @@ impl UdpSocket {
         Ok(Self { raw, _readable: readable, port: local.port() })
     }
 
-    /// What it sends passes from now on by other packets in the queues on the way that know a
-    /// difference.
+    /// Sets the DSCP and the socket priority, so that packets can overtake bulk traffic.
     pub fn mark_urgent(&self) {
-        // SAFETY: a live socket.
+        // SAFETY: the socket is live.
         unsafe { raw::kpi_udp_mark_urgent(self.raw.as_ptr()) }
     }
 
-    /// Whether only root may have its port, by this machine's present settings.
+    /// Whether binding this port currently requires `CAP_NET_BIND_SERVICE`.
     pub fn is_roots(&self) -> bool {
-        // SAFETY: no condition on the caller.
+        // SAFETY: the function has no preconditions.
         unsafe { raw::kpi_port_is_roots(self.port()) }
     }
 
-    /// Whether what it sends from now on may be made of the kernel's reserves, as it is at first.
+    /// Sets whether sends may use the emergency memory reserves. Initially they may.
     pub fn use_reserves(&self, on: bool) {
-        // SAFETY: a live socket.
+        // SAFETY: the socket is live.
         unsafe { raw::kpi_udp_use_reserves(self.raw.as_ptr(), on) }
     }
 
-    /// Offers each datagram to the inlet first (see [`set_inlet`]), from now on or no longer. When
-    /// it is switched off, the inlet does not run any more.
+    /// Enables or disables the [`RxHook`] for this socket. Disabling waits for running calls.
     pub fn offer_to_inlet(&self, on: bool) -> Result {
-        // SAFETY: a live socket.
+        // SAFETY: the socket is live.
         Errno::check(unsafe { raw::kpi_udp_inlet(self.raw.as_ptr(), on) }).map(drop)
     }
 
-    /// The port that it is bound to.
+    /// The local port.
     pub fn port(&self) -> u16 {
         self.port
     }
 
-    /// Whether a datagram waits; may be called in a wait's condition.
+    /// Whether a datagram is queued. Never sleeps, so a wait condition may call it.
     pub fn readable(&self) -> bool {
-        // SAFETY: a live socket.
+        // SAFETY: the socket is live.
         unsafe { raw::kpi_udp_readable(self.raw.as_ptr()) }
     }
 
@@ -115,14 +113,14 @@ impl UdpSocket {
 
     fn send_iov(&self, to: SocketAddrV4, iov: &[raw::kpi_iovec]) -> Result {
         let addr = address_be(*to.ip());
-        // SAFETY: a live socket; callers give parts that are readable for their length.
+        // SAFETY: the socket is live; callers give parts that are readable for their length.
         let rc = unsafe {
             raw::kpi_udp_send(self.raw.as_ptr(), addr, to.port(), iov.as_ptr(), iov.len())
         };
         Errno::check(rc).map(drop)
     }
 
-    /// As [`UdpSocket::send`], with up to [`GATHERED_MAX`] parts.
+    /// Like [`UdpSocket::send`], but with up to [`GATHERED_MAX`] slices.
     pub fn send_gathered<'a>(
         &self,
         scratch: &mut Scratch,
@@ -132,9 +130,9 @@ impl UdpSocket {
         self.send_iov(to, scratch.gather(parts)?)
     }
 
-    /// Sends several datagrams at once, each `segment_len` bytes of `parts` (at most
-    /// [`GATHERED_MAX`]), the last one perhaps less. An error if the way there can't take such a
-    /// burst: each must go alone then.
+    /// Sends up to [`GATHERED_MAX`] slices as datagrams of `segment_len` bytes, of which the last
+    /// may be shorter. Fails if the route does not support segmentation offload, in which case the
+    /// caller must send the datagrams separately.
     pub fn send_burst<'a>(
         &self,
         scratch: &mut Scratch,
@@ -145,8 +143,8 @@ impl UdpSocket {
         scratch.gather(parts)?;
         let addr = address_be(*to.ip());
         let iov = &scratch.iov;
-        // SAFETY: a live socket; the scratch is ours alone now; each part is readable for its
-        // length.
+        // SAFETY: the socket is live, `scratch` is borrowed exclusively, and each slice is
+        // readable.
         let rc = unsafe {
             raw::kpi_udp_send_burst(
                 self.raw.as_ptr(),
@@ -161,10 +159,10 @@ impl UdpSocket {
         Errno::check(rc).map(drop)
     }
 
-    /// Takes one datagram, or several of one sender that came together.
+    /// Receives one datagram, or several from one sender that GRO has merged.
     pub fn recv(&self) -> Result<Received> {
         let mut facts = raw::kpi_received::default();
-        // SAFETY: a live socket.
+        // SAFETY: the socket is live.
         Errno::check(unsafe { raw::kpi_udp_recv(self.raw.as_ptr(), &raw mut facts) })?;
         let raw = NonNull::new(facts.burst).ok_or(Errno::EIO)?;
         let segment_len = match facts.segment_len {
@@ -175,9 +173,9 @@ impl UdpSocket {
         Ok(Received { raw, len: facts.len, segment_len, from })
     }
 
-    /// The longest IP packet that the route to a node takes.
+    /// The MTU of the route to `to`.
     pub fn route_mtu(&self, to: Ipv4Addr) -> Result<usize> {
-        // SAFETY: a live socket.
+        // SAFETY: the socket is live.
         let rc = unsafe { raw::kpi_udp_route_mtu(self.raw.as_ptr(), address_be(to)) };
         Errno::check_len(rc.into())
     }
@@ -189,10 +187,10 @@ fn iovec(part: &[u8]) -> raw::kpi_iovec {
     raw::kpi_iovec { base: part.as_ptr().cast(), len: part.len() }
 }
 
-/// The datagrams of one sender that came together, where the network left them.
+/// An skb with one or more datagrams from the same sender.
 ///
 /// # Invariants
-/// `raw` is a packet of `len` bytes that only this value knows.
+/// `raw` is a packet of `len` bytes that this value owns.
 pub struct Received {
     raw: NonNull<raw::kpi_burst>,
     len: usize,
@@ -201,41 +199,41 @@ pub struct Received {
 }
 
 impl Received {
-    /// Their sender.
+    /// The source address.
     pub fn from(&self) -> SocketAddrV4 {
         self.from
     }
 
-    /// How many there are: at least one.
+    /// The number of datagrams, which is at least one.
     pub fn count(&self) -> usize {
         self.len.div_ceil(self.segment_len.max(1)).max(1)
     }
 
-    /// One of them. It is copied to `spare` only if it lies in pieces, and cut there if that is
-    /// too short for it. `None` if there are not so many.
+    /// The datagram at `index`, truncated to the length of `spare`. It is copied to `spare` only if
+    /// it is not contiguous in the skb.
     pub fn datagram<'a>(&'a self, index: usize, spare: &'a mut [u8]) -> Option<&'a [u8]> {
         let start = index.checked_mul(self.segment_len).filter(|_| index < self.count())?;
         let len = self.len.checked_sub(start)?.min(self.segment_len).min(spare.len());
-        // SAFETY: a live packet; `spare` is writable for `len`.
+        // SAFETY: the packet is live; `spare` is writable for `len`.
         let bytes =
             unsafe { raw::kpi_burst_bytes(self.raw.as_ptr(), start, spare.as_mut_ptr(), len) };
         if bytes.is_null() {
             return None;
         }
-        // SAFETY: so many bytes are there: in the packet, which the network has done with and which
-        // lives as long as this value, or in `spare`, which is lent for as long as what is given.
+        // SAFETY: `bytes` points to `len` bytes in the skb or in `spare`. Both are borrowed for
+        // `'a`, and the network stack no longer changes the skb.
         Some(unsafe { core::slice::from_raw_parts(bytes, len) })
     }
 }
 
 impl Drop for Received {
     fn drop(&mut self) {
-        // SAFETY: given up.
+        // SAFETY: we own the skb, and do not use it again.
         unsafe { raw::kpi_burst_free(self.raw.as_ptr()) }
     }
 }
 
-/// A datagram where it was received.
+/// A datagram that the [`RxHook`] borrows.
 ///
 /// # Invariants
 /// `raw` is a packet of the kernel's that lives as long as `'a`.
@@ -247,40 +245,41 @@ pub struct Packet<'a> {
 }
 
 impl Packet<'_> {
-    /// Its length.
+    /// The length of the UDP payload.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether it has no content.
+    /// Whether the payload is empty.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Its sender.
+    /// The source address.
     pub fn from(&self) -> SocketAddrV4 {
         self.from
     }
 
-    /// Copies what is at `offset`; false if it does not have so much, and then `out` has anything.
+    /// Fills `out` from the payload at `offset`. If the payload is too short, it returns false and
+    /// the contents of `out` are unspecified.
     pub fn copy(&self, offset: usize, out: &mut [u8]) -> bool {
-        // SAFETY: a live packet; `out` is writable for its length.
+        // SAFETY: the packet is live; `out` is writable for its length.
         unsafe { raw::kpi_packet_copy(self.raw, offset, out.as_mut_ptr(), out.len()) }
     }
 }
 
-/// Takes datagrams where they are received, in softirq context: must not sleep. True if it has
-/// taken it; else it is queued for [`UdpSocket::recv`].
+/// Inspects each datagram in softirq context, and must not sleep. Returns true to consume it, or
+/// false to queue it for [`UdpSocket::recv`].
 pub type Inlet = fn(&Packet<'_>) -> bool;
 
 static INLET: Global<Inlet> = Global::new();
 
-/// Names the one inlet of the module.
+/// Installs the hook, which all sockets share.
 pub fn set_inlet(inlet: Inlet) -> Result {
     INLET.set(inlet).map(drop)
 }
 
-/// Forgets it. No socket offers anything to it any more.
+/// Removes the hook. It must already be disabled on every socket.
 pub fn clear_inlet(token: &Unloading) {
     INLET.clear(token);
 }
@@ -296,25 +295,24 @@ extern "C" fn kapi_udp_packet(
     inlet(&Packet { raw: packet, len, from: address(addr, port), _packet: PhantomData })
 }
 
-/// What bursts need besides, of which only one at a time may be sent with it.
+/// Preallocated buffers for one scatter-gather send at a time.
 ///
 /// # Invariants
-/// `raw` is a scratch that only this value knows. What `iov` names is looked at in the call that
-/// put it there, and never after it.
+/// This value owns `raw`. The pointers in `iov` are used only during the call that stored them.
 pub struct Scratch {
     raw: NonNull<raw::kpi_udp_scratch>,
     iov: Vec<raw::kpi_iovec>,
 }
 
-// SAFETY: it belongs to no task, and nobody follows what `iov` had before.
+// SAFETY: it is not tied to a task, and stale pointers in `iov` are never dereferenced.
 unsafe impl Send for Scratch {}
 
 impl Scratch {
-    /// An empty one, with all the memory that it needs but the kernel's own.
+    /// Allocates the buffers.
     pub fn new() -> Result<Self> {
         let mut iov = Vec::new();
         iov.try_reserve_exact(GATHERED_MAX)?;
-        // SAFETY: no condition on the caller.
+        // SAFETY: the function has no preconditions.
         let raw = NonNull::new(unsafe { raw::kpi_udp_scratch_new() }).ok_or(Errno::ENOMEM)?;
         Ok(Self { raw, iov })
     }
@@ -333,14 +331,14 @@ impl Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        // SAFETY: given up.
+        // SAFETY: we own `raw`, and do not use it again.
         unsafe { raw::kpi_udp_scratch_free(self.raw.as_ptr()) }
     }
 }
 
 impl Drop for UdpSocket {
     fn drop(&mut self) {
-        // SAFETY: a live socket, given up; the kernel calls us no more when this returns.
+        // SAFETY: we own the socket. No callback runs after this returns.
         unsafe { raw::kpi_udp_close(self.raw.as_ptr()) }
     }
 }

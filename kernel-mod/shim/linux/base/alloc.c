@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Memory of the module itself. */
+/* Heap allocation and memory statistics. */
 #include <linux/mm.h>
 #include <linux/sched/mm.h>
 #include <linux/slab.h>
@@ -42,7 +42,7 @@ void kpi_noreclaim_exit(u32 cookie)
 	memalloc_noreclaim_restore(cookie);
 }
 
-/* Pages that a zone does not give to programs. */
+/* The pages of a zone that are unavailable to user allocations. */
 static unsigned long kept_by(const struct zone *zone)
 {
 	unsigned long kept = 0;
@@ -59,9 +59,8 @@ u64 kpi_memory_files(void)
 }
 
 /*
- * As si_mem_available(), and with what the processors keep for themselves: what is
- * freed page by page while kswapd sleeps is kept there first, and may be as much as
- * the low watermark.  It is taken from there again before anything else.
+ * Like si_mem_available(), but includes the per-CPU page lists. Pages that are freed one at a time
+ * while kswapd sleeps collect there, up to the low watermark, and are the first to be reused.
  */
 u64 kpi_memory_available(void)
 {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Mutexes whose holder runs with the priority of whoever waits for it. */
+/* Mutexes with priority inheritance. */
 #include <linux/rtmutex.h>
 #include <linux/slab.h>
 

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Memory of the calling program. */
+/* Copies data to and from user space. */
 #include <linux/uaccess.h>
 
 #include "kpi.h"

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
-/* User memory for a kernel thread, which needs it for kernel functions that accept no other. */
+/* Temporary user memory, so that a kernel thread can call functions that take __user pointers. */
 #ifndef HOLON_SCRATCH_SHIM_H
 #define HOLON_SCRATCH_SHIM_H
 
@@ -13,7 +13,7 @@ struct holon_scratch {
 	size_t len;
 };
 
-/* Maps `len` bytes in the address space of a job's init, which the caller uses until the end. */
+/* Maps `len` bytes in a job init's address space, and uses that mm until holon_scratch_end(). */
 int holon_scratch_begin(struct holon_scratch *scratch, struct task_struct *init, size_t len);
 void holon_scratch_end(struct holon_scratch *scratch);
 

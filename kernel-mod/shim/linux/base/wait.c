@@ -35,7 +35,7 @@ void kpi_waitq_wake_one(struct kpi_waitq *k)
 	wake_up(&k->q);
 }
 
-/* Below this a tick is too coarse: packets are spaced by such waits. */
+/* Shorter idle waits use an hrtimer, because jiffies are too coarse for packet pacing. */
 #define SHORT_NS (100 * NSEC_PER_MSEC)
 
 static int wait_short(struct kpi_waitq *k, u64 timeout_ns, bool (*cond)(void *), void *arg)
@@ -47,13 +47,13 @@ static long ticks(u64 timeout_ns)
 {
 	if (timeout_ns == ~0ULL)
 		return MAX_SCHEDULE_TIMEOUT;
-	/* One more: the present tick is partly over already. */
+	/* Add one, because part of the current jiffy has already passed. */
 	return min_t(u64, nsecs_to_jiffies64(timeout_ns) + 1, MAX_JIFFY_OFFSET);
 }
 
 /*
- * Most can be frozen meanwhile, so that the machine can be suspended. Who waits may hold locks of
- * the kernel, as one does who waits for NFS.
+ * Most waits are freezable, so that the system can suspend. They use the _UNSAFE variant because
+ * the waiter may hold kernel locks, as in NFS.
  */
 static unsigned int state_of(u32 mode)
 {
@@ -69,7 +69,7 @@ static unsigned int state_of(u32 mode)
 	}
 }
 
-/* As wait_event_killable_timeout() and its like. */
+/* Like wait_event_timeout(), but for any task state. */
 static long wait_long(struct kpi_waitq *k, unsigned int state, long left, bool (*cond)(void *),
 		      void *arg)
 {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* An interface that is root's alone: what others send, or comes from elsewhere, is dropped. */
+/* Lets only root and the kernel send through an interface, and blocks forwarding to it. */
 #include <linux/cred.h>
 #include <linux/fs.h>
 #include <linux/net.h>
@@ -28,8 +28,10 @@ static bool is_opened_by_root(const struct sock *sk)
 	return file && uid_eq(file->f_cred->uid, GLOBAL_ROOT_UID);
 }
 
-/* The kernel answers by itself without a socket. One that the file server accepts has the uid of
- * the user that it served last, but its threads are root's. */
+/*
+ * Replies that the kernel generates may have no socket. A socket that a file server accepts has the
+ * UID of the last user that it served, so the credentials of its opener count too.
+ */
 static bool is_roots(const struct sock *sk)
 {
 	return !sk || sk->sk_kern_sock ||
@@ -78,7 +80,7 @@ void kpi_guard_free(struct kpi_guard *g)
 		dev_close(dev);
 	rtnl_unlock();
 	nf_unregister_net_hook(&init_net, &g->ops);
-	/* Other processors may still be in the hook. */
+	/* Other CPUs may still be running the hook. */
 	synchronize_net();
 	kfree(g);
 }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* A kernel UDP socket: from its opening to its end, and what the route to a peer takes. */
+/* Creates, configures and closes kernel UDP sockets, and looks up route MTUs. */
 #include <linux/in.h>
 #include <linux/pkt_sched.h>
 #include <linux/slab.h>
@@ -20,7 +20,7 @@ typedef struct sockaddr bind_addr;
 #endif
 
 #define BUFFER_LEN (4 << 20)
-/* Expedited forwarding: somebody waits. */
+/* The DSCP for expedited forwarding. */
 #define TOS_URGENT 0xb8
 
 static void data_ready(struct sock *sk)
@@ -53,7 +53,7 @@ static int bind_to(struct socket *sock, u32 addr_be, u16 port, int ifindex)
 	return rc ? rc : kernel_bind(sock, (bind_addr *)&to, sizeof(to));
 }
 
-/* Page-out waits for its packets: they never wait for memory, but take the last of it. */
+/* Page-out depends on these packets, so they use the reserves instead of waiting for memory. */
 static void set_up(struct kpi_udp *u)
 {
 	struct sock *sk = u->sock->sk;
@@ -66,7 +66,6 @@ static void set_up(struct kpi_udp *u)
 	set_user(u, u);
 }
 
-/* What comes together is taken together. */
 static int gather(struct socket *sock)
 {
 	int one = 1;

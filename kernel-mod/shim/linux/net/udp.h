@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
-/* What the files about sockets share. */
+/* Definitions shared by the UDP shims. */
 #ifndef HOLON_NET_SHIM_H
 #define HOLON_NET_SHIM_H
 
@@ -13,7 +13,7 @@
 struct kpi_udp {
 	struct socket *sock;
 	wait_queue_head_t *readable;
-	/* What comes is offered to kapi_udp_packet first. */
+	/* Whether datagrams are passed to kapi_udp_packet() before they are queued. */
 	bool inlet;
 };
 

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* A kernel UDP socket: datagrams out and in. */
+/* Sends and receives datagrams on a kernel UDP socket. */
 #include <linux/ip.h>
 #include <linux/mm.h>
 #include <linux/sched.h>
@@ -11,17 +11,20 @@
 
 #include "udp.h"
 
-/* One is given where the other is wanted. */
+/* An array of kpi_iovec is cast to an array of kvec. */
 static_assert(sizeof(struct kpi_iovec) == sizeof(struct kvec));
 static_assert(offsetof(struct kpi_iovec, base) == offsetof(struct kvec, iov_base));
 static_assert(offsetof(struct kpi_iovec, len) == offsetof(struct kvec, iov_len));
 
-/* What the longest burst needs. */
+/* Large enough for the longest burst. */
 #define OWN_ORDER get_order(SZ_64K)
 
 struct kpi_udp_scratch {
-	/* Where bursts are gathered: ours again as soon as the last one was cut up or has left,
-	 * and never cleared. While it is not ours, or not there, what the kernel would use. */
+	/*
+	 * Bursts are copied into `buffer`, which avoids allocating and zeroing pages. It can be
+	 * reused once no skb refers to it. While it is busy, or if it could not be allocated, the
+	 * network stack refills `frag` as usual.
+	 */
 	struct page *own;
 	struct page_frag frag;
 };
@@ -73,7 +76,10 @@ void kpi_udp_scratch_free(struct kpi_udp_scratch *scratch)
 	kfree(scratch);
 }
 
-/* The reference that is lent with it makes that UDP fills it up and then gives it back. */
+/*
+ * Installs the buffer as task_frag if it is idle. task_frag needs its own reference, because the
+ * network stack drops one when the page is full.
+ */
 static bool lend_own(struct kpi_udp_scratch *scratch)
 {
 	if (!scratch->own || page_ref_count(scratch->own) != 1)
@@ -83,8 +89,10 @@ static bool lend_own(struct kpi_udp_scratch *scratch)
 	return true;
 }
 
-/* A task that faults may be in the middle of a send of its own, whose page is in task_frag: UDP
- * uses that too for bursts, so it gets another one meanwhile. */
+/*
+ * UDP builds bursts in current->task_frag. The task may have faulted in the middle of its own
+ * sendmsg(), which is using that too, so task_frag is replaced during the send.
+ */
 int kpi_udp_send_burst(struct kpi_udp *u, struct kpi_udp_scratch *scratch, u32 addr_be, u16 port,
 		       const struct kpi_iovec *iov, size_t n, u16 segment_len)
 {
@@ -114,7 +122,7 @@ int kpi_udp_send_burst(struct kpi_udp *u, struct kpi_udp_scratch *scratch, u32 a
 	return rc;
 }
 
-/* The checksum of a single datagram is looked at here; those of a burst were when it was made. */
+/* Verifies the checksum of a single datagram. GRO has already verified those of a burst. */
 int kpi_udp_recv(struct kpi_udp *u, struct kpi_received *received)
 {
 	struct sk_buff *skb;
@@ -142,7 +150,7 @@ void kpi_burst_free(struct kpi_burst *burst)
 	consume_skb((struct sk_buff *)burst);
 }
 
-/* In this one packet, without those that hang on it; NULL: in pieces, or not in it. */
+/* Finds a range in the linear data or in one page fragment, or returns NULL. Ignores frag_list. */
 static const u8 *in_one(const struct sk_buff *skb, size_t offset, size_t len)
 {
 	size_t end = skb_headlen(skb);

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Datagrams that are taken where they are received: no thread has to be woken for them. */
+/* Handles datagrams in softirq context through encap_rcv, which saves waking a thread. */
 #include <linux/ip.h>
 #include <linux/rcupdate.h>
 #include <linux/skbuff.h>
@@ -8,11 +8,10 @@
 
 #include "udp.h"
 
-/* Any number but 0 has the hook called; none of the known ones is meant. */
+/* Any nonzero type enables the hook. This one is none of the kernel's UDP_ENCAP_* values. */
 #define ENCAP_TYPE 0x48
 
-/* With a hook the kernel gives no bursts to a socket: it cuts them first. Not gathering any spares
- * that. */
+/* The hook handles single datagrams, so merging them first would be wasted work. */
 static int one_by_one(struct socket *sock)
 {
 	int zero = 0;
@@ -20,7 +19,7 @@ static int one_by_one(struct socket *sock)
 	return sock->ops->setsockopt(sock, SOL_UDP, UDP_GRO, KERNEL_SOCKPTR(&zero), sizeof(zero));
 }
 
-/* Under rcu_read_lock; the checksum of UDP was looked at. 1: it is to be queued. */
+/* Runs under rcu_read_lock(), after checksum verification. Returns 1 to queue the datagram. */
 static int receive(struct sock *sk, struct sk_buff *skb)
 {
 	struct kpi_udp *u = READ_ONCE(sk->sk_user_data);

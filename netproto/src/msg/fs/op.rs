@@ -3,109 +3,117 @@
 use super::{Found, Request, DIGEST_LEN, LOOKUPS_MAX, NAME_LEN_MAX, STAGED_MAX};
 use crate::limits::CHUNK_LEN_MAX;
 
-/// What a [`Request`] asks for. Its `args` are named in their order.
+/// The operation of a [`Request`]. Below, *args* lists the request's `args` in order, and *value*
+/// is [`super::Reply::value`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Op(pub u16);
 
 impl Op {
-    /// Begins a view of (job). Gives the root's handle.
+    /// Creates a mount, and returns the root's handle. Args: job.
     pub const MOUNT: Self = Self(1);
-    /// Ends it, with all handles and opens.
+    /// Destroys the mount with all its handles and open files.
     pub const UNMOUNT: Self = Self(2);
-    /// Nothing: any answer renews the right to use copies.
+    /// Does nothing. Like any reply, its reply renews the mount's leases.
     pub const RENEW: Self = Self(3);
-    /// Gives handles back; data: [`super::Forget`]s.
+    /// Releases handles. The data is an array of [`super::Forget`].
     pub const FORGET: Self = Self(4);
-    /// Ends (request) as a signal would, if it [`Request::can_be_cancelled`]. It is answered all
-    /// the same. Until then no lock is released by a close.
+    /// Interrupts a request as a signal would, if it [`Request::can_be_cancelled`]. The request
+    /// still gets a reply, and no close releases a lock until then. Args: request ID.
     pub const CANCEL: Self = Self(5);
-    /// Gives the handle of a name; flags: 1 to trigger an automount there.
+    /// Returns the handle for a name. Flags: 1 to trigger an automount.
     pub const LOOKUP: Self = Self(6);
-    /// Gives attributes, and tells whether the caller may do what flags say as for `access`:
-    /// `MAY_*`, with `MAY_ACCESS` if that is the call.
+    /// Checks the caller's permissions and returns the attributes. Flags: `MAY_*`, including
+    /// `MAY_ACCESS` for `access(2)`.
     pub const ACCESS: Self = Self(7);
-    /// Opens with flags `O_*` (how: [`open`], process). Value: of a stream, a remote file.
+    /// Opens a file. Args: an [`open`] mode, process. Flags: `O_*`. Value: a stream's remote file
+    /// ID.
     pub const OPEN: Self = Self(8);
-    /// Makes and opens a file with flags `O_*` (mode); without a name as `O_TMPFILE`.
+    /// Creates and opens a file, as with `O_TMPFILE` if the name is empty. Args: mode. Flags:
+    /// `O_*`.
     pub const CREATE: Self = Self(9);
-    /// Gives a handle and an open for (remote file), and its path.
+    /// Returns a handle, an open ID and the path for a remote file. Args: remote file ID.
     pub const ADOPT: Self = Self(10);
-    /// Value: a remote file for the open, by which another node or the home takes it over.
+    /// Makes an open file available to another node or the home. Value: its remote file ID.
     pub const EXPORT: Self = Self(11);
-    /// Ends an open; flags: [`lock::RELEASES`] or [`close::ORDERED`].
+    /// Closes an open file. Flags: [`lock::RELEASES`] or [`close::ORDERED`].
     pub const CLOSE: Self = Self(12);
-    /// Reads at (offset); flags: [`transfer`]. A page read may carry a digest as its data. If what
-    /// the home has read has that digest, the reply has the value 1 and no data.
+    /// Reads data. Args: offset. Flags: [`transfer`]. A page read may carry a digest as its data.
+    /// If the home's data matches it, the reply has the value 1 and no data.
     pub const READ: Self = Self(13);
-    /// Writes at (offset) the (count) staged pieces and the data; flags: [`transfer`].
-    /// Value: where it ended.
+    /// Writes the staged chunks and then the data. Args: offset, number of staged chunks. Flags:
+    /// [`transfer`]. Value: the end offset.
     pub const WRITE: Self = Self(14);
-    /// Gives [`super::DirEntry`]s from (position) on. Value: the next one.
+    /// Returns [`super::DirEntry`] items. Args: position. Value: the next position.
     pub const LIST: Self = Self(15);
-    /// Asks to store through a shared mapping, until the next recall (how: [`map`]).
+    /// Requests write access through shared mappings until the next recall. Args: a [`map`] mode.
     pub const MAP: Self = Self(16);
-    /// Gives the path of a file or directory; `ENOENT` if it was removed. Value: 1 if the view has
-    /// looked it up by no other hard link.
+    /// Returns a file's path, or `ENOENT` if it was removed. Value: 1 if the mount has not looked
+    /// it up through another hard link.
     pub const PATH: Self = Self(17);
-    /// Makes a directory, file, pipe, socket or device (mode, device).
+    /// Creates a directory, file, FIFO, socket or device node. Args: mode, device.
     pub const MAKE: Self = Self(18);
-    /// Makes a symbolic link to the data.
+    /// Creates a symbolic link whose target is the data.
     pub const SYMLINK: Self = Self(19);
-    /// Makes a link to the other handle.
+    /// Creates a hard link to the handle `other`.
     pub const LINK: Self = Self(20);
-    /// Removes a name; flags: 1 for a directory's. Forgets (handle, count) first.
+    /// Removes a name. Args: a handle and count to release first. Flags: 1 for `rmdir`.
     pub const REMOVE: Self = Self(21);
-    /// Renames to the data in the other handle; flags: `RENAME_*`. Forgets (handle, count) first.
-    /// Fails with `ESTALE` if the name does not lead to (source), unless that is 0, or if both
-    /// names lead to the same file and (target is unknown) is 1.
+    /// Renames an entry. The new directory is `other`, and the new name is the data. Flags:
+    /// `RENAME_*`. Args: a handle and count to release first, the expected source handle or 0, and
+    /// 1 if the client does not know the target.
+    ///
+    /// Fails with `ESTALE` if the source is not the expected file, or if an unknown target turns
+    /// out to be the same file as the source.
     pub const RENAME: Self = Self(22);
-    /// Sets (size), by the open if there is one.
+    /// Truncates the file, through the open file if one is given. Args: size.
     pub const TRUNCATE: Self = Self(23);
-    /// Sets (mode).
+    /// Changes the permissions. Args: mode.
     pub const CHMOD: Self = Self(24);
-    /// Sets (user, group).
+    /// Changes the owner. Args: UID, GID.
     pub const CHOWN: Self = Self(25);
-    /// Sets two times of (seconds, nanoseconds) each, as `utimensat`.
+    /// Like `utimensat`. Args: the seconds and nanoseconds of both timestamps.
     pub const UTIMES: Self = Self(26);
-    /// Gives a symbolic link's target.
+    /// Returns a symbolic link's target.
     pub const READLINK: Self = Self(27);
-    /// Gives an extended attribute; without a name, the names of all.
+    /// Returns an extended attribute, or lists them all if the name is empty.
     pub const GET_XATTR: Self = Self(28);
-    /// Sets one to the data; flags: `XATTR_*`.
+    /// Sets an extended attribute to the data. Flags: `XATTR_*`.
     pub const SET_XATTR: Self = Self(29);
-    /// Removes one.
+    /// Removes an extended attribute.
     pub const REMOVE_XATTR: Self = Self(30);
-    /// Gives the numbers of `statfs`.
+    /// Returns the file system's statistics.
     pub const STATFS: Self = Self(31);
-    /// Writes to disk; flags: [`sync`].
+    /// Flushes to disk. Flags: [`sync`].
     pub const SYNC: Self = Self(32);
-    /// As `fallocate` with flags (offset, length).
+    /// Like `fallocate`. Args: offset, length. Flags: the mode.
     pub const ALLOCATE: Self = Self(33);
-    /// Finds the end, data or a hole as flags say, from (offset).
+    /// Like `lseek`. Args: offset. Flags: `SEEK_END`, `SEEK_DATA` or `SEEK_HOLE`.
     pub const SEEK: Self = Self(34);
-    /// Locks (owner, first byte, last byte, process); flags: [`lock`]. An owner below 2^32 is a
-    /// PID of the job, and is the same owner in all its views.
+    /// Sets or tests a lock. Args: owner, first byte, last byte, process. Flags: [`lock`]. An owner
+    /// below 2^32 is a PID of the job, and is the same owner in all the job's mounts.
     pub const LOCK: Self = Self(35);
-    /// A descriptor of (owner) is closed; flags: [`lock::RELEASES`].
+    /// Reports that a descriptor was closed. Args: lock owner. Flags: [`lock::RELEASES`].
     pub const FLUSH: Self = Self(36);
-    /// Result: the `KPI_LOCKS_*` bits of the open and of what (owner) holds through it. From then
-    /// on, this open keeps the owner's locks if another view closes the same file.
+    /// Returns the `KPI_LOCKS_*` bits for an open file and an owner's locks through it. From then
+    /// on, this open file keeps those locks if another mount closes the same file. Args: lock
+    /// owner.
     pub const HAS_LOCK: Self = Self(37);
-    /// Writes all file systems to disk that the view has handles in.
+    /// Syncs every file system on which the mount has a handle.
     pub const SYNC_ALL: Self = Self(38);
-    /// Has changes by others recorded as events (serial number, `IN_*`); flags: [`watch`].
+    /// Records changes made elsewhere as events. Args: serial number, `IN_*`. Flags: [`watch`].
     pub const WATCH: Self = Self(39);
-    /// Takes the view's [`super::Event`]s. Value: 1 if more are left.
+    /// Dequeues the mount's [`super::Event`] items. Value: 1 if more remain.
     pub const EVENTS: Self = Self(40);
-    /// Keeps the data for the open's next write, behind (count) pieces. Wants no answer.
+    /// Buffers a chunk for the open file's next write. There is no reply. Args: the chunk's index.
     pub const STAGE: Self = Self(41);
-    /// Fails with `EACCES` if a setting of the home is at least (level); flags: [`protected`].
+    /// Fails with `EACCES` if a sysctl of the home has at least the given level. Args: level.
+    /// Flags: [`protected`].
     pub const PROTECTED: Self = Self(42);
-    /// Looks up the names in the data, which slashes separate. Gives a [`Found`] for each.
+    /// Looks up the slash-separated names in the data, and returns a [`LookupEntry`] for each.
     pub const LOOKUP_MANY: Self = Self(43);
     /// Does nothing. Its reply shows that all earlier [`close::ORDERED`] closes are complete.
     pub const BARRIER: Self = Self(44);
-    /// Value: how many open files can write to it.
+    /// Value: the number of open files that can write to the file.
     pub const WRITERS: Self = Self(45);
 
     /// Whether it changes the names in a directory. If the request has room, the reply has the
@@ -122,7 +130,7 @@ impl Op {
 
 /// Flags of [`Op::CLOSE`].
 pub mod close {
-    /// The node does not wait for a reply, so later requests of the view must wait for the close.
+    /// The node does not wait for a reply, so later requests of the mount must wait for the close.
     pub const ORDERED: u32 = 1;
 }
 
@@ -136,15 +144,15 @@ pub mod protected {
     pub const FIFOS: u32 = 2;
 }
 
-/// How [`Op::MAP`] asks.
+/// The modes of [`Op::MAP`].
 pub mod map {
-    /// For an open.
+    /// Requests access for an open file.
     pub const OPEN: u64 = 0;
-    /// For the opens that were allowed before, with no page in use.
+    /// Renews the access of the open files that had it before, while no page is in use.
     pub const AGAIN: u64 = 1;
 }
 
-/// What [`Op::SYNC`] writes to disk. 0 is `fsync`.
+/// Flags of [`Op::SYNC`]. 0 means `fsync`.
 pub mod sync {
     /// As `fdatasync`.
     pub const DATA: u32 = 1;
@@ -152,7 +160,7 @@ pub mod sync {
     pub const FS: u32 = 2;
 }
 
-/// What [`Op::WATCH`] does. The serial number orders requests that workers may reorder.
+/// Flags of [`Op::WATCH`]. The serial number orders requests that workers may reorder.
 pub mod watch {
     /// Records all events, if the caller may read the file.
     pub const ADD: u32 = 0;
@@ -160,15 +168,15 @@ pub mod watch {
     pub const NARROW: u32 = 1;
 }
 
-/// How [`Op::OPEN`] opens.
+/// The modes of [`Op::OPEN`].
 pub mod open {
     /// A file or directory.
     pub const PLAIN: u64 = 0;
-    /// A program: nobody can write to it meanwhile.
+    /// An executable. Writes are denied while it is open.
     pub const EXEC: u64 = 1;
-    /// What the node has opened by itself before, for reading.
+    /// The deferred open of a file that the client has already opened locally for reading.
     pub const LATE: u64 = 2;
-    /// A named pipe or a device, which may wait.
+    /// A FIFO or device, whose open may block.
     pub const STREAM: u64 = 3;
     /// `O_ACCMODE`, `O_APPEND`, `O_NONBLOCK`, `O_DSYNC`, `O_NOATIME`, `O_SYNC`.
     pub const FLAGS: u32 = 3 | 0o2000 | 0o4000 | 0o10_000 | 0o1_000_000 | 0o4_000_000;
@@ -176,11 +184,11 @@ pub mod open {
 
 /// Flags of [`Op::READ`] and [`Op::WRITE`].
 pub mod transfer {
-    /// For the node's page cache.
+    /// Fills or writes back the client's page cache.
     pub const PAGES: u32 = 1;
-    /// At the end of the file.
+    /// Appends to the file.
     pub const APPEND: u32 = 2;
-    /// To the disk.
+    /// Writes synchronously.
     pub const SYNC: u32 = 4;
 }
 
@@ -188,15 +196,15 @@ pub mod transfer {
 pub mod lock {
     /// The bits of `F_RDLCK`, `F_WRLCK` or `F_UNLCK`.
     pub const TYPE: u32 = 3;
-    /// As `flock`.
+    /// A `flock` lock.
     pub const WHOLE: u32 = 4;
-    /// The open owns it.
+    /// The open file description owns the lock.
     pub const OF_OPEN: u32 = 8;
-    /// Waits for it.
+    /// Blocks until the lock is available.
     pub const WAIT: u32 = 16;
-    /// Only gives the one that is in the way.
+    /// Only returns the conflicting lock, like `F_GETLK`.
     pub const TEST: u32 = 32;
-    /// Of a close, which may release one.
+    /// Marks a close or flush that may release a lock.
     pub const RELEASES: u32 = 64;
 }
 
@@ -204,7 +212,7 @@ fn is_text(text: &[u8], len_max: usize) -> bool {
     (1..=len_max).contains(&text.len()) && !text.contains(&0)
 }
 
-/// Whether it leads to something in a directory, and nowhere else.
+/// Whether `name` is a single path component that cannot escape its directory.
 pub(super) fn is_name(name: &[u8]) -> bool {
     is_text(name, NAME_LEN_MAX) && !name.contains(&b'/') && !matches!(name, b"." | b"..")
 }
@@ -216,13 +224,13 @@ impl<'a> Request<'a> {
         Op(self.head.op.get())
     }
 
-    /// Its numbers.
+    /// The arguments in native byte order.
     #[must_use]
     pub fn args(&self) -> [u64; 4] {
         self.head.args.map(|arg| arg.get())
     }
 
-    /// Whether it waits for other programs, for any time.
+    /// Whether the request can block indefinitely on another program.
     #[must_use]
     pub fn waits(&self) -> bool {
         let [how, ..] = self.args();
@@ -233,7 +241,7 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Whether the home has to hear that its caller waits no more: it would change something.
+    /// Whether the home must be told if the caller stops waiting, because the request has effects.
     #[must_use]
     pub fn can_be_cancelled(&self) -> bool {
         let op = self.op();
@@ -276,8 +284,8 @@ impl<'a> Request<'a> {
         matches!(self.op(), Op::READ | Op::WRITE) && self.head.flags.get() == transfer::PAGES
     }
 
-    /// Whether a receipt may depend on it. Such requests must not queue behind ordinary ones, which
-    /// may be waiting for that receipt.
+    /// Whether a recall's ack may depend on this request. It must then not queue behind ordinary
+    /// requests, which may be waiting for that ack.
     #[must_use]
     pub fn serves_recall(&self) -> bool {
         match self.op() {
@@ -289,14 +297,15 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Whether it gives no more than names and attributes.
+    /// Whether the request only reads metadata.
     #[must_use]
     pub fn only_looks(&self) -> bool {
         matches!(self.op(), Op::MOUNT | Op::LOOKUP | Op::ACCESS | Op::READLINK | Op::STATFS)
             || matches!(self.op(), Op::PROTECTED | Op::LOOKUP_MANY)
     }
 
-    /// Whether a system call could have asked so. The kernel's inner functions count on that.
+    /// Whether a system call could have produced these arguments. The VFS functions that the server
+    /// calls rely on their callers to check this.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         let Self { head, name, data, .. } = *self;

@@ -9,16 +9,17 @@ use crate::id::RequestId;
 use crate::limits::PAGE_HEAD_LEN;
 use crate::msg::{check_zero, exact};
 
-/// Asks the holder for one page, by a datagram of its own; see [`crate::piece`] for the answer.
+/// Requests one page from its holder in a single datagram. See [`crate::fault_reply`] for the
+/// reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SwapGet {
-    /// Names the batch that the page belongs to; the same again when it is repeated.
+    /// The ID of the page's batch, which a retransmission keeps.
     pub request: RequestId,
-    /// The owner's number of the page.
+    /// The owner's entry number.
     pub entry: u32,
-    /// The content's generation; never zero.
+    /// The entry's generation, which is never zero.
     pub generation: u64,
-    /// More about it.
+    /// The flags of the batch.
     pub flags: BatchFlags,
 }
 
@@ -33,10 +34,10 @@ struct Wire {
 }
 
 impl SwapGet {
-    /// Length on the wire.
+    /// The encoded length.
     pub const LEN: usize = PAGE_HEAD_LEN;
 
-    /// The bytes on the wire.
+    /// Encodes the payload.
     #[must_use]
     pub fn encode(&self) -> [u8; Self::LEN] {
         transmute!(Wire {
@@ -48,10 +49,10 @@ impl SwapGet {
         })
     }
 
-    /// Reads and checks a request.
+    /// Decodes and validates a request.
     ///
     /// # Errors
-    /// The first field that is wrong.
+    /// The length or a field is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let wire: &Wire = exact(bytes)?;
         check_zero(&wire.zero)?;

@@ -1,4 +1,4 @@
-//! How many pages a holder takes: asked, granted, offered, asked back.
+//! The messages that negotiate how many pages an owner may store on a holder.
 
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{transmute, FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -6,15 +6,15 @@ use zerocopy::{transmute, FromBytes, Immutable, IntoBytes, KnownLayout, Unaligne
 use crate::error::DecodeError;
 use crate::msg::{check_zero, exact, Kind};
 
-/// RESERVE: the owner wants to have this many pages there at most, all in all. GRANT: it may have
-/// so many. Numbers are absolute, so a repetition changes nothing; an older `sequence` is ignored.
+/// The page limit that an owner requests (RESERVE) or a holder allows (GRANT). It is absolute, so
+/// duplicates are harmless. A message with an older `sequence` is ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limit {
     /// Counts the owner's RESERVEs; never zero.
     pub sequence: u64,
-    /// Pages.
+    /// The total number of pages.
     pub limit: u32,
-    /// In GRANT: how many more could be had.
+    /// In a GRANT, the number of further pages available.
     pub spare: u32,
 }
 
@@ -27,10 +27,10 @@ struct LimitWire {
 }
 
 impl Limit {
-    /// Length on the wire.
+    /// The encoded length.
     pub const LEN: usize = 16;
 
-    /// The bytes on the wire.
+    /// Encodes the payload.
     #[must_use]
     pub fn encode(&self) -> [u8; Self::LEN] {
         transmute!(LimitWire {
@@ -40,10 +40,10 @@ impl Limit {
         })
     }
 
-    /// Reads and checks the payload.
+    /// Decodes and validates the payload.
     ///
     /// # Errors
-    /// The first field that is wrong.
+    /// The length or a field is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let wire: &LimitWire = exact(bytes)?;
         if wire.sequence.get() == 0 {
@@ -53,26 +53,25 @@ impl Limit {
     }
 }
 
-/// Why a holder wants pages to leave.
+/// Why a holder asks for its memory back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HandBackReason {
-    /// It needs the memory itself.
+    /// The holder is short of memory.
     Pressure,
-    /// It is being drained: all pages, and no new ones.
+    /// The holder is being drained. All pages must leave, and it accepts no new ones.
     Drain,
 }
 
-/// HAND_BACK: the holder asks the owner to lower its limit by so many pages: first what is not
-/// used, then by taking pages back or moving them on. Repeated while it holds; never answered as
-/// such.
+/// Asks an owner to lower its limit, first by returning unused reservations and then by fetching or
+/// moving pages. There is no reply, so the holder repeats it for as long as necessary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HandBack {
-    /// How many pages.
+    /// The number of pages by which to lower the limit.
     pub pages: u32,
-    /// Why.
+    /// The cause.
     pub reason: HandBackReason,
-    /// The limit that the holder has noted for the owner: also finds out limits that the owner has
-    /// forgotten.
+    /// The owner's limit as the holder has recorded it. This reveals a reservation that the owner
+    /// no longer knows about.
     pub limit: u32,
 }
 
@@ -86,12 +85,12 @@ struct HandBackWire {
 }
 
 impl HandBack {
-    /// The message's number.
+    /// The message kind.
     pub const KIND: Kind = Kind::SWAP_HAND_BACK;
-    /// Length on the wire.
+    /// The encoded length.
     pub const LEN: usize = 16;
 
-    /// The bytes on the wire.
+    /// Encodes the payload.
     #[must_use]
     pub fn encode(&self) -> [u8; Self::LEN] {
         transmute!(HandBackWire {
@@ -105,10 +104,10 @@ impl HandBack {
         })
     }
 
-    /// Reads and checks the payload.
+    /// Decodes and validates the payload.
     ///
     /// # Errors
-    /// The first field that is wrong.
+    /// The length or a field is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let wire: &HandBackWire = exact(bytes)?;
         check_zero(&wire.zero)?;
@@ -124,11 +123,11 @@ impl HandBack {
     }
 }
 
-/// OFFER: the holder tells every node how many pages it could lend besides. It tells so when a
-/// session begins and when the number has changed much; it promises nothing.
+/// Advertises a holder's spare capacity, when a session starts and after a large change. It
+/// reserves nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Offer {
-    /// Pages.
+    /// The number of pages available.
     pub spare: u32,
 }
 
@@ -140,21 +139,21 @@ struct OfferWire {
 }
 
 impl Offer {
-    /// The message's number.
+    /// The message kind.
     pub const KIND: Kind = Kind::SWAP_OFFER;
-    /// Length on the wire.
+    /// The encoded length.
     pub const LEN: usize = 8;
 
-    /// The bytes on the wire.
+    /// Encodes the payload.
     #[must_use]
     pub fn encode(&self) -> [u8; Self::LEN] {
         transmute!(OfferWire { spare: U32::new(self.spare), zero: [0; 4] })
     }
 
-    /// Reads and checks the payload.
+    /// Decodes and validates the payload.
     ///
     /// # Errors
-    /// The first field that is wrong.
+    /// The length or a field is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let wire: &OfferWire = exact(bytes)?;
         check_zero(&wire.zero)?;
