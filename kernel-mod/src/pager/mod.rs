@@ -31,9 +31,3 @@ pub(crate) fn unload(token: &Unloading) {
     page::clear_pager(token);
     fault::PAGERS.clear(token);
 }
-
-pub(crate) static SUBSYSTEM: crate::base::subsystem::Subsystem = crate::base::subsystem::Subsystem {
-    load: || load(&crate::subsystems::PAGERS),
-    unload,
-    ..crate::base::subsystem::Subsystem::NONE
-};
